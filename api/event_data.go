@@ -241,7 +241,7 @@ type KeyEvent struct {
 // DKIMFailureEvent is the data of domain.dkim_failing.
 type DKIMFailureEvent struct {
 	Selector       string `json:"selector" example:"2611-rhrzwr" doc:"Selector of the key that signs the failing mail."`
-	KeyIsNew       bool   `json:"new_key,omitempty" doc:"Whether the key had been active for less than a week, and mail passed with the previous key. To replace the key, run authd rotate. Within a day of the switch, authd rotate --back restores the previous key."`
+	KeyIsNew       bool   `json:"new_key,omitempty" doc:"Whether the key had been active for less than a week, and mail passed with the previous key. To replace the key, run authd rotate. Within a day of the switch, authd rotate --rollback restores the previous key."`
 	Receiver       string `json:"receiver" example:"noreply-dmarc-support@google.com" doc:"Receiver that reported the failures. Its reports have been accurate for three weeks."`
 	PassedMessages uint32 `json:"passed,omitempty" doc:"Number of messages with a valid signature from this key, in one report."`
 	FailedMessages uint32 `json:"failed" doc:"Number of messages with an invalid signature, in the same report."`

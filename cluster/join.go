@@ -162,7 +162,7 @@ func (n *Node) kekForToken(t JoinToken) ([]byte, error) {
 	n.kekSharingTokens.mu.Unlock()
 	if !ok || n.config.ReadKEKFile == nil {
 		return nil, errors.New("this node does not hand over the key-encryption key, because the line was made on another node or over the network, or the node has restarted: " +
-			"as root on this node, type authd node add again; or copy the file kek from a node to the new machine, and type authd join with --kek kek; " +
+			"as root on this node, type authd node add again; or copy the file kek from a node to the new machine, and type authd join with --kek-file kek; " +
 			"or, if a program prints the key, type authd join with --kek-command")
 	}
 	text, err := n.config.ReadKEKFile()

@@ -352,12 +352,12 @@ func TestOnlyInvitingNodeSharesKEK(t *testing.T) {
 	tryJoin := func(via string) (JoinResult, error) {
 		return Join(timeoutContext(t, testTimeout), c.member(via).Address, JoinRequest{Token: token, CSR: csr, WantsKEK: true})
 	}
-	if _, err := tryJoin(inviter.config.ID); err == nil || !strings.Contains(err.Error(), "--kek") {
-		t.Errorf("Join before ShareKEKOnJoin = %v, want an error that mentions --kek", err)
+	if _, err := tryJoin(inviter.config.ID); err == nil || !strings.Contains(err.Error(), "--kek-file") {
+		t.Errorf("Join before ShareKEKOnJoin = %v, want an error that mentions --kek-file", err)
 	}
 	inviter.ShareKEKOnJoin(token, expiry)
-	if _, err := tryJoin(c.waitForLeader().config.ID); err == nil || !strings.Contains(err.Error(), "--kek") {
-		t.Errorf("Join through another node = %v, want an error that mentions --kek", err)
+	if _, err := tryJoin(c.waitForLeader().config.ID); err == nil || !strings.Contains(err.Error(), "--kek-file") {
+		t.Errorf("Join through another node = %v, want an error that mentions --kek-file", err)
 	}
 	joined, err := tryJoin(inviter.config.ID) // the failed attempts did not use up the token
 	if err != nil || string(joined.KEK) != "1 secret\n" || joined.ID != "node-4" {

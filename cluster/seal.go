@@ -102,7 +102,7 @@ func (b *Backups) computeSeal(st state.State, sum []byte) (string, error) {
 // attacker without the KEK may have written the backup.
 func (b *Backups) verifySeal(st state.State, r *SealStrippingReader) error {
 	if r.seal == "" {
-		return errors.New("the backup has no seal, so an attacker may have added an access token to it. If you know who wrote it: authd backup restore FILE --unsealed")
+		return errors.New("the backup has no seal, so an attacker may have added an access token to it. If you know who wrote it: authd backup restore FILE --skip-integrity-check")
 	}
 	want, err := b.computeSeal(st, r.sum.Sum(nil))
 	if err != nil {

@@ -51,7 +51,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will have too little free disk space within a day"
           runbook: "A disk is full"
-      # These three alerts use "authd check --outside", with job="authd-probe". It queries DNS as
+      # These three alerts use "authd check --external", with job="authd-probe". It queries DNS as
       # receivers do, independently of the issues above.
       - alert: AuthdDomainUnresolvable
         expr: max by (instance, code, zone) (authd_probe_problem{receivers="all"}) > 0
@@ -72,7 +72,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "authd check --outside cannot ask all name servers: its machine may have no Internet connection"
+          summary: "authd check --external cannot ask all name servers: its machine may have no Internet connection"
           runbook: "Receivers do not find a domain"
       # These metrics come from "authd agent" on the mail servers. An agent hears from a node every
       # ten seconds. An emergency rotation waits ten minutes for an agent, so the first alert fires

@@ -46,7 +46,7 @@ type testCluster struct {
 // added to the nodes' environment.
 func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now func() time.Time, env ...string) (*testCluster, error) {
 	tc := &testCluster{dir: dir, binary: binary, extraNodeEnv: env}
-	args := []string{"init", "--files", filepath.Join(dir, "cluster"), "--dns", "0.0.0.0:53"}
+	args := []string{"init", "--output-dir", filepath.Join(dir, "cluster"), "--dns-listen", "0.0.0.0:53"}
 	for i := 1; i <= numNodes; i++ {
 		args = append(args, "--node", fmt.Sprintf("node-%d=%s:7301", i, clientFacingAddr(i)))
 	}

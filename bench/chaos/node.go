@@ -24,7 +24,7 @@ type node struct {
 	peerAddr       string // the address at which other nodes reach it
 	cluster        *testCluster
 	disk           *disk
-	configPath     string // initially the file from "authd init --files", later possibly joinConfigPath
+	configPath     string // initially the file from "authd init --output-dir", later possibly joinConfigPath
 	joinConfigPath string // the same configuration without the bootstrap section
 
 	pgid   int           // process group of the process and its successors
@@ -199,7 +199,7 @@ var (
 	peerAddressRE      = regexp.MustCompile(`192\.0\.2\.1(\d):7301`)
 )
 
-// writeConfigs adapts the configuration from "authd init --files" to the test environment, and
+// writeConfigs adapts the configuration from "authd init --output-dir" to the test environment, and
 // writes a copy without the bootstrap section for rejoining.
 func (n *node) writeConfigs() error {
 	dir := filepath.Join(n.cluster.dir, "cluster", n.id())

@@ -89,7 +89,7 @@ func (g *generator) readMembers() ([]member, error) {
 		list = append(list, member{id, string(match[1])})
 	}
 	if len(list) != 3 {
-		return nil, fmt.Errorf("%d nodes in %s, want 3: run `authd dev --empty --data %[2]s` and stop it", len(list), g.clusterDir)
+		return nil, fmt.Errorf("%d nodes in %s, want 3: run `authd dev --empty --data-dir %[2]s` and stop it", len(list), g.clusterDir)
 	}
 	return list, nil
 }

@@ -172,7 +172,7 @@ func (b *benchmark) measureAuthd() error {
 // startDevCluster starts three nodes with "authd dev" and waits until they are ready.
 func (b *benchmark) startDevCluster(dir string) (*process, error) {
 	logPath := filepath.Join(b.dir, "authd.log")
-	p, err := startProcess(logPath, b.authdBinary, "dev", "--empty", "--data", dir, "--dns-port", fmt.Sprint(authdDNSBasePort+1), "--api-port", fmt.Sprint(authdAPIBasePort+1))
+	p, err := startProcess(logPath, b.authdBinary, "dev", "--empty", "--data-dir", dir, "--dns-port", fmt.Sprint(authdDNSBasePort+1), "--api-port", fmt.Sprint(authdAPIBasePort+1))
 	if err != nil {
 		return nil, err
 	}

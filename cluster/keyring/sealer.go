@@ -217,7 +217,7 @@ func (kr *Keyring) CheckCanDecrypt(st state.State) error {
 		return err
 	}
 	if _, err := TryOpenKey(st, k); err != nil {
-		return fmt.Errorf("%w: the snapshot is sealed under another key-encryption key; prepare the cluster with that one, as DIR/kek before authd init --files", err)
+		return fmt.Errorf("%w: the snapshot is sealed under another key-encryption key; prepare the cluster with that one, as DIR/kek before authd init --output-dir", err)
 	}
 	_, err := CheckKEK(st, k)
 	return err

@@ -72,8 +72,8 @@ func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 		t.Errorf("the nodes made %d signatures, want 2", env.cluster.numSignatures)
 	}
 	env.cluster.mu.Unlock()
-	if body, _ := env.get(t, "/v1/dkim/far.example", 403); !strings.Contains(body, "--keys nodes") {
-		t.Errorf("reply to a request for the private key = %s, want it to mention --keys nodes", body)
+	if body, _ := env.get(t, "/v1/dkim/far.example", 403); !strings.Contains(body, "--key-location nodes") {
+		t.Errorf("reply to a request for the private key = %s, want it to mention --key-location nodes", body)
 	}
 	env.cluster.setDown(true, "one")
 	if got := sendAndVerify(); got != "far.example" {

@@ -515,7 +515,7 @@ func TestMilterRejectsTokenThatRequiresTenant(t *testing.T) {
 	}
 	env.cluster.rejectToken = true
 	env.cluster.tokenRejectionText = api.CodeSendingTenantRequired + ": this request does not say who is sending"
-	if err := env.filter.checkTokenNeedsNoTenant(t.Context()); err == nil || !strings.Contains(err.Error(), "--checks-from") {
-		t.Errorf("checkTokenNeedsNoTenant() with a token that requires a tenant = %v, want an error that mentions --checks-from", err)
+	if err := env.filter.checkTokenNeedsNoTenant(t.Context()); err == nil || !strings.Contains(err.Error(), "--enforces-from") {
+		t.Errorf("checkTokenNeedsNoTenant() with a token that requires a tenant = %v, want an error that mentions --enforces-from", err)
 	}
 }

@@ -218,7 +218,7 @@ func privateKeyPEM(k api.SigningKey) (api.SecretString, error) {
 }
 
 // errKeysStayOnNodes means that the agent's token cannot fetch private keys.
-var errKeysStayOnNodes = errors.New("the agent's token was created with --keys nodes, so private keys stay on the nodes: use the milter, or another token")
+var errKeysStayOnNodes = errors.New("the agent's token was created with --key-location nodes, so private keys stay on the nodes: use the milter, or another token")
 
 // writeError replies with the reason why no keys are available. Status 503 makes a mail server
 // retry later, and 404 means that the domain is unknown.

@@ -45,7 +45,7 @@ var issueKinds = map[string]issueKind{
 	"split_brain":              {api.UrgencyNow, "Stop the nodes of the old cluster", "Quorum is lost", 0, true},
 	"disk_failing":             {api.UrgencySoon, "Check the disk, and replace it", "A disk hangs", 0, false},
 	"disk_space_low":           {api.UrgencySoon, "Free some space, or make the disk larger", "A disk is full", 0, false},
-	"state_diverged":           {api.UrgencyNow, "This says which node is wrong: authd status --compare", "The state check found a difference", 0, false},
+	"state_diverged":           {api.UrgencyNow, "This says which node is wrong: authd status --check-consistency", "The state check found a difference", 0, false},
 	"memory_corrupted":         {api.UrgencySoon, "Test the machine's memory", "The state check found a difference", 0, false},
 	"clock_skew":               {api.UrgencySoon, "Correct the clock", "A clock is wrong", 0, false},
 	"peer_listen_failed":       {api.UrgencySoon, "Correct authd.toml, and restart the node", "A configuration has no effect", 0, false},
@@ -63,7 +63,7 @@ var issueKinds = map[string]issueKind{
 	"key_access_log_failed":    {api.UrgencySoon, "See the disk", "A disk is full", 0, false},
 
 	"zone_unresolvable":             {api.UrgencySoon, "This says what the parent zone must have: authd zone show NODE", "The registrar has old addresses", 0, true},
-	"zone_reachability_unknown":     {api.UrgencyLater, "Type this on a machine outside your network: authd check --outside NODE", "The registrar has old addresses", 0, true},
+	"zone_reachability_unknown":     {api.UrgencyLater, "Type this on a machine outside your network: authd check --external NODE", "The registrar has old addresses", 0, true},
 	"nameserver_address_stale":      {api.UrgencySoon, "Give it the address of a node that runs: authd nameserver set NODE ADDRESS", "The registrar has old addresses", 0, true},
 	"delegation_mismatch":           {api.UrgencySoon, "This says which side to change: authd zone show NODE", "The registrar has old addresses", 0, true},
 	"rotation_blocked":              {api.UrgencySoon, "Start the server that new keys wait for, or declare it off: authd node mark-down, authd nameserver mark-down", "A rotation is stuck", 0, true},
@@ -83,7 +83,7 @@ var issueKinds = map[string]issueKind{
 	"rotation_paused":                 {api.UrgencySoon, "Continue it: authd rotation resume NODE", "A rotation is stuck", 0, true},
 	"compromised_keys":                {api.UrgencySoon, "This says for each domain why, and until when: authd list --compromised", "A key was stolen", 0, true},
 	"rotation_needs_customer_records": {api.UrgencyLater, "Ask the customers to add them: authd rotation show --domains --outcome waiting NODE", "A rotation is stuck", 0, true},
-	"new_key_failing_dkim":            {api.UrgencySoon, "This names all of them: authd list --mail-fails", "Mail with a new key fails", 0, true},
+	"new_key_failing_dkim":            {api.UrgencySoon, "This names all of them: authd list --dkim-failing", "Mail with a new key fails", 0, true},
 	"webhook_failing":                 {api.UrgencySoon, "This says what the receiver answered: authd webhook show NODE", "What is wrong", 0, true},
 	"mail_server_inactive":            {api.UrgencySoon, "Start it, or its agent: authd agent check. If it is gone, authd forgets it within a week", "A mail server has old keys", 0, true},
 }

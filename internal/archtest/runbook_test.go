@@ -38,7 +38,7 @@ func TestRunbookCommandsParse(t *testing.T) {
 		// These are mentioned in prose without their required argument.
 		case "authd show":
 			line += " send.customer.example"
-		case "authd init --files":
+		case "authd init --output-dir":
 			line += " new"
 		}
 		args := regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(line, -1)[1:]

@@ -10,17 +10,17 @@ import (
 
 // domainAddCmd implements "authd domain add".
 type domainAddCmd struct {
-	Domain string            `arg:"" help:"Customer's domain name, or an email address at that domain."`
-	Tenant string            `default:"default" placeholder:"ID" help:"Tenant that owns the domain: the account ID in your application. The tenant is created if it does not exist (default: ${default})."`
-	Mode   api.DomainMode    `placeholder:"MODE" enum:"delegated,cname," default:"" help:"Setup mode. With cname, the customer adds five CNAME records. With delegated, the customer adds NS records for a subdomain such as send.customer.example (default: the pool's mode, usually cname)."`
-	Pool   string            `default:"default" placeholder:"ID" help:"Pool that provides the domain's SPF record, mail hosts and rotation policy (default: ${default})."`
-	Label  map[string]string `placeholder:"NAME=VALUE" help:"Custom labels, such as plan=pro."`
-	DMARC  string            `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the domain (default: the parent domain's policy applies)."`
+	Domain      string            `arg:"" help:"Customer's domain name, or an email address at that domain."`
+	Tenant      string            `default:"default" placeholder:"ID" help:"Tenant that owns the domain: the account ID in your application. The tenant is created if it does not exist (default: ${default})."`
+	Mode        api.DomainMode    `placeholder:"MODE" enum:"delegated,cname," default:"" help:"Setup mode. With cname, the customer adds five CNAME records. With delegated, the customer adds NS records for a subdomain such as send.customer.example (default: the pool's mode, usually cname)."`
+	Pool        string            `default:"default" placeholder:"ID" help:"Pool that provides the domain's SPF record, mail hosts and rotation policy (default: ${default})."`
+	Label       map[string]string `placeholder:"NAME=VALUE" help:"Custom labels, such as plan=pro."`
+	DMARCPolicy string            `placeholder:"POLICY" help:"DMARC policy of the domain (default: the parent domain's policy applies)."`
 
-	Selector []string `placeholder:"NAME" help:"Two or three DKIM selectors for the customer's DNS, in CNAME mode (default: the platform's brand and a number)."`
-	Bounce   string   `placeholder:"NAME" help:"Name of the bounce host in the customer's DNS, in CNAME mode."`
-	Click    string   `placeholder:"NAME" help:"Name of the tracking host in the customer's DNS, in CNAME mode."`
-	Override bool     `help:"Allow the delegation of an entire registered domain. Requires the admin scope."`
+	Selector            []string `placeholder:"NAME" help:"Two or three DKIM selectors for the customer's DNS, in CNAME mode (default: the platform's brand and a number)."`
+	BounceLabel         string   `placeholder:"NAME" help:"Name of the bounce host in the customer's DNS, in CNAME mode."`
+	TrackingLabel       string   `placeholder:"NAME" help:"Name of the tracking host in the customer's DNS, in CNAME mode."`
+	AllowApexDelegation bool     `help:"Allow the delegation of an entire registered domain. Requires the admin scope."`
 }
 
 func (domainAddCmd) Help() string {
@@ -38,14 +38,14 @@ Examples:
 }
 
 func (c *domainAddCmd) Run(s *session) error {
-	body := api.NewDomain{Tenant: c.Tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARCPolicy: c.DMARC, OverrideSuffixCheck: c.Override}
-	if c.Override { // use the name as given, without deriving a subdomain
+	body := api.NewDomain{Tenant: c.Tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARCPolicy: c.DMARCPolicy, OverrideSuffixCheck: c.AllowApexDelegation}
+	if c.AllowApexDelegation { // use the name as given, without deriving a subdomain
 		body.FromAddress = ""
 		body.Domain = c.Domain
 		body.Mode = api.ModeDelegated
 	}
-	if len(c.Selector) > 0 || c.Bounce != "" || c.Click != "" {
-		body.CNAMELabels = &api.CNAMELabels{DKIM: c.Selector, Bounce: c.Bounce, Tracking: c.Click}
+	if len(c.Selector) > 0 || c.BounceLabel != "" || c.TrackingLabel != "" {
+		body.CNAMELabels = &api.CNAMELabels{DKIM: c.Selector, Bounce: c.BounceLabel, Tracking: c.TrackingLabel}
 	}
 	added, err := s.api.AddDomain(s.Ctx, body)
 	if err != nil {

@@ -138,7 +138,7 @@ func TestFlagsAreNotParsedAsValues(t *testing.T) {
 		{[]string{"x.acme.example", "TXT", "-a", "b", "--ttl", "60"}, "unknown flag -a"},
 		{[]string{"x.acme.example", "TXT", "b", "--tll", "60"}, `did you mean "--ttl"`},
 		{[]string{"x.acme.example", "TXT", "b", "--ttl"}, "--ttl"},
-		{[]string{"x.acme.example", "TXT", "b", "--ttl", "--only"}, "--ttl"},
+		{[]string{"x.acme.example", "TXT", "b", "--ttl", "--replace-all-types"}, "--ttl"},
 		{[]string{"x.acme.example", "TXT"}, "values"},
 		{[]string{"--ttl", "60", "x.acme.example", "TXT", "-Ab", "--wait", "c", "-o", "json", "--", "--wait", "-h", "--"}, ""},
 		{[]string{"x.acme.example", "--ttl=60", "TXT", "--output=json", "--wait", "--", "-Ab", "c", "--wait", "-h", "--"}, ""},

@@ -28,9 +28,9 @@ func (backupCmd) Help() string {
 
 type backupSaveCmd struct {
 	clientFlags
-	File      string   `arg:"" help:"Path of the backup file to create."`
-	Recipient []string `env:"AUTHD_RECIPIENT" placeholder:"age1..." help:"Encrypt the backup to these comma-separated age public keys. Each recipient can decrypt it."`
-	Copy      string   `env:"AUTHD_BACKUP_COPY" placeholder:"COMMAND" help:"Shell command that copies $$FILE to another location after it is saved. If the command fails, the backup is not recorded as saved."`
+	File        string   `arg:"" help:"Path of the backup file to create."`
+	Recipient   []string `env:"AUTHD_BACKUP_RECIPIENT" placeholder:"age1..." help:"Encrypt the backup to these comma-separated age public keys. Each recipient can decrypt it."`
+	CopyCommand string   `env:"AUTHD_BACKUP_COPY_COMMAND" placeholder:"COMMAND" help:"Shell command that copies $$FILE to another location after it is saved. If the command fails, the backup is not recorded as saved."`
 }
 
 func (backupSaveCmd) Help() string {
@@ -46,8 +46,8 @@ with age-keygen, from the Debian package age.
 }
 
 func (c *backupSaveCmd) Run(s *session) error {
-	if text, set := os.LookupEnv("AUTHD_RECIPIENT"); set && text == "" && len(c.Recipient) == 0 {
-		return cmdenv.Usagef("AUTHD_RECIPIENT is empty, so the backup would not be encrypted: give a public key of age, or unset it")
+	if text, set := os.LookupEnv("AUTHD_BACKUP_RECIPIENT"); set && text == "" && len(c.Recipient) == 0 {
+		return cmdenv.Usagef("AUTHD_BACKUP_RECIPIENT is empty, so the backup would not be encrypted: give a public key of age, or unset it")
 	}
 	recipients, err := node.ParseRecipients(c.Recipient)
 	if err != nil {
@@ -65,8 +65,8 @@ func (c *backupSaveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	if c.Copy != "" {
-		if err := s.RunShell(c.Copy, "FILE="+c.File); err != nil {
+	if c.CopyCommand != "" {
+		if err := s.RunShell(c.CopyCommand, "FILE="+c.File); err != nil {
 			return fmt.Errorf("the backup is in %s, and was not copied: %w", c.File, err)
 		}
 	}
@@ -80,9 +80,9 @@ func (c *backupSaveCmd) Run(s *session) error {
 type backupRestoreCmd struct {
 	clientFlags
 	node.AgeIdentityFlag
-	File        string `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
-	WithoutKeys bool   `help:"Restore only DNS data, if the key-encryption key is lost. Signers receive no keys."`
-	Unsealed    bool   `help:"Restore a backup even if its cluster seal is missing or invalid."`
+	File               string `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
+	WithoutKeys        bool   `help:"Restore only DNS data, if the key-encryption key is lost. Signers receive no keys."`
+	SkipIntegrityCheck bool   `help:"Restore a backup even if its cluster seal is missing or invalid."`
 }
 
 func (backupRestoreCmd) Help() string {
@@ -116,12 +116,12 @@ func (c *backupRestoreCmd) Run(s *session) error {
 			return err
 		}
 	}
-	if _, err := s.api.RestoreSnapshot(s.Ctx, f, c.WithoutKeys, c.Unsealed); err != nil {
+	if _, err := s.api.RestoreSnapshot(s.Ctx, f, c.WithoutKeys, c.SkipIntegrityCheck); err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(s.Stdout, `restored %s
 If you replaced stolen keys since then, they sign again. Replace them again:
-  authd rotate --all --emergency --compromised store --reason "stolen before the restore"
+  authd rotate --all --emergency --compromise-scope all_keys --reason "stolen before the restore"
 Records and transfers are as in the backup too. Repeat each transfer since then, and for each stolen token:
   authd token revoke ID --compromised
 `, summary)

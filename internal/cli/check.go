@@ -12,14 +12,14 @@ import (
 
 // checkDomainCmd implements "authd domain check".
 type checkDomainCmd struct {
-	Address string         `arg:"" optional:"" help:"Email address, domain name or domain ID. Use - to read a message or its headers from standard input."`
-	Tenant  string         `placeholder:"ID" help:"Sending tenant (default: any tenant)."`
-	Records bool           `alone:"" help:"Check only the records in the customer's DNS, and show their current values."`
-	New     api.DomainMode `alone:"" placeholder:"MODE" enum:"delegated,cname," default:"" help:"For a domain that is not yet added, report what would stop working in the customer's DNS in this mode: delegated or cname."`
+	Address     string         `arg:"" optional:"" help:"Email address, domain name or domain ID. Use - to read a message or its headers from standard input."`
+	Tenant      string         `placeholder:"ID" help:"Sending tenant (default: any tenant)."`
+	RecordsOnly bool           `alone:"" help:"Check only the records in the customer's DNS, and show their current values."`
+	Preflight   api.DomainMode `alone:"" placeholder:"MODE" enum:"delegated,cname," default:"" help:"For a domain that is not yet added, report what would stop working in the customer's DNS in this mode: delegated or cname."`
 
-	Outside bool         `alone:"" help:"Check from the public DNS, as mail receivers do. Requires no token or node."`
-	Root    []netip.Addr `with:"outside" placeholder:"ADDRESS" help:"With --outside, start at this root server, for networks with a private DNS root (default: the Internet's root servers)."`
-	Listen  string       `with:"outside" placeholder:"HOST:PORT" help:"With --outside, run as a Prometheus exporter that serves http://HOST:PORT/probe?target=DOMAIN."`
+	External   bool         `alone:"" help:"Check from the public DNS, as mail receivers do. Requires no token or node."`
+	RootServer []netip.Addr `with:"external" placeholder:"ADDRESS" help:"With --external, start at this root server, for networks with a private DNS root (default: the Internet's root servers)."`
+	Listen     string       `with:"external" placeholder:"HOST:PORT" help:"With --external, run as a Prometheus exporter that serves http://HOST:PORT/probe?target=DOMAIN."`
 }
 
 func (checkDomainCmd) Help() string {
@@ -34,33 +34,33 @@ to check immediately.
 
     authd domain check orders@customer.example
     authd domain check - <message.eml
-    authd domain check send.customer.example --records
-    authd domain check news.customer.example --new delegated
+    authd domain check send.customer.example --records-only
+    authd domain check news.customer.example --preflight delegated
 
-With --outside, the check can run on any machine. It starts at the root servers and queries every
+With --external, the check can run on any machine. It starts at the root servers and queries every
 name server on the path over UDP and TCP, IPv4 and IPv6, which takes up to 25 seconds. For DNSSEC,
 it checks the DS record but not the signatures. To check a DKIM key too, derive its name from a
 message's DKIM-Signature header: s=mailer1-x7k2; d=customer.example becomes
 mailer1-x7k2._domainkey.customer.example.
 
-    authd domain check --outside send.customer.example
-    authd domain check --outside mailer1._domainkey.customer.example
-    authd domain check --outside --listen 127.0.0.1:9853
+    authd domain check --external send.customer.example
+    authd domain check --external mailer1._domainkey.customer.example
+    authd domain check --external --listen 127.0.0.1:9853
 
-The exit status is 0 if the check passes and 1 if it fails. It is 3 if --outside is inconclusive,
+The exit status is 0 if the check passes and 1 if it fails. It is 3 if --external is inconclusive,
 for example because this machine cannot send DNS queries to the Internet.
 `
 }
 
 func (c *checkDomainCmd) Run(s *session) error {
 	switch {
-	case c.Outside:
+	case c.External:
 		return c.checkFromRootServers(s)
 	case c.Address == "":
 		return cmdenv.Usagef("say what to check, such as orders@customer.example")
-	case c.New != "":
+	case c.Preflight != "":
 		return c.runPreflight(s)
-	case c.Records:
+	case c.RecordsOnly:
 		return c.runVerifyRecords(s)
 	}
 	return c.diagnoseMailPath(s)
@@ -101,7 +101,7 @@ func printRecordStatus(w io.Writer, d *api.Domain) {
 
 // runPreflight prints the existing records that would stop working if the domain were added.
 func (c *checkDomainCmd) runPreflight(s *session) error {
-	p, err := s.api.Preflight(s.Ctx, c.Address, c.New)
+	p, err := s.api.Preflight(s.Ctx, c.Address, c.Preflight)
 	if err != nil {
 		return err
 	}

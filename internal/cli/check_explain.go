@@ -35,7 +35,7 @@ func (c *checkDomainCmd) diagnoseMailPath(s *session) error {
 	}
 	explanation, err := s.api.ExplainMail(s.Ctx, address, tenant, keys)
 	if errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT) {
-		return fmt.Errorf("%w\n  This needs no node: authd check --outside %s", err, address)
+		return fmt.Errorf("%w\n  This needs no node: authd check --external %s", err, address)
 	}
 	if err != nil {
 		return err

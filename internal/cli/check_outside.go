@@ -14,7 +14,7 @@ import (
 // checkFromRootServers follows the delegation of a domain from the root servers, without using the
 // API.
 func (c *checkDomainCmd) checkFromRootServers(s *session) error {
-	config := dnsdiag.Config{Roots: c.Root}
+	config := dnsdiag.Config{Roots: c.RootServer}
 	if c.Listen != "" {
 		if c.Address != "" {
 			return cmdenv.Usagef("give a domain or --listen, not both: Prometheus says which domains it wants")

@@ -23,7 +23,7 @@ import (
 type clientFlags struct {
 	Addr      string `env:"AUTHD_ADDR" default:"unix:/var/lib/authd-dns/api.sock" group:"api" placeholder:"URL" help:"API address of any node, such as https://192.0.2.11:8301. Comma-separated addresses are tried in order (default: ${default}, the local node's socket, which requires no token)."`
 	TokenFile string `group:"api" placeholder:"FILE" help:"File that contains the API token, or - for standard input (default: the token in $$AUTHD_TOKEN, or the file in $$AUTHD_TOKEN_FILE)."`
-	CA        string `name:"ca" env:"AUTHD_CA" type:"existingfile" group:"api" placeholder:"FILE" help:"PEM file with the cluster's CA certificates (default: the system's trust store)."`
+	CAFile    string `env:"AUTHD_CA_FILE" type:"existingfile" group:"api" placeholder:"FILE" help:"PEM file with the cluster's CA certificates (default: the system's trust store)."`
 	Wait      bool   `group:"api" help:"After a change, wait until all nodes serve it."`
 	Yes       bool   `env:"AUTHD_YES" group:"api" help:"Skip the confirmation prompt for changes that affect many customers."`
 	Output    string `short:"o" enum:"table,json" default:"table" group:"api" help:"Output format: table or json."`
@@ -59,10 +59,10 @@ func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
 			return nil, err
 		}
 	}
-	if f.CA != "" {
+	if f.CAFile != "" {
 		var err error
-		if config.RootCAsPEM, err = os.ReadFile(f.CA); err != nil {
-			return nil, fmt.Errorf("reading --ca: %w", err)
+		if config.RootCAsPEM, err = os.ReadFile(f.CAFile); err != nil {
+			return nil, fmt.Errorf("reading --ca-file: %w", err)
 		}
 	}
 	s := &session{Env: env, addr: f.Addr, outputJSON: f.Output == "json"}
@@ -130,7 +130,7 @@ func errorHint(err error) string {
 		// net/http rejects plain HTTP on a TLS port with status 400 and no authd error code.
 		return "ask it over TLS: --addr https://…"
 	case api.HasCode(err, api.CodeConfirmCountRequired):
-		return "with authd domain delete, confirm with --removes N; authd domain restore --by TOKEN --within 1h brings back what was removed by mistake"
+		return "with authd domain delete, confirm with --confirm-count N; authd domain restore --actor TOKEN --within 1h brings back what was removed by mistake"
 	case api.HasCode(err, api.CodeOutcomeUnknown):
 		return "check whether the change was made before you repeat the command"
 	case api.HasCode(err, api.CodeNoLeader):
@@ -151,10 +151,10 @@ func errorHint(err error) string {
 		return "is it a value? Put -- before the values of the command"
 	}
 	if hostErr, ok := errors.AsType[x509.HostnameError](err); ok {
-		return "its certificate does not name " + hostErr.Host + ": use a name or address that it lists, or issue a new certificate (authd node add ADDRESS --api " + hostErr.Host + ", then authd join)"
+		return "its certificate does not name " + hostErr.Host + ": use a name or address that it lists, or issue a new certificate (authd node add ADDRESS --api-hosts " + hostErr.Host + ", then authd join)"
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return "give the CA that vouches for the node with --ca or AUTHD_CA"
+		return "give the CA that vouches for the node with --ca-file or AUTHD_CA_FILE"
 	}
 	return ""
 }

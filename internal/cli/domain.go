@@ -81,7 +81,7 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 		fmt.Fprintf(w, "%s\t%d\tIN\t%s\t%s\n", fqdn(r.Name), r.TTL, r.Type, formatRecordValue(&r))
 	}
 	if d.Mode == api.ModeCNAME && !d.UsesTXTKeys {
-		fmt.Fprintf(w, "\nIf they cannot add CNAMEs: authd show %s --paste\n", d.ID)
+		fmt.Fprintf(w, "\nIf they cannot add CNAMEs: authd show %s --txt-keys\n", d.ID)
 	}
 	if d.Mode == api.ModeDelegated && d.State == api.DomainPending {
 		printDelegationConflicts(w, d.Domain, preflight)
@@ -90,7 +90,7 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 	if zoneName, hosts := relativeHostNames(d.CustomerRecords()); len(hosts) > 0 {
 		fmt.Fprintf(w, "\nMost DNS panels add %s to each name automatically. There, enter only: %s\n"+
 			"Switch proxying off (\"DNS only\"), and add no DS records.\n"+
-			"To check the records: authd check %s --records\n",
+			"To check the records: authd check %s --records-only\n",
 			zoneName, strings.Join(hosts, ", "), d.Domain)
 	}
 	if len(d.Keys) > 0 {
@@ -108,7 +108,7 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 // warnIfRepliesUndeliverable prints a warning if no mail host accepts replies to the domain's mail.
 func warnIfRepliesUndeliverable(w io.Writer, d *api.Domain) {
 	if d.LacksReplyHost {
-		fmt.Fprintf(w, "warning: replies to mail from %s are lost. Say which mail host takes them: authd pool set %s --replies HOST\n", d.Domain, d.Pool)
+		fmt.Fprintf(w, "warning: replies to mail from %s are lost. Say which mail host takes them: authd pool set %s --reply-host HOST\n", d.Domain, d.Pool)
 	}
 }
 
@@ -143,7 +143,7 @@ func describeDomainState(d *api.Domain) string {
 		if d.DeleteAt != nil {
 			expiry = fmt.Sprintf(" Without them, the domain is removed at %s.", d.DeleteAt.Format(time.RFC3339))
 		}
-		return fmt.Sprintf("pending: the customer has not added the records yet.%s%s\nTo check now: authd check %s --records", expiry, next, d.ID)
+		return fmt.Sprintf("pending: the customer has not added the records yet.%s%s\nTo check now: authd check %s --records-only", expiry, next, d.ID)
 	case api.DomainDegraded:
 		if d.Unresolvable {
 			return "degraded: the customer's name servers do not answer." + next
@@ -207,32 +207,32 @@ func relativeHostNames(records []api.Record) (zoneName string, hosts []string) {
 func fqdn(name string) string { return strings.TrimSuffix(name, ".") + "." }
 
 type domainSetCmd struct {
-	Domain    string            `arg:"" help:"Domain name or ID."`
-	Pool      *string           `help:"Move the domain to this pool. A planned rotation replaces the key that the old pool's signers hold."`
-	Label     map[string]string `placeholder:"NAME=VALUE" xor:"labels" help:"Replace all labels with these."`
-	NoLabels  bool              `xor:"labels" help:"Remove all labels."`
-	DMARC     *string           `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
-	Mode      api.DomainMode    `enum:"delegated,cname," default:"" placeholder:"MODE" help:"Setup mode: delegated or cname. It can be changed only until the domain is first verified, and changes the records that the customer must add."`
-	SignsUpTo *string           `placeholder:"NAME" help:"Highest parent domain in From: addresses for which this domain signs. An empty value permits the highest that the customer's DNS allows."`
-	Tenant    string            `alone:"" placeholder:"ID" help:"Transfer the domain to this tenant. Its keys are replaced as in an emergency rotation and its extra records are removed. The customer's DNS needs no change. Requires the admin scope."`
-	EndLinks  bool              `alone:"" help:"Revoke all setup links of the domain."`
-	Reason    string            `with:"tenant,end-links," help:"Reason to record in the audit log."`
+	Domain           string            `arg:"" help:"Domain name or ID."`
+	Pool             *string           `help:"Move the domain to this pool. A planned rotation replaces the key that the old pool's signers hold."`
+	Label            map[string]string `placeholder:"NAME=VALUE" xor:"labels" help:"Replace all labels with these."`
+	NoLabels         bool              `xor:"labels" help:"Remove all labels."`
+	DMARCPolicy      *string           `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
+	Mode             api.DomainMode    `enum:"delegated,cname," default:"" placeholder:"MODE" help:"Setup mode: delegated or cname. It can be changed only until the domain is first verified, and changes the records that the customer must add."`
+	SigningScope     *string           `placeholder:"NAME" help:"Highest parent domain in From: addresses for which this domain signs. An empty value permits the highest that the customer's DNS allows."`
+	Tenant           string            `alone:"" placeholder:"ID" help:"Transfer the domain to this tenant. Its keys are replaced as in an emergency rotation and its extra records are removed. The customer's DNS needs no change. Requires the admin scope."`
+	RevokeSetupLinks bool              `alone:"" help:"Revoke all setup links of the domain."`
+	Reason           string            `with:"tenant,revoke-setup-links," help:"Reason to record in the audit log."`
 }
 
 func (domainSetCmd) Help() string {
 	return `Examples:
 
     authd domain set send.customer.example --pool bulk
-    authd domain set customer.example --dmarc "v=DMARC1; p=none; rua=mailto:dmarc@customer.example"
-    authd domain set customer.example --dmarc ""
+    authd domain set customer.example --dmarc-policy "v=DMARC1; p=none; rua=mailto:dmarc@customer.example"
+    authd domain set customer.example --dmarc-policy ""
     authd domain set customer.example --mode cname
     authd domain set send.customer.example --tenant zeta --reason "the customer changed its reseller"
-    authd domain set send.customer.example --end-links
+    authd domain set send.customer.example --revoke-setup-links
 `
 }
 
 func (c *domainSetCmd) Run(s *session) error {
-	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARC, HighestFromDomain: c.SignsUpTo}
+	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, HighestFromDomain: c.SigningScope}
 	if c.Label != nil || c.NoLabels {
 		labels := map[string]string{}
 		maps.Copy(labels, c.Label)
@@ -242,7 +242,7 @@ func (c *domainSetCmd) Run(s *session) error {
 		body.Mode = &c.Mode
 	}
 	switch {
-	case c.EndLinks:
+	case c.RevokeSetupLinks:
 		if err := s.api.RevokeSetupLinks(s.Ctx, c.Domain, api.WithReason(c.Reason)); err != nil {
 			return err
 		}
@@ -260,7 +260,7 @@ func (c *domainSetCmd) Run(s *session) error {
 			printRemovedRecords(w, d.RecordsRemovedByTransfer)
 		})
 	case body == (api.DomainPatch{}):
-		return cmdenv.Usagef("nothing to change: give --pool, --label, --dmarc, --mode, --signs-up-to, --tenant or --end-links")
+		return cmdenv.Usagef("nothing to change: give --pool, --label, --dmarc-policy, --mode, --signing-scope, --tenant or --revoke-setup-links")
 	}
 	d, err := s.api.ChangeDomain(s.Ctx, c.Domain, body, api.WithReason(c.Reason))
 	if err != nil {
@@ -269,7 +269,7 @@ func (c *domainSetCmd) Run(s *session) error {
 	if c.Mode != "" {
 		return s.showDomain(&d)
 	}
-	if c.DMARC != nil && *c.DMARC != "" && d.Mode == api.ModeDelegated && d.RegisteredDomain != d.Domain {
+	if c.DMARCPolicy != nil && *c.DMARCPolicy != "" && d.Mode == api.ModeDelegated && d.RegisteredDomain != d.Domain {
 		return s.printLineOrJSON(d, "%s changed. If the customer added the DMARC record that authd offers, the policy applies to all mail from %s, too", d.Domain, d.RegisteredDomain)
 	}
 	return s.printLineOrJSON(d, "%s changed", d.Domain)

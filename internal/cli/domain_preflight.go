@@ -15,7 +15,7 @@ import (
 func printDelegationConflicts(w io.Writer, name string, preflight *api.DNSPreflight) {
 	switch {
 	case preflight == nil:
-		fmt.Fprintf(w, "\nWith these records, all other names below %s stop working. To see whether there are any: authd check %s --new delegated\n", name, name)
+		fmt.Fprintf(w, "\nWith these records, all other names below %s stop working. To see whether there are any: authd check %s --preflight delegated\n", name, name)
 	case preflight.IsConflictFree():
 		fmt.Fprintf(w, "\nThese records break nothing: the customer's DNS has no other records at %s, and no names below it.\n", name)
 	default:

@@ -11,9 +11,9 @@ import (
 )
 
 type domainRecoverCmd struct {
-	File     string `arg:"" help:"CSV file of tenants and domains, in the format of \"authd domain import\"."`
-	DryRun   bool   `help:"Show what would be recovered, without making changes."`
-	Unproven bool   `help:"Trust the file for the ownership of each domain ID. Use this if the old key-encryption key is lost."`
+	File               string `arg:"" help:"CSV file of tenants and domains, in the format of \"authd domain import\"."`
+	DryRun             bool   `help:"Show what would be recovered, without making changes."`
+	SkipOwnershipCheck bool   `help:"Trust the file for the ownership of each domain ID. Use this if the old key-encryption key is lost."`
 }
 
 func (domainRecoverCmd) Help() string {
@@ -23,7 +23,7 @@ change anything.
 
 Create the new cluster with the old key-encryption key (the file kek). That key authenticates the
 owner of each ID, so a tenant cannot gain a domain by copying another tenant's records. If the key
-is also lost, add --unproven. The command then skips and lists all domains that share an ID.
+is also lost, add --skip-ownership-check. The command then skips and lists all domains that share an ID.
 
 First restore your brand, name servers, zones and pools, as described in docs/runbook.md. If a
 customer's records depend on a missing zone or name server, the command reports it and makes no
@@ -57,7 +57,7 @@ func (c *domainRecoverCmd) Run(s *session) error {
 		return fmt.Errorf("reading %s: %w", c.File, err)
 	}
 	bar := newProgressBar(s.Stderr, "looked for", len(list.Items))
-	found, err := importfile.PlanRecovery(s.Ctx, s.api, list.Items, c.Unproven, bar.update)
+	found, err := importfile.PlanRecovery(s.Ctx, s.api, list.Items, c.SkipOwnershipCheck, bar.update)
 	bar.finish()
 	if err != nil {
 		return fmt.Errorf("looking for IDs in customers' DNS: %w", err)

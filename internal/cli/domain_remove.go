@@ -11,11 +11,11 @@ import (
 )
 
 type domainDeleteCmd struct {
-	Domains []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
-	Tenant  string   `help:"Remove all domains of this tenant."`
-	Now     bool     `help:"Remove the domains immediately and permanently, instead of after 16 days. Requires the admin scope and --reason."`
-	Reason  string   `help:"Reason to record in the audit log."`
-	Removes int      `placeholder:"N" help:"Confirm in advance that N domains will be removed."`
+	Domains      []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
+	Tenant       string   `help:"Remove all domains of this tenant."`
+	Now          bool     `help:"Remove the domains immediately and permanently, instead of after 16 days. Requires the admin scope and --reason."`
+	Reason       string   `help:"Reason to record in the audit log."`
+	ConfirmCount int      `placeholder:"N" help:"Confirm in advance that N domains will be removed."`
 }
 
 func (domainDeleteCmd) Help() string {
@@ -48,7 +48,7 @@ func (c *domainDeleteCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	removed, err := c.removeDomain(s, d.ID, c.Removes)
+	removed, err := c.removeDomain(s, d.ID, c.ConfirmCount)
 	switch {
 	case err != nil:
 		return err
@@ -96,14 +96,14 @@ func (c *domainDeleteCmd) removeMany(s *session) error {
 	if len(toRemove) == 0 {
 		return s.printLineOrJSON(nil, "there is no domain to remove")
 	}
-	if c.Removes != 0 && c.Removes != len(toRemove) {
-		return fmt.Errorf("nothing was changed: --removes %d, but it would be %s", c.Removes, pluralize(len(toRemove), "domain"))
+	if c.ConfirmCount != 0 && c.ConfirmCount != len(toRemove) {
+		return fmt.Errorf("nothing was changed: --confirm-count %d, but it would be %s", c.ConfirmCount, pluralize(len(toRemove), "domain"))
 	}
-	if c.Removes == 0 {
+	if c.ConfirmCount == 0 {
 		answer, err := s.Prompter()(fmt.Sprintf("This removes %s of %s. From now on, their mail is no longer signed.\nType %d to continue: ",
 			pluralize(len(toRemove), "domain"), pluralize(len(tenants), "tenant"), len(toRemove)))
 		if answer != strconv.Itoa(len(toRemove)) {
-			return errors.Join(fmt.Errorf("nothing was changed: type %d, or give --removes %[1]d", len(toRemove)), err)
+			return errors.Join(fmt.Errorf("nothing was changed: type %d, or give --confirm-count %[1]d", len(toRemove)), err)
 		}
 	}
 	bar := newProgressBar(s.Stderr, "removed", len(toRemove))
@@ -123,17 +123,17 @@ func (c *domainDeleteCmd) removeMany(s *session) error {
 type domainRestoreCmd struct {
 	Domains []string       `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
 	Tenant  *string        `help:"Restore the domains of this tenant."`
-	By      *string        `placeholder:"TOKEN" help:"Restore the domains that were removed with this token ID, as shown in the audit log."`
-	Within  *time.Duration `placeholder:"TIME" help:"Restore the domains that were removed within this period, such as 2h."`
+	Actor   *string        `placeholder:"TOKEN" help:"Restore the domains that were removed with this token ID, as shown in the audit log."`
+	Within  *time.Duration `placeholder:"DURATION" help:"Restore the domains that were removed within this period, such as 2h."`
 }
 
 func (domainRestoreCmd) Help() string {
 	return `A restored domain keeps its names and keys, so the customer's records work immediately. With
---tenant, --by or --within, the command restores every removed domain that matches all the given
+--tenant, --actor or --within, the command restores every removed domain that matches all the given
 flags.
 
     authd domain restore send.customer.example
-    authd domain restore --by 4be0643f1d98573b --within 2h
+    authd domain restore --actor 4be0643f1d98573b --within 2h
     authd domain restore --tenant acme
 `
 }
@@ -143,15 +143,15 @@ func (c *domainRestoreCmd) Run(s *session) error {
 	if c.Tenant != nil && *c.Tenant == "" {
 		return cmdenv.Usagef("--tenant is empty: name a tenant, or omit the flag")
 	}
-	if c.By != nil && *c.By == "" {
-		return cmdenv.Usagef("--by is empty: name a token, or omit the flag")
+	if c.Actor != nil && *c.Actor == "" {
+		return cmdenv.Usagef("--actor is empty: name a token, or omit the flag")
 	}
 	if c.Within != nil && *c.Within <= 0 {
 		return cmdenv.Usagef("--within must be positive: give a time such as 2h, or omit the flag")
 	}
-	hasFilter := c.Tenant != nil || c.By != nil || c.Within != nil
+	hasFilter := c.Tenant != nil || c.Actor != nil || c.Within != nil
 	if (len(c.Domains) == 0) != hasFilter {
-		return cmdenv.Usagef("name the domains, or say which with --tenant, --by and --within")
+		return cmdenv.Usagef("name the domains, or say which with --tenant, --actor and --within")
 	}
 	if len(c.Domains) == 1 {
 		d, err := s.api.RestoreDomain(s.Ctx, c.Domains[0])
@@ -196,7 +196,7 @@ func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err er
 	deleting, err := collectAll(s.api.Domains(s.Ctx, filter))
 	for _, d := range deleting {
 		inWindow := c.Within == nil || d.DeletionRequestedAt != nil && time.Since(*d.DeletionRequestedAt) <= *c.Within
-		if inWindow && (c.By == nil || d.RemovedBy == *c.By) {
+		if inWindow && (c.Actor == nil || d.RemovedBy == *c.Actor) {
 			ids = append(ids, d.ID)
 		}
 	}

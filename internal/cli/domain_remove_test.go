@@ -10,13 +10,13 @@ import (
 // An unset shell variable must not widen the command to everyone's domains.
 func TestDomainRestoreRejectsEmptyFilter(t *testing.T) {
 	run := startAPI(t, servertest.New(t))
-	for _, flag := range []string{"--by", "--tenant"} {
+	for _, flag := range []string{"--actor", "--tenant"} {
 		out := run(ExitUsage, "domain", "restore", flag, "", "--within", "2h")
 		if want := flag + " is empty"; !strings.Contains(out, want) {
 			t.Errorf("authd domain restore with an empty %s printed %q, want %q in it", flag, out, want)
 		}
 	}
-	run(ExitOK, "domain", "restore", "--by", "4be0643f1d98573b", "--tenant", "acme")
+	run(ExitOK, "domain", "restore", "--actor", "4be0643f1d98573b", "--tenant", "acme")
 	run(ExitOK, "domain", "restore", "--within", "2h")
 }
 

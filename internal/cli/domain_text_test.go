@@ -52,7 +52,7 @@ func TestPrintDomainMentionsPastedKeyRecord(t *testing.T) {
 	var out strings.Builder
 	printDomain(&out, &d, nil)
 	if text := out.String(); !strings.Contains(text, "adds the DNS record a2._domainkey.customer.example. It is to sign at 2027-01-02") ||
-		!strings.Contains(text, "authd show abc --paste") || strings.Contains(text, "v=spf1") {
-		t.Errorf("printDomain printed:\n%s\nwant the needed record with its due date, the --paste hint, and no SPF record", text)
+		!strings.Contains(text, "authd show abc --txt-keys") || strings.Contains(text, "v=spf1") {
+		t.Errorf("printDomain printed:\n%s\nwant the needed record with its due date, the --txt-keys hint, and no SPF record", text)
 	}
 }

@@ -14,8 +14,8 @@ import (
 // checkFlagCombinations rejects a flag that would have no effect with the rest of the command line.
 // Flags declare their constraints in struct tags:
 //
-//	with:"link,records"   requires one of these flags or arguments
-//	with:"link,"          is allowed with --link, but does not require it
+//	with:"setup-link,records"   requires one of these flags or arguments
+//	with:"setup-link,"          is allowed with --setup-link, but does not require it
 //	alone:""              excludes all flags that do not list this one in their with tag
 func checkFlagCombinations(parsed *kong.Context) error {
 	type argument struct {

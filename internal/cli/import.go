@@ -17,9 +17,9 @@ import (
 
 // domainImportCmd implements "authd domain import", which adds many domains from a CSV file.
 type domainImportCmd struct {
-	File    string `arg:"" help:"CSV file with a header row, or - for standard input."`
-	DryRun  bool   `help:"Validate the file without making changes."`
-	SkipBad bool   `help:"Import the valid lines and skip the invalid ones. Mail from skipped domains is not signed."`
+	File        string `arg:"" help:"CSV file with a header row, or - for standard input."`
+	DryRun      bool   `help:"Validate the file without making changes."`
+	SkipInvalid bool   `help:"Import the valid lines and skip the invalid ones. Mail from skipped domains is not signed."`
 
 	Update bool `help:"Update existing domains with the pool, labels, mode and other columns of the file."`
 
@@ -102,8 +102,8 @@ func (c *domainImportCmd) Run(s *session) error {
 	items, bad := list.Items, list.BadLines
 	lines := len(items) + len(bad)
 	if c.CompareWith != "" {
-		if len(bad) > 0 && !c.SkipBad {
-			return fmt.Errorf("line %d: %s; %d of %s are bad: fix them, or compare the others with --skip-bad", bad[0].Line, bad[0].Reason, len(bad), pluralize(lines, "line"))
+		if len(bad) > 0 && !c.SkipInvalid {
+			return fmt.Errorf("line %d: %s; %d of %s are bad: fix them, or compare the others with --skip-invalid", bad[0].Line, bad[0].Reason, len(bad), pluralize(lines, "line"))
 		}
 		return c.compareAnswers(s, items)
 	}
@@ -116,8 +116,8 @@ func (c *domainImportCmd) Run(s *session) error {
 	bad = append(bad, checked.BadLines...)
 	slices.SortStableFunc(bad, func(a, b importfile.BadLine) int { return a.Line - b.Line })
 	printBadLines(s.Stderr, bad)
-	if len(bad) > 0 && !c.SkipBad {
-		return fmt.Errorf("%d of %s are bad; nothing was changed: fix them, or import the others with --skip-bad", len(bad), pluralize(lines, "line"))
+	if len(bad) > 0 && !c.SkipInvalid {
+		return fmt.Errorf("%d of %s are bad; nothing was changed: fix them, or import the others with --skip-invalid", len(bad), pluralize(lines, "line"))
 	}
 	if c.DryRun {
 		return c.printTotals(s, importTotals{NumAdded: len(checked.AddedIndexes), NumAlreadyExisting: checked.NumExisting(), NumBadLines: len(bad), DryRun: true, RequiredRecordChanges: checked.Changes, DomainCountBySharedTarget: checked.SharedTargets, DifferingDomains: checked.Differences})
@@ -190,7 +190,7 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 		}
 		if len(t.DomainCountBySharedTarget) > 0 {
 			fmt.Fprint(w, "\nSeveral customers' CNAMEs point to one name. Keep the records there. authd can't rotate a key at such a name, because\n"+
-				"they all share it. Rotation starts once a customer adds their own CNAMEs (authd list --pasted).\n\n")
+				"they all share it. Rotation starts once a customer adds their own CNAMEs (authd list --needs-txt-key).\n\n")
 			writeRow(w, "NAME", "DOMAINS")
 			for _, name := range slices.Sorted(maps.Keys(t.DomainCountBySharedTarget)) {
 				writeRow(w, name, t.DomainCountBySharedTarget[name])
@@ -213,7 +213,7 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 		fmt.Fprintf(w, "\n%s must change, because authd does not serve the old names. If these are yours, customers have\n"+
 			"nothing to do: make each old name a CNAME that points to the new one (docs/script.md).\n", pluralize(len(t.RequiredRecordChanges), "record"))
 		if t.DryRun {
-			fmt.Fprintln(w, "Or have the nodes answer for the old names, too. Add their zone before the import: authd zone set ZONE --no-customers")
+			fmt.Fprintln(w, "Or have the nodes answer for the old names, too. Add their zone before the import: authd zone set ZONE --no-used-for-new-domains")
 		}
 		fmt.Fprintln(w)
 		writeRow(w, "LINE", "NAME", "TYPE", "POINTS TO", "MUST POINT TO")

@@ -21,8 +21,8 @@ import (
 // joinClusterCmd implements "authd join".
 type joinClusterCmd struct {
 	node.JoinCmd
-	Address string `placeholder:"IP" help:"Public IP address on which this machine serves DNS (default: the address given to \"authd node add\")."`
-	NoStart bool   `help:"Write the node's files without starting it. Start it later with \"authd serve --config FILE\"."`
+	PublicIP string `placeholder:"IP" help:"Public IP address on which this machine serves DNS (default: the address given to \"authd node add\")."`
+	NoStart  bool   `help:"Write the node's files without starting it. Start it later with \"authd serve --config FILE\"."`
 }
 
 func (joinClusterCmd) Help() string {
@@ -196,7 +196,7 @@ func (c *joinClusterCmd) waitForCluster(s *session, id string, timeout time.Dura
 // address. "authd init" points both ns1 and ns2 at the first machine.
 func (c *joinClusterCmd) moveNameServerToNewNode(s *session, joined *node.JoinedNode) error {
 	host, _, _ := net.SplitHostPort(joined.Address) // validated by "authd node add"
-	ip, err := netip.ParseAddr(cmp.Or(c.Address, host))
+	ip, err := netip.ParseAddr(cmp.Or(c.PublicIP, host))
 	if err != nil {
 		return nil // the node was added by host name, so its address is unknown
 	}

@@ -23,7 +23,7 @@ func (kekCmd) Help() string {
 shows which versions are in use.
 
     authd kek add /etc/authd-dns/kek
-    authd kek rotate --version 2
+    authd kek rotate --target-version 2
 `
 }
 
@@ -68,8 +68,8 @@ func printKEKStatus(out io.Writer, status *api.KEKStatus) {
 type kekRotateCmd struct {
 	clientFlags
 
-	Version uint16 `required:"" help:"Version of the key-encryption key to use. Every node must have it."`
-	Reason  string `help:"Reason to record in the audit log."`
+	TargetVersion uint16 `required:"" help:"Version of the key-encryption key to use. Every node must have it."`
+	Reason        string `help:"Reason to record in the audit log."`
 }
 
 func (kekRotateCmd) Help() string {
@@ -80,12 +80,12 @@ When it is complete, you can delete the old version from the nodes' key files. K
 long as you keep backups that were made before the rotation.
 
     authd kek add /etc/authd-dns/kek        # then copy the file to every node
-    authd kek rotate --version 2 --reason "an operator left"
+    authd kek rotate --target-version 2 --reason "an operator left"
 `
 }
 
 func (c *kekRotateCmd) Run(s *session) error {
-	status, err := s.api.RotateKEK(s.Ctx, api.RotateKEKRequest{TargetVersion: c.Version, Reason: c.Reason})
+	status, err := s.api.RotateKEK(s.Ctx, api.RotateKEKRequest{TargetVersion: c.TargetVersion, Reason: c.Reason})
 	if err != nil {
 		return err
 	}
@@ -105,6 +105,6 @@ func (c *kekRotateCmd) Run(s *session) error {
 	bar.finish()
 	return s.printTableOrJSON(status, func(out io.Writer) {
 		printKEKStatus(out, &status)
-		fmt.Fprintf(out, "Now add the line of version %d to the recovery file, or to the file kek, in your safe place. Without it, nobody can open the keys in new backups.\n", c.Version)
+		fmt.Fprintf(out, "Now add the line of version %d to the recovery file, or to the file kek, in your safe place. Without it, nobody can open the keys in new backups.\n", c.TargetVersion)
 	})
 }

@@ -141,7 +141,7 @@ func printEmergencyRotationResult(w io.Writer, e *api.EmergencyRotationResult) {
 	if len(e.AlsoRevokedSelectors) > 0 {
 		fmt.Fprintf(w, "Revoked, because it was in the leaked store: standby %s.\n", strings.Join(e.AlsoRevokedSelectors, " and "))
 	}
-	exposed := "not known yet; ask again with --from, it changes nothing"
+	exposed := "not known yet; ask again with --expected-selector, it changes nothing"
 	if e.ExposureEndsAt != nil {
 		exposed = formatTime(e.ExposureEndsAt) + " at the latest"
 	}

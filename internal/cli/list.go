@@ -9,13 +9,13 @@ import (
 
 // domainListCmd implements "authd domain list".
 type domainListCmd struct {
-	Wrong     bool            `help:"List only domains that need attention, most severe first."`
-	Tenant    string          `placeholder:"ID" help:"List only domains of this tenant."`
-	Pool      string          `placeholder:"ID" help:"List only domains in this pool."`
-	State     api.DomainState `placeholder:"STATE" enum:"pending,verified,degraded,lost,leaving," default:"" help:"List only domains in this state: pending, verified, degraded, lost or leaving."`
-	MailFails bool            `help:"List only domains whose mail, according to DMARC reports, fails at a receiver where it used to pass."`
-	Pasted    bool            `help:"List only domains whose key cannot rotate because the customer published it as a TXT record and has not added a record for the next key."`
-	Mistaken  bool            `help:"List only domains with a misconfiguration that the customer must fix, such as a misnamed record."`
+	NeedsAttention bool            `help:"List only domains that need attention, most severe first."`
+	Tenant         string          `placeholder:"ID" help:"List only domains of this tenant."`
+	Pool           string          `placeholder:"ID" help:"List only domains in this pool."`
+	State          api.DomainState `placeholder:"STATE" enum:"pending,verified,degraded,lost,leaving," default:"" help:"List only domains in this state: pending, verified, degraded, lost or leaving."`
+	DKIMFailing    bool            `help:"List only domains whose mail, according to DMARC reports, fails at a receiver where it used to pass."`
+	NeedsTXTKey    bool            `help:"List only domains whose key cannot rotate because the customer published it as a TXT record and has not added a record for the next key."`
+	Misconfigured  bool            `help:"List only domains with a misconfiguration that the customer must fix, such as a misnamed record."`
 
 	Compromised bool `help:"List only domains with a compromised key whose signatures still verify."`
 }
@@ -32,20 +32,20 @@ func (domainListCmd) Help() string {
 Examples:
 
     authd domain list
-    authd domain list --wrong
+    authd domain list --needs-attention
     authd domain list --tenant acme --state pending -o json
 `
 }
 
 func (c *domainListCmd) Run(s *session) error {
 	items, err := collectAll(s.api.Domains(s.Ctx, api.DomainFilter{
-		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Misconfigured: c.Mistaken, NeedsTXTKey: c.Pasted, DKIMFailing: c.MailFails, NeedsAttention: c.Wrong, IncludeDNSChecks: true,
+		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Misconfigured: c.Misconfigured, NeedsTXTKey: c.NeedsTXTKey, DKIMFailing: c.DKIMFailing, NeedsAttention: c.NeedsAttention, IncludeDNSChecks: true,
 		HasCompromisedKey: c.Compromised,
 	}))
 	if err != nil {
 		return err
 	}
-	if !c.Wrong {
+	if !c.NeedsAttention {
 		slices.SortStableFunc(items, api.Domain.CompareNames)
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) {

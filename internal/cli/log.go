@@ -28,12 +28,12 @@ func (auditCmd) Help() string {
 
 type auditListCmd struct {
 	Domain string        `placeholder:"DOMAIN" help:"Show only changes to this domain, even if it has been deleted."`
-	By     string        `placeholder:"TOKEN" help:"Show only changes made with this token ID, such as 4be0643f1d98573b. Use local for changes made by root on a node."`
+	Actor  string        `placeholder:"TOKEN" help:"Show only changes made with this token ID, such as 4be0643f1d98573b. Use local for changes made by root on a node."`
 	Type   string        `placeholder:"TYPE" help:"Show only changes of this type, such as domain.deleted or key.*."`
-	People bool          `help:"Omit changes that authd made automatically."`
-	Within time.Duration `xor:"since" placeholder:"TIME" help:"Show only changes within this period, such as 2h."`
-	From   dateFlag      `xor:"since" placeholder:"DAY" help:"Show only changes on or after this date (UTC), such as 2027-01-31."`
-	To     dateFlag      `placeholder:"DAY" help:"Show only changes on or before this date (UTC)."`
+	Manual bool          `help:"Omit changes that authd made automatically."`
+	Within time.Duration `xor:"since" placeholder:"DURATION" help:"Show only changes within this period, such as 2h."`
+	Since  dateFlag      `xor:"since" placeholder:"DATE" help:"Show only changes on or after this date (UTC), such as 2027-01-31."`
+	Until  dateFlag      `placeholder:"DATE" help:"Show only changes on or before this date (UTC)."`
 	After  int64         `with:"follow," default:"-1" placeholder:"N" help:"Show the changes after change N, instead of the most recent ones."`
 	Limit  int           `default:"50" help:"Maximum number of changes to show (default: ${default})."`
 	Follow bool          `alone:"" short:"f" help:"Stream changes as they happen, starting now or at --after."`
@@ -44,7 +44,7 @@ func (auditListCmd) Help() string {
 undo". A tenant's token shows only that tenant's changes.
 
     authd audit list
-    authd audit list --domain acme.example --people
+    authd audit list --domain acme.example --manual
     authd audit list --type domain.deletion_scheduled --within 2h
     authd audit list --follow
     authd audit list --after 0 --limit 1000 -o json
@@ -103,12 +103,12 @@ func (c *auditUndoCmd) Run(s *session) error {
 }
 
 func (c *auditListCmd) auditFilter() api.AuditFilter {
-	f := api.AuditFilter{Type: c.Type, Actor: c.By, Domain: c.Domain, ManualOnly: c.People, Since: c.From.Time}
+	f := api.AuditFilter{Type: c.Type, Actor: c.Actor, Domain: c.Domain, ManualOnly: c.Manual, Since: c.Since.Time}
 	if c.Within > 0 {
 		f.Since = time.Now().Add(-c.Within)
 	}
-	if !c.To.IsZero() {
-		f.Until = c.To.AddDate(0, 0, 1)
+	if !c.Until.IsZero() {
+		f.Until = c.Until.AddDate(0, 0, 1)
 	}
 	return f
 }

@@ -14,9 +14,9 @@ import (
 )
 
 type auditVerifyCmd struct {
-	Files []string `arg:"" optional:"" name:"file" type:"existingfile" help:"One node's audit log files or key read log files, in order (default: the entries that the cluster retains, read through the API)."`
-	Gaps  bool     `with:"file" help:"Accept files that record a gap in the log."`
-	Node  string   `help:"The node that wrote the key read log files. Their end is checked against the cluster's record."`
+	Files     []string `arg:"" optional:"" name:"file" type:"existingfile" help:"One node's audit log files or key read log files, in order (default: the entries that the cluster retains, read through the API)."`
+	AllowGaps bool     `with:"file" help:"Accept files that record a gap in the log."`
+	Node      string   `help:"The node that wrote the key read log files. Their end is checked against the cluster's record."`
 }
 
 func (auditVerifyCmd) Help() string {
@@ -71,8 +71,8 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 	if err := s.printLineOrJSON(result, "%s, %d to %d: the chain is whole%s; it ends with %s", pluralize(chain.NumEntries, noun), chain.FirstSeq, seq, describeUnverifiedPrefix(noun, chain.FirstSeq), hash); err != nil {
 		return err
 	}
-	if len(chain.Gaps) > 0 && !c.Gaps {
-		return fmt.Errorf("%s in the files: --gaps accepts them", pluralize(len(chain.Gaps), "gap"))
+	if len(chain.Gaps) > 0 && !c.AllowGaps {
+		return fmt.Errorf("%s in the files: --allow-gaps accepts them", pluralize(len(chain.Gaps), "gap"))
 	}
 	return nil
 }

@@ -181,13 +181,13 @@ const (
 type nodeAddCmd struct {
 	clientFlags
 
-	Address  string        `arg:"" help:"IP address or host name at which the other nodes reach the new machine."`
-	ID       string        `with:"prepared," name:"id" placeholder:"NAME" help:"ID of the new node (default: the next in sequence, such as node-2)."`
-	API      []string      `name:"api" placeholder:"IP|NAME" help:"Comma-separated IP addresses or host names of the node's API, if they differ from ADDRESS."`
-	NoVote   bool          `help:"Add the node as a permanent nonvoter that only serves DNS."`
-	Life     time.Duration `default:"1h" help:"Lifetime of the join token (default: ${default})."`
-	Save     string        `placeholder:"FILE" help:"Write the join token to this new file, readable only by you, instead of printing it."`
-	Prepared bool          `alone:"" help:"Add a node that already has its files from \"authd init --files\". Requires --id, and prints no join command."`
+	Address       string        `arg:"" help:"IP address or host name at which the other nodes reach the new machine."`
+	ID            string        `with:"preconfigured," name:"id" placeholder:"NAME" help:"ID of the new node (default: the next in sequence, such as node-2)."`
+	APIHosts      []string      `placeholder:"IP|NAME" help:"Comma-separated IP addresses or host names of the node's API, if they differ from ADDRESS."`
+	NonVoter      bool          `help:"Add the node as a permanent nonvoter that only serves DNS."`
+	TTL           time.Duration `default:"1h" help:"Lifetime of the join token (default: ${default})."`
+	Save          string        `placeholder:"FILE" help:"Write the join token to this new file, readable only by you, instead of printing it."`
+	Preconfigured bool          `alone:"" help:"Add a node that already has its files from \"authd init --output-dir\". Requires --id, and prints no join command."`
 }
 
 func (nodeAddCmd) Help() string {
@@ -207,16 +207,16 @@ copy the file kek from a node to the new machine yourself.
 To replace a lost node, remove it and add a new one. For an existing member, the join command renews
 its certificate. If clients reach the node's API at addresses other than ADDRESS, specify them:
 
-    authd node add 192.0.2.12 --api 10.0.0.12
+    authd node add 192.0.2.12 --api-hosts 10.0.0.12
 `
 }
 
 func (c *nodeAddCmd) Run(s *session) error {
-	if c.Prepared {
+	if c.Preconfigured {
 		return c.addPreparedNode(s)
 	}
 	var invitation api.CreatedInvitation
-	body := api.InviteNodeRequest{NodeID: c.ID, NodeAddress: c.Address, NonVoter: c.NoVote, APIHosts: c.API, TTL: c.Life.String()}
+	body := api.InviteNodeRequest{NodeID: c.ID, NodeAddress: c.Address, NonVoter: c.NonVoter, APIHosts: c.APIHosts, TTL: c.TTL.String()}
 	invite := func() (string, error) {
 		var err error
 		invitation, err = s.api.InviteNode(s.Ctx, body)
@@ -239,7 +239,7 @@ func (c *nodeAddCmd) Run(s *session) error {
 
 func (c *nodeAddCmd) addPreparedNode(s *session) error {
 	if c.ID == "" {
-		return cmdenv.Usagef("--prepared needs --id, the name in the node's files")
+		return cmdenv.Usagef("--preconfigured needs --id, the name in the node's files")
 	}
 	reply, err := s.api.AddNode(s.Ctx, api.AddNodeRequest{NodeID: c.ID, PeerAddress: c.Address})
 	if err != nil {
@@ -253,12 +253,12 @@ func (c *nodeAddCmd) printJoinCommand(w io.Writer, invitation *api.CreatedInvita
 		fmt.Fprintf(w, "%s is a member already. This gives it a new certificate. If its disk was lost, first type: authd node delete %[1]s\n", invitation.NodeID)
 	}
 	line := "authd join " + node.TrimDefaultPeerPort(invitation.JoinAddress) + " "
-	validity := pluralize(int(c.Life.Minutes()), "minute")
+	validity := pluralize(int(c.TTL.Minutes()), "minute")
 	switch {
-	case c.Life == time.Hour:
+	case c.TTL == time.Hour:
 		validity = "an hour"
-	case c.Life < time.Minute:
-		validity = pluralize(int(c.Life.Seconds()), "second")
+	case c.TTL < time.Minute:
+		validity = pluralize(int(c.TTL.Seconds()), "second")
 	}
 	if invitation.IncludesKEK {
 		fmt.Fprintf(w, "Type this there within %s. Until then, the line is as secret as all private keys:\n  %s%s\n", validity, line, secret)

@@ -33,9 +33,9 @@ func TestJoinCommandStatesValidity(t *testing.T) {
 		time.Hour:        "within an hour",
 	} {
 		var out strings.Builder
-		(&nodeAddCmd{Life: life}).printJoinCommand(&out, &api.CreatedInvitation{}, "secret")
+		(&nodeAddCmd{TTL: life}).printJoinCommand(&out, &api.CreatedInvitation{}, "secret")
 		if !strings.Contains(out.String(), want) {
-			t.Errorf("printJoinCommand with --life %v printed %q, want %q in it", life, &out, want)
+			t.Errorf("printJoinCommand with --ttl %v printed %q, want %q in it", life, &out, want)
 		}
 	}
 }

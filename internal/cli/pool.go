@@ -38,36 +38,36 @@ immediately and requires no action from customers.
 }
 
 type poolSetCmd struct {
-	Pool          string            `arg:"" help:"Pool ID, consisting of a-z, 0-9 and hyphens."`
-	Vendor        string            `placeholder:"VENDOR" help:"Apply a mail vendor's preset for SPF, the bounce host's MX records, the algorithm and the emergency wait. Other flags override the preset. If the pool also has other senders, specify --spf and --mx too. To return to your own mail servers, use none with their --spf and --mx."`
-	Region        string            `with:"vendor" placeholder:"REGION" help:"With --vendor, the region of your vendor account, such as eu-central-1."`
-	SPF           []string          `name:"spf" placeholder:"MECHANISM" help:"Replace all SPF mechanisms with these, such as ip4:192.0.2.0/24 or include:amazonses.com."`
-	AddSPF        []string          `name:"add-spf" placeholder:"MECHANISM" help:"Add these SPF mechanisms."`
-	RemoveSPF     []string          `name:"remove-spf" placeholder:"MECHANISM" help:"Remove these SPF mechanisms."`
-	SPFAll        *string           `name:"spf-all" placeholder:"ALL" help:"Final SPF mechanism: ~all or -all."`
-	MX            []string          `name:"mx" sep:"none" placeholder:"'PREFERENCE HOST'" help:"Mail servers that receive bounces, such as '10 mx1.p-dns.test.'."`
-	ClickA        []string          `name:"click-a" xor:"click-a" placeholder:"ADDRESS" help:"IPv4 addresses of the tracking host. Many clients use only the lowest address."`
-	ClickAAAA     []string          `name:"click-aaaa" xor:"click-aaaa" placeholder:"ADDRESS" help:"IPv6 addresses of the tracking host."`
-	ClickCNAME    *string           `name:"click-cname" xor:"click-a,click-aaaa" placeholder:"NAME" help:"CNAME target of the tracking host, instead of addresses."`
-	CAA           []string          `name:"caa" sep:"none" placeholder:"CA" help:"CAs that may issue certificates for tracking hosts, such as letsencrypt.org. They override customers' own CAA records for those hosts. An empty value removes the CAA records."`
-	DMARC         *string           `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the pool's delegated domains. An empty value removes it, so that the parent domain's policy applies."`
-	Algorithm     []string          `placeholder:"NAME" help:"DKIM key algorithms: rsa2048, ed25519, or both separated by a comma."`
-	Period        *string           `placeholder:"DURATION" help:"Interval between key rotations, such as 2160h."`
-	EmergencyWait *string           `name:"emergency-wait" placeholder:"DURATION" help:"Maximum time that a compromised key stays valid while signers fetch its replacement (default: 10m)."`
-	Delay         map[string]string `placeholder:"NAME=DURATION" help:"Other key rotation delays, such as activation_margin=24h. \"authd pool show POOL -o json\" lists their names under dkim."`
-	Label         map[string]string `placeholder:"NAME=VALUE" help:"Replace all labels with these."`
-	Delegated     *bool             `negatable:"" help:"Add new domains in delegated mode, in which the customer delegates a subdomain such as send.customer.example, instead of CNAME mode."`
-	Wildcard      *bool             `negatable:"" help:"Ask all customers in CNAME mode to add *._domainkey too, for mail vendors that choose their own selectors. Postmark pools always do this."`
-	Selector      *string           `placeholder:"PATTERN" help:"DKIM selector pattern for new domains in CNAME mode, such as mailer{n}, where {n} is the slot number."`
-	Bounce        *string           `placeholder:"NAME" help:"Name of the bounce host for new domains in CNAME mode."`
-	Click         *string           `placeholder:"NAME" help:"Name of the tracking host for new domains in CNAME mode."`
-	Replies       *string           `placeholder:"HOST" help:"Mail host that receives replies to mail from delegated domains. An empty value selects the hosts in --mx, except those of a mail vendor."`
-	AlsoSigns     *string           `placeholder:"DOMAIN" help:"Domain of your own that also signs all of the pool's mail, so that you receive complaints. An empty value disables the additional signature."`
-	Tenants       *string           `placeholder:"ID,..." help:"Restrict the pool to these tenants. An empty value allows all tenants."`
-	AddTenant     string            `alone:"" with:"remove-tenant," placeholder:"ID" help:"Allow another tenant to use a restricted pool."`
-	RemoveTenant  string            `alone:"" with:"add-tenant," placeholder:"ID" help:"Stop a tenant from adding domains to the pool. Its existing domains remain."`
-	KeepPending   *bool             `negatable:"" help:"Keep pending domains indefinitely, instead of deleting them after 14 days. Requires --tenants."`
-	File          string            `alone:"" placeholder:"FILE" help:"Read the entire pool from this JSON file instead of from flags. Use - for standard input."`
+	Pool                   string            `arg:"" help:"Pool ID, consisting of a-z, 0-9 and hyphens."`
+	Vendor                 string            `placeholder:"VENDOR" help:"Apply a mail vendor's preset for SPF, the bounce host's MX records, the algorithm and the emergency wait. Other flags override the preset. If the pool also has other senders, specify --spf and --mx too. To return to your own mail servers, use none with their --spf and --mx."`
+	Region                 string            `with:"vendor" placeholder:"REGION" help:"With --vendor, the region of your vendor account, such as eu-central-1."`
+	SPF                    []string          `name:"spf" placeholder:"MECHANISM" help:"Replace all SPF mechanisms with these, such as ip4:192.0.2.0/24 or include:amazonses.com."`
+	AddSPF                 []string          `name:"add-spf" placeholder:"MECHANISM" help:"Add these SPF mechanisms."`
+	RemoveSPF              []string          `name:"remove-spf" placeholder:"MECHANISM" help:"Remove these SPF mechanisms."`
+	SPFAll                 *string           `name:"spf-all" placeholder:"ALL" help:"Final SPF mechanism: ~all or -all."`
+	MX                     []string          `name:"mx" sep:"none" placeholder:"'PREFERENCE HOST'" help:"Mail servers that receive bounces, such as '10 mx1.p-dns.test.'."`
+	TrackingA              []string          `xor:"tracking-a" placeholder:"ADDRESS" help:"IPv4 addresses of the tracking host. Many clients use only the lowest address."`
+	TrackingAAAA           []string          `xor:"tracking-aaaa" placeholder:"ADDRESS" help:"IPv6 addresses of the tracking host."`
+	TrackingCNAME          *string           `xor:"tracking-a,tracking-aaaa" placeholder:"NAME" help:"CNAME target of the tracking host, instead of addresses."`
+	CAA                    []string          `name:"caa" sep:"none" placeholder:"CA" help:"CAs that may issue certificates for tracking hosts, such as letsencrypt.org. They override customers' own CAA records for those hosts. An empty value removes the CAA records."`
+	DMARCPolicy            *string           `placeholder:"POLICY" help:"DMARC policy of the pool's delegated domains. An empty value removes it, so that the parent domain's policy applies."`
+	Algorithm              []string          `placeholder:"NAME" help:"DKIM key algorithms: rsa2048, ed25519, or both separated by a comma."`
+	RotationPeriod         *string           `placeholder:"DURATION" help:"Interval between key rotations, such as 2160h."`
+	EmergencyRevokeTimeout *string           `placeholder:"DURATION" help:"Maximum time that a compromised key stays valid while signers fetch its replacement (default: 10m)."`
+	KeyTiming              map[string]string `placeholder:"NAME=DURATION" help:"Other key rotation delays, such as activation_margin=24h. \"authd pool show POOL -o json\" lists their names under dkim."`
+	Label                  map[string]string `placeholder:"NAME=VALUE" help:"Replace all labels with these."`
+	PrefersDelegation      *bool             `negatable:"" help:"Add new domains in delegated mode, in which the customer delegates a subdomain such as send.customer.example, instead of CNAME mode."`
+	RequiresDKIMWildcard   *bool             `negatable:"" help:"Ask all customers in CNAME mode to add *._domainkey too, for mail vendors that choose their own selectors. Postmark pools always do this."`
+	SelectorPattern        *string           `placeholder:"PATTERN" help:"DKIM selector pattern for new domains in CNAME mode, such as mailer{n}, where {n} is the slot number."`
+	BounceLabel            *string           `placeholder:"NAME" help:"Name of the bounce host for new domains in CNAME mode."`
+	TrackingLabel          *string           `placeholder:"NAME" help:"Name of the tracking host for new domains in CNAME mode."`
+	ReplyHost              *string           `placeholder:"HOST" help:"Mail host that receives replies to mail from delegated domains. An empty value selects the hosts in --mx, except those of a mail vendor."`
+	CosigningDomain        *string           `placeholder:"DOMAIN" help:"Domain of your own that also signs all of the pool's mail, so that you receive complaints. An empty value disables the additional signature."`
+	Tenants                *string           `placeholder:"ID,..." help:"Restrict the pool to these tenants. An empty value allows all tenants."`
+	AddTenant              string            `alone:"" with:"remove-tenant," placeholder:"ID" help:"Allow another tenant to use a restricted pool."`
+	RemoveTenant           string            `alone:"" with:"add-tenant," placeholder:"ID" help:"Stop a tenant from adding domains to the pool. Its existing domains remain."`
+	KeepPending            *bool             `negatable:"" help:"Keep pending domains indefinitely, instead of deleting them after 14 days. Requires --tenants."`
+	File                   string            `alone:"" placeholder:"FILE" help:"Read the entire pool from this JSON file instead of from flags. Use - for standard input."`
 }
 
 func (poolSetCmd) Help() string {
@@ -86,9 +86,9 @@ Examples:
 
     authd pool set default --spf ip4:192.0.2.0/24 --spf ip6:2001:db8:25::/48 --mx "10 mx1.p-dns.test."
     authd pool set default --add-spf ip4:198.51.100.0/24
-    authd pool set default --click-cname edge.p-dns.test.
+    authd pool set default --tracking-cname edge.p-dns.test.
     authd pool set default --caa "letsencrypt.org; accounturi=https://acme-v02.api.letsencrypt.org/acme/acct/1"
-    authd pool set bulk --period 720h --algorithm rsa2048,ed25519
+    authd pool set bulk --rotation-period 720h --algorithm rsa2048,ed25519
     authd pool set ses --vendor ses --region eu-central-1 --tenants acme,zeta
     authd pool set dedicated --tenants acme,zeta
     authd pool set dedicated --add-tenant hooli
@@ -211,16 +211,16 @@ func (c *poolSetCmd) applyFlags(p *api.PoolSpec) error {
 			p.MX = append(p.MX, api.MX{Preference: uint16(n), Host: strings.TrimSpace(host)})
 		}
 	}
-	if c.ClickA != nil {
-		p.Tracking.A = dropEmpty(c.ClickA)
+	if c.TrackingA != nil {
+		p.Tracking.A = dropEmpty(c.TrackingA)
 		p.Tracking.CNAME = ""
 	}
-	if c.ClickAAAA != nil {
-		p.Tracking.AAAA = dropEmpty(c.ClickAAAA)
+	if c.TrackingAAAA != nil {
+		p.Tracking.AAAA = dropEmpty(c.TrackingAAAA)
 		p.Tracking.CNAME = ""
 	}
-	if c.ClickCNAME != nil {
-		p.Tracking.CNAME = *c.ClickCNAME
+	if c.TrackingCNAME != nil {
+		p.Tracking.CNAME = *c.TrackingCNAME
 		if p.Tracking.CNAME != "" {
 			p.Tracking.A, p.Tracking.AAAA = nil, nil
 		}
@@ -234,27 +234,27 @@ func (c *poolSetCmd) applyFlags(p *api.PoolSpec) error {
 	if c.Label != nil {
 		p.Labels = c.Label
 	}
-	if c.Delegated != nil {
-		p.PrefersDelegation = *c.Delegated
+	if c.PrefersDelegation != nil {
+		p.PrefersDelegation = *c.PrefersDelegation
 	}
-	if c.Wildcard != nil {
-		if !*c.Wildcard && mailvendor.HasOwnKeys(p.Vendor) {
-			return cmdenv.Usagef("--no-wildcard: %s finds its key only through *._domainkey: to stop asking for it, change --vendor", p.Vendor)
+	if c.RequiresDKIMWildcard != nil {
+		if !*c.RequiresDKIMWildcard && mailvendor.HasOwnKeys(p.Vendor) {
+			return cmdenv.Usagef("--no-requires-dkim-wildcard: %s finds its key only through *._domainkey: to stop asking for it, change --vendor", p.Vendor)
 		}
-		p.RequiresDKIMWildcard = *c.Wildcard
+		p.RequiresDKIMWildcard = *c.RequiresDKIMWildcard
 	}
 	for _, field := range []struct{ src, dst *string }{
-		{c.SPFAll, &p.SPFAll}, {c.DMARC, &p.DMARCPolicy}, {c.Period, &p.DKIM.RotationPeriod}, {c.EmergencyWait, &p.DKIM.EmergencyRevokeTimeout},
-		{c.Selector, &p.CNAMELabelPatterns.DKIM}, {c.Bounce, &p.CNAMELabelPatterns.Bounce}, {c.Click, &p.CNAMELabelPatterns.Tracking}, {c.AlsoSigns, &p.CosigningDomain}, {c.Replies, &p.ReplyHost},
+		{c.SPFAll, &p.SPFAll}, {c.DMARCPolicy, &p.DMARCPolicy}, {c.RotationPeriod, &p.DKIM.RotationPeriod}, {c.EmergencyRevokeTimeout, &p.DKIM.EmergencyRevokeTimeout},
+		{c.SelectorPattern, &p.CNAMELabelPatterns.DKIM}, {c.BounceLabel, &p.CNAMELabelPatterns.Bounce}, {c.TrackingLabel, &p.CNAMELabelPatterns.Tracking}, {c.CosigningDomain, &p.CosigningDomain}, {c.ReplyHost, &p.ReplyHost},
 	} {
 		if field.src != nil {
 			*field.dst = *field.src
 		}
 	}
 	delays := p.DKIM.DurationFields()
-	for name, value := range c.Delay {
+	for name, value := range c.KeyTiming {
 		if delays[name] == nil {
-			return cmdenv.Usagef("--delay: %q is none of %s", name, strings.Join(slices.Sorted(maps.Keys(delays)), ", "))
+			return cmdenv.Usagef("--key-timing: %q is none of %s", name, strings.Join(slices.Sorted(maps.Keys(delays)), ", "))
 		}
 		*delays[name] = value
 	}

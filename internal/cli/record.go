@@ -76,13 +76,13 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 }
 
 type recordListCmd struct {
-	Name   string `arg:"" help:"Platform zone, domain name or domain ID."`
-	Served bool   `help:"List all served records, including those that authd manages."`
+	Name             string `arg:"" help:"Platform zone, domain name or domain ID."`
+	IncludeGenerated bool   `help:"List all served records, including those that authd manages."`
 }
 
 func (recordListCmd) Help() string {
 	return `    authd record list p-dns.test
-    authd record list send.customer.example --served
+    authd record list send.customer.example --include-generated
 `
 }
 
@@ -98,7 +98,7 @@ func (c *recordListCmd) Run(s *session) error {
 		return fmt.Errorf("%s is neither a platform zone nor a domain, but a name in %s: authd record list %s", truncateInput(c.Name), loc.zoneOrDomainRef, loc.zoneOrDomainRef)
 	}
 	list := s.api.Records
-	if c.Served {
+	if c.IncludeGenerated {
 		list = s.api.ServedRecords
 	}
 	records, err := list(s.Ctx, loc.RecordOwner)
@@ -122,11 +122,11 @@ func printRecord(w io.Writer, name, recordType string, ttl uint32, values []stri
 }
 
 type recordSetCmd struct {
-	Name   string   `arg:"" help:"Fully qualified record name, such as mx1.p-dns.test or www.send.customer.example."`
-	Type   string   `arg:"" help:"Record type, such as TXT or CAA."`
-	Values []string `arg:"" help:"Values in zone file format. Domain names must end with a dot."`
-	TTL    uint32   `name:"ttl" placeholder:"SECONDS" help:"TTL in seconds, from 60 to 86400."`
-	Only   bool     `help:"Also remove records of other types at this name, for example to replace addresses with a CNAME."`
+	Name            string   `arg:"" help:"Fully qualified record name, such as mx1.p-dns.test or www.send.customer.example."`
+	Type            string   `arg:"" help:"Record type, such as TXT or CAA."`
+	Values          []string `arg:"" help:"Values in zone file format. Domain names must end with a dot."`
+	TTL             uint32   `name:"ttl" placeholder:"SECONDS" help:"TTL in seconds, from 60 to 86400."`
+	ReplaceAllTypes bool     `help:"Also remove records of other types at this name, for example to replace addresses with a CNAME."`
 }
 
 func (recordSetCmd) Help() string {
@@ -135,7 +135,7 @@ func (recordSetCmd) Help() string {
 to 3600 seconds, to match its SPF record.
 
     authd record set mx1.p-dns.test A 192.0.2.25
-    authd record set www.p-dns.test CNAME cdn.example. --only
+    authd record set www.p-dns.test CNAME cdn.example. --replace-all-types
     authd record set send.customer.example TXT "site-verification=123"
     authd record set default._bimi.send.customer.example TXT "v=BIMI1; l=https://customer.example/logo.svg"
 `
@@ -153,7 +153,7 @@ func (c *recordSetCmd) Run(s *session) error {
 		spec.TTL = defaultZoneRecordTTL
 	}
 	var options []api.RequestOption
-	if c.Only {
+	if c.ReplaceAllTypes {
 		options = append(options, api.ReplaceAllTypes())
 	}
 	rrset, err := s.api.SetRecord(s.Ctx, loc.RecordOwner, loc.relativeName, c.Type, spec, options...)

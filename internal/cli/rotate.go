@@ -19,18 +19,18 @@ type rotateKeysCmd struct {
 	Pool    string   `xor:"scope" placeholder:"ID" help:"Rotate all domains in this pool."`
 	All     bool     `xor:"scope" help:"Rotate all domains. Requires the admin scope."`
 
-	Back   bool   `alone:"" help:"Roll back the last rotation of one domain, so that the previous key signs again."`
-	From   string `with:"back," placeholder:"SELECTOR" help:"For a single domain, proceed only if this selector is still active. Otherwise, nothing changes."`
-	Reason string `with:"back," help:"Reason to record in the audit log for each domain. Required with --emergency."`
+	Rollback         bool   `alone:"" help:"Roll back the last rotation of one domain, so that the previous key signs again."`
+	ExpectedSelector string `with:"rollback," placeholder:"SELECTOR" help:"For a single domain, proceed only if this selector is still active. Otherwise, nothing changes."`
+	Reason           string `with:"rollback," help:"Reason to record in the audit log for each domain. Required with --emergency."`
 
-	Emergency   bool             `help:"Replace a compromised key. The next key signs as soon as it is ready."`
-	Compromised string           `with:"emergency,drill" placeholder:"key|store" help:"With --emergency, the extent of the compromise: key for the active keys, or store for all keys, in which case new keys are generated first (default: key)."`
-	Old         api.OldKeyAction `with:"emergency,drill" placeholder:"retire|revoke|revoke_when_switched" help:"With --emergency, when to revoke the old key (default: revoke_when_switched)."`
-	Drill       bool             `help:"Rehearse an emergency rotation without revoking any key."`
+	Emergency       bool             `help:"Replace a compromised key. The next key signs as soon as it is ready."`
+	CompromiseScope string           `with:"emergency,drill" placeholder:"active_key|all_keys" help:"With --emergency, the extent of the compromise: active_key, or all_keys, in which case new keys are generated first (default: active_key)."`
+	OldKeyAction    api.OldKeyAction `with:"emergency,drill" placeholder:"retire|revoke|revoke_when_switched" help:"With --emergency, when to revoke the old key (default: revoke_when_switched)."`
+	Drill           bool             `help:"Rehearse an emergency rotation without revoking any key."`
 
-	Canary []int         `placeholder:"PERCENT,…" help:"Rotate in stages, given as cumulative percentages of the domains up to 100, such as 1,10,100."`
-	Pause  time.Duration `with:"canary" help:"Time to wait between stages (default: until you run \"authd rotation resume\")."`
-	Follow *bool         `negatable:"" help:"Show progress until the rotation finishes or pauses (default: enabled on a terminal)."`
+	CanaryPercentages  []int         `placeholder:"PERCENT,…" help:"Rotate in stages, given as cumulative percentages of the domains up to 100, such as 1,10,100."`
+	PauseBetweenStages time.Duration `with:"canary-percentages" help:"Time to wait between stages (default: until you run \"authd rotation resume\")."`
+	Follow             *bool         `negatable:"" help:"Show progress until the rotation finishes or pauses (default: enabled on a terminal)."`
 }
 
 func (rotateKeysCmd) Help() string {
@@ -38,20 +38,20 @@ func (rotateKeysCmd) Help() string {
 Customers do not need to act.
 
     authd key rotate send.customer.example
-    authd key rotate send.customer.example --back --reason "the new signers are not ready"
+    authd key rotate send.customer.example --rollback --reason "the new signers are not ready"
     authd key rotate --tenant acme
-    authd key rotate --pool default --canary 1,10,100 --pause 1h --reason "quarterly"
+    authd key rotate --pool default --canary-percentages 1,10,100 --pause-between-stages 1h --reason "quarterly"
 
-You can use --back for 24 hours after a rotation, unless the pool sets a different rollback window.
+You can use --rollback for 24 hours after a rotation, unless the pool sets a different rollback window.
 A revoked key never signs again.
 
-A bulk rotation continues after you press Ctrl-C. With --canary, it pauses after each stage, for the
-duration of --pause or until you run "authd rotation resume ID". Suspended tenants are skipped,
-except in an emergency. To roll back a bulk rotation, run "authd rotation abort ID --back".
+A bulk rotation continues after you press Ctrl-C. With --canary-percentages, it pauses after each stage, for the
+duration of --pause-between-stages or until you run "authd rotation resume ID". Suspended tenants are skipped,
+except in an emergency. To roll back a bulk rotation, run "authd rotation abort ID --rollback".
 
 If a key is compromised, use --emergency. The next key signs as soon as all receivers can see it.
 The output shows when that will be, which mail is at risk, and how long caches may hold the old key.
-Use --old to choose when the old key is revoked:
+Use --old-key-action to choose when the old key is revoked:
 
     revoke_when_switched
         When all signers have the new key, or at the latest after the pool's
@@ -63,9 +63,9 @@ Use --old to choose when the old key is revoked:
 
 With the first two options, some mail in transit fails DKIM verification.
 
-    authd key rotate send.customer.example --emergency --old revoke --reason "private key was in a public bucket"
+    authd key rotate send.customer.example --emergency --old-key-action revoke --reason "private key was in a public bucket"
     authd key rotate --tenant acme --emergency --reason "signer's disk was stolen"
-    authd key rotate --all --emergency --compromised store --old revoke --reason "a backup was public"
+    authd key rotate --all --emergency --compromise-scope all_keys --old-key-action revoke --reason "a backup was public"
 `
 }
 
@@ -74,15 +74,15 @@ func (c *rotateKeysCmd) Run(s *session) error {
 	if hasScope == (len(c.Domains) > 0) {
 		return cmdenv.Usagef("say whose keys: name domains, or give --tenant, --pool or --all")
 	}
-	isSingle := len(c.Domains) == 1 && !c.Drill && len(c.Canary) == 0
+	isSingle := len(c.Domains) == 1 && !c.Drill && len(c.CanaryPercentages) == 0
 	switch {
-	case c.Back && !isSingle:
-		return cmdenv.Usagef("--back is for one domain. authd rotation list shows rotations of many; authd rotation abort ID --back undoes one")
-	case c.From != "" && !isSingle:
-		return cmdenv.Usagef("--from is for one domain")
+	case c.Rollback && !isSingle:
+		return cmdenv.Usagef("--rollback is for one domain. authd rotation list shows rotations of many; authd rotation abort ID --rollback undoes one")
+	case c.ExpectedSelector != "" && !isSingle:
+		return cmdenv.Usagef("--expected-selector is for one domain")
 	case c.Follow != nil && isSingle:
 		return cmdenv.Usagef("--follow is for rotations of several domains: one domain is done at once")
-	case c.Back:
+	case c.Rollback:
 		return c.rollBackDomain(s)
 	case isSingle:
 		return c.rotateDomain(s)
@@ -92,7 +92,7 @@ func (c *rotateKeysCmd) Run(s *session) error {
 
 // rollBackDomain reactivates the previous key of a single domain.
 func (c *rotateKeysCmd) rollBackDomain(s *session) error {
-	d, err := s.api.RollBackKey(s.Ctx, c.Domains[0], api.RollBackKeyRequest{ExpectedSelector: c.From, Reason: c.Reason})
+	d, err := s.api.RollBackKey(s.Ctx, c.Domains[0], api.RollBackKeyRequest{ExpectedSelector: c.ExpectedSelector, Reason: c.Reason})
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (c *rotateKeysCmd) rollBackDomain(s *session) error {
 
 // rotateDomain rotates the keys of a single domain immediately.
 func (c *rotateKeysCmd) rotateDomain(s *session) error {
-	rotated, err := s.api.RotateKey(s.Ctx, c.Domains[0], api.RotateRequest{ExpectedSelector: c.From, Reason: c.Reason, Emergency: c.Emergency, OldKeyAction: c.Old, CompromiseScope: c.Compromised})
+	rotated, err := s.api.RotateKey(s.Ctx, c.Domains[0], api.RotateRequest{ExpectedSelector: c.ExpectedSelector, Reason: c.Reason, Emergency: c.Emergency, OldKeyAction: c.OldKeyAction, CompromiseScope: c.CompromiseScope})
 	if err != nil {
 		return explainStandbyNotReady(err)
 	}
@@ -142,10 +142,10 @@ func explainStandbyNotReady(err error) error {
 func (c *rotateKeysCmd) startBulkRotation(s *session) error {
 	body := api.StartRotationRequest{
 		Scope:     api.RotationScope{Tenant: c.Tenant, Pool: c.Pool, Domains: c.Domains, All: c.All},
-		Emergency: c.Emergency, OldKeyAction: c.Old, CompromiseScope: c.Compromised, IsDrill: c.Drill, CanaryPercentages: c.Canary, Reason: c.Reason,
+		Emergency: c.Emergency, OldKeyAction: c.OldKeyAction, CompromiseScope: c.CompromiseScope, IsDrill: c.Drill, CanaryPercentages: c.CanaryPercentages, Reason: c.Reason,
 	}
-	if c.Pause != 0 {
-		body.PauseBetweenStages = c.Pause.String()
+	if c.PauseBetweenStages != 0 {
+		body.PauseBetweenStages = c.PauseBetweenStages.String()
 	}
 	r, err := s.api.StartRotation(s.Ctx, body)
 	if err != nil {

@@ -42,7 +42,7 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 		t.Fatalf("state of send.lost.example = %s, want lost", got)
 	}
 	run := startAPI(t, fixture)
-	run(ExitOK, "rotate", "--tenant", "acme", "--canary", "50,100", "--pause", "1m", "--reason", "a test")
+	run(ExitOK, "rotate", "--tenant", "acme", "--canary-percentages", "50,100", "--pause-between-stages", "1m", "--reason", "a test")
 	var id state.ID
 	for range 10 { // simulate the leader's rotation job
 		for _, id = range fixture.State().Rotations().DueIDs(fixture.ClusterTime) {

@@ -27,7 +27,7 @@ control it.
 
     authd rotate --tenant acme
     authd rotation list
-    authd rotation abort k4vq2m5zr3w7ndax6ehtbc2yfi --back
+    authd rotation abort k4vq2m5zr3w7ndax6ehtbc2yfi --rollback
 `
 }
 
@@ -277,12 +277,12 @@ func (bulkRotationAbortCmd) Help() string {
 	return `No more domains start to rotate. Domains that are already waiting for their next key still switch to
 it.
 
-With --back, each domain's previous key signs again. This also works after the rotation has
+With --rollback, each domain's previous key signs again. This also works after the rotation has
 finished, within the pool's rollback window (24 hours by default). Keys that were revoked, or
 compromised with the entire key store, never sign again.
 
     authd rotation abort k4vq2m5zr3w7ndax6ehtbc2yfi --reason "signers of acme do not follow"
-    authd rotation abort k4vq2m5zr3w7ndax6ehtbc2yfi --back --reason "signers of acme do not follow"
+    authd rotation abort k4vq2m5zr3w7ndax6ehtbc2yfi --rollback --reason "signers of acme do not follow"
 `
 }
 

@@ -27,7 +27,7 @@ func (nameServerCmd) Help() string {
 server that runs other software and receives the zones by zone transfer.
 
     authd nameserver set ns1 192.0.2.53 2001:db8::53
-    authd nameserver set backup1 203.0.113.53 --for knot
+    authd nameserver set backup1 203.0.113.53 --software knot
 `
 }
 
@@ -46,13 +46,13 @@ func requireSecondaryName(name string) error {
 }
 
 type nameServerSetCmd struct {
-	Name      string   `arg:"" help:"Server name. ns1 to ns99 refer to the nodes. Any other name defines a secondary: backup1 becomes backup1.p-dns.test in the platform zone p-dns.test."`
-	Addresses []string `arg:"" help:"Public IPv4 and IPv6 addresses of the server."`
-	Force     bool     `help:"For ns1 to ns99, accept addresses at which authd does not answer yet."`
-	For       string   `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns" default:"all" help:"Name server software for which to print the secondary's configuration: ${enum}."`
-	Delegated bool     `help:"Also transfer the zones of delegated domains to the secondary. This cannot be changed while the secondary is in the NS records."`
-	Signs     *bool    `negatable:"" help:"Make this the signing secondary: it signs the platform zones with DNSSEC, and the other secondaries transfer them from it."`
-	Notify    []string `placeholder:"ADDRESS" sep:"none" help:"Comma-separated addresses to which NOTIFY messages are sent. An empty value restores the default, the secondary's public addresses."`
+	Name                 string   `arg:"" help:"Server name. ns1 to ns99 refer to the nodes. Any other name defines a secondary: backup1 becomes backup1.p-dns.test in the platform zone p-dns.test."`
+	Addresses            []string `arg:"" help:"Public IPv4 and IPv6 addresses of the server."`
+	Force                bool     `help:"For ns1 to ns99, accept addresses at which authd does not answer yet."`
+	Software             string   `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns" default:"all" help:"Name server software for which to print the secondary's configuration: ${enum}."`
+	ServesDelegatedZones bool     `help:"Also transfer the zones of delegated domains to the secondary. This cannot be changed while the secondary is in the NS records."`
+	SignsZones           *bool    `negatable:"" help:"Make this the signing secondary: it signs the platform zones with DNSSEC, and the other secondaries transfer them from it."`
+	NotifyAddresses      []string `placeholder:"ADDRESS" sep:"none" help:"Comma-separated addresses to which NOTIFY messages are sent. An empty value restores the default, the secondary's public addresses."`
 }
 
 func (nameServerSetCmd) Help() string {
@@ -69,21 +69,21 @@ so customers' CNAMEs resolve even if all nodes fail (see docs/secondaries.md). T
 generates a TSIG key for the secondary and prints its configuration. If you change its addresses,
 the new ones are published once it serves all platform zones there.
 
-    authd nameserver set backup1 203.0.113.53 2001:db8:1::53 --for knot
+    authd nameserver set backup1 203.0.113.53 2001:db8:1::53 --software knot
 
-With --delegated, the secondary also serves the zones of delegated domains, so they too resolve
+With --serves-delegated-zones, the secondary also serves the zones of delegated domains, so they too resolve
 while all nodes are down. New zones are added automatically. This is supported for knot, bind and
 powerdns.
 
-    authd nameserver set backup2 198.51.100.53 --delegated --for knot
+    authd nameserver set backup2 198.51.100.53 --serves-delegated-zones --software knot
 
-With --notify, NOTIFY messages go to a different address. Many DNS providers have a dedicated server
+With --notify-addresses, NOTIFY messages go to a different address. Many DNS providers have a dedicated server
 for them.
 
-    authd nameserver set company1 198.51.100.53 --notify 203.0.113.99
-    authd nameserver set company1 198.51.100.53 --notify ""
+    authd nameserver set company1 198.51.100.53 --notify-addresses 203.0.113.99
+    authd nameserver set company1 198.51.100.53 --notify-addresses ""
 
-With --signs, the secondary signs the platform zones with DNSSEC. See docs/dnssec.md for the order
+With --signs-zones, the secondary signs the platform zones with DNSSEC. See docs/dnssec.md for the order
 of steps to enable and disable signing.
 `
 }
@@ -95,8 +95,8 @@ func (c *nameServerSetCmd) Run(s *session) error {
 		}
 		return c.setSecondary(s)
 	}
-	if c.Delegated || c.Signs != nil || c.Notify != nil || c.For != "all" {
-		return cmdenv.Usagef("%s is a name of the nodes: --for, --delegated, --signs and --notify are for secondaries, which have other names", c.Name)
+	if c.ServesDelegatedZones || c.SignsZones != nil || c.NotifyAddresses != nil || c.Software != "all" {
+		return cmdenv.Usagef("%s is a name of the nodes: --software, --serves-delegated-zones, --signs-zones and --notify-addresses are for secondaries, which have other names", c.Name)
 	}
 	return c.setOwnNameServer(s)
 }
@@ -118,7 +118,7 @@ func (c *nameServerSetCmd) setOwnNameServer(s *session) error {
 	reminder := ""
 	changed := !sameAddresses(before.Addresses, after.Addresses)
 	if cluster, err := s.api.Cluster(s.Ctx); err == nil && changed && cluster.Settings.HiddenPrimaries != nil && *cluster.Settings.HiddenPrimaries {
-		reminder = "\nThe nodes are hidden, so the registrar needs nothing. Secondaries copy from there: authd nameserver show NAME --for all prints their new configuration"
+		reminder = "\nThe nodes are hidden, so the registrar needs nothing. Secondaries copy from there: authd nameserver show NAME --software all prints their new configuration"
 	} else if changed && len(after.Hostnames) > 0 {
 		reminder = "\nYour registrar or DNS provider has these addresses too: change them there. authd zone show says what to enter"
 	}
@@ -133,19 +133,19 @@ func sameAddresses(a, b []string) bool {
 // nil, so that the server keeps their values.
 func (c *nameServerSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err error) {
 	secondarySpec.Addresses = c.Addresses
-	secondarySpec.SignsZones = c.Signs
-	wanted := api.SecondaryConfig{SignsZones: c.Signs != nil && *c.Signs}
-	if c.Delegated {
-		secondarySpec.ServesDelegatedZones = &c.Delegated
+	secondarySpec.SignsZones = c.SignsZones
+	wanted := api.SecondaryConfig{SignsZones: c.SignsZones != nil && *c.SignsZones}
+	if c.ServesDelegatedZones {
+		secondarySpec.ServesDelegatedZones = &c.ServesDelegatedZones
 		wanted.CatalogZone = "needed"
 	}
-	if c.For != "all" {
-		if err := wanted.CheckSoftware(c.For); err != nil {
+	if c.Software != "all" {
+		if err := wanted.CheckSoftware(c.Software); err != nil {
 			return secondarySpec, err
 		}
 	}
-	if c.Notify != nil {
-		secondarySpec.NotifyAddresses = new(strings.FieldsFunc(strings.Join(c.Notify, ","), func(r rune) bool { return r == ',' }))
+	if c.NotifyAddresses != nil {
+		secondarySpec.NotifyAddresses = new(strings.FieldsFunc(strings.Join(c.NotifyAddresses, ","), func(r rune) bool { return r == ',' }))
 	}
 	return secondarySpec, nil
 }
@@ -168,7 +168,7 @@ func (c *nameServerSetCmd) setSecondary(s *session) error {
 	}
 	config, err := s.api.SecondaryConfig(s.Ctx, c.Name)
 	if err != nil {
-		return fmt.Errorf("the secondary was %s, and its configuration is missing: %w. Fix that, and type: authd nameserver show %s --for all", verb, err, c.Name)
+		return fmt.Errorf("the secondary was %s, and its configuration is missing: %w. Fix that, and type: authd nameserver show %s --software all", verb, err, c.Name)
 	}
 	if s.outputJSON {
 		return printJSON(s.Stdout, struct {
@@ -185,11 +185,11 @@ func (c *nameServerSetCmd) setSecondary(s *session) error {
 		condition = "shows its new addresses. Then change them at the registrar"
 	}
 	fmt.Fprintf(s.Stdout, "1. Configure it. It must reach port 53 of %s, and they must reach its port 53:\n\n", strings.Join(config.Primaries, ", "))
-	if err := printSecondaryConfig(s.Stdout, config, c.For); err != nil {
+	if err := printSecondaryConfig(s.Stdout, config, c.Software); err != nil {
 		return err
 	}
 	if config.SignsZones && len(config.DownstreamSecondaries) > 0 {
-		fmt.Fprintf(s.Stdout, "\nThe other secondaries copy the signed zones from it. Give each its new configuration: authd nameserver show NAME --for all\n")
+		fmt.Fprintf(s.Stdout, "\nThe other secondaries copy the signed zones from it. Give each its new configuration: authd nameserver show NAME --software all\n")
 	}
 	fmt.Fprintf(s.Stdout, "\n2. Wait until authd nameserver list %s:\n\n", condition)
 	if len(secondary.PendingAddresses) > 0 {
@@ -251,8 +251,8 @@ func (c *secondaryMarkUpCmd) Run(s *session) error {
 }
 
 type nameServerDeleteCmd struct {
-	Name string `arg:"" help:"Server name."`
-	Off  string `placeholder:"REASON" help:"Remove a secondary that is already shut down immediately. State how you verified that it answers no queries."`
+	Name        string `arg:"" help:"Server name."`
+	ConfirmDown string `placeholder:"REASON" help:"Remove a secondary that is already shut down immediately. State how you verified that it answers no queries."`
 }
 
 func (nameServerDeleteCmd) Help() string {
@@ -261,7 +261,7 @@ may query it for two days after the registrar's change, so keep it running until
 no longer shows it.
 
     authd nameserver delete backup1
-    authd nameserver delete backup1 --off "its machine is gone"
+    authd nameserver delete backup1 --confirm-down "its machine is gone"
 
 You can remove ns1 to ns99 only if no customer's records refer to them.
 
@@ -270,7 +270,7 @@ You can remove ns1 to ns99 only if no customer's records refer to them.
 }
 
 func (c *nameServerDeleteCmd) removeOwnNameServer(s *session) error {
-	if c.Off != "" {
+	if c.ConfirmDown != "" {
 		return requireSecondaryName(c.Name)
 	}
 	if err := s.api.RemoveNameServer(s.Ctx, c.Name); err != nil {
@@ -283,12 +283,12 @@ func (c *nameServerDeleteCmd) Run(s *session) error {
 	if isOwnNameServer(c.Name) {
 		return c.removeOwnNameServer(s)
 	}
-	if c.Off != "" {
-		if _, err := s.api.MarkSecondaryDown(s.Ctx, c.Name, api.WithReason(c.Off)); err != nil {
+	if c.ConfirmDown != "" {
+		if _, err := s.api.MarkSecondaryDown(s.Ctx, c.Name, api.WithReason(c.ConfirmDown)); err != nil {
 			return err
 		}
 	}
-	if err := s.api.RemoveSecondary(s.Ctx, c.Name, api.WithReason(c.Off)); err != nil {
+	if err := s.api.RemoveSecondary(s.Ctx, c.Name, api.WithReason(c.ConfirmDown)); err != nil {
 		return err
 	}
 	secondary, err := s.api.Secondary(s.Ctx, c.Name)

@@ -140,8 +140,8 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 }
 
 type nameServerShowCmd struct {
-	Name string `arg:"" help:"Server name."`
-	For  string `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns," default:"" help:"Print the secondary's configuration for this software: all, knot, bind, nsd or powerdns."`
+	Name     string `arg:"" help:"Server name."`
+	Software string `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns," default:"" help:"Print the secondary's configuration for this software: all, knot, bind, nsd or powerdns."`
 }
 
 func (nameServerShowCmd) Help() string {
@@ -149,12 +149,12 @@ func (nameServerShowCmd) Help() string {
 on every secondary after you add a zone or change those addresses.
 
     authd nameserver show backup1
-    authd nameserver show backup1 --for bind
+    authd nameserver show backup1 --software bind
 `
 }
 
 func (c *nameServerShowCmd) Run(s *session) error {
-	if c.For != "" {
+	if c.Software != "" {
 		return c.showSecondaryConfig(s)
 	}
 	if isOwnNameServer(c.Name) {
@@ -172,7 +172,7 @@ func (c *nameServerShowCmd) Run(s *session) error {
 		printSecondaries(w, secondary)
 		switch secondary.State {
 		case api.SecondaryPending:
-			fmt.Fprintf(w, "\nIt has not answered all platform zones yet. authd nameserver show %s --for all prints its configuration\n", secondary.Name)
+			fmt.Fprintf(w, "\nIt has not answered all platform zones yet. authd nameserver show %s --software all prints its configuration\n", secondary.Name)
 		case api.SecondaryServing:
 			fmt.Fprintln(w, "\nAt the registrar:")
 			printRegistrarChanges(w, secondary)
@@ -196,5 +196,5 @@ func (c *nameServerShowCmd) showSecondaryConfig(s *session) error {
 	if s.outputJSON {
 		return printJSON(s.Stdout, config)
 	}
-	return printSecondaryConfig(s.Stdout, config, c.For)
+	return printSecondaryConfig(s.Stdout, config, c.Software)
 }

@@ -13,7 +13,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// An empty --notify clears the secondary's NOTIFY addresses. Omitting the flag leaves them
+// An empty --notify-addresses clears the secondary's NOTIFY addresses. Omitting the flag leaves them
 // unchanged.
 func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
 	for _, tt := range []struct {
@@ -22,8 +22,8 @@ func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
 		want    []string
 	}{
 		{nil, false, nil},
-		{[]string{"--notify", ""}, true, nil},
-		{[]string{"--notify", "203.0.113.98,203.0.113.99"}, true, []string{"203.0.113.98", "203.0.113.99"}},
+		{[]string{"--notify-addresses", ""}, true, nil},
+		{[]string{"--notify-addresses", "203.0.113.98,203.0.113.99"}, true, []string{"203.0.113.98", "203.0.113.99"}},
 	} {
 		var cli rootCmd
 		parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&cmdenv.Env{Ctx: t.Context()}))
@@ -60,7 +60,7 @@ func TestParentCheckPrintsDSRecords(t *testing.T) {
 func TestServerSetTellsAddedFromChanged(t *testing.T) {
 	run := startAPI(t, servertest.New(t))
 	for _, want := range []string{"secondary backup1 added.", "secondary backup1 updated."} {
-		if out := run(ExitOK, "nameserver", "set", "backup1", "203.0.113.53", "--for", "knot"); !strings.HasPrefix(out, want) {
+		if out := run(ExitOK, "nameserver", "set", "backup1", "203.0.113.53", "--software", "knot"); !strings.HasPrefix(out, want) {
 			t.Errorf("authd nameserver set printed %q, want it to begin with %q", out, want)
 		}
 	}

@@ -66,58 +66,58 @@ func (c *settingsShowCmd) Run(s *session) error {
 }
 
 type settingsSetCmd struct {
-	Brand        *string `placeholder:"WORD" help:"Prefix of the record names that new customers add to their DNS."`
-	HiddenNodes  *bool   `negatable:"" help:"Send resolvers only to secondaries, so that the nodes need no public addresses. See docs/hidden.md."`
-	RewriteBelow *string `placeholder:"DOMAIN" help:"Dedicated domain under which tenants send while their customers' domains cannot sign. An empty value disables this."`
-	Reports      *string `placeholder:"HOST" help:"Host in a platform zone that receives DMARC reports. An empty value disables reports."`
-	ACME         *string `name:"acme" placeholder:"ADDRESS" help:"ACME directory URL of the CA from which authd obtains a public certificate. An empty value disables ACME."`
+	BrandLabel      *string `placeholder:"WORD" help:"Prefix of the record names that new customers add to their DNS."`
+	HiddenPrimaries *bool   `negatable:"" help:"Send resolvers only to secondaries, so that the nodes need no public addresses. See docs/hidden.md."`
+	FallbackDomain  *string `placeholder:"DOMAIN" help:"Dedicated domain under which tenants send while their customers' domains cannot sign. An empty value disables this."`
+	DMARCReportHost *string `placeholder:"HOST" help:"Host in a platform zone that receives DMARC reports. An empty value disables reports."`
+	ACMEDirectory   *string `placeholder:"ADDRESS" help:"ACME directory URL of the CA from which authd obtains a public certificate. An empty value disables ACME."`
 
-	Name         *string `group:"look" help:"Platform name shown to customers."`
-	Color        *string `group:"look" placeholder:"#RRGGBB" help:"Background color of the primary button."`
-	Logo         *string `group:"look" placeholder:"FILE" help:"Logo in PNG or SVG format, at most 37 kB. An image at least twice as wide as it is high replaces the name. Without a logo, the name's first letter is shown."`
-	Home         *string `group:"look" placeholder:"URL" help:"URL to which the logo links."`
-	Return       *string `group:"look" placeholder:"URL" help:"URL to which customers return after setup. Pages of that site may embed the setup page in a frame."`
-	Contact      *string `group:"look" placeholder:"ADDRESS" help:"Support email address or URL for customers."`
-	Lead         *string `group:"look" placeholder:"SENTENCE" help:"Introductory sentence that describes the benefit to the customer. Requires --lead-language."`
-	LeadLanguage *string `group:"look" placeholder:"TAG" help:"Language of --lead, such as en or pt-BR. The sentence is hidden when the page is shown in another language."`
-	Address      *string `group:"look" placeholder:"URL" help:"Public base URL of the customer pages, used in setup links."`
-	Tenant       string  `group:"look" placeholder:"ID" help:"Apply the branding flags only to this tenant's customers."`
+	Name            *string `group:"look" help:"Platform name shown to customers."`
+	Color           *string `group:"look" placeholder:"#RRGGBB" help:"Background color of the primary button."`
+	Logo            *string `group:"look" placeholder:"FILE" help:"Logo in PNG or SVG format, at most 37 kB. An image at least twice as wide as it is high replaces the name. Without a logo, the name's first letter is shown."`
+	HomeURL         *string `group:"look" placeholder:"URL" help:"URL to which the logo links."`
+	ReturnURL       *string `group:"look" placeholder:"URL" help:"URL to which customers return after setup. Pages of that site may embed the setup page in a frame."`
+	HelpContact     *string `group:"look" placeholder:"ADDRESS" help:"Support email address or URL for customers."`
+	Tagline         *string `group:"look" placeholder:"SENTENCE" help:"Introductory sentence that describes the benefit to the customer. Requires --tagline-language."`
+	TaglineLanguage *string `group:"look" placeholder:"TAG" help:"Language of --tagline, such as en or pt-BR. The sentence is hidden when the page is shown in another language."`
+	SetupBaseURL    *string `group:"look" placeholder:"URL" help:"Public base URL of the customer pages, used in setup links."`
+	Tenant          string  `group:"look" placeholder:"ID" help:"Apply the branding flags only to this tenant's customers."`
 
-	OneClick string `alone:"" group:"one-click" placeholder:"DOMAIN" help:"Your own domain, which identifies you to DNS providers. Generates or replaces the key that signs Domain Connect links."`
+	DomainConnectProvider string `alone:"" group:"one-click" placeholder:"DOMAIN" help:"Your own domain, which identifies you to DNS providers. Generates or replaces the key that signs Domain Connect links."`
 
 	RaiseStorageVersion bool `alone:"" group:"storage" help:"Raise the storage version now. You can no longer downgrade afterwards."`
 	PinStorageVersion   bool `alone:"" group:"storage" help:"Pin the storage version, so that you can still downgrade."`
 	UnpinStorageVersion bool `alone:"" group:"storage" help:"Remove the pin, so that the storage version is raised automatically."`
 
-	Reason string `with:"one-click,raise-storage-version,pin-storage-version,unpin-storage-version" help:"With --one-click or a storage version flag, the reason to record in the audit log."`
+	Reason string `with:"domain-connect-provider,raise-storage-version,pin-storage-version,unpin-storage-version" help:"With --domain-connect-provider or a storage version flag, the reason to record in the audit log."`
 }
 
 func (settingsSetCmd) Help() string {
 	return `Only the given settings change. An empty value clears a setting.
 
-    authd settings set --brand mailer
+    authd settings set --brand-label mailer
     authd settings set --name Acme --color '#1d56c9' --logo acme.png
-    authd settings set --address https://setup.acme.example --contact help@acme.example
-    authd settings set --reports reports.p-dns.test
+    authd settings set --setup-base-url https://setup.acme.example --help-contact help@acme.example
+    authd settings set --dmarc-report-host reports.p-dns.test
 
-The --reports flag publishes the host's MX record and the record that authorizes receivers to send
+The --dmarc-report-host flag publishes the host's MX record and the record that authorizes receivers to send
 reports there. Nodes with a [dmarc_reports] section in authd.toml receive the reports.
 
-The --acme flag obtains and renews a certificate for setup.ZONE and api.ZONE (see
+The --acme-directory flag obtains and renews a certificate for setup.ZONE and api.ZONE (see
 docs/certificates.md). By setting it, you agree to the CA's terms of service.
 
-    authd settings set --acme https://acme-v02.api.letsencrypt.org/directory
+    authd settings set --acme-directory https://acme-v02.api.letsencrypt.org/directory
 
 A tenant can have its own branding, in which case only the page's address identifies your platform.
 An empty name restores the platform's branding.
 
-    authd settings set --tenant initech --name Initech --logo initech.svg --contact help@initech.example
+    authd settings set --tenant initech --name Initech --logo initech.svg --help-contact help@initech.example
     authd settings set --tenant initech --name ""
 
 With one-click setup (Domain Connect), the customer's DNS provider adds all records. See
 docs/one-click.md for the procedure.
 
-    authd settings set --one-click acme.example
+    authd settings set --domain-connect-provider acme.example
 
 Repeating this command generates a new key. The previous key remains in DNS, because customers may
 have links that it signed. If the key was stolen, run the command twice.
@@ -135,8 +135,8 @@ func (c *settingsSetCmd) Run(s *session) error {
 	switch {
 	case c.RaiseStorageVersion || c.PinStorageVersion || c.UnpinStorageVersion:
 		return c.changeStorageVersion(s)
-	case c.OneClick != "":
-		d, err := s.api.SetDomainConnectProviderAndKey(s.Ctx, c.OneClick, api.WithReason(c.Reason))
+	case c.DomainConnectProvider != "":
+		d, err := s.api.SetDomainConnectProviderAndKey(s.Ctx, c.DomainConnectProvider, api.WithReason(c.Reason))
 		if err != nil {
 			return err
 		}
@@ -164,13 +164,13 @@ func (c *settingsSetCmd) Run(s *session) error {
 
 // settingsChange returns the changes to the cluster settings that the flags request.
 func (c *settingsSetCmd) settingsChange() api.SettingsChange {
-	return api.SettingsChange{BrandLabel: c.Brand, FallbackDomain: c.RewriteBelow, HiddenPrimaries: c.HiddenNodes, DMARCReportHost: c.Reports, ACMEDirectory: c.ACME}
+	return api.SettingsChange{BrandLabel: c.BrandLabel, FallbackDomain: c.FallbackDomain, HiddenPrimaries: c.HiddenPrimaries, DMARCReportHost: c.DMARCReportHost, ACMEDirectory: c.ACMEDirectory}
 }
 
 // appearanceChange returns the changes to the customer-facing appearance that the flags request.
 func (c *settingsSetCmd) appearanceChange() (api.AppearanceChange, error) {
 	change := api.AppearanceChange{
-		Name: c.Name, Color: c.Color, HomeURL: c.Home, ReturnURL: c.Return, HelpContact: c.Contact, Tagline: c.Lead, TaglineLanguage: c.LeadLanguage, SetupBaseURL: c.Address,
+		Name: c.Name, Color: c.Color, HomeURL: c.HomeURL, ReturnURL: c.ReturnURL, HelpContact: c.HelpContact, Tagline: c.Tagline, TaglineLanguage: c.TaglineLanguage, SetupBaseURL: c.SetupBaseURL,
 	}
 	if c.Logo != nil {
 		logo, err := readLogo(*c.Logo)

@@ -15,13 +15,13 @@ import (
 type domainShowCmd struct {
 	Name string `arg:"" name:"domain" help:"Domain name or ID."`
 
-	Records  string `placeholder:"FORM" enum:"text,zone,cloudflare,route53," default:"" help:"Print only the records that the customer must add, in this format: text (instructions), zone (zone file), cloudflare or route53 (Terraform)."`
-	Paste    bool   `help:"Print the customer's records with the keys as TXT records, for customers who cannot add CNAME records."`
-	Link     bool   `alone:"" help:"Create a secret link to the customer's setup page."`
-	Expires  string `with:"link" placeholder:"TIME" help:"With --link, the lifetime of the link, such as 7d or 12h, at most 90 days (default: 30d)."`
-	Language string `with:"link,records,paste" placeholder:"TAG" help:"With --link or --records, the language, such as de or pt-BR (default: the tenant's language)."`
-	OneClick bool   `alone:"" help:"Check whether the customer's DNS provider supports one-click setup, and print the link."`
-	Return   string `with:"one-click" placeholder:"URL" help:"With --one-click, the URL to which the customer returns. It must be on your site or on one of the tenant's (see \"authd tenant set --frame\")."`
+	Records   string `placeholder:"FORMAT" enum:"text,zone,cloudflare,route53," default:"" help:"Print only the records that the customer must add, in this format: text (instructions), zone (zone file), cloudflare or route53 (Terraform)."`
+	TXTKeys   bool   `help:"Print the customer's records with the keys as TXT records, for customers who cannot add CNAME records."`
+	SetupLink bool   `alone:"" help:"Create a secret link to the customer's setup page."`
+	Expires   string `with:"setup-link" placeholder:"DURATION" help:"With --setup-link, the lifetime of the link, such as 7d or 12h, at most 90 days (default: 30d)."`
+	Language  string `with:"setup-link,records,txt-keys" placeholder:"TAG" help:"With --setup-link or --records, the language, such as de or pt-BR (default: the tenant's language)."`
+	OneClick  bool   `alone:"" help:"Check whether the customer's DNS provider supports one-click setup, and print the link."`
+	ReturnURL string `with:"one-click" placeholder:"URL" help:"With --one-click, the URL to which the customer returns. It must be on your site or on one of the tenant's (see \"authd tenant set --frame-ancestors\")."`
 }
 
 func (domainShowCmd) Help() string {
@@ -32,14 +32,14 @@ All commands also accept the name that the customer entered: customer.example ma
 send.customer.example. If several tenants have the name, use the domain's ID.
 
     authd domain show send.customer.example
-    authd domain show send.customer.example --link --expires 7d
+    authd domain show send.customer.example --setup-link --expires 7d
     authd domain show send.customer.example --records zone >> customer.example.zone
 
 ` + keyStagesHelp + `
-Anyone who has a link created with --link can open the setup page without logging in. To revoke all
-links, run "authd domain set NAME --end-links".
+Anyone who has a link created with --setup-link can open the setup page without logging in. To revoke all
+links, run "authd domain set NAME --revoke-setup-links".
 
-With --paste, one key is enough to start. Because authd cannot update a TXT record in the customer's
+With --txt-keys, one key is enough to start. Because authd cannot update a TXT record in the customer's
 DNS, the customer must add the next key before each rotation. This command shows the record to add.
 `
 }
@@ -47,11 +47,11 @@ DNS, the customer must add the next key before each rotation. This command shows
 func (c *domainShowCmd) Run(s *session) error {
 	name := c.Name
 	switch {
-	case c.Link:
+	case c.SetupLink:
 		return c.createSetupLink(s, name)
 	case c.OneClick:
 		return c.printDomainConnectLink(s, name)
-	case c.Records != "" || c.Paste:
+	case c.Records != "" || c.TXTKeys:
 		return c.printRecordSnippet(s, name)
 	}
 	d, err := s.api.Domain(s.Ctx, name, api.WithPublicKeys())
@@ -80,7 +80,7 @@ func (c *domainShowCmd) printRecordSnippet(s *session, name string) error {
 	if format == "" {
 		format = "text"
 	}
-	snippet, err := s.api.Snippet(s.Ctx, name, format, c.Paste, api.WithLanguage(c.Language))
+	snippet, err := s.api.Snippet(s.Ctx, name, format, c.TXTKeys, api.WithLanguage(c.Language))
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 	}
 	if link.URL == "" && !s.outputJSON {
 		fmt.Fprintln(s.Stderr, "authd: the pages have no public address yet, so this is only the last part of the link, after /s/")
-		fmt.Fprintln(s.Stderr, "  try: authd settings set --address https://setup.example.com")
+		fmt.Fprintln(s.Stderr, "  try: authd settings set --setup-base-url https://setup.example.com")
 		_, err := fmt.Fprintln(s.Stdout, string(link.Secret))
 		return err
 	}
@@ -118,7 +118,7 @@ func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 // printDomainConnectLink prints the Domain Connect link that lets the customer's DNS provider add
 // the records.
 func (c *domainShowCmd) printDomainConnectLink(s *session, name string) error {
-	setup, err := s.api.OneClickSetup(s.Ctx, name, c.Return)
+	setup, err := s.api.OneClickSetup(s.Ctx, name, c.ReturnURL)
 	if err != nil {
 		return err
 	}

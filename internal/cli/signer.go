@@ -29,7 +29,7 @@ func (signerCmd) Help() string {
 }
 
 type signerListCmd struct {
-	Token string `placeholder:"ID" help:"Show the signatures that the nodes made for this token (see \"authd token add --keys\")."`
+	TokenID string `placeholder:"ID" help:"Show the signatures that the nodes made for this token (see \"authd token add --key-location\")."`
 }
 
 func (signerListCmd) Help() string {
@@ -42,17 +42,17 @@ Mail vendors such as Amazon SES are listed separately, with the number of domain
 waiting, or in need of attention. ALL READY is the time at which the last waiting domain is expected
 to be ready.
 
-If a token was stolen, --token shows how many signatures the nodes made for it, by domain. A message
+If a token was stolen, --token-id shows how many signatures the nodes made for it, by domain. A message
 has one signature per algorithm, usually two. Rotate the keys of any domain with an unexpected
 count.
 
     authd signer list
-    authd signer list --token 4be0643f1d98573b
+    authd signer list --token-id 4be0643f1d98573b
 `
 }
 
 func (c *signerListCmd) Run(s *session) error {
-	if c.Token != "" {
+	if c.TokenID != "" {
 		return c.printSignatureCounts(s)
 	}
 	list, err := s.api.Signers(s.Ctx)
@@ -75,7 +75,7 @@ func (c *signerListCmd) Run(s *session) error {
 
 // printSignatureCounts prints how many signatures the nodes made for a token, by domain.
 func (c *signerListCmd) printSignatureCounts(s *session) error {
-	counts, err := s.api.SignatureCounts(s.Ctx, c.Token)
+	counts, err := s.api.SignatureCounts(s.Ctx, c.TokenID)
 	if err != nil {
 		return err
 	}

@@ -21,11 +21,11 @@ import (
 
 // initClusterCmd implements "authd init".
 type initClusterCmd struct {
-	Zone    string       `arg:"" optional:"" help:"Platform zone to create: a subdomain of a domain that you own, such as p.acme.example. Customers' records will point to names in it."`
-	Address string       `placeholder:"IP" help:"Public IP address of this machine, if it is behind NAT (default: the address of its network interface)."`
-	Mail    []netip.Addr `placeholder:"IP" help:"IP addresses of the mail server that sends customers' mail and receives bounces (default: this machine)."`
-	Restore string       `type:"existingfile" placeholder:"BACKUP" help:"Create the cluster from this backup after all nodes are lost. The recovery file decrypts it. Omit the zone."`
-	Yes     bool         `env:"AUTHD_YES" help:"Skip confirmation prompts."`
+	Zone         string       `arg:"" optional:"" help:"Platform zone to create: a subdomain of a domain that you own, such as p.acme.example. Customers' records will point to names in it."`
+	PublicIP     string       `placeholder:"IP" help:"Public IP address of this machine, if it is behind NAT (default: the address of its network interface)."`
+	MailServerIP []netip.Addr `placeholder:"IP" help:"IP addresses of the mail server that sends customers' mail and receives bounces (default: this machine)."`
+	Restore      string       `type:"existingfile" placeholder:"BACKUP" help:"Create the cluster from this backup after all nodes are lost. The recovery file decrypts it. Omit the zone."`
+	Yes          bool         `env:"AUTHD_YES" help:"Skip confirmation prompts."`
 
 	node.WriteClusterFilesCmd `embed:""`
 }
@@ -38,7 +38,7 @@ records that delegate the zone, and waits until they are published. You can inte
 All keys needed to recover from the loss of the disk are stored in ` + node.RecoveryKeyFile + `.
 
     authd init p.acme.example
-    authd init p.acme.example --mail 192.0.2.25
+    authd init p.acme.example --mail-server-ip 192.0.2.25
     authd init --restore last.snapshot
 
 To start several machines at once, or to run nodes in Kubernetes, generate their files first.
@@ -46,21 +46,21 @@ Existing files are never overwritten, so you can rerun the command with an addit
 each DIR/<id>/ to /etc/authd-dns on its machine. DIR contains all of the cluster's keys, so store it
 securely and not on a node.
 
-    authd init --files ./mail-dns --brand mailer \
+    authd init --output-dir ./mail-dns --brand-label mailer \
         --node node-1=192.0.2.11:7301,node-2=192.0.2.12:7301,node-3=192.0.2.13:7301
 `
 }
 
 func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 	switch {
-	case c.Dir != "" && c.Zone != "":
-		return cmdenv.Usagef("--files starts nothing, so it takes no zone: leave out %s", c.Zone)
-	case c.Dir != "":
+	case c.OutputDir != "" && c.Zone != "":
+		return cmdenv.Usagef("--output-dir starts nothing, so it takes no zone: leave out %s", c.Zone)
+	case c.OutputDir != "":
 		return c.WriteClusterFilesCmd.Run(env)
 	case c.Restore != "" && c.Zone != "":
 		return cmdenv.Usagef("the backup has the zone: leave out %s", c.Zone)
 	case len(c.Node) > 0:
-		return cmdenv.Usagef("--node is for --files DIR: this machine alone needs no files")
+		return cmdenv.Usagef("--node is for --output-dir DIR: this machine alone needs no files")
 	}
 	if err := node.CheckCanInstall(); err != nil {
 		return err
@@ -109,7 +109,7 @@ func (c *initClusterCmd) installNode(env *cmdenv.Env) error {
 	} else if c.Zone == "" {
 		return cmdenv.Usagef("name a zone below a domain that you have, such as: authd init p.acme.example")
 	}
-	installer, err := node.NewInstaller(c.Address, c.Brand)
+	installer, err := node.NewInstaller(c.PublicIP, c.BrandLabel)
 	if err != nil {
 		return err
 	}
@@ -194,7 +194,7 @@ func (c *initClusterCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode)
 	if err != nil {
 		return err
 	}
-	ps := platformSetup{session: s, zoneName: strings.TrimSuffix(c.Zone, "."), publicAddr: publicAddr, mailAddrs: c.Mail}
+	ps := platformSetup{session: s, zoneName: strings.TrimSuffix(c.Zone, "."), publicAddr: publicAddr, mailAddrs: c.MailServerIP}
 	if c.Restore != "" {
 		if err := ps.restoreBackup(c.Restore); err != nil {
 			return err

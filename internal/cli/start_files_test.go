@@ -13,18 +13,18 @@ import (
 // address that the operator specified.
 func TestStartFilesBindsAPIToExplicitAddress(t *testing.T) {
 	for name, tt := range map[string]struct{ node, api, want string }{
-		"node address":               {"192.0.2.11:7301", "", "192.0.2.11:8301"},
-		"IPv6":                       {"[2001:db8::11]:7301", "", "[2001:db8::11]:8301"},
-		"separate API address":       {"192.0.2.11:7301", "10.0.0.11", "10.0.0.11:8301"},
-		"explicit wildcard address":  {"192.0.2.11:7301", "0.0.0.0", "0.0.0.0:8301"},
-		"host name without --api":    {"n1.example:7301", "", "!n1.example; say where its API listens: --api node-1=IP"},
-		"host name with --api":       {"n1.example:7301", "192.0.2.11", "192.0.2.11:8301"},
-		"--api is not an IP address": {"192.0.2.11:7301", "192.0.2.11:8301", `!--api: "192.0.2.11:8301" is not an IP address`},
+		"node address":                  {"192.0.2.11:7301", "", "192.0.2.11:8301"},
+		"IPv6":                          {"[2001:db8::11]:7301", "", "[2001:db8::11]:8301"},
+		"separate API address":          {"192.0.2.11:7301", "10.0.0.11", "10.0.0.11:8301"},
+		"explicit wildcard address":     {"192.0.2.11:7301", "0.0.0.0", "0.0.0.0:8301"},
+		"host name without --api-ip":    {"n1.example:7301", "", "!n1.example; say where its API listens: --api-ip node-1=IP"},
+		"host name with --api-ip":       {"n1.example:7301", "192.0.2.11", "192.0.2.11:8301"},
+		"--api-ip is not an IP address": {"192.0.2.11:7301", "192.0.2.11:8301", `!--api-ip: "192.0.2.11:8301" is not an IP address`},
 	} {
 		dir := t.TempDir()
-		args := []string{"init", "--files", dir, "--node", "node-1=" + tt.node}
+		args := []string{"init", "--output-dir", dir, "--node", "node-1=" + tt.node}
 		if tt.api != "" {
-			args = append(args, "--api", "node-1="+tt.api)
+			args = append(args, "--api-ip", "node-1="+tt.api)
 		}
 		var out, stderr bytes.Buffer
 		code := Run(t.Context(), args, nil, &out, &stderr)
@@ -43,7 +43,7 @@ func TestStartFilesBindsAPIToExplicitAddress(t *testing.T) {
 		}
 	}
 	var stderr bytes.Buffer
-	if code := Run(t.Context(), []string{"init", "--files", t.TempDir(), "--node", "node-1=192.0.2.1:7301", "--api", "node-2=192.0.2.2"}, nil, &stderr, &stderr); code != ExitUsage {
-		t.Errorf("Run() with --api for an unknown node = %d, %q, want %d", code, stderr.String(), ExitUsage)
+	if code := Run(t.Context(), []string{"init", "--output-dir", t.TempDir(), "--node", "node-1=192.0.2.1:7301", "--api-ip", "node-2=192.0.2.2"}, nil, &stderr, &stderr); code != ExitUsage {
+		t.Errorf("Run() with --api-ip for an unknown node = %d, %q, want %d", code, stderr.String(), ExitUsage)
 	}
 }

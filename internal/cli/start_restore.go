@@ -22,7 +22,7 @@ func (c *initClusterCmd) checkBackupRestorable(env *cmdenv.Env) error {
 		return fmt.Errorf("the recovery file opens the backup: copy it to %s, and type the same again: %w", node.RecoveryKeyFile, err)
 	}
 	defer debug.FreeOSMemory() // reading the backup used as much memory as the node needs
-	check := node.VerifyBackupCmd{AgeIdentityFlag: node.AgeIdentityFlag{Identity: node.RecoveryKeyFile}, File: c.Restore, KEK: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
+	check := node.VerifyBackupCmd{AgeIdentityFlag: node.AgeIdentityFlag{Identity: node.RecoveryKeyFile}, File: c.Restore, KEKFile: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
 	return check.Run(&cmdenv.Env{Ctx: env.Ctx, Stdout: io.Discard})
 }
 

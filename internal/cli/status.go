@@ -11,7 +11,7 @@ import (
 
 // clusterStatusCmd implements "authd cluster status".
 type clusterStatusCmd struct {
-	Compare bool `help:"Run a consistency check across all nodes now. It also runs every hour."`
+	CheckConsistency bool `help:"Run a consistency check across all nodes now. It also runs every hour."`
 }
 
 func (clusterStatusCmd) Help() string {
@@ -53,7 +53,7 @@ func (c *clusterStatusCmd) Run(s *session) error {
 	if st.StorageVersion, err = s.api.StorageVersion(s.Ctx); err != nil {
 		return err
 	}
-	if c.Compare {
+	if c.CheckConsistency {
 		comparison, err := s.api.CheckConsistency(s.Ctx)
 		if err != nil {
 			return err

@@ -17,12 +17,12 @@ import (
 
 // surveyCustomerDNSCmd implements "authd survey".
 type surveyCustomerDNSCmd struct {
-	File     string `arg:"" help:"CSV file with the columns domain and selector, or - for standard input."`
-	Resolver string `placeholder:"ADDRESS" help:"DNS resolver to query (default: the system's resolvers)."`
-	Keys     string `with:"write" type:"existingdir" placeholder:"DIR" help:"With --write, the directory that contains the current private keys in PEM format."`
-	Write    string `with:"keys" placeholder:"FILE" help:"Write a CSV file for \"authd domain import\"."`
-	Targets  string `placeholder:"PATTERN" help:"With --write, the pattern of the CNAME targets that you gave to customers, such as {selector}.{tenant}.dkim.mailer.test."`
-	Output   string `short:"o" enum:"table,json" default:"table" help:"Output format: table, or json for details on each customer."`
+	File            string `arg:"" help:"CSV file with the columns domain and selector, or - for standard input."`
+	Resolver        string `placeholder:"ADDRESS" help:"DNS resolver to query (default: the system's resolvers)."`
+	KeyDir          string `with:"write-import-file" type:"existingdir" placeholder:"DIR" help:"With --write-import-file, the directory that contains the current private keys in PEM format."`
+	WriteImportFile string `with:"key-dir" placeholder:"FILE" help:"Write a CSV file for \"authd domain import\"."`
+	TargetPattern   string `placeholder:"PATTERN" help:"With --write-import-file, the pattern of the CNAME targets that you gave to customers, such as {selector}.{tenant}.dkim.mailer.test."`
+	Output          string `short:"o" enum:"table,json" default:"table" help:"Output format: table, or json for details on each customer."`
 }
 
 func (surveyCustomerDNSCmd) Help() string {
@@ -40,15 +40,15 @@ header of the customer's mail. If a customer has several selectors, list the act
     authd survey customers.csv
     authd survey customers.csv --resolver 192.0.2.53 -o json
 
-With --write, the command also generates the file for importing these customers into authd. This
+With --write-import-file, the command also generates the file for importing these customers into authd. This
 requires your private keys and the column tenant (the customer's account ID on your platform). The
 keys are not copied; the file contains only their paths.
 
-    authd survey customers.csv --keys /etc/opendkim/keys --write import.csv --targets '{selector}.{tenant}.dkim.mailer.test'
+    authd survey customers.csv --key-dir /etc/opendkim/keys --write-import-file import.csv --target-pattern '{selector}.{tenant}.dkim.mailer.test'
     authd domain import import.csv --dry-run
 
 Because a customer can point a CNAME at any name, targets are never taken from DNS alone. Use
---targets to define each customer's targets, with the placeholders {selector}, {tenant} and
+--target-pattern to define each customer's targets, with the placeholders {selector}, {tenant} and
 {domain}. A target is assigned only if the customer's CNAME points to it.
 
 The exit status is 3 if any line of the file is invalid.
@@ -56,17 +56,17 @@ The exit status is 3 if any line of the file is invalid.
 }
 
 func (c *surveyCustomerDNSCmd) Run(env *cmdenv.Env) error {
-	if _, err := os.Lstat(c.Write); c.Write != "" && err == nil { // do not overwrite a file, which may be the input
-		return fmt.Errorf("--write: %s is there already: remove it, or choose another name", c.Write)
+	if _, err := os.Lstat(c.WriteImportFile); c.WriteImportFile != "" && err == nil { // do not overwrite a file, which may be the input
+		return fmt.Errorf("--write-import-file: %s is there already: remove it, or choose another name", c.WriteImportFile)
 	}
 	var pattern survey.TargetPattern
-	if c.Targets != "" {
-		if c.Write == "" {
-			return cmdenv.Usagef("--targets needs --write and --keys")
+	if c.TargetPattern != "" {
+		if c.WriteImportFile == "" {
+			return cmdenv.Usagef("--target-pattern needs --write-import-file and --key-dir")
 		}
 		var err error
-		if pattern, err = survey.ParsePattern(c.Targets); err != nil {
-			return cmdenv.Usagef("--targets %q: %w", truncateInput(c.Targets), err)
+		if pattern, err = survey.ParsePattern(c.TargetPattern); err != nil {
+			return cmdenv.Usagef("--target-pattern %q: %w", truncateInput(c.TargetPattern), err)
 		}
 	}
 	var config survey.Config
@@ -90,8 +90,8 @@ func (c *surveyCustomerDNSCmd) Run(env *cmdenv.Env) error {
 		return fmt.Errorf("%s lists no customers: below the first line, each line needs a domain and a selector", c.File)
 	}
 	var files survey.KeyFileByRecord
-	if c.Keys != "" {
-		if files, err = survey.FindKeyFiles(os.DirFS(c.Keys), c.Keys); err != nil {
+	if c.KeyDir != "" {
+		if files, err = survey.FindKeyFiles(os.DirFS(c.KeyDir), c.KeyDir); err != nil {
 			return err
 		}
 	}
@@ -104,8 +104,8 @@ func (c *surveyCustomerDNSCmd) Run(env *cmdenv.Env) error {
 	} else if err != nil {
 		return err
 	}
-	if c.Write != "" {
-		if err := os.WriteFile(c.Write, report.ImportCSV(files, pattern), 0o600); err != nil {
+	if c.WriteImportFile != "" {
+		if err := os.WriteFile(c.WriteImportFile, report.ImportCSV(files, pattern), 0o600); err != nil {
 			return err
 		}
 	}
@@ -185,16 +185,16 @@ func formatExampleDomains(report *survey.Report, n int, match func(*survey.Custo
 }
 
 // formatImportListSummary reports how many customers were written to the import list, and why the
-// others were omitted. It returns "" unless --write is set.
+// others were omitted. It returns "" unless --write-import-file is set.
 func (c *surveyCustomerDNSCmd) formatImportListSummary(report *survey.Report) string {
-	if c.Write == "" {
+	if c.WriteImportFile == "" {
 		return ""
 	}
 	countByReason := map[string]int{}
 	for _, customer := range report.Customers {
 		countByReason[customer.ExclusionReason]++
 	}
-	text := fmt.Sprintf("\n%s has %s for \"authd domain import\"", c.Write, pluralize(countByReason[""], "customer"))
+	text := fmt.Sprintf("\n%s has %s for \"authd domain import\"", c.WriteImportFile, pluralize(countByReason[""], "customer"))
 	delete(countByReason, "")
 	if len(countByReason) == 0 {
 		return text + "\n"
@@ -219,10 +219,10 @@ func (c *surveyCustomerDNSCmd) formatOmittedTargetsWarning(report *survey.Report
 	if n == 0 {
 		return ""
 	}
-	remedy := "They do not match --targets, or it gives the same name to several selectors.\n" +
+	remedy := "They do not match --target-pattern, or it gives the same name to several selectors.\n" +
 		"If a name does belong to the customer, add it to the column targets. With -o json, \"unbound\" lists the names."
-	if c.Targets == "" {
-		remedy = "If each customer has their own names, run the command again with --targets."
+	if c.TargetPattern == "" {
+		remedy = "If each customer has their own names, run the command again with --target-pattern."
 	}
 	return fmt.Sprintf("\nThe list omits CNAME targets of %s%s, so authd will not answer for those names.\n%s\n",
 		pluralize(n, "customer"), formatExampleDomains(report, n, isUnbound), remedy)

@@ -98,15 +98,15 @@ func (c *tenantShowCmd) Run(s *session) error {
 }
 
 type tenantSetCmd struct {
-	ID         string  `arg:"" help:"Permanent tenant ID, consisting of a-z, 0-9 and hyphens."`
-	Name       string  `placeholder:"TEXT" help:"Display name shown to the tenant's customers. Without it, they see only that the request comes from one of your customers."`
-	Suspended  *bool   `negatable:"" help:"Stop delivering the tenant's keys to signers. Its DNS records are still served, so mail in transit verifies."`
-	MaxDomains *uint32 `name:"max-domains" placeholder:"N" help:"Maximum number of domains that the tenant's own tokens can add. 0 selects the default of 10000."`
-	MaxBytes   *uint32 `name:"max-bytes" placeholder:"N" help:"Maximum memory for the tenant's domains in bytes, excluding the first 8192 of each domain. 0 selects the default of 16777216."`
-	MaxChanges *uint32 `name:"max-changes" placeholder:"N" help:"Maximum number of changes per hour through each node. 0 selects the default of 3600."`
-	Frame      *string `placeholder:"ORIGINS" help:"Comma-separated origins that may embed the tenant's setup pages in a frame. An empty value clears the list."`
-	Language   *string `placeholder:"TAG" help:"Language of the tenant's setup pages, such as de or pt-BR. An empty value selects the language of the customer's browser."`
-	Reason     string  `help:"Reason to record in the audit log."`
+	ID                string  `arg:"" help:"Permanent tenant ID, consisting of a-z, 0-9 and hyphens."`
+	Name              string  `placeholder:"TEXT" help:"Display name shown to the tenant's customers. Without it, they see only that the request comes from one of your customers."`
+	Suspended         *bool   `negatable:"" help:"Stop delivering the tenant's keys to signers. Its DNS records are still served, so mail in transit verifies."`
+	MaxDomains        *uint32 `name:"max-domains" placeholder:"N" help:"Maximum number of domains that the tenant's own tokens can add. 0 selects the default of 10000."`
+	MaxMemoryBytes    *uint32 `placeholder:"N" help:"Maximum memory for the tenant's domains in bytes, excluding the first 8192 of each domain. 0 selects the default of 16777216."`
+	MaxChangesPerHour *uint32 `placeholder:"N" help:"Maximum number of changes per hour through each node. 0 selects the default of 3600."`
+	FrameAncestors    *string `placeholder:"ORIGINS" help:"Comma-separated origins that may embed the tenant's setup pages in a frame. An empty value clears the list."`
+	Language          *string `placeholder:"TAG" help:"Language of the tenant's setup pages, such as de or pt-BR. An empty value selects the language of the customer's browser."`
+	Reason            string  `help:"Reason to record in the audit log."`
 }
 
 func (tenantSetCmd) Help() string {
@@ -116,17 +116,17 @@ func (tenantSetCmd) Help() string {
     authd tenant set acme --suspended --reason "abuse report 4711"
     authd tenant set acme --no-suspended
     authd tenant set acme --max-domains 50000
-    authd tenant set acme --frame https://app.acme.example --language de
+    authd tenant set acme --frame-ancestors https://app.acme.example --language de
 
 Limits apply to the tenant's own tokens, not to imports or to tokens with the admin scope. Lowering
 a limit below the current usage removes nothing.
 
-The --max-domains limit includes domains that are scheduled for deletion. The --max-bytes limit
+The --max-domains limit includes domains that are scheduled for deletion. The --max-memory-bytes limit
 covers records, labels and keys, excluding the first 8192 bytes of each domain. A new tenant starts
 with 10% of each default, plus 1% for each registered domain with a verified name. Explicit limits
 apply immediately.
 
-The --max-changes limit is an hourly rate. Unused allowance accumulates for up to three hours, so a
+The --max-changes-per-hour limit is an hourly rate. Unused allowance accumulates for up to three hours, so a
 tenant can add thousands of domains in a burst, at 20 changes per second or N/1000 if that is
 higher. Further requests receive status 429 and the time to wait. New tenants without an explicit
 limit share one tenant's allowance, plus a few changes each.
@@ -155,7 +155,7 @@ func (c *tenantSetCmd) Run(s *session) error {
 		return s.printLineOrJSON(t, "tenant %s signs again", t.ID)
 	case t.Name != before.Name:
 		return s.printLineOrJSON(t, "tenant %s is called %q", t.ID, t.Name)
-	case c.Frame != nil:
+	case c.FrameAncestors != nil:
 		return s.printLineOrJSON(t, "tenant %s: set-up pages can be within %s", t.ID, cmp.Or(strings.Join(t.FrameAncestors, ", "), "no other page"))
 	case c.Language != nil:
 		return s.printLineOrJSON(t, "tenant %s: the language of new set-up links is %s", t.ID, cmp.Or(t.Language, "that of each customer's browser"))
@@ -166,12 +166,12 @@ func (c *tenantSetCmd) Run(s *session) error {
 // applyFlags updates the existing tenant t as the flags request, and returns the result.
 func (c *tenantSetCmd) applyFlags(s *session, t api.Tenant) (api.Tenant, error) {
 	var err error
-	body := api.TenantPatch{MaxDomains: c.MaxDomains, MaxMemoryBytes: c.MaxBytes, MaxChangesPerHour: c.MaxChanges, Language: c.Language}
+	body := api.TenantPatch{MaxDomains: c.MaxDomains, MaxMemoryBytes: c.MaxMemoryBytes, MaxChangesPerHour: c.MaxChangesPerHour, Language: c.Language}
 	if c.Name != "" && c.Name != t.Name {
 		body.Name = &c.Name
 	}
-	if c.Frame != nil {
-		origins := strings.FieldsFunc(*c.Frame, func(r rune) bool { return r == ',' || r == ' ' })
+	if c.FrameAncestors != nil {
+		origins := strings.FieldsFunc(*c.FrameAncestors, func(r rune) bool { return r == ',' || r == ' ' })
 		body.FrameAncestors = &origins
 	}
 	if body != (api.TenantPatch{}) {

@@ -29,17 +29,17 @@ func (tokenCmd) Help() string {
 }
 
 type tokenAddCmd struct {
-	Scope   string   `required:"" help:"Scope of the token: admin, app, tenant:<id>, support, signer, vendor:postmark, read, backup, tls_proxy or metrics."`
-	Subnet  []string `placeholder:"PREFIX" help:"Accept the token only from these networks, in CIDR notation."`
-	Expires string   `placeholder:"DURATION" help:"Lifetime, such as 720h, or never (default: 2160h for the admin scope, otherwise never)."`
-	Note    string   `help:"Description of the token's purpose."`
+	Scope          string   `required:"" help:"Scope of the token: admin, app, tenant:<id>, support, signer, vendor:postmark, read, backup, tls_proxy or metrics."`
+	AllowedSubnets []string `placeholder:"PREFIX" help:"Accept the token only from these networks, in CIDR notation."`
+	Expires        string   `placeholder:"DURATION" help:"Lifetime, such as 720h, or never (default: 2160h for the admin scope, otherwise never)."`
+	Note           string   `help:"Description of the token's purpose."`
 
-	Tenant     *string  `placeholder:"ID" help:"With the signer scope, restrict the token to this tenant's keys."`
-	Pools      []string `placeholder:"ID,..." help:"With the signer scope, restrict the token to the keys of domains in these pools. With vendor:postmark, the pools for which the vendor sends."`
-	ChecksFrom bool     `help:"With the signer scope, declare that the mail servers restrict each tenant to the From: domains that authd lists for it."`
-	Keys       string   `placeholder:"nodes" enum:"nodes," default:"" help:"With the signer scope, set to nodes to keep private keys on the nodes, which then sign for the mail servers."`
-	Rate       uint32   `placeholder:"N" help:"With --keys nodes, the maximum number of signatures per minute on each node. A message needs one signature per algorithm."`
-	Save       string   `placeholder:"FILE" help:"Write the token to this new file, readable only by you, instead of printing it."`
+	Tenant                 *string  `placeholder:"ID" help:"With the signer scope, restrict the token to this tenant's keys."`
+	Pools                  []string `placeholder:"ID,..." help:"With the signer scope, restrict the token to the keys of domains in these pools. With vendor:postmark, the pools for which the vendor sends."`
+	EnforcesFrom           bool     `help:"With the signer scope, declare that the mail servers restrict each tenant to the From: domains that authd lists for it."`
+	KeyLocation            string   `placeholder:"nodes" enum:"nodes," default:"" help:"With the signer scope, set to nodes to keep private keys on the nodes, which then sign for the mail servers."`
+	MaxSignaturesPerMinute uint32   `placeholder:"N" help:"With --key-location nodes, the maximum number of signatures per minute on each node. A message needs one signature per algorithm."`
+	Save                   string   `placeholder:"FILE" help:"Write the token to this new file, readable only by you, instead of printing it."`
 }
 
 func (tokenAddCmd) Help() string {
@@ -47,7 +47,7 @@ func (tokenAddCmd) Help() string {
 
 To prevent one tenant's mail from being signed with another tenant's key, authd must know the
 sender. Restrict the mail server's token to one tenant, name the tenant in each request, or declare
-with --checks-from that the mail server enforces this itself.
+with --enforces-from that the mail server enforces this itself.
 
 A token that is restricted with --tenant or --pools cannot use imported keys, because other domains
 may share them.
@@ -55,8 +55,8 @@ may share them.
 Examples:
 
     authd token add --scope app --note "our application"
-    authd token add --scope signer --checks-from --subnet 192.0.2.0/24 --note "mail servers"
-    authd token add --scope signer --checks-from --keys nodes --save signer.token
+    authd token add --scope signer --enforces-from --allowed-subnets 192.0.2.0/24 --note "mail servers"
+    authd token add --scope signer --enforces-from --key-location nodes --save signer.token
     authd token add --scope signer --tenant acme --pools bulk
     authd token add --scope vendor:postmark --pools postmark --save postmark.token
     authd token add --scope tenant:acme --expires 720h
@@ -68,8 +68,8 @@ Examples:
 }
 
 func (c *tokenAddCmd) Run(s *session) error {
-	body := api.AddTokenRequest{Scope: c.Scope, AllowedSubnets: c.Subnet, Note: c.Note, NeverExpires: c.Expires == "never",
-		Pools: c.Pools, EnforcesFrom: c.ChecksFrom, KeyLocation: c.Keys, MaxSignaturesPerMinute: c.Rate}
+	body := api.AddTokenRequest{Scope: c.Scope, AllowedSubnets: c.AllowedSubnets, Note: c.Note, NeverExpires: c.Expires == "never",
+		Pools: c.Pools, EnforcesFrom: c.EnforcesFrom, KeyLocation: c.KeyLocation, MaxSignaturesPerMinute: c.MaxSignaturesPerMinute}
 	if c.Tenant != nil {
 		if *c.Tenant == "" { // an unset shell variable must not create a token for all tenants
 			return cmdenv.Usagef("--tenant is empty: name a tenant, or omit the flag for a token that serves all tenants")

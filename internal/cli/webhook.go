@@ -23,18 +23,18 @@ type webhookCmd struct {
 }
 
 func (webhookCmd) Help() string {
-	return `    authd webhook add https://hooks.example/authd --types "domain.*,key.dns_record_required"
+	return `    authd webhook add https://hooks.example/authd --event-types "domain.*,key.dns_record_required"
     authd webhook test 3f9a0c1211a5d0be
     authd webhook list
 `
 }
 
 type webhookAddCmd struct {
-	URL    string   `arg:"" help:"URL that receives the events, such as https://hooks.example/authd."`
-	Tenant string   `help:"Deliver only this tenant's events."`
-	Types  []string `placeholder:"TYPE" help:"Deliver only these event types, such as domain.*,key.dns_record_required (default: all)."`
-	After  *uint64  `placeholder:"N" help:"Start delivery after event N (default: start with the next event)."`
-	Note   string   `help:"Description of the webhook's purpose."`
+	URL           string   `arg:"" help:"URL that receives the events, such as https://hooks.example/authd."`
+	Tenant        string   `help:"Deliver only this tenant's events."`
+	EventTypes    []string `placeholder:"TYPE" help:"Deliver only these event types, such as domain.*,key.dns_record_required (default: all)."`
+	StartAfterSeq *uint64  `placeholder:"N" help:"Start delivery after event N (default: start with the next event)."`
+	Note          string   `help:"Description of the webhook's purpose."`
 }
 
 func (webhookAddCmd) Help() string {
@@ -48,14 +48,14 @@ Internet over HTTPS on port 443.
 
 Examples:
 
-    authd webhook add https://hooks.example/authd --types "domain.*,key.dns_record_required"
+    authd webhook add https://hooks.example/authd --event-types "domain.*,key.dns_record_required"
     authd webhook add https://hooks.acme.example/mail --tenant acme
     authd webhook test 3f9a0c1211a5d0be
 `
 }
 
 func (c *webhookAddCmd) Run(s *session) error {
-	created, err := s.api.AddWebhook(s.Ctx, api.NewWebhook{URL: c.URL, Tenant: c.Tenant, EventTypes: c.Types, StartAfterSeq: c.After, Note: c.Note})
+	created, err := s.api.AddWebhook(s.Ctx, api.NewWebhook{URL: c.URL, Tenant: c.Tenant, EventTypes: c.EventTypes, StartAfterSeq: c.StartAfterSeq, Note: c.Note})
 	if err != nil {
 		return err
 	}
@@ -86,9 +86,9 @@ func printWebhooks(w io.Writer, items ...api.Webhook) {
 }
 
 type webhookShowCmd struct {
-	ID        string `arg:"" help:"Webhook ID, as shown by \"authd webhook list\"."`
-	Secret    bool   `xor:"secret" help:"Print only the signing secret."`
-	NewSecret bool   `xor:"secret" help:"Rotate the signing secret and print the new one."`
+	ID           string `arg:"" help:"Webhook ID, as shown by \"authd webhook list\"."`
+	Secret       bool   `xor:"secret" help:"Print only the signing secret."`
+	RotateSecret bool   `xor:"secret" help:"Rotate the signing secret and print the new one."`
 }
 
 func (webhookShowCmd) Help() string {
@@ -98,14 +98,14 @@ when leadership changes.
     authd webhook show 3f9a0c1211a5d0be
     authd webhook show 3f9a0c1211a5d0be --secret
 
-For one day after --new-secret, messages are signed with both the new and the previous secret.
+For one day after --rotate-secret, messages are signed with both the new and the previous secret.
 Update your endpoint within that day to avoid failed deliveries.
 `
 }
 
 func (c *webhookShowCmd) Run(s *session) error {
 	switch {
-	case c.NewSecret:
+	case c.RotateSecret:
 		return s.printWebhookSecret(s.api.RotateWebhookSecret(s.Ctx, c.ID))
 	case c.Secret:
 		return s.printWebhookSecret(s.api.WebhookSecret(s.Ctx, c.ID))

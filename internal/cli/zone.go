@@ -24,28 +24,28 @@ func (zoneCmd) Help() string {
 }
 
 type zoneSetCmd struct {
-	Zone      string `arg:"" help:"Zone name, such as p-dns.test."`
-	Contact   string `help:"Email address of the zone's administrator (default: hostmaster@<zone>)."`
-	Customers *bool  `negatable:"" help:"Use this zone for new customers' record targets (default: enabled for the first two zones)."`
+	Zone              string `arg:"" help:"Zone name, such as p-dns.test."`
+	Contact           string `help:"Email address of the zone's administrator (default: hostmaster@<zone>)."`
+	UsedForNewDomains *bool  `negatable:"" help:"Use this zone for new customers' record targets (default: enabled for the first two zones)."`
 }
 
 func (zoneSetCmd) Help() string {
 	return `Customers' DNS records point permanently to names in your first two zones, so choose names that you
 will always own. Later zones and reverse zones hold only your own records, unless you specify
---customers.
+--used-for-new-domains.
 
     authd zone set p-dns.test --contact hostmaster@p-dns.test
-    authd zone set old.test --no-customers
+    authd zone set old.test --no-used-for-new-domains
 `
 }
 
 func (c *zoneSetCmd) Run(s *session) error {
-	z, err := s.api.SetZone(s.Ctx, c.Zone, api.ZoneSpec{Contact: c.Contact, UsedForNewDomains: c.Customers})
+	z, err := s.api.SetZone(s.Ctx, c.Zone, api.ZoneSpec{Contact: c.Contact, UsedForNewDomains: c.UsedForNewDomains})
 	if err != nil {
 		return err
 	}
 	if z.UsedForNewDomains {
-		return s.printLineOrJSON(z, "zone %s set: new customers copy names in it into their DNS, and keep them permanently. If you don't want that: authd zone set %s --no-customers", c.Zone, c.Zone)
+		return s.printLineOrJSON(z, "zone %s set: new customers copy names in it into their DNS, and keep them permanently. If you don't want that: authd zone set %s --no-used-for-new-domains", c.Zone, c.Zone)
 	}
 	return s.printLineOrJSON(z, "zone %s set for your own records: new customers get no names in it", c.Zone)
 }

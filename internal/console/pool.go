@@ -66,7 +66,7 @@ func poolDNSSettingRows(p *api.Pool) []settingRow {
 	return []settingRow{
 		{Name: "SPF", Values: append(append([]string{}, p.SPF...), p.SPFAll)},
 		{Name: "Bounce MX", Values: hosts, Fallback: "None, so nothing takes bounces"},
-		{Name: "Replies to delegated names", Values: nonEmpty(p.ReplyHost), Fallback: ifElse(p.Vendor == "", "To the same hosts", "Lost. authd pool set --replies names a host")},
+		{Name: "Replies to delegated names", Values: nonEmpty(p.ReplyHost), Fallback: ifElse(p.Vendor == "", "To the same hosts", "Lost. authd pool set --reply-host names a host")},
 		{Name: "Link host", Values: trackingHosts, Fallback: "None"},
 		{Name: "Certificates from", Values: p.CAA, Fallback: "Any CA that the customer’s DNS allows"},
 		{Name: "DMARC policy", Values: nonEmpty(p.DMARCPolicy), Fallback: "None. The policy of the domain above applies"},

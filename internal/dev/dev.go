@@ -28,14 +28,14 @@ import (
 // Command is the "authd dev" command, which runs a cluster on the loopback interface. Its fields
 // are the command's flags.
 type Command struct {
-	Nodes    *int    `placeholder:"N" help:"Number of nodes, from 1 to 9 (default: 3)."`
-	Data     string  `default:"authd-dev" type:"path" placeholder:"DIR" help:"Data directory of the cluster (default: ./authd-dev)."`
-	DNSPort  *uint16 `name:"dns-port" placeholder:"PORT" help:"DNS port of node 1 (default: 5301). Further nodes use consecutive ports. Each node also uses its DNS port plus 2000 for peer traffic."`
-	APIPort  *uint16 `name:"api-port" placeholder:"PORT" help:"API port of node 1 (default: 8301). Further nodes use consecutive ports. The web pages use this port plus 19."`
-	Examples bool    `xor:"what" help:"Add example customers with every kind of misconfiguration, for developing integrations. No mail is sent."`
-	Empty    bool    `xor:"what" help:"Start without customers, and send no mail."`
-	Keys     string  `placeholder:"nodes" enum:"nodes," default:"" help:"Set to nodes to sign on the nodes, so that the mail server holds no private keys."`
-	TLS      bool    `name:"tls" help:"Serve the API and the web pages over TLS, as in production. The CA certificate is DIR/ca.pem."`
+	Nodes       *int    `placeholder:"N" help:"Number of nodes, from 1 to 9 (default: 3)."`
+	DataDir     string  `default:"authd-dev" type:"path" placeholder:"DIR" help:"Data directory of the cluster (default: ./authd-dev)."`
+	DNSPort     *uint16 `name:"dns-port" placeholder:"PORT" help:"DNS port of node 1 (default: 5301). Further nodes use consecutive ports. Each node also uses its DNS port plus 2000 for peer traffic."`
+	APIPort     *uint16 `name:"api-port" placeholder:"PORT" help:"API port of node 1 (default: 8301). Further nodes use consecutive ports. The web pages use this port plus 19."`
+	Examples    bool    `xor:"what" help:"Add example customers with every kind of misconfiguration, for developing integrations. No mail is sent."`
+	Empty       bool    `xor:"what" help:"Start without customers, and send no mail."`
+	KeyLocation string  `placeholder:"nodes" enum:"nodes," default:"" help:"Set to nodes to sign on the nodes, so that the mail server holds no private keys."`
+	TLS         bool    `name:"tls" help:"Serve the API and the web pages over TLS, as in production. The CA certificate is DIR/ca.pem."`
 }
 
 // Help returns the detailed help text of the command.
@@ -73,8 +73,8 @@ directory to start over.
 Examples:
 
     authd dev
-    authd dev --nodes 1 --data /tmp/one --dns-port 5401 --api-port 8401
-    authd dev --examples --data /tmp/examples
+    authd dev --nodes 1 --data-dir /tmp/one --dns-port 5401 --api-port 8401
+    authd dev --examples --data-dir /tmp/examples
 `
 }
 
@@ -118,15 +118,15 @@ type localCluster struct {
 // Run starts the cluster, creating it if necessary, and runs it until the context of env is
 // canceled.
 func (c *Command) Run(env *cmdenv.Env) error {
-	if err := os.MkdirAll(c.Data, 0o700); err != nil {
+	if err := os.MkdirAll(c.DataDir, 0o700); err != nil {
 		return fmt.Errorf("starting cluster: %w", err)
 	}
-	lock, err := lockDirectory(c.Data)
+	lock, err := lockDirectory(c.DataDir)
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
-	d := &localCluster{Env: env, dir: c.Data, display: newStatusDisplay(env.Stdout), useRemoteSigning: c.Keys != ""}
+	d := &localCluster{Env: env, dir: c.DataDir, display: newStatusDisplay(env.Stdout), useRemoteSigning: c.KeyLocation != ""}
 	if err := d.resolveOptions(c); err != nil {
 		return err
 	}
@@ -171,7 +171,7 @@ func lockDirectory(dir string) (*os.File, error) {
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("%s is in use by another authd dev: stop that one, or give another directory with --data", dir)
+		return nil, fmt.Errorf("%s is in use by another authd dev: stop that one, or give another directory with --data-dir", dir)
 	}
 	return f, nil
 }
@@ -203,12 +203,12 @@ func (d *localCluster) resolveOptions(c *Command) error {
 		case c.APIPort != nil && *c.APIPort != d.apiPort:
 			conflict = fmt.Sprintf("--api-port %d", d.apiPort)
 		case c.TLS && !d.useTLS:
-			return cmdenv.Usagef("%s was made without --tls: leave it out, or give another directory with --data", d.dir)
+			return cmdenv.Usagef("%s was made without --tls: leave it out, or give another directory with --data-dir", d.dir)
 		case c.Examples && !d.onlyDemoTenantDNS:
-			return cmdenv.Usagef("%s was made without --examples: leave it out, or give another directory with --data", d.dir)
+			return cmdenv.Usagef("%s was made without --examples: leave it out, or give another directory with --data-dir", d.dir)
 		}
 		if conflict != "" {
-			return cmdenv.Usagef("%s was made with %s: leave the flag out, or give another directory with --data", d.dir, conflict)
+			return cmdenv.Usagef("%s was made with %s: leave the flag out, or give another directory with --data-dir", d.dir, conflict)
 		}
 		return nil
 	}
@@ -273,9 +273,9 @@ func (d *localCluster) checkPortsFree() error {
 			continue
 		}
 		if _, statErr := os.Stat(d.path("node-1.toml")); statErr == nil {
-			return fmt.Errorf("%s: %s was made with this port: stop what uses it, or give another directory with --data, and other ports", err, d.displayPath())
+			return fmt.Errorf("%s: %s was made with this port: stop what uses it, or give another directory with --data-dir, and other ports", err, d.displayPath())
 		}
-		return fmt.Errorf("%s. If another authd dev runs, give this one other ports and a directory: authd dev --dns-port 5401 --api-port 8401 --data /tmp/second", err)
+		return fmt.Errorf("%s. If another authd dev runs, give this one other ports and a directory: authd dev --dns-port 5401 --api-port 8401 --data-dir /tmp/second", err)
 	}
 	return nil
 }
@@ -432,7 +432,7 @@ func (d *localCluster) writeEnvFile() error {
 	}
 	env := fmt.Sprintf("export PATH='%s':\"$PATH\"\nexport AUTHD_ADDR=%s\nexport AUTHD_TOKEN=%s\n", filepath.Dir(program), strings.Join(nodes, ","), d.adminToken)
 	if d.useTLS {
-		env += fmt.Sprintf("export AUTHD_CA='%s'\n", d.caFile())
+		env += fmt.Sprintf("export AUTHD_CA_FILE='%s'\n", d.caFile())
 	}
 	return os.WriteFile(d.path("env"), []byte(env), 0o600)
 }

@@ -121,7 +121,7 @@ func (c *checker) checkRecords(ctx context.Context, loc dnsprobe.Location, chain
 	case name == loc.Zone && c.checkedZones[loc.Zone]:
 		c.checkMailRecords(name, all)
 	case hasKeys:
-		c.notes = append(c.notes, "DKIM keys were not checked. The DKIM-Signature header of a message names its key: authd check --outside SELECTOR._domainkey."+name.Host())
+		c.notes = append(c.notes, "DKIM keys were not checked. The DKIM-Signature header of a message names its key: authd check --external SELECTOR._domainkey."+name.Host())
 	}
 	return "", false
 }

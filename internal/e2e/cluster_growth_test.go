@@ -45,7 +45,7 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 	env.bootstrap()
 	load := env.startQueryLoad(1)
 
-	joinArgs := env.createJoinArgs(2, "--life", "5s")
+	joinArgs := env.createJoinArgs(2, "--ttl", "5s")
 	time.Sleep(6 * time.Second) // let the join token expire
 	env.checkJoinRejected(2, joinArgs, "expired")
 	joinArgs = env.createJoinArgs(2)
@@ -104,7 +104,7 @@ func (env *clusterGrowthEnv) bootstrap() {
 	if err := os.WriteFile(filepath.Join(env.dir, "systemctl"), []byte(systemctlStartNodeScript), 0o700); err != nil {
 		env.Fatal(err)
 	}
-	env.mustRunCLI(1, "init", "--files", env.dir, "--node", "node-1="+loopbackAddr(env.dnsPort+peerPortOffset), "--dns", loopbackAddr(env.dnsPort),
+	env.mustRunCLI(1, "init", "--output-dir", env.dir, "--node", "node-1="+loopbackAddr(env.dnsPort+peerPortOffset), "--dns-listen", loopbackAddr(env.dnsPort),
 		"--api-port", strconv.Itoa(env.apiPort), "--data-dir", filepath.Join(env.nodeDir(1), "data"))
 	env.startNode(1)
 	for _, args := range [][]string{{"nameserver", "set", "ns1", "127.0.0.1"}, {"nameserver", "set", "ns2", "127.0.0.1"}, {"zone", "set", "p-dns.test"}} {
@@ -146,7 +146,7 @@ func (env *clusterGrowthEnv) createJoinArgs(n int, flags ...string) string {
 
 func (env *clusterGrowthEnv) tryJoin(n int, joinArgs string) (string, error) {
 	args := append([]string{"join"}, strings.Fields(joinArgs)...)
-	args = append(args, "--dir", env.nodeDir(n), "--data-dir", filepath.Join(env.nodeDir(n), "data"), "--dns", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort), "--api-port", strconv.Itoa(env.apiPort))
+	args = append(args, "--config-dir", env.nodeDir(n), "--data-dir", filepath.Join(env.nodeDir(n), "data"), "--dns-listen", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort), "--api-port", strconv.Itoa(env.apiPort))
 	out, err := env.command(n, args...).CombinedOutput()
 	return string(out), err
 }

@@ -116,7 +116,7 @@ func newContainer(l *lab) *container {
 	c.user = imageConfig.Config.User
 	c.command = append(imageConfig.Config.Entrypoint, imageConfig.Config.Cmd...)
 
-	l.runProgram(binary, "init", "--files", filepath.Join(l.dir, "cluster"), "--node", "node-1=127.0.0.1:7301", "--dns", "127.0.0.1:53")
+	l.runProgram(binary, "init", "--output-dir", filepath.Join(l.dir, "cluster"), "--node", "node-1=127.0.0.1:7301", "--dns-listen", "127.0.0.1:53")
 	// Without a reserve, the node notices a full disk only when a write fails.
 	l.runProgram("sed", "-i", `1i min_free_disk = "1B"`, filepath.Join(l.dir, "cluster/node-1/authd.toml"))
 	l.runProgram("chown", "-R", c.user, filepath.Join(l.dir, "cluster/node-1"))

@@ -72,7 +72,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	}
 	env.restartWithLabResolver()
 	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
-	env.mustRunCLI("settings", "set", "--reports", "reports.p-dns.test")
+	env.mustRunCLI("settings", "set", "--dmarc-report-host", "reports.p-dns.test")
 	d := env.addDomain(cnameDomain, "cname")
 	h := env.newMailHost("receiver", "127.0.0.53", "Debian-exim")
 	env.startCustomerZones(map[string]string{"customer2.test.": d.customerRecords() + "_dmarc CNAME " + strings.ToLower(d.ID) + ".dmarc.p-dns.test.\n", mailReceiverDomain + ".": h.installReceiverDKIMKey()})

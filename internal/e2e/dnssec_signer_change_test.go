@@ -33,7 +33,7 @@ func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
 	env.waitForUnsignedZones(replica, "after a change without DNSSEC")
 
 	env.signingSecondaryAddr = "192.0.2.63"
-	env.mustRunCLI("nameserver", "set", "signer1", env.signingSecondaryAddr, "--signs")
+	env.mustRunCLI("nameserver", "set", "signer1", env.signingSecondaryAddr, "--signs-zones")
 	signer.software = next
 	signer.Secondary = env.zonetestLab().StartSecondary(next, env.signingSecondaryAddr, env.secondaryConfig(signer))
 	replica.Reconfigure(env.secondaryConfig(replica))

@@ -54,7 +54,7 @@ func TestResolversValidateSignedZones(t *testing.T) {
 		env.checkDayWithoutSigningSecondary()
 		env.moveSigningSecondary(ds)
 	}
-	for _, flags := range [][]string{{"--reason", "planned"}, {"--emergency", "--reason", "lab", "--old", "revoke"}} {
+	for _, flags := range [][]string{{"--reason", "planned"}, {"--emergency", "--reason", "lab", "--old-key-action", "revoke"}} {
 		before := env.activeSelector()
 		env.advanceClock(3 * time.Hour) // let the standby key become ready
 		env.eventually(labSettleTimeout, "rotating "+strings.Join(flags, " "), func() error {
@@ -83,8 +83,8 @@ func TestResolversValidateSignedZones(t *testing.T) {
 	if findings := env.runDNSSECCheckers(); !strings.Contains(findings, "E:") || !strings.Contains(findings, "ERROR") {
 		env.Errorf("want both dnsviz and zonemaster to report the mismatched DS record, got:\n%s", findings)
 	}
-	env.checkRejectedWhileDSExists("nameserver", "set", "signer1", env.signingSecondaryAddr, "--no-signs")
-	env.checkRejectedWhileDSExists("settings", "set", "--no-hidden-nodes")
+	env.checkRejectedWhileDSExists("nameserver", "set", "signer1", env.signingSecondaryAddr, "--no-signs-zones")
+	env.checkRejectedWhileDSExists("settings", "set", "--no-hidden-primaries")
 	env.eventuallyAdvancingClock(2*time.Minute, "an issue about the mismatched DS record", func() error {
 		for i := 1; i <= 3; i++ {
 			for line := range strings.Lines(string(env.mustRequest(i, "GET", "/metrics", nil, nil).body)) {
@@ -96,7 +96,7 @@ func TestResolversValidateSignedZones(t *testing.T) {
 		return errors.New("no node reports an issue for p-dns.test")
 	})
 	env.disableDNSSEC()
-	env.mustRunCLI("settings", "set", "--no-hidden-nodes")
+	env.mustRunCLI("settings", "set", "--no-hidden-primaries")
 }
 
 // mismatchedDS is the RDATA of a DS record that matches no key.
@@ -116,12 +116,12 @@ func startDNSSECEnv(t *testing.T, signerSoftware, replicaSoftware string) *dnsse
 	customer := env.cluster.addDomain(cnameDomain, "cname")
 	env.zonetestLab().StartKnot("customer", []string{"192.0.2.21"}, map[string]string{cnameDomain + ".": "@ NS ns1\nns1 A 192.0.2.21\n" + customer.customerRecords()})
 	// The signing secondary's configuration must already list this server.
-	env.mustRunCLI("nameserver", "set", "face1", "192.0.2.62", "--delegated")
+	env.mustRunCLI("nameserver", "set", "face1", "192.0.2.62", "--serves-delegated-zones")
 	env.secondaries = append(env.secondaries,
-		env.addSecondary("signer1", signerSoftware, env.signingSecondaryAddr, "--delegated", "--signs"),
-		env.addSecondary("face1", replicaSoftware, "192.0.2.62", "--delegated"))
+		env.addSecondary("signer1", signerSoftware, env.signingSecondaryAddr, "--serves-delegated-zones", "--signs-zones"),
+		env.addSecondary("face1", replicaSoftware, "192.0.2.62", "--serves-delegated-zones"))
 	env.waitSecondariesServing()
-	env.mustRunCLI("settings", "set", "--hidden-nodes")
+	env.mustRunCLI("settings", "set", "--hidden-primaries")
 	env.updateDelegation()
 	env.restartWithLabResolver()
 	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
@@ -147,7 +147,7 @@ func (env *dnssecEnv) disableDNSSEC() {
 	env.Helper()
 	env.updateDelegation()
 	env.eventuallyAdvancingClock(24*time.Hour, "authd to allow disabling DNSSEC", func() error {
-		if out, err := env.runCLI(1, "nameserver", "set", "signer1", env.signingSecondaryAddr, "--no-signs"); err != nil {
+		if out, err := env.runCLI(1, "nameserver", "set", "signer1", env.signingSecondaryAddr, "--no-signs-zones"); err != nil {
 			return errors.New(out)
 		}
 		return nil

@@ -77,7 +77,7 @@ const extraCNAMEDomain = "shop.customer.test"
 // runInstallSteps runs the guide up to the point where the cluster serves its first customer.
 func (env *installGuideEnv) runInstallSteps() {
 	env.Helper()
-	env.runNextCodeBlock("authd init --files", "node-3: mail-dns/node-3 prepared")
+	env.runNextCodeBlock("authd init --output-dir", "node-3: mail-dns/node-3 prepared")
 	env.runNextCodeBlock("apt-get install -y /root/authd-dns.deb")
 	env.runNextCodeBlock("DNSStubListener")
 	env.runNextCodeBlock("nft -f")

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// An outsideCheckResult holds the fields of "authd check --outside -o json" that the test uses.
+// An outsideCheckResult holds the fields of "authd check --external -o json" that the test uses.
 type outsideCheckResult struct {
 	Result  string `json:"result"`
 	Problem struct {
@@ -21,15 +21,15 @@ type outsideCheckResult struct {
 	Notes []string `json:"notes"`
 }
 
-// runOutsideCheck runs "authd check --outside" as an external monitor would, without a token or an
+// runOutsideCheck runs "authd check --external" as an external monitor would, without a token or an
 // API address. It returns the exit status and the decoded output.
 func (env *internetEnv) runOutsideCheck(name string) (status int, result outsideCheckResult) {
 	env.Helper()
-	cmd := exec.Command(env.binary, "check", "--outside", name, "-o", "json", "--root", "192.0.2.10,2001:db8::10")
+	cmd := exec.Command(env.binary, "check", "--external", name, "-o", "json", "--root-server", "192.0.2.10,2001:db8::10")
 	cmd.Env = []string{}
 	out, err := cmd.Output()
 	if err := json.Unmarshal(out, &result); err != nil {
-		env.Fatalf("authd check --outside %s: %v: %s", name, err, out)
+		env.Fatalf("authd check --external %s: %v: %s", name, err, out)
 	}
 	if exit, ok := err.(*exec.ExitError); ok {
 		status = exit.ExitCode()
@@ -62,7 +62,7 @@ func TestOutsideCheckDiagnosesDelegation(t *testing.T) {
 			t.Errorf("check of %s: exit status %d, %+v; want 0 and result good", name, status, result)
 		}
 	}
-	env.startProcess("exporter", exec.Command(env.binary, "check", "--outside", "--listen", "127.0.0.1:9853", "--root", "192.0.2.10"))
+	env.startProcess("exporter", exec.Command(env.binary, "check", "--external", "--listen", "127.0.0.1:9853", "--root-server", "192.0.2.10"))
 	l.eventually(labSettleTimeout, "metrics of a domain", func() error {
 		resp, err := http.Get("http://127.0.0.1:9853/probe?target=" + delegatedDomain)
 		if err != nil {

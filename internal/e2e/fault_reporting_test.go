@@ -119,15 +119,15 @@ func (env *faultEnv) signingFaults() []injectedFault {
 			}
 		}},
 		{"A mail server keeps a key that was revoked", "mail_server_uses_revoked_keys", func() {
-			reportKeyInUse(env.withNewToken("--scope signer --checks-from"), "mx-1", "c0.test", map[string]any{}, map[string]any{})
-			env.runCommandLine("rotate c0.test --emergency --old revoke --reason stolen")
+			reportKeyInUse(env.withNewToken("--scope signer --enforces-from"), "mx-1", "c0.test", map[string]any{}, map[string]any{})
+			env.runCommandLine("rotate c0.test --emergency --old-key-action revoke --reason stolen")
 		}},
 		{"Customers send through a vendor that has no connector", "no_connector", func() {
 			env.runCommandLine("pool set ses --vendor ses --region eu-central-1")
 			env.runCommandLine("add vendor.test --mode cname --pool ses")
 		}},
 		{"The vendor suspends the account", "vendor_account_problem", func() {
-			connector := env.withNewToken("--scope signer --checks-from --pools ses")
+			connector := env.withNewToken("--scope signer --enforces-from --pools ses")
 			env.sendConnectorReport = func() {
 				reportKeyInUse(connector, "ses", "vendor.test", map[string]any{"vendor_status": map[string]any{"state": "ready"}}, map[string]any{"vendor_account_status": map[string]any{"kind": "ses", "problem": "suspended"}})
 			}
@@ -154,7 +154,7 @@ func (env *faultEnv) nodeFaults() []injectedFault {
 			env.runCommandLine("tenant set default --no-suspended")
 			env.runCommandLine("kek add " + kek)
 			env.eventually(labSettleTimeout, "all nodes have version 2", func() error {
-				_, err := env.runCLI(1, "kek", "rotate", "--version", "2")
+				_, err := env.runCLI(1, "kek", "rotate", "--target-version", "2")
 				return err
 			})
 		}},

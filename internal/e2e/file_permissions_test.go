@@ -35,7 +35,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 			{"backup", "save", filepath.Join(outDir, "state.snapshot")},
 			{"backup", "restore", "--yes", filepath.Join(outDir, "state.snapshot")}, // makes each node store a snapshot
 			{"token", "add", "--scope", "backup", "--save", filepath.Join(outDir, "backup.token")},
-			{"init", "--files", filepath.Join(outDir, "prepared"), "--node", "node-1=192.0.2.11:7301"},
+			{"init", "--output-dir", filepath.Join(outDir, "prepared"), "--node", "node-1=192.0.2.11:7301"},
 		} {
 			command := exec.Command(zeroUmaskAuthd, args...)
 			command.Env = append(os.Environ(), "AUTHD_ADDR="+socket)

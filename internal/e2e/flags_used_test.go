@@ -70,11 +70,11 @@ func (rec *cliRequestRecorder) runCommand(args []string) (effects string, code i
 // sampleFlagValues maps a flag's placeholder in the help text to a valid value.
 var sampleFlagValues = map[string]string{
 	"FILE": "typed", "ID": "acme", "N": "7", "ADDRESS": "192.0.2.77", "NAME": "typed", "URL": "https://typed.example", "DOMAIN": "typed.example",
-	"IP": "192.0.2.77", "DURATION": "3h", "TOKEN": "typed", "TIME": "3s", "TAG": "nl", "POLICY": "v=DMARC1; p=reject", "NAME=VALUE": "typed=typed",
+	"IP": "192.0.2.77", "DURATION": "3h", "TOKEN": "typed", "TAG": "nl", "POLICY": "v=DMARC1; p=reject", "NAME=VALUE": "typed=typed",
 	"MODE": "cname", "MECHANISM": "ip4:192.0.2.77", "ID,...": "acme", "WORD": "typed", "TYPE": "TXT", "SECONDS": "777", "PORT": "77",
-	"HOST": "typed.p-dns.test", "DAY": "2026-12-01", "ZONE": "typed.example", "VENDOR": "ses", "TEXT": "typed", "SELECTOR": "typed",
+	"HOST": "typed.p-dns.test", "DATE": "2026-12-01", "ZONE": "typed.example", "VENDOR": "ses", "TEXT": "typed", "SELECTOR": "typed",
 	"REGION": "eu-west-1", "REASON": "typed", "PREFIX": "192.0.2.0/25", "PERCENT,…": "1,100", "PATTERN": "typed{n}", "ALL": "-all",
-	"NAME=DURATION": "activation_margin=25h", "'PREFERENCE HOST'": "10 typed.p-dns.test.", "#RRGGBB": "#112233", "CA": "ca.example", "STATE": "leaving", "ORIGINS": "https://typed.example", "30h": "3h", "1h": "3h", "key|store": "store", "retire|revoke|revoke_when_switched": "retire", "HOST:PORT": "127.0.0.1:77", "IP:PORT": "127.0.0.1:77", "IP|NAME": "192.0.2.77", "OUTCOME": "waiting", "POOL": "typed",
+	"NAME=DURATION": "activation_margin=25h", "'PREFERENCE HOST'": "10 typed.p-dns.test.", "#RRGGBB": "#112233", "CA": "ca.example", "STATE": "leaving", "ORIGINS": "https://typed.example", "1h": "3h", "active_key|all_keys": "all_keys", "retire|revoke|revoke_when_switched": "retire", "HOST:PORT": "127.0.0.1:77", "IP:PORT": "127.0.0.1:77", "IP|NAME": "192.0.2.77", "OUTCOME": "waiting", "POOL": "typed",
 }
 
 // helpExampleFiles holds the contents of the files that the help examples refer to.
@@ -94,10 +94,10 @@ const samplePrivateKey = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIJ1hs
 // flagsAllowedNoEffect lists the flags that have no effect in [TestNoFlagIsIgnored], with the
 // condition that each one needs.
 var flagsAllowedNoEffect = map[string]string{
-	"--follow": "needs an applied change", "--save": "needs an applied change", "nameserver set --for": "needs an applied change", "domain import --update": "needs an applied change",
-	"domain import --skip-bad": "needs an invalid line", "domain import --compare-node": "needs CNAME targets", "domain recover --unproven": "needs an ID in the customer's DNS",
-	"domain recover --dry-run": "needs an ID in the customer's DNS", "backup restore --without-keys": "needs a backup", "backup restore --unsealed": "needs a backup",
-	"check --root": "needs --listen and a scrape by Prometheus", "tenant set --reason": "needs a suspended tenant",
+	"--follow": "needs an applied change", "--save": "needs an applied change", "nameserver set --software": "needs an applied change", "domain import --update": "needs an applied change",
+	"domain import --skip-invalid": "needs an invalid line", "domain import --compare-node": "needs CNAME targets", "domain recover --skip-ownership-check": "needs an ID in the customer's DNS",
+	"domain recover --dry-run": "needs an ID in the customer's DNS", "backup restore --without-keys": "needs a backup", "backup restore --skip-integrity-check": "needs a backup",
+	"check --root-server": "needs --listen and a scrape by Prometheus", "tenant set --reason": "needs a suspended tenant",
 	"pool move --account": "needs a vendor connector",
 }
 

@@ -144,7 +144,7 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	o.mustRunCLI("nameserver", "set", "ns1", "192.0.2.53", "--force")
 	o.mustRunCLI("zone", "set", "p-dns.test")
 	o.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
-	o.mustRunCLI("settings", "set", "--address", "https://setup.acme.example")
+	o.mustRunCLI("settings", "set", "--setup-base-url", "https://setup.acme.example")
 	// Wait for the node to generate keys. A standby key can sign at once only if it was created
 	// together with its domain.
 	enoughKeys := regexp.MustCompile(`(?m)^authd_pregenerated_keys ([89]|\d\d+)$`)

@@ -113,7 +113,7 @@ func (l *lab) startAuthdDev(binary string) *cluster {
 func (l *lab) startAuthdDevIn(binary, dir string) *cluster {
 	l.Helper()
 	c := &cluster{lab: l, binary: binary, dir: dir, nodeProcesses: map[int]*zonetest.Process{}}
-	c.authdDevProcess = l.startProcess("dev", exec.Command(binary, "dev", "--data", c.dir, "--empty", "--tls"))
+	c.authdDevProcess = l.startProcess("dev", exec.Command(binary, "dev", "--data-dir", c.dir, "--empty", "--tls"))
 	// Shut down gracefully, so that the ports are free when the cleanup returns.
 	l.Cleanup(func() { c.authdDevProcess.SignalAndWait(syscall.SIGTERM) })
 	l.eventually(labStartTimeout, "authd dev to print ready", func() error {
@@ -236,7 +236,7 @@ func (c *cluster) mustRequest(i int, method, path string, body, result any) (r *
 // runCLI runs an authd command against node i and returns its combined output.
 func (c *cluster) runCLI(i int, args ...string) (string, error) {
 	cmd := exec.Command(c.binary, args...)
-	cmd.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR="+c.apiURL(i), "AUTHD_TOKEN="+c.token, "AUTHD_CA="+c.caFile())
+	cmd.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR="+c.apiURL(i), "AUTHD_TOKEN="+c.token, "AUTHD_CA_FILE="+c.caFile())
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

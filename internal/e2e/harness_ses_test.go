@@ -61,7 +61,7 @@ func startSESEnv(t *testing.T) *sesEnv {
 	env.startFakeSES()
 
 	env.mustRunCLI("pool", "set", "ses", "--vendor", "ses", "--region", "eu-central-1")
-	env.mustRunCLI("token", "add", "--scope", "signer", "--checks-from", "--pools", "ses", "--save", filepath.Join(workDir, "token"))
+	env.mustRunCLI("token", "add", "--scope", "signer", "--enforces-from", "--pools", "ses", "--save", filepath.Join(workDir, "token"))
 	env.writeFile(t, "ses.key", "AKIAIOSFODNN7EXAMPLE\nwJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\n")
 	return env
 }

@@ -27,7 +27,7 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 	w.startDefaultCustomerZones(delegated.customerRecords(), cnames.customerRecords())
 	f := &secondaryLab{cluster: w.cluster}
 	for i, name := range []string{"face1", "face2"} {
-		f.secondaries = append(f.secondaries, f.addSecondary(name, "knot", fmt.Sprintf("192.0.2.%d", 61+i), "--delegated"))
+		f.secondaries = append(f.secondaries, f.addSecondary(name, "knot", fmt.Sprintf("192.0.2.%d", 61+i), "--serves-delegated-zones"))
 	}
 	f.waitSecondariesServing()
 	w.startUnbound(rootHints, "cache-max-ttl: 1", "cache-max-negative-ttl: 1", "infra-host-ttl: 2")
@@ -43,7 +43,7 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 		return nil
 	}
 	w.eventually(labSettleTimeout, "the nodes are public", nodesQueried)
-	w.mustRunCLI("settings", "set", "--hidden-nodes")
+	w.mustRunCLI("settings", "set", "--hidden-primaries")
 	load.checkNoFailuresAfterCacheExpiry("hidden nodes, still listed in the parent zones")
 	w.setParentDelegation(secondaries, 1)
 	load.checkNoFailuresAfterCacheExpiry("hidden nodes, removed from the parent zones")
@@ -61,7 +61,7 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 		return nil
 	})
 
-	w.mustRunCLI("settings", "set", "--no-hidden-nodes")
+	w.mustRunCLI("settings", "set", "--no-hidden-primaries")
 	load.checkNoFailuresAfterCacheExpiry("public nodes, not yet listed in the parent zones")
 	w.setParentDelegation(nodes+" "+secondaries, 2)
 	load.checkNoFailuresAfterCacheExpiry("public nodes again")

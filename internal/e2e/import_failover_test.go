@@ -316,7 +316,7 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 		target = leader
 	}
 	cmd := exec.Command(c.binary, "domain", "import", customersFile)
-	cmd.Env = append(os.Environ(), "AUTHD_ADDR="+c.apiURL(target), "AUTHD_TOKEN="+c.token, "AUTHD_CA="+c.caFile())
+	cmd.Env = append(os.Environ(), "AUTHD_ADDR="+c.apiURL(target), "AUTHD_TOKEN="+c.token, "AUTHD_CA_FILE="+c.caFile())
 	importer := l.startProcess("import", cmd)
 	numImported := 0
 	l.eventually(labSettleTimeout, "the first imported domains", func() error {

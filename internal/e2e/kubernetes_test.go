@@ -58,7 +58,7 @@ type kubeManifest struct {
 type fakeKubelet struct {
 	*lab
 	statefulSet        kubeManifest
-	clusterFilesDir    string // output of "authd init --files"
+	clusterFilesDir    string // output of "authd init --output-dir"
 	ipByPod            map[string]string
 	processByPod       map[string]*zonetest.Process
 	lastAssignedIPByte int // last byte of the most recently assigned address
@@ -85,7 +85,7 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 		nodes = append(nodes, fmt.Sprintf("authd-%d=authd-%d.%s:7301", i, i, k.statefulSet.Spec.ServiceName))
 		apis = append(apis, fmt.Sprintf("authd-%d=0.0.0.0", i))
 	}
-	l.runProgram(binary, "init", "--files", k.clusterFilesDir, "--node", strings.Join(nodes, ","), "--api", strings.Join(apis, ","))
+	l.runProgram(binary, "init", "--output-dir", k.clusterFilesDir, "--node", strings.Join(nodes, ","), "--api-ip", strings.Join(apis, ","))
 	for i := range k.statefulSet.Spec.Replicas {
 		k.startPod(fmt.Sprintf("authd-%d", i))
 	}

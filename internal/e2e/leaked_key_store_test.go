@@ -97,7 +97,7 @@ func useProductionSpareKeyCount(t *testing.T, path string) {
 // restartAuthdDev starts authd dev again on its existing data directory.
 func (c *cluster) restartAuthdDev() {
 	c.Helper()
-	c.authdDevProcess = c.startProcess("dev-again", exec.Command(c.binary, "dev", "--data", c.dir, "--empty"))
+	c.authdDevProcess = c.startProcess("dev-again", exec.Command(c.binary, "dev", "--data-dir", c.dir, "--empty"))
 	c.Cleanup(func() { c.authdDevProcess.SignalAndWait(syscall.SIGTERM) })
 	c.eventually(labStartTimeout, "authd dev printing ready again", func() error {
 		text, err := os.ReadFile(c.authdDevProcess.LogFile)

@@ -183,7 +183,7 @@ func (m *mailLab) checkStaleSignersReported() {
 		m.mustRunCLI("token", "revoke", s.agentTokenID)
 	}
 	m.eventually(labSettleTimeout, "emergency rotation of the stolen key", func() error {
-		_, err := m.runCLI(2, "rotate", c.signingDomain, "--emergency", "--reason", "lab", "--old", "revoke")
+		_, err := m.runCLI(2, "rotate", c.signingDomain, "--emergency", "--reason", "lab", "--old-key-action", "revoke")
 		return err
 	})
 	m.setClockOffset(6*time.Hour + 5*time.Minute)

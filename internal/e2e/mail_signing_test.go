@@ -27,9 +27,9 @@ type mailCustomer struct {
 // emergency.
 var rotationVariants = [][]string{
 	{"--reason", "planned"},
-	{"--emergency", "--reason", "lab", "--old", "retire"},
-	{"--emergency", "--reason", "lab", "--old", "revoke"},
-	{"--emergency", "--reason", "lab", "--old", "revoke_when_switched"},
+	{"--emergency", "--reason", "lab", "--old-key-action", "retire"},
+	{"--emergency", "--reason", "lab", "--old-key-action", "revoke"},
+	{"--emergency", "--reason", "lab", "--old-key-action", "revoke_when_switched"},
 }
 
 // newMailCustomers returns the given number of customers for each of the [rotationVariants],

@@ -84,7 +84,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	w.restartWithClockOffset(3 * time.Hour)
 	w.eventually(labSettleTimeout, "the rotation", func() error {
 		// The cluster's time does not advance until the new leader has checked its clock.
-		out, err := w.runCLI(2, "rotate", cnameDomain, "--from", "s1", "--wait")
+		out, err := w.runCLI(2, "rotate", cnameDomain, "--expected-selector", "s1", "--wait")
 		if err != nil {
 			err = fmt.Errorf("%w\n%s", err, out)
 		}

@@ -67,7 +67,7 @@ func TestMilterDropsPrivileges(t *testing.T) {
 	// The milter's user cannot enter the directory with the program.
 	h.runShell("mkdir -m 700 /run/home; cp " + binary + " /run/home/authd; mount --bind /run/home /root")
 	start := func() *zonetest.Process {
-		p := h.startProcess("start", h.hostCommand("env", "AUTHD_SECRET=for-root-only", "/root/authd", "init", "p.acme.example", "--address", h.address, "--yes"))
+		p := h.startProcess("start", h.hostCommand("env", "AUTHD_SECRET=for-root-only", "/root/authd", "init", "p.acme.example", "--public-ip", h.address, "--yes"))
 		h.eventually(labStartTimeout, "the milter", func() error {
 			log := zonetest.TailFile(p.LogFile, 1000)
 			switch {

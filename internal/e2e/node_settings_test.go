@@ -136,7 +136,7 @@ func (o *singleNode) checkOIDCRolesClaim() {
 func (o *singleNode) checkCustomTranslation(domain string) {
 	o.Helper()
 	var link struct{ Secret string }
-	if err := json.Unmarshal([]byte(o.mustRunCLI("show", domain, "--link", "--language", "nl", "-o", "json")), &link); err != nil {
+	if err := json.Unmarshal([]byte(o.mustRunCLI("show", domain, "--setup-link", "--language", "nl", "-o", "json")), &link); err != nil {
 		o.Fatal(err)
 	}
 	o.newConsoleUser().mustGetPage("/s/"+link.Secret+"?language=nl", http.StatusOK, "Klaar! Laat deze records staan.")
@@ -147,7 +147,7 @@ func (o *singleNode) checkCustomTranslation(domain string) {
 func (o *singleNode) checkTrustedProxy() {
 	o.Helper()
 	tokenFile := filepath.Join(o.dir, "limited.token")
-	o.mustRunCLI("token", "add", "--scope", "read", "--subnet", "198.51.100.7/32", "--save", tokenFile)
+	o.mustRunCLI("token", "add", "--scope", "read", "--allowed-subnets", "198.51.100.7/32", "--save", tokenFile)
 	token, err := os.ReadFile(tokenFile)
 	if err != nil {
 		o.Fatal(err)

@@ -190,7 +190,7 @@ func TestInvalidConfigIsReportedBeforeHandover(t *testing.T) {
 func newStartupFixture(t *testing.T, ip string) *startupFixture {
 	t.Helper()
 	f := &startupFixture{T: t, binary: buildAuthd(t), dir: t.TempDir()}
-	f.runShell(f.dir, ip, f.binary+` init --files made --node n1=127.0.0.1:27301 >/dev/null
+	f.runShell(f.dir, ip, f.binary+` init --output-dir made --node n1=127.0.0.1:27301 >/dev/null
 mv made/n1 node; mkdir -m 700 data run node/words; cp node/cert.pem node/pages.pem; (umask 077; echo secret >node/provider.secret)
 sed -n '/^\[bootstrap\]/,$p' node/authd.toml >bootstrap`)
 	bootstrap, err := os.ReadFile(filepath.Join(f.dir, "bootstrap"))

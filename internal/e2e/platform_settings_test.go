@@ -24,12 +24,12 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 	if err := os.WriteFile(logo, []byte(image), 0o600); err != nil {
 		o.Fatal(err)
 	}
-	o.mustRunCLI("settings", "set", "--address", o.consoleURL(), "--name", "Acme Mail", "--color", "#0a7d4f", "--logo", logo, "--contact", "help@acme.example",
-		"--home", "https://acme.example", "--return", "https://app.acme.example/done", "--lead", "Your newsletters then come from your own name.", "--lead-language", "en")
-	o.mustRunCLI("tenant", "set", tenant, "--frame", "https://app.acme.example", "--language", "en")
+	o.mustRunCLI("settings", "set", "--setup-base-url", o.consoleURL(), "--name", "Acme Mail", "--color", "#0a7d4f", "--logo", logo, "--help-contact", "help@acme.example",
+		"--home-url", "https://acme.example", "--return-url", "https://app.acme.example/done", "--tagline", "Your newsletters then come from your own name.", "--tagline-language", "en")
+	o.mustRunCLI("tenant", "set", tenant, "--frame-ancestors", "https://app.acme.example", "--language", "en")
 	fetchSetupPage := func() string {
 		o.Helper()
-		address := regexp.MustCompile(`https://\S+/s/\S+`).FindString(o.mustRunCLI("show", domain, "--link"))
+		address := regexp.MustCompile(`https://\S+/s/\S+`).FindString(o.mustRunCLI("show", domain, "--setup-link"))
 		if !strings.HasPrefix(address, o.consoleURL()) {
 			o.Fatalf("setup link = %q, want prefix %q", address, o.consoleURL())
 		}
@@ -53,7 +53,7 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 			o.Errorf("setup page does not contain %s:\n%s", want, text)
 		}
 	}
-	o.mustRunCLI("settings", "set", "--tenant", tenant, "--name", "Initech", "--contact", "help@initech.example")
+	o.mustRunCLI("settings", "set", "--tenant", tenant, "--name", "Initech", "--help-contact", "help@initech.example")
 	if text := fetchSetupPage(); !strings.Contains(text, "Initech") || strings.Contains(text, "Acme Mail") {
 		o.Errorf("setup page shows the wrong brand, want Initech and not Acme Mail:\n%s", text)
 	}
@@ -64,8 +64,8 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 func (o *singleNode) checkFromRewriteDomain(tenant string) {
 	o.Helper()
 	o.mustRunCLI("tenant", "set", "platform")
-	o.mustRunCLI("add", "notify-platform.example", "--tenant", "platform", "--override")
-	o.mustRunCLI("settings", "set", "--rewrite-below", "notify-platform.example")
+	o.mustRunCLI("add", "notify-platform.example", "--tenant", "platform", "--allow-apex-delegation")
+	o.mustRunCLI("settings", "set", "--fallback-domain", "notify-platform.example")
 	request, err := http.NewRequestWithContext(o.Context(), "GET", "https://"+loopbackAddr(o.apiPort)+"/v1/tenants/"+tenant+"/dkim/new-customer.example", nil)
 	if err != nil {
 		o.Fatal(err)

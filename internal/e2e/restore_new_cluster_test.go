@@ -90,7 +90,7 @@ func TestRestoreOnNewMachine(t *testing.T) {
 	i := newInstallGuideEnv(l)
 	i.runInstallSteps()
 	safeDir := filepath.Join(i.dir, "safe")
-	if out, err := i.runOperatorShell("authd check --records " + extraCNAMEDomain + "; mkdir " + safeDir + "; cp mail-dns/{kek,backup.key,ca.key,ca.pem} " + safeDir); err != nil {
+	if out, err := i.runOperatorShell("authd check --records-only " + extraCNAMEDomain + "; mkdir " + safeDir + "; cp mail-dns/{kek,backup.key,ca.key,ca.pem} " + safeDir); err != nil {
 		t.Fatalf("checking the domain and copying the keys: %v\n%s", err, out)
 	}
 	for _, domain := range []string{"send.customer.test", extraCNAMEDomain} {

@@ -23,7 +23,7 @@ import (
 	"authd/api"
 )
 
-// A singleNode is a cluster of one node that was set up with "authd init --files", as an operator
+// A singleNode is a cluster of one node that was set up with "authd init --output-dir", as an operator
 // would.
 type singleNode struct {
 	*testing.T
@@ -60,10 +60,10 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 			t.Fatal(err)
 		}
 	}
-	out, err := exec.Command(binary, "init", "--files", node.dir, "--node", "node-1="+loopbackAddr(node.dnsPort+2000),
-		"--dns", loopbackAddr(node.dnsPort), "--api-port", fmt.Sprint(node.apiPort), "--data-dir", filepath.Join(node.dir, "data")).CombinedOutput()
+	out, err := exec.Command(binary, "init", "--output-dir", node.dir, "--node", "node-1="+loopbackAddr(node.dnsPort+2000),
+		"--dns-listen", loopbackAddr(node.dnsPort), "--api-port", fmt.Sprint(node.apiPort), "--data-dir", filepath.Join(node.dir, "data")).CombinedOutput()
 	if err != nil {
-		t.Fatalf("authd init --files: %v\n%s", err, out)
+		t.Fatalf("authd init --output-dir: %v\n%s", err, out)
 	}
 	text, err := os.ReadFile(filepath.Join(node.dir, "admin.token"))
 	if err != nil {
@@ -124,7 +124,7 @@ func (node *singleNode) readLog() string {
 // output.
 func (node *singleNode) runCLI(args ...string) (string, error) {
 	c := exec.Command(node.binary, args...)
-	c.Env = append(append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=https://"+loopbackAddr(node.apiPort), "AUTHD_TOKEN="+node.token, "AUTHD_CA="+filepath.Join(node.dir, "ca.pem")), node.extraCLIEnv...)
+	c.Env = append(append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=https://"+loopbackAddr(node.apiPort), "AUTHD_TOKEN="+node.token, "AUTHD_CA_FILE="+filepath.Join(node.dir, "ca.pem")), node.extraCLIEnv...)
 	out, err := c.CombinedOutput()
 	return string(out), err
 }
@@ -347,7 +347,7 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	})
 }
 
-// saveEncryptedBackup saves a backup that is encrypted to the key from "authd init --files", and
+// saveEncryptedBackup saves a backup that is encrypted to the key from "authd init --output-dir", and
 // returns the directory that holds its copy. It also checks the errors of "backup save" and "backup
 // check".
 func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string) {
@@ -359,11 +359,11 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 	recipient := regexp.MustCompile("age1[a-z0-9]+").FindString(string(text))
 	folder = t.TempDir()
 	save := func(name, recipient, copy string) (string, error) {
-		node.extraCLIEnv = []string{"AUTHD_RECIPIENT=" + recipient}
-		return node.runCLI("backup", "save", filepath.Join(t.TempDir(), name), "--copy", copy)
+		node.extraCLIEnv = []string{"AUTHD_BACKUP_RECIPIENT=" + recipient}
+		return node.runCLI("backup", "save", filepath.Join(t.TempDir(), name), "--copy-command", copy)
 	}
-	if out, err := save("x.snapshot", "", "true"); err == nil || !strings.Contains(out, "AUTHD_RECIPIENT is empty") {
-		t.Errorf("backup save without a recipient printed:\n%s\nwant an error about AUTHD_RECIPIENT", out)
+	if out, err := save("x.snapshot", "", "true"); err == nil || !strings.Contains(out, "AUTHD_BACKUP_RECIPIENT is empty") {
+		t.Errorf("backup save without a recipient printed:\n%s\nwant an error about AUTHD_BACKUP_RECIPIENT", out)
 	}
 	if out, err := save("x.snapshot", recipient, "exit 3"); err == nil || !strings.Contains(out, "was not copied: exit status 3") {
 		t.Errorf("backup save with a failing copy command printed:\n%s\nwant an error with its exit status", out)
@@ -372,7 +372,7 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 		t.Fatalf("backup save: %v\n%s", err, out)
 	}
 	identity := filepath.Join(node.dir, "backup.key")
-	if out := node.mustRunCLI("backup", "verify", folder, "--identity", identity, "--kek", filepath.Join(node.dir, "kek"), "--max-age", "1h"); !strings.Contains(out, "key-encryption key: version 1\n") || !strings.Contains(out, "opens the private keys") {
+	if out := node.mustRunCLI("backup", "verify", folder, "--identity", identity, "--kek-file", filepath.Join(node.dir, "kek"), "--max-age", "1h"); !strings.Contains(out, "key-encryption key: version 1\n") || !strings.Contains(out, "opens the private keys") {
 		t.Errorf("backup verify printed %q, want key-encryption key version 1 and confirmation that it opens the private keys", out)
 	}
 	time.Sleep(time.Second) // a backup's timestamp has a resolution of one second
@@ -382,7 +382,7 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 	}{
 		{"--identity", nil},
 		{"a key other than", []string{"--identity", filepath.Join(foreign.dir, "backup.key")}},
-		{"of another cluster", []string{"--identity", identity, "--kek", filepath.Join(foreign.dir, "kek")}},
+		{"of another cluster", []string{"--identity", identity, "--kek-file", filepath.Join(foreign.dir, "kek")}},
 		{"is older than 1ns", []string{"--identity", identity, "--max-age", "1ns"}},
 	} {
 		if out, err := node.runCLI(append([]string{"backup", "verify", folder}, tt.args...)...); err == nil || !strings.Contains(out, tt.wantErr) {

@@ -139,7 +139,7 @@ func startAuthdDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, 
 	if !slices.Contains(flags, "--empty") {
 		flags = append(flags, "--examples")
 	}
-	dev := exec.Command(binary, append([]string{"dev", "--data", dir,
+	dev := exec.Command(binary, append([]string{"dev", "--data-dir", dir,
 		"--dns-port", strconv.Itoa(dnsPort), "--api-port", strconv.Itoa(apiPort)}, flags...)...)
 	out, err := dev.StdoutPipe()
 	if err != nil {

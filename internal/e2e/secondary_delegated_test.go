@@ -31,7 +31,7 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	f := startSecondaryLab(l)
 	f.addDelegatedAndCNAMECustomers("early", steps) // these zones exist before the secondaries do
 	for i, software := range []string{"knot", "bind", "powerdns"} {
-		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), "--delegated"))
+		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), "--serves-delegated-zones"))
 	}
 	f.waitDelegatedZonesInSync("the initial transfer")
 	f.waitSecondariesServing()

@@ -35,8 +35,8 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 	f.checkWithIPFamilyBlocked("ip", "192.0.2.0/24", "192.0.2.6")
 
 	signer := f.secondaries[0]
-	if out, err := f.runCLI(1, "nameserver", "set", signer.name, signer.Address, signer.Address6, "--signs"); err != nil {
-		f.Fatalf("authd nameserver set --signs: %v\n%s", err, out)
+	if out, err := f.runCLI(1, "nameserver", "set", signer.name, signer.Address, signer.Address6, "--signs-zones"); err != nil {
+		f.Fatalf("authd nameserver set --signs-zones: %v\n%s", err, out)
 	}
 	for _, s := range f.secondaries {
 		s.Reconfigure(f.secondaryConfig(s))

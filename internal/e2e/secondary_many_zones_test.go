@@ -46,7 +46,7 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	}
 	latencies.markRotationStart(time.Now())
 	start, before := time.Now(), m.totalCPUTime()
-	knot := f.addSecondary("far", "knot", "192.0.2.61", "--delegated")
+	knot := f.addSecondary("far", "knot", "192.0.2.61", "--serves-delegated-zones")
 	m.processByNode[9] = knot.Process
 	m.procDirs[knot.Process] = m.findProcDir("-c", filepath.Join(l.dir, "knot-192.0.2.61", "server.conf"))
 	f.waitZonesTransferred(knot, zones, nil)

@@ -174,7 +174,7 @@ func (f *secondaryLab) addSecondary(name, software, address string, options ...s
 	if out, err := f.runCLI(1, append([]string{"nameserver", "set", name, address}, options...)...); err != nil {
 		f.Fatalf("adding %s: %v\n%s", name, err, out)
 	}
-	config, err := f.runCLI(1, "nameserver", "show", name, "--for", software)
+	config, err := f.runCLI(1, "nameserver", "show", name, "--software", software)
 	secret := tsigSecretPattern.FindString(config)
 	if err != nil || secret == "" {
 		f.Fatalf("authd nameserver show %s = %v, want a configuration with a TSIG secret\n%s", name, err, config)
@@ -185,7 +185,7 @@ func (f *secondaryLab) addSecondary(name, software, address string, options ...s
 // secondaryConfig returns the configuration that authd currently prints for s.
 func (f *secondaryLab) secondaryConfig(s *labSecondary) string {
 	f.Helper()
-	config, err := f.runCLI(1, "nameserver", "show", s.name, "--for", s.software)
+	config, err := f.runCLI(1, "nameserver", "show", s.name, "--software", s.software)
 	if err != nil {
 		f.Fatalf("authd nameserver show %s: %v\n%s", s.name, err, config)
 	}
@@ -320,14 +320,14 @@ func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error
 	return fmt.Errorf("at serial %d, %d of %d records differ:\n%s\n%w", serial, len(diffs), len(nodeRecords), strings.Join(diffs[:min(len(diffs), 10)], "\n"), zonetest.ErrStopWaiting)
 }
 
-// checkSeparateNotifyAddress checks that NOTIFY messages go to a secondary's --notify address.
+// checkSeparateNotifyAddress checks that NOTIFY messages go to a secondary's --notify-addresses address.
 // Commercial DNS providers use one that differs from the address that resolvers query.
 func (f *secondaryLab) checkSeparateNotifyAddress() {
 	f.Helper()
 	s := f.secondaries[0]
 	f.runProgram("nft", "add rule ip lab out ip daddr 192.0.2.99 udp dport 53 counter dnat to "+s.Address)
-	if out, err := f.runCLI(1, "nameserver", "set", s.name, s.Address, "--notify", "192.0.2.99"); err != nil {
-		f.Fatalf("authd nameserver set --notify: %v\n%s", err, out)
+	if out, err := f.runCLI(1, "nameserver", "set", s.name, s.Address, "--notify-addresses", "192.0.2.99"); err != nil {
+		f.Fatalf("authd nameserver set --notify-addresses: %v\n%s", err, out)
 	}
 	f.makeRandomChange()
 	f.waitPlatformZonesInSync("a NOTIFY to the separate address of " + s.software)
@@ -397,7 +397,7 @@ func (f *secondaryLab) replaceCluster(dir string) {
 func (f *secondaryLab) recoverFromNode1() {
 	f.Helper()
 	f.killAll(1, 2, 3)
-	out, err := exec.Command(f.binary, "node", "recover", "--config", filepath.Join(f.dir, "node-1.toml"), "--reason", "lab", "--dns-moved", "--yes").CombinedOutput()
+	out, err := exec.Command(f.binary, "node", "recover", "--config", filepath.Join(f.dir, "node-1.toml"), "--reason", "lab", "--confirm-dns-moved", "--yes").CombinedOutput()
 	if err != nil {
 		f.Fatalf("recovering: %v\n%s", err, out)
 	}

@@ -73,7 +73,7 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 		return code, stdout.String(), stderr.String()
 	}
 	written := filepath.Join(dir, "import.csv")
-	code, out, errOut := survey("--keys", filepath.Join(dir, "keys"), "--write", written, "--targets", "{selector}.{tenant}.dkim.mailer.test")
+	code, out, errOut := survey("--key-dir", filepath.Join(dir, "keys"), "--write-import-file", written, "--target-pattern", "{selector}.{tenant}.dkim.mailer.test")
 	const want = `What would a stolen key cost you tonight? You have 3 customers:
 
       1  can move to authd and do nothing, if mailer.test is yours: their CNAMEs point there
@@ -89,19 +89,19 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 		t.Errorf("survey wrote %q, %v, want %q", text, err, want)
 	}
 
-	// Without --targets, the survey writes no names from DNS, and warns about that.
+	// Without --target-pattern, the survey writes no names from DNS, and warns about that.
 	bare := filepath.Join(dir, "bare.csv")
-	_, out, _ = survey("--keys", filepath.Join(dir, "keys"), "--write", bare)
+	_, out, _ = survey("--key-dir", filepath.Join(dir, "keys"), "--write-import-file", bare)
 	if !strings.Contains(out, "omits CNAME targets of 1 customer (acme.example)") {
-		t.Errorf("survey without --targets printed %q, want a warning about acme.example", out)
+		t.Errorf("survey without --target-pattern printed %q, want a warning about acme.example", out)
 	}
 	if text, err := os.ReadFile(bare); err != nil || strings.Contains(string(text), "mailer.test") {
-		t.Errorf("survey without --targets wrote %q, %v, want no targets", text, err)
+		t.Errorf("survey without --target-pattern wrote %q, %v, want no targets", text, err)
 	}
 
 	// The survey must not overwrite its own input.
-	if code, _, errOut := survey("--keys", dir, "--write", list); code != cli.ExitFailure || !strings.Contains(errOut, "is there already") {
-		t.Errorf("survey --write onto its input: exit status %d, stderr %q; want %d and an error that the file exists", code, errOut, cli.ExitFailure)
+	if code, _, errOut := survey("--key-dir", dir, "--write-import-file", list); code != cli.ExitFailure || !strings.Contains(errOut, "is there already") {
+		t.Errorf("survey --write-import-file onto its input: exit status %d, stderr %q; want %d and an error that the file exists", code, errOut, cli.ExitFailure)
 	}
 	if code, out, _ := survey("-o", "json"); code != cli.ExitPartial || !strings.Contains(out, `"points_to": "mk1.acme.dkim.mailer.test"`) {
 		t.Errorf("survey -o json: exit status %d, want %d and the CNAME target in points_to\n%s", code, cli.ExitPartial, out)

@@ -112,7 +112,7 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 	f.mustRunCLI("nameserver", "set", "ns1", "192.0.2.53", "--force")
 	f.mustRunCLI("zone", "set", "p-dns.test")
 	f.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
-	f.mustRunCLI("settings", "set", "--reports", "reports.p-dns.test")
+	f.mustRunCLI("settings", "set", "--dmarc-report-host", "reports.p-dns.test")
 	f.startSigners()
 	return f
 }
@@ -161,7 +161,7 @@ dir = "files"
 signer_name = "mx"
 reload_command = [%q]
 `, filepath.Join(f.workDir, "reload")), 0o600)
-	f.mustRunCLI("token", "add", "--scope", "signer", "--checks-from", "--pools", "default", "--save", filepath.Join(f.workDir, "token"))
+	f.mustRunCLI("token", "add", "--scope", "signer", "--enforces-from", "--pools", "default", "--save", filepath.Join(f.workDir, "token"))
 	f.startProcess("agent", exec.Command(f.binary, "agent", "--config", filepath.Join(f.workDir, "agent.toml")))
 	requireSESPython(f.T)
 	f.dnsProvider.addRecord(f.T, "amazonses.com", "TXT", `"v=spf1 ip4:192.0.2.0/24 -all"`)
@@ -173,7 +173,7 @@ reload_command = [%q]
 	f.startProcess("ses", exec.Command(fakeSESPythonPath, "../../testdata/ses/ses.py", strconv.Itoa(port), filepath.Join(f.workDir, "calls"), strconv.Itoa(f.dnsProvider.port), strconv.Itoa(f.singleNode.dnsPort)))
 	write("ses.toml", head+fmt.Sprintf("state_key_file = \"state.key\"\n[[account]]\ntoken_file = \"ses.token\"\nvendor = \"ses\"\nname = \"ses\"\nstate_dir = \"ses\"\nregion = \"eu-central-1\"\ncredentials_file = \"amazon.key\"\nendpoint = %q\n", f.sesURL), 0o600)
 	f.mustRunCLI("pool", "set", "ses", "--vendor", "ses", "--region", "eu-central-1")
-	f.mustRunCLI("token", "add", "--scope", "signer", "--checks-from", "--pools", "ses", "--save", filepath.Join(f.workDir, "ses.token"))
+	f.mustRunCLI("token", "add", "--scope", "signer", "--enforces-from", "--pools", "ses", "--save", filepath.Join(f.workDir, "ses.token"))
 	f.retryUntilOK("the fake SES", func() error {
 		reply, err := http.Post(f.sesURL+"/_ctl", "application/json", strings.NewReader(`{"find": 1}`))
 		if err == nil {

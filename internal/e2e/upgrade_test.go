@@ -411,7 +411,7 @@ func (u *upgradeCluster) inviteNode(id string) *joiningNode {
 		u.Fatal(err)
 	}
 	j.tokenFile = filepath.Join(u.dir, id+".token")
-	u.runCLI(u.oldBinary, 1, "node", "add", loopbackAddr(j.dnsPort+peerPortOffset), "--id", id, "--no-vote", "--save", j.tokenFile)
+	u.runCLI(u.oldBinary, 1, "node", "add", loopbackAddr(j.dnsPort+peerPortOffset), "--id", id, "--non-voter", "--save", j.tokenFile)
 	return j
 }
 
@@ -423,8 +423,8 @@ func (u *upgradeCluster) joinNode(j *joiningNode, binary string) error {
 	if err != nil {
 		return err
 	}
-	out, err := exec.Command(binary, "join", loopbackAddr(u.dnsPort+peerPortOffset), strings.TrimSpace(string(token)), "--kek", filepath.Join(u.dir, "kek"), "--no-start",
-		"--dir", j.dir, "--dns", loopbackAddr(j.dnsPort), "--api-port", strconv.Itoa(j.apiPort), "--data-dir", filepath.Join(j.dir, "data")).CombinedOutput()
+	out, err := exec.Command(binary, "join", loopbackAddr(u.dnsPort+peerPortOffset), strings.TrimSpace(string(token)), "--kek-file", filepath.Join(u.dir, "kek"), "--no-start",
+		"--config-dir", j.dir, "--dns-listen", loopbackAddr(j.dnsPort), "--api-port", strconv.Itoa(j.apiPort), "--data-dir", filepath.Join(j.dir, "data")).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, out)
 	}
@@ -510,7 +510,7 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 		{"pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", u.numWrites%256)},
 		{"node", "list"},
 		{"audit", "list"},
-		{"token", "add", "--scope", "signer", "--checks-from", "--save", filepath.Join(dir, "token")},
+		{"token", "add", "--scope", "signer", "--enforces-from", "--save", filepath.Join(dir, "token")},
 	} {
 		u.runCLI(binary, i, args...)
 	}

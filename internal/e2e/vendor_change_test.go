@@ -188,7 +188,7 @@ func (v *vendorLab) runDocCommand(prefix string, replace ...string) (string, err
 	}
 	c := exec.Command("sh", "-ec", "authd() { "+v.binary+` "$@"; }; `+line)
 	c.Dir = v.connectorHost.pathFromOutside("/etc/authd-dns-connector")
-	c.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR="+v.apiURL(1), "AUTHD_TOKEN="+v.token, "AUTHD_CA="+v.caFile())
+	c.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR="+v.apiURL(1), "AUTHD_TOKEN="+v.token, "AUTHD_CA_FILE="+v.caFile())
 	out, err := c.CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("%s: %w\n%s", strings.TrimSpace(line), err, out)
@@ -208,7 +208,7 @@ func (v *vendorLab) connectVendor(pool string, from ...string) {
 	v.Cleanup(v.fakeServers[pool].Close)
 	v.mustRunDocCommand("pool set " + pool + " --vendor " + pool)
 	v.connectorHost.writeHostFile("/etc/authd-dns-connector/"+pool+".key", account.accessKey+"\n")
-	scope := "signer --checks-from"
+	scope := "signer --enforces-from"
 	if pool == "postmark" {
 		scope = "vendor:postmark"
 	}

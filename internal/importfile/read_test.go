@@ -151,7 +151,7 @@ func TestReadAcceptsQuotedHeaderAfterBOM(t *testing.T) {
 	}
 }
 
-// An unclosed quote must be reported without swallowing the following lines, which --skip-bad would
+// An unclosed quote must be reported without swallowing the following lines, which --skip-invalid would
 // otherwise drop silently.
 func TestStrayQuoteAffectsOnlyItsLine(t *testing.T) {
 	rows, bad := mustRead(t, "tenant,domain,labels\n"+

@@ -73,4 +73,4 @@ func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger
 // ErrTokenRequiresTenant means that the token needs a tenant with each request. It cannot be used
 // where a key is selected by the From: domain alone, as it is by key files, the milter and mail
 // vendors.
-var ErrTokenRequiresTenant = errors.New("the token does not identify the sending tenant, and key files, the milter protocol and mail vendors cannot either: create one with authd token add --scope signer --checks-from, or with --tenant for a single tenant")
+var ErrTokenRequiresTenant = errors.New("the token does not identify the sending tenant, and key files, the milter protocol and mail vendors cannot either: create one with authd token add --scope signer --enforces-from, or with --tenant for a single tenant")

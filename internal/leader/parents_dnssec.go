@@ -136,7 +136,7 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 			c.Detail = "the zone's key is changing. Keep the old one for two more days, and enter DS " + wantDS + " in place of the old DS record"
 		}
 	case numWithDS > numAllStale:
-		addDifference(DifferenceDS, c.Zone, numWithDS-numAllStale, "there is a DS record, and the nodes answer too, without signatures: resolvers that validate refuse their answers", "hide the nodes with authd settings set --hidden-nodes, or remove the DS record")
+		addDifference(DifferenceDS, c.Zone, numWithDS-numAllStale, "there is a DS record, and the nodes answer too, without signatures: resolvers that validate refuse their answers", "hide the nodes with authd settings set --hidden-primaries, or remove the DS record")
 	default:
 		c.Detail = "the secondary " + signer.Name + " signs the zone, and the nodes do not: hide the nodes before you enter a DS record"
 	}
@@ -197,7 +197,7 @@ func checkHostSigned(s *platform.Secondary, h zone.ParentHost, now time.Time) er
 	case h.QueryProblem != "":
 		return fmt.Errorf("does not answer at %s: %s", h.Address, oneLine(h.QueryProblem))
 	}
-	return fmt.Errorf("gives no valid signature at %s. Give it its configuration again: authd nameserver show %s --for all", h.Address, s.Name)
+	return fmt.Errorf("gives no valid signature at %s. Give it its configuration again: authd nameserver show %s --software all", h.Address, s.Name)
 }
 
 // checkSignatures returns an error if validating resolvers would reject the secondary's answers for

@@ -91,7 +91,7 @@ func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 		case status.IsDelegatedZone:
 			add(status.Name, status.BehindSince, "%s has not copied the zone %s, and only its new keys wait: %s. Its log says why", status.Name, apex, status.Problem)
 		case sec.IsZonePending(status.Zone) && !st.PlatformConfig().NodesHidden():
-			add(status.Name, status.BehindSince, "%s does not have the new platform zone %s yet. Give it its configuration again: authd nameserver show %s --for all", status.Name, apex, status.Name)
+			add(status.Name, status.BehindSince, "%s does not have the new platform zone %s yet. Give it its configuration again: authd nameserver show %s --software all", status.Name, apex, status.Name)
 		default:
 			problem := cmp.Or(status.Problem, fmt.Sprintf("it has serial %d, the nodes have %d", status.Serial, status.PrimarySerial))
 			add(status.Name, status.BehindSince, "%s lacks changes in %s, and new keys wait for it: %s", status.Name, apex, problem)

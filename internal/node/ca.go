@@ -156,7 +156,7 @@ func readSealedCA(path string) (sealed nodes.CA, err error) {
 		}
 	}
 	if len(sealed.Certificate) == 0 || len(sealed.SealedKey) == 0 {
-		return sealed, fmt.Errorf("read bootstrap.encrypted_ca_file: %s lacks the certificate or its sealed key: copy it from the directory of authd init --files", path)
+		return sealed, fmt.Errorf("read bootstrap.encrypted_ca_file: %s lacks the certificate or its sealed key: copy it from the directory of authd init --output-dir", path)
 	}
 	return sealed, nil
 }

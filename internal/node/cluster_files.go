@@ -23,16 +23,16 @@ import (
 	"authd/keys"
 )
 
-// WriteClusterFilesCmd implements "authd init --files", which writes the files of a new cluster to
+// WriteClusterFilesCmd implements "authd init --output-dir", which writes the files of a new cluster to
 // a directory, with one subdirectory per node.
 type WriteClusterFilesCmd struct {
-	Dir     string            `name:"files" group:"files" placeholder:"DIR" help:"Write the files for a new cluster to this directory, without starting a node."`
-	Node    map[string]string `mapsep:"," group:"files" placeholder:"ID=HOST:PORT" help:"ID of each node, and the address at which the other nodes reach it."`
-	DNS     []string          `name:"dns" group:"files" default:"0.0.0.0:53,[::]:53" help:"Addresses on which to serve DNS (default: ${default})."`
-	API     map[string]string `name:"api" group:"files" mapsep:"," placeholder:"ID=IP" help:"API address of a node, if it differs from the address in --node."`
-	APIPort uint16            `name:"api-port" group:"files" default:"8301" help:"TLS port of the API (default: ${default}). The web pages use this port plus 10."`
-	DataDir string            `group:"files" default:"/var/lib/authd-dns" help:"Data directory on the nodes (default: ${default})."`
-	Brand   string            `placeholder:"WORD" help:"Prefix of the record names that customers add to their DNS, such as mailer (default: the first label of the first platform zone)."`
+	OutputDir  string            `group:"files" placeholder:"DIR" help:"Write the files for a new cluster to this directory, without starting a node."`
+	Node       map[string]string `mapsep:"," group:"files" placeholder:"ID=HOST:PORT" help:"ID of each node, and the address at which the other nodes reach it."`
+	DNSListen  []string          `group:"files" default:"0.0.0.0:53,[::]:53" help:"Addresses on which to serve DNS (default: ${default})."`
+	APIIP      map[string]string `name:"api-ip" group:"files" mapsep:"," placeholder:"ID=IP" help:"API address of a node, if it differs from the address in --node."`
+	APIPort    uint16            `name:"api-port" group:"files" default:"8301" help:"TLS port of the API (default: ${default}). The web pages use this port plus 10."`
+	DataDir    string            `group:"files" default:"/var/lib/authd-dns" help:"Data directory on the nodes (default: ${default})."`
+	BrandLabel string            `placeholder:"WORD" help:"Prefix of the record names that customers add to their DNS, such as mailer (default: the first label of the first platform zone)."`
 
 	KEKCommand string `name:"kek-command" placeholder:"COMMAND" help:"Program that prints the key-encryption key, followed by its space-separated arguments. The key is then not written to a file. See docs/kek.md."`
 
@@ -55,16 +55,16 @@ func (c *WriteClusterFilesCmd) Run(env *cmdenv.Env) error {
 		return err
 	}
 	for _, id := range c.nodeIDs() {
-		fmt.Fprintf(env.Stdout, "%s: %s/%s %s\n", id, c.Dir, id, map[bool]string{false: "unchanged", true: "prepared"}[written[id]])
+		fmt.Fprintf(env.Stdout, "%s: %s/%s %s\n", id, c.OutputDir, id, map[bool]string{false: "unchanged", true: "prepared"}[written[id]])
 	}
 	if !isNew {
 		return nil
 	}
 	_, err = fmt.Fprintf(env.Stdout, "\nfirst admin token: %s/admin.token\n"+
 		"copy each node's directory to its machine as /etc/authd-dns, owned by the user that authd runs as\n(chown -R authd-dns: /etc/authd-dns), start authd there, then:\n"+
-		"  authd status --addr https://HOST:%d --ca %s/ca.pem --token-file %s/admin.token\n"+
+		"  authd status --addr https://HOST:%d --ca-file %s/ca.pem --token-file %s/admin.token\n"+
 		"docs/cluster.md says what comes next\n",
-		c.Dir, c.APIPort, c.Dir, c.Dir)
+		c.OutputDir, c.APIPort, c.OutputDir, c.OutputDir)
 	return err
 }
 
@@ -74,7 +74,7 @@ func (c *WriteClusterFilesCmd) writeAll(ctx context.Context) (written map[string
 	if err := c.checkFlags(); err != nil {
 		return nil, false, err
 	}
-	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+	if err := os.MkdirAll(c.OutputDir, 0o700); err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
 	keks, err := c.openKEKs(ctx)
@@ -85,11 +85,11 @@ func (c *WriteClusterFilesCmd) writeAll(ctx context.Context) (written map[string
 	if err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
-	ca, err := OpenCA(c.Dir, "authd cluster "+manifest.ClusterID)
+	ca, err := OpenCA(c.OutputDir, "authd cluster "+manifest.ClusterID)
 	if err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
-	if err := ca.WriteSealed(filepath.Join(c.Dir, "authority.pem"), keks); err != nil {
+	if err := ca.WriteSealed(filepath.Join(c.OutputDir, "authority.pem"), keks); err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
 	written = map[string]bool{}
@@ -107,8 +107,8 @@ func (c *WriteClusterFilesCmd) openKEKs(ctx context.Context) (keys.KEKStore, err
 	if c.KEKCommand != "" {
 		return runKEKCommandFlag(ctx, c.KEKCommand)
 	}
-	path := filepath.Join(c.Dir, "kek")
-	if !fileExists(path) && fileExists(filepath.Join(c.Dir, "cluster.toml")) {
+	path := filepath.Join(c.OutputDir, "kek")
+	if !fileExists(path) && fileExists(filepath.Join(c.OutputDir, "cluster.toml")) {
 		return nil, fmt.Errorf("%s is missing: put the cluster's key-encryption key there, or give --kek-command", path)
 	}
 	return EnsureKEKFile(path)
@@ -116,7 +116,7 @@ func (c *WriteClusterFilesCmd) openKEKs(ctx context.Context) (keys.KEKStore, err
 
 func (c *WriteClusterFilesCmd) checkFlags() error {
 	if len(c.Node) == 0 {
-		return cmdenv.Usagef("--files: say which nodes the cluster has, such as --node node-1=192.0.2.11:7301")
+		return cmdenv.Usagef("--output-dir: say which nodes the cluster has, such as --node node-1=192.0.2.11:7301")
 	}
 	for _, id := range c.nodeIDs() {
 		if err := checkNodeID("--node", id); err != nil {
@@ -129,9 +129,9 @@ func (c *WriteClusterFilesCmd) checkFlags() error {
 			return err
 		}
 	}
-	for id := range c.API {
+	for id := range c.APIIP {
 		if _, ok := c.Node[id]; !ok {
-			return cmdenv.Usagef("--api: %q is no node of --node", id)
+			return cmdenv.Usagef("--api-ip: %q is no node of --node", id)
 		}
 	}
 	return nil
@@ -140,7 +140,7 @@ func (c *WriteClusterFilesCmd) checkFlags() error {
 // apiAddr returns the listen address of a node's API. It is a single, explicitly named address,
 // because the machine may have others that attackers can reach.
 func (c *WriteClusterFilesCmd) apiAddr(id string) (netip.AddrPort, error) {
-	if flag, ok := c.API[id]; ok {
+	if flag, ok := c.APIIP[id]; ok {
 		return parseAPIFlag(flag, c.APIPort)
 	}
 	host, _, err := net.SplitHostPort(c.Node[id])
@@ -149,16 +149,16 @@ func (c *WriteClusterFilesCmd) apiAddr(id string) (netip.AddrPort, error) {
 	}
 	ip, err := netip.ParseAddr(host)
 	if err != nil {
-		return netip.AddrPort{}, cmdenv.Usagef("--node: %s has the name %s; say where its API listens: --api %s=IP", id, host, id)
+		return netip.AddrPort{}, cmdenv.Usagef("--node: %s has the name %s; say where its API listens: --api-ip %s=IP", id, host, id)
 	}
 	return netip.AddrPortFrom(ip, c.APIPort), nil
 }
 
-// parseAPIFlag parses an IP address given with --api and combines it with port.
+// parseAPIFlag parses an IP address given with --api-ip and combines it with port.
 func parseAPIFlag(text string, port uint16) (netip.AddrPort, error) {
 	ip, err := netip.ParseAddr(text)
 	if err != nil {
-		return netip.AddrPort{}, cmdenv.Usagef("--api: %q is not an IP address; the port is that of --api-port", text)
+		return netip.AddrPort{}, cmdenv.Usagef("--api-ip: %q is not an IP address; the port is that of --api-port", text)
 	}
 	return netip.AddrPortFrom(ip, port), nil
 }
@@ -171,7 +171,7 @@ func (c *WriteClusterFilesCmd) nodeIDs() []string {
 // members. It writes the file after the admin token and backup files, so those exist whenever it
 // does.
 func (c *WriteClusterFilesCmd) loadOrCreateManifest() (manifest clusterManifest, isNew bool, err error) {
-	file := filepath.Join(c.Dir, "cluster.toml")
+	file := filepath.Join(c.OutputDir, "cluster.toml")
 	text, err := os.ReadFile(file)
 	if err == nil {
 		if err := toml.Unmarshal(text, &manifest); err != nil {
@@ -182,7 +182,7 @@ func (c *WriteClusterFilesCmd) loadOrCreateManifest() (manifest clusterManifest,
 	if !errors.Is(err, os.ErrNotExist) {
 		return manifest, false, err
 	}
-	token, err := EnsureAdminToken(c.Dir)
+	token, err := EnsureAdminToken(c.OutputDir)
 	if err != nil {
 		return manifest, false, err
 	}
@@ -193,7 +193,7 @@ func (c *WriteClusterFilesCmd) loadOrCreateManifest() (manifest clusterManifest,
 	if err := c.writeBackupFiles(); err != nil {
 		return manifest, false, err
 	}
-	manifest = clusterManifest{ClusterID: NewClusterID(), AdminTokenHash: hash, Brand: c.Brand}
+	manifest = clusterManifest{ClusterID: NewClusterID(), AdminTokenHash: hash, Brand: c.BrandLabel}
 	for _, id := range c.nodeIDs() {
 		manifest.Members = append(manifest.Members, BootstrapMember{ID: id, Address: c.Node[id]})
 	}
@@ -206,7 +206,7 @@ func (c *WriteClusterFilesCmd) loadOrCreateManifest() (manifest clusterManifest,
 // writeBackupFiles creates the key that decrypts backups, and the environment file of
 // authd-dns-backup.service.
 func (c *WriteClusterFilesCmd) writeBackupFiles() error {
-	recipient, err := ensureBackupRecipient(filepath.Join(c.Dir, "backup.key"))
+	recipient, err := ensureBackupRecipient(filepath.Join(c.OutputDir, "backup.key"))
 	if err != nil {
 		return fmt.Errorf("create backup key: %w", err)
 	}
@@ -222,17 +222,17 @@ func (c *WriteClusterFilesCmd) writeBackupFiles() error {
 		}
 		nodes = append(nodes, "https://"+net.JoinHostPort(host, fmt.Sprint(c.APIPort)))
 	}
-	_, err = ensureFile(filepath.Join(c.Dir, "backup.env"), fmt.Appendf(nil, backupEnvTemplate, strings.Join(nodes, ","), recipient), 0o600)
+	_, err = ensureFile(filepath.Join(c.OutputDir, "backup.env"), fmt.Appendf(nil, backupEnvTemplate, strings.Join(nodes, ","), recipient), 0o600)
 	return err
 }
 
 // backupEnvTemplate is the environment file of authd-dns-backup.service. It also configures rclone.
 const backupEnvTemplate = `AUTHD_ADDR=%s
-AUTHD_RECIPIENT=%s
+AUTHD_BACKUP_RECIPIENT=%s
 # To copy each backup to the bucket authd-backups of an S3-compatible store, write the store's address and your access key
 # after the last three names, and remove the # before the next line. The access key needs no right to delete: let the
 # store delete old files by itself.
-#AUTHD_BACKUP_COPY='rclone copy "$FILE" store:authd-backups'
+#AUTHD_BACKUP_COPY_COMMAND='rclone copy "$FILE" store:authd-backups'
 RCLONE_CONFIG=/dev/null
 RCLONE_CONFIG_STORE_TYPE=s3
 RCLONE_CONFIG_STORE_PROVIDER=Other
@@ -296,7 +296,7 @@ func (c *WriteClusterFilesCmd) writeNodeDir(ca *CA, manifest clusterManifest, id
 	if err != nil {
 		return false, err
 	}
-	dir := filepath.Join(c.Dir, id)
+	dir := filepath.Join(c.OutputDir, id)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return false, err
 	}
@@ -313,14 +313,14 @@ func (c *WriteClusterFilesCmd) writeNodeDir(ca *CA, manifest clusterManifest, id
 	}
 	var kek []byte
 	if c.KEKCommand == "" {
-		if kek, err = os.ReadFile(filepath.Join(c.Dir, "kek")); err != nil {
+		if kek, err = os.ReadFile(filepath.Join(c.OutputDir, "kek")); err != nil {
 			return false, err
 		}
 	}
 	file := ConfigTemplateData{
 		Comment: "Node " + id + " of cluster " + manifest.ClusterID + ".",
 		ID:      id, DataDir: c.DataDir,
-		DNS: c.DNS,
+		DNS: c.DNSListen,
 		API: []string{api.String()}, Pages: pagesListenAddrs(api),
 		APICert: "cert.pem", APIKey: "key.pem",
 		PeerBind: "0.0.0.0:" + port, Advertise: c.Node[id],
@@ -339,7 +339,7 @@ func (c *WriteClusterFilesCmd) writeNodeDir(ca *CA, manifest clusterManifest, id
 			file.Brand = manifest.Brand
 		}
 	}
-	authority, err := os.ReadFile(filepath.Join(c.Dir, "authority.pem"))
+	authority, err := os.ReadFile(filepath.Join(c.OutputDir, "authority.pem"))
 	if err != nil {
 		return false, err
 	}

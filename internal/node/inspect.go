@@ -65,9 +65,9 @@ func describeSnapshot(st state.State) string {
 type VerifyBackupCmd struct {
 	AgeIdentityFlag
 	File       string        `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
-	KEK        string        `name:"kek" xor:"kek" type:"existingfile" placeholder:"FILE" help:"Verify that the key-encryption key in this file decrypts the backup's private keys (default: the key in the recovery file, if --identity names one)."`
-	KEKCommand string        `name:"kek-command" xor:"kek" placeholder:"COMMAND" help:"Like --kek, but read the key from this program's output."`
-	MaxAge     time.Duration `placeholder:"30h" help:"Fail if the backup is older than this duration."`
+	KEKFile    string        `xor:"kek-file" type:"existingfile" placeholder:"FILE" help:"Verify that the key-encryption key in this file decrypts the backup's private keys (default: the key in the recovery file, if --identity names one)."`
+	KEKCommand string        `name:"kek-command" xor:"kek-file" placeholder:"COMMAND" help:"Like --kek-file, but read the key from this program's output."`
+	MaxAge     time.Duration `placeholder:"DURATION" help:"Fail if the backup is older than this, such as 30h."`
 }
 
 func (VerifyBackupCmd) Help() string {
@@ -76,7 +76,7 @@ cannot be decrypted, is corrupt or is too old, so you can monitor backups with a
 machine that holds the private key:
 
     authd backup verify authd-2026-11-21.snapshot
-    authd backup verify /srv/authd-backups --identity backup.key --kek kek --max-age 30h
+    authd backup verify /srv/authd-backups --identity backup.key --kek-file kek --max-age 30h
 `
 }
 
@@ -119,12 +119,12 @@ func (c *VerifyBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, so
 		store, err = runKEKCommandFlag(ctx, c.KEKCommand)
 		return store, "the output of --kek-command", err
 	}
-	file := cmp.Or(c.KEK, c.recoveryFilePath())
+	file := cmp.Or(c.KEKFile, c.recoveryFilePath())
 	if file == "" {
 		return nil, "", nil
 	}
 	if store, err = keys.OpenKEKFile(file); err != nil {
-		return nil, "", fmt.Errorf("reading --kek: %w", err)
+		return nil, "", fmt.Errorf("reading --kek-file: %w", err)
 	}
 	return store, file, nil
 }

@@ -98,13 +98,13 @@ func NewInstaller(publicAddr, brand string) (*Installer, error) {
 	switch {
 	case publicAddr != "":
 		if inst.PublicAddr, err = netip.ParseAddr(publicAddr); err != nil {
-			return nil, cmdenv.Usagef("--address: %q is not an IP address", publicAddr)
+			return nil, cmdenv.Usagef("--public-ip: %q is not an IP address", publicAddr)
 		}
 		if isLocalAddress(inst.PublicAddr) {
 			inst.LocalAddr = inst.PublicAddr
 		}
 	case local.IsPrivate():
-		return nil, fmt.Errorf("this machine has the address %s, which only its own network can reach: give the public one, with --address", local)
+		return nil, fmt.Errorf("this machine has the address %s, which only its own network can reach: give the public one, with --public-ip", local)
 	}
 	inst.dnsListen, err = availableDNSAddrs(inst.LocalAddr)
 	return inst, err
@@ -167,8 +167,8 @@ func (inst *Installer) Install(ctx context.Context) error {
 	}
 	stagingDir := filepath.Join(defaultConfigDir, "new") // may remain from an interrupted attempt
 	files := WriteClusterFilesCmd{
-		Dir: stagingDir, Brand: inst.Brand, DataDir: defaultDataDir, DNS: inst.dnsListen, APIPort: apiPort, noAdminToken: true, KEKCommand: inst.KEKCommand,
-		Node: map[string]string{firstNodeID: netip.AddrPortFrom(inst.PublicAddr, peerPort).String()}, API: map[string]string{firstNodeID: inst.LocalAddr.String()},
+		OutputDir: stagingDir, BrandLabel: inst.Brand, DataDir: defaultDataDir, DNSListen: inst.dnsListen, APIPort: apiPort, noAdminToken: true, KEKCommand: inst.KEKCommand,
+		Node: map[string]string{firstNodeID: netip.AddrPortFrom(inst.PublicAddr, peerPort).String()}, APIIP: map[string]string{firstNodeID: inst.LocalAddr.String()},
 	}
 	withKEK := inst.KEKCommand == ""
 	err := extractRecoveryFile(RecoveryKeyFile, stagingDir, withKEK)

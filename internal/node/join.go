@@ -25,12 +25,12 @@ import (
 type JoinCmd struct {
 	Peer       string   `arg:"" placeholder:"ADDRESS" help:"Address of the node that printed the join command."`
 	Token      string   `arg:"" placeholder:"TOKEN" help:"Join token, or - for standard input."`
-	KEK        string   `name:"kek" type:"existingfile" placeholder:"FILE" help:"File with the cluster's key-encryption key, if you copied it to this machine yourself."`
+	KEKFile    string   `type:"existingfile" placeholder:"FILE" help:"File with the cluster's key-encryption key, if you copied it to this machine yourself."`
 	KEKCommand string   `name:"kek-command" placeholder:"COMMAND" help:"Program that prints the key-encryption key, followed by its space-separated arguments. The key is then not written to a file. See docs/kek.md."`
-	DNS        []string `name:"dns" placeholder:"IP:PORT" help:"Addresses on which to serve DNS (default: port 53 on all addresses, or only on the public address if another program uses port 53)."`
-	API        string   `name:"api" placeholder:"IP" help:"IP address of the API (default: the first IP address given to \"authd node add --api\", otherwise the node's address)."`
+	DNSListen  []string `placeholder:"IP:PORT" help:"Addresses on which to serve DNS (default: port 53 on all addresses, or only on the public address if another program uses port 53)."`
+	APIIP      string   `name:"api-ip" placeholder:"IP" help:"IP address of the API (default: the first IP address given to \"authd node add --api-hosts\", otherwise the node's address)."`
 	APIPort    uint16   `name:"api-port" default:"8301" help:"TLS port of the API (default: ${default})."`
-	Dir        string   `default:"/etc/authd-dns" help:"Directory for the node's files (default: ${default})."`
+	ConfigDir  string   `default:"/etc/authd-dns" help:"Directory for the node's files (default: ${default})."`
 	DataDir    string   `default:"/var/lib/authd-dns" help:"Data directory (default: ${default})."`
 }
 
@@ -53,14 +53,14 @@ type JoinedNode struct {
 }
 
 // ConfigPath returns the path of the node's configuration file.
-func (c *JoinCmd) ConfigPath() string { return filepath.Join(c.Dir, "authd.toml") }
+func (c *JoinCmd) ConfigPath() string { return filepath.Join(c.ConfigDir, "authd.toml") }
 
 // JoinCluster gets a certificate from the cluster and writes the node's files. It keeps existing
 // files, except for the certificate and its key.
 func (c *JoinCmd) JoinCluster(env *cmdenv.Env) (JoinedNode, error) {
 	renewed := fileExists(c.ConfigPath())
 	joined, err := c.requestJoinAndWriteFiles(env)
-	wantsMilter := c.Dir == defaultConfigDir && fileExists(milterConfigPath)
+	wantsMilter := c.ConfigDir == defaultConfigDir && fileExists(milterConfigPath)
 	return JoinedNode{ID: joined.ID, Address: joined.Address, CertificateRenewed: renewed, WantsMilter: wantsMilter}, err
 }
 
@@ -69,8 +69,8 @@ func (c *JoinCmd) requestJoinAndWriteFiles(env *cmdenv.Env) (joined cluster.Join
 	if err := checkHostPort("ADDRESS", c.Peer); err != nil {
 		return joined, cmdenv.UsageError{Err: err}
 	}
-	if c.API != "" {
-		if _, err := parseAPIFlag(c.API, c.APIPort); err != nil {
+	if c.APIIP != "" {
+		if _, err := parseAPIFlag(c.APIIP, c.APIPort); err != nil {
 			return joined, err
 		}
 	}
@@ -89,15 +89,15 @@ func (c *JoinCmd) requestJoinAndWriteFiles(env *cmdenv.Env) (joined cluster.Join
 	if err != nil {
 		return joined, fmt.Errorf("joining: %w", err)
 	}
-	request := cluster.JoinRequest{Token: token, CSR: csr, WantsKEK: c.KEK == "" && c.usesKEKFile() && !fileExists(filepath.Join(c.Dir, "kek"))}
+	request := cluster.JoinRequest{Token: token, CSR: csr, WantsKEK: c.KEKFile == "" && c.usesKEKFile() && !fileExists(filepath.Join(c.ConfigDir, "kek"))}
 	if config, err := LoadConfig(c.ConfigPath()); err == nil {
 		request.PreviousNodeID = config.ID
 	}
 	if joined, err = cluster.Join(env.Ctx, c.Peer, request); err != nil {
 		return joined, err
 	}
-	certPath := filepath.Join(c.Dir, "cert.pem")
-	keyPath := filepath.Join(c.Dir, "key.pem")
+	certPath := filepath.Join(c.ConfigDir, "cert.pem")
+	keyPath := filepath.Join(c.ConfigDir, "key.pem")
 	// Any existing files belong to the certificate that was just replaced.
 	for _, path := range []string{certPath, keyPath} {
 		if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -114,7 +114,7 @@ func (c *JoinCmd) requestJoinAndWriteFiles(env *cmdenv.Env) (joined cluster.Join
 		// If the configuration is invalid, authd serve will report that.
 		c.DataDir = config.DataDir
 		fmt.Fprint(env.Stderr, certificateMismatchWarning(joined, config))
-		if c.Dir == defaultConfigDir && request.PreviousNodeID == "" {
+		if c.ConfigDir == defaultConfigDir && request.PreviousNodeID == "" {
 			if err := writeMilterFiles(config); err != nil {
 				return joined, fmt.Errorf("joining: %w", err)
 			}
@@ -133,7 +133,7 @@ func (c *JoinCmd) usesKEKFile() bool {
 	if err != nil {
 		return false
 	}
-	path, err := filepath.Abs(filepath.Join(c.Dir, "kek"))
+	path, err := filepath.Abs(filepath.Join(c.ConfigDir, "kek"))
 	return err == nil && config.Keys.KEKFile == path
 }
 
@@ -142,27 +142,27 @@ func (c *JoinCmd) checkPreconditions(token cluster.JoinToken) error {
 	if err := checkKEKCommandFlag(c.KEKCommand, c.ConfigPath()); err != nil {
 		return err
 	}
-	if c.KEK != "" && !c.usesKEKFile() {
-		return cmdenv.Usagef("--kek: this node does not read its key-encryption key from %s: leave the flag out", filepath.Join(c.Dir, "kek"))
+	if c.KEKFile != "" && !c.usesKEKFile() {
+		return cmdenv.Usagef("--kek-file: this node does not read its key-encryption key from %s: leave the flag out", filepath.Join(c.ConfigDir, "kek"))
 	}
-	if c.KEK != "" {
-		if _, err := keys.OpenKEKFile(c.KEK); err != nil {
-			return fmt.Errorf("reading --kek: %w", err)
+	if c.KEKFile != "" {
+		if _, err := keys.OpenKEKFile(c.KEKFile); err != nil {
+			return fmt.Errorf("reading --kek-file: %w", err)
 		}
 	}
-	if len(c.DNS) == 0 && !fileExists(c.ConfigPath()) {
+	if len(c.DNSListen) == 0 && !fileExists(c.ConfigPath()) {
 		local, err := primaryAddress()
 		if err != nil {
 			return err
 		}
-		if c.DNS, err = availableDNSAddrs(local); err != nil {
+		if c.DNSListen, err = availableDNSAddrs(local); err != nil {
 			return err
 		}
 	}
-	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+	if err := os.MkdirAll(c.ConfigDir, 0o700); err != nil {
 		return fmt.Errorf("joining: %w", err)
 	}
-	text, err := os.ReadFile(filepath.Join(c.Dir, "ca.pem"))
+	text, err := os.ReadFile(filepath.Join(c.ConfigDir, "ca.pem"))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
@@ -171,7 +171,7 @@ func (c *JoinCmd) checkPreconditions(token cluster.JoinToken) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%s has the files of a node of another cluster. If you no longer need that node, type this, and then the line again: systemctl stop authd-dns; rm -r %[1]s/* %s/*", c.Dir, c.DataDir)
+	return fmt.Errorf("%s has the files of a node of another cluster. If you no longer need that node, type this, and then the line again: systemctl stop authd-dns; rm -r %[1]s/* %s/*", c.ConfigDir, c.DataDir)
 }
 
 func fileExists(path string) bool {
@@ -193,7 +193,7 @@ func certificateMismatchWarning(joined cluster.JoinResult, c *nodeConfig) string
 			continue
 		}
 		return fmt.Sprintf("authd: warning: the API listens at %s, and the node's certificate does not name that address: clients refuse it there.\n"+
-			"Make another line that names it, and join again: authd node add %s --api %s\n", ip, TrimDefaultPeerPort(joined.Address), ip)
+			"Make another line that names it, and join again: authd node add %s --api-hosts %s\n", ip, TrimDefaultPeerPort(joined.Address), ip)
 	}
 	return ""
 }
@@ -222,8 +222,8 @@ func firstIP(hosts []string) string {
 // writeMissingFiles writes the CA certificate, KEK and configuration, unless they exist.
 func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 	kek := joined.KEK
-	if c.KEK != "" {
-		if kek, err = os.ReadFile(c.KEK); err != nil {
+	if c.KEKFile != "" {
+		if kek, err = os.ReadFile(c.KEKFile); err != nil {
 			return err
 		}
 	}
@@ -231,7 +231,7 @@ func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 	if err != nil {
 		return err
 	}
-	api, err := parseAPIFlag(cmp.Or(c.API, firstIP(joined.APIHosts), host), c.APIPort)
+	api, err := parseAPIFlag(cmp.Or(c.APIIP, firstIP(joined.APIHosts), host), c.APIPort)
 	if err != nil {
 		// The node was added by host name. The token is already spent, so fall back to loopback
 		// instead of failing.
@@ -239,7 +239,7 @@ func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 	}
 	file := ConfigTemplateData{
 		Comment: "Node " + joined.ID + " of cluster " + joined.ClusterID + ".",
-		ID:      joined.ID, DataDir: c.DataDir, DNS: c.DNS,
+		ID:      joined.ID, DataDir: c.DataDir, DNS: c.DNSListen,
 		API: []string{api.String()}, Pages: pagesListenAddrs(api), APICert: "cert.pem", APIKey: "key.pem",
 		PeerBind: "0.0.0.0:" + port, Advertise: joined.Address,
 		PeerCA: "ca.pem", PeerCert: "cert.pem", PeerKey: "key.pem", KEK: "kek", KEKCommand: strings.Fields(c.KEKCommand),
@@ -258,7 +258,7 @@ func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 		if f.name == "kek" && len(kek) == 0 {
 			continue
 		}
-		if err := createFile(filepath.Join(c.Dir, f.name), f.text, f.mode); err != nil && !errors.Is(err, os.ErrExist) {
+		if err := createFile(filepath.Join(c.ConfigDir, f.name), f.text, f.mode); err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}
 	}

@@ -26,7 +26,7 @@ func TestJoinWarnsIfCertificateOmitsAPIAddress(t *testing.T) {
 		config := &nodeConfig{ID: "node-4", API: apiConfig{Listen: configAddrs{{AddrPort: netip.AddrPortFrom(netip.MustParseAddr(api), 8301)}}, CertFile: "cert.pem"}}
 		config.Peer.CertFile = "cert.pem"
 		warning := certificateMismatchWarning(joined, config)
-		if wantWarning != strings.HasSuffix(warning, "authd node add 192.0.2.14 --api "+api+"\n") || !wantWarning && warning != "" {
+		if wantWarning != strings.HasSuffix(warning, "authd node add 192.0.2.14 --api-hosts "+api+"\n") || !wantWarning && warning != "" {
 			t.Errorf("warning for an API at %q = %q, want a warning = %t", api, warning, wantWarning)
 		}
 		config.API.CertFile = "api.pem"

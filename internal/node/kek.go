@@ -42,6 +42,6 @@ func (c *AddKEKCmd) Run(env *cmdenv.Env) error {
 			return fmt.Errorf("the file has a new key, but the node cannot read it: %w", err)
 		}
 	}
-	_, err = fmt.Fprintf(env.Stdout, "%s has version %d now: copy it to every node, then authd kek rotate --version %d\n", c.File, version, version)
+	_, err = fmt.Fprintf(env.Stdout, "%s has version %d now: copy it to every node, then authd kek rotate --target-version %d\n", c.File, version, version)
 	return err
 }

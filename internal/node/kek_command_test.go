@@ -180,16 +180,16 @@ func TestKEKCommandKeepsKeyOutOfFiles(t *testing.T) {
 	for _, name := range []string{"first", "restored"} {
 		// These are the steps of Installer.Install.
 		files := WriteClusterFilesCmd{
-			Dir: filepath.Join(root, name), Node: map[string]string{"node-1": "192.0.2.11:7301"},
-			DNS: []string{"192.0.2.11:53"}, APIPort: 8301, DataDir: "data", KEKCommand: "/bin/cat " + source,
+			OutputDir: filepath.Join(root, name), Node: map[string]string{"node-1": "192.0.2.11:7301"},
+			DNSListen: []string{"192.0.2.11:53"}, APIPort: 8301, DataDir: "data", KEKCommand: "/bin/cat " + source,
 		}
-		if err := extractRecoveryFile(recovery, files.Dir, false); err != nil {
+		if err := extractRecoveryFile(recovery, files.OutputDir, false); err != nil {
 			t.Fatal(err)
 		}
 		if _, _, err := files.writeAll(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if err := writeRecoveryFile(files.Dir, recovery, false); err != nil {
+		if err := writeRecoveryFile(files.OutputDir, recovery, false); err != nil {
 			t.Fatal(err)
 		}
 		files.KEKCommand = ""

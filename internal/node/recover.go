@@ -17,10 +17,10 @@ import (
 // RecoverCmd implements "authd node recover", the last resort after a permanent loss of quorum. It
 // turns one surviving node into a new single-node cluster.
 type RecoverCmd struct {
-	Config   string `required:"" type:"path" placeholder:"FILE" help:"Path of the node's configuration file. The node must be stopped."`
-	Reason   string `help:"How the other nodes' disks were destroyed, for the audit log. The command prompts for it if omitted."`
-	DNSMoved bool   `name:"dns-moved" help:"Confirm that servers other than the old nodes now answer at the name servers' addresses."`
-	Yes      bool   `help:"Skip confirmation prompts."`
+	Config          string `required:"" type:"path" placeholder:"FILE" help:"Path of the node's configuration file. The node must be stopped."`
+	Reason          string `help:"How the other nodes' disks were destroyed, for the audit log. The command prompts for it if omitted."`
+	ConfirmDNSMoved bool   `help:"Confirm that servers other than the old nodes now answer at the name servers' addresses."`
+	Yes             bool   `help:"Skip confirmation prompts."`
 }
 
 func (RecoverCmd) Help() string {
@@ -107,11 +107,11 @@ func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery,
 	if live := r.FindLiveMembers(env.Ctx, roots); len(live) > 0 {
 		return fmt.Errorf("nothing was changed: %s. If a majority is running, nothing is lost: start this node again, or replace it (authd node delete, authd node add). If not, stop each of them and destroy its data directory first", strings.Join(live, "; "))
 	}
-	if c.DNSMoved {
+	if c.ConfirmDNSMoved {
 		return nil
 	}
 	if answering := r.FindLiveNameServers(env.Ctx); len(answering) > 0 {
-		return fmt.Errorf("nothing was changed: %s, so an old node still runs, but its node link is unreachable from here: stop it and destroy its data directory. If you put another server there, add --dns-moved", strings.Join(answering, "; "))
+		return fmt.Errorf("nothing was changed: %s, so an old node still runs, but its node link is unreachable from here: stop it and destroy its data directory. If you put another server there, add --confirm-dns-moved", strings.Join(answering, "; "))
 	}
 	return nil
 }

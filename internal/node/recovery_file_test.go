@@ -14,7 +14,7 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 	old := filepath.Join(t.TempDir(), "old")
 	next := filepath.Join(t.TempDir(), "next")
 	recovery := filepath.Join(t.TempDir(), "recovery.key")
-	files := WriteClusterFilesCmd{Dir: old, Node: map[string]string{"node-1": "192.0.2.11:7301"}, APIPort: apiPort, noAdminToken: true}
+	files := WriteClusterFilesCmd{OutputDir: old, Node: map[string]string{"node-1": "192.0.2.11:7301"}, APIPort: apiPort, noAdminToken: true}
 	if _, _, err := files.writeAll(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -36,7 +36,7 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 			t.Errorf("extracted %s differs from the original (error %v)", name, err)
 		}
 	}
-	files.Dir = next
+	files.OutputDir = next
 	if _, _, err := files.writeAll(t.Context()); err != nil {
 		t.Errorf("writeAll() with the extracted keys: %v", err)
 	}

@@ -120,7 +120,7 @@ tests:
         alertname: AuthdProbeDown
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "authd check --outside cannot ask all name servers: its machine may have no Internet connection", runbook: Receivers do not find a domain}
+            exp_annotations: {summary: "authd check --external cannot ask all name servers: its machine may have no Internet connection", runbook: Receivers do not find a domain}
 
   - name: a bad moment wakes nobody, a suspended account does, and a change of leader neither begins nor ends that
     interval: 30s

@@ -73,7 +73,7 @@ func CheckCNAMEExclusive(list, sets []zone.RRset) *Rejection {
 		}
 		for _, other := range list {
 			if other.Owner == s.Owner && other.Type != s.Type && (other.Type == zone.TypeCNAME || s.Type == zone.TypeCNAME) {
-				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request (authd record set --only), or remove those first", QuoteName(s.Owner), other.Type).WithRRset(s)
+				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request (authd record set --replace-all-types), or remove those first", QuoteName(s.Owner), other.Type).WithRRset(s)
 			}
 		}
 	}

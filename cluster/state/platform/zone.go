@@ -213,7 +213,7 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 		return false, apply.Conflict("zone", "%s holds names of %d domains: customers' records point at them", c.Apex.Host(), p.numDomains)
 	}
 	if cfg.settings.DMARCReportHost.In(p.Apex) && cfg.settings.DMARCReportHost != "" {
-		return false, apply.Conflict("zone", "%s has the host for DMARC reports: authd settings set --reports \"\"", c.Apex.Host())
+		return false, apply.Conflict("zone", "%s has the host for DMARC reports: authd settings set --dmarc-report-host \"\"", c.Apex.Host())
 	}
 	if first, _ := cfg.FirstZone(); first.Number == p.Number && cfg.pools.Len() > 0 {
 		return false, apply.Conflict("zone", "%s holds the SPF parts of %d pools: remove the pools first", c.Apex.Host(), cfg.pools.Len())

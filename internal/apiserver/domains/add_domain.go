@@ -268,7 +268,7 @@ func (h *API) respondWithSetupLink(ctx context.Context, status int, id state.ID,
 	link, err := h.newSetupLink(ctx, st, d, st.Time()+state.DefaultSetupLinkTTL, "")
 	out.Body.SetupURL = link.URL
 	if link.URL == "" {
-		out.Body.SetupURLWarning = "there is no link for the customer, because the address of the set-up pages is not set: authd settings set --address https://setup.example.com"
+		out.Body.SetupURLWarning = "there is no link for the customer, because the address of the set-up pages is not set: authd settings set --setup-base-url https://setup.example.com"
 	}
 	return out, err
 }

@@ -99,7 +99,7 @@ func exposureRemedy(d *state.Domain, ring keys.Ring, e keys.Exposure) (responsib
 		command := "authd rotate %s --emergency --reason REASON"
 		isStandby := func(o keys.Key) bool { return o.Compromised && o.Stage == keys.Standby }
 		if slices.ContainsFunc(ring.Keys, isStandby) {
-			command = "authd rotate %s --emergency --compromised store --reason REASON"
+			command = "authd rotate %s --emergency --compromise-scope all_keys --reason REASON"
 		}
 		return api.ResponsibleOperator, "Replace the key: " + fmt.Sprintf(command, name) + "."
 	case k.Stage == keys.Active && ring.NeedsCustomerRecord(k.Algorithm) && len(missing) > 0:

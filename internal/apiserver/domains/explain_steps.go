@@ -219,7 +219,7 @@ func (h *mailExplainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *
 		return "", nil
 	case check.Status == "unknown", check.DownReason != "" && len(check.Differences) == 0:
 		// Behind NAT, nodes may be unable to reach their own public addresses.
-		return "", request.Diagnosisf("zone_reachability_unknown", api.ResponsibleOperator, "Find out on a machine elsewhere: authd check --outside "+apex,
+		return "", request.Diagnosisf("zone_reachability_unknown", api.ResponsibleOperator, "Find out on a machine elsewhere: authd check --external "+apex,
 			"Nobody knows whether receivers reach the name servers of %s: %s.", apex, cmp.Or(check.DownReason, check.Detail))
 	case check.DownReason != "":
 		return "", request.Diagnosisf("zone_unresolvable", api.ResponsibleOperator, check.Differences[0].Remedy, "Resolvers do not find the platform zone %s: %s.", apex, check.DownReason)
@@ -244,7 +244,7 @@ func (h *mailExplainer) checkDMARCAlignment(_ context.Context, t *mailTrace) (st
 // mail from a sender that cannot receive any.
 func (h *mailExplainer) checkBounceHosts(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	if lacksReplyHost(t.st, t.signingDomain) && t.fromDomain.In(t.signingDomain.Name) {
-		return fmt.Sprintf("Replies to %s are lost, and many receivers refuse mail to which nobody can reply: the pool %s has no mail host for replies. To name one: authd pool set %s --replies HOST",
+		return fmt.Sprintf("Replies to %s are lost, and many receivers refuse mail to which nobody can reply: the pool %s has no mail host for replies. To name one: authd pool set %s --reply-host HOST",
 			t.fromDomain.Host(), t.signingDomain.Pool, t.signingDomain.Pool), nil
 	}
 	if p, ok := t.st.PlatformConfig().Pool(t.signingDomain.Pool); ok && len(p.MX) == 0 {

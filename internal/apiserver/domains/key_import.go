@@ -135,7 +135,7 @@ func wildcardSlot(d *state.Domain, selector string) (string, error) {
 	}
 	if !d.NeedsWildcard() {
 		return "", request.InvalidField("selector", "receivers find %q only through %s, and pool %s does not ask customers for that record: "+
-			"move the domain to a pool that does, or run: authd pool set %s --wildcard", request.TruncateInput(selector), wildcard.Owner.Host(), d.Pool, d.Pool)
+			"move the domain to a pool that does, or run: authd pool set %s --requires-dkim-wildcard", request.TruncateInput(selector), wildcard.Owner.Host(), d.Pool, d.Pool)
 	}
 	if k, used := d.Ring().KeyBySelector(d.SlotLabel(wildcard)); used && !k.PublicOnly && k.Stage == keys.Active {
 		return "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector",

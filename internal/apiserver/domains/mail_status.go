@@ -150,7 +150,7 @@ func (e *mailEvaluator) checkRecords(_ context.Context, t *mailTrace) (string, *
 		return "", t.diagnoseUnreachableDNS()
 	}
 	if isVerified && t.lastDNSCheck.CheckedAt == 0 && t.signingDomain.IsVerifiedByImportOnly() {
-		return "", request.Diagnosisf("dns_not_checked_yet", api.ResponsibleNone, "Wait: this happens soon by itself. To check now: authd check --records "+t.signingDomain.Name.Host(),
+		return "", request.Diagnosisf("dns_not_checked_yet", api.ResponsibleNone, "Wait: this happens soon by itself. To check now: authd check --records-only "+t.signingDomain.Name.Host(),
 			"%s was imported, and authd has not checked the customer's DNS since.", t.signingDomain.Name.Host())
 	}
 	all := t.checkedRecords()
@@ -238,7 +238,7 @@ func (t *mailTrace) diagnoseUnreachableDNS() *api.Diagnosis {
 	if len(t.lastDNSCheck.UnreachableServers) > 0 {
 		detail = ": " + t.lastDNSCheck.UnreachableServers[0]
 	}
-	return request.Diagnosisf("customer_dns_unreachable", api.ResponsibleCustomer, "If this lasts longer than an hour, the customer asks the DNS provider. What to fix: authd check --outside "+zoneName,
+	return request.Diagnosisf("customer_dns_unreachable", api.ResponsibleCustomer, "If this lasts longer than an hour, the customer asks the DNS provider. What to fix: authd check --external "+zoneName,
 		"The name servers of %s do not answer%s.", zoneName, detail)
 }
 
@@ -309,7 +309,7 @@ func describeOtherMissingRecords(missingNeeded []checkedRecord) (more, prefix st
 func (t *mailTrace) describeDelegationImpact(name string) string {
 	switch {
 	case t.preflight == nil:
-		return ". What that would end: authd check --new delegated " + name
+		return ". What that would end: authd check --preflight delegated " + name
 	case t.preflight.IsConflictFree():
 		return ""
 	}
@@ -342,7 +342,7 @@ func (e *mailEvaluator) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
 	if unproven {
 		return request.Diagnosisf("not_verified", api.ResponsibleOperator, "authd check "+name+" shows what each record has.", "%s cannot be verified: %s.", name, reason)
 	}
-	return request.Diagnosisf("verification_pending", api.ResponsibleNone, "Wait: this happens by itself within minutes. To check now: authd check --records "+name,
+	return request.Diagnosisf("verification_pending", api.ResponsibleNone, "Wait: this happens by itself within minutes. To check now: authd check --records-only "+name,
 		"The records of %s are there, and authd has not counted them yet.", name)
 }
 

@@ -40,8 +40,8 @@ func TestRepliesNeverGoToVendorBounceHost(t *testing.T) {
 				t.Errorf("apex MX = %q, want %q", got, c.replies)
 			}
 			explanation := h.MustDo(http.StatusOK, "GET", "/v1/explain/anna@send.customer.example", "").Body.String()
-			if strings.Contains(explanation, "--replies") != (c.replies == "") {
-				t.Errorf("explanation = %s, want a mention of --replies only if there is no reply host", explanation)
+			if strings.Contains(explanation, "--reply-host") != (c.replies == "") {
+				t.Errorf("explanation = %s, want a mention of --reply-host only if there is no reply host", explanation)
 			}
 			cnameDomain := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
 			if cnameDomain.LacksReplyHost {

@@ -158,10 +158,10 @@ func accessLeftAfterRevocation(st state.State, t *accounts.AccessToken) []api.Re
 	case t.Scope == accounts.ScopeSupport:
 		review = "The token could create set-up links, which stay valid."
 	case t.Scope == accounts.ScopeBackup:
-		review = "The token could download backups. If the key-encryption key was stolen too, run: authd rotate --all --emergency --compromised store --reason REASON"
+		review = "The token could download backups. If the key-encryption key was stolen too, run: authd rotate --all --emergency --compromise-scope all_keys --reason REASON"
 		return append(list, api.RemainingSendAsGrant{WhoMustEnd: "operator", Remedy: review})
 	default:
 		return list
 	}
-	return append(list, api.RemainingSendAsGrant{WhoMustEnd: "operator", Remedy: review + " Review them with: authd audit list --by " + t.ID})
+	return append(list, api.RemainingSendAsGrant{WhoMustEnd: "operator", Remedy: review + " Review them with: authd audit list --actor " + t.ID})
 }

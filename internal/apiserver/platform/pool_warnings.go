@@ -76,7 +76,7 @@ func poolConfigWarnings(st state.State, p *platform.Pool) (list []string) {
 		}
 	}
 	if p.PrefersDelegation && p.VendorRequiresExactFrom {
-		list = append(list, fmt.Sprintf("delegated: %s refuses mail From: customer.example if the customer delegates a name below it, so nobody can add a customer who typed such a domain: authd pool set %s --no-delegated", p.Vendor, p.ID))
+		list = append(list, fmt.Sprintf("delegated: %s refuses mail From: customer.example if the customer delegates a name below it, so nobody can add a customer who typed such a domain: authd pool set %s --no-prefers-delegation", p.Vendor, p.ID))
 	}
 	if n := p.TrackingCNAME; n != "" {
 		if status, apex := lookupHostInPlatformZones(st, n); status == hostNoAddress {

@@ -76,7 +76,7 @@ func (h *API) changeAppearance(ctx context.Context, in *struct {
 		}
 	}
 	if in.Tenant != "" && after.Address != "" {
-		return nil, request.InvalidField("setup_base_url", "the set-up pages of all tenants have one address: authd settings set --address")
+		return nil, request.InvalidField("setup_base_url", "the set-up pages of all tenants have one address: authd settings set --setup-base-url")
 	}
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.SetAppearance{Appearance: after, Tenant: in.Tenant, MergeBase: &base}); err != nil {
 		return nil, err

@@ -114,7 +114,7 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if in.ReturnURL != "" && !isAllowedReturnURL(req.State, d.Tenant, in.ReturnURL) {
-		return nil, request.InvalidField("return", "%q is neither on a site of the platform (authd settings set) nor on one of the tenant (authd tenant set --frame)", request.TruncateInput(in.ReturnURL))
+		return nil, request.InvalidField("return", "%q is neither on a site of the platform (authd settings set) nor on one of the tenant (authd tenant set --frame-ancestors)", request.TruncateInput(in.ReturnURL))
 	}
 	if t, ok := req.State.Accounts().Tenant(d.Tenant); ok && t.Suspended {
 		return nil, request.Errorf(http.StatusConflict, api.CodeTenantSuspended, "domain", "tenant %s is suspended, so its customers set nothing up", d.Tenant)

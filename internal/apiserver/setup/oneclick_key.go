@@ -76,7 +76,7 @@ func (h *oneClickHandler) loadDomainConnectKey() (domainConnectKey, error) {
 	var k domainConnectKey
 	plaintext, err := h.keyring.OpenSecret(domainConnectSecretName)
 	if errors.Is(err, keyring.ErrNoSecret) {
-		return k, request.NotFound("", "Domain Connect is not set up: authd settings set --one-click YOUR-DOMAIN")
+		return k, request.NotFound("", "Domain Connect is not set up: authd settings set --domain-connect-provider YOUR-DOMAIN")
 	}
 	if err != nil {
 		return k, err

@@ -80,7 +80,7 @@ func (h *keyHandler) resolveSender(w http.ResponseWriter, r *http.Request) (s st
 
 // noSenderDetail is the error message for a request that does not identify the sending tenant.
 const noSenderDetail = api.CodeSendingTenantRequired + ": this request does not say who is sending, and a stranger's mail must not get a customer's signature: " +
-	"use /v1/tenants/TENANT/dkim/DOMAIN, or a signer's token that is limited to one tenant. If your mail servers let each tenant use only its own From: domains, make the token with authd token add --checks-from"
+	"use /v1/tenants/TENANT/dkim/DOMAIN, or a signer's token that is limited to one tenant. If your mail servers let each tenant use only its own From: domains, make the token with authd token add --enforces-from"
 
 // reasonAwaitingRecords explains why the signing document of an unverified domain has no keys.
 const reasonAwaitingRecords = "the customer's DNS does not have the domain's records"

@@ -189,7 +189,7 @@ func (h *vendorRecordHandler) checkWildcard(ctx context.Context, vendor string, 
 	}
 	remedy := ""
 	if !d.NeedsWildcard() {
-		remedy = fmt.Sprintf(". To have the set-up page ask for it, run: authd pool set %s --wildcard", d.Pool)
+		remedy = fmt.Sprintf(". To have the set-up page ask for it, run: authd pool set %s --requires-dkim-wildcard", d.Pool)
 	}
 	return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s the record %s CNAME %s, through which %s finds its key%s", problem, r.Owner.Host(), r.Value, vendor, remedy)
 }

@@ -142,7 +142,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	// From here on the pool does not ask for the wildcard, like one whose domains are about to
 	// move.
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"requires_dkim_wildcard":false}`)
-	put(http.StatusConflict, postmarkRecordsBody(23), "authd pool set default --wildcard")
+	put(http.StatusConflict, postmarkRecordsBody(23), "authd pool set default --requires-dkim-wildcard")
 	env.checkNoWildcardAlternative(d)
 	env.SetCustomerRecords(d, "")
 	env.DNS.Err = errors.New("timeout")
