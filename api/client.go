@@ -187,7 +187,9 @@ func WithLanguage(tag string) RequestOption {
 
 // WaitForPropagation makes a write return only after all serving nodes answer DNS queries with the
 // change.
-func WaitForPropagation() RequestOption { return func(r *request) { r.query.Set("wait", "served") } }
+func WaitForPropagation() RequestOption {
+	return func(r *request) { r.query.Set("wait", "propagated") }
+}
 
 // IfUnchanged makes a write conditional on the object still having the given ETag. If the object
 // has changed, the error is a [*Problem] with [CodePreconditionFailed].
@@ -227,7 +229,7 @@ func (c *Client) newWriteRequest(method, path string, body any, options []Reques
 	req.header.Set(idempotencyKeyHeader, rand.Text())
 	c.config.ConfirmOptions.setThresholdHeader(req)
 	if c.config.WaitForPropagation {
-		req.query.Set("wait", "served")
+		req.query.Set("wait", "propagated")
 	}
 	return req, req.setBodyAndOptions(body, options)
 }

@@ -59,12 +59,12 @@ func (c *Client) TransferLeadership(ctx context.Context, to LeadershipTransfer) 
 
 // CheckConsistency compares the state checksums of all nodes.
 func (c *Client) CheckConsistency(ctx context.Context) (ConsistencyCheck, error) {
-	return doControlRequest[ConsistencyCheck](ctx, c, http.MethodPost, v1Path("cluster", "check"), struct{}{})
+	return doControlRequest[ConsistencyCheck](ctx, c, http.MethodPost, v1Path("cluster", "consistency-check"), struct{}{})
 }
 
 // SetClusterCA replaces the CA that issues the nodes' certificates.
 func (c *Client) SetClusterCA(ctx context.Context, a ClusterCA, options ...RequestOption) error {
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodPut, v1Path("cluster", "authority"), a, options...)
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPut, v1Path("cluster", "ca"), a, options...)
 	return err
 }
 
@@ -115,7 +115,7 @@ type SnapshotReader struct {
 // [Client.RestoreSnapshot] accepts. The caller must close the reader. The snapshot is complete only
 // if it was read to EOF without an error.
 func (c *Client) SaveSnapshot(ctx context.Context) (*SnapshotReader, error) {
-	r, err := c.openStream(ctx, newRequest(http.MethodGet, v1Path("cluster", "snapshot")))
+	r, err := c.openStream(ctx, newRequest(http.MethodGet, v1Path("cluster", "backup")))
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func (c *Client) SaveSnapshot(ctx context.Context) (*SnapshotReader, error) {
 // reports an [Issue] when the latest such backup is too old, or needs a key-encryption key that was
 // replaced. kekVersion is the snapshot's [SnapshotReader.KEKVersion].
 func (c *Client) RecordSnapshotSaved(ctx context.Context, kekVersion uint16) error {
-	req := newRequest(http.MethodPost, v1Path("cluster", "snapshot", "saved"))
+	req := newRequest(http.MethodPost, v1Path("cluster", "backup", "confirm"))
 	if kekVersion != 0 {
 		req.query.Set("kek_version", strconv.Itoa(int(kekVersion)))
 	}
@@ -142,7 +142,7 @@ func (c *Client) RecordSnapshotSaved(ctx context.Context, kekVersion uint16) err
 // a snapshot whose private keys this cluster cannot decrypt, and every domain gets new keys. If
 // unsealed is true, it accepts a snapshot that cannot be authenticated as the cluster's own.
 func (c *Client) RestoreSnapshot(ctx context.Context, snapshot io.Reader, withoutKeys, unsealed bool) (Cluster, error) {
-	req := newRequest(http.MethodPost, v1Path("cluster", "snapshot"))
+	req := newRequest(http.MethodPost, v1Path("cluster", "restore"))
 	req.bodyStream, req.timeout = snapshot, bulkRequestTimeout
 	req.header.Set("Content-Type", "application/octet-stream")
 	if withoutKeys {

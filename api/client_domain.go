@@ -26,7 +26,9 @@ func (c *Client) Domain(ctx context.Context, domain string, options ...RequestOp
 }
 
 // WithPublicKeys makes [Client.Domain] include the public keys.
-func WithPublicKeys() RequestOption { return func(r *request) { r.query.Set("keys", "true") } }
+func WithPublicKeys() RequestOption {
+	return func(r *request) { r.query.Set("include_public_keys", "true") }
+}
 
 // A DomainFilter selects domains for a list. Fields with zero values are ignored.
 type DomainFilter struct {
@@ -55,28 +57,28 @@ type DomainFilter struct {
 func (f DomainFilter) query() url.Values {
 	q := url.Values{"tenant": {f.Tenant}, "pool": {f.Pool}, "state": {string(f.State)}}
 	if f.MissingFutureKeyRecord {
-		q.Set("incomplete", "true")
+		q.Set("missing_future_key_record", "true")
 	}
 	if f.NeedsTXTKey {
-		q.Set("pasted", "true")
+		q.Set("needs_txt_key", "true")
 	}
 	if f.NeedsAttention {
-		q.Set("troubled", "true")
+		q.Set("needs_attention", "true")
 	}
 	if f.IncludeDNSChecks {
-		q.Set("dns_checks", "true")
+		q.Set("include_dns_checks", "true")
 	}
 	if f.DKIMFailing {
-		q.Set("mail_fails", "true")
+		q.Set("dkim_failing", "true")
 	}
 	if f.HasCompromisedKey {
 		q.Set("compromised", "true")
 	}
 	if f.Misconfigured {
-		q.Set("mistaken", "true")
+		q.Set("misconfigured", "true")
 	}
 	if !f.PendingBefore.IsZero() {
-		q.Set("waiting_before", f.PendingBefore.UTC().Format(time.RFC3339))
+		q.Set("pending_before", f.PendingBefore.UTC().Format(time.RFC3339))
 	}
 	return q
 }
@@ -100,7 +102,7 @@ func (c *Client) RemoveDomain(ctx context.Context, domain string, options ...Req
 // WithConfirmCount confirms how many domains the caller intends to remove in a row. Without it, a
 // token may remove 100 domains per hour, and further removals fail with [CodeConfirmCountRequired].
 func WithConfirmCount(domains int) RequestOption {
-	return func(r *request) { r.query.Set("removes", strconv.Itoa(domains)) }
+	return func(r *request) { r.query.Set("confirm_count", strconv.Itoa(domains)) }
 }
 
 // RemoveDomainNow deletes a domain immediately and permanently. It requires an admin token and a
@@ -129,7 +131,7 @@ func (c *Client) VerifyDomain(ctx context.Context, domain string, options ...Req
 // ConfirmMissingRecords confirms that the records of many domains are really gone, so that the
 // leader applies the DNS check results that it has held back. It requires an admin token.
 func (c *Client) ConfirmMissingRecords(ctx context.Context, options ...RequestOption) (ConfirmMissingRecordsResponse, error) {
-	return doWrite[ConfirmMissingRecordsResponse](ctx, c, http.MethodPost, v1Path("dns-checks", "confirm"), nil, options)
+	return doWrite[ConfirmMissingRecordsResponse](ctx, c, http.MethodPost, v1Path("dns-checks", "confirm-missing"), nil, options)
 }
 
 // DomainTimeline returns the history of a domain and its keys.
@@ -147,7 +149,7 @@ func (c *Client) ImportDomains(ctx context.Context, in ImportRequest, options ..
 // RecoverDomainIDs looks up the former IDs of domains in their customers' DNS, for use after all
 // data has been lost.
 func (c *Client) RecoverDomainIDs(ctx context.Context, in ImportRequest) (RecoveredDomainIDList, error) {
-	req := newRequest(http.MethodPost, v1Path("import", "ids"))
+	req := newRequest(http.MethodPost, v1Path("import", "recover-ids"))
 	req.idempotent, req.timeout = true, bulkRequestTimeout // the request changes nothing
 	return doJSON[RecoveredDomainIDList](ctx, c, req, req.setBodyAndOptions(in, nil))
 }
@@ -178,7 +180,7 @@ func (c *Client) Records(ctx context.Context, owner RecordOwner) (RecordList, er
 // are absolute.
 func (c *Client) ServedRecords(ctx context.Context, owner RecordOwner) (RecordList, error) {
 	req := newRequest(http.MethodGet, owner.path)
-	req.query.Set("served", "true")
+	req.query.Set("include_generated", "true")
 	return doJSON[RecordList](ctx, c, req, nil)
 }
 

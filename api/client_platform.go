@@ -36,7 +36,7 @@ func (c *Client) RemoveZone(ctx context.Context, zone string, options ...Request
 // CheckZoneParent queries the parent zone's name servers and compares their delegation with the
 // expected one.
 func (c *Client) CheckZoneParent(ctx context.Context, zone string) (ParentDelegationCheck, error) {
-	return doGet[ParentDelegationCheck](ctx, c, v1Path("zones", zone, "parent"))
+	return doGet[ParentDelegationCheck](ctx, c, v1Path("zones", zone, "delegation"))
 }
 
 // SkipAddressCheck lets [Client.SetNameServer] set addresses at which the cluster does not answer
@@ -45,22 +45,22 @@ func SkipAddressCheck() RequestOption { return func(r *request) { r.query.Set("f
 
 // SetNameServer sets the public addresses of a name server.
 func (c *Client) SetNameServer(ctx context.Context, label string, s NameServerSpec, options ...RequestOption) (NameServer, error) {
-	return doWrite[NameServer](ctx, c, http.MethodPut, v1Path("servers", label), s, options)
+	return doWrite[NameServer](ctx, c, http.MethodPut, v1Path("nameservers", label), s, options)
 }
 
 // NameServer returns the name server with the given label, such as "ns1".
 func (c *Client) NameServer(ctx context.Context, label string) (NameServer, error) {
-	return doGet[NameServer](ctx, c, v1Path("servers", label))
+	return doGet[NameServer](ctx, c, v1Path("nameservers", label))
 }
 
 // NameServers iterates over the name servers at which the nodes answer.
 func (c *Client) NameServers(ctx context.Context) iter.Seq2[NameServer, error] {
-	return listAll[NameServer](ctx, c, v1Path("servers"), url.Values{"kind": {"nodes"}})
+	return listAll[NameServer](ctx, c, v1Path("nameservers"), url.Values{"kind": {"nodes"}})
 }
 
 // RemoveNameServer removes a name server. It fails if customers have been told to delegate to it.
 func (c *Client) RemoveNameServer(ctx context.Context, label string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("servers", label), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("nameservers", label), nil, options)
 	return err
 }
 

@@ -93,7 +93,7 @@ type CreatedInvitation struct {
 }
 
 // A ClusterCA is the certificate and key of the CA that issues the nodes' certificates. It is the
-// body of PUT /v1/cluster/authority.
+// body of PUT /v1/cluster/ca.
 type ClusterCA struct {
 	Certificate string       `json:"certificate" maxLength:"8192" doc:"CA certificate in PEM format."`
 	PrivateKey  SecretString `json:"private_key" maxLength:"8192" doc:"ECDSA P-256 private key in PKCS #8 PEM format. It is encrypted before replication."`

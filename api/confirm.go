@@ -24,7 +24,7 @@ type ConfirmOptions struct {
 const (
 	// ConfirmThresholdHeader is a request header that holds a number of domains. The server rejects
 	// a change that affects at least that many with [CodeConfirmationRequired].
-	ConfirmThresholdHeader = "Authd-Ask-From"
+	ConfirmThresholdHeader = "Authd-Confirm-Threshold"
 	// WarningHeader is a response header that describes something that a change broke. It may be
 	// repeated.
 	WarningHeader = "Authd-Warning"

@@ -58,7 +58,7 @@ type DMARCReportSignature struct {
 	Result   string `json:"result" example:"pass" doc:"Verification result as defined in RFC 8601: pass, fail, neutral, policy, temperror, permerror or none. Some receivers report nonstandard values."`
 }
 
-// A SubmitDMARCReportResponse is the response to POST /v1/reports.
+// A SubmitDMARCReportResponse is the response to POST /v1/dmarc-reports.
 type SubmitDMARCReportResponse struct {
 	Sender           DMARCReportSender `json:"sender"`
 	Counted          bool              `json:"counted" doc:"Whether the report was added to the totals of the domains that it covers."`
@@ -68,7 +68,7 @@ type SubmitDMARCReportResponse struct {
 // SubmitDMARCReport adds a DMARC aggregate report to the totals of its domains. message is the raw
 // email that carried the report. A report that is submitted repeatedly is counted only once.
 func (c *Client) SubmitDMARCReport(ctx context.Context, message []byte) (SubmitDMARCReportResponse, error) {
-	req := newRequest(http.MethodPost, v1Path("reports"))
+	req := newRequest(http.MethodPost, v1Path("dmarc-reports"))
 	req.idempotent, req.body = true, message
 	req.header.Set("Content-Type", "message/rfc822")
 	return doJSON[SubmitDMARCReportResponse](ctx, c, req, nil)

@@ -330,7 +330,7 @@ type VerificationResult struct {
 	Domain             Domain   `json:"domain"`
 }
 
-// A ConfirmMissingRecordsResponse is the response to POST /v1/dns-checks/confirm.
+// A ConfirmMissingRecordsResponse is the response to POST /v1/dns-checks/confirm-missing.
 type ConfirmMissingRecordsResponse struct {
 	NumAffectedDomains int `json:"domains" doc:"Number of domains that had kept their state although their records appeared to be missing."`
 }

@@ -65,15 +65,15 @@ func (c *Client) SetDomainConnectProviderAndKey(ctx context.Context, provider st
 // DomainConnectTemplate returns the template for a domain. It also fits every other domain that
 // uses the same labels.
 func (c *Client) DomainConnectTemplate(ctx context.Context, domain string) (DomainConnectTemplate, error) {
-	return doGet[DomainConnectTemplate](ctx, c, v1Path("domains", domain, "template"))
+	return doGet[DomainConnectTemplate](ctx, c, v1Path("domains", domain, "domain-connect-template"))
 }
 
 // OneClickSetup asks the customer's DNS provider whether it can add the records through Domain
 // Connect. If returnURL is not empty, the provider redirects the customer there afterwards.
 func (c *Client) OneClickSetup(ctx context.Context, domain, returnURL string) (OneClickSetup, error) {
-	req := newRequest(http.MethodGet, v1Path("domains", domain, "one-click"))
+	req := newRequest(http.MethodGet, v1Path("domains", domain, "one-click-setup"))
 	if returnURL != "" {
-		req.query.Set("return", returnURL)
+		req.query.Set("return_url", returnURL)
 	}
 	return doJSON[OneClickSetup](ctx, c, req, nil)
 }

@@ -61,13 +61,13 @@ const DiagnosisNotMigrated = "not_moved"
 // "s1._domainkey.customer.example". It is nil if there is no message to examine, and empty but not
 // nil if the message has no signature.
 func (c *Client) ExplainMail(ctx context.Context, address, tenant string, keys []string) (MailExplanation, error) {
-	req := newRequest(http.MethodGet, v1Path("explain", address))
+	req := newRequest(http.MethodGet, v1Path("mail-check", address))
 	if tenant != "" {
 		req.query.Set("tenant", tenant)
 	}
 	if keys != nil {
-		req.query.Set("message", "true")
-		req.query.Set("keys", strings.Join(keys, ","))
+		req.query.Set("sent_message", "true")
+		req.query.Set("signature_keys", strings.Join(keys, ","))
 	}
 	return doJSON[MailExplanation](ctx, c, req, nil)
 }

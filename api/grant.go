@@ -108,7 +108,7 @@ type RemainingSendAsGrant struct {
 
 // SendAsGrants returns everything that can let someone pass DMARC as a domain.
 func (c *Client) SendAsGrants(ctx context.Context, domain string) ([]SendAsGrant, error) {
-	req := newRequest(http.MethodGet, v1Path("domains", domain, "grants"))
+	req := newRequest(http.MethodGet, v1Path("domains", domain, "send-as-grants"))
 	list, err := doJSON[SendAsGrantList](ctx, c, req, nil)
 	return list.Items, err
 }
@@ -116,5 +116,5 @@ func (c *Client) SendAsGrants(ctx context.Context, domain string) ([]SendAsGrant
 // RevokeCompromisedToken revokes a token, unless it is revoked already, and starts a rotation that
 // ends everything that the token could have read or published.
 func (c *Client) RevokeCompromisedToken(ctx context.Context, id string, options ...RequestOption) (RevokeCompromisedTokenResult, error) {
-	return doWrite[RevokeCompromisedTokenResult](ctx, c, http.MethodPost, v1Path("tokens", id, "compromise"), nil, options)
+	return doWrite[RevokeCompromisedTokenResult](ctx, c, http.MethodPost, v1Path("tokens", id, "revoke-compromised"), nil, options)
 }

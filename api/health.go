@@ -10,5 +10,5 @@ type Health struct {
 	LeaderID      string   `json:"leader_id,omitempty" doc:"ID of the leader. Omitted if there is none, in which case writes wait but DNS queries are still answered."`
 	AppliedIndex  uint64   `json:"applied_index,omitempty"`
 	NotReadyCodes []string `json:"not_ready_codes" nullable:"false" example:"[\"node_fenced\"]" doc:"Codes of the reasons why the node is not ready. Do not route traffic to the node while any is present."`
-	Issues        []Issue  `json:"issues,omitempty" doc:"All issues of this node. For platform-wide issues, use GET /v1/wrong."`
+	Issues        []Issue  `json:"issues,omitempty" doc:"All issues of this node. For platform-wide issues, use GET /v1/issues."`
 }

@@ -16,7 +16,7 @@ type ImportItem struct {
 	NewDomain
 }
 
-// A RecoveredDomainIDList is the response to POST /v1/import/ids.
+// A RecoveredDomainIDList is the response to POST /v1/import/recover-ids.
 type RecoveredDomainIDList struct {
 	Results []RecoveredDomainID `json:"results" nullable:"false" doc:"One result per item, in request order."`
 }

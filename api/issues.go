@@ -35,5 +35,5 @@ type IssueList struct {
 
 // Issues returns the platform's current issues, the most urgent first.
 func (c *Client) Issues(ctx context.Context) (IssueList, error) {
-	return doGet[IssueList](ctx, c, v1Path("wrong"))
+	return doGet[IssueList](ctx, c, v1Path("issues"))
 }

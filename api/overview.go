@@ -28,7 +28,7 @@ type DomainCounts struct {
 	Degraded               int `json:"degraded"`
 	Lost                   int `json:"lost"`
 	Deleting               int `json:"leaving"`
-	NeedsAttention         int `json:"troubled" doc:"Number of domains that need attention. To list them, use GET /v1/domains?troubled=true."`
+	NeedsAttention         int `json:"troubled" doc:"Number of domains that need attention. To list them, use GET /v1/domains?needs_attention=true."`
 	MissingFutureKeyRecord int `json:"incomplete" doc:"Number of verified domains that lack a DNS record required for a future key."`
 }
 
@@ -106,7 +106,7 @@ func (f *AuditFilter) toRequest(limit int) *request {
 		}
 	}
 	if f.ManualOnly {
-		req.query.Set("people", "true")
+		req.query.Set("manual", "true")
 	}
 	for name, at := range map[string]time.Time{"since": f.Since, "until": f.Until} {
 		if !at.IsZero() {
@@ -121,7 +121,7 @@ func (f *AuditFilter) toRequest(limit int) *request {
 // is zero, it starts with the newest event.
 func (c *Client) LatestAuditEvents(ctx context.Context, f AuditFilter, before uint64, limit int) (AuditPage, error) {
 	req := f.toRequest(limit)
-	req.query.Set("latest", "true")
+	req.query.Set("newest_first", "true")
 	if before > 0 {
 		req.query.Set("before", strconv.FormatUint(before, 10))
 	}

@@ -22,7 +22,7 @@ type Problem struct {
 	ConflictingDomainIDs []string     `json:"conflicting_domain_ids,omitempty" doc:"IDs of the conflicting domains."`
 	// CanRequestSetupLink reports whether the page for an expired setup link may offer to request a
 	// new one.
-	CanRequestSetupLink bool       `json:"can_request_setup_link,omitempty" doc:"For link_expired, whether a new link can be requested with POST /v1/setup/link, which sends the domain.setup_link_requested event to a webhook."`
+	CanRequestSetupLink bool       `json:"can_request_setup_link,omitempty" doc:"For setup_link_expired, whether a new link can be requested with POST /v1/setup/request-link, which sends the domain.setup_link_requested event to a webhook."`
 	RetryAt             *time.Time `json:"retry_at,omitempty" doc:"Earliest time at which a retry can succeed, if known."`
 
 	// RetryAfter is the delay in the Retry-After header (RFC 9110, section 10.2.3). [Client] sets
@@ -63,33 +63,33 @@ const SuspendedDetailPrefix = CodeNoSigningDomain + ": " + CodeTenantSuspended
 
 // Values of [Problem.Code], with their HTTP status. The meaning of a code never changes.
 const (
-	CodeMalformed             = "malformed"       // 400: invalid JSON or HTTP
-	CodeUnauthorized          = "unauthorized"    // 401
-	CodeSetupLinkExpired      = "link_expired"    // 401: the setup link has expired
-	CodeForbidden             = "forbidden"       // 403
-	CodeTenantSuspended       = "suspended"       // 403, 409: the tenant is suspended, so its customers cannot set up domains
-	CodeNotFound              = "not_found"       // 404
-	CodeNoSigningDomain       = "no_signer"       // 404: no domain may sign for the From address; reject the message
-	CodeSendingTenantRequired = "no_sender"       // 403: the request for keys does not name the sending tenant
-	CodeMethodNotAllowed      = "method"          // 405
-	CodeConflict              = "conflict"        // 409
-	CodeAmbiguousDomain       = "ambiguous"       // 409: several domains have the name
-	CodeConfirmCountRequired  = "confirm"         // 409: unusually many objects are affected; see WithConfirmCount
-	CodeConfirmationRequired  = "many_domains"    // 409: the change reaches the threshold in ConfirmThresholdHeader
-	CodeTooEarly              = "too_early"       // 409
-	CodeGone                  = "gone"            // 410: the events are no longer retained, or the domain has been deleted
-	CodePreconditionFailed    = "stale"           // 412
-	CodeTooLarge              = "too_large"       // 413, 414
-	CodeUnsupportedMediaType  = "media_type"      // 415
-	CodeInvalid               = "invalid"         // 422
-	CodeTooManyRequests       = "too_many"        // 429: too many streams, requests or writes
-	CodeInternal              = "internal"        // 500
-	CodeNotImplemented        = "not_implemented" // 501: needs a later release, or not all nodes are upgraded yet
-	CodeUpstreamDNSFailure    = "could_not_ask"   // 502: the customer's name servers did not respond
-	CodeNoKeys                = "no_keys"         // 503: the write did not happen
-	CodeNoLeader              = "no_leader"       // 503: the write did not happen
-	CodeNotCommitted          = "not_committed"   // 503: the write did not happen
-	CodeWritesStopped         = "writes_stopped"  // 503: the write did not happen; the detail gives the reason
-	CodeOutcomeUnknown        = "outcome_unknown" // 503: the write may have happened
-	CodePropagationTimeout    = "not_served_yet"  // 504: committed, but not yet confirmed by every serving node
+	CodeMalformed             = "malformed_request"      // 400: invalid JSON or HTTP
+	CodeUnauthorized          = "unauthorized"           // 401
+	CodeSetupLinkExpired      = "setup_link_expired"     // 401: the setup link has expired
+	CodeForbidden             = "forbidden"              // 403
+	CodeTenantSuspended       = "tenant_suspended"       // 403, 409: the tenant is suspended, so its customers cannot set up domains
+	CodeNotFound              = "not_found"              // 404
+	CodeNoSigningDomain       = "no_signing_domain"      // 404: no domain may sign for the From address; reject the message
+	CodeSendingTenantRequired = "tenant_required"        // 403: the request for keys does not name the sending tenant
+	CodeMethodNotAllowed      = "method_not_allowed"     // 405
+	CodeConflict              = "conflict"               // 409
+	CodeAmbiguousDomain       = "ambiguous_domain"       // 409: several domains have the name
+	CodeConfirmCountRequired  = "confirm"                // 409: unusually many objects are affected; see WithConfirmCount
+	CodeConfirmationRequired  = "confirmation_required"  // 409: the change reaches the threshold in ConfirmThresholdHeader
+	CodeTooEarly              = "too_early"              // 409
+	CodeGone                  = "gone"                   // 410: the events are no longer retained, or the domain has been deleted
+	CodePreconditionFailed    = "precondition_failed"    // 412
+	CodeTooLarge              = "too_large"              // 413, 414
+	CodeUnsupportedMediaType  = "unsupported_media_type" // 415
+	CodeInvalid               = "invalid"                // 422
+	CodeTooManyRequests       = "rate_limited"           // 429: too many streams, requests or writes
+	CodeInternal              = "internal"               // 500
+	CodeNotImplemented        = "not_implemented"        // 501: needs a later release, or not all nodes are upgraded yet
+	CodeUpstreamDNSFailure    = "upstream_dns_failure"   // 502: the customer's name servers did not respond
+	CodeNoKeys                = "keys_unavailable"       // 503: the write did not happen
+	CodeNoLeader              = "no_leader"              // 503: the write did not happen
+	CodeNotCommitted          = "not_committed"          // 503: the write did not happen
+	CodeWritesStopped         = "writes_stopped"         // 503: the write did not happen; the detail gives the reason
+	CodeOutcomeUnknown        = "outcome_unknown"        // 503: the write may have happened
+	CodePropagationTimeout    = "propagation_timeout"    // 504: committed, but not yet confirmed by every serving node
 )

@@ -71,11 +71,11 @@ type PlatformNameServerList struct {
 	NextCursor string               `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 }
 
-// A PlatformNameServerSpec is the body of PUT /v1/servers/{server}. Only Addresses applies to a
+// A PlatformNameServerSpec is the body of PUT /v1/nameservers/{nameserver}. Only Addresses applies to a
 // name that the nodes serve.
 type PlatformNameServerSpec SecondarySpec
 
-// PlatformNameServerChange is the body of PATCH /v1/servers/{server}.
+// PlatformNameServerChange is the body of PATCH /v1/nameservers/{nameserver}.
 type PlatformNameServerChange struct {
 	MarkedDown bool `json:"marked_down" doc:"Set to true to mark down a secondary that answers no queries; new keys then stop waiting for it. Set to false when it responds again and is up to date, which returns it to the NS records."`
 }
@@ -94,39 +94,39 @@ type SecondarySpec struct {
 // SetSecondary creates or updates a secondary. A new secondary gets a TSIG key, which
 // [Client.SecondaryConfig] returns.
 func (c *Client) SetSecondary(ctx context.Context, name string, s SecondarySpec, options ...RequestOption) (Secondary, error) {
-	return doWrite[Secondary](ctx, c, http.MethodPut, v1Path("servers", name), s, options)
+	return doWrite[Secondary](ctx, c, http.MethodPut, v1Path("nameservers", name), s, options)
 }
 
 // Secondary returns the secondary with the given name.
 func (c *Client) Secondary(ctx context.Context, name string) (Secondary, error) {
-	return doGet[Secondary](ctx, c, v1Path("servers", name))
+	return doGet[Secondary](ctx, c, v1Path("nameservers", name))
 }
 
 // Secondaries iterates over the secondaries.
 func (c *Client) Secondaries(ctx context.Context) iter.Seq2[Secondary, error] {
-	return listAll[Secondary](ctx, c, v1Path("servers"), url.Values{"kind": {"secondaries"}})
+	return listAll[Secondary](ctx, c, v1Path("nameservers"), url.Values{"kind": {"secondaries"}})
 }
 
 // SecondaryConfig returns the settings that a secondary needs for zone transfers, including its
 // TSIG key.
 func (c *Client) SecondaryConfig(ctx context.Context, name string) (SecondaryConfig, error) {
-	return doGet[SecondaryConfig](ctx, c, v1Path("servers", name, "config"))
+	return doGet[SecondaryConfig](ctx, c, v1Path("nameservers", name, "config"))
 }
 
 // MarkSecondaryDown declares that a secondary answers no queries, so that new keys do not wait for
 // it.
 func (c *Client) MarkSecondaryDown(ctx context.Context, name string, options ...RequestOption) (Secondary, error) {
-	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("servers", name), PlatformNameServerChange{MarkedDown: true}, options)
+	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("nameservers", name), PlatformNameServerChange{MarkedDown: true}, options)
 }
 
 // MarkSecondaryUp reverses [Client.MarkSecondaryDown].
 func (c *Client) MarkSecondaryUp(ctx context.Context, name string, options ...RequestOption) (Secondary, error) {
-	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("servers", name), PlatformNameServerChange{}, options)
+	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("nameservers", name), PlatformNameServerChange{}, options)
 }
 
 // RemoveSecondary removes a secondary from the NS records. The secondary is deleted once the old
 // records have expired from resolvers' caches.
 func (c *Client) RemoveSecondary(ctx context.Context, name string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("servers", name), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("nameservers", name), nil, options)
 	return err
 }

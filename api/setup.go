@@ -90,7 +90,7 @@ func (s *Setup) UnprovenMessageCode() string {
 	return "unproven"
 }
 
-// A SetSetupModeRequest is the body of PUT /v1/setup/way.
+// A SetSetupModeRequest is the body of PUT /v1/setup/mode.
 type SetSetupModeRequest struct {
 	Mode DomainMode `json:"mode" enum:"delegated,cname"`
 }
@@ -125,18 +125,18 @@ func forTenant(tenant string) RequestOption {
 // RequestSetupLink asks the platform to send the customer a new setup link. The client's token may
 // be the secret of an expired link.
 func (c *Client) RequestSetupLink(ctx context.Context) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("setup", "link"), nil, nil)
+	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("setup", "request-link"), nil, nil)
 	return err
 }
 
 // AddSetupLink creates a link to a domain's setup page.
 func (c *Client) AddSetupLink(ctx context.Context, domain string, l AddSetupLinkRequest, options ...RequestOption) (SetupLink, error) {
-	return doWrite[SetupLink](ctx, c, http.MethodPost, v1Path("domains", domain, "links"), l, options)
+	return doWrite[SetupLink](ctx, c, http.MethodPost, v1Path("domains", domain, "setup-links"), l, options)
 }
 
 // RevokeSetupLinks revokes all links to a domain's setup page.
 func (c *Client) RevokeSetupLinks(ctx context.Context, domain string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("domains", domain, "links"), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("domains", domain, "setup-links"), nil, options)
 	return err
 }
 
@@ -154,5 +154,5 @@ func (c *Client) CheckSetup(ctx context.Context) (Setup, error) {
 // SetSetupMode switches the domain between delegation and CNAME mode. That is possible only until
 // the domain is first verified.
 func (c *Client) SetSetupMode(ctx context.Context, w SetSetupModeRequest) (Setup, error) {
-	return doWrite[Setup](ctx, c, http.MethodPut, v1Path("setup", "way"), w, nil)
+	return doWrite[Setup](ctx, c, http.MethodPut, v1Path("setup", "mode"), w, nil)
 }

@@ -104,7 +104,7 @@ const MaxLongPollSeconds = 20
 const SignerHeader = "Authd-Signer"
 
 // A KeyUsageReport lists the keys that a mail server currently signs with. It is the body of POST
-// /v1/signers/{name}/in-use.
+// /v1/signers/{name}/key-usage.
 type KeyUsageReport struct {
 	Items       []DomainKeyUsage `json:"items" nullable:"false" maxItems:"1000" doc:"Domains whose key usage changed. Send all domains periodically, because a node may have lost its counts."`
 	VendorQueue *VendorQueue     `json:"vendor_queue,omitempty" doc:"Backlog at the vendor. Only for mail vendors."`
@@ -282,7 +282,7 @@ func (c *Client) RemoveVendorRecords(ctx context.Context, name, domain string, o
 
 // LiftVendorKeyLimit lets a mail vendor's connector publish any number of new keys for one day.
 func (c *Client) LiftVendorKeyLimit(ctx context.Context, name string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("signers", name, "allow"), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("signers", name, "lift-key-limit"), nil, options)
 	return err
 }
 
@@ -293,7 +293,7 @@ type KeyUsageResponse struct {
 
 // ReportKeyUsage reports which keys the mail server named [ClientConfig.SignerName] signs with.
 func (c *Client) ReportKeyUsage(ctx context.Context, in KeyUsageReport) (KeyUsageResponse, error) {
-	req := newRequest(http.MethodPost, v1Path("signers", c.config.SignerName, "in-use"))
+	req := newRequest(http.MethodPost, v1Path("signers", c.config.SignerName, "key-usage"))
 	req.idempotent = true
 	return doJSON[KeyUsageResponse](ctx, c, req, req.setBodyAndOptions(in, nil))
 }

@@ -17,10 +17,10 @@ type RecordSnippet struct {
 // Snippet returns the records that a customer must add, in one of the [SnippetFormats]. If txtKeys
 // is true, keys appear as TXT records instead of CNAMEs.
 func (c *Client) Snippet(ctx context.Context, domain, format string, txtKeys bool, options ...RequestOption) (RecordSnippet, error) {
-	req := newRequest(http.MethodGet, v1Path("domains", domain, "snippet"))
+	req := newRequest(http.MethodGet, v1Path("domains", domain, "record-snippet"))
 	req.query.Set("format", format)
 	if txtKeys {
-		req.query.Set("paste", "true")
+		req.query.Set("txt_keys", "true")
 	}
 	for _, option := range options {
 		option(req)

@@ -13,7 +13,7 @@ type Tenant struct {
 	MaxDomains        int       `json:"max_domains" doc:"Maximum number of domains that the tenant's own tokens can add. Further requests fail with status 409 and field set to tenant. Admins and imports are exempt."`
 	MemoryBytes       int       `json:"memory_bytes" doc:"Memory that the tenant's domains use on each node, in bytes, excluding the first 8192 bytes of each domain. It is 0 for most tenants."`
 	MaxMemoryBytes    int       `json:"max_memory_bytes" doc:"Maximum memory that the tenant's own tokens can allocate, in bytes. Further requests fail with status 409 and field set to tenant. Admins and imports are exempt."`
-	MaxChangesPerHour int       `json:"max_changes_per_hour" doc:"Maximum number of changes per hour that the tenant's own tokens can make through each node. Further requests fail with status 429 (too_many)."`
+	MaxChangesPerHour int       `json:"max_changes_per_hour" doc:"Maximum number of changes per hour that the tenant's own tokens can make through each node. Further requests fail with status 429 (rate_limited)."`
 	FrameAncestors    []string  `json:"frame_ancestors" nullable:"false" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the setup pages of the tenant's customers."`
 	Language          string    `json:"language,omitempty" example:"de" doc:"Language of the setup pages for links that specify none. If omitted, the browser's language is used."`
 	CreatedAt         time.Time `json:"created_at"`

@@ -23,7 +23,7 @@ const SSOTokenNoteSuffix = ", by their account"
 
 // AddTokenRequest is the body of POST /v1/tokens.
 type AddTokenRequest struct {
-	Scope          string     `json:"scope" maxLength:"80" pattern:"^(admin|app|support|read|signer|backup|tls_proxy|metrics|vendor:.*|tenant:.*)$" patternDescription:"admin, app, support, read, signer, backup, tls_proxy, metrics, vendor:<vendor> or tenant:<id>" example:"signer" doc:"Permissions of the token. admin: full access. app: for your application; manages customers' domains, setup links, rotations and webhooks, but not nodes, tokens, key imports or extra records. support: reads everything, checks customers' DNS and creates setup links. read: read-only access. signer: for mail servers that sign. backup: only saves snapshots. tls_proxy: for web servers; only calls GET /v1/tls/ask. metrics: for Prometheus; only reads GET /metrics. vendor:postmark: for the connector of a mail vendor that signs with its own keys; publishes the vendor's records and cannot read private keys. tenant:<id>: access limited to one tenant."`
+	Scope          string     `json:"scope" maxLength:"80" pattern:"^(admin|app|support|read|signer|backup|tls_proxy|metrics|vendor:.*|tenant:.*)$" patternDescription:"admin, app, support, read, signer, backup, tls_proxy, metrics, vendor:<vendor> or tenant:<id>" example:"signer" doc:"Permissions of the token. admin: full access. app: for your application; manages customers' domains, setup links, rotations and webhooks, but not nodes, tokens, key imports or extra records. support: reads everything, checks customers' DNS and creates setup links. read: read-only access. signer: for mail servers that sign. backup: only saves snapshots. tls_proxy: for web servers; only calls GET /v1/tls/certificate-allowed. metrics: for Prometheus; only reads GET /metrics. vendor:postmark: for the connector of a mail vendor that signs with its own keys; publishes the vendor's records and cannot read private keys. tenant:<id>: access limited to one tenant."`
 	AllowedSubnets []string   `json:"allowed_subnets,omitempty" maxItems:"32" nullable:"false" example:"[\"192.0.2.0/24\"]"`
 	ExpiresAt      *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the token. By default, admin tokens expire after 90 days and other tokens never expire."`
 	NeverExpires   bool       `json:"never_expires,omitempty" doc:"Whether an admin token remains valid until it is revoked, instead of expiring."`
@@ -42,7 +42,7 @@ type CreatedToken struct {
 	Details Token        `json:"details"`
 	// PropagationWarning reports a propagation timeout. An error response would lose the secret of
 	// a valid token.
-	PropagationWarning string `json:"warning,omitempty" doc:"With wait=served, the reason why the token may not have reached all nodes yet. The token is still valid."`
+	PropagationWarning string `json:"warning,omitempty" doc:"With wait=propagated, the reason why the token may not have reached all nodes yet. The token is still valid."`
 }
 
 // TokenList is one page of tokens.

@@ -156,7 +156,7 @@ func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 	<-stopped
 }
 
-// BenchmarkServedOnAllThree measures the latency of a write with ?wait=served on three nodes, with
+// BenchmarkServedOnAllThree measures the latency of a write with ?wait=propagated on three nodes, with
 // only the index confirmed and with the DNS listeners queried as well.
 //
 //	go test ./cluster -run '^$' -bench Served -benchtime 300x

@@ -67,7 +67,7 @@ func (w *workload) verify(ctx context.Context, firstDomain int) (f trialFindings
 // waitAllNodesCaughtUp makes a write and waits until all nodes have applied it, and thus all
 // earlier writes.
 func (w *workload) waitAllNodesCaughtUp(ctx context.Context) error {
-	path := recordPath(delegatedDomainName(0), "level") + "?wait=served"
+	path := recordPath(delegatedDomainName(0), "level") + "?wait=propagated"
 	return waitFor(ctx, recoveryTimeout, "all nodes to apply a write", func() error {
 		r, err := w.cluster.request(ctx, w.cluster.nodes[0], http.MethodPut, path, recordBody(w.uniqueValueCounter.Add(1)), nil)
 		if err != nil {
@@ -226,7 +226,7 @@ func (w *workload) waitForIdenticalSnapshots(ctx context.Context) error {
 		}
 		var checksums [numNodes][sha256.Size]byte
 		for i, n := range w.cluster.nodes {
-			r, err := w.cluster.request(ctx, n, http.MethodGet, "/v1/cluster/snapshot", nil, nil)
+			r, err := w.cluster.request(ctx, n, http.MethodGet, "/v1/cluster/backup", nil, nil)
 			if err != nil {
 				return err
 			}

@@ -107,7 +107,7 @@ func writeOutcome(r *response) outcome {
 	}
 	_ = json.Unmarshal(r.body, &problem) // without a problem document, the status decides
 	switch {
-	case r.status/100 == 2, problem.Code == "not_served_yet":
+	case r.status/100 == 2, problem.Code == "propagation_timeout":
 		return outcomeApplied
 	case problem.Code == "outcome_unknown", r.status == http.StatusInternalServerError, r.status == http.StatusGatewayTimeout:
 		return outcomeUnknown
@@ -159,7 +159,7 @@ func (c *workloadClient) writeOwnRegister(ctx context.Context) outcome {
 	path := recordPath(r.domain, r.label)
 	idempotent := c.random.IntN(3) == 0
 	if c.id == waitServedClientID {
-		path += "?wait=served"
+		path += "?wait=propagated"
 	}
 	start := time.Now()
 	var reply *response
@@ -292,7 +292,7 @@ func (c *workloadClient) addOrDeleteContestedDomain(ctx context.Context) outcome
 		}
 	} else {
 		op.kind, op.value = opDeleteDomain, id
-		_, node, o = c.sendOnce(ctx, http.MethodDelete, "/v1/domains/"+id+"?now=true&removes=1000000&reason="+url.QueryEscape("the load drops it"), nil, "")
+		_, node, o = c.sendOnce(ctx, http.MethodDelete, "/v1/domains/"+id+"?now=true&confirm_count=1000000&reason="+url.QueryEscape("the load drops it"), nil, "")
 	}
 	op.start = start
 	op.end = time.Now()

@@ -97,7 +97,7 @@ func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now f
 	}
 	// The initial token expires, which can happen soon if the cluster's clock is accelerated.
 	var created struct{ Token string }
-	err = tc.retryRequest(ctx, tc.nodes[0], http.MethodPost, "/v1/tokens?wait=served", map[string]any{"scope": "admin", "never_expires": true}, &created)
+	err = tc.retryRequest(ctx, tc.nodes[0], http.MethodPost, "/v1/tokens?wait=propagated", map[string]any{"scope": "admin", "never_expires": true}, &created)
 	if err == nil {
 		tc.token = created.Token
 	}
@@ -136,7 +136,7 @@ func (tc *testCluster) request(ctx context.Context, n *node, method, path string
 		content = bytes.NewReader(text)
 	}
 	timeout := requestTimeout
-	if strings.Contains(path, "wait=served") {
+	if strings.Contains(path, "wait=propagated") {
 		timeout = propagationTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)

@@ -336,7 +336,7 @@ func (t *trial) downloadSnapshot(ctx context.Context) (leader *node, snapshot []
 		return nil, nil, err
 	}
 	t.workload.markFaultStart()
-	r, err := t.request(ctx, leader, http.MethodGet, "/v1/cluster/snapshot", nil, nil)
+	r, err := t.request(ctx, leader, http.MethodGet, "/v1/cluster/backup", nil, nil)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -372,7 +372,7 @@ func (t *trial) killLeaderDuringRestore(ctx context.Context) (*node, error) {
 	finished := make(chan struct{})
 	go func() {
 		defer close(finished)
-		t.request(ctx, leader, http.MethodPost, "/v1/cluster/snapshot", snapshot, nil)
+		t.request(ctx, leader, http.MethodPost, "/v1/cluster/restore", snapshot, nil)
 	}()
 	sleep(ctx, t.randomDuration(0, 100*time.Millisecond))
 	err = t.markFaultyAndInject(leader, leader.kill)
@@ -389,7 +389,7 @@ func saveAndRestoreSnapshot(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
-	r, err := t.request(ctx, leader, http.MethodPost, "/v1/cluster/snapshot", snapshot, nil)
+	r, err := t.request(ctx, leader, http.MethodPost, "/v1/cluster/restore", snapshot, nil)
 	if err != nil {
 		return err
 	}

@@ -173,7 +173,7 @@ func (l *lifecycleTest) randomNode() *node { return l.cluster.nodes[l.randomIntN
 func (l *lifecycleTest) fetchDomain(ctx context.Context, id string) (*apiDomain, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	r, err := l.cluster.request(ctx, l.randomNode(), http.MethodGet, "/v1/domains/"+id+"?keys=true", nil, nil)
+	r, err := l.cluster.request(ctx, l.randomNode(), http.MethodGet, "/v1/domains/"+id+"?include_public_keys=true", nil, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -193,7 +193,7 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 		body         any
 	}{
 		{"PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false, "brand_label": "k"}},
-		{"PUT", "/v1/servers/ns1?force=true", map[string]any{"addresses": []string{clientFacingAddr(1), clientFacingAddr(2), clientFacingAddr(3)}}},
+		{"PUT", "/v1/nameservers/ns1?force=true", map[string]any{"addresses": []string{clientFacingAddr(1), clientFacingAddr(2), clientFacingAddr(3)}}},
 		{"PUT", "/v1/zones/p-dns.test", map[string]any{}},
 		{"POST", "/v1/tenants", map[string]any{"id": "acme", "name": "Acme"}},
 	} {
@@ -248,7 +248,7 @@ func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, usesS
 	name = strings.TrimSuffix(name, ".")
 	n := l.cluster.nodes[i%numNodes]
 	var v apiDomain
-	if err := l.cluster.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": name, "mode": mode, "pool": pool}, &v); err != nil {
+	if err := l.cluster.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "domain": name, "mode": mode, "pool": pool}, &v); err != nil {
 		return err
 	}
 	customer, err := l.customerDNS.addCustomer(i, v.Records)

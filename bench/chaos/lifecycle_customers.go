@@ -55,7 +55,7 @@ func (c *customerDNSStats) String() string {
 // and has an active key. It then updates v.
 func (l *lifecycleTest) verifyNewDomain(ctx context.Context, n *node, v *apiDomain) error {
 	return waitFor(ctx, recoveryTimeout, "verification of "+v.ID, func() error {
-		r, err := l.cluster.request(ctx, n, http.MethodPost, "/v1/domains/"+v.ID+"/verify?wait=served", nil, nil)
+		r, err := l.cluster.request(ctx, n, http.MethodPost, "/v1/domains/"+v.ID+"/verify?wait=propagated", nil, nil)
 		if err != nil {
 			return err
 		}

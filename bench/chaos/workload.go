@@ -16,7 +16,7 @@ import (
 // clients compete for, and adds domains with unique names.
 const (
 	numClients               = 9
-	waitServedClientID       = 0 // the client that writes with ?wait=served
+	waitServedClientID       = 0 // the client that writes with ?wait=propagated
 	numDelegatedDomains      = 6
 	sharedRegistersPerDomain = 3
 	numContestedNames        = 6
@@ -67,8 +67,8 @@ func (w *workload) setUp(ctx context.Context) error {
 		body         any
 	}{
 		{"PATCH", "/v1/cluster/settings", noVerificationSettings},
-		{"PUT", "/v1/servers/ns1?force=true", map[string]any{"addresses": []string{"192.0.2.53"}}},
-		{"PUT", "/v1/servers/ns2?force=true", map[string]any{"addresses": []string{"198.51.100.53"}}},
+		{"PUT", "/v1/nameservers/ns1?force=true", map[string]any{"addresses": []string{"192.0.2.53"}}},
+		{"PUT", "/v1/nameservers/ns2?force=true", map[string]any{"addresses": []string{"198.51.100.53"}}},
 		{"PUT", "/v1/zones/p-dns.test", map[string]any{}},
 		{"PATCH", "/v1/pools/default", map[string]any{
 			"spf": []string{"ip4:192.0.2.0/24"}, "spf_all": "~all",
@@ -81,7 +81,7 @@ func (w *workload) setUp(ctx context.Context) error {
 		steps = append(steps, struct {
 			method, path string
 			body         any
-		}{"POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": delegatedDomainName(i), "mode": api.ModeDelegated}})
+		}{"POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "domain": delegatedDomainName(i), "mode": api.ModeDelegated}})
 	}
 	for _, s := range steps {
 		if err := w.cluster.retryRequest(ctx, n, s.method, s.path, s.body, nil); err != nil {
@@ -105,7 +105,7 @@ func (w *workload) addRegister(ctx context.Context, client int) error {
 	r.packedQuery = packTXTQuery(r.name())
 	r.maxValueSent.Store(1)
 	r.maxValueAcked.Store(1)
-	path := recordPath(r.domain, r.label) + "?wait=served"
+	path := recordPath(r.domain, r.label) + "?wait=propagated"
 	body, start := recordBody(1), time.Now()
 	for _, n := range w.cluster.nodes { // try each node until one accepts the write
 		got, err := w.cluster.request(ctx, n, http.MethodPut, path, body, nil)

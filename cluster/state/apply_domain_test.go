@@ -225,7 +225,7 @@ func TestAddDomainValidation(t *testing.T) {
 func TestAddDomainRequiresNameServer(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(platform.RemoveNameServer{Label: "ns2"})
-	f.mustReject(platform.RemoveNameServer{Label: "ns1"}, apply.KindConflict, "server", "last")
+	f.mustReject(platform.RemoveNameServer{Label: "ns1"}, apply.KindConflict, "nameserver", "last")
 	st := Empty()
 	bare := &fixture{t: t, st: st, now: startTime}
 	bare.mustApply(SetSettings{Settings: Settings{}})

@@ -368,7 +368,7 @@ func (a *attack) withDelayedWrites(cleanUp func()) {
 // revokeAsCompromised revokes the adversary's token and reports it as compromised.
 func (a *attack) revokeAsCompromised() {
 	a.withDelayedWrites(func() {
-		reply := a.mustDoAsStaff("POST", "/v1/tokens/"+a.tokenID+"/compromise?reason=theft", "")
+		reply := a.mustDoAsStaff("POST", "/v1/tokens/"+a.tokenID+"/revoke-compromised?reason=theft", "")
 		for _, g := range servertest.Decode[api.RevokeCompromisedTokenResult](a, reply).RemainingGrants {
 			a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, g.RecordOrAccountName)
 		}

@@ -221,7 +221,7 @@ func (w *adversaryWorld) grantsAtOrBelow(victim string) []api.SendAsGrant {
 		var all []api.SendAsGrant
 		for d := range st.Domains(state.ID{}) {
 			if isWithin(d.Name.Host(), victim) {
-				reply := w.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID.String()+"/grants", "")
+				reply := w.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID.String()+"/send-as-grants", "")
 				all = append(all, servertest.Decode[api.SendAsGrantList](w, reply).Items...)
 			}
 		}

@@ -118,7 +118,7 @@ func TestScopePermissionMatrix(t *testing.T) {
 		{"GET", "/v1/domains", "", 200, 403, 200, 200},
 		{"GET", "/v1/domains/" + d.ID, "", 200, 403, 200, 404},
 		{"GET", "/v1/domains/send.customer.example", "", 200, 403, 200, 404},
-		{"GET", "/v1/domains/" + d.ID + "/records?served=true", "", 200, 403, 200, 404},
+		{"GET", "/v1/domains/" + d.ID + "/records?include_generated=true", "", 200, 403, 200, 404},
 		{"PATCH", "/v1/domains/" + d.ID, `{}`, 403, 403, 200, 404},
 		{"PATCH", "/v1/domains/" + d.ID, `{"tenant":"globex"}`, 403, 403, 403, 404},
 		{"POST", "/v1/domains/" + d.ID + "/verify", "", 403, 403, 200, 404},
@@ -133,17 +133,17 @@ func TestScopePermissionMatrix(t *testing.T) {
 		{"PATCH", "/v1/pools/default", `{}`, 403, 403, 403, 403},
 		{"GET", "/v1/zones", "", 200, 403, 403, 403},
 		{"PUT", "/v1/zones/q-dns.test", `{}`, 403, 403, 403, 403},
-		{"GET", "/v1/servers", "", 200, 403, 403, 403},
+		{"GET", "/v1/nameservers", "", 200, 403, 403, 403},
 		{"GET", "/v1/tokens", "", 403, 403, 403, 403},
 		{"POST", "/v1/tokens", `{"scope":"admin"}`, 403, 403, 403, 403},
 		{"GET", "/v1/cluster", "", 200, 403, 403, 403},
-		{"GET", "/v1/cluster/snapshot", "", 403, 403, 403, 403},
-		{"POST", "/v1/cluster/snapshot", "", 403, 403, 403, 403},
-		{"POST", "/v1/cluster/snapshot/saved", "", 403, 403, 403, 403},
+		{"GET", "/v1/cluster/backup", "", 403, 403, 403, 403},
+		{"POST", "/v1/cluster/restore", "", 403, 403, 403, 403},
+		{"POST", "/v1/cluster/backup/confirm", "", 403, 403, 403, 403},
 		{"POST", "/v1/cluster/leader", `{}`, 403, 403, 403, 403},
 		{"POST", "/v1/import", `{"items":[]}`, 403, 403, 403, 403},
 		{"GET", "/v1/audit", "", 403, 403, 200, 200},
-		{"GET", "/v1/domains/" + d.ID + "/grants", "", 200, 403, 200, 404},
+		{"GET", "/v1/domains/" + d.ID + "/send-as-grants", "", 200, 403, 200, 404},
 		{"GET", "/v1/domains/" + d.ID + "/timeline", "", 200, 403, 200, 404},
 	} {
 		for scope, want := range map[string]int{"read": c.read, "signer": c.signer, "tenant:acme": c.acme, "tenant:globex": c.foreign} {
@@ -191,8 +191,8 @@ func TestNameIsAmbiguousOnlyAmongVisibleDomains(t *testing.T) {
 	acmeDomain := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	globexDomain := env.AddDomain("globex", "send.customer.example", api.ModeDelegated)
 	got := env.Do("GET", "/v1/domains/send.customer.example", "")
-	if got.Code != http.StatusConflict || got.Problem.Code != "ambiguous" || len(got.Problem.ConflictingDomainIDs) != 2 {
-		t.Errorf("GET by name as admin = %d %s, want 409 ambiguous with 2 conflicts", got.Code, got.Body)
+	if got.Code != http.StatusConflict || got.Problem.Code != "ambiguous_domain" || len(got.Problem.ConflictingDomainIDs) != 2 {
+		t.Errorf("GET by name as admin = %d %s, want 409 ambiguous_domain with 2 conflicts", got.Code, got.Body)
 	}
 	for _, id := range []string{acmeDomain.ID, globexDomain.ID} {
 		env.MustDo(http.StatusOK, "GET", "/v1/domains/"+id, "")
@@ -206,7 +206,7 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	env := newTestEnv(t)
 	tokenIssues := func() string {
 		text := ""
-		for _, issue := range servertest.Decode[api.IssueList](env, env.DoAs("read", "GET", "/v1/wrong", "")).Items {
+		for _, issue := range servertest.Decode[api.IssueList](env, env.DoAs("read", "GET", "/v1/issues", "")).Items {
 			if issue.Code == "token_expiring" {
 				text += issue.Message + " " + issue.Remedy + "\n"
 			}
@@ -249,7 +249,7 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 func TestBackupTokenCanOnlySaveSnapshots(t *testing.T) {
 	env := newTestEnv(t)
 	before := env.EncodedState()
-	if resp := env.DoAs("backup", "GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusOK || resp.Body.Len() == 0 {
+	if resp := env.DoAs("backup", "GET", "/v1/cluster/backup", ""); resp.Code != http.StatusOK || resp.Body.Len() == 0 {
 		t.Errorf("GET snapshot = %d with %d bytes, want 200 with a body", resp.Code, resp.Body.Len())
 	}
 	for pattern, c := range routeScopeCases() {
@@ -279,14 +279,14 @@ func TestConcurrentSnapshotSavesAreLimited(t *testing.T) {
 	if acquired == 0 || acquired >= nodes.MaxConcurrentSnapshotSaves {
 		t.Errorf("one token acquired %d slots, want between 1 and %d", acquired, nodes.MaxConcurrentSnapshotSaves-1)
 	}
-	if resp := env.Do("GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusOK {
+	if resp := env.Do("GET", "/v1/cluster/backup", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET snapshot with another token = %d, want 200", resp.Code)
 	}
 	if !env.Handler.SnapshotSlots().TryAcquire("a third", 1) {
 		t.Error("a finished save did not release its slot")
 	}
 	env.Handler.SnapshotSlots().TryAcquire("a fourth", 1)
-	if resp := env.Do("GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
+	if resp := env.Do("GET", "/v1/cluster/backup", ""); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
 		t.Errorf("GET snapshot with all slots in use = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
 	}
 	if !env.HasMetric(`authd_api_limit_rejections_total{reason="concurrent_backups"} 1`) {

@@ -97,7 +97,7 @@ func TestAttentionListIsSortedBySeverity(t *testing.T) {
 	for scope, want := range map[string]string{"admin": "lacks silent typo", "tenant:acme": "silent typo", "tenant:globex": "lacks"} {
 		var names []string
 		for cursor := ""; ; {
-			page := servertest.Decode[api.DomainList](env, env.DoAs(scope, "GET", "/v1/domains?limit=1&troubled=true"+cursor, ""))
+			page := servertest.Decode[api.DomainList](env, env.DoAs(scope, "GET", "/v1/domains?limit=1&needs_attention=true"+cursor, ""))
 			for _, d := range page.Items {
 				names = append(names, strings.TrimSuffix(d.Domain, ".example"))
 			}
@@ -111,7 +111,7 @@ func TestAttentionListIsSortedBySeverity(t *testing.T) {
 		}
 	}
 	for _, position := range []string{"9 x", "x", "-1 " + env.DomainByName("typo.example").ID.String()} {
-		if got := env.Do("GET", "/v1/domains?troubled=true&cursor="+request.CursorAfter(position), ""); got.Code != http.StatusUnprocessableEntity {
+		if got := env.Do("GET", "/v1/domains?needs_attention=true&cursor="+request.CursorAfter(position), ""); got.Code != http.StatusUnprocessableEntity {
 			t.Errorf("GET with cursor position %q = %d, want 422", position, got.Code)
 		}
 	}
@@ -136,7 +136,7 @@ func TestConsoleAuditShowsWhoDeletedDomain(t *testing.T) {
 		t.Errorf("the actor's link does not preserve the filter: %s", p.source)
 	}
 	all := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items
-	manual := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&people=true", "")).Items
+	manual := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&manual=true", "")).Items
 	if len(manual) == 0 || len(manual) >= len(all) {
 		t.Errorf("%d of %d events are manual, want some but not all", len(manual), len(all))
 	}

@@ -80,7 +80,7 @@ func TestAuditLogFiltersByTimeRange(t *testing.T) {
 		"&since=2100-01-01T00:00:00Z":                                                                          "",
 		"&until=1999-01-01T00:00:00Z":                                                                          "",
 	} {
-		for _, latest := range []string{"", "&latest=true"} {
+		for _, latest := range []string{"", "&newest_first=true"} {
 			var names []string
 			for next := ""; ; {
 				page := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1&type=domain.added"+query+latest+next, ""))

@@ -37,7 +37,7 @@ func (env *testEnv) addPendingDomains() {
 func TestListFiltersPendingDomains(t *testing.T) {
 	env := newTestEnv(t)
 	env.addPendingDomains()
-	before := "&waiting_before=" + env.Now.Add(-7*24*time.Hour).UTC().Format(time.RFC3339)
+	before := "&pending_before=" + env.Now.Add(-7*24*time.Hour).UTC().Format(time.RFC3339)
 	for query, want := range map[string]string{
 		"state=pending":                        "slow.example new.example wrong.example",
 		"mistaken=true":                        "wrong.example",

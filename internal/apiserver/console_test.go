@@ -455,11 +455,11 @@ func TestConsoleOverviewListsClusterIssues(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
 	var messages []string
-	for _, issue := range servertest.Decode[api.IssueList](env, env.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items {
+	for _, issue := range servertest.Decode[api.IssueList](env, env.MustDo(http.StatusOK, "GET", "/v1/issues", "")).Items {
 		messages = append(messages, issue.Message)
 	}
 	if len(messages) == 0 {
-		t.Fatal("GET /v1/wrong returned no issues, want at least one")
+		t.Fatal("GET /v1/issues returned no issues, want at least one")
 	}
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])

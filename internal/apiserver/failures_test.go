@@ -51,20 +51,20 @@ func TestFullWriteQueueReturnsRetryAfter(t *testing.T) {
 	env := newTestEnv(t)
 	env.ProposeErr = fmt.Errorf("%w: 4096 writes wait already", cluster.ErrBusy)
 	resp := env.Do("POST", "/v1/tenants", `{"id":"initech"}`)
-	if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "too_many" || resp.Header().Get("Retry-After") != "1" || !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
-		t.Errorf("POST = %d %s with header %v, want 429 too_many with Retry-After: 1", resp.Code, resp.Body, resp.Header())
+	if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "rate_limited" || resp.Header().Get("Retry-After") != "1" || !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
+		t.Errorf("POST = %d %s with header %v, want 429 rate_limited with Retry-After: 1", resp.Code, resp.Body, resp.Header())
 	}
 }
 
 func TestPropagationTimeoutReportsCommittedWrite(t *testing.T) {
 	env := newTestEnv(t)
 	env.PropagationErr = errors.New("waiting for node-3")
-	resp := env.Do("POST", "/v1/tenants?wait=served", `{"id":"initech"}`)
-	if resp.Code != http.StatusGatewayTimeout || resp.Problem.Code != "not_served_yet" || !strings.Contains(resp.Problem.Detail, "node-3") || !strings.Contains(resp.Problem.Detail, "is committed at index "+resp.Header().Get("X-Authd-Index")) {
-		t.Errorf("POST = %d %s, want 504 not_served_yet with the node and the committed index", resp.Code, resp.Body)
+	resp := env.Do("POST", "/v1/tenants?wait=propagated", `{"id":"initech"}`)
+	if resp.Code != http.StatusGatewayTimeout || resp.Problem.Code != "propagation_timeout" || !strings.Contains(resp.Problem.Detail, "node-3") || !strings.Contains(resp.Problem.Detail, "is committed at index "+resp.Header().Get("Authd-Raft-Index")) {
+		t.Errorf("POST = %d %s, want 504 propagation_timeout with the node and the committed index", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "GET", "/v1/tenants/initech", "")
-	if resp := env.DoAs("tenant:acme", "POST", "/v1/domains?wait=served", `{"tenant":"acme","domain":"send.customer.example","mode":"cname"}`); resp.Code != http.StatusGatewayTimeout || strings.Contains(resp.Problem.Detail, "node-3") {
+	if resp := env.DoAs("tenant:acme", "POST", "/v1/domains?wait=propagated", `{"tenant":"acme","domain":"send.customer.example","mode":"cname"}`); resp.Code != http.StatusGatewayTimeout || strings.Contains(resp.Problem.Detail, "node-3") {
 		t.Errorf("POST as a tenant = %d %s, want 504 without the names of nodes", resp.Code, resp.Body)
 	}
 }
@@ -74,7 +74,7 @@ func TestPropagationTimeoutReportsCommittedWrite(t *testing.T) {
 func TestTokenIsReturnedDespitePropagationTimeout(t *testing.T) {
 	env := newTestEnv(t)
 	env.PropagationErr = errors.New("waiting for node-3")
-	resp := env.Do("POST", "/v1/tokens?wait=served", `{"scope":"read"}`)
+	resp := env.Do("POST", "/v1/tokens?wait=propagated", `{"scope":"read"}`)
 	var created api.CreatedToken
 	if err := json.Unmarshal(resp.Body.Bytes(), &created); err != nil || resp.Code != http.StatusCreated || created.Secret == "" || !strings.Contains(created.PropagationWarning, "node-3") {
 		t.Errorf("POST /v1/tokens = %d %s, decode error %v; want 201 with the token and a warning", resp.Code, resp.Body, err)
@@ -86,7 +86,7 @@ func TestInternalErrorIsLoggedNotReturned(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.DerivedKeyErr = errors.New("a defect in the root secret")
-	resp := env.Do("POST", "/v1/domains/"+d.ID+"/links", "{}")
+	resp := env.Do("POST", "/v1/domains/"+d.ID+"/setup-links", "{}")
 	if resp.Code != http.StatusInternalServerError || resp.Problem.Code != "internal" || strings.Contains(resp.Body.String(), "root") {
 		t.Errorf("POST = %d %s, want 500 internal without the cause", resp.Code, resp.Body)
 	}
@@ -105,7 +105,7 @@ func TestHandlerRecoversFromPanic(t *testing.T) {
 	env.MustDo(http.StatusOK, "GET", "/v1/cluster", "")
 }
 
-// With wait=served, the propagation check queries the records that the write changed. Without it,
+// With wait=propagated, the propagation check queries the records that the write changed. Without it,
 // nothing is queried.
 func TestWaitServedParamChecksChangedRecords(t *testing.T) {
 	env := newTestEnv(t)
@@ -132,18 +132,18 @@ func TestWaitServedParamChecksChangedRecords(t *testing.T) {
 	const www = "/v1/domains/send.customer.example/records/www/A"
 	env.MustDo(http.StatusOK, "PUT", www, `{"ttl":300,"values":["192.0.2.1"]}`)
 	wantQuestions("without wait")
-	env.MustDo(http.StatusOK, "PUT", www+"?wait=served", `{"ttl":300,"values":["192.0.2.2"]}`)
+	env.MustDo(http.StatusOK, "PUT", www+"?wait=propagated", `{"ttl":300,"values":["192.0.2.2"]}`)
 	wantQuestions("put record", "A of www.send.customer.example.")
-	env.MustDo(http.StatusNoContent, "DELETE", www+"?wait=served", "")
+	env.MustDo(http.StatusNoContent, "DELETE", www+"?wait=propagated", "")
 	wantQuestions("delete record", "A of www.send.customer.example.")
-	env.MustDo(http.StatusCreated, "POST", "/v1/tenants?wait=served", `{"id":"initech"}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/tenants?wait=propagated", `{"id":"initech"}`)
 	wantQuestions("add tenant")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"?wait=served", `{"dmarc":"v=DMARC1; p=none"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"?wait=propagated", `{"dmarc":"v=DMARC1; p=none"}`)
 	wantQuestions("change DMARC policy", "TXT of _dmarc.send.customer.example.")
-	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1?wait=served", `{"addresses":["192.0.2.99"]}`)
+	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns1?wait=propagated", `{"addresses":["192.0.2.99"]}`)
 	wantQuestions("change name server", "A of ns1.p-dns.test.")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default?wait=served", `{"spf":["ip4:198.51.100.0/24"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default?wait=propagated", `{"spf":["ip4:198.51.100.0/24"]}`)
 	wantQuestions("change pool", "TXT of send.customer.example.")
-	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test&wait=served", "")
+	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test&wait=propagated", "")
 	wantQuestions("delete domain", "NS of send.customer.example.", "A of "+d.ID+".ns1.p-dns.test.")
 }

@@ -28,7 +28,7 @@ var patchableResources = []struct {
 	{"PATCH", "/v1/appearance?tenant=acme", api.AppearanceChange{}},
 	{"PATCH", "/v1/domains/DOMAIN", api.DomainPatch{}},
 	{"PATCH", "/v1/domains/PENDING", api.DomainPatch{}},
-	{"PUT", "/v1/servers/copy", api.PlatformNameServerSpec{}},
+	{"PUT", "/v1/nameservers/copy", api.PlatformNameServerSpec{}},
 }
 
 // untestedPatchRoutes lists the PATCH routes that have no two fields to change concurrently, each
@@ -36,7 +36,7 @@ var patchableResources = []struct {
 var untestedPatchRoutes = map[string]string{
 	"/v1/cluster/nodes/{id}":                     "it has one field",
 	"/v1/rotations/{id}":                         "it has one field",
-	"/v1/servers/{server}":                       "it has one field",
+	"/v1/nameservers/{nameserver}":               "it has one field",
 	"/v1/cluster/storage-version":                "raise and pin contradict each other",
 	"/v1/domains/{domain}/records":               "it changes only the records that it names",
 	"/v1/zones/{zone}/records":                   "it changes only the records that it names",
@@ -87,7 +87,7 @@ func newPatchableResourcesEnv(t *testing.T) (env *testEnv, expandPath func(strin
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","tagline":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"tagline":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tenants":["acme","globex"]}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
+	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.SetDNSVerification(true) // some settings require verification
 	p := env.AddDomain("acme", "mail.pending.example", api.ModeCNAME)

@@ -63,7 +63,7 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 				if strings.Contains(name, "/") {
 					continue // a URL is not a sender address
 				}
-				if explanation := servertest.Decode[api.MailExplanation](env, env.MustDo(http.StatusOK, "GET", "/v1/explain/"+url.PathEscape(name), "")); explanation.DomainID != d.ID {
+				if explanation := servertest.Decode[api.MailExplanation](env, env.MustDo(http.StatusOK, "GET", "/v1/mail-check/"+url.PathEscape(name), "")); explanation.DomainID != d.ID {
 					t.Errorf("explanation for %q is about the domain %q, want %q", name, explanation.SigningDomain, d.Domain)
 				}
 			}

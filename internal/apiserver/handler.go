@@ -121,7 +121,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	st := h.replica.State()
 	out := request.NewStatusWriter(w, r)
 	header := out.Header()
-	header.Set("X-Authd-Index", strconv.FormatUint(st.Index(), 10))
+	header.Set("Authd-Raft-Index", strconv.FormatUint(st.Index(), 10))
 	header.Set("Cache-Control", "no-store")
 	header.Set("X-Content-Type-Options", "nosniff")
 	if r.ContentLength != 0 && r.ProtoMajor == 1 {

@@ -31,19 +31,19 @@ type healthChecker struct {
 }
 
 func (h *healthChecker) Register(routes *request.Routes) {
-	tags := []string{"Operating"}
+	tags := []string{"Operations"}
 	responses := map[string]*huma.Response{"200": {Description: "The node is running", Content: request.JSONContent(routes.Schema(api.Health{}))}}
 	routes.RegisterRaw(huma.Operation{
-		OperationID: "health", Method: http.MethodGet, Path: "/health", Tags: tags, Responses: responses,
+		OperationID: "get-health", Method: http.MethodGet, Path: "/health", Tags: tags, Responses: responses,
 		Summary:     "Check liveness: returns 200, with any issues, while the process runs",
 		Description: healthDescription,
 	}, request.AccessPublic, h.serveHealth)
 	routes.RegisterRaw(huma.Operation{
-		OperationID: "ready", Method: http.MethodGet, Path: "/ready", Tags: tags,
+		OperationID: "get-readiness", Method: http.MethodGet, Path: "/ready", Tags: tags,
 		Summary:     "Check readiness: returns 200 if the node can take traffic, and 503 otherwise",
 		Description: healthDescription,
 		Parameters: []*huma.Param{{
-			Name: "for", In: "query", Description: "The kind of traffic to check readiness for: DNS queries (`dns`, the default) or API requests (`api`).",
+			Name: "traffic", In: "query", Description: "The kind of traffic to check readiness for: DNS queries (`dns`, the default) or API requests (`api`).",
 			Schema: &huma.Schema{Type: huma.TypeString, Enum: []any{"dns", "api"}},
 		}},
 		Responses: map[string]*huma.Response{
@@ -79,9 +79,9 @@ func (h *healthChecker) localIssues() (issues []cluster.Issue) {
 }
 
 func (h *healthChecker) serveReady(w http.ResponseWriter, r *http.Request) {
-	traffic := r.URL.Query().Get("for")
+	traffic := r.URL.Query().Get("traffic")
 	if traffic != "" && traffic != "dns" && traffic != "api" {
-		request.InvalidField("for", "%q is not dns or api", request.TruncateInput(traffic)).Write(w)
+		request.InvalidField("traffic", "%q is not dns or api", request.TruncateInput(traffic)).Write(w)
 		return
 	}
 	mask := blocksDNSTraffic

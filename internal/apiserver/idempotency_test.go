@@ -39,7 +39,7 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 	env.MustDo(200, "PUT", "/v1/zones/p-dns.test/records/old/A", `{"ttl":300,"values":["192.0.2.1"]}`)
 	env.MustDo(200, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster@p-dns.test"}`)
 	env.MustDo(200, "PATCH", "/v1/pools/empty", `{}`)
-	env.MustDo(200, "PUT", "/v1/servers/ns9", `{"addresses":["192.0.2.9"]}`)
+	env.MustDo(200, "PUT", "/v1/nameservers/ns9", `{"addresses":["192.0.2.9"]}`)
 	writes := map[string][3]string{
 		"a tenant":           {"POST", "/v1/tenants", `{"id":"new"}`},
 		"suspending":         {"PATCH", "/v1/tenants/globex", `{"suspended":true}`},
@@ -56,8 +56,8 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 		"no zone":            {"DELETE", "/v1/zones/q-dns.test", ""},
 		"a pool":             {"PATCH", "/v1/pools/more", `{}`},
 		"no pool":            {"DELETE", "/v1/pools/empty", ""},
-		"a server":           {"PUT", "/v1/servers/ns8", `{"addresses":["192.0.2.8"]}`},
-		"no server":          {"DELETE", "/v1/servers/ns9", ""},
+		"a server":           {"PUT", "/v1/nameservers/ns8", `{"addresses":["192.0.2.8"]}`},
+		"no server":          {"DELETE", "/v1/nameservers/ns9", ""},
 	}
 	// The names determine the order. Removals ("no zone") run first, because a new domain ("a
 	// domain") would use the zone and prevent its removal.
@@ -73,12 +73,12 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 				t.Fatalf("first request = %d %s, want success and no Idempotent-Replayed header", first.Code, first.Body)
 			}
 			before := env.EncodedState()
-			// Also repeat it with wait=served, which does not make it a different request.
+			// Also repeat it with wait=propagated, which does not make it a different request.
 			sep := "?"
 			if strings.Contains(c[1], "?") {
 				sep = "&"
 			}
-			for _, path := range []string{c[1], c[1] + sep + "wait=served"} {
+			for _, path := range []string{c[1], c[1] + sep + "wait=propagated"} {
 				replay := env.doWithIdempotencyKey("key "+name, c[0], path, c[2])
 				if replay.Code != first.Code || replay.Body.String() != first.Body.String() || replay.Header().Get("Idempotent-Replayed") != "true" {
 					t.Errorf("first request = %d %s\nrepetition = %d %s\nwant the same response with Idempotent-Replayed", first.Code, first.Body, replay.Code, replay.Body)
@@ -112,7 +112,7 @@ func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
 	toDelete := env.AddDelegatedDomain("acme", "send.left.example")
 	for name, c := range map[string]struct{ first, other [2]string }{
 		"another path":   {[2]string{"PATCH", "/v1/tenants/acme"}, [2]string{"PATCH", "/v1/tenants/globex"}},
-		"another verb":   {[2]string{"POST", "/v1/domains/" + d.ID + "/links"}, [2]string{"POST", "/v1/domains/" + d.ID + "/rotate"}},
+		"another verb":   {[2]string{"POST", "/v1/domains/" + d.ID + "/setup-links"}, [2]string{"POST", "/v1/domains/" + d.ID + "/rotate"}},
 		"another method": {[2]string{"PATCH", "/v1/pools/empty"}, [2]string{"DELETE", "/v1/pools/empty"}},
 		"another query":  {[2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=a"}, [2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=a&now=true"}},
 	} {

@@ -154,7 +154,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"tenant":"other","url":"https://hooks.example/`+secret+`"}`)).Webhook
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses-other"}, SignerEnforcesFromDomains: true, Note: secret})
 	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q],"vendor_status":{"state":"failed","reason":%q}}],"vendor_account_status":{"kind":"ses","problem":"sandbox","message":%q}}`, other.Domain, other.Keys[0].Selector, secret, secret)
-	if resp := env.DoAs("signer", "POST", "/v1/signers/ses-eu/in-use", report); resp.Code != http.StatusOK {
+	if resp := env.DoAs("signer", "POST", "/v1/signers/ses-eu/key-usage", report); resp.Code != http.StatusOK {
 		t.Fatalf("report keys in use = %d %s, want 200", resp.Code, resp.Body)
 	}
 	var tokenID string
@@ -166,7 +166,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 
 	names := map[string]string{
 		"tenant": "other", "pool": "ses-other", "domain": other.Domain, "from": other.Domain, "selector": other.Keys[0].Selector, "name": "ses-eu", "q": "other", "type": "TXT",
-		"account": "ses-eu", "server": "ns1", "zone": "p-dns.test", "id": rotation.ID, "wait": "0", "cursor": "", "after": "",
+		"account": "ses-eu", "nameserver": "ns1", "zone": "p-dns.test", "id": rotation.ID, "wait": "0", "cursor": "", "after": "",
 	}
 	nameSets := []map[string]string{names}
 	for _, overrides := range []map[string]string{{"domain": other.ID, "id": hook.ID, "name": "held", "from": "a@" + other.Domain}, {"domain": platform.Domain, "tenant": "house", "id": tokenID}} {
@@ -191,7 +191,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		for v := range st.Vendors() {
 			fmt.Fprintf(&b, "%+v\n", *v)
 		}
-		for _, path := range []string{"/v1/tokens", "/v1/pools", "/v1/zones", "/v1/servers", "/v1/webhooks/" + hook.ID, "/v1/rotations/" + rotation.ID} {
+		for _, path := range []string{"/v1/tokens", "/v1/pools", "/v1/zones", "/v1/nameservers", "/v1/webhooks/" + hook.ID, "/v1/rotations/" + rotation.ID} {
 			b.WriteString(env.Do("GET", path, "").Body.String())
 		}
 		// Omit zone serials, which rise whenever a name is added.

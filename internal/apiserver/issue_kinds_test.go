@@ -174,7 +174,7 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 // findIssue returns the first issue with the given code. It fails the test if there is none.
 func (env *testEnv) findIssue(code string) api.Issue {
 	env.Helper()
-	list := servertest.Decode[api.IssueList](env, env.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items
+	list := servertest.Decode[api.IssueList](env, env.MustDo(http.StatusOK, "GET", "/v1/issues", "")).Items
 	i := slices.IndexFunc(list, func(issue api.Issue) bool { return issue.Code == code })
 	if i < 0 {
 		env.Fatalf("no issue has the code %s: %+v", code, list)

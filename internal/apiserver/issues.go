@@ -50,7 +50,7 @@ type issueTracker struct {
 
 func (tr *issueTracker) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "list-wrong", Method: http.MethodGet, Path: "/v1/wrong", Tags: []string{"Operating"},
+		OperationID: "list-issues", Method: http.MethodGet, Path: "/v1/issues", Tags: []string{"Operations"},
 		Summary: "List operational issues, most urgent first",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.IssueList }, error) {
 		return &struct{ Body api.IssueList }{api.IssueList{Items: tr.listAll(ctx)}}, nil

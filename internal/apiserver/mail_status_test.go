@@ -117,7 +117,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 			if c.code == "vendor_account_problem" && slices.ContainsFunc(got.Vendors, func(v api.DomainVendorStatus) bool { return v.State == api.VendorReady }) {
 				t.Errorf("vendors = %+v, want none ready while the account has a problem", got.Vendors)
 			}
-			if m := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?dns_checks=true", "")).Items[0].Mail; m == nil || m.State != c.state || m.Problem != nil && m.Problem.Code != c.code {
+			if m := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?include_dns_checks=true", "")).Items[0].Mail; m == nil || m.State != c.state || m.Problem != nil && m.Problem.Code != c.code {
 				t.Errorf("mail status in the list = %+v, want state %s and code %q", m, c.state, c.code)
 			}
 			if e := env.Explain("x@" + domain); e.State != c.state || (e.Problem == nil) != (c.code == "") || e.Problem != nil && e.Problem.Code != c.code {

@@ -64,8 +64,8 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	before := env.EncodedState()
 	for _, secret := range []string{env.TokensByScope["tenant:acme"], second} {
 		resp := add(secret, "acme", "refused.customer.test")
-		if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "too_many" || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
-			t.Errorf("request beyond the tenant's quota = %d %s, want 429 too_many with Retry-After", resp.Code, resp.Body)
+		if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "rate_limited" || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
+			t.Errorf("request beyond the tenant's quota = %d %s, want 429 rate_limited with Retry-After", resp.Code, resp.Body)
 		}
 	}
 	if !bytes.Equal(before, env.EncodedState()) {

@@ -30,7 +30,7 @@ func writeBodiesByETagRoute(d api.Domain) map[string][2]string {
 	return map[string][2]string{
 		"PATCH /v1/pools/default":                         {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
 		"PUT /v1/zones/p-dns.test":                        {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
-		"PUT /v1/servers/ns1":                             {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
+		"PUT /v1/nameservers/ns1":                         {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
 		"PATCH /v1/tenants/acme":                          {`{"max_domains":5}`, `{"max_domains":6}`},
 		"PATCH /v1/domains/" + d.ID:                       {`{"labels":{"a":"1"}}`, `{"labels":{"a":"2"}}`},
 		"PUT /v1/zones/p-dns.test/records/x/TXT":          values,
@@ -57,7 +57,7 @@ func TestIfMatchPreventsLostUpdate(t *testing.T) {
 				t.Fatalf("first write with the current ETag = %d %s, want 200", first.Code, first.Body)
 			}
 			before := env.EncodedState()
-			if resp := env.doWithHeader("If-Match", etag, method, path, bodies[1]); resp.Code != http.StatusPreconditionFailed || resp.Problem.Code != "stale" || resp.Problem.Field != "If-Match" {
+			if resp := env.doWithHeader("If-Match", etag, method, path, bodies[1]); resp.Code != http.StatusPreconditionFailed || resp.Problem.Code != "precondition_failed" || resp.Problem.Field != "If-Match" {
 				t.Errorf("second write with the stale ETag = %d %s, want 412 for If-Match", resp.Code, resp.Body)
 			}
 			if resp := env.doWithHeader("If-None-Match", "*", method, path, bodies[1]); resp.Code != http.StatusPreconditionFailed || resp.Problem.Field != "If-None-Match" {
@@ -120,12 +120,12 @@ func TestDeleteHonorsIfMatch(t *testing.T) {
 	records := "/v1/domains/" + d.ID + "/records/"
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/old", `{}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/old.test", `{}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns3", `{"addresses":["192.0.2.1"]}`)
+	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns3", `{"addresses":["192.0.2.1"]}`)
 	env.MustDo(http.StatusOK, "PUT", records+"a/TXT", `{"ttl":300,"values":["x"]}`)
 	env.MustDo(http.StatusOK, "PUT", records+"b/TXT", `{"ttl":300,"values":["x"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/c/TXT", `{"ttl":300,"values":["x"]}`)
 	for _, path := range []string{
-		"/v1/pools/old", "/v1/zones/old.test", "/v1/servers/ns3", records + "a/TXT", records + "b/TXT",
+		"/v1/pools/old", "/v1/zones/old.test", "/v1/nameservers/ns3", records + "a/TXT", records + "b/TXT",
 		"/v1/zones/p-dns.test/records/c/TXT", "/v1/domains/" + d.ID,
 	} {
 		etag := env.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")

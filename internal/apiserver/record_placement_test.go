@@ -175,7 +175,7 @@ func (c *setupCustomer) checkAllViews() api.Setup {
 		c.Errorf("one-click setup = %+v, want it to mention another company if and only if records are in another zone", o)
 	}
 	for _, format := range api.SnippetFormats {
-		text := servertest.Decode[api.RecordSnippet](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.domainID+"/snippet?format="+format, "")).Text
+		text := servertest.Decode[api.RecordSnippet](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.domainID+"/record-snippet?format="+format, "")).Text
 		if !strings.Contains(text, s.Zone) {
 			c.Errorf("snippet in format %s does not name the zone %s:\n%s", format, s.Zone, text)
 		}

@@ -45,11 +45,11 @@ func routeScopeCases() map[string]routeScopeCase {
 		"POST /v1/cluster/kek":                          {},
 		"GET /v1/cluster/storage-version":               {permittedScopes: "read"},
 		"PATCH /v1/cluster/storage-version":             {},
-		"GET /v1/cluster/snapshot":                      {permittedScopes: "backup"},
-		"POST /v1/cluster/snapshot":                     {},
-		"POST /v1/cluster/snapshot/saved":               {permittedScopes: "backup"},
-		"PUT /v1/cluster/authority":                     {},
-		"POST /v1/cluster/check":                        {},
+		"GET /v1/cluster/backup":                        {permittedScopes: "backup"},
+		"POST /v1/cluster/restore":                      {},
+		"POST /v1/cluster/backup/confirm":               {permittedScopes: "backup"},
+		"PUT /v1/cluster/ca":                            {},
+		"POST /v1/cluster/consistency-check":            {},
 		"POST /v1/cluster/invitations":                  {},
 		"POST /v1/cluster/leader":                       {},
 		"POST /v1/cluster/nodes":                        {},
@@ -58,36 +58,36 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /v1/cluster/settings":                      {permittedScopes: "read"},
 		"PATCH /v1/cluster/settings":                    {},
 		"POST /v1/import":                               {},
-		"POST /v1/import/ids":                           {},
+		"POST /v1/import/recover-ids":                   {},
 		"GET /v1/tokens":                                {permittedScopes: "support"},
 		"POST /v1/tokens":                               {},
-		"POST /v1/tokens/{id}/compromise":               {},
+		"POST /v1/tokens/{id}/revoke-compromised":       {},
 		"DELETE /v1/tokens/{id}":                        {},
 		"GET /v1/tokens/self":                           {permittedScopes: "read tenant signer backup edge metrics vendor"},
 		"GET /v1/overview":                              {permittedScopes: "read tenant"},
 		"GET /v1/search":                                {permittedScopes: "read tenant"},
-		"GET /v1/servers":                               {permittedScopes: "read"},
-		"GET /v1/servers/{server}":                      {permittedScopes: "read"},
-		"PUT /v1/servers/{server}":                      {},
-		"PATCH /v1/servers/{server}":                    {},
-		"DELETE /v1/servers/{server}":                   {},
-		"GET /v1/servers/{server}/config":               {},
+		"GET /v1/nameservers":                           {permittedScopes: "read"},
+		"GET /v1/nameservers/{nameserver}":              {permittedScopes: "read"},
+		"PUT /v1/nameservers/{nameserver}":              {},
+		"PATCH /v1/nameservers/{nameserver}":            {},
+		"DELETE /v1/nameservers/{nameserver}":           {},
+		"GET /v1/nameservers/{nameserver}/config":       {},
 		"GET /v1/signers":                               {permittedScopes: "read"},
 		"DELETE /v1/signers/{name}":                     {},
 		"GET /v1/pools":                                 {permittedScopes: "read"},
 		"GET /v1/preflight/{name}":                      {permittedScopes: "read tenant"},
-		"GET /v1/explain/{from}":                        {permittedScopes: "read tenant"},
+		"GET /v1/mail-check/{from}":                     {permittedScopes: "read tenant"},
 		"GET /v1/pools/{pool}":                          {permittedScopes: "read"},
 		"PATCH /v1/pools/{pool}":                        {},
 		"DELETE /v1/pools/{pool}":                       {},
 		"PUT /v1/pools/{pool}/tenants/{tenant}":         {},
 		"DELETE /v1/pools/{pool}/tenants/{tenant}":      {},
-		"GET /v1/wrong":                                 {permittedScopes: "read"},
+		"GET /v1/issues":                                {permittedScopes: "read"},
 		"GET /v1/zones":                                 {permittedScopes: "read"},
 		"GET /v1/zones/{zone}":                          {permittedScopes: "read"},
 		"PUT /v1/zones/{zone}":                          {},
 		"DELETE /v1/zones/{zone}":                       {},
-		"GET /v1/zones/{zone}/parent":                   {permittedScopes: "read"},
+		"GET /v1/zones/{zone}/delegation":               {permittedScopes: "read"},
 		"GET /v1/zones/{zone}/records":                  {permittedScopes: "read"},
 		"PUT /v1/zones/{zone}/records/{name}/{type}":    {},
 		"PATCH /v1/zones/{zone}/records":                {},
@@ -103,17 +103,17 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /v1/domains":                                 {permittedScopes: "read tenant"},
 		"POST /v1/domains":                                {permittedScopes: "tenant", body: `{"tenant":"acme","from":"customer9.example"}`},
 		"GET " + domainPath:                               {permittedScopes: "read tenant"},
-		"GET " + domainPath + "/snippet":                  {permittedScopes: "read tenant"},
-		"GET " + domainPath + "/template":                 {permittedScopes: "read tenant"},
-		"GET " + domainPath + "/one-click":                {permittedScopes: "read"},
-		"GET " + domainPath + "/grants":                   {permittedScopes: "read tenant"},
+		"GET " + domainPath + "/record-snippet":           {permittedScopes: "read tenant"},
+		"GET " + domainPath + "/domain-connect-template":  {permittedScopes: "read tenant"},
+		"GET " + domainPath + "/one-click-setup":          {permittedScopes: "read"},
+		"GET " + domainPath + "/send-as-grants":           {permittedScopes: "read tenant"},
 		"GET " + domainPath + "/timeline":                 {permittedScopes: "read tenant"},
 		"GET " + domainPath + "/records":                  {permittedScopes: "read tenant"},
 		"GET " + domainPath + "/keys/{selector}":          {permittedScopes: "read tenant"},
 		"PATCH " + domainPath:                             {permittedScopes: "tenant", body: `{"labels":{"a":"b"}}`},
 		"DELETE " + domainPath:                            {permittedScopes: "tenant"},
-		"POST " + domainPath + "/links":                   {permittedScopes: "support tenant", body: `{}`},
-		"DELETE " + domainPath + "/links":                 {permittedScopes: "tenant"},
+		"POST " + domainPath + "/setup-links":             {permittedScopes: "support tenant", body: `{}`},
+		"DELETE " + domainPath + "/setup-links":           {permittedScopes: "tenant"},
 		"POST " + domainPath + "/verify":                  {permittedScopes: "support tenant"},
 		"POST " + domainPath + "/restore":                 {permittedScopes: "tenant"},
 		"POST " + domainPath + "/rotate":                  {permittedScopes: "tenant", body: `{}`},
@@ -128,12 +128,12 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /v1/domain-connect": {permittedScopes: "read"},
 		"PUT /v1/domain-connect": {},
 
-		"GET /v1/appearance":   {permittedScopes: "anyone"},
-		"PATCH /v1/appearance": {},
-		"GET /v1/setup":        {permittedScopes: "link"},
-		"POST /v1/setup/check": {permittedScopes: "link"},
-		"POST /v1/setup/link":  {permittedScopes: "link"},
-		"PUT /v1/setup/way":    {permittedScopes: "link", body: `{"mode":"cname"}`},
+		"GET /v1/appearance":          {permittedScopes: "anyone"},
+		"PATCH /v1/appearance":        {},
+		"GET /v1/setup":               {permittedScopes: "link"},
+		"POST /v1/setup/check":        {permittedScopes: "link"},
+		"POST /v1/setup/request-link": {permittedScopes: "link"},
+		"PUT /v1/setup/mode":          {permittedScopes: "link", body: `{"mode":"cname"}`},
 
 		"GET /v1/webhooks":              {permittedScopes: "tenant"},
 		"POST /v1/webhooks":             {permittedScopes: "tenant", body: `{"url":"https://hooks.example/"}`},
@@ -150,17 +150,17 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /v1/rotations/{id}/domains": {permittedScopes: "read tenant"},
 		"PATCH /v1/rotations/{id}":       {permittedScopes: "tenant", body: `{"state":"aborted"}`},
 
-		"GET /v1/tls/ask":                            {permittedScopes: "read edge"},
-		"POST /v1/reports":                           {permittedScopes: "signer"},
+		"GET /v1/tls/certificate-allowed":            {permittedScopes: "read edge"},
+		"POST /v1/dmarc-reports":                     {permittedScopes: "signer"},
 		"GET /v1/alignment":                          {permittedScopes: "signer"},
 		"POST /v1/signatures":                        {permittedScopes: "signer"},
 		"GET /v1/tokens/{id}/signatures":             {permittedScopes: "read"},
-		"POST /v1/dns-checks/confirm":                {},
+		"POST /v1/dns-checks/confirm-missing":        {},
 		"GET /v1/tenants/{tenant}/dkim/{domain}":     {permittedScopes: "signer tenant"},
-		"POST /v1/signers/{name}/in-use":             {permittedScopes: "tenant signer vendor", body: `{"items":[]}`},
+		"POST /v1/signers/{name}/key-usage":          {permittedScopes: "tenant signer vendor", body: `{"items":[]}`},
 		"PUT /v1/signers/{name}/records/{domain}":    {permittedScopes: "vendor"},
 		"DELETE /v1/signers/{name}/records/{domain}": {},
-		"POST /v1/signers/{name}/allow":              {},
+		"POST /v1/signers/{name}/lift-key-limit":     {},
 		"GET /v1/dkim/changes":                       {permittedScopes: "tenant signer vendor"},
 		"GET /v1/dkim/{domain}":                      {permittedScopes: "signer tenant"},
 		"GET /v1/dkim/{domain}/{selector}":           {permittedScopes: "signer tenant"},
@@ -180,7 +180,7 @@ func (c routeScopeCase) buildRequest(pattern string, d api.Domain, rotation stri
 		domain = d.Domain
 	}
 	return method, strings.NewReplacer("{domain}", domain, "{tenant}", d.Tenant, "{id}", id,
-		"{selector}", d.Keys[0].Selector, "{name}", "held", "{type}", "A", "{zone}", "p-dns.test", "{pool}", "default", "{server}", "ns1").Replace(path), c.body
+		"{selector}", d.Keys[0].Selector, "{name}", "held", "{type}", "A", "{zone}", "p-dns.test", "{pool}", "default", "{nameserver}", "ns1").Replace(path), c.body
 }
 
 // isDeniedToAppScope reports whether a route that tenants may call is denied to the scope app.
@@ -189,7 +189,7 @@ func isDeniedToAppScope(pattern string) bool {
 	if !strings.HasPrefix(pattern, "GET ") && (strings.Contains(pattern, "/records") || strings.HasSuffix(pattern, "/keys")) {
 		return true
 	}
-	return strings.Contains(pattern, "/dkim") || strings.HasSuffix(pattern, "/in-use") || pattern == "GET /v1/audit" || pattern == "GET /v1/events"
+	return strings.Contains(pattern, "/dkim") || strings.HasSuffix(pattern, "/key-usage") || pattern == "GET /v1/audit" || pattern == "GET /v1/events"
 }
 
 func (env *testEnv) callAs(scope, method, path, body string) servertest.Response {
@@ -262,7 +262,7 @@ func TestOtherTenantsObjectsAreNotFound(t *testing.T) {
 	before, numCalls := env.EncodedState(), 0
 	for pattern, c := range routeScopeCases() {
 		_, path, _ := strings.Cut(pattern, " ")
-		addressed := strings.Contains(path, "{") && !strings.Contains(path, "/preflight/") && !strings.Contains(path, "/explain/") && !strings.Contains(path, "/signers/") || pattern == "POST /v1/rotations"
+		addressed := strings.Contains(path, "{") && !strings.Contains(path, "/preflight/") && !strings.Contains(path, "/mail-check/") && !strings.Contains(path, "/signers/") || pattern == "POST /v1/rotations"
 		if !addressed || !slices.Contains(strings.Fields(c.permittedScopes), "tenant") {
 			continue
 		}

@@ -72,7 +72,7 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"values":["192.0.2.25"]}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/unused", `{"spf":["ip4:192.0.2.7"],"labels":{"a":"b"}}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns3", `{"addresses":["198.51.100.55"]}`)
+	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns3", `{"addresses":["198.51.100.55"]}`)
 	for _, c := range []struct{ method, path, body, readPath string }{
 		{"PUT", "/v1/zones/p-dns.test/records/new/A", `{"values":["192.0.2.1"]}`, "/v1/zones/p-dns.test/records"},
 		{"PUT", "/v1/zones/p-dns.test/records/mx1/TXT?only=true", `{"values":["text"]}`, "/v1/zones/p-dns.test/records"},
@@ -83,9 +83,9 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 		{"DELETE", "/v1/pools/default/tenants/globex", "", "/v1/pools/default"},
 		{"PUT", "/v1/zones/other.test", `{"contact":"b@p-dns.test"}`, "/v1/zones/other.test"},
 		{"DELETE", "/v1/zones/other.test", "", "/v1/zones/other.test"},
-		{"PUT", "/v1/servers/ns2", `{"addresses":["198.51.100.54"]}`, "/v1/servers/ns2"},
-		{"DELETE", "/v1/servers/ns3", "", "/v1/servers/ns3"},
-		{"PATCH", "/v1/servers/copy?reason=x", `{"marked_down":true}`, "/v1/servers/copy"},
+		{"PUT", "/v1/nameservers/ns2", `{"addresses":["198.51.100.54"]}`, "/v1/nameservers/ns2"},
+		{"DELETE", "/v1/nameservers/ns3", "", "/v1/nameservers/ns3"},
+		{"PATCH", "/v1/nameservers/copy?reason=x", `{"marked_down":true}`, "/v1/nameservers/copy"},
 	} {
 		before := env.getWithoutSerials(c.readPath)
 		r := servertest.NewRequest(c.method, c.path, c.body)
@@ -164,7 +164,7 @@ func TestUndoCannotPublishInAnotherTenantsDomain(t *testing.T) {
 			env.Do(u.Method, u.Path, string(u.Body))
 		}
 	}
-	if got := env.MustDo(http.StatusOK, "GET", "/v1/domains/"+victim.ID+"/records?served=true", "").Body.String(); strings.Contains(got, "203.0.113.66") {
+	if got := env.MustDo(http.StatusOK, "GET", "/v1/domains/"+victim.ID+"/records?include_generated=true", "").Body.String(); strings.Contains(got, "203.0.113.66") {
 		t.Errorf("after staff undid every change of the attacker, the victim's zone has %s", got)
 	}
 }

@@ -28,8 +28,8 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 	record := "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(key.Public().(ed25519.PublicKey))
 	explanation := api.MailExplanation{FromDomain: "customer.example", SigningDomain: "customer.example", State: api.MailReady}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/v1/explain/orders@customer.example" || r.URL.Query().Get("keys") == "" {
-			t.Errorf("request URL = %s, want /v1/explain/orders@customer.example with a keys parameter", r.URL)
+		if r.URL.Path != "/v1/mail-check/orders@customer.example" || r.URL.Query().Get("signature_keys") == "" {
+			t.Errorf("request URL = %s, want /v1/mail-check/orders@customer.example with a keys parameter", r.URL)
 		}
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(explanation)

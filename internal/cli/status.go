@@ -16,7 +16,7 @@ type clusterStatusCmd struct {
 
 func (clusterStatusCmd) Help() string {
 	return `Lists issues and their remedies, most urgent first, followed by the nodes and any non-urgent
-notices. The console, GET /v1/wrong and the alerts report the same issues.
+notices. The console, GET /v1/issues and the alerts report the same issues.
 
 An unhealthy node did not respond within one second, or has fenced itself from the cluster. A node
 that is not serving does not answer DNS queries.

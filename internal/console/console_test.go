@@ -121,12 +121,12 @@ func TestLocalizeTimes(t *testing.T) {
 // Staff cannot remember thousands of tenant IDs.
 func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
 	responses := map[string]any{
-		"GET /v1/tenants":          api.TenantList{Items: []api.Tenant{{ID: "7000", Name: "Acme"}}},
-		"GET /v1/search":           api.SearchResults{Tenants: []api.Tenant{{ID: "7731", Name: "Corner Bakery"}, {ID: "7732", Name: "Corner Shop"}}},
-		"GET /v1/pools":            api.PoolList{Items: []api.Pool{{ID: "default"}}},
-		"GET /v1/tenants/corne":    &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Title: "Not Found", Detail: "there is no tenant"},
-		"GET /v1/domains/x":        api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "7000"},
-		"GET /v1/domains/x/grants": api.SendAsGrantList{},
+		"GET /v1/tenants":                  api.TenantList{Items: []api.Tenant{{ID: "7000", Name: "Acme"}}},
+		"GET /v1/search":                   api.SearchResults{Tenants: []api.Tenant{{ID: "7731", Name: "Corner Bakery"}, {ID: "7732", Name: "Corner Shop"}}},
+		"GET /v1/pools":                    api.PoolList{Items: []api.Pool{{ID: "default"}}},
+		"GET /v1/tenants/corne":            &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Title: "Not Found", Detail: "there is no tenant"},
+		"GET /v1/domains/x":                api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "7000"},
+		"GET /v1/domains/x/send-as-grants": api.SendAsGrantList{},
 	}
 	for _, path := range []string{"/new/domain", "/new/token", "/new/rotation", "/domains/x/move"} {
 		offeredTenants := func(root *html.Node, element, inputType string) (list []string) {
@@ -157,12 +157,12 @@ func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
 func TestDangerousActionsHaveSeparateSection(t *testing.T) {
 	retired := webuitest.Now().Add(-time.Hour)
 	responses := map[string]any{
-		"GET /v1/domains":            api.DomainList{},
-		"GET /v1/tenants/acme":       api.Tenant{ID: "acme", Name: "Acme"},
-		"GET /v1/domains/x":          api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "acme", State: api.DomainVerified, Keys: []api.Key{{Selector: "k1", Stage: api.KeyRetired, RetiredAt: &retired}}},
-		"GET /v1/domains/x/grants":   api.SendAsGrantList{Items: []api.SendAsGrant{{Kind: api.GrantKindRecord, RecordName: "a.send.initech.example", RecordType: "TXT", RecordValues: []string{"planted"}}}},
-		"GET /v1/domains/x/timeline": api.DomainTimeline{Domain: "send.initech.example", DomainID: "x", GeneratedAt: webuitest.Now()},
-		"GET /v1/rotations/r":        api.BulkRotation{ID: "r", State: api.RotationRunning, Direction: api.DirectionForward, TotalDomains: 10},
+		"GET /v1/domains":                  api.DomainList{},
+		"GET /v1/tenants/acme":             api.Tenant{ID: "acme", Name: "Acme"},
+		"GET /v1/domains/x":                api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "acme", State: api.DomainVerified, Keys: []api.Key{{Selector: "k1", Stage: api.KeyRetired, RetiredAt: &retired}}},
+		"GET /v1/domains/x/send-as-grants": api.SendAsGrantList{Items: []api.SendAsGrant{{Kind: api.GrantKindRecord, RecordName: "a.send.initech.example", RecordType: "TXT", RecordValues: []string{"planted"}}}},
+		"GET /v1/domains/x/timeline":       api.DomainTimeline{Domain: "send.initech.example", DomainID: "x", GeneratedAt: webuitest.Now()},
+		"GET /v1/rotations/r":              api.BulkRotation{ID: "r", State: api.RotationRunning, Direction: api.DirectionForward, TotalDomains: 10},
 	}
 	for path, want := range map[string]string{
 		"/tenants/acme": "/tenants/acme/suspend",

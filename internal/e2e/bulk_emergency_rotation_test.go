@@ -182,7 +182,7 @@ func (c *cluster) waitForStandbyKeys(domains int) {
 // fetchSnapshot downloads a snapshot of the cluster's state from node 1.
 func (c *cluster) fetchSnapshot() []byte {
 	c.Helper()
-	return c.mustRequest(1, "GET", "/v1/cluster/snapshot", nil, nil).body
+	return c.mustRequest(1, "GET", "/v1/cluster/backup", nil, nil).body
 }
 
 func (c *cluster) decodeSnapshot(data []byte) state.State {

@@ -98,7 +98,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	token := filepath.Join(l.dir, "signer.token")
 	env.mustRunCLI("token", "add", "--scope", "signer", "--save", token, "--wait")
 	upload := h.hostCommand("bash", "-ec", `echo "Authorization: Bearer $(cat $TOKEN)" |
-  curl -sS --fail --cacert $CA -H @- -H "Content-Type: message/rfc822" --data-binary @$REPORT $NODE/v1/reports`)
+  curl -sS --fail --cacert $CA -H @- -H "Content-Type: message/rfc822" --data-binary @$REPORT $NODE/v1/dmarc-reports`)
 	upload.Env = append(os.Environ(), "TOKEN="+token, "CA="+env.caFile(), "REPORT="+files[0], "NODE="+env.apiURL(2))
 	if out, err := upload.CombinedOutput(); err != nil || !strings.Contains(string(out), `"counted":false`) || !strings.Contains(string(out), mailReceiverDomain) {
 		t.Errorf("posting a duplicate report: %v; want it to name the receiver and not be counted:\n%s", err, out)
@@ -127,7 +127,7 @@ func (h *mailHost) installReceiverDKIMKey() (record string) {
 func (env *internetEnv) fetchKeysAsSigner(domain string) {
 	env.Helper()
 	var created struct{ Token string }
-	env.mustRequest(1, "POST", "/v1/tokens?wait=served", map[string]any{"scope": "signer", "enforces_from": true}, &created)
+	env.mustRequest(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"scope": "signer", "enforces_from": true}, &created)
 	signer := *env.cluster
 	signer.token = created.Token
 	if out, err := signer.runCLI(1, "key", "fetch", domain); err != nil {

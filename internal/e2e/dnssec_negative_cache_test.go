@@ -29,7 +29,7 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	for i := range 2 {
 		address := fmt.Sprintf("192.0.2.3%d", i+1)
 		env.startDNSRelay(&env.relayedQueries, "platform", newDNSRelayBackend(env.dnsAddr(i+1)), address)
-		env.mustRequest(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
+		env.mustRequest(1, "PUT", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
 	}
 	env.createPoolsAndTenant("default")
 	customers, resolver := env.startSignedCustomerZones("shop", "plain")
@@ -146,7 +146,7 @@ func (env *internetEnv) checkKeyWaitDeadlineShown(domain string, until time.Time
 		}
 	}
 	var link struct{ Secret string }
-	env.mustRequest(1, "POST", "/v1/domains/"+domain+"/links", map[string]any{}, &link)
+	env.mustRequest(1, "POST", "/v1/domains/"+domain+"/setup-links", map[string]any{}, &link)
 	// Port 8311 serves the web pages of node 1.
 	resp, err := env.client.Get(fmt.Sprintf("https://127.0.0.1:%d/s/%s", labAPIBasePort+11, link.Secret))
 	if err != nil {

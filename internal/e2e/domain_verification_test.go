@@ -53,11 +53,11 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	if domain.State != api.DomainPending {
 		l.Fatalf("state of an unproven domain = %s, want pending", domain.State)
 	}
-	env.mustRequest(1, "POST", "/v1/tenants?wait=served", map[string]any{"id": "rival", "name": "Rival"}, nil)
+	env.mustRequest(1, "POST", "/v1/tenants?wait=propagated", map[string]any{"id": "rival", "name": "Rival"}, nil)
 	var rival domainResponse
-	env.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "rival", "domain": delegatedDomain, "mode": "delegated", "pool": "default"}, &rival)
+	env.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "rival", "domain": delegatedDomain, "mode": "delegated", "pool": "default"}, &rival)
 	var squatter domainResponse
-	env.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "rival", "domain": cnameDomain, "mode": "cname", "pool": "default"}, &squatter)
+	env.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "rival", "domain": cnameDomain, "mode": "cname", "pool": "default"}, &squatter)
 	cname := env.addDomain(cnameDomain, "cname")
 	env.startDefaultCustomerZones(domain.customerRecords(), cname.customerRecords())
 	env.startResolver()
@@ -94,7 +94,7 @@ func (env *internetEnv) verifyDomain(id string, want api.DomainState) {
 	var got result
 	env.eventually(labSettleTimeout, "a DNS check of "+id, func() error {
 		got = result{}
-		env.mustRequest(3, "POST", "/v1/domains/"+id+"/verify?wait=served", nil, &got)
+		env.mustRequest(3, "POST", "/v1/domains/"+id+"/verify?wait=propagated", nil, &got)
 		if got.Domain.State != want && len(got.Silent) > 0 {
 			return fmt.Errorf("name servers %q did not respond", got.Silent)
 		}
@@ -121,7 +121,7 @@ func (env *internetEnv) requireNodesAnswerRefused(apex string) {
 // ID.
 func (env *internetEnv) expectedDomainAnswers(id string) []expectedAnswer {
 	env.Helper()
-	return env.servedRRsets(1, "/v1/domains/"+id+"/records?served=true")
+	return env.servedRRsets(1, "/v1/domains/"+id+"/records?include_generated=true")
 }
 
 // TestResolverResolvesDelegatedAndCNAMEDomains resolves every record of a delegated domain and of a
@@ -137,14 +137,14 @@ func TestResolverResolvesDelegatedAndCNAMEDomains(t *testing.T) {
 	cname := env.addDomain(cnameDomain, "cname")
 	env.mustRequest(1, "PATCH", "/v1/domains/"+cnameDomain, map[string]any{"dmarc": "v=DMARC1; p=reject"}, nil)
 	cname = env.getDomain(1, cnameDomain)
-	env.mustRequest(1, "PUT", "/v1/domains/"+delegatedDomain+"/records/a.b.deep/TXT?wait=served", map[string]any{"ttl": 300, "values": []string{"extra"}}, nil)
+	env.mustRequest(1, "PUT", "/v1/domains/"+delegatedDomain+"/records/a.b.deep/TXT?wait=propagated", map[string]any{"ttl": 300, "values": []string{"extra"}}, nil)
 	env.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
 	env.startResolver()
 
 	numQueries := 0
 	env.waitForStandbyKeys(2)
 	answers := env.expectedDomainAnswers(delegated.ID)
-	platform := env.servedRRsets(1, "/v1/zones/p-dns.test/records?served=true")
+	platform := env.servedRRsets(1, "/v1/zones/p-dns.test/records?include_generated=true")
 	for _, a := range append(answers, platform...) {
 		env.requireResolves(a.owner, a.qtype, a.records)
 		numQueries++

@@ -98,14 +98,14 @@ func startFaultEnv(l *lab) *faultEnv {
 func (env *faultEnv) signingFaults() []injectedFault {
 	reportKeyInUse := func(signer *cluster, name, domain string, item, body map[string]any) {
 		var d domainResponse
-		env.mustRequest(1, "GET", "/v1/domains/"+domain+"?keys=true", nil, &d)
+		env.mustRequest(1, "GET", "/v1/domains/"+domain+"?include_public_keys=true", nil, &d)
 		var selectors []string
 		for _, k := range d.Keys {
 			selectors = append(selectors, k.Selector)
 		}
 		item["domain"], item["selectors"], body["items"] = domain, selectors[:1], []any{item}
 		env.eventually(labSettleTimeout, name+" reports", func() error {
-			r, err := signer.tryRequest(1, "POST", "/v1/signers/"+name+"/in-use", body)
+			r, err := signer.tryRequest(1, "POST", "/v1/signers/"+name+"/key-usage", body)
 			if err == nil && r.status/100 != 2 {
 				err = errors.New(string(r.body))
 			}
@@ -253,7 +253,7 @@ func (env *faultEnv) findIssue(code string) (api.Issue, error) {
 		env.sendConnectorReport()
 	}
 	var list api.IssueList
-	env.mustRequest(1, "GET", "/v1/wrong", nil, &list)
+	env.mustRequest(1, "GET", "/v1/issues", nil, &list)
 	var codes []string
 	for _, issue := range list.Items {
 		codes = append(codes, issue.Code)

@@ -126,7 +126,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	apiProxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: fmt.Sprintf("127.0.0.1:%d", apiPort)})
 	frontend := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		body := rec.recordRequest(r)
-		if r.Method == http.MethodGet || bytes.Contains(body, []byte(`"dry_run":true`)) || r.URL.Path == "/v1/import/ids" {
+		if r.Method == http.MethodGet || bytes.Contains(body, []byte(`"dry_run":true`)) || r.URL.Path == "/v1/import/recover-ids" {
 			apiProxy.ServeHTTP(rw, r)
 			return
 		}

@@ -92,11 +92,11 @@ func startInternetEnv(c *cluster, extraZones ...string) *internetEnv {
 func (c *cluster) configurePublicPlatform() {
 	c.Helper()
 	for i := range 2 {
-		c.mustRequest(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{
+		c.mustRequest(1, "PUT", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{
 			"addresses": []string{fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1)},
 		}, nil)
 	}
-	c.mustRequest(1, "PUT", "/v1/zones/p-dns.example?wait=served", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
+	c.mustRequest(1, "PUT", "/v1/zones/p-dns.example?wait=propagated", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
 	c.createPoolsAndTenant("default")
 }
 
@@ -105,19 +105,19 @@ func (c *cluster) configurePublicPlatform() {
 func (c *cluster) createPoolsAndTenant(pools ...string) {
 	c.Helper()
 	for i, pool := range pools {
-		c.mustRequest(1, "PATCH", "/v1/pools/"+pool+"?wait=served", map[string]any{
+		c.mustRequest(1, "PATCH", "/v1/pools/"+pool+"?wait=propagated", map[string]any{
 			"spf": []string{fmt.Sprintf("ip4:198.51.100.%d", 16*i), "ip6:2001:db8:25::/48"}, "spf_all": "~all",
 			"mx":       []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
 			"tracking": map[string]any{"a": []string{"192.0.2.80"}, "aaaa": []string{"2001:db8::80"}},
 		}, nil)
 	}
-	c.mustRequest(1, "POST", "/v1/tenants?wait=served", map[string]any{"id": "acme", "name": "Acme"}, nil)
+	c.mustRequest(1, "POST", "/v1/tenants?wait=propagated", map[string]any{"id": "acme", "name": "Acme"}, nil)
 }
 
 // addDomain adds a domain for the tenant acme and returns the API's response.
 func (c *cluster) addDomain(domain, mode string) (d domainResponse) {
 	c.Helper()
-	c.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}, &d)
+	c.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}, &d)
 	return d
 }
 

@@ -156,7 +156,7 @@ func (h *mailHost) replaceAgentToken() {
 	if h.usesRemoteSigning {
 		request["key_location"] = "nodes"
 	}
-	h.mustRequest(1, "POST", "/v1/tokens?wait=served", request, &created)
+	h.mustRequest(1, "POST", "/v1/tokens?wait=propagated", request, &created)
 	h.agentTokenID = created.Access.ID
 	h.writeHostFile("/etc/authd-dns-agent/token", created.Token)
 	h.restartAgent()

@@ -27,7 +27,7 @@ const customersFile = "../../testdata/customers.csv"
 // digSampleSize is the number of answers that are also checked with dig.
 const digSampleSize = 200
 
-// A servedRecordsReply is the response to GET …/records?served=true.
+// A servedRecordsReply is the response to GET …/records?include_generated=true.
 type servedRecordsReply struct {
 	Records []struct {
 		Name   string   `json:"name"`
@@ -61,12 +61,12 @@ func (c *cluster) allServedRRsets(node int) (all []expectedAnswer, domains int) 
 			Zone string `json:"zone"`
 		}
 		c.decodeJSON(raw, &z)
-		all = append(all, c.servedRRsets(node, "/v1/zones/"+z.Zone+"/records?served=true")...)
+		all = append(all, c.servedRRsets(node, "/v1/zones/"+z.Zone+"/records?include_generated=true")...)
 	}
 	for _, raw := range c.listItems(node, "/v1/domains") {
 		var d domainResponse
 		c.decodeJSON(raw, &d)
-		rrsets := c.servedRRsets(node, "/v1/domains/"+d.ID+"/records?served=true")
+		rrsets := c.servedRRsets(node, "/v1/domains/"+d.ID+"/records?include_generated=true")
 		if len(rrsets) < 3 {
 			c.Fatalf("%s (%s) has %d served RRsets, want at least 3", d.Domain, d.State, len(rrsets))
 		}
@@ -103,10 +103,10 @@ func (c *cluster) checkAllAnswers(phase string, nodes ...int) (all []expectedAns
 	return all, domains
 }
 
-// appliedIndex returns a node's applied index, from the X-Authd-Index header.
+// appliedIndex returns a node's applied index, from the Authd-Raft-Index header.
 func (c *cluster) appliedIndex(node int) string {
 	c.Helper()
-	return c.mustRequest(node, "GET", "/v1/cluster", nil, nil).header.Get("X-Authd-Index")
+	return c.mustRequest(node, "GET", "/v1/cluster", nil, nil).header.Get("Authd-Raft-Index")
 }
 
 // listItems returns the items on all pages of an API list.
@@ -231,11 +231,11 @@ func (c *cluster) addConfirmedDomainsAndRecords() (all []expectedAnswer) {
 	const writes = 20
 	for i := range writes {
 		d := c.addDomain(fmt.Sprintf("last%d.customer.test", i), "delegated")
-		all = append(all, withoutSerialRRsets(c.servedRRsets(1, "/v1/domains/"+d.ID+"/records?served=true"))...)
-		r := c.mustRequest(1+i%numLabNodes, "PUT", "/v1/domains/"+d.ID+"/records/note/TXT?wait=served",
+		all = append(all, withoutSerialRRsets(c.servedRRsets(1, "/v1/domains/"+d.ID+"/records?include_generated=true"))...)
+		r := c.mustRequest(1+i%numLabNodes, "PUT", "/v1/domains/"+d.ID+"/records/note/TXT?wait=propagated",
 			map[string]any{"ttl": 300, "values": []string{fmt.Sprintf("write %d", i)}}, nil)
-		if r.header.Get("X-Authd-Index") == "" {
-			c.Fatal("write response has no X-Authd-Index header")
+		if r.header.Get("Authd-Raft-Index") == "" {
+			c.Fatal("write response has no Authd-Raft-Index header")
 		}
 		note, err := newExpectedAnswer("note."+d.Domain, "TXT", 300, []string{fmt.Sprintf("\"write %d\"", i)})
 		if err != nil {

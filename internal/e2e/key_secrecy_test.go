@@ -104,7 +104,7 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	}
 	c := l.startAuthdDev(l.buildAuthd(""))
 	c.createPoolsAndTenant("default")
-	c.mustRequest(1, "PATCH", "/v1/pools/both?wait=served", map[string]any{
+	c.mustRequest(1, "PATCH", "/v1/pools/both?wait=propagated", map[string]any{
 		"spf": []string{"ip4:198.51.100.0/24"}, "spf_all": "~all",
 		"mx":       []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
 		"tracking": map[string]any{"a": []string{"192.0.2.80"}},

@@ -196,7 +196,7 @@ func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainRespo
 			return errors.New("the node is still generating its first keys") // a later standby key would have to wait for caches
 		}
 		d = domainResponse{}
-		c.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": pool}, &d)
+		c.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": pool}, &d)
 		if slices.ContainsFunc(d.Keys, func(k keyResponse) bool { return k.Stage == api.KeyStandby }) {
 			return nil
 		}
@@ -218,5 +218,5 @@ func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainRespo
 // not empty, it must name the active key.
 func (c *cluster) rotateKey(domain, fromSelector string) {
 	c.Helper()
-	c.mustRequest(2, "POST", "/v1/domains/"+domain+"/rotate?wait=served", map[string]any{"from": fromSelector, "reason": "lab"}, nil)
+	c.mustRequest(2, "POST", "/v1/domains/"+domain+"/rotate?wait=propagated", map[string]any{"from": fromSelector, "reason": "lab"}, nil)
 }

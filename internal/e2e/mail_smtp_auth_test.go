@@ -131,7 +131,7 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	})
 
 	// A removed domain no longer signs, but its SPF record is still served.
-	m.mustRequest(1, "DELETE", "/v1/domains/send.shop0.test?wait=served", nil, nil)
+	m.mustRequest(1, "DELETE", "/v1/domains/send.shop0.test?wait=propagated", nil, nil)
 	checkAttempts([]attempt{
 		{"billing", "ceo@news.shop0.test", delegated, onlySPF},
 		{"other", "ceo@news.shop0.test", delegated, "rejected"},

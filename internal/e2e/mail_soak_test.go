@@ -109,7 +109,7 @@ func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 		old := s.agentTokenID
 		s.usesRemoteSigning = !s.usesRemoteSigning // the nodes sign for the agent in every other round
 		s.replaceAgentToken()
-		m.mustRequest(other, "DELETE", "/v1/tokens/"+old+"?wait=served", nil, nil)
+		m.mustRequest(other, "DELETE", "/v1/tokens/"+old+"?wait=propagated", nil, nil)
 		s.restartPostfix()
 		m.Logf("%s: finished round %d, with %d rotations so far", time.Now().Format(time.TimeOnly), rounds+1, rotated)
 	}

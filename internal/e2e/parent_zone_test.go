@@ -8,7 +8,7 @@ import (
 )
 
 // A delegationCheckReply holds the fields that tests use of the response to GET
-// /v1/zones/{zone}/parent.
+// /v1/zones/{zone}/delegation.
 type delegationCheckReply struct {
 	Status      string `json:"status"`
 	Detail      string `json:"detail"`
@@ -52,7 +52,7 @@ func TestParentDelegationCheck(t *testing.T) {
 	w.startDNSRelay(&w.relayedQueries, "test.", tldBackend, "192.0.2.11", "2001:db8::11")
 	for i := range 2 {
 		w.startDNSRelay(&w.relayedQueries, "platform", newDNSRelayBackend(w.dnsAddr(i+1)), fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1))
-		w.mustRequest(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{
+		w.mustRequest(1, "PUT", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{
 			"addresses": []string{fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1)},
 		}, nil)
 	}
@@ -87,6 +87,6 @@ func TestParentDelegationCheck(t *testing.T) {
 
 func (w *internetEnv) checkParentDelegation() (c delegationCheckReply) {
 	w.Helper()
-	w.mustRequest(2, "GET", "/v1/zones/p-dns.test/parent", nil, &c)
+	w.mustRequest(2, "GET", "/v1/zones/p-dns.test/delegation", nil, &c)
 	return c
 }

@@ -81,7 +81,7 @@ func (h *connectorEnv) waitPostmarkStatus(domain string, wantIssue bool) {
 		if err != nil {
 			return err
 		}
-		for view, text := range map[string]string{"authd check": check, "authd signer list": signers, "/v1/wrong": vendorIssueMessages(list)} {
+		for view, text := range map[string]string{"authd check": check, "authd signer list": signers, "/v1/issues": vendorIssueMessages(list)} {
 			if strings.Contains(text, "postmark "+issueText) != wantIssue {
 				return fmt.Errorf("%s shows %q, want access key issue: %t", view, text, wantIssue)
 			}

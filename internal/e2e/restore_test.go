@@ -208,7 +208,7 @@ func (node *singleNode) postSnapshot(snapshot []byte, length int) (status int, t
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
 	client := &http.Client{Timeout: scriptTimeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots}}}
-	r, err := http.NewRequest("POST", "https://"+loopbackAddr(node.apiPort)+"/v1/cluster/snapshot", io.MultiReader(bytes.NewReader(snapshot)))
+	r, err := http.NewRequest("POST", "https://"+loopbackAddr(node.apiPort)+"/v1/cluster/restore", io.MultiReader(bytes.NewReader(snapshot)))
 	if err != nil {
 		node.Fatal(err)
 	}
@@ -221,7 +221,7 @@ func (node *singleNode) postSnapshot(snapshot []byte, length int) (status int, t
 	defer reply.Body.Close()
 	body, err := io.ReadAll(reply.Body)
 	if err != nil || reply.Header.Get("Content-Type") != "application/problem+json" && reply.StatusCode != http.StatusOK {
-		node.Errorf("POST /v1/cluster/snapshot = %s %s, %v, want 200 or a problem document", reply.Status, body, err)
+		node.Errorf("POST /v1/cluster/restore = %s %s, %v, want 200 or a problem document", reply.Status, body, err)
 	}
 	return reply.StatusCode, string(body)
 }

@@ -106,7 +106,7 @@ func (c *devCluster) adminRequest(i int, method, path, body string) (text string
 
 // retryableErrorPattern matches API errors which guarantee that nothing changed and that a retry
 // may succeed.
-var retryableErrorPattern = regexp.MustCompile(`"code":"(no_leader|not_committed|no_keys)"`)
+var retryableErrorPattern = regexp.MustCompile(`"code":"(no_leader|not_committed|keys_unavailable)"`)
 
 // idempotentRequest sends one request to node i with the admin token. It sets the Idempotency-Key
 // header unless key is empty.

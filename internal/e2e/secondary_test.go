@@ -107,7 +107,7 @@ func TestSecondariesMatchPrimary(t *testing.T) {
 // changeDefaultPool edits the default pool, which changes the records of every domain.
 func (f *secondaryLab) changeDefaultPool() {
 	f.Helper()
-	f.mustRequest(f.runningNodes()[0], "PATCH", "/v1/pools/default?wait=served", map[string]any{
+	f.mustRequest(f.runningNodes()[0], "PATCH", "/v1/pools/default?wait=propagated", map[string]any{
 		"spf": []string{"ip4:198.51.100.77"}, "spf_all": "-all",
 		"mx": []any{map[string]any{"preference": 5, "host": "mx2.p-dns.test."}}, "tracking": map[string]any{},
 		"dmarc_policy": "v=DMARC1; p=none; rua=mailto:dmarc@" + dmarcReportHost,
@@ -158,9 +158,9 @@ func startSecondaryLab(l *lab) *secondaryLab {
 		for _, protocol := range []string{"udp", "tcp"} {
 			f.runProgram("nft", fmt.Sprintf("add rule ip lab out ip daddr %s %s dport 53 dnat to %s", address, protocol, f.dnsAddr(i+1)))
 		}
-		f.mustRequest(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
+		f.mustRequest(1, "PUT", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
 	}
-	f.mustRequest(1, "PUT", "/v1/zones/p-dns.example?wait=served", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
+	f.mustRequest(1, "PUT", "/v1/zones/p-dns.example?wait=propagated", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
 	f.createPoolsAndTenant("default")
 	return f
 }

@@ -42,7 +42,7 @@ func (c *devCluster) addTenantClient(tenant string) *tenantClient {
 	tc := &tenantClient{devCluster: c, tenant: tenant, client: &http.Client{Timeout: scriptTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: 64}}}
 	c.Cleanup(tc.client.CloseIdleConnections)
 	post := func(path, body string, v any) {
-		text, err := c.adminRequest(1, http.MethodPost, path+"?wait=served", body) // later requests go to all nodes
+		text, err := c.adminRequest(1, http.MethodPost, path+"?wait=propagated", body) // later requests go to all nodes
 		if err == nil {
 			err = json.Unmarshal([]byte(text), v)
 		}

@@ -76,7 +76,7 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	w.checkOnDemandTLSDuringNodeKill(trackingHost)
 
 	w.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?reason=lab", nil, nil)
-	if r, err := w.tryRequest(1, "GET", "/v1/tls/ask?domain="+trackingHost, nil); err != nil || r.status != http.StatusForbidden {
+	if r, err := w.tryRequest(1, "GET", "/v1/tls/certificate-allowed?domain="+trackingHost, nil); err != nil || r.status != http.StatusForbidden {
 		t.Errorf("TLS ask for a deleted domain's host = %v, %v, want status 403", r, err)
 	}
 }
@@ -120,7 +120,7 @@ func (w *internetEnv) startCaddy() {
 		w.Fatal(err)
 	}
 	var created struct{ Token string }
-	w.mustRequest(1, "POST", "/v1/tokens?wait=served", map[string]any{"scope": "tls_proxy", "allowed_subnets": []string{"127.0.0.0/8"}}, &created)
+	w.mustRequest(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"scope": "tls_proxy", "allowed_subnets": []string{"127.0.0.0/8"}}, &created)
 	config := string(text)
 	for from, to := range map[string]string{
 		"https://192.0.2.11:8301": w.apiURL(1), "https://192.0.2.12:8301": w.apiURL(2), "https://192.0.2.13:8301": w.apiURL(3),
@@ -174,7 +174,7 @@ func (w *internetEnv) checkOnDemandTLSDuringNodeKill(trackingHost string) {
 			want = http.StatusForbidden
 		}
 		start := time.Now()
-		r, err := w.tryRequest(1, "GET", "/v1/tls/ask?domain="+host, nil)
+		r, err := w.tryRequest(1, "GET", "/v1/tls/certificate-allowed?domain="+host, nil)
 		took[i] = time.Since(start)
 		if err != nil || r.status != want {
 			w.Fatalf("TLS ask %d for %s = %v, %v, want status %d", i, host, r, err, want)

@@ -133,7 +133,7 @@ func (u *upgradeCluster) checkConsistencyUnderEachLeader() {
 func (u *upgradeCluster) checkConsistency(node int) {
 	u.Helper()
 	u.waitFor("a successful consistency check", func() error {
-		text, err := u.adminRequest(node, http.MethodPost, "/v1/cluster/check", "{}")
+		text, err := u.adminRequest(node, http.MethodPost, "/v1/cluster/consistency-check", "{}")
 		if err == nil && !strings.Contains(text, `"result":"consistent"`) {
 			err = fmt.Errorf("consistency check = %s, want the verdict agreed", text)
 		}
@@ -150,7 +150,7 @@ func (u *upgradeCluster) checkSnapshotsAndAuditsEqual() {
 	u.waitFor("equal backups", func() error {
 		var snapshots []string
 		for i := 1; i <= numDevNodes; i++ {
-			text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster/snapshot", "")
+			text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster/backup", "")
 			if err != nil {
 				return err
 			}
@@ -340,7 +340,7 @@ func (u *upgradeCluster) checkNewFeatures(wantEnabled bool, nodes ...int) {
 func (u *upgradeCluster) checkSPFRenderingVersion(version int) {
 	u.Helper()
 	for i := 1; i <= numDevNodes; i++ {
-		text, err := u.adminRequest(i, http.MethodGet, "/v1/domains/"+u.domainID+"/records?served=true", "")
+		text, err := u.adminRequest(i, http.MethodGet, "/v1/domains/"+u.domainID+"/records?include_generated=true", "")
 		if wantAll := map[int]string{nextStorageVersion - 1: "~all", nextStorageVersion: "-all"}[version]; err != nil || !strings.Contains(text, wantAll) {
 			u.Errorf("%s serves no SPF record with %s (error: %v): %s", nodeName(i), wantAll, err, text)
 		}
@@ -366,7 +366,7 @@ func (u *upgradeCluster) storageVersionRequest(patch string) (text string) {
 func (u *upgradeCluster) saveBackup(i int) (path string) {
 	u.Helper()
 	path = filepath.Join(u.TempDir(), "backup")
-	text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster/snapshot", "")
+	text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster/backup", "")
 	if err == nil {
 		err = os.WriteFile(path, []byte(text), 0o600)
 	}
@@ -387,7 +387,7 @@ func (u *upgradeCluster) restoreBackup(leader int, backup string) {
 	u.writeMu.Lock()
 	u.checkConsistency(leader)
 	u.checkAuditLogsEqual() // an audit log that is still behind would get a gap from the restore
-	_, err = u.adminRequest(leader, http.MethodPost, "/v1/cluster/snapshot", string(text))
+	_, err = u.adminRequest(leader, http.MethodPost, "/v1/cluster/restore", string(text))
 	u.writeMu.Unlock()
 	if err != nil {
 		u.Fatalf("restoring at %s: %v", nodeName(leader), err)
@@ -529,7 +529,7 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 // its secret.
 func (u *upgradeCluster) createSetupLink(i int) (secret string) {
 	u.Helper()
-	text, err := u.adminRequest(i, http.MethodPost, "/v1/domains/"+u.domainID+"/links", "{}")
+	text, err := u.adminRequest(i, http.MethodPost, "/v1/domains/"+u.domainID+"/setup-links", "{}")
 	var created struct{ Secret string }
 	if err == nil {
 		err = json.Unmarshal([]byte(text), &created)
@@ -715,7 +715,7 @@ func (u *upgradeCluster) checkNewerBackupRejected() {
 		u.Fatal(err)
 	}
 	u.makeLeader(1)
-	_, err = u.adminRequest(1, http.MethodPost, "/v1/cluster/snapshot", string(text))
+	_, err = u.adminRequest(1, http.MethodPost, "/v1/cluster/restore", string(text))
 	if err == nil || !strings.Contains(err.Error(), "raise the storage version") {
 		u.Errorf("restoring a backup of a newer storage version = %v, want an error that asks to raise the storage version", err)
 	}

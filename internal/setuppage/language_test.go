@@ -68,7 +68,7 @@ func translatableTexts(root *html.Node) (list []string) {
 }
 
 func TestChosenLanguageIsPreserved(t *testing.T) {
-	h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/way": cnameSetup()}})
+	h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": cnameSetup()}})
 	root := webuitest.Parse(t, getInLanguage(h, "/s/secret?language=de", "fr").Body.String())
 	text := webuitest.Text(root)
 	if !strings.Contains(text, "Jetzt prüfen") || !strings.Contains(text, "/s/secret/steps.txt?language=de") || !strings.Contains(text, "日本語 </s/secret?language=ja>") {

@@ -13,7 +13,7 @@ import (
 // The link in the customer's email does not include their choice of records, so a cookie must keep
 // it.
 func TestCookieRemembersTXTKeyChoice(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": cnameSetup(), "PUT /v1/setup/way": cnameSetup()}}
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": cnameSetup(), "PUT /v1/setup/mode": cnameSetup()}}
 	h := newFakeHandler(t, f)
 	var cookies []*http.Cookie
 	get := func(path string) string {

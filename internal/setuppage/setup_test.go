@@ -506,7 +506,7 @@ func TestExpiredLinkPageCanRequestNewLink(t *testing.T) {
 		"busy":      {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests}, http.StatusServiceUnavailable, "This link has expired"},
 		"old nodes": {&api.Problem{Status: 501, Title: "Not Implemented", Code: api.CodeNotImplemented}, http.StatusServiceUnavailable, "This link has expired"},
 	} {
-		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": expired, "POST /v1/setup/link": c.response, "GET /v1/appearance": delegatedSetup().Appearance}}
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": expired, "POST /v1/setup/request-link": c.response, "GET /v1/appearance": delegatedSetup().Appearance}}
 		h := newFakeHandler(t, f)
 		form := webuitest.FindAll(webuitest.Parse(t, webuitest.Browse(h, "/s/secret?language=de", nil).Body.String()), func(n *html.Node) bool { return n.DataAtom == atom.Form })[0]
 		w := webuitest.Browse(h, webuitest.Attr(form, "action"), url.Values{})
@@ -549,11 +549,11 @@ func TestModeFormWorksWithoutJavaScript(t *testing.T) {
 	for name, c := range map[string]struct {
 		path, mode, call, location string
 	}{
-		"CNAMEs":       {"/s/secret/way", "cname", `PUT /v1/setup/way {"mode":"cname"}`, "/s/secret"},
-		"paste":        {"/s/secret/way", "paste", `PUT /v1/setup/way {"mode":"cname"}`, "/s/secret?paste"},
+		"CNAMEs":       {"/s/secret/way", "cname", `PUT /v1/setup/mode {"mode":"cname"}`, "/s/secret"},
+		"paste":        {"/s/secret/way", "paste", `PUT /v1/setup/mode {"mode":"cname"}`, "/s/secret?paste"},
 		"current mode": {"/s/secret/way", "delegated", "GET /v1/setup", "/s/secret"},
 	} {
-		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": delegatedSetup(), "PUT /v1/setup/way": cnameSetup()}}
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": delegatedSetup(), "PUT /v1/setup/mode": cnameSetup()}}
 		w := webuitest.Browse(newFakeHandler(t, f), c.path, url.Values{"way": {c.mode}})
 		if last := f.Calls[len(f.Calls)-1]; w.Code != http.StatusSeeOther || w.Header().Get("Location") != c.location || last != c.call {
 			t.Errorf("%s: got status %d to %q after call %q, want 303 to %q after %q", name, w.Code, w.Header().Get("Location"), last, c.location, c.call)
@@ -580,7 +580,7 @@ func TestCheckRendersFreshResult(t *testing.T) {
 func TestRateLimitedModeChangeIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		busy := &api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests, RetryAfter: 5 * time.Second}
-		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/way": busy}}
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": busy}}
 		start := time.Now()
 		webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
 		if waited := time.Since(start); strings.Count(strings.Join(f.Calls, "\n"), "PUT ") != 2 || waited != busy.RetryAfter {
@@ -590,7 +590,7 @@ func TestRateLimitedModeChangeIsRetried(t *testing.T) {
 }
 
 func TestModeChangeRejectedAfterVerification(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/way": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict}}}
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict}}}
 	w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
 	// The language links must point to the setup page, because the form's URL does not accept GET.
 	if w.Code != http.StatusConflict || !strings.Contains(w.Body.String(), "This can no longer change") || !strings.Contains(w.Body.String(), `href="/s/secret?language=de"`) {

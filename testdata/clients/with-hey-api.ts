@@ -1,5 +1,5 @@
 // Example use of the client that Hey API generates.
-import { addDomain, addWebhook, rotateDomain } from "./hey-api";
+import { addDomain, addWebhook, rotateKey } from "./hey-api";
 import { client } from "./hey-api/client.gen";
 
 client.setConfig({ baseUrl: process.env.AUTHD_ADDR, auth: () => process.env.AUTHD_TOKEN });
@@ -12,7 +12,7 @@ async function main() {
   if (added.error) throw new Error(added.error.detail);
   for (const record of added.data.records) console.log(record.type, record.name, record.value);
 
-  const rotated = await rotateDomain({ path: { domain: added.data.id }, body: {} });
+  const rotated = await rotateKey({ path: { domain: added.data.id }, body: {} });
   if (rotated.error) throw new Error(rotated.error.detail);
   console.log("rotated", rotated.data.domain);
 }

@@ -11,5 +11,5 @@ added = client.add_domain(NewDomain(tenant="python", from_="python.example", mod
 for record in added.records:
     print(record.type_, record.name, record.value)
 
-rotated = client.rotate_domain(added.id, RotateRequest())
+rotated = client.rotate_key(added.id, RotateRequest())
 print("rotated", rotated.domain)

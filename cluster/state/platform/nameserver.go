@@ -57,7 +57,7 @@ func (cfg *Config) sortedServers() []*NameServer {
 // PutNameServer adds a name server or replaces its addresses.
 func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *apply.Rejection) {
 	if !IsNameServerLabel(c.Label) {
-		return false, apply.Invalid("server", "%s: want ns1, ns2, … ns99", apply.Quote(c.Label))
+		return false, apply.Invalid("nameserver", "%s: want ns1, ns2, … ns99", apply.Quote(c.Label))
 	}
 	addresses, r := apply.CheckAddresses("addresses", c.Addresses)
 	if r != nil {
@@ -77,7 +77,7 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 		}
 		next.domains = old.domains
 	} else if cfg.nameServersByLabel.Len() >= maxNameServers {
-		return false, apply.Invalid("server", "%d name servers already: at most %d", cfg.nameServersByLabel.Len(), maxNameServers)
+		return false, apply.Invalid("nameserver", "%d name servers already: at most %d", cfg.nameServersByLabel.Len(), maxNameServers)
 	}
 	cfg.nameServersByLabel.Set(c.Label, next)
 	undo := func() { cfg.nameServersByLabel.Delete(c.Label) }
@@ -98,16 +98,16 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 func (cfg *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool, r *apply.Rejection) {
 	s, ok := cfg.nameServersByLabel.Get(c.Label)
 	if !ok {
-		return false, apply.NotFound("server", "no name server %s", apply.Quote(c.Label))
+		return false, apply.NotFound("nameserver", "no name server %s", apply.Quote(c.Label))
 	}
 	if s.domains > 0 {
-		return false, apply.Conflict("server", "%s is in the NS records of %d domains: change its addresses instead", s.Label, s.domains)
+		return false, apply.Conflict("nameserver", "%s is in the NS records of %d domains: change its addresses instead", s.Label, s.domains)
 	}
 	if cfg.nameServersByLabel.Len() == 1 && cfg.zones.Len() > 0 {
-		return false, apply.Conflict("server", "%s is the last name server of the platform zones: add another first", s.Label)
+		return false, apply.Conflict("nameserver", "%s is the last name server of the platform zones: add another first", s.Label)
 	}
 	cfg.nameServersByLabel.Delete(c.Label)
-	if r := cfg.renderAllZones(w, "server", func() { cfg.nameServersByLabel.Set(c.Label, s) }); r != nil {
+	if r := cfg.renderAllZones(w, "nameserver", func() { cfg.nameServersByLabel.Set(c.Label, s) }); r != nil {
 		return false, r
 	}
 	emitNameServerEvent(w, "nameserver.deleted", s)

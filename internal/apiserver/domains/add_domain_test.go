@@ -30,7 +30,7 @@ func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
 	if again.ID != first.ID || again.SetupURL == "" {
 		t.Errorf("repeated request returned domain %s with link %q, want %s with a link", again.ID, again.SetupURL, first.ID)
 	}
-	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusOK {
+	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"delegated"}`); a.Code != http.StatusOK {
 		t.Errorf("switch to delegated mode = %d %s, want 200", a.Code, a.Body)
 	}
 	again = servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))

@@ -49,7 +49,7 @@ func TestInvalidDomainNameHasReasonCode(t *testing.T) {
 func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
-	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains?wait=served&reason=signup",
+	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains?wait=propagated&reason=signup",
 		`{"tenant":"acme","domain":"Send.Customer.Example.","mode":"delegated","pool":"default","labels":{"plan":"gold"}}`)
 	d := servertest.Decode[api.Domain](h, a)
 	if a.Header().Get("Location") != "/v1/domains/"+d.ID || a.Header().Get("ETag") == "" {
@@ -72,8 +72,8 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 	if k := h.GetDomainWithKeys(d).Keys[0]; !strings.HasPrefix(k.PublicKey, "v=DKIM1; k=rsa; p=") {
 		t.Errorf("key with keys=true = %+v, want an RSA public key", k)
 	}
-	if n := len(h.WaitedIndexes); n != 1 || a.Header().Get("X-Authd-Index") != fmt.Sprint(h.WaitedIndexes[0]) {
-		t.Errorf("waited for indexes %v, want only X-Authd-Index %s", h.WaitedIndexes, a.Header().Get("X-Authd-Index"))
+	if n := len(h.WaitedIndexes); n != 1 || a.Header().Get("Authd-Raft-Index") != fmt.Sprint(h.WaitedIndexes[0]) {
+		t.Errorf("waited for indexes %v, want only Authd-Raft-Index %s", h.WaitedIndexes, a.Header().Get("Authd-Raft-Index"))
 	}
 	actor := h.ProposalActors[len(h.ProposalActors)-1]
 	if actor.ID == "" || actor.ClientAddress != "192.0.2.1" || actor.Reason != "signup" {
@@ -155,7 +155,7 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 
 func TestOtherListsArePaginated(t *testing.T) {
 	h := newFixture(t)
-	for _, path := range []string{"/v1/tenants", "/v1/pools", "/v1/servers", "/v1/tokens"} {
+	for _, path := range []string{"/v1/tenants", "/v1/pools", "/v1/nameservers", "/v1/tokens"} {
 		type list struct {
 			Items []any  `json:"items"`
 			Next  string `json:"next"`
@@ -203,8 +203,8 @@ func TestPatchDomainHonorsIfMatch(t *testing.T) {
 	if patched.Pool != "both" || patched.Labels["a"] != "1" || patched.DMARCPolicy == "" || patched.HighestFromDomain != d.Domain || first.Header().Get("ETag") == etag {
 		t.Errorf("patched domain = %+v with ETag %s, want the new fields and a new ETag", patched, first.Header().Get("ETag"))
 	}
-	if a := h.patchDomain(d.ID, etag, `{"labels":{"a":"2"}}`); a.Code != http.StatusPreconditionFailed || a.Problem.Code != "stale" {
-		t.Errorf("PATCH with a stale ETag = %d %s, want 412 stale", a.Code, a.Body)
+	if a := h.patchDomain(d.ID, etag, `{"labels":{"a":"2"}}`); a.Code != http.StatusPreconditionFailed || a.Problem.Code != "precondition_failed" {
+		t.Errorf("PATCH with a stale ETag = %d %s, want 412 precondition_failed", a.Code, a.Body)
 	}
 	if a := h.patchDomain(d.ID, first.Header().Get("ETag"), `{"labels":{}}`); a.Code != http.StatusOK || len(servertest.Decode[api.Domain](h, a).Labels) != 0 {
 		t.Errorf("PATCH with the new ETag = %d %s, want 200 without labels", a.Code, a.Body)
@@ -302,15 +302,15 @@ func TestVerifyChangesNothingOnDNSFailure(t *testing.T) {
 	before := h.EncodedState()
 	h.DNS.Err = errors.New("asking for the parent of send.customer.example: no resolver answered")
 	a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
-	if a.Code != http.StatusBadGateway || a.Problem.Code != "could_not_ask" || !strings.Contains(a.Problem.Detail, "nothing was changed") {
-		t.Errorf("verify without DNS answers = %d %s, want 502 could_not_ask", a.Code, a.Body)
+	if a.Code != http.StatusBadGateway || a.Problem.Code != "upstream_dns_failure" || !strings.Contains(a.Problem.Detail, "nothing was changed") {
+		t.Errorf("verify without DNS answers = %d %s, want 502 upstream_dns_failure", a.Code, a.Body)
 	}
 	if string(before) != string(h.EncodedState()) {
 		t.Error("the failed check changed the state")
 	}
 	c := h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	if a := h.Do("POST", "/v1/domains/"+c.ID+"/verify", ""); a.Code != http.StatusBadGateway || a.Problem.Code != "could_not_ask" {
-		t.Errorf("verify in CNAME mode without DNS answers = %d %s, want 502 could_not_ask", a.Code, a.Body)
+	if a := h.Do("POST", "/v1/domains/"+c.ID+"/verify", ""); a.Code != http.StatusBadGateway || a.Problem.Code != "upstream_dns_failure" {
+		t.Errorf("verify in CNAME mode without DNS answers = %d %s, want 502 upstream_dns_failure", a.Code, a.Body)
 	}
 }
 
@@ -389,7 +389,7 @@ func TestPutAndDeleteExtraRecords(t *testing.T) {
 	if len(got) != 4 || got["@ CAA"].TTL != 300 || len(got["absolute A"].Values) != 2 || got["default._bimi TXT"].Values[0] != `"v=BIMI1; l=https://customer.example/logo.svg"` {
 		t.Errorf("records = %+v, want the 4 that were added", got)
 	}
-	served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "")
+	served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?include_generated=true", "")
 	if !strings.Contains(served.Body.String(), "default._bimi.send.customer.example.") {
 		t.Errorf("served records = %s, want them to include default._bimi", served.Body)
 	}
@@ -415,18 +415,18 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 	if again.Contact != "hostmaster@p-dns.test" {
 		t.Errorf("zone after PUT without a body = %+v, want contact hostmaster@p-dns.test", again)
 	}
-	if served := h.MustDo(http.StatusOK, "GET", base+"/records?served=true", ""); !strings.Contains(served.Body.String(), `"name":"mx1.p-dns.test."`) {
+	if served := h.MustDo(http.StatusOK, "GET", base+"/records?include_generated=true", ""); !strings.Contains(served.Body.String(), `"name":"mx1.p-dns.test."`) {
 		t.Errorf("served records = %s, want them to include mx1", served.Body)
 	}
-	if p := servertest.Decode[api.ParentDelegationCheck](h, h.MustDo(http.StatusOK, "GET", base+"/parent", "")); len(p.Expected.Records) != 4 {
+	if p := servertest.Decode[api.ParentDelegationCheck](h, h.MustDo(http.StatusOK, "GET", base+"/delegation", "")); len(p.Expected.Records) != 4 {
 		t.Errorf("parent check = %+v, want 4 required records", p)
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", base+"/records/mx1/A", "")
 	h.MustDo(http.StatusOK, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster.q-dns.test"}`)
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/zones/q-dns.test", "")
 	h.MustDo(http.StatusNotFound, "GET", "/v1/zones/q-dns.test", "")
-	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns3", `{"addresses":["203.0.113.53"]}`)
-	h.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/ns3", "")
+	h.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns3", `{"addresses":["203.0.113.53"]}`)
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/nameservers/ns3", "")
 }
 
 // Sending the result of GET back as a PATCH must not change a pool.
@@ -451,14 +451,14 @@ func TestPoolRoundTrip(t *testing.T) {
 func TestSuspendedTenantCannotSign(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	before := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "").Body.String()
+	before := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?include_generated=true", "").Body.String()
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)); !s.Suspended {
 		t.Errorf("tenant = %+v, want it suspended", s)
 	}
 	if got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); got.UsableForSigning {
 		t.Errorf("domain of a suspended tenant = %+v, want it unable to sign", got)
 	}
-	if after := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "").Body.String(); after != before {
+	if after := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?include_generated=true", "").Body.String(); after != before {
 		t.Error("suspending the tenant changed the served records")
 	}
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)); s.Suspended {

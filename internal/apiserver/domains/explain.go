@@ -39,7 +39,7 @@ const (
 
 func (h *mailExplainer) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "explain", Method: http.MethodGet, Path: "/v1/explain/{from}", Tags: []string{"Domains"},
+		OperationID: "check-mail", Method: http.MethodGet, Path: "/v1/mail-check/{from}", Tags: []string{"Domains"},
 		Summary: "Diagnose why mail from an address fails authentication",
 		Description: "Checks, in order, the signing domain, the customer's DNS, the key, the DNS answers of all nodes, the delegation, the mail " +
 			"servers or mail vendor, and the DMARC policy. Stops at the first problem, and reports the remedy and who must apply it. The " +
@@ -50,8 +50,8 @@ func (h *mailExplainer) Register(routes *request.Routes) {
 type explainInput struct {
 	From       string   `path:"from" maxLength:"1024" example:"orders@customer.example" doc:"The From address, or its domain."`
 	Tenant     string   `query:"tenant" maxLength:"63" doc:"The sending tenant. If omitted, the diagnosis is not limited to one tenant."`
-	HasMessage bool     `query:"message" doc:"Diagnose a message that has already been sent. List its signatures in keys."`
-	Keys       []string `query:"keys" maxItems:"16" example:"2611-rhrzwr._domainkey.customer.example" doc:"With message: the DNS names of the keys in the message's DKIM-Signature headers. Omit it if the message is unsigned."`
+	HasMessage bool     `query:"sent_message" doc:"Diagnose a message that has already been sent. List its signatures in signature_keys."`
+	Keys       []string `query:"signature_keys" maxItems:"16" example:"2611-rhrzwr._domainkey.customer.example" doc:"With sent_message: the DNS names of the keys in the message's DKIM-Signature headers. Omit it if the message is unsigned."`
 }
 
 // A mailTrace holds the inputs and intermediate results of the steps that diagnose mail from one

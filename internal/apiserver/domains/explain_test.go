@@ -166,7 +166,7 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
 		}, "vendor_failed", api.ResponsibleOperator, "cannot send for customer.example: a quota of the account is used up. authd-connector check"},
-		"a backup mail vendor that rejects the domain": {"customer.example?message=true", func(h *fixture) {
+		"a backup mail vendor that rejects the domain": {"customer.example?sent_message=true", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
 			h.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: h.SignerStatuses[0].Signer, FetchedAt: h.ClusterTime}}}}
@@ -207,32 +207,32 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.DNS.TXT = func(string) []string { return []string{"v=DMARC1; p=reject; adkim=s"} }
 		}, "", "", ""},
 
-		"a message without a signature":      {"customer.example?message=true", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, "authd agent check"},
-		"a message signed by another domain": {"customer.example?message=true&keys=s1._domainkey.other.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, ""},
-		"a message with an unknown key":      {"customer.example?message=true&keys=x9._domainkey.customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "x9"},
-		"a message with a key from before authd": {"customer.example?message=true&keys=mail._domainkey.customer.example", func(h *fixture) {
+		"a message without a signature":      {"customer.example?sent_message=true", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, "authd agent check"},
+		"a message signed by another domain": {"customer.example?sent_message=true&signature_keys=s1._domainkey.other.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, ""},
+		"a message with an unknown key":      {"customer.example?sent_message=true&signature_keys=x9._domainkey.customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "x9"},
+		"a message with a key from before authd": {"customer.example?sent_message=true&signature_keys=mail._domainkey.customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.serveForeignKey("mail", "v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=")
 		}, "", "", ""},
-		"a message with a revoked foreign key": {"customer.example?message=true&keys=mail._domainkey.customer.example", func(h *fixture) {
+		"a message with a revoked foreign key": {"customer.example?sent_message=true&signature_keys=mail._domainkey.customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.serveForeignKey("mail", "v=DKIM1; k=rsa; p=")
 		}, "key_unknown", api.ResponsibleMailAdmin, "receivers cannot use its record in DNS: reading key record: key record is revoked"},
-		"a message with an old key whose record the customer deleted": {"customer.example?message=true&keys=k1._domainkey.customer.example", func(h *fixture) {
+		"a message with an old key whose record the customer deleted": {"customer.example?sent_message=true&signature_keys=k1._domainkey.customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("customer.example", cname)
 			h.ConfirmStandbys(d.ID)
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 			h.SetCustomerRecords(d, "k1")
 		}, "key_record_missing", api.ResponsibleCustomer, "k1._domainkey.customer.example"},
-		"a message with a revoked key and a valid one": {"customer.example?message=true&keys=k1._domainkey.customer.example,k2._domainkey.customer.example", func(h *fixture) {
+		"a message with a revoked key and a valid one": {"customer.example?sent_message=true&signature_keys=k1._domainkey.customer.example,k2._domainkey.customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("customer.example", cname)
 			h.ConfirmStandbys(d.ID)
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/k1/revoke", `{"reason":"test"}`)
 		}, "", "", ""},
-		"a message with a key that never signed": {"customer.example?message=true&keys=k2._domainkey.customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "authd does not have this key, and DNS does not have it either"},
-		"a message signed with the active key":   {"customer.example?message=true&keys=s1._domainkey.other.example,k1._domainkey.Customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
-		"a message with a revoked key": {"customer.example?message=true&keys=k1._domainkey.customer.example", func(h *fixture) {
+		"a message with a key that never signed": {"customer.example?sent_message=true&signature_keys=k2._domainkey.customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "authd does not have this key, and DNS does not have it either"},
+		"a message signed with the active key":   {"customer.example?sent_message=true&signature_keys=s1._domainkey.other.example,k1._domainkey.Customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
+		"a message with a revoked key": {"customer.example?sent_message=true&signature_keys=k1._domainkey.customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("customer.example", cname)
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+d.Keys[0].Selector+"/revoke", `{"reason":"test","force":true}`)
 		}, "key_revoked", api.ResponsibleMailAdmin, "k1"},
@@ -267,7 +267,7 @@ func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("send.customer.example", api.ModeDelegated)
 	h.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
-	if body := h.MustDo(http.StatusOK, "GET", "/v1/explain/orders@customer.example", "").Body.String(); !strings.Contains(body, "lacks records of customer.example itself: authd check customer.example") {
+	if body := h.MustDo(http.StatusOK, "GET", "/v1/mail-check/orders@customer.example", "").Body.String(); !strings.Contains(body, "lacks records of customer.example itself: authd check customer.example") {
 		t.Errorf("explanation = %s, want it to mention the missing records of customer.example", body)
 	}
 }
@@ -276,35 +276,35 @@ func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 func TestExplainRestrictsTenants(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("customer.example", api.ModeCNAME)
-	if a := h.DoAs("tenant:globex", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "domain_not_found" {
+	if a := h.DoAs("tenant:globex", "GET", "/v1/mail-check/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "domain_not_found" {
 		t.Errorf("explain for another tenant's domain = %d %s, want domain_not_found without a mention of acme", a.Code, a.Body)
 	}
-	if a := h.DoAs("tenant:globex", "GET", "/v1/explain/customer.example?tenant=acme", ""); a.Code != http.StatusNotFound {
+	if a := h.DoAs("tenant:globex", "GET", "/v1/mail-check/customer.example?tenant=acme", ""); a.Code != http.StatusNotFound {
 		t.Errorf("explain as another tenant = %d %s, want 404", a.Code, a.Body)
 	}
 	h.PropagationErr = errors.New("waiting for node-2 (dial tcp 10.0.0.2:8311: connection refused)")
 	h.ParentZoneCheck = leader.ParentCheck{Status: "mismatch", DownReason: "a tenant must not trigger the parent check"}
-	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/customer.example", ""); strings.Contains(a.Body.String(), "10.0.0.2") || servertest.Decode[api.MailExplanation](h, a).Problem != nil {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/mail-check/customer.example", ""); strings.Contains(a.Body.String(), "10.0.0.2") || servertest.Decode[api.MailExplanation](h, a).Problem != nil {
 		t.Errorf("explain with a lagging node = %d %s, want no problem and no node address", a.Code, a.Body)
 	}
 	h.PropagationErr = nil
-	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/customer.example", ""); servertest.Decode[api.MailExplanation](h, a).Problem != nil {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/mail-check/customer.example", ""); servertest.Decode[api.MailExplanation](h, a).Problem != nil {
 		t.Errorf("explain for the tenant's own domain = %d %s, want no problem", a.Code, a.Body)
 	}
 	h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "new.example", api.ModeCNAME), "")
 	h.mustVerify("new.example")
 	h.NodeIssues = []cluster.Issue{{Code: "clock_skew", Message: "node-2 is behind by 40s"}}
-	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "clock_skew" {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/mail-check/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "clock_skew" {
 		t.Errorf("explain with a wrong clock = %d %s, want clock_skew without a node name", a.Code, a.Body)
 	}
 	acme, _ := h.State().Accounts().Tenant("acme")
 	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), 700, false, h.Now)
-	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusTooManyRequests {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/mail-check/customer.example", ""); a.Code != http.StatusTooManyRequests {
 		t.Errorf("explain over the tenant's query limit = %d %s, want 429", a.Code, a.Body)
 	}
 	h.Explain("customer.example") // staff are not rejected
 	for _, bad := range []string{"@", "a%20b", "x@", strings.Repeat("a", 300)} {
-		if a := h.Do("GET", "/v1/explain/"+bad, ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "from" {
+		if a := h.Do("GET", "/v1/mail-check/"+bad, ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "from" {
 			t.Errorf("explain for %q = %d %s, want 422 for field from", bad, a.Code, a.Body)
 		}
 	}
@@ -314,7 +314,7 @@ func TestExplainWithHostileKeyNames(t *testing.T) {
 	h := newFixture(t)
 	h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME), "")
 	h.mustVerify("customer.example")
-	const path = "/v1/explain/customer.example?message=true&keys="
+	const path = "/v1/mail-check/customer.example?sent_message=true&signature_keys="
 	for _, selector := range []string{"", ".", "*", "%00", "%ff", "%C4%B0", "%5C", strings.Repeat("a.", 4000)} {
 		if a := h.Do("GET", path+selector+"._domainkey.customer.example", ""); a.Code != http.StatusOK {
 			t.Errorf("explain with selector %.20q = %d %s, want 200", selector, a.Code, a.Body)

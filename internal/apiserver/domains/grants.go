@@ -25,7 +25,7 @@ type grantHandler struct{ now func() time.Time }
 
 func (h *grantHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "list-grants", Method: http.MethodGet, Path: "/v1/domains/{domain}/grants", Tags: []string{"Keys"},
+		OperationID: "list-send-as-grants", Method: http.MethodGet, Path: "/v1/domains/{domain}/send-as-grants", Tags: []string{"Keys"},
 		Summary: "List a domain's grants",
 		Description: "A grant is anything that can allow a sender to pass DMARC as the domain. The list covers the records that authd serves for " +
 			"the domain, and copies of its keys in the customer's DNS. Other domains under the same organizational domain have their own " +

@@ -33,7 +33,7 @@ func TestListGrants(t *testing.T) {
 		{delegated, []string{"record send.customer.example", "spf send.customer.example", "spf bounce.send.customer.example", "spf click.send.customer.example"}},
 		{cname, []string{"spf " + recordName(api.PurposeBounce), "spf " + recordName(api.PurposeTracking)}},
 	} {
-		path := "/v1/domains/" + tt.domain.ID + "/grants"
+		path := "/v1/domains/" + tt.domain.ID + "/send-as-grants"
 		grants := servertest.Decode[api.SendAsGrantList](t, h.MustDo(http.StatusOK, "GET", path, "")).Items
 		var got []string
 		for _, g := range grants {
@@ -71,7 +71,7 @@ func TestRevokeCompromisedToken(t *testing.T) {
 			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
 		}
 
-		reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/compromise", ""))
+		reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/revoke-compromised", ""))
 		if code := h.DoAs("tenant:acme", "GET", "/v1/tokens/self", "").Code; code != http.StatusUnauthorized {
 			t.Errorf("the token gets status %d, want 401", code)
 		}
@@ -93,7 +93,7 @@ func TestRevokeCompromisedToken(t *testing.T) {
 
 func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 	h := servertest.New(t)
-	compromise := func(id string) servertest.Response { return h.Do("POST", "/v1/tokens/"+id+"/compromise", "") }
+	compromise := func(id string) servertest.Response { return h.Do("POST", "/v1/tokens/"+id+"/revoke-compromised", "") }
 	if a := compromise("0000000000000000"); a.Code != http.StatusNotFound {
 		t.Errorf("unknown token: status %d, want 404", a.Code)
 	}
@@ -115,7 +115,7 @@ func TestGrantsListFormerTokens(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	signer := tokenID(t, h, "signer")
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+signer, "")
-	key := servertest.Decode[api.SendAsGrantList](t, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/grants", "")).Items[0]
+	key := servertest.Decode[api.SendAsGrantList](t, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/send-as-grants", "")).Items[0]
 	if !slices.Equal(key.FormerHolderTokenIDs, []string{signer}) || !strings.Contains(key.DescribeHolder(), "formerly token "+signer) {
 		t.Errorf("former tokens = %q (%s), want only %s", key.FormerHolderTokenIDs, key.DescribeHolder(), signer)
 	}

@@ -31,7 +31,7 @@ type importer struct {
 
 func (h *importer) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "import", Method: http.MethodPost, Path: "/v1/import", Tags: []string{"Domains"},
+		OperationID: "import-domains", Method: http.MethodPost, Path: "/v1/import", Tags: []string{"Domains"},
 		Summary: "Import domains in bulk",
 		Description: "Each item succeeds or is rejected independently. The import is idempotent: existing items are reported as `exists`, so it is " +
 			"safe to retry after a 503. It does not wait for key generation; a domain's `keys_expected_at` estimates when its first key " +

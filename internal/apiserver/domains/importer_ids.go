@@ -29,7 +29,7 @@ const maxConcurrentIDLookups = 32
 
 func (h *importer) registerRecoverDomainIDs(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "find-ids", Method: http.MethodPost, Path: "/v1/import/ids", Tags: []string{"Domains"},
+		OperationID: "recover-domain-ids", Method: http.MethodPost, Path: "/v1/import/recover-ids", Tags: []string{"Domains"},
 		Summary: "Recover domain IDs from customers' DNS",
 		Description: "Use this to rebuild a cluster that has lost its data and all backups. It changes nothing. Send a few hundred items per " +
 			"request, because authd sends only a few queries per second to each name server. Then import the items with the `id` and the " +

@@ -32,7 +32,7 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	find := func(domain, mode string) api.RecoveredDomainID {
 		t.Helper()
 		before := h.EncodedState()
-		out := servertest.Decode[api.RecoveredDomainIDList](h, h.MustDo(http.StatusOK, "POST", "/v1/import/ids", `{"items":[`+fmt.Sprintf(item, domain, mode, "")+`]}`))
+		out := servertest.Decode[api.RecoveredDomainIDList](h, h.MustDo(http.StatusOK, "POST", "/v1/import/recover-ids", `{"items":[`+fmt.Sprintf(item, domain, mode, "")+`]}`))
 		if string(h.EncodedState()) != string(before) || len(out.Results) != 1 {
 			t.Errorf("finding the ID of %s = %+v, want one result and no change to the state", domain, out)
 		}

@@ -34,7 +34,7 @@ func newImportFixture(t *testing.T) *fixture {
 
 func TestImportReportsEachItem(t *testing.T) {
 	h := newImportFixture(t)
-	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served&reason=migration", importBody(false)))
+	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=propagated&reason=migration", importBody(false)))
 	if out.NumAdded != domains.ImportBatchSize+4 || out.NumRejected != 2 || out.NumExisting != 0 || len(out.Results) != domains.ImportBatchSize+6 {
 		t.Errorf("import added %d, rejected %d and found %d existing, want %d, 2 and 0", out.NumAdded, out.NumRejected, out.NumExisting, domains.ImportBatchSize+4)
 	}
@@ -76,7 +76,7 @@ func TestImportIsIdempotent(t *testing.T) {
 	h := newImportFixture(t)
 	first := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
 	before := h.EncodedState()
-	again := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served", importBody(false)))
+	again := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=propagated", importBody(false)))
 	if len(h.WaitedIndexes) != 1 || h.WaitedIndexes[0] != h.State().Index() {
 		t.Errorf("waited for indexes %v, want only %d", h.WaitedIndexes, h.State().Index())
 	}
@@ -167,7 +167,7 @@ func TestImportKeepsTargetsAndKeys(t *testing.T) {
 			t.Fatalf("dry run %v: item was not added: %+v", dry, out.Results[0].Problem)
 		}
 	}
-	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example?keys=true", ""))
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example?include_public_keys=true", ""))
 	if d.Tenant != "initech" || d.Records[3].Value != "b1.live.p-dns.test." || d.Keys[0].PublicKey != keystest.Pair(61).Payload() {
 		t.Errorf("imported domain = %+v, want tenant initech with the given bounce target and key", d)
 	}
@@ -243,7 +243,7 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	if lists[0] != strings.ReplaceAll(want, "true", "false") || lists[1] != want || lists[2] != want {
 		t.Errorf("records to change = %q, want %q, without new values in the dry run", lists, want)
 	}
-	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example?keys=true", ""))
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example?include_public_keys=true", ""))
 	if d.Records[0].Value != "s1.u42.live.p-dns.test." || !strings.HasSuffix(d.Records[1].Value, ".p-dns.test.") {
 		t.Errorf("records = %+v, want the first target kept and the second moved to p-dns.test", d.Records)
 	}

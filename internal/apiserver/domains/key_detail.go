@@ -19,7 +19,7 @@ import (
 
 func (h *keyHandler) registerShowKey(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "show-key", Method: http.MethodGet, Path: "/v1/domains/{domain}/keys/{selector}", Tags: []string{"Keys"},
+		OperationID: "get-key", Method: http.MethodGet, Path: "/v1/domains/{domain}/keys/{selector}", Tags: []string{"Keys"},
 		Summary: "Get a DKIM key and its usage",
 		Description: "Returns the key's stage, the DNS queries for it, the signers that fetched it, and whether it is safe to revoke. Waits up to " +
 			"two seconds for every serving node. Nodes that do not respond are listed; their counts are unknown, not zero.",

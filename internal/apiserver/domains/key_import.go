@@ -21,7 +21,7 @@ const maxKeyImportAttempts = 3
 
 func (h *keyHandler) registerImportKey(routes *request.Routes) {
 	op := huma.Operation{
-		OperationID: "bring-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys", Tags: []string{"Keys"},
+		OperationID: "import-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys", Tags: []string{"Keys"},
 		Summary: "Import a private key, or publish the public key of an external signer",
 		Description: "Importing a private key requires the `admin` scope. The key replaces the current standby key, and is subject to the same " +
 			"checks and ready time as a generated key. Rotate the domain to activate it. A public key is published and monitored, but is " +

@@ -33,7 +33,7 @@ type keyHandler struct {
 func (h *keyHandler) Register(routes *request.Routes) {
 	tags := []string{"Keys"}
 	request.Register(routes, huma.Operation{
-		OperationID: "rotate-domain", Method: http.MethodPost, Path: "/v1/domains/{domain}/rotate", Tags: []string{request.TagCustomers},
+		OperationID: "rotate-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/rotate", Tags: []string{request.TagCustomers},
 		Summary: "Rotate a domain's key now, or roll back to the previous key",
 		Description: "Requires a standby key that has reached its ready time; before that, the response is 409 with `ready_at`. An emergency " +
 			"rotation is not rejected: its response lists the completed steps, the pending steps and the mail that is at risk.",

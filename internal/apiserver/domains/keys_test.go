@@ -29,7 +29,7 @@ func TestRotateWithFromSelectorIsIdempotent(t *testing.T) {
 			}
 			h.ConfirmStandbys(d.ID)
 			body := `{"from":"` + old + `","reason":"leaver","old":"retire","compromised":"key"}`
-			got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate?wait=served", body)))
+			got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate?wait=propagated", body)))
 			if got[api.KeyActive][0] != next || got[api.KeyRetired][0] != old {
 				t.Errorf("selectors by stage = %v, want %s active and %s retired", got, next, old)
 			}
@@ -105,7 +105,7 @@ func TestRevokingOnlySigningKeyRequiresForce(t *testing.T) {
 	if got[api.KeyRevoked][0] != active {
 		t.Errorf("selectors by stage = %v, want %s revoked", got, active)
 	}
-	if served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", ""); !strings.Contains(served.Body.String(), `p=\"`) {
+	if served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?include_generated=true", ""); !strings.Contains(served.Body.String(), `p=\"`) {
 		t.Errorf("served records = %s, want one with an empty p=", served.Body)
 	}
 	h.MustDo(http.StatusOK, "POST", path, `{"reason":"leaked"}`) // revoking it again is a no-op
@@ -155,8 +155,8 @@ func TestKeyGenerationTimeoutChangesNothing(t *testing.T) {
 	ctx, cancel := servertest.ExpiredContext()
 	defer cancel()
 	a := h.DoContext(ctx, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated"}`)
-	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != "no_keys" || a.Header().Get("Retry-After") == "" {
-		t.Errorf("adding a domain without available keys = %d %s, want 503 no_keys with Retry-After", a.Code, a.Body)
+	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != "keys_unavailable" || a.Header().Get("Retry-After") == "" {
+		t.Errorf("adding a domain without available keys = %d %s, want 503 keys_unavailable with Retry-After", a.Code, a.Body)
 	}
 	if string(before) != string(h.EncodedState()) {
 		t.Error("the failed request changed the state")

@@ -38,7 +38,7 @@ type overviewHandler struct {
 func (h *overviewHandler) Register(routes *request.Routes) {
 	tags := []string{"Domains"}
 	request.Register(routes, huma.Operation{
-		OperationID: "overview", Method: http.MethodGet, Path: "/v1/overview", Tags: tags,
+		OperationID: "get-overview", Method: http.MethodGet, Path: "/v1/overview", Tags: tags,
 		Summary: "Get domain counts and the domains that need attention",
 	}, request.AccessRead|request.AccessTenantOrApp, h.overview)
 	request.Register(routes, huma.Operation{

@@ -29,7 +29,7 @@ func TestOverviewListsDomainsNeedingAttention(t *testing.T) {
 			t.Errorf("overview for %s has counts %+v and %d domains needing attention, want %+v", scope, got.Domains, len(got.NeedsAttention), want)
 		}
 	}
-	list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?incomplete=true", ""))
+	list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?missing_future_key_record=true", ""))
 	if len(list.Items) != 2 {
 		t.Errorf("listed %d incomplete domains, want 2", len(list.Items))
 	}
@@ -104,7 +104,7 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 	for _, scope := range []string{"admin", "tenant:acme"} {
 		forward := servertest.Decode[api.AuditPage](h, h.DoAs(scope, "GET", "/v1/audit?limit=1000", ""))
 		var backward []uint64
-		query := "?latest=true&limit=2"
+		query := "?newest_first=true&limit=2"
 		for {
 			page := servertest.Decode[api.AuditPage](h, h.DoAs(scope, "GET", "/v1/audit"+query, ""))
 			for _, e := range page.Items {
@@ -113,7 +113,7 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 			if page.NextCursor == nil {
 				break
 			}
-			query = fmt.Sprintf("?latest=true&limit=2&before=%d", *page.NextCursor)
+			query = fmt.Sprintf("?newest_first=true&limit=2&before=%d", *page.NextCursor)
 		}
 		if len(backward) != len(forward.Items) || len(backward) == 0 {
 			t.Fatalf("%s: listed %d events backward and %d forward, want the same nonzero number", scope, len(backward), len(forward.Items))
@@ -124,7 +124,7 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 			}
 		}
 	}
-	if got := h.Do("GET", "/v1/audit?latest=true&after=3", "").Code; got != http.StatusUnprocessableEntity {
+	if got := h.Do("GET", "/v1/audit?newest_first=true&after=3", "").Code; got != http.StatusUnprocessableEntity {
 		t.Errorf("GET /v1/audit with both after and latest = %d, want 422", got)
 	}
 }
@@ -143,7 +143,7 @@ func TestAuditLogFiltersByTypeAndActor(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.initech.example")
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`)
 	admin := servertest.Decode[api.Token](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
-	for _, order := range []string{"", "&latest=true"} {
+	for _, order := range []string{"", "&newest_first=true"} {
 		for query, matches := range map[string]func(api.Event) bool{
 			"type=domain.*":                   func(e api.Event) bool { return strings.HasPrefix(e.Type, "domain.") },
 			"type=domain.updated":             func(e api.Event) bool { return e.Type == "domain.updated" },

@@ -62,7 +62,7 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	if r := required[1]; r.Type != "CNAME" || r.AdviceData == nil || r.AdviceData.MessageArgs["type"] != "CNAME" || r.AdviceData.MessageArgs["value"]+"." != next.Value || v.Domain.SetupDone {
 		t.Errorf("next record = %+v with SetupDone = %t, want advice to add a CNAME to %s, and false", r, v.Domain.SetupDone, next.Value)
 	}
-	steps := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet", "")).Text
+	steps := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/record-snippet", "")).Text
 	page := h.RequestSetup(h.AddSetupLink(d.Domain)).Body.String()
 	for name, text := range map[string]string{"the steps": steps, "the page's data": page} {
 		if !strings.Contains(text, strings.TrimSuffix(next.Value, ".")) {

@@ -63,7 +63,7 @@ func TestDelegationAdviceWarnsAboutConflicts(t *testing.T) {
 		c.dns(h.DNS)
 		d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 		for _, format := range api.SnippetFormats {
-			text := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format="+format, "")).Text
+			text := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/record-snippet?format="+format, "")).Text
 			warns := strings.Contains(text, "would disable") || strings.Contains(text, "stop working")
 			if !strings.Contains(text, c.snippet) || warns != (c.snippet != "") {
 				t.Errorf("%s: %s snippet =\n%s\nwant the warning %q", name, format, text, c.snippet)

@@ -30,7 +30,7 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.DeletionRequestedAt != nil {
 		t.Error("the domain was scheduled for deletion although the request was rejected")
 	}
-	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?removes=2", ""))
+	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?confirm_count=2", ""))
 	if deleted.RemovedBy != self || !h.HasMetric("authd_api_domains_deleted_total 1") {
 		t.Errorf("RemovedBy = %q, want %q and a metric of 1", deleted.RemovedBy, self)
 	}

@@ -39,7 +39,7 @@ func TestRepliesNeverGoToVendorBounceHost(t *testing.T) {
 			if got != c.replies {
 				t.Errorf("apex MX = %q, want %q", got, c.replies)
 			}
-			explanation := h.MustDo(http.StatusOK, "GET", "/v1/explain/anna@send.customer.example", "").Body.String()
+			explanation := h.MustDo(http.StatusOK, "GET", "/v1/mail-check/anna@send.customer.example", "").Body.String()
 			if strings.Contains(explanation, "--reply-host") != (c.replies == "") {
 				t.Errorf("explanation = %s, want a mention of --reply-host only if there is no reply host", explanation)
 			}

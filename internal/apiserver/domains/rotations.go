@@ -47,7 +47,7 @@ type bulkRotationHandler struct {
 func (h *bulkRotationHandler) Register(routes *request.Routes) {
 	tags := []string{"Keys"}
 	request.Register(routes, huma.Operation{
-		OperationID: "add-rotation", Method: http.MethodPost, Path: "/v1/rotations", Tags: tags, DefaultStatus: http.StatusAccepted,
+		OperationID: "start-rotation", Method: http.MethodPost, Path: "/v1/rotations", Tags: tags, DefaultStatus: http.StatusAccepted,
 		Summary: "Start a bulk rotation",
 		Description: "Rotates the keys of many domains. The rotation starts immediately and continues across leader changes. A planned rotation " +
 			"switches each domain once its standby key has been published for `activation_margin` and a DNS check has found the key's record " +
@@ -59,7 +59,7 @@ func (h *bulkRotationHandler) Register(routes *request.Routes) {
 		Summary: "List recent bulk rotations, newest first",
 	}, request.AccessRead|request.AccessTenantOrApp, h.listRotations)
 	request.Register(routes, huma.Operation{
-		OperationID: "show-rotation", Method: http.MethodGet, Path: "/v1/rotations/{id}", Tags: tags,
+		OperationID: "get-rotation", Method: http.MethodGet, Path: "/v1/rotations/{id}", Tags: tags,
 		Summary: "Get the progress of a bulk rotation",
 	}, request.AccessRead|request.AccessTenantOrApp, h.showRotation)
 	request.Register(routes, huma.Operation{
@@ -67,11 +67,11 @@ func (h *bulkRotationHandler) Register(routes *request.Routes) {
 		Summary: "List the outcome for each domain of a bulk rotation, sorted by ID",
 	}, request.AccessRead|request.AccessTenantOrApp, h.listOutcomes)
 	request.Register(routes, huma.Operation{
-		OperationID: "change-rotation", Method: http.MethodPatch, Path: "/v1/rotations/{id}", Tags: tags,
+		OperationID: "update-rotation", Method: http.MethodPatch, Path: "/v1/rotations/{id}", Tags: tags,
 		Summary: "Pause, resume, cancel or roll back a bulk rotation",
 	}, request.AccessTenantOrApp, h.changeRotation)
 	request.Register(routes, huma.Operation{
-		OperationID: "revoke-compromised-token", Method: http.MethodPost, Path: "/v1/tokens/{id}/compromise", Tags: []string{"Operating"}, DefaultStatus: http.StatusAccepted,
+		OperationID: "revoke-compromised-token", Method: http.MethodPost, Path: "/v1/tokens/{id}/revoke-compromised", Tags: []string{"Operations"}, DefaultStatus: http.StatusAccepted,
 		Summary: "Revoke a compromised token and everything that it had access to",
 		Description: "Starts an emergency rotation of every key that the token could use, and removes every record and external key that it could " +
 			"publish, regardless of who added them. For an `admin` token, records and external keys are kept for you to review. The token " +

@@ -39,8 +39,8 @@ func TestTenantChangesAreRateLimited(t *testing.T) {
 	}
 	before, numIDs := h.EncodedState(), h.NumGeneratedIDs
 	a := h.DoAs("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer2.example","mode":"cname"}`)
-	if a.Code != http.StatusTooManyRequests || a.Problem.Code != "too_many" || !strings.Contains(a.Problem.Detail, `"acme"`) || !strings.Contains(a.Problem.Detail, "this attempt changed nothing") {
-		t.Errorf("change over the limit = %d %s, want 429 too_many naming the tenant", a.Code, a.Body)
+	if a.Code != http.StatusTooManyRequests || a.Problem.Code != "rate_limited" || !strings.Contains(a.Problem.Detail, `"acme"`) || !strings.Contains(a.Problem.Detail, "this attempt changed nothing") {
+		t.Errorf("change over the limit = %d %s, want 429 rate_limited naming the tenant", a.Code, a.Body)
 	}
 	if h.NumGeneratedIDs != numIDs || !bytes.Equal(before, h.EncodedState()) {
 		t.Error("the rejected request generated an ID or changed the state")

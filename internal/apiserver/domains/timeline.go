@@ -21,7 +21,7 @@ type timelineHandler struct {
 
 func (h *timelineHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "domain-timeline", Method: http.MethodGet, Path: "/v1/domains/{domain}/timeline", Tags: []string{"Keys"},
+		OperationID: "get-domain-timeline", Method: http.MethodGet, Path: "/v1/domains/{domain}/timeline", Tags: []string{"Keys"},
 		Summary: "Get the past and upcoming events of a domain and its keys",
 	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainTimeline }, error) {
 		req := request.FromContext(ctx)

@@ -18,7 +18,7 @@ type certPermissionHandler struct{ now func() time.Time }
 
 func (h *certPermissionHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "may-get-certificate", Method: http.MethodGet, Path: "/v1/tls/ask", Tags: []string{"Platform"}, DefaultStatus: http.StatusOK,
+		OperationID: "check-certificate-allowed", Method: http.MethodGet, Path: "/v1/tls/certificate-allowed", Tags: []string{"Platform"}, DefaultStatus: http.StatusOK,
 		Summary: "Check whether a TLS certificate may be issued for a name",
 		Description: "Returns 200 if the name is the tracking host of a verified domain and its record was found in the customer's DNS, and 403 " +
 			"otherwise. At most 50 new names per week are allowed under one registered domain, so that one customer cannot exhaust your " +

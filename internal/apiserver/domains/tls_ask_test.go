@@ -29,14 +29,14 @@ func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 		"a b\x00":                          http.StatusForbidden,
 		strings.Repeat("a.", 300) + "test": http.StatusForbidden,
 	} {
-		a := h.DoAs("tls_proxy", "GET", "/v1/tls/ask?domain="+url.QueryEscape(domain), "")
+		a := h.DoAs("tls_proxy", "GET", "/v1/tls/certificate-allowed?domain="+url.QueryEscape(domain), "")
 		if a.Code != want || want != http.StatusOK && a.Problem.Field != "domain" {
-			t.Errorf("GET /v1/tls/ask for %q = %d %s, want %d", domain, a.Code, a.Body, want)
+			t.Errorf("GET /v1/tls/certificate-allowed for %q = %d %s, want %d", domain, a.Code, a.Body, want)
 		}
 	}
 	for _, query := range []string{"", "?domain=", "?host=links.customer.example", "?domain=" + strings.Repeat("a", 2000)} {
-		if a := h.DoAs("tls_proxy", "GET", "/v1/tls/ask"+query, ""); a.Code/100 != 4 {
-			t.Errorf("GET /v1/tls/ask%.40s = %d %s, want 4xx", query, a.Code, a.Body)
+		if a := h.DoAs("tls_proxy", "GET", "/v1/tls/certificate-allowed"+query, ""); a.Code/100 != 4 {
+			t.Errorf("GET /v1/tls/certificate-allowed%.40s = %d %s, want 4xx", query, a.Code, a.Body)
 		}
 	}
 }
@@ -47,7 +47,7 @@ func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	ask := func(domain string) servertest.Response {
-		return h.DoAs("tls_proxy", "GET", "/v1/tls/ask?domain="+domain, "")
+		return h.DoAs("tls_proxy", "GET", "/v1/tls/certificate-allowed?domain="+domain, "")
 	}
 	claim := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ObserveRecords(claim, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusFound)

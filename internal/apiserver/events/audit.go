@@ -22,7 +22,7 @@ type auditHandler struct{ *request.ScanLimiter }
 
 func (h *auditHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "list-audit", Method: http.MethodGet, Path: "/v1/audit", Tags: []string{"Operating"},
+		OperationID: "list-audit-events", Method: http.MethodGet, Path: "/v1/audit", Tags: []string{"Operations"},
 		Summary: "List audit log events, oldest first",
 		Description: "Each change is recorded as an event: `type` identifies the change, and `data` holds the resulting values. Each event carries " +
 			"a SHA-256 hash of the previous event and itself, which `authd audit verify` checks. The cluster retains the last 100,000 " +
@@ -30,7 +30,7 @@ func (h *auditHandler) Register(routes *request.Routes) {
 			"Returns 410 if `after` is older than the retained events.",
 	}, request.AccessOwnTenant|request.AccessSupport, h.listAudit)
 	request.Register(routes, huma.Operation{
-		OperationID: "list-reads", Method: http.MethodGet, Path: "/v1/audit/reads", Tags: []string{"Operating"},
+		OperationID: "list-reads", Method: http.MethodGet, Path: "/v1/audit/reads", Tags: []string{"Operations"},
 		Summary: "Get the latest checkpoint of each node's key access log",
 		Description: "Before a node first delivers a key to a token, it records the access in a local log, in the `reads` subdirectory of its data " +
 			"directory. This operation returns where each log ended at most a minute ago. `authd audit verify --node ID` verifies the " +
@@ -65,15 +65,15 @@ type auditQuery struct {
 	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Return only events after this event number. Defaults to the oldest retained event."`
 	Limit int   `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of events to return."`
 
-	Latest bool  `query:"latest" doc:"Return the newest events first."`
-	Before int64 `query:"before" minimum:"1" doc:"With latest: return only events before this event number. Defaults to starting at the newest event."`
+	Latest bool  `query:"newest_first" doc:"Return the newest events first."`
+	Before int64 `query:"before" minimum:"1" doc:"With newest_first: return only events before this event number. Defaults to starting at the newest event."`
 
 	Type  string `query:"type" maxLength:"64" example:"key.*" doc:"Return only events of this type. A trailing .* matches all types with that prefix."`
 	Actor string `query:"actor" maxLength:"64" example:"4be0643f1d98573b" doc:"Return only changes made with the access token that has this ID. Use local for changes made by root on a node."`
 
 	Domain               string `query:"domain" maxLength:"1024" example:"customer.example" doc:"Return only events of this domain, even if it has been removed. Accepts its name, its ID, or the name that the customer entered."`
 	candidateDomainNames []string
-	ManualOnly           bool `query:"people" doc:"Return only requested changes, excluding those that authd made automatically."`
+	ManualOnly           bool `query:"manual" doc:"Return only requested changes, excluding those that authd made automatically."`
 
 	Since time.Time `query:"since" doc:"Return only events at or after this time."`
 	Until time.Time `query:"until" doc:"Return only events before this time."`

@@ -63,7 +63,7 @@ func (h *streamHandler) release(caller request.Identity) {
 
 func (h *streamHandler) Register(routes *request.Routes) {
 	op := huma.Operation{
-		OperationID: "stream-events", Method: http.MethodGet, Path: "/v1/events", Tags: []string{"Operating"},
+		OperationID: "stream-events", Method: http.MethodGet, Path: "/v1/events", Tags: []string{"Operations"},
 		Summary: "Stream events (server-sent events)",
 		Description: "Returns a `text/event-stream`. Each message's `data` is an event in the format of `GET /v1/audit`, and its `id` is the event " +
 			"number. To resume without gaps, send the last ID that you received in `Last-Event-ID` or `after`. Without either, the stream " +

@@ -91,8 +91,8 @@ func (h *webhookHandler) Register(routes *request.Routes) {
 			"A tenant's token creates webhooks for that tenant's events, and an `app` token for events about customers.")
 	addOp.DefaultStatus = http.StatusCreated
 	request.Register(routes, addOp, request.AccessTenantOrApp, h.addWebhook)
-	request.Register(routes, webhookOp("GET", "/{id}", "show-webhook", "Get a webhook and its recent delivery attempts", ""), request.AccessTenantOrApp, h.showWebhook)
-	request.Register(routes, customerOp("DELETE", "/{id}", "drop-webhook", "Delete a webhook", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
+	request.Register(routes, webhookOp("GET", "/{id}", "get-webhook", "Get a webhook and its recent delivery attempts", ""), request.AccessTenantOrApp, h.showWebhook)
+	request.Register(routes, customerOp("DELETE", "/{id}", "delete-webhook", "Delete a webhook", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
 		return nil, h.changeWebhook(ctx, in, func(*accounts.Webhook) state.Command { return accounts.RemoveWebhook{ID: in.ID} })
 	})
 	request.Register(routes, webhookOp("GET", "/{id}/secret", "show-webhook-secret", "Get a webhook's signing secret", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookPath) (*webhookSecretResponse, error) {

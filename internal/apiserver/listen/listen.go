@@ -48,7 +48,7 @@ const (
 )
 
 // DefaultLimits returns the limits that are used in production. The write timeout is long enough
-// for a slow proposal followed by ?wait=served.
+// for a slow proposal followed by ?wait=propagated.
 func DefaultLimits() Limits {
 	return Limits{
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 15 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 60 * time.Second,

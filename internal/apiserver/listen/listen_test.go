@@ -205,11 +205,11 @@ func TestAPIOverTLS(t *testing.T) {
 	if r := do("POST", "/v1/tenants", oversized); r.StatusCode != http.StatusRequestEntityTooLarge || r.Header.Get("Content-Type") != "application/problem+json" {
 		t.Errorf("POST with an oversized body = %s, want 413 with a problem document", r.Status)
 	}
-	saved, err := io.ReadAll(do("GET", "/v1/cluster/snapshot", nil).Body)
+	saved, err := io.ReadAll(do("GET", "/v1/cluster/backup", nil).Body)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := do("POST", "/v1/cluster/snapshot", bytes.NewReader(saved)); r.StatusCode != http.StatusOK {
+	if r := do("POST", "/v1/cluster/restore", bytes.NewReader(saved)); r.StatusCode != http.StatusOK {
 		t.Errorf("restore snapshot = %s, want 200", r.Status)
 	}
 }
@@ -221,7 +221,7 @@ func TestLargeInvalidUploadGetsErrorResponse(t *testing.T) {
 	_, addr := servertest.StartServer(t, listen.Config{Handler: env.Handler})
 	c := servertest.Dial(t, addr)
 	const size = 16 << 20
-	fmt.Fprintf(c, "POST /v1/cluster/snapshot HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", env.TokensByScope["admin"], size)
+	fmt.Fprintf(c, "POST /v1/cluster/restore HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", env.TokensByScope["admin"], size)
 	if _, err := io.CopyN(c, servertest.InfiniteSpaceReader{}, size); err != nil {
 		t.Errorf("send body: %v, want the server to read all of it", err)
 	}

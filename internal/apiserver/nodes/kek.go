@@ -14,7 +14,7 @@ import (
 )
 
 func (h *API) registerKEK(routes *request.Routes) {
-	tags := []string{"Operating"}
+	tags := []string{"Operations"}
 	request.Register(routes, huma.Operation{
 		OperationID: "show-kek", Method: http.MethodGet, Path: "/v1/cluster/kek", Tags: tags,
 		Summary:     "List the versions of the key-encryption key",

@@ -24,9 +24,9 @@ type MarkDownRequest struct {
 
 func (h *API) registerMarkDown(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "change-node", Method: http.MethodPatch, Path: "/v1/cluster/nodes/{id}", Tags: []string{"Operating"},
+		OperationID: "update-node", Method: http.MethodPatch, Path: "/v1/cluster/nodes/{id}", Tags: []string{"Operations"},
 		Summary: "Mark a node as down, or clear the mark",
-		Description: "Every serving node must serve a change before a key can be activated, and before a write with `wait=served` is confirmed. A " +
+		Description: "Every serving node must serve a change before a key can be activated, and before a write with `wait=propagated` is confirmed. A " +
 			"stopped node would block both indefinitely, so nodes that are marked down are skipped. authd does not mark nodes " +
 			"automatically, because only an operator can know that a node receives no more queries. The node remains a member of the " +
 			"cluster, and its `/ready` returns 503.",

@@ -76,9 +76,9 @@ func (h *API) Register(routes *request.Routes) {
 	h.registerSnapshots(routes)
 	h.registerStorageVersion(routes)
 	h.registerKEK(routes)
-	tags := []string{"Operating"}
+	tags := []string{"Operations"}
 	request.Register(routes, huma.Operation{
-		OperationID: "show-cluster", Method: http.MethodGet, Path: "/v1/cluster", Tags: tags,
+		OperationID: "get-cluster", Method: http.MethodGet, Path: "/v1/cluster", Tags: tags,
 		Summary: "Get the cluster's nodes, its leader and each node's replication progress",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*clusterResponse, error) { return h.viewCluster(ctx), nil })
 	request.Register(routes, huma.Operation{
@@ -91,17 +91,17 @@ func (h *API) Register(routes *request.Routes) {
 			"the token. Nodes are promoted to voters in pairs, once they have caught up.",
 	}, request.AccessAdmin, h.inviteNode)
 	request.Register(routes, huma.Operation{
-		OperationID: "set-authority", Method: http.MethodPut, Path: "/v1/cluster/authority", Tags: tags, DefaultStatus: http.StatusNoContent,
+		OperationID: "update-cluster-ca", Method: http.MethodPut, Path: "/v1/cluster/ca", Tags: tags, DefaultStatus: http.StatusNoContent,
 		Summary:     "Set the CA that issues node certificates",
 		Description: "Every node must already trust the CA (`peer.ca_file`), because all nodes renew their certificates immediately.",
 	}, request.AccessAdmin, h.setCA)
 	request.Register(routes, huma.Operation{
-		OperationID: "remove-node", Method: http.MethodDelete, Path: "/v1/cluster/nodes/{id}", Tags: tags,
+		OperationID: "delete-node", Method: http.MethodDelete, Path: "/v1/cluster/nodes/{id}", Tags: tags,
 		Summary:     "Remove a node from the cluster",
 		Description: "First make sure that the node is stopped, or that its address has been absent from all address lists for longer than their TTL.",
 	}, request.AccessAdmin, h.removeNode)
 	request.Register(routes, huma.Operation{
-		OperationID: "transfer-leader", Method: http.MethodPost, Path: "/v1/cluster/leader", Tags: tags, Summary: "Transfer leadership to another voter",
+		OperationID: "transfer-leadership", Method: http.MethodPost, Path: "/v1/cluster/leader", Tags: tags, Summary: "Transfer leadership to another voter",
 	}, request.AccessAdmin, func(ctx context.Context, in *struct{ Body *api.LeadershipTransfer }) (*clusterResponse, error) {
 		var body api.LeadershipTransfer
 		if in.Body != nil {
@@ -114,7 +114,7 @@ func (h *API) Register(routes *request.Routes) {
 		return h.viewCluster(ctx), nil
 	})
 	request.Register(routes, huma.Operation{
-		OperationID: "check-state", Method: http.MethodPost, Path: "/v1/cluster/check", Tags: tags,
+		OperationID: "check-consistency", Method: http.MethodPost, Path: "/v1/cluster/consistency-check", Tags: tags,
 		Summary: "Compare the state of all nodes now",
 		Description: "This check also runs automatically every hour. A node whose state differs from that of a majority of the voters fences " +
 			"itself. If nodes differ and there is no majority, no node is fenced, but writes stop.",

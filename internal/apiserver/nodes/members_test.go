@@ -83,13 +83,13 @@ func TestInvitationValidatesAPIHosts(t *testing.T) {
 func TestSnapshotSavesAndRestores(t *testing.T) {
 	env := servertest.New(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	saved := env.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
+	saved := env.MustDo(http.StatusOK, "GET", "/v1/cluster/backup", "")
 	if saved.Header().Get("Content-Type") != "application/octet-stream" || saved.Body.Len() == 0 {
 		t.Fatalf("snapshot response has header %v, want application/octet-stream and a nonempty body", saved.Header())
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test", "")
 	env.IsFollower = true // a follower must accept the request too
-	env.MustDo(http.StatusOK, "POST", "/v1/cluster/snapshot", saved.Body.String())
+	env.MustDo(http.StatusOK, "POST", "/v1/cluster/restore", saved.Body.String())
 	// The state must equal the saved one, plus an audit event for the restore.
 	want, err := state.ReadUntrustedSnapshot(saved.Body)
 	if err != nil {
@@ -135,7 +135,7 @@ func TestFailedSnapshotAbortsResponse(t *testing.T) {
 			t.Error("handler did not panic with http.ErrAbortHandler")
 		}
 	}()
-	env.Do("GET", "/v1/cluster/snapshot", "")
+	env.Do("GET", "/v1/cluster/backup", "")
 	t.Error("response ended normally, want it aborted")
 }
 

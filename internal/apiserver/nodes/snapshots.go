@@ -46,10 +46,10 @@ type snapshotSavedRequest struct {
 }
 
 func (h *API) registerSnapshots(routes *request.Routes) {
-	tags := []string{"Operating"}
+	tags := []string{"Operations"}
 	binary := map[string]*huma.MediaType{"application/octet-stream": {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
 	routes.RegisterRaw(huma.Operation{
-		OperationID: "save-snapshot", Method: http.MethodGet, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: api.MaxBodySize,
+		OperationID: "get-backup", Method: http.MethodGet, Path: "/v1/cluster/backup", Tags: tags, MaxBodyBytes: api.MaxBodySize,
 		Summary: "Download a snapshot of the cluster's state",
 		Description: "Private keys in the snapshot are encrypted, so a restore also requires the key-encryption key. The snapshot ends with a seal, " +
 			"which proves during a restore that the cluster created it. A truncated download is unusable, and fails its checksum.",
@@ -58,9 +58,9 @@ func (h *API) registerSnapshots(routes *request.Routes) {
 		}}},
 	}, request.AccessBackup, h.saveSnapshot)
 	request.Register(routes, huma.Operation{
-		OperationID: "snapshot-saved", Method: http.MethodPost, Path: "/v1/cluster/snapshot/saved", Tags: tags,
+		OperationID: "confirm-backup", Method: http.MethodPost, Path: "/v1/cluster/backup/confirm", Tags: tags,
 		Summary: "Confirm that a snapshot is complete and safely stored",
-		Description: "`GET /v1/wrong` reports an issue if the last confirmed snapshot is old, or requires a key-encryption key that has been " +
+		Description: "`GET /v1/issues` reports an issue if the last confirmed snapshot is old, or requires a key-encryption key that has been " +
 			"replaced. `authd backup save` calls this operation automatically.",
 	}, request.AccessBackup, func(_ context.Context, in *snapshotSavedRequest) (*struct{}, error) {
 		if h.BackupHistory == nil {
@@ -69,7 +69,7 @@ func (h *API) registerSnapshots(routes *request.Routes) {
 		return nil, h.BackupHistory.RecordBackup(h.Now(), in.KEKVersion)
 	})
 	routes.RegisterRaw(huma.Operation{
-		OperationID: "restore-snapshot", Method: http.MethodPost, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: maxSnapshotSize,
+		OperationID: "restore-backup", Method: http.MethodPost, Path: "/v1/cluster/restore", Tags: tags, MaxBodyBytes: maxSnapshotSize,
 		Summary: "Restore the cluster's state from a snapshot",
 		Description: "Replaces the entire state, with the same outcome on all nodes. The snapshot is rejected if this node cannot decrypt its " +
 			"private keys, so install its key-encryption key on every node first. Writes are accepted during the restore, but those " +

@@ -20,11 +20,11 @@ func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
 	env := servertest.New(t)
 	history := &fakeBackupHistory{}
 	env.Configure(func(c *apiserver.Config) { c.BackupHistory = history })
-	env.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
+	env.MustDo(http.StatusOK, "GET", "/v1/cluster/backup", "")
 	if !history.savedAt.IsZero() {
 		t.Errorf("backup time before confirmation = %s, want zero", history.savedAt)
 	}
-	if resp := env.DoAs("backup", "POST", "/v1/cluster/snapshot/saved", ""); resp.Code != http.StatusNoContent || !history.savedAt.Equal(env.Now) {
+	if resp := env.DoAs("backup", "POST", "/v1/cluster/backup/confirm", ""); resp.Code != http.StatusNoContent || !history.savedAt.Equal(env.Now) {
 		t.Errorf("confirm backup = %d %s with backup time %s, want 204 and the current time", resp.Code, resp.Body, history.savedAt)
 	}
 }
@@ -61,7 +61,7 @@ func TestBackupRecordsKEKVersionOfDownload(t *testing.T) {
 			t.Errorf("RecordSnapshotSaved(backup %d) = %v and recorded KEK version %d, want nil and %d", i+1, err, history.kekVersion, want)
 		}
 	}
-	env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/snapshot/saved", "")
+	env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/backup/confirm", "")
 	if history.kekVersion != 0 {
 		t.Errorf("KEK version after a confirmation without one = %d, want 0", history.kekVersion)
 	}
@@ -70,7 +70,7 @@ func TestBackupRecordsKEKVersionOfDownload(t *testing.T) {
 func TestSnapshotKEKVersionBeforeFirstRotation(t *testing.T) {
 	env := servertest.New(t)
 	env.AddDelegatedDomain("acme", "send.a.example")
-	resp := env.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
+	resp := env.MustDo(http.StatusOK, "GET", "/v1/cluster/backup", "")
 	if got := resp.Header().Get(api.KEKVersionHeader); got != "1" {
 		t.Errorf("%s = %q, want 1", api.KEKVersionHeader, got)
 	}
@@ -93,7 +93,7 @@ func TestRestoreReportsFailedLeadershipTransfer(t *testing.T) {
 	env := servertest.New(t)
 	env.Configure(func(c *apiserver.Config) { c.Members = failingTransfer{env.Replica} })
 	env.IsFollower = true
-	resp := env.Do("POST", "/v1/cluster/snapshot", string(env.EncodedState()))
+	resp := env.Do("POST", "/v1/cluster/restore", string(env.EncodedState()))
 	if resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != api.CodeNoLeader {
 		t.Errorf("restore = %d %s, want 503 with code %s", resp.Code, resp.Body, api.CodeNoLeader)
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 func (h *API) registerStorageVersion(routes *request.Routes) {
-	tags := []string{"Operating"}
+	tags := []string{"Operations"}
 	request.Register(routes, huma.Operation{
 		OperationID: "show-storage-version", Method: http.MethodGet, Path: "/v1/cluster/storage-version", Tags: tags,
 		Summary:     "Get the storage version",

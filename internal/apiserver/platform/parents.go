@@ -22,10 +22,10 @@ const parentZoneCheckTimeout = 20 * time.Second
 
 func (h *zoneHandler) registerParentZoneRoutes(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "check-zone-parent", Method: http.MethodGet, Path: "/v1/zones/{zone}/parent", Tags: []string{"Platform"},
+		OperationID: "check-zone-delegation", Method: http.MethodGet, Path: "/v1/zones/{zone}/delegation", Tags: []string{"Platform"},
 		Summary: "Compare a platform zone with the delegation in its parent zone",
 		Description: "Queries the parent zone's name servers during the request, which takes up to 20 seconds if they are unresponsive. The leader " +
-			"also runs this check every few minutes, and reports differences in `GET /v1/wrong`.",
+			"also runs this check every few minutes, and reports differences in `GET /v1/issues`.",
 	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentDelegationCheck }, error) {
 		st := request.FromContext(ctx).State
 		p, err := findZone(st, in.Zone)

@@ -26,7 +26,7 @@ func TestCheckZoneParent(t *testing.T) {
 		},
 		Differences: []leader.ParentDifference{{Kind: "wrong_glue", Name: ns1, Message: "old", Remedy: "change it"}},
 	}
-	c := servertest.Decode[api.ParentDelegationCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
+	c := servertest.Decode[api.ParentDelegationCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/delegation", ""))
 	if c.Zone != "p-dns.test" || c.ParentZone != "test" || c.Status != "mismatch" || len(c.Expected.Records) < 2 || len(c.ParentServers) != 2 || c.ParentServers[1].Error == "" {
 		t.Errorf("parent check = %+v, want p-dns.test differing from test, with expected records and two servers, the second unknown", c)
 	}
@@ -46,13 +46,13 @@ func TestCheckZoneParent(t *testing.T) {
 	if writeDeadline := time.Now().Add(listen.DefaultLimits().WriteTimeout); env.ParentCheckDeadline.IsZero() || !env.ParentCheckDeadline.Before(writeDeadline) {
 		t.Errorf("check deadline = %v, want one before the write deadline %v", env.ParentCheckDeadline, writeDeadline)
 	}
-	env.MustDo(http.StatusNotFound, "GET", "/v1/zones/other.test/parent", "")
+	env.MustDo(http.StatusNotFound, "GET", "/v1/zones/other.test/delegation", "")
 }
 
 func TestExpectedGlueHasOneRRsetPerNameAndType(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["198.51.100.53","198.51.100.54"]}`)
-	c := servertest.Decode[api.ParentDelegationCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
+	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns2", `{"addresses":["198.51.100.53","198.51.100.54"]}`)
+	c := servertest.Decode[api.ParentDelegationCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/delegation", ""))
 	var got [][]string
 	for _, set := range c.Expected.Records {
 		if set.Name == "ns2.p-dns.test." {

@@ -51,7 +51,7 @@ func (h *poolHandler) Register(routes *request.Routes) {
 		return &out, err
 	})
 	request.Register(routes, huma.Operation{
-		OperationID: "show-pool", Method: http.MethodGet, Path: "/v1/pools/{pool}", Tags: tags, Summary: "Get a pool",
+		OperationID: "get-pool", Method: http.MethodGet, Path: "/v1/pools/{pool}", Tags: tags, Summary: "Get a pool",
 	}, request.AccessRead, func(ctx context.Context, in *PoolPath) (*poolReply, error) {
 		st := request.FromContext(ctx).State
 		if p, ok := st.PlatformConfig().Pool(in.Pool); ok && len(p.Tenants) > 0 && !request.FromContext(ctx).IsUndoLookup {
@@ -65,13 +65,13 @@ func (h *poolHandler) Register(routes *request.Routes) {
 		return newPoolReply(st, in.Pool)
 	})
 	request.Register(routes, huma.Operation{
-		OperationID: "patch-pool", Method: http.MethodPatch, Path: "/v1/pools/{pool}", Tags: tags,
+		OperationID: "update-pool", Method: http.MethodPatch, Path: "/v1/pools/{pool}", Tags: tags,
 		Summary: "Create or update a pool",
 		Description: "Changes apply to all domains in the pool at once. Omitted fields, including those within `click`, `dkim` and `names`, keep " +
 			"their values, or take their defaults in a new pool. Lists and labels are replaced as a whole.",
 	}, request.AccessAdmin|request.SupportsPreconditions, h.patchPool)
 	request.Register(routes, huma.Operation{
-		OperationID: "drop-pool", Method: http.MethodDelete, Path: "/v1/pools/{pool}", Tags: tags,
+		OperationID: "delete-pool", Method: http.MethodDelete, Path: "/v1/pools/{pool}", Tags: tags,
 		Summary: "Delete a pool that no domain uses",
 	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		PoolPath

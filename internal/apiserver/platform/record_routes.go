@@ -68,7 +68,7 @@ const recordPatchDescription = "Adds and removes values atomically and keeps all
 // sees their fields when they are embedded.
 type (
 	ListRecordsParams struct {
-		Served bool `query:"served" doc:"Return all records that are served, including those that authd generates, with absolute names. For a platform zone, the names that belong to domains are excluded."`
+		Served bool `query:"include_generated" doc:"Return all records that are served, including those that authd generates, with absolute names. For a platform zone, the names that belong to domains are excluded."`
 	}
 	ChangeRecordsParams struct {
 		request.WaitParam
@@ -106,7 +106,7 @@ func (h *recordHandler) registerZoneRoutes(routes *request.Routes, path string) 
 	}) (*recordsReply, error) {
 		return listRecords(ctx, in.ZonePath, in.ListRecordsParams)
 	})
-	request.Register(routes, op(http.MethodPatch, path, "change-zone-records", "Set or delete multiple RRsets in a platform zone", recordBatchDescription), request.AccessAdmin, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, path, "update-zone-records", "Set or delete multiple RRsets in a platform zone", recordBatchDescription), request.AccessAdmin, func(ctx context.Context, in *struct {
 		ZonePath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {
@@ -151,7 +151,7 @@ func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string
 	}) (*recordsReply, error) {
 		return listRecords(ctx, domainContainerPath(in.DomainPath), in.ListRecordsParams)
 	})
-	request.Register(routes, op(http.MethodPatch, path, "change-domain-records", "Set or delete multiple extra RRsets of a delegated domain", recordBatchDescription), request.AccessOwnTenant, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, path, "update-domain-records", "Set or delete multiple extra RRsets of a delegated domain", recordBatchDescription), request.AccessOwnTenant, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {

@@ -56,7 +56,7 @@ func (h *nameServerHandler) showSecondary(ctx context.Context, name string) (*se
 	}
 	s, ok := st.PlatformConfig().Secondary(name)
 	if !ok {
-		return nil, request.NotFound("server", "there is no secondary %q", request.TruncateInput(name))
+		return nil, request.NotFound("nameserver", "there is no secondary %q", request.TruncateInput(name))
 	}
 	var states []leader.SecondaryState
 	if !request.FromContext(ctx).IsUndoLookup {
@@ -127,7 +127,7 @@ func (h *nameServerHandler) secondaryConfig(_ context.Context, in *ServerPath) (
 	st := h.Replica.State()
 	s, ok := st.PlatformConfig().Secondary(in.Name)
 	if !ok {
-		return nil, request.NotFound("server", "there is no secondary %q", request.TruncateInput(in.Name))
+		return nil, request.NotFound("nameserver", "there is no secondary %q", request.TruncateInput(in.Name))
 	}
 	secret, err := h.secrets.OpenSecret(platform.SecondarySecretName(s.Name))
 	if err != nil {
@@ -183,7 +183,7 @@ func (h *nameServerHandler) addDNSSECConfig(st state.State, s *platform.Secondar
 
 func (h *nameServerHandler) markSecondaryDownOrUp(ctx context.Context, in *patchServerInput) (*serverReply, error) {
 	if platform.IsNameServerLabel(in.Name) {
-		return nil, request.InvalidField("server", "%s is a name of the nodes, and only a secondary can be off: for a node, there is PATCH /v1/cluster/nodes/{id}", in.Name)
+		return nil, request.InvalidField("nameserver", "%s is a name of the nodes, and only a secondary can be off: for a node, there is PATCH /v1/cluster/nodes/{id}", in.Name)
 	}
 	down := in.Body.MarkedDown
 	if s, ok := h.Replica.State().PlatformConfig().Secondary(in.Name); ok && !down && s.MarkedDown && s.ListedInNSAt != 0 {
@@ -196,7 +196,7 @@ func (h *nameServerHandler) markSecondaryDownOrUp(ctx context.Context, in *patch
 			return nil, err
 		}
 	}
-	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/servers/"+in.Name, api.PlatformNameServerChange{MarkedDown: !down})
+	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/nameservers/"+in.Name, api.PlatformNameServerChange{MarkedDown: !down})
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RecordSecondaryStatus{Name: in.Name, MarkedDown: &down}); err != nil {
 		return nil, err
 	}
@@ -214,14 +214,14 @@ func (h *nameServerHandler) checkSecondaryCaughtUp(ctx context.Context, s *platf
 		}
 		known = true
 		if c.BehindSince == 0 && c.Problem != "" {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "server", "%s can't be put back yet. %s: %s", s.Name, c.Zone.Host(), c.Problem)
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "nameserver", "%s can't be put back yet. %s: %s", s.Name, c.Zone.Host(), c.Problem)
 		}
 		if c.BehindSince != 0 {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "server", "%s lacks changes in %s: start it, and put it back when authd nameserver list says that it lacks none", s.Name, c.Zone.Host())
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "nameserver", "%s lacks changes in %s: start it, and put it back when authd nameserver list says that it lacks none", s.Name, c.Zone.Host())
 		}
 	}
 	if !known {
-		return request.Errorf(http.StatusConflict, api.CodeConflict, "server", "there is no leader to say whether %s has all changes: try again soon", s.Name)
+		return request.Errorf(http.StatusConflict, api.CodeConflict, "nameserver", "there is no leader to say whether %s has all changes: try again soon", s.Name)
 	}
 	return nil
 }
@@ -231,7 +231,7 @@ func (h *nameServerHandler) deleteSecondary(ctx context.Context, in *deleteServe
 		return nil, err
 	}
 	if s, ok := request.FromContext(ctx).State.PlatformConfig().Secondary(in.Name); ok && s.SignsZones {
-		if err := h.parentZoneChecker.checkCanDisableDNSSEC(ctx, "server"); err != nil {
+		if err := h.parentZoneChecker.checkCanDisableDNSSEC(ctx, "nameserver"); err != nil {
 			return nil, err
 		}
 	}

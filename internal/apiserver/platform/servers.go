@@ -20,7 +20,7 @@ import (
 type (
 	// ServerPath holds the path parameter that names a name server.
 	ServerPath struct {
-		Name string `path:"server" maxLength:"63" example:"ns1"`
+		Name string `path:"nameserver" maxLength:"63" example:"ns1"`
 	}
 	serverReply struct {
 		ETag string `header:"ETag" doc:"Version of the addresses, and of whether a secondary is marked down or being removed. Send it in If-Match."`
@@ -60,18 +60,18 @@ type nameServerHandler struct {
 // Register adds the name server operations to routes.
 func (h *nameServerHandler) Register(routes *request.Routes) {
 	op := func(method, path, id, summary, description string) huma.Operation {
-		return huma.Operation{OperationID: id, Method: method, Path: "/v1/servers" + path, Tags: []string{"Platform"}, Summary: summary, Description: description}
+		return huma.Operation{OperationID: id, Method: method, Path: "/v1/nameservers" + path, Tags: []string{"Platform"}, Summary: summary, Description: description}
 	}
-	request.Register(routes, op("GET", "", "list-servers", "List the name servers of the platform zones",
+	request.Register(routes, op("GET", "", "list-nameservers", "List the name servers of the platform zones",
 		"`ns1` to `ns99` are served by the cluster's nodes. All other name servers are secondaries, which run other software and serve copies of the zones."), request.AccessRead, h.listServers)
-	request.Register(routes, op("GET", "/{server}", "show-server", "Get a name server, including a secondary's zone transfer status", ""), request.AccessRead,
+	request.Register(routes, op("GET", "/{nameserver}", "get-nameserver", "Get a name server, including a secondary's zone transfer status", ""), request.AccessRead,
 		func(ctx context.Context, in *ServerPath) (*serverReply, error) {
 			if platform.IsNameServerLabel(in.Name) {
 				return newServerReply(request.FromContext(ctx).State, in.Name)
 			}
 			return h.showSecondary(ctx, in.Name)
 		})
-	request.Register(routes, op("PUT", "/{server}", "put-server", "Add a name server or update its addresses",
+	request.Register(routes, op("PUT", "/{nameserver}", "put-nameserver", "Add a name server or update its addresses",
 		"For `ns1` to `ns99`, new addresses are queried first, and are rejected if this cluster does not answer there. A new secondary "+
 			"is assigned a TSIG key and a host name in each platform zone, and is added to the NS records once it serves all zones. If a "+
 			"secondary is already in the NS records, its new addresses stay in `pending_addresses` until it serves all zones at them."),
@@ -81,11 +81,11 @@ func (h *nameServerHandler) Register(routes *request.Routes) {
 			}
 			return h.putSecondary(ctx, in)
 		})
-	request.Register(routes, op("GET", "/{server}/config", "show-server-config", "Get a secondary's zone transfer configuration, including its TSIG key", ""), request.AccessAdmin, h.secondaryConfig)
-	request.Register(routes, op("PATCH", "/{server}", "change-server", "Mark a secondary as down, or clear the mark",
+	request.Register(routes, op("GET", "/{nameserver}/config", "get-secondary-config", "Get a secondary's zone transfer configuration, including its TSIG key", ""), request.AccessAdmin, h.secondaryConfig)
+	request.Register(routes, op("PATCH", "/{nameserver}", "change-server", "Mark a secondary as down, or clear the mark",
 		"A new key is not activated until every secondary that resolvers may query serves it. Secondaries that are marked down are "+
 			"skipped. Only an operator can mark one down."), request.AccessAdmin, h.markSecondaryDownOrUp)
-	request.Register(routes, op("DELETE", "/{server}", "drop-server", "Remove a name server",
+	request.Register(routes, op("DELETE", "/{nameserver}", "delete-nameserver", "Remove a name server",
 		"`ns1` to `ns99` can be removed only if no domain was assigned that name server. A secondary is removed from the NS records "+
 			"immediately, and is deleted once those records have expired from resolvers' caches. Keep it running until then."),
 		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
@@ -137,7 +137,7 @@ func nameServersAndSecondaries(st state.State, kind string, states []leader.Seco
 
 func (h *nameServerHandler) putNameServer(ctx context.Context, in *putServerInput) (*serverReply, error) {
 	if in.Body.ServesDelegatedZones != nil || in.Body.SignsZones != nil || in.Body.NotifyAddresses != nil {
-		return nil, request.InvalidField("server", "%s is a name of the nodes, which has only addresses: a secondary has another name, such as backup1", in.Name)
+		return nil, request.InvalidField("nameserver", "%s is a name of the nodes, which has only addresses: a secondary has another name, such as backup1", in.Name)
 	}
 	addrs, err := request.ParseAddresses("addresses", in.Body.Addresses)
 	if err != nil {
@@ -192,7 +192,7 @@ func (h *nameServerHandler) checkNewAddresses(ctx context.Context, label string,
 func newServerReply(st state.State, label string) (*serverReply, error) {
 	s, ok := st.PlatformConfig().NameServer(label)
 	if !ok {
-		return nil, request.NotFound("server", "there is no name server %q", request.TruncateInput(label))
+		return nil, request.NotFound("nameserver", "there is no name server %q", request.TruncateInput(label))
 	}
 	return &serverReply{request.FormatETag(s.ETag()), viewServer(st, s)}, nil
 }

@@ -26,12 +26,12 @@ type settingsHandler struct {
 // Register adds the settings operations to routes.
 func (h *settingsHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "show-settings", Method: http.MethodGet, Path: "/v1/cluster/settings", Tags: []string{"Operating"}, Summary: "Get the cluster's settings",
+		OperationID: "get-settings", Method: http.MethodGet, Path: "/v1/cluster/settings", Tags: []string{"Operations"}, Summary: "Get the cluster's settings",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Settings }, error) {
 		return &struct{ Body api.Settings }{request.ViewSettings(request.FromContext(ctx).State.Settings())}, nil
 	})
 	request.Register(routes, huma.Operation{
-		OperationID: "patch-settings", Method: http.MethodPatch, Path: "/v1/cluster/settings", Tags: []string{"Operating"},
+		OperationID: "update-settings", Method: http.MethodPatch, Path: "/v1/cluster/settings", Tags: []string{"Operations"},
 		Summary:     "Update the cluster's settings",
 		Description: "Omitted fields keep their values. The response schema describes each setting.",
 	}, request.AccessAdmin, h.patchSettings)

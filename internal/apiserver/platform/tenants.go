@@ -45,11 +45,11 @@ func (h *tenantHandler) Register(routes *request.Routes) {
 		Description: "Repeating the request with the same name has no effect.",
 	}, request.AccessAdmin, h.addTenant)
 	request.Register(routes, huma.Operation{
-		OperationID: "show-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}", Tags: tags,
+		OperationID: "get-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}", Tags: tags,
 		Summary: "Get a tenant",
 	}, request.AccessRead|request.AccessTenantOrApp, h.showTenant)
 	request.Register(routes, huma.Operation{
-		OperationID: "patch-tenant", Method: http.MethodPatch, Path: "/v1/tenants/{tenant}", Tags: tags,
+		OperationID: "update-tenant", Method: http.MethodPatch, Path: "/v1/tenants/{tenant}", Tags: tags,
 		Summary:     "Update or suspend a tenant",
 		Description: "Changes the tenant's name, its suspension, the limits on additions and changes by its own tokens, or how setup pages appear to its customers.",
 	}, request.AccessAdmin|request.AccessApp|request.SupportsPreconditions, h.patchTenant)

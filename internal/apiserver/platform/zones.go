@@ -52,7 +52,7 @@ func (h *zoneHandler) Register(routes *request.Routes) {
 		return &out, err
 	})
 	request.Register(routes, huma.Operation{
-		OperationID: "show-zone", Method: http.MethodGet, Path: "/v1/zones/{zone}", Tags: tags,
+		OperationID: "get-zone", Method: http.MethodGet, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary:     "Get a platform zone",
 		Description: "Includes the name servers to configure at the registrar, and the operator's records.",
 	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*zoneReply, error) {
@@ -63,7 +63,7 @@ func (h *zoneHandler) Register(routes *request.Routes) {
 		Summary: "Create a platform zone or update its contact",
 	}, request.AccessAdmin|request.SupportsPreconditions, h.putZone)
 	request.Register(routes, huma.Operation{
-		OperationID: "drop-zone", Method: http.MethodDelete, Path: "/v1/zones/{zone}", Tags: tags,
+		OperationID: "delete-zone", Method: http.MethodDelete, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary: "Delete an unused platform zone",
 	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath

@@ -95,7 +95,7 @@ const messageContentType = "message/rfc822"
 // Register adds the operation that submits a report to routes.
 func (h *API) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "count-report", Method: http.MethodPost, Path: "/v1/reports", Tags: []string{"Signing"},
+		OperationID: "submit-dmarc-report", Method: http.MethodPost, Path: "/v1/dmarc-reports", Tags: []string{"Signing"},
 		Summary: "Submit a DMARC aggregate report",
 		Description: "The body is the raw email message in which a receiver sent the report (RFC 7489, RFC 9990). If its sender is authenticated, " +
 			"the report's counts are added to the totals of the domains that it covers. A report is counted only once, so it is safe to " +

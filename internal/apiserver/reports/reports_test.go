@@ -43,7 +43,7 @@ func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
 	for range numAttackers {
 		<-queried
 	}
-	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, good); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), `"counted":true`) {
+	if a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), `"counted":true`) {
 		t.Errorf("report while others wait for DNS = %d %s, want 200 and counted", a.Code, a.Body)
 	}
 	close(release)

@@ -74,10 +74,10 @@ func TestReportTotalsPerKey(t *testing.T) {
 		reportRowXML("203.0.113.9", 14, "send.customer.test", "other.test", selector, "fail") +
 		reportRowXML("203.0.113.9", 1000, "send.other.test", "send.other.test", selector, "fail") // outside the report's policy domain
 	message := h.signedDailyReport("1", "customer.test", rows)
-	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
 		t.Errorf("response = %+v, want a counted report from dmarc@receiver.example", got)
 	}
-	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/reports", reports.MessageContentType, message)); got.Counted || got.NotCountedReason != "it was counted before" {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/dmarc-reports", reports.MessageContentType, message)); got.Counted || got.NotCountedReason != "it was counted before" {
 		t.Errorf("response to a duplicate = %+v, want it not counted", got)
 	}
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
@@ -175,20 +175,20 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 		"invalid policy domain":   {h.signedDailyReport("1", "a..b", row), "no mail in it"},
 		"unknown From domain":     {h.signedDailyReport("1", "send.customer.test", strings.ReplaceAll(row, "send.customer", "x.send.stranger")), "no mail in it"},
 	} {
-		if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, c.message)); got.Counted || !strings.Contains(got.NotCountedReason, c.want) {
+		if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, c.message)); got.Counted || !strings.Contains(got.NotCountedReason, c.want) {
 			t.Errorf("%s: response = %+v, want it not counted with reason %q", name, got, c.want)
 		}
 	}
 	h.DNS.Err = http.ErrServerClosed
-	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, good); a.Code != http.StatusBadGateway || a.Header().Get("Retry-After") == "" {
+	if a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good); a.Code != http.StatusBadGateway || a.Header().Get("Retry-After") == "" {
 		t.Errorf("report without DNS answers = %d %s, want 502 with Retry-After", a.Code, a.Body)
 	}
 	h.DNS.Err, h.DNS.CNAMETargetsUnreachable = nil, true
-	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, good); a.Code != http.StatusBadGateway {
+	if a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good); a.Code != http.StatusBadGateway {
 		t.Errorf("report whose key's CNAME target is unreachable = %d %s, want 502", a.Code, a.Body)
 	}
 	h.DNS.CNAMETargetsUnreachable = false
-	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedReportEndingAt(h.State().Time()+3*86400, "1", "send.customer.test", row)); a.Code != http.StatusUnprocessableEntity {
+	if a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, h.signedReportEndingAt(h.State().Time()+3*86400, "1", "send.customer.test", row)); a.Code != http.StatusUnprocessableEntity {
 		t.Errorf("report about the future = %d %s, want 422", a.Code, a.Body)
 	}
 	if !bytes.Equal(before, h.EncodedState()) {
@@ -199,7 +199,7 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 	}
 	h.ClusterTime += 8 * 86400
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"labels":{"a":"b"}}`) // cluster time advances only with a write
-	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports count for 5 days") {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports count for 5 days") {
 		t.Errorf("response to a report 8 days old = %+v, want it not counted as too old", got)
 	}
 }
@@ -263,8 +263,8 @@ func TestCountedReportsAreSaved(t *testing.T) {
 		return h.signedDailyReport(id, "customer.test", reportRowXML(platformMailServerIP, 5, "send.customer.test", "send.customer.test", selector, "pass"))
 	}
 	first, second := report("1"), report("2")
-	h.PostAs("signer", "/v1/reports", reports.MessageContentType, first)
-	h.PostAs("signer", "/v1/reports", reports.MessageContentType, first)
+	h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, first)
+	h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, first)
 	h.ProposeErr = cluster.ErrOutcomeUnknown
 	h.ApplyDespiteProposeErr = true
 	if err := h.Handler.DMARCReports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); !errors.Is(err, inbox.ErrTryLater) {
@@ -279,7 +279,7 @@ func TestCountedReportsAreSaved(t *testing.T) {
 	}
 	saveErr = errors.New("no room")
 	for i := range 5 {
-		if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, report(fmt.Sprint("more", i)))); !got.Counted {
+		if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, report(fmt.Sprint("more", i)))); !got.Counted {
 			t.Errorf("response when saving fails = %+v, want it counted", got)
 		}
 	}
@@ -299,7 +299,7 @@ func TestReportsAreRateLimitedPerSender(t *testing.T) {
 	rows := reportRowXML("203.0.113.9", 1, "send.customer.test", "other.test", "x", "fail")
 	counted, last := 0, servertest.Response{}
 	for i := range 1000 {
-		last = h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedDailyReport(fmt.Sprint(i), "customer.test", rows))
+		last = h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, h.signedDailyReport(fmt.Sprint(i), "customer.test", rows))
 		if last.Code != http.StatusOK {
 			break
 		}
@@ -309,7 +309,7 @@ func TestReportsAreRateLimitedPerSender(t *testing.T) {
 		t.Errorf("response after %d reports = %d %s, want 429 with Retry-After after at least 50", counted, last.Code, last.Body)
 	}
 	h.AdvanceTime(10 * time.Hour)
-	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedDailyReport("later", "customer.test", rows)); a.Code != http.StatusOK {
+	if a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, h.signedDailyReport("later", "customer.test", rows)); a.Code != http.StatusOK {
 		t.Errorf("report ten hours later = %d %s, want 200", a.Code, a.Body)
 	}
 }
@@ -322,9 +322,9 @@ func TestReplayedReportsDoNotUseRateLimit(t *testing.T) {
 	row := reportRowXML("192.0.2.25", 5, "send.customer.test", "send.customer.test", selector, "pass")
 	first := h.signedDailyReport("1", "customer.test", row)
 	for range 300 {
-		h.PostAs("admin", "/v1/reports", reports.MessageContentType, first)
+		h.PostAs("admin", "/v1/dmarc-reports", reports.MessageContentType, first)
 	}
-	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/reports", reports.MessageContentType, h.signedDailyReport("2", "customer.test", row))); !got.Counted {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/dmarc-reports", reports.MessageContentType, h.signedDailyReport("2", "customer.test", row))); !got.Counted {
 		t.Errorf("response to the next report = %+v, want it counted", got)
 	}
 }

@@ -222,11 +222,11 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 	if !slices.Equal(failing, domains[badIndex:badIndex+1]) {
 		t.Errorf("domains with a domain.dkim_failing event = %v, want only %s", failing, domains[badIndex])
 	}
-	list := servertest.Decode[api.DomainList](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains?mail_fails=true", ""))
+	list := servertest.Decode[api.DomainList](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains?dkim_failing=true", ""))
 	if len(list.Items) != 1 || !strings.Contains(list.Items[0].DMARCResults.FailureMessage(), "mail with the new key "+m.signingKey(domains[badIndex]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {
 		t.Errorf("domains with failing mail = %+v, want only %s, failing with its new key", list.Items, domains[badIndex])
 	}
-	if issues := m.MustDo(http.StatusOK, "GET", "/v1/wrong", "").Body.String(); !slices.Contains(m.ListIssues(), "soon new_key_failing_dkim") || !strings.Contains(issues, "1 domain ("+domains[badIndex]+")") {
+	if issues := m.MustDo(http.StatusOK, "GET", "/v1/issues", "").Body.String(); !slices.Contains(m.ListIssues(), "soon new_key_failing_dkim") || !strings.Contains(issues, "1 domain ("+domains[badIndex]+")") {
 		t.Errorf("issues = %s, want new_key_failing_dkim for %s", issues, domains[badIndex])
 	}
 	for _, domain := range domains {

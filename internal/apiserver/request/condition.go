@@ -13,7 +13,7 @@ import (
 // OpenAPI descriptions of the headers for conditional writes.
 const (
 	ifMatchDoc = "Perform the request only if the resource has not changed since a GET or a write returned this ETag. Otherwise the response is " +
-		"412 with the code `stale`; read the resource again. Accepts a list of ETags, or `*` for any existing resource (RFC 9110, " +
+		"412 with the code `precondition_failed`; read the resource again. Accepts a list of ETags, or `*` for any existing resource (RFC 9110, " +
 		"section 13.1.1)."
 	ifNoneMatchDoc = "Set to `*` to perform the request only if the resource does not exist. Otherwise the response is 412 (RFC 9110, section " +
 		"13.1.2). Lists of ETags are not supported."
@@ -40,7 +40,7 @@ func documentPreconditions(op *huma.Operation) {
 
 // isUpsert reports whether op creates its object if the object does not exist.
 func isUpsert(op *huma.Operation) bool {
-	return op.Method == http.MethodPut || op.OperationID == "patch-pool"
+	return op.Method == http.MethodPut || op.OperationID == "update-pool"
 }
 
 // parsePrecondition parses the If-Match and If-None-Match headers of r. It ignores If-None-Match on

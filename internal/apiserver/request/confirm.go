@@ -19,7 +19,7 @@ import (
 // counts the domains whose mail or DNS answers differ; see [state.State.DomainsAffectedBy].
 
 // confirmThresholdDoc is the OpenAPI description of [api.ConfirmThresholdHeader].
-const confirmThresholdDoc = "Reject the change if it affects at least this many domains. The response is then 409 with the code `many_domains`, and " +
+const confirmThresholdDoc = "Reject the change if it affects at least this many domains. The response is then 409 with the code `confirmation_required`, and " +
 	"describes the change's effects. Without this header, every change is applied immediately. With it, the response header " + api.WarningHeader + " reports any problems that an applied change caused."
 
 // maxConfirmationPreviewEvents limits the events that are described in a request for confirmation.

@@ -35,7 +35,7 @@ func IsWrite(method string) bool { return method != http.MethodGet && method != 
 // membership changes, key usage reports, DMARC reports and signatures.
 func rejectsIdempotencyKey(pattern string) bool {
 	_, path, _ := strings.Cut(pattern, " ")
-	return strings.HasPrefix(path, "/v1/cluster/") && path != "/v1/cluster/settings" || strings.HasSuffix(path, "/in-use") || path == "/v1/reports" || path == "/v1/signatures"
+	return strings.HasPrefix(path, "/v1/cluster/") && path != "/v1/cluster/settings" || strings.HasSuffix(path, "/key-usage") || path == "/v1/dmarc-reports" || path == "/v1/signatures"
 }
 
 // readIdempotencyKey sets req.Idempotency from the header and the body of a write, and looks up the

@@ -52,9 +52,9 @@ func ContextWithNodeAsCaller(ctx context.Context, st state.State) context.Contex
 	return (&Request{Caller: Identity{ID: LocalActorID, ActsFor: state.AllDomainsFilter(), ClientAddr: LocalActorID}, State: st, writer: NewRecorder()}).attachTo(ctx)
 }
 
-// SetLogIndexHeader sets the X-Authd-Index response header to the log index of a write.
+// SetLogIndexHeader sets the Authd-Raft-Index response header to the log index of a write.
 func (r *Request) SetLogIndexHeader(index uint64) {
-	r.writer.Header().Set("X-Authd-Index", strconv.FormatUint(index, 10))
+	r.writer.Header().Set("Authd-Raft-Index", strconv.FormatUint(index, 10))
 }
 
 // AddWarningHeader adds a warning header to the response.

@@ -66,7 +66,7 @@ type route struct {
 // TagSetup is for those with their own setup page.
 const (
 	TagCustomers = "Customers"
-	TagSetup     = "Set-up page"
+	TagSetup     = "Setup page"
 )
 
 // An openAPISection is a section of an OpenAPI document. Each operation has the tag of one section.
@@ -88,7 +88,7 @@ func operatorOpenAPISections() []openAPISection {
 		{"Webhooks", "Delivery of events to your application."},
 		{"Signing", "Signing keys and signatures for mail servers and their agents."},
 		{"Platform", "The resources that customers' records point to: platform zones, name servers and pools of shared settings."},
-		{"Operating", "Nodes, access tokens, backups, metrics and the audit log."},
+		{"Operations", "Nodes, access tokens, backups, metrics and the audit log."},
 	}
 }
 
@@ -117,7 +117,7 @@ func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 	c := huma.DefaultConfig("authd", "1")
 	c.Info.Description = "authd is an authoritative DNS server for platforms that send mail on behalf of their customers. This API manages zones, " +
 		"pools, tenants, domains and their DKIM keys. `/openapi.json` describes the operations for applications, and " +
-		"`/openapi-operators.json` all others. Errors are problem documents (RFC 9457). The `X-Authd-Index` header of every response " +
+		"`/openapi-operators.json` all others. Errors are problem documents (RFC 9457). The `Authd-Raft-Index` header of every response " +
 		"holds the index of the replicated log that the response reflects."
 	c.Servers = []*huma.Server{{URL: "/", Description: "The node that served this document. All nodes serve the same API."}}
 	c.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
@@ -255,13 +255,13 @@ func (rs *Routes) RegisterOpenAPIRoutes() {
 		id, path, summary string
 		sections          []openAPISection
 	}{
-		{"openapi", "/openapi.json", "Get the OpenAPI document for applications", applicationOpenAPISections()},
-		{"openapi-operators", "/openapi-operators.json", "Get the OpenAPI document for operators", operatorOpenAPISections()},
+		{"get-openapi", "/openapi.json", "Get the OpenAPI document for applications", applicationOpenAPISections()},
+		{"get-openapi-operators", "/openapi-operators.json", "Get the OpenAPI document for operators", operatorOpenAPISections()},
 	} {
 		text := sync.OnceValue(func() []byte { return rs.buildOpenAPI(d.sections) }) // built lazily, because it is rarely requested
 		rs.OpenAPIDocuments[d.path] = text
 		rs.RegisterRaw(huma.Operation{
-			OperationID: d.id, Method: http.MethodGet, Path: d.path, Tags: []string{"Operating"}, Summary: d.summary,
+			OperationID: d.id, Method: http.MethodGet, Path: d.path, Tags: []string{"Operations"}, Summary: d.summary,
 			Responses: map[string]*huma.Response{"200": {Description: "An OpenAPI 3.1 document", Content: JSONContent(&huma.Schema{Type: huma.TypeObject})}},
 		}, AccessPublic, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")

@@ -16,7 +16,7 @@ import (
 
 // WaitParam is embedded in the input of every write. It holds the query parameter "wait".
 type WaitParam struct {
-	Wait string `query:"wait" enum:"served" doc:"Set to served to delay the response until every serving node serves the change in DNS."`
+	Wait string `query:"wait" enum:"propagated" doc:"Set to propagated to delay the response until every serving node serves the change in DNS."`
 }
 
 // ReasonParam holds the query parameter "reason", for writes that do not take a reason in their
@@ -29,7 +29,7 @@ type ReasonParam struct {
 // client gets a response instead of a closed connection.
 const (
 	ProposeTimeout     = 8 * time.Second
-	propagationTimeout = 12 * time.Second // for ?wait=served, after the commit
+	propagationTimeout = 12 * time.Second // for ?wait=propagated, after the commit
 	// PeerQueryTimeout is how long a request waits for other nodes to report their observations,
 	// such as key usage.
 	PeerQueryTimeout = 2 * time.Second
@@ -207,7 +207,7 @@ func (wr *Writer) PropagationQuestions(ctx context.Context, w WaitParam, command
 	return list
 }
 
-// AwaitPropagationIfRequested does nothing unless the request has ?wait=served. In that case, it
+// AwaitPropagationIfRequested does nothing unless the request has ?wait=propagated. In that case, it
 // waits until every serving node has applied index and answers the questions as this node does.
 func (wr *Writer) AwaitPropagationIfRequested(ctx context.Context, w WaitParam, index uint64, questions ...zone.Question) error {
 	if w.Wait == "" {

@@ -115,8 +115,8 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 		e.Fatalf("set storage version: error %v, results %v", err, results)
 	}
 	e.SetDNSVerification(false)
-	e.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53","2001:db8::53"]}`)
-	e.MustDo(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["198.51.100.53"]}`)
+	e.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53","2001:db8::53"]}`)
+	e.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns2", `{"addresses":["198.51.100.53"]}`)
 	e.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test", `{"contact":"host.master@p-dns.test"}`)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"spf_all":"~all","mx":[{"preference":10,"host":"mx1.p-dns.test."}],
 		"tracking":{"a":["192.0.2.80"],"aaaa":["2001:db8::80"],"cname":""},"dmarc_policy":"","dkim":{"algorithms":["rsa2048"],"rotation_period":"2160h"}}`)
@@ -196,8 +196,8 @@ func (e *Env) Send(r *http.Request) Response {
 		time.Sleep(100 * time.Microsecond)
 	}
 	resp := Response{ResponseRecorder: w}
-	if w.Header().Get("X-Authd-Index") == "" {
-		e.Errorf("%s %s: response has no X-Authd-Index header", r.Method, r.URL)
+	if w.Header().Get("Authd-Raft-Index") == "" {
+		e.Errorf("%s %s: response has no Authd-Raft-Index header", r.Method, r.URL)
 	}
 	if w.Code >= 400 && w.Header().Get("Content-Type") == "application/problem+json" {
 		if err := json.Unmarshal(w.Body.Bytes(), &resp.Problem); err != nil {
@@ -255,7 +255,7 @@ func (e *Env) AddDomain(tenant, domain string, mode api.DomainMode) api.Domain {
 // GetDomainWithKeys reads d again, including its public keys, which other responses omit.
 func (e *Env) GetDomainWithKeys(d api.Domain) api.Domain {
 	e.Helper()
-	return Decode[api.Domain](e, e.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"?keys=true", ""))
+	return Decode[api.Domain](e, e.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"?include_public_keys=true", ""))
 }
 
 // AddDelegatedDomain adds a domain in delegated mode. It is verified immediately unless DNS
@@ -397,7 +397,7 @@ func (e *Env) GetSigningKeys(scope, path string) api.SigningDocument {
 // urgency "later", and the issue no_mail_server, which applies to most tests.
 func (e *Env) ListIssues() (list []string) {
 	e.Helper()
-	for _, issue := range Decode[api.IssueList](e, e.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items {
+	for _, issue := range Decode[api.IssueList](e, e.MustDo(http.StatusOK, "GET", "/v1/issues", "")).Items {
 		if issue.Message == "" || issue.Remedy == "" || issue.Responsible == "" {
 			e.Errorf("issue = %+v, want a message, a remedy and a responsible party", issue)
 		}

@@ -41,16 +41,16 @@ func (e *Env) AddMailServer(at time.Time, token string) keyusage.Signer {
 	return s
 }
 
-// Explain returns the result of GET /v1/explain/ followed by query.
+// Explain returns the result of GET /v1/mail-check/ followed by query.
 func (e *Env) Explain(query string) api.MailExplanation {
 	e.Helper()
-	return Decode[api.MailExplanation](e, e.MustDo(http.StatusOK, "GET", "/v1/explain/"+query, ""))
+	return Decode[api.MailExplanation](e, e.MustDo(http.StatusOK, "GET", "/v1/mail-check/"+query, ""))
 }
 
 // AddSetupLink creates a setup link for a domain and returns its secret.
 func (e *Env) AddSetupLink(domain string) string {
 	e.Helper()
-	return string(Decode[api.SetupLink](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains/"+domain+"/links", `{}`)).Secret)
+	return string(Decode[api.SetupLink](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains/"+domain+"/setup-links", `{}`)).Secret)
 }
 
 // RequestSetup sends GET /v1/setup with the secret of a setup link, which it also stores as
@@ -117,5 +117,5 @@ func (e *Env) ObserveAllRecords(domain, tenant string) {
 func (e *Env) GetOneClickSetup(d api.Domain) api.OneClickSetup {
 	e.Helper()
 	e.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+d.Tenant, `{"frame_ancestors":["https://app.acme.example"]}`)
-	return Decode[api.OneClickSetup](e, e.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape("https://app.acme.example/?a=b"), ""))
+	return Decode[api.OneClickSetup](e, e.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/one-click-setup?return_url="+url.QueryEscape("https://app.acme.example/?a=b"), ""))
 }

@@ -17,7 +17,7 @@ func TestCustomersSeeTenantAppearance(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	customerView := func() api.Appearance {
 		t.Helper()
-		link := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/links", `{}`))
+		link := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/setup-links", `{}`))
 		h.TokensByScope["link"] = string(link.Secret)
 		shown := servertest.Decode[api.Setup](h, h.DoAs("link", "GET", "/v1/setup", "")).Appearance
 		if got := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/appearance?tenant=acme", "")); got != shown {
@@ -43,7 +43,7 @@ func TestCustomersSeeTenantAppearance(t *testing.T) {
 	if shown := customerView(); shown != wantCustom {
 		t.Errorf("customers see %+v, want %+v", shown, wantCustom)
 	}
-	steps := servertest.Decode[api.RecordSnippet](h, h.Do("GET", "/v1/domains/"+d.ID+"/snippet", ""))
+	steps := servertest.Decode[api.RecordSnippet](h, h.Do("GET", "/v1/domains/"+d.ID+"/record-snippet", ""))
 	if !strings.Contains(steps.Text, "Acme") || strings.Contains(strings.ToLower(steps.Text), "help@platform") {
 		t.Errorf("snippet =\n%s\nwant the tenant's name and not the platform's help address", steps.Text)
 	}

@@ -32,7 +32,7 @@ func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 	} {
 		for _, r := range []*http.Request{
 			httptest.NewRequest(http.MethodGet, "/v1/setup", nil),
-			httptest.NewRequest(http.MethodPut, "/v1/setup/way", strings.NewReader(`{"mode":"delegated"}`)),
+			httptest.NewRequest(http.MethodPut, "/v1/setup/mode", strings.NewReader(`{"mode":"delegated"}`)),
 		} {
 			r.Header.Set("Authorization", "Bearer "+h.TokensByScope["link"])
 			r.Header.Set("Accept-Language", language)
@@ -49,11 +49,11 @@ func TestLinkURLIncludesLanguage(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"setup_base_url":"https://setup.acme.example"}`)
-	l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/links", `{"language":"pt-br"}`))
+	l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", `{"language":"pt-br"}`))
 	if !strings.HasSuffix(l.URL, string(l.Secret)+"?language=pt-BR") {
 		t.Errorf("link URL = %s, want it to end with ?language=pt-BR", l.URL)
 	}
-	if a := h.Do("POST", "/v1/domains/"+d.ID+"/links", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
+	if a := h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
 		t.Errorf("link with an unknown language = %d %s, want 422 listing the languages", a.Code, a.Body)
 	}
 }
@@ -73,7 +73,7 @@ func TestLinkDefaultsToTenantLanguage(t *testing.T) {
 		{`{"language":""}`, `{}`, ""},
 	} {
 		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", step[0])
-		l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/links", step[1]))
+		l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", step[1]))
 		if !strings.HasSuffix(l.URL, string(l.Secret)+step[2]) {
 			t.Errorf("after tenant patch %s, link with %s = %s, want query %q", step[0], step[1], l.URL, step[2])
 		}

@@ -129,7 +129,7 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, ActsFor: state.TenantDomainFilter(d.Tenant), QuotaBucket: request.TenantQuotaBucket(st, d.Tenant), ClientAddr: address.String(), Signer: keyusage.SignerFromAddr(id, address), SetupLink: &l}, nil
 }
 
-const requestNewLinkPath = "/v1/setup/link"
+const requestNewLinkPath = "/v1/setup/request-link"
 
 // routesAllowingExpiredLink lists the only requests that an expired link may make. They let its
 // page request a new link and keep the tenant's appearance.
@@ -137,12 +137,12 @@ var routesAllowingExpiredLink = []string{"POST " + requestNewLinkPath, "GET /v1/
 
 func (h *linkHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "add-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/links", Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
+		OperationID: "add-setup-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/setup-links", Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
 		Summary:     "Create a setup link for a domain",
 		Description: "Returns a secret URL of the domain's setup page, to send to the customer. Existing links remain valid.",
 	}, request.AccessTenantOrApp|request.AccessSupport, h.addLink)
 	request.Register(routes, huma.Operation{
-		OperationID: "revoke-links", Method: http.MethodDelete, Path: "/v1/domains/{domain}/links", Tags: []string{"Domains"},
+		OperationID: "revoke-setup-links", Method: http.MethodDelete, Path: "/v1/domains/{domain}/setup-links", Tags: []string{"Domains"},
 		Summary: "Revoke all setup links of a domain",
 	}, request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath

@@ -82,11 +82,11 @@ func TestExpiredLinkCanRequestNewLink(t *testing.T) {
 	}{{0, 1}, {0, 1}, {23 * time.Hour, 1}, {time.Hour, 2}} {
 		h.SetTime(h.Now.Add(step.after))
 		h.ClusterTime = h.Now.Unix()
-		if a := h.DoAs("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusNoContent || countRequests() != step.want {
+		if a := h.DoAs("link", "POST", "/v1/setup/request-link", ""); a.Code != http.StatusNoContent || countRequests() != step.want {
 			t.Errorf("link request = %d %s with %d events, want 204 with %d", a.Code, a.Body, countRequests(), step.want)
 		}
 	}
-	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}, {"GET", "/v1/domains", ""}} {
+	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/mode", `{"mode":"cname"}`}, {"GET", "/v1/domains", ""}} {
 		if a := h.DoAs("link", call[0], call[1], call[2]); a.Problem.Code != api.CodeSetupLinkExpired {
 			t.Errorf("%s %s with an expired link = %d %s, want %s", call[0], call[1], a.Code, a.Body, api.CodeSetupLinkExpired)
 		}
@@ -128,8 +128,8 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 		if a := h.RequestSetup(secret); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
 			t.Errorf("%s: GET /v1/setup = %d %s, want 401 %s", name, a.Code, a.Body, wantBody)
 		}
-		if a := h.DoAs("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
-			t.Errorf("%s: POST /v1/setup/link = %d %s, want 401 %s", name, a.Code, a.Body, wantBody)
+		if a := h.DoAs("link", "POST", "/v1/setup/request-link", ""); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
+			t.Errorf("%s: POST /v1/setup/request-link = %d %s, want 401 %s", name, a.Code, a.Body, wantBody)
 		}
 	}
 	good := h.AddSetupLink(d.ID)
@@ -145,7 +145,7 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	checkRejected("unknown domain", setup.SignedLinkSecret([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
 	checkRejected("only the ID", d.ID+strings.Repeat("a", setup.LinkSecretLength-len(d.ID)))
 
-	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/links", "")
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/setup-links", "")
 	checkRejected("revoked", good)
 	good = h.AddSetupLink(d.ID) // within the same second as the revocation
 	if a := h.RequestSetup(good); a.Code != http.StatusOK {
@@ -158,7 +158,7 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	good = h.AddSetupLink(d.ID)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
 	checkRejected("domain scheduled for deletion", good)
-	if a := h.Do("POST", "/v1/domains/"+d.ID+"/links", `{}`); a.Code != http.StatusConflict {
+	if a := h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", `{}`); a.Code != http.StatusConflict {
 		t.Errorf("new link for a domain scheduled for deletion = %d %s, want 409", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=x", "")
@@ -175,7 +175,7 @@ func TestSuspendedTenantLinksAreRejected(t *testing.T) {
 	good := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID)
 	other := h.AddSetupLink(h.AddDomain("globex", "send.customer.example", api.ModeDelegated).ID)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}} {
+	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/mode", `{"mode":"cname"}`}} {
 		h.TokensByScope["link"] = good
 		if a := h.DoAs("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeTenantSuspended || !strings.Contains(a.Problem.Detail, "ask K") {
 			t.Errorf("%s %s = %d %s, want 403 naming the platform", call[0], call[1], a.Code, a.Body)
@@ -194,7 +194,7 @@ func TestLinkExpiryLimitsAndMissingKey(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	for _, at := range []time.Time{h.Now, h.Now.Add(-time.Hour), h.Now.Add(91 * 24 * time.Hour), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)} {
-		if a := h.Do("POST", "/v1/domains/"+d.ID+"/links", fmt.Sprintf(`{"expires_at":%q}`, at.UTC().Format(time.RFC3339))); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "expires_at" {
+		if a := h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", fmt.Sprintf(`{"expires_at":%q}`, at.UTC().Format(time.RFC3339))); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "expires_at" {
 			t.Errorf("link expiring at %s = %d %s, want 422 for field expires_at", at, a.Code, a.Body)
 		}
 	}
@@ -232,7 +232,7 @@ func TestLinkExpiryIgnoresNodeClockSkew(t *testing.T) {
 		h.SetTime(trueTime.Add(skew))
 		added := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
 		_, secret, _ := strings.Cut(string(added.SetupURL), "/s/")
-		another := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+added.ID+"/links", `{}`))
+		another := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+added.ID+"/setup-links", `{}`))
 		for after, want := range map[time.Duration]int{0: http.StatusOK, domains.DefaultSetupLinkTTL + time.Hour: http.StatusUnauthorized} {
 			h.SetTime(trueTime.Add(after))
 			for i, secret := range []string{secret, string(another.Secret)} {

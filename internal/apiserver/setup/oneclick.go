@@ -35,7 +35,7 @@ func (h *oneClickHandler) Register(routes *request.Routes) {
 	h.registerDomainConnectRoutes(routes)
 	tags := []string{"Domains"}
 	request.Register(routes, huma.Operation{
-		OperationID: "domain-template", Method: http.MethodGet, Path: "/v1/domains/{domain}/template", Tags: tags,
+		OperationID: "get-domain-connect-template", Method: http.MethodGet, Path: "/v1/domains/{domain}/domain-connect-template", Tags: tags,
 		Summary: "Get the Domain Connect template for a domain",
 		Description: "The template also applies to all domains that use the same record names. It has the format of the public Domain Connect " +
 			"template repository, where the file is named `providerId.serviceId.json`.",
@@ -56,7 +56,7 @@ func (h *oneClickHandler) Register(routes *request.Routes) {
 		return &struct{ Body api.DomainConnectTemplate }{a.Template}, nil
 	})
 	request.Register(routes, huma.Operation{
-		OperationID: "one-click", Method: http.MethodGet, Path: "/v1/domains/{domain}/one-click", Tags: tags,
+		OperationID: "get-one-click-setup", Method: http.MethodGet, Path: "/v1/domains/{domain}/one-click-setup", Tags: tags,
 		Summary: "Check whether the customer's DNS provider supports one-click setup, and get its URL",
 		Description: "Intended for the platform's own pages. Tenants should send their customers the setup link instead: the setup page shows who " +
 			"will send mail as the domain, and offers one-click setup.",
@@ -106,7 +106,7 @@ func isAllowedReturnURL(st state.State, tenant, address string) bool {
 
 func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 	request.DomainPath
-	ReturnURL string `query:"return" maxLength:"500" example:"https://app.acme.example/domains" doc:"URL to which the DNS provider redirects the customer afterwards. If omitted, the provider closes its window."`
+	ReturnURL string `query:"return_url" maxLength:"500" example:"https://app.acme.example/domains" doc:"URL to which the DNS provider redirects the customer afterwards. If omitted, the provider closes its window."`
 }) (*struct{ Body api.OneClickSetup }, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
@@ -114,7 +114,7 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if in.ReturnURL != "" && !isAllowedReturnURL(req.State, d.Tenant, in.ReturnURL) {
-		return nil, request.InvalidField("return", "%q is neither on a site of the platform (authd settings set) nor on one of the tenant (authd tenant set --frame-ancestors)", request.TruncateInput(in.ReturnURL))
+		return nil, request.InvalidField("return_url", "%q is neither on a site of the platform (authd settings set) nor on one of the tenant (authd tenant set --frame-ancestors)", request.TruncateInput(in.ReturnURL))
 	}
 	if t, ok := req.State.Accounts().Tenant(d.Tenant); ok && t.Suspended {
 		return nil, request.Errorf(http.StatusConflict, api.CodeTenantSuspended, "domain", "tenant %s is suspended, so its customers set nothing up", d.Tenant)

@@ -27,7 +27,7 @@ import (
 // previous key stays published, so that URLs on open pages keep working.
 
 // domainConnectSecretName is the name of the secret that holds the Domain Connect key.
-const domainConnectSecretName = "domain-connect"
+const domainConnectSecretName = "get-domain-connect"
 
 // A domainConnectKey is the decrypted key that signs Domain Connect URLs.
 type domainConnectKey struct {
@@ -54,7 +54,7 @@ func (k domainConnectKey) view() api.DomainConnectSettings {
 func (h *oneClickHandler) registerDomainConnectRoutes(routes *request.Routes) {
 	tags := []string{"Platform"}
 	request.Register(routes, huma.Operation{
-		OperationID: "domain-connect", Method: http.MethodGet, Path: "/v1/domain-connect", Tags: tags,
+		OperationID: "get-domain-connect", Method: http.MethodGet, Path: "/v1/domain-connect", Tags: tags,
 		Summary: "Get the platform's Domain Connect identity",
 	}, request.AccessRead, func(context.Context, *struct{}) (*struct{ Body api.DomainConnectSettings }, error) {
 		k, err := h.loadDomainConnectKey()
@@ -64,7 +64,7 @@ func (h *oneClickHandler) registerDomainConnectRoutes(routes *request.Routes) {
 		return &struct{ Body api.DomainConnectSettings }{k.view()}, nil
 	})
 	request.Register(routes, huma.Operation{
-		OperationID: "set-domain-connect", Method: http.MethodPut, Path: "/v1/domain-connect", Tags: tags,
+		OperationID: "update-domain-connect", Method: http.MethodPut, Path: "/v1/domain-connect", Tags: tags,
 		Summary:     "Generate a new key for signing Domain Connect URLs",
 		Description: "The public key is published in a platform zone. The previous key remains published, and older keys are removed.",
 	}, request.AccessAdmin, h.setDomainConnect)

@@ -60,7 +60,7 @@ func (h *fixture) startDNSProvider() *fakeDNSProvider {
 // servedRecords returns the records served for a platform zone, with full names and no trailing
 // dot.
 func (h *fixture) servedRecords(apex string) (records []api.RRset) {
-	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", "/v1/zones/"+apex+"/records?served=true", "")).Items {
+	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", "/v1/zones/"+apex+"/records?include_generated=true", "")).Items {
 		r.Name = strings.TrimSuffix(r.Name, ".")
 		records = append(records, r)
 	}
@@ -75,13 +75,13 @@ func TestOneClickAddsRecords(t *testing.T) {
 		d := h.AddDomain("acme", "send.customer.example", mode)
 		h.MustDo(map[int]int{0: http.StatusNotFound, 1: http.StatusOK}[i], "GET", "/v1/domain-connect", "")
 		if i == 0 {
-			h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+d.ID+"/one-click", "")
+			h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+d.ID+"/one-click-setup", "")
 		}
 		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
 		if o := h.GetOneClickSetup(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS does not have the template acme.example.mail-") {
 			t.Errorf("%s: one-click = %+v, want no URL because the template is unknown", mode, o)
 		}
-		p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/template", ""))
+		p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/domain-connect-template", ""))
 		before := h.GetOneClickSetup(d)
 		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`) // rotate the key
 		for _, link := range []string{before.URL, h.GetOneClickSetup(d).URL} {
@@ -137,7 +137,7 @@ func TestOneClickRestrictsReturnURL(t *testing.T) {
 		"//www.acme.example/":                   http.StatusUnprocessableEntity,
 		"javascript:alert(1)":                   http.StatusUnprocessableEntity,
 	} {
-		if a := h.Do("GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape(address), ""); a.Code != want || want != http.StatusOK && a.Problem.Field != "return" {
+		if a := h.Do("GET", "/v1/domains/"+d.ID+"/one-click-setup?return_url="+url.QueryEscape(address), ""); a.Code != want || want != http.StatusOK && a.Problem.Field != "return_url" {
 			t.Errorf("one-click with return URL %q = %d %s, want %d", address, a.Code, a.Body, want)
 		}
 	}
@@ -205,7 +205,7 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	p := h.startDNSProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","setup_base_url":"https://setup.acme.example"}`)
-	p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+h.AddDomain("acme", "send.globex.example", api.ModeDelegated).ID+"/template", ""))
+	p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+h.AddDomain("acme", "send.globex.example", api.ModeDelegated).ID+"/domain-connect-template", ""))
 	if p.template.ProviderName != "Acme" || p.template.SyncRedirectDomain != "setup.acme.example" {
 		t.Errorf("template = %+v, want provider name Acme and redirect domain setup.acme.example", p.template)
 	}

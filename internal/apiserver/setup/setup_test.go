@@ -126,21 +126,21 @@ func TestSetupShowsLatestCheckResults(t *testing.T) {
 func TestCustomerCanChangeMode(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
-	a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`)
+	a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`)
 	if s := servertest.Decode[api.Setup](h, a); a.Code != http.StatusOK || s.Domain.Mode != api.ModeCNAME || s.Domain.ID != d.ID || s.Domain.Records[0].Type != "CNAME" {
 		t.Fatalf("mode change = %d %s, want 200 with CNAME records for the same ID", a.Code, a.Body)
 	}
-	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusTooManyRequests {
+	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"delegated"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("immediate second mode change = %d %s, want 429", a.Code, a.Body)
 	}
-	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusOK {
+	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`); a.Code != http.StatusOK {
 		t.Errorf("setting the current mode = %d %s, want 200", a.Code, a.Body)
 	}
 	if last := h.ProposalActors[len(h.ProposalActors)-1]; last.ID != "setup-link:"+d.ID {
 		t.Errorf("actor = %+v, want setup-link:%s", last, d.ID)
 	}
 	for body, field := range map[string]string{`{"mode":"txt"}`: "mode", `{}`: "mode", `{"mode":"cname","pool":"both"}`: "pool"} {
-		if a := h.DoAs("link", "PUT", "/v1/setup/way", body); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
+		if a := h.DoAs("link", "PUT", "/v1/setup/mode", body); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
 			t.Errorf("PUT %s = %d %s, want 422 for field %s", body, a.Code, a.Body, field)
 		}
 	}
@@ -159,7 +159,7 @@ func TestCustomerCanChangeMode(t *testing.T) {
 	if s := h.GetSetup(); !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeCNAME}) {
 		t.Errorf("modes with a vendor that requires an exact From domain = %v, want only cname", s.AvailableModes)
 	}
-	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusUnprocessableEntity {
+	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"delegated"}`); a.Code != http.StatusUnprocessableEntity {
 		t.Errorf("change to a mode that is not offered = %d %s, want 422", a.Code, a.Body)
 	}
 }
@@ -252,7 +252,7 @@ func TestSnippetMatchesSetupPage(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet", "")).Text; got != want || !strings.Contains(got, "send mail as customer.example\n") {
+		if got := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/record-snippet", "")).Text; got != want || !strings.Contains(got, "send mail as customer.example\n") {
 			t.Errorf("%s: snippet =\n%s\nwant the page's instructions for customer.example:\n%s", mode, got, want)
 		}
 	}
@@ -302,7 +302,7 @@ func TestAppearanceIsValidated(t *testing.T) {
 		t.Errorf("appearance after removing the tagline = %+v, want %+v", got, good)
 	}
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	link := servertest.Decode[map[string]any](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/links", `{}`))
+	link := servertest.Decode[map[string]any](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/setup-links", `{}`))
 	if url := link["url"].(string); url != "https://setup.acme.example/s/"+link["secret"].(string) {
 		t.Errorf("link URL = %s, want https://setup.acme.example/s/ and the secret", url)
 	}
@@ -412,14 +412,14 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 	acme, _ := st.Accounts().Tenant("acme")
 	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.HourlyChangeLimit(), float64(10*acme.HourlyChangeLimit()), false, h.Now) // as if used up by its other customers
 	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
-	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
+	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("mode change over the customers' limit = %d %s, want 429", a.Code, a.Body)
 	}
 	if a := h.DoAs("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"more.customer.example","mode":"cname"}`); a.Code != http.StatusCreated {
 		t.Errorf("change with the tenant's own token = %d %s, want 201", a.Code, a.Body)
 	}
 	h.AddDomainWithSetupLink("globex", "mail.customer.example", api.ModeDelegated)
-	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusOK {
+	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`); a.Code != http.StatusOK {
 		t.Errorf("mode change by another tenant's customer = %d %s, want 200", a.Code, a.Body)
 	}
 }

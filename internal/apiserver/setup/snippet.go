@@ -15,12 +15,12 @@ import (
 
 func (h *API) registerSnippets(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "domain-snippet", Method: http.MethodGet, Path: "/v1/domains/{domain}/snippet", Tags: []string{"Domains"},
+		OperationID: "get-record-snippet", Method: http.MethodGet, Path: "/v1/domains/{domain}/record-snippet", Tags: []string{"Domains"},
 		Summary: "Get a domain's required DNS records as text to copy",
 	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath
 		Format string `query:"format" enum:"text,zone,cloudflare,route53" default:"text" doc:"Output format: text for step-by-step instructions, zone for zone file lines, or cloudflare or route53 for Terraform configuration."`
-		Paste  bool   `query:"paste" doc:"Return the keys as TXT records, for customers who cannot create CNAME records."`
+		Paste  bool   `query:"txt_keys" doc:"Return the keys as TXT records, for customers who cannot create CNAME records."`
 
 		Language string `query:"language" maxLength:"35" example:"de" doc:"Language of the instructions. Defaults to the tenant's language, or to English if it has none."`
 	}) (*struct{ Body api.RecordSnippet }, error) {
@@ -43,7 +43,7 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		s.Domain.SetupDone = s.Domain.IsSetupComplete()
 		h.addPreflight(ctx, d, &s)
 		if pool, ok := req.State.PlatformConfig().Pool(d.Pool); ok && in.Paste && !d.UsesOnlyTXTKeys() && signing.VendorUsesOwnKeys(pool.Vendor) {
-			return nil, request.InvalidField("paste", "the mail vendor %s signs with its own key, and finds it only through CNAMEs or a delegation", pool.Vendor)
+			return nil, request.InvalidField("txt_keys", "the mail vendor %s signs with its own key, and finds it only through CNAMEs or a delegation", pool.Vendor)
 		}
 		text, err := snippet.Render(s, in.Format, snippet.Options{UseTXTKeys: in.Paste, Language: h.catalog.Find(language)})
 		if err != nil {

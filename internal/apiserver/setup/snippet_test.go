@@ -15,7 +15,7 @@ func TestZoneFileSnippetHasRequiredRecords(t *testing.T) {
 	h := newFixture(t)
 	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
 		d := h.AddDomain("acme", "send.initech.example", mode)
-		text := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format=zone", "")).Text
+		text := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/record-snippet?format=zone", "")).Text
 		var got, want []string
 		for line := range strings.Lines(text) {
 			if f := strings.SplitN(strings.Join(strings.Fields(line), " "), " ", 5); len(f) == 5 && !strings.HasPrefix(line, ";") {
@@ -37,11 +37,11 @@ func TestSnippetRequiresDomainAccess(t *testing.T) {
 	h := newFixture(t)
 	id := h.AddDomain("acme", "send.initech.example", api.ModeDelegated).ID
 	for scope, status := range map[string]int{"read": 200, "tenant:acme": 200, "tenant:globex": 404, "signer": 403, "backup": 403} {
-		if a := h.DoAs(scope, "GET", "/v1/domains/"+id+"/snippet", ""); a.Code != status {
+		if a := h.DoAs(scope, "GET", "/v1/domains/"+id+"/record-snippet", ""); a.Code != status {
 			t.Errorf("GET snippet as %s = %d %s, want %d", scope, a.Code, a.Body, status)
 		}
 	}
-	h.MustDo(http.StatusUnprocessableEntity, "GET", "/v1/domains/"+id+"/snippet?format=bind", "")
+	h.MustDo(http.StatusUnprocessableEntity, "GET", "/v1/domains/"+id+"/record-snippet?format=bind", "")
 }
 
 func TestSnippetDefaultsToTenantLanguage(t *testing.T) {
@@ -51,11 +51,11 @@ func TestSnippetDefaultsToTenantLanguage(t *testing.T) {
 		{"", "", "Let K send"}, {"", "?language=fr", "Autoriser K"}, {"de", "", "Erlauben Sie K"}, {"de", "?language=en", "Let K send"},
 	} {
 		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"language":"`+step[0]+`"}`)
-		if text := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet"+step[1], "")).Text; !strings.HasPrefix(text, step[2]) {
+		if text := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/record-snippet"+step[1], "")).Text; !strings.HasPrefix(text, step[2]) {
 			t.Errorf("snippet with tenant language %q and query %q = %s, want prefix %q", step[0], step[1], text, step[2])
 		}
 	}
-	if a := h.Do("GET", "/v1/domains/"+d.ID+"/snippet?language=tlh", ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" {
+	if a := h.Do("GET", "/v1/domains/"+d.ID+"/record-snippet?language=tlh", ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" {
 		t.Errorf("snippet in an unknown language = %d %s, want 422 for field language", a.Code, a.Body)
 	}
 }

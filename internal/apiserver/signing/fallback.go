@@ -88,7 +88,7 @@ func (c *fromRewriteDomainCreator) create(ctx context.Context, fallback state.Fr
 		Name: fallback.Name, Mode: zone.ModeDelegated, SendingTenant: tenant, Tenant: fallback.BaseDomain.Tenant, Pool: fallback.BaseDomain.Pool, DMARC: state.FromRewriteDMARCPolicy, RegisteredDomain: fallback.BaseDomain.RegisteredDomain, PurchasedDomain: fallback.BaseDomain.PurchasedDomain,
 	}, pool.RotationPolicy.Algorithms)
 	if err == nil {
-		_, err = c.Write(ctx, request.WaitParam{Wait: "served"}, "tenant "+tenant+" sends as this name until its customer has added the records", command)
+		_, err = c.Write(ctx, request.WaitParam{Wait: "propagated"}, "tenant "+tenant+" sends as this name until its customer has added the records", command)
 	}
 	if err != nil {
 		c.Logger.Warn("cannot create fallback domain", "domain", fallback.Name.Host(), "tenant", tenant, "error", err)

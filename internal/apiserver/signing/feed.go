@@ -46,7 +46,7 @@ type keyFeedHandler struct {
 
 func (h *keyFeedHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "follow-signing", Method: http.MethodGet, Path: feedPath, Tags: []string{"Signing"},
+		OperationID: "list-signing-changes", Method: http.MethodGet, Path: feedPath, Tags: []string{"Signing"},
 		Summary: "Watch the signing keys of all From domains",
 		Description: "Omit `after` in the first request to list all From domains. Then poll any node, setting `after` to the `next` value of the " +
 			"previous response. If nothing has changed, the node waits up to `wait` seconds and returns no items. Each item replaces the " +

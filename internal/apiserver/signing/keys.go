@@ -44,11 +44,11 @@ func (h *keyHandler) Register(routes *request.Routes) {
 	responses := map[string]*huma.Response{
 		"200": {Description: "The signing keys. If there are no selectors, no key is active yet: defer the message", Content: request.JSONContent(schema)},
 		"403": {Description: "The token is missing or does not permit this request", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
-		"404": {Description: "No keys were found. Reject the message only if the error begins with `no_signer`, which means that signing for this name is not permitted", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
+		"404": {Description: "No keys were found. Reject the message only if the error begins with `no_signing_domain`, which means that signing for this name is not permitted", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
 		"503": {Description: "The node cannot respond at present. Try another node, or defer the message", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
 	}
 	routes.RegisterRaw(huma.Operation{
-		OperationID: "signing-keys", Method: http.MethodGet, Path: "/v1/dkim/{domain}", Tags: []string{"Signing"},
+		OperationID: "get-signing-keys", Method: http.MethodGet, Path: "/v1/dkim/{domain}", Tags: []string{"Signing"},
 		Summary: "Get the current signing keys for a From domain (HashiCorp Vault KV version 1)",
 		Description: "Any node responds from its local state, even without a quorum. The customer's DNS determines the signing domain. The token " +
 			"must identify the sender (see `tenant` and `enforces_from` in `POST /v1/tokens`); otherwise, use `GET " +
@@ -58,7 +58,7 @@ func (h *keyHandler) Register(routes *request.Routes) {
 		Responses: responses,
 	}, request.AccessSigner|request.AccessOwnTenant, func(w http.ResponseWriter, r *http.Request) { h.serveKeys(w, r, r.PathValue("domain"), "") })
 	routes.RegisterRaw(huma.Operation{
-		OperationID: "signing-keys-of-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}/dkim/{domain}", Tags: []string{"Signing"},
+		OperationID: "get-tenant-signing-keys", Method: http.MethodGet, Path: "/v1/tenants/{tenant}/dkim/{domain}", Tags: []string{"Signing"},
 		Summary:     "Get the current signing keys for a tenant's From domain (HashiCorp Vault KV version 1)",
 		Description: "Equivalent to `GET /v1/dkim/{domain}`, except that the path identifies the sending tenant.",
 		Responses:   responses,

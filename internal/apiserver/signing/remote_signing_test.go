@@ -111,7 +111,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	if resp := sign("limited", unchanged); resp.Code != http.StatusOK {
 		t.Errorf("signing in the next minute = %d %s, want 200", resp.Code, resp.Body)
 	}
-	if resp := env.DoAs("keyless", "POST", "/v1/signers/mx/in-use", `{"items":[]}`); resp.Code != http.StatusForbidden {
+	if resp := env.DoAs("keyless", "POST", "/v1/signers/mx/key-usage", `{"items":[]}`); resp.Code != http.StatusForbidden {
 		t.Errorf("key usage report with a remote-signing token = %d %s, want 403", resp.Code, resp.Body)
 	}
 

@@ -28,7 +28,7 @@ type signerHandler struct {
 
 func (h *signerHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "report-keys-in-use", Method: http.MethodPost, Path: "/v1/signers/{name}/in-use", Tags: []string{"Signing"},
+		OperationID: "report-key-usage", Method: http.MethodPost, Path: "/v1/signers/{name}/key-usage", Tags: []string{"Signing"},
 		Summary: "Report the keys that a signer is using",
 		Description: "A mail server that reads its keys from files keeps signing with an old key until it reloads them. After a signer's first request with the header " +
 			api.SignerHeader + ", authd relies on these reports instead of on the keys that the signer fetched. An old key is revoked once no signer uses it " +
@@ -41,7 +41,7 @@ func (h *signerHandler) Register(routes *request.Routes) {
 		Description: "Combines the data of all nodes. A mail server remains listed for a week after its last request. Signers that use a tenant's own token are excluded.",
 	}, request.AccessRead, h.listSigners)
 	request.Register(routes, huma.Operation{
-		OperationID: "forget-vendor", Method: http.MethodDelete, Path: "/v1/signers/{name}", Tags: []string{"Signing"},
+		OperationID: "delete-vendor", Method: http.MethodDelete, Path: "/v1/signers/{name}", Tags: []string{"Signing"},
 		Summary: "Remove a mail vendor whose account no longer exists",
 		Description: "A mail vendor's last report stays in effect until its next one, so a planned rotation does not revoke an old key that the " +
 			"vendor still holds. After this request, the vendor's keys no longer delay revocation. If its connector is still running, the " +

@@ -104,13 +104,13 @@ func TestListSigners(t *testing.T) {
 
 func TestInvalidKeyUsageReportsAreRejected(t *testing.T) {
 	env := newTestEnv(t)
-	const path = "/v1/signers/mx-1/in-use"
+	const path = "/v1/signers/mx-1/key-usage"
 	tooMany := strings.TrimSuffix(strings.Repeat(`{"domain":"a.example","selectors":[]},`, 1001), ",")
 	for name, c := range map[string]struct {
 		path, body, field string
 		status            int
 	}{
-		"a name with a space":    {"/v1/signers/mx%201/in-use", `{"items":[]}`, "name", http.StatusUnprocessableEntity},
+		"a name with a space":    {"/v1/signers/mx%201/key-usage", `{"items":[]}`, "name", http.StatusUnprocessableEntity},
 		"an invalid domain name": {path, `{"items":[{"domain":"a..b","selectors":[]}]}`, "items", http.StatusUnprocessableEntity},
 		"too many domains":       {path, fmt.Sprintf(`{"items":[%s]}`, tooMany), "items", http.StatusUnprocessableEntity},
 		"missing selectors":      {path, `{"items":[{"domain":"a.example"}]}`, "items[0].selectors", http.StatusUnprocessableEntity},

@@ -49,7 +49,7 @@ func WriteError(w http.ResponseWriter, path string, p *request.Error) {
 
 func (h *keyHandler) registerVault(routes *request.Routes) {
 	routes.RegisterRaw(huma.Operation{
-		OperationID: "signing-key", Method: http.MethodGet, Path: "/v1/dkim/{domain}/{selector}", Tags: []string{"Signing"},
+		OperationID: "get-signing-key", Method: http.MethodGet, Path: "/v1/dkim/{domain}/{selector}", Tags: []string{"Signing"},
 		Summary: "Get the key for one selector while signers may use it (HashiCorp Vault KV version 1)",
 		Responses: map[string]*huma.Response{
 			"200": {Description: "The key", Content: request.JSONContent(routes.Schema(api.VaultKeyReply{}))},

@@ -61,14 +61,14 @@ func (h *vendorRecordHandler) Register(routes *request.Routes) {
 		Summary: "Publish the records that a mail vendor requires for a domain",
 		Description: "Requires a token with the `vendor:postmark` scope. Only the record names and types that Postmark documents are accepted. The " +
 			"domain's other records are kept. In CNAME mode, one key is published through `*._domainkey`, and no other records. With " +
-			"`wait=served`, the response is delayed until every serving node serves the records, even if they already existed.",
+			"`wait=propagated`, the response is delayed until every serving node serves the records, even if they already existed.",
 	}, request.AccessVendor, h.putRecords)
 	request.Register(routes, huma.Operation{
-		OperationID: "drop-vendor-records", Method: http.MethodDelete, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
+		OperationID: "delete-vendor-records", Method: http.MethodDelete, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
 		Summary: "Delete a mail vendor's records from a domain",
 	}, request.AccessAdmin, h.deleteRecords)
 	request.Register(routes, huma.Operation{
-		OperationID: "allow-vendor-keys", Method: http.MethodPost, Path: "/v1/signers/{name}/allow", Tags: []string{"Signing"},
+		OperationID: "lift-vendor-key-limit", Method: http.MethodPost, Path: "/v1/signers/{name}/lift-key-limit", Tags: []string{"Signing"},
 		Summary: "Lift the limit on new keys from a mail vendor's connector for one day",
 	}, request.AccessAdmin, h.liftKeyChangeLimit)
 }

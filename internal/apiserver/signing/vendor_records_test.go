@@ -106,14 +106,14 @@ func (env *testEnv) checkNoWildcardAlternative(d api.Domain) {
 	for _, vendor := range []string{"postmark", ""} {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", fmt.Sprintf(`{"vendor":%q}`, vendor))
 		alternatives := 0
-		for _, r := range servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"?keys=true", "")).Records {
+		for _, r := range servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"?include_public_keys=true", "")).Records {
 			if r.AlternativeTXTValue != "" {
 				alternatives++
 			}
 		}
-		text := env.Do("GET", "/v1/domains/"+d.ID+"/snippet?paste=true", "")
+		text := env.Do("GET", "/v1/domains/"+d.ID+"/record-snippet?txt_keys=true", "")
 		chosen := env.Do("POST", "/v1/domains", customSelectors)
-		if vendor != "" && (alternatives > 0 || text.Problem.Field != "paste" || chosen.Problem.Field != "names.dkim") {
+		if vendor != "" && (alternatives > 0 || text.Problem.Field != "txt_keys" || chosen.Problem.Field != "names.dkim") {
 			env.Errorf("%d TXT alternatives with vendor %s, snippet = %d %s, custom selectors = %d %s; want none and both rejected", alternatives, vendor, text.Code, text.Body, chosen.Code, chosen.Body)
 		}
 		if vendor == "" && (alternatives == 0 || text.Code != http.StatusOK || chosen.Problem.Field == "names.dkim") {
@@ -268,16 +268,16 @@ func TestVendorRecordsWaitForPropagation(t *testing.T) {
 	path := postmarkPath + "records/mail.customer.example"
 	env.PropagationErr = errors.New("waiting for node-3")
 	for range 2 {
-		if resp := env.DoAs("vendor", "PUT", path+"?wait=served", postmarkRecordsBody(23)); resp.Code != http.StatusGatewayTimeout {
-			t.Errorf("PUT with wait=served while node-3 lags = %d, want 504", resp.Code)
+		if resp := env.DoAs("vendor", "PUT", path+"?wait=propagated", postmarkRecordsBody(23)); resp.Code != http.StatusGatewayTimeout {
+			t.Errorf("PUT with wait=propagated while node-3 lags = %d, want 504", resp.Code)
 		}
 	}
 	if resp := env.DoAs("vendor", "PUT", path, postmarkRecordsBody(23)); resp.Code != http.StatusNoContent {
 		t.Errorf("PUT without waiting = %d %s, want 204", resp.Code, resp.Body)
 	}
 	env.PropagationErr = nil
-	if resp := env.DoAs("vendor", "PUT", path+"?wait=served", postmarkRecordsBody(23)); resp.Code != http.StatusNoContent {
-		t.Errorf("PUT with wait=served after propagation = %d %s, want 204", resp.Code, resp.Body)
+	if resp := env.DoAs("vendor", "PUT", path+"?wait=propagated", postmarkRecordsBody(23)); resp.Code != http.StatusNoContent {
+		t.Errorf("PUT with wait=propagated after propagation = %d %s, want 204", resp.Code, resp.Body)
 	}
 }
 
@@ -355,7 +355,7 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 			t.Errorf("PUT after approval = %d with account problem %q, want 204 and none", code, problem())
 		}
 	}
-	if resp := env.Do("POST", "/v1/signers/nobody/allow", ""); resp.Code != http.StatusNotFound {
+	if resp := env.Do("POST", "/v1/signers/nobody/lift-key-limit", ""); resp.Code != http.StatusNotFound {
 		t.Errorf("POST allow for an unknown vendor = %d, want 404", resp.Code)
 	}
 
@@ -389,7 +389,7 @@ func TestDeleteVendorRecords(t *testing.T) {
 	env.DoAs("vendor", "PUT", path, postmarkRecordsBody(23))
 	report := `{"items":[{"domain":"` + domain + `","selectors":[],"vendor_status":{"state":"ready"}}],"vendor_account_status":{"kind":"postmark"}}`
 	env.DoAs("vendor", "POST", postmarkPath+"in-use", report)
-	env.DoAs("vendor", "POST", "/v1/signers/second/in-use", report)
+	env.DoAs("vendor", "POST", "/v1/signers/second/key-usage", report)
 	if resp := env.Do("DELETE", path, ""); resp.Code != http.StatusConflict {
 		t.Errorf("DELETE while another account has the domain = %d, want 409", resp.Code)
 	}
@@ -407,7 +407,7 @@ func TestExplainShowsPostmarkSignsWithOwnKey(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "mail.customer.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"postmark"}`)
 	explain := func() string {
-		return env.MustDo(http.StatusOK, "GET", "/v1/explain/hello@"+d.Domain, "").Body.String()
+		return env.MustDo(http.StatusOK, "GET", "/v1/mail-check/hello@"+d.Domain, "").Body.String()
 	}
 	if text := explain(); !strings.Contains(text, "no_connector") {
 		t.Errorf("explanation without a connector = %s, want no_connector", text)

@@ -15,7 +15,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-const sesReportPath = "/v1/signers/ses-eu/in-use"
+const sesReportPath = "/v1/signers/ses-eu/key-usage"
 
 // vendorReportJSON returns a report that the vendor has domain in the given state, with the keys of
 // the given selectors.
@@ -76,7 +76,7 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 func TestVendorRemovedEventListsVendorsStillReady(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "mail.customer.example")
-	for _, vendor := range []string{sesReportPath, "/v1/signers/mailgun-eu/in-use"} {
+	for _, vendor := range []string{sesReportPath, "/v1/signers/mailgun-eu/key-usage"} {
 		env.DoAs("signer", "POST", vendor, vendorReportJSON(d.Domain, "ready", "", d.Keys[0].Selector))
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
@@ -179,7 +179,7 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 	for name, token := range limited {
 		env.TokensByScope["limited"] = env.AddToken(token)
 		index := env.State().Index()
-		for _, path := range []string{sesReportPath, "/v1/signers/new/in-use"} {
+		for _, path := range []string{sesReportPath, "/v1/signers/new/key-usage"} {
 			for _, domain := range []string{own, other} {
 				for _, body := range []string{
 					vendorReportJSON(domain, "failed", "call us", "x"), strings.TrimSuffix(vendorReportJSON(domain, "ready", "", "x"), "}") + `,"vendor_account_status":{"kind":"ses"}}`,
@@ -203,7 +203,7 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 
 	env.TokensByScope["limited"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses"}, SignerEnforcesFromDomains: true})
 	ready := strings.TrimSuffix(vendorReportJSON(own, "ready", "", "x"), "}") + `,"vendor_account_status":{"kind":"ses"}}`
-	if resp := env.DoAs("limited", "POST", "/v1/signers/ses-us/in-use", ready); resp.Code != http.StatusOK || !strings.Contains(resp.Body.String(), own) {
+	if resp := env.DoAs("limited", "POST", "/v1/signers/ses-us/key-usage", ready); resp.Code != http.StatusOK || !strings.Contains(resp.Body.String(), own) {
 		t.Errorf("SES connector's report of another pool's domain = %d %s, want 200 with the domain unknown", resp.Code, resp.Body)
 	}
 	if _, known := env.State().Vendor("ses-us"); !known || len(env.GetDomainAs("admin", own).Vendors) != 1 {
@@ -216,7 +216,7 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 	env.TokensByScope["bulk"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, SignerEnforcesFromDomains: true})
 	first, _ := env.State().Vendor("ses-us")
 	for _, want := range []int{http.StatusForbidden, http.StatusOK} {
-		if resp := env.DoAs("bulk", "POST", "/v1/signers/ses-us/in-use", `{"items":[],"vendor_account_status":{"kind":"ses"}}`); resp.Code != want {
+		if resp := env.DoAs("bulk", "POST", "/v1/signers/ses-us/key-usage", `{"items":[],"vendor_account_status":{"kind":"ses"}}`); resp.Code != want {
 			t.Errorf("report by another pool's connector = %d, want %d: %s", resp.Code, want, resp.Body)
 		}
 		env.Do("DELETE", "/v1/tokens/"+first.ConnectorTokenID, "")
@@ -230,7 +230,7 @@ func TestInvalidVendorReportsAreRejected(t *testing.T) {
 		"unknown state":    {sesReportPath, vendorReportJSON(d, "perhaps", "", "x"), "items[0].vendor.state"},
 		"no state":         {sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[],"vendor_status":{}}]}`, d), "items[0].vendor.state"},
 		"reason too long":  {sesReportPath, vendorReportJSON(d, "failed", strings.Repeat("x", 301), "x"), "items[0].vendor.reason"},
-		"a name with a /":  {"/v1/signers/ses%2Feu/in-use", vendorReportJSON(d, "ready", "", "x"), "name"},
+		"a name with a /":  {"/v1/signers/ses%2Feu/key-usage", vendorReportJSON(d, "ready", "", "x"), "name"},
 		"a negative queue": {sesReportPath, `{"items":[],"vendor_queue":{"domain_count":-1,"expected_done_at":"2030-01-01T00:00:00Z"}}`, "queue.domains"},
 	} {
 		if resp := env.DoAs("signer", "POST", c.path, c.body); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Field, c.field) {
@@ -252,7 +252,7 @@ func TestBulkRotationETAFollowsSlowestVendor(t *testing.T) {
 	env.ConfirmStandbys(env.AddDelegatedDomain("acme", "send.customer.example").ID)
 	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
 	for name, done := range map[string]string{"ses-eu": "2030-01-01", "ses-us": "2031-01-01", "mailgun": "2032-01-01"} {
-		if resp := env.DoAs("signer", "POST", "/v1/signers/"+name+"/in-use", `{"items":[],"vendor_queue":{"domain_count":1,"expected_done_at":"`+done+`T00:00:00Z"}}`); resp.Code != http.StatusOK {
+		if resp := env.DoAs("signer", "POST", "/v1/signers/"+name+"/key-usage", `{"items":[],"vendor_queue":{"domain_count":1,"expected_done_at":"`+done+`T00:00:00Z"}}`); resp.Code != http.StatusOK {
 			t.Fatalf("POST queue of %s = %d %s, want 200", name, resp.Code, resp.Body)
 		}
 	}
@@ -309,7 +309,7 @@ func TestVendorCanReportDomainAfterPoolChange(t *testing.T) {
 	if got := env.GetDomainAs("admin", d.ID).Vendors; len(got) != 1 || got[0].State != api.VendorWaiting {
 		t.Errorf("Vendors after the pool change = %+v, want one in state waiting", got)
 	}
-	env.DoAs("vendor", "POST", "/v1/signers/other/in-use", report("ready"))
+	env.DoAs("vendor", "POST", "/v1/signers/other/key-usage", report("ready"))
 	if got := env.GetDomainAs("admin", d.ID).Vendors; len(got) != 1 {
 		t.Errorf("Vendors after a report by an account that never had the domain = %+v, want only the first account", got)
 	}

@@ -50,7 +50,7 @@ type API struct {
 
 // Register adds the operations for access tokens to routes.
 func (h *API) Register(routes *request.Routes) {
-	tags := []string{"Operating"}
+	tags := []string{"Operations"}
 	request.Register(routes, huma.Operation{
 		OperationID: "list-tokens", Method: http.MethodGet, Path: "/v1/tokens", Tags: tags, Summary: "List access tokens",
 	}, request.AccessSupport, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
@@ -60,7 +60,7 @@ func (h *API) Register(routes *request.Routes) {
 		return &out, err
 	})
 	request.Register(routes, huma.Operation{
-		OperationID: "show-own-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Get the access token used for this request, without its secret",
+		OperationID: "get-current-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Get the access token used for this request, without its secret",
 	}, request.AccessRead|request.AccessTenantOrApp|request.AccessSigner|request.AccessBackup|request.AccessEdge|request.AccessMetrics|request.AccessVendor, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
 		caller := request.FromContext(ctx).Caller
 		if caller.Token == nil {
@@ -75,7 +75,7 @@ func (h *API) Register(routes *request.Routes) {
 		Description: "The token's secret is shown only in this response.",
 	}, request.AccessAdmin, h.addToken)
 	request.Register(routes, huma.Operation{
-		OperationID: "drop-token", Method: http.MethodDelete, Path: "/v1/tokens/{id}", Tags: tags, Summary: "Revoke an access token",
+		OperationID: "revoke-token", Method: http.MethodDelete, Path: "/v1/tokens/{id}", Tags: tags, Summary: "Revoke an access token",
 	}, request.AccessAdmin, func(ctx context.Context, in *struct {
 		ID string `path:"id" maxLength:"64"`
 		request.WaitParam

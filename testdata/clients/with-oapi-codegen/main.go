@@ -39,7 +39,7 @@ func main() {
 	for _, record := range added.JSON201.Records {
 		fmt.Println(record.Type, record.Name, record.Value)
 	}
-	rotated, err := authd.RotateDomainWithResponse(ctx, added.JSON201.Id, nil, RotateRequest{})
+	rotated, err := authd.RotateKeyWithResponse(ctx, added.JSON201.Id, nil, RotateRequest{})
 	if err != nil {
 		log.Fatal(err)
 	}
