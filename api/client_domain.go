@@ -100,7 +100,7 @@ func (c *Client) RemoveDomain(ctx context.Context, domain string, options ...Req
 }
 
 // WithConfirmCount confirms how many domains the caller intends to remove in a row. Without it, a
-// token may remove 100 domains per hour, and further removals fail with [CodeConfirmCountRequired].
+// token may remove 100 domains per hour, and further removals fail with [CodeConfirmationRequired].
 func WithConfirmCount(domains int) RequestOption {
 	return func(r *request) { r.query.Set("confirm_count", strconv.Itoa(domains)) }
 }

@@ -448,7 +448,9 @@ func TestChangePoolSendsInPlaceEdits(t *testing.T) {
 func TestConfirmCallbacksAreOptional(t *testing.T) {
 	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/large.test") {
-			writeProblem(w, http.StatusConflict, CodeConfirmationRequired)
+			w.Header().Set("Content-Type", "application/problem+json")
+			w.WriteHeader(http.StatusConflict)
+			json.NewEncoder(w).Encode(Problem{Status: http.StatusConflict, Code: CodeConfirmationRequired, Field: ConfirmThresholdHeader})
 			return
 		}
 		w.Header().Set(WarningHeader, "something broke")

@@ -30,6 +30,12 @@ const (
 	WarningHeader = "Authd-Warning"
 )
 
+// ReachedConfirmThreshold reports whether the change was rejected because of
+// [ConfirmThresholdHeader], so that repeating it without the header confirms it.
+func (p *Problem) ReachedConfirmThreshold() bool {
+	return p.Code == CodeConfirmationRequired && p.Field == ConfirmThresholdHeader
+}
+
 func (o *ConfirmOptions) setThresholdHeader(req *request) {
 	if o != nil {
 		req.header.Set(ConfirmThresholdHeader, strconv.Itoa(o.DomainThreshold))
@@ -49,7 +55,7 @@ func (o *ConfirmOptions) reportWarnings(header http.Header) {
 func doJSONWithConfirm[T any](ctx context.Context, c *Client, req *request, err error) (T, error) {
 	out, err := doJSON[T](ctx, c, req, err)
 	p, ok := errors.AsType[*Problem](err)
-	if !ok || p.Code != CodeConfirmationRequired || c.config.ConfirmOptions == nil || c.config.ConfirmOptions.Confirm == nil {
+	if !ok || !p.ReachedConfirmThreshold() || c.config.ConfirmOptions == nil || c.config.ConfirmOptions.Confirm == nil {
 		return out, err
 	}
 	if err := c.config.ConfirmOptions.Confirm(p.Detail); err != nil {

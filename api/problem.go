@@ -74,8 +74,7 @@ const (
 	CodeMethodNotAllowed      = "method_not_allowed"     // 405
 	CodeConflict              = "conflict"               // 409
 	CodeAmbiguousDomain       = "ambiguous_domain"       // 409: several domains have the name
-	CodeConfirmCountRequired  = "confirm"                // 409: unusually many objects are affected; see WithConfirmCount
-	CodeConfirmationRequired  = "confirmation_required"  // 409: the change reaches the threshold in ConfirmThresholdHeader
+	CodeConfirmationRequired  = "confirmation_required"  // 409: a large change; Field names the header or parameter that confirms it
 	CodeTooEarly              = "too_early"              // 409
 	CodeGone                  = "gone"                   // 410: the events are no longer retained, or the domain has been deleted
 	CodePreconditionFailed    = "precondition_failed"    // 412

@@ -120,6 +120,7 @@ func errorHint(err error) string {
 	}
 	opErr, _ := errors.AsType[*net.OpError](err)
 	isSocket := opErr != nil && opErr.Net == "unix"
+	problem, _ := errors.AsType[*api.Problem](err)
 	switch {
 	case api.HasStatus(err, http.StatusUnauthorized):
 		return "give it with --token-file FILE or in AUTHD_TOKEN; authd dev writes both address and token to a file: . authd-dev/env\n" +
@@ -129,7 +130,7 @@ func errorHint(err error) string {
 	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""):
 		// net/http rejects plain HTTP on a TLS port with status 400 and no authd error code.
 		return "ask it over TLS: --addr https://…"
-	case api.HasCode(err, api.CodeConfirmCountRequired):
+	case problem != nil && problem.Code == api.CodeConfirmationRequired && problem.Field == "confirm_count":
 		return "with authd domain delete, confirm with --confirm-count N; authd domain restore --actor TOKEN --within 1h brings back what was removed by mistake"
 	case api.HasCode(err, api.CodeOutcomeUnknown):
 		return "check whether the change was made before you repeat the command"

@@ -393,7 +393,7 @@ func TestPostmarkFaultsAreAccountProblems(t *testing.T) {
 func TestPostmarkKeysAwaitStaffConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newPostmarkEnv(t)
-		env.publishErr = &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmCountRequired}
+		env.publishErr = &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmationRequired}
 		var domains []string
 		for i := range 60 {
 			domains = append(domains, fmt.Sprintf("mail.customer%d.example", i))

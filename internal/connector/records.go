@@ -86,7 +86,7 @@ func (q *reconciler) publishRecords(ctx context.Context, domain string, status *
 	err := q.publish(ctx, domain, api.VendorRecords{Items: status.records}, options...)
 	p, _ := errors.AsType[*api.Problem](err)
 	switch {
-	case p != nil && p.Code == api.CodeConfirmCountRequired:
+	case p != nil && p.Code == api.CodeConfirmationRequired:
 		err = &accountError{api.AccountTooManyNewKeys, ""}
 	case p != nil && keyclient.IsRejected(err) && !keyclient.IsAuthError(err):
 		err = fmt.Errorf("%w: authd does not publish the records: %s", errVendorRejected, p.Detail)

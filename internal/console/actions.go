@@ -178,13 +178,14 @@ func (req *request) serveAction() error {
 	if !isProblem || a.buildConfirmPage == nil {
 		return err
 	}
-	switch p.Code {
-	case api.CodeConfirmationRequired:
+	if p.ReachedConfirmThreshold() {
 		// Show the form again with the numbers of affected domains and tenants, which the next
 		// submission confirms.
 		summary, _, _ := strings.Cut(p.Detail, "\n")
 		req.r.Form.Set("sure", summary)
 		return req.renderConfirmPage(a, p.Status, req.formatSentence(p.Detail))
+	}
+	switch p.Code {
 	case api.CodeConflict, api.CodeTooEarly, api.CodeInvalid, api.CodePreconditionFailed:
 		return req.renderConfirmPage(a, p.Status, req.formatSentence(p.Detail))
 	}

@@ -76,7 +76,7 @@ const minDomainsForConfirmation = 10
 func (h *Handler) apiClient(r *http.Request, token string) *api.Client {
 	confirm := func(effect string) error {
 		if summary, _, _ := strings.Cut(effect, "\n"); r.PostFormValue("sure") != summary {
-			return &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmationRequired, Detail: effect}
+			return &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmationRequired, Field: api.ConfirmThresholdHeader, Detail: effect}
 		}
 		return nil
 	}

@@ -147,7 +147,7 @@ func (h *API) deleteDomain(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Now          bool `query:"now" doc:"Remove the domain immediately instead of after 16 days. Requires the admin scope and a reason."`
-	ConfirmCount int  `query:"confirm_count" minimum:"0" maximum:"50000000" doc:"Total number of domains that you intend to delete in this series of requests. Required to delete more than 100 within an hour; without it, the request fails with the code confirm."`
+	ConfirmCount int  `query:"confirm_count" minimum:"0" maximum:"50000000" doc:"Total number of domains that you intend to delete in this series of requests. Required to delete more than 100 within an hour; without it, the request fails with the code confirmation_required."`
 }) (*deleteDomainResponse, error) {
 	req := request.FromContext(ctx)
 	if previous, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {

@@ -58,7 +58,7 @@ func (l *removalLimiter) allow(token, tenant string, confirmedCount int, now tim
 		l.windowsByToken[token] = window
 	}
 	if window.numDomains >= maxUnconfirmedRemovals+confirmedCount {
-		return request.Errorf(http.StatusConflict, api.CodeConfirmCountRequired, "confirm_count",
+		return request.Errorf(http.StatusConflict, api.CodeConfirmationRequired, "confirm_count",
 			"this token has removed %s of %s within an hour, and this domain was not removed: if you mean to remove so many, say how many more with confirm_count",
 			request.Pluralize(uint32(window.numDomains), "domain"), request.Pluralize(uint32(len(window.affectedTenants)), "tenant"))
 	}

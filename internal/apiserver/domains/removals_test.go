@@ -24,7 +24,7 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	h.Handler.Domains().ShareRemovalCount(self, "t1")
 	a := h.Do("DELETE", "/v1/domains/"+d.ID, "")
-	if a.Code != http.StatusConflict || a.Problem.Code != api.CodeConfirmCountRequired || !strings.Contains(a.Problem.Detail, "100 domains of 3 tenants") {
+	if a.Code != http.StatusConflict || a.Problem.Code != api.CodeConfirmationRequired || !strings.Contains(a.Problem.Detail, "100 domains of 3 tenants") {
 		t.Fatalf("deletion 101 = %d %s, want 409 asking for confirmation", a.Code, a.Body)
 	}
 	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.DeletionRequestedAt != nil {

@@ -79,7 +79,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command, un
 	for _, text := range warnings {
 		lines = append(lines, "warning: "+text)
 	}
-	return nil, Errorf(http.StatusConflict, api.CodeConfirmationRequired, "", "this concerns %s of %s:\n  %s",
+	return nil, Errorf(http.StatusConflict, api.CodeConfirmationRequired, api.ConfirmThresholdHeader, "this concerns %s of %s:\n  %s",
 		Pluralize(uint32(len(affected)), "domain"), Pluralize(uint32(len(tenants)), "tenant"), strings.Join(lines, "\n  "))
 }
 

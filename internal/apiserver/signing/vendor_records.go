@@ -273,7 +273,7 @@ func (h *vendorRecordHandler) checkKeyChangeLimit(ctx context.Context, name stri
 	if v, ok := req.State.Vendor(name); ok && v.KeyLimitLiftedUntil > now.Unix() {
 		return nil
 	}
-	errLimit := request.Errorf(http.StatusConflict, api.CodeConfirmCountRequired, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer lift-key-limit %s", name)
+	errLimit := request.Errorf(http.StatusConflict, api.CodeConfirmationRequired, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer lift-key-limit %s", name)
 	for v := range req.State.Vendors() {
 		if v.Account.Problem == api.AccountTooManyNewKeys {
 			return errLimit
