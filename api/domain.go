@@ -162,7 +162,7 @@ const (
 	PurposeDelegation RecordPurpose = "delegation" // delegates the domain to authd
 	PurposeDKIM       RecordPurpose = "dkim"       // publishes a DKIM key
 	PurposeBounce     RecordPurpose = "bounce"     // the alias of the bounce host
-	PurposeTracking   RecordPurpose = "click"      // the alias of the click tracking host
+	PurposeTracking   RecordPurpose = "tracking"   // the alias of the tracking host
 	PurposeWildcard   RecordPurpose = "wildcard"   // *._domainkey
 	PurposeMX         RecordPurpose = "mx"         // the MX record of an unaliased bounce host
 	PurposeSPF        RecordPurpose = "spf"        // the SPF record of an unaliased bounce host

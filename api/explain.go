@@ -35,7 +35,7 @@ type ExplanationStep struct {
 type Diagnosis struct {
 	Code          string           `json:"code" example:"record_missing" doc:"Machine-readable problem code."`
 	Message       string           `json:"message" doc:"One-sentence description of the problem."`
-	Responsible   ResponsibleParty `json:"responsible" enum:"customer,operator,mail_admin,none" doc:"Party that must act. The value none means that the problem resolves itself."`
+	Responsible   ResponsibleParty `json:"responsible" enum:"customer,operator,mail_admin,none" doc:"Party that must act. customer: the owner of the domain's DNS. operator: the operator of authd. mail_admin: the administrator of the mail server. none: the problem resolves itself."`
 	Remedy        string           `json:"remedy" doc:"One-sentence description of the remedy."`
 	ExpectedEndAt *time.Time       `json:"until,omitempty" doc:"Time at which the problem will end, if known."`
 }

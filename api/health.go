@@ -4,7 +4,7 @@ package api
 // runs. Unless the request has an operator's token or uses the node's local socket, only Status and
 // NotReadyCodes are set, which is enough for a load balancer.
 type Health struct {
-	Status        string   `json:"status" enum:"ok,degraded,not_ready"`
+	Status        string   `json:"status" enum:"ok,degraded,not_ready" doc:"ok: the node has no issues. degraded: it has issues, but can serve traffic. not_ready: do not route traffic to it."`
 	Node          string   `json:"node,omitempty" example:"node-1" doc:"ID of the node. All fields except status and not_ready_codes require an operator's token or the node's local socket."`
 	Version       string   `json:"version,omitempty"`
 	LeaderID      string   `json:"leader_id,omitempty" doc:"ID of the leader. Omitted if there is none, in which case writes wait but DNS queries are still answered."`

@@ -9,7 +9,7 @@ type Webhook struct {
 	Tenant              string     `json:"tenant,omitempty" example:"acme" doc:"Tenant whose events the webhook receives. Omitted if it receives events for the whole cluster."`
 	EventTypes          []string   `json:"event_types" nullable:"false" example:"[\"domain.*\",\"key.dns_record_required\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
 	Note                string     `json:"note"`
-	State               string     `json:"state" enum:"ok,failing,disabled"`
+	State               string     `json:"state" enum:"ok,failing,disabled" doc:"ok: deliveries succeed. failing: the last delivery failed and is being retried. disabled: nothing is delivered; see disabled_reason."`
 	DeliveredThroughSeq uint64     `json:"delivered_through_seq" doc:"Sequence number up to which all events have been delivered. Later events for other domains may also have been delivered."`
 	FailingSince        *time.Time `json:"failing_since,omitempty" doc:"Time at which delivery of the next event began to fail. The webhook is disabled after five days without a successful delivery."`
 	DisabledReason      string     `json:"disabled_reason,omitempty" example:"the receiver says that it is gone (410)" doc:"Reason why the webhook is disabled. A replay request resumes it."`

@@ -172,10 +172,10 @@ func newMXRRset(list []MX) (wireRRset, error) {
 func (p *Pool) renderTrackingHost(plan *PoolPlan) error {
 	if plan.TrackingCNAME != "" {
 		if len(plan.TrackingAddresses) > 0 {
-			return fmt.Errorf("click: addresses beside a CNAME; give one of the two (RFC 1034 section 3.6.2)")
+			return fmt.Errorf("tracking: addresses beside a CNAME; give one of the two (RFC 1034 section 3.6.2)")
 		}
 		if n, ok := readName([]byte(plan.TrackingCNAME)); !ok || n != plan.TrackingCNAME || n == Root {
-			return fmt.Errorf("click: CNAME %q is no name of a host", plan.TrackingCNAME)
+			return fmt.Errorf("tracking: CNAME %q is no name of a host", plan.TrackingCNAME)
 		}
 		p.trackingCNAME = newWireRRset(TypeCNAME, TTLTracking, [][]byte{[]byte(plan.TrackingCNAME)})
 		return nil
@@ -183,7 +183,7 @@ func (p *Pool) renderTrackingHost(plan *PoolPlan) error {
 	var err error
 	p.trackingA, p.trackingAAAA, err = newAddressRRsets(TTLTracking, plan.TrackingAddresses)
 	if err != nil {
-		return fmt.Errorf("click: %w", err)
+		return fmt.Errorf("tracking: %w", err)
 	}
 	return nil
 }

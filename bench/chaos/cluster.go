@@ -96,10 +96,10 @@ func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now f
 		return tc, err
 	}
 	// The initial token expires, which can happen soon if the cluster's clock is accelerated.
-	var created struct{ Token string }
+	var created struct{ Secret string }
 	err = tc.retryRequest(ctx, tc.nodes[0], http.MethodPost, "/v1/tokens?wait=propagated", map[string]any{"scope": "admin", "never_expires": true}, &created)
 	if err == nil {
-		tc.token = created.Token
+		tc.token = created.Secret
 	}
 	return tc, err
 }

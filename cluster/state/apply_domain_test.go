@@ -131,7 +131,7 @@ func TestCNAMEDomainServedWhilePending(t *testing.T) {
 		"acme2-cxas._domainkey.customer.test. dkim k2." + id + ".dkim.p-dns.example.",
 		"acme3-cxas._domainkey.customer.test. dkim k3." + id + ".dkim.p-dns.test.",
 		"acme-bounce-cxas.customer.test. bounce " + id + ".bounce.p-dns.test.",
-		"links-cxas.customer.test. click " + id + ".click.p-dns.example.",
+		"links-cxas.customer.test. tracking " + id + ".click.p-dns.example.",
 	}
 	if d.State != DomainPending || !slices.Equal(got, want) {
 		t.Fatalf("state = %d, records = %q; want pending, %q", d.State, got, want)

@@ -54,7 +54,7 @@ func (h *healthChecker) Register(routes *request.Routes) {
 }
 
 // healthDescription is the OpenAPI description of /health and /ready, which need no token.
-const healthDescription = "No token is required, so that load balancers can call this operation. The `wrong` field names nodes, addresses and mail " +
+const healthDescription = "No token is required, so that load balancers can call this operation. The `issues` field names nodes, addresses and mail " +
 	"servers, so it is returned only to tokens with the `admin` or `read` scope, and to clients on the node's local socket."
 
 func (h *healthChecker) serveHealth(w http.ResponseWriter, r *http.Request) {
@@ -101,7 +101,7 @@ func (h *healthChecker) serveReady(w http.ResponseWriter, r *http.Request) {
 	request.WriteJSON(w, code, out)
 }
 
-// report returns the node's health. Its Problems field lists the issues that make the node unfit
+// report returns the node's health. Its NotReadyCodes field lists the issues that make the node unfit
 // for the traffic in mask.
 func (h *healthChecker) report(mask trafficMask) api.Health {
 	out := api.Health{

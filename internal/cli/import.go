@@ -55,7 +55,7 @@ To migrate customers who already have your CNAMEs without changing their DNS, pu
 "targets" and the current signing key in "key_file". "authd survey" generates such a file:
 
     tenant,domain,mode,targets,key_file,selector
-    acme,acme.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce:em42=u42.old.test;click:url42=c.u42.old.test,42.pem,s1
+    acme,acme.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce:em42=u42.old.test;tracking:url42=c.u42.old.test,42.pem,s1
 
 If CNAMEs point into a zone that authd does not serve, the command lists them with their new values.
 If you own that zone, customers need not act. Either add the zone before the import, so that authd

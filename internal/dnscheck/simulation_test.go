@@ -118,7 +118,7 @@ func (sim *simulation) addDomain(words []string) error {
 			c.CustomerNames.DKIMSelectors = strings.Split(options[1], ",")
 		case "bounce":
 			c.CustomerNames.Bounce = options[1]
-		case "click":
+		case "tracking":
 			c.CustomerNames.Tracking = options[1]
 		case "dmarc":
 			c.DMARC = "v=DMARC1; p=" + options[1]

@@ -126,10 +126,10 @@ func (h *mailHost) installReceiverDKIMKey() (record string) {
 // platform would.
 func (env *internetEnv) fetchKeysAsSigner(domain string) {
 	env.Helper()
-	var created struct{ Token string }
+	var created struct{ Secret string }
 	env.mustRequest(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"scope": "signer", "enforces_from": true}, &created)
 	signer := *env.cluster
-	signer.token = created.Token
+	signer.token = created.Secret
 	if out, err := signer.runCLI(1, "key", "fetch", domain); err != nil {
 		env.Fatalf("authd key fetch: %v: %s", err, out)
 	}

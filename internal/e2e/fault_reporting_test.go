@@ -214,9 +214,9 @@ func (env *faultEnv) createExpiringToken() {
 	const twoWeeks = 14 * 24 * time.Hour
 	env.eventually(labSettleTimeout, "a token for more than two weeks", func() error {
 		expiresAt := env.clockStart.Add(time.Since(env.clockStart)*faultEnvClockSpeedup + twoWeeks + time.Minute).Truncate(time.Second)
-		var created struct{ Access api.Token }
+		var created struct{ Details api.Token }
 		env.mustRequest(1, "POST", "/v1/tokens", api.AddTokenRequest{Scope: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created)
-		if expiresAt.Sub(created.Access.CreatedAt) <= twoWeeks {
+		if expiresAt.Sub(created.Details.CreatedAt) <= twoWeeks {
 			return errors.New("request took so long that the token's lifetime is under two weeks")
 		}
 		return nil

@@ -149,16 +149,16 @@ func (h *mailHost) startAgent(extraConfig string) {
 func (h *mailHost) replaceAgentToken() {
 	h.Helper()
 	var created struct {
-		Token  string
-		Access struct{ ID string }
+		Secret  string
+		Details struct{ ID string }
 	}
 	request := map[string]any{"scope": "signer", "enforces_from": true, "allowed_subnets": []string{"127.0.0.0/8"}, "note": h.name}
 	if h.usesRemoteSigning {
 		request["key_location"] = "nodes"
 	}
 	h.mustRequest(1, "POST", "/v1/tokens?wait=propagated", request, &created)
-	h.agentTokenID = created.Access.ID
-	h.writeHostFile("/etc/authd-dns-agent/token", created.Token)
+	h.agentTokenID = created.Details.ID
+	h.writeHostFile("/etc/authd-dns-agent/token", created.Secret)
 	h.restartAgent()
 }
 
@@ -200,7 +200,7 @@ func docExample(l *lab, path, substr string) string {
 	}
 	var found []string
 	for _, paragraph := range strings.Split("\n"+string(page), "\n\n") {
-		if strings.HasPrefix(paragraph, "    ") && strings.Contains(paragraph, substr) {
+		if strings.HasPrefix(paragraph, " ") && strings.Contains(paragraph, substr) {
 			found = append(found, strings.ReplaceAll("\n"+paragraph, "\n    ", "\n")[1:]+"\n")
 		}
 	}

@@ -58,7 +58,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	}
 
 	file := l.writeFile("move.csv", "tenant,domain,mode,targets,key_file,selector\nacme,"+cnameDomain+
-		",cname,s1=s1.u42.p-dns.example;s2=s2.u42.dkim.p-dns.example;bounce:em42=u42.p-dns.example;click:url42=c.u42.p-dns.example,42.pem,s1\n")
+		",cname,s1=s1.u42.p-dns.example;s2=s2.u42.dkim.p-dns.example;bounce:em42=u42.p-dns.example;tracking:url42=c.u42.p-dns.example,42.pem,s1\n")
 	w.mustRunCLI("domain", "import", file, "--wait")
 	if d := w.getDomain(2, cnameDomain); d.State != api.DomainVerified {
 		l.Fatalf("domain imported with its key is %s, want verified", d.State)

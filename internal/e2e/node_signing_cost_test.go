@@ -103,9 +103,9 @@ func newSignatureClient(l *lab) *signatureClient {
 		}
 		return fmt.Errorf("keys = %+v, want an active rsa2048 key", d.Keys)
 	})
-	var created struct{ Token string }
+	var created struct{ Secret string }
 	s.mustRequest(1, "POST", "/v1/tokens", map[string]any{"scope": "signer", "key_location": "nodes", "enforces_from": true}, &created)
-	s.token = created.Token
+	s.token = created.Secret
 	s.killNode(1)
 	s.startProcess("node-1", exec.Command("taskset", "-c", "0", s.binary, "serve", "--config", filepath.Join(s.dir, "node-1.toml")))
 	l.eventually(labStartTimeout, "node 1, pinned to CPU 0", s.requestSignature)

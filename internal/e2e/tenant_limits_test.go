@@ -52,11 +52,11 @@ func (c *devCluster) addTenantClient(tenant string) *tenantClient {
 	}
 	var ignored map[string]any
 	post("/v1/tenants", fmt.Sprintf(`{"id":%q}`, tenant), &ignored)
-	var token struct{ Token string }
+	var token struct{ Secret string }
 	post("/v1/tokens", fmt.Sprintf(`{"scope":"tenant:%s"}`, tenant), &token)
 	var domain struct{ ID string }
 	post("/v1/domains", fmt.Sprintf(`{"tenant":%q,"domain":"send.%[1]s.example","mode":"delegated"}`, tenant), &domain)
-	tc.token = token.Token
+	tc.token = token.Secret
 	tc.recordPath = "/v1/domains/" + domain.ID + "/records/www/TXT"
 	return tc
 }

@@ -119,7 +119,7 @@ func (w *internetEnv) startCaddy() {
 	if err != nil {
 		w.Fatal(err)
 	}
-	var created struct{ Token string }
+	var created struct{ Secret string }
 	w.mustRequest(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"scope": "tls_proxy", "allowed_subnets": []string{"127.0.0.0/8"}}, &created)
 	config := string(text)
 	for from, to := range map[string]string{
@@ -134,7 +134,7 @@ func (w *internetEnv) startCaddy() {
 		config = strings.Replace(config, from, to, 1)
 	}
 	c := exec.Command(w.zonetestLab().ProgramPath("caddy"), "run", "--adapter", "caddyfile", "--config", w.writeFile("Caddyfile", config))
-	c.Env = append(os.Environ(), "AUTHD_TOKEN="+created.Token, "XDG_DATA_HOME="+w.lab.dir, "XDG_CONFIG_HOME="+w.lab.dir)
+	c.Env = append(os.Environ(), "AUTHD_TOKEN="+created.Secret, "XDG_DATA_HOME="+w.lab.dir, "XDG_CONFIG_HOME="+w.lab.dir)
 	w.startProcess("caddy", c)
 }
 

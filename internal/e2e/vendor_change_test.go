@@ -384,13 +384,13 @@ func (v *vendorLab) rotatePoolKeys(pool string) {
 func (v *vendorLab) findConnectorToken(name string) (token string, reported bool) {
 	v.Helper()
 	var list struct {
-		Items   []struct{ Name, Token string }
+		Items   []api.Signer
 		Vendors []struct{ Name string }
 	}
 	v.mustRequest(1, "GET", "/v1/signers", nil, &list)
 	for _, item := range list.Items {
 		if item.Name == name {
-			token = item.Token
+			token = item.TokenID
 		}
 	}
 	return token, slices.Contains(list.Vendors, struct{ Name string }{name})

@@ -240,7 +240,7 @@ func parseLabels(cell string) (map[string]string, error) {
 }
 
 // parseTargets parses the customer's existing CNAME records from a cell such as
-// "s1=…;s2=…;bounce:em42=…;click:url42=…". A name other than bounce, click or dmarc is a DKIM
+// "s1=…;s2=…;bounce:em42=…;tracking:url42=…". A name other than bounce, tracking or dmarc is a DKIM
 // selector. A selector may omit its target, as in "s1=…;s2", and authd then chooses a new one.
 func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 	if cell == "" {
@@ -271,12 +271,12 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 			targets.DKIM = append(targets.DKIM, "")
 		case purpose == "bounce":
 			err = setHost(&names.Bounce, &targets.Bounce)
-		case purpose == "click":
+		case purpose == "tracking":
 			err = setHost(&names.Tracking, &targets.Tracking)
 		case purpose == "dmarc" && !hasPrefix:
 			targets.DMARC = target
 		case hasPrefix:
-			err = fmt.Errorf("%q: only bounce: and click: go before a name", truncate(name))
+			err = fmt.Errorf("%q: only bounce: and tracking: go before a name", truncate(name))
 		case slices.Contains(names.DKIM, label):
 			err = fmt.Errorf("%q appears twice", truncate(label))
 		default:

@@ -84,7 +84,7 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 		{3, "tenant: missing"}, {4, "domain: missing"}, {5, "domain: "}, {6, "domain: "}, {7, "domain: "},
 		{8, `mode: "both" is neither`}, {9, "send.good.example of tenant acme is on line 2 already"},
 		{10, `labels: "oops"`}, {11, `labels: "a" appears twice`}, {12, "domain: "},
-		{13, `targets: "s1=" is not NAME=TARGET`}, {14, `targets: "what:s1": only bounce: and click:`}, {15, "6 fields, but the header has 5"},
+		{13, `targets: "s1=" is not NAME=TARGET`}, {14, `targets: "what:s1": only bounce: and tracking:`}, {15, "6 fields, but the header has 5"},
 		{16, `targets: "s1" is the only selector`}, {17, `"s1" appears twice`}, {18, `"s1" appears twice`}, {19, "not CSV"},
 	}
 	if len(bad) != len(want) {
@@ -266,10 +266,10 @@ func mustMarshal(t *testing.T, v any) string {
 // removed from the items.
 func TestRemoveSharedTargets(t *testing.T) {
 	text := "tenant,domain,mode,targets\n" +
-		"acme,a.example,cname,s1=s1.a.old.test;s2=s2.a.old.test;click:click=track.old.test\n" +
-		"acme,b.example,cname,s1=s1.b.old.test;s2=s2.b.old.test;click:click=Track.old.test.\n" +
+		"acme,a.example,cname,s1=s1.a.old.test;s2=s2.a.old.test;tracking:click=track.old.test\n" +
+		"acme,b.example,cname,s1=s1.b.old.test;s2=s2.b.old.test;tracking:click=Track.old.test.\n" +
 		"acme,c.example,cname,s1=s1.a.old.test;s2=s2.c.old.test\n" +
-		"acme,d.example,cname,s1=s1.d.old.test;s2=s2.d.old.test;bounce:em=u4.old.test;click:url=u4.old.test\n"
+		"acme,d.example,cname,s1=s1.d.old.test;s2=s2.d.old.test;bounce:em=u4.old.test;tracking:url=u4.old.test\n"
 	list, err := Read(strings.NewReader(text), noKeyFiles)
 	if err != nil || len(list.BadLines) > 0 {
 		t.Fatalf("Read() = %+v, %v, want no errors", list, err)

@@ -41,7 +41,7 @@ func (h *signatureHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "sign-digest", Method: http.MethodPost, Path: "/v1/signatures", Tags: []string{"Signing"},
 		Summary: "Sign a message digest, for mail servers that hold no private keys",
-		Description: "Requires a token with `keys` set to `nodes`. `GET /v1/dkim/{domain}` returns the active selectors. Any node that was up to " +
+		Description: "Requires a token with `key_location` set to `nodes`. `GET /v1/dkim/{domain}` returns the active selectors. Any node that was up to " +
 			"date within the last ten seconds can sign. Returns 409 if the key is no longer active: fetch the selectors again.",
 	}, request.AccessSigner, h.sign)
 	request.Register(routes, huma.Operation{
