@@ -18,6 +18,6 @@ type CompromiseWarning struct {
 type CompromisedKey struct {
 	ID             uint32     `json:"id,omitempty" doc:"ID of the key. Omitted if the domain no longer has the key."`
 	Selector       string     `json:"selector,omitempty" example:"2601-3kfkxn"`
-	ExposureReason string     `json:"exposure" enum:"signing,published,cached,pasted" doc:"Reason why the key's signatures still verify. signing: it is the active key. published: authd still serves it. cached: resolvers may still have it cached. pasted: it is in a TXT record that only the customer can delete."`
-	VerifiesUntil  *time.Time `json:"until" doc:"Latest time at which the key's signatures stop verifying, provided that all nodes and secondaries work. Null if unknown."`
+	ExposureReason string     `json:"exposure_reason" enum:"active,published,cached,customer_txt_record" doc:"Reason why the key's signatures still verify. active: it is the active key. published: authd still serves it. cached: resolvers may still have it cached. customer_txt_record: it is in a TXT record that only the customer can delete."`
+	VerifiesUntil  *time.Time `json:"verifies_until" doc:"Latest time at which the key's signatures stop verifying, provided that all nodes and secondaries work. Null if unknown."`
 }

@@ -8,22 +8,22 @@ import (
 
 // DMARCResults summarizes the DMARC aggregate reports that authd has counted for a domain.
 type DMARCResults struct {
-	LastReportedDay time.Time `json:"until" doc:"Last day covered by a report."`
+	LastReportedDay time.Time `json:"last_reported_day" doc:"Last day covered by a report."`
 
-	FailedMessages   uint32               `json:"failed" doc:"Number of messages that failed DMARC in recent weeks, including any sent by third parties."`
-	FailedCountSince *time.Time           `json:"failed_since"`
-	TopFailedSources []DMARCFailureSource `json:"sources" nullable:"false" doc:"Servers that sent the most failing messages."`
+	FailedMessages   uint32               `json:"failed_messages" doc:"Number of messages that failed DMARC in recent weeks, including any sent by third parties."`
+	FailedCountSince *time.Time           `json:"failed_count_since"`
+	TopFailedSources []DMARCFailureSource `json:"top_failed_sources" nullable:"false" doc:"Servers that sent the most failing messages."`
 
-	DKIMFailure *DKIMFailure `json:"mail_fails" doc:"Present if mail fails DKIM at a receiver where it previously passed."`
+	DKIMFailure *DKIMFailure `json:"dkim_failure" doc:"Present if mail fails DKIM at a receiver where it previously passed."`
 }
 
 // A DKIMFailure indicates that a domain's own mail fails DKIM at receivers where it used to pass.
 // Only receivers whose reports have been accurate for three weeks count.
 type DKIMFailure struct {
-	Since              time.Time `json:"since"`
+	FailingSince       time.Time `json:"failing_since"`
 	Selector           string    `json:"selector" example:"2611-rhrzwr" doc:"Selector of the key that signs the failing mail."`
-	KeyIsNew           bool      `json:"new_key" doc:"Whether the key had been active for less than a week, and mail passed with the previous key."`
-	ReportingReceivers []string  `json:"receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Receivers that reported the failures."`
+	KeyIsNew           bool      `json:"key_is_new" doc:"Whether the key had been active for less than a week, and mail passed with the previous key."`
+	ReportingReceivers []string  `json:"reporting_receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Receivers that reported the failures."`
 }
 
 // FailureMessage describes the DKIM failure in one sentence. It returns "" if r is nil or there is
@@ -36,21 +36,21 @@ func (r *DMARCResults) FailureMessage() string {
 	if r.DKIMFailure.KeyIsNew {
 		key = "the new key " + r.DKIMFailure.Selector
 	}
-	return fmt.Sprintf("Since %s, mail with %s fails where it passed before, says %s.", r.DKIMFailure.Since.Format("2 January 2006"), key, strings.Join(r.DKIMFailure.ReportingReceivers, " and "))
+	return fmt.Sprintf("Since %s, mail with %s fails where it passed before, says %s.", r.DKIMFailure.FailingSince.Format("2 January 2006"), key, strings.Join(r.DKIMFailure.ReportingReceivers, " and "))
 }
 
 // A DMARCFailureSource is a sending address whose mail failed DMARC.
 type DMARCFailureSource struct {
 	Address        string `json:"address" example:"203.0.113.9"`
-	FailedMessages uint32 `json:"messages"`
-	OwnerKind      string `json:"whose" enum:"platform,other,unknown" doc:"Owner of the address. platform: it is in the SPF record of the domain's pool. other: it is not. unknown: it may belong to a mail vendor, or the pool lists no addresses."`
+	FailedMessages uint32 `json:"failed_messages"`
+	OwnerKind      string `json:"owner_kind" enum:"platform,other,unknown" doc:"Owner of the address. platform: it is in the SPF record of the domain's pool. other: it is not. unknown: it may belong to a mail vendor, or the pool lists no addresses."`
 }
 
 // KeyDMARCResults counts the messages signed with one key, according to DMARC reports.
 type KeyDMARCResults struct {
-	FirstReportedDay time.Time `json:"since" doc:"First day covered by a report."`
-	PassedMessages   uint32    `json:"passed" doc:"Number of messages with a valid signature."`
-	FailedMessages   uint32    `json:"failed" doc:"Number of messages with an invalid signature. A few failures are normal, because mailing lists and forwarders modify messages."`
+	FirstReportedDay time.Time `json:"first_reported_day" doc:"First day covered by a report."`
+	PassedMessages   uint32    `json:"passed_messages" doc:"Number of messages with a valid signature."`
+	FailedMessages   uint32    `json:"failed_messages" doc:"Number of messages with an invalid signature. A few failures are normal, because mailing lists and forwarders modify messages."`
 }
 
 // DMARCSummary describes the key's DMARC results in one sentence. It returns "" if there are none

@@ -23,9 +23,9 @@ const (
 	// tenant's domain. The domain no longer signs.
 	DomainRecordsLost DomainState = "lost"
 	// DomainDeleting means that the domain was removed, but can still be restored.
-	DomainDeleting DomainState = "leaving"
-	// DomainRemoved means that the domain no longer exists. It appears only in a [DomainEvent].
-	DomainRemoved DomainState = "removed"
+	DomainDeleting DomainState = "deleting"
+	// DomainDeleted means that the domain no longer exists. It appears only in a [DomainEvent].
+	DomainDeleted DomainState = "deleted"
 )
 
 // A DomainMode is the way in which a customer's DNS points to authd.
@@ -48,40 +48,40 @@ type Domain struct {
 	Mode   DomainMode  `json:"mode" enum:"delegated,cname"`
 	Pool   string      `json:"pool" example:"default"`
 	ID     string      `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"Permanent ID of the domain. It never changes, in the API or in DNS."`
-	State  DomainState `json:"state" enum:"pending,verified,degraded,lost,leaving" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are missing, or the customer's DNS has been unresponsive for a day. lost: the records have been missing for three days or point to another tenant's domain, and signing has stopped. leaving: the domain is scheduled for deletion, and can be restored until gone_at."`
+	State  DomainState `json:"state" enum:"pending,verified,degraded,lost,deleting" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are missing, or the customer's DNS has been unresponsive for a day. lost: the records have been missing for three days or point to another tenant's domain, and signing has stopped. deleting: the domain is scheduled for deletion, and can be restored until delete_at."`
 	// UsableForSigning reports whether receivers can verify signatures. It does not indicate
 	// whether mail servers can fetch keys.
 	UsableForSigning         bool                 `json:"usable_for_signing" doc:"Whether the active key's record was found in the customer's DNS, so that receivers can verify new signatures."`
-	HighestFromDomain        string               `json:"signs_up_to" example:"customer.example" doc:"Highest From domain that this domain signs for, as determined by the customer's DNS. The domain also signs for all of its own subdomains."`
+	SigningScope             string               `json:"signing_scope" example:"customer.example" doc:"Highest From domain that this domain signs for, as determined by the customer's DNS. The domain also signs for all of its own subdomains."`
 	RequiresExactFrom        bool                 `json:"own_from,omitempty" doc:"Whether the pool's mail vendor rejects mail from a parent of this domain, even though this domain could sign it. To send from the parent, add it as a separate domain."`
-	Misconfigured            bool                 `json:"mistaken,omitempty" doc:"Whether the domain is pending because of a misconfiguration that the customer must correct, such as a record with the wrong name."`
+	Misconfigured            bool                 `json:"misconfigured,omitempty" doc:"Whether the domain is pending because of a misconfiguration that the customer must correct, such as a record with the wrong name."`
 	Unresolvable             bool                 `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
-	SetupDone                bool                 `json:"done" doc:"Whether all required records exist, so that the customer has nothing left to do. A domain can be verified earlier, because verification requires only one record."`
-	UsesTXTKeys              bool                 `json:"pastes,omitempty" doc:"Whether the customer publishes keys as TXT records because they cannot add CNAMEs. authd cannot update these records, so the customer must add each new key. Omitted if authd requests CNAMEs, including from customers who had a TXT record before an import."`
+	SetupComplete            bool                 `json:"setup_complete" doc:"Whether all required records exist, so that the customer has nothing left to do. A domain can be verified earlier, because verification requires only one record."`
+	UsesTXTKeys              bool                 `json:"uses_txt_keys,omitempty" doc:"Whether the customer publishes keys as TXT records because they cannot add CNAMEs. authd cannot update these records, so the customer must add each new key. Omitted if authd requests CNAMEs, including from customers who had a TXT record before an import."`
 	Records                  []Record             `json:"records" nullable:"false" doc:"Records that the customer must add to their DNS, once."`
-	CNAMELabels              *CNAMELabels         `json:"names,omitempty" doc:"Customer's names that point to authd, in cname mode. Returned for a single domain, and changeable with PATCH, until the domain is first verified."`
-	DNSWarnings              []string             `json:"notes,omitempty" doc:"Warnings about other records in the customer's DNS that cause problems."`
-	DNSWarningsData          []AdviceData         `json:"notes_data,omitempty" doc:"Machine-readable form of notes, in the same order."`
+	CNAMELabels              *CNAMELabels         `json:"cname_labels,omitempty" doc:"Customer's names that point to authd, in cname mode. Returned for a single domain, and changeable with PATCH, until the domain is first verified."`
+	DNSWarnings              []string             `json:"dns_warnings,omitempty" doc:"Warnings about other records in the customer's DNS that cause problems."`
+	DNSWarningsData          []AdviceData         `json:"dns_warnings_data,omitempty" doc:"Machine-readable form of dns_warnings, in the same order."`
 	DNSCheck                 *DNSCheck            `json:"dns_check,omitempty" doc:"Last and next check of the customer's DNS. Returned for a single domain, and in lists with dns_checks=true. Omitted if there is no leader or verification is disabled."`
 	Keys                     []Key                `json:"keys" nullable:"false"`
-	FirstKeyExpectedAt       *time.Time           `json:"keys_expected_at,omitempty" doc:"Time at which the first key is expected after an import. Returned for a single domain until the key exists."`
-	RecordNeededForNextKey   *NeededRecord        `json:"needs_record,omitempty" doc:"Present if the next key cannot be activated because the customer's DNS does not point to it. Activation is automatic once the customer adds a record. Omitted if the key is due in more than a month."`
-	DMARCResults             *DMARCResults        `json:"received,omitempty" doc:"Summary of DMARC reports for the domain. Omitted until a report has been received."`
+	FirstKeyExpectedAt       *time.Time           `json:"first_key_expected_at,omitempty" doc:"Time at which the first key is expected after an import. Returned for a single domain until the key exists."`
+	RecordNeededForNextKey   *NeededRecord        `json:"record_needed_for_next_key,omitempty" doc:"Present if the next key cannot be activated because the customer's DNS does not point to it. Activation is automatic once the customer adds a record. Omitted if the key is due in more than a month."`
+	DMARCResults             *DMARCResults        `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports for the domain. Omitted until a report has been received."`
 	Mail                     *MailStatus          `json:"mail,omitempty" doc:"Whether the domain's mail can currently be sent, signed and verified and, if not, the required action and responsible party. Returned for a single domain, and in lists with dns_checks=true."`
 	Vendors                  []DomainVendorStatus `json:"vendors,omitempty" doc:"Status of the domain at each mail vendor, such as Amazon SES. Mail can be sent through any vendor where the state is ready. Omitted if no vendor has the domain."`
-	NotRotatingReason        string               `json:"not_rotating,omitempty" doc:"Reason why scheduled key rotation is not taking place. Omitted if keys rotate on schedule."`
+	NotRotatingReason        string               `json:"not_rotating_reason,omitempty" doc:"Reason why scheduled key rotation is not taking place. Omitted if keys rotate on schedule."`
 	Labels                   map[string]string    `json:"labels"`
-	DMARCPolicy              string               `json:"dmarc"`
+	DMARCPolicy              string               `json:"dmarc_policy"`
 	Serial                   uint32               `json:"serial" doc:"Serial number that changes whenever the domain's DNS answers change."`
-	RegisteredDomain         string               `json:"registrable,omitempty"`
+	RegisteredDomain         string               `json:"registered_domain,omitempty"`
 	CreatedAt                time.Time            `json:"created_at"`
 	VerifiedAt               *time.Time           `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
-	LacksReplyHost           bool                 `json:"replies_lost,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's replies field."`
-	RecordsVisibleAt         *time.Time           `json:"visible_at,omitempty" doc:"Time until which caches may still report the customer's new records as missing. No key signs before then. Omitted if the records are visible to all receivers, or if none has been found yet."`
-	DeletionRequestedAt      *time.Time           `json:"leaving_at"`
-	RecordsRemovedByTransfer []RRset              `json:"removed_records,omitempty" doc:"Extra records that were removed by a transfer to another tenant. Returned only in the response to the transfer."`
-	RemovedBy                string               `json:"removed_by,omitempty" example:"4be0643f1d98573b" doc:"Token that scheduled the domain for deletion, or local for root on a node."`
-	DeleteAt                 *time.Time           `json:"gone_at" doc:"Time at which a pending or leaving domain will be deleted. Null if no deletion is scheduled."`
+	ReplyHostMissing         bool                 `json:"reply_host_missing,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's replies field."`
+	RecordsVisibleAt         *time.Time           `json:"records_visible_at,omitempty" doc:"Time until which caches may still report the customer's new records as missing. No key signs before then. Omitted if the records are visible to all receivers, or if none has been found yet."`
+	DeletionRequestedAt      *time.Time           `json:"deletion_requested_at"`
+	RecordsDeletedByTransfer []RRset              `json:"records_deleted_by_transfer,omitempty" doc:"Extra records that were removed by a transfer to another tenant. Returned only in the response to the transfer."`
+	DeletionRequestedBy      string               `json:"deletion_requested_by,omitempty" example:"4be0643f1d98573b" doc:"Token that scheduled the domain for deletion, or local for root on a node."`
+	DeleteAt                 *time.Time           `json:"delete_at" doc:"Time at which a pending or deleting domain will be deleted. Null if no deletion is scheduled."`
 }
 
 // IsSetupComplete reports whether the customer has nothing left to do. A domain can be verified
@@ -94,7 +94,7 @@ func (d *Domain) IsSetupComplete() bool {
 	for _, r := range d.Records {
 		found := r.Status == RecordFound
 		switch {
-		case r.SafeToRemove:
+		case r.SafeToDelete:
 			return false
 		case d.UsesTXTKeys && r.Purpose == PurposeDKIM: // one key suffices; the other selectors are for later keys
 			hasKey = hasKey || found
@@ -117,7 +117,7 @@ func (d *Domain) CustomerRecords() (list []Record) {
 		switch isKey := r.Purpose == PurposeDKIM; {
 		case isKey && d.UsesTXTKeys && r.AlternativeTXTValue == "", !isKey && d.UsesTXTKeys && r.Type == "CNAME", !d.UsesTXTKeys && r.OnlyForTXTKeys():
 			continue // the selector has no key now, or the record is for the other kind of setup
-		case isKey && (d.UsesTXTKeys || r.HasTXTKey && !r.SafeToRemove):
+		case isKey && (d.UsesTXTKeys || r.HasTXTKey && !r.SafeToDelete):
 			r.Type, r.Value = "TXT", r.QuotedAlternativeTXTValue
 		}
 		list = append(list, r)
@@ -140,7 +140,7 @@ func (d *Domain) BounceStatus() RecordStatus {
 // lost domain.
 func (d *Domain) FailureSummary() string {
 	isWrong := func(r Record) bool {
-		return r.Status == RecordWrong && (r.Purpose == PurposeDelegation || r.Purpose == PurposeDKIM)
+		return r.Status == RecordIncorrect && (r.Purpose == PurposeDelegation || r.Purpose == PurposeDKIM)
 	}
 	if slices.ContainsFunc(d.Records, isWrong) {
 		return "DNS has something else where the records for this domain were."
@@ -174,10 +174,10 @@ type RecordStatus string
 
 // The values of [RecordStatus].
 const (
-	RecordFound   RecordStatus = "found"   // the name resolves to the data that authd serves
-	RecordMissing RecordStatus = "missing" // the record does not exist
-	RecordWrong   RecordStatus = "wrong"   // something else is at the name
-	RecordUnknown RecordStatus = "unknown" // not checked yet, or DNS did not answer
+	RecordFound     RecordStatus = "found"     // the name resolves to the data that authd serves
+	RecordMissing   RecordStatus = "missing"   // the record does not exist
+	RecordIncorrect RecordStatus = "incorrect" // something else is at the name
+	RecordUnknown   RecordStatus = "unknown"   // not checked yet, or DNS did not answer
 )
 
 // A RecordFix is the change that the customer must make to a [Record]. It is empty
@@ -186,12 +186,12 @@ type RecordFix string
 
 // The values of [RecordFix].
 const (
-	FixAdd   RecordFix = "add"   // add the record
-	FixName  RecordFix = "name"  // correct its name
-	FixValue RecordFix = "value" // correct its value
-	FixType  RecordFix = "type"  // correct its type
-	FixWait  RecordFix = "wait"  // wait until all name servers have it
-	FixOther RecordFix = "other" // change other records, as the advice says
+	FixAdd   RecordFix = "add"          // add the record
+	FixName  RecordFix = "change_name"  // correct its name
+	FixValue RecordFix = "change_value" // correct its value
+	FixType  RecordFix = "change_type"  // correct its type
+	FixWait  RecordFix = "wait"         // wait until all name servers have it
+	FixOther RecordFix = "other"        // change other records, as the advice says
 )
 
 // A Record is a DNS record that the customer must add, together with its status in the customer's
@@ -199,30 +199,30 @@ const (
 type Record struct {
 	Name           string        `json:"name" example:"mailer1-x7k2._domainkey.customer.example"`
 	Zone           string        `json:"zone" example:"customer.example" doc:"DNS zone to which the customer adds the record. The registered domain is assumed until the customer's name servers have responded."`
-	RelativeName   string        `json:"host" example:"mailer1-x7k2._domainkey" doc:"Record name to enter in the control panel for that zone."`
+	RelativeName   string        `json:"relative_name" example:"mailer1-x7k2._domainkey" doc:"Record name to enter in the control panel for that zone."`
 	Type           string        `json:"type" example:"CNAME"`
 	Value          string        `json:"value"`
 	TTL            uint32        `json:"ttl"`
 	Purpose        RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,tracking,wildcard,mx,spf,dmarc" doc:"Purpose of the record. wildcard: the *._domainkey record, if the pool requires it. mx, spf: records for the bounce host of a customer who publishes keys as TXT records and cannot add CNAMEs. authd checks the bounce host as a whole, not these records individually."`
-	Status         RecordStatus  `json:"status" enum:"found,missing,wrong,unknown" doc:"found: the name resolves to the data that authd serves. missing: the record does not exist; answer may list other records at the name, such as a proxy's addresses. wrong: the name has different data. unknown: the record has not been checked yet, or DNS did not respond."`
-	StatusSince    *time.Time    `json:"since" doc:"Time at which the record entered this status."`
-	ObservedAnswer string        `json:"answer,omitempty" doc:"Current answer from the customer's DNS. Present only if there is a problem."`
+	Status         RecordStatus  `json:"status" enum:"found,missing,incorrect,unknown" doc:"found: the name resolves to the data that authd serves. missing: the record does not exist; observed_answer may list other records at the name, such as a proxy's addresses. incorrect: the name has different data. unknown: the record has not been checked yet, or DNS did not respond."`
+	StatusSince    *time.Time    `json:"status_since" doc:"Time at which the record entered this status."`
+	ObservedAnswer string        `json:"observed_answer,omitempty" doc:"Current answer from the customer's DNS. Present only if there is a problem."`
 	Advice         string        `json:"advice,omitempty" doc:"Description of the problem and its remedy, for the customer. No punctuation follows a final name or value."`
 	Remedy         string        `json:"remedy,omitempty" doc:"Final part of advice, containing only the remedy. Omitted if advice does not begin with a description of the problem."`
 	AdviceData     *AdviceData   `json:"advice_data,omitempty" doc:"Machine-readable form of advice, for composing your own messages."`
-	Fix            RecordFix     `json:"fix,omitempty" enum:"add,name,value,type,wait,other" doc:"Action required of the customer. add: create the record. name, value, type: correct that part of the record. wait: the record exists but has not reached all name servers. other: change other records, as described in advice."`
+	Fix            RecordFix     `json:"fix,omitempty" enum:"add,change_name,change_value,change_type,wait,other" doc:"Action required of the customer. add: create the record. change_name, change_value, change_type: correct that part of the record. wait: the record exists but has not reached all name servers. other: change other records, as described in advice."`
 
-	AlternativeTXTValue       string `json:"text,omitempty" doc:"Value of a TXT record to add at the same name if the customer cannot add a CNAME. authd cannot update it, so the customer must add a new key at each rotation. Omitted if the selector currently has no key. Unless keys=true, returned only if the customer already publishes a key this way."`
-	QuotedAlternativeTXTValue string `json:"text_quoted,omitempty" doc:"Value of text as quoted strings, for control panels that accept at most 255 characters."`
-	HasTXTKey                 bool   `json:"pasted,omitempty" doc:"Whether the customer published a key here as a TXT record instead of the CNAME. authd cannot update it."`
-	SafeToRemove              bool   `json:"safe_to_remove,omitempty" doc:"Whether the customer can delete this TXT record because its key is no longer valid. Deletion is required if the key was compromised."`
+	AlternativeTXTValue       string `json:"alternative_txt_value,omitempty" doc:"Value of a TXT record to add at the same name if the customer cannot add a CNAME. authd cannot update it, so the customer must add a new key at each rotation. Omitted if the selector currently has no key. Unless keys=true, returned only if the customer already publishes a key this way."`
+	QuotedAlternativeTXTValue string `json:"quoted_alternative_txt_value,omitempty" doc:"Value of alternative_txt_value as quoted strings, for control panels that accept at most 255 characters."`
+	HasTXTKey                 bool   `json:"has_txt_key,omitempty" doc:"Whether the customer published a key here as a TXT record instead of the CNAME. authd cannot update it."`
+	SafeToDelete              bool   `json:"safe_to_delete,omitempty" doc:"Whether the customer can delete this TXT record because its key is no longer valid. Deletion is required if the key was compromised."`
 }
 
 // AdviceData is the machine-readable form of advice for a customer. The codes and their sentences
 // are in internal/i18n/en.json.
 type AdviceData struct {
-	MessageCode string            `json:"code,omitempty" example:"name-has-zone-twice" doc:"Code that identifies the advice. Omitted if the advice is available only as text."`
-	MessageArgs map[string]string `json:"values,omitempty" example:"{\"name\":\"send\"}" doc:"Names, types and values that appear in the advice. The entries name, type and value describe the record that the customer must enter."`
+	MessageCode string            `json:"message_code,omitempty" example:"name-has-zone-twice" doc:"Code that identifies the advice. Omitted if the advice is available only as text."`
+	MessageArgs map[string]string `json:"message_args,omitempty" example:"{\"name\":\"send\"}" doc:"Names, types and values that appear in the advice. The entries name, type and value describe the record that the customer must enter."`
 }
 
 // HasUnconfirmedFailure reports whether the last DNS check failed for a record whose status is
@@ -245,17 +245,17 @@ func (r *Record) UnquotedValue() string {
 
 // A NeededRecord names the missing DNS records that keep a domain's next key from signing.
 type NeededRecord struct {
-	CandidateNames []string   `json:"records" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"Names of the missing records. The customer must add one of them."`
-	RotationDueAt  *time.Time `json:"due_at" doc:"Time at which the next key is due to be activated. Null if it is activated as soon as possible."`
+	CandidateNames []string   `json:"candidate_names" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"Names of the missing records. The customer must add one of them."`
+	RotationDueAt  *time.Time `json:"rotation_due_at" doc:"Time at which the next key is due to be activated. Null if it is activated as soon as possible."`
 }
 
 // A DNSCheck describes the last and the next scheduled check of a customer's DNS.
 type DNSCheck struct {
-	LastCheckAt        *time.Time `json:"at" doc:"Time of the last check. Null if the current leader has not checked the domain yet."`
-	NextCheckAt        *time.Time `json:"next_at" doc:"Time of the next scheduled check. A verify request triggers a check immediately."`
-	UnreachableServers []string   `json:"silent,omitempty" doc:"Name servers that did not respond, each with the reason."`
+	LastCheckAt            *time.Time `json:"last_check_at" doc:"Time of the last check. Null if the current leader has not checked the domain yet."`
+	NextCheckAt            *time.Time `json:"next_check_at" doc:"Time of the next scheduled check. A verify request triggers a check immediately."`
+	UnreachableNameservers []string   `json:"unreachable_nameservers,omitempty" doc:"Name servers that did not respond, each with the reason."`
 	// UnreachableSince is set only if none of the name servers responds.
-	UnreachableSince *time.Time `json:"silent_since,omitempty" doc:"Time at which the customer's name servers stopped responding for the domain. Omitted if any of them responded to the last check."`
+	UnreachableSince *time.Time `json:"unreachable_since,omitempty" doc:"Time at which the customer's name servers stopped responding for the domain. Omitted if any of them responded to the last check."`
 }
 
 // DomainList is one page of domains.
@@ -266,8 +266,8 @@ type DomainList struct {
 
 // An AddDomainResult is the response to POST /v1/domains.
 type AddDomainResult struct {
-	SetupURL        string `json:"setup_url" example:"https://setup.acme.example/s/…" doc:"Secret setup link to send to the customer, valid for 30 days. The page shows the required records and checks them. Each request creates a new link, and earlier links remain valid. If empty, see warning."`
-	SetupURLWarning string `json:"warning,omitempty" doc:"Reason why no setup link was created. The domain was still added."`
+	SetupURL        string `json:"setup_url" example:"https://setup.acme.example/s/…" doc:"Secret setup link to send to the customer, valid for 30 days. The page shows the required records and checks them. Each request creates a new link, and earlier links remain valid. If empty, see setup_url_warning."`
+	SetupURLWarning string `json:"setup_url_warning,omitempty" doc:"Reason why no setup link was created. The domain was still added."`
 	Domain
 }
 
@@ -282,13 +282,13 @@ type NewDomain struct {
 	Mode                DomainMode           `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd serves the whole zone. cname: the customer adds a few CNAMEs, and authd serves their targets. Defaults to the pool's mode, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
 	Pool                string               `json:"pool,omitempty" maxLength:"63" example:"default" doc:"ID of the domain's pool. Defaults to the pool named default."`
 	Labels              map[string]string    `json:"labels,omitempty" maxProperties:"32"`
-	DMARCPolicy         string               `json:"dmarc,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. It also applies to the parent of a delegated domain if the customer added the DMARC record that authd offers."`
-	OverrideSuffixCheck bool                 `json:"override,omitempty" doc:"Whether to allow delegation of the registrable domain itself. Requires the admin scope."`
-	CNAMELabels         *CNAMELabels         `json:"names,omitempty" doc:"Customer's names that point to authd, in CNAME mode. Each defaults to a name that begins with the platform's brand and ends with a unique suffix."`
-	CNAMETargets        *CNAMETargets        `json:"targets,omitempty" doc:"Names in a platform zone to which the customer's CNAMEs already point, in CNAME mode. Defaults to generated names. Requires the admin scope."`
-	ExistingKeys        []ExistingPrivateKey `json:"keys,omitempty" maxItems:"2" nullable:"false" doc:"Existing private keys to import, one per algorithm. They are assumed to be in use, so the domain is verified until a DNS check shows otherwise. Defaults to generated keys. Requires the admin scope."`
+	DMARCPolicy         string               `json:"dmarc_policy,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. It also applies to the parent of a delegated domain if the customer added the DMARC record that authd offers."`
+	AllowApexDelegation bool                 `json:"allow_apex_delegation,omitempty" doc:"Whether to allow a public suffix, or the delegation of a registered domain itself. Requires the admin scope."`
+	CNAMELabels         *CNAMELabels         `json:"cname_labels,omitempty" doc:"Customer's names that point to authd, in CNAME mode. Each defaults to a name that begins with the platform's brand and ends with a unique suffix."`
+	CNAMETargets        *CNAMETargets        `json:"cname_targets,omitempty" doc:"Names in a platform zone to which the customer's CNAMEs already point, in CNAME mode. Defaults to generated names. Requires the admin scope."`
+	ExistingKeys        []ExistingPrivateKey `json:"existing_keys,omitempty" maxItems:"2" nullable:"false" doc:"Existing private keys to import, one per algorithm. They are assumed to be in use, so the domain is verified until a DNS check shows otherwise. Defaults to generated keys. Requires the admin scope."`
 
-	HighestFromDomain string `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Highest From domain that the imported keys sign for. Applies only with keys. Defaults to the domain itself."`
+	SigningScope string `json:"signing_scope,omitempty" maxLength:"1024" doc:"Highest From domain that the imported keys sign for. Applies only with existing_keys. Defaults to the domain itself."`
 }
 
 // CNAMELabels holds the labels, relative to the domain, at which a customer in CNAME mode adds
@@ -302,7 +302,7 @@ type CNAMELabels struct {
 // CNAMETargets holds CNAME targets that an admin has chosen for a new domain. authd generates those
 // that are empty.
 type CNAMETargets struct {
-	DKIM     []string `json:"keys,omitempty" maxItems:"6" nullable:"false" doc:"CNAME targets for DKIM keys, two or three per algorithm, in selector order. Empty names are generated."`
+	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" doc:"CNAME targets for DKIM keys, two or three per algorithm, in selector order. Empty names are generated."`
 	Bounce   string   `json:"bounce,omitempty"`
 	Tracking string   `json:"tracking,omitempty"`
 	DMARC    string   `json:"dmarc,omitempty"`
@@ -310,27 +310,27 @@ type CNAMETargets struct {
 
 // A DomainPatch is the body of PATCH /v1/domains/{domain}. Nil fields are left unchanged.
 type DomainPatch struct {
-	Pool              *string            `json:"pool,omitempty" maxLength:"63"`
-	Labels            *map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"New labels, which replace all existing labels."`
-	DMARCPolicy       *string            `json:"dmarc,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. An empty string removes it."`
-	HighestFromDomain *string            `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Upper limit on the From domains that this domain signs for. If empty, only the customer's DNS determines the limit."`
-	CNAMELabels       *CNAMELabels       `json:"names,omitempty" doc:"Customer's names that point to authd. Can be changed only until the domain is first verified."`
-	Mode              *DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"New mode. Can be changed only until the domain is first verified, and cannot be combined with other fields. The customer must add different records, and custom names revert to the pool's. The ID is unchanged."`
-	Tenant            *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Tenant to which to transfer the domain. Requires the admin scope, and cannot be combined with other fields. DNS names are unchanged, and keys that the previous tenant could read are replaced."`
+	Pool         *string            `json:"pool,omitempty" maxLength:"63"`
+	Labels       *map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"New labels, which replace all existing labels."`
+	DMARCPolicy  *string            `json:"dmarc_policy,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. An empty string removes it."`
+	SigningScope *string            `json:"signing_scope,omitempty" maxLength:"1024" doc:"Upper limit on the From domains that this domain signs for. If empty, only the customer's DNS determines the limit."`
+	CNAMELabels  *CNAMELabels       `json:"cname_labels,omitempty" doc:"Customer's names that point to authd. Can be changed only until the domain is first verified."`
+	Mode         *DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"New mode. Can be changed only until the domain is first verified, and cannot be combined with other fields. The customer must add different records, and custom names revert to the pool's. The ID is unchanged."`
+	Tenant       *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Tenant to which to transfer the domain. Requires the admin scope, and cannot be combined with other fields. DNS names are unchanged, and keys that the previous tenant could read are replaced."`
 }
 
 // A VerificationResult is the result of an on-demand check of the customer's DNS. Each record of
 // Domain carries its status, the observed answer, and advice.
 type VerificationResult struct {
-	AllRecordsFound    bool     `json:"complete" doc:"Whether all required records exist."`
-	Detail             string   `json:"detail"`
-	Zone               string   `json:"zone" example:"customer.example" doc:"DNS zone to which the customer adds the records."`
-	RespondingServers  []string `json:"servers" nullable:"false" doc:"Name servers that responded."`
-	UnreachableServers []string `json:"silent" nullable:"false" doc:"Name servers that did not respond, each with the reason."`
-	Domain             Domain   `json:"domain"`
+	AllRecordsFound        bool     `json:"all_records_found" doc:"Whether all required records exist."`
+	Detail                 string   `json:"detail"`
+	Zone                   string   `json:"zone" example:"customer.example" doc:"DNS zone to which the customer adds the records."`
+	RespondingNameservers  []string `json:"responding_nameservers" nullable:"false" doc:"Name servers that responded."`
+	UnreachableNameservers []string `json:"unreachable_nameservers" nullable:"false" doc:"Name servers that did not respond, each with the reason."`
+	Domain                 Domain   `json:"domain"`
 }
 
 // A ConfirmMissingRecordsResponse is the response to POST /v1/dns-checks/confirm-missing.
 type ConfirmMissingRecordsResponse struct {
-	NumAffectedDomains int `json:"domains" doc:"Number of domains that had kept their state although their records appeared to be missing."`
+	AffectedDomains int `json:"affected_domains" doc:"Number of domains that had kept their state although their records appeared to be missing."`
 }

@@ -177,19 +177,19 @@ type WebhookEvent struct {
 
 // DomainEvent is the data of domain.* events.
 type DomainEvent struct {
-	State              DomainState       `json:"state" enum:"pending,verified,degraded,lost,leaving,removed"`
-	Mode               DomainMode        `json:"mode" enum:"delegated,cname"`
-	Pool               string            `json:"pool" example:"default"`
-	VerifiedAt         *time.Time        `json:"verified_at,omitempty" doc:"Time at which the customer's DNS first pointed to authd."`
-	Unresolvable       bool              `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
-	MissingRecordNames []string          `json:"missing,omitempty" nullable:"false" example:"[\"mailer3._domainkey.customer.example\"]" doc:"Names of required records that are missing from the customer's DNS."`
-	WrongRecordNames   []string          `json:"wrong,omitempty" nullable:"false" doc:"Names of required records that have incorrect data in the customer's DNS."`
-	QueriedServers     []string          `json:"asked,omitempty" nullable:"false" example:"[\"ns.customer.example./192.0.2.7\"]" doc:"Name servers that returned these results."`
-	DeleteAt           *time.Time        `json:"gone_at,omitempty" doc:"Time at which a pending or leaving domain will be deleted. Omitted if no deletion is scheduled."`
-	DMARCPolicy        string            `json:"dmarc,omitempty" doc:"DMARC policy specific to the domain."`
-	Labels             map[string]string `json:"labels,omitempty"`
-	HighestFromDomain  string            `json:"signs_up_to,omitempty" doc:"Highest From domain that the domain signs for."`
-	ReadyVendors       []string          `json:"ready_at,omitempty" nullable:"false" example:"[\"ses-eu-west-1\"]" doc:"Mail vendors through which the domain's mail can currently be sent."`
+	State                DomainState       `json:"state" enum:"pending,verified,degraded,lost,deleting,deleted"`
+	Mode                 DomainMode        `json:"mode" enum:"delegated,cname"`
+	Pool                 string            `json:"pool" example:"default"`
+	VerifiedAt           *time.Time        `json:"verified_at,omitempty" doc:"Time at which the customer's DNS first pointed to authd."`
+	Unresolvable         bool              `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
+	MissingRecordNames   []string          `json:"missing_record_names,omitempty" nullable:"false" example:"[\"mailer3._domainkey.customer.example\"]" doc:"Names of required records that are missing from the customer's DNS."`
+	IncorrectRecordNames []string          `json:"incorrect_record_names,omitempty" nullable:"false" doc:"Names of required records that have incorrect data in the customer's DNS."`
+	QueriedNameservers   []string          `json:"queried_nameservers,omitempty" nullable:"false" example:"[\"ns.customer.example./192.0.2.7\"]" doc:"Name servers that returned these results."`
+	DeleteAt             *time.Time        `json:"delete_at,omitempty" doc:"Time at which a pending or deleting domain will be deleted. Omitted if no deletion is scheduled."`
+	DMARCPolicy          string            `json:"dmarc_policy,omitempty" doc:"DMARC policy specific to the domain."`
+	Labels               map[string]string `json:"labels,omitempty"`
+	SigningScope         string            `json:"signing_scope,omitempty" doc:"Highest From domain that the domain signs for."`
+	ReadyVendors         []string          `json:"ready_at,omitempty" nullable:"false" example:"[\"ses-eu-west-1\"]" doc:"Mail vendors through which the domain's mail can currently be sent."`
 	CommonEventData
 }
 
@@ -204,7 +204,7 @@ type PoolTenantEvent struct {
 // DomainVendorEvent is the data of domain.vendor_status_updated.
 type DomainVendorEvent struct {
 	Vendor       string      `json:"vendor" example:"ses-eu-west-1"`
-	State        VendorState `json:"state" enum:"ready,waiting,failed,removed" doc:"State of the domain at the vendor, as in the domain's vendors field. removed: the vendor no longer has the domain."`
+	State        VendorState `json:"state" enum:"ready,waiting,failed,deleted" doc:"State of the domain at the vendor, as in the domain's vendors field. deleted: the vendor no longer has the domain."`
 	Reason       string      `json:"reason,omitempty" doc:"Human-readable reason why the domain is not ready."`
 	ReadyVendors []string    `json:"ready_at,omitempty" nullable:"false" example:"[\"ses-eu-west-1\"]" doc:"Mail vendors through which the domain's mail can currently be sent."`
 	CommonEventData
@@ -227,24 +227,24 @@ type VendorRemovedEvent struct {
 // KeyEvent is the data of key.* events.
 type KeyEvent struct {
 	Selector           string     `json:"selector,omitempty" example:"2611-rhrzwr" doc:"Selector of the key. Omitted in key.rotation_scheduled if no key is active yet."`
-	Stage              KeyStage   `json:"stage,omitempty" enum:"standby,active,retired,revoked,removed"`
+	Stage              KeyStage   `json:"stage,omitempty" enum:"standby,active,retired,revoked,deleted"`
 	Algorithm          string     `json:"algorithm" example:"rsa2048"`
 	Imported           bool       `json:"imported,omitempty" doc:"Whether an operator imported the key."`
 	PublicOnly         bool       `json:"public_only,omitempty" doc:"Whether the private key is held outside authd."`
 	RetiredUntil       *time.Time `json:"retired_until,omitempty" doc:"Earliest time at which the retired key is revoked, postponed because the key was still in use."`
 	Emergency          bool       `json:"emergency,omitempty" doc:"Whether the change was requested as an emergency. Not set on later events that result from the request."`
-	BulkRotationID     string     `json:"rotation,omitempty" doc:"ID of the bulk rotation that caused the event."`
-	MissingRecordNames []string   `json:"missing,omitempty" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"For key.dns_record_required, the names of the missing records. The customer must add one of them."`
+	BulkRotationID     string     `json:"bulk_rotation_id,omitempty" doc:"ID of the bulk rotation that caused the event."`
+	MissingRecordNames []string   `json:"missing_record_names,omitempty" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"For key.dns_record_required, the names of the missing records. The customer must add one of them."`
 	CommonEventData
 }
 
 // DKIMFailureEvent is the data of domain.dkim_failing.
 type DKIMFailureEvent struct {
 	Selector       string `json:"selector" example:"2611-rhrzwr" doc:"Selector of the key that signs the failing mail."`
-	KeyIsNew       bool   `json:"new_key,omitempty" doc:"Whether the key had been active for less than a week, and mail passed with the previous key. To replace the key, run authd rotate. Within a day of the switch, authd rotate --rollback restores the previous key."`
+	KeyIsNew       bool   `json:"key_is_new,omitempty" doc:"Whether the key had been active for less than a week, and mail passed with the previous key. To replace the key, run authd rotate. Within a day of the switch, authd rotate --rollback restores the previous key."`
 	Receiver       string `json:"receiver" example:"noreply-dmarc-support@google.com" doc:"Receiver that reported the failures. Its reports have been accurate for three weeks."`
-	PassedMessages uint32 `json:"passed,omitempty" doc:"Number of messages with a valid signature from this key, in one report."`
-	FailedMessages uint32 `json:"failed" doc:"Number of messages with an invalid signature, in the same report."`
+	PassedMessages uint32 `json:"passed_messages,omitempty" doc:"Number of messages with a valid signature from this key, in one report."`
+	FailedMessages uint32 `json:"failed_messages" doc:"Number of messages with an invalid signature, in the same report."`
 	CommonEventData
 }
 
@@ -256,13 +256,13 @@ type RotationEvent struct {
 	IsDrill         bool              `json:"drill,omitempty"`
 	Pool            string            `json:"pool,omitempty" doc:"Pool whose domains the rotation covers."`
 	Tenant          string            `json:"tenant,omitempty" doc:"Tenant whose domains the rotation covers."`
-	TotalDomains    uint32            `json:"total,omitempty" doc:"Number of domains in the rotation."`
-	StartedDomains  uint32            `json:"begun,omitempty" doc:"Number of domains processed so far: switched, waiting or skipped."`
-	SwitchedDomains uint32            `json:"switched,omitempty"`
-	WaitingDomains  uint32            `json:"waiting,omitempty"`
-	SkippedDomains  uint32            `json:"skipped,omitempty"`
+	TotalDomains    uint32            `json:"total_domains,omitempty" doc:"Number of domains in the rotation."`
+	StartedDomains  uint32            `json:"started_domains,omitempty" doc:"Number of domains processed so far: switched, waiting or skipped."`
+	SwitchedDomains uint32            `json:"switched_domains,omitempty"`
+	WaitingDomains  uint32            `json:"waiting_domains,omitempty"`
+	SkippedDomains  uint32            `json:"skipped_domains,omitempty"`
 	Direction       RotationDirection `json:"direction" enum:"forward,rollback"`
-	OldKeyAction    OldKeyAction      `json:"old" enum:"retire,revoke,revoke_when_switched" doc:"Action taken on the replaced keys."`
-	CompromiseScope string            `json:"compromised" enum:"key,store,token" doc:"Extent of the compromise: the active keys (key), all keys (store) or an access token (token)."`
+	OldKeyAction    OldKeyAction      `json:"old_key_action" enum:"retire,revoke,revoke_when_switched" doc:"Action taken on the replaced keys."`
+	CompromiseScope string            `json:"compromise_scope" enum:"active_key,all_keys,token" doc:"Extent of the compromise: the active keys (active_key), all keys (all_keys) or an access token (token)."`
 	CommonEventData
 }

@@ -19,7 +19,7 @@ type EventType struct {
 
 // keyEventMessageSuffix ends the message of every key event. It names the emergency or bulk
 // rotation that caused the event.
-const keyEventMessageSuffix = "[$emergency, emergency][, rotation $rotation]"
+const keyEventMessageSuffix = "[$emergency, emergency][, rotation $bulk_rotation_id]"
 
 // EventTypes returns the table of all event types. External programs depend on it, so a type is
 // never renamed and never changes its meaning. A new type needs an entry here and a call of Emit in
@@ -86,20 +86,20 @@ func EventTypes() []EventType {
 		{"webhook.disabled", "webhook $id disabled: $disabled", "A webhook was disabled. It receives no events until it is resumed.", WebhookEvent{}},
 
 		{"domain.added", "added, $mode, in pool $pool", "A tenant added a domain. No separate events are emitted for its initial keys.", DomainEvent{}},
-		{"domain.updated", "changed, in pool $pool", "A domain's mode, pool, DMARC policy, labels or signs_up_to limit changed.", DomainEvent{}},
+		{"domain.updated", "changed, in pool $pool", "A domain's mode, pool, DMARC policy, labels or signing_scope limit changed.", DomainEvent{}},
 		{"domain.records_updated", "extra records changed[: $records]", "The extra records of a delegated domain changed.", RecordsEvent{}},
 		{"domain.verified", "verified", "The customer's records point to authd, which proves that the domain belongs to this tenant, and a key is active. Emitted each time a domain becomes ready, including immediately after it is added, restored or transferred to this tenant.", DomainEvent{}},
-		{"domain.degraded", "degraded[, missing $missing][, wrong $wrong][$unresolvable, its name servers do not answer]", "A verified domain's records are missing from the customer's DNS, or its name servers do not respond.", DomainEvent{}},
-		{"domain.lost", "lost, and signs no more[, missing $missing][, wrong $wrong]", "A domain's records have been missing for three days or point to another tenant's domain. Signing has stopped.", DomainEvent{}},
-		{"domain.dns_changed", "the customer's DNS changed[, missing $missing][, wrong $wrong]", "The customer's DNS changed without affecting the domain's state. Also emitted when the records are found before a key is active, in which case domain.verified follows.", DomainEvent{}},
+		{"domain.degraded", "degraded[, missing $missing_record_names][, wrong $incorrect_record_names][$unresolvable, its name servers do not answer]", "A verified domain's records are missing from the customer's DNS, or its name servers do not respond.", DomainEvent{}},
+		{"domain.lost", "lost, and signs no more[, missing $missing_record_names][, wrong $incorrect_record_names]", "A domain's records have been missing for three days or point to another tenant's domain. Signing has stopped.", DomainEvent{}},
+		{"domain.dns_changed", "the customer's DNS changed[, missing $missing_record_names][, wrong $incorrect_record_names]", "The customer's DNS changed without affecting the domain's state. Also emitted when the records are found before a key is active, in which case domain.verified follows.", DomainEvent{}},
 		{"domain.transferred_in", "belongs to tenant $tenant now", "An admin transferred the domain to this tenant from another tenant.", DomainEvent{}},
 		{"domain.transferred_out", "no longer belongs to tenant $tenant", "An admin transferred the domain to another tenant. The data describes the domain before the transfer.", DomainEvent{}},
 		{"domain.vendor_status_updated", "$state at mail vendor $vendor[: $reason][; mail can go through $ready_at]", "A domain's state changed at a mail vendor, such as Amazon SES. Once it is ready, mail can be sent through that vendor.", DomainVendorEvent{}},
-		{"domain.dkim_failing", "mail with key $selector fails[$new_key, which is new], says $receiver, where mail passed before", "DMARC reports show that much or most mail now fails DKIM at a receiver where it used to pass. Sent at most once per key.", DKIMFailureEvent{}},
+		{"domain.dkim_failing", "mail with key $selector fails[$key_is_new, which is new], says $receiver, where mail passed before", "DMARC reports show that much or most mail now fails DKIM at a receiver where it used to pass. Sent at most once per key.", DKIMFailureEvent{}},
 		{"domain.setup_link_added", "new link to the set-up page, until $expires_at", "A setup link was created for the domain.", SetupLinkEvent{}},
 		{"domain.setup_link_requested", "the customer asks for a new link to the set-up page", "A customer whose setup link is no longer valid requested a new one. Emitted at most once a day.", SetupLinkEvent{}},
 		{"domain.setup_links_revoked", "all links to the set-up page ended", "All setup links for the domain were revoked.", SetupLinkEvent{}},
-		{"domain.deletion_scheduled", "leaving, and signs no more[, ends at $gone_at]", "A domain was scheduled for deletion, and signing has stopped. It can be restored until gone_at.", DomainEvent{}},
+		{"domain.deletion_scheduled", "leaving, and signs no more[, ends at $delete_at]", "A domain was scheduled for deletion, and signing has stopped. It can be restored until delete_at.", DomainEvent{}},
 		{"domain.restored", "restored", "A domain that was scheduled for deletion was restored.", DomainEvent{}},
 		{"domain.deleted", "removed", "A domain was permanently deleted. Only its ID is retained, to prevent reuse.", DomainEvent{}},
 
@@ -111,7 +111,7 @@ func EventTypes() []EventType {
 		{"key.deleted", "key $selector removed" + keyEventMessageSuffix, "A revoked key's record was removed from DNS.", KeyEvent{}},
 		{"key.rotation_scheduled", "[key $selector ]will be replaced" + keyEventMessageSuffix, "A key will be replaced as soon as the next key is ready.", KeyEvent{}},
 		{"key.rotation_canceled", "key $selector stays" + keyEventMessageSuffix, "The pending replacement of a key was canceled.", KeyEvent{}},
-		{"key.dns_record_required", "key $selector signs on, because the customer has to add a record for the next one[: $missing]" + keyEventMessageSuffix, "The next key cannot be activated until the customer adds a DNS record. Emitted when a third of the active key's lifetime remains (30 days with a 90-day period), or immediately if an operator requests a rotation. The event identifies the key that remains active until then.", KeyEvent{}},
+		{"key.dns_record_required", "key $selector signs on, because the customer has to add a record for the next one[: $missing_record_names]" + keyEventMessageSuffix, "The next key cannot be activated until the customer adds a DNS record. Emitted when a third of the active key's lifetime remains (30 days with a 90-day period), or immediately if an operator requests a rotation. The event identifies the key that remains active until then.", KeyEvent{}},
 
 		{"rotation.started", "rotation $id started[$drill, drill][$emergency, emergency]", "A bulk rotation started.", RotationEvent{}},
 		{"rotation.paused", "rotation $id paused", "A bulk rotation was paused, manually or between stages.", RotationEvent{}},

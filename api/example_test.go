@@ -27,8 +27,8 @@ func Example() {
 	node := newFakeNode(http.StatusCreated, "application/json", `{
 		"domain": "send.initech.example",
 		"records": [
-			{"host": "send", "type": "NS", "value": "x7k2.ns1.platform.example."},
-			{"host": "send", "type": "NS", "value": "x7k2.ns2.platform.example."}
+			{"relative_name": "send", "type": "NS", "value": "x7k2.ns1.platform.example."},
+			{"relative_name": "send", "type": "NS", "value": "x7k2.ns2.platform.example."}
 		]
 	}`)
 	defer node.Close()

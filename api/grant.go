@@ -17,16 +17,16 @@ const (
 // A SendAsGrant is something in DNS that can let its holder pass DMARC as a domain.
 type SendAsGrant struct {
 	Kind                 string   `json:"kind" enum:"key,external_key,record,spf" doc:"key: a DKIM key that has signed or was imported. external_key: a DKIM key whose private key is held outside authd. record: an extra record of any type, because it can contain or point to a key or an SPF record. spf: the pool's SPF record, or its CNAME for the tracking host, whose target can publish one."`
-	RecordName           string   `json:"name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"DNS name that receivers look up. It can be a wildcard."`
-	RecordType           string   `json:"type" example:"TXT"`
-	RecordValues         []string `json:"values" nullable:"false" doc:"Values of the record. Empty for a revoked key."`
+	RecordName           string   `json:"record_name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"DNS name that receivers look up. It can be a wildcard."`
+	RecordType           string   `json:"record_type" example:"TXT"`
+	RecordValues         []string `json:"record_values" nullable:"false" doc:"Values of the record. Empty for a revoked key."`
 	Selector             string   `json:"selector,omitempty" example:"2601-3kfkxn"`
-	KeyStage             KeyStage `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"Stage of the key. A revoked key is listed only while pasted is true."`
+	KeyStage             KeyStage `json:"key_stage,omitempty" enum:"standby,active,retired,revoked" doc:"Stage of the key. A revoked key is listed only while customer_has_txt_copy is true."`
 	Imported             bool     `json:"imported,omitempty" doc:"Whether the key was generated outside authd, so that third parties may have it."`
-	CustomerHasTXTCopy   bool     `json:"pasted,omitempty" doc:"Whether the customer's DNS has a copy of the key, which only the customer can remove."`
-	HolderTokenIDs       []string `json:"tokens,omitempty" doc:"IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
-	FormerHolderTokenIDs []string `json:"former_tokens,omitempty" doc:"IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only to staff."`
-	NumOmittedTokens     int      `json:"more_tokens,omitempty" doc:"Number of tokens omitted from tokens and former_tokens."`
+	CustomerHasTXTCopy   bool     `json:"customer_has_txt_copy,omitempty" doc:"Whether the customer's DNS has a copy of the key, which only the customer can remove."`
+	HolderTokenIDs       []string `json:"holder_token_ids,omitempty" doc:"IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
+	FormerHolderTokenIDs []string `json:"former_holder_token_ids,omitempty" doc:"IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only to staff."`
+	OmittedTokenCount    int      `json:"omitted_token_count,omitempty" doc:"Number of tokens omitted from holder_token_ids and former_holder_token_ids."`
 }
 
 // DescribeHolder describes who can use g, in one line.
@@ -43,7 +43,7 @@ func (g SendAsGrant) DescribeHolder() string {
 		if len(g.HolderTokenIDs) == 0 {
 			parts = append(parts, "the platform's mail servers")
 		} else {
-			parts = append(parts, summarizeTokenIDs(g.HolderTokenIDs, g.NumOmittedTokens))
+			parts = append(parts, summarizeTokenIDs(g.HolderTokenIDs, g.OmittedTokenCount))
 		}
 		if len(g.FormerHolderTokenIDs) > 0 {
 			parts = append(parts, "formerly "+summarizeTokenIDs(g.FormerHolderTokenIDs, 0))
@@ -93,16 +93,16 @@ type SendAsGrantList struct {
 // do.
 type RevokeCompromisedTokenResult struct {
 	Rotation        *BulkRotation          `json:"rotation" doc:"Bulk rotation that ends the token's grants. Null if the token's scope can neither use keys nor publish records."`
-	RemovedRecords  []RRset                `json:"removed_records" nullable:"false" doc:"Up to 1000 of the records that the rotation removes, with absolute names. Recreate any that their owners still need."`
-	RemainingGrants []RemainingSendAsGrant `json:"remaining" nullable:"false" doc:"Grants that authd cannot end. At most 1000 items concern individual domains."`
-	Truncated       bool                   `json:"truncated,omitempty" doc:"Whether removed_records or remaining is incomplete."`
+	DeletedRecords  []RRset                `json:"deleted_records" nullable:"false" doc:"Up to 1000 of the records that the rotation removes, with absolute names. Recreate any that their owners still need."`
+	RemainingGrants []RemainingSendAsGrant `json:"remaining_grants" nullable:"false" doc:"Grants that authd cannot end. At most 1000 items concern individual domains."`
+	Truncated       bool                   `json:"truncated,omitempty" doc:"Whether deleted_records or remaining_grants is incomplete."`
 }
 
 // A RemainingSendAsGrant is access that a thief may keep until someone other than authd acts.
 type RemainingSendAsGrant struct {
 	Domain              string `json:"domain,omitempty" example:"customer.example" doc:"Name of the affected domain. Omitted if the item is not specific to one domain."`
-	RecordOrAccountName string `json:"name,omitempty" example:"k1._domainkey.customer.example" doc:"Name of the record in the customer's DNS, or of the vendor account."`
-	WhoMustEnd          string `json:"ended_by" enum:"customer,vendor,operator"`
+	RecordOrAccountName string `json:"record_or_account_name,omitempty" example:"k1._domainkey.customer.example" doc:"Name of the record in the customer's DNS, or of the vendor account."`
+	Responsible         string `json:"responsible" enum:"customer,vendor,operator"`
 	Remedy              string `json:"remedy"`
 }
 

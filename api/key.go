@@ -11,7 +11,7 @@ const (
 	KeyActive  KeyStage = "active"  // signing
 	KeyRetired KeyStage = "retired" // still published, but no longer signing
 	KeyRevoked KeyStage = "revoked" // published with an empty p= tag (RFC 6376, section 3.6.1)
-	KeyRemoved KeyStage = "removed" // no longer published; appears only in a [KeyEvent]
+	KeyDeleted KeyStage = "deleted" // no longer published; appears only in a [KeyEvent]
 )
 
 // A KeyStep is a transition in a DKIM key's life cycle.
@@ -23,24 +23,24 @@ const (
 	StepConfirm  KeyStep = "confirm"  // confirm that all nodes serve the standby key
 	StepActivate KeyStep = "activate" // start signing with the standby key
 	StepRevoke   KeyStep = "revoke"   // revoke the retired key
-	StepRemove   KeyStep = "remove"   // stop publishing the revoked key
+	StepDelete   KeyStep = "delete"   // stop publishing the revoked key
 )
 
 // Key is one DKIM key of a domain.
 type Key struct {
 	ID               uint32     `json:"id"`
 	Selector         string     `json:"selector" example:"2601-3kfkxn"`
-	CNAMETargetLabel string     `json:"slot" example:"" doc:"Label of the key's CNAME target in CNAME mode. Empty in delegated mode."`
+	CNAMETargetLabel string     `json:"cname_target_label" example:"" doc:"Label of the key's CNAME target in CNAME mode. Empty in delegated mode."`
 	Algorithm        string     `json:"algorithm" example:"rsa2048"`
 	Stage            KeyStage   `json:"stage" example:"active"`
 	CreatedAt        time.Time  `json:"created_at"`
-	CanActivateAt    *time.Time `json:"ready_at" doc:"Earliest time at which the key can be activated."`
-	NextStepDueAt    *time.Time `json:"due_at" doc:"Time at which the key's next step is due. For a key replaced in an emergency, the deadline for its revocation."`
-	NextStep         KeyStep    `json:"next" doc:"Next step in the key's life cycle. Empty if the key is waiting for another key."`
-	PublicKey        string     `json:"public,omitempty" doc:"Value of the TXT record that publishes the key. Within a domain, returned only with keys=true."`
+	CanActivateAt    *time.Time `json:"can_activate_at" doc:"Earliest time at which the key can be activated."`
+	NextStepDueAt    *time.Time `json:"next_step_due_at" doc:"Time at which the key's next step is due. For a key replaced in an emergency, the deadline for its revocation."`
+	NextStep         KeyStep    `json:"next_step" doc:"Next step in the key's life cycle. Empty if the key is waiting for another key."`
+	PublicKey        string     `json:"public_key,omitempty" doc:"Value of the TXT record that publishes the key. Within a domain, returned only with keys=true."`
 
 	// WaitingFor is set only in responses for a single domain or key.
-	WaitingFor []KeyStepBlocker `json:"waiting,omitempty" doc:"Nodes and signers that block the key's next step. For a standby key: nodes that do not serve its record yet. For an old key: nodes that have not reported its usage, mail vendors that still have it and, after an emergency, mail servers that have not fetched the next key. Omitted if there are none."`
+	WaitingFor []KeyStepBlocker `json:"waiting_for,omitempty" doc:"Nodes and signers that block the key's next step. For a standby key: nodes that do not serve its record yet. For an old key: nodes that have not reported its usage, mail vendors that still have it and, after an emergency, mail servers that have not fetched the next key. Omitted if there are none."`
 
 	ActivatedAt *time.Time `json:"activated_at"`
 	RetiredAt   *time.Time `json:"retired_at"`
@@ -48,7 +48,7 @@ type Key struct {
 	Imported    bool       `json:"imported,omitempty"`
 	PublicOnly  bool       `json:"public_only,omitempty" doc:"Whether the private key is held outside authd, which only publishes the public key."`
 
-	DMARCResults *KeyDMARCResults `json:"received,omitempty" doc:"DMARC report results for mail signed with this key. Omitted until a report has been received."`
+	DMARCResults *KeyDMARCResults `json:"dmarc_results,omitempty" doc:"DMARC report results for mail signed with this key. Omitted until a report has been received."`
 }
 
 // An ExistingPrivateKey is an existing private key that an operator supplies with a new domain.
@@ -60,7 +60,7 @@ type ExistingPrivateKey struct {
 // An ImportKeyRequest is the body of POST /v1/domains/{domain}/keys.
 type ImportKeyRequest struct {
 	PrivateKey SecretString `json:"private_key,omitempty" maxLength:"16384" doc:"Unencrypted RSA (2048 to 4096 bits) or Ed25519 private key. Accepted formats are PEM, base64 without a header, a base64 Ed25519 seed, a BIND K*.private file, or a JSON document containing one of these. It is stored encrypted."`
-	PublicKey  string       `json:"public,omitempty" maxLength:"16384" doc:"Public key to publish instead of private_key, for mail that is signed outside authd. Accepted formats are a DNS record, its p= value, PEM or a DNSKEY record."`
+	PublicKey  string       `json:"public_key,omitempty" maxLength:"16384" doc:"Public key to publish instead of private_key, for mail that is signed outside authd. Accepted formats are a DNS record, its p= value, PEM or a DNSKEY record."`
 	Selector   string       `json:"selector,omitempty" maxLength:"63" doc:"Selector of the key in delegated mode. Required for a public key, and otherwise generated by default. In CNAME mode, authd chooses the selector."`
 	Reason     string       `json:"reason,omitempty" maxLength:"500" doc:"Reason for the change, recorded in the audit log."`
 }
@@ -81,19 +81,19 @@ const (
 
 // A RotateRequest is the body of POST /v1/domains/{domain}/rotate.
 type RotateRequest struct {
-	ExpectedSelector string       `json:"from,omitempty" maxLength:"63" doc:"Selector of the active key to replace. If another key is already active, the request has no effect. Defaults to all active keys."`
-	Rollback         bool         `json:"back,omitempty" doc:"Whether to reactivate the previous key and retire the current one. Possible only within the pool's rollback window and while the previous key is retired. A revoked key is never reactivated."`
+	ExpectedSelector string       `json:"expected_selector,omitempty" maxLength:"63" doc:"Selector of the active key to replace. If another key is already active, the request has no effect. Defaults to all active keys."`
+	Rollback         bool         `json:"rollback,omitempty" doc:"Whether to reactivate the previous key and retire the current one. Possible only within the pool's rollback window and while the previous key is retired. A revoked key is never reactivated."`
 	Emergency        bool         `json:"emergency,omitempty" doc:"Whether the key is compromised. The next key is activated as soon as it is ready. Requires reason."`
-	OldKeyAction     OldKeyAction `json:"old,omitempty" enum:"retire,revoke,revoke_when_switched" doc:"Action on the old key in an emergency. revoke_when_switched (default): revoke it once all mail servers have the next key, or after the pool's emergency_revoke_timeout at the latest. revoke: revoke it when the next key is activated. retire: retire it as in a normal rotation."`
-	CompromiseScope  string       `json:"compromised,omitempty" enum:"key,store" doc:"Extent of the compromise. key (default): the active key. store: all keys, so the standby key is also revoked and a new key must be generated first; expected_at gives its activation time."`
+	OldKeyAction     OldKeyAction `json:"old_key_action,omitempty" enum:"retire,revoke,revoke_when_switched" doc:"Action on the old key in an emergency. revoke_when_switched (default): revoke it once all mail servers have the next key, or after the pool's emergency_revoke_timeout at the latest. revoke: revoke it when the next key is activated. retire: retire it as in a normal rotation."`
+	CompromiseScope  string       `json:"compromise_scope,omitempty" enum:"active_key,all_keys" doc:"Extent of the compromise. active_key (default): the active key. all_keys: every key, so the standby key is also revoked and a new key must be generated first; estimated_switch_at gives its activation time."`
 	Reason           string       `json:"reason,omitempty" maxLength:"500" doc:"Reason for the rotation, recorded in the audit log. Required in an emergency."`
 }
 
 // A RotateResponse is the result of a key rotation, together with the updated domain.
 type RotateResponse struct {
-	ActiveSelectors   []string `json:"signs" nullable:"false" example:"[\"2612-jje2m2\"]" doc:"Selectors of the active keys, one per algorithm."`
-	PreviousSelectors []string `json:"before" nullable:"false" example:"[\"2612-ku6ekc\"]" doc:"Selectors of the previously active keys. They remain in DNS until the last mail that they signed has been delivered."`
-	RequiredRecords   []string `json:"customer_must" nullable:"false" doc:"Names of records, one of which the customer must add before the next key can be activated. Empty if no action is required."`
+	ActiveSelectors   []string `json:"active_selectors" nullable:"false" example:"[\"2612-jje2m2\"]" doc:"Selectors of the active keys, one per algorithm."`
+	PreviousSelectors []string `json:"previous_selectors" nullable:"false" example:"[\"2612-ku6ekc\"]" doc:"Selectors of the previously active keys. They remain in DNS until the last mail that they signed has been delivered."`
+	RequiredRecords   []string `json:"required_records" nullable:"false" doc:"Names of records, one of which the customer must add before the next key can be activated. Empty if no action is required."`
 	Domain
 	Emergency *EmergencyRotationResult `json:"emergency,omitempty" doc:"Result of an emergency rotation. Omitted for other rotations."`
 }
@@ -101,21 +101,21 @@ type RotateResponse struct {
 // An EmergencyRotationResult describes what an emergency rotation has done and what it still waits
 // for.
 type EmergencyRotationResult struct {
-	ActiveSelectors         []string     `json:"active" nullable:"false" doc:"Selectors of the active keys."`
-	ReplacedSelectors       []string     `json:"old" nullable:"false" doc:"Selectors of the keys being replaced. They also appear in active until the next key is ready."`
-	OldKeyAction            OldKeyAction `json:"old_becomes" enum:"retire,revoke,revoke_when_switched"`
-	WaitsFor                string       `json:"waits_for" doc:"Condition that the key switch is waiting for. The switch happens automatically once it is met. Empty if the switch is complete."`
-	SwitchAt                *time.Time   `json:"ready_at" doc:"Time of the key switch. Null if the switch is complete or the time is not known yet."`
-	EstimatedSwitchAt       *time.Time   `json:"expected_at" doc:"Estimated time of the key switch, if the next key is generated and propagated without delay. Null if the switch is complete."`
-	AlsoRevokedSelectors    []string     `json:"revoked" nullable:"false" doc:"Other compromised keys that this request revoked: the next keys and, if old is revoke, earlier keys that were still published."`
-	OlderUnrevokedSelectors []string     `json:"older" nullable:"false" doc:"Earlier keys that still verify mail in transit. This request does not revoke them; revoke any that may also be compromised."`
+	ActiveSelectors         []string     `json:"active_selectors" nullable:"false" doc:"Selectors of the active keys."`
+	ReplacedSelectors       []string     `json:"replaced_selectors" nullable:"false" doc:"Selectors of the keys being replaced. They also appear in active_selectors until the next key is ready."`
+	OldKeyAction            OldKeyAction `json:"old_key_action" enum:"retire,revoke,revoke_when_switched"`
+	WaitingFor              string       `json:"waiting_for" doc:"Condition that the key switch is waiting for. The switch happens automatically once it is met. Empty if the switch is complete."`
+	SwitchAt                *time.Time   `json:"switch_at" doc:"Time of the key switch. Null if the switch is complete or the time is not known yet."`
+	EstimatedSwitchAt       *time.Time   `json:"estimated_switch_at" doc:"Estimated time of the key switch, if the next key is generated and propagated without delay. Null if the switch is complete."`
+	AlsoRevokedSelectors    []string     `json:"also_revoked_selectors" nullable:"false" doc:"Other compromised keys that this request revoked: the next keys and, if old_key_action is revoke, earlier keys that were still published."`
+	OlderUnrevokedSelectors []string     `json:"older_unrevoked_selectors" nullable:"false" doc:"Earlier keys that still verify mail in transit. This request does not revoke them; revoke any that may also be compromised."`
 	ExposureEndsAt          *time.Time   `json:"exposure_ends_at" doc:"Time at which the old key will have expired from all caches. Forged signatures may verify until then. Null if not known yet."`
 	MailAtRisk              string       `json:"mail_at_risk" doc:"Human-readable description of the mail that fails DKIM as a result."`
-	StolenKeysStillInTXT    []string     `json:"still_pasted" nullable:"false" doc:"TXT records in the customer's DNS that contain a compromised key. authd cannot change them, so an attacker can sign until the customer deletes them."`
+	CompromisedTXTRecords   []string     `json:"compromised_txt_records" nullable:"false" doc:"TXT records in the customer's DNS that contain a compromised key. authd cannot change them, so an attacker can sign until the customer deletes them."`
 	SPFAligns               bool         `json:"spf_aligns" doc:"Whether SPF passes for the From domain, even while receivers cannot verify the signature."`
-	SignersOnOldKey         []Signer     `json:"signers_on_old" nullable:"false" doc:"Mail servers that may still sign with an old key, because they fetched it within signer_cache_ttl and have not fetched a newer one."`
-	UnreachableNodes        []string     `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not report key fetches. If there are any, signers_on_old may be incomplete."`
-	RevokedToFreeSelector   []string     `json:"revoked_for_slot" nullable:"false" doc:"Earlier keys that this request revoked to free a slot, because all three selectors were in use."`
+	SignersOnOldKey         []Signer     `json:"signers_on_old_key" nullable:"false" doc:"Mail servers that may still sign with an old key, because they fetched it within signer_cache_ttl and have not fetched a newer one."`
+	UnreachableNodes        []string     `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not report key fetches. If there are any, signers_on_old_key may be incomplete."`
+	RevokedToFreeSelector   []string     `json:"revoked_to_free_selector" nullable:"false" doc:"Earlier keys that this request revoked to free a slot, because all three selectors were in use."`
 }
 
 // A RevokeKeyRequest is the body of POST /v1/domains/{domain}/keys/{selector}/revoke.
@@ -136,10 +136,10 @@ type RollBackKeyRequest struct {
 type KeyDetail struct {
 	Key
 	Domain             string   `json:"domain" example:"send.customer.example"`
-	ID                 string   `json:"id"`
-	Usage              KeyUsage `json:"use"`
+	DomainID           string   `json:"domain_id"`
+	Usage              KeyUsage `json:"usage"`
 	SafeToRevoke       bool     `json:"safe_to_revoke" doc:"Whether the key can be revoked now without causing mail to fail, based on the usage that authd has observed."`
-	SafeToRevokeReason string   `json:"why" doc:"Human-readable explanation of safe_to_revoke."`
+	SafeToRevokeReason string   `json:"safe_to_revoke_reason" doc:"Human-readable explanation of safe_to_revoke."`
 }
 
 // KeyUsage holds the DNS queries and fetches of a key that the serving nodes have observed.
@@ -148,9 +148,9 @@ type KeyUsage struct {
 	CountedSince      *time.Time        `json:"counted_since" doc:"Time since which the counts are complete. Null if no node responded."`
 	LastQueriedAt     *time.Time        `json:"last_asked" doc:"Time of the last DNS query for the key's record. Queries are counted while the key is retired or revoked."`
 	QueriesByDay      []DailyQueryCount `json:"asked" nullable:"false" doc:"Number of DNS queries per day (UTC), newest first."`
-	LastFetchedAt     *time.Time        `json:"last_handed_out" doc:"Last time that a mail server fetched, or may have fetched, the private key."`
+	LastFetchedAt     *time.Time        `json:"last_fetched_at" doc:"Last time that a mail server fetched, or may have fetched, the private key."`
 	Signers           []KeySigner       `json:"signers" nullable:"false" doc:"Mail servers that fetched the key."`
-	SignersIncomplete bool              `json:"signers_unsure" doc:"Whether signers may be incomplete because a node lost its counts."`
+	SignersIncomplete bool              `json:"signers_incomplete" doc:"Whether signers may be incomplete because a node lost its counts."`
 }
 
 // A DailyQueryCount is the number of DNS queries for a key's record on one day.
@@ -162,8 +162,8 @@ type DailyQueryCount struct {
 // A KeySigner is a mail server that has fetched a key or reported using it.
 type KeySigner struct {
 	Signer
-	LastFetchedAt     *time.Time `json:"at" doc:"Last time that the signer fetched this key or reported using it. Null if it never has."`
-	NewerKeyFetchedAt *time.Time `json:"later_at" doc:"Last time that the signer fetched a newer key of the domain or, for a named signer, reported not using this key. Null if it never has."`
+	LastFetchedAt     *time.Time `json:"last_fetched_at" doc:"Last time that the signer fetched this key or reported using it. Null if it never has."`
+	NewerKeyFetchedAt *time.Time `json:"newer_key_fetched_at" doc:"Last time that the signer fetched a newer key of the domain or, for a named signer, reported not using this key. Null if it never has."`
 }
 
 // MayUseKey reports whether the mail server may still sign with the key.
@@ -173,10 +173,10 @@ func (s KeySigner) MayUseKey() bool {
 
 // A KeyStepBlocker is a node or a signer that a key's next step waits for.
 type KeyStepBlocker struct {
-	Node   string    `json:"node,omitempty" example:"node-3" doc:"Name of the node or secondary. Node names are hidden from tenants."`
-	Signer *Signer   `json:"signer,omitempty"`
-	Since  time.Time `json:"since" doc:"For a signer, the last time that it fetched the key."`
-	Reason string    `json:"reason"`
+	Node         string    `json:"node,omitempty" example:"node-3" doc:"Name of the node or secondary. Node names are hidden from tenants."`
+	Signer       *Signer   `json:"signer,omitempty"`
+	WaitingSince time.Time `json:"waiting_since" doc:"For a signer, the last time that it fetched the key."`
+	Reason       string    `json:"reason"`
 }
 
 // A Signer identifies a mail server or vendor connector, by access token and by name or address.

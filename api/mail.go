@@ -20,8 +20,8 @@ type MailStatus struct {
 	Problem *Diagnosis `json:"problem" doc:"Reason why the domain is not ready, with the remedy and the responsible party. Null if the domain is ready."`
 	Message string     `json:"message,omitempty" example:"Amazon SES signs with the key 2612-ku6ekc." doc:"Description of the signers of the domain's mail, if the domain is ready."`
 	// If VerificationDisabled is true, MailReady does not imply that receivers can verify the mail.
-	VerificationDisabled bool       `json:"unchecked,omitempty" doc:"Whether an operator has disabled DNS verification. If so, the records are treated as found, and it is unknown whether receivers can verify the mail."`
-	ObservedAt           *time.Time `json:"seen_at" doc:"Time at which the state was last confirmed, if it depends on reports to authd. Null if it depends only on authd's own data."`
+	VerificationDisabled bool       `json:"verification_disabled,omitempty" doc:"Whether an operator has disabled DNS verification. If so, the records are treated as found, and it is unknown whether receivers can verify the mail."`
+	ObservedAt           *time.Time `json:"observed_at" doc:"Time at which the state was last confirmed, if it depends on reports to authd. Null if it depends only on authd's own data."`
 
 	Compromised *CompromiseWarning `json:"compromised,omitempty" doc:"Present if forged mail can pass verification because a compromised key is still in DNS or in caches. It does not affect state, because the domain's own mail may still work."`
 }

@@ -11,8 +11,8 @@ import (
 // An Overview holds the number of domains in each state, and the domains that need attention.
 type Overview struct {
 	Domains        DomainCounts `json:"domains"`
-	NeedsAttention []Domain     `json:"troubled" nullable:"false" doc:"Up to 20 domains that need attention, most severe first. Includes lost and degraded domains, domains whose next key needs a missing record, domains whose last DNS check found a problem not reflected in their state, and misconfigured pending domains. The total is in domains.troubled."`
-	HasMore        bool         `json:"more" doc:"Whether more domains need attention than are listed."`
+	NeedsAttention []Domain     `json:"needs_attention" nullable:"false" doc:"Up to 20 domains that need attention, most severe first. Includes lost and degraded domains, domains whose next key needs a missing record, domains whose last DNS check found a problem not reflected in their state, and misconfigured pending domains. The total is in domains.needs_attention."`
+	HasMore        bool         `json:"has_more" doc:"Whether more domains need attention than are listed."`
 
 	Compromised []CompromiseWarning `json:"compromised,omitempty" doc:"Up to 20 domains whose compromised keys still verify. To list all of them, use GET /v1/domains?compromised=true."`
 }
@@ -22,21 +22,21 @@ type Overview struct {
 type DomainCounts struct {
 	Total                  int `json:"total"`
 	Pending                int `json:"pending"`
-	Misconfigured          int `json:"mistaken" doc:"Number of pending domains with a misconfiguration that the customer must correct."`
-	StalePending           int `json:"wait_long" doc:"Number of domains that have been pending for more than a week and expire after two weeks. Only the 10,000 oldest pending domains are considered."`
+	Misconfigured          int `json:"misconfigured" doc:"Number of pending domains with a misconfiguration that the customer must correct."`
+	StalePending           int `json:"stale_pending" doc:"Number of domains that have been pending for more than a week and expire after two weeks. Only the 10,000 oldest pending domains are considered."`
 	Verified               int `json:"verified"`
 	Degraded               int `json:"degraded"`
 	Lost                   int `json:"lost"`
-	Deleting               int `json:"leaving"`
-	NeedsAttention         int `json:"troubled" doc:"Number of domains that need attention. To list them, use GET /v1/domains?needs_attention=true."`
-	MissingFutureKeyRecord int `json:"incomplete" doc:"Number of verified domains that lack a DNS record required for a future key."`
+	Deleting               int `json:"deleting"`
+	NeedsAttention         int `json:"needs_attention" doc:"Number of domains that need attention. To list them, use GET /v1/domains?needs_attention=true."`
+	MissingFutureKeyRecord int `json:"missing_future_key_record" doc:"Number of verified domains that lack a DNS record required for a future key."`
 }
 
 // SearchResults holds the domains and tenants that match a search.
 type SearchResults struct {
 	Domains []Domain `json:"domains" nullable:"false"`
 	Tenants []Tenant `json:"tenants" nullable:"false"`
-	HasMore bool     `json:"more" doc:"Whether the results were truncated. Use a longer search text to narrow them."`
+	HasMore bool     `json:"has_more" doc:"Whether the results were truncated. Use a longer search text to narrow them."`
 }
 
 // Overview returns the domain counts and the domains that need attention.

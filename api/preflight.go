@@ -10,19 +10,19 @@ import (
 type DNSPreflight struct {
 	Domain           string            `json:"domain" example:"send.customer.example"`
 	Zone             string            `json:"zone" example:"customer.example" doc:"DNS zone to which the customer adds the records."`
-	NameServers      []string          `json:"name_servers" nullable:"false" doc:"Name servers of the zone."`
-	DNSProvider      string            `json:"provider,omitempty" example:"Gandi" doc:"Name of the DNS provider that operates the name servers, if recognized."`
-	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`
-	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"Known details of the DNS provider's control panel."`
+	NameServers      []string          `json:"nameservers" nullable:"false" doc:"Name servers of the zone."`
+	DNSProvider      string            `json:"dns_provider,omitempty" example:"Gandi" doc:"Name of the DNS provider that operates the name servers, if recognized."`
+	NeedsTrailingDot bool              `json:"needs_trailing_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`
+	ProviderHints    *DNSProviderHints `json:"provider_hints,omitempty" doc:"Known details of the DNS provider's control panel."`
 	// ConflictingRecords lists existing records at the names that authd needs, and below a name
 	// that would be delegated.
-	ConflictingRecords  []ExistingRecord `json:"in_the_way" nullable:"false" doc:"Existing records that would stop working. Records for incoming mail are listed first."`
-	SubdomainPresence   string           `json:"below,omitempty" enum:"none,some,unknown" doc:"Whether names exist below the name to be delegated. Such names would stop resolving. some: at least one exists, even if in_the_way lists none. unknown: the customer's name servers do not reveal this. Omitted if the name would not be delegated."`
-	DKIMWildcardRecords []string         `json:"wildcard,omitempty" nullable:"false" example:"[\"TXT \\\"v=DKIM1; p=\\\"\"]" doc:"Existing records at *._domainkey, in CNAME mode. They conflict only if the pool requires the wildcard."`
+	ConflictingRecords  []ExistingRecord `json:"conflicting_records" nullable:"false" doc:"Existing records that would stop working. Records for incoming mail are listed first."`
+	SubdomainPresence   string           `json:"subdomain_presence,omitempty" enum:"none,some,unknown" doc:"Whether names exist below the name to be delegated. Such names would stop resolving. some: at least one exists, even if conflicting_records lists none. unknown: the customer's name servers do not reveal this. Omitted if the name would not be delegated."`
+	DKIMWildcardRecords []string         `json:"dkim_wildcard_records,omitempty" nullable:"false" example:"[\"TXT \\\"v=DKIM1; p=\\\"\"]" doc:"Existing records at *._domainkey, in CNAME mode. They conflict only if the pool requires the wildcard."`
 	CAA                 []string         `json:"caa" nullable:"false" doc:"CAs that may issue certificates for the name (RFC 8659). Empty if unrestricted."`
-	DMARCPolicy         string           `json:"dmarc" doc:"DMARC policy that applies to the name, or empty if there is none."`
+	DMARCPolicy         string           `json:"dmarc_policy" doc:"DMARC policy that applies to the name, or empty if there is none."`
 	Notes               []string         `json:"notes" nullable:"false" doc:"Advice for the customer, most important first."`
-	NotesData           []AdviceData     `json:"notes_data" nullable:"false" doc:"Machine-readable form of notes, in the same order."`
+	NotesData           []AdviceData     `json:"dns_warnings_data" nullable:"false" doc:"Machine-readable form of notes, in the same order."`
 }
 
 // IsConflictFree reports whether setting up the domain is known to break no existing record. It
@@ -33,9 +33,9 @@ func (p *DNSPreflight) IsConflictFree() bool {
 
 // DNSProviderHints describes a DNS provider's control panel, for instructions to customers.
 type DNSProviderHints struct {
-	HelpURL      string            `json:"help,omitempty" example:"https://www.godaddy.com/help/manage-dns-records-680" doc:"URL of the provider's instructions for adding records."`
-	FieldLabels  map[string]string `json:"fields,omitempty" example:"{\"name\":\"Host\",\"CNAME\":\"Target\"}" doc:"Provider's English labels for form fields, where they differ from Name and Value. The key \"name\" gives the label of the name field, and a record type gives the label of that type's value field."`
-	NoDelegation bool              `json:"no_delegation,omitempty" doc:"Whether the provider does not support NS records for subdomains. If so, offer CNAME mode first."`
+	HelpURL               string            `json:"help_url,omitempty" example:"https://www.godaddy.com/help/manage-dns-records-680" doc:"URL of the provider's instructions for adding records."`
+	FieldLabels           map[string]string `json:"field_labels,omitempty" example:"{\"name\":\"Host\",\"CNAME\":\"Target\"}" doc:"Provider's English labels for form fields, where they differ from Name and Value. The key \"name\" gives the label of the name field, and a record type gives the label of that type's value field."`
+	DelegationUnsupported bool              `json:"delegation_unsupported,omitempty" doc:"Whether the provider does not support NS records for subdomains. If so, offer CNAME mode first."`
 }
 
 // An ExistingRecord lists the records that already exist at one name in a customer's DNS.

@@ -54,23 +54,23 @@ type SetupLink struct {
 type Setup struct {
 	Appearance Appearance `json:"appearance"`
 	Domain     Domain     `json:"domain" doc:"Domain being set up, including the required records and their current status."`
-	TenantName string     `json:"account" example:"Initech" doc:"Name of the sending tenant, or empty if it has none. While domain.verified_at is null, the tenant's right to use the domain is unproven, so present the request as coming from your customer, not from you."`
-	// HasOtherAccount warns the person who edits the DNS that another tenant also sends from these
+	TenantName string     `json:"tenant_name" example:"Initech" doc:"Name of the sending tenant, or empty if it has none. While domain.verified_at is null, the tenant's right to use the domain is unproven, so present the request as coming from your customer, not from you."`
+	// UsedByOtherTenant warns the person who edits the DNS that another tenant also sends from these
 	// addresses.
-	HasOtherAccount bool `json:"other,omitempty" doc:"Whether another account on the platform sends from the same addresses. Reported only after the domain is verified, so that third parties cannot identify customers."`
+	UsedByOtherTenant bool `json:"used_by_other_tenant,omitempty" doc:"Whether another account on the platform sends from the same addresses. Reported only after the domain is verified, so that third parties cannot identify customers."`
 	// CanSend is all that customers learn about the platform's mail servers and vendors.
-	CanSend          bool              `json:"sends" doc:"Whether the domain's mail can currently be sent, signed and verified. False if it is not ready or its state is unknown. If only done is true, tell the customer that no further action is needed, not that mail works."`
-	FromDomain       string            `json:"sends_as" example:"initech.example" doc:"Domain from which the account will send, including its subdomains."`
+	CanSend          bool              `json:"can_send" doc:"Whether the domain's mail can currently be sent, signed and verified. False if it is not ready or its state is unknown. If only domain.setup_complete is true, tell the customer that no further action is needed, not that mail works."`
+	FromDomain       string            `json:"from_domain" example:"initech.example" doc:"Domain from which the account will send, including its subdomains."`
 	Zone             string            `json:"zone" example:"initech.example" doc:"DNS zone to which the customer adds the records."`
-	DNSProvider      string            `json:"provider,omitempty" example:"GoDaddy" doc:"Name of the zone's DNS provider, if recognized."`
-	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`
-	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"Known details of the DNS provider's control panel."`
-	OneClickURL      string            `json:"one_click,omitempty" doc:"URL at the DNS provider where the customer can approve the change instead of copying records."`
-	AvailableModes   []DomainMode      `json:"ways" nullable:"false" enum:"delegated,cname" doc:"Setup modes available to the customer. There is only one if the domain has been verified, or if it is a registered domain, which should not be delegated."`
+	DNSProvider      string            `json:"dns_provider,omitempty" example:"GoDaddy" doc:"Name of the zone's DNS provider, if recognized."`
+	NeedsTrailingDot bool              `json:"needs_trailing_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`
+	ProviderHints    *DNSProviderHints `json:"provider_hints,omitempty" doc:"Known details of the DNS provider's control panel."`
+	OneClickURL      string            `json:"one_click_url,omitempty" doc:"URL at the DNS provider where the customer can approve the change instead of copying records."`
+	AvailableModes   []DomainMode      `json:"available_modes" nullable:"false" enum:"delegated,cname" doc:"Setup modes available to the customer. There is only one if the domain has been verified, or if it is a registered domain, which should not be delegated."`
 	Preflight        *DNSPreflight     `json:"preflight,omitempty" doc:"Existing records at the name, including those that would stop working. Omitted until known."`
-	DMARCCNAMETarget string            `json:"dmarc_policy,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Target of the CNAME record that is offered to customers without a DMARC record. Customers who undo the setup must also delete that record."`
-	FrameAncestors   []string          `json:"frames,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
-	LinkExpiresAt    time.Time         `json:"expires_at" doc:"Expiration time of the setup link."`
+	DMARCCNAMETarget string            `json:"dmarc_cname_target,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Target of the CNAME record that is offered to customers without a DMARC record. Customers who undo the setup must also delete that record."`
+	FrameAncestors   []string          `json:"frame_ancestors,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
+	LinkExpiresAt    time.Time         `json:"link_expires_at" doc:"Expiration time of the setup link."`
 }
 
 // IsUnproven reports whether the page must warn that the request comes from one of the platform's

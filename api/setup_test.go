@@ -13,7 +13,7 @@ func TestIsSetupComplete(t *testing.T) {
 		return Record{Purpose: purpose, Status: status}
 	}
 	old := key(RecordFound, true)
-	old.SafeToRemove = true
+	old.SafeToDelete = true
 	for name, c := range map[string]struct {
 		records     []Record
 		needsRecord bool // the next key waits for a record

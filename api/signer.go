@@ -191,7 +191,7 @@ const (
 	VendorReady   VendorState = "ready"   // the vendor signs with a key that receivers accept
 	VendorWaiting VendorState = "waiting" // the domain will become ready without intervention
 	VendorFailed  VendorState = "failed"  // a problem must be fixed
-	VendorRemoved VendorState = "removed" // the vendor no longer has it; only in a [DomainVendorEvent]
+	VendorDeleted VendorState = "deleted" // the vendor no longer has it; only in a [DomainVendorEvent]
 )
 
 // A VendorStatus is the status of a domain at a mail vendor.

@@ -135,7 +135,7 @@ func TestEarliestSwitchAtPredictsReadyTime(t *testing.T) {
 	}
 	predicted := full.EarliestSwitchAt(RSA2048, testTime+10_000, DefaultPolicy())
 	free := full.SlotFreeAt["k1"]
-	full = mustApplySteps(t, full, free, Step{Kind: StepRemove, KeyID: 1})
+	full = mustApplySteps(t, full, free, Step{Kind: StepDelete, KeyID: 1})
 	if again := full.EarliestSwitchAt(RSA2048, free, DefaultPolicy()); predicted != again || predicted <= free {
 		t.Errorf("EarliestSwitchAt() = %d s after the slot is free, and %d s once the key is removed; want equal and positive", predicted-free, again-free)
 	}

@@ -14,7 +14,7 @@ const (
 
 // String returns the name of the kind in the API.
 func (k ExposureKind) String() string {
-	return [...]string{"", "signing", "published", "cached", "pasted"}[k]
+	return [...]string{"", "active", "published", "cached", "customer_txt_record"}[k]
 }
 
 // An Exposure describes a compromised key whose signatures may still verify.

@@ -142,7 +142,7 @@ func TestRemovedSelectorsStayReserved(t *testing.T) {
 		if r, err = r.Revoke(k.ID, at); err != nil {
 			t.Fatal(err)
 		}
-		if r, err = r.ApplyStep(Step{Kind: StepRemove, Algorithm: RSA2048, KeyID: k.ID}, at+int64(p.RevokedPeriod/time.Second), p, nil); err != nil {
+		if r, err = r.ApplyStep(Step{Kind: StepDelete, Algorithm: RSA2048, KeyID: k.ID}, at+int64(p.RevokedPeriod/time.Second), p, nil); err != nil {
 			t.Fatal(err)
 		}
 		if k.Selector == "2611-bbbbbb" {

@@ -403,7 +403,7 @@ func (s *scenario) runStep(words []string) (Ring, error) {
 }
 
 func (s *scenario) parseStep(words []string) (Step, error) {
-	for kind := StepPublish; kind <= StepRemove; kind++ {
+	for kind := StepPublish; kind <= StepDelete; kind++ {
 		if kind.String() != words[0] {
 			continue
 		}

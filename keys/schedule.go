@@ -57,7 +57,7 @@ func (r Ring) nextStepForKey(k *Key, p Policy) (PlannedStep, bool) {
 		}
 		return newPlannedStep(StepRevoke, k, r.revocationDueAt(k, p)), true
 	case Revoked:
-		return newPlannedStep(StepRemove, k, r.removalDueAt(k, p)), !r.hasCustomerTXTCopy(k)
+		return newPlannedStep(StepDelete, k, r.removalDueAt(k, p)), !r.hasCustomerTXTCopy(k)
 	}
 	return PlannedStep{}, false
 }

@@ -17,7 +17,7 @@ const (
 	StepConfirm  StepKind = 2 // record that every serving node serves the key's record
 	StepActivate StepKind = 3 // activate a key and retire the previous one
 	StepRevoke   StepKind = 4 // replace a retired key's record with an empty p= tag
-	StepRemove   StepKind = 5 // remove a revoked key from the ring
+	StepDelete   StepKind = 5 // remove a revoked key from the ring
 )
 
 // String returns the step's name in the API and in test scenarios.
@@ -31,8 +31,8 @@ func (k StepKind) String() string {
 		return "activate"
 	case StepRevoke:
 		return "revoke"
-	case StepRemove:
-		return "remove"
+	case StepDelete:
+		return "delete"
 	}
 	return fmt.Sprintf("step %d", uint8(k))
 }
@@ -113,7 +113,7 @@ func (r Ring) applyStep(s Step, at int64, p Policy, m *Material) (Ring, error) {
 		return next.finishBulkRotationIfDone(), err
 	case StepRevoke:
 		return r.revokeOrPostpone(i, at, p, s.Usage)
-	case StepRemove:
+	case StepDelete:
 		return r.removeKey(i, at, p)
 	}
 	return Ring{}, errors.New("unknown step")

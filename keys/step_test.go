@@ -13,7 +13,7 @@ func TestStepTimeLimitsAreExact(t *testing.T) {
 	p := DefaultPolicy()
 	activate := Step{Kind: StepActivate, KeyID: 2}
 	revoke := Step{Kind: StepRevoke, KeyID: 1, Usage: &RetiredKeyUsage{AllNodesReported: true}}
-	remove := Step{Kind: StepRemove, KeyID: 1}
+	remove := Step{Kind: StepDelete, KeyID: 1}
 	const retired = testTime + 10_000
 	withRetired := func(mode SelectorMode) Ring {
 		return mustApplySteps(t, ringWithConfirmedStandby(t, mode), retired, activate)
@@ -83,7 +83,7 @@ func TestApplyStepRejectsInvalidSteps(t *testing.T) {
 		"confirm again":               {r, Step{Kind: StepConfirm, KeyID: 2}, late, nil, "confirmed already"},
 		"a second standby":            {r, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "standby already"},
 		"revocation of an active key": {r, Step{Kind: StepRevoke, KeyID: 1, Usage: &RetiredKeyUsage{AllNodesReported: true}}, late * 2, nil, "not retired"},
-		"removal of an active key":    {r, Step{Kind: StepRemove, KeyID: 1}, late * 2, nil, "not revoked"},
+		"removal of an active key":    {r, Step{Kind: StepDelete, KeyID: 1}, late * 2, nil, "not revoked"},
 		"publish during deletion":     {deleting, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "leaving"},
 		"activation during deletion":  {deleting, Step{Kind: StepActivate, KeyID: 1}, late, nil, "leaving"},
 	} {

@@ -75,7 +75,7 @@ func transitionForStep(step api.KeyStep, usesSlots bool) string {
 		return transitionScheduledSwitch
 	case api.StepRevoke:
 		return transitionScheduledRevoke
-	case api.StepRemove:
+	case api.StepDelete:
 		return transitionKeyRemoved
 	}
 	return ""

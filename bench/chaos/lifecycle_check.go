@@ -26,10 +26,10 @@ type apiDKIMKey struct {
 	ID          uint32       `json:"id"`
 	Selector    string       `json:"selector"`
 	Stage       api.KeyStage `json:"stage"`
-	PublicKey   string       `json:"public"`
-	ReadyAt     *time.Time   `json:"ready_at"`
-	NextStepAt  *time.Time   `json:"due_at"`
-	NextStep    api.KeyStep  `json:"next"`
+	PublicKey   string       `json:"public_key"`
+	ReadyAt     *time.Time   `json:"can_activate_at"`
+	NextStepAt  *time.Time   `json:"next_step_due_at"`
+	NextStep    api.KeyStep  `json:"next_step"`
 	CreatedAt   time.Time    `json:"created_at"`
 	ActivatedAt *time.Time   `json:"activated_at"`
 }

@@ -134,7 +134,7 @@ const rotateActionName = "rotate"
 func rollbackAction() operatorAction {
 	return operatorAction{"roll back", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 		k := findKeyInStage(v, api.KeyActive)
-		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"back": true, "from": k.Selector, "reason": "chaos"}, k
+		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"rollback": true, "expected_selector": k.Selector, "reason": "chaos"}, k
 	}}
 }
 
@@ -143,18 +143,18 @@ func rollbackAction() operatorAction {
 func emergencyRotationBuilder(old api.OldKeyAction, compromised string) func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 	return func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 		k := findKeyInStage(v, api.KeyActive)
-		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"from": k.Selector, "emergency": true, "old": old, "compromised": compromised, "reason": "chaos"}, k
+		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"expected_selector": k.Selector, "emergency": true, "old_key_action": old, "compromise_scope": compromised, "reason": "chaos"}, k
 	}
 }
 
 func keyStoreCompromisedAction() operatorAction {
-	return operatorAction{"emergency, store", 1, true, emergencyRotationBuilder(api.OldKeyRetire, "store")}
+	return operatorAction{"emergency, store", 1, true, emergencyRotationBuilder(api.OldKeyRetire, "all_keys")}
 }
 
 func operatorActions() []operatorAction {
 	rotateRequest := func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 		k := findKeyInStage(v, api.KeyActive)
-		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"from": k.Selector}, k
+		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"expected_selector": k.Selector}, k
 	}
 	return []operatorAction{
 		{rotateActionName, 6, false, rotateRequest},
@@ -242,7 +242,7 @@ func (l *lifecycleTest) performAction(ctx context.Context, action operatorAction
 		// a slot.
 		wd.mu.Lock()
 		for _, k := range v.Keys {
-			if k.ID == key.ID && body["old"] != api.OldKeyRetire || wd.usesSlots && body["emergency"] != nil && k.Stage == api.KeyRetired {
+			if k.ID == key.ID && body["old_key_action"] != api.OldKeyRetire || wd.usesSlots && body["emergency"] != nil && k.Stage == api.KeyRetired {
 				wd.possiblyRevokedKeys[publicKeyTag(k.PublicKey)] = true
 			}
 		}

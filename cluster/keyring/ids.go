@@ -39,7 +39,9 @@ const (
 )
 
 // String returns the proof's name in the API.
-func (p DomainIDProof) String() string { return [...]string{"none", "name", "tenant"}[p] }
+func (p DomainIDProof) String() string {
+	return [...]string{"none", "domain_only", "tenant_and_domain"}[p]
+}
 
 // NewDomainID generates an ID for a new domain that authenticates its name and tenant. See
 // [Keyring.VerifyDomainID].

@@ -32,7 +32,7 @@ func (s RecordStatus) String() string {
 	case StatusMissing:
 		return "missing"
 	case StatusWrong:
-		return "wrong"
+		return "incorrect"
 	}
 	return "unknown"
 }

@@ -77,14 +77,14 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 	if r := apply.CheckKeyValueLabels(c.Labels); r != nil {
 		return nil, r
 	}
-	if r := apply.CheckDMARC("dmarc", c.DMARC); r != nil {
+	if r := apply.CheckDMARC("dmarc_policy", c.DMARC); r != nil {
 		return nil, r
 	}
 	pool, _ := w.platformConfig.Pool(c.Pool)
 	d := &Domain{
 		ID: c.ID, Name: c.Name, Mode: c.Mode, State: DomainPending, Tenant: c.Tenant, Pool: c.Pool,
 		Labels: maps.Clone(c.Labels), DMARC: c.DMARC, Algorithms: slices.Clone(pool.RotationPolicy.Algorithms),
-		Serial: w.initialDomainSerial(), RegisteredDomain: c.RegisteredDomain, PurchasedDomain: c.PurchasedDomain, OverrideSuffixCheck: c.OverrideSuffixCheck, FromRewriteTenant: c.SendingTenant, CreatedAt: w.time, DeleteAt: w.time + pendingDomainTimeout,
+		Serial: w.initialDomainSerial(), RegisteredDomain: c.RegisteredDomain, PurchasedDomain: c.PurchasedDomain, AllowApexDelegation: c.AllowApexDelegation, FromRewriteTenant: c.SendingTenant, CreatedAt: w.time, DeleteAt: w.time + pendingDomainTimeout,
 		poolNeedsDKIMWildcard: pool.NeedsWildcard(),
 	}
 	if len(d.Labels) == 0 {
@@ -99,10 +99,10 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 		}
 	} else {
 		if len(c.BoundTargets.Keys) > 0 || c.BoundTargets.Bounce != "" || c.BoundTargets.Tracking != "" || c.BoundTargets.DMARC != "" {
-			return nil, apply.Invalid("targets", "a delegated domain has no targets: they belong to mode cname")
+			return nil, apply.Invalid("cname_targets", "a delegated domain has no targets: they belong to mode cname")
 		}
 		if !c.CustomerNames.isEmpty() {
-			return nil, apply.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
+			return nil, apply.Invalid("cname_labels", "a delegated domain has no names to choose: they belong to mode cname")
 		}
 		if r := w.assignNameServers(d, c); r != nil {
 			return nil, r
@@ -152,7 +152,7 @@ func (w domainRules) verifyIfNoCheckNeeded(d *Domain, c AddDomain) *apply.Reject
 		}
 	}
 	if c.SigningScope != "" && (!apply.IsCanonicalName(c.SigningScope) || !d.Name.In(c.SigningScope) || c.SigningScope.NumLabels() == 0) {
-		return apply.Invalid("signs_up_to", "%s is not %s or above it", apply.QuoteName(c.SigningScope), apply.QuoteName(d.Name))
+		return apply.Invalid("signing_scope", "%s is not %s or above it", apply.QuoteName(c.SigningScope), apply.QuoteName(d.Name))
 	}
 	d.SigningScopeLabelCount = signingScopeLabelCount(d, c.SigningScope)
 	return nil
@@ -288,7 +288,7 @@ func checkPublicSuffixRules(c AddDomain) *apply.Rejection {
 	if c.PurchasedDomain != "" && (!apply.IsCanonicalName(c.PurchasedDomain) || !c.Name.In(c.PurchasedDomain)) {
 		return apply.Invalid("domain", "the paid domain %s is not %s or above it", apply.QuoteName(c.PurchasedDomain), apply.QuoteName(c.Name))
 	}
-	if c.OverrideSuffixCheck {
+	if c.AllowApexDelegation {
 		return nil
 	}
 	if c.IsPublicSuffix {
@@ -327,7 +327,7 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	}
 	answers, err := w.renderAnswers(&d, ring)
 	if err != nil {
-		return Result{ID: c.ID, Rejection: apply.Invalid("dmarc", "%v", err)}
+		return Result{ID: c.ID, Rejection: apply.Invalid("dmarc_policy", "%v", err)}
 	}
 	d.Answers = answers
 	if r := w.checkMemoryQuota(&d); r != nil {
@@ -369,7 +369,7 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 		d.Labels = maps.Clone(*c.Labels)
 	}
 	if c.DMARC != nil {
-		if r := apply.CheckDMARC("dmarc", *c.DMARC); r != nil {
+		if r := apply.CheckDMARC("dmarc_policy", *c.DMARC); r != nil {
 			return r
 		}
 		d.DMARC = *c.DMARC
@@ -377,7 +377,7 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 	if c.SigningScope != nil {
 		top := *c.SigningScope
 		if top != "" && (!apply.IsCanonicalName(top) || !old.Name.In(top) || top == zone.Root) {
-			return apply.Invalid("signs_up_to", "%s is not %s or above it", apply.QuoteName(top), apply.QuoteName(old.Name))
+			return apply.Invalid("signing_scope", "%s is not %s or above it", apply.QuoteName(top), apply.QuoteName(old.Name))
 		}
 		d.ScopeLimitLabelCount = 0
 		if top != "" {
@@ -397,10 +397,10 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 // names cannot change once the domain has been verified.
 func (w domainRules) patchedCustomerNames(d *Domain, requested CustomerNames) (CustomerNames, *apply.Rejection) {
 	if d.Mode != zone.ModeCNAME {
-		return d.CustomerNames, apply.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
+		return d.CustomerNames, apply.Invalid("cname_labels", "a delegated domain has no names to choose: they belong to mode cname")
 	}
 	if d.VerifiedAt != 0 {
-		return d.CustomerNames, apply.Conflict("names", "the customer's DNS has the names of %s already, so they stay", apply.QuoteName(d.Name))
+		return d.CustomerNames, apply.Conflict("cname_labels", "the customer's DNS has the names of %s already, so they stay", apply.QuoteName(d.Name))
 	}
 	return w.withRequestedNames(d, d.CustomerNames, requested, w.recordNamesInUse(d), d.SlotsPerAlgorithm())
 }

@@ -114,7 +114,7 @@ func TestDomainReaddedAfterDataLossKeepsTargets(t *testing.T) {
 	}
 	c := newAddDomain(testID(8), "send.customer8.test", zone.ModeDelegated, "acme")
 	c.RecoveredTargets = []zone.Name{mustName(testID(8).String() + ".ns8.p-dns.test"), mustName(testID(8).String() + ".ns9.p-dns.test")}
-	f.mustReject(c, apply.KindConflict, "copied", "name servers that are not there")
+	f.mustReject(c, apply.KindConflict, "existing_target_names", "name servers that are not there")
 }
 
 func TestCNAMEDomainServedWhilePending(t *testing.T) {
@@ -192,7 +192,7 @@ func TestAddDomainValidation(t *testing.T) {
 		{"no mode", modified(delegated, func(c *AddDomain) { c.Mode = 0 }), apply.KindInvalid, "mode", "cname"},
 		{"an unknown tenant", modified(delegated, func(c *AddDomain) { c.Tenant = "nobody" }), apply.KindNotFound, "tenant", "nobody"},
 		{"an unknown pool", modified(delegated, func(c *AddDomain) { c.Pool = "none" }), apply.KindInvalid, "pool", "none"},
-		{"a platform zone", modified(delegated, func(c *AddDomain) { c.Name = mustName("p-dns.test"); c.OverrideSuffixCheck = true }), apply.KindConflict, "domain", "p-dns.test"},
+		{"a platform zone", modified(delegated, func(c *AddDomain) { c.Name = mustName("p-dns.test"); c.AllowApexDelegation = true }), apply.KindConflict, "domain", "p-dns.test"},
 		{"inside a platform zone", modified(delegated, func(c *AddDomain) { c.Name = mustName("x.p-dns.test"); c.RegisteredDomain = "" }), apply.KindConflict, "domain", "p-dns.test"},
 		{"above a platform zone", modified(cname, func(c *AddDomain) { c.Name = mustName("platform.test"); c.RegisteredDomain = "" }), apply.KindConflict, "domain", "dns.platform.test"},
 		{"a public suffix", modified(cname, func(c *AddDomain) { c.Name = mustName("co.test"); c.IsPublicSuffix = true; c.RegisteredDomain = "" }), apply.KindInvalid, "domain", "public suffix"},
@@ -202,8 +202,8 @@ func TestAddDomainValidation(t *testing.T) {
 		{"duplicate name", modified(delegated, func(c *AddDomain) { c.Name = mustName("send.customer.test") }), apply.KindConflict, "domain", testID(1).String()},
 		{"duplicate of a domain scheduled for deletion", modified(cname, func(c *AddDomain) { c.Name = mustName("left.customer.test") }), apply.KindConflict, "domain", "restore"},
 		{"pool rotates too fast for slots", modified(cname, func(c *AddDomain) { c.Pool = "fast" }), apply.KindInvalid, "pool", "fast"},
-		{"bound targets in delegated mode", modified(delegated, func(c *AddDomain) { c.BoundTargets.Tracking = mustName("x.p-dns.test") }), apply.KindInvalid, "targets", "cname"},
-		{"newline in DMARC policy", modified(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }), apply.KindInvalid, "dmarc", "ASCII"},
+		{"bound targets in delegated mode", modified(delegated, func(c *AddDomain) { c.BoundTargets.Tracking = mustName("x.p-dns.test") }), apply.KindInvalid, "cname_targets", "cname"},
+		{"newline in DMARC policy", modified(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }), apply.KindInvalid, "dmarc_policy", "ASCII"},
 		{"empty label key", modified(delegated, func(c *AddDomain) { c.Labels = map[string]string{"": "x"} }), apply.KindInvalid, "labels", ""},
 		{"no active key", modified(delegated, func(c *AddDomain) { c.ActiveKeys = nil }), apply.KindInvalid, "keys", "rsa2048"},
 		{"two active keys", modified(delegated, func(c *AddDomain) { c.ActiveKeys = append(c.ActiveKeys[:1:1], c.ActiveKeys[0]) }), apply.KindInvalid, "keys", "2 active"},
@@ -218,7 +218,7 @@ func TestAddDomainValidation(t *testing.T) {
 	}
 	f.t = t
 	override := newAddDomain(testID(9), "whole.test", zone.ModeDelegated, "acme")
-	override.OverrideSuffixCheck = true
+	override.AllowApexDelegation = true
 	f.mustApply(override)
 }
 
@@ -264,22 +264,22 @@ func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 		field    string
 		wantText string
 	}{
-		{"outside", BoundTargets{Tracking: mustName("x.elsewhere.test")}, apply.KindInvalid, "targets.tracking", "platform zone"},
-		{"the apex", BoundTargets{Tracking: mustName("p-dns.test")}, apply.KindInvalid, "targets.tracking", "platform zone"},
-		{"malformed name", BoundTargets{Tracking: "\x07x"}, apply.KindInvalid, "targets.tracking", "not a domain name"},
-		{"dkim itself", BoundTargets{Tracking: mustName("dkim.p-dns.test")}, apply.KindInvalid, "targets.tracking", "managed"},
-		{"below spf", BoundTargets{Tracking: mustName("a.spf.p-dns.test")}, apply.KindInvalid, "targets.tracking", "managed"},
-		{"ID below dkim", BoundTargets{Tracking: mustName("k1." + testID(9).String() + ".dkim.p-dns.test")}, apply.KindInvalid, "targets.tracking", "base32"},
-		{"name server", BoundTargets{Tracking: mustName("ns7.p-dns.test")}, apply.KindInvalid, "targets.tracking", "managed"},
-		{"spf itself", BoundTargets{Tracking: mustName("spf.p-dns.test")}, apply.KindInvalid, "targets.tracking", "managed"},
-		{"report names", BoundTargets{Tracking: mustName("a._report._dmarc.p-dns.test")}, apply.KindInvalid, "targets.tracking", "managed"},
-		{"a wildcard", BoundTargets{Tracking: mustName("*.p-dns.test")}, apply.KindInvalid, "targets.tracking", "wildcard"},
-		{"resembles an ID", BoundTargets{Tracking: mustName(testID(5).String() + ".dkim.x.p-dns.test")}, apply.KindInvalid, "targets.tracking", "base32"},
-		{"operator's record", BoundTargets{Tracking: mustName("www.p-dns.test")}, apply.KindConflict, "targets.tracking", "A records"},
-		{"below a delegation", BoundTargets{Tracking: mustName("x.lent.p-dns.test")}, apply.KindConflict, "targets.tracking", "lent"},
-		{"another domain's target", BoundTargets{Tracking: keys3[0]}, apply.KindConflict, "targets.tracking", testID(1).String()},
-		{"duplicate", BoundTargets{Tracking: mustName("t.p-dns.test"), Bounce: mustName("t.p-dns.test")}, apply.KindInvalid, "targets.tracking", "twice"},
-		{"one key", BoundTargets{Keys: keys3[:1]}, apply.KindInvalid, "targets.keys", "2 or 3"},
+		{"outside", BoundTargets{Tracking: mustName("x.elsewhere.test")}, apply.KindInvalid, "cname_targets.tracking", "platform zone"},
+		{"the apex", BoundTargets{Tracking: mustName("p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "platform zone"},
+		{"malformed name", BoundTargets{Tracking: "\x07x"}, apply.KindInvalid, "cname_targets.tracking", "not a domain name"},
+		{"dkim itself", BoundTargets{Tracking: mustName("dkim.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "managed"},
+		{"below spf", BoundTargets{Tracking: mustName("a.spf.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "managed"},
+		{"ID below dkim", BoundTargets{Tracking: mustName("k1." + testID(9).String() + ".dkim.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "base32"},
+		{"name server", BoundTargets{Tracking: mustName("ns7.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "managed"},
+		{"spf itself", BoundTargets{Tracking: mustName("spf.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "managed"},
+		{"report names", BoundTargets{Tracking: mustName("a._report._dmarc.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "managed"},
+		{"a wildcard", BoundTargets{Tracking: mustName("*.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "wildcard"},
+		{"resembles an ID", BoundTargets{Tracking: mustName(testID(5).String() + ".dkim.x.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "base32"},
+		{"operator's record", BoundTargets{Tracking: mustName("www.p-dns.test")}, apply.KindConflict, "cname_targets.tracking", "A records"},
+		{"below a delegation", BoundTargets{Tracking: mustName("x.lent.p-dns.test")}, apply.KindConflict, "cname_targets.tracking", "lent"},
+		{"another domain's target", BoundTargets{Tracking: keys3[0]}, apply.KindConflict, "cname_targets.tracking", testID(1).String()},
+		{"duplicate", BoundTargets{Tracking: mustName("t.p-dns.test"), Bounce: mustName("t.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "twice"},
+		{"one key", BoundTargets{Keys: keys3[:1]}, apply.KindInvalid, "cname_targets.dkim", "2 or 3"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f.t = t
@@ -297,7 +297,7 @@ func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	reuse := bound(testID(2), BoundTargets{Keys: keys3})
-	f.mustReject(reuse, apply.KindConflict, "targets.keys[0]", "ended")
+	f.mustReject(reuse, apply.KindConflict, "cname_targets.dkim[0]", "ended")
 	f.mustReject(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", "ended")
 }
 
@@ -341,7 +341,7 @@ func TestPatchDomainChangesOnlyGivenFields(t *testing.T) {
 	unknownPool := "none"
 	f.mustReject(PatchDomain{ID: testID(1), Pool: &unknownPool}, apply.KindInvalid, "pool", "none")
 	long := "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000)
-	f.mustReject(PatchDomain{ID: testID(1), DMARC: &long}, apply.KindInvalid, "dmarc", "450")
+	f.mustReject(PatchDomain{ID: testID(1), DMARC: &long}, apply.KindInvalid, "dmarc_policy", "450")
 	// The API validates the DMARC syntax. The state machine must not, because nodes of different
 	// releases could disagree.
 	unknownPolicy := "v=DMARC1; p=other"

@@ -75,8 +75,8 @@ func TestEmergencyRotationValidation(t *testing.T) {
 	replace := func(from string, old keys.OldKeyAction) RotateKeys {
 		return RotateKeys{Domain: testID(1), To: RotateEmergency, FromSelector: from, OldKeyAction: old}
 	}
-	f.mustReject(replace("nope", keys.ActionRetire), apply.KindInvalid, "from", "nope")
-	f.mustReject(replace("k2", keys.ActionRetire), apply.KindStale, "from", "signed nothing")
+	f.mustReject(replace("nope", keys.ActionRetire), apply.KindInvalid, "expected_selector", "nope")
+	f.mustReject(replace("k2", keys.ActionRetire), apply.KindStale, "expected_selector", "signed nothing")
 	f.mustReject(replace("", 7), apply.KindInvalid, "key", "action 7")
 	f.mustReject(RotateKeys{Domain: testID(9), To: RotateEmergency, OldKeyAction: keys.ActionRetire}, apply.KindNotFound, "domain")
 	f.mustApply(DeleteDomain{ID: testID(1)})

@@ -71,9 +71,9 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 	case !w.eventCtx.emergency && w.isDomainTenantSuspended(old):
 		result.Rejection = apply.Conflict("domain", "tenant %s of %s is suspended: resume it first; for a leaked key make it an emergency, which is carried out all the same", old.Tenant, apply.QuoteName(old.Name))
 	case c.FromSelector != "" && !found:
-		result.Rejection = apply.Invalid("from", "%s has no key with the selector %s: look at its keys, or leave from out", apply.QuoteName(old.Name), apply.Quote(c.FromSelector))
+		result.Rejection = apply.Invalid("expected_selector", "%s has no key with the selector %s: look at its keys, or leave from out", apply.QuoteName(old.Name), apply.Quote(c.FromSelector))
 	case c.FromSelector != "" && fromKey.Stage == keys.Standby:
-		result.Rejection = apply.Stale("from", "%s is standby for %s and has signed nothing: name the key that signs; if the standby leaked, revoke it instead", apply.Quote(c.FromSelector), apply.QuoteName(old.Name))
+		result.Rejection = apply.Stale("expected_selector", "%s is standby for %s and has signed nothing: name the key that signs; if the standby leaked, revoke it instead", apply.Quote(c.FromSelector), apply.QuoteName(old.Name))
 	}
 	if result.Rejection != nil {
 		return result

@@ -148,7 +148,7 @@ func TestStepKeyRejectsStaleSteps(t *testing.T) {
 	publish.Material = &m
 	f.mustReject(publish, apply.KindStale, "key", "do not wait")
 	f.mustReject(step(keys.StepRevoke, 1), apply.KindStale, "key", "do not wait")
-	f.mustReject(step(keys.StepRemove, 9), apply.KindStale, "key")
+	f.mustReject(step(keys.StepDelete, 9), apply.KindStale, "key")
 	f.mustReject(step(keys.StepConfirm, 0), apply.KindStale, "key")
 	f.mustReject(StepKey{Domain: testID(5)}, apply.KindNotFound, "domain")
 	f.mustApply(step(keys.StepConfirm, 2))

@@ -41,7 +41,7 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	w.unregisterDomain(old)
 	add := AddDomain{
 		ID: old.ID, Name: name, Mode: c.Mode, Tenant: old.Tenant, Pool: old.Pool, Labels: old.Labels, DMARC: old.DMARC,
-		RegisteredDomain: old.RegisteredDomain, PurchasedDomain: old.PurchasedDomain, OverrideSuffixCheck: old.OverrideSuffixCheck,
+		RegisteredDomain: old.RegisteredDomain, PurchasedDomain: old.PurchasedDomain, AllowApexDelegation: old.AllowApexDelegation,
 	}
 	d, r := w.newDomain(add)
 	if r == nil {

@@ -68,21 +68,21 @@ func (w keyRules) checkStartRotation(c StartRotation) *apply.Rejection {
 	emergency := c.Emergency || c.Drill
 	switch {
 	case c.OldKeyAction < keys.ActionRetire || c.OldKeyAction > keys.ActionRevokeAfterSignersSwitch:
-		return apply.Invalid("old", "%s is unknown, want retire, revoke or revoke_when_switched", c.OldKeyAction)
+		return apply.Invalid("old_key_action", "%s is unknown, want retire, revoke or revoke_when_switched", c.OldKeyAction)
 	case !emergency && c.OldKeyAction != keys.ActionRetire:
-		return apply.Invalid("old", "%s is possible only in an emergency: set emergency, or leave this field out: then the old keys stay until all mail that they signed has arrived", c.OldKeyAction)
+		return apply.Invalid("old_key_action", "%s is possible only in an emergency: set emergency, or leave this field out: then the old keys stay until all mail that they signed has arrived", c.OldKeyAction)
 	case c.CompromisedToken != nil && (!c.Emergency || c.Drill || c.KeyStoreCompromised || c.OldKeyAction != keys.ActionRevokeAfterSignersSwitch || len(c.Scope.Domains) > 0):
-		return apply.Invalid("compromised", "a rotation for a stolen token must be a plain emergency")
+		return apply.Invalid("compromise_scope", "a rotation for a stolen token must be a plain emergency")
 	case c.KeyStoreCompromised && (!emergency || c.Drill):
-		return apply.Invalid("compromised", "store is possible only in an emergency, and not in a drill")
+		return apply.Invalid("compromise_scope", "store is possible only in an emergency, and not in a drill")
 	case len(c.CanaryStagePercents) > maxCanaryStages || len(c.CanaryStagePercents) > 0 && c.CanaryStagePercents[len(c.CanaryStagePercents)-1] != 100:
-		return apply.Invalid("canary", "want at most %d stages in percent, rising, the last of them 100", maxCanaryStages)
+		return apply.Invalid("canary_percentages", "want at most %d stages in percent, rising, the last of them 100", maxCanaryStages)
 	case c.StagePauseSeconds < 0 || c.StagePauseSeconds > maxCanaryPauseSeconds:
-		return apply.Invalid("pause", "%d s, want 0 to %d", c.StagePauseSeconds, maxCanaryPauseSeconds)
+		return apply.Invalid("pause_between_stages", "%d s, want 0 to %d", c.StagePauseSeconds, maxCanaryPauseSeconds)
 	}
 	for i, percent := range c.CanaryStagePercents {
 		if percent == 0 || percent > 100 || i > 0 && percent <= c.CanaryStagePercents[i-1] {
-			return apply.Invalid("canary", "stage %d is %d %%: want percents that rise to 100", i+1, percent)
+			return apply.Invalid("canary_percentages", "stage %d is %d %%: want percents that rise to 100", i+1, percent)
 		}
 	}
 	return nil

@@ -122,7 +122,7 @@ func TestBulkEmergencySwitchesAllDomainsInBatches(t *testing.T) {
 	}
 	events := 0
 	for e := range f.st.AuditLog().EventsOfDomain(testID(1).String()) {
-		if e.Type == "key.activated" && strings.Contains(string(e.Data), `"rotation":"`+testID(99).String()+`"`) {
+		if e.Type == "key.activated" && strings.Contains(string(e.Data), `"bulk_rotation_id":"`+testID(99).String()+`"`) {
 			events++
 		}
 	}
@@ -363,12 +363,12 @@ func TestStartRotationValidation(t *testing.T) {
 		"no domain":                 {RotationSpec{Scope: RotationScope{Domains: []ID{testID(77)}}}, apply.KindNotFound, "scope.domains"},
 		"in order":                  {RotationSpec{Scope: RotationScope{Domains: []ID{testID(1), testID(1)}}}, apply.KindInvalid, "scope.domains"},
 		"at most 5000":              {RotationSpec{Scope: RotationScope{Domains: make([]ID, maxRotationDomainList+1)}}, apply.KindInvalid, "scope.domains"},
-		"only in an emergency: set": {RotationSpec{Scope: all, OldKeyAction: keys.ActionRevoke}, apply.KindInvalid, "old"},
-		"only in an emergency, and": {RotationSpec{Scope: all, KeyStoreCompromised: true}, apply.KindInvalid, "compromised"},
-		"not in a drill":            {RotationSpec{Scope: all, KeyStoreCompromised: true, Drill: true}, apply.KindInvalid, "compromised"},
-		"the last of them 100":      {RotationSpec{Scope: all, CanaryStagePercents: []uint8{1, 10}}, apply.KindInvalid, "canary"},
-		"rise to 100":               {RotationSpec{Scope: all, CanaryStagePercents: []uint8{10, 1, 100}}, apply.KindInvalid, "canary"},
-		"want 0 to":                 {RotationSpec{Scope: all, StagePauseSeconds: -1}, apply.KindInvalid, "pause"},
+		"only in an emergency: set": {RotationSpec{Scope: all, OldKeyAction: keys.ActionRevoke}, apply.KindInvalid, "old_key_action"},
+		"only in an emergency, and": {RotationSpec{Scope: all, KeyStoreCompromised: true}, apply.KindInvalid, "compromise_scope"},
+		"not in a drill":            {RotationSpec{Scope: all, KeyStoreCompromised: true, Drill: true}, apply.KindInvalid, "compromise_scope"},
+		"the last of them 100":      {RotationSpec{Scope: all, CanaryStagePercents: []uint8{1, 10}}, apply.KindInvalid, "canary_percentages"},
+		"rise to 100":               {RotationSpec{Scope: all, CanaryStagePercents: []uint8{10, 1, 100}}, apply.KindInvalid, "canary_percentages"},
+		"want 0 to":                 {RotationSpec{Scope: all, StagePauseSeconds: -1}, apply.KindInvalid, "pause_between_stages"},
 	} {
 		f.mustReject(newStartRotation(c.spec), c.kind, c.field, wantText)
 	}

@@ -36,7 +36,7 @@ func (w domainRules) assignNameServers(d *Domain, c AddDomain) *apply.Rejection 
 		}
 	}
 	if len(d.Servers) == 0 {
-		return apply.Conflict("copied", "the customer's records point to name servers that are not there: add them first")
+		return apply.Conflict("existing_target_names", "the customer's records point to name servers that are not there: add them first")
 	}
 	return nil
 }
@@ -72,7 +72,7 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 	for _, list := range []struct {
 		field string
 		count int
-	}{{"targets.keys", len(b.Keys)}, {"names.dkim", len(c.CustomerNames.DKIMSelectors)}} {
+	}{{"cname_targets.dkim", len(b.Keys)}, {"cname_labels.dkim", len(c.CustomerNames.DKIMSelectors)}} {
 		if list.count == 0 {
 			continue
 		}
@@ -82,7 +82,7 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 		}
 	}
 	if n := len(c.CustomerNames.DKIMSelectors); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {
-		return apply.Invalid("names.dkim", "%d selectors for %d targets", n, len(b.Keys))
+		return apply.Invalid("cname_labels.dkim", "%d selectors for %d targets", n, len(b.Keys))
 	}
 	var r *apply.Rejection
 	d.CustomerNames, r = w.chooseCustomerNames(d, c, pattern, slots)
@@ -118,21 +118,21 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 		if len(b.Keys) > 0 {
 			bound = b.Keys[i]
 		}
-		t, r := assign(apply.IndexedFieldName("targets.keys", i), bound, i%slots, labelOfSlot(d.Algorithms, slots, i), platform.DKIMSubtreeLabel)
+		t, r := assign(apply.IndexedFieldName("cname_targets.dkim", i), bound, i%slots, labelOfSlot(d.Algorithms, slots, i), platform.DKIMSubtreeLabel)
 		if r != nil {
 			return r
 		}
 		d.Targets.Keys = append(d.Targets.Keys, t)
 	}
-	d.Targets.Bounce, r = assign("targets.bounce", b.Bounce, 0, platform.BounceSubtreeLabel)
+	d.Targets.Bounce, r = assign("cname_targets.bounce", b.Bounce, 0, platform.BounceSubtreeLabel)
 	if r != nil {
 		return r
 	}
-	d.Targets.Tracking, r = assign("targets.tracking", b.Tracking, 1, platform.TrackingSubtreeLabel)
+	d.Targets.Tracking, r = assign("cname_targets.tracking", b.Tracking, 1, platform.TrackingSubtreeLabel)
 	if r != nil {
 		return r
 	}
-	d.Targets.DMARC, r = assign("targets.dmarc", b.DMARC, 0, platform.DMARCSubtreeLabel)
+	d.Targets.DMARC, r = assign("cname_targets.dmarc", b.DMARC, 0, platform.DMARCSubtreeLabel)
 	return r
 }
 

@@ -45,7 +45,7 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	}
 	w.emitVerifiedIfNewlyReady(nil, e.domain, ring, e.ring) // the domain is new to this tenant
 	result.Changed = true
-	result.RemovedRecords = e.removedRecords
+	result.DeletedRecords = e.removedRecords
 	return result
 }
 

@@ -33,7 +33,7 @@ func TestChangeEmitsAuditEvent(t *testing.T) {
 	want := audit.Event{
 		Seq: before + 1, RaftIndex: f.raftIndex, Time: e.Time, Type: "domain.added", Domain: "send.customer.test", DomainID: testID(1).String(), Tenant: "acme",
 		Actor: "a1", ClientAddress: "192.0.2.9", Reason: "new customer", Hash: e.Hash,
-		Data: json.RawMessage(`{"state":"pending","mode":"delegated","pool":"default","gone_at":"2026-01-15T00:00:00Z","signs_up_to":"send.customer.test"}`),
+		Data: json.RawMessage(`{"state":"pending","mode":"delegated","pool":"default","delete_at":"2026-01-15T00:00:00Z","signing_scope":"send.customer.test"}`),
 	}
 	if !reflect.DeepEqual(*e, want) || e.Time.Unix() != f.now {
 		t.Errorf("event:\n%+v\n%s\nwant:\n%+v", *e, e.Data, want)

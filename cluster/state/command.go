@@ -57,9 +57,9 @@ type AddDomain struct {
 	Labels           map[string]string `cbor:"6,keyasint"`
 	DMARC            string            `cbor:"8,keyasint"`
 	RegisteredDomain zone.Name         `cbor:"9,keyasint"` // according to the proposer's public suffix list
-	// IsPublicSuffix is set if Name is itself a public suffix, which requires OverrideSuffixCheck.
+	// IsPublicSuffix is set if Name is itself a public suffix, which requires AllowApexDelegation.
 	IsPublicSuffix      bool `cbor:"10,keyasint"`
-	OverrideSuffixCheck bool `cbor:"11,keyasint"` // an admin allows a public suffix, or delegating a registered domain
+	AllowApexDelegation bool `cbor:"11,keyasint"` // an admin allows a public suffix, or delegating a registered domain
 	// BoundTargets lists existing names in the platform zones that an admin chose as the targets of
 	// a domain in CNAME mode. Empty fields get generated names.
 	BoundTargets BoundTargets `cbor:"12,keyasint"`

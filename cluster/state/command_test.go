@@ -63,7 +63,7 @@ func exampleCommands() []Command {
 		accounts.PatchTenant{ID: "acme", Suspended: new(true), MaxDomains: new(uint32(7)), MaxMemoryBytes: new(uint32(8)), MaxChanges: new(uint32(9)), FrameAncestors: &text, Language: &text, Name: &text},
 		AddDomain{
 			ID: testID(1), Name: mustName("send.customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", Labels: labels,
-			DMARC: "v=DMARC1; p=none", RegisteredDomain: mustName("customer.test"), IsPublicSuffix: true, OverrideSuffixCheck: true,
+			DMARC: "v=DMARC1; p=none", RegisteredDomain: mustName("customer.test"), IsPublicSuffix: true, AllowApexDelegation: true,
 			BoundTargets: BoundTargets{Keys: names, Bounce: names[0], Tracking: names[0], DMARC: names[0]},
 			ActiveKeys:   []keys.Material{m}, StandbyKeys: []keys.Material{m}, CustomerNames: customerNames, KeyRecordExists: true, SigningScope: names[0], SendingTenant: "zeta", PurchasedDomain: mustName("customer.test"), RecoveredTargets: names,
 		},

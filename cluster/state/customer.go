@@ -103,11 +103,11 @@ func namesFromPattern(p platform.RecordNamePattern, brand string, algorithms []k
 func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerNames, taken map[string]*Domain, slots int) (CustomerNames, *apply.Rejection) {
 	if n := len(requested.DKIMSelectors); n > 0 {
 		if n != slots*len(d.Algorithms) {
-			return names, apply.Invalid("names.dkim", "%d selectors: want %d for each of the pool's %d algorithms", n, slots, len(d.Algorithms))
+			return names, apply.Invalid("cname_labels.dkim", "%d selectors: want %d for each of the pool's %d algorithms", n, slots, len(d.Algorithms))
 		}
 		for i, s := range requested.DKIMSelectors {
 			if err := keys.CheckSelector(s); err != nil {
-				return names, apply.Invalid(apply.IndexedFieldName("names.dkim", i), "%v", err)
+				return names, apply.Invalid(apply.IndexedFieldName("cname_labels.dkim", i), "%v", err)
 			}
 		}
 		names.DKIMSelectors = slices.Clone(requested.DKIMSelectors)
@@ -115,7 +115,7 @@ func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerName
 	for _, host := range []struct {
 		field, name string
 		dst         *string
-	}{{"names.bounce", requested.Bounce, &names.Bounce}, {"names.tracking", requested.Tracking, &names.Tracking}} {
+	}{{"cname_labels.bounce", requested.Bounce, &names.Bounce}, {"cname_labels.tracking", requested.Tracking, &names.Tracking}} {
 		if host.name == "" {
 			continue
 		}
@@ -127,10 +127,10 @@ func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerName
 	list := names.relativeNames()
 	for i, n := range list {
 		if slices.Contains(list[:i], n) {
-			return names, apply.Invalid("names", "%s is there twice", apply.Quote(n))
+			return names, apply.Invalid("cname_labels", "%s is there twice", apply.Quote(n))
 		}
 		if other := taken[n]; other != nil {
-			return names, domainConflict([]ID{other.ID}, "names", "domain %s has the name %s at %s already: choose another", other.ID, apply.Quote(n), apply.QuoteName(d.Name))
+			return names, domainConflict([]ID{other.ID}, "cname_labels", "domain %s has the name %s at %s already: choose another", other.ID, apply.Quote(n), apply.QuoteName(d.Name))
 		}
 		if _, err := d.Name.Child(strings.Split(n, ".")...); err != nil {
 			return names, apply.Invalid("domain", "%s is too long for the names below it: %v", apply.QuoteName(d.Name), err)

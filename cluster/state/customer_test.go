@@ -92,7 +92,7 @@ func TestTenantsGetDistinctCustomerNames(t *testing.T) {
 	c := newAddDomain(testID(4), "customer.test", zone.ModeCNAME, "fourth")
 	f.mustApply(accounts.AddTenant{ID: "fourth"})
 	c.CustomerNames = CustomerNames{Bounce: second.Bounce}
-	f.mustReject(c, apply.KindConflict, "names", testID(2).String(), second.Bounce, "choose another")
+	f.mustReject(c, apply.KindConflict, "cname_labels", testID(2).String(), second.Bounce, "choose another")
 }
 
 // An attacker adds the victim's domain with the record names that the victim has used for years.
@@ -110,7 +110,7 @@ func TestUnprovenDomainReservesNoCustomerNames(t *testing.T) {
 	f.mustApply(accounts.AddTenant{ID: "third"})
 	late := newAddDomain(testID(3), "customer.test", zone.ModeCNAME, "third")
 	late.CustomerNames = CustomerNames{Bounce: "em77"}
-	f.mustReject(late, apply.KindConflict, "names", "em77", "choose another")
+	f.mustReject(late, apply.KindConflict, "cname_labels", "em77", "choose another")
 	f.checkInvariants()
 }
 
@@ -121,14 +121,14 @@ func TestCustomerNamesValidation(t *testing.T) {
 		field    string
 		wantText string
 	}{
-		{CustomerNames{DKIMSelectors: []string{"a", "b", "c", "d"}}, "names.dkim", "2 or 3"},
-		{CustomerNames{DKIMSelectors: []string{"a"}}, "names.dkim", "2 or 3"},
-		{CustomerNames{DKIMSelectors: []string{"a", "b", "a"}}, "names", "twice"},
-		{CustomerNames{DKIMSelectors: []string{"a", "b c"}}, "names.dkim[1]", "b c"},
-		{CustomerNames{DKIMSelectors: []string{"a", ""}}, "names.dkim[1]", "no selector"},
-		{CustomerNames{Bounce: "a.b"}, "names.bounce", "one label"},
-		{CustomerNames{Tracking: "_x"}, "names.tracking", "one label"},
-		{CustomerNames{Bounce: "links", Tracking: "links"}, "names", "twice"},
+		{CustomerNames{DKIMSelectors: []string{"a", "b", "c", "d"}}, "cname_labels.dkim", "2 or 3"},
+		{CustomerNames{DKIMSelectors: []string{"a"}}, "cname_labels.dkim", "2 or 3"},
+		{CustomerNames{DKIMSelectors: []string{"a", "b", "a"}}, "cname_labels", "twice"},
+		{CustomerNames{DKIMSelectors: []string{"a", "b c"}}, "cname_labels.dkim[1]", "b c"},
+		{CustomerNames{DKIMSelectors: []string{"a", ""}}, "cname_labels.dkim[1]", "no selector"},
+		{CustomerNames{Bounce: "a.b"}, "cname_labels.bounce", "one label"},
+		{CustomerNames{Tracking: "_x"}, "cname_labels.tracking", "one label"},
+		{CustomerNames{Bounce: "links", Tracking: "links"}, "cname_labels", "twice"},
 	} {
 		add := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
 		add.CustomerNames = c.names
@@ -136,7 +136,7 @@ func TestCustomerNamesValidation(t *testing.T) {
 	}
 	delegated := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 	delegated.CustomerNames.Bounce = "rp"
-	f.mustReject(delegated, apply.KindInvalid, "names", "cname")
+	f.mustReject(delegated, apply.KindInvalid, "cname_labels", "cname")
 	for _, c := range []struct {
 		pattern platform.RecordNamePattern
 		field   string
@@ -165,12 +165,12 @@ func TestCustomerNamesFixedAfterVerification(t *testing.T) {
 	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
 	f.mustApply(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2", "x3"}, Tracking: "go"}})
 	f.checkCustomerNames(testID(1), CustomerNames{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go"})
-	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2"}}}, apply.KindInvalid, "names.dkim", "want 3")
+	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2"}}}, apply.KindInvalid, "cname_labels.dkim", "want 3")
 	f.verifyDomain(testID(1))
-	f.mustReject(PatchDomain{ID: testID(2), CustomerNames: &CustomerNames{Tracking: "go"}}, apply.KindConflict, "names", testID(1).String())
-	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
+	f.mustReject(PatchDomain{ID: testID(2), CustomerNames: &CustomerNames{Tracking: "go"}}, apply.KindConflict, "cname_labels", testID(1).String())
+	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "cname_labels", "stay")
 	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
-	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
+	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "cname_labels", "stay")
 }
 
 func TestTargetsUseOneOrTwoPlatformZones(t *testing.T) {
@@ -217,7 +217,7 @@ func TestDomainAlreadyInUseStartsVerified(t *testing.T) {
 	invalid := newAddDomain(testID(3), "send.customer3.test", zone.ModeCNAME, "acme")
 	invalid.KeyRecordExists = true
 	invalid.SigningScope = mustName("customer2.test")
-	f.mustReject(invalid, apply.KindInvalid, "signs_up_to", "customer2.test")
+	f.mustReject(invalid, apply.KindInvalid, "signing_scope", "customer2.test")
 	invalid.SigningScope = ""
 	invalid.ActiveKeys = nil
 	invalid.StandbyKeys = nil

@@ -166,9 +166,9 @@ func (w *writer) emitMailFailure(d *Domain, reported *receiverReport, k keys.Key
 	counts := reported.forKey(k.ID)
 	data := apply.NewEventData()
 	data.AddString("selector", d.Selector(k))
-	data.AddBool("new_key", d.DMARCTotals.failureBeganWithKey(k))
+	data.AddBool("key_is_new", d.DMARCTotals.failureBeganWithKey(k))
 	data.AddString("receiver", sanitizeText(reported.report.Sender, maxReportSenderLen))
-	data.AddInt("passed", int64(counts.Passed))
-	data.AddInt("failed", int64(counts.Failed))
+	data.AddInt("passed_messages", int64(counts.Passed))
+	data.AddInt("failed_messages", int64(counts.Failed))
 	w.emitDataForDomain("domain.dkim_failing", d, data)
 }

@@ -80,7 +80,7 @@ func TestMailFailingWithNewKeyEmitsEvent(t *testing.T) {
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 3, 40))
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 0, 40))
-	const want = `domain.dkim_failing {"selector":"2601-bbbbbb","new_key":true,"receiver":"dmarc@large.test","passed":3,"failed":40}`
+	const want = `domain.dkim_failing {"selector":"2601-bbbbbb","key_is_new":true,"receiver":"dmarc@large.test","passed_messages":3,"failed_messages":40}`
 	if got := f.mailFailureEvents(id); got != want {
 		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
@@ -117,7 +117,7 @@ func TestPassingDMARCReportClearsMailFailure(t *testing.T) {
 		}
 		f.advanceClock(day)
 	}
-	const want = `domain.dkim_failing {"selector":"2601-aaaaaa","receiver":"dmarc@large.test","failed":90}`
+	const want = `domain.dkim_failing {"selector":"2601-aaaaaa","receiver":"dmarc@large.test","failed_messages":90}`
 	if got := f.mailFailureEvents(id); got != want {
 		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
@@ -153,7 +153,7 @@ func TestExistingFailureNotBlamedOnNewKey(t *testing.T) {
 	}
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 0, 90))
-	if got := f.mailFailureEvents(id); strings.Count(got, "domain.dkim_failing") != 2 || strings.Contains(got, "new_key") || f.st.CountDomainsWithFailingMail(true, 99) != 0 {
+	if got := f.mailFailureEvents(id); strings.Count(got, "domain.dkim_failing") != 2 || strings.Contains(got, "key_is_new") || f.st.CountDomainsWithFailingMail(true, 99) != 0 {
 		t.Errorf("want two failure events, neither blaming a new key; events:\n%s", got)
 	}
 	f.checkInvariants()

@@ -39,7 +39,7 @@ func (s DomainState) String() string {
 	case DomainVerified:
 		return "verified"
 	case DomainDeleting:
-		return "leaving"
+		return "deleting"
 	case DomainDegraded:
 		return "degraded"
 	case DomainLost:
@@ -101,9 +101,9 @@ type Domain struct {
 	// RegisteredDomain, but some providers give away names under a public suffix of their own, and
 	// verifying a hundred of those costs nothing.
 	PurchasedDomain zone.Name
-	// OverrideSuffixCheck is set if an admin allowed Name to be a public suffix or a delegated
+	// AllowApexDelegation is set if an admin allowed Name to be a public suffix or a delegated
 	// registered domain.
-	OverrideSuffixCheck bool
+	AllowApexDelegation bool
 	// FromRewriteTenant is set only for a [FromRewriteDomain], which the platform owns. It is the
 	// tenant that sends as this name until its customers have added their records.
 	FromRewriteTenant string

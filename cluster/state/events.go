@@ -40,20 +40,20 @@ func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
 // deleted.
 func (w *writer) emitDomainEvent(eventType string, d *Domain) {
 	data := apply.NewEventData()
-	data.AddString("state", ifElse(eventType == "domain.deleted", "removed", d.State.String()))
+	data.AddString("state", ifElse(eventType == "domain.deleted", "deleted", d.State.String()))
 	data.AddString("mode", ifElse(d.Mode == zone.ModeCNAME, "cname", "delegated"))
 	data.AddString("pool", d.Pool)
 	data.AddTime("verified_at", d.VerifiedAt)
 	data.AddBool("unresolvable", d.IsUnresolvable())
 	addBadRecordsToEvent(data, d)
-	data.AddStrings("asked", w.eventCtx.queriedServers)
+	data.AddStrings("queried_nameservers", w.eventCtx.queriedServers)
 	if eventType != "domain.deleted" {
-		data.AddTime("gone_at", w.domainDeletionTime(d))
+		data.AddTime("delete_at", w.domainDeletionTime(d))
 	}
-	data.AddString("dmarc", d.DMARC)
+	data.AddString("dmarc_policy", d.DMARC)
 	data.AddLabels(d.Labels)
 	data.AddStrings("ready_at", w.readyVendors(d))
-	data.AddString("signs_up_to", d.SigningScope().Host())
+	data.AddString("signing_scope", d.SigningScope().Host())
 	w.emitDataForDomain(eventType, d, data)
 }
 
@@ -71,8 +71,8 @@ func addBadRecordsToEvent(data *apply.EventData, d *Domain) {
 			wrong = append(wrong, r.Owner.Host())
 		}
 	}
-	data.AddStrings("missing", missing)
-	data.AddStrings("wrong", wrong)
+	data.AddStrings("missing_record_names", missing)
+	data.AddStrings("incorrect_record_names", wrong)
 }
 
 // emitKeyEvents emits an event for each key whose stage, confirmation, retirement time or pending
@@ -137,7 +137,7 @@ func (w *writer) keyEventData(eventType string, d *Domain, k keys.Key) *apply.Ev
 	data := apply.NewEventData()
 	if k.ID != 0 {
 		data.AddString("selector", d.Selector(k))
-		data.AddString("stage", ifElse(eventType == "key.deleted", "removed", k.Stage.String()))
+		data.AddString("stage", ifElse(eventType == "key.deleted", "deleted", k.Stage.String()))
 	}
 	data.AddString("algorithm", k.Algorithm.String())
 	data.AddBool("imported", k.Imported)
@@ -146,7 +146,7 @@ func (w *writer) keyEventData(eventType string, d *Domain, k keys.Key) *apply.Ev
 		data.AddTime("retired_until", max(k.RevocationPostponedUntil, k.RevokeDeadline))
 	}
 	data.AddBool("emergency", w.eventCtx.emergency)
-	data.AddString("rotation", w.eventCtx.rotationID)
+	data.AddString("bulk_rotation_id", w.eventCtx.rotationID)
 	return data
 }
 
@@ -158,14 +158,14 @@ func (w *writer) emitRotationEvent(eventType string, r *BulkRotation) {
 	data.AddBool("drill", r.Drill)
 	data.AddString("pool", r.Scope.Pool)
 	data.AddString("tenant", r.Scope.Tenant)
-	data.AddInt("total", int64(r.Total))
-	data.AddInt("begun", int64(r.NumDomainsStarted))
-	data.AddInt("switched", int64(r.Switched))
-	data.AddInt("waiting", int64(r.Waiting))
-	data.AddInt("skipped", int64(r.Skipped))
+	data.AddInt("total_domains", int64(r.Total))
+	data.AddInt("started_domains", int64(r.NumDomainsStarted))
+	data.AddInt("switched_domains", int64(r.Switched))
+	data.AddInt("waiting_domains", int64(r.Waiting))
+	data.AddInt("skipped_domains", int64(r.Skipped))
 	data.AddString("direction", r.Direction())
-	data.AddString("old", r.OldKeyAction.String())
-	data.AddString("compromised", r.CompromiseKind())
+	data.AddString("old_key_action", r.OldKeyAction.String())
+	data.AddString("compromise_scope", r.CompromiseKind())
 	w.Emit(eventType, r.Tenant, data)
 }
 

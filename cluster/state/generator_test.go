@@ -335,7 +335,7 @@ func (g *commandGenerator) addDomain(st State) Command {
 	c := newAddDomain(id, domain, mode, g.pick("tenant", "acme", "zeta", "third"))
 	c.Pool = g.pick("pool", "default", "default", "second")
 	c.DMARC = g.dmarcPolicy()
-	c.OverrideSuffixCheck = g.oneIn("override", 2)
+	c.AllowApexDelegation = g.oneIn("override", 2)
 	if mode == zone.ModeCNAME && g.oneIn("names", 3) {
 		c.CustomerNames = g.customerNames(1)
 	}

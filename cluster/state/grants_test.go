@@ -227,8 +227,8 @@ func TestDomainTransferRemovesExtraRecords(t *testing.T) {
 	if f.servesText(testID(1), "PLANTED") {
 		t.Error("the former tenant's record is still served")
 	}
-	if len(r.RemovedRecords) != 1 || !slices.Equal(r.RemovedRecords[0].Values(), []string{`"PLANTED"`}) {
-		t.Errorf("RemovedRecords = %v, want the record with its value", r.RemovedRecords)
+	if len(r.DeletedRecords) != 1 || !slices.Equal(r.DeletedRecords[0].Values(), []string{`"PLANTED"`}) {
+		t.Errorf("DeletedRecords = %v, want the record with its value", r.DeletedRecords)
 	}
 }
 

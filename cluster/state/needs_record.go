@@ -66,7 +66,7 @@ func (w *writer) emitKeyNeedsRecord(d *Domain, ring keys.Ring) {
 			k, _ := ring.ActiveKey(a)
 			k.Algorithm = a
 			data := w.keyEventData("key.dns_record_required", d, k)
-			data.AddStrings("missing", names)
+			data.AddStrings("missing_record_names", names)
 			w.emitDataForDomain("key.dns_record_required", d, data)
 			return
 		}

@@ -159,8 +159,8 @@ func TestRestoreKeepsNewerTombstones(t *testing.T) {
 	}
 	f.checkInvariants()
 	f.mustReject(bound(2, "third.test", "three"), apply.KindConflict, "token")
-	f.mustReject(bound(3, "third.test", "two"), apply.KindConflict, "targets.bounce", "ended")
-	f.mustReject(bound(3, "third.test", "one"), apply.KindConflict, "targets.bounce", testID(1).String())
+	f.mustReject(bound(3, "third.test", "two"), apply.KindConflict, "cname_targets.bounce", "ended")
+	f.mustReject(bound(3, "third.test", "one"), apply.KindConflict, "cname_targets.bounce", testID(1).String())
 	f.mustApply(bound(3, "third.test", "three"))
 	if f.st.Checksum() != f.st.RecomputeChecksum(nil) {
 		t.Error("Checksum() differs from RecomputeChecksum")

@@ -92,10 +92,10 @@ type BulkRotation struct {
 	MarkingCompromised   bool   `cbor:"52,keyasint,omitempty"`
 	CompromiseMarkCursor string `cbor:"53,keyasint,omitempty"`
 
-	// GrantsEnded counts the grants of a stolen token that the rotation has ended or scheduled to
+	// GrantsRevoked counts the grants of a stolen token that the rotation has ended or scheduled to
 	// end. GrantsFailed counts those that it failed to end.
-	GrantsEnded  uint32 `cbor:"54,keyasint,omitempty"`
-	GrantsFailed uint32 `cbor:"55,keyasint,omitempty"`
+	GrantsRevoked uint32 `cbor:"54,keyasint,omitempty"`
+	GrantsFailed  uint32 `cbor:"55,keyasint,omitempty"`
 }
 
 // NumDomainsBlockingStage returns the number of waiting domains that keep the current stage from
@@ -330,14 +330,14 @@ func (t *tables) scanRotationCandidates(r *BulkRotation, from string, fn func(d 
 
 // These are the outcomes of one domain in a bulk rotation.
 const (
-	RotationOutcomeNotStarted = "outstanding" // not started yet
+	RotationOutcomeNotStarted = "not_started" // not started yet
 	RotationOutcomeWaiting    = "waiting"     // waiting for its next key
 	RotationOutcomeSwitched   = "switched"
 	RotationOutcomeSkipped    = "skipped"
 	RotationOutcomeRolledBack = "rolled_back"
 	// RotationOutcomeReplacedSince means that the rotation was rolled back, but a newer key had
 	// already replaced the one that it activated.
-	RotationOutcomeReplacedSince = "replaced_since"
+	RotationOutcomeReplacedSince = "rotated_again"
 )
 
 // Outcome returns the outcome of d in r, which it derives from the ring of d.
@@ -422,12 +422,12 @@ func wasRolledBack(ring keys.Ring, number uint32) bool {
 // Direction returns "forward" or "rollback", as the API reports it.
 func (r *BulkRotation) Direction() string { return ifElse(r.RollingBack, "rollback", "forward") }
 
-// CompromiseKind returns "token", "store" or "key", the API's name for what was compromised.
+// CompromiseKind returns "token", "all_keys" or "active_key", the API's name for what was compromised.
 func (r *RotationSpec) CompromiseKind() string {
 	if r.CompromisedToken != nil {
 		return "token"
 	}
-	return ifElse(r.KeyStoreCompromised, "store", "key")
+	return ifElse(r.KeyStoreCompromised, "all_keys", "active_key")
 }
 
 // ETA estimates when the last domain will have switched, in Unix seconds. It returns the initial

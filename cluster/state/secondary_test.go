@@ -88,7 +88,7 @@ func TestBoundTargetCannotOverlapSecondary(t *testing.T) {
 	for _, owner := range []string{"backup.p-dns.test", "x.y.backup.p-dns.test"} {
 		c := newAddDomain(testID(1), "first.test", zone.ModeCNAME, "acme")
 		c.BoundTargets.Bounce = mustName(owner)
-		f.mustReject(c, apply.KindConflict, "targets.bounce", "secondary backup")
+		f.mustReject(c, apply.KindConflict, "cname_targets.bounce", "secondary backup")
 	}
 	bound := newAddDomain(testID(1), "first.test", zone.ModeCNAME, "acme")
 	bound.BoundTargets.Bounce = mustName("rp.mail.p-dns.test")

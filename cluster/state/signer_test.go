@@ -82,9 +82,9 @@ func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
 		f.checkInvariants()
 	}
 	other := mustName("d.customer.test")
-	f.mustReject(PatchDomain{ID: id, SigningScope: &other}, apply.KindInvalid, "signs_up_to", "d.customer.test")
+	f.mustReject(PatchDomain{ID: id, SigningScope: &other}, apply.KindInvalid, "signing_scope", "d.customer.test")
 	below := mustName("x.a.b.c.customer.test")
-	f.mustReject(PatchDomain{ID: id, SigningScope: &below}, apply.KindInvalid, "signs_up_to")
+	f.mustReject(PatchDomain{ID: id, SigningScope: &below}, apply.KindInvalid, "signing_scope")
 	// A DNS check finds a new zone cut.
 	dnsCheck := f.newDNSCheck(id)
 	dnsCheck.SigningScopeLabelCount = 4

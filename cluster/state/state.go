@@ -35,9 +35,9 @@ type Result struct {
 	// ReplacedKeys describes the keys that [RotateKeys] replaced. It is empty if FirstAppliedIndex
 	// is set.
 	ReplacedKeys []ReplacedKey
-	// RemovedRecords lists the records that [TransferDomain] removed. It is empty if
+	// DeletedRecords lists the records that [TransferDomain] removed. It is empty if
 	// FirstAppliedIndex is set.
-	RemovedRecords []zone.RRset
+	DeletedRecords []zone.RRset
 }
 
 // A ReplacedKey describes the effect of a manual rotation on the keys of one algorithm, by their

@@ -123,7 +123,7 @@ func (w keyRules) endCompromisedGrants(r *BulkRotation, old *Domain) bool {
 		w.emitVerifiedIfNewlyReady(old, e.domain, ring, e.ring)
 	})
 	w.editRotation(r.Number, func(r *BulkRotation) {
-		r.GrantsEnded += uint32(len(grants))
+		r.GrantsRevoked += uint32(len(grants))
 		r.OldKeysCachedUntil = max(r.OldKeysCachedUntil, exposed)
 	})
 	return e.ring.BulkRotation == r.Number

@@ -126,7 +126,7 @@ func (d *Domain) codeBasicFields(c *domainCodec) {
 	}
 	c.byte((*byte)(&d.Mode))
 	c.byte((*byte)(&d.State))
-	c.bool(&d.OverrideSuffixCheck)
+	c.bool(&d.AllowApexDelegation)
 	c.string((*string)(&d.Name))
 	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PurchasedDomain} {
 		// Both are suffixes of the name, so only their lengths are stored.

@@ -67,7 +67,7 @@ const (
 
 // String returns the name of s in the API.
 func (s VendorDomainState) String() string {
-	return [...]string{"removed", "ready", "waiting", "failed"}[s]
+	return [...]string{"deleted", "ready", "waiting", "failed"}[s]
 }
 
 // A VendorReport is a connector's report about one domain.

@@ -236,7 +236,7 @@ func (g argumentGenerator) shouldSetOptionalField(field string, n int) bool {
 	switch field {
 	case "tenant", "domain", "mode", "value", "add", "reason":
 		return g.random.IntN(4) > 0
-	case "keys", "selector", "private_key", "public":
+	case "existing_keys", "selector", "private_key", "public_key":
 		return g.random.IntN(2) == 0
 	}
 	return g.random.IntN(n+2) == 0
@@ -250,7 +250,7 @@ func (g argumentGenerator) plausibleString(field string) string {
 		field = ""
 	}
 	switch field {
-	case "domain", "domains", "from", "signs_up_to":
+	case "domain", "domains", "from", "signing_scope":
 		return g.domain
 	case "tenant":
 		return pickOne(g.random, "bank", "bank", "evil", "evil", "news", "platform")
@@ -269,13 +269,13 @@ func (g argumentGenerator) plausibleString(field string) string {
 		return pickOne(g.random, key.record, attackerSPF)
 	case "private_key":
 		return key.private
-	case "public":
+	case "public_key":
 		return key.record
 	case "digest":
 		return sampleDigest
 	case "id":
 		return pickOne(g.random, append([]string{"x"}, g.collectedIDs...)...)
-	case "dmarc":
+	case "dmarc_policy":
 		return "v=DMARC1; p=none"
 	case "url": // authd refuses to connect to this address
 		return "https://" + attackerAddress + "/"

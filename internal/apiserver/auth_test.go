@@ -123,7 +123,7 @@ func TestScopePermissionMatrix(t *testing.T) {
 		{"PATCH", "/v1/domains/" + d.ID, `{"tenant":"globex"}`, 403, 403, 403, 404},
 		{"POST", "/v1/domains/" + d.ID + "/verify", "", 403, 403, 200, 404},
 		{"POST", "/v1/domains/" + d.ID + "/restore", "", 403, 403, 200, 404},
-		{"POST", "/v1/domains/" + d.ID + "/rotate", `{"from":"nope"}`, 403, 403, 422, 404},
+		{"POST", "/v1/domains/" + d.ID + "/rotate", `{"expected_selector":"nope"}`, 403, 403, 422, 404},
 		{"DELETE", "/v1/domains/" + d.ID + "?now=true&reason=x", "", 403, 403, 403, 404},
 		{"PUT", "/v1/domains/" + d.ID + "/records/x/A", `{"ttl":300,"values":["192.0.2.1"]}`, 403, 403, 200, 404},
 		{"PUT", "/v1/domains/" + d.ID + "/records/sub/NS", `{"ttl":300,"values":["ns.example.test."]}`, 403, 403, 403, 404},
@@ -158,8 +158,8 @@ func TestScopePermissionMatrix(t *testing.T) {
 func TestTenantCannotSetAdminOnlyFields(t *testing.T) {
 	env := newTestEnv(t)
 	for field, body := range map[string]string{
-		"override": `{"tenant":"acme","domain":"customer.example","mode":"delegated","override":true}`,
-		"targets":  `{"domain":"customer.example","mode":"cname","targets":{"bounce":"b.p-dns.test"}}`,
+		"allow_apex_delegation": `{"tenant":"acme","domain":"customer.example","mode":"delegated","allow_apex_delegation":true}`,
+		"cname_targets":         `{"domain":"customer.example","mode":"cname","cname_targets":{"bounce":"b.p-dns.test"}}`,
 	} {
 		if resp := env.DoAs("tenant:acme", "POST", "/v1/domains", body); resp.Code != http.StatusForbidden || resp.Problem.Field != field {
 			t.Errorf("add domain with %s as a tenant = %d %s, want 403 for that field", field, resp.Code, resp.Body)

@@ -46,7 +46,7 @@ func TestCompromisedKeyIsReported(t *testing.T) {
 		})
 	}
 	t.Logf("accepted forgeries by exposure: %v", exposures)
-	for _, kind := range []string{"signing", "published", "cached", "pasted", "dropped", "deleted"} {
+	for _, kind := range []string{"active", "published", "cached", "customer_txt_record", "dropped", "deleted"} {
 		if exposures[kind] == 0 && !testing.Short() {
 			t.Errorf("no seed reached the exposure %q", kind)
 		}
@@ -151,9 +151,9 @@ func (w *keyTheftSimulation) actRandomly() {
 	}
 	path := "/v1/domains/" + v.id.String()
 	store := w.rand.IntN(3) == 0
-	emergency := fmt.Sprintf(`"emergency":true,"reason":"stolen","old":%q`, chooseFrom(w.rand, "retire", "revoke", "revoke_when_switched"))
+	emergency := fmt.Sprintf(`"emergency":true,"reason":"stolen","old_key_action":%q`, chooseFrom(w.rand, "retire", "revoke", "revoke_when_switched"))
 	if store {
-		emergency += `,"compromised":"store"`
+		emergency += `,"compromise_scope":"all_keys"`
 	}
 	stolen := func(v *theftVictim, k keys.Key) bool {
 		if store {
@@ -168,7 +168,7 @@ func (w *keyTheftSimulation) actRandomly() {
 			w.stealKeys(before, v, stolen)
 		}
 	case n < 7:
-		if resp, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"canary":[30,100],`+emergency+"}"); ok {
+		if resp, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"canary_percentages":[30,100],`+emergency+"}"); ok {
 			w.latestRotationID = servertest.Decode[api.BulkRotation](w, resp).ID
 			for _, v := range w.victims {
 				w.stealKeys(before, v, stolen)
@@ -182,7 +182,7 @@ func (w *keyTheftSimulation) actRandomly() {
 	case n < 10:
 		w.do("POST", "/v1/rotations", `{"scope":{"all":true},"drill":true,"reason":"practice"}`)
 	case n < 12:
-		w.do("POST", path+"/rotate", chooseFrom(w.rand, `{}`, `{"back":true}`))
+		w.do("POST", path+"/rotate", chooseFrom(w.rand, `{}`, `{"rollback":true}`))
 	case n < 13:
 		w.do("PATCH", "/v1/tenants/"+d.Tenant, fmt.Sprintf(`{"suspended":%t}`, w.rand.IntN(2) == 0))
 	case n < 15 && d.State == state.DomainDeleting:
@@ -487,7 +487,7 @@ func (w *keyTheftSimulation) endAllExposures() {
 			w.editDNS(v, "aliases")
 		}
 	}
-	if _, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"stolen"}`); !ok && w.State().DomainCount() > 0 {
+	if _, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromise_scope":"all_keys","old_key_action":"revoke","reason":"stolen"}`); !ok && w.State().DomainCount() > 0 {
 		w.Fatal("the final emergency rotation was rejected, want it accepted")
 	}
 	w.passTime(72 * time.Hour)
@@ -504,7 +504,7 @@ func TestCompromisedKeyWarningEndsWithoutWrite(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.a.example")
 	env.ConfirmStandbys(d.ID)
 	env.AdvanceTime(2 * time.Hour)
-	env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"stolen"}`)
+	env.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"stolen"}`)
 	want := env.Now.Add(zone.TTLKey * time.Second)
 	env.AdvanceTime(zone.TTLKey*time.Second - time.Second)
 	if got := env.findIssue("compromised_keys").ExpectedEndAt; got == nil || !got.Equal(want) {

@@ -49,7 +49,7 @@ func (env *testEnv) addDomainsWithDNSProblems() {
 	env.setLastDNSCheck("silent.example", true, func(s *leader.DNSCheckStatus) {
 		s.Records = nil
 		s.NameServersDownSince = env.Now.Unix() - 240
-		s.UnreachableServers = []string{"ns1.dns.example./192.0.2.1: answers REFUSED"}
+		s.UnreachableNameservers = []string{"ns1.dns.example./192.0.2.1: answers REFUSED"}
 	})
 	env.setLastDNSCheck("typo.example", true, func(s *leader.DNSCheckStatus) {
 		s.Records[1].Fix = dnscheck.FixValue

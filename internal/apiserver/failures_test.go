@@ -138,7 +138,7 @@ func TestWaitServedParamChecksChangedRecords(t *testing.T) {
 	wantQuestions("delete record", "A of www.send.customer.example.")
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants?wait=propagated", `{"id":"initech"}`)
 	wantQuestions("add tenant")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"?wait=propagated", `{"dmarc":"v=DMARC1; p=none"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"?wait=propagated", `{"dmarc_policy":"v=DMARC1; p=none"}`)
 	wantQuestions("change DMARC policy", "TXT of _dmarc.send.customer.example.")
 	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns1?wait=propagated", `{"addresses":["192.0.2.99"]}`)
 	wantQuestions("change name server", "A of ns1.p-dns.test.")

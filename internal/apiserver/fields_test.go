@@ -77,7 +77,7 @@ var untestedPatchFields = map[string]string{
 	"/v1/domains/DOMAIN names.bounce":            "only before the domain is first verified",
 	"/v1/domains/DOMAIN names.tracking":          "only before the domain is first verified",
 	"/v1/domains/DOMAIN mode":                    "only before the domain is first verified",
-	"/v1/domains/PENDING signs_up_to":            "only after the domain is verified",
+	"/v1/domains/PENDING signing_scope":          "only after the domain is verified",
 }
 
 // newPatchableResourcesEnv returns an environment with one of each resource in

@@ -37,7 +37,7 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 	addMethods := map[string]struct{ path, body string }{
 		"as the customer typed it": {"/v1/domains", `{"tenant":"acme","from":%q}`},
 		"with CNAMEs":              {"/v1/domains", `{"tenant":"acme","domain":%q,"mode":"cname"}`},
-		"delegated":                {"/v1/domains", `{"tenant":"acme","domain":%q,"mode":"delegated","override":true}`},
+		"delegated":                {"/v1/domains", `{"tenant":"acme","domain":%q,"mode":"delegated","allow_apex_delegation":true}`},
 		"by import":                {"/v1/import", `{"items":[{"tenant":"acme","domain":%q,"mode":"cname"}]}`},
 	}
 	for addMethod, req := range addMethods {

@@ -49,7 +49,7 @@ func stateDerivedIssueCases() []issueCase {
 		env.AdvanceTime(2 * time.Hour)
 		env.ConfirmStandbys(env.DomainByName("two.example").ID.String())
 		env.AdvanceTime(2 * time.Hour)
-		r := env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`)
+		r := env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old_key_action":"revoke","reason":"stolen"}`)
 		env.AdvanceRotations()
 		return servertest.Decode[api.BulkRotation](env, r).ID
 	}
@@ -233,7 +233,7 @@ func TestTenantOverviewShowsCompromisedKey(t *testing.T) {
 	env.AdvanceTime(2 * time.Hour)
 	env.ConfirmStandbys(env.DomainByName("one.example").ID.String())
 	env.AdvanceTime(2 * time.Hour)
-	if resp := env.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`); resp.Code != http.StatusAccepted {
+	if resp := env.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old_key_action":"revoke","reason":"stolen"}`); resp.Code != http.StatusAccepted {
 		t.Fatalf("POST /v1/rotations = %d %s, want 202", resp.Code, resp.Body)
 	}
 	env.AdvanceRotations()

@@ -28,7 +28,7 @@ func TestMetricsTrackBulkRotationProgress(t *testing.T) {
 		env.ConfirmStandbys(env.AddDomain("acme", name, api.ModeCNAME).ID)
 	}
 	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations",
-		`{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","canary":[50,100],"reason":"leaked"}`))
+		`{"scope":{"all":true},"emergency":true,"compromise_scope":"all_keys","old_key_action":"revoke","canary_percentages":[50,100],"reason":"leaked"}`))
 	env.wantMetrics(`authd_rotation_domains_remaining{kind="emergency",state="running"} 4`, `authd_rotation_domains_remaining{kind="planned",state="running"} 0`)
 	env.AdvanceRotations()
 	env.wantMetrics(`authd_rotation_domains_remaining{kind="emergency",state="running"} 2`)

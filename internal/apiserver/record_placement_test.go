@@ -171,7 +171,7 @@ func (c *setupCustomer) checkAllViews() api.Setup {
 	c.checkRecordPlacement("domain", d.Records, "")
 	preflight := servertest.Decode[api.DNSPreflight](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/preflight/"+c.domain+"?mode="+c.mode, ""))
 	c.checkRecordPlacement("preflight", d.Records, preflight.Zone)
-	if o := c.GetOneClickSetup(d); strings.Contains(o.Detail, "another company") != domains.HasRecordsInOtherZone(&d) && !s.Domain.SetupDone {
+	if o := c.GetOneClickSetup(d); strings.Contains(o.Detail, "another company") != domains.HasRecordsInOtherZone(&d) && !s.Domain.SetupComplete {
 		c.Errorf("one-click setup = %+v, want it to mention another company if and only if records are in another zone", o)
 	}
 	for _, format := range api.SnippetFormats {
@@ -198,7 +198,7 @@ func (c *setupCustomer) followInstructions(proxied bool) {
 		c.SetTime(c.Now.Add(time.Minute))
 		page := c.open("POST", "/s/"+c.setupLink+"/check?language="+c.language, nil)
 		s := c.checkAllViews()
-		if s.Domain.SetupDone {
+		if s.Domain.SetupComplete {
 			return
 		}
 		rows := page.copyableRecords()

@@ -21,8 +21,8 @@ func TestKeyRollbackWithinWindow(t *testing.T) {
 			old := servertest.SelectorsByStage(d)[api.KeyActive][0]
 			next := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 			env.ConfirmStandbys(d.ID)
-			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+old+`"}`)
-			body := `{"back":true,"from":"` + next + `","reason":"signers were not ready"}`
+			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"expected_selector":"`+old+`"}`)
+			body := `{"rollback":true,"expected_selector":"` + next + `","reason":"signers were not ready"}`
 			rolledBack := servertest.Decode[api.RotateResponse](env, env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body))
 			got := servertest.SelectorsByStage(rolledBack.Domain)
 			if got[api.KeyActive][0] != old || got[api.KeyRetired][0] != next || !slices.Equal(rolledBack.ActiveSelectors, []string{old}) || !slices.Equal(rolledBack.PreviousSelectors, []string{next}) {
@@ -33,7 +33,7 @@ func TestKeyRollbackWithinWindow(t *testing.T) {
 			if string(before) != string(env.EncodedState()) {
 				t.Error("repeating the rollback changed the state")
 			}
-			if resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"back":true}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "nothing to go back to") {
+			if resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"rollback":true}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "nothing to go back to") {
 				t.Errorf("rollback of a rollback = %d %s, want 409", resp.Code, resp.Body)
 			}
 		})
@@ -50,7 +50,7 @@ func TestStoreCompromiseRevokesStandbyKey(t *testing.T) {
 			old := servertest.SelectorsByStage(d)[api.KeyActive][0]
 			standby := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 			env.ConfirmStandbys(d.ID)
-			body := `{"emergency":true,"compromised":"store","old":"revoke","from":"` + old + `","reason":"a backup was public"}`
+			body := `{"emergency":true,"compromise_scope":"all_keys","old_key_action":"revoke","expected_selector":"` + old + `","reason":"a backup was public"}`
 			r := env.EmergencyRotate(d.ID, body)
 			e, byStage := r.Emergency, servertest.SelectorsByStage(r.Domain)
 			if byStage[api.KeyActive][0] != old || byStage[api.KeyRevoked][0] != standby || strings.Join(e.AlsoRevokedSelectors, " ") != standby {
@@ -84,14 +84,14 @@ func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 		d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 		first := servertest.SelectorsByStage(d)[api.KeyActive][0]
 		env.ConfirmStandbys(d.ID)
-		env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+first+`"}`)
+		env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"expected_selector":"`+first+`"}`)
 		env.PublishStandby(d.ID)
 		env.ConfirmStandbys(d.ID)
-		resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"compromised":"store","old":"`+oldKeyAction+`","from":"`+first+`","reason":"a backup was public"}`)
+		resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"compromise_scope":"all_keys","old_key_action":"`+oldKeyAction+`","expected_selector":"`+first+`","reason":"a backup was public"}`)
 		if resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "leave from out") {
 			t.Errorf("%s: emergency from the retired key = %d %s, want 409 because the stolen active key would remain", oldKeyAction, resp.Code, resp.Body)
 		}
-		r := env.EmergencyRotate(d.ID, `{"emergency":true,"compromised":"store","old":"`+oldKeyAction+`","reason":"a backup was public"}`)
+		r := env.EmergencyRotate(d.ID, `{"emergency":true,"compromise_scope":"all_keys","old_key_action":"`+oldKeyAction+`","reason":"a backup was public"}`)
 		e := r.Emergency
 		if len(e.AlsoRevokedSelectors) != c.revoked || len(e.RevokedToFreeSelector) != 0 || !strings.Contains(e.MailAtRisk, c.message) {
 			t.Errorf("%s: emergency = %+v, want %d revoked keys, none for a slot, and a risk that contains %q", oldKeyAction, e, c.revoked, c.message)
@@ -106,7 +106,7 @@ func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 		if until := domain.Ring().ExposedUntil(k.ID, keys.DefaultPolicy()); until != env.ClusterTime+c.exposed {
 			t.Errorf("%s: %s is exposed for %d s more, want %d", oldKeyAction, first, until-env.ClusterTime, c.exposed)
 		}
-		if resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"back":true}`); resp.Code != http.StatusConflict {
+		if resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"rollback":true}`); resp.Code != http.StatusConflict {
 			t.Errorf("%s: rollback to a compromised key = %d %s, want 409", oldKeyAction, resp.Code, resp.Body)
 		}
 	}
@@ -116,9 +116,9 @@ func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 // Repeating the request for that key does nothing.
 func TestStoreCompromiseCoversAllAlgorithms(t *testing.T) {
 	env := newTestEnv(t)
-	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`))
+	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"cname","cname_labels":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`))
 	env.ConfirmStandbys(d.ID)
-	body := `{"emergency":true,"compromised":"store","old":"revoke","from":"k1","reason":"a backup was public"}`
+	body := `{"emergency":true,"compromise_scope":"all_keys","old_key_action":"revoke","expected_selector":"k1","reason":"a backup was public"}`
 	e := env.EmergencyRotate(d.ID, body).Emergency
 	if strings.Join(e.ReplacedSelectors, " ") != "k1 k-ed1" || strings.Join(e.AlsoRevokedSelectors, " ") != "k2 k-ed2" {
 		t.Errorf("emergency = %+v, want old keys k1 and k-ed1, and revoked keys k2 and k-ed2", e)
@@ -141,8 +141,8 @@ func TestStoreCompromiseCoversConcurrentlyActivatedKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	env.CommandBeforeNextProposal = state.RotateKeys{Domain: id, To: state.RotateToNext}
-	e := env.EmergencyRotate(d.ID, `{"emergency":true,"compromised":"store","old":"revoke","reason":"a backup was public"}`).Emergency
-	if strings.Join(e.ActiveSelectors, " ") != "k2" || strings.Join(e.ReplacedSelectors, " ") != "k2" || e.WaitsFor == "" {
+	e := env.EmergencyRotate(d.ID, `{"emergency":true,"compromise_scope":"all_keys","old_key_action":"revoke","reason":"a backup was public"}`).Emergency
+	if strings.Join(e.ActiveSelectors, " ") != "k2" || strings.Join(e.ReplacedSelectors, " ") != "k2" || e.WaitingFor == "" {
 		t.Errorf("emergency = %+v, want k2 both active and compromised, and a pending switch", e)
 	}
 }
@@ -163,7 +163,7 @@ func TestInvalidRotationsAreRejectedWithRemedy(t *testing.T) {
 	env.ClusterTime += 2 * 86400
 	revoked := env.AddDomain("acme", "revoked.example", api.ModeCNAME)
 	env.ConfirmStandbys(revoked.ID)
-	env.EmergencyRotate(revoked.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
+	env.EmergencyRotate(revoked.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`)
 	before := env.EncodedState()
 	for name, c := range map[string]struct {
 		path, body     string
@@ -171,22 +171,22 @@ func TestInvalidRotationsAreRejectedWithRemedy(t *testing.T) {
 		field, message string
 	}{
 		"rotate with suspended tenant":        {suspended.ID + "/rotate", `{}`, 409, "domain", "resume it first"},
-		"roll back with suspended tenant":     {suspended.ID + "/rotate", `{"back":true}`, 409, "domain", "resume it first"},
+		"roll back with suspended tenant":     {suspended.ID + "/rotate", `{"rollback":true}`, 409, "domain", "resume it first"},
 		"rotate deleting domain":              {deleting.ID + "/rotate", `{}`, 409, "domain", "restore it first"},
-		"roll back deleting domain":           {deleting.ID + "/rotate", `{"back":true}`, 409, "domain", "restore it first"},
+		"roll back deleting domain":           {deleting.ID + "/rotate", `{"rollback":true}`, 409, "domain", "restore it first"},
 		"rotate unknown domain":               {"nobody.example/rotate", `{}`, 404, "domain", "nobody.example"},
-		"roll back unknown domain":            {"nobody.example/rotate", `{"back":true}`, 404, "domain", "nobody.example"},
-		"rotate from unknown key":             {fresh.ID + "/rotate", `{"from":"nope"}`, 422, "from", `"nope"`},
-		"roll back from unknown key":          {fresh.ID + "/rotate", `{"back":true,"from":"nope"}`, 422, "from", `"nope"`},
-		"rotate from the standby":             {fresh.ID + "/rotate", `{"from":"k2"}`, 412, "from", "name the key that signs"},
-		"emergency from the standby":          {fresh.ID + "/rotate", `{"emergency":true,"from":"k2","reason":"x"}`, 412, "from", "revoke it instead"},
+		"roll back unknown domain":            {"nobody.example/rotate", `{"rollback":true}`, 404, "domain", "nobody.example"},
+		"rotate from unknown key":             {fresh.ID + "/rotate", `{"expected_selector":"nope"}`, 422, "expected_selector", `"nope"`},
+		"roll back from unknown key":          {fresh.ID + "/rotate", `{"rollback":true,"expected_selector":"nope"}`, 422, "expected_selector", `"nope"`},
+		"rotate from the standby":             {fresh.ID + "/rotate", `{"expected_selector":"k2"}`, 412, "expected_selector", "name the key that signs"},
+		"emergency from the standby":          {fresh.ID + "/rotate", `{"emergency":true,"expected_selector":"k2","reason":"x"}`, 412, "expected_selector", "revoke it instead"},
 		"rotate too early":                    {fresh.ID + "/rotate", `{}`, 409, "key", "not ready"},
-		"compromised store without emergency": {fresh.ID + "/rotate", `{"compromised":"store"}`, 422, "compromised", "set emergency"},
+		"compromised store without emergency": {fresh.ID + "/rotate", `{"compromise_scope":"all_keys"}`, 422, "compromise_scope", "set emergency"},
 		"emergency without reason":            {fresh.ID + "/rotate", `{"emergency":true}`, 422, "reason", "needs a reason"},
-		"roll back without previous key":      {fresh.ID + "/rotate", `{"back":true}`, 409, "domain", "rotate to the standby"},
-		"roll back too late":                  {old.ID + "/rotate", `{"back":true}`, 409, "domain", "rollback window of 24h0m0s ended"},
-		"roll back to revoked key":            {revoked.ID + "/rotate", `{"back":true}`, 409, "domain", `"k1" is revoked`},
-		"roll back in an emergency":           {fresh.ID + "/rotate", `{"back":true,"emergency":true,"reason":"x"}`, 422, "back", "never goes back"},
+		"roll back without previous key":      {fresh.ID + "/rotate", `{"rollback":true}`, 409, "domain", "rotate to the standby"},
+		"roll back too late":                  {old.ID + "/rotate", `{"rollback":true}`, 409, "domain", "rollback window of 24h0m0s ended"},
+		"roll back to revoked key":            {revoked.ID + "/rotate", `{"rollback":true}`, 409, "domain", `"k1" is revoked`},
+		"roll back in an emergency":           {fresh.ID + "/rotate", `{"rollback":true,"emergency":true,"reason":"x"}`, 422, "rollback", "never goes back"},
 		"revoke the only usable key":          {fresh.ID + "/keys/k1/revoke", `{"reason":"x"}`, 409, "selector", "not ready"},
 		"forced revocation without reason":    {fresh.ID + "/keys/k1/revoke", `{"force":true}`, 422, "reason", "missing"},
 	} {
@@ -215,9 +215,9 @@ func TestEmergencyWithoutStandbyIsAccepted(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.ConfirmStandbys(d.ID)
-	env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
-	e := env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked again"}`).Emergency
-	if !strings.Contains(e.WaitsFor, "published first") || e.EstimatedSwitchAt == nil || e.EstimatedSwitchAt.Unix() != env.ClusterTime+keys.UniqueSelectorPublishInterval {
+	env.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`)
+	e := env.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked again"}`).Emergency
+	if !strings.Contains(e.WaitingFor, "published first") || e.EstimatedSwitchAt == nil || e.EstimatedSwitchAt.Unix() != env.ClusterTime+keys.UniqueSelectorPublishInterval {
 		t.Errorf("emergency = %+v, want it to wait for a new key to be published, with an expected time", e)
 	}
 }
@@ -243,7 +243,7 @@ func TestRestoredDomainWithoutFreeSlotReportsReadyTime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "key-rotator"}, state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepRemove, Algorithm: keys.RSA2048, KeyID: 3}})
+	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "key-rotator"}, state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepDelete, Algorithm: keys.RSA2048, KeyID: 3}})
 	if err != nil || results[0].Rejection != nil {
 		t.Fatalf("Propose = %v, %v; want success", results, err)
 	}

@@ -36,7 +36,7 @@ func TestTenantDomainQuota(t *testing.T) {
 	}
 	out := servertest.Decode[api.ImportBatchResult](env, env.MustDo(http.StatusOK, "POST", "/v1/import",
 		`{"items":[{"line":1,"tenant":"acme","domain":"send.customer3.example","mode":"cname"}]}`))
-	if out.NumAdded != 1 {
+	if out.AddedCount != 1 {
 		t.Errorf("import beyond the quota = %+v, want 1 added", out)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_domains":4}`)

@@ -38,7 +38,7 @@ Examples:
 }
 
 func (c *domainAddCmd) Run(s *session) error {
-	body := api.NewDomain{Tenant: c.Tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARCPolicy: c.DMARCPolicy, OverrideSuffixCheck: c.AllowApexDelegation}
+	body := api.NewDomain{Tenant: c.Tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARCPolicy: c.DMARCPolicy, AllowApexDelegation: c.AllowApexDelegation}
 	if c.AllowApexDelegation { // use the name as given, without deriving a subdomain
 		body.FromAddress = ""
 		body.Domain = c.Domain

@@ -73,7 +73,7 @@ func (c *checkDomainCmd) runVerifyRecords(s *session) error {
 		return err
 	}
 	if err := s.printTableOrJSON(result, func(w io.Writer) {
-		fmt.Fprintf(w, "%s\nasked %s\n", result.Detail, strings.Join(result.RespondingServers, " "))
+		fmt.Fprintf(w, "%s\nasked %s\n", result.Detail, strings.Join(result.RespondingNameservers, " "))
 		warnIfRepliesUndeliverable(w, &result.Domain)
 		printRecordStatus(w, &result.Domain)
 	}); err != nil {

@@ -93,7 +93,7 @@ func verifyMessageSignature(message *dkimdiag.Message, explanation *api.MailExpl
 // DNS. It omits advice that repeats the remedy in diagnosis.
 func (s *session) printMissingRecords(id string, diagnosis *api.Diagnosis) error {
 	d, err := s.api.Domain(s.Ctx, id)
-	if err != nil || !slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Status == api.RecordMissing || r.Status == api.RecordWrong }) {
+	if err != nil || !slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Status == api.RecordMissing || r.Status == api.RecordIncorrect }) {
 		return err
 	}
 	for i := range d.Records {

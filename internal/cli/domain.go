@@ -51,8 +51,8 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 	if len(d.Labels) > 0 {
 		fmt.Fprintf(w, "labels %s\n", formatLabels(d.Labels))
 	}
-	if d.HighestFromDomain != d.Domain {
-		fmt.Fprintf(w, "signs for %s too\n", d.HighestFromDomain)
+	if d.SigningScope != d.Domain {
+		fmt.Fprintf(w, "signs for %s too\n", d.SigningScope)
 	}
 	if d.RequiresExactFrom {
 		fmt.Fprintf(w, "The customer can write From: %s, and not From: %s: the mail vendor of pool %s refuses that. For %s itself:\n    authd add %s --tenant %s --mode cname --pool %s\n",
@@ -107,7 +107,7 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 
 // warnIfRepliesUndeliverable prints a warning if no mail host accepts replies to the domain's mail.
 func warnIfRepliesUndeliverable(w io.Writer, d *api.Domain) {
-	if d.LacksReplyHost {
+	if d.ReplyHostMissing {
 		fmt.Fprintf(w, "warning: replies to mail from %s are lost. Say which mail host takes them: authd pool set %s --reply-host HOST\n", d.Domain, d.Pool)
 	}
 }
@@ -153,7 +153,7 @@ func describeDomainState(d *api.Domain) string {
 		return "lost: " + d.FailureSummary() + " So mail is no longer signed. It is signed again when the records are back." + next
 	case api.DomainDeleting:
 		if d.DeleteAt != nil {
-			return fmt.Sprintf("leaving: can be restored until %s", d.DeleteAt.Format(time.RFC3339))
+			return fmt.Sprintf("deleting: can be restored until %s", d.DeleteAt.Format(time.RFC3339))
 		}
 	}
 	return ""
@@ -232,7 +232,7 @@ func (domainSetCmd) Help() string {
 }
 
 func (c *domainSetCmd) Run(s *session) error {
-	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, HighestFromDomain: c.SigningScope}
+	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, SigningScope: c.SigningScope}
 	if c.Label != nil || c.NoLabels {
 		labels := map[string]string{}
 		maps.Copy(labels, c.Label)
@@ -257,7 +257,7 @@ func (c *domainSetCmd) Run(s *session) error {
 			if d.Mail != nil && d.Mail.Compromised != nil {
 				printCompromise(w, d.Mail.Compromised)
 			}
-			printRemovedRecords(w, d.RecordsRemovedByTransfer)
+			printRemovedRecords(w, d.RecordsDeletedByTransfer)
 		})
 	case body == (api.DomainPatch{}):
 		return cmdenv.Usagef("nothing to change: give --pool, --label, --dmarc-policy, --mode, --signing-scope, --tenant or --revoke-setup-links")

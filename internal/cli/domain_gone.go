@@ -15,5 +15,5 @@ func (c *confirmMissingRecordsCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(result, "authd believes now that the records of %s are gone", pluralize(result.NumAffectedDomains, "domain"))
+	return s.printLineOrJSON(result, "authd believes now that the records of %s are gone", pluralize(result.AffectedDomains, "domain"))
 }

@@ -68,7 +68,7 @@ func (c *domainRecoverCmd) Run(s *session) error {
 		}
 		return fmt.Errorf("nothing was changed: first type authd %s, and then add the others listed above", commandToCreate(missing[0]))
 	}
-	result := domainRecoverResult{NumRecovered: len(found.Items), NumAlreadyExisting: found.NumExisting, NotRecovered: append([]importfile.SkippedLine{}, found.Skipped...), DryRun: c.DryRun}
+	result := domainRecoverResult{NumRecovered: len(found.Items), NumAlreadyExisting: found.ExistingCount, NotRecovered: append([]importfile.SkippedLine{}, found.Skipped...), DryRun: c.DryRun}
 	for _, b := range list.BadLines {
 		result.NotRecovered = append(result.NotRecovered, importfile.SkippedLine{Line: b.Line, Reason: b.Reason})
 	}

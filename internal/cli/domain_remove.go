@@ -196,7 +196,7 @@ func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err er
 	deleting, err := collectAll(s.api.Domains(s.Ctx, filter))
 	for _, d := range deleting {
 		inWindow := c.Within == nil || d.DeletionRequestedAt != nil && time.Since(*d.DeletionRequestedAt) <= *c.Within
-		if inWindow && (c.Actor == nil || d.RemovedBy == *c.Actor) {
+		if inWindow && (c.Actor == nil || d.DeletionRequestedBy == *c.Actor) {
 			ids = append(ids, d.ID)
 		}
 	}

@@ -15,10 +15,10 @@ func TestDescribeEvent(t *testing.T) {
 		"records of zone p.test changed: a.p.test A has 2 b.p.test A removed": {Type: "zone.records_updated",
 			Data: json.RawMessage(`{"zone":"p.test","records":[{"name":"a.p.test","type":"A","ttl":300,"values":2},{"name":"b.p.test","type":"A"}]}`)},
 		"changes no longer wait for node-4":                                 {Type: "node.marked_down", Data: json.RawMessage(`{"id":"node-4"}`)},
-		"a.example: degraded, missing k1._domainkey.a.example":              {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"missing":["k1._domainkey.a.example"]}`)},
+		"a.example: degraded, missing k1._domainkey.a.example":              {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"missing_record_names":["k1._domainkey.a.example"]}`)},
 		"a.example: degraded, its name servers do not answer":               {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"unresolvable":true}`)},
 		"a.example: belongs to tenant acme now":                             {Type: "domain.transferred_in", Domain: "a.example", Tenant: "acme", Data: json.RawMessage(`{}`)},
-		"a.example: key k1 signs, emergency, rotation abc":                  {Type: "key.activated", Domain: "a.example", Data: json.RawMessage(`{"selector":"k1","rotation":"abc","emergency":true}`)},
+		"a.example: key k1 signs, emergency, rotation abc":                  {Type: "key.activated", Domain: "a.example", Data: json.RawMessage(`{"selector":"k1","bulk_rotation_id":"abc","emergency":true}`)},
 		"tenant a has at most 10000000 domains, 1 bytes, 2 changes an hour": {Type: "tenant.updated", Data: json.RawMessage(`{"id":"a","max_domains":10000000,"max_memory_bytes":1,"max_changes_per_hour":2}`)},
 		`send.acme.example: domain.sold {"to":"x"}`:                         {Type: "domain.sold", Domain: "send.acme.example", Data: json.RawMessage(`{"to":"x"}`)},
 		"domain.added no JSON":                                              {Type: "domain.added", Data: json.RawMessage(`no JSON`)},
@@ -35,7 +35,7 @@ func TestEmergencyResultUsesPluralForTwoKeys(t *testing.T) {
 		"Switched: new signs now; old is revoked.":                                                  {ActiveSelectors: []string{"new"}, ReplacedSelectors: []string{"old"}, OldKeyAction: api.OldKeyRevokeOnActivation},
 		"Switched: new and new-ed sign now; old and old-ed are revoked.":                            {ActiveSelectors: []string{"new", "new-ed"}, ReplacedSelectors: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRevokeOnActivation},
 		"Switched: new and new-ed sign now; old and old-ed retire.":                                 {ActiveSelectors: []string{"new", "new-ed"}, ReplacedSelectors: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRetire},
-		"Not switched yet: old and old-ed sign until then, because caches may not know the others.": {ActiveSelectors: []string{"old", "old-ed"}, WaitsFor: "caches may not know the others"},
+		"Not switched yet: old and old-ed sign until then, because caches may not know the others.": {ActiveSelectors: []string{"old", "old-ed"}, WaitingFor: "caches may not know the others"},
 	} {
 		var out strings.Builder
 		printEmergencyRotationResult(&out, &e)

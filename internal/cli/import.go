@@ -40,7 +40,7 @@ rejected. To ignore a column, prefix its name with #.
     mode              cname or delegated (default: the same as for "authd add")
     pool              pool ID (default: default)
     labels            labels, such as tier=gold;region=eu
-    signs_up_to       with key_file, the highest From: domain that the key signs for
+    signing_scope       with key_file, the highest From: domain that the key signs for
                       (default: the domain itself)
     targets           in CNAME mode, the customer's existing CNAMEs and their targets;
                       for keys published as TXT records, only the selectors: s1;s2
@@ -120,7 +120,7 @@ func (c *domainImportCmd) Run(s *session) error {
 		return fmt.Errorf("%d of %s are bad; nothing was changed: fix them, or import the others with --skip-invalid", len(bad), pluralize(lines, "line"))
 	}
 	if c.DryRun {
-		return c.printTotals(s, importTotals{NumAdded: len(checked.AddedIndexes), NumAlreadyExisting: checked.NumExisting(), NumBadLines: len(bad), DryRun: true, RequiredRecordChanges: checked.Changes, DomainCountBySharedTarget: checked.SharedTargets, DifferingDomains: checked.Differences})
+		return c.printTotals(s, importTotals{AddedCount: len(checked.AddedIndexes), NumAlreadyExisting: checked.ExistingCount(), NumBadLines: len(bad), DryRun: true, RequiredRecordChanges: checked.Changes, DomainCountBySharedTarget: checked.SharedTargets, DifferingDomains: checked.Differences})
 	}
 	if n := len(checked.Differences); c.Update && n >= s.config.ConfirmOptions.DomainThreshold {
 		if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this changes %d fields of domains that are there already", n)); err != nil {
@@ -134,7 +134,7 @@ func (c *domainImportCmd) Run(s *session) error {
 	if err != nil {
 		return fmt.Errorf("%w\n  %d were imported or there already; run the same command again to continue", err, len(imported.Accepted))
 	}
-	totals := importTotals{NumAdded: len(imported.AddedIndexes), NumAlreadyExisting: imported.NumExisting(), NumRejected: len(imported.BadLines), NumBadLines: len(bad), RequiredRecordChanges: imported.Changes, DomainCountBySharedTarget: checked.SharedTargets}
+	totals := importTotals{AddedCount: len(imported.AddedIndexes), NumAlreadyExisting: imported.ExistingCount(), RejectedCount: len(imported.BadLines), NumBadLines: len(bad), RequiredRecordChanges: imported.Changes, DomainCountBySharedTarget: checked.SharedTargets}
 	if c.Update {
 		bar = newProgressBar(s.Stderr, "changed", len(checked.Differences))
 		err = importfile.ApplyDifferences(s.Ctx, s.api, checked.Differences, bar.update)
@@ -145,8 +145,8 @@ func (c *domainImportCmd) Run(s *session) error {
 	if err := errors.Join(err, c.printTotals(s, totals)); err != nil {
 		return err
 	}
-	if totals.NumRejected > 0 {
-		return fmt.Errorf("%s refused when they were applied", pluralize(totals.NumRejected, "line"))
+	if totals.RejectedCount > 0 {
+		return fmt.Errorf("%s refused when they were applied", pluralize(totals.RejectedCount, "line"))
 	}
 	return nil
 }
@@ -159,13 +159,13 @@ func printBadLines(w io.Writer, bad []importfile.BadLine) {
 
 // importTotals is the output of "authd domain import".
 type importTotals struct {
-	RequiredRecordChanges     []importfile.RecordChange `json:"must_change,omitempty"`  // records that customers must change
-	DifferingDomains          []importfile.Difference   `json:"differs,omitempty"`      // existing domains that were not updated
-	DomainCountBySharedTarget map[string]int            `json:"shared_names,omitempty"` // number of domains, by shared CNAME target
+	RequiredRecordChanges     []importfile.RecordChange `json:"records_to_change,omitempty"` // records that customers must change
+	DifferingDomains          []importfile.Difference   `json:"differs,omitempty"`           // existing domains that were not updated
+	DomainCountBySharedTarget map[string]int            `json:"shared_names,omitempty"`      // number of domains, by shared CNAME target
 
-	NumAdded           int  `json:"added"`
+	AddedCount         int  `json:"added"`
 	NumAlreadyExisting int  `json:"exists"`
-	NumRejected        int  `json:"refused"` // passed validation, but failed when applied
+	RejectedCount      int  `json:"refused"` // passed validation, but failed when applied
 	NumBadLines        int  `json:"bad"`
 	DryRun             bool `json:"dry_run"`
 }
@@ -175,11 +175,11 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 	if t.DryRun {
 		verb = "would be added"
 	}
-	text := fmt.Sprintf("%s %s, %d there already", pluralize(t.NumAdded, "domain"), verb, t.NumAlreadyExisting)
+	text := fmt.Sprintf("%s %s, %d there already", pluralize(t.AddedCount, "domain"), verb, t.NumAlreadyExisting)
 	if t.NumBadLines > 0 {
 		text += fmt.Sprintf(", %s skipped", pluralize(t.NumBadLines, "bad line"))
 	}
-	if t.NumAdded == 0 && t.NumRejected == 0 && len(t.DifferingDomains) == 0 {
+	if t.AddedCount == 0 && t.RejectedCount == 0 && len(t.DifferingDomains) == 0 {
 		text += ": nothing to change"
 	}
 	return s.printTableOrJSON(t, func(w io.Writer) {

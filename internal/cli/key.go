@@ -83,7 +83,7 @@ func formatKeyBlocker(blocker *api.KeyStepBlocker) string {
 	case blocker.Signer != nil:
 		return blocker.Signer.String()
 	case blocker.Node != "":
-		return blocker.Node + " since " + formatTime(&blocker.Since)
+		return blocker.Node + " since " + formatTime(&blocker.WaitingSince)
 	}
 	return "the time it is due"
 }
@@ -119,20 +119,20 @@ func printEmergencyRotationResult(w io.Writer, e *api.EmergencyRotationResult) {
 		action = beVerb + " revoked when all mail servers have the new key, and after the pool's emergency_revoke_timeout (usually ten minutes) at the latest"
 	}
 	switch {
-	case e.WaitsFor == "" && active == "" && old == "":
+	case e.WaitingFor == "" && active == "" && old == "":
 		fmt.Fprintln(w, "No key has signed for this domain.")
-	case e.WaitsFor == "" && active == "":
+	case e.WaitingFor == "" && active == "":
 		fmt.Fprintf(w, "The domain signs no mail; %s %s.\n", old, action)
-	case e.WaitsFor == "":
+	case e.WaitingFor == "":
 		fmt.Fprintf(w, "Switched: %s %s now; %s %s.\n", active, signVerb, old, action)
 	case active == "":
-		fmt.Fprintf(w, "Nothing signs yet: %s.\n", e.WaitsFor)
+		fmt.Fprintf(w, "Nothing signs yet: %s.\n", e.WaitingFor)
 	default:
-		fmt.Fprintf(w, "Not switched yet: %s %s until then, because %s.\n", active, signVerb, e.WaitsFor)
+		fmt.Fprintf(w, "Not switched yet: %s %s until then, because %s.\n", active, signVerb, e.WaitingFor)
 		fmt.Fprintf(w, "The rest happens automatically: at the switch %s %s.\n", old, action)
 	}
 	switch {
-	case e.WaitsFor == "":
+	case e.WaitingFor == "":
 	case e.SwitchAt != nil:
 		fmt.Fprintf(w, "Switch: %s.\n", formatTime(e.SwitchAt))
 	case e.EstimatedSwitchAt != nil:
@@ -148,8 +148,8 @@ func printEmergencyRotationResult(w io.Writer, e *api.EmergencyRotationResult) {
 	if len(e.SignersOnOldKey) > 0 {
 		fmt.Fprintf(w, "Mail servers that do not have the new key yet: %s.\n", formatSignerNames(e.SignersOnOldKey))
 	}
-	if len(e.StolenKeysStillInTXT) > 0 {
-		exposed = "the customer has deleted the TXT record " + strings.Join(e.StolenKeysStillInTXT, " and ") + ", which authd cannot change"
+	if len(e.CompromisedTXTRecords) > 0 {
+		exposed = "the customer has deleted the TXT record " + strings.Join(e.CompromisedTXTRecords, " and ") + ", which authd cannot change"
 	}
 	fmt.Fprintf(w, "A thief's signatures verify until: %s.\n", exposed)
 	if len(e.OlderUnrevokedSelectors) > 0 {

@@ -12,7 +12,7 @@ type domainListCmd struct {
 	NeedsAttention bool            `help:"List only domains that need attention, most severe first."`
 	Tenant         string          `placeholder:"ID" help:"List only domains of this tenant."`
 	Pool           string          `placeholder:"ID" help:"List only domains in this pool."`
-	State          api.DomainState `placeholder:"STATE" enum:"pending,verified,degraded,lost,leaving," default:"" help:"List only domains in this state: pending, verified, degraded, lost or leaving."`
+	State          api.DomainState `placeholder:"STATE" enum:"pending,verified,degraded,lost,deleting," default:"" help:"List only domains in this state: pending, verified, degraded, lost or leaving."`
 	DKIMFailing    bool            `help:"List only domains whose mail, according to DMARC reports, fails at a receiver where it used to pass."`
 	NeedsTXTKey    bool            `help:"List only domains whose key cannot rotate because the customer published it as a TXT record and has not added a record for the next key."`
 	Misconfigured  bool            `help:"List only domains with a misconfiguration that the customer must fix, such as a misnamed record."`
@@ -27,7 +27,7 @@ func (domainListCmd) Help() string {
     verified    the records were found
     degraded    the records are missing, or could not be checked for a day
     lost        the records have been missing for three days; mail is no longer signed
-    leaving     scheduled for deletion; "authd domain restore" restores the domain
+    deleting    scheduled for deletion; "authd domain restore" restores the domain
 
 Examples:
 

@@ -152,9 +152,9 @@ func (c *rotateKeysCmd) startBulkRotation(s *session) error {
 		return err
 	}
 	message := fmt.Sprintf("rotation %s of %s begun", r.ID, pluralize(r.TotalDomains, "domain"))
-	if r.ETA != nil {
+	if r.EstimatedCompletionAt != nil {
 		// A small rotation has no ETA if it is already done, or paused after its first stage.
-		message += "; all should have switched by " + formatTime(r.ETA)
+		message += "; all should have switched by " + formatTime(r.EstimatedCompletionAt)
 	}
 	if s.outputJSON || !c.shouldFollowProgress(s) {
 		return s.printLineOrJSON(r, "%s\nauthd rotation show %s", message, r.ID)

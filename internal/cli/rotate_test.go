@@ -69,7 +69,7 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 func TestRotationSuggestsValidCommands(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "x")
 	var out strings.Builder
-	printRotation(&out, &api.BulkRotation{ID: "r1", DomainsNeedingRecord: 1, StolenKeysStillInTXT: 1})
+	printRotation(&out, &api.BulkRotation{ID: "r1", DomainsNeedingRecord: 1, CompromisedTXTRecords: 1})
 	suggestions := regexp.MustCompile(`authd (rotation show .*)`).FindAllStringSubmatch(out.String(), -1)
 	if len(suggestions) != 2 {
 		t.Fatalf("printRotation suggested %d commands, want 2:\n%s", len(suggestions), &out)

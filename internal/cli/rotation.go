@@ -84,7 +84,7 @@ func rotationKind(r *api.BulkRotation) string {
 		return "rollback"
 	case r.IsDrill:
 		return "drill"
-	case r.CompromiseScope == "store", r.CompromiseScope == "token":
+	case r.CompromiseScope == "all_keys", r.CompromiseScope == "token":
 		return "emergency, " + r.CompromiseScope
 	case r.Emergency:
 		return "emergency"
@@ -96,7 +96,7 @@ type bulkRotationShowCmd struct {
 	ID      string      `arg:"" help:"Rotation ID."`
 	Follow  bool        `short:"f" help:"Show progress until the rotation finishes or pauses."`
 	Domains bool        `alone:"" help:"List the outcome for each domain."`
-	Outcome api.Outcome `with:"domains" placeholder:"OUTCOME" help:"With --domains, list only this outcome: outstanding, waiting, switched, skipped, rolled_back or replaced_since."`
+	Outcome api.Outcome `with:"domains" placeholder:"OUTCOME" help:"With --domains, list only this outcome: not_started, waiting, switched, skipped, rolled_back or rotated_again."`
 }
 
 func (bulkRotationShowCmd) Help() string {
@@ -168,7 +168,7 @@ func (s *session) showRotation(r *api.BulkRotation) error {
 
 // whyKeyNotSwitched returns the reason why a domain has not switched to its next key.
 func whyKeyNotSwitched(o *api.RotationOutcome) string {
-	return strings.TrimSpace(o.SkipReason + o.WaitsFor + " " + strings.Join(o.BlockingRecordNames, " "))
+	return strings.TrimSpace(o.SkipReason + o.WaitingFor + " " + strings.Join(o.BlockingRecordNames, " "))
 }
 
 func printRotation(w io.Writer, r *api.BulkRotation) {
@@ -185,11 +185,11 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 	if r.DomainsNeedingRecord > 0 {
 		writeRow(w, "  for customers", fmt.Sprintf("%d: authd rotation show %s --domains --outcome waiting", r.DomainsNeedingRecord, r.ID))
 	}
-	if r.StolenKeysStillInTXT > 0 {
-		writeRow(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --domains --outcome switched", r.StolenKeysStillInTXT, r.ID))
+	if r.CompromisedTXTRecords > 0 {
+		writeRow(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --domains --outcome switched", r.CompromisedTXTRecords, r.ID))
 	}
-	if r.StolenTokenID != "" {
-		writeRow(w, "Grants ended", r.GrantsEnded)
+	if r.CompromisedTokenID != "" {
+		writeRow(w, "Grants ended", r.GrantsRevoked)
 	}
 	if r.GrantsRemaining > 0 {
 		writeRow(w, "Grants NOT ended", fmt.Sprintf("%d: authd show DOMAIN lists them", r.GrantsRemaining))
@@ -215,7 +215,7 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 		writeRow(w, "Mail at risk", r.MailAtRisk)
 		writeRow(w, "Signers on old", formatSignersOnOldKey(r))
 	}
-	eta := formatTime(r.ETA)
+	eta := formatTime(r.EstimatedCompletionAt)
 	if r.SlowestVendor != "" {
 		eta += ", when mail vendor " + r.SlowestVendor + " has all new keys"
 	}

@@ -188,12 +188,12 @@ func printCompromisedToken(w io.Writer, id string, reply *api.RevokeCompromisedT
 	} else {
 		fmt.Fprintf(w, "Rotation %s ends its grants in %s. To see until when the thief can send:\n    authd rotation show %s\n", r.ID, pluralize(r.TotalDomains, "domain"), r.ID)
 	}
-	printRemovedRecords(w, reply.RemovedRecords)
+	printRemovedRecords(w, reply.DeletedRecords)
 	if len(reply.RemainingGrants) > 0 {
 		fmt.Fprint(w, "\nauthd cannot end the following:\n")
 	}
 	for _, r := range reply.RemainingGrants {
-		fmt.Fprintf(w, "- %s: %s\n", r.WhoMustEnd, r.Remedy)
+		fmt.Fprintf(w, "- %s: %s\n", r.Responsible, r.Remedy)
 	}
 	if reply.Truncated {
 		fmt.Fprintf(w, "\nThese lists are incomplete. To list all domains: authd rotation show %s --domains\n", reply.Rotation.ID)

@@ -85,7 +85,7 @@ func findDNSFailures(now time.Time, events []api.Event) (rows []dnsFailureRow) {
 		if json.Unmarshal(e.Data, &d) != nil || listed[e.DomainID] {
 			continue
 		}
-		switch failed := d.Unresolvable || len(d.MissingRecordNames)+len(d.WrongRecordNames) > 0; {
+		switch failed := d.Unresolvable || len(d.MissingRecordNames)+len(d.IncorrectRecordNames) > 0; {
 		case d.State == api.DomainPending: // the customer is still adding the records
 		case failed && e.Type != "domain.verified":
 			listed[e.DomainID] = true

@@ -25,7 +25,7 @@ func TestFindDNSFailures(t *testing.T) {
 	addEvent(3, "back", "domain.verified", api.DomainEvent{State: api.DomainVerified})
 	addEvent(4, "new", "domain.verified", api.DomainEvent{State: api.DomainVerified, MissingRecordNames: []string{"links.new"}})
 	addEvent(5, "new", "domain.dns_changed", api.DomainEvent{State: api.DomainPending, MissingRecordNames: []string{"k1.new", "links.new"}})
-	addEvent(6, "twice", "domain.lost", api.DomainEvent{State: api.DomainRecordsLost, WrongRecordNames: []string{"k1.twice"}})
+	addEvent(6, "twice", "domain.lost", api.DomainEvent{State: api.DomainRecordsLost, IncorrectRecordNames: []string{"k1.twice"}})
 	addEvent(7, "back", "domain.degraded", api.DomainEvent{State: api.DomainDegraded, MissingRecordNames: []string{"k1.back"}})
 	addEvent(8, "twice", "domain.degraded", api.DomainEvent{State: api.DomainDegraded, MissingRecordNames: []string{"k1.twice"}})
 	addEvent(9, "one-record", "domain.dns_changed", api.DomainEvent{State: api.DomainVerified, MissingRecordNames: []string{"links.one-record"}})

@@ -39,7 +39,7 @@ func hasUnconfirmedKeyProblem(r api.Record) bool {
 // misconfigured one.
 func hasStartedSetup(d *api.Domain) bool {
 	return slices.ContainsFunc(d.Records, func(r api.Record) bool {
-		return r.Status == api.RecordFound || r.Status == api.RecordWrong || r.Fix != "" && r.Fix != api.FixAdd
+		return r.Status == api.RecordFound || r.Status == api.RecordIncorrect || r.Fix != "" && r.Fix != api.FixAdd
 	})
 }
 
@@ -68,8 +68,8 @@ func describeDomainProblem(d *api.Domain, now time.Time) string {
 	for _, r := range d.Records {
 		// Mail works, so report the first record that has a lesser problem.
 		switch {
-		case r.OnlyForTXTKeys(), r.SafeToRemove, r.Fix == api.FixWait, r.Fix == "" && (r.Status == api.RecordFound || r.Status == api.RecordUnknown):
-		case r.Fix != "" && r.Fix != api.FixAdd, r.Status == api.RecordWrong:
+		case r.OnlyForTXTKeys(), r.SafeToDelete, r.Fix == api.FixWait, r.Fix == "" && (r.Status == api.RecordFound || r.Status == api.RecordUnknown):
+		case r.Fix != "" && r.Fix != api.FixAdd, r.Status == api.RecordIncorrect:
 			return r.RelativeName + ": " + describeRecordProblem(&r)
 		case !hasTXTKey(d) || r.Purpose == api.PurposeBounce:
 			// With TXT keys, other records are for a later key or cannot be added.

@@ -76,7 +76,7 @@ func isTenantSuspended(d *api.Domain) bool {
 // wrong in the customer's DNS.
 func countMissingKeyRecords(d api.Domain) (n int) {
 	for _, r := range d.Records {
-		if (r.Purpose == api.PurposeDKIM || r.Purpose == api.PurposeDelegation) && (r.Status == api.RecordMissing || r.Status == api.RecordWrong) {
+		if (r.Purpose == api.PurposeDKIM || r.Purpose == api.PurposeDelegation) && (r.Status == api.RecordMissing || r.Status == api.RecordIncorrect) {
 			n++
 		}
 	}
@@ -107,7 +107,7 @@ func recordBadge(r *api.Record) badge {
 		return badge{"good", "Found"}
 	case api.RecordMissing:
 		return badge{"bad", "Missing"}
-	case api.RecordWrong:
+	case api.RecordIncorrect:
 		return badge{"bad", "Something else"}
 	}
 	return badge{"wait", "Not known"}

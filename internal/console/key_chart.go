@@ -127,7 +127,7 @@ func compromisedKeyWarning(c *api.CompromiseWarning, id uint32, now time.Time) s
 	switch {
 	case i < 0:
 		return ""
-	case c.Keys[i].ExposureReason == "pasted":
+	case c.Keys[i].ExposureReason == "customer_txt_record":
 		return "Compromised. Verifies until the customer deletes its record."
 	case c.Keys[i].VerifiesUntil == nil:
 		return "Compromised. Verifies, and no end is known yet."
@@ -261,7 +261,7 @@ func removedKeys(t api.DomainTimeline) (removed []keyChartInput) {
 			}
 		case "key.deleted":
 			last.to = e.Time
-			key.stage = api.KeyRemoved
+			key.stage = api.KeyDeleted
 			removed = append(removed, *key)
 			delete(bySelector, k.Selector)
 		}
@@ -272,7 +272,7 @@ func removedKeys(t api.DomainTimeline) (removed []keyChartInput) {
 // newRow lays out the stages of k as bars.
 func (c *keyChart) newRow(k keyChartInput, now time.Time) keyRow {
 	out := keyRow{Selector: k.selector, Badge: keyBadge(k.stage)}
-	if k.stage == api.KeyRemoved {
+	if k.stage == api.KeyDeleted {
 		out.IsRemoved = true
 		out.NextStep = "Gone since " + formatDayWithTimeIfToday(now, k.spans[len(k.spans)-1].to)
 	}

@@ -69,7 +69,7 @@ var domainStateFilters = []struct {
 	{"incomplete", "Record missing", "Domains with a record missing", func(c api.DomainCounts) int { return c.MissingFutureKeyRecord }},
 	{"degraded", "DNS broke", "Domains whose DNS broke", func(c api.DomainCounts) int { return c.Degraded }},
 	{"lost", "Lost", "Lost domains", func(c api.DomainCounts) int { return c.Lost }},
-	{"leaving", "Removed", "Removed domains", func(c api.DomainCounts) int { return c.Deleting }},
+	{"deleting", "Removed", "Removed domains", func(c api.DomainCounts) int { return c.Deleting }},
 }
 
 // domainFilter converts the request's query parameters to a filter.

@@ -52,8 +52,8 @@ func newRotationRow(r api.BulkRotation, now time.Time) rotationRow {
 		row.Completion = formatOnDay(now, *r.EndedAt)
 	case r.Canary.ResumesAt != nil:
 		row.Completion = "continues " + formatOnDay(now, *r.Canary.ResumesAt)
-	case r.ETA != nil:
-		row.Completion = "about " + formatDayWithTimeIfToday(now, *r.ETA)
+	case r.EstimatedCompletionAt != nil:
+		row.Completion = "about " + formatDayWithTimeIfToday(now, *r.EstimatedCompletionAt)
 	default:
 		row.Completion = "not known"
 	}
@@ -175,8 +175,8 @@ func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
 		text = "Somebody paused it. No further domains are started until it is resumed."
 	case r.EndedAt != nil:
 		text = "It ended " + formatOnDay(now, *r.EndedAt) + "."
-	case r.ETA != nil:
-		text = "Ready about " + formatDayWithTimeIfToday(now, *r.ETA) + ", in " + webui.FormatDuration(max(r.ETA.Sub(now), time.Second)) + "."
+	case r.EstimatedCompletionAt != nil:
+		text = "Ready about " + formatDayWithTimeIfToday(now, *r.EstimatedCompletionAt) + ", in " + webui.FormatDuration(max(r.EstimatedCompletionAt.Sub(now), time.Second)) + "."
 	}
 	if r.MailAtRisk != "" {
 		return title, strings.TrimSpace(text + " " + localizeTimes(now, i18n.ToSentence(r.MailAtRisk)))
@@ -260,14 +260,14 @@ func (req *request) serveRotationDomains() error {
 		if o.SkipReason != "" {
 			row.Text += ": " + o.SkipReason
 		}
-		switch o.WaitsFor {
+		switch o.WaitingFor {
 		case "":
 		case "customer_record_missing":
 			row.Text += ": the customer has to add the record of " + strings.Join(slices.Compact(o.BlockingRecordNames), " or ")
-		case "customer_record_still_there":
+		case "customer_record_not_deleted":
 			row.Text += ": the customer has to delete the record of " + strings.Join(slices.Compact(o.BlockingRecordNames), " and ")
 		default:
-			row.Text += ": " + o.WaitsFor
+			row.Text += ": " + o.WaitingFor
 		}
 		p.Rows = append(p.Rows, row)
 	}

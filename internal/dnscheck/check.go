@@ -55,10 +55,10 @@ type FixKind string
 
 // These are the values of [FixKind]. It is empty if there is nothing that the customer can change.
 const (
-	FixAdd   FixKind = "add"  // the record is missing
-	FixName  FixKind = "name" // the record is at the wrong name
-	FixValue FixKind = "value"
-	FixType  FixKind = "type"
+	FixAdd   FixKind = "add"         // the record is missing
+	FixName  FixKind = "change_name" // the record is at the wrong name
+	FixValue FixKind = "change_value"
+	FixType  FixKind = "change_type"
 	FixWait  FixKind = "wait"  // some name servers do not serve the record yet
 	FixOther FixKind = "other" // other records conflict with it
 )

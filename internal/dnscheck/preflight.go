@@ -236,7 +236,7 @@ func (p *PreflightResult) deriveNotes(mode zone.Mode) {
 
 // addPanelNotes calls note for each quirk of the provider's control panel that matters in mode.
 func (p *Provider) addPanelNotes(note func(code string, pairs ...string), mode zone.Mode) {
-	if p.NoDelegation && mode == zone.ModeDelegated {
+	if p.DelegationUnsupported && mode == zone.ModeDelegated {
 		note("provider-no-ns-support", "provider", p.Name)
 	}
 	if p.AppendsZoneName {

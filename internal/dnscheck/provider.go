@@ -13,8 +13,8 @@ type Provider struct {
 	// ProxiesCNAMEs is set if the provider can hide aliases behind a proxy, which must be turned
 	// off.
 	ProxiesCNAMEs bool
-	// NoDelegation is set if subdomains cannot be delegated.
-	NoDelegation bool
+	// DelegationUnsupported is set if subdomains cannot be delegated.
+	DelegationUnsupported bool
 	// HelpURL is the provider's page on adding records.
 	HelpURL string
 	// FieldLabels holds the control panel's English labels where they differ from "Name" and

@@ -47,7 +47,7 @@ var knownProviders = [...]struct {
 	// https://www.hostinger.com/support/10085192-cname-vs-alias-records-at-hostinger/, 2026-12-21.
 	// The lack of NS records for subdomains is undocumented; customers reported it.
 	{".dns-parking.com.", Provider{
-		Name: "Hostinger", AppendsZoneName: true, NoDelegation: true, HelpURL: "https://www.hostinger.com/support/4738777-how-to-manage-cname-records-on-hpanel",
+		Name: "Hostinger", AppendsZoneName: true, DelegationUnsupported: true, HelpURL: "https://www.hostinger.com/support/4738777-how-to-manage-cname-records-on-hpanel",
 		FieldLabels: map[string]string{"CNAME": "Target"},
 	}},
 	// https://docs.gandi.net/en/domain_names/common_operations/dns_records.html, 2026-12-21

@@ -138,7 +138,7 @@ func (sim *simulation) addDomain(words []string) error {
 		c.CustomerNames.Bounce = cmp.Or(c.CustomerNames.Bounce, "letters-bounce")
 		c.CustomerNames.Tracking = cmp.Or(c.CustomerNames.Tracking, "links")
 	}
-	c.OverrideSuffixCheck = c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain
+	c.AllowApexDelegation = c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain
 	c.ActiveKeys = []keys.Material{sim.newKeyMaterial(keys.IDAndSelector{ID: 1}, c.Mode)}
 	if !uploads { // at most one key may be in a slot that has not been observed
 		c.StandbyKeys = []keys.Material{sim.newKeyMaterial(keys.IDAndSelector{ID: 2}, c.Mode)}

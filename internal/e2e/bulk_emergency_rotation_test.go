@@ -82,10 +82,10 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	var rotation struct {
 		ID       string            `json:"id"`
 		State    api.RotationState `json:"state"`
-		Switched int               `json:"switched"`
+		Switched int               `json:"switched_domains"`
 	}
 	c.mustRequest(1, "POST", "/v1/rotations", map[string]any{
-		"scope": map[string]any{"pool": "default"}, "emergency": true, "old": "revoke", "reason": "leaked",
+		"scope": map[string]any{"pool": "default"}, "emergency": true, "old_key_action": "revoke", "reason": "leaked",
 	}, &rotation)
 	c.eventually(bulkRotationSettleTimeout, "all sampled names to switch on every node", func() error {
 		for i, s := range samplers {

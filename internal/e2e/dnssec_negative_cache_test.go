@@ -73,7 +73,7 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 		t.Errorf("lookupTXT(%s) = %q, %v; want one record", name, texts, err)
 	}
 	if d := env.fetchRecordsVisibleAt(trusted.Domain); !d.IsZero() {
-		t.Errorf("visible_at = %s after the caches expired, want it unset", d)
+		t.Errorf("records_visible_at = %s after the caches expired, want it unset", d)
 	}
 }
 
@@ -128,7 +128,7 @@ func (env *internetEnv) waitForDNSKEY(server, apex string) (key *dns.DNSKEY) {
 func (env *internetEnv) fetchRecordsVisibleAt(domain string) time.Time {
 	env.Helper()
 	var d struct {
-		VisibleAt time.Time `json:"visible_at"`
+		VisibleAt time.Time `json:"records_visible_at"`
 	}
 	env.mustRequest(2, "GET", "/v1/domains/"+domain, nil, &d)
 	return d.VisibleAt

@@ -87,16 +87,16 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 func (env *internetEnv) verifyDomain(id string, want api.DomainState) {
 	env.Helper()
 	type result struct {
-		Detail string         `json:"detail"`
-		Silent []string       `json:"silent"`
-		Domain domainResponse `json:"domain"`
+		Detail      string         `json:"detail"`
+		Unreachable []string       `json:"unreachable_nameservers"`
+		Domain      domainResponse `json:"domain"`
 	}
 	var got result
 	env.eventually(labSettleTimeout, "a DNS check of "+id, func() error {
 		got = result{}
 		env.mustRequest(3, "POST", "/v1/domains/"+id+"/verify?wait=propagated", nil, &got)
-		if got.Domain.State != want && len(got.Silent) > 0 {
-			return fmt.Errorf("name servers %q did not respond", got.Silent)
+		if got.Domain.State != want && len(got.Unreachable) > 0 {
+			return fmt.Errorf("name servers %q did not respond", got.Unreachable)
 		}
 		return nil
 	})
@@ -135,7 +135,7 @@ func TestResolverResolvesDelegatedAndCNAMEDomains(t *testing.T) {
 	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")))
 	delegated := env.addDomain(delegatedDomain, "delegated")
 	cname := env.addDomain(cnameDomain, "cname")
-	env.mustRequest(1, "PATCH", "/v1/domains/"+cnameDomain, map[string]any{"dmarc": "v=DMARC1; p=reject"}, nil)
+	env.mustRequest(1, "PATCH", "/v1/domains/"+cnameDomain, map[string]any{"dmarc_policy": "v=DMARC1; p=reject"}, nil)
 	cname = env.getDomain(1, cnameDomain)
 	env.mustRequest(1, "PUT", "/v1/domains/"+delegatedDomain+"/records/a.b.deep/TXT?wait=propagated", map[string]any{"ttl": 300, "values": []string{"extra"}}, nil)
 	env.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())

@@ -139,7 +139,7 @@ func (env *faultEnv) signingFaults() []injectedFault {
 		}},
 		{"Somebody pauses a rotation", "rotation_paused", func() {
 			var r struct{ ID string }
-			env.mustRequest(1, "POST", "/v1/rotations", map[string]any{"scope": map[string]any{"all": true}, "canary": []int{10, 100}}, &r)
+			env.mustRequest(1, "POST", "/v1/rotations", map[string]any{"scope": map[string]any{"all": true}, "canary_percentages": []int{10, 100}}, &r)
 			env.runCommandLine("rotation pause " + r.ID)
 		}},
 		{"A mail server's token has less than two weeks left", "token_expiring", env.createExpiringToken},

@@ -192,7 +192,7 @@ func TestAPIDocExamplesWork(t *testing.T) {
 	}
 	t.Setenv("ID", added.ID)
 	replies := json.NewDecoder(strings.NewReader(run("sh", "-ec", strings.Join(commands[1:], ""))))
-	for _, want := range []string{"verified", "verified", "", "leaving"} {
+	for _, want := range []string{"verified", "verified", "", "deleting"} {
 		// The third reply is a webhook, which has no state. DNS verification is off.
 		var reply struct {
 			State, Detail string

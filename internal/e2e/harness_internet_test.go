@@ -48,7 +48,7 @@ type keyResponse struct {
 	Selector  string       `json:"selector"`
 	Algorithm string       `json:"algorithm"`
 	Stage     api.KeyStage `json:"stage"`
-	ReadyAt   string       `json:"ready_at"` // empty if not yet known
+	ReadyAt   string       `json:"can_activate_at"` // empty if not yet known
 }
 
 // customerRecords returns the records that the customer must add, in master file format.

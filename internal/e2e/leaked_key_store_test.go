@@ -52,9 +52,9 @@ func TestLeakedKeyStoreRotation(t *testing.T) {
 
 	var r api.BulkRotation
 	c.mustRequest(1, "POST", "/v1/rotations", map[string]any{
-		"scope": map[string]any{"pool": "default"}, "emergency": true, "compromised": "store", "old": "revoke", "reason": "a backup was public",
+		"scope": map[string]any{"pool": "default"}, "emergency": true, "compromise_scope": "all_keys", "old_key_action": "revoke", "reason": "a backup was public",
 	}, &r)
-	t.Logf("%d domains; expected to take %s", domains, r.ETA.Sub(r.StartedAt))
+	t.Logf("%d domains; expected to take %s", domains, r.EstimatedCompletionAt.Sub(r.StartedAt))
 	for id := r.ID; r.EndedAt == nil; {
 		time.Sleep(leakRotationPollInterval)
 		r = api.BulkRotation{}

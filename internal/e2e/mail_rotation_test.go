@@ -218,5 +218,5 @@ func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainRespo
 // not empty, it must name the active key.
 func (c *cluster) rotateKey(domain, fromSelector string) {
 	c.Helper()
-	c.mustRequest(2, "POST", "/v1/domains/"+domain+"/rotate?wait=propagated", map[string]any{"from": fromSelector, "reason": "lab"}, nil)
+	c.mustRequest(2, "POST", "/v1/domains/"+domain+"/rotate?wait=propagated", map[string]any{"expected_selector": fromSelector, "reason": "lab"}, nil)
 }

@@ -69,7 +69,7 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	start, before = time.Now(), m.totalCPUTime()
 	knotBefore := m.cpuTime(9)
 	f.mustRequest(1, "POST", "/v1/rotations", map[string]any{
-		"scope": map[string]any{"pool": "default"}, "emergency": true, "old": "revoke", "reason": "leaked",
+		"scope": map[string]any{"pool": "default"}, "emergency": true, "old_key_action": "revoke", "reason": "leaked",
 	}, nil)
 	f.waitZonesTransferred(knot, zones, old)
 	m.addRow("emergency rotation of all domains, until Knot has the new keys", "", fmt.Sprintf("%s; CPU time: nodes %s, Knot %s",

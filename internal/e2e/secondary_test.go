@@ -225,7 +225,7 @@ func (f *secondaryLab) makeRandomChange() {
 			f.writeFile("clock", fmt.Sprint(f.clockOffset)) // so that keys become ready or expire
 			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{})
 		case n < 6:
-			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{"emergency": true, "compromised": "store", "old": "revoke", "reason": "lab"})
+			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{"emergency": true, "compromise_scope": "all_keys", "old_key_action": "revoke", "reason": "lab"})
 		case n < 9 || len(f.addedRecordAPIPaths) == 0:
 			name := fmt.Sprintf("r%d", f.random.IntN(40))
 			values := []string{fmt.Sprintf("text %d", f.random.Int()), `"two" "strings"`}[:1+f.random.IntN(2)]

@@ -197,7 +197,7 @@ func (a *sesEnv) checkCLIView(domain string, want expectedMailStatus) error {
 	}
 	message := want.message
 	for _, s := range explanation.Steps {
-		if s.Step == "sender" && s.OK {
+		if s.Step == "signers" && s.OK {
 			message = s.Message
 		}
 	}
@@ -216,8 +216,8 @@ func (a *sesEnv) checkSetupPageView(domain string, want expectedMailStatus) erro
 	}
 	ready := want.state == api.MailReady
 	needsRecords := want.problemCode == "record_missing"
-	if page.CanSend != ready || page.Domain.SetupDone == needsRecords {
-		return fmt.Errorf("setup page has CanSend = %v, SetupDone = %v, want %v, %v", page.CanSend, page.Domain.SetupDone, ready, !needsRecords)
+	if page.CanSend != ready || page.Domain.SetupComplete == needsRecords {
+		return fmt.Errorf("setup page has CanSend = %v, SetupComplete = %v, want %v, %v", page.CanSend, page.Domain.SetupComplete, ready, !needsRecords)
 	}
 	text, err := readPageText(http.DefaultClient.Get(a.pagesURL(1) + "/s/" + a.setupSecretByDomain[domain]))
 	if err != nil {

@@ -485,7 +485,7 @@ func (a *attacker) attackOnce(n int) (op string, status int) {
 	case 0:
 		return "stolen key", a.requestStatus("POST", domainPath+"/rotate", `{"emergency": true, "reason": "stolen"}`)
 	case 1: // changes the mail server's tables
-		return "change", a.requestStatus("PATCH", domainPath, fmt.Sprintf(`{"signs_up_to": %q}`, []string{a.domain, "evil.example"}[n/10%2]))
+		return "change", a.requestStatus("PATCH", domainPath, fmt.Sprintf(`{"signing_scope": %q}`, []string{a.domain, "evil.example"}[n/10%2]))
 	case 2:
 		return "claim", a.requestStatus("POST", "/v1/domains", fmt.Sprintf(`{"domain": "c%d-%d.free.example", "mode": "cname"}`, a.index, n))
 	case 3:

@@ -33,8 +33,8 @@ type Result struct {
 	SharedTargets map[string]int
 }
 
-// NumExisting returns the number of accepted domains that already existed.
-func (res *Result) NumExisting() int { return len(res.Accepted) - len(res.AddedIndexes) }
+// ExistingCount returns the number of accepted domains that already existed.
+func (res *Result) ExistingCount() int { return len(res.Accepted) - len(res.AddedIndexes) }
 
 // A RecordChange is a record that a customer must change, with the line number of its domain.
 type RecordChange struct {
@@ -67,10 +67,10 @@ func ApplyDifferences(ctx context.Context, c *api.Client, diffs []Difference, pr
 			p.Pool = &item.Pool
 		case "labels":
 			p.Labels = &item.Labels
-		case "dmarc":
+		case "dmarc_policy":
 			p.DMARCPolicy = &item.DMARCPolicy
-		case "signs_up_to":
-			p.HighestFromDomain = &item.HighestFromDomain
+		case "signing_scope":
+			p.SigningScope = &item.SigningScope
 		default:
 			failed = append(failed, fmt.Errorf("line %d: %s can be set only when a domain is added", d.Line, d.Field))
 			continue
@@ -166,7 +166,7 @@ func (res *Result) addItem(item api.ImportItem, r api.ImportResult) {
 		res.Differences = append(res.Differences, Difference{item.Line, item.Domain, field, r.DifferingFields[field], r.DomainID, &item})
 	}
 	switch r.Status {
-	case "refused":
+	case "rejected":
 		res.BadLines = append(res.BadLines, BadLine{item.Line, rejectionReason(r)})
 		return
 	case "added":

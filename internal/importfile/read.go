@@ -36,11 +36,11 @@ const (
 
 // columnParsers maps each column name to the function that stores a cell of that column in a row.
 var columnParsers = map[string]func(r *row, cell string, readKey func(file string) (string, error)) error{
-	"tenant":      stringColumn(func(r *row) *string { return &r.item.Tenant }),
-	"domain":      stringColumn(func(r *row) *string { return &r.item.Domain }),
-	"mode":        stringColumn(func(r *row) *string { return (*string)(&r.item.Mode) }),
-	"pool":        stringColumn(func(r *row) *string { return &r.item.Pool }),
-	"signs_up_to": stringColumn(func(r *row) *string { return &r.item.HighestFromDomain }),
+	"tenant":        stringColumn(func(r *row) *string { return &r.item.Tenant }),
+	"domain":        stringColumn(func(r *row) *string { return &r.item.Domain }),
+	"mode":          stringColumn(func(r *row) *string { return (*string)(&r.item.Mode) }),
+	"pool":          stringColumn(func(r *row) *string { return &r.item.Pool }),
+	"signing_scope": stringColumn(func(r *row) *string { return &r.item.SigningScope }),
 	"labels": func(r *row, cell string, _ func(string) (string, error)) (err error) {
 		r.item.Labels, err = parseLabels(cell)
 		return err

@@ -24,7 +24,7 @@ func mustRead(t *testing.T, text string) ([]api.ImportItem, []BadLine) {
 }
 
 func TestReadProducesAPIItems(t *testing.T) {
-	csvRows, bad := mustRead(t, "domain,tenant,mode,labels,signs_up_to,targets\n"+
+	csvRows, bad := mustRead(t, "domain,tenant,mode,labels,signing_scope,targets\n"+
 		"send.a.example,acme,delegated,tier=gold; region=eu,a.example,\n"+
 		"b.example,acme,cname,,,s1=x.p-dns.test;s2=y.p-dns.test;bounce:em4=z.p-dns.test\n"+
 		"c.example,acme,cname,,,s1;s2\n"+
@@ -34,10 +34,10 @@ func TestReadProducesAPIItems(t *testing.T) {
 	}
 	var jsonRows []api.ImportItem
 	err := json.Unmarshal([]byte(`[
-{"tenant":"acme","domain":"send.a.example","mode":"delegated","labels":{"tier":"gold","region":"eu"},"signs_up_to":"a.example"},
-{"tenant":"acme","domain":"b.example","mode":"cname","names":{"dkim":["s1","s2"],"bounce":"em4"},"targets":{"keys":["x.p-dns.test","y.p-dns.test"],"bounce":"z.p-dns.test"}},
-{"tenant":"acme","domain":"c.example","mode":"cname","names":{"dkim":["s1","s2"]},"targets":{}},
-{"tenant":"acme","domain":"d.example","mode":"cname","names":{"dkim":["s1","s2"]},"targets":{"keys":["w.p-dns.test",""]}}
+{"tenant":"acme","domain":"send.a.example","mode":"delegated","labels":{"tier":"gold","region":"eu"},"signing_scope":"a.example"},
+{"tenant":"acme","domain":"b.example","mode":"cname","cname_labels":{"dkim":["s1","s2"],"bounce":"em4"},"cname_targets":{"dkim":["x.p-dns.test","y.p-dns.test"],"bounce":"z.p-dns.test"}},
+{"tenant":"acme","domain":"c.example","mode":"cname","cname_labels":{"dkim":["s1","s2"]},"cname_targets":{}},
+{"tenant":"acme","domain":"d.example","mode":"cname","cname_labels":{"dkim":["s1","s2"]},"cname_targets":{"dkim":["w.p-dns.test",""]}}
 ]`), &jsonRows)
 	if err != nil {
 		t.Fatal(err)

@@ -17,8 +17,8 @@ type RecoveryPlan struct {
 	// Items lists the domains that can be added, either with the ID from the customer's DNS or with
 	// the targets or keys in the list.
 	Items []api.ImportItem
-	// NumExisting is the number of domains that already exist.
-	NumExisting int
+	// ExistingCount is the number of domains that already exist.
+	ExistingCount int
 	// Skipped lists the domains that cannot be recovered.
 	Skipped []SkippedLine
 	// MissingResources maps each zone or name server that must be created first to the number of
@@ -65,23 +65,23 @@ func assignIDs(items []api.ImportItem, found []api.RecoveredDomainID, unproven b
 		reason := ""
 		switch hasTargetsOrKeys := item.CNAMETargets != nil || len(item.ExistingKeys) > 0; {
 		case f.Status == "exists":
-			r.NumExisting++
+			r.ExistingCount++
 			continue
 		case f.Status == "found" && slices.Equal(owners[f.ID], []int{i}):
 			item.RecoveredID, item.ExistingTargetNames = f.ID, f.ExistingTargetNames
-			for _, resource := range f.MissingZonesAndServers {
+			for _, resource := range f.MissingZonesAndNameservers {
 				r.MissingResources[resource]++
 			}
 		case f.Status == "found" && slices.Contains(owners[f.ID], i):
 			reason = "has the same ID as " + describeOtherLines(items, owners[f.ID], i) + ": delete the wrong lines"
 		case f.Status == "found":
 			reason = "its records have the ID of another domain, or an ID from before the oldest key in the file kek"
-		case f.Status == "none" && hasTargetsOrKeys:
-		case f.Status == "none" && f.Detail == "":
+		case f.Status == "not_found" && hasTargetsOrKeys:
+		case f.Status == "not_found" && f.Detail == "":
 			reason = "the customer's DNS has no records for authd"
-		case f.Status == "none":
+		case f.Status == "not_found":
 			reason = "no record has an ID, so the list must have its targets or its key; the customer's DNS has " + f.Detail
-		case f.Status == "silent":
+		case f.Status == "unreachable":
 			reason = "not all name servers of the customer answer, so try again later: " + f.Detail
 		default:
 			reason = f.Detail
@@ -99,7 +99,7 @@ func assignIDs(items []api.ImportItem, found []api.RecoveredDomainID, unproven b
 // owning it. An ID that was generated for a line's tenant and domain belongs to that line alone.
 func strongestClaimantsByID(found []api.RecoveredDomainID, unproven bool) map[string][]int {
 	rank := func(f api.RecoveredDomainID) int {
-		return slices.Index([]string{"none", "name", "tenant"}, f.ProvenMatch)
+		return slices.Index([]string{"none", "domain_only", "tenant_and_domain"}, f.VerifiedMatch)
 	}
 	best := map[string]int{}
 	owners := map[string][]int{}

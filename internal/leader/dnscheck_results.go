@@ -39,8 +39,8 @@ type DNSCheckStatus struct {
 	// CheckedAt is 0 if the current leader has found no problem.
 	CheckedAt   int64 `cbor:"1,keyasint"`
 	NextCheckAt int64 `cbor:"2,keyasint"`
-	// UnreachableServers lists the name servers that did not answer, each with the reason.
-	UnreachableServers []string `cbor:"3,keyasint"`
+	// UnreachableNameservers lists the name servers that did not answer, each with the reason.
+	UnreachableNameservers []string `cbor:"3,keyasint"`
 	// Records is in the order of [state.Domain.CustomerRecords]. It is empty if no server answered.
 	Records []CheckedRecord `cbor:"4,keyasint"`
 	// Notes describes other records that cause problems, and the reason if the observation was
@@ -67,7 +67,7 @@ type CheckedRecord struct {
 
 // NewDNSCheckStatus summarizes the report and error of a check that ran at the given Unix time.
 func NewDNSCheckStatus(report *dnscheck.Report, err error, now int64) *DNSCheckStatus {
-	s := &DNSCheckStatus{CheckedAt: now, UnreachableServers: report.Failures, Notes: slices.Clone(report.Notes)}
+	s := &DNSCheckStatus{CheckedAt: now, UnreachableNameservers: report.Failures, Notes: slices.Clone(report.Notes)}
 	if err != nil {
 		return s
 	}

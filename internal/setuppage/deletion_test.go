@@ -109,7 +109,7 @@ func setupWithAllAdvice(t *testing.T) *api.Setup {
 		}
 		m := i18n.NewMessage(code)
 		r := record
-		r.Fix, r.Status = api.FixOther, api.RecordWrong
+		r.Fix, r.Status = api.FixOther, api.RecordIncorrect
 		setAdvice(&r, m)
 		s.Domain.Records = append(s.Domain.Records, r)
 		addNote(&s.Domain, m)

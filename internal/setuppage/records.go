@@ -39,7 +39,7 @@ func (v *setupView) addRecordRows() {
 			row.UnicodeName = w
 		}
 		switch {
-		case r.Type == "CNAME" && (v.Mode == modeTXTKeys || r.HasTXTKey && !r.SafeToRemove):
+		case r.Type == "CNAME" && (v.Mode == modeTXTKeys || r.HasTXTKey && !r.SafeToDelete):
 			row.Type, row.Value = "TXT", r.AlternativeTXTValue
 			if strings.Contains(r.QuotedAlternativeTXTValue, `" "`) {
 				row.QuotedValue = r.QuotedAlternativeTXTValue
@@ -146,9 +146,9 @@ func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
 	checked := v.Domain.DNSCheck != nil && v.Domain.DNSCheck.LastCheckAt != nil
 	set := func(class, code, observed string) { row.Class, row.StatusCode, row.Observed = class, code, observed }
 	switch {
-	case r.SafeToRemove && r.Fix != api.FixType:
+	case r.SafeToDelete && r.Fix != api.FixType:
 		set("off", "is-old", "")
-	case status == api.RecordFound && !r.SafeToRemove:
+	case status == api.RecordFound && !r.SafeToDelete:
 		set("good", "is-found", "")
 	case r.Fix == api.FixWait:
 		set("wait", statusPropagating, v.lang.Text("dns-some"))
@@ -166,7 +166,7 @@ func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
 		set("wait", "is-new", "")
 	case status == api.RecordUnknown:
 		set("warn", "is-silent", v.lang.Text("dns-silent"))
-	case status == api.RecordWrong && r.Fix == "":
+	case status == api.RecordIncorrect && r.Fix == "":
 		set("bad", "is-wrong", observed)
 	case v.Params.Returned && !r.IsWildcard(): // The provider does not add the wildcard.
 		set("wait", statusPropagating, observed)

@@ -113,7 +113,7 @@ func wildcardSetup() *api.Setup {
 // code.
 func withConflictingWildcard(s *api.Setup, code string) *api.Setup {
 	r := &s.Domain.Records[5]
-	r.Status = api.RecordWrong
+	r.Status = api.RecordIncorrect
 	r.Fix = api.FixOther
 	r.ObservedAnswer = `TXT "v=DKIM1; p="`
 	setAdvice(r, i18n.NewMessage(code, "type", r.Type, "name", r.RelativeName, "value", r.Value))
@@ -152,7 +152,7 @@ func withMisconfiguredRecord(s *api.Setup, i int, fix api.RecordFix, response st
 	r.Fix, r.ObservedAnswer = fix, response
 	setAdvice(r, advice)
 	if response != "" {
-		r.Status = api.RecordWrong
+		r.Status = api.RecordIncorrect
 	}
 	return s
 }
@@ -191,8 +191,8 @@ func goldenPageStates() map[string]struct {
 		"declined":                             {withChange(delegatedSetup(), oneClick), "?declined"},
 		"returned":                             {withFoundRecords(withChange(delegatedSetup(), oneClick), 0), "?returned"},
 		"delegation":                           {delegatedSetup(), ""},
-		"another-account":                      {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
-		"another-account-and-a-missing-record": {withChange(cnameSetup(), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
+		"another-account":                      {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.UsedByOtherTenant = true }), ""},
+		"another-account-and-a-missing-record": {withChange(cnameSetup(), func(s *api.Setup) { s.UsedByOtherTenant = true }), ""},
 		"cnames":                               {cnameSetup(), ""},
 		"cnames-alone": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State = api.DomainPending
@@ -240,7 +240,7 @@ func goldenPageStates() map[string]struct {
 		}), ""},
 		"no-delegation-there": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.DNSProvider = "Hostinger"
-			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://hostinger.example/help", FieldLabels: map[string]string{"name": "Host"}, NoDelegation: true}
+			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://hostinger.example/help", FieldLabels: map[string]string{"name": "Host"}, DelegationUnsupported: true}
 			m := i18n.NewMessage("provider-no-ns-support", "provider", "Hostinger")
 			s.Preflight.Notes = []string{m.Text}
 			s.Preflight.NotesData = []api.AdviceData{{MessageCode: m.Code, MessageArgs: m.Values}}
@@ -316,7 +316,7 @@ func goldenPageStates() map[string]struct {
 			r := &s.Domain.Records[0]
 			s.Domain.UsesTXTKeys = true
 			r.HasTXTKey = true
-			r.SafeToRemove = true
+			r.SafeToDelete = true
 			r.Fix = api.FixOther
 			setAdvice(r, i18n.NewMessage("key-obsolete"))
 		}), ""},
@@ -330,7 +330,7 @@ func goldenPageStates() map[string]struct {
 		"pasted-before-authd-and-old": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
 			r.HasTXTKey = true
-			r.SafeToRemove = true
+			r.SafeToDelete = true
 			r.Fix = api.FixType
 			setAdvice(r, i18n.NewMessage("wrong-type-txt", "type", r.Type, "name", r.RelativeName, "value", r.Value))
 		}), ""},

@@ -312,7 +312,7 @@ func (v *setupView) ValueHeading() string {
 // ProviderCannotDelegate reports whether the domain is in delegated mode although the DNS provider
 // does not support delegation. The page then shows the mode choices first.
 func (v *setupView) ProviderCannotDelegate() bool {
-	return v.Mode == modeDelegated && v.ProviderHints != nil && v.ProviderHints.NoDelegation
+	return v.Mode == modeDelegated && v.ProviderHints != nil && v.ProviderHints.DelegationUnsupported
 }
 
 // CanChoose reports whether the page offers the given setup mode.

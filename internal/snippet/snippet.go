@@ -76,7 +76,7 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 		if r.OnlyForTXTKeys() {
 			status = s.Domain.BounceStatus()
 		}
-		rec.found = rec.propagating || status == api.RecordFound && !r.HasUnconfirmedFailure() && !(r.SafeToRemove && r.Type == "CNAME")
+		rec.found = rec.propagating || status == api.RecordFound && !r.HasUnconfirmedFailure() && !(r.SafeToDelete && r.Type == "CNAME")
 		switch r.Type {
 		case "TXT":
 			rec.txtValue = r.UnquotedValue()

@@ -32,7 +32,7 @@ func markNameTaken(s *api.Setup, r *api.Record) { markWrong(api.FixOther, "wildc
 func markWrong(fix api.RecordFix, code string) func(*api.Setup, *api.Record) {
 	return func(_ *api.Setup, r *api.Record) {
 		m := i18n.NewMessage(code, "type", r.Type, "name", r.RelativeName, "value", strings.TrimSuffix(r.Value, "."))
-		r.Status = api.RecordWrong
+		r.Status = api.RecordIncorrect
 		r.Fix = fix
 		r.Advice = m.Text
 		r.AdviceData = &api.AdviceData{MessageCode: m.Code, MessageArgs: m.Values}

@@ -200,11 +200,11 @@ func (c *newDomainRequest) differingFields(d *state.Domain, in api.NewDomain) ma
 	}
 	compare("mode", in.Mode != "", c.Mode == d.Mode, string(ModeName(d.Mode)))
 	compare("pool", in.Pool != "", in.Pool == d.Pool, d.Pool)
-	compare("dmarc", in.DMARCPolicy != "", in.DMARCPolicy == d.DMARC, d.DMARC)
+	compare("dmarc_policy", in.DMARCPolicy != "", in.DMARCPolicy == d.DMARC, d.DMARC)
 	compare("labels", in.Labels != nil, maps.Equal(in.Labels, d.Labels), formatLabels(d.Labels))
-	compare("signs_up_to", in.HighestFromDomain != "", c.SigningScope == d.SigningScope(), d.SigningScope().Host())
+	compare("signing_scope", in.SigningScope != "", c.SigningScope == d.SigningScope(), d.SigningScope().Host())
 	names := d.CustomerNames
-	compare("names", c.CustomerNames.Bounce != "" || c.CustomerNames.Tracking != "" || len(c.CustomerNames.DKIMSelectors) > 0,
+	compare("cname_labels", c.CustomerNames.Bounce != "" || c.CustomerNames.Tracking != "" || len(c.CustomerNames.DKIMSelectors) > 0,
 		slices.Contains([]string{"", names.Bounce}, c.CustomerNames.Bounce) && slices.Contains([]string{"", names.Tracking}, c.CustomerNames.Tracking) &&
 			(len(c.CustomerNames.DKIMSelectors) == 0 || slices.Equal(c.CustomerNames.DKIMSelectors, names.DKIMSelectors)), strings.Join(append(slices.Clone(names.DKIMSelectors), names.Bounce, names.Tracking), " "))
 	ring := d.Ring()
@@ -212,7 +212,7 @@ func (c *newDomainRequest) differingFields(d *state.Domain, in api.NewDomain) ma
 		// Compare only while the first key is published. Later, rotation has replaced the imported
 		// keys.
 		for _, k := range c.importedKeys {
-			compare("keys", true, slices.ContainsFunc(ring.Keys, func(stored keys.Key) bool { return stored.Payload == k.pair.Payload() }), "another key")
+			compare("existing_keys", true, slices.ContainsFunc(ring.Keys, func(stored keys.Key) bool { return stored.Payload == k.pair.Payload() }), "another key")
 		}
 	}
 	return fields

@@ -19,13 +19,13 @@ func TestAddExistingDomainNeverSilentlyIgnoresField(t *testing.T) {
 	key := encodePEM(t, "PRIVATE KEY", der, err)
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`)
 	values := map[string]string{
-		"tenant_name": `"Acme Inc."`, "pool": `"ed"`, "labels": `{"tier":"gold"}`, "dmarc": `"v=DMARC1; p=reject"`,
-		"names": `{"bounce":"other"}`, "mode": `"delegated"`,
-		"keys": `[{"private_key":` + fmt.Sprintf("%q", key) + `}]`, "signs_up_to": `"customer.example"`,
+		"tenant_name": `"Acme Inc."`, "pool": `"ed"`, "labels": `{"tier":"gold"}`, "dmarc_policy": `"v=DMARC1; p=reject"`,
+		"cname_labels": `{"bounce":"other"}`, "mode": `"delegated"`,
+		"existing_keys": `[{"private_key":` + fmt.Sprintf("%q", key) + `}]`, "signing_scope": `"customer.example"`,
 	}
 	skipped := map[string]string{
 		// Other tests cover these fields.
-		"tenant": "", "from": "", "domain": "", "override": "a permission", "targets": "requires unused target names",
+		"tenant": "", "from": "", "domain": "", "allow_apex_delegation": "a permission", "cname_targets": "requires unused target names",
 	}
 	for f := range reflect.TypeFor[api.NewDomain]().Fields() {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")

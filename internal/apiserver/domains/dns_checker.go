@@ -59,7 +59,7 @@ func (c *DNSChecker) confirmMissingRecords(ctx context.Context, _ *struct{ reque
 	}
 	return &struct {
 		Body api.ConfirmMissingRecordsResponse
-	}{api.ConfirmMissingRecordsResponse{NumAffectedDomains: n}}, nil
+	}{api.ConfirmMissingRecordsResponse{AffectedDomains: n}}, nil
 }
 
 type (
@@ -109,7 +109,7 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 	}
 	out := api.VerificationResult{
 		AllRecordsFound: report.Complete(), Zone: report.Zone.Host(),
-		RespondingServers: append([]string{}, report.Servers...), UnreachableServers: append([]string{}, report.Failures...),
+		RespondingNameservers: append([]string{}, report.Servers...), UnreachableNameservers: append([]string{}, report.Failures...),
 	}
 	command, _ := dnscheck.KeepOnlyImprovements(d, report.Command())
 	if req.State.Settings().VerificationDisabled {
@@ -267,7 +267,7 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 			return false
 		}
 	}
-	out.DNSCheck = &api.DNSCheck{LastCheckAt: request.UnixTimeOrNil(s.CheckedAt), NextCheckAt: request.UnixTimeOrNil(s.NextCheckAt), UnreachableServers: s.UnreachableServers, UnreachableSince: request.UnixTimeOrNil(s.NameServersDownSince)}
+	out.DNSCheck = &api.DNSCheck{LastCheckAt: request.UnixTimeOrNil(s.CheckedAt), NextCheckAt: request.UnixTimeOrNil(s.NextCheckAt), UnreachableNameservers: s.UnreachableNameservers, UnreachableSince: request.UnixTimeOrNil(s.NameServersDownSince)}
 	out.DNSWarnings, out.DNSWarningsData = viewNotes(s.Notes)
 	for i := range s.Records {
 		checked, record := &s.Records[i], &out.Records[i]

@@ -37,7 +37,7 @@ func (h *API) registerDomains(routes *request.Routes) {
 		"returns the same domain with a new link."
 	create.DefaultStatus = http.StatusCreated
 	create.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddDomainResult{})
-	routes.OmitProperties(api.NewDomain{}, "keys", "signs_up_to") // admins find these documented at POST /v1/import
+	routes.OmitProperties(api.NewDomain{}, "existing_keys", "signing_scope") // admins find these documented at POST /v1/import
 	request.Register(routes, create, request.AccessTenantOrApp, h.addDomain)
 	list := customerOp("list-domains", http.MethodGet, "/v1/domains", "List domains")
 	list.Description = "The sort order depends on the filter. All domains and verified domains are sorted by name, grouped by suffix. Pending domains " +
@@ -103,8 +103,8 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		if err != nil {
 			return nil, err
 		}
-		for _, s := range result.RemovedRecords {
-			out.Body.RecordsRemovedByTransfer = append(out.Body.RecordsRemovedByTransfer, viewRemovedRecord(s))
+		for _, s := range result.DeletedRecords {
+			out.Body.RecordsDeletedByTransfer = append(out.Body.RecordsDeletedByTransfer, viewRemovedRecord(s))
 		}
 		// The response must state until when the previous tenant's keys verify.
 		st := h.Replica.State()
@@ -122,10 +122,10 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 			return nil, err
 		}
 	}
-	if in.Body.HighestFromDomain != nil {
+	if in.Body.SigningScope != nil {
 		scope := zone.Name("")
-		if *in.Body.HighestFromDomain != "" {
-			if scope, err = request.ParseHost("signs_up_to", *in.Body.HighestFromDomain); err != nil {
+		if *in.Body.SigningScope != "" {
+			if scope, err = request.ParseHost("signing_scope", *in.Body.SigningScope); err != nil {
 				return nil, err
 			}
 		}

@@ -19,7 +19,7 @@ type listDomainsInput struct {
 	request.PageParams
 	Tenant string          `query:"tenant" maxLength:"63"`
 	Pool   string          `query:"pool" maxLength:"63"`
-	State  api.DomainState `query:"state" enum:"pending,verified,degraded,lost,leaving"`
+	State  api.DomainState `query:"state" enum:"pending,verified,degraded,lost,deleting"`
 
 	Incomplete     bool      `query:"missing_future_key_record" doc:"Return only verified domains whose DNS lacks a record that an upcoming key requires."`
 	Misconfigured  bool      `query:"misconfigured" doc:"Return only pending domains with a misconfiguration that the customer must correct, such as a record with the wrong name."`

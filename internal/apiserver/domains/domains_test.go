@@ -41,7 +41,7 @@ func TestInvalidDomainNameHasReasonCode(t *testing.T) {
 			t.Errorf("adding %s in mode %s = %d %s, want 422 with reason %s", c.domain, c.mode, a.Code, a.Body, c.reason)
 		}
 	}
-	if a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"co.uk","mode":"cname","dmarc":"x"}`); a.Problem.Field != "dmarc" || a.Problem.InvalidDomainReason != "" {
+	if a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"co.uk","mode":"cname","dmarc_policy":"x"}`); a.Problem.Field != "dmarc_policy" || a.Problem.InvalidDomainReason != "" {
 		t.Errorf("adding a domain with an invalid policy = %s, want an error for field dmarc without a reason code", a.Body)
 	}
 }
@@ -56,7 +56,7 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 		t.Errorf("Location = %q, ETag = %q, want /v1/domains/%s and an ETag", a.Header().Get("Location"), a.Header().Get("ETag"), d.ID)
 	}
 	if d.Domain != "send.customer.example" || d.Tenant != "acme" || d.Mode != api.ModeDelegated || d.Pool != "default" ||
-		d.State != api.DomainPending || d.Labels["plan"] != "gold" || d.HighestFromDomain != d.Domain || d.DeleteAt == nil || d.UsableForSigning {
+		d.State != api.DomainPending || d.Labels["plan"] != "gold" || d.SigningScope != d.Domain || d.DeleteAt == nil || d.UsableForSigning {
 		t.Errorf("added domain = %+v, want a pending delegated domain with the requested fields and an expiry time", d)
 	}
 	want := []api.Record{
@@ -101,9 +101,9 @@ func TestCNAMEDomainListsFiveRecords(t *testing.T) {
 
 func TestAdminCanOverrideVerificationAndBindTargets(t *testing.T) {
 	h := newFixture(t)
-	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"delegated","override":true}`)
-	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"old.example","mode":"cname","targets":
-		{"keys":["a1.live.p-dns.test","a2.live.p-dns.test","a3.live.p-dns.test"],"bounce":"b.live.p-dns.test","tracking":"c.live.p-dns.test"}}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"delegated","allow_apex_delegation":true}`)
+	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"old.example","mode":"cname","cname_targets":
+		{"dkim":["a1.live.p-dns.test","a2.live.p-dns.test","a3.live.p-dns.test"],"bounce":"b.live.p-dns.test","tracking":"c.live.p-dns.test"}}`)
 	if d := servertest.Decode[api.Domain](h, a); d.Records[0].Value != "a1.live.p-dns.test." || d.Records[3].Value != "b.live.p-dns.test." {
 		t.Errorf("records = %+v, want the bound targets", d.Records)
 	}
@@ -146,7 +146,7 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 	if len(inOrder) != 8 || !slices.IsSorted(inOrder[:7]) || inOrder[7] != "send.customer2.example" {
 		t.Errorf("all domains = %q, want 8 sorted by name", inOrder)
 	}
-	for query, want := range map[string]int{"state=pending": 1, "state=verified": 7, "state=leaving": 0, "pool=default": 8, "pool=both": 0} {
+	for query, want := range map[string]int{"state=pending": 1, "state=verified": 7, "state=deleting": 0, "pool=default": 8, "pool=both": 0} {
 		if list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?"+query, "")); len(list.Items) != want {
 			t.Errorf("GET /v1/domains?%s listed %d domains, want %d", query, len(list.Items), want)
 		}
@@ -195,12 +195,12 @@ func TestPatchDomainHonorsIfMatch(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	etag := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "").Header().Get("ETag")
-	first := h.patchDomain(d.ID, etag, `{"labels":{"a":"1"},"pool":"both","dmarc":"v=DMARC1; p=none","signs_up_to":"send.customer.example"}`)
+	first := h.patchDomain(d.ID, etag, `{"labels":{"a":"1"},"pool":"both","dmarc_policy":"v=DMARC1; p=none","signing_scope":"send.customer.example"}`)
 	if first.Code != http.StatusOK {
 		t.Fatalf("PATCH with the current ETag = %d %s, want 200", first.Code, first.Body)
 	}
 	patched := servertest.Decode[api.Domain](h, first)
-	if patched.Pool != "both" || patched.Labels["a"] != "1" || patched.DMARCPolicy == "" || patched.HighestFromDomain != d.Domain || first.Header().Get("ETag") == etag {
+	if patched.Pool != "both" || patched.Labels["a"] != "1" || patched.DMARCPolicy == "" || patched.SigningScope != d.Domain || first.Header().Get("ETag") == etag {
 		t.Errorf("patched domain = %+v with ETag %s, want the new fields and a new ETag", patched, first.Header().Get("ETag"))
 	}
 	if a := h.patchDomain(d.ID, etag, `{"labels":{"a":"2"}}`); a.Code != http.StatusPreconditionFailed || a.Problem.Code != "precondition_failed" {
@@ -209,7 +209,7 @@ func TestPatchDomainHonorsIfMatch(t *testing.T) {
 	if a := h.patchDomain(d.ID, first.Header().Get("ETag"), `{"labels":{}}`); a.Code != http.StatusOK || len(servertest.Decode[api.Domain](h, a).Labels) != 0 {
 		t.Errorf("PATCH with the new ETag = %d %s, want 200 without labels", a.Code, a.Body)
 	}
-	if a := h.patchDomain(d.ID, "*", `{"signs_up_to":""}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).HighestFromDomain != "customer.example" {
+	if a := h.patchDomain(d.ID, "*", `{"signing_scope":""}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).SigningScope != "customer.example" {
 		t.Errorf("PATCH with If-Match * = %d %s, want 200 with signing scope customer.example", a.Code, a.Body)
 	}
 	if kept := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); kept.DMARCPolicy == "" || kept.Pool != "both" {
@@ -274,7 +274,7 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	} {
 		h.DNS.NS = ns
 		v := verify(d.ID)
-		if v.AllRecordsFound || v.Domain.State != api.DomainPending || v.Detail == "" || v.Domain.Records[0].Advice == "" || v.Zone != "customer.example" || len(v.RespondingServers) != 1 {
+		if v.AllRecordsFound || v.Domain.State != api.DomainPending || v.Detail == "" || v.Domain.Records[0].Advice == "" || v.Zone != "customer.example" || len(v.RespondingNameservers) != 1 {
 			t.Errorf("delegation to %s: verify = %+v, want an incomplete result with advice for a pending domain", name, v)
 		}
 	}

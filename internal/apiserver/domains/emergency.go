@@ -77,9 +77,9 @@ func viewEmergency(st state.State, d *state.Domain, c *state.RotateKeys, replace
 			out.OlderUnrevokedSelectors = append(out.OlderUnrevokedSelectors, name)
 		}
 	}
-	out.StolenKeysStillInTXT = append([]string{}, pastedRecordNames(d, ring, out.ReplacedSelectors)...)
+	out.CompromisedTXTRecords = append([]string{}, pastedRecordNames(d, ring, out.ReplacedSelectors)...)
 	_, out.SPFAligns = d.WorkingHostFor(state.PurposeBounce)
-	out.WaitsFor = strings.Join(waits, "; ")
+	out.WaitingFor = strings.Join(waits, "; ")
 	out.SwitchAt = ready.timeOrNil()
 	out.EstimatedSwitchAt = expected.timeOrNil()
 	out.ExposureEndsAt = exposed.timeOrNil()
@@ -152,7 +152,7 @@ func describeMailAtRisk(e *api.EmergencyRotationResult, ring keys.Ring) string {
 	switch {
 	case old == "":
 		text = "none: no key signed"
-	case revokes && e.WaitsFor != "":
+	case revokes && e.WaitingFor != "":
 		text = "none until the switch; from then on mail signed with " + old + " that is still under way fails DKIM"
 	case revokes:
 		text = "mail signed with " + old + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
@@ -164,7 +164,7 @@ func describeMailAtRisk(e *api.EmergencyRotationResult, ring keys.Ring) string {
 	if len(e.RevokedToFreeSelector) > 0 {
 		text += ". Mail signed with " + strings.Join(e.RevokedToFreeSelector, " and ") + ", revoked to free its slot, fails DKIM"
 	}
-	if e.WaitsFor != "" && !revokes && ring.Mode == keys.FixedSlots {
+	if e.WaitingFor != "" && !revokes && ring.Mode == keys.FixedSlots {
 		text += ". Where no slot is free at the switch, the key that was retired first is revoked then"
 	}
 	return text

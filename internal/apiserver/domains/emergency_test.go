@@ -21,7 +21,7 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 			old := servertest.SelectorsByStage(d)[api.KeyActive][0]
 			next := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 			h.ConfirmStandbys(d.ID)
-			body := `{"emergency":true,"old":"revoke","from":"` + old + `","reason":"leaked"}`
+			body := `{"emergency":true,"old_key_action":"revoke","expected_selector":"` + old + `","reason":"leaked"}`
 			r := h.EmergencyRotate(d.ID, body)
 			if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedDNSChecks, id) {
 				t.Error("no DNS check was requested after the emergency rotation")
@@ -30,7 +30,7 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 			if byStage[api.KeyActive][0] != next || byStage[api.KeyRevoked][0] != old {
 				t.Fatalf("selectors by stage = %v, want %s active and %s revoked", byStage, next, old)
 			}
-			if e.WaitsFor != "" || e.SwitchAt != nil || e.ActiveSelectors[0] != next || e.ReplacedSelectors[0] != old || e.OldKeyAction != api.OldKeyRevokeOnActivation {
+			if e.WaitingFor != "" || e.SwitchAt != nil || e.ActiveSelectors[0] != next || e.ReplacedSelectors[0] != old || e.OldKeyAction != api.OldKeyRevokeOnActivation {
 				t.Errorf("emergency = %+v, want a completed switch from %s to %s with action revoke", e, old, next)
 			}
 			if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+keys.TTLLong || !strings.Contains(e.MailAtRisk, "mail signed with "+old) {
@@ -49,24 +49,24 @@ func TestEmergencyReportsWaitForStandby(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	first := servertest.SelectorsByStage(d)[api.KeyActive][0]
 	second := servertest.SelectorsByStage(d)[api.KeyStandby][0]
-	e := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency
+	e := h.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`).Emergency
 	if e.ActiveSelectors[0] != first || e.ReplacedSelectors[0] != first || e.SwitchAt != nil || e.ExposureEndsAt != nil ||
-		!strings.Contains(e.WaitsFor, "confirm") || !strings.Contains(e.MailAtRisk, "none until the switch") {
+		!strings.Contains(e.WaitingFor, "confirm") || !strings.Contains(e.MailAtRisk, "none until the switch") {
 		t.Fatalf("emergency with an unconfirmed standby = %+v, want it to wait for confirmation", e)
 	}
 	h.ConfirmStandbys(d.ID)
 	// The standby's name was never served before, so the key is ready as soon as it is confirmed.
-	e = h.EmergencyRotate(d.ID, `{"emergency":true,"from":"`+first+`","reason":"leaked"}`).Emergency
-	if e.ActiveSelectors[0] != second || e.WaitsFor != "" {
+	e = h.EmergencyRotate(d.ID, `{"emergency":true,"expected_selector":"`+first+`","reason":"leaked"}`).Emergency
+	if e.ActiveSelectors[0] != second || e.WaitingFor != "" {
 		t.Fatalf("emergency with a confirmed standby = %+v, want %s active", e, second)
 	}
-	e = h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency
-	if !strings.Contains(e.WaitsFor, "published first") || e.SwitchAt != nil {
+	e = h.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`).Emergency
+	if !strings.Contains(e.WaitingFor, "published first") || e.SwitchAt != nil {
 		t.Fatalf("emergency without a standby = %+v, want it to wait for publication", e)
 	}
 	h.PublishStandby(d.ID)
 	h.ConfirmStandbys(d.ID)
-	e = h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","from":"`+second+`","reason":"leaked"}`).Emergency
+	e = h.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","expected_selector":"`+second+`","reason":"leaked"}`).Emergency
 	if e.SwitchAt == nil || e.SwitchAt.Unix() != h.ClusterTime+keys.UniqueSelectorPublishInterval || e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != e.SwitchAt.Unix()+keys.TTLLong {
 		t.Fatalf("emergency with a new standby = %+v, want it ready after the publish interval, and the exposure to end one long TTL later", e)
 	}
@@ -76,11 +76,11 @@ func TestEmergencyRevokesRetiredKeyToFreeSlot(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ConfirmStandbys(d.ID)
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"k1"}`)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"expected_selector":"k1"}`)
 	h.PublishStandby(d.ID)
 	h.ConfirmStandbys(d.ID)
 	h.ClusterTime += 86400
-	r := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"retire","from":"k2","reason":"leaked"}`)
+	r := h.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"retire","expected_selector":"k2","reason":"leaked"}`)
 	byStage := servertest.SelectorsByStage(r.Domain)
 	if byStage[api.KeyActive][0] != "k3" || byStage[api.KeyRetired][0] != "k2" || byStage[api.KeyRevoked][0] != "k1" {
 		t.Fatalf("selectors by stage = %v, want k3 active, k2 retired and k1 revoked", byStage)
@@ -92,10 +92,10 @@ func TestEmergencyRevokesRetiredKeyToFreeSlot(t *testing.T) {
 
 func TestEmergencyRotatesEveryAlgorithm(t *testing.T) {
 	h := newFixture(t)
-	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
+	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","cname_labels":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
 	d := servertest.Decode[api.Domain](h, a)
 	h.ConfirmStandbys(d.ID)
-	e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked","old":"revoke"}`).Emergency
+	e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked","old_key_action":"revoke"}`).Emergency
 	if strings.Join(e.ActiveSelectors, " ") != "k2 k-ed2" || strings.Join(e.ReplacedSelectors, " ") != "k1 k-ed1" {
 		t.Errorf("emergency = %+v, want k2 and k-ed2 to replace k1 and k-ed1", e)
 	}
@@ -108,14 +108,14 @@ func TestRepeatedEmergencyReportsSameKeys(t *testing.T) {
 	next := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 	h.ConfirmStandbys(d.ID)
 	for range 2 {
-		r := servertest.NewRequest("POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"leaked","old":"revoke"}`)
+		r := servertest.NewRequest("POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"leaked","old_key_action":"revoke"}`)
 		r.Header.Set("Authorization", "Bearer "+h.TokensByScope["admin"])
 		r.Header.Set(state.IdempotencyKeyHeader, "e-1")
 		a := h.Send(r)
 		if a.Code != http.StatusOK {
 			t.Fatalf("emergency rotation = %d %s, want 200", a.Code, a.Body)
 		}
-		if e := servertest.Decode[api.RotateResponse](h, a).Emergency; e.WaitsFor != "" || e.ActiveSelectors[0] != next || len(e.ReplacedSelectors) != 1 || e.ReplacedSelectors[0] != old {
+		if e := servertest.Decode[api.RotateResponse](h, a).Emergency; e.WaitingFor != "" || e.ActiveSelectors[0] != next || len(e.ReplacedSelectors) != 1 || e.ReplacedSelectors[0] != old {
 			t.Errorf("emergency = %+v, want a completed switch from %s to %s", e, old, next)
 		}
 	}
@@ -131,13 +131,13 @@ func TestEmergencyCoversSuspendedAndDeletedDomains(t *testing.T) {
 	}
 	deleting := h.AddDomain("acme", "left.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
-	removed := h.EmergencyRotate(deleting.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
-	if e := removed.Emergency; len(servertest.SelectorsByStage(removed.Domain)[api.KeyRetired]) > 0 || len(e.ReplacedSelectors) != 1 || e.WaitsFor != "" || e.ExposureEndsAt == nil {
+	removed := h.EmergencyRotate(deleting.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`)
+	if e := removed.Emergency; len(servertest.SelectorsByStage(removed.Domain)[api.KeyRetired]) > 0 || len(e.ReplacedSelectors) != 1 || e.WaitingFor != "" || e.ExposureEndsAt == nil {
 		t.Errorf("emergency in a removed domain = %+v with keys %+v, want the old key revoked", e, removed.Keys)
 	}
 	fresh := h.AddDomain("acme", "fresh.example", api.ModeCNAME)
-	a := h.Do("POST", "/v1/domains/"+fresh.ID+"/rotate", `{"emergency":true,"from":"k2","reason":"leaked"}`)
-	if a.Code/100 != 4 || a.Problem.Field != "from" || !strings.Contains(a.Problem.Detail, "signed nothing") {
+	a := h.Do("POST", "/v1/domains/"+fresh.ID+"/rotate", `{"emergency":true,"expected_selector":"k2","reason":"leaked"}`)
+	if a.Code/100 != 4 || a.Problem.Field != "expected_selector" || !strings.Contains(a.Problem.Detail, "signed nothing") {
 		t.Errorf("emergency from a standby key = %d %s, want 4xx for field from", a.Code, a.Body)
 	}
 }
@@ -153,7 +153,7 @@ func TestEmergencyWarnsAboutSharedKey(t *testing.T) {
 		h.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: "mail." + domain, Mode: api.ModeDelegated,
 			ExistingKeys: []api.ExistingPrivateKey{{Selector: "old", PrivateKey: api.SecretString(pair.PKCS8())}}}))
 	}
-	body := `{"emergency":true,"old":"revoke","reason":"leaked"}`
+	body := `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`
 	warnings := func(domain string) []string {
 		return h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", body).Header().Values(api.WarningHeader)
 	}
@@ -171,7 +171,7 @@ func TestEmergencyListsOlderRetiredKeys(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	first := servertest.SelectorsByStage(d)[api.KeyActive][0]
 	h.ConfirmStandbys(d.ID)
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+first+`"}`)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"expected_selector":"`+first+`"}`)
 	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.OlderUnrevokedSelectors) != 1 || e.OlderUnrevokedSelectors[0] != first {
 		t.Errorf("emergency = %+v, want %s as the only older key", e, first)
 	}

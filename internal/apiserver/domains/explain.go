@@ -88,8 +88,8 @@ func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{
 		return nil, err
 	}
 	out := api.MailExplanation{FromDomain: name.Host(), Steps: []api.ExplanationStep{}}
-	steps := slices.Concat([]mailTraceStep{{"signer", h.findSigningDomain}, {"bounces", h.checkBounceHosts}, {"records", h.queryCustomerDNS}}, h.evaluator.steps(), []mailTraceStep{
-		{"answers", h.checkPropagation}, {"delegation", h.checkDelegation}, {"policy", h.checkDMARCAlignment}, {"receivers", h.summarizeDMARCReports}, {"message", h.checkMessageSignatures},
+	steps := slices.Concat([]mailTraceStep{{"signing_domain", h.findSigningDomain}, {"bounces", h.checkBounceHosts}, {"records", h.queryCustomerDNS}}, h.evaluator.steps(), []mailTraceStep{
+		{"propagation", h.checkPropagation}, {"delegation", h.checkDelegation}, {"dmarc_policy", h.checkDMARCAlignment}, {"dmarc_results", h.summarizeDMARCReports}, {"message", h.checkMessageSignatures},
 	})
 	for _, step := range steps {
 		message, problem := step.run(ctx, t)
@@ -104,7 +104,7 @@ func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{
 			out.DomainID = t.signingDomain.ID.String()
 			out.Tenant = t.signingDomain.Tenant
 		}
-		if problem != nil || step.name == "sender" {
+		if problem != nil || step.name == "signers" {
 			status := newMailStatus(t, "", problem)
 			out.State = status.State
 			out.VerificationDisabled = status.VerificationDisabled

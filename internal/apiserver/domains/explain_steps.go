@@ -101,7 +101,7 @@ func (t *mailTrace) diagnoseNoSigningDomain(related []*state.Domain) *api.Diagno
 		if d.VerifiedAt != 0 && d.Name.In(t.fromDomain) && d.Name != t.fromDomain {
 			reason := "the customer's DNS lets it sign no higher"
 			if int(d.ScopeLimitLabelCount) == scope.NumLabels() {
-				reason = "signs_up_to of the domain says so"
+				reason = "signing_scope of the domain says so"
 			}
 			return request.Diagnosisf("name_not_covered", api.ResponsibleOperator, fmt.Sprintf("Add a domain for %s itself: authd add %s --tenant %s", host, host, d.Tenant),
 				"%s signs for %s and the names below it, and not for %s: %s.", d.Name.Host(), scope.Host(), host, reason)
@@ -143,7 +143,7 @@ func (h *mailExplainer) queryCustomerDNS(ctx context.Context, t *mailTrace) (str
 		}
 	case errors.Is(err, dnscheck.ErrNoResponse):
 		t.lastDNSCheck = *leader.NewDNSCheckStatus(report, err, now)
-		t.lastDNSCheck.UnreachableServers = []string{strings.TrimPrefix(err.Error(), dnscheck.ErrNoResponse.Error()+": ")}
+		t.lastDNSCheck.UnreachableNameservers = []string{strings.TrimPrefix(err.Error(), dnscheck.ErrNoResponse.Error()+": ")}
 		t.lastDNSCheck.NameServersDownSince = now
 		h.dnsChecker.leader.CheckDNSSoon(ctx, t.signingDomain.ID)
 	}

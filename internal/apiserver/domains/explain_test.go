@@ -64,8 +64,8 @@ func TestExplainDiagnoses(t *testing.T) {
 		}, "domain_deleting", api.ResponsibleOperator, "authd domain restore customer.example"},
 		"a name above the signing scope": {"customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("send.customer.example", delegated)
-			h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"signs_up_to":"send.customer.example"}`)
-		}, "name_not_covered", api.ResponsibleOperator, "signs_up_to"},
+			h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"signing_scope":"send.customer.example"}`)
+		}, "name_not_covered", api.ResponsibleOperator, "signing_scope"},
 
 		"a customer who still uses the vendor's records": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","tenants":["acme"],"keep_pending":true}`)

@@ -96,7 +96,7 @@ func addTokensWithKeyAccess(g *api.SendAsGrant, st state.State, d *state.Domain,
 			list = &g.FormerHolderTokenIDs
 		}
 		if len(*list) == maxListedTokensPerKey {
-			g.NumOmittedTokens++
+			g.OmittedTokenCount++
 			return
 		}
 		*list = append(*list, t.ID)

@@ -75,16 +75,16 @@ func TestRevokeCompromisedToken(t *testing.T) {
 		if code := h.DoAs("tenant:acme", "GET", "/v1/tokens/self", "").Code; code != http.StatusUnauthorized {
 			t.Errorf("the token gets status %d, want 401", code)
 		}
-		if len(reply.RemovedRecords) != 1 || reply.RemovedRecords[0].Name != "x.send.customer.example." || reply.RemovedRecords[0].Values[0] != `"planted"` {
-			t.Errorf("removed records = %+v, want the planted one", reply.RemovedRecords)
+		if len(reply.DeletedRecords) != 1 || reply.DeletedRecords[0].Name != "x.send.customer.example." || reply.DeletedRecords[0].Values[0] != `"planted"` {
+			t.Errorf("removed records = %+v, want the planted one", reply.DeletedRecords)
 		}
 		if !slices.ContainsFunc(reply.RemainingGrants, func(r api.RemainingSendAsGrant) bool {
-			return r.WhoMustEnd == "customer" && r.RecordOrAccountName == pasted.Records[0].Name
+			return r.Responsible == "customer" && r.RecordOrAccountName == pasted.Records[0].Name
 		}) {
 			t.Errorf("remaining = %+v, want the pasted key %s", reply.RemainingGrants, pasted.Records[0].Name)
 		}
 		h.AdvanceRotations()
-		if r := h.GetRotation(reply.Rotation.ID); r.StolenTokenID != id || r.GrantsEnded != 3 || r.State == api.RotationDone {
+		if r := h.GetRotation(reply.Rotation.ID); r.CompromisedTokenID != id || r.GrantsRevoked != 3 || r.State == api.RotationDone {
 			t.Errorf("rotation = %+v, want 3 ended grants of %s, and not done while a key is pasted", r, id)
 		}
 		h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+delegated.ID+"/records/x/TXT", "")

@@ -34,8 +34,8 @@ func (h *importer) Register(routes *request.Routes) {
 		OperationID: "import-domains", Method: http.MethodPost, Path: "/v1/import", Tags: []string{"Domains"},
 		Summary: "Import domains in bulk",
 		Description: "Each item succeeds or is rejected independently. The import is idempotent: existing items are reported as `exists`, so it is " +
-			"safe to retry after a 503. It does not wait for key generation; a domain's `keys_expected_at` estimates when its first key " +
-			"will exist. Targets outside all platform zones are replaced, and `must_change` lists the affected records.",
+			"safe to retry after a 503. It does not wait for key generation; a domain's `first_key_expected_at` estimates when its first key " +
+			"will exist. Targets outside all platform zones are replaced, and `records_to_change` lists the affected records.",
 		MaxBodyBytes: MaxImportBodySize,
 		// Items are validated one by one, so that a bad item does not fail the whole import. The
 		// strict decoder still rejects a malformed body.
@@ -311,7 +311,7 @@ func parseImportItem(st state.State, item api.ImportItem) (newDomainRequest, err
 	}
 	for i, k := range item.ExistingKeys {
 		if len(k.PrivateKey) > 16<<10 {
-			return newDomainRequest{}, request.InvalidField(request.IndexedField("keys", i)+".private_key", "longer than 16 KiB")
+			return newDomainRequest{}, request.InvalidField(request.IndexedField("existing_keys", i)+".private_key", "longer than 16 KiB")
 		}
 	}
 	c, err := parseNewDomain(st, item.NewDomain, true)
@@ -319,9 +319,9 @@ func parseImportItem(st state.State, item api.ImportItem) (newDomainRequest, err
 		return c, err
 	}
 	if c.ID, err = state.ParseID(item.RecoveredID); err != nil {
-		return c, request.InvalidField("id", "%s", err)
+		return c, request.InvalidField("recovered_id", "%s", err)
 	}
-	c.RecoveredTargets, err = request.ParseHosts("copied", item.ExistingTargetNames)
+	c.RecoveredTargets, err = request.ParseHosts("existing_target_names", item.ExistingTargetNames)
 	return c, err
 }
 
@@ -345,9 +345,9 @@ func (r *importRun) recordSuccess(resultIndex int, item api.ImportItem, status s
 		result.DomainID = d.ID.String()
 	}
 	if status == "added" {
-		r.response.NumAdded++
+		r.response.AddedCount++
 	} else {
-		r.response.NumExisting++
+		r.response.ExistingCount++
 	}
 	r.response.Results[resultIndex] = result
 }
@@ -358,8 +358,8 @@ func (r *importRun) recordRejection(resultIndex int, item api.ImportItem, err er
 		r.importer.Logger.Error("cannot import item", "domain", request.TruncateInput(item.Domain), "error", err)
 		p = request.InternalServerError()
 	}
-	r.response.NumRejected++
+	r.response.RejectedCount++
 	r.response.Results[resultIndex] = api.ImportResult{
-		Line: item.Line, Tenant: item.Tenant, Domain: item.Domain, Status: "refused", Problem: &p.Problem,
+		Line: item.Line, Tenant: item.Tenant, Domain: item.Domain, Status: "rejected", Problem: &p.Problem,
 	}
 }

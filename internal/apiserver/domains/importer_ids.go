@@ -72,7 +72,7 @@ func (h *importer) recoverDomainID(ctx context.Context, st state.State, item api
 		d, err = h.simulateAdd(st, c)
 	}
 	if p := request.AsClientError(err); p != nil {
-		return api.RecoveredDomainID{Status: "refused", Detail: p.Detail}, nil
+		return api.RecoveredDomainID{Status: "rejected", Detail: p.Detail}, nil
 	}
 	if err != nil {
 		return api.RecoveredDomainID{}, err
@@ -84,10 +84,10 @@ func (h *importer) recoverDomainID(ctx context.Context, st state.State, item api
 		return api.RecoveredDomainID{}, fmt.Errorf("look up ID of %s: %w", d.Name.Host(), err)
 	}
 	if len(published.Failures) > 0 {
-		return api.RecoveredDomainID{Status: "silent", Detail: strings.Join(published.Failures, "; ")}, nil
+		return api.RecoveredDomainID{Status: "unreachable", Detail: strings.Join(published.Failures, "; ")}, nil
 	}
 	if len(published.TargetsWithID) == 0 {
-		return api.RecoveredDomainID{Status: "none", Detail: strings.Join(published.OtherRecords, "; ")}, nil
+		return api.RecoveredDomainID{Status: "not_found", Detail: strings.Join(published.OtherRecords, "; ")}, nil
 	}
 	return h.chooseBestProvenID(st, d, published.TargetsWithID), nil
 }
@@ -126,18 +126,18 @@ func (h *importer) chooseBestProvenID(st state.State, d *state.Domain, names []z
 			best, proof = id, p
 		}
 	}
-	found := api.RecoveredDomainID{Status: "found", ID: best.String(), ProvenMatch: proof.String()}
+	found := api.RecoveredDomainID{Status: "found", ID: best.String(), VerifiedMatch: proof.String()}
 	for _, n := range names {
 		if id, _ := state.FindIDInName(n); id != best || slices.Contains(found.ExistingTargetNames, n.Host()) {
 			continue
 		}
 		found.ExistingTargetNames = append(found.ExistingTargetNames, n.Host())
 		apex, server := st.MissingZoneAndServerFor(n)
-		if apex != "" && !slices.Contains(found.MissingZonesAndServers, "zone "+apex.Host()) {
-			found.MissingZonesAndServers = append(found.MissingZonesAndServers, "zone "+apex.Host())
+		if apex != "" && !slices.Contains(found.MissingZonesAndNameservers, "zone "+apex.Host()) {
+			found.MissingZonesAndNameservers = append(found.MissingZonesAndNameservers, "zone "+apex.Host())
 		}
 		if server != "" {
-			found.MissingZonesAndServers = append(found.MissingZonesAndServers, "nameserver "+server)
+			found.MissingZonesAndNameservers = append(found.MissingZonesAndNameservers, "nameserver "+server)
 		}
 	}
 	return found

@@ -40,27 +40,27 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	}
 	found := find("shop.example", "cname")
 	copied := []string{"k2." + ownID + ".dkim.p-dns.test"}
-	if found.Status != "found" || found.ID != ownID || found.ProvenMatch != "tenant" || !slices.Equal(found.ExistingTargetNames, copied) || len(found.MissingZonesAndServers) > 0 {
+	if found.Status != "found" || found.ID != ownID || found.VerifiedMatch != "tenant_and_domain" || !slices.Equal(found.ExistingTargetNames, copied) || len(found.MissingZonesAndNameservers) > 0 {
 		t.Errorf("result for shop.example = %+v, want ID %s found in %q, proving the tenant", found, ownID, copied)
 	}
-	if f := find("far.example", "cname"); !slices.Equal(f.MissingZonesAndServers, []string{"zone gone.example"}) {
+	if f := find("far.example", "cname"); !slices.Equal(f.MissingZonesAndNameservers, []string{"zone gone.example"}) {
 		t.Errorf("result for far.example = %+v, want zone gone.example missing", f)
 	}
-	if f := find("send.far.example", "delegated"); !slices.Equal(f.MissingZonesAndServers, []string{"nameserver ns9"}) {
+	if f := find("send.far.example", "delegated"); !slices.Equal(f.MissingZonesAndNameservers, []string{"nameserver ns9"}) {
 		t.Errorf("result for send.far.example = %+v, want name server ns9 missing", f)
 	}
-	if f := find("old.example", "cname"); f.Status != "none" || !strings.Contains(f.Detail, "s1.u42.p-dns.test") {
+	if f := find("old.example", "cname"); f.Status != "not_found" || !strings.Contains(f.Detail, "s1.u42.p-dns.test") {
 		t.Errorf("result for old.example = %+v, want status none with the existing target", f)
 	}
-	if f := find("new.example", "cname"); f.Status != "none" || f.Detail != "" {
+	if f := find("new.example", "cname"); f.Status != "not_found" || f.Detail != "" {
 		t.Errorf("result for new.example = %+v, want status none without detail", f)
 	}
-	if f := find("*.example", "cname"); f.Status != "refused" || f.Detail == "" {
+	if f := find("*.example", "cname"); f.Status != "rejected" || f.Detail == "" {
 		t.Errorf("result for *.example = %+v, want status refused with detail", f)
 	}
 
-	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname", fmt.Sprintf(`,"id":%q,"copied":[%q]`, ownID, copied[0]))
-	if out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.NumAdded != 1 || out.Results[0].DomainID != ownID {
+	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname", fmt.Sprintf(`,"recovered_id":%q,"existing_target_names":[%q]`, ownID, copied[0]))
+	if out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.AddedCount != 1 || out.Results[0].DomainID != ownID {
 		t.Fatalf("import = %+v, want one domain added with ID %s", out, ownID)
 	}
 	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+ownID, "")); d.Records[1].Value != copied[0]+"." {
@@ -70,7 +70,7 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 		t.Errorf("result after the import = %+v, want status exists with ID %s", f, ownID)
 	}
 	h.DNS.Err = errors.New("ns1.far.example does not answer")
-	if f := find("far.example", "cname"); f.Status != "silent" || !strings.Contains(f.Detail, "does not answer") {
+	if f := find("far.example", "cname"); f.Status != "unreachable" || !strings.Contains(f.Detail, "does not answer") {
 		t.Errorf("result without DNS answers = %+v, want status silent with the error", f)
 	}
 }

@@ -35,12 +35,12 @@ func newImportFixture(t *testing.T) *fixture {
 func TestImportReportsEachItem(t *testing.T) {
 	h := newImportFixture(t)
 	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=propagated&reason=migration", importBody(false)))
-	if out.NumAdded != domains.ImportBatchSize+4 || out.NumRejected != 2 || out.NumExisting != 0 || len(out.Results) != domains.ImportBatchSize+6 {
-		t.Errorf("import added %d, rejected %d and found %d existing, want %d, 2 and 0", out.NumAdded, out.NumRejected, out.NumExisting, domains.ImportBatchSize+4)
+	if out.AddedCount != domains.ImportBatchSize+4 || out.RejectedCount != 2 || out.ExistingCount != 0 || len(out.Results) != domains.ImportBatchSize+6 {
+		t.Errorf("import added %d, rejected %d and found %d existing, want %d, 2 and 0", out.AddedCount, out.RejectedCount, out.ExistingCount, domains.ImportBatchSize+4)
 	}
 	for i, r := range out.Results {
 		bad := i == 3 || i == 40
-		if r.Line != i+2 || bad != (r.Status == "refused") || bad != (r.Problem != nil) || bad != (r.DomainID == "") {
+		if r.Line != i+2 || bad != (r.Status == "rejected") || bad != (r.Problem != nil) || bad != (r.DomainID == "") {
 			t.Errorf("result %d = %+v, want line %d with rejected = %t", i, r, i+2, bad)
 		}
 	}
@@ -50,8 +50,8 @@ func TestImportReportsEachItem(t *testing.T) {
 	if p := out.Results[40].Problem; p.Field != "pool" {
 		t.Errorf("problem for the unknown pool = %+v, want field pool", p)
 	}
-	if h.State().DomainCount() != out.NumAdded || len(h.WaitedIndexes) != 1 {
-		t.Errorf("state has %d domains after waiting for indexes %v, want %d and one wait", h.State().DomainCount(), h.WaitedIndexes, out.NumAdded)
+	if h.State().DomainCount() != out.AddedCount || len(h.WaitedIndexes) != 1 {
+		t.Errorf("state has %d domains after waiting for indexes %v, want %d and one wait", h.State().DomainCount(), h.WaitedIndexes, out.AddedCount)
 	}
 	if list := servertest.Decode[api.TenantList](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants", "")); len(list.Items) != 7 {
 		t.Errorf("listed %d tenants, want 7", len(list.Items))
@@ -80,8 +80,8 @@ func TestImportIsIdempotent(t *testing.T) {
 	if len(h.WaitedIndexes) != 1 || h.WaitedIndexes[0] != h.State().Index() {
 		t.Errorf("waited for indexes %v, want only %d", h.WaitedIndexes, h.State().Index())
 	}
-	if again.NumAdded != 0 || again.NumExisting != first.NumAdded || again.NumRejected != 2 || string(before) != string(h.EncodedState()) {
-		t.Errorf("second import added %d, found %d existing and rejected %d, want 0, %d and 2, and no change", again.NumAdded, again.NumExisting, again.NumRejected, first.NumAdded)
+	if again.AddedCount != 0 || again.ExistingCount != first.AddedCount || again.RejectedCount != 2 || string(before) != string(h.EncodedState()) {
+		t.Errorf("second import added %d, found %d existing and rejected %d, want 0, %d and 2, and no change", again.AddedCount, again.ExistingCount, again.RejectedCount, first.AddedCount)
 	}
 	for i := range again.Results {
 		if again.Results[i].DomainID != first.Results[i].DomainID {
@@ -98,8 +98,8 @@ func TestImportDryRunMatchesRealRun(t *testing.T) {
 		t.Error("the dry run changed the state, or its response is not marked as a dry run")
 	}
 	actual := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
-	if dry.NumAdded != actual.NumAdded || dry.NumRejected != actual.NumRejected {
-		t.Errorf("dry run added %d and rejected %d, want %d and %d as in the real run", dry.NumAdded, dry.NumRejected, actual.NumAdded, actual.NumRejected)
+	if dry.AddedCount != actual.AddedCount || dry.RejectedCount != actual.RejectedCount {
+		t.Errorf("dry run added %d and rejected %d, want %d and %d as in the real run", dry.AddedCount, dry.RejectedCount, actual.AddedCount, actual.RejectedCount)
 	}
 	for i := range dry.Results {
 		if dry.Results[i].Status != actual.Results[i].Status {
@@ -107,8 +107,8 @@ func TestImportDryRunMatchesRealRun(t *testing.T) {
 		}
 	}
 	again := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
-	if again.NumExisting != actual.NumAdded || again.NumAdded != 0 {
-		t.Errorf("dry run after the import = %+v, want %d existing and none added", again, actual.NumAdded)
+	if again.ExistingCount != actual.AddedCount || again.AddedCount != 0 {
+		t.Errorf("dry run after the import = %+v, want %d existing and none added", again, actual.AddedCount)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestImportRejectsDuplicateItem(t *testing.T) {
 	for _, dry := range []bool{true, false} {
 		body := fmt.Sprintf(`{"dry_run":%v,"items":[`+item+","+item+`]}`, dry, 1, 2)
 		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body))
-		if out.NumAdded != 1 || out.NumRejected != 1 || out.Results[1].Problem.Code != "conflict" {
+		if out.AddedCount != 1 || out.RejectedCount != 1 || out.Results[1].Problem.Code != "conflict" {
 			t.Errorf("dry run %v: import = %+v, want one added and one conflict", dry, out)
 		}
 	}
@@ -140,7 +140,7 @@ func TestImportRecognizesExistingDomains(t *testing.T) {
 		item("globex", "send.customer.example", "delegated"), item("acme", "send.leaving.example", "delegated"),
 	}, ",") + `]}`
 	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body))
-	for i, want := range []string{"exists", "exists", "added", "refused"} {
+	for i, want := range []string{"exists", "exists", "added", "rejected"} {
 		if out.Results[i].Status != want {
 			t.Errorf("item %d: %+v, want %s", i+1, out.Results[i], want)
 		}
@@ -163,7 +163,7 @@ func TestImportKeepsTargetsAndKeys(t *testing.T) {
 	}}
 	for _, dry := range []bool{true, false} {
 		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
-		if out.NumAdded != 1 {
+		if out.AddedCount != 1 {
 			t.Fatalf("dry run %v: item was not added: %+v", dry, out.Results[0].Problem)
 		}
 	}
@@ -189,8 +189,8 @@ func TestImportResumesAfterUnknownOutcome(t *testing.T) {
 		}
 		h.ProposeErr = nil
 		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
-		if out.NumExisting != existing || out.NumAdded+out.NumExisting != domains.ImportBatchSize+4 || h.State().DomainCount() != domains.ImportBatchSize+4 {
-			t.Errorf("repeated import added %d and found %d existing, want %d existing and %d in all", out.NumAdded, out.NumExisting, existing, domains.ImportBatchSize+4)
+		if out.ExistingCount != existing || out.AddedCount+out.ExistingCount != domains.ImportBatchSize+4 || h.State().DomainCount() != domains.ImportBatchSize+4 {
+			t.Errorf("repeated import added %d and found %d existing, want %d existing and %d in all", out.AddedCount, out.ExistingCount, existing, domains.ImportBatchSize+4)
 		}
 	}
 }
@@ -250,7 +250,7 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 
 	// A target can belong to only one domain.
 	item.Domain = "second.example"
-	if r := send(false); r.Status != "refused" || r.Problem.Field != "targets.keys[0]" || len(r.Problem.ConflictingDomainIDs) != 1 {
+	if r := send(false); r.Status != "rejected" || r.Problem.Field != "cname_targets.dkim[0]" || len(r.Problem.ConflictingDomainIDs) != 1 {
 		t.Errorf("second domain with the same target = %+v with problem %v, want a conflict for targets.keys[0]", r, r.Problem)
 	}
 }
@@ -280,7 +280,7 @@ func TestImportReportsAndAppliesDifferences(t *testing.T) {
 			t.Fatal(err)
 		}
 		out, err := importfile.Import(t.Context(), client, list.Items, func(int) {})
-		if err != nil || out.NumExisting() != 1 {
+		if err != nil || out.ExistingCount() != 1 {
 			t.Fatalf("Import() = %+v, %v, want one existing domain", out, err)
 		}
 		return out.Differences
@@ -307,8 +307,8 @@ func TestRejectedImportItemLeavesTenantUnchanged(t *testing.T) {
 		{"tenant":"acme","tenant_name":"Renamed","domain":"b.p-dns.test","mode":"delegated","pool":"ed"},
 		{"tenant":"mixed","domain":"c.p-dns.test","mode":"delegated","pool":"ed"},
 		{"tenant":"mixed","domain":"send.mixed.example","mode":"delegated","pool":"ed"}]}`))
-	if out.NumAdded != 1 || out.NumRejected != 3 {
-		t.Errorf("import added %d and rejected %d, want 1 and 3", out.NumAdded, out.NumRejected)
+	if out.AddedCount != 1 || out.RejectedCount != 3 {
+		t.Errorf("import added %d and rejected %d, want 1 and 3", out.AddedCount, out.RejectedCount)
 	}
 	for id, want := range map[string]string{"rejected": "", "acme": "Acme", "mixed": "mixed"} {
 		got := ""

@@ -50,7 +50,7 @@ func (h *keyHandler) addNodeBlockers(ctx context.Context, d *state.Domain, views
 	for _, w := range h.leader.DomainPropagationWaits(ctx, d.ID) {
 		for i := range views {
 			if views[i].ID == w.Key {
-				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: caller.RedactNodes([]string{w.Node})[0], Since: request.UnixTime(w.Since), Reason: cmp.Or(caller.RedactForTenant(w.Reason), "it does not answer the key yet")})
+				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: caller.RedactNodes([]string{w.Node})[0], WaitingSince: request.UnixTime(w.Since), Reason: cmp.Or(caller.RedactForTenant(w.Reason), "it does not answer the key yet")})
 			}
 		}
 	}
@@ -79,7 +79,7 @@ func (h *keyHandler) addSecondaryBlockers(ctx context.Context, st state.State, d
 			reason = "it may still answer the key as valid"
 		}
 		for _, secondary := range platform.SecondariesMissingChange(st, secondaries, name, changedAt) {
-			views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: "secondary " + secondary, Since: request.UnixTime(changedAt), Reason: reason})
+			views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: "secondary " + secondary, WaitingSince: request.UnixTime(changedAt), Reason: reason})
 		}
 	}
 }
@@ -91,7 +91,7 @@ func addVendorBlockers(st state.State, d *state.Domain, views []api.Key) {
 	for v, status := range st.VendorStatuses(d) {
 		for i := range views {
 			if k, _ := d.Ring().KeyByID(views[i].ID); k.Stage == keys.Retired && k.RevokeDeadline == 0 && slices.Contains(status.Keys, k.ID) {
-				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Signer: &api.Signer{Name: v.Name}, Since: request.UnixTime(k.RetiredAt), Reason: "the mail vendor has this key, and has not said that it signs with the next one"})
+				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Signer: &api.Signer{Name: v.Name}, WaitingSince: request.UnixTime(k.RetiredAt), Reason: "the mail vendor has this key, and has not said that it signs with the next one"})
 			}
 		}
 	}
@@ -112,7 +112,7 @@ func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, 
 		return
 	}
 	for _, node := range report.UnreachableNodes {
-		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{Node: node, Since: request.UnixTime(k.RetiredAt), Reason: "it does not say whether the key is still in use"})
+		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{Node: node, WaitingSince: request.UnixTime(k.RetiredAt), Reason: "it does not say whether the key is still in use"})
 	}
 	if k.RevokeDeadline == 0 {
 		return
@@ -123,9 +123,9 @@ func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, 
 		if s.Signer.Name != "" {
 			reason = "it has this key, and has not said that it signs with the next one"
 		}
-		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{Signer: &signer, Since: request.UnixTime(s.FetchedAt), Reason: reason})
+		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{Signer: &signer, WaitingSince: request.UnixTime(s.FetchedAt), Reason: reason})
 	}
 	if report.SignersIncomplete {
-		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{Since: request.UnixTime(k.RetiredAt), Reason: "a node lost count of who fetched the key, as after a crash, so nobody can say that all have the next one"})
+		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{WaitingSince: request.UnixTime(k.RetiredAt), Reason: "a node lost count of who fetched the key, as after a crash, so nobody can say that all have the next one"})
 	}
 }

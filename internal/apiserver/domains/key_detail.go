@@ -40,7 +40,7 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	if !ok {
 		return nil, request.NotFound("selector", "%s has no key with the selector %q", d.Name.Host(), request.TruncateInput(in.Selector))
 	}
-	out := api.KeyDetail{Domain: d.Name.Host(), ID: d.ID.String()}
+	out := api.KeyDetail{Domain: d.Name.Host(), DomainID: d.ID.String()}
 	for _, view := range viewKeys(req.State, d, ring) {
 		if view.ID == k.ID {
 			out.Key = view

@@ -45,7 +45,7 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 	check(first, false, "it signs")
 	check(second, true, "signed nothing")
 	h.ConfirmStandbys(d.ID)
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+first+`"}`)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"expected_selector":"`+first+`"}`)
 	check(first, false, "under way until")
 
 	h.ClusterTime += 17 * 86400
@@ -105,7 +105,7 @@ func TestPropagationWaitAppearsInKeyAndMetrics(t *testing.T) {
 		if k.Stage == api.KeyStandby {
 			want = 1
 		}
-		if len(k.WaitingFor) != want || want == 1 && (k.WaitingFor[0].Node != "node-3" || k.WaitingFor[0].Since.Unix() != h.ClusterTime-90) {
+		if len(k.WaitingFor) != want || want == 1 && (k.WaitingFor[0].Node != "node-3" || k.WaitingFor[0].WaitingSince.Unix() != h.ClusterTime-90) {
 			t.Errorf("%s key %s waits for %+v, want only the standby to wait, for node-3", k.Stage, k.Selector, k.WaitingFor)
 		}
 	}

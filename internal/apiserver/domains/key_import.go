@@ -100,7 +100,7 @@ func parseImportedKey(body api.ImportKeyRequest, d *state.Domain) (k importedKey
 		}
 	default:
 		if k.public, err = keys.ParsePublic(body.PublicKey); err != nil {
-			return k, request.InvalidField("public", "%s", err)
+			return k, request.InvalidField("public_key", "%s", err)
 		}
 		if d.Mode == zone.ModeCNAME && body.Selector != "" {
 			// A mail vendor chose the selector and the key size, so the size is not checked.
@@ -108,7 +108,7 @@ func parseImportedKey(body api.ImportKeyRequest, d *state.Domain) (k importedKey
 			return k, err
 		}
 		if err := k.public.CheckNewKeySize(); err != nil {
-			return k, request.InvalidField("public", "%s", err)
+			return k, request.InvalidField("public_key", "%s", err)
 		}
 	}
 	k.selector = body.Selector

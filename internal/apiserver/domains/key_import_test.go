@@ -144,7 +144,7 @@ func TestImportKeyRejectsBadKeys(t *testing.T) {
 			continue
 		}
 		// They must not be accepted as public keys either.
-		if a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public": c[0], "selector": "s"})); a.Code != http.StatusUnprocessableEntity {
+		if a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public_key": c[0], "selector": "s"})); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("%s: import as a public key = %d %s, want 422", name, a.Code, a.Body)
 		}
 	}
@@ -153,14 +153,14 @@ func TestImportKeyRejectsBadKeys(t *testing.T) {
 		code  int
 		field string
 	}{
-		"both private and public key": {map[string]string{"private_key": "x", "public": "x"}, 422, "private_key"},
-		"public key without selector": {map[string]string{"public": d.Keys[0].PublicKey}, 422, "selector"},
-		"invalid selector":            {map[string]string{"public": d.Keys[0].PublicKey, "selector": "No"}, 422, "selector"},
-		"a revoked record":            {map[string]string{"public": "v=DKIM1; k=rsa; p=", "selector": "s"}, 422, "public"},
-		"key of the same domain":      {map[string]string{"public": d.Keys[0].PublicKey, "selector": "s"}, 409, "key"},
-		"key of another tenant":       {map[string]string{"public": otherDomain.Keys[0].PublicKey, "selector": "s"}, 409, "keys"},
-		"a selector that is in use":   {map[string]string{"public": unusedPublicKey(), "selector": d.Keys[0].Selector}, 422, "key"},
-		"algorithm not in the pool":   {map[string]string{"public": generateEd25519PublicKey(t), "selector": "s"}, 422, "key"},
+		"both private and public key": {map[string]string{"private_key": "x", "public_key": "x"}, 422, "private_key"},
+		"public key without selector": {map[string]string{"public_key": d.Keys[0].PublicKey}, 422, "selector"},
+		"invalid selector":            {map[string]string{"public_key": d.Keys[0].PublicKey, "selector": "No"}, 422, "selector"},
+		"a revoked record":            {map[string]string{"public_key": "v=DKIM1; k=rsa; p=", "selector": "s"}, 422, "public_key"},
+		"key of the same domain":      {map[string]string{"public_key": d.Keys[0].PublicKey, "selector": "s"}, 409, "key"},
+		"key of another tenant":       {map[string]string{"public_key": otherDomain.Keys[0].PublicKey, "selector": "s"}, 409, "keys"},
+		"a selector that is in use":   {map[string]string{"public_key": unusedPublicKey(), "selector": d.Keys[0].Selector}, 422, "key"},
+		"algorithm not in the pool":   {map[string]string{"public_key": generateEd25519PublicKey(t), "selector": "s"}, 422, "key"},
 	} {
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, c.body))
 		if a.Code != c.code || a.Problem.Field != c.field {
@@ -221,7 +221,7 @@ func TestPublicOnlyKeyIsPublishedButNotDelivered(t *testing.T) {
 	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	der, err := x509.MarshalPKIXPublicKey(keystest.Pair(keystest.NumPairs - 1).Signer().Public())
 	text := encodePEM(t, "PUBLIC KEY", der, err)
-	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public": text})))
+	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public_key": text})))
 	if !strings.Contains(got.NotRotatingReason, "k3 is public-only") {
 		t.Errorf("NotRotatingReason = %q, want it to mention that k3 is public-only", got.NotRotatingReason)
 	}

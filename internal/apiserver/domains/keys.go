@@ -165,12 +165,12 @@ func (h *keyHandler) proposeRotation(ctx context.Context, wait request.WaitParam
 // validateRotateRequest rejects incompatible options, and an emergency without a reason.
 func validateRotateRequest(r api.RotateRequest) error {
 	switch {
-	case r.CompromiseScope == "store" && !r.Emergency:
-		return request.InvalidField("compromised", "a leaked store is an emergency; set emergency too")
+	case r.CompromiseScope == "all_keys" && !r.Emergency:
+		return request.InvalidField("compromise_scope", "a leaked store is an emergency; set emergency too")
 	case !r.Emergency && (r.OldKeyAction == api.OldKeyRevokeOnActivation || r.OldKeyAction == api.OldKeyRevokeAfterSignersSwitch):
-		return request.InvalidField("old", "%s is possible only in an emergency: set emergency, or rotate and then revoke the old key", r.OldKeyAction)
+		return request.InvalidField("old_key_action", "%s is possible only in an emergency: set emergency, or rotate and then revoke the old key", r.OldKeyAction)
 	case r.Rollback && r.Emergency:
-		return request.InvalidField("back", "an emergency never goes back to an older key: leave back out")
+		return request.InvalidField("rollback", "an emergency never goes back to an older key: leave back out")
 	case r.Emergency && strings.TrimSpace(r.Reason) == "":
 		return request.InvalidField("reason", "an emergency needs a reason, for the audit")
 	}
@@ -185,7 +185,7 @@ func checkStoreLeakSelector(d *state.Domain, c *state.RotateKeys) error {
 	if !c.KeyStoreCompromised || !ok || k.Stage != keys.Retired || k.RevokeDeadline != 0 {
 		return nil
 	}
-	return request.Errorf(http.StatusConflict, api.CodeConflict, "from", "%s no longer signs, and the key that signs now was stolen too: leave from out", request.TruncateInput(c.FromSelector))
+	return request.Errorf(http.StatusConflict, api.CodeConflict, "expected_selector", "%s no longer signs, and the key that signs now was stolen too: leave from out", request.TruncateInput(c.FromSelector))
 }
 
 // oldKeyAction returns what the request wants done with the replaced key.
@@ -200,7 +200,7 @@ func oldKeyAction(r api.RotateRequest) keys.OldKeyAction {
 }
 
 // declaresKeyStoreLeak reports whether the request declares that all stored keys have leaked.
-func declaresKeyStoreLeak(r api.RotateRequest) bool { return r.CompromiseScope == "store" }
+func declaresKeyStoreLeak(r api.RotateRequest) bool { return r.CompromiseScope == "all_keys" }
 
 // waitForStandbyConfirmation waits up to standbyConfirmTimeout for the nodes to confirm d's standby
 // keys, so that a domain can be rotated right after it was added. It returns the current version of

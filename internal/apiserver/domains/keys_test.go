@@ -28,7 +28,7 @@ func TestRotateWithFromSelectorIsIdempotent(t *testing.T) {
 				t.Fatalf("rotate to an unconfirmed standby = %d %s, want 409 too_early", a.Code, a.Body)
 			}
 			h.ConfirmStandbys(d.ID)
-			body := `{"from":"` + old + `","reason":"leaver","old":"retire","compromised":"key"}`
+			body := `{"expected_selector":"` + old + `","reason":"leaver","old_key_action":"retire","compromise_scope":"active_key"}`
 			got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate?wait=propagated", body)))
 			if got[api.KeyActive][0] != next || got[api.KeyRetired][0] != old {
 				t.Errorf("selectors by stage = %v, want %s active and %s retired", got, next, old)
@@ -76,7 +76,7 @@ func TestEarlyRotateReportsReadyTime(t *testing.T) {
 		t.Fatalf("publishing a key was rejected: %v, want success", results[0].Rejection)
 	}
 	h.ConfirmStandbys(d.ID)
-	a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+servertest.SelectorsByStage(rotated)[api.KeyActive][0]+`"}`)
+	a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"expected_selector":"`+servertest.SelectorsByStage(rotated)[api.KeyActive][0]+`"}`)
 	if a.Code != http.StatusConflict || a.Problem.Code != "too_early" || a.Problem.RetryAt == nil || a.Problem.RetryAt.Unix() <= h.ClusterTime || a.Header().Get("Retry-After") == "" {
 		t.Errorf("early rotation = %d %s, want 409 too_early with a future ready_at and Retry-After", a.Code, a.Body)
 	}
@@ -84,7 +84,7 @@ func TestEarlyRotateReportsReadyTime(t *testing.T) {
 
 func TestRotateSwitchesEveryAlgorithm(t *testing.T) {
 	h := newFixture(t)
-	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
+	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","cname_labels":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
 	d := servertest.Decode[api.Domain](h, a)
 	h.ConfirmStandbys(d.ID)
 	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")))
@@ -142,7 +142,7 @@ func TestAddDomainWithImportedKey(t *testing.T) {
 		"a bad selector":             servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeDelegated, ExistingKeys: []api.ExistingPrivateKey{{Selector: "S 1", PrivateKey: pem}}}),
 		"two keys of one algorithm":  servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, ExistingKeys: []api.ExistingPrivateKey{{Selector: "", PrivateKey: pem}, {Selector: "", PrivateKey: pem}}}),
 	} {
-		if a := h.Do("POST", "/v1/domains", body); a.Code/100 != 4 || !strings.HasPrefix(a.Problem.Field, "keys") {
+		if a := h.Do("POST", "/v1/domains", body); a.Code/100 != 4 || !strings.HasPrefix(a.Problem.Field, "existing_keys") {
 			t.Errorf("%s: adding the domain = %d %s, want 4xx for field keys", name, a.Code, a.Body)
 		}
 	}
@@ -166,7 +166,7 @@ func TestKeyGenerationTimeoutChangesNothing(t *testing.T) {
 // The document must have the members that Vault clients require, with the right types.
 func TestSigningDocumentMatchesVaultFormat(t *testing.T) {
 	h := newFixture(t)
-	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
+	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","cname_labels":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
 	d := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a))
 	for _, name := range []string{"customer.example", "CUSTOMER.example.", "news.customer.example"} {
 		reply := h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+name, "")

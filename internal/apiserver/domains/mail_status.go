@@ -45,7 +45,7 @@ type mailTraceStep struct {
 
 // steps returns the checks that determine a domain's mail status.
 func (e *mailEvaluator) steps() []mailTraceStep {
-	return []mailTraceStep{{"records", e.checkRecords}, {"key", e.checkKey}, {"sender", e.checkSigners}}
+	return []mailTraceStep{{"records", e.checkRecords}, {"key", e.checkKey}, {"signers", e.checkSigners}}
 }
 
 // mailStatus returns the mail status of d. The lastDNSCheck argument is the result of the last DNS
@@ -235,8 +235,8 @@ func (t *mailTrace) diagnoseUnreachableDNS() *api.Diagnosis {
 		}
 	}
 	detail := ""
-	if len(t.lastDNSCheck.UnreachableServers) > 0 {
-		detail = ": " + t.lastDNSCheck.UnreachableServers[0]
+	if len(t.lastDNSCheck.UnreachableNameservers) > 0 {
+		detail = ": " + t.lastDNSCheck.UnreachableNameservers[0]
 	}
 	return request.Diagnosisf("customer_dns_unreachable", api.ResponsibleCustomer, "If this lasts longer than an hour, the customer asks the DNS provider. What to fix: authd check --external "+zoneName,
 		"The name servers of %s do not answer%s.", zoneName, detail)

@@ -36,7 +36,7 @@ type importedInitialKey struct {
 func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRequest, error) {
 	var c newDomainRequest
 	if len(in.ExistingKeys) > 0 && !isAdmin {
-		return c, request.Forbidden("keys", "only an admin can import private keys: leave keys out, and authd generates them")
+		return c, request.Forbidden("existing_keys", "only an admin can import private keys: leave keys out, and authd generates them")
 	}
 	if in.Pool == "" {
 		in.Pool = "default"
@@ -58,21 +58,21 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRe
 	registrable, isSuffix := request.LookupRegistrableDomain(n)
 	c.AddDomain = state.AddDomain{
 		Name: n, Mode: mode, Tenant: in.Tenant, Pool: in.Pool, Labels: in.Labels, DMARC: in.DMARCPolicy,
-		RegisteredDomain: registrable, IsPublicSuffix: isSuffix, PurchasedDomain: request.DomainBoughtFromRegistry(registrable), OverrideSuffixCheck: in.OverrideSuffixCheck,
+		RegisteredDomain: registrable, IsPublicSuffix: isSuffix, PurchasedDomain: request.DomainBoughtFromRegistry(registrable), AllowApexDelegation: in.AllowApexDelegation,
 	}
 	if in.CNAMELabels != nil {
 		c.CustomerNames = toCustomerNames(in.CNAMELabels)
 		hasTwoSlots := len(in.CNAMELabels.DKIM) == 2*len(pool.RotationPolicy.Algorithms)
 		if in.FromAddress != "" && mode == zone.ModeCNAME && hasTwoSlots && pool.NeedsWildcard() {
-			return c, request.InvalidField("names.dkim", "pool %s asks for *._domainkey, which points to the third key: choose three selectors for each algorithm, or none", pool.ID)
+			return c, request.InvalidField("cname_labels.dkim", "pool %s asks for *._domainkey, which points to the third key: choose three selectors for each algorithm, or none", pool.ID)
 		}
 	}
-	if in.OverrideSuffixCheck && !isAdmin {
-		return c, request.Forbidden("override", "only an admin can override; leave override out")
+	if in.AllowApexDelegation && !isAdmin {
+		return c, request.Forbidden("allow_apex_delegation", "only an admin can override; leave override out")
 	}
 	if in.CNAMETargets != nil {
 		if !isAdmin {
-			return c, request.Forbidden("targets", "only an admin can bind existing names; leave targets out")
+			return c, request.Forbidden("cname_targets", "only an admin can bind existing names; leave targets out")
 		}
 		if c.BoundTargets, err = parseTargets(*in.CNAMETargets); err != nil {
 			return c, err
@@ -82,11 +82,11 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRe
 	c.poolAlgorithms = pool.RotationPolicy.Algorithms
 	// Imported keys mean that the domain is migrating, and already signs with them.
 	c.KeyRecordExists = len(in.ExistingKeys) > 0
-	if in.HighestFromDomain != "" {
+	if in.SigningScope != "" {
 		if !c.KeyRecordExists {
-			return c, request.InvalidField("signs_up_to", "the customer's DNS decides this; only an admin who brings keys in use may state it")
+			return c, request.InvalidField("signing_scope", "the customer's DNS decides this; only an admin who brings keys in use may state it")
 		}
-		if c.SigningScope, err = request.ParseHost("signs_up_to", in.HighestFromDomain); err != nil {
+		if c.SigningScope, err = request.ParseHost("signing_scope", in.SigningScope); err != nil {
 			return c, err
 		}
 	}
@@ -141,7 +141,7 @@ func (c *newDomainRequest) annotateError(err error) error {
 	switch {
 	case c.Name == "":
 		p.InvalidDomainReason = api.ReasonInvalidName
-	case c.OverrideSuffixCheck:
+	case c.AllowApexDelegation:
 	case c.IsPublicSuffix:
 		p.InvalidDomainReason = api.ReasonPublicSuffix
 	case c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain:
@@ -165,21 +165,21 @@ func (c *newDomainRequest) parseImportedKeys(in []api.ExistingPrivateKey) error 
 	for i, k := range in {
 		pair, err := keys.ParsePrivate(string(k.PrivateKey))
 		if err != nil {
-			return request.InvalidField(request.IndexedField("keys", i)+".private_key", "%s", err)
+			return request.InvalidField(request.IndexedField("existing_keys", i)+".private_key", "%s", err)
 		}
 		if seen[pair.Algorithm()] {
-			return request.InvalidField(request.IndexedField("keys", i), "a second %s key; bring only one per algorithm", pair.Algorithm())
+			return request.InvalidField(request.IndexedField("existing_keys", i), "a second %s key; bring only one per algorithm", pair.Algorithm())
 		}
 		seen[pair.Algorithm()] = true
 		selector, err := c.importSelector(k.Selector, pair.Algorithm())
 		if err != nil {
-			return request.InvalidField(request.IndexedField("keys", i)+".selector", "%s", err)
+			return request.InvalidField(request.IndexedField("existing_keys", i)+".selector", "%s", err)
 		}
 		c.importedKeys = append(c.importedKeys, importedInitialKey{selector, pair})
 		c.algorithmsToGenerate = slices.DeleteFunc(c.algorithmsToGenerate, func(a keys.Algorithm) bool { return a == pair.Algorithm() })
 	}
 	if len(c.algorithmsToGenerate) > 0 {
-		return request.InvalidField("keys", "the pool signs with %s too; bring a key of it as well, or none", c.algorithmsToGenerate[0])
+		return request.InvalidField("existing_keys", "the pool signs with %s too; bring a key of it as well, or none", c.algorithmsToGenerate[0])
 	}
 	return nil
 }
@@ -241,7 +241,7 @@ func (b *AddDomainBuilder) buildWithoutGeneratedKeys(c newDomainRequest) (state.
 	for i, k := range c.importedKeys {
 		material, err := b.Keyring.SealImportedKey(command.ID, uint32(i)+1, k.selector, k.pair)
 		if err != nil {
-			return command, request.InvalidField(request.IndexedField("keys", i), "%s", err)
+			return command, request.InvalidField(request.IndexedField("existing_keys", i), "%s", err)
 		}
 		command.ActiveKeys = append(command.ActiveKeys, material)
 	}
@@ -274,7 +274,7 @@ func parseTargets(in api.CNAMETargets) (state.BoundTargets, error) {
 	for i, text := range in.DKIM {
 		var n zone.Name // stays empty if authd is to choose the target
 		if text != "" {
-			if n, err = request.ParseHost(request.IndexedField("targets.keys", i), text); err != nil {
+			if n, err = request.ParseHost(request.IndexedField("cname_targets.dkim", i), text); err != nil {
 				return out, err
 			}
 		}
@@ -284,7 +284,7 @@ func parseTargets(in api.CNAMETargets) (state.BoundTargets, error) {
 		field, text string
 		to          *zone.Name
 	}{
-		{"targets.bounce", in.Bounce, &out.Bounce}, {"targets.tracking", in.Tracking, &out.Tracking}, {"targets.dmarc", in.DMARC, &out.DMARC},
+		{"cname_targets.bounce", in.Bounce, &out.Bounce}, {"cname_targets.tracking", in.Tracking, &out.Tracking}, {"cname_targets.dmarc", in.DMARC, &out.DMARC},
 	} {
 		if t.text == "" {
 			continue
@@ -307,9 +307,9 @@ func selectorMode(m zone.Mode) keys.SelectorMode {
 // accept them, because receivers would not send any.
 func checkDMARCReportHosts(st state.State, text string, isAdmin bool) error {
 	if host, ok := st.PlatformConfig().UnauthorizedReportHost(text); ok && isAdmin {
-		return request.InvalidField("dmarc", "%s takes no reports, so receivers would send none there: give it an MX record first, with authd record set", host.Host())
+		return request.InvalidField("dmarc_policy", "%s takes no reports, so receivers would send none there: give it an MX record first, with authd record set", host.Host())
 	} else if ok {
-		return request.InvalidField("dmarc", "%s takes no reports: use an address of your own, or ask the platform for one", host.Host())
+		return request.InvalidField("dmarc_policy", "%s takes no reports: use an address of your own, or ask the platform for one", host.Host())
 	}
 	return nil
 }

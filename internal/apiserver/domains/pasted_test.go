@@ -19,7 +19,7 @@ func (h *fixture) importWithKey(domain string, mode api.DomainMode) api.Domain {
 	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(h.T, api.ImportRequest{Items: []api.ImportItem{{NewDomain: api.NewDomain{
 		Tenant: "acme", Domain: domain, Mode: mode, ExistingKeys: []api.ExistingPrivateKey{{PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 	}}}})))
-	if out.NumAdded != 1 {
+	if out.AddedCount != 1 {
 		h.Fatalf("import did not add the domain: %+v", out.Results[0].Problem)
 	}
 	return h.GetDomainAs("admin", domain)
@@ -59,8 +59,8 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	if required[0].Type != "TXT" || required[0].UnquotedValue() != keystest.Pair(61).Payload() || required[0].Status != api.RecordFound {
 		t.Errorf("existing record = %+v, want the pasted TXT record with status found", required[0])
 	}
-	if r := required[1]; r.Type != "CNAME" || r.AdviceData == nil || r.AdviceData.MessageArgs["type"] != "CNAME" || r.AdviceData.MessageArgs["value"]+"." != next.Value || v.Domain.SetupDone {
-		t.Errorf("next record = %+v with SetupDone = %t, want advice to add a CNAME to %s, and false", r, v.Domain.SetupDone, next.Value)
+	if r := required[1]; r.Type != "CNAME" || r.AdviceData == nil || r.AdviceData.MessageArgs["type"] != "CNAME" || r.AdviceData.MessageArgs["value"]+"." != next.Value || v.Domain.SetupComplete {
+		t.Errorf("next record = %+v with SetupComplete = %t, want advice to add a CNAME to %s, and false", r, v.Domain.SetupComplete, next.Value)
 	}
 	steps := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/record-snippet", "")).Text
 	page := h.RequestSetup(h.AddSetupLink(d.Domain)).Body.String()
@@ -71,7 +71,7 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	}
 	h.SetCustomerRecords(d, old.Name)
 	v = servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
-	if !v.AllRecordsFound || !v.Domain.SetupDone {
+	if !v.AllRecordsFound || !v.Domain.SetupComplete {
 		t.Errorf("verify with all CNAMEs = %q, want a complete setup", v.Detail)
 	}
 }
@@ -98,7 +98,7 @@ func TestOnlyAdminCanImportShortKey(t *testing.T) {
 	old := rsaKeyFromPrimes(primes[0], primes[1], 65537).pem(t)
 	item := api.NewDomain{Tenant: "acme", Domain: "customer.example", Mode: api.ModeCNAME, CNAMELabels: &api.CNAMELabels{DKIM: []string{"postal-abc123", "k2", "k3"}}, ExistingKeys: []api.ExistingPrivateKey{{Selector: "postal-abc123", PrivateKey: api.SecretString(old)}}}
 	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{{NewDomain: item}}})))
-	if out.NumAdded != 1 {
+	if out.AddedCount != 1 {
 		t.Fatalf("import did not add the domain: %+v", out.Results[0].Problem)
 	}
 	if d := h.GetDomainAs("admin", "customer.example"); d.State != api.DomainVerified || d.Keys != nil && d.Keys[0].Stage != api.KeyActive {

@@ -59,8 +59,8 @@ func (c *DNSChecker) Preflight(ctx context.Context, st state.State, tenant strin
 	if p := found.Provider; p != nil {
 		out.DNSProvider = p.Name
 		out.NeedsTrailingDot = p.NeedsTrailingDot
-		if p.HelpURL != "" || p.NoDelegation {
-			out.ProviderHints = &api.DNSProviderHints{HelpURL: p.HelpURL, FieldLabels: p.FieldLabels, NoDelegation: p.NoDelegation}
+		if p.HelpURL != "" || p.DelegationUnsupported {
+			out.ProviderHints = &api.DNSProviderHints{HelpURL: p.HelpURL, FieldLabels: p.FieldLabels, DelegationUnsupported: p.DelegationUnsupported}
 		}
 	}
 	for i, e := range found.Conflicts {

@@ -31,11 +31,11 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 		t.Error("the domain was scheduled for deletion although the request was rejected")
 	}
 	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?confirm_count=2", ""))
-	if deleted.RemovedBy != self || !h.HasMetric("authd_api_domains_deleted_total 1") {
-		t.Errorf("RemovedBy = %q, want %q and a metric of 1", deleted.RemovedBy, self)
+	if deleted.DeletionRequestedBy != self || !h.HasMetric("authd_api_domains_deleted_total 1") {
+		t.Errorf("DeletionRequestedBy = %q, want %q and a metric of 1", deleted.DeletionRequestedBy, self)
 	}
-	if restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")); restored.RemovedBy != "" || restored.DeletionRequestedAt != nil {
-		t.Errorf("RemovedBy after restoring = %q, want none and no scheduled deletion", restored.RemovedBy)
+	if restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")); restored.DeletionRequestedBy != "" || restored.DeletionRequestedAt != nil {
+		t.Errorf("DeletionRequestedBy after restoring = %q, want none and no scheduled deletion", restored.DeletionRequestedBy)
 	}
 	if p := h.Handler.Domains().AllowRemoval("t1", "a", 2, now); p != nil {
 		t.Errorf("second of two confirmed deletions = %v, want it allowed", p)

@@ -25,8 +25,8 @@ func TestRepliesNeverGoToVendorBounceHost(t *testing.T) {
 			h := newFixture(t)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/sends", c.pool)
 			d := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"sends"}`))
-			if d.LacksReplyHost != (c.replies == "") {
-				t.Errorf("LacksReplyHost = %t, want %t", d.LacksReplyHost, c.replies == "")
+			if d.ReplyHostMissing != (c.replies == "") {
+				t.Errorf("ReplyHostMissing = %t, want %t", d.ReplyHostMissing, c.replies == "")
 			}
 			id, _ := state.ParseID(d.ID)
 			added, _ := h.State().Domain(id)
@@ -44,8 +44,8 @@ func TestRepliesNeverGoToVendorBounceHost(t *testing.T) {
 				t.Errorf("explanation = %s, want a mention of --reply-host only if there is no reply host", explanation)
 			}
 			cnameDomain := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
-			if cnameDomain.LacksReplyHost {
-				t.Error("LacksReplyHost = true in CNAME mode, want false")
+			if cnameDomain.ReplyHostMissing {
+				t.Error("ReplyHostMissing = true in CNAME mode, want false")
 			}
 		})
 	}

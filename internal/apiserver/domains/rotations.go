@@ -166,14 +166,14 @@ func parseRotationSpec(body api.StartRotationRequest, req *request.Request) (sta
 	spec := state.RotationSpec{Emergency: body.Emergency, Drill: body.IsDrill, KeyStoreCompromised: declaresKeyStoreLeak(single), OldKeyAction: oldKeyAction(single)}
 	for _, percent := range body.CanaryPercentages {
 		if percent < 1 || percent > 100 {
-			return spec, request.InvalidField("canary", "%d is not a percentage from 1 to 100", percent)
+			return spec, request.InvalidField("canary_percentages", "%d is not a percentage from 1 to 100", percent)
 		}
 		spec.CanaryStagePercents = append(spec.CanaryStagePercents, uint8(percent))
 	}
 	if body.PauseBetweenStages != "" {
 		pause, err := time.ParseDuration(body.PauseBetweenStages)
 		if err != nil || pause < time.Second {
-			return spec, request.InvalidField("pause", "%q is not a duration of a second or more, such as 1h or 30m", request.TruncateInput(body.PauseBetweenStages))
+			return spec, request.InvalidField("pause_between_stages", "%q is not a duration of a second or more, such as 1h or 30m", request.TruncateInput(body.PauseBetweenStages))
 		}
 		spec.StagePauseSeconds = int64(pause / time.Second)
 	}
@@ -288,7 +288,7 @@ func (h *bulkRotationHandler) listRotations(ctx context.Context, in *request.Pag
 func (h *bulkRotationHandler) listOutcomes(ctx context.Context, in *struct {
 	RotationPath
 	request.PageParams
-	Outcome api.Outcome `query:"outcome" enum:"outstanding,waiting,switched,skipped,rolled_back,replaced_since" doc:"Return only domains with this outcome."`
+	Outcome api.Outcome `query:"outcome" enum:"not_started,waiting,switched,skipped,rolled_back,rotated_again" doc:"Return only domains with this outcome."`
 }) (*struct{ Body api.RotationOutcomeList }, error) {
 	req := request.FromContext(ctx)
 	r, err := findRotation(req, in.ID)
@@ -378,7 +378,7 @@ func viewRotationOutcome(st state.State, r *state.BulkRotation, d *state.Domain)
 			ready.add(readyAt)
 		}
 	}
-	out.WaitsFor = strings.Join(waits, "; ")
+	out.WaitingFor = strings.Join(waits, "; ")
 	out.WaitEndsAt = ready.timeOrNil()
 	addCustomerBlockers(st, r, d, ring, &out)
 	return out
@@ -387,19 +387,19 @@ func viewRotationOutcome(st state.State, r *state.BulkRotation, d *state.Domain)
 func viewRotation(st state.State, r *state.BulkRotation) api.BulkRotation {
 	out := api.BulkRotation{
 		ID: r.ID.String(), State: api.RotationState(r.State.String()), Direction: api.RotationDirection(r.Direction()),
-		Scope:            api.RotationScope{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
-		NumListedDomains: len(r.Scope.Domains), Emergency: r.Emergency, IsDrill: r.Drill, OldKeyAction: api.OldKeyAction(r.OldKeyAction.String()), CompromiseScope: r.CompromiseKind(),
+		Scope:             api.RotationScope{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
+		ListedDomainCount: len(r.Scope.Domains), Emergency: r.Emergency, IsDrill: r.Drill, OldKeyAction: api.OldKeyAction(r.OldKeyAction.String()), CompromiseScope: r.CompromiseKind(),
 		Reason: r.Reason, Actor: r.Actor, StartedByTenant: r.StartedByTenant, StartedAt: request.UnixTime(r.StartedAt), EndedAt: request.UnixTimeOrNil(r.EndedAt),
 		TotalDomains: int(max(r.Total, r.NumDomainsStarted)), DoneDomains: int(r.NumDomainsStarted - r.Waiting),
-		SwitchedDomains: int(r.Switched), WaitingDomains: int(r.Waiting), DomainsNeedingRecord: int(r.NumAwaitingCustomerRecord), StolenKeysStillInTXT: int(r.NumOldTXTKeysPublished), SkippedDomains: int(r.Skipped), AbandonedDomains: int(r.NumAbandoned),
+		SwitchedDomains: int(r.Switched), WaitingDomains: int(r.Waiting), DomainsNeedingRecord: int(r.NumAwaitingCustomerRecord), CompromisedTXTRecords: int(r.NumOldTXTKeysPublished), SkippedDomains: int(r.Skipped), AbandonedDomains: int(r.NumAbandoned),
 		RolledBackDomains: int(r.RolledBack), RollbackFailedDomains: int(r.NotRolledBack), UnreachableNodes: []string{},
-		StandbyRefill: api.StandbyRefillProgress{RefilledDomains: int(r.NumWithNewStandby), SwitchedDomains: int(r.NumWithNewStandby + r.NumAwaitingNewStandby)},
-		Canary:        api.CanaryProgress{StagePercentages: []int{}, CurrentStage: int(r.CanaryStageIndex) + 1, PausedSince: request.UnixTimeOrNil(r.StagePauseStartedAt)},
-		ETA:           request.UnixTimeOrNil(r.ETA(st.Time())),
+		StandbyRefill:         api.StandbyRefillProgress{RefilledDomains: int(r.NumWithNewStandby), SwitchedDomains: int(r.NumWithNewStandby + r.NumAwaitingNewStandby)},
+		Canary:                api.CanaryProgress{StagePercentages: []int{}, CurrentStage: int(r.CanaryStageIndex) + 1, PausedSince: request.UnixTimeOrNil(r.StagePauseStartedAt)},
+		EstimatedCompletionAt: request.UnixTimeOrNil(r.ETA(st.Time())),
 	}
 	if r.CompromisedToken != nil {
-		out.StolenTokenID = r.CompromisedToken.Token.ID
-		out.GrantsEnded = int(r.GrantsEnded)
+		out.CompromisedTokenID = r.CompromisedToken.Token.ID
+		out.GrantsRevoked = int(r.GrantsRevoked)
 		out.GrantsRemaining = int(r.GrantsFailed)
 	}
 	out.ExposureEndsAt = bulkExposureEnd(r)

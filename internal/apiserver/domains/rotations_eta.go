@@ -60,7 +60,7 @@ func secondsUntilSwitch(ring keys.Ring, a keys.Algorithm, spec *state.RotationSp
 	return at - now
 }
 
-// extendETAForVendors postpones out.ETA until the slowest mail vendor that still has old keys is
+// extendETAForVendors postpones out.EstimatedCompletionAt until the slowest mail vendor that still has old keys is
 // expected to have the new ones. A vendor may accept only one call per second, and so take hours
 // although the domains switch within minutes.
 func (h *bulkRotationHandler) extendETAForVendors(ctx context.Context, r *state.BulkRotation, out *api.BulkRotation) {
@@ -82,7 +82,7 @@ func (h *bulkRotationHandler) extendETAForVendors(ctx context.Context, r *state.
 	if slowest == nil {
 		return
 	}
-	if at := request.UnixTime(slowest.Queue.ExpectedDoneAt); out.ETA == nil || out.ETA.Before(at) {
-		out.ETA, out.SlowestVendor = &at, slowest.Name
+	if at := request.UnixTime(slowest.Queue.ExpectedDoneAt); out.EstimatedCompletionAt == nil || out.EstimatedCompletionAt.Before(at) {
+		out.EstimatedCompletionAt, out.SlowestVendor = &at, slowest.Name
 	}
 }

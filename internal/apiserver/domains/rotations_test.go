@@ -27,14 +27,14 @@ func TestBulkEmergencyTracksProgressAndStandbys(t *testing.T) {
 		h.ConfirmStandbys(d.ID)
 	}
 	h.AddDomain("globex", "other.example", api.ModeCNAME)
-	body := `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"leaked"}`
+	body := `{"scope":{"tenant":"acme"},"emergency":true,"old_key_action":"revoke","reason":"leaked"}`
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", body))
-	if r.State != api.RotationRunning || r.TotalDomains != 6 || r.DoneDomains != 0 || r.OldKeyAction != api.OldKeyRevokeOnActivation || r.Reason != "leaked" || r.ETA == nil {
+	if r.State != api.RotationRunning || r.TotalDomains != 6 || r.DoneDomains != 0 || r.OldKeyAction != api.OldKeyRevokeOnActivation || r.Reason != "leaked" || r.EstimatedCompletionAt == nil {
 		t.Fatalf("new rotation = %+v, want it running with 0 of 6 done, action revoke, its reason and an ETA", r)
 	}
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != api.RotationDone || r.SwitchedDomains != 6 || r.DoneDomains != 6 || r.StandbyRefill.RefilledDomains != 0 || r.StandbyRefill.SwitchedDomains != 6 || r.ETA != nil {
+	if r.State != api.RotationDone || r.SwitchedDomains != 6 || r.DoneDomains != 6 || r.StandbyRefill.RefilledDomains != 0 || r.StandbyRefill.SwitchedDomains != 6 || r.EstimatedCompletionAt != nil {
 		t.Fatalf("rotation = %+v, want it done with 6 switched, 0 of 6 standbys refilled and no ETA", r)
 	}
 	for _, id := range domainIDs {
@@ -63,17 +63,17 @@ func TestBulkRotationReportsWaitingDomains(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.customer.example","`+b.ID+`"]},"reason":"plain"}`))
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.WaitingDomains != 2 || r.State != api.RotationRunning || r.ETA == nil || r.ETA.Unix() < h.ClusterTime+86400 || r.NumListedDomains != 2 {
+	if r.WaitingDomains != 2 || r.State != api.RotationRunning || r.EstimatedCompletionAt == nil || r.EstimatedCompletionAt.Unix() < h.ClusterTime+86400 || r.ListedDomainCount != 2 {
 		t.Fatalf("rotation = %+v, want it running with 2 waiting domains and an ETA at least a day ahead", r)
 	}
 	outcomes := map[string]api.RotationOutcome{}
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?outcome=waiting", "")).Items {
 		outcomes[o.DomainID] = o
 	}
-	if o := outcomes[a.ID]; !strings.Contains(o.WaitsFor, "confirm") || o.WaitEndsAt != nil {
+	if o := outcomes[a.ID]; !strings.Contains(o.WaitingFor, "confirm") || o.WaitEndsAt != nil {
 		t.Errorf("outcome with an unconfirmed standby = %+v, want a wait for confirmation without a ready time", o)
 	}
-	if o := outcomes[b.ID]; !strings.Contains(o.WaitsFor, "activation_margin") || o.WaitEndsAt == nil || o.WaitEndsAt.Unix() != h.ClusterTime+86400 {
+	if o := outcomes[b.ID]; !strings.Contains(o.WaitingFor, "activation_margin") || o.WaitEndsAt == nil || o.WaitEndsAt.Unix() != h.ClusterTime+86400 {
 		t.Errorf("outcome with a confirmed standby = %+v, want a wait of one day for activation_margin", o)
 	}
 	// A rollback cancels the switches that are still pending.
@@ -100,7 +100,7 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 			h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), api.ModeDelegated).ID)
 		}
 		h.RotationSignersResult = keyusage.RotationSigners{ScannedAt: time.Unix(h.ClusterTime, 500), OnOldKeys: []keyusage.Signer{{TokenID: "mta-1"}}, UnreportedNodes: []string{"node-2"}}
-		r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old":"`+action+`","canary":[34,100],"reason":"leaked"}`))
+		r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old_key_action":"`+action+`","canary_percentages":[34,100],"reason":"leaked"}`))
 		if r.ExposureEndsAt != nil || !strings.HasPrefix(r.MailAtRisk, "none: no domain has switched. Until they switch, 3 domains sign by the old key") {
 			t.Errorf("%s: at the start, exposure ends at %v with mail at risk %q, want no end and 3 unswitched domains", action, r.ExposureEndsAt, r.MailAtRisk)
 		}
@@ -138,14 +138,14 @@ func TestStoreLeakRotationReportsETA(t *testing.T) {
 	for i := range n {
 		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), api.ModeDelegated).ID)
 	}
-	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"leaked"}`))
-	if want := r.StartedAt.Unix() + keys.UniqueSelectorPublishInterval; r.ETA == nil || r.ETA.Unix() < want || r.ETA.Unix() > want+2 {
+	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromise_scope":"all_keys","old_key_action":"revoke","reason":"leaked"}`))
+	if want := r.StartedAt.Unix() + keys.UniqueSelectorPublishInterval; r.EstimatedCompletionAt == nil || r.EstimatedCompletionAt.Unix() < want || r.EstimatedCompletionAt.Unix() > want+2 {
 		// Generating 22 keys takes about a second.
-		t.Errorf("ETA = %v, want about Unix time %d", r.ETA, want)
+		t.Errorf("ETA = %v, want about Unix time %d", r.EstimatedCompletionAt, want)
 	}
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.WaitingDomains != n || r.ETA == nil {
+	if r.WaitingDomains != n || r.EstimatedCompletionAt == nil {
 		t.Errorf("rotation = %+v, want %d waiting domains and an ETA", r, n)
 	}
 }
@@ -155,7 +155,7 @@ func TestBulkRotationCanaryPausesAndResumes(t *testing.T) {
 	for i := range 10 {
 		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), api.ModeCNAME).ID)
 	}
-	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"pool":"default"},"drill":true,"old":"revoke","canary":[10,50,100],"pause":"1h","reason":"exercise"}`))
+	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"pool":"default"},"drill":true,"old_key_action":"revoke","canary_percentages":[10,50,100],"pause_between_stages":"1h","reason":"exercise"}`))
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
 	if r.State != api.RotationPaused || r.SwitchedDomains != 1 || r.Canary.CurrentStage != 1 || r.Canary.ResumesAt == nil || r.Canary.ResumesAt.Unix() != h.ClusterTime+3600 || r.OldKeyAction != api.OldKeyRetire {
@@ -289,15 +289,15 @@ func TestInvalidBulkRotationsAreRejected(t *testing.T) {
 		"an unknown tenant":            {`{"scope":{"tenant":"nobody"}}`, 422, "scope.tenant", "no tenant \"nobody\""},
 		"an unknown pool":              {`{"scope":{"pool":"nothing"}}`, 422, "scope.pool", "no pool \"nothing\""},
 		"an unknown domain":            {`{"scope":{"domains":["a.example","nobody.example"]}}`, 404, "scope.domains", "domain 2 of the list"},
-		"revoke without emergency":     {`{"scope":{"all":true},"old":"revoke"}`, 422, "old", "only in an emergency"},
-		"store leak without emergency": {`{"scope":{"all":true},"compromised":"store"}`, 422, "compromised", "emergency"},
-		"store leak in a drill":        {`{"scope":{"all":true},"drill":true,"compromised":"store","reason":"x"}`, 422, "compromised", "not in a drill"},
+		"revoke without emergency":     {`{"scope":{"all":true},"old_key_action":"revoke"}`, 422, "old_key_action", "only in an emergency"},
+		"store leak without emergency": {`{"scope":{"all":true},"compromise_scope":"all_keys"}`, 422, "compromise_scope", "emergency"},
+		"store leak in a drill":        {`{"scope":{"all":true},"drill":true,"compromise_scope":"all_keys","reason":"x"}`, 422, "compromise_scope", "not in a drill"},
 		"no reason":                    {`{"scope":{"all":true},"emergency":true}`, 422, "reason", "needs a reason"},
-		"canary not ending at 100":     {`{"scope":{"all":true},"canary":[1,10]}`, 422, "canary", "the last of them 100"},
-		"decreasing canary":            {`{"scope":{"all":true},"canary":[10,1,100]}`, 422, "canary", "rise to 100"},
-		"zero canary stage":            {`{"scope":{"all":true},"canary":[0,100]}`, 422, "canary", "not a percentage"},
-		"malformed pause":              {`{"scope":{"all":true},"pause":"soon"}`, 422, "pause", "such as 1h"},
-		"excessive pause":              {`{"scope":{"all":true},"pause":"9000h"}`, 422, "pause", "want 0 to"},
+		"canary not ending at 100":     {`{"scope":{"all":true},"canary_percentages":[1,10]}`, 422, "canary_percentages", "the last of them 100"},
+		"decreasing canary":            {`{"scope":{"all":true},"canary_percentages":[10,1,100]}`, 422, "canary_percentages", "rise to 100"},
+		"zero canary stage":            {`{"scope":{"all":true},"canary_percentages":[0,100]}`, 422, "canary_percentages", "not a percentage"},
+		"malformed pause":              {`{"scope":{"all":true},"pause_between_stages":"soon"}`, 422, "pause_between_stages", "such as 1h"},
+		"excessive pause":              {`{"scope":{"all":true},"pause_between_stages":"9000h"}`, 422, "pause_between_stages", "want 0 to"},
 	} {
 		if a := h.Do("POST", "/v1/rotations", c.body); a.Code != c.code || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.message) {
 			t.Errorf("%s: POST = %d %s, want %d for field %s with %q", name, a.Code, a.Body, c.code, c.field, c.message)

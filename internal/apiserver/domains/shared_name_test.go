@@ -26,7 +26,7 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 			ExistingKeys: []api.ExistingPrivateKey{{Selector: "hd1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 		}})
 	}
-	if out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items}))); out.NumAdded != 2 {
+	if out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items}))); out.AddedCount != 2 {
 		t.Fatalf("import = %+v, want 2 domains added", out)
 	}
 	cnames := map[string]string{"hd1._domainkey.acme.example": name, "hd1._domainkey.globex.example": name, "hd1._domainkey.victim.example": name}
@@ -45,7 +45,7 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	}
 
 	// An attacker claims another customer's domain with the shared selector, which proves nothing.
-	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"victim.example","mode":"cname","names":{"dkim":["hd1","hd2"]}}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"victim.example","mode":"cname","cname_labels":{"dkim":["hd1","hd2"]}}`)
 	if got := stateAndSlot("victim.example"); got != "pending " {
 		t.Errorf("state and active slot of the attacker's claim = %q, want pending without a key", got)
 	}

@@ -35,7 +35,7 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 				request.TruncateInput(in.ID), accounts.MaxRememberedRevokedTokens)
 		}
 	}
-	out := api.RevokeCompromisedTokenResult{RemovedRecords: []api.RRset{}, RemainingGrants: accessLeftAfterRevocation(st, t)}
+	out := api.RevokeCompromisedTokenResult{DeletedRecords: []api.RRset{}, RemainingGrants: accessLeftAfterRevocation(st, t)}
 	var commands []state.Command
 	spec, hasGrants := st.CompromisedTokenRotation(t)
 	if hasGrants {
@@ -88,11 +88,11 @@ func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api
 		ring := d.Ring()
 		for _, g := range st.CompromisedGrants(spec.CompromisedToken, d, ring) {
 			if g.ExtraRecord != nil {
-				if len(out.RemovedRecords) == maxReportedGrants {
+				if len(out.DeletedRecords) == maxReportedGrants {
 					out.Truncated = true
 					continue
 				}
-				out.RemovedRecords = append(out.RemovedRecords, viewRemovedRecord(*g.ExtraRecord))
+				out.DeletedRecords = append(out.DeletedRecords, viewRemovedRecord(*g.ExtraRecord))
 				continue
 			}
 			if g.DKIMKey.Imported && !g.DKIMKey.PublicOnly {
@@ -108,14 +108,14 @@ func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api
 			}
 			name := keyRecordName(d, g.DKIMKey)
 			out.RemainingGrants = append(out.RemainingGrants, api.RemainingSendAsGrant{
-				Domain: d.Name.Host(), RecordOrAccountName: name, WhoMustEnd: "customer",
+				Domain: d.Name.Host(), RecordOrAccountName: name, Responsible: "customer",
 				Remedy: fmt.Sprintf("The TXT record %s is a copy of a compromised key. Ask the customer to delete it and to add the records from: authd show %s", name, d.ID),
 			})
 		}
 	}
 	if imported > 0 {
 		out.RemainingGrants = append(out.RemainingGrants, api.RemainingSendAsGrant{
-			WhoMustEnd: "customer",
+			Responsible: "customer",
 			Remedy: fmt.Sprintf("The token could use %s. Customers who have not moved to authd may still publish the same keys. Ask them to delete those records.",
 				request.Pluralize(uint32(imported), "imported key")),
 		})
@@ -133,20 +133,20 @@ func accessLeftAfterRevocation(st state.State, t *accounts.AccessToken) []api.Re
 		}
 		hasAccount = true
 		list = append(list, api.RemainingSendAsGrant{
-			RecordOrAccountName: v.Name, WhoMustEnd: "vendor",
+			RecordOrAccountName: v.Name, Responsible: "vendor",
 			Remedy: fmt.Sprintf("The connector for %s used this token. A thief who also took its vendor credentials can send through the vendor. Replace them at the vendor, then give the connector a new token.", v.Name),
 		})
 	}
 	if t.Scope == accounts.ScopeVendor {
 		if !hasAccount {
 			list = append(list, api.RemainingSendAsGrant{
-				RecordOrAccountName: t.Vendor, WhoMustEnd: "vendor",
+				RecordOrAccountName: t.Vendor, Responsible: "vendor",
 				Remedy: "A thief who also took the connector's vendor credentials can send through the vendor. Replace them at the vendor.",
 			})
 		}
 		list = append(list, api.RemainingSendAsGrant{
-			WhoMustEnd: "operator",
-			Remedy:     "The vendor's keys are removed, so its mail fails DKIM until the connector publishes them again. Give the connector a new token, and run: authd signer lift-key-limit NAME",
+			Responsible: "operator",
+			Remedy:      "The vendor's keys are removed, so its mail fails DKIM until the connector publishes them again. Give the connector a new token, and run: authd signer lift-key-limit NAME",
 		})
 	}
 	var review string
@@ -159,9 +159,9 @@ func accessLeftAfterRevocation(st state.State, t *accounts.AccessToken) []api.Re
 		review = "The token could create set-up links, which stay valid."
 	case t.Scope == accounts.ScopeBackup:
 		review = "The token could download backups. If the key-encryption key was stolen too, run: authd rotate --all --emergency --compromise-scope all_keys --reason REASON"
-		return append(list, api.RemainingSendAsGrant{WhoMustEnd: "operator", Remedy: review})
+		return append(list, api.RemainingSendAsGrant{Responsible: "operator", Remedy: review})
 	default:
 		return list
 	}
-	return append(list, api.RemainingSendAsGrant{WhoMustEnd: "operator", Remedy: review + " Review them with: authd audit list --actor " + t.ID})
+	return append(list, api.RemainingSendAsGrant{Responsible: "operator", Remedy: review + " Review them with: authd audit list --actor " + t.ID})
 }

@@ -44,7 +44,7 @@ func addRecordRemovalAdvice(d *api.Domain) {
 	for i := range d.Records {
 		r := &d.Records[i]
 		switch {
-		case !r.SafeToRemove || r.Advice != "":
+		case !r.SafeToDelete || r.Advice != "":
 		case d.UsesTXTKeys:
 			r.Fix = api.FixOther
 			setAdvice(r, i18n.NewMessage("key-obsolete"))
@@ -85,10 +85,10 @@ func pastedRecordNames(d *state.Domain, ring keys.Ring, selectors []string) (nam
 	return names
 }
 
-// These are the values of WaitsFor for a rotation that only the customer can complete.
+// These are the values of WaitingFor for a rotation that only the customer can complete.
 const (
 	waitsForCustomerRecord = "customer_record_missing"
-	waitsForRecordRemoval  = "customer_record_still_there"
+	waitsForRecordRemoval  = "customer_record_not_deleted"
 )
 
 // addCustomerBlockers adds to d's outcome in a bulk rotation what the customer must do, or until
@@ -103,14 +103,14 @@ func addCustomerBlockers(st state.State, r *state.BulkRotation, d *state.Domain,
 	remaining := d.CompromisedTXTKeyRecords(ring)
 	switch {
 	case out.Outcome == state.RotationOutcomeWaiting && needsRecord && len(missing) > 0:
-		out.WaitsFor = waitsForCustomerRecord
+		out.WaitingFor = waitsForCustomerRecord
 		out.WaitEndsAt = nil
 		out.BlockingRecordNames = state.OwnerNames(missing)
 	case out.Outcome == state.RotationOutcomeSwitched && r.Emergency && !r.Drill && len(remaining) > 0:
-		out.WaitsFor = waitsForRecordRemoval
+		out.WaitingFor = waitsForRecordRemoval
 		out.BlockingRecordNames = state.OwnerNames(remaining)
 	case out.Outcome == state.RotationOutcomeSwitched && !d.SignaturesVerifiableAt(ring, st.Time()):
-		out.WaitsFor = "caches may still have the old key at the same selector, so receivers cannot verify the new one"
+		out.WaitingFor = "caches may still have the old key at the same selector, so receivers cannot verify the new one"
 		var ready maxTimeAccumulator
 		for _, k := range ring.SigningKeys() {
 			ready.add(ring.VerifiableAt(k))

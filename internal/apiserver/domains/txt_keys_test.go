@@ -119,25 +119,25 @@ func TestBulkRotationReportsCustomerActions(t *testing.T) {
 	h.AdvanceTime(2 * time.Hour)
 	h.ConfirmStandbys(h.DomainByName("two.example").ID.String())
 	h.AdvanceTime(2 * time.Hour)
-	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`))
+	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old_key_action":"revoke","reason":"stolen"}`))
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != api.RotationRunning || r.DomainsNeedingRecord != 1 || r.StolenKeysStillInTXT != 1 || r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "as TXT records") {
+	if r.State != api.RotationRunning || r.DomainsNeedingRecord != 1 || r.CompromisedTXTRecords != 1 || r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "as TXT records") {
 		t.Errorf("rotation = %+v, want it running with one needed record, one remaining TXT key and no end of exposure", r)
 	}
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains", "")).Items {
 		wantWait := "customer_record_missing"
 		record := "k2._domainkey.one.example"
 		if o.Domain == "two.example" {
-			wantWait = "customer_record_still_there"
+			wantWait = "customer_record_not_deleted"
 			record = "k1._domainkey.two.example"
 		}
-		if o.WaitsFor != wantWait || len(o.BlockingRecordNames) == 0 || o.BlockingRecordNames[0] != record || o.SPFAligns == nil || *o.SPFAligns {
+		if o.WaitingFor != wantWait || len(o.BlockingRecordNames) == 0 || o.BlockingRecordNames[0] != record || o.SPFAligns == nil || *o.SPFAligns {
 			t.Errorf("outcome = %+v, want %s for %s without SPF alignment", o, wantWait, record)
 		}
 	}
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/two.example", ""))
-	if r := d.Records[0]; !r.SafeToRemove || r.AdviceData == nil || r.AdviceData.MessageCode != "key-obsolete" || d.Records[1].SafeToRemove {
+	if r := d.Records[0]; !r.SafeToDelete || r.AdviceData == nil || r.AdviceData.MessageCode != "key-obsolete" || d.Records[1].SafeToDelete {
 		t.Errorf("stolen key's record = %+v, want it alone safe to remove, with advice key-obsolete", r)
 	}
 }
@@ -214,7 +214,7 @@ func TestNoRemovalAdviceForUnprovenDomain(t *testing.T) {
 		if r := d.Records[0]; r.AdviceData != nil {
 			got = r.AdviceData.MessageCode
 		}
-		if got != want || d.Records[0].SafeToRemove != proven || (d.VerifiedAt != nil) != proven {
+		if got != want || d.Records[0].SafeToDelete != proven || (d.VerifiedAt != nil) != proven {
 			t.Errorf("proven = %t: advice = %q, want %q; record: %+v", proven, got, want, d.Records[0])
 		}
 	}

@@ -41,16 +41,16 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	out := api.Domain{
 		Domain: d.Name.Host(), Tenant: d.Tenant, Mode: ModeName(d.Mode), Pool: d.Pool, ID: d.ID.String(),
 		State: api.DomainState(d.State.String()), UsableForSigning: usableForSigning(st, d, ring), Misconfigured: d.HealthGroup() == state.GroupMisconfigured, Unresolvable: d.IsUnresolvable(),
-		HighestFromDomain: d.SigningScope().Host(), UsesTXTKeys: d.UsesOnlyTXTKeys(), Records: []api.Record{}, Keys: viewKeys(st, d, ring), NotRotatingReason: notRotatingReason(d, ring),
+		SigningScope: d.SigningScope().Host(), UsesTXTKeys: d.UsesOnlyTXTKeys(), Records: []api.Record{}, Keys: viewKeys(st, d, ring), NotRotatingReason: notRotatingReason(d, ring),
 		Labels: request.NonNilLabels(d.Labels), DMARCPolicy: d.DMARC, Serial: d.Serial, CreatedAt: request.UnixTime(d.CreatedAt), VerifiedAt: request.UnixTimeOrNil(d.VerifiedAt),
-		DeletionRequestedAt: request.UnixTimeOrNil(d.DeletingSince), RemovedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(st.DomainDeletionTime(d)), Vendors: viewVendors(st, d), DMARCResults: reports.ViewDMARCResults(st, d),
+		DeletionRequestedAt: request.UnixTimeOrNil(d.DeletingSince), DeletionRequestedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(st.DomainDeletionTime(d)), Vendors: viewVendors(st, d), DMARCResults: reports.ViewDMARCResults(st, d),
 	}
 	vendorSigns := false // a mail vendor signs with its own key, found only through the wildcard
 	if pool, ok := st.PlatformConfig().Pool(d.Pool); ok {
 		out.RequiresExactFrom = pool.VendorRequiresExactFrom && d.Name != d.RegisteredDomain
 		vendorSigns = signing.VendorUsesOwnKeys(pool.Vendor) && !d.UsesOnlyTXTKeys()
 	}
-	out.LacksReplyHost = lacksReplyHost(st, d)
+	out.ReplyHostMissing = lacksReplyHost(st, d)
 	if d.RegisteredDomain != "" {
 		out.RegisteredDomain = d.RegisteredDomain.Host()
 	}
@@ -63,7 +63,7 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 		out.Records = append(out.Records, api.Record{
 			Name: r.Owner.Host(), Type: r.Type, Value: r.Value, TTL: r.TTL,
 			Purpose: api.RecordPurpose(r.Purpose), Status: api.RecordStatus(observed.Status.String()), StatusSince: request.UnixTimeOrNil(observed.Since),
-			AlternativeTXTValue: text, QuotedAlternativeTXTValue: dnscheck.QuoteTXT(text), HasTXTKey: observed.TXTKeyID != 0, SafeToRemove: d.VerifiedAt != 0 && d.IsObsoleteTXTKeyRecord(r, ring), // in an unproven domain, the record may hold the key of unrelated mail
+			AlternativeTXTValue: text, QuotedAlternativeTXTValue: dnscheck.QuoteTXT(text), HasTXTKey: observed.TXTKeyID != 0, SafeToDelete: d.VerifiedAt != 0 && d.IsObsoleteTXTKeyRecord(r, ring), // in an unproven domain, the record may hold the key of unrelated mail
 		})
 	}
 	out.Records = append(out.Records, bounceRecordsWithoutCNAME(st, d)...)
@@ -75,7 +75,7 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	if d.State == state.DomainVerified {
 		out.RecordNeededForNextKey = viewNeededRecord(st, d, ring)
 	}
-	out.SetupDone = out.IsSetupComplete() && !(d.Mode == zone.ModeDelegated && d.Observed[0].Partial) // both NS records share one status
+	out.SetupComplete = out.IsSetupComplete() && !(d.Mode == zone.ModeDelegated && d.Observed[0].Partial) // both NS records share one status
 	return out
 }
 

@@ -39,7 +39,7 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 	}
 	out := servertest.Decode[api.ImportBatchResult](env, env.MustDo(http.StatusOK, "POST", "/v1/import",
 		`{"items":[{"line":1,"tenant":"acme","domain":"send.customer.example","mode":"cname","pool":"dedicated"}]}`))
-	if out.NumRejected != 1 || out.Results[0].Problem.Field != "pool" {
+	if out.RejectedCount != 1 || out.Results[0].Problem.Field != "pool" {
 		t.Errorf("import = %+v, want one item rejected for the field pool", out)
 	}
 

@@ -120,7 +120,7 @@ func TestRevocationWaitsForLaggingSecondary(t *testing.T) {
 	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	old := servertest.SelectorsByStage(d)[api.KeyActive][0]
 	env.ConfirmStandbys(d.ID)
-	env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
+	env.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`)
 	apex := servertest.MustName("p-dns.test")
 	waitingFor := func() (nodes []string) {
 		for _, k := range servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")).Keys {
@@ -137,7 +137,7 @@ func TestRevocationWaitsForLaggingSecondary(t *testing.T) {
 	if !slices.Equal(waitingFor(), []string{"secondary backup1"}) {
 		t.Errorf("while the secondary lacks the revocation, the key waits for %q, want secondary backup1", waitingFor())
 	}
-	r := env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked again"}`)
+	r := env.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked again"}`)
 	if !strings.Contains(r.Emergency.MailAtRisk, "do not reach the secondaries backup1") || r.Emergency.ExposureEndsAt != nil {
 		t.Errorf("emergency outcome = %+v, want it to name the secondary and have no ExposureEndsAt", r.Emergency)
 	}

@@ -42,7 +42,7 @@ func CheckDMARCPolicy(text string) error {
 		return nil
 	}
 	if err := zone.CheckDMARCPolicy(text); err != nil {
-		return InvalidField("dmarc", "%s", err)
+		return InvalidField("dmarc_policy", "%s", err)
 	}
 	return nil
 }

@@ -29,7 +29,7 @@ func TestLinkOpensItsPageUntilExpiry(t *testing.T) {
 	for _, secret := range []string{first, second} {
 		a := h.RequestSetup(secret)
 		s := servertest.Decode[api.Setup](h, a)
-		if a.Code != http.StatusOK || s.Domain.ID != d.ID || s.TenantName != "Acme" || s.Zone != "customer.example" || len(s.Domain.Records) != 2 || s.HasOtherAccount {
+		if a.Code != http.StatusOK || s.Domain.ID != d.ID || s.TenantName != "Acme" || s.Zone != "customer.example" || len(s.Domain.Records) != 2 || s.UsedByOtherTenant {
 			t.Errorf("GET /v1/setup = %d %s, want 200 for acme's domain %s", a.Code, a.Body, d.ID)
 		}
 	}

@@ -102,7 +102,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 		return nil, domains.ConcurrentDeletionError(link.Domain)
 	}
 	out := api.Setup{
-		Appearance: tenantAppearance(st, d.Tenant), Domain: domains.ViewDomainWithKeys(st, d), AvailableModes: []api.DomainMode{}, HasOtherAccount: isSharedWithOtherTenant(st, d), LinkExpiresAt: request.UnixTime(link.ExpiresAt),
+		Appearance: tenantAppearance(st, d.Tenant), Domain: domains.ViewDomainWithKeys(st, d), AvailableModes: []api.DomainMode{}, UsedByOtherTenant: isSharedWithOtherTenant(st, d), LinkExpiresAt: request.UnixTime(link.ExpiresAt),
 	}
 	for _, mode := range st.AvailableModes(d) {
 		out.AvailableModes = append(out.AvailableModes, domains.ModeName(mode))
@@ -121,7 +121,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 		out.DMARCCNAMETarget = policy.Host()
 	}
 	lastCheck := h.fillLastCheck(ctx, d, &out.Domain)
-	out.Domain.SetupDone = out.Domain.IsSetupComplete()
+	out.Domain.SetupComplete = out.Domain.IsSetupComplete()
 	entry := h.addPreflight(ctx, d, &out)
 	if out.Preflight != nil && !domains.HasRecordsInOtherZone(&out.Domain) {
 		out.OneClickURL = h.oneClick.oneClickURLForPage(ctx, d, entry.result.Zone, entry.oneClickSupport)
@@ -132,7 +132,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	out.Domain.Pool = ""
 	out.Domain.Keys = []api.Key{}
 	out.Domain.Vendors = nil
-	out.Domain.LacksReplyHost = false
+	out.Domain.ReplyHostMissing = false
 	return &setupResponse{out}, nil
 }
 
@@ -185,7 +185,7 @@ func (h *API) addPreflight(ctx context.Context, d *state.Domain, out *api.Setup)
 		out.DNSProvider = preflight.DNSProvider
 		out.NeedsTrailingDot = preflight.NeedsTrailingDot
 		out.ProviderHints = preflight.ProviderHints
-		if !out.Domain.SetupDone {
+		if !out.Domain.SetupComplete {
 			// Records are missing, either still or again.
 			out.Preflight = preflight
 		}
@@ -236,9 +236,9 @@ func (h *API) checkDNSNow(ctx context.Context) (*setupResponse, error) {
 			out.Body.Domain.DNSCheck = &api.DNSCheck{}
 		}
 		out.Body.Domain.DNSCheck.LastCheckAt = &at
-		out.Body.Domain.DNSCheck.UnreachableServers = verified.Body.UnreachableServers
-		out.Body.Domain.SetupDone = out.Body.Domain.IsSetupComplete()
-		if out.Body.Domain.SetupDone {
+		out.Body.Domain.DNSCheck.UnreachableNameservers = verified.Body.UnreachableNameservers
+		out.Body.Domain.SetupComplete = out.Body.Domain.IsSetupComplete()
+		if out.Body.Domain.SetupComplete {
 			out.Body.Preflight, out.Body.OneClickURL = nil, ""
 		}
 	}

@@ -49,7 +49,7 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	if len(h.RequestedDNSChecks) != numRequested {
 		t.Errorf("%d DNS checks were requested after reloading the page, want still %d", len(h.RequestedDNSChecks), numRequested)
 	}
-	if s.DNSProvider != "Hostinger" || s.ProviderHints == nil || s.ProviderHints.HelpURL == "" || s.ProviderHints.FieldLabels["CNAME"] != "Target" || !s.ProviderHints.NoDelegation {
+	if s.DNSProvider != "Hostinger" || s.ProviderHints == nil || s.ProviderHints.HelpURL == "" || s.ProviderHints.FieldLabels["CNAME"] != "Target" || !s.ProviderHints.DelegationUnsupported {
 		t.Errorf("provider = %q with hints %+v, want Hostinger with its hints", s.DNSProvider, s.ProviderHints)
 	}
 }
@@ -74,12 +74,12 @@ func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 			before := h.GetSetup()
 			h.AddDomain("globex", c.other, api.ModeCNAME)
 			h.ObserveAllRecords(c.other, "globex")
-			if s := h.GetSetup(); s.HasOtherAccount || !slices.EqualFunc(s.Domain.Records, before.Domain.Records, func(a, b api.Record) bool { return a.Name == b.Name && a.Value == b.Value }) && c.name != c.other {
+			if s := h.GetSetup(); s.UsedByOtherTenant || !slices.EqualFunc(s.Domain.Records, before.Domain.Records, func(a, b api.Record) bool { return a.Name == b.Name && a.Value == b.Value }) && c.name != c.other {
 				t.Errorf("claim's page after another tenant's domain was verified:\n%+v\nwant it to reveal nothing, as before:\n%+v", s, before)
 			}
 			h.ObserveAllRecords(c.name, "acme")
-			if s := h.GetSetup(); s.HasOtherAccount != c.overlaps {
-				t.Errorf("HasOtherAccount with both verified = %t, want %t", s.HasOtherAccount, c.overlaps)
+			if s := h.GetSetup(); s.UsedByOtherTenant != c.overlaps {
+				t.Errorf("UsedByOtherTenant with both verified = %t, want %t", s.UsedByOtherTenant, c.overlaps)
 			}
 		})
 	}
@@ -108,16 +108,16 @@ func TestSetupShowsLatestCheckResults(t *testing.T) {
 		check leader.DNSCheckStatus
 		want  [2]api.RecordStatus
 	}{
-		"one right, one wrong":   {check, [2]api.RecordStatus{api.RecordFound, api.RecordWrong}},
-		"unreachable servers":    {leader.DNSCheckStatus{CheckedAt: check.CheckedAt, NextCheckAt: check.NextCheckAt, UnreachableServers: []string{"ns1.customer.example"}}, [2]api.RecordStatus{api.RecordUnknown, api.RecordUnknown}},
+		"one right, one wrong":   {check, [2]api.RecordStatus{api.RecordFound, api.RecordIncorrect}},
+		"unreachable servers":    {leader.DNSCheckStatus{CheckedAt: check.CheckedAt, NextCheckAt: check.NextCheckAt, UnreachableNameservers: []string{"ns1.customer.example"}}, [2]api.RecordStatus{api.RecordUnknown, api.RecordUnknown}},
 		"check of other records": {other, [2]api.RecordStatus{api.RecordUnknown, api.RecordUnknown}},
 	} {
 		h.Mutex.Lock()
 		h.DefaultDNSCheck = c.check
 		h.Mutex.Unlock()
-		if r := h.GetSetup().Domain.Records; r[0].Status != c.want[0] || r[1].Status != c.want[1] || (r[1].Fix == api.FixValue) != (r[1].Status == api.RecordWrong) {
+		if r := h.GetSetup().Domain.Records; r[0].Status != c.want[0] || r[1].Status != c.want[1] || (r[1].Fix == api.FixValue) != (r[1].Status == api.RecordIncorrect) {
 			t.Errorf("%s: records = %+v, want statuses %q, with a fix only for a wrong one", name, r, c.want)
-		} else if unreachable := c.check.UnreachableServers != nil; unreachable != strings.Contains(r[0].Advice, "ask your DNS provider") {
+		} else if unreachable := c.check.UnreachableNameservers != nil; unreachable != strings.Contains(r[0].Advice, "ask your DNS provider") {
 			t.Errorf("%s: advice = %q, want a referral to the DNS provider = %t", name, r[0].Advice, unreachable)
 		}
 	}
@@ -196,7 +196,7 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 }
 
 // One of two NS records is enough to verify a domain, but the page must keep asking for the other.
-// Each record that is found emits an event, and SetupDone is set with the last.
+// Each record that is found emits an event, and SetupComplete is set with the last.
 func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 	for _, c := range []struct {
 		mode  api.DomainMode
@@ -223,8 +223,8 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 						numEvents++
 					}
 				}
-				if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID, "")); numEvents != i+1 || d.SetupDone != (i+1 == len(records)) {
-					t.Errorf("with %d of %d records, got %d events and SetupDone = %t, want one event per record and done only with all", i+1, len(records), numEvents, d.SetupDone)
+				if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID, "")); numEvents != i+1 || d.SetupComplete != (i+1 == len(records)) {
+					t.Errorf("with %d of %d records, got %d events and SetupComplete = %t, want one event per record and done only with all", i+1, len(records), numEvents, d.SetupComplete)
 				}
 				for source, s := range map[string]api.Setup{"the check": checked, "the page after it": h.GetSetup()} {
 					found := 0
@@ -233,8 +233,8 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 							found++
 						}
 					}
-					if s.Domain.State != api.DomainVerified || found != i+1 || s.Domain.SetupDone != (found == len(records)) {
-						t.Errorf("with %d of %d records, %s has state %s, %d found and SetupDone = %t, want verified, %d found and done only with all", i+1, len(records), source, s.Domain.State, found, s.Domain.SetupDone, i+1)
+					if s.Domain.State != api.DomainVerified || found != i+1 || s.Domain.SetupComplete != (found == len(records)) {
+						t.Errorf("with %d of %d records, %s has state %s, %d found and SetupComplete = %t, want verified, %d found and done only with all", i+1, len(records), source, s.Domain.State, found, s.Domain.SetupComplete, i+1)
 					}
 				}
 			}

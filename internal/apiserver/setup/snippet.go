@@ -40,7 +40,7 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		leaderCtx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 		defer cancel()
 		applyLastCheckToRecords(h.dnsChecker.FillLastCheck(leaderCtx, d, &s.Domain), s.Domain.Records)
-		s.Domain.SetupDone = s.Domain.IsSetupComplete()
+		s.Domain.SetupComplete = s.Domain.IsSetupComplete()
 		h.addPreflight(ctx, d, &s)
 		if pool, ok := req.State.PlatformConfig().Pool(d.Pool); ok && in.Paste && !d.UsesOnlyTXTKeys() && signing.VendorUsesOwnKeys(pool.Vendor) {
 			return nil, request.InvalidField("txt_keys", "the mail vendor %s signs with its own key, and finds it only through CNAMEs or a delegation", pool.Vendor)

@@ -18,7 +18,7 @@ import (
 func newFromRewriteEnv(t *testing.T) *testEnv {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"platform","name":"The platform itself"}`)
-	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"notify.example","mode":"delegated","override":true}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"notify.example","mode":"delegated","allow_apex_delegation":true}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_disabled":false,"brand_label":"k","fallback_domain":"notify.example"}`)
 	return env
 }
@@ -169,7 +169,7 @@ func TestSuspensionBlocksFromRewriteDomain(t *testing.T) {
 func TestFromRewriteStopsWhenBaseDomainChangesOwner(t *testing.T) {
 	env := newFromRewriteEnv(t)
 	env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
-	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"notify.example","mode":"delegated","override":true}`))
+	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"notify.example","mode":"delegated","allow_apex_delegation":true}`))
 	id, err := state.ParseID(d.ID)
 	if err != nil {
 		t.Fatal(err)
@@ -211,7 +211,7 @@ func TestFromRewriteBaseRequiresStrictDMARC(t *testing.T) {
 		"v=DMARC1; p=none; adkim=s":                http.StatusConflict,
 		"v=DMARC1; p=quarantine; aspf=s;adkim = s": http.StatusOK,
 	} {
-		env.MustDo(http.StatusOK, "PATCH", "/v1/domains/notify.example", `{"dmarc":"`+policy+`"}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/domains/notify.example", `{"dmarc_policy":"`+policy+`"}`)
 		if resp := env.Do("PATCH", "/v1/cluster/settings", settings); resp.Code != status || env.DomainByName("notify.example").DMARC != policy {
 			t.Errorf("PATCH settings with policy %q = %d %s, want %d and an unchanged policy", policy, resp.Code, resp.Body, status)
 		}

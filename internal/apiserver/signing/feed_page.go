@@ -141,7 +141,7 @@ func (f *feedPageBuilder) highestAffectedName(e *audit.Event, name zone.Name) zo
 	}
 	var data api.DomainEvent
 	if json.Unmarshal(e.Data, &data) == nil {
-		if top, err := zone.ParseHost(data.HighestFromDomain); err == nil && name.In(top) {
+		if top, err := zone.ParseHost(data.SigningScope); err == nil && name.In(top) {
 			return top
 		}
 	}

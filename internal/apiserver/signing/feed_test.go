@@ -139,9 +139,9 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 	for body, mayKeepSigning := range map[string]bool{
 		`{}`: true,
-		`{"emergency":true,"reason":"stolen","old":"retire"}`:                       false,
-		`{"emergency":true,"reason":"stolen","old":"revoke_when_switched"}`:         false,
-		`{"emergency":true,"reason":"stolen","old":"retire","compromised":"store"}`: false,
+		`{"emergency":true,"reason":"stolen","old_key_action":"retire"}`:                               false,
+		`{"emergency":true,"reason":"stolen","old_key_action":"revoke_when_switched"}`:                 false,
+		`{"emergency":true,"reason":"stolen","old_key_action":"retire","compromise_scope":"all_keys"}`: false,
 	} {
 		for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
 			t.Run(string(mode)+" "+body, func(t *testing.T) {
@@ -175,7 +175,7 @@ func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 					}
 					env.AdvanceTime(8 * time.Hour)
 				}
-				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"stolen too","old":"retire","from":"`+old+`"}`)
+				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"stolen too","old_key_action":"retire","expected_selector":"`+old+`"}`)
 				f.catchUp()
 				if len(f.keysByTenantAndFrom[" send.customer.example"].ReplacedKeyChecksums) > 0 {
 					t.Error("ReplacedKeyChecksums lists a key that was reported stolen after its replacement, want none")

@@ -102,7 +102,7 @@ func TestVendorCanPublishOnlyDocumentedRecords(t *testing.T) {
 // pool's vendor does not need the wildcard.
 func (env *testEnv) checkNoWildcardAlternative(d api.Domain) {
 	env.Helper()
-	const customSelectors = `{"tenant":"acme","from":"other.example","names":{"dkim":["s1","s2"]}}`
+	const customSelectors = `{"tenant":"acme","from":"other.example","cname_labels":{"dkim":["s1","s2"]}}`
 	for _, vendor := range []string{"postmark", ""} {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", fmt.Sprintf(`{"vendor":%q}`, vendor))
 		alternatives := 0
@@ -113,10 +113,10 @@ func (env *testEnv) checkNoWildcardAlternative(d api.Domain) {
 		}
 		text := env.Do("GET", "/v1/domains/"+d.ID+"/record-snippet?txt_keys=true", "")
 		chosen := env.Do("POST", "/v1/domains", customSelectors)
-		if vendor != "" && (alternatives > 0 || text.Problem.Field != "txt_keys" || chosen.Problem.Field != "names.dkim") {
+		if vendor != "" && (alternatives > 0 || text.Problem.Field != "txt_keys" || chosen.Problem.Field != "cname_labels.dkim") {
 			env.Errorf("%d TXT alternatives with vendor %s, snippet = %d %s, custom selectors = %d %s; want none and both rejected", alternatives, vendor, text.Code, text.Body, chosen.Code, chosen.Body)
 		}
-		if vendor == "" && (alternatives == 0 || text.Code != http.StatusOK || chosen.Problem.Field == "names.dkim") {
+		if vendor == "" && (alternatives == 0 || text.Code != http.StatusOK || chosen.Problem.Field == "cname_labels.dkim") {
 			env.Errorf("%d TXT alternatives without a vendor, snippet = %d %s, custom selectors = %d %s; want some and both accepted", alternatives, text.Code, text.Body, chosen.Code, chosen.Body)
 		}
 	}
@@ -222,7 +222,7 @@ func (env *testEnv) removeRevokedKeys(d api.Domain) {
 	stored := env.DomainByName(d.Domain)
 	pool, _ := env.State().PlatformConfig().Pool(stored.Pool)
 	for _, p := range stored.Ring().PlannedSteps(pool.RotationPolicy) {
-		if p.Kind == keys.StepRemove && p.Due <= env.ClusterTime {
+		if p.Kind == keys.StepDelete && p.Due <= env.ClusterTime {
 			env.MustApply(state.StepKey{Domain: stored.ID, Step: p.Step})
 		}
 	}
@@ -233,7 +233,7 @@ func (env *testEnv) removeRevokedKeys(d api.Domain) {
 func TestImportVendorKeyForWildcard(t *testing.T) {
 	env := newTestEnv(t)
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"shop@customer.example"}`))
-	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"other.example","names":{"dkim":["s1","s2"]}}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"other.example","cname_labels":{"dkim":["s1","s2"]}}`)
 	importKey := func(code int, domain, public, selector string) {
 		t.Helper()
 		env.MustDo(code, "POST", "/v1/domains/"+domain+"/keys", servertest.MustJSON(t, api.ImportKeyRequest{PublicKey: public, Selector: selector}))

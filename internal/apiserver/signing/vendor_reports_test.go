@@ -66,7 +66,7 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 			events = append(events, string(e.Data))
 		}
 	}
-	if want := []string{`{"vendor":"ses-eu","state":"waiting","reason":"SES says PENDING"}`, `{"vendor":"ses-eu","state":"ready","ready_at":["ses-eu"]}`, `{"vendor":"ses-eu","state":"removed"}`, `{"name":"ses-eu"}`}; !slices.Equal(events, want) {
+	if want := []string{`{"vendor":"ses-eu","state":"waiting","reason":"SES says PENDING"}`, `{"vendor":"ses-eu","state":"ready","ready_at":["ses-eu"]}`, `{"vendor":"ses-eu","state":"deleted"}`, `{"name":"ses-eu"}`}; !slices.Equal(events, want) {
 		t.Errorf("event data = %s, want %s", events, want)
 	}
 }
@@ -85,7 +85,7 @@ func TestVendorRemovedEventListsVendorsStillReady(t *testing.T) {
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = e.Type + " " + string(e.Data)
 	}
-	if want := `domain.vendor_status_updated {"vendor":"ses-eu","state":"removed","ready_at":["mailgun-eu"]}`; last != want {
+	if want := `domain.vendor_status_updated {"vendor":"ses-eu","state":"deleted","ready_at":["mailgun-eu"]}`; last != want {
 		t.Errorf("last event = %s, want %s", last, want)
 	}
 }
@@ -258,13 +258,13 @@ func TestBulkRotationETAFollowsSlowestVendor(t *testing.T) {
 	}
 	env.RotationSignersResult = keyusage.RotationSigners{ScannedAt: env.Now, OnOldKeys: []keyusage.Signer{{TokenID: "t", Name: "ses-us"}, {TokenID: "t", Name: "ses-eu"}, {TokenID: "a", Name: "mailgun", Tenant: "acme"}}}
 	r = env.GetRotation(r.ID)
-	if r.SlowestVendor != "ses-us" || r.ETA == nil || r.ETA.Year() != 2031 {
-		t.Errorf("rotation ETA = %v for vendor %q, want 2031 for ses-us", r.ETA, r.SlowestVendor)
+	if r.SlowestVendor != "ses-us" || r.EstimatedCompletionAt == nil || r.EstimatedCompletionAt.Year() != 2031 {
+		t.Errorf("rotation ETA = %v for vendor %q, want 2031 for ses-us", r.EstimatedCompletionAt, r.SlowestVendor)
 	}
 	env.RotationSignersResult.OnOldKeys = nil
 	r = env.GetRotation(r.ID)
-	if r.SlowestVendor != "" || r.ETA != nil && r.ETA.Year() > 2029 {
-		t.Errorf("rotation ETA with no vendor on old keys = %v for vendor %q, want before 2030 and no vendor", r.ETA, r.SlowestVendor)
+	if r.SlowestVendor != "" || r.EstimatedCompletionAt != nil && r.EstimatedCompletionAt.Year() > 2029 {
+		t.Errorf("rotation ETA with no vendor on old keys = %v for vendor %q, want before 2030 and no vendor", r.EstimatedCompletionAt, r.SlowestVendor)
 	}
 }
 
