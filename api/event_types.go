@@ -11,7 +11,7 @@ type EventType struct {
 	Name string
 	// MessageTemplate is the template of a short description for people. $name is replaced with
 	// that field of the event's data. Text in square brackets is omitted if a field in it is
-	// absent. A boolean field produces no text of its own, as in "[$off, and is off]".
+	// absent. A boolean field produces no text of its own, as in "[$marked_down, and is off]".
 	MessageTemplate string
 	Doc             string // description for the API documentation
 	DataPrototype   any    // zero value of the type that Event.Data decodes into
@@ -32,15 +32,15 @@ func EventTypes() []EventType {
 		{"cluster.ca_updated", "the CA of the nodes' certificates was set", "The CA that issues the nodes' certificates was set, or its key was re-encrypted.", ClusterEvent{}},
 		{"cluster.cookie_secret_rotated", "new secret for DNS cookies", "The secret for DNS cookies was replaced.", ClusterEvent{}},
 		{"cluster.secret_updated", "new secret: $name", "A platform secret was created or replaced.", ClusterSecretEvent{}},
-		{"cluster.appearance_updated", "customers see the platform as $name[, at $address]", "The platform's customer-facing appearance changed.", AppearanceEvent{}},
+		{"cluster.appearance_updated", "customers see the platform as $name[, at $setup_base_url]", "The platform's customer-facing appearance changed.", AppearanceEvent{}},
 		{"cluster.leadership_transferred", "leadership handed to $node", "An operator transferred leadership to another node.", ClusterEvent{}},
 		{"cluster.restored", "the whole state was replaced by a backup", "The entire state was restored from a backup. Clients must read all resources again.", ClusterEvent{}},
-		{"cluster.recovered", "the cluster was recovered from $node alone[, without $lost]", "An operator rebuilt the cluster from a single node.", ClusterEvent{}},
+		{"cluster.recovered", "the cluster was recovered from $node alone[, without $removed_nodes]", "An operator rebuilt the cluster from a single node.", ClusterEvent{}},
 
-		{"node.invited", "$id invited at $address", "A join token was created for a node.", NodeEvent{}},
+		{"node.invited", "$id invited at $peer_address", "A join token was created for a node.", NodeEvent{}},
 		{"node.join_token_used", "$id used its join token", "A node redeemed its join token and received its certificate.", NodeEvent{}},
 		{"node.invitation_closed", "invitation of $id ended", "A node's invitation ended because the node joined or the token expired.", NodeEvent{}},
-		{"node.added", "$id became a member at $address", "A node became a member of the cluster.", NodeEvent{}},
+		{"node.added", "$id became a member at $peer_address", "A node became a member of the cluster.", NodeEvent{}},
 		{"node.deleted", "$id is no longer a member", "A node was removed from the cluster.", NodeEvent{}},
 		{"node.marked_down", "changes no longer wait for $id", "An operator marked a node down, declaring that it receives no queries. Changes no longer wait for it.", NodeEvent{}},
 		{"node.marked_up", "changes wait for $id again", "A node is no longer marked down. Changes wait for it again.", NodeEvent{}},
@@ -52,19 +52,19 @@ func EventTypes() []EventType {
 		{"zone.records_updated", "records of zone $zone changed: $records", "The operator's records in a platform zone changed.", RecordsEvent{}},
 		{"zone.deleted", "zone $zone removed", "A platform zone was removed.", ZoneEvent{}},
 
-		{"nameserver.added", "$label added, at $addresses", "A name server was added.", NameServerEvent{}},
-		{"nameserver.updated", "$label has the addresses $addresses", "A name server's addresses changed.", NameServerEvent{}},
-		{"nameserver.deleted", "$label removed", "A name server was removed.", NameServerEvent{}},
+		{"nameserver.added", "$name added, at $addresses", "A name server was added.", NameServerEvent{}},
+		{"nameserver.updated", "$name has the addresses $addresses", "A name server's addresses changed.", NameServerEvent{}},
+		{"nameserver.deleted", "$name removed", "A name server was removed.", NameServerEvent{}},
 
 		{"secondary.added", "secondary $name added, at $addresses", "A secondary name server was added.", SecondaryEvent{}},
-		{"secondary.updated", "secondary $name has the addresses $addresses[, and moves to $next][$off, and is off][, and has been leaving since $leaving_at]", "A secondary's addresses or key changed, it was marked down or up, or its removal began.", SecondaryEvent{}},
+		{"secondary.updated", "secondary $name has the addresses $addresses[, and moves to $pending_addresses][$marked_down, and is off][, and has been leaving since $removed_from_ns_at]", "A secondary's addresses or key changed, it was marked down or up, or its removal began.", SecondaryEvent{}},
 		{"secondary.added_to_ns_records", "secondary $name is in the NS records", "A secondary serves all platform zones and was added to their NS records.", SecondaryEvent{}},
 		{"secondary.deleted", "secondary $name removed", "A secondary was removed.", SecondaryEvent{}},
 
 		{"pool.added", "pool $id added", "A pool was added.", PoolEvent{}},
 		{"pool.updated", "pool $id changed[: SPF $spf $spf_all][, MX $mx]", "A pool changed, which affects the DNS answers for its domains.", PoolEvent{}},
 		{"pool.cosigning_domain_updated", "what else signs the mail of pool $id changed[: $cosigning_domain]", "The platform domain that also signs the pool's mail was changed or removed.", PoolEvent{}},
-		{"pool.tenant_changed", "tenants of pool $id changed: $tenant[$out, taken out]", "A tenant was added to or removed from a pool's allowed tenants.", PoolTenantEvent{}},
+		{"pool.tenant_changed", "tenants of pool $id changed: $tenant[$removed, taken out]", "A tenant was added to or removed from a pool's allowed tenants.", PoolTenantEvent{}},
 		{"pool.deleted", "pool $id removed", "A pool was removed.", PoolEvent{}},
 
 		{"tenant.added", "tenant $id added", "A tenant was added.", TenantEvent{}},
@@ -82,8 +82,8 @@ func EventTypes() []EventType {
 		{"webhook.added", "webhook $id added: events go to $url", "A webhook was added.", WebhookEvent{}},
 		{"webhook.deleted", "webhook $id removed", "A webhook was removed.", WebhookEvent{}},
 		{"webhook.secret_rotated", "webhook $id has a new secret", "A webhook's secret was rotated. For one day, messages are also signed with the previous secret.", WebhookEvent{}},
-		{"webhook.resumed", "webhook $id continues[ after event $after]", "Delivery to a webhook was resumed manually, possibly from a different event.", WebhookEvent{}},
-		{"webhook.disabled", "webhook $id disabled: $disabled", "A webhook was disabled. It receives no events until it is resumed.", WebhookEvent{}},
+		{"webhook.resumed", "webhook $id continues[ after event $delivered_through_seq]", "Delivery to a webhook was resumed manually, possibly from a different event.", WebhookEvent{}},
+		{"webhook.disabled", "webhook $id disabled: $disabled_reason", "A webhook was disabled. It receives no events until it is resumed.", WebhookEvent{}},
 
 		{"domain.added", "added, $mode, in pool $pool", "A tenant added a domain. No separate events are emitted for its initial keys.", DomainEvent{}},
 		{"domain.updated", "changed, in pool $pool", "A domain's mode, pool, DMARC policy, labels or signing_scope limit changed.", DomainEvent{}},

@@ -25,7 +25,7 @@ func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
 	data := apply.NewEventData()
 	if c.EventType == "node.added" || c.EventType == "node.deleted" {
 		data.AddString("id", c.Node)
-		data.AddString("address", c.Address)
+		data.AddString("peer_address", c.Address)
 		data.AddBool("voter", c.Voter)
 	} else {
 		data.AddString("id", w.settings().ClusterID)
