@@ -42,9 +42,9 @@ names, and transfer it again afterwards.
 
 // A domainRecoverResult is the output of "authd domain recover".
 type domainRecoverResult struct {
-	NumRecovered       int                      `json:"recovered"`
-	NumAlreadyExisting int                      `json:"exists"`
-	NotRecovered       []importfile.SkippedLine `json:"left" nullable:"false"` // with the reason for each
+	NumRecovered       int                      `json:"recovered_count"`
+	NumAlreadyExisting int                      `json:"existing_count"`
+	NotRecovered       []importfile.SkippedLine `json:"not_recovered" nullable:"false"` // with the reason for each
 	DryRun             bool                     `json:"dry_run"`
 }
 

@@ -40,9 +40,9 @@ rejected. To ignore a column, prefix its name with #.
     mode              cname or delegated (default: the same as for "authd add")
     pool              pool ID (default: default)
     labels            labels, such as tier=gold;region=eu
-    signing_scope       with key_file, the highest From: domain that the key signs for
+    signing_scope with key_file, the highest From: domain that the key signs for
                       (default: the domain itself)
-    targets           in CNAME mode, the customer's existing CNAMEs and their targets;
+    cname_targets     in CNAME mode, the customer's existing CNAMEs and their targets;
                       for keys published as TXT records, only the selectors: s1;s2
     key_file          existing private key in PEM format, relative to the CSV file
     selector          selector of that key
@@ -52,9 +52,9 @@ rejected. To ignore a column, prefix its name with #.
     globex,globex.example,cname,bulk,
 
 To migrate customers who already have your CNAMEs without changing their DNS, put the CNAMEs in
-"targets" and the current signing key in "key_file". "authd survey" generates such a file:
+"cname_targets" and the current signing key in "key_file". "authd survey" generates such a file:
 
-    tenant,domain,mode,targets,key_file,selector
+    tenant,domain,mode,cname_targets,key_file,selector
     acme,acme.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce:em42=u42.old.test;tracking:url42=c.u42.old.test,42.pem,s1
 
 If CNAMEs point into a zone that authd does not serve, the command lists them with their new values.
@@ -159,14 +159,14 @@ func printBadLines(w io.Writer, bad []importfile.BadLine) {
 
 // importTotals is the output of "authd domain import".
 type importTotals struct {
-	RequiredRecordChanges     []importfile.RecordChange `json:"records_to_change,omitempty"` // records that customers must change
-	DifferingDomains          []importfile.Difference   `json:"differs,omitempty"`           // existing domains that were not updated
-	DomainCountBySharedTarget map[string]int            `json:"shared_names,omitempty"`      // number of domains, by shared CNAME target
+	RequiredRecordChanges     []importfile.RecordChange `json:"records_to_change,omitempty"`             // records that customers must change
+	DifferingDomains          []importfile.Difference   `json:"differing_domains,omitempty"`             // existing domains that were not updated
+	DomainCountBySharedTarget map[string]int            `json:"domain_count_by_shared_target,omitempty"` // number of domains, by shared CNAME target
 
-	AddedCount         int  `json:"added"`
-	NumAlreadyExisting int  `json:"exists"`
-	RejectedCount      int  `json:"refused"` // passed validation, but failed when applied
-	NumBadLines        int  `json:"bad"`
+	AddedCount         int  `json:"added_count"`
+	NumAlreadyExisting int  `json:"existing_count"`
+	RejectedCount      int  `json:"rejected_count"` // passed validation, but failed when applied
+	NumBadLines        int  `json:"invalid_line_count"`
 	DryRun             bool `json:"dry_run"`
 }
 

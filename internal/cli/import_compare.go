@@ -13,7 +13,7 @@ import (
 
 // An answerComparison is the result of querying two name servers for the targets in an import file.
 type answerComparison struct {
-	NumQueries  int                `json:"compared"` // number of queries
+	NumQueries  int                `json:"query_count"` // number of queries
 	Differences []answerDifference `json:"differences"`
 }
 
@@ -23,8 +23,8 @@ type answerDifference struct {
 	Domain          string `json:"domain"`
 	Name            string `json:"name"`
 	Type            string `json:"type"`
-	OldServerAnswer string `json:"old"`
-	AuthdAnswer     string `json:"new"`
+	OldServerAnswer string `json:"old_server_answer"`
+	AuthdAnswer     string `json:"authd_answer"`
 }
 
 // compareAnswers queries the old name server and an authd node for every target in rows, and prints
@@ -112,7 +112,7 @@ func questionsForCNAMETargets(t *api.CNAMETargets) (list []zone.Question, err er
 		}
 		var n zone.Name
 		if n, err = zone.ParseHost(host); err != nil {
-			err = fmt.Errorf("targets: %w", err)
+			err = fmt.Errorf("cname_targets: %w", err)
 			return
 		}
 		for _, qtype := range types {

@@ -25,7 +25,7 @@ func (req *request) serveDomainsCSV() error {
 	var out bytes.Buffer
 	w := csv.NewWriter(&out)
 	// authd domain import skips the columns whose names start with "#".
-	_ = w.Write([]string{"domain", "tenant", "pool", "mode", "#state", "#customer_must_change", "#added", "#id", "#what_is_wrong"})
+	_ = w.Write([]string{"domain", "tenant", "pool", "mode", "#state", "#misconfigured", "#created_at", "#id", "#problem"})
 	for i := range list {
 		d := &list[i]
 		_ = w.Write([]string{d.Domain, d.Tenant, d.Pool, string(d.Mode), string(d.State), ifElse(d.Misconfigured, "yes", "no"), webui.ISOTime(d.CreatedAt), d.ID, describeDomainProblem(d, req.now)})

@@ -19,7 +19,7 @@ type Diagnosis struct {
 	Code            string `json:"code"` // machine-readable; listed in docs/runbook.md
 	Message         string `json:"message"`
 	Responsible     string `json:"responsible"`
-	ResponsibleZone string `json:"zone,omitempty"` // the zone whose owner or operator is responsible
+	ResponsibleZone string `json:"responsible_zone,omitempty"` // the zone whose owner or operator is responsible
 	Remedy          string `json:"remedy"`
 	// AffectsAllReceivers is set if the problem breaks resolution for all receivers, or for all
 	// that validate DNSSEC.

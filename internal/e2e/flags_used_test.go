@@ -192,6 +192,9 @@ func sampleFlagValue(f *kong.Flag) string {
 		others := slices.DeleteFunc(f.EnumSlice(), func(value string) bool { return value == "" || value == f.Default })
 		return others[len(others)-1]
 	}
+	if f.Name == "within" {
+		return "3s" // short enough to exclude the fixture's earlier changes
+	}
 	if value := sampleFlagValues[strings.TrimSuffix(f.FormatPlaceHolder(), ",...")]; value != "" {
 		return value
 	}

@@ -57,7 +57,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 		f.set(legacyAddr)
 	}
 
-	file := l.writeFile("move.csv", "tenant,domain,mode,targets,key_file,selector\nacme,"+cnameDomain+
+	file := l.writeFile("move.csv", "tenant,domain,mode,cname_targets,key_file,selector\nacme,"+cnameDomain+
 		",cname,s1=s1.u42.p-dns.example;s2=s2.u42.dkim.p-dns.example;bounce:em42=u42.p-dns.example;tracking:url42=c.u42.p-dns.example,42.pem,s1\n")
 	w.mustRunCLI("domain", "import", file, "--wait")
 	if d := w.getDomain(2, cnameDomain); d.State != api.DomainVerified {

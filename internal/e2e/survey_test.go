@@ -85,7 +85,7 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 		t.Errorf("survey: exit status %d, stdout:\n%s\nstderr:\n%s\nwant status %d, an error for line 5, and stdout starting with:\n%s", code, out, errOut, cli.ExitPartial, want)
 	}
 	text, err := os.ReadFile(written)
-	if want := "tenant,domain,mode,targets,key_file,selector\nacme,acme.example,cname,mk1=mk1.acme.dkim.mailer.test;mk1-2," + key + ",mk1\n"; err != nil || string(text) != want {
+	if want := "tenant,domain,mode,cname_targets,key_file,selector\nacme,acme.example,cname,mk1=mk1.acme.dkim.mailer.test;mk1-2," + key + ",mk1\n"; err != nil || string(text) != want {
 		t.Errorf("survey wrote %q, %v, want %q", text, err, want)
 	}
 
@@ -103,7 +103,7 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 	if code, _, errOut := survey("--key-dir", dir, "--write-import-file", list); code != cli.ExitFailure || !strings.Contains(errOut, "is there already") {
 		t.Errorf("survey --write-import-file onto its input: exit status %d, stderr %q; want %d and an error that the file exists", code, errOut, cli.ExitFailure)
 	}
-	if code, out, _ := survey("-o", "json"); code != cli.ExitPartial || !strings.Contains(out, `"points_to": "mk1.acme.dkim.mailer.test"`) {
+	if code, out, _ := survey("-o", "json"); code != cli.ExitPartial || !strings.Contains(out, `"cname_target": "mk1.acme.dkim.mailer.test"`) {
 		t.Errorf("survey -o json: exit status %d, want %d and the CNAME target in points_to\n%s", code, cli.ExitPartial, out)
 	}
 	if code, _, errOut := survey("--resolver", "nowhere"); code != cli.ExitUsage || !strings.Contains(errOut, "192.0.2.53") {

@@ -47,7 +47,7 @@ type Difference struct {
 	Line         int    `json:"line"`
 	Domain       string `json:"domain"`
 	Field        string `json:"field"`
-	CurrentValue string `json:"has"`
+	CurrentValue string `json:"current_value"`
 
 	domainID string
 	item     *api.ImportItem

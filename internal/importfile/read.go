@@ -45,7 +45,7 @@ var columnParsers = map[string]func(r *row, cell string, readKey func(file strin
 		r.item.Labels, err = parseLabels(cell)
 		return err
 	},
-	"targets": func(r *row, cell string, _ func(string) (string, error)) (err error) {
+	"cname_targets": func(r *row, cell string, _ func(string) (string, error)) (err error) {
 		r.item.CNAMELabels, r.item.CNAMETargets, err = parseTargets(cell)
 		return err
 	},

@@ -24,7 +24,7 @@ func mustRead(t *testing.T, text string) ([]api.ImportItem, []BadLine) {
 }
 
 func TestReadProducesAPIItems(t *testing.T) {
-	csvRows, bad := mustRead(t, "domain,tenant,mode,labels,signing_scope,targets\n"+
+	csvRows, bad := mustRead(t, "domain,tenant,mode,labels,signing_scope,cname_targets\n"+
 		"send.a.example,acme,delegated,tier=gold; region=eu,a.example,\n"+
 		"b.example,acme,cname,,,s1=x.p-dns.test;s2=y.p-dns.test;bounce:em4=z.p-dns.test\n"+
 		"c.example,acme,cname,,,s1;s2\n"+
@@ -54,7 +54,7 @@ func TestReadProducesAPIItems(t *testing.T) {
 }
 
 func TestReadReportsEveryBadLine(t *testing.T) {
-	text := "tenant,domain,mode,labels,targets\n" +
+	text := "tenant,domain,mode,labels,cname_targets\n" +
 		"acme,send.good.example,delegated,,\n" + // line 2
 		",send.a.example,,,\n" +
 		"acme,,,,\n" +
@@ -84,8 +84,8 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 		{3, "tenant: missing"}, {4, "domain: missing"}, {5, "domain: "}, {6, "domain: "}, {7, "domain: "},
 		{8, `mode: "both" is neither`}, {9, "send.good.example of tenant acme is on line 2 already"},
 		{10, `labels: "oops"`}, {11, `labels: "a" appears twice`}, {12, "domain: "},
-		{13, `targets: "s1=" is not NAME=TARGET`}, {14, `targets: "what:s1": only bounce: and tracking:`}, {15, "6 fields, but the header has 5"},
-		{16, `targets: "s1" is the only selector`}, {17, `"s1" appears twice`}, {18, `"s1" appears twice`}, {19, "not CSV"},
+		{13, `cname_targets: "s1=" is not NAME=TARGET`}, {14, `cname_targets: "what:s1": only bounce: and tracking:`}, {15, "6 fields, but the header has 5"},
+		{16, `cname_targets: "s1" is the only selector`}, {17, `"s1" appears twice`}, {18, `"s1" appears twice`}, {19, "not CSV"},
 	}
 	if len(bad) != len(want) {
 		t.Fatalf("got %d bad lines, want %d: %v", len(bad), len(want), bad)
@@ -238,7 +238,7 @@ func TestReadLoadsKeyFiles(t *testing.T) {
 func FuzzReadImport(f *testing.F) {
 	f.Add("tenant,domain,mode,pool,labels\nacme,send.a.example,delegated,default,a=b\n")
 	f.Add("tenant,domain\n\"a\nb\",c\n")
-	f.Add("\ufefftenant,domain,targets\na,b.example,k1=x;k2=y;k3=z\n")
+	f.Add("\ufefftenant,domain,cname_targets\na,b.example,k1=x;k2=y;k3=z\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		list, err := Read(strings.NewReader(text), noKeyFiles)
 		rows, bad := list.Items, list.BadLines
@@ -265,7 +265,7 @@ func mustMarshal(t *testing.T, v any) string {
 // A target that several customers' CNAME records point to cannot be bound to one domain, so it is
 // removed from the items.
 func TestRemoveSharedTargets(t *testing.T) {
-	text := "tenant,domain,mode,targets\n" +
+	text := "tenant,domain,mode,cname_targets\n" +
 		"acme,a.example,cname,s1=s1.a.old.test;s2=s2.a.old.test;tracking:click=track.old.test\n" +
 		"acme,b.example,cname,s1=s1.b.old.test;s2=s2.b.old.test;tracking:click=Track.old.test.\n" +
 		"acme,c.example,cname,s1=s1.a.old.test;s2=s2.c.old.test\n" +

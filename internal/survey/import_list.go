@@ -63,7 +63,7 @@ func (r *Report) ImportCSV(files KeyFileByRecord, pattern TargetPattern) []byte 
 			uses[pattern.expand(&c, selector)]++
 		}
 	}
-	rows := [][]string{{"tenant", "domain", "mode", "targets", "key_file", "selector"}}
+	rows := [][]string{{"tenant", "domain", "mode", "cname_targets", "key_file", "selector"}}
 	for i := range r.Customers {
 		c := &r.Customers[i]
 		c.ExclusionReason = ""
@@ -105,7 +105,7 @@ func isValidTenantID(id string) bool {
 	return err == nil && n.FirstLabel() == id && !strings.Contains(id, "_")
 }
 
-// targetsMatchingPattern returns the customer's "targets" column, and the CNAME targets that it
+// targetsMatchingPattern returns the customer's "cname_targets" column, and the CNAME targets that it
 // omits. A selector gets the name that pattern gives it if its CNAME points there. uses counts the
 // selectors that pattern gives each name to; a name that several share cannot belong to one of
 // them.

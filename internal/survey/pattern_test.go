@@ -36,7 +36,7 @@ func TestParsePattern(t *testing.T) {
 }
 
 // surveyTargets surveys customers whose DNS has the given CNAMEs, with a key behind each. It
-// returns the report and the "targets" column by domain.
+// returns the report and the "cname_targets" column by domain.
 func surveyTargets(t *testing.T, pattern string, cnames map[string]string, list ...importfile.Customer) (*Report, map[string]string) {
 	t.Helper()
 	files, err := FindKeyFiles(fstest.MapFS{"key.pem": {Data: keystest.Pair(1).PKCS8()}}, "/keys")

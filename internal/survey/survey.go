@@ -51,7 +51,7 @@ type RecordKind string
 
 const (
 	KindCNAME   RecordKind = "cname"   // a CNAME record that leads to a key
-	KindPasted  RecordKind = "pasted"  // a TXT record with the key itself
+	KindTXT     RecordKind = "txt"     // a TXT record with the key itself
 	KindNone    RecordKind = "none"    // no key that a receiver can parse
 	KindUnknown RecordKind = "unknown" // the lookup failed
 )
@@ -62,17 +62,17 @@ type Customer struct {
 	Tenant               string     `json:"tenant,omitempty"`
 	Domain               string     `json:"domain"`
 	Selector             string     `json:"selector"`
-	Kind                 RecordKind `json:"record"`
-	CNAMETarget          string     `json:"points_to,omitempty"` // the target of the CNAME
-	WeakKey              bool       `json:"short,omitempty"`     // an RSA key of fewer than 2,048 bits
-	UnusableKey          bool       `json:"too_short,omitempty"` // fewer than 1,024 bits, which receivers reject
-	NumOthersWithSameKey int        `json:"sharing,omitempty"`   // number of other customers with the same key
-	NoKeyReason          string     `json:"reason,omitempty"`    // why the kind is KindNone or KindUnknown
-	ExclusionReason      string     `json:"left_out,omitempty"`  // why Report.ImportCSV omits the customer
+	Kind                 RecordKind `json:"record_type"`
+	CNAMETarget          string     `json:"cname_target,omitempty"`                // the target of the CNAME
+	WeakKey              bool       `json:"weak_key,omitempty"`                    // an RSA key of fewer than 2,048 bits
+	UnusableKey          bool       `json:"unusable_key,omitempty"`                // fewer than 1,024 bits, which receivers reject
+	NumOthersWithSameKey int        `json:"other_domains_with_same_key,omitempty"` // number of other customers with the same key
+	NoKeyReason          string     `json:"no_key_reason,omitempty"`               // why the kind is KindNone or KindUnknown
+	ExclusionReason      string     `json:"exclusion_reason,omitempty"`            // why Report.ImportCSV omits the customer
 
 	// UnboundTargets holds the targets of the customer's CNAME records that [Report.ImportCSV] did
 	// not assign to the customer.
-	UnboundTargets []string `json:"unbound,omitempty"`
+	UnboundTargets []string `json:"unmatched_targets,omitempty"`
 
 	selectors       []string
 	cnameTargets    []string // CNAME target of each selector, or ""
@@ -83,13 +83,13 @@ type Customer struct {
 // A Report is the result of a survey. Each customer is counted in exactly one of TargetZones,
 // NumPastedKeys, NumWithoutKey and NumFailedLookups.
 type Report struct {
-	TargetZones      []TargetZone `json:"zones"` // most customers first
-	NumPastedKeys    int          `json:"pasted"`
-	NumWithoutKey    int          `json:"none"`
-	NumFailedLookups int          `json:"unknown"`
-	NumWeakKeys      int          `json:"short"` // includes NumUnusableKeys
-	NumUnusableKeys  int          `json:"too_short"`
-	NumSharingKeys   int          `json:"sharing"`
+	TargetZones      []TargetZone `json:"target_zones"` // most customers first
+	NumPastedKeys    int          `json:"txt_key_count"`
+	NumWithoutKey    int          `json:"no_key_count"`
+	NumFailedLookups int          `json:"failed_lookup_count"`
+	NumWeakKeys      int          `json:"weak_key_count"` // includes NumUnusableKeys
+	NumUnusableKeys  int          `json:"unusable_key_count"`
+	NumSharingKeys   int          `json:"shared_key_count"`
 	Customers        []Customer   `json:"customers"`
 }
 
@@ -97,7 +97,7 @@ type Report struct {
 // it.
 type TargetZone struct {
 	Name         string `json:"name"`
-	NumCustomers int    `json:"customers"`
+	NumCustomers int    `json:"customer_count"`
 }
 
 // ErrResolverUnavailable means that a survey did not start because the resolver failed a test
@@ -182,7 +182,7 @@ func surveyCustomer(entry importfile.Customer, lookup func(zone.Question) (dnspr
 		}
 		c.Selector = selector
 		c.CNAMETarget = target
-		c.Kind = KindPasted
+		c.Kind = KindTXT
 		c.NoKeyReason = ""
 		if target != "" {
 			c.Kind = KindCNAME
@@ -230,7 +230,7 @@ func (r *Report) computeTotals() {
 		switch c.Kind {
 		case KindCNAME:
 			zones[registrableDomain(c.CNAMETarget)]++
-		case KindPasted:
+		case KindTXT:
 			r.NumPastedKeys++
 		case KindNone:
 			r.NumWithoutKey++

@@ -112,7 +112,7 @@ func TestImportListOmitsCustomersWithoutPrivateKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const want = "tenant,domain,mode,targets,key_file,selector\n" +
+	const want = "tenant,domain,mode,cname_targets,key_file,selector\n" +
 		"acme,one.example,cname,a1;a1-2,/keys/a/mk1.private,a1\nacme,two.example,cname,a1;a1-2,/keys/a/mk1.private,a1\n" +
 		"globex,globex.example,cname,b1;b1-2,/keys/b.pem,b1\nhooli,hooli.example,cname,b1;b1-2,/keys/b.pem,b1\n"
 	if list := report.ImportCSV(files, TargetPattern{}); string(list) != want {

@@ -45,15 +45,15 @@ var surveyCustomerCases = []struct {
 		return r.addCNAME(n, r.newKeyFileAndRecord(n))
 	}, dkimsurvey.KindCNAME, true},
 	{"truncated over UDP", func(r *surveyResolver, n int) []string { return append(r.addCNAME(n, r.newKeyFileAndRecord(n)), "CUT") }, dkimsurvey.KindCNAME, true},
-	{"pasted", func(r *surveyResolver, n int) []string { return []string{r.newKeyFileAndRecord(n)} }, dkimsurvey.KindPasted, true},
-	{"pasted, 2,048 bits", func(r *surveyResolver, n int) []string { return []string{publicKeyRecord(r.primePair(1024, n/16))} }, dkimsurvey.KindPasted, false},
-	{"pasted, 768 bits", func(r *surveyResolver, n int) []string { return []string{publicKeyRecord(r.primePair(384, n/16))} }, dkimsurvey.KindPasted, false},
+	{"pasted", func(r *surveyResolver, n int) []string { return []string{r.newKeyFileAndRecord(n)} }, dkimsurvey.KindTXT, true},
+	{"pasted, 2,048 bits", func(r *surveyResolver, n int) []string { return []string{publicKeyRecord(r.primePair(1024, n/16))} }, dkimsurvey.KindTXT, false},
+	{"pasted, 768 bits", func(r *surveyResolver, n int) []string { return []string{publicKeyRecord(r.primePair(384, n/16))} }, dkimsurvey.KindTXT, false},
 	{"one name for all", func(r *surveyResolver, n int) []string {
 		r.records["all.dkim.mailer.test."] = []string{r.newKeyFileAndRecord(-1)}
 		return []string{"CNAME all.dkim.mailer.test."}
 	}, dkimsurvey.KindCNAME, true},
 	{"one key for all", func(r *surveyResolver, n int) []string { return r.addCNAME(n, r.newKeyFileAndRecord(-1)) }, dkimsurvey.KindCNAME, true},
-	{"one pasted key for all", func(r *surveyResolver, n int) []string { return []string{r.newKeyFileAndRecord(-2)} }, dkimsurvey.KindPasted, true},
+	{"one pasted key for all", func(r *surveyResolver, n int) []string { return []string{r.newKeyFileAndRecord(-2)} }, dkimsurvey.KindTXT, true},
 	{"CNAME to another provider", func(r *surveyResolver, n int) []string {
 		name := fmt.Sprintf("c%d.provider.example.", n)
 		r.records[name] = []string{publicKeyRecord(r.primePair(512, n+2))}
@@ -127,13 +127,13 @@ func TestImportAcceptsSurveyOutput(t *testing.T) {
 			numImportable++
 		}
 		if c.Kind != kind.wantKind || (c.ExclusionReason == "") != kind.importable || (c.NumOthersWithSameKey > 0) != strings.HasPrefix(kind.name, "one ") ||
-			c.UnusableKey != strings.Contains(kind.name, "768") || c.Kind == dkimsurvey.KindPasted && c.WeakKey == strings.Contains(kind.name, "2,048") {
+			c.UnusableKey != strings.Contains(kind.name, "768") || c.Kind == dkimsurvey.KindTXT && c.WeakKey == strings.Contains(kind.name, "2,048") {
 			t.Errorf("%s: survey result = %+v, want kind %v, importable = %t and matching key flags", kind.name, c, kind.wantKind, kind.importable)
 		}
 	}
 	got := fmt.Sprint(found.TargetZones, found.NumPastedKeys, found.NumWithoutKey, found.NumFailedLookups, strings.Count(importList, "\n")-1)
 	if want := fmt.Sprint([]dkimsurvey.TargetZone{{Name: "mailer.test", NumCustomers: want[dkimsurvey.KindCNAME] - numOtherProvider}, {Name: "provider.example", NumCustomers: numOtherProvider}},
-		want[dkimsurvey.KindPasted], want[dkimsurvey.KindNone], want[dkimsurvey.KindUnknown], numImportable); got != want {
+		want[dkimsurvey.KindTXT], want[dkimsurvey.KindNone], want[dkimsurvey.KindUnknown], numImportable); got != want {
 		t.Errorf("survey totals = %s, want %s", got, want)
 	}
 	resolver.checkImport(importList, numImportable)
