@@ -14,15 +14,19 @@ import (
 	"time"
 )
 
-// Health returns the health of a node. Without an operator's token, the result has no details.
-func (c *Client) Health(ctx context.Context) (Health, error) { return doGet[Health](ctx, c, "/health") }
+// GetHealth returns the health of a node. Without an operator's token, the result has no details.
+func (c *Client) GetHealth(ctx context.Context) (Health, error) {
+	return doGet[Health](ctx, c, "/health")
+}
 
-// Ready checks whether a node should receive DNS queries. If it should not, the error is a
+// GetReadiness checks whether a node should receive DNS queries. If it should not, the error is a
 // [*Problem] with status 503. Details require an operator's token.
-func (c *Client) Ready(ctx context.Context) (Health, error) { return doGet[Health](ctx, c, "/ready") }
+func (c *Client) GetReadiness(ctx context.Context) (Health, error) {
+	return doGet[Health](ctx, c, "/ready")
+}
 
-// Cluster returns the status of the cluster and its nodes.
-func (c *Client) Cluster(ctx context.Context) (Cluster, error) {
+// GetCluster returns the status of the cluster and its nodes.
+func (c *Client) GetCluster(ctx context.Context) (Cluster, error) {
 	return doGet[Cluster](ctx, c, v1Path("cluster"))
 }
 
@@ -36,8 +40,8 @@ func (c *Client) AddNode(ctx context.Context, n AddNodeRequest, options ...Reque
 	return doControlRequest[Cluster](ctx, c, http.MethodPost, v1Path("cluster", "nodes"), n, options...)
 }
 
-// RemoveNode removes a node from the cluster.
-func (c *Client) RemoveNode(ctx context.Context, id string, options ...RequestOption) (Cluster, error) {
+// DeleteNode removes a node from the cluster.
+func (c *Client) DeleteNode(ctx context.Context, id string, options ...RequestOption) (Cluster, error) {
 	return doControlRequest[Cluster](ctx, c, http.MethodDelete, v1Path("cluster", "nodes", id), nil, options...)
 }
 
@@ -62,8 +66,8 @@ func (c *Client) CheckConsistency(ctx context.Context) (ConsistencyCheck, error)
 	return doControlRequest[ConsistencyCheck](ctx, c, http.MethodPost, v1Path("cluster", "consistency-check"), struct{}{})
 }
 
-// SetClusterCA replaces the CA that issues the nodes' certificates.
-func (c *Client) SetClusterCA(ctx context.Context, a ClusterCA, options ...RequestOption) error {
+// UpdateClusterCA replaces the CA that issues the nodes' certificates.
+func (c *Client) UpdateClusterCA(ctx context.Context, a ClusterCA, options ...RequestOption) error {
 	_, err := doControlRequest[struct{}](ctx, c, http.MethodPut, v1Path("cluster", "ca"), a, options...)
 	return err
 }
@@ -89,13 +93,13 @@ func (c *Client) ChangeStorageVersion(ctx context.Context, change StorageVersion
 	return doControlRequest[StorageVersion](ctx, c, http.MethodPatch, v1Path("cluster", "storage-version"), change, options...)
 }
 
-// Settings returns the cluster-wide settings.
-func (c *Client) Settings(ctx context.Context) (Settings, error) {
+// GetSettings returns the cluster-wide settings.
+func (c *Client) GetSettings(ctx context.Context) (Settings, error) {
 	return doGet[Settings](ctx, c, v1Path("cluster", "settings"))
 }
 
-// ChangeSettings updates the cluster-wide settings that are not nil in s.
-func (c *Client) ChangeSettings(ctx context.Context, s SettingsChange, options ...RequestOption) (Settings, error) {
+// UpdateSettings updates the cluster-wide settings that are not nil in s.
+func (c *Client) UpdateSettings(ctx context.Context, s SettingsChange, options ...RequestOption) (Settings, error) {
 	return doWrite[Settings](ctx, c, http.MethodPatch, v1Path("cluster", "settings"), s, options)
 }
 
@@ -111,10 +115,10 @@ type SnapshotReader struct {
 	KEKVersion uint16
 }
 
-// SaveSnapshot streams a snapshot of the cluster's state, in the format that
-// [Client.RestoreSnapshot] accepts. The caller must close the reader. The snapshot is complete only
+// GetBackup streams a snapshot of the cluster's state, in the format that
+// [Client.RestoreBackup] accepts. The caller must close the reader. The snapshot is complete only
 // if it was read to EOF without an error.
-func (c *Client) SaveSnapshot(ctx context.Context) (*SnapshotReader, error) {
+func (c *Client) GetBackup(ctx context.Context) (*SnapshotReader, error) {
 	r, err := c.openStream(ctx, newRequest(http.MethodGet, v1Path("cluster", "backup")))
 	if err != nil {
 		return nil, err
@@ -126,10 +130,10 @@ func (c *Client) SaveSnapshot(ctx context.Context) (*SnapshotReader, error) {
 	return snapshot, nil
 }
 
-// RecordSnapshotSaved tells the cluster that a complete snapshot has been stored. The cluster
+// ConfirmBackup tells the cluster that a complete snapshot has been stored. The cluster
 // reports an [Issue] when the latest such backup is too old, or needs a key-encryption key that was
 // replaced. kekVersion is the snapshot's [SnapshotReader.KEKVersion].
-func (c *Client) RecordSnapshotSaved(ctx context.Context, kekVersion uint16) error {
+func (c *Client) ConfirmBackup(ctx context.Context, kekVersion uint16) error {
 	req := newRequest(http.MethodPost, v1Path("cluster", "backup", "confirm"))
 	if kekVersion != 0 {
 		req.query.Set("kek_version", strconv.Itoa(int(kekVersion)))
@@ -138,10 +142,10 @@ func (c *Client) RecordSnapshotSaved(ctx context.Context, kekVersion uint16) err
 	return err
 }
 
-// RestoreSnapshot replaces the cluster's state with a snapshot. If withoutKeys is true, it accepts
+// RestoreBackup replaces the cluster's state with a snapshot. If withoutKeys is true, it accepts
 // a snapshot whose private keys this cluster cannot decrypt, and every domain gets new keys. If
 // unsealed is true, it accepts a snapshot that cannot be authenticated as the cluster's own.
-func (c *Client) RestoreSnapshot(ctx context.Context, snapshot io.Reader, withoutKeys, unsealed bool) (Cluster, error) {
+func (c *Client) RestoreBackup(ctx context.Context, snapshot io.Reader, withoutKeys, unsealed bool) (Cluster, error) {
 	req := newRequest(http.MethodPost, v1Path("cluster", "restore"))
 	req.bodyStream, req.timeout = snapshot, bulkRequestTimeout
 	req.header.Set("Content-Type", "application/octet-stream")
@@ -159,9 +163,9 @@ func (c *Client) openStream(ctx context.Context, req *request) (*http.Response, 
 	return withRetries(ctx, c, req, func(n *nodeEndpoint) (*http.Response, error) { return c.send(ctx, n, req) })
 }
 
-// AuditEvents returns one page of the audit log, starting after the event with sequence number
+// ListAuditEvents returns one page of the audit log, starting after the event with sequence number
 // after. If after is negative, it starts with the oldest retained event.
-func (c *Client) AuditEvents(ctx context.Context, f AuditFilter, after int64, limit int) (AuditPage, error) {
+func (c *Client) ListAuditEvents(ctx context.Context, f AuditFilter, after int64, limit int) (AuditPage, error) {
 	req := f.toRequest(limit)
 	if after >= 0 {
 		req.query.Set("after", strconv.FormatInt(after, 10))
@@ -183,7 +187,7 @@ func (c *Client) Events(ctx context.Context, after int64) iter.Seq2[Event, error
 		if after < 0 {
 			// Find the current position first. Without one, events that occur during a reconnection
 			// would be lost.
-			page, err := c.AuditEvents(ctx, AuditFilter{}, -1, 1)
+			page, err := c.ListAuditEvents(ctx, AuditFilter{}, -1, 1)
 			if err != nil {
 				yield(Event{}, err)
 				return

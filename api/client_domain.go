@@ -19,13 +19,13 @@ func (c *Client) AddDomain(ctx context.Context, d NewDomain, options ...RequestO
 	return doWrite[AddDomainResult](ctx, c, http.MethodPost, v1Path("domains"), d, options)
 }
 
-// Domain returns the domain with the given name or ID.
-func (c *Client) Domain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
+// GetDomain returns the domain with the given name or ID.
+func (c *Client) GetDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
 	req := newRequest(http.MethodGet, v1Path("domains", domain))
 	return doJSON[Domain](ctx, c, req, req.setBodyAndOptions(nil, options))
 }
 
-// WithPublicKeys makes [Client.Domain] include the public keys.
+// WithPublicKeys makes [Client.GetDomain] include the public keys.
 func WithPublicKeys() RequestOption {
 	return func(r *request) { r.query.Set("include_public_keys", "true") }
 }
@@ -83,19 +83,19 @@ func (f DomainFilter) query() url.Values {
 	return q
 }
 
-// Domains iterates over the domains that match f, in the order of GET /v1/domains.
-func (c *Client) Domains(ctx context.Context, f DomainFilter) iter.Seq2[Domain, error] {
+// ListDomains iterates over the domains that match f, in the order of GET /v1/domains.
+func (c *Client) ListDomains(ctx context.Context, f DomainFilter) iter.Seq2[Domain, error] {
 	return listAll[Domain](ctx, c, v1Path("domains"), f.query())
 }
 
-// ChangeDomain updates the fields of a domain that are not nil in p.
-func (c *Client) ChangeDomain(ctx context.Context, domain string, p DomainPatch, options ...RequestOption) (Domain, error) {
+// UpdateDomain updates the fields of a domain that are not nil in p.
+func (c *Client) UpdateDomain(ctx context.Context, domain string, p DomainPatch, options ...RequestOption) (Domain, error) {
 	return doWrite[Domain](ctx, c, http.MethodPatch, v1Path("domains", domain), p, options)
 }
 
-// RemoveDomain schedules a domain for deletion. The domain stops signing immediately and can be
+// DeleteDomain schedules a domain for deletion. The domain stops signing immediately and can be
 // restored for 16 days.
-func (c *Client) RemoveDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
+func (c *Client) DeleteDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
 	return doWrite[Domain](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
 }
 
@@ -105,9 +105,9 @@ func WithConfirmCount(domains int) RequestOption {
 	return func(r *request) { r.query.Set("confirm_count", strconv.Itoa(domains)) }
 }
 
-// RemoveDomainNow deletes a domain immediately and permanently. It requires an admin token and a
+// DeleteDomainNow deletes a domain immediately and permanently. It requires an admin token and a
 // reason.
-func (c *Client) RemoveDomainNow(ctx context.Context, domain, reason string, options ...RequestOption) error {
+func (c *Client) DeleteDomainNow(ctx context.Context, domain, reason string, options ...RequestOption) error {
 	options = append(options, WithReason(reason), func(r *request) { r.query.Set("now", "true") })
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
 	return err
@@ -120,7 +120,7 @@ func (c *Client) RestoreDomain(ctx context.Context, domain string, options ...Re
 
 // TransferDomain transfers a domain to another tenant. It requires an admin token.
 func (c *Client) TransferDomain(ctx context.Context, domain, tenant string, options ...RequestOption) (Domain, error) {
-	return c.ChangeDomain(ctx, domain, DomainPatch{Tenant: &tenant}, options...)
+	return c.UpdateDomain(ctx, domain, DomainPatch{Tenant: &tenant}, options...)
 }
 
 // VerifyDomain immediately queries the customer's name servers for the domain's required records.
@@ -134,8 +134,8 @@ func (c *Client) ConfirmMissingRecords(ctx context.Context, options ...RequestOp
 	return doWrite[ConfirmMissingRecordsResponse](ctx, c, http.MethodPost, v1Path("dns-checks", "confirm-missing"), nil, options)
 }
 
-// DomainTimeline returns the history of a domain and its keys.
-func (c *Client) DomainTimeline(ctx context.Context, domain string) (DomainTimeline, error) {
+// GetDomainTimeline returns the history of a domain and its keys.
+func (c *Client) GetDomainTimeline(ctx context.Context, domain string) (DomainTimeline, error) {
 	return doGet[DomainTimeline](ctx, c, v1Path("domains", domain, "timeline"))
 }
 
@@ -171,14 +171,14 @@ func (o RecordOwner) rrsetPath(name, recordType string) string {
 	return o.path + "/" + url.PathEscape(name) + "/" + url.PathEscape(recordType)
 }
 
-// Records lists the RRsets that were added through the API.
-func (c *Client) Records(ctx context.Context, owner RecordOwner) (RecordList, error) {
+// ListRecords lists the RRsets that were added through the API.
+func (c *Client) ListRecords(ctx context.Context, owner RecordOwner) (RecordList, error) {
 	return doGet[RecordList](ctx, c, owner.path)
 }
 
-// ServedRecords lists all RRsets that DNS serves, including those that authd generates. Their names
+// ListServedRecords lists all RRsets that DNS serves, including those that authd generates. Their names
 // are absolute.
-func (c *Client) ServedRecords(ctx context.Context, owner RecordOwner) (RecordList, error) {
+func (c *Client) ListServedRecords(ctx context.Context, owner RecordOwner) (RecordList, error) {
 	req := newRequest(http.MethodGet, owner.path)
 	req.query.Set("include_generated", "true")
 	return doJSON[RecordList](ctx, c, req, nil)
@@ -199,8 +199,8 @@ func (c *Client) SetRecord(ctx context.Context, owner RecordOwner, name, recordT
 	return doWrite[RRset](ctx, c, http.MethodPut, owner.rrsetPath(name, recordType), r, options)
 }
 
-// SetRecords replaces several RRsets atomically. An RRset without values is removed.
-func (c *Client) SetRecords(ctx context.Context, owner RecordOwner, list RecordList, options ...RequestOption) (RecordList, error) {
+// UpdateRecords replaces several RRsets atomically. An RRset without values is removed.
+func (c *Client) UpdateRecords(ctx context.Context, owner RecordOwner, list RecordList, options ...RequestOption) (RecordList, error) {
 	return doWrite[RecordList](ctx, c, http.MethodPatch, owner.path, list, options)
 }
 

@@ -7,15 +7,15 @@ import (
 	"net/url"
 )
 
-// SigningKeys returns the private keys that currently sign mail with the given From domain. The
+// GetSigningKeys returns the private keys that currently sign mail with the given From domain. The
 // result has no selectors if no key can sign yet.
-func (c *Client) SigningKeys(ctx context.Context, from string) (SigningDocument, error) {
+func (c *Client) GetSigningKeys(ctx context.Context, from string) (SigningDocument, error) {
 	s, err := doGet[VaultSigningReply](ctx, c, v1Path("dkim", from))
 	return s.Data, err
 }
 
-// TenantSigningKeys is like [Client.SigningKeys], but names the tenant that sends the mail.
-func (c *Client) TenantSigningKeys(ctx context.Context, tenant, from string) (SigningDocument, error) {
+// GetTenantSigningKeys is like [Client.GetSigningKeys], but names the tenant that sends the mail.
+func (c *Client) GetTenantSigningKeys(ctx context.Context, tenant, from string) (SigningDocument, error) {
 	s, err := doGet[VaultSigningReply](ctx, c, v1Path("tenants", tenant, "dkim", from))
 	return s.Data, err
 }
@@ -27,19 +27,19 @@ func (c *Client) SignDigest(ctx context.Context, m SignRequest) (SignResponse, e
 	return doJSON[SignResponse](ctx, c, req, req.setBodyAndOptions(m, nil))
 }
 
-// SignatureCounts returns the number of signatures per domain that the nodes have made for a token.
-func (c *Client) SignatureCounts(ctx context.Context, token string) (SignatureCountList, error) {
+// ListSignatureCounts returns the number of signatures per domain that the nodes have made for a token.
+func (c *Client) ListSignatureCounts(ctx context.Context, token string) (SignatureCountList, error) {
 	return doGet[SignatureCountList](ctx, c, v1Path("tokens", token, "signatures"))
 }
 
-// SigningKey returns one private key of a domain, provided that signers may still use it.
-func (c *Client) SigningKey(ctx context.Context, domain, selector string) (KeyDocument, error) {
+// GetSigningKey returns one private key of a domain, provided that signers may still use it.
+func (c *Client) GetSigningKey(ctx context.Context, domain, selector string) (KeyDocument, error) {
 	s, err := doGet[VaultKeyReply](ctx, c, v1Path("dkim", domain, selector))
 	return s.Data, err
 }
 
-// Key returns the details of one key, including its usage and anything that blocks its next step.
-func (c *Client) Key(ctx context.Context, domain, selector string) (KeyDetail, error) {
+// GetKey returns the details of one key, including its usage and anything that blocks its next step.
+func (c *Client) GetKey(ctx context.Context, domain, selector string) (KeyDetail, error) {
 	return doGet[KeyDetail](ctx, c, v1Path("domains", domain, "keys", selector))
 }
 
@@ -69,19 +69,19 @@ func (c *Client) StartRotation(ctx context.Context, r StartRotationRequest, opti
 	return doWrite[BulkRotation](ctx, c, http.MethodPost, v1Path("rotations"), r, options)
 }
 
-// Rotation returns the status of a bulk rotation.
-func (c *Client) Rotation(ctx context.Context, id string) (BulkRotation, error) {
+// GetRotation returns the status of a bulk rotation.
+func (c *Client) GetRotation(ctx context.Context, id string) (BulkRotation, error) {
 	return doGet[BulkRotation](ctx, c, v1Path("rotations", id))
 }
 
-// Rotations iterates over the bulk rotations, newest first.
-func (c *Client) Rotations(ctx context.Context) iter.Seq2[BulkRotation, error] {
+// ListRotations iterates over the bulk rotations, newest first.
+func (c *Client) ListRotations(ctx context.Context) iter.Seq2[BulkRotation, error] {
 	return listAll[BulkRotation](ctx, c, v1Path("rotations"), nil)
 }
 
-// RotationDomains iterates over the outcome for each domain of a bulk rotation. If outcome is not
+// ListRotationDomains iterates over the outcome for each domain of a bulk rotation. If outcome is not
 // empty, it includes only domains with that outcome.
-func (c *Client) RotationDomains(ctx context.Context, id string, outcome Outcome) iter.Seq2[RotationOutcome, error] {
+func (c *Client) ListRotationDomains(ctx context.Context, id string, outcome Outcome) iter.Seq2[RotationOutcome, error] {
 	return listAll[RotationOutcome](ctx, c, v1Path("rotations", id, "domains"), url.Values{"outcome": {string(outcome)}})
 }
 

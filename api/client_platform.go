@@ -12,63 +12,63 @@ import (
 	"strings"
 )
 
-// SetZone creates or updates a platform zone.
-func (c *Client) SetZone(ctx context.Context, zone string, z ZoneSpec, options ...RequestOption) (Zone, error) {
+// PutZone creates or updates a platform zone.
+func (c *Client) PutZone(ctx context.Context, zone string, z ZoneSpec, options ...RequestOption) (Zone, error) {
 	return doWrite[Zone](ctx, c, http.MethodPut, v1Path("zones", zone), z, options)
 }
 
-// Zone returns a platform zone.
-func (c *Client) Zone(ctx context.Context, zone string) (Zone, error) {
+// GetZone returns a platform zone.
+func (c *Client) GetZone(ctx context.Context, zone string) (Zone, error) {
 	return doGet[Zone](ctx, c, v1Path("zones", zone))
 }
 
-// Zones iterates over the platform zones.
-func (c *Client) Zones(ctx context.Context) iter.Seq2[Zone, error] {
+// ListZones iterates over the platform zones.
+func (c *Client) ListZones(ctx context.Context) iter.Seq2[Zone, error] {
 	return listAll[Zone](ctx, c, v1Path("zones"), nil)
 }
 
-// RemoveZone removes a platform zone. It fails if the zone is in use.
-func (c *Client) RemoveZone(ctx context.Context, zone string, options ...RequestOption) error {
+// DeleteZone removes a platform zone. It fails if the zone is in use.
+func (c *Client) DeleteZone(ctx context.Context, zone string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("zones", zone), nil, options)
 	return err
 }
 
-// CheckZoneParent queries the parent zone's name servers and compares their delegation with the
+// CheckZoneDelegation queries the parent zone's name servers and compares their delegation with the
 // expected one.
-func (c *Client) CheckZoneParent(ctx context.Context, zone string) (ParentDelegationCheck, error) {
+func (c *Client) CheckZoneDelegation(ctx context.Context, zone string) (ParentDelegationCheck, error) {
 	return doGet[ParentDelegationCheck](ctx, c, v1Path("zones", zone, "delegation"))
 }
 
-// SkipAddressCheck lets [Client.SetNameServer] set addresses at which the cluster does not answer
+// SkipAddressCheck lets [Client.PutNameserver] set addresses at which the cluster does not answer
 // DNS queries yet.
 func SkipAddressCheck() RequestOption { return func(r *request) { r.query.Set("force", "true") } }
 
-// SetNameServer sets the public addresses of a name server.
-func (c *Client) SetNameServer(ctx context.Context, label string, s NameServerSpec, options ...RequestOption) (NameServer, error) {
+// PutNameserver sets the public addresses of a name server.
+func (c *Client) PutNameserver(ctx context.Context, label string, s NameServerSpec, options ...RequestOption) (NameServer, error) {
 	return doWrite[NameServer](ctx, c, http.MethodPut, v1Path("nameservers", label), s, options)
 }
 
-// NameServer returns the name server with the given label, such as "ns1".
-func (c *Client) NameServer(ctx context.Context, label string) (NameServer, error) {
+// GetNameserver returns the name server with the given label, such as "ns1".
+func (c *Client) GetNameserver(ctx context.Context, label string) (NameServer, error) {
 	return doGet[NameServer](ctx, c, v1Path("nameservers", label))
 }
 
-// NameServers iterates over the name servers at which the nodes answer.
-func (c *Client) NameServers(ctx context.Context) iter.Seq2[NameServer, error] {
+// ListNameservers iterates over the name servers at which the nodes answer.
+func (c *Client) ListNameservers(ctx context.Context) iter.Seq2[NameServer, error] {
 	return listAll[NameServer](ctx, c, v1Path("nameservers"), url.Values{"kind": {"nodes"}})
 }
 
-// RemoveNameServer removes a name server. It fails if customers have been told to delegate to it.
-func (c *Client) RemoveNameServer(ctx context.Context, label string, options ...RequestOption) error {
+// DeleteNameserver removes a name server. It fails if customers have been told to delegate to it.
+func (c *Client) DeleteNameserver(ctx context.Context, label string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("nameservers", label), nil, options)
 	return err
 }
 
-// ChangePool reads a pool, calls change to modify it, and writes back only the difference, so that
+// UpdatePool reads a pool, calls change to modify it, and writes back only the difference, so that
 // concurrent changes by others are kept. If the pool does not exist, change receives an empty one,
 // which is then created.
-func (c *Client) ChangePool(ctx context.Context, pool string, change func(*PoolSpec) error, options ...RequestOption) (Pool, error) {
-	p, err := c.Pool(ctx, pool)
+func (c *Client) UpdatePool(ctx context.Context, pool string, change func(*PoolSpec) error, options ...RequestOption) (Pool, error) {
+	p, err := c.GetPool(ctx, pool)
 	if err != nil && !HasCode(err, CodeNotFound) {
 		return p, err
 	}
@@ -124,13 +124,13 @@ func changedFields(before, after reflect.Value) map[string]any {
 	return out
 }
 
-// Pool returns the pool with the given ID.
-func (c *Client) Pool(ctx context.Context, pool string) (Pool, error) {
+// GetPool returns the pool with the given ID.
+func (c *Client) GetPool(ctx context.Context, pool string) (Pool, error) {
 	return doGet[Pool](ctx, c, v1Path("pools", pool))
 }
 
-// Pools iterates over the pools.
-func (c *Client) Pools(ctx context.Context) iter.Seq2[Pool, error] {
+// ListPools iterates over the pools.
+func (c *Client) ListPools(ctx context.Context) iter.Seq2[Pool, error] {
 	return listAll[Pool](ctx, c, v1Path("pools"), nil)
 }
 
@@ -147,8 +147,8 @@ func (c *Client) RemovePoolTenant(ctx context.Context, pool, tenant string, opti
 	return err
 }
 
-// RemovePool removes a pool. It fails if a domain uses the pool.
-func (c *Client) RemovePool(ctx context.Context, pool string, options ...RequestOption) error {
+// DeletePool removes a pool. It fails if a domain uses the pool.
+func (c *Client) DeletePool(ctx context.Context, pool string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("pools", pool), nil, options)
 	return err
 }
@@ -158,29 +158,29 @@ func (c *Client) AddTenant(ctx context.Context, t AddTenantRequest, options ...R
 	return doWrite[Tenant](ctx, c, http.MethodPost, v1Path("tenants"), t, options)
 }
 
-// Tenant returns the tenant with the given ID.
-func (c *Client) Tenant(ctx context.Context, tenant string) (Tenant, error) {
+// GetTenant returns the tenant with the given ID.
+func (c *Client) GetTenant(ctx context.Context, tenant string) (Tenant, error) {
 	return doGet[Tenant](ctx, c, v1Path("tenants", tenant))
 }
 
-// Tenants iterates over the tenants.
-func (c *Client) Tenants(ctx context.Context) iter.Seq2[Tenant, error] {
+// ListTenants iterates over the tenants.
+func (c *Client) ListTenants(ctx context.Context) iter.Seq2[Tenant, error] {
 	return listAll[Tenant](ctx, c, v1Path("tenants"), nil)
 }
 
-// ChangeTenant updates the fields of a tenant that are not nil in p.
-func (c *Client) ChangeTenant(ctx context.Context, tenant string, p TenantPatch, options ...RequestOption) (Tenant, error) {
+// UpdateTenant updates the fields of a tenant that are not nil in p.
+func (c *Client) UpdateTenant(ctx context.Context, tenant string, p TenantPatch, options ...RequestOption) (Tenant, error) {
 	return doWrite[Tenant](ctx, c, http.MethodPatch, v1Path("tenants", tenant), p, options)
 }
 
 // SuspendTenant stops signing for a tenant's domains. It does not change DNS.
 func (c *Client) SuspendTenant(ctx context.Context, tenant string, options ...RequestOption) (Tenant, error) {
-	return c.ChangeTenant(ctx, tenant, TenantPatch{Suspended: new(true)}, options...)
+	return c.UpdateTenant(ctx, tenant, TenantPatch{Suspended: new(true)}, options...)
 }
 
 // ResumeTenant lifts a tenant's suspension.
 func (c *Client) ResumeTenant(ctx context.Context, tenant string, options ...RequestOption) (Tenant, error) {
-	return c.ChangeTenant(ctx, tenant, TenantPatch{Suspended: new(false)}, options...)
+	return c.UpdateTenant(ctx, tenant, TenantPatch{Suspended: new(false)}, options...)
 }
 
 // AddToken creates an access token. The secret is returned only by this call.
@@ -188,8 +188,8 @@ func (c *Client) AddToken(ctx context.Context, t AddTokenRequest, options ...Req
 	return doWrite[CreatedToken](ctx, c, http.MethodPost, v1Path("tokens"), t, options)
 }
 
-// Tokens iterates over the access tokens. It does not return their secrets.
-func (c *Client) Tokens(ctx context.Context) iter.Seq2[Token, error] {
+// ListTokens iterates over the access tokens. It does not return their secrets.
+func (c *Client) ListTokens(ctx context.Context) iter.Seq2[Token, error] {
 	return listAll[Token](ctx, c, v1Path("tokens"), nil)
 }
 

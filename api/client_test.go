@@ -111,14 +111,14 @@ func TestRetryReusesIdempotencyKey(t *testing.T) {
 		fmt.Fprint(w, `{}`)
 	})
 	c := newTestClient(t, node)
-	if _, err := c.SetZone(t.Context(), "p-dns.test", ZoneSpec{}); err != nil {
+	if _, err := c.PutZone(t.Context(), "p-dns.test", ZoneSpec{}); err != nil {
 		t.Error(err)
 	}
 	first := takeKeys()
 	if len(first) != 2 || first[0] == "" || first[0] != first[1] {
 		t.Fatalf("idempotency keys = %q, want the same nonempty key twice", first)
 	}
-	_, err := c.SetZone(t.Context(), "p-dns.test", ZoneSpec{})
+	_, err := c.PutZone(t.Context(), "p-dns.test", ZoneSpec{})
 	if keys := takeKeys(); err != nil || slices.Contains(keys, first[0]) {
 		t.Errorf("second SetZone: keys = %q, error = %v, want a new key and no error", keys, err)
 	}
@@ -222,8 +222,8 @@ func TestRetryTimeoutStopsRetries(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Tenant(t.Context(), "acme"); !errors.Is(err, ErrUnreachable) {
-		t.Errorf("Tenant() = %v, want ErrUnreachable", err)
+	if _, err := c.GetTenant(t.Context(), "acme"); !errors.Is(err, ErrUnreachable) {
+		t.Errorf("GetTenant() = %v, want ErrUnreachable", err)
 	}
 	requests := 0
 	busy := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
@@ -232,8 +232,8 @@ func TestRetryTimeoutStopsRetries(t *testing.T) {
 		writeProblem(w, http.StatusTooManyRequests, CodeTooManyRequests)
 	})
 	var p *Problem
-	if _, err := newTestClient(t, busy).Tenant(t.Context(), "acme"); !errors.As(err, &p) || p.RetryAfter != time.Hour || requests != 1 {
-		t.Errorf("Tenant() = %v after %d attempts, want a Problem with RetryAfter 1h after 1", err, requests)
+	if _, err := newTestClient(t, busy).GetTenant(t.Context(), "acme"); !errors.As(err, &p) || p.RetryAfter != time.Hour || requests != 1 {
+		t.Errorf("GetTenant() = %v after %d attempts, want a Problem with RetryAfter 1h after 1", err, requests)
 	}
 }
 
@@ -250,7 +250,7 @@ func TestErrorResponsesBecomeProblems(t *testing.T) {
 			w.WriteHeader(http.StatusTeapot)
 			fmt.Fprint(w, body)
 		})
-		if _, err := newTestClient(t, node).Cluster(t.Context()); err == nil || err.Error() != want {
+		if _, err := newTestClient(t, node).GetCluster(t.Context()); err == nil || err.Error() != want {
 			t.Errorf("error for body %q = %v, want %q", body, err, want)
 		}
 	}
@@ -265,17 +265,17 @@ func TestListFollowsCursors(t *testing.T) {
 		fmt.Fprint(w, pages[cursor])
 	})
 	c, ids := newTestClient(t, node), ""
-	for tenant, err := range c.Tenants(t.Context()) {
+	for tenant, err := range c.ListTenants(t.Context()) {
 		if err != nil {
 			t.Fatal(err)
 		}
 		ids += tenant.ID
 	}
 	if ids != "abc" || !slices.Equal(cursors, []string{"", "2", "3"}) {
-		t.Errorf("Tenants() = %q with cursors %q, want abc with the cursors of all 3 pages", ids, cursors)
+		t.Errorf("ListTenants() = %q with cursors %q, want abc with the cursors of all 3 pages", ids, cursors)
 	}
 	cursors = nil
-	for range c.Tenants(t.Context()) {
+	for range c.ListTenants(t.Context()) {
 		break
 	}
 	if len(cursors) != 1 {
@@ -283,15 +283,15 @@ func TestListFollowsCursors(t *testing.T) {
 	}
 	delete(pages, "3")
 	lastErr := error(nil)
-	for _, err := range c.Tenants(t.Context()) {
+	for _, err := range c.ListTenants(t.Context()) {
 		lastErr = err
 	}
 	if lastErr != nil {
-		t.Errorf("Tenants() with an empty response = %v, want no error", lastErr)
+		t.Errorf("ListTenants() with an empty response = %v, want no error", lastErr)
 	}
 }
 
-// ChangePool sends only the old and new values of the fields that differ. That lets the node keep
+// UpdatePool sends only the old and new values of the fields that differ. That lets the node keep
 // concurrent changes, and fields that an older client does not know.
 func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 	sent := ""
@@ -304,16 +304,16 @@ func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 		sent = r.Method + string(body)
 		fmt.Fprint(w, `{}`)
 	})
-	_, err := newTestClient(t, node).ChangePool(t.Context(), "bulk", func(p *PoolSpec) error {
+	_, err := newTestClient(t, node).UpdatePool(t.Context(), "bulk", func(p *PoolSpec) error {
 		p.SPF = append(p.SPF, "c")
 		return nil
 	})
 	if err != nil || strings.TrimSpace(sent) != `PATCH{"spf":["a","c"],"merge_base":{"spf":["a"]}}` {
-		t.Errorf("ChangePool() = %v and sent %s, want a PATCH with only the old and new SPF", err, sent)
+		t.Errorf("UpdatePool() = %v and sent %s, want a PATCH with only the old and new SPF", err, sent)
 	}
 	errStop := errors.New("no")
-	if _, err := newTestClient(t, node).ChangePool(t.Context(), "bulk", func(*PoolSpec) error { return errStop }); !errors.Is(err, errStop) {
-		t.Errorf("ChangePool() = %v, want the callback's error %v", err, errStop)
+	if _, err := newTestClient(t, node).UpdatePool(t.Context(), "bulk", func(*PoolSpec) error { return errStop }); !errors.Is(err, errStop) {
+		t.Errorf("UpdatePool() = %v, want the callback's error %v", err, errStop)
 	}
 }
 
@@ -380,13 +380,13 @@ func TestSnapshotsBypassRequestTimeout(t *testing.T) {
 	c := newTestClient(t, "127.0.0.1")
 	recorder := &deadlineRecorder{}
 	c.nodes[0].http.Transport = recorder
-	if _, err := c.Cluster(t.Context()); err != nil {
+	if _, err := c.GetCluster(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if _, err := c.SaveSnapshot(t.Context()); err != nil {
+	if _, err := c.GetBackup(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if _, err := c.RestoreSnapshot(t.Context(), strings.NewReader("x"), false, false); err != nil {
+	if _, err := c.RestoreBackup(t.Context(), strings.NewReader("x"), false, false); err != nil {
 		t.Error(err)
 	}
 	if !slices.Equal(recorder.timeouts, []time.Duration{readRequestTimeout, 0, bulkRequestTimeout}) {
@@ -397,8 +397,8 @@ func TestSnapshotsBypassRequestTimeout(t *testing.T) {
 func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 	var requestURI string
 	c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) { requestURI = r.RequestURI; fmt.Fprint(w, "{}") }))
-	if _, err := c.Preflight(t.Context(), "send.customer.example", ModeCNAME); err != nil || requestURI != "/v1/preflight/send.customer.example?mode=cname" {
-		t.Errorf("Preflight() = %v and requested %s, want /v1/preflight/send.customer.example?mode=cname", err, requestURI)
+	if _, err := c.PreflightDomain(t.Context(), "send.customer.example", ModeCNAME); err != nil || requestURI != "/v1/preflight/send.customer.example?mode=cname" {
+		t.Errorf("PreflightDomain() = %v and requested %s, want /v1/preflight/send.customer.example?mode=cname", err, requestURI)
 	}
 }
 
@@ -439,8 +439,8 @@ func TestChangePoolSendsInPlaceEdits(t *testing.T) {
 			}
 			fmt.Fprint(w, `{"spf":[],"mx":[{"preference":10}],"tenants":["acme"],"tracking":{"a":["192.0.2.80"]},"keep_pending":false}`)
 		}))
-		if _, err := c.ChangePool(t.Context(), "default", func(p *PoolSpec) error { edit(p); return nil }); err != nil {
-			t.Errorf("ChangePool() with an edit of %s = %v, want nil", field, err)
+		if _, err := c.UpdatePool(t.Context(), "default", func(p *PoolSpec) error { edit(p); return nil }); err != nil {
+			t.Errorf("UpdatePool() with an edit of %s = %v, want nil", field, err)
 		}
 	}
 }
@@ -460,13 +460,13 @@ func TestConfirmCallbacksAreOptional(t *testing.T) {
 	c.config.ConfirmOptions = &ConfirmOptions{DomainThreshold: 10}
 	defer func() {
 		if p := recover(); p != nil {
-			t.Errorf("SetZone() panicked: %v", p)
+			t.Errorf("PutZone() panicked: %v", p)
 		}
 	}()
-	if _, err := c.SetZone(t.Context(), "small.test", ZoneSpec{}); err != nil {
-		t.Errorf("SetZone(small.test) = %v, want nil", err)
+	if _, err := c.PutZone(t.Context(), "small.test", ZoneSpec{}); err != nil {
+		t.Errorf("PutZone(small.test) = %v, want nil", err)
 	}
-	if _, err := c.SetZone(t.Context(), "large.test", ZoneSpec{}); !HasCode(err, CodeConfirmationRequired) {
-		t.Errorf("SetZone(large.test) = %v, want code %s", err, CodeConfirmationRequired)
+	if _, err := c.PutZone(t.Context(), "large.test", ZoneSpec{}); !HasCode(err, CodeConfirmationRequired) {
+		t.Errorf("PutZone(large.test) = %v, want code %s", err, CodeConfirmationRequired)
 	}
 }

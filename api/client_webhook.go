@@ -12,18 +12,18 @@ func (c *Client) AddWebhook(ctx context.Context, w NewWebhook, options ...Reques
 	return doWrite[CreatedWebhook](ctx, c, http.MethodPost, v1Path("webhooks"), w, options)
 }
 
-// Webhook returns the webhook with the given ID.
-func (c *Client) Webhook(ctx context.Context, id string) (Webhook, error) {
+// GetWebhook returns the webhook with the given ID.
+func (c *Client) GetWebhook(ctx context.Context, id string) (Webhook, error) {
 	return doGet[Webhook](ctx, c, v1Path("webhooks", id))
 }
 
-// Webhooks iterates over the webhooks.
-func (c *Client) Webhooks(ctx context.Context) iter.Seq2[Webhook, error] {
+// ListWebhooks iterates over the webhooks.
+func (c *Client) ListWebhooks(ctx context.Context) iter.Seq2[Webhook, error] {
 	return listAll[Webhook](ctx, c, v1Path("webhooks"), nil)
 }
 
-// RemoveWebhook removes the webhook with the given ID.
-func (c *Client) RemoveWebhook(ctx context.Context, id string, options ...RequestOption) error {
+// DeleteWebhook removes the webhook with the given ID.
+func (c *Client) DeleteWebhook(ctx context.Context, id string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("webhooks", id), nil, options)
 	return err
 }

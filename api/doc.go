@@ -9,8 +9,8 @@
 // Create a [Client] with [NewClient], from the addresses of one or more nodes and an access token.
 // [Client.AddDomain] adds a customer's [Domain] to a [Tenant], which is an account at the platform.
 // The result has each [Record] that the customer must add, and a link to a page that explains how.
-// authd checks the customer's DNS by itself. [Client.Domain] returns the progress, and its
-// [MailStatus] tells whether mail can be sent. If it cannot, [Client.ExplainMail] finds the cause.
+// authd checks the customer's DNS by itself. [Client.GetDomain] returns the progress, and its
+// [MailStatus] tells whether mail can be sent. If it cannot, [Client.CheckMail] finds the cause.
 //
 // To learn about changes without polling, read each [Event] from [Client.Events], or register a
 // [Webhook] with [Client.AddWebhook].
@@ -26,17 +26,17 @@
 //
 // Most writes accept a [RequestOption]. [WithReason] records a reason in the audit log,
 // [IfUnchanged] guards against concurrent edits, and [WaitForPropagation] waits until DNS serves
-// the change. Methods that list objects, such as [Client.Domains], return iterators that fetch
+// the change. Methods that list objects, such as [Client.ListDomains], return iterators that fetch
 // pages as needed.
 //
 // # Other users
 //
-// Mail servers fetch private keys with [Client.SigningKeys], or have authd sign with
+// Mail servers fetch private keys with [Client.GetSigningKeys], or have authd sign with
 // [Client.SignDigest]. They learn about new keys from [Client.FollowSigningChanges].
 //
 // Operators configure each platform [Zone] and each [Pool] of settings that domains share. They
 // replace keys with [Client.RotateKey] and [Client.StartRotation], and watch the cluster with
-// [Client.Issues].
+// [Client.ListIssues].
 //
 // The package does not serve the API; see [authd/internal/apiserver]. For clients in other
 // languages, every node serves OpenAPI documents that are generated from these types: GET

@@ -51,26 +51,26 @@ type OneClickSetup struct {
 	Detail      string `json:"detail" doc:"Instructions for using the URL, or the reason why there is none."`
 }
 
-// DomainConnect returns the platform's Domain Connect settings.
-func (c *Client) DomainConnect(ctx context.Context) (DomainConnectSettings, error) {
+// GetDomainConnect returns the platform's Domain Connect settings.
+func (c *Client) GetDomainConnect(ctx context.Context) (DomainConnectSettings, error) {
 	return doGet[DomainConnectSettings](ctx, c, v1Path("domain-connect"))
 }
 
-// SetDomainConnectProviderAndKey sets the platform's provider ID and creates a new key for signing
+// UpdateDomainConnect sets the platform's provider ID and creates a new key for signing
 // Domain Connect URLs. The previous key stays in DNS.
-func (c *Client) SetDomainConnectProviderAndKey(ctx context.Context, provider string, options ...RequestOption) (DomainConnectSettings, error) {
+func (c *Client) UpdateDomainConnect(ctx context.Context, provider string, options ...RequestOption) (DomainConnectSettings, error) {
 	return doWrite[DomainConnectSettings](ctx, c, http.MethodPut, v1Path("domain-connect"), DomainConnectSettings{ProviderID: provider}, options)
 }
 
-// DomainConnectTemplate returns the template for a domain. It also fits every other domain that
+// GetDomainConnectTemplate returns the template for a domain. It also fits every other domain that
 // uses the same labels.
-func (c *Client) DomainConnectTemplate(ctx context.Context, domain string) (DomainConnectTemplate, error) {
+func (c *Client) GetDomainConnectTemplate(ctx context.Context, domain string) (DomainConnectTemplate, error) {
 	return doGet[DomainConnectTemplate](ctx, c, v1Path("domains", domain, "domain-connect-template"))
 }
 
-// OneClickSetup asks the customer's DNS provider whether it can add the records through Domain
+// GetOneClickSetup asks the customer's DNS provider whether it can add the records through Domain
 // Connect. If returnURL is not empty, the provider redirects the customer there afterwards.
-func (c *Client) OneClickSetup(ctx context.Context, domain, returnURL string) (OneClickSetup, error) {
+func (c *Client) GetOneClickSetup(ctx context.Context, domain, returnURL string) (OneClickSetup, error) {
 	req := newRequest(http.MethodGet, v1Path("domains", domain, "one-click-setup"))
 	if returnURL != "" {
 		req.query.Set("return_url", returnURL)

@@ -86,7 +86,7 @@ func ExampleClient_ChangePool() {
 	if err != nil {
 		panic(err)
 	}
-	_, err = c.ChangePool(context.Background(), "default", func(p *api.PoolSpec) error {
+	_, err = c.UpdatePool(context.Background(), "default", func(p *api.PoolSpec) error {
 		p.SPF = append(p.SPF, "ip4:198.51.100.0/24")
 		return nil
 	})

@@ -55,12 +55,12 @@ const (
 // vendor's records. That is not a misconfiguration.
 const DiagnosisNotMigrated = "not_moved"
 
-// ExplainMail diagnoses why mail from address fails. tenant is the sending tenant, or "" for any.
+// CheckMail diagnoses why mail from address fails. tenant is the sending tenant, or "" for any.
 //
 // keys lists the DNS names of the keys in the DKIM-Signature headers of a sent message, such as
 // "s1._domainkey.customer.example". It is nil if there is no message to examine, and empty but not
 // nil if the message has no signature.
-func (c *Client) ExplainMail(ctx context.Context, address, tenant string, keys []string) (MailExplanation, error) {
+func (c *Client) CheckMail(ctx context.Context, address, tenant string, keys []string) (MailExplanation, error) {
 	req := newRequest(http.MethodGet, v1Path("mail-check", address))
 	if tenant != "" {
 		req.query.Set("tenant", tenant)

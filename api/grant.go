@@ -106,8 +106,8 @@ type RemainingSendAsGrant struct {
 	Remedy              string `json:"remedy"`
 }
 
-// SendAsGrants returns everything that can let someone pass DMARC as a domain.
-func (c *Client) SendAsGrants(ctx context.Context, domain string) ([]SendAsGrant, error) {
+// ListSendAsGrants returns everything that can let someone pass DMARC as a domain.
+func (c *Client) ListSendAsGrants(ctx context.Context, domain string) ([]SendAsGrant, error) {
 	req := newRequest(http.MethodGet, v1Path("domains", domain, "send-as-grants"))
 	list, err := doJSON[SendAsGrantList](ctx, c, req, nil)
 	return list.Items, err

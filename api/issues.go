@@ -33,7 +33,7 @@ type IssueList struct {
 	Items []Issue `json:"items" nullable:"false" doc:"Current issues, most urgent first."`
 }
 
-// Issues returns the platform's current issues, the most urgent first.
-func (c *Client) Issues(ctx context.Context) (IssueList, error) {
+// ListIssues returns the platform's current issues, the most urgent first.
+func (c *Client) ListIssues(ctx context.Context) (IssueList, error) {
 	return doGet[IssueList](ctx, c, v1Path("issues"))
 }

@@ -39,8 +39,8 @@ type SearchResults struct {
 	HasMore bool     `json:"has_more" doc:"Whether the results were truncated. Use a longer search text to narrow them."`
 }
 
-// Overview returns the domain counts and the domains that need attention.
-func (c *Client) Overview(ctx context.Context) (Overview, error) {
+// GetOverview returns the domain counts and the domains that need attention.
+func (c *Client) GetOverview(ctx context.Context) (Overview, error) {
 	return doGet[Overview](ctx, c, v1Path("overview"))
 }
 
@@ -52,24 +52,24 @@ func (c *Client) Search(ctx context.Context, text string) (SearchResults, error)
 	return doJSON[SearchResults](ctx, c, req, nil)
 }
 
-// CurrentToken returns the description of the access token that c uses.
-func (c *Client) CurrentToken(ctx context.Context) (Token, error) {
+// GetCurrentToken returns the description of the access token that c uses.
+func (c *Client) GetCurrentToken(ctx context.Context) (Token, error) {
 	return doGet[Token](ctx, c, v1Path("tokens", "self"))
 }
 
-// DomainPage returns one page of the domains that match f. cursor is the NextCursor of the previous
+// ListDomainsPage returns one page of the domains that match f. cursor is the NextCursor of the previous
 // page, or "" for the first page.
-func (c *Client) DomainPage(ctx context.Context, f DomainFilter, cursor string, limit int) (DomainList, error) {
+func (c *Client) ListDomainsPage(ctx context.Context, f DomainFilter, cursor string, limit int) (DomainList, error) {
 	return getPage[DomainList](ctx, c, v1Path("domains"), f.query(), cursor, limit)
 }
 
-// TenantPage returns one page of the tenants.
-func (c *Client) TenantPage(ctx context.Context, cursor string, limit int) (TenantList, error) {
+// ListTenantsPage returns one page of the tenants.
+func (c *Client) ListTenantsPage(ctx context.Context, cursor string, limit int) (TenantList, error) {
 	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{}, cursor, limit)
 }
 
-// RotationDomainPage returns one page of the per-domain outcomes of a bulk rotation.
-func (c *Client) RotationDomainPage(ctx context.Context, id string, outcome Outcome, cursor string, limit int) (RotationOutcomeList, error) {
+// ListRotationDomainsPage returns one page of the per-domain outcomes of a bulk rotation.
+func (c *Client) ListRotationDomainsPage(ctx context.Context, id string, outcome Outcome, cursor string, limit int) (RotationOutcomeList, error) {
 	return getPage[RotationOutcomeList](ctx, c, v1Path("rotations", id, "domains"), url.Values{"outcome": {string(outcome)}}, cursor, limit)
 }
 
@@ -117,9 +117,9 @@ func (f *AuditFilter) toRequest(limit int) *request {
 	return req
 }
 
-// LatestAuditEvents returns the events that precede sequence number before, newest first. If before
+// ListLatestAuditEvents returns the events that precede sequence number before, newest first. If before
 // is zero, it starts with the newest event.
-func (c *Client) LatestAuditEvents(ctx context.Context, f AuditFilter, before uint64, limit int) (AuditPage, error) {
+func (c *Client) ListLatestAuditEvents(ctx context.Context, f AuditFilter, before uint64, limit int) (AuditPage, error) {
 	req := f.toRequest(limit)
 	req.query.Set("newest_first", "true")
 	if before > 0 {

@@ -44,9 +44,9 @@ type ExistingRecord struct {
 	Records []string `json:"records" nullable:"false" example:"[\"MX 10 mail.customer.example\"]"`
 }
 
-// Preflight checks a customer's DNS before a domain is added. An empty mode means
+// PreflightDomain checks a customer's DNS before a domain is added. An empty mode means
 // [ModeDelegated].
-func (c *Client) Preflight(ctx context.Context, domain string, mode DomainMode) (DNSPreflight, error) {
+func (c *Client) PreflightDomain(ctx context.Context, domain string, mode DomainMode) (DNSPreflight, error) {
 	req := newRequest(http.MethodGet, v1Path("preflight", domain))
 	if mode != "" {
 		req.query.Set("mode", string(mode))

@@ -91,25 +91,25 @@ type SecondarySpec struct {
 	NotifyAddresses *[]string `json:"notify_addresses,omitempty" maxItems:"64" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, for DNS providers that have dedicated servers for them. If empty, NOTIFY is sent to addresses. If omitted, the setting is unchanged."`
 }
 
-// SetSecondary creates or updates a secondary. A new secondary gets a TSIG key, which
-// [Client.SecondaryConfig] returns.
-func (c *Client) SetSecondary(ctx context.Context, name string, s SecondarySpec, options ...RequestOption) (Secondary, error) {
+// PutSecondary creates or updates a secondary. A new secondary gets a TSIG key, which
+// [Client.GetSecondaryConfig] returns.
+func (c *Client) PutSecondary(ctx context.Context, name string, s SecondarySpec, options ...RequestOption) (Secondary, error) {
 	return doWrite[Secondary](ctx, c, http.MethodPut, v1Path("nameservers", name), s, options)
 }
 
-// Secondary returns the secondary with the given name.
-func (c *Client) Secondary(ctx context.Context, name string) (Secondary, error) {
+// GetSecondary returns the secondary with the given name.
+func (c *Client) GetSecondary(ctx context.Context, name string) (Secondary, error) {
 	return doGet[Secondary](ctx, c, v1Path("nameservers", name))
 }
 
-// Secondaries iterates over the secondaries.
-func (c *Client) Secondaries(ctx context.Context) iter.Seq2[Secondary, error] {
+// ListSecondaries iterates over the secondaries.
+func (c *Client) ListSecondaries(ctx context.Context) iter.Seq2[Secondary, error] {
 	return listAll[Secondary](ctx, c, v1Path("nameservers"), url.Values{"kind": {"secondaries"}})
 }
 
-// SecondaryConfig returns the settings that a secondary needs for zone transfers, including its
+// GetSecondaryConfig returns the settings that a secondary needs for zone transfers, including its
 // TSIG key.
-func (c *Client) SecondaryConfig(ctx context.Context, name string) (SecondaryConfig, error) {
+func (c *Client) GetSecondaryConfig(ctx context.Context, name string) (SecondaryConfig, error) {
 	return doGet[SecondaryConfig](ctx, c, v1Path("nameservers", name, "config"))
 }
 
@@ -124,9 +124,9 @@ func (c *Client) MarkSecondaryUp(ctx context.Context, name string, options ...Re
 	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("nameservers", name), PlatformNameServerChange{}, options)
 }
 
-// RemoveSecondary removes a secondary from the NS records. The secondary is deleted once the old
+// DeleteSecondary removes a secondary from the NS records. The secondary is deleted once the old
 // records have expired from resolvers' caches.
-func (c *Client) RemoveSecondary(ctx context.Context, name string, options ...RequestOption) error {
+func (c *Client) DeleteSecondary(ctx context.Context, name string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("nameservers", name), nil, options)
 	return err
 }

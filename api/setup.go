@@ -140,9 +140,9 @@ func (c *Client) RevokeSetupLinks(ctx context.Context, domain string, options ..
 	return err
 }
 
-// Setup returns the data for the setup page. The client's token must be the secret of a
+// GetSetup returns the data for the setup page. The client's token must be the secret of a
 // [SetupLink].
-func (c *Client) Setup(ctx context.Context) (Setup, error) {
+func (c *Client) GetSetup(ctx context.Context) (Setup, error) {
 	return doGet[Setup](ctx, c, v1Path("setup"))
 }
 
@@ -151,8 +151,8 @@ func (c *Client) CheckSetup(ctx context.Context) (Setup, error) {
 	return doWrite[Setup](ctx, c, http.MethodPost, v1Path("setup", "check"), nil, nil)
 }
 
-// SetSetupMode switches the domain between delegation and CNAME mode. That is possible only until
+// UpdateSetupMode switches the domain between delegation and CNAME mode. That is possible only until
 // the domain is first verified.
-func (c *Client) SetSetupMode(ctx context.Context, w SetSetupModeRequest) (Setup, error) {
+func (c *Client) UpdateSetupMode(ctx context.Context, w SetSetupModeRequest) (Setup, error) {
 	return doWrite[Setup](ctx, c, http.MethodPut, v1Path("setup", "mode"), w, nil)
 }

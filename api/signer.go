@@ -55,9 +55,9 @@ func KeyChecksum(public string) string {
 	return base64.RawURLEncoding.EncodeToString(sum[:12])
 }
 
-// SigningChangesAfter returns the batch of the feed that follows the cursor after, or the first
+// ListSigningChanges returns the batch of the feed that follows the cursor after, or the first
 // batch if after is empty. If there is nothing new, the node waits for up to wait seconds.
-func (c *Client) SigningChangesAfter(ctx context.Context, after string, wait int) (SigningChanges, error) {
+func (c *Client) ListSigningChanges(ctx context.Context, after string, wait int) (SigningChanges, error) {
 	req := newRequest(http.MethodGet, v1Path("dkim", "changes"))
 	req.query.Set("wait", strconv.Itoa(wait))
 	if after != "" {
@@ -76,7 +76,7 @@ func (c *Client) SigningChangesAfter(ctx context.Context, after string, wait int
 func (c *Client) FollowSigningChanges(ctx context.Context, after string) iter.Seq2[SigningChanges, error] {
 	return func(yield func(SigningChanges, error) bool) {
 		for ctx.Err() == nil {
-			batch, err := c.SigningChangesAfter(ctx, after, MaxLongPollSeconds)
+			batch, err := c.ListSigningChanges(ctx, after, MaxLongPollSeconds)
 			if p, ok := errors.AsType[*Problem](err); ok && p.Code == CodeGone && after != "" {
 				after = ""
 				continue
@@ -242,13 +242,13 @@ type SignerStatus struct {
 	InvalidKeysSince *time.Time `json:"invalid_keys_since" doc:"Time at which the first of the keys in invalid_key_count was revoked or replaced. Null if there are none."`
 }
 
-// Signers returns the known mail servers and mail vendors.
-func (c *Client) Signers(ctx context.Context) (SignerList, error) {
+// ListSigners returns the known mail servers and mail vendors.
+func (c *Client) ListSigners(ctx context.Context) (SignerList, error) {
 	return doGet[SignerList](ctx, c, v1Path("signers"))
 }
 
-// ForgetVendor removes a mail vendor whose account no longer exists from the cluster's state.
-func (c *Client) ForgetVendor(ctx context.Context, name string, options ...RequestOption) error {
+// DeleteVendor removes a mail vendor whose account no longer exists from the cluster's state.
+func (c *Client) DeleteVendor(ctx context.Context, name string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("signers", name), nil, options)
 	return err
 }
@@ -274,8 +274,8 @@ func (c *Client) PutVendorRecords(ctx context.Context, domain string, in VendorR
 	return err
 }
 
-// RemoveVendorRecords removes the named mail vendor's records from a domain.
-func (c *Client) RemoveVendorRecords(ctx context.Context, name, domain string, options ...RequestOption) error {
+// DeleteVendorRecords removes the named mail vendor's records from a domain.
+func (c *Client) DeleteVendorRecords(ctx context.Context, name, domain string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("signers", name, "records", domain), nil, options)
 	return err
 }

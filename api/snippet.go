@@ -14,9 +14,9 @@ type RecordSnippet struct {
 	Text   string `json:"text" doc:"Records in the requested format. text: instructions for a DNS control panel. zone: zone file lines (RFC 1035). cloudflare, route53: Terraform configuration."`
 }
 
-// Snippet returns the records that a customer must add, in one of the [SnippetFormats]. If txtKeys
+// GetRecordSnippet returns the records that a customer must add, in one of the [SnippetFormats]. If txtKeys
 // is true, keys appear as TXT records instead of CNAMEs.
-func (c *Client) Snippet(ctx context.Context, domain, format string, txtKeys bool, options ...RequestOption) (RecordSnippet, error) {
+func (c *Client) GetRecordSnippet(ctx context.Context, domain, format string, txtKeys bool, options ...RequestOption) (RecordSnippet, error) {
 	req := newRequest(http.MethodGet, v1Path("domains", domain, "record-snippet"))
 	req.query.Set("format", format)
 	if txtKeys {

@@ -189,7 +189,7 @@ func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selector s
 		}
 	}
 	k, err := keyclient.CallWithFailover(r.Context(), h.store.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
-		return c.SigningKey(ctx, set.FromDomain, selector)
+		return c.GetSigningKey(ctx, set.FromDomain, selector)
 	})
 	if err != nil {
 		return nil, err

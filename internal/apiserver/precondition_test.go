@@ -203,9 +203,9 @@ func TestConcurrentPoolCreationsAreMerged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := c.ChangePool(t.Context(), "new", func(p *api.PoolSpec) error {
+	p, err := c.UpdatePool(t.Context(), "new", func(p *api.PoolSpec) error {
 		p.SPF = append(p.SPF, "ip4:192.0.2.1")
-		_, err := c.ChangePool(t.Context(), "new", func(p *api.PoolSpec) error {
+		_, err := c.UpdatePool(t.Context(), "new", func(p *api.PoolSpec) error {
 			p.SPF = append(p.SPF, "ip4:192.0.2.2")
 			return nil
 		})

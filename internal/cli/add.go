@@ -53,7 +53,7 @@ func (c *domainAddCmd) Run(s *session) error {
 	}
 	preflight := s.preflightDelegation(&added.Domain)
 	// A tenant's token cannot read the pool. The error is ignored, because the records are enough.
-	pool, _ := s.api.Pool(s.Ctx, added.Pool)
+	pool, _ := s.api.GetPool(s.Ctx, added.Pool)
 	return s.printTableOrJSON(added, func(w io.Writer) {
 		if added.SetupURL == "" {
 			fmt.Fprintln(w, "The customer adds these records:")

@@ -56,7 +56,7 @@ func (c *backupSaveCmd) Run(s *session) error {
 	if _, err := os.Lstat(c.File); err == nil {
 		return fmt.Errorf("%s exists: choose another name", c.File)
 	}
-	snapshot, err := s.api.SaveSnapshot(s.Ctx)
+	snapshot, err := s.api.GetBackup(s.Ctx)
 	if err != nil {
 		return err
 	}
@@ -70,7 +70,7 @@ func (c *backupSaveCmd) Run(s *session) error {
 			return fmt.Errorf("the backup is in %s, and was not copied: %w", c.File, err)
 		}
 	}
-	if err := s.api.RecordSnapshotSaved(s.Ctx, snapshot.KEKVersion); err != nil { // the backup is valid even if this fails
+	if err := s.api.ConfirmBackup(s.Ctx, snapshot.KEKVersion); err != nil { // the backup is valid even if this fails
 		fmt.Fprintf(s.Stderr, "authd: warning: the node does not know of this backup, so it may say that the last one is old: %v\n", err)
 	}
 	_, err = fmt.Fprintf(s.Stdout, "%s: %d bytes, %s\n", c.File, size, summary)
@@ -116,7 +116,7 @@ func (c *backupRestoreCmd) Run(s *session) error {
 			return err
 		}
 	}
-	if _, err := s.api.RestoreSnapshot(s.Ctx, f, c.WithoutKeys, c.SkipIntegrityCheck); err != nil {
+	if _, err := s.api.RestoreBackup(s.Ctx, f, c.WithoutKeys, c.SkipIntegrityCheck); err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(s.Stdout, `restored %s

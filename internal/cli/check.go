@@ -101,7 +101,7 @@ func printRecordStatus(w io.Writer, d *api.Domain) {
 
 // runPreflight prints the existing records that would stop working if the domain were added.
 func (c *checkDomainCmd) runPreflight(s *session) error {
-	p, err := s.api.Preflight(s.Ctx, c.Address, c.Preflight)
+	p, err := s.api.PreflightDomain(s.Ctx, c.Address, c.Preflight)
 	if err != nil {
 		return err
 	}

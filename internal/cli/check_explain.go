@@ -27,13 +27,13 @@ func (c *checkDomainCmd) diagnoseMailPath(s *session) error {
 		address, keys = message.From, message.Keys
 	}
 	if !strings.ContainsAny(address, ".@") { // a domain ID
-		d, err := s.api.Domain(s.Ctx, address)
+		d, err := s.api.GetDomain(s.Ctx, address)
 		if err != nil {
 			return err
 		}
 		address, tenant = d.Domain, d.Tenant
 	}
-	explanation, err := s.api.ExplainMail(s.Ctx, address, tenant, keys)
+	explanation, err := s.api.CheckMail(s.Ctx, address, tenant, keys)
 	if errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT) {
 		return fmt.Errorf("%w\n  This needs no node: authd check --external %s", err, address)
 	}
@@ -92,7 +92,7 @@ func verifyMessageSignature(message *dkimdiag.Message, explanation *api.MailExpl
 // printMissingRecords prints the records of a domain if any are missing or wrong in the customer's
 // DNS. It omits advice that repeats the remedy in diagnosis.
 func (s *session) printMissingRecords(id string, diagnosis *api.Diagnosis) error {
-	d, err := s.api.Domain(s.Ctx, id)
+	d, err := s.api.GetDomain(s.Ctx, id)
 	if err != nil || !slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Status == api.RecordMissing || r.Status == api.RecordIncorrect }) {
 		return err
 	}

@@ -50,7 +50,7 @@ func (c *clusterRotateCACmd) Run(s *session) error {
 		return err
 	}
 	body := api.ClusterCA{Certificate: string(certificate), PrivateKey: api.SecretString(key)}
-	if err := s.api.SetClusterCA(s.Ctx, body); err != nil {
+	if err := s.api.UpdateClusterCA(s.Ctx, body); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "nodes get their certificates from the CA in %s from now on", c.Dir)

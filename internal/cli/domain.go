@@ -262,7 +262,7 @@ func (c *domainSetCmd) Run(s *session) error {
 	case body == (api.DomainPatch{}):
 		return cmdenv.Usagef("nothing to change: give --pool, --label, --dmarc-policy, --mode, --signing-scope, --tenant or --revoke-setup-links")
 	}
-	d, err := s.api.ChangeDomain(s.Ctx, c.Domain, body, api.WithReason(c.Reason))
+	d, err := s.api.UpdateDomain(s.Ctx, c.Domain, body, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}

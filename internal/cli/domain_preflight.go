@@ -63,7 +63,7 @@ func (s *session) preflightDelegation(d *api.Domain) *api.DNSPreflight {
 	}
 	ctx, cancel := context.WithTimeout(s.Ctx, preflightTimeout)
 	defer cancel()
-	p, err := s.api.Preflight(ctx, d.Domain, d.Mode)
+	p, err := s.api.PreflightDomain(ctx, d.Domain, d.Mode)
 	if err != nil {
 		return nil
 	}

@@ -44,7 +44,7 @@ func (c *domainDeleteCmd) Run(s *session) error {
 	if len(c.Domains) != 1 {
 		return c.removeMany(s)
 	}
-	d, err := s.api.Domain(s.Ctx, c.Domains[0])
+	d, err := s.api.GetDomain(s.Ctx, c.Domains[0])
 	if err != nil {
 		return err
 	}
@@ -64,9 +64,9 @@ func (c *domainDeleteCmd) removeDomain(s *session, domain string, confirmCount i
 		options = append(options, api.WithConfirmCount(confirmCount))
 	}
 	if c.Now {
-		return d, s.api.RemoveDomainNow(s.Ctx, domain, c.Reason, options...)
+		return d, s.api.DeleteDomainNow(s.Ctx, domain, c.Reason, options...)
 	}
-	return s.api.RemoveDomain(s.Ctx, domain, append(options, api.WithReason(c.Reason))...)
+	return s.api.DeleteDomain(s.Ctx, domain, append(options, api.WithReason(c.Reason))...)
 }
 
 // removeMany removes several domains. It requires confirmation of their number, because a wrong
@@ -74,7 +74,7 @@ func (c *domainDeleteCmd) removeDomain(s *session, domain string, confirmCount i
 func (c *domainDeleteCmd) removeMany(s *session) error {
 	var list []api.Domain
 	for _, name := range c.Domains {
-		d, err := s.api.Domain(s.Ctx, name)
+		d, err := s.api.GetDomain(s.Ctx, name)
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
@@ -82,7 +82,7 @@ func (c *domainDeleteCmd) removeMany(s *session) error {
 	}
 	if c.Tenant != "" {
 		var err error
-		if list, err = collectAll(s.api.Domains(s.Ctx, api.DomainFilter{Tenant: c.Tenant})); err != nil {
+		if list, err = collectAll(s.api.ListDomains(s.Ctx, api.DomainFilter{Tenant: c.Tenant})); err != nil {
 			return err
 		}
 	}
@@ -193,7 +193,7 @@ func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err er
 	if c.Tenant != nil {
 		filter.Tenant = *c.Tenant
 	}
-	deleting, err := collectAll(s.api.Domains(s.Ctx, filter))
+	deleting, err := collectAll(s.api.ListDomains(s.Ctx, filter))
 	for _, d := range deleting {
 		inWindow := c.Within == nil || d.DeletionRequestedAt != nil && time.Since(*d.DeletionRequestedAt) <= *c.Within
 		if inWindow && (c.Actor == nil || d.DeletionRequestedBy == *c.Actor) {

@@ -96,22 +96,22 @@ func (s *session) buildZoneFiles() (map[string]string, error) {
 			}
 		}
 	}
-	for z, err := range s.api.Zones(s.Ctx) {
+	for z, err := range s.api.ListZones(s.Ctx) {
 		if err != nil {
 			return nil, err
 		}
-		served, err := s.api.ServedRecords(s.Ctx, api.ZoneRecords(z.Zone))
+		served, err := s.api.ListServedRecords(s.Ctx, api.ZoneRecords(z.Zone))
 		if err != nil {
 			return nil, err
 		}
 		add(z.Zone, served.Items)
 	}
 	platformZones := slices.Sorted(maps.Keys(texts))
-	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{}) {
+	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{}) {
 		if err != nil {
 			return nil, err
 		}
-		served, err := s.api.ServedRecords(s.Ctx, api.DomainRecords(d.ID))
+		served, err := s.api.ListServedRecords(s.Ctx, api.DomainRecords(d.ID))
 		if err != nil {
 			return nil, err
 		}

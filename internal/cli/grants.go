@@ -23,7 +23,7 @@ func printGrants(w io.Writer, heading string, grants []api.SendAsGrant) {
 // printGrantsSurvivingRotation prints the grants that an emergency rotation of a domain does not
 // revoke.
 func (s *session) printGrantsSurvivingRotation(domain string) error {
-	grants, err := s.api.SendAsGrants(s.Ctx, domain)
+	grants, err := s.api.ListSendAsGrants(s.Ctx, domain)
 	if err != nil {
 		return fmt.Errorf("the rotation has started, but listing the domain's other grants failed: %w", err)
 	}

@@ -126,10 +126,10 @@ const parentZoneCheckTimeout = 5 * time.Second
 // zones, and reports whether there are any. The leader's own check would take two minutes to report
 // them.
 func printParentZoneDifferences(s *session) (hasDifferences bool) {
-	zones, _ := collectAll(s.api.Zones(s.Ctx)) // on error, "authd status" reports the differences later
+	zones, _ := collectAll(s.api.ListZones(s.Ctx)) // on error, "authd status" reports the differences later
 	for _, z := range zones {
 		ctx, cancel := context.WithTimeout(s.Ctx, parentZoneCheckTimeout)
-		c, _ := s.api.CheckZoneParent(ctx, z.Zone)
+		c, _ := s.api.CheckZoneDelegation(ctx, z.Zone)
 		cancel()
 		for _, d := range c.Differences {
 			fmt.Fprintf(s.Stdout, "In the zone %s, %s is wrong: %s: %s\n", c.ParentZone, strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
@@ -176,7 +176,7 @@ func countVoters(cluster *api.Cluster) (count int) {
 // argument of cond is the member with the given ID.
 func (c *joinClusterCmd) waitForCluster(s *session, id string, timeout time.Duration, cond func(cluster *api.Cluster, self api.Member) bool) (api.Cluster, error) {
 	for deadline := time.Now().Add(timeout); ; {
-		cluster, err := s.api.Cluster(s.Ctx)
+		cluster, err := s.api.GetCluster(s.Ctx)
 		i := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.ID == id })
 		if err == nil && i >= 0 && cond(&cluster, cluster.Nodes[i]) {
 			return cluster, nil
@@ -200,7 +200,7 @@ func (c *joinClusterCmd) moveNameServerToNewNode(s *session, joined *node.Joined
 	if err != nil {
 		return nil // the node was added by host name, so its address is unknown
 	}
-	servers, err := collectAll(s.api.NameServers(s.Ctx))
+	servers, err := collectAll(s.api.ListNameservers(s.Ctx))
 	if err != nil {
 		return err
 	}
@@ -209,7 +209,7 @@ func (c *joinClusterCmd) moveNameServerToNewNode(s *session, joined *node.Joined
 		return nil
 	}
 	oldAddrs := strings.Join(server.Addresses, " ")
-	if _, err := s.api.SetNameServer(s.Ctx, server.Label, api.NameServerSpec{Addresses: []string{ip.String()}}); err != nil {
+	if _, err := s.api.PutNameserver(s.Ctx, server.Label, api.NameServerSpec{Addresses: []string{ip.String()}}); err != nil {
 		fmt.Fprintf(s.Stdout, "%s stays at %s: %v\nWhen this machine answers at its public address, type: authd nameserver set %[1]s ADDRESS\n", server.Label, oldAddrs, err)
 		return nil
 	}
@@ -247,7 +247,7 @@ func findNameServerToMove(servers []api.NameServer, address string) (last *api.N
 func describeParentZoneOperator(s *session, zone string) string {
 	ctx, cancel := context.WithTimeout(s.Ctx, parentZoneCheckTimeout)
 	defer cancel()
-	check, err := s.api.CheckZoneParent(ctx, zone)
+	check, err := s.api.CheckZoneDelegation(ctx, zone)
 	if err != nil || !strings.Contains(check.ParentZone, ".") {
 		return "the registrar of " + zone
 	}

@@ -198,7 +198,7 @@ func (c *keyFetchCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	signing, err := s.api.SigningKeys(s.Ctx, name.Host())
+	signing, err := s.api.GetSigningKeys(s.Ctx, name.Host())
 	if api.HasStatus(err, http.StatusNotFound) {
 		return fmt.Errorf("this token may not sign for %s: no domain of that name, and no domain that lists it: %w", name.Host(), err)
 	}

@@ -64,9 +64,9 @@ func (c *keyListCmd) Run(s *session) error {
 // fetchDomains returns the domain that the user named, or else all domains that the token can see.
 func (c *keyListCmd) fetchDomains(s *session) ([]api.Domain, error) {
 	if c.Domain == "" {
-		return collectAll(s.api.Domains(s.Ctx, api.DomainFilter{}))
+		return collectAll(s.api.ListDomains(s.Ctx, api.DomainFilter{}))
 	}
-	d, err := s.api.Domain(s.Ctx, c.Domain)
+	d, err := s.api.GetDomain(s.Ctx, c.Domain)
 	if err != nil {
 		return nil, err
 	}

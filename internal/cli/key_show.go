@@ -23,7 +23,7 @@ nodes have reported.
 }
 
 func (c *keyShowCmd) Run(s *session) error {
-	k, err := s.api.Key(s.Ctx, c.Domain, c.Selector)
+	k, err := s.api.GetKey(s.Ctx, c.Domain, c.Selector)
 	if err != nil {
 		return err
 	}

@@ -38,7 +38,7 @@ Examples:
 }
 
 func (c *domainListCmd) Run(s *session) error {
-	items, err := collectAll(s.api.Domains(s.Ctx, api.DomainFilter{
+	items, err := collectAll(s.api.ListDomains(s.Ctx, api.DomainFilter{
 		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Misconfigured: c.Misconfigured, NeedsTXTKey: c.NeedsTXTKey, DKIMFailing: c.DKIMFailing, NeedsAttention: c.NeedsAttention, IncludeDNSChecks: true,
 		HasCompromisedKey: c.Compromised,
 	}))

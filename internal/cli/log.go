@@ -85,7 +85,7 @@ secrets are not restored.
 
 // Run sends the undo request that is stored in the audit event.
 func (c *auditUndoCmd) Run(s *session) error {
-	page, err := s.api.AuditEvents(s.Ctx, api.AuditFilter{}, int64(c.Change)-1, 1)
+	page, err := s.api.ListAuditEvents(s.Ctx, api.AuditFilter{}, int64(c.Change)-1, 1)
 	if err != nil {
 		return err
 	}
@@ -126,9 +126,9 @@ func (c *auditListCmd) fetchEvents(s *session) ([]api.Event, error) {
 		var err error
 		limit := min(c.Limit-len(items), maxPageSize)
 		if c.After >= 0 {
-			page, err = s.api.AuditEvents(s.Ctx, f, after, limit)
+			page, err = s.api.ListAuditEvents(s.Ctx, f, after, limit)
 		} else {
-			page, err = s.api.LatestAuditEvents(s.Ctx, f, before, limit)
+			page, err = s.api.ListLatestAuditEvents(s.Ctx, f, before, limit)
 		}
 		if err != nil {
 			return nil, err

@@ -89,7 +89,7 @@ func describeUnverifiedPrefix(noun string, first uint64) string {
 // verifyClusterAuditLog verifies the hash chain of the recent audit events that the cluster
 // retains.
 func verifyClusterAuditLog(s *session) (*auditlog.Verifier, error) {
-	page, err := s.api.AuditEvents(s.Ctx, api.AuditFilter{}, -1, 1000)
+	page, err := s.api.ListAuditEvents(s.Ctx, api.AuditFilter{}, -1, 1000)
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func verifyClusterAuditLog(s *session) (*auditlog.Verifier, error) {
 		if page.NextCursor == nil {
 			break
 		}
-		if page, err = s.api.AuditEvents(s.Ctx, api.AuditFilter{}, int64(*page.NextCursor), 1000); err != nil {
+		if page, err = s.api.ListAuditEvents(s.Ctx, api.AuditFilter{}, int64(*page.NextCursor), 1000); err != nil {
 			return nil, err
 		}
 	}

@@ -44,7 +44,7 @@ issues and how to resolve them.
 }
 
 func (c *nodeListCmd) Run(s *session) error {
-	reply, err := s.api.Cluster(s.Ctx)
+	reply, err := s.api.GetCluster(s.Ctx)
 	if err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ afterwards.
 }
 
 func (c *nodeDeleteCmd) Run(s *session) error {
-	reply, err := s.api.RemoveNode(s.Ctx, c.ID)
+	reply, err := s.api.DeleteNode(s.Ctx, c.ID)
 	if err != nil {
 		return err
 	}
@@ -161,7 +161,7 @@ func (c *nodeTransferLeadershipCmd) Run(s *session) error {
 		return err
 	}
 	for deadline := time.Now().Add(leaderElectionTimeout); reply.LeaderID == "" && time.Now().Before(deadline); time.Sleep(leaderPollInterval) {
-		if reply, err = s.api.Cluster(s.Ctx); err != nil {
+		if reply, err = s.api.GetCluster(s.Ctx); err != nil {
 			return err
 		}
 	}
@@ -286,7 +286,7 @@ The nodes continue to serve DNS in the meantime.
 }
 
 func (c *nodeSetAddressCmd) Run(s *session) error {
-	cluster, err := s.api.Cluster(s.Ctx)
+	cluster, err := s.api.GetCluster(s.Ctx)
 	if err != nil {
 		return err
 	}

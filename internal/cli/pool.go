@@ -138,7 +138,7 @@ func (c *poolSetCmd) savePool(s *session) (pool api.Pool, before api.PoolSpec, e
 			return nil
 		}
 	}
-	pool, err = s.api.ChangePool(s.Ctx, c.Pool, func(p *api.PoolSpec) error {
+	pool, err = s.api.UpdatePool(s.Ctx, c.Pool, func(p *api.PoolSpec) error {
 		before = *p
 		return change(p)
 	})
@@ -290,7 +290,7 @@ type poolListCmd struct{}
 func (poolListCmd) Help() string { return "    authd pool list\n" }
 
 func (c *poolListCmd) Run(s *session) error {
-	items, err := collectAll(s.api.Pools(s.Ctx))
+	items, err := collectAll(s.api.ListPools(s.Ctx))
 	if err != nil {
 		return err
 	}
@@ -331,7 +331,7 @@ type poolShowCmd struct {
 func (poolShowCmd) Help() string { return "    authd pool show default\n" }
 
 func (c *poolShowCmd) Run(s *session) error {
-	p, err := s.api.Pool(s.Ctx, c.Pool)
+	p, err := s.api.GetPool(s.Ctx, c.Pool)
 	if err != nil {
 		return err
 	}
@@ -378,11 +378,11 @@ type poolDeleteCmd struct {
 func (poolDeleteCmd) Help() string { return "    authd pool delete old\n" }
 
 func (c *poolDeleteCmd) Run(s *session) error {
-	pool, err := s.api.Pool(s.Ctx, c.Pool)
+	pool, err := s.api.GetPool(s.Ctx, c.Pool)
 	if err != nil {
 		return err
 	}
-	if err := s.api.RemovePool(s.Ctx, c.Pool); err != nil {
+	if err := s.api.DeletePool(s.Ctx, c.Pool); err != nil {
 		return err
 	}
 	unusedVendors := s.unusedVendorAccounts(pool.Vendor)

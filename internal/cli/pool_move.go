@@ -43,11 +43,11 @@ func (c *poolMoveDomainsCmd) Run(s *session) error {
 	if c.From == c.To {
 		return fmt.Errorf("%s and %s are the same pool", c.From, c.To)
 	}
-	from, err := s.api.Pool(s.Ctx, c.From)
+	from, err := s.api.GetPool(s.Ctx, c.From)
 	if err != nil {
 		return err
 	}
-	to, err := s.api.Pool(s.Ctx, c.To)
+	to, err := s.api.GetPool(s.Ctx, c.To)
 	if err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func wasLastMovedFromPool(d *api.Domain, pool string) bool {
 // detectRollback reports whether any domain in the source pool was moved there from the target
 // pool. If so, the command moves only those domains back.
 func (c *poolMoveDomainsCmd) detectRollback(s *session) (bool, error) {
-	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: c.From}) {
+	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{Pool: c.From}) {
 		if err != nil || wasLastMovedFromPool(&d, c.To) {
 			return err == nil, err
 		}
@@ -118,7 +118,7 @@ func (c *poolMoveDomainsCmd) detectRollback(s *session) (bool, error) {
 // moveDomain moves one domain to the target pool. It pushes the source pool onto the domain's move
 // history, or pops the latest entry in a rollback.
 func (c *poolMoveDomainsCmd) moveDomain(s *session, id string, isRollback bool) error {
-	d, err := s.api.Domain(s.Ctx, id)
+	d, err := s.api.GetDomain(s.Ctx, id)
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (c *poolMoveDomainsCmd) moveDomain(s *session, id string, isRollback bool) 
 	default:
 		delete(labels, previousPoolsLabel)
 	}
-	_, err = s.api.ChangeDomain(s.Ctx, id, api.DomainPatch{Pool: &c.To, Labels: &labels}, api.WithReason("moved from "+c.From+" to "+c.To), api.IfUnchanged(d.ETag))
+	_, err = s.api.UpdateDomain(s.Ctx, id, api.DomainPatch{Pool: &c.To, Labels: &labels}, api.WithReason("moved from "+c.From+" to "+c.To), api.IfUnchanged(d.ETag))
 	return err
 }
 
@@ -145,7 +145,7 @@ func (c *poolMoveDomainsCmd) printMoveResult(s *session, vendor string, moved in
 	}
 	advice := ""
 	if vendor != "" {
-		list, err := s.api.Signers(s.Ctx)
+		list, err := s.api.ListSigners(s.Ctx)
 		if err != nil {
 			return err
 		}
@@ -173,7 +173,7 @@ type poolMovePlan struct {
 }
 
 func (c *poolMoveDomainsCmd) planMove(s *session, from, to *api.Pool, isRollback bool) (plan poolMovePlan, err error) {
-	list, err := s.api.Signers(s.Ctx)
+	list, err := s.api.ListSigners(s.Ctx)
 	if err != nil {
 		return plan, err
 	}
@@ -186,7 +186,7 @@ func (c *poolMoveDomainsCmd) planMove(s *session, from, to *api.Pool, isRollback
 	unresponsive := slices.ContainsFunc(list.Vendors, func(v api.VendorAccountSummary) bool {
 		return v.ConnectorUnreachable && slices.Contains(plan.targetSenders, v.Name)
 	})
-	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: from.ID}) {
+	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{Pool: from.ID}) {
 		if err != nil {
 			return plan, err
 		}

@@ -47,12 +47,12 @@ func (s *session) unusedVendorAccounts(kind string) (names []string) {
 	if kind == "" {
 		return nil
 	}
-	for p, err := range s.api.Pools(s.Ctx) {
+	for p, err := range s.api.ListPools(s.Ctx) {
 		if err != nil || p.Vendor == kind {
 			return nil
 		}
 	}
-	list, err := s.api.Signers(s.Ctx)
+	list, err := s.api.ListSigners(s.Ctx)
 	if err != nil {
 		return nil
 	}

@@ -45,7 +45,7 @@ type recordLocation struct {
 
 // locateRecord returns the platform zone or domain whose name is the longest suffix of name.
 func (s *session) locateRecord(name string) (recordLocation, error) {
-	zones, err := collectAll(s.api.Zones(s.Ctx))
+	zones, err := collectAll(s.api.ListZones(s.Ctx))
 	if err != nil && !api.HasStatus(err, http.StatusForbidden) { // a tenant's token has no access to platform zones
 		return recordLocation{}, err
 	}
@@ -61,7 +61,7 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 			loc.apex = suffix
 			return loc, nil
 		}
-		d, err := s.api.Domain(s.Ctx, suffix)
+		d, err := s.api.GetDomain(s.Ctx, suffix)
 		if n, _ := zone.ParseHostInput(suffix); err == nil && (d.ID == suffix || d.Domain == n.Host()) {
 			// Require an exact match, because the API also finds a domain below the given name.
 			loc.RecordOwner = api.DomainRecords(suffix)
@@ -87,7 +87,7 @@ func (recordListCmd) Help() string {
 }
 
 func (c *recordListCmd) Run(s *session) error {
-	if d, err := s.api.Domain(s.Ctx, c.Name); err == nil {
+	if d, err := s.api.GetDomain(s.Ctx, c.Name); err == nil {
 		c.Name = d.ID
 	}
 	loc, err := s.locateRecord(c.Name)
@@ -97,9 +97,9 @@ func (c *recordListCmd) Run(s *session) error {
 	if loc.relativeName != "@" {
 		return fmt.Errorf("%s is neither a platform zone nor a domain, but a name in %s: authd record list %s", truncateInput(c.Name), loc.zoneOrDomainRef, loc.zoneOrDomainRef)
 	}
-	list := s.api.Records
+	list := s.api.ListRecords
 	if c.IncludeGenerated {
-		list = s.api.ServedRecords
+		list = s.api.ListServedRecords
 	}
 	records, err := list(s.Ctx, loc.RecordOwner)
 	if err != nil {

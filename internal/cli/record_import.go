@@ -60,7 +60,7 @@ func (c *recordImportCmd) Run(s *session) error {
 	if err != nil {
 		return fmt.Errorf("nothing was imported: %s: %w", source, err)
 	}
-	reply, err := s.api.SetRecords(s.Ctx, loc.RecordOwner, api.RecordList{Items: file.rrsets})
+	reply, err := s.api.UpdateRecords(s.Ctx, loc.RecordOwner, api.RecordList{Items: file.rrsets})
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		var i uint
 		if _, scanErr := fmt.Sscanf(p.Field, "items[%d]", &i); scanErr == nil && i < uint(len(file.lineNumbersByRRset)) {

@@ -117,7 +117,7 @@ func (c *rotateKeysCmd) rotateDomain(s *session) error {
 		}
 		return s.printGrantsSurvivingRotation(rotated.ID)
 	}
-	d, err := s.api.Domain(s.Ctx, rotated.ID)
+	d, err := s.api.GetDomain(s.Ctx, rotated.ID)
 	if err != nil {
 		return err
 	}

@@ -38,7 +38,7 @@ const rotationPollInterval = 500 * time.Millisecond
 func (s *session) followRotation(id string) error {
 	var bar *progressBar
 	for {
-		r, err := s.api.Rotation(s.Ctx, id)
+		r, err := s.api.GetRotation(s.Ctx, id)
 		if err != nil {
 			return err
 		}
@@ -65,7 +65,7 @@ type bulkRotationListCmd struct{}
 func (bulkRotationListCmd) Help() string { return "    authd rotation list\n" }
 
 func (c *bulkRotationListCmd) Run(s *session) error {
-	items, err := collectAll(s.api.Rotations(s.Ctx))
+	items, err := collectAll(s.api.ListRotations(s.Ctx))
 	if err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func (bulkRotationShowCmd) Help() string {
 
 func (c *bulkRotationShowCmd) Run(s *session) error {
 	if c.Domains {
-		items, err := collectAll(s.api.RotationDomains(s.Ctx, c.ID, c.Outcome))
+		items, err := collectAll(s.api.ListRotationDomains(s.Ctx, c.ID, c.Outcome))
 		if err != nil {
 			return err
 		}
@@ -121,7 +121,7 @@ func (c *bulkRotationShowCmd) Run(s *session) error {
 	if c.Follow && !s.outputJSON {
 		return s.followRotation(c.ID)
 	}
-	r, err := s.api.Rotation(s.Ctx, c.ID)
+	r, err := s.api.GetRotation(s.Ctx, c.ID)
 	if err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func (s *session) showRotation(r *api.BulkRotation) error {
 			continue
 		}
 		found := 0
-		for o, err := range s.api.RotationDomains(s.Ctx, r.ID, group.outcome) {
+		for o, err := range s.api.ListRotationDomains(s.Ctx, r.ID, group.outcome) {
 			if err != nil {
 				return err
 			}

@@ -103,7 +103,7 @@ func (c *nameServerSetCmd) Run(s *session) error {
 
 // setOwnNameServer sets the addresses of a name server that authd's own nodes serve.
 func (c *nameServerSetCmd) setOwnNameServer(s *session) error {
-	before, err := s.api.NameServer(s.Ctx, c.Name)
+	before, err := s.api.GetNameserver(s.Ctx, c.Name)
 	if err != nil && !api.HasCode(err, api.CodeNotFound) {
 		return err
 	}
@@ -111,13 +111,13 @@ func (c *nameServerSetCmd) setOwnNameServer(s *session) error {
 	if c.Force {
 		options = append(options, api.SkipAddressCheck())
 	}
-	after, err := s.api.SetNameServer(s.Ctx, c.Name, api.NameServerSpec{Addresses: c.Addresses}, options...)
+	after, err := s.api.PutNameserver(s.Ctx, c.Name, api.NameServerSpec{Addresses: c.Addresses}, options...)
 	if err != nil {
 		return err
 	}
 	reminder := ""
 	changed := !sameAddresses(before.Addresses, after.Addresses)
-	if cluster, err := s.api.Cluster(s.Ctx); err == nil && changed && cluster.Settings.HiddenPrimaries != nil && *cluster.Settings.HiddenPrimaries {
+	if cluster, err := s.api.GetCluster(s.Ctx); err == nil && changed && cluster.Settings.HiddenPrimaries != nil && *cluster.Settings.HiddenPrimaries {
 		reminder = "\nThe nodes are hidden, so the registrar needs nothing. Secondaries copy from there: authd nameserver show NAME --software all prints their new configuration"
 	} else if changed && len(after.Hostnames) > 0 {
 		reminder = "\nYour registrar or DNS provider has these addresses too: change them there. authd zone show says what to enter"
@@ -157,16 +157,16 @@ func (c *nameServerSetCmd) setSecondary(s *session) error {
 		return err
 	}
 	verb := "updated"
-	if _, err := s.api.Secondary(s.Ctx, c.Name); api.HasCode(err, api.CodeNotFound) {
+	if _, err := s.api.GetSecondary(s.Ctx, c.Name); api.HasCode(err, api.CodeNotFound) {
 		verb = "added"
 	} else if err != nil {
 		return err
 	}
-	secondary, err := s.api.SetSecondary(s.Ctx, c.Name, spec)
+	secondary, err := s.api.PutSecondary(s.Ctx, c.Name, spec)
 	if err != nil {
 		return err
 	}
-	config, err := s.api.SecondaryConfig(s.Ctx, c.Name)
+	config, err := s.api.GetSecondaryConfig(s.Ctx, c.Name)
 	if err != nil {
 		return fmt.Errorf("the secondary was %s, and its configuration is missing: %w. Fix that, and type: authd nameserver show %s --software all", verb, err, c.Name)
 	}
@@ -273,7 +273,7 @@ func (c *nameServerDeleteCmd) removeOwnNameServer(s *session) error {
 	if c.ConfirmDown != "" {
 		return requireSecondaryName(c.Name)
 	}
-	if err := s.api.RemoveNameServer(s.Ctx, c.Name); err != nil {
+	if err := s.api.DeleteNameserver(s.Ctx, c.Name); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "%s removed", c.Name)
@@ -288,10 +288,10 @@ func (c *nameServerDeleteCmd) Run(s *session) error {
 			return err
 		}
 	}
-	if err := s.api.RemoveSecondary(s.Ctx, c.Name, api.WithReason(c.ConfirmDown)); err != nil {
+	if err := s.api.DeleteSecondary(s.Ctx, c.Name, api.WithReason(c.ConfirmDown)); err != nil {
 		return err
 	}
-	secondary, err := s.api.Secondary(s.Ctx, c.Name)
+	secondary, err := s.api.GetSecondary(s.Ctx, c.Name)
 	if api.HasCode(err, api.CodeNotFound) {
 		return s.printLineOrJSON(nil, "secondary %s removed", c.Name)
 	}

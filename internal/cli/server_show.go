@@ -72,10 +72,10 @@ func (c *nameServerListCmd) Run(s *session) error {
 		Secondaries []api.Secondary  `json:"secondaries"`
 	}
 	var err error
-	if servers.Nodes, err = collectAll(s.api.NameServers(s.Ctx)); err != nil {
+	if servers.Nodes, err = collectAll(s.api.ListNameservers(s.Ctx)); err != nil {
 		return err
 	}
-	if servers.Secondaries, err = collectAll(s.api.Secondaries(s.Ctx)); err != nil {
+	if servers.Secondaries, err = collectAll(s.api.ListSecondaries(s.Ctx)); err != nil {
 		return err
 	}
 	return s.printTableOrJSON(servers, func(w io.Writer) {
@@ -158,13 +158,13 @@ func (c *nameServerShowCmd) Run(s *session) error {
 		return c.showSecondaryConfig(s)
 	}
 	if isOwnNameServer(c.Name) {
-		server, err := s.api.NameServer(s.Ctx, c.Name)
+		server, err := s.api.GetNameserver(s.Ctx, c.Name)
 		if err != nil {
 			return err
 		}
 		return s.printTableOrJSON(server, func(w io.Writer) { printNameServers(w, server) })
 	}
-	secondary, err := s.api.Secondary(s.Ctx, c.Name)
+	secondary, err := s.api.GetSecondary(s.Ctx, c.Name)
 	if err != nil {
 		return err
 	}
@@ -189,7 +189,7 @@ func (c *nameServerShowCmd) showSecondaryConfig(s *session) error {
 	if err := requireSecondaryName(c.Name); err != nil {
 		return err
 	}
-	config, err := s.api.SecondaryConfig(s.Ctx, c.Name)
+	config, err := s.api.GetSecondaryConfig(s.Ctx, c.Name)
 	if err != nil {
 		return err
 	}

@@ -49,7 +49,7 @@ func (c *settingsShowCmd) Run(s *session) error {
 		Storage api.StorageVersion `json:"storage"`
 	}
 	var err error
-	if result.Settings, err = s.api.Settings(s.Ctx); err != nil {
+	if result.Settings, err = s.api.GetSettings(s.Ctx); err != nil {
 		return err
 	}
 	if result.Appearance, err = s.api.Appearance(s.Ctx); err != nil {
@@ -136,7 +136,7 @@ func (c *settingsSetCmd) Run(s *session) error {
 	case c.RaiseStorageVersion || c.PinStorageVersion || c.UnpinStorageVersion:
 		return c.changeStorageVersion(s)
 	case c.DomainConnectProvider != "":
-		d, err := s.api.SetDomainConnectProviderAndKey(s.Ctx, c.DomainConnectProvider, api.WithReason(c.Reason))
+		d, err := s.api.UpdateDomainConnect(s.Ctx, c.DomainConnectProvider, api.WithReason(c.Reason))
 		if err != nil {
 			return err
 		}
@@ -187,9 +187,9 @@ func (c *settingsSetCmd) updatePlatformSettings(s *session, appearance api.Appea
 	var result platformSettings
 	var err error
 	if change := c.settingsChange(); change == (api.SettingsChange{}) {
-		result.Settings, err = s.api.Settings(s.Ctx)
+		result.Settings, err = s.api.GetSettings(s.Ctx)
 	} else {
-		result.Settings, err = s.api.ChangeSettings(s.Ctx, change)
+		result.Settings, err = s.api.UpdateSettings(s.Ctx, change)
 	}
 	if err != nil {
 		return err

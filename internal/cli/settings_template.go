@@ -20,7 +20,7 @@ records, so you need a new template if your platform's names change. See docs/on
 }
 
 func (c *settingsExportTemplateCmd) Run(s *session) error {
-	t, err := s.api.DomainConnectTemplate(s.Ctx, c.Domain)
+	t, err := s.api.GetDomainConnectTemplate(s.Ctx, c.Domain)
 	if err != nil {
 		return err
 	}

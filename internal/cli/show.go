@@ -54,11 +54,11 @@ func (c *domainShowCmd) Run(s *session) error {
 	case c.Records != "" || c.TXTKeys:
 		return c.printRecordSnippet(s, name)
 	}
-	d, err := s.api.Domain(s.Ctx, name, api.WithPublicKeys())
+	d, err := s.api.GetDomain(s.Ctx, name, api.WithPublicKeys())
 	if err != nil {
 		return err
 	}
-	grants, err := s.api.SendAsGrants(s.Ctx, d.ID)
+	grants, err := s.api.ListSendAsGrants(s.Ctx, d.ID)
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func (c *domainShowCmd) printRecordSnippet(s *session, name string) error {
 	if format == "" {
 		format = "text"
 	}
-	snippet, err := s.api.Snippet(s.Ctx, name, format, c.TXTKeys, api.WithLanguage(c.Language))
+	snippet, err := s.api.GetRecordSnippet(s.Ctx, name, format, c.TXTKeys, api.WithLanguage(c.Language))
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 // printDomainConnectLink prints the Domain Connect link that lets the customer's DNS provider add
 // the records.
 func (c *domainShowCmd) printDomainConnectLink(s *session, name string) error {
-	setup, err := s.api.OneClickSetup(s.Ctx, name, c.ReturnURL)
+	setup, err := s.api.GetOneClickSetup(s.Ctx, name, c.ReturnURL)
 	if err != nil {
 		return err
 	}

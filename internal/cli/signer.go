@@ -55,7 +55,7 @@ func (c *signerListCmd) Run(s *session) error {
 	if c.TokenID != "" {
 		return c.printSignatureCounts(s)
 	}
-	list, err := s.api.Signers(s.Ctx)
+	list, err := s.api.ListSigners(s.Ctx)
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (c *signerListCmd) Run(s *session) error {
 
 // printSignatureCounts prints how many signatures the nodes made for a token, by domain.
 func (c *signerListCmd) printSignatureCounts(s *session) error {
-	counts, err := s.api.SignatureCounts(s.Ctx, c.TokenID)
+	counts, err := s.api.ListSignatureCounts(s.Ctx, c.TokenID)
 	if err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func printSigners(w io.Writer, list api.SignerList) {
 // formatVendorIssues returns the current issues of the named vendor accounts as lines of text, or
 // "" if there are none.
 func (s *session) formatVendorIssues(vendors []string) (string, error) {
-	list, err := s.api.Issues(s.Ctx)
+	list, err := s.api.ListIssues(s.Ctx)
 	var text strings.Builder
 	printIssues(&text, "What is wrong:", slices.DeleteFunc(list.Items, func(issue api.Issue) bool { return !slices.Contains(vendors, issue.Subject) }))
 	return text.String(), err
@@ -180,7 +180,7 @@ message.
 }
 
 func (c *signerDeleteCmd) Run(s *session) error {
-	list, err := s.api.Signers(s.Ctx)
+	list, err := s.api.ListSigners(s.Ctx)
 	if err != nil {
 		return err
 	}
@@ -193,7 +193,7 @@ func (c *signerDeleteCmd) Run(s *session) error {
 		}
 		fmt.Fprintf(s.Stderr, "removed the records of %s from %d domains\n", c.Name, count)
 	}
-	if err := s.api.ForgetVendor(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
+	if err := s.api.DeleteVendor(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "mail vendor %s is forgotten: no old key waits for it any more", c.Name)
@@ -202,14 +202,14 @@ func (c *signerDeleteCmd) Run(s *session) error {
 // removeVendorRecords removes the records of a vendor that signs with its own keys from all
 // domains. It returns the number of domains changed.
 func (s *session) removeVendorRecords(vendor, reason string) (count int, err error) {
-	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{}) {
+	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{}) {
 		if err != nil {
 			return count, err
 		}
 		if !slices.ContainsFunc(d.Vendors, func(v api.DomainVendorStatus) bool { return v.Name == vendor }) {
 			continue
 		}
-		if err := s.api.RemoveVendorRecords(s.Ctx, vendor, d.ID, api.WithReason(reason)); err != nil {
+		if err := s.api.DeleteVendorRecords(s.Ctx, vendor, d.ID, api.WithReason(reason)); err != nil {
 			if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeConflict { // another account at the vendor also uses the domain
 				continue
 			}

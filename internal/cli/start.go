@@ -182,7 +182,7 @@ func (c *initClusterCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode)
 		return err
 	}
 	for ready := false; !ready; {
-		_, err := s.api.Ready(s.Ctx)
+		_, err := s.api.GetReadiness(s.Ctx)
 		ready = err == nil
 		select {
 		case <-s.Ctx.Done():
@@ -238,7 +238,7 @@ type platformSetup struct {
 // ensureZone creates the platform zone, its name servers and the default pool. It leaves those that
 // already exist unchanged.
 func (ps *platformSetup) ensureZone() error {
-	zones, err := collectAll(ps.api.Zones(ps.Ctx))
+	zones, err := collectAll(ps.api.ListZones(ps.Ctx))
 	if err != nil {
 		return err
 	}
@@ -254,20 +254,20 @@ func (ps *platformSetup) ensureZone() error {
 	for _, label := range []string{"ns1", "ns2"} {
 		// Create both name servers now, because customers copy their names. The second can move to
 		// another machine later.
-		if err := ensureExists(ps.Ctx, ps.api.NameServer, label, func() error {
-			_, err := ps.api.SetNameServer(ps.Ctx, label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck())
+		if err := ensureExists(ps.Ctx, ps.api.GetNameserver, label, func() error {
+			_, err := ps.api.PutNameserver(ps.Ctx, label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck())
 			return err
 		}); err != nil {
 			return err
 		}
 	}
-	if err := ensureExists(ps.Ctx, ps.api.Zone, ps.zoneName, func() error {
-		_, err := ps.api.SetZone(ps.Ctx, ps.zoneName, api.ZoneSpec{})
+	if err := ensureExists(ps.Ctx, ps.api.GetZone, ps.zoneName, func() error {
+		_, err := ps.api.PutZone(ps.Ctx, ps.zoneName, api.ZoneSpec{})
 		return err
 	}); err != nil {
 		return err
 	}
-	return ensureExists(ps.Ctx, ps.api.Pool, "default", ps.createDefaultPool)
+	return ensureExists(ps.Ctx, ps.api.GetPool, "default", ps.createDefaultPool)
 }
 
 // letsEncryptDirectoryURL is the ACME directory of the CA that issues the setup page's certificate.
@@ -280,7 +280,7 @@ func (ps *platformSetup) enableSetupPage() error {
 	if err != nil || appearance.SetupBaseURL != "" {
 		return err
 	}
-	if _, err := ps.api.ChangeSettings(ps.Ctx, api.SettingsChange{ACMEDirectory: new(letsEncryptDirectoryURL)}); err != nil {
+	if _, err := ps.api.UpdateSettings(ps.Ctx, api.SettingsChange{ACMEDirectory: new(letsEncryptDirectoryURL)}); err != nil {
 		return err
 	}
 	_, err = ps.api.ChangeAppearance(ps.Ctx, api.AppearanceChange{SetupBaseURL: new("https://setup." + ps.zoneName)})
@@ -313,7 +313,7 @@ func (ps *platformSetup) createDefaultPool() error {
 	if err := ps.setAddressRecords("mx1", mailAddrs...); err != nil {
 		return err
 	}
-	_, err := ps.api.ChangePool(ps.Ctx, "default", func(p *api.PoolSpec) error {
+	_, err := ps.api.UpdatePool(ps.Ctx, "default", func(p *api.PoolSpec) error {
 		p.SPF = spf
 		p.MX = []api.MX{{Preference: 10, Host: "mx1." + ps.zoneName + "."}}
 		return nil
@@ -347,7 +347,7 @@ func (ps *platformSetup) createBackupToken() (string, error) {
 // waitForDelegation prints the records that the parent zone needs, and polls until they are
 // published.
 func (ps *platformSetup) waitForDelegation() error {
-	check, err := ps.api.CheckZoneParent(ps.Ctx, ps.zoneName)
+	check, err := ps.api.CheckZoneDelegation(ps.Ctx, ps.zoneName)
 	if err != nil {
 		return err
 	}
@@ -383,7 +383,7 @@ func (ps *platformSetup) waitForDelegation() error {
 			return ps.Ctx.Err()
 		case <-time.After(delegationPollInterval):
 		}
-		if check, err = ps.api.CheckZoneParent(ps.Ctx, ps.zoneName); err != nil {
+		if check, err = ps.api.CheckZoneDelegation(ps.Ctx, ps.zoneName); err != nil {
 			return err
 		}
 	}
@@ -411,7 +411,7 @@ func (ps *platformSetup) printNextSteps(running *node.LocalNode) error {
 	if _, err := os.Stat(node.RecoveryKeyFile); err == nil {
 		text += "Copy " + node.RecoveryKeyFile + " to a safe place. It opens the backups.\n"
 	}
-	if cluster, err := ps.api.Cluster(ps.Ctx); err == nil && len(cluster.Nodes) == 1 {
+	if cluster, err := ps.api.GetCluster(ps.Ctx); err == nil && len(cluster.Nodes) == 1 {
 		text += "This is one machine. While it is off, receivers cannot verify your customers' mail.\n" +
 			"Before you depend on it, add two more machines: authd node add --help\n"
 	}

@@ -30,7 +30,7 @@ func (c *initClusterCmd) checkBackupRestorable(env *cmdenv.Env) error {
 // created: an empty zone would deny that the customers' keys exist, and receivers would reject mail
 // that they would otherwise retry.
 func (ps *platformSetup) restoreBackup(backup string) error {
-	cluster, err := ps.api.Cluster(ps.Ctx)
+	cluster, err := ps.api.GetCluster(ps.Ctx)
 	if err != nil {
 		return err
 	}
@@ -39,7 +39,7 @@ func (ps *platformSetup) restoreBackup(backup string) error {
 	}
 	ps.restoredFromBackup = true
 	hasDomains := false // an interrupted attempt may have restored them already
-	for _, err := range ps.api.Domains(ps.Ctx, api.DomainFilter{}) {
+	for _, err := range ps.api.ListDomains(ps.Ctx, api.DomainFilter{}) {
 		if err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func (ps *platformSetup) restoreBackup(backup string) error {
 // replaceLostAddresses replaces the addresses of the lost name servers with this machine's address.
 // It also updates the platform's records and pools, because the first machine sends mail too.
 func (ps *platformSetup) replaceLostAddresses() error {
-	servers, err := collectAll(ps.api.NameServers(ps.Ctx))
+	servers, err := collectAll(ps.api.ListNameservers(ps.Ctx))
 	if err != nil {
 		return err
 	}
@@ -76,12 +76,12 @@ func (ps *platformSetup) replaceLostAddresses() error {
 	if len(lost) == 0 {
 		return nil
 	}
-	zones, err := collectAll(ps.api.Zones(ps.Ctx))
+	zones, err := collectAll(ps.api.ListZones(ps.Ctx))
 	if err != nil {
 		return err
 	}
 	for _, z := range zones {
-		records, err := ps.api.Records(ps.Ctx, api.ZoneRecords(z.Zone))
+		records, err := ps.api.ListRecords(ps.Ctx, api.ZoneRecords(z.Zone))
 		if err != nil {
 			return err
 		}
@@ -91,12 +91,12 @@ func (ps *platformSetup) replaceLostAddresses() error {
 			}
 		}
 	}
-	pools, err := collectAll(ps.api.Pools(ps.Ctx))
+	pools, err := collectAll(ps.api.ListPools(ps.Ctx))
 	if err != nil {
 		return err
 	}
 	for _, p := range pools {
-		if _, err := ps.api.ChangePool(ps.Ctx, p.ID, func(p *api.PoolSpec) error {
+		if _, err := ps.api.UpdatePool(ps.Ctx, p.ID, func(p *api.PoolSpec) error {
 			p.SPF = ps.substituteAddress(p.SPF, lost)
 			p.Tracking.A = ps.substituteAddress(p.Tracking.A, lost)
 			p.Tracking.AAAA = ps.substituteAddress(p.Tracking.AAAA, lost)
@@ -107,7 +107,7 @@ func (ps *platformSetup) replaceLostAddresses() error {
 	}
 	for _, s := range servers {
 		// Update the name servers last, because a retry needs them to find the lost addresses.
-		if _, err := ps.api.SetNameServer(ps.Ctx, s.Label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck()); err != nil {
+		if _, err := ps.api.PutNameserver(ps.Ctx, s.Label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck()); err != nil {
 			return err
 		}
 	}

@@ -39,12 +39,12 @@ type clusterStatus struct {
 
 func (c *clusterStatusCmd) Run(s *session) error {
 	var st clusterStatus
-	list, err := s.api.Issues(s.Ctx)
+	list, err := s.api.ListIssues(s.Ctx)
 	if err != nil {
 		return err
 	}
 	st.Issues = list.Items
-	if st.Cluster, err = s.api.Cluster(s.Ctx); err != nil {
+	if st.Cluster, err = s.api.GetCluster(s.Ctx); err != nil {
 		return err
 	}
 	if st.KEK, err = s.api.KEKStatus(s.Ctx); err != nil {

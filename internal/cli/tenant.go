@@ -50,7 +50,7 @@ Examples:
 func (c *tenantAddCmd) Run(s *session) error {
 	// The API accepts a repeated request without changing anything, so it cannot tell the user that
 	// the ID is taken.
-	_, err := s.api.Tenant(s.Ctx, c.ID)
+	_, err := s.api.GetTenant(s.Ctx, c.ID)
 	if err == nil {
 		return hintError{fmt.Errorf("tenant %s already exists", c.ID), "choose another ID, or change the tenant with: authd tenant set " + c.ID}
 	}
@@ -69,7 +69,7 @@ type tenantListCmd struct{}
 func (tenantListCmd) Help() string { return "    authd tenant list\n" }
 
 func (c *tenantListCmd) Run(s *session) error {
-	items, err := collectAll(s.api.Tenants(s.Ctx))
+	items, err := collectAll(s.api.ListTenants(s.Ctx))
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ type tenantShowCmd struct {
 func (tenantShowCmd) Help() string { return "    authd tenant show acme\n" }
 
 func (c *tenantShowCmd) Run(s *session) error {
-	t, err := s.api.Tenant(s.Ctx, c.ID)
+	t, err := s.api.GetTenant(s.Ctx, c.ID)
 	if err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ limit share one tenant's allowance, plus a few changes each.
 }
 
 func (c *tenantSetCmd) Run(s *session) error {
-	before, err := s.api.Tenant(s.Ctx, c.ID)
+	before, err := s.api.GetTenant(s.Ctx, c.ID)
 	added := api.HasCode(err, api.CodeNotFound)
 	if added {
 		before, err = s.api.AddTenant(s.Ctx, api.AddTenantRequest{ID: c.ID, Name: c.Name})
@@ -175,7 +175,7 @@ func (c *tenantSetCmd) applyFlags(s *session, t api.Tenant) (api.Tenant, error) 
 		body.FrameAncestors = &origins
 	}
 	if body != (api.TenantPatch{}) {
-		if t, err = s.api.ChangeTenant(s.Ctx, c.ID, body, api.WithReason(c.Reason)); err != nil {
+		if t, err = s.api.UpdateTenant(s.Ctx, c.ID, body, api.WithReason(c.Reason)); err != nil {
 			return t, err
 		}
 	}

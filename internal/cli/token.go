@@ -129,7 +129,7 @@ type tokenListCmd struct{}
 func (tokenListCmd) Help() string { return "    authd token list\n" }
 
 func (c *tokenListCmd) Run(s *session) error {
-	items, err := collectAll(s.api.Tokens(s.Ctx))
+	items, err := collectAll(s.api.ListTokens(s.Ctx))
 	if err != nil {
 		return err
 	}

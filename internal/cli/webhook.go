@@ -67,7 +67,7 @@ type webhookListCmd struct{}
 func (webhookListCmd) Help() string { return "    authd webhook list\n" }
 
 func (c *webhookListCmd) Run(s *session) error {
-	items, err := collectAll(s.api.Webhooks(s.Ctx))
+	items, err := collectAll(s.api.ListWebhooks(s.Ctx))
 	if err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (c *webhookShowCmd) Run(s *session) error {
 	case c.Secret:
 		return s.printWebhookSecret(s.api.WebhookSecret(s.Ctx, c.ID))
 	}
-	hook, err := s.api.Webhook(s.Ctx, c.ID)
+	hook, err := s.api.GetWebhook(s.Ctx, c.ID)
 	if err != nil {
 		return err
 	}
@@ -209,7 +209,7 @@ type webhookDeleteCmd struct {
 func (webhookDeleteCmd) Help() string { return "    authd webhook delete 3f9a0c1211a5d0be\n" }
 
 func (c *webhookDeleteCmd) Run(s *session) error {
-	if err := s.api.RemoveWebhook(s.Ctx, c.ID); err != nil {
+	if err := s.api.DeleteWebhook(s.Ctx, c.ID); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "webhook %s removed", c.ID)

@@ -40,7 +40,7 @@ will always own. Later zones and reverse zones hold only your own records, unles
 }
 
 func (c *zoneSetCmd) Run(s *session) error {
-	z, err := s.api.SetZone(s.Ctx, c.Zone, api.ZoneSpec{Contact: c.Contact, UsedForNewDomains: c.UsedForNewDomains})
+	z, err := s.api.PutZone(s.Ctx, c.Zone, api.ZoneSpec{Contact: c.Contact, UsedForNewDomains: c.UsedForNewDomains})
 	if err != nil {
 		return err
 	}
@@ -55,7 +55,7 @@ type zoneListCmd struct{}
 func (zoneListCmd) Help() string { return "    authd zone list\n" }
 
 func (c *zoneListCmd) Run(s *session) error {
-	items, err := collectAll(s.api.Zones(s.Ctx))
+	items, err := collectAll(s.api.ListZones(s.Ctx))
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ type zoneDeleteCmd struct {
 func (zoneDeleteCmd) Help() string { return "    authd zone delete old-dns.test\n" }
 
 func (c *zoneDeleteCmd) Run(s *session) error {
-	if err := s.api.RemoveZone(s.Ctx, c.Zone); err != nil {
+	if err := s.api.DeleteZone(s.Ctx, c.Zone); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "zone %s removed", c.Zone)

@@ -28,7 +28,7 @@ keys makes validating resolvers reject all answers.
 func (c *zoneShowCmd) Run(s *session) error {
 	zones := []string{c.Zone}
 	if c.Zone == "" {
-		all, err := collectAll(s.api.Zones(s.Ctx))
+		all, err := collectAll(s.api.ListZones(s.Ctx))
 		if err != nil {
 			return err
 		}
@@ -40,7 +40,7 @@ func (c *zoneShowCmd) Run(s *session) error {
 	checks := make([]api.ParentDelegationCheck, len(zones))
 	for i, z := range zones {
 		var err error
-		if checks[i], err = s.api.CheckZoneParent(s.Ctx, z); err != nil {
+		if checks[i], err = s.api.CheckZoneDelegation(s.Ctx, z); err != nil {
 			return err
 		}
 	}

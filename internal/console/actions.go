@@ -209,7 +209,7 @@ func (req *request) tenantField(label, hint string, required bool) formField {
 	f := formField{Name: "tenant", Label: label, Hint: hint, Required: required, LiveSearch: true, Value: req.r.FormValue("tenant")}
 	var found api.SearchResults
 	if f.Value == "" {
-		list, _ := req.TenantPage(req.ctx, "", 20)
+		list, _ := req.ListTenantsPage(req.ctx, "", 20)
 		found.Tenants = list.Items
 	} else {
 		found, _ = req.Client.Search(req.ctx, f.Value)
@@ -233,7 +233,7 @@ func (req *request) formTenant() (string, error) {
 	if id == "" {
 		return "", nil
 	}
-	_, err := req.Tenant(req.ctx, id)
+	_, err := req.GetTenant(req.ctx, id)
 	if api.HasCode(err, api.CodeNotFound) {
 		err = &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "there is no tenant " + truncate(id) + ": choose one from the list, or add it first"}
 	}

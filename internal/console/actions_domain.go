@@ -12,7 +12,7 @@ import (
 // domainConfirmPage returns the domain in the request's path, and a confirmation page that links
 // back to it.
 func (req *request) domainConfirmPage() (api.Domain, confirmPage, error) {
-	d, err := req.Domain(req.ctx, req.r.PathValue("domain"))
+	d, err := req.GetDomain(req.ctx, req.r.PathValue("domain"))
 	return d, confirmPage{Back: pageLink{"/domains/" + d.ID, d.Domain}}, err
 }
 
@@ -26,7 +26,7 @@ func (req *request) redirectToDomain(err error, notice string) error {
 }
 
 func (req *request) runCreateSetupLink() error {
-	d, err := req.Domain(req.ctx, req.r.PathValue("domain"))
+	d, err := req.GetDomain(req.ctx, req.r.PathValue("domain"))
 	if err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func confirmRotate(req *request) (confirmPage, error) {
 	if err != nil {
 		return p, err
 	}
-	timeline, err := req.DomainTimeline(req.ctx, d.ID)
+	timeline, err := req.GetDomainTimeline(req.ctx, d.ID)
 	if err != nil {
 		return p, err
 	}
@@ -197,7 +197,7 @@ func confirmRevokeKey(req *request) (confirmPage, error) {
 	if err != nil {
 		return p, err
 	}
-	k, err := req.Key(req.ctx, d.ID, req.r.FormValue("key"))
+	k, err := req.GetKey(req.ctx, d.ID, req.r.FormValue("key"))
 	if err != nil {
 		return p, err
 	}
@@ -226,7 +226,7 @@ func confirmTransferDomain(req *request) (confirmPage, error) {
 	if err != nil {
 		return p, err
 	}
-	grants, err := req.SendAsGrants(req.ctx, d.ID)
+	grants, err := req.ListSendAsGrants(req.ctx, d.ID)
 	for _, g := range grants {
 		if g.Kind == api.GrantKindRecord {
 			p.Effects = append(p.Effects, textWithValues("This record is removed: ", g.RecordName+" "+g.RecordType+" "+strings.Join(g.RecordValues, " ")))
@@ -256,7 +256,7 @@ func confirmRemoveDomain(req *request) (confirmPage, error) {
 }
 
 func runRemoveDomain(req *request) error {
-	_, err := req.RemoveDomain(req.ctx, req.r.PathValue("domain"), req.reasonOption(), api.WithConfirmCount(1_000_000)) // the user has confirmed each removal
+	_, err := req.DeleteDomain(req.ctx, req.r.PathValue("domain"), req.reasonOption(), api.WithConfirmCount(1_000_000)) // the user has confirmed each removal
 	return req.redirectToDomain(err, "left")
 }
 

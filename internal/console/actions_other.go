@@ -13,7 +13,7 @@ import (
 // Actions on tenants.
 
 func confirmSuspendTenant(req *request) (confirmPage, error) {
-	t, err := req.Client.Tenant(req.ctx, req.r.PathValue("tenant"))
+	t, err := req.Client.GetTenant(req.ctx, req.r.PathValue("tenant"))
 	p := confirmPage{Back: pageLink{"/tenants/" + t.ID, t.Name}, Title: "Suspend " + t.Name + "?", SubmitLabel: "Suspend", IsDangerous: true, Fields: []formField{reasonField(false)}}
 	p.Effects = [][]textPart{
 		textWithValues("Mail servers get no keys for its " + i18n.FormatCount(t.DomainCount, "domain") + ". Its mail goes out unsigned, or not at all: your mail servers decide."),
@@ -28,7 +28,7 @@ func runSuspendTenant(req *request) error {
 }
 
 func confirmResumeTenant(req *request) (confirmPage, error) {
-	t, err := req.Client.Tenant(req.ctx, req.r.PathValue("tenant"))
+	t, err := req.Client.GetTenant(req.ctx, req.r.PathValue("tenant"))
 	return confirmPage{
 		Back: pageLink{"/tenants/" + t.ID, t.Name}, Title: "Let " + t.Name + " send again?", SubmitLabel: "End the suspension", Fields: []formField{reasonField(false)},
 		Effects: [][]textPart{textWithValues("Mail servers get its keys again, at their next request.")},
@@ -92,7 +92,7 @@ func confirmAddDomain(req *request) (confirmPage, error) {
 }
 
 func (req *request) poolOptions() (list []formOption, err error) {
-	pools, err := collectUpTo(req.Pools(req.ctx), 100)
+	pools, err := collectUpTo(req.ListPools(req.ctx), 100)
 	for _, pool := range pools {
 		list = append(list, formOption{Value: pool.ID, Text: pool.ID})
 	}
@@ -181,7 +181,7 @@ func runResumeRotation(req *request) error {
 }
 
 func (req *request) rotationConfirmPage() (api.BulkRotation, confirmPage, error) {
-	r, err := req.Client.Rotation(req.ctx, req.r.PathValue("id"))
+	r, err := req.Client.GetRotation(req.ctx, req.r.PathValue("id"))
 	return r, confirmPage{Back: pageLink{"/rotations/" + r.ID, newRotationRow(r, req.now).Name}, Fields: []formField{reasonField(false)}}, err
 }
 

@@ -71,12 +71,12 @@ func (req *request) serveAudit() error {
 	if err != nil {
 		return err
 	}
-	list, err := req.LatestAuditEvents(req.ctx, filter, before, listPageSize)
+	list, err := req.ListLatestAuditEvents(req.ctx, filter, before, listPageSize)
 	for range maxSkippedEmptyAuditPages {
 		if err != nil || len(list.Items) > 0 || list.NextCursor == nil {
 			break
 		}
-		list, err = req.LatestAuditEvents(req.ctx, filter, *list.NextCursor, listPageSize)
+		list, err = req.ListLatestAuditEvents(req.ctx, filter, *list.NextCursor, listPageSize)
 	}
 	if err != nil {
 		return err
@@ -124,7 +124,7 @@ func (req *request) findUndo() (e api.Event, u *api.UndoRequest, err error) {
 	if err != nil || seq == 0 {
 		return e, nil, badParamError("change", req.r.PathValue("id"))
 	}
-	page, err := req.AuditEvents(req.ctx, api.AuditFilter{}, int64(seq)-1, 1)
+	page, err := req.ListAuditEvents(req.ctx, api.AuditFilter{}, int64(seq)-1, 1)
 	if err != nil {
 		return e, nil, err
 	}

@@ -97,7 +97,7 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 			return
 		}
 		req := &request{Client: h.apiClient(r, s.token), h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
-		if req.token, err = req.CurrentToken(req.ctx); api.HasCode(err, api.CodeUnauthorized) {
+		if req.token, err = req.GetCurrentToken(req.ctx); api.HasCode(err, api.CodeUnauthorized) {
 			clearSessionCookie(w, r)
 			h.redirectToLogin(w, r, "ended")
 			return
@@ -276,7 +276,7 @@ func (req *request) renderError(err error) {
 		out.Title = "Several domains have this name"
 		out.Text = "Several tenants have added this name. Choose a domain:"
 		for _, id := range p.ConflictingDomainIDs {
-			if d, err := req.Domain(req.ctx, id); err == nil {
+			if d, err := req.GetDomain(req.ctx, id); err == nil {
 				out.Choices = append(out.Choices, pageLink{"/domains/" + id, fmt.Sprintf("%s of %s (%s)", d.Domain, d.Tenant, domainBadge(d).Label)})
 			}
 		}

@@ -35,7 +35,7 @@ func (req *request) serveDNSFailures() error {
 	var before uint64
 	p := dnsFailuresPage{Truncated: true}
 	for range maxDNSFailureEventPages {
-		list, err := req.LatestAuditEvents(req.ctx, filter, before, pageSize)
+		list, err := req.ListLatestAuditEvents(req.ctx, filter, before, pageSize)
 		if err != nil {
 			return err
 		}
@@ -56,7 +56,7 @@ func (req *request) serveDNSFailures() error {
 // addCurrentStatus fills in the current status of each row's domain. An event names only a few
 // records, and others may have disappeared since.
 func (req *request) addCurrentStatus(rows []dnsFailureRow) error {
-	list, err := collectUpTo(req.Client.Domains(req.ctx, api.DomainFilter{NeedsAttention: true, IncludeDNSChecks: true}), maxDomainsReadAtOnce)
+	list, err := collectUpTo(req.Client.ListDomains(req.ctx, api.DomainFilter{NeedsAttention: true, IncludeDNSChecks: true}), maxDomainsReadAtOnce)
 	if err != nil {
 		return err
 	}

@@ -90,7 +90,7 @@ func (req *request) serveDNSCheck() error {
 // renderDomain renders the domain's page. observed, if not nil, is the result of a DNS check that
 // has just run.
 func (req *request) renderDomain(observed *api.Domain) error {
-	d, err := req.Domain(req.ctx, req.r.PathValue("domain"))
+	d, err := req.GetDomain(req.ctx, req.r.PathValue("domain"))
 	if err != nil {
 		return err
 	}
@@ -102,11 +102,11 @@ func (req *request) renderDomain(observed *api.Domain) error {
 	case nameServersDownSince(&d) == nil: // the leader has not seen the outage yet
 		d.DNSCheck = observed.DNSCheck
 	}
-	timeline, err := req.DomainTimeline(req.ctx, d.ID)
+	timeline, err := req.GetDomainTimeline(req.ctx, d.ID)
 	if err != nil {
 		return err
 	}
-	tenant, err := req.Client.Tenant(req.ctx, d.Tenant)
+	tenant, err := req.Client.GetTenant(req.ctx, d.Tenant)
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 		}
 		p.Rows = append(p.Rows, row)
 	}
-	if p.Grants, err = req.SendAsGrants(req.ctx, d.ID); err != nil {
+	if p.Grants, err = req.ListSendAsGrants(req.ctx, d.ID); err != nil {
 		return err
 	}
 	p.Servers, p.ServersCaveat = req.keyHolderRows(d, names)
@@ -273,7 +273,7 @@ func (req *request) keyHolderRows(d api.Domain, names tokenNotesByID) (rows []ke
 	var wg sync.WaitGroup
 	for i, k := range d.Keys {
 		if k.Stage == api.KeyActive || k.Stage == api.KeyRetired {
-			wg.Go(func() { details[i], errs[i] = req.Key(ctx, d.ID, k.Selector) })
+			wg.Go(func() { details[i], errs[i] = req.GetKey(ctx, d.ID, k.Selector) })
 		}
 	}
 	wg.Wait()
@@ -332,7 +332,7 @@ type historyPage struct {
 }
 
 func (req *request) serveDomainHistory() error {
-	timeline, err := req.DomainTimeline(req.ctx, req.r.PathValue("domain"))
+	timeline, err := req.GetDomainTimeline(req.ctx, req.r.PathValue("domain"))
 	if err != nil {
 		return err
 	}

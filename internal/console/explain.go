@@ -48,7 +48,7 @@ func (p explainPage) StepBadge(s api.ExplanationStep) badge {
 func (req *request) serveExplain() error {
 	from := req.r.FormValue("from")
 	req.frame.SearchQuery = from
-	explanation, err := req.Client.ExplainMail(req.ctx, from, req.r.FormValue("tenant"), nil)
+	explanation, err := req.Client.CheckMail(req.ctx, from, req.r.FormValue("tenant"), nil)
 	if err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ const maxDomainsReadAtOnce = 20_000
 
 // serveDomainsCSV sends all domains that match the request's filter as a CSV file.
 func (req *request) serveDomainsCSV() error {
-	list, err := collectUpTo(req.Client.Domains(req.ctx, req.domainFilter()), maxDomainsReadAtOnce+1)
+	list, err := collectUpTo(req.Client.ListDomains(req.ctx, req.domainFilter()), maxDomainsReadAtOnce+1)
 	if err != nil {
 		return err
 	}

@@ -273,7 +273,7 @@ func (req *request) loadTokenNotes() tokenNotesByID {
 	if !req.isAdmin() && req.token.Scope != "support" {
 		return out
 	}
-	for t, err := range req.Tokens(req.ctx) {
+	for t, err := range req.ListTokens(req.ctx) {
 		if err != nil || len(out) == maxLoadedTokenNotes {
 			break
 		}

@@ -102,7 +102,7 @@ func (req *request) serveDomains() error {
 	counts := api.Overview{}
 	if p.Tenant == "" && p.Pool == "" {
 		var err error
-		if counts, err = req.Client.Overview(req.ctx); err != nil {
+		if counts, err = req.Client.GetOverview(req.ctx); err != nil {
 			return err
 		}
 	}
@@ -122,7 +122,7 @@ func (req *request) serveDomains() error {
 		}
 		p.StateFilters = append(p.StateFilters, link)
 	}
-	list, err := req.DomainPage(req.ctx, filter, cursor, listPageSize)
+	list, err := req.ListDomainsPage(req.ctx, filter, cursor, listPageSize)
 	if err != nil {
 		return err
 	}
@@ -190,7 +190,7 @@ type tenantsPage struct {
 }
 
 func (req *request) serveTenants() error {
-	list, err := req.TenantPage(req.ctx, req.r.FormValue("cursor"), listPageSize)
+	list, err := req.ListTenantsPage(req.ctx, req.r.FormValue("cursor"), listPageSize)
 	if err != nil {
 		return err
 	}
@@ -211,11 +211,11 @@ type tenantPage struct {
 }
 
 func (req *request) serveTenant() error {
-	t, err := req.Client.Tenant(req.ctx, req.r.PathValue("tenant"))
+	t, err := req.Client.GetTenant(req.ctx, req.r.PathValue("tenant"))
 	if err != nil {
 		return err
 	}
-	list, err := req.DomainPage(req.ctx, api.DomainFilter{Tenant: t.ID, IncludeDNSChecks: true}, "", 50)
+	list, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Tenant: t.ID, IncludeDNSChecks: true}, "", 50)
 	if err != nil {
 		return err
 	}

@@ -94,7 +94,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	// Token logins are not rate limited. A token has 256 random bits, so guessing is hopeless, and
 	// a limit would affect colleagues who share an address.
-	_, err := h.apiClient(r, token).CurrentToken(r.Context())
+	_, err := h.apiClient(r, token).GetCurrentToken(r.Context())
 	if api.HasCode(err, api.CodeUnauthorized) {
 		reject(http.StatusUnauthorized, "This token is not valid here. It may have expired, or be limited to other addresses.")
 		return

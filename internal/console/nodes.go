@@ -58,7 +58,7 @@ var issueLinkPathPrefixes = map[string]string{
 
 // listIssues returns the platform's issues, with times in the browser's time zone.
 func (req *request) listIssues() ([]api.Issue, error) {
-	list, err := req.Client.Issues(req.ctx)
+	list, err := req.Client.ListIssues(req.ctx)
 	for i := range list.Items {
 		list.Items[i].Message = localizeTimes(req.now, list.Items[i].Message)
 	}

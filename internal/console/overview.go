@@ -45,7 +45,7 @@ func (req *request) serveOverview() error {
 	if !req.canReadAll() && !req.canEditDomains() {
 		return req.render("", "trouble", errorPage{Title: "This token is for machines", Text: "You are signed in with " + req.frame.TokenDescription + ". It shows nothing here. Sign in with an administrator’s token, a read token or a tenant’s."})
 	}
-	overview, err := req.Client.Overview(req.ctx)
+	overview, err := req.Client.GetOverview(req.ctx)
 	if err != nil {
 		return err
 	}
@@ -61,7 +61,7 @@ func (req *request) serveOverview() error {
 		p.MoreURL = "/domains?state=troubled"
 	}
 	if req.canReadAll() {
-		c, err := req.Client.Cluster(req.ctx)
+		c, err := req.Client.GetCluster(req.ctx)
 		if err != nil {
 			return err
 		}
@@ -82,7 +82,7 @@ func (req *request) serveOverview() error {
 			p.Nodes = append(p.Nodes, row)
 		}
 		p.Todo = append(p.Todo, req.issueAttentionItems(issues)...)
-		signers, err := req.Signers(req.ctx)
+		signers, err := req.ListSigners(req.ctx)
 		if err != nil {
 			return err
 		}
@@ -98,7 +98,7 @@ func (req *request) serveOverview() error {
 			p.Vendors = append(p.Vendors, row)
 		}
 	}
-	rotations, err := collectUpTo(req.Rotations(req.ctx), 100)
+	rotations, err := collectUpTo(req.ListRotations(req.ctx), 100)
 	if err != nil {
 		return err
 	}
@@ -252,7 +252,7 @@ type zoneRow struct {
 }
 
 func (req *request) serveCluster() error {
-	c, err := req.Client.Cluster(req.ctx)
+	c, err := req.Client.GetCluster(req.ctx)
 	if err != nil {
 		return err
 	}
@@ -274,14 +274,14 @@ func (req *request) serveCluster() error {
 	if err != nil {
 		return err
 	}
-	secondaries, err := collectUpTo(req.Client.Secondaries(req.ctx), 20)
+	secondaries, err := collectUpTo(req.Client.ListSecondaries(req.ctx), 20)
 	if err != nil {
 		return err
 	}
 	for _, s := range secondaries {
 		p.Secondaries = append(p.Secondaries, newSecondaryRow(s, issues))
 	}
-	signers, err := req.Signers(req.ctx)
+	signers, err := req.ListSigners(req.ctx)
 	if err != nil {
 		return err
 	}
@@ -296,7 +296,7 @@ func (req *request) serveCluster() error {
 // zoneRows returns the platform zones. If checkParents is true, it also queries their parents' name
 // servers.
 func (req *request) zoneRows(checkParents bool) (rows []zoneRow, err error) {
-	zones, err := collectUpTo(req.Zones(req.ctx), 20)
+	zones, err := collectUpTo(req.ListZones(req.ctx), 20)
 	if err != nil {
 		return nil, err
 	}
@@ -304,7 +304,7 @@ func (req *request) zoneRows(checkParents bool) (rows []zoneRow, err error) {
 		row := zoneRow{Zone: z}
 		if checkParents {
 			ctx, cancel := context.WithTimeout(req.ctx, 10*time.Second)
-			if check, err := req.CheckZoneParent(ctx, z.Zone); err == nil {
+			if check, err := req.CheckZoneDelegation(ctx, z.Zone); err == nil {
 				row.Check = &check
 			}
 			cancel()
@@ -326,7 +326,7 @@ func (req *request) loadGettingStartedGuide() (*gettingStartedGuide, error) {
 		return nil, err
 	}
 	s := &gettingStartedGuide{Zones: zones}
-	for t, err := range req.Tokens(req.ctx) {
+	for t, err := range req.ListTokens(req.ctx) {
 		if err != nil {
 			return nil, err
 		}

@@ -42,7 +42,7 @@ func (req *request) poolPath(pool string) string {
 }
 
 func (req *request) servePool() error {
-	pool, err := req.Client.Pool(req.ctx, req.r.PathValue("pool"))
+	pool, err := req.Client.GetPool(req.ctx, req.r.PathValue("pool"))
 	if err != nil {
 		return err
 	}

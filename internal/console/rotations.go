@@ -79,7 +79,7 @@ type rotationsPage struct {
 }
 
 func (req *request) serveRotations() error {
-	list, err := collectUpTo(req.Client.Rotations(req.ctx), 100)
+	list, err := collectUpTo(req.Client.ListRotations(req.ctx), 100)
 	if err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ type rotationStageRow struct {
 }
 
 func (req *request) serveRotation() error {
-	r, err := req.Client.Rotation(req.ctx, req.r.PathValue("id"))
+	r, err := req.Client.GetRotation(req.ctx, req.r.PathValue("id"))
 	if err != nil {
 		return err
 	}
@@ -241,12 +241,12 @@ var rotationOutcomeLabels = map[api.Outcome]string{
 }
 
 func (req *request) serveRotationDomains() error {
-	r, err := req.Client.Rotation(req.ctx, req.r.PathValue("id"))
+	r, err := req.Client.GetRotation(req.ctx, req.r.PathValue("id"))
 	if err != nil {
 		return err
 	}
 	query := req.r.URL.Query()
-	list, err := req.RotationDomainPage(req.ctx, r.ID, api.Outcome(query.Get("outcome")), query.Get("cursor"), listPageSize)
+	list, err := req.ListRotationDomainsPage(req.ctx, r.ID, api.Outcome(query.Get("outcome")), query.Get("cursor"), listPageSize)
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func (req *request) newWebhookRow(w api.Webhook) webhookRow {
 
 // webhookRows returns the rows for the webhooks that the token may manage.
 func (req *request) webhookRows() (rows []webhookRow, err error) {
-	list, err := collectUpTo(req.Webhooks(req.ctx), 500)
+	list, err := collectUpTo(req.ListWebhooks(req.ctx), 500)
 	for _, w := range list {
 		rows = append(rows, req.newWebhookRow(w))
 	}
@@ -52,7 +52,7 @@ type webhookPage struct {
 }
 
 func (req *request) serveWebhook() error {
-	w, err := req.Client.Webhook(req.ctx, req.r.PathValue("id"))
+	w, err := req.Client.GetWebhook(req.ctx, req.r.PathValue("id"))
 	if err != nil {
 		return err
 	}

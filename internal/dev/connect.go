@@ -24,7 +24,7 @@ func (p *dnsControlPanel) domainConnectProvider(addr string) *domainconnect.Fake
 			if err != nil {
 				return api.DomainConnectTemplate{}, false
 			}
-			t, err := p.client.DomainConnectTemplate(ctx, id)
+			t, err := p.client.GetDomainConnectTemplate(ctx, id)
 			return t, err == nil && domainconnect.TemplatePath(t) == path
 		},
 		LookupTXT: func(ctx context.Context, name string) ([]string, error) {
@@ -37,7 +37,7 @@ func (p *dnsControlPanel) domainConnectProvider(addr string) *domainconnect.Fake
 // platform zone's apex.
 func lookupPlatformTXT(ctx context.Context, c *api.Client, name string) (texts []string, err error) {
 	_, zone, _ := strings.Cut(name, ".")
-	served, err := c.ServedRecords(ctx, api.ZoneRecords(zone))
+	served, err := c.ListServedRecords(ctx, api.ZoneRecords(zone))
 	if err != nil {
 		return nil, err
 	}

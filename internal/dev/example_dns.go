@@ -274,7 +274,7 @@ func (e *fakeDNSProvider) deleteRecord(r demoRecord) error {
 // claim, because neither would verify with the records of both.
 func (e *fakeDNSProvider) addRequiredRecords(ctx context.Context, c *api.Client, zoneName string) (added int, err error) {
 	domains := map[string]api.Domain{}
-	for d, err := range c.Domains(ctx, api.DomainFilter{}) {
+	for d, err := range c.ListDomains(ctx, api.DomainFilter{}) {
 		if err != nil {
 			return 0, err
 		}

@@ -221,7 +221,7 @@ func (s *mailServer) signingKey(ctx context.Context, snd *sendingCustomer) (api.
 	if key != nil {
 		return *key, nil
 	}
-	signing, err := s.signerClient.SigningKeys(ctx, snd.fromDomain)
+	signing, err := s.signerClient.GetSigningKeys(ctx, snd.fromDomain)
 	if err != nil {
 		return api.SigningKey{}, err
 	}

@@ -146,7 +146,7 @@ func (p *dnsControlPanel) redirectToSetupPage(w http.ResponseWriter, r *http.Req
 // demoDomainID returns the ID of the demo customer's domain, or its name if it is not found. The
 // name alone can be ambiguous, because the user may add it to other tenants.
 func (p *dnsControlPanel) demoDomainID(ctx context.Context) (id string, err error) {
-	for d, err := range p.client.Domains(ctx, api.DomainFilter{Tenant: demoTenant}) {
+	for d, err := range p.client.ListDomains(ctx, api.DomainFilter{Tenant: demoTenant}) {
 		if err != nil || d.Domain == demoDomain {
 			return d.ID, err
 		}

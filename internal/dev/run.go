@@ -61,8 +61,8 @@ func (d *localCluster) waitForNode(ctx context.Context, i int) error {
 		if exited, status := d.supervisor.exitStatus(nodeID(i)); exited {
 			return fmt.Errorf("%s ended while starting: %s\n%s", nodeID(i), status, d.supervisor.logTail(nodeID(i)))
 		}
-		_, err := c.Ready(ctx)
-		switch reply, clusterErr := c.Cluster(ctx); {
+		_, err := c.GetReadiness(ctx)
+		switch reply, clusterErr := c.GetCluster(ctx); {
 		case clusterErr != nil:
 			err = clusterErr
 		case reply.LeaderID == "":
@@ -144,7 +144,7 @@ func (d *localCluster) reportNodeExit(e nodeExit) {
 // updateLeaderSymlink points DIR/leader at the data directory of the current leader, and prints an
 // event if the leader has changed.
 func (d *localCluster) updateLeaderSymlink(ctx context.Context, c *api.Client) error {
-	cluster, err := c.Cluster(ctx)
+	cluster, err := c.GetCluster(ctx)
 	if err != nil || cluster.LeaderID == "" || cluster.LeaderID == d.leaderID {
 		return err
 	}

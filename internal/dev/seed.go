@@ -74,11 +74,11 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 		return err
 	}
 	for _, n := range seedNameServers {
-		if _, err := c.SetNameServer(ctx, n.label, api.NameServerSpec{Addresses: n.addresses}); err != nil {
+		if _, err := c.PutNameserver(ctx, n.label, api.NameServerSpec{Addresses: n.addresses}); err != nil {
 			return err
 		}
 	}
-	if _, err := c.SetZone(ctx, seedPlatformZone, api.ZoneSpec{}); err != nil {
+	if _, err := c.PutZone(ctx, seedPlatformZone, api.ZoneSpec{}); err != nil {
 		return err
 	}
 	for _, r := range seedRecords {
@@ -87,7 +87,7 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 			return err
 		}
 	}
-	_, err := c.ChangePool(ctx, seedPoolID, func(p *api.PoolSpec) error {
+	_, err := c.UpdatePool(ctx, seedPoolID, func(p *api.PoolSpec) error {
 		*p = seedPoolSpec
 		return nil
 	})
@@ -113,7 +113,7 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 // seedCustomers adds the simulated customers. Without --examples, it also publishes the DNS records
 // of all but the demo customer, which are left for the user to add.
 func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
-	if _, err := c.SetDomainConnectProviderAndKey(ctx, seedPlatformZone); err != nil {
+	if _, err := c.UpdateDomainConnect(ctx, seedPlatformZone); err != nil {
 		return err
 	}
 	customers := defaultCustomers
@@ -149,7 +149,7 @@ func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 // its standby key.
 func waitForStandbyKey(ctx context.Context, c *api.Client, domain string) error {
 	for {
-		d, err := c.Domain(ctx, domain)
+		d, err := c.GetDomain(ctx, domain)
 		if err != nil {
 			return err
 		}
@@ -171,10 +171,10 @@ func addCustomer(ctx context.Context, c *api.Client, customer demoCustomer) (api
 	if _, err := c.AddTenant(ctx, api.AddTenantRequest{ID: customer.tenant, Name: customer.name}); err != nil {
 		return api.Domain{}, err
 	}
-	d, err := c.Domain(ctx, customer.domain, api.WithPublicKeys())
+	d, err := c.GetDomain(ctx, customer.domain, api.WithPublicKeys())
 	if api.HasCode(err, api.CodeNotFound) {
 		if _, err = c.AddDomain(ctx, api.NewDomain{Tenant: customer.tenant, Domain: customer.domain, Mode: customer.mode, Pool: seedPoolID}); err == nil {
-			d, err = c.Domain(ctx, customer.domain, api.WithPublicKeys())
+			d, err = c.GetDomain(ctx, customer.domain, api.WithPublicKeys())
 		}
 	}
 	return d, err
@@ -188,7 +188,7 @@ func (d *localCluster) waitForReplication(ctx context.Context) error {
 		return err
 	}
 	for {
-		cluster, err := c.Cluster(ctx)
+		cluster, err := c.GetCluster(ctx)
 		if err != nil {
 			return err
 		}

@@ -96,7 +96,7 @@ func (s *mailServer) sendForgedMessage(ctx context.Context, t *keyTheft) {
 // reportExposureWindow prints why and for how long a stolen key still verifies after it was
 // retired. It reports whether it printed anything, which it does not while the key is still active.
 func (s *mailServer) reportExposureWindow(ctx context.Context, t *keyTheft) bool {
-	d, err := s.adminClient.Domain(ctx, t.key.Domain)
+	d, err := s.adminClient.GetDomain(ctx, t.key.Domain)
 	i := slices.IndexFunc(d.Keys, func(k api.Key) bool {
 		return k.Selector == t.key.Selector && k.Stage == api.KeyRetired && k.NextStepDueAt != nil
 	})

@@ -188,7 +188,7 @@ func (env *browserEnv) testInvalidSetupLinks(t *testing.T) {
 // testCustomerAddsRecords follows a customer through the setup. Without being reloaded, the page
 // first reports missing records, then a misconfigured one, and finally success.
 func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
-	d, err := env.admin.Domain(t.Context(), demoDomain)
+	d, err := env.admin.GetDomain(t.Context(), demoDomain)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -442,7 +442,7 @@ func (env *browserEnv) testCSRFProtection(t *testing.T) {
 	runBrowserAction(p, chromedp.Navigate(strings.Replace(attacker.URL, "127.0.0.1", "localhost", 1)))
 	p.click("A prize")
 	p.waitForText("Sign in")
-	if _, err := env.admin.Tenant(t.Context(), "forged"); !api.HasCode(err, api.CodeNotFound) {
+	if _, err := env.admin.GetTenant(t.Context(), "forged"); !api.HasCode(err, api.CodeNotFound) {
 		t.Errorf("Tenant(\"forged\") error = %v, want not found", err)
 	}
 }

@@ -175,7 +175,7 @@ func (o *contendedObject) lostUpdates(t *testing.T) (problems []string) {
 		}
 	}
 	for i, c := range o.nodeClients {
-		if _, err := c.Ready(t.Context()); err != nil {
+		if _, err := c.GetReadiness(t.Context()); err != nil {
 			continue // the node was killed
 		}
 		numReady++
@@ -240,7 +240,7 @@ func counterInPool(p *api.PoolSpec, writer int) (counter int) {
 func setPoolCounter(ctx context.Context, c *api.Client, _ *contendedObject, writer, prev, next int) (base int, err error) {
 	errStale := errors.New("node has not applied the previous write")
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
-		_, err = c.ChangePool(ctx, contendedPool, func(p *api.PoolSpec) error {
+		_, err = c.UpdatePool(ctx, contendedPool, func(p *api.PoolSpec) error {
 			base = counterInPool(p, writer)
 			if base < prev && time.Now().Before(deadline) {
 				return errStale
@@ -256,7 +256,7 @@ func setPoolCounter(ctx context.Context, c *api.Client, _ *contendedObject, writ
 }
 
 func readPoolCounter(ctx context.Context, c *api.Client, writer int) (int, error) {
-	p, err := c.Pool(ctx, contendedPool)
+	p, err := c.GetPool(ctx, contendedPool)
 	return counterInPool(&p.PoolSpec, writer), err
 }
 

@@ -280,7 +280,7 @@ func (env *sesEnv) addVerifiedDomain(domain string) {
 // deleteCustomerRecords deletes the domain's records at the DNS provider and runs a DNS check.
 func (env *sesEnv) deleteCustomerRecords(domain string) {
 	env.Helper()
-	d, err := env.admin.Domain(env.Context(), domain)
+	d, err := env.admin.GetDomain(env.Context(), domain)
 	if err != nil {
 		env.Fatal(err)
 	}

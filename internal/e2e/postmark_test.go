@@ -77,7 +77,7 @@ func (h *connectorEnv) waitPostmarkStatus(domain string, wantIssue bool) {
 	h.eventually(fmt.Sprintf("status of %s (account closed: %t)", domain, wantIssue), func() error {
 		check, checkErr := h.runCLI("check", domain)
 		signers := h.mustRunCLI("signer", "list")
-		list, err := client.Issues(h.Context())
+		list, err := client.ListIssues(h.Context())
 		if err != nil {
 			return err
 		}

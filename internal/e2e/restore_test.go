@@ -234,9 +234,9 @@ func TestFirstBackupIsSealed(t *testing.T) {
 	for range 5 { // the components of a node start in varying order
 		node := startSingleNode(t, binary, "")
 		client := node.newAPIClient()
-		backup, err := client.SaveSnapshot(t.Context())
+		backup, err := client.GetBackup(t.Context())
 		for deadline := time.Now().Add(scriptTimeout); err != nil && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-			backup, err = client.SaveSnapshot(t.Context())
+			backup, err = client.GetBackup(t.Context())
 		}
 		if err != nil {
 			t.Fatal(err)

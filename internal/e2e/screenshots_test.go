@@ -92,7 +92,7 @@ func (s *browserEnv) replaceAllNodeProcesses() {
 // captureSetupPages captures the setup page while it waits for records, with a misplaced record,
 // and when setup is complete.
 func (s *browserEnv) captureSetupPages(t *testing.T) {
-	d, err := s.admin.Domain(t.Context(), demoDomain)
+	d, err := s.admin.GetDomain(t.Context(), demoDomain)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +122,7 @@ func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.newAPIClient(string(created.Secret)).SigningKeys(t.Context(), demoDomain); err != nil {
+		if _, err := s.newAPIClient(string(created.Secret)).GetSigningKeys(t.Context(), demoDomain); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -145,7 +145,7 @@ func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 	p.waitForText("have a new key")
 	p.saveScreenshot("console-rotation", 1280)
 
-	d, err := s.admin.Domain(t.Context(), demoDomain)
+	d, err := s.admin.GetDomain(t.Context(), demoDomain)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -189,7 +189,7 @@ func (clock *labClock) advance(t *testing.T, s *browserEnv, d time.Duration) {
 			// Make a write, because the cluster's time is that of its last change.
 			return err
 		}
-		timeline, err := s.admin.DomainTimeline(t.Context(), demoDomain)
+		timeline, err := s.admin.GetDomainTimeline(t.Context(), demoDomain)
 		if err == nil && timeline.GeneratedAt.Before(time.Now().Add(clock.offset-time.Hour)) {
 			err = fmt.Errorf("the cluster's time is %s", timeline.GeneratedAt)
 		}
@@ -202,7 +202,7 @@ func (clock *labClock) advance(t *testing.T, s *browserEnv, d time.Duration) {
 func (s *browserEnv) waitForStandbyKeys(t *testing.T) {
 	t.Helper()
 	s.waitFor("standby keys", func() error {
-		for d, err := range s.admin.Domains(t.Context(), api.DomainFilter{}) {
+		for d, err := range s.admin.ListDomains(t.Context(), api.DomainFilter{}) {
 			if err != nil {
 				return err
 			}
@@ -218,7 +218,7 @@ func (s *browserEnv) waitForStandbyKeys(t *testing.T) {
 // demonstrates each state, so that the screenshots show a healthy platform.
 func (s *browserEnv) removeExampleProblems(t *testing.T) {
 	t.Helper()
-	for r, err := range s.admin.Rotations(t.Context()) {
+	for r, err := range s.admin.ListRotations(t.Context()) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -226,14 +226,14 @@ func (s *browserEnv) removeExampleProblems(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for d, err := range s.admin.Domains(t.Context(), api.DomainFilter{}) {
+	for d, err := range s.admin.ListDomains(t.Context(), api.DomainFilter{}) {
 		if err != nil {
 			t.Fatal(err)
 		}
 		if strings.HasPrefix(d.Domain, "send.") || d.Domain == "globex.example" {
 			continue
 		}
-		if err := s.admin.RemoveDomainNow(t.Context(), d.ID, "not for pictures"); err != nil {
+		if err := s.admin.DeleteDomainNow(t.Context(), d.ID, "not for pictures"); err != nil {
 			t.Fatal(err)
 		}
 	}

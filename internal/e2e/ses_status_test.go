@@ -150,7 +150,7 @@ func (a *sesEnv) checkStatusAgreesEverywhere(step *sesScenarioStep, domain strin
 	a.Helper()
 	want := step.wantStatusByDomain[domain]
 	a.waitFor(step.name+": "+domain, func() error {
-		before, err := a.admin.Domain(a.Context(), domain)
+		before, err := a.admin.GetDomain(a.Context(), domain)
 		if err != nil {
 			return err
 		}
@@ -158,7 +158,7 @@ func (a *sesEnv) checkStatusAgreesEverywhere(step *sesScenarioStep, domain strin
 			return err
 		}
 		mismatch := errors.Join(a.checkCLIView(domain, want), a.checkSetupPageView(domain, want), a.checkConsoleView(&before))
-		after, err := a.admin.Domain(a.Context(), domain)
+		after, err := a.admin.GetDomain(a.Context(), domain)
 		if err != nil {
 			return err
 		}
@@ -210,7 +210,7 @@ func (a *sesEnv) checkCLIView(domain string, want expectedMailStatus) error {
 // checkSetupPageView returns an error unless the setup page reflects want, both as JSON and as
 // HTML. The page must not reveal the mail vendor to customers.
 func (a *sesEnv) checkSetupPageView(domain string, want expectedMailStatus) error {
-	page, err := a.setupClientByDomain[domain].Setup(a.Context())
+	page, err := a.setupClientByDomain[domain].GetSetup(a.Context())
 	if err != nil {
 		return err
 	}
@@ -278,7 +278,7 @@ func readPageText(reply *http.Response, err error) (string, error) {
 
 // checkVendorIssues returns an error unless the issues about mail vendors match step.wantIssue.
 func (a *sesEnv) checkVendorIssues(step *sesScenarioStep) error {
-	list, err := a.admin.Issues(a.Context())
+	list, err := a.admin.ListIssues(a.Context())
 	if err != nil {
 		return err
 	}

@@ -121,7 +121,7 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 // counts as verified.
 func (f *fairnessFixture) setDNSVerification(on bool) {
 	f.Helper()
-	if _, err := f.admin.ChangeSettings(f.Context(), api.SettingsChange{VerificationDisabled: new(!on), BrandLabel: new("mailer")}); err != nil {
+	if _, err := f.admin.UpdateSettings(f.Context(), api.SettingsChange{VerificationDisabled: new(!on), BrandLabel: new("mailer")}); err != nil {
 		f.Fatal(err)
 	}
 }
@@ -326,7 +326,7 @@ func (c *verifiedCustomer) changeRecord() {
 func (c *verifiedCustomer) waitKeyDeployed(domain string, isDeployed func(selector string) bool) {
 	c.Helper()
 	c.retryUntilOK("a key of "+domain, func() error {
-		d, err := c.client.Domain(c.Context(), domain)
+		d, err := c.client.GetDomain(c.Context(), domain)
 		if err == nil && !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive && isDeployed(k.Selector) }) {
 			err = fmt.Errorf("keys = %+v, want a deployed active key", d.Keys)
 		}

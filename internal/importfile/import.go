@@ -75,7 +75,7 @@ func ApplyDifferences(ctx context.Context, c *api.Client, diffs []Difference, pr
 			failed = append(failed, fmt.Errorf("line %d: %s can be set only when a domain is added", d.Line, d.Field))
 			continue
 		}
-		_, err := c.ChangeDomain(ctx, d.domainID, p)
+		_, err := c.UpdateDomain(ctx, d.domainID, p)
 		if ctx.Err() != nil {
 			return err
 		} else if err != nil {

@@ -58,7 +58,7 @@ func ProbeNodes(ctx context.Context, cfg api.ClientConfig, logger *slog.Logger, 
 func listDomains(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, err error) {
 	for after := ""; ; {
 		reqCtx, cancel := context.WithTimeout(ctx, feedTimeout)
-		page, err := c.SigningChangesAfter(reqCtx, after, 0)
+		page, err := c.ListSigningChanges(reqCtx, after, 0)
 		cancel()
 		if err != nil {
 			return nil, err

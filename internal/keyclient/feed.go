@@ -25,7 +25,7 @@ const (
 func (n *FailoverClient) NextChanges(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
 	read := func(after string) (api.SigningChanges, error) {
 		return CallWithFailover(ctx, n, feedTimeout, func(ctx context.Context, c *api.Client) (api.SigningChanges, error) {
-			return c.SigningChangesAfter(ctx, after, wait)
+			return c.ListSigningChanges(ctx, after, wait)
 		})
 	}
 	page, err := read(after)

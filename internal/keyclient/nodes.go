@@ -108,9 +108,9 @@ func CallWithFailover[T any](ctx context.Context, n *FailoverClient, timeout tim
 func (n *FailoverClient) SigningKeys(ctx context.Context, tenant, from string) (api.SigningDocument, error) {
 	return CallWithFailover(ctx, n, RequestTimeout, func(ctx context.Context, c *api.Client) (api.SigningDocument, error) {
 		if tenant != "" {
-			return c.TenantSigningKeys(ctx, tenant, from)
+			return c.GetTenantSigningKeys(ctx, tenant, from)
 		}
-		return c.SigningKeys(ctx, from)
+		return c.GetSigningKeys(ctx, from)
 	})
 }
 

@@ -134,7 +134,7 @@ func ensureMilterToken(ctx context.Context, c *nodeConfig) (created bool, err er
 			return false, err
 		}
 		defer milter.Close()
-		if _, err := milter.CurrentToken(ctx); !api.HasStatus(err, http.StatusUnauthorized) {
+		if _, err := milter.GetCurrentToken(ctx); !api.HasStatus(err, http.StatusUnauthorized) {
 			return false, err
 		}
 	}

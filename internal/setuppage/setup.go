@@ -86,7 +86,7 @@ func (p pageParams) Query() string {
 }
 
 func (h *Handler) serveSetup(w http.ResponseWriter, r *http.Request) {
-	s, err := h.apiClient(r).Setup(r.Context())
+	s, err := h.apiClient(r).GetSetup(r.Context())
 	if err != nil {
 		h.renderError(w, r, err)
 		return
@@ -222,9 +222,9 @@ func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 		mode = api.ModeCNAME
 	}
 	c := h.apiClient(r)
-	s, err := c.Setup(r.Context())
+	s, err := c.GetSetup(r.Context())
 	if err == nil && s.Domain.Mode != mode {
-		_, err = c.SetSetupMode(r.Context(), api.SetSetupModeRequest{Mode: mode})
+		_, err = c.UpdateSetupMode(r.Context(), api.SetSetupModeRequest{Mode: mode})
 		var p *api.Problem
 		if errors.As(err, &p) && p.Code == api.CodeTooManyRequests && p.RetryAfter <= maxModeChangeRetryDelay {
 			// Customers often try several modes in quick succession.
@@ -232,7 +232,7 @@ func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 			case <-time.After(p.RetryAfter):
 			case <-r.Context().Done():
 			}
-			_, err = c.SetSetupMode(r.Context(), api.SetSetupModeRequest{Mode: mode})
+			_, err = c.UpdateSetupMode(r.Context(), api.SetSetupModeRequest{Mode: mode})
 		}
 	}
 	if err != nil {
@@ -253,7 +253,7 @@ func (h *Handler) serveOneClickReturn(w http.ResponseWriter, r *http.Request) {
 
 // serveSnippet serves the records as plain text, to copy or forward.
 func (h *Handler) serveSnippet(w http.ResponseWriter, r *http.Request) {
-	s, err := h.apiClient(r).Setup(r.Context())
+	s, err := h.apiClient(r).GetSetup(r.Context())
 	if err != nil {
 		h.renderError(w, r, err)
 		return

@@ -23,7 +23,7 @@ func NewTokenIssuer(root http.RoundTripper, now func() time.Time) TokenIssuer {
 			return "", err
 		}
 		note, issuedAt := user+api.SSOTokenNoteSuffix, now()
-		for t, err := range c.Tokens(ctx) {
+		for t, err := range c.ListTokens(ctx) {
 			if err != nil {
 				return "", err
 			}

@@ -46,7 +46,7 @@ func TestBackupRecordsKEKVersionOfDownload(t *testing.T) {
 	var snapshots []*api.SnapshotReader
 	for _, version := range versions {
 		env.MustApply(state.SetKEK{Version: version})
-		snapshot, err := client.SaveSnapshot(t.Context())
+		snapshot, err := client.GetBackup(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -57,7 +57,7 @@ func TestBackupRecordsKEKVersionOfDownload(t *testing.T) {
 		snapshots = append(snapshots, snapshot)
 	}
 	for i, want := range versions {
-		if err := client.RecordSnapshotSaved(t.Context(), snapshots[i].KEKVersion); err != nil || history.kekVersion != want {
+		if err := client.ConfirmBackup(t.Context(), snapshots[i].KEKVersion); err != nil || history.kekVersion != want {
 			t.Errorf("RecordSnapshotSaved(backup %d) = %v and recorded KEK version %d, want nil and %d", i+1, err, history.kekVersion, want)
 		}
 	}

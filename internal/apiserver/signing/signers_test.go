@@ -29,7 +29,7 @@ func TestKeyUsageReportIsRecorded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	keys, err := c.SigningKeys(t.Context(), "send.customer.example")
+	keys, err := c.GetSigningKeys(t.Context(), "send.customer.example")
 	if err != nil {
 		t.Fatal(err)
 	}
