@@ -162,9 +162,9 @@ func operatorActions() []operatorAction {
 		{"rotation of one by /v1/rotations", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 			return "/v1/rotations", map[string]any{"scope": map[string]any{"domains": []string{wd.id}}, "reason": "chaos"}, findKeyInStage(v, api.KeyActive)
 		}},
-		{"emergency, retire", 1, true, emergencyRotationBuilder(api.OldKeyRetire, "key")},
-		{"emergency, revoke", 1, true, emergencyRotationBuilder(api.OldKeyRevokeOnActivation, "key")},
-		{"emergency, revoke when switched", 1, true, emergencyRotationBuilder(api.OldKeyRevokeAfterSignersSwitch, "key")},
+		{"emergency, retire", 1, true, emergencyRotationBuilder(api.OldKeyRetire, "active_key")},
+		{"emergency, revoke", 1, true, emergencyRotationBuilder(api.OldKeyRevokeOnActivation, "active_key")},
+		{"emergency, revoke when switched", 1, true, emergencyRotationBuilder(api.OldKeyRevokeAfterSignersSwitch, "active_key")},
 		keyStoreCompromisedAction(),
 		{"revoke a retired key", 2, true, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 			k := findKeyInStage(v, api.KeyRetired)

@@ -135,6 +135,9 @@ func (c *newDomainRequest) annotateError(err error) error {
 	if ok && p.Field == "domain" && c.fromDomain != "" {
 		p.Field = "from"
 	}
+	if ok && p.Field == "keys" && len(c.importedKeys) > 0 {
+		p.Field = "existing_keys"
+	}
 	if !ok || p.InvalidDomainReason != "" || p.Code != api.CodeInvalid || p.Field != "domain" && p.Field != "from" {
 		return err
 	}
