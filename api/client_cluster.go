@@ -153,7 +153,7 @@ func (c *Client) RestoreBackup(ctx context.Context, snapshot io.Reader, withoutK
 		req.query.Set("without_keys", "true")
 	}
 	if unsealed {
-		req.query.Set("unsealed", "true")
+		req.query.Set("skip_integrity_check", "true")
 	}
 	return doJSON[Cluster](ctx, c, req, nil)
 }

@@ -73,7 +73,7 @@ var _ Certificates = (*cluster.Certificates)(nil)
 // Register adds the operations that manage the cluster to routes.
 func (h *API) Register(routes *request.Routes) {
 	h.registerMarkDown(routes)
-	h.registerSnapshots(routes)
+	h.registerBackups(routes)
 	h.registerStorageVersion(routes)
 	h.registerKEK(routes)
 	tags := []string{"Operations"}

@@ -41,11 +41,11 @@ type BackupHistory interface {
 	LastBackup() (at time.Time, kekVersion uint16)
 }
 
-type snapshotSavedRequest struct {
+type confirmBackupRequest struct {
 	KEKVersion uint16 `query:"kek_version" doc:"The value of the snapshot's Authd-Kek-Version header. Without it, the cluster assumes that the backup may need any earlier key-encryption key."`
 }
 
-func (h *API) registerSnapshots(routes *request.Routes) {
+func (h *API) registerBackups(routes *request.Routes) {
 	tags := []string{"Operations"}
 	binary := map[string]*huma.MediaType{"application/octet-stream": {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
 	routes.RegisterRaw(huma.Operation{
@@ -56,13 +56,13 @@ func (h *API) registerSnapshots(routes *request.Routes) {
 		Responses: map[string]*huma.Response{"200": {Description: "The snapshot", Content: binary, Headers: map[string]*huma.Param{
 			api.KEKVersionHeader: {Description: "The oldest version of the key-encryption key that the snapshot needs.", Schema: &huma.Schema{Type: huma.TypeInteger}},
 		}}},
-	}, request.AccessBackup, h.saveSnapshot)
+	}, request.AccessBackup, h.getBackup)
 	request.Register(routes, huma.Operation{
 		OperationID: "confirm-backup", Method: http.MethodPost, Path: "/v1/cluster/backup/confirm", Tags: tags,
 		Summary: "Confirm that a snapshot is complete and safely stored",
 		Description: "`GET /v1/issues` reports an issue if the last confirmed snapshot is old, or requires a key-encryption key that has been " +
 			"replaced. `authd backup save` calls this operation automatically.",
-	}, request.AccessBackup, func(_ context.Context, in *snapshotSavedRequest) (*struct{}, error) {
+	}, request.AccessBackup, func(_ context.Context, in *confirmBackupRequest) (*struct{}, error) {
 		if h.BackupHistory == nil {
 			return nil, nil
 		}
@@ -80,12 +80,12 @@ func (h *API) registerSnapshots(routes *request.Routes) {
 				"decrypt, and cannot generate keys even after this restore.",
 			Schema: &huma.Schema{Type: huma.TypeBoolean},
 		}, {
-			Name: "unsealed", In: "query", Description: "Restore even if the seal is missing or invalid. Such a snapshot may have been forged, and may contain an attacker's access tokens.",
+			Name: "skip_integrity_check", In: "query", Description: "Restore even if the seal is missing or invalid. Such a snapshot may have been forged, and may contain an attacker's access tokens.",
 			Schema: &huma.Schema{Type: huma.TypeBoolean},
 		}},
 		RequestBody: &huma.RequestBody{Required: true, Content: binary},
 		Responses:   map[string]*huma.Response{"200": {Description: "The restored cluster", Content: request.JSONContent(routes.Schema(api.Cluster{}))}},
-	}, request.AccessAdmin, h.restoreSnapshot)
+	}, request.AccessAdmin, h.restoreBackup)
 }
 
 // oldestKEKVersion returns the oldest version of the key-encryption key that st needs, or 0 if it
@@ -100,7 +100,7 @@ func oldestKEKVersion(st state.State) uint16 {
 	return oldest
 }
 
-func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
+func (h *API) getBackup(w http.ResponseWriter, r *http.Request) {
 	caller := request.FromContext(r.Context()).Caller
 	if !h.SnapshotDownloadSlots.TryAcquire(caller.ID, 1) {
 		h.OnReject("concurrent_backups")
@@ -126,7 +126,7 @@ func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {
+func (h *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
 	req := request.FromContext(r.Context())
 	body := http.MaxBytesReader(w, r.Body, maxSnapshotSize)
 	fail := func(err error, toAPIError func(error) error) {
@@ -140,7 +140,7 @@ func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	actor := cluster.Actor{ID: req.Caller.ID, ClientAddress: req.Caller.ClientAddr}
-	opts := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("unsealed") == "true"}
+	opts := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("skip_integrity_check") == "true"}
 	index, err := h.Snapshots.Restore(r.Context(), actor, body, opts)
 	if err != nil {
 		fail(err, toRestoreError)
