@@ -200,6 +200,9 @@ func IfUnchanged(etag string) RequestOption {
 // IfAbsent makes a write conditional on the object not existing yet.
 func IfAbsent() RequestOption { return func(r *request) { r.header.Set("If-None-Match", "*") } }
 
+// IfExists makes a write conditional on the object existing already.
+func IfExists() RequestOption { return func(r *request) { r.header.Set("If-Match", "*") } }
+
 const idempotencyKeyHeader = "Idempotency-Key"
 
 // A request describes an API request independently of the node that it is sent to.

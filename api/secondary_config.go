@@ -98,10 +98,10 @@ func (c SecondaryConfig) CheckSoftware(software string) error {
 // into a configuration file.
 func (c SecondaryConfig) validate() error {
 	if len(c.Zones) == 0 {
-		return errors.New("there is no platform zone yet: add one with authd zone set")
+		return errors.New("there is no platform zone yet: add one with authd zone add")
 	}
 	if len(c.Primaries) == 0 {
-		return errors.New("no name server has an address yet: add one with authd nameserver set")
+		return errors.New("no name server has an address yet: add one with authd nameserver add")
 	}
 	source := c.transferSource()
 	names := append([]string{c.TSIGKeyName, c.TSIGAlgorithm, source.TSIGKeyName}, c.Zones...)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -12,7 +13,12 @@ import (
 // startAPI serves the API of fixture, and returns a function that runs authd against it as an
 // admin. That function fails the test unless authd exits with wantStatus, and returns its output.
 func startAPI(t *testing.T, fixture *servertest.Env) (run func(wantStatus int, args ...string) string) {
-	server := httptest.NewServer(fixture.Handler)
+	return startHandler(t, fixture, fixture.Handler)
+}
+
+// startHandler is like [startAPI], but serves handler in place of the fixture's own.
+func startHandler(t *testing.T, fixture *servertest.Env, handler http.Handler) (run func(wantStatus int, args ...string) string) {
+	server := httptest.NewServer(handler)
 	t.Cleanup(server.Close)
 	t.Setenv("AUTHD_TOKEN", fixture.TokensByScope["admin"])
 	return func(wantStatus int, args ...string) string {

@@ -108,9 +108,9 @@ func (c *domainRecoverCmd) addRecoveredDomains(s *session, items []api.ImportIte
 func commandToCreate(missing string) string {
 	kind, name, _ := strings.Cut(missing, " ")
 	if kind == "nameserver" {
-		kind, name = "nameserver", name+" ADDRESS"
+		name += " ADDRESS"
 	}
-	return kind + " set " + name
+	return kind + " add " + name
 }
 
 func (r *domainRecoverResult) printTable(w io.Writer) {

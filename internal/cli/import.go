@@ -213,7 +213,7 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 		fmt.Fprintf(w, "\n%s must change, because authd does not serve the old names. If these are yours, customers have\n"+
 			"nothing to do: make each old name a CNAME that points to the new one (docs/script.md).\n", pluralize(len(t.RequiredRecordChanges), "record"))
 		if t.DryRun {
-			fmt.Fprintln(w, "Or have the nodes answer for the old names, too. Add their zone before the import: authd zone set ZONE --no-used-for-new-domains")
+			fmt.Fprintln(w, "Or have the nodes answer for the old names, too. Add their zone before the import: authd zone add ZONE --no-used-for-new-domains")
 		}
 		fmt.Fprintln(w)
 		writeRow(w, "LINE", "NAME", "TYPE", "POINTS TO", "MUST POINT TO")

@@ -20,9 +20,10 @@ import (
 type poolCmd struct {
 	clientFlags
 
-	Set    poolSetCmd         `cmd:"" help:"Create or update a pool."`
+	Add    poolAddCmd         `cmd:"" help:"Add a pool."`
 	List   poolListCmd        `cmd:"" help:"List pools."`
 	Show   poolShowCmd        `cmd:"" help:"Show a pool."`
+	Set    poolSetCmd         `cmd:"" help:"Change a pool's settings for all its domains."`
 	Move   poolMoveDomainsCmd `cmd:"" help:"Migrate domains to another mail vendor's pool as each becomes ready."`
 	Delete poolDeleteCmd      `cmd:"" help:"Delete a pool that no domain uses."`
 }
@@ -37,7 +38,8 @@ immediately and requires no action from customers.
 `
 }
 
-type poolSetCmd struct {
+// poolArgs holds the arguments shared by "authd pool add" and "authd pool set".
+type poolArgs struct {
 	Pool                   string            `arg:"" help:"Pool ID, consisting of a-z, 0-9 and hyphens."`
 	Vendor                 string            `placeholder:"VENDOR" help:"Apply a mail vendor's preset for SPF, the bounce host's MX records, the algorithm and the emergency wait. Other flags override the preset. If the pool also has other senders, specify --spf and --mx too. To return to your own mail servers, use none with their --spf and --mx."`
 	Region                 string            `with:"vendor" placeholder:"REGION" help:"With --vendor, the region of your vendor account, such as eu-central-1."`
@@ -64,16 +66,40 @@ type poolSetCmd struct {
 	ReplyHost              *string           `placeholder:"HOST" help:"Mail host that receives replies to mail from delegated domains. An empty value selects the hosts in --mx, except those of a mail vendor."`
 	CosigningDomain        *string           `placeholder:"DOMAIN" help:"Domain of your own that also signs all of the pool's mail, so that you receive complaints. An empty value disables the additional signature."`
 	Tenants                *string           `placeholder:"ID,..." help:"Restrict the pool to these tenants. An empty value allows all tenants."`
-	AddTenant              string            `alone:"" with:"remove-tenant," placeholder:"ID" help:"Allow another tenant to use a restricted pool."`
-	RemoveTenant           string            `alone:"" with:"add-tenant," placeholder:"ID" help:"Stop a tenant from adding domains to the pool. Its existing domains remain."`
 	KeepPending            *bool             `negatable:"" help:"Keep pending domains indefinitely, instead of deleting them after 14 days. Requires --tenants."`
 	File                   string            `alone:"" placeholder:"FILE" help:"Read the entire pool from this JSON file instead of from flags. Use - for standard input."`
 }
 
+type poolAddCmd struct{ poolArgs }
+
+func (poolAddCmd) Help() string {
+	return `The command fails if the pool exists. To change a pool, use "authd pool set".
+
+Supported values of --vendor are ` + strings.Join(mailvendor.Names(), " and ") + `. See docs/vendors.md.
+
+Any tenant with a domain in the pool may send from the addresses in its SPF record. To reserve them
+for specific tenants, use --tenants.
+
+Examples:
+
+    authd pool add bulk --rotation-period 720h --algorithm rsa2048,ed25519
+    authd pool add ses --vendor ses --region eu-central-1 --tenants acme,zeta
+    authd pool add dedicated --tenants acme,zeta
+    authd pool show bulk -o json | authd pool add bulk2 --file -
+`
+}
+
+func (c *poolAddCmd) Run(s *session) error { return c.save(s, addNew) }
+
+type poolSetCmd struct {
+	poolArgs
+	AddTenant    string `alone:"" with:"remove-tenant," placeholder:"ID" help:"Allow another tenant to use a restricted pool."`
+	RemoveTenant string `alone:"" with:"add-tenant," placeholder:"ID" help:"Stop a tenant from adding domains to the pool. Its existing domains remain."`
+}
+
 func (poolSetCmd) Help() string {
-	return `Changes only the specified settings, for all domains in the pool at once. The pool is created if it
-does not exist. If it has ten or more domains, the command asks for confirmation. To revert a
-change, use "authd audit undo".
+	return `Changes only the specified settings, for all domains in the pool at once. If the pool has ten or
+more domains, the command asks for confirmation. To revert a change, use "authd audit undo".
 
 Supported values of --vendor are ` + strings.Join(mailvendor.Names(), " and ") + `. See docs/vendors.md.
 
@@ -88,12 +114,9 @@ Examples:
     authd pool set default --add-spf ip4:198.51.100.0/24
     authd pool set default --tracking-cname edge.p-dns.test.
     authd pool set default --caa "letsencrypt.org; accounturi=https://acme-v02.api.letsencrypt.org/acme/acct/1"
-    authd pool set bulk --rotation-period 720h --algorithm rsa2048,ed25519
-    authd pool set ses --vendor ses --region eu-central-1 --tenants acme,zeta
-    authd pool set dedicated --tenants acme,zeta
-    authd pool set dedicated --add-tenant hooli
-    authd pool set dedicated --tenants ""
-    authd pool show bulk -o json | authd pool set bulk2 --file -
+    authd pool set default --tenants acme,zeta
+    authd pool set default --add-tenant hooli
+    authd pool set default --tenants ""
 `
 }
 
@@ -101,7 +124,12 @@ func (c *poolSetCmd) Run(s *session) error {
 	if c.AddTenant != "" || c.RemoveTenant != "" {
 		return c.updatePoolTenants(s)
 	}
-	pool, before, err := c.savePool(s)
+	return c.save(s, setExisting)
+}
+
+// save adds or updates the pool, and prints the result.
+func (c *poolArgs) save(s *session, mode writeMode) error {
+	pool, before, err := c.savePool(s, objectWrite{mode, "pool", c.Pool})
 	if err != nil {
 		return err
 	}
@@ -110,7 +138,7 @@ func (c *poolSetCmd) Run(s *session) error {
 		unusedVendors = s.unusedVendorAccounts(before.Vendor)
 	}
 	return s.printTableOrJSON(pool, func(w io.Writer) {
-		fmt.Fprintf(w, "pool %s set\n", c.Pool)
+		fmt.Fprintf(w, "pool %s %s\n", c.Pool, mode.pastTense())
 		if c.Vendor != "" {
 			printPool(w, &pool)
 		}
@@ -126,7 +154,7 @@ func (c *poolSetCmd) Run(s *session) error {
 
 // savePool creates or updates the pool from the flags or from --file. It returns the new pool and
 // its previous settings.
-func (c *poolSetCmd) savePool(s *session) (pool api.Pool, before api.PoolSpec, err error) {
+func (c *poolArgs) savePool(s *session, write objectWrite) (pool api.Pool, before api.PoolSpec, err error) {
 	change := c.applyFlags
 	if c.File != "" {
 		var spec api.PoolSpec
@@ -138,11 +166,15 @@ func (c *poolSetCmd) savePool(s *session) (pool api.Pool, before api.PoolSpec, e
 			return nil
 		}
 	}
+	_, err = s.api.GetPool(s.Ctx, c.Pool)
+	if err := write.check(err); err != nil {
+		return pool, before, err
+	}
 	pool, err = s.api.UpdatePool(s.Ctx, c.Pool, func(p *api.PoolSpec) error {
 		before = *p
 		return change(p)
-	})
-	return pool, before, err
+	}, write.precondition())
+	return pool, before, write.explain(err)
 }
 
 // printPoolWarnings prints the server's warnings about pool settings that cannot work.
@@ -174,7 +206,7 @@ func (s *session) readPoolFile(file string, body *api.PoolSpec) error {
 }
 
 // applyFlags updates p with the flags that the user set, and leaves the other fields unchanged.
-func (c *poolSetCmd) applyFlags(p *api.PoolSpec) error {
+func (c *poolArgs) applyFlags(p *api.PoolSpec) error {
 	if c.Vendor != "" {
 		if err := c.setVendor(p); err != nil {
 			return err

@@ -15,7 +15,7 @@ import (
 // that would drop existing SPF mechanisms or MX hosts, unless --spf and --mx replace them
 // explicitly. Otherwise mail from the pool's other senders would fail SPF, and their bounces would
 // be lost.
-func (c *poolSetCmd) setVendor(p *api.PoolSpec) error {
+func (c *poolArgs) setVendor(p *api.PoolSpec) error {
 	if c.Vendor == "none" {
 		p.Vendor, p.RequiresExactFrom = "", false
 		return nil

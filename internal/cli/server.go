@@ -14,9 +14,10 @@ import (
 type nameServerCmd struct {
 	clientFlags
 
-	Set      nameServerSetCmd     `cmd:"" help:"Add a name server or change its addresses."`
+	Add      nameServerAddCmd     `cmd:"" help:"Add a name server."`
 	List     nameServerListCmd    `cmd:"" help:"List name servers and the replication status of secondaries."`
 	Show     nameServerShowCmd    `cmd:"" help:"Show a name server, its registrar settings, or a secondary's configuration."`
+	Set      nameServerSetCmd     `cmd:"" help:"Change a name server's addresses or a secondary's settings."`
 	MarkDown secondaryMarkDownCmd `cmd:"" help:"Mark a secondary as down, so that new keys do not wait for it."`
 	MarkUp   secondaryMarkUpCmd   `cmd:"" help:"Mark a secondary as up again."`
 	Delete   nameServerDeleteCmd  `cmd:"" help:"Delete a name server."`
@@ -26,8 +27,8 @@ func (nameServerCmd) Help() string {
 	return `The names ns1, ns2 and so on are public names for the nodes. Any other name is a secondary: a name
 server that runs other software and receives the zones by zone transfer.
 
-    authd nameserver set ns1 192.0.2.53 2001:db8::53
-    authd nameserver set backup1 203.0.113.53 --software knot
+    authd nameserver add ns1 192.0.2.53 2001:db8::53
+    authd nameserver add backup1 203.0.113.53 --software knot
 `
 }
 
@@ -45,7 +46,8 @@ func requireSecondaryName(name string) error {
 	return nil
 }
 
-type nameServerSetCmd struct {
+// nameServerArgs holds the arguments shared by "authd nameserver add" and "authd nameserver set".
+type nameServerArgs struct {
 	Name                 string   `arg:"" help:"Server name. ns1 to ns99 refer to the nodes. Any other name defines a secondary: backup1 becomes backup1.p-dns.test in the platform zone p-dns.test."`
 	Addresses            []string `arg:"" help:"Public IPv4 and IPv6 addresses of the server."`
 	Force                bool     `help:"For ns1 to ns99, accept addresses at which authd does not answer yet."`
@@ -55,65 +57,86 @@ type nameServerSetCmd struct {
 	NotifyAddresses      []string `placeholder:"ADDRESS" sep:"none" help:"Comma-separated addresses to which NOTIFY messages are sent. An empty value restores the default, the secondary's public addresses."`
 }
 
-func (nameServerSetCmd) Help() string {
-	return `A name such as ns1 is not tied to one node, so you can change its addresses without affecting
-customers. Update them at the registrar too, and keep the old addresses in service until two days
-after the registrar's change. To catch typing errors, authd first verifies that it answers at each
-new address. Use --force if the node cannot reach its own public address or the server is not
-running yet.
+type nameServerAddCmd struct{ nameServerArgs }
 
-    authd nameserver set ns1 192.0.2.53 2001:db8::53
+func (nameServerAddCmd) Help() string {
+	return `The names ns1 to ns99 refer to the cluster's nodes, and are not tied to any one node. To catch
+typing errors, authd first verifies that it answers at each address. Use --force if the node cannot
+reach its own public address or the server is not running yet.
+
+    authd nameserver add ns3 192.0.2.53 2001:db8::53
 
 A secondary runs other name server software at another site and holds copies of the platform zones,
 so customers' CNAMEs resolve even if all nodes fail (see docs/secondaries.md). This command
-generates a TSIG key for the secondary and prints its configuration. If you change its addresses,
-the new ones are published once it serves all platform zones there.
+generates a TSIG key for the secondary and prints its configuration.
 
-    authd nameserver set backup1 203.0.113.53 2001:db8:1::53 --software knot
+    authd nameserver add backup2 203.0.113.53 2001:db8:1::53 --software knot
 
 With --serves-delegated-zones, the secondary also serves the zones of delegated domains, so they too resolve
 while all nodes are down. New zones are added automatically. This is supported for knot, bind and
 powerdns.
 
-    authd nameserver set backup2 198.51.100.53 --serves-delegated-zones --software knot
+    authd nameserver add backup3 198.51.100.53 --serves-delegated-zones --software knot
 
 With --notify-addresses, NOTIFY messages go to a different address. Many DNS providers have a dedicated server
 for them.
 
-    authd nameserver set company1 198.51.100.53 --notify-addresses 203.0.113.99
-    authd nameserver set company1 198.51.100.53 --notify-addresses ""
+    authd nameserver add company1 198.51.100.53 --notify-addresses 203.0.113.99
 
 With --signs-zones, the secondary signs the platform zones with DNSSEC. See docs/dnssec.md for the order
 of steps to enable and disable signing.
 `
 }
 
-func (c *nameServerSetCmd) Run(s *session) error {
+func (c *nameServerAddCmd) Run(s *session) error { return c.save(s, addNew) }
+
+type nameServerSetCmd struct{ nameServerArgs }
+
+func (nameServerSetCmd) Help() string {
+	return `You can change the addresses of ns1 to ns99 without affecting customers. Update them at the
+registrar too, and keep the old addresses in service until two days after the registrar's change.
+Unless you use --force, authd first verifies that it answers at each new address.
+
+    authd nameserver set ns1 192.0.2.53 2001:db8::53
+
+A secondary's new addresses are published once it serves all platform zones at them. Settings that
+you omit keep their values. The command prints the secondary's new configuration.
+
+    authd nameserver set backup1 203.0.113.54
+    authd nameserver set backup1 203.0.113.53 --notify-addresses ""
+`
+}
+
+func (c *nameServerSetCmd) Run(s *session) error { return c.save(s, setExisting) }
+
+// save adds or updates the name server.
+func (c *nameServerArgs) save(s *session, mode writeMode) error {
+	write := objectWrite{mode, "nameserver", c.Name}
 	if !isOwnNameServer(c.Name) {
 		if c.Force {
 			return cmdenv.Usagef("--force is for ns1 to ns99: a secondary serves when it answers all platform zones")
 		}
-		return c.setSecondary(s)
+		return c.setSecondary(s, write)
 	}
 	if c.ServesDelegatedZones || c.SignsZones != nil || c.NotifyAddresses != nil || c.Software != "all" {
 		return cmdenv.Usagef("%s is a name of the nodes: --software, --serves-delegated-zones, --signs-zones and --notify-addresses are for secondaries, which have other names", c.Name)
 	}
-	return c.setOwnNameServer(s)
+	return c.setOwnNameServer(s, write)
 }
 
 // setOwnNameServer sets the addresses of a name server that authd's own nodes serve.
-func (c *nameServerSetCmd) setOwnNameServer(s *session) error {
+func (c *nameServerArgs) setOwnNameServer(s *session, write objectWrite) error {
 	before, err := s.api.GetNameserver(s.Ctx, c.Name)
-	if err != nil && !api.HasCode(err, api.CodeNotFound) {
+	if err := write.check(err); err != nil {
 		return err
 	}
-	var options []api.RequestOption
+	options := []api.RequestOption{write.precondition()}
 	if c.Force {
 		options = append(options, api.SkipAddressCheck())
 	}
 	after, err := s.api.PutNameserver(s.Ctx, c.Name, api.NameServerSpec{Addresses: c.Addresses}, options...)
 	if err != nil {
-		return err
+		return write.explain(err)
 	}
 	reminder := ""
 	changed := !sameAddresses(before.Addresses, after.Addresses)
@@ -131,7 +154,7 @@ func sameAddresses(a, b []string) bool {
 
 // secondarySpec builds the API request from the flags. Settings whose flags were omitted remain
 // nil, so that the server keeps their values.
-func (c *nameServerSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err error) {
+func (c *nameServerArgs) secondarySpec() (secondarySpec api.SecondarySpec, err error) {
 	secondarySpec.Addresses = c.Addresses
 	secondarySpec.SignsZones = c.SignsZones
 	wanted := api.SecondaryConfig{SignsZones: c.SignsZones != nil && *c.SignsZones}
@@ -151,21 +174,20 @@ func (c *nameServerSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err
 }
 
 // setSecondary adds or updates a secondary, and prints its configuration and the next steps.
-func (c *nameServerSetCmd) setSecondary(s *session) error {
+func (c *nameServerArgs) setSecondary(s *session, write objectWrite) error {
 	spec, err := c.secondarySpec()
 	if err != nil {
 		return err
 	}
-	verb := "updated"
-	if _, err := s.api.GetSecondary(s.Ctx, c.Name); api.HasCode(err, api.CodeNotFound) {
-		verb = "added"
-	} else if err != nil {
+	_, err = s.api.GetSecondary(s.Ctx, c.Name)
+	if err := write.check(err); err != nil {
 		return err
 	}
-	secondary, err := s.api.PutSecondary(s.Ctx, c.Name, spec)
+	secondary, err := s.api.PutSecondary(s.Ctx, c.Name, spec, write.precondition())
 	if err != nil {
-		return err
+		return write.explain(err)
 	}
+	verb := write.mode.pastTense()
 	config, err := s.api.GetSecondaryConfig(s.Ctx, c.Name)
 	if err != nil {
 		return fmt.Errorf("the secondary was %s, and its configuration is missing: %w. Fix that, and type: authd nameserver show %s --software all", verb, err, c.Name)

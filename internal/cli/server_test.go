@@ -57,11 +57,11 @@ func TestParentCheckPrintsDSRecords(t *testing.T) {
 	}
 }
 
-func TestServerSetTellsAddedFromChanged(t *testing.T) {
+func TestNameServerAddAndSetReportTheirAction(t *testing.T) {
 	run := startAPI(t, servertest.New(t))
-	for _, want := range []string{"secondary backup1 added.", "secondary backup1 updated."} {
-		if out := run(ExitOK, "nameserver", "set", "backup1", "203.0.113.53", "--software", "knot"); !strings.HasPrefix(out, want) {
-			t.Errorf("authd nameserver set printed %q, want it to begin with %q", out, want)
+	for _, tt := range []struct{ verb, want string }{{"add", "secondary backup1 added"}, {"set", "secondary backup1 updated"}} {
+		if out := run(ExitOK, "nameserver", tt.verb, "backup1", "203.0.113.53"); !strings.HasPrefix(out, tt.want) {
+			t.Errorf("authd nameserver %s printed %q, want it to begin with %q", tt.verb, out, tt.want)
 		}
 	}
 }

@@ -249,7 +249,7 @@ func (ps *platformSetup) ensureZone() error {
 	case ps.zoneName == "":
 		ps.zoneName = zones[0].Zone
 	case !exists && len(zones) > 0:
-		return fmt.Errorf("this machine has started with %s already. For a second zone, type: authd zone set %s", zones[0].Zone, ps.zoneName)
+		return fmt.Errorf("this machine has started with %s already. For a second zone, type: authd zone add %s", zones[0].Zone, ps.zoneName)
 	}
 	for _, label := range []string{"ns1", "ns2"} {
 		// Create both name servers now, because customers copy their names. The second can move to

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"fmt"
 	"io"
 	"strconv"
 	"strings"
@@ -51,10 +50,7 @@ func (c *tenantAddCmd) Run(s *session) error {
 	// The API accepts a repeated request without changing anything, so it cannot tell the user that
 	// the ID is taken.
 	_, err := s.api.GetTenant(s.Ctx, c.ID)
-	if err == nil {
-		return hintError{fmt.Errorf("tenant %s already exists", c.ID), "choose another ID, or change the tenant with: authd tenant set " + c.ID}
-	}
-	if !api.HasCode(err, api.CodeNotFound) {
+	if err := (objectWrite{addNew, "tenant", c.ID}).check(err); err != nil {
 		return err
 	}
 	t, err := s.api.AddTenant(s.Ctx, api.AddTenantRequest{ID: c.ID, Name: c.Name})
@@ -98,7 +94,7 @@ func (c *tenantShowCmd) Run(s *session) error {
 }
 
 type tenantSetCmd struct {
-	ID                string  `arg:"" help:"Permanent tenant ID, consisting of a-z, 0-9 and hyphens."`
+	ID                string  `arg:"" help:"Tenant ID."`
 	Name              string  `placeholder:"TEXT" help:"Display name shown to the tenant's customers. Without it, they see only that the request comes from one of your customers."`
 	Suspended         *bool   `negatable:"" help:"Stop delivering the tenant's keys to signers. Its DNS records are still served, so mail in transit verifies."`
 	MaxDomains        *uint32 `name:"max-domains" placeholder:"N" help:"Maximum number of domains that the tenant's own tokens can add. 0 selects the default of 10000."`
@@ -110,7 +106,7 @@ type tenantSetCmd struct {
 }
 
 func (tenantSetCmd) Help() string {
-	return `The tenant is created if it does not exist.
+	return `Changes only the specified settings. To add a tenant, use "authd tenant add".
 
     authd tenant set acme --name "Acme Incorporated"
     authd tenant set acme --suspended --reason "abuse report 4711"
@@ -135,11 +131,7 @@ limit share one tenant's allowance, plus a few changes each.
 
 func (c *tenantSetCmd) Run(s *session) error {
 	before, err := s.api.GetTenant(s.Ctx, c.ID)
-	added := api.HasCode(err, api.CodeNotFound)
-	if added {
-		before, err = s.api.AddTenant(s.Ctx, api.AddTenantRequest{ID: c.ID, Name: c.Name})
-	}
-	if err != nil {
+	if err := (objectWrite{setExisting, "tenant", c.ID}).check(err); err != nil {
 		return err
 	}
 	t, err := c.applyFlags(s, before)
@@ -147,8 +139,6 @@ func (c *tenantSetCmd) Run(s *session) error {
 		return err
 	}
 	switch {
-	case added:
-		return s.printLineOrJSON(t, "tenant %s added", t.ID)
 	case c.Suspended != nil && t.Suspended:
 		return s.printLineOrJSON(t, "tenant %s suspended\nKeys that were already fetched stay valid, and so do its records. authd show DOMAIN lists them.", t.ID)
 	case c.Suspended != nil:

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"io"
 
 	"authd/api"
@@ -10,9 +11,10 @@ import (
 type zoneCmd struct {
 	clientFlags
 
-	Set    zoneSetCmd    `cmd:"" help:"Add a platform zone or change its contact."`
+	Add    zoneAddCmd    `cmd:"" help:"Add a platform zone."`
 	List   zoneListCmd   `cmd:"" help:"List platform zones."`
 	Show   zoneShowCmd   `cmd:"" help:"Compare a zone's required delegation with the one at the registrar."`
+	Set    zoneSetCmd    `cmd:"" help:"Change a platform zone's contact, or whether new domains use it."`
 	Delete zoneDeleteCmd `cmd:"" help:"Delete an unused platform zone."`
 }
 
@@ -23,31 +25,54 @@ func (zoneCmd) Help() string {
 `
 }
 
-type zoneSetCmd struct {
+// zoneArgs holds the arguments shared by "authd zone add" and "authd zone set".
+type zoneArgs struct {
 	Zone              string `arg:"" help:"Zone name, such as p-dns.test."`
 	Contact           string `help:"Email address of the zone's administrator (default: hostmaster@<zone>)."`
 	UsedForNewDomains *bool  `negatable:"" help:"Use this zone for new customers' record targets (default: enabled for the first two zones)."`
 }
 
-func (zoneSetCmd) Help() string {
+type zoneAddCmd struct{ zoneArgs }
+
+func (zoneAddCmd) Help() string {
 	return `Customers' DNS records point permanently to names in your first two zones, so choose names that you
 will always own. Later zones and reverse zones hold only your own records, unless you specify
 --used-for-new-domains.
 
-    authd zone set p-dns.test --contact hostmaster@p-dns.test
-    authd zone set old.test --no-used-for-new-domains
+    authd zone add p-dns.test --contact hostmaster@p-dns.test
+    authd zone add old.test --no-used-for-new-domains
 `
 }
 
-func (c *zoneSetCmd) Run(s *session) error {
-	z, err := s.api.PutZone(s.Ctx, c.Zone, api.ZoneSpec{Contact: c.Contact, UsedForNewDomains: c.UsedForNewDomains})
-	if err != nil {
+func (c *zoneAddCmd) Run(s *session) error { return c.save(s, addNew) }
+
+type zoneSetCmd struct{ zoneArgs }
+
+func (zoneSetCmd) Help() string {
+	return `Changes only the specified settings. To add a zone, use "authd zone add".
+
+    authd zone set p-dns.test --contact dns@acme.example
+`
+}
+
+func (c *zoneSetCmd) Run(s *session) error { return c.save(s, setExisting) }
+
+func (c *zoneArgs) save(s *session, mode writeMode) error {
+	write := objectWrite{mode, "zone", c.Zone}
+	before, err := s.api.GetZone(s.Ctx, c.Zone)
+	if err := write.check(err); err != nil {
 		return err
 	}
-	if z.UsedForNewDomains {
-		return s.printLineOrJSON(z, "zone %s set: new customers copy names in it into their DNS, and keep them permanently. If you don't want that: authd zone set %s --no-used-for-new-domains", c.Zone, c.Zone)
+	spec := api.ZoneSpec{Contact: cmp.Or(c.Contact, before.Contact), UsedForNewDomains: c.UsedForNewDomains}
+	z, err := s.api.PutZone(s.Ctx, c.Zone, spec, write.precondition())
+	if err != nil {
+		return write.explain(err)
 	}
-	return s.printLineOrJSON(z, "zone %s set for your own records: new customers get no names in it", c.Zone)
+	if z.UsedForNewDomains {
+		return s.printLineOrJSON(z, "zone %[1]s %[2]s\nNew customers' DNS records will point to this zone permanently. "+
+			"To prevent that, run: authd zone set %[1]s --no-used-for-new-domains", c.Zone, mode.pastTense())
+	}
+	return s.printLineOrJSON(z, "zone %s %s\nIt is not used for new domains.", c.Zone, mode.pastTense())
 }
 
 type zoneListCmd struct{}

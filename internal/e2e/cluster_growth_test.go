@@ -54,7 +54,7 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 	env.checkJoinRejected(3, joinArgs, "was used before")
 
 	env.killNode(2)
-	env.mustRunCLI(1, "tenant", "set", "without-the-second")
+	env.mustRunCLI(1, "tenant", "add", "without-the-second")
 	env.startNode(2)
 
 	env.mustJoin(3, env.createJoinArgs(3), "Any one of the three machines may fail now.")
@@ -64,7 +64,7 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 		t.Logf("%d queries, none lost", sent)
 	}
 	env.killNode(1)
-	env.mustRunCLI(2, "tenant", "set", "without-the-first")
+	env.mustRunCLI(2, "tenant", "add", "without-the-first")
 	if err := os.RemoveAll(filepath.Join(env.nodeDir(1), "data")); err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +107,7 @@ func (env *clusterGrowthEnv) bootstrap() {
 	env.mustRunCLI(1, "init", "--output-dir", env.dir, "--node", "node-1="+loopbackAddr(env.dnsPort+peerPortOffset), "--dns-listen", loopbackAddr(env.dnsPort),
 		"--api-port", strconv.Itoa(env.apiPort), "--data-dir", filepath.Join(env.nodeDir(1), "data"))
 	env.startNode(1)
-	for _, args := range [][]string{{"nameserver", "set", "ns1", "127.0.0.1"}, {"nameserver", "set", "ns2", "127.0.0.1"}, {"zone", "set", "p-dns.test"}} {
+	for _, args := range [][]string{{"nameserver", "add", "ns1", "127.0.0.1"}, {"nameserver", "add", "ns2", "127.0.0.1"}, {"zone", "add", "p-dns.test"}} {
 		env.mustRunCLI(1, args...)
 	}
 }

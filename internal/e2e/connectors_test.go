@@ -122,10 +122,10 @@ func TestMailgunAndPostmarkConnectors(t *testing.T) {
 	binary := buildAuthd(t)
 	o := startSingleNode(t, binary, "", func(*singleNode) string { return "[dns]\ncatch_up_timeout = \"1s\"\n" })
 	o.waitReady()
-	o.mustRunCLI("nameserver", "set", "ns1", "192.0.2.53", "--force")
-	o.mustRunCLI("zone", "set", "p-dns.test")
-	o.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
-	o.mustRunCLI("tenant", "set", "acme")
+	o.mustRunCLI("nameserver", "add", "ns1", "192.0.2.53", "--force")
+	o.mustRunCLI("zone", "add", "p-dns.test")
+	o.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
+	o.mustRunCLI("tenant", "add", "acme")
 	t.Run("Mailgun", func(t *testing.T) {
 		t.Parallel()
 		o.newConnectorEnv(t).testMailgun()
@@ -143,7 +143,7 @@ func (env *connectorEnv) testMailgun() {
 	mailgun.NegativeTTL = 0
 	server := httptest.NewServer(mailgun)
 	env.Cleanup(server.Close)
-	env.mustRunCLI("pool", "set", "mailgun", "--vendor", "mailgun", "--region", "eu", "--tenants", "acme")
+	env.mustRunCLI("pool", "add", "mailgun", "--vendor", "mailgun", "--region", "eu", "--tenants", "acme")
 	env.mustRunCLI("token", "add", "--scope", "signer", "--enforces-from", "--pools", "mailgun", "--note", "Mailgun", "--save", filepath.Join(env.configDir, "mailgun.token"))
 	env.writeConfig(docConfigSection(env.T, "vendors.md", "nodes = [")+docConfigSection(env.T, "vendors.md", `vendor = "mailgun"`)+fmt.Sprintf("endpoint = %q\n", server.URL),
 		`"https://192.0.2.11:8301", "https://192.0.2.12:8301", "https://192.0.2.13:8301"`, fmt.Sprintf("%q", "https://"+loopbackAddr(env.apiPort)),

@@ -33,8 +33,8 @@ func TestContainerSurvivesHandoverFencingAndUpgrade(t *testing.T) {
 	c := newContainer(l)
 	c.start()
 	c.waitForReady(1)
-	if out := c.mustExec("/usr/bin/authd", "tenant", "set", "acme"); !strings.Contains(out, "acme") {
-		t.Errorf("authd tenant set printed %q, want it to name acme", out)
+	if out := c.mustExec("/usr/bin/authd", "tenant", "add", "acme"); !strings.Contains(out, "acme") {
+		t.Errorf("authd tenant add printed %q, want it to name acme", out)
 	}
 
 	c.mustExec("/bin/kill", "-HUP", "1")
@@ -70,7 +70,7 @@ func (c *container) fenceByFillingDisk() {
 	written := 0
 	write := func() error {
 		written++
-		_, err := c.tryExec("/usr/bin/authd", "tenant", "set", fmt.Sprintf("t%d", written), "--name", strings.Repeat("x", 200))
+		_, err := c.tryExec("/usr/bin/authd", "tenant", "add", fmt.Sprintf("t%d", written), "--name", strings.Repeat("x", 200))
 		return err
 	}
 	c.eventually(labStartTimeout, "a fenced node", func() error {

@@ -116,10 +116,10 @@ func startDNSSECEnv(t *testing.T, signerSoftware, replicaSoftware string) *dnsse
 	customer := env.cluster.addDomain(cnameDomain, "cname")
 	env.zonetestLab().StartKnot("customer", []string{"192.0.2.21"}, map[string]string{cnameDomain + ".": "@ NS ns1\nns1 A 192.0.2.21\n" + customer.customerRecords()})
 	// The signing secondary's configuration must already list this server.
-	env.mustRunCLI("nameserver", "set", "face1", "192.0.2.62", "--serves-delegated-zones")
+	env.mustRunCLI("nameserver", "add", "face1", "192.0.2.62", "--serves-delegated-zones")
 	env.secondaries = append(env.secondaries,
 		env.addSecondary("signer1", signerSoftware, env.signingSecondaryAddr, "--serves-delegated-zones", "--signs-zones"),
-		env.addSecondary("face1", replicaSoftware, "192.0.2.62", "--serves-delegated-zones"))
+		env.startSecondary("face1", replicaSoftware, "192.0.2.62", "--serves-delegated-zones"))
 	env.waitSecondariesServing()
 	env.mustRunCLI("settings", "set", "--hidden-primaries")
 	env.updateDelegation()

@@ -105,7 +105,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	restore()
 
 	// The operator sets up a new cluster and only then remembers the backup.
-	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /etc/authd-dns/founded; systemctl start authd-dns; authd nameserver set ns1 192.0.2.14; authd zone set p.acme.example")
+	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /etc/authd-dns/founded; systemctl start authd-dns; authd nameserver add ns1 192.0.2.14; authd zone add p.acme.example")
 	restore()
 	if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "has customers already") {
 		t.Errorf("second restore does not report that the existing data is kept: %s", out)

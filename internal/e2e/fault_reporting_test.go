@@ -123,7 +123,7 @@ func (env *faultEnv) signingFaults() []injectedFault {
 			env.runCommandLine("rotate c0.test --emergency --old-key-action revoke --reason stolen")
 		}},
 		{"Customers send through a vendor that has no connector", "no_connector", func() {
-			env.runCommandLine("pool set ses --vendor ses --region eu-central-1")
+			env.runCommandLine("pool add ses --vendor ses --region eu-central-1")
 			env.runCommandLine("add vendor.test --mode cname --pool ses")
 		}},
 		{"The vendor suspends the account", "vendor_account_problem", func() {

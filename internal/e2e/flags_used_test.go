@@ -94,7 +94,8 @@ const samplePrivateKey = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIJ1hs
 // flagsAllowedNoEffect lists the flags that have no effect in [TestNoFlagIsIgnored], with the
 // condition that each one needs.
 var flagsAllowedNoEffect = map[string]string{
-	"--follow": "needs an applied change", "--save": "needs an applied change", "nameserver set --software": "needs an applied change", "domain import --update": "needs an applied change",
+	"--follow": "needs an applied change", "--save": "needs an applied change", "nameserver set --software": "needs an applied change",
+	"nameserver add --software": "needs an applied change", "domain import --update": "needs an applied change",
 	"domain import --skip-invalid": "needs an invalid line", "domain import --compare-node": "needs CNAME targets", "domain recover --skip-ownership-check": "needs an ID in the customer's DNS",
 	"domain recover --dry-run": "needs an ID in the customer's DNS", "backup restore --without-keys": "needs a backup", "backup restore --skip-integrity-check": "needs a backup",
 	"check --root-server": "needs --listen and a scrape by Prometheus", "tenant set --reason": "needs a suspended tenant",
@@ -116,8 +117,8 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	rec := &cliRequestRecorder{T: t, timeout: scriptTimeout}
 	t.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
 	t.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
-	for _, command := range []string{"add gone.example --tenant acme", "domain delete gone.example"} {
-		// Provide a deleted domain for the examples that restore one.
+	for _, command := range []string{"add gone.example --tenant acme", "domain delete gone.example", "nameserver add backup1 203.0.113.53"} {
+		// Provide a deleted domain for the examples that restore one, and a secondary to change.
 		if out, code := rec.runCommand(strings.Fields(command)); code != cli.ExitOK {
 			t.Fatalf("authd %s: exit code %d, want %d:\n%s", command, code, cli.ExitOK, out)
 		}

@@ -141,9 +141,9 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	t.Helper()
 	o := startSingleNode(t, buildAuthd(t), "", func(*singleNode) string { return "[webhooks]\nallowed_private_networks = [\"127.0.0.0/8\"]\n" })
 	o.waitReady()
-	o.mustRunCLI("nameserver", "set", "ns1", "192.0.2.53", "--force")
-	o.mustRunCLI("zone", "set", "p-dns.test")
-	o.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
+	o.mustRunCLI("nameserver", "add", "ns1", "192.0.2.53", "--force")
+	o.mustRunCLI("zone", "add", "p-dns.test")
+	o.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
 	o.mustRunCLI("settings", "set", "--setup-base-url", "https://setup.acme.example")
 	// Wait for the node to generate keys. A standby key can sign at once only if it was created
 	// together with its domain.

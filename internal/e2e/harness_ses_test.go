@@ -60,7 +60,7 @@ func startSESEnv(t *testing.T) *sesEnv {
 	env.admin = env.newAPIClient(env.adminToken())
 	env.startFakeSES()
 
-	env.mustRunCLI("pool", "set", "ses", "--vendor", "ses", "--region", "eu-central-1")
+	env.mustRunCLI("pool", "add", "ses", "--vendor", "ses", "--region", "eu-central-1")
 	env.mustRunCLI("token", "add", "--scope", "signer", "--enforces-from", "--pools", "ses", "--save", filepath.Join(workDir, "token"))
 	env.writeFile(t, "ses.key", "AKIAIOSFODNN7EXAMPLE\nwJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\n")
 	return env

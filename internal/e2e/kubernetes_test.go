@@ -90,7 +90,7 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 		k.startPod(fmt.Sprintf("authd-%d", i))
 	}
 	k.waitPodsReady()
-	if _, err := k.execInPod("authd-1", "tenant", "set", "acme"); err != nil {
+	if _, err := k.execInPod("authd-1", "tenant", "add", "acme"); err != nil {
 		t.Fatal(err)
 	}
 	// A recreated pod gets a new address and keeps its volume.

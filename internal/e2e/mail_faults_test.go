@@ -49,7 +49,7 @@ func (s *mailSender) sendExpectUnsigned(from string) error {
 // that the customer must publish.
 func (m *mailLab) addOtherTenantSubdomain(parent string) (records string) {
 	m.Helper()
-	m.mustRunCLI("tenant", "set", "other")
+	m.mustRunCLI("tenant", "add", "other")
 	m.otherTenantSubdomain = "team." + parent
 	var d domainResponse
 	m.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "other", "domain": m.otherTenantSubdomain, "mode": "cname", "pool": "default"}, &d)

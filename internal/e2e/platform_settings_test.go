@@ -63,7 +63,7 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 // domain while a customer's records are missing, as docs/signing.md describes.
 func (o *singleNode) checkFromRewriteDomain(tenant string) {
 	o.Helper()
-	o.mustRunCLI("tenant", "set", "platform")
+	o.mustRunCLI("tenant", "add", "platform")
 	o.mustRunCLI("add", "notify-platform.example", "--tenant", "platform", "--allow-apex-delegation")
 	o.mustRunCLI("settings", "set", "--fallback-domain", "notify-platform.example")
 	request, err := http.NewRequestWithContext(o.Context(), "GET", "https://"+loopbackAddr(o.apiPort)+"/v1/tenants/"+tenant+"/dkim/new-customer.example", nil)

@@ -25,7 +25,7 @@ func (h *connectorEnv) checkPostmarkConnector() {
 	account := httptest.NewServer(postmark)
 	h.Cleanup(account.Close)
 
-	h.mustRunCLI("pool", "set", "postmark", "--vendor", "postmark", "--tenants", "acme")
+	h.mustRunCLI("pool", "add", "postmark", "--vendor", "postmark", "--tenants", "acme")
 	h.mustRunCLI("token", "add", "--scope", "vendor:postmark", "--pools", "postmark", "--save", filepath.Join(h.configDir, "postmark.token"))
 	h.writeFile("postmark.key", "token\n")
 	h.writeConfig(docConfigSection(h.T, "vendors.md", "nodes = [")+docConfigSection(h.T, "vendors.md", `vendor = "postmark"`)+fmt.Sprintf("endpoint = %q\n", account.URL),

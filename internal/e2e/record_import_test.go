@@ -85,8 +85,8 @@ func TestImportedZoneAnswersLikeBIND(t *testing.T) {
 			l.runProgram("named-compilezone", "-i", "local", "-k", "ignore", "-s", style, "-o", export, apex, source)
 			skipped = 3
 		}
-		if out, err := c.runCLI(1, "zone", "set", apex, "--no-used-for-new-domains"); err != nil {
-			t.Fatalf("authd zone set %s: %v\n%s", apex, err, out)
+		if out, err := c.runCLI(1, "zone", "add", apex, "--no-used-for-new-domains"); err != nil {
+			t.Fatalf("authd zone add %s: %v\n%s", apex, err, out)
 		}
 		out, err := c.runCLI(1, "record", "import", apex, export, "--wait")
 		if err != nil || strings.Count(out, "skipped") != skipped {

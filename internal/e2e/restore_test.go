@@ -264,10 +264,10 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	foreign := startSingleNode(t, binary, "") // has a different key-encryption key
 	restored := startSingleNode(t, binary, filepath.Join(first.dir, "kek"))
 	first.waitReady()
-	first.mustRunCLI("nameserver", "set", "ns1", "192.0.2.53", "--force")
-	first.mustRunCLI("zone", "set", "p-dns.test")
-	first.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
-	first.mustRunCLI("tenant", "set", "acme")
+	first.mustRunCLI("nameserver", "add", "ns1", "192.0.2.53", "--force")
+	first.mustRunCLI("zone", "add", "p-dns.test")
+	first.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
+	first.mustRunCLI("tenant", "add", "acme")
 	first.mustRunCLI("add", "send.acme.example", "--tenant", "acme", "--mode", "delegated", "--wait")
 	first.mustRunCLI("add", "cname.example", "--tenant", "acme", "--mode", "cname", "--wait")
 	first.mustRunCLI("add", "gone.example", "--tenant", "acme", "--mode", "cname", "--wait")
@@ -324,7 +324,7 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 			first.mustRunCLI("pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", i))
 			first.mustRunCLI("zone", "set", "p-dns.test", "--contact", fmt.Sprintf("c%d@p-dns.test", i))
 		}
-		first.mustRunCLI("tenant", "set", "since")
+		first.mustRunCLI("tenant", "add", "since")
 		before := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
 		if before == serials {
 			t.Fatalf("serials = %v, want them changed since the backup", before)
@@ -398,7 +398,7 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 func checkInvalidBackupsRejected(t *testing.T, node *singleNode, snapshot []byte, files string) {
 	node.reportTo(t)
 	node.waitReady()
-	node.mustRunCLI("tenant", "set", "kept")
+	node.mustRunCLI("tenant", "add", "kept")
 	state := func() string {
 		path := filepath.Join(t.TempDir(), "now.snapshot")
 		node.mustRunCLI("backup", "save", path)

@@ -58,6 +58,7 @@ const (
 // shortModeScripts are the scripts that run with -short. Each start of authd costs CPU time, so
 // they cover only the main commands, and none of them starts a cluster of its own.
 var shortModeScripts = []string{
+	"../../testdata/scripts/add-and-set.txtar",
 	"../../testdata/scripts/agent-gives-keys.txtar",
 	"../../testdata/scripts/ask-and-undo.txtar",
 	"../../testdata/scripts/cname-customer.txtar",

@@ -167,13 +167,19 @@ func startSecondaryLab(l *lab) *secondaryLab {
 
 var tsigSecretPattern = regexp.MustCompile(`[A-Za-z0-9+/]{43}=`)
 
-// addSecondary registers a secondary with "authd nameserver set", and starts it with the configuration
+// addSecondary registers a secondary with "authd nameserver add", and starts it with the configuration
 // that authd prints. The options are further addresses or flags for that command.
 func (f *secondaryLab) addSecondary(name, software, address string, options ...string) *labSecondary {
 	f.Helper()
-	if out, err := f.runCLI(1, append([]string{"nameserver", "set", name, address}, options...)...); err != nil {
+	if out, err := f.runCLI(1, append([]string{"nameserver", "add", name, address}, options...)...); err != nil {
 		f.Fatalf("adding %s: %v\n%s", name, err, out)
 	}
+	return f.startSecondary(name, software, address, options...)
+}
+
+// startSecondary starts a secondary that was already added with the given address and options.
+func (f *secondaryLab) startSecondary(name, software, address string, options ...string) *labSecondary {
+	f.Helper()
 	config, err := f.runCLI(1, "nameserver", "show", name, "--software", software)
 	secret := tsigSecretPattern.FindString(config)
 	if err != nil || secret == "" {

@@ -109,9 +109,9 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 	t.Cleanup(f.browser.CloseIdleConnections)
 	f.admin = f.clientWithToken(f.token)
 
-	f.mustRunCLI("nameserver", "set", "ns1", "192.0.2.53", "--force")
-	f.mustRunCLI("zone", "set", "p-dns.test")
-	f.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
+	f.mustRunCLI("nameserver", "add", "ns1", "192.0.2.53", "--force")
+	f.mustRunCLI("zone", "add", "p-dns.test")
+	f.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
 	f.mustRunCLI("settings", "set", "--dmarc-report-host", "reports.p-dns.test")
 	f.startSigners()
 	return f
@@ -172,7 +172,7 @@ reload_command = [%q]
 	f.sesURL = "http://" + loopbackAddr(port)
 	f.startProcess("ses", exec.Command(fakeSESPythonPath, "../../testdata/ses/ses.py", strconv.Itoa(port), filepath.Join(f.workDir, "calls"), strconv.Itoa(f.dnsProvider.port), strconv.Itoa(f.singleNode.dnsPort)))
 	write("ses.toml", head+fmt.Sprintf("state_key_file = \"state.key\"\n[[account]]\ntoken_file = \"ses.token\"\nvendor = \"ses\"\nname = \"ses\"\nstate_dir = \"ses\"\nregion = \"eu-central-1\"\ncredentials_file = \"amazon.key\"\nendpoint = %q\n", f.sesURL), 0o600)
-	f.mustRunCLI("pool", "set", "ses", "--vendor", "ses", "--region", "eu-central-1")
+	f.mustRunCLI("pool", "add", "ses", "--vendor", "ses", "--region", "eu-central-1")
 	f.mustRunCLI("token", "add", "--scope", "signer", "--enforces-from", "--pools", "ses", "--save", filepath.Join(f.workDir, "ses.token"))
 	f.retryUntilOK("the fake SES", func() error {
 		reply, err := http.Post(f.sesURL+"/_ctl", "application/json", strings.NewReader(`{"find": 1}`))

@@ -112,7 +112,7 @@ func TestVendorChangeNeedsNoDNSEdits(t *testing.T) {
 	v.moveAllDomains("postmark", "ses")
 	v.disconnectVendor("postmark")
 
-	v.mustRunCLI("pool", "set", "own", "--spf", "ip4:192.0.2.0/24", "--mx", "10 mx1.p-dns.test.", "--tenants", "acme,zeta")
+	v.mustRunCLI("pool", "add", "own", "--spf", "ip4:192.0.2.0/24", "--mx", "10 mx1.p-dns.test.", "--tenants", "acme,zeta")
 	if out, err := v.runDocCommand("pool move ses postmark", "postmark", "own"); err == nil || !strings.Contains(out, "nobody has reported") {
 		t.Fatalf("moving to a pool without a mail server = %v, want an error that no signer has reported\n%s", err, out)
 	}
@@ -147,7 +147,7 @@ func startVendorLab(l *lab, count int) *vendorLab {
 	}
 	v.restartWithLabResolver()
 	v.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
-	v.mustRunCLI("tenant", "set", "zeta")
+	v.mustRunCLI("tenant", "add", "zeta")
 	for i := range count {
 		v.domains = append(v.domains, fmt.Sprintf([...]string{"customer%d.test", "mail.customer%d.test"}[i%2], i))
 	}
@@ -206,7 +206,7 @@ func (v *vendorLab) connectVendor(pool string, from ...string) {
 	v.vendorByPool[pool], v.fakeServers[pool] = vendor, httptest.NewServer(vendor)
 	v.mu.Unlock()
 	v.Cleanup(v.fakeServers[pool].Close)
-	v.mustRunDocCommand("pool set " + pool + " --vendor " + pool)
+	v.mustRunDocCommand("pool add " + pool + " --vendor " + pool)
 	v.connectorHost.writeHostFile("/etc/authd-dns-connector/"+pool+".key", account.accessKey+"\n")
 	scope := "signer --enforces-from"
 	if pool == "postmark" {

@@ -184,7 +184,7 @@ func (h *nameServerHandler) checkNewAddresses(ctx context.Context, label string,
 		return nil
 	}
 	if problems := h.probe(ctx, added); len(problems) > 0 {
-		return request.InvalidField("addresses", "%s: correct the address, or start the server at that address; if you know that the address is right, use force (authd nameserver set … --force)", strings.Join(problems, "; "))
+		return request.InvalidField("addresses", "%s: correct the address, or start the server at that address; if you know that the address is right, use force (authd nameserver add … --force, or authd nameserver set … --force)", strings.Join(problems, "; "))
 	}
 	return nil
 }

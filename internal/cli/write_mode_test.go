@@ -1,0 +1,56 @@
+package cli
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+
+	"authd/internal/apiserver/servertest"
+)
+
+// Another client may add or delete an object between the command's read and its write. Here every
+// read returns the outdated answer, so only the write's precondition can catch the conflict.
+func TestAddAndSetDetectConcurrentChange(t *testing.T) {
+	for _, tt := range []struct {
+		noun, name string
+		args       []string
+	}{
+		{"pool", "raced", []string{"--spf", "ip4:192.0.2.1"}},
+		{"zone", "raced.test", nil},
+		{"nameserver", "ns9", []string{"192.0.2.99", "--force"}},
+		{"nameserver", "raced", []string{"192.0.2.99"}},
+	} {
+		t.Run(tt.noun+" "+tt.name, func(t *testing.T) {
+			fixture := servertest.New(t)
+			command := func(verb string) []string { return append([]string{tt.noun, verb, tt.name}, tt.args...) }
+			// runWithReads runs a command, and answers its reads with the given status and body.
+			runWithReads := func(status int, body, verb string) string {
+				return startHandler(t, fixture, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					if r.Method != http.MethodGet {
+						fixture.Handler.ServeHTTP(w, r)
+						return
+					}
+					w.Header().Set("Content-Type", "application/problem+json")
+					w.WriteHeader(status)
+					w.Write([]byte(body))
+				}))(ExitFailure, command(verb)...)
+			}
+			if out := runWithReads(http.StatusOK, `{}`, "set"); !strings.Contains(out, "authd "+tt.noun+" add "+tt.name) {
+				t.Errorf("set of a deleted object printed %q, want it to suggest add", out)
+			}
+			startAPI(t, fixture)(ExitOK, command("add")...)
+			if out := runWithReads(http.StatusNotFound, `{"status":404,"code":"not_found"}`, "add"); !strings.Contains(out, "authd "+tt.noun+" set "+tt.name) {
+				t.Errorf("add of an existing object printed %q, want it to suggest set", out)
+			}
+		})
+	}
+}
+
+func TestZoneSetKeepsContact(t *testing.T) {
+	run := startAPI(t, servertest.New(t))
+	run(ExitOK, "zone", "add", "extra.test", "--contact", "dns@acme.example")
+	run(ExitOK, "zone", "set", "extra.test")
+	if out := run(ExitOK, "zone", "list"); !strings.Contains(out, "acme.example") {
+		t.Errorf("authd zone list printed %q, want the contact at acme.example", out)
+	}
+}
