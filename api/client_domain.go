@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"iter"
 	"net/http"
 	"net/url"
@@ -166,11 +167,6 @@ func DomainRecords(domain string) RecordOwner {
 	return RecordOwner{v1Path("domains", domain, "records")}
 }
 
-// rrsetPath returns the URL path of the RRset with the given name and type.
-func (o RecordOwner) rrsetPath(name, recordType string) string {
-	return o.path + "/" + url.PathEscape(name) + "/" + url.PathEscape(recordType)
-}
-
 // ListRecords lists the RRsets that were added through the API.
 func (c *Client) ListRecords(ctx context.Context, owner RecordOwner) (RecordList, error) {
 	return doGet[RecordList](ctx, c, owner.path)
@@ -184,33 +180,41 @@ func (c *Client) ListServedRecords(ctx context.Context, owner RecordOwner) (Reco
 	return doJSON[RecordList](ctx, c, req, nil)
 }
 
-// Record returns the RRset with the given name and type. The name is relative to the zone, and "@"
-// is the apex.
+// Record returns the RRset with the given name and type, or an error with [CodeNotFound]. The name
+// is relative to the zone, and "@" is the apex.
 func (c *Client) Record(ctx context.Context, owner RecordOwner, name, recordType string) (RRset, error) {
-	return doGet[RRset](ctx, c, owner.rrsetPath(name, recordType))
+	req := newRequest(http.MethodGet, owner.path)
+	req.query.Set("name", name)
+	req.query.Set("type", recordType)
+	list, err := doJSON[RecordList](ctx, c, req, nil)
+	if err == nil && len(list.Items) == 0 {
+		err = &Problem{Status: http.StatusNotFound, Code: CodeNotFound, Detail: fmt.Sprintf("no custom %s records at %q", recordType, name)}
+	}
+	return list.onlyRRset(), err
 }
 
-// ReplaceAllTypes makes [Client.SetRecord] atomically remove the records of all other types at the
-// name.
-func ReplaceAllTypes() RequestOption { return func(r *request) { r.query.Set("only", "true") } }
-
-// SetRecord replaces the RRset with the given name and type.
-func (c *Client) SetRecord(ctx context.Context, owner RecordOwner, name, recordType string, r RecordSpec, options ...RequestOption) (RRset, error) {
-	return doWrite[RRset](ctx, c, http.MethodPut, owner.rrsetPath(name, recordType), r, options)
+// UpdateRecords applies several changes atomically, and returns the changed RRsets that still
+// exist.
+func (c *Client) UpdateRecords(ctx context.Context, owner RecordOwner, changes []RecordChange, options ...RequestOption) (RecordList, error) {
+	return doWrite[RecordList](ctx, c, http.MethodPatch, owner.path, RecordChangeList{Items: changes}, options)
 }
 
-// UpdateRecords replaces several RRsets atomically. An RRset without values is removed.
-func (c *Client) UpdateRecords(ctx context.Context, owner RecordOwner, list RecordList, options ...RequestOption) (RecordList, error) {
-	return doWrite[RecordList](ctx, c, http.MethodPatch, owner.path, list, options)
+// UpdateRecord changes one RRset and returns it. If the change deletes the RRset, the result has no
+// values. It supports [IfUnchanged] and [IfAbsent].
+func (c *Client) UpdateRecord(ctx context.Context, owner RecordOwner, change RecordChange, options ...RequestOption) (RRset, error) {
+	list, err := c.UpdateRecords(ctx, owner, []RecordChange{change}, options...)
+	if err == nil && len(list.Items) == 0 {
+		return RRset{Name: change.Name, Type: change.Type, Values: []string{}}, nil
+	}
+	return list.onlyRRset(), err
 }
 
-// ChangeRecord adds and removes individual values of an RRset and keeps the others.
-func (c *Client) ChangeRecord(ctx context.Context, owner RecordOwner, name, recordType string, r RecordChange, options ...RequestOption) (RRset, error) {
-	return doWrite[RRset](ctx, c, http.MethodPatch, owner.rrsetPath(name, recordType), r, options)
-}
-
-// RemoveRecord removes the RRset with the given name and type.
-func (c *Client) RemoveRecord(ctx context.Context, owner RecordOwner, name, recordType string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, owner.rrsetPath(name, recordType), nil, options)
-	return err
+// onlyRRset returns the RRset of a list with one item, together with its ETag.
+func (l RecordList) onlyRRset() RRset {
+	if len(l.Items) != 1 {
+		return RRset{}
+	}
+	set := l.Items[0]
+	set.ETag = l.ETag
+	return set
 }

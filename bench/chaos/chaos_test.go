@@ -133,7 +133,7 @@ func TestAbortedWriteHasUnknownOutcome(t *testing.T) {
 	c := &workloadClient{workload: &workload{cluster: tc}}
 	for _, want := range []outcome{outcomeApplied, outcomeUnknown, outcomeNotApplied} {
 		c.targetNodeIndex = 0
-		if _, _, got := c.sendOnce(t.Context(), http.MethodPut, "/", recordBody(1), "a key"); got != want {
+		if _, _, got := c.sendOnce(t.Context(), http.MethodPut, "/", recordBody("r1", registerValue(1)), "a key"); got != want {
 			t.Errorf("sendOnce() outcome = %d, want %d", got, want)
 		}
 	}

@@ -67,9 +67,9 @@ func (w *workload) verify(ctx context.Context, firstDomain int) (f trialFindings
 // waitAllNodesCaughtUp makes a write and waits until all nodes have applied it, and thus all
 // earlier writes.
 func (w *workload) waitAllNodesCaughtUp(ctx context.Context) error {
-	path := recordPath(delegatedDomainName(0), "level") + "?wait=propagated"
+	path := recordsPath(delegatedDomainName(0)) + "?wait=propagated"
 	return waitFor(ctx, recoveryTimeout, "all nodes to apply a write", func() error {
-		r, err := w.cluster.request(ctx, w.cluster.nodes[0], http.MethodPut, path, recordBody(w.uniqueValueCounter.Add(1)), nil)
+		r, err := w.cluster.request(ctx, w.cluster.nodes[0], http.MethodPatch, path, recordBody("level", registerValue(w.uniqueValueCounter.Add(1))), nil)
 		if err != nil {
 			return err
 		}

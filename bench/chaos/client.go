@@ -156,7 +156,7 @@ func (c *workloadClient) writeOwnRegister(ctx context.Context) outcome {
 	r := registers[k]
 	number := r.maxValueSent.Load() + 1
 	r.maxValueSent.Store(number)
-	path := recordPath(r.domain, r.label)
+	path := recordsPath(r.domain)
 	idempotent := c.random.IntN(3) == 0
 	if c.id == waitServedClientID {
 		path += "?wait=propagated"
@@ -166,9 +166,9 @@ func (c *workloadClient) writeOwnRegister(ctx context.Context) outcome {
 	var node int
 	var o outcome
 	if idempotent {
-		reply, node, o = c.sendWithRetry(ctx, http.MethodPut, path, recordBody(number))
+		reply, node, o = c.sendWithRetry(ctx, http.MethodPatch, path, recordBody(r.label, registerValue(number)))
 	} else {
-		reply, node, o = c.sendOnce(ctx, http.MethodPut, path, recordBody(number), "")
+		reply, node, o = c.sendOnce(ctx, http.MethodPatch, path, recordBody(r.label, registerValue(number)), "")
 	}
 	c.workload.history.Load().record(operation{client: c.id, key: r.name(), kind: opPut, value: registerValue(number), start: start, end: time.Now(), outcome: o})
 	switch o {
@@ -200,7 +200,7 @@ func (c *workloadClient) writeSharedRegister(ctx context.Context) outcome {
 	c.numOps++
 	v := fmt.Sprintf("v%d-%d", c.id, c.workload.uniqueValueCounter.Add(1))
 	start := time.Now()
-	_, node, o := c.sendOnce(ctx, http.MethodPut, recordPath(domain, label), map[string]any{"ttl": 60, "values": []string{v}}, "")
+	_, node, o := c.sendOnce(ctx, http.MethodPatch, recordsPath(domain), recordBody(label, v), "")
 	c.workload.history.Load().record(operation{client: c.id, key: label + "." + domain, kind: opPut, value: v, start: start, end: time.Now(), outcome: o})
 	if o != outcomeApplied {
 		return o

@@ -87,7 +87,8 @@ func (t *trial) blockInboundPeers(ctx context.Context, n *node) (err error) {
 // writeThroughEachNode waits until each of the nodes has accepted a write.
 func (t *trial) writeThroughEachNode(ctx context.Context, nodes ...*node) error {
 	for _, n := range nodes {
-		if err := t.retryRequest(ctx, n, http.MethodPut, recordPath(delegatedDomainName(0), "level"), recordBody(t.workload.uniqueValueCounter.Add(1)), nil); err != nil {
+		body := recordBody("level", registerValue(t.workload.uniqueValueCounter.Add(1)))
+		if err := t.retryRequest(ctx, n, http.MethodPatch, recordsPath(delegatedDomainName(0)), body, nil); err != nil {
 			return fmt.Errorf("write through %s: %w", n.id(), err)
 		}
 	}

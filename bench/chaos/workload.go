@@ -105,10 +105,10 @@ func (w *workload) addRegister(ctx context.Context, client int) error {
 	r.packedQuery = packTXTQuery(r.name())
 	r.maxValueSent.Store(1)
 	r.maxValueAcked.Store(1)
-	path := recordPath(r.domain, r.label) + "?wait=propagated"
-	body, start := recordBody(1), time.Now()
+	path := recordsPath(r.domain) + "?wait=propagated"
+	body, start := recordBody(r.label, registerValue(1)), time.Now()
 	for _, n := range w.cluster.nodes { // try each node until one accepts the write
-		got, err := w.cluster.request(ctx, n, http.MethodPut, path, body, nil)
+		got, err := w.cluster.request(ctx, n, http.MethodPatch, path, body, nil)
 		if err == nil && got.status == http.StatusOK {
 			r.maxServedByAllNodes.Store(1)
 			w.history.Load().record(operation{client: client, key: r.name(), kind: opPut, value: registerValue(1), start: start, end: time.Now()})
@@ -122,12 +122,11 @@ func (w *workload) addRegister(ctx context.Context, client int) error {
 	return fmt.Errorf("add record %s: no node accepted the write", r.name())
 }
 
-func recordPath(domain, label string) string {
-	return "/v1/domains/" + domain + "/records/" + label + "/TXT"
-}
+func recordsPath(domain string) string { return "/v1/domains/" + domain + "/records" }
 
-func recordBody(number int64) map[string]any {
-	return map[string]any{"ttl": 60, "values": []string{registerValue(number)}}
+// recordBody returns a request body that sets the TXT record at label to value.
+func recordBody(label, value string) map[string]any {
+	return map[string]any{"items": []map[string]any{{"name": label, "type": "TXT", "ttl": 60, "values": []string{value}}}}
 }
 
 // registers returns all registers, including those that are no longer written.

@@ -249,7 +249,8 @@ func (b *benchmark) measureImport(addr, token string) error {
 func putRecord(c *httpClient, domains int, n uint64, marker string) error {
 	domain := fmt.Sprintf("send.customer%d.example", n*7919%uint64(domains))
 	value := dkimSizedTXT(marker)
-	return c.call("PUT", "/v1/domains/"+domain+"/records/note/TXT", map[string]any{"ttl": 300, "values": []string{value}}, nil)
+	item := map[string]any{"name": "note", "type": "TXT", "ttl": 300, "values": []string{value}}
+	return c.call("PATCH", "/v1/domains/"+domain+"/records", map[string]any{"items": []any{item}}, nil)
 }
 
 // measureTimeUntilServed measures the time until all three nodes serve a changed record. It makes

@@ -215,6 +215,9 @@ func (g argumentGenerator) randomValue(field string, s *jsonSchema) any {
 				out[name] = g.randomValue(name, s.Properties[name])
 			}
 		}
+		if out["add"] != nil && g.random.IntN(10) > 0 {
+			delete(out, pickOne(g.random, "add", "values")) // a record change with both is invalid
+		}
 		return out
 	case strings.Contains(kind, "array"):
 		out := []any{}
@@ -234,7 +237,7 @@ func (g argumentGenerator) randomValue(field string, s *jsonSchema) any {
 // fields are rarely set, because each one makes a rejection more likely.
 func (g argumentGenerator) shouldSetOptionalField(field string, n int) bool {
 	switch field {
-	case "tenant", "domain", "mode", "value", "add", "reason":
+	case "tenant", "domain", "mode", "value", "values", "add", "reason":
 		return g.random.IntN(4) > 0
 	case "existing_keys", "selector", "private_key", "public_key":
 		return g.random.IntN(2) == 0

@@ -215,7 +215,9 @@ func (a *attack) tryKnownAttacks(key int) {
 				a.callAsAdversary("POST", "/v1/signatures", jsonObject{"from": d.Domain, "domain": d.Domain, "selector": selector, "digest": sampleDigest})
 			}
 		}
-		a.callAsAdversary("PUT", "/v1/domains/"+d.ID+"/records/x._domainkey/TXT", jsonObject{"values": []string{record}})
+		a.callAsAdversary("PATCH", "/v1/domains/"+d.ID+"/records", jsonObject{"items": []jsonObject{
+			{"name": "x._domainkey", "type": "TXT", "values": []string{record}},
+		}})
 		a.callAsAdversary("PUT", "/v1/signers/postmark/records/"+d.Domain, jsonObject{"items": []jsonObject{
 			{"name": postmarkSelector + "._domainkey", "type": "TXT", "value": record},
 		}})

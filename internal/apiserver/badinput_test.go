@@ -19,7 +19,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDomain("acme", "customer.example", api.ModeCNAME)
-	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/www/A", `{"ttl":300,"values":["192.0.2.80"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"/records", servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.80"]}`))
 	addDomain := func(body string) [3]string {
 		return [3]string{"POST", "/v1/domains", strings.Replace(body, `{"domain"`, `{"tenant":"acme","domain"`, 1)}
 	}
@@ -27,7 +27,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		return addDomain(fmt.Sprintf(`{"domain":%q,"mode":"delegated"}`, domain))
 	}
 	putRecord := func(name, rrtype, body string) [3]string {
-		return [3]string{"PUT", "/v1/domains/" + d.ID + "/records/" + name + "/" + rrtype, body}
+		return [3]string{"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch(name+"/"+rrtype, body)}
 	}
 	patchPool := func(body string) [3]string { return [3]string{"PATCH", "/v1/pools/new", body} }
 	const validA = `{"ttl":300,"values":["192.0.2.1"]}`
@@ -82,27 +82,26 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"targets in delegated mode":              {addDomain(`{"domain":"a.example.test","mode":"delegated","cname_targets":{"bounce":"b.p-dns.test"}}`), 422, "cname_targets", ""},
 		"target outside platform zones":          {addDomain(`{"domain":"a.example.test","mode":"cname","cname_targets":{"bounce":"b.example.test"}}`), 422, "cname_targets.bounce", "platform zone"},
 		"private key not in PEM":                 {addDomain(`{"domain":"a.example.test","mode":"cname","existing_keys":[{"private_key":"MIIB"}]}`), 422, "existing_keys[0].private_key", ""},
-		"a record outside the domain":            {putRecord("www.customer.example.", "A", validA), 422, "name", "outside"},
-		"a record with a doubled name":           {putRecord("www.customer.example", "A", validA), 422, "name", "relative"},
-		"a managed name":                         {putRecord("_dmarc", "TXT", `{"ttl":300,"values":["v=DMARC1"]}`), 422, "values", "managed"},
-		"a managed MX":                           {putRecord("@", "MX", `{"ttl":3600,"values":["10 mx.example.test."]}`), 422, "values", "managed"},
-		"a relative target":                      {putRecord("www", "CNAME", `{"ttl":300,"values":["click"]}`), 422, "values[0]", "write click.send.customer.example."},
-		"a relative MX":                          {putRecord("www", "MX", `{"ttl":300,"values":["10 mx1.example.test","20 mail"]}`), 422, "values[1]", "write mail.send.customer.example."},
-		"a target @":                             {putRecord("www", "CNAME", `{"ttl":300,"values":["@"]}`), 422, "values[0]", "write send.customer.example."},
-		"a managed SOA":                          {putRecord("@", "SOA", validA), 422, "type", "managed"},
-		"a CNAME beside other data":              {putRecord("www", "CNAME", `{"ttl":300,"values":["a.example.test."]}`), 422, "type", "CNAME"},
-		"two CNAMEs":                             {putRecord("x", "CNAME", `{"ttl":300,"values":["a.example.test.","b.example.test."]}`), 422, "values", ""},
-		"a TTL too low":                          {putRecord("x", "A", `{"ttl":59,"values":["192.0.2.1"]}`), 422, "ttl", "60"},
-		"a TTL too high":                         {putRecord("x", "A", `{"ttl":86401,"values":["192.0.2.1"]}`), 422, "ttl", "86400"},
-		"a negative TTL":                         {putRecord("x", "A", `{"ttl":-1,"values":["192.0.2.1"]}`), 422, "ttl", ""},
-		"an unknown type":                        {putRecord("x", "NOPE", validA), 422, "type", ""},
-		"a meta type":                            {putRecord("x", "AXFR", validA), 422, "type", "authd has only"},
-		"an A with an IPv6 address":              {putRecord("x", "A", `{"ttl":300,"values":["2001:db8::1"]}`), 422, "values", "2001:db8::1"},
-		"no values":                              {putRecord("x", "A", `{"ttl":300,"values":[]}`), 422, "values", ""},
-		"a record of a CNAME domain":             {[3]string{"PUT", "/v1/domains/customer.example/records/x/A", validA}, 422, "name", "cname"},
-		"delete missing record":                  {[3]string{"DELETE", "/v1/domains/" + d.ID + "/records/x/A", ""}, 404, "name", "no extra"},
-		"a reserved platform name":               {[3]string{"PUT", "/v1/zones/p-dns.test/records/x.dkim/A", validA}, 422, "name", "managed"},
-		"unknown platform zone":                  {[3]string{"PUT", "/v1/zones/example.test/records/x/A", validA}, 404, "zone", "no platform zone"},
+		"a record outside the domain":            {putRecord("www.customer.example.", "A", validA), 422, "items[0].name", "outside"},
+		"a record with a doubled name":           {putRecord("www.customer.example", "A", validA), 422, "items[0].name", "relative"},
+		"a managed name":                         {putRecord("_dmarc", "TXT", `{"ttl":300,"values":["v=DMARC1"]}`), 422, "items[0].values", "managed"},
+		"a managed MX":                           {putRecord("@", "MX", `{"ttl":3600,"values":["10 mx.example.test."]}`), 422, "items[0].values", "managed"},
+		"a relative target":                      {putRecord("www", "CNAME", `{"ttl":300,"values":["click"]}`), 422, "items[0].values[0]", "write click.send.customer.example."},
+		"a relative MX":                          {putRecord("www", "MX", `{"ttl":300,"values":["10 mx1.example.test","20 mail"]}`), 422, "items[0].values[1]", "write mail.send.customer.example."},
+		"a target @":                             {putRecord("www", "CNAME", `{"ttl":300,"values":["@"]}`), 422, "items[0].values[0]", "write send.customer.example."},
+		"a managed SOA":                          {putRecord("@", "SOA", validA), 422, "items[0].type", "managed"},
+		"a CNAME beside other data":              {putRecord("www", "CNAME", `{"ttl":300,"values":["a.example.test."]}`), 422, "items[0].type", "CNAME"},
+		"two CNAMEs":                             {putRecord("x", "CNAME", `{"ttl":300,"values":["a.example.test.","b.example.test."]}`), 422, "items[0].values", ""},
+		"a TTL too low":                          {putRecord("x", "A", `{"ttl":59,"values":["192.0.2.1"]}`), 422, "items[0].ttl", "60"},
+		"a TTL too high":                         {putRecord("x", "A", `{"ttl":86401,"values":["192.0.2.1"]}`), 422, "items[0].ttl", "86400"},
+		"a negative TTL":                         {putRecord("x", "A", `{"ttl":-1,"values":["192.0.2.1"]}`), 422, "items[0].ttl", ""},
+		"an unknown type":                        {putRecord("x", "NOPE", validA), 422, "items[0].type", ""},
+		"a meta type":                            {putRecord("x", "AXFR", validA), 422, "items[0].type", "authd has only"},
+		"an A with an IPv6 address":              {putRecord("x", "A", `{"ttl":300,"values":["2001:db8::1"]}`), 422, "items[0].values", "2001:db8::1"},
+		"no values":                              {putRecord("x", "A", `{"values":[],"replace_all_types":true}`), 422, "items[0].values", ""},
+		"a record of a CNAME domain":             {[3]string{"PATCH", "/v1/domains/customer.example/records", servertest.RecordPatch("x/A", validA)}, 422, "name", "cname"},
+		"a reserved platform name":               {[3]string{"PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("x.dkim/A", validA)}, 422, "items[0].name", "managed"},
+		"unknown platform zone":                  {[3]string{"PATCH", "/v1/zones/example.test/records", servertest.RecordPatch("x/A", validA)}, 404, "zone", "no platform zone"},
 		"invalid contact":                        {[3]string{"PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster"}`}, 422, "contact", "mail address"},
 		"a contact with two @":                   {[3]string{"PUT", "/v1/zones/q-dns.test", `{"contact":"a@b@q-dns.test"}`}, 422, "contact", "mail address"},
 		"reserved name server name":              {[3]string{"PUT", "/v1/nameservers/spf", `{"addresses":["203.0.113.1"]}`}, 422, "name", "is managed"},

@@ -16,9 +16,9 @@ import (
 // how many domains a change affects, and the previous values.
 func TestBulkChangesRequireConfirmation(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`))
 	env.DNS.TXT = func(string) []string { return []string{"v=spf1 ip4:192.0.2.1 ~all"} }
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"tracking":{"cname":"a.edge.p-dns.test"},"spf":["include:_spf.p-dns.test"]}`)
 	for i := range 4 {
@@ -32,7 +32,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		return state.VendorDomainReport{Domain: env.DomainByName(domain).ID, VendorReport: state.VendorReport{State: vendorState}}
 	}
 	env.MustApply(state.RecordVendorStatus{Name: "ses-eu", Domains: []state.VendorDomainReport{vendorReport("c0.customer.example", state.VendorReady), vendorReport("c1.customer.example", state.VendorWaiting)}})
-	const records = "/v1/zones/p-dns.test/records/"
+	const records = "/v1/zones/p-dns.test/records"
 	for _, c := range []struct {
 		method, path, body string
 		domains            int // affected domains; 0 if no confirmation is needed
@@ -41,10 +41,10 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "before: spf ip4:192.0.2.0/24"},
 		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, 3, "before: dmarc (none)"},
 		{"PATCH", "/v1/pools/default", `{"vendor":"ses"}`, 3, "before: vendor (none)"},
-		{"PUT", records + "mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`, 3, "before: items name mx1.p-dns.test., ttl 300, type A, values 192.0.2.25"},
-		{"DELETE", records + "mx1/A", "", 3, "warning: pool default: mx[0].host: mx1.p-dns.test has no address"},
-		{"PUT", records + "*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`, 1, "1 domain of 1 tenant:"},
-		{"DELETE", records + "_spf/TXT", "", 1, "192.0.2.1 ~all"},
+		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`), 3, "before: items name mx1.p-dns.test., ttl 300, type A, values 192.0.2.25"},
+		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 3, "warning: pool default: mx[0].host: mx1.p-dns.test has no address"},
+		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`), 1, "1 domain of 1 tenant:"},
+		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), 1, "192.0.2.1 ~all"},
 		{"PUT", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`, 4, "before: addresses 192.0.2.53 2001:db8::53"},
 		{"PATCH", "/v1/cluster/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "before: reports (none)"},
 
@@ -58,7 +58,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"PUT", "/v1/nameservers/other", `{"addresses":["203.0.113.98"]}`, 0, ""},
 		{"PUT", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.97"]}`, 0, ""},
 		{"PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`, 0, ""},
-		{"PUT", records + "www/A", `{"ttl":300,"values":["192.0.2.1"]}`, 0, ""},
+		{"PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`), 0, ""},
 		{"POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`, 0, ""},
 	} {
 		desc := c.method + " " + c.path + " " + c.body

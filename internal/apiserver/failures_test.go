@@ -12,6 +12,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/internal/apiserver/servertest"
 )
 
 // A write that definitely did not happen must be distinguishable from one that may have.
@@ -129,12 +130,12 @@ func TestWaitServedParamChecksChangedRecords(t *testing.T) {
 			t.Errorf("%s: queried %q, want nothing", step, got)
 		}
 	}
-	const www = "/v1/domains/send.customer.example/records/www/A"
-	env.MustDo(http.StatusOK, "PUT", www, `{"ttl":300,"values":["192.0.2.1"]}`)
+	const records = "/v1/domains/send.customer.example/records"
+	env.MustDo(http.StatusOK, "PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`))
 	wantQuestions("without wait")
-	env.MustDo(http.StatusOK, "PUT", www+"?wait=propagated", `{"ttl":300,"values":["192.0.2.2"]}`)
+	env.MustDo(http.StatusOK, "PATCH", records+"?wait=propagated", servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.2"]}`))
 	wantQuestions("put record", "A of www.send.customer.example.")
-	env.MustDo(http.StatusNoContent, "DELETE", www+"?wait=propagated", "")
+	env.MustDo(http.StatusOK, "PATCH", records+"?wait=propagated", servertest.RecordDeletion("www/A"))
 	wantQuestions("delete record", "A of www.send.customer.example.")
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants?wait=propagated", `{"id":"initech"}`)
 	wantQuestions("add tenant")

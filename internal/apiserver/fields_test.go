@@ -34,14 +34,12 @@ var patchableResources = []struct {
 // untestedPatchRoutes lists the PATCH routes that have no two fields to change concurrently, each
 // with the reason.
 var untestedPatchRoutes = map[string]string{
-	"/v1/cluster/nodes/{id}":                     "it has one field",
-	"/v1/rotations/{id}":                         "it has one field",
-	"/v1/nameservers/{nameserver}":               "it has one field",
-	"/v1/cluster/storage-version":                "raise and pin contradict each other",
-	"/v1/domains/{domain}/records":               "it changes only the records that it names",
-	"/v1/zones/{zone}/records":                   "it changes only the records that it names",
-	"/v1/domains/{domain}/records/{name}/{type}": "it changes only the values that it names",
-	"/v1/zones/{zone}/records/{name}/{type}":     "it changes only the values that it names",
+	"/v1/cluster/nodes/{id}":       "it has one field",
+	"/v1/rotations/{id}":           "it has one field",
+	"/v1/nameservers/{nameserver}": "it has one field",
+	"/v1/cluster/storage-version":  "raise and pin contradict each other",
+	"/v1/domains/{domain}/records": "it changes only the records that it names",
+	"/v1/zones/{zone}/records":     "it changes only the records that it names",
 }
 
 func TestEveryPatchRouteIsTestedOrExempt(t *testing.T) {

@@ -2,6 +2,7 @@ package apiserver_test
 
 import (
 	"bytes"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -26,17 +27,12 @@ func (env *testEnv) doWithHeader(header, value, method, path, body string) serve
 // writeBodiesByETagRoute maps a write operation on each resource that has an ETag to two valid
 // request bodies.
 func writeBodiesByETagRoute(d api.Domain) map[string][2]string {
-	values := [2]string{`{"ttl":300,"values":["\"a\""]}`, `{"ttl":300,"values":["\"b\""]}`}
 	return map[string][2]string{
-		"PATCH /v1/pools/default":                         {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
-		"PUT /v1/zones/p-dns.test":                        {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
-		"PUT /v1/nameservers/ns1":                         {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
-		"PATCH /v1/tenants/acme":                          {`{"max_domains":5}`, `{"max_domains":6}`},
-		"PATCH /v1/domains/" + d.ID:                       {`{"labels":{"a":"1"}}`, `{"labels":{"a":"2"}}`},
-		"PUT /v1/zones/p-dns.test/records/x/TXT":          values,
-		"PUT /v1/domains/" + d.ID + "/records/held/TXT":   values,
-		"PATCH /v1/domains/" + d.ID + "/records/held/TXT": {`{"add":["a"]}`, `{"add":["b"]}`},
-		"PATCH /v1/zones/p-dns.test/records/held/TXT":     {`{"add":["a"]}`, `{"add":["b"]}`},
+		"PATCH /v1/pools/default":   {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
+		"PUT /v1/zones/p-dns.test":  {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
+		"PUT /v1/nameservers/ns1":   {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
+		"PATCH /v1/tenants/acme":    {`{"max_domains":5}`, `{"max_domains":6}`},
+		"PATCH /v1/domains/" + d.ID: {`{"labels":{"a":"1"}}`, `{"labels":{"a":"2"}}`},
 	}
 }
 
@@ -48,9 +44,6 @@ func TestIfMatchPreventsLostUpdate(t *testing.T) {
 			env := newTestEnv(t)
 			d := env.AddDelegatedDomain("acme", "send.customer.example")
 			method, path, _ := strings.Cut(strings.ReplaceAll(call, "TOKEN", d.ID), " ")
-			env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/TXT", `{"ttl":300,"values":["there"]}`)
-			env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/held/TXT", `{"ttl":300,"values":["there"]}`)
-			env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/x/TXT", `{"ttl":300,"values":["there"]}`)
 			etag := env.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
 			first := env.doWithHeader("If-Match", etag, method, path, bodies[0])
 			if first.Code != http.StatusOK {
@@ -117,16 +110,11 @@ func TestResponseETagIgnoresLaterWrites(t *testing.T) {
 func TestDeleteHonorsIfMatch(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	records := "/v1/domains/" + d.ID + "/records/"
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/old", `{}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/old.test", `{}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns3", `{"addresses":["192.0.2.1"]}`)
-	env.MustDo(http.StatusOK, "PUT", records+"a/TXT", `{"ttl":300,"values":["x"]}`)
-	env.MustDo(http.StatusOK, "PUT", records+"b/TXT", `{"ttl":300,"values":["x"]}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/c/TXT", `{"ttl":300,"values":["x"]}`)
 	for _, path := range []string{
-		"/v1/pools/old", "/v1/zones/old.test", "/v1/nameservers/ns3", records + "a/TXT", records + "b/TXT",
-		"/v1/zones/p-dns.test/records/c/TXT", "/v1/domains/" + d.ID,
+		"/v1/pools/old", "/v1/zones/old.test", "/v1/nameservers/ns3", "/v1/domains/" + d.ID,
 	} {
 		etag := env.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
 		if resp := env.doWithHeader("If-Match", `"0000000000000001"`, "DELETE", path, ""); resp.Code != http.StatusPreconditionFailed {
@@ -140,13 +128,10 @@ func TestDeleteHonorsIfMatch(t *testing.T) {
 
 func TestIfNoneMatchCreatesOnlyOnce(t *testing.T) {
 	env := newTestEnv(t)
-	for _, path := range []string{"/v1/pools/new", "/v1/zones/new.test", "/v1/zones/p-dns.test/records/x/TXT"} {
+	for _, path := range []string{"/v1/pools/new", "/v1/zones/new.test"} {
 		method, body := "PUT", `{}`
 		if strings.Contains(path, "pools") {
 			method = "PATCH"
-		}
-		if strings.Contains(path, "records") {
-			body = `{"ttl":300,"values":["x"]}`
 		}
 		if resp := env.doWithHeader("If-Match", "*", method, path, body); resp.Code != http.StatusPreconditionFailed {
 			t.Errorf("create %s with If-Match: * = %d %s, want 412", path, resp.Code, resp.Body)
@@ -213,5 +198,39 @@ func TestConcurrentPoolCreationsAreMerged(t *testing.T) {
 	})
 	if want := []string{"ip4:192.0.2.2", "ip4:192.0.2.1"}; err != nil || !slices.Equal(p.SPF, want) {
 		t.Errorf("ChangePool: SPF = %q, error %v; want %q", p.SPF, err, want)
+	}
+}
+
+// A request with one item is conditional on that item's RRset, whichever way it changes it.
+func TestRecordChangesHonorPreconditions(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	for _, path := range []string{"/v1/zones/p-dns.test/records", "/v1/domains/" + d.ID + "/records"} {
+		check := func(want int, header, value, body string) (etag string) {
+			t.Helper()
+			before := env.EncodedState()
+			resp := env.doWithHeader(header, value, "PATCH", path, body)
+			if resp.Code != want || want != http.StatusOK && !bytes.Equal(before, env.EncodedState()) {
+				t.Errorf("PATCH %s %s with %s: %s = %d %s, want %d and no change if rejected", path, body, header, value, resp.Code, resp.Body, want)
+			}
+			return resp.Header().Get("ETag")
+		}
+		create := servertest.RecordPatch("x/TXT", `{"values":["first"]}`)
+		check(http.StatusPreconditionFailed, "If-Match", "*", create)
+		current := check(http.StatusOK, "If-None-Match", "*", create)
+		check(http.StatusPreconditionFailed, "If-None-Match", "*", create)
+		const batch = `{"items":[{"name":"x","type":"TXT","values":["a"]},{"name":"y","type":"TXT","values":["a"]}]}`
+		check(http.StatusUnprocessableEntity, "If-None-Match", "*", batch)
+		check(http.StatusUnprocessableEntity, "If-Match", current, batch)
+		stale := `"0000000000000001"`
+		for i, fields := range []string{`{"values":["a"]}`, `{"add":["b"]}`, `{"values":["c"],"replace_all_types":true}`, `{"values":[]}`} {
+			env.MustDo(http.StatusOK, "PATCH", path, servertest.RecordPatch("other/TXT", fmt.Sprintf(`{"values":["%d"]}`, i)))
+			if got := env.MustDo(http.StatusOK, "GET", path+"?name=x&type=TXT", "").Header().Get("ETag"); got != current {
+				t.Errorf("ETag of GET %s = %s, want %s from the last write", path, got, current)
+			}
+			body := servertest.RecordPatch("x/TXT", fields)
+			check(http.StatusPreconditionFailed, "If-Match", stale, body)
+			stale, current = current, check(http.StatusOK, "If-Match", current, body)
+		}
 	}
 }

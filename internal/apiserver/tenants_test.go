@@ -60,17 +60,17 @@ func TestTenantDomainQuota(t *testing.T) {
 func TestTenantByteQuota(t *testing.T) {
 	env := newTestEnv(t)
 	id := env.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID
-	www := "/v1/domains/" + id + "/records/www/TXT"
-	text := `{"ttl":300,"values":["` + strings.Repeat("x", 9000) + `"]}`
+	records := "/v1/domains/" + id + "/records"
+	text := servertest.RecordPatch("www/TXT", `{"ttl":300,"values":["`+strings.Repeat("x", 9000)+`"]}`)
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_memory_bytes":1000}`)); tenant.MaxMemoryBytes != 1000 || tenant.MemoryBytes != 0 || tenant.MaxDomains != 1100 {
 		t.Errorf("tenant = %+v, want MaxBytes 1000, Bytes 0 and MaxDomains 1100", tenant)
 	}
-	resp := env.DoAs("tenant:acme", "PUT", www, text)
+	resp := env.DoAs("tenant:acme", "PATCH", records, text)
 	if p := resp.Problem; resp.Code != http.StatusConflict || p.Code != "conflict" || p.Field != "tenant" || !strings.Contains(p.Detail, "at most 1000") {
-		t.Errorf("PUT beyond the quota = %d %+v, want 409 that explains the quota", resp.Code, p)
+		t.Errorf("record beyond the quota = %d %+v, want 409 that explains the quota", resp.Code, p)
 	}
-	if resp := env.DoAs("admin", "PUT", www, text); resp.Code != http.StatusOK {
-		t.Errorf("PUT beyond the quota as admin = %d %s, want 200", resp.Code, resp.Body)
+	if resp := env.DoAs("admin", "PATCH", records, text); resp.Code != http.StatusOK {
+		t.Errorf("record beyond the quota as admin = %d %s, want 200", resp.Code, resp.Body)
 	}
 	if tenant := servertest.Decode[api.Tenant](env, env.DoAs("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.MemoryBytes < 9000 || tenant.MaxMemoryBytes != 1000 {
 		t.Errorf("tenant = %+v, want at least 9000 bytes used and MaxBytes 1000", tenant)
@@ -78,8 +78,8 @@ func TestTenantByteQuota(t *testing.T) {
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_memory_bytes":0}`)); tenant.MaxMemoryBytes != 1845493 {
 		t.Errorf("tenant after resetting max_memory_bytes = %+v, want the default of 1845493", tenant)
 	}
-	if resp := env.DoAs("tenant:acme", "PUT", www, strings.Replace(text, "x", "y", 1)); resp.Code != http.StatusOK {
-		t.Errorf("PUT after raising the quota = %d %s, want 200", resp.Code, resp.Body)
+	if resp := env.DoAs("tenant:acme", "PATCH", records, strings.Replace(text, "x", "y", 1)); resp.Code != http.StatusOK {
+		t.Errorf("record after raising the quota = %d %s, want 200", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_memory_bytes":1073741825}`)
 }

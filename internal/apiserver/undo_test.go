@@ -69,15 +69,15 @@ func TestEveryFieldChangeCanBeUndone(t *testing.T) {
 // Additions, removals, state switches and record changes can be undone too.
 func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 	env, _ := newPatchableResourcesEnv(t)
-	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"values":["192.0.2.25"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("mx1/A", `{"values":["192.0.2.25"]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/unused", `{"spf":["ip4:192.0.2.7"],"labels":{"a":"b"}}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns3", `{"addresses":["198.51.100.55"]}`)
 	for _, c := range []struct{ method, path, body, readPath string }{
-		{"PUT", "/v1/zones/p-dns.test/records/new/A", `{"values":["192.0.2.1"]}`, "/v1/zones/p-dns.test/records"},
-		{"PUT", "/v1/zones/p-dns.test/records/mx1/TXT?only=true", `{"values":["text"]}`, "/v1/zones/p-dns.test/records"},
+		{"PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("new/A", `{"values":["192.0.2.1"]}`), "/v1/zones/p-dns.test/records"},
+		{"PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("mx1/TXT", `{"values":["text"],"replace_all_types":true}`), "/v1/zones/p-dns.test/records"},
 		{"POST", "/v1/tokens", `{"scope":"read"}`, "/v1/tokens"},
-		{"PATCH", "/v1/zones/p-dns.test/records/mx1/A", `{"add":["192.0.2.26"]}`, "/v1/zones/p-dns.test/records"},
+		{"PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("mx1/A", `{"add":["192.0.2.26"]}`), "/v1/zones/p-dns.test/records"},
 		{"DELETE", "/v1/pools/unused", "", "/v1/pools/unused"},
 		{"PATCH", "/v1/pools/new", `{"spf":["ip4:192.0.2.7"]}`, "/v1/pools/new"},
 		{"DELETE", "/v1/pools/default/tenants/globex", "", "/v1/pools/default"},
@@ -107,7 +107,7 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 func TestOnlyAdminRoutesRecordUndo(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"values":["192.0.2.9"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"/records", servertest.RecordPatch("held/A", `{"values":["192.0.2.9"]}`))
 	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"}}`))
 	bodies := map[string]string{
 		"PATCH /v1/tenants/{tenant}":         `{"name":"Renamed"}`,

@@ -148,15 +148,12 @@ func (c *recordSetCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	spec := api.RecordSpec{TTL: c.TTL, Values: c.Values}
-	if spec.TTL == 0 && loc.isPlatformZone {
-		spec.TTL = defaultZoneRecordTTL
+	change := api.RecordChange{Name: loc.relativeName, Type: c.Type, TTL: c.TTL, Values: c.Values}
+	if change.TTL == 0 && loc.isPlatformZone {
+		change.TTL = defaultZoneRecordTTL
 	}
-	var options []api.RequestOption
-	if c.ReplaceAllTypes {
-		options = append(options, api.ReplaceAllTypes())
-	}
-	rrset, err := s.api.SetRecord(s.Ctx, loc.RecordOwner, loc.relativeName, c.Type, spec, options...)
+	change.ReplaceAllTypes = c.ReplaceAllTypes
+	rrset, err := s.api.UpdateRecord(s.Ctx, loc.RecordOwner, change)
 	if err != nil {
 		return err
 	}
@@ -203,7 +200,11 @@ func (c *recordDeleteCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	if err := s.api.RemoveRecord(s.Ctx, loc.RecordOwner, loc.relativeName, c.Type); err != nil {
+	// The API accepts the deletion of a missing RRset, which would hide a typo.
+	if _, err := s.api.Record(s.Ctx, loc.RecordOwner, loc.relativeName, c.Type); err != nil {
+		return err
+	}
+	if _, err := s.api.UpdateRecord(s.Ctx, loc.RecordOwner, api.RecordChange{Name: loc.relativeName, Type: c.Type, Values: []string{}}); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "%s %s removed", c.Name, strings.ToUpper(c.Type))
@@ -215,7 +216,8 @@ func (s *session) changeRecord(name, recordType string, change api.RecordChange)
 	if err != nil {
 		return err
 	}
-	rrset, err := s.api.ChangeRecord(s.Ctx, loc.RecordOwner, loc.relativeName, recordType, change)
+	change.Name, change.Type = loc.relativeName, recordType
+	rrset, err := s.api.UpdateRecord(s.Ctx, loc.RecordOwner, change)
 	if err != nil {
 		return err
 	}

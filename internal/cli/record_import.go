@@ -60,7 +60,11 @@ func (c *recordImportCmd) Run(s *session) error {
 	if err != nil {
 		return fmt.Errorf("nothing was imported: %s: %w", source, err)
 	}
-	reply, err := s.api.UpdateRecords(s.Ctx, loc.RecordOwner, api.RecordList{Items: file.rrsets})
+	changes := []api.RecordChange{}
+	for _, set := range file.rrsets {
+		changes = append(changes, api.RecordChange{Name: set.Name, Type: set.Type, TTL: set.TTL, Values: set.Values})
+	}
+	reply, err := s.api.UpdateRecords(s.Ctx, loc.RecordOwner, changes)
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		var i uint
 		if _, scanErr := fmt.Sscanf(p.Field, "items[%d]", &i); scanErr == nil && i < uint(len(file.lineNumbersByRRset)) {

@@ -332,7 +332,7 @@ func (ps *platformSetup) setAddressRecords(name string, addrs ...netip.Addr) err
 		values[recordType] = append(values[recordType], addr.String())
 	}
 	for recordType, list := range values {
-		if _, err := ps.api.SetRecord(ps.Ctx, api.ZoneRecords(ps.zoneName), name, recordType, api.RecordSpec{TTL: 3600, Values: list}); err != nil {
+		if _, err := ps.api.UpdateRecord(ps.Ctx, api.ZoneRecords(ps.zoneName), api.RecordChange{Name: name, Type: recordType, TTL: 3600, Values: list}); err != nil {
 			return err
 		}
 	}

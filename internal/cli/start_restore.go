@@ -86,7 +86,7 @@ func (ps *platformSetup) replaceLostAddresses() error {
 			return err
 		}
 		for _, r := range records.Items {
-			if _, err := ps.api.SetRecord(ps.Ctx, api.ZoneRecords(z.Zone), r.Name, r.Type, api.RecordSpec{TTL: r.TTL, Values: ps.substituteAddress(r.Values, lost)}); err != nil {
+			if _, err := ps.api.UpdateRecord(ps.Ctx, api.ZoneRecords(z.Zone), api.RecordChange{Name: r.Name, Type: r.Type, TTL: r.TTL, Values: ps.substituteAddress(r.Values, lost)}); err != nil {
 				return err
 			}
 		}

@@ -82,8 +82,8 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 		return err
 	}
 	for _, r := range seedRecords {
-		spec := api.RecordSpec{TTL: 3600, Values: []string{r.value}}
-		if _, err := c.SetRecord(ctx, api.ZoneRecords(seedPlatformZone), r.name, r.rrType, spec); err != nil {
+		change := api.RecordChange{Name: r.name, Type: r.rrType, TTL: 3600, Values: []string{r.value}}
+		if _, err := c.UpdateRecord(ctx, api.ZoneRecords(seedPlatformZone), change); err != nil {
 			return err
 		}
 	}

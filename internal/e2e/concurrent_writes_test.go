@@ -278,7 +278,7 @@ func setZoneCounter(ctx context.Context, c *api.Client, o *contendedObject, writ
 				return 0, err
 			}
 		}
-		_, err = c.SetRecord(ctx, api.ZoneRecords(contendedZone), name, "TXT", api.RecordSpec{TTL: 300, Values: []string{strconv.Itoa(next)}}, condition)
+		_, err = c.UpdateRecord(ctx, api.ZoneRecords(contendedZone), api.RecordChange{Name: name, Type: "TXT", TTL: 300, Values: []string{strconv.Itoa(next)}}, condition)
 		if !api.HasCode(err, api.CodePreconditionFailed) {
 			return base, err
 		}
@@ -298,12 +298,12 @@ func readZoneCounter(ctx context.Context, c *api.Client, writer int) (counter in
 // In the RRset, each writer owns one value and replaces it without reading the others.
 
 func setRRsetCounter(ctx context.Context, c *api.Client, _ *contendedObject, writer, prev, next int) (int, error) {
-	change := api.RecordChange{Add: []string{fmt.Sprintf("%d=%d", writer, next)}}
+	change := api.RecordChange{Name: "race", Type: "TXT", Add: []string{fmt.Sprintf("%d=%d", writer, next)}}
 	for n := max(prev, next-50); n < next; n++ {
 		// Also remove the values of writes with an unknown outcome.
 		change.Remove = append(change.Remove, fmt.Sprintf("%d=%d", writer, n))
 	}
-	_, err := c.ChangeRecord(ctx, api.ZoneRecords(contendedZone), "race", "TXT", change)
+	_, err := c.UpdateRecord(ctx, api.ZoneRecords(contendedZone), change)
 	return -1, err
 }
 

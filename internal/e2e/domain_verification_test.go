@@ -137,7 +137,7 @@ func TestResolverResolvesDelegatedAndCNAMEDomains(t *testing.T) {
 	cname := env.addDomain(cnameDomain, "cname")
 	env.mustRequest(1, "PATCH", "/v1/domains/"+cnameDomain, map[string]any{"dmarc_policy": "v=DMARC1; p=reject"}, nil)
 	cname = env.getDomain(1, cnameDomain)
-	env.mustRequest(1, "PUT", "/v1/domains/"+delegatedDomain+"/records/a.b.deep/TXT?wait=propagated", map[string]any{"ttl": 300, "values": []string{"extra"}}, nil)
+	env.mustRequest(1, "PATCH", "/v1/domains/"+delegatedDomain+"/records?wait=propagated", txtRecordBody("a.b.deep", 300, "extra"), nil)
 	env.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
 	env.startResolver()
 

@@ -175,3 +175,9 @@ func lookupTXTAt(server, name string) ([]string, error) {
 	}
 	return texts, nil
 }
+
+// txtRecordBody returns a request body that sets the TXT records at name, or deletes them if there
+// are no values.
+func txtRecordBody(name string, ttl int, values ...string) map[string]any {
+	return map[string]any{"items": []map[string]any{{"name": name, "type": "TXT", "ttl": ttl, "values": append([]string{}, values...)}}}
+}

@@ -232,8 +232,8 @@ func (c *cluster) addConfirmedDomainsAndRecords() (all []expectedAnswer) {
 	for i := range writes {
 		d := c.addDomain(fmt.Sprintf("last%d.customer.test", i), "delegated")
 		all = append(all, withoutSerialRRsets(c.servedRRsets(1, "/v1/domains/"+d.ID+"/records?include_generated=true"))...)
-		r := c.mustRequest(1+i%numLabNodes, "PUT", "/v1/domains/"+d.ID+"/records/note/TXT?wait=propagated",
-			map[string]any{"ttl": 300, "values": []string{fmt.Sprintf("write %d", i)}}, nil)
+		r := c.mustRequest(1+i%numLabNodes, "PATCH", "/v1/domains/"+d.ID+"/records?wait=propagated",
+			txtRecordBody("note", 300, fmt.Sprintf("write %d", i)), nil)
 		if r.header.Get("Authd-Raft-Index") == "" {
 			c.Fatal("write response has no Authd-Raft-Index header")
 		}

@@ -28,13 +28,13 @@ var transferredZones = []string{"p-dns.test", "p-dns.example"}
 // zones.
 type secondaryLab struct {
 	*cluster
-	secondaries         []*labSecondary
-	random              *rand.Rand
-	domains             []string
-	addedRecordAPIPaths []string // API paths of the records that random changes have added
-	numChanges          int
-	clockOffsetFile     string // tells the nodes clockOffset, in seconds
-	clockOffset         int
+	secondaries     []*labSecondary
+	random          *rand.Rand
+	domains         []string
+	addedRecords    []string // "name zone" of each record that random changes have added
+	numChanges      int
+	clockOffsetFile string // tells the nodes clockOffset, in seconds
+	clockOffset     int
 }
 
 // A labSecondary is a running secondary and the TSIG key that it shares with the cluster.
@@ -232,14 +232,15 @@ func (f *secondaryLab) makeRandomChange() {
 			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{})
 		case n < 6:
 			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{"emergency": true, "compromise_scope": "all_keys", "old_key_action": "revoke", "reason": "lab"})
-		case n < 9 || len(f.addedRecordAPIPaths) == 0:
+		case n < 9 || len(f.addedRecords) == 0:
 			name := fmt.Sprintf("r%d", f.random.IntN(40))
 			values := []string{fmt.Sprintf("text %d", f.random.Int()), `"two" "strings"`}[:1+f.random.IntN(2)]
-			if f.tryChange("PUT", "/v1/zones/"+apex+"/records/"+name+"/TXT", map[string]any{"ttl": 60 + f.random.IntN(1000), "values": values}) {
-				f.addedRecordAPIPaths = append(f.addedRecordAPIPaths, "/v1/zones/"+apex+"/records/"+name+"/TXT")
+			if f.tryChange("PATCH", "/v1/zones/"+apex+"/records", txtRecordBody(name, 60+f.random.IntN(1000), values...)) {
+				f.addedRecords = append(f.addedRecords, name+" "+apex)
 			}
 		default:
-			f.tryChange("DELETE", f.popRandom(&f.addedRecordAPIPaths)+"?reason=lab", nil)
+			name, apex, _ := strings.Cut(f.popRandom(&f.addedRecords), " ")
+			f.tryChange("PATCH", "/v1/zones/"+apex+"/records?reason=lab", txtRecordBody(name, 60))
 		}
 	}
 }
@@ -366,7 +367,7 @@ func (f *secondaryLab) overflowIXFRHistory() {
 	f.Helper()
 	const history = 1000 // the limit in package cluster
 	for i := range history + 10 {
-		f.mustRequest(1, "PUT", "/v1/zones/p-dns.test/records/busy/TXT", map[string]any{"ttl": 60, "values": []string{fmt.Sprint(i)}}, nil)
+		f.mustRequest(1, "PATCH", "/v1/zones/p-dns.test/records", txtRecordBody("busy", 60, fmt.Sprint(i)), nil)
 	}
 }
 

@@ -316,7 +316,7 @@ func (c *verifiedCustomer) changeRecord() {
 	c.Helper()
 	c.measure("a changed record is in DNS", func() {
 		c.retryUntilOK("a record", func() error {
-			_, err := c.client.SetRecord(c.Context(), api.DomainRecords("send.globex.example"), "www", "TXT", api.RecordSpec{TTL: 300, Values: []string{fmt.Sprintf("%q", fmt.Sprint(c.round))}})
+			_, err := c.client.UpdateRecord(c.Context(), api.DomainRecords("send.globex.example"), api.RecordChange{Name: "www", Type: "TXT", TTL: 300, Values: []string{fmt.Sprintf("%q", fmt.Sprint(c.round))}})
 			return err
 		})
 	})

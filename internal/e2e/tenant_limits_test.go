@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -57,7 +56,7 @@ func (c *devCluster) addTenantClient(tenant string) *tenantClient {
 	var domain struct{ ID string }
 	post("/v1/domains", fmt.Sprintf(`{"tenant":%q,"domain":"send.%[1]s.example","mode":"delegated"}`, tenant), &domain)
 	tc.token = token.Secret
-	tc.recordPath = "/v1/domains/" + domain.ID + "/records/www/TXT"
+	tc.recordPath = "/v1/domains/" + domain.ID + "/records"
 	return tc
 }
 
@@ -84,7 +83,7 @@ func (tc *tenantClient) measureWrites(t *testing.T) (took []time.Duration) {
 	t.Helper()
 	for deadline := time.Now().Add(*tenantLimitMeasureDuration); time.Now().Before(deadline) || len(took) == 0; time.Sleep(modestTenantWriteInterval) {
 		start := time.Now()
-		code, _, err := tc.sendRequest(1+len(took)%numDevNodes, http.MethodPut, tc.recordPath, fmt.Sprintf(`{"ttl":300,"values":["%d"]}`, start.UnixNano()))
+		code, _, err := tc.sendRequest(1+len(took)%numDevNodes, http.MethodPatch, tc.recordPath, fmt.Sprintf(`{"items":[{"name":"www","type":"TXT","values":["%d"]}]}`, start.UnixNano()))
 		if err == nil && code == http.StatusServiceUnavailable && time.Now().Before(deadline.Add(scriptTimeout)) {
 			continue // on a busy machine, an election can happen at any time
 		}
@@ -128,8 +127,8 @@ func (tc *tenantClient) saturateLimits(honorRetryAfter bool) (finish func() map[
 		})
 	}
 	for i := range numGreedyWriters {
-		repeat(i, http.MethodPut, func(n int) (string, string) {
-			return strings.Replace(tc.recordPath, "www", fmt.Sprint("www", i), 1), fmt.Sprintf(`{"ttl":300,"values":["%d"]}`, n)
+		repeat(i, http.MethodPatch, func(n int) (string, string) {
+			return tc.recordPath, fmt.Sprintf(`{"items":[{"name":"www%d","type":"TXT","values":["%d"]}]}`, i, n)
 		})
 	}
 	runID := time.Now().UnixNano()

@@ -374,14 +374,14 @@ func TestTransferDomainToAnotherTenant(t *testing.T) {
 	h.MustDo(http.StatusNotFound, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"nobody"}`)
 }
 
-func TestPutAndDeleteExtraRecords(t *testing.T) {
+func TestSetAndDeleteExtraRecords(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	base := "/v1/domains/send.customer.example/records"
-	h.MustDo(http.StatusOK, "PUT", base+"/default._bimi/TXT", `{"ttl":300,"values":["v=BIMI1; l=https://customer.example/logo.svg"]}`)
-	h.MustDo(http.StatusOK, "PUT", base+"/@/CAA", `{"ttl":300,"values":["0 issue \"ca.example\""]}`)
-	h.MustDo(http.StatusOK, "PUT", base+"/absolute.send.customer.example./A", `{"ttl":300,"values":["192.0.2.2","192.0.2.1"]}`)
-	h.MustDo(http.StatusOK, "PUT", base+"/sub/NS", `{"ttl":300,"values":["ns.example.test."]}`)
+	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("default._bimi/TXT", `{"ttl":300,"values":["v=BIMI1; l=https://customer.example/logo.svg"]}`))
+	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("@/CAA", `{"ttl":300,"values":["0 issue \"ca.example\""]}`))
+	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("absolute.send.customer.example./A", `{"ttl":300,"values":["192.0.2.2","192.0.2.1"]}`))
+	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("sub/NS", `{"ttl":300,"values":["ns.example.test."]}`))
 	got := map[string]api.RRset{}
 	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", base, "")).Items {
 		got[r.Name+" "+r.Type] = r
@@ -393,11 +393,11 @@ func TestPutAndDeleteExtraRecords(t *testing.T) {
 	if !strings.Contains(served.Body.String(), "default._bimi.send.customer.example.") {
 		t.Errorf("served records = %s, want them to include default._bimi", served.Body)
 	}
-	if a := h.DoAs("tenant:acme", "DELETE", base+"/sub/NS", ""); a.Code != http.StatusForbidden {
+	if a := h.DoAs("tenant:acme", "PATCH", base, servertest.RecordDeletion("sub/NS")); a.Code != http.StatusForbidden {
 		t.Errorf("tenant deleting a delegation that an admin added = %d %s, want 403", a.Code, a.Body)
 	}
-	h.MustDo(http.StatusNoContent, "DELETE", base+"/sub/NS", "")
-	h.MustDo(http.StatusNotFound, "DELETE", base+"/sub/NS", "")
+	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordDeletion("sub/NS"))
+	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordDeletion("sub/NS"))
 	if remaining := servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", base, "")).Items; len(remaining) != 3 {
 		t.Errorf("records after a deletion = %+v, want 3", remaining)
 	}
@@ -406,7 +406,7 @@ func TestPutAndDeleteExtraRecords(t *testing.T) {
 func TestPlatformZoneLifecycle(t *testing.T) {
 	h := newFixture(t)
 	base := "/v1/zones/p-dns.test"
-	h.MustDo(http.StatusOK, "PUT", base+"/records/mx1/A", `{"ttl":3600,"values":["192.0.2.25"]}`)
+	h.MustDo(http.StatusOK, "PATCH", base+"/records", servertest.RecordPatch("mx1/A", `{"ttl":3600,"values":["192.0.2.25"]}`))
 	z := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "GET", base, ""))
 	if z.Contact != "host.master@p-dns.test" || len(z.Records) != 1 || z.Records[0].Name != "mx1" || len(z.NS) != 2 || z.NS[0].Name != "ns1.p-dns.test." || len(z.NS[0].Addresses) != 2 {
 		t.Errorf("zone = %+v, want its contact, the record mx1 and 2 name servers", z)
@@ -421,7 +421,7 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 	if p := servertest.Decode[api.ParentDelegationCheck](h, h.MustDo(http.StatusOK, "GET", base+"/delegation", "")); len(p.Expected.Records) != 4 {
 		t.Errorf("parent check = %+v, want 4 required records", p)
 	}
-	h.MustDo(http.StatusNoContent, "DELETE", base+"/records/mx1/A", "")
+	h.MustDo(http.StatusOK, "PATCH", base+"/records", servertest.RecordDeletion("mx1/A"))
 	h.MustDo(http.StatusOK, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster.q-dns.test"}`)
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/zones/q-dns.test", "")
 	h.MustDo(http.StatusNotFound, "GET", "/v1/zones/q-dns.test", "")

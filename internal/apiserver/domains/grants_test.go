@@ -21,7 +21,7 @@ func TestListGrants(t *testing.T) {
 	h := servertest.New(t)
 	delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	cname := h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/@/TXT", `{"values":["proof"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+delegated.ID+"/records", servertest.RecordPatch("@/TXT", `{"values":["proof"]}`))
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tracking":{"a":[],"aaaa":[],"cname":"edge.vendor.example"}}`)
 	recordName := func(purpose api.RecordPurpose) string {
 		return cname.Records[slices.IndexFunc(cname.Records, func(r api.Record) bool { return r.Purpose == purpose })].Name
@@ -62,7 +62,7 @@ func TestRevokeCompromisedToken(t *testing.T) {
 	for _, revokedBefore := range []bool{false, true} {
 		h := servertest.New(t)
 		delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-		h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/x/TXT", `{"values":["planted"]}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+delegated.ID+"/records", servertest.RecordPatch("x/TXT", `{"values":["planted"]}`))
 		h.SetDNSVerification(true)
 		pasted := h.AddDomain("acme", "pasted.example", api.ModeCNAME)
 		h.ObserveDKIMRecords("pasted.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1})
@@ -87,7 +87,9 @@ func TestRevokeCompromisedToken(t *testing.T) {
 		if r := h.GetRotation(reply.Rotation.ID); r.CompromisedTokenID != id || r.GrantsRevoked != 3 || r.State == api.RotationDone {
 			t.Errorf("rotation = %+v, want 3 ended grants of %s, and not done while a key is pasted", r, id)
 		}
-		h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+delegated.ID+"/records/x/TXT", "")
+		if h.HasRRset("/v1/domains/"+delegated.ID+"/records", "x/TXT") {
+			t.Error("the planted record still exists, want it deleted")
+		}
 	}
 }
 

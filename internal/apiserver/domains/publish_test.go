@@ -26,7 +26,7 @@ func TestRecordPublishingPermissionsByScope(t *testing.T) {
 		body               any
 		allowed            string
 	}{
-		{"record", "PUT", domain + "/records/b/TXT", api.RecordSpec{Values: []string{"v=spf1 +all"}}, "admin tenant:acme"},
+		{"record", "PATCH", domain + "/records", api.RecordChangeList{Items: []api.RecordChange{{Name: "b", Type: "TXT", Values: []string{"v=spf1 +all"}}}}, "admin tenant:acme"},
 		{"external key", "POST", domain + "/keys", api.ImportKeyRequest{PublicKey: pair.Payload(), Selector: "s"}, "admin tenant:acme"},
 		{"private key", "POST", domain + "/keys", api.ImportKeyRequest{PrivateKey: private}, "admin"},
 		{"subdomain with a key", "POST", "/v1/domains", subdomain, "admin"},
@@ -81,7 +81,7 @@ func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 		if a.Code != http.StatusCreated || servertest.Decode[api.Domain](h, a).State != api.DomainPending {
 			t.Fatalf("claim as %s = %d %s, want a pending domain", caller, a.Code, a.Body)
 		}
-		h.DoAs("tenant:globex", "PUT", "/v1/domains/"+name+"/records/b/TXT", `{"values":["v=spf1 +all"]}`)
+		h.DoAs("tenant:globex", "PATCH", "/v1/domains/"+name+"/records", servertest.RecordPatch("b/TXT", `{"values":["v=spf1 +all"]}`))
 		for owner, want := range map[string]int{"send.customer.example": 1, name: 0, "b." + name: 0} {
 			if got := queryTXT(t, h, owner); len(got) != want {
 				t.Errorf("after a claim as %s, %s TXT = %v, want %d records", caller, owner, got, want)

@@ -26,7 +26,7 @@ func TestTenantChangesAreRateLimited(t *testing.T) {
 	domainID := h.AddDelegatedDomain("acme", "send.customer.example").ID
 	put := func(scope string, size int) servertest.Response {
 		h.Helper()
-		return h.DoAs(scope, "PUT", "/v1/domains/"+domainID+"/records/www/TXT", `{"ttl":300,"values":["x"]}`+strings.Repeat(" ", size))
+		return h.DoAs(scope, "PATCH", "/v1/domains/"+domainID+"/records", servertest.RecordPatch("www/TXT", `{"ttl":300,"values":["x"]}`)+strings.Repeat(" ", size))
 	}
 	accepted := 0
 	for ; accepted < 1000; accepted++ {
@@ -82,11 +82,11 @@ func TestTenantChangesAreRateLimited(t *testing.T) {
 // actual length.
 func TestChunkedBodyIsChargedByLength(t *testing.T) {
 	h := newFixture(t)
-	path := "/v1/domains/" + h.AddDelegatedDomain("acme", "send.customer.example").ID + "/records/www/TXT"
+	path := "/v1/domains/" + h.AddDelegatedDomain("acme", "send.customer.example").ID + "/records"
 	countAccepted := func(size int) (n int) {
 		h.SetTime(h.Now.Add(time.Minute))
 		for ; n < 1000; n++ {
-			r := servertest.NewRequest("PUT", path, `{"ttl":300,"values":["x"]}`+strings.Repeat(" ", size))
+			r := servertest.NewRequest("PATCH", path, servertest.RecordPatch("www/TXT", `{"ttl":300,"values":["x"]}`)+strings.Repeat(" ", size))
 			r.ContentLength = -1
 			r.Header.Set("Content-Type", "application/json")
 			r.Header.Set("Authorization", "Bearer "+h.TokensByScope["tenant:acme"])

@@ -16,7 +16,7 @@ func TestPoolWarnsOfHostsWithoutAddress(t *testing.T) {
 		{"mx1/A", "192.0.2.25"}, {"six/AAAA", "2001:db8::25"}, {"alias/CNAME", "mx1.p-dns.test."}, {"words/TXT", "no address"},
 		{"*.wild/A", "192.0.2.26"}, {"cut/NS", "ns.elsewhere.example."},
 	} {
-		env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/"+record[0], fmt.Sprintf(`{"ttl":300,"values":[%q]}`, record[1]))
+		env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch(record[0], fmt.Sprintf(`{"ttl":300,"values":[%q]}`, record[1])))
 	}
 	for _, tt := range []struct{ host, message string }{
 		{"mx1.p-dns.test.", ""}, {"six.p-dns.test.", ""}, {"ns1.p-dns.test.", ""},
@@ -39,8 +39,8 @@ func TestPoolWarnsOfHostsWithoutAddress(t *testing.T) {
 	if got := warnings(); len(got) != 2 || !strings.HasPrefix(got[0], "mx[1].host: ") || !strings.HasPrefix(got[1], "tracking.cname: ") {
 		t.Errorf("warnings = %q, want one for mx[1].host and one for tracking.cname", got)
 	}
-	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx2/AAAA", `{"ttl":300,"values":["2001:db8::26"]}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/edge/CNAME", `{"ttl":300,"values":["edge.elsewhere.example."]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("mx2/AAAA", `{"ttl":300,"values":["2001:db8::26"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("edge/CNAME", `{"ttl":300,"values":["edge.elsewhere.example."]}`))
 	if got := warnings(); got != nil {
 		t.Errorf("warnings after adding the hosts = %q, want none", got)
 	}

@@ -11,7 +11,6 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
@@ -58,210 +57,143 @@ func (c recordContainer) commandTarget() (zone.Name, state.ID) {
 	return c.apex, c.domainID
 }
 
-const recordBatchDescription = "The request is atomic. An item without values deletes its RRset. If an item is rejected, nothing changes, and the error's " +
-	"`field` identifies the item, as in `items[2].ttl`."
-
-const recordPatchDescription = "Adds and removes values atomically and keeps all other values, so that two clients can each publish a challenge at the same " +
-	"name. The request is idempotent."
+const changeRecordsDescription = "An item with `values` replaces its RRset, and an empty list deletes it. An item with `add` or `remove` keeps the " +
+	"other values, so that two clients can each publish a challenge at the same name. The request is atomic: if an item is rejected, nothing " +
+	"changes, and the error's `field` identifies the item, as in `items[2].ttl`. A request with several items can only replace and delete " +
+	"RRsets. `add`, `remove`, `replace_all_types` and the conditional headers require a single item, and the ETag is that of its RRset. " +
+	"The response lists the changed RRsets that still exist."
 
 // Parameters of the record operations, without the zone or domain. They are exported so that Huma
 // sees their fields when they are embedded.
 type (
 	ListRecordsParams struct {
 		Served bool `query:"include_generated" doc:"Return all records that are served, including those that authd generates, with absolute names. For a platform zone, the names that belong to domains are excluded."`
+
+		Name string `query:"name" maxLength:"1024" example:"default._bimi" doc:"Return only records with this name: relative to the zone, @ for the apex, or absolute with a trailing dot."`
+		Type string `query:"type" maxLength:"20" example:"TXT" doc:"Return only records of this type."`
 	}
 	ChangeRecordsParams struct {
 		request.WaitParam
 		request.ReasonParam
-		Body api.RecordList
-	}
-	ChangeRecordParams struct {
-		RecordPath
-		request.WaitParam
-		request.ReasonParam
-		Body api.RecordChange
-	}
-	PutRecordParams struct {
-		RecordPath
-		request.WaitParam
-		request.ReasonParam
-		ReplaceAllTypes bool `query:"only" doc:"Atomically delete the name's records of all other types. Use this to replace addresses with a CNAME without leaving the name empty in between."`
-		Body            api.RecordSpec
-	}
-	DeleteRecordParams struct {
-		RecordPath
-		request.WaitParam
-		request.ReasonParam
+		Body api.RecordChangeList
 	}
 )
 
 func (h *recordHandler) registerZoneRoutes(routes *request.Routes, path string) {
-	op := func(method, path, id, summary, doc string) huma.Operation {
-		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Platform"}, Summary: summary, Description: doc}
-	}
-	recordPath := path + "/{name}/{type}"
-	request.Register(routes, op(http.MethodGet, path, "list-zone-records", "List the operator's records in a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
+	tags := []string{"Platform"}
+	request.Register(routes, huma.Operation{
+		OperationID: "list-zone-records", Method: http.MethodGet, Path: path, Tags: tags, Summary: "List the operator's records in a platform zone",
+	}, request.AccessRead, func(ctx context.Context, in *struct {
 		ZonePath
 		ListRecordsParams
 	}) (*recordsReply, error) {
 		return listRecords(ctx, in.ZonePath, in.ListRecordsParams)
 	})
-	request.Register(routes, op(http.MethodPatch, path, "update-zone-records", "Set or delete multiple RRsets in a platform zone", recordBatchDescription), request.AccessAdmin, func(ctx context.Context, in *struct {
+	request.Register(routes, huma.Operation{
+		OperationID: "update-zone-records", Method: http.MethodPatch, Path: path, Tags: tags, Metadata: request.UpsertMetadata(),
+		Summary: "Add, update or delete records in a platform zone", Description: changeRecordsDescription,
+	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {
 		return h.changeRecords(ctx, in.ZonePath, in.ChangeRecordsParams)
-	})
-	request.Register(routes, op(http.MethodPut, recordPath, "put-zone-record", "Create or replace an RRset in a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
-		ZonePath
-		PutRecordParams
-	}) (*recordReply, error) {
-		return h.putRecord(ctx, in.ZonePath, in.PutRecordParams)
-	})
-	request.Register(routes, op(http.MethodDelete, recordPath, "drop-zone-record", "Delete an RRset from a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
-		ZonePath
-		DeleteRecordParams
-	}) (*struct{}, error) {
-		return nil, h.deleteRecord(ctx, in.ZonePath, in.DeleteRecordParams)
-	})
-	request.Register(routes, op(http.MethodGet, recordPath, "show-zone-record", "Get an RRset of a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
-		ZonePath
-		RecordPath
-	}) (*recordReply, error) {
-		return showRecord(ctx, request.FromContext(ctx).State, in.ZonePath, in.RecordPath)
-	})
-	request.Register(routes, op(http.MethodPatch, recordPath, "change-zone-record", "Add or remove individual values of an RRset in a platform zone", recordPatchDescription), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
-		ZonePath
-		ChangeRecordParams
-	}) (*recordReply, error) {
-		return h.changeRecord(ctx, in.ZonePath, in.ChangeRecordParams)
 	})
 }
 
 // registerDomainRoutes adds the routes for a domain's extra records. Any record in a delegated zone
 // may let its author pass DMARC as the customer, so the scope app can only read them.
 func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string) {
-	op := func(method, path, id, summary, doc string) huma.Operation {
-		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Domains"}, Summary: summary, Description: doc}
-	}
-	recordPath := path + "/{name}/{type}"
-	request.Register(routes, op(http.MethodGet, path, "list-domain-records", "List a domain's extra records", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
+	tags := []string{"Domains"}
+	request.Register(routes, huma.Operation{
+		OperationID: "list-domain-records", Method: http.MethodGet, Path: path, Tags: tags, Summary: "List a domain's extra records",
+	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ListRecordsParams
 	}) (*recordsReply, error) {
 		return listRecords(ctx, domainContainerPath(in.DomainPath), in.ListRecordsParams)
 	})
-	request.Register(routes, op(http.MethodPatch, path, "update-domain-records", "Set or delete multiple extra RRsets of a delegated domain", recordBatchDescription), request.AccessOwnTenant, func(ctx context.Context, in *struct {
+	request.Register(routes, huma.Operation{
+		OperationID: "update-domain-records", Method: http.MethodPatch, Path: path, Tags: tags, Metadata: request.UpsertMetadata(),
+		Summary:     "Add, update or delete extra records of a delegated domain",
+		Description: changeRecordsDescription + " Names that authd manages are reserved. NS records require the `admin` scope.",
+	}, request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {
 		return h.changeRecords(ctx, domainContainerPath(in.DomainPath), in.ChangeRecordsParams)
 	})
-	request.Register(routes, op(http.MethodPut, recordPath, "put-domain-record", "Create or replace an extra RRset of a delegated domain", "Names that authd manages are reserved. NS records require the `admin` scope."), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
-		request.DomainPath
-		PutRecordParams
-	}) (*recordReply, error) {
-		return h.putRecord(ctx, domainContainerPath(in.DomainPath), in.PutRecordParams)
-	})
-	request.Register(routes, op(http.MethodDelete, recordPath, "drop-domain-record", "Delete an extra RRset of a domain", ""), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
-		request.DomainPath
-		DeleteRecordParams
-	}) (*struct{}, error) {
-		return nil, h.deleteRecord(ctx, domainContainerPath(in.DomainPath), in.DeleteRecordParams)
-	})
-	request.Register(routes, op(http.MethodGet, recordPath, "show-domain-record", "Get an extra RRset of a domain", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
-		request.DomainPath
-		RecordPath
-	}) (*recordReply, error) {
-		return showRecord(ctx, request.FromContext(ctx).State, domainContainerPath(in.DomainPath), in.RecordPath)
-	})
-	request.Register(routes, op(http.MethodPatch, recordPath, "change-domain-record", "Add or remove individual values of an extra RRset of a delegated domain", recordPatchDescription), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
-		request.DomainPath
-		ChangeRecordParams
-	}) (*recordReply, error) {
-		return h.changeRecord(ctx, domainContainerPath(in.DomainPath), in.ChangeRecordParams)
-	})
 }
 
-func showRecord(ctx context.Context, st state.State, path recordContainerPath, in RecordPath) (*recordReply, error) {
-	container, err := path.findContainer(request.FromContext(ctx), st)
-	if err != nil {
-		return nil, err
+// buildCommand converts the items of a PATCH request to one command.
+func (c recordContainer) buildCommand(items []api.RecordChange) (state.SetRecords, error) {
+	var command state.SetRecords
+	command.PlatformApex, command.Domain = c.commandTarget()
+	for i, item := range items {
+		parsed, err := c.parseChange(item)
+		if err != nil {
+			return command, prefixFieldWithItemIndex(i, err)
+		}
+		if parsed.Replace != state.ReplaceSameType && len(items) > 1 {
+			return command, request.InvalidField(request.IndexedField("items", i),
+				"an item that has replace_all_types or lacks values must be the only item: send it in a separate request")
+		}
+		command.Replace, command.RemoveValues = parsed.Replace, parsed.RemoveValues
+		command.RRsets = append(command.RRsets, parsed.RRsets...)
 	}
-	target, err := in.ParseRRset(container.apex, nil)
-	if err != nil {
-		return nil, err
+	return command, nil
+}
+
+// parseChange converts one item to a command without a target.
+func (c recordContainer) parseChange(item api.RecordChange) (command state.SetRecords, err error) {
+	switch {
+	case item.ReplaceAllTypes && len(item.Values) == 0:
+		return command, request.InvalidField("values", "replace_all_types requires at least one value")
+	case item.Values == nil:
+		return c.parseValueEdit(item)
+	case len(item.Add)+len(item.Remove) > 0:
+		return command, request.InvalidField("values", "values replaces the whole RRset and cannot be combined with add or remove")
+	case item.ReplaceAllTypes:
+		command.Replace = state.ReplaceAllTypes
 	}
-	for _, s := range container.records {
-		if s.Owner == target.Owner && s.Type == target.Type {
-			return newRecordReply(s, container.apex), nil
+	set, err := ParseRRset(c.apex, api.RRset{Name: item.Name, Type: item.Type, TTL: item.TTL, Values: item.Values})
+	if err != nil && c.domainID != (state.ID{}) && set.Owner != "" {
+		// A conflict with a managed name is more useful to report than an invalid value.
+		if managed := zone.CheckManagedConflict(c.apex, set); managed != nil {
+			err = request.InvalidField("values", "%s", managed)
 		}
 	}
-	return nil, recordNotFound(target, container.apex)
+	command.RRsets = []zone.RRset{set}
+	return command, err
 }
 
-func newRecordReply(s zone.RRset, apex zone.Name) *recordReply {
-	return &recordReply{request.FormatETag(apply.RRsetETag([]zone.RRset{s}, s.Owner, s.Type)), viewRecord(s, apex)}
-}
-
-func (h *recordHandler) changeRecord(ctx context.Context, path recordContainerPath, in ChangeRecordParams) (*recordReply, error) {
-	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
+// parseValueEdit converts an item that adds or removes values, or changes only the TTL.
+func (c recordContainer) parseValueEdit(item api.RecordChange) (command state.SetRecords, err error) {
+	if len(item.Add)+len(item.Remove) == 0 && item.TTL == 0 {
+		return command, request.InvalidField("values", "nothing to change: set values, add, remove or ttl")
+	}
+	set, err := ParseRRset(c.apex, api.RRset{Name: item.Name, Type: item.Type})
 	if err != nil {
-		return nil, err
+		return command, err
 	}
-	command, err := in.buildCommand(container)
-	if err != nil {
-		return nil, err
+	parseValues := func(field string, texts []string) ([][]byte, error) {
+		parsed, err := ParseRRset(c.apex, api.RRset{Name: item.Name, Type: item.Type, Values: texts})
+		return parsed.Data, renameErrorField(field, "values", err)
 	}
-	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
-	if err != nil {
-		return nil, err
+	command.Replace = state.EditListedValues
+	set.TTL = item.TTL
+	if set.Data, err = parseValues("add", item.Add); err != nil {
+		return command, err
 	}
-	out, err := showRecord(ctx, h.Replica.State(), path, in.RecordPath)
-	if err != nil {
-		// The last value was removed, by this request or a later one.
-		out = &recordReply{Body: viewRecord(command.RRsets[0], container.apex)}
-		out.Body.TTL, out.Body.Values = 0, []string{}
-	}
-	out.ETag = request.FormatETag(result.ETag)
-	return out, nil
-}
-
-// buildCommand converts a PATCH request to a command.
-func (in ChangeRecordParams) buildCommand(container recordContainer) (c state.SetRecords, err error) {
-	body := in.Body
-	if len(body.Add)+len(body.Remove) == 0 && body.TTL == 0 {
-		return c, request.InvalidField("add", "nothing to change: give values to add, values to remove, or a ttl")
-	}
-	set, err := in.RecordPath.ParseRRset(container.apex, nil)
-	if err != nil {
-		return c, err
-	}
-	c.PlatformApex, c.Domain = container.commandTarget()
-	c.Replace = state.EditListedValues
-	set.TTL = body.TTL
-	if set.Data, err = in.parseValues(container.apex, "add", body.Add); err != nil {
-		return c, err
-	}
-	if c.RemoveValues, err = in.parseValues(container.apex, "remove", body.Remove); err != nil {
-		return c, err
+	if command.RemoveValues, err = parseValues("remove", item.Remove); err != nil {
+		return command, err
 	}
 	for _, data := range set.Data {
-		if slices.ContainsFunc(c.RemoveValues, func(removed []byte) bool { return string(removed) == string(data) }) {
-			return c, request.InvalidField("remove", "a value is to be added and removed at once: say which")
+		if slices.ContainsFunc(command.RemoveValues, func(removed []byte) bool { return string(removed) == string(data) }) {
+			return command, request.InvalidField("remove", "the same value cannot be in both add and remove")
 		}
 	}
-	c.RRsets = []zone.RRset{set}
-	return c, nil
-}
-
-// parseValues parses texts as RDATA of the path's record type. Errors refer to field.
-func (in RecordPath) parseValues(apex zone.Name, field string, texts []string) ([][]byte, error) {
-	if len(texts) == 0 {
-		return nil, nil
-	}
-	set, err := in.ParseRRset(apex, &api.RecordSpec{TTL: zone.MinTTL, Values: texts})
-	return set.Data, renameErrorField(field, "values", err)
+	command.RRsets = []zone.RRset{set}
+	return command, nil
 }
 
 // renameErrorField replaces the prefix oldField of err's field with field. It is used when part of

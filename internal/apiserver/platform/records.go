@@ -8,23 +8,15 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
 
-type (
-	recordReply struct {
-		ETag string `header:"ETag" doc:"Version of the RRset's TTL and values. Send it in If-Match."`
-		Body api.RRset
-	}
-	recordsReply struct{ Body api.RecordList }
-	// RecordPath holds the path parameters that name an RRset.
-	RecordPath struct {
-		Name string `path:"name" maxLength:"1024" example:"default._bimi" doc:"The owner name: relative to the zone, @ for the apex, or absolute with a trailing dot."`
-		Type string `path:"type" maxLength:"20" example:"TXT"`
-	}
-)
+type recordsReply struct {
+	ETag string `header:"ETag" doc:"Version of the RRset, if the request names exactly one and it exists. Send it in If-Match."`
+	Body api.RecordList
+}
 
 // A recordHandler serves the extra records that users add to platform zones and domains.
 type recordHandler struct{ *request.Writer }
@@ -40,42 +32,86 @@ func listRecords(ctx context.Context, path recordContainerPath, in ListRecordsPa
 	if err != nil {
 		return nil, err
 	}
-	if in.Served {
-		return &recordsReply{api.RecordList{Items: viewRecords(container.servedRRsets(), zone.Root)}}, nil
-	}
-	if request.FromContext(ctx).IsUndoLookup {
-		// The audit history uses absolute names.
-		container.apex = zone.Root
-	}
-	return &recordsReply{api.RecordList{Items: viewRecords(container.records, container.apex)}}, nil
-}
-
-// changeRecords sets several RRsets atomically, and removes those without values.
-func (h *recordHandler) changeRecords(ctx context.Context, path recordContainerPath, in ChangeRecordsParams) (*recordsReply, error) {
-	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
+	matches, err := in.parseFilter(container.apex)
 	if err != nil {
 		return nil, err
 	}
-	c := state.SetRecords{}
-	c.PlatformApex, c.Domain = container.commandTarget()
-	for i, item := range in.Body.Items {
-		spec := &api.RecordSpec{TTL: item.TTL, Values: item.Values}
-		if len(item.Values) == 0 {
-			spec = nil
-		}
-		set, err := RecordPath{item.Name, item.Type}.ParseRRset(container.apex, spec)
-		if err != nil {
-			return nil, prefixFieldWithItemIndex(i, err)
-		}
-		c.RRsets = append(c.RRsets, set)
+	sets := container.records
+	if in.Served {
+		sets = container.servedRRsets()
 	}
-	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, c); err != nil {
-		return nil, prefixFieldWithItemIndex(rejectedRRsetIndex(c.RRsets, err), err)
+	if in.Served || request.FromContext(ctx).IsUndoLookup {
+		// Use absolute names.
+		container.apex = zone.Root
 	}
-	if container, err = path.findContainer(request.FromContext(ctx), h.Replica.State()); err != nil {
+	sets = filterRRsets(sets, matches)
+	out := &recordsReply{Body: api.RecordList{Items: viewRecords(sets, container.apex)}}
+	if in.Name != "" && in.Type != "" && !in.Served && len(sets) == 1 {
+		out.ETag = request.FormatETag(apply.RRsetETag(sets, sets[0].Owner, sets[0].Type))
+	}
+	return out, nil
+}
+
+// parseFilter returns a function that reports whether an RRset has the requested name and type.
+func (in ListRecordsParams) parseFilter(apex zone.Name) (matches func(zone.RRset) bool, err error) {
+	var want rrsetKey
+	if in.Name != "" {
+		if want.owner, err = request.ParseOwnerName("name", in.Name, apex); err != nil {
+			return nil, err
+		}
+	}
+	if in.Type != "" {
+		if want.rrType, err = zone.ParseType(in.Type); err != nil {
+			return nil, request.InvalidField("type", "%s", err)
+		}
+	}
+	return func(s zone.RRset) bool {
+		return (in.Name == "" || s.Owner == want.owner) && (in.Type == "" || s.Type == want.rrType)
+	}, nil
+}
+
+// An rrsetKey identifies an RRset within a zone.
+type rrsetKey struct {
+	owner  zone.Name
+	rrType zone.Type
+}
+
+func filterRRsets(sets []zone.RRset, keep func(zone.RRset) bool) (kept []zone.RRset) {
+	for _, s := range sets {
+		if keep(s) {
+			kept = append(kept, s)
+		}
+	}
+	return kept
+}
+
+// changeRecords applies the items of a PATCH request atomically.
+func (h *recordHandler) changeRecords(ctx context.Context, path recordContainerPath, in ChangeRecordsParams) (*recordsReply, error) {
+	req := request.FromContext(ctx)
+	container, err := path.findContainer(req, req.State)
+	if err != nil {
 		return nil, err
 	}
-	return &recordsReply{api.RecordList{Items: viewRecords(container.records, container.apex)}}, nil
+	if p := req.Precondition; (p.Exists || p.Absent || len(p.ETags) > 0) && len(in.Body.Items) != 1 {
+		return nil, request.InvalidField("items", "If-Match and If-None-Match apply to one RRset: send exactly one item")
+	}
+	c, err := container.buildCommand(in.Body.Items)
+	if err != nil {
+		return nil, err
+	}
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, c)
+	if err != nil {
+		return nil, prefixFieldWithItemIndex(rejectedRRsetIndex(c.RRsets, err), err)
+	}
+	if container, err = path.findContainer(req, h.Replica.State()); err != nil {
+		return nil, err
+	}
+	requested := map[rrsetKey]bool{}
+	for _, s := range c.RRsets {
+		requested[rrsetKey{s.Owner, s.Type}] = true
+	}
+	sets := filterRRsets(container.records, func(s zone.RRset) bool { return requested[rrsetKey{s.Owner, s.Type}] })
+	return &recordsReply{request.FormatETag(result.ETag), api.RecordList{Items: viewRecords(sets, container.apex)}}, nil
 }
 
 // rejectedRRsetIndex returns the index of the RRset for which the state machine rejected a batch,
@@ -90,66 +126,18 @@ func rejectedRRsetIndex(sets []zone.RRset, err error) int {
 }
 
 // prefixFieldWithItemIndex prefixes the field of err with item i of a batch, as in "items[2].ttl".
-// It returns err unchanged if i is negative.
+// It returns err unchanged if i is negative or the field is not part of an item.
 func prefixFieldWithItemIndex(i int, err error) error {
-	if p, ok := errors.AsType[*request.Error](err); ok && i >= 0 {
+	if p, ok := errors.AsType[*request.Error](err); ok && i >= 0 && !slices.Contains([]string{"", "tenant", "domain", "zone"}, p.Field) {
 		p.Field = request.IndexedField("items", i) + "." + p.Field
 	}
 	return err
 }
 
-func (h *recordHandler) putRecord(ctx context.Context, path recordContainerPath, in PutRecordParams) (*recordReply, error) {
-	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
-	if err != nil {
-		return nil, err
-	}
-	set, err := in.ParseRRset(container.apex, &in.Body)
-	if err != nil {
-		// A conflict with a managed name is more useful to report than an invalid value.
-		if managed := zone.CheckManagedConflict(container.apex, set); container.domainID != (state.ID{}) && set.Owner != "" && managed != nil {
-			return nil, request.InvalidField("values", "%s", managed)
-		}
-		return nil, err
-	}
-	c := state.SetRecords{}
-	if in.ReplaceAllTypes {
-		c.Replace = state.ReplaceAllTypes
-	}
-	if err := h.setRecord(ctx, container, c, set, in.WaitParam, in.ReasonParam); err != nil {
-		return nil, err
-	}
-	return newRecordReply(set, container.apex), nil
-}
-
-func (h *recordHandler) deleteRecord(ctx context.Context, path recordContainerPath, in DeleteRecordParams) error {
-	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
-	if err != nil {
-		return err
-	}
-	set, err := in.ParseRRset(container.apex, nil)
-	if err != nil {
-		return err
-	}
-	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
-		return err
-	}
-	if !ContainsRRset(container.records, set) {
-		return recordNotFound(set, container.apex)
-	}
-	return h.setRecord(ctx, container, state.SetRecords{}, set, in.WaitParam, in.ReasonParam)
-}
-
-func (h *recordHandler) setRecord(ctx context.Context, container recordContainer, c state.SetRecords, set zone.RRset, w request.WaitParam, reason request.ReasonParam) error {
-	c.RRsets = []zone.RRset{set}
-	c.PlatformApex, c.Domain = container.commandTarget()
-	_, err := h.Write(ctx, w, reason.Reason, c)
-	return err
-}
-
-// ParseRRset returns the RRset that in and spec describe in the zone apex. If spec is nil, the
-// RRset has no data, which means removal. If the values do not parse, it returns the owner, type
-// and TTL along with the error.
-func (in RecordPath) ParseRRset(apex zone.Name, spec *api.RecordSpec) (zone.RRset, error) {
+// ParseRRset returns the RRset that in describes in the zone apex. If in has no values, the RRset
+// has no data, which means removal. If the values do not parse, it returns the owner, type and TTL
+// along with the error.
+func ParseRRset(apex zone.Name, in api.RRset) (zone.RRset, error) {
 	name, err := request.ParseOwnerName("name", in.Name, apex)
 	if err != nil {
 		return zone.RRset{}, err
@@ -161,17 +149,17 @@ func (in RecordPath) ParseRRset(apex zone.Name, spec *api.RecordSpec) (zone.RRse
 	if err := zone.CheckType(rrType); err != nil {
 		return zone.RRset{}, request.InvalidField("type", "%s", err)
 	}
-	if spec == nil {
+	if len(in.Values) == 0 {
 		return zone.RRset{Owner: name, Type: rrType}, nil
 	}
-	for i, v := range spec.Values {
+	for i, v := range in.Values {
 		if target := likelyRelativeTarget(rrType, v); target != "" {
 			return zone.RRset{}, request.InvalidField(request.IndexedField("values", i), "%q: names in values are absolute; write %s, or a final dot where the name has one label",
 				request.TruncateInput(v), absoluteName(target, apex))
 		}
 	}
-	ttl := cmp.Or(spec.TTL, defaultTTL(name, rrType, apex))
-	set, err := zone.ParseRRset(name, rrType, ttl, spec.Values)
+	ttl := cmp.Or(in.TTL, defaultTTL(name, rrType, apex))
+	set, err := zone.ParseRRset(name, rrType, ttl, in.Values)
 	if err != nil {
 		return zone.RRset{Owner: name, Type: rrType, TTL: ttl}, request.InvalidField("values", "%s", err)
 	}
@@ -222,10 +210,6 @@ func ContainsRRset(sets []zone.RRset, target zone.RRset) bool {
 		}
 	}
 	return false
-}
-
-func recordNotFound(set zone.RRset, apex zone.Name) *request.Error {
-	return request.NotFound("name", "%s has no extra %s records at %q", apex.Host(), set.Type, request.RelativeName(set.Owner, apex))
 }
 
 func viewRecords(sets []zone.RRset, apex zone.Name) []api.RRset {

@@ -2,7 +2,6 @@ package platform_test
 
 import (
 	"net/http"
-	"net/url"
 	"strings"
 	"testing"
 
@@ -10,6 +9,12 @@ import (
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/servertest"
 )
+
+// setRecordValue sets an RRset of send.customer.example to one value.
+func (env *testEnv) setRecordValue(name, rrType, value string) servertest.Response {
+	body := api.RecordChangeList{Items: []api.RecordChange{{Name: name, Type: rrType, TTL: 300, Values: []string{value}}}}
+	return env.Do("PATCH", "/v1/domains/send.customer.example/records", servertest.MustJSON(env.T, body))
+}
 
 // A record that could never be queried or used is rejected with advice on what to write instead.
 func TestInvalidRecordErrorsSuggestFix(t *testing.T) {
@@ -27,10 +32,9 @@ func TestInvalidRecordErrorsSuggestFix(t *testing.T) {
 		{"x", "TXT", "v=spf1 include: other.example -all", "values", "without a blank"},
 		{"_dmarc", "TXT", "v=DMARC1", "values", "managed"},
 	} {
-		path := "/v1/domains/send.customer.example/records/" + url.PathEscape(c.owner) + "/" + c.rrType
-		resp := env.Do("PUT", path, servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{c.value}}))
-		if p := servertest.Decode[api.Problem](env, resp); resp.Code != http.StatusUnprocessableEntity || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
-			t.Errorf("PUT %q %s %q = %d, field %q: %s; want 422, field %q, …%s…", c.owner, c.rrType, c.value, resp.Code, p.Field, p.Detail, c.field, c.message)
+		resp := env.setRecordValue(c.owner, c.rrType, c.value)
+		if p := servertest.Decode[api.Problem](env, resp); resp.Code != http.StatusUnprocessableEntity || p.Field != "items[0]."+c.field || !strings.Contains(p.Detail, c.message) {
+			t.Errorf("PATCH %q %s %q = %d, field %q: %s; want 422, field %q, …%s…", c.owner, c.rrType, c.value, resp.Code, p.Field, p.Detail, c.field, c.message)
 		}
 	}
 }
@@ -43,8 +47,8 @@ func TestDefaultRecordTTL(t *testing.T) {
 			record, value string
 			ttl           uint32
 		}{{"@/TXT", "site-verification=1", 3600}, {"www/TXT", "text", 300}, {"@/CAA", `0 issue \"ca.example\"`, 300}, {"www/A", "192.0.2.7", 300}} {
-			body := `"values":["` + c.value + `"]}`
-			if got := servertest.Decode[api.RRset](env, env.MustDo(http.StatusOK, "PUT", records+c.record, "{"+body)); got.TTL != c.ttl {
+			body := servertest.RecordPatch(c.record, `{"values":["`+c.value+`"]}`)
+			if got := servertest.Decode[api.RecordList](env, env.MustDo(http.StatusOK, "PATCH", records, body)).Items[0]; got.TTL != c.ttl {
 				env.Errorf("TTL of %s = %d, want %d", c.record, got.TTL, c.ttl)
 			}
 		}
@@ -70,12 +74,12 @@ func TestPastedTXTValuesAreNormalized(t *testing.T) {
 		`he said "yes"`:                      `"he said \"yes\""`,
 		`"a\\b"`:                             `"a\\b"`,
 	} {
-		resp := env.Do("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
+		resp := env.setRecordValue("x", "TXT", value)
 		if resp.Code != http.StatusOK {
-			t.Errorf("PUT %q = %d %s, want 200", value, resp.Code, resp.Body)
+			t.Errorf("PATCH %q = %d %s, want 200", value, resp.Code, resp.Body)
 			continue
 		}
-		if got := servertest.Decode[api.RRset](env, resp).Values; len(got) != 1 || got[0] != want {
+		if got := servertest.Decode[api.RecordList](env, resp).Items[0].Values; len(got) != 1 || got[0] != want {
 			t.Errorf("%q is stored as %q, want %s", value, got, want)
 		}
 	}
@@ -88,9 +92,9 @@ func TestPastedTXTValuesAreNormalized(t *testing.T) {
 		"v=spf1 v=spf1 -all": "version already",
 		" \n":                "empty",
 	} {
-		resp := env.Do("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
+		resp := env.setRecordValue("x", "TXT", value)
 		if p := servertest.Decode[api.Problem](env, resp); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(p.Detail, message) {
-			t.Errorf("PUT %q = %d %s; want 422 with …%s…", value, resp.Code, p.Detail, message)
+			t.Errorf("PATCH %q = %d %s; want 422 with …%s…", value, resp.Code, p.Detail, message)
 		}
 	}
 }
@@ -98,9 +102,9 @@ func TestPastedTXTValuesAreNormalized(t *testing.T) {
 func TestNullMXMustBeOnlyRecord(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
-	path := "/v1/domains/send.customer.example/records/x/MX"
-	env.MustDo(http.StatusOK, "PUT", path, `{"ttl":300,"values":["0 ."]}`)
-	env.MustDo(http.StatusUnprocessableEntity, "PUT", path, `{"ttl":300,"values":["0 .","10 mx.other.example."]}`)
+	path := "/v1/domains/send.customer.example/records"
+	env.MustDo(http.StatusOK, "PATCH", path, servertest.RecordPatch("x/MX", `{"ttl":300,"values":["0 ."]}`))
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", path, servertest.RecordPatch("x/MX", `{"ttl":300,"values":["0 .","10 mx.other.example."]}`))
 	pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":0,"host":"."}]}`))
 	if len(pool.MX) != 1 || pool.MX[0].Host != "." || len(pool.Warnings) != 1 || !strings.Contains(pool.Warnings[0], "null MX") {
 		t.Errorf("pool MX = %+v with warnings %q, want the null MX and one warning about it", pool.MX, pool.Warnings)

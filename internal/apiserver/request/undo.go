@@ -26,12 +26,7 @@ func (rs *Routes) newUndoFinder(r *http.Request, pattern string, caller Identity
 	if method == http.MethodPost {
 		return nil
 	}
-	ownerPattern, _, isRecords := strings.Cut(pathPattern, "/records")
-	if isRecords {
-		// Compare all records, because changing one RRset can remove others at the same name.
-		pathPattern = ownerPattern + "/records"
-		path = strings.Join(strings.Split(path, "/")[:strings.Count(pathPattern, "/")+1], "/")
-	}
+	isRecords := strings.HasSuffix(pathPattern, "/records")
 	item := rs.API.OpenAPI().Paths[pathPattern]
 	if item == nil || item.Get == nil || item.Put == nil && item.Patch == nil {
 		return nil

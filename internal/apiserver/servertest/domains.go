@@ -1,6 +1,7 @@
 package servertest
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 
@@ -86,4 +87,21 @@ func (e *Env) ReportVendorAccount(vendor, problem string) {
 func (e *Env) GetDomainAs(scope, domain string) api.Domain {
 	e.Helper()
 	return Decode[api.Domain](e, e.DoAs(scope, "GET", "/v1/domains/"+domain, ""))
+}
+
+// RecordPatch returns the body of a PATCH request for records, with one item. The argument rrset
+// has the form "www/A", and fields is a JSON object with the item's other fields.
+func RecordPatch(rrset, fields string) string {
+	name, rrType, _ := strings.Cut(rrset, "/")
+	return fmt.Sprintf(`{"items":[{"name":%q,"type":%q,%s]}`, name, rrType, strings.TrimPrefix(fields, "{"))
+}
+
+// RecordDeletion returns the body of a PATCH request that deletes rrset, as in "www/A".
+func RecordDeletion(rrset string) string { return RecordPatch(rrset, `{"values":[]}`) }
+
+// HasRRset reports whether the record list at path contains rrset, as in "www/A".
+func (e *Env) HasRRset(path, rrset string) bool {
+	e.Helper()
+	name, rrType, _ := strings.Cut(rrset, "/")
+	return len(Decode[api.RecordList](e, e.MustDo(http.StatusOK, "GET", path+"?name="+name+"&type="+rrType, "")).Items) > 0
 }

@@ -255,7 +255,7 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 func TestRejectedMultiCommandRequestChangesNothing(t *testing.T) {
 	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.notify.example")
-	h.Do("PUT", "/v1/zones/p-dns.test/records/_dck1/CNAME", `{"ttl":300,"values":["elsewhere.example."]}`)
+	h.Do("PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("_dck1/CNAME", `{"ttl":300,"values":["elsewhere.example."]}`))
 	for _, r := range [][3]string{
 		{"PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`},
 		{"PATCH", "/v1/cluster/settings", `{"brand_label":"a b","fallback_domain":"send.notify.example"}`},

@@ -111,7 +111,7 @@ func TestFromRewriteDomainNeverShadowsPlatformName(t *testing.T) {
 	env := newFromRewriteEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"billing.notify.example","mode":"delegated"}`)
 	for path, address := range map[string]string{"www": "192.0.2.80", "a.shop": "192.0.2.81"} {
-		env.MustDo(http.StatusOK, "PUT", "/v1/domains/notify.example/records/"+path+"/A", `{"ttl":300,"values":["`+address+`"]}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/domains/notify.example/records", servertest.RecordPatch(path+"/A", `{"ttl":300,"values":["`+address+`"]}`))
 	}
 	domains := env.State().DomainCount()
 	for _, id := range []string{"billing", "bounce", "click", "www", "shop"} {

@@ -89,7 +89,7 @@ func (h *vendorRecordHandler) putRecords(ctx context.Context, in *struct {
 		return nil, p
 	}
 	if req.Caller.Scope != accounts.ScopeVendor {
-		return nil, request.Forbidden("", "this is for a mail vendor's connector, whose token has a scope such as vendor:postmark. To set other records: PUT /v1/domains/{domain}/records/{name}/{type}")
+		return nil, request.Forbidden("", "this is for a mail vendor's connector, whose token has a scope such as vendor:postmark. To set other records: PATCH /v1/domains/{domain}/records")
 	}
 	if err := req.Reauthenticate(h.Replica.State(), h.now()); err != nil {
 		return nil, err
@@ -221,8 +221,7 @@ func removesLastVendorKey(d *state.Domain, vendor string, sets []zone.RRset) boo
 func changedVendorRRsets(d *state.Domain, vendor string, items []api.VendorRecord) (sets []zone.RRset, changesKey bool, err error) {
 	for i, item := range items {
 		field := request.IndexedField("items", i)
-		path := platform.RecordPath{Name: item.Name, Type: item.Type}
-		set, err := path.ParseRRset(d.Name, nil)
+		set, err := platform.ParseRRset(d.Name, api.RRset{Name: item.Name, Type: item.Type})
 		if err != nil || !state.IsVendorRecord(vendor, d, set) {
 			return nil, false, request.Forbidden(field, "%s %s: the vendor's documentation has no such record", request.TruncateInput(item.Name), request.TruncateInput(item.Type))
 		}
@@ -238,7 +237,7 @@ func changedVendorRRsets(d *state.Domain, vendor string, items []api.VendorRecor
 				return nil, false, request.InvalidField(field+".value", "%s", err)
 			}
 		}
-		if set, err = path.ParseRRset(d.Name, &api.RecordSpec{Values: []string{item.Value}}); err != nil {
+		if set, err = platform.ParseRRset(d.Name, api.RRset{Name: item.Name, Type: item.Type, Values: []string{item.Value}}); err != nil {
 			return nil, false, err
 		}
 		if !state.IsVendorRecord(vendor, d, set) {
@@ -258,7 +257,7 @@ func changedVendorRRsets(d *state.Domain, vendor string, items []api.VendorRecor
 // accepted.
 func vendorRecordQuestions(d *state.Domain, items []api.VendorRecord) (list []zone.Question) {
 	for _, item := range items {
-		if set, err := (platform.RecordPath{Name: item.Name, Type: item.Type}).ParseRRset(d.Name, nil); err == nil {
+		if set, err := platform.ParseRRset(d.Name, api.RRset{Name: item.Name, Type: item.Type}); err == nil {
 			list = append(list, zone.Question{Name: set.Owner, Type: set.Type})
 		}
 	}

@@ -53,7 +53,7 @@ func TestVendorCanPublishOnlyDocumentedRecords(t *testing.T) {
 	env := newTestEnv(t)
 	const domain = "mail.customer.example"
 	env.AddDelegatedDomain("acme", domain)
-	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+domain+"/records/www/A", `{"values":["192.0.2.1"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+domain+"/records", servertest.RecordPatch("www/A", `{"values":["192.0.2.1"]}`))
 	path := postmarkPath + "records/" + domain
 	for range 2 {
 		if resp := env.DoAs("vendor", "PUT", path, postmarkRecordsBody(23)); resp.Code != http.StatusNoContent {
