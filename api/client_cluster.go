@@ -1,16 +1,11 @@
 package api
 
 import (
-	"bufio"
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
 	"io"
 	"iter"
 	"net/http"
 	"strconv"
-	"strings"
 	"time"
 )
 
@@ -178,79 +173,59 @@ func (c *Client) KeyAccessLogs(ctx context.Context) (KeyAccessLogList, error) {
 	return doGet[KeyAccessLogList](ctx, c, v1Path("audit", "reads"))
 }
 
-// Events streams the events that follow sequence number after, or only new events if after is
-// negative. When a connection ends, it reconnects to any node and resumes, so no event is lost or
-// repeated. The stream ends with an error if no node responds within [ClientConfig.RetryTimeout],
-// or with [CodeGone] if the next event is no longer retained.
+// eventPollInterval is how long [Client.Events] waits after it has reached the newest event.
+const eventPollInterval = 500 * time.Millisecond
+
+// Events yields the events that follow sequence number after, or only new events if after is
+// negative. It polls the audit log on any node, and neither loses nor repeats an event. It ends
+// with an error if no node responds within [ClientConfig.RetryTimeout], or with [CodeGone] if the
+// next event is no longer retained or the cluster was restored from a backup.
 func (c *Client) Events(ctx context.Context, after int64) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
-		if after < 0 {
-			// Find the current position first. Without one, events that occur during a reconnection
-			// would be lost.
-			page, err := c.ListAuditEvents(ctx, AuditFilter{}, -1, 1)
-			if err != nil {
-				yield(Event{}, err)
-				return
-			}
-			after = int64(page.NewestSeq)
-		}
-		for {
-			req := newRequest(http.MethodGet, v1Path("events"))
-			req.query.Set("after", strconv.FormatInt(after, 10))
-			r, err := c.openStream(ctx, req)
-			if err != nil {
-				yield(Event{}, err)
-				return
-			}
-			more, err := readEvents(r.Body, func(e Event) bool {
-				after = int64(e.Seq)
-				return yield(e, nil)
-			})
-			r.Body.Close()
-			if !more {
-				return
-			}
-			if ctx.Err() != nil {
-				yield(Event{}, ctx.Err())
-				return
-			}
-			if err != nil {
-				yield(Event{}, fmt.Errorf("decode event: %w", err))
-				return
-			}
-			time.Sleep(minRetryBackoff)
+		if err := c.pollEvents(ctx, after, func(e Event) bool { return yield(e, nil) }); err != nil {
+			yield(Event{}, err)
 		}
 	}
 }
 
-// readEvents passes server-sent events to yield until the stream ends or yield returns false, in
-// which case more is false. It returns an error only for an event that cannot be decoded, because
-// reconnecting would deliver that event again.
-func readEvents(r io.Reader, yield func(Event) bool) (more bool, err error) {
-	const maxLineSize = 1 << 20
-	scanner := bufio.NewScanner(r)
-	scanner.Buffer(nil, maxLineSize)
-	scanner.Split(scanCompleteLines)
-	for scanner.Scan() {
-		data, ok := strings.CutPrefix(scanner.Text(), "data: ")
-		if !ok {
+// pollEvents passes events to yield until it returns false or a request fails.
+func (c *Client) pollEvents(ctx context.Context, after int64, yield func(Event) bool) error {
+	const pageSize = 1000
+	seq, hash := uint64(after), ""
+	if after < 0 {
+		page, err := doJSON[AuditPage](ctx, c, new(AuditFilter).toRequest(1), nil)
+		if err != nil {
+			return err
+		}
+		seq, hash = page.NewestSeq, page.HeadHash
+	}
+	for {
+		req := new(AuditFilter).toRequest(pageSize)
+		req.query.Set("after", strconv.FormatUint(seq, 10))
+		if hash != "" {
+			req.query.Set("after_hash", hash)
+		}
+		page, err := doJSON[AuditPage](ctx, c, req, nil)
+		if err != nil {
+			return err
+		}
+		for _, e := range page.Items {
+			if !yield(e) {
+				return nil
+			}
+			seq, hash = e.Seq, e.Hash
+		}
+		if page.NextCursor != nil {
+			if seq != *page.NextCursor {
+				seq, hash = *page.NextCursor, "" // the page ended at an event of another tenant
+			}
 			continue
 		}
-		var e Event
-		if err := json.Unmarshal([]byte(data), &e); err != nil {
-			return true, err
-		}
-		if !yield(e) {
-			return false, nil
+		seq, hash = page.NewestSeq, page.HeadHash
+		select {
+		case <-time.After(eventPollInterval):
+		case <-ctx.Done():
+			return ctx.Err()
 		}
 	}
-	if err := scanner.Err(); errors.Is(err, bufio.ErrTooLong) {
-		return true, err
-	}
-	return true, nil // the connection was closed
-}
-
-// scanCompleteLines is like [bufio.ScanLines], but drops a final line that has no newline.
-func scanCompleteLines(data []byte, _ bool) (advance int, line []byte, err error) {
-	return bufio.ScanLines(data, false)
 }

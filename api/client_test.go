@@ -317,22 +317,20 @@ func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 	}
 }
 
-func TestEventsResumeAfterReconnect(t *testing.T) {
+func TestEventsPollFromLastPosition(t *testing.T) {
 	var after []string
 	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/v1/audit" {
-			fmt.Fprint(w, `{"newest_seq":6}`)
+		after = append(after, r.URL.Query().Get("after")+r.URL.Query().Get("after_hash"))
+		pages := []AuditPage{
+			{NewestSeq: 6, HeadHash: "f"},
+			{Items: []Event{{Seq: 7, Hash: "g"}, {Seq: 8, Hash: "h"}}, NextCursor: new(uint64(8))},
+			{Items: []Event{{Seq: 9, Hash: "i"}}, NewestSeq: 10, HeadHash: "j"}, // event 10 is hidden from the caller
+		}
+		if len(after) > len(pages) {
+			writeProblem(w, http.StatusGone, CodeGone)
 			return
 		}
-		after = append(after, r.URL.Query().Get("after"))
-		switch len(after) {
-		case 1:
-			fmt.Fprint(w, ": a sign of life\n\nid: 7\ndata: {\"seq\":7}\n\nid: 8\ndata: {\"seq\":8}\n\n") // then the connection closes
-		case 2:
-			fmt.Fprint(w, "id: 9\ndata: {\"seq\":9}\n\n")
-		default:
-			writeProblem(w, http.StatusGone, CodeGone)
-		}
+		json.NewEncoder(w).Encode(pages[len(after)-1])
 	})
 	var seqs []uint64
 	var lastErr error
@@ -342,24 +340,24 @@ func TestEventsResumeAfterReconnect(t *testing.T) {
 			seqs = append(seqs, e.Seq)
 		}
 	}
-	if !slices.Equal(seqs, []uint64{7, 8, 9}) || !slices.Equal(after, []string{"6", "8", "9"}) || !HasCode(lastErr, CodeGone) {
-		t.Errorf("got events %v with cursors %q and error %v, want [7 8 9], [6 8 9] and code gone", seqs, after, lastErr)
+	if !slices.Equal(seqs, []uint64{7, 8, 9}) || !slices.Equal(after, []string{"", "6f", "8h", "10j"}) || !HasCode(lastErr, CodeGone) {
+		t.Errorf("got events %v with cursors %q and error %v, want [7 8 9], [none 6f 8h 10j] and code gone", seqs, after, lastErr)
 	}
 }
 
-// Reconnecting after a malformed event would deliver the same event forever.
-func TestMalformedEventEndsStream(t *testing.T) {
+// Retrying after a malformed event would deliver the same event forever.
+func TestMalformedEventEndsPolling(t *testing.T) {
 	requests := 0
 	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		requests++
-		fmt.Fprint(w, "data: {\"seq\":\"seven\"}\n\n")
+		fmt.Fprint(w, `{"items":[{"seq":"seven"}]}`)
 	})
 	var lastErr error
 	for _, err := range newTestClient(t, node).Events(t.Context(), 6) {
 		lastErr = err
 	}
 	if lastErr == nil || requests != 1 {
-		t.Errorf("Events() ended with %v after %d connections, want an error after 1", lastErr, requests)
+		t.Errorf("Events() ended with %v after %d requests, want an error after 1", lastErr, requests)
 	}
 }
 
@@ -399,27 +397,6 @@ func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 	c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) { requestURI = r.RequestURI; fmt.Fprint(w, "{}") }))
 	if _, err := c.PreflightDomain(t.Context(), "send.customer.example", ModeCNAME); err != nil || requestURI != "/v1/preflight/send.customer.example?mode=cname" {
 		t.Errorf("PreflightDomain() = %v and requested %s, want /v1/preflight/send.customer.example?mode=cname", err, requestURI)
-	}
-}
-
-// A connection can break in the middle of an event. The client must then reconnect and resume.
-func TestEventsResumeAfterPartialLine(t *testing.T) {
-	c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Query().Get("after") == "0" {
-			fmt.Fprint(w, "data: {\"seq\":1}\n\ndata: {\"se")
-			return
-		}
-		fmt.Fprint(w, "data: {\"seq\":2}\n\n")
-	}))
-	want := uint64(1)
-	for e, err := range c.Events(t.Context(), 0) {
-		if err != nil || e.Seq != want {
-			t.Fatalf("Events() yielded event %d, %v, want event %d", e.Seq, err, want)
-		}
-		if want == 2 {
-			break
-		}
-		want++
 	}
 }
 

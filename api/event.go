@@ -6,10 +6,10 @@ import (
 )
 
 // An Event records one change: the resulting state, the actor, the time and the reason. The same
-// events appear in GET /v1/audit, GET /v1/events, a domain's timeline, and the nodes' audit files.
+// events appear in GET /v1/audit, a domain's timeline, and the nodes' audit files.
 // An event never contains a secret.
 type Event struct {
-	Seq           uint64          `json:"seq" doc:"Sequence number of the event, starting at 1 with no gaps. To resume after this event, pass it as after or Last-Event-ID."`
+	Seq           uint64          `json:"seq" doc:"Sequence number of the event, starting at 1 with no gaps. To resume after this event, pass it as after."`
 	RaftIndex     uint64          `json:"raft_index" doc:"Index of the log entry that made the change. One entry can produce several events."`
 	Time          time.Time       `json:"time" doc:"Cluster time of the change."`
 	Type          string          `json:"type" example:"domain.added" doc:"Event type. Clients must ignore unknown types, because more will be added."`

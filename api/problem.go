@@ -81,7 +81,7 @@ const (
 	CodeTooLarge              = "too_large"              // 413, 414
 	CodeUnsupportedMediaType  = "unsupported_media_type" // 415
 	CodeInvalid               = "invalid"                // 422
-	CodeTooManyRequests       = "rate_limited"           // 429: too many streams, requests or writes
+	CodeTooManyRequests       = "rate_limited"           // 429: too many requests or writes
 	CodeInternal              = "internal"               // 500
 	CodeNotImplemented        = "not_implemented"        // 501: needs a later release, or not all nodes are upgraded yet
 	CodeUpstreamDNSFailure    = "upstream_dns_failure"   // 502: the customer's name servers did not respond

@@ -78,7 +78,7 @@ type WebhookMessage struct {
 
 // WebhookData is the payload of a [WebhookMessage]: the event and the current state of its domain.
 type WebhookData struct {
-	Event  *Event  `json:"event,omitempty" doc:"Event as returned by GET /v1/events. Use seq to order messages about the same domain: a higher number is newer."`
+	Event  *Event  `json:"event,omitempty" doc:"Event as returned by GET /v1/audit. Use seq to order messages about the same domain: a higher number is newer."`
 	Domain *Domain `json:"domain,omitempty" doc:"State of the event's domain when the message was sent. Omitted if the domain has been deleted or the message would exceed 20,000 bytes."`
 	// SetupURL must be kept secret, like any setup link.
 	SetupURL     string        `json:"setup_url,omitempty" example:"https://setup.acme.example/s/…" doc:"Setup link that you can email to the customer, valid for 30 days. The page shows the missing records and how to add them. Included for domain.degraded, domain.lost, domain.setup_link_requested and key.dns_record_required, if the address of the setup pages is set."`

@@ -1,10 +1,8 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -121,7 +119,7 @@ type lifecycleTest struct {
 	numResponsesAwaitingDNSCheck int // responses to signers that upcoming DNS checks must correct
 }
 
-// A standbyInfo describes a standby key, according to the event stream.
+// A standbyInfo describes a standby key, according to the audit log.
 type standbyInfo struct {
 	createdWithDomain bool // created with its domain, so no cache has an earlier answer
 	usesSlots         bool
@@ -295,42 +293,25 @@ type keyEvent struct {
 	} `json:"data"`
 }
 
-// followEvents reads n's event stream until ctx is done, and reconnects after errors. The test
-// follows all nodes at once, because a partitioned node delivers events late.
+// followEvents polls n's audit log until ctx is done, and ignores errors. The test follows all
+// nodes at once, because a partitioned node delivers events late.
 func (l *lifecycleTest) followEvents(ctx context.Context, n *node) {
 	for ctx.Err() == nil {
-		if err := l.readEventStream(ctx, n); err != nil {
-			sleep(ctx, 50*time.Millisecond)
-		}
+		l.pollEvents(ctx, n)
+		sleep(ctx, 20*time.Millisecond)
 	}
 }
 
-func (l *lifecycleTest) readEventStream(ctx context.Context, n *node) error {
+func (l *lifecycleTest) pollEvents(ctx context.Context, n *node) {
 	l.mu.Lock()
 	after := l.lastEventSeq
 	l.mu.Unlock()
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("%s/v1/events?after=%d", n.apiURL(), after), nil)
-	if err != nil {
-		return err
+	r, err := l.cluster.request(ctx, n, http.MethodGet, fmt.Sprintf("/v1/audit?after=%d&limit=1000", after), nil, nil)
+	var page struct{ Items []keyEvent }
+	if err != nil || r.status != http.StatusOK || json.Unmarshal([]byte(r.body), &page) != nil {
+		return
 	}
-	r.Header.Set("Authorization", "Bearer "+l.cluster.token)
-	resp, err := l.cluster.httpClients[n.num-1].Do(r)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return errors.New(resp.Status)
-	}
-	for s := bufio.NewScanner(resp.Body); s.Scan(); {
-		data, ok := strings.CutPrefix(s.Text(), "data:")
-		if !ok {
-			continue
-		}
-		var e keyEvent
-		if err := json.Unmarshal([]byte(data), &e); err != nil {
-			return err
-		}
+	for _, e := range page.Items {
 		if kind := l.handleEvent(&e); kind != "" {
 			l.mu.Lock()
 			d := l.watchedByID[e.DomainID]
@@ -340,7 +321,6 @@ func (l *lifecycleTest) readEventStream(ctx context.Context, n *node) error {
 			}
 		}
 	}
-	return io.ErrUnexpectedEOF
 }
 
 // handleEvent updates the statistics for e and returns its kind of transition. It returns "" if e

@@ -160,7 +160,7 @@ func (f *adversaryFixture) newWorld(t *testing.T) *adversaryWorld {
 		c.Keyring = cachingKeyring{c.Keyring, f}
 		c.DigestSigner = cachingDigestSigner{f}
 	})
-	w.Handler.CloseStreams() // so that no call blocks waiting for changes
+	w.Handler.EndLongPolls() // so that no call blocks waiting for changes
 	return w
 }
 

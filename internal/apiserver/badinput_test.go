@@ -155,7 +155,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"unsupported method":                     {[3]string{"DELETE", "/v1/tenants", ""}, 405, "", "DELETE"},
 		"CORS preflight":                         {[3]string{"OPTIONS", "/v1/tenants", ""}, 405, "", "OPTIONS"},
 		"a long URI":                             {[3]string{"GET", "/v1/domains/" + strings.Repeat("a", 9000), ""}, 414, "", "8192"},
-		"non-numeric after in event stream":      {[3]string{"GET", "/v1/events?after=x", ""}, 422, "after", "number"},
+		"non-numeric after in the audit log":     {[3]string{"GET", "/v1/audit?after=x", ""}, 422, "after", "integer"},
 		"non-numeric after in audit log":         {[3]string{"GET", "/v1/audit?after=x", ""}, 422, "after", ""},
 		"timeline of unknown domain":             {[3]string{"GET", "/v1/domains/nobody.example/timeline", ""}, 404, "domain", "no domain"},
 	} {

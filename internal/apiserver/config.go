@@ -159,15 +159,9 @@ type Config struct {
 	// BodyReadTimeout limits the time to read a request body, except for imports and snapshots. If
 	// it is zero, the listener's default read timeout of 15 seconds is used.
 	BodyReadTimeout time.Duration
-	// StreamHeartbeatInterval is how often an idle event stream sends a heartbeat. If it is zero,
-	// 15 seconds is used.
-	StreamHeartbeatInterval time.Duration
 }
 
-const (
-	defaultStandbyConfirmTimeout = 3 * time.Second
-	defaultHeartbeatInterval     = 15 * time.Second
-)
+const defaultStandbyConfirmTimeout = 3 * time.Second
 
 // validateAndSetDefaults checks that the required fields are set, and assigns defaults to the
 // others.
@@ -202,9 +196,6 @@ func (c *Config) validateAndSetDefaults() error {
 	}
 	if c.BodyReadTimeout == 0 {
 		c.BodyReadTimeout = listen.DefaultLimits().ReadTimeout
-	}
-	if c.StreamHeartbeatInterval == 0 {
-		c.StreamHeartbeatInterval = defaultHeartbeatInterval
 	}
 	return nil
 }

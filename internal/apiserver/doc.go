@@ -30,7 +30,7 @@
 //   - signing: keys for mail servers and vendors.
 //   - platform: records, and the settings that domains share.
 //   - reports: DMARC reports.
-//   - events: the audit log, event streams and webhooks.
+//   - events: the audit log and webhooks.
 //   - nodes: cluster members and backups.
 //   - tokens: access tokens.
 //

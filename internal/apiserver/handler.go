@@ -18,7 +18,6 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/domains"
-	"authd/internal/apiserver/events"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/reports"
@@ -51,9 +50,8 @@ type Handler struct {
 	metrics               *metrics
 	health                *healthChecker
 	issueTracker          *issueTracker
-	eventStreamSlots      *fairqueue.Semaphore // limits open event streams
-	streamsDone           chan struct{}        // closed when the server shuts down
-	closeStreams          func()               // closes streamsDone
+	shutdown              chan struct{} // closed when the server shuts down
+	endLongPolls          func()        // closes shutdown
 }
 
 // New returns a Handler with the given configuration. It returns an error if a required field is
@@ -66,15 +64,15 @@ func New(c Config) (*Handler, error) {
 	h := &Handler{
 		replica: c.Replica, keyUsage: c.KeyUsage, logger: c.Logger, now: c.Now,
 		snapshotDownloadSlots: fairqueue.NewSemaphore(nodes.MaxConcurrentSnapshotSaves), rateLimiter: rateLimiter, tokenMetrics: newTokenMetrics(), catalog: c.Catalog,
-		eventStreamSlots: fairqueue.NewSemaphore(events.MaxStreams), streamsDone: make(chan struct{}),
-		health: &healthChecker{replica: c.Replica, notReadyReasons: c.NotReadyReasons, nodeID: c.NodeID, version: c.Version, now: c.Now},
+		shutdown: make(chan struct{}),
+		health:   &healthChecker{replica: c.Replica, notReadyReasons: c.NotReadyReasons, nodeID: c.NodeID, version: c.Version, now: c.Now},
 	}
 	h.issueTracker = &issueTracker{replica: c.Replica, health: h.health, members: c.Members, listSigners: c.KeyUsage.Signers, nodeID: c.NodeID, now: c.Now}
 	h.health.issues = h.issueTracker
 	h.routes = request.NewRoutes(request.RoutesConfig{MaxConcurrentDecodes: c.MaxProcs, BodyReadTimeout: c.BodyReadTimeout, RateLimiter: h.rateLimiter, OnReject: h.RecordRejection, Now: c.Now, Logger: c.Logger})
 	h.metrics = newMetrics(&c, h.issueTracker.listForMetrics, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated)
 	h.scanLimiter = &request.ScanLimiter{Queue: fairqueue.New(c.MaxProcs), OnReject: h.RecordRejection}
-	h.closeStreams = sync.OnceFunc(func() { close(h.streamsDone) })
+	h.endLongPolls = sync.OnceFunc(func() { close(h.shutdown) })
 	resources, err := h.newRouteGroups(&c)
 	if err != nil {
 		return nil, fmt.Errorf("create API handler: %w", err)
@@ -103,9 +101,9 @@ func (h *Handler) WatchCertificate(status func() (notAfter time.Time, err error)
 // DMARCReports returns the API that processes DMARC reports received by mail.
 func (h *Handler) DMARCReports() *reports.API { return h.dmarcReports }
 
-// CloseStreams ends all event streams, so that a server that shuts down need not wait for them. It
+// EndLongPolls ends all long polls, so that a server that shuts down need not wait for them. It
 // may be called more than once.
-func (h *Handler) CloseStreams() { h.closeStreams() }
+func (h *Handler) EndLongPolls() { h.endLongPolls() }
 
 // Domains returns the API for domains. It is intended for tests.
 func (h *Handler) Domains() *domains.API { return h.domains }

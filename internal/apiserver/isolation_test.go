@@ -216,7 +216,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	sendAndFindLeak := func(caller, method, target, body string) (leaked string, resp servertest.Response) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		if strings.HasPrefix(target, "/v1/events") || strings.HasPrefix(target, "/v1/dkim/changes") {
+		if strings.HasPrefix(target, "/v1/dkim/changes") {
 			cancel() // these requests would block waiting for changes
 		}
 		r := servertest.NewRequest(method, target, body).WithContext(ctx)

@@ -24,7 +24,6 @@ var rejectionReasons = []string{
 	"request_body_bytes",          // too many body bytes in flight
 	"tenant_changes",              // a tenant exceeded its rate limit for changes
 	"concurrent_lists",            // too many concurrent scans of all domains or events
-	"event_streams",               // too many event streams
 	"write_queue",                 // the leader's write queue is full
 	"concurrent_backups",          // too many snapshots are being saved
 }

@@ -29,7 +29,7 @@ type routeGroup interface {
 func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
 	w := &request.Writer{Replica: c.Replica, WaitPropagated: c.Propagation.WaitPropagated, DescribeBreakage: platform.IntroducedPoolWarnings, Logger: c.Logger, OnReject: h.RecordRejection}
 	signing := &signing.API{
-		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, KeyUsage: c.KeyUsage, CustomerDNS: c.CustomerDNS, Now: c.Now, Shutdown: h.streamsDone,
+		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, KeyUsage: c.KeyUsage, CustomerDNS: c.CustomerDNS, Now: c.Now, Shutdown: h.shutdown,
 		OpenKey: c.Keyring.OpenKey, RecordKeyRead: c.KeyAccessLog.RecordKeyRead, Sign: c.DigestSigner.Sign,
 		RevokedKeyUses: c.Leader.RevokedKeyUses, LastCaughtUp: c.Replica.LastCaughtUp, CheckUpToDate: h.issueTracker.checkUpToDate, GenerateInitialKeys: (&domains.AddDomainBuilder{Keyring: c.Keyring}).Build,
 	}
@@ -59,7 +59,6 @@ func (h *Handler) newOperatorRouteGroups(c *Config, w *request.Writer) []routeGr
 	return []routeGroup{
 		&events.API{
 			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, RateLimiter: h.rateLimiter, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
-			Authenticate: h.identify, StreamSlots: h.eventStreamSlots, HeartbeatInterval: c.StreamHeartbeatInterval, Shutdown: h.streamsDone,
 		},
 		&tokens.API{Writer: w, Now: c.Now, VendorsWithScope: state.VendorsWithOwnKeys(), OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc},
 		h.health, h.issueTracker, h.metrics,

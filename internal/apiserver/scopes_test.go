@@ -39,7 +39,6 @@ func routeScopeCases() map[string]routeScopeCase {
 
 		"GET /v1/audit":                            {permittedScopes: "support tenant"},
 		"GET /v1/audit/reads":                      {permittedScopes: "read"},
-		"GET /v1/events":                           {permittedScopes: "tenant"},
 		"GET /v1/cluster":                          {permittedScopes: "read"},
 		"GET /v1/cluster/kek":                      {permittedScopes: "read"},
 		"POST /v1/cluster/kek":                     {},
@@ -181,13 +180,13 @@ func isDeniedToAppScope(pattern string) bool {
 	if !strings.HasPrefix(pattern, "GET ") && (strings.Contains(pattern, "/records") || strings.HasSuffix(pattern, "/keys")) {
 		return true
 	}
-	return strings.Contains(pattern, "/dkim") || strings.HasSuffix(pattern, "/key-usage") || pattern == "GET /v1/audit" || pattern == "GET /v1/events"
+	return strings.Contains(pattern, "/dkim") || strings.HasSuffix(pattern, "/key-usage") || pattern == "GET /v1/audit"
 }
 
 func (env *testEnv) callAs(scope, method, path, body string) servertest.Response {
 	env.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	cancel() // makes an event stream end immediately
+	cancel() // makes a long poll end immediately
 	r := servertest.NewRequest(method, path, body).WithContext(ctx)
 	r.Header.Set("Content-Type", "application/json")
 	if scope != "" {

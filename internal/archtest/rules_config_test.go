@@ -16,15 +16,14 @@ import (
 // testOnlyConfigFields lists the Config fields that only tests set, each with the value that the
 // program uses instead.
 var testOnlyConfigFields = map[string]string{
-	"internal/apiserver.Config.BodyReadTimeout":         "a default that is too long for tests",
-	"internal/apiserver.Config.StandbyConfirmTimeout":   "a default that is too long for tests",
-	"internal/apiserver.Config.StreamHeartbeatInterval": "a default that is too long for tests",
-	"internal/apiserver/listen.Config.Limits":           "DefaultLimits",
-	"internal/leader.Config.MaxRotatorRoundInterval":    "a default",
-	"internal/leader.Config.RejectionBackoff":           "a default",
-	"cluster.Config.TLS":                                "the configuration from Identity, which reads files",
-	"internal/dnsdiag.Config.Prober":                    "the public DNS, which needs no configuration",
-	"internal/dnsprobe.Config.Exchange":                 "the real network; tests use a fake",
+	"internal/apiserver.Config.BodyReadTimeout":       "a default that is too long for tests",
+	"internal/apiserver.Config.StandbyConfirmTimeout": "a default that is too long for tests",
+	"internal/apiserver/listen.Config.Limits":         "DefaultLimits",
+	"internal/leader.Config.MaxRotatorRoundInterval":  "a default",
+	"internal/leader.Config.RejectionBackoff":         "a default",
+	"cluster.Config.TLS":                              "the configuration from Identity, which reads files",
+	"internal/dnsdiag.Config.Prober":                  "the public DNS, which needs no configuration",
+	"internal/dnsprobe.Config.Exchange":               "the real network; tests use a fake",
 }
 
 // allowedDefaultedConfigFields lists the fields that a constructor may replace if they are nil. All

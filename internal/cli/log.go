@@ -86,7 +86,7 @@ secrets are not restored.
 // Run sends the undo request that is stored in the audit event.
 func (c *auditUndoCmd) Run(s *session) error {
 	page, err := s.api.ListAuditEvents(s.Ctx, api.AuditFilter{}, int64(c.Change)-1, 1)
-	if err != nil {
+	if err != nil && !api.HasCode(err, api.CodeGone) {
 		return err
 	}
 	if len(page.Items) == 0 || page.Items[0].Seq != c.Change {

@@ -22,7 +22,6 @@ var tenantLimitMeasureDuration = flag.Duration("limit-time", 2*time.Second, "dur
 const (
 	numGreedyWriters          = 16 // clients that change records, spread over all nodes
 	numGreedyDomainAdders     = 8  // clients that add domains, which need keys
-	numGreedyEventStreams     = 90 // open event streams
 	modestTenantWriteInterval = 10 * time.Millisecond
 	// burstDrainDuration is how long the greedy tenant needs to use up its burst allowance.
 	burstDrainDuration = 2 * time.Second
@@ -96,10 +95,9 @@ func (tc *tenantClient) measureWrites(t *testing.T) (took []time.Duration) {
 	return took
 }
 
-// saturateLimits starts clients that write records, add domains and hold event streams as fast as
-// they can. If honorRetryAfter is set, they back off after status 429. The returned function stops
-// them and returns the number of responses by status, with 0 for failed requests and 1000 added for
-// streams.
+// saturateLimits starts clients that write records and add domains as fast as they can. If
+// honorRetryAfter is set, they back off after status 429. The returned function stops them and
+// returns the number of responses by status, with 0 for failed requests.
 func (tc *tenantClient) saturateLimits(honorRetryAfter bool) (finish func() map[int]int64) {
 	var stop atomic.Bool
 	var clients sync.WaitGroup
@@ -137,7 +135,6 @@ func (tc *tenantClient) saturateLimits(honorRetryAfter bool) (finish func() map[
 			return "/v1/domains", fmt.Sprintf(`{"domain":"send.c%d-%d-%d.example","mode":"cname"}`, runID, i, n)
 		})
 	}
-	closeStreams := tc.openEventStreams()
 	return func() map[int]int64 {
 		tc.waitFor("a throttled request", func() error { // a slow machine takes longer to reach the limit
 			mu.Lock()
@@ -150,45 +147,12 @@ func (tc *tenantClient) saturateLimits(honorRetryAfter bool) (finish func() map[
 		stop.Store(true)
 		close(done)
 		clients.Wait()
-		for code, count := range closeStreams() {
-			codes[code+1000] = count
-		}
-		return codes
-	}
-}
-
-// openEventStreams opens [numGreedyEventStreams] event streams. The returned function closes them
-// and returns the number of responses by status.
-func (tc *tenantClient) openEventStreams() (finish func() map[int]int64) {
-	codes := map[int]int64{}
-	var bodies []io.Closer
-	var readers sync.WaitGroup
-	for i := range numGreedyEventStreams {
-		r, err := http.NewRequest(http.MethodGet, "http://"+loopbackAddr(tc.apiPort+i%numDevNodes)+"/v1/events", nil)
-		if err != nil {
-			tc.Fatal(err)
-		}
-		r.Header.Set("Authorization", "Bearer "+tc.token)
-		reply, err := (&http.Client{}).Do(r)
-		if err != nil {
-			tc.Fatal(err)
-		}
-		codes[reply.StatusCode]++
-		bodies = append(bodies, reply.Body)
-		readers.Go(func() { _, _ = io.Copy(io.Discard, reply.Body) })
-	}
-	return func() map[int]int64 {
-		for _, body := range bodies {
-			body.Close()
-		}
-		readers.Wait()
 		return codes
 	}
 }
 
 // TestThrottledTenantDoesNotBlockAnother has one tenant saturate its limits for writes and new
-// domains, and hold many event streams, on all nodes. Every write of another tenant must still
-// succeed.
+// domains on all nodes. Every write of another tenant must still succeed.
 func TestThrottledTenantDoesNotBlockAnother(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
@@ -209,12 +173,9 @@ func TestThrottledTenantDoesNotBlockAnother(t *testing.T) {
 		took := modest.measureWrites(t)
 		codes := finish()
 		report(fmt.Sprintf("greedy tenant backs off: %t", honorRetryAfter), took)
-		t.Logf("responses to the greedy tenant by status (plus 1000 for streams): %v", codes)
-		for _, code := range []int{http.StatusTooManyRequests, 1000 + http.StatusOK} {
-			// The stream limit is far above numGreedyEventStreams.
-			if codes[code] == 0 {
-				t.Errorf("the greedy tenant got no response with status %d, want at least one", code)
-			}
+		t.Logf("responses to the greedy tenant by status: %v", codes)
+		if codes[http.StatusTooManyRequests] == 0 {
+			t.Error("the greedy tenant got no response with status 429, want at least one")
 		}
 		if codes[0] > 0 {
 			t.Errorf("%d requests got no response, want 0", codes[0])

@@ -94,7 +94,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'authd_api_limit_rejections_total{instance="a",reason="concurrent_requests"}', values: '0+120x40'}
-      - {series: 'authd_api_limit_rejections_total{instance="b",reason="event_streams"}', values: '0+6x40'}
+      - {series: 'authd_api_limit_rejections_total{instance="b",reason="concurrent_requests"}', values: '0+6x40'}
     alert_rule_test:
       - eval_time: 30m
         alertname: AuthdAPIOverloaded

@@ -11,6 +11,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
+	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
 	"authd/internal/apiserver/request"
@@ -18,7 +19,10 @@ import (
 )
 
 // An auditHandler serves the audit log, which records who changed what.
-type auditHandler struct{ *request.ScanLimiter }
+type auditHandler struct {
+	*request.ScanLimiter
+	replica Replica
+}
 
 func (h *auditHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
@@ -27,7 +31,8 @@ func (h *auditHandler) Register(routes *request.Routes) {
 		Description: "Each change is recorded as an event: `type` identifies the change, and `data` holds the resulting values. Each event carries " +
 			"a SHA-256 hash of the previous event and itself, which `authd audit verify` checks. The cluster retains the last 100,000 " +
 			"events, and every node also writes all events to files. A tenant's token sees only events about that tenant's resources. " +
-			"Returns 410 if `after` is older than the retained events.",
+			"To follow the log, poll with `after` and `after_hash` set to the `newest_seq` and `head_hash` of the last page. Returns 410 " +
+			"if events following `after` are no longer retained, or if a restore has replaced that event.",
 	}, request.AccessOwnTenant|request.AccessSupport, h.listAudit)
 	request.Register(routes, huma.Operation{
 		OperationID: "list-reads", Method: http.MethodGet, Path: "/v1/audit/reads", Tags: []string{"Operations"},
@@ -64,6 +69,8 @@ func (h *auditHandler) listKeyAccessLogs(ctx context.Context, _ *struct{}) (*str
 type auditQuery struct {
 	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Return only events after this event number. Defaults to the oldest retained event."`
 	Limit int   `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of events to return."`
+
+	AfterHash string `query:"after_hash" maxLength:"64" doc:"Hash of the event given in after. If it differs, the cluster was restored from a backup, and the response is 410."`
 
 	Latest bool  `query:"newest_first" doc:"Return the newest events first."`
 	Before int64 `query:"before" minimum:"1" doc:"With newest_first: return only events before this event number. Defaults to starting at the newest event."`
@@ -105,9 +112,36 @@ func isManualActor(actor string) bool {
 	return actor == "local" || err == nil && len(actor) == 16 || strings.HasPrefix(actor, request.SetupLinkActorPrefix)
 }
 
+// stateWithEvent returns a state whose audit log has reached event seq. It waits if this node lags
+// behind the one on which the client saw that event. It returns a 410 error if the event belongs to
+// a history that a restore has replaced. A negative seq or an empty hash is not checked.
+func (h *auditHandler) stateWithEvent(ctx context.Context, seq int64, hash string) (state.State, error) {
+	st := request.FromContext(ctx).State
+	if seq < 0 {
+		return st, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
+	defer cancel()
+	for head, _ := st.AuditLog().Head(); uint64(seq) > head; head, _ = st.AuditLog().Head() {
+		if h.replica.WaitApplied(ctx, st.Index()+1) != nil {
+			return st, request.Errorf(http.StatusGone, api.CodeGone, "after",
+				"event %d does not exist; the newest event is %d. If the cluster was restored from a backup, reload your data and continue after event %[2]d", seq, head)
+		}
+		st = h.replica.State()
+	}
+	if current, ok := st.AuditLog().HashAt(uint64(seq)); ok && hash != "" && hash != current.String() {
+		return st, request.Errorf(http.StatusGone, api.CodeGone, "after_hash",
+			"event %d has a different hash, so the cluster was restored from a backup: reload your data and continue after the newest event", seq)
+	}
+	return st, nil
+}
+
 func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ Body api.AuditPage }, error) {
 	req := request.FromContext(ctx)
-	st := req.State
+	st, err := h.stateWithEvent(ctx, in.After, in.AfterHash)
+	if err != nil {
+		return nil, err
+	}
 	trimmed, base := st.AuditLog().LastEvicted()
 	last, head := st.AuditLog().Head()
 	after := trimmed

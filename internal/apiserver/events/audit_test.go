@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"authd/api"
 	"authd/cluster"
@@ -102,15 +103,9 @@ func (env *testEnv) overflowAuditLog() {
 func TestTrimmedEventsReturnGone(t *testing.T) {
 	env := newTestEnv(t)
 	env.overflowAuditLog()
-	for _, path := range []string{"/v1/audit?after=3", "/v1/events?after=3"} {
-		if resp := env.Do("GET", path, ""); resp.Code != http.StatusGone || resp.Problem.Code != api.CodeGone || !strings.Contains(resp.Problem.Detail, "from 4 to") {
-			t.Errorf("GET %s = %d %s, want 410 naming the trimmed events", path, resp.Code, resp.Body)
-		}
-	}
-	r := servertest.NewRequest("GET", "/v1/events", "")
-	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
-	if _, continues := env.newEventsAPI(1).RunStreamOnce(httptest.NewRecorder(), r, 3); continues {
-		t.Error("stream continued past trimmed events, want it to end")
+	const path = "/v1/audit?after=3"
+	if resp := env.Do("GET", path, ""); resp.Code != http.StatusGone || resp.Problem.Code != api.CodeGone || !strings.Contains(resp.Problem.Detail, "from 4 to") {
+		t.Errorf("GET %s = %d %s, want 410 naming the trimmed events", path, resp.Code, resp.Body)
 	}
 	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=1", ""))
 	if page.OldestSeq != page.Items[0].Seq || page.NewestSeq-page.OldestSeq+1 != audit.MaxEvents {
@@ -128,5 +123,46 @@ func TestAuditScanIsLimitedForTenants(t *testing.T) {
 	page := servertest.Decode[api.AuditPage](env, env.DoAs("tenant:acme", "GET", "/v1/audit", ""))
 	if page.NextCursor == nil || *page.NextCursor != request.MaxScanPerPage {
 		t.Errorf("next = %s with %d events in the log, want %d", servertest.MustJSON(t, page.NextCursor), page.NewestSeq, request.MaxScanPerPage)
+	}
+}
+
+// A lagging node waits for an event that the client saw on another node. If the event never
+// arrives, it belongs to a different history.
+func TestAuditWaitsForUnappliedEvents(t *testing.T) {
+	env := newTestEnv(t)
+	head, _ := env.State().AuditLog().Head()
+	env.OnWaitApplied = func() {
+		env.OnWaitApplied = nil
+		env.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
+		env.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
+	}
+	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", fmt.Sprintf("/v1/audit?after=%d", head+1), ""))
+	if len(page.Items) != 1 || page.Items[0].Tenant != "two" {
+		t.Errorf("events = %+v, want the one for tenant two", page.Items)
+	}
+	r := httptest.NewRequest("GET", "/v1/audit?after=999999", nil)
+	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+	ctx, cancel := context.WithTimeout(r.Context(), 50*time.Millisecond)
+	defer cancel()
+	if resp := env.Send(r.WithContext(ctx)); resp.Code != http.StatusGone || !strings.Contains(resp.Problem.Detail, "backup") {
+		t.Errorf("GET after an unknown event = %d %s, want 410 that mentions a backup", resp.Code, resp.Body)
+	}
+}
+
+// Between two polls, a restored history can grow past the follower's position.
+func TestAuditRevealsRestoreToFollower(t *testing.T) {
+	env := newTestEnv(t)
+	backup := env.State()
+	env.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
+	page := servertest.Decode[api.AuditPage](env, env.DoAs("tenant:acme", "GET", "/v1/audit", ""))
+	poll := fmt.Sprintf("/v1/audit?after=%d&after_hash=%s", page.NewestSeq, page.HeadHash)
+	if resp := env.DoAs("tenant:acme", "GET", poll, ""); resp.Code != http.StatusOK {
+		t.Errorf("poll before the restore = %d %s, want 200", resp.Code, resp.Body)
+	}
+	env.CurrentState = backup
+	env.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
+	env.MustDo(201, "POST", "/v1/tenants", `{"id":"three"}`)
+	if resp := env.DoAs("tenant:acme", "GET", poll, ""); resp.Code != http.StatusGone || resp.Problem.Field != "after_hash" {
+		t.Errorf("poll after the restore = %d %s, want 410 for after_hash", resp.Code, resp.Body)
 	}
 }

@@ -1,5 +1,5 @@
-// Package events serves the audit log, event streams and webhook subscriptions, and builds the
-// messages that webhooks receive.
+// Package events serves the audit log and webhook subscriptions, and builds the messages that
+// webhooks receive.
 //
 // Start with [API], which registers the operations. [Webhooks] builds, signs and posts messages.
 //
@@ -9,10 +9,8 @@ package events
 
 import (
 	"context"
-	"net/http"
 	"time"
 
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
@@ -30,16 +28,9 @@ type API struct {
 	// RecentDeliveryAttempts returns the latest delivery attempts for a webhook. See
 	// [leader.Leader.RecentWebhookAttempts].
 	RecentDeliveryAttempts func(ctx context.Context, webhookID string) ([]leader.WebhookAttempt, bool)
-	// Authenticate identifies the sender of a request. A stream calls it repeatedly, because the
-	// token may be revoked while the stream is open.
-	Authenticate func(state.State, *http.Request) (request.Identity, *request.Error)
-
-	StreamSlots       *fairqueue.Semaphore // has a capacity of MaxStreams
-	HeartbeatInterval time.Duration        // time between heartbeats on an idle stream
-	Shutdown          <-chan struct{}      // closed on shutdown, which ends all streams
 }
 
-// Replica is the subset of [cluster.Node] that event streams use. The methods are documented there.
+// Replica is the subset of [cluster.Node] that the audit log uses. The methods are documented there.
 type Replica interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
@@ -47,11 +38,6 @@ type Replica interface {
 
 // Register adds the operations for events and webhooks to routes.
 func (h *API) Register(routes *request.Routes) {
-	(&auditHandler{h.ScanLimiter}).Register(routes)
-	h.newStreamHandler().Register(routes)
+	(&auditHandler{h.ScanLimiter, h.Replica}).Register(routes)
 	(&webhookHandler{h.Writer, h.Webhooks, h.RecentDeliveryAttempts, h.RateLimiter, h.Now}).Register(routes)
-}
-
-func (h *API) newStreamHandler() *streamHandler {
-	return &streamHandler{replica: h.Replica, authenticate: h.Authenticate, heartbeatInterval: h.HeartbeatInterval, onReject: h.Writer.OnReject, shutdown: h.Shutdown, streamSlots: h.StreamSlots}
 }

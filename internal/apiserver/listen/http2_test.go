@@ -1,7 +1,6 @@
 package listen_test
 
 import (
-	"bufio"
 	"context"
 	"crypto/tls"
 	"io"
@@ -13,7 +12,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
 )
@@ -103,29 +101,26 @@ func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
 	}
 }
 
-// An event stream outlives the request timeouts, and ends when the server shuts down.
-func TestHTTP2EventStreamOutlivesWriteTimeout(t *testing.T) {
-	env := servertest.New(t)
-	env.Configure(func(c *apiserver.Config) { c.StreamHeartbeatInterval = 50 * time.Millisecond })
-	l := listen.DefaultLimits()
-	l.WriteTimeout, l.ReadTimeout, l.IdleTimeout = 2*time.Second, 2*time.Second, 2*time.Second // these also limit the TLS handshake
-	s, url := startTLSServer(t, listen.Config{Handler: env.Handler, Limits: l})
-	resp, _ := doRequest(t, newClient(t, 2), env.TokensByScope["admin"], "GET", url+"/v1/events", http.NoBody)
-	lines := bufio.NewScanner(resp.Body)
-	for start := time.Now(); time.Since(start) < 2*l.WriteTimeout; {
-		if !lines.Scan() {
-			t.Fatalf("stream ended after %v (error %v), want it to stay open", time.Since(start), lines.Err())
-		}
-	}
+// A longPollHandler holds every request open until it is told to end them.
+type longPollHandler chan struct{}
+
+func (h longPollHandler) EndLongPolls() { close(h) }
+
+func (h longPollHandler) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
+	http.NewResponseController(w).Flush()
+	<-h
+}
+
+func TestCloseEndsLongPolls(t *testing.T) {
+	s, url := startTLSServer(t, listen.Config{Handler: make(longPollHandler)})
+	resp, _ := doRequest(t, newClient(t, 2), "", "GET", url+"/", http.NoBody)
 	ctx, cancel := context.WithTimeout(t.Context(), servertest.EventuallyTimeout)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
-		t.Errorf("Close with an open stream = %v, want nil", err)
+		t.Errorf("Close with an open long poll = %v, want nil", err)
 	}
-	for lines.Scan() {
-	}
-	if err := lines.Err(); err != nil {
-		t.Errorf("read stream after shutdown: %v, want a clean end", err)
+	if _, err := io.ReadAll(resp.Body); err != nil {
+		t.Errorf("read response after shutdown: %v, want a clean end", err)
 	}
 }
 

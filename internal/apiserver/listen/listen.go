@@ -87,7 +87,7 @@ type Config struct {
 	// Name identifies the server in errors and logs. The default is "the API".
 	Name string
 	// Handler serves the requests. It is required. If it has the methods RecordRejection,
-	// CloseStreams or WatchCertificate, as the API's handler does, the server calls them.
+	// EndLongPolls or WatchCertificate, as the API's handler does, the server calls them.
 	Handler http.Handler
 	// Logger receives connection and TLS errors. It is required.
 	Logger *slog.Logger
@@ -217,8 +217,8 @@ func (s *Server) configureHTTP(c Config, conns *connTracker) {
 		ConnContext: contextWithConn, ConnState: trackIdle,
 		ErrorLog: slog.NewLogLogger(c.Logger.Handler(), slog.LevelDebug),
 	}
-	if h, ok := c.Handler.(interface{ CloseStreams() }); ok {
-		s.http.RegisterOnShutdown(h.CloseStreams)
+	if h, ok := c.Handler.(interface{ EndLongPolls() }); ok {
+		s.http.RegisterOnShutdown(h.EndLongPolls)
 	}
 }
 

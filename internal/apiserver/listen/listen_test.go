@@ -76,18 +76,20 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	l := listen.DefaultLimits()
 	l.MaxConns = 3
 	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: env.Handler})
-	openStream := func() net.Conn {
+	// The request stays open because its body is never sent.
+	startRequest := func() net.Conn {
 		c := servertest.Dial(t, addr)
 		// Use a new token, because one that holds more than half of all connections would be
 		// evicted.
 		token := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
-		fmt.Fprintf(c, "GET /v1/events HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n\r\n", token)
+		fmt.Fprintf(c, "POST /v1/tenants HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n"+
+			"Content-Type: application/json\r\nContent-Length: 20\r\nExpect: 100-continue\r\n\r\n", token)
 		return c
 	}
-	wantStreamOK := func(c net.Conn) {
+	wantAuthenticated := func(c net.Conn) {
 		t.Helper()
-		if resp, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || resp.StatusCode != http.StatusOK {
-			t.Fatalf("GET /v1/events = %v, %v; want 200", resp, err)
+		if resp, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || resp.StatusCode != http.StatusContinue {
+			t.Fatalf("POST /v1/tenants = %v, %v; want 100", resp, err)
 		}
 	}
 	wantClosed := func(name string, c net.Conn) {
@@ -96,18 +98,18 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 			t.Errorf("%s is still open, want it closed", name)
 		}
 	}
-	first := openStream()
-	wantStreamOK(first)
+	first := startRequest()
+	wantAuthenticated(first)
 	slow := servertest.Dial(t, addr)
 	fmt.Fprint(slow, "GET /ready HTTP/1.1\r\nHost: a\r\nX-Slow: ")
 	idle := servertest.Dial(t, addr)
 	servertest.RoundTrip(t, idle) // ensures that the slow connection was accepted first
-	second := openStream()
+	second := startRequest()
 	wantClosed("connection with a slow header", slow)
-	wantStreamOK(second)
-	third := openStream()
+	wantAuthenticated(second)
+	third := startRequest()
 	wantClosed("idle connection", idle)
-	wantStreamOK(third)
+	wantAuthenticated(third)
 	wantClosed("connection beyond the limit", servertest.Dial(t, addr))
 	text := env.Do("GET", "/metrics", "").Body.String()
 	for _, line := range []string{`authd_api_limit_rejections_total{reason="unauthenticated_connections"} 2`, `authd_api_limit_rejections_total{reason="connections"} 1`} {
@@ -128,7 +130,7 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	})
 	third.SetReadDeadline(time.Now().Add(10 * time.Millisecond))
 	if _, err := io.Copy(io.Discard, third); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("read from an authenticated stream: %v, want a timeout because it is still open", err)
+		t.Errorf("read from an authenticated connection: %v, want a timeout because it is still open", err)
 	}
 }
 

@@ -317,7 +317,7 @@ func TestFeedLongPollWaitsForChange(t *testing.T) {
 	if page := servertest.Decode[api.SigningChanges](env, f.get(f.cursor, "wait=20")); len(page.Items) != 2 || page.Items[0].From != "send.customer.example" {
 		t.Errorf("long poll = %+v, want 2 items starting with send.customer.example", page)
 	}
-	time.AfterFunc(10*time.Millisecond, env.Handler.CloseStreams)
+	time.AfterFunc(10*time.Millisecond, env.Handler.EndLongPolls)
 	if resp := f.get(f.cursor, "wait=20"); resp.Code != http.StatusOK {
 		t.Errorf("long poll during shutdown = %d %s, want 200", resp.Code, resp.Body)
 	}
