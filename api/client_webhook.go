@@ -42,11 +42,6 @@ func (c *Client) ReplayWebhook(ctx context.Context, id string, after *uint64, op
 	return doWrite[Webhook](ctx, c, http.MethodPost, v1Path("webhooks", id, "replay"), nil, options)
 }
 
-// WebhookSecret returns the secret that signs a webhook's messages.
-func (c *Client) WebhookSecret(ctx context.Context, id string) (WebhookSecret, error) {
-	return doGet[WebhookSecret](ctx, c, v1Path("webhooks", id, "secret"))
-}
-
 // RotateWebhookSecret replaces a webhook's secret and returns the new one.
 func (c *Client) RotateWebhookSecret(ctx context.Context, id string, options ...RequestOption) (WebhookSecret, error) {
 	return doWrite[WebhookSecret](ctx, c, http.MethodPost, v1Path("webhooks", id, "secret"), nil, options)

@@ -38,7 +38,7 @@ type NewWebhook struct {
 // A CreatedWebhook is a new webhook with its secret.
 type CreatedWebhook struct {
 	Webhook Webhook      `json:"webhook"`
-	Secret  SecretString `json:"secret" example:"whsec_…" doc:"Secret that signs the messages. The receiver needs it to verify them."`
+	Secret  SecretString `json:"secret" example:"whsec_…" doc:"Secret that signs the messages. The receiver needs it to verify them. It is not shown again."`
 }
 
 // A WebhookSecret is the secret with which a receiver verifies webhook messages.

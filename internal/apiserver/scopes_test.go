@@ -130,7 +130,6 @@ func routeScopeCases() map[string]routeScopeCase {
 		"POST /v1/webhooks":             {permittedScopes: "tenant", body: `{"url":"https://hooks.example/"}`},
 		"GET /v1/webhooks/{id}":         {permittedScopes: "tenant"},
 		"DELETE /v1/webhooks/{id}":      {permittedScopes: "tenant"},
-		"GET /v1/webhooks/{id}/secret":  {permittedScopes: "tenant"},
 		"POST /v1/webhooks/{id}/secret": {permittedScopes: "tenant"},
 		"POST /v1/webhooks/{id}/replay": {permittedScopes: "tenant"},
 		"POST /v1/webhooks/{id}/test":   {permittedScopes: "tenant"},

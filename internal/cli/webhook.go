@@ -39,8 +39,8 @@ type webhookAddCmd struct {
 
 func (webhookAddCmd) Help() string {
 	return `The leader posts each event as JSON, signed according to Standard Webhooks 1.0.0, so your endpoint
-can verify it with an existing library. This command prints the signing secret. See docs/webhooks.md
-for an example.
+can verify it with an existing library. The signing secret is printed only once. See
+docs/webhooks.md for an example.
 
 Events for one domain are delivered in order. Failed deliveries are retried for five days. An event
 may be delivered more than once, with the same webhook-id. The endpoint must be reachable from the
@@ -87,8 +87,7 @@ func printWebhooks(w io.Writer, items ...api.Webhook) {
 
 type webhookShowCmd struct {
 	ID           string `arg:"" help:"Webhook ID, as shown by \"authd webhook list\"."`
-	Secret       bool   `xor:"secret" help:"Print only the signing secret."`
-	RotateSecret bool   `xor:"secret" help:"Rotate the signing secret and print the new one."`
+	RotateSecret bool   `help:"Rotate the signing secret and print the new one."`
 }
 
 func (webhookShowCmd) Help() string {
@@ -96,7 +95,6 @@ func (webhookShowCmd) Help() string {
 when leadership changes.
 
     authd webhook show 3f9a0c1211a5d0be
-    authd webhook show 3f9a0c1211a5d0be --secret
 
 For one day after --rotate-secret, messages are signed with both the new and the previous secret.
 Update your endpoint within that day to avoid failed deliveries.
@@ -104,11 +102,8 @@ Update your endpoint within that day to avoid failed deliveries.
 }
 
 func (c *webhookShowCmd) Run(s *session) error {
-	switch {
-	case c.RotateSecret:
+	if c.RotateSecret {
 		return s.printWebhookSecret(s.api.RotateWebhookSecret(s.Ctx, c.ID))
-	case c.Secret:
-		return s.printWebhookSecret(s.api.WebhookSecret(s.Ctx, c.ID))
 	}
 	hook, err := s.api.GetWebhook(s.Ctx, c.ID)
 	if err != nil {

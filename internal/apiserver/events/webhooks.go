@@ -95,13 +95,6 @@ func (h *webhookHandler) Register(routes *request.Routes) {
 	request.Register(routes, customerOp("DELETE", "/{id}", "delete-webhook", "Delete a webhook", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
 		return nil, h.changeWebhook(ctx, in, func(*accounts.Webhook) state.Command { return accounts.RemoveWebhook{ID: in.ID} })
 	})
-	request.Register(routes, webhookOp("GET", "/{id}/secret", "show-webhook-secret", "Get a webhook's signing secret", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookPath) (*webhookSecretResponse, error) {
-		w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
-		if err != nil {
-			return nil, err
-		}
-		return h.secretResponse(&w)
-	})
 	request.Register(routes, webhookOp("POST", "/{id}/secret", "rotate-webhook-secret", "Rotate a webhook's signing secret",
 		"For one day, each message is signed with both the new and the previous secret."), request.AccessTenantOrApp, h.rotateWebhookSecret)
 	request.Register(routes, customerOp("POST", "/{id}/test", "test-webhook", "Send a test event to a webhook",

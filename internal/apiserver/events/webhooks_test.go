@@ -84,8 +84,9 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 	}
 
 	// For a day after a rotation, the receiver may use either secret.
-	second := string(servertest.Decode[api.WebhookSecret](env, env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/secret", "")).Secret)
-	if current := servertest.Decode[api.WebhookSecret](env, env.MustDo(http.StatusOK, "GET", "/v1/webhooks/"+id+"/secret", "")); string(current.Secret) != second || second == first || current.PreviousSecretExpiresAt == nil {
+	current := servertest.Decode[api.WebhookSecret](env, env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/secret", ""))
+	second := string(current.Secret)
+	if second == first || current.PreviousSecretExpiresAt == nil {
 		t.Errorf("secret after rotation = %+v, want the new secret and an expiry for the previous one", current)
 	}
 	env.deliverLatestEvent(id)
@@ -293,7 +294,7 @@ func TestAppTokenGetsOnlyCustomerEvents(t *testing.T) {
 	if list := servertest.Decode[api.WebhookList](env, env.DoAs("app", "GET", "/v1/webhooks", "")).Items; len(list) != 1 || list[0].ID != own.ID {
 		t.Errorf("app's list = %+v, want only its own webhook", list)
 	}
-	if resp := env.DoAs("app", "GET", "/v1/webhooks/"+all.ID+"/secret", ""); resp.Code != http.StatusNotFound {
-		t.Errorf("GET secret of another webhook = %d %s, want 404", resp.Code, resp.Body)
+	if resp := env.DoAs("app", "POST", "/v1/webhooks/"+all.ID+"/secret", ""); resp.Code != http.StatusNotFound {
+		t.Errorf("rotating the secret of another webhook = %d %s, want 404", resp.Code, resp.Body)
 	}
 }
