@@ -104,6 +104,7 @@ var restrictedImports = []struct {
 	{"github.com/fxamacker/cbor/...", packageSet{"cluster/...", "internal/leader"}},
 	{"github.com/go-json-experiment/...", packageSet{"internal/apiserver/request"}},
 	{"github.com/hashicorp/...", packageSet{"cluster", "cluster/disk", "cluster/peer"}},
+	{"github.com/jotaen/kong-completion", packageSet{"internal/cli"}},
 	{"github.com/pelletier/go-toml/...", packageSet{"internal/node", "internal/tomlfile"}},
 	{"github.com/prometheus/procfs/...", packageSet{"internal/node"}},
 	{"github.com/prometheus/...", packageSet{"internal/apiserver/..."}},

@@ -54,6 +54,7 @@ type rootCmd struct {
 	Serve        node.ServeCmd               `cmd:"" group:"service" help:"Run a node from its configuration file."`
 	Export       exportZonesAndKeysCmd       `cmd:"" group:"service" help:"Export zone files and private keys for use without authd."`
 	Version      node.VersionCmd             `cmd:"" group:"service" help:"Print the version, commit and commit date."`
+	Completion   completionCmd               `cmd:"" group:"service" help:"Print a shell completion script for bash, zsh or fish."`
 	GenerateKeys node.KeyGeneratorProcessCmd `cmd:"" hidden:"" help:"Generate keys for the parent process."`
 	SignMail     node.SigningProcessCmd      `cmd:"" hidden:"" help:"Sign mail for the parent process."`
 }
@@ -96,6 +97,9 @@ func execute(env *cmdenv.Env, args []string) int {
 	}
 	printedHelp := false
 	parser := newParser(env, new(rootCmd), func(int) { printedHelp = true })
+	if printCompletions(parser) {
+		return ExitOK
+	}
 	parsed, err := parser.Parse(escapeDashPrefixedValues(parser.Model.Node, args))
 	if printedHelp {
 		return ExitOK

@@ -67,6 +67,7 @@ var shortModeScripts = []string{
 	"../../testdata/scripts/first-steps.txtar",
 	"../../testdata/scripts/import-many.txtar",
 	"../../testdata/scripts/key-emergency.txtar",
+	"../../testdata/scripts/shell-completion.txtar",
 	"../../testdata/scripts/token-compromised.txtar",
 }
 

@@ -1,0 +1,39 @@
+package cli
+
+import (
+	"os"
+
+	"github.com/alecthomas/kong"
+	kongcompletion "github.com/jotaen/kong-completion"
+)
+
+// completionCmd implements "authd completion".
+type completionCmd struct {
+	Shell string `arg:"" enum:"bash,zsh,fish" help:"Shell for which to print the script: bash, zsh or fish."`
+}
+
+func (completionCmd) Help() string {
+	return `The script makes the Tab key complete commands, flags and their fixed values. To load it in every
+session, add the line for your shell to ~/.bashrc, ~/.zshrc (after compinit) or
+~/.config/fish/config.fish:
+
+    source <(authd completion bash)
+    source <(authd completion zsh)
+    authd completion fish | source
+`
+}
+
+func (c *completionCmd) Run(parsed *kong.Context) error {
+	script := kongcompletion.Completion{Shell: c.Shell, Code: true}
+	return script.Run(parsed)
+}
+
+// printCompletions prints the possible completions, one per line, if a shell has started authd to
+// request them. It reports whether that was the case.
+func printCompletions(parser *kong.Kong) bool {
+	if os.Getenv("COMP_LINE") == "" { // the command line up to the cursor
+		return false
+	}
+	kongcompletion.Register(parser)
+	return true
+}
