@@ -1,0 +1,82 @@
+package cli
+
+import (
+	"reflect"
+	"slices"
+	"testing"
+
+	"github.com/alecthomas/kong"
+)
+
+// standaloneCommands are the top-level commands that are neither nouns nor shortcuts.
+var standaloneCommands = []string{"agent", "completion", "dev", "export", "init", "join", "serve", "survey", "version"}
+
+// longFormByShortcut maps each top-level shortcut to the command that it stands for.
+var longFormByShortcut = map[string]string{
+	"add": "domain add", "list": "domain list", "show": "domain show", "check": "domain check",
+	"rotate": "key rotate", "status": "cluster status",
+}
+
+// synonymsByCommonVerb lists the words that no command may use in place of a common verb.
+var synonymsByCommonVerb = map[string][]string{
+	"add":    {"create", "new", "make", "register", "put"},
+	"list":   {"ls", "all", "search", "find"},
+	"show":   {"get", "describe", "view", "info", "inspect", "print"},
+	"set":    {"update", "edit", "change", "modify", "configure", "patch"},
+	"delete": {"remove", "rm", "del", "drop", "forget", "destroy", "purge"},
+}
+
+func TestCommandsAreNounVerb(t *testing.T) {
+	root := NewCommandParser(t.Context()).Model.Node
+	for _, top := range root.Children {
+		isNoun := !top.Hidden && !slices.Contains(standaloneCommands, top.Name) && longFormByShortcut[top.Name] == ""
+		if isNoun == top.Leaf() {
+			t.Errorf("%s: has verbs = %t, want %t", top.FullPath(), !top.Leaf(), isNoun)
+		}
+		if top.DefaultCmd != nil {
+			t.Errorf("%s has a default verb, want none", top.FullPath())
+		}
+		for _, verb := range top.Children {
+			if !verb.Leaf() {
+				t.Errorf("%s has subcommands, want only NOUN VERB", verb.FullPath())
+			}
+		}
+	}
+}
+
+func TestCommandsUseCommonVerbs(t *testing.T) {
+	for _, leaf := range NewCommandParser(t.Context()).Model.Leaves(true) {
+		if len(leaf.Aliases) > 0 {
+			t.Errorf("%s has the aliases %q, want one name", leaf.FullPath(), leaf.Aliases)
+		}
+		for verb, synonyms := range synonymsByCommonVerb {
+			if slices.Contains(synonyms, leaf.Name) {
+				t.Errorf("%s: want the verb %q", leaf.FullPath(), verb)
+			}
+		}
+		// A set command never adds an object. The cluster's settings always exist.
+		if leaf.Name == "set" && leaf.Parent.Name != "settings" && findSubcommand(leaf.Parent, "add") == nil {
+			t.Errorf("%s has set, but no add", leaf.Parent.FullPath())
+		}
+	}
+}
+
+func TestShortcutsHaveLongForms(t *testing.T) {
+	root := NewCommandParser(t.Context()).Model.Node
+	for name, path := range longFormByShortcut {
+		short, long := findCommand(root, name), findCommand(root, path)
+		if short == nil || long == nil {
+			t.Errorf("authd %s or authd %s does not exist, want both", name, path)
+			continue
+		}
+		if !embedsCommand(short, long) {
+			t.Errorf("authd %s does not embed the type of authd %s, want the same command", name, path)
+		}
+	}
+}
+
+func embedsCommand(outer, inner *kong.Node) bool {
+	return slices.ContainsFunc(reflect.VisibleFields(outer.Target.Type()), func(f reflect.StructField) bool {
+		return f.Anonymous && f.Type == inner.Target.Type()
+	})
+}
