@@ -102,7 +102,7 @@ func decodeEntry(l *raft.Log) (c entryContent, err error) {
 		c.commands, err = state.DecodeBatch(l.Data)
 	}
 	if err != nil {
-		return c, fmt.Errorf("decoding entry %d, which stays in the log: %w", l.Index, err)
+		return c, fmt.Errorf("decoding log entry %d (left in place): %w", l.Index, err)
 	}
 	return c, nil
 }

@@ -79,7 +79,7 @@ func (a *auditLogs) runAuditWriter() {
 // writeErr returns the reason why the audit log cannot be written, or nil if it can.
 func (a *auditLogs) writeErr() error {
 	if err := a.auditErr.Load(); err != nil {
-		return fmt.Errorf("audit files: %w", *err)
+		return fmt.Errorf("cannot write the audit log files: %w", *err)
 	}
 	return nil
 }

@@ -167,7 +167,7 @@ func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	c.start("node-1")
 	n = c.nodes["node-1"]
 	eventually(t, "the deleted log to be reported", func() bool {
-		return strings.Contains(issueMessages(n), "the cluster knows of 1 entries")
+		return strings.Contains(issueMessages(n), "the cluster recorded entry 1 with")
 	})
 	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", KeyID: 1}))
 	eventually(t, "the key access log to continue", func() bool {

@@ -40,7 +40,7 @@ type bootState struct {
 }
 
 // replaceNodeAdvice tells the operator what to do about an unreadable data directory.
-const replaceNodeAdvice = "remove this node from the cluster, delete its data directory and add it again"
+const replaceNodeAdvice = "delete this node from the cluster, delete its data directory and add it again"
 
 // A bootStateBuilder builds the state from the newest valid snapshot and from the node's own log up
 // to the applied index. It leaves the disk in a condition from which Raft can start: one snapshot,
@@ -91,7 +91,7 @@ func (b *bootStateBuilder) build() (bootState, error) {
 	}
 	s.hasNoRaftState = !hasState && position.AppliedIndex == 0
 	if b.lastIndex == 0 && !hasState && position.AppliedIndex > 0 {
-		return s, fmt.Errorf("log is missing, but this node had applied index %d: a voter that lost its log must not vote; %s", position.AppliedIndex, replaceNodeAdvice)
+		return s, fmt.Errorf("the Raft log is missing, although this node had applied index %d, and a voter that lost its log must not vote; %s", position.AppliedIndex, replaceNodeAdvice)
 	}
 	if err := b.dropDamagedCoveredLog(); err != nil {
 		return s, err
@@ -109,7 +109,7 @@ func (b *bootStateBuilder) build() (bootState, error) {
 	}
 	if !contiguous || max(b.snapshotIndex, b.lastIndex) < position.AppliedIndex {
 		if contiguous && b.couldElectItself(s.latestConfig) || !contiguous && hasSnapshot && b.couldElectItself(meta.Configuration) {
-			return s, fmt.Errorf("log entries are lost, and this node was once the only voter, so it could lead a second cluster. If another node leads: %s. Otherwise: authd node recover", replaceNodeAdvice)
+			return s, fmt.Errorf("Raft log entries are lost, and this node was once the only voter, so starting it could create a second cluster. If another node is the leader, %s. Otherwise, run: authd node recover", replaceNodeAdvice)
 		}
 		return s, b.abstainUntilCaughtUp(contiguous)
 	}

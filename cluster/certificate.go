@@ -108,7 +108,7 @@ func SealCA(keks keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa
 }
 
 // errNoCA is returned when the cluster cannot issue certificates.
-var errNoCA = errors.New("the cluster has no CA to issue certificates with: set one with authd cluster rotate-ca")
+var errNoCA = errors.New("the cluster has no CA for issuing node certificates; set one with: authd cluster rotate-ca")
 
 // unsealCA returns the certificate and the decrypted private key of the stored CA a.
 func unsealCA(keks keys.KEKStore, a nodes.CA) (*x509.Certificate, *ecdsa.PrivateKey, error) {

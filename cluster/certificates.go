@@ -73,7 +73,7 @@ func (c *Certificates) SetCA(ctx context.Context, actor Actor, certPEM, keyPEM [
 		return errors.New("setting the CA: its key is not an ECDSA key")
 	}
 	if c.identity != nil && !isSignedByRoots(pair.Leaf, c.identity.Roots()) {
-		return errors.New("setting the CA: this node does not trust it: add its certificate to peer.ca_file on every node first")
+		return errors.New("setting the CA: this node does not trust it; first add its certificate to peer.ca_file on every node")
 	}
 	version, err := c.keyring.SealingKEKVersion()
 	if err != nil {
@@ -111,13 +111,13 @@ func (c *Certificates) checkValidity() error {
 		return nil
 	}
 	if loadErr := c.identity.loadErr.Load(); loadErr != nil {
-		return fmt.Errorf("%w: without these files, the other nodes refuse this node after its next start; the node reads them again every minute", *loadErr)
+		return fmt.Errorf("%w; without these files, the other nodes will reject this node after its next restart. The node retries reading them every minute", *loadErr)
 	}
 	switch remaining := expiry.Sub(c.now()); {
 	case remaining <= 0:
-		return fmt.Errorf("this node's certificate expired on %s: its peers refuse it; give it a new one with a join token", expiry.UTC().Format(time.DateOnly))
+		return fmt.Errorf("this node's certificate expired on %s, so the other nodes reject it. To issue a new one, run on another node: authd node add ADDRESS", expiry.UTC().Format(time.DateOnly))
 	case remaining < certificateWarningPeriod:
-		return fmt.Errorf("this node's certificate ends in %d days and could not be renewed", int(remaining.Hours()/24))
+		return fmt.Errorf("this node's certificate expires in %s and could not be renewed", formatDays(int(remaining.Hours()/24)))
 	}
 	return c.checkCAExpiry()
 }
@@ -128,7 +128,7 @@ func (c *Certificates) checkCAExpiry() error {
 	if err != nil || ca.NotAfter.Sub(c.now()) > CertificateLifetime {
 		return nil //nolint:nilerr // the CA lasts long enough, or certificates are issued externally
 	}
-	return fmt.Errorf("the cluster's CA ends on %s, and no certificate of a node lasts longer: make another CA, and move to it with authd cluster rotate-ca", ca.NotAfter.UTC().Format(time.DateOnly))
+	return fmt.Errorf("the cluster's CA expires on %s, and all node certificates expire with it. Generate a new CA and switch to it with: authd cluster rotate-ca", ca.NotAfter.UTC().Format(time.DateOnly))
 }
 
 // renewalTime returns when leaf is due for renewal.
@@ -196,4 +196,15 @@ func (c *Certificates) renewIfDue() error {
 	}
 	c.logger.Info("certificate renewed", "until", c.Expiry())
 	return nil
+}
+
+// formatDays formats a number of whole days, such as "3 days".
+func formatDays(n int) string {
+	switch n {
+	case 0:
+		return "less than a day"
+	case 1:
+		return "1 day"
+	}
+	return fmt.Sprintf("%d days", n)
 }

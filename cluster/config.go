@@ -106,12 +106,12 @@ func checkBootstrap(c *Config) error {
 			return fmt.Errorf("opening node %s: Bootstrap: member %q at %q: ID and address are required", c.ID, m.ID, m.Address)
 		}
 		if seen[m.ID] {
-			return fmt.Errorf("opening node %s: Bootstrap names %s twice", c.ID, m.ID)
+			return fmt.Errorf("opening node %s: Bootstrap lists %s twice", c.ID, m.ID)
 		}
 		seen[m.ID] = true
 	}
 	if len(seen) > 0 && !seen[c.ID] {
-		return fmt.Errorf("opening node %s: Bootstrap does not name this node", c.ID)
+		return fmt.Errorf("opening node %s: Bootstrap does not list this node", c.ID)
 	}
 	return nil
 }

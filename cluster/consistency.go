@@ -307,7 +307,7 @@ func (r ConsistencyReport) String() string {
 		}
 		sum := n.Checksum
 		if sum == "" {
-			sum = "no answer"
+			sum = "no response"
 		}
 		fmt.Fprintf(&b, "%s %s", n.ID, sum)
 	}
@@ -339,11 +339,11 @@ func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 	case VerdictMinorityDiverged:
 		c.counts.Diverged++
 		c.splitErr = nil
-		c.divergedErr = fmt.Errorf("state check at index %d: %s differs from the majority (%s): it fences itself off; see that its successor starts", r.Index, strings.Join(diverged, ", "), r)
+		c.divergedErr = fmt.Errorf("consistency check at index %d: the state of %s differs from the majority (%s). An affected node fences itself and restarts; check that it does", r.Index, strings.Join(diverged, ", "), r)
 		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", diverged, "checksums", r.String())
 	case VerdictNoMajority:
 		c.counts.Split++
-		c.splitErr = fmt.Errorf("state check at index %d: nodes differ and no majority agrees (%s): bring the missing nodes back; DNS keeps working", r.Index, r)
+		c.splitErr = fmt.Errorf("consistency check at index %d: the nodes' states differ and no majority agrees (%s). Writes are stopped, but DNS is still served. Start any nodes that are down", r.Index, r)
 		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped", "index", r.Index, "checksums", r.String())
 	}
 	c.reports = append(c.reports, r)

@@ -82,7 +82,7 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	}
 	go leader.CheckConsistency(timeoutContext(t, testTimeout)) // a corrupted leader may get no result
 	eventually(t, "the diverged node to be fenced", func() bool { return bad.fence.err() != nil })
-	if issues := issueMessages(bad); !strings.Contains(issues, "state check at index") || !strings.Contains(issues, "majority") {
+	if issues := issueMessages(bad); !strings.Contains(issues, "consistency check at index") || !strings.Contains(issues, "majority") {
 		t.Errorf("issues = %q, want a state check that differs from the majority", issues)
 	}
 	if wasLeader && bad.raft().State() == raft.Leader {
@@ -172,8 +172,8 @@ func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 			t.Errorf("%s was fenced: %v", n.config.ID, n.fence.err())
 		}
 	}
-	if issues := issueMessages(leader); !strings.Contains(issues, "bring the missing nodes back") {
-		t.Errorf("issues = %q, want the remedy to bring the missing nodes back", issues)
+	if issues := issueMessages(leader); !strings.Contains(issues, "Start any nodes that are down") {
+		t.Errorf("issues = %q, want the remedy to Start any nodes that are down", issues)
 	}
 	c.start(down) // the leader repeats the check on its own
 	eventually(t, "the diverged node to be fenced", func() bool { return bad.fence.err() != nil })

@@ -98,7 +98,7 @@ func (d *diskMonitor) measure() {
 	d.space = DiskSpace{Free: free, Total: total, Reserve: reserve, Low: free < need}
 	d.localErr = nil
 	if d.space.Low {
-		d.localErr = fmt.Errorf("%s has %s free, and %s are kept in reserve: free space there; DNS and reading keys keep working",
+		d.localErr = fmt.Errorf("%s has only %s free, which is below the minimum of %s. DNS and key delivery still work",
 			d.node.config.DataDir, formatBytes(free), formatBytes(reserve))
 	}
 	switch {
@@ -141,7 +141,7 @@ func (d *diskMonitor) checkVoterDisks() {
 	}
 	var quorumErr error
 	if withSpace <= voters/2 {
-		quorumErr = fmt.Errorf("of %d voters only %d have room on their disks: free space on the others; DNS and reading keys keep working", voters, withSpace)
+		quorumErr = fmt.Errorf("too few voters have enough disk space (%d of %d), so writes are stopped. Free up space on the others. DNS and key delivery still work", withSpace, voters)
 	}
 	d.mu.Lock()
 	d.quorumErr = quorumErr
@@ -189,7 +189,7 @@ func (d *diskMonitor) problems() []string {
 		list = append(list, d.quorumErr.Error())
 	}
 	if d.statErr != nil {
-		list = append(list, fmt.Sprintf("the free space of %s is not known: %v", d.node.config.DataDir, d.statErr))
+		list = append(list, fmt.Sprintf("cannot determine the free space of %s: %v", d.node.config.DataDir, d.statErr))
 	}
 	return list
 }
@@ -202,7 +202,7 @@ func (d *diskMonitor) checkSpace(size int64) error {
 		return d.localErr
 	}
 	if need := uint64(max(size, 0)) + d.space.Reserve; d.statErr == nil && d.space.Total > 0 && d.space.Free < need {
-		return fmt.Errorf("%s has %s free, and a snapshot with the reserve takes %s", d.node.config.DataDir, formatBytes(d.space.Free), formatBytes(need))
+		return fmt.Errorf("%s has %s free, but a snapshot and the minimum free space require %s", d.node.config.DataDir, formatBytes(d.space.Free), formatBytes(need))
 	}
 	return nil
 }

@@ -60,7 +60,7 @@ func TestLowDiskLeaderTransfersLeadership(t *testing.T) {
 	eventually(t, "another leader", func() bool { l := low.Leader(); return l != "" && l != low.config.ID })
 	c.waitAllApplied(addTenant(t, low, "after")) // through the node that is low on space
 	issues := issueMessages(low)
-	if !strings.Contains(issues, low.config.DataDir) || !strings.Contains(issues, "100.0 MiB free") || !strings.Contains(issues, "1.0 GiB are kept in reserve") {
+	if !strings.Contains(issues, low.config.DataDir) || !strings.Contains(issues, "100.0 MiB free") || !strings.Contains(issues, "minimum of 1.0 GiB") {
 		t.Errorf("issues = %q, want the path, the free space and the reserve", issues)
 	}
 	if err := low.takeSnapshot(); err == nil || !strings.Contains(err.Error(), low.config.DataDir) {
@@ -129,7 +129,7 @@ func TestWritesStopWhenMajorityDisksAreLow(t *testing.T) {
 		}
 	}
 	eventually(t, "the leader to notice", func() bool { return leader.checkWritable() != nil })
-	if reason := errorText(leader.checkWritable()); !strings.Contains(reason, "of 3 voters only 1 have room") {
+	if reason := errorText(leader.checkWritable()); !strings.Contains(reason, "enough disk space (1 of 3)") {
 		t.Errorf("checkWritable() = %q, want 1 of 3 voters with space", reason)
 	}
 	if !leader.isLeader() {
@@ -293,7 +293,7 @@ func TestRestoreNeedsSpaceOnEveryNode(t *testing.T) {
 		d.setFree(n.config.DataDir, 90<<30)
 		eventually(t, "a measurement of the disk", func() bool { return n.DiskSpace().Free == 90<<30 })
 	}
-	if err := leader.Backups.checkRestoreSpace(t.Context(), 15<<30); err == nil || !strings.Contains(err.Error(), "the log holds") {
+	if err := leader.Backups.checkRestoreSpace(t.Context(), 15<<30); err == nil || !strings.Contains(err.Error(), "the Raft log uses") {
 		t.Errorf("checkRestoreSpace(15 GiB) = %v, want an error about the log's size limit", err)
 	}
 }

@@ -20,7 +20,7 @@ const divergedMarkerFile = "diverged"
 // the data directory, transfers leadership to a voter in the majority, and fences the node.
 func (c *consistencyChecker) fenceSelfAsDiverged(r ConsistencyReport) {
 	n := c.node
-	cause := fmt.Errorf("state check at index %d: this node's state differs from the majority's (%s)", r.Index, r)
+	cause := fmt.Errorf("consistency check at index %d: this node's state differs from the majority's (%s)", r.Index, r)
 	if err := markDiverged(n.config.DataDir, cause.Error()); err != nil {
 		n.logger.Error("marking this node's state as diverged", "error", err)
 	}

@@ -26,7 +26,7 @@ func TestDiskErrorFencesLeader(t *testing.T) {
 		t.Fatal("Propose on a full disk succeeded, want an error")
 	}
 	eventually(t, "the node to be fenced", func() bool { return leader.fence.err() != nil })
-	if issues := issueMessages(leader); !strings.Contains(issues, "fenced itself off") || !strings.Contains(issues, "no space left") {
+	if issues := issueMessages(leader); !strings.Contains(issues, "this node is fenced") || !strings.Contains(issues, "no space left") {
 		t.Errorf("issues = %q, want the fence and its cause", issues)
 	}
 	wantNotStalled(t, leader)

@@ -134,7 +134,7 @@ func (s *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 			continue
 		}
 		if l.Index <= a.batch.Index() {
-			return nil, fmt.Errorf("entry %d after index %d: this replica does not follow the log", l.Index, a.batch.Index())
+			return nil, fmt.Errorf("unexpected entry %d after index %d: this replica has diverged from the log", l.Index, a.batch.Index())
 		}
 		e, err := decodeEntry(l)
 		if err != nil {
@@ -226,7 +226,7 @@ func (s *fsm) nextChange() <-chan struct{} {
 
 var (
 	errReplayIncomplete = errors.New("log replay has not reached the index at which this node started; try again later")
-	errRestorePending   = errors.New("a restore is in progress, and only the log has its snapshot; try again later")
+	errRestorePending   = errors.New("a restore is in progress, and its snapshot exists only in the log; try again later")
 )
 
 // Snapshot implements [raft.FSM]. It only copies a small struct. After startup, it fails until Raft

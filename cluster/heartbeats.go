@@ -91,9 +91,9 @@ func (ms *Members) unresponsiveNodeIssues() (list []Issue) {
 		if _, down := st.Nodes().MarkedDown(m.ID); !failing || down || ms.now().Sub(since) < unresponsiveTimeout || isJoiningMember(st, m) && ms.now().Sub(since) < joinStartupTimeout {
 			continue
 		}
-		text := fmt.Sprintf("%s does not answer at %s", m.ID, m.Address)
+		text := fmt.Sprintf("%s is unreachable at %s", m.ID, m.Address)
 		if isJoiningMember(st, m) || ms.heartbeats.newlyAddedNodes[m.ID] && !ms.knownPeers.contains(m.ID) {
-			text = fmt.Sprintf("%s was added, and has not answered at %s yet. If it votes, its vote is missing until then", m.ID, m.Address)
+			text = fmt.Sprintf("%s was added, but has not responded at %s yet. If it is a voter, its vote is missing until it does", m.ID, m.Address)
 		}
 		list = append(list, Issue{Code: "node_unreachable", Subject: m.ID, Since: since.Unix(), Message: text})
 	}

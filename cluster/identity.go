@@ -117,7 +117,7 @@ func (i *Identity) loadFiles() (bool, error) {
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(ca) {
-		return false, fmt.Errorf("reading peer.ca_file: %s holds no certificate", i.config.CAFile)
+		return false, fmt.Errorf("reading peer.ca_file: %s contains no certificate", i.config.CAFile)
 	}
 	cert, err := os.ReadFile(i.config.CertFile)
 	if err != nil {
@@ -141,7 +141,7 @@ func (i *Identity) loadFiles() (bool, error) {
 	}
 	creds.keyPair = &pair
 	if name := peer.NodeIDFromCert(pair.Leaf); name != i.config.ID {
-		return false, fmt.Errorf("reading peer.cert_file: %s is the certificate of node %q, this is node %q", i.config.CertFile, name, i.config.ID)
+		return false, fmt.Errorf("reading peer.cert_file: %s is the certificate of node %q, but this is node %q", i.config.CertFile, name, i.config.ID)
 	}
 	// Ignore a renewed certificate if it is older, if its CA is no longer trusted, or if it belongs
 	// to another node that ran on this host.
@@ -166,7 +166,7 @@ func (i *Identity) installRenewed(chain [][]byte, key crypto.Signer) error {
 		return err
 	}
 	if !isSignedByRoots(leaf, i.Roots()) {
-		return errors.New("the new certificate's CA is not in peer.ca_file: add it to that file on every node first")
+		return errors.New("the new certificate's CA is not in peer.ca_file; first add it to that file on every node")
 	}
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {

@@ -162,7 +162,7 @@ func TestNodeWithDamagedSnapshotAndNoLogDoesNotVote(t *testing.T) {
 	if !n.mustAbstainFromElections() {
 		t.Fatal("mustAbstainFromElections() = false after losing acknowledged entries, want true")
 	}
-	if issues := issueMessages(n); !strings.Contains(issues, "has only applied") {
+	if issues := issueMessages(n); !strings.Contains(issues, "has applied only") {
 		t.Errorf("issues = %q, want one about unapplied entries", issues)
 	}
 	must(t, n.Start())

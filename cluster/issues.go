@@ -37,9 +37,9 @@ func (n *Node) Issues() (list []Issue) {
 		return fmt.Sprintf(format, args...)
 	}
 	index := n.fsm.current().Index()
-	add("catching_up", messageIf(index < n.boot.minServingIndex, "this node has only applied %d of %d log entries", index, n.boot.minServingIndex))
+	add("catching_up", messageIf(index < n.boot.minServingIndex, "this node is catching up and has applied only %d of %d log entries", index, n.boot.minServingIndex))
 	cause := n.fence.err()
-	add("node_fenced", messageIf(cause != nil, "this node has fenced itself off: %v. It still answers DNS, but its records grow old", cause))
+	add("node_fenced", messageIf(cause != nil, "this node is fenced: %v. It still answers DNS queries, but receives no updates", cause))
 	members := n.Members.list()
 	var memberErr error
 	if len(members) > 0 && !containsMember(members, n.config.ID) {
@@ -51,9 +51,9 @@ func (n *Node) Issues() (list []Issue) {
 	addError("not_a_member", memberErr)
 	addError("node_marked_down", n.ServingNodes.checkNotMarkedDown())
 	if n.Leader() == "" && cause == nil && memberErr == nil {
-		add("no_leader", "there is no leader, so nothing can be changed. The nodes that run answer DNS")
+		add("no_leader", "the cluster has no leader, so no changes are possible. Running nodes still answer DNS queries")
 	}
-	add("voting_suspended", messageIf(n.mustAbstainFromElections(), "this node does not vote until it has caught up, because its disk lacks log entries that the cluster has"))
+	add("voting_suspended", messageIf(n.mustAbstainFromElections(), "this node has lost committed log entries and does not vote until it has caught up"))
 	addError("inbound_peers_blocked", n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
 	list = append(list, n.Members.unresponsiveNodeIssues()...)
 	list = append(list, n.markedDownIssues()...)
@@ -61,9 +61,9 @@ func (n *Node) Issues() (list []Issue) {
 	_, damagedIndex := n.disk.Log.CorruptReads()
 	switch {
 	case n.isDiskStalled():
-		add("disk_failing", "a write to the disk of "+n.config.DataDir+" hangs")
+		add("disk_failing", "a disk write in "+n.config.DataDir+" is stalled")
 	case damagedIndex > 0:
-		add("disk_failing", fmt.Sprintf("entry %d of the log is damaged, on the disk of %s. A snapshot has its changes, so nothing is lost", damagedIndex, n.config.DataDir))
+		add("disk_failing", fmt.Sprintf("Raft log entry %d in %s is corrupt. A snapshot contains its changes, so no data is lost", damagedIndex, n.config.DataDir))
 	}
 	add("disk_space_low", strings.Join(n.diskMonitor.problems(), "; "))
 	n.consistencyChecker.mu.Lock()
@@ -121,7 +121,7 @@ func (n *Node) markedDownIssues() (list []Issue) {
 		return nil
 	}
 	for _, o := range n.State().Nodes().DownNodes() {
-		list = append(list, Issue{Code: "node_marked_down", Subject: o.ID, Since: o.Since, Message: fmt.Sprintf("%s is declared off, so no change waits for it: %s", o.ID, o.Reason)})
+		list = append(list, Issue{Code: "node_marked_down", Subject: o.ID, Since: o.Since, Message: fmt.Sprintf("%s is marked down, so changes do not wait for it. Reason: %s", o.ID, o.Reason)})
 	}
 	return list
 }

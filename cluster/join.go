@@ -88,11 +88,11 @@ func ParseJoinToken(text string) (t JoinToken, err error) {
 	const size = joinSecretSize + caFingerprintSize + joinChecksumSize
 	text = strings.TrimSpace(text)
 	if want := joinTokenEncoding.EncodedLen(size); len(text) != want {
-		return t, fmt.Errorf("a join token has %d characters, but this one has %d: copy the whole line that authd node add printed", want, len(text))
+		return t, fmt.Errorf("the join token must have %d characters, but has %d; copy the entire command that authd node add printed", want, len(text))
 	}
 	data, err := joinTokenEncoding.DecodeString(strings.ToUpper(text))
 	if err != nil || len(data) != size || !bytes.Equal(data[size-joinChecksumSize:], joinTokenChecksum(data[:size-joinChecksumSize])) {
-		return t, errors.New("there is a typing error in the join token: copy the line that authd node add printed")
+		return t, errors.New("the join token contains a typo; copy the command that authd node add printed")
 	}
 	copy(t.Secret[:], data)
 	copy(t.CAFingerprint[:], data[joinSecretSize:])
@@ -161,13 +161,13 @@ func (n *Node) kekForToken(t JoinToken) ([]byte, error) {
 	_, ok := n.kekSharingTokens.expiryByHash[t.secretHash()]
 	n.kekSharingTokens.mu.Unlock()
 	if !ok || n.config.ReadKEKFile == nil {
-		return nil, errors.New("this node does not hand over the key-encryption key, because the line was made on another node or over the network, or the node has restarted: " +
-			"as root on this node, type authd node add again; or copy the file kek from a node to the new machine, and type authd join with --kek-file kek; " +
-			"or, if a program prints the key, type authd join with --kek-command")
+		return nil, errors.New("this node cannot send the KEK, because the join token was generated on another node or over the network, or the node has restarted since. " +
+			"Either run authd node add again as root on this node, or copy the KEK file from a node to the new machine and run authd join with --kek-file. " +
+			"If a command supplies the KEK, run authd join with --kek-command")
 	}
 	text, err := n.config.ReadKEKFile()
 	if err != nil {
-		return nil, fmt.Errorf("this node cannot hand over the key-encryption key: %w", err)
+		return nil, fmt.Errorf("this node cannot send the KEK: %w", err)
 	}
 	return text, nil
 }
@@ -195,7 +195,7 @@ type joinRPCResponse struct {
 func (n *Node) handleJoin(ctx context.Context, from string, body []byte) any {
 	var req joinRPCRequest
 	if err := cbor.Unmarshal(body, &req); err != nil {
-		return joinRPCResponse{Error: "reading the request to join: " + err.Error()}
+		return joinRPCResponse{Error: "reading the join request: " + err.Error()}
 	}
 	reply, err := n.admitNode(ctx, req, from)
 	if err != nil {
@@ -218,11 +218,11 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 		return joinRPCResponse{}, invalidJoinTokenError(invitation, n.config.Now())
 	}
 	if req.PreviousID != "" && req.PreviousID != invitation.ID {
-		return joinRPCResponse{}, fmt.Errorf("the line is for a new node %s, and the new machine has the files of %s. If you no longer need them, type this there, and then the line again: systemctl stop authd-dns; rm -r /etc/authd-dns/* /var/lib/authd-dns/*",
+		return joinRPCResponse{}, fmt.Errorf("the join token is for the new node %s, but this machine has the files of %s. If you no longer need them, run this and then join again: systemctl stop authd-dns; rm -r /etc/authd-dns/* /var/lib/authd-dns/*",
 			invitation.ID, apply.Quote(req.PreviousID))
 	}
 	if version := n.State().StorageVersion(); req.StorageVersion < version.Number {
-		return joinRPCResponse{}, fmt.Errorf("the cluster's data have storage version %d, and the new node's program knows storage versions up to %d: install authd %s or later there", version.Number, req.StorageVersion, version.Release)
+		return joinRPCResponse{}, fmt.Errorf("the cluster uses storage version %d, but the new node supports only versions up to %d; install authd %s or later on it", version.Number, req.StorageVersion, version.Release)
 	}
 	csr, err := x509.ParseCertificateRequest(req.CSR)
 	if err == nil {
@@ -256,7 +256,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 	if !containsMember(n.Members.list(), invitation.ID) {
 		// The node stays a nonvoter until it has caught up and runVoterPromotion promotes it.
 		if err := n.Members.Add(ctx, Member{ID: invitation.ID, Address: invitation.Address}); err != nil {
-			return joinRPCResponse{}, fmt.Errorf("adding %s: %w; ask for another join token", invitation.ID, err)
+			return joinRPCResponse{}, fmt.Errorf("adding %s: %w; get a new join token with: authd node add", invitation.ID, err)
 		}
 	}
 	return joinRPCResponse{ID: invitation.ID, Chain: chain, ClusterID: n.State().Settings().ClusterID, Address: invitation.Address, APIHosts: invitation.APIHosts, KEK: kek}, nil
@@ -267,11 +267,11 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 func invalidJoinTokenError(invitation nodes.Invitation, now time.Time) error {
 	switch {
 	case invitation.ID == "":
-		return errors.New("this node does not know the join token: it was used before, or a later one was created for the same node. Type authd node add again")
+		return errors.New("unknown join token: it was already used, or was replaced by a newer token for the same node. Get a new one with: authd node add")
 	case invitation.AdmittedAt != 0:
-		return errors.New("the join token was used before, and each works once: type authd node add again")
+		return errors.New("the join token was already used. Get a new one with: authd node add")
 	}
-	return fmt.Errorf("the join token expired %s ago: type authd node add again", now.Sub(time.Unix(invitation.ExpiresAt, 0)).Round(time.Second))
+	return fmt.Errorf("the join token expired %s ago. Get a new one with: authd node add", now.Sub(time.Unix(invitation.ExpiresAt, 0)).Round(time.Second))
 }
 
 // waitForInvitation returns the invitation for t and reports whether it is still valid. It waits
@@ -351,5 +351,5 @@ func (t JoinToken) verifyChain(chain []*x509.Certificate) error {
 		_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots})
 		return err
 	}
-	return errors.New("this is not the cluster that the join token is for: its CA differs")
+	return errors.New("the join token is for a different cluster: the CA does not match")
 }

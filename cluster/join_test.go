@@ -198,7 +198,7 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 		}
 		return true
 	})
-	if issue := issuesWithCode(leader, "node_unreachable"); strings.Count(issue, " was added, and has not answered at ") != 3 {
+	if issue := issuesWithCode(leader, "node_unreachable"); strings.Count(issue, " was added, but has not responded at ") != 3 {
 		t.Errorf("node_unreachable issues = %q, want 3 nodes that were added and have not answered", issue)
 	}
 	leader.Members.heartbeats.mu.Lock()
@@ -290,16 +290,16 @@ func TestJoinRejectsInvalidAndReusedTokens(t *testing.T) {
 	}
 	altered := token
 	altered.Secret[3]++
-	wantError("wrong secret", tryJoin(altered, csr), "does not know the join token")
+	wantError("wrong secret", tryJoin(altered, csr), "unknown join token")
 	altered = token
 	altered.CAFingerprint[3]++
-	wantError("wrong fingerprint", tryJoin(altered, csr), "its CA differs")
+	wantError("wrong fingerprint", tryJoin(altered, csr), "the CA does not match")
 	wantError("invalid CSR", tryJoin(token, []byte("csr")), "certificate request")
 	if containsMember(c.waitForLeader().Members.list(), "node-4") {
 		t.Fatal("a node was added with a bad token")
 	}
 	must(t, tryJoin(token, csr))
-	wantError("second use", tryJoin(token, csr), "used before")
+	wantError("second use", tryJoin(token, csr), "already used")
 	snapshot := new(bytes.Buffer)
 	_, err = c.waitForLeader().Backups.Save(timeoutContext(t, testTimeout), snapshot)
 	must(t, err)
@@ -316,7 +316,7 @@ func TestJoinRejectsInvalidAndReusedTokens(t *testing.T) {
 	}
 	text := token.SecretText()
 	mistyped := text[:10] + string('A'+(text[10]-'A'+1)%26) + text[11:]
-	for bad, want := range map[string]string{"": "whole line", text[1:]: "has 55", text + "A": "has 57", mistyped: "typing error", "0" + text[1:]: "typing error"} {
+	for bad, want := range map[string]string{"": "entire command", text[1:]: "has 55", text + "A": "has 57", mistyped: "typo", "0" + text[1:]: "typo"} {
 		if _, err := ParseJoinToken(bad); err == nil || !strings.Contains(err.Error(), want) || bad != "" && strings.Contains(err.Error(), bad) {
 			t.Errorf("ParseJoinToken(%q) = %v, want an error containing %q but not the input", bad, err, want)
 		}
@@ -434,7 +434,7 @@ func TestExpiringCertificateIsReported(t *testing.T) {
 	for _, tc := range []struct {
 		after time.Duration
 		want  string
-	}{{0, ""}, {-certificateWarningPeriod + time.Hour, "ends in 8 days"}, {time.Hour, "expired on"}} {
+	}{{0, ""}, {-certificateWarningPeriod + time.Hour, "expires in 8 days"}, {time.Hour, "expired on"}} {
 		if tc.want != "" {
 			now = identity.Certificate().Leaf.NotAfter.Add(tc.after)
 		}

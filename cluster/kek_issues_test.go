@@ -60,8 +60,8 @@ func TestWrongKEKIsReported(t *testing.T) {
 		keks keys.KEKStore
 		want string
 	}{
-		{keys.NewMemoryKEKs([32]byte{2}), "cannot be opened"},
-		{fixedVersionsKEKs{correctKEKs, []uint16{2, 3}}, "sealed under version 1 of the key-encryption key, and this node holds [2 3]"},
+		{keys.NewMemoryKEKs([32]byte{2}), "cannot decrypt"},
+		{fixedVersionsKEKs{correctKEKs, []uint16{2, 3}}, "but this node has only versions [2 3]"},
 	} {
 		c.stop("node-1")
 		c.keks = tc.keks
@@ -118,7 +118,7 @@ func TestBrokenKEKFileIsReported(t *testing.T) {
 			t.Fatal(err)
 		}
 		issue := issuesWithCode(n, "kek_file_invalid")
-		if (issue == "") != tc.ok || !tc.ok && !strings.Contains(issue, "copy the file of another node") {
+		if (issue == "") != tc.ok || !tc.ok && !strings.Contains(issue, "deliver keys to mail servers") {
 			t.Errorf("kek_file issue for contents %q = %q, want an issue with the remedy: %t", tc.content, issue, !tc.ok)
 		}
 	}
@@ -133,7 +133,7 @@ func TestKEKCommandFailureIsReported(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.keks = failedCommandKEKs{c.keks}
 	c.startAll()
-	const want = "exit status 7; this node keeps the keys"
+	const want = "exit status 7; this node still has the KEK"
 	if got := issuesWithCode(c.waitForLeader(), "kek_command_failed"); !strings.Contains(got, want) {
 		t.Errorf("kek_command = %q, want it to contain %q", got, want)
 	}

@@ -181,8 +181,8 @@ func (r *leaderReachability) check(address string) error {
 	if r.failedDialBackRounds < maxFailedDialBackRounds {
 		return nil
 	}
-	return fmt.Errorf("this node leads, but a majority of the voters can't connect to it, so their changes fail, and no other voter can be "+
-		"reached by a majority: let all nodes connect to %s (firewall, peer.advertise)", address)
+	return fmt.Errorf("this node is the leader, but a majority of the voters cannot connect to it, so their changes fail. No other voter is "+
+		"reachable by a majority either. Allow all nodes to connect to %s (check the firewall and peer.advertise)", address)
 }
 
 // transferToReachableVoter transfers leadership to a voter that a majority can connect to, if there

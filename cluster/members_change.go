@@ -65,12 +65,12 @@ func (ms *Members) applyNewMemberAddress(ctx context.Context, m Member) error {
 			failures++
 		}
 		if failures == maxAddressUpdateAttempts {
-			return fmt.Errorf("node %s was not reached at %s", m.ID, m.Address)
+			return fmt.Errorf("node %s is unreachable at %s", m.ID, m.Address)
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return fmt.Errorf("node %s was reached at %s, but a majority of the voters is still missing: name the new address of another node too", m.ID, m.Address)
+			return fmt.Errorf("node %s is reachable at %s, but there is still no quorum; set the new address of another node too", m.ID, m.Address)
 		}
 	}
 	return nil
@@ -80,7 +80,7 @@ func (ms *Members) applyNewMemberAddress(ctx context.Context, m Member) error {
 // shut down or taken out of every list of name server addresses.
 func (ms *Members) Remove(ctx context.Context, id string) error {
 	if !containsMember(ms.list(), id) {
-		return fmt.Errorf("removing node %q: not a member", id)
+		return fmt.Errorf("deleting node %q: not a member", id)
 	}
 	return ms.requestChange(ctx, membershipRequest{Op: opRemoveMember, Member: Member{ID: id}})
 }
@@ -138,7 +138,7 @@ func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) er
 
 // errMemberChanged means that a member was changed or removed after the leader had decided to
 // update it.
-var errMemberChanged = errors.New("member was changed or removed in the meantime")
+var errMemberChanged = errors.New("member was updated or deleted concurrently")
 
 // updateMember changes the address or suffrage of a member from old to updated, on the leader's own
 // initiative. It returns errMemberChanged if the member no longer equals old, so it never undoes an
@@ -256,7 +256,7 @@ func (ms *Members) transferOwnLeadership(ctx context.Context, to string) error {
 		}
 	}
 	if target.ID == "" && to == "" {
-		return errors.New("transferring leadership: no other voter answers")
+		return errors.New("transferring leadership: no other voter is reachable")
 	}
 	if target.ID == "" {
 		return fmt.Errorf("transferring leadership to %q: not a member", to)

@@ -124,7 +124,7 @@ func (k *knownPeers) setKnown(id string, known bool) error {
 func (ms *Members) checkNeverJoined() error {
 	for id, r := range ms.pollStatus(ms.nodeCtx, ms.listOthers()) {
 		if r.CallerHasParticipated {
-			return fmt.Errorf("node %s has taken part in this cluster before, according to %s, but its data directory is empty: a voter that lost its log must not vote; remove it from the cluster and add it again", ms.nodeID, id)
+			return fmt.Errorf("node %s was already a member of this cluster, according to %s, but its data directory is empty, and a voter that lost its log must not vote; delete it from the cluster and add it again", ms.nodeID, id)
 		}
 	}
 	return nil

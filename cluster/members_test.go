@@ -70,7 +70,7 @@ func TestRemovedNodeIsRejected(t *testing.T) {
 	if required := n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)); required != NeverReachedIndex {
 		t.Errorf("QueryCatchUpIndex() on a removed node = %d, want NeverReachedIndex", required)
 	}
-	if issues := issueMessages(n); !strings.Contains(issues, "says that this node is not a member") {
+	if issues := issueMessages(n); !strings.Contains(issues, "reports that this node is not a member") {
 		t.Errorf("issues = %q, want a peer's claim that this node is not a member", issues)
 	}
 	var r statusResponse
@@ -89,7 +89,7 @@ func TestWipedVoterCannotBootstrapAgain(t *testing.T) {
 	must(t, os.RemoveAll(c.dataDir(id)))
 	n := c.openNode(id)
 	err := n.Start()
-	if err == nil || !strings.Contains(err.Error(), "remove it from the cluster and add it again") {
+	if err == nil || !strings.Contains(err.Error(), "delete it from the cluster and add it again") {
 		t.Fatalf("Start with an empty disk = %v, want an error with the remedy", err)
 	}
 	delete(c.nodes, id)
@@ -114,7 +114,7 @@ func TestOpenRejectsLockedDataDir(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	_, err := Open(c.nodeConfig("node-1"))
-	if err == nil || !strings.Contains(err.Error(), "another process uses it") {
+	if err == nil || !strings.Contains(err.Error(), "in use by another process") {
 		t.Errorf("second Open() = %v, want an error that another process uses the directory", err)
 	}
 }

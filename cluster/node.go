@@ -37,7 +37,7 @@ var (
 	ErrBusy = fmt.Errorf("%w: too many writes at once", ErrNotCommitted)
 	// ErrStorageVersionTooLow means that nodes with an older release could not read the write. It
 	// wraps [ErrNotCommitted].
-	ErrStorageVersionTooLow = fmt.Errorf("%w: not before all nodes are upgraded", ErrNotCommitted)
+	ErrStorageVersionTooLow = fmt.Errorf("%w: all nodes must be upgraded first", ErrNotCommitted)
 	// ErrNoLeader means that no leader was available, so the write did not happen.
 	ErrNoLeader = errors.New("no leader")
 )
@@ -285,7 +285,7 @@ func (n *Node) openStores(forRecovery bool) (err error) {
 		return err
 	}
 	if broken := n.disk.Snapshots.QuarantinePath(); n.boot.hasNoRaftState && len(n.config.BootstrapMembers) > 0 && broken != "" {
-		return fmt.Errorf("the snapshot in %s cannot be read, and the log is gone: this node has lost its data, and would answer that no domain exists; %s", broken, replaceNodeAdvice)
+		return fmt.Errorf("the snapshot in %s is unreadable and the log is missing, so this node has lost its data and would answer that no domain exists; %s", broken, replaceNodeAdvice)
 	}
 	return nil
 }

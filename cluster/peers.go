@@ -51,7 +51,7 @@ func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.CallKind,
 	case rpcChangeMembership:
 		return decodeAndHandle(body, func(req membershipRequest) (struct{}, error) { return struct{}{}, n.Members.changeAsLeader(ctx, req) })
 	}
-	return nil, classifiedError{ErrNotCommitted, fmt.Errorf("node %s runs an older release, which does not know call %d: upgrade that node", n.config.ID, kind)}
+	return nil, classifiedError{ErrNotCommitted, fmt.Errorf("node %s runs an older release that does not support RPC %d; upgrade it", n.config.ID, kind)}
 }
 
 func decodeAndHandle[A, R any](body []byte, handler func(A) (R, error)) (any, error) {

@@ -35,7 +35,7 @@ const (
 func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questions ...zone.Question) error {
 	// The other nodes' answers are compared with this node's, so it must apply the change first.
 	if err := s.waitApplied(ctx, index); err != nil {
-		return fmt.Errorf("waiting for %s itself to serve index %d: %w", s.nodeID, index, err)
+		return fmt.Errorf("waiting for the local node %s to serve index %d: %w", s.nodeID, index, err)
 	}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -125,7 +125,7 @@ func (s *ServingNodes) ConfirmApplied(ctx context.Context, m Member, index uint6
 	case err != nil:
 		return "", fmt.Errorf("no confirmation: %w", err)
 	case r.AppliedIndex < index:
-		return "", fmt.Errorf("it is at index %d of %d", r.AppliedIndex, index)
+		return "", fmt.Errorf("it has applied only index %d of %d", r.AppliedIndex, index)
 	case r.DNSAddress == "":
 		return "", nil
 	}

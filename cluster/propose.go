@@ -72,7 +72,7 @@ func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Comma
 		result := n.proposeBatch(ctx, b)
 		if result.err != nil && len(results) > 0 {
 			return results, index, classifiedError{ErrOutcomeUnknown,
-				fmt.Errorf("%d of %d commands are committed at %d, then: %w", len(results), len(commands), index, result.err)}
+				fmt.Errorf("only %d of %d commands were committed, at index %d: %w", len(results), len(commands), index, result.err)}
 		}
 		if result.err != nil {
 			return nil, 0, result.err
@@ -81,7 +81,7 @@ func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Comma
 		index = result.index
 	}
 	if err := n.WaitApplied(ctx, index); err != nil {
-		return results, index, classifiedError{ErrOutcomeUnknown, fmt.Errorf("committed at %d, but not applied on this node yet: %w", index, err)}
+		return results, index, classifiedError{ErrOutcomeUnknown, fmt.Errorf("committed at index %d, but not yet applied on this node: %w", index, err)}
 	}
 	return results, index, nil
 }
@@ -102,7 +102,7 @@ func splitBatches(entries []state.Entry) ([]commandBatch, error) {
 			return nil, fmt.Errorf("encoding command %d: %w", i+1, err)
 		}
 		if size > maxEntrySize {
-			return nil, fmt.Errorf("command %d has %d bytes, at most %d are allowed: split it into smaller ones", i+1, size, maxEntrySize)
+			return nil, fmt.Errorf("command %d has %d bytes, which exceeds the limit of %d; split it into smaller commands", i+1, size, maxEntrySize)
 		}
 		if len(b.entries) > 0 && (len(b.entries) >= state.MaxBatchCommands || b.size+size > targetEntrySize) {
 			batches, b = append(batches, b), commandBatch{}
@@ -187,7 +187,7 @@ func (n *Node) forwardToLeader(ctx context.Context, leader string, b commandBatc
 	case err == nil:
 		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("leader %s returned %d results for %d commands", leader, len(reply.Results), len(b.entries)))
 	case errors.Is(err, peer.ErrNotSent):
-		return failedOutcome(ErrNoLeader, fmt.Errorf("leader %s cannot be reached: %w", leader, err))
+		return failedOutcome(ErrNoLeader, fmt.Errorf("leader %s is unreachable: %w", leader, err))
 	case errors.Is(err, ErrNotCommitted), errors.Is(err, ErrNoLeader), errors.Is(err, ErrOutcomeUnknown):
 		return batchOutcome{err: err}
 	default:
@@ -438,7 +438,7 @@ func (b *proposalBatcher) waitForEntry(f raft.ApplyFuture, numCommands int) batc
 	}
 	result, ok := f.Response().(applyResult)
 	if !ok || len(result.results) != numCommands {
-		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("entry %d came back with %d results for %d commands", f.Index(), len(result.results), numCommands))
+		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("entry %d returned %d results for %d commands", f.Index(), len(result.results), numCommands))
 	}
 	return batchOutcome{results: result.results, index: result.index}
 }

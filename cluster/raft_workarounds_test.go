@@ -158,7 +158,7 @@ func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHo
 	if old.isLeader() || old.Leader() == old.config.ID {
 		t.Error("stalled node still considers itself the leader")
 	}
-	if issues := issueMessages(old); !strings.Contains(issues, "a write to the disk of ") {
+	if issues := issueMessages(old); !strings.Contains(issues, "a disk write in ") {
 		t.Errorf("issues = %q, want the stalled disk", issues)
 	}
 	_, _, err := old.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "late", Name: "x"})

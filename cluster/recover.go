@@ -59,7 +59,7 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 		return nil, err
 	}
 	if n.boot.hasNoRaftState {
-		return nil, errors.New("the data directory holds no state: there is nothing to recover from")
+		return nil, errors.New("the data directory contains no state to recover")
 	}
 	r = &Recovery{
 		AppliedIndex: n.disk.Applied.Get().AppliedIndex, IndexBeforeDataLoss: n.boot.minServingIndex,
@@ -80,7 +80,7 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 		}
 	}
 	if r.Survivor.ID == "" && address == "" {
-		return nil, errors.New("this node's own log says that it was removed from the cluster: give its address to recover from it anyway")
+		return nil, errors.New("this node's log shows that it was deleted from the cluster; specify its address to recover from it anyway")
 	}
 	r.Survivor.ID, r.Survivor.Voter = id, true
 	if address != "" {

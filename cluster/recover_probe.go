@@ -34,11 +34,11 @@ func (r *Recovery) findLiveMembers(ctx context.Context, network peer.Network, ro
 		cert, unresponsive := peer.FetchCertificate(ctx, network, m.Address)
 		switch {
 		case unresponsive:
-			return fmt.Sprintf("something at %s, the address of node %s, takes connections and does not say what it is", m.Address, m.ID)
+			return fmt.Sprintf("an unidentified process accepts connections at %s, the address of node %s", m.Address, m.ID)
 		case cert == nil || !isSignedByRoots(cert, roots):
 			return ""
 		}
-		return fmt.Sprintf("node %s lives at %s", peer.NodeIDFromCert(cert), m.Address)
+		return fmt.Sprintf("node %s is still running at %s", peer.NodeIDFromCert(cert), m.Address)
 	})
 }
 
@@ -76,7 +76,7 @@ func (r *Recovery) findLiveNameServers(ctx context.Context, query func(ctx conte
 		if replies[0][2]&authoritative == 0 || replies[0][3]&rcode != 0 {
 			return ""
 		}
-		return fmt.Sprintf("%s answers DNS for %s", server, apex)
+		return fmt.Sprintf("%s still answers DNS queries for %s", server, apex)
 	})
 }
 

@@ -46,11 +46,11 @@ func TestFindLiveMembers(t *testing.T) {
 	foreignNode := listenAsPeer(foreign)
 	for name, tc := range map[string]struct{ address, want string }{
 		"no listener":           {unused, ""},
-		"cluster node":          {node, "node node-2 lives at " + node},
+		"cluster node":          {node, "node node-2 is still running at " + node},
 		"node of another CA":    {foreignNode, ""},
 		"another protocol":      {listen(func(c net.Conn) { io.WriteString(c, "220 mail.example ESMTP\r\n"); c.Close() }), ""},
-		"unresponsive listener": {listen(func(c net.Conn) { io.Copy(io.Discard, c) }), "does not say what it is"},
-		"listener that closes":  {listen(func(c net.Conn) { c.Close() }), "does not say what it is"},
+		"unresponsive listener": {listen(func(c net.Conn) { io.Copy(io.Discard, c) }), "an unidentified process"},
+		"listener that closes":  {listen(func(c net.Conn) { c.Close() }), "an unidentified process"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -82,7 +82,7 @@ func TestFindLiveNameServers(t *testing.T) {
 		want  []string
 	}{
 		"no server":            {nil, errors.New("refused"), nil},
-		"authoritative answer": {reply(0x84, 0), nil, []string{"192.0.2.53:53 answers DNS for p-dns.test."}},
+		"authoritative answer": {reply(0x84, 0), nil, []string{"192.0.2.53:53 still answers DNS queries for p-dns.test."}},
 		"a resolver":           {reply(0x80, 0), nil, nil},
 		"REFUSED":              {reply(0x84, 5), nil, nil},
 		"truncated header":     {[]byte{0}, nil, nil},

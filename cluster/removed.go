@@ -82,11 +82,11 @@ func (n *Node) CheckMembership() error {
 	return nil
 }
 
-var errRemovedInLog = errors.New("this node's own log says that it was removed from the cluster: add it again, or stop it for good")
+var errRemovedInLog = errors.New("this node's log shows that it was deleted from the cluster; add it again, or stop it permanently")
 
 // notMemberError returns the error for an up-to-date peer's claim that this node is not a member.
 func notMemberError(peerID string) error {
-	return fmt.Errorf("node %q, which is at least as up to date, says that this node is not a member of the cluster: add it again, or stop it for good", peerID)
+	return fmt.Errorf("node %q, whose log is at least as recent, reports that this node is not a member of the cluster; add this node again, or stop it permanently", peerID)
 }
 
 // logShowsOwnRemoval reports whether this node's own log shows that it is no longer a member.

@@ -79,7 +79,7 @@ type RestoreOptions struct {
 // Even if the outcome is unknown, either all nodes will have the restored state or none will.
 func (b *Backups) Restore(ctx context.Context, actor Actor, r io.Reader, opts RestoreOptions) (index uint64, err error) {
 	if !b.node.isLeader() {
-		return 0, classifiedError{ErrNoLeader, fmt.Errorf("restoring snapshot: ask the leader, which is %q", b.node.Leader())}
+		return 0, classifiedError{ErrNoLeader, fmt.Errorf("restoring snapshot: this node is not the leader; send the request to %q", b.node.Leader())}
 	}
 	if !b.restoring.CompareAndSwap(false, true) {
 		return 0, classifiedError{ErrNotCommitted, errors.New("restoring snapshot: another restore is in progress: wait for it to finish")}
@@ -123,7 +123,7 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 	current := b.replica.State().StorageVersion()
 	required := st.StorageVersion()
 	if required.Number > current.Number {
-		return nil, fmt.Errorf("the backup has storage version %d, and the cluster has storage version %d: upgrade all nodes, and raise the storage version with authd settings set --raise-storage-version", required.Number, current.Number)
+		return nil, fmt.Errorf("the backup has storage version %d, but the cluster has version %d; upgrade all nodes, then run: authd settings set --raise-storage-version", required.Number, current.Number)
 	}
 	if st.Settings().VerificationDisabled && !b.replica.State().Settings().VerificationDisabled {
 		return nil, errors.New("the backup comes from authd dev, which does not verify domains: restore it into authd dev, or add its domains to this cluster with authd domain import")
@@ -180,12 +180,12 @@ func (b *Backups) checkRestoreSpace(ctx context.Context, size int64) error {
 		return err
 	}
 	if used+size > disk.MaxLogSize-disk.MaxLogSize/8 {
-		return fmt.Errorf("the log holds %s, at most %s, and the snapshot has %s: try again when a snapshot has been made",
+		return fmt.Errorf("the Raft log uses %s of at most %s, which leaves no space for a backup of %s; try again after the next snapshot has compacted the log",
 			formatBytes(uint64(used)), formatBytes(disk.MaxLogSize), formatBytes(uint64(size)))
 	}
 	for id, r := range b.members.pollStatus(ctx, b.members.listOthers()) {
 		if r.DiskLow || r.DiskBytesAboveReserve > 0 && r.DiskBytesAboveReserve < uint64(need) {
-			return fmt.Errorf("node %s has %s free on its disk beyond its reserve, and a restore needs %s: free space there",
+			return fmt.Errorf("node %s has only %s of disk space above its minimum, but the restore needs %s; free up space on that node",
 				id, formatBytes(r.DiskBytesAboveReserve), formatBytes(uint64(need)))
 		}
 	}
@@ -299,7 +299,7 @@ func (b *Backups) waitForRestoreStep(ctx context.Context, f raft.ApplyFuture) (s
 	s, ok := f.Response().(restoreStepResult)
 	switch {
 	case !ok:
-		return s, fmt.Errorf("entry %d came back as %T", f.Index(), f.Response())
+		return s, fmt.Errorf("entry %d returned unexpected type %T", f.Index(), f.Response())
 	case s.rejection != nil:
 		return s, restoreStepRejectedError(s.rejection.Error())
 	}

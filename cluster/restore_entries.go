@@ -232,12 +232,12 @@ func (a *applier) applyRestoreStep(l *raft.Log, s *restoreStep) (rejection, err 
 	}
 	p := a.pendingRestore
 	if p == nil || p.id != s.restoreID {
-		return errors.New("it was given up before, by an election or another restore"), nil
+		return errors.New("the restore was aborted by an election or another restore"), nil
 	}
 	if s.kind == restoreStepChunk {
 		if s.offset != p.bytesReceived || int64(len(s.chunk)) > p.snapshotSize-p.bytesReceived {
 			a.abortRestore()
-			return fmt.Errorf("a piece of %d bytes for %d of %d, and %d are there", len(s.chunk), s.offset, p.snapshotSize, p.bytesReceived), nil
+			return fmt.Errorf("unexpected chunk of %d bytes at offset %d of %d, after %d bytes were received", len(s.chunk), s.offset, p.snapshotSize, p.bytesReceived), nil
 		}
 		p.addChunk(s.chunk)
 		return nil, nil
@@ -247,7 +247,7 @@ func (a *applier) applyRestoreStep(l *raft.Log, s *restoreStep) (rejection, err 
 		<-p.loaded
 	}
 	if p.bytesReceived != p.snapshotSize || p.receivedSum != p.expectedSum {
-		return fmt.Errorf("what came, %d of %d bytes, is not what was sent", p.bytesReceived, p.snapshotSize), nil
+		return fmt.Errorf("the received snapshot (%d of %d bytes) is incomplete or has a wrong checksum", p.bytesReceived, p.snapshotSize), nil
 	}
 	return a.finishRestore(l, p, s.commands)
 }
@@ -263,9 +263,9 @@ func (a *applier) finishRestore(l *raft.Log, p *pendingRestore, commands []state
 	}
 	switch {
 	case at > p.deadline:
-		return fmt.Errorf("the cluster's time has passed what a restore may take, %s: try again", restoreTimeout), nil
+		return fmt.Errorf("the restore exceeded its time limit of %s; try again", restoreTimeout), nil
 	case p.err != nil:
-		return nil, fmt.Errorf("restoring the snapshot that began at %d: %w", p.id, p.err)
+		return nil, fmt.Errorf("restoring the snapshot that started at index %d: %w", p.id, p.err)
 	}
 	st, zoneIndex := p.result.Finish(old)
 	st = st.WithRaftIndex(l.Index)

@@ -73,9 +73,9 @@ func TestRestoreRejectsInvalidSeal(t *testing.T) {
 		return err
 	}
 	for want, bad := range map[string][]byte{
-		"has no seal":   snapshot,
-		"seal of the b": append(bytes.Clone(tampered.Bytes()), sealed[len(snapshot):]...),
-		"trailing data": append(bytes.Clone(sealed), '\n'),
+		"has no integrity seal": snapshot,
+		"seal is invalid":       append(bytes.Clone(tampered.Bytes()), sealed[len(snapshot):]...),
+		"trailing data":         append(bytes.Clone(sealed), '\n'),
 	} {
 		if err := tryRestore(bad, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Restore(invalid backup) = %v, want an error containing %q", err, want)
@@ -187,7 +187,7 @@ func TestConcurrentRestoreIsRejected(t *testing.T) {
 func TestAbortedRestoreReturnsNotCommitted(t *testing.T) {
 	runStepwiseRestore(t, 10, func(t *testing.T, mr *stepwiseRestore) {
 		err := mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) { leader.raft().Apply(encodeRestoreBegin(1, farDeadline, [32]byte{}), 0) })
-		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "given up before") {
+		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "was aborted by") {
 			t.Errorf("aborted Restore() = %v, want ErrNotCommitted with the rejection", err)
 		}
 		mr.wantConverged(addTenant(t, mr.waitForLeader(), "after"), "acme", "after")

@@ -193,7 +193,7 @@ func TestUnreachableMemberBlocksOnlyStandbyConfirmation(t *testing.T) {
 		return ok && k.ServedByAllAt == 0
 	})
 	next, _ := blocked.StandbyKey(keys.RSA2048)
-	eventually(t, "an issue that names the node", func() bool { return strings.Contains(issueMessages(leader), "standby keys wait: for "+down) })
+	eventually(t, "an issue that names the node", func() bool { return strings.Contains(issueMessages(leader), "the oldest has waited for "+down) })
 	if k, _ := keyRing(t, leader, id).StandbyKey(keys.RSA2048); k.ServedByAllAt != 0 {
 		t.Fatalf("standby %s was confirmed without %s", k.Selector, down)
 	}

@@ -47,7 +47,7 @@ func (c *consistencyChecker) runMemoryScrubber() {
 		before := c.memoryErr
 		c.memoryErr = nil
 		if computed != stored {
-			c.memoryErr = fmt.Errorf("the state in this node's memory is not what was written there (sum %016x, counted %016x at index %d): restart this node, which reads it anew, and test the machine's memory", uint64(stored), uint64(computed), st.Index())
+			c.memoryErr = fmt.Errorf("the state in this node's memory is corrupt (stored checksum %016x, computed %016x, at index %d). Restart the node to reload it from disk, and test the machine's memory", uint64(stored), uint64(computed), st.Index())
 		}
 		after := c.memoryErr
 		c.mu.Unlock()

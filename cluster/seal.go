@@ -102,14 +102,14 @@ func (b *Backups) computeSeal(st state.State, sum []byte) (string, error) {
 // attacker without the KEK may have written the backup.
 func (b *Backups) verifySeal(st state.State, r *SealStrippingReader) error {
 	if r.seal == "" {
-		return errors.New("the backup has no seal, so an attacker may have added an access token to it. If you know who wrote it: authd backup restore FILE --skip-integrity-check")
+		return errors.New("the backup has no integrity seal, so an attacker may have added an access token to it. If you trust its source, run: authd backup restore FILE --skip-integrity-check")
 	}
 	want, err := b.computeSeal(st, r.sum.Sum(nil))
 	if err != nil {
-		return fmt.Errorf("checking the seal of the backup: %w", err)
+		return fmt.Errorf("verifying the backup's integrity seal: %w", err)
 	}
 	if !hmac.Equal([]byte(want), []byte(r.seal)) {
-		return errors.New("the seal of the backup is wrong: the backup was changed after it was saved. Use an older one, and find out who can write to your backups")
+		return errors.New("the backup's integrity seal is invalid: the file was modified after it was saved. Use an older backup, and find out who can write to your backups")
 	}
 	return nil
 }

@@ -58,6 +58,6 @@ func (s *ServingNodes) checkNotMarkedDown() error {
 	if !down {
 		return nil
 	}
-	return fmt.Errorf("an operator declared this node off at %s, with the reason %q: no change waits for it; send it nothing before authd node mark-up %s",
+	return fmt.Errorf("this node was marked down at %s (reason: %q), so changes do not wait for it. Send it no queries until you have run: authd node mark-up %s",
 		time.Unix(o.Since, 0).UTC().Format(time.RFC3339), o.Reason, s.nodeID)
 }

@@ -230,7 +230,7 @@ func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 	}
 	joined, err := tryJoin()
 	must(sim.t, err)
-	if _, err := tryJoin(); err == nil || !strings.Contains(err.Error(), "used before") {
+	if _, err := tryJoin(); err == nil || !strings.Contains(err.Error(), "already used") {
 		sim.t.Errorf("%s: second use of a join token = %v, want an error that it was used before", sim.elapsed(), err)
 	}
 	sim.identityFiles[id] = writeIdentityFiles(sim.t, id, joined.Chain[1], joined.Chain, key)
@@ -328,7 +328,7 @@ func (sim *simCluster) rejoinWipedNode(r *rand.Rand) {
 	sim.wipeDisk(id)
 	if bootstrapped {
 		n := sim.openNode(id)
-		if err := n.Start(); err == nil || !strings.Contains(err.Error(), "taken part in this cluster before") {
+		if err := n.Start(); err == nil || !strings.Contains(err.Error(), "already a member of this cluster") {
 			sim.t.Errorf("%s: %s: Start with an empty disk = %v, want an error that it took part before", sim.elapsed(), id, err)
 		}
 		must(sim.t, n.Close(timeoutContext(sim.t, time.Minute)))

@@ -71,7 +71,7 @@ func TestStaleDNSListenerBlocksStandbyConfirmation(t *testing.T) {
 	if got := c.waitStandbyBlockedBy(stale, id, stale.config.ID, "REFUSED"); got.Since != first.Since {
 		t.Errorf("wait reported by a follower = %+v, want the leader's %+v", got, first)
 	}
-	if text := issueMessages(leader); !strings.Contains(text, "standby keys wait: for "+stale.config.ID+" since") {
+	if text := issueMessages(leader); !strings.Contains(text, "the oldest has waited for "+stale.config.ID+" since") {
 		t.Errorf("issues = %q, want standby keys waiting for the stale node", text)
 	}
 	c.serveAndAdvertiseDNS(stale)
@@ -135,7 +135,7 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	c.waitForKeyRing("a confirmed standby", leader, id, hasConfirmedStandby)
 	eventually(t, "the end of the wait", func() bool { return len(c.leaderJobsOf(c.waitForLeader()).DomainWaits(t.Context(), state.ID{})) == 0 })
 	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), markIndex)) // it may be a follower by now
-	if issues := issueMessages(leader); !strings.Contains(issues, down+" is declared off") {
+	if issues := issueMessages(leader); !strings.Contains(issues, down+" is marked down") {
 		t.Errorf("issues = %q, want a reminder of the node that is marked down", issues)
 	}
 

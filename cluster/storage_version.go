@@ -101,14 +101,14 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State, now tim
 	s.HighestCommon.Number = max(s.HighestCommon.Number, s.StorageVersion.Number)
 	switch {
 	case len(unresponsive) > 0:
-		s.BlockedReason = strings.Join(unresponsive, ", ") + " did not say which storage version its program knows: start it, or remove it from the cluster"
+		s.BlockedReason = "cannot determine the supported storage version of " + strings.Join(unresponsive, ", ") + "; start or delete each unreachable node"
 	case len(outdated) > 0 && s.HighestCommon.Number == s.StorageVersion.Number:
-		s.BlockedReason = strings.Join(outdated, ", ") + " has an older program: upgrade it"
+		s.BlockedReason = "an older release is running on " + strings.Join(outdated, ", ") + "; upgrade all nodes"
 	case highest == s.StorageVersion.Number:
 	case joinPending:
-		s.BlockedReason = "a node was invited and has not caught up yet"
+		s.BlockedReason = "an invited node has not caught up yet"
 	case s.Pinned:
-		s.BlockedReason = "an operator pinned it: authd settings set --unpin-storage-version"
+		s.BlockedReason = "it is pinned; to unpin it, run: authd settings set --unpin-storage-version"
 	}
 }
 
@@ -218,11 +218,11 @@ func (n *Node) checkStorageVersion(entries []state.Entry) error {
 	if required <= current {
 		return nil
 	}
-	remedy := "authd settings show says when they rise"
+	remedy := "to see when it will be raised, run: authd settings show"
 	if ids := n.storageVersions.outdatedNodes(required); len(ids) > 0 {
 		remedy = "upgrade " + strings.Join(ids, ", ")
 	}
-	return fmt.Errorf("this needs data of storage version %d, and they have storage version %d: %s", required, current, remedy)
+	return fmt.Errorf("this change requires storage version %d, but the cluster has version %d; %s", required, current, remedy)
 }
 
 // compareStorageVersions returns an error if either this node or a peer cannot read the other's
@@ -230,10 +230,10 @@ func (n *Node) checkStorageVersion(entries []state.Entry) error {
 // too old.
 func compareStorageVersions(peerID string, local, remote peer.Hello) error {
 	if remote.StorageVersion > local.MaxStorageVersion {
-		return fmt.Errorf("node %q says: %w", peerID, state.StorageVersion{Number: remote.StorageVersion, Release: remote.Release}.Check())
+		return fmt.Errorf("connecting to node %q: %w", peerID, state.StorageVersion{Number: remote.StorageVersion, Release: remote.Release}.Check())
 	}
 	if local.StorageVersion > remote.MaxStorageVersion {
-		return fmt.Errorf("node %q has a program that knows storage versions up to %d, and the data have storage version %d: upgrade that node", peerID, remote.MaxStorageVersion, local.StorageVersion)
+		return fmt.Errorf("node %q supports storage versions up to %d, but the cluster uses version %d; upgrade that node", peerID, remote.MaxStorageVersion, local.StorageVersion)
 	}
 	return nil
 }

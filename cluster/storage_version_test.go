@@ -26,9 +26,9 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 		wantReason string
 	}{
 		{"all upgraded", st, [3]uint16{2, 2, 2}, ""},
-		{"one outdated", st, [3]uint16{2, 1, 2}, "node-2 has an older program"},
+		{"one outdated", st, [3]uint16{2, 1, 2}, "an older release is running on node-2"},
 		{"one unresponsive", st, [3]uint16{2, 2, 0}, "node-3 did not say"},
-		{"join pending", invited, [3]uint16{2, 2, 2}, "was invited"},
+		{"join pending", invited, [3]uint16{2, 2, 2}, "an invited node"},
 		{"pinned", pinned, [3]uint16{2, 2, 2}, "operator"},
 	} {
 		s := StorageVersionStatus{StorageVersion: tc.state.StorageVersion(), Pinned: tc.state.StorageVersionPinned()}

@@ -44,7 +44,7 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 	for _, m := range ms.listOthers() {
 		i, _ := st.Nodes().InvitationFor(m.ID)
 		if _, down := st.Nodes().MarkedDown(m.ID); !down && isJoiningMember(st, m) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= slowJoinWarningDelay {
-			message := fmt.Sprintf("the cluster waits for the new node %s to catch up and to answer DNS. To give it up: authd node delete %s", m.ID, m.ID)
+			message := fmt.Sprintf("the new node %s has not caught up or does not answer DNS queries yet. To cancel adding it, run: authd node delete %s", m.ID, m.ID)
 			list = append(list, Issue{Code: "task_stalled", Subject: m.ID, Since: i.AdmittedAt, Message: message})
 		}
 	}

@@ -134,12 +134,12 @@ func (w *EventWriter) writeEvents(events *audit.Log) error {
 // can.
 func (w *EventWriter) gapReason(events *audit.Log) string {
 	if base, _ := events.LastEvicted(); w.lastSeq < base {
-		return "this node was away for longer than the cluster remembers: another node's files have these"
+		return "this node was offline for longer than the cluster retains events; the missing events are in the other nodes' files"
 	}
 	if hash, ok := events.HashAt(w.lastSeq); ok && hash == w.lastHash {
 		return ""
 	}
-	return "the state was replaced by a backup: what follows is another history"
+	return "a backup was restored; later events continue the backup's history"
 }
 
 // write appends complete lines, the last of which is for the event with the given seq and hash.
@@ -174,7 +174,7 @@ func (w *EventWriter) openFiles() error {
 	for i := len(existing) - 1; i >= 0 && w.lastSeq == 0; i-- {
 		validSize, err := w.resumeFromFile(existing[i].number)
 		if err != nil {
-			return fmt.Errorf("%s: %w; move the file away, and the gap will be recorded", w.path(existing[i].number), err)
+			return fmt.Errorf("%s: %w; move the file out of the directory, and the missing entries will be recorded as a gap", w.path(existing[i].number), err)
 		}
 		if i == len(existing)-1 {
 			last, size = existing[i].number, validSize

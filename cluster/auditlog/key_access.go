@@ -227,10 +227,10 @@ func (log *KeyAccessLog) Problems() (list []string) {
 	log.mu.Lock()
 	defer log.mu.Unlock()
 	if log.lastErr != nil {
-		list = append(list, "journal of key reads: "+log.lastErr.Error()+"; keys that a signer has not read here before are refused")
+		list = append(list, "key access log: "+log.lastErr.Error()+"; this node delivers a key only to signers that have already fetched it here")
 	}
 	if log.gapErr != nil {
-		list = append(list, "journal of key reads: "+log.gapErr.Error())
+		list = append(list, "key access log: "+log.gapErr.Error())
 	}
 	return list
 }

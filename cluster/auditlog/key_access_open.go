@@ -35,7 +35,7 @@ func (log *KeyAccessLog) openFiles() (err error) {
 	if corrupt {
 		err = log.recordGap(committed, log.gapErr)
 	} else if !matchesCommitted {
-		err = log.recordGap(committed, fmt.Errorf("the cluster knows of %d entries, the last with hash %s, and the files of this node do not have it: they end with entry %d", committed.Seq, committed.LastEntryHash, log.lastSeq))
+		err = log.recordGap(committed, fmt.Errorf("the cluster recorded entry %d with hash %s, but this node's files do not contain it and end at entry %d", committed.Seq, committed.LastEntryHash, log.lastSeq))
 	}
 	if err != nil {
 		return errors.Join(err, log.close())
@@ -99,7 +99,7 @@ func (log *KeyAccessLog) CheckAgainstCommittedHead() error {
 		return err
 	}
 	if committed, _ := log.committedHead(); committed.Seq > log.lastSeq || committed.Seq == log.lastSeq && committed.LastEntryHash != log.lastHash {
-		log.lastErr = log.recordGap(committed, fmt.Errorf("the cluster knows of %d entries, the last with hash %s, and the files of this node end with entry %d", committed.Seq, committed.LastEntryHash, log.lastSeq))
+		log.lastErr = log.recordGap(committed, fmt.Errorf("the cluster recorded entry %d with hash %s, but this node's files end at entry %d", committed.Seq, committed.LastEntryHash, log.lastSeq))
 	}
 	return log.lastErr
 }

@@ -129,7 +129,7 @@ func (v *Verifier) verifyEntry(seq uint64, hash audit.Hash, hashAfter func(prev 
 // backup has been restored, the end may lie before the start.
 func (v *Verifier) verifyGap(g *Gap, hash audit.Hash) error {
 	if v.started && g.After != v.lastSeq || g.Until > 1<<62 {
-		return fmt.Errorf("a gap after entry %d follows entry %d", g.After, v.lastSeq)
+		return fmt.Errorf("a gap that starts after entry %d is recorded after entry %d", g.After, v.lastSeq)
 	}
 	v.Gaps = append(v.Gaps, *g)
 	v.lastSeq = g.Until
@@ -142,7 +142,7 @@ func (v *Verifier) verifyGap(g *Gap, hash audit.Hash) error {
 // missing file.
 func (v *Verifier) verifyHeader(seq uint64, hash audit.Hash) error {
 	if seq > 1<<62 || v.started && (seq != v.lastSeq || hash != v.lastHash) {
-		return fmt.Errorf("this file follows entry %d, the one before it ends with entry %d: a file between them is missing, or was altered", seq, v.lastSeq)
+		return fmt.Errorf("this file starts after entry %d, but the previous file ends at entry %d: a file between them is missing or was altered", seq, v.lastSeq)
 	}
 	v.lastSeq = seq
 	v.lastHash = hash
@@ -153,7 +153,7 @@ func (v *Verifier) verifyHeader(seq uint64, hash audit.Hash) error {
 // CheckNotEmpty returns an error if v has seen neither entries nor gaps.
 func (v *Verifier) CheckNotEmpty() error {
 	if v.NumEntries == 0 && len(v.Gaps) == 0 {
-		return errors.New("no entries in the files given")
+		return errors.New("the files contain no entries")
 	}
 	return nil
 }

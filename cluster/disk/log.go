@@ -69,13 +69,13 @@ func openLog(cfg Config) (*Log, error) {
 		},
 	})
 	if errors.Is(err, berrors.ErrTimeout) {
-		return nil, fmt.Errorf("opening %s: another process uses it; stop that one first, or give this node a data directory of its own", cfg.Dir)
+		return nil, fmt.Errorf("opening %s: in use by another process; stop that process, or give this node its own data directory", cfg.Dir)
 	}
 	if errors.Is(err, berrors.ErrVersionMismatch) {
 		return nil, fmt.Errorf("opening %s (left unchanged): %w: install the release that the other nodes run", path, state.ErrIncompatibleRelease)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("opening %s: %w; remove this node from the cluster, delete its data directory and add it again", path, err)
+		return nil, fmt.Errorf("opening %s: %w; delete this node from the cluster, delete its data directory and add it again", path, err)
 	}
 	return &Log{bolt: bolt, path: path, cfg: cfg}, nil
 }
@@ -354,7 +354,7 @@ func (s *Log) checkOwner(dir, id string) error {
 	case err != nil:
 		return fmt.Errorf("reading owner of %s: %w", dir, err)
 	case !bytes.Equal(owner, []byte(id)):
-		return fmt.Errorf("data directory %s belongs to node %q, this is node %q: check id and data_dir", dir, owner, id)
+		return fmt.Errorf("data directory %s belongs to node %q, but this is node %q; check id and data_dir", dir, owner, id)
 	}
 	return nil
 }

@@ -282,7 +282,7 @@ func (s *Snapshots) openStateFile(meta *raft.SnapshotMeta) (*os.File, error) {
 	}
 	info, err := f.Stat()
 	if err == nil && info.Size() != meta.Size {
-		err = fmt.Errorf("snapshot is cut short: has %d bytes, want %d", info.Size(), meta.Size)
+		err = fmt.Errorf("snapshot is truncated: has %d bytes, want %d", info.Size(), meta.Size)
 	}
 	if err != nil {
 		f.Close()

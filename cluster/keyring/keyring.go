@@ -51,7 +51,7 @@ func (kr *Keyring) NewID() (state.ID, error) {
 func (kr *Keyring) takePair(ctx context.Context, flow fairqueue.Flow, a keys.Algorithm, emergency bool) (*keys.Pair, error) {
 	if a == keys.RSA2048 {
 		if err := kr.rsaPairQueue.Acquire(ctx, flow, emergency); err != nil {
-			return nil, fmt.Errorf("taking a key of %s: %w", a, err)
+			return nil, fmt.Errorf("generating %s key: %w", a, err)
 		}
 		defer kr.rsaPairQueue.Release()
 	}
@@ -63,7 +63,7 @@ func (kr *Keyring) takePair(ctx context.Context, flow fairqueue.Flow, a keys.Alg
 		p, err = kr.config.PairSource.TakePair(ctx, a)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("taking a key of %s: %w", a, err)
+		return nil, fmt.Errorf("generating %s key: %w", a, err)
 	}
 	return p, nil
 }
@@ -190,16 +190,16 @@ func (kr *Keyring) sealPair(id state.ID, placement keys.IDAndSelector, p *keys.P
 // OpenKey decrypts the private key of k, which must be a key of domain d.
 func (kr *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 	if k.PublicOnly {
-		return nil, fmt.Errorf("opening key %q: its private key is kept elsewhere", k.Selector)
+		return nil, fmt.Errorf("decrypting key %q: authd does not have its private key", k.Selector)
 	}
 	compact, err := kr.config.KEKs.Open(keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.SealedPrivateKey)
 	if err != nil {
-		return nil, fmt.Errorf("opening key %q: %w", k.Selector, err)
+		return nil, fmt.Errorf("decrypting key %q: %w", k.Selector, err)
 	}
 	defer clear(compact)
 	p, err := keys.PairFromCompactKey(k.Payload, compact)
 	if err != nil {
-		return nil, fmt.Errorf("opening key %q: %w", k.Selector, err)
+		return nil, fmt.Errorf("decrypting key %q: %w", k.Selector, err)
 	}
 	return p, nil
 }

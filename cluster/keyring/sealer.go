@@ -34,7 +34,7 @@ type sealer struct {
 }
 
 // ErrWrongKEK indicates that a node lacks the cluster's key-encryption key.
-var ErrWrongKEK = errors.New("the key-encryption key is wrong or missing")
+var ErrWrongKEK = errors.New("the KEK is wrong or missing")
 
 // CASealBinding returns the binding with which the private key of the cluster's CA is sealed.
 func CASealBinding() keys.SealBinding { return keys.SealBinding{Selector: "cluster-authority"} }
@@ -67,7 +67,7 @@ func checkCanOpen(k keys.KEKStore, name string, b keys.SealBinding, sealed []byt
 	plain, err := k.Open(b, sealed)
 	clear(plain)
 	if err != nil {
-		return 0, fmt.Errorf("%w: %s cannot be opened with version %d: put the cluster's key in keys.kek_file, or make keys.kek_command print it", ErrWrongKEK, name, version)
+		return 0, fmt.Errorf("%w: cannot decrypt %s with KEK version %d; put the cluster's KEK in keys.kek_file, or have keys.kek_command print it", ErrWrongKEK, name, version)
 	}
 	return version, nil
 }
@@ -156,16 +156,16 @@ func (s *sealer) cachedCheck() error {
 
 func (s *sealer) check() error {
 	if err := CheckKEKVersions(s.config.State(), s.config.KEKs.Versions(), "this node"); err != nil {
-		return fmt.Errorf("%w; signers that ask this node get no key", err)
+		return fmt.Errorf("%w; this node cannot deliver keys to signers", err)
 	}
 	if _, err := s.sealingKEKVersion(); err != nil {
-		return fmt.Errorf("%w; this node creates no keys, and signers that ask it get none", err)
+		return fmt.Errorf("%w; this node cannot generate keys or deliver them to signers", err)
 	}
 	next, found, err := tryOpenNextKey(s.config.State(), s.config.KEKs, s.nextDomainToCheck, maxDomainsPerKEKCheck)
 	s.nextDomainToCheck = next
 	switch {
 	case err != nil:
-		return fmt.Errorf("%w: is this node's key-encryption key that of this cluster? Signers that ask this node get no key", err)
+		return fmt.Errorf("%w; check that this node has this cluster's KEK. Until then, it cannot deliver keys to signers", err)
 	case !found && next != (state.ID{}):
 		return s.lastErr // this scan found no key to open, so keep the last result
 	}
@@ -178,7 +178,7 @@ func CheckKEKVersions(st state.State, versions []uint16, node string) error {
 	counts := st.SealedCountByKEK()
 	for _, v := range slices.Sorted(maps.Keys(counts)) {
 		if counts[v] > 0 && !slices.Contains(versions, v) {
-			return fmt.Errorf("%d private keys are sealed under version %d of the key-encryption key, and %s holds %d: add that version to its keys.kek_file, or to the output of its keys.kek_command", counts[v], v, node, versions)
+			return fmt.Errorf("KEK version %d is required (private keys encrypted with it: %d), but %s has only versions %d; add it to that node's keys.kek_file or to the output of its keys.kek_command", v, counts[v], node, versions)
 		}
 	}
 	return nil
@@ -201,7 +201,7 @@ func tryOpenNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains i
 			compact, err := k.Open(keys.SealBinding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.SealedPrivateKey)
 			clear(compact)
 			if err != nil {
-				return d.ID, true, fmt.Errorf("the key of selector %q of %s cannot be opened: %w", key.Selector, d.Name, err)
+				return d.ID, true, fmt.Errorf("cannot decrypt key %q of %s: %w", key.Selector, d.Name, err)
 			}
 			return d.ID.Next(), true, nil
 		}
@@ -217,7 +217,7 @@ func (kr *Keyring) CheckCanDecrypt(st state.State) error {
 		return err
 	}
 	if _, err := TryOpenKey(st, k); err != nil {
-		return fmt.Errorf("%w: the snapshot is sealed under another key-encryption key; prepare the cluster with that one, as DIR/kek before authd init --output-dir", err)
+		return fmt.Errorf("%w: the backup is encrypted with a different KEK; copy that KEK to DIR/kek before you run authd init --output-dir DIR", err)
 	}
 	_, err := CheckKEK(st, k)
 	return err
@@ -245,7 +245,7 @@ func (kr *Keyring) CheckGenerator() error {
 		return nil
 	}
 	if err := s.Fault(); err != nil {
-		return fmt.Errorf("no keys are made: %w; %d are left, and without any, adding domains and rotations wait", err, kr.config.PairSource.NumReady())
+		return fmt.Errorf("key generation is failing: %w; pregenerated keys left: %d. When none are left, new domains and rotations are blocked", err, kr.config.PairSource.NumReady())
 	}
 	return nil
 }
@@ -255,9 +255,9 @@ func (kr *Keyring) CheckGenerator() error {
 func (kr *Keyring) CheckKEKFile() error {
 	if k, ok := kr.config.KEKs.(keys.FaultReporter); ok {
 		if err := k.Fault(); err != nil && len(kr.config.KEKs.Versions()) == 0 {
-			return fmt.Errorf("keys.kek_file cannot be read: %w; this node answers DNS, and gives no key to mail servers: copy the file of another node", err)
+			return fmt.Errorf("keys.kek_file cannot be read: %w; this node answers DNS queries, but cannot deliver keys to mail servers", err)
 		} else if err != nil {
-			return fmt.Errorf("keys.kek_file can no longer be read: %w; this node continues with the old keys, and after a restart it gives no key to mail servers: copy the file of another node", err)
+			return fmt.Errorf("keys.kek_file can no longer be read: %w; this node still has the KEK in memory, but cannot deliver keys to mail servers after a restart", err)
 		}
 	}
 	return nil
@@ -274,8 +274,8 @@ func (kr *Keyring) CheckKEKCommand() error {
 	case err == nil:
 		return nil
 	case len(kr.config.KEKs.Versions()) == 0:
-		return fmt.Errorf("keys.kek_command: %w; this node answers DNS, but gives no key to mail servers until the command succeeds", err)
+		return fmt.Errorf("keys.kek_command: %w; this node answers DNS queries, but cannot deliver keys to mail servers until the command succeeds", err)
 	default:
-		return fmt.Errorf("keys.kek_command: %w; this node keeps the keys that it has, but would lack them after a restart", err)
+		return fmt.Errorf("keys.kek_command: %w; this node still has the KEK in memory, but would lose it in a restart", err)
 	}
 }

@@ -14,7 +14,7 @@ import (
 
 // ErrNoSecret indicates that the requested secret does not exist yet. The leader creates the root
 // secret shortly after it starts.
-var ErrNoSecret = errors.New("the cluster has no such secret yet")
+var ErrNoSecret = errors.New("the secret has not been generated yet")
 
 // DerivedKey derives a key for the given purpose from the cluster's root secret, using HKDF (RFC
 // 5869). The key is the same on all nodes until the root secret changes, so it need not be stored.
@@ -47,11 +47,11 @@ func (kr *Keyring) OpenSecret(name string) ([]byte, error) {
 func (kr *Keyring) openSecret(st state.State, name string) ([]byte, error) {
 	s, ok := st.Nodes().Secret(name)
 	if !ok {
-		return nil, fmt.Errorf("opening the secret %q: %w", name, ErrNoSecret)
+		return nil, fmt.Errorf("decrypting secret %q: %w", name, ErrNoSecret)
 	}
 	plain, err := kr.config.KEKs.Open(SecretSealBinding(name), s.Sealed)
 	if err != nil {
-		return nil, fmt.Errorf("opening the secret %q: %w", name, err)
+		return nil, fmt.Errorf("decrypting secret %q: %w", name, err)
 	}
 	return plain, nil
 }

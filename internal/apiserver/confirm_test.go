@@ -51,7 +51,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"PUT", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "before: addresses 203.0.113.53"},
 		{"DELETE", "/v1/nameservers/copy", "", 4, "before: addresses 203.0.113.53"},
 		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"marked_down":true}`, 4, "before: off false"},
-		{"DELETE", "/v1/signers/ses-eu", "", 2, "ses-eu forgotten: old keys"},
+		{"DELETE", "/v1/signers/ses-eu", "", 2, "ses-eu deleted, keys that"},
 		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme suspended"},
 		{"POST", "/v1/rotations", `{"scope":{"all":true},"reason":"leak","emergency":true}`, 4, "4 domains of 1 tenant"},
 

@@ -87,7 +87,7 @@ func TestVerifyRejectsEmptyFilesAndMisplacedGaps(t *testing.T) {
 		t.Errorf("verifyLogFiles(no files) = %v, want an error with \"no entries\"", err)
 	}
 	lines := sampleAuditLines(t)
-	if _, err := verifyAuditLines(t, append(lines[:1:1], lines[3:]...)); err == nil || !strings.Contains(err.Error(), "a gap after entry 3 follows entry 1") {
+	if _, err := verifyAuditLines(t, append(lines[:1:1], lines[3:]...)); err == nil || !strings.Contains(err.Error(), "a gap that starts after entry 3 is recorded after entry 1") {
 		t.Errorf("verify with entries removed before a gap = %v, want an error that the gap follows entry 1", err)
 	}
 }
@@ -151,7 +151,7 @@ func TestVerifyAllowsMissingOldestFiles(t *testing.T) {
 	if v, err := verifyLogFiles(names[1:], nil); err != nil || v.NumEntries != 2 || v.FirstSeq != 2 || lastVerifiedSeq(v) != 3 {
 		t.Errorf("verifyLogFiles(without the first file) = %+v, %v, want entries 2 to 3", v, err)
 	}
-	if _, err := verifyLogFiles([]string{names[0], names[2]}, nil); err == nil || !strings.Contains(err.Error(), "follows entry 2, the one before it ends with entry 1") {
+	if _, err := verifyLogFiles([]string{names[0], names[2]}, nil); err == nil || !strings.Contains(err.Error(), "starts after entry 2, but the previous file ends at entry 1") {
 		t.Errorf("verifyLogFiles(without the second file) = %v, want an error about the missing entry 2", err)
 	}
 	text, err := os.ReadFile(names[1])

@@ -43,8 +43,8 @@ func TestFindDNSFailures(t *testing.T) {
 		got = append(got, fmt.Sprintf("%s: %s; %s", r.Domain, description.String(), status))
 	}
 	want := []string{
-		"silent: Degraded, its name servers do not answer; still",
-		"twice: Lost, and signs no more, wrong k1.twice; still",
+		"silent: Degraded, name servers unreachable; still",
+		"twice: Lost, signing stopped, incorrect k1.twice; still",
 		"back: Degraded, missing k1.back; repaired 3h0m0s ago",
 		"one-record: The customer's DNS changed, missing links.one-record; still",
 	}

@@ -49,9 +49,9 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 	time.Sleep(6 * time.Second) // let the join token expire
 	env.checkJoinRejected(2, joinArgs, "expired")
 	joinArgs = env.createJoinArgs(2)
-	env.checkJoinRejected(2, joinArgs[:len(joinArgs)-1], "copy the whole line")
+	env.checkJoinRejected(2, joinArgs[:len(joinArgs)-1], "copy the entire command")
 	env.mustJoin(2, joinArgs, "It votes as soon as there is a third machine.", "ns2 is here now.", "ns2.p-dns.test.  A  127.0.0.2     (was 127.0.0.1, which still answers)")
-	env.checkJoinRejected(3, joinArgs, "was used before")
+	env.checkJoinRejected(3, joinArgs, "was already used")
 
 	env.killNode(2)
 	env.mustRunCLI(1, "tenant", "add", "without-the-second")

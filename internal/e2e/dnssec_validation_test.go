@@ -77,9 +77,9 @@ func TestResolversValidateSignedZones(t *testing.T) {
 	}
 
 	env.updateDelegation("p-dns DS "+ds, "p-dns DS "+mismatchedDS)
-	env.waitForZoneShowOutput("remove it")
+	env.waitForZoneShowOutput("delete it")
 	env.updateDelegation("p-dns DS " + mismatchedDS)
-	env.waitForZoneShowOutput("enter DS " + ds + " in its place")
+	env.waitForZoneShowOutput("replace it with DS " + ds)
 	if findings := env.runDNSSECCheckers(); !strings.Contains(findings, "E:") || !strings.Contains(findings, "ERROR") {
 		env.Errorf("want both dnsviz and zonemaster to report the mismatched DS record, got:\n%s", findings)
 	}
@@ -133,9 +133,9 @@ func startDNSSECEnv(t *testing.T, signerSoftware, replicaSoftware string) *dnsse
 // zone, and returns its RDATA.
 func (env *dnssecEnv) publishDS() (ds string) {
 	env.Helper()
-	env.waitForZoneShowOutput("resolvers may know answers without signatures")
+	env.waitForZoneShowOutput("resolvers may cache unsigned answers")
 	env.advanceClock(49 * time.Hour)
-	ds = env.waitForZoneShowOutput("enter DS ")
+	ds = env.waitForZoneShowOutput("add DS ")
 	env.updateDelegation("p-dns DS " + ds)
 	env.checkResolverValidates("after publishing the DS record")
 	return ds
@@ -258,7 +258,7 @@ func (env *dnssecEnv) rollOverKSK(old string) (ds string) {
 	} else {
 		control("zone-key-rollover", "p-dns.test", "ksk")
 	}
-	ds = strings.TrimSuffix(env.waitForZoneShowOutput("the zone's key is changing. Keep the old one for two more days, and enter DS "), " in place of the old DS record")
+	ds = env.waitForZoneShowOutput("a DNSSEC key rollover is in progress. Keep the old key for two more days, and replace the old DS record with DS ")
 	env.checkResolverValidates("with both keys published")
 	env.updateDelegation("p-dns DS " + ds)
 	env.checkResolverValidates("with the DS record of the new key")

@@ -38,11 +38,11 @@ func TestParentDelegationCheck(t *testing.T) {
 	}{
 		{"correct", correct, "match", "", "p-dns.test: its parent test has the same"},
 		{"stale glue", both + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 99), "mismatch", "wrong_glue ns2.p-dns.test.",
-			"ns2.p-dns.test: the parent gives 192.0.2.99 2001:db8::99, authd has 192.0.2.32 2001:db8::32: change its addresses to 192.0.2.32 2001:db8::32"},
+			"ns2.p-dns.test: the parent's glue has 192.0.2.99 2001:db8::99, but authd has 192.0.2.32 2001:db8::32: change its addresses to 192.0.2.32 2001:db8::32"},
 		{"missing NS", nsRecords("p-dns", []string{"ns1.p-dns"}) + hostAddressRecords("ns1.p-dns", 31), "mismatch", "missing_ns ns2.p-dns.test.",
-			"ns2.p-dns.test: this name server is not listed: add it, with 192.0.2.32 2001:db8::32"},
+			"ns2.p-dns.test: this name server is missing from the delegation: add it, with 192.0.2.32 2001:db8::32"},
 		{"DS", correct + "p-dns DS 12345 13 2 " + strings.Repeat("ab", 32) + "\n", "mismatch", "wrong_ds p-dns.test.",
-			"p-dns.test: there is a DS record, and the zone is not signed"},
+			"p-dns.test: the parent has a DS record, but the zone is not signed"},
 		{"no delegation", "", "mismatch", "not_delegated p-dns.test.", "the parent does not delegate the zone"},
 		{"unreachable", "", "unknown", "", "p-dns.test: its parent could not be asked"},
 	}

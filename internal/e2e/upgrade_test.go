@@ -433,7 +433,7 @@ func (u *upgradeCluster) joinNode(j *joiningNode, binary string) error {
 	u.waitFor(j.id+" answering", func() error { return querySOA("udp", loopbackAddr(j.dnsPort), 1) })
 	u.checkConsistency(1)
 	u.waitFor(j.id+" to complete its invitation", func() error {
-		if text := u.storageVersionRequest(""); strings.Contains(text, "was invited") {
+		if text := u.storageVersionRequest(""); strings.Contains(text, "an invited node") {
 			return errors.New(text)
 		}
 		return nil
@@ -591,7 +591,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	u.checkNewFeatures(false, 1, 2, 3)
 	u.checkSPFRenderingVersion(nextStorageVersion - 1)
 	u.waitFor("a storage version that waits for node-4", func() error {
-		if text := u.storageVersionRequest(""); !strings.Contains(text, "node-4 has an older program") {
+		if text := u.storageVersionRequest(""); !strings.Contains(text, "an older release is running on node-4") {
 			return errors.New(text)
 		}
 		return nil
@@ -716,7 +716,7 @@ func (u *upgradeCluster) checkNewerBackupRejected() {
 	}
 	u.makeLeader(1)
 	_, err = u.adminRequest(1, http.MethodPost, "/v1/cluster/restore", string(text))
-	if err == nil || !strings.Contains(err.Error(), "raise the storage version") {
+	if err == nil || !strings.Contains(err.Error(), "--raise-storage-version") {
 		u.Errorf("restoring a backup of a newer storage version = %v, want an error that asks to raise the storage version", err)
 	}
 	u.logStep("a newer backup was rejected")

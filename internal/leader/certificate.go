@@ -158,15 +158,15 @@ func (c *certRenewer) renewIfDue() error {
 	if cert.CA == ca && now.Before(renewAt) {
 		return nil
 	}
-	status := "there is no public certificate yet"
+	status := "no public certificate has been issued yet"
 	if !expiresAt.IsZero() {
-		status = "the public certificate ends on " + expiresAt.UTC().Format(time.DateOnly) + ", and there is no new one yet"
+		status = "the public certificate expires on " + expiresAt.UTC().Format(time.DateOnly) + " and has not been renewed"
 	}
 	if cert.AttemptedCA == ca && now.Unix() < cert.NextAttemptAt {
 		return fmt.Errorf("%s: %s. The next attempt is at %s", status, cert.LastError, time.Unix(cert.NextAttemptAt, 0).UTC().Format(time.RFC3339))
 	}
 	if err := c.term.parentChecker.checkZoneUp(p.Apex, now); err != nil {
-		return fmt.Errorf("%s: the CA would not find %s: %w", status, p.Apex.Host(), err)
+		return fmt.Errorf("%s: the CA cannot resolve %s: %w", status, p.Apex.Host(), err)
 	}
 	if err := c.requestCertificate(cert, ca, p.Apex, names); err != nil {
 		return fmt.Errorf("%s: %w", status, err)
@@ -187,7 +187,7 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 	}
 	cert.NumFailures++
 	cert.NextAttemptAt = now.Add(backoff).Unix()
-	cert.LastError = "the attempt of " + now.UTC().Format(time.RFC3339) + " did not end"
+	cert.LastError = "the attempt at " + now.UTC().Format(time.RFC3339) + " did not finish"
 	if err := c.storeCertificate(cert); err != nil {
 		return err
 	}
@@ -210,7 +210,7 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 			// Back off as after a failure, or the next orders would exhaust the CA's rate limit.
 			issued.NumFailures = cert.NumFailures
 			issued.NextAttemptAt = cert.NextAttemptAt
-			issued.LastError = "the last certificate from the CA lacks a name, or was already due for renewal by the leader's clock"
+			issued.LastError = "the last certificate from the CA is missing a name, or was already due for renewal according to the leader's clock"
 		}
 		cert = issued
 		c.term.Logger.Info("obtained new public certificate", "ca", ca)

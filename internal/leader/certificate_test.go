@@ -146,7 +146,7 @@ func TestCertificateRequestsBackOffAfterFailures(t *testing.T) {
 	if got := fmt.Sprint(c.requestOffsets); got != "[0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]" {
 		t.Errorf("CA request times = %s, want [0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]", got)
 	}
-	if !strings.HasPrefix(fmt.Sprint(err), "there is no public certificate yet: CAA record of p-dns.test forbids it. The next attempt is at ") {
+	if !strings.HasPrefix(fmt.Sprint(err), "no public certificate has been issued yet: CAA record of p-dns.test forbids it. The next attempt is at ") {
 		t.Errorf("renewIfDue() = %v, want the CA's error and the time of the next attempt", err)
 	}
 	c.retryAfter = 48 * time.Hour // as for "too many certificates already issued"
@@ -193,7 +193,7 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 		}
 		return []zone.TXTAnswer{{Text: "old"}}, nil
 	}
-	if err := tm.propagationChecker.checkRecords(t.Context(), index, records); !strings.HasPrefix(fmt.Sprint(err), "secondary backup: ") || !strings.HasSuffix(err.Error(), " answers another record") {
+	if err := tm.propagationChecker.checkRecords(t.Context(), index, records); !strings.HasPrefix(fmt.Sprint(err), "secondary backup: ") || !strings.HasSuffix(err.Error(), " returns a different record") {
 		t.Errorf("checkRecords() with an outdated secondary = %v, want it to name the secondary", err)
 	}
 }
@@ -206,9 +206,9 @@ func TestNoCertificateRequestForUnresolvableZone(t *testing.T) {
 	apex := parseName(t, "p-dns.test.")
 	z := &parentCheckHistory{}
 	tm.parentChecker.historyByZone = map[zone.Name]*parentCheckHistory{apex: z}
-	tm.parentChecker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusDiffers, DownReason: "its parent does not delegate it"}, c.now)
+	tm.parentChecker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusDiffers, DownReason: "the parent zone does not delegate it"}, c.now)
 	second := c.advanceAndCheckRenewal(0)
-	if !strings.Contains(fmt.Sprint(first), "was not asked yet") || !strings.Contains(fmt.Sprint(second), "the CA would not find p-dns.test: its parent does not delegate it") || len(c.requestOffsets) != 0 {
+	if !strings.Contains(fmt.Sprint(first), "has not been checked yet") || !strings.Contains(fmt.Sprint(second), "the CA cannot resolve p-dns.test: the parent zone does not delegate it") || len(c.requestOffsets) != 0 {
 		t.Errorf("renewIfDue() = %v, then %v, with requests at %v; want an unchecked parent, then a missing delegation, and no requests", first, second, c.requestOffsets)
 	}
 	tm.parentChecker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusSame, resolvable: true}, c.now)

@@ -188,9 +188,9 @@ func (c *dnsChecker) monitorResolvers() {
 		delay := resolverRetryInterval
 		switch {
 		case err != nil:
-			err = errors.New("no resolver answers, so nobody finds the name servers of customers: " + oneLine(err.Error()))
+			err = errors.New("no resolver is responding, so customers' name servers cannot be looked up: " + oneLine(err.Error()))
 		case !validates:
-			err = errors.New("no resolver of this node checks DNSSEC signatures: a customer's records count as found although receivers that check them reject the whole zone; configure a resolver that validates")
+			err = errors.New("none of this node's resolvers validates DNSSEC, so a customer's zone with invalid signatures passes DNS checks although validating receivers reject it")
 		default:
 			delay = resolverCheckInterval
 		}

@@ -403,10 +403,10 @@ func (l *Leader) Issues() []cluster.Issue {
 	list = slices.Concat(list, t.secondaryMonitor.issues(), t.revokedKeyMonitor.issues(), t.waits.issues(l.waitPolicies, t.Now().Unix()))
 	list = append(list, laggingSignerIssues(l.retiredKeyCountsBySigner(t))...)
 	if since := t.dnsChecker.prober.nodeIsolatedSince(); since != 0 && t.Now().Unix()-since >= secondsUntilWaitIssue/2 {
-		list = append(list, cluster.Issue{Code: "outbound_dns_blocked", Since: since, Message: "this node reaches no customer's name server, and another node does"})
+		list = append(list, cluster.Issue{Code: "outbound_dns_blocked", Since: since, Message: "this node cannot reach any customer's name servers, although another node can"})
 	}
 	if lag := t.dnsChecker.currentLag(); lag > maxDNSCheckLag {
-		add("dns_checks_delayed", fmt.Sprintf("DNS checks of new customers are %s late", lag.Round(time.Minute)))
+		add("dns_checks_delayed", fmt.Sprintf("DNS checks of new domains are delayed by %s", lag.Round(time.Minute)))
 	}
 	addError("acme_renewal_failed", t.certRenewer.lastError())
 	return list

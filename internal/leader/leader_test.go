@@ -165,7 +165,7 @@ func TestPropagationCheckReportsProblemPerRecord(t *testing.T) {
 	errs := l.term.Load().propagationChecker.checkNode(t.Context(), cluster.Member{ID: "node-1"}, n.State().Index(), []expectedTXTRecord{
 		{name: a, text: "key of a.test"}, {name: b, text: "key of b.test"}, {name: nothing, text: "x"}, {name: a, text: "another"}, {},
 	})
-	const want = "[<nil> <nil> 192.0.2.1:53 answers NXDOMAIN 192.0.2.1:53 answers another record <nil>]"
+	const want = "[<nil> <nil> 192.0.2.1:53 returns NXDOMAIN 192.0.2.1:53 returns a different record <nil>]"
 	if got := fmt.Sprint(errs); got != want {
 		t.Errorf("checkNode() = %s, want %s", got, want)
 	}

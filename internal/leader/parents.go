@@ -131,11 +131,11 @@ func compareParentWithConfig(st state.State, apex zone.Name, view zone.ParentVie
 	switch {
 	case len(servers) == 0 && servesChild:
 		c.Status = ParentStatusNone
-		c.Detail = "the servers of its parent " + view.Parent.Host() + " answer for the zone themselves: what they delegate cannot be seen"
+		c.Detail = "the servers of the parent zone " + view.Parent.Host() + " also serve this zone, so the delegation cannot be checked"
 		return c
 	case len(servers) == 0:
 		c.Status = ParentStatusUnknown
-		c.Detail = "no server of " + view.Parent.Host() + " gave an answer that counts: " + strings.Join(unreachable, "; ")
+		c.Detail = "no server of " + view.Parent.Host() + " returned a usable response: " + strings.Join(unreachable, "; ")
 		return c
 	}
 	c.Notes = unreachable
@@ -167,19 +167,19 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 			return
 		}
 		if n < len(servers) {
-			text += fmt.Sprintf(" (so say %d of the %d servers of %s that answer: a change may be on its way)", n, len(servers), c.Parent.Host())
+			text += fmt.Sprintf(" (on %d of the %d responding servers of %s; a change may still be propagating)", n, len(servers), c.Parent.Host())
 		}
 		c.Differences = append(c.Differences, ParentDifference{kind, name, text, remedy})
 	}
 	delegates := func(s zone.ParentServer) bool { return len(s.NS) > 0 }
 	c.compareDS(st, servers, view, now, addDifference)
-	addDifference(DifferenceUndelegated, c.Zone, len(servers)-count(delegates), "the parent does not delegate the zone: nobody finds it", "enter the records that authd zone show shows at the registrar")
+	addDifference(DifferenceUndelegated, c.Zone, len(servers)-count(delegates), "the parent does not delegate the zone, so it cannot be resolved", "at the registrar, add the records listed by: authd zone show")
 	hosts := expectedNameServers(st, c.Zone)
 	for _, s := range hosts {
 		name, want := s.name, formatAddresses(s.addresses)
 		if s.required {
 			addDifference(DifferenceMissing, name, count(func(s zone.ParentServer) bool { return delegates(s) && !slices.Contains(s.NS, name) }),
-				"this name server is not listed", c.glueMismatchRemedy(st, view, s, nil, "add it, with "+want))
+				"this name server is missing from the delegation", c.glueMismatchRemedy(st, view, s, nil, "add it, with "+want))
 		}
 		var parentGlue []netip.Addr
 		n := count(func(p zone.ParentServer) bool {
@@ -189,7 +189,7 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 			}
 			return false
 		})
-		addDifference(DifferenceGlue, name, n, "the parent gives "+formatAddresses(parentGlue)+", authd has "+want, c.glueMismatchRemedy(st, view, s, parentGlue, "change its addresses to "+want))
+		addDifference(DifferenceGlue, name, n, "the parent's glue has "+formatAddresses(parentGlue)+", but authd has "+want, c.glueMismatchRemedy(st, view, s, parentGlue, "change its addresses to "+want))
 	}
 	var listed []zone.Name
 	for _, s := range servers {
@@ -198,14 +198,14 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 	slices.Sort(listed)
 	for _, name := range slices.Compact(listed) {
 		if !slices.ContainsFunc(hosts, func(s expectedNameServer) bool { return s.name == name }) {
-			text := "this name server is listed, and is none of authd's"
+			text := "this name server is in the delegation, but is not configured in authd"
 			if s, ok := st.PlatformConfig().Secondary(name.FirstLabel()); ok && name.Parent() == c.Zone {
-				text = "the secondary " + s.Name + " is listed, and it is leaving"
+				text = "secondary " + s.Name + " is in the delegation, but is being deleted"
 			}
 			if _, ok := st.PlatformConfig().NameServer(name.FirstLabel()); ok && name.Parent() == c.Zone {
-				text = "this name server is listed, and the nodes are hidden"
+				text = "this name server is in the delegation, but the nodes are hidden primaries"
 			}
-			addDifference(DifferenceExtra, name, count(func(s zone.ParentServer) bool { return slices.Contains(s.NS, name) }), text, "remove it")
+			addDifference(DifferenceExtra, name, count(func(s zone.ParentServer) bool { return slices.Contains(s.NS, name) }), text, "delete it")
 		}
 	}
 }
@@ -272,9 +272,9 @@ func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
 			}
 			if h.QueryProblem != "" {
 				c.UnreachableServers = append(c.UnreachableServers, unreachableServer{name, h.Address})
-				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) gave no answer to this node, but may still answer others: %s", h.Address, name.Host(), oneLine(h.QueryProblem)))
+				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) did not respond to this node, but may be reachable from elsewhere: %s", h.Address, name.Host(), oneLine(h.QueryProblem)))
 			} else if err := checkOwnServer(st, c.Zone, h); err != nil {
-				c.Differences = append(c.Differences, ParentDifference{DifferenceLame, name, err.Error(), "nothing at the registrar: see what answers there, or move the name with " + s.changeAddressCommand})
+				c.Differences = append(c.Differences, ParentDifference{DifferenceLame, name, err.Error(), "no change at the registrar; check which server responds at that address, or change the address with " + s.changeAddressCommand})
 			}
 		}
 	}
@@ -296,7 +296,7 @@ func (l *Leader) CheckParent(ctx context.Context, apex zone.Name) ParentCheck {
 	case res := <-check:
 		return res.Val.(ParentCheck)
 	case <-ctx.Done():
-		return ParentCheck{Zone: apex, Status: ParentStatusUnknown, Detail: "the check of the parent has not ended yet: " + ctx.Err().Error()}
+		return ParentCheck{Zone: apex, Status: ParentStatusUnknown, Detail: "the delegation check has not finished yet: " + ctx.Err().Error()}
 	}
 }
 
@@ -304,10 +304,10 @@ func (l *Leader) runParentCheck(apex zone.Name) ParentCheck {
 	c := ParentCheck{Zone: apex, Status: ParentStatusNone}
 	switch {
 	case l.cfg.Node.State().Settings().VerificationDisabled:
-		c.Detail = "this is a cluster to try things with (authd dev): nothing is delegated to it"
+		c.Detail = "this is a development cluster (authd dev), so no zone is delegated to it"
 		return c
 	case l.cfg.QueryParentZone == nil:
-		c.Detail = "this node does not ask"
+		c.Detail = "delegation checks are disabled on this node"
 		return c
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), parentCheckTimeout)
@@ -446,7 +446,7 @@ func (pc *parentChecker) checkNotListed(apex, server zone.Name) error {
 	}
 	for _, s := range z.lastAnsweredCheck.Servers {
 		if slices.Contains(s.NS, server) {
-			return fmt.Errorf("the parent zone %s lists it: remove it at the registrar", z.lastAnsweredCheck.Parent.Host())
+			return fmt.Errorf("it is still in the delegation in the parent zone %s; delete it at the registrar", z.lastAnsweredCheck.Parent.Host())
 		}
 	}
 	return nil
@@ -468,14 +468,14 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 		// counts only if the zone has resolved before.
 		down := z.health.numConsecutiveFailures >= failedChecksUntilZoneDown && now.Sub(z.health.lastConclusiveCheckAt) < zoneHealthCheckValidity
 		if down && (p.HasEverResolved || !z.lastAnsweredCheck.downOnlyByTimeouts) {
-			list = append(list, cluster.Issue{Code: "zone_unresolvable", Subject: apex, BreaksMail: p.HasEverResolved && !z.lastAnsweredCheck.resolvableFromOtherNode, Message: "receivers do not find " + apex + ": " + z.lastAnsweredCheck.DownReason})
+			list = append(list, cluster.Issue{Code: "zone_unresolvable", Subject: apex, BreaksMail: p.HasEverResolved && !z.lastAnsweredCheck.resolvableFromOtherNode, Message: "receivers cannot resolve " + apex + ": " + z.lastAnsweredCheck.DownReason})
 		} else if z.unansweredReason != "" && now.Sub(z.unansweredSince) >= parentUnreachableIssueDelay {
-			list = append(list, cluster.Issue{Code: "delegation_mismatch", Subject: apex, Since: z.unansweredSince.Unix(), Message: fmt.Sprintf("no server of the parent zone of %s has answered for a day: %s", apex, z.unansweredReason)})
+			list = append(list, cluster.Issue{Code: "delegation_mismatch", Subject: apex, Since: z.unansweredSince.Unix(), Message: fmt.Sprintf("cannot check the delegation of %s, because no server of the parent zone has responded for a day: %s", apex, z.unansweredReason)})
 		} else if len(z.confirmedDifferences) > 0 {
 			d := z.confirmedDifferences[0]
-			list = append(list, cluster.Issue{Code: "delegation_mismatch", Subject: apex, Message: fmt.Sprintf("the parent zone of %s differs: %s: %s", apex, d.Name.Host(), d.Message)})
+			list = append(list, cluster.Issue{Code: "delegation_mismatch", Subject: apex, Message: fmt.Sprintf("the delegation of %s does not match authd's configuration: %s: %s", apex, d.Name.Host(), d.Message)})
 		} else if down && !z.lastAnsweredCheck.resolvableFromOtherNode {
-			list = append(list, cluster.Issue{Code: "zone_reachability_unknown", Subject: apex, Message: "nobody knows whether receivers find " + apex + ": no node has ever reached its public addresses. Behind NAT, that is normal"})
+			list = append(list, cluster.Issue{Code: "zone_reachability_unknown", Subject: apex, Message: "cannot confirm that " + apex + " resolves from the Internet, because no node has ever reached its public addresses. This is normal behind NAT"})
 		}
 	}
 	return list
@@ -499,7 +499,7 @@ func (pc *parentChecker) deadAddressIssues(st state.State, apex zone.Name, unrea
 		}
 		if !slices.ContainsFunc(s.Addresses, isAlive) {
 			list = append(list, cluster.Issue{Code: "nameserver_address_stale", Subject: s.Label,
-				Message: fmt.Sprintf("%s.%s has the address %s, where nothing answers, so many look-ups are slow or fail", s.Label, apex.Host(), s.Addresses[0])})
+				Message: fmt.Sprintf("%s.%s points to %s, which does not respond, so many lookups are slow or fail", s.Label, apex.Host(), s.Addresses[0])})
 		}
 	}
 	if !anyNodeAddr {

@@ -54,9 +54,9 @@ func (l *Leader) checkSecondariesHaveKey(ctx context.Context, st state.State, ap
 			}
 			switch matching, _, err := l.cfg.QueryDS(ctx, a, apex); {
 			case err != nil:
-				return fmt.Errorf("the secondary %s does not say which keys it has: %s", s.Name, oneLine(err.Error()))
+				return fmt.Errorf("cannot get the DNSKEY records from secondary %s: %s", s.Name, oneLine(err.Error()))
 			case !slices.Contains(matching, ds):
-				return fmt.Errorf("the secondary %s has an old copy at %s, without the key of the zone", s.Name, a)
+				return fmt.Errorf("secondary %s serves an outdated copy at %s, without the zone's DNSKEY", s.Name, a)
 			}
 		}
 	}
@@ -105,11 +105,11 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 	slices.Sort(old)
 	staleText := strings.Join(slices.Compact(old), " and ")
 	if !isSigned {
-		addDifference(DifferenceDS, c.Zone, numAllStale, "there is a DS record, and the zone is not signed: resolvers that validate refuse every answer", "remove the DS record")
+		addDifference(DifferenceDS, c.Zone, numAllStale, "the parent has a DS record, but the zone is not signed, so validating resolvers reject every answer", "delete the DS record")
 		return
 	}
 	if view.KeysProblem != "" {
-		c.Notes = append(c.Notes, "the secondary "+signer.Name+", which signs the zone, does not say its keys: "+view.KeysProblem)
+		c.Notes = append(c.Notes, "cannot get the DNSKEY records from signing secondary "+signer.Name+": "+view.KeysProblem)
 		return
 	}
 	if len(view.MatchingDS) == 0 {
@@ -117,28 +117,28 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 	}
 	wantDS := wantedDS(servers, view)
 	notReady := c.checkReadyForDS(st, servers, view, now)
-	replaceRemedy := "enter DS " + wantDS + " in its place"
+	replaceRemedy := "replace it with DS " + wantDS
 	if notReady != nil {
-		replaceRemedy = "remove it"
+		replaceRemedy = "delete it"
 	}
-	addDifference(DifferenceDS, c.Zone, numAllStale, "the DS record "+staleText+" fits no key of the zone: resolvers that validate refuse every answer", replaceRemedy)
-	addDifference(DifferenceDS, c.Zone, numSomeStale, "the DS record "+staleText+" fits no key of the zone any more: if the right one goes too, resolvers refuse every answer", "remove it")
+	addDifference(DifferenceDS, c.Zone, numAllStale, "the DS record "+staleText+" matches no key of the zone, so validating resolvers reject every answer", replaceRemedy)
+	addDifference(DifferenceDS, c.Zone, numSomeStale, "the DS record "+staleText+" no longer matches a key of the zone; without the other, correct DS record, resolvers would reject every answer", "delete it")
 	switch {
 	case st.PlatformConfig().NodesHidden() && notReady != nil && numWithDS == numAllStale:
-		c.Detail = "the zone is signed. Enter no DS record yet: " + notReady.Error()
+		c.Detail = "the zone is signed, but do not add a DS record yet: " + notReady.Error()
 	case st.PlatformConfig().NodesHidden():
 		c.DS = []string{wantDS}
 		if numWithDS == 0 {
-			c.Detail = "the zone is signed, and resolvers do not check that yet: enter DS " + wantDS
+			c.Detail = "the zone is signed, but resolvers do not validate it yet; at the registrar, add DS " + wantDS
 		} else if numWithDS > numAllStale && !slices.ContainsFunc(servers, func(s zone.ParentServer) bool {
 			return slices.ContainsFunc(s.DS, func(ds string) bool { return dsKeyID(ds) == dsKeyID(wantDS) })
 		}) {
-			c.Detail = "the zone's key is changing. Keep the old one for two more days, and enter DS " + wantDS + " in place of the old DS record"
+			c.Detail = "a DNSSEC key rollover is in progress. Keep the old key for two more days, and replace the old DS record with DS " + wantDS
 		}
 	case numWithDS > numAllStale:
-		addDifference(DifferenceDS, c.Zone, numWithDS-numAllStale, "there is a DS record, and the nodes answer too, without signatures: resolvers that validate refuse their answers", "hide the nodes with authd settings set --hidden-primaries, or remove the DS record")
+		addDifference(DifferenceDS, c.Zone, numWithDS-numAllStale, "the parent has a DS record, but the nodes also serve the zone, unsigned, so validating resolvers reject their answers", "hide the nodes with authd settings set --hidden-primaries, or delete the DS record")
 	default:
-		c.Detail = "the secondary " + signer.Name + " signs the zone, and the nodes do not: hide the nodes before you enter a DS record"
+		c.Detail = "secondary " + signer.Name + " signs the zone, but the nodes do not; make the nodes hidden primaries before you add a DS record"
 	}
 }
 
@@ -166,19 +166,19 @@ func wantedDS(servers []zone.ParentServer, view *zone.ParentView) string {
 // validating resolvers reject answers.
 func (c *ParentCheck) checkReadyForDS(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) error {
 	if name, ok := findUnsignedServer(st, c.Zone, servers); ok {
-		return fmt.Errorf("the parent lists %s, which does not sign. Remove it at the registrar, and wait for two days", name.Host())
+		return fmt.Errorf("the delegation includes %s, which serves the zone unsigned. Delete it at the registrar, and wait two days", name.Host())
 	}
 	p, ok := st.PlatformConfig().ZoneByApex(c.Zone)
 	if !ok || !st.PlatformConfig().NodesHidden() || p.AllServersSignSince == 0 {
-		return errors.New("resolvers know answers without signatures. Wait for two days")
+		return errors.New("resolvers may have cached unsigned answers. Wait two days")
 	}
 	if until := time.Unix(p.AllServersSignSince, 0).Add(assumedDelegationTTL); now.Before(until) {
-		return fmt.Errorf("resolvers may know answers without signatures until %s", until.UTC().Format(time.RFC3339))
+		return fmt.Errorf("resolvers may cache unsigned answers until %s", until.UTC().Format(time.RFC3339))
 	}
 	for s := range st.PlatformConfig().Secondaries() {
 		for _, a := range effectiveAddresses(s.Addresses, unreachableAddrPredicate(view)) {
 			if err := checkHostSigned(s, queriedHostAt(view, a), now); s.MayBeQueried() && err != nil {
-				return fmt.Errorf("the secondary %s %w", s.Name, err)
+				return fmt.Errorf("secondary %s %w", s.Name, err)
 			}
 		}
 	}
@@ -195,9 +195,9 @@ func checkHostSigned(s *platform.Secondary, h zone.ParentHost, now time.Time) er
 	case h.SignedUntil > now.Unix():
 		return nil
 	case h.QueryProblem != "":
-		return fmt.Errorf("does not answer at %s: %s", h.Address, oneLine(h.QueryProblem))
+		return fmt.Errorf("is unreachable at %s: %s", h.Address, oneLine(h.QueryProblem))
 	}
-	return fmt.Errorf("gives no valid signature at %s. Give it its configuration again: authd nameserver show %s --software all", h.Address, s.Name)
+	return fmt.Errorf("returns no valid signature at %s. Reinstall its configuration from: authd nameserver show %s --software all", h.Address, s.Name)
 }
 
 // checkSignatures returns an error if validating resolvers would reject the secondary's answers for
@@ -238,14 +238,14 @@ func (c *ParentCheck) checkSignatureExpiry(st state.State, view *zone.ParentView
 			expiry, problem := time.Unix(h.SignedUntil, 0), ""
 			switch {
 			case h.SignedUntil == 0:
-				problem = fmt.Sprintf("there is a DS record, and %s answers without signatures: resolvers that validate refuse its answers", a)
+				problem = fmt.Sprintf("the parent has a DS record, but %s returns unsigned answers, which validating resolvers reject", a)
 			case expiry.Sub(now) < minRRSIGValidityLeft:
-				problem = fmt.Sprintf("the signatures at %s are old, and the last ones end at %s: then resolvers that validate refuse every answer", a, expiry.UTC().Format(time.RFC3339))
+				problem = fmt.Sprintf("the signatures at %s are not being refreshed and expire at %s, after which validating resolvers reject every answer", a, expiry.UTC().Format(time.RFC3339))
 			default:
 				continue
 			}
 			c.Differences = append(c.Differences, ParentDifference{DifferenceDS, name, problem,
-				"nothing at the registrar: see whether " + signer.Name + " runs and signs, and whether " + s.Name + " copies the zone from it"})
+				"no change at the registrar; check that " + signer.Name + " is running and signing, and that " + s.Name + " transfers the zone from it"})
 		}
 	}
 }

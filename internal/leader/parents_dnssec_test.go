@@ -92,22 +92,22 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 		wantText string
 	}{
 		"matching DS":                          {zone: signedZoneCase{parentDS: current, matchingDS: current}, status: ParentStatusSame},
-		"no DS yet":                            {zone: signedZoneCase{matchingDS: current}, status: ParentStatusSame, wantText: "enter DS " + currentDSRecord},
-		"no DS, public nodes":                  {zone: signedZoneCase{matchingDS: current, nodesPublic: true}, status: ParentStatusSame, wantText: "hide the nodes before"},
+		"no DS yet":                            {zone: signedZoneCase{matchingDS: current}, status: ParentStatusSame, wantText: "add DS " + currentDSRecord},
+		"no DS, public nodes":                  {zone: signedZoneCase{matchingDS: current, nodesPublic: true}, status: ParentStatusSame, wantText: "hidden primaries before"},
 		"matching DS, public nodes":            {zone: signedZoneCase{parentDS: current, matchingDS: current, nodesPublic: true}, status: ParentStatusDiffers, wantText: "hide the nodes with"},
-		"matching and stale DS":                {zone: signedZoneCase{parentDS: []string{currentDSRecord, otherDS}, matchingDS: current}, status: ParentStatusDiffers, wantText: otherDS + " fits no key of the zone any more"},
-		"only stale DS":                        {zone: signedZoneCase{parentDS: other, matchingDS: current}, status: ParentStatusDiffers, down: true, wantText: "enter DS " + currentDSRecord + " in its place"},
+		"matching and stale DS":                {zone: signedZoneCase{parentDS: []string{currentDSRecord, otherDS}, matchingDS: current}, status: ParentStatusDiffers, wantText: otherDS + " no longer matches a key of the zone"},
+		"only stale DS":                        {zone: signedZoneCase{parentDS: other, matchingDS: current}, status: ParentStatusDiffers, down: true, wantText: "replace it with DS " + currentDSRecord},
 		"rollover, new key not yet propagated": {zone: signedZoneCase{parentDS: current, matchingDS: []string{otherDS, currentDSRecord}, requestedDS: currentDSRecord}, status: ParentStatusSame},
 		"rollover, new key propagated": {zone: signedZoneCase{parentDS: current, matchingDS: []string{currentDSRecord, otherDS}, requestedDS: otherDS}, status: ParentStatusSame,
-			wantText: "enter DS " + otherDS + " in place of the old"},
+			wantText: "replace the old DS record with DS " + otherDS},
 		"rollover, new DS published":        {zone: signedZoneCase{parentDS: other, matchingDS: []string{currentDSRecord, otherDS}, requestedDS: otherDS}, status: ParentStatusSame},
 		"DS with another digest type":       {zone: signedZoneCase{parentDS: []string{"1 13 4 CC"}, matchingDS: []string{currentDSRecord, "1 13 4 CC"}, requestedDS: currentDSRecord}, status: ParentStatusSame},
 		"signing secondary does not answer": {zone: signedZoneCase{parentDS: other, dnskeyQueryProblem: "no reply"}, status: ParentStatusSame, wantText: "no reply"},
-		"stale DS, too early for a new one": {zone: signedZoneCase{parentDS: other, matchingDS: current, fullySignedFor: time.Hour}, status: ParentStatusDiffers, down: true, wantText: "refuse every answer: remove it"},
+		"stale DS, too early for a new one": {zone: signedZoneCase{parentDS: other, matchingDS: current, fullySignedFor: time.Hour}, status: ParentStatusDiffers, down: true, wantText: "reject every answer: delete it"},
 		"secondary without signatures": {zone: signedZoneCase{parentDS: current, matchingDS: current, signatureDaysLeft: signatureDaysUnsigned}, status: ParentStatusDiffers,
-			wantText: "203.0.113.2 answers without signatures"},
+			wantText: "203.0.113.2 returns unsigned answers"},
 		"expiring signatures, signing secondary down": {zone: signedZoneCase{parentDS: current, dnskeyQueryProblem: "no reply", signatureDaysLeft: 5}, status: ParentStatusDiffers,
-			wantText: "the signatures at 203.0.113.2 are old"},
+			wantText: "the signatures at 203.0.113.2 are not being refreshed"},
 	} {
 		got := c.zone.compareWithParent(t)
 		text := got.Detail + strings.Join(got.Notes, "; ")
@@ -131,14 +131,14 @@ func TestDSIsOfferedOnlyWhenFullySigned(t *testing.T) {
 		wantText string // empty if the DS record is offered
 	}{
 		"ready":                            {},
-		"nodes hidden an hour ago":         {signedZoneCase{fullySignedFor: time.Hour}, "resolvers may know answers without signatures until 20"},
+		"nodes hidden an hour ago":         {signedZoneCase{fullySignedFor: time.Hour}, "resolvers may cache unsigned answers until 20"},
 		"nodes hidden two days ago":        {signedZoneCase{fullySignedFor: assumedDelegationTTL}, ""},
-		"parent lists a node":              {signedZoneCase{extraNS: "ns1=192.0.2.53"}, "the parent lists ns1.p-dns.test, which does not sign"},
-		"parent lists a foreign server":    {signedZoneCase{extraNS: "ns.old.example."}, "the parent lists ns.old.example"},
-		"secondary has an unsigned copy":   {signedZoneCase{signatureDaysLeft: signatureDaysUnsigned}, "the secondary face2 gives no valid signature at 203.0.113.2"},
-		"secondary does not answer":        {signedZoneCase{queryProblem: "i/o timeout"}, "the secondary face2 does not answer at 203.0.113.2: i/o timeout"},
+		"parent lists a node":              {signedZoneCase{extraNS: "ns1=192.0.2.53"}, "the delegation includes ns1.p-dns.test, which serves the zone unsigned"},
+		"parent lists a foreign server":    {signedZoneCase{extraNS: "ns.old.example."}, "the delegation includes ns.old.example"},
+		"secondary has an unsigned copy":   {signedZoneCase{signatureDaysLeft: signatureDaysUnsigned}, "secondary face2 returns no valid signature at 203.0.113.2"},
+		"secondary does not answer":        {signedZoneCase{queryProblem: "i/o timeout"}, "secondary face2 is unreachable at 203.0.113.2: i/o timeout"},
 		"secondary lacks the key":          {signedZoneCase{validationProblem: "face2 lacks it"}, "face2 lacks it"},
-		"secondary has expired signatures": {signedZoneCase{signatureDaysLeft: -2}, "the secondary face2 gives no valid signature at 203.0.113.2"},
+		"secondary has expired signatures": {signedZoneCase{signatureDaysLeft: -2}, "secondary face2 returns no valid signature at 203.0.113.2"},
 	} {
 		c.zone.matchingDS = []string{currentDSRecord}
 		got := c.zone.compareWithParent(t)
@@ -172,8 +172,8 @@ func TestNewDSWaitsForAllSecondaries(t *testing.T) {
 	}{
 		{[]string{currentDSRecord}, otherDS, "", ""},
 		{[]string{currentDSRecord, otherDS}, otherDS, otherDS, ""},
-		{[]string{otherDS}, "", "", "face2 has an old copy at 203.0.113.2"}, // Knot requests no DS record once the parent has it
-		{nil, otherDS, "", "face2 has an old copy at 203.0.113.2"},
+		{[]string{otherDS}, "", "", "face2 serves an outdated copy at 203.0.113.2"}, // Knot requests no DS record once the parent has it
+		{nil, otherDS, "", "face2 serves an outdated copy at 203.0.113.2"},
 	} {
 		keys["203.0.113.2"] = c.face2Keys
 		requestedDS = c.requested

@@ -55,15 +55,15 @@ func (c *ParentCheck) checkResolvable(st state.State, servers []zone.ParentServe
 	}
 	switch {
 	case undelegated:
-		c.DownReason = "its parent does not delegate it"
+		c.DownReason = "the parent zone does not delegate it"
 	case bogus:
-		c.DownReason = "its parent has a DS record that fits no key of the zone"
+		c.DownReason = "the parent zone has a DS record that matches none of its keys"
 	case answered:
 		c.resolvable = true
 	case signaturesExpired:
-		c.DownReason = "its parent has a DS record, and the signatures of the zone have ended"
+		c.DownReason = "the parent zone has a DS record, but its signatures have expired"
 	case len(view.Hosts) > 0:
-		c.DownReason = "no server of this cluster answers at the addresses that its parent gives"
+		c.DownReason = "no server of this cluster responds at the addresses in its delegation"
 		c.downOnlyByTimeouts = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.QueryProblem == "" })
 	}
 }
@@ -111,7 +111,7 @@ func (pc *parentChecker) checkZoneUp(apex zone.Name, now time.Time) error {
 	return errParentNotChecked
 }
 
-var errParentNotChecked = errors.New("the parent zone was not asked yet, or does not answer")
+var errParentNotChecked = errors.New("the parent zone has not been checked yet, or does not respond")
 
 // zoneStatusChanges returns the commands that mark platform zones as unresolvable or clear that
 // mark. It marks at most one zone at a time.

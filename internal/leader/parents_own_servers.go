@@ -65,9 +65,9 @@ func isOwnServer(st state.State, apex zone.Name, h zone.ParentHost) bool {
 func checkOwnServer(st state.State, apex zone.Name, h zone.ParentHost) error {
 	switch {
 	case h.Answer != "":
-		return fmt.Errorf("what answers at %s does not serve %s: %s", h.Address, apex.Host(), h.Answer)
+		return fmt.Errorf("the server at %s does not serve %s: %s", h.Address, apex.Host(), h.Answer)
 	case !isOwnServer(st, apex, h):
-		return fmt.Errorf("what answers at %s is not authd: its SOA record names %s", h.Address, h.Primary.Host())
+		return fmt.Errorf("the server at %s is not authd: its SOA record has the primary %s", h.Address, h.Primary.Host())
 	}
 	return nil
 }
@@ -87,7 +87,7 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 	}
 	for _, h := range l.querySOAAtAddresses(ctx, apex, addresses) {
 		if h.QueryProblem != "" {
-			problems = append(problems, fmt.Sprintf("no name server answers at %s (%s)", h.Address, oneLine(h.QueryProblem)))
+			problems = append(problems, fmt.Sprintf("no name server responds at %s (%s)", h.Address, oneLine(h.QueryProblem)))
 		} else if err := checkOwnServer(st, apex, h); err != nil && apex != zone.Root {
 			problems = append(problems, err.Error())
 		}
@@ -145,8 +145,8 @@ func (c *ParentCheck) glueMismatchRemedy(st state.State, view *zone.ParentView, 
 	case len(broken) == 0:
 		return defaultRemedy
 	case len(glue) > 0 && len(working) == len(glue):
-		return fmt.Sprintf("nothing at the registrar: authd answers at %s, and not at %s, so authd has a wrong address: %s %s %s",
+		return fmt.Sprintf("no change at the registrar; authd responds at %s but not at %s, so correct the address in authd: %s %s %s",
 			formatAddresses(glue), formatAddresses(broken), s.changeAddressCommand, s.name.FirstLabel(), formatAddresses(glue))
 	}
-	return fmt.Sprintf("nothing at the registrar yet, because authd does not answer at %s: start the server at that address, or correct the address with %s", formatAddresses(broken), s.changeAddressCommand)
+	return fmt.Sprintf("no change at the registrar yet, because authd does not respond at %s; start the server at that address, or correct the address with %s", formatAddresses(broken), s.changeAddressCommand)
 }

@@ -70,27 +70,27 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 	}{
 		"correct delegation": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)}, status: ParentStatusSame},
 		"stale glue": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.9 ns2=192.0.2.54")},
-			status: ParentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent gives 192.0.2.9, authd has 192.0.2.53"},
+			status: ParentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent's glue has 192.0.2.9, but authd has 192.0.2.53"},
 		"no glue": {servers: []zone.ParentServer{parentServerWith(t, "ns1 ns2=192.0.2.54")},
-			status: ParentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent gives no address"},
+			status: ParentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent's glue has no address"},
 		"missing name server": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")},
 			status: ParentStatusDiffers, wantDiffs: "missing ns2.p-dns.test", wantText: "add it, with 192.0.2.54"},
 		"foreign name server": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns1.old.example.")},
-			status: ParentStatusDiffers, wantDiffs: "extra ns1.old.example", wantText: "remove it"},
+			status: ParentStatusDiffers, wantDiffs: "extra ns1.old.example", wantText: "delete it"},
 		"removed name server": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns3=192.0.2.55")},
 			status: ParentStatusDiffers, wantDiffs: "extra ns3.p-dns.test"},
 		"DS difference comes first": {servers: []zone.ParentServer{signed, parentServerWith(t, "ns1=192.0.2.53")},
-			status: ParentStatusDiffers, wantDiffs: "ds p-dns.test, missing ns2.p-dns.test", wantText: "1 of the 2 servers"},
+			status: ParentStatusDiffers, wantDiffs: "ds p-dns.test, missing ns2.p-dns.test", wantText: "1 of the 2 responding servers"},
 		"no delegation":                     {servers: []zone.ParentServer{parentServerWith(t, "")}, status: ParentStatusDiffers, wantDiffs: "undelegated p-dns.test"},
 		"one parent server unreachable":     {servers: []zone.ParentServer{unreachable, parentServerWith(t, defaultDelegation)}, status: ParentStatusSame, wantText: "i/o timeout"},
 		"all parent servers unreachable":    {servers: []zone.ParentServer{unreachable}, status: ParentStatusUnknown, wantText: "i/o timeout"},
-		"parent also serves the child zone": {servers: []zone.ParentServer{{Server: "a", ServesChildZone: true}}, status: ParentStatusNone, wantText: "cannot be seen"},
+		"parent also serves the child zone": {servers: []zone.ParentServer{{Server: "a", ServesChildZone: true}}, status: ParentStatusNone, wantText: "cannot be checked"},
 		"foreign server at our address": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
 			hosts:  []zone.ParentHost{host("192.0.2.53", "", "REFUSED", ""), host("192.0.2.54", "ns.old.example.", "", "")},
 			status: ParentStatusDiffers, wantDiffs: "lame ns1.p-dns.test, lame ns2.p-dns.test", wantText: "REFUSED"},
 		"our address unreachable from this node": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
 			hosts:  []zone.ParentHost{host("192.0.2.53", "ns1.p-dns.test.", "", ""), host("192.0.2.54", "", "", "i/o timeout")},
-			status: ParentStatusSame, wantText: "192.0.2.54 (ns2.p-dns.test) gave no answer"},
+			status: ParentStatusSame, wantText: "192.0.2.54 (ns2.p-dns.test) did not respond"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := compareParentWithConfig(n.State(), apex, zone.ParentView{Parent: parseName(t, "test."), Servers: c.servers, Hosts: c.hosts}, time.Now())
@@ -125,9 +125,9 @@ func TestGlueMismatchBlamesUnreachableAddress(t *testing.T) {
 	}{
 		"outdated glue":               {"ns1=192.0.2.9 ns2=192.0.2.54", false, true, "change its addresses to 192.0.2.53"},
 		"both answer during a move":   {"ns1=192.0.2.9 ns2=192.0.2.54", true, true, "change its addresses to 192.0.2.53"},
-		"typo in the configuration":   {"ns1=192.0.2.9 ns2=192.0.2.54", true, false, "nothing at the registrar: authd answers at 192.0.2.9, and not at 192.0.2.53, so authd has a wrong address: authd nameserver set ns1 192.0.2.9"},
-		"neither answers":             {"ns1=192.0.2.9 ns2=192.0.2.54", false, false, "nothing at the registrar yet, because authd does not answer at 192.0.2.53"},
-		"new name server not running": {"ns2=192.0.2.54", false, false, "nothing at the registrar yet"},
+		"typo in the configuration":   {"ns1=192.0.2.9 ns2=192.0.2.54", true, false, "no change at the registrar; authd responds at 192.0.2.9 but not at 192.0.2.53, so correct the address in authd: authd nameserver set ns1 192.0.2.9"},
+		"neither answers":             {"ns1=192.0.2.9 ns2=192.0.2.54", false, false, "no change at the registrar yet, because authd does not respond at 192.0.2.53"},
+		"new name server not running": {"ns2=192.0.2.54", false, false, "no change at the registrar yet"},
 		"new name server":             {"ns2=192.0.2.54", false, true, "add it, with 192.0.2.53"},
 	} {
 		view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, c.parent)},
@@ -160,7 +160,7 @@ func TestCheckServerAddresses(t *testing.T) {
 		Secret: &nodes.Secret{Name: platform.SecondarySecretName("amazon"), Sealed: make([]byte, 100)}}); err != nil {
 		t.Fatal(err)
 	}
-	for address, want := range map[string]string{"192.0.2.5": "", "192.0.2.1": "", "192.0.2.2": "REFUSED", "192.0.2.3": "ns.old.example", "192.0.2.4": "no name server answers at 192.0.2.4"} {
+	for address, want := range map[string]string{"192.0.2.5": "", "192.0.2.1": "", "192.0.2.2": "REFUSED", "192.0.2.3": "ns.old.example", "192.0.2.4": "no name server responds at 192.0.2.4"} {
 		got := strings.Join(l.CheckServerAddresses(t.Context(), []netip.Addr{netip.MustParseAddr(address)}), "; ")
 		if (got == "") != (want == "") || !strings.Contains(got, want) {
 			t.Errorf("CheckServerAddresses(%s) = %q, want %q", address, got, want)

@@ -14,6 +14,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
+	"authd/internal/i18n"
 	"authd/zone"
 )
 
@@ -239,9 +240,9 @@ func (p *propagationChecker) checkListener(ctx context.Context, server string, r
 	for j, t := range answers {
 		switch {
 		case t.Problem != "":
-			errs[indexes[j]] = fmt.Errorf("%s answers %s", server, t.Problem)
+			errs[indexes[j]] = fmt.Errorf("%s returns %s", server, t.Problem)
 		case t.Text != records[indexes[j]].text:
-			errs[indexes[j]] = fmt.Errorf("%s answers another record", server)
+			errs[indexes[j]] = fmt.Errorf("%s returns a different record", server)
 		}
 	}
 	return nil
@@ -314,5 +315,6 @@ func (p *propagationChecker) waitSummary() string {
 		return ""
 	}
 	oldest := slices.MinFunc(list, func(a, b PropagationWait) int { return cmp.Compare(a.Since, b.Since) })
-	return fmt.Sprintf("%d standby keys wait: for %s since %s: %s", len(list), oldest.Node, time.Unix(oldest.Since, 0).UTC().Format(time.RFC3339), oldest.Reason)
+	return fmt.Sprintf("propagation of %s is pending; the oldest has waited for %s since %s: %s",
+		i18n.FormatCount(len(list), "standby key"), oldest.Node, time.Unix(oldest.Since, 0).UTC().Format(time.RFC3339), oldest.Reason)
 }

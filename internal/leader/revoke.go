@@ -10,6 +10,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/keyusage"
 	"authd/cluster/state"
+	"authd/internal/i18n"
 	"authd/keys"
 )
 
@@ -121,7 +122,7 @@ func (r *rotator) setLaggingSigners(k keyusage.KeyRef, fetches []keyusage.Signer
 func laggingSignerIssues(signers map[keyusage.Signer]int) (list []cluster.Issue) {
 	for s, n := range signers {
 		name := cmp.Or(s.Name, s.AddressString())
-		list = append(list, cluster.Issue{Code: "mail_server_uses_retired_keys", Subject: name, Message: fmt.Sprintf("the mail server %s still signs with %d old keys, so authd cannot revoke them", name, n)})
+		list = append(list, cluster.Issue{Code: "mail_server_uses_retired_keys", Subject: name, Message: fmt.Sprintf("mail server %s still signs with %s, which authd cannot revoke until it stops", name, i18n.FormatCount(n, "retired key"))})
 	}
 	slices.SortFunc(list, func(a, b cluster.Issue) int { return cmp.Compare(a.Subject, b.Subject) })
 	return list

@@ -193,7 +193,7 @@ func (m *revokedKeyMonitor) issues() (list []cluster.Issue) {
 	uses := m.currentUses()
 	for _, u := range uses[:min(len(uses), maxRevokedKeySignerIssues)] {
 		name := cmp.Or(u.Signer.Name, u.Signer.AddressString())
-		list = append(list, cluster.Issue{Code: "mail_server_uses_revoked_keys", Subject: name, Since: u.Since, Message: fmt.Sprintf("the mail server %s (token %s) may sign with revoked keys, and receivers refuse that mail", name, u.Signer.TokenID)})
+		list = append(list, cluster.Issue{Code: "mail_server_uses_revoked_keys", Subject: name, Since: u.Since, Message: fmt.Sprintf("mail server %s (token %s) may be signing with revoked keys, so its mail can fail DKIM", name, u.Signer.TokenID)})
 	}
 	return list
 }

@@ -447,7 +447,7 @@ func (r *rotator) confirmPropagatedKeys(passed map[string][]state.DueTask) {
 		for i, t := range tasks {
 			commands[i] = state.StepKey{Domain: t.Domain, Step: t.Step}
 		}
-		r.proposeWithReason("the emergency continues without "+skipped+", which did not answer the new key within ten minutes", commands)
+		r.proposeWithReason("the emergency rotation continues without "+skipped+", which did not serve the new key within ten minutes", commands)
 	}
 }
 

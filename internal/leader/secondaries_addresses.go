@@ -17,7 +17,7 @@ import (
 // has a change.
 
 // ErrNoAnswer indicates that an address of a secondary did not respond to a query.
-var ErrNoAnswer = errors.New("no answer")
+var ErrNoAnswer = errors.New("no response")
 
 // effectiveAddresses returns the addresses of a name server whose answers count. If all addresses
 // of one IP family are unreachable and all of the other answer, this node has no route for the

@@ -10,6 +10,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
+	"authd/internal/i18n"
 	"authd/zone"
 )
 
@@ -199,9 +200,9 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone
 		case err == nil && serial == z.primarySerial:
 			return staleZone{upToDate: true}
 		case err == nil && int32(serial-z.primarySerial) > 0:
-			z.problem = fmt.Sprintf("it has serial %d, and the nodes have %d: delete its copy of this zone", serial, z.primarySerial)
+			z.problem = fmt.Sprintf("it has serial %d, which is ahead of the nodes' serial %d; delete its copy of this zone", serial, z.primarySerial)
 		case err == nil:
-			z.problem = fmt.Sprintf("it has serial %d, and the nodes have %d", serial, z.primarySerial)
+			z.problem = fmt.Sprintf("it has serial %d, but the nodes have %d", serial, z.primarySerial)
 		default:
 			z.problem = oneLine(err.Error())
 		}
@@ -214,7 +215,7 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone
 	if err := w.term.SendNotify(ctx, sec, apex); err != nil {
 		z.problem = oneLine(err.Error())
 	} else if z.problem == "" {
-		z.problem = "it was told of a change"
+		z.problem = "it was notified of a change, but has not transferred it yet"
 	}
 	return z
 }
@@ -258,8 +259,8 @@ func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 	switch {
 	case s.Problem != "" || numStale == 0:
 	case oldest.staleSince != 0:
-		s.Problem = fmt.Sprintf("it lacks changes in %d delegated zones, such as %s: %s", numStale-numUnchecked, oldestApex.Host(), oldest.problem)
+		s.Problem = fmt.Sprintf("it is out of date for %s, including %s: %s", i18n.FormatCount(numStale-numUnchecked, "delegated zone"), oldestApex.Host(), oldest.problem)
 	default:
-		s.Problem = fmt.Sprintf("the leader has not asked it for %d delegated zones yet", numUnchecked)
+		s.Problem = fmt.Sprintf("the leader has not checked %s on it yet", i18n.FormatCount(numUnchecked, "delegated zone"))
 	}
 }

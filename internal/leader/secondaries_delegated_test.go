@@ -62,7 +62,7 @@ func TestDelegatedZoneRejectedBySecondaryAffectsNoOthers(t *testing.T) {
 			}
 		}
 		monitor := l.term.Load().secondaryMonitor
-		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "has not copied the zone send.c7.test, and only") || strings.Contains(issues, "lacks changes") {
+		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "has not transferred the zone send.c7.test, which blocks new keys in that zone only") || strings.Contains(issues, "is out of date") {
 			t.Errorf("issues = %q, want one about send.c7.test only", issues)
 		}
 		s.locked(func() { s.rejectedZone = "" })

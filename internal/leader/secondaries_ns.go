@@ -153,7 +153,7 @@ func (w *secondaryWatcher) findRemainingReferrals(st state.State, sec *platform.
 	for _, s := range w.listStates() {
 		p, exists := st.PlatformConfig().ZoneByApex(s.Zone)
 		if other, ok := st.PlatformConfig().Secondary(s.Name); ok && exists && other.MayBeQueried() && !other.IsZonePending(s.Zone) && !s.HasChange(sec.DeletingSince, p.Serial) && refs[s.Zone] == "" {
-			refs[s.Zone] = "secondary " + s.Name + " has an older copy of the zone, which names it"
+			refs[s.Zone] = "secondary " + s.Name + " still serves an older copy of the zone that lists it"
 		}
 	}
 	return refs

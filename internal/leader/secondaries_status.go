@@ -23,7 +23,7 @@ func (s *secondaryMonitor) listStates() (list []SecondaryState) {
 		moved, isMoving := sec.AtPendingAddresses()
 		for _, z := range s.zoneStatesAtAddresses(sec) {
 			if isMoving {
-				z.NewAddressesProblem = "it has not been asked there yet"
+				z.NewAddressesProblem = "it has not been checked at the new addresses yet"
 			}
 			for _, atNew := range s.zoneStatesAtAddresses(&moved) {
 				if atNew.Zone == z.Zone {
@@ -86,15 +86,15 @@ func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 		switch apex := status.Zone.Host(); {
 		case !ok || sec.ListedInNSAt == 0:
 		case sec.SignsZones && status.AnsweredAt != 0 && now.Sub(time.Unix(status.AnsweredAt, 0)) >= maxSecondaryLag:
-			add(status.Name, status.AnsweredAt, "%s, which signs %s, does not answer: new keys wait for it, and the signatures end", status.Name, apex)
+			add(status.Name, status.AnsweredAt, "signing secondary %s is not responding for %s. New keys are blocked, and the DNSSEC signatures will expire", status.Name, apex)
 		case !sec.MayBeQueried() || status.BehindSince == 0 || now.Sub(time.Unix(status.BehindSince, 0)) < maxSecondaryLag:
 		case status.IsDelegatedZone:
-			add(status.Name, status.BehindSince, "%s has not copied the zone %s, and only its new keys wait: %s. Its log says why", status.Name, apex, status.Problem)
+			add(status.Name, status.BehindSince, "%s has not transferred the zone %s, which blocks new keys in that zone only: %s. Check its log", status.Name, apex, status.Problem)
 		case sec.IsZonePending(status.Zone) && !st.PlatformConfig().NodesHidden():
-			add(status.Name, status.BehindSince, "%s does not have the new platform zone %s yet. Give it its configuration again: authd nameserver show %s --software all", status.Name, apex, status.Name)
+			add(status.Name, status.BehindSince, "%s does not serve the new platform zone %s yet. Reinstall its configuration from: authd nameserver show %s --software all", status.Name, apex, status.Name)
 		default:
-			problem := cmp.Or(status.Problem, fmt.Sprintf("it has serial %d, the nodes have %d", status.Serial, status.PrimarySerial))
-			add(status.Name, status.BehindSince, "%s lacks changes in %s, and new keys wait for it: %s", status.Name, apex, problem)
+			problem := cmp.Or(status.Problem, fmt.Sprintf("it has serial %d, but the nodes have %d", status.Serial, status.PrimarySerial))
+			add(status.Name, status.BehindSince, "%s is out of date for %s, which blocks new keys: %s", status.Name, apex, problem)
 		}
 	}
 	return list

@@ -342,7 +342,7 @@ func TestNewZoneListsSecondaryAfterTransfer(t *testing.T) {
 		if queried := monitor.secondariesResolversMayQuery(n.State()); n.State().PlatformConfig().IsInNSRRset(&sec, apex) || len(queried) != 1 || !queried[0].IsZonePending(apex) {
 			t.Errorf("secondary lacks the new zone; secondariesResolversMayQuery() = %+v, want the zone pending and the secondary not in its NS records", queried)
 		}
-		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "does not have the new platform zone new.test yet") || strings.Contains(issues, "new keys wait") {
+		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "does not serve the new platform zone new.test yet") || strings.Contains(issues, "blocks new keys") {
 			t.Errorf("issues = %q, want one about the new zone that does not claim that keys wait", issues)
 		}
 		s.locked(func() { s.rejectedZone = "" })
@@ -407,7 +407,7 @@ func TestUnsignedSecondaryStaysOutOfNSWhileDSExists(t *testing.T) {
 		signer.SignsZones, signer.Secret = true, nil
 		n.apply(signer, platform.RecordParentStatus{Apex: parseName(t, "p-dns.test."), HasDS: true})
 		time.Sleep(10 * time.Minute)
-		if c := l.term.Load().secondaryMonitor.listStates()[0]; n.mustGetTestSecondary(t).ListedInNSAt != 0 || c.BehindSince != 0 || !strings.Contains(c.Problem, "gives no valid signature at 203.0.113.53") {
+		if c := l.term.Load().secondaryMonitor.listStates()[0]; n.mustGetTestSecondary(t).ListedInNSAt != 0 || c.BehindSince != 0 || !strings.Contains(c.Problem, "returns no valid signature at 203.0.113.53") {
 			t.Errorf("ListedInNSAt = %d, state = %+v; want it unlisted and up to date, with a signature problem", n.mustGetTestSecondary(t).ListedInNSAt, c)
 		}
 		s.locked(func() { s.dnssecSigned = true })
@@ -431,7 +431,7 @@ func TestUnreachableSigningSecondaryRaisesIssue(t *testing.T) {
 		}
 		s.locked(func() { s.down = true })
 		time.Sleep(maxSecondaryLag + maxSerialPollInterval)
-		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); !strings.Contains(issues, "backup1, which signs p-dns.test, does not answer") {
+		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); !strings.Contains(issues, "signing secondary backup1 is not responding for p-dns.test") {
 			t.Errorf("issues while the signing secondary is down = %q, want one that reports it", issues)
 		}
 	})
@@ -446,7 +446,7 @@ func TestAlwaysLaggingSecondaryStillJoinsNS(t *testing.T) {
 			n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, []string{"a.test.", "b.test."}[i%2])})
 			time.Sleep(10 * time.Second)
 		}
-		if c := l.term.Load().secondaryMonitor.listStates()[0]; n.mustGetTestSecondary(t).ListedInNSAt == 0 || !strings.Contains(c.Problem, "does not sign its replies") {
+		if c := l.term.Load().secondaryMonitor.listStates()[0]; n.mustGetTestSecondary(t).ListedInNSAt == 0 || !strings.Contains(c.Problem, "not signed with TSIG") {
 			t.Errorf("state = %+v, want the secondary listed, with a problem about unsigned replies", c)
 		}
 		time.Sleep(10 * time.Minute)
@@ -488,7 +488,7 @@ func TestNotifyRepeatsOnlyWhileSecondaryIsBehind(t *testing.T) {
 		if c.BehindSince < changedAt.Unix() || c.BehindSince > changedAt.Unix()+2 || c.HasChange(n.State().Time(), c.PrimarySerial) {
 			t.Errorf("want the secondary behind since %d, got state %+v", changedAt.Unix(), c)
 		}
-		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); !strings.Contains(issues, "secondary_behind: backup1 lacks changes in p-dns.test") {
+		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); !strings.Contains(issues, "secondary_behind: backup1 is out of date for p-dns.test") {
 			t.Errorf("issues = %q, want secondary_behind for backup1", issues)
 		}
 		if notifies, _ := s.takeCounts(); notifies < 10 || notifies > 40 {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
+	"authd/internal/i18n"
 	"authd/zone"
 )
 
@@ -164,6 +165,6 @@ func (p *selfPreservation) heldError(preserved int) error {
 	if preserved == 0 {
 		return nil
 	}
-	return fmt.Errorf("the DNS records of many customers seem to be gone since %s; %d domains keep their state for six hours: check this cluster's resolvers; if the records are really gone: authd domain confirm-missing",
-		time.Unix(p.activeFrom+massFailureWindowSeconds, 0).UTC().Format("15:04 UTC"), preserved)
+	return fmt.Errorf("the DNS records of many customers appear to be missing since %s. In case the resolvers are at fault, authd leaves the state of %s unchanged for six hours. If the records are really missing, run: authd domain confirm-missing",
+		time.Unix(p.activeFrom+massFailureWindowSeconds, 0).UTC().Format("15:04 UTC"), i18n.FormatCount(preserved, "domain"))
 }

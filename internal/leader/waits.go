@@ -26,15 +26,15 @@ import (
 type waitReason string
 
 const (
-	waitTwoNodeDNSAgreement       waitReason = "a DNS check that two nodes agree on"
-	waitDNSCheckBeforeExpiry      waitReason = "a last DNS check"
-	waitSecondNodeReachingServers waitReason = "another node that reaches its name servers"
-	waitUnreachableProvider       waitReason = "name servers that answer for nobody"
-	waitMassFailureConfirmation   waitReason = "an operator to confirm that many records are gone"
-	waitDelegatedZoneTransfer     waitReason = "a new secondary to copy a delegated zone"
-	waitPlatformZoneTransfer      waitReason = "a new secondary to copy a platform zone"
-	waitEmergencyPropagation      waitReason = "secondaries to answer the key of an emergency"
-	waitFailingKeyStep            waitReason = "a step of its keys that fails each time"
+	waitTwoNodeDNSAgreement       waitReason = "two nodes to agree on a DNS check"
+	waitDNSCheckBeforeExpiry      waitReason = "a final DNS check before expiry"
+	waitSecondNodeReachingServers waitReason = "a second node to reach the name servers"
+	waitUnreachableProvider       waitReason = "an unreachable DNS provider to recover"
+	waitMassFailureConfirmation   waitReason = "an operator to confirm that many records are missing"
+	waitDelegatedZoneTransfer     waitReason = "a new secondary to transfer a delegated zone"
+	waitPlatformZoneTransfer      waitReason = "a new secondary to transfer a platform zone"
+	waitEmergencyPropagation      waitReason = "secondaries to serve an emergency key"
+	waitFailingKeyStep            waitReason = "a repeatedly failing rotation step"
 )
 
 // A waitPolicy determines when a kind of wait ends and how it is reported.
@@ -151,9 +151,9 @@ func (w *waitTracker) issues(policies map[waitReason]waitPolicy, now int64) (lis
 		if more := len(waits) - len(names); more > 0 {
 			names = append(names, fmt.Sprintf("%d more", more))
 		}
-		message := strings.Join(names, ", ") + " waits for " + string(reason)
+		message := "waiting for " + string(reason) + ": " + strings.Join(names, ", ")
 		if timeout := policies[reason].timeout; timeout != 0 {
-			message += fmt.Sprintf(", for %.0f hours at most", timeout.Hours())
+			message += fmt.Sprintf(" (timeout: %.0f hours)", timeout.Hours())
 		}
 		list = append(list, cluster.Issue{Code: "task_stalled", Subject: string(reason), Since: w.active[waits[0]].since, Message: message})
 	}

@@ -151,7 +151,7 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 
 func TestRepeatedlyFailingKeyStepRaisesIssue(t *testing.T) {
 	withSimulation(t, 1, func(sim *simulation) { sim.keyGenFails = true }, func(t *testing.T, sim *simulation, _ []*state.Domain) {
-		if issues := sim.leader.Issues(); len(issues) != 1 || issues[0].Message != "send.c1.test waits for a step of its keys that fails each time" {
+		if issues := sim.leader.Issues(); len(issues) != 1 || issues[0].Message != "waiting for a repeatedly failing rotation step: send.c1.test" {
 			t.Errorf("Issues() = %+v, want one about the failing step of send.c1.test", issues)
 		}
 		sim.clearFaults()

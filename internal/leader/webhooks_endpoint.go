@@ -318,7 +318,7 @@ func (e *webhookEndpoint) applyResult(d *WebhookDelivery, res WebhookDeliveryRes
 	case res.OK():
 		e.handleSuccess(d, now)
 	case res.Status == 410:
-		e.disableReason = "the receiver says that it is gone (410)"
+		e.disableReason = "the endpoint responded with 410 Gone"
 	case res.Throttled:
 		// This is not the receiver's fault.
 		e.pausedUntil = laterTime(e.pausedUntil, now.Add(res.RetryAfter))
@@ -406,7 +406,7 @@ func (e *webhookEndpoint) handleFailure(d *WebhookDelivery, res WebhookDeliveryR
 			e.dequeue(d)
 		}
 	case now.Sub(e.firstFailureThisTerm) >= minFailingBeforeWebhookDisable:
-		e.disableReason = sanitizeWebhookDisableReason(fmt.Sprintf("the receiver has not taken event %d for five days: %s", cmp.Or(e.oldestQueuedSeq(), d.LastMissingSeq), res.describe()))
+		e.disableReason = sanitizeWebhookDisableReason(fmt.Sprintf("the endpoint has not accepted event %d for five days: %s", cmp.Or(e.oldestQueuedSeq(), d.LastMissingSeq), res.describe()))
 	}
 }
 
