@@ -59,9 +59,9 @@ func (c *auditListCmd) Run(s *session) error {
 	case c.Follow:
 		return c.followEvents(s)
 	case c.Limit < 1:
-		return cmdenv.Usagef("--limit: %d is not a number of changes", c.Limit)
+		return cmdenv.Usagef("--limit must be at least 1, but is %d", c.Limit)
 	case c.Within < 0:
-		return cmdenv.Usagef("--within: %s is not a time such as 2h", c.Within)
+		return cmdenv.Usagef("--within must be a positive duration such as 2h, but is %s", c.Within)
 	}
 	items, err := c.fetchEvents(s)
 	if err != nil {
@@ -90,16 +90,16 @@ func (c *auditUndoCmd) Run(s *session) error {
 		return err
 	}
 	if len(page.Items) == 0 || page.Items[0].Seq != c.Change {
-		return fmt.Errorf("change %d does not exist, or is no longer kept: authd audit list shows the kept changes", c.Change)
+		return fmt.Errorf("change %d does not exist or is no longer retained; to see the retained changes, run: authd audit list", c.Change)
 	}
 	request := page.Items[0].Undo()
 	if request == nil {
-		return fmt.Errorf("change %d cannot be undone: authd audit list marks with a star those that can", c.Change)
+		return fmt.Errorf("change %d cannot be undone; changes that can be undone have an asterisk in: authd audit list", c.Change)
 	}
 	if err := s.api.Undo(s.Ctx, *request, api.WithReason(fmt.Sprintf("undoes change %d", c.Change))); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(request, "change %d is undone: %s %s %s", c.Change, request.Method, request.Path, request.Body)
+	return s.printLineOrJSON(request, "change %d undone with the request %s %s %s", c.Change, request.Method, request.Path, request.Body)
 }
 
 func (c *auditListCmd) auditFilter() api.AuditFilter {
@@ -150,13 +150,13 @@ type dateFlag struct{ time.Time }
 
 func (d *dateFlag) UnmarshalText(text []byte) (err error) {
 	if d.Time, err = time.Parse(time.DateOnly, string(text)); err != nil {
-		return fmt.Errorf("%q is not a day such as 2027-01-31", text)
+		return fmt.Errorf("invalid date %q: use the format 2027-01-31", text)
 	}
 	return nil
 }
 
 func printAuditEvents(w io.Writer, items []api.Event) {
-	writeRow(w, "CHANGE", "AT", "ACTOR", "WHAT", "REASON")
+	writeRow(w, "CHANGE", "TIME", "ACTOR", "DESCRIPTION", "REASON")
 	for _, e := range items {
 		star := ""
 		if e.Undo() != nil {

@@ -179,8 +179,8 @@ func TestVerifyDetectsTamperedAuditPages(t *testing.T) {
 	}
 	for wantErr, alter := range map[string]func(first, second *api.AuditPage){
 		"": func(*api.AuditPage, *api.AuditPage) {},
-		"the cluster says 6 with " + entries[4].Hash:                      func(_, second *api.AuditPage) { second.HeadHash = entries[4].Hash },
-		"the cluster says 7 with":                                         func(_, second *api.AuditPage) { second.NewestSeq = 7 },
+		"the cluster reports entry 6 with hash " + entries[4].Hash:        func(_, second *api.AuditPage) { second.HeadHash = entries[4].Hash },
+		"the cluster reports entry 7 with":                                func(_, second *api.AuditPage) { second.NewestSeq = 7 },
 		"the chain ends at entry 5":                                       func(_, second *api.AuditPage) { second.Items = second.Items[:1] },
 		"entry 5 follows entry 3":                                         func(first, _ *api.AuditPage) { first.Items = first.Items[:3] },
 		"entry 1 has been altered":                                        func(first, _ *api.AuditPage) { first.HashBeforeOldest = entries[0].Hash },

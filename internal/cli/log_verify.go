@@ -14,9 +14,9 @@ import (
 )
 
 type auditVerifyCmd struct {
-	Files     []string `arg:"" optional:"" name:"file" type:"existingfile" help:"One node's audit log files or key read log files, in order (default: the entries that the cluster retains, read through the API)."`
+	Files     []string `arg:"" optional:"" name:"file" type:"existingfile" help:"One node's audit log files or key access log files, in order (default: the entries that the cluster retains, read through the API)."`
 	AllowGaps bool     `with:"file" help:"Accept files that record a gap in the log."`
-	Node      string   `help:"The node that wrote the key read log files. Their end is checked against the cluster's record."`
+	Node      string   `help:"The node that wrote the key access log files. Their end is checked against the cluster's record."`
 }
 
 func (auditVerifyCmd) Help() string {
@@ -29,7 +29,7 @@ The oldest files may be absent because you moved them or the node deleted them (
 configuration file). The remaining files are still verified, and a file missing between them is
 reported.
 
-The "reads" subdirectory holds the key read log, which records the token that fetched each private
+The "reads" subdirectory holds the key access log, which records the token that fetched each private
 key. It is verified in the same way. With --node, the command also checks the end of that node's
 last file against the cluster's record.
 
@@ -57,7 +57,7 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 		return err
 	}
 	if c.Node != "" && !chain.HasKeyReads {
-		return cmdenv.Usagef("--node goes with the files of a journal of key reads")
+		return cmdenv.Usagef("--node requires key access log files")
 	}
 	for _, g := range chain.Gaps {
 		fmt.Fprintf(s.Stderr, "entries %d to %d are missing: %s\n", g.After+1, g.Until, g.Reason)
@@ -68,11 +68,11 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 	}
 	seq, hash := chain.Head()
 	result := map[string]any{"entries": chain.NumEntries, "first": chain.FirstSeq, "last": seq, "hash": hash.String(), "gaps": len(chain.Gaps)}
-	if err := s.printLineOrJSON(result, "%s, %d to %d: the chain is whole%s; it ends with %s", pluralize(chain.NumEntries, noun), chain.FirstSeq, seq, describeUnverifiedPrefix(noun, chain.FirstSeq), hash); err != nil {
+	if err := s.printLineOrJSON(result, "verified %s (%d to %d): the hash chain is intact%s; last hash %s", pluralize(chain.NumEntries, noun), chain.FirstSeq, seq, describeUnverifiedPrefix(noun, chain.FirstSeq), hash); err != nil {
 		return err
 	}
 	if len(chain.Gaps) > 0 && !c.AllowGaps {
-		return fmt.Errorf("%s in the files: --allow-gaps accepts them", pluralize(len(chain.Gaps), "gap"))
+		return fmt.Errorf("the files record %s; to accept gaps, add --allow-gaps", pluralize(len(chain.Gaps), "gap"))
 	}
 	return nil
 }
@@ -83,7 +83,7 @@ func describeUnverifiedPrefix(noun string, first uint64) string {
 	if first <= 1 {
 		return ""
 	}
-	return fmt.Sprintf(" from %s %d on, and says nothing of those before", noun, first)
+	return fmt.Sprintf(" from %s %d onward (earlier entries were not checked)", noun, first)
 }
 
 // verifyClusterAuditLog verifies the hash chain of the recent audit events that the cluster
@@ -102,7 +102,7 @@ func verifyClusterAuditLog(s *session) (*auditlog.Verifier, error) {
 		for _, item := range page.Items {
 			e := audit.Event(item)
 			if err := chain.VerifyEvent(&e); err != nil {
-				return nil, fmt.Errorf("%w (a tenant's token sees only a part: use an admin's)", err)
+				return nil, fmt.Errorf("%w (a tenant token sees only part of the audit log, so use an admin token)", err)
 			}
 		}
 		if page.NextCursor == nil {
@@ -113,7 +113,7 @@ func verifyClusterAuditLog(s *session) (*auditlog.Verifier, error) {
 		}
 	}
 	if seq, hash := chain.Head(); seq != page.NewestSeq || hash.String() != page.HeadHash {
-		return nil, fmt.Errorf("the chain ends at entry %d with %s, the cluster says %d with %s", seq, hash, page.NewestSeq, page.HeadHash)
+		return nil, fmt.Errorf("the chain ends at entry %d with hash %s, but the cluster reports entry %d with hash %s", seq, hash, page.NewestSeq, page.HeadHash)
 	}
 	return &chain, nil
 }
@@ -139,7 +139,7 @@ func verifyLogFiles(names []string, keyLog *api.KeyAccessLogHead) (*auditlog.Ver
 	}
 	if !matchesHead {
 		seq, _ := chain.Head()
-		return nil, fmt.Errorf("the cluster knows of %d entries of %s, the last with hash %s: the files do not have it, and end with entry %d", keyLog.EntryCount, keyLog.Node, keyLog.HeadHash, seq)
+		return nil, fmt.Errorf("the cluster recorded entry %d of %s with hash %s, but the files do not contain it and end at entry %d", keyLog.EntryCount, keyLog.Node, keyLog.HeadHash, seq)
 	}
 	return chain, nil
 }
@@ -154,7 +154,7 @@ func fetchKeyAccessLog(s *session, node string) (*api.KeyAccessLogHead, error) {
 			return &logs.Items[i], nil
 		}
 	}
-	return nil, fmt.Errorf("the cluster knows of no journal of key reads of %q", node)
+	return nil, fmt.Errorf("the cluster has no record of a key access log for node %q", node)
 }
 
 // forEachLine calls fn for each line of the named file, without the newline. It returns an error if
@@ -172,7 +172,7 @@ func forEachLine(name string, fn func(line []byte) error) error {
 			return nil
 		}
 		if err == io.EOF {
-			return fmt.Errorf("line %d is cut short: is its node still writing it?", lineNum)
+			return fmt.Errorf("line %d is incomplete; the node may still be writing it", lineNum)
 		}
 		if err != nil {
 			return err

@@ -120,7 +120,7 @@ func (c *webhookShowCmd) Run(s *session) error {
 	}
 	fmt.Fprintln(s.Stdout)
 	return s.printTableOrJSON(nil, func(w io.Writer) {
-		writeRow(w, "AT", "EVENT", "TYPE", "DOMAIN", "ANSWER", "SECONDS")
+		writeRow(w, "TIME", "EVENT", "TYPE", "DOMAIN", "RESPONSE", "SECONDS")
 		for _, a := range hook.RecentAttempts {
 			writeRow(w, formatTime(&a.FinishedAt), strconv.FormatUint(a.EventSeq, 10), a.MessageType, a.Domain, formatWebhookResponse(a), strconv.FormatFloat(a.DurationSeconds, 'f', 3, 64))
 		}
@@ -165,12 +165,12 @@ func (c *webhookTestCmd) Run(s *session) error {
 		return err
 	}
 	if a.HTTPStatus == 0 && !s.outputJSON {
-		return fmt.Errorf("no answer from the receiver: %s", a.Error)
+		return fmt.Errorf("no response from the endpoint: %s", a.Error)
 	}
-	if err := s.printLineOrJSON(a, "the receiver answered %s after %.3f s", formatWebhookResponse(a), a.DurationSeconds); err != nil || a.Accepted {
+	if err := s.printLineOrJSON(a, "the endpoint responded with %s after %.3f s", formatWebhookResponse(a), a.DurationSeconds); err != nil || a.Accepted {
 		return err
 	}
-	return errors.New("the receiver did not take the message: it must answer with a status from 200 to 299")
+	return errors.New("the endpoint did not accept the message: it must respond with a 2xx status")
 }
 
 type webhookReplayCmd struct {
@@ -194,7 +194,7 @@ func (c *webhookReplayCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(hook, "webhook %s continues after event %d", hook.ID, hook.DeliveredThroughSeq)
+	return s.printLineOrJSON(hook, "webhook %s resumed after event %d", hook.ID, hook.DeliveredThroughSeq)
 }
 
 type webhookDeleteCmd struct {
@@ -207,5 +207,5 @@ func (c *webhookDeleteCmd) Run(s *session) error {
 	if err := s.api.DeleteWebhook(s.Ctx, c.ID); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(nil, "webhook %s removed", c.ID)
+	return s.printLineOrJSON(nil, "webhook %s deleted", c.ID)
 }
