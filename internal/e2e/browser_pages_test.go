@@ -29,6 +29,9 @@ type browserEnv struct {
 
 const demoDomain = "send.initech.example"
 
+// unprovenWarning is part of the warning on the setup page of a domain that was never verified.
+const unprovenWarning = "If you do not know this customer"
+
 // TestSetupPageAndConsoleInBrowser runs customer and staff scenarios in a real browser. The two
 // groups run in parallel, because the customer mostly waits and the staff mostly read.
 func TestSetupPageAndConsoleInBrowser(t *testing.T) {
@@ -45,6 +48,7 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 		for role, scenarios := range map[string][]scenario{
 			"customer": {
 				{"invalid links", (*browserEnv).testInvalidSetupLinks},
+				{"short page on a phone", (*browserEnv).testSetupPageIsShort},
 				{"without JavaScript", (*browserEnv).testWithoutJavaScript},
 				{"one-click setup declined", (*browserEnv).testDeclineOneClick},
 				{"customer adds records", (*browserEnv).testCustomerAddsRecords},
@@ -199,9 +203,9 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	if first := p.visibleText(); !strings.Contains(first, "Set it up at Example DNS") {
 		t.Errorf("initial page does not offer one-click setup:\n%s", first)
 	}
-	p.waitForText("send mail as", "initech.example", "for its customer Initech", "Set it up at Example DNS")
-	p.showManualRecords()
-	p.waitForText("Not there yet")
+	p.waitForText("send mail as", "initech.example", "Set it up at Example DNS", "Not there yet", unprovenWarning)
+	p.click("What changes, and what does not")
+	p.waitForText("for its customer Initech")
 	p.checkDefects()
 	evalJS[bool](p, `window.stayed = true`)
 	phone.checkAllLanguages(link)
@@ -264,12 +268,15 @@ func (env *browserEnv) testKeyPastedWithQuotes(t *testing.T) {
 	}
 }
 
+// setupPageLanguages lists the built-in languages of the setup page.
+var setupPageLanguages = []string{"de", "es", "fr", "pt-BR", "en", "ja"}
+
 // checkAllLanguages opens link in every language at the width of the smallest phones. It checks
 // that no text overflows and that all touch targets are large enough.
 func (p *browserPage) checkAllLanguages(link string) {
 	p.Helper()
 	const minPhoneWidth = 320
-	for _, tag := range []string{"de", "es", "fr", "pt-BR", "en", "ja"} {
+	for _, tag := range setupPageLanguages {
 		p.navigate(link + map[bool]string{true: "&", false: "?"}[strings.Contains(link, "?")] + "language=" + tag)
 		p.setViewport(minPhoneWidth, false)
 		if lang := evalJS[string](p, `document.querySelectorAll("details").forEach(d => d.open = true); document.documentElement.lang`); lang != tag {
@@ -284,15 +291,6 @@ func (p *browserPage) checkAllLanguages(link string) {
 		}).map(e => e.outerHTML.slice(0, 100))`); len(small) > 0 {
 			p.Errorf("language %s: touch targets are smaller than 44 px: %q", tag, small)
 		}
-	}
-}
-
-// showManualRecords reveals the list of records if the page hides it behind the offer of one-click
-// setup.
-func (p *browserPage) showManualRecords() {
-	p.Helper()
-	if label := "Add the records yourself"; p.hasClickable(label) {
-		p.click(label)
 	}
 }
 
@@ -316,7 +314,6 @@ func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
 	p.disableScripts()
 	link := env.newSetupLinkPath(t, api.AddSetupLinkRequest{})
 	p.navigate(link)
-	p.showManualRecords()
 	p.waitForText("Not there yet")
 	if p.hasClickable("Copy the link") {
 		t.Error("page shows the copy button although JavaScript is disabled")
@@ -326,12 +323,10 @@ func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
 		// frequent switches are rate limited.
 		env.waitForWithin(3*time.Minute, mode.label, func() error {
 			p.navigate(link)
-			p.showManualRecords()
 			if !p.hasClickable(mode.label) {
 				p.click("Choose another kind of records")
 			}
 			p.waitForNavigation(func() { p.click(mode.label) })
-			p.showManualRecords()
 			if text := p.visibleText(); !strings.Contains(text, mode.wantText) {
 				return fmt.Errorf("page does not contain %q:\n%s", mode.wantText, text)
 			}

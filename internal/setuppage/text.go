@@ -42,8 +42,8 @@ func (v *setupView) nextStepMessageCode() string {
 	return ""
 }
 
-// LeadText returns the paragraph below the heading, which explains the next step. Before the
-// customer has started, it is the same as AboutText.
+// LeadText returns the paragraph below the heading, which explains the next step. It returns "" if
+// the one-click button is the first step.
 func (v *setupView) LeadText() string {
 	platform := v.Appearance.Name
 	if code := v.nextStepMessageCode(); code != "" {
@@ -53,7 +53,10 @@ func (v *setupView) LeadText() string {
 		}
 		return lead
 	}
-	return v.AboutText()
+	if v.OffersOneClick() {
+		return ""
+	}
+	return v.lang.Text("add", "provider", v.ProviderName, "zone", v.Zone)
 }
 
 // AboutText returns who will send mail from which domain, and why. A customer who returns after
@@ -83,15 +86,6 @@ func sameLanguage(a, b string) bool {
 	a, _, _ = strings.Cut(a, "-")
 	b, _, _ = strings.Cut(b, "-")
 	return strings.EqualFold(a, b)
-}
-
-// DurationText returns a sentence about how long the setup takes, or "" once the customer has
-// started.
-func (v *setupView) DurationText() string {
-	if v.nextStepMessageCode() != "" {
-		return ""
-	}
-	return v.lang.Text("takes")
 }
 
 // A checkSummary is the combined status of all records.

@@ -164,7 +164,7 @@ func (v *setupView) HasConflict() bool {
 	return slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.StatusCode == statusConflict && !r.isWildcard() })
 }
 
-// Hints returns advice to read before adding the records.
+// Hints returns advice about adding the records.
 func (v *setupView) Hints() (list []string) {
 	if v.Mode == modeTXTKeys {
 		list = append(list, v.lang.Text("one-is-enough", "platform", v.Appearance.Name))
@@ -309,10 +309,11 @@ func (v *setupView) ValueHeading() string {
 	return v.ColumnHeading(v.Records[0].Type)
 }
 
-// ProviderCannotDelegate reports whether the domain is in delegated mode although the DNS provider
-// does not support delegation. The page then shows the mode choices first.
-func (v *setupView) ProviderCannotDelegate() bool {
-	return v.Mode == modeDelegated && v.ProviderHints != nil && v.ProviderHints.DelegationUnsupported
+// ShowsModeChoicesFirst reports whether the mode choices precede the records, because there are no
+// records yet, or the DNS provider does not support the delegation that they describe.
+func (v *setupView) ShowsModeChoicesFirst() bool {
+	cannotDelegate := v.Mode == modeDelegated && v.ProviderHints != nil && v.ProviderHints.DelegationUnsupported
+	return len(v.ModeChoices) > 0 && (v.IsGeneratingKey() || cannotDelegate && !v.HasStarted())
 }
 
 // CanChoose reports whether the page offers the given setup mode.
@@ -338,12 +339,7 @@ func (v *setupView) ViewID() string {
 	if name := v.templateName(); name != "setup" {
 		return "setup-" + name
 	}
-	name := "setup-" + v.Mode + "-" + strconv.Itoa(len(v.Records))
-	if v.OffersOneClick() && !v.HasStarted() {
-		// The record table is collapsed in this layout. The script looks for this suffix.
-		name += "-click"
-	}
-	return name
+	return "setup-" + v.Mode + "-" + strconv.Itoa(len(v.Records))
 }
 
 // DelegatesWholeDomain reports whether the delegated name is the customer's registrable domain, so

@@ -114,8 +114,7 @@ function show(page) {
   countOn(page);
   const main = document.querySelector("main"), next = page.querySelector("main");
   document.title = page.title;
-  // If one-click setup becomes available late, keep the view, because the user may be copying records.
-  if (next.dataset.view !== main.dataset.view && next.dataset.view !== main.dataset.view + "-click") {
+  if (next.dataset.view !== main.dataset.view) {
     document.body.dataset.refresh = page.body.dataset.refresh ?? "";
     main.replaceWith(next);
     focusOn(next.querySelector("h1"));

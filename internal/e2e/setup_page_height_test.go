@@ -1,0 +1,46 @@
+package e2e
+
+import (
+	"testing"
+
+	"authd/api"
+)
+
+// testSetupPageIsShort opens the setup page of a new customer on a phone, in every language. The
+// first record must be on the first screen, and the whole page must fit on a few screens.
+func (env *browserEnv) testSetupPageIsShort(t *testing.T) {
+	const (
+		screenWidth  = 390
+		screenHeight = 664 // of a 390 by 844 phone, without the browser's toolbars
+		maxHeight    = 1700
+	)
+	d, err := env.admin.AddDomain(t.Context(), api.NewDomain{Tenant: "initech", Domain: "phone.example", Mode: api.ModeCNAME})
+	if err != nil {
+		t.Fatal(err)
+	}
+	fiveRecords, err := env.admin.AddSetupLink(t.Context(), d.ID, api.AddSetupLinkRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := env.browser.newPage(t, env.pagesURL(1))
+	p.setViewport(screenWidth, false)
+	for name, link := range map[string]string{
+		"CNAME records": "/s/" + string(fiveRecords.Secret),
+		"one click":     env.newSetupLinkPath(t, api.AddSetupLinkRequest{}),
+	} {
+		for _, tag := range setupPageLanguages {
+			p.navigate(link + "?language=" + tag)
+			height := evalJS[float64](p, `document.documentElement.getBoundingClientRect().height`)
+			if height > maxHeight {
+				t.Errorf("%s, %s: page is %.0f px high, want at most %d", name, tag, height, maxHeight)
+			}
+			// A collapsed or hidden element is at 0.
+			top := evalJS[float64](p, `document.querySelector(".records tbody tr").getBoundingClientRect().top`)
+			if top <= 0 || top >= screenHeight {
+				t.Errorf("%s, %s: first record starts at %.0f px, want it within the first %d", name, tag, top, screenHeight)
+			}
+			t.Logf("%s, %s: page is %.0f px high, first record starts at %.0f px", name, tag, height, top)
+		}
+	}
+	p.checkDefects()
+}
