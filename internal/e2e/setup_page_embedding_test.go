@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"strings"
 	"testing"
 
 	"github.com/chromedp/cdproto/cdp"
@@ -66,14 +67,15 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 	if evalJS[bool](p, `heard.includes("authd:done")`) {
 		t.Error("parent page received authd:done before setup was complete")
 	}
+	s.checkWarningOnlyOutsideFrame(t, p, "/s/"+string(created.Secret))
 	before := evalJS[int](p, `parseInt(frame.style.height)`)
 	s.postToPanel(t, "all?"+url.Values{"domain": {domain}}.Encode())
 	p.waitForJS("the authd:done message", `heard.includes("authd:done")`)
 	p.waitForJS("the height of the shorter page", fmt.Sprintf(`parseInt(frame.style.height) < %d`, before))
 
 	// The final button closes the dialog without navigating the parent page.
-	const clickClose = `document.querySelector("[data-closes]").click()`
-	p.evalInFrame(clickClose)
+	const clickClose = `document.querySelector("[data-closes]").click(), true`
+	evalInFrame[bool](p, clickClose)
 	p.waitForJS("the closed dialog", `heard.includes("authd:closed") && !frame.closest("dialog").open`)
 	evalJS[bool](p, `new Promise(done => setTimeout(done, 1500, true))`) // long enough for a navigation to happen
 	if !evalJS[bool](p, `typeof heard === "object"`) {
@@ -87,15 +89,36 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 
 	// If the parent page does not listen for messages, the button navigates to the return URL.
 	p.navigate("/deaf")
-	p.evalInFrame(clickClose)
+	evalInFrame[bool](p, clickClose)
 	p.waitForText("Back at Acme")
 }
 
-// evalInFrame runs a script in the page's only iframe, as if triggered by a user gesture.
-func (p *browserPage) evalInFrame(script string) {
+// checkWarningOnlyOutsideFrame checks that the setup page of an unproven domain does not warn the
+// customer about themselves in the frame of parent, but still warns in a tab of its own.
+func (s *browserEnv) checkWarningOnlyOutsideFrame(t *testing.T, parent *browserPage, path string) {
+	tab := s.browser.newPage(t, s.setupLinkURL())
+	tab.navigate(path)
+	tab.waitForText(unprovenWarning)
+
+	const readText = `document.body.innerText`
+	// The status element is replaced when the result of the check arrives.
+	const readTextAfterCheck = `new Promise(done => {
+		document.querySelector(".last-check button").click();
+		setInterval(() => { if (!document.querySelector(".state.busy")) done(document.body.innerText); }, 50);
+	})`
+	for _, script := range []string{readText, readTextAfterCheck} {
+		if text := evalInFrame[string](parent, script); !strings.Contains(text, "Check now") || strings.Contains(text, unprovenWarning) {
+			t.Errorf("embedded page shows:\n%s\nwant the records without %q", text, unprovenWarning)
+		}
+	}
+}
+
+// evalInFrame evaluates an expression in the only iframe of p, as if triggered by a user gesture.
+func evalInFrame[T any](p *browserPage, expression string) T {
 	p.Helper()
 	p.waitForJS("the frame", `document.readyState === "complete"`)
 	frame := callCDP(p, page.GetFrameTree, cdp.Empty{}).FrameTree.ChildFrames[0].Frame.ID
 	world := callCDP(p, page.CreateIsolatedWorld, page.CreateIsolatedWorldParams{FrameID: frame, WorldName: "test"}).ExecutionContextID
-	runBrowserAction(p, chromedp.Evaluate[chromedp.Void](script+";0", func(e *runtime.EvaluateParams) { e.ContextID, e.UserGesture = world, new(true) }))
+	inFrame := func(e *runtime.EvaluateParams) { e.ContextID, e.UserGesture = world, new(true) }
+	return runBrowserAction(p, chromedp.Evaluate[T](expression, inFrame, chromedp.EvalAwaitPromise))
 }

@@ -99,6 +99,9 @@ func (h *Handler) renderSetup(w http.ResponseWriter, r *http.Request, s *api.Set
 	v.FrameAncestorList = frameAncestorList(s.FrameAncestors)
 	if v.FrameAncestorList != "" {
 		w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.FrameAncestorList))
+		// Only the browser sets this header, and it shows the response only if the policy allows
+		// the parent page. A link therefore cannot make the page count as embedded.
+		v.IsEmbedded = r.Header.Get("Sec-Fetch-Dest") == "iframe"
 	}
 	v.ShareURL = shareablePageURL(r, s.Appearance)
 	h.templates.Render(w, http.StatusOK, v.templateName(), h.newPage(r, s.Appearance, v))

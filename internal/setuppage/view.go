@@ -27,7 +27,9 @@ type setupView struct {
 	ShareURL string
 	// FrameAncestorList holds the origins that may embed this page, separated by spaces.
 	FrameAncestorList string
-	lang              *i18n.Language
+	// IsEmbedded is set if the page is loaded into a frame of one of those origins.
+	IsEmbedded bool
+	lang       *i18n.Language
 
 	// Name, SendsAs and Zone are the Unicode forms of the domain, the highest domain that it signs
 	// for, and the customer's DNS zone.
