@@ -99,7 +99,7 @@ func (t *trial) expectConfigRejectedOnSIGHUP(ctx context.Context) error {
 }
 
 // waitUsingOlderConfig waits until all nodes (if want is true) or no nodes (if it is false) report
-// that they are running with an older configuration.
+// that they are running with an previous configuration.
 func (t *trial) waitUsingOlderConfig(ctx context.Context, want bool) error {
 	for _, n := range t.nodes {
 		err := waitFor(ctx, recoveryTimeout, n.id()+" to report its configuration status", func() error {
@@ -107,7 +107,7 @@ func (t *trial) waitUsingOlderConfig(ctx context.Context, want bool) error {
 			if err != nil {
 				return err
 			}
-			if got := strings.Contains(string(r.body), "older configuration"); got != want {
+			if got := strings.Contains(string(r.body), "previous configuration"); got != want {
 				return fmt.Errorf("/ready returned: %s", r.body)
 			}
 			return nil

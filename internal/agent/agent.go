@@ -143,7 +143,7 @@ func (c *config) openPrefetcher(client api.ClientConfig, logger *slog.Logger) (*
 		return nil, fmt.Errorf("prefetch: getting host name: %w", err)
 	}
 	if !keyclient.IsSafeFileName(host) {
-		return nil, fmt.Errorf("prefetch: invalid host name %q: want letters, digits, dots, hyphens and underscores, or set prefetch = false", host)
+		return nil, fmt.Errorf("prefetch: invalid host name %q: use only letters, digits, dots, hyphens and underscores, or set prefetch = false", host)
 	}
 	client.SignerName = host + prefetchSignerSuffix
 	nodes, err := keyclient.NewFailoverClient(client, logger)
@@ -164,7 +164,7 @@ func (c *config) openPrefetcher(client api.ClientConfig, logger *slog.Logger) (*
 // writeFilesOnce brings the files of all outputs up to date.
 func (a *agent) writeFilesOnce(ctx context.Context) error {
 	if len(a.writers) == 0 {
-		return errors.New("--once writes files, and the configuration has no [[output]] with files")
+		return errors.New("--once requires an [[output]] section in the configuration file")
 	}
 	var errs error
 	for _, f := range a.writers {

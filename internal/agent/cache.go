@@ -169,7 +169,7 @@ func (c *diskCache) logWriteResult(err error) {
 		return
 	}
 	if err != nil {
-		c.logger.Error("writing the cache failed: if the agent restarts while no node answers, it will have no keys", "error", err)
+		c.logger.Error("writing the cache failed: if the agent restarts while no node is reachable, it will have no keys", "error", err)
 		return
 	}
 	c.logger.Info("cache writes succeed again")

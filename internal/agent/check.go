@@ -67,7 +67,7 @@ func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 		}
 		slices.Sort(names)
 		if d.UsesImportedKey && len(names) == 0 {
-			names = []string{"mail waits, because this limited token may not use the imported key. Replace it: authd rotate " + d.SigningDomain}
+			names = []string{"mail is deferred, because a restricted token may not use an imported key. To replace the key, run: authd rotate " + d.SigningDomain}
 		}
 		fmt.Fprintf(&b, "  %s: %s\n", d.From, strings.Join(names, " "))
 	}

@@ -45,7 +45,7 @@ func loadConfig(path string) (*config, error) {
 	// them would not tell the operator where the section belongs.
 	for _, o := range c.Outputs {
 		if slices.Contains(mailvendor.Names(), o.Format) {
-			return nil, fmt.Errorf("%s: output: format: %q is a mail vendor, which the separate program authd-connector handles. Remove this section, and add an [[account]] to /etc/authd-dns-connector/connector.toml as docs/vendors.md shows", path, o.Format)
+			return nil, fmt.Errorf("%s: output: format: %q is a mail vendor, which the separate program authd-connector handles. Remove this section, and add an [[account]] to /etc/authd-dns-connector/connector.toml (see docs/vendors.md)", path, o.Format)
 		}
 	}
 	if err != nil {
@@ -84,7 +84,7 @@ func (c *config) validate() error {
 		c.HoldPeriod = tomlfile.Duration(defaultHoldPeriod)
 	}
 	if len(c.Listen)+len(c.Milter.Listen)+len(c.Outputs) == 0 {
-		return fmt.Errorf("listen: missing: want an address for the mail server, such as 127.0.0.1:8200, or a [milter], or an [[output]] with files")
+		return fmt.Errorf("listen: missing: set an address for the mail server, such as 127.0.0.1:8200, or add a [milter] or [[output]] section")
 	}
 	dirs := map[string]bool{}
 	names := map[string]bool{}
@@ -97,15 +97,15 @@ func (c *config) validate() error {
 			return fmt.Errorf("output: dir: %s is used twice", o.Dir)
 		}
 		if names[o.SignerName] {
-			return fmt.Errorf("output: signer_name: two mail servers have the name %s, and authd could not tell them apart", o.SignerName)
+			return fmt.Errorf("output: signer_name: %s is used twice: each mail server needs a unique name", o.SignerName)
 		}
 		dirs[o.Dir], names[o.SignerName] = true, true
 	}
 	if c.CacheDir != "" && c.CacheKeyFile == "" {
-		return fmt.Errorf("cache_key_file: missing: the cache is encrypted. Want a file that is not on the same disk, such as /run/authd-dns-agent/cache.key")
+		return fmt.Errorf("cache_key_file: missing: the cache is encrypted, so it needs a key file. Use a path that is not on the same disk, such as /run/authd-dns-agent/cache.key")
 	}
 	if c.CacheDir != "" && filepath.Dir(c.CacheKeyFile) == filepath.Clean(c.CacheDir) {
-		return fmt.Errorf("cache_key_file: it is in the directory of the cache, so anyone who copies the cache has its key too. Want a file that is not on the same disk, such as /run/authd-dns-agent/cache.key")
+		return fmt.Errorf("cache_key_file: the file is in cache_dir, so anyone who copies the cache has its key too. Use a path that is not on the same disk, such as /run/authd-dns-agent/cache.key")
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func (c *config) validate() error {
 func validateLocalListenAddress(address, example, risk string) error {
 	if path, ok := strings.CutPrefix(address, "unix:"); ok {
 		if !filepath.IsAbs(path) {
-			return fmt.Errorf("%q: want an absolute path, such as unix:/run/authd-dns-agent/keys.sock", address)
+			return fmt.Errorf("%q must be an absolute path, such as unix:/run/authd-dns-agent/keys.sock", address)
 		}
 		return nil
 	}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"authd/api"
+	"authd/internal/i18n"
 	"authd/internal/keyclient"
 )
 
@@ -36,7 +37,7 @@ func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int,
 		return 0, err
 	}
 	if len(f.state.DomainsMissingKeys) > 0 {
-		return 0, fmt.Errorf("could not fetch the keys of %d domains: try again", len(f.state.DomainsMissingKeys))
+		return 0, fmt.Errorf("could not fetch the keys of %s: try again", i18n.FormatCount(len(f.state.DomainsMissingKeys), "domain"))
 	}
 	for _, from := range f.state.TableDomains {
 		if len(from.Selectors) > 0 {

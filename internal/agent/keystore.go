@@ -123,7 +123,7 @@ type keyFetch struct {
 }
 
 // errNoUsableKey means that no node answers and the key set is missing or past its hold period.
-var errNoUsableKey = errors.New("no node answers, and the agent has no unexpired key for this domain")
+var errNoUsableKey = errors.New("no node is reachable, and the agent has no unexpired key for this domain")
 
 // get returns the key set for q and its age. It fetches a set that is missing or old, and falls
 // back to a cached or prefetched one if no node answers.

@@ -33,7 +33,7 @@ func (c *milterConfig) validate() error {
 		}
 	}
 	if len(c.Listen) == 0 && len(c.TrustedNetworks)+len(c.TrustedLogins) > 0 {
-		return errors.New("listen: missing: want an address for the mail server, such as 127.0.0.1:8891")
+		return errors.New("listen: missing: set an address for the mail server, such as 127.0.0.1:8891")
 	}
 	_, err := c.parseNetworks()
 	return err
@@ -51,7 +51,7 @@ func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 			return nil, fmt.Errorf("trusted_networks: %q is not a network such as 192.0.2.0/24", text)
 		}
 		if network.Bits() == 0 {
-			return nil, fmt.Errorf("trusted_networks: %s is the whole Internet, so anyone's mail would be signed: want only the networks of your applications", text)
+			return nil, fmt.Errorf("trusted_networks: %s is the whole Internet, so anyone's mail would be signed: list only the networks of your applications", text)
 		}
 		prefixes = append(prefixes, network)
 	}
@@ -139,7 +139,7 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 	from := q.FromDomain
 	set, _, err := f.store.get(context.Background(), q)
 	if err == nil && !set.hasKeys && set.imported {
-		f.logger.Warn("mail is deferred: the domain's key was imported, and the agent's token is limited. Rotate the key, or use a token that is not limited to a tenant or to pools", "from", from)
+		f.logger.Warn("mail is deferred: the domain's key was imported, and the agent's token is restricted. Rotate the key, or use a token that is not restricted to a tenant or to pools", "from", from)
 		return nil, &smtpRejection{smtpTempFail, "4.7.0 This server may not use the imported DKIM key of " + from + ". Try again later."}
 	}
 	if err == nil && !set.hasKeys {

@@ -50,7 +50,7 @@ func (f *mailFilter) keysForTenantMessage(login string, header *mailHeader, reve
 	case api.AlignmentOwnDomain:
 		keys, rejection := f.keysFor(keyQuery{Tenant: m.tenant, FromDomain: from})
 		if rejection == nil && len(keys) == 0 {
-			f.logger.Warn("mail is rejected: the agent's token gets no key for the tenant's domain", "login", m.tenant, "from", from)
+			f.logger.Warn("mail is rejected: the agent's token cannot fetch a key for the tenant's domain", "login", m.tenant, "from", from)
 			rejection = &smtpRejection{smtpPermFail, "5.7.1 This mail server cannot sign for " + from + "."}
 		}
 		return keys, rejection
@@ -58,7 +58,7 @@ func (f *mailFilter) keysForTenantMessage(login string, header *mailHeader, reve
 		foreignDomain = mailFrom
 		fallthrough
 	case api.AlignmentForeignFrom:
-		f.logger.Warn("mail is rejected: the login is not an active tenant that owns the domain. If it is a login of your own, add it to logins in [milter]",
+		f.logger.Warn("mail is rejected: the login is not an active tenant that owns the domain. If the login belongs to your own application, add it to trusted_logins in [milter]",
 			"login", m.tenant, "domain", foreignDomain)
 		return nil, &smtpRejection{smtpPermFail, "5.7.1 Your login may not send as " + foreignDomain + "."}
 	}

@@ -28,7 +28,7 @@ func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (
 		result := fmt.Sprintf("%s signed a test message from %s with %s", address, domains[i].From, strings.Join(keys, " "))
 		switch {
 		case errors.Is(signErr, syscall.ECONNREFUSED) || errors.Is(signErr, fs.ErrNotExist):
-			result = address + " will sign mail when the agent runs"
+			result = address + " will sign mail once the agent is running"
 		case signErr != nil:
 			problems = append(problems, keyclient.Problem{Subject: "milter " + address, Err: signErr})
 			continue

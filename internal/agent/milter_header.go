@@ -91,7 +91,7 @@ const badFromFieldReply = "5.6.0 The message must have one From: field, with an 
 // fromField returns the value of the only From: field.
 func (h *mailHeader) fromField() (string, *smtpRejection) {
 	if h.size > maxMailHeaderBytes {
-		return "", &smtpRejection{smtpPermFail, "5.6.0 The header of the message is too long."}
+		return "", &smtpRejection{smtpPermFail, "5.6.0 The message header is too long."}
 	}
 	if len(h.fromValues) != 1 {
 		return "", &smtpRejection{smtpPermFail, badFromFieldReply}

@@ -289,7 +289,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		"a long domain":               {[]headerField{{"From", " a@" + strings.Repeat("x", 300)}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
 		"an empty group":              {[]headerField{{"From", " Team:;"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
 		"two domains":                 {[]headerField{{"From", " a@" + sampleFromDomain + ", b@other.example"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
-		"a long header":               {append(typicalHeader(sampleFromDomain), slices.Repeat([]headerField{{"X-Long", strings.Repeat("x", 60_000)}}, 20)...), "x\r\n", "550 5.6.0 The header"},
+		"a long header":               {append(typicalHeader(sampleFromDomain), slices.Repeat([]headerField{{"X-Long", strings.Repeat("x", 60_000)}}, 20)...), "x\r\n", "550 5.6.0 The message header"},
 		"the same field too often":    {append(typicalHeader(sampleFromDomain), slices.Repeat([]headerField{{"References", " x"}}, 100)...), "x\r\n", "550 5.6.0 The message repeats"},
 		"text after many blank lines": {typicalHeader(sampleFromDomain), strings.Repeat("\r\n", maxTrailingSpaceBytes) + "x\r\n", "550 5.6.0 The message has too many blank lines"},
 		"nothing but blank lines":     {typicalHeader(sampleFromDomain), strings.Repeat("\r\n", maxTrailingSpaceBytes), "550 5.6.0 The message has too many blank lines"},
@@ -302,7 +302,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 	}
 	env.cluster.setDown(true, "one", "two")
 	if _, reply := env.passThroughMilter(t, localClient, typicalHeader("unused.example"), "x\r\n"); !strings.HasPrefix(reply, "451 4.7.0 The DKIM key of unused.example is not available now. Try again later.") {
-		t.Errorf("reply while no node answers = %q, want 451 4.7.0", reply)
+		t.Errorf("reply while no node is reachable = %q, want 451 4.7.0", reply)
 	}
 	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_refused_total 1\n") {
 		t.Errorf("metrics = %s, want authd_agent_key_unavailable_total 1", body)
@@ -497,7 +497,7 @@ func TestCheckSignsTestMessage(t *testing.T) {
 	var out bytes.Buffer
 	c := milterConfig{Listen: []string{env.address, "127.0.0.1:1"}}
 	problems, err := c.checkSigning(&out, []api.FromDomainKeys{{From: "new.example"}, {From: sampleFromDomain, Selectors: []api.SigningSelector{{Selector: "s0", Domain: sampleFromDomain}}}})
-	want := env.address + " signed a test message from " + sampleFromDomain + " with s0._domainkey." + sampleFromDomain + "\n127.0.0.1:1 will sign mail when the agent runs\n"
+	want := env.address + " signed a test message from " + sampleFromDomain + " with s0._domainkey." + sampleFromDomain + "\n127.0.0.1:1 will sign mail once the agent is running\n"
 	if len(problems) > 0 || err != nil || out.String() != want {
 		t.Errorf("checkSigning() = %v, %v with output %q; want no problems and %q", problems, err, &out, want)
 	}

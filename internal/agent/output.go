@@ -29,10 +29,10 @@ type outputConfig struct {
 func (o *outputConfig) validate() error {
 	if tableFormats[o.Format] == nil {
 		known := slices.Sorted(maps.Keys(tableFormats))
-		return fmt.Errorf("format: %q is not %s", o.Format, strings.Join(known, ", "))
+		return fmt.Errorf("format: %q is not one of %s", o.Format, strings.Join(known, ", "))
 	}
 	if o.Dir == "" {
-		return fmt.Errorf("dir: missing: want a directory used only for these files")
+		return fmt.Errorf("dir: missing: set a directory used only for these files")
 	}
 	if o.SignerName == "" {
 		host, err := os.Hostname()
@@ -42,10 +42,10 @@ func (o *outputConfig) validate() error {
 		o.SignerName = host
 	}
 	if !keyclient.IsSafeFileName(o.SignerName) {
-		return fmt.Errorf("signer_name: %q: want letters, digits, dots, hyphens and underscores", o.SignerName)
+		return fmt.Errorf("signer_name: %q may contain only letters, digits, dots, hyphens and underscores", o.SignerName)
 	}
 	if len(o.ReloadCommand) > 0 && !filepath.IsAbs(o.ReloadCommand[0]) {
-		return fmt.Errorf("reload_command: %q: want a program's full path, such as /usr/bin/systemctl, and each argument as a separate string", o.ReloadCommand[0])
+		return fmt.Errorf("reload_command: %q must be a program's absolute path, such as /usr/bin/systemctl, with each argument as a separate string", o.ReloadCommand[0])
 	}
 	_, err := o.fileMode()
 	return err
@@ -60,7 +60,7 @@ func (o *outputConfig) fileMode() (fs.FileMode, error) {
 		return 0, fmt.Errorf("mode: %q is not a mode such as 0600 or 0640", o.Mode)
 	}
 	if mode&0o007 != 0 {
-		return 0, fmt.Errorf("mode: %s lets all users on this machine use the private keys: write 0600 or 0640", o.Mode)
+		return 0, fmt.Errorf("mode: %s lets all users on this machine access the private keys: use 0600 or 0640", o.Mode)
 	}
 	return fs.FileMode(mode), nil
 }

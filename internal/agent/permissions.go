@@ -94,7 +94,7 @@ func (o *outputConfig) checkOpenDKIMTablePaths(config map[string]string) (errs [
 			path, ok = got, strings.HasPrefix(got, "/")
 		}
 		if !ok || !sameFile(path, filepath.Join(o.Dir, t.name)) {
-			errs = append(errs, fmt.Errorf("%s has %q as %s: write %s %s", openDKIMConfigPath, got, t.name, t.name, want))
+			errs = append(errs, fmt.Errorf("%s has %q as %s: change it to %s %s", openDKIMConfigPath, got, t.name, t.name, want))
 		}
 	}
 	return errs
@@ -197,10 +197,10 @@ func (u mailServerUser) checkAccess(path string, info fs.FileInfo) error {
 		return nil
 	}
 	if err := keyclient.CheckNoOtherWriters(info, u.uid); err != nil {
-		return fmt.Errorf("%s: %w, so OpenDKIM refuses the keys there: change that, or choose another dir", path, err)
+		return fmt.Errorf("%s: %w, so OpenDKIM rejects keys below it: fix the permissions, or use a different dir", path, err)
 	}
 	if mode := info.Mode(); mode.IsRegular() && (mode&0o004 != 0 || mode&0o040 != 0 && !keyclient.IsPrivateGroup(int(stat.Gid), u.uid)) {
-		return fmt.Errorf("%s: others can read it, so OpenDKIM refuses this key: set mode to 0600, and owner to the mail server's user", path)
+		return fmt.Errorf("%s: other users can read it, so OpenDKIM rejects this key: set mode to 0600, and owner to the mail server's user", path)
 	}
 	return nil
 }

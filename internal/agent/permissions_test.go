@@ -60,12 +60,12 @@ func TestUnusableFilePermissionsReported(t *testing.T) {
 	}{
 		"unchanged":                          {"files", mailID, mailID, 0o700, "", ""},
 		"owned by root":                      {"", 0, 0, 0o755, "", ""},
-		"world-writable":                     {"", 0, 0, 0o777, "", "everybody on this machine can write to it"},
-		"owned by another user":              {"", otherID, 0, 0o755, "", "the user 12346 can write to it"},
+		"world-writable":                     {"", 0, 0, 0o777, "", "it is world-writable"},
+		"owned by another user":              {"", otherID, 0, 0o755, "", "user 12346 can write to it"},
 		"inaccessible directory":             {"files", 0, 0, 0o700, "cannot enter it", "cannot enter it"},
 		"key owned by the agent":             {"files/keys/s1.pem", otherID, otherID, 0o600, "cannot read it", "cannot read it"},
-		"group-readable key of another user": {"files/keys/s1.pem", otherID, mailID, 0o640, "", "the user 12346 can write to it"},
-		"world-accessible key":               {"files/keys/s1.pem", mailID, mailID, 0o646, "", "everybody on this machine can write to it"},
+		"group-readable key of another user": {"files/keys/s1.pem", otherID, mailID, 0o640, "", "user 12346 can write to it"},
+		"world-accessible key":               {"files/keys/s1.pem", mailID, mailID, 0o646, "", "it is world-writable"},
 		"key owned by the mail server":       {"files/keys/s1.pem", mailID, mailID, 0o640, "", ""},
 	} {
 		top := filepath.Join(t.TempDir(), "top")

@@ -93,10 +93,10 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.serveMetrics(w)
 		return
 	case !h.isAuthorized(r):
-		api.WriteVaultErrors(w, http.StatusForbidden, "permission denied: this agent wants the header X-Vault-Token, with what its client_token_file has, or with any text if it has no such file")
+		api.WriteVaultErrors(w, http.StatusForbidden, "permission denied: send the header X-Vault-Token with the contents of the agent's client_token_file, or with any value if none is configured")
 		return
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
-		api.WriteVaultErrors(w, http.StatusMethodNotAllowed, "unsupported operation: this agent only gives documents; ask a node for others")
+		api.WriteVaultErrors(w, http.StatusMethodNotAllowed, "unsupported operation: the agent supports only GET and HEAD; send other requests to a node")
 		return
 	}
 	if mount, ok := strings.CutPrefix(r.URL.Path, "/v1/sys/internal/ui/mounts/"); ok {
@@ -143,7 +143,7 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // page's host name.
 func checkLocalOrigin(r *http.Request) error {
 	if len(r.Header["Origin"]) > 0 || len(r.Header["Sec-Fetch-Site"]) > 0 {
-		return errors.New("this agent gives nothing to web pages")
+		return errors.New("the agent does not accept requests from browsers")
 	}
 	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok && addr.Network() == "unix" {
 		// Clients send arbitrary host names over a Unix socket, and its file mode controls access.
@@ -151,7 +151,7 @@ func checkLocalOrigin(r *http.Request) error {
 	}
 	host := (&url.URL{Host: r.Host}).Hostname()
 	if ip, err := netip.ParseAddr(host); host != "localhost" && (err != nil || !ip.IsLoopback()) {
-		return errors.New("use a loopback address for this agent, such as http://127.0.0.1:8200, not another name")
+		return errors.New("the Host header must be localhost or a loopback address, as in http://127.0.0.1:8200")
 	}
 	return nil
 }

@@ -59,7 +59,7 @@ func TestCachedKeysServedWhileNodesDown(t *testing.T) {
 	if header.Get("Age") != "82800" {
 		t.Errorf("Age after 23 hours = %q, want 82800", header.Get("Age"))
 	}
-	if body, _ := s.get(t, "/v1/dkim/new.example", http.StatusServiceUnavailable); !strings.Contains(body, "no node answers") {
+	if body, _ := s.get(t, "/v1/dkim/new.example", http.StatusServiceUnavailable); !strings.Contains(body, "no node is reachable") {
 		t.Errorf("reply for an uncached domain = %s, want it to say that no node answers", body)
 	}
 	s.clock.advance(2 * time.Hour)

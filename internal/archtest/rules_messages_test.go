@@ -277,7 +277,7 @@ func (g callGraph) reachableFrom(from types.Object) map[types.Object]bool {
 // exemptFlagMentionsByCommand lists, by command, flags in messages that the call graph reaches but
 // that need no check. "authd dev" and "authd init" choose the addresses of their own nodes, and
 // --cacert is a flag of curl.
-var exemptFlagMentionsByCommand = map[string][]string{"authd dev": {"addr", "ca", "cacert"}, "authd init": {"addr", "ca"}}
+var exemptFlagMentionsByCommand = map[string][]string{"authd dev": {"addr", "ca-file", "cacert"}, "authd init": {"addr", "ca-file"}}
 
 func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 	k, g := authdParser(t), buildCommandCallGraph(t)

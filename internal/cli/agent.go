@@ -55,6 +55,6 @@ func (c *agentCmd) Run(env *cmdenv.Env) error {
 	if len(issues) > 0 {
 		return fmt.Errorf("%s: fix the problems above", c.Config)
 	}
-	_, err = fmt.Fprintf(env.Stdout, "%s: good\n", c.Config)
+	_, err = fmt.Fprintf(env.Stdout, "%s: OK\n", c.Config)
 	return err
 }

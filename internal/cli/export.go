@@ -63,7 +63,7 @@ func (c *exportZonesAndKeysCmd) Run(s *session) error {
 	if err := os.WriteFile(readme, fmt.Appendf(nil, exportReadme, time.Now().UTC().Format(time.RFC3339), c.Dir), 0o600); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(nil, "%s written, and the private keys of %s. Whoever can read %s can sign mail as your customers.\nHow to use the files: %s",
+	return s.printLineOrJSON(nil, "Wrote %s and the private keys of %s. Anyone who can read %s can sign mail as your customers.\nFor instructions, see %s",
 		pluralize(len(zones), "zone file"), pluralize(keys, "domain"), c.Dir, readme)
 }
 
@@ -77,7 +77,7 @@ func ensureEmptyDir(dir string) error {
 	case err != nil:
 		return err
 	case len(entries) > 0:
-		return cmdenv.Usagef("%s is not empty: give a directory for the export alone", dir)
+		return cmdenv.Usagef("%s is not empty: specify an empty or new directory", dir)
 	}
 	return nil
 }
@@ -151,23 +151,23 @@ func (s *session) exportKeys(dir string) (domains int, err error) {
 // directory.
 const exportReadme = `authd export wrote these files at %s.
 
-PRIVATE KEYS ARE IN HERE. Whoever can read them can sign mail as your customers. Delete the files when you don't need them.
+THIS DIRECTORY CONTAINS PRIVATE KEYS. Anyone who can read them can sign mail as your customers. Delete them when you are done.
 
-zones/      a zone file for each zone that authd answered. The name of the file is that of the zone.
-opendkim/   the private keys that signed mail at that time, with the two tables of OpenDKIM.
+zones/      One zone file for each zone that authd served, named after the zone.
+opendkim/   The private keys that were active at that time, and OpenDKIM's KeyTable and SigningTable.
 
-A name server. For BIND, this prints the configuration; others need the same names and files:
+To serve the zones, load them into any name server. For BIND, this command prints the configuration:
 
     cd %[2]s/zones
     for f in *.zone; do echo "zone \"${f%%.zone}\" { type primary; file \"$PWD/$f\"; };"; done
 
-It must have the addresses of the name servers (ns1, ns2, …) in your zones. Your customers change nothing.
+Run the server at the addresses of your name servers (ns1, ns2, …). Your customers do not need to change any records.
 
-OpenDKIM. Write these lines into /etc/opendkim.conf, and give the files to its user: chown -R opendkim: %[2]s/opendkim
+To sign with OpenDKIM, add these lines to /etc/opendkim.conf, and run: chown -R opendkim: %[2]s/opendkim
 
     KeyTable      %[2]s/opendkim/KeyTable
     SigningTable  refile:%[2]s/opendkim/SigningTable
 
-If you move the files, replace the paths in KeyTable too. Other programs that sign can read the keys: they are PEM files, named
+If you move the files, update the paths in KeyTable too. Other DKIM signers can read the keys directly from the PEM files
 opendkim/keys/DOMAIN/SELECTOR.pem.
 `

@@ -17,7 +17,7 @@ func TestStartFilesBindsAPIToExplicitAddress(t *testing.T) {
 		"IPv6":                          {"[2001:db8::11]:7301", "", "[2001:db8::11]:8301"},
 		"separate API address":          {"192.0.2.11:7301", "10.0.0.11", "10.0.0.11:8301"},
 		"explicit wildcard address":     {"192.0.2.11:7301", "0.0.0.0", "0.0.0.0:8301"},
-		"host name without --api-ip":    {"n1.example:7301", "", "!n1.example; say where its API listens: --api-ip node-1=IP"},
+		"host name without --api-ip":    {"n1.example:7301", "", "!n1.example, so its API address is unknown: add --api-ip node-1=IP"},
 		"host name with --api-ip":       {"n1.example:7301", "192.0.2.11", "192.0.2.11:8301"},
 		"--api-ip is not an IP address": {"192.0.2.11:7301", "192.0.2.11:8301", `!--api-ip: "192.0.2.11:8301" is not an IP address`},
 	} {

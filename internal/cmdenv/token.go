@@ -60,7 +60,7 @@ func (e *Env) ReadTokenFile(path string) (string, error) {
 		credentialsDir := os.Getenv("CREDENTIALS_DIRECTORY")
 		isCredential := credentialsDir != "" && filepath.Dir(path) == filepath.Clean(credentialsDir)
 		if mode := info.Mode(); mode.IsRegular() && mode.Perm()&0o077 != 0 && !isCredential {
-			fmt.Fprintf(e.Stderr, "authd: warning: %s has mode %04o, so others on this machine can use the token: chmod 600 %s\n", path, mode.Perm(), path)
+			fmt.Fprintf(e.Stderr, "authd: warning: %s has mode %04o, so other users on this machine can use the token: run chmod 600 %s\n", path, mode.Perm(), path)
 		}
 		r = f
 	}

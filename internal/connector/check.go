@@ -41,7 +41,7 @@ func checkAllAccounts(ctx context.Context, path string, logger *slog.Logger, std
 	if failed {
 		return fmt.Errorf("%s: fix the problems above", path)
 	}
-	_, err = fmt.Fprintf(stdout, "%s: good\n", path)
+	_, err = fmt.Fprintf(stdout, "%s: OK\n", path)
 	return err
 }
 

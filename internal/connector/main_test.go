@@ -68,7 +68,7 @@ func TestInvalidConfig(t *testing.T) {
 	}
 	for _, tt := range []struct{ text, want string }{
 		{"", "nodes: missing"},
-		{"nodes = ['http://192.0.2.11:8301']", "write https://"},
+		{"nodes = ['http://192.0.2.11:8301']", "use https://"},
 		{head, "want an [[account]] section"},
 		{head + "[[output]]\nformat = 'ses'", `unknown key "output"`},
 		{head + "[[account]]\nvendor = 'pem'", `account 1: vendor: "pem": want one of mailgun, postmark, ses`},
@@ -79,7 +79,7 @@ func TestInvalidConfig(t *testing.T) {
 		{head + ses("a", "a", "") + ses("a", "b", ""), "two accounts have this name"},
 		{head + ses("a", "/a", "") + ses("b", "/a/", ""), "account b: state_dir: another account uses"},
 		{nodes + ses("a", "a", ""), "state_key_file: missing"},
-		{head + ses("a", "a", "endpoint = 'http://192.0.2.1'"), "write https://"},
+		{head + ses("a", "a", "endpoint = 'http://192.0.2.1'"), "use https://"},
 		{head + ses("a", "a", "adopt = ['Customer.example']"), "in lowercase"},
 		{head + ses("a", "a", "region = 'x'\nuse_bounce_host = true") + ses("b", "b", "region = 'y'\nuse_bounce_host = true"), "x and y have it"},
 		{head + ses("a", "a", ""), "account a: token_file: missing"},
@@ -109,7 +109,7 @@ credentials_file = "key"
 endpoint = %q
 `, node.URL, vendor.URL)})
 	status, out := runMain(t, "check", "--config", path)
-	for _, want := range []string{"account pm: the vendor refuses the access key", "account pm: " + node.URL, "token_file is the file"} {
+	for _, want := range []string{"account pm: the vendor refuses the access key", "account pm: " + node.URL, "check that token_file contains"} {
 		if status != 1 || !strings.Contains(out, want) {
 			t.Errorf("check = %d, %q, want 1 and output containing %q", status, out, want)
 		}

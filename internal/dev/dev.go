@@ -171,7 +171,7 @@ func lockDirectory(dir string) (*os.File, error) {
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("%s is in use by another authd dev: stop that one, or give another directory with --data-dir", dir)
+		return nil, fmt.Errorf("%s is in use by another authd dev: stop it, or specify a different directory with --data-dir", dir)
 	}
 	return f, nil
 }
@@ -203,12 +203,12 @@ func (d *localCluster) resolveOptions(c *Command) error {
 		case c.APIPort != nil && *c.APIPort != d.apiPort:
 			conflict = fmt.Sprintf("--api-port %d", d.apiPort)
 		case c.TLS && !d.useTLS:
-			return cmdenv.Usagef("%s was made without --tls: leave it out, or give another directory with --data-dir", d.dir)
+			return cmdenv.Usagef("%s was created without --tls: omit the flag, or specify a different directory with --data-dir", d.dir)
 		case c.Examples && !d.onlyDemoTenantDNS:
-			return cmdenv.Usagef("%s was made without --examples: leave it out, or give another directory with --data-dir", d.dir)
+			return cmdenv.Usagef("%s was created without --examples: omit the flag, or specify a different directory with --data-dir", d.dir)
 		}
 		if conflict != "" {
-			return cmdenv.Usagef("%s was made with %s: leave the flag out, or give another directory with --data-dir", d.dir, conflict)
+			return cmdenv.Usagef("%s was created with %s: omit the flag, or specify a different directory with --data-dir", d.dir, conflict)
 		}
 		return nil
 	}
@@ -229,11 +229,11 @@ func (d *localCluster) resolveOptions(c *Command) error {
 	}
 	const maxPort = 65535
 	if distance := int(d.dnsPort) - int(d.apiPort); distance > -node.PagesPortOffset && distance < 2*node.PagesPortOffset {
-		return cmdenv.Usagef("--dns-port, --api-port: %d and %d are too close: DNS needs %d ports from there on, and the API %d", d.dnsPort, d.apiPort, node.PagesPortOffset, 2*node.PagesPortOffset)
+		return cmdenv.Usagef("--dns-port, --api-port: %d and %d are too close: DNS needs %d consecutive ports, and the API needs %d", d.dnsPort, d.apiPort, node.PagesPortOffset, 2*node.PagesPortOffset)
 	}
 	if d.dnsPort == 0 || d.apiPort == 0 ||
 		int(d.dnsPort)+peerPortOffset+d.numNodes > maxPort || int(d.apiPort)+pagesProxyPortOffset > maxPort {
-		return cmdenv.Usagef("--dns-port, --api-port: no room for %d nodes with their links (%d above the DNS ports) and pages (up to %d above the API's first)", d.numNodes, peerPortOffset, pagesProxyPortOffset)
+		return cmdenv.Usagef("--dns-port, --api-port: out of range for a %d-node cluster, which also needs peer ports (DNS ports plus %d) and web ports (up to the API port plus %d)", d.numNodes, peerPortOffset, pagesProxyPortOffset)
 	}
 	return nil
 }
@@ -273,9 +273,9 @@ func (d *localCluster) checkPortsFree() error {
 			continue
 		}
 		if _, statErr := os.Stat(d.path("node-1.toml")); statErr == nil {
-			return fmt.Errorf("%s: %s was made with this port: stop what uses it, or give another directory with --data-dir, and other ports", err, d.displayPath())
+			return fmt.Errorf("%s: %s was created with this port: stop the program that uses it, or specify different ports and a different --data-dir", err, d.displayPath())
 		}
-		return fmt.Errorf("%s. If another authd dev runs, give this one other ports and a directory: authd dev --dns-port 5401 --api-port 8401 --data-dir /tmp/second", err)
+		return fmt.Errorf("%s. If another authd dev is running, use different ports and a different directory: authd dev --dns-port 5401 --api-port 8401 --data-dir /tmp/second", err)
 	}
 	return nil
 }

@@ -254,7 +254,7 @@ func (e *fakeDNSProvider) addRecord(r demoRecord) error {
 		r.Name = "@"
 	}
 	if slices.Contains(e.listRecords(), r) {
-		return fmt.Errorf("%s %s %s is there already", r.Type, r.Name, r.Value)
+		return fmt.Errorf("%s %s %s already exists", r.Type, r.Name, r.Value)
 	}
 	return e.editZone(r.Zone, func(records []demoRecord) []demoRecord { return append(records, r) })
 }

@@ -30,7 +30,7 @@ func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 		record demoRecord
 		want   string
 	}{
-		"duplicate":             {demoRecord{"send", "NS", "ns1.p-dns.test", demoZone}, "there already"},
+		"duplicate":             {demoRecord{"send", "NS", "ns1.p-dns.test", demoZone}, "already exists"},
 		"at a zone cut":         {demoRecord{"send", "TXT", "x", demoZone}, "hidden by the delegation"},
 		"CNAME with other data": {demoRecord{"www", "CNAME", "x.example", demoZone}, "other records beside a CNAME"},
 		"unknown type":          {demoRecord{"a", "FOO", "x", demoZone}, `"FOO"`},

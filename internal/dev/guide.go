@@ -24,12 +24,12 @@ func revokeKeyCommand(domain, selector string) string {
 // demoGuideText is the format string for the list of things that the user can try. It must fit on
 // one screen.
 const demoGuideText = `
-Your platform sends mail for four customers. authd has their keys, and answers DNS. A receiver verifies each
-message, and the last line counts them. Soon, a key changes by itself. Try what else your customers' mail survives:
+A simulated platform sends mail for four customers. authd manages their DKIM keys and serves their DNS. A receiver
+verifies each message, and the last line shows the totals. One key rotates automatically soon. Things to try:
 
 In a second terminal, in the same directory
   First                 . %s
-  Change a key          %s
+  Rotate a key          %s
   Steal a key           curl -X POST http://%s/steal
   Kill the leader       kill -9 $(cat %s)
 In a browser
@@ -37,7 +37,7 @@ In a browser
   Be a new customer     http://%s/customer
   Open the console      %s
 
-This demo has no DNS caches, so new keys sign at once. In production, they first wait for caches to expire.
+This demo has no DNS caches, so new keys sign immediately. In production, they first wait for caches to expire.
 
 `
 
@@ -62,7 +62,7 @@ func (d *localCluster) printGuide(ctx context.Context, c *api.Client) error {
 			d.displayPath("leader", "pid"), d.controlPanelAddr(), defaultCustomers[1].domain, d.controlPanelAddr(), consoleURL)
 		return err
 	}
-	fmt.Fprintf(d.Stdout, "\nIn a second terminal, first type:  . %s\nYour console (this link works once):  %s\n", d.displayPath("env"), consoleURL)
+	fmt.Fprintf(d.Stdout, "\nIn a second terminal, first run:  . %s\nConsole (single-use link):  %s\n", d.displayPath("env"), consoleURL)
 	if d.simulateDNS {
 		fmt.Fprintf(d.Stdout, "Be a customer:  http://%s/customer\nTheir DNS provider:  http://%[1]s\n", d.controlPanelAddr())
 	}
@@ -89,6 +89,6 @@ func (d *localCluster) rotateKeyAfterDelay(c *api.Client) {
 	}
 	// An error means that the user has removed the domain or stopped the nodes.
 	if _, err := c.RotateKey(d.Ctx, autoRotatedCustomer.domain, api.RotateRequest{}); err == nil {
-		d.display.printEvent("%s: authd dev has changed this customer's key by itself. Change another one:  %s", autoRotatedCustomer.fromDomain(), rotateCommand(defaultCustomers[0].domain))
+		d.display.printEvent("%s: the demo rotated this customer's key automatically. To rotate another:  %s", autoRotatedCustomer.fromDomain(), rotateCommand(defaultCustomers[0].domain))
 	}
 }

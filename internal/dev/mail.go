@@ -84,7 +84,7 @@ func (d *localCluster) startMailServer(ctx context.Context, admin *api.Client) e
 
 func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Client) (*api.Client, error) {
 	path := d.path("mail-server.token")
-	request := api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, Note: "the mail server that authd dev plays"}
+	request := api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, Note: "simulated mail server of authd dev"}
 	if d.useRemoteSigning {
 		path = d.path("mail-server-without-keys.token")
 		request.KeyLocation = "nodes"
@@ -198,14 +198,14 @@ func (s *mailServer) sendMessage(ctx context.Context, snd *sendingCustomer) {
 func (s *mailServer) printVerificationChange(snd *sendingCustomer, selector string, err error) {
 	switch {
 	case err != nil && !snd.lastVerificationFailed:
-		s.display.printEvent("%s: receivers cannot verify the mail: %v. Who must do what:  authd check hello@%[1]s", snd.fromDomain, err)
+		s.display.printEvent("%s: receivers cannot verify the mail: %v. To diagnose it, run:  authd check hello@%[1]s", snd.fromDomain, err)
 	case err == nil && snd.lastVerifiedSelector == "":
-		s.display.printEvent("%s: mail is signed with the key %s, and verified", snd.fromDomain, selector)
+		s.display.printEvent("%s: mail is signed with key %s and verifies", snd.fromDomain, selector)
 	case err == nil && snd.lastVerifiedSelector != selector:
 		s.sawKeyChange.Store(true)
-		s.display.printEvent("%s: mail is signed with a new key, %s, and verified. The customer did nothing", snd.fromDomain, selector)
+		s.display.printEvent("%s: mail is signed with the new key %s and verifies. The customer did not have to change any DNS record", snd.fromDomain, selector)
 	case err == nil && snd.lastVerificationFailed:
-		s.display.printEvent("%s: mail is verified again", snd.fromDomain)
+		s.display.printEvent("%s: mail verifies again", snd.fromDomain)
 	}
 	snd.lastVerificationFailed = err != nil
 	if err == nil {

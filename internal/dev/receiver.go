@@ -99,7 +99,7 @@ func (r *mailReceiver) resolveTXT(ctx context.Context, name string) ([]string, e
 		r.nextNode++
 		servers = append(r.nodeAddrs[r.nextNode%len(r.nodeAddrs):], r.nodeAddrs[:r.nextNode%len(r.nodeAddrs)]...)
 	}
-	return nil, fmt.Errorf("too many aliases in the chain from %s", name)
+	return nil, fmt.Errorf("too many CNAMEs in the chain from %s", name)
 }
 
 // queryTXT sends a TXT query for name to each server in turn, and returns the first reply.

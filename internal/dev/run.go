@@ -59,7 +59,7 @@ func (d *localCluster) waitForNode(ctx context.Context, i int) error {
 	defer c.Close()
 	for {
 		if exited, status := d.supervisor.exitStatus(nodeID(i)); exited {
-			return fmt.Errorf("%s ended while starting: %s\n%s", nodeID(i), status, d.supervisor.logTail(nodeID(i)))
+			return fmt.Errorf("%s exited during startup: %s\n%s", nodeID(i), status, d.supervisor.logTail(nodeID(i)))
 		}
 		_, err := c.GetReadiness(ctx)
 		switch reply, clusterErr := c.GetCluster(ctx); {
@@ -114,7 +114,7 @@ func (d *localCluster) monitorNodes() {
 			// An error means that no node answers. The node exits are reported separately.
 			_ = d.updateLeaderSymlink(d.Ctx, c)
 		case name := <-d.supervisor.handoverRequests:
-			d.display.printEvent("%s is handed over to a new process", name)
+			d.display.printEvent("%s is handing over to a new process", name)
 			if err := d.supervisor.startSuccessor(name); err != nil {
 				d.display.printEvent("%s: %v", name, err)
 			}
@@ -136,9 +136,9 @@ func (d *localCluster) reportNodeExit(e nodeExit) {
 		}
 	}
 	if running <= d.numNodes/2 {
-		consequence = "Changes wait until a majority of the nodes runs. "
+		consequence = "Quorum is lost: no changes are possible until a majority of the nodes is running. "
 	}
-	d.display.printEvent("%s ended (%s). %sStart it again:  authd serve --config %s 2>>%s &", e.name, e.status, consequence, d.displayPath(e.name+".toml"), d.displayPath(e.name, "log"))
+	d.display.printEvent("%s exited (%s). %sTo restart it, run:  authd serve --config %s 2>>%s &", e.name, e.status, consequence, d.displayPath(e.name+".toml"), d.displayPath(e.name, "log"))
 }
 
 // updateLeaderSymlink points DIR/leader at the data directory of the current leader, and prints an
@@ -149,7 +149,7 @@ func (d *localCluster) updateLeaderSymlink(ctx context.Context, c *api.Client) e
 		return err
 	}
 	if d.leaderID != "" {
-		d.display.printEvent("%s leads now", cluster.LeaderID)
+		d.display.printEvent("%s is now the leader", cluster.LeaderID)
 	}
 	d.leaderID = cluster.LeaderID
 	link := d.path("leader")

@@ -12,11 +12,11 @@ func TestDisplayPrintsPlainLinesToPipe(t *testing.T) {
 	s.printEvent("begun")
 	s.addCounts(mailCounts{sent: 1204, verified: 1203})
 	s.addCounts(mailCounts{forgedRejected: 1})
-	s.printEvent("node-2 leads now")
+	s.printEvent("node-2 is now the leader")
 	s.finish()
 	lines := strings.Split(out.String(), "\n")
-	counts := "1,204 sent · 1,203 verified · 1 failed · the thief's: 0 believed, 1 refused"
-	if len(lines) != 4 || !strings.HasSuffix(lines[0], "  begun") || !strings.HasSuffix(lines[1], "  node-2 leads now ("+counts+")") || lines[2] != counts {
+	counts := "1,204 sent · 1,203 verified · 1 failed · forged: 0 accepted, 1 rejected"
+	if len(lines) != 4 || !strings.HasSuffix(lines[0], "  begun") || !strings.HasSuffix(lines[1], "  node-2 is now the leader ("+counts+")") || lines[2] != counts {
 		t.Errorf("output lines = %q, want two events, then %q after the second event and on its own line", lines, counts)
 	}
 }

@@ -28,18 +28,18 @@ const stolenKeyText = `This is the private key %s of %s:
 
 %s
 
-A thief signs mail with it now, and receivers believe that it is the customer's. Replace the key:
+An attacker now signs forged mail with it, and receivers accept that mail as the customer's. Replace the key:
   %s`
 
 // noKeyToStealText is the reply to a theft when the private keys stay on the nodes.
-const noKeyToStealText = `The mail server has no private key: not on its disk, and not in its memory. The thief has its access token.
-Once you revoke that, nodes sign nothing more for it:
+const noKeyToStealText = `The mail server has no private key on disk or in memory. The attacker has only its access token.
+Revoke the token, and the nodes stop signing for it:
   authd token list; authd token revoke ID`
 
 // simulateKeyTheft steals the key of theftVictim, and returns the text to show to the user.
 func (d *localCluster) simulateKeyTheft(ctx context.Context) (string, error) {
 	if d.mailServer == nil || d.onlyDemoTenantDNS {
-		return "", errors.New("no mail is sent, so there is no key to steal")
+		return "", errors.New("this cluster sends no mail, so there is no key to steal")
 	}
 	return d.mailServer.stealKey(ctx, theftVictim.fromDomain())
 }
@@ -51,20 +51,20 @@ func (s *mailServer) stealKey(ctx context.Context, from string) (text string, er
 	victim := s.senders[from]
 	s.mu.Unlock()
 	if victim == nil {
-		return "", fmt.Errorf("no mail is sent From: %s, so there is no key to steal", from)
+		return "", fmt.Errorf("no mail is sent from %s, so there is no key to steal", from)
 	}
 	key, err := s.signingKey(ctx, victim)
 	if err != nil {
 		return "", err
 	}
 	if key.PrivateKey == "" {
-		s.display.printEvent("%s: a thief has the mail server's disk and memory, and finds no key", from)
+		s.display.printEvent("%s: an attacker copied the mail server's disk and memory, but found no key", from)
 		return noKeyToStealText, nil
 	}
 	s.mu.Lock()
 	s.stolenKey = &keyTheft{fromDomain: from, key: key}
 	s.mu.Unlock()
-	s.display.printEvent("%s: a thief has the key %s, and signs mail with it", from, key.Selector)
+	s.display.printEvent("%s: an attacker stole key %s and is signing forged mail with it", from, key.Selector)
 	return fmt.Sprintf(stolenKeyText, key.Selector, from, strings.TrimSpace(string(key.PrivateKey)), emergencyRotateCommand(key.Domain)), nil
 }
 
@@ -87,7 +87,7 @@ func (s *mailServer) sendForgedMessage(ctx context.Context, t *keyTheft) {
 	}
 	s.display.addCounts(mailCounts{forgedRejected: 1})
 	if !t.forgedMailRejected {
-		s.display.printEvent("%s: receivers refuse the thief's mail from now on. Some may have the stolen key in their caches, until %s at the latest",
+		s.display.printEvent("%s: receivers now reject the forged mail. Some may still have the stolen key cached, until %s at the latest",
 			t.fromDomain, time.Now().Add(keys.TTLLong*time.Second).Format(time.TimeOnly))
 	}
 	t.forgedMailRejected = true
@@ -104,10 +104,10 @@ func (s *mailServer) reportExposureWindow(ctx context.Context, t *keyTheft) bool
 		return false
 	}
 	if due := d.Keys[i].NextStepDueAt.Local(); time.Until(due) < time.Hour {
-		s.display.printEvent("%s: receivers believe the thief until authd revokes the stolen key: when all mail servers have the new one, and at %s at the latest",
+		s.display.printEvent("%s: receivers accept forged mail until the stolen key is revoked. That happens once all mail servers have the new key, or at %s at the latest",
 			t.fromDomain, due.Format(time.TimeOnly))
 	} else {
-		s.display.printEvent("%s: receivers believe the thief until %s, because an ordinary rotation leaves the old key in DNS. Revoke it:  %s",
+		s.display.printEvent("%s: receivers accept forged mail until %s, because a normal rotation leaves the old key in DNS. To revoke it, run:  %s",
 			t.fromDomain, due.Format(time.DateOnly), revokeKeyCommand(t.key.Domain, t.key.Selector))
 	}
 	return true

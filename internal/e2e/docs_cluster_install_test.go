@@ -110,7 +110,7 @@ func (env *installGuideEnv) runBackupSteps() {
 		env.Fatalf("edit backup.env: %v\n%s", err, out)
 	}
 	env.runNextCodeBlock("authd-dns-backup.timer", "backup.token")
-	env.runNextCodeBlock("start authd-dns-backup", "1 tenant", "mail-dns/kek opens the private keys")
+	env.runNextCodeBlock("start authd-dns-backup", "1 tenant", "mail-dns/kek decrypts the private keys")
 }
 
 // runOnNode runs a command on the node with the given address, checks that the output contains

@@ -64,7 +64,7 @@ func runREADMETranscript(t *testing.T, tools string) {
 		t.Errorf("dig printed the key %s before and after the rotation, want different keys", servedKeys[0])
 	}
 	// The demo's receiver confirms that the second key is the one that now signs.
-	signed := regexp.MustCompile(`wonka\.example: mail is signed with .* mailer2-\w+, and verified`)
+	signed := regexp.MustCompile(`wonka\.example: mail is signed with .* mailer2-\w+ and verifies`)
 	n.waitUntil("mail is verified with the second key", func() bool { return signed.MatchString(n.devOutput()) })
 }
 

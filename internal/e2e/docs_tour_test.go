@@ -38,25 +38,25 @@ type tourStep struct {
 
 // tourSteps lists the steps in the order in which "authd dev" prints them.
 var tourSteps = []tourStep{
-	{"Change a key", func(s *tourSession, _ string) {
-		s.runDocSection("Change a key")
-		s.waitForDevOutputLine("acme.example: mail is signed with a new key, …, and verified. The customer did nothing")
+	{"Rotate a key", func(s *tourSession, _ string) {
+		s.runDocSection("Rotate a key")
+		s.waitForDevOutputLine("acme.example: mail is signed with the new key … and verifies. The customer did not have to change any DNS record")
 	}},
 	{"Steal a key", func(s *tourSession, _ string) {
 		out := s.runDocSection("Steal a key")
 		_, command, _ := strings.Cut(out, "Replace the key:\n")
 		s.runCommand(command)
-		s.waitForDevOutputLine("hooli.example: receivers believe the thief until authd revokes the stolen key: … at the latest")
+		s.waitForDevOutputLine("hooli.example: receivers accept forged mail until the stolen key is revoked. … at the latest")
 		if !s.nodeKilled {
-			s.waitForDevOutputLine("hooli.example: receivers refuse the thief's mail from now on")
+			s.waitForDevOutputLine("hooli.example: receivers now reject the forged mail")
 		}
 	}},
 	{"Kill the leader", func(s *tourSession, _ string) {
 		s.runDocSection("Kill the leader")
 		s.nodeKilled = true
-		s.waitForDevOutputLine("… leads now")
+		s.waitForDevOutputLine("… is now the leader")
 		s.getPage(s.suggestionByTitle["Be a new customer"])
-		s.runCommand(regexp.MustCompile(`authd serve .* &`).FindString(s.waitForDevOutputLine("… ended … Start it again:  authd serve … &")))
+		s.runCommand(regexp.MustCompile(`authd serve .* &`).FindString(s.waitForDevOutputLine("… exited … To restart it, run:  authd serve … &")))
 		s.waitUntil("authd status reports at most the stolen key, which caches may hold for an hour", func() bool {
 			problems, _, _ := strings.Cut(s.runCommand("authd status"), "\n\n")
 			lines := strings.Split(problems, "\n")
@@ -77,13 +77,13 @@ var tourSteps = []tourStep{
 			return len(lines) > 0 && strings.Contains(lines[len(lines)-1], "receivers cannot verify the mail")
 		}
 		deleteCNAME("mailer1-iegg._domainkey")
-		s.waitForDevOutputLine("globex.example: mail is signed with a new key, …, and verified")
+		s.waitForDevOutputLine("globex.example: mail is signed with the new key … and verifies")
 		deleteCNAME("mailer3-iegg._domainkey")
 		deleteCNAME("mailer2-iegg._domainkey")
 		s.waitUntil("mail fails", mailFails)
 		s.runDocSection("Delete a record")
 		s.submitForm("/all", target, url.Values{"domain": {"globex.example"}})
-		s.waitUntil("mail is verified again", func() bool { return !mailFails() })
+		s.waitUntil("mail verifies again", func() bool { return !mailFails() })
 	}},
 	{"Be a new customer", func(s *tourSession, target string) {
 		page, setup := s.getPage(target)
@@ -98,9 +98,9 @@ var tourSteps = []tourStep{
 			page, _ = s.getPage(setup)
 			return strings.Contains(page, "All set")
 		})
-		s.waitForDevOutputLine("initech.example: mail is signed with the key …, and verified")
+		s.waitForDevOutputLine("initech.example: mail is signed with key … and verifies")
 		s.runDocSection("Be a new customer")
-		s.waitForDevOutputLine("soylent.example: mail is signed with the key …, and verified")
+		s.waitForDevOutputLine("soylent.example: mail is signed with key … and verifies")
 	}},
 	{"Open the console", func(s *tourSession, target string) {
 		if page, _ := s.getPage(target); !strings.Contains(page, "Signed in") {
@@ -133,7 +133,7 @@ func TestDevTourCommands(t *testing.T) {
 		for _, step := range slices.Backward(tourSteps) {
 			if step.name == "Delete a record" {
 				// No earlier step has rotated a key.
-				s.waitForDevOutputLine("umbrella.example: authd dev has changed this customer's key by itself")
+				s.waitForDevOutputLine("umbrella.example: the demo rotated this customer's key automatically")
 			}
 			s.runStep(step)
 		}
@@ -183,7 +183,7 @@ func startTourSession(t *testing.T, bin string) *tourSession {
 			t.Errorf("authd dev: %v\n%s", err, s.devOutput())
 		}
 	})
-	s.waitForDevOutputLine("acme.example: mail is signed with the key …, and verified")
+	s.waitForDevOutputLine("acme.example: mail is signed with key … and verifies")
 	for _, match := range regexp.MustCompile(`(?m)^  (\S.*?)  +(.+)$`).FindAllStringSubmatch(s.devOutput(), -1) {
 		s.suggestionByTitle[match[1]] = match[2]
 	}

@@ -27,7 +27,7 @@ func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
 	c.addDomainWithStandby("send.one.test", "delegated", "default")
 	c.addDomainWithStandby("two.test", "cname", "default")
 	dir := filepath.Join(l.dir, "export")
-	if out, err := c.runCLI(1, "export", dir); err != nil || !strings.Contains(out, "2 zone files written") {
+	if out, err := c.runCLI(1, "export", dir); err != nil || !strings.Contains(out, "Wrote 2 zone files") {
 		t.Fatalf("authd export: error = %v, want 2 zone files written:\n%s", err, out)
 	}
 	if out, err := c.runCLI(1, "export", dir); err == nil || !strings.Contains(out, "is not empty") {

@@ -222,7 +222,7 @@ func (m *mailLab) runAgentChecks() {
 		if err := s.sendOnceViaSMTP(m.customers[0].fromDomain); !isTemporarySMTPError(err) {
 			m.Errorf("sending through OpenDKIM with a world-writable key directory = %v, want a temporary failure", err)
 		}
-		if out, err := s.commandAsAgentUser(s.binary, "agent", "check").CombinedOutput(); err == nil || !strings.Contains(string(out), files+": everybody on this machine can write to it") {
+		if out, err := s.commandAsAgentUser(s.binary, "agent", "check").CombinedOutput(); err == nil || !strings.Contains(string(out), files+": it is world-writable") {
 			m.Errorf("agent check with a world-writable key directory = %v, want an error that names it\n%s", err, out)
 		}
 		s.runShell("chmod 700 " + files)

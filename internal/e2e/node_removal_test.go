@@ -42,13 +42,13 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 		return nil
 	})
 	c.waitFor("/ready to report the removal", func() error {
-		if err := c.checkReady(removed); err == nil || !strings.HasPrefix(err.Error(), "503") || !strings.Contains(err.Error(), "was removed from the cluster and does not answer: ") {
+		if err := c.checkReady(removed); err == nil || !strings.HasPrefix(err.Error(), "503") || !strings.Contains(err.Error(), "was removed from the cluster and does not serve DNS: ") {
 			return fmt.Errorf("GET /ready = %v, want 503 with the removal as the reason", err)
 		}
 		return nil
 	})
 	text, err := os.ReadFile(c.nodePath(removed, "log"))
-	if err != nil || strings.Count(string(text), "this node was removed from the cluster and does not answer DNS") != 1 {
+	if err != nil || strings.Count(string(text), "this node was removed from the cluster and does not serve DNS") != 1 {
 		t.Errorf("node log (read error: %v) does not report the removal exactly once:\n%s", err, text)
 	}
 	for i := 1; i <= numDevNodes; i++ {

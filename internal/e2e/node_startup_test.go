@@ -118,7 +118,7 @@ func TestNodeServesDNSDespiteStartupFaults(t *testing.T) {
 		c := exec.Command("unshare", "--mount", "--propagation", "private", "bash", "-ec",
 			"mount --bind data data; mount -o remount,bind,ro data; exec "+f.binary+" serve --config node/authd.toml")
 		c.Dir = f.dir
-		if out, err := c.CombinedOutput(); err == nil || !strings.Contains(string(out), "is read-only, and a node must write there") {
+		if out, err := c.CombinedOutput(); err == nil || !strings.Contains(string(out), "is read-only, so the node cannot start") {
 			t.Errorf("authd serve on a read-only disk = %v, want an error that names the cause\n%s", err, out)
 		}
 	})
@@ -157,8 +157,8 @@ func TestInvalidConfigIsReportedBeforeHandover(t *testing.T) {
 			t.Errorf("after %s: serve --check = %v, want an error that contains %q\n%s", c.shell, err, c.wantMessage, out)
 		}
 		f.waitForHealth(f.dir, ip, func(h api.Health) error {
-			if text := joinIssueMessages(h); !strings.Contains(text, "older configuration") || !strings.Contains(text, c.wantMessage) {
-				return fmt.Errorf("after %s: issues = %q, want one about the older configuration that contains %q", c.shell, text, c.wantMessage)
+			if text := joinIssueMessages(h); !strings.Contains(text, "previous configuration") || !strings.Contains(text, c.wantMessage) {
+				return fmt.Errorf("after %s: issues = %q, want one about the previous configuration that contains %q", c.shell, text, c.wantMessage)
 			}
 			return nil
 		})
@@ -168,7 +168,7 @@ func TestInvalidConfigIsReportedBeforeHandover(t *testing.T) {
 	f.waitForHealth(f.dir, ip, checkNoIssues) // the file is restored, so no reload is needed
 	f.writeConfig(f.dir, ip, "[log]\nformat = \"json\"\n")
 	f.waitForHealth(f.dir, ip, func(h api.Health) error {
-		if text := joinIssueMessages(h); !strings.Contains(text, "has changed since it started: reload") {
+		if text := joinIssueMessages(h); !strings.Contains(text, "has changed, but this node still uses its previous configuration. Run: systemctl reload") {
 			return fmt.Errorf("want an issue about a changed file that was not reloaded, got: %s", text)
 		}
 		return nil

@@ -372,8 +372,8 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 		t.Fatalf("backup save: %v\n%s", err, out)
 	}
 	identity := filepath.Join(node.dir, "backup.key")
-	if out := node.mustRunCLI("backup", "verify", folder, "--identity", identity, "--kek-file", filepath.Join(node.dir, "kek"), "--max-age", "1h"); !strings.Contains(out, "key-encryption key: version 1\n") || !strings.Contains(out, "opens the private keys") {
-		t.Errorf("backup verify printed %q, want key-encryption key version 1 and confirmation that it opens the private keys", out)
+	if out := node.mustRunCLI("backup", "verify", folder, "--identity", identity, "--kek-file", filepath.Join(node.dir, "kek"), "--max-age", "1h"); !strings.Contains(out, "key-encryption key: version 1\n") || !strings.Contains(out, "decrypts the private keys") {
+		t.Errorf("backup verify printed %q, want key-encryption key version 1 and confirmation that it decrypts the private keys", out)
 	}
 	time.Sleep(time.Second) // a backup's timestamp has a resolution of one second
 	for _, tt := range []struct {
@@ -381,7 +381,7 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 		args    []string
 	}{
 		{"--identity", nil},
-		{"a key other than", []string{"--identity", filepath.Join(foreign.dir, "backup.key")}},
+		{"does not decrypt this backup", []string{"--identity", filepath.Join(foreign.dir, "backup.key")}},
 		{"of another cluster", []string{"--identity", identity, "--kek-file", filepath.Join(foreign.dir, "kek")}},
 		{"is older than 1ns", []string{"--identity", identity, "--max-age", "1ns"}},
 	} {

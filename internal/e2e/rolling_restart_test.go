@@ -320,7 +320,7 @@ func TestLeaderShutdownTransfersLeadershipAndDrains(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if strings.Contains(string(text), "leadership not handed over") {
+	if strings.Contains(string(text), "cannot transfer leadership") {
 		t.Error("the leader exited without transferring leadership")
 	}
 	t.Logf("%d answers", answered.Load())

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/i18n"
 )
 
 // A Problem is a fault that a check command found.
@@ -47,7 +48,7 @@ func ProbeNodes(ctx context.Context, cfg api.ClientConfig, logger *slog.Logger, 
 			continue
 		}
 		domains = items
-		if _, err := fmt.Fprintf(w, "%s answers in %s: %d From: domains\n", n.address, time.Since(start).Round(time.Millisecond), len(items)); err != nil {
+		if _, err := fmt.Fprintf(w, "%s responded in %s: %s\n", n.address, time.Since(start).Round(time.Millisecond), i18n.FormatCount(len(items), "From: domain")); err != nil {
 			return domains, problems, err
 		}
 	}
@@ -74,15 +75,15 @@ func listDomains(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, 
 // Hint returns advice on which configuration key to check, or "" if there is none.
 func (p Problem) Hint() string {
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](p.Err); ok {
-		return "ca is the file with the CA that vouches for the nodes"
+		return "check that ca_file contains the cluster's CA certificate"
 	}
 	switch {
 	case api.HasStatus(p.Err, http.StatusUnauthorized):
-		return "token_file is the file with the text of a token with scope signer"
+		return "check that token_file contains a valid token with the signer scope"
 	case api.HasStatus(p.Err, http.StatusForbidden):
-		return "the token needs scope signer, or vendor:NAME for a mail vendor with its own keys"
+		return "the token needs the signer scope, or vendor:NAME for a mail vendor with its own keys"
 	case errors.Is(p.Err, syscall.ECONNREFUSED):
-		return "nodes are the addresses of the nodes' API"
+		return "check that nodes lists the nodes' API addresses"
 	}
 	return ""
 }

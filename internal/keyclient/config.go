@@ -34,7 +34,7 @@ func ResolvePaths(configFile string, paths ...*string) error {
 // ValidateNodeAddresses validates the value of the configuration key "nodes".
 func ValidateNodeAddresses(addresses []string) error {
 	if len(addresses) == 0 {
-		return errors.New("nodes: missing: want the addresses of the nodes' APIs, such as https://192.0.2.11:8301")
+		return errors.New("nodes: missing: list the nodes' API addresses, such as https://192.0.2.11:8301")
 	}
 	for _, address := range addresses {
 		if err := RejectPlaintextURL(address); err != nil {
@@ -55,7 +55,7 @@ func ClientConfig(nodes []string, caFile, tokenFile, userAgent string) (api.Clie
 			return c, err
 		}
 	} else if slices.ContainsFunc(nodes, isRemote) {
-		return c, errors.New("token_file: missing: want a file with a token, as written by authd token add --scope signer --save FILE")
+		return c, errors.New("token_file: missing: set a file that contains a token; create one with authd token add --scope signer --save FILE")
 	}
 	if caFile != "" {
 		if c.RootCAsPEM, err = os.ReadFile(caFile); err != nil {
@@ -73,7 +73,7 @@ func RejectPlaintextURL(address string) error {
 		return nil // api.NewClient reports all other errors
 	}
 	if ip, err := netip.ParseAddr(u.Hostname()); u.Hostname() != "localhost" && (err != nil || !ip.IsLoopback()) {
-		return fmt.Errorf("%s: anyone on the network path could read the keys: write https://", address)
+		return fmt.Errorf("%s: anyone on the network path could read the keys: use https://", address)
 	}
 	return nil
 }
@@ -97,10 +97,10 @@ func ReadSecret(path string) (string, error) {
 		return "", err
 	}
 	if info.Mode().IsRegular() && info.Mode().Perm()&0o007 != 0 {
-		return "", fmt.Errorf("%s is accessible to all users on this machine: chmod o= %s", path, path)
+		return "", fmt.Errorf("%s is accessible to all users on this machine: run chmod o= %s", path, path)
 	}
 	if info.Size() > maxSecretBytes {
-		return "", fmt.Errorf("%s has %d bytes, more than %d", path, info.Size(), maxSecretBytes)
+		return "", fmt.Errorf("%s is too large: %d bytes, but the maximum is %d", path, info.Size(), maxSecretBytes)
 	}
 	text, err := os.ReadFile(path)
 	return strings.TrimSpace(string(text)), err

@@ -95,7 +95,7 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 		}
 		links++
 		if links > maxLinks {
-			return "", "", fmt.Errorf("%s has more than %d links", path, maxLinks)
+			return "", "", fmt.Errorf("%s contains more than %d symbolic links", path, maxLinks)
 		}
 		if filepath.IsAbs(target) {
 			trusted = "/"
@@ -228,11 +228,11 @@ func CheckNoOtherWriters(info fs.FileInfo, uid int) error {
 	stat := info.Sys().(*syscall.Stat_t)
 	switch {
 	case info.Mode().Perm()&0o002 != 0:
-		return errors.New("everybody on this machine can write to it")
+		return errors.New("it is world-writable")
 	case int(stat.Uid) != 0 && int(stat.Uid) != uid:
-		return fmt.Errorf("the user %d can write to it", stat.Uid)
+		return fmt.Errorf("user %d can write to it", stat.Uid)
 	case info.Mode().Perm()&0o020 != 0 && !IsPrivateGroup(int(stat.Gid), uid):
-		return fmt.Errorf("the group %d can write to it", stat.Gid)
+		return fmt.Errorf("group %d can write to it", stat.Gid)
 	}
 	return nil
 }

@@ -85,8 +85,8 @@ func TestCheckNoOtherWriters(t *testing.T) {
 		mode     os.FileMode
 		want     string
 	}{
-		{0, 0, 0o755, ""}, {mailUID, 0, 0o755, ""}, {mailUID, 0, 0o770, ""}, {otherUID, 0, 0o755, "the user " + strconv.Itoa(otherUID)},
-		{0, 0, 0o777, "everybody on this machine"}, {0, 0, 0o777 | os.ModeSticky, "everybody on this machine"},
+		{0, 0, 0o755, ""}, {mailUID, 0, 0o755, ""}, {mailUID, 0, 0o770, ""}, {otherUID, 0, 0o755, "user " + strconv.Itoa(otherUID) + " can write to it"},
+		{0, 0, 0o777, "it is world-writable"}, {0, 0, 0o777 | os.ModeSticky, "it is world-writable"},
 	} {
 		if err := os.Chown(dir, tt.uid, tt.gid); err != nil {
 			t.Fatal(err)
@@ -99,8 +99,8 @@ func TestCheckNoOtherWriters(t *testing.T) {
 			t.Fatal(err)
 		}
 		err = CheckNoOtherWriters(info, mailUID)
-		if (err == nil) != (tt.want == "") || err != nil && err.Error() != tt.want+" can write to it" {
-			t.Errorf("CheckNoOtherWriters(owner %d, mode %o) = %v, want other writer %q", tt.uid, tt.mode, err, tt.want)
+		if (err == nil) != (tt.want == "") || err != nil && err.Error() != tt.want {
+			t.Errorf("CheckNoOtherWriters(owner %d, mode %o) = %v, want %q", tt.uid, tt.mode, err, tt.want)
 		}
 	}
 }

@@ -50,7 +50,7 @@ func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger
 		if err == nil {
 			after = page.NextCursor
 			if lastError != "" {
-				logger.Info("following changes again")
+				logger.Info("resumed following the change feed")
 			}
 			lastError, delay = "", minApplyRetryDelay
 			continue
@@ -61,7 +61,7 @@ func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger
 		if lastError != err.Error() {
 			// Log each distinct error once, not on every retry.
 			lastError = err.Error()
-			logger.Warn("not following changes", "error", err)
+			logger.Warn("cannot follow the change feed", "error", err)
 		}
 		select {
 		case <-time.After(delay):

@@ -82,7 +82,7 @@ func CallWithFailover[T any](ctx context.Context, n *FailoverClient, timeout tim
 			n.preferredNodeIndex.Store(index)
 			n.lastReplyAt.Store(time.Now().Unix())
 			if n.unreachableUntil.Swap(0) != 0 {
-				n.logger.Info("a node answers again", "address", n.nodes[index].address)
+				n.logger.Info("a node is reachable again", "address", n.nodes[index].address)
 			}
 			return out, err
 		case IsAuthError(err):
@@ -98,7 +98,7 @@ func CallWithFailover[T any](ctx context.Context, n *FailoverClient, timeout tim
 		return zero, deniedErr
 	}
 	if n.unreachableUntil.Swap(time.Now().Add(unreachableBackoff).UnixNano()) == 0 {
-		n.logger.Warn("no node answers: continuing with the keys fetched so far", "error", errs)
+		n.logger.Warn("no node is reachable: continuing with the keys fetched so far", "error", errs)
 	}
 	return zero, errs
 }

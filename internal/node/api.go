@@ -16,7 +16,7 @@ import (
 func (p *process) startAPI(ctx context.Context) error {
 	catalog, err := p.loadTranslations()
 	if err != nil {
-		p.reportConfigProblem("words", fmt.Errorf("%w: customers read authd's own sentences where yours are wrong", err))
+		p.reportConfigProblem("words", fmt.Errorf("%w: the setup page uses the built-in text for the invalid entries", err))
 	}
 	handler, err := apiserver.New(apiserver.Config{
 		Catalog: catalog,
@@ -52,7 +52,7 @@ func (p *process) startAPI(ctx context.Context) error {
 	}
 	p.startDMARCInbox(ctx, handler)
 	if err := p.startWebPages(ctx, handler); err != nil && p.hadDataAtStartup {
-		p.reportConfigProblem("pages", err)
+		p.reportConfigProblem("web", err)
 	} else if err != nil {
 		return err
 	}
@@ -71,10 +71,10 @@ func (p *process) dnsStats() zone.Stats {
 // ready.
 func (p *process) notReadyReasons() []string {
 	if reason := p.removalReason.Load(); reason != nil {
-		return []string{"this node was removed from the cluster and does not answer: " + *reason}
+		return []string{"this node was removed from the cluster and does not serve DNS: " + *reason}
 	}
 	if p.dns.Load() != nil {
 		return nil
 	}
-	return []string{"DNS listeners are not open: not caught up with the cluster yet"}
+	return []string{"DNS listeners are not open: the node has not caught up with the cluster yet"}
 }

@@ -32,7 +32,7 @@ func ParseRecipients(texts []string) (list []age.Recipient, err error) {
 		parsed, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil {
 			// Do not quote the text, which may be a private key.
-			return nil, cmdenv.Usagef("--recipient is not an age public key (age1...): age-keygen -y FILE prints one from a private key")
+			return nil, cmdenv.Usagef("--recipient is not an age public key (age1...): to derive one from a private key, run: age-keygen -y FILE")
 		}
 		list = append(list, parsed...)
 	}
@@ -68,7 +68,7 @@ func readAgeIdentities(path string) ([]age.Identity, error) {
 	list, err := age.ParseIdentities(bytes.NewReader(ageIdentityLines(text)))
 	if err != nil {
 		// Do not include err, which may contain part of the key.
-		return nil, fmt.Errorf("%s has no age private key, which begins with AGE-SECRET-KEY-", path)
+		return nil, fmt.Errorf("%s contains no age private key (AGE-SECRET-KEY-...)", path)
 	}
 	return list, nil
 }
@@ -99,7 +99,7 @@ func SaveSnapshot(snapshot io.Reader, path string, recipients []age.Recipient) (
 		return 0, "", fmt.Errorf("saving snapshot: %w", err)
 	}
 	if summary, err = written.Summary(); err != nil {
-		return 0, "", fmt.Errorf("saving snapshot: received data is damaged: %w", err)
+		return 0, "", fmt.Errorf("saving snapshot: received data is corrupt: %w", err)
 	}
 	if err = os.Rename(f.Name(), path); err != nil {
 		return 0, "", fmt.Errorf("saving snapshot: %w", err)
@@ -201,14 +201,14 @@ func (b *Backup) Open() (io.ReadCloser, error) {
 
 func (b *Backup) decrypt(in io.Reader) (io.Reader, error) {
 	if len(b.identities) == 0 {
-		return nil, errors.New("it is encrypted: give the file with its private key with --identity")
+		return nil, errors.New("the backup is encrypted: specify its private key file with --identity")
 	}
 	plain, err := age.Decrypt(in, b.identities...)
 	if _, isMismatch := errors.AsType[*age.NoIdentityMatchError](err); isMismatch {
-		return nil, errors.New("it is encrypted to a key other than the one in --identity")
+		return nil, errors.New("the private key in --identity does not decrypt this backup")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("it is encrypted, and its beginning is damaged or cut short: %w", err)
+		return nil, fmt.Errorf("the backup's encryption header is corrupt or truncated: %w", err)
 	}
 	return plain, nil
 }
@@ -257,7 +257,7 @@ func newestBackup(dir string) (newest string, err error) {
 		}
 	}
 	if newest == "" {
-		return "", fmt.Errorf("%s has no backup: there is no file *.snapshot", dir)
+		return "", fmt.Errorf("%s contains no backup (*.snapshot)", dir)
 	}
 	return newest, nil
 }

@@ -67,7 +67,7 @@ func TestEachRecipientCanDecryptBackup(t *testing.T) {
 	second, secondKey := newAgeKey(t)
 	path, _ := saveEncrypted(t, first, second)
 	for _, key := range []string{firstKey, secondKey} {
-		if out, err := runInspect(VerifyBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{key}}); err != nil || !strings.Contains(out, "whole, cluster test") {
+		if out, err := runInspect(VerifyBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{key}}); err != nil || !strings.Contains(out, "intact, cluster test") {
 			t.Errorf("backup verify = %s, %v, want a complete backup of cluster test", out, err)
 		}
 		if out, err := exec.Command(program, "--decrypt", "--identity", key, path).Output(); err != nil || !bytes.Equal(out, testSnapshot(t)) {
@@ -92,11 +92,11 @@ func TestBackupDecryptionErrors(t *testing.T) {
 	huge := ageMagic + "v1\n-> X25519 " + strings.Repeat("a", 5<<20)
 	for _, tt := range []struct{ name, file, key, wantErr string }{
 		{"no key", string(encrypted), "", "--identity"},
-		{"another key", string(encrypted), other, "a key other than"},
-		{"a public key as identity", string(encrypted), writeFile(t, "public", public), "has no age private key"},
-		{"an unterminated header", huge, key, "beginning is damaged"},
-		{"many recipients", ageMagic + "v1\n" + strings.Repeat("-> x y\n\n", 1<<20), key, "beginning is damaged"},
-		{"another version", ageMagic + "v9\n", key, "beginning is damaged"},
+		{"another key", string(encrypted), other, "does not decrypt this backup"},
+		{"a public key as identity", string(encrypted), writeFile(t, "public", public), "contains no age private key"},
+		{"an unterminated header", huge, key, "header is corrupt"},
+		{"many recipients", ageMagic + "v1\n" + strings.Repeat("-> x y\n\n", 1<<20), key, "header is corrupt"},
+		{"another version", ageMagic + "v9\n", key, "header is corrupt"},
 		{"not encrypted, and no backup", "hello\n", key, "not a snapshot"},
 		{"encrypted, and no backup", encryptText(t, public, "hello\n"), key, "not a snapshot"},
 		{"trailing bytes", string(encrypted) + "x", key, "read snapshot"},
@@ -171,7 +171,7 @@ func TestDamagedSnapshotIsNotSaved(t *testing.T) {
 			t.Fatal(err)
 		}
 		snapshot := testSnapshot(t)
-		if _, _, err := SaveSnapshot(bytes.NewReader(snapshot[:len(snapshot)-1]), filepath.Join(dir, "x.snapshot"), recipients); err == nil || !strings.Contains(err.Error(), "received data is damaged") {
+		if _, _, err := SaveSnapshot(bytes.NewReader(snapshot[:len(snapshot)-1]), filepath.Join(dir, "x.snapshot"), recipients); err == nil || !strings.Contains(err.Error(), "received data is corrupt") {
 			t.Errorf("SaveSnapshot(truncated snapshot) = %v, want an error about damaged data", err)
 		}
 	}
@@ -184,7 +184,7 @@ func TestDamagedSnapshotIsNotSaved(t *testing.T) {
 // old.
 func TestInspectChoosesNewestBackupInDirectory(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := runInspect(VerifyBackupCmd{File: dir}); err == nil || !strings.Contains(err.Error(), "has no backup") {
+	if _, err := runInspect(VerifyBackupCmd{File: dir}); err == nil || !strings.Contains(err.Error(), "contains no backup") {
 		t.Errorf("backup verify of an empty directory = %v, want an error about no backup", err)
 	}
 	now := time.Now()
@@ -202,7 +202,7 @@ func TestInspectChoosesNewestBackupInDirectory(t *testing.T) {
 		}
 	}
 	out, err := runInspect(VerifyBackupCmd{File: dir})
-	if err != nil || !strings.Contains(out, "a.snapshot: whole") || !strings.Contains(out, "\nsaved: ") {
+	if err != nil || !strings.Contains(out, "a.snapshot: intact") || !strings.Contains(out, "\nsaved: ") {
 		t.Errorf("backup verify = %s, %v, want a.snapshot and its age", out, err)
 	}
 	if out, err := runInspect(VerifyBackupCmd{File: dir, MaxAge: 30 * time.Hour}); err == nil || !strings.Contains(err.Error(), "older than 30h") {

@@ -18,8 +18,8 @@ import (
 // nodes' data instead.
 const bootstrapMarkerFile = "founded"
 
-const bootstrapMarkerText = "The cluster of this node has been founded. If the node loses its data, it waits for the other nodes.\n" +
-	"If all nodes are lost, type: authd init --restore BACKUP\n"
+const bootstrapMarkerText = "This node's cluster has been bootstrapped. If the node loses its data, it waits for a copy from the other nodes.\n" +
+	"If all nodes are lost, run: authd init --restore BACKUP\n"
 
 func hasBootstrapMarker(configPath string) bool {
 	_, err := os.Stat(filepath.Join(filepath.Dir(configPath), bootstrapMarkerFile))

@@ -60,10 +60,10 @@ func (c *WriteClusterFilesCmd) Run(env *cmdenv.Env) error {
 	if !isNew {
 		return nil
 	}
-	_, err = fmt.Fprintf(env.Stdout, "\nfirst admin token: %s/admin.token\n"+
-		"copy each node's directory to its machine as /etc/authd-dns, owned by the user that authd runs as\n(chown -R authd-dns: /etc/authd-dns), start authd there, then:\n"+
+	_, err = fmt.Fprintf(env.Stdout, "\nAdmin token: %s/admin.token\n"+
+		"Copy each node's directory to /etc/authd-dns on its machine, and give it to the user that runs authd\n(chown -R authd-dns: /etc/authd-dns). Start authd on each machine, and then run:\n"+
 		"  authd status --addr https://HOST:%d --ca-file %s/ca.pem --token-file %s/admin.token\n"+
-		"docs/cluster.md says what comes next\n",
+		"For the next steps, see docs/cluster.md.\n",
 		c.OutputDir, c.APIPort, c.OutputDir, c.OutputDir)
 	return err
 }
@@ -109,14 +109,14 @@ func (c *WriteClusterFilesCmd) openKEKs(ctx context.Context) (keys.KEKStore, err
 	}
 	path := filepath.Join(c.OutputDir, "kek")
 	if !fileExists(path) && fileExists(filepath.Join(c.OutputDir, "cluster.toml")) {
-		return nil, fmt.Errorf("%s is missing: put the cluster's key-encryption key there, or give --kek-command", path)
+		return nil, fmt.Errorf("%s is missing: put the cluster's key-encryption key there, or use --kek-command", path)
 	}
 	return EnsureKEKFile(path)
 }
 
 func (c *WriteClusterFilesCmd) checkFlags() error {
 	if len(c.Node) == 0 {
-		return cmdenv.Usagef("--output-dir: say which nodes the cluster has, such as --node node-1=192.0.2.11:7301")
+		return cmdenv.Usagef("--output-dir requires at least one --node, such as --node node-1=192.0.2.11:7301")
 	}
 	for _, id := range c.nodeIDs() {
 		if err := checkNodeID("--node", id); err != nil {
@@ -131,7 +131,7 @@ func (c *WriteClusterFilesCmd) checkFlags() error {
 	}
 	for id := range c.APIIP {
 		if _, ok := c.Node[id]; !ok {
-			return cmdenv.Usagef("--api-ip: %q is no node of --node", id)
+			return cmdenv.Usagef("--api-ip: %q is not listed in --node", id)
 		}
 	}
 	return nil
@@ -149,7 +149,7 @@ func (c *WriteClusterFilesCmd) apiAddr(id string) (netip.AddrPort, error) {
 	}
 	ip, err := netip.ParseAddr(host)
 	if err != nil {
-		return netip.AddrPort{}, cmdenv.Usagef("--node: %s has the name %s; say where its API listens: --api-ip %s=IP", id, host, id)
+		return netip.AddrPort{}, cmdenv.Usagef("--node: %s has the host name %s, so its API address is unknown: add --api-ip %s=IP", id, host, id)
 	}
 	return netip.AddrPortFrom(ip, c.APIPort), nil
 }
@@ -158,7 +158,7 @@ func (c *WriteClusterFilesCmd) apiAddr(id string) (netip.AddrPort, error) {
 func parseAPIFlag(text string, port uint16) (netip.AddrPort, error) {
 	ip, err := netip.ParseAddr(text)
 	if err != nil {
-		return netip.AddrPort{}, cmdenv.Usagef("--api-ip: %q is not an IP address; the port is that of --api-port", text)
+		return netip.AddrPort{}, cmdenv.Usagef("--api-ip: %q is not an IP address; set the port with --api-port", text)
 	}
 	return netip.AddrPortFrom(ip, port), nil
 }
@@ -229,9 +229,9 @@ func (c *WriteClusterFilesCmd) writeBackupFiles() error {
 // backupEnvTemplate is the environment file of authd-dns-backup.service. It also configures rclone.
 const backupEnvTemplate = `AUTHD_ADDR=%s
 AUTHD_BACKUP_RECIPIENT=%s
-# To copy each backup to the bucket authd-backups of an S3-compatible store, write the store's address and your access key
-# after the last three names, and remove the # before the next line. The access key needs no right to delete: let the
-# store delete old files by itself.
+# To copy each backup to the bucket authd-backups of an S3-compatible store, set the last three variables to the store's
+# endpoint and your access key, and uncomment the next line. The access key needs no delete permission: use the
+# store's lifecycle rules to expire old files.
 #AUTHD_BACKUP_COPY_COMMAND='rclone copy "$FILE" store:authd-backups'
 RCLONE_CONFIG=/dev/null
 RCLONE_CONFIG_STORE_TYPE=s3
@@ -247,7 +247,7 @@ RCLONE_CONFIG_STORE_SECRET_ACCESS_KEY=
 func (c *WriteClusterFilesCmd) checkManifest(manifest clusterManifest) error {
 	for _, m := range manifest.Members {
 		if flag, ok := c.Node[m.ID]; ok && flag != m.Address {
-			return fmt.Errorf("%s was prepared as %s, not %s: choose another directory for another cluster", m.ID, m.Address, flag)
+			return fmt.Errorf("%s is already configured with the address %s, not %s: use a different directory for a new cluster", m.ID, m.Address, flag)
 		}
 	}
 	return nil
@@ -379,7 +379,7 @@ func ensureFile(path string, content []byte, mode os.FileMode) (bool, error) {
 		return false, err
 	}
 	if !bytes.Equal(existing, content) {
-		return false, fmt.Errorf("%s exists and differs from what would be written: move it away, or choose another directory", path)
+		return false, fmt.Errorf("%s already exists with different content: move it, or use a different directory", path)
 	}
 	return false, nil
 }

@@ -79,7 +79,7 @@ func (c *startConfig) saveAsLastGood() error {
 		err = os.Rename(tmp, path)
 	}
 	if err != nil {
-		return fmt.Errorf("copying the configuration for the next start: %w", err)
+		return fmt.Errorf("saving a fallback copy of the configuration: %w", err)
 	}
 	return nil
 }

@@ -63,7 +63,7 @@ func (f ConfigTemplateData) Render() []byte {
 }
 
 const configTemplate = `# {{.Comment}}
-# What this machine decides alone. Relative paths are relative to this file; an
+# Settings of this node only. Paths are relative to this file, and an
 # unknown key is an error. deploy/authd.toml documents every key.
 
 id       = {{q .ID}}
@@ -111,7 +111,7 @@ pregenerated_keys = {{.BufferedPairs}}
 {{- end}}
 {{- if .Members}}
 
-# Used once, to found the cluster; not read afterwards.
+# Read only once, to bootstrap the cluster.
 [bootstrap]
 cluster_id       = {{q .ClusterID}}
 admin_token_hash = {{q .AdminTokenHash}}
@@ -125,7 +125,7 @@ brand            = {{q .Brand}}
 verification_disabled = true # all customers' records count as found: for authd dev only
 {{- end}}
 {{- if .DemoDNS}}
-demo_dns         = {{q .DemoDNS}} # except those of the tenant whose customers have their DNS there; * is all tenants
+demo_dns         = {{q .DemoDNS}} # simulated DNS provider, checked for demo_tenant ("*" means all tenants)
 demo_tenant      = {{q .DemoTenant}}
 {{- end}}
 members = [

@@ -85,20 +85,20 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 		"not a size":                         {[]string{"[dns]\n", "[audit]\nmax_size = \"3GB\"\n[dns]\n"}, "FILE:9:12: audit.max_size"},
 		"missing key":                        {[]string{`id       = "node-1"`, ""}, "id: missing"},
 		"missing list":                       {[]string{`listen = ["127.0.0.1:5301"]`, ""}, "dns.listen: missing"},
-		"bad id":                             {[]string{`id       = "node-1"`, `id = "Node 1"`}, `id: "Node 1" may only have`},
-		"plain HTTP off loopback":            {[]string{`"127.0.0.1:8301"`, `"0.0.0.0:8301"`}, "api.listen[0]: 0.0.0.0:8301 is not loopback"},
-		"API certificate without key":        {[]string{"[api]\n", "[api]\ncert_file = \"cert.pem\"\n"}, "api.cert_file and api.key_file: give both"},
-		"not among members":                  {[]string{`{ id = "node-1"`, `{ id = "node-9"`}, `bootstrap.members: this node, "node-1", is not among them`},
-		"bad token hash":                     {[]string{TokenHash("authd_test"), "abc"}, "bootstrap.admin_token_hash: not the 64 hex digits"},
+		"bad id":                             {[]string{`id       = "node-1"`, `id = "Node 1"`}, `id: "Node 1" may contain only`},
+		"plain HTTP off loopback":            {[]string{`"127.0.0.1:8301"`, `"0.0.0.0:8301"`}, "api.listen[0]: 0.0.0.0:8301 is not a loopback address"},
+		"API certificate without key":        {[]string{"[api]\n", "[api]\ncert_file = \"cert.pem\"\n"}, "api.cert_file and api.key_file: set both"},
+		"not among members":                  {[]string{`{ id = "node-1"`, `{ id = "node-9"`}, `bootstrap.members: this node, "node-1", is not listed`},
+		"bad token hash":                     {[]string{TokenHash("authd_test"), "abc"}, "bootstrap.admin_token_hash: must be a SHA-256 hash"},
 		"no cluster id":                      {[]string{`"0123456789abcdef"`, `""`}, "bootstrap.cluster_id: missing"},
-		"verification off with public DNS":   {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\n"}, "bootstrap.verification_disabled: not with 192.0.2.1:53"},
-		"verification off with public pages": {[]string{"[peer]\n", "[web]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[peer]\n", "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\n"}, "bootstrap.verification_disabled: not with 192.0.2.1:443"},
-		"pages without TLS":                  {[]string{"[peer]\n", "[web]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\n[peer]\n"}, "web.listen[1]: [::]:80 is not loopback, and plain HTTP is for loopback only: set web.cert_file"},
-		"pages key without certificate":      {[]string{"[peer]\n", "[web]\nkey_file = \"key.pem\"\n[peer]\n"}, "web.cert_file and web.key_file: give both"},
+		"verification off with public DNS":   {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\n"}, "bootstrap.verification_disabled: not allowed with 192.0.2.1:53"},
+		"verification off with public pages": {[]string{"[peer]\n", "[web]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[peer]\n", "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\n"}, "bootstrap.verification_disabled: not allowed with 192.0.2.1:443"},
+		"pages without TLS":                  {[]string{"[peer]\n", "[web]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\n[peer]\n"}, "web.listen[1]: [::]:80 is not a loopback address, so it requires TLS: set web.cert_file"},
+		"pages key without certificate":      {[]string{"[peer]\n", "[web]\nkey_file = \"key.pem\"\n[peer]\n"}, "web.cert_file and web.key_file: set both"},
 		"proxy without length":               {[]string{"[peer]\n", "[web]\ntrusted_proxies = [\"192.0.2.1\"]\n[peer]\n"}, "web.trusted_proxies: "},
-		"demo with public DNS":               {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\ndemo_dns = \"127.0.0.1:5310\"\ndemo_tenant = \"*\"\n"}, "bootstrap.verification_disabled: not with 192.0.2.1:53"},
-		"demo DNS with verification on":      {[]string{"[bootstrap]\n", "[bootstrap]\ndemo_dns = \"127.0.0.1:5310\"\n"}, "bootstrap.demo_dns: 127.0.0.1:5310 is not for this node"},
-		"demo DNS off loopback":              {[]string{"[bootstrap]\n", "[bootstrap]\nverification_disabled = true\ndemo_dns = \"192.0.2.1:53\"\n"}, "bootstrap.demo_dns: 192.0.2.1:53 is not for this node"},
+		"demo with public DNS":               {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\ndemo_dns = \"127.0.0.1:5310\"\ndemo_tenant = \"*\"\n"}, "bootstrap.verification_disabled: not allowed with 192.0.2.1:53"},
+		"demo DNS with verification on":      {[]string{"[bootstrap]\n", "[bootstrap]\ndemo_dns = \"127.0.0.1:5310\"\n"}, "bootstrap.demo_dns: 127.0.0.1:5310 is not allowed"},
+		"demo DNS off loopback":              {[]string{"[bootstrap]\n", "[bootstrap]\nverification_disabled = true\ndemo_dns = \"192.0.2.1:53\"\n"}, "bootstrap.demo_dns: 192.0.2.1:53 is not allowed"},
 		"link without a host":                {[]string{`listen    = "127.0.0.1:7301"`, `listen = ":7301"`}, `peer.listen: ":7301" is not host:port`},
 		"too much stock":                     {[]string{"[keys]\n", "[keys]\npregenerated_keys = 501\n"}, "keys.pregenerated_keys: 501 is not between 1 and 500"},
 		"no stock":                           {[]string{"[keys]\n", "[keys]\npregenerated_keys = 0\n"}, "keys.pregenerated_keys: 0 is not between 1 and 500"},
@@ -112,15 +112,15 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 		"negative timeout":                   {[]string{"[dns]\n", "[dns_checks]\ntimeout = \"-1s\"\n[dns]\n"}, "dns_checks.timeout: -1s is negative"},
 		"signed name":                        {[]string{"[dns]\n", "[dns_checks]\ndnssec_test_name = \"a..test\"\n[dns]\n"}, "dns_checks.dnssec_test_name: parsing name \"a..test\""},
 		"duplicate member":                   {[]string{`{ id = "node-1"`, `{ id = "node-1", address = "127.0.0.1:7309" }, { id = "node-1"`}, `bootstrap.members[1].id: duplicate ID "node-1"`},
-		"short token hash":                   {[]string{TokenHash("authd_test"), TokenHash("authd_test")[:32]}, "bootstrap.admin_token_hash: not the 64 hex digits"},
-		"id that ends in a -":                {[]string{`id       = "node-1"`, `id = "node-"`}, `id: "node-" may only have`},
+		"short token hash":                   {[]string{TokenHash("authd_test"), TokenHash("authd_test")[:32]}, "bootstrap.admin_token_hash: must be a SHA-256 hash"},
+		"id that ends in a -":                {[]string{`id       = "node-1"`, `id = "node-"`}, `id: "node-" may contain only`},
 		"long id":                            {[]string{`id       = "node-1"`, `id = "` + strings.Repeat("n", 64) + `"`}, "must have 1 to 63 characters"},
 		"audit retention too short":          {[]string{"[dns]\n", "[audit]\nretention = \"1h\"\n[dns]\n"}, "audit.retention: 1h0m0s is less than a day"},
 		"negative audit retention":           {[]string{"[dns]\n", "[audit]\nretention = \"-48h\"\n[dns]\n"}, "audit.retention: -48h0m0s is less than a day"},
 		"fractional days":                    {[]string{"[dns]\n", "[audit]\nretention = \"1.5d\"\n[dns]\n"}, `"1.5d" is not a number of days`},
 		"too many days":                      {[]string{"[dns]\n", "[audit]\nretention = \"99999999d\"\n[dns]\n"}, "up to 36500"},
 		"days without a unit":                {[]string{"[dns]\n", "[audit]\nretention = \"400\"\n[dns]\n"}, "audit.retention: "},
-		"audit size too small":               {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"}, "audit.max_size: 67108864 bytes are less than 256MiB"},
+		"audit size too small":               {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"}, "audit.max_size: 67108864 bytes is less than the minimum of 256MiB"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := writeTestConfig(t, c.edits...)
@@ -272,7 +272,7 @@ func TestConfigRejectsWorldWritablePaths(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := LoadConfig(file)
-		if err == nil || !strings.Contains(err.Error(), key+": everybody on this machine can write") {
+		if err == nil || !strings.Contains(err.Error(), key+": "+path+" is world-writable") {
 			t.Errorf("LoadConfig() with world-writable %s = %v, want a permissions error", name, err)
 		}
 	}

@@ -40,7 +40,7 @@ func (c *nodeConfig) validate() error {
 		return err
 	}
 	if c.Keys.KEKFile != "" && len(c.Keys.KEKCommand) > 0 {
-		return errors.New("keys.kek_file and keys.kek_command: give only one of them")
+		return errors.New("keys.kek_file and keys.kek_command: set only one of them")
 	}
 	if err := c.Keys.KEKCommand.check(); err != nil {
 		return fmt.Errorf("keys.kek_command: %w", err)
@@ -90,15 +90,15 @@ func (c *nodeConfig) checkNumericRanges() error {
 	case c.DNS.Workers < 0 || c.DNS.Workers > zone.MaxWorkers:
 		return fmt.Errorf("dns.workers: %d is not between 0 and %d", c.DNS.Workers, zone.MaxWorkers)
 	case c.Keys.BufferedPairs < 1 || c.Keys.BufferedPairs > keys.MaxBufferedPairs:
-		return fmt.Errorf("keys.pregenerated_keys: %d is not between 1 and %d; leave it out to keep %d keys ready", c.Keys.BufferedPairs, keys.MaxBufferedPairs, keys.DefaultBufferedPairs)
+		return fmt.Errorf("keys.pregenerated_keys: %d is not between 1 and %d; the default is %d", c.Keys.BufferedPairs, keys.MaxBufferedPairs, keys.DefaultBufferedPairs)
 	case c.DNS.CatchUpTimeout < 0:
 		return fmt.Errorf("dns.catch_up_timeout: %s is negative", time.Duration(c.DNS.CatchUpTimeout))
 	case c.DNSChecks.Timeout < 0:
 		return fmt.Errorf("dns_checks.timeout: %s is negative", time.Duration(c.DNSChecks.Timeout))
 	case c.Audit.Retention != 0 && c.Audit.Retention < minAuditRetention:
-		return fmt.Errorf("audit.retention: %s is less than a day; \"\" keeps all", time.Duration(c.Audit.Retention))
+		return fmt.Errorf("audit.retention: %s is less than a day; use \"\" for no limit", time.Duration(c.Audit.Retention))
 	case c.Audit.MaxSize != 0 && c.Audit.MaxSize < minAuditSize:
-		return fmt.Errorf("audit.max_size: %d bytes are less than 256MiB; \"\" keeps all", c.Audit.MaxSize)
+		return fmt.Errorf("audit.max_size: %d bytes is less than the minimum of 256MiB; use \"\" for no limit", c.Audit.MaxSize)
 	}
 	limit := zone.RateLimit(c.DNS.RateLimit)
 	if err := limit.Check(); err != nil {
@@ -134,14 +134,14 @@ func (c *dnsConfig) propagationCheckAddress(firstListener netip.AddrPort) netip.
 // on loopback. Otherwise tokens could be read off the wire.
 func requireTLSUnlessLoopback(section, cert, key string, listen []netip.AddrPort) error {
 	if (cert == "") != (key == "") {
-		return fmt.Errorf("%s.cert_file and %s.key_file: give both or neither", section, section)
+		return fmt.Errorf("%s.cert_file and %s.key_file: set both or neither", section, section)
 	}
 	if cert != "" {
 		return nil
 	}
 	for i, a := range listen {
 		if !a.Addr().IsLoopback() {
-			return fmt.Errorf("%s.listen[%d]: %s is not loopback, and plain HTTP is for loopback only: set %s.cert_file and %s.key_file", section, i, a, section, section)
+			return fmt.Errorf("%s.listen[%d]: %s is not a loopback address, so it requires TLS: set %s.cert_file and %s.key_file", section, i, a, section, section)
 		}
 	}
 	return nil
@@ -166,24 +166,24 @@ func (c *nodeConfig) checkBootstrap() error {
 		includesSelf = includesSelf || m.ID == c.ID
 	}
 	if !includesSelf {
-		return fmt.Errorf("bootstrap.members: this node, %q, is not among them", c.ID)
+		return fmt.Errorf("bootstrap.members: this node, %q, is not listed", c.ID)
 	}
 	if b.AdminTokenHash != "" {
 		if hash, err := hex.DecodeString(b.AdminTokenHash); err != nil || len(hash) != 32 {
-			return errors.New("bootstrap.admin_token_hash: not the 64 hex digits of a SHA-256")
+			return errors.New("bootstrap.admin_token_hash: must be a SHA-256 hash (64 hex digits)")
 		}
 	}
 	if b.ClusterID == "" && len(b.Members) > 0 {
-		return errors.New("bootstrap.cluster_id: missing beside bootstrap.members")
+		return errors.New("bootstrap.cluster_id: missing, but required with bootstrap.members")
 	}
 	if b.DemoDNS.IsValid() && (!b.VerificationDisabled || !b.DemoDNS.Addr().IsLoopback() || b.DemoDNS.Port() == 0) {
-		return fmt.Errorf("bootstrap.demo_dns: %s is not for this node: only authd dev simulates a customer's DNS, on loopback; remove the key", b.DemoDNS)
+		return fmt.Errorf("bootstrap.demo_dns: %s is not allowed: this setting is only for authd dev, on loopback; delete it", b.DemoDNS)
 	}
 	if !b.VerificationDisabled {
 		return nil
 	}
 	if a, ok := c.firstNonLoopbackAddr(); ok {
-		return fmt.Errorf("bootstrap.verification_disabled: not with %s: a cluster that other machines can reach must verify its domains", a)
+		return fmt.Errorf("bootstrap.verification_disabled: not allowed with %s: a cluster that other machines can reach must verify domains", a)
 	}
 	return nil
 }
@@ -205,7 +205,7 @@ func (c *nodeConfig) checkFilePermissions() error {
 	for _, f := range []struct{ key, path string }{{"peer.ca_file", c.Peer.CAFile}, {"data_dir", c.DataDir}} {
 		// A missing path is reported or created when it is opened.
 		if info, err := os.Stat(f.path); err == nil && info.Mode().Perm()&0o002 != 0 {
-			return fmt.Errorf("%s: everybody on this machine can write to %s: chmod o-w %s", f.key, f.path, f.path)
+			return fmt.Errorf("%s: %s is world-writable: run chmod o-w %s", f.key, f.path, f.path)
 		}
 	}
 	return checkSecretFile("peer.key_file", c.Peer.KeyFile)
@@ -233,7 +233,7 @@ func checkNodeID(key, id string) error {
 	for i := range len(id) {
 		b := id[i]
 		if ('a' > b || b > 'z') && ('0' > b || b > '9') && (b != '-' || i == 0 || i == len(id)-1) {
-			return fmt.Errorf("%s: %q may only have a to z, 0 to 9 and, inside, hyphens", key, id)
+			return fmt.Errorf("%s: %q may contain only a-z, 0-9 and hyphens, and must not begin or end with a hyphen", key, id)
 		}
 	}
 	return nil

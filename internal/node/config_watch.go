@@ -114,7 +114,7 @@ func (p *process) watchConfig(ctx context.Context) {
 		}
 		lastText, checkedAt = text, time.Now()
 		if err := p.runConfigCheck(ctx); err == nil && p.configChangedOnDisk() {
-			p.problems.set("file", fmt.Errorf("this node runs with an older configuration: %s has changed since it started: reload the node (systemctl reload authd-dns)", p.handover.configPath))
+			p.problems.set("file", fmt.Errorf("%s has changed, but this node still uses its previous configuration. Run: systemctl reload authd-dns", p.handover.configPath))
 		}
 	}
 }
@@ -158,7 +158,7 @@ func (p *process) runConfigCheck(ctx context.Context) error {
 }
 
 func invalidConfigError(err error) error {
-	return fmt.Errorf("this node runs with an older configuration, because this one has a mistake: %w: fix it, and reload the node", err)
+	return fmt.Errorf("the configuration file cannot be applied, so this node uses its previous configuration: %w. Fix the file, and reload the node", err)
 }
 
 // checkResolvers returns an error if the node has no resolvers with which to find customers' name
@@ -204,7 +204,7 @@ func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 	if err := cluster.CheckDataDir(config.DataDir); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(env.Stdout, "%s: good\n", c.Config)
+	_, err = fmt.Fprintf(env.Stdout, "%s: OK\n", c.Config)
 	return err
 }
 
@@ -216,7 +216,7 @@ func (c *nodeConfig) checkApplicableByHandover(path string) error {
 		return nil //nolint:nilerr // this is no reload
 	}
 	if holder, err := ReadPIDFile(filepath.Join(c.DataDir, lockFile)); err != nil || holder != mainPID {
-		return fmt.Errorf("data_dir: the running node keeps its data in a directory other than %s: a reload cannot change that; stop the node, move the directory, and start the node", c.DataDir)
+		return fmt.Errorf("data_dir: a reload cannot change the data directory to %s: stop the node, move the directory, and start the node", c.DataDir)
 	}
 	last := filepath.Join(c.DataDir, lastGoodConfigFile)
 	text, err := os.ReadFile(last)

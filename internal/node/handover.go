@@ -100,8 +100,8 @@ func lockDataDir(dir string) (*os.File, error) {
 	}
 	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if errors.Is(err, unix.EROFS) {
-		return nil, fmt.Errorf("the file system of data_dir %s is read-only, and a node must write there to answer DNS. "+
-			"Linux does that to a disk with errors: see dmesg. Mount it again for writing, or replace the disk: docs/runbook.md says how", dir)
+		return nil, fmt.Errorf("the file system of data_dir %s is read-only, so the node cannot start. "+
+			"Linux remounts a disk read-only after errors: check dmesg. Remount it read-write, or replace the disk (see docs/runbook.md)", dir)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("lock data directory: %w", err)
@@ -165,7 +165,7 @@ func requestHandover(ctx context.Context, dir string, keks map[uint16]uint64) (*
 	// be fenced at once.
 	if free, err := freeDiskSpace(dir); err == nil && free < minHandoverDiskSpace {
 		conn.Close()
-		return nil, fmt.Errorf("taking over: %d bytes are free on the disk of %s, but %d are needed: free some space, and the handover will be retried", free, dir, minHandoverDiskSpace)
+		return nil, fmt.Errorf("taking over: only %d bytes are free in %s, but %d are required: free up disk space; the handover is retried automatically", free, dir, minHandoverDiskSpace)
 	}
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -210,7 +210,7 @@ func (p *predecessorProcess) receiveResources(keks map[uint16]uint64) error {
 		}
 		switch m.Kind {
 		case handoverMsgRefused:
-			return fmt.Errorf("process %d refuses: %s", m.PID, m.Reason)
+			return fmt.Errorf("process %d rejected the handover: %s", m.PID, m.Reason)
 		case handoverMsgNodeReleased:
 			if p.lock == nil {
 				return fmt.Errorf("process %d did not hand over the lock on the data directory", m.PID)

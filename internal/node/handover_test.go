@@ -24,7 +24,7 @@ func TestHandoverSocketSupportsLongPaths(t *testing.T) {
 			conn.Close()
 		}
 	}()
-	if _, err := requestHandover(t.Context(), dir, nil); err == nil || !strings.Contains(err.Error(), "process 7 refuses: not today") {
+	if _, err := requestHandover(t.Context(), dir, nil); err == nil || !strings.Contains(err.Error(), "process 7 rejected the handover: not today") {
 		t.Errorf("requestHandover() = %v, want the refusal of process 7", err)
 	}
 }

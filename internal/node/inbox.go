@@ -51,10 +51,10 @@ func (p *process) openDMARCInbox(handler *apiserver.Handler) (err error) {
 		HandleMessage: handler.DMARCReports().ReceiveMail,
 	})
 	if errors.Is(err, syscall.EADDRINUSE) {
-		err = fmt.Errorf("%w: does a mail server run on this machine? Then have it hand the reports over: docs/reports.md", err)
+		err = fmt.Errorf("%w: if a mail server runs on this machine, configure it to forward the reports (see docs/reports.md)", err)
 	}
 	if err != nil {
-		return fmt.Errorf("this node takes no reports by mail: %w", err)
+		return fmt.Errorf("this node cannot receive DMARC reports by mail: %w", err)
 	}
 	return nil
 }
@@ -101,14 +101,14 @@ func (s *dmarcReportStore) save(message []byte, reserve uint64) error {
 		}
 	}
 	if s.remainingBytes < size {
-		return fmt.Errorf("%s has %d MiB of reports, which is its limit: remove those that you have read", s.dir, maxDMARCReportDirBytes>>20)
+		return fmt.Errorf("%s has reached its limit of %d MiB: delete the reports that you have processed", s.dir, maxDMARCReportDirBytes>>20)
 	}
 	free, err := freeDiskSpace(s.dir)
 	if err != nil {
 		return err
 	}
 	if free < reserve {
-		return fmt.Errorf("the disk of %s has %d MiB free, and %d are kept in reserve: free space there", s.dir, free>>20, reserve>>20)
+		return fmt.Errorf("the disk that holds %s has %d MiB free, less than the minimum of %d MiB: free up disk space", s.dir, free>>20, reserve>>20)
 	}
 	name := filepath.Join(s.dir, fmt.Sprintf("%x", sha256.Sum256(message)))
 	if err := os.WriteFile(name, message, 0o640); err != nil {

@@ -21,7 +21,7 @@ func TestDuplicateReportIsSavedOnce(t *testing.T) {
 	if err != nil || len(files) != 2 || !strings.HasSuffix(files[0], ".eml") || !strings.HasSuffix(files[1], ".eml") {
 		t.Errorf("saved files = %v, %v, want two .eml files", files, err)
 	}
-	if err := store.save([]byte("x"), 1<<62); err == nil || !strings.Contains(err.Error(), "free space there") {
+	if err := store.save([]byte("x"), 1<<62); err == nil || !strings.Contains(err.Error(), "free up disk space") {
 		t.Errorf("save() below the disk reserve = %v, want an error about free space", err)
 	}
 	if err := (&dmarcReportStore{dir: files[0]}).save([]byte("x"), 0); err == nil {
@@ -42,7 +42,7 @@ func TestSavedReportsAreBounded(t *testing.T) {
 	if err := store.save([]byte("the last"), 0); err != nil {
 		t.Errorf("save() of the last report that fits: %v", err)
 	}
-	if err := store.save([]byte("one more"), 0); err == nil || !strings.Contains(err.Error(), "remove those that you have read") {
+	if err := store.save([]byte("one more"), 0); err == nil || !strings.Contains(err.Error(), "delete the reports that you have processed") {
 		t.Errorf("save() in a full directory = %v, want an error about the limit", err)
 	}
 	if err := os.Remove(big); err != nil {

@@ -43,7 +43,7 @@ func describeSnapshot(st state.State) string {
 			fmt.Fprintf(&b, " %d %s,", states[s], s)
 		}
 	}
-	fmt.Fprintf(&b, " highest counter %d\n", serial)
+	fmt.Fprintf(&b, " highest serial %d\n", serial)
 	fmt.Fprintf(&b, "keys: %d", numKeys)
 	for _, stage := range slices.Sorted(maps.Keys(stages)) {
 		fmt.Fprintf(&b, ", %d %s", stages[stage], stage)
@@ -56,7 +56,7 @@ func describeSnapshot(st state.State) string {
 		fmt.Fprintf(&b, "pool %s: serial %d\n", p.ID, p.Serial)
 	}
 	seq, head := st.AuditLog().Head()
-	fmt.Fprintf(&b, "changes: %d, the last one has hash %s\nsum: %016x\n", seq, head, uint64(st.Checksum()))
+	fmt.Fprintf(&b, "audit log: last entry %d, hash %s\nstate checksum: %016x\n", seq, head, uint64(st.Checksum()))
 	return b.String()
 }
 
@@ -93,7 +93,7 @@ func (c *VerifyBackupCmd) Run(env *cmdenv.Env) error {
 	}
 	needed := slices.Sorted(maps.Keys(st.SealedCountByKEK()))
 	age := time.Since(time.Unix(st.Time(), 0)).Round(time.Second)
-	fmt.Fprintf(env.Stdout, "%s: whole, %s\nsaved: %s ago\n%skey-encryption key: version %s\n",
+	fmt.Fprintf(env.Stdout, "%s: intact, %s\nsaved: %s ago\n%skey-encryption key: version %s\n",
 		backup.Path, summarizeSnapshot(st), age, describeSnapshot(st), strings.Trim(fmt.Sprint(needed), "[]"))
 	store, source, err := c.openKEKs(env.Ctx)
 	if err != nil {
@@ -134,7 +134,7 @@ func (c *VerifyBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, so
 func verifyKEKs(st state.State, needed []uint16, store keys.KEKStore, source string) (string, error) {
 	for _, v := range needed {
 		if !slices.Contains(store.Versions(), v) {
-			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: add its line, from the file kek of a node or from the safe place", source, v)
+			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: copy that line from a node's KEK file or from the recovery file", source, v)
 		}
 	}
 	found, err := keyring.TryOpenKey(st, store)
@@ -144,11 +144,11 @@ func verifyKEKs(st state.State, needed []uint16, store keys.KEKStore, source str
 	version, err := keyring.CheckKEK(st, store)
 	switch {
 	case err != nil:
-		return "", fmt.Errorf("%s is the key-encryption key of another cluster: it does not open the backup's secrets", source)
+		return "", fmt.Errorf("%s is the key-encryption key of another cluster: it does not decrypt the backup's secrets", source)
 	case found:
-		return "opens the private keys", nil
+		return "decrypts the private keys", nil
 	case version != 0:
-		return "opens the backup's secrets; no domain has a private key yet", nil
+		return "decrypts the backup's secrets; no domain has a private key yet", nil
 	}
-	return "was not tried: no domain has a private key yet", nil
+	return "was not tested: no domain has a private key yet", nil
 }

@@ -39,7 +39,7 @@ func TestDescribeSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	out := summarizeSnapshot(st) + "\n" + describeSnapshot(st)
-	for _, want := range []string{"cluster test at index 7 (2023-11-14T22:13:20Z): 0 domains, 1 tenant", "domains: 0 verified", "keys: 0", "changes: 2, the last one has hash ", "sum: "} {
+	for _, want := range []string{"cluster test at index 7 (2023-11-14T22:13:20Z): 0 domains, 1 tenant", "domains: 0 verified", "keys: 0", "audit log: last entry 2, hash ", "state checksum: "} {
 		if !strings.Contains(out, want) {
 			t.Errorf("description lacks %q:\n%s", want, out)
 		}

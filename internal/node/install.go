@@ -60,7 +60,7 @@ func PublicAddress() (netip.Addr, error) {
 	}
 	addr, err := netip.ParseAddrPort(cmp.Or(c.Peer.Advertise, c.Peer.Listen))
 	if err != nil {
-		return netip.Addr{}, fmt.Errorf("%s: peer.advertise has no IP address: %w", defaultConfigPath, err)
+		return netip.Addr{}, fmt.Errorf("%s: peer.advertise is not an IP address: %w", defaultConfigPath, err)
 	}
 	return addr.Addr(), nil
 }
@@ -104,7 +104,7 @@ func NewInstaller(publicAddr, brand string) (*Installer, error) {
 			inst.LocalAddr = inst.PublicAddr
 		}
 	case local.IsPrivate():
-		return nil, fmt.Errorf("this machine has the address %s, which only its own network can reach: give the public one, with --public-ip", local)
+		return nil, fmt.Errorf("this machine has the private address %s, which is unreachable from the Internet: specify its public address with --public-ip", local)
 	}
 	inst.dnsListen, err = availableDNSAddrs(inst.LocalAddr)
 	return inst, err
@@ -127,7 +127,7 @@ func primaryAddress() (netip.Addr, error) {
 	}
 	addrs, err := interfaceAddresses()
 	if err == nil && len(addrs) == 0 {
-		err = errors.New("this machine has no network address: connect it first")
+		err = errors.New("this machine has no network address: connect it to a network first")
 	}
 	if err != nil {
 		return netip.Addr{}, err

@@ -143,7 +143,7 @@ func (c *JoinCmd) checkPreconditions(token cluster.JoinToken) error {
 		return err
 	}
 	if c.KEKFile != "" && !c.usesKEKFile() {
-		return cmdenv.Usagef("--kek-file: this node does not read its key-encryption key from %s: leave the flag out", filepath.Join(c.ConfigDir, "kek"))
+		return cmdenv.Usagef("--kek-file: this node does not read its key-encryption key from %s: omit the flag", filepath.Join(c.ConfigDir, "kek"))
 	}
 	if c.KEKFile != "" {
 		if _, err := keys.OpenKEKFile(c.KEKFile); err != nil {
@@ -171,7 +171,7 @@ func (c *JoinCmd) checkPreconditions(token cluster.JoinToken) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%s has the files of a node of another cluster. If you no longer need that node, type this, and then the line again: systemctl stop authd-dns; rm -r %[1]s/* %s/*", c.ConfigDir, c.DataDir)
+	return fmt.Errorf("%s belongs to a node of another cluster. If you no longer need that node, delete it with this command, and then join again: systemctl stop authd-dns; rm -r %[1]s/* %s/*", c.ConfigDir, c.DataDir)
 }
 
 func fileExists(path string) bool {
@@ -192,8 +192,8 @@ func certificateMismatchWarning(joined cluster.JoinResult, c *nodeConfig) string
 		if ip.IsUnspecified() || ip.IsLoopback() || leaf.VerifyHostname(ip.String()) == nil {
 			continue
 		}
-		return fmt.Sprintf("authd: warning: the API listens at %s, and the node's certificate does not name that address: clients refuse it there.\n"+
-			"Make another line that names it, and join again: authd node add %s --api-hosts %s\n", ip, TrimDefaultPeerPort(joined.Address), ip)
+		return fmt.Sprintf("authd: warning: the API listens on %s, but the node's certificate does not include that address, so clients will reject it.\n"+
+			"To get a new join command that includes it, run: authd node add %s --api-hosts %s\n", ip, TrimDefaultPeerPort(joined.Address), ip)
 	}
 	return ""
 }
@@ -278,7 +278,7 @@ func (j JoinedNode) StartService(env *cmdenv.Env) error {
 	cmd.Stderr = cmdenv.RawWriter(env.Stderr)
 	err := cmd.Run()
 	if errors.Is(err, exec.ErrNotFound) {
-		return errors.New("this machine has no systemd: start authd serve yourself")
+		return errors.New("systemd is not available on this machine: start the node manually with authd serve")
 	}
 	interrupted := err != nil && (env.Ctx.Err() != nil || cmd.ProcessState != nil && cmd.ProcessState.ExitCode() < 0) // Ctrl-C also reaches systemctl
 	if err != nil && !interrupted {

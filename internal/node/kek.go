@@ -27,7 +27,7 @@ automatically. The new key is not used until you run "authd kek rotate".
 func (c *AddKEKCmd) Run(env *cmdenv.Env) error {
 	info, err := os.Stat(c.File)
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: if the nodes use keys.kek_command, add the new version where that command gets the keys: docs/kek.md", err)
+		return fmt.Errorf("%w: if the nodes use keys.kek_command, add the new version at that command's source (see docs/kek.md)", err)
 	}
 	if err != nil {
 		return err
@@ -39,9 +39,9 @@ func (c *AddKEKCmd) Run(env *cmdenv.Env) error {
 	uid, gid := ownerOf(info)
 	if os.Geteuid() == 0 {
 		if err := os.Chown(c.File, uid, gid); err != nil {
-			return fmt.Errorf("the file has a new key, but the node cannot read it: %w", err)
+			return fmt.Errorf("the new key was added, but the node cannot read the file: %w", err)
 		}
 	}
-	_, err = fmt.Fprintf(env.Stdout, "%s has version %d now: copy it to every node, then authd kek rotate --target-version %d\n", c.File, version, version)
+	_, err = fmt.Fprintf(env.Stdout, "Updated %s with KEK version %d. Copy the file to every node, and then run: authd kek rotate --target-version %d\n", c.File, version, version)
 	return err
 }

@@ -42,7 +42,7 @@ type kekCommand []string
 // directory.
 func (c kekCommand) check() error {
 	if len(c) > 0 && !filepath.IsAbs(c[0]) {
-		return fmt.Errorf("%q is not an absolute path: want one such as /usr/bin/vault", c[0])
+		return fmt.Errorf("%q is not an absolute path, such as /usr/bin/vault", c[0])
 	}
 	return nil
 }
@@ -50,7 +50,7 @@ func (c kekCommand) check() error {
 // run runs the command and parses its output. Standard error is discarded, and errors quote neither
 // the output nor the arguments, because all of them may contain secrets.
 func (c kekCommand) run(ctx context.Context) (keys.KEKStore, error) {
-	ctx, cancelTimeout := context.WithTimeoutCause(ctx, kekCommandTimeout, fmt.Errorf("no result after %v", kekCommandTimeout))
+	ctx, cancelTimeout := context.WithTimeoutCause(ctx, kekCommandTimeout, fmt.Errorf("timed out after %v", kekCommandTimeout))
 	defer cancelTimeout()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -97,7 +97,7 @@ func (w *boundedOutput) Write(p []byte) (int, error) {
 func parseKEKCommandFlag(flag string) (kekCommand, error) {
 	c := kekCommand(strings.Fields(flag))
 	if len(c) == 0 || strings.ContainsAny(flag, `"'|`) {
-		return nil, cmdenv.Usagef("--kek-command: want a program and its arguments, without quotes or pipes: put anything else in a script")
+		return nil, cmdenv.Usagef("--kek-command: must be a program and its arguments, without quotes or pipes; use a script if you need them")
 	}
 	if err := c.check(); err != nil {
 		return nil, cmdenv.Usagef("--kek-command: %w", err)
@@ -115,7 +115,7 @@ func runKEKCommandFlag(ctx context.Context, flag string) (keys.KEKStore, error) 
 	}
 	store, err := c.run(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("--kek-command: %w; run it yourself to see its messages", err)
+		return nil, fmt.Errorf("--kek-command: %w; run it manually to see its error output", err)
 	}
 	return store, nil
 }
@@ -137,7 +137,7 @@ func checkKEKCommandFlag(flag, configPath string) error {
 		return err
 	}
 	if !slices.Equal(c, config.Keys.KEKCommand) {
-		return fmt.Errorf("--kek-command: this machine is already a node with another setting: change keys.kek_command in %s, or leave the flag out", configPath)
+		return fmt.Errorf("--kek-command: this machine is already a node with a different setting: change keys.kek_command in %s, or omit the flag", configPath)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func loadConfigWithoutFileChecks(path string) (*nodeConfig, error) {
 func (c *startConfig) runKEKCommand(ctx context.Context) (keys.KEKStore, error) {
 	if os.Geteuid() == 0 {
 		if err := c.checkKEKCommandTamperProof(0); err != nil {
-			return nil, fmt.Errorf("not run as root: %w: run the node as its own user, or let only root write there", err)
+			return nil, fmt.Errorf("refusing to run the command as root: %w: run the node as its own user, or make the path writable only by root", err)
 		}
 	}
 	return c.Keys.KEKCommand.run(ctx)
@@ -180,7 +180,7 @@ func (c *startConfig) checkKEKCommandTamperProof(uid int) error {
 		return nil
 	}
 	if current, err := parseConfig(c.path, text); err != nil || !slices.Equal(current.Keys.KEKCommand, c.Keys.KEKCommand) {
-		return fmt.Errorf("%s no longer names this command", c.path)
+		return fmt.Errorf("%s no longer contains this command", c.path)
 	}
 	return nil
 }
@@ -240,7 +240,7 @@ type kekCommandResult struct {
 	err   error // the result of the last run
 }
 
-var errKEKPending = errors.New("it has not finished yet")
+var errKEKPending = errors.New("the command has not finished yet")
 
 func newCommandKEKStore(fetch func(context.Context) (keys.KEKStore, error)) *commandKEKStore {
 	k := &commandKEKStore{fetch: fetch, firstRunDone: make(chan struct{})}
@@ -346,7 +346,7 @@ func (p *process) startKEKCommand(ctx context.Context) error {
 // to its disk.
 func (p *process) kekFileForJoiningNode() ([]byte, error) {
 	if p.kekCommandStore != nil {
-		return nil, errors.New("it comes from keys.kek_command, and the new node would write it to disk: type authd join with --kek-command")
+		return nil, errors.New("the KEK comes from keys.kek_command and must not be written to the new node's disk: run authd join with --kek-command")
 	}
 	return os.ReadFile(p.config.Keys.KEKFile)
 }

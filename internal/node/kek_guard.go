@@ -31,7 +31,7 @@ func protectKEKsInUse(store keys.KEKStore, currentState func() state.State) {
 			}
 			if _, ok := verified.Load(fingerprint); ok || keyring.CanOpenKEKVersion(st, old, v) {
 				verified.Store(fingerprint, true)
-				return fmt.Errorf("%w: version %d is still in use: put it back in keys.kek_file, or make keys.kek_command print it", keyring.ErrWrongKEK, v)
+				return fmt.Errorf("%w: version %d is still in use: restore it in keys.kek_file, or make keys.kek_command print it", keyring.ErrWrongKEK, v)
 			}
 		}
 		return nil
@@ -73,7 +73,7 @@ func checkSuccessorKEKs(st state.State, store keys.KEKStore, fingerprints map[ui
 	ours := kekFingerprints(store)
 	for _, v := range kekVersionsInUse(st) {
 		if ours[v] != 0 && ours[v] != fingerprints[v] && keyring.CanOpenKEKVersion(st, store, v) {
-			return fmt.Errorf("version %d of the new process's key-encryption key is wrong or missing: correct keys.kek_file or keys.kek_command, and reload again", v)
+			return fmt.Errorf("the new process has a wrong or missing version %d of the key-encryption key: correct keys.kek_file or keys.kek_command, and reload again", v)
 		}
 	}
 	return nil

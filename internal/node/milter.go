@@ -47,20 +47,20 @@ const (
 
 // milterConfigTemplate is the format of the milter's configuration. Its argument is the address of
 // the node's API.
-const milterConfigTemplate = `# The agent on this node signs the mail of the mail server on this machine.
+const milterConfigTemplate = `# Configuration of the milter, which signs mail for the mail server on this machine.
 # /usr/share/doc/authd-dns/deploy/agent.toml explains all keys.
 
-# Add the other nodes here, so that mail is signed while this one is off.
+# Add the other nodes here, so that mail is signed while this one is down.
 nodes = ["https://%s"]
 ca_file = "ca.pem"
 token_file = "token"
 
 [milter]
 listen = ["` + MilterAddress + `"]
-# If your applications send from other machines, through this mail server, write their networks here:
-# networks = ["192.0.2.0/24"]
-# A login counts as a tenant's ID, and cannot send as another tenant. Your own logins can send as all:
-# logins = ["billing"]
+# If your applications send from other machines, through this mail server, list their networks here:
+# trusted_networks = ["192.0.2.0/24"]
+# An SMTP login is treated as a tenant ID and can send only for that tenant. These logins can send for any tenant:
+# trusted_logins = ["billing"]
 `
 
 // milterUserAndGroup returns the user and group that the milter runs as.
@@ -199,8 +199,8 @@ func setUpMilter(ctx context.Context, warnings io.Writer) (cred *syscall.Credent
 	}
 	if newToken {
 		if err := checkMilterTLS(ctx, c); err != nil {
-			fmt.Fprintf(warnings, "authd: warning: the milter cannot reach this node's API, so it will delay mail: %v. "+
-				"Put an address that a node's certificate names into nodes in %s\n", err, milterConfigPath)
+			fmt.Fprintf(warnings, "authd: warning: the milter cannot reach this node's API, so it will defer mail: %v. "+
+				"Set nodes in %s to an address that a node's certificate includes\n", err, milterConfigPath)
 		}
 	}
 	if cred, err = milterUserAndGroup(); err != nil {
@@ -211,7 +211,7 @@ func setUpMilter(ctx context.Context, warnings io.Writer) (cred *syscall.Credent
 		// EINVAL means that a user namespace has no such ID.
 		if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EINVAL) {
 			fmt.Fprintf(warnings, "authd: warning: cannot switch to another user (%v). The milter runs as the node's user, and can read the key-encryption key. "+
-				"Run the agent on another machine or in another container: docs/signing.md\n", err)
+				"Run the agent on another machine or in another container (see docs/signing.md)\n", err)
 			return nil, newToken, nil
 		}
 		if err := errors.Join(err, os.Chmod(path, mode)); err != nil {
@@ -280,7 +280,7 @@ func superviseMilter(ctx context.Context, log io.Writer, run func() error) {
 		if err != nil {
 			reason = err.Error()
 		}
-		fmt.Fprintf(log, "authd: warning: the milter ended (%s). Mail is delayed until it restarts in %v.\n", reason, backoff)
+		fmt.Fprintf(log, "authd: warning: the milter exited (%s). Mail is deferred until it restarts in %v.\n", reason, backoff)
 		select {
 		case <-ctx.Done():
 			return

@@ -66,7 +66,7 @@ func chownTreeToDirOwner(dir string) error {
 			return nil
 		}
 		if s, ok := info.Sys().(*syscall.Stat_t); ok && !info.IsDir() && s.Nlink > 1 {
-			return fmt.Errorf("%s has another hard link, which may be elsewhere: chown it yourself", filepath.Join(dir, path))
+			return fmt.Errorf("%s has multiple hard links, which may be outside this directory: change its owner manually", filepath.Join(dir, path))
 		}
 		return root.Lchown(path, uid, gid)
 	})

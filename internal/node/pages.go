@@ -55,14 +55,14 @@ func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handl
 		return nil
 	}
 	listenConfig := listen.Config{
-		Name: "the pages", Addrs: c.Listen.addrPorts(), CertFile: c.CertFile, KeyFile: c.KeyFile, Handler: trustProxies(c.TrustedProxies, handler), Logger: p.logger,
+		Name: "the web pages", Addrs: c.Listen.addrPorts(), CertFile: c.CertFile, KeyFile: c.KeyFile, Handler: trustProxies(c.TrustedProxies, handler), Logger: p.logger,
 		GetPublicCertificate: p.publicCert.forHost, GetFallbackCertificate: p.peerIdentity.Certificate, LoopbackHostOnly: p.config.Bootstrap.VerificationDisabled,
 	}
 	if c.CertFile == p.config.Peer.CertFile {
 		listenConfig.GetCertificate = p.peerIdentity.Certificate // a shared certificate is renewed for both uses
 	}
 	if p.hadDataAtStartup {
-		listenConfig.OnListenRetry = func(err error) { p.reportListenError("pages", err) }
+		listenConfig.OnListenRetry = func(err error) { p.reportListenError("web", err) }
 	}
 	p.pagesServer, err = listen.Open(listenConfig)
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {

@@ -69,13 +69,13 @@ func (c *RecoverCmd) Run(env *cmdenv.Env) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
-	fmt.Fprintf(env.Stdout, "%s becomes a cluster of one at %s, with %s.\n", r.Survivor.ID, r.Survivor.Address, i18n.FormatCount(r.NumDomains, "domain"))
-	fmt.Fprintf(env.Stdout, "It had applied index %d; its log ends at %d, and is kept up to there. What others acknowledged beyond %d is lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
+	fmt.Fprintf(env.Stdout, "%s will become a single-node cluster at %s, with %s.\n", r.Survivor.ID, r.Survivor.Address, i18n.FormatCount(r.NumDomains, "domain"))
+	fmt.Fprintf(env.Stdout, "Its applied index is %d, and its log is kept up to index %d. Changes that other nodes committed after index %d will be lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
 	if r.IndexBeforeDataLoss > 0 {
-		fmt.Fprintf(env.Stdout, "ITS DISK HAS LOST CHANGES: it had reached index %d. Look for another survivor first.\n", r.IndexBeforeDataLoss)
+		fmt.Fprintf(env.Stdout, "WARNING: This node's disk has lost changes. It had previously reached index %d. Look for another surviving node first.\n", r.IndexBeforeDataLoss)
 	}
 	for _, m := range r.LostMembers {
-		fmt.Fprintf(env.Stdout, "permanently given up: %s at %s\n", m.ID, cmp.Or(m.Address, "an unknown address"))
+		fmt.Fprintf(env.Stdout, "Will be permanently deleted: %s at %s\n", m.ID, cmp.Or(m.Address, "an unknown address"))
 	}
 	if err := c.checkOldClusterIsGone(env, r, config.Peer.CAFile); err != nil {
 		return err
@@ -86,7 +86,7 @@ func (c *RecoverCmd) Run(env *cmdenv.Env) (err error) {
 	if err := r.Commit(c.Reason); err != nil {
 		return fmt.Errorf("recovering %s: %w", config.ID, err)
 	}
-	_, err = fmt.Fprintf(env.Stdout, "done: start %s, then add other nodes\n", config.ID)
+	_, err = fmt.Fprintf(env.Stdout, "Recovery is complete. Start %s, and then add new nodes with: authd node add\n", config.ID)
 	return err
 }
 
@@ -102,16 +102,16 @@ func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery,
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(ca) {
-		return fmt.Errorf("reading peer.ca_file: %s holds no certificate", caFile)
+		return fmt.Errorf("reading peer.ca_file: %s contains no certificate", caFile)
 	}
 	if live := r.FindLiveMembers(env.Ctx, roots); len(live) > 0 {
-		return fmt.Errorf("nothing was changed: %s. If a majority is running, nothing is lost: start this node again, or replace it (authd node delete, authd node add). If not, stop each of them and destroy its data directory first", strings.Join(live, "; "))
+		return fmt.Errorf("nothing was changed: %s. If a majority is running, no data is lost: restart this node, or replace it (authd node delete, authd node add). Otherwise, first stop those nodes and destroy their data directories", strings.Join(live, "; "))
 	}
 	if c.ConfirmDNSMoved {
 		return nil
 	}
 	if answering := r.FindLiveNameServers(env.Ctx); len(answering) > 0 {
-		return fmt.Errorf("nothing was changed: %s, so an old node still runs, but its node link is unreachable from here: stop it and destroy its data directory. If you put another server there, add --confirm-dns-moved", strings.Join(answering, "; "))
+		return fmt.Errorf("nothing was changed: %s, so an old node is still running, although its peer address is unreachable from here: stop it and destroy its data directory. If a different server now uses that address, add --confirm-dns-moved", strings.Join(answering, "; "))
 	}
 	return nil
 }
@@ -122,22 +122,22 @@ func (c *RecoverCmd) confirm(env *cmdenv.Env, r *cluster.Recovery) error {
 	prompt := env.Prompter()
 	if c.Reason == "" && len(r.LostMembers) > 0 {
 		if c.Yes {
-			return errors.New("nothing was changed: --reason is missing: say where the disks of the other nodes are, such as \"destroyed\"; those that live on would be a second cluster")
+			return errors.New("nothing was changed: --reason is missing: describe how the other nodes' disks were destroyed, because surviving nodes could form a second cluster")
 		}
 		var err error
-		c.Reason, err = prompt("State that the disks of those nodes are destroyed (it goes into the audit): ")
+		c.Reason, err = prompt("Describe how the disks of those nodes were destroyed (recorded in the audit log): ")
 		if c.Reason == "" {
-			return errors.Join(errors.New("nothing was changed: without that statement, those nodes may run as a second cluster"), err)
+			return errors.Join(errors.New("nothing was changed: you must confirm that the disks are destroyed, because those nodes could otherwise form a second cluster"), err)
 		}
 	}
 	if n := len(c.Reason); n > apply.MaxReasonLen {
-		return fmt.Errorf("nothing was changed: the reason has %d bytes, at most %d", n, apply.MaxReasonLen)
+		return fmt.Errorf("nothing was changed: the reason is %d bytes long, but the maximum is %d", n, apply.MaxReasonLen)
 	}
 	if c.Yes {
 		return nil
 	}
-	if id, err := prompt("Type the id of this node to continue: "); id != r.Survivor.ID {
-		return errors.Join(fmt.Errorf("nothing was changed: %q is not %s; type that id, or give --yes", id, r.Survivor.ID), err)
+	if id, err := prompt("Type the ID of this node to continue: "); id != r.Survivor.ID {
+		return errors.Join(fmt.Errorf("nothing was changed: %q is not %s; type that ID, or use --yes", id, r.Survivor.ID), err)
 	}
 	return nil
 }

@@ -16,8 +16,8 @@ import (
 // and the cluster's CA. Operators thus have only one file to keep safe. Commands that read one of
 // these keys from a file also accept the recovery file.
 
-const recoveryFileHeader = `# The keys of your authd cluster. Keep this file in a safe place, and not with your backups: whoever has both can send mail
-# as all your customers. If all nodes are lost, put it at %s on a new machine, and type:
+const recoveryFileHeader = `# Recovery file of your authd cluster. Store it securely and apart from your backups: anyone with both can send mail
+# as any of your customers. If all nodes are lost, copy it to %s on a new machine, and run:
 #   authd init --restore BACKUP
 
 `
@@ -73,7 +73,7 @@ func extractRecoveryFile(path, dir string, withKEK bool) error {
 	for name, part := range parts {
 		if len(part) == 0 {
 			return fmt.Errorf("%s is not a complete recovery file: copy it again, or move it away to start with new keys. "+
-				"If a program prints the cluster's key-encryption key, give --kek-command", path)
+				"If a program prints the cluster's key-encryption key, use --kek-command", path)
 		}
 		if err := CreateSecretFile(filepath.Join(dir, name), part); err != nil {
 			return err

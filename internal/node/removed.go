@@ -18,12 +18,12 @@ const nodeRemovalPollInterval = time.Second
 
 // errRejoined ends a process that closed its DNS listeners, so that its supervisor starts a new
 // one.
-var errRejoined = errors.New("this node is a member of the cluster again: restart it to resume answering DNS")
+var errRejoined = errors.New("this node is a member of the cluster again: restart it to resume serving DNS")
 
 // markRemoved logs that the node was removed, and makes /ready report reason.
 func (p *process) markRemoved(reason string) {
 	p.removalReason.Store(&reason)
-	p.logger.Error("this node was removed from the cluster and does not answer DNS", "reason", reason)
+	p.logger.Error("this node was removed from the cluster and does not serve DNS", "reason", reason)
 }
 
 // watchRemoval closes the DNS listeners once the node learns that it was removed, and ends the
@@ -54,7 +54,7 @@ func (p *process) watchRemoval(ctx context.Context) {
 		p.node.ServingNodes.SetListening(false)
 		drainCtx, cancel := context.WithTimeout(ctx, drainTimeout)
 		if err := p.dns.Load().Close(drainCtx); err != nil {
-			p.logger.Warn("closing the DNS listeners", "error", err)
+			p.logger.Warn("cannot close the DNS listeners", "error", err)
 		}
 		cancel()
 	}
@@ -73,16 +73,16 @@ func (p *process) queryCatchUpIndex(ctx context.Context) (uint64, error) {
 			return index, nil
 		}
 		if p.handover.predecessor != nil {
-			return 0, errors.New("this node was removed from the cluster, and its predecessor has newer data: stop it permanently, or add it again")
+			return 0, errors.New("this node was removed from the cluster, and the previous process has newer data: stop it permanently, or add it again")
 		}
 		if p.removalReason.Load() == nil {
-			p.markRemoved("the other nodes say so: add it again, or stop it for good")
+			p.markRemoved("the other nodes no longer list it as a member: add it again, or stop it permanently")
 		}
 		for p.node.Leader() == "" {
 			select {
 			case <-time.After(nodeRemovalPollInterval):
 			case <-p.node.Fenced():
-				return 0, cmp.Or(p.node.CheckReleaseCompatible(), errors.New("this process was fenced before it could answer DNS: see its log"))
+				return 0, cmp.Or(p.node.CheckReleaseCompatible(), errors.New("this process was fenced (stopped applying changes) before it could serve DNS: see the node's log"))
 			case <-ctx.Done():
 				return 0, ctx.Err()
 			}

@@ -282,7 +282,7 @@ func (p *process) checkDemoIsLocal() error {
 	if !isPublic || isLabBuild || !p.node.State().Settings().VerificationDisabled {
 		return nil
 	}
-	return fmt.Errorf("listen on %s: the data in %s come from authd dev, which does not verify domains: listen on loopback, or create a production cluster with authd init",
+	return fmt.Errorf("listen on %s: the data in %s comes from authd dev, which does not verify domains: listen on loopback, or create a production cluster with authd init",
 		addr, p.config.DataDir)
 }
 
@@ -319,14 +319,14 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 		p.kekCommandStore = newCommandKEKStore(p.config.runKEKCommand)
 		keks = p.kekCommandStore
 	} else if keks, err = keys.OpenKEKFile(p.config.Keys.KEKFile); err != nil {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, fmt.Errorf("opening keys.kek_file: %w; without it, mail servers get no keys from this node", err))
+		p.nonFatalFileErrs = append(p.nonFatalFileErrs, fmt.Errorf("opening keys.kek_file: %w; without it, this node cannot deliver keys to mail servers", err))
 		keks = keys.DeferredKEKFile(p.config.Keys.KEKFile)
 	}
 	if err := p.readPeerIdentity(); err != nil {
 		return nil, err
 	}
 	for _, pair := range []struct{ section, cert, key string }{
-		{"api", p.config.API.CertFile, p.config.API.KeyFile}, {"pages", p.config.Web.CertFile, p.config.Web.KeyFile},
+		{"api", p.config.API.CertFile, p.config.API.KeyFile}, {"web", p.config.Web.CertFile, p.config.Web.KeyFile},
 	} {
 		if pair.cert == "" {
 			continue
@@ -380,7 +380,7 @@ func (p *process) startDNS(ctx context.Context) error {
 	if p.handover.predecessor != nil {
 		select {
 		case <-p.node.Fenced():
-			return errors.New("this process is also fenced: its predecessor has newer data and keeps answering")
+			return errors.New("the new process is also fenced: the previous process has newer data and continues to serve DNS")
 		default:
 		}
 		if err := p.handover.predecessor.requestDNSPause(); err != nil {
@@ -445,7 +445,7 @@ func (p *process) nsid() string {
 // back. It then tries to reach its peers' index. If no data arrives for a while, it gives up,
 // because old answers are better than none. It waits longer while it has a leader.
 func (p *process) catchUp(ctx context.Context) error {
-	p.logger.Info("asking peers for their applied index", "applied_index", p.node.State().Index())
+	p.logger.Info("querying peers for their applied index", "applied_index", p.node.State().Index())
 	peerIndex, err := p.queryCatchUpIndex(ctx)
 	if err != nil {
 		return err

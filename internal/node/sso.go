@@ -20,7 +20,7 @@ func (c *oidcConfig) validate() error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("%w; until that is fixed, only access tokens log in to the console", err)
+		return fmt.Errorf("%w; until this is fixed, console login requires an access token", err)
 	}
 	return nil
 }

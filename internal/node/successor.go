@@ -91,7 +91,7 @@ func (p *process) acquireDataDir(ctx context.Context) error {
 		return nil
 	}
 	if p.handover.dataDirLock, err = lockDataDir(p.config.DataDir); errors.Is(err, errDataDirLocked) {
-		return fmt.Errorf("%w, or, once it is ready, take over from it with --take-over (SIGHUP to it does that too)", err)
+		return fmt.Errorf("%w, or, once it is ready, take over from it with --take-over or by sending it SIGHUP", err)
 	} else if err != nil {
 		return err
 	}
@@ -137,7 +137,7 @@ func (p *process) enableHandover(ctx context.Context) error {
 	if p.handover.listener, err = listenForSuccessor(p.config.DataDir); errors.Is(err, errors.ErrUnsupported) {
 		return nil
 	} else if err != nil && p.hadDataAtStartup {
-		p.reportConfigProblem("successor", fmt.Errorf("%w: this node cannot reload, only restart", err))
+		p.reportConfigProblem("successor", fmt.Errorf("%w: this node cannot be reloaded, only restarted", err))
 		return nil
 	} else if err != nil {
 		return err
@@ -190,11 +190,11 @@ func (p *process) handOver(conn *net.UnixConn) error {
 		file.Close()
 	}
 	if p.removalReason.Load() != nil {
-		reason := "the node was removed from the cluster, and does not answer: there is nothing to take over"
+		reason := "the node was removed from the cluster, and does not serve DNS, so there is nothing to take over"
 		return errors.Join(errors.New(reason), sendHandoverMessage(conn, handoverMessage{Kind: handoverMsgRefused, PID: os.Getpid(), Reason: reason}, nil))
 	}
 	if m.Kind != handoverMsgRequest || m.Version != handoverProtocolVersion {
-		reason := fmt.Sprintf("hand-over %q of version %d is not supported: stop this process and start the other", m.Kind, m.Version)
+		reason := fmt.Sprintf("handover message %q of version %d is not supported: stop the running process, and then start the new one", m.Kind, m.Version)
 		return errors.Join(errors.New(reason), sendHandoverMessage(conn, handoverMessage{Kind: handoverMsgRefused, PID: os.Getpid(), Reason: reason}, nil))
 	}
 	// A process that has left the cluster accepts any successor, because its DNS answers would
@@ -359,7 +359,7 @@ func (p *process) startSuccessor() error {
 		// Wait returns only if the successor failed. After a handover, this process exits first.
 		err := cmd.Wait()
 		p.handover.isSuccessorStarting.Store(false)
-		p.reportConfigProblem("reload", fmt.Errorf("the last reload failed, and this node runs as before: the new process ended before it took over (%v): see the log", err))
+		p.reportConfigProblem("reload", fmt.Errorf("the last reload failed: the new process exited before it took over (%v). The previous process is still running. See the node's log", err))
 		select {
 		case p.handover.successorFailed <- struct{}{}:
 		default:
@@ -379,7 +379,7 @@ func (p *process) stopAllButDNS() error {
 	if p.node != nil && p.node.Leader() == p.config.ID {
 		transferCtx, cancel := context.WithTimeout(ctx, leadershipTransferTimeout)
 		if err := p.node.Members.TransferLeadership(transferCtx, ""); err != nil {
-			p.logger.Info("leadership not handed over", "error", err)
+			p.logger.Info("cannot transfer leadership", "error", err)
 		}
 		cancel()
 	}

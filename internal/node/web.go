@@ -97,7 +97,7 @@ func (p *process) serveHTTPS(ctx context.Context, api *apiserver.Handler, pages 
 		addrs = append(addrs, netip.AddrPortFrom(dns.Addr(), httpsPort))
 	}
 	server, err := listen.Open(listen.Config{
-		Name: "the pages and the API", Addrs: addrs, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile, GetCertificate: p.peerIdentity.Certificate, GetPublicCertificate: p.publicCert.forHost, Handler: hostRouter{api, pages}, Logger: p.logger,
+		Name: "the web pages and the API", Addrs: addrs, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile, GetCertificate: p.peerIdentity.Certificate, GetPublicCertificate: p.publicCert.forHost, Handler: hostRouter{api, pages}, Logger: p.logger,
 	})
 	if err != nil {
 		p.logger.Info("not listening on port 443", "reason", err)
