@@ -56,9 +56,9 @@ func (c *domainAddCmd) Run(s *session) error {
 	pool, _ := s.api.GetPool(s.Ctx, added.Pool)
 	return s.printTableOrJSON(added, func(w io.Writer) {
 		if added.SetupURL == "" {
-			fmt.Fprintln(w, "The customer adds these records:")
+			fmt.Fprintln(w, "Ask the customer to add these DNS records:")
 		} else {
-			fmt.Fprintf(w, "Send this link to the customer. It says what to do:\n  %s\nOr these records:\n", added.SetupURL)
+			fmt.Fprintf(w, "Send this setup link to the customer:\n  %s\nOr ask the customer to add these DNS records:\n", added.SetupURL)
 		}
 		for _, r := range added.Records {
 			if !r.OnlyForTXTKeys() {
@@ -66,7 +66,7 @@ func (c *domainAddCmd) Run(s *session) error {
 			}
 		}
 		if added.Mode == api.ModeCNAME && mailvendor.HasOwnKeys(pool.Vendor) {
-			fmt.Fprintf(w, "The mail vendor %s signs with its own key, and finds it through *._domainkey.\n", pool.Vendor)
+			fmt.Fprintf(w, "Mail vendor %s signs with its own key, which is published through the *._domainkey record.\n", pool.Vendor)
 		}
 		if zoneName, _ := relativeHostNames(added.Records); zoneName != added.RegisteredDomain {
 			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", zoneName)

@@ -57,7 +57,7 @@ func (c *checkDomainCmd) Run(s *session) error {
 	case c.External:
 		return c.checkFromRootServers(s)
 	case c.Address == "":
-		return cmdenv.Usagef("say what to check, such as orders@customer.example")
+		return cmdenv.Usagef("specify an email address or domain to check, such as orders@customer.example")
 	case c.Preflight != "":
 		return c.runPreflight(s)
 	case c.RecordsOnly:
@@ -73,14 +73,14 @@ func (c *checkDomainCmd) runVerifyRecords(s *session) error {
 		return err
 	}
 	if err := s.printTableOrJSON(result, func(w io.Writer) {
-		fmt.Fprintf(w, "%s\nasked %s\n", result.Detail, strings.Join(result.RespondingNameservers, " "))
+		fmt.Fprintf(w, "%s\nQueried name servers: %s\n", result.Detail, strings.Join(result.RespondingNameservers, " "))
 		warnIfRepliesUndeliverable(w, &result.Domain)
 		printRecordStatus(w, &result.Domain)
 	}); err != nil {
 		return err
 	}
 	if !result.AllRecordsFound {
-		return fmt.Errorf("not all records of %s are in the customer's DNS", result.Domain.Domain)
+		return fmt.Errorf("some required records of %s were not found in the customer's DNS", result.Domain.Domain)
 	}
 	return nil
 }

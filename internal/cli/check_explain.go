@@ -35,7 +35,7 @@ func (c *checkDomainCmd) diagnoseMailPath(s *session) error {
 	}
 	explanation, err := s.api.CheckMail(s.Ctx, address, tenant, keys)
 	if errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT) {
-		return fmt.Errorf("%w\n  This needs no node: authd check --external %s", err, address)
+		return fmt.Errorf("%w\n  To check from public DNS without a node, run: authd check --external %s", err, address)
 	}
 	if err != nil {
 		return err
@@ -65,11 +65,11 @@ func (c *checkDomainCmd) diagnoseMailPath(s *session) error {
 	case explanation.Problem.Code == dkimdiag.CodeMessageChanged, explanation.Problem.Code == dkimdiag.CodeSignatureInvalid:
 		return errors.New("receivers cannot verify this message from " + explanation.FromDomain)
 	case explanation.State == api.MailUnknown:
-		return errors.New("nobody knows whether mail from " + explanation.FromDomain + " works")
+		return errors.New("the status of mail from " + explanation.FromDomain + " is unknown")
 	case explanation.State == api.MailWaiting:
 		return errors.New("mail from " + explanation.FromDomain + " is not ready yet")
 	}
-	return errors.New("mail from " + explanation.FromDomain + " fails")
+	return errors.New("mail from " + explanation.FromDomain + " fails authentication")
 }
 
 // verifyMessageSignature reports whether the DKIM signature of message is valid, and adds the
@@ -112,11 +112,11 @@ func printExplanation(w io.Writer, explanation *api.MailExplanation, verified bo
 		printCheckStep(w, step.OK || p != nil && p.Code == api.DiagnosisNotMigrated, step.Message)
 	}
 	if p == nil && explanation.VerificationDisabled {
-		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify it: authd does not check the customer's DNS.\n", explanation.FromDomain)
+		fmt.Fprintf(w, "\nMail from %s can be signed. DNS checks are disabled, so it is unknown whether receivers can verify it.\n", explanation.FromDomain)
 		return
 	}
 	if p == nil && !verified {
-		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify this message.\n", explanation.FromDomain)
+		fmt.Fprintf(w, "\nMail from %s can be signed. It is unknown whether receivers can verify this message.\n", explanation.FromDomain)
 		return
 	}
 	if p == nil {
@@ -125,7 +125,7 @@ func printExplanation(w io.Writer, explanation *api.MailExplanation, verified bo
 	}
 	fmt.Fprintf(w, "\n%s\n", formatRemedy(p))
 	if p.ExpectedEndAt != nil {
-		fmt.Fprintf(w, "This clears up on %s.\n", formatTime(p.ExpectedEndAt))
+		fmt.Fprintf(w, "The problem is expected to end at %s.\n", formatTime(p.ExpectedEndAt))
 	}
 }
 
@@ -147,19 +147,19 @@ func errorIfKeyCompromised(explanation *api.MailExplanation) error {
 // formatRemedy returns the remedy for a problem, prefixed with the party that must act.
 func formatRemedy(p *api.Diagnosis) string {
 	party := map[api.ResponsibleParty]string{
-		api.ResponsibleCustomer:  "The customer",
-		api.ResponsibleOperator:  "You",
-		api.ResponsibleMailAdmin: "The operator of the mail server",
-		api.ResponsibleNone:      "Nobody has to do anything",
+		api.ResponsibleCustomer:  "Action for the customer",
+		api.ResponsibleOperator:  "Action for you",
+		api.ResponsibleMailAdmin: "Action for the mail server's administrator",
+		api.ResponsibleNone:      "No action needed",
 	}[p.Responsible]
 	return party + ": " + p.Remedy
 }
 
 // printCheckStep prints one step of a check, marked as passed or failed.
 func printCheckStep(w io.Writer, ok bool, text string) {
-	mark := "ok   "
+	mark := "ok  "
 	if !ok {
-		mark = "WRONG"
+		mark = "FAIL"
 	}
 	fmt.Fprintf(w, "%s  %s\n", mark, text)
 }

@@ -22,7 +22,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 	const (
 		sent = "From: Ada <orders@customer.example>\r\nTo: bob@reader.example\r\nSubject: Your  order\r\nDate: Mon, 21 Dec 2026 10:00:00 +0000\r\n\r\n" +
 			"Hello Bob,\r\n\r\nyour order  is on its way. \r\n\r\n"
-		wantVerified, wantUnknown = "receivers can verify it.", "Nobody knows whether receivers can verify this message."
+		wantVerified, wantUnknown = "receivers can verify it.", "It is unknown whether receivers can verify this message."
 	)
 	key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
 	record := "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(key.Public().(ed25519.PublicKey))

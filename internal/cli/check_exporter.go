@@ -66,16 +66,16 @@ func serveProbeExporter(env *cmdenv.Env, address string, config dnsdiag.Config) 
 	server := &http.Server{Handler: e, ReadHeaderTimeout: probeReadHeaderTimeout, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 1 << 14}
 	stop := context.AfterFunc(env.Ctx, func() { _ = server.Close() }) // an error means that it is already closed
 	defer stop()
-	fmt.Fprintf(env.Stdout, "Prometheus can ask http://%s/probe?target=DOMAIN\n", l.Addr())
+	fmt.Fprintf(env.Stdout, "Serving Prometheus probes at http://%s/probe?target=DOMAIN\n", l.Addr())
 	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("answering Prometheus: %w", err)
+		return fmt.Errorf("serving Prometheus probes: %w", err)
 	}
 	return nil
 }
 
 func (e *probeExporter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path != "/probe" {
-		http.Error(w, "ask for /probe?target=DOMAIN", http.StatusNotFound)
+		http.Error(w, "not found: use /probe?target=DOMAIN", http.StatusNotFound)
 		return
 	}
 	name, err := zone.ParseHostInput(r.URL.Query().Get("target"))

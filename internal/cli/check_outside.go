@@ -17,7 +17,7 @@ func (c *checkDomainCmd) checkFromRootServers(s *session) error {
 	config := dnsdiag.Config{Roots: c.RootServer}
 	if c.Listen != "" {
 		if c.Address != "" {
-			return cmdenv.Usagef("give a domain or --listen, not both: Prometheus says which domains it wants")
+			return cmdenv.Usagef("specify a domain or --listen, not both: with --listen, each probe request names its domain")
 		}
 		return serveProbeExporter(s.Env, c.Listen, config)
 	}
@@ -38,9 +38,9 @@ func (c *checkDomainCmd) checkFromRootServers(s *session) error {
 	case err != nil || report.Result == dnsdiag.ResultOK:
 		return err
 	case report.Result == dnsdiag.ResultUnknown:
-		return partialSuccessError("nobody knows whether receivers find " + report.Name)
+		return partialSuccessError("cannot determine whether receivers can resolve " + report.Name)
 	}
-	return errors.New("not all receivers find " + report.Name + ", or not always")
+	return errors.New(report.Name + " does not resolve reliably for all receivers")
 }
 
 func formatProbeReport(report dnsdiag.Report) string {
@@ -49,21 +49,21 @@ func formatProbeReport(report dnsdiag.Report) string {
 		printCheckStep(&b, step.OK, step.Message)
 	}
 	for _, note := range report.Notes {
-		fmt.Fprintf(&b, "note   %s\n", note)
+		fmt.Fprintf(&b, "note  %s\n", note)
 	}
 	p := report.Problem
 	if p == nil {
-		fmt.Fprintf(&b, "\nReceivers find %s.\n", report.Name)
+		fmt.Fprintf(&b, "\nReceivers can resolve %s.\n", report.Name)
 		return b.String()
 	}
 	if report.Result == dnsdiag.ResultUnknown {
 		fmt.Fprintf(&b, "%s\n", p.Message)
 	}
 	party := map[string]string{
-		dnsdiag.ResponsibleZoneOwner:      "The manager of " + p.ResponsibleZone + " at its registrar or DNS provider",
-		dnsdiag.ResponsibleServerOperator: "The operator of the name servers of " + p.ResponsibleZone,
-		dnsdiag.ResponsibleUser:           "You",
-		dnsdiag.ResponsibleNone:           "Nobody has to fix anything",
+		dnsdiag.ResponsibleZoneOwner:      "Action for the owner of " + p.ResponsibleZone + " at its registrar or DNS provider",
+		dnsdiag.ResponsibleServerOperator: "Action for the name server operator of " + p.ResponsibleZone,
+		dnsdiag.ResponsibleUser:           "Action for you",
+		dnsdiag.ResponsibleNone:           "No action needed",
 	}[p.Responsible]
 	fmt.Fprintf(&b, "\n%s: %s\n", party, p.Remedy)
 	return b.String()

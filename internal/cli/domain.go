@@ -47,20 +47,20 @@ func (domainCmd) Help() string {
 // unknown.
 func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 	fmt.Fprintf(w, "%s: %s, %s, tenant %s, pool %s\n", d.Domain, d.Mode, d.State, d.Tenant, d.Pool)
-	fmt.Fprintf(w, "id %s\n", d.ID)
+	fmt.Fprintf(w, "ID: %s\n", d.ID)
 	if len(d.Labels) > 0 {
-		fmt.Fprintf(w, "labels %s\n", formatLabels(d.Labels))
+		fmt.Fprintf(w, "Labels: %s\n", formatLabels(d.Labels))
 	}
 	if d.SigningScope != d.Domain {
-		fmt.Fprintf(w, "signs for %s too\n", d.SigningScope)
+		fmt.Fprintf(w, "Also signs for: %s\n", d.SigningScope)
 	}
 	if d.RequiresExactFrom {
-		fmt.Fprintf(w, "The customer can write From: %s, and not From: %s: the mail vendor of pool %s refuses that. For %s itself:\n    authd add %s --tenant %s --mode cname --pool %s\n",
+		fmt.Fprintf(w, "The customer can send from %s, but not from %s, which the mail vendor of pool %s rejects. To send from %s, run:\n    authd add %s --tenant %s --mode cname --pool %s\n",
 			d.Domain, d.RegisteredDomain, d.Pool, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, d.Pool)
 	}
 	warnIfRepliesUndeliverable(w, d)
 	if d.DMARCPolicy != "" {
-		fmt.Fprintf(w, "DMARC policy %q\n", d.DMARCPolicy)
+		fmt.Fprintf(w, "DMARC policy: %q\n", d.DMARCPolicy)
 	}
 	if text := describeDomainState(d); text != "" {
 		fmt.Fprintln(w, text)
@@ -70,27 +70,27 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 		printCompromise(w, d.Mail.Compromised)
 	}
 	for _, v := range d.Vendors {
-		fmt.Fprintf(w, "%s at mail vendor %s since %s", v.State, v.Name, formatTime(&v.StateSince))
+		fmt.Fprintf(w, "Mail vendor %s: %s since %s", v.Name, v.State, formatTime(&v.StateSince))
 		if v.Reason != "" {
 			fmt.Fprintf(w, ": %s", v.Reason)
 		}
 		fmt.Fprintln(w)
 	}
-	fmt.Fprint(w, "\nThe customer adds, once:\n\n")
+	fmt.Fprint(w, "\nRequired records in the customer's DNS:\n\n")
 	for _, r := range d.CustomerRecords() {
 		fmt.Fprintf(w, "%s\t%d\tIN\t%s\t%s\n", fqdn(r.Name), r.TTL, r.Type, formatRecordValue(&r))
 	}
 	if d.Mode == api.ModeCNAME && !d.UsesTXTKeys {
-		fmt.Fprintf(w, "\nIf they cannot add CNAMEs: authd show %s --txt-keys\n", d.ID)
+		fmt.Fprintf(w, "\nIf the customer cannot add CNAME records, run: authd show %s --txt-keys\n", d.ID)
 	}
 	if d.Mode == api.ModeDelegated && d.State == api.DomainPending {
 		printDelegationConflicts(w, d.Domain, preflight)
 	}
 	printRecordAdvice(w, d)
 	if zoneName, hosts := relativeHostNames(d.CustomerRecords()); len(hosts) > 0 {
-		fmt.Fprintf(w, "\nMost DNS panels add %s to each name automatically. There, enter only: %s\n"+
-			"Switch proxying off (\"DNS only\"), and add no DS records.\n"+
-			"To check the records: authd check %s --records-only\n",
+		fmt.Fprintf(w, "\nMost DNS control panels append %s to each name. In that case, enter only: %s\n"+
+			"Turn off proxying (\"DNS only\"), and do not add DS records.\n"+
+			"To check the records, run: authd check %s --records-only\n",
 			zoneName, strings.Join(hosts, ", "), d.Domain)
 	}
 	if len(d.Keys) > 0 {
@@ -108,7 +108,7 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 // warnIfRepliesUndeliverable prints a warning if no mail host accepts replies to the domain's mail.
 func warnIfRepliesUndeliverable(w io.Writer, d *api.Domain) {
 	if d.ReplyHostMissing {
-		fmt.Fprintf(w, "warning: replies to mail from %s are lost. Say which mail host takes them: authd pool set %s --reply-host HOST\n", d.Domain, d.Pool)
+		fmt.Fprintf(w, "warning: no mail host receives replies to mail from %s, so they are lost. To set one, run: authd pool set %s --reply-host HOST\n", d.Domain, d.Pool)
 	}
 }
 
@@ -126,7 +126,7 @@ func formatRecordValue(r *api.Record) string {
 // records, if there is one.
 func printResolverCacheDelay(w io.Writer, d *api.Domain) {
 	if d.RecordsVisibleAt != nil {
-		fmt.Fprintf(w, "\nThe records exist, but caches may not show them until %s. Until then, no key signs.\n", d.RecordsVisibleAt.Format(time.RFC3339))
+		fmt.Fprintf(w, "\nThe records exist, but resolvers may not see them until %s. Mail is not signed before then.\n", d.RecordsVisibleAt.Format(time.RFC3339))
 	}
 }
 
@@ -135,22 +135,22 @@ func printResolverCacheDelay(w io.Writer, d *api.Domain) {
 func describeDomainState(d *api.Domain) string {
 	next := ""
 	if d.DNSCheck != nil && d.DNSCheck.NextCheckAt != nil {
-		next = fmt.Sprintf(" authd checks again at %s.", d.DNSCheck.NextCheckAt.Format(time.RFC3339))
+		next = fmt.Sprintf(" The next DNS check is at %s.", d.DNSCheck.NextCheckAt.Format(time.RFC3339))
 	}
 	switch d.State {
 	case api.DomainPending:
 		expiry := ""
 		if d.DeleteAt != nil {
-			expiry = fmt.Sprintf(" Without them, the domain is removed at %s.", d.DeleteAt.Format(time.RFC3339))
+			expiry = fmt.Sprintf(" If they are not added, the domain will be deleted at %s.", d.DeleteAt.Format(time.RFC3339))
 		}
-		return fmt.Sprintf("pending: the customer has not added the records yet.%s%s\nTo check now: authd check %s --records-only", expiry, next, d.ID)
+		return fmt.Sprintf("pending: the customer has not added the records yet.%s%s\nTo check now, run: authd check %s --records-only", expiry, next, d.ID)
 	case api.DomainDegraded:
 		if d.Unresolvable {
-			return "degraded: the customer's name servers do not answer." + next
+			return "degraded: the customer's name servers are unreachable." + next
 		}
-		return "degraded: " + d.FailureSummary() + " So receivers cannot check the mail. After three days, it is no longer signed." + next
+		return "degraded: " + d.FailureSummary() + " Receivers cannot verify the domain's mail. Signing stops after three days." + next
 	case api.DomainRecordsLost:
-		return "lost: " + d.FailureSummary() + " So mail is no longer signed. It is signed again when the records are back." + next
+		return "lost: " + d.FailureSummary() + " Mail is no longer signed. Signing resumes when the records are restored." + next
 	case api.DomainDeleting:
 		if d.DeleteAt != nil {
 			return fmt.Sprintf("deleting: can be restored until %s", d.DeleteAt.Format(time.RFC3339))
@@ -246,21 +246,21 @@ func (c *domainSetCmd) Run(s *session) error {
 		if err := s.api.RevokeSetupLinks(s.Ctx, c.Domain, api.WithReason(c.Reason)); err != nil {
 			return err
 		}
-		return s.printLineOrJSON(nil, "all links to the set-up page of %s have ended", c.Domain)
+		return s.printLineOrJSON(nil, "all setup links of %s revoked", c.Domain)
 	case c.Tenant != "":
 		d, err := s.api.TransferDomain(s.Ctx, c.Domain, c.Tenant, api.WithReason(c.Reason))
 		if err != nil {
 			return err
 		}
 		return s.printTableOrJSON(d, func(w io.Writer) {
-			fmt.Fprintf(w, "%s belongs to tenant %s\n", d.Domain, c.Tenant)
+			fmt.Fprintf(w, "%s transferred to tenant %s\n", d.Domain, c.Tenant)
 			if d.Mail != nil && d.Mail.Compromised != nil {
 				printCompromise(w, d.Mail.Compromised)
 			}
 			printRemovedRecords(w, d.RecordsDeletedByTransfer)
 		})
 	case body == (api.DomainPatch{}):
-		return cmdenv.Usagef("nothing to change: give --pool, --label, --dmarc-policy, --mode, --signing-scope, --tenant or --revoke-setup-links")
+		return cmdenv.Usagef("nothing to change: specify --pool, --label, --dmarc-policy, --mode, --signing-scope, --tenant or --revoke-setup-links")
 	}
 	d, err := s.api.UpdateDomain(s.Ctx, c.Domain, body, api.WithReason(c.Reason))
 	if err != nil {
@@ -270,9 +270,9 @@ func (c *domainSetCmd) Run(s *session) error {
 		return s.showDomain(&d)
 	}
 	if c.DMARCPolicy != nil && *c.DMARCPolicy != "" && d.Mode == api.ModeDelegated && d.RegisteredDomain != d.Domain {
-		return s.printLineOrJSON(d, "%s changed. If the customer added the DMARC record that authd offers, the policy applies to all mail from %s, too", d.Domain, d.RegisteredDomain)
+		return s.printLineOrJSON(d, "%s updated. If the customer added the optional DMARC CNAME record, the policy also applies to all mail from %s", d.Domain, d.RegisteredDomain)
 	}
-	return s.printLineOrJSON(d, "%s changed", d.Domain)
+	return s.printLineOrJSON(d, "%s updated", d.Domain)
 }
 
 // printMailStatus prints whether a domain's mail can be sent, signed and verified.
@@ -282,7 +282,7 @@ func printMailStatus(w io.Writer, m *api.MailStatus) {
 	case m.Ready():
 		fmt.Fprintf(w, "mail: ready. %s\n", m.Message)
 		if m.VerificationDisabled {
-			fmt.Fprintln(w, "authd does not check the customer's DNS, so nobody knows whether receivers can verify the mail.")
+			fmt.Fprintln(w, "DNS checks are disabled, so it is unknown whether receivers can verify the mail.")
 		}
 	default:
 		fmt.Fprintf(w, "mail: %s. %s\n%s\n", m.State, m.Problem.Message, formatRemedy(m.Problem))

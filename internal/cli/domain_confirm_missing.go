@@ -15,5 +15,5 @@ func (c *confirmMissingRecordsCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(result, "authd believes now that the records of %s are gone", pluralize(result.AffectedDomains, "domain"))
+	return s.printLineOrJSON(result, "confirmed that the records of %s are missing", pluralize(result.AffectedDomains, "domain"))
 }

@@ -36,10 +36,10 @@ Examples:
 
 func (c *domainDeleteCmd) Run(s *session) error {
 	if (len(c.Domains) == 0) == (c.Tenant == "") {
-		return cmdenv.Usagef("name the domains, or a tenant with --tenant")
+		return cmdenv.Usagef("specify either domains or --tenant")
 	}
 	if c.Now && c.Reason == "" {
-		return cmdenv.Usagef("--now needs --reason")
+		return cmdenv.Usagef("--now requires --reason")
 	}
 	if len(c.Domains) != 1 {
 		return c.removeMany(s)
@@ -53,9 +53,9 @@ func (c *domainDeleteCmd) Run(s *session) error {
 	case err != nil:
 		return err
 	case c.Now:
-		return s.printLineOrJSON(nil, "%s is gone", d.Domain)
+		return s.printLineOrJSON(nil, "%s permanently deleted", d.Domain)
 	}
-	return s.printLineOrJSON(removed, "%s is leaving; bring it back with: authd domain restore %s", d.Domain, d.Domain)
+	return s.printLineOrJSON(removed, "%s is scheduled for deletion. To restore it, run: authd domain restore %s", d.Domain, d.Domain)
 }
 
 func (c *domainDeleteCmd) removeDomain(s *session, domain string, confirmCount int) (d api.Domain, err error) {
@@ -94,30 +94,30 @@ func (c *domainDeleteCmd) removeMany(s *session) error {
 		}
 	}
 	if len(toRemove) == 0 {
-		return s.printLineOrJSON(nil, "there is no domain to remove")
+		return s.printLineOrJSON(nil, "no domains to delete")
 	}
 	if c.ConfirmCount != 0 && c.ConfirmCount != len(toRemove) {
-		return fmt.Errorf("nothing was changed: --confirm-count %d, but it would be %s", c.ConfirmCount, pluralize(len(toRemove), "domain"))
+		return fmt.Errorf("nothing was changed: --confirm-count is %d, but the command would delete %s", c.ConfirmCount, pluralize(len(toRemove), "domain"))
 	}
 	if c.ConfirmCount == 0 {
-		answer, err := s.Prompter()(fmt.Sprintf("This removes %s of %s. From now on, their mail is no longer signed.\nType %d to continue: ",
+		answer, err := s.Prompter()(fmt.Sprintf("This deletes %s of %s. Signing stops immediately.\nType %d to continue: ",
 			pluralize(len(toRemove), "domain"), pluralize(len(tenants), "tenant"), len(toRemove)))
 		if answer != strconv.Itoa(len(toRemove)) {
-			return errors.Join(fmt.Errorf("nothing was changed: type %d, or give --confirm-count %[1]d", len(toRemove)), err)
+			return errors.Join(fmt.Errorf("nothing was changed: to confirm, type %d or pass --confirm-count %[1]d", len(toRemove)), err)
 		}
 	}
-	bar := newProgressBar(s.Stderr, "removed", len(toRemove))
+	bar := newProgressBar(s.Stderr, "deleted", len(toRemove))
 	defer bar.finish()
 	for i, d := range toRemove {
 		if _, err := c.removeDomain(s, d.ID, len(toRemove)); err != nil {
-			return fmt.Errorf("%d of %d are removed, then %s: %w", i, len(toRemove), d.Domain, err)
+			return fmt.Errorf("deleted %d of %d, then failed at %s: %w", i, len(toRemove), d.Domain, err)
 		}
 		bar.update(i + 1)
 	}
 	if c.Now {
-		return s.printLineOrJSON(nil, "%s permanently removed", pluralize(len(toRemove), "domain"))
+		return s.printLineOrJSON(nil, "%s permanently deleted", pluralize(len(toRemove), "domain"))
 	}
-	return s.printLineOrJSON(nil, "%s removed; authd domain restore brings them back", pluralize(len(toRemove), "domain"))
+	return s.printLineOrJSON(nil, "%s scheduled for deletion. To undo this, use: authd domain restore", pluralize(len(toRemove), "domain"))
 }
 
 type domainRestoreCmd struct {
@@ -141,24 +141,24 @@ flags.
 func (c *domainRestoreCmd) Run(s *session) error {
 	// An unset shell variable must not widen the command to everyone's domains.
 	if c.Tenant != nil && *c.Tenant == "" {
-		return cmdenv.Usagef("--tenant is empty: name a tenant, or omit the flag")
+		return cmdenv.Usagef("--tenant is empty: specify a tenant, or omit the flag")
 	}
 	if c.Actor != nil && *c.Actor == "" {
-		return cmdenv.Usagef("--actor is empty: name a token, or omit the flag")
+		return cmdenv.Usagef("--actor is empty: specify a token, or omit the flag")
 	}
 	if c.Within != nil && *c.Within <= 0 {
-		return cmdenv.Usagef("--within must be positive: give a time such as 2h, or omit the flag")
+		return cmdenv.Usagef("--within must be positive: specify a duration such as 2h, or omit the flag")
 	}
 	hasFilter := c.Tenant != nil || c.Actor != nil || c.Within != nil
 	if (len(c.Domains) == 0) != hasFilter {
-		return cmdenv.Usagef("name the domains, or say which with --tenant, --actor and --within")
+		return cmdenv.Usagef("specify either domains or at least one of --tenant, --actor and --within")
 	}
 	if len(c.Domains) == 1 {
 		d, err := s.api.RestoreDomain(s.Ctx, c.Domains[0])
 		if err != nil {
 			return err
 		}
-		return s.printLineOrJSON(d, "%s is back", d.Domain)
+		return s.printLineOrJSON(d, "%s restored", d.Domain)
 	}
 	ids := c.Domains
 	if hasFilter {
@@ -181,7 +181,7 @@ func (c *domainRestoreCmd) Run(s *session) error {
 	}
 	bar.finish()
 	if failed > 0 {
-		return fmt.Errorf("%s are back, and %d are not: run the same command again", pluralize(len(ids)-failed, "domain"), failed)
+		return fmt.Errorf("%s restored, %d failed: run the same command again to retry", pluralize(len(ids)-failed, "domain"), failed)
 	}
 	return s.printLineOrJSON(nil, "%s restored", pluralize(len(ids), "domain"))
 }

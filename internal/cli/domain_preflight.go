@@ -15,9 +15,9 @@ import (
 func printDelegationConflicts(w io.Writer, name string, preflight *api.DNSPreflight) {
 	switch {
 	case preflight == nil:
-		fmt.Fprintf(w, "\nWith these records, all other names below %s stop working. To see whether there are any: authd check %s --preflight delegated\n", name, name)
+		fmt.Fprintf(w, "\nThese records hide any existing names below %s. To look for such names, run: authd check %s --preflight delegated\n", name, name)
 	case preflight.IsConflictFree():
-		fmt.Fprintf(w, "\nThese records break nothing: the customer's DNS has no other records at %s, and no names below it.\n", name)
+		fmt.Fprintf(w, "\nNo conflicts: the customer's DNS has no other records at or below %s.\n", name)
 	default:
 		fmt.Fprintln(w)
 		for i, note := range preflight.Notes {
@@ -33,15 +33,15 @@ func printPreflight(w io.Writer, p *api.DNSPreflight) {
 	if p.DNSProvider != "" {
 		provider = " (" + p.DNSProvider + ")"
 	}
-	fmt.Fprintf(w, "The customer adds records to the zone %s, at %s%s.\n", p.Zone, strings.Join(p.NameServers, " "), provider)
+	fmt.Fprintf(w, "The records belong in the zone %s, which is served by %s%s.\n", p.Zone, strings.Join(p.NameServers, " "), provider)
 	for _, e := range p.ConflictingRecords {
 		fmt.Fprintf(w, "%s has %s\n", e.Name, strings.Join(e.Records, "; "))
 	}
 	if len(p.DKIMWildcardRecords) > 0 {
 		fmt.Fprintf(w, "*._domainkey.%s has %s\n", p.Domain, strings.Join(p.DKIMWildcardRecords, "; "))
-		fmt.Fprintln(w, "That record can stay, unless the domain's pool asks for the wildcard, as Postmark pools do.")
+		fmt.Fprintln(w, "That record conflicts only if the domain's pool requires the DKIM wildcard, as Postmark pools do.")
 	} else if p.IsConflictFree() {
-		fmt.Fprintln(w, "Nothing is in the way.")
+		fmt.Fprintln(w, "No conflicting records found.")
 	}
 	for _, n := range p.Notes {
 		fmt.Fprintf(w, "note: %s\n", n)

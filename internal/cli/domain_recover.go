@@ -30,7 +30,7 @@ customer's records depend on a missing zone or name server, the command reports 
 changes.
 
 Existing CNAME targets that you bound to a domain, and keys that customers published as TXT records,
-contain no ID. For those domains, the file needs the column targets, or the columns key_file and
+contain no ID. For those domains, the file needs the column cname_targets, or the columns key_file and
 selector. The command lists every domain that it cannot recover, and you can rerun it at any time to
 continue. List a transferred CNAME domain under its original tenant, whose ID is part of the record
 names, and transfer it again afterwards.
@@ -56,17 +56,17 @@ func (c *domainRecoverCmd) Run(s *session) error {
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", c.File, err)
 	}
-	bar := newProgressBar(s.Stderr, "looked for", len(list.Items))
+	bar := newProgressBar(s.Stderr, "looked up", len(list.Items))
 	found, err := importfile.PlanRecovery(s.Ctx, s.api, list.Items, c.SkipOwnershipCheck, bar.update)
 	bar.finish()
 	if err != nil {
-		return fmt.Errorf("looking for IDs in customers' DNS: %w", err)
+		return fmt.Errorf("looking up domain IDs in customers' DNS: %w", err)
 	}
 	if missing := found.SortedMissingResources(); len(missing) > 0 {
 		for _, resource := range missing {
-			fmt.Fprintf(s.Stderr, "%s: the DNS records of %s need it\n", resource, pluralize(found.MissingResources[resource], "domain"))
+			fmt.Fprintf(s.Stderr, "missing %s: required by the DNS records of %s\n", resource, pluralize(found.MissingResources[resource], "domain"))
 		}
-		return fmt.Errorf("nothing was changed: first type authd %s, and then add the others listed above", commandToCreate(missing[0]))
+		return fmt.Errorf("nothing was changed: add the zones and name servers listed above first, starting with: authd %s", commandToCreate(missing[0]))
 	}
 	result := domainRecoverResult{NumRecovered: len(found.Items), NumAlreadyExisting: found.ExistingCount, NotRecovered: append([]importfile.SkippedLine{}, found.Skipped...), DryRun: c.DryRun}
 	for _, b := range list.BadLines {
@@ -82,7 +82,7 @@ func (c *domainRecoverCmd) Run(s *session) error {
 		return err
 	}
 	if len(result.NotRecovered) > 0 {
-		return partialSuccessError(fmt.Sprintf("%s not recovered: the reasons are above", pluralize(len(result.NotRecovered), "line")))
+		return partialSuccessError(fmt.Sprintf("%s not recovered: see the reasons above", pluralize(len(result.NotRecovered), "line")))
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func (c *domainRecoverCmd) addRecoveredDomains(s *session, items []api.ImportIte
 	imported, err := importfile.Import(s.Ctx, s.api, items, bar.update)
 	bar.finish()
 	if err != nil {
-		return fmt.Errorf("%w\n  %d were recovered; run the same command again to continue", err, len(imported.Accepted))
+		return fmt.Errorf("%w\n  %s recovered so far; run the same command again to continue", err, pluralize(len(imported.Accepted), "domain"))
 	}
 	result.NumRecovered = len(imported.AddedIndexes)
 	for _, b := range imported.BadLines {
@@ -118,12 +118,12 @@ func (r *domainRecoverResult) printTable(w io.Writer) {
 	if r.DryRun {
 		verb = "can be recovered"
 	}
-	fmt.Fprintf(w, "%s %s, %d there already\n", pluralize(r.NumRecovered, "domain"), verb, r.NumAlreadyExisting)
+	fmt.Fprintf(w, "%s %s, %d already present\n", pluralize(r.NumRecovered, "domain"), verb, r.NumAlreadyExisting)
 	if len(r.NotRecovered) == 0 {
 		return
 	}
 	fmt.Fprintln(w)
-	writeRow(w, "LINE", "TENANT", "DOMAIN", "NOT RECOVERED BECAUSE")
+	writeRow(w, "LINE", "TENANT", "DOMAIN", "REASON NOT RECOVERED")
 	for _, l := range r.NotRecovered {
 		writeRow(w, l.Line, l.Tenant, l.Domain, l.Reason)
 	}

@@ -16,12 +16,12 @@ func TestPrintDomainExplainsState(t *testing.T) {
 		domain api.Domain
 		want   []string
 	}{
-		{api.Domain{State: api.DomainPending, DeleteAt: &deleteAt, DNSCheck: check}, []string{"removed at 2027-01-03", "checks again at 2027-01-02", "authd check"}},
-		{api.Domain{State: api.DomainPending, DNSCheck: check}, []string{"has not added the records yet. authd checks again at 2027-01-02", "authd check"}},
-		{api.Domain{State: api.DomainDegraded, DNSCheck: check}, []string{"missing in DNS", "checks again"}},
-		{api.Domain{State: api.DomainDegraded, Unresolvable: true}, []string{"name servers do not answer"}},
+		{api.Domain{State: api.DomainPending, DeleteAt: &deleteAt, DNSCheck: check}, []string{"deleted at 2027-01-03", "next DNS check is at 2027-01-02", "authd check"}},
+		{api.Domain{State: api.DomainPending, DNSCheck: check}, []string{"has not added the records yet. The next DNS check is at 2027-01-02", "authd check"}},
+		{api.Domain{State: api.DomainDegraded, DNSCheck: check}, []string{"missing in DNS", "next DNS check"}},
+		{api.Domain{State: api.DomainDegraded, Unresolvable: true}, []string{"name servers are unreachable"}},
 		{api.Domain{State: api.DomainRecordsLost}, []string{"no longer signed"}},
-		{api.Domain{State: api.DomainVerified, Vendors: []api.DomainVendorStatus{{Name: "ses-eu", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: "no such account"}, StateSince: next}}}, []string{"failed at mail vendor ses-eu since 2027-01-02T03:04:05Z: no such account\n"}},
+		{api.Domain{State: api.DomainVerified, Vendors: []api.DomainVendorStatus{{Name: "ses-eu", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: "no such account"}, StateSince: next}}}, []string{"Mail vendor ses-eu: failed since 2027-01-02T03:04:05Z: no such account\n"}},
 		{api.Domain{State: api.DomainDeleting, DeleteAt: &deleteAt}, []string{"restored until 2027-01-03"}},
 		{api.Domain{State: api.DomainVerified, Records: []api.Record{
 			{Name: "a1._domainkey.customer.example", Status: api.RecordMissing, Advice: "Add a CNAME record."},
@@ -51,7 +51,7 @@ func TestPrintDomainMentionsPastedKeyRecord(t *testing.T) {
 	}, RecordNeededForNextKey: &api.NeededRecord{CandidateNames: []string{"a2._domainkey.customer.example"}, RotationDueAt: &due}}
 	var out strings.Builder
 	printDomain(&out, &d, nil)
-	if text := out.String(); !strings.Contains(text, "adds the DNS record a2._domainkey.customer.example. It is to sign at 2027-01-02") ||
+	if text := out.String(); !strings.Contains(text, "adds the DNS record a2._domainkey.customer.example. The rotation is due at 2027-01-02") ||
 		!strings.Contains(text, "authd show abc --txt-keys") || strings.Contains(text, "v=spf1") {
 		t.Errorf("printDomain printed:\n%s\nwant the needed record with its due date, the --txt-keys hint, and no SPF record", text)
 	}

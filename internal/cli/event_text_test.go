@@ -32,10 +32,10 @@ func TestDescribeEvent(t *testing.T) {
 // A domain that uses both algorithms has two active keys.
 func TestEmergencyResultUsesPluralForTwoKeys(t *testing.T) {
 	for want, e := range map[string]api.EmergencyRotationResult{
-		"Switched: new signs now; old is revoked.":                                                  {ActiveSelectors: []string{"new"}, ReplacedSelectors: []string{"old"}, OldKeyAction: api.OldKeyRevokeOnActivation},
-		"Switched: new and new-ed sign now; old and old-ed are revoked.":                            {ActiveSelectors: []string{"new", "new-ed"}, ReplacedSelectors: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRevokeOnActivation},
-		"Switched: new and new-ed sign now; old and old-ed retire.":                                 {ActiveSelectors: []string{"new", "new-ed"}, ReplacedSelectors: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRetire},
-		"Not switched yet: old and old-ed sign until then, because caches may not know the others.": {ActiveSelectors: []string{"old", "old-ed"}, WaitingFor: "caches may not know the others"},
+		"Switched: new is now active; old is revoked.":                                               {ActiveSelectors: []string{"new"}, ReplacedSelectors: []string{"old"}, OldKeyAction: api.OldKeyRevokeOnActivation},
+		"Switched: new and new-ed are now active; old and old-ed are revoked.":                       {ActiveSelectors: []string{"new", "new-ed"}, ReplacedSelectors: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRevokeOnActivation},
+		"Switched: new and new-ed are now active; old and old-ed are retired.":                       {ActiveSelectors: []string{"new", "new-ed"}, ReplacedSelectors: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRetire},
+		"Not switched yet: old and old-ed are still active, because caches may not know the others.": {ActiveSelectors: []string{"old", "old-ed"}, WaitingFor: "caches may not know the others"},
 	} {
 		var out strings.Builder
 		printEmergencyRotationResult(&out, &e)

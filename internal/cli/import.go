@@ -103,7 +103,7 @@ func (c *domainImportCmd) Run(s *session) error {
 	lines := len(items) + len(bad)
 	if c.CompareWith != "" {
 		if len(bad) > 0 && !c.SkipInvalid {
-			return fmt.Errorf("line %d: %s; %d of %s are bad: fix them, or compare the others with --skip-invalid", bad[0].Line, bad[0].Reason, len(bad), pluralize(lines, "line"))
+			return fmt.Errorf("line %d: %s; %d of %s failed validation: fix the errors, or compare the valid lines with --skip-invalid", bad[0].Line, bad[0].Reason, len(bad), pluralize(lines, "line"))
 		}
 		return c.compareAnswers(s, items)
 	}
@@ -117,13 +117,13 @@ func (c *domainImportCmd) Run(s *session) error {
 	slices.SortStableFunc(bad, func(a, b importfile.BadLine) int { return a.Line - b.Line })
 	printBadLines(s.Stderr, bad)
 	if len(bad) > 0 && !c.SkipInvalid {
-		return fmt.Errorf("%d of %s are bad; nothing was changed: fix them, or import the others with --skip-invalid", len(bad), pluralize(lines, "line"))
+		return fmt.Errorf("%d of %s failed validation, so nothing was changed: fix the errors, or import the valid lines with --skip-invalid", len(bad), pluralize(lines, "line"))
 	}
 	if c.DryRun {
 		return c.printTotals(s, importTotals{AddedCount: len(checked.AddedIndexes), NumAlreadyExisting: checked.ExistingCount(), NumBadLines: len(bad), DryRun: true, RequiredRecordChanges: checked.Changes, DomainCountBySharedTarget: checked.SharedTargets, DifferingDomains: checked.Differences})
 	}
 	if n := len(checked.Differences); c.Update && n >= s.config.ConfirmOptions.DomainThreshold {
-		if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this changes %d fields of domains that are there already", n)); err != nil {
+		if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this changes %s of existing domains", pluralize(n, "field"))); err != nil {
 			return err
 		}
 	}
@@ -132,11 +132,11 @@ func (c *domainImportCmd) Run(s *session) error {
 	bar.finish()
 	printBadLines(s.Stderr, imported.BadLines)
 	if err != nil {
-		return fmt.Errorf("%w\n  %d were imported or there already; run the same command again to continue", err, len(imported.Accepted))
+		return fmt.Errorf("%w\n  %s imported or already present; run the same command again to continue", err, pluralize(len(imported.Accepted), "domain"))
 	}
 	totals := importTotals{AddedCount: len(imported.AddedIndexes), NumAlreadyExisting: imported.ExistingCount(), RejectedCount: len(imported.BadLines), NumBadLines: len(bad), RequiredRecordChanges: imported.Changes, DomainCountBySharedTarget: checked.SharedTargets}
 	if c.Update {
-		bar = newProgressBar(s.Stderr, "changed", len(checked.Differences))
+		bar = newProgressBar(s.Stderr, "updated", len(checked.Differences))
 		err = importfile.ApplyDifferences(s.Ctx, s.api, checked.Differences, bar.update)
 		bar.finish()
 	} else {
@@ -146,7 +146,7 @@ func (c *domainImportCmd) Run(s *session) error {
 		return err
 	}
 	if totals.RejectedCount > 0 {
-		return fmt.Errorf("%s refused when they were applied", pluralize(totals.RejectedCount, "line"))
+		return fmt.Errorf("%s passed validation but could not be imported", pluralize(totals.RejectedCount, "line"))
 	}
 	return nil
 }
@@ -175,9 +175,9 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 	if t.DryRun {
 		verb = "would be added"
 	}
-	text := fmt.Sprintf("%s %s, %d there already", pluralize(t.AddedCount, "domain"), verb, t.NumAlreadyExisting)
+	text := fmt.Sprintf("%s %s, %d already present", pluralize(t.AddedCount, "domain"), verb, t.NumAlreadyExisting)
 	if t.NumBadLines > 0 {
-		text += fmt.Sprintf(", %s skipped", pluralize(t.NumBadLines, "bad line"))
+		text += fmt.Sprintf(", %s skipped", pluralize(t.NumBadLines, "invalid line"))
 	}
 	if t.AddedCount == 0 && t.RejectedCount == 0 && len(t.DifferingDomains) == 0 {
 		text += ": nothing to change"
@@ -186,23 +186,23 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 		fmt.Fprintln(w, text)
 		if t.NumBadLines > 0 {
 			fmt.Fprintln(w, "\nauthd does not sign mail from the domains on the skipped lines. Before you switch your mail servers, import these\n"+
-				"domains too, or go on signing for them with your own keys: docs/script.md, \"Customers with short keys\".")
+				"domains too, or keep signing for them with your own keys. See docs/script.md, \"Customers with short keys\".")
 		}
 		if len(t.DomainCountBySharedTarget) > 0 {
-			fmt.Fprint(w, "\nSeveral customers' CNAMEs point to one name. Keep the records there. authd can't rotate a key at such a name, because\n"+
-				"they all share it. Rotation starts once a customer adds their own CNAMEs (authd list --needs-txt-key).\n\n")
+			fmt.Fprint(w, "\nThese CNAME targets are shared by several customers. Keep their existing records. authd cannot rotate a shared key.\n"+
+				"Rotation starts for each customer who adds their own CNAME records (authd list --needs-txt-key).\n\n")
 			writeRow(w, "NAME", "DOMAINS")
 			for _, name := range slices.Sorted(maps.Keys(t.DomainCountBySharedTarget)) {
 				writeRow(w, name, t.DomainCountBySharedTarget[name])
 			}
 		}
 		if len(t.DifferingDomains) > 0 {
-			action := "--update changes them"
+			action := "To apply the file's values, use --update"
 			if c.Update {
-				action = "They would be changed"
+				action = "They would be updated"
 			}
-			fmt.Fprintf(w, "\nThese domains are there already, and differ from the file. %s.\n\n", action)
-			writeRow(w, "LINE", "DOMAIN", "COLUMN", "THE DOMAIN HAS")
+			fmt.Fprintf(w, "\nThese domains already exist and differ from the file. %s.\n\n", action)
+			writeRow(w, "LINE", "DOMAIN", "COLUMN", "CURRENT VALUE")
 			for _, d := range t.DifferingDomains {
 				writeRow(w, d.Line, d.Domain, d.Field, d.CurrentValue)
 			}
@@ -210,13 +210,13 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 		if len(t.RequiredRecordChanges) == 0 {
 			return
 		}
-		fmt.Fprintf(w, "\n%s must change, because authd does not serve the old names. If these are yours, customers have\n"+
-			"nothing to do: make each old name a CNAME that points to the new one (docs/script.md).\n", pluralize(len(t.RequiredRecordChanges), "record"))
+		fmt.Fprintf(w, "\n%s must change, because authd does not serve the old targets. If you own those names, customers need\n"+
+			"not act: make each old target a CNAME for the new one (see docs/script.md).\n", pluralize(len(t.RequiredRecordChanges), "record"))
 		if t.DryRun {
-			fmt.Fprintln(w, "Or have the nodes answer for the old names, too. Add their zone before the import: authd zone add ZONE --no-used-for-new-domains")
+			fmt.Fprintln(w, "Alternatively, let authd serve the old targets by adding their zone before the import: authd zone add ZONE --no-used-for-new-domains")
 		}
 		fmt.Fprintln(w)
-		writeRow(w, "LINE", "NAME", "TYPE", "POINTS TO", "MUST POINT TO")
+		writeRow(w, "LINE", "NAME", "TYPE", "CURRENT TARGET", "REQUIRED TARGET")
 		for _, r := range t.RequiredRecordChanges {
 			writeRow(w, r.Line, r.Name, r.Type, r.OldValue, r.NewValue)
 		}

@@ -54,13 +54,13 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) erro
 		}
 	}
 	if len(questions) == 0 {
-		return fmt.Errorf("%s has no targets to compare: name the customers' CNAMEs in the column targets", c.File)
+		return fmt.Errorf("%s has no targets to compare: list the customers' CNAMEs in the column cname_targets", c.File)
 	}
 	client := zone.NewClient(nil)
 	defer client.Close()
 	diffs, err := client.Compare(s.Ctx, oldAddr, ownAddr, questions)
 	if err != nil {
-		return hintError{err, "does a name server answer there? --compare-with names the old one, and --compare-node ours, with its port if that is not 53"}
+		return hintError{err, "check that --compare-with is the old name server and --compare-node is an authd name server, and include the port if it is not 53"}
 	}
 	out := answerComparison{NumQueries: len(questions), Differences: []answerDifference{}}
 	for _, d := range diffs {
@@ -74,14 +74,14 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) erro
 		return err
 	}
 	if n := len(out.Differences); n > 0 {
-		return fmt.Errorf("%d of %s differ", n, pluralize(out.NumQueries, "answer"))
+		return fmt.Errorf("%d of %s did not match", n, pluralize(out.NumQueries, "answer"))
 	}
 	return nil
 }
 
 func printComparison(w io.Writer, c *answerComparison) {
 	if len(c.Differences) == 0 {
-		fmt.Fprintf(w, "%s, all the same\n", pluralize(c.NumQueries, "answer"))
+		fmt.Fprintf(w, "%s compared, no differences\n", pluralize(c.NumQueries, "answer"))
 		return
 	}
 	writeRow(w, "LINE", "NAME", "TYPE", "OLD SERVER", "AUTHD")
@@ -155,7 +155,7 @@ func addDefaultDNSPort(address string) (string, error) {
 		host, port = strings.Trim(address, "[]"), "53"
 	}
 	if host == "" || strings.ContainsAny(host+port, "/ ") {
-		return "", fmt.Errorf("%q is not the address of a name server: want one such as 192.0.2.53", truncateInput(address))
+		return "", fmt.Errorf("%q is not a valid name server address, such as 192.0.2.53", truncateInput(address))
 	}
 	return net.JoinHostPort(host, port), nil
 }
@@ -172,7 +172,7 @@ func dnsAddrFromAPIAddr(addr string) (string, error) {
 	}
 	u, err := url.Parse(addr)
 	if err != nil || u.Hostname() == "" {
-		return "", fmt.Errorf("%q names no host: give the address of one of our name servers", truncateInput(addr))
+		return "", fmt.Errorf("API address %q has no host: specify the address of an authd name server", truncateInput(addr))
 	}
 	return net.JoinHostPort(u.Hostname(), "53"), nil
 }

@@ -41,9 +41,9 @@ func printIfKeyAwaitsRecord(w io.Writer, d *api.Domain) {
 	}
 	due := ""
 	if d.RecordNeededForNextKey.RotationDueAt != nil {
-		due = fmt.Sprintf(" It is to sign at %s.", formatTime(d.RecordNeededForNextKey.RotationDueAt))
+		due = fmt.Sprintf(" The rotation is due at %s.", formatTime(d.RecordNeededForNextKey.RotationDueAt))
 	}
-	fmt.Fprintf(w, "\nThe next key waits until the customer adds the DNS record %s.%s\n", strings.Join(d.RecordNeededForNextKey.CandidateNames, " or "), due)
+	fmt.Fprintf(w, "\nThe next key cannot be activated until the customer adds the DNS record %s.%s\n", strings.Join(d.RecordNeededForNextKey.CandidateNames, " or "), due)
 }
 
 func printKeys(w io.Writer, keys []api.Key) {
@@ -55,7 +55,7 @@ func printKeys(w io.Writer, keys []api.Key) {
 
 // keyTableHeader returns the column names for [keyTableRow].
 func keyTableHeader() []any {
-	return []any{"SELECTOR", "ALGORITHM", "STAGE", "CREATED", "READY", "NEXT", "DUE", "WAITING FOR"}
+	return []any{"SELECTOR", "ALGORITHM", "STAGE", "CREATED", "READY", "NEXT STEP", "DUE", "WAITING FOR"}
 }
 
 // keyTableRow returns the table row for k.
@@ -85,7 +85,7 @@ func formatKeyBlocker(blocker *api.KeyStepBlocker) string {
 	case blocker.Node != "":
 		return blocker.Node + " since " + formatTime(&blocker.WaitingSince)
 	}
-	return "the time it is due"
+	return "the scheduled time"
 }
 
 // formatTime formats t in UTC as RFC 3339. It returns "" if t is nil or zero.
@@ -102,58 +102,57 @@ func printEmergencyRotationResult(w io.Writer, e *api.EmergencyRotationResult) {
 	active := strings.Join(e.ActiveSelectors, " and ")
 	old := strings.Join(e.ReplacedSelectors, " and ")
 	// The verbs may need the plural, because a domain has one key per algorithm.
-	signVerb := "signs"
-	retireVerb := "retires"
+	activeVerb := "is"
 	beVerb := "is"
 	if len(e.ActiveSelectors) > 1 {
-		signVerb = "sign"
+		activeVerb = "are"
 	}
 	if len(e.ReplacedSelectors) > 1 {
-		retireVerb, beVerb = "retire", "are"
+		beVerb = "are"
 	}
-	action := retireVerb
+	action := beVerb + " retired"
 	if e.OldKeyAction == api.OldKeyRevokeOnActivation {
 		action = beVerb + " revoked"
 	}
 	if e.OldKeyAction == api.OldKeyRevokeAfterSignersSwitch {
-		action = beVerb + " revoked when all mail servers have the new key, and after the pool's emergency_revoke_timeout (usually ten minutes) at the latest"
+		action = beVerb + " revoked once all signers have the new key, or at the latest after the pool's emergency_revoke_timeout (usually ten minutes)"
 	}
 	switch {
 	case e.WaitingFor == "" && active == "" && old == "":
-		fmt.Fprintln(w, "No key has signed for this domain.")
+		fmt.Fprintln(w, "The domain has never had an active key.")
 	case e.WaitingFor == "" && active == "":
-		fmt.Fprintf(w, "The domain signs no mail; %s %s.\n", old, action)
+		fmt.Fprintf(w, "The domain has no active key; %s %s.\n", old, action)
 	case e.WaitingFor == "":
-		fmt.Fprintf(w, "Switched: %s %s now; %s %s.\n", active, signVerb, old, action)
+		fmt.Fprintf(w, "Switched: %s %s now active; %s %s.\n", active, activeVerb, old, action)
 	case active == "":
-		fmt.Fprintf(w, "Nothing signs yet: %s.\n", e.WaitingFor)
+		fmt.Fprintf(w, "No key is active yet: %s.\n", e.WaitingFor)
 	default:
-		fmt.Fprintf(w, "Not switched yet: %s %s until then, because %s.\n", active, signVerb, e.WaitingFor)
-		fmt.Fprintf(w, "The rest happens automatically: at the switch %s %s.\n", old, action)
+		fmt.Fprintf(w, "Not switched yet: %s %s still active, because %s.\n", active, activeVerb, e.WaitingFor)
+		fmt.Fprintf(w, "The switch is automatic. After it, %s %s.\n", old, action)
 	}
 	switch {
 	case e.WaitingFor == "":
 	case e.SwitchAt != nil:
-		fmt.Fprintf(w, "Switch: %s.\n", formatTime(e.SwitchAt))
+		fmt.Fprintf(w, "Switch time: %s.\n", formatTime(e.SwitchAt))
 	case e.EstimatedSwitchAt != nil:
-		fmt.Fprintf(w, "Switch: expected at %s, if every serving node can be asked.\n", formatTime(e.EstimatedSwitchAt))
+		fmt.Fprintf(w, "Estimated switch time: %s, if all serving nodes are reachable.\n", formatTime(e.EstimatedSwitchAt))
 	}
 	if len(e.AlsoRevokedSelectors) > 0 {
-		fmt.Fprintf(w, "Revoked, because it was in the leaked store: standby %s.\n", strings.Join(e.AlsoRevokedSelectors, " and "))
+		fmt.Fprintf(w, "Also revoked, because all stored keys are compromised: standby %s.\n", strings.Join(e.AlsoRevokedSelectors, " and "))
 	}
-	exposed := "not known yet; ask again with --expected-selector, it changes nothing"
+	exposed := "unknown so far. To check again without rotating twice, repeat the command with --expected-selector set to the compromised key"
 	if e.ExposureEndsAt != nil {
 		exposed = formatTime(e.ExposureEndsAt) + " at the latest"
 	}
 	if len(e.SignersOnOldKey) > 0 {
-		fmt.Fprintf(w, "Mail servers that do not have the new key yet: %s.\n", formatSignerNames(e.SignersOnOldKey))
+		fmt.Fprintf(w, "Signers that do not have the new key yet: %s.\n", formatSignerNames(e.SignersOnOldKey))
 	}
 	if len(e.CompromisedTXTRecords) > 0 {
-		exposed = "the customer has deleted the TXT record " + strings.Join(e.CompromisedTXTRecords, " and ") + ", which authd cannot change"
+		exposed = "the customer deletes the TXT record " + strings.Join(e.CompromisedTXTRecords, " and ") + ", which authd cannot change"
 	}
-	fmt.Fprintf(w, "A thief's signatures verify until: %s.\n", exposed)
+	fmt.Fprintf(w, "Forged signatures verify until: %s.\n", exposed)
 	if len(e.OlderUnrevokedSelectors) > 0 {
-		fmt.Fprintf(w, "Older keys still verify, for mail in transit: %s. If one may be stolen too: authd key revoke DOMAIN %s --reason REASON\n", strings.Join(e.OlderUnrevokedSelectors, " and "), e.OlderUnrevokedSelectors[0])
+		fmt.Fprintf(w, "Older keys remain valid for mail in transit: %s. If one may also be compromised, run: authd key revoke DOMAIN %s --reason REASON\n", strings.Join(e.OlderUnrevokedSelectors, " and "), e.OlderUnrevokedSelectors[0])
 	}
 	fmt.Fprintf(w, "Mail at risk: %s.\n", e.MailAtRisk)
 }
@@ -178,7 +177,7 @@ func (c *keyRevokeCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(d, "%s of %s is revoked", c.Selector, d.Domain)
+	return s.printLineOrJSON(d, "key %s of %s revoked", c.Selector, d.Domain)
 }
 
 type keyFetchCmd struct {
@@ -200,7 +199,7 @@ func (c *keyFetchCmd) Run(s *session) error {
 	}
 	signing, err := s.api.GetSigningKeys(s.Ctx, name.Host())
 	if api.HasStatus(err, http.StatusNotFound) {
-		return fmt.Errorf("this token may not sign for %s: no domain of that name, and no domain that lists it: %w", name.Host(), err)
+		return fmt.Errorf("no domain that this token can access signs for %s: %w", name.Host(), err)
 	}
 	if err != nil {
 		return err

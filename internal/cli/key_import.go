@@ -59,7 +59,7 @@ func (c *keyImportCmd) Run(s *session) error {
 	return s.printTableOrJSON(d, func(w io.Writer) {
 		printKeys(w, d.Keys)
 		if d.NotRotatingReason != "" {
-			fmt.Fprintf(w, "\nKeys do not rotate by schedule: %s.\n", d.NotRotatingReason)
+			fmt.Fprintf(w, "\nScheduled rotation is suspended: %s.\n", d.NotRotatingReason)
 		}
 	})
 }
@@ -82,7 +82,7 @@ func readKeyFile(path string, stdin io.Reader) (string, error) {
 	}
 	text := keys.KeyFileToText(data)
 	if len(data) > maxKeyFileSize || len(text) > maxKeyFileSize {
-		return "", fmt.Errorf("reading key from %s: more than %d bytes: that is not a key", path, maxKeyFileSize)
+		return "", fmt.Errorf("reading key from %s: file is too large for a key (limit: %d bytes)", path, maxKeyFileSize)
 	}
 	return text, nil
 }

@@ -39,37 +39,37 @@ func printKeyDetail(w io.Writer, k *api.KeyDetail) {
 	writeRow(w, "domain:", k.Domain)
 	writeRow(w, "algorithm:", k.Algorithm)
 	writeRow(w, "stage:", k.Stage)
-	writeRow(w, "next:", strings.TrimSpace(string(k.NextStep)+" "+formatTime(k.NextStepDueAt)))
+	writeRow(w, "next step:", strings.TrimSpace(string(k.NextStep)+" "+formatTime(k.NextStepDueAt)))
 	if summary := k.DMARCSummary(); summary != "" {
-		writeRow(w, "receivers:", summary)
+		writeRow(w, "DMARC results:", summary)
 	}
 	for _, blocker := range k.WaitingFor {
 		writeRow(w, "waiting for:", formatKeyBlocker(&blocker)+": "+blocker.Reason)
 	}
 	writeRow(w, "safe to revoke:", safe+": "+k.SafeToRevokeReason)
 	if len(k.Usage.UnreachableNodes) > 0 {
-		writeRow(w, "not heard:", strings.Join(k.Usage.UnreachableNodes, ", "))
+		writeRow(w, "unreachable nodes:", strings.Join(k.Usage.UnreachableNodes, ", "))
 	}
 	writeRow(w, "counted since:", formatTime(k.Usage.CountedSince))
 	writeRow(w, "last asked:", orNever(formatTime(k.Usage.LastQueriedAt)))
 	for _, d := range k.Usage.QueriesByDay {
 		writeRow(w, "", fmt.Sprintf("%s  %d queries", d.Day, d.Queries))
 	}
-	writeRow(w, "last handed out:", orNever(formatTime(k.Usage.LastFetchedAt)))
+	writeRow(w, "last fetched:", orNever(formatTime(k.Usage.LastFetchedAt)))
 	for _, signer := range k.Usage.Signers {
-		usage := "no later key that is known"
+		usage := "not known to have a newer key"
 		switch {
 		case signer.Name != "" && signer.MayUseKey():
-			usage = "signs with it"
+			usage = "still uses this key"
 		case signer.Name != "":
-			usage = "does not sign with it any more"
+			usage = "no longer uses this key"
 		case signer.NewerKeyFetchedAt != nil:
-			usage = "a later key " + formatTime(signer.NewerKeyFetchedAt)
+			usage = "fetched a newer key at " + formatTime(signer.NewerKeyFetchedAt)
 		}
 		writeRow(w, "", fmt.Sprintf("%s  %s, %s", signer.Signer, formatTime(signer.LastFetchedAt), usage))
 	}
 	if k.Usage.SignersIncomplete && len(k.Usage.UnreachableNodes) == 0 {
-		writeRow(w, "", "others may have fetched it too: a node lost count, as after a crash")
+		writeRow(w, "", "the list may be incomplete: a node lost its usage data, for example in a crash")
 	}
 }
 

@@ -12,7 +12,7 @@ type domainListCmd struct {
 	NeedsAttention bool            `help:"List only domains that need attention, most severe first."`
 	Tenant         string          `placeholder:"ID" help:"List only domains of this tenant."`
 	Pool           string          `placeholder:"ID" help:"List only domains in this pool."`
-	State          api.DomainState `placeholder:"STATE" enum:"pending,verified,degraded,lost,deleting," default:"" help:"List only domains in this state: pending, verified, degraded, lost or leaving."`
+	State          api.DomainState `placeholder:"STATE" enum:"pending,verified,degraded,lost,deleting," default:"" help:"List only domains in this state: pending, verified, degraded, lost or deleting."`
 	DKIMFailing    bool            `help:"List only domains whose mail, according to DMARC reports, fails at a receiver where it used to pass."`
 	NeedsTXTKey    bool            `help:"List only domains whose key cannot rotate because the customer published it as a TXT record and has not added a record for the next key."`
 	Misconfigured  bool            `help:"List only domains with a misconfiguration that the customer must fix, such as a misnamed record."`
@@ -49,7 +49,7 @@ func (c *domainListCmd) Run(s *session) error {
 		slices.SortStableFunc(items, api.Domain.CompareNames)
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "ID", "WHAT IS WRONG")
+		writeRow(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "ID", "PROBLEM")
 		for i := range items {
 			d := &items[i]
 			writeRow(w, d.Domain, d.Tenant, d.Mode, d.Pool, d.State, d.ID, describeDomainProblem(d))

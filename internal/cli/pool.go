@@ -145,8 +145,8 @@ func (c *poolArgs) save(s *session, mode writeMode) error {
 		printPoolWarnings(w, &pool)
 		printUnusedVendors(w, unusedVendors)
 		if oldAlgs, newAlgs := before.DKIM.Algorithms, pool.DKIM.Algorithms; len(oldAlgs) > 0 && !slices.Equal(oldAlgs, newAlgs) {
-			fmt.Fprintf(w, "This is for domains that you add from now on. Those that are there keep signing with %s.\n"+
-				"New customers with CNAMEs add %d records for their keys, and not %d.\n",
+			fmt.Fprintf(w, "The new algorithms apply only to new domains. Existing domains keep signing with %s.\n"+
+				"New customers in CNAME mode add %d DKIM records (previously %d).\n",
 				strings.Join(oldAlgs, " and "), len(newAlgs)*3, len(oldAlgs)*3)
 		}
 	})
@@ -228,7 +228,7 @@ func (c *poolArgs) applyFlags(p *api.PoolSpec) error {
 	}
 	for _, item := range c.RemoveSPF {
 		if !containsSPF(p.SPF, item) {
-			return fmt.Errorf("--remove-spf: the pool has no %q, only %s", item, strings.Join(p.SPF, " "))
+			return fmt.Errorf("--remove-spf: %q is not one of the pool's SPF mechanisms: %s", item, strings.Join(p.SPF, " "))
 		}
 	}
 	p.SPF = slices.DeleteFunc(p.SPF, func(item string) bool { return containsSPF(c.RemoveSPF, item) })
@@ -238,7 +238,7 @@ func (c *poolArgs) applyFlags(p *api.PoolSpec) error {
 			preference, host, _ := strings.Cut(strings.TrimSpace(text), " ")
 			n, err := strconv.ParseUint(preference, 10, 16)
 			if err != nil || strings.TrimSpace(host) == "" {
-				return cmdenv.Usagef("--mx: %q is not a preference and a host, such as '10 mx1.p-dns.test.'", text)
+				return cmdenv.Usagef("--mx: %q must be a preference followed by a host, such as '10 mx1.p-dns.test.'", text)
 			}
 			p.MX = append(p.MX, api.MX{Preference: uint16(n), Host: strings.TrimSpace(host)})
 		}
@@ -271,7 +271,7 @@ func (c *poolArgs) applyFlags(p *api.PoolSpec) error {
 	}
 	if c.RequiresDKIMWildcard != nil {
 		if !*c.RequiresDKIMWildcard && mailvendor.HasOwnKeys(p.Vendor) {
-			return cmdenv.Usagef("--no-requires-dkim-wildcard: %s finds its key only through *._domainkey: to stop asking for it, change --vendor", p.Vendor)
+			return cmdenv.Usagef("--no-requires-dkim-wildcard: mail vendor %s requires the *._domainkey record: change --vendor first", p.Vendor)
 		}
 		p.RequiresDKIMWildcard = *c.RequiresDKIMWildcard
 	}
@@ -286,7 +286,7 @@ func (c *poolArgs) applyFlags(p *api.PoolSpec) error {
 	delays := p.DKIM.DurationFields()
 	for name, value := range c.KeyTiming {
 		if delays[name] == nil {
-			return cmdenv.Usagef("--key-timing: %q is none of %s", name, strings.Join(slices.Sorted(maps.Keys(delays)), ", "))
+			return cmdenv.Usagef("--key-timing: unknown name %q: valid names are %s", name, strings.Join(slices.Sorted(maps.Keys(delays)), ", "))
 		}
 		*delays[name] = value
 	}
@@ -327,7 +327,7 @@ func (c *poolListCmd) Run(s *session) error {
 		return err
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "POOL", "SPF", "MX", "CLICK", "ALGORITHMS", "PERIOD", "TENANTS")
+		writeRow(w, "POOL", "SPF", "MX", "TRACKING", "ALGORITHMS", "ROTATION PERIOD", "TENANTS")
 		for _, p := range items {
 			writeRow(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, formatMXHosts(p.MX), formatTrackingHost(&p.PoolSpec), strings.Join(p.DKIM.Algorithms, " "), p.DKIM.RotationPeriod, formatTenants(p.AllowedTenants))
 		}
@@ -380,26 +380,26 @@ func printPool(w io.Writer, p *api.Pool) {
 	}
 	writeRow(w, "SPF", strings.TrimSpace(strings.Join(p.SPF, " ")+" "+p.SPFAll))
 	writeRow(w, "bounce MX", formatMXHosts(p.MX))
-	writeRow(w, "replies to", p.ReplyHost)
-	writeRow(w, "click", formatTrackingHost(&p.PoolSpec))
-	writeRow(w, "certificates from", strings.Join(p.CAA, ", "))
-	writeRow(w, "DMARC", p.DMARCPolicy)
-	writeRow(w, "DKIM", strings.TrimSpace(strings.Join(p.DKIM.Algorithms, " ")+" every "+p.DKIM.RotationPeriod))
-	writeRow(w, "emergency wait", p.DKIM.EmergencyRevokeTimeout+": a stolen key stays valid this long, unless all mail servers get the next one sooner")
-	writeRow(w, "also signs", p.CosigningDomain)
+	writeRow(w, "reply host", p.ReplyHost)
+	writeRow(w, "tracking", formatTrackingHost(&p.PoolSpec))
+	writeRow(w, "CAA", strings.Join(p.CAA, ", "))
+	writeRow(w, "DMARC policy", p.DMARCPolicy)
+	writeRow(w, "DKIM", strings.TrimSpace(strings.Join(p.DKIM.Algorithms, " ")+", rotated every "+p.DKIM.RotationPeriod))
+	writeRow(w, "emergency revoke timeout", p.DKIM.EmergencyRevokeTimeout+" (a compromised key is revoked sooner if all signers have the next key)")
+	writeRow(w, "cosigning domain", p.CosigningDomain)
 	if p.PrefersDelegation {
-		writeRow(w, "customers add", "NS records")
+		writeRow(w, "default mode", "delegated (customers add NS records)")
 	}
 	if p.RequiresDKIMWildcard || mailvendor.HasOwnKeys(p.Vendor) {
-		writeRow(w, "wildcard", "customers with CNAMEs also add *._domainkey")
+		writeRow(w, "DKIM wildcard", "customers in CNAME mode also add *._domainkey")
 	}
 	if names := strings.Join(strings.Fields(p.CNAMELabelPatterns.DKIM+" "+p.CNAMELabelPatterns.Bounce+" "+p.CNAMELabelPatterns.Tracking), " "); names != "" {
-		writeRow(w, "customers' names", names)
+		writeRow(w, "CNAME label patterns", names)
 	}
 	writeRow(w, "labels", formatLabels(p.Labels))
 	writeRow(w, "tenants", formatTenants(p.AllowedTenants))
 	if p.KeepsPendingDomains != nil && *p.KeepsPendingDomains {
-		writeRow(w, "pending domains", "stay")
+		writeRow(w, "pending domains", "never expire")
 	}
 }
 
@@ -419,7 +419,7 @@ func (c *poolDeleteCmd) Run(s *session) error {
 	}
 	unusedVendors := s.unusedVendorAccounts(pool.Vendor)
 	return s.printTableOrJSON(nil, func(w io.Writer) {
-		fmt.Fprintf(w, "pool %s removed\n", c.Pool)
+		fmt.Fprintf(w, "pool %s deleted\n", c.Pool)
 		printUnusedVendors(w, unusedVendors)
 	})
 }

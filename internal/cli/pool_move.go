@@ -64,18 +64,18 @@ func (c *poolMoveDomainsCmd) Run(s *session) error {
 			return err
 		}
 		if n := len(plan.readyDomainIDs) + plan.numWaiting; !confirmed && n >= s.config.ConfirmOptions.DomainThreshold {
-			if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this moves %d domains from pool %s to %s", n, c.From, c.To)); err != nil {
+			if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this moves %s from pool %s to %s", pluralize(n, "domain"), c.From, c.To)); err != nil {
 				return err
 			}
 		}
 		confirmed = true
 		for _, d := range plan.readyDomainIDs {
 			if err := c.moveDomain(s, d, isRollback); err != nil {
-				return fmt.Errorf("%d domains have moved, and %s has not: %w", moved, d, err)
+				return fmt.Errorf("moved %s, then failed at %s: %w", pluralize(moved, "domain"), d, err)
 			}
 			moved++
 		}
-		if status := fmt.Sprintf("%d moved, %d wait, %d need help\n%s", moved, plan.numWaiting, len(plan.blockedDomainReasons), plan.vendorIssues); status != lastStatus {
+		if status := fmt.Sprintf("%d moved, %d waiting, %d blocked\n%s", moved, plan.numWaiting, len(plan.blockedDomainReasons), plan.vendorIssues); status != lastStatus {
 			lastStatus = status
 			fmt.Fprint(s.Stderr, status)
 		}
@@ -141,7 +141,7 @@ func (c *poolMoveDomainsCmd) moveDomain(s *session, id string, isRollback bool) 
 func (c *poolMoveDomainsCmd) printMoveResult(s *session, vendor string, moved int, plan *poolMovePlan) error {
 	if len(plan.blockedDomainReasons) > 0 {
 		fmt.Fprintln(s.Stderr, strings.Join(plan.blockedDomainReasons, "\n"))
-		return fmt.Errorf("%d domains have moved to %s, and %d stay in %s until somebody helps. Then type the command again", moved, c.To, len(plan.blockedDomainReasons), c.From)
+		return fmt.Errorf("%s moved to %s, %d blocked in %s: fix the problems above and run the command again", pluralize(moved, "domain"), c.To, len(plan.blockedDomainReasons), c.From)
 	}
 	advice := ""
 	if vendor != "" {
@@ -153,13 +153,13 @@ func (c *poolMoveDomainsCmd) printMoveResult(s *session, vendor string, moved in
 			if slices.Contains(plan.targetSenders, name) {
 				continue
 			}
-			advice += fmt.Sprintf("\nMail that %s has sent is still on its way. In a week, if no pool needs this vendor: authd signer delete %s", name, name)
+			advice += fmt.Sprintf("\nMail sent through %s may still be in transit. If no pool needs this vendor in a week, run: authd signer delete %s", name, name)
 		}
 	}
 	if plan.numSkippedByRollback > 0 {
-		return s.printLineOrJSON(nil, "all domains that came from %s are there again. Still in %s: %s from before. To move them too, type the command again%s", c.To, c.From, pluralize(plan.numSkippedByRollback, "domain"), advice)
+		return s.printLineOrJSON(nil, "all domains that came from %s were moved back. Pool %s still has %s from before. To move the rest, run the command again%s", c.To, c.From, pluralize(plan.numSkippedByRollback, "domain"), advice)
 	}
-	return s.printLineOrJSON(nil, "all domains of %s are in %s%s", c.From, c.To, advice)
+	return s.printLineOrJSON(nil, "all domains moved from %s to %s%s", c.From, c.To, advice)
 }
 
 // A poolMovePlan classifies the domains of a pool by whether they can move to another pool.
@@ -197,7 +197,7 @@ func (c *poolMoveDomainsCmd) planMove(s *session, from, to *api.Pool, isRollback
 			plan.numSkippedByRollback++
 		case to.RequiresExactFrom && !from.RequiresExactFrom && d.Domain == "send."+d.RegisteredDomain:
 			// The customer entered the registered domain, and probably uses it in the From header.
-			plan.blockedDomainReasons = append(plan.blockedDomainReasons, fmt.Sprintf("%s: %s refuses mail From: %s for it, so the customer has to add CNAMEs: authd add %s --tenant %s --pool %s. If they write as %s: authd domain set %s --pool %s",
+			plan.blockedDomainReasons = append(plan.blockedDomainReasons, fmt.Sprintf("%s: %s would reject mail from %s, so the customer must add CNAME records. Run: authd add %s --tenant %s --pool %s. If the customer sends only from %s, run: authd domain set %s --pool %s",
 				d.Domain, to.Vendor, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, to.ID, d.Domain, d.Domain, to.ID))
 		case d.State == api.DomainPending || d.State == api.DomainRecordsLost || to.Vendor == "" || i >= 0 && !unresponsive && d.Vendors[i].State == api.VendorReady:
 			plan.readyDomainIDs = append(plan.readyDomainIDs, d.ID)
@@ -216,15 +216,15 @@ func (c *poolMoveDomainsCmd) targetSenders(from, to *api.Pool, list *api.SignerL
 	names := vendorAccountNames(to.Vendor, list)
 	switch {
 	case len(names) == 0:
-		return nil, fmt.Errorf("pool %s sends through %s, and nobody has reported from there: start the connector, or connect a mail server (docs/vendors.md, docs/signing.md)", to.ID, cmp.Or(to.Vendor, "your own mail servers"))
+		return nil, fmt.Errorf("pool %s sends through %s, but no such signer has reported yet: start the connector, or connect a mail server (see docs/vendors.md, docs/signing.md)", to.ID, cmp.Or(to.Vendor, "your own mail servers"))
 	case to.Vendor == "":
 		return names, nil
 	case c.Account == "" && (len(names) > 1 || from.Vendor == to.Vendor):
-		return nil, fmt.Errorf("authd does not know which account at %s sends for pool %s: add --account and its name in authd signer list (now there is %s)", to.Vendor, to.ID, strings.Join(names, ", "))
+		return nil, fmt.Errorf("cannot determine which %s account sends for pool %s: specify it with --account (known accounts: %s)", to.Vendor, to.ID, strings.Join(names, ", "))
 	case c.Account == "":
 		return names, nil
 	case !slices.Contains(names, c.Account):
-		return nil, fmt.Errorf("no connector has reported from an account %s at %s: start it, or name one of %s", c.Account, to.Vendor, strings.Join(names, ", "))
+		return nil, fmt.Errorf("no connector has reported for account %s at %s: start its connector, or specify one of: %s", c.Account, to.Vendor, strings.Join(names, ", "))
 	}
 	return []string{c.Account}, nil
 }

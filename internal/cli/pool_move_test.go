@@ -35,9 +35,9 @@ func TestPoolMoveSelectsTargetAccount(t *testing.T) {
 		{"postmark", "ses", "", "", "--account"},
 		{"postmark", "ses", "ses-us", "ses-us", ""},
 		{"ses", "ses", "ses-us", "ses-us", ""},
-		{"ses", "ses", "ses-asia", "", "no connector has reported from an account ses-asia"},
+		{"ses", "ses", "ses-asia", "", "no connector has reported for account ses-asia"},
 		{"postmark", "postmark", "", "", "--account"},
-		{"ses", "mailgun", "", "", "nobody has reported"},
+		{"ses", "mailgun", "", "", "no such signer has reported"},
 	} {
 		names, err := (&poolMoveDomainsCmd{Account: tt.account}).targetSenders(&api.Pool{PoolSpec: api.PoolSpec{Vendor: tt.from}}, &api.Pool{PoolSpec: api.PoolSpec{Vendor: tt.to}}, list)
 		if got := strings.Join(names, " "); got != tt.want || (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
@@ -164,7 +164,7 @@ func TestPoolMoveListsEveryBlockedDomain(t *testing.T) {
 	ready := api.DomainVendorStatus{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorReady}}
 	p.addDomain("moves.example", "own", ready)
 	p.addDomain("send.zed.example", "own", ready)
-	want := []string{"send.zed.example: postmark refuses mail From: zed.example for it, so the customer has to add CNAMEs: authd add zed.example --tenant acme --pool postmark."}
+	want := []string{"send.zed.example: postmark would reject mail from zed.example, so the customer must add CNAME records. Run: authd add zed.example --tenant acme --pool postmark."}
 	for i := range 2 * minDomainsToConfirm {
 		name := fmt.Sprintf("c%d.example", i)
 		reason := "the customer's DNS lacks the record *._domainkey." + name
@@ -172,7 +172,7 @@ func TestPoolMoveListsEveryBlockedDomain(t *testing.T) {
 		want = append(want, name+": "+reason)
 	}
 	pools, errOutput, err := p.runMove("own", "postmark")
-	if pools[0] != "postmark" || slices.Contains(pools[1:], "postmark") || !strings.Contains(fmt.Sprint(err), "21 stay in own") {
+	if pools[0] != "postmark" || slices.Contains(pools[1:], "postmark") || !strings.Contains(fmt.Sprint(err), "21 blocked in own") {
 		t.Errorf("pools = %s, error = %v, want only the first domain in postmark and an error that 21 stay", pools, err)
 	}
 	for _, line := range want {

@@ -9,7 +9,7 @@ func (c *poolSetCmd) updatePoolTenants(s *session) error {
 		}
 	}
 	if c.AddTenant == "" {
-		return s.printLineOrJSON(nil, "tenant %s can add no more domains to pool %s", c.RemoveTenant, c.Pool)
+		return s.printLineOrJSON(nil, "tenant %s can no longer add domains to pool %s", c.RemoveTenant, c.Pool)
 	}
 	if err := s.api.AddPoolTenant(s.Ctx, c.Pool, c.AddTenant); err != nil {
 		return err

@@ -34,7 +34,7 @@ func (c *poolArgs) setVendor(p *api.PoolSpec) error {
 		lost = append(lost, "bounce MX "+formatMXHosts(mx))
 	}
 	if len(lost) > 0 {
-		return cmdenv.Usagef("--vendor: pool %s has other senders: make another pool for the vendor, or give this pool's full --spf and --mx lists. It would lose %s",
+		return cmdenv.Usagef("--vendor: pool %s has other senders: use a separate pool for the vendor, or specify the complete --spf and --mx lists. The vendor's preset would delete %s",
 			c.Pool, strings.Join(lost, ", and "))
 	}
 	return nil
@@ -67,6 +67,6 @@ func (s *session) unusedVendorAccounts(kind string) (names []string) {
 // printUnusedVendors prints the cleanup steps for vendor accounts that no pool uses any more.
 func printUnusedVendors(w io.Writer, vendors []string) {
 	for _, name := range vendors {
-		fmt.Fprintf(w, "No pool sends through the mail vendor %s now. %s\n", name, api.VendorExitAdvice(name))
+		fmt.Fprintf(w, "No pool uses mail vendor %s any longer. %s\n", name, api.VendorExitAdvice(name))
 	}
 }

@@ -72,16 +72,16 @@ With the first two options, some mail in transit fails DKIM verification.
 func (c *rotateKeysCmd) Run(s *session) error {
 	hasScope := c.Tenant != "" || c.Pool != "" || c.All
 	if hasScope == (len(c.Domains) > 0) {
-		return cmdenv.Usagef("say whose keys: name domains, or give --tenant, --pool or --all")
+		return cmdenv.Usagef("specify either domains or one of --tenant, --pool and --all")
 	}
 	isSingle := len(c.Domains) == 1 && !c.Drill && len(c.CanaryPercentages) == 0
 	switch {
 	case c.Rollback && !isSingle:
-		return cmdenv.Usagef("--rollback is for one domain. authd rotation list shows rotations of many; authd rotation abort ID --rollback undoes one")
+		return cmdenv.Usagef("--rollback requires a single domain. To roll back a bulk rotation, find its ID with \"authd rotation list\" and run: authd rotation abort ID --rollback")
 	case c.ExpectedSelector != "" && !isSingle:
-		return cmdenv.Usagef("--expected-selector is for one domain")
+		return cmdenv.Usagef("--expected-selector requires a single domain")
 	case c.Follow != nil && isSingle:
-		return cmdenv.Usagef("--follow is for rotations of several domains: one domain is done at once")
+		return cmdenv.Usagef("--follow applies only to bulk rotations: a single domain is rotated immediately")
 	case c.Rollback:
 		return c.rollBackDomain(s)
 	case isSingle:
@@ -134,7 +134,7 @@ func explainStandbyNotReady(err error) error {
 	if !ok || p.Code != api.CodeTooEarly || p.RetryAt == nil {
 		return err
 	}
-	return fmt.Errorf("some receivers may not find the next key in DNS yet. Try again after %s", formatTime(p.RetryAt))
+	return fmt.Errorf("resolvers may not see the next key yet. Try again after %s", formatTime(p.RetryAt))
 }
 
 // startBulkRotation asks the cluster to rotate the keys of many domains, and optionally follows its
@@ -151,13 +151,13 @@ func (c *rotateKeysCmd) startBulkRotation(s *session) error {
 	if err != nil {
 		return err
 	}
-	message := fmt.Sprintf("rotation %s of %s begun", r.ID, pluralize(r.TotalDomains, "domain"))
+	message := fmt.Sprintf("rotation %s of %s started", r.ID, pluralize(r.TotalDomains, "domain"))
 	if r.EstimatedCompletionAt != nil {
 		// A small rotation has no ETA if it is already done, or paused after its first stage.
-		message += "; all should have switched by " + formatTime(r.EstimatedCompletionAt)
+		message += "; estimated completion: " + formatTime(r.EstimatedCompletionAt)
 	}
 	if s.outputJSON || !c.shouldFollowProgress(s) {
-		return s.printLineOrJSON(r, "%s\nauthd rotation show %s", message, r.ID)
+		return s.printLineOrJSON(r, "%s\nTo see its progress, run: authd rotation show %s", message, r.ID)
 	}
 	fmt.Fprintln(s.Stderr, message)
 	return s.followRotation(r.ID)

@@ -17,7 +17,7 @@ import (
 func TestEarlyRotationErrorIncludesRetryTime(t *testing.T) {
 	readyAt := time.Date(2026, 12, 22, 20, 22, 15, 0, time.UTC)
 	early := &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: `standby "2612-sqmxli" is not ready`, Field: "key", RetryAt: &readyAt}
-	const want = "some receivers may not find the next key in DNS yet. Try again after 2026-12-22T20:22:15Z"
+	const want = "resolvers may not see the next key yet. Try again after 2026-12-22T20:22:15Z"
 	if got := formatError(explainStandbyNotReady(early)); got != want {
 		t.Errorf("formatted error = %q, want %q", got, want)
 	}

@@ -55,7 +55,7 @@ func (s *session) followRotation(id string) error {
 		case <-time.After(rotationPollInterval):
 		case <-s.Ctx.Done():
 			bar.finish()
-			return fmt.Errorf("rotation %s continues; to see it: authd rotation show %s", id, id)
+			return fmt.Errorf("rotation %s continues in the background. To see its progress, run: authd rotation show %s", id, id)
 		}
 	}
 }
@@ -89,7 +89,7 @@ func rotationKind(r *api.BulkRotation) string {
 	case r.Emergency:
 		return "emergency"
 	}
-	return "plain"
+	return "normal"
 }
 
 type bulkRotationShowCmd struct {
@@ -112,7 +112,7 @@ func (c *bulkRotationShowCmd) Run(s *session) error {
 			return err
 		}
 		return s.printTableOrJSON(items, func(w io.Writer) {
-			writeRow(w, "DOMAIN", "TENANT", "OUTCOME", "READY", "WAITS FOR")
+			writeRow(w, "DOMAIN", "TENANT", "OUTCOME", "WAIT ENDS", "REASON")
 			for _, o := range items {
 				writeRow(w, o.Domain, o.Tenant, o.Outcome, formatTime(o.WaitEndsAt), whyKeyNotSwitched(&o))
 			}
@@ -183,37 +183,37 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 	writeRow(w, "Switched", r.SwitchedDomains)
 	writeRow(w, "Waiting", r.WaitingDomains)
 	if r.DomainsNeedingRecord > 0 {
-		writeRow(w, "  for customers", fmt.Sprintf("%d: authd rotation show %s --domains --outcome waiting", r.DomainsNeedingRecord, r.ID))
+		writeRow(w, "  for customer records", fmt.Sprintf("%d: authd rotation show %s --domains --outcome waiting", r.DomainsNeedingRecord, r.ID))
 	}
 	if r.CompromisedTXTRecords > 0 {
-		writeRow(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --domains --outcome switched", r.CompromisedTXTRecords, r.ID))
+		writeRow(w, "Compromised TXT records", fmt.Sprintf("%d: authd rotation show %s --domains --outcome switched", r.CompromisedTXTRecords, r.ID))
 	}
 	if r.CompromisedTokenID != "" {
-		writeRow(w, "Grants ended", r.GrantsRevoked)
+		writeRow(w, "Grants revoked", r.GrantsRevoked)
 	}
 	if r.GrantsRemaining > 0 {
-		writeRow(w, "Grants NOT ended", fmt.Sprintf("%d: authd show DOMAIN lists them", r.GrantsRemaining))
+		writeRow(w, "Grants NOT revoked", fmt.Sprintf("%d: authd domain show DOMAIN", r.GrantsRemaining))
 	}
 	writeRow(w, "Skipped", r.SkippedDomains)
-	writeRow(w, "Dropped", r.AbandonedDomains)
+	writeRow(w, "Abandoned", r.AbandonedDomains)
 	if r.Direction == api.DirectionRollback {
-		writeRow(w, "Rolled back", fmt.Sprintf("%d, %d not", r.RolledBackDomains, r.RollbackFailedDomains))
+		writeRow(w, "Rolled back", fmt.Sprintf("%d (%d failed)", r.RolledBackDomains, r.RollbackFailedDomains))
 	}
-	writeRow(w, "Standbys", fmt.Sprintf("%d of %d refilled", r.StandbyRefill.RefilledDomains, r.StandbyRefill.SwitchedDomains))
+	writeRow(w, "New standby keys", fmt.Sprintf("%d of %d", r.StandbyRefill.RefilledDomains, r.StandbyRefill.SwitchedDomains))
 	if len(r.Canary.StagePercentages) > 1 {
-		text := fmt.Sprintf("%d of %d (%d %%)", r.Canary.CurrentStage, len(r.Canary.StagePercentages), r.Canary.StagePercentages[r.Canary.CurrentStage-1])
+		text := fmt.Sprintf("%d of %d (%d%%)", r.Canary.CurrentStage, len(r.Canary.StagePercentages), r.Canary.StagePercentages[r.Canary.CurrentStage-1])
 		switch {
 		case r.Canary.ResumesAt != nil:
-			text += ", holds until " + formatTime(r.Canary.ResumesAt)
+			text += ", paused until " + formatTime(r.Canary.ResumesAt)
 		case r.Canary.PausedSince != nil:
-			text += ", holds: authd rotation resume " + r.ID
+			text += ", paused until you run: authd rotation resume " + r.ID
 		}
 		writeRow(w, "Stage", text)
 	}
 	if r.MailAtRisk != "" {
-		writeRow(w, "Exposed until", formatTime(r.ExposureEndsAt))
+		writeRow(w, "Exposure ends", formatTime(r.ExposureEndsAt))
 		writeRow(w, "Mail at risk", r.MailAtRisk)
-		writeRow(w, "Signers on old", formatSignersOnOldKey(r))
+		writeRow(w, "Signers on old key", formatSignersOnOldKey(r))
 	}
 	eta := formatTime(r.EstimatedCompletionAt)
 	if r.SlowestVendor != "" {
@@ -225,14 +225,14 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 // formatSignersOnOldKey lists the signers that are known to still use an old key.
 func formatSignersOnOldKey(r *api.BulkRotation) string {
 	if r.SignersCheckedAt == nil {
-		return "not known yet"
+		return "not checked yet"
 	}
 	text := "none"
 	if len(r.SignersOnOldKey) > 0 {
 		text = formatSignerNames(r.SignersOnOldKey)
 	}
 	if len(r.UnreachableNodes) > 0 {
-		text += "; not all is known of " + strings.Join(r.UnreachableNodes, ", ")
+		text += "; may be incomplete, because data is missing from " + strings.Join(r.UnreachableNodes, ", ")
 	}
 	return text
 }

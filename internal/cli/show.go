@@ -69,7 +69,7 @@ func (c *domainShowCmd) Run(s *session) error {
 	}{d, grants}
 	return s.printTableOrJSON(reply, func(w io.Writer) {
 		printDomain(w, &d, preflight)
-		printGrants(w, "Who can send as this domain:", grants)
+		printGrants(w, "Grants that allow sending as this domain:", grants)
 	})
 }
 
@@ -107,7 +107,7 @@ func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 		return err
 	}
 	if link.URL == "" && !s.outputJSON {
-		fmt.Fprintln(s.Stderr, "authd: the pages have no public address yet, so this is only the last part of the link, after /s/")
+		fmt.Fprintln(s.Stderr, "authd: the setup pages have no base URL yet, so only the part of the link after /s/ is shown")
 		fmt.Fprintln(s.Stderr, "  try: authd settings set --setup-base-url https://setup.example.com")
 		_, err := fmt.Fprintln(s.Stdout, string(link.Secret))
 		return err
@@ -126,7 +126,7 @@ func (c *domainShowCmd) printDomainConnectLink(s *session, name string) error {
 		return printJSON(s.Stdout, setup)
 	}
 	if setup.URL == "" {
-		return fmt.Errorf("there is no link: %s", setup.Detail)
+		return fmt.Errorf("one-click setup is not available: %s", setup.Detail)
 	}
 	_, err = fmt.Fprintln(s.Stdout, setup.URL)
 	return err

@@ -13,7 +13,7 @@ func printDMARCResults(w io.Writer, d *api.Domain) {
 	if d.DMARCResults == nil {
 		return
 	}
-	fmt.Fprintf(w, "\nReceivers sent reports until %s:\n", formatDate(d.DMARCResults.LastReportedDay))
+	fmt.Fprintf(w, "\nDMARC reports through %s:\n", formatDate(d.DMARCResults.LastReportedDay))
 	for i := range d.Keys {
 		if text := d.Keys[i].DMARCSummary(); text != "" {
 			fmt.Fprintf(w, "  %s: %s\n", d.Keys[i].Selector, text)
@@ -25,13 +25,13 @@ func printDMARCResults(w io.Writer, d *api.Domain) {
 	if d.DMARCResults.FailedMessages == 0 {
 		return
 	}
-	fmt.Fprintf(w, "  Since %s, %s did not pass DMARC. Most of them came from:\n", formatDate(*d.DMARCResults.FailedCountSince), pluralize(int(d.DMARCResults.FailedMessages), "message"))
+	fmt.Fprintf(w, "  Since %s, %s failed DMARC. Top sources:\n", formatDate(*d.DMARCResults.FailedCountSince), pluralize(int(d.DMARCResults.FailedMessages), "message"))
 	for _, s := range d.DMARCResults.TopFailedSources {
 		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.FailedMessages, dmarcSourceOwnerLabels[s.OwnerKind])
 	}
 }
 
 // dmarcSourceOwnerLabels maps the owner of a sending server in a DMARC report to its display text.
-var dmarcSourceOwnerLabels = map[string]string{"platform": "yours", "other": "not yours", "unknown": "unknown"}
+var dmarcSourceOwnerLabels = map[string]string{"platform": "your server", "other": "third party", "unknown": "unknown owner"}
 
 func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }

@@ -35,8 +35,8 @@ type signerListCmd struct {
 func (signerListCmd) Help() string {
 	return `A mail server stays in the list for one week after its last request.
 
-CHANGES is the time up to which the server has received all changes to active keys. "asks each time"
-means that it fetches keys on demand instead of following changes.
+SYNCED is the time up to which the server has received all changes to active keys. "on demand"
+means that it fetches each key when needed instead of following changes.
 
 Mail vendors such as Amazon SES are listed separately, with the number of domains that are ready,
 waiting, or in need of attention. ALL READY is the time at which the last waiting domain is expected
@@ -80,49 +80,49 @@ func (c *signerListCmd) printSignatureCounts(s *session) error {
 		return err
 	}
 	return s.printTableOrJSON(counts, func(w io.Writer) {
-		writeRow(w, "DOMAIN", "SIGNATURES", "LAST", "ID")
+		writeRow(w, "DOMAIN", "SIGNATURES", "LAST SIGNED", "DOMAIN ID")
 		for _, d := range counts.Items {
 			writeRow(w, d.Domain, d.Signatures, formatTime(&d.LastSignedAt), d.DomainID)
 		}
 		if len(counts.UnreachableNodes) > 0 {
-			fmt.Fprintf(w, "There may be more: %s did not answer, or may have lost counts in a crash.\n", strings.Join(counts.UnreachableNodes, ", "))
+			fmt.Fprintf(w, "The counts may be too low: %s did not respond, or may have lost counts in a crash.\n", strings.Join(counts.UnreachableNodes, ", "))
 		}
 	})
 }
 
 func printSigners(w io.Writer, list api.SignerList) {
-	writeRow(w, "MAIL SERVER", "TOKEN", "LAST REQUEST", "CHANGES", "REVOKED KEYS")
+	writeRow(w, "MAIL SERVER", "TOKEN", "LAST REQUEST", "SYNCED", "INVALID KEYS")
 	for _, s := range list.Items {
 		token := s.TokenID
 		if !s.TokenValid {
-			token += " (not valid)"
+			token += " (revoked or expired)"
 		}
-		changes := "asks each time"
+		changes := "on demand"
 		if s.SyncedAt != nil {
-			changes = "until " + formatTime(s.SyncedAt)
+			changes = formatTime(s.SyncedAt)
 		}
 		oldKeys := "none"
 		switch {
 		case !list.InvalidKeysKnown:
-			oldKeys = "not known"
+			oldKeys = "unknown"
 		case s.InvalidKeyCount > 0:
 			oldKeys = fmt.Sprintf("%d since %s", s.InvalidKeyCount, formatTime(s.InvalidKeysSince))
 		}
 		writeRow(w, s.Signer.String(), token, s.LastRequestAt.UTC().Format(time.RFC3339), changes, oldKeys)
 	}
 	if len(list.UnreachableNodes) > 0 {
-		fmt.Fprintf(w, "%s did not answer, and may have heard of a mail server later\n", strings.Join(list.UnreachableNodes, ", "))
+		fmt.Fprintf(w, "The list may be out of date: %s did not respond.\n", strings.Join(list.UnreachableNodes, ", "))
 	}
 	if len(list.Vendors) == 0 {
 		return
 	}
 	fmt.Fprintln(w)
-	writeRow(w, "MAIL VENDOR", "READY", "WAITING", "FAILED", "NOT KNOWN", "LAST NEWS", "ALL READY")
+	writeRow(w, "MAIL VENDOR", "READY", "WAITING", "FAILED", "UNKNOWN", "LAST REPORT", "ALL READY")
 	for _, v := range list.Vendors {
 		readyAt := "now"
 		switch {
 		case v.ConnectorUnreachable || v.AccountStatus.Problem != "":
-			readyAt = "not known"
+			readyAt = "unknown"
 		case v.Queue != nil:
 			readyAt = formatTime(&v.Queue.ExpectedDoneAt)
 		}
@@ -135,7 +135,7 @@ func printSigners(w io.Writer, list api.SignerList) {
 func (s *session) formatVendorIssues(vendors []string) (string, error) {
 	list, err := s.api.ListIssues(s.Ctx)
 	var text strings.Builder
-	printIssues(&text, "What is wrong:", slices.DeleteFunc(list.Items, func(issue api.Issue) bool { return !slices.Contains(vendors, issue.Subject) }))
+	printIssues(&text, "Issues:", slices.DeleteFunc(list.Items, func(issue api.Issue) bool { return !slices.Contains(vendors, issue.Subject) }))
 	return text.String(), err
 }
 
@@ -158,7 +158,7 @@ func (c *signerLiftKeyLimitCmd) Run(s *session) error {
 	if err := s.api.LiftVendorKeyLimit(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(nil, "for a day, %s may publish any number of new keys", c.Name)
+	return s.printLineOrJSON(nil, "mail vendor %s may publish any number of new keys for one day", c.Name)
 }
 
 type signerDeleteCmd struct {
@@ -187,16 +187,16 @@ func (c *signerDeleteCmd) Run(s *session) error {
 	if slices.ContainsFunc(list.Vendors, func(v api.VendorAccountSummary) bool {
 		return v.Name == c.Name && mailvendor.HasOwnKeys(v.AccountStatus.Kind)
 	}) {
-		count, err := s.removeVendorRecords(c.Name, cmp.Or(c.Reason, "the mail vendor "+c.Name+" is forgotten"))
+		count, err := s.removeVendorRecords(c.Name, cmp.Or(c.Reason, "mail vendor "+c.Name+" was deleted"))
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(s.Stderr, "removed the records of %s from %d domains\n", c.Name, count)
+		fmt.Fprintf(s.Stderr, "deleted the records of %s from %s\n", c.Name, pluralize(count, "domain"))
 	}
 	if err := s.api.DeleteVendor(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(nil, "mail vendor %s is forgotten: no old key waits for it any more", c.Name)
+	return s.printLineOrJSON(nil, "mail vendor %s deleted: it no longer delays the revocation of old keys", c.Name)
 }
 
 // removeVendorRecords removes the records of a vendor that signs with its own keys from all

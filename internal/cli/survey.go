@@ -57,12 +57,12 @@ The exit status is 3 if any line of the file is invalid.
 
 func (c *surveyCustomerDNSCmd) Run(env *cmdenv.Env) error {
 	if _, err := os.Lstat(c.WriteImportFile); c.WriteImportFile != "" && err == nil { // do not overwrite a file, which may be the input
-		return fmt.Errorf("--write-import-file: %s is there already: remove it, or choose another name", c.WriteImportFile)
+		return fmt.Errorf("--write-import-file: %s already exists: delete it, or choose another name", c.WriteImportFile)
 	}
 	var pattern survey.TargetPattern
 	if c.TargetPattern != "" {
 		if c.WriteImportFile == "" {
-			return cmdenv.Usagef("--target-pattern needs --write-import-file and --key-dir")
+			return cmdenv.Usagef("--target-pattern requires --write-import-file and --key-dir")
 		}
 		var err error
 		if pattern, err = survey.ParsePattern(c.TargetPattern); err != nil {
@@ -77,7 +77,7 @@ func (c *surveyCustomerDNSCmd) Run(env *cmdenv.Env) error {
 		}
 		resolver, err := netip.ParseAddrPort(address)
 		if err != nil {
-			return cmdenv.Usagef("--resolver: %q is not the address of a resolver: want one such as 192.0.2.53", truncateInput(c.Resolver))
+			return cmdenv.Usagef("--resolver: %q is not a valid resolver IP address, such as 192.0.2.53", truncateInput(c.Resolver))
 		}
 		config.Resolvers = []netip.AddrPort{resolver}
 	}
@@ -87,7 +87,7 @@ func (c *surveyCustomerDNSCmd) Run(env *cmdenv.Env) error {
 	}
 	printBadLines(env.Stderr, bad)
 	if len(list) == 0 {
-		return fmt.Errorf("%s lists no customers: below the first line, each line needs a domain and a selector", c.File)
+		return fmt.Errorf("%s lists no customers: each line after the header needs a domain and a selector", c.File)
 	}
 	var files survey.KeyFileByRecord
 	if c.KeyDir != "" {
@@ -95,12 +95,12 @@ func (c *surveyCustomerDNSCmd) Run(env *cmdenv.Env) error {
 			return err
 		}
 	}
-	bar := newProgressBar(env.Stderr, "asked for", len(list))
+	bar := newProgressBar(env.Stderr, "looked up", len(list))
 	config.Progress = bar.update
 	report, err := survey.Run(env.Ctx, config, list)
 	bar.finish()
 	if errors.Is(err, survey.ErrResolverUnavailable) {
-		return hintError{err, "name one that answers this machine: --resolver ADDRESS"}
+		return hintError{err, "specify a reachable resolver with --resolver ADDRESS"}
 	} else if err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func (c *surveyCustomerDNSCmd) Run(env *cmdenv.Env) error {
 		_, err = io.WriteString(env.Stdout, formatSurveyReport(report)+c.formatImportListSummary(report)+c.formatOmittedTargetsWarning(report))
 	}
 	if err == nil && len(bad) > 0 {
-		err = partialSuccessError(fmt.Sprintf("%d of %s are bad: correct them, and run the command again", len(bad), pluralize(len(list)+len(bad), "line")))
+		err = partialSuccessError(fmt.Sprintf("%d of %s failed validation: fix the errors and run the command again", len(bad), pluralize(len(list)+len(bad), "line")))
 	}
 	return err
 }
@@ -143,25 +143,25 @@ func formatSurveyReport(report *survey.Report) string {
 			fmt.Fprintf(&b, "%7d  %s%s\n", n, text, formatExampleDomains(report, n, match))
 		}
 	}
-	fmt.Fprintf(&b, "What would a stolen key cost you tonight? You have %s:\n\n", pluralize(len(report.Customers), "customer"))
+	fmt.Fprintf(&b, "DKIM setup of %s:\n\n", pluralize(len(report.Customers), "customer"))
 	others := 0
 	for i, z := range report.TargetZones {
 		if i < maxSurveyZonesShown {
-			writeLine(z.NumCustomers, "can move to authd and do nothing, if "+z.Name+" is yours: their CNAMEs point there", nil)
+			writeLine(z.NumCustomers, "with CNAMEs that point to "+z.Name+": no DNS change is needed to move to authd if you own that domain", nil)
 		} else {
 			others += z.NumCustomers
 		}
 	}
 	writeLine(others, "with CNAMEs that point to "+pluralize(len(report.TargetZones)-maxSurveyZonesShown, "other domain"), nil)
-	writeLine(report.NumPastedKeys, "pasted a key: if it is stolen, each must edit DNS", nil)
+	writeLine(report.NumPastedKeys, "with a key in a TXT record: the customer must edit DNS if the key is compromised", nil)
 	writeLine(report.NumWithoutKey, "without a key that receivers can use", func(c *survey.Customer) bool { return c.Kind == survey.KindNone })
-	writeLine(report.NumFailedLookups, "unknown: nobody answered for them", func(c *survey.Customer) bool { return c.Kind == survey.KindUnknown })
+	writeLine(report.NumFailedLookups, "unknown: the DNS lookup failed", func(c *survey.Customer) bool { return c.Kind == survey.KindUnknown })
 	if report.NumWeakKeys+report.NumSharingKeys > 0 {
-		b.WriteString("\nOf all these:\n\n")
+		b.WriteString("\nKey problems:\n\n")
 	}
-	writeLine(report.NumWeakKeys-report.NumUnusableKeys, "with a weak key, of fewer than 2,048 bits", func(c *survey.Customer) bool { return c.WeakKey && !c.UnusableKey })
-	writeLine(report.NumUnusableKeys, "with a key that receivers refuse, of fewer than 1,024 bits", func(c *survey.Customer) bool { return c.UnusableKey })
-	writeLine(report.NumSharingKeys, "with a key that others have too: its thief could sign as all of them", func(c *survey.Customer) bool { return c.NumOthersWithSameKey > 0 })
+	writeLine(report.NumWeakKeys-report.NumUnusableKeys, "with a weak key (shorter than 2,048 bits)", func(c *survey.Customer) bool { return c.WeakKey && !c.UnusableKey })
+	writeLine(report.NumUnusableKeys, "with a key that receivers reject (shorter than 1,024 bits)", func(c *survey.Customer) bool { return c.UnusableKey })
+	writeLine(report.NumSharingKeys, "with a shared key: if it is stolen, an attacker can sign for all of them", func(c *survey.Customer) bool { return c.NumOthersWithSameKey > 0 })
 	return b.String()
 }
 
@@ -194,12 +194,12 @@ func (c *surveyCustomerDNSCmd) formatImportListSummary(report *survey.Report) st
 	for _, customer := range report.Customers {
 		countByReason[customer.ExclusionReason]++
 	}
-	text := fmt.Sprintf("\n%s has %s for \"authd domain import\"", c.WriteImportFile, pluralize(countByReason[""], "customer"))
+	text := fmt.Sprintf("\n%s lists %s for \"authd domain import\"", c.WriteImportFile, pluralize(countByReason[""], "customer"))
 	delete(countByReason, "")
 	if len(countByReason) == 0 {
 		return text + "\n"
 	}
-	text += ". Others are not in it:\n\n"
+	text += ". Omitted customers:\n\n"
 	for _, reason := range slices.Sorted(maps.Keys(countByReason)) {
 		text += fmt.Sprintf("%7d  %s\n", countByReason[reason], reason)
 	}
@@ -219,11 +219,11 @@ func (c *surveyCustomerDNSCmd) formatOmittedTargetsWarning(report *survey.Report
 	if n == 0 {
 		return ""
 	}
-	remedy := "They do not match --target-pattern, or it gives the same name to several selectors.\n" +
-		"If a name does belong to the customer, add it to the column targets. With -o json, \"unbound\" lists the names."
+	remedy := "They do not match --target-pattern, or the pattern assigns the same name to several selectors.\n" +
+		"If a name does belong to the customer, add it to the column cname_targets. With -o json, \"unmatched_targets\" lists the names."
 	if c.TargetPattern == "" {
 		remedy = "If each customer has their own names, run the command again with --target-pattern."
 	}
-	return fmt.Sprintf("\nThe list omits CNAME targets of %s%s, so authd will not answer for those names.\n%s\n",
+	return fmt.Sprintf("\nThe file omits CNAME targets of %s%s, so authd will not serve those names.\n%s\n",
 		pluralize(n, "customer"), formatExampleDomains(report, n, isUnbound), remedy)
 }

@@ -73,7 +73,7 @@ func (c *tenantListCmd) Run(s *session) error {
 }
 
 func printTenants(w io.Writer, tenants ...api.Tenant) {
-	writeRow(w, "ID", "NAME", "DOMAINS", "MAX-DOMAINS", "BYTES", "MAX-BYTES", "MAX-CHANGES", "SUSPENDED", "CREATED")
+	writeRow(w, "ID", "NAME", "DOMAINS", "MAX DOMAINS", "MEMORY BYTES", "MAX MEMORY BYTES", "MAX CHANGES/HOUR", "SUSPENDED", "CREATED")
 	for _, t := range tenants {
 		writeRow(w, t.ID, t.Name, strconv.Itoa(t.DomainCount), strconv.Itoa(t.MaxDomains), strconv.Itoa(t.MemoryBytes), strconv.Itoa(t.MaxMemoryBytes), strconv.Itoa(t.MaxChangesPerHour), yesNo(t.Suspended), formatTime(&t.CreatedAt))
 	}
@@ -140,17 +140,18 @@ func (c *tenantSetCmd) Run(s *session) error {
 	}
 	switch {
 	case c.Suspended != nil && t.Suspended:
-		return s.printLineOrJSON(t, "tenant %s suspended\nKeys that were already fetched stay valid, and so do its records. authd show DOMAIN lists them.", t.ID)
+		return s.printLineOrJSON(t, "tenant %s suspended\nIts DNS records and any keys that signers already fetched remain valid. To list them, run: authd domain show DOMAIN", t.ID)
 	case c.Suspended != nil:
-		return s.printLineOrJSON(t, "tenant %s signs again", t.ID)
+		return s.printLineOrJSON(t, "tenant %s resumed", t.ID)
 	case t.Name != before.Name:
-		return s.printLineOrJSON(t, "tenant %s is called %q", t.ID, t.Name)
+		return s.printLineOrJSON(t, "tenant %s renamed to %q", t.ID, t.Name)
 	case c.FrameAncestors != nil:
-		return s.printLineOrJSON(t, "tenant %s: set-up pages can be within %s", t.ID, cmp.Or(strings.Join(t.FrameAncestors, ", "), "no other page"))
+		return s.printLineOrJSON(t, "tenant %s: setup pages can be embedded by %s", t.ID, cmp.Or(strings.Join(t.FrameAncestors, ", "), "no tenant-specific origin"))
 	case c.Language != nil:
-		return s.printLineOrJSON(t, "tenant %s: the language of new set-up links is %s", t.ID, cmp.Or(t.Language, "that of each customer's browser"))
+		return s.printLineOrJSON(t, "tenant %s: the language of new setup links is %s", t.ID, cmp.Or(t.Language, "chosen by the customer's browser"))
 	}
-	return s.printLineOrJSON(t, "tenant %s: %d domains, at most %d by its own tokens; %d bytes past 8192 each, at most %d; at most %d changes an hour", t.ID, t.DomainCount, t.MaxDomains, t.MemoryBytes, t.MaxMemoryBytes, t.MaxChangesPerHour)
+	return s.printLineOrJSON(t, "tenant %s: %s (limit %d), %s of memory (limit %d), at most %s per hour", t.ID,
+		pluralize(t.DomainCount, "domain"), t.MaxDomains, pluralize(t.MemoryBytes, "byte"), t.MaxMemoryBytes, pluralize(t.MaxChangesPerHour, "change"))
 }
 
 // applyFlags updates the existing tenant t as the flags request, and returns the result.

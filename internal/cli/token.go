@@ -72,17 +72,17 @@ func (c *tokenAddCmd) Run(s *session) error {
 		Pools: c.Pools, EnforcesFrom: c.EnforcesFrom, KeyLocation: c.KeyLocation, MaxSignaturesPerMinute: c.MaxSignaturesPerMinute}
 	if c.Tenant != nil {
 		if *c.Tenant == "" { // an unset shell variable must not create a token for all tenants
-			return cmdenv.Usagef("--tenant is empty: name a tenant, or omit the flag for a token that serves all tenants")
+			return cmdenv.Usagef("--tenant is empty: specify a tenant, or omit the flag to allow all tenants")
 		}
 		body.Tenant = *c.Tenant
 	}
 	if c.Pools != nil && len(c.Pools) == 0 {
-		return cmdenv.Usagef("--pools is empty: name a pool, or omit the flag for a token that serves all pools")
+		return cmdenv.Usagef("--pools is empty: specify a pool, or omit the flag to allow all pools")
 	}
 	if c.Expires != "" && !body.NeverExpires {
 		ttl, err := time.ParseDuration(c.Expires)
 		if err != nil || ttl <= 0 {
-			return cmdenv.Usagef("--expires: %q is neither a positive duration, such as 720h, nor never", c.Expires)
+			return cmdenv.Usagef("--expires: %q must be a positive duration, such as 720h, or \"never\"", c.Expires)
 		}
 		expiresAt := time.Now().Add(ttl).UTC().Truncate(time.Second)
 		body.ExpiresAt = &expiresAt
@@ -103,7 +103,7 @@ func (c *tokenAddCmd) Run(s *session) error {
 			return err
 		}
 		warn()
-		_, err := fmt.Fprintf(s.Stdout, "token %s is in %s, valid %s\n", t.Details.ID, c.Save, describeTokenValidity(t.Details))
+		_, err := fmt.Fprintf(s.Stdout, "token %s saved to %s, valid %s\n", t.Details.ID, c.Save, describeTokenValidity(t.Details))
 		return err
 	}
 	if _, err := create(); err != nil {
@@ -111,7 +111,7 @@ func (c *tokenAddCmd) Run(s *session) error {
 	}
 	warn()
 	if t.Details.ExpiresAt != nil && c.Expires == "" {
-		fmt.Fprintf(s.Stderr, "valid %s; choose another time with --expires\n", describeTokenValidity(t.Details))
+		fmt.Fprintf(s.Stderr, "The token is valid %s. Use --expires to choose another lifetime.\n", describeTokenValidity(t.Details))
 	}
 	return s.printLineOrJSON(t, "%s", string(t.Secret))
 }
@@ -134,7 +134,7 @@ func (c *tokenListCmd) Run(s *session) error {
 		return err
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "ID", "SCOPE", "SUBNETS", "CREATED", "EXPIRES", "NOTE")
+		writeRow(w, "ID", "SCOPE", "ALLOWED SUBNETS", "CREATED", "EXPIRES", "NOTE")
 		for _, t := range items {
 			expires := "never"
 			if t.ExpiresAt != nil {
@@ -184,18 +184,18 @@ func (c *tokenRevokeCmd) Run(s *session) error {
 func printCompromisedToken(w io.Writer, id string, reply *api.RevokeCompromisedTokenResult) {
 	fmt.Fprintf(w, "token %s revoked\n", id)
 	if r := reply.Rotation; r == nil {
-		fmt.Fprintln(w, "Its scope can neither use keys nor publish records, so nothing changes in DNS.")
+		fmt.Fprintln(w, "Its scope cannot use keys or publish records, so DNS is unchanged.")
 	} else {
-		fmt.Fprintf(w, "Rotation %s ends its grants in %s. To see until when the thief can send:\n    authd rotation show %s\n", r.ID, pluralize(r.TotalDomains, "domain"), r.ID)
+		fmt.Fprintf(w, "Rotation %s revokes its grants in %s. To see how long an attacker can still send, run:\n    authd rotation show %s\n", r.ID, pluralize(r.TotalDomains, "domain"), r.ID)
 	}
 	printRemovedRecords(w, reply.DeletedRecords)
 	if len(reply.RemainingGrants) > 0 {
-		fmt.Fprint(w, "\nauthd cannot end the following:\n")
+		fmt.Fprint(w, "\nThese grants must be revoked manually:\n")
 	}
 	for _, r := range reply.RemainingGrants {
 		fmt.Fprintf(w, "- %s: %s\n", r.Responsible, r.Remedy)
 	}
 	if reply.Truncated {
-		fmt.Fprintf(w, "\nThese lists are incomplete. To list all domains: authd rotation show %s --domains\n", reply.Rotation.ID)
+		fmt.Fprintf(w, "\nThese lists are incomplete. To list all domains, run: authd rotation show %s --domains\n", reply.Rotation.ID)
 	}
 }

@@ -88,7 +88,7 @@ func (env *installGuideEnv) runInstallSteps() {
 	env.registerDelegations(zoneShowOutput)
 	env.runNextCodeBlock("dig +short ns1", "its parent test has the same", "its parent example has the same", "192.0.2.11", "192.0.2.12", "192.0.2.13")
 	env.runNextCodeBlock("pool add", "pool default added")
-	env.runNextCodeBlock("authd add", "The customer adds these records")
+	env.runNextCodeBlock("authd add", "Ask the customer to add these DNS records")
 	second, err := env.runOperatorShell("authd add --mode cname --tenant acme " + extraCNAMEDomain)
 	if err != nil {
 		env.Fatalf("authd add: %v\n%s", err, second)

@@ -188,7 +188,7 @@ func (m *mailLab) checkStaleSignersReported() {
 	})
 	m.setClockOffset(6*time.Hour + 5*time.Minute)
 	for _, s := range stale {
-		usagePattern := regexp.MustCompile(`(?m) ` + s.agentTokenID + ` \(not valid\).* [1-9][0-9]* since `)
+		usagePattern := regexp.MustCompile(`(?m) ` + s.agentTokenID + ` \(revoked or expired\).* [1-9][0-9]* since `)
 		m.eventually(labSettleTimeout, "signer list to report that "+s.name+" signs with the stolen key", func() error {
 			out, err := m.runCLI(2, "signer", "list")
 			if err == nil && !usagePattern.MatchString(out) {

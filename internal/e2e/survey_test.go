@@ -74,10 +74,10 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 	}
 	written := filepath.Join(dir, "import.csv")
 	code, out, errOut := survey("--key-dir", filepath.Join(dir, "keys"), "--write-import-file", written, "--target-pattern", "{selector}.{tenant}.dkim.mailer.test")
-	const want = `What would a stolen key cost you tonight? You have 3 customers:
+	const want = `DKIM setup of 3 customers:
 
-      1  can move to authd and do nothing, if mailer.test is yours: their CNAMEs point there
-      1  pasted a key: if it is stolen, each must edit DNS
+      1  with CNAMEs that point to mailer.test: no DNS change is needed to move to authd if you own that domain
+      1  with a key in a TXT record: the customer must edit DNS if the key is compromised
       1  without a key that receivers can use (wonka.example)
 
 `
@@ -100,11 +100,11 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 	}
 
 	// The survey must not overwrite its own input.
-	if code, _, errOut := survey("--key-dir", dir, "--write-import-file", list); code != cli.ExitFailure || !strings.Contains(errOut, "is there already") {
+	if code, _, errOut := survey("--key-dir", dir, "--write-import-file", list); code != cli.ExitFailure || !strings.Contains(errOut, "already exists") {
 		t.Errorf("survey --write-import-file onto its input: exit status %d, stderr %q; want %d and an error that the file exists", code, errOut, cli.ExitFailure)
 	}
 	if code, out, _ := survey("-o", "json"); code != cli.ExitPartial || !strings.Contains(out, `"cname_target": "mk1.acme.dkim.mailer.test"`) {
-		t.Errorf("survey -o json: exit status %d, want %d and the CNAME target in points_to\n%s", code, cli.ExitPartial, out)
+		t.Errorf("survey -o json: exit status %d, want %d and the CNAME target in cname_target\n%s", code, cli.ExitPartial, out)
 	}
 	if code, _, errOut := survey("--resolver", "nowhere"); code != cli.ExitUsage || !strings.Contains(errOut, "192.0.2.53") {
 		t.Errorf("survey with an invalid resolver: exit status %d, stderr %q; want %d and an example address", code, errOut, cli.ExitUsage)

@@ -87,7 +87,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 
 	start := time.Now()
 	out, err := w.runCLI(1, "domain", "recover", file)
-	if want := fmt.Sprintf("\n%d domains recovered, 0 there already\n", count); err == nil || !strings.Contains("\n"+out, want) {
+	if want := fmt.Sprintf("\n%d domains recovered, 0 already present\n", count); err == nil || !strings.Contains("\n"+out, want) {
 		t.Fatalf("domain recover = %v, want an error for the impostors and the line %q\n%s", err, want, out)
 	}
 	if strings.Count(out, "the ID of another domain") != impostors+1 || !strings.Contains(out, "the list must have its targets or its key") {

@@ -113,7 +113,7 @@ func TestVendorChangeNeedsNoDNSEdits(t *testing.T) {
 	v.disconnectVendor("postmark")
 
 	v.mustRunCLI("pool", "add", "own", "--spf", "ip4:192.0.2.0/24", "--mx", "10 mx1.p-dns.test.", "--tenants", "acme,zeta")
-	if out, err := v.runDocCommand("pool move ses postmark", "postmark", "own"); err == nil || !strings.Contains(out, "nobody has reported") {
+	if out, err := v.runDocCommand("pool move ses postmark", "postmark", "own"); err == nil || !strings.Contains(out, "no such signer has reported") {
 		t.Fatalf("moving to a pool without a mail server = %v, want an error that no signer has reported\n%s", err, out)
 	}
 	v.connectOwnMailServer()
