@@ -269,7 +269,7 @@ type (
 	bulkRotationResumeCmd struct{ rotationActionArgs }
 	bulkRotationAbortCmd  struct {
 		rotationActionArgs
-		Back bool `help:"Roll back the rotation, so that each domain's previous key signs again."`
+		Rollback bool `help:"Roll back the rotation, so that each domain's previous key signs again."`
 	}
 )
 
@@ -287,7 +287,7 @@ compromised with the entire key store, never sign again.
 }
 
 func (c *bulkRotationAbortCmd) Run(s *session) error {
-	if c.Back {
+	if c.Rollback {
 		return c.runAction(s, s.api.RollBackRotation)
 	}
 	return c.runAction(s, s.api.AbortRotation)
