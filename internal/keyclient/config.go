@@ -44,7 +44,7 @@ func ValidateNodeAddresses(addresses []string) error {
 	return nil
 }
 
-// ClientConfig builds an API client configuration from the configuration keys nodes, ca and
+// ClientConfig builds an API client configuration from the configuration keys nodes, ca_file and
 // token_file. The token file may be empty only if all nodes are Unix sockets.
 func ClientConfig(nodes []string, caFile, tokenFile, userAgent string) (api.ClientConfig, error) {
 	c := api.ClientConfig{NodeAddresses: nodes, UserAgent: userAgent}
