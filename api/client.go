@@ -79,7 +79,7 @@ type Client struct {
 }
 
 // ErrUnreachable indicates that the client could not connect to any node, so nothing was changed.
-var ErrUnreachable = errors.New("no node can be reached")
+var ErrUnreachable = errors.New("no node is reachable")
 
 // A nodeEndpoint is the base URL and HTTP client for one node.
 type nodeEndpoint struct {
@@ -139,7 +139,7 @@ func newNodeEndpoint(address string, tlsConfig *tls.Config) (*nodeEndpoint, erro
 	}
 	base, err := url.Parse(rawURL)
 	if err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https" {
-		return nil, fmt.Errorf("invalid node address %q: want one such as https://192.0.2.11:8301", address)
+		return nil, fmt.Errorf("invalid node address %q: use a URL such as https://192.0.2.11:8301", address)
 	}
 	return &nodeEndpoint{base, &http.Client{Transport: transport}}, nil
 }

@@ -62,12 +62,12 @@ func errorAfterRetries(unknownErr, lastErr error) error {
 		return lastErr
 	}
 	if !HasCode(unknownErr, CodeOutcomeUnknown) {
-		unknownErr = fmt.Errorf("it is not known whether the change happened: %w", unknownErr)
+		unknownErr = fmt.Errorf("it is unknown whether the change was applied: %w", unknownErr)
 	}
 	if HasCode(lastErr, CodeOutcomeUnknown) || errors.Is(unknownErr, lastErr) {
 		return unknownErr
 	}
-	return fmt.Errorf("%w; the last attempt: %v", unknownErr, lastErr)
+	return fmt.Errorf("%w; last attempt: %v", unknownErr, lastErr)
 }
 
 // isDefinitiveRejection reports whether err is the cluster's decision on the change itself. Such a

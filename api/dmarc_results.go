@@ -32,11 +32,11 @@ func (r *DMARCResults) FailureMessage() string {
 	if r == nil || r.DKIMFailure == nil {
 		return ""
 	}
-	key := "the key " + r.DKIMFailure.Selector
+	key := "key " + r.DKIMFailure.Selector
 	if r.DKIMFailure.KeyIsNew {
-		key = "the new key " + r.DKIMFailure.Selector
+		key = "new key " + r.DKIMFailure.Selector
 	}
-	return fmt.Sprintf("Since %s, mail with %s fails where it passed before, says %s.", r.DKIMFailure.FailingSince.Format("2 January 2006"), key, strings.Join(r.DKIMFailure.ReportingReceivers, " and "))
+	return fmt.Sprintf("Since %s, mail signed with %s has failed DKIM at receivers where it used to pass, as reported by %s.", r.DKIMFailure.FailingSince.Format("2 January 2006"), key, strings.Join(r.DKIMFailure.ReportingReceivers, " and "))
 }
 
 // A DMARCFailureSource is a sending address whose mail failed DMARC.
@@ -63,7 +63,7 @@ func (k *Key) DMARCSummary() string {
 	const date = "2 January 2006"
 	since := r.FirstReportedDay.Format(date)
 	if k.ActivatedAt != nil && r.FirstReportedDay.Before(*k.ActivatedAt) { // the first report covers the day of the key switch
-		since = "the switch on " + k.ActivatedAt.UTC().Format(date)
+		since = "the key switch on " + k.ActivatedAt.UTC().Format(date)
 	}
 	passed := formatCount(int(r.PassedMessages), "message")
 	failed := formatNumber(int(r.FailedMessages))

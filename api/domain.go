@@ -143,9 +143,9 @@ func (d *Domain) FailureSummary() string {
 		return r.Status == RecordIncorrect && (r.Purpose == PurposeDelegation || r.Purpose == PurposeDKIM)
 	}
 	if slices.ContainsFunc(d.Records, isWrong) {
-		return "DNS has something else where the records for this domain were."
+		return "This domain's DNS records now have incorrect values."
 	}
-	return "The records for this domain are missing in DNS."
+	return "This domain's DNS records are missing."
 }
 
 // CompareNames orders domains by registrable domain and then by name, so that related domains are

@@ -196,7 +196,7 @@ func (s Signer) String() string {
 	case s.Address == "":
 		return s.TokenID
 	case s.Address == "others":
-		return s.TokenID + " at further addresses"
+		return s.TokenID + " at other addresses"
 	}
 	return s.TokenID + " at " + s.Address
 }

@@ -56,18 +56,18 @@ func parseLogo(url string, parseSVGFunc func(raw []byte) (Logo, error)) (l Logo,
 		encoded, ok = strings.CutPrefix(url, LogoSVGPrefix)
 	}
 	if !ok {
-		return l, fmt.Errorf("want a data URL of a PNG or SVG: it begins with %s or %s", LogoPNGPrefix, LogoSVGPrefix)
+		return l, fmt.Errorf("the logo must be a PNG or SVG data URL that begins with %s or %s", LogoPNGPrefix, LogoSVGPrefix)
 	}
 	raw, err := base64.StdEncoding.Strict().DecodeString(encoded)
 	if err != nil || strings.ContainsAny(encoded, "\r\n") {
-		return l, errors.New("what follows the comma is not base64")
+		return l, errors.New("the data URL's content is not valid base64")
 	}
 	if l, err = parse(raw); err != nil {
 		return l, err
 	}
 	l.SizeBytes = len(raw)
 	if l.Width < l.Height || l.Width > maxLogoAspectRatio*l.Height {
-		return l, fmt.Errorf("it has %g x %g pixels: want a square, or an image that is wider than high, %d times at most", l.Width, l.Height, maxLogoAspectRatio)
+		return l, fmt.Errorf("the logo is %g x %g pixels: its width must be between 1 and %d times its height", l.Width, l.Height, maxLogoAspectRatio)
 	}
 	return l, nil
 }
@@ -75,10 +75,10 @@ func parseLogo(url string, parseSVGFunc func(raw []byte) (Logo, error)) (l Logo,
 func parsePNG(raw []byte) (Logo, error) {
 	size, err := png.DecodeConfig(bytes.NewReader(raw))
 	if err != nil {
-		return Logo{}, fmt.Errorf("it is not a PNG: %w", err)
+		return Logo{}, fmt.Errorf("the logo is not a PNG: %w", err)
 	}
 	if max(size.Width, size.Height) > maxLogoSidePixels {
-		return Logo{}, fmt.Errorf("it has %d x %d pixels: want %d at most in each direction", size.Width, size.Height, maxLogoSidePixels)
+		return Logo{}, fmt.Errorf("the logo is %d x %d pixels: the maximum is %d in each direction", size.Width, size.Height, maxLogoSidePixels)
 	}
 	return Logo{Format: "PNG", Width: float64(size.Width), Height: float64(size.Height)}, nil
 }
@@ -87,7 +87,7 @@ func parseSVGSize(raw []byte) (l Logo, err error) {
 	for d := xml.NewDecoder(bytes.NewReader(raw)); ; {
 		token, err := d.Token()
 		if err != nil {
-			return l, fmt.Errorf("it is not an SVG: %w", err)
+			return l, fmt.Errorf("the logo is not an SVG: %w", err)
 		}
 		if root, ok := token.(xml.StartElement); ok {
 			return parseSVGRoot(root)
@@ -103,7 +103,7 @@ func parseSVG(raw []byte) (l Logo, err error) {
 			return l, nil
 		}
 		if err != nil {
-			return l, fmt.Errorf("it is not an SVG: %w", err)
+			return l, fmt.Errorf("the logo is not an SVG: %w", err)
 		}
 		switch t := token.(type) {
 		case xml.Directive:
@@ -131,7 +131,7 @@ func parseSVG(raw []byte) (l Logo, err error) {
 // which refers to a part of the same image and is common in SVGs.
 var (
 	externalStylePattern = regexp.MustCompile(`(?i)@import|url\(\s*["']?\s*[^"'#\s]`)
-	errExternalStyle     = errors.New("the SVG has a style that loads something (@import or url): turn its text into paths, and export it again")
+	errExternalStyle     = errors.New("the SVG has a style that loads an external resource (@import or url): convert its text to paths, and export it again")
 )
 
 // checkSVGElement returns an error if e can run a script, embed another document, or load an
@@ -140,22 +140,22 @@ func checkSVGElement(e xml.StartElement) error {
 	kind := strings.ToLower(e.Name.Local)
 	switch kind {
 	case "script", "foreignobject", "iframe", "embed", "object":
-		return fmt.Errorf("the SVG has an element %s: export it without scripts and web pages in it", e.Name.Local)
+		return fmt.Errorf("the SVG contains the element %s: export it without scripts and embedded documents", e.Name.Local)
 	}
 	if kind == "a" || kind == "set" || strings.HasPrefix(kind, "animate") { // these can produce a javascript: URL
-		return fmt.Errorf("the SVG has an element %s: export it without links and animations", e.Name.Local)
+		return fmt.Errorf("the SVG contains the element %s: export it without links and animations", e.Name.Local)
 	}
 	for _, a := range e.Attr {
 		name := strings.ToLower(a.Name.Local)
 		value := strings.TrimSpace(a.Value)
 		if strings.HasPrefix(name, "on") {
-			return fmt.Errorf("the SVG has a script in %s of %s: export it without scripts", a.Name.Local, e.Name.Local)
+			return fmt.Errorf("the SVG has a script in attribute %s of element %s: export it without scripts", a.Name.Local, e.Name.Local)
 		}
 		if externalStylePattern.MatchString(value) {
 			return errExternalStyle
 		}
 		if name == "href" && !strings.HasPrefix(value, "#") && !strings.HasPrefix(value, "data:image/png;") && !strings.HasPrefix(value, "data:image/jpeg;") {
-			return fmt.Errorf("the SVG refers to %.100q, which browsers do not load for a logo: export it with everything that it shows", a.Value)
+			return fmt.Errorf("the SVG refers to %.100q, which browsers do not load for a logo: export it with all resources embedded", a.Value)
 		}
 	}
 	return nil
@@ -164,7 +164,7 @@ func checkSVGElement(e xml.StartElement) error {
 // parseSVGRoot checks that e is an svg element and returns the size of its viewBox.
 func parseSVGRoot(e xml.StartElement) (Logo, error) {
 	if e.Name.Local != "svg" || e.Name.Space != "http://www.w3.org/2000/svg" {
-		return Logo{}, fmt.Errorf("it is not an SVG: it begins with the element %s", e.Name.Local)
+		return Logo{}, fmt.Errorf("the logo is not an SVG: its root element is %s", e.Name.Local)
 	}
 	for _, a := range e.Attr {
 		if a.Name.Local != "viewBox" {
@@ -178,5 +178,5 @@ func parseSVGRoot(e xml.StartElement) (Logo, error) {
 			}
 		}
 	}
-	return Logo{}, errors.New("the SVG has no size that pages can scale: export it with a viewBox")
+	return Logo{}, errors.New("the SVG has no valid viewBox, so pages cannot scale it: export it with a viewBox")
 }

@@ -83,13 +83,13 @@ func (c SecondaryConfig) CheckSoftware(software string) error {
 	// Test the strictest role first: each list is a subset of the next.
 	case c.SignsZones:
 		supported = []string{"knot", "bind"}
-		qualifier = " that signs the zones"
+		qualifier = " as a signing secondary"
 	case c.CatalogZone != "":
 		supported = []string{"knot", "bind", "powerdns"}
 		qualifier = " with delegated domains"
 	}
 	if !slices.Contains(supported, software) {
-		return fmt.Errorf("authd has no configuration for %s%s: choose one of %s", software, qualifier, strings.Join(supported, ", "))
+		return fmt.Errorf("authd cannot generate a configuration for %s%s: choose one of %s", software, qualifier, strings.Join(supported, ", "))
 	}
 	return nil
 }
@@ -110,17 +110,17 @@ func (c SecondaryConfig) validate() error {
 	}
 	for _, name := range names {
 		if !isConfigSafeName(name) {
-			return fmt.Errorf("%q is not a name", name)
+			return fmt.Errorf("%q is not a valid name", name)
 		}
 	}
 	for _, a := range slices.Concat(c.Primaries, c.DownstreamSecondaries, source.Addresses) {
 		if _, err := netip.ParseAddr(a); err != nil {
-			return fmt.Errorf("%q is not an address", a)
+			return fmt.Errorf("%q is not an IP address", a)
 		}
 	}
 	for _, secret := range []SecretString{c.TSIGSecret, source.TSIGSecret} {
 		if secret == "" || strings.Trim(string(secret), "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/=") != "" {
-			return errors.New("the secret is not base64")
+			return errors.New("the TSIG secret is not valid base64")
 		}
 	}
 	return nil
@@ -150,7 +150,7 @@ func (c SecondaryConfig) renderBIND() string {
 		line("//     allow-transfer { key %q; };", c.TSIGKeyName)
 		line("//     flush-zones-on-shutdown yes;")
 	}
-	line("// BIND: add this to /etc/bind/named.conf.local, in place of what authd printed before. Then: rndc reconfig%s", c.retransferCommands("; rndc retransfer"))
+	line("// BIND: add this to /etc/bind/named.conf.local, replacing any earlier configuration from authd. Then run: rndc reconfig%s", c.retransferCommands("; rndc retransfer"))
 	for _, k := range c.tsigKeys() {
 		line("key %q { algorithm %s; secret %q; };", k.TSIGKeyName, c.TSIGAlgorithm, string(k.TSIGSecret))
 	}
@@ -231,7 +231,7 @@ const nsdZoneWriteSeconds = 5
 func (c SecondaryConfig) renderNSD() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	line("# NSD: write this to /etc/nsd/nsd.conf.d/authd.conf. Then: systemctl restart nsd%s", c.retransferCommands("; nsd-control force_transfer"))
+	line("# NSD: write this to /etc/nsd/nsd.conf.d/authd.conf. Then run: systemctl restart nsd%s", c.retransferCommands("; nsd-control force_transfer"))
 	line("server:")
 	line("    zonefiles-write: %d", nsdZoneWriteSeconds)
 	for _, k := range c.tsigKeys() {
@@ -272,8 +272,8 @@ func (c SecondaryConfig) renderNSD() string {
 func (c SecondaryConfig) renderPowerDNS() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	line("# PowerDNS: it needs a database. These commands are for SQLite (launch=gsqlite3 in pdns.conf). For another one, change gsqlite3.")
-	line("# SQLite takes one transfer at a time: of two, one may fail, and a new customer's zone would be missing until the next customer comes.")
+	line("# PowerDNS requires a database. These commands are for SQLite (launch=gsqlite3 in pdns.conf). For another backend, replace gsqlite3.")
+	line("# With SQLite, concurrent zone transfers can fail and leave a new zone missing until the next catalog change, so use one retrieval thread.")
 	line("printf '%%s\\n' secondary=yes retrieval-threads=1 gsqlite3-dnssec=yes >/etc/powerdns/pdns.d/authd.conf")
 	for _, k := range c.tsigKeys() {
 		line("pdnsutil import-tsig-key %s %s %s", k.TSIGKeyName, c.TSIGAlgorithm, string(k.TSIGSecret))
@@ -289,14 +289,14 @@ func (c SecondaryConfig) renderPowerDNS() string {
 		line("pdnsutil set-meta %s TSIG-ALLOW-AXFR %s", z, c.TSIGKeyName)
 	}
 	if c.CatalogZone != "" {
-		line("# PowerDNS does not use the key for zones that a catalog lists, so the database adds it. This is for SQLite. Other")
-		line("# databases have triggers too:")
+		line("# PowerDNS does not apply the TSIG key to a catalog's member zones, so a database trigger adds it. This one is for SQLite;")
+		line("# adapt it for other databases:")
 		line(`sqlite3 /var/lib/powerdns/pdns.sqlite3 "CREATE TRIGGER IF NOT EXISTS authd AFTER UPDATE OF catalog ON domains WHEN NEW.catalog = '%s' AND OLD.catalog IS NOT NEW.catalog BEGIN INSERT INTO domainmetadata (domain_id, kind, content) VALUES (NEW.id, 'AXFR-MASTER-TSIG', '%s'); END"`, c.CatalogZone, c.TSIGKeyName)
 		secondary(c.CatalogZone, c.Primaries)
 		line("pdnsutil set-kind %s consumer", c.CatalogZone)
 		line("pdnsutil set-meta %s AXFR-MASTER-TSIG %s", c.CatalogZone, c.TSIGKeyName)
 	}
-	line("# Then: systemctl restart pdns%s", c.retransferCommands("; pdns_control retrieve"))
+	line("# Then run: systemctl restart pdns%s", c.retransferCommands("; pdns_control retrieve"))
 	return b.String()
 }
 

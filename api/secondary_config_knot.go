@@ -27,8 +27,8 @@ func (b *knotConfigBuilder) writeRemotes(name, key string, addresses []string) s
 // renderKnot returns a configuration for Knot DNS 3.0 or later. Delegated domains need 3.2.
 func (c SecondaryConfig) renderKnot() string {
 	b := new(knotConfigBuilder)
-	b.writeLine("# Knot DNS: add this to /etc/knot/knot.conf, in place of what authd printed before. Then: knotc reload%s", c.retransferCommands("; knotc zone-retransfer"))
-	b.writeLine("# The section server needs the address to listen at, such as listen: 0.0.0.0@53. After a change of that, restart Knot.")
+	b.writeLine("# Knot DNS: add this to /etc/knot/knot.conf, replacing any earlier configuration from authd. Then run: knotc reload%s", c.retransferCommands("; knotc zone-retransfer"))
+	b.writeLine("# The server section needs a listen address, such as listen: 0.0.0.0@53. Restart Knot after changing it.")
 	b.writeLine("key:")
 	for _, k := range c.tsigKeys() {
 		b.writeLine("  - id: %s", k.TSIGKeyName)
@@ -106,6 +106,6 @@ func (c SecondaryConfig) writeKnotCatalog(b *knotConfigBuilder) {
 	b.writeLine("    template: authd")
 	b.writeLine("    catalog-role: interpret")
 	b.writeLine("    catalog-template: authd")
-	b.writeLine("# With more than 10,000 delegated domains, add this to the section server. Then restart Knot:")
+	b.writeLine("# With more than 10,000 delegated domains, add this to the server section and restart Knot:")
 	b.writeLine("#     remote-pool-limit: 16")
 }

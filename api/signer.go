@@ -137,29 +137,29 @@ type VendorAccountStatus struct {
 func DescribeAccountProblem(problem string) (meaning, remedy string) {
 	switch problem {
 	case AccountAccessKeyRejected:
-		return "refuses the access key of its connector", "Make a new access key at the vendor, and write it into credentials_file. The connector reads it by itself."
+		return "rejects the connector's access key", "Generate a new access key at the vendor, and write it to credentials_file. The connector reloads it automatically."
 	case AccountMissingPermission:
-		return "says that the access key of its connector lacks a right", "Give the access key the rights in docs/vendors.md. authd-connector check names those that it lacks."
+		return "reports that the connector's access key lacks a permission", "Grant the access key the permissions listed in docs/vendors.md. To see which are missing, run: authd-connector check"
 	case AccountSuspended:
-		return "has suspended the account", "Ask the vendor why. Until then, send through another vendor."
+		return "has suspended the account", "Contact the vendor. In the meantime, send through another vendor."
 	case AccountSandbox:
-		return "sends only to addresses that were confirmed there", "Ask the vendor for production access."
+		return "has the account in sandbox mode and delivers only to verified addresses", "Request production access from the vendor."
 	case AccountDomainLimitReached:
-		return "has no room for more domains in the account", "Delete domains there that nobody uses, ask for a higher quota, or use another region."
+		return "has reached the account's domain limit", "Delete unused domains at the vendor, request a higher quota, or use another region."
 	case AccountUnreachable:
-		return "does not answer", "See whether the vendor has an outage. Until then, send through another vendor."
+		return "does not respond", "Check whether the vendor has an outage. In the meantime, send through another vendor."
 	case AccountTooManyNewKeys:
-		return "wants to publish unusually many new keys", "If its connector's token was stolen: authd token revoke ID --compromised. If you expect the keys, for example after an import: authd signer lift-key-limit NAME"
+		return "is trying to publish unusually many new keys", "If the connector's token was compromised, run: authd token revoke ID --compromised. If you expect the keys, for example after an import, run: authd signer lift-key-limit NAME"
 	case ConnectorStopped:
-		return "gets no keys, because somebody stopped its connector", "Start the connector again: systemctl start authd-dns-connector, where it runs."
+		return "receives no keys, because its connector was stopped", "On the connector's host, run: systemctl start authd-dns-connector"
 	}
-	return "has a problem with the account: " + problem, "authd-connector check, where the connector runs, says what is wrong." // a value from a newer connector
+	return "has a problem with the account: " + problem, "For details, run on the connector's host: authd-connector check" // a value from a newer connector
 }
 
 // VendorExitAdvice returns the instructions for an operator who has stopped using the named mail
 // vendor.
 func VendorExitAdvice(name string) string {
-	return "If you left this vendor, its keys are still valid. To end them: authd signer delete " + name
+	return "If you no longer use this vendor, its keys are still valid. To revoke them, run: authd signer delete " + name
 }
 
 // A VendorQueue describes the backlog of domains that wait for a key at a mail vendor.

@@ -19,7 +19,7 @@ type Token struct {
 }
 
 // SSOTokenNoteSuffix ends the note of a token that was created by a single sign-on login.
-const SSOTokenNoteSuffix = ", by their account"
+const SSOTokenNoteSuffix = " (single sign-on)"
 
 // AddTokenRequest is the body of POST /v1/tokens.
 type AddTokenRequest struct {

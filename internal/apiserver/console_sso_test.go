@@ -55,7 +55,7 @@ func TestConsoleSingleSignOn(t *testing.T) {
 	}
 	b.open("GET", "/login/account?next=/domains", nil)
 	p := b.open("GET", "/domains", nil)
-	if !strings.Contains(p.source, "ada@acme.test, by their account, may look, check DNS and make set-up links") {
+	if !strings.Contains(p.source, "ada@acme.test (single sign-on), may look, check DNS and make set-up links") {
 		t.Errorf("page after login = %d, want it to name the user and the permissions: %s", p.status, p.mainText)
 	}
 	adaTokens := func() (list []string) {

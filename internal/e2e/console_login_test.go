@@ -113,8 +113,8 @@ group_roles = { dns-admins = "admin", helpdesk = "support" }
 		if _, next := user.mustGetPage(callbackURL, http.StatusOK, ""); next != "/domains" {
 			t.Errorf("%s is redirected to %q after login, want /domains", name, next)
 		}
-		page, _ := user.mustGetPage("/domains", http.StatusOK, "by their account")
-		if tokens := o.mustRunCLI("token", "list"); !regexp.MustCompile(`(?m)^.*\b` + scope + `\b.*by their account`).MatchString(tokens) {
+		page, _ := user.mustGetPage("/domains", http.StatusOK, "single sign-on")
+		if tokens := o.mustRunCLI("token", "list"); !regexp.MustCompile(`(?m)^.*\b` + scope + `\b.*single sign-on`).MatchString(tokens) {
 			t.Errorf("%s has no token with the scope %s:\n%s", name, scope, tokens)
 		}
 		if name == "ada" {

@@ -123,7 +123,7 @@ func (o *singleNode) checkOIDCRolesClaim() {
 	if status, page := ada.logIn("ada"); status != http.StatusOK {
 		o.Errorf("login of ada: status %d, want 200\n%s", status, page)
 	}
-	ada.mustGetPage("/domains", http.StatusOK, "ada (ada), by their account")
+	ada.mustGetPage("/domains", http.StatusOK, "ada (ada) (single sign-on)")
 	if status, page := o.newConsoleUser().logIn("eve"); status != http.StatusForbidden || !strings.Contains(page, "because you are in too many") {
 		o.Errorf("login of eve: status %d, want 403 for too many groups\n%s", status, page)
 	}

@@ -73,11 +73,11 @@ func checkNewDomainTenant(req *request.Request, in *api.NewDomain) error {
 	if callerTenant := req.Caller.Tenant; callerTenant != "" {
 		in.Tenant = cmp.Or(in.Tenant, callerTenant)
 		if in.Tenant != callerTenant {
-			return request.Forbidden("tenant", "this token adds domains for tenant %s only: leave tenant out", callerTenant)
+			return request.Forbidden("tenant", "this token can add domains only for tenant %s: omit tenant", callerTenant)
 		}
 	}
 	if in.Tenant == "" {
-		return request.InvalidField("tenant", "say which account will send mail from the domain: give the ID that your application has for it")
+		return request.InvalidField("tenant", "tenant is required: set it to your application's ID for the account that will send mail from the domain")
 	}
 	if r := apply.CheckDisplayText("tenant_name", in.TenantName); r != nil {
 		return request.FromRejection(r)
@@ -91,9 +91,9 @@ func checkNewDomainTenant(req *request.Request, in *api.NewDomain) error {
 			return request.FromRejection(r)
 		}
 	case req.Caller.Tenant != "" && in.TenantName != "" && in.TenantName != t.Name:
-		return request.Forbidden("tenant_name", "customers read this name, so the platform gives it: leave tenant_name out")
+		return request.Forbidden("tenant_name", "a tenant's token cannot change tenant_name, because customers see it on the setup page: omit tenant_name")
 	case t.Suspended:
-		return request.Errorf(http.StatusConflict, api.CodeTenantSuspended, "tenant", "tenant %s is suspended, so it gets no new domains and links: end the suspension first", t.ID)
+		return request.Errorf(http.StatusConflict, api.CodeTenantSuspended, "tenant", "tenant %s is suspended, so no domains or setup links can be added: lift the suspension first", t.ID)
 	}
 	return nil
 }
@@ -164,7 +164,7 @@ func (c *newDomainRequest) findIdenticalExisting(st state.State, in api.NewDomai
 	fields := c.differingFields(d, in)
 	for _, field := range slices.Sorted(maps.Keys(fields)) {
 		p := request.Errorf(http.StatusConflict, api.CodeConflict, field,
-			"%s has been added already, with %s %q: to change that, send PATCH /v1/domains/%s", d.Name.Host(), field, fields[field], d.ID)
+			"%s already exists with %s %q: to change it, send PATCH /v1/domains/%s", d.Name.Host(), field, fields[field], d.ID)
 		p.ConflictingDomainIDs = []string{d.ID.String()}
 		return nil, p
 	}
@@ -212,7 +212,7 @@ func (c *newDomainRequest) differingFields(d *state.Domain, in api.NewDomain) ma
 		// Compare only while the first key is published. Later, rotation has replaced the imported
 		// keys.
 		for _, k := range c.importedKeys {
-			compare("existing_keys", true, slices.ContainsFunc(ring.Keys, func(stored keys.Key) bool { return stored.Payload == k.pair.Payload() }), "another key")
+			compare("existing_keys", true, slices.ContainsFunc(ring.Keys, func(stored keys.Key) bool { return stored.Payload == k.pair.Payload() }), "a different key")
 		}
 	}
 	return fields
@@ -268,7 +268,7 @@ func (h *API) respondWithSetupLink(ctx context.Context, status int, id state.ID,
 	link, err := h.newSetupLink(ctx, st, d, st.Time()+state.DefaultSetupLinkTTL, "")
 	out.Body.SetupURL = link.URL
 	if link.URL == "" {
-		out.Body.SetupURLWarning = "there is no link for the customer, because the address of the set-up pages is not set: authd settings set --setup-base-url https://setup.example.com"
+		out.Body.SetupURLWarning = "no setup link was generated, because the base URL of the setup pages is not set. To set it, run: authd settings set --setup-base-url https://setup.example.com"
 	}
 	return out, err
 }
@@ -290,7 +290,7 @@ func parseFromDomain(text string) (zone.Name, error) {
 	}
 	registrable, _ := request.LookupRegistrableDomain(n)
 	if slices.Contains(mailboxProviderDomains, registrable.Host()) {
-		p := request.InvalidField("from", "%s belongs to a mail provider, so the customer cannot add records there: ask for a domain of the customer's own", registrable.Host())
+		p := request.InvalidField("from", "%s belongs to a mailbox provider, so the customer cannot add DNS records there: use a domain that the customer owns", registrable.Host())
 		p.InvalidDomainReason = api.ReasonMailboxProvider
 		return "", p
 	}

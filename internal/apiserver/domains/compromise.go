@@ -52,7 +52,7 @@ func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.Comprom
 	}
 	out.ExpectedEndAt = request.UnixTimeOrNil(until)
 	out.Message = strings.Join(append(sentences, DescribeExposureEnd(until, pasted)), " ")
-	out.Remedy = strings.Join(remedies, " ") + " docs/runbook.md: A key was stolen."
+	out.Remedy = strings.Join(remedies, " ") + " See \"A key was stolen\" in docs/runbook.md."
 	return out
 }
 
@@ -62,28 +62,28 @@ func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.Comprom
 func DescribeExposureEnd(until int64, pasted bool) string {
 	switch {
 	case pasted:
-		return "Forged mail verifies until the customer deletes the TXT record with the key, which authd cannot change."
+		return "Forged mail passes DKIM until the customer deletes the key's TXT record, which authd cannot change."
 	case until == 0:
-		return "Forged mail verifies, and it is not known yet until when."
+		return "Forged mail passes DKIM, and the end of the exposure is not known yet."
 	}
-	return "Forged mail may verify until " + request.UnixTime(until).Format(time.RFC3339) + "."
+	return "Forged mail may pass DKIM until " + request.UnixTime(until).Format(time.RFC3339) + "."
 }
 
 // describeExposure returns a sentence that explains why a compromised key still verifies.
 func describeExposure(d *state.Domain, e keys.Exposure) string {
 	if e.Key.ID == 0 {
-		return fmt.Sprintf("Caches may still hold a compromised key or record that %s no longer has.", d.Name.Host())
+		return fmt.Sprintf("Resolvers may still have cached a compromised key or record that was deleted from %s.", d.Name.Host())
 	}
 	key := fmt.Sprintf("compromised key %s of %s", d.Selector(e.Key), d.Name.Host())
 	switch e.Kind {
 	case keys.ExposureSigning:
-		return "The " + key + " still signs."
+		return "The " + key + " is still active."
 	case keys.ExposurePublished:
 		return "The " + key + " is still published."
 	case keys.ExposureTXTKey:
-		return "The " + key + " is in the customer's own DNS."
+		return "The " + key + " is in a TXT record in the customer's DNS."
 	}
-	return "Caches may still hold the " + key + "."
+	return "Resolvers may still have cached the " + key + "."
 }
 
 // exposureRemedy returns the party that can end an exposure sooner, and how. The remedy is empty if
@@ -103,15 +103,15 @@ func exposureRemedy(d *state.Domain, ring keys.Ring, e keys.Exposure) (responsib
 		}
 		return api.ResponsibleOperator, "Replace the key: " + fmt.Sprintf(command, name) + "."
 	case k.Stage == keys.Active && ring.NeedsCustomerRecord(k.Algorithm) && len(missing) > 0:
-		return api.ResponsibleCustomer, "Add the record " + strings.Join(slices.Compact(missing), " or ") + ", so that the next key can sign."
+		return api.ResponsibleCustomer, "Add the record " + strings.Join(slices.Compact(missing), " or ") + ", so that the next key can be activated."
 	case e.Kind == keys.ExposureTXTKey && k.Stage != keys.Active:
 		return api.ResponsibleCustomer, fmt.Sprintf("Delete the TXT record %s._domainkey.%s.", d.Selector(k), name)
 	case e.Kind == keys.ExposureTXTKey:
-		return api.ResponsibleCustomer, fmt.Sprintf("When the next key signs, delete the TXT record %s._domainkey.%s.", d.Selector(k), name)
+		return api.ResponsibleCustomer, fmt.Sprintf("Once the next key is active, delete the TXT record %s._domainkey.%s.", d.Selector(k), name)
 	case k.Stage != keys.Active && k.RevokeDeadline == 0:
 		return api.ResponsibleOperator, fmt.Sprintf("Revoke the key: authd key revoke %s %s --reason REASON.", name, d.Selector(k))
 	case e.CachedUntil == 0:
-		return api.ResponsibleOperator, fmt.Sprintf("If this lasts, see what the next step waits for: authd show %s.", name)
+		return api.ResponsibleOperator, fmt.Sprintf("If this persists, find out why the next step is blocked: authd show %s.", name)
 	}
 	return api.ResponsibleNone, ""
 }

@@ -55,7 +55,7 @@ func (c *DNSChecker) confirmMissingRecords(ctx context.Context, _ *struct{ reque
 }, error) {
 	n, ok := c.leader.ConfirmMissingRecords(ctx)
 	if !ok {
-		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "there is no leader that could continue").WithHeader("Retry-After", "1")
+		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "the cluster has no leader, so the missing records were not confirmed: try again").WithHeader("Retry-After", "1")
 	}
 	return &struct {
 		Body api.ConfirmMissingRecordsResponse
@@ -102,7 +102,7 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 	report, err := dnscheck.CheckFull(budgetCtx, c.prober, req.State, d)
 	if errors.Is(err, dnscheck.ErrNoResponse) && !budget.ServerBusy() {
 		c.leader.CheckDNSSoon(ctx, d.ID) // so that the leader sees the failure too
-		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server could be asked about %s, so nothing was changed: %s", d.Name.Host(), err)
+		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server responded for %s, so nothing was changed: %s", d.Name.Host(), err)
 	}
 	if err != nil && !budget.ServerBusy() {
 		return nil, fmt.Errorf("check DNS of %s: %w", d.Name.Host(), err)
@@ -118,7 +118,7 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 	if budget.ServerBusy() {
 		// Records that seem to be missing may not have been queried.
 		out.AllRecordsFound = false
-		out.Detail = fmt.Sprintf("the name servers of %s are busy with other queries from authd, which checks again within a minute", d.Name.Host())
+		out.Detail = fmt.Sprintf("the check of %s is incomplete, because authd has reached its query limit for the domain's name servers; it checks again within a minute", d.Name.Host())
 	} else if d.WouldChangeOnDNSCheck(command, c.now().Unix()) {
 		// The customer changed the DNS, so the change is not attributed to the caller.
 		results, index, err := c.ProposeAs(ctx, cluster.Actor{ID: leader.ActorDNSChecks, Reason: in.ReasonParam.Reason}, command)
@@ -201,7 +201,7 @@ func addRecordCheckResults(out *api.VerificationResult, report *dnscheck.Report,
 	}
 	addRecordRemovalAdvice(&out.Domain)
 	if out.Detail == "" {
-		out.Detail = fmt.Sprintf("%d of %d records are in the customer's DNS", numFound, len(report.Records))
+		out.Detail = fmt.Sprintf("found %d of %d records in the customer's DNS", numFound, len(report.Records))
 	}
 }
 
@@ -316,7 +316,7 @@ func (c *DNSChecker) checkStandbyRecords(ctx context.Context, d *state.Domain) e
 		if s := observed[r.CustomerRecord.ObservedIndex].Status; isNextKey && (s == state.StatusMissing || s == state.StatusWrong) {
 			c.leader.CheckDNSSoon(ctx, d.ID)
 			return request.Errorf(http.StatusConflict, api.CodeConflict, "domain",
-				"the DNS record %s of the next key is not in the customer's DNS any more, so receivers could not verify the mail: authd check %s says what to do",
+				"the next key's record %s is missing or incorrect in the customer's DNS, so receivers could not verify its signatures. For details, run: authd check %s",
 				r.Owner.Host(), d.Name.Host())
 		}
 	}

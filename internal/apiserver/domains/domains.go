@@ -87,16 +87,16 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 	}
 	if mode := in.Body.Mode; mode != nil {
 		if in.Body != (api.DomainPatch{Mode: mode}) {
-			return nil, request.InvalidField("mode", "changing the mode recreates the domain: do it in a separate request")
+			return nil, request.InvalidField("mode", "changing the mode recreates the domain, so it cannot be combined with other changes: send a separate request")
 		}
 		return domainResponseAfterWrite(h.Writer, d.ID, h.ChangeMode(ctx, in.WaitParam, in.ReasonParam.Reason, d, *mode))
 	}
 	if tenant := in.Body.Tenant; tenant != nil {
 		if !request.FromContext(ctx).Caller.IsAdmin() {
-			return nil, request.Forbidden("tenant", "only an admin can give a domain to another tenant; leave tenant out")
+			return nil, request.Forbidden("tenant", "only an admin can transfer a domain to another tenant: omit tenant")
 		}
 		if in.Body != (api.DomainPatch{Tenant: tenant}) {
-			return nil, request.InvalidField("tenant", "give the domain to another tenant in a request of its own")
+			return nil, request.InvalidField("tenant", "a transfer to another tenant cannot be combined with other changes: send a separate request")
 		}
 		result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.TransferDomain{ID: d.ID, Tenant: *tenant})
 		out, err := domainResponseAfterWrite(h.Writer, d.ID, err)
@@ -158,10 +158,10 @@ func (h *API) deleteDomain(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if in.Now && !req.Caller.IsAdmin() {
-		return nil, request.Forbidden("now", "only an admin can end a domain at once; leave now out")
+		return nil, request.Forbidden("now", "only an admin can delete a domain immediately: omit now")
 	}
 	if in.Now && in.ReasonParam.Reason == "" {
-		return nil, request.InvalidField("reason", "ending a domain at once needs a reason")
+		return nil, request.InvalidField("reason", "a reason is required to delete a domain immediately")
 	}
 	if d.State != state.DomainDeleting || in.Now {
 		if p := h.removalLimiter.allow(req.Caller.ID, d.Tenant, in.ConfirmCount, h.now()); p != nil {

@@ -146,7 +146,7 @@ func candidateDomainsAfter(req *request.Request, in *listDomainsInput, after str
 }
 
 func invalidCursorError(after string) error {
-	return request.InvalidField("cursor", "cursor %q is not one of this list", request.TruncateInput(request.CursorAfter(after)))
+	return request.InvalidField("cursor", "cursor %q is not valid for this list: use the value of next from the previous page", request.TruncateInput(request.CursorAfter(after)))
 }
 
 // longestWaitingFirst returns an iterator over the domains that wait for their records, longest

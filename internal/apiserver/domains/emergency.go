@@ -85,7 +85,7 @@ func viewEmergency(st state.State, d *state.Domain, c *state.RotateKeys, replace
 	out.ExposureEndsAt = exposed.timeOrNil()
 	out.MailAtRisk = describeMailAtRisk(out, ring)
 	if mailRevoked {
-		out.MailAtRisk += ". Mail in transit that any of " + strings.Join(out.AlsoRevokedSelectors, " and ") + " signed before they were retired fails DKIM from now on"
+		out.MailAtRisk += ". Mail in transit that was signed with any of " + strings.Join(out.AlsoRevokedSelectors, " and ") + " before their retirement now fails DKIM"
 	}
 	return out
 }
@@ -134,13 +134,13 @@ func describeKeySwitchWait(d *state.Domain, ring keys.Ring, a keys.Algorithm) (t
 	missing := state.OwnerNames(d.RecordsNeededForNextKey(ring))
 	switch {
 	case !ok && ring.NeedsCustomerRecord(a) && len(missing) > 0:
-		return "the customer has to add the DNS record " + strings.Join(missing, " or "), 0, true
+		return "the customer must add the DNS record " + strings.Join(missing, " or "), 0, true
 	case !ok:
-		return fmt.Sprintf("the next %s key is to be published first", a), 0, true
+		return fmt.Sprintf("the next %s key has not been published yet", a), 0, true
 	case standby.ServedByAllAt == 0:
-		return fmt.Sprintf("every serving node has to confirm that it answers %s", d.Selector(standby)), 0, true
+		return fmt.Sprintf("not all serving nodes have confirmed the new key %s yet", d.Selector(standby)), 0, true
 	}
-	return fmt.Sprintf("caches may not know %s before its ready time", d.Selector(standby)), ring.ActivatableAt(standby), true
+	return fmt.Sprintf("resolvers may not see the new key %s until their caches expire", d.Selector(standby)), ring.ActivatableAt(standby), true
 }
 
 // describeMailAtRisk describes which mail fails DKIM because of an emergency rotation.
@@ -151,21 +151,21 @@ func describeMailAtRisk(e *api.EmergencyRotationResult, ring keys.Ring) string {
 	var text string
 	switch {
 	case old == "":
-		text = "none: no key signed"
+		text = "no mail fails DKIM, because no key was active"
 	case revokes && e.WaitingFor != "":
-		text = "none until the switch; from then on mail signed with " + old + " that is still under way fails DKIM"
+		text = "no mail fails DKIM until the key switch; after it, mail in transit that was signed with " + old + " fails DKIM"
 	case revokes:
-		text = "mail signed with " + old + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
+		text = "mail in transit that was signed with " + old + " fails DKIM as soon as the key expires from resolvers' caches"
 	case revokesAfterSwitch:
-		text = "mail signed with " + old + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_revoke_timeout of the pool is over"
+		text = "mail signed with " + old + " fails DKIM if it is still in transit when the key is revoked, which happens once all mail servers have the new key or the pool's emergency_revoke_timeout expires"
 	default:
-		text = "none signed with " + old + ", which stays in DNS until its retirement ends; a thief's mail verifies too"
+		text = "mail signed with " + old + " still passes DKIM until the retire period ends, and so does mail that an attacker signs with it"
 	}
 	if len(e.RevokedToFreeSelector) > 0 {
-		text += ". Mail signed with " + strings.Join(e.RevokedToFreeSelector, " and ") + ", revoked to free its slot, fails DKIM"
+		text += ". Mail signed with " + strings.Join(e.RevokedToFreeSelector, " and ") + " fails DKIM, because the key was revoked to free its selector"
 	}
 	if e.WaitingFor != "" && !revokes && ring.Mode == keys.FixedSlots {
-		text += ". Where no slot is free at the switch, the key that was retired first is revoked then"
+		text += ". If no selector is free at the key switch, the oldest retired key is revoked"
 	}
 	return text
 }

@@ -74,13 +74,13 @@ type mailTrace struct {
 func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{ Body api.MailExplanation }, error) {
 	name, err := zone.ParseHostInput(in.From)
 	if err != nil {
-		return nil, request.InvalidField("from", "%q is neither an address nor a domain: %s", request.TruncateInput(in.From), err)
+		return nil, request.InvalidField("from", "%q is not an email address or a domain: %s", request.TruncateInput(in.From), err)
 	}
 	req := request.FromContext(ctx)
 	t := &mailTrace{req: req, st: req.State, in: in, fromDomain: name, sender: state.AllDomainsFilter()}
 	if tenant := cmp.Or(req.Caller.Tenant, in.Tenant); tenant != "" {
 		if _, ok := t.st.Accounts().Tenant(tenant); !ok || in.Tenant != "" && !req.Caller.CanAccessTenant(in.Tenant) {
-			return nil, request.NotFound("tenant", "there is no tenant %q", request.TruncateInput(in.Tenant))
+			return nil, request.NotFound("tenant", "tenant %q not found", request.TruncateInput(in.Tenant))
 		}
 		t.sender = state.TenantDomainFilter(tenant)
 	}

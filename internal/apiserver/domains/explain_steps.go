@@ -58,11 +58,11 @@ func (h *mailExplainer) findSigningDomain(_ context.Context, t *mailTrace) (stri
 		t.signingDomain, t.ring = best, best.Ring()
 		for _, d := range t.st.DomainsNamed(t.fromDomain) {
 			if d != best && t.sender.Allows(d) && d.Tenant == best.Tenant && best.Name != t.fromDomain && (d.State == state.DomainPending || d.State == state.DomainLost) {
-				return fmt.Sprintf("%s signs for %s, because the customer's DNS lacks records of %s itself: authd check %s names them.",
+				return fmt.Sprintf("%s signs for %s, because the records of %s itself are missing from the customer's DNS. To list them, run: authd check %s",
 					best.Name.Host(), t.fromDomain.Host(), t.fromDomain.Host(), t.fromDomain.Host()), nil
 			}
 		}
-		return fmt.Sprintf("%s of the tenant %s signs for %s.", best.Name.Host(), best.Tenant, t.fromDomain.Host()), nil
+		return fmt.Sprintf("%s (tenant %s) signs for %s.", best.Name.Host(), best.Tenant, t.fromDomain.Host()), nil
 	}
 	related := t.relatedDomains()
 	if reason == state.UnsignedAwaitingRecords {
@@ -70,7 +70,7 @@ func (h *mailExplainer) findSigningDomain(_ context.Context, t *mailTrace) (stri
 			isWaiting := d.State == state.DomainPending || d.State == state.DomainLost
 			if tenant, ok := t.st.Accounts().Tenant(d.Tenant); isWaiting && ok && !tenant.Suspended && (t.fromDomain.In(d.Name) || t.fromDomain.In(d.ExpectedSigningScope(d.RegisteredDomain))) {
 				t.signingDomain, t.ring = d, d.Ring()
-				return fmt.Sprintf("%s of the tenant %s will sign for %s.", d.Name.Host(), d.Tenant, t.fromDomain.Host()), nil
+				return fmt.Sprintf("%s (tenant %s) will sign for %s.", d.Name.Host(), d.Tenant, t.fromDomain.Host()), nil
 			}
 		}
 	}
@@ -92,23 +92,23 @@ func (t *mailTrace) diagnoseNoSigningDomain(related []*state.Domain) *api.Diagno
 	}
 	if t.sender.Tenant != "" && t.req.Caller.Tenant == "" {
 		if isWrong, _ := t.st.SigningDomainFor(t.fromDomain, state.AllDomainsFilter()); isWrong != nil {
-			return request.Diagnosisf("wrong_tenant", api.ResponsibleOperator, "Find out which tenant sends this mail, and why the mail server names another one.",
-				"%s belongs to the tenant %s, and this mail comes from the tenant %s.", isWrong.Name.Host(), isWrong.Tenant, t.sender.Tenant)
+			return request.Diagnosisf("wrong_tenant", api.ResponsibleOperator, "Find out which tenant really sends this mail, and why the mail server reports a different one.",
+				"%s belongs to tenant %s, but this mail comes from tenant %s.", isWrong.Name.Host(), isWrong.Tenant, t.sender.Tenant)
 		}
 	}
 	for _, d := range related {
 		scope := d.SigningScope()
 		if d.VerifiedAt != 0 && d.Name.In(t.fromDomain) && d.Name != t.fromDomain {
-			reason := "the customer's DNS lets it sign no higher"
+			reason := "the customer's DNS records do not cover its parent domains"
 			if int(d.ScopeLimitLabelCount) == scope.NumLabels() {
-				reason = "signing_scope of the domain says so"
+				reason = "the domain's signing_scope excludes it"
 			}
-			return request.Diagnosisf("name_not_covered", api.ResponsibleOperator, fmt.Sprintf("Add a domain for %s itself: authd add %s --tenant %s", host, host, d.Tenant),
-				"%s signs for %s and the names below it, and not for %s: %s.", d.Name.Host(), scope.Host(), host, reason)
+			return request.Diagnosisf("name_not_covered", api.ResponsibleOperator, fmt.Sprintf("Add %s as a separate domain: authd add %s --tenant %s", host, host, d.Tenant),
+				"%s signs for %s and its subdomains, but not for %s: %s.", d.Name.Host(), scope.Host(), host, reason)
 		}
 	}
-	return request.Diagnosisf("domain_not_found", api.ResponsibleOperator, fmt.Sprintf("If a customer sends from there: authd add %s --tenant TENANT", host),
-		"No domain here signs for %s.", host)
+	return request.Diagnosisf("domain_not_found", api.ResponsibleOperator, fmt.Sprintf("If a customer sends mail from this domain, add it: authd add %s --tenant TENANT", host),
+		"No domain in authd signs for %s.", host)
 }
 
 // queryCustomerDNS checks the customer's DNS and stores the result in t for the following steps. If
@@ -159,17 +159,17 @@ func (h *mailExplainer) checkPropagation(ctx context.Context, t *mailTrace) (str
 	}
 	timeoutCtx, cancel := context.WithTimeout(ctx, explainPropagationTimeout)
 	defer cancel()
-	message := "All nodes answer the key's record."
+	message := "All nodes serve the key's record."
 	if err := h.waitPropagated(timeoutCtx, t.st.Index(), zone.Question{Name: name, Type: zone.TypeTXT}); err != nil {
 		// This is not a problem: a key signs only after all nodes have served its record, and
 		// resolvers try another node if one is unreachable.
-		message = fmt.Sprintf("Not every node has confirmed that it answers the key's record%s. Resolvers ask the others.", t.req.Caller.RedactForTenant(" (authd status says what is wrong)"))
+		message = fmt.Sprintf("Not all nodes have confirmed that they serve the key's record%s. Resolvers fall back to the other nodes.", t.req.Caller.RedactForTenant(" (for details, run: authd status)"))
 	}
 	view := slices.DeleteFunc(viewKeys(t.st, t.signingDomain, t.ring), func(v api.Key) bool { return v.ID != k.ID })
 	h.evaluator.keyHandler.addSecondaryBlockers(ctx, t.st, t.signingDomain, view)
 	if len(view) > 0 && len(view[0].WaitingFor) > 0 {
 		blocker := view[0].WaitingFor[0]
-		return "", request.Diagnosisf("secondary_behind", api.ResponsibleOperator, "authd nameserver list says what is wrong with it.", "The %s does not have the key's record: %s.", blocker.Node, blocker.Reason)
+		return "", request.Diagnosisf("secondary_behind", api.ResponsibleOperator, "For details, run: authd nameserver list", "The key's record has not reached %s: %s.", blocker.Node, blocker.Reason)
 	}
 	return message, nil
 }
@@ -209,7 +209,7 @@ func (h *mailExplainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *
 		// The full check queries the parent zone's servers, which a tenant must not be able to
 		// trigger at will.
 		if p.UnresolvableSince != 0 {
-			return "", request.Diagnosisf("zone_unresolvable", api.ResponsibleOperator, "The platform has to fix it.", "Resolvers do not find the platform zone %s.", apex)
+			return "", request.Diagnosisf("zone_unresolvable", api.ResponsibleOperator, "Contact the platform's operator.", "Resolvers cannot resolve the platform zone %s.", apex)
 		}
 		return "", nil
 	}
@@ -219,12 +219,12 @@ func (h *mailExplainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *
 		return "", nil
 	case check.Status == "unknown", check.DownReason != "" && len(check.Differences) == 0:
 		// Behind NAT, nodes may be unable to reach their own public addresses.
-		return "", request.Diagnosisf("zone_reachability_unknown", api.ResponsibleOperator, "Find out on a machine elsewhere: authd check --external "+apex,
-			"Nobody knows whether receivers reach the name servers of %s: %s.", apex, cmp.Or(check.DownReason, check.Detail))
+		return "", request.Diagnosisf("zone_reachability_unknown", api.ResponsibleOperator, "Run this on a host outside the cluster's network: authd check --external "+apex,
+			"authd cannot determine whether receivers can reach the name servers of %s: %s.", apex, cmp.Or(check.DownReason, check.Detail))
 	case check.DownReason != "":
-		return "", request.Diagnosisf("zone_unresolvable", api.ResponsibleOperator, check.Differences[0].Remedy, "Resolvers do not find the platform zone %s: %s.", apex, check.DownReason)
+		return "", request.Diagnosisf("zone_unresolvable", api.ResponsibleOperator, check.Differences[0].Remedy, "Resolvers cannot resolve the platform zone %s: %s.", apex, check.DownReason)
 	}
-	return fmt.Sprintf("Resolvers find the platform zone %s.", apex), nil
+	return fmt.Sprintf("Resolvers can resolve the platform zone %s.", apex), nil
 }
 
 // checkDMARCAlignment checks that the customer's DMARC policy accepts the signing domain as aligned
@@ -235,20 +235,20 @@ func (h *mailExplainer) checkDMARCAlignment(_ context.Context, t *mailTrace) (st
 	}
 	if t.freshDNSReport.StrictAlignment && t.fromDomain != t.signingDomain.Name {
 		return "", request.Diagnosisf("dmarc_strict_alignment", api.ResponsibleCustomer, "Change adkim=s to adkim=r in the TXT record _dmarc."+cmp.Or(t.signingDomain.RegisteredDomain, t.fromDomain).Host(),
-			"The customer's DMARC record has adkim=s, so a signature of %s does not count for mail from %s.", t.signingDomain.Name.Host(), t.fromDomain.Host())
+			"The customer's DMARC record requires strict alignment (adkim=s), so a signature from %s does not align with mail from %s.", t.signingDomain.Name.Host(), t.fromDomain.Host())
 	}
-	return "DMARC accepts this signature.", nil
+	return "The signature aligns with the From domain under the DMARC policy.", nil
 }
 
 // checkBounceHosts warns if there are no mail hosts for replies or bounces. Many receivers reject
 // mail from a sender that cannot receive any.
 func (h *mailExplainer) checkBounceHosts(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	if lacksReplyHost(t.st, t.signingDomain) && t.fromDomain.In(t.signingDomain.Name) {
-		return fmt.Sprintf("Replies to %s are lost, and many receivers refuse mail to which nobody can reply: the pool %s has no mail host for replies. To name one: authd pool set %s --reply-host HOST",
+		return fmt.Sprintf("Replies to %s are undeliverable, because pool %s has no reply host. Many receivers reject mail from such senders. To set one, run: authd pool set %s --reply-host HOST",
 			t.fromDomain.Host(), t.signingDomain.Pool, t.signingDomain.Pool), nil
 	}
 	if p, ok := t.st.PlatformConfig().Pool(t.signingDomain.Pool); ok && len(p.MX) == 0 {
-		return fmt.Sprintf("Many receivers refuse the mail, because the pool %s has no mail hosts, so nothing takes bounces. To name them: authd pool set %s --mx '10 HOST'", p.ID, p.ID), nil
+		return fmt.Sprintf("Pool %s has no MX hosts, so bounces are undeliverable and many receivers reject the mail. To set one, run: authd pool set %s --mx '10 HOST'", p.ID, p.ID), nil
 	}
 	return "", nil
 }
@@ -259,7 +259,7 @@ func (h *mailExplainer) summarizeDMARCReports(_ context.Context, t *mailTrace) (
 	activeID := t.ring.SigningKeys()[0].ID
 	for _, k := range viewKeys(t.st, t.signingDomain, t.ring) {
 		if k.ID == activeID && k.DMARCResults != nil {
-			message := fmt.Sprintf("Receivers sent reports about the key %s. %s", k.Selector, k.DMARCSummary())
+			message := fmt.Sprintf("Receivers sent DMARC reports for key %s. %s", k.Selector, k.DMARCSummary())
 			return strings.TrimSpace(message + " " + reports.ViewDMARCResults(t.st, t.signingDomain).FailureMessage()), nil
 		}
 	}
@@ -280,10 +280,10 @@ func (h *mailExplainer) checkMessageSignatures(_ context.Context, t *mailTrace) 
 		}
 		first = cmp.Or(first, problem)
 	}
-	return "", cmp.Or(first, request.Diagnosisf("not_signed", api.ResponsibleMailAdmin, remedyCheckAgent, "The message has no signature of %s, so the mail server that sent it did not sign it.", t.signingDomain.Name.Host()))
+	return "", cmp.Or(first, request.Diagnosisf("not_signed", api.ResponsibleMailAdmin, remedyCheckAgent, "The message has no DKIM signature from %s, so the sending mail server did not sign it.", t.signingDomain.Name.Host()))
 }
 
-const remedyCheckAgent = "authd agent check says what is wrong there. docs/signing.md lists the ways that mail can leave unsigned."
+const remedyCheckAgent = "On the mail server, run: authd agent check. See docs/signing.md for the causes of unsigned mail."
 
 // checkMessageKey checks that receivers can find the message's key with the given selector.
 func (t *mailTrace) checkMessageKey(selector string) (string, *api.Diagnosis) {
@@ -292,12 +292,12 @@ func (t *mailTrace) checkMessageKey(selector string) (string, *api.Diagnosis) {
 		return t.checkForeignKey(selector)
 	}
 	if k.Stage == keys.Revoked {
-		return "", request.Diagnosisf("key_revoked", api.ResponsibleMailAdmin, remedyCheckAgent, "The message is signed with the key %s, which was revoked on %s.", selector, request.UnixTime(k.RevokedAt).Format(time.RFC3339))
+		return "", request.Diagnosisf("key_revoked", api.ResponsibleMailAdmin, remedyCheckAgent, "The message is signed with key %s, which was revoked on %s.", selector, request.UnixTime(k.RevokedAt).Format(time.RFC3339))
 	}
 	if r := t.missingKeyRecord(k); r != nil {
-		return "", request.Diagnosisf("key_record_missing", api.ResponsibleCustomer, t.addRecordRemedy(r.CustomerRecord), "The message is signed with the key %s, and the customer's DNS has no record of it any more.", selector)
+		return "", request.Diagnosisf("key_record_missing", api.ResponsibleCustomer, t.addRecordRemedy(r.CustomerRecord), "The message is signed with key %s, whose record is no longer in the customer's DNS.", selector)
 	}
-	return fmt.Sprintf("The message names the key %s, and its record is there.", selector), nil
+	return fmt.Sprintf("The message is signed with key %s, whose record is published.", selector), nil
 }
 
 // missingKeyRecord returns the record that the customer must add for k if it is missing or wrong,
@@ -361,16 +361,16 @@ func (h *mailExplainer) lookupForeignKeys(ctx context.Context, t *mailTrace) {
 // checkForeignKey checks a signature that was not made with one of authd's keys, as in mail sent
 // before an import. Receivers can verify it as long as the customer's DNS has the old key.
 func (t *mailTrace) checkForeignKey(selector string) (string, *api.Diagnosis) {
-	message := fmt.Sprintf("The message is signed with the key %s. authd does not have this key", selector)
+	message := fmt.Sprintf("The message is signed with key %s. authd does not have this key", selector)
 	record, queried := t.foreignKeyRecords[selector]
 	_, err := keys.ParseRecord(record)
 	switch {
 	case !queried:
 		return "", request.Diagnosisf("key_unknown", api.ResponsibleMailAdmin, remedyCheckAgent, "%s.", message)
 	case record == "":
-		return "", request.Diagnosisf("key_unknown", api.ResponsibleMailAdmin, remedyCheckAgent, "%s, and DNS does not have it either, so receivers cannot verify the message.", message)
+		return "", request.Diagnosisf("key_unknown", api.ResponsibleMailAdmin, remedyCheckAgent, "%s, and it is not in DNS, so receivers cannot verify the message.", message)
 	case err != nil:
-		return "", request.Diagnosisf("key_unknown", api.ResponsibleMailAdmin, remedyCheckAgent, "%s, and receivers cannot use its record in DNS: %s.", message, err)
+		return "", request.Diagnosisf("key_unknown", api.ResponsibleMailAdmin, remedyCheckAgent, "%s, and its DNS record is unusable: %s.", message, err)
 	}
-	return message + ", but DNS has it. If the message is new, its mail server does not use authd's keys yet.", nil
+	return message + ", but it is in DNS. If the message is recent, its mail server does not use authd's keys yet.", nil
 }

@@ -50,7 +50,7 @@ func (h *importer) importDomains(ctx context.Context, in *struct {
 	Body api.ImportRequest
 }) (*struct{ Body api.ImportBatchResult }, error) {
 	if len(in.Body.Items) == 0 {
-		return nil, request.InvalidField("items", "there are no items to import")
+		return nil, request.InvalidField("items", "items is empty: include at least one domain")
 	}
 	run := importRun{importer: h, wait: in.WaitParam, reason: in.ReasonParam.Reason, response: api.ImportBatchResult{DryRun: in.Body.DryRun, Results: make([]api.ImportResult, len(in.Body.Items))}}
 	if in.Body.DryRun {
@@ -163,7 +163,7 @@ func (r *importRun) recordExisting(resultIndex int, item api.ImportItem, c newDo
 }
 
 func duplicateItemError(item api.ImportItem) *request.Error {
-	return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s is there twice for tenant %s in this import", request.TruncateInput(item.Domain), request.TruncateInput(item.Tenant))
+	return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s appears more than once for tenant %s in this import", request.TruncateInput(item.Domain), request.TruncateInput(item.Tenant))
 }
 
 func (r *importRun) propose(ctx context.Context, st state.State, plan []*plannedImportItem) error {
@@ -307,11 +307,11 @@ func parseImportItem(st state.State, item api.ImportItem) (newDomainRequest, err
 		item.FromAddress, item.Domain = item.Domain, ""
 	}
 	if item.Tenant == "" {
-		return newDomainRequest{}, request.InvalidField("tenant", "a tenant is missing")
+		return newDomainRequest{}, request.InvalidField("tenant", "tenant is required")
 	}
 	for i, k := range item.ExistingKeys {
 		if len(k.PrivateKey) > 16<<10 {
-			return newDomainRequest{}, request.InvalidField(request.IndexedField("existing_keys", i)+".private_key", "longer than 16 KiB")
+			return newDomainRequest{}, request.InvalidField(request.IndexedField("existing_keys", i)+".private_key", "private key is longer than 16 KiB")
 		}
 	}
 	c, err := parseNewDomain(st, item.NewDomain, true)

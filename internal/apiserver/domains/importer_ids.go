@@ -40,7 +40,7 @@ func (h *importer) registerRecoverDomainIDs(routes *request.Routes) {
 
 func (h *importer) recoverDomainIDs(ctx context.Context, in *struct{ Body api.ImportRequest }) (*struct{ Body api.RecoveredDomainIDList }, error) {
 	if h.prober == nil {
-		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "this node cannot ask customers' name servers: see its log")
+		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "this node cannot query customers' name servers: see its log for the cause")
 	}
 	st := request.FromContext(ctx).State
 	out := api.RecoveredDomainIDList{Results: make([]api.RecoveredDomainID, len(in.Body.Items))}

@@ -50,7 +50,7 @@ func (h *keyHandler) addNodeBlockers(ctx context.Context, d *state.Domain, views
 	for _, w := range h.leader.DomainPropagationWaits(ctx, d.ID) {
 		for i := range views {
 			if views[i].ID == w.Key {
-				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: caller.RedactNodes([]string{w.Node})[0], WaitingSince: request.UnixTime(w.Since), Reason: cmp.Or(caller.RedactForTenant(w.Reason), "it does not answer the key yet")})
+				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: caller.RedactNodes([]string{w.Node})[0], WaitingSince: request.UnixTime(w.Since), Reason: cmp.Or(caller.RedactForTenant(w.Reason), "it does not serve the key yet")})
 			}
 		}
 	}
@@ -70,13 +70,13 @@ func (h *keyHandler) addSecondaryBlockers(ctx context.Context, st state.State, d
 			continue
 		}
 		changedAt := k.CreatedAt
-		reason := "it may not answer the key yet"
+		reason := "it may not serve the key yet"
 		switch k.Stage {
 		case keys.Standby:
 			continue // the leader's propagation check covers it; see addNodeBlockers
 		case keys.Revoked:
 			changedAt = k.RevokedAt
-			reason = "it may still answer the key as valid"
+			reason = "it may still serve the key as valid"
 		}
 		for _, secondary := range platform.SecondariesMissingChange(st, secondaries, name, changedAt) {
 			views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: "secondary " + secondary, WaitingSince: request.UnixTime(changedAt), Reason: reason})
@@ -91,7 +91,7 @@ func addVendorBlockers(st state.State, d *state.Domain, views []api.Key) {
 	for v, status := range st.VendorStatuses(d) {
 		for i := range views {
 			if k, _ := d.Ring().KeyByID(views[i].ID); k.Stage == keys.Retired && k.RevokeDeadline == 0 && slices.Contains(status.Keys, k.ID) {
-				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Signer: &api.Signer{Name: v.Name}, WaitingSince: request.UnixTime(k.RetiredAt), Reason: "the mail vendor has this key, and has not said that it signs with the next one"})
+				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Signer: &api.Signer{Name: v.Name}, WaitingSince: request.UnixTime(k.RetiredAt), Reason: "the mail vendor has this key and has not reported switching to the next one"})
 			}
 		}
 	}
@@ -119,13 +119,13 @@ func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, 
 	}
 	for _, s := range report.SignersOnOldKey(st.RotationPolicy(d).EffectiveSignerCacheTTL(now), now) {
 		signer := caller.ViewSigner(s.Signer)
-		reason := "it has this key, and has not fetched the next one"
+		reason := "it has this key and has not fetched the next one"
 		if s.Signer.Name != "" {
-			reason = "it has this key, and has not said that it signs with the next one"
+			reason = "it has this key and has not reported switching to the next one"
 		}
 		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{Signer: &signer, WaitingSince: request.UnixTime(s.FetchedAt), Reason: reason})
 	}
 	if report.SignersIncomplete {
-		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{WaitingSince: request.UnixTime(k.RetiredAt), Reason: "a node lost count of who fetched the key, as after a crash, so nobody can say that all have the next one"})
+		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{WaitingSince: request.UnixTime(k.RetiredAt), Reason: "a node lost its record of key fetches, for example in a crash, so authd cannot confirm that all signers have the next key"})
 	}
 }

@@ -38,7 +38,7 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	ring := d.Ring()
 	k, ok := d.KeyBySelector(ring, in.Selector)
 	if !ok {
-		return nil, request.NotFound("selector", "%s has no key with the selector %q", d.Name.Host(), request.TruncateInput(in.Selector))
+		return nil, request.NotFound("selector", "%s has no key with selector %q", d.Name.Host(), request.TruncateInput(in.Selector))
 	}
 	out := api.KeyDetail{Domain: d.Name.Host(), DomainID: d.ID.String()}
 	for _, view := range viewKeys(req.State, d, ring) {
@@ -53,7 +53,7 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	defer cancel()
 	report, ok := h.usage.DomainKeyReports(ctx, d.ID, k.ID)[k.ID]
 	if !ok {
-		return nil, request.NotFound("selector", "the key %q of %s is gone", request.TruncateInput(in.Selector), d.Name.Host())
+		return nil, request.NotFound("selector", "key %q of %s has been deleted", request.TruncateInput(in.Selector), d.Name.Host())
 	}
 	report.UnreachableNodes = req.Caller.RedactNodes(report.UnreachableNodes)
 	out.Usage = viewKeyUsage(req.Caller, &report)
@@ -93,11 +93,11 @@ func viewKeyUsage(caller request.Identity, report *keyusage.KeyReport) api.KeyUs
 func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *keys.RetiredKeyUsage, report *keyusage.KeyReport) (bool, string) {
 	switch k.Stage {
 	case keys.Revoked:
-		return true, "it is revoked already"
+		return true, "the key is already revoked"
 	case keys.Standby:
-		return true, "it has signed nothing; the next rotation has to wait for another"
+		return true, "the key has not signed any mail, but the next rotation must then wait for a new standby key"
 	case keys.Active:
-		return false, "it signs: rotate first"
+		return false, "the key is active: rotate first"
 	}
 	if !usage.AllNodesReported {
 		return false, "not known: " + strings.Join(report.UnreachableNodes, ", ") + " did not say what it saw"
@@ -111,7 +111,7 @@ func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *k
 	var notReady *keys.NotReadyError
 	switch {
 	case errors.As(err, &notReady) && notReady.ReadyAt != 0:
-		return false, fmt.Sprintf("mail that it signed may be under way until %s", request.UnixTime(notReady.ReadyAt).Format(time.RFC3339))
+		return false, fmt.Sprintf("mail signed with the key may be in transit until %s", request.UnixTime(notReady.ReadyAt).Format(time.RFC3339))
 	case err != nil:
 		return false, err.Error()
 	case until > now:

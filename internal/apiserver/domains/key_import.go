@@ -42,7 +42,7 @@ func (h *keyHandler) importKey(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if in.Body.PrivateKey != "" && !request.FromContext(ctx).Caller.IsAdmin() {
-		return nil, request.Forbidden("private_key", "only an admin can import a private key: let authd generate the next key, or send the public key of one that signs elsewhere")
+		return nil, request.Forbidden("private_key", "only an admin can import a private key: let authd generate the next key, or send the public key of an external signer")
 	}
 	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
 		return domainResponseAfterWrite(h.Writer, d.ID, err)
@@ -90,7 +90,7 @@ func parseImportedKey(body api.ImportKeyRequest, d *state.Domain) (k importedKey
 	hasPublic := strings.TrimSpace(body.PublicKey) != ""
 	switch {
 	case hasPrivate == hasPublic:
-		return k, request.InvalidField("private_key", "give either private_key, or public for a key that signs elsewhere")
+		return k, request.InvalidField("private_key", "set exactly one of private_key and public_key (for an external signer)")
 	case hasPrivate:
 		if k.pair, err = keys.ParsePrivate(string(body.PrivateKey)); err != nil {
 			return k, request.InvalidField("private_key", "%s", err)
@@ -114,9 +114,9 @@ func parseImportedKey(body api.ImportKeyRequest, d *state.Domain) (k importedKey
 	k.selector = body.Selector
 	switch {
 	case d.Mode == zone.ModeCNAME && body.Selector != "":
-		return k, request.InvalidField("selector", "in mode cname the free slot decides; leave the selector out")
+		return k, request.InvalidField("selector", "in cname mode, authd uses the next free selector: omit selector")
 	case d.Mode == zone.ModeDelegated && hasPublic && body.Selector == "":
-		return k, request.InvalidField("selector", "a key that signs elsewhere has a selector already; say which")
+		return k, request.InvalidField("selector", "selector is required with a public key: set it to the selector that the external signer uses")
 	case body.Selector != "":
 		if err := keys.CheckSelector(body.Selector); err != nil {
 			return k, request.InvalidField("selector", "%s", err)
@@ -131,15 +131,15 @@ func parseImportedKey(body api.ImportKeyRequest, d *state.Domain) (k importedKey
 func wildcardSlot(d *state.Domain, selector string) (string, error) {
 	wildcard, ok := d.DKIMWildcardRecord()
 	if !ok || slices.Contains(d.CustomerNames.DKIMSelectors, selector) {
-		return "", request.InvalidField("selector", "receivers don't find %q through *._domainkey.%s: leave the selector out, and authd chooses one", request.TruncateInput(selector), d.Name.Host())
+		return "", request.InvalidField("selector", "receivers cannot resolve selector %q through *._domainkey.%s: omit selector to let authd choose one", request.TruncateInput(selector), d.Name.Host())
 	}
 	if !d.NeedsWildcard() {
-		return "", request.InvalidField("selector", "receivers find %q only through %s, and pool %s does not ask customers for that record: "+
+		return "", request.InvalidField("selector", "selector %q resolves only through %s, but pool %s does not require that record from customers: "+
 			"move the domain to a pool that does, or run: authd pool set %s --requires-dkim-wildcard", request.TruncateInput(selector), wildcard.Owner.Host(), d.Pool, d.Pool)
 	}
 	if k, used := d.Ring().KeyBySelector(d.SlotLabel(wildcard)); used && !k.PublicOnly && k.Stage == keys.Active {
 		return "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector",
-			"authd's own key signs through *._domainkey now: authd rotate %s, and wait until the old key is revoked", d.Name.Host())
+			"authd's active key uses the selector that *._domainkey points to. Run authd rotate %s, then try again once the old key is revoked", d.Name.Host())
 	}
 	return d.SlotLabel(wildcard), nil
 }
@@ -155,7 +155,7 @@ func (h *keyHandler) importKeyCommand(d *state.Domain, k importedKey) (state.Imp
 	now := request.ClusterTime(h.replica.State(), h.now())
 	placement, err := d.Ring().NextImportIDAndSelector(k.algorithm(), false, now)
 	if err != nil {
-		return command, request.Errorf(http.StatusConflict, api.CodeTooEarly, "", "%s has no place for another %s key yet: %s", d.Name.Host(), k.algorithm(), err)
+		return command, request.Errorf(http.StatusConflict, api.CodeTooEarly, "", "%s has no free selector for another %s key yet: %s", d.Name.Host(), k.algorithm(), err)
 	}
 	if placement.Selector == "" {
 		placement.Selector = k.selector
@@ -173,9 +173,9 @@ func notRotatingReason(d *state.Domain, ring keys.Ring) string {
 		switch {
 		case !k.PublicOnly:
 		case k.Stage == keys.Active:
-			return "the private key of " + d.Selector(k) + " is kept elsewhere, and its signer would not know of another: rotate by hand"
+			return "the private key of " + d.Selector(k) + " is held outside authd, and its signer would not learn of a new key; rotate manually"
 		case k.Stage == keys.Standby && d.Mode == zone.ModeCNAME:
-			return d.Selector(k) + " is public-only and holds one of the three slots: rotate by hand, or revoke it"
+			return d.Selector(k) + " is an external key that occupies one of the three selectors; rotate manually, or revoke it"
 		}
 	}
 	return ""

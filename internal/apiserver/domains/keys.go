@@ -101,7 +101,7 @@ func (h *keyHandler) rotateKeys(ctx context.Context, domain string, wait request
 	}
 	resp := &rotateResponse{ETag: request.FormatETag(current.ETag()), Body: viewRotateResponse(st, current)}
 	if st.Settings().SkipsCacheWait() {
-		request.FromContext(ctx).AddWarningHeader("this demo does not wait for DNS caches. In production, a new key signs only after they have expired, which can take over an hour")
+		request.FromContext(ctx).AddWarningHeader("this demo does not wait for DNS caches to expire. In production, a new key is activated only after they have, which can take over an hour")
 	}
 	if c.To == state.RotateEmergency {
 		if !done {
@@ -126,7 +126,7 @@ func warnAboutSharedKeys(ctx context.Context, st state.State, before *state.Doma
 	}
 	if len(others) > 0 {
 		const maxListed = 5
-		request.FromContext(ctx).AddWarningHeader(fmt.Sprintf("other domains have the same key, such as %s. Replace it there too: authd rotate %s --emergency",
+		request.FromContext(ctx).AddWarningHeader(fmt.Sprintf("other domains use the same key, such as %s. Replace it there too: authd rotate %s --emergency",
 			strings.Join(others[:min(len(others), maxListed)], ", "), others[0]))
 	}
 }
@@ -166,13 +166,13 @@ func (h *keyHandler) proposeRotation(ctx context.Context, wait request.WaitParam
 func validateRotateRequest(r api.RotateRequest) error {
 	switch {
 	case r.CompromiseScope == "all_keys" && !r.Emergency:
-		return request.InvalidField("compromise_scope", "a leaked store is an emergency; set emergency too")
+		return request.InvalidField("compromise_scope", "compromise_scope all_keys is allowed only in an emergency: set emergency")
 	case !r.Emergency && (r.OldKeyAction == api.OldKeyRevokeOnActivation || r.OldKeyAction == api.OldKeyRevokeAfterSignersSwitch):
-		return request.InvalidField("old_key_action", "%s is possible only in an emergency: set emergency, or rotate and then revoke the old key", r.OldKeyAction)
+		return request.InvalidField("old_key_action", "%s is allowed only in an emergency: set emergency, or rotate and then revoke the old key", r.OldKeyAction)
 	case r.Rollback && r.Emergency:
-		return request.InvalidField("rollback", "an emergency never goes back to an older key: leave back out")
+		return request.InvalidField("rollback", "an emergency rotation cannot roll back to an older key: omit rollback")
 	case r.Emergency && strings.TrimSpace(r.Reason) == "":
-		return request.InvalidField("reason", "an emergency needs a reason, for the audit")
+		return request.InvalidField("reason", "an emergency rotation requires a reason, which is recorded in the audit log")
 	}
 	return nil
 }
@@ -185,7 +185,7 @@ func checkStoreLeakSelector(d *state.Domain, c *state.RotateKeys) error {
 	if !c.KeyStoreCompromised || !ok || k.Stage != keys.Retired || k.RevokeDeadline != 0 {
 		return nil
 	}
-	return request.Errorf(http.StatusConflict, api.CodeConflict, "expected_selector", "%s no longer signs, and the key that signs now was stolen too: leave from out", request.TruncateInput(c.FromSelector))
+	return request.Errorf(http.StatusConflict, api.CodeConflict, "expected_selector", "key %s is no longer active, and the active key is compromised too: omit expected_selector", request.TruncateInput(c.FromSelector))
 }
 
 // oldKeyAction returns what the request wants done with the replaced key.
@@ -256,13 +256,13 @@ func (h *keyHandler) revoke(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if in.Body.Force && !req.Caller.IsAdmin() {
-		return nil, request.Forbidden("force", "only an admin can leave a domain without a key; leave force out")
+		return nil, request.Forbidden("force", "only an admin can force a revocation that leaves a domain without a key: omit force")
 	}
 	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
 		return domainResponseAfterWrite(h.Writer, d.ID, err)
 	}
 	if _, ok := d.KeyBySelector(d.Ring(), in.Selector); !ok {
-		return nil, request.NotFound("selector", "%s has no key with the selector %q", d.Name.Host(), request.TruncateInput(in.Selector))
+		return nil, request.NotFound("selector", "%s has no key with selector %q", d.Name.Host(), request.TruncateInput(in.Selector))
 	}
 	command := state.RevokeKey{Domain: d.ID, Selector: in.Selector, Force: in.Body.Force}
 	_, err = h.Write(ctx, in.WaitParam, in.Body.Reason, command)

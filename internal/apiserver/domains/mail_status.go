@@ -119,7 +119,7 @@ func newMailStatus(t *mailTrace, message string, problem *api.Diagnosis) *api.Ma
 // SuspendedDiagnosis returns the diagnosis for a suspended tenant. The subject describes the
 // domains that cannot sign.
 func SuspendedDiagnosis(tenant, subject string) *api.Diagnosis {
-	return request.Diagnosisf("tenant_suspended", api.ResponsibleOperator, "If the tenant may send again: authd tenant set --no-suspended "+tenant, "The tenant %s is suspended, so nobody signs for %s.", tenant, subject)
+	return request.Diagnosisf("tenant_suspended", api.ResponsibleOperator, "To lift the suspension, run: authd tenant set --no-suspended "+tenant, "Tenant %s is suspended, so no mail is signed for %s.", tenant, subject)
 }
 
 // diagnoseSuspendedOrDeleting returns a diagnosis if d may not sign regardless of its records,
@@ -129,8 +129,8 @@ func (t *mailTrace) diagnoseSuspendedOrDeleting(d *state.Domain) *api.Diagnosis 
 		return SuspendedDiagnosis(d.Tenant, "its domain "+d.Name.Host())
 	}
 	if d.State == state.DomainDeleting {
-		return request.Diagnosisf("domain_deleting", api.ResponsibleOperator, "If that was a mistake: authd domain restore "+d.Name.Host(),
-			"The domain %s was removed on %s.", d.Name.Host(), request.UnixTime(d.DeletingSince).Format(time.RFC3339))
+		return request.Diagnosisf("domain_deleting", api.ResponsibleOperator, "To restore it, run: authd domain restore "+d.Name.Host(),
+			"%s was scheduled for deletion on %s.", d.Name.Host(), request.UnixTime(d.DeletingSince).Format(time.RFC3339))
 	}
 	return nil
 }
@@ -140,18 +140,18 @@ func (t *mailTrace) diagnoseSuspendedOrDeleting(d *state.Domain) *api.Diagnosis 
 func (e *mailEvaluator) checkRecords(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	isVerified := t.st.CanSign(t.signingDomain) && t.signingDomain.State == state.DomainVerified
 	if !t.st.Settings().RequiresVerification(t.signingDomain) && isVerified {
-		return "authd does not check this customer's DNS, so nobody knows whether it has the records.", nil
+		return "DNS checks are disabled for this domain, so it is unknown whether the customer's DNS has the records.", nil
 	}
 	if pool, ok := t.st.PlatformConfig().Pool(t.signingDomain.Pool); ok && t.usesOnlyVendorRecords(pool) {
-		return "", request.Diagnosisf(api.DiagnosisNotMigrated, api.ResponsibleNone, "Nothing changes until the customer adds the records that authd show "+t.signingDomain.Name.Host()+" prints.",
-			"%s has not moved to authd yet. Send its mail through %s as before, with the records that the customer has for it.", t.signingDomain.Name.Host(), pool.Vendor)
+		return "", request.Diagnosisf(api.DiagnosisNotMigrated, api.ResponsibleNone, "To migrate, the customer adds the records listed by: authd show "+t.signingDomain.Name.Host(),
+			"%s has not migrated to authd yet. Keep sending its mail through %s with the customer's existing records.", t.signingDomain.Name.Host(), pool.Vendor)
 	}
 	if t.lastDNSCheck.NameServersDownSince != 0 || !isVerified && t.lastDNSCheck.CheckedAt != 0 && len(t.lastDNSCheck.Records) == 0 {
 		return "", t.diagnoseUnreachableDNS()
 	}
 	if isVerified && t.lastDNSCheck.CheckedAt == 0 && t.signingDomain.IsVerifiedByImportOnly() {
-		return "", request.Diagnosisf("dns_not_checked_yet", api.ResponsibleNone, "Wait: this happens soon by itself. To check now: authd check --records-only "+t.signingDomain.Name.Host(),
-			"%s was imported, and authd has not checked the customer's DNS since.", t.signingDomain.Name.Host())
+		return "", request.Diagnosisf("dns_not_checked_yet", api.ResponsibleNone, "Wait for the next scheduled DNS check, or check now: authd check --records-only "+t.signingDomain.Name.Host(),
+			"%s was imported, and authd has not checked the customer's DNS yet.", t.signingDomain.Name.Host())
 	}
 	all := t.checkedRecords()
 	found := false
@@ -182,11 +182,12 @@ func (e *mailEvaluator) checkRecords(_ context.Context, t *mailTrace) (string, *
 	}
 	missing = slices.Compact(missing)
 	if len(missing) > 0 {
-		purposes := "for later keys, for bounces or for links"
+		purposes := "future keys, bounces or tracking links"
 		if t.signingDomain.NeedsWildcard() {
-			purposes = "for the mail vendor's key, " + purposes
+			purposes = "the mail vendor's key, " + purposes
 		}
-		message += " It lacks " + strings.Join(missing, ", ") + ", which are " + purposes + ": authd check " + t.signingDomain.Name.Host()
+		message += fmt.Sprintf(" Missing or incorrect, and needed for %s: %s. For details, run: authd check %s",
+			purposes, strings.Join(missing, ", "), t.signingDomain.Name.Host())
 	}
 	return message, nil
 }
@@ -238,8 +239,8 @@ func (t *mailTrace) diagnoseUnreachableDNS() *api.Diagnosis {
 	if len(t.lastDNSCheck.UnreachableNameservers) > 0 {
 		detail = ": " + t.lastDNSCheck.UnreachableNameservers[0]
 	}
-	return request.Diagnosisf("customer_dns_unreachable", api.ResponsibleCustomer, "If this lasts longer than an hour, the customer asks the DNS provider. What to fix: authd check --external "+zoneName,
-		"The name servers of %s do not answer%s.", zoneName, detail)
+	return request.Diagnosisf("customer_dns_unreachable", api.ResponsibleCustomer, "If this lasts more than an hour, the customer should contact their DNS provider. For details, run: authd check --external "+zoneName,
+		"The name servers of %s do not respond%s.", zoneName, detail)
 }
 
 // diagnoseMissingRecords returns the diagnosis for missing or wrong records without which mail
@@ -253,7 +254,7 @@ func (t *mailTrace) diagnoseMissingRecords(missingNeeded []checkedRecord) *api.D
 	more, prefix := describeOtherMissingRecords(missingNeeded)
 	if problem, remedy := i18n.English().FormatProblemAndRemedy(r.Advice); remedy != "" {
 		if r.Answer != "" && !strings.Contains(problem, r.Answer) {
-			more = " There is " + strings.TrimSuffix(r.Answer, ".") + "." + more
+			more = " Current answer: " + strings.TrimSuffix(r.Answer, ".") + "." + more
 		}
 		return request.Diagnosisf(code, api.ResponsibleCustomer, prefix+remedy, "%s: %s%s", r.Owner.Host(), problem, more)
 	}
@@ -264,7 +265,7 @@ func (t *mailTrace) diagnoseMissingRecords(missingNeeded []checkedRecord) *api.D
 		}
 	}
 	if r.Answer != "" {
-		return request.Diagnosisf(code, api.ResponsibleCustomer, prefix+action, "The customer's DNS has something else at %s: %s.%s", r.Owner.Host(), strings.TrimSuffix(r.Answer, "."), more)
+		return request.Diagnosisf(code, api.ResponsibleCustomer, prefix+action, "The customer's DNS has an incorrect record at %s: %s.%s", r.Owner.Host(), strings.TrimSuffix(r.Answer, "."), more)
 	}
 	if r.Status != state.StatusMissing {
 		// The record has not been checked yet.
@@ -295,12 +296,12 @@ func describeOtherMissingRecords(missingNeeded []checkedRecord) (more, prefix st
 	case 1:
 		if names[0] == missingNeeded[0].Owner.Host() {
 			// The two NS records of a delegation have the same name.
-			return " 1 more record with this name needs a change.", "The set-up page says how to fix both records. Begin with the first one. "
+			return " 1 more record with this name needs a change.", "The setup page explains how to fix both records. Start with the first. "
 		}
-		return " 1 more record needs a change: " + names[0] + ".", "The set-up page says how to fix both records. Begin with the first one. "
+		return " 1 more record needs a change: " + names[0] + ".", "The setup page explains how to fix both records. Start with the first. "
 	default:
 		return fmt.Sprintf(" %d more records need a change: %s.", n, strings.Join(slices.Compact(names), ", ")),
-			fmt.Sprintf("The set-up page says how to fix all %d records. Begin with the first one. ", n+1)
+			fmt.Sprintf("The setup page explains how to fix all %d records. Start with the first. ", n+1)
 	}
 }
 
@@ -309,7 +310,7 @@ func describeOtherMissingRecords(missingNeeded []checkedRecord) (more, prefix st
 func (t *mailTrace) describeDelegationImpact(name string) string {
 	switch {
 	case t.preflight == nil:
-		return ". What that would end: authd check --preflight delegated " + name
+		return ". To list the existing records that the delegation would break, run: authd check --preflight delegated " + name
 	case t.preflight.IsConflictFree():
 		return ""
 	}
@@ -326,12 +327,12 @@ func (t *mailTrace) describeDelegationImpact(name string) string {
 func (e *mailEvaluator) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
 	name := t.signingDomain.Name.Host()
 	unproven := t.signingDomain.KeyRecordsLackOwnershipProof()
-	reason := "its records do not prove that the tenant " + t.signingDomain.Tenant + " may use it"
+	reason := "its records do not prove that tenant " + t.signingDomain.Tenant + " controls it"
 	if t.freshDNSReport != nil {
 		next, results, _ := t.st.Apply(t.st.Index()+1, []state.Entry{{At: e.now().Unix(), Command: t.freshDNSReport.Command()}})
 		if r := results[0].Rejection; r != nil {
-			return request.Diagnosisf("domain_conflict", api.ResponsibleOperator, "Find out which of the two tenants the customer wants, and remove the other one's domain.",
-				"The records are there, but %s cannot be verified: %s.", name, r.Message)
+			return request.Diagnosisf("domain_conflict", api.ResponsibleOperator, "Find out which of the two tenants the customer wants to use, and delete the other tenant's domain.",
+				"The records exist, but %s cannot be verified: %s.", name, r.Message)
 		}
 		d, ok := next.Domain(t.signingDomain.ID)
 		unproven = !ok || !next.CanSign(d)
@@ -340,10 +341,10 @@ func (e *mailEvaluator) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
 		}
 	}
 	if unproven {
-		return request.Diagnosisf("not_verified", api.ResponsibleOperator, "authd check "+name+" shows what each record has.", "%s cannot be verified: %s.", name, reason)
+		return request.Diagnosisf("not_verified", api.ResponsibleOperator, "To see the status of each record, run: authd check "+name, "%s cannot be verified: %s.", name, reason)
 	}
-	return request.Diagnosisf("verification_pending", api.ResponsibleNone, "Wait: this happens by itself within minutes. To check now: authd check --records-only "+name,
-		"The records of %s are there, and authd has not counted them yet.", name)
+	return request.Diagnosisf("verification_pending", api.ResponsibleNone, "Wait a few minutes, or verify the domain now: authd check --records-only "+name,
+		"The records of %s exist, but authd has not marked the domain as verified yet.", name)
 }
 
 // checkKey checks that the domain has a signing key and that receivers can find it.
@@ -361,11 +362,11 @@ func (e *mailEvaluator) checkKey(ctx context.Context, t *mailTrace) (string, *ap
 		return "", t.diagnoseUnverifiableKey(active[0], at)
 	}
 	if pool, ok := t.st.PlatformConfig().Pool(t.signingDomain.Pool); ok && signing.VendorUsesOwnKeys(pool.Vendor) {
-		return fmt.Sprintf("The mail vendor signs for %s with a key of its own. authd's key %s is ready, in case you change the vendor.", name, t.signingDomain.Selector(active[0])), nil
+		return fmt.Sprintf("The mail vendor signs for %s with its own key. authd's key %s is ready in case you switch vendors.", name, t.signingDomain.Selector(active[0])), nil
 	}
-	message := fmt.Sprintf("The key %s signs for %s", t.signingDomain.Selector(active[0]), name)
+	message := fmt.Sprintf("Key %s is active for %s", t.signingDomain.Selector(active[0]), name)
 	if t.st.Settings().RequiresVerification(t.signingDomain) {
-		message += ", and receivers can find its record"
+		message += ", and receivers can resolve its record"
 	}
 	return message + ".", nil
 }
@@ -374,7 +375,7 @@ func (e *mailEvaluator) checkKey(ctx context.Context, t *mailTrace) (string, *ap
 func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Diagnosis {
 	name := t.signingDomain.Name.Host()
 	if t.st.AwaitsFirstKey(t.signingDomain) {
-		problem := request.Diagnosisf("key_not_generated", api.ResponsibleNone, "Wait. An import needs many keys, and authd makes them one after the other.", "The first key of %s is not made yet.", name)
+		problem := request.Diagnosisf("key_not_generated", api.ResponsibleNone, "Wait. After an import, authd generates the keys one at a time.", "The first key of %s has not been generated yet.", name)
 		if e.firstKeyEstimator != nil {
 			problem.ExpectedEndAt, _ = e.firstKeyEstimator.expectedAt(ctx, t.st, t.signingDomain)
 		}
@@ -382,7 +383,7 @@ func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Di
 	}
 	for _, issue := range e.issues() {
 		if issue.Code == "clock_skew" {
-			return request.Diagnosisf("clock_skew", api.ResponsibleOperator, "Correct the clock: docs/runbook.md, A clock is wrong.", "New keys of %s wait, because the clocks of the nodes disagree%s.", name, t.req.Caller.RedactForTenant(": "+issue.Message))
+			return request.Diagnosisf("clock_skew", api.ResponsibleOperator, "Correct the clock. See \"A clock is wrong\" in docs/runbook.md.", "New keys of %s cannot be activated, because the nodes' clocks disagree%s.", name, t.req.Caller.RedactForTenant(": "+issue.Message))
 		}
 	}
 	view := viewKeys(t.st, t.signingDomain, t.ring)
@@ -391,20 +392,20 @@ func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Di
 		if len(k.WaitingFor) > 0 {
 			node := k.WaitingFor[0].Node
 			if secondary, ok := strings.CutPrefix(node, "secondary "); ok {
-				return request.Diagnosisf("secondary_unreachable", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd nameserver mark-down %s --reason \"...\"", secondary, secondary),
-					"The key %s of %s waits until the %s answers it: %s.", k.Selector, name, node, k.WaitingFor[0].Reason)
+				return request.Diagnosisf("secondary_unreachable", api.ResponsibleOperator, fmt.Sprintf("Start %s. If it will stay down, run: authd nameserver mark-down %s --reason \"...\"", secondary, secondary),
+					"Key %s of %s cannot be activated until %s serves it: %s.", k.Selector, name, node, k.WaitingFor[0].Reason)
 			}
-			return request.Diagnosisf("node_unreachable", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd node mark-down %s --reason \"...\"", node, node),
-				"The key %s of %s waits until %s answers it: %s.", k.Selector, name, node, k.WaitingFor[0].Reason)
+			return request.Diagnosisf("node_unreachable", api.ResponsibleOperator, fmt.Sprintf("Start %s. If it will stay down, run: authd node mark-down %s --reason \"...\"", node, node),
+				"Key %s of %s cannot be activated until %s serves it: %s.", k.Selector, name, node, k.WaitingFor[0].Reason)
 		}
 	}
 	if records := t.signingDomain.RecordsNeededForNextKey(t.ring); len(records) > 0 {
 		return request.Diagnosisf("record_missing", api.ResponsibleCustomer, t.addRecordRemedy(records[0]),
-			"No key of %s can sign, because the customer's DNS does not point to one.", name)
+			"No key of %s can be activated, because the customer's DNS does not point to any of them.", name)
 	}
-	problem := request.Diagnosisf("key_not_ready", api.ResponsibleNone, "Wait. authd lets a key sign when no cache can have an older answer.", "The first key of %s cannot sign yet.", name)
+	problem := request.Diagnosisf("key_not_ready", api.ResponsibleNone, "Wait. authd activates the key once older answers have expired from resolvers' caches.", "The first key of %s is not active yet.", name)
 	if t.signingDomain.VisibleAt() > t.st.Time() {
-		problem.Message = fmt.Sprintf("The records of %s exist, but caches may report them as missing for a while: the customer's zone is signed with NSEC.", name)
+		problem.Message = fmt.Sprintf("The records of %s exist, but resolvers may still report them as missing, because the customer's zone is signed with NSEC and they cache its denials.", name)
 	}
 	for _, k := range t.ring.Keys {
 		if at := t.ring.ActivatableAt(k); k.Stage == keys.Standby && at != 0 {
@@ -418,16 +419,16 @@ func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Di
 func (t *mailTrace) diagnoseUnverifiableKey(k keys.Key, now int64) *api.Diagnosis {
 	selector, name := t.signingDomain.Selector(k), t.signingDomain.Name.Host()
 	if at := t.ring.VerifiableAt(k); at > now {
-		problem := request.Diagnosisf("old_key_cached", api.ResponsibleNone, "Wait. Until then, some receivers refuse the mail.",
-			"Caches may still have the stolen key that %s replaced at the same name.", selector)
+		problem := request.Diagnosisf("old_key_cached", api.ResponsibleNone, "Wait for the caches to expire. Until then, some receivers reject the mail.",
+			"Resolvers may still have cached the compromised key that the new key replaced at selector %s.", selector)
 		problem.ExpectedEndAt = request.UnixTimeOrNil(at)
 		return problem
 	}
-	action := "authd check " + name + " says what to do."
+	action := "For details, run: authd check " + name
 	for _, r := range t.signingDomain.CustomerRecords() {
 		if r.Purpose == state.PurposeDKIM && strings.HasPrefix(r.Owner.Host(), selector+".") {
 			action = t.addRecordRemedy(r)
 		}
 	}
-	return request.Diagnosisf("key_record_missing", api.ResponsibleCustomer, action, "Mail is signed with the key %s, and the customer's DNS has no record of it any more.", selector)
+	return request.Diagnosisf("key_record_missing", api.ResponsibleCustomer, action, "Mail is signed with key %s, whose record is no longer in the customer's DNS.", selector)
 }

@@ -37,7 +37,7 @@ func (e *mailEvaluator) checkSigners(ctx context.Context, t *mailTrace) (string,
 		return message, problem
 	}
 	t.stepDataReportedAt = 0
-	return "Mail servers have the key of " + t.signingDomain.Name.Host() + ", so its mail needs no mail vendor.", nil
+	return "Mail servers have fetched the key of " + t.signingDomain.Name.Host() + ", so it does not need a mail vendor.", nil
 }
 
 // A vendorDomainStatus pairs a vendor with one domain's status at that vendor.
@@ -52,15 +52,15 @@ func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []v
 	now, name := e.now().Unix(), t.signingDomain.Name.Host()
 	if pool != nil && pool.VendorRequiresExactFrom && !t.fromDomain.In(t.signingDomain.Name) {
 		return "", request.Diagnosisf("vendor_refuses_from", api.ResponsibleOperator,
-			fmt.Sprintf("Have the customer write From: %s, or add %s itself: authd add %s --tenant %s --mode cname --pool %s", name, t.fromDomain.Host(), t.fromDomain.Host(), t.signingDomain.Tenant, pool.ID),
-			"The mail vendor knows %s, and refuses mail From: %s, which is a name above it.", name, t.fromDomain.Host())
+			fmt.Sprintf("Have the customer send from %s, or add %s as a separate domain: authd add %s --tenant %s --mode cname --pool %s", name, t.fromDomain.Host(), t.fromDomain.Host(), t.signingDomain.Tenant, pool.ID),
+			"%s is registered with the mail vendor, which rejects mail from its parent domain %s.", name, t.fromDomain.Host())
 	}
 	var first *api.Diagnosis
 	for _, v := range list {
 		problem := signing.DiagnoseVendor(v.Vendor, v.status.State, name, now, t.req.Caller)
 		if problem == nil && v.status.State == state.VendorReady {
 			t.stepDataReportedAt = v.ReportedAt
-			return fmt.Sprintf("The mail vendor %s signs for %s.", v.Name, name), nil
+			return fmt.Sprintf("Mail vendor %s signs for %s.", v.Name, name), nil
 		}
 		if problem == nil {
 			problem = diagnoseVendorNotReady(v, name)
@@ -84,7 +84,7 @@ func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []v
 				continue
 			}
 			t.stepDataReportedAt = v.ReportedAt
-			return "", request.Diagnosisf("vendor_pending", api.ResponsibleNone, "Wait. The connector makes domains known to the vendor one after the other.", "The mail vendor %s does not know %s yet.", v.Name, name)
+			return "", request.Diagnosisf("vendor_pending", api.ResponsibleNone, "Wait. The connector registers domains with the vendor one at a time.", "Mail vendor %s has not registered %s yet.", v.Name, name)
 		}
 	}
 	return "", cmp.Or(first, signing.NoConnectorDiagnosis(pool.Vendor))
@@ -94,11 +94,11 @@ func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []v
 // domain.
 func diagnoseVendorNotReady(v vendorDomainStatus, name string) *api.Diagnosis {
 	if v.status.State == state.VendorFailed {
-		return request.Diagnosisf("vendor_failed", api.ResponsibleOperator, "authd-connector check, where the vendor's connector runs, says what is wrong. docs/vendors.md says what the vendor needs.",
-			"The mail vendor %s cannot send for %s: %s.", v.Name, name, cmp.Or(v.status.Reason, "it does not say why"))
+		return request.Diagnosisf("vendor_failed", api.ResponsibleOperator, "On the connector's host, run: authd-connector check. See docs/vendors.md for the vendor's requirements.",
+			"Mail vendor %s cannot send mail for %s: %s.", v.Name, name, cmp.Or(v.status.Reason, "no reason was reported"))
 	}
-	return request.Diagnosisf("vendor_pending", api.ResponsibleNone, "Wait, and send the mail when the domain is ready there. authd show "+name+" says so.",
-		"%s is not ready at the mail vendor %s yet: %s.", name, v.Name, cmp.Or(v.status.Reason, "the vendor looks for the key's record"))
+	return request.Diagnosisf("vendor_pending", api.ResponsibleNone, "Wait until the domain is ready at the vendor before you send mail. To see its state, run: authd show "+name,
+		"%s is not ready at mail vendor %s yet: %s.", name, v.Name, cmp.Or(v.status.Reason, "the vendor is verifying the key's record"))
 }
 
 // checkMailServers checks that a mail server can fetch the domain's keys, and that none still signs
@@ -130,33 +130,33 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 	isTenant := caller.Tenant != ""
 	switch {
 	case behind != nil && !isTenant:
-		remedy := "Reload the mail server's keys: authd agent check says what is wrong there."
+		remedy := "Reload the mail server's keys. For details, run on that server: authd agent check"
 		if !behind.TokenValid {
-			remedy = "Give it a new token: authd token add --scope signer"
+			remedy = "Give the mail server a new token: authd token add --scope signer"
 		}
-		return "", request.Diagnosisf("mail_server_uses_revoked_keys", api.ResponsibleMailAdmin, remedy, "The mail server %s may still sign with keys that ended on %s.", behind.Signer, behind.InvalidKeysSince.UTC().Format(time.RFC3339))
+		return "", request.Diagnosisf("mail_server_uses_revoked_keys", api.ResponsibleMailAdmin, remedy, "Mail server %s may still sign with keys that have been invalid since %s.", behind.Signer, behind.InvalidKeysSince.UTC().Format(time.RFC3339))
 	case numValid > 0 && isTenant:
-		return "Mail servers can get the key.", nil
+		return "Mail servers can fetch the key.", nil
 	case numValid > 0:
 		return fmt.Sprintf("Mail servers that can get the key: %d.", numValid), nil
 	case len(list.UnreachableNodes) > 0:
-		return "", request.Diagnosisf("mail_server_status_unknown", api.ResponsibleNone, "Try again in a minute.", "Not every node could say which mail servers get keys.")
+		return "", request.Diagnosisf("mail_server_status_unknown", api.ResponsibleNone, "Try again in a minute.", "Some nodes are unreachable, so it is unknown which mail servers fetch keys.")
 	case lastSilent > 0:
-		return "", request.Diagnosisf("mail_server_inactive", api.ResponsibleMailAdmin, "Start the mail server, or its agent. authd signer list shows when each was last heard of.",
-			"Nobody knows whether mail is signed: no mail server has asked for changes of keys since %s.", request.UnixTime(lastSilent).Format(time.RFC3339))
+		return "", request.Diagnosisf("mail_server_inactive", api.ResponsibleMailAdmin, "Start the mail server or its agent. To see when each was last active, run: authd signer list",
+			"It is unknown whether mail is being signed: no mail server has polled for key changes since %s.", request.UnixTime(lastSilent).Format(time.RFC3339))
 	case len(list.Items) == 0 && slices.ContainsFunc(t.signingDomain.Ring().SigningKeys(), func(k keys.Key) bool { return k.Imported }):
 		return "", request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin,
-			"Connect one whose token is not limited to a tenant or to pools (docs/signing.md), or replace the key: authd rotate "+t.signingDomain.Name.Host(),
-			"No mail server that may have the key has asked for keys in the last week. The key was imported, so limited tokens cannot use it.")
+			"Connect a mail server whose token is not limited to a tenant or to pools (see docs/signing.md), or replace the key: authd rotate "+t.signingDomain.Name.Host(),
+			"No mail server with access to the key has fetched keys in the last week. The key was imported, so tokens limited to a tenant or to pools cannot use it.")
 	case len(list.Items) == 0:
-		return "", request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin, "docs/signing.md says how to connect one.", "No mail server that may have the key has asked for keys in the last week.")
+		return "", request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin, "Connect a mail server. See docs/signing.md.", "No mail server with access to the key has fetched keys in the last week.")
 	case isTenant && slices.ContainsFunc(list.Items, func(s api.SignerStatus) bool { return s.InvalidKeyCount > 0 && s.TokenValid }):
-		return "", request.Diagnosisf("mail_server_uses_revoked_keys", api.ResponsibleMailAdmin, "Ask the platform.", "The platform's mail servers may still sign with keys that have ended.")
+		return "", request.Diagnosisf("mail_server_uses_revoked_keys", api.ResponsibleMailAdmin, "Contact the platform's operator.", "The platform's mail servers may still sign with keys that are no longer valid.")
 	case isTenant:
-		return "", request.Diagnosisf("signer_token_invalid", api.ResponsibleMailAdmin, "Ask the platform.", "The platform's mail servers get no keys now.")
+		return "", request.Diagnosisf("signer_token_invalid", api.ResponsibleMailAdmin, "Contact the platform's operator.", "The platform's mail servers currently cannot fetch keys.")
 	}
-	return "", request.Diagnosisf("signer_token_invalid", api.ResponsibleMailAdmin, "Give it a new token: authd token add --scope signer",
-		"The token of the mail server %s is not valid, so it gets no keys.", list.Items[0].Signer)
+	return "", request.Diagnosisf("signer_token_invalid", api.ResponsibleMailAdmin, "Give the mail server a new token: authd token add --scope signer",
+		"The token of mail server %s is not valid, so it cannot fetch keys.", list.Items[0].Signer)
 }
 
 // isFetchedByMailServer reports whether a mail server has fetched one of d's signing keys. Vendor

@@ -36,7 +36,7 @@ type importedInitialKey struct {
 func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRequest, error) {
 	var c newDomainRequest
 	if len(in.ExistingKeys) > 0 && !isAdmin {
-		return c, request.Forbidden("existing_keys", "only an admin can import private keys: leave keys out, and authd generates them")
+		return c, request.Forbidden("existing_keys", "only an admin can import private keys: omit existing_keys to let authd generate them")
 	}
 	if in.Pool == "" {
 		in.Pool = "default"
@@ -64,15 +64,15 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRe
 		c.CustomerNames = toCustomerNames(in.CNAMELabels)
 		hasTwoSlots := len(in.CNAMELabels.DKIM) == 2*len(pool.RotationPolicy.Algorithms)
 		if in.FromAddress != "" && mode == zone.ModeCNAME && hasTwoSlots && pool.NeedsWildcard() {
-			return c, request.InvalidField("cname_labels.dkim", "pool %s asks for *._domainkey, which points to the third key: choose three selectors for each algorithm, or none", pool.ID)
+			return c, request.InvalidField("cname_labels.dkim", "pool %s requires *._domainkey, which points to the third key: specify three selectors per algorithm, or none", pool.ID)
 		}
 	}
 	if in.AllowApexDelegation && !isAdmin {
-		return c, request.Forbidden("allow_apex_delegation", "only an admin can override; leave override out")
+		return c, request.Forbidden("allow_apex_delegation", "only an admin can allow a public suffix or the delegation of a registered domain: omit allow_apex_delegation")
 	}
 	if in.CNAMETargets != nil {
 		if !isAdmin {
-			return c, request.Forbidden("cname_targets", "only an admin can bind existing names; leave targets out")
+			return c, request.Forbidden("cname_targets", "only an admin can choose CNAME targets: omit cname_targets")
 		}
 		if c.BoundTargets, err = parseTargets(*in.CNAMETargets); err != nil {
 			return c, err
@@ -84,7 +84,7 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRe
 	c.KeyRecordExists = len(in.ExistingKeys) > 0
 	if in.SigningScope != "" {
 		if !c.KeyRecordExists {
-			return c, request.InvalidField("signing_scope", "the customer's DNS decides this; only an admin who brings keys in use may state it")
+			return c, request.InvalidField("signing_scope", "signing_scope can be set only together with existing_keys; otherwise it is determined by the customer's DNS")
 		}
 		if c.SigningScope, err = request.ParseHost("signing_scope", in.SigningScope); err != nil {
 			return c, err
@@ -103,9 +103,9 @@ func (c *newDomainRequest) parseNameAndMode(in api.NewDomain, pool *platform.Poo
 	}
 	switch {
 	case in.FromAddress == "" && in.Domain == "":
-		return "", 0, request.InvalidField("from", "a name is missing: give what the customer typed, such as customer.example")
+		return "", 0, request.InvalidField("from", "the domain name is missing: set from to the customer's input, such as customer.example")
 	case in.FromAddress != "" && in.Domain != "":
-		return "", 0, request.InvalidField("", "give either from or domain")
+		return "", 0, request.InvalidField("", "set either from or domain, not both")
 	case in.FromAddress != "":
 		if c.fromDomain, err = parseFromDomain(in.FromAddress); err != nil {
 			return "", 0, err
@@ -122,7 +122,7 @@ func (c *newDomainRequest) parseNameAndMode(in api.NewDomain, pool *platform.Poo
 		}
 		return n, mode, nil
 	case mode == 0:
-		return "", 0, request.InvalidField("mode", "domain needs a mode: give delegated or cname. For a name that a customer typed, give from")
+		return "", 0, request.InvalidField("mode", "mode is required with domain: set it to delegated or cname, or pass the customer's input in from instead")
 	}
 	n, err = request.ParseMailDomain("domain", in.Domain)
 	return n, mode, err
@@ -171,7 +171,7 @@ func (c *newDomainRequest) parseImportedKeys(in []api.ExistingPrivateKey) error 
 			return request.InvalidField(request.IndexedField("existing_keys", i)+".private_key", "%s", err)
 		}
 		if seen[pair.Algorithm()] {
-			return request.InvalidField(request.IndexedField("existing_keys", i), "a second %s key; bring only one per algorithm", pair.Algorithm())
+			return request.InvalidField(request.IndexedField("existing_keys", i), "more than one %s key: import only one per algorithm", pair.Algorithm())
 		}
 		seen[pair.Algorithm()] = true
 		selector, err := c.importSelector(k.Selector, pair.Algorithm())
@@ -182,7 +182,7 @@ func (c *newDomainRequest) parseImportedKeys(in []api.ExistingPrivateKey) error 
 		c.algorithmsToGenerate = slices.DeleteFunc(c.algorithmsToGenerate, func(a keys.Algorithm) bool { return a == pair.Algorithm() })
 	}
 	if len(c.algorithmsToGenerate) > 0 {
-		return request.InvalidField("existing_keys", "the pool signs with %s too; bring a key of it as well, or none", c.algorithmsToGenerate[0])
+		return request.InvalidField("existing_keys", "the pool also signs with %s: import a key for that algorithm too, or import none", c.algorithmsToGenerate[0])
 	}
 	return nil
 }
@@ -194,11 +194,11 @@ func (c *newDomainRequest) importSelector(given string, a keys.Algorithm) (strin
 	if c.Mode == zone.ModeCNAME {
 		index := slices.Index(c.CustomerNames.DKIMSelectors, given)
 		if given != "" && index < 0 {
-			return "", fmt.Errorf("selector %q is not in names.dkim: list the customer's selectors there. In a CSV file, that is the column targets, such as %s;k2", request.TruncateInput(given), request.TruncateInput(given))
+			return "", fmt.Errorf("selector %q is not in cname_labels.dkim: list the customer's selectors there or, in a CSV file, in the cname_targets column, such as %s;k2", request.TruncateInput(given), request.TruncateInput(given))
 		}
 		slots := max(1, len(c.CustomerNames.DKIMSelectors)/max(1, len(c.poolAlgorithms)))
 		if algorithmIndex := index / slots; index >= 0 && algorithmIndex < len(c.poolAlgorithms) && c.poolAlgorithms[algorithmIndex] != a {
-			return "", fmt.Errorf("selector %q is for a %s key in names.dkim, and this is a %s key: list the selectors of one algorithm after those of the other", request.TruncateInput(given), c.poolAlgorithms[algorithmIndex], a)
+			return "", fmt.Errorf("selector %q is in a position for %s keys in cname_labels.dkim, but this key is %s: group the selectors by algorithm, in the pool's order", request.TruncateInput(given), c.poolAlgorithms[algorithmIndex], a)
 		}
 		return keys.SlotLabel(a, uint8(max(0, index)%slots)+1), nil
 	}
@@ -256,7 +256,7 @@ func (b *AddDomainBuilder) buildWithoutGeneratedKeys(c newDomainRequest) (state.
 func keyGenerationError(n zone.Name, err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return request.Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "",
-			"no key for %s was ready in time; this attempt changed nothing; try again", n.Host()).WithHeader("Retry-After", "5")
+			"timed out generating a key for %s; this attempt changed nothing; try again", n.Host()).WithHeader("Retry-After", "5")
 	}
 	return fmt.Errorf("generate keys for %s: %w", n, err)
 }
@@ -268,7 +268,7 @@ func parseMode(mode api.DomainMode) (zone.Mode, error) {
 	case api.ModeCNAME:
 		return zone.ModeCNAME, nil
 	}
-	return 0, request.InvalidField("mode", "mode %q is neither delegated nor cname", request.TruncateInput(string(mode)))
+	return 0, request.InvalidField("mode", "invalid mode %q: use delegated or cname", request.TruncateInput(string(mode)))
 }
 
 func parseTargets(in api.CNAMETargets) (state.BoundTargets, error) {
@@ -310,9 +310,9 @@ func selectorMode(m zone.Mode) keys.SelectorMode {
 // accept them, because receivers would not send any.
 func checkDMARCReportHosts(st state.State, text string, isAdmin bool) error {
 	if host, ok := st.PlatformConfig().UnauthorizedReportHost(text); ok && isAdmin {
-		return request.InvalidField("dmarc_policy", "%s takes no reports, so receivers would send none there: give it an MX record first, with authd record set", host.Host())
+		return request.InvalidField("dmarc_policy", "%s does not accept DMARC reports, so receivers would not send any: first add an MX record for it with authd record set", host.Host())
 	} else if ok {
-		return request.InvalidField("dmarc_policy", "%s takes no reports: use an address of your own, or ask the platform for one", host.Host())
+		return request.InvalidField("dmarc_policy", "%s does not accept DMARC reports: use your own report address, or get one from the platform's operator", host.Host())
 	}
 	return nil
 }

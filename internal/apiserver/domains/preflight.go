@@ -46,7 +46,7 @@ func (c *DNSChecker) showPreflight(ctx context.Context, in *struct {
 func (c *DNSChecker) Preflight(ctx context.Context, st state.State, tenant string, n zone.Name, mode zone.Mode) (api.DNSPreflight, error) {
 	found, err := dnscheck.Preflight(ctx, c.prober, st, tenant, n, mode)
 	if errors.Is(err, dnscheck.ErrNoResponse) {
-		return api.DNSPreflight{}, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server could be asked about %s: %s", n.Host(), err)
+		return api.DNSPreflight{}, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server responded for %s: %s", n.Host(), err)
 	}
 	if err != nil {
 		return api.DNSPreflight{}, fmt.Errorf("check DNS of %s: %w", n.Host(), err)

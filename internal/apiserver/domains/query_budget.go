@@ -34,14 +34,14 @@ type QueryBudget struct {
 // Otherwise the caller must call ReleaseAndCharge on the budget after its last query.
 func (c *DNSChecker) AcquireQueryBudget(ctx context.Context, st state.State, tenant string, proven bool) (context.Context, QueryBudget, error) {
 	if c.prober == nil {
-		return ctx, QueryBudget{}, request.NotImplemented("", "this node has no resolver to ask customers' DNS with; ask another node")
+		return ctx, QueryBudget{}, request.NotImplemented("", "this node has no resolver, so it cannot check customers' DNS: use another node")
 	}
 	account, isCharged := st.Accounts().Tenant(tenant) // the platform's own queries are not charged
 	if isCharged {
 		if wait := c.limiter.SpendTenant(QueryLimitKeyPrefix, DNSQueriesPerAllowedChange, account, 1, false, c.now()); wait > 0 {
 			c.OnReject("tenant_changes")
 			return ctx, QueryBudget{}, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
-				"nothing was checked: DNS checks for tenant %q sent too many queries to other name servers; try again in %s", tenant, wait).
+				"nothing was checked: tenant %q has exceeded its query limit for DNS checks; try again in %s", tenant, wait).
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
 	}

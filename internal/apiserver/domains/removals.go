@@ -59,7 +59,7 @@ func (l *removalLimiter) allow(token, tenant string, confirmedCount int, now tim
 	}
 	if window.numDomains >= maxUnconfirmedRemovals+confirmedCount {
 		return request.Errorf(http.StatusConflict, api.CodeConfirmationRequired, "confirm_count",
-			"this token has removed %s of %s within an hour, and this domain was not removed: if you mean to remove so many, say how many more with confirm_count",
+			"this domain was not deleted, because this token has already deleted %s of %s within an hour: to continue, set confirm_count to the number of further domains to delete",
 			request.Pluralize(uint32(window.numDomains), "domain"), request.Pluralize(uint32(len(window.affectedTenants)), "tenant"))
 	}
 	window.numDomains++

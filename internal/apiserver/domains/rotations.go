@@ -116,7 +116,7 @@ func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	}
 	h.estimateTotalAndEnd(&spec)
 	if spec.Total == 0 {
-		return nil, request.InvalidField("scope", "it covers no domains: see authd list")
+		return nil, request.InvalidField("scope", "the scope contains no domains. To list the domains, run: authd list")
 	}
 	if err := h.chargeTenant(request.FromContext(ctx), &spec); err != nil {
 		return nil, err
@@ -153,7 +153,7 @@ func (h *bulkRotationHandler) chargeTenant(req *request.Request, spec *state.Rot
 	}
 	h.Writer.OnReject("tenant_changes")
 	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "scope",
-		"nothing was rotated: the last rotations of tenant %q had many domains; try again in %s, rotate the domains one by one, or ask the operator", tenant.ID, wait).
+		"nothing was rotated: tenant %q has exceeded its rate limit for bulk rotations; try again in %s, rotate the domains individually, or contact the operator", tenant.ID, wait).
 		WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
@@ -173,7 +173,7 @@ func parseRotationSpec(body api.StartRotationRequest, req *request.Request) (sta
 	if body.PauseBetweenStages != "" {
 		pause, err := time.ParseDuration(body.PauseBetweenStages)
 		if err != nil || pause < time.Second {
-			return spec, request.InvalidField("pause_between_stages", "%q is not a duration of a second or more, such as 1h or 30m", request.TruncateInput(body.PauseBetweenStages))
+			return spec, request.InvalidField("pause_between_stages", "%q is not a duration of at least one second, such as 1h or 30m", request.TruncateInput(body.PauseBetweenStages))
 		}
 		spec.StagePauseSeconds = int64(pause / time.Second)
 	}
@@ -187,16 +187,16 @@ func parseRotationScope(s api.RotationScope, req *request.Request) (state.Rotati
 	out := state.RotationScope{Tenant: s.Tenant, Pool: s.Pool, All: s.All}
 	callerTenant := req.Caller.Tenant
 	if (s.All || s.Pool != "") && !req.Caller.CanAccessTenant("") || s.Tenant != "" && !req.Caller.CanAccessTenant(s.Tenant) {
-		return out, request.Forbidden("scope", "a token of tenant %s rotates its own domains alone: use the scope {\"tenant\":%q}", callerTenant, callerTenant)
+		return out, request.Forbidden("scope", "a token of tenant %s can rotate only that tenant's domains: use the scope {\"tenant\":%q}", callerTenant, callerTenant)
 	}
 	if !s.All && s.Pool == "" && s.Tenant == "" && len(s.Domains) == 0 {
-		return out, request.InvalidField("scope", "choose one: a tenant, a pool, a list of domains, or all domains. None is given")
+		return out, request.InvalidField("scope", "the scope is empty: choose a tenant, a pool, a list of domains, or all domains")
 	}
 	if _, ok := req.State.Accounts().Tenant(s.Tenant); s.Tenant != "" && !ok {
-		return out, request.InvalidField("scope.tenant", "there is no tenant %q", request.TruncateInput(s.Tenant))
+		return out, request.InvalidField("scope.tenant", "tenant %q not found", request.TruncateInput(s.Tenant))
 	}
 	if _, ok := req.State.PlatformConfig().Pool(s.Pool); s.Pool != "" && !ok {
-		return out, request.InvalidField("scope.pool", "there is no pool %q", request.TruncateInput(s.Pool))
+		return out, request.InvalidField("scope.pool", "pool %q not found", request.TruncateInput(s.Pool))
 	}
 	for i, text := range s.Domains {
 		d, err := req.FindDomain(text)
@@ -223,14 +223,14 @@ func findRotation(req *request.Request, id string) (*state.BulkRotation, error) 
 			return found, nil
 		}
 	}
-	return nil, request.NotFound("id", "there is no rotation %q among the last %d: list them", request.TruncateInput(id), state.MaxStoredBulkRotations)
+	return nil, request.NotFound("id", "rotation %q not found among the last %d. To list them, run: authd rotation list", request.TruncateInput(id), state.MaxStoredBulkRotations)
 }
 
 func (h *bulkRotationHandler) currentRotationResponse(ctx context.Context, id state.ID) (*rotationResponse, error) {
 	st := h.Replica.State()
 	r, ok := st.Rotations().Get(id)
 	if !ok {
-		return nil, request.NotFound("id", "rotation %s is no longer kept", id)
+		return nil, request.NotFound("id", "rotation %s is no longer retained", id)
 	}
 	return &rotationResponse{Body: viewRotation(st, r)}, nil
 }
@@ -302,7 +302,7 @@ func (h *bulkRotationHandler) listOutcomes(ctx context.Context, in *struct {
 	var start state.ID
 	if after != "" {
 		if start, err = state.ParseID(after); err != nil {
-			return nil, request.InvalidField("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", request.TruncateInput(in.Cursor))
+			return nil, request.InvalidField("cursor", "invalid cursor %q: use the value of next from the previous page, or omit it", request.TruncateInput(in.Cursor))
 		}
 	}
 	release, err := h.Acquire(ctx)
@@ -336,17 +336,17 @@ func rotationSkipReason(st state.State, r *state.BulkRotation, d *state.Domain, 
 	isActive := func(k keys.Key) bool { return k.Stage == keys.Active }
 	switch {
 	case r.CompromisedToken != nil:
-		return "the token could use no key that signs for it"
+		return "the token had no access to its active keys"
 	case d.State == state.DomainDeleting:
-		return "the domain is leaving"
+		return "the domain is scheduled for deletion"
 	case ok && t.Suspended && !r.Emergency && !r.Drill:
 		return "its tenant is suspended"
 	case !slices.ContainsFunc(ring.Keys, isActive):
-		return "no key signs for it yet"
+		return "it has no active key yet"
 	case slices.ContainsFunc(ring.Keys, func(k keys.Key) bool { return isActive(k) && k.PublicOnly }):
-		return "its private key is kept elsewhere"
+		return "its private key is held outside authd"
 	case len(ring.PendingSwitch) > 0:
-		return "another rotation replaces its key"
+		return "another rotation is replacing its key"
 	}
 	return ""
 }
@@ -367,10 +367,10 @@ func viewRotationOutcome(st state.State, r *state.BulkRotation, d *state.Domain)
 		if pending, ok := ring.PendingSwitch[a]; ok {
 			text, readyAt, _ := describeKeySwitchWait(d, ring, a)
 			if pending.Planned && readyAt != 0 {
-				text = "its standby has to be in DNS for activation_margin first"
+				text = "its standby key has not been published for the pool's activation_margin yet"
 				readyAt = readyAt + int64(st.RotationPolicy(d).ActivationMargin/time.Second)
 				if readyAt <= st.Time() {
-					text = "the leader first checks whether the customer's DNS still has the record of the next key"
+					text = "the leader must first verify that the next key's record is still in the customer's DNS"
 					readyAt = 0
 				}
 			}

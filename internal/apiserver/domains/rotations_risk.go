@@ -37,26 +37,26 @@ func describeBulkMailAtRisk(r *state.BulkRotation) string {
 	if !isEmergency(r) {
 		return ""
 	}
-	text := "none: no domain has switched"
+	text := "no mail fails DKIM, because no domain has switched keys"
 	oldKeys := fmt.Sprintf("the old keys of %s", request.Pluralize(r.Switched, "domain"))
 	if r.Switched > 0 {
 		switch r.OldKeyAction {
 		case keys.ActionRevoke:
-			text = "mail signed with " + oldKeys + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
+			text = "mail in transit that was signed with " + oldKeys + " fails DKIM as soon as the keys expire from resolvers' caches"
 		case keys.ActionRevokeAfterSignersSwitch:
-			text = "mail signed with " + oldKeys + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_revoke_timeout of the pool is over"
+			text = "mail signed with " + oldKeys + " fails DKIM if it is still in transit when the keys are revoked, which happens once all mail servers have the new key or the pool's emergency_revoke_timeout expires"
 		default:
-			text = "none signed with " + oldKeys + ", which stay in DNS until their retirement ends; a thief's mail verifies too"
+			text = "mail signed with " + oldKeys + " still passes DKIM until the retire period ends, and so does mail that an attacker signs with them"
 		}
 	}
 	if remaining := numDomainsOnOldKey(r); remaining > 0 {
-		text += fmt.Sprintf(". Until they switch, %s by the old key, and what a thief signs for them verifies", request.Pluralize(remaining, "domain signs", "domains sign"))
+		text += fmt.Sprintf(". %s with an old key until the switch, so an attacker's signatures also pass DKIM", request.Pluralize(remaining, "domain still signs", "domains still sign"))
 	}
 	if r.NumOldTXTKeysPublished > 0 {
-		text += fmt.Sprintf(". Customers still have %s as TXT records, and what a thief signs with them verifies", request.Pluralize(r.NumOldTXTKeysPublished, "old key"))
+		text += fmt.Sprintf(". Customers still publish %s in TXT records, so an attacker's signatures also pass DKIM", request.Pluralize(r.NumOldTXTKeysPublished, "old key"))
 	}
 	if r.NumRevokedToFreeSlot > 0 {
-		text += ". Mail signed with " + request.Pluralize(r.NumRevokedToFreeSlot, "older key") + ", revoked to free the slots, fails DKIM"
+		text += ". Mail signed with " + request.Pluralize(r.NumRevokedToFreeSlot, "older key") + " fails DKIM, because of revocations that freed selectors"
 	}
 	return text
 }

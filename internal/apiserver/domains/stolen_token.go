@@ -31,7 +31,7 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 	if !isValid {
 		var ok bool
 		if t, ok = st.Accounts().RevokedToken(in.ID); !ok {
-			return nil, request.NotFound("id", "no token %q is valid or among the last %d revoked ones. Check the ID. For an older token, run: authd rotate --all --emergency",
+			return nil, request.NotFound("id", "token %q not found among the valid tokens or the last %d revoked ones. Check the ID. If the token was revoked earlier, run: authd rotate --all --emergency",
 				request.TruncateInput(in.ID), accounts.MaxRememberedRevokedTokens)
 		}
 	}
@@ -65,7 +65,7 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 	if hasGrants {
 		if r := results[0].Rejection; r != nil {
 			p := request.FromRejection(r)
-			p.Detail = "the token is revoked, but its grants have not ended; repeat this request after fixing this: " + p.Detail
+			p.Detail = "the token was revoked, but its grants were not; fix this problem and repeat the request: " + p.Detail
 			return nil, p
 		}
 		resp, err := h.currentRotationResponse(ctx, results[0].ID)
@@ -109,14 +109,14 @@ func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api
 			name := keyRecordName(d, g.DKIMKey)
 			out.RemainingGrants = append(out.RemainingGrants, api.RemainingSendAsGrant{
 				Domain: d.Name.Host(), RecordOrAccountName: name, Responsible: "customer",
-				Remedy: fmt.Sprintf("The TXT record %s is a copy of a compromised key. Ask the customer to delete it and to add the records from: authd show %s", name, d.ID),
+				Remedy: fmt.Sprintf("The TXT record %s is a copy of a compromised key. Have the customer delete it and add the records listed by: authd show %s", name, d.ID),
 			})
 		}
 	}
 	if imported > 0 {
 		out.RemainingGrants = append(out.RemainingGrants, api.RemainingSendAsGrant{
 			Responsible: "customer",
-			Remedy: fmt.Sprintf("The token could use %s. Customers who have not moved to authd may still publish the same keys. Ask them to delete those records.",
+			Remedy: fmt.Sprintf("The token had access to %s. Customers who have not migrated to authd may still publish the same keys. Have them delete those records.",
 				request.Pluralize(uint32(imported), "imported key")),
 		})
 	}
@@ -134,29 +134,29 @@ func accessLeftAfterRevocation(st state.State, t *accounts.AccessToken) []api.Re
 		hasAccount = true
 		list = append(list, api.RemainingSendAsGrant{
 			RecordOrAccountName: v.Name, Responsible: "vendor",
-			Remedy: fmt.Sprintf("The connector for %s used this token. A thief who also took its vendor credentials can send through the vendor. Replace them at the vendor, then give the connector a new token.", v.Name),
+			Remedy: fmt.Sprintf("The connector for %s used this token. An attacker who also obtained its vendor credentials can send mail through the vendor. Replace them at the vendor, then give the connector a new token.", v.Name),
 		})
 	}
 	if t.Scope == accounts.ScopeVendor {
 		if !hasAccount {
 			list = append(list, api.RemainingSendAsGrant{
 				RecordOrAccountName: t.Vendor, Responsible: "vendor",
-				Remedy: "A thief who also took the connector's vendor credentials can send through the vendor. Replace them at the vendor.",
+				Remedy: "An attacker who also obtained the connector's vendor credentials can send mail through the vendor. Replace them at the vendor.",
 			})
 		}
 		list = append(list, api.RemainingSendAsGrant{
 			Responsible: "operator",
-			Remedy:      "The vendor's keys are removed, so its mail fails DKIM until the connector publishes them again. Give the connector a new token, and run: authd signer lift-key-limit NAME",
+			Remedy:      "The vendor's keys are deleted, so its mail fails DKIM until the connector publishes them again. Give the connector a new token, and run: authd signer lift-key-limit NAME",
 		})
 	}
 	var review string
 	switch {
 	case t.Scope == accounts.ScopeAdmin:
-		review = "An admin can publish records and external keys, change pools, and add tokens, webhooks and nodes. These changes stay."
+		review = "An admin token can publish records and external keys, change pools, and add tokens, webhooks and nodes. Such changes are not reverted."
 	case t.Scope == accounts.ScopeApp, t.Scope.Tenant() != "":
-		review = "The token could add and remove domains, change their pools and DMARC policies, and create webhooks and set-up links. These changes stay."
+		review = "The token could add and delete domains, change their pools and DMARC policies, and add webhooks and setup links. Such changes are not reverted."
 	case t.Scope == accounts.ScopeSupport:
-		review = "The token could create set-up links, which stay valid."
+		review = "The token could add setup links, which remain valid."
 	case t.Scope == accounts.ScopeBackup:
 		review = "The token could download backups. If the key-encryption key was stolen too, run: authd rotate --all --emergency --compromise-scope all_keys --reason REASON"
 		return append(list, api.RemainingSendAsGrant{Responsible: "operator", Remedy: review})

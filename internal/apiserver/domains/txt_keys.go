@@ -110,7 +110,7 @@ func addCustomerBlockers(st state.State, r *state.BulkRotation, d *state.Domain,
 		out.WaitingFor = waitsForRecordRemoval
 		out.BlockingRecordNames = state.OwnerNames(remaining)
 	case out.Outcome == state.RotationOutcomeSwitched && !d.SignaturesVerifiableAt(ring, st.Time()):
-		out.WaitingFor = "caches may still have the old key at the same selector, so receivers cannot verify the new one"
+		out.WaitingFor = "resolvers may still have cached the old key at the same selector, so receivers cannot verify the new one"
 		var ready maxTimeAccumulator
 		for _, k := range ring.SigningKeys() {
 			ready.add(ring.VerifiableAt(k))

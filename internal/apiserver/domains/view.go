@@ -144,7 +144,7 @@ func domainResponseAfterWrite(w *request.Writer, id state.ID, err error) (*domai
 // deleted before the response could be built.
 func ConcurrentDeletionError(id state.ID) error {
 	return request.Errorf(http.StatusGone, api.CodeGone, "domain",
-		"this request was carried out, but another request has since removed the domain with the ID %s; there is nothing to show or repeat: authd audit list shows both", id)
+		"the change was applied, but another request has since deleted domain %s, so there is no result to return. Do not retry. To see both changes, run: authd audit list", id)
 }
 
 func newDomainResponse(st state.State, d *state.Domain) *domainResponse {
@@ -159,7 +159,7 @@ func viewVendors(st state.State, d *state.Domain) (list []api.DomainVendorStatus
 		vendor := api.DomainVendorStatus{Name: v.Name, VendorStatus: api.VendorStatus{State: api.VendorState(status.State.String()), Reason: status.Reason}, StateSince: request.UnixTime(status.Since)}
 		if status.State == state.VendorReady && !usableForSigning(st, d, d.Ring()) {
 			vendor.State = api.VendorFailed
-			vendor.Reason = "the vendor signs, and receivers refuse it: the domain's records are missing, or its tenant is suspended"
+			vendor.Reason = "the vendor still signs, but the mail cannot be verified: the domain's records are missing, or its tenant is suspended"
 		} else if status.State == state.VendorReady && signing.IsSendingBlocked(v) {
 			problem, _ := api.DescribeAccountProblem(v.Account.Problem)
 			vendor.State = api.VendorFailed

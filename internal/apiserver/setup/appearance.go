@@ -76,7 +76,7 @@ func (h *API) changeAppearance(ctx context.Context, in *struct {
 		}
 	}
 	if in.Tenant != "" && after.Address != "" {
-		return nil, request.InvalidField("setup_base_url", "the set-up pages of all tenants have one address: authd settings set --setup-base-url")
+		return nil, request.InvalidField("setup_base_url", "the base URL of the setup pages cannot be set per tenant. To set it for the platform, run: authd settings set --setup-base-url URL")
 	}
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.SetAppearance{Appearance: after, Tenant: in.Tenant, MergeBase: &base}); err != nil {
 		return nil, err
@@ -139,23 +139,23 @@ func (h *API) parseAppearance(in api.Appearance) (accounts.Appearance, error) {
 		Name: strings.TrimSpace(in.Name), Color: in.Color, Logo: in.Logo, HomeURL: in.HomeURL, ReturnURL: in.ReturnURL, Help: in.HelpContact, Tagline: in.Tagline, Address: in.SetupBaseURL,
 	}
 	if out.Name == "" {
-		return out, request.InvalidField("name", "it needs a name that customers know")
+		return out, request.InvalidField("name", "name is required: use a name that customers recognize")
 	}
 	for _, field := range [...][2]string{{"home_url", in.HomeURL}, {"return_url", in.ReturnURL}} {
 		if field[1] != "" && request.ParseWebURL(field[1]) == nil {
-			return out, request.InvalidField(field[0], "%q is not the address of a page: it begins with https://", request.TruncateInput(field[1]))
+			return out, request.InvalidField(field[0], "%q is not a web URL: it must begin with https://", request.TruncateInput(field[1]))
 		}
 	}
 	if in.SetupBaseURL != "" && !request.IsWebOrigin(in.SetupBaseURL) {
-		return out, request.InvalidField("setup_base_url", "%q: want https:// and a host name, and nothing after it", request.TruncateInput(in.SetupBaseURL))
+		return out, request.InvalidField("setup_base_url", "%q must be https:// followed by a host name, with no path", request.TruncateInput(in.SetupBaseURL))
 	}
 	if in.HelpContact != "" && request.ParseWebURL(in.HelpContact) == nil && !isSafeEmailAddress(in.HelpContact) {
-		return out, request.InvalidField("help_contact", "%q is neither an e-mail address nor the address of a page", request.TruncateInput(in.HelpContact))
+		return out, request.InvalidField("help_contact", "%q is not an email address or a web URL", request.TruncateInput(in.HelpContact))
 	}
 	if in.Tagline != "" {
 		l := h.catalog.Find(in.TaglineLanguage)
 		if l == nil {
-			return out, request.InvalidField("tagline_language", "say in which language the sentence in lead is: %s. Customers who read another one do not see it", strings.Join(h.catalog.Tags(), ", "))
+			return out, request.InvalidField("tagline_language", "tagline_language must be the language of the tagline, one of: %s. Pages in other languages omit the tagline", strings.Join(h.catalog.Tags(), ", "))
 		}
 		out.TaglineLanguage = l.Tag
 	}

@@ -101,7 +101,7 @@ func verifyLinkSecret(key [32]byte, st state.State, text string, now time.Time) 
 	case now.Unix() >= l.ExpiresAt:
 		p := request.Unauthorized()
 		p.Code = api.CodeSetupLinkExpired
-		p.Detail = "this set-up link has expired: ask the sender for another"
+		p.Detail = "this setup link has expired: request a new one from the sender"
 		p.CanRequestSetupLink = slices.ContainsFunc(st.Accounts().Webhooks(), func(h accounts.Webhook) bool {
 			return h.DisabledReason == "" && h.MatchesEvent(d.Tenant, "domain.setup_link_requested")
 		})
@@ -115,18 +115,18 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	key, err := h.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
 		h.Logger.Error("cannot derive the key for setup links", "error", err)
-		return request.Identity{}, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node cannot check set-up links now: try again").WithHeader("Retry-After", "1")
+		return request.Identity{}, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node cannot verify setup links right now: try again").WithHeader("Retry-After", "1")
 	}
 	l, d, p := verifyLinkSecret(key, st, text, h.now())
 	if p != nil && (p.Code != api.CodeSetupLinkExpired || !slices.Contains(routesAllowingExpiredLink, r.Method+" "+r.URL.Path)) {
 		return request.Identity{}, p
 	}
 	if t, ok := st.Accounts().Tenant(d.Tenant); ok && t.Suspended && r.URL.Path != "/v1/appearance" {
-		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeTenantSuspended, "", "this account may not send now, so there is nothing to set up: ask %s", tenantAppearance(st, d.Tenant).Name)
+		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeTenantSuspended, "", "this account is suspended, so its domains cannot be set up: contact %s", tenantAppearance(st, d.Tenant).Name)
 	}
 	address := request.ClientAddress(r)
 	id := request.SetupLinkActorPrefix + l.Domain.String()
-	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, ActsFor: state.TenantDomainFilter(d.Tenant), QuotaBucket: request.TenantQuotaBucket(st, d.Tenant), ClientAddr: address.String(), Signer: keyusage.SignerFromAddr(id, address), SetupLink: &l}, nil
+	return request.Identity{ID: id, Scope: "setup link", Tenant: d.Tenant, ActsFor: state.TenantDomainFilter(d.Tenant), QuotaBucket: request.TenantQuotaBucket(st, d.Tenant), ClientAddr: address.String(), Signer: keyusage.SignerFromAddr(id, address), SetupLink: &l}, nil
 }
 
 const requestNewLinkPath = "/v1/setup/request-link"
@@ -172,7 +172,7 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 	expiresAt, now := in.Body.ExpiresAt, h.now()
 	if expiresAt != nil {
 		if latest := now.Add(state.MaxSetupLinkTTL * time.Second); !expiresAt.After(now) || expiresAt.After(latest) {
-			return nil, request.InvalidField("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", expiresAt.UTC().Format(time.RFC3339), latest.UTC().Format(time.RFC3339))
+			return nil, request.InvalidField("expires_at", "%s is in the past or too far in the future: a setup link must expire by %s", expiresAt.UTC().Format(time.RFC3339), latest.UTC().Format(time.RFC3339))
 		}
 		command.ExpiresAt = expiresAt.Unix()
 	}
@@ -185,7 +185,7 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 	}
 	st := h.Replica.State()
 	if d, _ = st.Domain(d.ID); d == nil {
-		return nil, request.NotFound("domain", "the domain was removed by another request")
+		return nil, request.NotFound("domain", "the domain was deleted by another request")
 	}
 	link, err := h.newLink(ctx, st, d, cmp.Or(command.ExpiresAt, st.Time()+state.DefaultSetupLinkTTL), language)
 	return &struct{ Body api.SetupLink }{link}, err

@@ -114,10 +114,10 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if in.ReturnURL != "" && !isAllowedReturnURL(req.State, d.Tenant, in.ReturnURL) {
-		return nil, request.InvalidField("return_url", "%q is neither on a site of the platform (authd settings set) nor on one of the tenant (authd tenant set --frame-ancestors)", request.TruncateInput(in.ReturnURL))
+		return nil, request.InvalidField("return_url", "%q is not on a site of the platform (see authd settings show) or of the tenant (see authd tenant set --frame-ancestors)", request.TruncateInput(in.ReturnURL))
 	}
 	if t, ok := req.State.Accounts().Tenant(d.Tenant); ok && t.Suspended {
-		return nil, request.Errorf(http.StatusConflict, api.CodeTenantSuspended, "domain", "tenant %s is suspended, so its customers set nothing up", d.Tenant)
+		return nil, request.Errorf(http.StatusConflict, api.CodeTenantSuspended, "domain", "tenant %s is suspended, so its domains cannot be set up", d.Tenant)
 	}
 	ctx, cancel := context.WithTimeout(ctx, domains.DNSCheckTimeout)
 	defer cancel()
@@ -132,16 +132,16 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 	}
 	var out api.OneClickSetup
 	if !preflight.IsConflictFree() {
-		out.Detail = "the DNS provider would delete the records below " + preflight.Domain + ", if there are any: the customer has to decide that"
+		out.Detail = "the DNS provider would delete any records below " + preflight.Domain + ", so the customer must review them first"
 		if len(preflight.ConflictingRecords) > 0 {
-			out.Detail = "the DNS provider would delete the records at " + preflight.ConflictingRecords[0].Name + ": the customer has to decide that"
+			out.Detail = "the DNS provider would delete the records at " + preflight.ConflictingRecords[0].Name + ", so the customer must review them first"
 		}
 		return &struct{ Body api.OneClickSetup }{out}, nil
 	}
 	view := domains.ViewDomain(req.State, d)
 	h.dnsChecker.FillLastCheck(ctx, d, &view)
 	if domains.HasRecordsInOtherZone(&view) {
-		out.Detail = "another company answers for some of the names, so the DNS provider of " + preflight.Zone + " cannot add all records"
+		out.Detail = "some of the names are delegated to other name servers, so the DNS provider of " + preflight.Zone + " cannot add all records"
 		return &struct{ Body api.OneClickSetup }{out}, nil
 	}
 	k, err := h.loadDomainConnectKey()
@@ -158,9 +158,9 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 	out.Detail = offer.unavailableReason
 	if offer.unavailableReason == "" {
 		out.URL, err = k.signedURL(offer.settings, a, in.ReturnURL)
-		out.Detail = "send the customer to this address"
+		out.Detail = "send the customer to this URL"
 		if d.NeedsWildcard() {
-			out.Detail += "; the provider does not add *._domainkey, so the customer adds that record by hand"
+			out.Detail += "; the provider does not add *._domainkey, so the customer must add that record manually"
 		}
 	}
 	return &struct{ Body api.OneClickSetup }{out}, err
@@ -186,7 +186,7 @@ func (h *oneClickHandler) queryProvider(ctx context.Context, a domainconnect.App
 	case err != nil:
 		return h.unreachableProviderResult(s, a, err)
 	case !supported:
-		return oneClickSupport{settings: s, unavailableReason: fmt.Sprintf("%s does not have the template %s.%s", s.Name, a.Template.ProviderID, a.Template.ServiceID)}
+		return oneClickSupport{settings: s, unavailableReason: fmt.Sprintf("%s has not installed the Domain Connect template %s.%s", s.Name, a.Template.ProviderID, a.Template.ServiceID)}
 	}
 	return oneClickSupport{settings: s, serviceID: a.Template.ServiceID}
 }
@@ -196,7 +196,7 @@ func (h *oneClickHandler) queryProvider(ctx context.Context, a domainconnect.App
 // node's network, so only the operator sees it.
 func (h *oneClickHandler) unreachableProviderResult(s domainconnect.Settings, a domainconnect.ApplyRequest, err error) oneClickSupport {
 	h.Logger.Info("Domain Connect request to a customer's DNS provider failed", "zone", a.Domain, "error", err)
-	return oneClickSupport{settings: s, unavailableReason: "the DNS provider gave no usable Domain Connect answer"}
+	return oneClickSupport{settings: s, unavailableReason: "the DNS provider returned no usable Domain Connect response"}
 }
 
 // queryProviderAfterPreflight queries the customer's DNS provider after a preflight check. It

@@ -76,7 +76,7 @@ func (h *oneClickHandler) loadDomainConnectKey() (domainConnectKey, error) {
 	var k domainConnectKey
 	plaintext, err := h.keyring.OpenSecret(domainConnectSecretName)
 	if errors.Is(err, keyring.ErrNoSecret) {
-		return k, request.NotFound("", "Domain Connect is not set up: authd settings set --domain-connect-provider YOUR-DOMAIN")
+		return k, request.NotFound("", "Domain Connect is not configured. To enable it, run: authd settings set --domain-connect-provider YOUR-DOMAIN")
 	}
 	if err != nil {
 		return k, err
@@ -129,7 +129,7 @@ func (h *oneClickHandler) rotateDomainConnectKey(ctx context.Context, wait reque
 		break
 	}
 	if k.Zone == "" {
-		return request.Errorf(http.StatusConflict, api.CodeConflict, "", "there is no platform zone yet, where the key would be: add one first")
+		return request.Errorf(http.StatusConflict, api.CodeConflict, "", "there is no platform zone in which to publish the key. To add one, run: authd zone add NAME")
 	}
 	pair, err := keys.Generate(rand.Reader, keys.RSA2048)
 	if err != nil {

@@ -258,13 +258,13 @@ func (h *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupRespon
 	}
 	if mode != domains.ModeName(d.Mode) {
 		if !h.pageTracker.allowAction(rateLimitChangeMode, d.ID, minModeChangeInterval, h.now()) {
-			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "it was changed a moment ago: try again in %s", minModeChangeInterval).WithHeader("Retry-After", "5")
+			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "the setup mode was just changed: try again in %s", minModeChangeInterval).WithHeader("Retry-After", "5")
 		}
 		if wait := h.chargeCustomerChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
-			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "too many customers change it at the same time: try again in %s", wait).
+			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "too many setup changes by this tenant's customers: try again in %s", wait).
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
-		if err := h.domains.ChangeMode(ctx, request.WaitParam{}, "chosen on the set-up page", d, mode); err != nil {
+		if err := h.domains.ChangeMode(ctx, request.WaitParam{}, "selected on the setup page", d, mode); err != nil {
 			return nil, err
 		}
 	}
@@ -281,10 +281,10 @@ func (h *API) requestNewLink(ctx context.Context) error {
 		return nil
 	}
 	if wait := h.chargeCustomerChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
-		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many customers ask at the same time: try again in %s", wait).
+		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many requests by this tenant's customers: try again in %s", wait).
 			WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 	}
-	_, err := h.Write(ctx, request.WaitParam{}, "asked for on the set-up page", state.RequestSetupLink{Domain: d.ID})
+	_, err := h.Write(ctx, request.WaitParam{}, "requested on the setup page", state.RequestSetupLink{Domain: d.ID})
 	return err
 }
 
