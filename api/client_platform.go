@@ -84,7 +84,7 @@ func (c *Client) UpdatePool(ctx context.Context, pool string, change func(*PoolS
 	oldSpec := reflect.ValueOf(before)
 	newSpec := reflect.ValueOf(p.PoolSpec)
 	fields := changedFields(oldSpec, newSpec)
-	fields["was"] = changedFields(newSpec, oldSpec) // also for a new pool, which another client may create meanwhile
+	fields["merge_base"] = changedFields(newSpec, oldSpec) // also for a new pool, which another client may create meanwhile
 	return doWrite[Pool](ctx, c, http.MethodPatch, v1Path("pools", pool), fields, options)
 }
 
