@@ -191,7 +191,7 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 			}
 			_, err = client.AddTenant(t.Context(), AddTenantRequest{ID: "acme"})
 			p, isProblem := errors.AsType[*Problem](err)
-			gotUnknown := HasCode(err, CodeOutcomeUnknown) || err != nil && !isProblem && strings.Contains(err.Error(), "it is not known whether the change happened")
+			gotUnknown := HasCode(err, CodeOutcomeUnknown) || err != nil && !isProblem && strings.Contains(err.Error(), "it is unknown whether the change was applied")
 			if gotUnknown != c.wantUnknown || requests.Load() < 2 {
 				t.Errorf("AddTenant() = %v (%+v) after %d attempts, want unknown outcome = %t after at least 2", err, p, requests.Load(), c.wantUnknown)
 			}
@@ -210,7 +210,7 @@ func TestNodeCrashDuringWriteIsUnknownOutcome(t *testing.T) {
 	node.Start()
 	defer node.Close()
 	_, err := newTestClient(t, node.URL).AddTenant(t.Context(), AddTenantRequest{ID: "acme"})
-	if err == nil || errors.Is(err, ErrUnreachable) || !strings.Contains(err.Error(), "it is not known whether the change happened") {
+	if err == nil || errors.Is(err, ErrUnreachable) || !strings.Contains(err.Error(), "it is unknown whether the change was applied") {
 		t.Errorf("AddTenant() = %v, want an unknown outcome that is not ErrUnreachable", err)
 	}
 }

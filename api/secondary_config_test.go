@@ -81,12 +81,12 @@ func TestSecondaryConfigListsPrimariesAndZones(t *testing.T) {
 
 func TestSecondaryConfigRejectsInvalidInput(t *testing.T) {
 	for want, change := range map[string]func(*api.SecondaryConfig){
-		`"p-dns.test; };" is not a name`:     func(c *api.SecondaryConfig) { c.Zones = []string{"p-dns.test; };"} },
-		`"192.0.2.53 # x" is not an address`: func(c *api.SecondaryConfig) { c.Primaries = []string{"192.0.2.53 # x"} },
-		"the secret is not base64":           func(c *api.SecondaryConfig) { c.TSIGSecret = "a\nb" },
-		"there is no platform zone yet":      func(c *api.SecondaryConfig) { c.Zones = nil },
-		"no name server has an address":      func(c *api.SecondaryConfig) { c.Primaries = nil },
-		`"$(id)" is not a name`:              func(c *api.SecondaryConfig) { c.TSIGKeyName = "$(id)" },
+		`"p-dns.test; };" is not a valid name`:  func(c *api.SecondaryConfig) { c.Zones = []string{"p-dns.test; };"} },
+		`"192.0.2.53 # x" is not an IP address`: func(c *api.SecondaryConfig) { c.Primaries = []string{"192.0.2.53 # x"} },
+		"the TSIG secret is not valid base64":   func(c *api.SecondaryConfig) { c.TSIGSecret = "a\nb" },
+		"there is no platform zone yet":         func(c *api.SecondaryConfig) { c.Zones = nil },
+		"no name server has an address":         func(c *api.SecondaryConfig) { c.Primaries = nil },
+		`"$(id)" is not a valid name`:           func(c *api.SecondaryConfig) { c.TSIGKeyName = "$(id)" },
 	} {
 		c := testSecondaryConfig()
 		change(&c)
@@ -99,7 +99,7 @@ func TestSecondaryConfigRejectsInvalidInput(t *testing.T) {
 	}
 	signing := testSecondaryConfig()
 	signing.SignsZones = true
-	if _, err := signing.Render("nsd"); err == nil || !strings.Contains(err.Error(), "signs the zones: choose one of knot, bind") {
+	if _, err := signing.Render("nsd"); err == nil || !strings.Contains(err.Error(), "as a signing secondary: choose one of knot, bind") {
 		t.Errorf("Render(nsd) for a signing secondary = %v, want an error that lists knot and bind", err)
 	}
 	delegated := testSecondaryConfig()

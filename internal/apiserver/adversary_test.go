@@ -71,7 +71,7 @@ func attackScenarios() []attackScenario {
 		{"backup", token{Scope: accounts.ScopeBackup}, nil, compromise},
 		{"tls_proxy", token{Scope: accounts.ScopeEdgeCertificates}, nil, compromise},
 		{"metrics", token{Scope: accounts.ScopeMetrics}, nil, compromise},
-		{"set-up link", token{}, nil, nil},
+		{"setup link", token{}, nil, nil},
 	}
 }
 

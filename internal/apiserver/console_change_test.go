@@ -46,7 +46,7 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 		t.Errorf("create setup link = %d, want a page with the link: %s", p.status, p.mainText)
 	}
 	submitForm(pagePath+"/unlink", nil, "no longer work")
-	submitForm(pagePath+"/replace", nil, "needs a reason")
+	submitForm(pagePath+"/replace", nil, "requires a reason")
 	submitForm(pagePath+"/replace", url.Values{"reason": {"stolen"}}, "is being replaced")
 	submitForm(pagePath+"/back", nil, "go back")
 	submitForm(pagePath+"/move", url.Values{"tenant": {"acme"}}, "has another tenant")
@@ -82,7 +82,7 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 
 	for _, invalid := range []url.Values{{}, {"all": {"yes"}, "tenant": {"acme"}}, {"all": {"yes"}, "pool": {"default"}}, {"tenant": {"acme"}, "pool": {"default"}}} {
 		invalid.Set("reason", "x")
-		submitForm("/new/rotation", invalid, "Choose one: a tenant, a pool")
+		submitForm("/new/rotation", invalid, "choose a tenant, a pool")
 	}
 	p = submitForm("/new/rotation", url.Values{"tenant": {"acme"}, "reason": {"an exercise"}}, "The rotation has started")
 	pagePath, _, _ = strings.Cut(p.path, "?")

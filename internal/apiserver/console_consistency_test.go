@@ -81,7 +81,7 @@ func TestConsoleListStatusMatchesDomainPage(t *testing.T) {
 		}
 	}
 	file := b.open("GET", "/domains.csv?tenant=initech", nil)
-	if !strings.Contains(file.source, "is suspended, so nobody signs") {
+	if !strings.Contains(file.source, "is suspended, so no mail is signed") {
 		t.Errorf("CSV does not mention the suspension: %s", file.source)
 	}
 }
@@ -160,11 +160,11 @@ func TestConsoleShowsUncheckedDomainAsUnchecked(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
 	p := b.open("GET", "/domains/"+d.ID, nil)
-	if !strings.Contains(p.mainText, "Not checked") || !strings.Contains(p.mainText, "authd does not check") {
+	if !strings.Contains(p.mainText, "Not checked") || !strings.Contains(p.mainText, "DNS checks are disabled") {
 		t.Errorf("domain page does not state that it is not checked: %s", p.mainText)
 	}
 	p.mainText += b.open("GET", "/explain?from=customer.example", nil).mainText
-	for _, unwanted := range []string{"Found", "checks again", "Check DNS now", "Live", "receivers can find"} {
+	for _, unwanted := range []string{"Found", "checks again", "Check DNS now", "Live", "receivers can resolve"} {
 		if strings.Contains(p.mainText, unwanted) {
 			t.Errorf("page of an unchecked domain contains %q: %s", unwanted, p.mainText)
 		}
@@ -182,7 +182,7 @@ func TestConsolePagesAgreeOnWhetherKeysWereFetched(t *testing.T) {
 	env.KeyReports = map[uint32]keyusage.KeyReport{1: {}}
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
-	if p := b.open("GET", "/domains/"+d.ID, nil); !strings.Contains(p.mainText, "No mail server has fetched a key of this domain yet. Mail servers that can get the key: 1.") || strings.Contains(p.mainText, "is signed") {
+	if p := b.open("GET", "/domains/"+d.ID, nil); !strings.Contains(p.mainText, "No mail server has fetched a key of this domain yet. Mail servers that can fetch the key: 1.") || strings.Contains(p.mainText, "is signed") {
 		t.Errorf("domain page = %s, want it to state that no mail server has fetched a key", p.mainText)
 	}
 	if p := b.open("GET", "/cluster", nil); !strings.Contains(p.mainText, "It knows the changes of keys until today") || strings.Contains(p.mainText, "has all keys") {

@@ -22,8 +22,8 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	for address, want := range map[string][]string{
 		"orders@customer.example":           {"Mail from orders@customer.example can be signed", "Receivers can verify", "See customer.example"},
 		"orders@waits.example":              {"Mail from orders@waits.example is not ready yet", "has no CNAME record", "The customer:", "Make a set-up link", "Wrong"},
-		"orders@stranger.example":           {"Mail from orders@stranger.example fails", "No domain here signs for stranger.example", "The operator of authd:"},
-		"orders@<script>alert(1)</script>.": {"neither an address nor a domain"},
+		"orders@stranger.example":           {"Mail from orders@stranger.example fails", "No domain in authd signs for stranger.example", "The operator of authd:"},
+		"orders@<script>alert(1)</script>.": {"not an email address or a domain"},
 	} {
 		p := b.open("GET", "/search?q="+url.QueryEscape(address), nil)
 		for _, text := range want {

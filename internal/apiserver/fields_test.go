@@ -71,9 +71,9 @@ var untestedPatchFields = map[string]string{
 	"/v1/cluster/settings hidden_primaries":      "it needs two secondaries in the NS records",
 	"/v1/pools/default tracking.cname":           "it is mutually exclusive with addresses",
 	"/v1/appearance?tenant=acme setup_base_url":  "tenants have none",
-	"/v1/domains/DOMAIN names.dkim":              "only before the domain is first verified",
-	"/v1/domains/DOMAIN names.bounce":            "only before the domain is first verified",
-	"/v1/domains/DOMAIN names.tracking":          "only before the domain is first verified",
+	"/v1/domains/DOMAIN cname_labels.dkim":       "only before the domain is first verified",
+	"/v1/domains/DOMAIN cname_labels.bounce":     "only before the domain is first verified",
+	"/v1/domains/DOMAIN cname_labels.tracking":   "only before the domain is first verified",
 	"/v1/domains/DOMAIN mode":                    "only before the domain is first verified",
 	"/v1/domains/PENDING signing_scope":          "only after the domain is verified",
 }

@@ -92,7 +92,7 @@ func stateDerivedIssueCases() []issueCase {
 			}
 		}},
 		{"emergency_rotation_stalled", api.UrgencyNow, `^Stolen keys still sign for 1 domain \(one\.example\)\.$`, func(env *testEnv) { emergency(env); env.AdvanceTime(3 * time.Hour) }},
-		{"compromised_keys", api.UrgencySoon, `compromised keys of 2 domains .* until the customer deletes the TXT record`, func(env *testEnv) { emergency(env) }},
+		{"compromised_keys", api.UrgencySoon, `compromised keys of 2 domains .* until the customer deletes the key's TXT record`, func(env *testEnv) { emergency(env) }},
 		{"rotation_needs_customer_records", api.UrgencyLater, `at 1 domain \(one\.example\)\.`, func(env *testEnv) { emergency(env) }},
 		{"rotation_paused", api.UrgencySoon, `is paused`, func(env *testEnv) {
 			env.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+emergency(env), `{"state":"paused"}`)
@@ -116,7 +116,7 @@ func stateDerivedIssueCases() []issueCase {
 			env.AddDomain("acme", "a.example", api.ModeCNAME)
 		}},
 		{"connector_inactive", api.UrgencySoon, `ses-eu has been silent`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }},
-		{"vendor_account_problem", api.UrgencySoon, `refuses the access key`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected) }},
+		{"vendor_account_problem", api.UrgencySoon, `rejects the connector's access key`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected) }},
 	}
 }
 
@@ -239,7 +239,7 @@ func TestTenantOverviewShowsCompromisedKey(t *testing.T) {
 	env.AdvanceRotations()
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["tenant:acme"])
-	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, "until the customer deletes the TXT record") {
+	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, "until the customer deletes the key's TXT record") {
 		t.Errorf("tenant's overview = %s, want a warning about the TXT record", p.mainText)
 	}
 }

@@ -39,9 +39,9 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		}, api.MailUnknown, "mail_server_inactive", "since"},
 		"mail server fetches keys on demand":                {func(env *testEnv) { env.AdvanceTime(time.Hour) }, api.MailReady, "", ""},
 		"a vendor without a connector":                      {useSES, api.MailFailed, "no_connector", "no connector has reported"},
-		"connector has not reached the domain":              {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", "") }, api.MailWaiting, "vendor_pending", "does not know"},
+		"connector has not reached the domain":              {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", "") }, api.MailWaiting, "vendor_pending", "has not registered"},
 		"connector unresponsive before reaching the domain": {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_inactive", "silent since"},
-		"new domain with stopped connector":                 {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account_problem", "stopped its connector"},
+		"new domain with stopped connector":                 {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account_problem", "its connector was stopped"},
 		"ready domain with stopped connector": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
 			env.ReportVendorAccount("ses-eu", api.ConnectorStopped)
@@ -60,7 +60,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		"new domain with rejected access key": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
 			env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected)
-		}, api.MailFailed, "vendor_account_problem", "refuses the access key"},
+		}, api.MailFailed, "vendor_account_problem", "rejects the connector's access key"},
 		"ready domain with rejected access key": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
 			env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected)
@@ -76,7 +76,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		"failed backup vendor with working mail server": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
 			env.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{TokenID: "mta", Name: "mx-1"}, FetchedAt: env.ClusterTime}}}}
-		}, api.MailReady, "", "needs no mail vendor"},
+		}, api.MailReady, "", "does not need a mail vendor"},
 		"mail server fetches keys of a vendor pool": {func(env *testEnv) {
 			useSES(env)
 			env.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{TokenID: "mta", Name: "mx-1"}, FetchedAt: env.ClusterTime}}}}
@@ -96,7 +96,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		"name servers unreachable": {func(env *testEnv) {
 			env.DNS.Err = errors.New("no answer")
 			env.DefaultDNSCheck = leader.DNSCheckStatus{CheckedAt: env.ClusterTime, NextCheckAt: env.ClusterTime + 60, NameServersDownSince: env.ClusterTime}
-		}, api.MailUnknown, "customer_dns_unreachable", "do not answer"},
+		}, api.MailUnknown, "customer_dns_unreachable", "do not respond"},
 		"a suspended tenant": {func(env *testEnv) { env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`) }, api.MailFailed, "tenant_suspended", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -178,8 +178,8 @@ func TestOverviewShowsMailVendors(t *testing.T) {
 		problem, title, message string
 	}{
 		{"", "Nothing needs attention", "Works"},
-		{api.AccountAccessKeyRejected, "1 thing needs attention", "refuses the access key"},
-		{api.ConnectorStopped, "1 thing needs attention", "stopped its connector"},
+		{api.AccountAccessKeyRejected, "1 thing needs attention", "rejects the connector's access key"},
+		{api.ConnectorStopped, "1 thing needs attention", "its connector was stopped"},
 		{"strike", "1 thing needs attention", "strike"},
 	} {
 		env.ReportVendorAccount("ses-eu", c.problem)

@@ -171,7 +171,7 @@ func (c *setupCustomer) checkAllViews() api.Setup {
 	c.checkRecordPlacement("domain", d.Records, "")
 	preflight := servertest.Decode[api.DNSPreflight](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/preflight/"+c.domain+"?mode="+c.mode, ""))
 	c.checkRecordPlacement("preflight", d.Records, preflight.Zone)
-	if o := c.GetOneClickSetup(d); strings.Contains(o.Detail, "another company") != domains.HasRecordsInOtherZone(&d) && !s.Domain.SetupComplete {
+	if o := c.GetOneClickSetup(d); strings.Contains(o.Detail, "delegated to other name servers") != domains.HasRecordsInOtherZone(&d) && !s.Domain.SetupComplete {
 		c.Errorf("one-click setup = %+v, want it to mention another company if and only if records are in another zone", o)
 	}
 	for _, format := range api.SnippetFormats {

@@ -77,8 +77,8 @@ func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 		exposed int64 // remaining exposure, in seconds
 		message string
 	}{
-		"revoke":               {2, 3600, "signed before they were retired fails DKIM from now on"},
-		"revoke_when_switched": {1, 600 + 3600, "emergency_revoke_timeout of the pool"},
+		"revoke":               {2, 3600, "before their retirement now fails DKIM"},
+		"revoke_when_switched": {1, 600 + 3600, "the pool's emergency_revoke_timeout"},
 	} {
 		env := newTestEnv(t)
 		d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
@@ -88,7 +88,7 @@ func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 		env.PublishStandby(d.ID)
 		env.ConfirmStandbys(d.ID)
 		resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"compromise_scope":"all_keys","old_key_action":"`+oldKeyAction+`","expected_selector":"`+first+`","reason":"a backup was public"}`)
-		if resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "leave from out") {
+		if resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "omit expected_selector") {
 			t.Errorf("%s: emergency from the retired key = %d %s, want 409 because the stolen active key would remain", oldKeyAction, resp.Code, resp.Body)
 		}
 		r := env.EmergencyRotate(d.ID, `{"emergency":true,"compromise_scope":"all_keys","old_key_action":"`+oldKeyAction+`","reason":"a backup was public"}`)
@@ -182,11 +182,11 @@ func TestInvalidRotationsAreRejectedWithRemedy(t *testing.T) {
 		"emergency from the standby":          {fresh.ID + "/rotate", `{"emergency":true,"expected_selector":"k2","reason":"x"}`, 412, "expected_selector", "revoke it instead"},
 		"rotate too early":                    {fresh.ID + "/rotate", `{}`, 409, "key", "not ready"},
 		"compromised store without emergency": {fresh.ID + "/rotate", `{"compromise_scope":"all_keys"}`, 422, "compromise_scope", "set emergency"},
-		"emergency without reason":            {fresh.ID + "/rotate", `{"emergency":true}`, 422, "reason", "needs a reason"},
+		"emergency without reason":            {fresh.ID + "/rotate", `{"emergency":true}`, 422, "reason", "requires a reason"},
 		"roll back without previous key":      {fresh.ID + "/rotate", `{"rollback":true}`, 409, "domain", "rotate to the standby"},
 		"roll back too late":                  {old.ID + "/rotate", `{"rollback":true}`, 409, "domain", "rollback window of 24h0m0s ended"},
 		"roll back to revoked key":            {revoked.ID + "/rotate", `{"rollback":true}`, 409, "domain", `"k1" is revoked`},
-		"roll back in an emergency":           {fresh.ID + "/rotate", `{"rollback":true,"emergency":true,"reason":"x"}`, 422, "rollback", "never goes back"},
+		"roll back in an emergency":           {fresh.ID + "/rotate", `{"rollback":true,"emergency":true,"reason":"x"}`, 422, "rollback", "cannot roll back"},
 		"revoke the only usable key":          {fresh.ID + "/keys/k1/revoke", `{"reason":"x"}`, 409, "selector", "not ready"},
 		"forced revocation without reason":    {fresh.ID + "/keys/k1/revoke", `{"force":true}`, 422, "reason", "missing"},
 	} {
@@ -217,7 +217,7 @@ func TestEmergencyWithoutStandbyIsAccepted(t *testing.T) {
 	env.ConfirmStandbys(d.ID)
 	env.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`)
 	e := env.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked again"}`).Emergency
-	if !strings.Contains(e.WaitingFor, "published first") || e.EstimatedSwitchAt == nil || e.EstimatedSwitchAt.Unix() != env.ClusterTime+keys.UniqueSelectorPublishInterval {
+	if !strings.Contains(e.WaitingFor, "not been published yet") || e.EstimatedSwitchAt == nil || e.EstimatedSwitchAt.Unix() != env.ClusterTime+keys.UniqueSelectorPublishInterval {
 		t.Errorf("emergency = %+v, want it to wait for a new key to be published, with an expected time", e)
 	}
 }

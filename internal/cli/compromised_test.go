@@ -18,7 +18,7 @@ func TestCommandsReportCompromisedKey(t *testing.T) {
 	fixture.AdvanceTime(2 * time.Hour)
 	fixture.AddMailServers()
 	fixture.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"stolen"}`)
-	warning := "Forged mail may verify until " + fixture.Now.Add(time.Hour).UTC().Format(time.RFC3339)
+	warning := "Forged mail may pass DKIM until " + fixture.Now.Add(time.Hour).UTC().Format(time.RFC3339)
 	server := httptest.NewServer(fixture.Handler)
 	defer server.Close()
 	t.Setenv("AUTHD_TOKEN", fixture.TokensByScope["admin"])

@@ -56,7 +56,7 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 		fixture.AdvanceTime(time.Hour)
 	}
 	out := run(ExitOK, "rotation", "show", id.String())
-	for _, want := range []string{`State +done`, `Switched +1`, `Not switched +send.lost.example: \S.*`, `Not switched +send.pending.example: no key signs for it yet`} {
+	for _, want := range []string{`State +done`, `Switched +1`, `Not switched +send.lost.example: \S.*`, `Not switched +send.pending.example: it has no active key yet`} {
 		if !regexp.MustCompile(`(?m)^` + want + `$`).MatchString(out) {
 			t.Errorf("authd rotation show: want a line that matches %s, got:\n%s", want, out)
 		}

@@ -96,13 +96,13 @@ func TestCheckDiagnosesSESAccount(t *testing.T) {
 	}{
 		"healthy":                 {sesCheckFake{numIdentities: 2500, numToThrottle: 2}, nil, "2500 of 10000 identities in eu-central-1"},
 		"throttled while listing": {sesCheckFake{numIdentities: 2500, throttlePage: 2}, nil, "2500 of 10000"},
-		"no permission to create": {sesCheckFake{deniedAction: "CreateEmailIdentity"}, []string{"lacks a right: User is not authorized to perform: ses:CreateEmailIdentity"}, "0 of"},
+		"no permission to create": {sesCheckFake{deniedAction: "CreateEmailIdentity"}, []string{"lacks a permission: User is not authorized to perform: ses:CreateEmailIdentity"}, "0 of"},
 		"no permission to set bounce hosts": {
 			sesCheckFake{deniedAction: "PutEmailIdentityMailFromAttributes"}, []string{"ses:PutEmailIdentityMailFromAttributes"}, "0 of",
 		},
 		"no permission to list": {sesCheckFake{deniedAction: "ListEmailIdentities"}, []string{"ses:ListEmailIdentities"}, ""},
-		"sandbox":               {sesCheckFake{sandbox: true}, []string{"only to addresses that were confirmed"}, "0 of"},
-		"account full":          {sesCheckFake{numIdentities: 10_000}, []string{"no room for more domains"}, "10000 of 10000"},
+		"sandbox":               {sesCheckFake{sandbox: true}, []string{"only to verified addresses"}, "0 of"},
+		"account full":          {sesCheckFake{numIdentities: 10_000}, []string{"reached the account's domain limit"}, "10000 of 10000"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

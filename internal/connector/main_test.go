@@ -109,7 +109,7 @@ credentials_file = "key"
 endpoint = %q
 `, node.URL, vendor.URL)})
 	status, out := runMain(t, "check", "--config", path)
-	for _, want := range []string{"account pm: the vendor refuses the access key", "account pm: " + node.URL, "check that token_file contains"} {
+	for _, want := range []string{"account pm: the vendor rejects the connector's access key", "account pm: " + node.URL, "check that token_file contains"} {
 		if status != 1 || !strings.Contains(out, want) {
 			t.Errorf("check = %d, %q, want 1 and output containing %q", status, out, want)
 		}

@@ -150,13 +150,13 @@ func (env *connectorEnv) testMailgun() {
 		`"ca.pem"`, fmt.Sprintf("%q", filepath.Join(env.singleNode.dir, "ca.pem")))
 
 	env.writeFile("mailgun.key", "another key\n")
-	if out, err := env.runConnectorCheck(); err == nil || !strings.Contains(out, "refuses the access key") {
+	if out, err := env.runConnectorCheck(); err == nil || !strings.Contains(out, "rejects the connector's access key") {
 		env.Errorf("check with a wrong API key: error = %v, want a report of the rejected key: %s", err, out)
 	}
 	connector := env.startConnector()
 	env.mustRunCLI("add", domain, "--tenant", "acme", "--mode", "delegated", "--pool", "mailgun")
 	env.eventually("the signer list to report the rejected key", func() error {
-		if out := env.mustRunCLI("signer", "list"); !strings.Contains(out, "refuses the access key") {
+		if out := env.mustRunCLI("signer", "list"); !strings.Contains(out, "rejects the connector's access key") {
 			return errors.New(out)
 		}
 		return nil

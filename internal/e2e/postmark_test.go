@@ -72,7 +72,7 @@ func (h *connectorEnv) vendorLookupFuncs() (txt, cname vendortest.LookupFunc) {
 // access key, which keeps domain from being ready.
 func (h *connectorEnv) waitPostmarkStatus(domain string, wantIssue bool) {
 	h.Helper()
-	const issueText = "refuses the access key"
+	const issueText = "rejects the connector's access key"
 	client := h.newAPIClient()
 	h.eventually(fmt.Sprintf("status of %s (account closed: %t)", domain, wantIssue), func() error {
 		check, checkErr := h.runCLI("check", domain)

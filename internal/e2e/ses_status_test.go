@@ -78,8 +78,8 @@ var sesScenarioSteps = []sesScenarioStep{
 			a.configureSES(`{"expired": true}`)
 			a.addVerifiedDomain(secondSESDomain)
 		},
-		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailFailed, "vendor_account_problem", "refuses the access key"}},
-		"refuses the access key", false,
+		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailFailed, "vendor_account_problem", "rejects the connector's access key"}},
+		"rejects the connector's access key", false,
 	},
 	{
 		"there is a new access key", func(a *sesEnv) { a.configureSES(`{"expired": false}`) },

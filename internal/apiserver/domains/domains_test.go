@@ -490,7 +490,7 @@ func TestWriteReportsConcurrentDomainDeletion(t *testing.T) {
 	h := newFixture(t)
 	h.CommandAfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
 	a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"a.customer.example","mode":"delegated"}`)
-	if a.Code != http.StatusGone || a.Problem.Code != api.CodeGone || !strings.Contains(a.Problem.Detail, "was carried out") {
+	if a.Code != http.StatusGone || a.Problem.Code != api.CodeGone || !strings.Contains(a.Problem.Detail, "was applied") {
 		t.Errorf("POST = %d %s, want 410 stating that the request was carried out", a.Code, a.Body)
 	}
 	d := h.AddDelegatedDomain("acme", "b.customer.example")

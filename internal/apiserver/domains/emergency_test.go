@@ -51,7 +51,7 @@ func TestEmergencyReportsWaitForStandby(t *testing.T) {
 	second := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`).Emergency
 	if e.ActiveSelectors[0] != first || e.ReplacedSelectors[0] != first || e.SwitchAt != nil || e.ExposureEndsAt != nil ||
-		!strings.Contains(e.WaitingFor, "confirm") || !strings.Contains(e.MailAtRisk, "none until the switch") {
+		!strings.Contains(e.WaitingFor, "confirm") || !strings.Contains(e.MailAtRisk, "no mail fails DKIM until the key switch") {
 		t.Fatalf("emergency with an unconfirmed standby = %+v, want it to wait for confirmation", e)
 	}
 	h.ConfirmStandbys(d.ID)
@@ -61,7 +61,7 @@ func TestEmergencyReportsWaitForStandby(t *testing.T) {
 		t.Fatalf("emergency with a confirmed standby = %+v, want %s active", e, second)
 	}
 	e = h.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`).Emergency
-	if !strings.Contains(e.WaitingFor, "published first") || e.SwitchAt != nil {
+	if !strings.Contains(e.WaitingFor, "not been published yet") || e.SwitchAt != nil {
 		t.Fatalf("emergency without a standby = %+v, want it to wait for publication", e)
 	}
 	h.PublishStandby(d.ID)

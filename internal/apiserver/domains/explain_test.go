@@ -161,11 +161,11 @@ func TestExplainDiagnoses(t *testing.T) {
 		"a mail vendor that is still verifying": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorWaiting, "SES says PENDING of the DKIM record")
-		}, "vendor_pending", api.ResponsibleNone, "not ready at the mail vendor ses-eu yet: SES says PENDING"},
+		}, "vendor_pending", api.ResponsibleNone, "not ready at mail vendor ses-eu yet: SES says PENDING"},
 		"a mail vendor that cannot send": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
-		}, "vendor_failed", api.ResponsibleOperator, "cannot send for customer.example: a quota of the account is used up. authd-connector check"},
+		}, "vendor_failed", api.ResponsibleOperator, "cannot send mail for customer.example: a quota of the account is used up. On the connector's host, run: authd-connector check"},
 		"a backup mail vendor that rejects the domain": {"customer.example?sent_message=true", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
@@ -217,7 +217,7 @@ func TestExplainDiagnoses(t *testing.T) {
 		"a message with a revoked foreign key": {"customer.example?sent_message=true&signature_keys=mail._domainkey.customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.serveForeignKey("mail", "v=DKIM1; k=rsa; p=")
-		}, "key_unknown", api.ResponsibleMailAdmin, "receivers cannot use its record in DNS: reading key record: key record is revoked"},
+		}, "key_unknown", api.ResponsibleMailAdmin, "its DNS record is unusable: reading key record: key record is revoked"},
 		"a message with an old key whose record the customer deleted": {"customer.example?sent_message=true&signature_keys=k1._domainkey.customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("customer.example", cname)
 			h.ConfirmStandbys(d.ID)
@@ -267,7 +267,7 @@ func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("send.customer.example", api.ModeDelegated)
 	h.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
-	if body := h.MustDo(http.StatusOK, "GET", "/v1/mail-check/orders@customer.example", "").Body.String(); !strings.Contains(body, "lacks records of customer.example itself: authd check customer.example") {
+	if body := h.MustDo(http.StatusOK, "GET", "/v1/mail-check/orders@customer.example", "").Body.String(); !strings.Contains(body, "records of customer.example itself are missing from the customer's DNS. To list them, run: authd check customer.example") {
 		t.Errorf("explanation = %s, want it to mention the missing records of customer.example", body)
 	}
 }

@@ -42,11 +42,11 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 	}
 	start := h.ClusterTime
 	setUsage(keyusage.KeyReport{QueriesCountedSince: start})
-	check(first, false, "it signs")
-	check(second, true, "signed nothing")
+	check(first, false, "the key is active")
+	check(second, true, "has not signed any mail")
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"expected_selector":"`+first+`"}`)
-	check(first, false, "under way until")
+	check(first, false, "in transit until")
 
 	h.ClusterTime += 17 * 86400
 	h.SetTime(time.Unix(h.ClusterTime, 0))
@@ -112,7 +112,7 @@ func TestPropagationWaitAppearsInKeyAndMetrics(t *testing.T) {
 	if p := h.getKeyDetail(d.ID, servertest.SelectorsByStage(d)[api.KeyStandby][0]); len(p.WaitingFor) != 1 || p.WaitingFor[0].Reason != "it cannot be asked" {
 		t.Errorf("standby's detail waits for %+v, want one blocker with the leader's reason", p.WaitingFor)
 	}
-	if a := h.DoAs("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); strings.Contains(a.Body.String(), "cannot be asked") || !strings.Contains(a.Body.String(), "does not answer the key yet") {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); strings.Contains(a.Body.String(), "cannot be asked") || !strings.Contains(a.Body.String(), "does not serve the key yet") {
 		t.Errorf("tenant's response = %s, want the reason redacted", a.Body)
 	}
 	text := h.Do("GET", "/metrics", "").Body.String()
@@ -143,7 +143,7 @@ func TestRetiredKeyListsRevocationBlockers(t *testing.T) {
 		if k.NextStep != api.StepRevoke || k.NextStepDueAt == nil || k.NextStepDueAt.Unix() != h.ClusterTime+600 {
 			t.Errorf("next step = %s at %v, want revoke ten minutes after the switch", k.NextStep, k.NextStepDueAt)
 		}
-		if len(k.WaitingFor) != 3 || k.WaitingFor[0].Node != "node-2" || k.WaitingFor[1].Signer == nil || k.WaitingFor[1].Signer.String() != "kumo at 192.0.2.7" || !strings.Contains(k.WaitingFor[2].Reason, "lost count") {
+		if len(k.WaitingFor) != 3 || k.WaitingFor[0].Node != "node-2" || k.WaitingFor[1].Signer == nil || k.WaitingFor[1].Signer.String() != "kumo at 192.0.2.7" || !strings.Contains(k.WaitingFor[2].Reason, "lost its record of key fetches") {
 			t.Errorf("old key waits for %+v, want node-2, signer kumo at 192.0.2.7 and an incomplete count", k.WaitingFor)
 		}
 	}

@@ -120,7 +120,7 @@ func badKeys(t *testing.T) map[string][2]string {
 		"EC P-256":                        {ecPEM, "RSA or Ed25519"},
 		"a short Ed25519 seed":            {encodePEM(t, "PRIVATE KEY", shortDER, err), "31"},
 		"two keys":                        {intact.pem(t) + edPEM, "one by one"},
-		"no key":                          {"  \n", "give either private_key"},
+		"no key":                          {"  \n", "set exactly one of private_key"},
 		"no PEM":                          {"MIIEvQ", "not a key"},
 		"truncated key":                   {intact.pem(t)[:400], "copy the whole file"},
 		"oversized input":                 {strings.Repeat("A", 17<<10), ""},

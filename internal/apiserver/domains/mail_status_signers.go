@@ -138,7 +138,7 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 	case numValid > 0 && isTenant:
 		return "Mail servers can fetch the key.", nil
 	case numValid > 0:
-		return fmt.Sprintf("Mail servers that can get the key: %d.", numValid), nil
+		return fmt.Sprintf("Mail servers that can fetch the key: %d.", numValid), nil
 	case len(list.UnreachableNodes) > 0:
 		return "", request.Diagnosisf("mail_server_status_unknown", api.ResponsibleNone, "Try again in a minute.", "Some nodes are unreachable, so it is unknown which mail servers fetch keys.")
 	case lastSilent > 0:

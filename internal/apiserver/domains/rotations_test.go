@@ -91,9 +91,9 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 		fragment string
 		delay    int64
 	}{
-		"revoke":               {"mail signed with the old keys of 3 domains that is still under way fails DKIM", 0},
-		"revoke_when_switched": {"emergency_revoke_timeout of the pool", int64(keys.DefaultPolicy().EmergencyTimeout.Seconds())},
-		"retire":               {"which stay in DNS until their retirement ends", int64((keys.DefaultPolicy().SignerCacheTTL + keys.DefaultPolicy().RetireInterval) / time.Second)},
+		"revoke":               {"mail in transit that was signed with the old keys of 3 domains fails DKIM", 0},
+		"revoke_when_switched": {"the pool's emergency_revoke_timeout", int64(keys.DefaultPolicy().EmergencyTimeout.Seconds())},
+		"retire":               {"still passes DKIM until the retire period ends", int64((keys.DefaultPolicy().SignerCacheTTL + keys.DefaultPolicy().RetireInterval) / time.Second)},
 	} {
 		h := newFixture(t)
 		for i := range 3 {
@@ -101,12 +101,12 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 		}
 		h.RotationSignersResult = keyusage.RotationSigners{ScannedAt: time.Unix(h.ClusterTime, 500), OnOldKeys: []keyusage.Signer{{TokenID: "mta-1"}}, UnreportedNodes: []string{"node-2"}}
 		r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old_key_action":"`+action+`","canary_percentages":[34,100],"reason":"leaked"}`))
-		if r.ExposureEndsAt != nil || !strings.HasPrefix(r.MailAtRisk, "none: no domain has switched. Until they switch, 3 domains sign by the old key") {
+		if r.ExposureEndsAt != nil || !strings.HasPrefix(r.MailAtRisk, "no mail fails DKIM, because no domain has switched keys. 3 domains still sign with an old key") {
 			t.Errorf("%s: at the start, exposure ends at %v with mail at risk %q, want no end and 3 unswitched domains", action, r.ExposureEndsAt, r.MailAtRisk)
 		}
 		h.AdvanceRotations()
 		r = h.GetRotation(r.ID)
-		if r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "1 domain signs by the old key") {
+		if r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "1 domain still signs with an old key") {
 			t.Errorf("%s: between stages, exposure ends at %v with mail at risk %q, want no end and 1 unswitched domain", action, r.ExposureEndsAt, r.MailAtRisk)
 		}
 		h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
@@ -292,7 +292,7 @@ func TestInvalidBulkRotationsAreRejected(t *testing.T) {
 		"revoke without emergency":     {`{"scope":{"all":true},"old_key_action":"revoke"}`, 422, "old_key_action", "only in an emergency"},
 		"store leak without emergency": {`{"scope":{"all":true},"compromise_scope":"all_keys"}`, 422, "compromise_scope", "emergency"},
 		"store leak in a drill":        {`{"scope":{"all":true},"drill":true,"compromise_scope":"all_keys","reason":"x"}`, 422, "compromise_scope", "not in a drill"},
-		"no reason":                    {`{"scope":{"all":true},"emergency":true}`, 422, "reason", "needs a reason"},
+		"no reason":                    {`{"scope":{"all":true},"emergency":true}`, 422, "reason", "requires a reason"},
 		"canary not ending at 100":     {`{"scope":{"all":true},"canary_percentages":[1,10]}`, 422, "canary_percentages", "the last of them 100"},
 		"decreasing canary":            {`{"scope":{"all":true},"canary_percentages":[10,1,100]}`, 422, "canary_percentages", "rise to 100"},
 		"zero canary stage":            {`{"scope":{"all":true},"canary_percentages":[0,100]}`, 422, "canary_percentages", "not a percentage"},
@@ -327,7 +327,7 @@ func TestBulkRotationReportsSkipReasons(t *testing.T) {
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains", "")).Items {
 		got[o.Domain] = o.SkipReason
 	}
-	want := map[string]string{"send.good.example": "", "new.example": "no key signs for it yet", "send.left.example": "the domain is leaving", "send.stopped.example": "its tenant is suspended"}
+	want := map[string]string{"send.good.example": "", "new.example": "it has no active key yet", "send.left.example": "the domain is scheduled for deletion", "send.stopped.example": "its tenant is suspended"}
 	if !maps.Equal(got, want) {
 		t.Errorf("skip reasons = %v, want %v", got, want)
 	}

@@ -98,7 +98,7 @@ func TestManualRotationChecksStandbyRecord(t *testing.T) {
 	h.ConfirmStandbys(d.ID)
 	h.AdvanceTime(3 * time.Hour)
 	a := h.Do("POST", "/v1/domains/customer.example/rotate", `{}`)
-	if a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "k2._domainkey.customer.example of the next key is not in the customer's DNS any more") || len(h.RequestedDNSChecks) != 1 {
+	if a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "the next key's record k2._domainkey.customer.example is missing or incorrect") || len(h.RequestedDNSChecks) != 1 {
 		t.Errorf("rotate = %d %s, want 409 naming the missing record, and one requested check", a.Code, a.Body)
 	}
 	h.DNS.Err = errors.New("no answer in time")
@@ -122,7 +122,7 @@ func TestBulkRotationReportsCustomerActions(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old_key_action":"revoke","reason":"stolen"}`))
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != api.RotationRunning || r.DomainsNeedingRecord != 1 || r.CompromisedTXTRecords != 1 || r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "as TXT records") {
+	if r.State != api.RotationRunning || r.DomainsNeedingRecord != 1 || r.CompromisedTXTRecords != 1 || r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "in TXT records") {
 		t.Errorf("rotation = %+v, want it running with one needed record, one remaining TXT key and no end of exposure", r)
 	}
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains", "")).Items {

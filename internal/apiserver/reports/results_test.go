@@ -82,7 +82,7 @@ func TestReportTotalsPerKey(t *testing.T) {
 	}
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
 	for _, k := range d.Keys {
-		if summary := k.DMARCSummary(); k.Selector == selector && (!strings.HasPrefix(summary, "Since the switch on ") || !strings.HasSuffix(summary, ", 100,000 messages passed and none failed.")) {
+		if summary := k.DMARCSummary(); k.Selector == selector && (!strings.HasPrefix(summary, "Since the key switch on ") || !strings.HasSuffix(summary, ", 100,000 messages passed and none failed.")) {
 			t.Errorf("summary of key %s = %q, want 100,000 passed and none failed", k.Selector, summary)
 		} else if k.Selector != selector && summary != "" {
 			t.Errorf("summary of a key that did not sign = %q, want none", summary)

@@ -223,7 +223,7 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 		t.Errorf("domains with a domain.dkim_failing event = %v, want only %s", failing, domains[badIndex])
 	}
 	list := servertest.Decode[api.DomainList](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains?dkim_failing=true", ""))
-	if len(list.Items) != 1 || !strings.Contains(list.Items[0].DMARCResults.FailureMessage(), "mail with the new key "+m.signingKey(domains[badIndex]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {
+	if len(list.Items) != 1 || !strings.Contains(list.Items[0].DMARCResults.FailureMessage(), "mail signed with new key "+m.signingKey(domains[badIndex]).Selector+" has failed DKIM at receivers where it used to pass, as reported by noreply-dmarc-support@google.com") {
 		t.Errorf("domains with failing mail = %+v, want only %s, failing with its new key", list.Items, domains[badIndex])
 	}
 	if issues := m.MustDo(http.StatusOK, "GET", "/v1/issues", "").Body.String(); !slices.Contains(m.ListIssues(), "soon new_key_failing_dkim") || !strings.Contains(issues, "1 domain ("+domains[badIndex]+")") {

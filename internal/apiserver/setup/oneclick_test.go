@@ -78,7 +78,7 @@ func TestOneClickAddsRecords(t *testing.T) {
 			h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+d.ID+"/one-click-setup", "")
 		}
 		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
-		if o := h.GetOneClickSetup(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS does not have the template acme.example.mail-") {
+		if o := h.GetOneClickSetup(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS has not installed the Domain Connect template acme.example.mail-") {
 			t.Errorf("%s: one-click = %+v, want no URL because the template is unknown", mode, o)
 		}
 		p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/domain-connect-template", ""))

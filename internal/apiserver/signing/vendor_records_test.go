@@ -413,7 +413,7 @@ func TestExplainShowsPostmarkSignsWithOwnKey(t *testing.T) {
 		t.Errorf("explanation without a connector = %s, want no_connector", text)
 	}
 	env.DoAs("vendor", "POST", postmarkPath+"in-use", `{"items":[{"domain":"`+d.Domain+`","selectors":[],"vendor_status":{"state":"ready"}}],"vendor_account_status":{"kind":"postmark"}}`)
-	if text := explain(); !strings.Contains(text, "with a key of its own") || strings.Contains(text, d.Keys[0].Selector+" signs") || !strings.Contains(text, "postmark signs for "+d.Domain) {
+	if text := explain(); !strings.Contains(text, "with its own key") || strings.Contains(text, d.Keys[0].Selector+" signs") || !strings.Contains(text, "postmark signs for "+d.Domain) {
 		t.Errorf("explanation = %s, want it to say that postmark signs with its own key", text)
 	}
 }
