@@ -79,7 +79,7 @@ type Domain struct {
 	ReplyHostMissing         bool                 `json:"reply_host_missing,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's replies field."`
 	RecordsVisibleAt         *time.Time           `json:"records_visible_at,omitempty" doc:"Time until which caches may still report the customer's new records as missing. No key signs before then. Omitted if the records are visible to all receivers, or if none has been found yet."`
 	DeletionRequestedAt      *time.Time           `json:"deletion_requested_at"`
-	RecordsDeletedByTransfer []RRset              `json:"records_deleted_by_transfer,omitempty" doc:"Extra records that were removed by a transfer to another tenant. Returned only in the response to the transfer."`
+	RecordsDeletedByTransfer []RRset              `json:"records_deleted_by_transfer,omitempty" doc:"Extra records that were deleted by a transfer to another tenant. Returned only in the response to the transfer."`
 	DeletionRequestedBy      string               `json:"deletion_requested_by,omitempty" example:"4be0643f1d98573b" doc:"Token that scheduled the domain for deletion, or local for root on a node."`
 	DeleteAt                 *time.Time           `json:"delete_at" doc:"Time at which a pending or deleting domain will be deleted. Null if no deletion is scheduled."`
 }
@@ -312,7 +312,7 @@ type CNAMETargets struct {
 type DomainPatch struct {
 	Pool         *string            `json:"pool,omitempty" maxLength:"63"`
 	Labels       *map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"New labels, which replace all existing labels."`
-	DMARCPolicy  *string            `json:"dmarc_policy,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. An empty string removes it."`
+	DMARCPolicy  *string            `json:"dmarc_policy,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. An empty string clears it."`
 	SigningScope *string            `json:"signing_scope,omitempty" maxLength:"1024" doc:"Upper limit on the From domains that this domain signs for. If empty, only the customer's DNS determines the limit."`
 	CNAMELabels  *CNAMELabels       `json:"cname_labels,omitempty" doc:"Customer's names that point to authd. Can be changed only until the domain is first verified."`
 	Mode         *DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"New mode. Can be changed only until the domain is first verified, and cannot be combined with other fields. The customer must add different records, and custom names revert to the pool's. The ID is unchanged."`

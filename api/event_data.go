@@ -76,7 +76,7 @@ type ZoneEvent struct {
 // RecordsEvent is the data of zone.records_updated and domain.records_updated.
 type RecordsEvent struct {
 	Zone    string          `json:"zone,omitempty" example:"p-dns.test" doc:"Name of the platform zone. Omitted for a domain's records."`
-	Records []ChangedRecord `json:"records,omitempty" nullable:"false" doc:"Record sets that were set or removed."`
+	Records []ChangedRecord `json:"records,omitempty" nullable:"false" doc:"Record sets that were set or deleted."`
 	CommonEventData
 }
 
@@ -85,7 +85,7 @@ type ChangedRecord struct {
 	Name      string `json:"name" example:"www.send.customer.example"`
 	Type      string `json:"type" example:"A"`
 	TTL       uint32 `json:"ttl,omitempty" example:"300"`
-	NumValues int    `json:"values,omitempty" doc:"Number of values after the change. Omitted if the record set was removed."`
+	NumValues int    `json:"values,omitempty" doc:"Number of values after the change. Omitted if the record set was deleted."`
 }
 
 // NameServerEvent is the data of nameserver.* events.

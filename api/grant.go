@@ -24,8 +24,8 @@ type SendAsGrant struct {
 	KeyStage             KeyStage `json:"key_stage,omitempty" enum:"standby,active,retired,revoked" doc:"Stage of the key. A revoked key is listed only while customer_has_txt_copy is true."`
 	Imported             bool     `json:"imported,omitempty" doc:"Whether the key was generated outside authd, so that third parties may have it."`
 	CustomerHasTXTCopy   bool     `json:"customer_has_txt_copy,omitempty" doc:"Whether the customer's DNS has a copy of the key, which only the customer can remove."`
-	HolderTokenIDs       []string `json:"holder_token_ids,omitempty" doc:"IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
-	FormerHolderTokenIDs []string `json:"former_holder_token_ids,omitempty" doc:"IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only to staff."`
+	HolderTokenIDs       []string `json:"holder_token_ids,omitempty" doc:"IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only for the admin, read and support scopes."`
+	FormerHolderTokenIDs []string `json:"former_holder_token_ids,omitempty" doc:"IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only for the admin, read and support scopes."`
 	OmittedTokenCount    int      `json:"omitted_token_count,omitempty" doc:"Number of tokens omitted from holder_token_ids and former_holder_token_ids."`
 }
 
@@ -92,9 +92,9 @@ type SendAsGrantList struct {
 // A RevokeCompromisedTokenResult reports what authd does about a stolen token, and what it cannot
 // do.
 type RevokeCompromisedTokenResult struct {
-	Rotation        *BulkRotation          `json:"rotation" doc:"Bulk rotation that ends the token's grants. Null if the token's scope can neither use keys nor publish records."`
-	DeletedRecords  []RRset                `json:"deleted_records" nullable:"false" doc:"Up to 1000 of the records that the rotation removes, with absolute names. Recreate any that their owners still need."`
-	RemainingGrants []RemainingSendAsGrant `json:"remaining_grants" nullable:"false" doc:"Grants that authd cannot end. At most 1000 items concern individual domains."`
+	Rotation        *BulkRotation          `json:"rotation" doc:"Bulk rotation that revokes the token's grants. Null if the token's scope can neither use keys nor publish records."`
+	DeletedRecords  []RRset                `json:"deleted_records" nullable:"false" doc:"Up to 1000 of the records that the rotation deletes, with absolute names. Recreate any that their owners still need."`
+	RemainingGrants []RemainingSendAsGrant `json:"remaining_grants" nullable:"false" doc:"Grants that authd cannot revoke. At most 1000 items concern individual domains."`
 	Truncated       bool                   `json:"truncated,omitempty" doc:"Whether deleted_records or remaining_grants is incomplete."`
 }
 

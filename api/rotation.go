@@ -36,9 +36,9 @@ type BulkRotation struct {
 	IsDrill               bool                  `json:"drill"`
 	OldKeyAction          OldKeyAction          `json:"old_key_action"`
 	CompromiseScope       string                `json:"compromise_scope" enum:"active_key,all_keys,token"`
-	CompromisedTokenID    string                `json:"compromised_token_id,omitempty" doc:"ID of the compromised token whose grants the rotation ends. The rotation covers only domains that the token could access."`
-	GrantsRevoked         int                   `json:"grants_revoked,omitempty" doc:"Number of the compromised token's grants (keys and records) that have ended or are being replaced."`
-	GrantsRemaining       int                   `json:"grants_remaining,omitempty" doc:"Number of the compromised token's grants (keys and records) that authd failed to end. To find them, list each domain's grants."`
+	CompromisedTokenID    string                `json:"compromised_token_id,omitempty" doc:"ID of the compromised token whose grants the rotation revokes. The rotation covers only domains that the token could access."`
+	GrantsRevoked         int                   `json:"grants_revoked,omitempty" doc:"Number of the compromised token's grants (keys and records) that have been revoked or are being replaced."`
+	GrantsRemaining       int                   `json:"grants_remaining,omitempty" doc:"Number of the compromised token's grants (keys and records) that authd failed to revoke. To find them, list each domain's grants."`
 	Reason                string                `json:"reason"`
 	Actor                 string                `json:"actor" doc:"ID of the token that started the rotation."`
 	StartedByTenant       string                `json:"started_by_tenant,omitempty" doc:"Tenant whose own token started the rotation. Omitted if the platform started it."`
@@ -51,7 +51,7 @@ type BulkRotation struct {
 	DomainsNeedingRecord  int                   `json:"domains_needing_record" doc:"Number of waiting domains whose customers must first add a DNS record."`
 	CompromisedTXTRecords int                   `json:"compromised_txt_records" doc:"In an emergency, the number of replaced keys that customers still publish as TXT records. An attacker can still sign with them, so the rotation is not done until the customers delete them."`
 	SkippedDomains        int                   `json:"skipped_domains" doc:"Number of domains skipped because they are scheduled for deletion, their tenant is suspended, another emergency rotation covers them, or their private key is held outside authd."`
-	AbandonedDomains      int                   `json:"abandoned_domains" doc:"Number of domains dropped from the rotation because they were removed while waiting, another rotation took over, or a rollback came first."`
+	AbandonedDomains      int                   `json:"abandoned_domains" doc:"Number of domains dropped from the rotation because they were deleted while waiting, another rotation took over, or a rollback came first."`
 	RolledBackDomains     int                   `json:"rolled_back_domains"`
 	RollbackFailedDomains int                   `json:"rollback_failed_domains" doc:"Number of domains that cannot be rolled back because the previous key is revoked or too old, or because they have been rotated again."`
 	StandbyRefill         StandbyRefillProgress `json:"standby_refill" doc:"Progress of creating new standby keys for the switched domains."`
@@ -138,7 +138,7 @@ type RotationOutcome struct {
 	Domain              string     `json:"domain"`
 	DomainID            string     `json:"domain_id"`
 	Tenant              string     `json:"tenant"`
-	Outcome             Outcome    `json:"outcome" enum:"not_started,waiting,switched,skipped,rolled_back,rotated_again" doc:"Outcome for the domain. rotated_again: the rotation was rolled back, but the domain keeps its key because it had been rotated again."`
+	Outcome             Outcome    `json:"outcome" enum:"not_started,waiting,switched,skipped,rolled_back,rotated_again" doc:"Outcome for the domain. not_started: the rotation has not reached it. waiting: see waiting_for. switched: its next key is active. skipped: see skip_reason. rolled_back: its previous key is active again, or its pending switch was canceled. rotated_again: the rotation was rolled back, but the domain keeps its key because it had been rotated again."`
 	WaitingFor          string     `json:"waiting_for,omitempty" doc:"Condition that the domain is waiting for. customer_record_missing: the customer must add one of the entries in blocking_record_names before the next key can be activated. customer_record_not_deleted: the customer must delete the entries in blocking_record_names, which contain the compromised key. Any other value is free text."`
 	BlockingRecordNames []string   `json:"blocking_record_names,omitempty" nullable:"false" doc:"Names of the customer's DNS records to which waiting_for refers."`
 	WaitEndsAt          *time.Time `json:"wait_ends_at,omitempty" doc:"Time at which the wait ends, if known."`

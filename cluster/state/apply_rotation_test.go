@@ -259,7 +259,7 @@ func TestLateBulkRollbackKeepsNewKeys(t *testing.T) {
 		t.Errorf("rotation = %+v, want done with NotRolledBack 3, RolledBack 0", r)
 	}
 	f.mustApply(DeleteDomain{ID: testID(1)})
-	if got := f.rotationOutcome(testID(1)); got == RotationOutcomeReplacedSince {
+	if got := f.rotationOutcome(testID(1)); got == RotationOutcomeRotatedAgain {
 		t.Errorf("outcome for a domain scheduled for deletion = %s, want any other", got)
 	}
 }
@@ -286,7 +286,7 @@ func TestBulkRollbackSkipsDomainsRotatedSince(t *testing.T) {
 	if r := f.advanceDueRotations(); r.State != RotationDone || r.RolledBack != 2 || r.NotRolledBack != 1 {
 		t.Errorf("rotation = %+v, want done with RolledBack 2, NotRolledBack 1", r)
 	}
-	if f.keyStage(testID(1), 3) != keys.Active || f.rotationOutcome(testID(1)) != RotationOutcomeReplacedSince || f.rotationOutcome(testID(2)) != RotationOutcomeRolledBack {
+	if f.keyStage(testID(1), 3) != keys.Active || f.rotationOutcome(testID(1)) != RotationOutcomeRotatedAgain || f.rotationOutcome(testID(2)) != RotationOutcomeRolledBack {
 		t.Errorf("emergency key stage = %s, outcomes = %s, %s; want active, replaced, rolled back", f.keyStage(testID(1), 3), f.rotationOutcome(testID(1)), f.rotationOutcome(testID(2)))
 	}
 	f.checkInvariants()

@@ -335,9 +335,9 @@ const (
 	RotationOutcomeSwitched   = "switched"
 	RotationOutcomeSkipped    = "skipped"
 	RotationOutcomeRolledBack = "rolled_back"
-	// RotationOutcomeReplacedSince means that the rotation was rolled back, but a newer key had
+	// RotationOutcomeRotatedAgain means that the rotation was rolled back, but a newer key had
 	// already replaced the one that it activated.
-	RotationOutcomeReplacedSince = "rotated_again"
+	RotationOutcomeRotatedAgain = "rotated_again"
 )
 
 // Outcome returns the outcome of d in r, which it derives from the ring of d.
@@ -352,7 +352,7 @@ func (r *BulkRotation) Outcome(d *Domain) string {
 	case r.RollingBack && wasRolledBack(ring, r.Number):
 		return RotationOutcomeRolledBack
 	case r.RollingBack && rotatedKeyWasReplaced(ring, r.Number):
-		return RotationOutcomeReplacedSince
+		return RotationOutcomeRotatedAgain
 	case started && allActivatedSince(ring, r.StartedAt):
 		return RotationOutcomeSwitched
 	case !started:

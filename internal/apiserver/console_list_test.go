@@ -39,16 +39,16 @@ func TestListFiltersPendingDomains(t *testing.T) {
 	env.addPendingDomains()
 	before := "&pending_before=" + env.Now.Add(-7*24*time.Hour).UTC().Format(time.RFC3339)
 	for query, want := range map[string]string{
-		"state=pending":                        "slow.example new.example wrong.example",
-		"mistaken=true":                        "wrong.example",
-		"mistaken=true&state=pending":          "wrong.example",
-		before[1:]:                             "slow.example",
-		"state=verified" + before:              "",
-		"state=pending&tenant=globex":          "wrong.example",
-		"tenant=acme" + before:                 "slow.example",
-		"mistaken=true&tenant=acme" + before:   "",
-		"state=pending&pool=another" + before:  "",
-		"state=verified&tenant=globex&limit=1": "live.example",
+		"state=pending":                           "slow.example new.example wrong.example",
+		"misconfigured=true":                      "wrong.example",
+		"misconfigured=true&state=pending":        "wrong.example",
+		before[1:]:                                "slow.example",
+		"state=verified" + before:                 "",
+		"state=pending&tenant=globex":             "wrong.example",
+		"tenant=acme" + before:                    "slow.example",
+		"misconfigured=true&tenant=acme" + before: "",
+		"state=pending&pool=another" + before:     "",
+		"state=verified&tenant=globex&limit=1":    "live.example",
 	} {
 		var names []string
 		for cursor := ""; ; {

@@ -44,7 +44,7 @@ func (h *API) registerDomains(routes *request.Routes) {
 		"are sorted by waiting time, longest first. Lists for one tenant or any other state are sorted by ID."
 	request.Register(routes, list, request.AccessRead|request.AccessTenantOrApp, h.listDomains)
 	request.Register(routes, customerOp("get-domain", http.MethodGet, "/v1/domains/{domain}", "Get a domain, including its state, keys and required DNS records"), request.AccessRead|request.AccessTenantOrApp, h.showDomain)
-	request.Register(routes, customerOp("delete-domain", http.MethodDelete, "/v1/domains/{domain}", "Delete a domain: signing stops immediately, and the domain is removed after 16 days"), request.AccessTenantOrApp|request.SupportsPreconditions, h.deleteDomain)
+	request.Register(routes, customerOp("delete-domain", http.MethodDelete, "/v1/domains/{domain}", "Delete a domain: signing stops immediately, and the domain is deleted after 16 days"), request.AccessTenantOrApp|request.SupportsPreconditions, h.deleteDomain)
 	request.Register(routes, op("update-domain", http.MethodPatch, "/v1/domains/{domain}", "Update a domain's pool, labels, policy, tenant, or the parent names that it signs for"),
 		request.AccessTenantOrApp|request.SupportsPreconditions, h.patchDomain)
 	request.Register(routes, customerOp("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Restore a domain that is scheduled for deletion, keeping its ID"), request.AccessTenantOrApp, h.restoreDomain)
@@ -52,7 +52,7 @@ func (h *API) registerDomains(routes *request.Routes) {
 
 func (h *API) showDomain(ctx context.Context, in *struct {
 	request.DomainPath
-	IncludeKeys bool `query:"include_public_keys" doc:"Include public keys: the public field of each key, and the text field of each record that the customer can publish instead of a CNAME."`
+	IncludeKeys bool `query:"include_public_keys" doc:"Include public keys: the public_key field of each key, and the alternative_txt_value field of each record that the customer can publish instead of a CNAME."`
 }) (*domainResponse, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
@@ -146,7 +146,7 @@ func (h *API) deleteDomain(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
-	Now          bool `query:"now" doc:"Remove the domain immediately instead of after 16 days. Requires the admin scope and a reason."`
+	Now          bool `query:"now" doc:"Delete the domain immediately instead of after 16 days. Requires the admin scope and a reason."`
 	ConfirmCount int  `query:"confirm_count" minimum:"0" maximum:"50000000" doc:"Total number of domains that you intend to delete in this series of requests. Required to delete more than 100 within an hour; without it, the request fails with the code confirmation_required."`
 }) (*deleteDomainResponse, error) {
 	req := request.FromContext(ctx)

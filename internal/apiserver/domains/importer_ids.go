@@ -32,8 +32,8 @@ func (h *importer) registerRecoverDomainIDs(routes *request.Routes) {
 		OperationID: "recover-domain-ids", Method: http.MethodPost, Path: "/v1/import/recover-ids", Tags: []string{"Domains"},
 		Summary: "Recover domain IDs from customers' DNS",
 		Description: "Use this to rebuild a cluster that has lost its data and all backups. It changes nothing. Send a few hundred items per " +
-			"request, because authd sends only a few queries per second to each name server. Then import the items with the `id` and the " +
-			"names that this operation returns.",
+			"request, because authd sends only a few queries per second to each name server. Then import the items, with each " +
+			"returned `id` as `recovered_id`, and with its `existing_target_names`.",
 		MaxBodyBytes: MaxImportBodySize, SkipValidateBody: true,
 	}, request.AccessAdmin, h.recoverDomainIDs)
 }

@@ -24,7 +24,7 @@ func (h *keyHandler) registerImportKey(routes *request.Routes) {
 		OperationID: "import-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys", Tags: []string{"Keys"},
 		Summary: "Import a private key, or publish the public key of an external signer",
 		Description: "Importing a private key requires the `admin` scope. The key replaces the current standby key, and is subject to the same " +
-			"checks and ready time as a generated key. Rotate the domain to activate it. A public key is published and monitored, but is " +
+			"checks and delay as a generated key. Rotate the domain to activate it. A public key is published and monitored, but is " +
 			"never used for signing or delivered to signers. In CNAME mode it occupies a slot, and rotation is manual until it is revoked. " +
 			"Returns 422 for a weak key, and 409 for a key that the domain or another tenant already has.",
 		DefaultStatus: http.StatusCreated,

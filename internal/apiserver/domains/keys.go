@@ -35,7 +35,7 @@ func (h *keyHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "rotate-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/rotate", Tags: []string{request.TagCustomers},
 		Summary: "Rotate a domain's key now, or roll back to the previous key",
-		Description: "Requires a standby key that has reached its ready time; before that, the response is 409 with `ready_at`. An emergency " +
+		Description: "Requires a standby key that has reached its `can_activate_at`; before that, the response is 409 with `retry_at`. An emergency " +
 			"rotation is not rejected: its response lists the completed steps, the pending steps and the mail that is at risk.",
 	}, request.AccessTenantOrApp, h.rotate)
 	h.registerShowKey(routes)

@@ -68,12 +68,12 @@ func (h *bulkRotationHandler) Register(routes *request.Routes) {
 	}, request.AccessRead|request.AccessTenantOrApp, h.listOutcomes)
 	request.Register(routes, huma.Operation{
 		OperationID: "update-rotation", Method: http.MethodPatch, Path: "/v1/rotations/{id}", Tags: tags,
-		Summary: "Pause, resume, cancel or roll back a bulk rotation",
+		Summary: "Pause, resume, abort or roll back a bulk rotation",
 	}, request.AccessTenantOrApp, h.changeRotation)
 	request.Register(routes, huma.Operation{
 		OperationID: "revoke-compromised-token", Method: http.MethodPost, Path: "/v1/tokens/{id}/revoke-compromised", Tags: []string{"Operations"}, DefaultStatus: http.StatusAccepted,
 		Summary: "Revoke a compromised token and everything that it had access to",
-		Description: "Starts an emergency rotation of every key that the token could use, and removes every record and external key that it could " +
+		Description: "Starts an emergency rotation of every key that the token could use, and deletes every record and external key that it could " +
 			"publish, regardless of who added them. For an `admin` token, records and external keys are kept for you to review. The token " +
 			"may already be expired or recently revoked.",
 	}, request.AccessAdmin, h.revokeCompromisedToken)

@@ -39,7 +39,7 @@ func (h *certPermissionHandler) Register(routes *request.Routes) {
 				"%s is not the host for links of a verified domain, or its record was not found in the customer's DNS", n.Host())
 		}
 		if at := st.TrackingCertAllowedAt(d); at > h.now().Unix() {
-			p := request.Errorf(http.StatusForbidden, api.CodeTooEarly, "domain", "many hosts for links below %s are new: %s may have a certificate from %s on", d.RegisteredDomain.Host(), n.Host(), request.UnixTime(at).Format(time.RFC3339))
+			p := request.Errorf(http.StatusForbidden, api.CodeTooEarly, "domain", "too many new tracking hosts under %s this week: a certificate for %s is allowed from %s", d.RegisteredDomain.Host(), n.Host(), request.UnixTime(at).Format(time.RFC3339))
 			p.RetryAt = request.UnixTimeOrNil(at)
 			return nil, p
 		}

@@ -49,7 +49,7 @@ func (h *API) registerAppearance(routes *request.Routes) {
 		OperationID: "change-appearance", Method: http.MethodPatch, Path: "/v1/appearance", Tags: tags,
 		Summary: "Update the appearance of the platform or of a tenant",
 		Description: "Omitted fields keep their values, and an empty string clears a field. If a tenant's appearance has a name, its customers see " +
-			"none of the platform's appearance except its address. Setting an empty name deletes the tenant's appearance.",
+			"none of the platform's appearance except its setup_base_url. Setting an empty name deletes the tenant's appearance.",
 	}, request.AccessAdmin, h.changeAppearance)
 }
 

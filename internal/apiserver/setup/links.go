@@ -138,7 +138,7 @@ var routesAllowingExpiredLink = []string{"POST " + requestNewLinkPath, "GET /v1/
 func (h *linkHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "add-setup-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/setup-links", Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
-		Summary:     "Create a setup link for a domain",
+		Summary:     "Add a setup link for a domain",
 		Description: "Returns a secret URL of the domain's setup page, to send to the customer. Existing links remain valid.",
 	}, request.AccessTenantOrApp|request.AccessSupport, h.addLink)
 	request.Register(routes, huma.Operation{

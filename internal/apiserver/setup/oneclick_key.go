@@ -66,7 +66,7 @@ func (h *oneClickHandler) registerDomainConnectRoutes(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "update-domain-connect", Method: http.MethodPut, Path: "/v1/domain-connect", Tags: tags,
 		Summary:     "Generate a new key for signing Domain Connect URLs",
-		Description: "The public key is published in a platform zone. The previous key remains published, and older keys are removed.",
+		Description: "The public key is published in a platform zone. The previous key remains published, and older keys are deleted.",
 	}, request.AccessAdmin, h.setDomainConnect)
 }
 

@@ -43,7 +43,7 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		s.Domain.SetupComplete = s.Domain.IsSetupComplete()
 		h.addPreflight(ctx, d, &s)
 		if pool, ok := req.State.PlatformConfig().Pool(d.Pool); ok && in.Paste && !d.UsesOnlyTXTKeys() && signing.VendorUsesOwnKeys(pool.Vendor) {
-			return nil, request.InvalidField("txt_keys", "the mail vendor %s signs with its own key, and finds it only through CNAMEs or a delegation", pool.Vendor)
+			return nil, request.InvalidField("txt_keys", "mail vendor %s signs with its own key, which requires CNAME records or a delegation: omit txt_keys", pool.Vendor)
 		}
 		text, err := snippet.Render(s, in.Format, snippet.Options{UseTXTKeys: in.Paste, Language: h.catalog.Find(language)})
 		if err != nil {
