@@ -62,8 +62,8 @@ func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milte
 		_ = server.Shutdown(stop) // some tests leave connections open
 		<-serveErr
 	})
-	env.cluster.noKeyReasons["other.example"] = api.CodeNoSigningDomain + ": no domain here signs for this name"
-	env.cluster.noKeyReasons["suspended.example"] = api.SuspendedDetailPrefix + ": the tenant that has this name may not send now"
+	env.cluster.noKeyReasons["other.example"] = api.CodeNoSigningDomain + ": no registered domain can sign for this From domain"
+	env.cluster.noKeyReasons["suspended.example"] = api.SuspendedDetailPrefix + ": the tenant that owns this domain is suspended"
 	env.cluster.signingDocsByDomain["new.example"] = api.SigningDocument{Domain: "new.example", Selectors: []api.SigningKey{}}
 	env.cluster.signingDocsByDomain["imported.example"] = api.SigningDocument{Selectors: []api.SigningKey{}, Domain: "imported.example", UsesImportedKey: true}
 	env.addCustomer(t, sampleFromDomain, keystest.Pair(0))
@@ -514,7 +514,7 @@ func TestMilterRejectsTokenThatRequiresTenant(t *testing.T) {
 		t.Errorf("checkTokenNeedsNoTenant() = %v, want nil", err)
 	}
 	env.cluster.rejectToken = true
-	env.cluster.tokenRejectionText = api.CodeSendingTenantRequired + ": this request does not say who is sending"
+	env.cluster.tokenRejectionText = api.CodeSendingTenantRequired + ": the request does not identify the sending tenant"
 	if err := env.filter.checkTokenNeedsNoTenant(t.Context()); err == nil || !strings.Contains(err.Error(), "--enforces-from") {
 		t.Errorf("checkTokenNeedsNoTenant() with a token that requires a tenant = %v, want an error that mentions --enforces-from", err)
 	}

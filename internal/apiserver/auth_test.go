@@ -70,8 +70,8 @@ func TestNodeWithoutStateReturnsUnavailable(t *testing.T) {
 	env.CurrentState = state.Empty()
 	env.Replica.Mutex.Unlock()
 	resp := env.Send(httptest.NewRequest("GET", "/v1/cluster", nil))
-	if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "no state yet") {
-		t.Errorf("GET /v1/cluster = %d %s, want 503 \"no state yet\" with Retry-After", resp.Code, resp.Body)
+	if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "no data yet") {
+		t.Errorf("GET /v1/cluster = %d %s, want 503 \"no data yet\" with Retry-After", resp.Code, resp.Body)
 	}
 }
 

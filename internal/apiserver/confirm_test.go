@@ -70,7 +70,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		}
 		before := env.EncodedState()
 		resp := env.doWithHeader(api.ConfirmThresholdHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
-		if resp.Problem.Code != api.CodeConfirmationRequired || !strings.Contains(resp.Problem.Detail, fmt.Sprintf("concerns %d domain", c.domains)) || !strings.Contains(resp.Problem.Detail, c.message) {
+		if resp.Problem.Code != api.CodeConfirmationRequired || !strings.Contains(resp.Problem.Detail, fmt.Sprintf("affects %d domain", c.domains)) || !strings.Contains(resp.Problem.Detail, c.message) {
 			t.Errorf("%s = %d %s, want a confirmation request for %d domains that contains %q", desc, resp.Code, resp.Body, c.domains, c.message)
 		}
 		if string(env.EncodedState()) != string(before) {

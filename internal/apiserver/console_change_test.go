@@ -76,9 +76,9 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	}
 
 	for _, scope := range []string{"read", "support", "backup", "tls_proxy", "metrics", "admin"} {
-		submitForm("/new/token", url.Values{"note": {"x"}, "scope": {scope}, "tenant": {"acme"}}, "no effect with the scope "+scope)
+		submitForm("/new/token", url.Values{"note": {"x"}, "scope": {scope}, "tenant": {"acme"}}, "not to scope "+scope)
 	}
-	submitForm("/new/token", url.Values{"note": {"x"}, "scope": {"tenant"}, "tenant": {"acme"}, "checks": {"yes"}}, "no effect with the scope tenant:acme")
+	submitForm("/new/token", url.Values{"note": {"x"}, "scope": {"tenant"}, "tenant": {"acme"}, "checks": {"yes"}}, "not to scope tenant:acme")
 
 	for _, invalid := range []url.Values{{}, {"all": {"yes"}, "tenant": {"acme"}}, {"all": {"yes"}, "pool": {"default"}}, {"tenant": {"acme"}, "pool": {"default"}}} {
 		invalid.Set("reason", "x")

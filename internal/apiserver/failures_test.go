@@ -61,7 +61,7 @@ func TestPropagationTimeoutReportsCommittedWrite(t *testing.T) {
 	env := newTestEnv(t)
 	env.PropagationErr = errors.New("waiting for node-3")
 	resp := env.Do("POST", "/v1/tenants?wait=propagated", `{"id":"initech"}`)
-	if resp.Code != http.StatusGatewayTimeout || resp.Problem.Code != "propagation_timeout" || !strings.Contains(resp.Problem.Detail, "node-3") || !strings.Contains(resp.Problem.Detail, "is committed at index "+resp.Header().Get("Authd-Raft-Index")) {
+	if resp.Code != http.StatusGatewayTimeout || resp.Problem.Code != "propagation_timeout" || !strings.Contains(resp.Problem.Detail, "node-3") || !strings.Contains(resp.Problem.Detail, "was committed at Raft index "+resp.Header().Get("Authd-Raft-Index")) {
 		t.Errorf("POST = %d %s, want 504 propagation_timeout with the node and the committed index", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "GET", "/v1/tenants/initech", "")

@@ -21,7 +21,8 @@ func nameSpellings(name string) []string {
 // foundDomain reports whether the operation resolved its domain, regardless of its outcome.
 func foundDomain(resp servertest.Response) bool {
 	message := resp.Problem.Detail
-	return resp.Code != http.StatusMovedPermanently && resp.Problem.Code != api.CodeAmbiguousDomain && !strings.Contains(message, "there is no domain") && !strings.Contains(message, "parsing host name")
+	notFound := strings.Contains(message, "domain ") && strings.Contains(message, `" not found`)
+	return resp.Code != http.StatusMovedPermanently && resp.Problem.Code != api.CodeAmbiguousDomain && !notFound && !strings.Contains(message, "parsing host name")
 }
 
 // pathsRequiringExactName are the paths that only programs call. They take the exact name that DNS

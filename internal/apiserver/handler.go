@@ -171,7 +171,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if p != nil {
 		if p.Status == http.StatusForbidden {
 			// The operation has not started, so the token's scope is the cause.
-			h.recordAuthFailure(authReasonWrongScope, "its scope "+string(caller.Scope)+" does not allow the call", caller.ID, caller.ClientAddr)
+			h.recordAuthFailure(authReasonWrongScope, "scope "+string(caller.Scope)+" does not allow the operation", caller.ID, caller.ClientAddr)
 		}
 		signing.WriteError(out, r.URL.Path, p)
 	}
@@ -213,7 +213,7 @@ func validateRequest(r *http.Request) *request.Error {
 	}
 	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
 		return request.Errorf(http.StatusUnsupportedMediaType, api.CodeUnsupportedMediaType, "Content-Encoding",
-			"a compressed body is not accepted; send it without Content-Encoding")
+			"compressed request bodies are not supported; send the body without Content-Encoding")
 	}
 	return nil
 }

@@ -81,7 +81,7 @@ func (h *healthChecker) localIssues() (issues []cluster.Issue) {
 func (h *healthChecker) serveReady(w http.ResponseWriter, r *http.Request) {
 	traffic := r.URL.Query().Get("traffic")
 	if traffic != "" && traffic != "dns" && traffic != "api" {
-		request.InvalidField("traffic", "%q is not dns or api", request.TruncateInput(traffic)).Write(w)
+		request.InvalidField("traffic", "invalid traffic %q: must be dns or api", request.TruncateInput(traffic)).Write(w)
 		return
 	}
 	mask := blocksDNSTraffic
@@ -135,11 +135,11 @@ func (h *healthChecker) certificateIssue() (cluster.Issue, bool) {
 	day := notAfter.UTC().Format(time.DateOnly)
 	switch {
 	case remaining <= 0:
-		return cluster.Issue{Code: "api_certificate_expired", Message: "the API's certificate ended on " + day + ": clients refuse it"}, true
+		return cluster.Issue{Code: "api_certificate_expired", Message: "the API's TLS certificate expired on " + day + ", so clients reject it"}, true
 	case err != nil:
-		return cluster.Issue{Code: "api_certificate_expiring", Message: fmt.Sprintf("the API's certificate cannot be used as it is in the files (%v); another one is in use until %s", err, day)}, true
+		return cluster.Issue{Code: "api_certificate_expiring", Message: fmt.Sprintf("the API's TLS certificate files cannot be loaded (%v); the node is using another certificate, which expires on %s", err, day)}, true
 	case remaining < certExpiryWarningPeriod:
-		return cluster.Issue{Code: "api_certificate_expiring", Message: "the API's certificate ends on " + day + " and was not replaced"}, true
+		return cluster.Issue{Code: "api_certificate_expiring", Message: "the API's TLS certificate expires on " + day + " and has not been renewed"}, true
 	}
 	return cluster.Issue{}, false
 }

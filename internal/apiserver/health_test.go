@@ -92,13 +92,13 @@ func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 		t.Errorf("issues before the warning period = %q, want none", got)
 	}
 	env.SetTime(notAfter.Add(-apiserver.CertExpiryWarningPeriod + time.Hour))
-	if got := check(http.StatusOK); !strings.HasPrefix(got, "api_certificate_expiring: ") || !strings.Contains(got, "was not replaced") {
+	if got := check(http.StatusOK); !strings.HasPrefix(got, "api_certificate_expiring: ") || !strings.Contains(got, "has not been renewed") {
 		t.Errorf("issues in the warning period = %q, want api_certificate_expiring, not replaced", got)
 	}
 	if err := os.WriteFile(keyFile, []byte("half a key"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := check(http.StatusOK); !strings.Contains(got, "cannot be used") {
+	if got := check(http.StatusOK); !strings.Contains(got, "cannot be loaded") {
 		t.Errorf("issues with an invalid key file = %q, want \"cannot be used\"", got)
 	}
 	env.SetTime(notAfter)

@@ -59,21 +59,21 @@ func stateDerivedIssueCases() []issueCase {
 		env.Members[0].OldestBackupKEKVersion = 1
 	}
 	return []issueCase{
-		{"too_few_nodes", api.UrgencyLater, `^This is one machine\.`, func(*testEnv) {}},
-		{"too_few_nodes", api.UrgencyLater, `^While node-1 is off, DNS works`, func(env *testEnv) { env.Members = append(env.Members, member(2, false, true)) }},
-		{"node_unreachable", api.UrgencySoon, `If one more voter fails, nothing can be changed\.`, func(env *testEnv) {
+		{"too_few_nodes", api.UrgencyLater, `^The cluster has only one node\.`, func(*testEnv) {}},
+		{"too_few_nodes", api.UrgencyLater, `If node-1 goes down, DNS keeps working`, func(env *testEnv) { env.Members = append(env.Members, member(2, false, true)) }},
+		{"node_unreachable", api.UrgencySoon, `If one more voter fails, the cluster loses its quorum`, func(env *testEnv) {
 			env.Members = append(env.Members, member(2, true, true), member(3, true, false))
 		}},
-		{"node_unreachable", api.UrgencySoon, `node-3 does not answer at node-3:7301\. If you remove it, node-4 votes\.$`, func(env *testEnv) {
+		{"node_unreachable", api.UrgencySoon, `node-3 is unreachable at node-3:7301\. If you delete it, node-4 becomes a voter\.$`, func(env *testEnv) {
 			env.Members = append(env.Members, member(2, true, true), member(3, true, false), member(4, false, true))
 		}},
-		{"backup_overdue", api.UrgencyLater, `^No running node knows of a backup\.$`, func(env *testEnv) { env.OmitDefaultBackupStatus = true }},
-		{"backup_overdue", api.UrgencySoon, `^No running node knows of a backup\.$`, func(env *testEnv) {
+		{"backup_overdue", api.UrgencyLater, `^No running node has a record of a backup\.$`, func(env *testEnv) { env.OmitDefaultBackupStatus = true }},
+		{"backup_overdue", api.UrgencySoon, `^No running node has a record of a backup\.$`, func(env *testEnv) {
 			env.OmitDefaultBackupStatus = true
 			env.AddDelegatedDomain("acme", "send.a.example")
 		}},
-		{"backup_overdue", api.UrgencySoon, `^The last backup is from 2027-01-14\.$`, func(env *testEnv) { setLastBackup(env, 30*time.Hour) }},
-		{"backup_uses_old_kek", api.UrgencySoon, `needs version 1 of the key-encryption key, and the next one needs version 2\.$`, func(env *testEnv) {
+		{"backup_overdue", api.UrgencySoon, `^The last backup was saved on 2027-01-14\.$`, func(env *testEnv) { setLastBackup(env, 30*time.Hour) }},
+		{"backup_uses_old_kek", api.UrgencySoon, `requires version 1 of the key-encryption key \(KEK\), but the current version is 2\.$`, func(env *testEnv) {
 			setLastBackup(env, 29*time.Hour)
 			env.MustApply(state.SetKEK{Version: 2})
 		}},
@@ -83,7 +83,7 @@ func stateDerivedIssueCases() []issueCase {
 			}
 			suspend(env, "acme")
 		}},
-		{"tenant_suspended", api.UrgencyNow, `^10 tenants \(t0, t1, t2, …\) are suspended, so nobody signs for 10 domains\.$`, func(env *testEnv) {
+		{"tenant_suspended", api.UrgencyNow, `^10 tenants \(t0, t1, t2, …\) are suspended, so mail from 10 domains is not signed\.$`, func(env *testEnv) {
 			for i := range apiserver.MinMassSuspensionDomains {
 				tenant := fmt.Sprint("t", i)
 				env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+tenant+`"}`)
@@ -91,31 +91,31 @@ func stateDerivedIssueCases() []issueCase {
 				suspend(env, tenant)
 			}
 		}},
-		{"emergency_rotation_stalled", api.UrgencyNow, `^Stolen keys still sign for 1 domain \(one\.example\)\.$`, func(env *testEnv) { emergency(env); env.AdvanceTime(3 * time.Hour) }},
+		{"emergency_rotation_stalled", api.UrgencyNow, `^Compromised keys are still active for 1 domain \(one\.example\)\.$`, func(env *testEnv) { emergency(env); env.AdvanceTime(3 * time.Hour) }},
 		{"compromised_keys", api.UrgencySoon, `compromised keys of 2 domains .* until the customer deletes the key's TXT record`, func(env *testEnv) { emergency(env) }},
-		{"rotation_needs_customer_records", api.UrgencyLater, `at 1 domain \(one\.example\)\.`, func(env *testEnv) { emergency(env) }},
+		{"rotation_needs_customer_records", api.UrgencyLater, `for 1 domain \(one\.example\) until`, func(env *testEnv) { emergency(env) }},
 		{"rotation_paused", api.UrgencySoon, `is paused`, func(env *testEnv) {
 			env.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+emergency(env), `{"state":"paused"}`)
 		}},
-		{"webhook_failing", api.UrgencySoon, `has rejected events\. The webhook is failing\.$`, func(env *testEnv) {
+		{"webhook_failing", api.UrgencySoon, `have failed\. The webhook is failing\.$`, func(env *testEnv) {
 			hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"http://127.0.0.1:9/"}`)).Webhook
 			env.MustApply(accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime}}})
 		}},
-		{"mail_server_inactive", api.UrgencySoon, `^The mail server 192\.0\.2\.25 has not asked`, func(env *testEnv) {
+		{"mail_server_inactive", api.UrgencySoon, `^Mail server 192\.0\.2\.25 has not polled`, func(env *testEnv) {
 			env.AddMailServers()
 			env.SignerStatuses[0].KeyChangesSyncedAt = env.ClusterTime
 			env.AdvanceTime(11 * time.Minute)
 		}},
-		{"no_mail_server", api.UrgencySoon, `^No mail server has asked`, func(env *testEnv) { env.AddDelegatedDomain("acme", "send.a.example") }},
+		{"no_mail_server", api.UrgencySoon, `^No mail server has fetched`, func(env *testEnv) { env.AddDelegatedDomain("acme", "send.a.example") }},
 		{"token_expiring", api.UrgencySoon, `\(mx1\) expires on`, func(env *testEnv) {
 			env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", ExpiresAt: env.ClusterTime + 15*24*3600})
 			env.AdvanceTime(48 * time.Hour)
 		}},
-		{"no_connector", api.UrgencySoon, `the mail vendor ses, and no connector`, func(env *testEnv) {
+		{"no_connector", api.UrgencySoon, `mail vendor ses, but no connector`, func(env *testEnv) {
 			env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`)
 			env.AddDomain("acme", "a.example", api.ModeCNAME)
 		}},
-		{"connector_inactive", api.UrgencySoon, `ses-eu has been silent`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }},
+		{"connector_inactive", api.UrgencySoon, `ses-eu has not reported`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }},
 		{"vendor_account_problem", api.UrgencySoon, `rejects the connector's access key`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected) }},
 	}
 }
@@ -198,7 +198,7 @@ func (env *testEnv) checkIssueIsShown(issue api.Issue) {
 		}
 	}
 	if issue.Code == "mail_server_inactive" {
-		if p := b.open("GET", "/cluster", nil); strings.Count(p.mainText, "has not asked for changes") != 2 {
+		if p := b.open("GET", "/cluster", nil); strings.Count(p.mainText, "has not polled for key changes") != 2 {
 			env.Errorf("cluster page does not show the issue in the mail server's row: %s", p.mainText)
 		}
 	}

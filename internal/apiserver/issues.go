@@ -213,7 +213,7 @@ func memberIssues(st state.State, members []cluster.MemberStatus, leader string)
 	}
 	for _, s := range members {
 		if _, down := st.Nodes().MarkedDown(s.ID); !down && !s.Healthy && !s.Joining && len(s.Issues) == 0 {
-			list = append(list, toAPIIssue(cluster.Issue{Code: "node_unreachable", Subject: s.ID, Message: fmt.Sprintf("%s does not answer at %s", s.ID, s.Address)}, ""))
+			list = append(list, toAPIIssue(cluster.Issue{Code: "node_unreachable", Subject: s.ID, Message: fmt.Sprintf("%s is unreachable at %s", s.ID, s.Address)}, ""))
 		}
 	}
 	for i := range list {
@@ -223,7 +223,7 @@ func memberIssues(st state.State, members []cluster.MemberStatus, leader string)
 		}
 		if issue.Code == "node_unreachable" && st.Settings().VerificationDisabled {
 			// The cluster is run by "authd dev".
-			issue.Remedy = "Start it again, as the demonstration says: authd serve --config DIR/" + issue.Subject + ".toml"
+			issue.Remedy = "Restart it: authd serve --config DIR/" + issue.Subject + ".toml"
 		}
 	}
 	return list
@@ -254,9 +254,9 @@ func quorumAdvice(st state.State, members []cluster.MemberStatus, absentID strin
 		// Without a quorum, the node cannot be removed.
 		return ""
 	case successor != "":
-		return " If you remove it, " + successor + " votes."
+		return " If you delete it, " + successor + " becomes a voter."
 	case spare == 0:
-		return " If one more voter fails, nothing can be changed. Add a machine before you remove this one."
+		return " If one more voter fails, the cluster loses its quorum and rejects all changes. Add a node before you delete this one."
 	}
 	return ""
 }
@@ -285,8 +285,8 @@ func suspendedTenantIssues(st state.State) (list []api.Issue) {
 		}
 	}
 	if isMassSuspension(total) {
-		diagnosis := request.Diagnosisf("tenant_suspended", api.ResponsibleOperator, "If one of them may send again: authd tenant set --no-suspended TENANT",
-			"%s are suspended, so nobody signs for %s.", formatCountWithNames(len(others), "tenant", others), i18n.FormatCount(total, "domain"))
+		diagnosis := request.Diagnosisf("tenant_suspended", api.ResponsibleOperator, "To resume a tenant, run: authd tenant set --no-suspended TENANT",
+			"%s are suspended, so mail from %s is not signed.", formatCountWithNames(len(others), "tenant", others), i18n.FormatCount(total, "domain"))
 		list = append(list, api.Issue{Diagnosis: *diagnosis, Urgency: api.UrgencyNow})
 	}
 	return list
@@ -317,7 +317,7 @@ func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
 		subjects = append(subjects, subject)
 	}
 	if s.StillMarkingKeys {
-		subjects = append(subjects, "the domains that an emergency rotation has not reached")
+		subjects = append(subjects, "the domains that an emergency rotation has not processed yet")
 	}
 	if s.DeletedDomainExposed {
 		subjects = append(subjects, "a deleted domain")
@@ -342,13 +342,13 @@ func backgroundJobIssues(st state.State, now int64) (list []api.Issue) {
 	}
 	for _, hook := range st.Accounts().Webhooks() {
 		if status := hook.State(); hook.Tenant == "" && status != "ok" {
-			list = append(list, newIssuef("webhook_failing", hook.ID, max(hook.FailingSince, hook.DisabledAt), "the receiver at %s has rejected events. The webhook is %s", hook.URL, status))
+			list = append(list, newIssuef("webhook_failing", hook.ID, max(hook.FailingSince, hook.DisabledAt), "event deliveries to %s have failed. The webhook is %s", hook.URL, status))
 		}
 	}
 	const maxFailingDomains = 1000
 	if n := st.CountDomainsWithFailingMail(true, maxFailingDomains); n > 0 {
 		description := describeDomains(n, st.DomainsWithFailingMail(state.ID{}), func(d *state.Domain) bool { _, isNew, ok := st.KeyWithFailingMail(d); return ok && isNew })
-		list = append(list, newIssuef("new_key_failing_dkim", "", 0, "receivers reject mail of %s since a new key signs", description))
+		list = append(list, newIssuef("new_key_failing_dkim", "", 0, "mail from %s has been failing DKIM at receivers since a new key was activated", description))
 	}
 	return list
 }
@@ -359,14 +359,14 @@ func rotationIssues(st state.State, r *state.BulkRotation, now int64) (list []ap
 	sample := st.SampleRotationDomains(r, maxDomainsScannedPerIssue)
 	isWaiting := func(d *state.Domain) bool { return r.Outcome(d) == state.RotationOutcomeWaiting }
 	if r.Emergency && !r.Drill && r.Waiting > 0 && now-r.StartedAt >= emergencyAlertDelaySeconds {
-		list = append(list, newIssuef("emergency_rotation_stalled", id, r.StartedAt, "stolen keys still sign for %s", describeDomains(int(r.Waiting), sample, isWaiting)))
+		list = append(list, newIssuef("emergency_rotation_stalled", id, r.StartedAt, "compromised keys are still active for %s", describeDomains(int(r.Waiting), sample, isWaiting)))
 	} else if r.State == state.RotationPaused && (r.StagePauseStartedAt == 0 || r.StagePauseSeconds == 0) {
 		// A timed pause would end by itself.
-		list = append(list, newIssuef("rotation_paused", id, r.StagePauseStartedAt, "the rotation %s is paused, so it starts no further domains", id))
+		list = append(list, newIssuef("rotation_paused", id, r.StagePauseStartedAt, "bulk rotation %s is paused, so no more domains are being rotated", id))
 	}
 	if r.NumAwaitingCustomerRecord > 0 {
 		description := describeDomains(int(r.NumAwaitingCustomerRecord), sample, func(d *state.Domain) bool { return isWaiting(d) && len(d.RecordsNeededForNextKey(d.Ring())) > 0 })
-		list = append(list, newIssuef("rotation_needs_customer_records", id, r.StartedAt, "new keys wait for records that customers have to add, at %s. The old keys sign until then", description))
+		list = append(list, newIssuef("rotation_needs_customer_records", id, r.StartedAt, "new keys cannot be activated for %s until the customers add DNS records. The old keys remain active until then", description))
 	}
 	return list
 }
@@ -379,25 +379,25 @@ const maxBackupAge = 30 * time.Hour
 func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.Time) (list []api.Issue) {
 	switch len(members) {
 	case 1:
-		list = append(list, newIssuef("too_few_nodes", "", 0, "this is one machine. While it is off, receivers cannot verify your customers' mail"))
+		list = append(list, newIssuef("too_few_nodes", "", 0, "the cluster has only one node. If it goes down, receivers cannot verify your customers' mail"))
 	case 2:
 		voter := members[max(0, slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.Voter }))]
-		list = append(list, newIssuef("too_few_nodes", "", 0, "while %s is off, DNS works, but nothing can be changed", voter.ID))
+		list = append(list, newIssuef("too_few_nodes", "", 0, "the cluster has only two nodes. If %s goes down, DNS keeps working, but no changes can be made", voter.ID))
 	}
 	switch last := slices.MaxFunc(members, func(a, b cluster.MemberStatus) int { return a.LastBackupAt.Compare(b.LastBackupAt) }); {
 	case last.LastBackupAt.IsZero():
 		// This also happens if the node that saved the backups is lost.
-		issue := newIssuef("backup_overdue", "", 0, "no running node knows of a backup")
+		issue := newIssuef("backup_overdue", "", 0, "no running node has a record of a backup")
 		if st.Settings().VerificationDisabled || st.DomainCountInState(state.DomainVerified)+st.DomainCountInState(state.DomainDegraded) == 0 {
 			issue.Urgency = api.UrgencyLater // no customer depends on the cluster yet
 		}
 		list = append(list, issue)
 	case now.Sub(last.LastBackupAt) >= maxBackupAge:
-		list = append(list, newIssuef("backup_overdue", "", last.LastBackupAt.Add(maxBackupAge).Unix(), "the last backup is from %s", last.LastBackupAt.UTC().Format(time.DateOnly)))
+		list = append(list, newIssuef("backup_overdue", "", last.LastBackupAt.Add(maxBackupAge).Unix(), "the last backup was saved on %s", last.LastBackupAt.UTC().Format(time.DateOnly)))
 	case last.OldestBackupKEKVersion == 0 && st.KEKVersion() != 0:
-		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup may need an earlier version of the key-encryption key, and the next one needs version %d", st.KEKVersion()))
+		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup may require an earlier version of the key-encryption key (KEK); the current version is %d", st.KEKVersion()))
 	case last.OldestBackupKEKVersion < st.KEKVersion():
-		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup needs version %d of the key-encryption key, and the next one needs version %d", last.OldestBackupKEKVersion, st.KEKVersion()))
+		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup requires version %d of the key-encryption key (KEK), but the current version is %d", last.OldestBackupKEKVersion, st.KEKVersion()))
 	}
 	return list
 }
@@ -412,7 +412,7 @@ func (tr *issueTracker) mailServerIssues(ctx context.Context, st state.State) (l
 	for _, s := range signers {
 		if idle := tr.now().Unix() - s.LastSeenAt; s.Signer.Tenant == "" && s.KeyChangesSyncedAt != 0 && idle > signing.SignerTimeoutSeconds && len(list) < maxInactiveMailServerIssues {
 			name := cmp.Or(s.Signer.Name, s.Signer.AddressString())
-			issue := newIssuef("mail_server_inactive", name, s.LastSeenAt, "the mail server %s has not asked for changes of keys since %s", name, request.UnixTime(s.LastSeenAt).Format(time.RFC3339))
+			issue := newIssuef("mail_server_inactive", name, s.LastSeenAt, "mail server %s has not polled for key changes since %s", name, request.UnixTime(s.LastSeenAt).Format(time.RFC3339))
 			issue.Responsible = api.ResponsibleMailAdmin
 			list = append(list, issue)
 		}
@@ -423,7 +423,7 @@ func (tr *issueTracker) mailServerIssues(ctx context.Context, st state.State) (l
 			if st.DomainCountInState(state.DomainVerified) > 0 {
 				urgency = api.UrgencySoon
 			}
-			return append(list, api.Issue{Diagnosis: *request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin, "docs/signing.md says how to connect one.", "No mail server has asked for keys in the last week."), Urgency: urgency})
+			return append(list, api.Issue{Diagnosis: *request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin, "Connect a mail server; see docs/signing.md.", "No mail server has fetched keys in the last week."), Urgency: urgency})
 		}
 	}
 	return list
@@ -461,7 +461,7 @@ func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 			when = "expired on "
 		}
 		when += expiry.UTC().Format(time.DateOnly)
-		diagnosis := request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Make another: authd token add --scope admin (as root on a node: --addr unix:DATA_DIR/api.sock). Then revoke the old one.", "The last admin token %s.", when)
+		diagnosis := request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Add a new token: authd token add --scope admin (as root on a node: --addr unix:DATA_DIR/api.sock). Then revoke the old one.", "The last admin token %s.", when)
 		if t.Scope != accounts.ScopeAdmin {
 			if t.ExpiresAt-t.CreatedAt <= int64(tokenExpiryWarningPeriod.Seconds()) || now.Sub(expiry) >= tokenExpiryWarningPeriod {
 				continue
@@ -470,7 +470,7 @@ func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 			if t.Note != "" {
 				label += " (" + t.Note + ")"
 			}
-			diagnosis = request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Give whoever uses it another: authd token add --scope "+string(t.Scope), "The token %s %s.", label, when)
+			diagnosis = request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Add a new token and configure its client to use it: authd token add --scope "+string(t.Scope), "Token %s %s.", label, when)
 		}
 		list = append(list, api.Issue{Diagnosis: *diagnosis, Subject: t.ID, Urgency: api.UrgencySoon})
 	}

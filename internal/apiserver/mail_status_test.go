@@ -40,7 +40,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		"mail server fetches keys on demand":                {func(env *testEnv) { env.AdvanceTime(time.Hour) }, api.MailReady, "", ""},
 		"a vendor without a connector":                      {useSES, api.MailFailed, "no_connector", "no connector has reported"},
 		"connector has not reached the domain":              {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", "") }, api.MailWaiting, "vendor_pending", "has not registered"},
-		"connector unresponsive before reaching the domain": {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_inactive", "silent since"},
+		"connector unresponsive before reaching the domain": {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_inactive", "has not reported since"},
 		"new domain with stopped connector":                 {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account_problem", "its connector was stopped"},
 		"ready domain with stopped connector": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
@@ -51,7 +51,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		"vendor ready, connector unresponsive": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
 			env.AdvanceTime(time.Hour)
-		}, api.MailUnknown, "connector_inactive", "signed for"},
+		}, api.MailUnknown, "connector_inactive", "was signing for"},
 		"vendor failed": {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "a quota") }, api.MailFailed, "vendor_failed", "a quota"},
 		"one of two vendors ready": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
@@ -188,7 +188,7 @@ func TestOverviewShowsMailVendors(t *testing.T) {
 		}
 	}
 	env.AdvanceTime(time.Hour)
-	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, "has been silent since") {
+	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, "has not reported since") {
 		t.Errorf("overview after an hour without reports = %s, want the connector shown as silent", p.mainText)
 	}
 }

@@ -167,7 +167,7 @@ func TestPoolMoveListsEveryBlockedDomain(t *testing.T) {
 	want := []string{"send.zed.example: postmark would reject mail from zed.example, so the customer must add CNAME records. Run: authd add zed.example --tenant acme --pool postmark."}
 	for i := range 2 * minDomainsToConfirm {
 		name := fmt.Sprintf("c%d.example", i)
-		reason := "the customer's DNS lacks the record *._domainkey." + name
+		reason := "the customer's DNS is missing the record *._domainkey." + name
 		p.addDomain(name, "own", api.DomainVendorStatus{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: reason}})
 		want = append(want, name+": "+reason)
 	}

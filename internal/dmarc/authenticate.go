@@ -76,7 +76,7 @@ var errNotPrefetched = errors.New("key was not prefetched")
 // authenticates it. A bare report file, without its message, is never authenticated.
 func Authenticate(ctx context.Context, raw []byte, lookup LookupTXT) api.DMARCReportSender {
 	if detectFormat(raw) != formatUnknown {
-		return api.DMARCReportSender{AuthFailureReason: "this is only the file. The signature is in the message with which it came"}
+		return api.DMARCReportSender{AuthFailureReason: "the report is a bare file; submit the whole email message, which carries the DKIM signature"}
 	}
 	return authenticateMessage(ctx, dkimdiag.StripMboxFromLine(raw), lookup)
 }
@@ -88,11 +88,11 @@ func Authenticate(ctx context.Context, raw []byte, lookup LookupTXT) api.DMARCRe
 // send arbitrary content with that provider's valid signature.
 func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.DMARCReportSender {
 	if dkimdiag.TooCostlyToVerify(raw) {
-		return api.DMARCReportSender{AuthFailureReason: "the message has very long headers, very many, or thousands of empty lines. So its signatures are not checked"}
+		return api.DMARCReportSender{AuthFailureReason: "the message's signatures were not checked, because it has too many headers, oversized headers or thousands of empty lines"}
 	}
 	message, err := mail.ReadMessage(bytes.NewReader(dkimdiag.HeaderSection(raw)))
 	if err != nil {
-		return api.DMARCReportSender{AuthFailureReason: "it is not a message: " + dkimdiag.SanitizedErrorText(err)}
+		return api.DMARCReportSender{AuthFailureReason: "invalid email message: " + dkimdiag.SanitizedErrorText(err)}
 	}
 	address, err := dkimdiag.FromAddress(message.Header)
 	if err != nil {
@@ -110,10 +110,10 @@ func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.
 		MaxVerifications: maxSignatures,
 	})
 	if err != nil && !errors.Is(err, dkim.ErrTooManySignatures) {
-		sender.AuthFailureReason = "its signatures cannot be checked: " + dkimdiag.SanitizedErrorText(err)
+		sender.AuthFailureReason = "the message's signatures cannot be checked: " + dkimdiag.SanitizedErrorText(err)
 		return sender
 	}
-	sender.AuthFailureReason = "it has no DKIM signature of " + domain
+	sender.AuthFailureReason = "the message has no DKIM signature from " + domain
 	for _, signature := range verifications {
 		if !isRelaxedAligned(signature.Domain, domain) {
 			continue
@@ -121,7 +121,7 @@ func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.
 		if signature.Err == nil {
 			return api.DMARCReportSender{Address: address, Authenticated: true}
 		}
-		sender.AuthFailureReason = fmt.Sprintf("its DKIM signature of %s is not valid: %s", dkimdiag.Sanitize(signature.Domain), dkimdiag.SanitizedErrorText(signature.Err))
+		sender.AuthFailureReason = fmt.Sprintf("the message's DKIM signature from %s is not valid: %s", dkimdiag.Sanitize(signature.Domain), dkimdiag.SanitizedErrorText(signature.Err))
 		sender.AuthRetryable = sender.AuthRetryable || dkim.IsTempFail(signature.Err)
 	}
 	return sender

@@ -84,15 +84,15 @@ func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
 		"signed by organizational domain": {signMessage(t, message("a@dmarc.receiver.example"), "receiver.example"), true, "a@dmarc.receiver.example"},
 		"also signed by a relay":          {signMessage(t, signMessage(t, message("a@receiver.example"), "receiver.example"), "relay.example"), true, "a@receiver.example"},
 		"mbox format":                     {append([]byte("From a@receiver.example Mon Dec  1 00:00:00 2025\n"), bytes.ReplaceAll(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("\r\n"), []byte("\n"))...), true, "a@receiver.example"},
-		"unsigned":                        {message("a@receiver.example"), false, "it has no DKIM signature of receiver.example"},
-		"signed by unrelated domain":      {signMessage(t, message("a@receiver.example"), "thief.example"), false, "it has no DKIM signature of receiver.example"},
-		"shares only a public suffix":     {signMessage(t, message("a@receiver.co.uk"), "thief.co.uk"), false, "it has no DKIM signature of receiver.co.uk"},
+		"unsigned":                        {message("a@receiver.example"), false, "the message has no DKIM signature from receiver.example"},
+		"signed by unrelated domain":      {signMessage(t, message("a@receiver.example"), "thief.example"), false, "the message has no DKIM signature from receiver.example"},
+		"shares only a public suffix":     {signMessage(t, message("a@receiver.co.uk"), "thief.co.uk"), false, "the message has no DKIM signature from receiver.co.uk"},
 		"modified body":                   {bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("customer"), []byte("Customer"), 1), false, "body hash did not verify"},
 		"missing key":                     {signMessage(t, message("a@gone.example"), "gone.example"), false, "no key for signature"},
 		"two From headers":                {append([]byte("From: b@receiver.example\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "2 From: headers"},
 		"second From header disguised":    {append([]byte("From: b@receiver.example\r\n"), bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("\r\nFrom:"), []byte("\r\nFrom :"), 1)...), false, "2 From: headers"},
-		"expensive folded header":         {append([]byte("X: y\r\n"+strings.Repeat(" \r\n", maxHeader)), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "very long headers"},
-		"too many colons in header":       {append([]byte("X: "+strings.Repeat(":", maxColonsInHeader)+"\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "very many"},
+		"expensive folded header":         {append([]byte("X: y\r\n"+strings.Repeat(" \r\n", maxHeader)), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "oversized headers"},
+		"too many colons in header":       {append([]byte("X: "+strings.Repeat(":", maxColonsInHeader)+"\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "too many headers"},
 		"too many empty lines":            {append(signMessage(t, message("a@receiver.example"), "receiver.example"), strings.Repeat("\n", maxConsecutiveNewlines+1)...), false, "thousands of empty lines"},
 		"no sender":                       {[]byte(body), false, "0 From: headers"},
 		"two addresses":                   {message("a@receiver.example, b@receiver.example"), false, "does not have exactly one address"},
@@ -135,12 +135,12 @@ func TestOnlyAuthenticatedReportsAreDecompressed(t *testing.T) {
 		raw  []byte
 		want string
 	}{
-		"unsigned":                            {[]byte(compressed), "it has no DKIM signature"},
-		"signed by unrelated domain":          {signMessage(t, []byte(compressed), "thief.example"), "it has no DKIM signature"},
+		"unsigned":                            {[]byte(compressed), "the message has no DKIM signature"},
+		"signed by unrelated domain":          {signMessage(t, []byte(compressed), "thief.example"), "the message has no DKIM signature"},
 		"modified":                            {append(signed[:len(signed):len(signed)], 'x'), "body hash did not verify"},
-		"bare file":                           {[]byte(compressed[strings.Index(compressed, "\x1f"):]), "this is only the file"},
+		"bare file":                           {[]byte(compressed[strings.Index(compressed, "\x1f"):]), "the report is a bare file"},
 		"authenticated":                       {signed, "decompressed file is not XML"},
-		"a million headers":                   {[]byte(strings.Repeat("a:\r\n", 1_000_000)), "very long headers"},
+		"a million headers":                   {[]byte(strings.Repeat("a:\r\n", 1_000_000)), "oversized headers"},
 		"a million headers in nested message": {signMessage(t, []byte("From: a@receiver.example\r\nContent-Type: message/rfc822\r\n\r\n"+strings.Repeat("a:\r\n", 1_000_000)), "receiver.example"), "more than 1024 KiB of headers"},
 	} {
 		if got := read(c.raw); !strings.Contains(got, c.want) {

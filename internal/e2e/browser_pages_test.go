@@ -362,7 +362,7 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 	for _, scope := range []string{"admin", "read", "tenant:acme", "signer", "backup", "tls_proxy"} {
 		t.Run(scope, func(t *testing.T) {
 			created, err := env.admin.AddToken(t.Context(), api.AddTokenRequest{Scope: scope, Note: "a test"})
-			for err != nil && strings.Contains(err.Error(), "its secret was in that reply alone") {
+			for err != nil && strings.Contains(err.Error(), "its secret cannot be shown again") {
 				// The response with the secret was lost, so create another token.
 				created, err = env.admin.AddToken(t.Context(), api.AddTokenRequest{Scope: scope, Note: "a test"})
 			}

@@ -119,8 +119,8 @@ group_roles = { dns-admins = "admin", helpdesk = "support" }
 		}
 		if name == "ada" {
 			// The callback URL works only once, and only in the browser that started the login.
-			o.newConsoleUser().mustGetPage(callbackURL, http.StatusForbidden, "did not begin in this browser, or it took too long")
-			user.mustGetPage(callbackURL, http.StatusForbidden, "did not begin in this browser, or it took too long")
+			o.newConsoleUser().mustGetPage(callbackURL, http.StatusForbidden, "expired or was started in another browser")
+			user.mustGetPage(callbackURL, http.StatusForbidden, "expired or was started in another browser")
 		}
 		base, _ := url.Parse(user.consoleURL())
 		stolenCookies := user.browser.Jar.Cookies(base)

@@ -382,7 +382,7 @@ func (env *dnssecEnv) waitForZoneShowOutput(text string) (ds string) {
 
 func (env *dnssecEnv) checkRejectedWhileDSExists(command ...string) {
 	env.Helper()
-	if out, err := env.runCLI(1, command...); err == nil || !strings.Contains(out, "remove it at the registrar") {
+	if out, err := env.runCLI(1, command...); err == nil || !strings.Contains(out, "delete it at the registrar") {
 		env.Errorf("authd %s: error = %v, want a rejection because the DS record exists:\n%s", strings.Join(command, " "), err, out)
 	}
 }

@@ -127,7 +127,7 @@ func (o *singleNode) checkOIDCRolesClaim() {
 	if status, page := o.newConsoleUser().logIn("eve"); status != http.StatusForbidden || !strings.Contains(page, "because you are in too many") {
 		o.Errorf("login of eve: status %d, want 403 for too many groups\n%s", status, page)
 	}
-	if log := o.readLog(); !strings.Contains(log, `left out the claim \"roles\"`) || !strings.Contains(log, "Groups assigned to the application") {
+	if log := o.readLog(); !strings.Contains(log, `omitted claim \"roles\"`) || !strings.Contains(log, "Groups assigned to the application") {
 		o.Errorf("node log does not explain why eve's login was denied:\n%s", log)
 	}
 }

@@ -61,8 +61,8 @@ var sesScenarioSteps = []sesScenarioStep{
 			stopProcess(a.connectorByAccount["ses-2"])
 			a.advanceClock(10 * time.Minute)
 		},
-		map[string]expectedMailStatus{firstSESDomain: {api.MailUnknown, "connector_inactive", "Nobody knows whether it still does"}},
-		"silent since", false,
+		map[string]expectedMailStatus{firstSESDomain: {api.MailUnknown, "connector_inactive", "Its current status is unknown"}},
+		"has not reported since", false,
 	},
 	{
 		"one connector is removed, and the other lost its disk", func(a *sesEnv) {

@@ -16,20 +16,20 @@ const maxGroupNamesInError = 10
 func (p *Provider) scopeForClaims(claims map[string]any) (scope string, err error) {
 	claim := p.config.GroupsClaim
 	if hasGroupOverage(claims, claim) {
-		return "", fmt.Errorf("%w: the provider left out the claim %q, because the person is in too many groups. At Microsoft Entra, "+
-			"choose \"Groups assigned to the application\" at Token configuration, or use app roles and groups_claim = \"roles\"",
-			forbiddenError("Your company's log-in did not send your groups, because you are in too many. Ask the administrator of this console: the node's log says what to change."), claim)
+		return "", fmt.Errorf("%w: the identity provider omitted claim %q, because the user is in too many groups. In Microsoft Entra, "+
+			"choose \"Groups assigned to the application\" under Token configuration, or use app roles and groups_claim = \"roles\"",
+			forbiddenError("Your identity provider did not send your groups, because you are in too many. Ask the administrator of this console to check the node's log."), claim)
 	}
 	value, present := claims[claim]
 	if !present {
-		return "", fmt.Errorf("%w: the provider sent no claim %q, but only %s. Have it send the person's groups, or set groups_claim or scopes",
-			forbiddenError("Your company's log-in did not send your groups. Ask the administrator of this console: the node's log says what to change."),
+		return "", fmt.Errorf("%w: the identity provider did not send claim %q, only %s. Configure it to send the user's groups, or change groups_claim or scopes",
+			forbiddenError("Your identity provider did not send your groups. Ask the administrator of this console to check the node's log."),
 			claim, formatNames(slices.Sorted(maps.Keys(claims))))
 	}
 	groups, ok := parseNamesClaim(value)
 	if !ok {
-		return "", fmt.Errorf("%w: the claim %q is not a list of names, but %.200q. Set groups_claim to one that is",
-			forbiddenError("This console does not understand how your company's log-in sends your groups. Ask the administrator of this console: the node's log says what to change."),
+		return "", fmt.Errorf("%w: claim %q is not a list of names: %.200q. Set groups_claim to the claim that lists the user's groups",
+			forbiddenError("Your identity provider sent your groups in an unsupported format. Ask the administrator of this console to check the node's log."),
 			claim, fmt.Sprint(value))
 	}
 	for _, scope := range grantableTokenScopes {
@@ -39,11 +39,11 @@ func (p *Provider) scopeForClaims(claims map[string]any) (scope string, err erro
 			}
 		}
 	}
-	message := "You are in no group"
+	message := "You are not a member of any group"
 	if len(groups) > 0 {
-		message = "None of your groups may use this console. Your company's log-in says that you are in " + formatNames(groups)
+		message = "None of your groups has access to this console. According to your identity provider, you are in " + formatNames(groups)
 	}
-	return "", fmt.Errorf("%w: web.oidc.group_roles has only %s", forbiddenError(message+". Ask the administrator of this console."), formatNames(slices.Sorted(maps.Keys(p.config.TokenScopeByGroup))))
+	return "", fmt.Errorf("%w: web.oidc.group_roles lists only %s", forbiddenError(message+". Ask the administrator of this console."), formatNames(slices.Sorted(maps.Keys(p.config.TokenScopeByGroup))))
 }
 
 // sameGroup reports whether a group in a claim is the configured group. Keycloak sends full paths,

@@ -129,7 +129,7 @@ func (p *Provider) BeginLogin(ctx context.Context) (authURL, savedState string, 
 func (p *Provider) FinishLogin(ctx context.Context, savedState string, params url.Values) (token string, err error) {
 	var ls loginState
 	if json.Unmarshal([]byte(savedState), &ls) != nil || ls.State == "" || subtle.ConstantTimeCompare([]byte(params.Get("state")), []byte(ls.State)) != 1 {
-		return "", forbiddenError("This log-in did not begin in this browser, or it took too long. Begin again.")
+		return "", forbiddenError("This login expired or was started in another browser. Log in again.")
 	}
 	if errCode := params.Get("error"); errCode != "" {
 		return "", fmt.Errorf("identity provider rejected the login: %.200q", errCode+": "+params.Get("error_description"))

@@ -165,7 +165,7 @@ func TestGroupClaimsOfCommonProviders(t *testing.T) {
 		"Keycloak, the path configured":  {tokenClaims: claimSet{"groups": list("/staff/dns")}, groups: map[string]string{"/staff/dns": "support"}, want: "support"},
 		"Keycloak without the full path": {tokenClaims: claimSet{"groups": list("staff", "dns-admins")}, want: "admin"},
 		"nested group with the same name": {tokenClaims: claimSet{"groups": list("/sales/dns-admins")},
-			want: `None of your groups may use this console. Your company's log-in says that you are in "/sales/dns-admins".`, log: `web.oidc.group_roles has only "dns-admins"`},
+			want: `None of your groups has access to this console. According to your identity provider, you are in "/sales/dns-admins".`, log: `web.oidc.group_roles lists only "dns-admins"`},
 		"Entra": {tokenClaims: claimSet{"groups": list(admins)}, groups: map[string]string{admins: "read"}, want: "read"},
 		"Entra, too many groups": {tokenClaims: claimSet{"_claim_names": claimSet{"groups": "src1"}, "_claim_sources": claimSet{"src1": claimSet{"endpoint": "https://graph.example/"}}}, userInfo: claimSet{},
 			want: "because you are in too many", log: "Groups assigned to the application"},
@@ -174,11 +174,11 @@ func TestGroupClaimsOfCommonProviders(t *testing.T) {
 		"groups only in UserInfo":                  {tokenClaims: claimSet{}, userInfo: claimSet{"groups": list("dns-admins")}, want: "admin"},
 		"single group as a string":                 {tokenClaims: claimSet{"groups": "dns-admins"}, want: "admin"},
 		"no groups are sent": {tokenClaims: claimSet{"email": "ada@acme.test"}, userInfo: claimSet{"name": "Ada"}, want: "did not send your groups",
-			log: `sent no claim "groups", but only "aud", "email", "exp", "iat", "iss", "name", "nonce", "sub"`},
-		"groups are numbers":           {tokenClaims: claimSet{"groups": list(7)}, want: "does not understand", log: `the claim "groups" is not a list of names, but "[7]"`},
-		"null":                         {tokenClaims: claimSet{"groups": nil}, want: "You are in no group. Ask"},
-		"user without groups":          {tokenClaims: claimSet{"groups": []any{}}, want: "You are in no group. Ask"},
-		"UserInfo for another subject": {tokenClaims: claimSet{}, userInfo: claimSet{"groups": list("dns-admins"), "sub": "8"}, want: "did not send your groups", log: "sent no claim"},
+			log: `did not send claim "groups", only "aud", "email", "exp", "iat", "iss", "name", "nonce", "sub"`},
+		"groups are numbers":           {tokenClaims: claimSet{"groups": list(7)}, want: "unsupported format", log: `claim "groups" is not a list of names: "[7]"`},
+		"null":                         {tokenClaims: claimSet{"groups": nil}, want: "You are not a member of any group. Ask"},
+		"user without groups":          {tokenClaims: claimSet{"groups": []any{}}, want: "You are not a member of any group. Ask"},
+		"UserInfo for another subject": {tokenClaims: claimSet{}, userInfo: claimSet{"groups": list("dns-admins"), "sub": "8"}, want: "did not send your groups", log: "did not send claim"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := startProvider(t)

@@ -176,28 +176,28 @@ func (s *Sender) parseRetryAfter(text string) time.Duration {
 
 // errNotPublic reveals neither whether the name exists nor what it resolves to, so that a webhook
 // cannot be used to probe networks that only the nodes can reach.
-var errNotPublic = errors.New("the receiver's name has no public address: it must be reachable from the Internet over port 443, or its network allowed with [webhooks] allow")
+var errNotPublic = errors.New("the webhook's host has no public address; it must be reachable from the Internet on port 443, or be in webhooks.allowed_private_networks")
 
-var errPlainHTTP = errors.New("the receiver is outside the networks in [webhooks] allow: use https, so that nobody can read the events on their way")
+var errPlainHTTP = errors.New("plain HTTP is allowed only for hosts in webhooks.allowed_private_networks; use https")
 
 // CheckURL returns an error if text is not an acceptable receiver URL. It does not resolve the host
 // name.
 func (s *Sender) CheckURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Hostname() == "" || u.Opaque != "" {
-		return errors.New("not a URL such as https://hooks.example/authd")
+		return errors.New("invalid URL: must have the form https://hooks.example/authd")
 	}
 	hasAllowlist := len(s.allowlist) > 0
 	address, addrErr := netip.ParseAddr(u.Hostname())
 	switch port := u.Port(); {
 	case u.Scheme != "https" && !(u.Scheme == "http" && hasAllowlist):
-		return fmt.Errorf("the URL begins with %q: use https, so that nobody can read the events on their way", u.Scheme+":")
+		return fmt.Errorf("unsupported URL scheme %q: use https, so that events are encrypted in transit", u.Scheme+":")
 	case u.User != nil:
-		return errors.New("the URL has a user or password: receivers know authd by its signature instead")
+		return errors.New("the URL must not contain a user name or password; receivers authenticate events by their signature")
 	case u.Fragment != "":
-		return errors.New("the URL has a part after #, which is never sent: leave it out")
+		return errors.New("the URL must not contain a fragment (#), which is never sent to the receiver")
 	case port != "" && port != "443" && !hasAllowlist:
-		return fmt.Errorf("the URL has port %s: receivers must use port 443", port)
+		return fmt.Errorf("the URL has port %s, but webhooks must use port 443", port)
 	case addrErr == nil && !s.allowlist.Permits(address):
 		return errNotPublic
 	case addrErr == nil && u.Scheme == "http" && !s.allowlist.Contains(address):
@@ -216,7 +216,7 @@ func describeFailure(err error) string {
 		return errNotPublic.Error()
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Sprintf("no reply within %s", requestTimeout)
+		return fmt.Sprintf("no response within %s", requestTimeout)
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok {
 		return op.Err.Error() // omit the addresses, which include the node's own

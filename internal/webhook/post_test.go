@@ -50,11 +50,11 @@ func TestCheckURL(t *testing.T) {
 		"ftp://hooks.example/":              "use https",
 		"https://hooks.example:8443/":       "port 8443",
 		"https://user:pw@hooks.example/":    "password",
-		"https://hooks.example/#part":       "after #",
-		"https:///path":                     "not a URL",
-		"hooks.example":                     "not a URL",
-		"https://[::1/":                     "not a URL",
-		"":                                  "not a URL",
+		"https://hooks.example/#part":       "fragment",
+		"https:///path":                     "invalid URL",
+		"hooks.example":                     "invalid URL",
+		"https://[::1/":                     "invalid URL",
+		"":                                  "invalid URL",
 	} {
 		err := publicOnly.CheckURL(text)
 		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {

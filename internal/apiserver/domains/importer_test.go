@@ -206,7 +206,7 @@ func TestPartialImportReportsUnknownOutcome(t *testing.T) {
 		}
 	}
 	a := h.Do("POST", "/v1/import", importBody(false))
-	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != api.CodeOutcomeUnknown || !strings.Contains(a.Problem.Detail, "a part of this request was carried out") {
+	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != api.CodeOutcomeUnknown || !strings.Contains(a.Problem.Detail, "the request was only partly applied") {
 		t.Errorf("import = %d %s, want 503 outcome_unknown stating that a part was carried out", a.Code, a.Body)
 	}
 	if h.State().DomainCount() == 0 {

@@ -152,7 +152,7 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 		return nil, eventsTrimmedError("after", after, trimmed)
 	}
 	if in.Latest && in.After >= 0 {
-		return nil, request.InvalidField("after", "with latest, the list goes backwards: use before")
+		return nil, request.InvalidField("after", "after cannot be combined with newest_first; use before instead")
 	}
 	release, err := h.Acquire(ctx)
 	if err != nil {
@@ -209,6 +209,6 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 // holds.
 func eventsTrimmedError(field string, after, trimmed uint64) *request.Error {
 	return request.Errorf(http.StatusGone, api.CodeGone, field,
-		"the changes from %d to %d are not remembered any more; read the state again and continue after %d, or read the nodes' audit files",
+		"events %d to %d are no longer retained; reload the current state and continue with after=%d, or read the audit log files on the nodes",
 		after+1, trimmed, trimmed)
 }

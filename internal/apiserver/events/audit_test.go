@@ -104,7 +104,7 @@ func TestTrimmedEventsReturnGone(t *testing.T) {
 	env := newTestEnv(t)
 	env.overflowAuditLog()
 	const path = "/v1/audit?after=3"
-	if resp := env.Do("GET", path, ""); resp.Code != http.StatusGone || resp.Problem.Code != api.CodeGone || !strings.Contains(resp.Problem.Detail, "from 4 to") {
+	if resp := env.Do("GET", path, ""); resp.Code != http.StatusGone || resp.Problem.Code != api.CodeGone || !strings.Contains(resp.Problem.Detail, "events 4 to") {
 		t.Errorf("GET %s = %d %s, want 410 naming the trimmed events", path, resp.Code, resp.Body)
 	}
 	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=1", ""))

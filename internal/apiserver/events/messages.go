@@ -133,7 +133,7 @@ func (w *Webhooks) setupLinkForEvent(st state.State, e *audit.Event) string {
 // signs with the previous secret.
 func (w *Webhooks) post(ctx context.Context, st state.State, hook *accounts.Webhook, id string, m api.WebhookMessage) webhook.Result {
 	if !w.waitToSend(ctx, st, hook) {
-		return webhook.Result{Failure: "not sent: tenants without a verified domain have too many messages under way", RetryAfter: unprovenTenantRetryDelay, Throttled: true}
+		return webhook.Result{Failure: "not sent: too many deliveries are in progress for tenants without a verified domain", RetryAfter: unprovenTenantRetryDelay, Throttled: true}
 	}
 	body, err := json.Marshal(m)
 	if err == nil && len(body) > maxWebhookMessageSize {
@@ -141,7 +141,7 @@ func (w *Webhooks) post(ctx context.Context, st state.State, hook *accounts.Webh
 		body, err = json.Marshal(m)
 	}
 	if err != nil {
-		return webhook.Result{Failure: "writing the message: " + err.Error()}
+		return webhook.Result{Failure: "encode message: " + err.Error()}
 	}
 	generations := []uint32{hook.SecretGeneration}
 	if hook.SecretGeneration > 1 && w.Now().Unix() < hook.SecretRotatedAt+accounts.SecretOverlapPeriod {

@@ -72,7 +72,7 @@ func (h *webhookHandler) chargeForReplay(req *request.Request, w *accounts.Webho
 	}
 	h.OnReject("tenant_changes")
 	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "after",
-		"nothing is sent again: tenant %q had many events repeated; try again in %s, or leave after out", tenant.ID, wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
+		"tenant %q has reached its limit of replayed events, so nothing was replayed; retry in %s, or omit after to resume delivery without a replay", tenant.ID, wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
 func (h *webhookHandler) Register(routes *request.Routes) {
@@ -84,7 +84,7 @@ func (h *webhookHandler) Register(routes *request.Routes) {
 	customerOp := opWithTag(request.TagCustomers)
 	webhookOp := opWithTag("Webhooks")
 	request.Register(routes, customerOp("GET", "", "list-webhooks", "List webhooks", ""), request.AccessTenantOrApp, h.listWebhooks)
-	addOp := customerOp("POST", "", "add-webhook", "Create a webhook",
+	addOp := customerOp("POST", "", "add-webhook", "Add a webhook",
 		"The leader posts each event to the URL as JSON, signed according to Standard Webhooks 1.0.0. Events of one domain are "+
 			"delivered in order. Any status other than 2xx, including a redirect, is a failure. Failed deliveries are retried for five "+
 			"days, but status 410 disables the webhook immediately. An event may be delivered more than once, with the same `webhook-id`. "+
@@ -152,7 +152,7 @@ func canAccessWebhook(caller request.Identity, w *accounts.Webhook) bool {
 func findWebhook(st state.State, caller request.Identity, id string) (accounts.Webhook, error) {
 	w, ok := st.Accounts().Webhook(id)
 	if !ok || !canAccessWebhook(caller, &w) {
-		return w, request.NotFound("id", "there is no webhook %q", request.TruncateInput(id))
+		return w, request.NotFound("id", "webhook %q not found", request.TruncateInput(id))
 	}
 	return w, nil
 }
@@ -228,7 +228,7 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 	eventTypes := api.EventTypes()
 	for i, t := range in.EventTypes {
 		if !slices.ContainsFunc(eventTypes, func(k api.EventType) bool { return accounts.MatchEventType(t, k.Name) }) {
-			return w, request.InvalidField(request.IndexedField("event_types", i), "%q is not an event type: GET /openapi.json lists them, and domain.* matches all with that prefix", request.TruncateInput(t))
+			return w, request.InvalidField(request.IndexedField("event_types", i), "unknown event type %q; see GET /openapi.json for the list, or use a prefix such as domain.*", request.TruncateInput(t))
 		}
 	}
 	if req.Caller.Scope == accounts.ScopeApp {
@@ -236,7 +236,7 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 			w.Types = slices.Clone(customerEventTypes)
 		}
 		if !onlyCustomerEvents(w.Types) {
-			return w, request.Forbidden("event_types", "a token with scope app gets only events about customers: %s", strings.Join(customerEventTypes, ", "))
+			return w, request.Forbidden("event_types", "a token with scope app can subscribe only to customer events: %s", strings.Join(customerEventTypes, ", "))
 		}
 	}
 	head, _ := req.State.AuditLog().Head()
@@ -268,7 +268,7 @@ func (h *webhookHandler) changeWebhook(ctx context.Context, in *WebhookWritePara
 func (h *webhookHandler) secretResponse(w *accounts.Webhook) (*webhookSecretResponse, error) {
 	secret, err := h.webhooks.deriveSecret(w, w.SecretGeneration)
 	if err != nil {
-		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "the secret cannot be shown yet: %s", err).WithHeader("Retry-After", "1")
+		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "the webhook secret is not available yet: %s", err).WithHeader("Retry-After", "1")
 	}
 	out := api.WebhookSecret{Secret: api.SecretString(webhook.FormatSecret(secret))}
 	if until := w.SecretRotatedAt + accounts.SecretOverlapPeriod; w.SecretRotatedAt != 0 && h.now().Unix() < until {

@@ -192,7 +192,7 @@ func TestWebhookReplayIsRateLimited(t *testing.T) {
 	head, _ := env.State().AuditLog().Head()
 	env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/replay?after="+fmt.Sprint(head), "") // marks all events as delivered
 	resp = env.DoAs("tenant:acme", "POST", "/v1/webhooks/"+id+"/replay?after=0", "")
-	if resp.Code != http.StatusTooManyRequests || !strings.Contains(resp.Problem.Detail, "nothing is sent again") || resp.Header().Get("Retry-After") == "" {
+	if resp.Code != http.StatusTooManyRequests || !strings.Contains(resp.Problem.Detail, "nothing was replayed") || resp.Header().Get("Retry-After") == "" {
 		t.Errorf("second replay = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/replay?after=0", "")

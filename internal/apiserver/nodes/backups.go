@@ -104,7 +104,7 @@ func (h *API) getBackup(w http.ResponseWriter, r *http.Request) {
 	caller := request.FromContext(r.Context()).Caller
 	if !h.SnapshotDownloadSlots.TryAcquire(caller.ID, 1) {
 		h.OnReject("concurrent_backups")
-		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "other snapshots are being saved: wait until one is done").WithHeader("Retry-After", "60").Write(w)
+		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many backups are being downloaded; retry when one has finished").WithHeader("Retry-After", "60").Write(w)
 		return
 	}
 	defer h.SnapshotDownloadSlots.Release(caller.ID, 1)
@@ -158,7 +158,7 @@ func (h *API) acquireLeadership(ctx context.Context) error {
 		return nil
 	}
 	if err := h.Members.TransferLeadership(ctx, id); err != nil {
-		return fmt.Errorf("this node is not the leader and cannot take over; send the request to node %s: %w", h.Node.Leader(), err)
+		return fmt.Errorf("this node is not the leader and could not become the leader; send the request to node %s: %w", h.Node.Leader(), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, acquireLeadershipTimeout)
 	defer cancel()
@@ -186,13 +186,13 @@ func toRestoreError(err error) error {
 	var tooLarge *http.MaxBytesError
 	switch {
 	case errors.As(err, &tooLarge):
-		return request.Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "a snapshot has at most %d bytes", tooLarge.Limit)
+		return request.Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "the backup exceeds the limit of %d bytes", tooLarge.Limit)
 	case errors.Is(err, cluster.ErrOutcomeUnknown):
 		return request.FromProposeError(err)
 	case errors.Is(err, cluster.ErrNoLeader):
 		return toNoLeaderError(err)
 	}
-	return request.InvalidField("", "the snapshot was not restored, nothing was changed: %s", err)
+	return request.InvalidField("", "the backup was not restored, and nothing was changed: %s", err)
 }
 
 // toNoLeaderError returns the API error for a restore that failed because this node does not lead.

@@ -49,11 +49,11 @@ func (h *API) rotateKEK(ctx context.Context, in *struct {
 	for _, s := range h.Members.Status(ctx) {
 		switch {
 		case s.KEKVersions == nil:
-			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "version",
-				"%s does not answer, so nobody knows whether it holds version %d; start it, or remove it from the cluster", s.ID, in.Body.TargetVersion)
+			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
+				"%s is unreachable, so authd cannot confirm that it has KEK version %d; start the node, or delete it from the cluster", s.ID, in.Body.TargetVersion)
 		case !slices.Contains(s.KEKVersions, in.Body.TargetVersion):
-			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "version",
-				"%s does not hold version %d; add the line to its key-encryption key file first, or to the output of its keys.kek_command and reload it", s.ID, in.Body.TargetVersion)
+			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
+				"%s does not have KEK version %d; add that version to its KEK file, or add it to the output of its keys.kek_command and reload the node", s.ID, in.Body.TargetVersion)
 		}
 	}
 	if _, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.TargetVersion}); err != nil {

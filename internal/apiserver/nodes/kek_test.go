@@ -24,9 +24,9 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 			t.Errorf("POST /v1/cluster/kek = %d %s, want %d and %q", resp.Code, resp.Body, status, wantText)
 		}
 	}
-	rotate(http.StatusConflict, "node-2 does not hold version 2")
+	rotate(http.StatusConflict, "node-2 does not have KEK version 2")
 	env.Members[1].KEKVersions = []uint16{1, 2}
-	rotate(http.StatusConflict, "node-3 does not answer")
+	rotate(http.StatusConflict, "node-3 is unreachable")
 	if env.State().KEKVersion() != 0 {
 		t.Error("a rejected rotation changed the KEK version")
 	}

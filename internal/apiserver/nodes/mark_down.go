@@ -46,15 +46,15 @@ func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterRes
 	}
 	switch {
 	case node == nil:
-		return nil, request.NotFound("id", "there is no node %q", request.TruncateInput(in.ID))
+		return nil, request.NotFound("id", "node %q not found", request.TruncateInput(in.ID))
 	case down && strings.TrimSpace(in.ReasonParam.Reason) == "":
-		return nil, request.InvalidField("reason", "say how you know that nobody asks %s: that the node is off, or out of every address list for its TTL", in.ID)
+		return nil, request.InvalidField("reason", "a reason is required: state why %s receives no more DNS queries, for example because it is powered off, or its address was deleted from DNS more than one TTL ago", in.ID)
 	case down && otherServing == 0:
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s is the only serving node, and one is needed", in.ID)
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s cannot be marked down, because it is the only node that serves DNS", in.ID)
 	case !down && !node.Healthy:
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s does not answer: start it before you put it back, or changes wait for it", in.ID)
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s is unreachable; start it before you mark it up, because changes would otherwise wait for it", in.ID)
 	case !down && node.AppliedIndex < st.Index():
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s is at index %d of %d: put it back once it has caught up", in.ID, node.AppliedIndex, st.Index())
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s has applied the Raft log only up to index %d of %d; mark it up once it has caught up", in.ID, node.AppliedIndex, st.Index())
 	}
 	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/cluster/nodes/"+in.ID, api.NodeChange{MarkedDown: !down})
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, nodes.MarkDown{Node: in.ID, Down: down}); err != nil {

@@ -162,7 +162,7 @@ func (h *API) addNode(ctx context.Context, in *struct {
 	Body api.AddNodeRequest
 }) (*clusterResponse, error) {
 	if name, port, err := net.SplitHostPort(in.Body.PeerAddress); err != nil || name == "" || port == "" {
-		return nil, request.InvalidField("address", "%q is not host:port of a node link", request.TruncateInput(in.Body.PeerAddress))
+		return nil, request.InvalidField("peer_address", "invalid peer address %q: must be host:port", request.TruncateInput(in.Body.PeerAddress))
 	}
 	m := cluster.Member{ID: in.Body.NodeID, Address: in.Body.PeerAddress}
 	for _, s := range h.Members.Status(ctx) {
@@ -190,7 +190,7 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	members := h.Members.Status(ctx)
 	self := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == h.NodeID })
 	if self < 0 {
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "", "%s is not a member of the cluster: ask another node", h.NodeID)
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "", "%s is not a member of the cluster; send the request to another node", h.NodeID)
 	}
 	address, err := withDefaultPort(in.Body.NodeAddress, members[self].Address)
 	if err != nil {
@@ -199,7 +199,7 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	ttl := defaultInvitationTTL
 	if in.Body.TTL != "" {
 		if ttl, err = time.ParseDuration(in.Body.TTL); err != nil || ttl < time.Second || ttl > nodes.MaxInvitationTTL*time.Second {
-			return nil, request.InvalidField("ttl", "%q is not a time from 1s to %dh, such as 1h", request.TruncateInput(in.Body.TTL), nodes.MaxInvitationTTL/3600)
+			return nil, request.InvalidField("ttl", "invalid ttl %q: must be a duration from 1s to %dh, such as 1h", request.TruncateInput(in.Body.TTL), nodes.MaxInvitationTTL/3600)
 		}
 	}
 	var hosts []string
@@ -234,7 +234,7 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 func withDefaultPort(text, ownAddress string) (string, error) {
 	if host, port, err := net.SplitHostPort(text); err == nil && host != "" {
 		if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-			return "", request.InvalidField("address", "%q is not a port", request.TruncateInput(port))
+			return "", request.InvalidField("address", "invalid port %q", request.TruncateInput(port))
 		}
 		return text, nil
 	}
@@ -285,7 +285,7 @@ func (h *API) removeNode(ctx context.Context, in *struct {
 		found = found || s.ID == in.ID
 	}
 	if !found {
-		return nil, request.NotFound("id", "there is no node %q", request.TruncateInput(in.ID))
+		return nil, request.NotFound("id", "node %q not found", request.TruncateInput(in.ID))
 	}
 	if err := toMembershipError(h.Members.Remove(ctx, in.ID)); err != nil {
 		return nil, err

@@ -152,9 +152,9 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 		}
 		return resp
 	}
-	patchNode("node-2/off", 422, "the node is off, or out of every address list for its TTL")
+	patchNode("node-2/off", 422, "it is powered off, or its address was deleted from DNS")
 	patchNode("node-2/off?reason=+", 422, `"reason"`)
-	patchNode("node-9/off?reason=dead", 404, "no node")
+	patchNode("node-9/off?reason=dead", 404, "not found")
 	if resp := env.DoAs("read", "PATCH", "/v1/cluster/nodes/node-2", `{"marked_down":false}`); resp.Code != http.StatusForbidden {
 		t.Errorf("PATCH with scope read = %d, want 403", resp.Code)
 	}
@@ -172,10 +172,10 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	if last.Type != "node.marked_down" || string(last.Data) != `{"id":"node-2","undo":{"method":"PATCH","path":"/v1/cluster/nodes/node-2","body":{"marked_down":false}}}` || last.Reason != "its host is dead" {
 		t.Errorf("last audit event = %+v, want node.marked_down with the reason and an undo request", last)
 	}
-	patchNode("node-1/off?reason=dead", 409, "the only serving node")
-	patchNode("node-2/on", 409, "does not answer")
+	patchNode("node-1/off?reason=dead", 409, "the only node that serves DNS")
+	patchNode("node-2/on", 409, "is unreachable")
 	env.Members[1].Healthy = true
-	patchNode("node-2/on", 409, "is at index 0 of")
+	patchNode("node-2/on", 409, "only up to index 0 of")
 	env.Members[1].AppliedIndex = env.State().Index()
 	if c := servertest.Decode[api.Cluster](env, patchNode("node-2/on", 200, "")); c.Nodes[1].MarkedDown != nil {
 		t.Errorf("node-2 = %+v, want it no longer marked down", c.Nodes[1])

@@ -48,10 +48,10 @@ func (h *API) changeStorageVersion(ctx context.Context, in *struct {
 	if in.Body.Raise {
 		s := h.Node.StorageVersion(ctx)
 		if in.Body.Pin != nil && *in.Body.Pin {
-			return nil, request.InvalidField("raise", "raise and pin contradict each other")
+			return nil, request.InvalidField("raise", "raise and pin cannot be combined")
 		}
 		if s.BlockedReason != "" && !(s.Pinned && in.Body.Pin != nil) {
-			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "raise", "the storage version stays %d: %s", s.StorageVersion.Number, s.BlockedReason)
+			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "raise", "the storage version cannot be raised from %d: %s", s.StorageVersion.Number, s.BlockedReason)
 		}
 		if s.HighestCommon.Number > s.StorageVersion.Number {
 			c.StorageVersion = s.HighestCommon

@@ -41,7 +41,7 @@ func (h *zoneHandler) registerParentZoneRoutes(routes *request.Routes) {
 			out.Expected.Records = append(out.Expected.Records, api.RRset{Name: p.Apex.String(), Type: "DS", TTL: zone.TTLNS, Values: check.DS})
 		}
 		if p.UnresolvableSince != 0 && out.Status == "match" {
-			out.Notes = append(out.Notes, fmt.Sprintf("resolvers did not find the zone at %s. Keys whose records point into it sign again when it has been found for an hour", request.UnixTime(p.UnresolvableSince).Format(time.RFC3339)))
+			out.Notes = append(out.Notes, fmt.Sprintf("the zone did not resolve at %s. Keys whose records point into it can sign again once it has resolved for an hour", request.UnixTime(p.UnresolvableSince).Format(time.RFC3339)))
 		}
 		return &struct{ Body api.ParentDelegationCheck }{out}, nil
 	})

@@ -39,14 +39,14 @@ func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec plat
 			continue // the state machine rejects malformed mechanisms
 		}
 		if n.In(includeName) {
-			return nil, request.InvalidField(request.IndexedField("spf", i), "%s is this pool's own record", name)
+			return nil, request.InvalidField(request.IndexedField("spf", i), "%s is this pool's own SPF record and cannot include itself", name)
 		}
 		cost := h.countSPFLookups(ctx, n)
 		if cost.PermError != "" {
 			return nil, request.InvalidField(request.IndexedField("spf", i), "receivers would reject the SPF record of this pool: %s", cost.PermError)
 		}
 		if cost.TempError != "" {
-			warnings = append(warnings, fmt.Sprintf("%s: authd does not know how many DNS look-ups %s costs receivers, which allow %d in total: %s",
+			warnings = append(warnings, fmt.Sprintf("%s: cannot determine how many DNS lookups %s requires (receivers allow %d in total): %s",
 				request.IndexedField("spf", i), mechanism, dnscheck.MaxSPFLookups, cost.TempError))
 		}
 		lookups = lookups + cost.Lookups
@@ -56,18 +56,18 @@ func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec plat
 		}
 	}
 	if lookups > dnscheck.MaxSPFLookups {
-		return nil, request.InvalidField("spf", "receivers need %d DNS look-ups or more for this SPF record, but allow only %d (RFC 7208 section 4.6.4). include:%s needs most of them, %d: "+
-			"write its addresses as ip4: and ip6:, or make a pool for each vendor", lookups, dnscheck.MaxSPFLookups, costliest.Include.Host(), costliest.Lookups)
+		return nil, request.InvalidField("spf", "this SPF record requires at least %d DNS lookups, but receivers allow only %d (RFC 7208, section 4.6.4). include:%s requires the most (%d): "+
+			"replace it with ip4: and ip6: mechanisms, or use a separate pool for each vendor", lookups, dnscheck.MaxSPFLookups, costliest.Include.Host(), costliest.Lookups)
 	}
 	if voidLookups > dnscheck.MaxSPFVoidLookups {
-		return nil, request.InvalidField("spf", "the vendors' SPF records name %d hosts that do not exist, and receivers allow %d (RFC 7208 section 4.6.4)", voidLookups, dnscheck.MaxSPFVoidLookups)
+		return nil, request.InvalidField("spf", "the included SPF records refer to %d names that do not exist, but receivers allow only %d void lookups (RFC 7208, section 4.6.4)", voidLookups, dnscheck.MaxSPFVoidLookups)
 	}
 	return warnings, nil
 }
 
 func (h *poolHandler) countSPFLookups(ctx context.Context, n zone.Name) dnscheck.SPFCost {
 	if h.customerDNS == nil {
-		return dnscheck.SPFCost{Include: n, Lookups: 1, TempError: "this node cannot ask DNS"}
+		return dnscheck.SPFCost{Include: n, Lookups: 1, TempError: "DNS lookups are not available on this node"}
 	}
 	return dnscheck.CountSPFLookups(ctx, h.customerDNS, dnsprobe.Requester{}, n)
 }

@@ -28,9 +28,9 @@ func TestPoolSPFIncludesAreChecked(t *testing.T) {
 	for spf, fragments := range map[string][]string{
 		// One lookup for the customer's include, one for SES, three for Mailgun and seven for
 		// big.example.
-		`"include:amazonses.com","include:mailgun.org","include:big.example"`: {`"spf"`, "12 DNS look-ups", "include:big.example needs most of them, 7"},
+		`"include:amazonses.com","include:mailgun.org","include:big.example"`: {`"spf"`, "12 DNS lookups", "include:big.example requires the most (7)"},
 		`"ip4:192.0.2.1","include:gone.example"`:                              {`"spf[1]"`, "gone.example has no SPF record"},
-		`"include:default.spf.p-dns.test"`:                                    {`"spf[0]"`, "own record"},
+		`"include:default.spf.p-dns.test"`:                                    {`"spf[0]"`, "own SPF record"},
 	} {
 		resp := env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/default", fmt.Sprintf(`{"spf":[%s]}`, spf))
 		for _, fragment := range fragments {
@@ -46,7 +46,7 @@ func TestPoolSPFIncludesAreChecked(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"dkim":{"rotation_period":"720h"}}`)
 	env.DNS.Err = errors.New("no route to that network")
 	p = servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"spf":["include:amazonses.com"]}`))
-	if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "spf[0]: authd does not know how many DNS look-ups include:amazonses.com costs") {
+	if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "spf[0]: cannot determine how many DNS lookups include:amazonses.com requires") {
 		t.Errorf("warnings while DNS fails = %q, want one about the unknown lookup count", p.Warnings)
 	}
 }

@@ -44,7 +44,7 @@ func unlistedTenantWarnings(st state.State, p *platform.Pool) []string {
 	if count > maxDomainsInWarning {
 		names = append(names, fmt.Sprintf("%d more", count-maxDomainsInWarning))
 	}
-	return []string{"tenants: these domains were in the pool before it was limited, and stay until you move them: " + strings.Join(names, ", ")}
+	return []string{"tenants: these domains joined the pool before it was restricted, and remain in it until you move them: " + strings.Join(names, ", ")}
 }
 
 // poolWarnings returns all warnings about p: those about its configuration and those about domains
@@ -56,38 +56,38 @@ func poolWarnings(st state.State, p *platform.Pool) []string {
 // poolConfigWarnings describes the settings of p that cannot work in the current state.
 func poolConfigWarnings(st state.State, p *platform.Pool) (list []string) {
 	if len(p.SPF) == 0 {
-		list = append(list, fmt.Sprintf("spf: the pool has no addresses, so receivers believe that no server may send for its domains: authd pool set %s --spf ip4:ADDRESS", p.ID))
+		list = append(list, fmt.Sprintf("spf: the pool has no SPF mechanisms, so no server is authorized to send mail for its domains. Run: authd pool set %s --spf ip4:ADDRESS", p.ID))
 	}
 	if len(p.MX) == 0 {
-		list = append(list, fmt.Sprintf("mx: the pool has no mail hosts, so nothing takes bounces, and many receivers refuse mail from its domains: authd pool set %s --mx '10 HOST'", p.ID))
+		list = append(list, fmt.Sprintf("mx: the pool has no MX hosts, so bounces cannot be delivered, and many receivers reject mail from its domains. Run: authd pool set %s --mx '10 HOST'", p.ID))
 	}
 	for i, mx := range p.MX {
 		if mx.Host == zone.Root {
-			list = append(list, request.IndexedField("mx", i)+": a null MX says that bounces are not taken, and receivers may refuse mail from such a domain (RFC 7505 section 4.2): name a host")
+			list = append(list, request.IndexedField("mx", i)+": a null MX declares that the domain accepts no bounces, so receivers may reject its mail (RFC 7505, section 4.2). Specify a mail host")
 			continue
 		}
 		switch status, apex := lookupHostInPlatformZones(st, mx.Host); status {
 		case hostNoAddress:
-			list = append(list, fmt.Sprintf("%s.host: %s has no address in the platform zone %s, so mail to it bounces: add an A or AAAA record",
+			list = append(list, fmt.Sprintf("%s.host: %s has no address in platform zone %s, so mail to it bounces. Add an A or AAAA record",
 				request.IndexedField("mx", i), mx.Host.Host(), apex.Host()))
 		case hostIsAlias:
-			list = append(list, fmt.Sprintf("%s.host: %s is an alias (CNAME), which an MX must not name (RFC 2181 section 10.3): give it addresses, or name its target",
+			list = append(list, fmt.Sprintf("%s.host: %s is an alias (CNAME), which is not allowed in an MX record (RFC 2181, section 10.3). Replace the CNAME with address records, or use its target",
 				request.IndexedField("mx", i), mx.Host.Host()))
 		}
 	}
 	if p.PrefersDelegation && p.VendorRequiresExactFrom {
-		list = append(list, fmt.Sprintf("delegated: %s refuses mail From: customer.example if the customer delegates a name below it, so nobody can add a customer who typed such a domain: authd pool set %s --no-prefers-delegation", p.Vendor, p.ID))
+		list = append(list, fmt.Sprintf("prefers_delegation: %s rejects mail from customer.example if the customer delegates only a subdomain, so customers who enter such a domain cannot be added. Run: authd pool set %s --no-prefers-delegation", p.Vendor, p.ID))
 	}
 	if n := p.TrackingCNAME; n != "" {
 		if status, apex := lookupHostInPlatformZones(st, n); status == hostNoAddress {
-			list = append(list, fmt.Sprintf("tracking.cname: %s has no address in the platform zone %s, so tracking links do not work: add an A or AAAA record", n.Host(), apex.Host()))
+			list = append(list, fmt.Sprintf("tracking.cname: %s has no address in platform zone %s, so tracking links do not work. Add an A or AAAA record", n.Host(), apex.Host()))
 		}
 	}
 	switch cosigner, err := st.CosigningDomain(p); {
 	case err != nil:
-		list = append(list, fmt.Sprintf("cosigning_domain: %v, so it signs nothing: repair that domain, or clear cosigning_domain and set it again", err))
+		list = append(list, fmt.Sprintf("cosigning_domain: %v, so mail is not cosigned. Fix that domain, or clear cosigning_domain and set it again", err))
 	case cosigner != nil && !cosigner.SignaturesVerifiableAt(cosigner.Ring(), st.Time()):
-		list = append(list, fmt.Sprintf("cosigning_domain: receivers cannot verify the signatures of %s now: authd check %s says why", p.CosigningDomain.Host(), p.CosigningDomain.Host()))
+		list = append(list, fmt.Sprintf("cosigning_domain: receivers currently cannot verify signatures of %s. For the cause, run: authd check %s", p.CosigningDomain.Host(), p.CosigningDomain.Host()))
 	}
 	return list
 }

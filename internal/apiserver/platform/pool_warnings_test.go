@@ -21,7 +21,7 @@ func TestPoolWarnsOfHostsWithoutAddress(t *testing.T) {
 	for _, tt := range []struct{ host, message string }{
 		{"mx1.p-dns.test.", ""}, {"six.p-dns.test.", ""}, {"ns1.p-dns.test.", ""},
 		{"mx.wild.p-dns.test.", ""}, {"a.b.wild.p-dns.test.", ""}, {"mx.cut.p-dns.test.", ""}, {"mx.elsewhere.example.", ""},
-		{"mx9.p-dns.test.", "mx[0].host: mx9.p-dns.test has no address in the platform zone p-dns.test"},
+		{"mx9.p-dns.test.", "mx[0].host: mx9.p-dns.test has no address in platform zone p-dns.test"},
 		{"words.p-dns.test.", "has no address"}, {"p-dns.test.", "has no address"}, {"wild.p-dns.test.", "has no address"},
 		{"alias.p-dns.test.", "alias.p-dns.test is an alias"},
 	} {

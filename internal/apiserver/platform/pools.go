@@ -194,12 +194,12 @@ func findCosigningTenant(st state.State, n zone.Name) (string, error) {
 			continue
 		}
 		if tenant != "" && tenant != d.Tenant {
-			return "", request.InvalidField("cosigning_domain", "the tenants %s and %s have both verified %s: remove the domain that is not yours", tenant, d.Tenant, n.Host())
+			return "", request.InvalidField("cosigning_domain", "tenants %s and %s have both verified %s; delete the domain that is not yours", tenant, d.Tenant, n.Host())
 		}
 		tenant = d.Tenant
 	}
 	if tenant == "" {
-		return "", request.InvalidField("cosigning_domain", "%s is not a verified domain here: add it for a tenant of your own, and add its records to your DNS", n.Host())
+		return "", request.InvalidField("cosigning_domain", "%s is not a verified domain; add it for one of your own tenants, and publish its DNS records", n.Host())
 	}
 	return tenant, nil
 }
@@ -213,8 +213,8 @@ func checkLeftoverVendorMX(st state.State, old *platform.Pool, updated platform.
 	}
 	for _, mx := range updated.ReplyMX() {
 		if status, _ := lookupHostInPlatformZones(st, mx.Host); status == hostOutsidePlatformZones && slices.ContainsFunc(old.MX, func(old zone.MX) bool { return old.Host == mx.Host }) {
-			return request.InvalidField("mx", "%s takes the bounces of the mail vendor %s, and would get all replies to delegated names: "+
-				"name your own mail hosts, or a host for replies: authd pool set %s --vendor none --mx '10 HOST'", mx.Host.Host(), old.Vendor, old.ID)
+			return request.InvalidField("mx", "%s is the bounce host of mail vendor %s, and would receive all replies to delegated domains; "+
+				"set a reply host, or your own MX hosts: authd pool set %s --vendor none --mx '10 HOST'", mx.Host.Host(), old.Vendor, old.ID)
 		}
 	}
 	return nil
@@ -223,7 +223,7 @@ func checkLeftoverVendorMX(st state.State, old *platform.Pool, updated platform.
 func newPoolReply(st state.State, id string) (*poolReply, error) {
 	p, ok := st.PlatformConfig().Pool(id)
 	if !ok {
-		return nil, request.NotFound("pool", "there is no pool %q", request.TruncateInput(id))
+		return nil, request.NotFound("pool", "pool %q not found", request.TruncateInput(id))
 	}
 	out := viewPool(p)
 	out.Warnings = poolWarnings(st, p)
@@ -269,7 +269,7 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	}
 	for i, addr := range a {
 		if !addr.Is4() {
-			return out, request.InvalidField(request.IndexedField("tracking.a", i), "%s is not an IPv4 address; put it into tracking.aaaa", addr)
+			return out, request.InvalidField(request.IndexedField("tracking.a", i), "%s is not an IPv4 address; use tracking.aaaa for IPv6", addr)
 		}
 	}
 	aaaa, err := request.ParseAddresses("tracking.aaaa", in.Tracking.AAAA)
@@ -278,7 +278,7 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	}
 	for i, addr := range aaaa {
 		if !addr.Is6() {
-			return out, request.InvalidField(request.IndexedField("tracking.aaaa", i), "%s is not an IPv6 address; put it into tracking.a", addr)
+			return out, request.InvalidField(request.IndexedField("tracking.aaaa", i), "%s is not an IPv6 address; use tracking.a for IPv4", addr)
 		}
 	}
 	out.TrackingAddresses = append(a, aaaa...)
@@ -311,7 +311,7 @@ func parsePolicy(in api.DKIMPolicy) (keys.Policy, error) {
 		}
 		v, err := time.ParseDuration(text)
 		if err != nil || v < 0 || v%time.Second != 0 {
-			return p, request.InvalidField("dkim."+d.Name, "%q is not a duration of whole seconds, such as 2160h", request.TruncateInput(text))
+			return p, request.InvalidField("dkim."+d.Name, "invalid duration %q: must be a whole number of seconds, written with a unit, such as 2160h", request.TruncateInput(text))
 		}
 		*d.Value = v
 	}

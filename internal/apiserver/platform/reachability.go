@@ -25,7 +25,7 @@ type nameServerProbe func(ctx context.Context, addresses []netip.Addr) (problems
 func (probe nameServerProbe) checkCanHideNodes(ctx context.Context, st state.State) error {
 	for _, secondary := range st.PlatformConfig().PublicSecondaries() {
 		if problems := probe(ctx, secondary.Addresses); len(problems) > 0 {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "resolvers would ask the secondary %s, and %s: repair it first, or take it out with authd nameserver mark-down", secondary.Name, strings.Join(problems, "; "))
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "resolvers would query secondary %s, but %s; fix it first, or run: authd nameserver mark-down", secondary.Name, strings.Join(problems, "; "))
 		}
 	}
 	return nil
@@ -55,5 +55,5 @@ func (probe nameServerProbe) checkNotLastReachable(ctx context.Context, st state
 		}
 		warnings = append(warnings, problems...)
 	}
-	return request.Errorf(http.StatusConflict, api.CodeConflict, "name", "%s is the only name server that answers resolvers for all customers: first repair another one. %s", name, strings.Join(warnings, "; "))
+	return request.Errorf(http.StatusConflict, api.CodeConflict, "nameserver", "%s is the only reachable name server that serves all customers; fix another one first. %s", name, strings.Join(warnings, "; "))
 }

@@ -154,7 +154,7 @@ func ParseRRset(apex zone.Name, in api.RRset) (zone.RRset, error) {
 	}
 	for i, v := range in.Values {
 		if target := likelyRelativeTarget(rrType, v); target != "" {
-			return zone.RRset{}, request.InvalidField(request.IndexedField("values", i), "%q: names in values are absolute; write %s, or a final dot where the name has one label",
+			return zone.RRset{}, request.InvalidField(request.IndexedField("values", i), "%q: names in record values must be fully qualified; use %s, or add a trailing dot if the name really has only one label",
 				request.TruncateInput(v), absoluteName(target, apex))
 		}
 	}

@@ -34,15 +34,15 @@ func (check parentZoneChecker) checkCanDisableDNSSEC(ctx context.Context, field 
 	for p := range st.PlatformConfig().AllZones() {
 		c := check(ctx, p.Apex)
 		if c.Status == leader.ParentStatusUnknown {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, field, "authd cannot tell whether the parent of %s has a DS record, which must go first: try again. %s", p.Apex.Host(), c.Detail)
+			return request.Errorf(http.StatusConflict, api.CodeConflict, field, "cannot determine whether the parent zone has a DS record for %s, which must be deleted first; retry later. %s", p.Apex.Host(), c.Detail)
 		}
 		for _, s := range c.Servers {
 			if len(s.DS) > 0 {
-				return request.Errorf(http.StatusConflict, api.CodeConflict, field, "the parent of %s has a DS record, so resolvers would refuse answers without signatures: remove it at the registrar, wait for two days, and try again", p.Apex.Host())
+				return request.Errorf(http.StatusConflict, api.CodeConflict, field, "the parent zone has a DS record for %s, so resolvers would reject unsigned answers; delete it at the registrar, wait two days, and retry", p.Apex.Host())
 			}
 		}
 		if !c.DSCachedUntil.IsZero() {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, field, "resolvers may remember the DS record of %s, and would refuse answers without signatures: try again after %s", p.Apex.Host(), c.DSCachedUntil.UTC().Format(time.RFC3339))
+			return request.Errorf(http.StatusConflict, api.CodeConflict, field, "resolvers may still have the DS record of %s cached, and would reject unsigned answers; retry after %s", p.Apex.Host(), c.DSCachedUntil.UTC().Format(time.RFC3339))
 		}
 	}
 	return nil
@@ -56,7 +56,7 @@ func (h *nameServerHandler) showSecondary(ctx context.Context, name string) (*se
 	}
 	s, ok := st.PlatformConfig().Secondary(name)
 	if !ok {
-		return nil, request.NotFound("nameserver", "there is no secondary %q", request.TruncateInput(name))
+		return nil, request.NotFound("nameserver", "secondary %q not found", request.TruncateInput(name))
 	}
 	var states []leader.SecondaryState
 	if !request.FromContext(ctx).IsUndoLookup {
@@ -127,7 +127,7 @@ func (h *nameServerHandler) secondaryConfig(_ context.Context, in *ServerPath) (
 	st := h.Replica.State()
 	s, ok := st.PlatformConfig().Secondary(in.Name)
 	if !ok {
-		return nil, request.NotFound("nameserver", "there is no secondary %q", request.TruncateInput(in.Name))
+		return nil, request.NotFound("nameserver", "secondary %q not found", request.TruncateInput(in.Name))
 	}
 	secret, err := h.secrets.OpenSecret(platform.SecondarySecretName(s.Name))
 	if err != nil {
@@ -183,7 +183,7 @@ func (h *nameServerHandler) addDNSSECConfig(st state.State, s *platform.Secondar
 
 func (h *nameServerHandler) markSecondaryDownOrUp(ctx context.Context, in *patchServerInput) (*serverReply, error) {
 	if platform.IsNameServerLabel(in.Name) {
-		return nil, request.InvalidField("nameserver", "%s is a name of the nodes, and only a secondary can be off: for a node, there is PATCH /v1/cluster/nodes/{id}", in.Name)
+		return nil, request.InvalidField("nameserver", "%s is served by the cluster's nodes, and only a secondary can be marked down; to mark down a node, use PATCH /v1/cluster/nodes/{id}", in.Name)
 	}
 	down := in.Body.MarkedDown
 	if s, ok := h.Replica.State().PlatformConfig().Secondary(in.Name); ok && !down && s.MarkedDown && s.ListedInNSAt != 0 {
@@ -214,14 +214,14 @@ func (h *nameServerHandler) checkSecondaryCaughtUp(ctx context.Context, s *platf
 		}
 		known = true
 		if c.BehindSince == 0 && c.Problem != "" {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "nameserver", "%s can't be put back yet. %s: %s", s.Name, c.Zone.Host(), c.Problem)
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "nameserver", "%s cannot be marked up yet. %s: %s", s.Name, c.Zone.Host(), c.Problem)
 		}
 		if c.BehindSince != 0 {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "nameserver", "%s lacks changes in %s: start it, and put it back when authd nameserver list says that it lacks none", s.Name, c.Zone.Host())
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "nameserver", "%s has an outdated copy of %s; start it, and mark it up once authd nameserver list shows that it is up to date", s.Name, c.Zone.Host())
 		}
 	}
 	if !known {
-		return request.Errorf(http.StatusConflict, api.CodeConflict, "nameserver", "there is no leader to say whether %s has all changes: try again soon", s.Name)
+		return request.Errorf(http.StatusConflict, api.CodeConflict, "nameserver", "cannot check whether %s is up to date, because the cluster has no leader; retry shortly", s.Name)
 	}
 	return nil
 }
@@ -307,5 +307,5 @@ func LaggingSecondariesWarning(st state.State, states []leader.SecondaryState, d
 	if len(names) == 0 {
 		return ""
 	}
-	return ". Changes do not reach the secondaries " + strings.Join(names, ", ") + ": until they do, receivers that ask there verify old keys, and no new ones"
+	return ". These secondaries are not receiving changes: " + strings.Join(names, ", ") + ". Until they do, receivers that query them accept old keys and cannot find new ones"
 }

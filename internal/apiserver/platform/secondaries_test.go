@@ -138,7 +138,7 @@ func TestRevocationWaitsForLaggingSecondary(t *testing.T) {
 		t.Errorf("while the secondary lacks the revocation, the key waits for %q, want secondary backup1", waitingFor())
 	}
 	r := env.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked again"}`)
-	if !strings.Contains(r.Emergency.MailAtRisk, "do not reach the secondaries backup1") || r.Emergency.ExposureEndsAt != nil {
+	if !strings.Contains(r.Emergency.MailAtRisk, "not receiving changes: backup1") || r.Emergency.ExposureEndsAt != nil {
 		t.Errorf("emergency outcome = %+v, want it to name the secondary and have no ExposureEndsAt", r.Emergency)
 	}
 	p, _ = env.State().PlatformConfig().ZoneByApex(apex)
@@ -186,9 +186,9 @@ func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 		parent  leader.ParentCheck
 		message string
 	}{
-		{leader.ParentCheck{Status: "match", Servers: []zone.ParentServer{{DS: []string{"1 13 2 AB"}}}}, "remove it at the registrar"},
+		{leader.ParentCheck{Status: "match", Servers: []zone.ParentServer{{DS: []string{"1 13 2 AB"}}}}, "delete it at the registrar"},
 		{leader.ParentCheck{Status: "unknown", Detail: "no reply"}, "no reply"},
-		{leader.ParentCheck{Status: "match", DSCachedUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)}, "try again after 2026-08-03T00:00:00Z"},
+		{leader.ParentCheck{Status: "match", DSCachedUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)}, "retry after 2026-08-03T00:00:00Z"},
 	} {
 		env.ParentZoneCheck = c.parent
 		for _, resp := range []servertest.Response{env.Do("PUT", "/v1/nameservers/signer1", stopSigning), env.Do("DELETE", "/v1/nameservers/signer1", "")} {
@@ -222,13 +222,13 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	}
 	face1 := []netip.Addr{netip.MustParseAddr("203.0.113.61")}
 	env.Replica.UnreachableAddrs = face1
-	checkConflict("PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`, "face1, and no name server answers at 203.0.113.61")
+	checkConflict("PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`, "face1, but no name server answers at 203.0.113.61")
 	env.Replica.UnreachableAddrs = nil
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`)
 	env.Replica.UnreachableAddrs = face1
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true,"brand_label":"acme"}`) // already hidden
-	checkConflict("PATCH", "/v1/nameservers/face2", `{"marked_down":true}`, "face2 is the only name server that answers resolvers")
-	checkConflict("DELETE", "/v1/nameservers/face2", "", "face2 is the only name server that answers resolvers")
+	checkConflict("PATCH", "/v1/nameservers/face2", `{"marked_down":true}`, "face2 is the only reachable name server")
+	checkConflict("DELETE", "/v1/nameservers/face2", "", "face2 is the only reachable name server")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"marked_down":true}`)
 	checkConflict("DELETE", "/v1/nameservers/face2", "", "show the nodes again")
 }
@@ -267,7 +267,7 @@ func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns1", `{"addresses":["10.0.0.11"]}`)
-	if resp := env.Do("PATCH", "/v1/cluster/settings", `{"hidden_primaries":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns1 has the address 10.0.0.11") {
+	if resp := env.Do("PATCH", "/v1/cluster/settings", `{"hidden_primaries":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns1 has the private address 10.0.0.11") {
 		t.Errorf("unhiding nodes with a private address = %d %s, want 409 naming the address", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`)

@@ -85,7 +85,7 @@ func (h *nameServerHandler) Register(routes *request.Routes) {
 	request.Register(routes, op("PATCH", "/{nameserver}", "change-server", "Mark a secondary as down, or clear the mark",
 		"A new key is not activated until every secondary that resolvers may query serves it. Secondaries that are marked down are "+
 			"skipped. Only an operator can mark one down."), request.AccessAdmin, h.markSecondaryDownOrUp)
-	request.Register(routes, op("DELETE", "/{nameserver}", "delete-nameserver", "Remove a name server",
+	request.Register(routes, op("DELETE", "/{nameserver}", "delete-nameserver", "Delete a name server",
 		"`ns1` to `ns99` can be removed only if no domain was assigned that name server. A secondary is removed from the NS records "+
 			"immediately, and is deleted once those records have expired from resolvers' caches. Keep it running until then."),
 		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
@@ -137,7 +137,7 @@ func nameServersAndSecondaries(st state.State, kind string, states []leader.Seco
 
 func (h *nameServerHandler) putNameServer(ctx context.Context, in *putServerInput) (*serverReply, error) {
 	if in.Body.ServesDelegatedZones != nil || in.Body.SignsZones != nil || in.Body.NotifyAddresses != nil {
-		return nil, request.InvalidField("nameserver", "%s is a name of the nodes, which has only addresses: a secondary has another name, such as backup1", in.Name)
+		return nil, request.InvalidField("nameserver", "%s is served by the cluster's nodes, so only its addresses can be set; for a secondary, choose another name, such as backup1", in.Name)
 	}
 	addrs, err := request.ParseAddresses("addresses", in.Body.Addresses)
 	if err != nil {
@@ -184,7 +184,7 @@ func (h *nameServerHandler) checkNewAddresses(ctx context.Context, label string,
 		return nil
 	}
 	if problems := h.probe(ctx, added); len(problems) > 0 {
-		return request.InvalidField("addresses", "%s: correct the address, or start the server at that address; if you know that the address is right, use force (authd nameserver add … --force, or authd nameserver set … --force)", strings.Join(problems, "; "))
+		return request.InvalidField("addresses", "%s; correct the address, or start the server there. To skip this check, set force=true (authd nameserver add … --force, or authd nameserver set … --force)", strings.Join(problems, "; "))
 	}
 	return nil
 }
@@ -192,7 +192,7 @@ func (h *nameServerHandler) checkNewAddresses(ctx context.Context, label string,
 func newServerReply(st state.State, label string) (*serverReply, error) {
 	s, ok := st.PlatformConfig().NameServer(label)
 	if !ok {
-		return nil, request.NotFound("nameserver", "there is no name server %q", request.TruncateInput(label))
+		return nil, request.NotFound("nameserver", "name server %q not found", request.TruncateInput(label))
 	}
 	return &serverReply{request.FormatETag(s.ETag()), viewServer(st, s)}, nil
 }

@@ -16,7 +16,7 @@ func TestCannotDeleteLastReachableNameServer(t *testing.T) {
 	broken := netip.MustParseAddr("2001:db8::54") // only one of ns2's two addresses
 	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns2", `{"addresses":["192.0.2.54","2001:db8::54"]}`)
 	env.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53"), broken}
-	if resp := env.Do("DELETE", "/v1/nameservers/ns2", ""); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns2 is the only name server that answers resolvers") {
+	if resp := env.Do("DELETE", "/v1/nameservers/ns2", ""); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns2 is the only reachable name server") {
 		t.Errorf("DELETE ns2 = %d %s, want 409 because it is the only reachable server", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/nameservers/ns1", "")

@@ -43,7 +43,7 @@ func (h *settingsHandler) checkNodesReachable(ctx context.Context) error {
 	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
 		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
 		if len(private) > 0 && len(h.nameServerProbe(ctx, private)) > 0 {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "%s has the address %s, which resolvers can't reach: first give it public addresses again, with authd nameserver set", s.Label, private[0])
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "%s has the private address %s, which resolvers cannot reach; first give it public addresses with authd nameserver set", s.Label, private[0])
 		}
 	}
 	return nil
@@ -79,7 +79,7 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 	settings = request.FromContext(ctx).State.Settings()
 	if disabled := in.VerificationDisabled; disabled != nil {
 		if *disabled && !settings.VerificationDisabled && !h.canDisableVerification {
-			return settings, request.InvalidField("verification_disabled", "verification cannot be switched off: to try authd without it, start a new cluster with authd dev")
+			return settings, request.InvalidField("verification_disabled", "verification cannot be disabled on this cluster; to try authd without it, start a new cluster with authd dev")
 		}
 		settings.VerificationDisabled = *disabled
 	}
@@ -133,9 +133,9 @@ func validateACMEDirectory(address string, isDev bool) (string, error) {
 	switch u, err := url.Parse(address); {
 	case address == "":
 	case isDev:
-		return "", request.InvalidField("acme_directory", "authd dev asks no CA")
+		return "", request.InvalidField("acme_directory", "authd dev does not support ACME")
 	case err != nil || u.Scheme != "https" || u.Host == "":
-		return "", request.InvalidField("acme_directory", "%s: want the address of a CA's ACME directory, such as https://acme-v02.api.letsencrypt.org/directory", request.TruncateInput(address))
+		return "", request.InvalidField("acme_directory", "invalid ACME directory %s: must be an https URL, such as https://acme-v02.api.letsencrypt.org/directory", request.TruncateInput(address))
 	}
 	return address, nil
 }
@@ -149,7 +149,7 @@ func fromRewriteBaseDMARCCommands(st state.State, name zone.Name) ([]state.Comma
 		case name == "" || d.Mode != zone.ModeDelegated || d.VerifiedAt == 0 || hasStrictAlignment(d.DMARC):
 		case d.DMARC != "":
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "fallback_domain",
-				"the DMARC policy of %s lets one tenant's key count for all names below it: add adkim=s; aspf=s to it", name.Host())
+				"the DMARC policy of %s uses relaxed alignment, so one tenant's key would pass DMARC for all of its subdomains; add adkim=s; aspf=s to the policy", name.Host())
 		default:
 			policy := state.FromRewriteDMARCPolicy
 			return []state.Command{state.PatchDomain{ID: d.ID, DMARC: &policy}}, nil

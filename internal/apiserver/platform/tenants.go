@@ -112,7 +112,7 @@ func (h *tenantHandler) patchTenant(ctx context.Context, in *struct {
 	Body api.TenantPatch
 }) (*tenantReply, error) {
 	if suspended := in.Body.Suspended; suspended != nil && in.Body != (api.TenantPatch{Suspended: suspended}) {
-		return nil, request.InvalidField("suspended", "suspend a tenant, or resume it, in a request of its own")
+		return nil, request.InvalidField("suspended", "suspended cannot be combined with other changes; send it in a separate request")
 	}
 	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Suspended: in.Body.Suspended, MaxDomains: in.Body.MaxDomains, MaxMemoryBytes: in.Body.MaxMemoryBytes, MaxChanges: in.Body.MaxChangesPerHour}
 	if in.Body.FrameAncestors != nil {
@@ -163,7 +163,7 @@ func ViewTenant(t *accounts.Tenant) api.Tenant {
 func parseFrameAncestors(list []string) (string, error) {
 	for i, origin := range list {
 		if !request.IsWebOrigin(origin) {
-			return "", request.InvalidField(request.IndexedField("frame_ancestors", i), "%q is not an origin such as https://app.acme.example, without a path", request.TruncateInput(origin))
+			return "", request.InvalidField(request.IndexedField("frame_ancestors", i), "invalid origin %q: must be a scheme and host without a path, such as https://app.acme.example", request.TruncateInput(origin))
 		}
 	}
 	return strings.Join(list, " "), nil

@@ -139,7 +139,7 @@ func findZone(st state.State, text string) (*platform.Zone, error) {
 	}
 	p, ok := st.PlatformConfig().ZoneByApex(apex)
 	if !ok {
-		return nil, request.NotFound("zone", "there is no platform zone %q", request.TruncateInput(text))
+		return nil, request.NotFound("zone", "platform zone %q not found", request.TruncateInput(text))
 	}
 	return p, nil
 }
@@ -177,7 +177,7 @@ func parseZoneContact(text string, apex zone.Name) (zone.Name, error) {
 	if text == "" {
 		text = "hostmaster." + apex.String()
 	}
-	errInvalid := request.InvalidField("contact", "%q is not a mail address like hostmaster@%s", request.TruncateInput(text), apex.Host())
+	errInvalid := request.InvalidField("contact", "invalid contact %q: must be an email address, such as hostmaster@%s", request.TruncateInput(text), apex.Host())
 	if local, domain, ok := strings.Cut(text, "@"); ok {
 		if local == "" || strings.ContainsFunc(local, func(r rune) bool { return r <= ' ' || r > '~' }) || strings.Contains(domain, "@") {
 			return "", errInvalid

@@ -22,7 +22,7 @@ import (
 	"authd/zone"
 )
 
-const duplicateReportReason = "it was counted before"
+const duplicateReportReason = "the report was already counted"
 
 // recordReportCommand returns the command that adds r to the DMARC totals of the domains in it.
 func recordReportCommand(st state.State, r *api.DMARCReport) state.RecordDMARCReport {
@@ -41,20 +41,20 @@ func (h *API) countReport(ctx context.Context, r parsedReport, message []byte) (
 	now := st.Time()
 	switch {
 	case r.sender.AuthRetryable:
-		return reportDeferred, "", request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "DNS does not say now who sent this report: send it again later").WithHeader("Retry-After", "600")
+		return reportDeferred, "", request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "a DNS failure prevents authenticating the sender of this report; resubmit it later").WithHeader("Retry-After", "600")
 	case !r.sender.Authenticated:
-		return reportUnauthenticated, "anybody could have written it: " + r.sender.AuthFailureReason, nil
+		return reportUnauthenticated, "the sender is not authenticated: " + r.sender.AuthFailureReason, nil
 	case len(r.command.Domains) == 0:
-		return reportNoVerifiedDomain, "no mail in it is of a domain that is verified here", nil
+		return reportNoVerifiedDomain, "the report covers no verified domain", nil
 	case r.command.End < now-state.MaxDMARCReportAge:
 		day := time.Unix(r.command.End, 0).UTC().Format("2 January 2006")
-		return reportTooOld, fmt.Sprintf("it is about mail of %s, and reports count for %d days", day, state.MaxDMARCReportAge/(24*60*60)), nil
+		return reportTooOld, fmt.Sprintf("the report covers %s, and reports older than %d days are ignored", day, state.MaxDMARCReportAge/(24*60*60)), nil
 	case st.HasCountedDMARCReport(&r.command):
 		// Anyone can replay a genuine report.
 		return reportDuplicate, duplicateReportReason, nil
 	}
 	if wait := h.chargeReportToSender(st, r.sender.Address); wait > 0 {
-		return reportDeferred, "", request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "%s has sent too many reports: send this one again later", request.TruncateInput(r.sender.Address)).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
+		return reportDeferred, "", request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "%s has sent too many reports; resubmit this one later", request.TruncateInput(r.sender.Address)).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 	}
 	// Save the message before the write. If the leader changes now, the outcome is unknown, and a
 	// second delivery may be dropped as a duplicate.

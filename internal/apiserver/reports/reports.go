@@ -189,7 +189,7 @@ const (
 // cooldown, after which the queue is released.
 func runThrottled(ctx context.Context, queue *fairqueue.Queue, flow fairqueue.Flow, urgent bool, work func()) error {
 	if queue.Acquire(ctx, flow, urgent) != nil {
-		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "other reports are being read: try again").WithHeader("Retry-After", "10")
+		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many reports are being processed; retry later").WithHeader("Retry-After", "10")
 	}
 	start := time.Now()
 	defer func() { time.AfterFunc(min(queueIdleToWorkRatio*time.Since(start), maxQueueCooldown), queue.Release) }()

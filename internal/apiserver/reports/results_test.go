@@ -77,7 +77,7 @@ func TestReportTotalsPerKey(t *testing.T) {
 	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
 		t.Errorf("response = %+v, want a counted report from dmarc@receiver.example", got)
 	}
-	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/dmarc-reports", reports.MessageContentType, message)); got.Counted || got.NotCountedReason != "it was counted before" {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/dmarc-reports", reports.MessageContentType, message)); got.Counted || got.NotCountedReason != "the report was already counted" {
 		t.Errorf("response to a duplicate = %+v, want it not counted", got)
 	}
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
@@ -169,11 +169,11 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 	before := h.EncodedState()
 	good := h.signedDailyReport("1", "send.customer.test", row)
 	for name, c := range map[string]struct{ message, want string }{
-		"unsigned":                {good[strings.Index(good, "From:"):], "anybody could have written it"},
-		"modified":                {strings.Replace(good, "<count>5<", "<count>6<", 1), "anybody could have written it"},
-		"unrelated policy domain": {h.signedDailyReport("1", "stranger.test", row), "no mail in it is of a domain that is verified here"},
-		"invalid policy domain":   {h.signedDailyReport("1", "a..b", row), "no mail in it"},
-		"unknown From domain":     {h.signedDailyReport("1", "send.customer.test", strings.ReplaceAll(row, "send.customer", "x.send.stranger")), "no mail in it"},
+		"unsigned":                {good[strings.Index(good, "From:"):], "the sender is not authenticated"},
+		"modified":                {strings.Replace(good, "<count>5<", "<count>6<", 1), "the sender is not authenticated"},
+		"unrelated policy domain": {h.signedDailyReport("1", "stranger.test", row), "the report covers no verified domain"},
+		"invalid policy domain":   {h.signedDailyReport("1", "a..b", row), "covers no verified domain"},
+		"unknown From domain":     {h.signedDailyReport("1", "send.customer.test", strings.ReplaceAll(row, "send.customer", "x.send.stranger")), "covers no verified domain"},
 	} {
 		if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, c.message)); got.Counted || !strings.Contains(got.NotCountedReason, c.want) {
 			t.Errorf("%s: response = %+v, want it not counted with reason %q", name, got, c.want)
@@ -199,7 +199,7 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 	}
 	h.ClusterTime += 8 * 86400
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"labels":{"a":"b"}}`) // cluster time advances only with a write
-	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports count for 5 days") {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports older than 5 days") {
 		t.Errorf("response to a report 8 days old = %+v, want it not counted as too old", got)
 	}
 }

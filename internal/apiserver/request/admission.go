@@ -73,7 +73,7 @@ func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
 	defer cancel()
 	if caller := FromContext(ctx).Caller; l.Queue.Acquire(waitCtx, caller.FairQueueFlow(), caller.Tenant == "") != nil {
 		l.OnReject("concurrent_lists")
-		return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many requests for long lists at the same time: try again when some have ended").WithHeader("Retry-After", "1")
+		return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many list requests are in progress; retry when some have finished").WithHeader("Retry-After", "1")
 	}
 	return l.Queue.Release, nil
 }

@@ -65,12 +65,12 @@ func parsePrecondition(r *http.Request, rt route) (c state.Precondition, p *Erro
 		if len(ifMatch) == 0 {
 			field = state.IfNoneMatchField
 		}
-		return c, NotImplemented(field, "this request takes no condition; send it without")
+		return c, NotImplemented(field, "this operation does not support conditional requests; omit the header")
 	}
 	if len(ifNoneMatch) > 0 {
 		c.Absent = strings.Join(ifNoneMatch, ",") == "*"
 		if !c.Absent {
-			return c, NotImplemented(state.IfNoneMatchField, "only * is taken here; to change what you have read, send its ETag in If-Match")
+			return c, NotImplemented(state.IfNoneMatchField, "If-None-Match supports only *; to update a specific version, send its ETag in If-Match")
 		}
 	}
 	if len(ifMatch) == 0 {
@@ -97,7 +97,7 @@ func parseETags(text string) (tags []apply.ETag, p *Error) {
 		opaque, after, closed := strings.Cut(strings.TrimPrefix(strong, `"`), `"`)
 		after = strings.TrimLeft(after, " \t")
 		if !strings.HasPrefix(strong, `"`) || !closed || after != "" && after[0] != ',' {
-			return nil, InvalidField(state.IfMatchField, "%s is not an ETag: send it with its quotes, as the reply had it", TruncateInput(text))
+			return nil, InvalidField(state.IfMatchField, "invalid ETag %s: send it exactly as it was returned, including the quotation marks", TruncateInput(text))
 		}
 		tag, ok := apply.ParseETag(opaque)
 		if weak || !ok {
@@ -106,7 +106,7 @@ func parseETags(text string) (tags []apply.ETag, p *Error) {
 		tags, rest = append(tags, tag), after
 	}
 	if len(tags) == 0 || len(tags) > state.MaxPreconditionETags {
-		return nil, InvalidField(state.IfMatchField, "%d ETags: want 1 to %d", len(tags), state.MaxPreconditionETags)
+		return nil, InvalidField(state.IfMatchField, "If-Match has %d ETags, but must have 1 to %d", len(tags), state.MaxPreconditionETags)
 	}
 	return tags, nil
 }

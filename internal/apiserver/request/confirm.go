@@ -37,7 +37,7 @@ func parseConfirmThreshold(h http.Header) (*int, *Error) {
 	n, err := strconv.ParseUint(text, 10, 31)
 	if err != nil {
 		return nil, Errorf(http.StatusBadRequest, api.CodeMalformed, api.ConfirmThresholdHeader,
-			"%q is not a number of domains: send one number, such as 10, or omit the header", TruncateInput(text))
+			"invalid threshold %q: send one number of domains, such as 10, or omit the header", TruncateInput(text))
 	}
 	return new(int(n)), nil
 }
@@ -79,7 +79,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command, un
 	for _, text := range warnings {
 		lines = append(lines, "warning: "+text)
 	}
-	return nil, Errorf(http.StatusConflict, api.CodeConfirmationRequired, api.ConfirmThresholdHeader, "this concerns %s of %s:\n  %s",
+	return nil, Errorf(http.StatusConflict, api.CodeConfirmationRequired, api.ConfirmThresholdHeader, "this change affects %s of %s:\n  %s",
 		Pluralize(uint32(len(affected)), "domain"), Pluralize(uint32(len(tenants)), "tenant"), strings.Join(lines, "\n  "))
 }
 

@@ -62,7 +62,7 @@ func NotFound(field, format string, args ...any) *Error {
 
 // TenantNotFound returns a 404 error for an unknown tenant.
 func TenantNotFound(id string) *Error {
-	return NotFound("tenant", "there is no tenant %q", TruncateInput(id))
+	return NotFound("tenant", "tenant %q not found", TruncateInput(id))
 }
 
 // Forbidden returns a 403 error for an action that the caller may not take.
@@ -131,7 +131,7 @@ func FromProposeError(err error) *Error {
 	case errors.Is(err, cluster.ErrOutcomeUnknown): // takes precedence, because part of the write may have been applied
 	case errors.Is(err, cluster.ErrNoLeader):
 		return Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"there is no leader to take the write; this attempt changed nothing; try again").WithHeader("Retry-After", "1")
+			"the cluster has no leader, so this attempt changed nothing; try again").WithHeader("Retry-After", "1")
 	case errors.Is(err, cluster.ErrWritesStopped):
 		return Errorf(http.StatusServiceUnavailable, api.CodeWritesStopped, "", "this attempt changed nothing: %s", err).WithHeader("Retry-After", "60")
 	case errors.Is(err, cluster.ErrBusy):
@@ -140,10 +140,10 @@ func FromProposeError(err error) *Error {
 		return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, "", "this attempt changed nothing: %s", err)
 	case errors.Is(err, cluster.ErrNotCommitted):
 		return Errorf(http.StatusServiceUnavailable, api.CodeNotCommitted, "",
-			"the write was not committed; this attempt changed nothing; try again").WithHeader("Retry-After", "1")
+			"the write was not committed, so this attempt changed nothing; try again").WithHeader("Retry-After", "1")
 	}
 	return Errorf(http.StatusServiceUnavailable, api.CodeOutcomeUnknown, "",
-		"it is not known whether the change happened: if this request had an Idempotency-Key, send it again with the same key, and the change happens only once; if not, read the object before you send the request again")
+		"the change may or may not have been applied. If the request had an Idempotency-Key, retry with the same key, and the change is applied only once. Otherwise, check the resource before you retry")
 }
 
 // AsClientError converts an error from a handler to an [Error]. It returns nil for an internal
@@ -227,11 +227,11 @@ func (s schemaRegistry) allowedValuesHint(op *huma.Operation, field string) stri
 	schema := s.fieldSchema(op, field)
 	switch {
 	case schema.PatternDescription != "":
-		return ": give " + schema.PatternDescription
+		return ": must be " + schema.PatternDescription
 	case len(schema.Enum) == 0:
 		return ""
 	}
-	return ": give one of " + strings.ReplaceAll(strings.Trim(fmt.Sprint(schema.Enum), "[]"), " ", ", ")
+	return ": must be one of " + strings.ReplaceAll(strings.Trim(fmt.Sprint(schema.Enum), "[]"), " ", ", ")
 }
 
 // knownFieldsHint returns a suffix for an error message that lists the valid fields of the object
@@ -245,7 +245,7 @@ func (s schemaRegistry) knownFieldsHint(op *huma.Operation, field string) string
 	if len(names) == 0 {
 		return ""
 	}
-	return ": there are " + strings.Join(names, ", ")
+	return ": valid fields are " + strings.Join(names, ", ")
 }
 
 // fieldSchema returns the schema of a field in op's request body, or of the whole body if field is
@@ -325,5 +325,5 @@ func TruncateInput(text string) string {
 
 // InternalServerError returns the 500 error for a bug. The caller must log the cause.
 func InternalServerError() *Error {
-	return Errorf(http.StatusInternalServerError, api.CodeInternal, "", "a bug in authd; the node's log says more")
+	return Errorf(http.StatusInternalServerError, api.CodeInternal, "", "internal error in authd; see the node's log for details")
 }

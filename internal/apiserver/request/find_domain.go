@@ -37,7 +37,7 @@ func FindDomain(st state.State, caller Identity, text string) (*state.Domain, er
 		if d, ok := st.Domain(id); ok && caller.CanAccessTenant(d.Tenant) {
 			return d, nil
 		}
-		return nil, NotFound("domain", "there is no domain with the ID %q", TruncateInput(text))
+		return nil, NotFound("domain", "domain with ID %q not found", TruncateInput(text))
 	}
 	n, err := ParseHost("domain", text)
 	if err != nil {
@@ -54,16 +54,16 @@ func FindDomain(st state.State, caller Identity, text string) (*state.Domain, er
 	}
 	switch len(found) {
 	case 0:
-		return nil, NotFound("domain", "there is no domain %q", n.Host())
+		return nil, NotFound("domain", "domain %q not found", n.Host())
 	case 1:
 		return found[0], nil
 	}
 	var ids, choices []string
 	for _, d := range found[:min(len(found), maxListedAmbiguousDomains)] {
 		ids = append(ids, d.ID.String())
-		choices = append(choices, fmt.Sprintf("%s (%s of the tenant %s, %s)", d.ID, d.Name.Host(), d.Tenant, d.State))
+		choices = append(choices, fmt.Sprintf("%s (%s, tenant %s, %s)", d.ID, d.Name.Host(), d.Tenant, d.State))
 	}
-	p := Errorf(http.StatusConflict, api.CodeAmbiguousDomain, "domain", "%s may be any of %d domains. Give the ID of the one that you mean: %s", n.Host(), len(found), strings.Join(choices, ", "))
+	p := Errorf(http.StatusConflict, api.CodeAmbiguousDomain, "domain", "%s matches %d domains. Specify one by its ID: %s", n.Host(), len(found), strings.Join(choices, ", "))
 	p.ConflictingDomainIDs = ids
 	return nil, p
 }

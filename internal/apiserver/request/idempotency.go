@@ -49,10 +49,10 @@ func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, p
 	}
 	key := values[0]
 	if len(values) > 1 || len(key) == 0 || len(key) > maxIdempotencyKeyLen || strings.Trim(key, printableASCII) != "" {
-		return InvalidField(state.IdempotencyKeyHeader, "want one key of 1 to %d printable ASCII characters, such as a UUID", maxIdempotencyKeyLen)
+		return InvalidField(state.IdempotencyKeyHeader, "Idempotency-Key must be a single value of 1 to %d printable ASCII characters, such as a UUID", maxIdempotencyKeyLen)
 	}
 	if rejectsIdempotencyKey(pattern) {
-		return NotImplemented(state.IdempotencyKeyHeader, "this call takes no Idempotency-Key: it may be repeated as it is; send it without")
+		return NotImplemented(state.IdempotencyKeyHeader, "this operation does not support Idempotency-Key, and is safe to repeat without it; omit the header")
 	}
 	if rt.usesBulkTimeout {
 		return nil // an import recognizes existing domains by tenant, name and mode
@@ -60,9 +60,9 @@ func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, p
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, rt.maxBodySize))
 	if err != nil {
 		if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
-			return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "the body has more than %d bytes", rt.maxBodySize).WithHeader("Connection", "close")
+			return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "the request body exceeds the limit of %d bytes", rt.maxBodySize).WithHeader("Connection", "close")
 		}
-		return Errorf(http.StatusBadRequest, api.CodeMalformed, "", "the body could not be read")
+		return Errorf(http.StatusBadRequest, api.CodeMalformed, "", "the request body could not be read")
 	}
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	query := r.URL.Query()

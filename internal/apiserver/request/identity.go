@@ -158,11 +158,11 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	}
 	if !st.Bootstrapped() {
 		return Identity{}, Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"this node has no state yet, so it knows no token: it waits until a majority of the founding nodes is up, or until it is added (authd node add); /ready says what it waits for").
+			"this node has no data yet, so it cannot check tokens. It is waiting for a majority of the initial nodes to start, or to be added to a cluster (authd node add); see /ready for details").
 			WithHeader("Retry-After", "1")
 	}
 	if BearerToken(r) == "" {
-		return Identity{}, unauthorizedError("this request has no token: send the header Authorization: Bearer authd_…, or for /v1/setup the secret of a set-up link")
+		return Identity{}, unauthorizedError("missing access token: send the header Authorization: Bearer authd_…, or for /v1/setup, the secret of a setup link")
 	}
 	if !isTokenUsable(token, source, now) || !hashMatches || !ok {
 		return Identity{}, Unauthorized()
@@ -193,7 +193,7 @@ func (r *Request) Reauthenticate(st state.State, now time.Time) error {
 
 // Unauthorized returns the error for every invalid token or setup link.
 func Unauthorized() *Error {
-	return unauthorizedError("this token or set-up link is not valid: it is unknown, expired or revoked, or may not be used from your address. Ask the operator for a new one")
+	return unauthorizedError("invalid token or setup link: it is unknown, expired, revoked or not allowed from your IP address. Ask the operator for a new one")
 }
 
 func unauthorizedError(detail string) *Error {
@@ -258,7 +258,7 @@ func identifySigner(r *http.Request, byAddress keyusage.Signer) (keyusage.Signer
 	name := names[0]
 	if name == "" || len(names) > 1 {
 		return byAddress, Errorf(http.StatusBadRequest, api.CodeMalformed, api.SignerHeader,
-			"the header is empty or repeated: send one name, such as mx-1, or omit the header")
+			"the header is empty or repeated: send one signer name, such as mx-1, or omit the header")
 	}
 	return keyusage.Signer{TokenID: byAddress.TokenID, Name: name, Tenant: byAddress.Tenant}, CheckSignerName(api.SignerHeader, name)
 }
@@ -270,7 +270,7 @@ func CheckSignerName(field, name string) *Error {
 	if name != "" && len(name) <= maxSignerNameLen && strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_") == "" {
 		return nil
 	}
-	return InvalidField(field, "%q cannot be the name of a mail server: want 1 to %d letters, digits, dots, hyphens and underscores", TruncateInput(name), maxSignerNameLen)
+	return InvalidField(field, "invalid signer name %q: must be 1 to %d letters, digits, dots, hyphens or underscores", TruncateInput(name), maxSignerNameLen)
 }
 
 // ViewSigner converts s to its API form. For a tenant, it hides the identity of mail servers that

@@ -15,7 +15,7 @@ import (
 // ParseHost parses a host name from a request. An error refers to field.
 func ParseHost(field, text string) (zone.Name, error) {
 	if text == "" {
-		return "", InvalidField(field, "a name is missing")
+		return "", InvalidField(field, "the DNS name is missing")
 	}
 	n, err := zone.ParseHostInput(text)
 	if err != nil {
@@ -151,7 +151,7 @@ func ParseLanguage(catalog *i18n.Catalog, tag string) (string, error) {
 	}
 	l := catalog.Find(tag)
 	if l == nil {
-		return "", InvalidField("language", "there are no pages in the language %q, only in %s", TruncateInput(tag), strings.Join(catalog.Tags(), ", "))
+		return "", InvalidField("language", "unsupported language %q: must be one of %s", TruncateInput(tag), strings.Join(catalog.Tags(), ", "))
 	}
 	return l.Tag, nil
 }

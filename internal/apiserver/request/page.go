@@ -32,7 +32,7 @@ func (p PageParams) LastSeenID() (string, error) {
 	decoded, err := base64.RawURLEncoding.DecodeString(p.Cursor)
 	id, ok := strings.CutPrefix(string(decoded), cursorPrefix)
 	if err != nil || !ok {
-		return "", InvalidField("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", TruncateInput(p.Cursor))
+		return "", InvalidField("cursor", "invalid cursor %q: use the value of next from the previous page, or omit it", TruncateInput(p.Cursor))
 	}
 	return id, nil
 }

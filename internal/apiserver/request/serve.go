@@ -14,10 +14,10 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-const openAPIHint = "/openapi.json has what applications use, and /openapi-operators.json all else"
+const openAPIHint = "see /openapi.json for application operations and /openapi-operators.json for all others"
 
 // PathNotFound returns the 404 error for an unknown URL path.
-func PathNotFound() *Error { return NotFound("", "there is nothing at this path: %s", openAPIHint) }
+func PathNotFound() *Error { return NotFound("", "unknown path; %s", openAPIHint) }
 
 // Match returns the pattern of the route for r. If there is none, it returns a 405 error if only
 // the method is wrong, and otherwise a 404 error.
@@ -28,7 +28,7 @@ func (rs *Routes) Match(r *http.Request) (pattern string, _ *Error) {
 	recorder := NewRecorder()
 	rs.mux.ServeHTTP(recorder, r)
 	if recorder.Status == http.StatusMethodNotAllowed {
-		return "", Errorf(http.StatusMethodNotAllowed, api.CodeMethodNotAllowed, "", "this path has no method %s: "+openAPIHint, TruncateInput(r.Method)).
+		return "", Errorf(http.StatusMethodNotAllowed, api.CodeMethodNotAllowed, "", "method %s is not allowed for this path; "+openAPIHint, TruncateInput(r.Method)).
 			WithHeader("Allow", recorder.header.Get("Allow"))
 	}
 	return "", PathNotFound()
@@ -71,10 +71,10 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 	if !rt.access.Allows(req.Caller) {
 		p := Forbidden("", "the token's scope %q does not allow %s", req.Caller.Scope, r.Method+" "+TruncateInput(r.URL.Path))
 		if r.URL.Path == "/v1/setup" {
-			p.Detail += ": send the secret of a set-up link instead"
+			p.Detail += ": use the secret of a setup link instead"
 		}
 		if req.Caller.Scope == accounts.ScopeApp && rt.access&AccessOwnTenant != 0 {
-			p.Detail += ": this needs an admin token, or the tenant's own token"
+			p.Detail += ": use an admin token or the tenant's own token"
 		}
 		return p
 	}
@@ -88,15 +88,15 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 	}
 	if r.ContentLength > rt.maxBodySize {
 		return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "",
-			"the body has %d bytes; at most %d are taken", r.ContentLength, rt.maxBodySize).WithHeader("Connection", "close")
+			"the request body has %d bytes, but the limit is %d", r.ContentLength, rt.maxBodySize).WithHeader("Connection", "close")
 	}
 	if contentType := r.Header.Get("Content-Type"); contentType != "" && r.ContentLength != 0 && !rt.acceptsMediaType(contentType) {
-		want := "JSON and say so: Content-Type: application/json"
+		want := "Content-Type: application/json"
 		if rt.mediaType != "" {
 			want = "Content-Type: " + rt.mediaType
 		}
 		return Errorf(http.StatusUnsupportedMediaType, api.CodeUnsupportedMediaType, "Content-Type",
-			"a body of type %q is not accepted; send %s", TruncateInput(contentType), want)
+			"unsupported content type %q; send %s", TruncateInput(contentType), want)
 	}
 	if rt.usesBulkTimeout {
 		deadline := time.Now().Add(bulkRouteTimeout)
@@ -128,10 +128,10 @@ func rejectUnexpectedBody(r *http.Request, rt route) *Error {
 	const maxEmptyBodySize = 16 // enough for {} or null with some white space
 	text, err := io.ReadAll(io.LimitReader(r.Body, maxEmptyBodySize))
 	if err != nil {
-		return Errorf(http.StatusBadRequest, api.CodeMalformed, "", "the body could not be read")
+		return Errorf(http.StatusBadRequest, api.CodeMalformed, "", "the request body could not be read")
 	}
 	if body := strings.TrimSpace(string(text)); body != "" && body != "{}" && body != "null" {
-		return InvalidField("", "this call takes no body. What it takes is in its address, such as ?name=value: "+openAPIHint)
+		return InvalidField("", "this operation does not accept a request body; pass parameters in the query string; "+openAPIHint)
 	}
 	return nil
 }
@@ -159,7 +159,7 @@ func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release fun
 		rs.config.OnReject("concurrent_requests")
 	}
 	return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
-		"this token or its tenant has too many requests in progress: this attempt changed nothing; try again when some have finished").WithHeader("Retry-After", "1")
+		"this token or its tenant has too many requests in progress, so this attempt changed nothing; try again when some have finished").WithHeader("Retry-After", "1")
 }
 
 // rateLimitedResponseDelay delays the response to a rate-limited request, so that a client that
@@ -190,7 +190,7 @@ func (rs *Routes) checkRateLimit(r *http.Request, pattern string, st state.State
 	case <-r.Context().Done():
 	}
 	return Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
-		"this attempt changed nothing: the tokens of tenant %q have reached their limit of changes, %d an hour on average%s; try again in %s, or ask the operator for more",
+		"this attempt changed nothing: tenant %q has reached its rate limit for changes (%d per hour on average%s); try again in %s, or ask the operator to raise the limit",
 		tenant.ID, tenant.HourlyChangeLimit(), sharedLimitHint(tenant), wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
@@ -198,7 +198,7 @@ func (rs *Routes) checkRateLimit(r *http.Request, pattern string, st state.State
 // limited after only a few changes.
 func sharedLimitHint(tenant *accounts.Tenant) string {
 	if tenant.HasReducedLimits() {
-		return ", and fewer while many other new tenants make some"
+		return ", or fewer while many other new tenants are making changes"
 	}
 	return ""
 }

@@ -51,11 +51,11 @@ func (s *strictDecoder) decode(data []byte, v any) error {
 	if jsonErr, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
 		switch {
 		case errors.Is(err, jsontext.ErrDuplicateName):
-			return fieldErrorf(jsonErr.JSONPointer, "is there twice")
+			return fieldErrorf(jsonErr.JSONPointer, "appears more than once")
 		case errors.Is(err, io.ErrUnexpectedEOF):
 			return errors.New("the body ends in the middle of a JSON value")
 		}
-		return fmt.Errorf("the body is not JSON: %s", TruncateInput(jsonErr.Error()))
+		return fmt.Errorf("the body is not valid JSON: %s", TruncateInput(jsonErr.Error()))
 	}
 	return err
 }
@@ -88,7 +88,7 @@ func checkJSONLimits(data []byte) error {
 			return fmt.Errorf("the body is nested deeper than %d levels", maxJSONDepth)
 		}
 		if kind == '{' && count > 2*maxJSONElements || kind == '[' && count > maxJSONElements {
-			return fieldErrorf(d.StackPointer().Parent(), "has too many elements: at most %d are taken at once", maxJSONElements)
+			return fieldErrorf(d.StackPointer().Parent(), "has too many elements: the limit is %d", maxJSONElements)
 		}
 	}
 }

@@ -91,7 +91,7 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 	}
 	if len(actor.UndoRequest) > state.MaxUndoRequestSize {
 		actor.UndoRequest = nil
-		warnings = append(warnings, "this change cannot be undone: what it replaced is too long for the audit log")
+		warnings = append(warnings, "this change cannot be undone, because the previous values are too large for the audit log")
 	}
 	proposeCtx, cancel := context.WithTimeout(ctx, ProposeTimeout)
 	defer cancel()
@@ -104,12 +104,12 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 			wr.OnReject("write_queue")
 		}
 		if req.Caller.Tenant != "" && slices.Contains([]string{api.CodeTooManyRequests, api.CodeWritesStopped, api.CodeNotImplemented}, p.Code) {
-			p.Detail = "this attempt changed nothing: the platform takes no changes for now"
+			p.Detail = "this attempt changed nothing: the platform is temporarily not accepting changes"
 		}
 		wr.Logger.Warn("write not confirmed", "code", p.Code, "error", err)
 		if req.isPartlyCommitted && p.Code != api.CodeOutcomeUnknown {
 			p = Errorf(http.StatusServiceUnavailable, api.CodeOutcomeUnknown, "",
-				"a part of this request was carried out, and the rest was not: send it again, and only the rest is done")
+				"the request was only partly applied; send it again to apply the rest")
 		}
 		return nil, 0, p
 	}
@@ -217,7 +217,7 @@ func (wr *Writer) AwaitPropagationIfRequested(ctx context.Context, w WaitParam, 
 	defer cancel()
 	if err := wr.WaitPropagated(waitCtx, index, questions...); err != nil {
 		return Errorf(http.StatusGatewayTimeout, api.CodePropagationTimeout, "wait",
-			"the change is committed at index %d, but not every serving node has confirmed it%s", index, FromContext(ctx).Caller.RedactForTenant(": "+err.Error()))
+			"the change was committed at Raft index %d, but not every serving node has confirmed that it serves it%s", index, FromContext(ctx).Caller.RedactForTenant(": "+err.Error()))
 	}
 	return nil
 }

@@ -56,7 +56,7 @@ func (h *alignmentHandler) checkAlignment(ctx context.Context, in *alignmentQuer
 	}
 	if staleErr != nil {
 		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"this node may not know the newest domains, so ask another node: %s", staleErr).WithHeader("Retry-After", "5")
+			"this node's data may be out of date; retry on another node: %s", staleErr).WithHeader("Retry-After", "5")
 	}
 
 	tenant := in.Tenant

@@ -55,7 +55,7 @@ func (h *keyHandler) addFromRewriteDomain(ctx context.Context, req *keyRequest, 
 	if fallback.Domain == nil {
 		h.fromRewriteCreator.create(ctx, fallback, s.Tenant)
 		if fallback, ok = fromRewriteDomainForSender(req.Request, h.replica.State(), s); !ok || fallback.Domain == nil {
-			out.NoKeyReason = strings.TrimPrefix(out.NoKeyReason+"; the name to send as is not made yet: ask again in a minute", "; ")
+			out.NoKeyReason = strings.TrimPrefix(out.NoKeyReason+"; the tenant's fallback domain has not been added yet: retry in a minute", "; ")
 			return
 		}
 	}
@@ -88,7 +88,7 @@ func (c *fromRewriteDomainCreator) create(ctx context.Context, fallback state.Fr
 		Name: fallback.Name, Mode: zone.ModeDelegated, SendingTenant: tenant, Tenant: fallback.BaseDomain.Tenant, Pool: fallback.BaseDomain.Pool, DMARC: state.FromRewriteDMARCPolicy, RegisteredDomain: fallback.BaseDomain.RegisteredDomain, PurchasedDomain: fallback.BaseDomain.PurchasedDomain,
 	}, pool.RotationPolicy.Algorithms)
 	if err == nil {
-		_, err = c.Write(ctx, request.WaitParam{Wait: "propagated"}, "tenant "+tenant+" sends as this name until its customer has added the records", command)
+		_, err = c.Write(ctx, request.WaitParam{Wait: "propagated"}, "fallback domain for tenant "+tenant+" until the customer adds the DNS records", command)
 	}
 	if err != nil {
 		c.Logger.Warn("cannot create fallback domain", "domain", fallback.Name.Host(), "tenant", tenant, "error", err)

@@ -91,7 +91,7 @@ func TestFromRewriteDomainCreationBacksOffAfterFailure(t *testing.T) {
 	env.ProposeErr = errors.New("no majority")
 	before := len(env.ProposalActors)
 	for range 10 {
-		if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example"); doc.RewriteFrom != nil || !strings.Contains(doc.NoKeyReason, "ask again") {
+		if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example"); doc.RewriteFrom != nil || !strings.Contains(doc.NoKeyReason, "retry in a minute") {
 			t.Errorf("document while writes fail = %+v, want no fallback and advice to ask again", doc)
 		}
 	}

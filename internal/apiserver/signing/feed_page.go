@@ -88,7 +88,7 @@ func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
 }
 
 func cursorExpiredError() *request.Error {
-	return request.Errorf(http.StatusGone, api.CodeGone, "after", "the changes after this position are not remembered here: start over without after")
+	return request.Errorf(http.StatusGone, api.CodeGone, "after", "the changes since this cursor are no longer retained; start again without after")
 }
 
 // affectsManyDomains reports whether e may change the signing keys of many domains.

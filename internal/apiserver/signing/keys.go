@@ -79,30 +79,30 @@ func (h *keyHandler) resolveSender(w http.ResponseWriter, r *http.Request) (s st
 }
 
 // noSenderDetail is the error message for a request that does not identify the sending tenant.
-const noSenderDetail = api.CodeSendingTenantRequired + ": this request does not say who is sending, and a stranger's mail must not get a customer's signature: " +
-	"use /v1/tenants/TENANT/dkim/DOMAIN, or a signer's token that is limited to one tenant. If your mail servers let each tenant use only its own From: domains, make the token with authd token add --enforces-from"
+const noSenderDetail = api.CodeSendingTenantRequired + ": the request does not identify the sending tenant, so one tenant's mail could be signed with another's key; " +
+	"use /v1/tenants/TENANT/dkim/DOMAIN, or a signer token that is limited to one tenant. If your mail servers restrict each tenant to its own From domains, add the token with authd token add --enforces-from"
 
 // reasonAwaitingRecords explains why the signing document of an unverified domain has no keys.
-const reasonAwaitingRecords = "the customer's DNS does not have the domain's records"
+const reasonAwaitingRecords = "the domain's records are missing from the customer's DNS"
 
 // writeNoSigningDomain replies that no domain signs for the requested name, which allows the mail
 // server to reject the message. A node that may be missing recent domains replies 503 instead.
 func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, caller request.Identity, unsigned state.UnsignedReason) {
 	if err := h.checkUpToDate(); err != nil {
 		w.Header().Set("Retry-After", "5")
-		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node may not know the newest domains; ask another node"+caller.RedactForTenant(". "+err.Error()))
+		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node's data may be out of date; retry on another node"+caller.RedactForTenant(". "+err.Error()))
 		return
 	}
 	if _, hasZone := h.replica.State().PlatformConfig().FirstZone(); !hasZone {
 		w.Header().Set("Retry-After", "5")
-		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this cluster has no data yet: perhaps somebody restores a backup")
+		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "the cluster has no data yet; a backup restore may be in progress")
 		return
 	}
 	if unsigned == state.UnsignedSuspended {
-		api.WriteVaultErrors(w, http.StatusNotFound, api.SuspendedDetailPrefix+": the tenant that has this name may not send now")
+		api.WriteVaultErrors(w, http.StatusNotFound, api.SuspendedDetailPrefix+": the tenant that owns this domain is suspended")
 		return
 	}
-	api.WriteVaultErrors(w, http.StatusNotFound, api.CodeNoSigningDomain+": no domain here signs for this name")
+	api.WriteVaultErrors(w, http.StatusNotFound, api.CodeNoSigningDomain+": no registered domain can sign for this From domain")
 }
 
 // setBounceAndTrackingHosts sets the bounce and tracking hosts that currently work for d. SPF is
@@ -125,7 +125,7 @@ func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocume
 		return err
 	}
 	if len(out.Selectors) == 0 && out.NoKeyReason == "" {
-		out.NoKeyReason = "no key can sign yet: authd waits until all nodes answer one whose record the customer has"
+		out.NoKeyReason = "no key is active yet: a key is activated once the customer has its record and all nodes serve it"
 	}
 	h.addCosigningKeys(req, out, d)
 	setBounceAndTrackingHosts(out, d)
@@ -193,14 +193,14 @@ type decryptedKey struct {
 
 // errKeyDenied is wrapped by the error that authorizeAndDecrypt returns if the caller may not use
 // the key.
-var errKeyDenied = errors.New("this token may not use the key")
+var errKeyDenied = errors.New("this token is not allowed to use key")
 
 // keyDeniedError returns the reason and the remedy for a token that may not use k.
 func keyDeniedError(d *state.Domain, k *keys.Key) error {
 	if !k.Imported {
 		return fmt.Errorf("%w %s of %s", errKeyDenied, d.Selector(*k), d.Name.Host())
 	}
-	return fmt.Errorf("%w %s of %s: the key was imported, so other domains may share it, and the token is limited to a tenant or to pools. "+
+	return fmt.Errorf("%w %s of %s: the key was imported and may be shared with other domains, but the token is limited to a tenant or to pools. "+
 		"Replace the key (authd rotate %[3]s), or use a signer token without such a limit", errKeyDenied, d.Selector(*k), d.Name.Host())
 }
 
@@ -290,10 +290,10 @@ func (h *keyHandler) writeKeyError(w http.ResponseWriter, err error) {
 	if errors.Is(err, auditlog.ErrKeyReadNotRecorded) {
 		w.Header().Set("Retry-After", "5")
 		api.WriteVaultErrors(w, http.StatusServiceUnavailable,
-			"this node cannot write down who reads the key, so it gives this token only keys that it has read before; ask another node. Its /health says why")
+			"this node cannot write its key access log, so it returns only keys that this token has fetched before; retry on another node, and see /health for the cause")
 		return
 	}
-	api.WriteVaultErrors(w, http.StatusInternalServerError, "this node cannot open the domain's keys; its log says why")
+	api.WriteVaultErrors(w, http.StatusInternalServerError, "this node cannot decrypt the domain's keys; see its log for the cause")
 }
 
 // publicKeyTag returns the value of the p= tag in a DKIM key record, or "" if there is none.

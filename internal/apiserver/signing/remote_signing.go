@@ -86,18 +86,18 @@ func (h *signatureHandler) allowSignature(t *accounts.AccessToken) bool {
 func (h *signatureHandler) sign(ctx context.Context, in *struct{ Body api.SignRequest }) (*struct{ Body api.SignResponse }, error) {
 	req := request.FromContext(ctx)
 	if !req.Caller.SignsRemotely() {
-		return nil, request.Forbidden("", "this token gets private keys (GET /v1/dkim/{domain}), so its mail servers sign themselves. Nodes sign only for a token with key_location=nodes")
+		return nil, request.Forbidden("", "remote signing requires a token with key_location=nodes; with this token, fetch the private keys (GET /v1/dkim/{domain}) and sign on the mail server")
 	}
 	key, private, err := h.authorize(ctx, req, &in.Body)
 	if err != nil {
 		return nil, err
 	}
 	if !h.allowSignature(req.Caller.Token) {
-		return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "this node makes %d signatures a minute for your token: try again in the next minute", req.Caller.Token.MaxSignaturesPerMinute).WithHeader("Retry-After", "60")
+		return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "this token has reached its limit of signatures per minute on this node (%d); try again in the next minute", req.Caller.Token.MaxSignaturesPerMinute).WithHeader("Retry-After", "60")
 	}
 	signature, err := h.signDigest(ctx, req.Caller.Token.ID, []byte(private), in.Body.Digest)
 	if errors.Is(err, keys.ErrBusy) {
-		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeTooManyRequests, "", "%s: ask another one", err).WithHeader("Retry-After", "1")
+		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeTooManyRequests, "", "%s; retry on another node", err).WithHeader("Retry-After", "1")
 	}
 	if err != nil {
 		return nil, err
@@ -118,7 +118,7 @@ func (h *signatureHandler) authorize(ctx context.Context, req *request.Request, 
 		if !caughtUpAt.IsZero() {
 			since = "for " + time.Since(caughtUpAt).Round(time.Second).String()
 		}
-		return key, "", request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node has not been up to date %s, so it may not know which tokens were revoked: ask another node", since)
+		return key, "", request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node has not been in sync with the leader %s, so it may not know about revoked tokens; retry on another node", since)
 	}
 	if err := req.Reauthenticate(h.replica.State(), h.now()); err != nil {
 		return key, "", err
@@ -130,7 +130,7 @@ func (h *signatureHandler) authorize(ctx context.Context, req *request.Request, 
 // /v1/dkim/{domain}.
 func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (ref keyRef, private api.SecretString, err error) {
 	if len(in.Digest) != sha256.Size {
-		return ref, "", request.InvalidField("digest", "%d bytes: want a SHA-256 digest, in base64", len(in.Digest))
+		return ref, "", request.InvalidField("digest", "the digest has %d bytes, but must be a base64-encoded SHA-256 digest of 32 bytes", len(in.Digest))
 	}
 	sender, ok := req.Caller.SenderFor(in.Tenant)
 	if !ok {
@@ -162,5 +162,5 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (r
 		}
 		return keyRef{domainID: d.ID, keyID: k.ID}, decrypted.PEM, err
 	}
-	return ref, "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector", "the key %s of %s does not sign mail From: %s now: read its selectors again", request.TruncateInput(in.Selector), request.TruncateInput(in.SigningDomain), n.Host())
+	return ref, "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector", "key %s of %s is not active for mail from %s; fetch the current selectors again", request.TruncateInput(in.Selector), request.TruncateInput(in.SigningDomain), n.Host())
 }

@@ -114,7 +114,7 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 	}
 	req := request.FromContext(ctx)
 	if req.Caller.SignsRemotely() {
-		return nil, request.Forbidden("", "this token reads no keys, so nobody signs with them: nodes count what they sign")
+		return nil, request.Forbidden("", "this token uses remote signing, so it cannot report key usage; the nodes count its signatures themselves")
 	}
 	kind := ""
 	if in.Body.VendorAccountStatus != nil {
@@ -135,7 +135,7 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 		item := &in.Body.Items[i]
 		n, err := zone.ParseHost(item.Domain)
 		if err != nil {
-			return nil, request.InvalidField("items", "%q is not the name of a domain: nothing was noted from there on", request.TruncateInput(item.Domain))
+			return nil, request.InvalidField("items", "invalid domain name %q; this item and all later ones were not recorded", request.TruncateInput(item.Domain))
 		}
 		known := false
 		for _, d := range req.State.DomainsNamed(n) {

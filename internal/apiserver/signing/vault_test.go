@@ -155,7 +155,7 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 		r := servertest.NewRequest("GET", path, "")
 		r.Header.Set("X-Vault-Token", env.TokensByScope["signer"])
 		resp := env.Send(r)
-		if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "ask another node") || strings.Contains(resp.Body.String(), "PRIVATE") {
+		if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "retry on another node") || strings.Contains(resp.Body.String(), "PRIVATE") {
 			t.Errorf("GET %s with a full disk = %d %s, want 503 with Retry-After and no key", path, resp.Code, resp.Body)
 		}
 	}

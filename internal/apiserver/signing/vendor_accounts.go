@@ -57,9 +57,9 @@ func DiagnoseVendor(v *state.Vendor, vendorState state.VendorDomainState, domain
 	case diag == nil || diag.Code != "connector_inactive" && vendorState == state.VendorReady && !IsSendingBlocked(v):
 		return nil
 	case diag.Code == "connector_inactive" && vendorState == state.VendorReady:
-		diag.Message = fmt.Sprintf("The mail vendor %s signed for %s when its connector last reported, at %s. Nobody knows whether it still does.", v.Name, domain, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
+		diag.Message = fmt.Sprintf("Mail vendor %s was signing for %s when its connector last reported, at %s. Its current status is unknown.", v.Name, domain, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
 	case diag.Code == "connector_inactive":
-		diag.Message += " So nobody knows whether the vendor signs for " + domain + "."
+		diag.Message += " It is unknown whether the vendor signs for " + domain + "."
 	}
 	return diag
 }
@@ -68,8 +68,8 @@ func DiagnoseVendor(v *state.Vendor, vendorState state.VendorDomainState, domain
 // none. Either the connector is unresponsive or it has reported a problem.
 func diagnoseVendorAccount(v *state.Vendor, now int64, caller request.Identity) *api.Diagnosis {
 	if isConnectorUnresponsive(v, now) {
-		return request.Diagnosisf("connector_inactive", api.ResponsibleOperator, "Start the connector again: systemctl status authd-dns-connector, where it runs, says what is wrong. "+api.VendorExitAdvice(v.Name),
-			"The connector of the mail vendor %s has been silent since %s.", v.Name, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
+		return request.Diagnosisf("connector_inactive", api.ResponsibleOperator, "Restart the connector. To find out why it stopped, run on its host: systemctl status authd-dns-connector. "+api.VendorExitAdvice(v.Name),
+			"The connector for mail vendor %s has not reported since %s.", v.Name, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
 	}
 	problem := v.Account.Problem
 	if problem == "" {
@@ -84,14 +84,14 @@ func diagnoseVendorAccount(v *state.Vendor, now int64, caller request.Identity) 
 		// The vendor's message may name the platform's account.
 		detail = caller.RedactForTenant(": " + v.Account.Message)
 	}
-	return request.Diagnosisf("vendor_account_problem", api.ResponsibleOperator, remedy, "The mail vendor %s %s%s.", v.Name, description, detail)
+	return request.Diagnosisf("vendor_account_problem", api.ResponsibleOperator, remedy, "Mail vendor %s %s%s.", v.Name, description, detail)
 }
 
 // NoConnectorDiagnosis returns the diagnosis for a mail vendor that gets no keys because no
 // connector has reported for it.
 func NoConnectorDiagnosis(kind string) *api.Diagnosis {
-	return request.Diagnosisf("no_connector", api.ResponsibleOperator, "Start the connector: docs/vendors.md, Start the connector.",
-		"Customers send through the mail vendor %s, and no connector has reported from there. So nobody gives the vendor their keys.", kind)
+	return request.Diagnosisf("no_connector", api.ResponsibleOperator, "Start the connector; see \"Start the connector\" in docs/vendors.md.",
+		"Customers send through mail vendor %s, but no connector has reported for it, so the vendor does not receive their keys.", kind)
 }
 
 // countDomainsByMailState counts the domains of the account v by mail state, considering only the

@@ -89,7 +89,7 @@ func (h *vendorRecordHandler) putRecords(ctx context.Context, in *struct {
 		return nil, p
 	}
 	if req.Caller.Scope != accounts.ScopeVendor {
-		return nil, request.Forbidden("", "this is for a mail vendor's connector, whose token has a scope such as vendor:postmark. To set other records: PATCH /v1/domains/{domain}/records")
+		return nil, request.Forbidden("", "this operation requires a mail vendor connector's token, with a scope such as vendor:postmark. To set other records, use PATCH /v1/domains/{domain}/records")
 	}
 	if err := req.Reauthenticate(h.Replica.State(), h.now()); err != nil {
 		return nil, err
@@ -109,7 +109,7 @@ func (h *vendorRecordHandler) putRecords(ctx context.Context, in *struct {
 		return nil, h.putWildcardKey(ctx, in.WaitParam, in.Name, d, in.Body.Items)
 	}
 	if removesLastVendorKey(d, req.Caller.Token.Vendor, sets) {
-		return nil, request.Forbidden("items", "without this key, receivers refuse all mail from %s: bring the next one first. If you have left the vendor, an admin removes its keys: authd signer delete %s", d.Name.Host(), in.Name)
+		return nil, request.Forbidden("items", "cannot delete the last key of %s, because receivers would reject all of its mail; publish the next key first. If you no longer use the vendor, an admin can delete its keys: authd signer delete %s", d.Name.Host(), in.Name)
 	}
 	if len(sets) == 0 {
 		// Nothing changes, but another node may not serve the records yet.
@@ -120,7 +120,7 @@ func (h *vendorRecordHandler) putRecords(ctx context.Context, in *struct {
 			return nil, err
 		}
 	}
-	_, err = h.Write(ctx, in.WaitParam, "the mail vendor "+in.Name+" wants it", state.SetRecords{Domain: d.ID, RRsets: sets})
+	_, err = h.Write(ctx, in.WaitParam, "required by mail vendor "+in.Name, state.SetRecords{Domain: d.ID, RRsets: sets})
 	return nil, err
 }
 
@@ -142,7 +142,7 @@ func (h *vendorRecordHandler) putWildcardKey(ctx context.Context, w request.Wait
 	}
 	r, ok := d.DKIMWildcardRecord()
 	if !ok {
-		return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s chooses the selector itself, and the customer has CNAMEs for other ones: have the customer delegate a name", vendor)
+		return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s chooses its own selector, which the customer's CNAME records do not cover; ask the customer to delegate a subdomain", vendor)
 	}
 	if err := h.checkWildcard(ctx, vendor, d, r, selectors[0]); err != nil {
 		return err
@@ -156,11 +156,11 @@ func (h *vendorRecordHandler) putWildcardKey(ctx context.Context, w request.Wait
 		if err := h.checkKeyChangeLimit(ctx, vendor, d); err != nil {
 			return err
 		}
-		if _, err := h.Write(ctx, w, "the mail vendor "+vendor+" has another key", state.RevokeKey{Domain: d.ID, Selector: k.Selector}); err != nil {
+		if _, err := h.Write(ctx, w, "mail vendor "+vendor+" replaced its key", state.RevokeKey{Domain: d.ID, Selector: k.Selector}); err != nil {
 			return err
 		}
 	case used && k.Stage == keys.Active:
-		return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "authd's own key signs at the selector where %s needs its key: authd rotate %s, and wait until the old key is revoked", vendor, d.Name.Host())
+		return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "authd's active key uses the selector slot that %s needs; run authd rotate %s, and wait until the old key is revoked", vendor, d.Name.Host())
 	}
 	if err := h.checkKeyChangeLimit(ctx, vendor, d); err != nil {
 		return err
@@ -169,7 +169,7 @@ func (h *vendorRecordHandler) putWildcardKey(ctx context.Context, w request.Wait
 	if err != nil {
 		return request.InvalidField("items", "%s", err)
 	}
-	_, err = h.Write(ctx, w, "the mail vendor "+vendor+" wants it", state.ImportKey{Domain: d.ID, Material: keys.Material{
+	_, err = h.Write(ctx, w, "required by mail vendor "+vendor, state.ImportKey{Domain: d.ID, Material: keys.Material{
 		Algorithm: public.Algorithm, Selector: d.SlotLabel(r), Payload: payloads[0], PublicOnly: true, Imported: true,
 	}})
 	return err
@@ -183,15 +183,15 @@ func (h *vendorRecordHandler) checkWildcard(ctx context.Context, vendor string, 
 	if found || err != nil && d.NeedsWildcard() {
 		return nil
 	}
-	problem := "the customer's DNS lacks"
+	problem := "the customer's DNS is missing"
 	if err != nil {
-		problem = "the customer's name servers do not answer for"
+		problem = "the customer's name servers did not respond to a query for"
 	}
 	remedy := ""
 	if !d.NeedsWildcard() {
-		remedy = fmt.Sprintf(". To have the set-up page ask for it, run: authd pool set %s --requires-dkim-wildcard", d.Pool)
+		remedy = fmt.Sprintf(". To add this record to the setup page, run: authd pool set %s --requires-dkim-wildcard", d.Pool)
 	}
-	return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s the record %s CNAME %s, through which %s finds its key%s", problem, r.Owner.Host(), r.Value, vendor, remedy)
+	return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s the record %s CNAME %s, which is needed to publish the key of %s%s", problem, r.Owner.Host(), r.Value, vendor, remedy)
 }
 
 // findVendorDomain returns the verified domain named text in the pools of the caller's token.
@@ -203,7 +203,7 @@ func findVendorDomain(r *request.Request, text string) (*state.Domain, error) {
 	if d := r.State.BestSigningDomain(n, r.Caller.ActsFor); d != nil && d.Name == n {
 		return d, nil
 	}
-	return nil, request.NotFound("domain", "there is no verified domain %q in the pools of this token", n.Host())
+	return nil, request.NotFound("domain", "verified domain %q not found in this token's pools", n.Host())
 }
 
 // removesLastVendorKey reports whether applying sets would leave d without any of the vendor's
@@ -223,7 +223,7 @@ func changedVendorRRsets(d *state.Domain, vendor string, items []api.VendorRecor
 		field := request.IndexedField("items", i)
 		set, err := platform.ParseRRset(d.Name, api.RRset{Name: item.Name, Type: item.Type})
 		if err != nil || !state.IsVendorRecord(vendor, d, set) {
-			return nil, false, request.Forbidden(field, "%s %s: the vendor's documentation has no such record", request.TruncateInput(item.Name), request.TruncateInput(item.Type))
+			return nil, false, request.Forbidden(field, "%s %s is not one of the records that this vendor is allowed to publish", request.TruncateInput(item.Name), request.TruncateInput(item.Type))
 		}
 		if item.Value == "" {
 			if platform.ContainsRRset(d.Records, set) {
@@ -241,7 +241,7 @@ func changedVendorRRsets(d *state.Domain, vendor string, items []api.VendorRecor
 			return nil, false, err
 		}
 		if !state.IsVendorRecord(vendor, d, set) {
-			return nil, false, request.InvalidField(field+".value", "%s: the vendor's documentation has another value for %s", request.TruncateInput(item.Value), request.TruncateInput(item.Name))
+			return nil, false, request.InvalidField(field+".value", "value %s is not one that this vendor is allowed to publish at %s", request.TruncateInput(item.Value), request.TruncateInput(item.Name))
 		}
 		if !slices.ContainsFunc(d.Records, func(s zone.RRset) bool {
 			return s.Owner == set.Owner && s.Type == set.Type && slices.EqualFunc(s.Data, set.Data, bytes.Equal)
@@ -272,7 +272,7 @@ func (h *vendorRecordHandler) checkKeyChangeLimit(ctx context.Context, name stri
 	if v, ok := req.State.Vendor(name); ok && v.KeyLimitLiftedUntil > now.Unix() {
 		return nil
 	}
-	errLimit := request.Errorf(http.StatusConflict, api.CodeConfirmationRequired, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer lift-key-limit %s", name)
+	errLimit := request.Errorf(http.StatusConflict, api.CodeConfirmationRequired, "", "the connector has changed unusually many keys, so further changes need an operator's approval. To lift the limit for one day, run: authd signer lift-key-limit %s", name)
 	for v := range req.State.Vendors() {
 		if v.Account.Problem == api.AccountTooManyNewKeys {
 			return errLimit
@@ -338,7 +338,7 @@ func findVendor(st state.State, name string) (*state.Vendor, error) {
 	if v, ok := st.Vendor(name); ok {
 		return v, nil
 	}
-	return nil, request.NotFound("name", "no mail vendor %q has reported: authd signer list shows them", request.TruncateInput(name))
+	return nil, request.NotFound("name", "mail vendor %q not found; to list the vendors that have reported, run: authd signer list", request.TruncateInput(name))
 }
 
 // deleteRecords removes the records that a vendor's connector published for a domain. It fails if
@@ -358,7 +358,7 @@ func (h *vendorRecordHandler) deleteRecords(ctx context.Context, in *struct {
 	}
 	for other := range st.VendorStatuses(d) {
 		if other != v && other.Account.Kind == v.Account.Kind {
-			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "name", "%s is at %s too, which may need the same records: remove them yourself (authd record list %s)", d.Name.Host(), other.Name, d.Name.Host())
+			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "name", "%s also sends through %s, which may need the same records; review and delete them manually (authd record list %s)", d.Name.Host(), other.Name, d.Name.Host())
 		}
 	}
 	if r, ok := d.DKIMWildcardRecord(); ok {

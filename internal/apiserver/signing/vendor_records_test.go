@@ -138,7 +138,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	}
 	env.SetCustomerRecords(d, "*")
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
-	put(http.StatusConflict, postmarkRecordsBody(23), "lacks the record *._domainkey.customer.example CNAME k3.")
+	put(http.StatusConflict, postmarkRecordsBody(23), "is missing the record *._domainkey.customer.example CNAME k3.")
 	// From here on the pool does not ask for the wildcard, like one whose domains are about to
 	// move.
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"requires_dkim_wildcard":false}`)
@@ -146,7 +146,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	env.checkNoWildcardAlternative(d)
 	env.SetCustomerRecords(d, "")
 	env.DNS.Err = errors.New("timeout")
-	put(http.StatusConflict, postmarkRecordsBody(23), "do not answer")
+	put(http.StatusConflict, postmarkRecordsBody(23), "did not respond")
 	env.DNS.Err = nil
 	put(http.StatusNoContent, postmarkRecordsBody(23), "")
 	put(http.StatusNoContent, postmarkRecordsBody(23), "")
@@ -189,7 +189,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 		t.Errorf("after %d minutes the wildcard serves %q, want the new key after 65 minutes (docs/vendors.md)", minutes, text)
 	}
 
-	env.DoAs("vendor", "POST", postmarkPath+"in-use", `{"items":[],"vendor_account_status":{"kind":"postmark"}}`)
+	env.DoAs("vendor", "POST", postmarkPath+"key-usage", `{"items":[],"vendor_account_status":{"kind":"postmark"}}`)
 	env.MustDo(http.StatusNoContent, "DELETE", path, "")
 	if n := countVendorKeys(api.KeyRevoked); n != 1 {
 		t.Errorf("%d vendor keys are revoked after DELETE, want 1", n)
@@ -341,7 +341,7 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 		t.Errorf("PUT above the limit = %d with account problem %q, want 409 and too many keys", code, problem())
 	}
 	report := `{"items":[],"vendor_account_status":{"kind":"postmark"}}`
-	env.DoAs("vendor", "POST", postmarkPath+"in-use", report)
+	env.DoAs("vendor", "POST", postmarkPath+"key-usage", report)
 	env.AdvanceTime(2 * signing.VendorKeyChangePeriod)
 	if code := put(signing.MinVendorKeyChangeLimit + 1); code != http.StatusConflict || problem() != api.AccountTooManyNewKeys {
 		t.Errorf("PUT two days later without approval = %d with account problem %q, want 409 and too many keys", code, problem())
@@ -349,7 +349,7 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 	if resp := env.DoAs("vendor", "PUT", "/v1/signers/other/records/"+name(signing.MinVendorKeyChangeLimit), postmarkRecordsBody(23)); resp.Code != http.StatusConflict {
 		t.Errorf("PUT under another account name = %d, want 409", resp.Code)
 	}
-	env.MustDo(http.StatusNoContent, "POST", postmarkPath+"allow", "")
+	env.MustDo(http.StatusNoContent, "POST", postmarkPath+"lift-key-limit", "")
 	for i := range 3 {
 		if code := put(signing.MinVendorKeyChangeLimit + i); code != http.StatusNoContent || problem() != "" {
 			t.Errorf("PUT after approval = %d with account problem %q, want 204 and none", code, problem())
@@ -388,7 +388,7 @@ func TestDeleteVendorRecords(t *testing.T) {
 	path := postmarkPath + "records/" + domain
 	env.DoAs("vendor", "PUT", path, postmarkRecordsBody(23))
 	report := `{"items":[{"domain":"` + domain + `","selectors":[],"vendor_status":{"state":"ready"}}],"vendor_account_status":{"kind":"postmark"}}`
-	env.DoAs("vendor", "POST", postmarkPath+"in-use", report)
+	env.DoAs("vendor", "POST", postmarkPath+"key-usage", report)
 	env.DoAs("vendor", "POST", "/v1/signers/second/key-usage", report)
 	if resp := env.Do("DELETE", path, ""); resp.Code != http.StatusConflict {
 		t.Errorf("DELETE while another account has the domain = %d, want 409", resp.Code)
@@ -412,7 +412,7 @@ func TestExplainShowsPostmarkSignsWithOwnKey(t *testing.T) {
 	if text := explain(); !strings.Contains(text, "no_connector") {
 		t.Errorf("explanation without a connector = %s, want no_connector", text)
 	}
-	env.DoAs("vendor", "POST", postmarkPath+"in-use", `{"items":[{"domain":"`+d.Domain+`","selectors":[],"vendor_status":{"state":"ready"}}],"vendor_account_status":{"kind":"postmark"}}`)
+	env.DoAs("vendor", "POST", postmarkPath+"key-usage", `{"items":[{"domain":"`+d.Domain+`","selectors":[],"vendor_status":{"state":"ready"}}],"vendor_account_status":{"kind":"postmark"}}`)
 	if text := explain(); !strings.Contains(text, "with its own key") || strings.Contains(text, d.Keys[0].Selector+" signs") || !strings.Contains(text, "postmark signs for "+d.Domain) {
 		t.Errorf("explanation = %s, want it to say that postmark signs with its own key", text)
 	}

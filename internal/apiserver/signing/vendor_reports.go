@@ -131,7 +131,7 @@ func (h *signerHandler) forgetVendor(ctx context.Context, in *struct {
 // unless the account's last reporter is a valid token that covers other pools.
 func authorizeVendorReport(r *request.Request, name, kind string) error {
 	if !r.Caller.CanAccessTenant("") {
-		return request.Forbidden("vendor_status", "a token that is limited to a tenant cannot say how domains stand at a mail vendor: use a token with the scope signer that is limited to pools")
+		return request.Forbidden("vendor_status", "a token that is limited to a tenant cannot report the status of domains at a mail vendor; use a signer token that is limited to pools")
 	}
 	pools := r.Caller.ActsFor.Pools
 	if r.Caller.ActsFor.AnyPool {
@@ -148,19 +148,19 @@ func authorizeVendorReport(r *request.Request, name, kind string) error {
 		}
 	}
 	if len(kinds) == 0 {
-		return request.Forbidden("vendor_status", "no mail vendor sends for the pools of this token. If one does: authd pool set %s --vendor VENDOR", pools[0])
+		return request.Forbidden("vendor_status", "none of this token's pools uses a mail vendor. To set one, run: authd pool set %s --vendor VENDOR", pools[0])
 	}
 	v, known := r.State.Vendor(name)
 	switch {
 	case known && !slices.Contains(kinds, v.Account.Kind):
-		return request.Forbidden("name", "%s is an account at %s, and this token is for %s", name, cmp.Or(v.Account.Kind, "another vendor"), strings.Join(kinds, " and "))
+		return request.Forbidden("name", "%s is an account at %s, but this token is valid only for %s", name, cmp.Or(v.Account.Kind, "another vendor"), strings.Join(kinds, " and "))
 	case (kind != "" || !known) && !slices.Contains(kinds, kind):
-		return request.Forbidden("vendor_account_status.kind", "this token is for %s", strings.Join(kinds, " and "))
+		return request.Forbidden("vendor_account_status.kind", "this token is valid only for %s", strings.Join(kinds, " and "))
 	case !known:
 		return nil
 	}
 	if reporter, valid := r.State.Accounts().Token(v.ConnectorTokenID); valid && !r.Caller.ActsFor.Covers(state.TokenDomainFilter(reporter)) {
-		return request.Forbidden("name", "the token %s reports for %s, and covers pools that this token does not. If this one takes its place: authd token revoke %s", reporter.ID, name, reporter.ID)
+		return request.Forbidden("name", "token %s already reports for %s, and covers pools that this token does not. To replace it with this token, run: authd token revoke %s", reporter.ID, name, reporter.ID)
 	}
 	return nil
 }

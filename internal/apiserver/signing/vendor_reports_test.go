@@ -303,9 +303,9 @@ func TestVendorCanReportDomainAfterPoolChange(t *testing.T) {
 	report := func(state string) string {
 		return `{"items":[{"domain":"` + d.Domain + `","selectors":[],"vendor_status":{"state":"` + state + `"}}],"vendor_account_status":{"kind":"postmark"}}`
 	}
-	env.DoAs("vendor", "POST", postmarkPath+"in-use", report("ready"))
+	env.DoAs("vendor", "POST", postmarkPath+"key-usage", report("ready"))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
-	env.DoAs("vendor", "POST", postmarkPath+"in-use", report("waiting"))
+	env.DoAs("vendor", "POST", postmarkPath+"key-usage", report("waiting"))
 	if got := env.GetDomainAs("admin", d.ID).Vendors; len(got) != 1 || got[0].State != api.VendorWaiting {
 		t.Errorf("Vendors after the pool change = %+v, want one in state waiting", got)
 	}

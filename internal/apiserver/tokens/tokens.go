@@ -130,7 +130,7 @@ func (h *API) addToken(ctx context.Context, in *struct {
 // it for a usable token.
 func secretUnavailableError(id string) *request.Error {
 	return request.Errorf(http.StatusConflict, api.CodeConflict, state.IdempotencyKeyHeader,
-		"this request made the token %s before, and its secret was in that reply alone; revoke %s and make another with a new key", id, id)
+		"an earlier request with this Idempotency-Key added token %s, and its secret cannot be shown again; revoke %s, and add another token with a new Idempotency-Key", id, id)
 }
 
 // GenerateSecret returns a new token secret, which is a recognizable prefix followed by 256 random
@@ -155,56 +155,56 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 		out.Scope = accounts.ScopeVendor
 		out.Vendor = vendor
 		if !slices.Contains(h.VendorsWithScope, vendor) {
-			return out, request.InvalidField("scope", "%q: want vendor:%s. Other vendors get authd's keys, so their connectors need the scope signer", request.TruncateInput(in.Scope), strings.Join(h.VendorsWithScope, " or vendor:"))
+			return out, request.InvalidField("scope", "invalid scope %q: must be vendor:%s. Other vendors sign with authd's keys, so their connectors need the signer scope", request.TruncateInput(in.Scope), strings.Join(h.VendorsWithScope, " or vendor:"))
 		}
 		if len(in.Pools) == 0 {
-			return out, request.InvalidField("pools", "name the pools whose domains the vendor sends for")
+			return out, request.InvalidField("pools", "a vendor token requires pools: specify the pools whose domains send through the vendor")
 		}
 	}
 	for _, limit := range []struct {
 		field string
 		isSet bool
-	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"enforces_from", in.EnforcesFrom}, {"keys", in.KeyLocation != ""}} {
+	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"enforces_from", in.EnforcesFrom}, {"key_location", in.KeyLocation != ""}} {
 		if limit.isSet && out.Scope != accounts.ScopeSigner {
-			return out, request.InvalidField(limit.field, "%s is for tokens with the scope signer, and has no effect with the scope %s. A token with the scope tenant:ID is for one tenant", limit.field, request.TruncateInput(in.Scope))
+			return out, request.InvalidField(limit.field, "%s applies only to tokens with scope signer, not to scope %s. For a tenant's own token, use scope tenant:ID", limit.field, request.TruncateInput(in.Scope))
 		}
 	}
 	if _, ok := st.Accounts().Tenant(in.Tenant); in.Tenant != "" && !ok {
-		return out, request.InvalidField("tenant", "there is no tenant %q: name exactly one tenant from authd tenant list", request.TruncateInput(in.Tenant))
+		return out, request.InvalidField("tenant", "tenant %q not found; specify exactly one tenant from authd tenant list", request.TruncateInput(in.Tenant))
 	}
 	if in.KeyLocation != "" && !in.EnforcesFrom && in.Tenant == "" {
-		return out, request.InvalidField("keys", "nodes have to know who is sending: set enforces_from if your mail servers let each tenant use only its own From: domains, or limit the token to one tenant")
+		return out, request.InvalidField("key_location", "remote signing requires a known sending tenant: limit the token to one tenant, or set enforces_from if your mail servers restrict each tenant to its own From domains")
 	}
 	if in.MaxSignaturesPerMinute > 0 && in.KeyLocation == "" {
-		return out, request.InvalidField("max_signatures_per_minute", "rate is for tokens with key_location=nodes: a server that has the keys can sign without limit")
+		return out, request.InvalidField("max_signatures_per_minute", "max_signatures_per_minute requires key_location=nodes, because authd cannot limit a mail server that has the private keys")
 	}
 	if id, ok := strings.CutPrefix(in.Scope, request.TenantScopePrefix); ok {
 		if _, ok := st.Accounts().Tenant(id); !ok {
-			return out, request.InvalidField("scope", "there is no tenant %q", request.TruncateInput(id))
+			return out, request.InvalidField("scope", "tenant %q not found", request.TruncateInput(id))
 		}
 	}
 	for i, text := range in.AllowedSubnets {
 		p, err := netip.ParsePrefix(text)
 		if err != nil {
-			return out, request.InvalidField(request.IndexedField("allowed_subnets", i), "%q is not a subnet such as 192.0.2.0/24", request.TruncateInput(text))
+			return out, request.InvalidField(request.IndexedField("allowed_subnets", i), "invalid subnet %q: must be in CIDR notation, such as 192.0.2.0/24", request.TruncateInput(text))
 		}
 		if p != p.Masked() {
-			return out, request.InvalidField(request.IndexedField("allowed_subnets", i), "%s has host bits set; write %s", p, p.Masked())
+			return out, request.InvalidField(request.IndexedField("allowed_subnets", i), "%s has host bits set; use %s", p, p.Masked())
 		}
 		out.AllowedSubnets = append(out.AllowedSubnets, p)
 	}
 	switch {
 	case in.ExpiresAt != nil && in.NeverExpires:
-		return out, request.InvalidField("never_expires", "give either expires_at (%s) or never_expires", in.ExpiresAt.Format(time.RFC3339))
+		return out, request.InvalidField("never_expires", "expires_at (%s) and never_expires cannot be combined", in.ExpiresAt.Format(time.RFC3339))
 	case in.ExpiresAt == nil && !in.NeverExpires && out.Scope == accounts.ScopeAdmin:
 		out.ExpiresAt = now.Add(DefaultAdminTokenTTL).Unix()
 	}
 	if in.ExpiresAt != nil {
 		if !in.ExpiresAt.After(now) {
-			return out, request.InvalidField("expires_at", "%s is past", in.ExpiresAt.Format(time.RFC3339))
+			return out, request.InvalidField("expires_at", "%s is in the past", in.ExpiresAt.Format(time.RFC3339))
 		}
 		if in.ExpiresAt.UTC().Year() > maxRFC3339Year {
-			return out, request.InvalidField("expires_at", "%s is after the year %d; give never_expires for a token that is valid until it is revoked", in.ExpiresAt.Format(time.RFC3339), maxRFC3339Year)
+			return out, request.InvalidField("expires_at", "%s is after the year %d; set never_expires for a token that is valid until it is revoked", in.ExpiresAt.Format(time.RFC3339), maxRFC3339Year)
 		}
 		out.ExpiresAt = in.ExpiresAt.Unix()
 	}

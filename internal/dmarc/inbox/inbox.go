@@ -149,7 +149,7 @@ type session struct {
 // go-smtp v0.26.0 leaks a goroutine for each "BDAT 1" that is followed by RSET.
 func (s *session) Mail(string, *smtp.MailOptions) error {
 	if s.inMessage.Load() {
-		return &smtp.SMTPError{Code: 421, EnhancedCode: smtp.EnhancedCode{4, 5, 0}, Message: "Send the next message through a new connection"}
+		return &smtp.SMTPError{Code: 421, EnhancedCode: smtp.EnhancedCode{4, 5, 0}, Message: "Use a new connection for the next message"}
 	}
 	return nil
 }
@@ -160,10 +160,10 @@ func (*session) Logout() error { return nil }
 func (s *session) Rcpt(to string, _ *smtp.RcptOptions) error {
 	host := s.server.Host()
 	if host == "" {
-		return &smtp.SMTPError{Code: 550, EnhancedCode: smtp.EnhancedCode{5, 7, 1}, Message: "This server takes no mail"}
+		return &smtp.SMTPError{Code: 550, EnhancedCode: smtp.EnhancedCode{5, 7, 1}, Message: "This server does not accept mail"}
 	}
 	if !strings.EqualFold(strings.TrimSuffix(to[strings.LastIndexByte(to, '@')+1:], "."), host) {
-		return &smtp.SMTPError{Code: 550, EnhancedCode: smtp.EnhancedCode{5, 7, 1}, Message: "This server takes only mail for " + host}
+		return &smtp.SMTPError{Code: 550, EnhancedCode: smtp.EnhancedCode{5, 7, 1}, Message: "This server accepts mail only for " + host}
 	}
 	s.inMessage.Store(true)
 	return nil

@@ -133,10 +133,10 @@ func TestRepliesToInvalidMail(t *testing.T) {
 		lines  []string
 		want   string
 	}{
-		"other host":              {nil, []string{"EHLO x", mail, "RCPT TO:<a@elsewhere.example>"}, "550 5.7.1 This server takes only mail for " + testHost},
+		"other host":              {nil, []string{"EHLO x", mail, "RCPT TO:<a@elsewhere.example>"}, "550 5.7.1 This server accepts mail only for " + testHost},
 		"subdomain of host":       {nil, []string{"EHLO x", mail, "RCPT TO:<a@x." + testHost + ">"}, "550 5.7.1"},
 		"relay attempt":           {nil, []string{"EHLO x", mail, "RCPT TO:<a%elsewhere.example@b." + testHost + ".elsewhere.example>"}, "550 5.7.1"},
-		"no host configured":      {func(c *Config) { c.Host = func() string { return "" } }, []string{"EHLO x", mail, rcpt}, "550 5.7.1 This server takes no mail"},
+		"no host configured":      {func(c *Config) { c.Host = func() string { return "" } }, []string{"EHLO x", mail, rcpt}, "550 5.7.1 This server does not accept mail"},
 		"no recipient":            {nil, []string{"EHLO x", mail, "DATA"}, "502"},
 		"message too large":       {small, []string{"EHLO x", mail, rcpt, "DATA", strings.Repeat(strings.Repeat("x", 70)+"\r\n", 40) + "."}, "4"},
 		"declared size too large": {nil, []string{"EHLO x", "MAIL FROM:<> SIZE=99999999"}, "552"},
