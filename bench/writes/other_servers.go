@@ -145,7 +145,7 @@ default-api-rectify=no
 	defer p.stop()
 	c := newHTTPClient(fmt.Sprintf("http://127.0.0.1:%d", pdnsAPIPort), 64, http.Header{"X-Api-Key": {"k"}})
 	add := func(zone string) error {
-		return c.call("POST", "/api/v1/nameservers/localhost/zones", pdnsCreateZoneBody(zone), nil)
+		return c.call("POST", "/api/v1/servers/localhost/zones", pdnsCreateZoneBody(zone), nil)
 	}
 	if err := waitFor("pdns to accept a zone", time.Minute, func() error { return add("first.example.") }); err != nil {
 		return err
