@@ -39,13 +39,13 @@ func (c *Client) CheckZoneDelegation(ctx context.Context, zone string) (ParentDe
 	return doGet[ParentDelegationCheck](ctx, c, v1Path("zones", zone, "delegation"))
 }
 
-// SkipAddressCheck lets [Client.PutNameserver] set addresses at which the cluster does not answer
+// SkipAddressCheck lets [Client.UpdateNameserver] set addresses at which the cluster does not answer
 // DNS queries yet.
 func SkipAddressCheck() RequestOption { return func(r *request) { r.query.Set("force", "true") } }
 
-// PutNameserver sets the public addresses of a name server.
-func (c *Client) PutNameserver(ctx context.Context, label string, s NameServerSpec, options ...RequestOption) (NameServer, error) {
-	return doWrite[NameServer](ctx, c, http.MethodPut, v1Path("nameservers", label), s, options)
+// UpdateNameserver sets the public addresses of a name server.
+func (c *Client) UpdateNameserver(ctx context.Context, label string, s NameServerSpec, options ...RequestOption) (NameServer, error) {
+	return doWrite[NameServer](ctx, c, http.MethodPatch, v1Path("nameservers", label), s, options)
 }
 
 // GetNameserver returns the name server with the given label, such as "ns1".

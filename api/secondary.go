@@ -71,18 +71,16 @@ type PlatformNameServerList struct {
 	NextCursor string               `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 }
 
-// A PlatformNameServerSpec is the body of PUT /v1/nameservers/{nameserver}. Only Addresses applies to a
-// name that the nodes serve.
-type PlatformNameServerSpec SecondarySpec
-
-// PlatformNameServerChange is the body of PATCH /v1/nameservers/{nameserver}.
+// A PlatformNameServerChange is the body of PATCH /v1/nameservers/{nameserver}. Only Addresses
+// applies to a name that the nodes serve.
 type PlatformNameServerChange struct {
-	MarkedDown bool `json:"marked_down" doc:"Set to true to mark down a secondary that answers no queries; new keys then stop waiting for it. Set to false when it responds again and is up to date, which returns it to the NS records."`
+	SecondarySpec
+	MarkedDown *bool `json:"marked_down,omitempty" doc:"Set to true to mark down a secondary that answers no queries; new keys then stop waiting for it. Set to false when it responds again and is up to date, which returns it to the NS records. Cannot be combined with other fields."`
 }
 
 // A SecondarySpec holds the addresses and roles of a secondary.
 type SecondarySpec struct {
-	Addresses []string `json:"addresses" minItems:"1" maxItems:"64" nullable:"false" example:"[\"203.0.113.53\",\"2001:db8:1::53\"]" doc:"IP addresses at which resolvers query the secondary. They must not be addresses of a node."`
+	Addresses []string `json:"addresses,omitempty" minItems:"1" maxItems:"64" nullable:"false" example:"[\"203.0.113.53\",\"2001:db8:1::53\"]" doc:"IP addresses at which resolvers query the name server. Required to add it. A secondary must not have the address of a node."`
 	// If ServesDelegatedZones is nil, the setting is left unchanged.
 	ServesDelegatedZones *bool `json:"serves_delegated_zones,omitempty" doc:"Whether the secondary also transfers the zones of delegated domains, so that they resolve while all nodes are down. Cannot be disabled while the secondary is in the NS records. If omitted, the setting is unchanged."`
 	// If SignsZones is nil, the setting is left unchanged.
@@ -91,10 +89,10 @@ type SecondarySpec struct {
 	NotifyAddresses *[]string `json:"notify_addresses,omitempty" maxItems:"64" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, for DNS providers that have dedicated servers for them. If empty, NOTIFY is sent to addresses. If omitted, the setting is unchanged."`
 }
 
-// PutSecondary creates or updates a secondary. A new secondary gets a TSIG key, which
+// UpdateSecondary creates or updates a secondary. A new secondary gets a TSIG key, which
 // [Client.GetSecondaryConfig] returns.
-func (c *Client) PutSecondary(ctx context.Context, name string, s SecondarySpec, options ...RequestOption) (Secondary, error) {
-	return doWrite[Secondary](ctx, c, http.MethodPut, v1Path("nameservers", name), s, options)
+func (c *Client) UpdateSecondary(ctx context.Context, name string, s SecondarySpec, options ...RequestOption) (Secondary, error) {
+	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("nameservers", name), s, options)
 }
 
 // GetSecondary returns the secondary with the given name.
@@ -116,12 +114,12 @@ func (c *Client) GetSecondaryConfig(ctx context.Context, name string) (Secondary
 // MarkSecondaryDown declares that a secondary answers no queries, so that new keys do not wait for
 // it.
 func (c *Client) MarkSecondaryDown(ctx context.Context, name string, options ...RequestOption) (Secondary, error) {
-	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("nameservers", name), PlatformNameServerChange{MarkedDown: true}, options)
+	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("nameservers", name), PlatformNameServerChange{MarkedDown: new(true)}, options)
 }
 
 // MarkSecondaryUp reverses [Client.MarkSecondaryDown].
 func (c *Client) MarkSecondaryUp(ctx context.Context, name string, options ...RequestOption) (Secondary, error) {
-	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("nameservers", name), PlatformNameServerChange{}, options)
+	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("nameservers", name), PlatformNameServerChange{MarkedDown: new(false)}, options)
 }
 
 // DeleteSecondary removes a secondary from the NS records. The secondary is deleted once the old

@@ -67,8 +67,8 @@ func (w *workload) setUp(ctx context.Context) error {
 		body         any
 	}{
 		{"PATCH", "/v1/cluster/settings", noVerificationSettings},
-		{"PUT", "/v1/nameservers/ns1?force=true", map[string]any{"addresses": []string{"192.0.2.53"}}},
-		{"PUT", "/v1/nameservers/ns2?force=true", map[string]any{"addresses": []string{"198.51.100.53"}}},
+		{"PATCH", "/v1/nameservers/ns1?force=true", map[string]any{"addresses": []string{"192.0.2.53"}}},
+		{"PATCH", "/v1/nameservers/ns2?force=true", map[string]any{"addresses": []string{"198.51.100.53"}}},
 		{"PUT", "/v1/zones/p-dns.test", map[string]any{}},
 		{"PATCH", "/v1/pools/default", map[string]any{
 			"spf": []string{"ip4:192.0.2.0/24"}, "spf_all": "~all",

@@ -25,8 +25,8 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		pool := []string{"default", "both"}[i/3]
 		env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
 	}
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
 	env.MustApply(platform.RecordSecondaryStatus{Name: "copy", ListedInNS: new(true)})
 	vendorReport := func(domain string, vendorState state.VendorDomainState) state.VendorDomainReport {
 		return state.VendorDomainReport{Domain: env.DomainByName(domain).ID, VendorReport: state.VendorReport{State: vendorState}}
@@ -45,18 +45,18 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 3, "warning: pool default: mx[0].host: mx1.p-dns.test has no address"},
 		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`), 1, "1 domain of 1 tenant:"},
 		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), 1, "192.0.2.1 ~all"},
-		{"PUT", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`, 4, "before: addresses 192.0.2.53 2001:db8::53"},
+		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`, 4, "before: addresses 192.0.2.53 2001:db8::53"},
 		{"PATCH", "/v1/cluster/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "before: reports (none)"},
 
-		{"PUT", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "before: addresses 203.0.113.53"},
+		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "before: addresses 203.0.113.53"},
 		{"DELETE", "/v1/nameservers/copy", "", 4, "before: addresses 203.0.113.53"},
 		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"marked_down":true}`, 4, "before: off false"},
 		{"DELETE", "/v1/signers/ses-eu", "", 2, "ses-eu deleted, keys that"},
 		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme suspended"},
 		{"POST", "/v1/rotations", `{"scope":{"all":true},"reason":"leak","emergency":true}`, 4, "4 domains of 1 tenant"},
 
-		{"PUT", "/v1/nameservers/other", `{"addresses":["203.0.113.98"]}`, 0, ""},
-		{"PUT", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.97"]}`, 0, ""},
+		{"PATCH", "/v1/nameservers/other", `{"addresses":["203.0.113.98"]}`, 0, ""},
+		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.97"]}`, 0, ""},
 		{"PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`, 0, ""},
 		{"PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`), 0, ""},
 		{"POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`, 0, ""},

@@ -141,7 +141,7 @@ func TestWaitServedParamChecksChangedRecords(t *testing.T) {
 	wantQuestions("add tenant")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"?wait=propagated", `{"dmarc_policy":"v=DMARC1; p=none"}`)
 	wantQuestions("change DMARC policy", "TXT of _dmarc.send.customer.example.")
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns1?wait=propagated", `{"addresses":["192.0.2.99"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1?wait=propagated", `{"addresses":["192.0.2.99"]}`)
 	wantQuestions("change name server", "A of ns1.p-dns.test.")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default?wait=propagated", `{"spf":["ip4:198.51.100.0/24"]}`)
 	wantQuestions("change pool", "TXT of send.customer.example.")

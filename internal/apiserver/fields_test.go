@@ -2,7 +2,6 @@ package apiserver_test
 
 import (
 	"encoding/json"
-	"fmt"
 	"maps"
 	"net/http"
 	"reflect"
@@ -28,7 +27,7 @@ var patchableResources = []struct {
 	{"PATCH", "/v1/appearance?tenant=acme", api.AppearanceChange{}},
 	{"PATCH", "/v1/domains/DOMAIN", api.DomainPatch{}},
 	{"PATCH", "/v1/domains/PENDING", api.DomainPatch{}},
-	{"PUT", "/v1/nameservers/copy", api.PlatformNameServerSpec{}},
+	{"PATCH", "/v1/nameservers/copy", api.SecondarySpec{}},
 }
 
 // untestedPatchRoutes lists the PATCH routes that have no two fields to change concurrently, each
@@ -36,7 +35,6 @@ var patchableResources = []struct {
 var untestedPatchRoutes = map[string]string{
 	"/v1/cluster/nodes/{id}":       "it has one field",
 	"/v1/rotations/{id}":           "it has one field",
-	"/v1/nameservers/{nameserver}": "it has one field",
 	"/v1/cluster/storage-version":  "raise and pin contradict each other",
 	"/v1/domains/{domain}/records": "it changes only the records that it names",
 	"/v1/zones/{zone}/records":     "it changes only the records that it names",
@@ -85,7 +83,7 @@ func newPatchableResourcesEnv(t *testing.T) (env *testEnv, expandPath func(strin
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","tagline":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"tagline":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tenants":["acme","globex"]}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.SetDNSVerification(true) // some settings require verification
 	p := env.AddDomain("acme", "mail.pending.example", api.ModeCNAME)
@@ -168,16 +166,6 @@ func (env *testEnv) singleFieldChanges(pathPattern string, body any, send func(s
 	return list
 }
 
-// withServerAddresses adds the server's current addresses to the body of a PUT that omits them.
-func (env *testEnv) withServerAddresses(method, path, body string) string {
-	env.Helper()
-	if method != "PUT" || strings.Contains(body, "addresses") {
-		return body
-	}
-	server := servertest.Decode[api.Secondary](env, env.Do("GET", path, ""))
-	return fmt.Sprintf(`{"addresses":%s,%s`, servertest.MustJSON(env.T, append(server.Addresses, server.PendingAddresses...)), body[1:])
-}
-
 // Two clients concurrently change different fields of one resource. Both changes must survive, so
 // repeating either one changes nothing.
 func TestConcurrentFieldChangesAreMerged(t *testing.T) {
@@ -189,7 +177,7 @@ func TestConcurrentFieldChangesAreMerged(t *testing.T) {
 		path := expandPath(c.path)
 		get := func() string { return env.getWithoutSerials(path) }
 		send := func(body string) servertest.Response {
-			return env.Do(c.method, path, env.withServerAddresses(c.method, path, body))
+			return env.Do(c.method, path, body)
 		}
 		changes := env.singleFieldChanges(c.path, c.body, send, get)
 		pairs, before := 0, env.CurrentState

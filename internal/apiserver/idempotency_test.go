@@ -39,7 +39,7 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 	env.MustDo(200, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("old/A", `{"ttl":300,"values":["192.0.2.1"]}`))
 	env.MustDo(200, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster@p-dns.test"}`)
 	env.MustDo(200, "PATCH", "/v1/pools/empty", `{}`)
-	env.MustDo(200, "PUT", "/v1/nameservers/ns9", `{"addresses":["192.0.2.9"]}`)
+	env.MustDo(200, "PATCH", "/v1/nameservers/ns9", `{"addresses":["192.0.2.9"]}`)
 	writes := map[string][3]string{
 		"a tenant":           {"POST", "/v1/tenants", `{"id":"new"}`},
 		"suspending":         {"PATCH", "/v1/tenants/globex", `{"suspended":true}`},
@@ -56,7 +56,7 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 		"no zone":            {"DELETE", "/v1/zones/q-dns.test", ""},
 		"a pool":             {"PATCH", "/v1/pools/more", `{}`},
 		"no pool":            {"DELETE", "/v1/pools/empty", ""},
-		"a server":           {"PUT", "/v1/nameservers/ns8", `{"addresses":["192.0.2.8"]}`},
+		"a server":           {"PATCH", "/v1/nameservers/ns8", `{"addresses":["192.0.2.8"]}`},
 		"no server":          {"DELETE", "/v1/nameservers/ns9", ""},
 	}
 	// The names determine the order. Removals ("no zone") run first, because a new domain ("a

@@ -37,7 +37,7 @@ func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) 
 	env.AddDelegatedDomain("globex", "send.globex.example")
 	env.TokensByScope["link"] = env.AddSetupLink(d.ID)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"/records", servertest.RecordPatch("held/A", `{"ttl":300,"values":["192.0.2.1"]}`))
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/copy", `{"addresses":["10.77.0.53"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["10.77.0.53"]}`)
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "rack 7", SignerEnforcesFromDomains: true})
 	rotation = servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old_key_action":"revoke","reason":"leaked"}`)).ID
 	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/", Tenant: "acme"}}

@@ -30,7 +30,7 @@ func writeBodiesByETagRoute(d api.Domain) map[string][2]string {
 	return map[string][2]string{
 		"PATCH /v1/pools/default":   {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
 		"PUT /v1/zones/p-dns.test":  {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
-		"PUT /v1/nameservers/ns1":   {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
+		"PATCH /v1/nameservers/ns1": {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
 		"PATCH /v1/tenants/acme":    {`{"max_domains":5}`, `{"max_domains":6}`},
 		"PATCH /v1/domains/" + d.ID: {`{"labels":{"a":"1"}}`, `{"labels":{"a":"2"}}`},
 	}
@@ -112,7 +112,7 @@ func TestDeleteHonorsIfMatch(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/old", `{}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/old.test", `{}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns3", `{"addresses":["192.0.2.1"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.1"]}`)
 	for _, path := range []string{
 		"/v1/pools/old", "/v1/zones/old.test", "/v1/nameservers/ns3", "/v1/domains/" + d.ID,
 	} {

@@ -67,7 +67,6 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /v1/search":                           {permittedScopes: "read tenant"},
 		"GET /v1/nameservers":                      {permittedScopes: "read"},
 		"GET /v1/nameservers/{nameserver}":         {permittedScopes: "read"},
-		"PUT /v1/nameservers/{nameserver}":         {},
 		"PATCH /v1/nameservers/{nameserver}":       {},
 		"DELETE /v1/nameservers/{nameserver}":      {},
 		"GET /v1/nameservers/{nameserver}/config":  {},

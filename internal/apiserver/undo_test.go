@@ -52,7 +52,7 @@ func TestEveryFieldChangeCanBeUndone(t *testing.T) {
 		path := expandPath(c.path)
 		get := func() string { return env.getWithoutSerials(path) }
 		send := func(body string) servertest.Response {
-			return env.Do(c.method, path, env.withServerAddresses(c.method, path, body))
+			return env.Do(c.method, path, body)
 		}
 		initial, before := env.CurrentState, get()
 		for _, req := range env.singleFieldChanges(c.path, c.body, send, get) {
@@ -72,7 +72,7 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("mx1/A", `{"values":["192.0.2.25"]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/unused", `{"spf":["ip4:192.0.2.7"],"labels":{"a":"b"}}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns3", `{"addresses":["198.51.100.55"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns3", `{"addresses":["198.51.100.55"]}`)
 	for _, c := range []struct{ method, path, body, readPath string }{
 		{"PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("new/A", `{"values":["192.0.2.1"]}`), "/v1/zones/p-dns.test/records"},
 		{"PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("mx1/TXT", `{"values":["text"],"replace_all_types":true}`), "/v1/zones/p-dns.test/records"},
@@ -83,7 +83,7 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 		{"DELETE", "/v1/pools/default/tenants/globex", "", "/v1/pools/default"},
 		{"PUT", "/v1/zones/other.test", `{"contact":"b@p-dns.test"}`, "/v1/zones/other.test"},
 		{"DELETE", "/v1/zones/other.test", "", "/v1/zones/other.test"},
-		{"PUT", "/v1/nameservers/ns2", `{"addresses":["198.51.100.54"]}`, "/v1/nameservers/ns2"},
+		{"PATCH", "/v1/nameservers/ns2", `{"addresses":["198.51.100.54"]}`, "/v1/nameservers/ns2"},
 		{"DELETE", "/v1/nameservers/ns3", "", "/v1/nameservers/ns3"},
 		{"PATCH", "/v1/nameservers/copy?reason=x", `{"marked_down":true}`, "/v1/nameservers/copy"},
 	} {

@@ -255,7 +255,7 @@ func (ps *platformSetup) ensureZone() error {
 		// Create both name servers now, because customers copy their names. The second can move to
 		// another machine later.
 		if err := ensureExists(ps.Ctx, ps.api.GetNameserver, label, func() error {
-			_, err := ps.api.PutNameserver(ps.Ctx, label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck())
+			_, err := ps.api.UpdateNameserver(ps.Ctx, label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck())
 			return err
 		}); err != nil {
 			return err

@@ -107,7 +107,7 @@ func (ps *platformSetup) replaceLostAddresses() error {
 	}
 	for _, s := range servers {
 		// Update the name servers last, because a retry needs them to find the lost addresses.
-		if _, err := ps.api.PutNameserver(ps.Ctx, s.Label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck()); err != nil {
+		if _, err := ps.api.UpdateNameserver(ps.Ctx, s.Label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck()); err != nil {
 			return err
 		}
 	}

@@ -209,7 +209,7 @@ func (c *joinClusterCmd) moveNameServerToNewNode(s *session, joined *node.Joined
 		return nil
 	}
 	oldAddrs := strings.Join(server.Addresses, " ")
-	if _, err := s.api.PutNameserver(s.Ctx, server.Label, api.NameServerSpec{Addresses: []string{ip.String()}}); err != nil {
+	if _, err := s.api.UpdateNameserver(s.Ctx, server.Label, api.NameServerSpec{Addresses: []string{ip.String()}}); err != nil {
 		fmt.Fprintf(s.Stdout, "%s stays at %s: %v\nWhen this machine answers at its public address, type: authd nameserver set %[1]s ADDRESS\n", server.Label, oldAddrs, err)
 		return nil
 	}

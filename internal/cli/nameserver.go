@@ -134,7 +134,7 @@ func (c *nameServerArgs) setOwnNameServer(s *session, write objectWrite) error {
 	if c.Force {
 		options = append(options, api.SkipAddressCheck())
 	}
-	after, err := s.api.PutNameserver(s.Ctx, c.Name, api.NameServerSpec{Addresses: c.Addresses}, options...)
+	after, err := s.api.UpdateNameserver(s.Ctx, c.Name, api.NameServerSpec{Addresses: c.Addresses}, options...)
 	if err != nil {
 		return write.explain(err)
 	}
@@ -183,7 +183,7 @@ func (c *nameServerArgs) setSecondary(s *session, write objectWrite) error {
 	if err := write.check(err); err != nil {
 		return err
 	}
-	secondary, err := s.api.PutSecondary(s.Ctx, c.Name, spec, write.precondition())
+	secondary, err := s.api.UpdateSecondary(s.Ctx, c.Name, spec, write.precondition())
 	if err != nil {
 		return write.explain(err)
 	}

@@ -74,7 +74,7 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 		return err
 	}
 	for _, n := range seedNameServers {
-		if _, err := c.PutNameserver(ctx, n.label, api.NameServerSpec{Addresses: n.addresses}); err != nil {
+		if _, err := c.UpdateNameserver(ctx, n.label, api.NameServerSpec{Addresses: n.addresses}); err != nil {
 			return err
 		}
 	}

@@ -29,7 +29,7 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	for i := range 2 {
 		address := fmt.Sprintf("192.0.2.3%d", i+1)
 		env.startDNSRelay(&env.relayedQueries, "platform", newDNSRelayBackend(env.dnsAddr(i+1)), address)
-		env.mustRequest(1, "PUT", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
+		env.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
 	}
 	env.createPoolsAndTenant("default")
 	customers, resolver := env.startSignedCustomerZones("shop", "plain")

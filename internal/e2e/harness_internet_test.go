@@ -92,7 +92,7 @@ func startInternetEnv(c *cluster, extraZones ...string) *internetEnv {
 func (c *cluster) configurePublicPlatform() {
 	c.Helper()
 	for i := range 2 {
-		c.mustRequest(1, "PUT", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{
+		c.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{
 			"addresses": []string{fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1)},
 		}, nil)
 	}

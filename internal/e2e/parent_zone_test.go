@@ -52,7 +52,7 @@ func TestParentDelegationCheck(t *testing.T) {
 	w.startDNSRelay(&w.relayedQueries, "test.", tldBackend, "192.0.2.11", "2001:db8::11")
 	for i := range 2 {
 		w.startDNSRelay(&w.relayedQueries, "platform", newDNSRelayBackend(w.dnsAddr(i+1)), fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1))
-		w.mustRequest(1, "PUT", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{
+		w.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{
 			"addresses": []string{fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1)},
 		}, nil)
 	}

@@ -76,7 +76,7 @@ func (f *secondaryLab) enableIPv6() {
 	}
 	f.waitForLeader(1, 2, 3)
 	for i := 1; i <= numLabNodes; i++ {
-		f.mustRequest(1, "PUT", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i), map[string]any{"addresses": []string{fmt.Sprintf("192.0.2.%d", 30+i), fmt.Sprintf("2001:db8::%d", 30+i)}}, nil)
+		f.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i), map[string]any{"addresses": []string{fmt.Sprintf("192.0.2.%d", 30+i), fmt.Sprintf("2001:db8::%d", 30+i)}}, nil)
 	}
 }
 

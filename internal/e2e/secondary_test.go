@@ -158,7 +158,7 @@ func startSecondaryLab(l *lab) *secondaryLab {
 		for _, protocol := range []string{"udp", "tcp"} {
 			f.runProgram("nft", fmt.Sprintf("add rule ip lab out ip daddr %s %s dport 53 dnat to %s", address, protocol, f.dnsAddr(i+1)))
 		}
-		f.mustRequest(1, "PUT", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
+		f.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
 	}
 	f.mustRequest(1, "PUT", "/v1/zones/p-dns.example?wait=propagated", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
 	f.createPoolsAndTenant("default")

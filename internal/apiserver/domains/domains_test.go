@@ -425,7 +425,7 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 	h.MustDo(http.StatusOK, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster.q-dns.test"}`)
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/zones/q-dns.test", "")
 	h.MustDo(http.StatusNotFound, "GET", "/v1/zones/q-dns.test", "")
-	h.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns3", `{"addresses":["203.0.113.53"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns3", `{"addresses":["203.0.113.53"]}`)
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/nameservers/ns3", "")
 }
 

@@ -51,7 +51,7 @@ func TestCheckZoneParent(t *testing.T) {
 
 func TestExpectedGlueHasOneRRsetPerNameAndType(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns2", `{"addresses":["198.51.100.53","198.51.100.54"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns2", `{"addresses":["198.51.100.53","198.51.100.54"]}`)
 	c := servertest.Decode[api.ParentDelegationCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/delegation", ""))
 	var got [][]string
 	for _, set := range c.Expected.Records {

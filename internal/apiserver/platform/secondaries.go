@@ -65,7 +65,7 @@ func (h *nameServerHandler) showSecondary(ctx context.Context, name string) (*se
 	return &serverReply{request.FormatETag(s.ETag()), api.PlatformNameServer{Secondary: viewSecondary(st, s, states)}}, nil
 }
 
-func (h *nameServerHandler) putSecondary(ctx context.Context, in *putServerInput) (*serverReply, error) {
+func (h *nameServerHandler) putSecondary(ctx context.Context, in *patchServerInput) (*serverReply, error) {
 	addrs, err := request.ParseAddresses("addresses", in.Body.Addresses)
 	if err != nil {
 		return nil, err
@@ -76,7 +76,9 @@ func (h *nameServerHandler) putSecondary(ctx context.Context, in *putServerInput
 		command = old.AsPutCommand()
 		command.MergeBase = new(old.AsPutCommand())
 	}
-	command.Addresses = addrs
+	if in.Body.Addresses != nil {
+		command.Addresses = addrs
+	}
 	if in.Body.ServesDelegatedZones != nil {
 		command.ServesDelegatedZones = *in.Body.ServesDelegatedZones
 	}
@@ -185,7 +187,7 @@ func (h *nameServerHandler) markSecondaryDownOrUp(ctx context.Context, in *patch
 	if platform.IsNameServerLabel(in.Name) {
 		return nil, request.InvalidField("nameserver", "%s is served by the cluster's nodes, and only a secondary can be marked down; to mark down a node, use PATCH /v1/cluster/nodes/{id}", in.Name)
 	}
-	down := in.Body.MarkedDown
+	down := *in.Body.MarkedDown
 	if s, ok := h.Replica.State().PlatformConfig().Secondary(in.Name); ok && !down && s.MarkedDown && s.ListedInNSAt != 0 {
 		if err := h.checkSecondaryCaughtUp(ctx, s); err != nil {
 			return nil, err
@@ -196,7 +198,7 @@ func (h *nameServerHandler) markSecondaryDownOrUp(ctx context.Context, in *patch
 			return nil, err
 		}
 	}
-	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/nameservers/"+in.Name, api.PlatformNameServerChange{MarkedDown: !down})
+	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/nameservers/"+in.Name, api.PlatformNameServerChange{MarkedDown: new(!down)})
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RecordSecondaryStatus{Name: in.Name, MarkedDown: &down}); err != nil {
 		return nil, err
 	}

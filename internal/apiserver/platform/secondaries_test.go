@@ -22,7 +22,7 @@ import (
 func newEnvWithSecondary(t *testing.T) *testEnv {
 	t.Helper()
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`)
 	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "secondary-monitor"}, platformstate.RecordSecondaryStatus{Name: "backup1", ListedInNS: new(true)})
 	if err != nil || results[0].Rejection != nil {
 		t.Fatalf("Propose(RecordSecondaryStatus) = %+v, %v, want success", results, err)
@@ -32,7 +32,7 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 
 func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	env := newTestEnv(t)
-	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`))
+	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`))
 	if secondary.State != api.SecondaryPending || !slices.Equal(secondary.Hostnames, []string{"backup1.p-dns.test."}) || secondary.AddedToNSAt != nil {
 		t.Errorf("added secondary = %+v, want state new, the name backup1.p-dns.test. and no AddedToNSAt", secondary)
 	}
@@ -46,7 +46,7 @@ func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	if c.TSIGKeyName != "authd-backup1" || !slices.Equal(c.Primaries, []string{"192.0.2.53", "2001:db8::53", "198.51.100.53"}) || !slices.Equal(c.Zones, []string{"p-dns.test"}) {
 		t.Errorf("config has key %q, primaries %q and zones %q, want authd-backup1, the nodes' three addresses and p-dns.test", c.TSIGKeyName, c.Primaries, c.Zones)
 	}
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/backup1", `{"addresses":["203.0.113.54"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.54"]}`)
 	if again := config(); again.TSIGSecret != c.TSIGSecret {
 		t.Error("changing the address changed the TSIG key, which would break zone transfers")
 	}
@@ -58,7 +58,7 @@ func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 func TestSecondaryStillServesDelegatedZonesAfterAddressChange(t *testing.T) {
 	env := newTestEnv(t)
 	for _, body := range []string{`{"addresses":["203.0.113.53"],"serves_delegated_zones":true}`, `{"addresses":["203.0.113.54"]}`} {
-		secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/backup1", body))
+		secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", body))
 		c := servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1/config", ""))
 		if !secondary.ServesDelegatedZones || c.CatalogZone != "catalog.authd.invalid" {
 			t.Errorf("after PUT %s: ServesDelegatedZones = %t, CatalogZone = %q, want true, catalog.authd.invalid", body, secondary.ServesDelegatedZones, c.CatalogZone)
@@ -77,11 +77,11 @@ func TestSecondaryNotifyAddresses(t *testing.T) {
 		{`{"addresses":["203.0.113.54"]}`, []string{"203.0.113.99"}},
 		{`{"addresses":["203.0.113.54"],"notify_addresses":[]}`, nil},
 	} {
-		if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/backup1", c.body)); !slices.Equal(secondary.NotifyAddresses, c.want) {
+		if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", c.body)); !slices.Equal(secondary.NotifyAddresses, c.want) {
 			t.Errorf("after PUT %s: Notify = %q, want %q", c.body, secondary.NotifyAddresses, c.want)
 		}
 	}
-	env.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/nameservers/backup1", `{"addresses":["203.0.113.54"],"notify_addresses":["203.0.113.99","notify.example"]}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.54"],"notify_addresses":["203.0.113.99","notify.example"]}`)
 }
 
 // An unhealthy secondary may lack the current DKIM keys, or the DNSSEC signatures that resolvers
@@ -158,7 +158,7 @@ func TestSecondaryRejectsInvalidNameOrAddress(t *testing.T) {
 		{"backup1", `{"addresses":[]}`, "addresses"},
 		{"-", `{"addresses":["203.0.113.53"]}`, "name"},
 	} {
-		resp := env.Do("PUT", "/v1/nameservers/"+c[0], c[1])
+		resp := env.Do("PATCH", "/v1/nameservers/"+c[0], c[1])
 		if resp.Code < 400 || resp.Code >= 500 || !strings.Contains(resp.Body.String(), c[2]) {
 			t.Errorf("PUT %s %s = %d %s, want a client error containing %q", c[0], c[1], resp.Code, resp.Body, c[2])
 		}
@@ -168,8 +168,8 @@ func TestSecondaryRejectsInvalidNameOrAddress(t *testing.T) {
 // While a parent zone has a DS record, validating resolvers reject unsigned answers.
 func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/signer1", `{"addresses":["203.0.113.53"],"signs_zones":true}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/face1", `{"addresses":["203.0.113.54"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.53"],"signs_zones":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"addresses":["203.0.113.54"]}`)
 	config := func(name string) api.SecondaryConfig {
 		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/"+name+"/config", ""))
 	}
@@ -191,15 +191,15 @@ func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 		{leader.ParentCheck{Status: "match", DSCachedUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)}, "retry after 2026-08-03T00:00:00Z"},
 	} {
 		env.ParentZoneCheck = c.parent
-		for _, resp := range []servertest.Response{env.Do("PUT", "/v1/nameservers/signer1", stopSigning), env.Do("DELETE", "/v1/nameservers/signer1", "")} {
+		for _, resp := range []servertest.Response{env.Do("PATCH", "/v1/nameservers/signer1", stopSigning), env.Do("DELETE", "/v1/nameservers/signer1", "")} {
 			if resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), c.message) {
 				t.Errorf("stopping signing with parent %+v = %d %s, want 409 containing %q", c.parent, resp.Code, resp.Body, c.message)
 			}
 		}
 	}
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/signer1", `{"addresses":["203.0.113.55"]}`) // allowed, because it keeps signing
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.55"]}`) // allowed, because it keeps signing
 	env.ParentZoneCheck = leader.ParentCheck{Status: "match"}
-	if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/signer1", stopSigning)); secondary.SignsZones {
+	if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", stopSigning)); secondary.SignsZones {
 		t.Error("SignsZones = true after the DS record was removed, want false")
 	}
 }
@@ -211,7 +211,7 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	env.SetDNSVerification(true)
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
-		env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/"+name, `{"addresses":["`+address+`"],"serves_delegated_zones":true}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/"+name, `{"addresses":["`+address+`"],"serves_delegated_zones":true}`)
 		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
 	checkConflict := func(method, path, body, message string) {
@@ -235,12 +235,12 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 
 func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/signer1", `{"addresses":["203.0.113.53"],"signs_zones":true}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/face1", `{"addresses":["203.0.113.54"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.53"],"signs_zones":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"addresses":["203.0.113.54"]}`)
 	env.MustApply(platformstate.RecordSecondaryStatus{Name: "signer1", ListedInNS: new(true)})
 	env.MustApply(platformstate.RecordSecondaryStatus{Name: "face1", ListedInNS: new(true)})
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/face1", `{"addresses":["203.0.113.64"]}`)
-	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/signer1", `{"addresses":["203.0.113.63"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"addresses":["203.0.113.64"]}`)
+	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.63"]}`))
 	if secondary.State != api.SecondaryServing || !slices.Equal(secondary.Addresses, []string{"203.0.113.53"}) || !slices.Equal(secondary.PendingAddresses, []string{"203.0.113.63"}) {
 		t.Errorf("secondary = %+v, want serving at 203.0.113.53 with the next address 203.0.113.63", secondary)
 	}
@@ -262,14 +262,14 @@ func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 	env.Replica.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("10.0.0.11")}
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
-		env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/"+name, `{"addresses":["`+address+`"],"serves_delegated_zones":true}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/"+name, `{"addresses":["`+address+`"],"serves_delegated_zones":true}`)
 		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns1", `{"addresses":["10.0.0.11"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["10.0.0.11"]}`)
 	if resp := env.Do("PATCH", "/v1/cluster/settings", `{"hidden_primaries":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns1 has the private address 10.0.0.11") {
 		t.Errorf("unhiding nodes with a private address = %d %s, want 409 naming the address", resp.Code, resp.Body)
 	}
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":false}`)
 }

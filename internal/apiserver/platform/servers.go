@@ -26,18 +26,12 @@ type (
 		ETag string `header:"ETag" doc:"Version of the addresses, and of whether a secondary is marked down or being removed. Send it in If-Match."`
 		Body api.PlatformNameServer
 	}
-	putServerInput struct {
-		ServerPath
-		request.WaitParam
-		request.ReasonParam
-		Force bool `query:"force" doc:"For name servers ns1 to ns99: accept addresses at which this cluster does not answer DNS queries yet."`
-		Body  api.PlatformNameServerSpec
-	}
 	patchServerInput struct {
 		ServerPath
 		request.WaitParam
 		request.ReasonParam
-		Body api.PlatformNameServerChange
+		Force bool `query:"force" doc:"For name servers ns1 to ns99: accept addresses at which this cluster does not answer DNS queries yet."`
+		Body  api.PlatformNameServerChange
 	}
 	deleteServerInput struct {
 		ServerPath
@@ -71,20 +65,14 @@ func (h *nameServerHandler) Register(routes *request.Routes) {
 			}
 			return h.showSecondary(ctx, in.Name)
 		})
-	request.Register(routes, op("PUT", "/{nameserver}", "put-nameserver", "Add a name server or update its addresses",
+	updateOp := op("PATCH", "/{nameserver}", "update-nameserver", "Add or update a name server, or mark a secondary down",
 		"For `ns1` to `ns99`, new addresses are queried first, and are rejected if this cluster does not answer there. A new secondary "+
 			"is assigned a TSIG key and a host name in each platform zone, and is added to the NS records once it serves all zones. If a "+
-			"secondary is already in the NS records, its new addresses stay in `pending_addresses` until it serves all zones at them."),
-		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *putServerInput) (*serverReply, error) {
-			if platform.IsNameServerLabel(in.Name) {
-				return h.putNameServer(ctx, in)
-			}
-			return h.putSecondary(ctx, in)
-		})
+			"secondary is already in the NS records, its new addresses stay in `pending_addresses` until it serves all zones at them. "+
+			"A new key is not activated until every secondary serves it, except those that are marked down. Omitted fields keep their values.")
+	updateOp.Metadata = request.UpsertMetadata("addresses")
+	request.Register(routes, updateOp, request.AccessAdmin|request.SupportsPreconditions, h.updateServer)
 	request.Register(routes, op("GET", "/{nameserver}/config", "get-secondary-config", "Get a secondary's zone transfer configuration, including its TSIG key", ""), request.AccessAdmin, h.secondaryConfig)
-	request.Register(routes, op("PATCH", "/{nameserver}", "change-server", "Mark a secondary as down, or clear the mark",
-		"A new key is not activated until every secondary that resolvers may query serves it. Secondaries that are marked down are "+
-			"skipped. Only an operator can mark one down."), request.AccessAdmin, h.markSecondaryDownOrUp)
 	request.Register(routes, op("DELETE", "/{nameserver}", "delete-nameserver", "Delete a name server",
 		"`ns1` to `ns99` can be removed only if no domain was assigned that name server. A secondary is removed from the NS records "+
 			"immediately, and is deleted once those records have expired from resolvers' caches. Keep it running until then."),
@@ -135,7 +123,24 @@ func nameServersAndSecondaries(st state.State, kind string, states []leader.Seco
 	}
 }
 
-func (h *nameServerHandler) putNameServer(ctx context.Context, in *putServerInput) (*serverReply, error) {
+func (h *nameServerHandler) updateServer(ctx context.Context, in *patchServerInput) (*serverReply, error) {
+	spec := in.Body.SecondarySpec
+	_, isSecondary := request.FromContext(ctx).State.PlatformConfig().Secondary(in.Name)
+	changesSpec := spec.Addresses != nil || spec.ServesDelegatedZones != nil || spec.SignsZones != nil || spec.NotifyAddresses != nil
+	switch {
+	case in.Body.MarkedDown != nil && changesSpec:
+		return nil, request.InvalidField("marked_down", "marked_down cannot be combined with other fields: send it in a separate request")
+	case in.Body.MarkedDown != nil:
+		return h.markSecondaryDownOrUp(ctx, in)
+	case spec.Addresses == nil && !isSecondary:
+		return nil, request.InvalidField("addresses", "name server %q needs at least one address", request.TruncateInput(in.Name))
+	case platform.IsNameServerLabel(in.Name):
+		return h.putNameServer(ctx, in)
+	}
+	return h.putSecondary(ctx, in)
+}
+
+func (h *nameServerHandler) putNameServer(ctx context.Context, in *patchServerInput) (*serverReply, error) {
 	if in.Body.ServesDelegatedZones != nil || in.Body.SignsZones != nil || in.Body.NotifyAddresses != nil {
 		return nil, request.InvalidField("nameserver", "%s is served by the cluster's nodes, so only its addresses can be set; for a secondary, choose another name, such as backup1", in.Name)
 	}

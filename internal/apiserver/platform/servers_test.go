@@ -14,7 +14,7 @@ import (
 func TestCannotDeleteLastReachableNameServer(t *testing.T) {
 	env := newTestEnv(t)
 	broken := netip.MustParseAddr("2001:db8::54") // only one of ns2's two addresses
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns2", `{"addresses":["192.0.2.54","2001:db8::54"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns2", `{"addresses":["192.0.2.54","2001:db8::54"]}`)
 	env.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53"), broken}
 	if resp := env.Do("DELETE", "/v1/nameservers/ns2", ""); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns2 is the only reachable name server") {
 		t.Errorf("DELETE ns2 = %d %s, want 409 because it is the only reachable server", resp.Code, resp.Body)
@@ -28,15 +28,15 @@ func TestNameServerMustAnswerAtNewAddress(t *testing.T) {
 	env := newTestEnv(t)
 	env.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("192.0.2.35"), netip.MustParseAddr("192.0.2.53")}
 	const typo = `{"addresses":["192.0.2.35","2001:db8::53"]}`
-	resp := env.Do("PUT", "/v1/nameservers/ns1", typo)
+	resp := env.Do("PATCH", "/v1/nameservers/ns1", typo)
 	if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "addresses" || !strings.Contains(resp.Problem.Detail, "no name server answers at 192.0.2.35") {
 		t.Fatalf("PUT with an unreachable address = %d %s, want 422 naming the address", resp.Code, resp.Body)
 	}
 	if s := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/ns1", "")); s.Addresses[0] != "192.0.2.53" {
 		t.Errorf("addresses after the rejected PUT = %v, want 192.0.2.53 first", s.Addresses)
 	}
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns1?force=true", typo)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1?force=true", typo)
 }
 
 func TestFirstTwoZonesDefaultToCustomerUse(t *testing.T) {

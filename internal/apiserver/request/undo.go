@@ -79,6 +79,10 @@ func (rs *Routes) undoForObject(item *huma.PathItem, path string, oldValue, newV
 		return nil
 	}
 	body := rs.oldValuesOfChangedFields(oldValue, newValue, op.RequestBody.Content["application/json"].Schema)
+	requiredFields, _ := op.Metadata[upsertKey].([]string)
+	for _, name := range requiredFields {
+		body[name] = oldValue[name]
+	}
 	if len(body) == 0 {
 		return nil
 	}

@@ -115,8 +115,8 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 		e.Fatalf("set storage version: error %v, results %v", err, results)
 	}
 	e.SetDNSVerification(false)
-	e.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53","2001:db8::53"]}`)
-	e.MustDo(http.StatusOK, "PUT", "/v1/nameservers/ns2", `{"addresses":["198.51.100.53"]}`)
+	e.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53","2001:db8::53"]}`)
+	e.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns2", `{"addresses":["198.51.100.53"]}`)
 	e.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test", `{"contact":"host.master@p-dns.test"}`)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"spf_all":"~all","mx":[{"preference":10,"host":"mx1.p-dns.test."}],
 		"tracking":{"a":["192.0.2.80"],"aaaa":["2001:db8::80"],"cname":""},"dmarc_policy":"","dkim":{"algorithms":["rsa2048"],"rotation_period":"2160h"}}`)
