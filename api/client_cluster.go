@@ -67,25 +67,9 @@ func (c *Client) UpdateClusterCA(ctx context.Context, a ClusterCA, options ...Re
 	return err
 }
 
-// KEKStatus reports which versions of the key-encryption key seal the stored private keys.
-func (c *Client) KEKStatus(ctx context.Context) (KEKStatus, error) {
-	return doGet[KEKStatus](ctx, c, v1Path("cluster", "kek"))
-}
-
 // RotateKEK reseals all private keys under another version of the key-encryption key.
 func (c *Client) RotateKEK(ctx context.Context, k RotateKEKRequest, options ...RequestOption) (KEKStatus, error) {
 	return doControlRequest[KEKStatus](ctx, c, http.MethodPost, v1Path("cluster", "kek"), k, options...)
-}
-
-// StorageVersion returns the cluster's storage version and the highest version that each node
-// supports.
-func (c *Client) StorageVersion(ctx context.Context) (StorageVersion, error) {
-	return doGet[StorageVersion](ctx, c, v1Path("cluster", "storage-version"))
-}
-
-// ChangeStorageVersion raises, pins or unpins the storage version.
-func (c *Client) ChangeStorageVersion(ctx context.Context, change StorageVersionChange, options ...RequestOption) (StorageVersion, error) {
-	return doControlRequest[StorageVersion](ctx, c, http.MethodPatch, v1Path("cluster", "storage-version"), change, options...)
 }
 
 // GetSettings returns the cluster-wide settings.

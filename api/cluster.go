@@ -11,6 +11,9 @@ type Cluster struct {
 	AppliedIndex  uint64   `json:"applied_index" doc:"Applied log index of the responding node."`
 	DomainCount   int      `json:"domain_count"`
 	RecoveryEpoch uint32   `json:"recovery_epoch" doc:"Counter that increases when the cluster is rebuilt from one surviving node. Nodes from an earlier epoch are rejected."`
+
+	StorageVersion StorageVersion `json:"storage_version"`
+	KEK            KEKStatus      `json:"kek"`
 }
 
 // A Member is the status of one node of the cluster.
@@ -36,6 +39,8 @@ type Settings struct {
 	HiddenPrimaries      *bool   `json:"hidden_primaries,omitempty" doc:"Whether resolvers query only the secondaries, so that the nodes need no public addresses. Defaults to false."`
 	DMARCReportHost      *string `json:"dmarc_report_host,omitempty" maxLength:"253" example:"reports.p-dns.test" doc:"Host name, in a platform zone, to which receivers send DMARC reports. Nodes with a [dmarc_reports] section in their configuration accept its mail. Empty if no host is configured."`
 	ACMEDirectory        *string `json:"acme_directory,omitempty" maxLength:"500" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"ACME directory URL of the CA that issues the nodes' public certificate for setup.ZONE and api.ZONE. Setting it accepts the CA's terms of service. If empty, no certificate is requested."`
+
+	StorageVersionPinned bool `json:"storage_version_pinned,omitempty" doc:"Whether the storage version is pinned, so that nodes can still be downgraded. Otherwise the leader raises it once all nodes have supported the next version for a day. GET /v1/cluster shows the version."`
 }
 
 // A SettingsChange is the body of PATCH /v1/cluster/settings. Nil fields are left unchanged.
@@ -46,6 +51,9 @@ type SettingsChange struct {
 	HiddenPrimaries      *bool   `json:"hidden_primaries,omitempty"`
 	DMARCReportHost      *string `json:"dmarc_report_host,omitempty" maxLength:"253"`
 	ACMEDirectory        *string `json:"acme_directory,omitempty" maxLength:"500"`
+
+	StorageVersionPinned *bool `json:"storage_version_pinned,omitempty"`
+	RaiseStorageVersion  bool  `json:"raise_storage_version,omitempty" doc:"Set to true to raise the storage version immediately to the highest that all nodes support. You cannot downgrade afterward."`
 }
 
 // AddNodeRequest is the body of POST /v1/cluster/nodes.
@@ -127,13 +135,6 @@ type NodeStorageVersion struct {
 	NodeID          string `json:"id" example:"node-1"`
 	MaxSupported    uint16 `json:"max_supported" doc:"Highest storage version that the node supports, or 0 if it did not respond."`
 	SoftwareVersion string `json:"software_version,omitempty" example:"v1.0.0"`
-}
-
-// StorageVersionChange is the body of PATCH /v1/cluster/storage-version.
-type StorageVersionChange struct {
-	Raise  bool   `json:"raise,omitempty" doc:"Whether to raise the storage version immediately to the highest that all nodes support. You cannot downgrade afterward."`
-	Pin    *bool  `json:"pin,omitempty" doc:"Set to true to keep the current storage version, or to false to let it increase after all nodes are upgraded."`
-	Reason string `json:"reason,omitempty" maxLength:"500" doc:"Reason for the change, recorded in the audit log."`
 }
 
 // KEKStatus reports which versions of the key-encryption key seal the stored private keys, and the

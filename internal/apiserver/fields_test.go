@@ -35,7 +35,6 @@ var patchableResources = []struct {
 var untestedPatchRoutes = map[string]string{
 	"/v1/cluster/nodes/{id}":       "it has one field",
 	"/v1/rotations/{id}":           "it has one field",
-	"/v1/cluster/storage-version":  "raise and pin contradict each other",
 	"/v1/domains/{domain}/records": "it changes only the records that it names",
 	"/v1/zones/{zone}/records":     "it changes only the records that it names",
 }
@@ -65,6 +64,7 @@ func TestEveryPatchRouteIsTestedOrExempt(t *testing.T) {
 // untestedPatchFields lists the fields that the tests cannot change in isolation, each with the
 // reason.
 var untestedPatchFields = map[string]string{
+	"/v1/cluster/settings raise_storage_version": "it needs a newer release",
 	"/v1/cluster/settings verification_disabled": "only authd dev has it",
 	"/v1/cluster/settings hidden_primaries":      "it needs two secondaries in the NS records",
 	"/v1/pools/default tracking.cname":           "it is mutually exclusive with addresses",

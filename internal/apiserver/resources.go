@@ -50,7 +50,10 @@ func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
 	return append([]routeGroup{
 		h.domains, h.setup, signing,
 		h.dmarcReports,
-		&platform.API{Writer: w, ScanLimiter: h.scanLimiter, Leader: c.Leader, Secrets: c.Keyring, CustomerDNS: c.CustomerDNS, Catalog: c.Catalog, CanDisableVerification: c.LabMode},
+		&platform.API{
+			Writer: w, ScanLimiter: h.scanLimiter, Leader: c.Leader, Secrets: c.Keyring, CustomerDNS: c.CustomerDNS, Catalog: c.Catalog, CanDisableVerification: c.LabMode,
+			StorageVersion: c.Replica.StorageVersion,
+		},
 	}, h.newOperatorRouteGroups(c, w)...), nil
 }
 

@@ -97,9 +97,11 @@ func (c *kekRotateCmd) Run(s *session) error {
 			return s.Ctx.Err()
 		case <-time.After(200 * time.Millisecond):
 		}
-		if status, err = s.api.KEKStatus(s.Ctx); err != nil {
+		cluster, err := s.api.GetCluster(s.Ctx)
+		if err != nil {
 			return fmt.Errorf("it continues automatically; asking for the progress: %w", err)
 		}
+		status = cluster.KEK
 		bar.update(max(0, total-status.KeysToReencrypt))
 	}
 	bar.finish()

@@ -48,14 +48,12 @@ func (c *settingsShowCmd) Run(s *session) error {
 		platformSettings
 		Storage api.StorageVersion `json:"storage"`
 	}
-	var err error
-	if result.Settings, err = s.api.GetSettings(s.Ctx); err != nil {
+	cluster, err := s.api.GetCluster(s.Ctx)
+	if err != nil {
 		return err
 	}
+	result.Settings, result.Storage = cluster.Settings, cluster.StorageVersion
 	if result.Appearance, err = s.api.Appearance(s.Ctx); err != nil {
-		return err
-	}
-	if result.Storage, err = s.api.StorageVersion(s.Ctx); err != nil {
 		return err
 	}
 	return s.printTableOrJSON(result, func(w io.Writer) {

@@ -32,8 +32,6 @@ reachable.
 type clusterStatus struct {
 	Issues           []api.Issue           `json:"issues"` // most urgent first
 	Cluster          api.Cluster           `json:"cluster"`
-	KEK              api.KEKStatus         `json:"kek"`
-	StorageVersion   api.StorageVersion    `json:"storage_version"`
 	ConsistencyCheck *api.ConsistencyCheck `json:"consistency_check,omitempty"`
 }
 
@@ -45,12 +43,6 @@ func (c *clusterStatusCmd) Run(s *session) error {
 	}
 	st.Issues = list.Items
 	if st.Cluster, err = s.api.GetCluster(s.Ctx); err != nil {
-		return err
-	}
-	if st.KEK, err = s.api.KEKStatus(s.Ctx); err != nil {
-		return err
-	}
-	if st.StorageVersion, err = s.api.StorageVersion(s.Ctx); err != nil {
 		return err
 	}
 	if c.CheckConsistency {
@@ -106,12 +98,12 @@ func (st *clusterStatus) printTable(w io.Writer) {
 	}
 	// An unhealthy node always blocks the storage version, so that is not worth reporting.
 	hasUnhealthyNode := slices.ContainsFunc(st.Cluster.Nodes, func(n api.Member) bool { return !n.Healthy && n.MarkedDown == nil })
-	if v := &st.StorageVersion; v.BlockedBy != "" && !hasUnhealthyNode || v.Pinned || v.MaxSupportedByAll > v.StorageVersion {
+	if v := &st.Cluster.StorageVersion; v.BlockedBy != "" && !hasUnhealthyNode || v.Pinned || v.MaxSupportedByAll > v.StorageVersion {
 		printStorageVersionSummary(w, v)
 	}
-	if shouldShowKEKStatus(&st.KEK) {
+	if shouldShowKEKStatus(&st.Cluster.KEK) {
 		fmt.Fprintln(w)
-		printKEKStatus(w, &st.KEK)
+		printKEKStatus(w, &st.Cluster.KEK)
 	}
 	if c := st.ConsistencyCheck; c != nil && c.Result == "consistent" {
 		fmt.Fprintf(w, "All nodes have the same data, at index %d.\n", c.LogIndex)

@@ -9,14 +9,18 @@ import (
 
 // changeStorageVersion raises, pins or unpins the storage version.
 func (c *settingsSetCmd) changeStorageVersion(s *session) error {
-	change := api.StorageVersionChange{Raise: c.RaiseStorageVersion, Reason: c.Reason}
+	change := api.SettingsChange{RaiseStorageVersion: c.RaiseStorageVersion}
 	if c.PinStorageVersion || c.UnpinStorageVersion {
-		change.Pin = &c.PinStorageVersion
+		change.StorageVersionPinned = &c.PinStorageVersion
 	}
-	version, err := s.api.ChangeStorageVersion(s.Ctx, change)
-	if err != nil {
+	if _, err := s.api.UpdateSettings(s.Ctx, change, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
+	cluster, err := s.api.GetCluster(s.Ctx)
+	if err != nil {
+		return fmt.Errorf("the change was applied, but the storage version cannot be read: %w", err)
+	}
+	version := cluster.StorageVersion
 	return s.printTableOrJSON(version, func(w io.Writer) { printStorageVersion(w, &version) })
 }
 

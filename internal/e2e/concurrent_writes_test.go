@@ -50,8 +50,8 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 	}
 	// An empty cluster starts without waiting for keys.
 	c := startDevClusterIn(t, filepath.Join(t.TempDir(), "live"), "--empty")
-	for _, put := range [][2]string{{"/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`}, {"/v1/zones/" + contendedZone, `{}`}} {
-		if _, err := c.adminRequest(1, http.MethodPut, put[0], put[1]); err != nil {
+	for _, r := range [][3]string{{"PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`}, {"PUT", "/v1/zones/" + contendedZone, `{}`}} {
+		if _, err := c.adminRequest(1, r[0], r[1], r[2]); err != nil {
 			t.Fatal(err)
 		}
 	}

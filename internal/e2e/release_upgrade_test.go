@@ -35,7 +35,7 @@ func TestUpgradeFromEachRelease(t *testing.T) {
 		t.Run(release, func(t *testing.T) {
 			u := startUpgradeCluster(t, release, func(path string) { buildAuthdAtCommit(t, path, commit) },
 				"today", func(path string) { buildWithEdits(t, path, fastUpgradeSourceEdits) })
-			u.storageVersionRequest(`{"pin":true}`)
+			u.storageVersionRequest(`{"storage_version_pinned":true}`)
 			l := u.startQueryLoad()
 			stopWriting := u.startWriter()
 			u.handOverToBinary(u.newBinary, 1)
@@ -49,7 +49,7 @@ func TestUpgradeFromEachRelease(t *testing.T) {
 			u.checkConsistencyUnderEachLeader()
 			u.checkClientsWork(u.oldBinary, 1)
 			u.handOverToBinary(u.newBinary, 3, 2, 1)
-			u.storageVersionRequest(`{"pin":false}`)
+			u.storageVersionRequest(`{"storage_version_pinned":false}`)
 			u.waitFor("the newest storage version", func() error {
 				var version api.StorageVersion
 				if text := u.storageVersionRequest(""); json.Unmarshal([]byte(text), &version) != nil || version.StorageVersion < version.MaxSupportedByAll || len(version.Nodes) != numDevNodes {

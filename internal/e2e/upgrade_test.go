@@ -347,19 +347,26 @@ func (u *upgradeCluster) checkSPFRenderingVersion(version int) {
 	}
 }
 
-// storageVersionRequest applies a JSON patch to the storage version settings, or reads them if
-// patch is empty. It returns the response body.
-func (u *upgradeCluster) storageVersionRequest(patch string) (text string) {
+// storageVersionRequest applies patch, unless it is empty, to the cluster's settings. It returns the
+// status of the storage version as JSON.
+func (u *upgradeCluster) storageVersionRequest(patch string) string {
 	u.Helper()
-	u.waitFor("the storage version request", func() (err error) {
-		if patch == "" {
-			text, err = u.adminRequest(1, http.MethodGet, "/v1/cluster/storage-version", "")
-		} else {
-			text, err = u.adminRequest(1, http.MethodPatch, "/v1/cluster/storage-version", patch)
+	var cluster struct {
+		StorageVersion json.RawMessage `json:"storage_version"`
+	}
+	u.waitFor("the storage version request", func() error {
+		if patch != "" {
+			if _, err := u.adminRequest(1, http.MethodPatch, "/v1/cluster/settings", patch); err != nil {
+				return err
+			}
 		}
-		return err
+		text, err := u.adminRequest(1, http.MethodGet, "/v1/cluster", "")
+		if err != nil {
+			return err
+		}
+		return json.Unmarshal([]byte(text), &cluster)
 	})
-	return text
+	return string(cluster.StorageVersion)
 }
 
 // saveBackup saves a backup from node i and returns its path.
@@ -567,7 +574,7 @@ func (u *upgradeCluster) checkNeverFenced() {
 func TestRollingUpgradeAndRollback(t *testing.T) {
 	markLongParallel(t)
 	u := startNextReleaseUpgrade(t)
-	u.storageVersionRequest(`{"pin":true}`)
+	u.storageVersionRequest(`{"storage_version_pinned":true}`)
 	l := u.startQueryLoad(1, 2)
 	stopWriter := u.startWriter()
 	u.handOverToBinary(u.newBinary, 1)
@@ -611,13 +618,13 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 func (u *upgradeCluster) unpinStorageVersionWithoutNode3() error {
 	raised := fmt.Sprintf(`"storage_version":%d`, nextStorageVersion)
 	u.stopNode(3)
-	u.storageVersionRequest(`{"pin":false}`)
+	u.storageVersionRequest(`{"storage_version_pinned":false}`)
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
 		if strings.Contains(u.storageVersionRequest(""), raised) {
 			return nil
 		}
 	}
-	text := u.storageVersionRequest(`{"pin":true}`)
+	text := u.storageVersionRequest(`{"storage_version_pinned":true}`)
 	if strings.Contains(text, raised) {
 		return nil
 	}
@@ -633,7 +640,7 @@ func (u *upgradeCluster) unpinStorageVersionWithoutNode3() error {
 func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	markLongParallel(t)
 	u := startNextReleaseUpgrade(t)
-	u.storageVersionRequest(`{"pin":true}`)
+	u.storageVersionRequest(`{"storage_version_pinned":true}`)
 	u.runRunbookBlock(1, "backup save")
 	for i := 1; i <= numDevNodes; i++ {
 		pid := u.nodePID(i)

@@ -9,6 +9,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 )
@@ -16,27 +17,19 @@ import (
 func (h *API) registerKEK(routes *request.Routes) {
 	tags := []string{"Operations"}
 	request.Register(routes, huma.Operation{
-		OperationID: "show-kek", Method: http.MethodGet, Path: "/v1/cluster/kek", Tags: tags,
-		Summary:     "List the versions of the key-encryption key",
-		Description: "For each version, returns the number of private keys that it encrypts and the nodes that hold it.",
-	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.KEKStatus }, error) {
-		return &struct{ Body api.KEKStatus }{h.viewKEK(ctx)}, nil
-	})
-	request.Register(routes, huma.Operation{
 		OperationID: "rotate-kek", Method: http.MethodPost, Path: "/v1/cluster/kek", Tags: tags,
 		Summary: "Re-encrypt all private keys with another version of the key-encryption key",
 		Description: "Rejected unless every node confirms over its peer connection that it holds the version. Re-encryption runs in the background " +
-			"and continues across leader changes. `GET /v1/cluster/kek` shows the progress.",
+			"and continues across leader changes. `GET /v1/cluster` shows the progress.",
 	}, request.AccessAdmin, h.rotateKEK)
 }
 
-func (h *API) viewKEK(ctx context.Context) api.KEKStatus {
-	st := h.Replica.State()
+func viewKEK(st state.State, members []cluster.MemberStatus) api.KEKStatus {
 	out := api.KEKStatus{CurrentVersion: st.KEKVersion(), KeyCountByVersion: map[string]int{}, KeysToReencrypt: st.NumKeysToReseal(), Nodes: []api.NodeKEKVersions{}}
 	for v, count := range st.SealedCountByKEK() {
 		out.KeyCountByVersion[strconv.Itoa(int(v))] = count
 	}
-	for _, s := range h.Members.Status(ctx) {
+	for _, s := range members {
 		out.Nodes = append(out.Nodes, api.NodeKEKVersions{NodeID: s.ID, Reachable: s.KEKVersions != nil, Versions: append([]uint16{}, s.KEKVersions...)})
 	}
 	return out
@@ -59,5 +52,5 @@ func (h *API) rotateKEK(ctx context.Context, in *struct {
 	if _, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.TargetVersion}); err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.KEKStatus }{h.viewKEK(ctx)}, nil
+	return &struct{ Body api.KEKStatus }{viewKEK(h.Replica.State(), h.Members.Status(ctx))}, nil
 }

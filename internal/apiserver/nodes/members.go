@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -74,12 +75,11 @@ var _ Certificates = (*cluster.Certificates)(nil)
 func (h *API) Register(routes *request.Routes) {
 	h.registerMarkDown(routes)
 	h.registerBackups(routes)
-	h.registerStorageVersion(routes)
 	h.registerKEK(routes)
 	tags := []string{"Operations"}
 	request.Register(routes, huma.Operation{
 		OperationID: "get-cluster", Method: http.MethodGet, Path: "/v1/cluster", Tags: tags,
-		Summary: "Get the cluster's nodes, its leader and each node's replication progress",
+		Summary: "Get the cluster's nodes, leader, storage version and key-encryption key versions",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*clusterResponse, error) { return h.viewCluster(ctx), nil })
 	request.Register(routes, huma.Operation{
 		OperationID: "add-node", Method: http.MethodPost, Path: "/v1/cluster/nodes", Tags: tags, Summary: "Add a node that already has a certificate, or update a node's address",
@@ -142,9 +142,13 @@ func (h *API) viewCluster(ctx context.Context) *clusterResponse {
 	st := h.Replica.State()
 	out := api.Cluster{
 		ID: st.Settings().ClusterID, Nodes: []api.Member{},
-		Settings: request.ViewSettings(st.Settings()), AppliedIndex: st.Index(), DomainCount: st.DomainCount(), RecoveryEpoch: st.RecoveryEpoch(),
+		Settings: request.ViewSettings(st), AppliedIndex: st.Index(), DomainCount: st.DomainCount(), RecoveryEpoch: st.RecoveryEpoch(),
 	}
+	var storage sync.WaitGroup // both calls poll all nodes
+	storage.Go(func() { out.StorageVersion = viewStorageVersion(h.Node.StorageVersion(ctx)) })
 	members := h.Members.Status(ctx)
+	storage.Wait()
+	out.KEK = viewKEK(st, members)
 	// Read the leader last. Status waits a second for an unreachable node, and the leader may
 	// change meanwhile.
 	out.LeaderID = h.Node.Leader()

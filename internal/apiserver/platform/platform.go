@@ -11,6 +11,7 @@ import (
 	"context"
 	"net/netip"
 
+	"authd/cluster"
 	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
@@ -28,6 +29,7 @@ type API struct {
 	CustomerDNS            dnscheck.Prober // resolves vendors' SPF records; nil if this node cannot
 	Catalog                *i18n.Catalog   // the languages available to customers
 	CanDisableVerification bool            // set only in lab builds
+	StorageVersion         func(context.Context) cluster.StorageVersionStatus
 }
 
 // Leader is the subset of [leader.Leader] that this package uses. That type documents the methods.
@@ -49,6 +51,6 @@ func (a *API) Register(routes *request.Routes) {
 	(&nameServerHandler{a.Writer, a.Secrets, a.Leader.ListSecondaryStates, a.Leader.CheckParent, a.Leader.CheckServerAddresses}).Register(routes)
 	(&recordHandler{a.Writer}).Register(routes)
 	(&poolHandler{a.Writer, a.ScanLimiter, a.CustomerDNS}).Register(routes)
-	(&settingsHandler{a.Writer, a.CanDisableVerification, a.Leader.CheckParent, a.Leader.CheckServerAddresses}).Register(routes)
+	(&settingsHandler{a.Writer, a.CanDisableVerification, a.Leader.CheckParent, a.Leader.CheckServerAddresses, a.StorageVersion}).Register(routes)
 	(&tenantHandler{a.Writer, a.Catalog}).Register(routes)
 }

@@ -61,7 +61,7 @@ func TestSecondaryStillServesDelegatedZonesAfterAddressChange(t *testing.T) {
 		secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", body))
 		c := servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1/config", ""))
 		if !secondary.ServesDelegatedZones || c.CatalogZone != "catalog.authd.invalid" {
-			t.Errorf("after PUT %s: ServesDelegatedZones = %t, CatalogZone = %q, want true, catalog.authd.invalid", body, secondary.ServesDelegatedZones, c.CatalogZone)
+			t.Errorf("after PATCH %s: ServesDelegatedZones = %t, CatalogZone = %q, want true, catalog.authd.invalid", body, secondary.ServesDelegatedZones, c.CatalogZone)
 		}
 	}
 }
@@ -78,7 +78,7 @@ func TestSecondaryNotifyAddresses(t *testing.T) {
 		{`{"addresses":["203.0.113.54"],"notify_addresses":[]}`, nil},
 	} {
 		if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", c.body)); !slices.Equal(secondary.NotifyAddresses, c.want) {
-			t.Errorf("after PUT %s: Notify = %q, want %q", c.body, secondary.NotifyAddresses, c.want)
+			t.Errorf("after PATCH %s: Notify = %q, want %q", c.body, secondary.NotifyAddresses, c.want)
 		}
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.54"],"notify_addresses":["203.0.113.99","notify.example"]}`)
@@ -160,7 +160,7 @@ func TestSecondaryRejectsInvalidNameOrAddress(t *testing.T) {
 	} {
 		resp := env.Do("PATCH", "/v1/nameservers/"+c[0], c[1])
 		if resp.Code < 400 || resp.Code >= 500 || !strings.Contains(resp.Body.String(), c[2]) {
-			t.Errorf("PUT %s %s = %d %s, want a client error containing %q", c[0], c[1], resp.Code, resp.Body, c[2])
+			t.Errorf("PATCH %s %s = %d %s, want a client error containing %q", c[0], c[1], resp.Code, resp.Body, c[2])
 		}
 	}
 }

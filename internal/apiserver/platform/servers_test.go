@@ -30,10 +30,10 @@ func TestNameServerMustAnswerAtNewAddress(t *testing.T) {
 	const typo = `{"addresses":["192.0.2.35","2001:db8::53"]}`
 	resp := env.Do("PATCH", "/v1/nameservers/ns1", typo)
 	if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "addresses" || !strings.Contains(resp.Problem.Detail, "no name server answers at 192.0.2.35") {
-		t.Fatalf("PUT with an unreachable address = %d %s, want 422 naming the address", resp.Code, resp.Body)
+		t.Fatalf("PATCH with an unreachable address = %d %s, want 422 naming the address", resp.Code, resp.Body)
 	}
 	if s := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/ns1", "")); s.Addresses[0] != "192.0.2.53" {
-		t.Errorf("addresses after the rejected PUT = %v, want 192.0.2.53 first", s.Addresses)
+		t.Errorf("addresses after the rejected PATCH = %v, want 192.0.2.53 first", s.Addresses)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1?force=true", typo)

@@ -10,6 +10,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/zone"
@@ -21,6 +22,7 @@ type settingsHandler struct {
 	canDisableVerification bool
 	parentZoneChecker      parentZoneChecker
 	nameServerProbe        nameServerProbe
+	storageVersion         func(context.Context) cluster.StorageVersionStatus
 }
 
 // Register adds the settings operations to routes.
@@ -28,7 +30,7 @@ func (h *settingsHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "get-settings", Method: http.MethodGet, Path: "/v1/cluster/settings", Tags: []string{"Operations"}, Summary: "Get the cluster's settings",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Settings }, error) {
-		return &struct{ Body api.Settings }{request.ViewSettings(request.FromContext(ctx).State.Settings())}, nil
+		return &struct{ Body api.Settings }{request.ViewSettings(request.FromContext(ctx).State)}, nil
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "update-settings", Method: http.MethodPatch, Path: "/v1/cluster/settings", Tags: []string{"Operations"},
@@ -63,6 +65,13 @@ func (h *settingsHandler) patchSettings(ctx context.Context, in *struct {
 		return nil, err
 	}
 	commands = slices.Insert(commands, 0, state.Command(state.SetSettings{Settings: settings, MergeBase: new(request.FromContext(ctx).State.Settings())}))
+	if in.Body.RaiseStorageVersion || in.Body.StorageVersionPinned != nil {
+		c, err := h.storageVersionCommand(ctx, &in.Body)
+		if err != nil {
+			return nil, err
+		}
+		commands = append(commands, c)
+	}
 	if len(commands) > 1 {
 		if err := request.DryRun(request.FromContext(ctx).State, commands); err != nil {
 			return nil, err
@@ -71,7 +80,26 @@ func (h *settingsHandler) patchSettings(ctx context.Context, in *struct {
 	if _, err := h.WriteAll(ctx, in.WaitParam, in.ReasonParam.Reason, commands...); err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.Settings }{request.ViewSettings(h.Replica.State().Settings())}, nil
+	return &struct{ Body api.Settings }{request.ViewSettings(h.Replica.State())}, nil
+}
+
+// storageVersionCommand returns the command that raises, pins or unpins the storage version.
+func (h *settingsHandler) storageVersionCommand(ctx context.Context, in *api.SettingsChange) (state.SetStorageVersion, error) {
+	c := state.SetStorageVersion{Pin: in.StorageVersionPinned}
+	if !in.RaiseStorageVersion {
+		return c, nil
+	}
+	if c.Pin != nil && *c.Pin {
+		return c, request.InvalidField("raise_storage_version", "the storage version cannot be raised and pinned in one request")
+	}
+	s := h.storageVersion(ctx)
+	if s.BlockedReason != "" && !(s.Pinned && c.Pin != nil) {
+		return c, request.Errorf(http.StatusConflict, api.CodeConflict, "raise_storage_version", "the storage version stays %d: %s", s.StorageVersion.Number, s.BlockedReason)
+	}
+	if s.HighestCommon.Number > s.StorageVersion.Number {
+		c.StorageVersion = s.HighestCommon
+	}
+	return c, nil
 }
 
 // mergeSettings validates in and returns the current settings with its changes applied.

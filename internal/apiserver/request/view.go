@@ -78,8 +78,10 @@ func ViewEvent(st state.State, caller Identity, e *audit.Event) api.Event {
 }
 
 // ViewSettings converts the cluster's settings to their API form.
-func ViewSettings(s state.Settings) api.Settings {
+func ViewSettings(st state.State) api.Settings {
+	s := st.Settings()
 	out := api.Settings{VerificationDisabled: s.VerificationDisabled, BrandLabel: s.Brand, FallbackDomain: s.FromRewriteBase.Host()}
+	out.StorageVersionPinned = st.StorageVersionPinned()
 	if s.HideNodesBehindSecondaries {
 		out.HiddenPrimaries = &s.HideNodesBehindSecondaries
 	}
