@@ -152,11 +152,6 @@ func (c *Client) ListAuditEvents(ctx context.Context, f AuditFilter, after int64
 	return doJSON[AuditPage](ctx, c, req, nil)
 }
 
-// KeyAccessLogs returns the last reported head of each node's key access log.
-func (c *Client) KeyAccessLogs(ctx context.Context) (KeyAccessLogList, error) {
-	return doGet[KeyAccessLogList](ctx, c, v1Path("audit", "reads"))
-}
-
 // eventPollInterval is how long [Client.Events] waits after it has reached the newest event.
 const eventPollInterval = 500 * time.Millisecond
 

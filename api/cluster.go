@@ -14,6 +14,8 @@ type Cluster struct {
 
 	StorageVersion StorageVersion `json:"storage_version"`
 	KEK            KEKStatus      `json:"kek"`
+
+	KeyAccessLogs []KeyAccessLogHead `json:"key_access_logs,omitempty" doc:"End of each node's local log of private key deliveries, at most a minute old, including some deleted nodes. authd audit verify --node ID compares the log files with it."`
 }
 
 // A Member is the status of one node of the cluster.

@@ -43,11 +43,6 @@ type KeyAccessLogHead struct {
 	ReportedAt      time.Time `json:"reported_at"`
 }
 
-// A KeyAccessLogList holds the key access logs of all nodes, including some that have been removed.
-type KeyAccessLogList struct {
-	Items []KeyAccessLogHead `json:"items" nullable:"false"`
-}
-
 // A DomainTimeline holds a domain's keys and its retained history.
 type DomainTimeline struct {
 	Domain      string    `json:"domain" example:"send.customer.example"`

@@ -38,7 +38,6 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /ready":                  {permittedScopes: "anyone"},
 
 		"GET /v1/audit":                            {permittedScopes: "support tenant"},
-		"GET /v1/audit/reads":                      {permittedScopes: "read"},
 		"GET /v1/cluster":                          {permittedScopes: "read"},
 		"POST /v1/cluster/kek":                     {},
 		"GET /v1/cluster/backup":                   {permittedScopes: "backup"},

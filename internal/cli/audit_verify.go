@@ -145,13 +145,13 @@ func verifyLogFiles(names []string, keyLog *api.KeyAccessLogHead) (*auditlog.Ver
 }
 
 func fetchKeyAccessLog(s *session, node string) (*api.KeyAccessLogHead, error) {
-	logs, err := s.api.KeyAccessLogs(s.Ctx)
+	cluster, err := s.api.GetCluster(s.Ctx)
 	if err != nil {
 		return nil, err
 	}
-	for i := range logs.Items {
-		if logs.Items[i].Node == node {
-			return &logs.Items[i], nil
+	for i := range cluster.KeyAccessLogs {
+		if cluster.KeyAccessLogs[i].Node == node {
+			return &cluster.KeyAccessLogs[i], nil
 		}
 	}
 	return nil, fmt.Errorf("the cluster has no record of a key access log for node %q", node)

@@ -34,13 +34,6 @@ func (h *auditHandler) Register(routes *request.Routes) {
 			"To follow the log, poll with `after` and `after_hash` set to the `newest_seq` and `head_hash` of the last page. Returns 410 " +
 			"if events following `after` are no longer retained, or if a restore has replaced that event.",
 	}, request.AccessOwnTenant|request.AccessSupport, h.listAudit)
-	request.Register(routes, huma.Operation{
-		OperationID: "list-reads", Method: http.MethodGet, Path: "/v1/audit/reads", Tags: []string{"Operations"},
-		Summary: "Get the latest checkpoint of each node's key access log",
-		Description: "Before a node first delivers a key to a token, it records the access in a local log, in the `reads` subdirectory of its data " +
-			"directory. This operation returns where each log ended at most a minute ago. `authd audit verify --node ID` verifies the " +
-			"files and compares them with this response.",
-	}, request.AccessRead, h.listKeyAccessLogs)
 	h.documentEventSchemas(routes)
 }
 
@@ -55,14 +48,6 @@ func (h *auditHandler) documentEventSchemas(routes *request.Routes) {
 			Properties: map[string]*huma.Schema{"type": {Type: huma.TypeString, Enum: []any{t.Name}}, "data": routes.Schema(t.DataPrototype)},
 		})
 	}
-}
-
-func (h *auditHandler) listKeyAccessLogs(ctx context.Context, _ *struct{}) (*struct{ Body api.KeyAccessLogList }, error) {
-	out := api.KeyAccessLogList{Items: []api.KeyAccessLogHead{}}
-	for _, r := range request.FromContext(ctx).State.Nodes().KeyAccessHeads() {
-		out.Items = append(out.Items, api.KeyAccessLogHead{Node: r.Node, EntryCount: r.Seq, HeadHash: r.LastEntryHash.String(), RepeatReadCount: r.RepeatedFetches, ReportedAt: request.UnixTime(r.RecordedAt)})
-	}
-	return &struct{ Body api.KeyAccessLogList }{out}, nil
 }
 
 // An auditQuery holds the query parameters of GET /v1/audit.

@@ -158,6 +158,9 @@ func (h *API) viewCluster(ctx context.Context) *clusterResponse {
 			ServesDNS: s.ServingDNS, AppliedIndex: s.AppliedIndex, SoftwareVersion: s.Release, Healthy: s.Healthy, Joining: s.Joining, MarkedDown: viewMarkedDown(st, s.ID),
 		})
 	}
+	for _, r := range st.Nodes().KeyAccessHeads() {
+		out.KeyAccessLogs = append(out.KeyAccessLogs, api.KeyAccessLogHead{Node: r.Node, EntryCount: r.Seq, HeadHash: r.LastEntryHash.String(), RepeatReadCount: r.RepeatedFetches, ReportedAt: request.UnixTime(r.RecordedAt)})
+	}
 	return &clusterResponse{out}
 }
 
