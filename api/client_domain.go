@@ -33,6 +33,9 @@ func WithPublicKeys() RequestOption {
 
 // A DomainFilter selects domains for a list. Fields with zero values are ignored.
 type DomainFilter struct {
+	// Query searches by name prefix, parent domain or ID, and selects only the best matches.
+	Query string
+
 	Tenant, Pool string
 	State        DomainState
 	// MissingFutureKeyRecord selects verified domains whose DNS lacks a record that a future key
@@ -56,7 +59,7 @@ type DomainFilter struct {
 }
 
 func (f DomainFilter) query() url.Values {
-	q := url.Values{"tenant": {f.Tenant}, "pool": {f.Pool}, "state": {string(f.State)}}
+	q := url.Values{"q": {f.Query}, "tenant": {f.Tenant}, "pool": {f.Pool}, "state": {string(f.State)}}
 	if f.MissingFutureKeyRecord {
 		q.Set("missing_future_key_record", "true")
 	}

@@ -262,6 +262,7 @@ type DNSCheck struct {
 type DomainList struct {
 	Items      []Domain `json:"items" nullable:"false"`
 	NextCursor string   `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
+	Truncated  bool     `json:"truncated,omitempty" doc:"Whether a search with q has more matches. Use a longer search text to narrow them."`
 }
 
 // An AddDomainResult is the response to POST /v1/domains.

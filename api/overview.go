@@ -32,24 +32,14 @@ type DomainCounts struct {
 	MissingFutureKeyRecord int `json:"missing_future_key_record" doc:"Number of verified domains that lack a DNS record required for a future key."`
 }
 
-// SearchResults holds the domains and tenants that match a search.
-type SearchResults struct {
-	Domains []Domain `json:"domains" nullable:"false"`
-	Tenants []Tenant `json:"tenants" nullable:"false"`
-	HasMore bool     `json:"has_more" doc:"Whether the results were truncated. Use a longer search text to narrow them."`
-}
-
 // GetOverview returns the domain counts and the domains that need attention.
 func (c *Client) GetOverview(ctx context.Context) (Overview, error) {
 	return doGet[Overview](ctx, c, v1Path("overview"))
 }
 
-// Search finds domains by name prefix, parent domain or ID, and tenants by a substring of their ID
-// or name.
-func (c *Client) Search(ctx context.Context, text string) (SearchResults, error) {
-	req := newRequest(http.MethodGet, v1Path("search"))
-	req.query.Set("q", text)
-	return doJSON[SearchResults](ctx, c, req, nil)
+// SearchTenants returns the first tenants whose ID or name contains text.
+func (c *Client) SearchTenants(ctx context.Context, text string, limit int) (TenantList, error) {
+	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{"q": {text}}, "", limit)
 }
 
 // GetCurrentToken returns the description of the access token that c uses.

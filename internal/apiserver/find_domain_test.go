@@ -52,8 +52,8 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 			d.Keys = []api.Key{{Selector: "any"}}
 			for _, name := range append(nameSpellings(typed), d.Domain) {
 				query := url.QueryEscape(name)
-				if found := servertest.Decode[api.SearchResults](env, env.MustDo(http.StatusOK, "GET", "/v1/search?q="+query, "")); len(found.Domains) != 1 {
-					t.Errorf("search for %q found %d domains, want 1", name, len(found.Domains))
+				if found := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?q="+query, "")); len(found.Items) != 1 {
+					t.Errorf("search for %q found %d domains, want 1", name, len(found.Items))
 				}
 				if page := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?domain="+query, "")); len(page.Items) == 0 {
 					t.Errorf("audit log for %q has no events, want at least one", name)

@@ -60,7 +60,6 @@ func routeScopeCases() map[string]routeScopeCase {
 		"DELETE /v1/tokens/{id}":                   {},
 		"GET /v1/tokens/self":                      {permittedScopes: "read tenant signer backup edge metrics vendor"},
 		"GET /v1/overview":                         {permittedScopes: "read tenant"},
-		"GET /v1/search":                           {permittedScopes: "read tenant"},
 		"GET /v1/nameservers":                      {permittedScopes: "read"},
 		"GET /v1/nameservers/{nameserver}":         {permittedScopes: "read"},
 		"PATCH /v1/nameservers/{nameserver}":       {},

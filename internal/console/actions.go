@@ -207,15 +207,9 @@ func (req *request) reasonOption() api.RequestOption { return api.WithReason(req
 // The field still works if the suggestions cannot be loaded.
 func (req *request) tenantField(label, hint string, required bool) formField {
 	f := formField{Name: "tenant", Label: label, Hint: hint, Required: required, LiveSearch: true, Value: req.r.FormValue("tenant")}
-	var found api.SearchResults
-	if f.Value == "" {
-		list, _ := req.ListTenantsPage(req.ctx, "", 20)
-		found.Tenants = list.Items
-	} else {
-		found, _ = req.Client.Search(req.ctx, f.Value)
-	}
+	found, _ := req.SearchTenants(req.ctx, f.Value, maxSearchResults)
 	known := false
-	for _, t := range found.Tenants {
+	for _, t := range found.Items {
 		f.Suggestions = append(f.Suggestions, formOption{Value: t.ID, Text: t.Name, Hint: t.ID})
 		known = known || t.ID == f.Value
 	}

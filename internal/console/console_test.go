@@ -122,7 +122,7 @@ func TestLocalizeTimes(t *testing.T) {
 func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
 	responses := map[string]any{
 		"GET /v1/tenants":                  api.TenantList{Items: []api.Tenant{{ID: "7000", Name: "Acme"}}},
-		"GET /v1/search":                   api.SearchResults{Tenants: []api.Tenant{{ID: "7731", Name: "Corner Bakery"}, {ID: "7732", Name: "Corner Shop"}}},
+		"GET /v1/tenants?q=corne":          api.TenantList{Items: []api.Tenant{{ID: "7731", Name: "Corner Bakery"}, {ID: "7732", Name: "Corner Shop"}}},
 		"GET /v1/pools":                    api.PoolList{Items: []api.Pool{{ID: "default"}}},
 		"GET /v1/tenants/corne":            &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Title: "Not Found", Detail: "there is no tenant"},
 		"GET /v1/domains/x":                api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "7000"},

@@ -163,6 +163,9 @@ type searchPage struct {
 	CanViewAudit bool
 }
 
+// maxSearchResults limits the domains and the tenants that a search shows.
+const maxSearchResults = 20
+
 func (req *request) serveSearch() error {
 	text := strings.TrimSpace(req.r.FormValue("q"))
 	if text == "" {
@@ -173,14 +176,19 @@ func (req *request) serveSearch() error {
 		return nil
 	}
 	req.frame.SearchQuery = text
-	found, err := req.Client.Search(req.ctx, text)
+	domains, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Query: text, IncludeDNSChecks: true}, "", maxSearchResults)
 	if err != nil {
 		return err
 	}
-	if len(found.Domains) == 1 && len(found.Tenants) == 0 {
-		return req.redirect("/domains/"+found.Domains[0].ID, "")
+	tenants, err := req.SearchTenants(req.ctx, text, maxSearchResults)
+	if err != nil {
+		return err
 	}
-	return req.render("/domains", "search", searchPage{text, req.domainRows(found.Domains), found.Tenants, found.HasMore, req.canEditDomains(), req.canDoSupportTasks()})
+	if len(domains.Items) == 1 && len(tenants.Items) == 0 {
+		return req.redirect("/domains/"+domains.Items[0].ID, "")
+	}
+	hasMore := domains.Truncated || tenants.NextCursor != ""
+	return req.render("/domains", "search", searchPage{text, req.domainRows(domains.Items), tenants.Items, hasMore, req.canEditDomains(), req.canDoSupportTasks()})
 }
 
 type tenantsPage struct {

@@ -30,6 +30,8 @@ type listDomainsInput struct {
 	MailFailing    bool      `query:"dkim_failing" doc:"Return only domains whose mail, according to DMARC reports, fails at a receiver where it used to pass."`
 	WaitingBefore  time.Time `query:"pending_before" doc:"Return only pending domains that were already waiting for the customer's records at this time, and that expire if the records are not published."`
 
+	Query string `query:"q" maxLength:"1024" example:"initech" doc:"Search by name prefix (initech, send.initech), parent domain or ID. For an email address or a URL, its domain name is used. If no domain has that name, domains at its parent names match. Returns at most the 20 best matches, without a cursor."`
+
 	dnsSuspects dnsSuspectIDs
 	now         int64 // in Unix seconds
 }
@@ -70,21 +72,26 @@ func (h *API) listDomains(ctx context.Context, in *listDomainsInput) (*struct{ B
 	if in.NeedsAttention {
 		in.dnsSuspects = h.dnsChecker.fetchDNSSuspectIDs(ctx)
 	}
-	domains, err := candidateDomainsAfter(req, in, after)
-	if err != nil {
-		return nil, err
+	var out api.DomainList
+	if in.Query != "" {
+		out, err = h.searchDomains(ctx, in)
+	} else {
+		out, err = h.collectPage(ctx, in, after)
 	}
-	out, err := h.collectPage(ctx, in, after, domains)
 	if err == nil && in.DNSChecks {
 		h.mailEvaluator.addMailStatuses(ctx, req.State, out.Items)
 	}
 	return &struct{ Body api.DomainList }{out}, err
 }
 
-// collectPage returns one page of the domains that match the filters. The sequence may begin with
-// the position after, which ended the previous page and is skipped.
-func (h *API) collectPage(ctx context.Context, in *listDomainsInput, after string, domains iter.Seq2[string, *state.Domain]) (out api.DomainList, err error) {
+// collectPage returns one page of the domains that match the filters. It skips the position after,
+// which ended the previous page.
+func (h *API) collectPage(ctx context.Context, in *listDomainsInput, after string) (out api.DomainList, err error) {
 	req := request.FromContext(ctx)
+	domains, err := candidateDomainsAfter(req, in, after)
+	if err != nil {
+		return out, err
+	}
 	release, err := h.Acquire(ctx)
 	if err != nil {
 		return out, err

@@ -4,30 +4,24 @@ import (
 	"context"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
-	"authd/zone"
 )
 
-// These limits apply to the overview and to searches.
+// These limits apply to the overview.
 const (
 	maxAttentionDomains      = 20
-	maxSearchResults         = 20
-	maxSearchedNames         = 2_000 // names that a search scans
-	maxSearchedTenants       = 50_000
 	maxScannedWaitingDomains = 10_000 // longest-waiting domains that an overview scans
 	stalePendingDomainAge    = 7 * 24 * time.Hour
 	leaderQueryTimeout       = 300 * time.Millisecond // how long to wait for the leader's check results
 )
 
-// An overviewHandler serves the overview and search requests, which the staff console uses.
+// An overviewHandler serves the overview, which the staff console uses.
 type overviewHandler struct {
 	*request.ScanLimiter
 	dnsChecker *DNSChecker
@@ -41,13 +35,6 @@ func (h *overviewHandler) Register(routes *request.Routes) {
 		OperationID: "get-overview", Method: http.MethodGet, Path: "/v1/overview", Tags: tags,
 		Summary: "Get domain counts and the domains that need attention",
 	}, request.AccessRead|request.AccessTenantOrApp, h.overview)
-	request.Register(routes, huma.Operation{
-		OperationID: "search", Method: http.MethodGet, Path: "/v1/search", Tags: tags,
-		Summary: "Search for domains and tenants",
-		Description: "Matches domains by name prefix (`initech`, `send.initech`), by parent domain, or by ID. For an email address or a URL, the " +
-			"domain name in it is used. If no domain has that name, domains at its parent names are returned. Matches tenants by any part " +
-			"of their ID or name.",
-	}, request.AccessRead|request.AccessTenantOrApp, h.search)
 }
 
 func (h *overviewHandler) overview(ctx context.Context, _ *struct{}) (*struct{ Body api.Overview }, error) {
@@ -147,106 +134,4 @@ func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects d
 	totals.StalePending = numStale
 	totals.NeedsAttention = numAttention
 	return totals, attention
-}
-
-func (h *overviewHandler) search(ctx context.Context, in *struct {
-	Text string `query:"q" required:"true" minLength:"1" maxLength:"1024" example:"initech" doc:"The search text."`
-}) (*struct{ Body api.SearchResults }, error) {
-	out, err := h.findMatches(ctx, in.Text)
-	if err == nil {
-		h.evaluator.addMailStatuses(ctx, request.FromContext(ctx).State, out.Domains)
-	}
-	return &struct{ Body api.SearchResults }{out}, err
-}
-
-// findMatches returns the domains and tenants that match query, which may be a partial name.
-func (h *overviewHandler) findMatches(ctx context.Context, query string) (out api.SearchResults, err error) {
-	req := request.FromContext(ctx)
-	st := req.State
-	release, err := h.Acquire(ctx)
-	if err != nil {
-		return out, err
-	}
-	defer release()
-	out = api.SearchResults{Domains: []api.Domain{}, Tenants: []api.Tenant{}}
-	text := strings.ToLower(strings.Trim(zone.NormalizeHostInput(query), "."))
-	domains := searchByID(req, text)
-	for name := text; len(domains) == 0 && name != ""; name = parentName(name) {
-		if req.Caller.Tenant != "" {
-			domains, out.HasMore = searchTenantDomains(st, req.Caller.Tenant, name)
-		} else {
-			domains, out.HasMore = searchAllDomains(st, name)
-		}
-	}
-	for _, d := range domains {
-		out.Domains = append(out.Domains, ViewDomain(st, d))
-	}
-	query = strings.ToLower(strings.TrimSpace(query))
-	if req.Caller.Tenant != "" || query == "" {
-		return out, nil
-	}
-	scanned := 0
-	for t := range st.Accounts().Tenants("") {
-		scanned++
-		if len(out.Tenants) == maxSearchResults || scanned > maxSearchedTenants {
-			out.HasMore = true
-			break
-		}
-		if strings.Contains(t.ID, query) || strings.Contains(strings.ToLower(t.Name), query) {
-			out.Tenants = append(out.Tenants, platform.ViewTenant(t))
-		}
-	}
-	return out, nil
-}
-
-// parentName returns the parent of the name in text. It returns "" if text is not a valid name or
-// the parent is outside the registered domain.
-func parentName(text string) string {
-	n, err := zone.ParseHost(text)
-	if err != nil || n.NumLabels() < 2 {
-		return ""
-	}
-	if registrable, isSuffix := request.LookupRegistrableDomain(n); isSuffix || registrable == n {
-		return ""
-	}
-	return n.Parent().Host()
-}
-
-// searchByID returns the domain whose ID is one of the labels in text, if the caller may see it.
-// Users often paste the names that their records point to.
-func searchByID(req *request.Request, text string) []*state.Domain {
-	for label := range strings.SplitSeq(text, ".") {
-		if id, err := state.ParseID(label); err == nil {
-			if d, ok := req.State.Domain(id); ok && req.Caller.CanAccessTenant(d.Tenant) {
-				return []*state.Domain{d}
-			}
-		}
-	}
-	return nil
-}
-
-// searchAllDomains searches the domains of all tenants. It lists verified domains first, because an
-// attacker could fill the results by claiming a customer's name in many accounts.
-func searchAllDomains(st state.State, text string) (found []*state.Domain, more bool) {
-	found, more = st.SearchDomains(text, maxSearchResults, maxSearchedNames, func(d *state.Domain) bool { return d.VerifiedAt != 0 })
-	if len(found) < maxSearchResults {
-		unproven, moreOthers := st.SearchDomains(text, maxSearchResults-len(found), maxSearchedNames, func(d *state.Domain) bool { return d.VerifiedAt == 0 })
-		return append(found, unproven...), more || moreOthers
-	}
-	return found, more
-}
-
-// searchTenantDomains returns the tenant's domains whose names contain text.
-func searchTenantDomains(st state.State, tenant, text string) (found []*state.Domain, more bool) {
-	scanned := 0
-	for d := range st.DomainsOfTenant(tenant, state.ID{}) {
-		scanned++
-		if len(found) == maxSearchResults || scanned > request.MaxScanPerPage {
-			return found, true
-		}
-		if text != "" && strings.Contains(d.Name.Host(), text) {
-			found = append(found, d)
-		}
-	}
-	return found, false
 }

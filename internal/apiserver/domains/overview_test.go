@@ -46,12 +46,12 @@ func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {
 	own := h.AddDelegatedDomain("acme", "send.initech.example")
 	h.AddDelegatedDomain("globex", "send.initrode.example")
 	search := func(scope, text string) string {
-		found := servertest.Decode[api.SearchResults](h, h.DoAs(scope, "GET", "/v1/search?q="+text, ""))
+		found := servertest.Decode[api.DomainList](h, h.DoAs(scope, "GET", "/v1/domains?q="+text, ""))
 		var out []string
-		for _, d := range found.Domains {
+		for _, d := range found.Items {
 			out = append(out, d.Domain)
 		}
-		for _, t := range found.Tenants {
+		for _, t := range servertest.Decode[api.TenantList](h, h.DoAs(scope, "GET", "/v1/tenants?q="+text, "")).Items {
 			out = append(out, t.ID)
 		}
 		return strings.Join(out, " ")
@@ -78,8 +78,11 @@ func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {
 			t.Errorf("search for %q as %s = %q, want %q", c.text, c.scope, got, c.want)
 		}
 	}
-	if got := h.Do("GET", "/v1/search", "").Code; got != http.StatusUnprocessableEntity {
-		t.Errorf("search without a query = %d, want 422", got)
+	if got := servertest.Decode[api.DomainList](h, h.DoAs("tenant:acme", "GET", "/v1/domains?q=init&tenant=globex", "")); len(got.Items) != 0 {
+		t.Errorf("search in another tenant = %+v, want nothing", got.Items)
+	}
+	if got := h.Do("GET", "/v1/domains?q=init&cursor=MTph", "").Code; got != http.StatusUnprocessableEntity {
+		t.Errorf("search with a cursor = %d, want 422", got)
 	}
 }
 
@@ -91,9 +94,9 @@ func TestSearchFindsVerifiedDomainsFirst(t *testing.T) {
 	for i := range domains.MaxSearchResults + 5 {
 		h.AddDomain("globex", fmt.Sprintf("a%d.initech.example", i), api.ModeCNAME)
 	}
-	found := servertest.Decode[api.SearchResults](h, h.MustDo(http.StatusOK, "GET", "/v1/search?q=initech", ""))
-	if len(found.Domains) != domains.MaxSearchResults || !found.HasMore || found.Domains[0].Tenant != "acme" {
-		t.Errorf("search found %d domains, the first of tenant %s, with HasMore = %t, want %d, acme and true", len(found.Domains), found.Domains[0].Tenant, found.HasMore, domains.MaxSearchResults)
+	found := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?q=initech", ""))
+	if len(found.Items) != domains.MaxSearchResults || !found.Truncated || found.Items[0].Tenant != "acme" {
+		t.Errorf("search found %d domains, the first of tenant %s, with Truncated = %t, want %d, acme and true", len(found.Items), found.Items[0].Tenant, found.Truncated, domains.MaxSearchResults)
 	}
 }
 

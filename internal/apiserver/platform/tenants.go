@@ -29,6 +29,7 @@ type (
 // A tenantHandler serves tenants, the accounts at the platform.
 type tenantHandler struct {
 	*request.Writer
+	*request.ScanLimiter
 	catalog *i18n.Catalog
 }
 
@@ -55,21 +56,51 @@ func (h *tenantHandler) Register(routes *request.Routes) {
 	}, request.AccessAdmin|request.AccessApp|request.SupportsPreconditions, h.patchTenant)
 }
 
-func (h *tenantHandler) listTenants(ctx context.Context, in *request.PageParams) (*tenantsPage, error) {
+// maxScannedTenants limits the tenants that are examined for one page of a search.
+const maxScannedTenants = 50_000
+
+func (h *tenantHandler) listTenants(ctx context.Context, in *struct {
+	request.PageParams
+	Query string `query:"q" maxLength:"1024" example:"acme" doc:"Return only tenants whose ID or name contains this text, ignoring case."`
+}) (*tenantsPage, error) {
 	req := request.FromContext(ctx)
 	after, err := in.LastSeenID()
 	if err != nil {
 		return nil, err
 	}
+	text := strings.ToLower(strings.TrimSpace(in.Query))
+	matches := func(t *accounts.Tenant) bool {
+		return in.Query == "" || text != "" && (strings.Contains(t.ID, text) || strings.Contains(strings.ToLower(t.Name), text))
+	}
 	out := &tenantsPage{Body: api.TenantList{Items: []api.Tenant{}}}
 	if tenantID := req.Caller.Tenant; tenantID != "" {
-		if t, ok := req.State.Accounts().Tenant(tenantID); ok {
+		if t, ok := req.State.Accounts().Tenant(tenantID); ok && matches(t) {
 			out.Body.Items = append(out.Body.Items, ViewTenant(t))
 		}
 		return out, nil
 	}
-	out.Body.Items, out.Body.NextCursor, err = request.Paginate(*in, req.State.Accounts().Tenants(after), func(t *accounts.Tenant) string { return t.ID }, ViewTenant)
-	return out, err
+	if in.Query != "" {
+		release, err := h.Acquire(ctx)
+		if err != nil {
+			return nil, err
+		}
+		defer release()
+	}
+	last, scanned := after, 0
+	for t := range req.State.Accounts().Tenants(after) {
+		if t.ID == after {
+			continue
+		}
+		if len(out.Body.Items) == in.Limit || scanned == maxScannedTenants {
+			out.Body.NextCursor = request.CursorAfter(last)
+			break
+		}
+		last, scanned = t.ID, scanned+1
+		if matches(t) {
+			out.Body.Items = append(out.Body.Items, ViewTenant(t))
+		}
+	}
+	return out, nil
 }
 
 func (h *tenantHandler) addTenant(ctx context.Context, in *struct {

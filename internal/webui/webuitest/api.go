@@ -21,7 +21,7 @@ import (
 
 // A FakeAPI is a transport that replies with canned JSON. It rejects unknown calls with status 401.
 type FakeAPI struct {
-	Responses map[string]any // by "METHOD /path"; an *api.Problem is sent as an error
+	Responses map[string]any // by "METHOD /path" or "METHOD /path?q=text"; an *api.Problem is sent as an error
 	Calls     []string       // the calls received, with their bodies
 	Tokens    []string       // the bearer token of each call
 }
@@ -35,7 +35,10 @@ func (f *FakeAPI) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	f.Calls = append(f.Calls, strings.TrimSpace(call+" "+string(body)))
 	f.Tokens = append(f.Tokens, strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "))
-	response, ok := f.Responses[call]
+	response, ok := f.Responses[call+"?q="+r.URL.Query().Get("q")]
+	if !ok {
+		response, ok = f.Responses[call]
+	}
 	if !ok {
 		response = &api.Problem{Status: http.StatusUnauthorized, Code: api.CodeUnauthorized, Title: "Unauthorized", Detail: "this token is not valid"}
 	}
