@@ -154,8 +154,8 @@ func TestUndoCannotPublishInAnotherTenantsDomain(t *testing.T) {
 		return resp
 	}
 	claim := servertest.Decode[api.Domain](env, attack("POST", "/v1/domains", `{"from":"bank.example","mode":"delegated"}`))
-	attack("PUT", records+"/x/TXT", `{"values":["v=spf1 ip4:203.0.113.66 -all"]}`)
-	attack("DELETE", records+"/x/TXT", "")
+	attack("PATCH", records, servertest.RecordPatch("x/TXT", `{"values":["v=spf1 ip4:203.0.113.66 -all"]}`))
+	attack("PATCH", records, servertest.RecordDeletion("x/TXT"))
 	attack("PATCH", "/v1/domains/"+claim.ID, `{"mode":"cname"}`)
 
 	for e := range env.State().AuditLog().EventsAfter(last) {
