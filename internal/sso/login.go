@@ -87,7 +87,7 @@ func (c *Config) Check() error {
 		return errors.New("client_id and client_secret_file are required: get them from the identity provider")
 	}
 	if len(c.TokenScopeByGroup) == 0 {
-		return errors.New(`groups are required, such as dns-admins = "admin": without them, no user can log in`)
+		return errors.New(`group_roles is required, with entries such as dns-admins = "admin": without it, no user can log in`)
 	}
 	for group, scope := range c.TokenScopeByGroup {
 		if !slices.Contains(grantableTokenScopes, scope) {

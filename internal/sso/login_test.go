@@ -40,7 +40,7 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 		"issuer":                func(c *Config) { c.Issuer = "http://login.acme.test" },
 		"address":               func(c *Config) { c.RedirectURL = "console.acme.test/login/return" },
 		"client_secret_file":    func(c *Config) { c.ClientSecret = "" },
-		"groups are required":   func(c *Config) { c.TokenScopeByGroup = nil },
+		"group_roles is required":   func(c *Config) { c.TokenScopeByGroup = nil },
 		"IssueToken is not set": func(c *Config) { c.IssueToken = nil },
 		`"root" is not one of`:  func(c *Config) { c.TokenScopeByGroup = map[string]string{"a": "root"} },
 	} {

@@ -42,7 +42,7 @@ type BackupHistory interface {
 }
 
 type confirmBackupRequest struct {
-	KEKVersion uint16 `query:"kek_version" doc:"The value of the snapshot's Authd-Kek-Version header. Without it, the cluster assumes that the backup may need any earlier key-encryption key."`
+	KEKVersion uint16 `query:"kek_version" doc:"The value of the backup's Authd-Kek-Version header. Without it, the cluster assumes that the backup may need any earlier key-encryption key."`
 }
 
 func (h *API) registerBackups(routes *request.Routes) {
@@ -50,17 +50,17 @@ func (h *API) registerBackups(routes *request.Routes) {
 	binary := map[string]*huma.MediaType{"application/octet-stream": {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "get-backup", Method: http.MethodGet, Path: "/v1/cluster/backup", Tags: tags, MaxBodyBytes: api.MaxBodySize,
-		Summary: "Download a snapshot of the cluster's state",
-		Description: "Private keys in the snapshot are encrypted, so a restore also requires the key-encryption key. The snapshot ends with a seal, " +
+		Summary: "Download a backup of the cluster's state",
+		Description: "Private keys in the backup are encrypted, so a restore also requires the key-encryption key. The backup ends with a seal, " +
 			"which proves during a restore that the cluster created it. A truncated download is unusable, and fails its checksum.",
-		Responses: map[string]*huma.Response{"200": {Description: "The snapshot", Content: binary, Headers: map[string]*huma.Param{
-			api.KEKVersionHeader: {Description: "The oldest version of the key-encryption key that the snapshot needs.", Schema: &huma.Schema{Type: huma.TypeInteger}},
+		Responses: map[string]*huma.Response{"200": {Description: "The backup", Content: binary, Headers: map[string]*huma.Param{
+			api.KEKVersionHeader: {Description: "The oldest version of the key-encryption key that the backup needs.", Schema: &huma.Schema{Type: huma.TypeInteger}},
 		}}},
 	}, request.AccessBackup, h.getBackup)
 	request.Register(routes, huma.Operation{
 		OperationID: "confirm-backup", Method: http.MethodPost, Path: "/v1/cluster/backup/confirm", Tags: tags,
-		Summary: "Confirm that a snapshot is complete and safely stored",
-		Description: "`GET /v1/issues` reports an issue if the last confirmed snapshot is old, or requires a key-encryption key that has been " +
+		Summary: "Confirm that a backup is complete and safely stored",
+		Description: "`GET /v1/issues` reports an issue if the last confirmed backup is old, or requires a key-encryption key that has been " +
 			"replaced. `authd backup save` calls this operation automatically.",
 	}, request.AccessBackup, func(_ context.Context, in *confirmBackupRequest) (*struct{}, error) {
 		if h.BackupHistory == nil {
@@ -70,8 +70,8 @@ func (h *API) registerBackups(routes *request.Routes) {
 	})
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "restore-backup", Method: http.MethodPost, Path: "/v1/cluster/restore", Tags: tags, MaxBodyBytes: maxSnapshotSize,
-		Summary: "Restore the cluster's state from a snapshot",
-		Description: "Replaces the entire state, with the same outcome on all nodes. The snapshot is rejected if this node cannot decrypt its " +
+		Summary: "Restore the cluster's state from a backup",
+		Description: "Replaces the entire state, with the same outcome on all nodes. The backup is rejected if this node cannot decrypt its " +
 			"private keys, so install its key-encryption key on every node first. Writes are accepted during the restore, but those " +
 			"acknowledged before the state is replaced are lost. After any error other than `outcome_unknown`, nothing has changed.",
 		Parameters: []*huma.Param{{
@@ -80,7 +80,7 @@ func (h *API) registerBackups(routes *request.Routes) {
 				"decrypt, and cannot generate keys even after this restore.",
 			Schema: &huma.Schema{Type: huma.TypeBoolean},
 		}, {
-			Name: "skip_integrity_check", In: "query", Description: "Restore even if the seal is missing or invalid. Such a snapshot may have been forged, and may contain an attacker's access tokens.",
+			Name: "skip_integrity_check", In: "query", Description: "Restore even if the seal is missing or invalid. Such a backup may have been forged, and may contain an attacker's access tokens.",
 			Schema: &huma.Schema{Type: huma.TypeBoolean},
 		}},
 		RequestBody: &huma.RequestBody{Required: true, Content: binary},

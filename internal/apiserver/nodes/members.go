@@ -97,7 +97,7 @@ func (h *API) Register(routes *request.Routes) {
 	}, request.AccessAdmin, h.setCA)
 	request.Register(routes, huma.Operation{
 		OperationID: "delete-node", Method: http.MethodDelete, Path: "/v1/cluster/nodes/{id}", Tags: tags,
-		Summary:     "Remove a node from the cluster",
+		Summary:     "Delete a node from the cluster",
 		Description: "First make sure that the node is stopped, or that its address has been absent from all address lists for longer than their TTL.",
 	}, request.AccessAdmin, h.removeNode)
 	request.Register(routes, huma.Operation{

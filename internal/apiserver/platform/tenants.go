@@ -42,7 +42,7 @@ func (h *tenantHandler) Register(routes *request.Routes) {
 	}, request.AccessRead|request.AccessTenantOrApp, h.listTenants)
 	request.Register(routes, huma.Operation{
 		OperationID: "add-tenant", Method: http.MethodPost, Path: "/v1/tenants", Tags: []string{"Platform"},
-		Summary: "Create a tenant", DefaultStatus: http.StatusCreated,
+		Summary: "Add a tenant", DefaultStatus: http.StatusCreated,
 		Description: "Repeating the request with the same name has no effect.",
 	}, request.AccessAdmin, h.addTenant)
 	request.Register(routes, huma.Operation{

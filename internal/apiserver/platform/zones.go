@@ -60,7 +60,7 @@ func (h *zoneHandler) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "put-zone", Method: http.MethodPut, Path: "/v1/zones/{zone}", Tags: tags,
-		Summary: "Create a platform zone or update its contact",
+		Summary: "Add a platform zone or update its contact",
 	}, request.AccessAdmin|request.SupportsPreconditions, h.putZone)
 	request.Register(routes, huma.Operation{
 		OperationID: "delete-zone", Method: http.MethodDelete, Path: "/v1/zones/{zone}", Tags: tags,

@@ -42,10 +42,10 @@ func (h *signerHandler) Register(routes *request.Routes) {
 	}, request.AccessRead, h.listSigners)
 	request.Register(routes, huma.Operation{
 		OperationID: "delete-vendor", Method: http.MethodDelete, Path: "/v1/signers/{name}", Tags: []string{"Signing"},
-		Summary: "Remove a mail vendor whose account no longer exists",
+		Summary: "Delete a mail vendor whose account no longer exists",
 		Description: "A mail vendor's last report stays in effect until its next one, so a planned rotation does not revoke an old key that the " +
 			"vendor still holds. After this request, the vendor's keys no longer delay revocation. If its connector is still running, the " +
-			"vendor reappears with its next report. Mail servers do not need to be removed, because they expire automatically.",
+			"vendor reappears with its next report. Mail servers do not need to be deleted, because they expire automatically.",
 	}, request.AccessAdmin, h.forgetVendor)
 }
 

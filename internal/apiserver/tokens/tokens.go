@@ -71,7 +71,7 @@ func (h *API) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "add-token", Method: http.MethodPost, Path: "/v1/tokens", Tags: tags, DefaultStatus: http.StatusCreated,
-		Summary:     "Create an access token",
+		Summary:     "Add an access token",
 		Description: "The token's secret is shown only in this response.",
 	}, request.AccessAdmin, h.addToken)
 	request.Register(routes, huma.Operation{
