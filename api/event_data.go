@@ -111,34 +111,32 @@ type SecondaryEvent struct {
 
 // PoolEvent is the data of pool.* events. Durations are in seconds.
 type PoolEvent struct {
-	ID                      string            `json:"id" example:"default"`
-	AllowedTenants          []string          `json:"tenants,omitempty" nullable:"false" doc:"Tenants whose domains may join the pool. Omitted if all tenants are allowed."`
-	KeepsPendingDomains     bool              `json:"keep_pending,omitempty" doc:"Whether pending domains are kept instead of expiring."`
-	SPF                     []string          `json:"spf,omitempty" nullable:"false"`
-	SPFAll                  string            `json:"spf_all" example:"~all"`
-	MX                      []string          `json:"mx,omitempty" nullable:"false" doc:"Mail hosts that receive bounces."`
-	ReplyHost               string            `json:"reply_host,omitempty" doc:"Mail host that receives replies to mail from delegated domains."`
-	TrackingAddresses       []string          `json:"tracking_addresses,omitempty" nullable:"false" doc:"IP addresses of the tracking hosts."`
-	TrackingCNAME           string            `json:"tracking_cname,omitempty"`
-	CAA                     []string          `json:"caa,omitempty" nullable:"false" doc:"CAs that may issue certificates for the tracking hosts."`
-	DMARCPolicy             string            `json:"dmarc_policy,omitempty"`
-	Vendor                  string            `json:"vendor,omitempty" example:"ses" doc:"Mail vendor that sends the pool's mail. Omitted if the platform's own mail servers send it."`
-	RequiresExactFrom       bool              `json:"own_from,omitempty" doc:"Whether the vendor rejects mail from a parent of the domain that is registered with it."`
-	PrefersDelegation       bool              `json:"prefers_delegation,omitempty" doc:"Whether customers delegate a subdomain instead of adding CNAMEs."`
-	RequiresDKIMWildcard    bool              `json:"requires_dkim_wildcard,omitempty" doc:"Whether customers in CNAME mode also add *._domainkey. Implied if vendor is postmark."`
-	CosigningDomain         string            `json:"cosigning_domain,omitempty" doc:"Platform domain that adds its own signature to all of the pool's mail."`
-	Labels                  map[string]string `json:"labels,omitempty"`
-	Algorithms              []string          `json:"algorithms" nullable:"false" example:"[\"rsa2048\"]"`
-	RotationPeriod          int64             `json:"rotation_period" doc:"Interval between key activations, in seconds."`
-	ActivationMargin        int64             `json:"activation_margin,omitempty"`
-	RollbackWindow          int64             `json:"rollback_window,omitempty"`
-	SignerCacheTTL          int64             `json:"signer_cache_ttl,omitempty"`
-	MinRetirePeriod         int64             `json:"min_retire_period,omitempty"`
-	RetirePeriod            int64             `json:"retire_period,omitempty"`
-	MaxRetireInterval       int64             `json:"retire_max,omitempty"`
-	RevokedPeriod           int64             `json:"revoked_period,omitempty"`
-	QuietPeriodBeforeRevoke int64             `json:"quiet,omitempty"`
-	EmergencyRevokeTimeout  int64             `json:"emergency_revoke_timeout,omitempty"`
+	ID                     string            `json:"id" example:"default"`
+	AllowedTenants         []string          `json:"tenants,omitempty" nullable:"false" doc:"Tenants whose domains may join the pool. Omitted if all tenants are allowed."`
+	KeepsPendingDomains    bool              `json:"keep_pending,omitempty" doc:"Whether pending domains are kept instead of expiring."`
+	SPF                    []string          `json:"spf,omitempty" nullable:"false"`
+	SPFAll                 string            `json:"spf_all" example:"~all"`
+	MX                     []string          `json:"mx,omitempty" nullable:"false" doc:"Mail hosts that receive bounces."`
+	ReplyHost              string            `json:"reply_host,omitempty" doc:"Mail host that receives replies to mail from delegated domains."`
+	TrackingAddresses      []string          `json:"tracking_addresses,omitempty" nullable:"false" doc:"IP addresses of the tracking hosts."`
+	TrackingCNAME          string            `json:"tracking_cname,omitempty"`
+	CAA                    []string          `json:"caa,omitempty" nullable:"false" doc:"CAs that may issue certificates for the tracking hosts."`
+	DMARCPolicy            string            `json:"dmarc_policy,omitempty"`
+	Vendor                 string            `json:"vendor,omitempty" example:"ses" doc:"Mail vendor that sends the pool's mail. Omitted if the platform's own mail servers send it."`
+	RequiresExactFrom      bool              `json:"own_from,omitempty" doc:"Whether the vendor rejects mail from a parent of the domain that is registered with it."`
+	PrefersDelegation      bool              `json:"prefers_delegation,omitempty" doc:"Whether customers delegate a subdomain instead of adding CNAMEs."`
+	RequiresDKIMWildcard   bool              `json:"requires_dkim_wildcard,omitempty" doc:"Whether customers in CNAME mode also add *._domainkey. Implied if vendor is postmark."`
+	CosigningDomain        string            `json:"cosigning_domain,omitempty" doc:"Platform domain that adds its own signature to all of the pool's mail."`
+	Labels                 map[string]string `json:"labels,omitempty"`
+	Algorithms             []string          `json:"algorithms" nullable:"false" example:"[\"rsa2048\"]"`
+	RotationPeriod         int64             `json:"rotation_period" doc:"Interval between key activations, in seconds."`
+	ActivationMargin       int64             `json:"activation_margin,omitempty"`
+	RollbackWindow         int64             `json:"rollback_window,omitempty"`
+	SignerCacheTTL         int64             `json:"signer_cache_ttl,omitempty"`
+	MinRetirePeriod        int64             `json:"min_retire_period,omitempty"`
+	RetirePeriod           int64             `json:"retire_period,omitempty"`
+	RevokedPeriod          int64             `json:"revoked_period,omitempty"`
+	EmergencyRevokeTimeout int64             `json:"emergency_revoke_timeout,omitempty"`
 	CommonEventData
 }
 

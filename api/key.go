@@ -142,21 +142,12 @@ type KeyDetail struct {
 	SafeToRevokeReason string   `json:"safe_to_revoke_reason" doc:"Human-readable explanation of safe_to_revoke."`
 }
 
-// KeyUsage holds the DNS queries and fetches of a key that the serving nodes have observed.
+// KeyUsage holds the fetches of a key that the serving nodes have observed.
 type KeyUsage struct {
-	UnreachableNodes  []string          `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not report their counts. If there are any, the other fields may be incomplete and scheduled revocations are postponed."`
-	CountedSince      *time.Time        `json:"counted_since" doc:"Time since which the counts are complete. Null if no node responded."`
-	LastQueriedAt     *time.Time        `json:"last_asked" doc:"Time of the last DNS query for the key's record. Queries are counted while the key is retired or revoked."`
-	QueriesByDay      []DailyQueryCount `json:"asked" nullable:"false" doc:"Number of DNS queries per day (UTC), newest first."`
-	LastFetchedAt     *time.Time        `json:"last_fetched_at" doc:"Last time that a mail server fetched, or may have fetched, the private key."`
-	Signers           []KeySigner       `json:"signers" nullable:"false" doc:"Mail servers that fetched the key."`
-	SignersIncomplete bool              `json:"signers_incomplete" doc:"Whether signers may be incomplete because a node lost its counts."`
-}
-
-// A DailyQueryCount is the number of DNS queries for a key's record on one day.
-type DailyQueryCount struct {
-	Day     string `json:"day" format:"date" example:"2026-11-20"`
-	Queries uint32 `json:"queries"`
+	UnreachableNodes  []string    `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not report. If there are any, the other fields may be incomplete and scheduled revocations are postponed."`
+	LastFetchedAt     *time.Time  `json:"last_fetched_at" doc:"Last time that a mail server fetched, or may have fetched, the private key."`
+	Signers           []KeySigner `json:"signers" nullable:"false" doc:"Mail servers that fetched the key."`
+	SignersIncomplete bool        `json:"signers_incomplete" doc:"Whether signers may be incomplete because a node lost its records."`
 }
 
 // A KeySigner is a mail server that has fetched a key or reported using it.

@@ -69,25 +69,23 @@ type TrackingHosts struct {
 // A DKIMPolicy controls the key algorithms and the rotation schedule of a pool. Durations are
 // strings such as "2160h" or "90m". Empty fields have their default values.
 type DKIMPolicy struct {
-	Algorithms              []string `json:"algorithms" required:"false" maxItems:"2" nullable:"false" example:"[\"rsa2048\"]" doc:"Key algorithms: rsa2048 (default), ed25519 or both. Applies only to new domains, because customers in CNAME mode add records for each algorithm."`
-	RotationPeriod          string   `json:"rotation_period" required:"false" example:"2160h" doc:"Interval between key activations. Defaults to 2160h (90 days)."`
-	ActivationMargin        string   `json:"activation_margin" required:"false" doc:"Safety margin between a standby key becoming ready and its scheduled activation. Defaults to 24h."`
-	RollbackWindow          string   `json:"rollback_window" required:"false" doc:"Period after a key switch during which the previous key can be reactivated. Defaults to 24h."`
-	SignerCacheTTL          string   `json:"signer_cache_ttl" required:"false" doc:"Maximum time for which a mail server may cache a private key. A reduction applies only to keys fetched afterward. Defaults to 24h."`
-	MinRetirePeriod         string   `json:"min_retire_period" required:"false"`
-	RetirePeriod            string   `json:"retire_period" required:"false"`
-	MaxRetireInterval       string   `json:"retire_max" required:"false"`
-	RevokedPeriod           string   `json:"revoked_period" required:"false" doc:"Time for which a revoked key is published as invalid before its record is removed, in delegated mode. Defaults to 720h (30 days)."`
-	QuietPeriodBeforeRevoke string   `json:"quiet" required:"false" doc:"Time without DNS queries that is required before a retired key is revoked. After retire_max, queries no longer delay revocation. Defaults to 48h."`
-	EmergencyRevokeTimeout  string   `json:"emergency_revoke_timeout" required:"false" example:"10m" doc:"Maximum time to wait for all mail servers to fetch the next key before a compromised key is revoked in an emergency. Defaults to 10m."`
+	Algorithms             []string `json:"algorithms" required:"false" maxItems:"2" nullable:"false" example:"[\"rsa2048\"]" doc:"Key algorithms: rsa2048 (default), ed25519 or both. Applies only to new domains, because customers in CNAME mode add records for each algorithm."`
+	RotationPeriod         string   `json:"rotation_period" required:"false" example:"2160h" doc:"Interval between key activations. Defaults to 2160h (90 days)."`
+	ActivationMargin       string   `json:"activation_margin" required:"false" doc:"Safety margin between a standby key becoming ready and its scheduled activation. Defaults to 24h."`
+	RollbackWindow         string   `json:"rollback_window" required:"false" doc:"Period after a key switch during which the previous key can be reactivated. Defaults to 24h."`
+	SignerCacheTTL         string   `json:"signer_cache_ttl" required:"false" doc:"Maximum time for which a mail server may cache a private key. A reduction applies only to keys fetched afterward. Defaults to 24h."`
+	MinRetirePeriod        string   `json:"min_retire_period" required:"false" doc:"Minimum time for which a key stays published after its last possible signature. Applies to deleted domains, and to a key that a signer fetched after its retirement. Defaults to 360h (15 days)."`
+	RetirePeriod           string   `json:"retire_period" required:"false" doc:"Time for which a retired key stays published, counted from the last moment at which a signer may have used it. Defaults to 504h (21 days)."`
+	RevokedPeriod          string   `json:"revoked_period" required:"false" doc:"Time for which a revoked key is published as invalid before its record is removed, in delegated mode. Defaults to 720h (30 days)."`
+	EmergencyRevokeTimeout string   `json:"emergency_revoke_timeout" required:"false" example:"10m" doc:"Maximum time to wait for all mail servers to fetch the next key before a compromised key is revoked in an emergency. Defaults to 10m."`
 }
 
 // DurationFields returns pointers to the duration fields of d, keyed by their JSON names.
 func (d *DKIMPolicy) DurationFields() map[string]*string {
 	return map[string]*string{
 		"rotation_period": &d.RotationPeriod, "activation_margin": &d.ActivationMargin, "rollback_window": &d.RollbackWindow, "signer_cache_ttl": &d.SignerCacheTTL,
-		"min_retire_period": &d.MinRetirePeriod, "retire_period": &d.RetirePeriod, "retire_max": &d.MaxRetireInterval,
-		"revoked_period": &d.RevokedPeriod, "quiet": &d.QuietPeriodBeforeRevoke, "emergency_revoke_timeout": &d.EmergencyRevokeTimeout,
+		"min_retire_period": &d.MinRetirePeriod, "retire_period": &d.RetirePeriod,
+		"revoked_period": &d.RevokedPeriod, "emergency_revoke_timeout": &d.EmergencyRevokeTimeout,
 	}
 }
 

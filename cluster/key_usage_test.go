@@ -18,7 +18,7 @@ func (c *testCluster) listenDNS(n *Node) *zone.Server {
 	c.t.Helper()
 	s, err := zone.Listen(zone.ServerConfig{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1,
-		Index: n.ZoneIndex(), KeyQueries: n.KeyUsage.QueryCounter(), Logger: slog.New(slog.DiscardHandler),
+		Index: n.ZoneIndex(), Logger: slog.New(slog.DiscardHandler),
 	})
 	must(c.t, err)
 	c.t.Cleanup(func() { s.Close(timeoutContext(c.t, 5*time.Second)) })
@@ -87,28 +87,6 @@ func keyRecordName(t testing.TB, n *Node, id state.ID, k keys.Key) zone.Name {
 
 func keyInStage(id uint32, want keys.Stage) func(keys.Ring) bool {
 	return func(r keys.Ring) bool { k, ok := r.KeyByID(id); return ok && k.Stage == want }
-}
-
-func TestDNSQueryOnFollowerDelaysKeyRevocation(t *testing.T) {
-	c, clock, id, old := clusterWithRetiredKey(t)
-	leader := c.waitForLeader()
-	follower := c.follower()
-	c.waitAllApplied(leader.State().Index())
-	clock.advance(15 * day)
-	must(t, follower.WaitApplied(timeoutContext(t, testTimeout), addTenant(t, leader, "later")))
-	queryTXT(t, c.listenDNS(follower), keyRecordName(t, follower, id, old))
-	queriedAt := clock.now().Unix()
-	eventually(t, "the query to be counted", func() bool {
-		use := leader.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), id, old.ID)[old.ID]
-		return use.LastQueryAt == queriedAt && use.DailyQueries[0] == 1 && len(use.UnreachableNodes) == 0
-	})
-	clock.advance(day + time.Hour) // the key is due for revocation, but was queried a day ago
-	r := c.waitForKeyRing("the revocation to be postponed", leader, id, func(r keys.Ring) bool { k, _ := r.KeyByID(old.ID); return k.RevocationPostponedUntil != 0 })
-	if k, _ := r.KeyByID(old.ID); k.Stage != keys.Retired || k.RevocationPostponedUntil != queriedAt+2*86400 {
-		t.Fatalf("key = %+v, want it retired and in use until %d", k, queriedAt+2*86400)
-	}
-	clock.advance(day)
-	c.waitForKeyRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
 }
 
 // A mail vendor keeps signing with the old key until it has the new one, even if its connector is

@@ -201,7 +201,7 @@ func (n *Node) initMembers(zoneIndex *zone.Index) {
 func (n *Node) openKeyUsage() (err error) {
 	n.KeyUsage, err = keyusage.Open(keyusage.Config{
 		ID: n.config.ID, Dir: n.config.DataDir, Context: n.ctx,
-		State: n.State, WaitApplied: n.WaitApplied, IsSoleProcess: n.ServingNodes.isPreviousProcessDone, WaitSoleProcess: n.ServingNodes.waitForPreviousProcess,
+		State: n.State, WaitApplied: n.WaitApplied, WaitSoleProcess: n.ServingNodes.waitForPreviousProcess,
 		ServingNodes: func() (ids []string) {
 			for _, m := range n.ServingNodes.List() {
 				ids = append(ids, m.ID)
@@ -211,7 +211,7 @@ func (n *Node) openKeyUsage() (err error) {
 		CallNode: func(ctx context.Context, node string, req, reply any) error {
 			return n.Members.call(ctx, node, rpcKeyUsage, req, reply)
 		},
-		QueryCountInterval: n.tuning.keyUsageCollectInterval, Now: n.config.Now, Logger: n.logger,
+		SaveInterval: n.tuning.keyUsageSaveInterval, Now: n.config.Now, Logger: n.logger,
 	})
 	return err
 }

@@ -216,16 +216,3 @@ func (s *ServingNodes) waitForPreviousProcess(ctx context.Context) error {
 	}
 }
 
-// isPreviousProcessDone reports whether this node's previous process, if any, has stopped answering
-// DNS queries.
-func (s *ServingNodes) isPreviousProcessDone() bool {
-	if s.previousProcessDone == nil {
-		return true
-	}
-	select {
-	case <-s.previousProcessDone:
-		return true
-	default:
-		return false
-	}
-}

@@ -28,7 +28,6 @@ func (sim *simCluster) addRotatingDomains() {
 	unique.Period = 5 * day
 	unique.MinRetireInterval = 7 * day
 	unique.RetireInterval = 7 * day
-	unique.MaxRetireInterval = 7 * day
 	unique.RevokedPeriod = day
 	slots := unique
 	slots.Period = 8 * day

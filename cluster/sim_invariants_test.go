@@ -150,7 +150,7 @@ func (sim *simCluster) wantRetiredKeysNotOverdue(id string, n *Node) {
 	st := n.State()
 	for d := range st.Domains(state.ID{}) {
 		pool, _ := st.PlatformConfig().Pool(d.Pool)
-		limit := time.Now().Add(pool.RotationPolicy.SignerCacheTTL + max(pool.RotationPolicy.MinRetireInterval, pool.RotationPolicy.MaxRetireInterval) + time.Minute)
+		limit := time.Now().Add(pool.RotationPolicy.SignerCacheTTL + pool.RotationPolicy.MinRetireInterval + time.Minute)
 		for _, k := range d.Ring().Keys {
 			if until := time.Unix(k.RevocationPostponedUntil, 0); k.Stage == keys.Retired && until.After(limit) {
 				sim.t.Errorf("%s: %s, key %s of %s: stays retired until %s, %s from now, want at most the policy's maximum", sim.elapsed(), id, k.Selector, d.Name, until.UTC(), time.Until(until))

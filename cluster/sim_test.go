@@ -135,7 +135,7 @@ func monthScaleTuning() nodeTuning {
 	t.consistencyRetryInterval = 10 * time.Minute
 	t.diskCheckInterval = 10 * time.Minute
 	t.snapshotCheckInterval = 10 * time.Minute
-	t.keyUsageCollectInterval = 10 * time.Minute
+	t.keyUsageSaveInterval = 10 * time.Minute
 	t.accessLogHeadInterval = 10 * time.Minute
 	t.certificateCheckInterval = time.Hour
 	t.voterPromotionInterval = time.Hour
@@ -320,11 +320,8 @@ func (sim *simCluster) markListeningWhenCaughtUp(n *Node) {
 func (sim *simCluster) startAll() { sim.start(sim.memberIDs()...) }
 
 // stop shuts a node down cleanly.
-func (sim *simCluster) stop(id string) {
-	n := sim.nodes[id]
-	sim.takeDown(id, sim.testCluster.stop)
-	must(sim.t, n.KeyUsage.MarkCleanShutdown())
-}
+func (sim *simCluster) stop(id string) { sim.takeDown(id, sim.testCluster.stop) }
+
 func (sim *simCluster) kill(id string) { sim.takeDown(id, sim.testCluster.kill) }
 
 func (sim *simCluster) takeDown(id string, stop func(string)) {

@@ -51,9 +51,9 @@
 //   - A domain in CNAME mode has two or three fixed selectors, called slots, because the customer's
 //     records do not change. Keys rotate through them: one signs, one is the standby, and one stays
 //     published for mail in transit. See [FixedSlots].
-//   - A retired key is revoked when it is no longer used. Nodes track fetches of the private key
-//     and DNS queries for the public key. By default the key stays published for 16 to 22 days
-//     after the switch, and longer if a node does not report. See [RetiredKeyUsage].
+//   - A retired key is revoked after a fixed period, by default 22 days after the switch: one day
+//     for signers' caches and 21 for mail in transit. It stays published longer if a signer
+//     fetched it late, or if a node does not report. See [RetiredKeyUsage].
 //   - A compromised key is not revoked before its successor signs, so mail always has a valid
 //     signature. See [Ring.RotateEmergency].
 //

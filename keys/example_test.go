@@ -53,8 +53,8 @@ func ExampleRing() {
 	// day 90, activate: s1=retired s2=active
 	// day 90, publish: s1=retired s2=active s3=standby
 	// day 90, confirm: s1=retired s2=active s3=standby
-	// day 106, revoke: s1=revoked s2=active s3=standby
-	// day 136, delete: s2=active s3=standby
+	// day 112, revoke: s1=revoked s2=active s3=standby
+	// day 142, delete: s2=active s3=standby
 }
 
 func ExampleParseRecord() {

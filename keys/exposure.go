@@ -75,9 +75,7 @@ func (r Ring) latestRevocationAt(k *Key, at int64, p Policy) int64 {
 	case Retired:
 		due := k.RevokeDeadline
 		if due == 0 {
-			// Queries postpone the revocation up to MaxRetireInterval, and an attacker's mail
-			// causes queries.
-			due = max(r.revocationDueAt(k, p), lastPossibleSignatureAt(k, p)+seconds(p.MaxRetireInterval))
+			due = r.revocationDueAt(k, p)
 		}
 		if at <= due+stepDelayMarginSeconds {
 			return due + stepDelayMarginSeconds

@@ -15,11 +15,8 @@ type Policy struct {
 	RollbackPeriod    time.Duration `cbor:"3,keyasint"` // how long the previous key may be reactivated
 	SignerCacheTTL    time.Duration `cbor:"4,keyasint"` // how long a signer may cache a private key
 	MinRetireInterval time.Duration `cbor:"5,keyasint"` // minimum time from last possible signature to revocation
-	RetireInterval    time.Duration `cbor:"6,keyasint"` // usual time from last possible signature to revocation
-	MaxRetireInterval time.Duration `cbor:"7,keyasint"` // limit up to which queries postpone the revocation
+	RetireInterval    time.Duration `cbor:"6,keyasint"` // scheduled time from last possible signature to revocation
 	RevokedPeriod     time.Duration `cbor:"8,keyasint"` // how long a revoked unique selector has an empty p=
-	// QuietPeriod is how long a retired key must have received no queries before it is revoked.
-	QuietPeriod time.Duration `cbor:"10,keyasint"`
 	// PreviousCacheTTL is the longest earlier SignerCacheTTL that signers may still be applying.
 	// [Policy.Supersede] maintains it.
 	PreviousCacheTTL SupersededCacheTTL `cbor:"11,keyasint"`
@@ -81,10 +78,8 @@ func DefaultPolicy() Policy {
 		RollbackPeriod:    day,
 		SignerCacheTTL:    day,
 		MinRetireInterval: 15 * day, // DKIM2 signatures are valid for 14 days (draft-ietf-dkim-dkim2-spec)
-		RetireInterval:    15 * day,
-		MaxRetireInterval: 21 * day,
+		RetireInterval:    21 * day,
 		RevokedPeriod:     30 * day,
-		QuietPeriod:       2 * day,
 		EmergencyTimeout:  10 * time.Minute,
 		Algorithms:        []Algorithm{RSA2048},
 	}
@@ -111,7 +106,6 @@ const (
 	retireIntervalUpperBound = 60 * day
 	minRevokedPeriod         = day
 	maxRevokedPeriod         = 90 * day
-	minQuietPeriod           = time.Hour
 	minEmergencyTimeout      = time.Minute
 	maxEmergencyTimeout      = 7 * day
 )
@@ -131,24 +125,22 @@ type PolicyDurationField struct {
 func (p *Policy) Durations() []PolicyDurationField { return p.durationsWithBounds(UniqueSelectors) }
 
 // durationsWithBounds returns the durations of p with their bounds for the given selector mode. The
-// period must be at least five days, and with fixed slots at least MaxRetireInterval plus one day.
+// period must be at least five days, and with fixed slots at least RetireInterval plus one day.
 func (p *Policy) durationsWithBounds(mode SelectorMode) []PolicyDurationField {
 	shortest := minRotationPeriod
-	reason := "with minted selectors"
+	reason := "in delegated mode"
 	if mode == FixedSlots {
-		shortest = max(minRotationPeriod, p.MaxRetireInterval+day)
-		reason = "in slots: retire_max and a day"
+		shortest = max(minRotationPeriod, p.RetireInterval+day)
+		reason = "in CNAME mode, retire_period plus one day"
 	}
 	return []PolicyDurationField{
-		{"retire_max", &p.MaxRetireInterval, retireIntervalLowerBound, retireIntervalUpperBound, ""},
-		{"min_retire_period", &p.MinRetireInterval, retireIntervalLowerBound, p.MaxRetireInterval, "the most is retire_max"},
-		{"retire_period", &p.RetireInterval, p.MinRetireInterval, p.MaxRetireInterval, "between min_retire_period and retire_max"},
+		{"retire_period", &p.RetireInterval, retireIntervalLowerBound, retireIntervalUpperBound, ""},
+		{"min_retire_period", &p.MinRetireInterval, retireIntervalLowerBound, p.RetireInterval, "it cannot exceed retire_period"},
 		{"signer_cache_ttl", &p.SignerCacheTTL, minSignerCacheTTL, maxSignerCacheTTL, ""},
 		{"rotation_period", &p.Period, shortest, maxRotationPeriod, reason},
 		{"activation_margin", &p.ActivationMargin, 0, min(maxPublishSafety, p.Period), "and never longer than the period"},
 		{"rollback_window", &p.RollbackPeriod, 0, p.MinRetireInterval, "the most is min_retire_period"},
 		{"revoked_period", &p.RevokedPeriod, minRevokedPeriod, maxRevokedPeriod, ""},
-		{"quiet", &p.QuietPeriod, minQuietPeriod, p.MinRetireInterval, "the most is min_retire_period"},
 		{"emergency_revoke_timeout", &p.EmergencyTimeout, minEmergencyTimeout, maxEmergencyTimeout, ""},
 	}
 }

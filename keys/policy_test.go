@@ -13,24 +13,21 @@ func TestPolicyBoundsAreInclusive(t *testing.T) {
 	wide.Period = 100 * day
 	wide.MinRetireInterval = 20 * day
 	wide.RetireInterval = 30 * day
-	wide.MaxRetireInterval = 60 * day
 	for name, tt := range map[string]struct {
 		set                func(*Policy, time.Duration)
 		minValue, maxValue time.Duration
 		mode               SelectorMode // UniqueSelectors if 0
 	}{
-		"retire_max":        {set: func(p *Policy, d time.Duration) { p.MaxRetireInterval = d }, minValue: 30 * day, maxValue: 60 * day},
 		"min_retire_period": {set: func(p *Policy, d time.Duration) { p.MinRetireInterval = d }, minValue: 7 * day, maxValue: 30 * day},
 		"retire_period":     {set: func(p *Policy, d time.Duration) { p.RetireInterval = d }, minValue: 20 * day, maxValue: 60 * day},
 		"signer_cache_ttl":  {set: func(p *Policy, d time.Duration) { p.SignerCacheTTL = d }, minValue: time.Minute, maxValue: 7 * day},
 		"rotation_period":   {set: func(p *Policy, d time.Duration) { p.Period = d }, minValue: 5 * day, maxValue: 730 * day},
 		"period in slots": {set: func(p *Policy, d time.Duration) { p.Period = d }, mode: FixedSlots,
-			minValue: 61 * day, maxValue: 730 * day},
+			minValue: 31 * day, maxValue: 730 * day},
 		"activation_margin":         {set: func(p *Policy, d time.Duration) { p.ActivationMargin = d }, minValue: 0, maxValue: 30 * day},
 		"publish safety and period": {set: func(p *Policy, d time.Duration) { p.Period, p.ActivationMargin = 6*day, d }, minValue: 0, maxValue: 6 * day},
 		"rollback_window":           {set: func(p *Policy, d time.Duration) { p.RollbackPeriod = d }, minValue: 0, maxValue: 20 * day},
 		"revoked_period":            {set: func(p *Policy, d time.Duration) { p.RevokedPeriod = d }, minValue: day, maxValue: 90 * day},
-		"quiet":                     {set: func(p *Policy, d time.Duration) { p.QuietPeriod = d }, minValue: time.Hour, maxValue: 20 * day},
 	} {
 		for value, ok := range map[time.Duration]bool{tt.minValue: true, tt.maxValue: true, tt.minValue - time.Second: false, tt.maxValue + time.Second: false} {
 			p := wide
@@ -93,8 +90,7 @@ func TestPolicyErrorsNameTheField(t *testing.T) {
 		"rollback_window":          func(p *Policy) { p.RollbackPeriod = 16 * day },
 		"signer_cache_ttl":         func(p *Policy) { p.SignerCacheTTL = 8 * day },
 		"min_retire_period":        func(p *Policy) { p.MinRetireInterval = 22 * day },
-		"retire_period":            func(p *Policy) { p.RetireInterval = 22 * day },
-		"retire_max":               func(p *Policy) { p.MaxRetireInterval = 61 * day },
+		"retire_period":            func(p *Policy) { p.RetireInterval = 61 * day },
 		"revoked_period":           func(p *Policy) { p.RevokedPeriod = day + time.Millisecond },
 		"emergency_revoke_timeout": func(p *Policy) { p.EmergencyTimeout = 8 * day },
 		"algorithms":               func(p *Policy) { p.Algorithms = nil },

@@ -113,7 +113,7 @@ func (sim *ringSimulation) applyRandomOperation(t *rapid.T) {
 		step := Step{Kind: StepKind(rapid.IntRange(1, 5).Draw(t, "kind"))}
 		step.Usage = &RetiredKeyUsage{
 			AllNodesReported: rapid.Bool().Draw(t, "complete"), SignersSwitched: rapid.Bool().Draw(t, "switched"),
-			LastQueryAt: sim.now - int64(rapid.IntRange(0, 5*86400).Draw(t, "asked")), LastDeliveryAt: sim.now - int64(rapid.IntRange(0, 30*86400).Draw(t, "handed out")),
+			LastDeliveryAt: sim.now - int64(rapid.IntRange(0, 30*86400).Draw(t, "handed out")),
 		}
 		if step.Kind == StepPublish {
 			step.Algorithm = rapid.SampledFrom(sim.algorithms).Draw(t, "algorithm")

@@ -5,9 +5,6 @@ type Record struct {
 	Selector string
 	Payload  string
 	ShortTTL bool // use TTLShort: set for standby keys, revoked keys and empty slots
-	// CountQueries is set if the key no longer signs. A query for it then means that a verifier is
-	// checking old mail.
-	CountQueries bool
 }
 
 // Records returns the key records to serve for the ring. With unique selectors, there is one per
@@ -37,9 +34,9 @@ func (r Ring) Records(algorithms []Algorithm) []Record {
 
 func (k Key) dnsRecord() Record {
 	if k.Stage == Revoked {
-		return Record{Selector: k.Selector, Payload: RevokedPayload(k.Algorithm), ShortTTL: true, CountQueries: true}
+		return Record{Selector: k.Selector, Payload: RevokedPayload(k.Algorithm), ShortTTL: true}
 	}
-	return Record{Selector: k.Selector, Payload: k.Payload, ShortTTL: k.Stage == Standby, CountQueries: k.Stage == Retired}
+	return Record{Selector: k.Selector, Payload: k.Payload, ShortTTL: k.Stage == Standby}
 }
 
 // recordTTL returns the TTL of the key's record, in seconds.

@@ -268,27 +268,3 @@ func TestUndeleteIgnoresUnneededMaterial(t *testing.T) {
 		t.Errorf("AlgorithmsNeedingUndeleteKey() with active keys = %v, want none", needs)
 	}
 }
-
-// A query for a key that no longer signs indicates that old mail is being verified. No other
-// queries are counted.
-func TestQueriesAreCountedOnlyForRetiredAndRevokedKeys(t *testing.T) {
-	late := int64(testTime + 10_000)
-	r := mustApplySteps(t, ringWithConfirmedStandby(t, FixedSlots), late, Step{Kind: StepActivate, KeyID: 2})
-	counted := func(r Ring) (selectors string) {
-		for _, record := range r.Records([]Algorithm{RSA2048}) {
-			if record.CountQueries {
-				selectors += record.Selector + " "
-			}
-		}
-		return selectors
-	}
-	if got := counted(ringWithConfirmedStandby(t, FixedSlots)); got != "" {
-		t.Errorf("counted selectors with an active key, a standby and an empty slot = %q, want none", got)
-	}
-	if got := counted(r); got != "k1 " {
-		t.Errorf("counted selectors with a retired key = %q, want k1", got)
-	}
-	if r, err := r.Revoke(1, late); err != nil || counted(r) != "k1 " {
-		t.Errorf("counted selectors with a revoked key = %q, error %v; want k1", counted(r), err)
-	}
-}

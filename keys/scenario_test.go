@@ -271,7 +271,7 @@ func (s *scenario) setPolicy(words []string) error {
 	fields := map[string]*time.Duration{
 		"rotation_period": &s.policy.Period, "activation_margin": &s.policy.ActivationMargin, "rollback_window": &s.policy.RollbackPeriod,
 		"signer_cache_ttl": &s.policy.SignerCacheTTL, "min_retire_period": &s.policy.MinRetireInterval, "retire_period": &s.policy.RetireInterval,
-		"retire_max": &s.policy.MaxRetireInterval, "revoked_period": &s.policy.RevokedPeriod, "quiet": &s.policy.QuietPeriod,
+		"revoked_period": &s.policy.RevokedPeriod,
 	}
 	for _, word := range words {
 		name, value, _ := strings.Cut(word, "=")
@@ -290,8 +290,7 @@ func (s *scenario) setPolicy(words []string) error {
 	return nil
 }
 
-// setUsage runs a command with the arguments "[unknown] [switched] [asked=TIME]
-// [handed=TIME]".
+// setUsage runs a command with the arguments "[unknown] [switched] [handed=TIME]".
 func (s *scenario) setUsage(words []string) error {
 	s.usage = RetiredKeyUsage{AllNodesReported: true}
 	for _, word := range words {
@@ -309,8 +308,6 @@ func (s *scenario) setUsage(words []string) error {
 			return err
 		}
 		switch name {
-		case "asked":
-			s.usage.LastQueryAt = s.startTime + offset
 		case "handed":
 			s.usage.LastDeliveryAt = s.startTime + offset
 		default:

@@ -60,7 +60,7 @@ func newSlotSimulation(t *testing.T, seed uint64, algorithms []Algorithm) *slotS
 		Rand: rand.New(rand.NewPCG(seed, 4)), policy: DefaultPolicy(), algorithms: algorithms, now: testTime,
 		answersBySlot: map[string][]slotAnswer{}, oldKeyDeliveredUntil: map[string]int64{}, numActivations: map[Algorithm]int{},
 	}
-	sim.policy.Period = sim.policy.MaxRetireInterval + 24*time.Hour // the shortest period allowed with fixed slots
+	sim.policy.Period = sim.policy.RetireInterval + 24*time.Hour // the shortest period allowed with fixed slots
 	var first []Material
 	for i, a := range algorithms {
 		first = append(first, testMaterial(uint32(i+1), a, ""))
@@ -136,7 +136,7 @@ func (sim *slotSimulation) tryStep(t *testing.T, step Step, at int64) bool {
 		m = &material
 	case StepRevoke:
 		k, _ := sim.ring.KeyByID(step.KeyID)
-		step.Usage = &RetiredKeyUsage{AllNodesReported: at >= sim.nodeUnreachableUntil, SignersSwitched: true, LastQueryAt: at - sim.Int64N(5*86400), LastDeliveryAt: sim.oldKeyDeliveredUntil[k.Selector]}
+		step.Usage = &RetiredKeyUsage{AllNodesReported: at >= sim.nodeUnreachableUntil, SignersSwitched: true, LastDeliveryAt: sim.oldKeyDeliveredUntil[k.Selector]}
 	}
 	next, err := sim.ring.ApplyStep(step, at, sim.policy, m)
 	if err != nil {

@@ -149,11 +149,11 @@ func TestNoRollbackWithoutPredecessor(t *testing.T) {
 	}
 }
 
-func TestQueriesDoNotPostponeRevocationDuringDeletion(t *testing.T) {
+func TestDeletionWaitsOnlyForMinimumRetireInterval(t *testing.T) {
 	p, late := DefaultPolicy(), int64(testTime+10_000)
 	r := ringWithConfirmedStandby(t, UniqueSelectors).BeginDeletion(late, DefaultPolicy())
 	end := late + seconds(p.SignerCacheTTL+p.MinRetireInterval)
-	if until, err := r.RevocableAt(1, end, p, &RetiredKeyUsage{AllNodesReported: true, LastQueryAt: end - 1}); err != nil || until != end {
+	if until, err := r.RevocableAt(1, end, p, &RetiredKeyUsage{AllNodesReported: true}); err != nil || until != end || r.revocationDueAt(&r.Keys[0], p) != end {
 		t.Errorf("RevocableAt() = %d s after the minimum retire interval, %v; want 0, nil", until-end, err)
 	}
 }

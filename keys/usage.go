@@ -9,9 +9,6 @@ type RetiredKeyUsage struct {
 	// AllNodesReported is set if every serving node has applied the key's retirement and
 	// contributed to this report.
 	AllNodesReported bool `cbor:"1,keyasint"`
-	// LastQueryAt is the last time that a node received a query for the key's record, or may have
-	// failed to count one. It is 0 if there was no such time.
-	LastQueryAt int64 `cbor:"2,keyasint"`
 	// LastDeliveryAt is the last time that a node delivered, or may have delivered, the private key
 	// to a signer.
 	LastDeliveryAt int64 `cbor:"3,keyasint"`
@@ -64,21 +61,17 @@ func (r Ring) revocableAt(k *Key, at int64, p Policy, u *RetiredKeyUsage) (int64
 	case at < earliestRevocationAt(k, p):
 		return 0, &NotReadyError{Subject: subject, ReadyAt: earliestRevocationAt(k, p)}
 	case u == nil || !u.AllNodesReported:
-		return 0, &NotReadyError{Subject: subject, Reason: "not every serving node has reported whether it is still queried"}
+		return 0, &NotReadyError{Subject: subject, Reason: "not every serving node has reported whether signers still fetch it"}
 	}
-	return max(at, r.revocationPostponedUntil(k, p, u)), nil
+	return max(at, revocationPostponedUntil(k, p, u)), nil
 }
 
-// revocationPostponedUntil returns the time to which u postpones the revocation of k. Queries
-// postpone it up to [Policy.MaxRetireInterval]. A delivery of the private key after its retirement
-// postpones it without limit.
-func (r Ring) revocationPostponedUntil(k *Key, p Policy, u *RetiredKeyUsage) int64 {
-	var until int64
-	if u.LastDeliveryAt > k.RetiredAt {
-		until = u.LastDeliveryAt + p.remainingSignerCacheTTL(u.LastDeliveryAt) + seconds(p.MinRetireInterval)
+// revocationPostponedUntil returns the time to which u postpones the revocation of k, or 0. A signer
+// that fetched the private key after its retirement may cache it, and its mail must then verify for
+// the minimum retire interval.
+func revocationPostponedUntil(k *Key, p Policy, u *RetiredKeyUsage) int64 {
+	if u.LastDeliveryAt <= k.RetiredAt {
+		return 0
 	}
-	if u.LastQueryAt > 0 && r.DeletingSince == 0 {
-		until = max(until, min(u.LastQueryAt+seconds(p.QuietPeriod), lastPossibleSignatureAt(k, p)+seconds(p.MaxRetireInterval)))
-	}
-	return until
+	return u.LastDeliveryAt + p.remainingSignerCacheTTL(u.LastDeliveryAt) + seconds(p.MinRetireInterval)
 }

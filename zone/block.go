@@ -54,7 +54,6 @@ const (
 	nodeFlagPoolDMARC                // serves the pool's DMARC policy
 	nodeFlagNameServer               // serves the addresses of the name server whose label follows the name
 	nodeFlagZoneCut                  // has NS records and is not an apex
-	nodeFlagCountQueries             // holds a key that no longer signs; TXT queries are counted
 	nodeFlagAtOrBelowCut             // lies at or below a zone cut
 	nodeFlagDKIMKey                  // holds one of the domain's managed DKIM keys
 	nodeFlagSerialTXT                // serves the zone's serial as a TXT record; see SerialName

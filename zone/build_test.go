@@ -41,8 +41,8 @@ func TestRenderRejectsHashCollisions(t *testing.T) {
 		}
 	}
 	for _, s := range p.Records[1:] {
-		if NameHash(s.Owner) != NameHash(p.Records[0].Owner) {
-			t.Fatalf("NameHash(%s) != NameHash(%s), want a collision", s.Owner, p.Records[0].Owner)
+		if nameHash(s.Owner) != nameHash(p.Records[0].Owner) {
+			t.Fatalf("nameHash(%s) != nameHash(%s), want a collision", s.Owner, p.Records[0].Owner)
 		}
 	}
 }
@@ -86,4 +86,11 @@ func TestRenderLimitsNamesPerZone(t *testing.T) {
 	if _, err := RenderPlatform(plan); err == nil || !strings.Contains(err.Error(), "fewer labels") {
 		t.Errorf("RenderPlatform with %d names: error = %v, want the name limit error", len(plan.Records)*111, err)
 	}
+}
+
+// nameHash returns the hash under which the index finds n.
+func nameHash(n Name) uint64 {
+	var p hashedName
+	p.setName(string(n))
+	return p.suffixHashes[p.numLabels]
 }

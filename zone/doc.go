@@ -24,7 +24,7 @@
 //
 // A [Responder] turns a query into a reply, without any I/O. [Listen] starts a [Server], which runs
 // responders on UDP and TCP sockets, adds DNS cookies and rate limits, and passes signed messages
-// to a [TSIGHandler]. A [KeyQueryCounter] counts the queries for DKIM keys that no longer sign.
+// to a [TSIGHandler].
 //
 // Answering a query takes no lock and allocates no memory, and the clock is read per batch rather
 // than per query. The miekg/dns library parses record data and builds outgoing queries, but it is

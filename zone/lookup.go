@@ -329,9 +329,6 @@ func (v *zoneView) answerFromNode(q *parsedQuery, res *lookupResult, n node) loo
 		res.setOutcome(OutcomeFound, rcodeSuccess)
 		return lookupDone
 	}
-	if q.qtype == TypeTXT && n.hasFlag(nodeFlagCountQueries) {
-		res.countedKeyHash = res.currentName.suffixHashes[res.currentName.numLabels]
-	}
 	found := false
 	if q.qtype == TypeSOA && n.hasFlag(nodeFlagApex) {
 		v.addSOA(res, TTLSOA)

@@ -36,9 +36,7 @@ type lookupResult struct {
 	// rateLimitKey is the hash under which the reply is rate limited. It is that of the query name,
 	// or of the wildcard, zone cut or zone apex if arbitrarily many names get the same answer.
 	rateLimitKey uint64
-	// countedKeyHash is the hash of the DKIM key name to report to the [KeyQueryCounter], or 0 if
-	// there is none.
-	countedKeyHash      uint64
+
 	currentName         *hashedName // last name of the CNAME chain; points to nameBuf or to a prefetched name
 	nameBuf             hashedName
 	currentNameLocation nameLocation // location of name in the message
@@ -118,7 +116,6 @@ func (res *lookupResult) reset(q *parsedQuery) {
 	}
 	res.chainHashes[0] = res.currentName.suffixHashes[res.currentName.numLabels]
 	res.rateLimitKey = res.chainHashes[0]
-	res.countedKeyHash = 0
 	res.currentNameLocation = nameLocation{rrsetRefIndex: refIndexQuestion}
 }
 

@@ -36,10 +36,9 @@ type Targets struct {
 
 // A KeyRecord is a DKIM key record (RFC 6376, section 3.6.1) to be published.
 type KeyRecord struct {
-	Owner        Name   // <selector>._domainkey.<zone> (the selector may have dots), or a CNAME target
-	TTL          uint32 // in seconds
-	Payload      string // record text of any length, such as "v=DKIM1; p=..."
-	CountQueries bool   // report queries to the KeyQueryCounter
+	Owner   Name   // <selector>._domainkey.<zone> (the selector may have dots), or a CNAME target
+	TTL     uint32 // in seconds
+	Payload string // record text of any length, such as "v=DKIM1; p=..."
 }
 
 // A Plan describes the DNS records of one domain. [Render] compiles it into [Answers].

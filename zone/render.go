@@ -161,7 +161,7 @@ func (b *blockBuilder) copyDKIMKeys(from recordBlock) error {
 		}
 		owner := Name(n.relativeName() + b.anchors[0].name)
 		bn := b.ensureNode(0, owner)
-		bn.flags |= n.flags() & (nodeFlagDKIMKey | nodeFlagCountQueries)
+		bn.flags |= n.flags() & nodeFlagDKIMKey
 		if err := bn.add(n.findRRset(TypeTXT).decode(owner)); err != nil {
 			return err
 		}
@@ -188,9 +188,6 @@ func (b *blockBuilder) addDKIMKey(bn *draftNode, k KeyRecord) error {
 		return err
 	}
 	bn.flags |= nodeFlagDKIMKey
-	if k.CountQueries {
-		bn.flags |= nodeFlagCountQueries
-	}
 	return bn.add(s)
 }
 

@@ -10,13 +10,12 @@ import (
 // A Responder answers DNS messages from an [Index]. It holds the buffers for the current query and
 // is not safe for concurrent use, so each worker has its own.
 type Responder struct {
-	index          *Index
-	nsid           string
-	query          parsedQuery
-	result         lookupResult
-	keyQueryCounts *keyQueryShard // nil if queries for keys are not counted
-	batchStats     batchCounts    // drained by the worker that owns the responder
-	tsigHandler    TSIGHandler    // nil if there are no TSIG keys
+	index       *Index
+	nsid        string
+	query       parsedQuery
+	result      lookupResult
+	batchStats  batchCounts // drained by the worker that owns the responder
+	tsigHandler TSIGHandler // nil if there are no TSIG keys
 
 	// beginBatch derives the fields after shared from it, once per batch.
 	shared        *responderShared // nil disables rate limits and cookies
@@ -129,9 +128,6 @@ func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 	rcode := v.rcode()
 	if v == verdictStandardQuery {
 		r.index.lookup(q, &r.result)
-		if r.result.countedKeyHash != 0 && r.keyQueryCounts != nil {
-			r.keyQueryCounts.increment(r.result.countedKeyHash)
-		}
 		rcode = int(r.result.rcode)
 	} else if r.tsigHandler != nil {
 		if out, ok := r.dispatchTSIG(v, dst, message, from); ok {

@@ -29,8 +29,6 @@ type ServerConfig struct {
 	// NSID identifies this node to clients that request it (RFC 5001). It may have up to
 	// [MaxNSIDLength] bytes. If it is empty, the option is not sent.
 	NSID string
-	// KeyQueries, if not nil, counts the queries for DKIM keys that no longer sign.
-	KeyQueries *KeyQueryCounter
 	// RateLimit limits the UDP replies to each client prefix. The zero value selects the defaults.
 	RateLimit RateLimit
 	// TSIGHandler, if not nil, answers messages that are signed with a shared key.
@@ -112,7 +110,6 @@ type Server struct {
 	// Without it, thousands of busy connections could starve Raft and the API of CPU time.
 	activeConnSem chan struct{}
 	shared        *responderShared
-	numResponders atomic.Uint32 // spreads responders over the shards of the KeyQueryCounter
 	// responders holds *Responder values for the active connections. replyBuffers holds *[]byte
 	// values, which stay in use until a possibly slow client has accepted the replies.
 	responders, replyBuffers sync.Pool
@@ -205,9 +202,6 @@ func newServer(c ServerConfig, l serverLimits) *Server {
 func (s *Server) makeResponder() *Responder {
 	r := newResponder(s.config.Index, s.config.NSID, s.shared)
 	r.tsigHandler = s.config.TSIGHandler
-	if s.config.KeyQueries != nil {
-		r.keyQueryCounts = &s.config.KeyQueries.shards[s.numResponders.Add(1)%numKeyQueryShards]
-	}
 	return r
 }
 

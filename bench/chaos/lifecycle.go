@@ -32,10 +32,10 @@ var lifecyclePools = []struct {
 	period    time.Duration
 	dkim      map[string]any
 }{
-	{"minted-rsa", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"rsa2048"}, "retire_period": "240h", "retire_max": "288h"}},
-	{"minted-ed", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"ed25519"}, "retire_period": "168h", "retire_max": "288h"}},
-	{"slots-rsa", 2, true, 216 * time.Hour, map[string]any{"algorithms": []string{"rsa2048"}, "retire_period": "168h", "retire_max": "192h", "activation_margin": "12h"}},
-	{"slots-both", 1, true, 216 * time.Hour, map[string]any{"algorithms": []string{"rsa2048", "ed25519"}, "retire_period": "168h", "retire_max": "192h", "activation_margin": "12h"}},
+	{"minted-rsa", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"rsa2048"}, "retire_period": "240h"}},
+	{"minted-ed", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"ed25519"}, "retire_period": "168h"}},
+	{"slots-rsa", 2, true, 216 * time.Hour, map[string]any{"algorithms": []string{"rsa2048"}, "retire_period": "168h", "activation_margin": "12h"}},
+	{"slots-both", 1, true, 216 * time.Hour, map[string]any{"algorithms": []string{"rsa2048", "ed25519"}, "retire_period": "168h", "activation_margin": "12h"}},
 }
 
 // These are the kinds of key transitions at which mail is checked. The values label the rows of the
@@ -204,7 +204,6 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 		p.dkim["signer_cache_ttl"] = signerKeyCacheDuration.String()
 		p.dkim["min_retire_period"] = minRetireDuration.String()
 		p.dkim["revoked_period"] = "24h"
-		p.dkim["quiet"] = "24h"
 		if err := l.cluster.retryRequest(ctx, n, http.MethodPatch, "/v1/pools/"+p.name, map[string]any{"dkim": p.dkim}, nil); err != nil {
 			return err
 		}

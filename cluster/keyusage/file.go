@@ -18,38 +18,26 @@ import (
 // reuses the in-memory types, because no other program reads it. Deliveries are encoded one shard
 // at a time, so that saving does not block signers for long.
 type usageFile struct {
-	Version           int                    `cbor:"1,keyasint"`
-	Completeness      completeness           `cbor:"2,keyasint"`
-	StateTime         int64                  `cbor:"3,keyasint"` // the replicated state's time when the file was written
-	CountedSince      int64                  `cbor:"4,keyasint"`
-	Gaps              []dataGap              `cbor:"5,keyasint"`
-	QueriesByNameHash map[uint64]queryCounts `cbor:"6,keyasint"`
-	DeliveryShards    []cbor.RawMessage      `cbor:"7,keyasint"` // one element per shard of a deliveryTable
-	LatestTime        int64                  `cbor:"8,keyasint"`
-	Signers           []Signer               `cbor:"9,keyasint"` // indexed by delivery.SignerNumber
-	SignerActivities  []SignerActivity       `cbor:"10,keyasint"`
+	Version          int               `cbor:"1,keyasint"`
+	Complete         bool              `cbor:"2,keyasint"` // the node has delivered no key since the file was written
+	StateTime        int64             `cbor:"3,keyasint"` // the replicated state's time when the file was written
+	Gaps             []dataGap         `cbor:"5,keyasint"`
+	DeliveryShards   []cbor.RawMessage `cbor:"7,keyasint"` // one element per shard of a deliveryTable
+	LatestTime       int64             `cbor:"8,keyasint"`
+	Signers          []Signer          `cbor:"9,keyasint"` // indexed by delivery.SignerNumber
+	SignerActivities []SignerActivity  `cbor:"10,keyasint"`
 }
 
-// A completeness value indicates which data in a usage file is final, meaning that the node
-// observed no more of it after the file was written.
-type completeness uint8
-
 const (
-	completeNone       completeness = 0 // the node may have delivered keys and answered queries since
-	completeDeliveries completeness = 1 // the node has delivered no key since, but may have answered queries
-	completeAll        completeness = 2 // the node has delivered no key and answered no query since the save
-)
-
-const (
-	usageFileVersion = 5
+	usageFileVersion = 6
 	// maxUsageFileSize limits the bytes that are read from a corrupt file.
 	maxUsageFileSize = 512 << 20
 )
 
 // save writes the tracker's data to disk. It reads the state's time first, so that the node had
 // applied everything up to that time when the data was collected.
-func (t *Tracker) save(level completeness) error {
-	f := usageFile{Version: usageFileVersion, Completeness: level, StateTime: t.config.State().Time()}
+func (t *Tracker) save(complete bool) error {
+	f := usageFile{Version: usageFileVersion, Complete: complete, StateTime: t.config.State().Time()}
 	for i := range t.deliveries {
 		t.mu.Lock()
 		shard, err := cbor.Marshal(t.deliveries[i])
@@ -60,9 +48,7 @@ func (t *Tracker) save(level completeness) error {
 		f.DeliveryShards = append(f.DeliveryShards, shard)
 	}
 	t.mu.Lock()
-	f.CountedSince = t.queriesCountedSince
 	f.Gaps = t.gaps
-	f.QueriesByNameHash = t.queriesByNameHash
 	f.LatestTime = t.latestRecordedTime
 	f.Signers = t.signers.byNumber
 	f.SignerActivities = t.signers.activities
@@ -105,21 +91,12 @@ func (t *Tracker) load(now int64) error {
 	if err != nil {
 		return err
 	}
-	t.queriesCountedSince = f.CountedSince
 	t.gaps = f.Gaps
 	t.latestRecordedTime = f.LatestTime
-	if f.QueriesByNameHash != nil {
-		t.queriesByNameHash = f.QueriesByNameHash
-	}
 	if t.deliveries, t.signers, t.numDeliveries, err = f.decodeDeliveries(); err != nil {
 		return err
 	}
-	switch f.Completeness {
-	case completeAll:
-	case completeDeliveries:
-		t.queriesCountedSince = now
-		t.latestRecordedTime = max(t.latestRecordedTime, now)
-	default:
+	if !f.Complete {
 		t.recordGap(f.StateTime, now)
 	}
 	return nil

@@ -6,7 +6,6 @@ import (
 
 	"authd/cluster/state"
 	"authd/keys"
-	"authd/zone"
 )
 
 const (
@@ -21,7 +20,6 @@ const (
 type keyQuery struct {
 	Domain         state.ID `cbor:"1,keyasint"`
 	KeyID          uint32   `cbor:"2,keyasint"`
-	NameHash       uint64   `cbor:"3,keyasint"` // zone.NameHash of the key record's owner name
 	RetiredAt      int64    `cbor:"4,keyasint"` // 0 if the key has not been retired
 	SignerCacheTTL int64    `cbor:"5,keyasint"` // how long a signer may cache the key, in seconds
 	NewerKeyIDs    []uint32 `cbor:"6,keyasint"` // IDs of later keys of the same algorithm
@@ -42,13 +40,9 @@ type keysReply struct {
 
 // A nodeKeyReport is one node's usage data for one key.
 type nodeKeyReport struct {
-	QueriesCountedSince int64                    `cbor:"1,keyasint"` // the node has counted all queries since this time
-	LastQueryAt         int64                    `cbor:"2,keyasint"` // 0 if there was no query
-	NewestDay           int64                    `cbor:"3,keyasint"`
-	DailyQueries        [QueryHistoryDays]uint32 `cbor:"4,keyasint"`
-	LastDeliveryAt      int64                    `cbor:"5,keyasint"` // last delivery, recorded or possibly lost
-	Signers             []SignerFetch            `cbor:"6,keyasint"`
-	SignersIncomplete   bool                     `cbor:"7,keyasint"` // Signers may lack entries
+	LastDeliveryAt    int64         `cbor:"5,keyasint"` // last delivery, recorded or possibly lost
+	Signers           []SignerFetch `cbor:"6,keyasint"`
+	SignersIncomplete bool          `cbor:"7,keyasint"` // Signers may lack entries
 }
 
 // A SignerFetch records when a signer last fetched a key (FetchedAt) and when it last fetched a
@@ -126,8 +120,7 @@ func (r *keysReply) add(row nodeKeyReport, capacity int) int {
 func (t *Tracker) localKeyReport(k keyQuery, now int64) nodeKeyReport {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	queries := t.queriesByNameHash[k.NameHash].shiftToDay(now / secondsPerDay)
-	row := nodeKeyReport{QueriesCountedSince: t.queriesCountedSince, LastQueryAt: queries.Last, NewestDay: queries.Day, DailyQueries: queries.Days}
+	var row nodeKeyReport
 	for _, g := range t.gaps {
 		// A gap does not affect keys that were retired before it began; see [dataGap].
 		if k.RetiredAt != 0 && g.From <= k.RetiredAt && k.RetiredAt <= g.Until+maxClockSkew {
@@ -165,22 +158,16 @@ func (t *Tracker) localKeyReport(k keyQuery, now int64) nodeKeyReport {
 
 // A KeyReport is the usage data for one key, merged from all nodes. Times are in Unix seconds.
 type KeyReport struct {
-	UnreachableNodes    []string // nodes that did not report
-	QueriesCountedSince int64    // the reporting nodes have counted all queries since this time
-	LastQueryAt         int64    // 0 if there was no query
-	NewestDay           int64    // the day of DailyQueries[0], in days since 1970
-	DailyQueries        [QueryHistoryDays]uint32
-	LastDeliveryAt      int64 // last delivery, recorded or possibly lost; 0 if there was none
-	Signers             []SignerFetch
-	SignersIncomplete   bool // Signers may lack entries
+	UnreachableNodes  []string // nodes that did not report
+	LastDeliveryAt    int64    // last delivery, recorded or possibly lost; 0 if there was none
+	Signers           []SignerFetch
+	SignersIncomplete bool // Signers may lack entries
 }
 
 // Usage summarizes the report as the evidence that [keys.StepRevoke] needs. Signers may cache a key
 // for cacheTTL seconds.
 func (r *KeyReport) Usage(cacheTTL, now int64) keys.RetiredKeyUsage {
-	usage := keys.RetiredKeyUsage{
-		AllNodesReported: len(r.UnreachableNodes) == 0, LastQueryAt: max(r.LastQueryAt, r.QueriesCountedSince), LastDeliveryAt: r.LastDeliveryAt,
-	}
+	usage := keys.RetiredKeyUsage{AllNodesReported: len(r.UnreachableNodes) == 0, LastDeliveryAt: r.LastDeliveryAt}
 	usage.SignersSwitched = usage.AllNodesReported && !r.SignersIncomplete && len(r.SignersOnOldKey(cacheTTL, now)) == 0
 	return usage
 }
@@ -198,16 +185,8 @@ func (r *KeyReport) SignersOnOldKey(cacheTTL, now int64) []SignerFetch {
 }
 
 func (r *KeyReport) merge(row nodeKeyReport) {
-	r.QueriesCountedSince = max(r.QueriesCountedSince, row.QueriesCountedSince)
-	r.LastQueryAt = max(r.LastQueryAt, row.LastQueryAt)
 	r.LastDeliveryAt = max(r.LastDeliveryAt, row.LastDeliveryAt)
 	r.SignersIncomplete = r.SignersIncomplete || row.SignersIncomplete
-	total := queryCounts{Day: r.NewestDay, Days: r.DailyQueries}.shiftToDay(row.NewestDay)
-	other := queryCounts{Day: row.NewestDay, Days: row.DailyQueries}.shiftToDay(total.Day)
-	for i := range total.Days {
-		total.Days[i] = uint32(min(uint64(total.Days[i])+uint64(other.Days[i]), 1<<32-1))
-	}
-	r.NewestDay, r.DailyQueries = total.Day, total.Days
 	for _, s := range row.Signers {
 		i := slices.IndexFunc(r.Signers, func(existing SignerFetch) bool { return existing.Signer == s.Signer })
 		if i < 0 {
@@ -299,11 +278,7 @@ func (t *Tracker) KeyReportsAt(ctx context.Context, now int64, refs []KeyRef) []
 
 // newKeyQuery returns the query that asks nodes about the key k of domain d.
 func newKeyQuery(st state.State, d *state.Domain, ring keys.Ring, k keys.Key) keyQuery {
-	name, err := d.KeyRecordName(k)
-	if err != nil {
-		panic("keyusage: key has no owner name: " + err.Error())
-	}
-	query := keyQuery{Domain: d.ID, KeyID: k.ID, NameHash: zone.NameHash(name), RetiredAt: k.RetiredAt, CreatedAt: k.CreatedAt}
+	query := keyQuery{Domain: d.ID, KeyID: k.ID, RetiredAt: k.RetiredAt, CreatedAt: k.CreatedAt}
 	for i := range ring.Keys {
 		if other := &ring.Keys[i]; other.ID > k.ID && other.Algorithm == k.Algorithm {
 			query.NewerKeyIDs = append(query.NewerKeyIDs, other.ID)

@@ -38,31 +38,29 @@ func TestKeyReportListsSignersOnOldKey(t *testing.T) {
 func TestUsageIsConservativeWithIncompleteData(t *testing.T) {
 	const cacheTTL, now = 50, 1000
 	for name, tt := range map[string]struct {
-		report      KeyReport
-		complete    bool
-		lastQueryAt int64
-		switched    bool
-		onOldKey    string
+		report   KeyReport
+		complete bool
+		switched bool
+		onOldKey string
 	}{
-		"counting began after the last query": {report: KeyReport{QueriesCountedSince: 100, LastQueryAt: 40}, complete: true, lastQueryAt: 100, switched: true},
-		"queried after counting began":        {report: KeyReport{QueriesCountedSince: 100, LastQueryAt: 140}, complete: true, lastQueryAt: 140, switched: true},
-		"unreachable node":                    {report: KeyReport{UnreachableNodes: []string{"node-3"}}},
-		"incomplete signer list":              {report: KeyReport{SignersIncomplete: true}, complete: true},
-		"signer within the cache TTL":         {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now - cacheTTL}}}, complete: true, onOldKey: "s"},
-		"signer past the cache TTL":           {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now - cacheTTL - 1}}}, complete: true, switched: true},
-		"signer fetched a newer key":          {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, NewerKeyFetchedAt: now}}}, complete: true, switched: true},
-		"signer rolled back":                  {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, NewerKeyFetchedAt: now - 1}}}, complete: true, onOldKey: "s"},
-		"signer fetched only a newer key":     {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), NewerKeyFetchedAt: now}}}, complete: true, switched: true},
+		"no signers":                      {complete: true, switched: true},
+		"unreachable node":                {report: KeyReport{UnreachableNodes: []string{"node-3"}}},
+		"incomplete signer list":          {report: KeyReport{SignersIncomplete: true}, complete: true},
+		"signer within the cache TTL":     {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now - cacheTTL}}}, complete: true, onOldKey: "s"},
+		"signer past the cache TTL":       {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now - cacheTTL - 1}}}, complete: true, switched: true},
+		"signer fetched a newer key":      {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, NewerKeyFetchedAt: now}}}, complete: true, switched: true},
+		"signer rolled back":              {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, NewerKeyFetchedAt: now - 1}}}, complete: true, onOldKey: "s"},
+		"signer fetched only a newer key": {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), NewerKeyFetchedAt: now}}}, complete: true, switched: true},
 	} {
 		usage := tt.report.Usage(cacheTTL, now)
-		if usage.AllNodesReported != tt.complete || usage.LastQueryAt != tt.lastQueryAt || usage.SignersSwitched != tt.switched || joinFetchTokenIDs(tt.report.SignersOnOldKey(cacheTTL, now)) != tt.onOldKey {
-			t.Errorf("%s: Usage() = %+v, SignersOnOldKey() = %v; want complete %t, last query %d, switched %t, signers %q", name, usage, tt.report.SignersOnOldKey(cacheTTL, now), tt.complete, tt.lastQueryAt, tt.switched, tt.onOldKey)
+		if usage.AllNodesReported != tt.complete || usage.SignersSwitched != tt.switched || joinFetchTokenIDs(tt.report.SignersOnOldKey(cacheTTL, now)) != tt.onOldKey {
+			t.Errorf("%s: Usage() = %+v, SignersOnOldKey() = %v; want complete %t, switched %t, signers %q", name, usage, tt.report.SignersOnOldKey(cacheTTL, now), tt.complete, tt.switched, tt.onOldKey)
 		}
 	}
 	var report KeyReport
-	report.merge(nodeKeyReport{QueriesCountedSince: 7, LastQueryAt: 5, LastDeliveryAt: 3, SignersIncomplete: true, Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: 2}}})
-	report.merge(nodeKeyReport{QueriesCountedSince: 6, LastQueryAt: 8, LastDeliveryAt: 1, Signers: []SignerFetch{{Signer: signerWithToken("s"), NewerKeyFetchedAt: 4}}})
-	if report.QueriesCountedSince != 7 || report.LastQueryAt != 8 || report.LastDeliveryAt != 3 || !report.SignersIncomplete || !slices.Equal(report.Signers, []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: 2, NewerKeyFetchedAt: 4}}) {
+	report.merge(nodeKeyReport{LastDeliveryAt: 3, SignersIncomplete: true, Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: 2}}})
+	report.merge(nodeKeyReport{LastDeliveryAt: 1, Signers: []SignerFetch{{Signer: signerWithToken("s"), NewerKeyFetchedAt: 4}}})
+	if report.LastDeliveryAt != 3 || !report.SignersIncomplete || !slices.Equal(report.Signers, []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: 2, NewerKeyFetchedAt: 4}}) {
 		t.Errorf("merged report = %+v, want the later of each time, and incomplete signers", report)
 	}
 }

@@ -12,31 +12,22 @@ import (
 
 	"authd/cluster/state"
 	"authd/keys"
-	"authd/zone"
 )
 
 const (
-	// saveInterval is how often the tracker's data is written to disk.
-	saveInterval = time.Minute
-	// retentionPeriod is how long, in seconds, a node remembers queries and key deliveries. It is
+	// retentionPeriod is how long, in seconds, a node remembers key deliveries. It is
 	// longer than any policy can postpone a revocation.
 	retentionPeriod = 70 * 24 * 3600
-	// maxQueriedNames limits the names whose queries are counted, which use about 100 bytes each.
-	maxQueriedNames = 1 << 20
 	// maxDeliveries limits the recorded deliveries, which use 32 bytes each plus about 70 per
 	// domain. It allows four signers for each of a million domains.
 	maxDeliveries = 1 << 22
 	// maxDataGaps limits the recorded periods in which deliveries may have been lost.
 	maxDataGaps = 32
 
-	secondsPerDay = 24 * 3600
 	// maxClockSkew is the largest difference between two nodes' clocks, in seconds, at which both
 	// still count as correct.
 	maxClockSkew = keys.ClockSkewMargin / 2
 )
-
-// QueryHistoryDays is the number of days for which daily query counts are kept.
-const QueryHistoryDays = 7
 
 // A Config configures a [Tracker]. All fields are required.
 type Config struct {
@@ -48,51 +39,39 @@ type Config struct {
 	State func() state.State
 	// WaitApplied waits until this node has applied the given log index.
 	WaitApplied func(ctx context.Context, index uint64) error
-	// IsSoleProcess reports whether no other process serves for this node, as its predecessor does
-	// briefly during a handover. WaitSoleProcess waits until that is true.
-	IsSoleProcess   func() bool
+	// WaitSoleProcess waits until no other process serves for this node, as its predecessor does
+	// briefly during a handover.
 	WaitSoleProcess func(ctx context.Context) error
 	// ServingNodes returns the nodes that may answer DNS queries and deliver keys, including this
 	// one. CallNode sends a request to [Tracker.HandleRequest] on another node.
 	ServingNodes func() []string
 	CallNode     func(ctx context.Context, node string, req, reply any) error
-	// QueryCountInterval is how often the DNS workers' query counts are collected.
-	QueryCountInterval time.Duration
-	Now                func() time.Time
-	Logger             *slog.Logger
+	// SaveInterval is how often the tracker's data is written to disk.
+	SaveInterval time.Duration
+	Now          func() time.Time
+	Logger       *slog.Logger
 }
 
-// A Tracker records the key usage that one node observes: DNS queries for retired and revoked keys,
-// and deliveries of private keys to signers. It stores signers' addresses, so that an operator can
-// find one that still uses an old key, but not the addresses of DNS clients. A Tracker is safe for
-// concurrent use.
+// A Tracker records the key usage that one node observes: the deliveries of private keys to
+// signers. It stores signers' addresses, so that an operator can find one that still uses an old
+// key. A Tracker is safe for concurrent use.
 //
 // Its size is bounded. If an observation does not fit, usage up to that time counts as unknown,
 // which delays revocations. It never counts as unused.
 type Tracker struct {
-	config       Config
-	path         string
-	queryCounter *zone.KeyQueryCounter
-	signerScans  signerScans
+	config      Config
+	path        string
+	signerScans signerScans
 
 	// mu guards the fields below.
-	mu                  sync.Mutex
-	queriesCountedSince int64 // all queries since this time have been counted
-	gaps                []dataGap
-	queriesByNameHash   map[uint64]queryCounts
-	deliveries          deliveryTable
-	signers             signerTable
-	numDeliveries       int   // total for all domains
-	latestRecordedTime  int64 // the latest time recorded anywhere in the tracker
-	saveErr             error
-	foundFutureTimes    bool // the last comparison with the leader's time found future times
-}
-
-// queryCounts holds the DNS query counts for one name. Its field names are part of the file format.
-type queryCounts struct {
-	Last int64
-	Day  int64                    // the day of Days[0], in days since 1970
-	Days [QueryHistoryDays]uint32 // queries per day, most recent first
+	mu                 sync.Mutex
+	gaps               []dataGap
+	deliveries         deliveryTable
+	signers            signerTable
+	numDeliveries      int   // total for all domains
+	latestRecordedTime int64 // the latest time recorded anywhere in the tracker
+	saveErr            error
+	foundFutureTimes   bool // the last comparison with the leader's time found future times
 }
 
 // A delivery records when a signer last fetched a key or reported that it signs with it.
@@ -141,24 +120,20 @@ func Open(c Config) (*Tracker, error) {
 		return nil, fmt.Errorf("%s was left unchanged: %w", t.path, err)
 	} else if err != nil {
 		// Usage until now is unknown, which only delays revocations.
-		c.Logger.Warn("key usage data is lost; starting with empty counts", "file", t.path, "error", err)
-		t.queriesByNameHash = make(map[uint64]queryCounts)
+		c.Logger.Warn("key usage data is lost; starting with none", "file", t.path, "error", err)
 		t.deliveries = newDeliveryTable()
 		t.numDeliveries = 0
 		t.signers, _ = newSignerTable(nil, nil)
-		t.queriesCountedSince, t.gaps = now, []dataGap{{0, now}}
+		t.gaps = []dataGap{{0, now}}
 	}
-	if err := t.save(completeNone); err != nil {
+	if err := t.save(false); err != nil {
 		c.Logger.Error("saving key usage failed", "error", err)
 	}
 	return t, nil
 }
 
 func newTracker(c Config) *Tracker {
-	t := &Tracker{
-		config: c, path: filepath.Join(c.Dir, "key_usage"), queryCounter: zone.NewKeyQueryCounter(),
-		queriesByNameHash: make(map[uint64]queryCounts), deliveries: newDeliveryTable(),
-	}
+	t := &Tracker{config: c, path: filepath.Join(c.Dir, "key_usage"), deliveries: newDeliveryTable()}
 	t.signers, _ = newSignerTable(nil, nil)
 	return t
 }
@@ -184,14 +159,8 @@ func (t *Tracker) CorrectFutureTimes(now int64) {
 	}
 	t.foundFutureTimes = true
 	t.latestRecordedTime = limit
-	t.queriesCountedSince = min(t.queriesCountedSince, limit)
 	for i := range t.gaps {
 		t.gaps[i].Until = min(t.gaps[i].Until, limit)
-	}
-	for hash, q := range t.queriesByNameHash {
-		q.Last = min(q.Last, limit)
-		q.Day = min(q.Day, limit/secondsPerDay)
-		t.queriesByNameHash[hash] = q
 	}
 	for _, shard := range t.deliveries {
 		// This is rare, so holding the lock for all shards is acceptable.
@@ -208,7 +177,6 @@ func (t *Tracker) CorrectFutureTimes(now int64) {
 
 // recordGap records that usage data between from and now may be missing. The caller must hold t.mu.
 func (t *Tracker) recordGap(from, now int64) {
-	t.queriesCountedSince = now
 	t.latestRecordedTime = max(t.latestRecordedTime, now)
 	if len(t.gaps) == maxDataGaps {
 		t.gaps = append([]dataGap{{t.gaps[0].From, t.gaps[1].Until}}, t.gaps[2:]...)
@@ -216,25 +184,18 @@ func (t *Tracker) recordGap(from, now int64) {
 	t.gaps = append(t.gaps, dataGap{from, now})
 }
 
-// Run periodically collects query counts, prunes old data and saves the tracker, until the node
-// closes.
+// Run periodically prunes old data and saves the tracker, until the node closes.
 func (t *Tracker) Run() {
-	ticker := time.NewTicker(t.config.QueryCountInterval)
+	ticker := time.NewTicker(t.config.SaveInterval)
 	defer ticker.Stop()
-	lastSave := time.Now()
 	for {
 		select {
 		case <-ticker.C:
 		case <-t.config.Context.Done():
 			return
 		}
-		t.collectQueryCounts()
-		if time.Since(lastSave) < saveInterval {
-			continue
-		}
-		lastSave = time.Now()
 		t.pruneExpired()
-		t.setSaveError(t.save(completeNone))
+		t.setSaveError(t.save(false))
 	}
 }
 
@@ -250,7 +211,7 @@ func (t *Tracker) setSaveError(err error) {
 	if t.saveErr == nil {
 		t.config.Logger.Error("saving key usage failed", "error", err)
 	}
-	t.saveErr = fmt.Errorf("key usage is not written down: %w; after a restart keys stay retired longer", err)
+	t.saveErr = fmt.Errorf("key usage cannot be saved: %w; after a restart, retired keys may be revoked later than scheduled", err)
 }
 
 // SaveError returns the error for the "key_usage_write_failed" health check, or nil if the last save succeeded.
@@ -260,57 +221,11 @@ func (t *Tracker) SaveError() error {
 	return t.saveErr
 }
 
-// collectQueryCounts moves the DNS workers' query counts into the tracker.
-func (t *Tracker) collectQueryCounts() {
-	now := t.now()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.latestRecordedTime = max(t.latestRecordedTime, now)
-	lost := t.queryCounter.Drain(func(hash, count uint64) {
-		q, ok := t.queriesByNameHash[hash]
-		if !ok && len(t.queriesByNameHash) >= maxQueriedNames {
-			t.queriesCountedSince = now
-			return
-		}
-		t.queriesByNameHash[hash] = q.addQueries(now, count)
-	})
-	if lost > 0 || !t.config.IsSoleProcess() {
-		t.queriesCountedSince = now
-	}
-}
-
-// addQueries returns q with count queries added at the given time.
-func (q queryCounts) addQueries(now int64, count uint64) queryCounts {
-	q = q.shiftToDay(now / secondsPerDay)
-	q.Last = max(q.Last, now)
-	q.Days[0] = uint32(min(uint64(q.Days[0])+count, 1<<32-1))
-	return q
-}
-
-// shiftToDay returns q with its daily counts shifted so that day is the most recent. It returns q
-// unchanged for an earlier day.
-func (q queryCounts) shiftToDay(day int64) queryCounts {
-	if day <= q.Day {
-		return q
-	}
-	var days [QueryHistoryDays]uint32
-	if shift := day - q.Day; shift < QueryHistoryDays {
-		copy(days[shift:], q.Days[:])
-	}
-	q.Day, q.Days = day, days
-	return q
-}
-
 // pruneExpired removes all data that is older than retentionPeriod.
 func (t *Tracker) pruneExpired() {
 	cutoff := t.now() - retentionPeriod
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for hash, q := range t.queriesByNameHash {
-		if q.Last < cutoff {
-			delete(t.queriesByNameHash, hash)
-		}
-	}
 	used := make([]bool, len(t.signers.byNumber))
 	for _, shard := range t.deliveries {
 		for id, list := range shard {
@@ -376,25 +291,6 @@ func (t *Tracker) recordUse(id state.ID, key uint32, s Signer, dropped bool, sig
 	t.numDeliveries++
 }
 
-// QueryCounter returns the counter that this node's DNS server must use to count queries for keys.
-func (t *Tracker) QueryCounter() *zone.KeyQueryCounter { return t.queryCounter }
-
-// Close saves the tracker's data. Call it when the node has stopped delivering keys; its DNS
-// listeners may still be running. The argument clean indicates that the node did not fail, so that
-// the record of deliveries is complete.
-func (t *Tracker) Close(clean bool) error {
-	t.collectQueryCounts()
-	if !clean {
-		return t.save(completeNone)
-	}
-	return t.save(completeDeliveries)
-}
-
-// MarkCleanShutdown saves the tracker's data and marks it as complete. Call it after the node and
-// its DNS listeners have closed, unless another process has taken over. Without this call, the next
-// start treats queries up to that start as unknown.
-func (t *Tracker) MarkCleanShutdown() error {
-	t.collectQueryCounts() // twice: first for the tables swapped out earlier, then for those in use
-	t.collectQueryCounts()
-	return t.save(completeAll)
-}
+// Close saves the tracker's data. Call it when the node has stopped delivering keys. The argument
+// clean indicates that the node did not fail, so that the record of deliveries is complete.
+func (t *Tracker) Close(clean bool) error { return t.save(clean) }

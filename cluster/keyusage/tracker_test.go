@@ -12,6 +12,8 @@ import (
 	"authd/cluster/state/accounts"
 )
 
+const secondsPerDay = 24 * 3600
+
 // A testTracker is a Tracker without a cluster. The test controls its clock and its state.
 type testTracker struct {
 	*Tracker
@@ -26,11 +28,11 @@ func newTestTracker(t testing.TB, at int64) *testTracker {
 	n := &testTracker{t: t, clock: at, st: state.Empty()}
 	n.c = Config{
 		ID: "node-1", Dir: t.TempDir(), Context: t.Context(),
-		State:         func() state.State { return n.st },
-		WaitApplied:   func(context.Context, uint64) error { return nil },
-		IsSoleProcess: func() bool { return true }, WaitSoleProcess: func(context.Context) error { return nil },
-		ServingNodes: func() []string { return []string{"node-1"} },
-		Now:          func() time.Time { return time.Unix(n.clock, 0) }, Logger: slog.New(slog.DiscardHandler),
+		State:           func() state.State { return n.st },
+		WaitApplied:     func(context.Context, uint64) error { return nil },
+		WaitSoleProcess: func(context.Context) error { return nil },
+		ServingNodes:    func() []string { return []string{"node-1"} },
+		Now:             func() time.Time { return time.Unix(n.clock, 0) }, Logger: slog.New(slog.DiscardHandler),
 	}
 	n.Tracker = newTracker(n.c)
 	return n
@@ -70,37 +72,25 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	const start, day = 1_800_000_000, secondsPerDay
 	n := newTestTracker(t, start)
 	n.reloadFromDisk()
-	query := keyQuery{Domain: state.ID{1}, KeyID: 1, NameHash: 7, CreatedAt: start, SignerCacheTTL: day}
+	query := keyQuery{Domain: state.ID{1}, KeyID: 1, CreatedAt: start, SignerCacheTTL: day}
 	n.RecordDelivery(query.Domain, query.KeyID, signerWithToken("signer-1"))
-	n.queriesByNameHash[query.NameHash] = queryCounts{}.addQueries(start, 7)
 
 	n.clock += day
 	n.apply(accounts.AddTenant{ID: "later", Name: "later"})
 	must(t, n.Close(true))
-	must(t, n.MarkCleanShutdown()) // as the server does when no other process takes over
 	n.clock += day
 	n.reloadFromDisk()
 	got := n.localKeyReport(query, n.clock)
-	if got.QueriesCountedSince != start || got.LastQueryAt != start || got.DailyQueries[2] != 7 || got.LastDeliveryAt != start || len(got.Signers) != 1 {
-		t.Errorf("after a clean shutdown, report = %+v, want all counts and the delivery preserved", got)
-	}
-
-	// During a reload, the old process delivers no more keys, but answers DNS until the new one
-	// starts.
-	must(t, n.Close(true))
-	n.clock += 60
-	n.reloadFromDisk()
-	got = n.localKeyReport(query, n.clock)
-	if got.QueriesCountedSince != n.clock || got.LastDeliveryAt != start || got.SignersIncomplete {
-		t.Errorf("after a reload, report = %+v, want query counting restarted and deliveries complete", got)
+	if got.SignersIncomplete || got.LastDeliveryAt != start || len(got.Signers) != 1 {
+		t.Errorf("after a clean shutdown, report = %+v, want the delivery preserved", got)
 	}
 
 	must(t, n.Close(false))
 	n.clock += 3600
 	n.reloadFromDisk()
 	got = n.localKeyReport(query, n.clock)
-	if got.QueriesCountedSince != n.clock || got.LastQueryAt != start || !got.SignersIncomplete {
-		t.Errorf("after a crash, report = %+v, want query counting restarted, the last query kept and signers incomplete", got)
+	if !got.SignersIncomplete {
+		t.Errorf("after a crash, report = %+v, want signers incomplete", got)
 	}
 	query.RetiredAt = n.clock - 60 // after the node's last save
 	got = n.localKeyReport(query, n.clock)
@@ -119,7 +109,7 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	must(t, os.WriteFile(n.path, data, 0o600))
 	n.reloadFromDisk()
 	got = n.localKeyReport(query, n.clock)
-	if got.QueriesCountedSince != n.clock || got.LastQueryAt != 0 || got.LastDeliveryAt != n.clock || len(got.Signers) != 0 {
+	if got.LastDeliveryAt != n.clock || len(got.Signers) != 0 {
 		t.Errorf("after file corruption, report = %+v, want no data and a possible delivery now", got)
 	}
 }
@@ -129,16 +119,15 @@ func TestCorrectFutureTimesClampsRecordedTimes(t *testing.T) {
 	n := newTestTracker(t, today+ahead)
 	n.recordGap(today-60, n.clock) // a restart while the clock was ahead
 	n.RecordDelivery(state.ID{1}, 1, signerWithToken("signer"))
-	n.queriesByNameHash[7] = queryCounts{}.addQueries(n.clock, 3)
 	n.clock = today // the clock is corrected
 
-	query := keyQuery{Domain: state.ID{1}, KeyID: 1, NameHash: 7, RetiredAt: today + secondsPerDay}
+	query := keyQuery{Domain: state.ID{1}, KeyID: 1, RetiredAt: today + secondsPerDay}
 	if got := n.localKeyReport(query, today); got.LastDeliveryAt != today+ahead {
 		t.Fatalf("before the correction, report = %+v, want a delivery in the future", got)
 	}
 	n.CorrectFutureTimes(today)
 	got := n.localKeyReport(query, today)
-	if got.LastDeliveryAt != today+30 || got.LastQueryAt != today+30 || got.QueriesCountedSince != today+30 || got.Signers[0].FetchedAt != today+30 || got.DailyQueries[0] != 3 {
+	if got.LastDeliveryAt != today+30 || got.Signers[0].FetchedAt != today+30 {
 		t.Errorf("after CorrectFutureTimes, report = %+v, want all times clamped to 30s from now", got)
 	}
 	n.CorrectFutureTimes(today + 60)
@@ -151,8 +140,8 @@ func TestDeliveriesAndGapsAreBounded(t *testing.T) {
 	n := newTestTracker(t, 1000)
 	n.numDeliveries = maxDeliveries
 	n.RecordDelivery(state.ID{1}, 1, signerWithToken("one too many"))
-	if len(n.deliveries.shardFor(state.ID{1})) != 0 || n.queriesCountedSince != 1000 || len(n.gaps) != 1 {
-		t.Errorf("after a delivery beyond the limit, gaps = %+v, want one gap, no stored delivery and query counting restarted", n.gaps)
+	if len(n.deliveries.shardFor(state.ID{1})) != 0 || len(n.gaps) != 1 {
+		t.Errorf("after a delivery beyond the limit, gaps = %+v, want one gap and no stored delivery", n.gaps)
 	}
 	for i := range int64(3 * maxDataGaps) {
 		n.recordGap(i, i+1)

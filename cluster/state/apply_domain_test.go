@@ -164,7 +164,7 @@ func TestAddDomainValidation(t *testing.T) {
 	f.mustApply(newAddDomain(testID(4), "left.customer.test", zone.ModeCNAME, "acme"))
 	f.mustApply(DeleteDomain{ID: testID(4)})
 	fast := testPoolSpec()
-	fast.RotationPolicy.Period = fast.RotationPolicy.MaxRetireInterval
+	fast.RotationPolicy.Period = fast.RotationPolicy.RetireInterval
 	f.mustApply(platform.PutPool{ID: "fast", Spec: fast})
 	f.mustApply(platform.PutZone{Apex: mustName("dns.platform.test"), Contact: mustName("hostmaster.p-dns.test")})
 

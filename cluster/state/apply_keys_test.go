@@ -116,21 +116,21 @@ func TestRevocationDependsOnKeyUsage(t *testing.T) {
 		return StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepRevoke, Algorithm: keys.RSA2048, KeyID: 1, Usage: usage}}
 	}
 	unused := &keys.RetiredKeyUsage{AllNodesReported: true}
-	f.advanceClock(15 * day)
+	f.advanceClock(21 * day)
 	f.mustReject(revoke(unused), apply.KindTooEarly, "key")
 	f.advanceClock(day)
 	f.mustReject(revoke(nil), apply.KindTooEarly, "key", "not every serving node")
-	f.mustReject(revoke(&keys.RetiredKeyUsage{LastQueryAt: f.now}), apply.KindTooEarly, "key", "not every serving node")
+	f.mustReject(revoke(&keys.RetiredKeyUsage{LastDeliveryAt: f.now}), apply.KindTooEarly, "key", "not every serving node")
 	serial := f.domain(testID(1)).Serial
-	f.mustApply(revoke(&keys.RetiredKeyUsage{AllNodesReported: true, LastQueryAt: f.now - 3600}))
-	if k, _ := f.domain(testID(1)).Ring().KeyByID(1); k.Stage != keys.Retired || k.RevocationPostponedUntil != f.now-3600+2*day {
-		t.Errorf("key after a recent query = %+v, want retired and in use for two days after the query", k)
+	f.mustApply(revoke(&keys.RetiredKeyUsage{AllNodesReported: true, LastDeliveryAt: f.now - 3600}))
+	if k, _ := f.domain(testID(1)).Ring().KeyByID(1); k.Stage != keys.Retired || k.RevocationPostponedUntil != f.now-3600+16*day {
+		t.Errorf("key after a late fetch = %+v, want it retired for 16 days after the fetch", k)
 	}
 	if after := f.domain(testID(1)).Serial; after != serial {
 		t.Error("postponed revocation changed the serial, although DNS answers are the same")
 	}
 	f.mustReject(revoke(unused), apply.KindTooEarly, "key")
-	f.advanceClock(2 * day)
+	f.advanceClock(16 * day)
 	f.mustApply(revoke(unused))
 	if k, _ := f.domain(testID(1)).Ring().KeyByID(1); k.Stage != keys.Revoked {
 		t.Errorf("unused key = %+v, want revoked", k)

@@ -547,7 +547,7 @@ func TestPostponedRevocationExtendsRotationExposure(t *testing.T) {
 		planned := f.advanceDueRotations().OldKeysCachedUntil
 		f.advanceClock(planned - keys.TTLLong - f.now)
 		f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{
-			Kind: keys.StepRevoke, Algorithm: keys.RSA2048, KeyID: 1, Usage: &keys.RetiredKeyUsage{AllNodesReported: true, LastQueryAt: f.now - 60},
+			Kind: keys.StepRevoke, Algorithm: keys.RSA2048, KeyID: 1, Usage: &keys.RetiredKeyUsage{AllNodesReported: true, LastDeliveryAt: f.now - 60},
 		}})
 		k, _ := f.domain(testID(1)).Ring().KeyByID(1)
 		if r := f.bulkRotation(); k.RevocationPostponedUntil <= f.now || r.OldKeysCachedUntil != k.RevocationPostponedUntil+keys.TTLLong {

@@ -260,7 +260,7 @@ func TestPoolChangeAdvancesSerialsOnlyIfVisible(t *testing.T) {
 		f.mustApply(newAddDomain(testID(n+1), fmt.Sprintf("send.customer%d.test", n), zone.ModeDelegated, "acme"))
 	}
 	slower := s
-	slower.RotationPolicy.MaxRetireInterval += time.Hour
+	slower.RotationPolicy.RetireInterval += time.Hour
 	slower.Tenants = []string{"acme", "zeta"}
 	moved := slower
 	moved.SPF = []string{"ip4:198.51.100.0/24"}

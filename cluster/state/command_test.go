@@ -85,7 +85,7 @@ func exampleCommands() []Command {
 		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{{testID(1), []DMARCReportKey{{1, 2, 3, 4, VerdictPassing}}, 4, []DMARCFailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
 		RecordClusterEvent{"node.added", "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
 		SetRecords{mustName("p-dns.test"), testID(1), []zone.RRset{mustRRset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
-		StepKey{testID(1), keys.Step{Kind: keys.StepPublish, Algorithm: keys.Ed25519, KeyID: 3, Usage: &keys.RetiredKeyUsage{AllNodesReported: true, LastQueryAt: 1, LastDeliveryAt: 2, SignersSwitched: true}, KeyCreatedAt: 4}, &m},
+		StepKey{testID(1), keys.Step{Kind: keys.StepPublish, Algorithm: keys.Ed25519, KeyID: 3, Usage: &keys.RetiredKeyUsage{AllNodesReported: true, LastDeliveryAt: 2, SignersSwitched: true}, KeyCreatedAt: 4}, &m},
 		RevokeKey{testID(1), "2601-aaaaaa", true},
 		RotateKeys{testID(1), RotateEmergency, "2601-aaaaaa", []uint32{1}, keys.ActionRevoke, true},
 		ImportKey{testID(1), m},

@@ -273,7 +273,7 @@ func (g *commandGenerator) poolSpec() platform.PoolSpec {
 	}
 	switch rapid.IntRange(0, 3).Draw(g.t, "period") {
 	case 0:
-		s.RotationPolicy.Period = s.RotationPolicy.MaxRetireInterval // too short for CNAME slots
+		s.RotationPolicy.Period = s.RotationPolicy.RetireInterval // too short for CNAME slots
 	case 1:
 		s.RotationPolicy.Period /= 2
 	}
@@ -687,7 +687,7 @@ func (g *commandGenerator) arbitraryKeyStep(st State) Command {
 func (g *commandGenerator) stepKey(st State, id ID, s keys.Step) StepKey {
 	c := StepKey{Domain: id, Step: s}
 	if s.Kind == keys.StepRevoke && !g.oneIn("no key usage", 8) {
-		c.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: g.oneIn("switched", 2), LastQueryAt: g.now - rapid.Int64Range(0, 4*day).Draw(g.t, "last query age")}
+		c.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: g.oneIn("switched", 2), LastDeliveryAt: g.now - rapid.Int64Range(0, 30*day).Draw(g.t, "last delivery age")}
 	}
 	if s.Kind == keys.StepPublish {
 		if d, ok := st.Domain(id); ok {

@@ -29,7 +29,7 @@ func (d *Domain) recordPlan(tenant, pool uint32, ring keys.Ring) (zone.Plan, err
 		if r.ShortTTL {
 			ttl = zone.TTLKeyShort
 		}
-		p.Keys = append(p.Keys, zone.KeyRecord{Owner: owner, TTL: ttl, Payload: r.Payload, CountQueries: r.CountQueries})
+		p.Keys = append(p.Keys, zone.KeyRecord{Owner: owner, TTL: ttl, Payload: r.Payload})
 	}
 	return p, nil
 }

@@ -98,10 +98,10 @@ func TestCNAMEDomainRejectsFastRotatingPool(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	fast, pool := testPoolSpec(), "fast"
-	fast.RotationPolicy.Period = fast.RotationPolicy.MaxRetireInterval
+	fast.RotationPolicy.Period = fast.RotationPolicy.RetireInterval
 	f.mustApply(platform.PutPool{ID: pool, Spec: fast})
 	f.mustReject(PatchDomain{ID: testID(1), Pool: &pool}, apply.KindInvalid, "pool", "too fast")
-	f.mustReject(platform.PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.rotation_period", "slots")
+	f.mustReject(platform.PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.rotation_period", "CNAME mode")
 }
 
 // Customers of a mail vendor can already send mail, so they may add authd's records at any time.

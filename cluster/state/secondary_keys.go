@@ -6,9 +6,7 @@ package state
 // new key, in seconds. It is short because an attacker can sign with the old key in the meantime.
 const EmergencyWaitForSecondaries = 10 * 60
 
-// SecondariesMayServeKeys reports whether receivers may query secondaries for the keys of d. authd
-// cannot count those queries, so a retired key is assumed to be in use for the policy's maximum
-// time.
+// SecondariesMayServeKeys reports whether receivers may query secondaries for the keys of d.
 func (st State) SecondariesMayServeKeys(d *Domain) bool {
 	for s := range st.PlatformConfig().Secondaries() {
 		if s.MayBeQueried() && s.ServesKeys(d.Mode) {

@@ -500,10 +500,6 @@ func (sim *simulation) runKeySteps() {
 
 func (sim *simulation) keyUsage(task DueTask) *keys.RetiredKeyUsage {
 	usage := &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: rapid.Bool().Draw(sim.t, "switched")}
-	usage.LastQueryAt = sim.trueTime - int64(rapid.IntRange(0, 6*86400).Draw(sim.t, "last query age"))
-	if d, _ := sim.latestState().Domain(task.Domain); sim.latestState().SecondariesMayServeKeys(d) {
-		usage.LastQueryAt = sim.trueTime
-	}
 	for _, n := range sim.nodes {
 		usage.LastDeliveryAt = max(usage.LastDeliveryAt, n.lastDeliveryByKey[domainKeyID{task.Domain, task.Step.KeyID}])
 	}

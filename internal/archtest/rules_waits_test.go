@@ -29,7 +29,7 @@ var allowedWaitsWithoutDeadline = map[string]string{
 	"certRenewer.run":                      "only the CA can end the wait; reported as issue acme_renewal_failed",
 	"certRenewer.publishChallenges":        "bounded by its context; then reported as issue acme_renewal_failed",
 	"rotator.runPropagationConfirmations":  "no key may sign before all nodes serve it; reported as issue rotation_blocked, and an operator can mark a node down",
-	"rotator.revokeRetiredKeys":            "bounded by the policy's MaxRetireInterval; reported as issues rotation_blocked and mail_server_uses_retired_keys",
+	"rotator.revokeRetiredKeys":            "reported as issues rotation_blocked and mail_server_uses_retired_keys",
 	"rotator.advanceBulkRotations":         "waits for a quorum, without which the term ends; reported as issue no_leader",
 	"rotator.runReseal":                    "authd kek shows the remaining keys; a node without the version is reported as issue kek_unavailable",
 	"webhookDispatcher.run":                "bounded by webhookEventGiveUpTimeout, five days; reported in an event",

@@ -14,9 +14,8 @@ type keyShowCmd struct {
 }
 
 func (keyShowCmd) Help() string {
-	return `Collects from every node the number of DNS queries for the key and the signers that fetched it,
-identified by token and address. Unreachable nodes are listed too. The key is revoked only after all
-nodes have reported.
+	return `Collects from every node the signers that fetched the key, identified by token and address.
+Unreachable nodes are listed too. The key is revoked only after all nodes have reported.
 
     authd key show send.customer.example 2611-ab3de7
 `
@@ -49,11 +48,6 @@ func printKeyDetail(w io.Writer, k *api.KeyDetail) {
 	writeRow(w, "safe to revoke:", safe+": "+k.SafeToRevokeReason)
 	if len(k.Usage.UnreachableNodes) > 0 {
 		writeRow(w, "unreachable nodes:", strings.Join(k.Usage.UnreachableNodes, ", "))
-	}
-	writeRow(w, "counted since:", formatTime(k.Usage.CountedSince))
-	writeRow(w, "last asked:", orNever(formatTime(k.Usage.LastQueriedAt)))
-	for _, d := range k.Usage.QueriesByDay {
-		writeRow(w, "", fmt.Sprintf("%s  %d queries", d.Day, d.Queries))
 	}
 	writeRow(w, "last fetched:", orNever(formatTime(k.Usage.LastFetchedAt)))
 	for _, signer := range k.Usage.Signers {

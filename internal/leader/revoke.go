@@ -77,14 +77,11 @@ func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 	reports := r.term.KeyUsage.KeyReportsAt(r.term.ctx, now, refs)
 	now = r.term.Now().Unix() // the call may have waited for an unreachable node
 	var ready []state.DueTask
-	unreachable := ""
+	var unreachable []string
 	for i, t := range pending {
 		usage := reports[i].Usage(keyPolicyOf(st, t.Domain).EffectiveSignerCacheTTL(st.Time()), now)
 		if !usage.AllNodesReported {
-			unreachable = strings.Join(reports[i].UnreachableNodes, ", ")
-		}
-		if d, ok := st.Domain(t.Domain); ok && st.SecondariesMayServeKeys(d) {
-			usage.LastQueryAt = now
+			unreachable = reports[i].UnreachableNodes
 		}
 		r.setLaggingSigners(refs[i], dropTenantSignerFetches(reports[i].SignersOnOldKey(keyPolicyOf(st, t.Domain).EffectiveSignerCacheTTL(st.Time()), now)))
 		if delay := r.revocationDelay(st, t, now, &usage); delay > 0 {
@@ -96,13 +93,26 @@ func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 	}
 	r.mu.Lock()
 	r.keyUsageReportProblem = ""
-	if unreachable != "" {
-		r.keyUsageReportProblem = fmt.Sprintf("%d retired keys wait: %s did not say whether they are still asked for", len(pending)-len(ready), unreachable)
+	if len(unreachable) > 0 {
+		r.keyUsageReportProblem = describeUnreportedUsage(unreachable, len(pending)-len(ready))
 	}
 	r.mu.Unlock()
 	r.proposeTasks(ready, func(t state.DueTask) (state.Command, error) {
 		return state.StepKey{Domain: t.Domain, Step: t.Step}, nil
 	})
+}
+
+// describeUnreportedUsage explains that numKeys retired keys wait for the given unreachable nodes.
+func describeUnreportedUsage(nodes []string, numKeys int) string {
+	verb, pronoun := "is", "it reports"
+	if len(nodes) > 1 {
+		verb, pronoun = "are", "they report"
+	}
+	noun := "keys"
+	if numKeys == 1 {
+		noun = "key"
+	}
+	return fmt.Sprintf("%s %s unreachable; %d retired %s cannot be revoked until %s which keys signers have fetched", strings.Join(nodes, ", "), verb, numKeys, noun, pronoun)
 }
 
 // setLaggingSigners records which of the platform's mail servers still use a retired key that is

@@ -345,7 +345,6 @@ func (sim *simulation) Signers(context.Context) ([]keyusage.SignerStatus, []stri
 func (sim *simulation) KeyReportsAt(_ context.Context, now int64, refs []keyusage.KeyRef) []keyusage.KeyReport {
 	reports := make([]keyusage.KeyReport, len(refs))
 	for i := range reports {
-		reports[i].QueriesCountedSince = now - 40*24*3600
 		for n := range sim.nodeDown {
 			if sim.isNodeDown(n) {
 				reports[i].UnreachableNodes = append(reports[i].UnreachableNodes, fmt.Sprint("node-", n+1))
@@ -459,7 +458,6 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 	policy.Period = 30 * 24 * time.Hour
 	policy.MinRetireInterval = 7 * 24 * time.Hour
 	policy.RetireInterval = 7 * 24 * time.Hour
-	policy.MaxRetireInterval = 9 * 24 * time.Hour
 	backup := putTestSecondaryCommand().(platform.PutSecondary)
 	backup.ServesDelegatedZones = true
 	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "mailer"}},

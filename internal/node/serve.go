@@ -394,7 +394,7 @@ func (p *process) startDNS(ctx context.Context) error {
 	}
 	dns, err := zone.Listen(zone.ServerConfig{
 		Listen: p.config.DNS.Listen.addrPorts(), Inherited: inherited, Processors: p.numCPUs, Workers: p.config.DNS.Workers,
-		Index: p.node.ZoneIndex(), KeyQueries: p.node.KeyUsage.QueryCounter(), NSID: p.nsid(), Logger: p.logger,
+		Index: p.node.ZoneIndex(), NSID: p.nsid(), Logger: p.logger,
 		RateLimit: zone.RateLimit(p.config.DNS.RateLimit), TSIGHandler: transfers,
 	})
 	if err != nil {
@@ -501,9 +501,6 @@ func (p *process) stop() error {
 		drainCtx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 		errs = append(errs, dns.Close(drainCtx))
 		cancel()
-		if !released {
-			errs = append(errs, p.node.KeyUsage.MarkCleanShutdown())
-		}
 	}
 	if p.keyGenerator != nil {
 		errs = append(errs, p.keyGenerator.Close())

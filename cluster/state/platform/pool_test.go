@@ -70,8 +70,8 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 
 	f.cfg.AdjustPoolDomainCounts("default", 1, 1)
 	fast := defaultPoolSpec()
-	fast.RotationPolicy.Period = fast.RotationPolicy.MaxRetireInterval
-	f.MustReject(PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.rotation_period", "slots")
+	fast.RotationPolicy.Period = fast.RotationPolicy.RetireInterval
+	f.MustReject(PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.rotation_period", "CNAME mode")
 	f.MustReject(RemovePool{ID: "default"}, apply.KindConflict, "pool", "1 domains")
 	f.MustApply(PutPool{ID: "other", Spec: fast})
 	f.checkSnapshotRoundTrip()

@@ -21,8 +21,8 @@ func (h *keyHandler) registerShowKey(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "get-key", Method: http.MethodGet, Path: "/v1/domains/{domain}/keys/{selector}", Tags: []string{"Keys"},
 		Summary: "Get a DKIM key and its usage",
-		Description: "Returns the key's stage, the DNS queries for it, the signers that fetched it, and whether it is safe to revoke. Waits up to " +
-			"two seconds for every serving node. Nodes that do not respond are listed; their counts are unknown, not zero.",
+		Description: "Returns the key's stage, the signers that fetched it, and whether it is safe to revoke. Waits up to " +
+			"two seconds for every serving node. Nodes that do not respond are listed; the key's usage at those nodes is unknown.",
 	}, request.AccessRead|request.AccessTenantOrApp, h.showKey)
 }
 
@@ -61,24 +61,15 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	policy := req.State.RotationPolicy(d)
 	now := request.ClusterTime(req.State, h.now())
 	usage := report.Usage(policy.EffectiveSignerCacheTTL(now), now)
-	if req.State.SecondariesMayServeKeys(d) {
-		usage.LastQueryAt = now
-	}
 	out.SafeToRevoke, out.SafeToRevokeReason = safeToRevoke(ring, k, policy, now, &usage, &report)
 	return &struct{ Body api.KeyDetail }{out}, nil
 }
 
 func viewKeyUsage(caller request.Identity, report *keyusage.KeyReport) api.KeyUsage {
 	out := api.KeyUsage{
-		UnreachableNodes: append([]string{}, report.UnreachableNodes...), CountedSince: request.UnixTimeOrNil(report.QueriesCountedSince), LastQueriedAt: request.UnixTimeOrNil(report.LastQueryAt),
-		LastFetchedAt: request.UnixTimeOrNil(report.LastDeliveryAt), SignersIncomplete: report.SignersIncomplete || len(report.UnreachableNodes) > 0,
-		QueriesByDay: []api.DailyQueryCount{}, Signers: []api.KeySigner{},
-	}
-	for i, n := range report.DailyQueries {
-		if report.NewestDay > int64(i) {
-			day := time.Unix((report.NewestDay-int64(i))*86400, 0).UTC().Format(time.DateOnly)
-			out.QueriesByDay = append(out.QueriesByDay, api.DailyQueryCount{Day: day, Queries: n})
-		}
+		UnreachableNodes: append([]string{}, report.UnreachableNodes...),
+		LastFetchedAt:    request.UnixTimeOrNil(report.LastDeliveryAt), SignersIncomplete: report.SignersIncomplete || len(report.UnreachableNodes) > 0,
+		Signers: []api.KeySigner{},
 	}
 	for _, s := range report.Signers {
 		if s.FetchedAt != 0 {
@@ -115,21 +106,8 @@ func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *k
 	case err != nil:
 		return false, err.Error()
 	case until > now:
-		return false, describeKeyInUse(p, now, until, usage, report)
+		return false, fmt.Sprintf("a signer may have fetched it as late as %s, so mail that it signed may be in transit until %s",
+			request.UnixTime(usage.LastDeliveryAt).Format(time.RFC3339), request.UnixTime(until).Format(time.RFC3339))
 	}
-	return true, "all mail that it signed had time to arrive, and either it had no recent queries or retire_max has passed"
-}
-
-// describeKeyInUse explains why a retired key counts as in use until the given Unix time.
-func describeKeyInUse(p keys.Policy, now, until int64, usage *keys.RetiredKeyUsage, report *keyusage.KeyReport) string {
-	at := request.UnixTime(until).Format(time.RFC3339)
-	switch {
-	case usage.LastQueryAt == now && report.LastQueryAt != now:
-		return "receivers may ask secondaries for it, and nobody counts that: it counts as in use until the pool's retire_max"
-	case usage.LastQueryAt+int64(p.QuietPeriod/time.Second) <= now:
-		return fmt.Sprintf("it was, or may have been, given to a signer on %s: mail may be under way until %s", request.UnixTime(usage.LastDeliveryAt).Format(time.RFC3339), at)
-	case report.QueriesCountedSince > report.LastQueryAt:
-		return fmt.Sprintf("a node counts queries only since %s: not known to be quiet before %s", request.UnixTime(report.QueriesCountedSince).Format(time.RFC3339), at)
-	}
-	return fmt.Sprintf("it was asked for on %s: not quiet before %s", request.UnixTime(report.LastQueryAt).Format(time.RFC3339), at)
+	return true, "all mail that it signed had time to arrive"
 }

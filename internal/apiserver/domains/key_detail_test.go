@@ -41,7 +41,7 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 		}
 	}
 	start := h.ClusterTime
-	setUsage(keyusage.KeyReport{QueriesCountedSince: start})
+	setUsage(keyusage.KeyReport{})
 	check(first, false, "the key is active")
 	check(second, true, "has not signed any mail")
 	h.ConfirmStandbys(d.ID)
@@ -50,21 +50,18 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 
 	h.ClusterTime += 17 * 86400
 	h.SetTime(time.Unix(h.ClusterTime, 0))
-	setUsage(keyusage.KeyReport{QueriesCountedSince: start, UnreachableNodes: []string{"node-3"}})
+	setUsage(keyusage.KeyReport{UnreachableNodes: []string{"node-3"}})
 	check(first, false, "node-3 did not say")
-	setUsage(keyusage.KeyReport{QueriesCountedSince: h.ClusterTime - 3600})
-	check(first, false, "counts queries only since")
-	setUsage(keyusage.KeyReport{QueriesCountedSince: start, LastQueryAt: h.ClusterTime - 3600, NewestDay: h.ClusterTime / 86400, DailyQueries: [keyusage.QueryHistoryDays]uint32{4, 0, 2}, LastDeliveryAt: start,
+	setUsage(keyusage.KeyReport{LastDeliveryAt: start,
 		Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: start, NewerKeyFetchedAt: h.ClusterTime}, {Signer: keyusage.Signer{TokenID: "other"}, NewerKeyFetchedAt: h.ClusterTime}}})
-	check(first, false, "it was asked for on")
+	check(first, true, "had time to arrive")
 	p := h.getKeyDetail(d.ID, first)
-	if p.Selector != first || p.Stage != api.KeyRetired || len(p.Usage.QueriesByDay) != keyusage.QueryHistoryDays || p.Usage.QueriesByDay[0].Queries != 4 || p.Usage.QueriesByDay[2].Queries != 2 ||
-		p.Usage.LastQueriedAt.Unix() != h.ClusterTime-3600 || p.Usage.LastFetchedAt.Unix() != start || len(p.Usage.Signers) != 1 || p.Usage.Signers[0].NewerKeyFetchedAt == nil {
-		t.Errorf("key detail = %+v, want retired key %s with the reported queries and one signer", p, first)
+	if p.Selector != first || p.Stage != api.KeyRetired || p.Usage.LastFetchedAt.Unix() != start || len(p.Usage.Signers) != 1 || p.Usage.Signers[0].NewerKeyFetchedAt == nil {
+		t.Errorf("key detail = %+v, want retired key %s with one signer", p, first)
 	}
-	setUsage(keyusage.KeyReport{QueriesCountedSince: start, LastDeliveryAt: h.ClusterTime - 86400})
-	check(first, false, "given to a signer")
-	setUsage(keyusage.KeyReport{QueriesCountedSince: start, LastQueryAt: h.ClusterTime - 3*86400})
+	setUsage(keyusage.KeyReport{LastDeliveryAt: h.ClusterTime - 86400})
+	check(first, false, "a signer may have fetched it")
+	setUsage(keyusage.KeyReport{})
 	check(first, true, "had time to arrive")
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first+"/revoke", `{"reason":"done"}`)
 	check(first, true, "already")
