@@ -153,7 +153,7 @@ func (req *request) renderConfirmPage(a action, status int, errorText string) er
 			f.Options[j].Selected = f.Options[j].Value == f.Value
 		}
 	}
-	req.renderStatus(status, req.actionSectionPath(), "ask", p)
+	req.renderStatus(status, req.actionSectionPath(), "confirm", p)
 	return nil
 }
 

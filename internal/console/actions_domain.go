@@ -34,7 +34,7 @@ func (req *request) runCreateSetupLink() error {
 	if err != nil {
 		return err
 	}
-	return req.render("/domains", "link", link)
+	return req.render("/domains", "setup-link", link)
 }
 
 // createSetupLink creates a setup link for d, and drafts an email that contains it.

@@ -158,7 +158,7 @@ func runAddToken(req *request) error {
 	if err != nil {
 		return err
 	}
-	return req.render("", "made", newTokenPage{string(created.Secret), t.Note, created.PropagationWarning})
+	return req.render("", "new-token", newTokenPage{string(created.Secret), t.Note, created.PropagationWarning})
 }
 
 // Actions on bulk rotations.

@@ -262,7 +262,7 @@ func (req *request) renderError(err error) {
 	p, isProblem := errors.AsType[*api.Problem](err)
 	if !isProblem {
 		req.h.config.Logger.Error("call API for console page", "page", req.r.Pattern, "error", err)
-		req.renderStatus(http.StatusBadGateway, "", "trouble", errorPage{Title: "This page could not load its data", Text: "Load it again. If that does not help, the node’s log says more."})
+		req.renderStatus(http.StatusBadGateway, "", "error", errorPage{Title: "This page could not load its data", Text: "Load it again. If that does not help, the node’s log says more."})
 		return
 	}
 	out := errorPage{Title: "That did not work", Text: req.formatSentence(p.Detail)}
@@ -289,5 +289,5 @@ func (req *request) renderError(err error) {
 	case api.CodeTooManyRequests:
 		out.Title = "This node is overloaded"
 	}
-	req.renderStatus(p.Status, "", "trouble", out)
+	req.renderStatus(p.Status, "", "error", out)
 }

@@ -50,7 +50,7 @@ func (req *request) serveDNSFailures() error {
 	if err := req.addCurrentStatus(p.Rows); err != nil {
 		return err
 	}
-	return req.render("/domains", "broken", p)
+	return req.render("/domains", "dns-failures", p)
 }
 
 // addCurrentStatus fills in the current status of each row's domain. An event names only a few

@@ -74,7 +74,7 @@ func (req *request) serveExplain() error {
 		p.OfferAddDomain = p.DomainID == "" && req.canEditDomains()
 		p.OfferAuditLink = p.DomainID == "" && req.canDoSupportTasks()
 	}
-	return req.render("/domains", "explain", p)
+	return req.render("/domains", "mail-check", p)
 }
 
 // explainPageURL returns the URL of the page that diagnoses mail from an address.

@@ -314,7 +314,7 @@ func newEventRow(now time.Time, e api.Event, n tokenNotesByID) eventRow {
 	return eventRow{At: e.Time, Description: describeEvent(now, e), Actor: n.actorName(e.Actor), Reason: e.Reason, Domain: e.Domain, ID: e.DomainID}
 }
 
-// An eventTable is the data of the template "changeRows". ShowDomains is set if the rows cover
+// An eventTable is the data of the template "eventRows". ShowDomains is set if the rows cover
 // several domains.
 type eventTable struct {
 	Now         time.Time

@@ -155,7 +155,7 @@ func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 // renderPostLoginRedirect renders a page that immediately refreshes to next.
 func (h *Handler) renderPostLoginRedirect(w http.ResponseWriter, r *http.Request, next string) {
 	w.Header().Set("Refresh", "0; url="+next)
-	h.render(w, http.StatusOK, "in", webui.FetchAppearance(r.Context(), h.apiClient(r, "")), nil, nil)
+	h.render(w, http.StatusOK, "signed-in", webui.FetchAppearance(r.Context(), h.apiClient(r, "")), nil, nil)
 }
 
 // isCrossOrigin reports whether r is a form submission from another origin.

@@ -43,7 +43,7 @@ type attentionItem struct {
 
 func (req *request) serveOverview() error {
 	if !req.canReadAll() && !req.canEditDomains() {
-		return req.render("", "trouble", errorPage{Title: "This token is for machines", Text: "You are signed in with " + req.frame.TokenDescription + ". It shows nothing here. Sign in with an administrator’s token, a read token or a tenant’s."})
+		return req.render("", "error", errorPage{Title: "This token is for machines", Text: "You are signed in with " + req.frame.TokenDescription + ". It shows nothing here. Sign in with an administrator’s token, a read token or a tenant’s."})
 	}
 	overview, err := req.Client.GetOverview(req.ctx)
 	if err != nil {
@@ -346,7 +346,7 @@ func (req *request) serveZoneDelegation() error {
 	if err != nil {
 		return err
 	}
-	return req.render("/cluster", "registrar", zoneDelegationPage{zones})
+	return req.render("/cluster", "delegation", zoneDelegationPage{zones})
 }
 
 // Badge returns the badge that shows whether the zone's delegation is correct.

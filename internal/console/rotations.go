@@ -271,5 +271,5 @@ func (req *request) serveRotationDomains() error {
 		}
 		p.Rows = append(p.Rows, row)
 	}
-	return req.render("/rotations", "outcomes", p)
+	return req.render("/rotations", "rotation-domains", p)
 }

@@ -215,7 +215,7 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	// could miss it. Record every status instead. Other status messages are only for screen
 	// readers, because the page shows the same information, and they must not cover any content.
 	evalJS[bool](p, `(window.heard = [], window.covers = [], new MutationObserver(() => {
-		const line = document.querySelector(".says"), text = line?.textContent ?? "";
+		const line = document.querySelector(".status-message"), text = line?.textContent ?? "";
 		heard.push(text);
 		if (text && !text.startsWith("Copied: ") && line.getBoundingClientRect().height > 1) covers.push(text);
 	}).observe(document.body, {subtree: true, childList: true}), true)`)

@@ -247,7 +247,7 @@ const findOverflowJS = `(() => {
 	while (all.nextNode() && out.length < 3) {
 		const n = all.currentNode;
 		range.selectNode(n);
-		if (!n.parentElement.closest(".spoken") && [...range.getClientRects()].some(b => b.right > document.documentElement.clientWidth)) out.push(n.outerHTML ?? n.textContent);
+		if (!n.parentElement.closest(".visually-hidden") && [...range.getClientRects()].some(b => b.right > document.documentElement.clientWidth)) out.push(n.outerHTML ?? n.textContent);
 	}
 	return out.map(text => text.trim().slice(0, 200)).join("\n");
 })()`

@@ -74,7 +74,7 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 	p.waitForJS("the height of the shorter page", fmt.Sprintf(`parseInt(frame.style.height) < %d`, before))
 
 	// The final button closes the dialog without navigating the parent page.
-	const clickClose = `document.querySelector("[data-closes]").click(), true`
+	const clickClose = `document.querySelector("[data-close]").click(), true`
 	evalInFrame[bool](p, clickClose)
 	p.waitForJS("the closed dialog", `heard.includes("authd:closed") && !frame.closest("dialog").open`)
 	evalJS[bool](p, `new Promise(done => setTimeout(done, 1500, true))`) // long enough for a navigation to happen

@@ -61,7 +61,7 @@ func (p page) TimeUntil(t time.Time) template.HTML {
 	if p.Lang() == "en" {
 		return webui.Countdown(p.Now, t)
 	}
-	return p.timeElement(t, t.Sub(p.Now), "down", "in-a-moment")
+	return p.timeElement(t, t.Sub(p.Now), "countdown", "in-a-moment")
 }
 
 // timeElement returns a time element for a page that is not in English. It shows the duration d, or
@@ -71,7 +71,7 @@ func (p page) timeElement(t time.Time, d time.Duration, direction, nowCode strin
 	if d >= time.Second {
 		text = formatShortDuration(d)
 	}
-	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" data-counts="` + direction + `">` + text + `</time>`)
+	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" data-relative="` + direction + `">` + text + `</time>`)
 }
 
 // formatShortDuration formats d in its largest whole unit, with a symbol that needs no translation,

@@ -136,7 +136,7 @@ func shareablePageURL(r *http.Request, a api.Appearance) string {
 // renderError renders the page that explains err. Forged, revoked and truncated links all get the
 // same page.
 func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error) {
-	name := "trouble"
+	name := "unavailable"
 	status := http.StatusServiceUnavailable
 	var data any = setupPath(r, pageParams{Language: r.URL.Query().Get("language")})
 	var p *api.Problem
@@ -152,13 +152,13 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 	case p.Code == api.CodeTenantSuspended:
 		name, status = "suspended", http.StatusForbidden
 	case p.Status == http.StatusUnauthorized, p.Status == http.StatusNotFound, p.Status == http.StatusGone, p.Status == http.StatusForbidden:
-		name, status = "unknown", http.StatusNotFound
+		name, status = "invalid-link", http.StatusNotFound
 	case p.Status == http.StatusTooManyRequests:
 		status = p.Status
 	case p.Status == http.StatusConflict, p.Status == http.StatusUnprocessableEntity:
-		name, status = "refused", p.Status
+		name, status = "mode-locked", p.Status
 	}
-	if name == "trouble" {
+	if name == "unavailable" {
 		h.config.Logger.Warn("load setup page", "error", err)
 		w.Header().Set("Retry-After", "10")
 	}

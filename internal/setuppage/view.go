@@ -95,7 +95,7 @@ func (v *setupView) templateName() string {
 	case v.IsComplete():
 		return "done"
 	case len(v.Conflicts) > 0:
-		return "warning"
+		return "conflict"
 	}
 	return "setup"
 }

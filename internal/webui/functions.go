@@ -35,7 +35,7 @@ func RelativeTime(now, t time.Time) template.HTML {
 	case d <= -time.Second:
 		text = "in " + FormatDuration(-d)
 	}
-	return template.HTML(`<time datetime="` + ISOTime(t) + `" data-counts>` + text + `</time>`)
+	return template.HTML(`<time datetime="` + ISOTime(t) + `" data-relative>` + text + `</time>`)
 }
 
 // Countdown returns a time element such as "in 40 seconds", or "in a moment" once t has passed.
@@ -44,7 +44,7 @@ func Countdown(now, t time.Time) template.HTML {
 	if d := t.Sub(now).Truncate(time.Second); d >= time.Second {
 		text = "in " + FormatDuration(d)
 	}
-	return template.HTML(`<time datetime="` + ISOTime(t) + `" data-counts="down">` + text + `</time>`)
+	return template.HTML(`<time datetime="` + ISOTime(t) + `" data-relative="countdown">` + text + `</time>`)
 }
 
 // FormatDuration formats d in English, in its largest whole unit, such as "3 hours".

@@ -1,5 +1,5 @@
 // The console's time zone cookie and search suggestions.
-// This file is appended to the shared script of package webui, which defines load and show.
+// This file is appended to the shared script of package webui, which defines fetchPage and applyUpdate.
 //
 //   input[data-search]    a search field whose results update as the user types
 
@@ -13,7 +13,7 @@ document.addEventListener("input", ({ target: field }) => {
   const text = field.value;
   setTimeout(async () => {
     if (field.value !== text) return; // the user is still typing
-    const page = await load("GET", `${location.pathname}?${new URLSearchParams({ [field.name]: text })}`).catch(() => {});
-    if (page && field.value === text) show(page);
+    const page = await fetchPage("GET", `${location.pathname}?${new URLSearchParams({ [field.name]: text })}`).catch(() => {});
+    if (page && field.value === text) applyUpdate(page);
   }, 200);
 });

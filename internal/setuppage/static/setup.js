@@ -1,39 +1,39 @@
-// Messages to a platform's page that embeds the set-up page in a frame.
+// Messages to a platform's page that embeds the setup page in a frame.
 // This file is appended to the shared script of package webui.
 //
-//   body[data-around]     the origins that may embed this page and receive its messages
+//   body[data-ancestors]  the origins that may embed this page and receive its messages
 //   main[data-done]       setup is complete
-//   a[data-closes]        ends the setup; the link is followed unless the parent page closes the frame
+//   a[data-close]         ends the setup; the link is followed unless the parent page closes the frame
 
 // The browser delivers a message only if its target origin matches the parent's, so it is safe to
 // post to all allowed origins. Some browsers expose the actual one in ancestorOrigins.
-const around = parent === window ? [] : (document.body.dataset.around?.split(" ") ?? [])
+const parentOrigins = parent === window ? [] : (document.body.dataset.ancestors?.split(" ") ?? [])
   .filter((origin) => origin === (location.ancestorOrigins?.[0] ?? origin));
 
-function tell(message) {
-  for (const origin of around) parent.postMessage(message, origin);
+function postToParent(message) {
+  for (const origin of parentOrigins) parent.postMessage(message, origin);
 }
 
-function tellDone() {
-  if (document.querySelector("main[data-done]")) tell({ type: "authd:done" });
+function postIfDone() {
+  if (document.querySelector("main[data-done]")) postToParent({ type: "authd:done" });
 }
 
-if (around.length) {
+if (parentOrigins.length) {
   new ResizeObserver(() => {
     const height = Math.ceil(document.documentElement.getBoundingClientRect().height);
-    if (height) tell({ type: "authd:height", height }); // 0 means that the frame is hidden and must keep its last height
+    if (height) postToParent({ type: "authd:height", height }); // 0 means that the frame is hidden and must keep its last height
   }).observe(document.documentElement);
-  tellDone();
-  document.addEventListener("viewchange", tellDone);
-  document.addEventListener("keydown", (event) => { if (event.key === "Escape") tell({ type: "authd:closed" }); });
+  postIfDone();
+  document.addEventListener("viewchange", postIfDone);
+  document.addEventListener("keydown", (event) => { if (event.key === "Escape") postToParent({ type: "authd:closed" }); });
   document.addEventListener("click", (event) => {
-    const link = event.target.closest("[data-closes]");
+    const link = event.target.closest("[data-close]");
     if (!link) return;
     event.preventDefault();
-    tell({ type: "authd:closed" });
+    postToParent({ type: "authd:closed" });
     setTimeout(() => {
-      const shown = document.documentElement.getClientRects().length > 0;
-      if (shown) open(link.href, "_top"); // the parent page did not close the frame
+      const visible = document.documentElement.getClientRects().length > 0;
+      if (visible) open(link.href, "_top"); // the parent page did not close the frame
     }, 1000);
   });
 }
