@@ -166,7 +166,7 @@ func (env *browserEnv) testInvalidSetupLinks(t *testing.T) {
 	p.waitForText("You asked for a new link")
 	p.checkDefects()
 	p.checkAllLanguages(expiredPath)
-	p.checkAllLanguages(expiredPath + "?wanted")
+	p.checkAllLanguages(expiredPath + "?requested")
 	if err := env.admin.RevokeSetupLinks(t.Context(), demoDomain); err != nil {
 		t.Fatal(err)
 	}

@@ -109,8 +109,8 @@ func (l *Language) dropInvalidTemplates() error {
 		english, ok := English().templates[code]
 		if !ok {
 			errs = append(errs, fmt.Errorf("%s.json has the code %q, which this release does not use: internal/i18n/en.json has all codes", l.Tag, code))
-		} else if want := placeholders(english); !slices.Equal(placeholders(l.templates[code]), want) && code != "lead" {
-			// An operator may replace the placeholder in "lead" with fixed text.
+		} else if want := placeholders(english); !slices.Equal(placeholders(l.templates[code]), want) && code != "tagline" {
+			// An operator may replace the placeholder in "tagline" with fixed text.
 			errs = append(errs, fmt.Errorf("%s.json: template %q must have the placeholders %s, and no others", l.Tag, code, strings.Join(want, " ")))
 			delete(l.templates, code)
 		}

@@ -67,7 +67,7 @@ func TestLoadCustomTranslations(t *testing.T) {
 		"an underscore":         {"pt_BR.json", `{"done":"Pronto!"}`, "pt_BR.json: browsers do not know a language of this name: rename the file to pt-BR.json"},
 		"invalid tag":           {"deutsch.json", `{"done":"Geschafft!"}`, "deutsch.json: browsers do not know a language of this name: name the file like de.json"},
 		"a code with a typo":    {"de.json", `{"doen":"Geschafft!"}`, `de.json has the code "doen"`},
-		"missing placeholder":   {"de.json", `{"let":"{platform} sendet"}`, "must have the placeholders {domain} {platform}"},
+		"missing placeholder":   {"de.json", `{"title":"{platform} sendet"}`, "must have the placeholders {domain} {platform}"},
 		"invalid JSON":          {"de.json", `{"done":`, "parse translations for language de"},
 	} {
 		dir := t.TempDir()
@@ -101,7 +101,7 @@ func TestLoadCustomTranslations(t *testing.T) {
 func TestLoadSkipsOnlyInvalidTemplates(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
-		"de.json": `{"done":"Geschafft!","let":"{platform} sendet","of-an-older-release":"Hallo"}`,
+		"de.json": `{"done":"Geschafft!","title":"{platform} sendet","of-an-older-release":"Hallo"}`,
 		"fr.json": `{"done":`,
 		"nl.json": `{"done":"Klaar!"}`,
 	} {
@@ -113,7 +113,7 @@ func TestLoadSkipsOnlyInvalidTemplates(t *testing.T) {
 	if err == nil {
 		t.Fatal("Load succeeded, want an error that lists the invalid templates")
 	}
-	for _, want := range []string{`"of-an-older-release"`, `"let"`, "language fr"} {
+	for _, want := range []string{`"of-an-older-release"`, `"title"`, "language fr"} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("error does not mention %s: %v", want, err)
 		}
@@ -123,7 +123,7 @@ func TestLoadSkipsOnlyInvalidTemplates(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, tt := range []struct{ tag, code, want string }{
-		{"de", "done", "Geschafft!"}, {"nl", "done", "Klaar!"}, {"de", "let", builtin.Find("de").Template("let")}, {"fr", "done", builtin.Find("fr").Template("done")},
+		{"de", "done", "Geschafft!"}, {"nl", "done", "Klaar!"}, {"de", "title", builtin.Find("de").Template("title")}, {"fr", "done", builtin.Find("fr").Template("done")},
 	} {
 		if got := c.Find(tt.tag).Template(tt.code); got != tt.want {
 			t.Errorf("%s: Template(%q) = %q, want %q", tt.tag, tt.code, got, tt.want)

@@ -25,12 +25,12 @@ func TestCookieRemembersTXTKeyChoice(t *testing.T) {
 		h.ServeHTTP(w, r)
 		return w.Body.String()
 	}
-	const txtKeysView = `data-view="setup-paste-`
+	const txtKeysView = `data-view="setup-txt-`
 	for _, step := range []struct {
 		mode        string
 		wantTXTKeys bool
-	}{{"paste", true}, {"cname", false}} {
-		cookies = webuitest.Browse(h, "/s/secret/way", url.Values{"way": {step.mode}}).Result().Cookies()
+	}{{"txt", true}, {"cname", false}} {
+		cookies = webuitest.Browse(h, "/s/secret/mode", url.Values{"mode": {step.mode}}).Result().Cookies()
 		if len(cookies) != 1 || cookies[0].Path != "/s/secret" || !cookies[0].Secure || !cookies[0].HttpOnly {
 			t.Fatalf("%s: cookies = %v, want one Secure, HttpOnly cookie for /s/secret", step.mode, cookies)
 		}

@@ -147,27 +147,27 @@ func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
 	set := func(class, code, observed string) { row.Class, row.StatusCode, row.Observed = class, code, observed }
 	switch {
 	case r.SafeToDelete && r.Fix != api.FixType:
-		set("off", "is-old", "")
+		set("off", "status-obsolete", "")
 	case status == api.RecordFound && !r.SafeToDelete:
-		set("good", "is-found", "")
+		set("good", "status-found", "")
 	case r.Fix == api.FixWait:
-		set("wait", statusPropagating, v.lang.Text("dns-some"))
+		set("wait", statusPropagating, v.lang.Text("dns-partly-propagated"))
 	case r.Fix == api.FixName:
-		set("bad", "is-name", "")
+		set("bad", "status-wrong-name", "")
 	case r.Fix == api.FixValue:
-		set("bad", "is-value", observed)
+		set("bad", "status-wrong-value", observed)
 	case r.Fix == api.FixType:
-		set("bad", "is-type", observed)
+		set("bad", "status-wrong-type", observed)
 	case r.Fix == api.FixOther && r.AdviceData != nil && r.AdviceData.MessageCode == adviceAddInOtherZone:
 		set("bad", statusMissing, observed)
 	case r.Fix == api.FixOther:
 		set("bad", statusConflict, observed)
 	case status == api.RecordUnknown && !checked:
-		set("wait", "is-new", "")
+		set("wait", "status-unchecked", "")
 	case status == api.RecordUnknown:
-		set("warn", "is-silent", v.lang.Text("dns-silent"))
+		set("warn", "status-unreachable", v.lang.Text("dns-unreachable"))
 	case status == api.RecordIncorrect && r.Fix == "":
-		set("bad", "is-wrong", observed)
+		set("bad", "status-incorrect", observed)
 	case v.Params.Returned && !r.IsWildcard(): // The provider does not add the wildcard.
 		set("wait", statusPropagating, observed)
 	default:
@@ -177,10 +177,10 @@ func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
 
 // Message codes that the page's logic depends on.
 const (
-	statusPropagating = "is-on-its-way" // the customer only has to wait
-	statusConflict    = "is-in-the-way"
+	statusPropagating = "status-propagating" // the customer only has to wait
+	statusConflict    = "status-conflict"
 
-	statusMissing = "is-missing"
+	statusMissing = "status-missing"
 
 	adviceAddInOtherZone = "record-at-wrong-provider" // the record belongs in another zone
 )
@@ -239,17 +239,17 @@ func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 			case "NS":
 				continue
 			case "MX":
-				row.EffectCode = "then-mail"
+				row.EffectCode = "effect-mail"
 			case "A", "AAAA", "CNAME":
-				row.EffectCode = "then-site"
+				row.EffectCode = "effect-website"
 			default:
-				row.EffectCode = "then-other"
+				row.EffectCode = "effect-other"
 			}
 			list = append(list, row)
 		}
 	}
 	if p := s.Preflight; p != nil && p.SubdomainPresence == "some" && len(list) == 0 {
-		list = append(list, conflictRow{Name: "… ." + strings.TrimSuffix(p.Domain, "."+s.Zone), Value: l.Text("unlisted"), EffectCode: "then-other"})
+		list = append(list, conflictRow{Name: "… ." + strings.TrimSuffix(p.Domain, "."+s.Zone), Value: l.Text("unlisted"), EffectCode: "effect-other"})
 	}
 	return list
 }

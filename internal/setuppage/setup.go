@@ -20,8 +20,8 @@ func (h *Handler) Register(mux *http.ServeMux) {
 	mux.HandleFunc("GET /s/{link}/steps.txt", h.serveSnippet)
 	mux.HandleFunc("POST /s/{link}/check", h.serveDNSCheck)
 	mux.HandleFunc("GET /s/{link}/check", h.redirectCheckGETToSetup)
-	mux.HandleFunc("POST /s/{link}/way", h.serveSetMode)
-	mux.HandleFunc("POST /s/{link}/want", h.serveRequestNewLink)
+	mux.HandleFunc("POST /s/{link}/mode", h.serveSetMode)
+	mux.HandleFunc("POST /s/{link}/request-link", h.serveRequestNewLink)
 }
 
 // pageParams holds the query parameters of the setup page. The server keeps no other session state.
@@ -34,12 +34,12 @@ type pageParams struct {
 }
 
 func parsePageParams(q url.Values) pageParams {
-	return pageParams{UseTXTKeys: q.Has("paste"), Returned: q.Has("returned"), Declined: q.Has("declined"), LinkRequested: q.Has("wanted"), Language: q.Get("language")}
+	return pageParams{UseTXTKeys: q.Has("txt"), Returned: q.Has("returned"), Declined: q.Has("declined"), LinkRequested: q.Has("requested"), Language: q.Get("language")}
 }
 
 // txtKeysCookie records that the customer chose TXT records, because the link in their email does
 // not include that choice.
-const txtKeysCookie = "paste"
+const txtKeysCookie = "txt"
 
 // pageParamsWithCookie returns the query parameters of r, combined with the choice in
 // [txtKeysCookie].
@@ -72,7 +72,7 @@ func (p pageParams) Query() string {
 		set  bool
 		text string
 	}{
-		{p.UseTXTKeys, "paste"}, {p.Returned, "returned"}, {p.Declined, "declined"}, {p.LinkRequested, "wanted"},
+		{p.UseTXTKeys, "txt"}, {p.Returned, "returned"}, {p.Declined, "declined"}, {p.LinkRequested, "requested"},
 		{p.Language != "", "language=" + url.QueryEscape(p.Language)},
 	} {
 		if param.set {
@@ -147,7 +147,7 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 		status = http.StatusGone
 		data = expiredPage{}
 		if p.CanRequestSetupLink {
-			data = expiredPage{RequestURL: requestNewLinkPath(r), LinkRequested: r.URL.Query().Has("wanted")}
+			data = expiredPage{RequestURL: requestNewLinkPath(r), LinkRequested: r.URL.Query().Has("requested")}
 		}
 	case p.Code == api.CodeTenantSuspended:
 		name, status = "suspended", http.StatusForbidden
@@ -172,7 +172,7 @@ type expiredPage struct {
 }
 
 func requestNewLinkPath(r *http.Request) string {
-	return "/s/" + url.PathEscape(r.PathValue("link")) + "/want" + pageParams{Language: r.URL.Query().Get("language")}.Query()
+	return "/s/" + url.PathEscape(r.PathValue("link")) + "/request-link" + pageParams{Language: r.URL.Query().Get("language")}.Query()
 }
 
 // serveRequestNewLink asks the platform for a new link. If that fails, it shows the platform's help
@@ -219,7 +219,7 @@ const maxModeChangeRetryDelay = 6 * time.Second
 // serveSetMode changes the setup mode. The choice of TXT records is only another view of CNAME
 // mode.
 func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
-	choice := r.PostFormValue("way")
+	choice := r.PostFormValue("mode")
 	mode := api.DomainMode(choice)
 	if choice == modeTXTKeys {
 		mode = api.ModeCNAME

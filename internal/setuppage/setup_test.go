@@ -194,29 +194,29 @@ func goldenPageStates() map[string]struct {
 		"another-account":                      {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.UsedByOtherTenant = true }), ""},
 		"another-account-and-a-missing-record": {withChange(cnameSetup(), func(s *api.Setup) { s.UsedByOtherTenant = true }), ""},
 		"cnames":                               {cnameSetup(), ""},
-		"cnames-alone": {withChange(cnameSetup(), func(s *api.Setup) {
+		"cname-mode-only": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State = api.DomainPending
 			s.Domain.Records = s.Domain.Records[3:]
 			s.AvailableModes = []api.DomainMode{api.ModeCNAME}
 		}), ""},
-		"pasting": {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = api.RecordMissing, api.DomainPending }), "?paste"},
-		"pasting-the-first": {withChange(cnameSetup(), func(s *api.Setup) {
+		"txt-keys": {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = api.RecordMissing, api.DomainPending }), "?txt"},
+		"txt-keys-none-added": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State = api.DomainPending
 			s.CanSend = false
 			s.Domain.Records = s.Domain.Records[:5]
 			for i := range s.Domain.Records {
 				s.Domain.Records[i].Status = api.RecordMissing
 			}
-		}), "?paste"},
-		"pasted":                   {withChange(withFoundRecords(cnameSetup(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].HasTXTKey, s.Domain.UsesTXTKeys = true, true }), ""},
-		"name-came-twice":          {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-has-zone-twice", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
-		"name-and-value-exchanged": {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-and-value-swapped", "name", "send", "value", delegatedSetup().Domain.Records[1].Value)), ""},
-		"old-values":               {withMisconfiguredRecord(withMisconfiguredRecord(cnameSetup(), 3, api.FixValue, "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-outdated", "value", domainID+".bounce.p-dns.example.")), 4, api.FixType, `TXT "click"`, i18n.NewMessage("wrong-type-txt", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
-		"on-its-way":               {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixWait, "", i18n.NewMessage("record-not-on-all-nameservers", "zone", "initech.example")), ""},
-		"mail-would-stop":          {withChange(delegatedSetup(), mailConflict), ""},
-		"mail-seen-first":          {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Preflight.ConflictingRecords = nil }), ""},
-		"no-other-way":             {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.AvailableModes = []api.DomainMode{api.ModeDelegated} }), ""},
-		"nobody-answers": {withChange(delegatedSetup(), func(s *api.Setup) {
+		}), "?txt"},
+		"txt-key-done":                {withChange(withFoundRecords(cnameSetup(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].HasTXTKey, s.Domain.UsesTXTKeys = true, true }), ""},
+		"name-has-zone-twice":         {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-has-zone-twice", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
+		"name-and-value-exchanged":    {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-and-value-swapped", "name", "send", "value", delegatedSetup().Domain.Records[1].Value)), ""},
+		"old-values":                  {withMisconfiguredRecord(withMisconfiguredRecord(cnameSetup(), 3, api.FixValue, "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-outdated", "value", domainID+".bounce.p-dns.example.")), 4, api.FixType, `TXT "click"`, i18n.NewMessage("wrong-type-txt", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
+		"propagating":                 {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixWait, "", i18n.NewMessage("record-not-on-all-nameservers", "zone", "initech.example")), ""},
+		"conflict-with-mail":          {withChange(delegatedSetup(), mailConflict), ""},
+		"conflict-found-by-dns-check": {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Preflight.ConflictingRecords = nil }), ""},
+		"conflict-without-other-mode": {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.AvailableModes = []api.DomainMode{api.ModeDelegated} }), ""},
+		"nameservers-unreachable": {withChange(delegatedSetup(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
 				r.Status, r.Fix = api.RecordUnknown, ""
@@ -238,7 +238,7 @@ func goldenPageStates() map[string]struct {
 			s.NeedsTrailingDot = false
 			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://cloudflare.example/help", FieldLabels: map[string]string{"CNAME": "Target", "TXT": "Content"}}
 		}), ""},
-		"no-delegation-there": {withChange(delegatedSetup(), func(s *api.Setup) {
+		"provider-cannot-delegate": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.DNSProvider = "Hostinger"
 			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://hostinger.example/help", FieldLabels: map[string]string{"name": "Host"}, DelegationUnsupported: true}
 			m := i18n.NewMessage("provider-no-ns-support", "provider", "Hostinger")
@@ -246,12 +246,12 @@ func goldenPageStates() map[string]struct {
 			s.Preflight.NotesData = []api.AdviceData{{MessageCode: m.Code, MessageArgs: m.Values}}
 		}), ""},
 		"one-went-missing": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].ObservedAnswer = "" }), ""},
-		"a-site-would-stop": {withChange(delegatedSetup(), func(s *api.Setup) {
+		"conflict-with-website": {withChange(delegatedSetup(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
 				withMisconfiguredRecord(s, i, api.FixOther, "CNAME www.shops.example.", i18n.NewMessage("conflict-delegation", "host", "send.initech.example"))
 			}
 		}), ""},
-		"names-came-twice": {func() *api.Setup {
+		"names-have-zone-twice": {func() *api.Setup {
 			advice := i18n.NewMessage("name-has-zone-twice", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")
 			return withMisconfiguredRecord(withMisconfiguredRecord(delegatedSetup(), 0, api.FixName, "", advice), 1, api.FixName, "", advice)
 		}(), ""},
@@ -269,24 +269,24 @@ func goldenPageStates() map[string]struct {
 			}
 			withMisconfiguredRecord(s, 0, api.FixValue, `TXT "„v=DKIM1`, i18n.NewMessage("key-has-extra-characters", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
 		}), ""},
-		"all-names-came-twice": {withAllNamesWrong(withChange(cnameSetup(), oneClick), "name-has-zone-twice"), ""},
+		"all-names-have-zone-twice": {withAllNamesWrong(withChange(cnameSetup(), oneClick), "name-has-zone-twice"), ""},
 		"all-names-without-underscore-and-one-old-value": {
 			withMisconfiguredRecord(withAllNamesWrong(cnameSetup(), "name-without-underscore"), 4, api.FixValue, "CNAME old.click.p-dns.example.", i18n.NewMessage("value-outdated", "value", domainID+".click.p-dns.example.")), ""},
-		"all-values-got-the-zone": {func() *api.Setup {
+		"all-values-have-zone-appended": {func() *api.Setup {
 			s := delegatedSetup()
 			for i, r := range s.Domain.Records {
 				withMisconfiguredRecord(s, i, api.FixValue, "NS "+r.Value+"initech.example.", i18n.NewMessage("value-without-trailing-dot", "zone", "initech.example", "value", r.Value))
 			}
 			return s
 		}(), ""},
-		"gone-and-one-click":        {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
+		"degraded-with-one-click":   {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
 		"one-went-missing-by-click": {withChange(withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3), oneClick), func(s *api.Setup) { s.Domain.Records[4].ObservedAnswer = "" }), ""},
-		"repaired-and-on-its-way":   {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), "?returned"},
-		"gone":                      {withChange(delegatedSetup(), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
-		"added-elsewhere": {withChange(delegatedSetup(), func(s *api.Setup) {
+		"repaired-and-propagating":  {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), "?returned"},
+		"degraded":                  {withChange(delegatedSetup(), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
+		"dns-at-other-provider": {withChange(delegatedSetup(), func(s *api.Setup) {
 			addNote(&s.Domain, i18n.NewMessage("dns-at-other-provider", "zone", "initech.example", "provider", "ns1.old.example, ns2.old.example"))
 		}), ""},
-		"another-company-answers-for-the-keys": {withChange(cnameSetup(), func(s *api.Setup) {
+		"domainkey-delegated-elsewhere": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State = api.DomainPending
 			s.CanSend = false
 			s.Domain.Records = s.Domain.Records[:5]
@@ -302,8 +302,8 @@ func goldenPageStates() map[string]struct {
 			}
 			addNote(&s.Domain, i18n.NewMessage("dns-at-other-provider", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
 		}), ""},
-		"no-key-yet":        {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records = nil }), "?paste"},
-		"checked-once-more": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.Domain.State = api.DomainPending }), ""},
+		"no-key-yet":            {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records = nil }), "?txt"},
+		"awaiting-verification": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.Domain.State = api.DomainPending }), ""},
 		"next-key": {withChange(withFoundRecords(cnameSetup(), 0, 3), func(s *api.Setup) {
 			s.Domain.UsesTXTKeys = true
 			s.Domain.Records[0].HasTXTKey = true
@@ -320,14 +320,14 @@ func goldenPageStates() map[string]struct {
 			r.Fix = api.FixOther
 			setAdvice(r, i18n.NewMessage("key-obsolete"))
 		}), ""},
-		"pasted-before-authd": {withChange(withFoundRecords(cnameSetup(), 0, 3, 4), func(s *api.Setup) {
+		"preexisting-txt-key": {withChange(withFoundRecords(cnameSetup(), 0, 3, 4), func(s *api.Setup) {
 			s.Domain.Records[0].HasTXTKey = true
 			for i := 1; i < 3; i++ {
 				s.Domain.Records[i].Status = api.RecordMissing
 				s.Domain.Records[i].Fix = api.FixAdd
 			}
 		}), ""},
-		"pasted-before-authd-and-old": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
+		"preexisting-txt-key-obsolete": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
 			r.HasTXTKey = true
 			r.SafeToDelete = true
@@ -340,20 +340,20 @@ func goldenPageStates() map[string]struct {
 		"done-and-a-mistyped-record-is-left": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
 			addNote(&s.Domain, i18n.NewMessage("record-obsolete", "type", "NS", "name", "send.initech.example.initech.example", "value", domainID+".ns1.p-dns.example"))
 		}), ""},
-		"done-and-nobody-knows-whether-mail-works": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.CanSend = false }), ""},
-		"names-below-that-nobody-can-list": {withChange(delegatedSetup(), func(s *api.Setup) {
+		"done-mail-status-unknown": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.CanSend = false }), ""},
+		"subdomains-unlistable": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Preflight = &api.DNSPreflight{Domain: s.Domain.Domain, Zone: s.Zone, SubdomainPresence: "some"}
 		}), ""},
-		"names-below-are-unknown": {withChange(delegatedSetup(), func(s *api.Setup) {
+		"subdomains-unknown": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Preflight = &api.DNSPreflight{Domain: s.Domain.Domain, Zone: s.Zone, SubdomainPresence: "unknown"}
 		}), ""},
-		"done-and-caches-deny-it": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
+		"done-negative-cache": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
 			visible := webuitest.Now().Add(50 * time.Minute)
 			s.CanSend, s.Domain.RecordsVisibleAt = false, &visible
 		}), ""},
 		"done":                  {withFoundRecords(delegatedSetup(), 0, 1), ""},
 		"done-cnames":           {withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), ""},
-		"done-and-reports-come": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.DMARCCNAMETarget = "_dmarc.reports.p-dns.test" }), ""},
+		"done-with-dmarc-cname": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.DMARCCNAMETarget = "_dmarc.reports.p-dns.test" }), ""},
 		"international": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Zone = "xn--bcher-kva.example"
 			s.FromDomain = "xn--bcher-kva.example"
@@ -393,7 +393,7 @@ func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 			if shown := strings.Contains(body, text); shown != c.shown {
 				t.Errorf("%+v, %s: tagline shown = %t, want %t", c, state, shown, c.shown)
 			}
-			if fallback := readTemplates(t, c.page)["gain"]; strings.Contains(body, fallback) == c.shown {
+			if fallback := readTemplates(t, c.page)["default-tagline"]; strings.Contains(body, fallback) == c.shown {
 				// Pages without the tagline show the default sentence instead.
 				t.Errorf("%+v, %s: default sentence %q shown = %t, want %t", c, state, fallback, c.shown, !c.shown)
 			}
@@ -514,12 +514,12 @@ func TestExpiredLinkPageCanRequestNewLink(t *testing.T) {
 			t.Errorf("%s: status = %d, want %d: %s", name, w.Code, c.status, w.Body)
 		}
 		if c.title == "" {
-			if location := w.Header().Get("Location"); location != "/s/secret?wanted&language=de" {
-				t.Errorf("%s: redirect = %s, want /s/secret?wanted&language=de", name, location)
+			if location := w.Header().Get("Location"); location != "/s/secret?requested&language=de" {
+				t.Errorf("%s: redirect = %s, want /s/secret?requested&language=de", name, location)
 			}
-			w = webuitest.Browse(h, "/s/secret?wanted", nil)
+			w = webuitest.Browse(h, "/s/secret?requested", nil)
 			c.title = "You asked for a new link"
-			if !strings.Contains(w.Body.String(), `action="/s/secret/want"`) {
+			if !strings.Contains(w.Body.String(), `action="/s/secret/request-link"`) {
 				t.Errorf("%s: page has no form to request a link again: %s", name, w.Body)
 			}
 		} else {
@@ -535,7 +535,7 @@ func TestExpiredLinkPageCanRequestNewLink(t *testing.T) {
 
 func TestExpiredPageHidesFormWithoutWebhook(t *testing.T) {
 	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}, "GET /v1/appearance": delegatedSetup().Appearance}}
-	for _, path := range []string{"/s/secret", "/s/secret?wanted"} {
+	for _, path := range []string{"/s/secret", "/s/secret?requested"} {
 		body := webuitest.Browse(newFakeHandler(t, f), path, nil).Body.String()
 		root := webuitest.Parse(t, body)
 		checkPageInvariants(t, root)
@@ -549,12 +549,12 @@ func TestModeFormWorksWithoutJavaScript(t *testing.T) {
 	for name, c := range map[string]struct {
 		path, mode, call, location string
 	}{
-		"CNAMEs":       {"/s/secret/way", "cname", `PUT /v1/setup/mode {"mode":"cname"}`, "/s/secret"},
-		"paste":        {"/s/secret/way", "paste", `PUT /v1/setup/mode {"mode":"cname"}`, "/s/secret?paste"},
-		"current mode": {"/s/secret/way", "delegated", "GET /v1/setup", "/s/secret"},
+		"CNAMEs":       {"/s/secret/mode", "cname", `PUT /v1/setup/mode {"mode":"cname"}`, "/s/secret"},
+		"txt":          {"/s/secret/mode", "txt", `PUT /v1/setup/mode {"mode":"cname"}`, "/s/secret?txt"},
+		"current mode": {"/s/secret/mode", "delegated", "GET /v1/setup", "/s/secret"},
 	} {
 		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": delegatedSetup(), "PUT /v1/setup/mode": cnameSetup()}}
-		w := webuitest.Browse(newFakeHandler(t, f), c.path, url.Values{"way": {c.mode}})
+		w := webuitest.Browse(newFakeHandler(t, f), c.path, url.Values{"mode": {c.mode}})
 		if last := f.Calls[len(f.Calls)-1]; w.Code != http.StatusSeeOther || w.Header().Get("Location") != c.location || last != c.call {
 			t.Errorf("%s: got status %d to %q after call %q, want 303 to %q after %q", name, w.Code, w.Header().Get("Location"), last, c.location, c.call)
 		}
@@ -582,7 +582,7 @@ func TestRateLimitedModeChangeIsRetried(t *testing.T) {
 		busy := &api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests, RetryAfter: 5 * time.Second}
 		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": busy}}
 		start := time.Now()
-		webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
+		webuitest.Browse(newFakeHandler(t, f), "/s/secret/mode", url.Values{"mode": {"cname"}})
 		if waited := time.Since(start); strings.Count(strings.Join(f.Calls, "\n"), "PUT ") != 2 || waited != busy.RetryAfter {
 			t.Errorf("got calls %q in %s, want two PUT requests in %s", f.Calls, waited, busy.RetryAfter)
 		}
@@ -591,7 +591,7 @@ func TestRateLimitedModeChangeIsRetried(t *testing.T) {
 
 func TestModeChangeRejectedAfterVerification(t *testing.T) {
 	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict}}}
-	w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
+	w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/mode", url.Values{"mode": {"cname"}})
 	// The language links must point to the setup page, because the form's URL does not accept GET.
 	if w.Code != http.StatusConflict || !strings.Contains(w.Body.String(), "This can no longer change") || !strings.Contains(w.Body.String(), `href="/s/secret?language=de"`) {
 		t.Errorf("got status %d, want 409 with an explanation and language links: %s", w.Code, w.Body)
@@ -613,7 +613,7 @@ func TestOneClickReturnRedirectsToSetupPage(t *testing.T) {
 func TestGETRequestsChangeNothing(t *testing.T) {
 	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup()}}
 	h := newFakeHandler(t, f)
-	for _, path := range []string{"", "?paste", "/steps.txt", "/steps.txt?format=zone", "/check", "/way", "/back"} {
+	for _, path := range []string{"", "?txt", "/steps.txt", "/steps.txt?format=zone", "/check", "/mode", "/back"} {
 		webuitest.Browse(h, "/s/secret"+path, nil)
 	}
 	for _, call := range f.Calls {
@@ -637,7 +637,7 @@ func TestHostileInputIsEscaped(t *testing.T) {
 	s.Appearance = api.Appearance{TaglineLanguage: "en", Name: evil, HomeURL: "javascript:alert(1)", HelpContact: "javascript:alert(1)", ReturnURL: "javascript:alert(1)", Tagline: evil, Logo: evil}
 	s.OneClickURL = "javascript:alert(1)"
 	s.FrameAncestors = []string{"https://app.acme.example", "https://x.example; script-src *", "* 'unsafe-inline'"}
-	for _, state := range []string{"", "?paste", "?returned"} {
+	for _, state := range []string{"", "?txt", "?returned"} {
 		w := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret"+state, nil)
 		root := webuitest.Parse(t, w.Body.String())
 		if n := webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Script }); len(n) != 1 {

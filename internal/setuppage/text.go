@@ -21,23 +21,23 @@ func (v *setupView) Heading() string {
 func (v *setupView) nextStepMessageCode() string {
 	switch {
 	case v.IsGeneratingKey():
-		return "making"
+		return "preparing"
 	case v.NumMisconfigured > 0:
-		return "mistakes"
+		return "misconfigured"
 	case v.IsPropagating():
-		return "spreads"
+		return "propagating"
 	case v.RecordsDisappeared():
-		return "gone"
+		return "records-lost"
 	case v.needsOnlyWildcard():
-		return "wildcard-left"
+		return "wildcard-remaining"
 	case v.IsPartlySetUp():
-		return "partly"
+		return "incomplete"
 	case v.NeedsNextKey():
 		return "next-key"
 	case v.NeedsOnlyDeletions():
 		return "delete"
 	case v.AwaitsVerification():
-		return "checks"
+		return "verifying"
 	}
 	return ""
 }
@@ -48,24 +48,24 @@ func (v *setupView) LeadText() string {
 	platform := v.Appearance.Name
 	if code := v.nextStepMessageCode(); code != "" {
 		lead := v.lang.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone, "domain", v.SendsAs)
-		if (code == "partly" || code == "mistakes") && v.CanSend {
-			return v.lang.Text("sends-on", "platform", platform) + " " + lead
+		if (code == "incomplete" || code == "misconfigured") && v.CanSend {
+			return v.lang.Text("can-send", "platform", platform) + " " + lead
 		}
 		return lead
 	}
 	if v.OffersOneClick() {
 		return ""
 	}
-	return v.lang.Text("add", "provider", v.ProviderName, "zone", v.Zone)
+	return v.lang.Text("add-records", "provider", v.ProviderName, "zone", v.Zone)
 }
 
 // AboutText returns who will send mail from which domain, and why. A customer who returns after
 // weeks may have forgotten that.
 func (v *setupView) AboutText() string {
 	platform := v.Appearance.Name
-	sender := v.lang.Text("who", "platform", platform, "domain", v.SendsAs)
+	sender := v.lang.Text("sender", "platform", platform, "domain", v.SendsAs)
 	if v.TenantName != "" && !v.Appearance.TenantSpecific {
-		sender = v.lang.Text("who-account", "platform", platform, "account", v.TenantName, "domain", v.SendsAs)
+		sender = v.lang.Text("sender-with-account", "platform", platform, "account", v.TenantName, "domain", v.SendsAs)
 	}
 	return sender + " " + v.taglineText()
 }
@@ -73,12 +73,12 @@ func (v *setupView) AboutText() string {
 // taglineText returns the platform's tagline, or a default sentence if there is none in the page's
 // language.
 func (v *setupView) taglineText() string {
-	template := v.lang.Template("lead")
+	template := v.lang.Template("tagline")
 	isCustom := !strings.Contains(template, "{text}") // the operator has overridden it for this language
 	if isCustom || v.Appearance.Tagline != "" && sameLanguage(v.Appearance.TaglineLanguage, v.lang.Tag) {
 		return i18n.Expand(template, map[string]string{"text": v.Appearance.Tagline})
 	}
-	return v.lang.Text("gain")
+	return v.lang.Text("default-tagline")
 }
 
 // sameLanguage reports whether two tags have the same base language, such as de and de-AT.
@@ -105,11 +105,11 @@ func (v *setupView) Summary() checkSummary {
 	}
 	switch {
 	case unknown > 0 && unknown == v.NumTotal():
-		s.Class, s.Text = "warn", v.lang.Text("is-silent")
+		s.Class, s.Text = "warn", v.lang.Text("status-unreachable")
 	case v.NumFound > 0 || v.NumMisconfigured > 0:
 		s.Text = v.lang.Text("some-found", "found", strconv.Itoa(v.NumFound), "count", strconv.Itoa(v.NumRequired()))
 	default:
-		s.Text = v.lang.Text("waits")
+		s.Text = v.lang.Text("waiting")
 	}
 	return s
 }

@@ -15,7 +15,7 @@ import (
 const (
 	modeDelegated = string(api.ModeDelegated)
 	modeCNAME     = string(api.ModeCNAME)
-	modeTXTKeys   = "paste"
+	modeTXTKeys   = "txt"
 )
 
 // A setupView is the data of the setup page's templates.
@@ -169,9 +169,9 @@ func (v *setupView) HasConflict() bool {
 // Hints returns advice about adding the records.
 func (v *setupView) Hints() (list []string) {
 	if v.Mode == modeTXTKeys {
-		list = append(list, v.lang.Text("one-is-enough", "platform", v.Appearance.Name))
+		list = append(list, v.lang.Text("txt-one-key-is-enough", "platform", v.Appearance.Name))
 		if !slices.ContainsFunc(v.Domain.Records, func(r api.Record) bool { return r.OnlyForTXTKeys() }) {
-			list = append(list, v.lang.Text("more-follow"))
+			list = append(list, v.lang.Text("txt-more-records-follow"))
 		}
 	}
 	if v.Preflight != nil {
@@ -259,7 +259,7 @@ func (v *setupView) NumRequired() int {
 // addModeChoices lists the available setup modes, if there is more than one.
 func (v *setupView) addModeChoices() {
 	for _, m := range [][2]string{{modeCNAME, "CNAME"}, {modeDelegated, "NS"}, {modeTXTKeys, "TXT"}} {
-		choice := modeChoice{Mode: m[0], Title: v.lang.Text("way", "type", m[1]), Text: v.lang.Text("way-" + m[0]), Current: m[0] == v.Mode}
+		choice := modeChoice{Mode: m[0], Title: v.lang.Text("mode-title", "type", m[1]), Text: v.lang.Text("mode-" + m[0]), Current: m[0] == v.Mode}
 		mode := api.DomainMode(choice.Mode)
 		if choice.Mode == modeTXTKeys {
 			mode = api.ModeCNAME

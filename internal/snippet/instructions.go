@@ -18,7 +18,7 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 		l = i18n.English()
 	}
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
-	write("let", "platform", s.platformName(), "domain", s.FromDomain)
+	write("title", "platform", s.platformName(), "domain", s.FromDomain)
 	if s.IsUnproven() {
 		write(s.UnprovenMessageCode(), s.unprovenNoteArgs()...)
 	}
@@ -30,8 +30,8 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 	case !done:
 		write("text-add", "zone", s.Zone)
 	case slices.ContainsFunc(published, func(l record) bool { return l.propagating }):
-		write("spreads")
-		write("spreads-lead", "platform", s.platformName())
+		write("propagating")
+		write("propagating-lead", "platform", s.platformName())
 	default:
 		write("text-done", "zone", s.Zone)
 	}
@@ -54,7 +54,7 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 	}
 	if o.SetupURL != "" {
 		b.WriteString(choose(done, "", "\n"))
-		write("text-right", "link", singleLine(o.SetupURL), "date", s.LinkExpiresAt.UTC().Format(l.Text("date")))
+		write("text-check-link", "link", singleLine(o.SetupURL), "date", s.LinkExpiresAt.UTC().Format(l.Text("date")))
 	}
 	if help := singleLine(s.Appearance.HelpContact); help != "" {
 		fmt.Fprintf(&b, "%s%s %s\n", choose(o.SetupURL == "" && !done, "\n", ""), l.Text("questions"), help)
