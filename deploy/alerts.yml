@@ -11,15 +11,15 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "mail that worked fails, or will within a day: {{ $labels.code }} {{ $labels.subject }}. {{ $labels.remedy }}"
-          runbook: "What is wrong"
+          summary: "mail is failing, or will fail within a day: {{ $labels.code }} {{ $labels.subject }}. {{ $labels.remedy }}"
+          runbook: "Issues and alerts"
       - alert: AuthdWarningIssue
         expr: max by (code, subject, remedy) (max_over_time(authd_issue{urgency="soon"}[3m])) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "mail works, but look at this before it fails: {{ $labels.code }} {{ $labels.subject }}. {{ $labels.remedy }}"
-          runbook: "What is wrong"
+          summary: "mail still works, but an issue needs attention: {{ $labels.code }} {{ $labels.subject }}. {{ $labels.remedy }}"
+          runbook: "Issues and alerts"
       # No single node can report how many nodes answer DNS.
       - alert: AuthdTooFewNodesServing
         expr: >-
@@ -28,28 +28,28 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "at most one node answers DNS: without it, receivers cannot verify any mail"
+          summary: "at most one node is serving DNS: if none is, receivers cannot verify any mail"
           runbook: "Quorum is lost"
       - alert: AuthdNodeDown
         expr: up{job="authd"} == 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer Prometheus, or refuses its token"
+          summary: "{{ $labels.instance }} cannot be scraped: it is down, or it rejects the metrics token"
           runbook: "A node is lost"
       - alert: AuthdNoLeader
         expr: sum(authd_raft_is_leader) < 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "there is no leader: changes wait, and the nodes that run answer DNS"
+          summary: "the cluster has no leader: changes are blocked, but running nodes still serve DNS"
           runbook: "Quorum is lost"
       - alert: AuthdDiskFillingUp
         expr: predict_linear(authd_disk_free_bytes[6h], 86400) < authd_disk_reserve_bytes
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} will have too little free disk space within a day"
+          summary: "{{ $labels.instance }} will be low on disk space within a day"
           runbook: "A disk is full"
       # These three alerts use "authd check --external", with job="authd-probe". It queries DNS as
       # receivers do, independently of the issues above.
@@ -58,22 +58,22 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "no receiver finds {{ $labels.instance }}: {{ $labels.code }} in the zone {{ $labels.zone }}"
-          runbook: "Receivers do not find a domain"
+          summary: "no receiver can resolve {{ $labels.instance }}: {{ $labels.code }} in zone {{ $labels.zone }}"
+          runbook: "A domain does not resolve"
       - alert: AuthdDomainPartlyUnresolvable
         expr: max by (instance, code, zone) (authd_probe_problem{receivers="some"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "some receivers cannot find {{ $labels.instance }}, or not always: {{ $labels.code }} in the zone {{ $labels.zone }}"
-          runbook: "Receivers do not find a domain"
+          summary: "some receivers cannot reliably resolve {{ $labels.instance }}: {{ $labels.code }} in zone {{ $labels.zone }}"
+          runbook: "A domain does not resolve"
       - alert: AuthdProbeDown
         expr: min(up{job="authd-probe"}) == 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "authd check --external cannot ask all name servers: its machine may have no Internet connection"
-          runbook: "Receivers do not find a domain"
+          summary: "authd check --external cannot complete its checks: it may be down or have no Internet connection"
+          runbook: "A domain does not resolve"
       # These metrics come from "authd agent" on the mail servers. An agent hears from a node every
       # ten seconds. An emergency rotation waits ten minutes for an agent, so the first alert fires
       # before that.
@@ -84,37 +84,37 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "the agent on {{ $labels.instance }} gets no new keys: its mail server keeps signing with the keys that it has, for a day at most"
+          summary: "the agent on {{ $labels.instance }} is not receiving key updates: its mail server keeps signing with cached keys for at most a day"
           runbook: "A mail server has old keys"
       - alert: AuthdAgentKeysUnavailable
         expr: increase(authd_agent_key_unavailable_total[10m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "the agent on {{ $labels.instance }} has no valid keys: mail is delayed, or sent unsigned"
+          summary: "the agent on {{ $labels.instance }} has no valid keys: mail is deferred or sent unsigned"
           runbook: "A mail server has old keys"
       # Actions by people and programs.
       - alert: AuthdManyDomainsDeleted
         expr: sum(increase(authd_api_domains_deleted_total[1h])) > 100
         labels: {severity: critical}
         annotations:
-          summary: "more than 100 domains were removed within an hour: their mail is no longer signed"
-          runbook: "Many domains were removed"
+          summary: "more than 100 domains were deleted within an hour: their mail is no longer signed"
+          runbook: "Many domains were deleted"
       - alert: AuthdAdminTokenAdded
         expr: sum by (instance) (increase(authd_api_admin_tokens_added_total[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "somebody created an admin token on {{ $labels.instance }}"
-          runbook: "An admin token was created"
+          summary: "an admin token was added on {{ $labels.instance }}"
+          runbook: "An admin token was added"
       - alert: AuthdAuthFailures
         expr: sum by (instance, reason) (increase(authd_api_auth_failures_total{reason!="no_token"}[10m])) > 20
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses access tokens ({{ $labels.reason }})"
-          runbook: "Tokens are refused"
+          summary: "{{ $labels.instance }} is rejecting many access tokens ({{ $labels.reason }})"
+          runbook: "Authentication fails"
       - alert: AuthdAPIOverloaded
         expr: sum by (instance, reason) (rate(authd_api_limit_rejections_total[10m])) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses requests: too many {{ $labels.reason }}"
+          summary: "{{ $labels.instance }} is rejecting requests at the limit for {{ $labels.reason }}"
           runbook: "The API is overloaded"

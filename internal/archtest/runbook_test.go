@@ -68,8 +68,8 @@ func TestRunbookSectionsBeginWithSymptom(t *testing.T) {
 	}
 	sections := regexp.MustCompile(`(?m)^##+ (.*)\n\n(.*)`).FindAllStringSubmatch(string(text), -1)
 	for _, s := range sections {
-		if !strings.HasPrefix(s[2], "**You see** ") {
-			t.Errorf("section %q begins with %s, want \"**You see** \"", s[1], s[2])
+		if !strings.HasPrefix(s[2], "**Symptom:** ") {
+			t.Errorf("section %q begins with %s, want \"**Symptom:** \"", s[1], s[2])
 		}
 	}
 	if len(sections) < 30 {

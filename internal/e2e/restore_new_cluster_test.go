@@ -131,7 +131,7 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 	i.writeFile("safe/env", "")
 	i.startMachine("192.0.2.14")
 
-	i.pendingCodeBlocks = runbookCommandBlocks(t, "**Can you open the last backup?**")[:1]
+	i.pendingCodeBlocks = runbookCommandBlocks(t, "**Verify your backups.**")[:1]
 	i.runNextCodeBlock("--max-age 30h", "2 domains, 1 tenant", "key-encryption key: version 1")
 	i.pendingCodeBlocks = runbookCommandBlocks(t, "\n### Restore into a new cluster\n")
 	i.runNextCodeBlock("backup restore", "restored cluster", "2 domains, 1 tenant", "stolen keys since then, they sign again")

@@ -17,9 +17,9 @@ tests:
         alertname: AuthdDiskFillingUp
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, job: authd}
-            exp_annotations: {summary: a will have too little free disk space within a day, runbook: A disk is full}
+            exp_annotations: {summary: a will be low on disk space within a day, runbook: A disk is full}
 
-  - name: an admin token that was made, and a node on which none was
+  - name: an admin token is added on one of two nodes
     interval: 1m
     input_series:
       - {series: 'authd_api_admin_tokens_added_total{instance="a",job="authd"}', values: '0x10 1x40'}
@@ -30,10 +30,10 @@ tests:
         alertname: AuthdAdminTokenAdded
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: somebody created an admin token on a, runbook: An admin token was created}
+            exp_annotations: {summary: an admin token was added on a, runbook: An admin token was added}
       - {eval_time: 30m, alertname: AuthdAdminTokenAdded, exp_alerts: []}
 
-  - name: a token that is tried again and again, one typing mistake, and strangers without any
+  - name: repeated invalid tokens, one scope error, and requests without a token
     interval: 1m
     input_series:
       - {series: 'authd_api_auth_failures_total{instance="a",reason="invalid_token"}', values: '0+5x20'}
@@ -44,9 +44,9 @@ tests:
         alertname: AuthdAuthFailures
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, reason: invalid_token}
-            exp_annotations: {summary: a refuses access tokens (invalid_token), runbook: Tokens are refused}
+            exp_annotations: {summary: a is rejecting many access tokens (invalid_token), runbook: Authentication fails}
 
-  - name: agents without nodes, or whose files stay old
+  - name: agents that reach no node or have stale files
     interval: 1m
     input_series: # time starts at 0
       - {series: 'authd_agent_last_reply_timestamp_seconds{instance="mx-1"}', values: '0+60x60'}
@@ -61,21 +61,21 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: mx-2}
             exp_annotations:
-              summary: "the agent on mx-2 gets no new keys: its mail server keeps signing with the keys that it has, for a day at most"
+              summary: "the agent on mx-2 is not receiving key updates: its mail server keeps signing with cached keys for at most a day"
               runbook: A mail server has old keys
           - exp_labels: {severity: warning, instance: mx-3, signer: mx-3}
             exp_annotations:
-              summary: "the agent on mx-3 gets no new keys: its mail server keeps signing with the keys that it has, for a day at most"
+              summary: "the agent on mx-3 is not receiving key updates: its mail server keeps signing with cached keys for at most a day"
               runbook: A mail server has old keys
       - eval_time: 40m
         alertname: AuthdAgentKeysUnavailable
         exp_alerts:
           - exp_labels: {severity: critical, instance: mx-2}
             exp_annotations:
-              summary: "the agent on mx-2 has no valid keys: mail is delayed, or sent unsigned"
+              summary: "the agent on mx-2 has no valid keys: mail is deferred or sent unsigned"
               runbook: A mail server has old keys
 
-  - name: a customer who leaves with ten domains, and a program that removes thousands
+  - name: deleting ten domains does not fire, and deleting hundreds does
     interval: 1m
     input_series:
       - {series: 'authd_api_domains_deleted_total{instance="a"}', values: '0x10 10x100 400x60'}
@@ -87,10 +87,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: "more than 100 domains were removed within an hour: their mail is no longer signed"
-              runbook: Many domains were removed
+              summary: "more than 100 domains were deleted within an hour: their mail is no longer signed"
+              runbook: Many domains were deleted
 
-  - name: requests that are refused
+  - name: rejected requests
     interval: 1m
     input_series:
       - {series: 'authd_api_limit_rejections_total{instance="a",reason="concurrent_requests"}', values: '0+120x40'}
@@ -100,9 +100,9 @@ tests:
         alertname: AuthdAPIOverloaded
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, reason: concurrent_requests}
-            exp_annotations: {summary: "a refuses requests: too many requests", runbook: The API is overloaded}
+            exp_annotations: {summary: "a is rejecting requests at the limit for requests", runbook: The API is overloaded}
 
-  - name: a domain that receivers do not find, one that is well, and one that nobody can check
+  - name: a partly unresolvable domain, and a healthy domain whose probe goes down
     interval: 1m
     input_series:
       - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="glue_stale",receivers="some",responsible="owner",zone="p-dns.test"}', values: '1x30'}
@@ -115,14 +115,14 @@ tests:
         alertname: AuthdDomainPartlyUnresolvable
         exp_alerts:
           - exp_labels: {severity: warning, instance: p-dns.test, code: glue_stale, zone: p-dns.test}
-            exp_annotations: {summary: "some receivers cannot find p-dns.test, or not always: glue_stale in the zone p-dns.test", runbook: Receivers do not find a domain}
+            exp_annotations: {summary: "some receivers cannot reliably resolve p-dns.test: glue_stale in zone p-dns.test", runbook: A domain does not resolve}
       - eval_time: 29m
         alertname: AuthdProbeDown
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "authd check --external cannot ask all name servers: its machine may have no Internet connection", runbook: Receivers do not find a domain}
+            exp_annotations: {summary: "authd check --external cannot complete its checks: it may be down or have no Internet connection", runbook: A domain does not resolve}
 
-  - name: a bad moment wakes nobody, a suspended account does, and a change of leader neither begins nor ends that
+  - name: a single bad sample does not fire, and a lasting issue keeps firing across a leader change
     interval: 30s
     input_series:
       - {series: 'authd_issue{instance="a",code="zone_unresolvable",subject="p-dns.test",urgency="now",remedy="Look."}', values: '_x4 1 _x95'}
@@ -135,13 +135,13 @@ tests:
         alertname: AuthdCriticalIssue
         exp_alerts:
           - exp_labels: {severity: critical, code: vendor_account_problem, subject: ses, remedy: Ask.}
-            exp_annotations: {summary: "mail that worked fails, or will within a day: vendor_account_problem ses. Ask.", runbook: What is wrong}
+            exp_annotations: {summary: "mail is failing, or will fail within a day: vendor_account_problem ses. Ask.", runbook: Issues and alerts}
       - {eval_time: 50m, alertname: AuthdWarningIssue, exp_alerts: []}
       - eval_time: 70m
         alertname: AuthdWarningIssue
         exp_alerts:
           - exp_labels: {severity: warning, code: node_unreachable, subject: node-3, remedy: Start it.}
-            exp_annotations: {summary: "mail works, but look at this before it fails: node_unreachable node-3. Start it.", runbook: What is wrong}
+            exp_annotations: {summary: "mail still works, but an issue needs attention: node_unreachable node-3. Start it.", runbook: Issues and alerts}
 
   - name: one of three nodes is lost, then a second, then the last
     interval: 1m
@@ -156,7 +156,7 @@ tests:
         alertname: AuthdTooFewNodesServing
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: &lost {summary: "at most one node answers DNS: without it, receivers cannot verify any mail", runbook: Quorum is lost}
+            exp_annotations: &lost {summary: "at most one node is serving DNS: if none is, receivers cannot verify any mail", runbook: Quorum is lost}
       - eval_time: 80m
         alertname: AuthdTooFewNodesServing
         exp_alerts:
@@ -164,12 +164,12 @@ tests:
             exp_annotations: *lost
       - {eval_time: 80m, alertname: AuthdNoLeader, exp_alerts: []}
 
-  - name: one machine on purpose
+  - name: a single-node cluster
     interval: 1m
     input_series: [{series: 'up{job="authd",instance="a"}', values: '1x60'}]
     alert_rule_test: [{eval_time: 50m, alertname: AuthdTooFewNodesServing, exp_alerts: []}]
 
-  - name: all nodes run, and a change of their configuration closed port 53 on each
+  - name: all nodes are up, but none serves DNS
     interval: 1m
     input_series:
       - {series: 'up{job="authd",instance="a"}', values: '1x60'}
@@ -186,7 +186,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations: *lost
 
-  - name: no receiver reaches the zone, whatever the nodes say
+  - name: a zone that no receiver can resolve
     interval: 1m
     input_series:
       - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="nameserver_unreachable",receivers="all",responsible="operator",zone="p-dns.test"}', values: '1x30'}
@@ -195,4 +195,4 @@ tests:
         alertname: AuthdDomainUnresolvable
         exp_alerts:
           - exp_labels: {severity: critical, instance: p-dns.test, code: nameserver_unreachable, zone: p-dns.test}
-            exp_annotations: {summary: "no receiver finds p-dns.test: nameserver_unreachable in the zone p-dns.test", runbook: Receivers do not find a domain}
+            exp_annotations: {summary: "no receiver can resolve p-dns.test: nameserver_unreachable in zone p-dns.test", runbook: A domain does not resolve}
