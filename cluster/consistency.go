@@ -147,7 +147,7 @@ func (c *consistencyChecker) runCheckpointProposer() {
 		_, _, err := c.node.Propose(ctx, Actor{ID: "consistency-check"}, state.CheckConsistency{})
 		cancel()
 		if err != nil && c.node.ctx.Err() == nil {
-			c.node.logger.Warn("state check not committed, trying again", "error", err)
+			c.node.logger.Warn("consistency check not committed, trying again", "error", err)
 		}
 	}
 }

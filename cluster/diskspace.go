@@ -103,7 +103,7 @@ func (d *diskMonitor) measure() {
 	}
 	switch {
 	case d.space.Low && !wasLow:
-		d.node.logger.Error("disk is nearly full: snapshots and audit files are paused, and this node does not lead while another has space",
+		d.node.logger.Error("disk is nearly full: snapshots and audit files are paused, and leadership moves to a node with space if there is one",
 			"path", d.node.config.DataDir, "free", free, "reserve", reserve)
 	case !d.space.Low && wasLow:
 		d.node.logger.Info("disk has enough space again", "path", d.node.config.DataDir, "free", free)

@@ -178,7 +178,7 @@ func (n *Node) logRejectedPeer(msg, peerID string, attrs ...any) {
 func (n *Node) buildZoneIndex() *zone.Index {
 	start := time.Now()
 	zoneIndex := n.boot.state.BuildDNSIndex()
-	n.logger.Info("state built", "index", n.boot.state.Index(), "domains", n.boot.state.DomainCount(), "read", n.boot.snapshotReadDuration,
+	n.logger.Info("state loaded", "index", n.boot.state.Index(), "domains", n.boot.state.DomainCount(), "read", n.boot.snapshotReadDuration,
 		"tail", n.boot.logTailEntries, "replay", n.boot.replayDuration, "published", time.Since(start))
 	return zoneIndex
 }

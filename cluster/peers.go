@@ -171,13 +171,13 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 	for id, r := range n.Members.pollStatus(ctx, n.Members.listOthers()) {
 		if r.CallerNotMember && r.AppliedIndex >= applied && n.Leader() == "" {
 			// A node that hears from a leader is a member.
-			n.logger.Error("not a member of the cluster any more: must not serve", "peer", id)
+			n.logger.Error("this node is no longer a cluster member and must not serve DNS", "peer", id)
 			return NeverReachedIndex
 		}
 		required = max(required, r.AppliedIndex)
 	}
 	if err := n.removalClaim.err(); err != nil && n.Leader() == "" {
-		n.logger.Error("not a member of the cluster any more: must not serve", "reason", err)
+		n.logger.Error("this node is no longer a cluster member and must not serve DNS", "reason", err)
 		return NeverReachedIndex
 	}
 	if n.isJoining() && !n.knowsCatchUpIndex.Load() {

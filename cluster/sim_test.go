@@ -349,7 +349,7 @@ func (sim *simCluster) totals() simCounts {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
 	c := sim.counts
-	c.elections = sim.log.countOf("this node leads")
+	c.elections = sim.log.countOf("this node is now the leader")
 	c.snapshotInstalls = sim.log.countOf("state replaced by a snapshot")
 	return c
 }

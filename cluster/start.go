@@ -180,7 +180,7 @@ func (n *Node) runElectionWatcher() {
 		select {
 		case won := <-n.raft().LeaderCh():
 			if won {
-				n.logger.Info("this node leads")
+				n.logger.Info("this node is now the leader")
 				n.clock.requestCheck() // no step is due until the clock has been checked
 				n.syncLeaderJobs()
 				n.appendEmptyCommand()

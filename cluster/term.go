@@ -112,7 +112,7 @@ func (n *Node) CallHelperNode(ctx context.Context, helperIndex int, req, reply a
 	}
 	m := others[helperIndex%len(others)]
 	if err := n.peerTransport.Call(ctx, m.ID, m.Address, rpcHelpLeader, req, reply); err != nil {
-		n.logger.Info("helper call failed", "peer", m.ID, "error", err)
+		n.logger.Info("delegating a task to another node failed", "peer", m.ID, "error", err)
 		return false
 	}
 	return true

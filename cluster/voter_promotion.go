@@ -204,6 +204,6 @@ func (ms *Members) setSuffrage(ctx context.Context, m Member, voter bool) error 
 	if err := ms.updateMember(ctx, m, updated); err != nil {
 		return err
 	}
-	ms.logger.Info("changed a node's suffrage to keep the number of voters odd", "peer", m.ID, "votes", voter)
+	ms.logger.Info("promoted or demoted a node to keep the number of voters odd", "peer", m.ID, "votes", voter)
 	return nil
 }

@@ -86,7 +86,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /var/log/authd-dns.log; systemctl start authd-dns >/dev/null 2>&1 </dev/null &")
 	// The final sleep gives the node time to elect itself, which it must not do.
 	env.runOnMachine("until grep -qs 'authd init --restore' /var/log/authd-dns.log || [ $SECONDS -gt 120 ]; do sleep 0.1; done; sleep 3")
-	if out := env.runOnMachine("cat /var/log/authd-dns.log"); !strings.Contains(out, "authd init --restore") || strings.Contains(out, "this node leads") {
+	if out := env.runOnMachine("cat /var/log/authd-dns.log"); !strings.Contains(out, "authd init --restore") || strings.Contains(out, "this node is now the leader") {
 		t.Errorf("node without data must suggest a restore and not become leader; log: %s", out)
 	}
 	if out := env.runOnMachine("echo x >broken; ! authd init --restore broken 2>&1; ls /etc/authd-dns/founded"); !strings.Contains(out, "broken") {

@@ -265,7 +265,7 @@ func (m *scaleBench) describeStartupPhases(i int) string {
 	if err != nil {
 		m.Fatal(err)
 	}
-	_, line, _ := strings.Cut(string(text), `msg="state built"`)
+	_, line, _ := strings.Cut(string(text), `msg="state loaded"`)
 	line, _, _ = strings.Cut(line, "\n")
 	var parts []string
 	for _, part := range []string{"read", "replay", "published"} {
