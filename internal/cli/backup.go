@@ -47,14 +47,14 @@ with age-keygen, from the Debian package age.
 
 func (c *backupSaveCmd) Run(s *session) error {
 	if text, set := os.LookupEnv("AUTHD_BACKUP_RECIPIENT"); set && text == "" && len(c.Recipient) == 0 {
-		return cmdenv.Usagef("AUTHD_BACKUP_RECIPIENT is empty, so the backup would not be encrypted: give a public key of age, or unset it")
+		return cmdenv.Usagef("AUTHD_BACKUP_RECIPIENT is empty, so the backup would not be encrypted: set it to an age public key, or unset it")
 	}
 	recipients, err := node.ParseRecipients(c.Recipient)
 	if err != nil {
 		return err
 	}
 	if _, err := os.Lstat(c.File); err == nil {
-		return fmt.Errorf("%s exists: choose another name", c.File)
+		return fmt.Errorf("%s already exists: choose another file name", c.File)
 	}
 	snapshot, err := s.api.GetBackup(s.Ctx)
 	if err != nil {
@@ -67,11 +67,11 @@ func (c *backupSaveCmd) Run(s *session) error {
 	}
 	if c.CopyCommand != "" {
 		if err := s.RunShell(c.CopyCommand, "FILE="+c.File); err != nil {
-			return fmt.Errorf("the backup is in %s, and was not copied: %w", c.File, err)
+			return fmt.Errorf("the backup was saved to %s, but the copy command failed: %w", c.File, err)
 		}
 	}
 	if err := s.api.ConfirmBackup(s.Ctx, snapshot.KEKVersion); err != nil { // the backup is valid even if this fails
-		fmt.Fprintf(s.Stderr, "authd: warning: the node does not know of this backup, so it may say that the last one is old: %v\n", err)
+		fmt.Fprintf(s.Stderr, "authd: warning: the backup was saved, but the cluster did not record it and may report that backups are overdue: %v\n", err)
 	}
 	_, err = fmt.Fprintf(s.Stdout, "%s: %d bytes, %s\n", c.File, size, summary)
 	return err
@@ -120,9 +120,9 @@ func (c *backupRestoreCmd) Run(s *session) error {
 		return err
 	}
 	_, err = fmt.Fprintf(s.Stdout, `restored %s
-If you replaced stolen keys since then, they sign again. Replace them again:
+Compromised keys that you replaced after this backup are active again. If there are any, run:
   authd rotate --all --emergency --compromise-scope all_keys --reason "stolen before the restore"
-Records and transfers are as in the backup too. Repeat each transfer since then, and for each stolen token:
+Later record changes and domain transfers were also reverted. Repeat the transfers, and revoke each stolen token again:
   authd token revoke ID --compromised
 `, summary)
 	return err
@@ -131,9 +131,9 @@ Records and transfers are as in the backup too. Repeat each transfer since then,
 // confirmRestore asks the user to confirm the restore. The prompt includes the API address, because
 // it is easy to address the wrong cluster.
 func (c *backupRestoreCmd) confirmRestore(s *session, summary string) error {
-	answer, err := s.Prompter()(fmt.Sprintf("It holds %s.\nEverything that changed in the cluster at %s since then is lost. Type yes to continue: ", summary, s.addr))
+	answer, err := s.Prompter()(fmt.Sprintf("The backup contains %s.\nAll later changes to the cluster at %s will be lost. Type yes to continue: ", summary, s.addr))
 	if answer != "yes" {
-		return errors.Join(errors.New("nothing was changed: type yes, or give --yes"), err)
+		return errors.Join(errors.New("nothing was changed: type yes to continue, or use --yes"), err)
 	}
 	return nil
 }

@@ -46,7 +46,7 @@ func TestRestoreRequiresConfirmation(t *testing.T) {
 	if err := restore.confirmRestore(sessionWithInput("y\n"), "something"); err == nil || !strings.Contains(err.Error(), "nothing was changed") {
 		t.Errorf("confirmRestore with answer y = %v, want an error with %q", err, "nothing was changed")
 	}
-	if err := restore.confirmRestore(sessionWithInput("yes\n"), "something"); err != nil || !strings.Contains(out.String(), "It holds something.\nEverything that changed in the cluster at "+server.URL) {
+	if err := restore.confirmRestore(sessionWithInput("yes\n"), "something"); err != nil || !strings.Contains(out.String(), "The backup contains something.\nAll later changes to the cluster at "+server.URL) {
 		t.Errorf("confirmRestore with answer yes = %v, printed %q, want nil and a prompt with the summary and %s", err, out, server.URL)
 	}
 }

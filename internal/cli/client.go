@@ -96,10 +96,10 @@ func formatError(err error) string {
 		fmt.Fprintf(&b, "\n  field: %s", p.Field)
 	}
 	if len(p.ConflictingDomainIDs) > 0 && p.Code != api.CodeAmbiguousDomain { // the detail of that code already lists them
-		fmt.Fprintf(&b, "\n  domains in the way: %s", strings.Join(p.ConflictingDomainIDs, " "))
+		fmt.Fprintf(&b, "\n  conflicting domains: %s", strings.Join(p.ConflictingDomainIDs, " "))
 	}
 	if p.RetryAt != nil {
-		fmt.Fprintf(&b, "\n  possible from: %s", formatTime(p.RetryAt))
+		fmt.Fprintf(&b, "\n  retry after: %s", formatTime(p.RetryAt))
 	}
 	// Keep any context that wraps the API error, such as a file name.
 	return strings.Replace(err.Error(), p.Error(), b.String(), 1)
@@ -123,39 +123,42 @@ func errorHint(err error) string {
 	problem, _ := errors.AsType[*api.Problem](err)
 	switch {
 	case api.HasStatus(err, http.StatusUnauthorized):
-		return "give it with --token-file FILE or in AUTHD_TOKEN; authd dev writes both address and token to a file: . authd-dev/env\n" +
-			"  lost? as root on a node none is needed: --addr unix:/var/lib/authd-dns/api.sock (its data_dir)"
+		return "Provide an API token with --token-file FILE or AUTHD_TOKEN. For the demo cluster, run: . authd-dev/env\n" +
+			"  If the token is lost, root on a node needs none: use --addr unix:/var/lib/authd-dns/api.sock (in the node's data_dir)."
 	case api.HasStatus(err, http.StatusForbidden):
-		return "this token's scope does not allow that: use one with scope admin, or ask an admin"
+		return "The token's scope does not allow this operation. Use a token with the admin scope, or ask an administrator."
 	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""):
 		// net/http rejects plain HTTP on a TLS port with status 400 and no authd error code.
-		return "ask it over TLS: --addr https://…"
+		return "The node may require TLS. Use --addr https://…"
 	case problem != nil && problem.Code == api.CodeConfirmationRequired && problem.Field == "confirm_count":
-		return "with authd domain delete, confirm with --confirm-count N; authd domain restore --actor TOKEN --within 1h brings back what was removed by mistake"
+		return "To confirm, run: authd domain delete … --confirm-count N\n" +
+			"  To restore domains that were deleted by mistake, run: authd domain restore --actor TOKEN --within 1h"
 	case api.HasCode(err, api.CodeOutcomeUnknown):
-		return "check whether the change was made before you repeat the command"
+		return "The change may have been applied. Check before you repeat the command."
 	case api.HasCode(err, api.CodeNoLeader):
-		return "to see the nodes and the leader: authd status"
+		return "To see the state of the nodes, run: authd status"
 	case errors.Is(err, syscall.EACCES):
-		return "the local socket is for the user that the node runs as, and root"
+		return "Only root and the user that runs the node can use the local socket."
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT) && isSocket:
 		if isSocket && "unix:"+fmt.Sprint(opErr.Addr) == node.LocalAPISocket && node.IsInstalled() {
-			return "the node on this machine does not run. Start it: systemctl start authd-dns. If it ends again, its log says why: journalctl -u authd-dns"
+			return "The node on this machine is not running. To start it, run: systemctl start authd-dns\n" +
+				"  If it exits again, check its log: journalctl -u authd-dns"
 		}
-		return "is a node running there? Give another with --addr or AUTHD_ADDR; authd dev writes its own to a file: . authd-dev/env"
+		return "No node is listening at this address. Specify another with --addr or AUTHD_ADDR. For the demo cluster, run: . authd-dev/env"
 	}
 	if parseErr, ok := errors.AsType[*kong.ParseError](err); ok && suggestCommand(parseErr.Error()) != "" {
 		return suggestCommand(parseErr.Error())
 	} else if ok && strings.Contains(parseErr.Error(), "unknown flag --token,") {
-		return "everybody on this machine can read the arguments of a command: write the token to a file of your own for --token-file, or set AUTHD_TOKEN"
+		return "Other users on this machine can read command-line arguments. Use --token-file with a private file, or set AUTHD_TOKEN."
 	} else if ok && strings.Contains(parseErr.Error(), "unknown flag") {
-		return "is it a value? Put -- before the values of the command"
+		return "If this is a value and not a flag, put -- before the command's arguments."
 	}
 	if hostErr, ok := errors.AsType[x509.HostnameError](err); ok {
-		return "its certificate does not name " + hostErr.Host + ": use a name or address that it lists, or issue a new certificate (authd node add ADDRESS --api-hosts " + hostErr.Host + ", then authd join)"
+		return "The node's certificate is not valid for " + hostErr.Host + ". Use a name or address that it lists, " +
+			"or issue a new certificate (authd node add ADDRESS --api-hosts " + hostErr.Host + ", then authd join)."
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return "give the CA that vouches for the node with --ca-file or AUTHD_CA_FILE"
+		return "Specify the cluster's CA certificate with --ca-file or AUTHD_CA_FILE"
 	}
 	return ""
 }

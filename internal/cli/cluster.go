@@ -53,5 +53,5 @@ func (c *clusterRotateCACmd) Run(s *session) error {
 	if err := s.api.UpdateClusterCA(s.Ctx, body); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(nil, "nodes get their certificates from the CA in %s from now on", c.Dir)
+	return s.printLineOrJSON(nil, "node certificates are now issued by the CA from %s", c.Dir)
 }

@@ -29,7 +29,7 @@ func (s *session) newConfirmOptions(skipPrompt bool) *api.ConfirmOptions {
 func (s *session) confirmChange(description string) error {
 	in, ok := s.Stdin.(*os.File)
 	if !ok || !term.IsTerminal(int(in.Fd())) {
-		return fmt.Errorf("nothing was changed: %s\nIf you mean that, repeat the command with --yes", description)
+		return fmt.Errorf("nothing was changed: %s\nTo confirm, repeat the command with --yes", description)
 	}
 	answer, err := s.Prompter()(description + "\nType yes to continue: ")
 	if answer != "yes" {

@@ -41,7 +41,7 @@ func checkFlagCombinations(parsed *kong.Context) error {
 		case aloneIndex >= 0 && i != aloneIndex && !slices.Contains(with, given[aloneIndex].name) && (entry.tag.Has("with") || !entry.tag.Arg):
 			return cmdenv.Usagef("%s has no effect with %s", entry.label, given[aloneIndex].label)
 		case !slices.Contains(with, "") && !slices.ContainsFunc(given, func(other argument) bool { return slices.Contains(with, other.name) }):
-			return cmdenv.Usagef("%s is for --%s", entry.label, strings.Join(with, " or --"))
+			return cmdenv.Usagef("%s requires --%s", entry.label, strings.Join(with, " or --"))
 		}
 	}
 	return nil

@@ -54,13 +54,13 @@ securely and not on a node.
 func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 	switch {
 	case c.OutputDir != "" && c.Zone != "":
-		return cmdenv.Usagef("--output-dir starts nothing, so it takes no zone: leave out %s", c.Zone)
+		return cmdenv.Usagef("--output-dir only writes files and does not add a zone: omit %s", c.Zone)
 	case c.OutputDir != "":
 		return c.WriteClusterFilesCmd.Run(env)
 	case c.Restore != "" && c.Zone != "":
-		return cmdenv.Usagef("the backup has the zone: leave out %s", c.Zone)
+		return cmdenv.Usagef("--restore takes the zone from the backup: omit %s", c.Zone)
 	case len(c.Node) > 0:
-		return cmdenv.Usagef("--node is for --output-dir DIR: this machine alone needs no files")
+		return cmdenv.Usagef("--node requires --output-dir; omit both to start a single node on this machine")
 	}
 	if err := node.CheckCanInstall(); err != nil {
 		return err
@@ -77,7 +77,7 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 			err = node.AllowRebootstrap(env.Ctx)
 		}
 	case node.HasLostData():
-		_, err = fmt.Fprintln(env.Stdout, "This machine has lost its data, and waits for a copy from the other nodes. If all are lost, type: authd init --restore BACKUP")
+		_, err = fmt.Fprintln(env.Stdout, "This node has lost its data and is waiting for a copy from the other nodes. If all nodes are lost, run: authd init --restore BACKUP")
 	}
 	if err != nil {
 		return err
@@ -88,9 +88,9 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 	}
 	err = c.setUpUnlessNodeExits(env, running)
 	if err != nil && env.Ctx.Err() != nil {
-		next := `"authd init" goes on from here`
+		next := `To resume, run "authd init" again`
 		if running.InForeground() {
-			next = "This node stops now. " + next
+			next = "Stopping this node. " + next
 		}
 		_, err = fmt.Fprintf(env.Stdout, "\n%s.\n", next)
 	}
@@ -107,7 +107,7 @@ func (c *initClusterCmd) installNode(env *cmdenv.Env) error {
 	if c.Restore != "" {
 		validate = c.checkBackupRestorable
 	} else if c.Zone == "" {
-		return cmdenv.Usagef("name a zone below a domain that you have, such as: authd init p.acme.example")
+		return cmdenv.Usagef("missing zone: specify a subdomain of a domain that you own, for example: authd init p.acme.example")
 	}
 	installer, err := node.NewInstaller(c.PublicIP, c.BrandLabel)
 	if err != nil {
@@ -124,19 +124,19 @@ func (c *initClusterCmd) installNode(env *cmdenv.Env) error {
 func (c *initClusterCmd) confirmZone(env *cmdenv.Env) error {
 	name, err := zone.ParseName(c.Zone)
 	if err != nil {
-		return cmdenv.Usagef("%s is not a zone name: %w", c.Zone, err)
+		return cmdenv.Usagef("invalid zone name %q: %w", c.Zone, err)
 	}
 	if c.Yes {
 		return nil
 	}
-	question := "Your customers will copy names in " + name.Host() + " into their DNS, so it can never change."
+	question := "Your customers' DNS records will point to " + name.Host() + ", so you cannot rename it later."
 	if !isRegistrableDomain(name) {
-		question += " A short\ndedicated domain is better, but your registrar may need up to a day."
+		question += "\nA short, dedicated domain is better, but its registrar may take up to a day to delegate it."
 	}
-	question += "\nThe set-up page gets a certificate from Let's Encrypt. With it, you accept their terms."
-	answer, err := env.Prompter()(question + " Go on? (y/n) ")
+	question += "\nThe setup page gets a certificate from Let's Encrypt. By continuing, you accept their terms."
+	answer, err := env.Prompter()(question + " Continue? (y/n) ")
 	if !strings.HasPrefix(strings.ToLower(answer), "y") {
-		return errors.Join(errors.New("nothing was changed: answer y, or give --yes"), err)
+		return errors.Join(errors.New("nothing was changed: answer y to continue, or use --yes"), err)
 	}
 	return nil
 }
@@ -169,7 +169,7 @@ func (c *initClusterCmd) setUpUnlessNodeExits(env *cmdenv.Env, running *node.Loc
 	setupEnv.Ctx = ctx
 	err := c.setUpPlatform(&setupEnv, running)
 	if err != nil && ctx.Err() != nil && env.Ctx.Err() == nil {
-		return errors.New("the node has stopped, so this machine does not answer DNS. To continue, run authd init again")
+		return errors.New("the node has stopped, so this machine is not serving DNS. To resume, run authd init again")
 	}
 	return err
 }
@@ -206,7 +206,7 @@ func (c *initClusterCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode)
 	if err := node.MarkBootstrapped(); err != nil {
 		return err
 	}
-	fmt.Fprintf(s.Stdout, "This machine is %s, and answers DNS.\n", publicAddr)
+	fmt.Fprintf(s.Stdout, "This node is serving DNS at %s.\n", publicAddr)
 	if err := running.StartMilter(env); err != nil {
 		return err
 	}
@@ -245,11 +245,12 @@ func (ps *platformSetup) ensureZone() error {
 	exists := slices.ContainsFunc(zones, func(z api.Zone) bool { return z.Zone == ps.zoneName })
 	switch {
 	case ps.zoneName == "" && len(zones) == 0:
-		return cmdenv.Usagef("this node has no zone yet. To begin, name one, such as: authd init p.acme.example. If you have lost a cluster: authd init --restore BACKUP")
+		return cmdenv.Usagef("this node has no zone yet. Specify one, for example: authd init p.acme.example. " +
+			"To restore a lost cluster, run: authd init --restore BACKUP")
 	case ps.zoneName == "":
 		ps.zoneName = zones[0].Zone
 	case !exists && len(zones) > 0:
-		return fmt.Errorf("this machine has started with %s already. For a second zone, type: authd zone add %s", zones[0].Zone, ps.zoneName)
+		return fmt.Errorf("this cluster is already initialized with zone %s. To add another zone, run: authd zone add %s", zones[0].Zone, ps.zoneName)
 	}
 	for _, label := range []string{"ns1", "ns2"} {
 		// Create both name servers now, because customers copy their names. The second can move to
@@ -364,7 +365,7 @@ func (ps *platformSetup) waitForDelegation() error {
 					writeRow(w, "  "+r.Name, r.Type, value)
 				}
 			}
-			fmt.Fprint(w, "Waiting for them. You can press Ctrl-C: \"authd init\" goes on from here.\n")
+			fmt.Fprint(w, "Waiting for the delegation. You can press Ctrl-C and resume later with \"authd init\".\n")
 		}); err != nil {
 			return err
 		}
@@ -387,7 +388,7 @@ func (ps *platformSetup) waitForDelegation() error {
 			return err
 		}
 	}
-	_, err = fmt.Fprintf(ps.Stdout, "Found: public DNS delegates %s here.\n", ps.zoneName)
+	_, err = fmt.Fprintf(ps.Stdout, "Delegation of %s confirmed in public DNS.\n", ps.zoneName)
 	return err
 }
 
@@ -395,7 +396,7 @@ func (ps *platformSetup) waitForDelegation() error {
 // does not mention a delegation that is missing altogether.
 func formatDelegationProblems(c api.ParentDelegationCheck) (text string) {
 	if c.Status == "unknown" {
-		text = fmt.Sprintf("  Nobody knows yet whether they are there: %s\n", c.Detail)
+		text = fmt.Sprintf("  Cannot check the delegation yet: %s\n", c.Detail)
 	}
 	for _, d := range c.Differences {
 		if d.Kind != "not_delegated" {
@@ -409,17 +410,17 @@ func formatDelegationProblems(c api.ParentDelegationCheck) (text string) {
 func (ps *platformSetup) printNextSteps(running *node.LocalNode) error {
 	text := "\n"
 	if _, err := os.Stat(node.RecoveryKeyFile); err == nil {
-		text += "Copy " + node.RecoveryKeyFile + " to a safe place. It opens the backups.\n"
+		text += "Copy " + node.RecoveryKeyFile + " to a safe place. You need it to restore a backup.\n"
 	}
 	if cluster, err := ps.api.GetCluster(ps.Ctx); err == nil && len(cluster.Nodes) == 1 {
-		text += "This is one machine. While it is off, receivers cannot verify your customers' mail.\n" +
-			"Before you depend on it, add two more machines: authd node add --help\n"
+		text += "This cluster has only one node. While it is down, receivers cannot verify your customers' mail.\n" +
+			"Add two more nodes before production use. See: authd node add --help\n"
 	}
 	if running.InForeground() {
-		text += "No backups are scheduled, because there is no systemd: authd backup save --help\n" +
+		text += "No backups are scheduled, because systemd is not available. See: authd backup save --help\n" +
 			"This node runs until you press Ctrl-C.\n"
 	} else {
-		text += "Copy the nightly backups to another place, too: they are in " + node.BackupDir + ".\n"
+		text += "Nightly backups are saved in " + node.BackupDir + ". Copy them to another machine.\n"
 	}
 	if ps.restoredFromBackup {
 		_, err := fmt.Fprint(ps.Stdout, text)

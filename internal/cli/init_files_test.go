@@ -11,7 +11,7 @@ import (
 
 // A machine may have public addresses, so the generated configuration must bind the API only to an
 // address that the operator specified.
-func TestStartFilesBindsAPIToExplicitAddress(t *testing.T) {
+func TestInitOutputDirBindsAPIToExplicitAddress(t *testing.T) {
 	for name, tt := range map[string]struct{ node, api, want string }{
 		"node address":                  {"192.0.2.11:7301", "", "192.0.2.11:8301"},
 		"IPv6":                          {"[2001:db8::11]:7301", "", "[2001:db8::11]:8301"},

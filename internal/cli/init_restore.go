@@ -19,7 +19,7 @@ import (
 // node is installed.
 func (c *initClusterCmd) checkBackupRestorable(env *cmdenv.Env) error {
 	if _, err := os.Stat(node.RecoveryKeyFile); err != nil {
-		return fmt.Errorf("the recovery file opens the backup: copy it to %s, and type the same again: %w", node.RecoveryKeyFile, err)
+		return fmt.Errorf("the recovery file is required to decrypt the backup; copy it to %s and try again: %w", node.RecoveryKeyFile, err)
 	}
 	defer debug.FreeOSMemory() // reading the backup used as much memory as the node needs
 	check := node.VerifyBackupCmd{AgeIdentityFlag: node.AgeIdentityFlag{Identity: node.RecoveryKeyFile}, File: c.Restore, KEKFile: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
@@ -35,7 +35,7 @@ func (ps *platformSetup) restoreBackup(backup string) error {
 		return err
 	}
 	if len(cluster.Nodes) > 1 {
-		return cmdenv.Usagef("--restore is for the first new machine, and this cluster has %d nodes: authd backup restore replaces their data", len(cluster.Nodes))
+		return cmdenv.Usagef("--restore requires a single-node cluster, but this one has %d nodes. To replace its data, use: authd backup restore", len(cluster.Nodes))
 	}
 	ps.restoredFromBackup = true
 	hasDomains := false // an interrupted attempt may have restored them already
@@ -47,13 +47,13 @@ func (ps *platformSetup) restoreBackup(backup string) error {
 		break
 	}
 	if hasDomains {
-		fmt.Fprintf(ps.Stdout, "This cluster has customers already, so its data is kept. To replace it with the backup: authd backup restore %s --identity %s\n", backup, node.RecoveryKeyFile)
+		fmt.Fprintf(ps.Stdout, "The backup was not restored, because this cluster already has domains. To replace its data, run: authd backup restore %s --identity %s\n", backup, node.RecoveryKeyFile)
 	} else {
 		c := backupRestoreCmd{clientFlags: clientFlags{Yes: true}, AgeIdentityFlag: node.AgeIdentityFlag{Identity: node.RecoveryKeyFile}, File: backup}
 		if err := c.Run(ps.session); err != nil {
 			return err
 		}
-		fmt.Fprintln(ps.Stdout, "If you revoked access tokens since then, they are valid again. Revoke them again: authd token list")
+		fmt.Fprintln(ps.Stdout, "API tokens that were revoked after the backup are valid again. Find and revoke them: authd token list")
 	}
 	return ps.replaceLostAddresses()
 }

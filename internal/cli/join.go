@@ -57,18 +57,20 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) error {
 		return addJoinHint(err)
 	}
 	if c.NoStart {
-		_, err := fmt.Fprintf(env.Stdout, "%s has its files. Start it: authd serve --config %s\n", joined.ID, c.ConfigPath())
+		_, err := fmt.Fprintf(env.Stdout, "%s is configured. To start it, run: authd serve --config %s\n", joined.ID, c.ConfigPath())
 		return err
 	}
 	hintTimer := time.AfterFunc(slowJoinHintDelay, func() {
-		fmt.Fprintf(env.Stderr, "Still waiting for the data. If this machine has a firewall, let all other nodes in at %s, TCP\n", joined.Address)
+		fmt.Fprintf(env.Stderr, "Still waiting for the cluster's data. If this machine has a firewall, allow TCP connections from all other nodes to %s.\n", joined.Address)
 	})
 	defer hintTimer.Stop()
 	if err := joined.StartService(env); errors.Is(err, context.Canceled) {
-		return fmt.Errorf("interrupted, and %s is still starting: journalctl -u authd-dns shows how far it is. When it answers DNS, see whether two name servers have one address "+
-			"(authd nameserver list), and move one here: authd nameserver set NAME ADDRESS. If this machine sends mail, give its milter a token: docs/install.md", joined.ID)
+		return fmt.Errorf("interrupted while %s is still starting. To see its progress, run: journalctl -u authd-dns\n"+
+			"  Once it serves DNS, check whether two name servers share an address: authd nameserver list\n"+
+			"  If so, move one to this machine: authd nameserver set NAME ADDRESS\n"+
+			"  If this machine sends mail, its milter also needs a token. See docs/install.md", joined.ID)
 	} else if err != nil {
-		return fmt.Errorf("%s has its files, and does not run: %w", joined.ID, err)
+		return fmt.Errorf("%s is configured, but failed to start: %w", joined.ID, err)
 	}
 	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + filepath.Join(c.DataDir, "api.sock")}, UserAgent: "authd-cli"})
 	if err != nil {
@@ -80,7 +82,7 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) error {
 // addJoinHint adds a hint about the firewall to a dial error. It returns other errors unchanged.
 func addJoinHint(err error) error {
 	if opErr, ok := errors.AsType[*net.OpError](err); ok && opErr.Op == "dial" {
-		return hintError{err, "no node answers there. Start it, and let this machine in through its firewall: port 7301, TCP. Then type the same line again"}
+		return hintError{err, "Check that the node is running and that its firewall allows this machine on TCP port 7301. Then run the same command again."}
 	}
 	return err
 }
@@ -92,13 +94,13 @@ func (c *joinClusterCmd) finishJoin(s *session, joined *node.JoinedNode) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(s.Stdout, "%s has a full copy of the data, and answers DNS.%s\n", joined.ID, describeWhenNodeVotes(&cluster))
+	fmt.Fprintf(s.Stdout, "%s has a full copy of the data and is serving DNS.%s\n", joined.ID, describeWhenNodeVotes(&cluster))
 	if err := c.moveNameServerToNewNode(s, joined); err != nil {
 		return err
 	}
 	if joined.WantsMilter {
 		if err := joined.StartMilter(s.Env); err != nil {
-			return fmt.Errorf("%s has joined, but signs no mail (see \"The milter\" in docs/install.md): %w", joined.ID, err)
+			return fmt.Errorf("%s has joined, but cannot sign mail (see \"The milter\" in docs/install.md): %w", joined.ID, err)
 		}
 	}
 	if len(cluster.Nodes)%2 == 0 {
@@ -109,12 +111,12 @@ func (c *joinClusterCmd) finishJoin(s *session, joined *node.JoinedNode) error {
 		// A node is down or is a permanent non-voter. "authd status" has the details.
 		return nil
 	}
-	tolerance := fmt.Sprintf("any %s of the %s machines may fail", spellNumber(countVoters(&cluster)/2), spellNumber(len(cluster.Nodes)))
+	tolerance := fmt.Sprintf("the cluster tolerates the failure of any %s of its %s nodes", spellNumber(countVoters(&cluster)/2), spellNumber(len(cluster.Nodes)))
 	if !printParentZoneDifferences(s) {
-		_, err = fmt.Fprintf(s.Stdout, "A%s now.\n", tolerance[1:])
+		_, err = fmt.Fprintf(s.Stdout, "Now %s.\n", tolerance)
 		return err
 	}
-	_, err = fmt.Fprintf(s.Stdout, "When that is done, and the old record's TTL has expired, %s.\n", tolerance)
+	_, err = fmt.Fprintf(s.Stdout, "Once you have made this change and the old record's TTL has expired, %s.\n", tolerance)
 	return err
 }
 
@@ -132,7 +134,7 @@ func printParentZoneDifferences(s *session) (hasDifferences bool) {
 		c, _ := s.api.CheckZoneDelegation(ctx, z.Zone)
 		cancel()
 		for _, d := range c.Differences {
-			fmt.Fprintf(s.Stdout, "In the zone %s, %s is wrong: %s: %s\n", c.ParentZone, strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
+			fmt.Fprintf(s.Stdout, "The parent zone %s has incorrect records for %s: %s: %s\n", c.ParentZone, strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
 			hasDifferences = true
 		}
 	}
@@ -151,7 +153,7 @@ func spellNumber(n int) string {
 // it need not wait. Nodes are promoted in pairs.
 func describeWhenNodeVotes(cluster *api.Cluster) string {
 	if lost := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.IsVoter && !n.Healthy }); lost >= 0 {
-		return fmt.Sprintf(" It takes over the vote of %s, which does not answer.", cluster.Nodes[lost].ID)
+		return fmt.Sprintf(" It replaces %s, which is unreachable, as a voter.", cluster.Nodes[lost].ID)
 	}
 	if len(cluster.Nodes)%2 == 1 {
 		return ""
@@ -160,7 +162,7 @@ func describeWhenNodeVotes(cluster *api.Cluster) string {
 	if len(cluster.Nodes) == 2 {
 		next = "a third"
 	}
-	return " It votes as soon as there is " + next + " machine."
+	return " It becomes a voter when " + next + " node joins."
 }
 
 func countVoters(cluster *api.Cluster) (count int) {
@@ -182,7 +184,7 @@ func (c *joinClusterCmd) waitForCluster(s *session, id string, timeout time.Dura
 			return cluster, nil
 		}
 		if time.Now().After(deadline) {
-			return cluster, errors.Join(fmt.Errorf("%s has joined, and is not ready after %s: authd status says why", id, timeout), err)
+			return cluster, errors.Join(fmt.Errorf("%s has joined, but is not ready after %s. For details, run: authd status", id, timeout), err)
 		}
 		select {
 		case <-s.Ctx.Done():
@@ -210,17 +212,17 @@ func (c *joinClusterCmd) moveNameServerToNewNode(s *session, joined *node.Joined
 	}
 	oldAddrs := strings.Join(server.Addresses, " ")
 	if _, err := s.api.UpdateNameserver(s.Ctx, server.Label, api.NameServerSpec{Addresses: []string{ip.String()}}); err != nil {
-		fmt.Fprintf(s.Stdout, "%s stays at %s: %v\nWhen this machine answers at its public address, type: authd nameserver set %[1]s ADDRESS\n", server.Label, oldAddrs, err)
+		fmt.Fprintf(s.Stdout, "Name server %s could not be moved and remains at %s: %v\nOnce this machine is reachable at its public address, run: authd nameserver set %[1]s ADDRESS\n", server.Label, oldAddrs, err)
 		return nil
 	}
 	recordType := "A"
 	if ip.Is6() {
 		recordType = "AAAA"
 	}
-	fmt.Fprintf(s.Stdout, "%s is here now. ", server.Label)
+	fmt.Fprintf(s.Stdout, "Name server %s now points to this machine. ", server.Label)
 	for _, name := range server.Hostnames {
 		_, zone, _ := strings.Cut(strings.TrimSuffix(name, "."), ".")
-		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still answers)\n", describeParentZoneOperator(s, zone), name, recordType, ip, oldAddrs)
+		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still works)\n", describeParentZoneOperator(s, zone), name, recordType, ip, oldAddrs)
 	}
 	return nil
 }

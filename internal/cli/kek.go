@@ -50,7 +50,7 @@ func shouldShowKEKStatus(status *api.KEKStatus) bool {
 }
 
 func printKEKStatus(out io.Writer, status *api.KEKStatus) {
-	writeRow(out, "KEY-ENCRYPTION KEY", "PRIVATE KEYS", "NODES")
+	writeRow(out, "KEK", "PRIVATE KEYS", "NODES")
 	for _, v := range kekVersions(status) {
 		var nodeIDs []string
 		for _, n := range status.Nodes {
@@ -61,7 +61,7 @@ func printKEKStatus(out io.Writer, status *api.KEKStatus) {
 		writeRow(out, fmt.Sprintf("version %d", v), status.KeyCountByVersion[strconv.Itoa(int(v))], strings.Join(nodeIDs, " "))
 	}
 	if status.KeysToReencrypt > 0 {
-		fmt.Fprintf(out, "%s still to be encrypted with version %d\n", pluralize(status.KeysToReencrypt, "private key"), status.CurrentVersion)
+		fmt.Fprintf(out, "%s still to be re-encrypted with KEK version %d\n", pluralize(status.KeysToReencrypt, "private key"), status.CurrentVersion)
 	}
 }
 
@@ -89,7 +89,7 @@ func (c *kekRotateCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	bar := newProgressBar(s.Stderr, "sealed anew", status.KeysToReencrypt)
+	bar := newProgressBar(s.Stderr, "re-encrypted", status.KeysToReencrypt)
 	total := status.KeysToReencrypt
 	for status.KeysToReencrypt > 0 {
 		select {
@@ -99,7 +99,7 @@ func (c *kekRotateCmd) Run(s *session) error {
 		}
 		cluster, err := s.api.GetCluster(s.Ctx)
 		if err != nil {
-			return fmt.Errorf("it continues automatically; asking for the progress: %w", err)
+			return fmt.Errorf("re-encryption continues in the background, but its progress could not be read: %w", err)
 		}
 		status = cluster.KEK
 		bar.update(max(0, total-status.KeysToReencrypt))
@@ -107,6 +107,7 @@ func (c *kekRotateCmd) Run(s *session) error {
 	bar.finish()
 	return s.printTableOrJSON(status, func(out io.Writer) {
 		printKEKStatus(out, &status)
-		fmt.Fprintf(out, "Now add the line of version %d to the recovery file, or to the file kek, in your safe place. Without it, nobody can open the keys in new backups.\n", c.TargetVersion)
+		fmt.Fprintf(out, "Add the line for version %d to your offline copy of the recovery file or the kek file.\n"+
+			"Without it, the private keys in new backups cannot be decrypted.\n", c.TargetVersion)
 	})
 }

@@ -41,7 +41,7 @@ func isOwnNameServer(name string) bool { return ownNameServerPattern.MatchString
 // requireSecondaryName returns a usage error unless name denotes a secondary.
 func requireSecondaryName(name string) error {
 	if isOwnNameServer(name) {
-		return cmdenv.Usagef("%s is a name of the nodes, but this command is for secondaries. For a node: authd node mark-down", name)
+		return cmdenv.Usagef("%s is served by the cluster's nodes, but this command is for secondaries. To manage nodes, see: authd node --help", name)
 	}
 	return nil
 }
@@ -114,12 +114,13 @@ func (c *nameServerArgs) save(s *session, mode writeMode) error {
 	write := objectWrite{mode, "nameserver", c.Name}
 	if !isOwnNameServer(c.Name) {
 		if c.Force {
-			return cmdenv.Usagef("--force is for ns1 to ns99: a secondary serves when it answers all platform zones")
+			return cmdenv.Usagef("--force applies only to ns1 to ns99; a secondary is published once it serves all platform zones")
 		}
 		return c.setSecondary(s, write)
 	}
 	if c.ServesDelegatedZones || c.SignsZones != nil || c.NotifyAddresses != nil || c.Software != "all" {
-		return cmdenv.Usagef("%s is a name of the nodes: --software, --serves-delegated-zones, --signs-zones and --notify-addresses are for secondaries, which have other names", c.Name)
+		return cmdenv.Usagef("%s is served by the cluster's nodes. "+
+			"--software, --serves-delegated-zones, --signs-zones and --notify-addresses apply only to secondaries", c.Name)
 	}
 	return c.setOwnNameServer(s, write)
 }
@@ -141,11 +142,12 @@ func (c *nameServerArgs) setOwnNameServer(s *session, write objectWrite) error {
 	reminder := ""
 	changed := !sameAddresses(before.Addresses, after.Addresses)
 	if cluster, err := s.api.GetCluster(s.Ctx); err == nil && changed && cluster.Settings.HiddenPrimaries != nil && *cluster.Settings.HiddenPrimaries {
-		reminder = "\nThe nodes are hidden, so the registrar needs nothing. Secondaries copy from there: authd nameserver show NAME --software all prints their new configuration"
+		reminder = "\nThe nodes are hidden primaries, so no change is needed at the registrar. " +
+			"Update each secondary's configuration: authd nameserver show NAME --software all"
 	} else if changed && len(after.Hostnames) > 0 {
-		reminder = "\nYour registrar or DNS provider has these addresses too: change them there. authd zone show says what to enter"
+		reminder = "\nUpdate the glue records at your registrar or DNS provider too. To see the records, run: authd zone show"
 	}
-	return s.printLineOrJSON(after, "%s is at %s%s", c.Name, strings.Join(c.Addresses, ", "), reminder)
+	return s.printLineOrJSON(after, "name server %s %s: %s%s", c.Name, write.mode.pastTense(), strings.Join(c.Addresses, ", "), reminder)
 }
 
 func sameAddresses(a, b []string) bool {
@@ -190,7 +192,8 @@ func (c *nameServerArgs) setSecondary(s *session, write objectWrite) error {
 	verb := write.mode.pastTense()
 	config, err := s.api.GetSecondaryConfig(s.Ctx, c.Name)
 	if err != nil {
-		return fmt.Errorf("the secondary was %s, and its configuration is missing: %w. Fix that, and type: authd nameserver show %s --software all", verb, err, c.Name)
+		return fmt.Errorf("secondary %s was %s, but its configuration is unavailable: %w. "+
+			"After fixing that, run: authd nameserver show %[1]s --software all", c.Name, verb, err)
 	}
 	if s.outputJSON {
 		return printJSON(s.Stdout, struct {
@@ -198,22 +201,22 @@ func (c *nameServerArgs) setSecondary(s *session, write objectWrite) error {
 			Config api.SecondaryConfig `json:"config"`
 		}{secondary, config})
 	}
-	condition := "says serving. Then enter it at the registrar"
+	condition := "shows it as serving. Then add it at the registrar"
 	if len(secondary.PendingAddresses) == 0 {
-		fmt.Fprintf(s.Stdout, "secondary %s %s. It is called %s\n\n", secondary.Name, verb, formatSecondaryNames(secondary))
+		fmt.Fprintf(s.Stdout, "secondary %s %s as %s\n\n", secondary.Name, verb, formatSecondaryNames(secondary))
 	} else {
-		fmt.Fprintf(s.Stdout, "secondary %s moves to %s. In DNS, its name points to %s until it answers all platform zones there\n\n",
+		fmt.Fprintf(s.Stdout, "secondary %s is moving to %s. Its host name points to %s until it serves all platform zones at the new addresses.\n\n",
 			secondary.Name, strings.Join(secondary.PendingAddresses, " and "), strings.Join(secondary.Addresses, " and "))
 		condition = "shows its new addresses. Then change them at the registrar"
 	}
-	fmt.Fprintf(s.Stdout, "1. Configure it. It must reach port 53 of %s, and they must reach its port 53:\n\n", strings.Join(config.Primaries, ", "))
+	fmt.Fprintf(s.Stdout, "1. Configure the secondary. Allow traffic to port 53 in both directions between it and %s:\n\n", strings.Join(config.Primaries, ", "))
 	if err := printSecondaryConfig(s.Stdout, config, c.Software); err != nil {
 		return err
 	}
 	if config.SignsZones && len(config.DownstreamSecondaries) > 0 {
-		fmt.Fprintf(s.Stdout, "\nThe other secondaries copy the signed zones from it. Give each its new configuration: authd nameserver show NAME --software all\n")
+		fmt.Fprintf(s.Stdout, "\nThe other secondaries transfer the signed zones from this one. Update the configuration of each: authd nameserver show NAME --software all\n")
 	}
-	fmt.Fprintf(s.Stdout, "\n2. Wait until authd nameserver list %s:\n\n", condition)
+	fmt.Fprintf(s.Stdout, "\n2. Wait until \"authd nameserver list\" %s:\n\n", condition)
 	if len(secondary.PendingAddresses) > 0 {
 		secondary.Addresses = secondary.PendingAddresses
 	}
@@ -246,7 +249,7 @@ func (c *secondaryMarkDownCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(secondary, "nothing waits for %s", c.Name)
+	return s.printLineOrJSON(secondary, "secondary %s marked down. New keys no longer wait for it.", c.Name)
 }
 
 type secondaryMarkUpCmd struct {
@@ -269,7 +272,7 @@ func (c *secondaryMarkUpCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(secondary, "new keys wait for %s again", c.Name)
+	return s.printLineOrJSON(secondary, "secondary %s marked up. New keys wait for it again.", c.Name)
 }
 
 type nameServerDeleteCmd struct {
@@ -291,19 +294,19 @@ You can remove ns1 to ns99 only if no customer's records refer to them.
 `
 }
 
-func (c *nameServerDeleteCmd) removeOwnNameServer(s *session) error {
+func (c *nameServerDeleteCmd) deleteOwnNameServer(s *session) error {
 	if c.ConfirmDown != "" {
 		return requireSecondaryName(c.Name)
 	}
 	if err := s.api.DeleteNameserver(s.Ctx, c.Name); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(nil, "%s removed", c.Name)
+	return s.printLineOrJSON(nil, "name server %s deleted", c.Name)
 }
 
 func (c *nameServerDeleteCmd) Run(s *session) error {
 	if isOwnNameServer(c.Name) {
-		return c.removeOwnNameServer(s)
+		return c.deleteOwnNameServer(s)
 	}
 	if c.ConfirmDown != "" {
 		if _, err := s.api.MarkSecondaryDown(s.Ctx, c.Name, api.WithReason(c.ConfirmDown)); err != nil {
@@ -315,10 +318,11 @@ func (c *nameServerDeleteCmd) Run(s *session) error {
 	}
 	secondary, err := s.api.GetSecondary(s.Ctx, c.Name)
 	if api.HasCode(err, api.CodeNotFound) {
-		return s.printLineOrJSON(nil, "secondary %s removed", c.Name)
+		return s.printLineOrJSON(nil, "secondary %s deleted", c.Name)
 	}
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(secondary, "secondary %s is out of the NS records. Now remove it at the registrar, and let it run until authd nameserver list no longer shows it", c.Name)
+	return s.printLineOrJSON(secondary, "secondary %s is being deleted and is no longer in the NS records. Remove it at the registrar, "+
+		"and keep it running until \"authd nameserver list\" no longer shows it.", c.Name)
 }

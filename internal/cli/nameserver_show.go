@@ -25,10 +25,10 @@ func printRegistrarChanges(w io.Writer, s api.Secondary) {
 		name = strings.TrimSuffix(name, ".")
 		_, apex, _ := strings.Cut(name, ".")
 		if slices.ContainsFunc(s.Zones, func(z api.SecondaryZone) bool { return z.Zone == apex && z.AwaitsFirstTransfer }) {
-			fmt.Fprintf(w, "   %s: nothing yet. It is a new zone, and %s does not answer it. Give it its configuration again\n", apex, s.Name)
+			fmt.Fprintf(w, "   %s: no change yet. %s does not serve this new zone; update its configuration first\n", apex, s.Name)
 			continue
 		}
-		fmt.Fprintf(w, "   %s: one more name server, %s, with %s\n", apex, name, strings.Join(s.Addresses, " and "))
+		fmt.Fprintf(w, "   %s: add name server %s with %s\n", apex, name, strings.Join(s.Addresses, " and "))
 	}
 }
 
@@ -88,20 +88,20 @@ func (c *nameServerListCmd) Run(s *session) error {
 }
 
 func printNameServers(w io.Writer, items ...api.NameServer) {
-	writeRow(w, "NAME", "ADDRESSES", "KNOWN AS")
+	writeRow(w, "NAME", "ADDRESSES", "HOSTNAMES")
 	for _, n := range items {
 		writeRow(w, n.Label, strings.Join(n.Addresses, " "), strings.Join(n.Hostnames, " "))
 	}
 }
 
 func printSecondaries(w io.Writer, items ...api.Secondary) {
-	writeRow(w, "NAME", "ADDRESSES", "STATE", "ZONE", "SERIAL", "LACKS CHANGES", "LAST ANSWER")
+	writeRow(w, "NAME", "ADDRESSES", "STATE", "ZONE", "SERIAL", "OUT OF DATE", "LAST RESPONSE")
 	for _, s := range items {
 		if len(s.Zones) == 0 {
-			writeRow(w, s.Name, strings.Join(s.Addresses, " "), s.State, "", "", "not known", "")
+			writeRow(w, s.Name, strings.Join(s.Addresses, " "), s.State, "", "", "unknown", "")
 		}
 		for _, z := range s.Zones {
-			lag := "none"
+			lag := "no"
 			if z.BehindSince != nil {
 				lag = "since " + formatTime(z.BehindSince)
 			}
@@ -114,26 +114,26 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 	}
 	for _, s := range items {
 		if s.SignsZones {
-			fmt.Fprintf(w, "%s signs the platform zones, and the others copy them from it\n", s.Name)
+			fmt.Fprintf(w, "%s signs the platform zones with DNSSEC. The other secondaries transfer them from it.\n", s.Name)
 		}
 		if len(s.PendingAddresses) > 0 {
-			fmt.Fprintf(w, "%s moves to %s when it answers all platform zones there\n", s.Name, strings.Join(s.PendingAddresses, " and "))
+			fmt.Fprintf(w, "%s will move to %s once it serves all platform zones there.\n", s.Name, strings.Join(s.PendingAddresses, " and "))
 		}
 		if s.UnreachableAddresses != "" {
-			fmt.Fprintf(w, "%s: %s. New keys don't wait for that: its other addresses answer\n", s.Name, s.UnreachableAddresses)
+			fmt.Fprintf(w, "%s: %s. New keys are not delayed, because its other addresses respond.\n", s.Name, s.UnreachableAddresses)
 		}
 		if len(s.NotifyAddresses) > 0 {
-			fmt.Fprintf(w, "%s hears of changes at %s\n", s.Name, strings.Join(s.NotifyAddresses, " and "))
+			fmt.Fprintf(w, "%s receives NOTIFY messages at %s.\n", s.Name, strings.Join(s.NotifyAddresses, " and "))
 		}
 		for _, z := range s.Zones {
 			if z.Problem != "" {
 				fmt.Fprintf(w, "%s: %s: %s\n", s.Name, z.Zone, z.Problem)
 			}
 			if z.PendingAddressProblem != "" {
-				fmt.Fprintf(w, "%s: %s, at its next addresses: %s\n", s.Name, z.Zone, z.PendingAddressProblem)
+				fmt.Fprintf(w, "%s: %s, at its pending addresses: %s\n", s.Name, z.Zone, z.PendingAddressProblem)
 			}
 			if z.StillDelegatedBy != "" {
-				fmt.Fprintf(w, "%s: %s: resolvers may still ask it: %s\n", s.Name, z.Zone, z.StillDelegatedBy)
+				fmt.Fprintf(w, "%s: %s: resolvers may still query it: %s\n", s.Name, z.Zone, z.StillDelegatedBy)
 			}
 		}
 	}
@@ -172,14 +172,15 @@ func (c *nameServerShowCmd) Run(s *session) error {
 		printSecondaries(w, secondary)
 		switch secondary.State {
 		case api.SecondaryPending:
-			fmt.Fprintf(w, "\nIt has not answered all platform zones yet. authd nameserver show %s --software all prints its configuration\n", secondary.Name)
+			fmt.Fprintf(w, "\nThis secondary does not serve all platform zones yet. To see its configuration, run: authd nameserver show %s --software all\n", secondary.Name)
 		case api.SecondaryServing:
 			fmt.Fprintln(w, "\nAt the registrar:")
 			printRegistrarChanges(w, secondary)
 		case api.SecondaryDeleting:
-			fmt.Fprintf(w, "\nIt left the NS records at %s. It must run until resolvers have forgotten it: two days after the registrar removed it\n", secondary.RemovedFromNSAt.UTC().Format(time.RFC3339))
+			fmt.Fprintf(w, "\nThis secondary was removed from the NS records at %s. Keep it running for two days after you remove it "+
+				"at the registrar, because resolvers may still query it.\n", secondary.RemovedFromNSAt.UTC().Format(time.RFC3339))
 		case api.SecondaryMarkedDown:
-			fmt.Fprintln(w, "\nNothing waits for it")
+			fmt.Fprintln(w, "\nThis secondary is marked down, so new keys do not wait for it.")
 		}
 	})
 }

@@ -52,9 +52,9 @@ func (c *nodeListCmd) Run(s *session) error {
 }
 
 func printNodes(w io.Writer, c *api.Cluster) {
-	writeRow(w, "NODE", "ADDRESS", "ROLE", "HEALTHY", "SERVING", "APPLIED", "RELEASE")
+	writeRow(w, "NODE", "ADDRESS", "ROLE", "HEALTHY", "SERVING", "APPLIED INDEX", "VERSION")
 	for _, n := range c.Nodes {
-		role := "no vote"
+		role := "non-voter"
 		if n.IsVoter {
 			role = "voter"
 		}
@@ -64,16 +64,16 @@ func printNodes(w io.Writer, c *api.Cluster) {
 		healthy := yesNo(n.Healthy)
 		serving := yesNo(n.ServesDNS)
 		if n.Joining && !n.Healthy {
-			healthy = "not reached"
+			healthy = "joining"
 		}
 		if n.MarkedDown != nil {
-			serving = "off"
+			serving = "marked down"
 		}
 		writeRow(w, n.ID, n.PeerAddress, role, healthy, serving, n.AppliedIndex, n.SoftwareVersion)
 	}
 	// Two-node clusters and unhealthy nodes need no note here, because they are reported as issues.
 	if votes := countVoters(c); votes >= 3 && votes == len(c.Nodes)-1 && !slices.ContainsFunc(c.Nodes, func(n api.Member) bool { return !n.Healthy }) {
-		fmt.Fprintln(w, "One node waits for its vote until there is another machine, unless it was added as one that never votes.")
+		fmt.Fprintln(w, "Nodes become voters in pairs. Unless the non-voter is permanent, it is promoted when another node joins.")
 	}
 }
 
@@ -98,7 +98,7 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(reply, "%s removed", c.ID)
+	return s.printLineOrJSON(reply, "%s deleted", c.ID)
 }
 
 type nodeMarkDownCmd struct {
@@ -123,7 +123,7 @@ func (c *nodeMarkDownCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(reply, "changes no longer wait for %s", c.ID)
+	return s.printLineOrJSON(reply, "%s marked down. Changes no longer wait for it.", c.ID)
 }
 
 type nodeMarkUpCmd struct {
@@ -144,7 +144,7 @@ func (c *nodeMarkUpCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(reply, "changes wait for %s again", c.ID)
+	return s.printLineOrJSON(reply, "%s marked up. Changes wait for it again.", c.ID)
 }
 
 type nodeTransferLeadershipCmd struct {
@@ -166,9 +166,9 @@ func (c *nodeTransferLeadershipCmd) Run(s *session) error {
 		}
 	}
 	if reply.LeaderID == "" {
-		return fmt.Errorf("the leader has stepped down, but there is no new one after %s: see authd status", leaderElectionTimeout)
+		return fmt.Errorf("the leader stepped down, but no new leader was elected within %s. For details, run: authd status", leaderElectionTimeout)
 	}
-	return s.printLineOrJSON(reply, "leading now: %s", reply.LeaderID)
+	return s.printLineOrJSON(reply, "%s is now the leader", reply.LeaderID)
 }
 
 // After a leadership transfer, the command polls for a new leader every leaderPollInterval, and
@@ -239,7 +239,7 @@ func (c *nodeAddCmd) Run(s *session) error {
 
 func (c *nodeAddCmd) addPreparedNode(s *session) error {
 	if c.ID == "" {
-		return cmdenv.Usagef("--preconfigured needs --id, the name in the node's files")
+		return cmdenv.Usagef("--preconfigured requires --id, the node ID in the new node's configuration file")
 	}
 	reply, err := s.api.AddNode(s.Ctx, api.AddNodeRequest{NodeID: c.ID, PeerAddress: c.Address})
 	if err != nil {
@@ -250,21 +250,21 @@ func (c *nodeAddCmd) addPreparedNode(s *session) error {
 
 func (c *nodeAddCmd) printJoinCommand(w io.Writer, invitation *api.CreatedInvitation, secret string) {
 	if invitation.AlreadyMember {
-		fmt.Fprintf(w, "%s is a member already. This gives it a new certificate. If its disk was lost, first type: authd node delete %[1]s\n", invitation.NodeID)
+		fmt.Fprintf(w, "%s is already a member, so this command only renews its certificate. If it lost its disk, first run: authd node delete %[1]s\n", invitation.NodeID)
 	}
 	line := "authd join " + node.TrimDefaultPeerPort(invitation.JoinAddress) + " "
 	validity := pluralize(int(c.TTL.Minutes()), "minute")
 	switch {
 	case c.TTL == time.Hour:
-		validity = "an hour"
+		validity = "1 hour"
 	case c.TTL < time.Minute:
 		validity = pluralize(int(c.TTL.Seconds()), "second")
 	}
 	if invitation.IncludesKEK {
-		fmt.Fprintf(w, "Type this there within %s. Until then, the line is as secret as all private keys:\n  %s%s\n", validity, line, secret)
+		fmt.Fprintf(w, "Run this on the new machine within %s. Keep it secret: it gives access to all private keys.\n  %s%s\n", validity, line, secret)
 		return
 	}
-	fmt.Fprintf(w, "Copy the file kek from a node to the new machine, and type this there within %s:\n  %s--kek kek %s\n", validity, line, secret)
+	fmt.Fprintf(w, "Copy the file kek from an existing node to the new machine, and run this there within %s:\n  %s--kek kek %s\n", validity, line, secret)
 }
 
 type nodeSetAddressCmd struct {
@@ -296,8 +296,8 @@ func (c *nodeSetAddressCmd) Run(s *session) error {
 			if err != nil {
 				return err
 			}
-			return s.printLineOrJSON(reply, "%s is at %s", c.ID, c.Address)
+			return s.printLineOrJSON(reply, "address of %s set to %s", c.ID, c.Address)
 		}
 	}
-	return fmt.Errorf("%s is not a member: authd node list shows them", c.ID)
+	return fmt.Errorf("%s is not a cluster member. To see the members, run: authd node list", c.ID)
 }

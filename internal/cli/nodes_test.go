@@ -30,7 +30,7 @@ func TestJoinCommandStatesValidity(t *testing.T) {
 	for life, want := range map[time.Duration]string{
 		30 * time.Second: "within 30 seconds",
 		time.Minute:      "within 1 minute",
-		time.Hour:        "within an hour",
+		time.Hour:        "within 1 hour",
 	} {
 		var out strings.Builder
 		(&nodeAddCmd{TTL: life}).printJoinCommand(&out, &api.CreatedInvitation{}, "secret")

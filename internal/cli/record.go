@@ -72,7 +72,7 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 			return recordLocation{}, err
 		}
 	}
-	return recordLocation{}, fmt.Errorf("%s is in no platform zone, and in no domain: authd list and authd zone list show them", truncateInput(name))
+	return recordLocation{}, fmt.Errorf("%s is not in any platform zone or domain. To see them, run \"authd zone list\" or \"authd domain list\"", truncateInput(name))
 }
 
 type recordListCmd struct {
@@ -95,7 +95,7 @@ func (c *recordListCmd) Run(s *session) error {
 		return err
 	}
 	if loc.relativeName != "@" {
-		return fmt.Errorf("%s is neither a platform zone nor a domain, but a name in %s: authd record list %s", truncateInput(c.Name), loc.zoneOrDomainRef, loc.zoneOrDomainRef)
+		return fmt.Errorf("%s is a name within %s, not a platform zone or domain. Run: authd record list %s", truncateInput(c.Name), loc.zoneOrDomainRef, loc.zoneOrDomainRef)
 	}
 	list := s.api.ListRecords
 	if c.IncludeGenerated {
@@ -207,7 +207,7 @@ func (c *recordDeleteCmd) Run(s *session) error {
 	if _, err := s.api.UpdateRecord(s.Ctx, loc.RecordOwner, api.RecordChange{Name: loc.relativeName, Type: c.Type, Values: []string{}}); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(nil, "%s %s removed", c.Name, strings.ToUpper(c.Type))
+	return s.printLineOrJSON(nil, "%s %s deleted", c.Name, strings.ToUpper(c.Type))
 }
 
 // changeRecord adds values to and removes values from the RRset with the given name and type.
@@ -221,5 +221,5 @@ func (s *session) changeRecord(name, recordType string, change api.RecordChange)
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(rrset, "%s %s set, values now: %d", name, strings.ToUpper(recordType), len(rrset.Values))
+	return s.printLineOrJSON(rrset, "%s %s now has %s", name, strings.ToUpper(recordType), pluralize(len(rrset.Values), "value"))
 }

@@ -34,8 +34,8 @@ func TestReadZoneFile(t *testing.T) {
 		},
 		lineNumbersByRRset: [][]string{{"6", "11"}, {"8"}, {"10"}},
 		skippedRecordNotes: []string{
-			"line 3: skipped old.test. SOA: authd has its own",
-			"line 4: skipped old.test. NS: authd has its own",
+			"line 3: skipped old.test. SOA, which authd manages",
+			"line 4: skipped old.test. NS, which authd manages",
 		},
 	}
 	for _, text := range []string{sampleZoneFile, strings.ReplaceAll(sampleZoneFile, "\n", "\r\n")} {

@@ -138,7 +138,7 @@ func (c *settingsSetCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
-		return s.printLineOrJSON(d, "links are signed; the public key is at %s", d.PublicKeyDNSName)
+		return s.printLineOrJSON(d, "Domain Connect links are now signed with a new key. The public key is published at %s", d.PublicKeyDNSName)
 	}
 	change, err := c.appearanceChange()
 	if err != nil {
@@ -149,7 +149,7 @@ func (c *settingsSetCmd) Run(s *session) error {
 	}
 	if c.Tenant != "" {
 		if c.settingsChange() != (api.SettingsChange{}) {
-			return cmdenv.Usagef("--tenant: a tenant has only a look of its own")
+			return cmdenv.Usagef("--tenant can be combined only with the branding flags")
 		}
 		a, err := s.api.ChangeTenantAppearance(s.Ctx, c.Tenant, change)
 		if err != nil {
@@ -211,7 +211,7 @@ type platformSettings struct {
 
 func (p *platformSettings) print(w io.Writer) {
 	printSettings(w, &p.Settings)
-	fmt.Fprintln(w, "\nCustomers see:")
+	fmt.Fprintln(w, "\nBranding:")
 	printAppearance(w, &p.Appearance)
 }
 
@@ -224,23 +224,29 @@ func printSettings(w io.Writer, settings *api.Settings) {
 		acme = *settings.ACMEDirectory
 	}
 	for _, field := range [][2]string{
-		{"BRAND", settings.BrandLabel}, {"VERIFICATION", map[bool]string{false: "on", true: "off"}[settings.VerificationDisabled]},
-		{"REWRITE BELOW", settings.FallbackDomain}, {"NODES", map[bool]string{false: "public", true: "hidden"}[settings.HiddenPrimaries != nil && *settings.HiddenPrimaries]}, {"REPORTS", reports}, {"ACME", acme},
+		{"BRAND LABEL", settings.BrandLabel},
+		{"VERIFY DOMAINS", yesNo(!settings.VerificationDisabled)},
+		{"FALLBACK DOMAIN", settings.FallbackDomain},
+		{"HIDDEN PRIMARIES", yesNo(settings.HiddenPrimaries != nil && *settings.HiddenPrimaries)},
+		{"DMARC REPORT HOST", reports},
+		{"ACME DIRECTORY", acme},
 	} {
 		writeRow(w, field[0], field[1])
 	}
 }
 
 func printAppearance(w io.Writer, a *api.Appearance) {
-	logo := "the first letter of the name"
+	logo := "none (the name's first letter is shown)"
 	if a.Logo != "" {
-		logo = "an image of a newer release"
+		logo = "unknown format (set by a newer release)"
 		if l, err := api.ParseLogo(a.Logo); err == nil {
 			logo = fmt.Sprintf("%s, %d bytes", l.Format, l.SizeBytes)
 		}
 	}
 	for _, field := range [][2]string{
-		{"NAME", a.Name}, {"COLOR", a.Color}, {"LOGO", logo}, {"HOME", a.HomeURL}, {"RETURN", a.ReturnURL}, {"CONTACT", a.HelpContact}, {"LEAD", a.Tagline}, {"LEAD LANGUAGE", a.TaglineLanguage}, {"ADDRESS", a.SetupBaseURL},
+		{"NAME", a.Name}, {"COLOR", a.Color}, {"LOGO", logo},
+		{"HOME URL", a.HomeURL}, {"RETURN URL", a.ReturnURL}, {"HELP CONTACT", a.HelpContact},
+		{"TAGLINE", a.Tagline}, {"TAGLINE LANGUAGE", a.TaglineLanguage}, {"SETUP BASE URL", a.SetupBaseURL},
 	} {
 		writeRow(w, field[0], field[1])
 	}
@@ -265,7 +271,7 @@ func readLogo(file string) (string, error) {
 		return "", fmt.Errorf("reading the logo: %w", err)
 	}
 	if len(b) > maxLogoSize {
-		return "", fmt.Errorf("reading the logo: %s has more than %d bytes, and every page embeds it: make it smaller, 128 x 128 pixels are enough", file, maxLogoSize)
+		return "", fmt.Errorf("logo %s is larger than %d bytes: use a smaller image (128 x 128 pixels is enough)", file, maxLogoSize)
 	}
 	prefix := api.LogoPNGPrefix
 	if bytes.HasPrefix(bytes.TrimSpace(b), []byte("<")) {

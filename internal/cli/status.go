@@ -56,7 +56,7 @@ func (c *clusterStatusCmd) Run(s *session) error {
 		return err
 	}
 	if n := len(st.issuesWithUrgency(api.UrgencyNow)) + len(st.issuesWithUrgency(api.UrgencySoon)); n > 0 || st.failedConsistencyCheck() {
-		return partialSuccessError(pluralize(max(n, 1), "problem"))
+		return partialSuccessError(pluralize(max(n, 1), "issue"))
 	}
 	return nil
 }
@@ -79,22 +79,22 @@ func (st *clusterStatus) printTable(w io.Writer) {
 	now := st.issuesWithUrgency(api.UrgencyNow)
 	soon := st.issuesWithUrgency(api.UrgencySoon)
 	if len(now)+len(soon) == 0 && !st.failedConsistencyCheck() {
-		fmt.Fprintln(w, "Nothing is wrong.")
+		fmt.Fprintln(w, "No issues found.")
 	}
-	printIssues(w, "Mail that worked fails, or will within a day:", now)
-	printIssues(w, "Mail works. Look at this before it fails:", soon)
+	printIssues(w, "Critical (mail is failing, or will fail within a day):", now)
+	printIssues(w, "Warning (mail is not affected yet):", soon)
 	if st.failedConsistencyCheck() {
-		fmt.Fprintf(w, "It is not proven that all nodes have the same data (%s): docs/runbook.md says what to do.\n", st.ConsistencyCheck.Result)
+		fmt.Fprintf(w, "The consistency check did not confirm that all nodes have the same data (result: %s). See docs/runbook.md.\n", st.ConsistencyCheck.Result)
 	}
 	fmt.Fprintln(w)
 	printNodes(w, &st.Cluster)
 	for _, n := range st.Cluster.Nodes {
 		if n.MarkedDown != nil {
-			fmt.Fprintf(w, "Nothing waits for %s since %s: %s\n", n.ID, formatTime(&n.MarkedDown.Since), n.MarkedDown.Reason)
+			fmt.Fprintf(w, "%s has been marked down since %s, so changes do not wait for it. Reason: %s\n", n.ID, formatTime(&n.MarkedDown.Since), n.MarkedDown.Reason)
 		}
 	}
 	if st.Cluster.RecoveryEpoch > 0 {
-		fmt.Fprintf(w, "Epoch %d: the cluster was recovered from a single node. Disks from before are refused.\n", st.Cluster.RecoveryEpoch)
+		fmt.Fprintf(w, "The cluster was recovered from a single node (epoch %d). Nodes with data from before the recovery cannot rejoin.\n", st.Cluster.RecoveryEpoch)
 	}
 	// An unhealthy node always blocks the storage version, so that is not worth reporting.
 	hasUnhealthyNode := slices.ContainsFunc(st.Cluster.Nodes, func(n api.Member) bool { return !n.Healthy && n.MarkedDown == nil })
@@ -106,7 +106,7 @@ func (st *clusterStatus) printTable(w io.Writer) {
 		printKEKStatus(w, &st.Cluster.KEK)
 	}
 	if c := st.ConsistencyCheck; c != nil && c.Result == "consistent" {
-		fmt.Fprintf(w, "All nodes have the same data, at index %d.\n", c.LogIndex)
+		fmt.Fprintf(w, "All nodes have the same data at log index %d.\n", c.LogIndex)
 	}
 	printIssues(w, "\nNot urgent:", st.issuesWithUrgency(api.UrgencyLater))
 }

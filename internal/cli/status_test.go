@@ -16,15 +16,15 @@ func TestStatusGroupsIssuesByUrgency(t *testing.T) {
 	st := clusterStatus{Issues: []api.Issue{newIssue(api.UrgencyNow, "node-1"), newIssue(api.UrgencySoon, ""), newIssue(api.UrgencyLater, "")}}
 	var b strings.Builder
 	st.printTable(&b)
-	const want = "Mail that worked fails, or will within a day:\n  node-1: It is now. Do it.\nMail works. Look at this before it fails:\n  It is soon. Do it.\n"
+	const want = "Critical (mail is failing, or will fail within a day):\n  node-1: It is now. Do it.\nWarning (mail is not affected yet):\n  It is soon. Do it.\n"
 	if text := b.String(); !strings.HasPrefix(text, want) || !strings.HasSuffix(text, "\nNot urgent:\n  It is later. Do it.\n") {
 		t.Errorf("status output = %q, want prefix %q and the non-urgent issue last", text, want)
 	}
 	b.Reset()
 	st.Issues = st.Issues[2:]
 	st.printTable(&b)
-	if !strings.HasPrefix(b.String(), "Nothing is wrong.\n") {
-		t.Errorf("status output with only a non-urgent issue = %q, want prefix %q", b.String(), "Nothing is wrong.\n")
+	if !strings.HasPrefix(b.String(), "No issues found.\n") {
+		t.Errorf("status output with only a non-urgent issue = %q, want prefix %q", b.String(), "No issues found.\n")
 	}
 }
 
@@ -38,7 +38,7 @@ func TestStatusShowsIssueSubjectAndPendingVoter(t *testing.T) {
 	for i, fourth := range []api.Member{{Healthy: true}, {}, voter} {
 		out.Reset()
 		printNodes(&out, &api.Cluster{Nodes: []api.Member{voter, voter, voter, fourth}})
-		if strings.Contains(out.String(), "waits for its vote") != (i == 0) {
+		if strings.Contains(out.String(), "become voters in pairs") != (i == 0) {
 			t.Errorf("printNodes with fourth node %+v printed:\n%s\nwant the note about its vote only for a healthy non-voter", fourth, &out)
 		}
 	}

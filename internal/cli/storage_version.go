@@ -25,10 +25,10 @@ func (c *settingsSetCmd) changeStorageVersion(s *session) error {
 }
 
 func printStorageVersion(w io.Writer, version *api.StorageVersion) {
-	writeRow(w, "NODE", "KNOWS VERSION", "RELEASE")
+	writeRow(w, "NODE", "MAX STORAGE VERSION", "VERSION")
 	for _, n := range version.Nodes {
 		if n.MaxSupported == 0 {
-			writeRow(w, n.NodeID, "?", "does not answer")
+			writeRow(w, n.NodeID, "?", "unreachable")
 			continue
 		}
 		writeRow(w, n.NodeID, n.MaxSupported, n.SoftwareVersion)
@@ -39,13 +39,13 @@ func printStorageVersion(w io.Writer, version *api.StorageVersion) {
 // printStorageVersionSummary prints the storage version, and whether and for how long a downgrade
 // is still possible.
 func printStorageVersionSummary(w io.Writer, version *api.StorageVersion) {
-	fmt.Fprintf(w, "The data have storage version %d.\n", version.StorageVersion)
+	fmt.Fprintf(w, "The cluster uses storage version %d.\n", version.StorageVersion)
 	if version.BlockedBy != "" {
-		fmt.Fprintf(w, "It does not rise: %s.\n", version.BlockedBy)
+		fmt.Fprintf(w, "The storage version cannot be raised: %s.\n", version.BlockedBy)
 	} else if version.Pinned {
-		fmt.Fprintln(w, "It does not rise until you type: authd settings set --unpin-storage-version")
+		fmt.Fprintln(w, "The storage version is pinned. To unpin it, run: authd settings set --unpin-storage-version")
 	}
 	if version.MaxSupportedByAll > version.StorageVersion && version.AutoRaiseAt != nil && version.BlockedBy == "" && !version.Pinned {
-		fmt.Fprintf(w, "It rises to %d at %s. Until then, you can go back to the older program.\n", version.MaxSupportedByAll, formatTime(version.AutoRaiseAt))
+		fmt.Fprintf(w, "It will be raised to %d at %s. Until then, you can downgrade to the previous release.\n", version.MaxSupportedByAll, formatTime(version.AutoRaiseAt))
 	}
 }

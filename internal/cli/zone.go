@@ -85,18 +85,11 @@ func (c *zoneListCmd) Run(s *session) error {
 		return err
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "ZONE", "FOR", "CONTACT", "SERIAL")
+		writeRow(w, "ZONE", "USED FOR NEW DOMAINS", "CONTACT", "SERIAL")
 		for _, z := range items {
-			writeRow(w, z.Zone, describeZonePurpose(z), z.Contact, z.Serial)
+			writeRow(w, z.Zone, yesNo(z.UsedForNewDomains), z.Contact, z.Serial)
 		}
 	})
-}
-
-func describeZonePurpose(z api.Zone) string {
-	if z.UsedForNewDomains {
-		return "customers"
-	}
-	return "own records"
 }
 
 type zoneDeleteCmd struct {
@@ -109,5 +102,5 @@ func (c *zoneDeleteCmd) Run(s *session) error {
 	if err := s.api.DeleteZone(s.Ctx, c.Zone); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(nil, "zone %s removed", c.Zone)
+	return s.printLineOrJSON(nil, "zone %s deleted", c.Zone)
 }

@@ -64,7 +64,7 @@ func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
 	}
 	fmt.Fprintln(w)
 	if c.Status == "match" || c.Status == "mismatch" {
-		writeRow(w, "NAME SERVER", "AUTHD HAS", "THE PARENT GIVES")
+		writeRow(w, "NAME SERVER", "EXPECTED", "IN PARENT ZONE")
 		for _, name := range nameServerNames(c) {
 			writeRow(w, name, formatServerAddresses(c.Expected.NS, name), strings.Join(distinctParentAnswers(c, func(s api.ParentServerAnswer) string { return formatServerAddresses(s.NS, name) }), ", or "))
 		}
@@ -75,13 +75,13 @@ func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
 	}
 	switch c.Status {
 	case "match":
-		fmt.Fprintf(w, "%s: its parent %s has the same\n", c.Zone, c.ParentZone)
+		fmt.Fprintf(w, "%s: the delegation in parent zone %s is correct\n", c.Zone, c.ParentZone)
 	case "mismatch":
-		fmt.Fprintf(w, "%s: its parent %s differs. At the registrar, or the DNS provider of the parent:\n", c.Zone, c.ParentZone)
+		fmt.Fprintf(w, "%s: the delegation in parent zone %s is incorrect. Fix it at the registrar or the parent's DNS provider:\n", c.Zone, c.ParentZone)
 	case "unknown":
-		fmt.Fprintf(w, "%s: its parent could not be asked: %s\n", c.Zone, c.Detail)
+		fmt.Fprintf(w, "%s: the parent zone could not be queried: %s\n", c.Zone, c.Detail)
 	default:
-		fmt.Fprintf(w, "%s: not compared: %s\n", c.Zone, c.Detail)
+		fmt.Fprintf(w, "%s: delegation not checked: %s\n", c.Zone, c.Detail)
 	}
 	for _, d := range c.Differences {
 		fmt.Fprintf(w, "  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
@@ -90,7 +90,7 @@ func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
 		fmt.Fprintf(w, "DNSSEC: %s\n", c.Detail)
 	}
 	for _, n := range c.Notes {
-		fmt.Fprintf(w, "not known: %s\n", n)
+		fmt.Fprintf(w, "note: %s\n", n)
 	}
 }
 

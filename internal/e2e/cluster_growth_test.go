@@ -50,14 +50,14 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 	env.checkJoinRejected(2, joinArgs, "expired")
 	joinArgs = env.createJoinArgs(2)
 	env.checkJoinRejected(2, joinArgs[:len(joinArgs)-1], "copy the entire command")
-	env.mustJoin(2, joinArgs, "It votes as soon as there is a third machine.", "ns2 is here now.", "ns2.p-dns.test.  A  127.0.0.2     (was 127.0.0.1, which still answers)")
+	env.mustJoin(2, joinArgs, "It becomes a voter when a third node joins.", "Name server ns2 now points to this machine.", "ns2.p-dns.test.  A  127.0.0.2     (was 127.0.0.1, which still works)")
 	env.checkJoinRejected(3, joinArgs, "was already used")
 
 	env.killNode(2)
 	env.mustRunCLI(1, "tenant", "add", "without-the-second")
 	env.startNode(2)
 
-	env.mustJoin(3, env.createJoinArgs(3), "Any one of the three machines may fail now.")
+	env.mustJoin(3, env.createJoinArgs(3), "tolerates the failure of any one of its three nodes.")
 	if sent, lost := load.finish(); lost > 0 || sent < 2000 {
 		t.Errorf("%d of %d queries were lost while the cluster grew, want none of at least 2000", lost, sent)
 	} else {

@@ -45,7 +45,7 @@ func TestResolversValidateSignedZones(t *testing.T) {
 		return
 	}
 	ds := env.publishDS()
-	env.waitForZoneShowOutput("its parent test has the same")
+	env.waitForZoneShowOutput("the delegation in parent zone test is correct")
 	if findings := env.runDNSSECCheckers(); findings != "" {
 		env.Errorf("DNSSEC checkers found errors:\n%s", findings)
 	}

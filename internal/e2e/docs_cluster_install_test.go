@@ -86,7 +86,7 @@ func (env *installGuideEnv) runInstallSteps() {
 
 	zoneShowOutput := env.runNextCodeBlock("zone show", "ns1.p-dns.test.", "192.0.2.13")
 	env.registerDelegations(zoneShowOutput)
-	env.runNextCodeBlock("dig +short ns1", "its parent test has the same", "its parent example has the same", "192.0.2.11", "192.0.2.12", "192.0.2.13")
+	env.runNextCodeBlock("dig +short ns1", "the delegation in parent zone test is correct", "the delegation in parent zone example is correct", "192.0.2.11", "192.0.2.12", "192.0.2.13")
 	env.runNextCodeBlock("pool add", "pool default added")
 	env.runNextCodeBlock("authd add", "Ask the customer to add these DNS records")
 	second, err := env.runOperatorShell("authd add --mode cname --tenant acme " + extraCNAMEDomain)

@@ -74,7 +74,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 			t.Errorf("after %s, want only the new address 192.0.2.14 and no issue about the key access log:\n%s", line, out)
 		}
 	}
-	if !strings.Contains(printed, "has the same") {
+	if !strings.Contains(printed, "is correct") {
 		t.Errorf("last restore command did not confirm the delegation:\n%s", printed)
 	}
 	if out := env.runOnMachine("authd check hello@news.acme.example"); !strings.Contains(out, "receivers can verify it") {
@@ -94,7 +94,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	}
 	restore := func() {
 		t.Helper()
-		if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "they are valid again") {
+		if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "are valid again") {
 			t.Errorf("restore does not warn that revoked tokens are valid again: %s", out)
 		}
 		if out := env.runOnMachine("authd check hello@news.acme.example || true"); !strings.Contains(out, "receivers can resolve its record") {
@@ -107,7 +107,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	// The operator sets up a new cluster and only then remembers the backup.
 	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /etc/authd-dns/founded; systemctl start authd-dns; authd nameserver add ns1 192.0.2.14; authd zone add p.acme.example")
 	restore()
-	if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "has customers already") {
+	if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "already has domains") {
 		t.Errorf("second restore does not report that the existing data is kept: %s", out)
 	}
 }

@@ -230,7 +230,7 @@ func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, t
 		case <-timeout:
 			env.Fatalf("%s did not finish in time:\n%s", line.command, out)
 		}
-		if found := parsePrintedRecords(out.String()); found != "" && !published && (!running || strings.Contains(out.String(), "Waiting for them")) {
+		if found := parsePrintedRecords(out.String()); found != "" && !published && (!running || strings.Contains(out.String(), "Waiting for the delegation")) {
 			published = true
 			providerStart := time.Now()
 			env.publishAtDNSProvider(found)
@@ -289,11 +289,11 @@ func (env *freshHostEnv) sendAndCaptureMail(from string) (message []byte) {
 // different zone.
 func (env *freshHostEnv) checkStartIsIdempotent() {
 	env.Helper()
-	if out := env.runOnMachine("authd init"); !strings.Contains(out, "public DNS delegates p.acme.example here") || strings.Contains(out, "Waiting") {
+	if out := env.runOnMachine("authd init"); !strings.Contains(out, "Delegation of p.acme.example confirmed") || strings.Contains(out, "Waiting") {
 		env.Errorf("repeated authd init must confirm the delegation without waiting; got:\n%s", out)
 	}
 	out, err := env.machineCommand("bash", "-c", "authd init other.example --yes").CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "has started with p.acme.example already") {
+	if err == nil || !strings.Contains(string(out), "already initialized with zone p.acme.example") {
 		env.Errorf("authd init with another zone: error = %v, want a rejection: %s", err, out)
 	}
 }

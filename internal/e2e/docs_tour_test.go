@@ -60,7 +60,7 @@ var tourSteps = []tourStep{
 		s.waitUntil("authd status reports at most the stolen key, which caches may hold for an hour", func() bool {
 			problems, _, _ := strings.Cut(s.runCommand("authd status"), "\n\n")
 			lines := strings.Split(problems, "\n")
-			return problems == "Nothing is wrong." || len(lines) == 2 && strings.Contains(lines[1], "compromised keys of 1 domain")
+			return problems == "No issues found." || len(lines) == 2 && strings.Contains(lines[1], "compromised keys of 1 domain")
 		})
 	}},
 	{"Delete a record", func(s *tourSession, target string) {

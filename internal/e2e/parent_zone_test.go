@@ -36,7 +36,7 @@ func TestParentDelegationCheck(t *testing.T) {
 		status, faults   string
 		wantOutput       string // substring of the output of "authd zone show"
 	}{
-		{"correct", correct, "match", "", "p-dns.test: its parent test has the same"},
+		{"correct", correct, "match", "", "p-dns.test: the delegation in parent zone test is correct"},
 		{"stale glue", both + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 99), "mismatch", "wrong_glue ns2.p-dns.test.",
 			"ns2.p-dns.test: the parent's glue has 192.0.2.99 2001:db8::99, but authd has 192.0.2.32 2001:db8::32: change its addresses to 192.0.2.32 2001:db8::32"},
 		{"missing NS", nsRecords("p-dns", []string{"ns1.p-dns"}) + hostAddressRecords("ns1.p-dns", 31), "mismatch", "missing_ns ns2.p-dns.test.",
@@ -44,7 +44,7 @@ func TestParentDelegationCheck(t *testing.T) {
 		{"DS", correct + "p-dns DS 12345 13 2 " + strings.Repeat("ab", 32) + "\n", "mismatch", "wrong_ds p-dns.test.",
 			"p-dns.test: the parent has a DS record, but the zone is not signed"},
 		{"no delegation", "", "mismatch", "not_delegated p-dns.test.", "the parent does not delegate the zone"},
-		{"unreachable", "", "unknown", "", "p-dns.test: its parent could not be asked"},
+		{"unreachable", "", "unknown", "", "p-dns.test: the parent zone could not be queried"},
 	}
 	w.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
 	w.startDNSRelay(&w.relayedQueries, "root", newDNSRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")

@@ -134,7 +134,7 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 	i.pendingCodeBlocks = runbookCommandBlocks(t, "**Verify your backups.**")[:1]
 	i.runNextCodeBlock("--max-age 30h", "2 domains, 1 tenant", "key-encryption key: version 1")
 	i.pendingCodeBlocks = runbookCommandBlocks(t, "\n### Restore into a new cluster\n")
-	i.runNextCodeBlock("backup restore", "restored cluster", "2 domains, 1 tenant", "stolen keys since then, they sign again")
+	i.runNextCodeBlock("backup restore", "restored cluster", "2 domains, 1 tenant", "after this backup are active again")
 	i.runOnNode("192.0.2.14", i.pendingCodeBlocks[0], "ns1.p-dns.test.", "192.0.2.14")
 
 	if after := answers("192.0.2.14"); after != before {

@@ -365,7 +365,7 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 	if out, err := save("x.snapshot", "", "true"); err == nil || !strings.Contains(out, "AUTHD_BACKUP_RECIPIENT is empty") {
 		t.Errorf("backup save without a recipient printed:\n%s\nwant an error about AUTHD_BACKUP_RECIPIENT", out)
 	}
-	if out, err := save("x.snapshot", recipient, "exit 3"); err == nil || !strings.Contains(out, "was not copied: exit status 3") {
+	if out, err := save("x.snapshot", recipient, "exit 3"); err == nil || !strings.Contains(out, "the copy command failed: exit status 3") {
 		t.Errorf("backup save with a failing copy command printed:\n%s\nwant an error with its exit status", out)
 	}
 	if out, err := save("x.snapshot", recipient, `cp "$FILE" `+folder); err != nil {
