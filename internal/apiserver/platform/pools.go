@@ -135,7 +135,9 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 	if in.Body.Labels != nil {
 		spec.Labels = nil
 	}
-	sent := struct{ Was *api.PoolSpec }{&baseSpec}
+	sent := struct {
+		MergeBase *api.PoolSpec `json:"merge_base"`
+	}{&baseSpec}
 	if err := errors.Join(json.Unmarshal(in.RawBody, &spec), json.Unmarshal(in.RawBody, &sent)); err != nil {
 		return nil, request.InvalidField("", "%s", err)
 	}
