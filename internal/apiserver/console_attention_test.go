@@ -65,7 +65,7 @@ func TestConsoleShowsUnconfirmedDNSProblems(t *testing.T) {
 	unreachable := "name servers have not answered since " + env.Now.Add(-4*60e9).UTC().Format("15:04")
 	const typo = "k2._domainkey: This record points to a name that does not work."
 	overview := b.open("GET", "/", nil)
-	list := b.open("GET", "/domains?state=troubled", nil)
+	list := b.open("GET", "/domains?state=needs_attention", nil)
 	for _, p := range []htmlPage{overview, list} {
 		for _, want := range []string{"silent.example", unreachable, "No answer", "typo.example", typo, "Record wrong"} {
 			if !strings.Contains(p.mainText, want) {
@@ -128,11 +128,11 @@ func TestConsoleAuditShowsWhoDeletedDomain(t *testing.T) {
 	if p := b.open("GET", "/search?q=unknown.example", nil); !strings.Contains(p.source, `href="/audit?domain=unknown.example"`) {
 		t.Errorf("search without results has no link to the audit log: %s", p.mainText)
 	}
-	p := b.open("GET", "/audit?domain=send.redbooks.example&people=1&type=domain.*", nil)
+	p := b.open("GET", "/audit?domain=send.redbooks.example&manual=1&type=domain.*", nil)
 	if !strings.Contains(p.mainText, "closed") || strings.Contains(p.mainText, "send.other.example") {
 		t.Errorf("audit page for one domain = %d, want its deletion and no other domain: %s", p.status, p.mainText)
 	}
-	if !strings.Contains(p.source, "actor="+admin+"&amp;domain=send.redbooks.example&amp;people=1&amp;type=domain.") {
+	if !strings.Contains(p.source, "actor="+admin+"&amp;domain=send.redbooks.example&amp;manual=1&amp;type=domain.") {
 		t.Errorf("the actor's link does not preserve the filter: %s", p.source)
 	}
 	all := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items
@@ -181,9 +181,9 @@ func TestConsoleListsRecentlyBrokenDomains(t *testing.T) {
 		if overview := b.open("GET", "/", nil); !strings.Contains(overview.mainText, "Whose DNS broke since yesterday?") {
 			t.Errorf("with scope %s, the overview has no link to the broken domains: %s", scope, overview.mainText)
 		}
-		p := b.open("GET", "/broken", nil)
+		p := b.open("GET", "/dns-failures", nil)
 		if listed := strings.Contains(p.mainText, "lacks.example") && strings.Contains(p.mainText, "DNS broke The customer's DNS has no CNAME record at k"); listed != (scope != "tenant:globex") || strings.Contains(p.mainText, "well.example") {
-			t.Errorf("with scope %s, /broken = %s; want only the broken domains that the scope may see", scope, p.mainText)
+			t.Errorf("with scope %s, /dns-failures = %s; want only the broken domains that the scope may see", scope, p.mainText)
 		}
 	}
 }

@@ -42,15 +42,15 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	if p := b.open("GET", pagePath+"/rotate", nil); !strings.Contains(p.mainText, "not ready yet") || len(p.elements("form")) != 3 {
 		t.Errorf("rotate page without a ready standby key = %s, want \"not ready yet\" and no rotate form", p.mainText)
 	}
-	if p := b.submitForm(p, pagePath+"/link", nil); !strings.Contains(p.mainText, "Send this link to the customer") || !strings.Contains(p.source, "/s/") {
+	if p := b.submitForm(p, pagePath+"/setup-link", nil); !strings.Contains(p.mainText, "Send this link to the customer") || !strings.Contains(p.source, "/s/") {
 		t.Errorf("create setup link = %d, want a page with the link: %s", p.status, p.mainText)
 	}
-	submitForm(pagePath+"/unlink", nil, "no longer work")
-	submitForm(pagePath+"/replace", nil, "requires a reason")
-	submitForm(pagePath+"/replace", url.Values{"reason": {"stolen"}}, "is being replaced")
-	submitForm(pagePath+"/back", nil, "go back")
-	submitForm(pagePath+"/move", url.Values{"tenant": {"acme"}}, "has another tenant")
-	submitForm(pagePath+"/leave", nil, "mail is no longer signed")
+	submitForm(pagePath+"/revoke-setup-links", nil, "no longer work")
+	submitForm(pagePath+"/emergency-rotate", nil, "requires a reason")
+	submitForm(pagePath+"/emergency-rotate", url.Values{"reason": {"stolen"}}, "is being replaced")
+	submitForm(pagePath+"/rollback", nil, "go back")
+	submitForm(pagePath+"/transfer", url.Values{"tenant": {"acme"}}, "has another tenant")
+	submitForm(pagePath+"/delete", nil, "mail is no longer signed")
 	if p := b.submitForm(b.open("GET", pagePath, nil), pagePath+"/restore", nil); !strings.Contains(p.mainText, "The domain is restored") {
 		t.Errorf("restore domain = %d, want a confirmation: %s", p.status, p.mainText)
 	}
@@ -78,7 +78,7 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	for _, scope := range []string{"read", "support", "backup", "tls_proxy", "metrics", "admin"} {
 		submitForm("/new/token", url.Values{"note": {"x"}, "scope": {scope}, "tenant": {"acme"}}, "not to scope "+scope)
 	}
-	submitForm("/new/token", url.Values{"note": {"x"}, "scope": {"tenant"}, "tenant": {"acme"}, "checks": {"yes"}}, "not to scope tenant:acme")
+	submitForm("/new/token", url.Values{"note": {"x"}, "scope": {"tenant"}, "tenant": {"acme"}, "enforces_from": {"yes"}}, "not to scope tenant:acme")
 
 	for _, invalid := range []url.Values{{}, {"all": {"yes"}, "tenant": {"acme"}}, {"all": {"yes"}, "pool": {"default"}}, {"tenant": {"acme"}, "pool": {"default"}}} {
 		invalid.Set("reason", "x")
@@ -102,7 +102,7 @@ func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
 	d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
-	pagePath := "/domains/" + d.ID + "/replace"
+	pagePath := "/domains/" + d.ID + "/emergency-rotate"
 	formPage := b.open("GET", pagePath, nil)
 	submit := func() {
 		t.Helper()

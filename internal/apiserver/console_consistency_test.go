@@ -63,7 +63,7 @@ func TestConsoleListStatusMatchesDomainPage(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
 	seen := map[string]bool{}
-	for _, path := range []string{"/domains", "/domains?pool=default", "/domains?state=verified", "/domains?state=troubled", "/tenants/initech", "/search?q=s"} {
+	for _, path := range []string{"/domains", "/domains?pool=default", "/domains?state=verified", "/domains?state=needs_attention", "/tenants/initech", "/search?q=s"} {
 		badges := b.open("GET", path, nil).domainBadges()
 		if len(badges) == 0 {
 			t.Errorf("page %s lists no domains, want at least one", path)
@@ -93,7 +93,7 @@ func TestConsoleAttentionCountsAgree(t *testing.T) {
 	for _, scope := range []string{"admin", "support", "tenant:acme", "tenant:globex"} {
 		b := newBrowser(env)
 		b.signIn(env.TokensByScope[scope])
-		list := b.open("GET", "/domains?state=troubled", nil)
+		list := b.open("GET", "/domains?state=needs_attention", nil)
 		n := len(list.domainBadges())
 		if n == 0 || !strings.Contains(list.mainText, fmt.Sprintf("Need attention %d", n)) {
 			t.Errorf("with scope %s, %d domains are listed, want a nonzero number that matches the filter's count: %s", scope, n, list.mainText)
@@ -163,7 +163,7 @@ func TestConsoleShowsUncheckedDomainAsUnchecked(t *testing.T) {
 	if !strings.Contains(p.mainText, "Not checked") || !strings.Contains(p.mainText, "DNS checks are disabled") {
 		t.Errorf("domain page does not state that it is not checked: %s", p.mainText)
 	}
-	p.mainText += b.open("GET", "/explain?from=customer.example", nil).mainText
+	p.mainText += b.open("GET", "/mail-check?from=customer.example", nil).mainText
 	for _, unwanted := range []string{"Found", "checks again", "Check DNS now", "Live", "receivers can resolve"} {
 		if strings.Contains(p.mainText, unwanted) {
 			t.Errorf("page of an unchecked domain contains %q: %s", unwanted, p.mainText)

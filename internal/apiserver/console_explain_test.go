@@ -34,7 +34,7 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	}
 	d := env.DomainByName("waits.example")
 	p := b.open("GET", "/domains/"+d.ID.String(), nil)
-	if !strings.Contains(p.source, `href="/explain?from=waits.example&amp;tenant=globex"`) {
+	if !strings.Contains(p.source, `href="/mail-check?from=waits.example&amp;tenant=globex"`) {
 		t.Errorf("domain page has no link to the explanation: %s", p.mainText)
 	}
 }
@@ -103,11 +103,11 @@ func TestAuditLogFiltersByTimeRange(t *testing.T) {
 	}
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["support"])
-	p := b.open("GET", "/audit?type=domain.*&from="+day.Format(time.DateOnly)+"&to="+day.Format(time.DateOnly), nil)
+	p := b.open("GET", "/audit?type=domain.*&since="+day.Format(time.DateOnly)+"&until="+day.Format(time.DateOnly), nil)
 	if !strings.Contains(p.mainText, "second.example") || strings.Contains(p.mainText, "first.example") || strings.Contains(p.mainText, "third.example") || !strings.Contains(p.source, `name="type" value="domain.*"`) {
 		t.Errorf("audit page for one day = %s, want only second.example and the type filter preserved", p.source)
 	}
-	if p := b.open("GET", "/audit?from=yesterday", nil); !strings.Contains(p.mainText, "a wrong day: yesterday") {
+	if p := b.open("GET", "/audit?since=yesterday", nil); !strings.Contains(p.mainText, "a wrong day: yesterday") {
 		t.Errorf("audit page with an invalid date = %d, want an error message: %s", p.status, p.mainText)
 	}
 }

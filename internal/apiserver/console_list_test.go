@@ -92,7 +92,7 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 			t.Errorf("overview does not contain %q: %s", want, overview.mainText)
 		}
 	}
-	const path = "/domains?state=mistaken"
+	const path = "/domains?state=misconfigured"
 	list := b.open("GET", path, nil)
 	if !strings.Contains(list.mainText, "wrong.example") || strings.Contains(list.mainText, "new.example") {
 		t.Errorf("list of misconfigured domains = %s, want only wrong.example", list.mainText)
@@ -101,12 +101,12 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 		s.Records[0].Fix = dnscheck.FixType
 		s.Records[0].Advice = i18n.NewMessage("wrong-type-txt", "type", "CNAME")
 	})
-	export := b.open("GET", "/domains.csv?state=mistaken", nil).source
+	export := b.open("GET", "/domains.csv?state=misconfigured", nil).source
 	const advice = "k1._domainkey.wrong.example: This record has the type TXT. 4 more records need a change: "
 	if strings.Count(export, "\n") != 2 || !strings.Contains(export, advice) {
-		t.Errorf("GET /domains.csv?state=mistaken = %q, want a header and one row with %q", export, advice)
+		t.Errorf("GET /domains.csv?state=misconfigured = %q, want a header and one row with %q", export, advice)
 	}
-	file := b.open("GET", "/domains.csv?state=waiting", nil)
+	file := b.open("GET", "/domains.csv?state=stale_pending", nil)
 	if lines := strings.Split(strings.TrimSpace(file.source), "\n"); len(lines) != 2 || !strings.HasPrefix(lines[1], "slow.example,acme,default,cname,pending,no,") {
 		t.Errorf("CSV of stale pending domains = %s, want a header and one row for slow.example", file.source)
 	}

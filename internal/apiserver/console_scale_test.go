@@ -94,7 +94,7 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 		for _, scope := range []string{"admin", "tenant:acme"} {
 			b := newBrowser(env)
 			b.signIn(env.TokensByScope[scope])
-			paths := []string{"/", "/domains", "/domains?state=pending", "/domains?state=incomplete", "/domains?state=troubled", "/domains?state=verified", "/search?q=customer-4", "/rotations", "/audit"}
+			paths := []string{"/", "/domains", "/domains?state=pending", "/domains?state=missing_future_key_record", "/domains?state=needs_attention", "/domains?state=verified", "/search?q=customer-4", "/rotations", "/audit"}
 			if scope == "admin" {
 				paths = append(paths, "/domains/customer-5.example", "/domains/customer-5.example/rotate", "/tenants", "/tenants/acme", "/tenants/globex", "/cluster")
 			}

@@ -230,10 +230,10 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 				}
 				for _, form := range p.elements("form") {
 					target := attribute(form, "action")
-					if scope == "support" && (strings.HasSuffix(target, "/check") || strings.HasSuffix(target, "/link") || strings.HasPrefix(target, "/domains") && !strings.HasPrefix(target, "/domains/")) {
+					if scope == "support" && (strings.HasSuffix(target, "/check") || strings.HasSuffix(target, "/setup-link") || strings.HasPrefix(target, "/domains") && !strings.HasPrefix(target, "/domains/")) {
 						continue
 					}
-					if isWrite := attribute(form, "method") == "post" && attribute(form, "action") != "/logout" && attribute(form, "action") != "/registrar"; isWrite && scope != "admin" && scope != "tenant:acme" {
+					if isWrite := attribute(form, "method") == "post" && attribute(form, "action") != "/logout" && attribute(form, "action") != "/check-delegation"; isWrite && scope != "admin" && scope != "tenant:acme" {
 						t.Errorf("page %s has a form for %s, which the token may not use", path, attribute(form, "action"))
 					}
 				}
@@ -287,7 +287,7 @@ func TestConsoleSession(t *testing.T) {
 	page := "/domains/" + d.ID
 	p := b.open("GET", page, nil)
 	p = b.submitForm(p, "/login", url.Values{"token": {env.TokensByScope["admin"]}})
-	if p.path != page+"?in=1" || !strings.Contains(p.mainText, "send.initech.example") {
+	if p.path != page+"?signed_in=1" || !strings.Contains(p.mainText, "send.initech.example") {
 		t.Fatalf("login led to %s, want the requested domain page: %s", p.path, p.mainText)
 	}
 	cookie := *b.cookies["__Host-authd"]
@@ -366,7 +366,7 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 		}
 	}
 	for _, site := range []string{"cross-site", "same-site"} {
-		r := httptest.NewRequest("POST", "https://console.example/domains/"+d.ID+"/leave", strings.NewReader(url.Values{"csrf": {token}}.Encode()))
+		r := httptest.NewRequest("POST", "https://console.example/domains/"+d.ID+"/delete", strings.NewReader(url.Values{"csrf": {token}}.Encode()))
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		r.Header.Set("Sec-Fetch-Site", site)
 		r.AddCookie(b.cookies["__Host-authd"])
@@ -422,7 +422,7 @@ func TestConsoleHasNoOpenRedirect(t *testing.T) {
 	// Browsers treat a backslash as a slash.
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
-	for _, path := range []string{`/domains/..%2f%5cevil.example/check`, `/domains/..%2f%2fevil.example/check`, `/domains/%5c%5cevil.example/link`} {
+	for _, path := range []string{`/domains/..%2f%5cevil.example/check`, `/domains/..%2f%2fevil.example/check`, `/domains/%5c%5cevil.example/setup-link`} {
 		r := httptest.NewRequest("GET", "https://console.example"+path, nil)
 		r.AddCookie(b.cookies["__Host-authd"])
 		w := httptest.NewRecorder()

@@ -52,49 +52,49 @@ type action struct {
 // actions holds all actions, keyed by the first and last segment of their path, such as
 // "domains/rotate" for /domains/{domain}/rotate.
 var actions = map[string]action{
-	"domains/link":     {(*request).canDoSupportTasks, nil, (*request).runCreateSetupLink},
-	"domains/unlink":   {(*request).canEditDomains, confirmRevokeSetupLinks, runRevokeSetupLinks},
-	"domains/rotate":   {(*request).canEditDomains, confirmRotate, runRotate},
-	"domains/replace":  {(*request).canEditDomains, confirmEmergencyRotate, runEmergencyRotate},
-	"domains/back":     {(*request).canEditDomains, confirmRollBackKey, runRollBackKey},
-	"domains/revoke":   {(*request).canEditDomains, confirmRevokeKey, runRevokeKey},
-	"domains/move":     {(*request).isAdmin, confirmTransferDomain, runTransferDomain},
-	"domains/leave":    {(*request).canEditDomains, confirmRemoveDomain, runRemoveDomain},
-	"domains/restore":  {(*request).canEditDomains, nil, runRestoreDomain},
-	"tenants/suspend":  {(*request).isAdmin, confirmSuspendTenant, runSuspendTenant},
-	"tenants/resume":   {(*request).isAdmin, confirmResumeTenant, runResumeTenant},
-	"rotations/pause":  {(*request).canEditDomains, nil, runPauseRotation},
-	"rotations/resume": {(*request).canEditDomains, nil, runResumeRotation},
-	"rotations/abort":  {(*request).canEditDomains, confirmAbortRotation, runAbortRotation},
-	"rotations/back":   {(*request).canEditDomains, confirmRollBackRotation, runRollBackRotation},
-	"audit/undo":       {(*request).canEditDomains, confirmUndo, runUndo},
-	"new/domain":       {(*request).canEditDomains, confirmAddDomain, runAddDomain},
-	"new/tenant":       {(*request).isAdmin, confirmAddTenant, runAddTenant},
-	"new/token":        {(*request).isAdmin, confirmAddToken, runAddToken},
-	"new/rotation":     {(*request).canEditDomains, confirmStartRotation, runStartRotation},
+	"domains/setup-link":         {(*request).canDoSupportTasks, nil, (*request).runCreateSetupLink},
+	"domains/revoke-setup-links": {(*request).canEditDomains, confirmRevokeSetupLinks, runRevokeSetupLinks},
+	"domains/rotate":             {(*request).canEditDomains, confirmRotate, runRotate},
+	"domains/emergency-rotate":   {(*request).canEditDomains, confirmEmergencyRotate, runEmergencyRotate},
+	"domains/rollback":           {(*request).canEditDomains, confirmRollBackKey, runRollBackKey},
+	"domains/revoke":             {(*request).canEditDomains, confirmRevokeKey, runRevokeKey},
+	"domains/transfer":           {(*request).isAdmin, confirmTransferDomain, runTransferDomain},
+	"domains/delete":             {(*request).canEditDomains, confirmDeleteDomain, runDeleteDomain},
+	"domains/restore":            {(*request).canEditDomains, nil, runRestoreDomain},
+	"tenants/suspend":            {(*request).isAdmin, confirmSuspendTenant, runSuspendTenant},
+	"tenants/resume":             {(*request).isAdmin, confirmResumeTenant, runResumeTenant},
+	"rotations/pause":            {(*request).canEditDomains, nil, runPauseRotation},
+	"rotations/resume":           {(*request).canEditDomains, nil, runResumeRotation},
+	"rotations/abort":            {(*request).canEditDomains, confirmAbortRotation, runAbortRotation},
+	"rotations/rollback":         {(*request).canEditDomains, confirmRollBackRotation, runRollBackRotation},
+	"audit/undo":                 {(*request).canEditDomains, confirmUndo, runUndo},
+	"new/domain":                 {(*request).canEditDomains, confirmAddDomain, runAddDomain},
+	"new/tenant":                 {(*request).isAdmin, confirmAddTenant, runAddTenant},
+	"new/token":                  {(*request).isAdmin, confirmAddToken, runAddToken},
+	"new/rotation":               {(*request).canEditDomains, confirmStartRotation, runStartRotation},
 }
 
 // successNotices holds the messages shown after an action, keyed by the query parameter "done" of
 // its redirect.
 var successNotices = map[string]string{
-	"rotated":   "The next key signs from now on.",
-	"replaced":  "The key is being replaced. This page shows the progress.",
-	"back":      "The previous key signs again.",
-	"revoked":   "The key is revoked.",
-	"moved":     "The domain has another tenant. Its keys are being replaced.",
-	"left":      "This domain’s mail is no longer signed. You can restore the domain for 16 days.",
-	"restored":  "The domain is restored. authd is checking the customer’s DNS now.",
-	"unlinked":  "The set-up links made so far no longer work.",
-	"suspended": "The tenant is suspended. Its mail is no longer signed.",
-	"resumed":   "The tenant may send again.",
-	"paused":    "The rotation starts no further domains.",
-	"continued": "The rotation continues.",
-	"aborted":   "The rotation has ended.",
-	"rollback":  "The previous keys sign again, one domain after the other.",
-	"added":     "The domain is added. Now make a set-up link, and send it to the customer.",
-	"tenant":    "The tenant is added. Now add its first domain.",
-	"started":   "The rotation has started.",
-	"replayed":  "The next attempt starts now.",
+	"rotated":            "The next key signs from now on.",
+	"emergency_started":  "The key is being replaced. This page shows the progress.",
+	"key_rolled_back":    "The previous key signs again.",
+	"revoked":            "The key is revoked.",
+	"transferred":        "The domain has another tenant. Its keys are being replaced.",
+	"deletion_scheduled": "This domain’s mail is no longer signed. You can restore the domain for 16 days.",
+	"restored":           "The domain is restored. authd is checking the customer’s DNS now.",
+	"links_revoked":      "The set-up links made so far no longer work.",
+	"suspended":          "The tenant is suspended. Its mail is no longer signed.",
+	"resumed":            "The tenant may send again.",
+	"paused":             "The rotation starts no further domains.",
+	"rotation_resumed":   "The rotation continues.",
+	"aborted":            "The rotation has ended.",
+	"rollback_started":   "The previous keys sign again, one domain after the other.",
+	"domain_added":       "The domain is added. Now make a set-up link, and send it to the customer.",
+	"tenant_added":       "The tenant is added. Now add its first domain.",
+	"started":            "The rotation has started.",
+	"replayed":           "The next attempt starts now.",
 }
 
 // findAction returns the action that the request's path names, and the path of the object that it
@@ -143,7 +143,7 @@ func (req *request) renderConfirmPage(a action, status int, errorText string) er
 	p.ErrorText = errorText
 	p.Path = req.r.URL.Path
 	p.CancelLabel = cmp.Or(p.CancelLabel, "Leave it as it is")
-	p.Fields = append(p.Fields, formField{Name: "sure"})
+	p.Fields = append(p.Fields, formField{Name: "confirmed"})
 	for i := range p.Fields {
 		f := &p.Fields[i]
 		if values, ok := req.r.Form[f.Name]; ok {
@@ -182,7 +182,7 @@ func (req *request) serveAction() error {
 		// Show the form again with the numbers of affected domains and tenants, which the next
 		// submission confirms.
 		summary, _, _ := strings.Cut(p.Detail, "\n")
-		req.r.Form.Set("sure", summary)
+		req.r.Form.Set("confirmed", summary)
 		return req.renderConfirmPage(a, p.Status, req.formatSentence(p.Detail))
 	}
 	switch p.Code {

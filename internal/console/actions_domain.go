@@ -62,7 +62,7 @@ func confirmRevokeSetupLinks(req *request) (confirmPage, error) {
 }
 
 func runRevokeSetupLinks(req *request) error {
-	return req.redirectToDomain(req.RevokeSetupLinks(req.ctx, req.r.PathValue("domain")), "unlinked")
+	return req.redirectToDomain(req.RevokeSetupLinks(req.ctx, req.r.PathValue("domain")), "links_revoked")
 }
 
 // activeAndStandbyKeys returns the keys of d that sign now, and those that will sign next.
@@ -97,7 +97,7 @@ func confirmRotate(req *request) (confirmPage, error) {
 	}
 	p.Title = "Rotate its key now?"
 	p.SubmitLabel = "Rotate the key"
-	p.Related = pageLink{p.Back.Path + "/replace", "Has the key leaked? Then replace it, and revoke the old one"}
+	p.Related = pageLink{p.Back.Path + "/emergency-rotate", "Has the key leaked? Then replace it, and revoke the old one"}
 	active, standby := activeAndStandbyKeys(d)
 	var ready time.Time
 	for _, k := range standby {
@@ -162,19 +162,19 @@ func confirmEmergencyRotate(req *request) (confirmPage, error) {
 	for _, k := range active {
 		from = append(from, k.Selector)
 	}
-	p.Fields = []formField{{Name: "from", Value: strings.Join(from, " ")}, reasonField(true)}
+	p.Fields = []formField{{Name: "expected_selectors", Value: strings.Join(from, " ")}, reasonField(true)}
 	return p, err
 }
 
 // runEmergencyRotate replaces the keys that the confirmation page listed, one for each algorithm.
 // If another operator has already replaced them, the new keys are kept.
 func runEmergencyRotate(req *request) error {
-	for _, from := range strings.Split(req.formValue("from"), " ") {
+	for _, from := range strings.Split(req.formValue("expected_selectors"), " ") {
 		if _, err := req.RotateKey(req.ctx, req.r.PathValue("domain"), api.RotateRequest{ExpectedSelector: from, Emergency: true, Reason: req.formValue("reason")}); err != nil {
 			return err
 		}
 	}
-	return req.redirectToDomain(nil, "replaced")
+	return req.redirectToDomain(nil, "emergency_started")
 }
 
 func confirmRollBackKey(req *request) (confirmPage, error) {
@@ -189,7 +189,7 @@ func confirmRollBackKey(req *request) (confirmPage, error) {
 
 func runRollBackKey(req *request) error {
 	_, err := req.RollBackKey(req.ctx, req.r.PathValue("domain"), api.RollBackKeyRequest{Reason: req.formValue("reason")})
-	return req.redirectToDomain(err, "back")
+	return req.redirectToDomain(err, "key_rolled_back")
 }
 
 func confirmRevokeKey(req *request) (confirmPage, error) {
@@ -242,10 +242,10 @@ func runTransferDomain(req *request) error {
 		return err
 	}
 	_, err = req.TransferDomain(req.ctx, req.r.PathValue("domain"), tenant, req.reasonOption())
-	return req.redirectToDomain(err, "moved")
+	return req.redirectToDomain(err, "transferred")
 }
 
-func confirmRemoveDomain(req *request) (confirmPage, error) {
+func confirmDeleteDomain(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
 	p.Title = "Remove " + d.Domain + "?"
 	p.SubmitLabel = "Remove it"
@@ -255,9 +255,9 @@ func confirmRemoveDomain(req *request) (confirmPage, error) {
 	return p, err
 }
 
-func runRemoveDomain(req *request) error {
+func runDeleteDomain(req *request) error {
 	_, err := req.DeleteDomain(req.ctx, req.r.PathValue("domain"), req.reasonOption(), api.WithConfirmCount(1_000_000)) // the user has confirmed each removal
-	return req.redirectToDomain(err, "left")
+	return req.redirectToDomain(err, "deletion_scheduled")
 }
 
 func runRestoreDomain(req *request) error {

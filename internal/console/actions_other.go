@@ -63,7 +63,7 @@ func runAddTenant(req *request) error {
 	if err != nil {
 		return err
 	}
-	return req.redirect("/tenants/"+t.ID, "tenant")
+	return req.redirect("/tenants/"+t.ID, "tenant_added")
 }
 
 // Actions that add domains and tokens.
@@ -112,7 +112,7 @@ func runAddDomain(req *request) error {
 	if err != nil {
 		return err
 	}
-	return req.redirect("/domains/"+d.ID, "added")
+	return req.redirect("/domains/"+d.ID, "domain_added")
 }
 
 func confirmAddToken(req *request) (confirmPage, error) {
@@ -131,7 +131,7 @@ func confirmAddToken(req *request) (confirmPage, error) {
 			{Value: "admin", Text: "Change everything", Hint: "It expires after 90 days"},
 		}},
 		req.tenantField("Which tenant?", "For a tenant’s token. A mail server’s token is limited to it.", false),
-		{Name: "checks", Label: "These mail servers let each tenant use only its own From: domains", Hint: "For mail servers that cannot say which tenant is sending", IsCheckbox: true},
+		{Name: "enforces_from", Label: "These mail servers let each tenant use only its own From: domains", Hint: "For mail servers that cannot say which tenant is sending", IsCheckbox: true},
 	}
 	return p, nil
 }
@@ -140,7 +140,7 @@ func confirmAddToken(req *request) (confirmPage, error) {
 type newTokenPage struct{ Secret, Note, Warning string }
 
 func runAddToken(req *request) error {
-	t := api.AddTokenRequest{Scope: req.formValue("scope"), Note: req.formValue("note"), EnforcesFrom: req.formValue("checks") != ""}
+	t := api.AddTokenRequest{Scope: req.formValue("scope"), Note: req.formValue("note"), EnforcesFrom: req.formValue("enforces_from") != ""}
 	tenant, err := req.formTenant()
 	switch {
 	case err != nil:
@@ -177,7 +177,7 @@ func runPauseRotation(req *request) error {
 
 func runResumeRotation(req *request) error {
 	_, err := req.ResumeRotation(req.ctx, req.r.PathValue("id"))
-	return req.redirectToRotation(err, "continued")
+	return req.redirectToRotation(err, "rotation_resumed")
 }
 
 func (req *request) rotationConfirmPage() (api.BulkRotation, confirmPage, error) {
@@ -213,7 +213,7 @@ func confirmRollBackRotation(req *request) (confirmPage, error) {
 
 func runRollBackRotation(req *request) error {
 	_, err := req.RollBackRotation(req.ctx, req.r.PathValue("id"), req.reasonOption())
-	return req.redirectToRotation(err, "rollback")
+	return req.redirectToRotation(err, "rollback_started")
 }
 
 func confirmStartRotation(req *request) (confirmPage, error) {
@@ -228,7 +228,7 @@ func confirmStartRotation(req *request) (confirmPage, error) {
 			req.tenantField("Keys of one tenant", "Type a part of its name", false), formField{Name: "pool", Label: "Or of one pool", Suggestions: pools},
 			formField{Name: "all", Label: "Or keys of all domains", IsCheckbox: true})
 	}
-	p.Fields = append(p.Fields, formField{Name: "how", Label: "How?", Value: "stages", Options: []formOption{
+	p.Fields = append(p.Fields, formField{Name: "strategy", Label: "How?", Value: "stages", Options: []formOption{
 		{Value: "stages", Text: "In stages", Hint: "1 % of the domains first, then 10 %, then all, with an hour between them"},
 		{Value: "once", Text: "All at once"},
 		{Value: "emergency", Text: "At once, because the keys were stolen", Hint: "The old keys are revoked. Mail under way may fail DKIM."},
@@ -243,7 +243,7 @@ func runStartRotation(req *request) error {
 	}
 	r := api.StartRotationRequest{Reason: req.formValue("reason")}
 	r.Scope = api.RotationScope{Tenant: cmp.Or(req.ownTenant(), tenant), Pool: req.formValue("pool"), All: req.formValue("all") != ""}
-	switch req.formValue("how") {
+	switch req.formValue("strategy") {
 	case "stages":
 		r.CanaryPercentages, r.PauseBetweenStages = []int{1, 10, 100}, "1h"
 	case "emergency":

@@ -35,7 +35,7 @@ const maxSkippedEmptyAuditPages = 5
 // auditFilterParams returns a copy of query with only the parameters that filter the audit log.
 func auditFilterParams(query url.Values) url.Values {
 	out := url.Values{}
-	for _, name := range []string{"type", "actor", "domain", "people", "from", "to"} {
+	for _, name := range []string{"type", "actor", "domain", "manual", "since", "until"} {
 		if text := query.Get(name); text != "" {
 			out.Set(name, text)
 		}
@@ -46,13 +46,13 @@ func auditFilterParams(query url.Values) url.Values {
 // parseAuditFilter converts query parameters to a filter. The dates are inclusive, and are
 // interpreted in loc.
 func parseAuditFilter(query url.Values, loc *time.Location) (f api.AuditFilter, err error) {
-	f = api.AuditFilter{Type: query.Get("type"), Actor: query.Get("actor"), Domain: query.Get("domain"), ManualOnly: query.Get("people") != ""}
-	if text := query.Get("from"); text != "" {
+	f = api.AuditFilter{Type: query.Get("type"), Actor: query.Get("actor"), Domain: query.Get("domain"), ManualOnly: query.Get("manual") != ""}
+	if text := query.Get("since"); text != "" {
 		if f.Since, err = time.ParseInLocation(time.DateOnly, text, loc); err != nil {
 			return f, badParamError("day", text)
 		}
 	}
-	if text := query.Get("to"); text != "" {
+	if text := query.Get("until"); text != "" {
 		if f.Until, err = time.ParseInLocation(time.DateOnly, text, loc); err != nil {
 			return f, badParamError("day", text)
 		}
@@ -93,11 +93,11 @@ func (req *request) serveAudit() error {
 	names := req.loadTokenNotes()
 	p := auditPage{
 		HasOlderInFiles: list.NextCursor == nil && list.OldestSeq > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canEditDomains(),
-		ManualFilter: filterLink{Path: urlWith("people", ifElse(filter.ManualOnly, "", "1")), Name: "By people", Current: filter.ManualOnly},
-		From:         query.Get("from"), To: query.Get("to"), OtherParams: auditFilterParams(query),
+		ManualFilter: filterLink{Path: urlWith("manual", ifElse(filter.ManualOnly, "", "1")), Name: "By people", Current: filter.ManualOnly},
+		From:         query.Get("since"), To: query.Get("until"), OtherParams: auditFilterParams(query),
 	}
-	p.OtherParams.Del("from")
-	p.OtherParams.Del("to")
+	p.OtherParams.Del("since")
+	p.OtherParams.Del("until")
 	if filter.Actor != "" {
 		p.ActorName = names.actorName(filter.Actor)
 	}

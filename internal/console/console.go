@@ -35,9 +35,9 @@ func (h *Handler) Register(mux *http.ServeMux) {
 	for pattern, serve := range map[string]func(*request) error{
 		"GET /{$}":                       (*request).serveOverview,
 		"GET /search":                    (*request).serveSearch,
-		"GET /explain":                   (*request).serveExplain,
+		"GET /mail-check":                (*request).serveMailCheck,
 		"GET /domains":                   (*request).serveDomains,
-		"GET /broken":                    (*request).serveDNSFailures,
+		"GET /dns-failures":              (*request).serveDNSFailures,
 		"GET /domains.csv":               (*request).serveDomainsCSV,
 		"GET /domains/{domain}":          (*request).serveDomain,
 		"GET /domains/{domain}/history":  (*request).serveDomainHistory,
@@ -54,7 +54,7 @@ func (h *Handler) Register(mux *http.ServeMux) {
 		"POST /webhooks/{id}/test":       (*request).serveTestWebhook,
 		"POST /webhooks/{id}/replay":     (*request).serveResumeWebhook,
 		"POST /domains/{domain}/check":   (*request).serveDNSCheck,
-		"POST /registrar":                (*request).serveZoneDelegation,
+		"POST /check-delegation":         (*request).serveZoneDelegation,
 		"GET /domains/{domain}/{action}": (*request).serveConfirmPage,
 	} {
 		mux.HandleFunc(pattern, h.requireLogin(serve))
@@ -99,7 +99,7 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 		req := &request{Client: h.apiClient(r, s.token), h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
 		if req.token, err = req.GetCurrentToken(req.ctx); api.HasCode(err, api.CodeUnauthorized) {
 			clearSessionCookie(w, r)
-			h.redirectToLogin(w, r, "ended")
+			h.redirectToLogin(w, r, "expired")
 			return
 		}
 		if r.Method != http.MethodGet && !s.hasValidCSRFToken(r) {
@@ -124,7 +124,7 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 // browserTimeZone returns the time zone that the console's script stored in a cookie. It returns
 // UTC if the cookie is missing or invalid.
 func browserTimeZone(r *http.Request) *time.Location {
-	c, err := r.Cookie("zone")
+	c, err := r.Cookie("time_zone")
 	if err != nil || c.Value == "Local" {
 		// "Local" would be the node's time zone.
 		return time.UTC
@@ -140,8 +140,8 @@ func browserTimeZone(r *http.Request) *time.Location {
 // the browser has just logged in, it must have dropped the cookie, and the login page says so.
 func (h *Handler) redirectToLogin(w http.ResponseWriter, r *http.Request, reason string) {
 	query := url.Values{}
-	if r.URL.Query().Get("in") != "" {
-		reason = "kept"
+	if r.URL.Query().Get("signed_in") != "" {
+		reason = "cookie_rejected"
 	}
 	if reason != "" {
 		query.Set(reason, "1")

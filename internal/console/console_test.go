@@ -69,7 +69,7 @@ func pageAsAdmin(t *testing.T, responses map[string]any, path, zone string, form
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	}
 	if zone != "" {
-		r.AddCookie(&http.Cookie{Name: "zone", Value: zone})
+		r.AddCookie(&http.Cookie{Name: "time_zone", Value: zone})
 	}
 	w := httptest.NewRecorder()
 	webuitest.Handler(t, h).ServeHTTP(w, r)
@@ -99,7 +99,7 @@ func TestAuditFilterUsesBrowserTimeZone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f, err := parseAuditFilter(url.Values{"from": {"2026-12-18"}, "to": {"2026-12-18"}}, berlin)
+	f, err := parseAuditFilter(url.Values{"since": {"2026-12-18"}, "until": {"2026-12-18"}}, berlin)
 	if err != nil || webui.ISOTime(f.Since) != "2026-12-17T23:00:00Z" || webui.ISOTime(f.Until) != "2026-12-18T23:00:00Z" {
 		t.Errorf("parseAuditFilter() = %s to %s, %v, want 2026-12-18 in Berlin", f.Since, f.Until, err)
 	}
@@ -128,7 +128,7 @@ func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
 		"GET /v1/domains/x":                api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "7000"},
 		"GET /v1/domains/x/send-as-grants": api.SendAsGrantList{},
 	}
-	for _, path := range []string{"/new/domain", "/new/token", "/new/rotation", "/domains/x/move"} {
+	for _, path := range []string{"/new/domain", "/new/token", "/new/rotation", "/domains/x/transfer"} {
 		offeredTenants := func(root *html.Node, element, inputType string) (list []string) {
 			for _, n := range webuitest.FindAll(root, func(n *html.Node) bool { return n.Data == element && webuitest.Attr(n, "type") == inputType }) {
 				if id := webuitest.Attr(n, "value"); strings.HasPrefix(id, "7") {
@@ -166,8 +166,8 @@ func TestDangerousActionsHaveSeparateSection(t *testing.T) {
 	}
 	for path, want := range map[string]string{
 		"/tenants/acme": "/tenants/acme/suspend",
-		"/domains/x":    "/domains/x/replace /domains/x/revoke?key=k1 /domains/x/unlink /domains/x/move /domains/x/leave /tenants/acme/suspend",
-		"/rotations/r":  "/rotations/r/abort /rotations/r/back",
+		"/domains/x":    "/domains/x/emergency-rotate /domains/x/revoke?key=k1 /domains/x/revoke-setup-links /domains/x/transfer /domains/x/delete /tenants/acme/suspend",
+		"/rotations/r":  "/rotations/r/abort /rotations/r/rollback",
 	} {
 		page := pageAsAdmin(t, responses, path, "", nil)
 		links := func(root *html.Node) (list []string) {

@@ -19,7 +19,7 @@ import (
 type domainPage struct {
 	api.Domain
 	Path                 string
-	ExplainPath          string // the page that diagnoses the domain's mail
+	MailCheckPath        string // the page that diagnoses the domain's mail
 	Badge                badge
 	Summary              string
 	ShowTXTKeys          bool
@@ -113,7 +113,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 	canSign := (d.State == api.DomainVerified || d.State == api.DomainDegraded) && !tenant.Suspended
 	names := req.loadTokenNotes()
 	p := domainPage{
-		Domain: d, Path: "/domains/" + d.ID, ExplainPath: explainPageURL(d.Domain, d.Tenant), Badge: domainBadge(d), ShowTXTKeys: d.UsesTXTKeys, Keys: newKeyChart(timeline, canSign, req.now),
+		Domain: d, Path: "/domains/" + d.ID, MailCheckPath: mailCheckURL(d.Domain, d.Tenant), Badge: domainBadge(d), ShowTXTKeys: d.UsesTXTKeys, Keys: newKeyChart(timeline, canSign, req.now),
 		RotationDays: int(parseDurationOrZero(timeline.Policy.RotationPeriod) / (24 * time.Hour)), Tenant: tenant, NumEvents: len(timeline.Changes),
 		CanEdit: req.canEditDomains(), CanSupport: req.canDoSupportTasks(), IsAdmin: req.isAdmin(),
 	}
@@ -156,17 +156,17 @@ func (req *request) renderDomain(observed *api.Domain) error {
 }
 
 func (p *domainPage) dangerLinks() []pageLink {
-	list := []pageLink{{p.Path + "/replace", "Replace a stolen key…"}}
+	list := []pageLink{{p.Path + "/emergency-rotate", "Replace a stolen key…"}}
 	for _, k := range p.Domain.Keys {
 		if k.Stage == api.KeyRetired {
 			list = append(list, pageLink{urlWithQuery(p.Path+"/revoke", url.Values{"key": {k.Selector}}), "Revoke the key " + k.Selector + "…"})
 		}
 	}
-	list = append(list, pageLink{p.Path + "/unlink", "Revoke its set-up links…"})
+	list = append(list, pageLink{p.Path + "/revoke-setup-links", "Revoke its set-up links…"})
 	if p.IsAdmin {
-		list = append(list, pageLink{p.Path + "/move", "Move it to another tenant…"})
+		list = append(list, pageLink{p.Path + "/transfer", "Move it to another tenant…"})
 	}
-	list = append(list, pageLink{p.Path + "/leave", "Remove " + p.Domain.Domain + "…"})
+	list = append(list, pageLink{p.Path + "/delete", "Remove " + p.Domain.Domain + "…"})
 	if p.IsAdmin && !p.Tenant.Suspended {
 		list = append(list, pageLink{"/tenants/" + p.Tenant.ID + "/suspend", "Suspend " + p.Tenant.Name + ", with all its domains…"})
 	}

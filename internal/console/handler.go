@@ -75,7 +75,7 @@ const minDomainsForConfirmation = 10
 // unless the form in r confirms that change.
 func (h *Handler) apiClient(r *http.Request, token string) *api.Client {
 	confirm := func(effect string) error {
-		if summary, _, _ := strings.Cut(effect, "\n"); r.PostFormValue("sure") != summary {
+		if summary, _, _ := strings.Cut(effect, "\n"); r.PostFormValue("confirmed") != summary {
 			return &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmationRequired, Field: api.ConfirmThresholdHeader, Detail: effect}
 		}
 		return nil

@@ -61,12 +61,12 @@ var domainStateFilters = []struct {
 	count              func(api.DomainCounts) int
 }{
 	{"", "All", "Domains", func(c api.DomainCounts) int { return c.Total }},
-	{"troubled", "Need attention", "Domains that need attention", func(c api.DomainCounts) int { return c.NeedsAttention }},
+	{"needs_attention", "Need attention", "Domains that need attention", func(c api.DomainCounts) int { return c.NeedsAttention }},
 	{"verified", "Verified", "Verified domains", func(c api.DomainCounts) int { return c.Verified }},
 	{"pending", "Waiting for the customer", "Domains that wait for the customer", func(c api.DomainCounts) int { return c.Pending }},
-	{"mistaken", "With a mistake", "Domains with a mistake in the records", func(c api.DomainCounts) int { return c.Misconfigured }},
-	{"waiting", "Waiting for over a week", "Domains that have waited for over a week", func(c api.DomainCounts) int { return c.StalePending }},
-	{"incomplete", "Record missing", "Domains with a record missing", func(c api.DomainCounts) int { return c.MissingFutureKeyRecord }},
+	{"misconfigured", "With a mistake", "Domains with a mistake in the records", func(c api.DomainCounts) int { return c.Misconfigured }},
+	{"stale_pending", "Waiting for over a week", "Domains that have waited for over a week", func(c api.DomainCounts) int { return c.StalePending }},
+	{"missing_future_key_record", "Record missing", "Domains with a record missing", func(c api.DomainCounts) int { return c.MissingFutureKeyRecord }},
 	{"degraded", "DNS broke", "Domains whose DNS broke", func(c api.DomainCounts) int { return c.Degraded }},
 	{"lost", "Lost", "Lost domains", func(c api.DomainCounts) int { return c.Lost }},
 	{"deleting", "Removed", "Removed domains", func(c api.DomainCounts) int { return c.Deleting }},
@@ -77,13 +77,13 @@ func (req *request) domainFilter() api.DomainFilter {
 	query := req.r.URL.Query()
 	filter := api.DomainFilter{Tenant: query.Get("tenant"), Pool: query.Get("pool"), IncludeDNSChecks: true}
 	switch state := query.Get("state"); state {
-	case "troubled":
+	case "needs_attention":
 		filter.NeedsAttention = true
-	case "incomplete":
+	case "missing_future_key_record":
 		filter.MissingFutureKeyRecord = true
-	case "mistaken":
+	case "misconfigured":
 		filter.Misconfigured = true
-	case "waiting":
+	case "stale_pending":
 		filter.PendingBefore = req.now.Add(-7 * 24 * time.Hour)
 	default:
 		filter.State = api.DomainState(state)
@@ -126,7 +126,7 @@ func (req *request) serveDomains() error {
 	if err != nil {
 		return err
 	}
-	if list.NextCursor == "" && cursor == "" && filter.State != api.DomainPending && state != "waiting" && state != "troubled" {
+	if list.NextCursor == "" && cursor == "" && filter.State != api.DomainPending && state != "stale_pending" && state != "needs_attention" {
 		// Sort by name only if the list fits on one page and the API's order is not significant.
 		slices.SortFunc(list.Items, api.Domain.CompareNames)
 	}
@@ -172,7 +172,7 @@ func (req *request) serveSearch() error {
 		return req.redirect("/domains", "")
 	}
 	if strings.Contains(text, "@") {
-		http.Redirect(req.w, req.r, explainPageURL(text, ""), http.StatusSeeOther)
+		http.Redirect(req.w, req.r, mailCheckURL(text, ""), http.StatusSeeOther)
 		return nil
 	}
 	req.frame.SearchQuery = text

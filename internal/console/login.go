@@ -22,14 +22,14 @@ type loginForm struct {
 func (h *Handler) registerLogin(mux *http.ServeMux) {
 	mux.HandleFunc("GET /login", func(w http.ResponseWriter, r *http.Request) {
 		form := loginForm{NextPath: safeRedirectPath(r.FormValue("next"))}
-		if _, err := h.sessionFromRequest(r); err == nil && r.FormValue("ended") == "" {
+		if _, err := h.sessionFromRequest(r); err == nil && r.FormValue("expired") == "" {
 			http.Redirect(w, r, form.NextPath, http.StatusSeeOther)
 			return
 		}
 		switch {
-		case r.FormValue("ended") != "":
+		case r.FormValue("expired") != "":
 			form.ErrorText = "Your session has ended. Sign in again to continue."
-		case r.FormValue("kept") != "":
+		case r.FormValue("cookie_rejected") != "":
 			form.ErrorText = "Your browser did not keep the session. Open this page over HTTPS, and allow cookies for it."
 		}
 		h.renderLogin(w, r, http.StatusOK, form)
@@ -109,7 +109,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	next, _ := url.Parse(form.NextPath) // safeRedirectPath has validated it
 	query := next.Query()
-	query.Set("in", "1") // lets redirectToLogin detect a dropped cookie
+	query.Set("signed_in", "1") // lets redirectToLogin detect a dropped cookie
 	next.RawQuery = query.Encode()
 	http.Redirect(w, r, next.String(), http.StatusSeeOther)
 }

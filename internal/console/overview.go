@@ -58,7 +58,7 @@ func (req *request) serveOverview() error {
 		p.Todo = append(p.Todo, req.domainAttentionItem(d))
 	}
 	if overview.HasMore {
-		p.MoreURL = "/domains?state=troubled"
+		p.MoreURL = "/domains?state=needs_attention"
 	}
 	if req.canReadAll() {
 		c, err := req.Client.GetCluster(req.ctx)
@@ -163,7 +163,7 @@ func (req *request) domainAttentionItem(d api.Domain) attentionItem {
 	t := attentionItem{Badge: domainBadge(d), Name: d.Domain, Path: "/domains/" + d.ID, ActionLabel: "See it", ActionURL: "/domains/" + d.ID}
 	if req.canDoSupportTasks() {
 		t.ActionLabel = "Make a set-up link"
-		t.ActionURL = t.ActionURL + "/link"
+		t.ActionURL = t.ActionURL + "/setup-link"
 		t.IsPost = true
 	}
 	if d.RecordNeededForNextKey != nil {

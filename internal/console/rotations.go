@@ -156,7 +156,7 @@ func (req *request) serveRotation() error {
 		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/abort", "Abort this rotation…"})
 	}
 	if p.CanEdit && r.Direction == api.DirectionForward {
-		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/back", "Let the old keys sign again…"})
+		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/rollback", "Let the old keys sign again…"})
 	}
 	return req.render("/rotations", "rotation", p)
 }

@@ -6,8 +6,8 @@ import (
 	"authd/api"
 )
 
-// An explainPage is the data of the page that diagnoses mail from an address, like "authd check".
-type explainPage struct {
+// A mailCheckPage is the data of the page that diagnoses mail from an address, like "authd check".
+type mailCheckPage struct {
 	api.MailExplanation
 	Title           string
 	ResponsibleName string // who must fix the problem
@@ -29,7 +29,7 @@ var responsiblePartyLabels = map[api.ResponsibleParty]string{
 
 // StepBadge returns the badge for the result of a step. A result that authd cannot determine is
 // shown as neither passed nor failed.
-func (p explainPage) StepBadge(s api.ExplanationStep) badge {
+func (p mailCheckPage) StepBadge(s api.ExplanationStep) badge {
 	switch {
 	case s.OK && p.VerificationDisabled && s.Step == "records":
 		return badge{"wait", "Not checked"}
@@ -43,9 +43,9 @@ func (p explainPage) StepBadge(s api.ExplanationStep) badge {
 	return badge{"bad", "Wrong"}
 }
 
-// serveExplain diagnoses mail from an address. That can take seconds, because it queries the
+// serveMailCheck diagnoses mail from an address. That can take seconds, because it queries the
 // customer's DNS and all nodes.
-func (req *request) serveExplain() error {
+func (req *request) serveMailCheck() error {
 	from := req.r.FormValue("from")
 	req.frame.SearchQuery = from
 	explanation, err := req.Client.CheckMail(req.ctx, from, req.r.FormValue("tenant"), nil)
@@ -55,7 +55,7 @@ func (req *request) serveExplain() error {
 	for i := range explanation.Steps {
 		explanation.Steps[i].Message = localizeTimes(req.now, explanation.Steps[i].Message)
 	}
-	p := explainPage{MailExplanation: explanation, Title: "Mail from " + from + " can be signed", Path: "/domains/" + explanation.DomainID}
+	p := mailCheckPage{MailExplanation: explanation, Title: "Mail from " + from + " can be signed", Path: "/domains/" + explanation.DomainID}
 	for i := range p.Compromised {
 		p.Title = "Forged mail from " + from + " may verify"
 		p.Warnings = append(p.Warnings, describeCompromise(&p.Compromised[i], req.now))
@@ -77,11 +77,11 @@ func (req *request) serveExplain() error {
 	return req.render("/domains", "mail-check", p)
 }
 
-// explainPageURL returns the URL of the page that diagnoses mail from an address.
-func explainPageURL(from, tenant string) string {
+// mailCheckURL returns the URL of the page that diagnoses mail from an address.
+func mailCheckURL(from, tenant string) string {
 	query := url.Values{"from": {from}}
 	if tenant != "" {
 		query.Set("tenant", tenant)
 	}
-	return urlWithQuery("/explain", query)
+	return urlWithQuery("/mail-check", query)
 }
