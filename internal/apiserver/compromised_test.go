@@ -473,7 +473,7 @@ func (w *keyTheftSimulation) checkWarnings(v *theftVictim, accepted []uint32) {
 		}
 	}
 	page := w.browser.open("GET", path, nil).mainText
-	if !strings.Contains(page, "Forged mail") || !strings.Contains(page, "Compromised.") || strings.Contains(page, "Nothing to do") {
+	if !strings.Contains(page, "Forged mail") || !strings.Contains(page, "Compromised.") || strings.Contains(page, "No action needed") {
 		w.Fatalf("the console's page of %s does not warn in its summary and its timeline: %s", v.name, page)
 	}
 }

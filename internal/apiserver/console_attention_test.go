@@ -62,12 +62,12 @@ func TestConsoleShowsUnconfirmedDNSProblems(t *testing.T) {
 	env.addDomainsWithDNSProblems()
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["support"])
-	unreachable := "name servers have not answered since " + env.Now.Add(-4*60e9).UTC().Format("15:04")
+	unreachable := "name servers have been unreachable since " + env.Now.Add(-4*60e9).UTC().Format("15:04")
 	const typo = "k2._domainkey: This record points to a name that does not work."
 	overview := b.open("GET", "/", nil)
 	list := b.open("GET", "/domains?state=needs_attention", nil)
 	for _, p := range []htmlPage{overview, list} {
-		for _, want := range []string{"silent.example", unreachable, "No answer", "typo.example", typo, "Record wrong"} {
+		for _, want := range []string{"silent.example", unreachable, "DNS unreachable", "typo.example", typo, "Record incorrect"} {
 			if !strings.Contains(p.mainText, want) {
 				t.Errorf("page %s does not contain %q: %s", p.path, want, p.mainText)
 			}
@@ -79,10 +79,10 @@ func TestConsoleShowsUnconfirmedDNSProblems(t *testing.T) {
 	if !strings.Contains(overview.mainText, "2 domains need attention") {
 		t.Errorf("overview = %s, want \"2 domains need attention\"", overview.mainText)
 	}
-	for name, want := range map[string]string{"silent.example": unreachable, "typo.example": typo, "well.example": "Live Nothing to do"} {
+	for name, want := range map[string]string{"silent.example": unreachable, "typo.example": typo, "well.example": "Healthy No action needed"} {
 		p := b.open("GET", "/domains/"+env.DomainByName(name).ID.String(), nil)
-		if !strings.Contains(p.mainText, want) || strings.Contains(p.mainText, "Nothing to do") != (name == "well.example") {
-			t.Errorf("page of %s = %s, want %q, and \"Nothing to do\" only for the healthy domain", name, p.mainText, want)
+		if !strings.Contains(p.mainText, want) || strings.Contains(p.mainText, "No action needed") != (name == "well.example") {
+			t.Errorf("page of %s = %s, want %q, and \"No action needed\" only for the healthy domain", name, p.mainText, want)
 		}
 		if name == "silent.example" && strings.Contains(p.mainText, "Found") {
 			t.Errorf("page shows records as found although the name servers are unreachable: %s", p.mainText)
@@ -151,7 +151,7 @@ func TestConsoleCheckShowsUnreachableNameServers(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["support"])
 	p := b.submitForm(b.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
-	for _, want := range []string{"answers REFUSED", "No answer", "name servers have not answered since", "k1._domainkey"} {
+	for _, want := range []string{"answers REFUSED", "DNS unreachable", "name servers have been unreachable since", "k1._domainkey"} {
 		if !strings.Contains(p.mainText, want) {
 			t.Errorf("page (status %d) does not contain %q: %s", p.status, want, p.mainText)
 		}
@@ -178,11 +178,11 @@ func TestConsoleListsRecentlyBrokenDomains(t *testing.T) {
 	for _, scope := range []string{"support", "admin", "tenant:acme", "tenant:globex"} {
 		b := newBrowser(env)
 		b.signIn(env.TokensByScope[scope])
-		if overview := b.open("GET", "/", nil); !strings.Contains(overview.mainText, "Whose DNS broke since yesterday?") {
+		if overview := b.open("GET", "/", nil); !strings.Contains(overview.mainText, "DNS failures since yesterday") {
 			t.Errorf("with scope %s, the overview has no link to the broken domains: %s", scope, overview.mainText)
 		}
 		p := b.open("GET", "/dns-failures", nil)
-		if listed := strings.Contains(p.mainText, "lacks.example") && strings.Contains(p.mainText, "DNS broke The customer's DNS has no CNAME record at k"); listed != (scope != "tenant:globex") || strings.Contains(p.mainText, "well.example") {
+		if listed := strings.Contains(p.mainText, "lacks.example") && strings.Contains(p.mainText, "Degraded The customer's DNS has no CNAME record at k"); listed != (scope != "tenant:globex") || strings.Contains(p.mainText, "well.example") {
 			t.Errorf("with scope %s, /dns-failures = %s; want only the broken domains that the scope may see", scope, p.mainText)
 		}
 	}

@@ -29,11 +29,11 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 		}
 		return p
 	}
-	submitForm("/new/tenant", url.Values{"id": {"initech"}, "name": {"Initech"}}, "Now add its first domain")
+	submitForm("/new/tenant", url.Values{"id": {"initech"}, "name": {"Initech"}}, "add its first domain")
 	submitForm("/new/tenant", url.Values{"id": {"No Id"}}, "No Id")
-	submitForm("/new/domain", url.Values{"domain": {"send.initech.example"}, "tenant": {"nobody"}}, "There is no tenant nobody")
+	submitForm("/new/domain", url.Values{"domain": {"send.initech.example"}, "tenant": {"nobody"}}, "Tenant nobody not found")
 	submitForm("/new/domain", url.Values{"domain": {"send..example"}, "tenant": {"initech"}}, "send..example")
-	p := submitForm("/new/domain", url.Values{"domain": {"send.initech.example"}, "tenant": {"initech"}}, "The domain is added")
+	p := submitForm("/new/domain", url.Values{"domain": {"send.initech.example"}, "tenant": {"initech"}}, "The domain was added")
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/send.initech.example", ""))
 	pagePath := "/domains/" + d.ID
 	if !strings.HasPrefix(p.path, pagePath) || d.Tenant != "initech" || d.Mode != api.ModeCNAME {
@@ -45,17 +45,17 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	if p := b.submitForm(p, pagePath+"/setup-link", nil); !strings.Contains(p.mainText, "Send this link to the customer") || !strings.Contains(p.source, "/s/") {
 		t.Errorf("create setup link = %d, want a page with the link: %s", p.status, p.mainText)
 	}
-	submitForm(pagePath+"/revoke-setup-links", nil, "no longer work")
+	submitForm(pagePath+"/revoke-setup-links", nil, "were revoked")
 	submitForm(pagePath+"/emergency-rotate", nil, "requires a reason")
-	submitForm(pagePath+"/emergency-rotate", url.Values{"reason": {"stolen"}}, "is being replaced")
+	submitForm(pagePath+"/emergency-rotate", url.Values{"reason": {"stolen"}}, "emergency rotation has started")
 	submitForm(pagePath+"/rollback", nil, "go back")
-	submitForm(pagePath+"/transfer", url.Values{"tenant": {"acme"}}, "has another tenant")
+	submitForm(pagePath+"/transfer", url.Values{"tenant": {"acme"}}, "was transferred")
 	submitForm(pagePath+"/delete", nil, "mail is no longer signed")
-	if p := b.submitForm(b.open("GET", pagePath, nil), pagePath+"/restore", nil); !strings.Contains(p.mainText, "The domain is restored") {
+	if p := b.submitForm(b.open("GET", pagePath, nil), pagePath+"/restore", nil); !strings.Contains(p.mainText, "The domain was restored") {
 		t.Errorf("restore domain = %d, want a confirmation: %s", p.status, p.mainText)
 	}
 	submitForm("/tenants/acme/suspend", nil, "Its mail is no longer signed")
-	submitForm("/tenants/acme/resume", nil, "may send again")
+	submitForm("/tenants/acme/resume", nil, "can send again")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"team":"mail"}}`)
 	labeled, _ := env.State().AuditLog().Head()
 	if p := b.open("GET", "/audit", nil); !strings.Contains(p.source, fmt.Sprintf(`href="/audit/%d/undo"`, labeled)) {
@@ -66,8 +66,8 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 		t.Errorf("labels after the undo = %v, want none", p.Labels)
 	}
 
-	submitForm("/new/token", url.Values{"note": {"mta-1"}, "scope": {"tenant"}}, "which tenant")
-	p = submitForm("/new/token", url.Values{"note": {"mta-1"}, "scope": {"signer"}, "tenant": {"acme"}}, "the only one that shows it")
+	submitForm("/new/token", url.Values{"note": {"mta-1"}, "scope": {"tenant"}}, "requires a tenant")
+	p = submitForm("/new/token", url.Values{"note": {"mta-1"}, "scope": {"signer"}, "tenant": {"acme"}}, "will not be shown again")
 	for _, code := range p.elements("code") {
 		env.TokensByScope["made"] = textContent(code)
 	}
@@ -86,16 +86,16 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	}
 	p = submitForm("/new/rotation", url.Values{"tenant": {"acme"}, "reason": {"an exercise"}}, "The rotation has started")
 	pagePath, _, _ = strings.Cut(p.path, "?")
-	for _, step := range []struct{ verb, want string }{{"/pause", "starts no further domains"}, {"/resume", "The rotation continues"}} {
+	for _, step := range []struct{ verb, want string }{{"/pause", "The rotation is paused"}, {"/resume", "The rotation was resumed"}} {
 		p = b.submitForm(p, pagePath+step.verb, nil)
 		if !strings.Contains(p.mainText, step.want) {
 			t.Errorf("submit %s = %d, want text %q: %s", step.verb, p.status, step.want, p.mainText)
 		}
 	}
-	submitForm(pagePath+"/abort", nil, "The rotation has ended")
+	submitForm(pagePath+"/abort", nil, "The rotation was aborted")
 }
 
-// Two users have the page "Replace a stolen key?" open. The key that it names must be replaced only
+// Two users have the page "Replace a compromised key?" open. The key that it names must be replaced only
 // once, even if both submit the form.
 func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
 	env := newTestEnv(t)
@@ -106,8 +106,8 @@ func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
 	formPage := b.open("GET", pagePath, nil)
 	submit := func() {
 		t.Helper()
-		if p := b.submitForm(formPage, pagePath, url.Values{"reason": {"stolen"}}); !strings.Contains(p.mainText, "is being replaced") {
-			t.Fatalf("submit replacement form = %d, want \"is being replaced\": %s", p.status, p.mainText)
+		if p := b.submitForm(formPage, pagePath, url.Values{"reason": {"stolen"}}); !strings.Contains(p.mainText, "emergency rotation has started") {
+			t.Fatalf("submit replacement form = %d, want \"emergency rotation has started\": %s", p.status, p.mainText)
 		}
 	}
 	env.ConfirmStandbys(d.ID)
@@ -149,7 +149,7 @@ func TestConsoleConfirmsBulkChanges(t *testing.T) {
 		wantText string
 	}{
 		{"/tenants/acme/suspend", nil, "Its mail is no longer signed"},
-		{"/tenants/acme/resume", nil, "may send again"},
+		{"/tenants/acme/resume", nil, "can send again"},
 		{"/new/rotation", url.Values{"all": {"yes"}, "reason": {"an exercise"}}, "The rotation has started"},
 	} {
 		p := wantConfirmation(b.open("GET", c.path, nil), c.path, c.values, fmt.Sprintf("%d domains of 1 tenant", numDomains))

@@ -16,7 +16,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// firstBadgeText returns the text of the first status badge below n, such as "Live".
+// firstBadgeText returns the text of the first status badge below n, such as "Healthy".
 func firstBadgeText(n *html.Node) string {
 	for child := range n.Descendants() {
 		if strings.HasPrefix(attribute(child, "class"), "state ") {
@@ -75,7 +75,7 @@ func TestConsoleListStatusMatchesDomainPage(t *testing.T) {
 			}
 		}
 	}
-	for _, want := range []string{"Live", "Suspended", "No answer", "Record wrong", "Mistake", "Waiting"} {
+	for _, want := range []string{"Healthy", "Suspended", "DNS unreachable", "Record incorrect", "Misconfigured", "Pending"} {
 		if !seen[want] {
 			t.Errorf("no domain has status %q; got %v", want, seen)
 		}
@@ -95,7 +95,7 @@ func TestConsoleAttentionCountsAgree(t *testing.T) {
 		b.signIn(env.TokensByScope[scope])
 		list := b.open("GET", "/domains?state=needs_attention", nil)
 		n := len(list.domainBadges())
-		if n == 0 || !strings.Contains(list.mainText, fmt.Sprintf("Need attention %d", n)) {
+		if n == 0 || !strings.Contains(list.mainText, fmt.Sprintf("Needs attention %d", n)) {
 			t.Errorf("with scope %s, %d domains are listed, want a nonzero number that matches the filter's count: %s", scope, n, list.mainText)
 		}
 		if overview := b.open("GET", "/", nil); !strings.HasPrefix(overview.mainText, fmt.Sprintf("%d domain", n)) {
@@ -164,7 +164,7 @@ func TestConsoleShowsUncheckedDomainAsUnchecked(t *testing.T) {
 		t.Errorf("domain page does not state that it is not checked: %s", p.mainText)
 	}
 	p.mainText += b.open("GET", "/mail-check?from=customer.example", nil).mainText
-	for _, unwanted := range []string{"Found", "checks again", "Check DNS now", "Live", "receivers can resolve"} {
+	for _, unwanted := range []string{"Found", "Next check", "Check DNS now", "Healthy", "receivers can resolve"} {
 		if strings.Contains(p.mainText, unwanted) {
 			t.Errorf("page of an unchecked domain contains %q: %s", unwanted, p.mainText)
 		}
@@ -182,10 +182,10 @@ func TestConsolePagesAgreeOnWhetherKeysWereFetched(t *testing.T) {
 	env.KeyReports = map[uint32]keyusage.KeyReport{1: {}}
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
-	if p := b.open("GET", "/domains/"+d.ID, nil); !strings.Contains(p.mainText, "No mail server has fetched a key of this domain yet. Mail servers that can fetch the key: 1.") || strings.Contains(p.mainText, "is signed") {
+	if p := b.open("GET", "/domains/"+d.ID, nil); !strings.Contains(p.mainText, "No mail server has fetched a key for this domain yet. Mail servers that can fetch the key: 1.") || strings.Contains(p.mainText, "is signed") {
 		t.Errorf("domain page = %s, want it to state that no mail server has fetched a key", p.mainText)
 	}
-	if p := b.open("GET", "/cluster", nil); !strings.Contains(p.mainText, "It knows the changes of keys until today") || strings.Contains(p.mainText, "has all keys") {
+	if p := b.open("GET", "/cluster", nil); !strings.Contains(p.mainText, "Synced with key changes as of today") || strings.Contains(p.mainText, "has all keys") {
 		t.Errorf("cluster page = %s, want the mail server shown as synced, but not as having all keys", p.mainText)
 	}
 }
@@ -204,7 +204,7 @@ func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 			}
 		}
 		p := b.open("GET", "/pools/default", nil)
-		for _, want := range []string{"ip4:192.0.2.0/24", "10 mx1.p-dns.test", "192.0.2.80", "v=DMARC1; p=reject", "ses", "ca.example", "Replaced after 90 days", "team=mail"} {
+		for _, want := range []string{"ip4:192.0.2.0/24", "10 mx1.p-dns.test", "192.0.2.80", "v=DMARC1; p=reject", "ses", "ca.example", "Rotated every 90 days", "team=mail"} {
 			if strings.Contains(p.mainText, want) != visible {
 				t.Errorf("with scope %s, pool page contains %q = %t, want %t: %d %s", scope, want, !visible, visible, p.status, p.mainText)
 			}
@@ -230,10 +230,10 @@ func TestConsoleIsNotHealthyWithoutSigner(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			setUp()
-			if p := b.open("GET", "/domains/"+d.ID, nil); strings.Contains(p.mainText, "Live") {
-				t.Fatalf("domain page = %s, want a status other than Live", p.mainText)
+			if p := b.open("GET", "/domains/"+d.ID, nil); strings.Contains(p.mainText, "Healthy") {
+				t.Fatalf("domain page = %s, want a status other than Healthy", p.mainText)
 			}
-			for path, healthyText := range map[string]string{"/": "Nothing needs attention", "/cluster": "All is well"} {
+			for path, healthyText := range map[string]string{"/": "Nothing needs attention", "/cluster": "No issues need attention"} {
 				if p := b.open("GET", path, nil); strings.Contains(p.mainText, healthyText) {
 					t.Errorf("page %s reports that all is well, want a warning: %s", path, p.mainText)
 				}

@@ -20,9 +20,9 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["support"])
 	for address, want := range map[string][]string{
-		"orders@customer.example":           {"Mail from orders@customer.example can be signed", "Receivers can verify", "See customer.example"},
-		"orders@waits.example":              {"Mail from orders@waits.example is not ready yet", "has no CNAME record", "The customer:", "Make a set-up link", "Wrong"},
-		"orders@stranger.example":           {"Mail from orders@stranger.example fails", "No domain in authd signs for stranger.example", "The operator of authd:"},
+		"orders@customer.example":           {"Mail from orders@customer.example can be signed", "Receivers can verify", "View customer.example"},
+		"orders@waits.example":              {"Mail from orders@waits.example is not ready yet", "has no CNAME record", "Customer:", "Add a setup link", "Failed"},
+		"orders@stranger.example":           {"Mail from orders@stranger.example is failing", "No domain in authd signs for stranger.example", "authd operator:"},
 		"orders@<script>alert(1)</script>.": {"not an email address or a domain"},
 	} {
 		p := b.open("GET", "/search?q="+url.QueryEscape(address), nil)
@@ -57,8 +57,8 @@ func TestDNSChangeIsAttributedToAuthdNotUser(t *testing.T) {
 			}
 		}
 	}
-	if p := b.open("GET", "/domains/"+d.ID+"/history", nil); !changed || !strings.Contains(p.mainText, "authd, from DNS") {
-		t.Errorf("found domain.dns_changed = %t, history page = %s; want the event, attributed to \"authd, from DNS\"", changed, p.mainText)
+	if p := b.open("GET", "/domains/"+d.ID+"/history", nil); !changed || !strings.Contains(p.mainText, "authd (DNS check)") {
+		t.Errorf("found domain.dns_changed = %t, history page = %s; want the event, attributed to \"authd (DNS check)\"", changed, p.mainText)
 	}
 }
 
@@ -107,7 +107,7 @@ func TestAuditLogFiltersByTimeRange(t *testing.T) {
 	if !strings.Contains(p.mainText, "second.example") || strings.Contains(p.mainText, "first.example") || strings.Contains(p.mainText, "third.example") || !strings.Contains(p.source, `name="type" value="domain.*"`) {
 		t.Errorf("audit page for one day = %s, want only second.example and the type filter preserved", p.source)
 	}
-	if p := b.open("GET", "/audit?since=yesterday", nil); !strings.Contains(p.mainText, "a wrong day: yesterday") {
+	if p := b.open("GET", "/audit?since=yesterday", nil); !strings.Contains(p.mainText, "Invalid date in the URL: yesterday") {
 		t.Errorf("audit page with an invalid date = %d, want an error message: %s", p.status, p.mainText)
 	}
 }

@@ -87,7 +87,7 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
 	overview := b.open("GET", "/", nil)
-	for _, want := range []string{"1 domain needs attention", "1 domain has waited for the customer’s records for over a week", "The set-up page says what"} {
+	for _, want := range []string{"1 domain needs attention", "1 domain has been pending for over a week", "The setup page shows the details"} {
 		if !strings.Contains(overview.mainText, want) {
 			t.Errorf("overview does not contain %q: %s", want, overview.mainText)
 		}

@@ -57,12 +57,12 @@ func TestConsoleShowsIncompleteKeyUsage(t *testing.T) {
 		uses           map[uint32]keyusage.KeyReport
 		want, unwanted string
 	}{
-		"no fetches":                  {map[uint32]keyusage.KeyReport{1: {}, 2: {}}, "No mail server has fetched a key", "Nobody knows"},
-		"no fetches, incomplete data": {map[uint32]keyusage.KeyReport{1: {}, 2: {SignersIncomplete: true}}, "Nobody knows who fetched a key of this domain: a node lost count", "No mail server has fetched a key"},
-		"old key fetched":             {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {}}, "Old key", "Not known"},
-		"old key fetched, incomplete data for new key": {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {SignersIncomplete: true}}, "It may have a later key", "Old key"},
-		"old key fetched, node unreachable":            {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {UnreachableNodes: []string{"node-2"}}}, "node-2 did not say who fetched keys", "Old key"},
-		"new key created after the crash":              {map[uint32]keyusage.KeyReport{1: {Signers: old, SignersIncomplete: true}, 2: {}}, "Old key", "It may have a later key"},
+		"no fetches":                  {map[uint32]keyusage.KeyReport{1: {}, 2: {}}, "No mail server has fetched a key", "It is unknown"},
+		"no fetches, incomplete data": {map[uint32]keyusage.KeyReport{1: {}, 2: {SignersIncomplete: true}}, "It is unknown which mail servers fetched this domain’s keys: a node lost its usage data", "No mail server has fetched a key"},
+		"old key fetched":             {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {}}, "Old key", "Unknown"},
+		"old key fetched, incomplete data for new key": {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {SignersIncomplete: true}}, "May have fetched a newer key", "Old key"},
+		"old key fetched, node unreachable":            {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {UnreachableNodes: []string{"node-2"}}}, "node-2 did not report key usage", "Old key"},
+		"new key created after the crash":              {map[uint32]keyusage.KeyReport{1: {Signers: old, SignersIncomplete: true}, 2: {}}, "Old key", "May have fetched a newer key"},
 	} {
 		env.KeyReports = c.uses
 		if text := b.open("GET", "/domains/"+d.ID, nil).mainText; !strings.Contains(text, c.want) || strings.Contains(text, c.unwanted) {

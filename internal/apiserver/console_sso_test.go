@@ -42,7 +42,7 @@ func TestConsoleSingleSignOn(t *testing.T) {
 	now := func() time.Time { return env.Now }
 	provider := &fakeIdentityProvider{issueToken: sso.NewTokenIssuer(env.Handler.RootTransport("local"), now)}
 	b := newBrowserWithConfig(env, func(c *console.Config) { c.Provider = provider })
-	if p := b.open("GET", "/login/return?code=ada", nil); p.status != http.StatusForbidden || !strings.Contains(p.mainText, "did not begin in this browser") {
+	if p := b.open("GET", "/login/return?code=ada", nil); p.status != http.StatusForbidden || !strings.Contains(p.mainText, "was started in another browser") {
 		t.Errorf("callback without a started login = %d, want 403: %s", p.status, p.mainText)
 	}
 	provider.nextLoginUser = "eve"
@@ -55,7 +55,7 @@ func TestConsoleSingleSignOn(t *testing.T) {
 	}
 	b.open("GET", "/login/account?next=/domains", nil)
 	p := b.open("GET", "/domains", nil)
-	if !strings.Contains(p.source, "ada@acme.test (single sign-on), may look, check DNS and make set-up links") {
+	if !strings.Contains(p.source, "ada@acme.test (single sign-on), with read-only access, DNS checks and setup links") {
 		t.Errorf("page after login = %d, want it to name the user and the permissions: %s", p.status, p.mainText)
 	}
 	adaTokens := func() (list []string) {

@@ -267,7 +267,7 @@ func TestConsolePageAccessByScope(t *testing.T) {
 				got += "1"
 			case http.StatusForbidden, http.StatusNotFound:
 				got += "0"
-				if !strings.Contains(p.mainText, "does not allow this") && !strings.Contains(p.mainText, "nothing here") {
+				if !strings.Contains(p.mainText, "Permission denied") && !strings.Contains(p.mainText, "Not found") {
 					t.Errorf("with scope %s, GET %s = %s; want an explanation of the denial", scope, path, p.mainText)
 				}
 			default:
@@ -296,7 +296,7 @@ func TestConsoleSession(t *testing.T) {
 	}
 	wantSignedOut := func(name string) {
 		t.Helper()
-		if p := b.open("GET", page, nil); len(p.elements("input")) == 0 || !strings.Contains(p.mainText, "Your token") {
+		if p := b.open("GET", page, nil); len(p.elements("input")) == 0 || !strings.Contains(p.mainText, "Access token") {
 			t.Errorf("%s: page = %s, want the login form", name, p.mainText)
 		}
 	}

@@ -37,7 +37,7 @@ func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	if tested := b.submitForm(p, "/webhooks/"+hook.ID+"/test", nil); !strings.Contains(tested.mainText, "status 502") || nextRequest().Message(t).Type != api.WebhookTest {
 		t.Errorf("page after a test message = %s, want status 502 and a delivered test message", tested.mainText)
 	}
-	if replayed := b.submitForm(p, "/webhooks/"+hook.ID+"/replay", nil); !strings.Contains(replayed.mainText, "The next attempt starts now.") || !strings.Contains(replayed.mainText, "Works") {
-		t.Errorf("page after a replay = %s, want a confirmation and the state Works", replayed.mainText)
+	if replayed := b.submitForm(p, "/webhooks/"+hook.ID+"/replay", nil); !strings.Contains(replayed.mainText, "Delivery is being retried now.") || !strings.Contains(replayed.mainText, "Healthy") {
+		t.Errorf("page after a replay = %s, want a confirmation and the state Healthy", replayed.mainText)
 	}
 }

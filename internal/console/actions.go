@@ -1,7 +1,6 @@
 package console
 
 import (
-	"cmp"
 	"errors"
 	"net/http"
 	"strings"
@@ -20,7 +19,6 @@ type confirmPage struct {
 	Fields      []formField
 	SubmitLabel string // empty if the action is not possible now; Effects then explains why
 	IsDangerous bool
-	CancelLabel string
 	Related     pageLink // links to a related action
 	ErrorText   string   // why the previous submission failed
 	Path        string
@@ -77,24 +75,24 @@ var actions = map[string]action{
 // successNotices holds the messages shown after an action, keyed by the query parameter "done" of
 // its redirect.
 var successNotices = map[string]string{
-	"rotated":            "The next key signs from now on.",
-	"emergency_started":  "The key is being replaced. This page shows the progress.",
-	"key_rolled_back":    "The previous key signs again.",
-	"revoked":            "The key is revoked.",
-	"transferred":        "The domain has another tenant. Its keys are being replaced.",
-	"deletion_scheduled": "This domain’s mail is no longer signed. You can restore the domain for 16 days.",
-	"restored":           "The domain is restored. authd is checking the customer’s DNS now.",
-	"links_revoked":      "The set-up links made so far no longer work.",
+	"rotated":            "The key was rotated. The standby key is now active.",
+	"emergency_started":  "The emergency rotation has started. This page shows its progress.",
+	"key_rolled_back":    "The rotation was rolled back. The previous key is active again.",
+	"revoked":            "The key was revoked.",
+	"transferred":        "The domain was transferred. Its keys are being rotated.",
+	"deletion_scheduled": "The domain is scheduled for deletion, and its mail is no longer signed. You can restore it for 16 days.",
+	"restored":           "The domain was restored. authd is checking the customer’s DNS now.",
+	"links_revoked":      "All setup links for this domain were revoked.",
 	"suspended":          "The tenant is suspended. Its mail is no longer signed.",
-	"resumed":            "The tenant may send again.",
-	"paused":             "The rotation starts no further domains.",
-	"rotation_resumed":   "The rotation continues.",
-	"aborted":            "The rotation has ended.",
-	"rollback_started":   "The previous keys sign again, one domain after the other.",
-	"domain_added":       "The domain is added. Now make a set-up link, and send it to the customer.",
-	"tenant_added":       "The tenant is added. Now add its first domain.",
+	"resumed":            "The tenant was resumed and can send again.",
+	"paused":             "The rotation is paused. No more domains will be started.",
+	"rotation_resumed":   "The rotation was resumed.",
+	"aborted":            "The rotation was aborted.",
+	"rollback_started":   "The rollback has started. The previous keys are reactivated one domain at a time.",
+	"domain_added":       "The domain was added. Next, add a setup link and send it to the customer.",
+	"tenant_added":       "The tenant was added. Next, add its first domain.",
 	"started":            "The rotation has started.",
-	"replayed":           "The next attempt starts now.",
+	"replayed":           "Delivery is being retried now.",
 }
 
 // findAction returns the action that the request's path names, and the path of the object that it
@@ -105,7 +103,7 @@ func (req *request) findAction() (a action, path string, err error) {
 	verb := req.r.PathValue("action")
 	a, ok := actions[kind+"/"+verb]
 	if !ok {
-		return a, "", &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Detail: "there is no such page"}
+		return a, "", &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Detail: "page not found"}
 	}
 	if !a.isAllowed(req) {
 		return a, "", &api.Problem{Status: http.StatusForbidden, Code: api.CodeForbidden}
@@ -142,7 +140,6 @@ func (req *request) renderConfirmPage(a action, status int, errorText string) er
 	}
 	p.ErrorText = errorText
 	p.Path = req.r.URL.Path
-	p.CancelLabel = cmp.Or(p.CancelLabel, "Leave it as it is")
 	p.Fields = append(p.Fields, formField{Name: "confirmed"})
 	for i := range p.Fields {
 		f := &p.Fields[i]
@@ -198,7 +195,7 @@ func (req *request) formValue(name string) string {
 
 // reasonField returns the form field for the reason that is stored in the audit log.
 func reasonField(required bool) formField {
-	return formField{Name: "reason", Label: "Why?", Hint: ifElse(required, "For the history", "For the history, if you like"), Required: required}
+	return formField{Name: "reason", Label: "Reason", Hint: ifElse(required, "Recorded in the audit log", "Optional. Recorded in the audit log"), Required: required}
 }
 
 func (req *request) reasonOption() api.RequestOption { return api.WithReason(req.formValue("reason")) }
@@ -215,7 +212,7 @@ func (req *request) tenantField(label, hint string, required bool) formField {
 	}
 	// If the user submitted part of a name, offer the few matching tenants as choices.
 	if submitted := req.r.Method == http.MethodPost; submitted && f.Value != "" && !known && 0 < len(f.Suggestions) && len(f.Suggestions) < 6 {
-		f.Options = append(f.Suggestions, formOption{Text: "Another one", Hint: "You can type again"})
+		f.Options = append(f.Suggestions, formOption{Text: "None of these", Hint: "Submit the form to search again"})
 	}
 	return f
 }
@@ -229,7 +226,7 @@ func (req *request) formTenant() (string, error) {
 	}
 	_, err := req.GetTenant(req.ctx, id)
 	if api.HasCode(err, api.CodeNotFound) {
-		err = &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "there is no tenant " + truncate(id) + ": choose one from the list, or add it first"}
+		err = &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "tenant " + truncate(id) + " not found: choose one from the list, or add it first"}
 	}
 	return id, err
 }

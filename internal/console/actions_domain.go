@@ -47,17 +47,21 @@ func (req *request) createSetupLink(d *api.Domain) (setupLinkPage, error) {
 		// The public URL of the pages is not configured, so use this host.
 		link.URL = ifElse(sessionCookie(req.r).Secure, "https://", "http://") + req.r.Host + "/s/" + string(link.Secret)
 	}
-	text := "Please open this page, and add the DNS records that it shows. Then we can send mail as " + d.Domain + ".\r\n\r\n" + link.URL
+	text := "Please open this page and add the DNS records that it lists, so that we can send mail as " + d.Domain + ".\r\n\r\n" + link.URL
 	mailto := "mailto:?subject=" + url.PathEscape("Set up "+d.Domain) + "&body=" + url.PathEscape(text)
 	return setupLinkPage{link, d.Domain, "/domains/" + d.ID, mailto}, nil
 }
 
 func confirmRevokeSetupLinks(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
-	p.Title = "Revoke its set-up links?"
-	p.SubmitLabel = "Revoke the links"
+	p.Title = "Revoke all setup links?"
+	p.SubmitLabel = "Revoke links"
 	p.IsDangerous = true
-	p.Effects = [][]textPart{textWithValues("All links to the set-up page of " + d.Domain + " that were made so far stop working."), textWithValues("The records that the customer added stay as they are."), textWithValues("You can make a new link at any time.")}
+	p.Effects = [][]textPart{
+		textWithValues("All existing setup links for " + d.Domain + " will stop working."),
+		textWithValues("The customer’s DNS records are not affected."),
+		textWithValues("You can add a new setup link at any time."),
+	}
 	return p, err
 }
 
@@ -95,9 +99,9 @@ func confirmRotate(req *request) (confirmPage, error) {
 	if err != nil {
 		return p, err
 	}
-	p.Title = "Rotate its key now?"
-	p.SubmitLabel = "Rotate the key"
-	p.Related = pageLink{p.Back.Path + "/emergency-rotate", "Has the key leaked? Then replace it, and revoke the old one"}
+	p.Title = "Rotate the key now?"
+	p.SubmitLabel = "Rotate key"
+	p.Related = pageLink{p.Back.Path + "/emergency-rotate", "If the key is compromised, start an emergency rotation instead"}
 	active, standby := activeAndStandbyKeys(d)
 	var ready time.Time
 	for _, k := range standby {
@@ -107,34 +111,34 @@ func confirmRotate(req *request) (confirmPage, error) {
 	}
 	switch {
 	case d.RecordNeededForNextKey != nil:
-		p.Title = "Its key cannot change yet"
+		p.Title = "The key cannot be rotated yet"
 		p.SubmitLabel = ""
-		p.Effects = [][]textPart{textWithValues("The customer has to add the record of ", strings.Join(d.RecordNeededForNextKey.CandidateNames, " or "), " first."), textWithValues("Until then, the key that signs stays.")}
+		p.Effects = [][]textPart{textWithValues("The customer must add the DNS record ", strings.Join(d.RecordNeededForNextKey.CandidateNames, " or "), " first."), textWithValues("Until then, the current key remains active.")}
 	case len(standby) == 0:
-		p.Title = "Its next key does not exist yet"
+		p.Title = "There is no standby key yet"
 		p.SubmitLabel = ""
-		p.Effects = [][]textPart{textWithValues("It is being created, or waits for a place in DNS. Try again in a few minutes.")}
+		p.Effects = [][]textPart{textWithValues("The key is being generated, or is waiting for a free selector. Try again in a few minutes.")}
 	case ready.IsZero() || ready.After(req.now):
-		p.Title = "Its next key is not ready yet"
+		p.Title = "The standby key is not ready yet"
 		p.SubmitLabel = ""
-		text := "Caches may still say that it does not exist."
+		text := "Resolvers may not see it until their caches expire."
 		if !ready.IsZero() {
-			text += " It is ready " + formatOnDay(req.now, ready) + ifElse(formatDay(req.now, ready) == "today", "", ", at "+formatTimeOfDay(req.now, ready)) + "."
+			text += " It can be activated " + formatOnDay(req.now, ready) + ifElse(formatDay(req.now, ready) == "today", "", ", at "+formatTimeOfDay(req.now, ready)) + "."
 		}
-		p.Effects = [][]textPart{textWithValues("The next key is ", joinSelectors(standby), ". "+text)}
+		p.Effects = [][]textPart{textWithValues("The standby key is ", joinSelectors(standby), ". "+text)}
 	default:
 		retiredUntil := req.now.Add(parseDurationOrZero(timeline.Policy.SignerCacheTTL) + parseDurationOrZero(timeline.Policy.RetirePeriod))
 		p.Effects = [][]textPart{
-			textWithValues("Mail servers sign with ", joinSelectors(standby), " from now on."),
-			textWithValues("The old key, ", joinSelectors(active), ", stays in DNS until about "+formatDay(req.now, retiredUntil)+", so that mail under way stays valid."),
+			textWithValues("Mail servers will sign with ", joinSelectors(standby), " from now on."),
+			textWithValues("The old key, ", joinSelectors(active), ", remains in DNS until about "+formatDay(req.now, retiredUntil)+", so that mail in transit still verifies."),
 		}
 		if rollbackPeriod := parseDurationOrZero(timeline.Policy.RollbackWindow); rollbackPeriod > 0 {
-			p.Effects = append(p.Effects, textWithValues("For "+webui.FormatDuration(rollbackPeriod)+" you can go back."))
+			p.Effects = append(p.Effects, textWithValues("You can roll back for "+webui.FormatDuration(rollbackPeriod)+"."))
 		}
 		if d.UsesTXTKeys {
-			p.Effects = append(p.Effects, textWithValues("The customer pastes keys. They have to add the record of the key after this one before the next rotation."))
+			p.Effects = append(p.Effects, textWithValues("The customer publishes keys as TXT records, and must add another record before the next rotation."))
 		} else {
-			p.Effects = append(p.Effects, textWithValues("The customer has nothing to do."))
+			p.Effects = append(p.Effects, textWithValues("The customer does not need to do anything."))
 		}
 		p.Fields = []formField{reasonField(false)}
 	}
@@ -149,13 +153,13 @@ func runRotate(req *request) error {
 func confirmEmergencyRotate(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
 	active, _ := activeAndStandbyKeys(d)
-	p.Title = "Replace a stolen key?"
-	p.SubmitLabel = "Replace the key"
+	p.Title = "Replace a compromised key?"
+	p.SubmitLabel = "Start emergency rotation"
 	p.IsDangerous = true
 	p.Effects = [][]textPart{
-		textWithValues("The next key signs as soon as receivers can see it."),
-		textWithValues("The stolen key, ", joinSelectors(active), ", is revoked when all mail servers have the next one, or when the emergency_revoke_timeout of the pool is over."),
-		textWithValues("Mail that was signed with it and is still under way fails DKIM then."),
+		textWithValues("The standby key is activated as soon as receivers can resolve it."),
+		textWithValues("The compromised key, ", joinSelectors(active), ", is revoked once all mail servers have the new key, or after the pool’s emergency_revoke_timeout."),
+		textWithValues("Mail that it signed and that is still in transit will then fail DKIM."),
 		textWithValues("This cannot be undone."),
 	}
 	var from []string
@@ -180,9 +184,9 @@ func runEmergencyRotate(req *request) error {
 func confirmRollBackKey(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
 	active, _ := activeAndStandbyKeys(d)
-	p.Title = "Go back to the previous key?"
-	p.SubmitLabel = "Go back"
-	p.Effects = [][]textPart{textWithValues("The key before ", joinSelectors(active), " signs again."), textWithValues("The newer key is retired, and mail that it signed stays valid.")}
+	p.Title = "Roll back to the previous key?"
+	p.SubmitLabel = "Roll back"
+	p.Effects = [][]textPart{textWithValues("The key that preceded ", joinSelectors(active), " becomes active again."), textWithValues("The current key is retired. Mail that it signed still verifies.")}
 	p.Fields = []formField{reasonField(false)}
 	return p, err
 }
@@ -201,10 +205,15 @@ func confirmRevokeKey(req *request) (confirmPage, error) {
 	if err != nil {
 		return p, err
 	}
-	p.Title = "Revoke the key " + k.Selector + "?"
-	p.SubmitLabel = "Revoke the key"
+	risk := ifElse(k.SafeToRevoke, "No mail should be affected: ", "Mail may be affected: ")
+	p.Title = "Revoke key " + k.Selector + "?"
+	p.SubmitLabel = "Revoke key"
 	p.IsDangerous = true
-	p.Effects = [][]textPart{textWithValues("DNS says at once that ", k.Selector, " is invalid. Mail that it signed fails DKIM from now on."), textWithValues(ifElse(k.SafeToRevoke, "This breaks no mail, as far as authd knows: ", "This may break mail: ") + strings.TrimSuffix(localizeTimes(req.now, k.SafeToRevokeReason), ".") + "."), textWithValues("This cannot be undone.")}
+	p.Effects = [][]textPart{
+		textWithValues("Key ", k.Selector, " is revoked in DNS immediately. Mail that it signed will fail DKIM."),
+		textWithValues(risk + strings.TrimSuffix(localizeTimes(req.now, k.SafeToRevokeReason), ".") + "."),
+		textWithValues("This cannot be undone."),
+	}
 	p.Fields = []formField{{Name: "key", Value: k.Selector}, reasonField(true)}
 	return p, nil
 }
@@ -216,12 +225,13 @@ func runRevokeKey(req *request) error {
 
 func confirmTransferDomain(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
-	p.Title = "Move it to another tenant?"
-	p.SubmitLabel = "Move the domain"
+	p.Title = "Transfer the domain to another tenant?"
+	p.SubmitLabel = "Transfer domain"
 	p.IsDangerous = true
 	p.Effects = [][]textPart{
-		textWithValues("The records in the customer’s own DNS stay, so the customer has nothing to do."), textWithValues("The links and the access of ", d.Tenant, " end."),
-		textWithValues("Its keys are replaced as after a theft, because " + d.Tenant + " may have read them."),
+		textWithValues("The customer’s DNS records keep working and do not need to change."),
+		textWithValues("Tenant ", d.Tenant, " loses access to the domain, and its setup links are revoked."),
+		textWithValues("An emergency rotation replaces the keys, because " + d.Tenant + " may have fetched them."),
 	}
 	if err != nil {
 		return p, err
@@ -229,10 +239,10 @@ func confirmTransferDomain(req *request) (confirmPage, error) {
 	grants, err := req.ListSendAsGrants(req.ctx, d.ID)
 	for _, g := range grants {
 		if g.Kind == api.GrantKindRecord {
-			p.Effects = append(p.Effects, textWithValues("This record is removed: ", g.RecordName+" "+g.RecordType+" "+strings.Join(g.RecordValues, " ")))
+			p.Effects = append(p.Effects, textWithValues("This record will be deleted: ", g.RecordName+" "+g.RecordType+" "+strings.Join(g.RecordValues, " ")))
 		}
 	}
-	p.Fields = []formField{req.tenantField("The new tenant", "Type a part of its name", true), reasonField(false)}
+	p.Fields = []formField{req.tenantField("New tenant", "Search by name or ID", true), reasonField(false)}
 	return p, err
 }
 
@@ -247,10 +257,14 @@ func runTransferDomain(req *request) error {
 
 func confirmDeleteDomain(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
-	p.Title = "Remove " + d.Domain + "?"
-	p.SubmitLabel = "Remove it"
+	p.Title = "Delete " + d.Domain + "?"
+	p.SubmitLabel = "Delete domain"
 	p.IsDangerous = true
-	p.Effects = [][]textPart{textWithValues("From now on, its mail is not signed."), textWithValues("For 16 days, DNS answers as before, and you can restore the domain."), textWithValues("Then it is permanently deleted. To add it again, the customer needs new records.")}
+	p.Effects = [][]textPart{
+		textWithValues("Signing stops immediately."),
+		textWithValues("For 16 days, its DNS records are still served and you can restore the domain."),
+		textWithValues("After that, it is permanently deleted. If you add it again, the customer must add new records."),
+	}
 	p.Fields = []formField{reasonField(false)}
 	return p, err
 }

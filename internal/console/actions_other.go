@@ -16,8 +16,9 @@ func confirmSuspendTenant(req *request) (confirmPage, error) {
 	t, err := req.Client.GetTenant(req.ctx, req.r.PathValue("tenant"))
 	p := confirmPage{Back: pageLink{"/tenants/" + t.ID, t.Name}, Title: "Suspend " + t.Name + "?", SubmitLabel: "Suspend", IsDangerous: true, Fields: []formField{reasonField(false)}}
 	p.Effects = [][]textPart{
-		textWithValues("Mail servers get no keys for its " + i18n.FormatCount(t.DomainCount, "domain") + ". Its mail goes out unsigned, or not at all: your mail servers decide."),
-		textWithValues("DNS stays as it is, so mail under way stays valid."), textWithValues("You can end this at any time."),
+		textWithValues("Mail servers can no longer fetch keys for the tenant’s " + i18n.FormatCount(t.DomainCount, "domain") + ". Depending on their configuration, they send its mail unsigned or not at all."),
+		textWithValues("DNS records are still served, so mail in transit still verifies."),
+		textWithValues("You can resume the tenant at any time."),
 	}
 	return p, err
 }
@@ -30,8 +31,8 @@ func runSuspendTenant(req *request) error {
 func confirmResumeTenant(req *request) (confirmPage, error) {
 	t, err := req.Client.GetTenant(req.ctx, req.r.PathValue("tenant"))
 	return confirmPage{
-		Back: pageLink{"/tenants/" + t.ID, t.Name}, Title: "Let " + t.Name + " send again?", SubmitLabel: "End the suspension", Fields: []formField{reasonField(false)},
-		Effects: [][]textPart{textWithValues("Mail servers get its keys again, at their next request.")},
+		Back: pageLink{"/tenants/" + t.ID, t.Name}, Title: "Resume " + t.Name + "?", SubmitLabel: "Resume", Fields: []formField{reasonField(false)},
+		Effects: [][]textPart{textWithValues("Mail servers can fetch the tenant’s keys again, starting with their next request.")},
 	}, err
 }
 
@@ -49,11 +50,11 @@ func (req *request) redirectToTenant(err error, notice string) error {
 
 func confirmAddTenant(*request) (confirmPage, error) {
 	return confirmPage{
-		Back: pageLink{"/tenants", "Tenants"}, Title: "Add a tenant", SubmitLabel: "Add the tenant", CancelLabel: "Back",
-		Effects: [][]textPart{textWithValues("A tenant is an account at your platform. It has domains, and can have access tokens of its own.")},
+		Back: pageLink{"/tenants", "Tenants"}, Title: "Add a tenant", SubmitLabel: "Add tenant",
+		Effects: [][]textPart{textWithValues("A tenant is an account on your platform. It owns domains and can have its own access tokens.")},
 		Fields: []formField{
-			{Name: "id", Label: "Id", Hint: "As your own system names the account. It cannot change.", Placeholder: "initech", Required: true},
-			{Name: "name", Label: "Name", Hint: "Customers see it on the set-up page", Placeholder: "Initech"},
+			{Name: "id", Label: "ID", Hint: "The account’s ID in your own system. It cannot be changed later.", Placeholder: "initech", Required: true},
+			{Name: "name", Label: "Name", Hint: "Shown to customers on the setup page", Placeholder: "Initech"},
 		},
 	}, nil
 }
@@ -70,20 +71,20 @@ func runAddTenant(req *request) error {
 
 func confirmAddDomain(req *request) (confirmPage, error) {
 	p := confirmPage{
-		Back: pageLink{"/domains", "Domains"}, Title: "Add a customer’s domain", SubmitLabel: "Add the domain", CancelLabel: "Back",
-		Effects: [][]textPart{textWithValues("You get a link for the customer. They open it, and add a few DNS records, once.")},
+		Back: pageLink{"/domains", "Domains"}, Title: "Add a customer’s domain", SubmitLabel: "Add domain",
+		Effects: [][]textPart{textWithValues("Afterward, send the customer a setup link, which lists the DNS records to add.")},
 	}
 	p.Fields = []formField{
 		{Name: "domain", Label: "Domain", Hint: "The part after the @ in the customer’s addresses", Placeholder: "initech.example", Required: true, Value: req.r.FormValue("domain")},
-		{Name: "mode", Label: "The customer adds", Value: string(api.ModeCNAME), Options: []formOption{
-			{Value: string(api.ModeCNAME), Text: "Five CNAMEs", Hint: "For any name"},
-			{Value: string(api.ModeDelegated), Text: "One delegation", Hint: "Of a name that is used for nothing else, such as send.initech.example"},
+		{Name: "mode", Label: "Mode", Value: string(api.ModeCNAME), Options: []formOption{
+			{Value: string(api.ModeCNAME), Text: "CNAME", Hint: "The customer adds five CNAME records. Works for any domain"},
+			{Value: string(api.ModeDelegated), Text: "Delegated", Hint: "The customer adds NS records for an unused subdomain, such as send.initech.example"},
 		}},
 	}
 	if req.ownTenant() != "" {
 		return p, nil
 	}
-	p.Fields = slices.Insert(p.Fields, 1, req.tenantField("Tenant", "The account that sends. Type a part of its name", true))
+	p.Fields = slices.Insert(p.Fields, 1, req.tenantField("Tenant", "The account that owns the domain. Search by name or ID", true))
 	pools, err := req.poolOptions()
 	if err == nil && len(pools) > 1 {
 		p.Fields = append(p.Fields, formField{Name: "pool", Label: "Pool", Value: "default", Options: pools})
@@ -106,7 +107,7 @@ func runAddDomain(req *request) error {
 	}
 	tenant = cmp.Or(req.ownTenant(), tenant)
 	if tenant == "" {
-		return &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "a tenant is missing"}
+		return &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "a tenant is required"}
 	}
 	d, err := req.AddDomain(req.ctx, api.NewDomain{Tenant: tenant, FromAddress: req.formValue("domain"), Mode: api.DomainMode(req.formValue("mode")), Pool: req.formValue("pool")})
 	if err != nil {
@@ -116,22 +117,22 @@ func runAddDomain(req *request) error {
 }
 
 func confirmAddToken(req *request) (confirmPage, error) {
-	p := confirmPage{Back: pageLink{"/", "Overview"}, Title: "Make a token", SubmitLabel: "Make the token", CancelLabel: "Back"}
-	p.Effects = [][]textPart{textWithValues("Make one for each mail server, so that you can see which one uses which key. The token is shown once.")}
+	p := confirmPage{Back: pageLink{"/", "Overview"}, Title: "Add a token", SubmitLabel: "Add token"}
+	p.Effects = [][]textPart{textWithValues("Give each mail server its own token, so that you can see which server uses which key. The secret is shown only once.")}
 	p.Fields = []formField{
-		{Name: "note", Label: "For whom?", Hint: "The history shows this name", Placeholder: "mta-fra-1", Required: true, Value: req.r.FormValue("note")},
-		{Name: "scope", Label: "It may", Value: "signer", Options: []formOption{
-			{Value: "signer", Text: "Fetch signing keys", Hint: "For mail servers"},
-			{Value: "read", Text: "Read everything, and change nothing"},
-			{Value: "support", Text: "Read everything, check customers’ DNS and create set-up links", Hint: "For support staff"},
-			{Value: "tenant", Text: "Change what belongs to one tenant"},
-			{Value: "backup", Text: "Save backups"},
-			{Value: "tls_proxy", Text: "Ask which hosts get certificates", Hint: "For web servers of links"},
-			{Value: "metrics", Text: "Read metrics", Hint: "For Prometheus"},
-			{Value: "admin", Text: "Change everything", Hint: "It expires after 90 days"},
+		{Name: "note", Label: "Note", Hint: "The person or server that uses the token. Shown in the audit log", Placeholder: "mta-fra-1", Required: true, Value: req.r.FormValue("note")},
+		{Name: "scope", Label: "Scope", Value: "signer", Options: []formOption{
+			{Value: "signer", Text: "signer: fetch signing keys", Hint: "For mail servers"},
+			{Value: "read", Text: "read: read-only access"},
+			{Value: "support", Text: "support: read-only access, DNS checks and setup links", Hint: "For support staff"},
+			{Value: "tenant", Text: "tenant: manage one tenant’s domains"},
+			{Value: "backup", Text: "backup: download backups"},
+			{Value: "tls_proxy", Text: "tls_proxy: check whether a host may get a TLS certificate", Hint: "For the proxies of tracking hosts"},
+			{Value: "metrics", Text: "metrics: read metrics", Hint: "For Prometheus"},
+			{Value: "admin", Text: "admin: full access", Hint: "Expires after 90 days"},
 		}},
-		req.tenantField("Which tenant?", "For a tenant’s token. A mail server’s token is limited to it.", false),
-		{Name: "enforces_from", Label: "These mail servers let each tenant use only its own From: domains", Hint: "For mail servers that cannot say which tenant is sending", IsCheckbox: true},
+		req.tenantField("Tenant", "Required for scope tenant. For scope signer, it restricts the token to this tenant’s keys.", false),
+		{Name: "enforces_from", Label: "The mail server enforces that each tenant uses only its own From domains", Hint: "For mail servers that cannot tell authd which tenant is sending", IsCheckbox: true},
 	}
 	return p, nil
 }
@@ -146,9 +147,9 @@ func runAddToken(req *request) error {
 	case err != nil:
 		return err
 	case t.Note == "":
-		return &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "say for whom the token is"}
+		return &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "a note is required"}
 	case t.Scope == "tenant" && tenant == "":
-		return &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "say which tenant the token is for"}
+		return &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "scope tenant requires a tenant"}
 	case t.Scope == "tenant":
 		t.Scope += ":" + tenant
 	case tenant != "":
@@ -188,11 +189,12 @@ func (req *request) rotationConfirmPage() (api.BulkRotation, confirmPage, error)
 func confirmAbortRotation(req *request) (confirmPage, error) {
 	r, p, err := req.rotationConfirmPage()
 	p.Title = "Abort this rotation?"
-	p.SubmitLabel = "Abort it"
+	p.SubmitLabel = "Abort rotation"
 	p.IsDangerous = true
 	p.Effects = [][]textPart{
-		textWithValues("No further domains are started. You can’t undo this, but you can start another rotation."),
-		textWithValues(i18n.FormatCount(r.SwitchedDomains, "domain") + " with a new key keep it."), textWithValues("Domains that wait for their next key still switch."),
+		textWithValues("No more domains will be started. This cannot be undone, but you can start another rotation."),
+		textWithValues("The new key remains active on " + i18n.FormatCount(r.SwitchedDomains, "domain") + "."),
+		textWithValues("Domains that are already waiting for their standby key will still switch to it."),
 	}
 	return p, err
 }
@@ -204,10 +206,13 @@ func runAbortRotation(req *request) error {
 
 func confirmRollBackRotation(req *request) (confirmPage, error) {
 	_, p, err := req.rotationConfirmPage()
-	p.Title = "Let the previous keys sign again?"
-	p.SubmitLabel = "Roll it back"
+	p.Title = "Roll back this rotation?"
+	p.SubmitLabel = "Roll back"
 	p.IsDangerous = true
-	p.Effects = [][]textPart{textWithValues("Each domain goes back to its previous key, if that is not revoked or too old."), textWithValues("The new keys are retired, and mail that they signed stays valid.")}
+	p.Effects = [][]textPart{
+		textWithValues("Each domain reactivates its previous key, unless that key is revoked or past the rollback window."),
+		textWithValues("The new keys are retired. Mail that they signed still verifies."),
+	}
 	return p, err
 }
 
@@ -217,21 +222,24 @@ func runRollBackRotation(req *request) error {
 }
 
 func confirmStartRotation(req *request) (confirmPage, error) {
-	p := confirmPage{Back: pageLink{"/rotations", "Rotations"}, Title: "Rotate many keys", SubmitLabel: "Start the rotation", CancelLabel: "Back"}
-	p.Effects = [][]textPart{textWithValues("Each domain signs with its next key once that is ready. The old keys stay for mail under way."), textWithValues("You can pause the rotation, and undo it.")}
+	p := confirmPage{Back: pageLink{"/rotations", "Rotations"}, Title: "Start a bulk rotation", SubmitLabel: "Start rotation"}
+	p.Effects = [][]textPart{
+		textWithValues("Each domain activates its standby key once that key is ready. The old keys remain in DNS for mail in transit."),
+		textWithValues("You can pause the rotation or roll it back."),
+	}
 	if req.isAdmin() {
 		pools, err := req.poolOptions()
 		if err != nil {
 			return p, err
 		}
 		p.Fields = append(p.Fields,
-			req.tenantField("Keys of one tenant", "Type a part of its name", false), formField{Name: "pool", Label: "Or of one pool", Suggestions: pools},
-			formField{Name: "all", Label: "Or keys of all domains", IsCheckbox: true})
+			req.tenantField("Rotate one tenant’s domains", "Search by name or ID", false), formField{Name: "pool", Label: "Or one pool’s domains", Suggestions: pools},
+			formField{Name: "all", Label: "Or all domains", IsCheckbox: true})
 	}
-	p.Fields = append(p.Fields, formField{Name: "strategy", Label: "How?", Value: "stages", Options: []formOption{
-		{Value: "stages", Text: "In stages", Hint: "1 % of the domains first, then 10 %, then all, with an hour between them"},
+	p.Fields = append(p.Fields, formField{Name: "strategy", Label: "Strategy", Value: "stages", Options: []formOption{
+		{Value: "stages", Text: "In stages", Hint: "1% of the domains, then 10%, then the rest, with a one-hour pause between stages"},
 		{Value: "once", Text: "All at once"},
-		{Value: "emergency", Text: "At once, because the keys were stolen", Hint: "The old keys are revoked. Mail under way may fail DKIM."},
+		{Value: "emergency", Text: "Emergency: the keys are compromised", Hint: "Rotates all at once and revokes the old keys. Mail in transit may fail DKIM."},
 	}}, reasonField(true))
 	return p, nil
 }
@@ -250,7 +258,7 @@ func runStartRotation(req *request) error {
 		r.Emergency = true
 	}
 	if strings.TrimSpace(r.Reason) == "" {
-		return &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "say why, for the history"}
+		return &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "a reason is required for the audit log"}
 	}
 	started, err := req.StartRotation(req.ctx, r)
 	if err != nil {

@@ -49,12 +49,12 @@ func parseAuditFilter(query url.Values, loc *time.Location) (f api.AuditFilter, 
 	f = api.AuditFilter{Type: query.Get("type"), Actor: query.Get("actor"), Domain: query.Get("domain"), ManualOnly: query.Get("manual") != ""}
 	if text := query.Get("since"); text != "" {
 		if f.Since, err = time.ParseInLocation(time.DateOnly, text, loc); err != nil {
-			return f, badParamError("day", text)
+			return f, badParamError("date", text)
 		}
 	}
 	if text := query.Get("until"); text != "" {
 		if f.Until, err = time.ParseInLocation(time.DateOnly, text, loc); err != nil {
-			return f, badParamError("day", text)
+			return f, badParamError("date", text)
 		}
 		f.Until = f.Until.AddDate(0, 0, 1)
 	}
@@ -93,7 +93,7 @@ func (req *request) serveAudit() error {
 	names := req.loadTokenNotes()
 	p := auditPage{
 		HasOlderInFiles: list.NextCursor == nil && list.OldestSeq > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canEditDomains(),
-		ManualFilter: filterLink{Path: urlWith("manual", ifElse(filter.ManualOnly, "", "1")), Name: "By people", Current: filter.ManualOnly},
+		ManualFilter: filterLink{Path: urlWith("manual", ifElse(filter.ManualOnly, "", "1")), Name: "Manual changes", Current: filter.ManualOnly},
 		From:         query.Get("since"), To: query.Get("until"), OtherParams: auditFilterParams(query),
 	}
 	p.OtherParams.Del("since")
@@ -122,7 +122,7 @@ func (req *request) serveAudit() error {
 func (req *request) findUndo() (e api.Event, u *api.UndoRequest, err error) {
 	seq, err := parseSeq(req.r.PathValue("id"))
 	if err != nil || seq == 0 {
-		return e, nil, badParamError("change", req.r.PathValue("id"))
+		return e, nil, badParamError("sequence number", req.r.PathValue("id"))
 	}
 	page, err := req.ListAuditEvents(req.ctx, api.AuditFilter{}, int64(seq)-1, 1)
 	if err != nil {
@@ -143,14 +143,14 @@ func confirmUndo(req *request) (confirmPage, error) {
 	if err != nil {
 		return confirmPage{}, err
 	}
-	p := confirmPage{Back: pageLink{"/audit", "Audit"}, Title: "Undo this change?", SubmitLabel: "Undo it", Fields: []formField{reasonField(false)}}
-	effect := "The old values come back, even if somebody has changed them again since."
+	p := confirmPage{Back: pageLink{"/audit", "Audit log"}, Title: "Undo this change?", SubmitLabel: "Undo change", Fields: []formField{reasonField(false)}}
+	effect := "This restores the previous values and overwrites any later changes to them."
 	if u.Method == http.MethodDelete {
-		effect = "This removes what the change added, even if it is in use now."
+		effect = "This deletes the object that the change added, even if it is now in use."
 	}
 	p.Effects = [][]textPart{describeEvent(req.now, e), textWithValues(effect)}
 	if len(u.Body) > 0 {
-		p.Effects = append(p.Effects, textWithValues("The request is "+u.Method+" "+u.Path+" "+string(u.Body)))
+		p.Effects = append(p.Effects, textWithValues("API request: "+u.Method+" "+u.Path+" "+string(u.Body)))
 	}
 	return p, nil
 }

@@ -189,7 +189,7 @@ var navSections = []struct {
 	{navSection{"/tenants", "Tenants"}, (*request).canReadAll},
 	{navSection{"/rotations", "Rotations"}, func(req *request) bool { return req.canReadAll() || req.canEditDomains() }},
 	{navSection{"/cluster", "Cluster"}, (*request).canReadAll},
-	{navSection{"/audit", "Audit"}, (*request).canDoSupportTasks},
+	{navSection{"/audit", "Audit log"}, (*request).canDoSupportTasks},
 }
 
 // describeToken returns a phrase that names a token's owner and its permissions.
@@ -200,21 +200,21 @@ func describeToken(t api.Token) string {
 	}
 	switch t.Scope {
 	case "admin":
-		return name + ", may change everything"
+		return name + ", with full access"
 	case "read":
-		return name + ", may look and change nothing"
+		return name + ", with read-only access"
 	case "support":
-		return name + ", may look, check DNS and make set-up links"
+		return name + ", with read-only access, DNS checks and setup links"
 	case "signer":
-		return name + ", a mail server's token"
+		return name + ", with access to signing keys only"
 	case "backup":
-		return name + ", may only save backups"
+		return name + ", with access to backups only"
 	case "tls_proxy":
-		return name + ", a web server’s token"
+		return name + ", with access to TLS certificate checks only"
 	case "metrics":
-		return name + ", may only read metrics"
+		return name + ", with access to metrics only"
 	}
-	return name + ", may change what belongs to " + strings.TrimPrefix(t.Scope, "tenant:")
+	return name + ", with access to tenant " + strings.TrimPrefix(t.Scope, "tenant:")
 }
 
 // render writes the named template with status 200, and highlights the given section. It always
@@ -262,30 +262,30 @@ func (req *request) renderError(err error) {
 	p, isProblem := errors.AsType[*api.Problem](err)
 	if !isProblem {
 		req.h.config.Logger.Error("call API for console page", "page", req.r.Pattern, "error", err)
-		req.renderStatus(http.StatusBadGateway, "", "error", errorPage{Title: "This page could not load its data", Text: "Load it again. If that does not help, the node’s log says more."})
+		req.renderStatus(http.StatusBadGateway, "", "error", errorPage{Title: "This page could not load its data", Text: "Reload the page. If the error persists, see the node’s log."})
 		return
 	}
-	out := errorPage{Title: "That did not work", Text: req.formatSentence(p.Detail)}
+	out := errorPage{Title: "The request failed", Text: req.formatSentence(p.Detail)}
 	switch p.Code {
 	case api.CodeForbidden:
-		out.Title = "Your token does not allow this"
-		out.Text = fmt.Sprintf("You are signed in with %s. Ask an administrator.", req.frame.TokenDescription)
+		out.Title = "Permission denied"
+		out.Text = fmt.Sprintf("Your token does not allow this. You are signed in as %s. Ask an administrator for access.", req.frame.TokenDescription)
 	case api.CodeNotFound:
-		out.Title = "There is nothing here"
+		out.Title = "Not found"
 	case api.CodeAmbiguousDomain:
 		out.Title = "Several domains have this name"
-		out.Text = "Several tenants have added this name. Choose a domain:"
+		out.Text = "More than one tenant has added this domain. Choose one:"
 		for _, id := range p.ConflictingDomainIDs {
 			if d, err := req.GetDomain(req.ctx, id); err == nil {
-				out.Choices = append(out.Choices, pageLink{"/domains/" + id, fmt.Sprintf("%s of %s (%s)", d.Domain, d.Tenant, domainBadge(d).Label)})
+				out.Choices = append(out.Choices, pageLink{"/domains/" + id, fmt.Sprintf("%s, tenant %s (%s)", d.Domain, d.Tenant, domainBadge(d).Label)})
 			}
 		}
 	case api.CodeNoLeader, api.CodeNotCommitted, api.CodeWritesStopped:
-		out.Title = "Nothing can be changed now"
-		out.Text = "DNS answers as before. " + out.Text
+		out.Title = "The cluster is not accepting changes"
+		out.Text = "DNS queries are still answered. " + out.Text
 	case api.CodeOutcomeUnknown:
-		out.Title = "It is not known whether this was done"
-		out.Text = "Check before you repeat it. " + out.Text
+		out.Title = "The outcome is unknown"
+		out.Text = "The change may have been applied. Check before you retry. " + out.Text
 	case api.CodeTooManyRequests:
 		out.Title = "This node is overloaded"
 	}

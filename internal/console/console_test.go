@@ -146,7 +146,7 @@ func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
 		page := pageAsAdmin(t, responses, path, "", url.Values{"tenant": {"corne"}, "domain": {"initech.example"}, "note": {"x"}, "reason": {"x"}})
 		got := offeredTenants(page, "input", "radio")
 		text := webuitest.Text(page)
-		if !slices.Equal(got, []string{"7731", "7732"}) || !strings.Contains(text, "There is no tenant corne") {
+		if !slices.Equal(got, []string{"7731", "7732"}) || !strings.Contains(text, "Tenant corne not found") {
 			t.Errorf("POST %s with a partial name offers %v, want 7731 and 7732 and an error message:\n%s", path, got, text)
 		}
 	}

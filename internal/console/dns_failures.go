@@ -69,7 +69,7 @@ func (req *request) addCurrentStatus(rows []dnsFailureRow) error {
 			rows[i].Badge = domainBadge(*d)
 			rows[i].Message = describeDomainProblem(d, req.now)
 		} else {
-			rows[i].Badge = badge{"off", "Removed"}
+			rows[i].Badge = badge{"off", "Deleted"}
 		}
 	}
 	return nil

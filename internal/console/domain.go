@@ -125,7 +125,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 		}
 		row := newRecordRow(r)
 		if nameServersDownSince(&d) != nil {
-			row.Badge = badge{"wait", "Not known"}
+			row.Badge = badge{"wait", "Unknown"}
 			row.Advice = ""
 		} else if p.VerificationDisabled {
 			row.Badge = badge{"wait", "Not checked"}
@@ -156,19 +156,19 @@ func (req *request) renderDomain(observed *api.Domain) error {
 }
 
 func (p *domainPage) dangerLinks() []pageLink {
-	list := []pageLink{{p.Path + "/emergency-rotate", "Replace a stolen key…"}}
+	list := []pageLink{{p.Path + "/emergency-rotate", "Replace a compromised key…"}}
 	for _, k := range p.Domain.Keys {
 		if k.Stage == api.KeyRetired {
-			list = append(list, pageLink{urlWithQuery(p.Path+"/revoke", url.Values{"key": {k.Selector}}), "Revoke the key " + k.Selector + "…"})
+			list = append(list, pageLink{urlWithQuery(p.Path+"/revoke", url.Values{"key": {k.Selector}}), "Revoke key " + k.Selector + "…"})
 		}
 	}
-	list = append(list, pageLink{p.Path + "/revoke-setup-links", "Revoke its set-up links…"})
+	list = append(list, pageLink{p.Path + "/revoke-setup-links", "Revoke setup links…"})
 	if p.IsAdmin {
-		list = append(list, pageLink{p.Path + "/transfer", "Move it to another tenant…"})
+		list = append(list, pageLink{p.Path + "/transfer", "Transfer to another tenant…"})
 	}
-	list = append(list, pageLink{p.Path + "/delete", "Remove " + p.Domain.Domain + "…"})
+	list = append(list, pageLink{p.Path + "/delete", "Delete " + p.Domain.Domain + "…"})
 	if p.IsAdmin && !p.Tenant.Suspended {
-		list = append(list, pageLink{"/tenants/" + p.Tenant.ID + "/suspend", "Suspend " + p.Tenant.Name + ", with all its domains…"})
+		list = append(list, pageLink{"/tenants/" + p.Tenant.ID + "/suspend", "Suspend tenant " + p.Tenant.Name + " and all its domains…"})
 	}
 	return list
 }
@@ -178,33 +178,33 @@ func (p *domainPage) dangerLinks() []pageLink {
 func (p *domainPage) summarize(now time.Time) string {
 	d := &p.Domain
 	if p.Tenant.Suspended && d.State != api.DomainDeleting {
-		return "The tenant " + p.Tenant.Name + " is suspended, so mail from this domain is not signed."
+		return "Tenant " + p.Tenant.Name + " is suspended, so mail from this domain is not signed."
 	}
 	switch d.State {
 	case api.DomainPending:
 		return strings.TrimSpace(cmp.Or(describeDomainProblem(d, now), "The customer has not added the records yet.") + " " + pendingDeletionNotice(d, now))
 	case api.DomainRecordsLost:
-		return describeDomainProblem(d, now) + " So mail is no longer signed. It is signed again when the records are right."
+		return describeDomainProblem(d, now) + " Signing has stopped, and resumes once the records are fixed."
 	case api.DomainDegraded:
-		text := describeDomainProblem(d, now) + " Receivers cannot check the mail."
+		text := describeDomainProblem(d, now) + " Receivers cannot verify the domain’s mail."
 		if nameServersDownSince(d) == nil && !d.Unresolvable && slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive }) {
-			text += " After three days, it is no longer signed."
+			text += " Signing stops after three days."
 		}
 		return text
 	case api.DomainDeleting:
 		if d.DeleteAt == nil {
-			return "Its mail is no longer signed."
+			return "The domain is scheduled for deletion, and signing has stopped."
 		}
-		return "Its mail is no longer signed. You can restore it until " + formatDayWithTimeIfToday(now, *d.DeleteAt) + "."
+		return "The domain is scheduled for deletion, and signing has stopped. You can restore it until " + formatDayWithTimeIfToday(now, *d.DeleteAt) + "."
 	}
 	if nameServersDownSince(d) != nil {
-		return describeDomainProblem(d, now) + " Receivers cannot check the mail while that lasts."
+		return describeDomainProblem(d, now) + " Until they respond, receivers cannot verify the domain’s mail."
 	}
 	if problem := localizeTimes(now, p.mailProblem()); problem != "" {
 		return problem
 	}
 	if d.Mail != nil && d.Mail.VerificationDisabled {
-		return "Mail can be signed. authd does not check this customer’s DNS, so nobody knows whether receivers can verify it."
+		return "Mail can be signed. DNS checks are disabled for this domain, so it is unknown whether receivers can verify it."
 	}
 	if failure := d.DMARCResults.FailureMessage(); failure != "" {
 		return failure
@@ -212,29 +212,29 @@ func (p *domainPage) summarize(now time.Time) string {
 	dnsProblem := describeDomainProblem(d, now)
 	switch n := countMissingKeyRecords(*d); {
 	case d.RecordNeededForNextKey != nil:
-		return "The next key waits. The customer has to add the record of " + strings.Join(d.RecordNeededForNextKey.CandidateNames, " or ") + " first. The key that signs stays."
+		return "Rotation is blocked until the customer adds the DNS record " + strings.Join(d.RecordNeededForNextKey.CandidateNames, " or ") + ". The current key remains active."
 	case n > 0 && !p.ShowTXTKeys:
-		return "Mail can be signed. " + i18n.FormatCount(n, "record") + " for the next keys " + ifElse(n == 1, "is", "are") + " missing, so rotation is limited."
+		return "Mail can be signed. " + i18n.FormatCount(n, "record") + " for future keys " + ifElse(n == 1, "is", "are") + " missing, so rotation is limited."
 	case slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.HasUnconfirmedFailure() }):
-		return "Mail can be signed. The customer’s DNS has changed, and authd checks again before it acts. " + dnsProblem
+		return "Mail can be signed. The customer’s DNS has changed, and another DNS check must confirm this before the domain’s state changes. " + dnsProblem
 	case dnsProblem != "":
 		return "Mail can be signed. " + dnsProblem
 	case len(d.Keys) == 0:
-		return "Its first key is being made."
+		return "The domain’s first key is being generated."
 	case compromiseOf(d) != nil:
 		return ""
 	}
 	for _, k := range d.Keys {
 		if k.Stage == api.KeyRetired && k.NextStepDueAt != nil && k.NextStepDueAt.After(now) {
-			return "Nothing to do. The old key ends " + formatOnDay(now, *k.NextStepDueAt) + "."
+			return "No action needed. The retired key will be revoked " + formatOnDay(now, *k.NextStepDueAt) + "."
 		}
 	}
 	for _, k := range d.Keys {
 		if k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.NextStepDueAt != nil && k.NextStepDueAt.After(now) {
-			return "Nothing to do. The next key signs from " + formatDayWithTimeIfToday(now, *k.NextStepDueAt) + "."
+			return "No action needed. The standby key will be activated " + formatOnDay(now, *k.NextStepDueAt) + "."
 		}
 	}
-	return "Nothing to do."
+	return "No action needed."
 }
 
 // mailProblem returns why the domain's mail cannot be sent and how to fix that, or "" if it can be
@@ -252,7 +252,7 @@ func pendingDeletionNotice(d *api.Domain, now time.Time) string {
 	if d.State != api.DomainPending || d.DeleteAt == nil {
 		return ""
 	}
-	return "Without its records, authd removes the domain " + formatOnDay(now, *d.DeleteAt) + "."
+	return "Unless the records are added, the domain will be deleted " + formatOnDay(now, *d.DeleteAt) + "."
 }
 
 func ifElse(cond bool, yes, no string) string {
@@ -286,7 +286,7 @@ func (req *request) keyHolderRows(d api.Domain, names tokenNotesByID) (rows []ke
 		}
 		missing = append(missing, detail.Usage.UnreachableNodes...)
 		if errs[i] != nil || detail.Usage.SignersIncomplete {
-			caveat = "a node lost count, as after a crash"
+			caveat = "a node lost its usage data, for example in a crash"
 			mayHaveNewerKey = mayHaveNewerKey || d.Keys[i].Stage == api.KeyActive
 		}
 	}
@@ -303,11 +303,11 @@ func (req *request) keyHolderRows(d api.Domain, names tokenNotesByID) (rows []ke
 			if isRetired {
 				row.Badge = badge{"wait", "Old key"}
 				if detail.NextStepDueAt != nil && detail.NextStepDueAt.After(req.now) {
-					row.Note = "It ends " + formatOnDay(req.now, *detail.NextStepDueAt)
+					row.Note = "Will be revoked " + formatOnDay(req.now, *detail.NextStepDueAt)
 				}
 				if mayHaveNewerKey {
-					row.Badge = badge{"wait", "Not known"}
-					row.Note = "It may have a later key"
+					row.Badge = badge{"wait", "Unknown"}
+					row.Note = "May have fetched a newer key"
 				}
 			}
 			latest[s.Signer] = row
@@ -319,7 +319,7 @@ func (req *request) keyHolderRows(d api.Domain, names tokenNotesByID) (rows []ke
 	slices.SortFunc(rows, func(a, b keyHolderRow) int { return strings.Compare(a.Name+a.Address, b.Name+b.Address) })
 	if len(missing) > 0 {
 		slices.Sort(missing)
-		caveat = joinWithAnd(slices.Compact(missing)) + " did not say who fetched keys"
+		caveat = joinWithAnd(slices.Compact(missing)) + " did not report key usage"
 	}
 	return rows, caveat
 }

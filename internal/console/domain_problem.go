@@ -51,11 +51,11 @@ func describeDomainProblem(d *api.Domain, now time.Time) string {
 	switch at := nameServersDownSince(d); {
 	case isTenantSuspended(d):
 	case at != nil:
-		return "The customer’s name servers have not answered since " + formatTimeTodayOrDate(now, *at) + "."
+		return "The customer’s name servers have been unreachable since " + formatTimeTodayOrDate(now, *at) + "."
 	case d.Unresolvable, isPendingAndUnreachable(d):
-		return "The customer’s name servers do not answer."
+		return "The customer’s name servers are unreachable."
 	case notStarted && d.Misconfigured:
-		return "The customer tried to add the records, but something is wrong. The set-up page says what."
+		return "The customer added the records incorrectly. The setup page shows the details."
 	case notStarted, d.State == api.DomainDeleting:
 		return ""
 	}
@@ -63,7 +63,7 @@ func describeDomainProblem(d *api.Domain, now time.Time) string {
 		return localizeTimes(now, i18n.ToSentence(d.Mail.Problem.Message))
 	}
 	if d.RecordNeededForNextKey != nil {
-		return "The next key cannot sign before the customer adds the record of " + strings.Join(slices.Compact(d.RecordNeededForNextKey.CandidateNames), " or ") + "."
+		return "Rotation is blocked until the customer adds the DNS record " + strings.Join(slices.Compact(d.RecordNeededForNextKey.CandidateNames), " or ") + "."
 	}
 	for _, r := range d.Records {
 		// Mail works, so report the first record that has a lesser problem.
@@ -73,7 +73,7 @@ func describeDomainProblem(d *api.Domain, now time.Time) string {
 			return r.RelativeName + ": " + describeRecordProblem(&r)
 		case !hasTXTKey(d) || r.Purpose == api.PurposeBounce:
 			// With TXT keys, other records are for a later key or cannot be added.
-			return "The record of " + r.Name + " is missing."
+			return "The DNS record " + r.Name + " is missing."
 		}
 	}
 	return ""
@@ -89,7 +89,7 @@ func describeRecordProblem(r *api.Record) string {
 	if r.Advice != "" {
 		return i18n.ToSentence(r.Advice)
 	}
-	return "Something else is there."
+	return "DNS returns a different record."
 }
 
 // formatTimeTodayOrDate returns the time of day if t is today, and otherwise the date. The result

@@ -18,8 +18,8 @@ func TestDescribeDomainProblem(t *testing.T) {
 	failing := &api.MailStatus{Problem: &api.Diagnosis{Message: "The API says why."}}
 	for want, d := range map[string]api.Domain{
 		"The API says why.": {State: api.DomainDegraded, Records: []api.Record{missing("send", "NS")}, Mail: failing},
-		"The record of links.initech.example is missing.": {State: api.DomainVerified, Records: []api.Record{missing("links", "CNAME")}},
-		"The customer’s name servers do not answer.":      {State: api.DomainPending, Records: []api.Record{unreachable, unreachable}},
+		"The DNS record links.initech.example is missing.": {State: api.DomainVerified, Records: []api.Record{missing("links", "CNAME")}},
+		"The customer’s name servers are unreachable.":     {State: api.DomainPending, Records: []api.Record{unreachable, unreachable}},
 		"": {State: api.DomainPending, Records: []api.Record{missing("send", "NS"), missing("send", "NS")}, Mail: failing},
 	} {
 		if got := describeDomainProblem(&d, webuitest.Now()); got != want {

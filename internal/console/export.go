@@ -20,7 +20,7 @@ func (req *request) serveDomainsCSV() error {
 		return err
 	}
 	if len(list) > maxDomainsReadAtOnce {
-		return &api.Problem{Status: http.StatusUnprocessableEntity, Code: api.CodeInvalid, Detail: "this list has more than " + i18n.FormatCount(maxDomainsReadAtOnce, "domain") + ": choose a shorter one, such as that of one tenant, or use the API"}
+		return &api.Problem{Status: http.StatusUnprocessableEntity, Code: api.CodeInvalid, Detail: "this list has more than " + i18n.FormatCount(maxDomainsReadAtOnce, "domain") + ": filter it, for example by tenant, or use the API"}
 	}
 	var out bytes.Buffer
 	w := csv.NewWriter(&out)

@@ -16,40 +16,40 @@ import (
 // A badge is a status indicator: a CSS class that selects its shape and color, and a label.
 type badge struct{ Class, Label string }
 
-// domainBadge returns the status badge of a domain, which all pages use. It is "Live" only if the
+// domainBadge returns the status badge of a domain, which all pages use. It is "Healthy" only if the
 // domain's mail is known to work.
 func domainBadge(d api.Domain) badge {
 	switch {
 	case compromiseOf(&d) != nil:
 		return compromisedBadge()
 	case d.State == api.DomainDeleting:
-		return badge{"off", "Removed"}
+		return badge{"off", "Deleting"}
 	case isTenantSuspended(&d):
 		return badge{"warn", "Suspended"}
 	case d.State == api.DomainDegraded:
-		return badge{"bad", "DNS broke"}
+		return badge{"bad", "Degraded"}
 	case d.State == api.DomainRecordsLost:
-		return badge{"bad", "Lost"}
+		return badge{"bad", "Records lost"}
 	case nameServersDownSince(&d) != nil, isPendingAndUnreachable(&d):
-		return badge{"warn", "No answer"}
+		return badge{"warn", "DNS unreachable"}
 	case d.Misconfigured:
-		return badge{"warn", "Mistake"}
+		return badge{"warn", "Misconfigured"}
 	case d.State == api.DomainPending:
-		return badge{"wait", "Waiting"}
+		return badge{"wait", "Pending"}
 	case d.Mail == nil, d.Mail.State == api.MailUnknown:
-		return badge{"warn", "Not known"}
+		return badge{"warn", "Unknown"}
 	case d.Mail.State == api.MailFailed:
-		return badge{"bad", "Mail fails"}
+		return badge{"bad", "Mail failing"}
 	case d.Mail.State == api.MailWaiting:
 		return badge{"wait", "Not ready"}
 	case countMissingKeyRecords(d) > 0 && !hasTXTKey(&d):
 		return badge{"warn", "Record missing"}
 	case slices.ContainsFunc(d.Records, hasUnconfirmedKeyProblem):
-		return badge{"warn", "Record wrong"}
+		return badge{"warn", "Record incorrect"}
 	case d.Mail.VerificationDisabled:
 		return badge{"wait", "Not checked"}
 	}
-	return badge{"good", "Live"}
+	return badge{"good", "Healthy"}
 }
 
 // compromiseOf returns the warning that compromised keys of d still verify, or nil.
@@ -108,9 +108,9 @@ func recordBadge(r *api.Record) badge {
 	case api.RecordMissing:
 		return badge{"bad", "Missing"}
 	case api.RecordIncorrect:
-		return badge{"bad", "Something else"}
+		return badge{"bad", "Incorrect"}
 	}
-	return badge{"wait", "Not known"}
+	return badge{"wait", "Unknown"}
 }
 
 // vendorBadge returns the badge for a domain's state at a mail vendor.
@@ -136,7 +136,7 @@ func keyBadge(stage api.KeyStage) badge {
 	case api.KeyRevoked:
 		return badge{"off", "Revoked"}
 	}
-	return badge{"off", "Gone"}
+	return badge{"off", "Deleted"}
 }
 
 // rotationBadge returns the badge for the state of a bulk rotation.
@@ -149,7 +149,7 @@ func rotationBadge(r api.BulkRotation) badge {
 		return badge{"wait", "Running"}
 	case api.RotationPaused:
 		if r.Canary.ResumesAt != nil {
-			return badge{"wait", "Resting"}
+			return badge{"wait", "Between stages"}
 		}
 		return badge{"warn", "Paused"}
 	case api.RotationAborted:
@@ -258,8 +258,8 @@ func describeEvent(now time.Time, e api.Event) (out []textPart) {
 
 // systemActorNames maps the actors that are not access tokens to display names.
 var systemActorNames = map[string]string{
-	"key-rotator": "authd", "dns-checks": "authd, from DNS", "secondary-monitor": "authd", "certificate-renewal": "authd", "membership": "authd", "audit-log": "authd", "consistency-check": "authd", "cluster": "authd",
-	"storage-version": "authd", "webhooks": "authd", "node-join": "the new node", "bootstrap": "the first start", "local": "root, on a node", "node-recover": "root, on a node",
+	"key-rotator": "authd", "dns-checks": "authd (DNS check)", "secondary-monitor": "authd", "certificate-renewal": "authd", "membership": "authd", "audit-log": "authd", "consistency-check": "authd", "cluster": "authd",
+	"storage-version": "authd", "webhooks": "authd", "node-join": "joining node", "bootstrap": "cluster bootstrap", "local": "root (on a node)", "node-recover": "root (on a node)",
 }
 
 // tokenNotesByID maps token IDs to their notes, so that pages can show people's names instead of
@@ -293,7 +293,7 @@ func (n tokenNotesByID) actorName(actor string) string {
 		return note
 	}
 	if strings.HasPrefix(actor, "setup-link:") {
-		return "the customer, on the set-up page"
+		return "customer (setup page)"
 	}
 	return "token " + actor
 }

@@ -99,10 +99,10 @@ func newKeyChart(t api.DomainTimeline, canSign bool, now time.Time) keyChart {
 		switch {
 		case canSign || k.Stage != api.KeyActive && k.NextStep != api.StepActivate:
 		case k.Stage == api.KeyActive:
-			row.NextStep = "Signs when the domain can"
+			row.NextStep = "Unused until the domain can sign"
 			at = time.Time{}
 		default:
-			row.NextStep, at = "Waits", time.Time{}
+			row.NextStep, at = "Waiting", time.Time{}
 		}
 		row.Warning = compromisedKeyWarning(t.Compromised, k.ID, now)
 		if at.After(now) && (soonestRow < 0 || at.Before(soonest)) {
@@ -128,11 +128,11 @@ func compromisedKeyWarning(c *api.CompromiseWarning, id uint32, now time.Time) s
 	case i < 0:
 		return ""
 	case c.Keys[i].ExposureReason == "customer_txt_record":
-		return "Compromised. Verifies until the customer deletes its record."
+		return "Compromised. Its signatures verify until the customer deletes its TXT record."
 	case c.Keys[i].VerifiesUntil == nil:
-		return "Compromised. Verifies, and no end is known yet."
+		return "Compromised. Its signatures still verify, and the revocation time is not known yet."
 	}
-	return "Compromised. May verify until " + localizeTimes(now, c.Keys[i].VerifiesUntil.Format(time.RFC3339)) + "."
+	return "Compromised. Its signatures may verify until " + localizeTimes(now, c.Keys[i].VerifiesUntil.Format(time.RFC3339)) + "."
 }
 
 // oldestKeyOrEventTime returns the time of the domain's oldest known key or event.
@@ -208,22 +208,22 @@ func nextKeySwitch(algorithm string, t api.DomainTimeline) time.Time {
 func describeNextStep(k api.Key, t api.DomainTimeline, now time.Time) (string, time.Time) {
 	switch {
 	case k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.NextStepDueAt != nil && k.NextStepDueAt.After(now):
-		return "Signs from " + formatDayWithTimeIfToday(now, *k.NextStepDueAt), *k.NextStepDueAt
+		return "Will be activated " + formatOnDay(now, *k.NextStepDueAt), *k.NextStepDueAt
 	case k.Stage == api.KeyStandby && k.NextStep == api.StepConfirm:
-		return "Waits until all nodes have it", time.Time{}
+		return "Waiting for propagation", time.Time{}
 	case k.Stage == api.KeyStandby:
-		return "Waits", time.Time{}
+		return "Waiting", time.Time{}
 	case k.Stage == api.KeyActive:
 		if at := nextKeySwitch(k.Algorithm, t); at.After(now) {
-			return "Retires " + formatOnDay(now, at), at
+			return "Will be retired " + formatOnDay(now, at), at
 		}
-		return "Signs until the next key can", time.Time{}
+		return "Active until the standby key is ready", time.Time{}
 	case k.Stage == api.KeyRetired && k.NextStepDueAt != nil && k.NextStepDueAt.After(now):
-		return "Revoked " + formatOnDay(now, *k.NextStepDueAt), *k.NextStepDueAt
+		return "Will be revoked " + formatOnDay(now, *k.NextStepDueAt), *k.NextStepDueAt
 	case k.Stage == api.KeyRetired:
 		return "Still in use", time.Time{}
 	case k.NextStepDueAt != nil && k.NextStepDueAt.After(now):
-		return "Gone " + formatOnDay(now, *k.NextStepDueAt), *k.NextStepDueAt
+		return "Will be deleted " + formatOnDay(now, *k.NextStepDueAt), *k.NextStepDueAt
 	}
 	return "", time.Time{}
 }
@@ -274,7 +274,7 @@ func (c *keyChart) newRow(k keyChartInput, now time.Time) keyRow {
 	out := keyRow{Selector: k.selector, Badge: keyBadge(k.stage)}
 	if k.stage == api.KeyDeleted {
 		out.IsRemoved = true
-		out.NextStep = "Gone since " + formatDayWithTimeIfToday(now, k.spans[len(k.spans)-1].to)
+		out.NextStep = "Deleted " + formatOnDay(now, k.spans[len(k.spans)-1].to)
 	}
 	var texts []string
 	for _, s := range k.spans {
@@ -288,14 +288,14 @@ func (c *keyChart) newRow(k keyChartInput, now time.Time) keyRow {
 		if current {
 			b.Class = "active now"
 			b.LabelClass = "on-now"
-			b.Label = "Signs now"
+			b.Label = "Signing now"
 			if !c.canSign {
-				b.Label = "Does not sign yet"
+				b.Label = "Not signing"
 			}
 		} else if s.stage == api.KeyActive && !s.to.After(now) {
-			b.LabelClass, b.Label = "on-active", "Signed"
+			b.LabelClass, b.Label = "on-active", "Was active"
 		} else if s.stage == api.KeyActive {
-			b.LabelClass, b.Label = "on-active", "Signs"
+			b.LabelClass, b.Label = "on-active", "Active"
 		} else if s.stage == api.KeyStandby {
 			b.Label = "Standby"
 		}
@@ -311,7 +311,7 @@ func (c *keyChart) newRow(k keyChartInput, now time.Time) keyRow {
 		}
 		out.Bars = append(out.Bars, b)
 	}
-	out.AltText = cmp.Or(strings.Join(texts, ", "), "no dates in this picture")
+	out.AltText = cmp.Or(strings.Join(texts, ", "), "no stages in this period")
 	return out
 }
 

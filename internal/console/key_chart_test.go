@@ -13,7 +13,7 @@ func TestKeyChartShowsWhetherDomainSigns(t *testing.T) {
 	now := time.Date(2026, 12, 22, 12, 0, 0, 0, time.UTC)
 	activated := now.Add(-30 * 24 * time.Hour)
 	timeline := api.DomainTimeline{GeneratedAt: now, Keys: []api.Key{{Selector: "k1", Algorithm: "rsa2048", Stage: api.KeyActive, CreatedAt: activated, ActivatedAt: &activated}}}
-	for canSign, want := range map[bool][2]string{true: {"Signs now", "Signs until the next key can"}, false: {"Does not sign yet", "Signs when the domain can"}} {
+	for canSign, want := range map[bool][2]string{true: {"Signing now", "Active until the standby key is ready"}, false: {"Not signing", "Unused until the domain can sign"}} {
 		row := newKeyChart(timeline, canSign, now).Rows[0]
 		labels := ""
 		for _, b := range row.Bars {

@@ -61,15 +61,15 @@ var domainStateFilters = []struct {
 	count              func(api.DomainCounts) int
 }{
 	{"", "All", "Domains", func(c api.DomainCounts) int { return c.Total }},
-	{"needs_attention", "Need attention", "Domains that need attention", func(c api.DomainCounts) int { return c.NeedsAttention }},
+	{"needs_attention", "Needs attention", "Domains that need attention", func(c api.DomainCounts) int { return c.NeedsAttention }},
 	{"verified", "Verified", "Verified domains", func(c api.DomainCounts) int { return c.Verified }},
-	{"pending", "Waiting for the customer", "Domains that wait for the customer", func(c api.DomainCounts) int { return c.Pending }},
-	{"misconfigured", "With a mistake", "Domains with a mistake in the records", func(c api.DomainCounts) int { return c.Misconfigured }},
-	{"stale_pending", "Waiting for over a week", "Domains that have waited for over a week", func(c api.DomainCounts) int { return c.StalePending }},
-	{"missing_future_key_record", "Record missing", "Domains with a record missing", func(c api.DomainCounts) int { return c.MissingFutureKeyRecord }},
-	{"degraded", "DNS broke", "Domains whose DNS broke", func(c api.DomainCounts) int { return c.Degraded }},
-	{"lost", "Lost", "Lost domains", func(c api.DomainCounts) int { return c.Lost }},
-	{"deleting", "Removed", "Removed domains", func(c api.DomainCounts) int { return c.Deleting }},
+	{"pending", "Pending", "Pending domains", func(c api.DomainCounts) int { return c.Pending }},
+	{"misconfigured", "Misconfigured", "Misconfigured domains", func(c api.DomainCounts) int { return c.Misconfigured }},
+	{"stale_pending", "Pending for over a week", "Domains pending for over a week", func(c api.DomainCounts) int { return c.StalePending }},
+	{"missing_future_key_record", "Record missing", "Domains missing a record for a future key", func(c api.DomainCounts) int { return c.MissingFutureKeyRecord }},
+	{"degraded", "Degraded", "Degraded domains", func(c api.DomainCounts) int { return c.Degraded }},
+	{"lost", "Records lost", "Domains with lost records", func(c api.DomainCounts) int { return c.Lost }},
+	{"deleting", "Deleting", "Domains scheduled for deletion", func(c api.DomainCounts) int { return c.Deleting }},
 }
 
 // domainFilter converts the request's query parameters to a filter.
@@ -138,7 +138,7 @@ func (req *request) serveDomains() error {
 	}
 	switch {
 	case p.Tenant != "":
-		p.Title += " of " + p.Tenant
+		p.Title += " for tenant " + p.Tenant
 	case p.Pool != "":
 		p.Title += " in pool " + p.Pool
 		p.PoolPath = req.poolPath(p.Pool)
@@ -249,7 +249,7 @@ func collectUpTo[T any](seq iter.Seq2[T, error], limit int) (items []T, err erro
 // badParamError returns the error for an invalid URL parameter, which the console's own links never
 // contain.
 func badParamError(name, text string) error {
-	return &api.Problem{Status: http.StatusBadRequest, Code: api.CodeInvalid, Detail: "the address of this page has a wrong " + name + ": " + truncate(text)}
+	return &api.Problem{Status: http.StatusBadRequest, Code: api.CodeInvalid, Detail: "invalid " + name + " in the URL: " + truncate(text)}
 }
 
 // truncate shortens text to 60 bytes and an ellipsis, without splitting a character.

@@ -30,7 +30,7 @@ func (h *Handler) registerLogin(mux *http.ServeMux) {
 		case r.FormValue("expired") != "":
 			form.ErrorText = "Your session has ended. Sign in again to continue."
 		case r.FormValue("cookie_rejected") != "":
-			form.ErrorText = "Your browser did not keep the session. Open this page over HTTPS, and allow cookies for it."
+			form.ErrorText = "Your browser did not store the session cookie. Open this page over HTTPS and allow cookies for it."
 		}
 		h.renderLogin(w, r, http.StatusOK, form)
 	})
@@ -55,7 +55,7 @@ func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 	}
 	if err != nil && !errors.Is(err, errInvalidSession) {
 		h.config.Logger.Warn("logout not recorded in the cluster; copies of the session cookie stay valid", "error", err)
-		h.renderLogin(w, r, http.StatusServiceUnavailable, loginForm{NextPath: "/", ErrorText: "You are signed out in this browser. But the cluster takes no changes now, so a copy of your session would still work for up to 12 hours. If somebody may have a copy, revoke your access token."})
+		h.renderLogin(w, r, http.StatusServiceUnavailable, loginForm{NextPath: "/", ErrorText: "You are signed out in this browser, but the cluster is not accepting changes, so a copy of your session cookie would remain valid for up to 12 hours. If the cookie may have been copied, revoke your access token."})
 		return
 	}
 	http.Redirect(w, r, "/login", http.StatusSeeOther)
@@ -89,14 +89,14 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	token := strings.TrimSpace(r.PostFormValue("token"))
 	if token == "" {
-		reject(http.StatusUnprocessableEntity, "Paste your token first.")
+		reject(http.StatusUnprocessableEntity, "Enter an access token.")
 		return
 	}
 	// Token logins are not rate limited. A token has 256 random bits, so guessing is hopeless, and
 	// a limit would affect colleagues who share an address.
 	_, err := h.apiClient(r, token).GetCurrentToken(r.Context())
 	if api.HasCode(err, api.CodeUnauthorized) {
-		reject(http.StatusUnauthorized, "This token is not valid here. It may have expired, or be limited to other addresses.")
+		reject(http.StatusUnauthorized, "This token is invalid. It may have expired or be restricted to other IP addresses.")
 		return
 	}
 	if err == nil {
@@ -104,7 +104,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	if err != nil {
 		h.config.Logger.Warn("console login failed", "error", err)
-		reject(http.StatusServiceUnavailable, "This node cannot check tokens yet. Try again in a moment.")
+		reject(http.StatusServiceUnavailable, "This node cannot verify tokens yet. Try again in a moment.")
 		return
 	}
 	next, _ := url.Parse(form.NextPath) // safeRedirectPath has validated it
@@ -146,7 +146,7 @@ func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 		ok = h.startSession(w, r, token) == nil
 	}
 	if _, err := h.sessionFromRequest(r); !ok && errors.Is(err, errInvalidSession) {
-		h.renderLogin(w, r, http.StatusOK, loginForm{NextPath: "/", ErrorText: "This address has been used, and it works only once. Sign in with a token."})
+		h.renderLogin(w, r, http.StatusOK, loginForm{NextPath: "/", ErrorText: "This sign-in link was already used, and it works only once. Sign in with a token."})
 		return
 	}
 	h.renderPostLoginRedirect(w, r, "/")
@@ -164,5 +164,5 @@ func isCrossOrigin(r *http.Request) bool {
 }
 
 func (h *Handler) rejectForgedForm(w http.ResponseWriter, r *http.Request) {
-	h.renderLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This form did not come from this page, or it is too old. Nothing was changed. Go back, load the page again, and repeat it."})
+	h.renderLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This form has expired or was submitted from another site. Nothing was changed. Go back, reload the page and try again."})
 }

@@ -21,10 +21,10 @@ type mailCheckPage struct {
 
 // responsiblePartyLabels maps each responsible party to display text.
 var responsiblePartyLabels = map[api.ResponsibleParty]string{
-	api.ResponsibleCustomer:  "The customer",
-	api.ResponsibleOperator:  "The operator of authd",
-	api.ResponsibleMailAdmin: "The operator of the mail server",
-	api.ResponsibleNone:      "Nobody has to do anything",
+	api.ResponsibleCustomer:  "Customer",
+	api.ResponsibleOperator:  "authd operator",
+	api.ResponsibleMailAdmin: "Mail server administrator",
+	api.ResponsibleNone:      "No action needed",
 }
 
 // StepBadge returns the badge for the result of a step. A result that authd cannot determine is
@@ -36,11 +36,11 @@ func (p mailCheckPage) StepBadge(s api.ExplanationStep) badge {
 	case s.OK:
 		return badge{"good", "OK"}
 	case p.State == api.MailUnknown:
-		return badge{"warn", "Not known"}
+		return badge{"warn", "Unknown"}
 	case p.Problem.Responsible == api.ResponsibleNone:
-		return badge{"wait", "Not yet"}
+		return badge{"wait", "Pending"}
 	}
-	return badge{"bad", "Wrong"}
+	return badge{"bad", "Failed"}
 }
 
 // serveMailCheck diagnoses mail from an address. That can take seconds, because it queries the
@@ -57,16 +57,16 @@ func (req *request) serveMailCheck() error {
 	}
 	p := mailCheckPage{MailExplanation: explanation, Title: "Mail from " + from + " can be signed", Path: "/domains/" + explanation.DomainID}
 	for i := range p.Compromised {
-		p.Title = "Forged mail from " + from + " may verify"
+		p.Title = "Forged mail from " + from + " may pass DKIM"
 		p.Warnings = append(p.Warnings, describeCompromise(&p.Compromised[i], req.now))
 	}
 	if p.Problem != nil {
 		p.Problem.Message = localizeTimes(req.now, p.Problem.Message)
-		p.Title = "Mail from " + from + " fails"
+		p.Title = "Mail from " + from + " is failing"
 		p.ResponsibleName = responsiblePartyLabels[p.Problem.Responsible]
 		switch p.State {
 		case api.MailUnknown:
-			p.Title = "Nobody knows whether mail from " + from + " works"
+			p.Title = "The status of mail from " + from + " is unknown"
 		case api.MailWaiting:
 			p.Title = "Mail from " + from + " is not ready yet"
 		}

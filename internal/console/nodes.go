@@ -21,34 +21,34 @@ type nodeRow struct {
 const maxNormalLagEntries = 100
 
 func newNodeRow(n api.Member, c api.Cluster) nodeRow {
-	row := nodeRow{Member: n, DNSBadge: badge{"good", "Answers"}, DataBadge: badge{"", "Up to date"}}
+	row := nodeRow{Member: n, DNSBadge: badge{"good", "Serving"}, DataBadge: badge{"", "Up to date"}}
 	newest := c.AppliedIndex
 	for _, other := range c.Nodes {
 		newest = max(newest, other.AppliedIndex)
 	}
 	switch {
 	case n.MarkedDown != nil:
-		row.DNSBadge = badge{"off", "Off"}
+		row.DNSBadge = badge{"off", "Marked down"}
 		row.DataBadge = badge{"", "–"}
-		row.Note = "No change waits for it: " + n.MarkedDown.Reason
+		row.Note = "Excluded from propagation checks: " + n.MarkedDown.Reason
 	case n.Joining:
-		row.DNSBadge = badge{"wait", "Joins"}
-		row.DataBadge = badge{"wait", "Copies the data"}
+		row.DNSBadge = badge{"wait", "Joining"}
+		row.DataBadge = badge{"wait", "Catching up"}
 	case n.AppliedIndex == 0 && !n.Healthy:
-		row.DNSBadge = badge{"bad", "No answer"}
-		row.DataBadge = badge{"", "Not known"}
+		row.DNSBadge = badge{"bad", "Unreachable"}
+		row.DataBadge = badge{"", "Unknown"}
 	case !n.ServesDNS:
-		row.DNSBadge = badge{"bad", "Does not answer"}
+		row.DNSBadge = badge{"bad", "Not serving"}
 	}
 	if n.AppliedIndex > 0 && newest > n.AppliedIndex+maxNormalLagEntries {
-		row.DataBadge = badge{"warn", "Behind"}
-		row.Note = i18n.FormatCount(int(newest-n.AppliedIndex), "change")
+		row.DataBadge = badge{"warn", "Lagging"}
+		row.Note = i18n.FormatCount(int(newest-n.AppliedIndex), "change") + " behind"
 	}
 	return row
 }
 
 // urgencyBadges maps the urgency of an issue to its badge.
-var urgencyBadges = map[api.Urgency]badge{api.UrgencyNow: {"bad", "Mail fails"}, api.UrgencySoon: {"warn", "Soon"}, api.UrgencyLater: {"wait", "Later"}}
+var urgencyBadges = map[api.Urgency]badge{api.UrgencyNow: {"bad", "Act now"}, api.UrgencySoon: {"warn", "Act soon"}, api.UrgencyLater: {"wait", "Not urgent"}}
 
 // issueLinkPathPrefixes maps issue codes to the path of the page with details, to which the issue's
 // subject is appended.
@@ -75,7 +75,7 @@ func (req *request) issueAttentionItems(issues []api.Issue) (list []attentionIte
 				// Only tokens that can edit may see webhooks.
 				path = strings.TrimSuffix(prefix+issue.Subject, "/")
 			}
-			list = append(list, attentionItem{Badge: urgencyBadges[issue.Urgency], Name: cmp.Or(issue.Subject, "The platform"), Path: path, Text: issue.Message + " " + issue.Remedy, ActionLabel: "See it", ActionURL: path})
+			list = append(list, attentionItem{Badge: urgencyBadges[issue.Urgency], Name: cmp.Or(issue.Subject, "Platform"), Path: path, Text: issue.Message + " " + issue.Remedy, ActionLabel: "View", ActionURL: path})
 		}
 	}
 	return list

@@ -43,7 +43,7 @@ type attentionItem struct {
 
 func (req *request) serveOverview() error {
 	if !req.canReadAll() && !req.canEditDomains() {
-		return req.render("", "error", errorPage{Title: "This token is for machines", Text: "You are signed in with " + req.frame.TokenDescription + ". It shows nothing here. Sign in with an administrator’s token, a read token or a tenant’s."})
+		return req.render("", "error", errorPage{Title: "This token cannot use the console", Text: "You are signed in as " + req.frame.TokenDescription + ". Sign in with a token that has scope admin, support, read or tenant."})
 	}
 	overview, err := req.Client.GetOverview(req.ctx)
 	if err != nil {
@@ -52,7 +52,7 @@ func (req *request) serveOverview() error {
 	p := overviewPage{Domains: overview.Domains, CanEdit: req.canEditDomains(), CanViewAudit: req.canDoSupportTasks()}
 	for _, c := range overview.Compromised {
 		path := "/domains/" + c.DomainID
-		p.Todo = append(p.Todo, attentionItem{Badge: compromisedBadge(), Name: c.Domain, Path: path, Text: describeCompromise(&c, req.now), ActionLabel: "See it", ActionURL: path})
+		p.Todo = append(p.Todo, attentionItem{Badge: compromisedBadge(), Name: c.Domain, Path: path, Text: describeCompromise(&c, req.now), ActionLabel: "View", ActionURL: path})
 	}
 	for _, d := range overview.NeedsAttention {
 		p.Todo = append(p.Todo, req.domainAttentionItem(d))
@@ -88,11 +88,11 @@ func (req *request) serveOverview() error {
 		}
 		for _, vendor := range signers.Vendors {
 			row := vendorRow{VendorAccountSummary: vendor}
-			row.Badge = badge{"good", "Works"}
-			row.Message = "The connector reports, and the vendor takes keys."
+			row.Badge = badge{"good", "Healthy"}
+			row.Message = "The connector is reporting, and the vendor accepts keys."
 			if vendor.FailedDomains > 0 {
-				row.Badge = badge{"warn", "Some fail"}
-				row.Message = i18n.FormatCount(vendor.FailedDomains, "domain") + " cannot send there. The page of each says why."
+				row.Badge = badge{"warn", "Domains failing"}
+				row.Message = i18n.FormatCount(vendor.FailedDomains, "domain") + " cannot send through this vendor. See each domain’s page for the cause."
 			}
 			row.Badge, row.Message = issueBadgeAndMessage(issues, vendor.Name, row.Badge, row.Message)
 			p.Vendors = append(p.Vendors, row)
@@ -132,21 +132,21 @@ var badgeClassesByUrgency = []string{"bad", "warn", "wait"}
 // of items that are not domains. The number of domains matches the list of those that need
 // attention.
 func overviewHeadline(domains api.DomainCounts, others int) (title, text string) {
-	text = "The most urgent is first."
+	text = "Sorted by urgency."
 	need := func(n int) string { return ifElse(n == 1, " needs", " need") + " attention" }
 	switch n := domains.NeedsAttention; {
 	case n > 0 && others > 0:
-		title = i18n.FormatCount(n, "domain") + " and " + i18n.FormatCount(others, "other thing") + " need attention"
+		title = i18n.FormatCount(n, "domain") + " and " + i18n.FormatCount(others, "other issue") + " need attention"
 	case n > 0:
 		title = i18n.FormatCount(n, "domain") + need(n)
 	case others > 0:
-		title = i18n.FormatCount(others, "thing") + need(others)
+		title = i18n.FormatCount(others, "issue") + need(others)
 	default:
 		title = "Nothing needs attention"
-		text = "authd knows of no problem."
+		text = "No issues were detected."
 	}
 	if n := domains.StalePending; n > 0 {
-		text += " " + i18n.FormatCount(n, "domain") + ifElse(n == 1, " has", " have") + " waited for the customer’s records for over a week."
+		text += " " + i18n.FormatCount(n, "domain") + ifElse(n == 1, " has", " have") + " been pending for over a week."
 	}
 	return title, text
 }
@@ -160,18 +160,18 @@ type vendorRow struct {
 
 // domainAttentionItem returns the item that describes the problem of d and offers an action.
 func (req *request) domainAttentionItem(d api.Domain) attentionItem {
-	t := attentionItem{Badge: domainBadge(d), Name: d.Domain, Path: "/domains/" + d.ID, ActionLabel: "See it", ActionURL: "/domains/" + d.ID}
+	t := attentionItem{Badge: domainBadge(d), Name: d.Domain, Path: "/domains/" + d.ID, ActionLabel: "View", ActionURL: "/domains/" + d.ID}
 	if req.canDoSupportTasks() {
-		t.ActionLabel = "Make a set-up link"
+		t.ActionLabel = "Add a setup link"
 		t.ActionURL = t.ActionURL + "/setup-link"
 		t.IsPost = true
 	}
 	if d.RecordNeededForNextKey != nil {
-		t.Badge = badge{"warn", "Key waits"}
+		t.Badge = badge{"warn", "Rotation blocked"}
 	}
 	t.Text = describeDomainProblem(&d, req.now)
 	if d.State == api.DomainRecordsLost {
-		t.Text += " Mail is no longer signed."
+		t.Text += " Signing has stopped."
 	}
 	return t
 }
@@ -200,19 +200,19 @@ const maxMailServerRows = 100
 // newMailServerRow returns the row for s. It describes how the server gets its keys, unless there
 // is an issue about it.
 func newMailServerRow(s api.SignerStatus, issues []api.Issue, now time.Time) mailServerRow {
-	row := mailServerRow{SignerStatus: s, LastRequest: capitalize(formatDayWithTimeIfToday(now, s.LastRequestAt)), Badge: badge{"", "On demand"}, Message: "It asks for a key when it needs it."}
+	row := mailServerRow{SignerStatus: s, LastRequest: capitalize(formatDayWithTimeIfToday(now, s.LastRequestAt)), Badge: badge{"", "On demand"}, Message: "Fetches keys as it needs them."}
 	if s.SyncedAt != nil {
-		row.Badge = badge{"", "Follows changes"}
-		row.Message = "It knows the changes of keys until " + formatDayWithTimeIfToday(now, *s.SyncedAt) + "."
+		row.Badge = badge{"", "Polling"}
+		row.Message = "Synced with key changes as of " + formatDayWithTimeIfToday(now, *s.SyncedAt) + "."
 	}
 	if s.InvalidKeyCount > 0 {
 		// Issues are reported only for the first few such servers.
-		row.Badge = badge{"warn", "Old keys"}
-		row.Message = "It may sign with " + i18n.FormatCount(s.InvalidKeyCount, "revoked key") + ". Receivers refuse that mail."
+		row.Badge = badge{"warn", "Revoked keys"}
+		row.Message = "May be signing with " + i18n.FormatCount(s.InvalidKeyCount, "revoked key") + ". That mail fails DKIM."
 	}
 	row.Badge, row.Message = issueBadgeAndMessage(issues, cmp.Or(s.Name, s.Address), row.Badge, row.Message)
 	if !s.TokenValid {
-		row.Message += " Its token is not valid any more."
+		row.Message += " Its token is no longer valid."
 	}
 	return row
 }
@@ -230,17 +230,17 @@ func newSecondaryRow(s api.Secondary, issues []api.Issue) secondaryRow {
 	row := secondaryRow{Secondary: s}
 	switch s.State {
 	case api.SecondaryPending:
-		row.Badge = badge{"wait", "New"}
-		row.Message = "It has not answered all platform zones yet."
+		row.Badge = badge{"wait", "Pending"}
+		row.Message = "Not serving all platform zones yet."
 	case api.SecondaryDeleting:
-		row.Badge = badge{"wait", "Leaving"}
-		row.Message = "It must run until resolvers have forgotten it."
+		row.Badge = badge{"wait", "Deleting"}
+		row.Message = "Keep it running until its NS records have expired from resolver caches."
 	case api.SecondaryMarkedDown:
-		row.Badge = badge{"off", "Off"}
-		row.Message = "Nothing waits for it."
+		row.Badge = badge{"off", "Marked down"}
+		row.Message = "Excluded from propagation checks."
 	default:
-		row.Badge = badge{"good", "Answers"}
-		row.Message = "It has all changes."
+		row.Badge = badge{"good", "Serving"}
+		row.Message = "Up to date."
 	}
 	row.Badge, row.Message = issueBadgeAndMessage(issues, s.Name, row.Badge, row.Message)
 	return row
@@ -265,7 +265,7 @@ func (req *request) serveCluster() error {
 			numServing++
 		}
 	}
-	p.Text = fmt.Sprintf("%d of %s answer DNS.", numServing, i18n.FormatCount(len(c.Nodes), "node"))
+	p.Text = fmt.Sprintf("%d of %s %s serving DNS.", numServing, i18n.FormatCount(len(c.Nodes), "node"), ifElse(numServing == 1, "is", "are"))
 	p.Zones, err = req.zoneRows(false)
 	if err != nil {
 		return err
@@ -289,7 +289,7 @@ func (req *request) serveCluster() error {
 		p.Servers = append(p.Servers, newMailServerRow(s, issues, req.now))
 	}
 	p.Todo = req.issueAttentionItems(issues)
-	p.Title = ifElse(len(p.Todo) == 0, "All is well", i18n.FormatCount(len(p.Todo), "thing")+ifElse(len(p.Todo) == 1, " needs", " need")+" attention")
+	p.Title = ifElse(len(p.Todo) == 0, "No issues need attention", i18n.FormatCount(len(p.Todo), "issue")+ifElse(len(p.Todo) == 1, " needs", " need")+" attention")
 	return req.render("/cluster", "cluster", p)
 }
 
@@ -352,21 +352,21 @@ func (req *request) serveZoneDelegation() error {
 // Badge returns the badge that shows whether the zone's delegation is correct.
 func (z zoneRow) Badge() badge {
 	if z.Check == nil {
-		return badge{"wait", "Not known"}
+		return badge{"wait", "Unknown"}
 	}
 	switch z.Check.Status {
 	case "match":
 		return badge{"good", "OK"}
 	case "mismatch":
-		return badge{"bad", "Differs"}
+		return badge{"bad", "Mismatch"}
 	}
-	return badge{"wait", "Not known"}
+	return badge{"wait", "Unknown"}
 }
 
 // Message returns the details of the delegation check.
 func (z zoneRow) Message() string {
 	if z.Check == nil {
-		return "Nobody could be asked."
+		return "The parent zone’s name servers could not be queried."
 	}
 	return i18n.ToSentence(z.Check.Detail)
 }

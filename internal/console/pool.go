@@ -47,9 +47,9 @@ func (req *request) servePool() error {
 		return err
 	}
 	return req.render("/domains", "pool", poolPage{pool, []settingGroup{
-		{"dns", "DNS", "What authd answers for each domain", poolDNSSettingRows(&pool)},
+		{"dns", "DNS", "Records served for each domain", poolDNSSettingRows(&pool)},
 		{"signing", "Signing", "How mail is signed", poolSigningSettingRows(&pool)},
-		{"customers", "Customers", "Who can use the pool", poolCustomerSettingRows(&pool)},
+		{"customers", "Customers", "Access and required records", poolCustomerSettingRows(&pool)},
 	}, urlWithQuery("/domains", url.Values{"pool": {pool.ID}})})
 }
 
@@ -65,11 +65,11 @@ func poolDNSSettingRows(p *api.Pool) []settingRow {
 	}
 	return []settingRow{
 		{Name: "SPF", Values: append(append([]string{}, p.SPF...), p.SPFAll)},
-		{Name: "Bounce MX", Values: hosts, Fallback: "None, so nothing takes bounces"},
-		{Name: "Replies to delegated names", Values: nonEmpty(p.ReplyHost), Fallback: ifElse(p.Vendor == "", "To the same hosts", "Lost. authd pool set --reply-host names a host")},
-		{Name: "Link host", Values: trackingHosts, Fallback: "None"},
-		{Name: "Certificates from", Values: p.CAA, Fallback: "Any CA that the customer’s DNS allows"},
-		{Name: "DMARC policy", Values: nonEmpty(p.DMARCPolicy), Fallback: "None. The policy of the domain above applies"},
+		{Name: "Bounce MX", Values: hosts, Fallback: "None, so bounces are not received"},
+		{Name: "Reply host (delegated domains)", Values: nonEmpty(p.ReplyHost), Fallback: ifElse(p.Vendor == "", "Same as the bounce MX", "None, so replies are lost. Set one with authd pool set --reply-host")},
+		{Name: "Tracking host", Values: trackingHosts, Fallback: "None"},
+		{Name: "Allowed CAs (CAA)", Values: p.CAA, Fallback: "Any CA that the customer’s DNS allows"},
+		{Name: "DMARC policy", Values: nonEmpty(p.DMARCPolicy), Fallback: "None. The parent domain’s policy applies"},
 	}
 }
 
@@ -77,10 +77,10 @@ func poolDNSSettingRows(p *api.Pool) []settingRow {
 // which keys.
 func poolSigningSettingRows(p *api.Pool) []settingRow {
 	return []settingRow{
-		{Name: "Sent by", Values: nonEmpty(p.Vendor), Fallback: "Your own mail servers"},
-		{Name: "DKIM keys", Values: p.DKIM.Algorithms, Note: "Replaced after " + webui.FormatDuration(parseDurationOrZero(p.DKIM.RotationPeriod))},
-		{Name: "Stolen keys", Fallback: "Revoked when all mail servers have the next key, after " + webui.FormatDuration(parseDurationOrZero(p.DKIM.EmergencyRevokeTimeout)) + " at the latest"},
-		{Name: "Also signed by", Values: nonEmpty(p.CosigningDomain), Fallback: "Nobody else"},
+		{Name: "Mail vendor", Values: nonEmpty(p.Vendor), Fallback: "None. Your own mail servers send the mail"},
+		{Name: "DKIM keys", Values: p.DKIM.Algorithms, Note: "Rotated every " + webui.FormatDuration(parseDurationOrZero(p.DKIM.RotationPeriod))},
+		{Name: "Compromised keys", Fallback: "Revoked once all mail servers have the new key, or after " + webui.FormatDuration(parseDurationOrZero(p.DKIM.EmergencyRevokeTimeout)) + " at the latest"},
+		{Name: "Cosigning domain", Values: nonEmpty(p.CosigningDomain), Fallback: "None"},
 	}
 }
 
@@ -88,17 +88,17 @@ func poolSigningSettingRows(p *api.Pool) []settingRow {
 // records customers add.
 func poolCustomerSettingRows(p *api.Pool) (list []settingRow) {
 	if p.PrefersDelegation {
-		list = append(list, settingRow{Name: "Customers add", Fallback: "NS records, to delegate a name"})
+		list = append(list, settingRow{Name: "Preferred mode", Fallback: "Delegated (NS records)"})
 	}
 	if p.RequiresDKIMWildcard || mailvendor.HasOwnKeys(p.Vendor) {
-		list = append(list, settingRow{Name: "Wildcard", Fallback: "Customers with CNAMEs also add *._domainkey"})
+		list = append(list, settingRow{Name: "DKIM wildcard", Fallback: "In CNAME mode, customers also add *._domainkey"})
 	}
 	if names := nonEmpty(p.CNAMELabelPatterns.DKIM, p.CNAMELabelPatterns.Bounce, p.CNAMELabelPatterns.Tracking); len(names) > 0 {
-		list = append(list, settingRow{Name: "Names that customers add", Values: names})
+		list = append(list, settingRow{Name: "CNAME labels", Values: names})
 	}
-	list = append(list, settingRow{Name: "Tenants", Fallback: ifElse(len(p.AllowedTenants) == 0, "All", "Only "+joinAbbreviated(p.AllowedTenants))})
+	list = append(list, settingRow{Name: "Allowed tenants", Fallback: ifElse(len(p.AllowedTenants) == 0, "All", "Only "+joinAbbreviated(p.AllowedTenants))})
 	if p.KeepsPendingDomains != nil && *p.KeepsPendingDomains {
-		list = append(list, settingRow{Name: "Without records", Fallback: "Domains stay until the customer adds them"})
+		list = append(list, settingRow{Name: "Pending domains", Fallback: "Never deleted automatically"})
 	}
 	var labels []string
 	for _, name := range slices.Sorted(maps.Keys(p.Labels)) {

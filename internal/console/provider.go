@@ -124,7 +124,7 @@ func (h *Handler) rejectIfLoginRateLimited(w http.ResponseWriter, r *http.Reques
 	seconds := int((wait + time.Second - 1) / time.Second)
 	w.Header().Set("Retry-After", fmt.Sprint(seconds))
 	h.renderLogin(w, r, http.StatusTooManyRequests, loginForm{NextPath: "/", ErrorText: fmt.Sprintf(
-		"There were too many wrong log-ins from your address. Sign in with a token, or try again in %s.", webui.FormatDuration(time.Duration(seconds)*time.Second))})
+		"Too many failed sign-in attempts from your IP address. Sign in with a token, or try again in %s.", webui.FormatDuration(time.Duration(seconds)*time.Second))})
 	return true
 }
 
@@ -159,7 +159,7 @@ func (h *Handler) serveSSOCallback(w http.ResponseWriter, r *http.Request) {
 	if state == "" {
 		// Any web page can send a browser here, even through an image, so this does not count as a
 		// failure.
-		h.renderLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This log-in did not begin in this browser, or it took too long. Begin again."})
+		h.renderLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This login expired or was started in another browser. Log in again."})
 		return
 	}
 	if h.rejectIfLoginRateLimited(w, r) {
@@ -187,5 +187,5 @@ func (h *Handler) renderSSOError(w http.ResponseWriter, r *http.Request, err err
 		return
 	}
 	h.config.Logger.Warn("identity provider login failed", "error", err)
-	h.renderLogin(w, r, http.StatusBadGateway, loginForm{NextPath: "/", ErrorText: "That did not work. Try again, or sign in with a token. The node’s log says more."})
+	h.renderLogin(w, r, http.StatusBadGateway, loginForm{NextPath: "/", ErrorText: "Single sign-on failed. Try again, or sign in with a token. See the node’s log for details."})
 }

@@ -22,7 +22,7 @@ func parseSeq(text string) (uint64, error) {
 	}
 	n, err := strconv.ParseUint(text, 10, 62)
 	if err != nil {
-		return 0, badParamError("number of a change", text)
+		return 0, badParamError("sequence number", text)
 	}
 	return n, nil
 }
@@ -40,7 +40,7 @@ type rotationRow struct {
 func newRotationRow(r api.BulkRotation, now time.Time) rotationRow {
 	row := rotationRow{BulkRotation: r, Path: "/rotations/" + r.ID, Badge: rotationBadge(r), Name: r.Reason}
 	if row.Name == "" {
-		row.Name = ifElse(r.Emergency, "Emergency", "Rotation") + " of " + r.DescribeScope()
+		row.Name = ifElse(r.Emergency, "Emergency rotation", "Rotation") + " of " + r.DescribeScope()
 	}
 	done := r.SwitchedDomains
 	if r.Direction == api.DirectionRollback {
@@ -51,11 +51,11 @@ func newRotationRow(r api.BulkRotation, now time.Time) rotationRow {
 	case r.EndedAt != nil:
 		row.Completion = formatOnDay(now, *r.EndedAt)
 	case r.Canary.ResumesAt != nil:
-		row.Completion = "continues " + formatOnDay(now, *r.Canary.ResumesAt)
+		row.Completion = "resumes " + formatOnDay(now, *r.Canary.ResumesAt)
 	case r.EstimatedCompletionAt != nil:
 		row.Completion = "about " + formatDayWithTimeIfToday(now, *r.EstimatedCompletionAt)
 	default:
-		row.Completion = "not known"
+		row.Completion = "unknown"
 	}
 	return row
 }
@@ -123,9 +123,9 @@ func (req *request) serveRotation() error {
 	p := rotationPage{
 		rotationRow: newRotationRow(r, req.now), Scope: pageLink{rotationDomainListURL(r), capitalize(r.DescribeScope())}, StartedBy: names.actorName(r.Actor), CanEdit: req.canEditDomains(), InProgress: r.EndedAt == nil,
 		OldKeysText: map[api.OldKeyAction]string{
-			api.OldKeyRetire:                   "Stay for mail under way",
-			api.OldKeyRevokeOnActivation:       "Are revoked at once",
-			api.OldKeyRevokeAfterSignersSwitch: "Are revoked when all mail servers have the next one",
+			api.OldKeyRetire:                   "Retired, and kept in DNS for mail in transit",
+			api.OldKeyRevokeOnActivation:       "Revoked when the new key is activated",
+			api.OldKeyRevokeAfterSignersSwitch: "Revoked once all mail servers have the new key",
 		}[r.OldKeyAction],
 	}
 	p.Title, p.Text = rotationSummary(r, req.now)
@@ -135,11 +135,11 @@ func (req *request) serveRotation() error {
 		name    string
 		outcome api.Outcome
 	}{
-		{r.SwitchedDomains, "Have a new key", api.OutcomeSwitched},
-		{max(0, r.TotalDomains-r.SwitchedDomains-r.WaitingDomains-r.SkippedDomains-r.AbandonedDomains), "Come next", api.OutcomeNotStarted},
-		{r.WaitingDomains, "Wait for their next key", api.OutcomeWaiting}, // the list shows which of them wait for a customer
-		{r.SkippedDomains, "Left out", api.OutcomeSkipped},
-		{r.RolledBackDomains, "Went back", api.OutcomeRolledBack},
+		{r.SwitchedDomains, "Switched", api.OutcomeSwitched},
+		{max(0, r.TotalDomains-r.SwitchedDomains-r.WaitingDomains-r.SkippedDomains-r.AbandonedDomains), "Not started", api.OutcomeNotStarted},
+		{r.WaitingDomains, "Waiting for a standby key", api.OutcomeWaiting}, // the list shows which of them wait for a customer
+		{r.SkippedDomains, "Skipped", api.OutcomeSkipped},
+		{r.RolledBackDomains, "Rolled back", api.OutcomeRolledBack},
 	} {
 		if c.n > 0 || c.outcome == api.OutcomeSwitched {
 			p.Counts = append(p.Counts, filterLink{Path: urlWithQuery(p.Path+"/domains", url.Values{"outcome": {string(c.outcome)}}), Name: c.name, Count: i18n.FormatNumber(c.n)})
@@ -156,7 +156,7 @@ func (req *request) serveRotation() error {
 		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/abort", "Abort this rotation…"})
 	}
 	if p.CanEdit && r.Direction == api.DirectionForward {
-		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/rollback", "Let the old keys sign again…"})
+		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/rollback", "Roll back this rotation…"})
 	}
 	return req.render("/rotations", "rotation", p)
 }
@@ -166,22 +166,22 @@ func (req *request) serveRotation() error {
 func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
 	title = fmt.Sprintf("%s of %s %s a new key", i18n.FormatNumber(r.SwitchedDomains), i18n.FormatCount(r.TotalDomains, "domain"), ifElse(r.TotalDomains == 1, "has", "have"))
 	if r.Direction == api.DirectionRollback {
-		title = fmt.Sprintf("%s of %s went back to the key before", i18n.FormatNumber(r.RolledBackDomains), i18n.FormatCount(r.TotalDomains, "domain"))
+		title = fmt.Sprintf("%s of %s rolled back to the previous key", i18n.FormatNumber(r.RolledBackDomains), i18n.FormatCount(r.TotalDomains, "domain"))
 	}
 	switch {
 	case r.State == api.RotationPaused && r.Canary.ResumesAt != nil:
-		text = "It pauses between two stages, and continues " + formatOnDay(now, *r.Canary.ResumesAt) + "."
+		text = "The rotation is paused between stages and resumes " + formatOnDay(now, *r.Canary.ResumesAt) + "."
 	case r.State == api.RotationPaused:
-		text = "Somebody paused it. No further domains are started until it is resumed."
+		text = "The rotation was paused manually. No more domains are started until you resume it."
 	case r.EndedAt != nil:
-		text = "It ended " + formatOnDay(now, *r.EndedAt) + "."
+		text = "The rotation ended " + formatOnDay(now, *r.EndedAt) + "."
 	case r.EstimatedCompletionAt != nil:
-		text = "Ready about " + formatDayWithTimeIfToday(now, *r.EstimatedCompletionAt) + ", in " + webui.FormatDuration(max(r.EstimatedCompletionAt.Sub(now), time.Second)) + "."
+		text = "Estimated completion: " + formatDayWithTimeIfToday(now, *r.EstimatedCompletionAt) + ", in " + webui.FormatDuration(max(r.EstimatedCompletionAt.Sub(now), time.Second)) + "."
 	}
 	if r.MailAtRisk != "" {
 		return title, strings.TrimSpace(text + " " + localizeTimes(now, i18n.ToSentence(r.MailAtRisk)))
 	}
-	return title, strings.TrimSpace(text + " No mail is at risk: the old keys stay valid for mail under way.")
+	return title, strings.TrimSpace(text + " No mail is at risk: the old keys remain valid for mail in transit.")
 }
 
 func rotationStageRows(r api.BulkRotation) (out []rotationStageRow) {
@@ -196,12 +196,12 @@ func rotationStageRows(r api.BulkRotation) (out []rotationStageRow) {
 		if upTo == before && r.TotalDomains > 0 {
 			continue // with few domains, a stage can be empty
 		}
-		s := rotationStageRow{Name: fmt.Sprintf("Then %d %%", percent), Max: max(upTo-before, 1), Value: min(max(r.DoneDomains-before, 0), max(upTo-before, 1))}
+		s := rotationStageRow{Name: fmt.Sprintf("Up to %d%%", percent), Max: max(upTo-before, 1), Value: min(max(r.DoneDomains-before, 0), max(upTo-before, 1))}
 		switch {
 		case i == 0:
-			s.Name = fmt.Sprintf("First %d %%", percent)
+			s.Name = fmt.Sprintf("First %d%%", percent)
 		case percent == 100:
-			s.Name = "Then all"
+			s.Name = "Remaining domains"
 		}
 		switch current := r.Canary.CurrentStage - 1; {
 		case i < current || r.State == api.RotationDone || i == current && r.Canary.PausedSince != nil:
@@ -209,7 +209,7 @@ func rotationStageRows(r api.BulkRotation) (out []rotationStageRow) {
 		case i == current:
 			s.Badge = rotationBadge(r)
 		default:
-			s.Badge = badge{"wait", "Not begun"}
+			s.Badge = badge{"wait", "Not started"}
 		}
 		s.Note = i18n.FormatCount(upTo-before, "domain")
 		before = upTo
@@ -232,12 +232,12 @@ type rotationOutcomeRow struct {
 }
 
 var rotationOutcomeLabels = map[api.Outcome]string{
-	api.OutcomeNotStarted:   "Comes next",
-	api.OutcomeWaiting:      "Waits",
-	api.OutcomeSwitched:     "Has a new key",
-	api.OutcomeSkipped:      "Left out",
-	api.OutcomeRolledBack:   "Went back",
-	api.OutcomeRotatedAgain: "Was rotated again since",
+	api.OutcomeNotStarted:   "Not started",
+	api.OutcomeWaiting:      "Waiting",
+	api.OutcomeSwitched:     "Switched",
+	api.OutcomeSkipped:      "Skipped",
+	api.OutcomeRolledBack:   "Rolled back",
+	api.OutcomeRotatedAgain: "Rotated again later",
 }
 
 func (req *request) serveRotationDomains() error {
@@ -263,9 +263,9 @@ func (req *request) serveRotationDomains() error {
 		switch o.WaitingFor {
 		case "":
 		case "customer_record_missing":
-			row.Text += ": the customer has to add the record of " + strings.Join(slices.Compact(o.BlockingRecordNames), " or ")
+			row.Text += ": the customer must add the DNS record " + strings.Join(slices.Compact(o.BlockingRecordNames), " or ")
 		case "customer_record_not_deleted":
-			row.Text += ": the customer has to delete the record of " + strings.Join(slices.Compact(o.BlockingRecordNames), " and ")
+			row.Text += ": the customer must delete the DNS record " + strings.Join(slices.Compact(o.BlockingRecordNames), " and ")
 		default:
 			row.Text += ": " + o.WaitingFor
 		}

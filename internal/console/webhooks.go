@@ -16,14 +16,14 @@ type webhookRow struct {
 }
 
 func (req *request) newWebhookRow(w api.Webhook) webhookRow {
-	row := webhookRow{Webhook: w, Path: "/webhooks/" + w.ID, Badge: badge{"good", "Works"}, Message: "The receiver has all events up to number " + strconv.FormatUint(w.DeliveredThroughSeq, 10) + "."}
+	row := webhookRow{Webhook: w, Path: "/webhooks/" + w.ID, Badge: badge{"good", "Healthy"}, Message: "Events are delivered through sequence number " + strconv.FormatUint(w.DeliveredThroughSeq, 10) + "."}
 	switch {
 	case w.DisabledReason != "":
 		row.Badge = badge{"bad", "Disabled"}
-		row.Message = "It gets no more events: " + w.DisabledReason + "."
+		row.Message = "Delivery has stopped: " + w.DisabledReason + "."
 	case w.FailingSince != nil:
-		row.Badge = badge{"warn", "Fails"}
-		row.Message = "The receiver has rejected events since " + formatDayWithTimeIfToday(req.now, *w.FailingSince) + "."
+		row.Badge = badge{"warn", "Failing"}
+		row.Message = "Deliveries have been failing since " + formatDayWithTimeIfToday(req.now, *w.FailingSince) + "."
 	}
 	return row
 }
@@ -67,9 +67,9 @@ func (req *request) serveTestWebhook() error {
 	}
 	result := "The receiver accepted the test message."
 	if attempt.HTTPStatus == 0 {
-		result = "The test message got no answer: " + attempt.Error + "."
+		result = "The test message got no response: " + attempt.Error + "."
 	} else if !attempt.Accepted {
-		result = "The receiver answered the test message with status " + strconv.Itoa(attempt.HTTPStatus) + ". It must be from 200 to 299."
+		result = "The receiver responded to the test message with status " + strconv.Itoa(attempt.HTTPStatus) + ". Only a 2xx status counts as delivered."
 	}
 	req.setNoticeOrWarning(attempt.Accepted, result)
 	return req.serveWebhook()

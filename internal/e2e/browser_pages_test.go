@@ -343,7 +343,7 @@ func (env *browserEnv) signIn(t *testing.T, node int, token string) *browserPage
 	t.Helper()
 	p := env.browser.newPage(t, env.pagesURL(node))
 	p.navigate("/")
-	p.fillField("Your token", token)
+	p.fillField("Access token", token)
 	p.click("Sign in")
 	p.waitForText("Sign out")
 	return p
@@ -425,9 +425,9 @@ func (env *browserEnv) testCSRFProtection(t *testing.T) {
 	p := env.signIn(t, 2, env.adminToken())
 	p.navigate("/new/tenant")
 	evalJS[string](p, `document.querySelector("main [name=csrf]").value = "x"`)
-	p.fillField("Id", "forged")
+	p.fillField("ID", "forged")
 	p.pressEnter()
-	p.waitForText("This form did not come from this page")
+	p.waitForText("This form has expired or was submitted from another site")
 
 	attacker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/html")
@@ -448,9 +448,9 @@ func (env *browserEnv) testInvalidTokens(t *testing.T) {
 	p := env.browser.newPage(t, env.pagesURL(3))
 	p.navigate("/login")
 	for i := range 10 {
-		p.fillField("Your token", "authd_wrong")
+		p.fillField("Access token", "authd_wrong")
 		p.waitForNavigation(p.pressEnter)
-		if !strings.Contains(p.visibleText(), "This token is not valid here") {
+		if !strings.Contains(p.visibleText(), "This token is invalid") {
 			t.Fatalf("page does not report an invalid token after %d attempts:\n%s", i+1, p.visibleText())
 		}
 	}

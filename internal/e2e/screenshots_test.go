@@ -127,7 +127,7 @@ func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 		}
 	}
 	p.navigate("/domains/" + demoDomain)
-	p.waitForText(demoDomain, "Signs now", "mta-fra-2")
+	p.waitForText(demoDomain, "Signing now", "mta-fra-2")
 	p.saveScreenshot("console-domain", 1280)
 
 	r, err := s.admin.StartRotation(t.Context(), api.StartRotationRequest{
@@ -160,7 +160,7 @@ func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 			return err
 		}
 		p.navigate("/")
-		if text := p.visibleText(); !strings.Contains(text, "1 domain and 1 other thing need attention") {
+		if text := p.visibleText(); !strings.Contains(text, "1 domain and 1 other issue need attention") {
 			return errors.New(text)
 		}
 		return nil

@@ -242,7 +242,7 @@ func (a *sesEnv) checkConsoleView(d *api.Domain) error {
 		return err
 	}
 	message := ""
-	live := strings.Contains(text, "</h1> <p>Live ")
+	live := strings.Contains(text, "</h1> <p>Healthy ")
 	if d.Mail.Problem != nil {
 		message = d.Mail.Problem.Message
 	}

@@ -27,7 +27,7 @@ type Config struct {
 // Validate returns an error if a field is missing.
 func (c Config) Validate() error {
 	if c.APITransport == nil || c.Logger == nil || c.Catalog == nil || c.Now == nil {
-		return errors.New("API, Logger, Catalog and Now are required")
+		return errors.New("APITransport, Logger, Catalog and Now are required")
 	}
 	return nil
 }

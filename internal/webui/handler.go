@@ -74,7 +74,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 				panic(recovered)
 			}
 			h.logger.Error("panic while serving a page", "method", r.Method, "page", r.Pattern, "panic", recovered, "stack", string(debug.Stack()))
-			http.Error(w, "Something went wrong here. The node's log says more.", http.StatusInternalServerError)
+			http.Error(w, "Internal server error. See the node's log for details.", http.StatusInternalServerError)
 		}
 	}()
 	h.mux.ServeHTTP(w, r)
