@@ -78,6 +78,8 @@ type request struct {
 	token api.Token
 	frame consoleFrame
 	now   time.Time // in the browser's time zone
+
+	warnings []string // the API's warnings about the changes that this request made
 }
 
 // requireLogin returns a handler that calls serve for a logged-in user, and redirects others to the
@@ -96,7 +98,8 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 			h.rejectForgedForm(w, r)
 			return
 		}
-		req := &request{Client: h.apiClient(r, s.token), h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
+		req := &request{h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
+		req.Client = h.apiClient(r, s.token, func(text string) { req.warnings = append(req.warnings, req.formatSentence(text)) })
 		if req.token, err = req.GetCurrentToken(req.ctx); api.HasCode(err, api.CodeUnauthorized) {
 			clearSessionCookie(w, r)
 			h.redirectToLogin(w, r, "expired")
@@ -239,13 +242,24 @@ func (req *request) setNoticeOrWarning(ok bool, text string) {
 }
 
 // redirect ends a form submission with a redirect, so that the user can reload the resulting page.
-// path may contain untrusted input. notice is a key of [successNotices], or "".
+// path may contain untrusted input. notice is a key of [successNotices], or "". If the API returned
+// warnings, which a redirect would lose, it shows them with a link to path instead.
 func (req *request) redirect(path string, notice string) error {
+	if len(req.warnings) > 0 {
+		return req.render("", "warnings", warningsPage{successNotices[notice], req.warnings, safeRedirectPath(path)})
+	}
 	if notice != "" {
 		path += "?done=" + notice
 	}
 	http.Redirect(req.w, req.r, safeRedirectPath(path), http.StatusSeeOther)
 	return nil
+}
+
+// A warningsPage is the data of the page that shows the API's warnings about an applied change.
+type warningsPage struct {
+	Notice   string
+	Warnings []string
+	NextPath string
 }
 
 // An errorPage is the data of the page that explains an error.

@@ -72,15 +72,15 @@ func (*Handler) Assets() (css, js string) { return styleSheet, script }
 const minDomainsForConfirmation = 10
 
 // apiClient returns an API client that uses token. It rejects a change that affects many domains
-// unless the form in r confirms that change.
-func (h *Handler) apiClient(r *http.Request, token string) *api.Client {
+// unless the form in r confirms that change. warn, if not nil, receives the API's warnings.
+func (h *Handler) apiClient(r *http.Request, token string, warn func(string)) *api.Client {
 	confirm := func(effect string) error {
 		if summary, _, _ := strings.Cut(effect, "\n"); r.PostFormValue("confirmed") != summary {
 			return &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmationRequired, Field: api.ConfirmThresholdHeader, Detail: effect}
 		}
 		return nil
 	}
-	return h.config.Client(r, token, &api.ConfirmOptions{DomainThreshold: minDomainsForConfirmation, Confirm: confirm})
+	return h.config.Client(r, token, &api.ConfirmOptions{DomainThreshold: minDomainsForConfirmation, Confirm: confirm, Warn: warn})
 }
 
 // page is the data of every template.
