@@ -46,7 +46,7 @@ func TestFindDNSFailures(t *testing.T) {
 		"silent: Degraded, name servers unreachable; still",
 		"twice: Lost, signing stopped, incorrect k1.twice; still",
 		"back: Degraded, missing k1.back; repaired 3h0m0s ago",
-		"one-record: The customer's DNS changed, missing links.one-record; still",
+		"one-record: Customer's DNS changed, missing links.one-record; still",
 	}
 	if strings.Join(got, "\n") != strings.Join(want, "\n") {
 		t.Errorf("findDNSFailures() =\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))

@@ -64,7 +64,11 @@ func compromisedBadge() badge { return badge{"bad", "Key compromised"} }
 
 // describeCompromise returns the warning and its remedy, with times in the reader's time zone.
 func describeCompromise(c *api.CompromiseWarning, now time.Time) string {
-	return localizeTimes(now, c.Message) + " " + responsiblePartyLabels[c.Responsible] + ": " + c.Remedy
+	remedy := c.Remedy
+	if party := responsiblePartyLabels[c.Responsible]; party != "" {
+		remedy = party + ": " + remedy
+	}
+	return localizeTimes(now, c.Message) + " " + remedy
 }
 
 // isTenantSuspended reports whether the tenant of d is suspended.

@@ -10,7 +10,7 @@ import (
 type mailCheckPage struct {
 	api.MailExplanation
 	Title           string
-	ResponsibleName string // who must fix the problem
+	ResponsibleName string // who must fix the problem, or ""
 	Path            string // of the domain's page
 	OfferSetupLink  bool   // the customer must act, and the token may create links
 	OfferAddDomain  bool   // the domain does not exist, and the token may add it
@@ -19,12 +19,12 @@ type mailCheckPage struct {
 	Warnings []string // about compromised keys
 }
 
-// responsiblePartyLabels maps each responsible party to display text.
+// responsiblePartyLabels maps each responsible party to display text. It has no entry for
+// [api.ResponsibleNone].
 var responsiblePartyLabels = map[api.ResponsibleParty]string{
 	api.ResponsibleCustomer:  "Customer",
 	api.ResponsibleOperator:  "authd operator",
 	api.ResponsibleMailAdmin: "Mail server administrator",
-	api.ResponsibleNone:      "No action needed",
 }
 
 // StepBadge returns the badge for the result of a step. A result that authd cannot determine is
