@@ -70,7 +70,11 @@ func (h *settingsHandler) patchSettings(ctx context.Context, in *struct {
 		if err != nil {
 			return nil, err
 		}
-		commands = append(commands, c)
+		if settings == request.FromContext(ctx).State.Settings() {
+			commands[0] = c // the undo request is stored in the event of the first command
+		} else {
+			commands = append(commands, c)
+		}
 	}
 	if len(commands) > 1 {
 		if err := request.DryRun(request.FromContext(ctx).State, commands); err != nil {
