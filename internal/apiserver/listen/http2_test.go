@@ -102,17 +102,22 @@ func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
 }
 
 // A longPollHandler holds every request open until it is told to end them.
-type longPollHandler chan struct{}
+type longPollHandler struct {
+	ended <-chan struct{}
+	end   func()
+}
 
-func (h longPollHandler) EndLongPolls() { close(h) }
+func (h longPollHandler) EndLongPolls() { h.end() }
 
 func (h longPollHandler) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	http.NewResponseController(w).Flush()
-	<-h
+	<-h.ended
 }
 
 func TestCloseEndsLongPolls(t *testing.T) {
-	s, url := startTLSServer(t, listen.Config{Handler: make(longPollHandler)})
+	polls, end := context.WithCancel(t.Context())
+	defer end()
+	s, url := startTLSServer(t, listen.Config{Handler: longPollHandler{polls.Done(), end}})
 	resp, _ := doRequest(t, newClient(t, 2), "", "GET", url+"/", http.NoBody)
 	ctx, cancel := context.WithTimeout(t.Context(), servertest.EventuallyTimeout)
 	defer cancel()
