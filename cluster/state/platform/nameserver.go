@@ -67,7 +67,7 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 		return false, apply.Invalid("addresses", "%s needs at least one address", c.Label)
 	}
 	if s, a := cfg.secondaryWithAddress(addresses); s != nil {
-		return false, apply.Conflict("addresses", "%s is an address of the secondary %s, which does not have the zones of delegated domains: give %s an address at which authd answers", a, s.Name, c.Label)
+		return false, apply.Conflict("addresses", "%s is an address of the secondary %s, and a secondary cannot share an address with the nodes: give %s an address at which the nodes answer", a, s.Name, c.Label)
 	}
 	old, ok := cfg.nameServersByLabel.Get(c.Label)
 	next := &NameServer{Label: c.Label, Addresses: addresses}

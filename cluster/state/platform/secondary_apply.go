@@ -155,7 +155,7 @@ func (cfg *Config) checkSecondaryAddresses(c PutSecondary) ([]netip.Addr, *apply
 		return nil, apply.Invalid("addresses", "%s needs at least one address", apply.Quote(c.Name))
 	}
 	if s, a := cfg.serverWithAddress(addresses); s != nil {
-		return nil, apply.Conflict("addresses", "%s is an address of %s, which answers for delegated domains too, and a secondary does not have their zones: give the secondary an address of its own", a, s.Label)
+		return nil, apply.Conflict("addresses", "%s is an address of the nodes (%s), and a secondary cannot share an address with them: give the secondary its own address", a, s.Label)
 	}
 	return addresses, nil
 }
