@@ -21,7 +21,7 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 	result := Result{ID: c.ID, Changed: true}
 	if c.Immediate {
 		if w.entry.Reason == "" {
-			return Result{ID: c.ID, Rejection: apply.Invalid("reason", "removing %s at once needs a reason, because bounces of mail that was already sent are lost", apply.QuoteName(old.Name))}
+			return Result{ID: c.ID, Rejection: apply.Invalid("reason", "deleting %s immediately requires a reason, because bounces of mail that was already sent will be lost", apply.QuoteName(old.Name))}
 		}
 		w.purgeDomain(old)
 		return result
@@ -58,7 +58,7 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 		return Result{ID: c.ID}
 	}
 	if pool, _ := w.platformConfig.Pool(old.Pool); !pool.AllowsTenant(old.Tenant) {
-		return Result{ID: c.ID, Rejection: apply.Conflict("pool", "pool %s is limited to other tenants since %s left: move the domain to another pool, then restore it", apply.Quote(old.Pool), apply.QuoteName(old.Name))}
+		return Result{ID: c.ID, Rejection: apply.Conflict("pool", "pool %s no longer allows the tenant of %s: move the domain to another pool, then restore it", apply.Quote(old.Pool), apply.QuoteName(old.Name))}
 	}
 	oldRing := old.Ring()
 	ring, err := oldRing.Undelete(w.time, old.Algorithms, c.ActiveKeys)
@@ -110,9 +110,9 @@ func (w domainRules) expireDomain(c ExpireDomain) Result {
 	switch {
 	case !ok: // already deleted
 	case d.DeleteAt == 0:
-		result.Rejection = apply.Stale("domain", "domain %s of %s neither waits for its proof nor is leaving", d.ID, apply.QuoteName(d.Name))
+		result.Rejection = apply.Stale("domain", "domain %s (%s) is not scheduled for deletion", d.ID, apply.QuoteName(d.Name))
 	case d.DeleteAt > w.time:
-		result.Rejection = apply.TooEarly("domain", d.DeleteAt, "domain %s of %s ends later", d.ID, apply.QuoteName(d.Name))
+		result.Rejection = apply.TooEarly("domain", d.DeleteAt, "domain %s (%s) is not due for deletion yet", d.ID, apply.QuoteName(d.Name))
 	case d.State == DomainPending && w.poolKeepsPendingDomains(d.Pool):
 		next := *d
 		next.DeleteAt = w.time + pendingDomainTimeout

@@ -84,8 +84,8 @@ func TestExpiredDomainLeavesTombstone(t *testing.T) {
 	if _, ok := f.st.Domain(testID(1)); ok || !f.st.IsTombstoned(testID(1)) || len(f.st.DomainsNamed(mustName("send.customer.test"))) != 0 {
 		t.Fatal("expired domain still exists or has no tombstone")
 	}
-	f.mustReject(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"), apply.KindConflict, "token", "never")
-	f.mustReject(RestoreDomain{ID: testID(1)}, apply.KindNotFound, "domain", "ended")
+	f.mustReject(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"), apply.KindConflict, "token", "cannot be reused")
+	f.mustReject(RestoreDomain{ID: testID(1)}, apply.KindNotFound, "domain", "permanently deleted")
 	if r := f.mustApply(ExpireDomain{testID(1)}); r.Changed {
 		t.Error("repeated ExpireDomain: Changed = true, want false")
 	}

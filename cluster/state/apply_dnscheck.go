@@ -266,11 +266,11 @@ func (w domainRules) recordDNSCheck(c RecordDNSCheck) Result {
 	}
 	result := Result{ID: c.ID}
 	if slices.ContainsFunc(c.Records, func(s ObservedRecord) bool { return s.Status > StatusWrong }) || c.Misconfiguration > MisconfigurationFound {
-		result.Rejection = apply.Invalid("records", "a record of %s has a status that this version does not know", apply.QuoteName(old.Name))
+		result.Rejection = apply.Invalid("records", "a record of %s has a status that this release does not support", apply.QuoteName(old.Name))
 		return result
 	}
 	if len(c.Records) != old.NumRecordsToCheck() {
-		result.Rejection = apply.Stale("domain", "%s has %d records by now, not %d: check again", apply.QuoteName(old.Name), old.NumRecordsToCheck(), len(c.Records))
+		result.Rejection = apply.Stale("domain", "the number of records of %s changed to %d during a DNS check of %d: check again", apply.QuoteName(old.Name), old.NumRecordsToCheck(), len(c.Records))
 		return result
 	}
 	w.eventCtx.queriedServers = c.Servers

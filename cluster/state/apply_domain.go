@@ -99,10 +99,10 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 		}
 	} else {
 		if len(c.BoundTargets.Keys) > 0 || c.BoundTargets.Bounce != "" || c.BoundTargets.Tracking != "" || c.BoundTargets.DMARC != "" {
-			return nil, apply.Invalid("cname_targets", "a delegated domain has no targets: they belong to mode cname")
+			return nil, apply.Invalid("cname_targets", "CNAME targets apply only to CNAME mode, not to a delegated domain")
 		}
 		if !c.CustomerNames.isEmpty() {
-			return nil, apply.Invalid("cname_labels", "a delegated domain has no names to choose: they belong to mode cname")
+			return nil, apply.Invalid("cname_labels", "CNAME labels apply only to CNAME mode, not to a delegated domain")
 		}
 		if r := w.assignNameServers(d, c); r != nil {
 			return nil, r
@@ -132,7 +132,7 @@ func (w domainRules) verifyIfNoCheckNeeded(d *Domain, c AddDomain) *apply.Reject
 		return nil
 	}
 	if len(c.ActiveKeys) == 0 {
-		return apply.Invalid("live", "%s is in use, so it needs the key that its mail is signed with: give it in keys", apply.QuoteName(d.Name))
+		return apply.Invalid("live", "%s is already sending mail, so its current signing key is required: provide it in existing_keys", apply.QuoteName(d.Name))
 	}
 	for i := range d.Observed {
 		d.Observed[i].Since = 0 // not observed yet
@@ -152,7 +152,7 @@ func (w domainRules) verifyIfNoCheckNeeded(d *Domain, c AddDomain) *apply.Reject
 		}
 	}
 	if c.SigningScope != "" && (!apply.IsCanonicalName(c.SigningScope) || !d.Name.In(c.SigningScope) || c.SigningScope.NumLabels() == 0) {
-		return apply.Invalid("signing_scope", "%s is not %s or above it", apply.QuoteName(c.SigningScope), apply.QuoteName(d.Name))
+		return apply.Invalid("signing_scope", "%s must be %s or one of its parents", apply.QuoteName(c.SigningScope), apply.QuoteName(d.Name))
 	}
 	d.SigningScopeLabelCount = signingScopeLabelCount(d, c.SigningScope)
 	return nil
@@ -200,12 +200,12 @@ func (w domainRules) checkIDUnused(id ID) *apply.Rejection {
 	switch w.idWithPrefix(id.prefix()) {
 	case ID{}:
 	case id:
-		return domainConflict([]ID{id}, "token", "ID %s is in use", id)
+		return domainConflict([]ID{id}, "token", "domain ID %s is already in use", id)
 	default:
-		return apply.Conflict("token", "ID %s begins like another domain's: draw another", id)
+		return apply.Conflict("token", "domain ID %s has the same prefix as another domain's ID: retry with a new ID", id)
 	}
 	if w.idTombstones.Has(id) {
-		return apply.Conflict("token", "ID %s belonged to a domain that ended: it is never used again", id)
+		return apply.Conflict("token", "domain ID %s belonged to a deleted domain and cannot be reused", id)
 	}
 	return nil
 }
@@ -220,13 +220,13 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 		return apply.Invalid("domain", "%v", err)
 	}
 	if c.Mode != zone.ModeDelegated && c.Mode != zone.ModeCNAME {
-		return apply.Invalid("mode", "want delegated or cname")
+		return apply.Invalid("mode", "the mode must be delegated or cname")
 	}
 	if _, ok := w.accounts.Tenant(c.Tenant); !ok {
 		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(c.Tenant))
 	}
 	if _, ok := w.accounts.Tenant(c.SendingTenant); c.SendingTenant != "" && (!ok || c.Mode != zone.ModeDelegated) {
-		return apply.Invalid("sender", "%s: want a tenant, and a delegated domain", apply.Quote(c.SendingTenant))
+		return apply.Invalid("sender", "sending tenant %s must exist, and the domain must be delegated", apply.Quote(c.SendingTenant))
 	}
 	if w.accounts.TenantOfToken(w.entry.Actor) != "" {
 		if r := w.accounts.CheckDomainQuota(c.Tenant); r != nil {
@@ -239,11 +239,11 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 	}
 	if c.Mode == zone.ModeCNAME {
 		if r := pool.CheckRotationPolicy(true); r != nil {
-			return apply.Invalid("pool", "pool %s rotates too fast for mode cname: %s", apply.Quote(c.Pool), r.Message)
+			return apply.Invalid("pool", "pool %s rotates keys too often for CNAME mode: %s", apply.Quote(c.Pool), r.Message)
 		}
 	}
 	if p := w.platformConfig.OverlappingZone(c.Name); p != nil {
-		return apply.Conflict("domain", "%s: the platform zone %s is there", apply.QuoteName(c.Name), p.Apex.Host())
+		return apply.Conflict("domain", "%s overlaps the platform zone %s", apply.QuoteName(c.Name), p.Apex.Host())
 	}
 	if r := checkPublicSuffixRules(c); r != nil {
 		return r
@@ -257,12 +257,12 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 			continue
 		}
 		if other.State == DomainDeleting {
-			return domainConflict([]ID{other.ID}, "domain", "%s was removed, and can still be restored: POST /v1/domains/%s/restore", apply.QuoteName(c.Name), other.ID)
+			return domainConflict([]ID{other.ID}, "domain", "%s is scheduled for deletion and can still be restored: POST /v1/domains/%s/restore", apply.QuoteName(c.Name), other.ID)
 		}
-		return domainConflict([]ID{other.ID}, "domain", "%s is claimed by tenant %s already: domain %s", apply.QuoteName(c.Name), apply.Quote(c.Tenant), other.ID)
+		return domainConflict([]ID{other.ID}, "domain", "%s already exists in tenant %s as domain %s", apply.QuoteName(c.Name), apply.Quote(c.Tenant), other.ID)
 	}
 	if len(domains) >= maxDomainsPerName && claimToEvict(w.tables, domains) == nil {
-		return apply.Conflict("domain", "%s has %d verified domains already: at most %d", apply.QuoteName(c.Name), len(domains), maxDomainsPerName)
+		return apply.Conflict("domain", "%s is already verified in %d domains, and at most %d are allowed", apply.QuoteName(c.Name), len(domains), maxDomainsPerName)
 	}
 	return nil
 }
@@ -271,10 +271,10 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 // of IDs ever used, which are kept as tombstones.
 func checkClusterDomainLimits(domains, tombstones int) *apply.Rejection {
 	if domains >= maxDomains {
-		return apply.Invalid("domain", "%d domains already: at most %d", domains, maxDomains)
+		return apply.Invalid("domain", "the cluster already has %d domains, and at most %d are allowed", domains, maxDomains)
 	}
 	if domains+tombstones >= maxTombstones {
-		return apply.Invalid("domain", "the cluster has %d domains and remembers %d removed ones, at most %d in all: restore a removed domain, or use another cluster", domains, tombstones, maxTombstones)
+		return apply.Invalid("domain", "the cluster has reached its limit of current (%d) plus deleted (%d) domains, which is %d: restore a deleted domain, or use another cluster", domains, tombstones, maxTombstones)
 	}
 	return nil
 }
@@ -283,19 +283,19 @@ func checkClusterDomainLimits(domains, tombstones int) *apply.Rejection {
 // accident. It relies on the proposer's public suffix list, whose results are in c.
 func checkPublicSuffixRules(c AddDomain) *apply.Rejection {
 	if c.RegisteredDomain != "" && (!apply.IsCanonicalName(c.RegisteredDomain) || !c.Name.In(c.RegisteredDomain)) {
-		return apply.Invalid("domain", "the registrable domain %s is not %s or above it", apply.QuoteName(c.RegisteredDomain), apply.QuoteName(c.Name))
+		return apply.Invalid("domain", "the registrable domain %s must be %s or one of its parents", apply.QuoteName(c.RegisteredDomain), apply.QuoteName(c.Name))
 	}
 	if c.PurchasedDomain != "" && (!apply.IsCanonicalName(c.PurchasedDomain) || !c.Name.In(c.PurchasedDomain)) {
-		return apply.Invalid("domain", "the paid domain %s is not %s or above it", apply.QuoteName(c.PurchasedDomain), apply.QuoteName(c.Name))
+		return apply.Invalid("domain", "the purchased domain %s must be %s or one of its parents", apply.QuoteName(c.PurchasedDomain), apply.QuoteName(c.Name))
 	}
 	if c.AllowApexDelegation {
 		return nil
 	}
 	if c.IsPublicSuffix {
-		return apply.Invalid("domain", "%s is a public suffix, which no customer owns: give a domain that is registered below it", apply.QuoteName(c.Name))
+		return apply.Invalid("domain", "%s is a public suffix, which no customer owns: use a domain that is registered under it", apply.QuoteName(c.Name))
 	}
 	if c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain {
-		return apply.Invalid("domain", "%s is the registered domain itself: delegating it would hand over all of its DNS: use a name below it, such as send.%s, or mode cname", apply.QuoteName(c.Name), c.Name.Host())
+		return apply.Invalid("domain", "%s is a registered domain, so delegating it would move all of its DNS to authd: use a subdomain such as send.%s, or CNAME mode", apply.QuoteName(c.Name), c.Name.Host())
 	}
 	return nil
 }
@@ -355,7 +355,7 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 		}
 		if old.Mode == zone.ModeCNAME {
 			if r := pool.CheckRotationPolicy(true); r != nil {
-				return apply.Invalid("pool", "pool %s rotates too fast for mode cname: %s", apply.Quote(*c.Pool), r.Message)
+				return apply.Invalid("pool", "pool %s rotates keys too often for CNAME mode: %s", apply.Quote(*c.Pool), r.Message)
 			}
 		}
 		w.recordPoolChange(d)
@@ -377,7 +377,7 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 	if c.SigningScope != nil {
 		top := *c.SigningScope
 		if top != "" && (!apply.IsCanonicalName(top) || !old.Name.In(top) || top == zone.Root) {
-			return apply.Invalid("signing_scope", "%s is not %s or above it", apply.QuoteName(top), apply.QuoteName(old.Name))
+			return apply.Invalid("signing_scope", "%s must be %s or one of its parents", apply.QuoteName(top), apply.QuoteName(old.Name))
 		}
 		d.ScopeLimitLabelCount = 0
 		if top != "" {
@@ -397,10 +397,10 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 // names cannot change once the domain has been verified.
 func (w domainRules) patchedCustomerNames(d *Domain, requested CustomerNames) (CustomerNames, *apply.Rejection) {
 	if d.Mode != zone.ModeCNAME {
-		return d.CustomerNames, apply.Invalid("cname_labels", "a delegated domain has no names to choose: they belong to mode cname")
+		return d.CustomerNames, apply.Invalid("cname_labels", "CNAME labels apply only to CNAME mode, not to a delegated domain")
 	}
 	if d.VerifiedAt != 0 {
-		return d.CustomerNames, apply.Conflict("cname_labels", "the customer's DNS has the names of %s already, so they stay", apply.QuoteName(d.Name))
+		return d.CustomerNames, apply.Conflict("cname_labels", "the CNAME labels of %s cannot be changed, because the domain has been verified with them", apply.QuoteName(d.Name))
 	}
 	return w.withRequestedNames(d, d.CustomerNames, requested, w.recordNamesInUse(d), d.SlotsPerAlgorithm())
 }
@@ -422,7 +422,7 @@ func (w *writer) requireDomain(id ID) (*Domain, *apply.Rejection) {
 		return d, nil
 	}
 	if w.idTombstones.Has(id) {
-		return nil, apply.NotFound("domain", "domain %s has ended: its names are never given again", id)
+		return nil, apply.NotFound("domain", "domain %s has been permanently deleted, and its record targets are never reused", id)
 	}
 	return nil, apply.NotFound("domain", "no domain %s", id)
 }

@@ -114,7 +114,7 @@ func TestDomainReaddedAfterDataLossKeepsTargets(t *testing.T) {
 	}
 	c := newAddDomain(testID(8), "send.customer8.test", zone.ModeDelegated, "acme")
 	c.RecoveredTargets = []zone.Name{mustName(testID(8).String() + ".ns8.p-dns.test"), mustName(testID(8).String() + ".ns9.p-dns.test")}
-	f.mustReject(c, apply.KindConflict, "existing_target_names", "name servers that are not there")
+	f.mustReject(c, apply.KindConflict, "existing_target_names", "name servers that do not exist")
 }
 
 func TestCNAMEDomainServedWhilePending(t *testing.T) {
@@ -202,7 +202,7 @@ func TestAddDomainValidation(t *testing.T) {
 		{"duplicate name", modified(delegated, func(c *AddDomain) { c.Name = mustName("send.customer.test") }), apply.KindConflict, "domain", testID(1).String()},
 		{"duplicate of a domain scheduled for deletion", modified(cname, func(c *AddDomain) { c.Name = mustName("left.customer.test") }), apply.KindConflict, "domain", "restore"},
 		{"pool rotates too fast for slots", modified(cname, func(c *AddDomain) { c.Pool = "fast" }), apply.KindInvalid, "pool", "fast"},
-		{"bound targets in delegated mode", modified(delegated, func(c *AddDomain) { c.BoundTargets.Tracking = mustName("x.p-dns.test") }), apply.KindInvalid, "cname_targets", "cname"},
+		{"bound targets in delegated mode", modified(delegated, func(c *AddDomain) { c.BoundTargets.Tracking = mustName("x.p-dns.test") }), apply.KindInvalid, "cname_targets", "CNAME mode"},
 		{"newline in DMARC policy", modified(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }), apply.KindInvalid, "dmarc_policy", "ASCII"},
 		{"empty label key", modified(delegated, func(c *AddDomain) { c.Labels = map[string]string{"": "x"} }), apply.KindInvalid, "labels", ""},
 		{"no active key", modified(delegated, func(c *AddDomain) { c.ActiveKeys = nil }), apply.KindInvalid, "keys", "rsa2048"},
@@ -297,8 +297,8 @@ func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	reuse := bound(testID(2), BoundTargets{Keys: keys3})
-	f.mustReject(reuse, apply.KindConflict, "cname_targets.dkim[0]", "ended")
-	f.mustReject(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", "ended")
+	f.mustReject(reuse, apply.KindConflict, "cname_targets.dkim[0]", "deleted domain")
+	f.mustReject(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", "deleted domain")
 }
 
 func TestSerialIncreasesOnPoolChange(t *testing.T) {
@@ -320,7 +320,7 @@ func TestSerialIncreasesOnPoolChange(t *testing.T) {
 			t.Errorf("move to pool %s changed the serial from %d to %d, want an increase", pool, before, after)
 		}
 	}
-	f.mustReject(platform.RemovePool{ID: "other"}, apply.KindConflict, "pool", "1 domains")
+	f.mustReject(platform.RemovePool{ID: "other"}, apply.KindConflict, "pool", "1 domain:")
 	f.mustApply(platform.RemovePool{ID: "default"})
 }
 
@@ -352,10 +352,10 @@ func TestTenantClaimsNameOncePerMode(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer1.example", zone.ModeDelegated, "acme"))
 	f.mustApply(newAddDomain(testID(2), "send.customer1.example", zone.ModeCNAME, "acme"))
-	f.mustReject(newAddDomain(testID(3), "send.customer1.example", zone.ModeCNAME, "acme"), apply.KindConflict, "domain", `claimed by tenant "acme" already`)
+	f.mustReject(newAddDomain(testID(3), "send.customer1.example", zone.ModeCNAME, "acme"), apply.KindConflict, "domain", `already exists in tenant "acme"`)
 	similar := testID(1)
 	similar[len(similar)-1] ^= 1
-	f.mustReject(newAddDomain(similar, "send.customer3.example", zone.ModeDelegated, "zeta"), apply.KindConflict, "token", "begins like")
+	f.mustReject(newAddDomain(similar, "send.customer3.example", zone.ModeDelegated, "zeta"), apply.KindConflict, "token", "same prefix")
 }
 
 // An attacker who claims a name from many accounts, without verifying it, cannot stop others from

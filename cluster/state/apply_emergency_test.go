@@ -76,10 +76,10 @@ func TestEmergencyRotationValidation(t *testing.T) {
 		return RotateKeys{Domain: testID(1), To: RotateEmergency, FromSelector: from, OldKeyAction: old}
 	}
 	f.mustReject(replace("nope", keys.ActionRetire), apply.KindInvalid, "expected_selector", "nope")
-	f.mustReject(replace("k2", keys.ActionRetire), apply.KindStale, "expected_selector", "signed nothing")
+	f.mustReject(replace("k2", keys.ActionRetire), apply.KindStale, "expected_selector", "has not signed mail")
 	f.mustReject(replace("", 7), apply.KindInvalid, "key", "action 7")
 	f.mustReject(RotateKeys{Domain: testID(9), To: RotateEmergency, OldKeyAction: keys.ActionRetire}, apply.KindNotFound, "domain")
 	f.mustApply(DeleteDomain{ID: testID(1)})
 	f.mustReject(replace("", 7), apply.KindInvalid, "key", "action 7")
-	f.mustReject(RotateKeys{Domain: testID(1), To: RotateToNext}, apply.KindConflict, "domain", "was removed")
+	f.mustReject(RotateKeys{Domain: testID(1), To: RotateToNext}, apply.KindConflict, "domain", "scheduled for deletion")
 }

@@ -33,7 +33,7 @@ func (st State) NumKeysToReseal() (backlog int) {
 // has it. A node that does not cannot deliver keys, but no data is lost.
 func (w clusterRules) setKEK(c SetKEK) Result {
 	if c.Version == 0 {
-		return rejected(apply.Invalid("version", "want the version of a key-encryption key, from 1"))
+		return rejected(apply.Invalid("version", "the KEK version must be at least 1"))
 	}
 	if w.kekVersion == c.Version {
 		return resultUnchanged
@@ -47,7 +47,7 @@ func (w clusterRules) setKEK(c SetKEK) Result {
 // have changed or been removed since the proposer read them; the leader retries any that remain.
 func (w clusterRules) reseal(c Reseal) Result {
 	if len(c.Keys) > MaxResealBatch {
-		return rejected(apply.Invalid("halves", "%d halves, at most %d", len(c.Keys), MaxResealBatch))
+		return rejected(apply.Invalid("halves", "got %d private keys, but at most %d are allowed per batch", len(c.Keys), MaxResealBatch))
 	}
 	changed := false
 	for i := range c.Keys {

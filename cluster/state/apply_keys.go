@@ -49,9 +49,9 @@ func (w keyRules) checkStepDue(d *Domain, ring keys.Ring, policy keys.Policy, st
 			next := *d
 			w.scheduleAndStore(d, &next, ring)
 		}
-		return apply.TooEarly("key", p.Due, "%s of a key of %s is not due yet", step.Kind, apply.QuoteName(d.Name))
+		return apply.TooEarly("key", p.Due, "key step %s of %s is not due yet", step.Kind, apply.QuoteName(d.Name))
 	}
-	return apply.Stale("key", "the keys of %s do not wait for that step (%s) now", apply.QuoteName(d.Name), step.Kind)
+	return apply.Stale("key", "%s has no pending key step %s", apply.QuoteName(d.Name), step.Kind)
 }
 
 // rotateKeys performs a manual rotation, rollback or emergency rotation of one domain's keys.
@@ -65,15 +65,15 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 	fromKey, found := findKeyBySelectorOrSlot(old, ring, c.FromSelector)
 	switch {
 	case c.To < RotateToNext || c.To > RotateEmergency:
-		result.Rejection = apply.Invalid("", "the way to rotate has the unknown number %d", c.To)
+		result.Rejection = apply.Invalid("", "unknown rotation type %d", c.To)
 	case !w.eventCtx.emergency && old.State == DomainDeleting:
-		result.Rejection = apply.Conflict("domain", "%s was removed and signs no mail; restore it first, or use an emergency rotation if a key was stolen", apply.QuoteName(old.Name))
+		result.Rejection = apply.Conflict("domain", "%s is scheduled for deletion and signs no mail: restore it first, or use an emergency rotation if a key was stolen", apply.QuoteName(old.Name))
 	case !w.eventCtx.emergency && w.isDomainTenantSuspended(old):
-		result.Rejection = apply.Conflict("domain", "tenant %s of %s is suspended: resume it first; for a leaked key make it an emergency, which is carried out all the same", old.Tenant, apply.QuoteName(old.Name))
+		result.Rejection = apply.Conflict("domain", "tenant %s, which owns %s, is suspended: resume it first, or use an emergency rotation if a key was stolen", old.Tenant, apply.QuoteName(old.Name))
 	case c.FromSelector != "" && !found:
-		result.Rejection = apply.Invalid("expected_selector", "%s has no key with the selector %s: look at its keys, or leave from out", apply.QuoteName(old.Name), apply.Quote(c.FromSelector))
+		result.Rejection = apply.Invalid("expected_selector", "%s has no key with the selector %s: check its keys, or omit the expected selector", apply.QuoteName(old.Name), apply.Quote(c.FromSelector))
 	case c.FromSelector != "" && fromKey.Stage == keys.Standby:
-		result.Rejection = apply.Stale("expected_selector", "%s is standby for %s and has signed nothing: name the key that signs; if the standby leaked, revoke it instead", apply.Quote(c.FromSelector), apply.QuoteName(old.Name))
+		result.Rejection = apply.Stale("expected_selector", "%s is the standby key of %s and has not signed mail: specify the active key, or revoke the standby key if it was stolen", apply.Quote(c.FromSelector), apply.QuoteName(old.Name))
 	}
 	if result.Rejection != nil {
 		return result
@@ -200,12 +200,12 @@ func (d *Domain) rotationRejection(ring keys.Ring, a keys.Algorithm, to Rotation
 	missing := d.RecordsNeededForNextKey(ring)
 	switch _, notReady := errors.AsType[*keys.NotReadyError](err); {
 	case to == RotateToNext && !published && ring.NeedsCustomerRecord(a) && len(missing) > 0:
-		return apply.Conflict("domain", "the next key of %s cannot sign before its customer adds the DNS record %s: authd show %s prints it",
+		return apply.Conflict("domain", "the next key of %s cannot be activated until the customer adds the DNS record %s. To see it, run: authd show %s",
 			d.Name.Host(), strings.Join(OwnerNames(missing), " or "), d.Name.Host())
 	case notReady && to == RotateToNext && d.State == DomainPending:
-		return apply.TooEarly("domain", 0, "%s signs no mail yet: its customer has to add the DNS records first, and authd show %s prints them", d.Name.Host(), d.Name.Host())
+		return apply.TooEarly("domain", 0, "%s cannot sign mail until the customer adds its DNS records. To see them, run: authd show %s", d.Name.Host(), d.Name.Host())
 	case notReady && to == RotateToNext && d.slotsFull(ring, a):
-		return apply.TooEarly("key", 0, "all %d selectors of %s hold a key that mail may still need, so there is no next key until a retired one is revoked: authd key list %s says when",
+		return apply.TooEarly("key", 0, "all %d selectors of %s are in use, so no new key can be published until a retired key is revoked. To see when, run: authd key list %s",
 			d.SlotsPerAlgorithm(), d.Name.Host(), d.Name.Host())
 	case to == RotateToPrevious && !notReady:
 		return apply.Conflict("domain", "%s: %s", apply.QuoteName(d.Name), d.replaceSlotLabelsWithSelectors(err.Error()))
@@ -302,10 +302,10 @@ func checkInitialKeys(c AddDomain, algorithms []keys.Algorithm) *apply.Rejection
 			break // keys are generated later, so that a bulk import need not wait
 		}
 		if n := count(c.ActiveKeys, a); n != 1 {
-			return apply.Invalid("keys", "%d active keys of %s: want one", n, a)
+			return apply.Invalid("keys", "found %d active %s keys; exactly one is required", n, a)
 		}
 		if n := count(c.StandbyKeys, a); n > 1 {
-			return apply.Invalid("keys", "%d standby keys of %s: want at most one", n, a)
+			return apply.Invalid("keys", "found %d standby %s keys; at most one is allowed", n, a)
 		}
 	}
 	for _, list := range [][]keys.Material{c.ActiveKeys, c.StandbyKeys} {
@@ -315,7 +315,7 @@ func checkInitialKeys(c AddDomain, algorithms []keys.Algorithm) *apply.Rejection
 				found = found || a == m.Algorithm
 			}
 			if !found {
-				return apply.Invalid("keys", "a key of %s: the pool signs with other algorithms", m.Algorithm)
+				return apply.Invalid("keys", "the pool does not use the key algorithm %s", m.Algorithm)
 			}
 		}
 	}
@@ -331,11 +331,11 @@ func (w keyRules) importKey(c ImportKey) Result {
 	result := Result{ID: c.Domain}
 	switch {
 	case old.State == DomainDeleting:
-		result.Rejection = apply.Conflict("domain", "%s is leaving and takes no keys: restore it first", apply.QuoteName(old.Name))
+		result.Rejection = apply.Conflict("domain", "%s is scheduled for deletion, so keys cannot be imported: restore it first", apply.QuoteName(old.Name))
 	case !slices.Contains(old.Algorithms, c.Material.Algorithm):
-		result.Rejection = apply.Invalid("key", "it is of %s, and %s signs with other algorithms", c.Material.Algorithm, apply.QuoteName(old.Name))
+		result.Rejection = apply.Invalid("key", "the key's algorithm is %s, which %s does not use", c.Material.Algorithm, apply.QuoteName(old.Name))
 	case !c.Material.Imported:
-		result.Rejection = apply.Invalid("key", "it is not marked as one that an operator brought")
+		result.Rejection = apply.Invalid("key", "the key is not marked as imported")
 	}
 	if result.Rejection != nil {
 		return result
@@ -355,7 +355,7 @@ func (w keyRules) importKey(c ImportKey) Result {
 func keyImportRejection(d *Domain, err error) *apply.Rejection {
 	var inUse *keys.DuplicateKeyError
 	if errors.As(err, &inUse) {
-		return domainConflict([]ID{d.ID}, "key", "%s has this key already, at selector %s", apply.QuoteName(d.Name), apply.Quote(d.Selector(keys.Key{Selector: inUse.Selector})))
+		return domainConflict([]ID{d.ID}, "key", "%s already has this key at selector %s", apply.QuoteName(d.Name), apply.Quote(d.Selector(keys.Key{Selector: inUse.Selector})))
 	}
 	return ringErrorRejection(d, "key", err)
 }

@@ -146,8 +146,8 @@ func TestStepKeyRejectsStaleSteps(t *testing.T) {
 	}
 	publish := step(keys.StepPublish, 0)
 	publish.Material = &m
-	f.mustReject(publish, apply.KindStale, "key", "do not wait")
-	f.mustReject(step(keys.StepRevoke, 1), apply.KindStale, "key", "do not wait")
+	f.mustReject(publish, apply.KindStale, "key", "no pending key step")
+	f.mustReject(step(keys.StepRevoke, 1), apply.KindStale, "key", "no pending key step")
 	f.mustReject(step(keys.StepDelete, 9), apply.KindStale, "key")
 	f.mustReject(step(keys.StepConfirm, 0), apply.KindStale, "key")
 	f.mustReject(StepKey{Domain: testID(5)}, apply.KindNotFound, "domain")
@@ -364,7 +364,7 @@ func TestRejectedStepChangesNothing(t *testing.T) {
 	c.StandbyKeys = nil
 	f.mustApply(c)
 	m := fakeKeyMaterial(2, "", "AAAA"+testID(1).String())
-	f.mustReject(StepKey{Domain: testID(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, apply.KindConflict, "keys", "another tenant's")
+	f.mustReject(StepKey{Domain: testID(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, apply.KindConflict, "keys", "used by another tenant")
 	m.Payload = "v=DKIM1; k=rsa; p=\x01"
 	f.mustReject(StepKey{Domain: testID(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, apply.KindInvalid, "keys", "printable")
 }

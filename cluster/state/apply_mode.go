@@ -69,13 +69,13 @@ func (w domainRules) checkModeChange(d *Domain) *apply.Rejection {
 	isImported := func(k keys.Key) bool { return k.Imported || k.PublicOnly }
 	switch {
 	case d.State != DomainPending || d.VerifiedAt != 0:
-		return domainConflict([]ID{d.ID}, "mode", "%s has been verified, so its mode stays: add the name in the other mode as another domain", apply.QuoteName(d.Name))
+		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has been verified: add a separate domain in the other mode", apply.QuoteName(d.Name))
 	case len(d.adminBoundTargets()) > 0:
-		return domainConflict([]ID{d.ID}, "mode", "%s has targets that an admin chose, so its mode stays", apply.QuoteName(d.Name))
+		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has custom CNAME targets", apply.QuoteName(d.Name))
 	case slices.ContainsFunc(d.Ring().Keys, isImported):
-		return domainConflict([]ID{d.ID}, "mode", "%s has keys that somebody brought, so its mode stays", apply.QuoteName(d.Name))
+		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has imported keys", apply.QuoteName(d.Name))
 	case len(d.Records) > 0:
-		return domainConflict([]ID{d.ID}, "mode", "%s has extra records, which only a delegated domain can have: remove them first", apply.QuoteName(d.Name))
+		return domainConflict([]ID{d.ID}, "mode", "%s has custom records, which only a delegated domain can have: delete them first", apply.QuoteName(d.Name))
 	}
 	return nil
 }

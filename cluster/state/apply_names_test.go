@@ -103,7 +103,7 @@ func TestAddedValuesAreValidatedWithTheirRRset(t *testing.T) {
 		}
 		f.mustApply(change(full))
 		f.mustReject(change(mustRRset(site.owner, zone.TypeA, 300, "198.51.100.1")), apply.KindInvalid, "values", "at most")
-		f.mustReject(change(mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")), apply.KindInvalid, "type", "CNAME stands alone", "in one request")
+		f.mustReject(change(mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")), apply.KindInvalid, "type", "CNAME cannot coexist", "--replace-all-types")
 		short := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
 		short.TTL = 59
 		f.mustReject(change(short), apply.KindInvalid, "ttl", "59")

@@ -106,7 +106,7 @@ func (w domainRules) checkProofNotFromStaleCache(d *Domain) *apply.Rejection {
 		return nil
 	}
 	if until := owner.Ring().RemovedLeakCachedUntil; w.time < until {
-		return apply.TooEarly("domain", until, "%s cannot be verified yet, because compromised records were removed from its DNS zone", apply.QuoteName(d.Name))
+		return apply.TooEarly("domain", until, "%s cannot be verified yet, because resolvers may still cache compromised records that were deleted from its DNS zone", apply.QuoteName(d.Name))
 	}
 	return nil
 }
@@ -120,12 +120,12 @@ func (w domainRules) checkProofNotFromStaleCache(d *Domain) *apply.Rejection {
 // rejection, so it names the conflicting domain but not its tenant.
 func (t *tables) checkZoneOwnershipConflict(d *Domain, owner *Domain) *apply.Rejection {
 	if other := t.domainOwningEnclosingZone(d.Name); other != nil && other.Tenant != d.Tenant && (owner == nil || other.ID != owner.ID) {
-		return domainConflict([]ID{other.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
+		return domainConflict([]ID{other.ID}, "domain", "%s is within %s, which another tenant has verified (domain %s)", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
 	}
 	if owner != nil {
 		// The displaced owner hides the zones above it, so search again from the parent.
 		if other := t.domainOwningEnclosingZone(d.Name.Parent()); other != nil && other.Tenant != d.Tenant {
-			return domainConflict([]ID{other.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
+			return domainConflict([]ID{other.ID}, "domain", "%s is within %s, which another tenant has verified (domain %s)", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
 		}
 	}
 	prefix := d.Name.SortKey()
@@ -137,7 +137,7 @@ func (t *tables) checkZoneOwnershipConflict(d *Domain, owner *Domain) *apply.Rej
 		r, _ := t.domains.Get(below[0].tableKey())
 		other := r.decodeBasicFields()
 		if other.Tenant != d.Tenant {
-			return domainConflict([]ID{other.ID}, "domain", "%s lies above %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
+			return domainConflict([]ID{other.ID}, "domain", "%s is a parent of %s, which another tenant has verified (domain %s)", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
 		}
 		from = indexKeyAfterSubtree(other.Name)
 	}

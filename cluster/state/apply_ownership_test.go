@@ -171,7 +171,7 @@ func TestOwnershipEnforcedWithVerificationOff(t *testing.T) {
 	f.mustReject(newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta"), apply.KindConflict, "domain", a.String())
 	f.mustReject(newAddDomain(testID(2), "x.send.customer.test", zone.ModeDelegated, "zeta"), apply.KindConflict, "domain", a.String())
 	f.mustApply(newAddDomain(testID(2), "x.send.customer.test", zone.ModeDelegated, "acme"))
-	f.mustReject(SetSettings{Settings: Settings{ClusterID: "other"}}, apply.KindConflict, "cluster_id", "forever")
+	f.mustReject(SetSettings{Settings: Settings{ClusterID: "other"}}, apply.KindConflict, "cluster_id", "cannot be changed")
 }
 
 // A tenant's own subzones do not keep it from owning the parent name, but any subzone of another
@@ -184,7 +184,7 @@ func TestOwnSubzonesDoNotBlockParentOwnership(t *testing.T) {
 	f.verifyDomain(z)
 	top := newAddDomain(testID(3), "mail.customer.example", zone.ModeDelegated, "acme")
 	top.KeyRecordExists = true // asserted by an admin, without a DNS check
-	f.mustReject(top, apply.KindConflict, "domain", `lies above "b.mail.customer.example"`)
+	f.mustReject(top, apply.KindConflict, "domain", `is a parent of "b.mail.customer.example"`)
 	f.entryTemplate.Reason = "moved"
 	f.mustApply(DeleteDomain{ID: z, Immediate: true})
 	f.mustApply(top)
@@ -225,7 +225,7 @@ func TestUndelegatedParentDoesNotBlockSubzone(t *testing.T) {
 		agency := f.addDelegatedDomain(1, "send.customer.test", "zeta")
 		victim := f.addDelegatedDomain(2, "news.send.customer.test", "acme")
 		f.verifyDomain(agency)
-		f.mustReject(f.newDNSCheck(victim), apply.KindConflict, "domain", "lies within")
+		f.mustReject(f.newDNSCheck(victim), apply.KindConflict, "domain", "is within")
 		undelegate(f, agency)
 		f.verifyDomain(victim)
 		if f.domain(victim).State != DomainVerified || f.domain(agency).VerifiedAt != 0 {

@@ -73,8 +73,8 @@ func TestPlatformZoneCannotOverlapDomain(t *testing.T) {
 		}
 	}
 	f.mustApply(platform.PutZone{Apex: mustName("omer.test"), Contact: mustName("hostmaster.p-dns.test")}) // a suffix of the text, but not a parent domain
-	f.mustReject(platform.RemoveZone{Apex: mustName("p-dns.example")}, apply.KindConflict, "zone", "1 domains")
-	f.mustReject(platform.RemoveNameServer{Label: "ns1"}, apply.KindConflict, "nameserver", "1 domains")
+	f.mustReject(platform.RemoveZone{Apex: mustName("p-dns.example")}, apply.KindConflict, "zone", "1 domain point")
+	f.mustReject(platform.RemoveNameServer{Label: "ns1"}, apply.KindConflict, "nameserver", "1 domain:")
 }
 
 func TestPoolChangeRepublishesNoDomains(t *testing.T) {

@@ -16,7 +16,7 @@ const defaultNewRRsetTTL = 300
 // those in c.Remove.
 func (w recordRules) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Rejection) {
 	if len(c.RRsets) != 1 || len(c.RRsets[0].Data) > apply.MaxRecordsPerRRset || len(c.RemoveValues) > apply.MaxRecordsPerRRset {
-		return nil, apply.Invalid("add", "want values of one name and type: at most %d to add, and %d to remove", apply.MaxRecordsPerRRset, apply.MaxRecordsPerRRset)
+		return nil, apply.Invalid("add", "an edit must change exactly one RRset, adding at most %d values and removing at most %d", apply.MaxRecordsPerRRset, apply.MaxRecordsPerRRset)
 	}
 	next := c.RRsets[0]
 	next.Data = slices.Clone(next.Data)
@@ -50,7 +50,7 @@ func (w recordRules) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Reject
 // name.
 func (w recordRules) replaceAllTypes(c SetRecords) ([]zone.RRset, *apply.Rejection) {
 	if len(c.RRsets) != 1 || len(c.RRsets[0].Data) == 0 {
-		return nil, apply.Invalid("values", "want records of one name and type, and no others there")
+		return nil, apply.Invalid("values", "replacing all types requires exactly one RRset with at least one value")
 	}
 	var sets []zone.RRset
 	for _, s := range w.extraRecords(c.PlatformApex, c.Domain) {

@@ -16,7 +16,7 @@ func (w recordRules) setRecords(c SetRecords) Result {
 	case ReplaceAllTypes:
 		sets, r = w.replaceAllTypes(c)
 	default:
-		r = apply.Invalid("replace", "%d: unknown", c.Replace)
+		r = apply.Invalid("replace", "unknown replace mode %d", c.Replace)
 	}
 	switch {
 	case r != nil:
@@ -93,7 +93,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	d := *old
 	result := Result{ID: id}
 	if d.Mode != zone.ModeDelegated {
-		result.Rejection = apply.Invalid("name", "%s is in mode cname: its other records stay in the customer's own zone", apply.QuoteName(d.Name))
+		result.Rejection = apply.Invalid("name", "%s is in CNAME mode, so authd does not serve its zone: add the record at the customer's DNS provider", apply.QuoteName(d.Name))
 		return result
 	}
 	size := apply.TotalRRsetSize(d.Records)
@@ -131,7 +131,7 @@ func checkExtraRRset(s zone.RRset, apex zone.Name) *apply.Rejection {
 		return r
 	}
 	if s.Owner == apex && s.Type == zone.TypeTXT && len(s.Data) > 0 && s.TTL != zone.TTLMail {
-		return apply.Invalid("ttl", "%d: TXT at %s joins the SPF record there, whose TTL is %d (RFC 2181 section 5.2): use that TTL", s.TTL, apply.QuoteName(apex), zone.TTLMail)
+		return apply.Invalid("ttl", "TTL %d is not allowed: TXT records at %s share an RRset with the SPF record, so they must use its TTL of %d (RFC 2181 section 5.2)", s.TTL, apply.QuoteName(apex), zone.TTLMail)
 	}
 	return nil
 }

@@ -98,7 +98,7 @@ func TestDomainRecordSizeLimit(t *testing.T) {
 	}
 	f.mustApply(SetRecords{Domain: delegated, RRsets: sets})
 	extra := largeTXT("y.send.customer1.example")
-	f.mustReject(SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}}, apply.KindInvalid, "values", "bytes of records in all")
+	f.mustReject(SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}}, apply.KindInvalid, "values", "records would total")
 	f.mustApply(SetRecords{Domain: delegated, RRsets: []zone.RRset{{Owner: mustName("x00.send.customer1.example"), Type: zone.TypeTXT}}}) // frees space
 	f.mustApply(SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}})
 }

@@ -68,21 +68,21 @@ func (w keyRules) checkStartRotation(c StartRotation) *apply.Rejection {
 	emergency := c.Emergency || c.Drill
 	switch {
 	case c.OldKeyAction < keys.ActionRetire || c.OldKeyAction > keys.ActionRevokeAfterSignersSwitch:
-		return apply.Invalid("old_key_action", "%s is unknown, want retire, revoke or revoke_when_switched", c.OldKeyAction)
+		return apply.Invalid("old_key_action", "unknown action %s: use retire, revoke or revoke_when_switched", c.OldKeyAction)
 	case !emergency && c.OldKeyAction != keys.ActionRetire:
-		return apply.Invalid("old_key_action", "%s is possible only in an emergency: set emergency, or leave this field out: then the old keys stay until all mail that they signed has arrived", c.OldKeyAction)
+		return apply.Invalid("old_key_action", "%s requires an emergency rotation: set emergency, or omit this field to keep the old keys published until the mail that they signed has been delivered", c.OldKeyAction)
 	case c.CompromisedToken != nil && (!c.Emergency || c.Drill || c.KeyStoreCompromised || c.OldKeyAction != keys.ActionRevokeAfterSignersSwitch || len(c.Scope.Domains) > 0):
-		return apply.Invalid("compromise_scope", "a rotation for a stolen token must be a plain emergency")
+		return apply.Invalid("compromise_scope", "a rotation for a stolen token must be an emergency that revokes the old keys once signers have switched, and cannot be a drill or cover the whole key store")
 	case c.KeyStoreCompromised && (!emergency || c.Drill):
-		return apply.Invalid("compromise_scope", "store is possible only in an emergency, and not in a drill")
+		return apply.Invalid("compromise_scope", "a compromise of the whole key store requires an emergency rotation that is not a drill")
 	case len(c.CanaryStagePercents) > maxCanaryStages || len(c.CanaryStagePercents) > 0 && c.CanaryStagePercents[len(c.CanaryStagePercents)-1] != 100:
-		return apply.Invalid("canary_percentages", "want at most %d stages in percent, rising, the last of them 100", maxCanaryStages)
+		return apply.Invalid("canary_percentages", "specify at most %d increasing percentages, ending with 100", maxCanaryStages)
 	case c.StagePauseSeconds < 0 || c.StagePauseSeconds > maxCanaryPauseSeconds:
-		return apply.Invalid("pause_between_stages", "%d s, want 0 to %d", c.StagePauseSeconds, maxCanaryPauseSeconds)
+		return apply.Invalid("pause_between_stages", "%ds is out of range: use 0 to %d seconds", c.StagePauseSeconds, maxCanaryPauseSeconds)
 	}
 	for i, percent := range c.CanaryStagePercents {
 		if percent == 0 || percent > 100 || i > 0 && percent <= c.CanaryStagePercents[i-1] {
-			return apply.Invalid("canary_percentages", "stage %d is %d %%: want percents that rise to 100", i+1, percent)
+			return apply.Invalid("canary_percentages", "stage %d is %d%%, but the percentages must increase from at least 1 to 100", i+1, percent)
 		}
 	}
 	return nil
@@ -96,7 +96,7 @@ func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
 		}
 	}
 	if numSet != 1 {
-		return apply.Invalid("scope", "choose one: a tenant, a pool, a list of domains, or all domains. %d are given", numSet)
+		return apply.Invalid("scope", "specify exactly one of a tenant, a pool, a list of domains or all domains (got %d)", numSet)
 	}
 	if s.Tenant != "" {
 		if _, ok := w.accounts.Tenant(s.Tenant); !ok {
@@ -109,14 +109,14 @@ func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
 		}
 	}
 	if len(s.Domains) > maxRotationDomainList {
-		return apply.Invalid("scope.domains", "%d domains, at most %d in a list: use a tenant or a pool", len(s.Domains), maxRotationDomainList)
+		return apply.Invalid("scope.domains", "got %d domains, but at most %d are allowed for a list: select a tenant or a pool instead", len(s.Domains), maxRotationDomainList)
 	}
 	for i, id := range s.Domains {
 		if _, ok := w.domains.Get(id.tableKey()); !ok {
 			return apply.NotFound("scope.domains", "no domain %s", id)
 		}
 		if i > 0 && id.tableKey() <= s.Domains[i-1].tableKey() {
-			return apply.Invalid("scope.domains", "domain %s is not behind the one before: want them in order, each once", id)
+			return apply.Invalid("scope.domains", "domain %s is out of order: the list must be sorted and unique", id)
 		}
 	}
 	return nil
@@ -170,9 +170,9 @@ func (w keyRules) makeRoomForRotation(c StartRotation) *apply.Rejection {
 	}
 	switch {
 	case own.unfinished >= maxTenantRotations:
-		return apply.Conflict("scope", "%d rotations of tenant %s are under way, at most %d at a time: let one end, or abort it", own.unfinished, apply.Quote(tenant), maxTenantRotations)
+		return apply.Conflict("scope", "%d bulk rotations of tenant %s are in progress, and at most %d are allowed: wait for one to finish, or abort one", own.unfinished, apply.Quote(tenant), maxTenantRotations)
 	case tenant == "" && running >= limit:
-		return apply.Conflict("scope", "%d rotations are under way, at most %d at a time: let one end, or abort it", running, limit)
+		return apply.Conflict("scope", "%d bulk rotations are in progress, and at most %d are allowed: wait for one to finish, or abort one", running, limit)
 	case tenant != "" && numSameKind >= tenantLimit:
 		w.withoutActor(func() { w.abortRotation(victim) })
 		tenants.oldestEndedNumber = cmp.Or(tenants.oldestEndedNumber, victim.Number)
@@ -215,10 +215,10 @@ func (c *rotationCounts) add(number uint32, r *BulkRotation) {
 func (w keyRules) controlRotation(c ControlRotation) Result {
 	old, ok := w.rotations.Get(c.ID)
 	if !ok {
-		return rejected(apply.NotFound("id", "no rotation %s: it never existed, or %d newer ones replaced it", c.ID, MaxStoredBulkRotations))
+		return rejected(apply.NotFound("id", "no bulk rotation %s: only the last %d are retained", c.ID, MaxStoredBulkRotations))
 	}
 	next, result := *old, Result{ID: c.ID}
-	endedRejection := apply.Conflict("id", "rotation %s is %s: it starts no more domains", c.ID, old.State)
+	endedRejection := apply.Conflict("id", "bulk rotation %s is %s, so it cannot be paused or resumed", c.ID, old.State)
 	mayStop := !old.Emergency || old.Drill || old.Actor == w.entry.Actor || w.actorIsAdminOrNode()
 	switch {
 	case c.Verb != RotationVerbResume && !mayStop:
@@ -231,7 +231,7 @@ func (w keyRules) controlRotation(c ControlRotation) Result {
 	case c.Verb == RotationVerbResume:
 		next.resume()
 	case c.Verb == RotationVerbAbort && old.State == RotationDone:
-		result.Rejection = apply.Conflict("id", "rotation %s is done: roll it back instead", c.ID)
+		result.Rejection = apply.Conflict("id", "bulk rotation %s has finished and cannot be aborted: roll it back instead", c.ID)
 	case c.Verb == RotationVerbAbort:
 		next.State = RotationAborted
 		if next.EndedAt == 0 {
@@ -240,7 +240,7 @@ func (w keyRules) controlRotation(c ControlRotation) Result {
 	case c.Verb == RotationVerbRollback:
 		result.Rejection = next.startRollback()
 	default:
-		result.Rejection = apply.Invalid("verb", "verb %d is unknown", c.Verb)
+		result.Rejection = apply.Invalid("verb", "unknown action %d", c.Verb)
 	}
 	if result.Rejection != nil || sameRotationControlFields(&next, old) {
 		return result
@@ -289,9 +289,9 @@ func (r *BulkRotation) startRollback() *apply.Rejection {
 	case r.RollingBack:
 		return nil
 	case r.KeyStoreCompromised:
-		return apply.Conflict("id", "the keys before rotation %s are in the leaked store: there is no way back to them", r.ID)
+		return apply.Conflict("id", "bulk rotation %s cannot be rolled back, because the previous keys were in the compromised key store", r.ID)
 	case r.Emergency && !r.Drill && r.OldKeyAction != keys.ActionRetire:
-		return apply.Conflict("id", "rotation %s revokes the old keys, and a revoked key never signs again: rotate forward instead", r.ID)
+		return apply.Conflict("id", "bulk rotation %s cannot be rolled back, because it revokes the old keys: start a new rotation instead", r.ID)
 	}
 	r.RollingBack = true
 	r.State = RotationRunning

@@ -356,19 +356,19 @@ func TestStartRotationValidation(t *testing.T) {
 		kind  apply.RejectionKind
 		field string
 	}{
-		"0 are given":               {RotationSpec{}, apply.KindInvalid, "scope"},
-		"2 are given":               {RotationSpec{Scope: RotationScope{All: true, Pool: "default"}}, apply.KindInvalid, "scope"},
-		"no tenant":                 {RotationSpec{Scope: RotationScope{Tenant: "nobody"}}, apply.KindNotFound, "scope.tenant"},
-		"no pool":                   {RotationSpec{Scope: RotationScope{Pool: "nowhere"}}, apply.KindNotFound, "scope.pool"},
-		"no domain":                 {RotationSpec{Scope: RotationScope{Domains: []ID{testID(77)}}}, apply.KindNotFound, "scope.domains"},
-		"in order":                  {RotationSpec{Scope: RotationScope{Domains: []ID{testID(1), testID(1)}}}, apply.KindInvalid, "scope.domains"},
-		"at most 5000":              {RotationSpec{Scope: RotationScope{Domains: make([]ID, maxRotationDomainList+1)}}, apply.KindInvalid, "scope.domains"},
-		"only in an emergency: set": {RotationSpec{Scope: all, OldKeyAction: keys.ActionRevoke}, apply.KindInvalid, "old_key_action"},
-		"only in an emergency, and": {RotationSpec{Scope: all, KeyStoreCompromised: true}, apply.KindInvalid, "compromise_scope"},
-		"not in a drill":            {RotationSpec{Scope: all, KeyStoreCompromised: true, Drill: true}, apply.KindInvalid, "compromise_scope"},
-		"the last of them 100":      {RotationSpec{Scope: all, CanaryStagePercents: []uint8{1, 10}}, apply.KindInvalid, "canary_percentages"},
-		"rise to 100":               {RotationSpec{Scope: all, CanaryStagePercents: []uint8{10, 1, 100}}, apply.KindInvalid, "canary_percentages"},
-		"want 0 to":                 {RotationSpec{Scope: all, StagePauseSeconds: -1}, apply.KindInvalid, "pause_between_stages"},
+		"(got 0)":                             {RotationSpec{}, apply.KindInvalid, "scope"},
+		"(got 2)":                             {RotationSpec{Scope: RotationScope{All: true, Pool: "default"}}, apply.KindInvalid, "scope"},
+		"no tenant":                           {RotationSpec{Scope: RotationScope{Tenant: "nobody"}}, apply.KindNotFound, "scope.tenant"},
+		"no pool":                             {RotationSpec{Scope: RotationScope{Pool: "nowhere"}}, apply.KindNotFound, "scope.pool"},
+		"no domain":                           {RotationSpec{Scope: RotationScope{Domains: []ID{testID(77)}}}, apply.KindNotFound, "scope.domains"},
+		"out of order":                        {RotationSpec{Scope: RotationScope{Domains: []ID{testID(1), testID(1)}}}, apply.KindInvalid, "scope.domains"},
+		"at most 5000":                        {RotationSpec{Scope: RotationScope{Domains: make([]ID, maxRotationDomainList+1)}}, apply.KindInvalid, "scope.domains"},
+		"requires an emergency rotation: set": {RotationSpec{Scope: all, OldKeyAction: keys.ActionRevoke}, apply.KindInvalid, "old_key_action"},
+		"key store requires an emergency":     {RotationSpec{Scope: all, KeyStoreCompromised: true}, apply.KindInvalid, "compromise_scope"},
+		"not a drill":                         {RotationSpec{Scope: all, KeyStoreCompromised: true, Drill: true}, apply.KindInvalid, "compromise_scope"},
+		"ending with 100":                     {RotationSpec{Scope: all, CanaryStagePercents: []uint8{1, 10}}, apply.KindInvalid, "canary_percentages"},
+		"must increase":                       {RotationSpec{Scope: all, CanaryStagePercents: []uint8{10, 1, 100}}, apply.KindInvalid, "canary_percentages"},
+		"use 0 to":                            {RotationSpec{Scope: all, StagePauseSeconds: -1}, apply.KindInvalid, "pause_between_stages"},
 	} {
 		f.mustReject(newStartRotation(c.spec), c.kind, c.field, wantText)
 	}
@@ -377,7 +377,7 @@ func TestStartRotationValidation(t *testing.T) {
 		f.mustApply(StartRotation{testID(uint64(200 + i)), RotationSpec{Scope: all, OldKeyAction: keys.ActionRetire}})
 		f.mustApply(ControlRotation{testID(uint64(200 + i)), RotationVerbPause})
 	}
-	f.mustReject(newStartRotation(RotationSpec{Scope: all}), apply.KindConflict, "scope", "let one end, or abort it")
+	f.mustReject(newStartRotation(RotationSpec{Scope: all}), apply.KindConflict, "scope", "wait for one to finish, or abort one")
 	f.mustApply(newStartRotation(RotationSpec{Scope: all, Emergency: true}))
 	f.mustApply(ControlRotation{testID(99), RotationVerbAbort})
 	f.mustApply(ControlRotation{testID(99), RotationVerbAbort}) // aborting is idempotent
@@ -410,7 +410,7 @@ func TestTenantCannotExhaustRotationTable(t *testing.T) {
 		f.entryTemplate.Actor = fmt.Sprint("t", i%2)
 		f.mustApply(StartRotation{testID(uint64(300 + i)), tenantSpec})
 	}
-	f.mustReject(StartRotation{testID(400), tenantSpec}, apply.KindConflict, "scope", `tenant "acme"`, "at most 4", "abort it")
+	f.mustReject(StartRotation{testID(400), tenantSpec}, apply.KindConflict, "scope", `tenant "acme"`, "at most 4", "abort one")
 	f.entryTemplate.Actor = "t2"
 	f.mustApply(StartRotation{testID(401), all})
 	f.entryTemplate.Actor = "t0"
@@ -623,5 +623,5 @@ func TestRevokingRotationRejectsRollback(t *testing.T) {
 	f := newFixtureWithDomains(t, 3)
 	f.entryTemplate.Reason = "leaked"
 	f.mustApply(newStartRotation(RotationSpec{Emergency: true, OldKeyAction: keys.ActionRevoke, Scope: RotationScope{All: true}}))
-	f.mustReject(ControlRotation{testID(99), RotationVerbRollback}, apply.KindConflict, "id", "revoked key never signs again")
+	f.mustReject(ControlRotation{testID(99), RotationVerbRollback}, apply.KindConflict, "id", "it revokes the old keys")
 }

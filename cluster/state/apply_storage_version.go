@@ -22,9 +22,9 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 	}
 	switch {
 	case len(c.StorageVersion.Release) > maxReleaseNameLen:
-		return rejected(apply.Invalid("release", "%d bytes, at most %d", len(c.StorageVersion.Release), maxReleaseNameLen))
+		return rejected(apply.Invalid("release", "the release name has %d bytes, and at most %d are allowed", len(c.StorageVersion.Release), maxReleaseNameLen))
 	case raises && pinned:
-		return rejected(apply.Conflict("storage_version", "the storage version is pinned at %d: authd settings set --unpin-storage-version", w.storageVersion()))
+		return rejected(apply.Conflict("storage_version", "the storage version is pinned at %d. To unpin it, run: authd settings set --unpin-storage-version", w.storageVersion()))
 	case !raises && pinned == w.versionPinned:
 		return resultUnchanged
 	}

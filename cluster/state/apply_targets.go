@@ -36,7 +36,7 @@ func (w domainRules) assignNameServers(d *Domain, c AddDomain) *apply.Rejection 
 		}
 	}
 	if len(d.Servers) == 0 {
-		return apply.Conflict("existing_target_names", "the customer's records point to name servers that are not there: add them first")
+		return apply.Conflict("existing_target_names", "the customer's records point to name servers that do not exist in this cluster: add them first")
 	}
 	return nil
 }
@@ -65,7 +65,7 @@ func (w domainRules) zoneOfExistingTarget(c AddDomain, labels ...string) *platfo
 func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform.RecordNamePattern) *apply.Rejection {
 	zones := w.platformConfig.ZonesForCustomers()
 	if len(zones) == 0 {
-		return apply.Conflict("domain", "a domain in mode cname needs a platform zone: add one first")
+		return apply.Conflict("domain", "a domain in CNAME mode needs a platform zone: add one first")
 	}
 	b := c.BoundTargets
 	slots := platform.DefaultSlotCount
@@ -78,11 +78,11 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 		}
 		slots = list.count / len(d.Algorithms)
 		if slots*len(d.Algorithms) != list.count || slots != 2 && slots != platform.DefaultSlotCount {
-			return apply.Invalid(list.field, "%d names: want 2 or 3 for each of the pool's %d algorithms", list.count, len(d.Algorithms))
+			return apply.Invalid(list.field, "got %s, but 2 or 3 are required per key algorithm, and the pool uses %s", apply.Pluralize(list.count, "name"), apply.Pluralize(len(d.Algorithms), "algorithm"))
 		}
 	}
 	if n := len(c.CustomerNames.DKIMSelectors); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {
-		return apply.Invalid("cname_labels.dkim", "%d selectors for %d targets", n, len(b.Keys))
+		return apply.Invalid("cname_labels.dkim", "the number of selectors (%d) must match the number of DKIM targets (%d)", n, len(b.Keys))
 	}
 	var r *apply.Rejection
 	d.CustomerNames, r = w.chooseCustomerNames(d, c, pattern, slots)
@@ -108,7 +108,7 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 			return zone.Target{}, r
 		}
 		if slices.Contains(taken, bound) {
-			return zone.Target{}, apply.Invalid(field, "%s is there twice", apply.QuoteName(bound))
+			return zone.Target{}, apply.Invalid(field, "%s is listed twice", apply.QuoteName(bound))
 		}
 		taken = append(taken, bound)
 		return zone.Target{Name: bound, Platform: p.Number}, nil
@@ -147,11 +147,11 @@ func (w domainRules) checkBindable(field string, n zone.Name) (*platform.Zone, *
 		return nil, apply.Invalid(field, "%s is not below a platform zone", apply.QuoteName(n))
 	}
 	if !platform.IsBindableAsTarget(n, p.Apex) {
-		return nil, apply.Invalid(field, "%s is managed: authd itself answers ns1…, dkim, bounce, click, dmarc, and spf with all below it", apply.QuoteName(n))
+		return nil, apply.Invalid(field, "%s is managed by authd, which reserves ns1 to ns99, dkim, bounce, click, dmarc, spf and the names below spf", apply.QuoteName(n))
 	}
 	serial, _ := zone.SerialName(p.Apex)
 	if reports := w.settings().DMARCReportHost; n == serial || reports != "" && n.In(reports) || slices.ContainsFunc(platform.SetupAndAPIHosts(p.Apex), n.In) {
-		return nil, apply.Conflict(field, "authd itself answers %s: choose another name", apply.QuoteName(n))
+		return nil, apply.Conflict(field, "%s is reserved for authd's own records: choose another name", apply.QuoteName(n))
 	}
 	if s := w.platformConfig.SecondaryOwningName(n, p.Apex); s != nil {
 		return nil, apply.Conflict(field, "%s belongs to the secondary %s", apply.QuoteName(n), s.Name)
@@ -159,22 +159,22 @@ func (w domainRules) checkBindable(field string, n zone.Name) (*platform.Zone, *
 	for rest := n; rest != p.Apex; rest = rest.Parent() {
 		// A label that looks like an ID would be mistaken for a generated name.
 		if _, err := ParseID(rest.FirstLabel()); err == nil || rest.FirstLabel() == "*" {
-			return nil, apply.Invalid(field, "%s: bind a name that exists, without wildcards or labels of %d base32 characters", apply.QuoteName(n), IDTextLength)
+			return nil, apply.Invalid(field, "%s cannot be a CNAME target: it must not contain a wildcard or a label that looks like a domain ID (%d base32 characters)", apply.QuoteName(n), IDTextLength)
 		}
 	}
 	if holders := w.indexes[indexByBoundTarget].lookup(n); holders != nil {
-		return nil, domainConflict(holders, field, "%s is bound to domain %s", apply.QuoteName(n), formatFirstIDs(holders))
+		return nil, domainConflict(holders, field, "%s is a CNAME target of domain %s", apply.QuoteName(n), formatFirstIDs(holders))
 	}
 	if w.nameTombstones.Has(truncatedSHA256(string(n))) {
-		return nil, apply.Conflict(field, "%s was bound to a domain that ended: it is never given again", apply.QuoteName(n))
+		return nil, apply.Conflict(field, "%s was a CNAME target of a deleted domain and cannot be reused", apply.QuoteName(n))
 	}
 	for i := range p.Records {
 		s := &p.Records[i]
 		if s.Owner == n {
-			return nil, apply.Conflict(field, "%s has %s records in the platform zone: remove them first. If CNAMEs of other customers point there too, leave this target out instead", apply.QuoteName(n), s.Type)
+			return nil, apply.Conflict(field, "%s has %s records in the platform zone: delete them first, or omit this target if other customers' CNAMEs also point there", apply.QuoteName(n), s.Type)
 		}
 		if s.Type == zone.TypeNS && n.In(s.Owner) {
-			return nil, apply.Conflict(field, "%s lies below the %s records of %s", apply.QuoteName(n), s.Type, apply.QuoteName(s.Owner))
+			return nil, apply.Conflict(field, "%s is below the delegation (%s records) at %s", apply.QuoteName(n), s.Type, apply.QuoteName(s.Owner))
 		}
 	}
 	return p, nil

@@ -30,7 +30,7 @@ func TestDomainQuotaAppliesToTenantTokens(t *testing.T) {
 	}
 	checkQuotaExceeded := func(n uint64, count, limit string) {
 		t.Helper()
-		withActor("own").mustReject(newNumberedDomain(n), apply.KindConflict, "tenant", `"acme"`, count+" domains", "at most "+limit, "ask the operator")
+		withActor("own").mustReject(newNumberedDomain(n), apply.KindConflict, "tenant", `"acme"`, count+" domain", "at most "+limit, "ask the operator")
 	}
 	withActor("own").mustApply(newNumberedDomain(1))
 	withActor("own").mustApply(newNumberedDomain(2))
@@ -108,7 +108,7 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 		heavy,
 	}
 	for _, c := range growing {
-		withActor("own").mustReject(c, apply.KindConflict, "tenant", `"acme"`, fmt.Sprintf("at most %d", limit), "remove records", "ask the operator")
+		withActor("own").mustReject(c, apply.KindConflict, "tenant", `"acme"`, fmt.Sprintf("at most %d", limit), "delete records", "ask the operator")
 	}
 	if size() != int(limit) {
 		t.Errorf("BytesOverDomainAllowance after rejections = %d, want %d", size(), limit)

@@ -55,14 +55,14 @@ func (w domainRules) checkTransfer(old, d *Domain) *apply.Rejection {
 		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(d.Tenant))
 	}
 	if old.State == DomainDeleting {
-		return domainConflict([]ID{d.ID}, "domain", "domain %s of %s is leaving: restore it first", d.ID, apply.QuoteName(d.Name))
+		return domainConflict([]ID{d.ID}, "domain", "domain %s (%s) is scheduled for deletion: restore it first", d.ID, apply.QuoteName(d.Name))
 	}
 	if _, r := w.platformConfig.PoolIfTenantAllowed(d.Pool, d.Tenant, false); r != nil {
 		return r
 	}
 	for _, other := range w.domainsNamed(d.Name) {
 		if other.Tenant == d.Tenant && other.Mode == d.Mode {
-			return domainConflict([]ID{other.ID}, "tenant", "tenant %s has %s already: domain %s", apply.Quote(d.Tenant), apply.QuoteName(d.Name), other.ID)
+			return domainConflict([]ID{other.ID}, "tenant", "tenant %s already has %s (domain %s)", apply.Quote(d.Tenant), apply.QuoteName(d.Name), other.ID)
 		}
 	}
 	if d.ownsZone() {

@@ -37,14 +37,14 @@ func (t *tables) checkPrecondition(c Precondition, info *commandInfo, cmd Comman
 		return nil
 	}
 	if info.currentETag == nil {
-		return apply.Invalid(IfMatchField, "no condition is taken with this request: send it without")
+		return apply.Invalid(IfMatchField, "this operation does not support conditional requests: omit the header")
 	}
 	current := info.currentETag(t, cmd)
 	switch {
 	case current != 0 && c.Absent:
-		return apply.Stale(IfNoneMatchField, "it already exists: read it, then change it")
+		return apply.Stale(IfNoneMatchField, "the resource already exists: get it, then update it")
 	case current == 0 && (c.Exists || len(c.ETags) > 0) && info.createsObject:
-		return apply.Stale(IfMatchField, "it does not exist, or was removed: read the current state")
+		return apply.Stale(IfMatchField, "the resource does not exist or has been deleted")
 	case current == 0 || len(c.ETags) == 0:
 		return nil
 	}
@@ -53,7 +53,7 @@ func (t *tables) checkPrecondition(c Precondition, info *commandInfo, cmd Comman
 			return nil
 		}
 	}
-	return apply.Stale(IfMatchField, "somebody else has changed it since you read it: read it again, and repeat your change")
+	return apply.Stale(IfMatchField, "the resource has changed since you read it: read it again and retry")
 }
 
 // etagAfterCommand returns the ETag of the object that c has just changed, which the client can use

@@ -103,7 +103,7 @@ func namesFromPattern(p platform.RecordNamePattern, brand string, algorithms []k
 func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerNames, taken map[string]*Domain, slots int) (CustomerNames, *apply.Rejection) {
 	if n := len(requested.DKIMSelectors); n > 0 {
 		if n != slots*len(d.Algorithms) {
-			return names, apply.Invalid("cname_labels.dkim", "%d selectors: want %d for each of the pool's %d algorithms", n, slots, len(d.Algorithms))
+			return names, apply.Invalid("cname_labels.dkim", "got %s, but %d are required per key algorithm, and the pool uses %s", apply.Pluralize(n, "selector"), slots, apply.Pluralize(len(d.Algorithms), "algorithm"))
 		}
 		for i, s := range requested.DKIMSelectors {
 			if err := keys.CheckSelector(s); err != nil {
@@ -120,20 +120,20 @@ func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerName
 			continue
 		}
 		if !isValidLabel(host.name) {
-			return names, apply.Invalid(host.field, "%s: want one label of a-z, 0-9 and hyphens", apply.Quote(host.name))
+			return names, apply.Invalid(host.field, "%s must be a single DNS label of a-z, 0-9 and hyphens", apply.Quote(host.name))
 		}
 		*host.dst = host.name
 	}
 	list := names.relativeNames()
 	for i, n := range list {
 		if slices.Contains(list[:i], n) {
-			return names, apply.Invalid("cname_labels", "%s is there twice", apply.Quote(n))
+			return names, apply.Invalid("cname_labels", "%s is listed twice", apply.Quote(n))
 		}
 		if other := taken[n]; other != nil {
-			return names, domainConflict([]ID{other.ID}, "cname_labels", "domain %s has the name %s at %s already: choose another", other.ID, apply.Quote(n), apply.QuoteName(d.Name))
+			return names, domainConflict([]ID{other.ID}, "cname_labels", "domain %s already uses the label %s at %s: choose another", other.ID, apply.Quote(n), apply.QuoteName(d.Name))
 		}
 		if _, err := d.Name.Child(strings.Split(n, ".")...); err != nil {
-			return names, apply.Invalid("domain", "%s is too long for the names below it: %v", apply.QuoteName(d.Name), err)
+			return names, apply.Invalid("domain", "%s is too long for the record names that authd needs below it: %v", apply.QuoteName(d.Name), err)
 		}
 	}
 	return names, nil

@@ -126,8 +126,8 @@ func TestCustomerNamesValidation(t *testing.T) {
 		{CustomerNames{DKIMSelectors: []string{"a", "b", "a"}}, "cname_labels", "twice"},
 		{CustomerNames{DKIMSelectors: []string{"a", "b c"}}, "cname_labels.dkim[1]", "b c"},
 		{CustomerNames{DKIMSelectors: []string{"a", ""}}, "cname_labels.dkim[1]", "no selector"},
-		{CustomerNames{Bounce: "a.b"}, "cname_labels.bounce", "one label"},
-		{CustomerNames{Tracking: "_x"}, "cname_labels.tracking", "one label"},
+		{CustomerNames{Bounce: "a.b"}, "cname_labels.bounce", "single DNS label"},
+		{CustomerNames{Tracking: "_x"}, "cname_labels.tracking", "single DNS label"},
 		{CustomerNames{Bounce: "links", Tracking: "links"}, "cname_labels", "twice"},
 	} {
 		add := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
@@ -136,7 +136,7 @@ func TestCustomerNamesValidation(t *testing.T) {
 	}
 	delegated := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 	delegated.CustomerNames.Bounce = "rp"
-	f.mustReject(delegated, apply.KindInvalid, "cname_labels", "cname")
+	f.mustReject(delegated, apply.KindInvalid, "cname_labels", "CNAME mode")
 	for _, c := range []struct {
 		pattern platform.RecordNamePattern
 		field   string
@@ -168,9 +168,9 @@ func TestCustomerNamesFixedAfterVerification(t *testing.T) {
 	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2"}}}, apply.KindInvalid, "cname_labels.dkim", "want 3")
 	f.verifyDomain(testID(1))
 	f.mustReject(PatchDomain{ID: testID(2), CustomerNames: &CustomerNames{Tracking: "go"}}, apply.KindConflict, "cname_labels", testID(1).String())
-	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "cname_labels", "stay")
+	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "cname_labels", "cannot be changed")
 	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
-	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "cname_labels", "stay")
+	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "cname_labels", "cannot be changed")
 }
 
 func TestTargetsUseOneOrTwoPlatformZones(t *testing.T) {

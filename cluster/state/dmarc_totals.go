@@ -128,10 +128,10 @@ func (RecordDMARCReport) Code() apply.Code { return 57 }
 // longer exist.
 func (w domainRules) recordDMARCReport(c RecordDMARCReport) Result {
 	if c.Begin < 0 || c.End < c.Begin || c.End > w.time+secondsPerDay {
-		return rejected(apply.Invalid("end", "the report is about a time to come, or ends before it begins"))
+		return rejected(apply.Invalid("end", "the report's period ends in the future or before it begins"))
 	}
 	if len(c.Domains) > MaxDomainsPerDMARCReport || slices.ContainsFunc(c.Domains, func(d DMARCReportDomain) bool { return !d.isValid() }) {
-		return rejected(apply.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxDomainsPerDMARCReport, MaxDMARCFailureSources))
+		return rejected(apply.Invalid("domains", "the report is invalid or too large: it may cover at most %[2]d domains (got %[1]d), each with at most %[3]d failing sources", len(c.Domains), MaxDomainsPerDMARCReport, MaxDMARCFailureSources))
 	}
 	// If LargeReceiverNumber is 0, the shift count wraps to 255 and the bit is 0.
 	reported := receiverReport{report: &c, receiverBit: 1 << (c.LargeReceiverNumber - 1)}

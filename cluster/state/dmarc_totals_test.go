@@ -125,7 +125,7 @@ func TestRecordDMARCReportValidation(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	c := f.newDMARCReport(1, testID(1), 1, 0)
 	c.End += 2 * day
-	f.mustReject(c, apply.KindInvalid, "end", "time to come")
+	f.mustReject(c, apply.KindInvalid, "end", "in the future")
 	c.End = c.Begin - 1
 	f.mustReject(c, apply.KindInvalid, "end")
 	c = f.newDMARCReport(1, testID(1), 1, 0)

@@ -96,11 +96,11 @@ func (w clusterRules) checkFromRewriteBase(n zone.Name) (string, *apply.Rejectio
 		return ifElse(n == "", "", w.settings().FromRewriteBaseOwner), nil
 	}
 	if !apply.IsCanonicalName(n) {
-		return "", apply.Invalid("fallback_domain", "%s is no name of a domain", apply.QuoteName(n))
+		return "", apply.Invalid("fallback_domain", "%s is not a domain name", apply.QuoteName(n))
 	}
 	d := w.domainOwningZone(n)
 	if d == nil || d.State != DomainVerified {
-		return "", apply.Conflict("fallback_domain", "%s is no delegated domain that is verified here: add it for a tenant of your own, and delegate it", apply.QuoteName(n))
+		return "", apply.Conflict("fallback_domain", "%s is not a verified delegated domain in this cluster: add it under your own tenant, and delegate it to authd", apply.QuoteName(n))
 	}
 	return d.Tenant, nil
 }

@@ -54,7 +54,7 @@ func TestImportKeyRejectsOccupiedSelector(t *testing.T) {
 	importAt := func(selector string) ImportKey {
 		return newImportKey(f, testID(1), "mine", func(m *keys.Material) { m.Selector = selector })
 	}
-	f.mustReject(importAt("news"), apply.KindConflict, "selector", "another sender's record stands at")
+	f.mustReject(importAt("news"), apply.KindConflict, "selector", "a custom record already exists at")
 	f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{{Owner: mustName(thirdPartyDKIMName), Type: zone.TypeCNAME}}})
 	f.mustApply(importAt("news"))
 	// Resolvers may cache the CNAME for two more hours, and the key must not sign before then.

@@ -26,7 +26,7 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 		f.mustApply(platform.RecordSecondaryStatus{Name: label, ListedInNS: new(true)})
 	}
 	addListedSecondary("face1", "203.0.113.1")
-	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_primaries", "2 other name servers first, and there are 1")
+	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_primaries", "2 public name servers, but the cluster has 1")
 	addListedSecondary("face2", "203.0.113.2")
 	signing := newPutSecondary("face1", "203.0.113.1")
 	signing.ServesDelegatedZones = true
@@ -35,7 +35,7 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	signing.Name = "face2"
 	signing.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.2")}
 	signing.Secret = nil
-	f.mustReject(signing, apply.KindConflict, "signs_zones", "signs the zones already")
+	f.mustReject(signing, apply.KindConflict, "signs_zones", "already signs the zones")
 	domainServers := f.domain(testID(1)).Servers
 	check := func(when, ns, ns1, ns2 string, wantAddrs ...string) {
 		t.Helper()
@@ -78,8 +78,8 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 
 	f.mustApply(platform.RemoveSecondary{Name: "face1"})
 	check("one secondary dropped", "face2.p-dns.test.", "203.0.113.2", "203.0.113.2", addr2)
-	f.mustReject(platform.RemoveSecondary{Name: "face2"}, apply.KindConflict, "name", "show the nodes again")
-	f.mustReject(platform.RecordSecondaryStatus{Name: "face2", MarkedDown: new(true)}, apply.KindConflict, "name", "show the nodes again")
+	f.mustReject(platform.RemoveSecondary{Name: "face2"}, apply.KindConflict, "name", "make the nodes public again")
+	f.mustReject(platform.RecordSecondaryStatus{Name: "face2", MarkedDown: new(true)}, apply.KindConflict, "name", "make the nodes public again")
 	addListedSecondary("face1", "203.0.113.1")
 	f.mustApply(SetSettings{Settings: show})
 	checkPublic("public again")
@@ -96,7 +96,7 @@ func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
 	f.mustApply(platform.RecordSecondaryStatus{Name: "company", ListedInNS: new(true)})
 	hide := Settings{ClusterID: f.st.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HideNodesBehindSecondaries: true}}
 	f.mustApply(newAddDomain(testID(2), "send.b.test", zone.ModeDelegated, "acme"))
-	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_primaries", "there are 0")
+	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_primaries", "the cluster has 0")
 	for _, s := range f.domain(testID(2)).Servers {
 		if got := queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), s.Name, zone.TypeA); len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
 			t.Errorf("addresses of the domain's name server = %q, want only the node's, because the provider does not serve the zone", got)
@@ -108,13 +108,13 @@ func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
 	if got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", zone.TypeNS); !f.st.PlatformConfig().NodesHidden() || got != "company.p-dns.test." {
 		t.Errorf("NodesHidden() = %t, NS records = %s; want true, company.p-dns.test.", f.st.PlatformConfig().NodesHidden(), got)
 	}
-	f.mustReject(newAddDomain(testID(3), "send.c.test", zone.ModeDelegated, "acme"), apply.KindConflict, "mode", "use CNAMEs")
+	f.mustReject(newAddDomain(testID(3), "send.c.test", zone.ModeDelegated, "acme"), apply.KindConflict, "mode", "use CNAME mode")
 	f.mustApply(newAddDomain(testID(4), "c.test", zone.ModeCNAME, "acme"))
-	f.mustReject(platform.RemoveSecondary{Name: "company"}, apply.KindConflict, "name", "show the nodes again")
+	f.mustReject(platform.RemoveSecondary{Name: "company"}, apply.KindConflict, "name", "make the nodes public again")
 	full := newPutSecondary("face1", "203.0.113.2")
 	full.ServesDelegatedZones = true
 	f.mustApply(full)
 	f.mustApply(platform.RecordSecondaryStatus{Name: "face1", ListedInNS: new(true)})
 	f.mustApply(newAddDomain(testID(3), "send.c.test", zone.ModeDelegated, "acme"))
-	f.mustReject(platform.RemoveSecondary{Name: "face1"}, apply.KindConflict, "name", "show the nodes again")
+	f.mustReject(platform.RemoveSecondary{Name: "face1"}, apply.KindConflict, "name", "make the nodes public again")
 }

@@ -130,7 +130,7 @@ func (t *tables) cachedIdempotentResult(idem Idempotency) (Result, bool) {
 		return Result{}, false
 	}
 	if v.requestHash != idem.Request {
-		return Result{Rejection: apply.Invalid(IdempotencyKeyHeader, "this key was used for another request less than an hour ago: send a new key with a new request")}, true
+		return Result{Rejection: apply.Invalid(IdempotencyKeyHeader, "this key was used for a different request within the last hour: use a new key for each new request")}, true
 	}
 	return Result{ID: v.objectID, Changed: v.changed, FirstAppliedIndex: v.raftIndex}, true
 }

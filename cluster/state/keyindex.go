@@ -181,7 +181,7 @@ func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse b
 			continue
 		}
 		if !apply.IsPrintableASCII(k.Payload) || len(k.Payload) > maxDKIMRecordLen || len(k.SealedPrivateKey) > apply.MaxSealedKeySize {
-			return apply.Invalid("keys", "key %d: want at most %d bytes of printable ASCII", k.ID, maxDKIMRecordLen)
+			return apply.Invalid("keys", "the record of key %d must be at most %d bytes of printable ASCII", k.ID, maxDKIMRecordLen)
 		}
 		if k.Payload == "" {
 			continue
@@ -192,11 +192,11 @@ func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse b
 			}
 		}
 		if owner, err := d.keyOwnerName(k.Selector); err == nil && slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
-			return domainConflict([]ID{d.ID}, "selector", "another sender's record stands at %s: use another selector, or remove that record first", apply.QuoteName(owner))
+			return domainConflict([]ID{d.ID}, "selector", "a custom record already exists at %s: use another selector, or delete that record first", apply.QuoteName(owner))
 		}
 		for _, o := range ring.Keys[:i] {
 			if o.Payload == k.Payload {
-				return domainConflict([]ID{d.ID}, "keys", "keys %s and %s of %s are the same: bring another", apply.Quote(d.Selector(o)), apply.Quote(d.Selector(k)), apply.QuoteName(d.Name))
+				return domainConflict([]ID{d.ID}, "keys", "keys %s and %s of %s are identical: import a different key", apply.Quote(d.Selector(o)), apply.Quote(d.Selector(k)), apply.QuoteName(d.Name))
 			}
 		}
 		if r := w.checkKeyNotShared(d, k, alreadyInUse); r != nil {
@@ -218,7 +218,7 @@ func (w *writer) checkKeyNotShared(d *Domain, k keys.Key, alreadyInUse bool) *ap
 		}
 		for _, other := range holder.Ring().Keys {
 			if other.Payload == k.Payload && !other.PublicOnly && !(alreadyInUse && other.Imported) {
-				return domainConflict([]ID{id}, "keys", "key %s is another tenant's already (domain %s): bring a key of its own", apply.Quote(d.Selector(k)), id)
+				return domainConflict([]ID{id}, "keys", "key %s is already used by another tenant (domain %s): import a different key", apply.Quote(d.Selector(k)), id)
 			}
 		}
 	}

@@ -226,7 +226,7 @@ func TestPublicOnlyCopiesDoNotBlockKeyOwner(t *testing.T) {
 	}
 	attacker := testID(5)
 	f.mustApply(newAddDomain(attacker, "send.thief.test", zone.ModeDelegated, "zeta"))
-	f.mustReject(newImportKey(f, attacker, "OWNERS", nil), apply.KindConflict, "keys", "another tenant's already")
+	f.mustReject(newImportKey(f, attacker, "OWNERS", nil), apply.KindConflict, "keys", "already used by another tenant")
 	f.checkInvariants()
 }
 

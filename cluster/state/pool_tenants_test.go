@@ -31,11 +31,11 @@ func TestRestrictedPoolRejectsOtherTenants(t *testing.T) {
 	pool := "dedicated"
 	f.mustApply(putDedicatedPool("acme"))
 	f.mustApply(addToDedicatedPool(1, "acme"))
-	f.mustReject(addToDedicatedPool(2, "zeta"), apply.KindInvalid, "pool", `"dedicated" is limited`, `"zeta"`, "authd pool set dedicated --add-tenant zeta")
+	f.mustReject(addToDedicatedPool(2, "zeta"), apply.KindInvalid, "pool", `"dedicated" does not allow`, `"zeta"`, "authd pool set dedicated --add-tenant zeta")
 
 	f.mustApply(newAddDomain(testID(3), "send.customer3.example", zone.ModeCNAME, "zeta"))
 	f.mustApply(newAddDomain(testID(4), "send.customer4.example", zone.ModeCNAME, "acme"))
-	f.mustReject(PatchDomain{ID: testID(3), Pool: &pool}, apply.KindInvalid, "pool", "is limited")
+	f.mustReject(PatchDomain{ID: testID(3), Pool: &pool}, apply.KindInvalid, "pool", "does not allow")
 	f.mustApply(PatchDomain{ID: testID(4), Pool: &pool})
 
 	f.mustApply(putDedicatedPool()) // lifts the restriction
@@ -84,7 +84,7 @@ func TestRestrictingPoolKeepsExistingDomains(t *testing.T) {
 	// A deleted domain must move to another pool before it can be restored.
 	f.mustApply(DeleteDomain{ID: testID(2)})
 	restore := RestoreDomain{ID: testID(2)}
-	f.mustReject(restore, apply.KindConflict, "pool", `"dedicated" is limited`, "move the domain to another pool")
+	f.mustReject(restore, apply.KindConflict, "pool", `"dedicated" no longer allows`, "move the domain to another pool")
 	other := "default"
 	f.mustApply(PatchDomain{ID: testID(2), Pool: &other})
 	f.mustApply(restore)
@@ -100,7 +100,7 @@ func TestCNAMEDomainRejectsFastRotatingPool(t *testing.T) {
 	fast, pool := testPoolSpec(), "fast"
 	fast.RotationPolicy.Period = fast.RotationPolicy.RetireInterval
 	f.mustApply(platform.PutPool{ID: pool, Spec: fast})
-	f.mustReject(PatchDomain{ID: testID(1), Pool: &pool}, apply.KindInvalid, "pool", "too fast")
+	f.mustReject(PatchDomain{ID: testID(1), Pool: &pool}, apply.KindInvalid, "pool", "too often")
 	f.mustReject(platform.PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.rotation_period", "CNAME mode")
 }
 

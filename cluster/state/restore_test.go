@@ -159,7 +159,7 @@ func TestRestoreKeepsNewerTombstones(t *testing.T) {
 	}
 	f.checkInvariants()
 	f.mustReject(bound(2, "third.test", "three"), apply.KindConflict, "token")
-	f.mustReject(bound(3, "third.test", "two"), apply.KindConflict, "cname_targets.bounce", "ended")
+	f.mustReject(bound(3, "third.test", "two"), apply.KindConflict, "cname_targets.bounce", "deleted domain")
 	f.mustReject(bound(3, "third.test", "one"), apply.KindConflict, "cname_targets.bounce", testID(1).String())
 	f.mustApply(bound(3, "third.test", "three"))
 	if f.st.Checksum() != f.st.RecomputeChecksum(nil) {
@@ -335,7 +335,7 @@ func TestConfirmationIsStaleAfterRestoreReplacesKey(t *testing.T) {
 	restored := mustRestore(t, backup, f.st, f.st)
 	confirmable := f.st
 	f.st = restored
-	f.mustReject(confirm, apply.KindStale, "key", "do not wait")
+	f.mustReject(confirm, apply.KindStale, "key", "no pending key step")
 	f.st = confirmable
 	f.mustApply(confirm)
 }

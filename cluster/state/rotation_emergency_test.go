@@ -44,7 +44,7 @@ func TestKeyStoreLeakReplacesActiveAndStandbyKeys(t *testing.T) {
 	if r.State != RotationDone || r.Switched != 6 || r.NumWithNewStandby != 6 {
 		t.Errorf("rotation = %+v, want done with Switched 6, Refilled 6", r)
 	}
-	f.mustReject(ControlRotation{testID(99), RotationVerbRollback}, apply.KindConflict, "id", "leaked store")
+	f.mustReject(ControlRotation{testID(99), RotationVerbRollback}, apply.KindConflict, "id", "compromised key store")
 	f.checkInvariants()
 }
 

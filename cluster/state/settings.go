@@ -68,10 +68,10 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 		return rejected(r)
 	}
 	if old.ClusterID != "" && s.ClusterID != old.ClusterID {
-		return rejected(apply.Conflict("cluster_id", "this cluster is %s forever: it cannot become %s", apply.Quote(old.ClusterID), apply.Quote(s.ClusterID)))
+		return rejected(apply.Conflict("cluster_id", "the cluster ID is %s and cannot be changed to %s", apply.Quote(old.ClusterID), apply.Quote(s.ClusterID)))
 	}
 	if s.Brand != "" && (!isValidLabel(s.Brand) || len(s.Brand) > maxBrandLen) {
-		return rejected(apply.Invalid("brand_label", "%s: want one word of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrandLen))
+		return rejected(apply.Invalid("brand_label", "%s must be a single label of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrandLen))
 	}
 	var r *apply.Rejection
 	s.FromRewriteBaseOwner, r = w.checkFromRewriteBase(s.FromRewriteBase)

@@ -20,9 +20,9 @@ func (w domainRules) addSetupLink(c AddSetupLink) Result {
 	}
 	switch {
 	case d.State == DomainDeleting:
-		result.Rejection = domainConflict([]ID{d.ID}, "domain", "%s is leaving, so there is nothing to set up: restore it first", apply.QuoteName(d.Name))
+		result.Rejection = domainConflict([]ID{d.ID}, "domain", "%s is scheduled for deletion, so it cannot get a setup link: restore it first", apply.QuoteName(d.Name))
 	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxSetupLinkTTL+setupLinkMaxClockSkew:
-		result.Rejection = apply.Invalid("expires_at", "a link ends in the future, and at most %d days from now", MaxSetupLinkTTL/(24*3600))
+		result.Rejection = apply.Invalid("expires_at", "a setup link must expire in the future, and within %d days", MaxSetupLinkTTL/(24*3600))
 	default:
 		data := apply.NewEventData()
 		data.AddTime("expires_at", c.ExpiresAt)
@@ -74,7 +74,7 @@ func (w domainRules) requestSetupLink(c RequestSetupLink) Result {
 		return rejected(r)
 	}
 	if old.State == DomainDeleting {
-		return rejected(domainConflict([]ID{old.ID}, "domain", "%s is leaving, so there is nothing to set up", apply.QuoteName(old.Name)))
+		return rejected(domainConflict([]ID{old.ID}, "domain", "%s is scheduled for deletion, so it cannot get a setup link", apply.QuoteName(old.Name)))
 	}
 	if old.RequestedSetupLinkRecently(w.time) {
 		return Result{ID: c.Domain}

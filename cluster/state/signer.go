@@ -385,14 +385,14 @@ func (st State) CosigningDomain(p *platform.Pool) (*Domain, error) {
 	if p.CosigningDomain == "" {
 		return nil, nil
 	}
-	reason := "is not a domain of the tenant " + p.CosigningTenant
+	reason := "does not belong to tenant " + p.CosigningTenant
 	for _, candidate := range st.DomainsNamed(p.CosigningDomain) {
 		switch {
 		case candidate.Tenant != p.CosigningTenant: // any tenant can claim the name
 		case st.CanSign(candidate):
 			return candidate, nil
 		case st.tables().isDomainTenantSuspended(candidate):
-			reason = "is of a suspended tenant"
+			reason = "belongs to a suspended tenant"
 		default:
 			reason = "is " + candidate.State.String()
 		}

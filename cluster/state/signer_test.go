@@ -306,7 +306,7 @@ func TestDomainAndTombstoneLimits(t *testing.T) {
 		wantText            string
 	}{
 		{0, 0, ""}, {maxDomains - 1, 0, ""}, {maxDomains, 0, "at most 20000000"},
-		{1000, maxTombstones - 1001, ""}, {1000, maxTombstones - 1000, "remembers"},
+		{1000, maxTombstones - 1001, ""}, {1000, maxTombstones - 1000, "plus deleted"},
 	} {
 		switch r := checkClusterDomainLimits(c.domains, c.tombstones); {
 		case r == nil && c.wantText != "", r != nil && (c.wantText == "" || !strings.Contains(r.Message, c.wantText)):

@@ -39,7 +39,7 @@ func (w *writer) checkMemoryQuota(d *Domain) *apply.Rejection {
 	if growth <= 0 || tenant.BytesOverDomainAllowance+growth <= tenant.MemoryLimit() {
 		return nil
 	}
-	return apply.Conflict("tenant", "the domains of tenant %s would take %d bytes past %d each, at most %d with its own tokens: remove records, labels or names to sign for, or ask the operator to raise the limit",
+	return apply.Conflict("tenant", "the domains of tenant %s would use %d bytes beyond the allowance of %d per domain, but its own tokens can use at most %d: delete records or labels, or ask the operator to raise the limit",
 		apply.Quote(tenant.ID), tenant.BytesOverDomainAllowance+growth, quotaFreeBytesPerDomain, tenant.MemoryLimit())
 }
 

@@ -234,7 +234,7 @@ func (w domainRules) recordVendorStatus(c RecordVendorStatus) Result {
 	v, known := w.vendorNamed(c.Name)
 	if !known {
 		if w.vendors.Len() >= maxVendors {
-			return rejected(apply.Invalid("name", "%d mail vendors already: forget one that is gone: authd signer delete NAME", maxVendors))
+			return rejected(apply.Invalid("name", "the cluster has reached the limit of %d mail vendor accounts. To delete an unused one, run: authd signer delete NAME", maxVendors))
 		}
 		w.lastVendorNumber++
 		v = &Vendor{Number: w.lastVendorNumber, Name: c.Name}
@@ -328,16 +328,16 @@ func checkVendorReport(c *RecordVendorStatus) *apply.Rejection {
 		return cmp.Or(r, apply.Invalid("name", "a mail vendor needs a name"))
 	}
 	if len(c.Domains) > MaxVendorReportDomains {
-		return apply.Invalid("items", "%d domains, at most %d", len(c.Domains), MaxVendorReportDomains)
+		return apply.Invalid("items", "got %d domains, but at most %d are allowed", len(c.Domains), MaxVendorReportDomains)
 	}
 	if a := c.Account; a != nil && !a.isValid() {
-		return apply.Invalid("vendor_account_status", "what is said of the account makes no sense")
+		return apply.Invalid("vendor_account_status", "the reported account status is invalid")
 	}
 	seen := make(map[ID]bool, len(c.Domains))
 	for i := range c.Domains {
 		d := &c.Domains[i]
 		if !d.isValid() || d.State == VendorRemoved && (d.Reason != "" || len(d.Keys) > 0) || seen[d.Domain] {
-			return apply.Invalid("items", "what is said of domain %s makes no sense, or is said twice", d.Domain)
+			return apply.Invalid("items", "the report for domain %s is invalid or listed twice", d.Domain)
 		}
 		seen[d.Domain] = true
 	}
@@ -361,7 +361,7 @@ func (s *VendorReport) isValid() bool {
 func (w domainRules) forgetVendor(c ForgetVendor) Result {
 	v, ok := w.vendorNamed(c.Name)
 	if !ok {
-		return rejected(apply.NotFound("name", "no mail vendor %s: authd signer list shows them. Mail servers are forgotten by themselves", apply.Quote(c.Name)))
+		return rejected(apply.NotFound("name", "no mail vendor account %s (authd signer list shows the accounts). Inactive mail servers are deleted automatically", apply.Quote(c.Name)))
 	}
 	w.vendors.Delete(v.Number)
 	data := apply.NewEventData()

@@ -25,7 +25,7 @@ func TestTenantDomainQuota(t *testing.T) {
 	idsBefore := env.NumGeneratedIDs
 	resp := add("tenant:acme", 2)
 	if p := resp.Problem; resp.Code != http.StatusConflict || p.Code != "conflict" || p.Field != "tenant" ||
-		!strings.Contains(p.Detail, `tenant "acme" has 1 domains, at most 1`) || !strings.Contains(p.Detail, "ask the operator") {
+		!strings.Contains(p.Detail, `tenant "acme" has 1 domain, and its own tokens can add at most 1`) || !strings.Contains(p.Detail, "ask the operator") {
 		t.Errorf("add domain beyond the quota = %d %+v, want 409 that explains the quota", resp.Code, p)
 	}
 	if env.NumGeneratedIDs != idsBefore {

@@ -48,11 +48,11 @@ func (a *Appearance) size() (bytes int) {
 func (a *Appearance) check() *apply.Rejection {
 	for _, field := range a.namedFields() {
 		if field[0] != "logo" && (len(field[1]) > maxAppearanceFieldLen || apply.HasControlChars(field[1])) {
-			return apply.Invalid(field[0], "%s: at most %d bytes and no control characters", apply.Quote(field[1]), maxAppearanceFieldLen)
+			return apply.Invalid(field[0], "%s must be at most %d bytes long and contain no control characters", apply.Quote(field[1]), maxAppearanceFieldLen)
 		}
 	}
 	if len(a.Logo) > maxLogoSize || !apply.IsPrintableASCII(a.Logo) {
-		return apply.Invalid("logo", "%d bytes: want a data URL of at most %d", len(a.Logo), maxLogoSize)
+		return apply.Invalid("logo", "the logo has %d bytes; it must be an ASCII data URL of at most %d bytes", len(a.Logo), maxLogoSize)
 	}
 	return nil
 }
@@ -71,7 +71,7 @@ func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool,
 	addAppearanceToEvent(data, &c.Appearance)
 	if c.Tenant != "" {
 		if old, ok := a.tenants.Get(c.Tenant); ok && a.tenantAppearanceBytes-old.Appearance.size()+c.Appearance.size() > maxTotalAppearanceSize {
-			return false, apply.Invalid("logo", "the appearances of all tenants take %d bytes, and %d at most: use a smaller logo", a.tenantAppearanceBytes, maxTotalAppearanceSize)
+			return false, apply.Invalid("logo", "the branding of all tenants already uses %d of the %d bytes available, and this logo does not fit: use a smaller logo", a.tenantAppearanceBytes, maxTotalAppearanceSize)
 		}
 		if changed, r = a.updateTenant(w, c.Tenant, "", func(t *Tenant) { t.Appearance = c.Appearance }); changed {
 			w.Emit("tenant.appearance_updated", c.Tenant, data)

@@ -48,7 +48,7 @@ func (a *Accounts) ReplaceOrDisableWebhooks(live *Accounts, sameCluster bool, la
 		h.RestoreNoticePending = true
 		h.CursorRevision++
 		if !sameCluster && h.DisabledReason == "" {
-			h.DisabledReason = "it came with the backup of another cluster"
+			h.DisabledReason = "it was restored from another cluster's backup"
 			h.DisabledAt = now
 		}
 	}

@@ -147,18 +147,18 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 	switch old, ok := a.tenants.Get(c.ID); {
 	case !ok:
 	case old.Name != c.Name:
-		return false, apply.Conflict("id", "tenant %s is there already with the name %s: only a request with this name changes nothing", c.ID, apply.Quote(old.Name))
+		return false, apply.Conflict("id", "tenant %s already exists with the name %s: update that tenant, or choose another ID", c.ID, apply.Quote(old.Name))
 	case c.MaxDomains != 0 && c.MaxDomains != old.MaxDomains:
-		return false, apply.Conflict("max_domains", "tenant %s already exists with at most %d domains: change the existing tenant's limit", c.ID, old.DomainLimit())
+		return false, apply.Conflict("max_domains", "tenant %s already exists with a different domain limit (%d): update the tenant instead", c.ID, old.DomainLimit())
 	case c.MaxMemoryBytes != 0 && c.MaxMemoryBytes != old.MaxMemoryBytes:
-		return false, apply.Conflict("max_memory_bytes", "tenant %s already exists with at most %d bytes: change the existing tenant's limit", c.ID, old.MemoryLimit())
+		return false, apply.Conflict("max_memory_bytes", "tenant %s already exists with a different memory limit in bytes (%d): update the tenant instead", c.ID, old.MemoryLimit())
 	case c.MaxChanges != 0 && c.MaxChanges != old.MaxChanges:
-		return false, apply.Conflict("max_changes_per_hour", "tenant %s already exists with at most %d changes an hour: change the existing tenant's limit", c.ID, old.HourlyChangeLimit())
+		return false, apply.Conflict("max_changes_per_hour", "tenant %s already exists with a different limit of changes per hour (%d): update the tenant instead", c.ID, old.HourlyChangeLimit())
 	default:
 		return false, nil
 	}
 	if a.tenants.Len() >= MaxTenants {
-		return false, apply.Invalid("id", "%d tenants already: at most %d", a.tenants.Len(), MaxTenants)
+		return false, apply.Invalid("id", "the cluster already has %d tenants, and at most %d are allowed", a.tenants.Len(), MaxTenants)
 	}
 	a.lastTenantNumber++
 	added := &Tenant{Number: a.lastTenantNumber, ID: c.ID, Name: c.Name, CreatedAt: w.Time(), MaxDomains: c.MaxDomains, MaxMemoryBytes: c.MaxMemoryBytes, MaxChanges: c.MaxChanges}
@@ -234,7 +234,7 @@ func setIfPresent[T any](dst, field *T) {
 // API validates the origins themselves.
 func checkFrameAncestors(frames string) *apply.Rejection {
 	if len(frames) > maxFrameAncestorsLen || !apply.IsPrintableASCII(frames) || strings.ContainsAny(frames, ";,'") {
-		return apply.Invalid("frame_ancestors", "%s: want origins such as https://app.acme.example, %d bytes at most", apply.Quote(frames), maxFrameAncestorsLen)
+		return apply.Invalid("frame_ancestors", "%s must be a list of origins such as https://app.acme.example, at most %d bytes long", apply.Quote(frames), maxFrameAncestorsLen)
 	}
 	return nil
 }
@@ -249,7 +249,7 @@ func checkLanguage(tag string) *apply.Rejection {
 		return r != '-' && (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z')
 	}
 	if len(tag) > maxLanguageLen || strings.ContainsFunc(tag, isInvalid) {
-		return apply.Invalid("language", "%s: want the name of a language, such as de or pt-BR", apply.Quote(tag))
+		return apply.Invalid("language", "%s is not a language tag such as de or pt-BR", apply.Quote(tag))
 	}
 	return nil
 }
@@ -259,13 +259,13 @@ const maxLanguageLen = 35
 
 func checkTenantLimits(domains, size, changes uint32) *apply.Rejection {
 	if domains > maxTenantDomains {
-		return apply.Invalid("max_domains", "%d: at most %d, or 0 for the default of %d", domains, maxTenantDomains, DefaultTenantDomainLimit)
+		return apply.Invalid("max_domains", "%d is too high: use at most %d, or 0 for the default of %d", domains, maxTenantDomains, DefaultTenantDomainLimit)
 	}
 	if size > maxTenantMemoryLimit {
-		return apply.Invalid("max_memory_bytes", "%d: at most %d, or 0 for the default of %d", size, maxTenantMemoryLimit, defaultTenantMemoryLimit)
+		return apply.Invalid("max_memory_bytes", "%d is too high: use at most %d, or 0 for the default of %d", size, maxTenantMemoryLimit, defaultTenantMemoryLimit)
 	}
 	if changes > maxTenantChangesPerHour {
-		return apply.Invalid("max_changes_per_hour", "%d an hour: at most %d, or 0 for the default of %d", changes, maxTenantChangesPerHour, DefaultTenantChangesPerHour)
+		return apply.Invalid("max_changes_per_hour", "got %d changes per hour, but at most %d are allowed; use 0 for the default of %d", changes, maxTenantChangesPerHour, DefaultTenantChangesPerHour)
 	}
 	return nil
 }
@@ -313,7 +313,7 @@ func (a *Accounts) CheckDomainQuota(tenant string) *apply.Rejection {
 	if !ok || t.DomainCount < t.DomainLimit() {
 		return nil
 	}
-	return apply.Conflict("tenant", "tenant %s has %d domains, at most %d with its own tokens: remove one and wait until it is gone, have customers add their records, or ask the operator to raise the limit", apply.Quote(t.ID), t.DomainCount, t.DomainLimit())
+	return apply.Conflict("tenant", "tenant %s has %s, and its own tokens can add at most %d: delete a domain and wait until the deletion is final, have customers add their DNS records, or ask the operator to raise the limit", apply.Quote(t.ID), apply.Pluralize(int(t.DomainCount), "domain"), t.DomainLimit())
 }
 
 // storeTenant adds or replaces t, and reports whether it already existed.

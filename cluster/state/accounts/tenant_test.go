@@ -79,9 +79,9 @@ func TestTenantLimitValidation(t *testing.T) {
 			t.Errorf("repeating %+v reported a change", cmd)
 		}
 	}
-	f.MustReject(AddTenant{ID: "new", MaxDomains: 4}, apply.KindConflict, "max_domains", "at most 3")
-	f.MustReject(AddTenant{ID: "new", MaxMemoryBytes: 6}, apply.KindConflict, "max_memory_bytes", "at most 5")
-	f.MustReject(AddTenant{ID: "new", MaxChanges: 8}, apply.KindConflict, "max_changes_per_hour", "at most 7")
+	f.MustReject(AddTenant{ID: "new", MaxDomains: 4}, apply.KindConflict, "max_domains", "domain limit (3)")
+	f.MustReject(AddTenant{ID: "new", MaxMemoryBytes: 6}, apply.KindConflict, "max_memory_bytes", "bytes (5)")
+	f.MustReject(AddTenant{ID: "new", MaxChanges: 8}, apply.KindConflict, "max_changes_per_hour", "per hour (7)")
 	if f.MustApply(PatchTenant{ID: "new"}) {
 		t.Error("an empty PatchTenant reported a change")
 	}

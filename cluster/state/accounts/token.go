@@ -121,7 +121,7 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 		return false, r
 	}
 	if (t.Scope == ScopeVendor) != (t.Vendor != "") || t.Scope == ScopeVendor && len(t.Pools) == 0 {
-		return false, apply.Invalid("scope", "%s: a mail vendor's token names the vendor and its pools", apply.Quote(string(t.Scope)))
+		return false, apply.Invalid("scope", "scope %s: a vendor token requires a mail vendor and at least one pool, and other tokens cannot have a vendor", apply.Quote(string(t.Scope)))
 	}
 	if r := apply.CheckDisplayText("note", t.Note); r != nil {
 		return false, r
@@ -133,19 +133,19 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	case t.Hash == [32]byte{}:
 		return false, apply.Invalid("id", "token %s has no hash", apply.Quote(t.ID))
 	case t.ExpiresAt < 0 || t.ExpiresAt != 0 && t.ExpiresAt <= w.Time():
-		return false, apply.Invalid("expires_at", "token %s would have expired already", apply.Quote(t.ID))
+		return false, apply.Invalid("expires_at", "the expiry time of token %s is in the past", apply.Quote(t.ID))
 	}
 	if old, ok := a.Token(t.ID); ok {
 		if old.Hash == t.Hash && old.Scope == t.Scope {
 			return false, nil
 		}
-		return false, apply.Conflict("id", "there is a token %s already", apply.Quote(t.ID))
+		return false, apply.Conflict("id", "token %s already exists", apply.Quote(t.ID))
 	}
 	if _, ok := a.TokenByHash(t.Hash); ok {
-		return false, apply.Conflict("id", "token %s has the text of another token", apply.Quote(t.ID))
+		return false, apply.Conflict("id", "token %s has the same secret as another token", apply.Quote(t.ID))
 	}
 	if a.tokens.Len() >= MaxTokens {
-		return false, apply.Invalid("id", "%d tokens already: at most %d", a.tokens.Len(), MaxTokens)
+		return false, apply.Invalid("id", "the cluster already has %d tokens, and at most %d are allowed", a.tokens.Len(), MaxTokens)
 	}
 	t.CreatedAt = w.Time()
 	t.AllowedSubnets = slices.Clone(t.AllowedSubnets)
@@ -164,7 +164,7 @@ func (a *Accounts) checkScope(s Scope) *apply.Rejection {
 		return nil
 	}
 	if !strings.HasPrefix(string(s), tenantScopePrefix) {
-		return apply.Invalid("scope", "%s: want admin, app, support, signer, read, backup, tls_proxy, metrics, vendor or tenant:ID", apply.Quote(string(s)))
+		return apply.Invalid("scope", "unknown scope %s: use admin, app, support, signer, read, backup, tls_proxy, metrics, vendor or tenant:ID", apply.Quote(string(s)))
 	}
 	if _, ok := a.tenants.Get(s.Tenant()); !ok {
 		return apply.Invalid("scope", "%s: no tenant %s", apply.Quote(string(s)), apply.Quote(s.Tenant()))
@@ -183,11 +183,11 @@ func (s Scope) Tenant() string {
 
 func checkSubnets(subnets []netip.Prefix) *apply.Rejection {
 	if len(subnets) > maxSubnetsPerToken {
-		return apply.Invalid("allowed_subnets", "%d subnets: at most %d", len(subnets), maxSubnetsPerToken)
+		return apply.Invalid("allowed_subnets", "got %d subnets, but at most %d are allowed", len(subnets), maxSubnetsPerToken)
 	}
 	for i, p := range subnets {
 		if !p.IsValid() || p != p.Masked() {
-			return apply.Invalid(apply.IndexedFieldName("allowed_subnets", i), "%s: want a prefix with no host bits set", apply.Quote(p.String()))
+			return apply.Invalid(apply.IndexedFieldName("allowed_subnets", i), "%s must be a network prefix with no host bits set", apply.Quote(p.String()))
 		}
 	}
 	return nil

@@ -113,7 +113,7 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 	}
 	i, found := a.findWebhook(h.ID)
 	if found {
-		return false, apply.Conflict("id", "there is a webhook %s already", apply.Quote(h.ID))
+		return false, apply.Conflict("id", "webhook %s already exists", apply.Quote(h.ID))
 	}
 	numOwn, numUnproven := 0, 0
 	for _, other := range a.webhooks {
@@ -126,13 +126,13 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 	}
 	switch {
 	case a.isUnprovenTenant(h.Tenant) && (numOwn >= maxWebhooksPerUnprovenTenant || numUnproven >= maxTotalUnprovenWebhooks):
-		return false, apply.Conflict("tenant", "until a domain of tenant %s is verified, it has %d webhooks at most, and all such tenants together have %d: remove one, or verify a domain first", apply.Quote(h.Tenant), maxWebhooksPerUnprovenTenant, maxTotalUnprovenWebhooks)
+		return false, apply.Conflict("tenant", "tenant %s has no verified domain, and such tenants are limited to %d webhooks each and %d in total: delete a webhook, or verify a domain first", apply.Quote(h.Tenant), maxWebhooksPerUnprovenTenant, maxTotalUnprovenWebhooks)
 	case numOwn >= maxTenantWebhooks:
-		return false, apply.Conflict("tenant", "tenant %s has %d webhooks already: remove one first", apply.Quote(h.Tenant), numOwn)
+		return false, apply.Conflict("tenant", "tenant %s has reached the limit of %d webhooks: delete one first", apply.Quote(h.Tenant), numOwn)
 	case len(a.webhooks) >= MaxWebhooks, h.Tenant != "" && len(a.webhooks) >= MaxWebhooks-reservedPlatformWebhooks:
-		return false, apply.Conflict("id", "there are %d webhooks already: remove one first", len(a.webhooks))
+		return false, apply.Conflict("id", "the cluster has reached the limit of %d webhooks: delete one first", len(a.webhooks))
 	case h.LastDeliveredSeq > w.LastEventSeq():
-		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", h.LastDeliveredSeq, w.LastEventSeq())
+		return false, apply.Invalid("after", "event %d does not exist yet; the newest event is %d", h.LastDeliveredSeq, w.LastEventSeq())
 	}
 	h = Webhook{ID: h.ID, URL: h.URL, Tenant: h.Tenant, Types: h.Types, Note: h.Note, LastDeliveredSeq: h.LastDeliveredSeq, SecretGeneration: 1, CreatedAt: w.Time()}
 	a.webhooks = slices.Insert(slices.Clone(a.webhooks), i, h)
@@ -156,10 +156,10 @@ func (h *Webhook) check() *apply.Rejection {
 		return r
 	}
 	if h.URL == "" || len(h.URL) > maxWebhookURLLen || apply.HasControlChars(h.URL) {
-		return apply.Invalid("url", "%s: want 1 to %d bytes without control characters", apply.Quote(h.URL), maxWebhookURLLen)
+		return apply.Invalid("url", "%s must be 1 to %d bytes long and contain no control characters", apply.Quote(h.URL), maxWebhookURLLen)
 	}
 	if len(h.Types) > maxWebhookEventTypes {
-		return apply.Invalid("event_types", "%d types: at most %d; domain.* stands for all that begin with domain.", len(h.Types), maxWebhookEventTypes)
+		return apply.Invalid("event_types", "got %d event types, but at most %d are allowed: use a pattern such as domain.* to match several", len(h.Types), maxWebhookEventTypes)
 	}
 	for i, t := range h.Types {
 		if t == "" || len(t) > maxEventTypeLen || apply.HasControlChars(t) {
@@ -212,7 +212,7 @@ func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *ap
 		return false, r
 	}
 	if c.ResumeAfterSeq != nil && *c.ResumeAfterSeq > w.LastEventSeq() {
-		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", *c.ResumeAfterSeq, w.LastEventSeq())
+		return false, apply.Invalid("after", "event %d does not exist yet; the newest event is %d", *c.ResumeAfterSeq, w.LastEventSeq())
 	}
 	old := a.webhooks[i]
 	if c.DisableReason != "" && (old.DisabledReason != "" || old.CursorRevision != c.Revision) {

@@ -25,23 +25,23 @@ func CheckRRset(s zone.RRset, apex zone.Name) *Rejection {
 		return Invalid("name", "%s is not in %s", QuoteName(s.Owner), apex.Host())
 	}
 	if s.Type == 0 || s.Type == zone.TypeSOA || s.Type == 41 || s.Type >= 128 && s.Type <= 255 {
-		return Invalid("type", "%s cannot be added", s.Type)
+		return Invalid("type", "records of type %s cannot be added", s.Type)
 	}
 	if len(s.Data) == 0 {
 		return nil // an empty RRset is a removal and needs no TTL
 	}
 	if s.TTL < zone.MinTTL || s.TTL > zone.MaxTTL {
-		return Invalid("ttl", "%d: want %d to %d seconds", s.TTL, zone.MinTTL, zone.MaxTTL)
+		return Invalid("ttl", "TTL %d is out of range: use %d to %d seconds", s.TTL, zone.MinTTL, zone.MaxTTL)
 	}
 	if len(s.Data) > MaxRecordsPerRRset {
-		return Invalid("values", "%d values: at most %d", len(s.Data), MaxRecordsPerRRset)
+		return Invalid("values", "got %d values, but at most %d are allowed", len(s.Data), MaxRecordsPerRRset)
 	}
 	for i, data := range s.Data {
 		if len(data) > 65535 {
-			return Invalid(IndexedFieldName("values", i), "longer than a record can be")
+			return Invalid(IndexedFieldName("values", i), "the value exceeds the maximum record size of 65535 bytes")
 		}
 		if i > 0 && string(s.Data[i-1]) >= string(data) {
-			return Invalid(IndexedFieldName("values", i), "values are not in order or one is there twice")
+			return Invalid(IndexedFieldName("values", i), "values must be sorted and unique")
 		}
 	}
 	return nil
@@ -73,7 +73,7 @@ func CheckCNAMEExclusive(list, sets []zone.RRset) *Rejection {
 		}
 		for _, other := range list {
 			if other.Owner == s.Owner && other.Type != s.Type && (other.Type == zone.TypeCNAME || s.Type == zone.TypeCNAME) {
-				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request (authd record set --replace-all-types), or remove those first", QuoteName(s.Owner), other.Type).WithRRset(s)
+				return Invalid("type", "%s has %s records, and a CNAME cannot coexist with other types (RFC 1034 section 3.6.2): replace them (authd record set --replace-all-types), or delete them first", QuoteName(s.Owner), other.Type).WithRRset(s)
 			}
 		}
 	}
@@ -124,14 +124,14 @@ func UpdateRRsets(list *[]zone.RRset, totalSize *int, set zone.RRset, maxSets, m
 	}
 	size += rrsetSize(set)
 	if size > maxBytes {
-		return false, Invalid("values", "%d bytes of records in all: at most %d", size, maxBytes)
+		return false, Invalid("values", "the records would total %d bytes, and at most %d are allowed", size, maxBytes)
 	}
 	next := slices.Clone(old)
 	if found {
 		next[i] = set
 	} else {
 		if len(old) >= maxSets {
-			return false, Invalid("name", "%d record sets already: at most %d", len(old), maxSets)
+			return false, Invalid("name", "the zone already has %d record sets, and at most %d are allowed", len(old), maxSets)
 		}
 		next = slices.Insert(next, i, set)
 	}

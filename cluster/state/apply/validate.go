@@ -67,15 +67,15 @@ func CheckHost(field string, n zone.Name) *Rejection {
 // CheckKeyValueLabels validates the number, keys and values of an object's key-value labels.
 func CheckKeyValueLabels(labels map[string]string) *Rejection {
 	if len(labels) > MaxLabelsPerObject {
-		return Invalid("labels", "%d labels: at most %d", len(labels), MaxLabelsPerObject)
+		return Invalid("labels", "got %d labels, but at most %d are allowed", len(labels), MaxLabelsPerObject)
 	}
 	for _, k := range slices.Sorted(maps.Keys(labels)) {
 		// The keys are sorted so that every node reports the same label.
 		if k == "" || len(k) > maxLabelKeyLen || !IsPrintableASCII(k) {
-			return Invalid("labels", "label name %s: want 1 to %d printable ASCII characters", Quote(k), maxLabelKeyLen)
+			return Invalid("labels", "label name %s must be 1 to %d printable ASCII characters", Quote(k), maxLabelKeyLen)
 		}
 		if len(labels[k]) > MaxLabelValueLen || HasControlChars(labels[k]) {
-			return Invalid("labels", "label %s: the value is longer than %d bytes or holds control characters", Quote(k), MaxLabelValueLen)
+			return Invalid("labels", "the value of label %s must be at most %d bytes long and contain no control characters", Quote(k), MaxLabelValueLen)
 		}
 	}
 	return nil
@@ -104,7 +104,7 @@ func HasControlChars(s string) bool {
 // CheckDisplayText rejects a human-readable string that is too long or contains control characters.
 func CheckDisplayText(field, s string) *Rejection {
 	if len(s) > MaxDisplayTextLen || HasControlChars(s) {
-		return Invalid(field, "%s: at most %d bytes and no control characters", Quote(s), MaxDisplayTextLen)
+		return Invalid(field, "%s must be at most %d bytes long and contain no control characters", Quote(s), MaxDisplayTextLen)
 	}
 	return nil
 }
@@ -117,7 +117,7 @@ func CheckID(field, id string) *Rejection {
 		ok = ok && ('a' <= c && c <= 'z' || '0' <= c && c <= '9' || c == '-')
 	}
 	if !ok {
-		return Invalid(field, "%s: want 1 to 63 of a-z, 0-9 and hyphens, no hyphen at the ends", Quote(id))
+		return Invalid(field, "%s must be 1 to 63 characters from a-z, 0-9 and hyphens, and cannot start or end with a hyphen", Quote(id))
 	}
 	return nil
 }
@@ -126,24 +126,24 @@ func CheckID(field, id string) *Rejection {
 // sorted copy. Rejections name path as the offending field.
 func CheckAddresses(path string, in []netip.Addr) ([]netip.Addr, *Rejection) {
 	if len(in) > MaxAddressesPerHost {
-		return nil, Invalid(path, "%d addresses: at most %d", len(in), MaxAddressesPerHost)
+		return nil, Invalid(path, "got %d addresses, but at most %d are allowed", len(in), MaxAddressesPerHost)
 	}
 	for i, a := range in {
 		field := IndexedFieldName(path, i)
 		switch {
 		case !a.IsValid():
-			return nil, Invalid(field, "not an address")
+			return nil, Invalid(field, "not an IP address")
 		case a.Zone() != "" || a.Is4In6():
-			return nil, Invalid(field, "%s: give a plain IPv4 or IPv6 address", Quote(a.String()))
+			return nil, Invalid(field, "%s must be a plain IPv4 or IPv6 address, without a zone or IPv4 mapping", Quote(a.String()))
 		case a.IsUnspecified() || a.IsMulticast():
-			return nil, Invalid(field, "%s cannot be reached by anyone", a)
+			return nil, Invalid(field, "%s is an unspecified or multicast address", a)
 		}
 	}
 	out := slices.Clone(in)
 	slices.SortFunc(out, netip.Addr.Compare)
 	for i := 1; i < len(out); i++ {
 		if out[i] == out[i-1] {
-			return nil, Invalid(path, "%s is there twice", out[i])
+			return nil, Invalid(path, "%s is listed twice", out[i])
 		}
 	}
 	return out, nil
@@ -164,7 +164,7 @@ func ValidAddresses(list []netip.Addr) bool {
 // replicas diverging.
 func CheckDMARC(field, text string) *Rejection {
 	if len(text) > zone.MaxSPFLength || !IsPrintableASCII(text) {
-		return Invalid(field, "a DMARC policy of %d bytes: at most %d, and printable ASCII", len(text), zone.MaxSPFLength)
+		return Invalid(field, "the DMARC policy has %d bytes; it must be printable ASCII of at most %d bytes", len(text), zone.MaxSPFLength)
 	}
 	return nil
 }

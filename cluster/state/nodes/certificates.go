@@ -88,7 +88,7 @@ func (n *Nodes) SetCA(_ apply.Writer, c SetCA) (changed bool, r *apply.Rejection
 		text  []byte
 	}{{"certificate", a.Certificate}, {"sealed", a.SealedKey}} {
 		if len(part.text) == 0 || len(part.text) > maxCAFieldSize {
-			return false, apply.Invalid(part.field, "%d bytes are not between 1 and %d", len(part.text), maxCAFieldSize)
+			return false, apply.Invalid(part.field, "the size in bytes is %d, but must be between 1 and %d", len(part.text), maxCAFieldSize)
 		}
 	}
 	if slices.Equal(a.Certificate, n.ca.Certificate) && slices.Equal(a.SealedKey, n.ca.SealedKey) {
@@ -109,13 +109,13 @@ func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply
 	}
 	switch {
 	case inv.TokenSecretHash == [32]byte{}:
-		return false, apply.Invalid("hash", "the invitation of %s has no token", apply.Quote(inv.ID))
+		return false, apply.Invalid("hash", "the invitation for node %s has no join token", apply.Quote(inv.ID))
 	case inv.AdmittedAt != 0:
-		return false, apply.Invalid("admitted_at", "the invitation of %s is used already", apply.Quote(inv.ID))
+		return false, apply.Invalid("admitted_at", "the invitation for node %s has already been used", apply.Quote(inv.ID))
 	case inv.ExpiresAt <= w.Time() || inv.ExpiresAt > w.Time()+MaxInvitationTTL:
-		return false, apply.Invalid("expires_at", "a join token is good for 1 to %d seconds, not %d", MaxInvitationTTL, inv.ExpiresAt-w.Time())
+		return false, apply.Invalid("expires_at", "a join token must be valid for 1 to %d seconds, not %d", MaxInvitationTTL, inv.ExpiresAt-w.Time())
 	case len(n.ca.Certificate) == 0:
-		return false, apply.Invalid("", "the cluster has no CA to issue certificates with: set one first (authd cluster rotate-ca)")
+		return false, apply.Invalid("", "the cluster has no CA to issue node certificates. To set one, run: authd cluster rotate-ca")
 	}
 	var open []Invitation
 	for _, other := range n.invitations {
@@ -128,7 +128,7 @@ func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply
 		}
 	}
 	if len(open) >= maxInvitations {
-		return false, apply.Invalid("id", "%d nodes are invited already: at most %d", len(open), maxInvitations)
+		return false, apply.Invalid("id", "%d invitations are already open, and at most %d are allowed", len(open), maxInvitations)
 	}
 	n.setInvitations(append(open, inv))
 	emitNodeEvent(w, "node.invited", inv)
@@ -147,18 +147,18 @@ func (n *Nodes) setInvitations(list []Invitation) {
 func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.Rejection) {
 	pos, found := n.findInvitation(c.ID)
 	if !found {
-		return false, apply.NotFound("id", "%s is not invited: ask for a join token for it", apply.Quote(c.ID))
+		return false, apply.NotFound("id", "node %s has no invitation: request a join token for it", apply.Quote(c.ID))
 	}
 	inv := n.invitations[pos]
 	switch {
 	case subtle.ConstantTimeCompare(inv.TokenSecretHash[:], c.TokenSecretHash[:]) == 0:
-		return false, apply.NotFound("token", "this is not the join token of %s", apply.Quote(c.ID))
+		return false, apply.NotFound("token", "the join token does not match the invitation for node %s", apply.Quote(c.ID))
 	case inv.AdmittedAt != 0:
-		return false, apply.Conflict("token", "the join token of %s was used before: a token is good once, ask for another", apply.Quote(c.ID))
+		return false, apply.Conflict("token", "the join token for node %s has already been used: request a new one", apply.Quote(c.ID))
 	case w.Time() >= inv.ExpiresAt:
-		return false, apply.Conflict("token", "the join token of %s has expired: ask for another", apply.Quote(c.ID))
+		return false, apply.Conflict("token", "the join token for node %s has expired: request a new one", apply.Quote(c.ID))
 	case !inv.Voter && !n.IsPermanentNonvoter(c.ID) && len(n.permanentNonvoterIDs) >= maxPermanentNonvoters:
-		return false, apply.Conflict("id", "the cluster already has %d nonvoters, which is the limit: remove one first", maxPermanentNonvoters)
+		return false, apply.Conflict("id", "the cluster has reached the limit of %d nonvoters: delete one first", maxPermanentNonvoters)
 	}
 	inv.AdmittedAt = max(w.Time(), 1)
 	list := slices.Clone(n.invitations)
@@ -247,24 +247,24 @@ func checkIDAndAddress(id, address string) *apply.Rejection {
 	for i := range len(id) {
 		b := id[i]
 		if ('a' > b || b > 'z') && ('0' > b || b > '9') && (b != '-' || i == 0 || i == len(id)-1) {
-			return apply.Invalid("id", "%s may only have a to z, 0 to 9 and, inside, hyphens", apply.Quote(id))
+			return apply.Invalid("id", "%s may contain only a-z, 0-9 and hyphens, and cannot start or end with a hyphen", apply.Quote(id))
 		}
 	}
 	if address == "" || len(address) > maxAddressLen || !isVisibleASCII(address) {
-		return apply.Invalid("address", "%s is not the host:port of a node link", apply.Quote(address))
+		return apply.Invalid("address", "%s is not a peer address of the form host:port", apply.Quote(address))
 	}
 	return nil
 }
 
 func checkAPIHosts(list []string) *apply.Rejection {
 	if len(list) > maxAPIHosts {
-		return apply.Invalid("api_hosts", "%d addresses and names of an API: at most %d", len(list), maxAPIHosts)
+		return apply.Invalid("api_hosts", "got %d API hosts, but at most %d are allowed", len(list), maxAPIHosts)
 	}
 	for _, text := range list {
 		if host, err := ParseAPIHost(text); err != nil {
 			return apply.Invalid("api_hosts", "%v", err)
 		} else if host != text {
-			return apply.Invalid("api_hosts", "%s is written %s", apply.Quote(text), host)
+			return apply.Invalid("api_hosts", "%s must be written as %s", apply.Quote(text), host)
 		}
 	}
 	return nil

@@ -21,10 +21,10 @@ func TestJoinTokenIsSingleUseAndExpires(t *testing.T) {
 	f.MustApply(InviteNode{newInvitation("node-4", 1, f.Now+60)})
 	f.MustApply(InviteNode{newInvitation("node-5", 2, f.Now+60)})
 
-	f.MustReject(AdmitNode{"node-4", [32]byte{2}}, apply.KindNotFound, "token", "not the join token")
-	f.MustReject(AdmitNode{"node-6", [32]byte{1}}, apply.KindNotFound, "id", "not invited")
+	f.MustReject(AdmitNode{"node-4", [32]byte{2}}, apply.KindNotFound, "token", "does not match")
+	f.MustReject(AdmitNode{"node-6", [32]byte{1}}, apply.KindNotFound, "id", "has no invitation")
 	f.MustApply(AdmitNode{"node-4", [32]byte{1}})
-	f.MustReject(AdmitNode{"node-4", [32]byte{1}}, apply.KindConflict, "token", "used before")
+	f.MustReject(AdmitNode{"node-4", [32]byte{1}}, apply.KindConflict, "token", "already been used")
 	if i, ok := f.nodes.InvitationFor("node-4"); !ok || i.AdmittedAt == 0 || !i.Voter || i.AcceptsToken([32]byte{1}, f.Now) {
 		t.Errorf("InvitationFor(node-4) = %+v, want a used voter invitation that is no longer valid", i)
 	}

@@ -31,7 +31,7 @@ func TestCookieSecretRotation(t *testing.T) {
 		t.Errorf("CookieSecrets() = %v, want %v", got, want)
 	}
 	f.Now += 24 * 3600
-	f.MustReject(SetCookieSecret{cookieSecret(1)}, apply.KindInvalid, "secret", "before this one")
+	f.MustReject(SetCookieSecret{cookieSecret(1)}, apply.KindInvalid, "secret", "equals the previous")
 	f.checkSnapshotRoundTrip()
 }
 

@@ -65,7 +65,7 @@ func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rej
 		return false, nil
 	}
 	if len(n.markedDown) >= maxDownNodes {
-		return false, apply.Invalid("id", "%d nodes are off already: at most %d; put back or remove others", len(n.markedDown), maxDownNodes)
+		return false, apply.Invalid("id", "%d nodes are already marked down, and at most %d are allowed: mark a node up or delete one first", len(n.markedDown), maxDownNodes)
 	}
 	n.markedDown = slices.Insert(slices.Clone(n.markedDown), i, DownNode{c.Node, w.Time(), w.Reason()})
 	emitNodeEvent(w, "node.marked_down", Invitation{ID: c.Node})

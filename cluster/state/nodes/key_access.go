@@ -53,7 +53,7 @@ func (n *Nodes) KeyAccessHead(node string) (KeyAccessLogHead, bool) {
 // the stored one: the log only grows, so it must have been tampered with.
 func (n *Nodes) RecordKeyAccessHead(w apply.Writer, c RecordKeyAccessHead) (changed bool, r *apply.Rejection) {
 	if c.Node == "" || len(c.Node) > maxNodeNameLen {
-		return false, apply.Invalid("node", "%s: want the name of a node, of at most %d bytes", apply.Quote(c.Node), maxNodeNameLen)
+		return false, apply.Invalid("node", "%s must be a node ID of at most %d bytes", apply.Quote(c.Node), maxNodeNameLen)
 	}
 	next := KeyAccessLogHead{c.Node, c.Seq, c.HeadHash, c.RepeatedFetches, w.Time()}
 	i, found := findKeyAccessHead(n.keyAccessHeads, c.Node)
@@ -61,9 +61,9 @@ func (n *Nodes) RecordKeyAccessHead(w apply.Writer, c RecordKeyAccessHead) (chan
 		old := n.keyAccessHeads[i]
 		switch {
 		case c.Seq < old.Seq || c.RepeatedFetches < old.RepeatedFetches:
-			return false, apply.Stale("seq", "the journal of %s had %d entries and %d repeats already", apply.Quote(c.Node), old.Seq, old.RepeatedFetches)
+			return false, apply.Stale("seq", "the key access log of node %s was already recorded at a later position (entry %d, repeat count %d)", apply.Quote(c.Node), old.Seq, old.RepeatedFetches)
 		case c.Seq == old.Seq && c.HeadHash != old.LastEntryHash:
-			return false, apply.Conflict("head", "the journal of %s had another entry %d", apply.Quote(c.Node), old.Seq)
+			return false, apply.Conflict("head", "the key access log of node %s has a different hash at entry %d than it reported before", apply.Quote(c.Node), old.Seq)
 		case c.Seq == old.Seq && c.RepeatedFetches == old.RepeatedFetches:
 			return false, nil
 		}

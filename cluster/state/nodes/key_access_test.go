@@ -12,7 +12,7 @@ func TestKeyAccessHeadOnlyAdvances(t *testing.T) {
 	f := newFixture(t)
 	f.MustApply(RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{5}, RepeatedFetches: 9})
 	f.MustApply(RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{5}, RepeatedFetches: 10})
-	f.MustReject(RecordKeyAccessHead{Node: "node-1", Seq: 4, HeadHash: audit.Hash{4}, RepeatedFetches: 10}, apply.KindStale, "seq", "5 entries")
+	f.MustReject(RecordKeyAccessHead{Node: "node-1", Seq: 4, HeadHash: audit.Hash{4}, RepeatedFetches: 10}, apply.KindStale, "seq", "entry 5")
 	f.MustReject(RecordKeyAccessHead{Node: "node-1", Seq: 6, HeadHash: audit.Hash{6}, RepeatedFetches: 9}, apply.KindStale, "seq")
 	f.MustReject(RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{6}, RepeatedFetches: 10}, apply.KindConflict, "head")
 	f.MustReject(RecordKeyAccessHead{Seq: 5}, apply.KindInvalid, "node")

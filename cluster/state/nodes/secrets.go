@@ -92,16 +92,16 @@ func (n *Nodes) StoreSecret(s Secret, replace bool) (changed bool, r *apply.Reje
 		return false, r
 	}
 	if len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSealedSecretSize {
-		return false, apply.Invalid("sealed", "%d bytes are not between %d and %d", len(s.Sealed), keys.SealedOverhead, maxSealedSecretSize)
+		return false, apply.Invalid("sealed", "the size in bytes is %d, but must be between %d and %d", len(s.Sealed), keys.SealedOverhead, maxSealedSecretSize)
 	}
 	i, found := n.findSecret(s.Name)
 	switch {
 	case found && bytes.Equal(n.secrets[i].Sealed, s.Sealed):
 		return false, nil
 	case found && !replace:
-		return false, apply.Conflict("name", "there is a secret %s already", apply.Quote(s.Name))
+		return false, apply.Conflict("name", "secret %s already exists", apply.Quote(s.Name))
 	case !found && len(n.secrets) >= maxSecrets:
-		return false, apply.Invalid("name", "%d secrets already: at most %d", len(n.secrets), maxSecrets)
+		return false, apply.Invalid("name", "the cluster already has %d secrets, and at most %d are allowed", len(n.secrets), maxSecrets)
 	}
 	n.secrets = slices.Clone(n.secrets)
 	if found {
@@ -152,13 +152,13 @@ func (n *Nodes) SetCookieSecret(w apply.Writer, c SetCookieSecret) (changed bool
 	current := n.dnsCookieSecrets
 	switch {
 	case c.Secret == zone.CookieSecret{}:
-		return false, apply.Invalid("secret", "a secret of zeroes: want 16 random bytes")
+		return false, apply.Invalid("secret", "the cookie secret is all zeros; it must be 16 random bytes")
 	case c.Secret == current.Current:
 		return false, nil
 	case c.Secret == current.Previous:
-		return false, apply.Invalid("secret", "the secret before this one: want 16 random bytes")
+		return false, apply.Invalid("secret", "the cookie secret equals the previous one; it must be 16 new random bytes")
 	case current.RotatedAt != 0 && w.Time() < current.RotatedAt+minCookieRotationInterval:
-		return false, apply.TooEarly("secret", current.RotatedAt+minCookieRotationInterval, "a secret that is %d s old: cookies made with the one before it still count", w.Time()-current.RotatedAt)
+		return false, apply.TooEarly("secret", current.RotatedAt+minCookieRotationInterval, "the cookie secret is only %ds old, and cookies from the previous secret are still valid", w.Time()-current.RotatedAt)
 	}
 	n.dnsCookieSecrets = CookieSecrets{Current: c.Secret, RotatedAt: w.Time(), Previous: current.Current}
 	return true, nil

@@ -29,7 +29,7 @@ func (s *PoolSpec) DomainToSetUpFor(from, registered zone.Name, mode zone.Mode) 
 		return from, nil
 	}
 	if s.VendorRequiresExactFrom {
-		return "", apply.Invalid("mode", "the mail vendor %s refuses mail From: %s if the customer delegates a name below it: use mode cname", s.Vendor, from.Host())
+		return "", apply.Invalid("mode", "the mail vendor %s rejects mail from %s if the customer delegates only a subdomain: use CNAME mode", s.Vendor, from.Host())
 	}
 	name, err := from.Child(delegatedSubdomainLabel)
 	if err != nil {

@@ -123,7 +123,7 @@ func (cfg *Config) SameNameServerAddresses(old *Config) bool {
 // serves delegated zones.
 func (cfg *Config) CheckDomainModeServable(mode zone.Mode) *apply.Rejection {
 	if public := cfg.PublicSecondaries(); mode == zone.ModeDelegated && cfg.NodesHidden() && !public[0].ServesDelegatedZones {
-		return apply.Conflict("mode", "the nodes are hidden, and no secondary that resolvers ask has the zones of customers who delegated: use CNAMEs, or first add a secondary that has these zones")
+		return apply.Conflict("mode", "the nodes are hidden primaries, and no public secondary serves delegated zones: use CNAME mode, or first add a secondary that serves them")
 	}
 	return nil
 }
@@ -139,7 +139,7 @@ func (cfg *Config) checkCanHideNodes(next Settings) *apply.Rejection {
 		count = 0
 	}
 	if count < minPublicSecondaries {
-		return apply.Conflict("hidden_primaries", "resolvers need %d other name servers first, and there are %d: add secondaries that copy the delegated domains' zones too, and wait until authd nameserver list says that they serve", minPublicSecondaries, count)
+		return apply.Conflict("hidden_primaries", "hidden primaries require %d public name servers, but the cluster has %d: add secondaries that also serve delegated zones, and wait until authd nameserver list shows them as serving", minPublicSecondaries, count)
 	}
 	return nil
 }
@@ -148,7 +148,7 @@ func (cfg *Config) checkCanHideNodes(next Settings) *apply.Rejection {
 // customers without a public name server.
 func (cfg *Config) checkPublicSecondaryRemains(next []Secondary) *apply.Rejection {
 	if public := publicSecondariesIn(next); cfg.NodesHidden() && (len(public) == 0 || !public[0].ServesDelegatedZones && cfg.hasDelegatedDomains()) {
-		return apply.Conflict("name", "the nodes are hidden, and no other secondary answers resolvers for all customers: add another that copies the delegated domains' zones first, or show the nodes again, as docs/hidden.md says")
+		return apply.Conflict("name", "the nodes are hidden primaries, and no other secondary serves all customers' zones: first add a secondary that serves delegated zones, or make the nodes public again (see docs/hidden.md)")
 	}
 	return nil
 }

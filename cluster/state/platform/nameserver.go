@@ -57,7 +57,7 @@ func (cfg *Config) sortedServers() []*NameServer {
 // PutNameServer adds a name server or replaces its addresses.
 func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *apply.Rejection) {
 	if !IsNameServerLabel(c.Label) {
-		return false, apply.Invalid("nameserver", "%s: want ns1, ns2, … ns99", apply.Quote(c.Label))
+		return false, apply.Invalid("nameserver", "%s is not a name from ns1 to ns99", apply.Quote(c.Label))
 	}
 	addresses, r := apply.CheckAddresses("addresses", c.Addresses)
 	if r != nil {
@@ -77,7 +77,7 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 		}
 		next.domains = old.domains
 	} else if cfg.nameServersByLabel.Len() >= maxNameServers {
-		return false, apply.Invalid("nameserver", "%d name servers already: at most %d", cfg.nameServersByLabel.Len(), maxNameServers)
+		return false, apply.Invalid("nameserver", "the cluster already has %d name servers, and at most %d are allowed", cfg.nameServersByLabel.Len(), maxNameServers)
 	}
 	cfg.nameServersByLabel.Set(c.Label, next)
 	undo := func() { cfg.nameServersByLabel.Delete(c.Label) }
@@ -101,7 +101,7 @@ func (cfg *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool,
 		return false, apply.NotFound("nameserver", "no name server %s", apply.Quote(c.Label))
 	}
 	if s.domains > 0 {
-		return false, apply.Conflict("nameserver", "%s is in the NS records of %d domains: change its addresses instead", s.Label, s.domains)
+		return false, apply.Conflict("nameserver", "%s cannot be deleted, because it is in the NS records of %s: change its addresses instead", s.Label, apply.Pluralize(int(s.domains), "domain"))
 	}
 	if cfg.nameServersByLabel.Len() == 1 && cfg.zones.Len() > 0 {
 		return false, apply.Conflict("nameserver", "%s is the last name server of the platform zones: add another first", s.Label)

@@ -21,7 +21,7 @@ func TestPutAndDropNameServerValidation(t *testing.T) {
 	f.MustReject(PutNameServer{Label: "ns1", Addresses: []netip.Addr{{}}}, apply.KindInvalid, "addresses[0]")
 	f.MustReject(PutNameServer{Label: "ns1", Addresses: make([]netip.Addr, apply.MaxAddressesPerHost+1)}, apply.KindInvalid, "addresses")
 	f.cfg.AdjustNameServerDomainCount("ns1", 1)
-	f.MustReject(RemoveNameServer{Label: "ns1"}, apply.KindConflict, "nameserver", "1 domains")
+	f.MustReject(RemoveNameServer{Label: "ns1"}, apply.KindConflict, "nameserver", "1 domain:")
 	f.MustReject(RemoveNameServer{Label: "ns7"}, apply.KindNotFound, "nameserver")
 	if f.MustApply(PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.53")}}) {
 		t.Error("repeating PutNameServer reported a change")

@@ -106,7 +106,7 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 		next.numDomains = old.numDomains
 		next.numCNAMEDomains = old.numCNAMEDomains
 	} else if cfg.pools.Len() >= MaxPools {
-		return false, apply.Invalid("pool", "%d pools already: at most %d", cfg.pools.Len(), MaxPools)
+		return false, apply.Invalid("pool", "the cluster already has %d pools, and at most %d are allowed", cfg.pools.Len(), MaxPools)
 	}
 	if r := cfg.storePool(w, old, next); r != nil {
 		return false, r
@@ -195,7 +195,7 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 		return false, apply.NotFound("pool", "no pool %s", apply.Quote(c.ID))
 	}
 	if p.numDomains > 0 {
-		return false, apply.Conflict("pool", "pool %s has %d domains: move them first", p.ID, p.numDomains)
+		return false, apply.Conflict("pool", "pool %s cannot be deleted while it has %s: move its domains to another pool first", p.ID, apply.Pluralize(int(p.numDomains), "domain"))
 	}
 	cfg.pools.Delete(p.ID)
 	if r := cfg.rerenderZonesIfAffected(w, p, nil, "pool", func() { cfg.pools.Set(p.ID, p) }); r != nil {

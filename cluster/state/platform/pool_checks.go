@@ -34,7 +34,7 @@ func (s *PoolSpec) CheckRotationPolicy(cnameMode bool) *apply.Rejection {
 // 7208, section 4.6.4).
 func checkSPF(in []string, allowIncludes bool) ([]string, *apply.Rejection) {
 	if len(in) > MaxSPFMechanisms {
-		return nil, apply.Invalid("spf", "%d mechanisms: at most %d", len(in), MaxSPFMechanisms)
+		return nil, apply.Invalid("spf", "got %d mechanisms, but at most %d are allowed", len(in), MaxSPFMechanisms)
 	}
 	out := make([]string, 0, len(in))
 	for i, mechanism := range in {
@@ -43,7 +43,7 @@ func checkSPF(in []string, allowIncludes bool) ([]string, *apply.Rejection) {
 			return nil, r
 		}
 		if slices.Contains(out, canonical) {
-			return nil, apply.Invalid(apply.IndexedFieldName("spf", i), "%s is there twice", apply.Quote(mechanism))
+			return nil, apply.Invalid(apply.IndexedFieldName("spf", i), "%s is listed twice", apply.Quote(mechanism))
 		}
 		out = append(out, canonical)
 	}
@@ -63,13 +63,13 @@ func checkSPFMechanism(field, mechanism string, allowIncludes bool) (string, *ap
 	prefix, err := parsePrefix(text)
 	switch {
 	case kind != "ip4" && kind != "ip6":
-		return "", apply.Invalid(field, "%s: want ip4:ADDRESS[/LENGTH], ip6:ADDRESS[/LENGTH] or, for a mail vendor, include:NAME: other mechanisms cost receivers more look-ups", apply.Quote(mechanism))
+		return "", apply.Invalid(field, "%s is not supported, because it costs receivers extra DNS lookups: use ip4:ADDRESS[/LENGTH], ip6:ADDRESS[/LENGTH] or, for a mail vendor, include:NAME", apply.Quote(mechanism))
 	case err != nil || prefix.Addr().Is4() != (kind == "ip4"):
-		return "", apply.Invalid(field, "%s: not an address or prefix of that family", apply.Quote(mechanism))
+		return "", apply.Invalid(field, "%s does not contain a valid address or prefix of its IP version", apply.Quote(mechanism))
 	case prefix != prefix.Masked():
 		return "", apply.Invalid(field, "%s: host bits are set: did you mean %s?", apply.Quote(mechanism), prefix.Masked())
 	case prefix.Bits() == 0:
-		return "", apply.Invalid(field, "%s would let everyone in the world send", apply.Quote(mechanism))
+		return "", apply.Invalid(field, "%s would authorize every address on the Internet to send mail", apply.Quote(mechanism))
 	case prefix.IsSingleIP():
 		return kind + ":" + prefix.Addr().String(), nil
 	}
@@ -92,12 +92,12 @@ func parsePrefix(text string) (netip.Prefix, error) {
 
 func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 	if len(in) > maxMXHosts {
-		return nil, apply.Invalid("mx", "%d hosts: at most %d", len(in), maxMXHosts)
+		return nil, apply.Invalid("mx", "got %d hosts, but at most %d are allowed", len(in), maxMXHosts)
 	}
 	for i, mx := range in {
 		if mx.Host == zone.Root {
 			if len(in) > 1 || mx.Preference != 0 {
-				return nil, apply.Invalid(apply.IndexedFieldName("mx", i), "a null MX is written 0 . and stands alone (RFC 7505 section 3)")
+				return nil, apply.Invalid(apply.IndexedFieldName("mx", i), "a null MX must be written as \"0 .\" and be the only MX record (RFC 7505 section 3)")
 			}
 			continue
 		}
@@ -106,7 +106,7 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 		}
 		for _, earlier := range in[:i] {
 			if earlier.Host == mx.Host {
-				return nil, apply.Invalid(apply.IndexedFieldName("mx", i)+".host", "%s is there twice", apply.QuoteName(mx.Host))
+				return nil, apply.Invalid(apply.IndexedFieldName("mx", i)+".host", "%s is listed twice", apply.QuoteName(mx.Host))
 			}
 		}
 	}
@@ -123,19 +123,19 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 // checkCAAIssuers validates the CAs of a pool and returns them sorted.
 func checkCAAIssuers(s PoolSpec) ([]string, *apply.Rejection) {
 	if len(s.CAA) > 0 && s.TrackingCNAME != "" {
-		return nil, apply.Invalid("caa", "beside tracking.cname there is no room for CAA records (RFC 1034 section 3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.TrackingCNAME))
+		return nil, apply.Invalid("caa", "CAA records cannot coexist with tracking.cname (RFC 1034 section 3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.TrackingCNAME))
 	}
 	if len(s.CAA) > maxCAAIssuers {
-		return nil, apply.Invalid("caa", "%d CAs: at most %d", len(s.CAA), maxCAAIssuers)
+		return nil, apply.Invalid("caa", "got %d CAs, but at most %d are allowed", len(s.CAA), maxCAAIssuers)
 	}
 	out := slices.Clone(s.CAA)
 	slices.Sort(out)
 	for i, ca := range out {
 		if ca == "" || len(ca) > maxCAAIssuerLen || !apply.IsPrintableASCII(ca) {
-			return nil, apply.Invalid("caa", "%s: want 1 to %d printable ASCII characters", apply.Quote(ca), maxCAAIssuerLen)
+			return nil, apply.Invalid("caa", "%s must be 1 to %d printable ASCII characters", apply.Quote(ca), maxCAAIssuerLen)
 		}
 		if i > 0 && ca == out[i-1] {
-			return nil, apply.Invalid("caa", "%s is there twice", apply.Quote(ca))
+			return nil, apply.Invalid("caa", "%s is listed twice", apply.Quote(ca))
 		}
 	}
 	return out, nil
@@ -164,7 +164,7 @@ const slotNumberPlaceholder = "{n}"
 func (p RecordNamePattern) check() *apply.Rejection {
 	if p.DKIM != "" {
 		if strings.Count(p.DKIM, slotNumberPlaceholder) != 1 {
-			return apply.Invalid("cname_label_patterns.dkim", "%s: want {n} once, where the number of the selector goes, as in acme{n}", apply.Quote(p.DKIM))
+			return apply.Invalid("cname_label_patterns.dkim", "%s must contain {n} exactly once, as a placeholder for the selector's number, as in acme{n}", apply.Quote(p.DKIM))
 		}
 		if err := keys.CheckSelector(strings.ReplaceAll(p.DKIM, slotNumberPlaceholder, "1")); err != nil {
 			return apply.Invalid("cname_label_patterns.dkim", "%v", err)
@@ -172,7 +172,7 @@ func (p RecordNamePattern) check() *apply.Rejection {
 	}
 	for _, field := range [...][2]string{{"cname_label_patterns.bounce", p.Bounce}, {"cname_label_patterns.tracking", p.Tracking}} {
 		if field[1] != "" && apply.CheckID("", field[1]) != nil {
-			return apply.Invalid(field[0], "%s: want one label of a-z, 0-9 and hyphens", apply.Quote(field[1]))
+			return apply.Invalid(field[0], "%s must be a single DNS label of a-z, 0-9 and hyphens", apply.Quote(field[1]))
 		}
 	}
 	return nil

@@ -79,10 +79,10 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 	}
 	s.AllowSPFIncludes = zone.CountSPFLookups(s.SPF) > 0
 	if s.KeepPendingDomains && len(s.Tenants) == 0 {
-		return s, apply.Invalid("keep_pending", "name the tenants that may use the pool first: otherwise, anybody could permanently hold domains that are not theirs")
+		return s, apply.Invalid("keep_pending", "restrict the pool to specific tenants first; otherwise any tenant could keep pending claims on other people's domains forever")
 	}
 	if s.SPFAll != "~all" && s.SPFAll != "-all" {
-		return s, apply.Invalid("spf_all", "%s: want ~all or -all", apply.Quote(s.SPFAll))
+		return s, apply.Invalid("spf_all", "%s must be ~all or -all", apply.Quote(s.SPFAll))
 	}
 	s.MX, r = checkMX(s.MX)
 	if r != nil {
@@ -102,7 +102,7 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 			return s, r
 		}
 		if len(s.TrackingAddresses) > 0 {
-			return s, apply.Invalid("tracking.cname", "%s beside addresses: give the one or the other (RFC 1034 section 3.6.2)", apply.QuoteName(s.TrackingCNAME))
+			return s, apply.Invalid("tracking.cname", "the CNAME %s cannot be combined with addresses (RFC 1034 section 3.6.2): set one or the other", apply.QuoteName(s.TrackingCNAME))
 		}
 	}
 	s.CAA, r = checkCAAIssuers(s)

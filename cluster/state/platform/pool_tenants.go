@@ -14,7 +14,7 @@ import (
 // checkAllowedTenants validates a pool's list of allowed tenants and returns it sorted.
 func checkAllowedTenants(w Writer, list []string) ([]string, *apply.Rejection) {
 	if len(list) > maxPoolTenants {
-		return nil, apply.Invalid("tenants", "%d tenants: at most %d; or leave the list empty, for all", len(list), maxPoolTenants)
+		return nil, apply.Invalid("tenants", "got %d tenants, but at most %d are allowed; an empty list allows all tenants", len(list), maxPoolTenants)
 	}
 	for i, id := range list {
 		if !w.HasTenant(id) {
@@ -24,7 +24,7 @@ func checkAllowedTenants(w Writer, list []string) ([]string, *apply.Rejection) {
 	sorted := slices.Sorted(slices.Values(list))
 	for i := 1; i < len(sorted); i++ {
 		if sorted[i] == sorted[i-1] {
-			return nil, apply.Invalid("tenants", "%s is there twice", apply.Quote(sorted[i]))
+			return nil, apply.Invalid("tenants", "%s is listed twice", apply.Quote(sorted[i]))
 		}
 	}
 	return sorted, nil
@@ -44,15 +44,15 @@ func (cfg *Config) SetPoolTenant(w Writer, c SetPoolTenant) (changed bool, r *ap
 	next := *old
 	switch {
 	case len(old.Tenants) == 0:
-		return false, apply.Conflict("pool", "all tenants can use pool %s: limit it first: authd pool set %s --tenants %s", old.ID, old.ID, c.Tenant)
+		return false, apply.Conflict("pool", "pool %s already allows all tenants. To restrict it, run: authd pool set %s --tenants %s", old.ID, old.ID, c.Tenant)
 	case listed != c.Remove:
 		return false, nil
 	case c.Remove && len(old.Tenants) == 1:
-		return false, apply.Conflict("tenant", "%s is the only tenant that can use pool %s. Without any, all could: name another one first", c.Tenant, old.ID)
+		return false, apply.Conflict("tenant", "%s is the only allowed tenant of pool %s, and an empty list would allow all tenants: add another tenant first", c.Tenant, old.ID)
 	case c.Remove:
 		next.Tenants = slices.Delete(slices.Clone(old.Tenants), i, i+1)
 	case len(old.Tenants) >= maxPoolTenants:
-		return false, apply.Conflict("tenant", "%d tenants can use pool %s already, and more have no room: use another pool", maxPoolTenants, old.ID)
+		return false, apply.Conflict("tenant", "the limit of %d allowed tenants has been reached in pool %s: use another pool", maxPoolTenants, old.ID)
 	default:
 		next.Tenants = slices.Insert(slices.Clone(old.Tenants), i, c.Tenant)
 	}
@@ -77,7 +77,7 @@ func (cfg *Config) PoolIfTenantAllowed(id, tenant string, isTenantToken bool) (*
 	case isTenantToken:
 		return nil, apply.Invalid("pool", "there is no pool %s for tenant %s: ask the operator which pools it can use", apply.Quote(id), apply.Quote(tenant))
 	case ok:
-		return nil, apply.Invalid("pool", "pool %s is limited to other tenants than %s: authd pool set %s --add-tenant %s, or name another pool", apply.Quote(id), apply.Quote(tenant), id, tenant)
+		return nil, apply.Invalid("pool", "pool %s does not allow tenant %s. Choose another pool, or run: authd pool set %s --add-tenant %s", apply.Quote(id), apply.Quote(tenant), id, tenant)
 	}
 	return nil, apply.Invalid("pool", "no pool %s: add it first", apply.Quote(id))
 }

@@ -34,7 +34,7 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 		{"invalid address", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:x"} }), "spf[0]", "ip4:x"},
 		{"wrong address family", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:2001:db8::1"} }), "spf[0]", ""},
 		{"host bits set", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1/24"} }), "spf[0]", "192.0.2.0/24"},
-		{"zero-length prefix", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:0.0.0.0/0"} }), "spf[0]", "everyone"},
+		{"zero-length prefix", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:0.0.0.0/0"} }), "spf[0]", "every address"},
 		{"qualifier", specWith(func(s *PoolSpec) { s.SPF = []string{"+ip4:192.0.2.1"} }), "spf[0]", ""},
 		{"IPv6 zone", specWith(func(s *PoolSpec) { s.SPF = []string{"ip6:fe80::1%eth0"} }), "spf[0]", ""},
 		{"duplicate mechanism", specWith(func(s *PoolSpec) { s.SPF = []string{"ip6:2001:db8::1", "ip6:2001:0db8::1/128"} }), "spf[1]", "twice"},
@@ -42,7 +42,7 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 		{"missing all", specWith(func(s *PoolSpec) { s.SPFAll = "" }), "spf_all", ""},
 		{"wildcard MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, zone.MX{Host: mustName("*.test")}) }), "mx[1].host", "wildcard"},
 		{"duplicate MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, s.MX[0]) }), "mx[1].host", "twice"},
-		{"tracking CNAME and addresses", specWith(func(s *PoolSpec) { s.TrackingCNAME = mustName("edge.example") }), "tracking.cname", "beside"},
+		{"tracking CNAME and addresses", specWith(func(s *PoolSpec) { s.TrackingCNAME = mustName("edge.example") }), "tracking.cname", "cannot be combined"},
 		{"zero tracking address", specWith(func(s *PoolSpec) { s.TrackingAddresses = []netip.Addr{{}} }), "tracking.a[0]", ""},
 		{"DMARC policy too long", specWith(func(s *PoolSpec) { s.DMARC = "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000) }), "dmarc", "450"},
 		{"rotation period too short", specWith(func(s *PoolSpec) { s.RotationPolicy.Period = 1 }), "dkim.rotation_period", ""},
@@ -72,7 +72,7 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 	fast := defaultPoolSpec()
 	fast.RotationPolicy.Period = fast.RotationPolicy.RetireInterval
 	f.MustReject(PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.rotation_period", "CNAME mode")
-	f.MustReject(RemovePool{ID: "default"}, apply.KindConflict, "pool", "1 domains")
+	f.MustReject(RemovePool{ID: "default"}, apply.KindConflict, "pool", "1 domain:")
 	f.MustApply(PutPool{ID: "other", Spec: fast})
 	f.checkSnapshotRoundTrip()
 }
@@ -136,7 +136,7 @@ func TestSetPoolTenant(t *testing.T) {
 	setTenant := func(tenant string, remove bool) SetPoolTenant {
 		return SetPoolTenant{Pool: "default", Tenant: tenant, Remove: remove}
 	}
-	f.MustReject(setTenant("acme", false), apply.KindConflict, "pool", "all tenants can use pool", "authd pool set")
+	f.MustReject(setTenant("acme", false), apply.KindConflict, "pool", "already allows all tenants", "authd pool set")
 	f.MustApply(PutPool{ID: "default", Spec: putDedicatedPool("acme").Spec})
 	f.MustApply(setTenant("zeta", false))
 	if p, _ := f.cfg.Pool("default"); !slices.Equal(p.Tenants, []string{"acme", "zeta"}) {
@@ -149,7 +149,7 @@ func TestSetPoolTenant(t *testing.T) {
 	if p, _ := f.cfg.Pool("default"); p.AllowsTenant("acme") || !p.AllowsTenant("zeta") {
 		t.Errorf("Tenants = %q, want [zeta]", p.Tenants)
 	}
-	f.MustReject(setTenant("zeta", true), apply.KindConflict, "tenant", "only tenant")
+	f.MustReject(setTenant("zeta", true), apply.KindConflict, "tenant", "only allowed tenant")
 	f.MustReject(setTenant("nobody", false), apply.KindNotFound, "tenant")
 	f.MustReject(SetPoolTenant{Pool: "none", Tenant: "acme"}, apply.KindNotFound, "pool")
 	f.checkSnapshotRoundTrip()

@@ -21,10 +21,10 @@ func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (cha
 			return false, r.WithRRset(set)
 		}
 		if isReservedName(set.Owner, apex) {
-			return false, apply.Invalid("name", "%s is managed: authd answers ns1…, dkim, bounce, click, dmarc, spf and what lies below them", apply.QuoteName(set.Owner)).WithRRset(set)
+			return false, apply.Invalid("name", "%s is managed by authd, which reserves ns1 to ns99, dkim, bounce, click, dmarc, spf and the names below them", apply.QuoteName(set.Owner)).WithRRset(set)
 		}
 		if s := cfg.SecondaryOwningName(set.Owner, apex); s != nil {
-			return false, apply.Conflict("name", "%s belongs to the secondary %s, whose addresses authd answers there: choose another name", apply.QuoteName(set.Owner), s.Name).WithRRset(set)
+			return false, apply.Conflict("name", "%s is reserved for the addresses of the secondary %s: choose another name", apply.QuoteName(set.Owner), s.Name).WithRRset(set)
 		}
 		edited, r := apply.UpdateRRsets(&next.Records, &size, set, MaxZoneRRsets, maxZoneSize)
 		if r != nil {
@@ -57,16 +57,16 @@ func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (cha
 // customer's CNAME may still point there. It also rejects a delegation above a bound name.
 func checkNameNeverBound(w Writer, set zone.RRset) *apply.Rejection {
 	if holders := w.DomainsBoundTo(set.Owner, false); holders != nil {
-		return apply.DomainConflict(holders, "name", "%s is bound to domain %s", apply.QuoteName(set.Owner), apply.JoinTruncated(holders))
+		return apply.DomainConflict(holders, "name", "%s is a CNAME target of domain %s", apply.QuoteName(set.Owner), apply.JoinTruncated(holders))
 	}
 	if w.WasBound(set.Owner) {
-		return apply.Conflict("name", "%s was bound to a domain that ended: a customer's CNAME may still point there, so it stays empty forever", apply.QuoteName(set.Owner))
+		return apply.Conflict("name", "%s was a CNAME target of a deleted domain and cannot have records, because a customer's CNAME may still point there", apply.QuoteName(set.Owner))
 	}
 	if set.Type != zone.TypeNS {
 		return nil
 	}
 	if below := w.DomainsBoundTo(set.Owner, true); below != nil {
-		return apply.DomainConflict(below, "name", "%s %s would hide a name below it that is bound to domain %s", apply.QuoteName(set.Owner), set.Type, apply.JoinTruncated(below))
+		return apply.DomainConflict(below, "name", "%s %s would hide a CNAME target of domain %s", apply.QuoteName(set.Owner), set.Type, apply.JoinTruncated(below))
 	}
 	return nil
 }

@@ -148,12 +148,12 @@ func (cfg *Config) checkReportHost(w Writer, host zone.Name) *apply.Rejection {
 	}
 	p := cfg.EnclosingZone(host)
 	if p == nil || host == p.Apex {
-		return apply.Invalid("dmarc_report_host", "%s is not below a platform zone: authd zone list shows them", apply.QuoteName(host))
+		return apply.Invalid("dmarc_report_host", "%s is not below a platform zone. To list the zones, run: authd zone list", apply.QuoteName(host))
 	}
 	_, err := host.Child("*", "_report", "_dmarc")
 	policy, _ := host.Child("_dmarc") // shorter than the name above
 	if err != nil || isReservedName(host, p.Apex) || cfg.SecondaryOwningName(host, p.Apex) != nil || w.DomainsBoundTo(host, false) != nil || w.DomainsBoundTo(policy, false) != nil {
-		return apply.Conflict("dmarc_report_host", "%s is used for something else: choose another name, such as reports.%s", apply.QuoteName(host), p.Apex.Host())
+		return apply.Conflict("dmarc_report_host", "%s is already in use: choose another name, such as reports.%s", apply.QuoteName(host), p.Apex.Host())
 	}
 	return nil
 }

@@ -38,15 +38,15 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	case c.Secret == nil && !found:
 		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
 	case !found && len(cfg.secondaries) >= maxSecondaries:
-		return false, apply.Invalid("name", "%d secondaries already: at most %d", len(cfg.secondaries), maxSecondaries)
+		return false, apply.Invalid("name", "the cluster already has %d secondaries, and at most %d are allowed", len(cfg.secondaries), maxSecondaries)
 	case c.Secret != nil && c.Secret.Name != SecondarySecretName(c.Name):
-		return false, apply.Invalid("secret", "the key of %s is the secret %s, not %s", apply.Quote(c.Name), SecondarySecretName(c.Name), apply.Quote(c.Secret.Name))
+		return false, apply.Invalid("secret", "the TSIG key of %s must be stored as secret %s, not %s", apply.Quote(c.Name), SecondarySecretName(c.Name), apply.Quote(c.Secret.Name))
 	}
 	next := Secondary{Name: c.Name, Addresses: addresses, AddedAt: w.Time()}
 	if found {
 		next = cfg.secondaries[pos]
 		if c.ServesDelegatedZones != next.ServesDelegatedZones && next.ListedInNSAt != 0 {
-			return false, apply.Conflict("serves_delegated_zones", "%s is in the NS records, so it stays as it is: add another secondary, and remove this one when that one serves", apply.Quote(c.Name))
+			return false, apply.Conflict("serves_delegated_zones", "this setting cannot be changed while %s is in the NS records: add another secondary, and delete this one once the new one is serving", apply.Quote(c.Name))
 		}
 		if next.ListedInNSAt != 0 && !slices.Equal(addresses, next.Addresses) {
 			next.PendingAddresses = addresses
@@ -57,7 +57,7 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 		}
 	}
 	if s, ok := cfg.DNSSECSigningSecondary(); c.SignsZones && ok && s.Name != c.Name {
-		return false, apply.Conflict("signs_zones", "%s signs the zones already: two signers have different keys, and resolvers would refuse the answers of one", apply.Quote(s.Name))
+		return false, apply.Conflict("signs_zones", "%s already signs the zones, and only one secondary can: two would use different DNSSEC keys, so validating resolvers would reject the answers of one", apply.Quote(s.Name))
 	}
 	next.ServesDelegatedZones = c.ServesDelegatedZones
 	next.SignsZones = c.SignsZones
@@ -112,13 +112,13 @@ func (cfg *Config) checkSecondaryName(w Writer, label string) *apply.Rejection {
 		return r
 	}
 	if len(label) > maxSecondaryNameLen {
-		return apply.Invalid("name", "%s: a secondary's name has at most %d characters", apply.Quote(label), maxSecondaryNameLen)
+		return apply.Invalid("name", "secondary name %s can have at most %d characters", apply.Quote(label), maxSecondaryNameLen)
 	}
 	if zone.IsReservedLabel(label) {
-		return apply.Invalid("name", "%s is managed: authd itself answers ns1…, dkim, bounce, click, dmarc and spf in each platform zone: choose another name", apply.Quote(label))
+		return apply.Invalid("name", "%s is managed by authd, which reserves ns1 to ns99, dkim, bounce, click, dmarc and spf in each platform zone: choose another name", apply.Quote(label))
 	}
 	if label == setupHostLabel || label == apiHostLabel {
-		return apply.Invalid("name", "%s is for the addresses of the nodes: choose another name", apply.Quote(label))
+		return apply.Invalid("name", "%s is reserved for the addresses of the nodes: choose another name", apply.Quote(label))
 	}
 	if w.IsDomainID(label) {
 		return apply.Invalid("name", "%s looks like a domain's ID: choose another name", apply.Quote(label))
@@ -130,14 +130,14 @@ func (cfg *Config) checkSecondaryName(w Writer, label string) *apply.Rejection {
 		}
 		for i := range p.Records {
 			if s := &p.Records[i]; s.Owner.In(host) {
-				return apply.Conflict("name", "%s has %s records in the platform zone: remove them first, or choose another name", apply.QuoteName(s.Owner), s.Type)
+				return apply.Conflict("name", "%s has %s records in the platform zone: delete them first, or choose another name", apply.QuoteName(s.Owner), s.Type)
 			}
 		}
 		if holders := w.DomainsBoundTo(host, true); holders != nil {
-			return apply.DomainConflict(holders, "name", "%s, or a name below it, is bound to domain %s: choose another name", apply.QuoteName(host), apply.JoinTruncated(holders))
+			return apply.DomainConflict(holders, "name", "%s or a name below it is a CNAME target of domain %s: choose another name", apply.QuoteName(host), apply.JoinTruncated(holders))
 		}
 		if w.WasBound(host) {
-			return apply.Conflict("name", "%s was bound to a domain that ended, and a customer's CNAME may still point there: choose another name", apply.QuoteName(host))
+			return apply.Conflict("name", "%s was a CNAME target of a deleted domain, and a customer's CNAME may still point there: choose another name", apply.QuoteName(host))
 		}
 	}
 	return nil

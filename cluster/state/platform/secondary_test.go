@@ -198,7 +198,7 @@ func TestSecondaryNameConflicts(t *testing.T) {
 	} {
 		f.MustReject(newPutSecondary(label, "203.0.113.54"), apply.KindInvalid, "name", wantText)
 	}
-	for label, wantText := range map[string]string{"www": "www.p-dns.example", "b": "a.b.p-dns.test", "mail": "its-id", "old": "domain that ended"} {
+	for label, wantText := range map[string]string{"www": "www.p-dns.example", "b": "a.b.p-dns.test", "mail": "its-id", "old": "deleted domain"} {
 		f.MustReject(newPutSecondary(label, "203.0.113.54"), apply.KindConflict, "name", wantText, "choose another name")
 	}
 	for _, owner := range []string{"backup.p-dns.test", "x.y.backup.p-dns.test"} {

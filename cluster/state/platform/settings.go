@@ -45,7 +45,7 @@ func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 		return r
 	}
 	if len(s.ACMEDirectoryURL) > maxACMEURLLen {
-		return apply.Invalid("acme_directory", "%s: an address has at most %d characters", apply.Quote(s.ACMEDirectoryURL), maxACMEURLLen)
+		return apply.Invalid("acme_directory", "the URL %s is longer than %d characters", apply.Quote(s.ACMEDirectoryURL), maxACMEURLLen)
 	}
 	if s.DMARCReportHost != prev.DMARCReportHost {
 		r := cfg.checkReportHost(w, s.DMARCReportHost)

@@ -141,10 +141,10 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 		return false, r
 	}
 	if !apply.IsCanonicalName(c.Contact) || c.Contact.NumLabels() < 2 {
-		return false, apply.Invalid("contact", "%s: want a mailbox as a name: hostmaster.%s", apply.QuoteName(c.Contact), c.Apex.Host())
+		return false, apply.Invalid("contact", "%s is not a mailbox in domain name form, such as hostmaster.%s", apply.QuoteName(c.Contact), c.Apex.Host())
 	}
 	if first, ok := cfg.FirstZone(); c.Internal && (!ok || first.Apex == c.Apex) {
-		return false, apply.Conflict("used_for_new_domains", "%s is the first platform zone, so records of all customers point to it: add the zone for customers first", c.Apex.Host())
+		return false, apply.Conflict("used_for_new_domains", "%s is the first platform zone, which all customers' records point to, so it must be used for new domains: add the zone for customers first", c.Apex.Host())
 	}
 	if p, ok := cfg.ZoneByApex(c.Apex); ok {
 		if p.SOAContact == c.Contact && p.Internal == c.Internal {
@@ -180,17 +180,17 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 // or a domain.
 func (cfg *Config) checkNewZone(w Writer, apex zone.Name) *apply.Rejection {
 	if cfg.zones.Len() >= MaxZones {
-		return apply.Invalid("zone", "%d platform zones already: at most %d", cfg.zones.Len(), MaxZones)
+		return apply.Invalid("zone", "the cluster already has %d platform zones, and at most %d are allowed", cfg.zones.Len(), MaxZones)
 	}
 	// Leave room for generated names such as ke1.ID.dkim.<apex>.
 	if len(apex) > maxZoneNameLen {
-		return apply.Invalid("zone", "%s: a platform zone's name has at most %d bytes, so that the names below it fit", apply.QuoteName(apex), maxZoneNameLen)
+		return apply.Invalid("zone", "%s is too long: a platform zone's name can have at most %d bytes, so that the names below it fit", apply.QuoteName(apex), maxZoneNameLen)
 	}
 	if p := cfg.OverlappingZone(apex); p != nil {
-		return apply.Conflict("zone", "%s and the platform zone %s lie within each other", apply.QuoteName(apex), p.Apex.Host())
+		return apply.Conflict("zone", "%s overlaps the platform zone %s", apply.QuoteName(apex), p.Apex.Host())
 	}
 	if conflicts := w.OverlappingDomains(apex); conflicts != nil {
-		return apply.DomainConflict(conflicts, "zone", "%s: a customer's domain is within it or above it: %s", apply.QuoteName(apex), apply.JoinTruncated(conflicts))
+		return apply.DomainConflict(conflicts, "zone", "%s overlaps a customer's domain: %s", apply.QuoteName(apex), apply.JoinTruncated(conflicts))
 	}
 	return nil
 }
@@ -210,18 +210,18 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 		return false, apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex))
 	}
 	if p.numDomains > 0 {
-		return false, apply.Conflict("zone", "%s holds names of %d domains: customers' records point at them", c.Apex.Host(), p.numDomains)
+		return false, apply.Conflict("zone", "%s cannot be deleted, because the DNS records of %s point to it", c.Apex.Host(), apply.Pluralize(int(p.numDomains), "domain"))
 	}
 	if cfg.settings.DMARCReportHost.In(p.Apex) && cfg.settings.DMARCReportHost != "" {
-		return false, apply.Conflict("zone", "%s has the host for DMARC reports: authd settings set --dmarc-report-host \"\"", c.Apex.Host())
+		return false, apply.Conflict("zone", "%s cannot be deleted, because it contains the DMARC report host. To clear that, run: authd settings set --dmarc-report-host \"\"", c.Apex.Host())
 	}
 	if first, _ := cfg.FirstZone(); first.Number == p.Number && cfg.pools.Len() > 0 {
-		return false, apply.Conflict("zone", "%s holds the SPF parts of %d pools: remove the pools first", c.Apex.Host(), cfg.pools.Len())
+		return false, apply.Conflict("zone", "%s cannot be deleted, because it serves the SPF includes of %s: delete all pools first", c.Apex.Host(), apply.Pluralize(cfg.pools.Len(), "pool"))
 	}
 	// The default policy outlives the report host, as an operator's record.
 	policy := cfg.settings.DMARCPolicyName
 	if slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Owner == policy }) {
-		return false, apply.Conflict("zone", "%s holds the default DMARC policy, and customers' records may point at it: remove the record %s first", c.Apex.Host(), policy.Host())
+		return false, apply.Conflict("zone", "%s cannot be deleted, because customers' records may point to its default DMARC policy: delete the record %s first", c.Apex.Host(), policy.Host())
 	}
 	cfg.zones.Delete(p.Number)
 	cfg.removePendingZone(c.Apex)

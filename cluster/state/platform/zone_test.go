@@ -33,10 +33,10 @@ func TestPutAndDropZone(t *testing.T) {
 	f.MustReject(PutZone{Apex: mustName(long), Contact: contact}, apply.KindInvalid, "zone", "bytes")
 
 	f.MustReject(RemoveZone{Apex: mustName("none.test")}, apply.KindNotFound, "zone", "none.test")
-	f.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 domains")
+	f.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 domain point")
 	f.MustApply(RemoveZone{Apex: mustName("omer.test")})
 	f.cfg.AdjustZoneDomainCount(1, -1)
-	f.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 pools")
+	f.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 pool:")
 	f.MustApply(RemoveZone{Apex: mustName("p-dns.example")})
 	for i := range MaxZones - 1 {
 		f.MustApply(PutZone{Apex: mustName(fmt.Sprintf("more%d.test", i)), Contact: contact})

@@ -137,7 +137,7 @@ func TestEmergencyCoversSuspendedAndDeletedDomains(t *testing.T) {
 	}
 	fresh := h.AddDomain("acme", "fresh.example", api.ModeCNAME)
 	a := h.Do("POST", "/v1/domains/"+fresh.ID+"/rotate", `{"emergency":true,"expected_selector":"k2","reason":"leaked"}`)
-	if a.Code/100 != 4 || a.Problem.Field != "expected_selector" || !strings.Contains(a.Problem.Detail, "signed nothing") {
+	if a.Code/100 != 4 || a.Problem.Field != "expected_selector" || !strings.Contains(a.Problem.Detail, "has not signed mail") {
 		t.Errorf("emergency from a standby key = %d %s, want 4xx for field from", a.Code, a.Body)
 	}
 }

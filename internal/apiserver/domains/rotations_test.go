@@ -285,19 +285,19 @@ func TestInvalidBulkRotationsAreRejected(t *testing.T) {
 	}{
 		"no scope":                     {`{"reason":"x"}`, 422, "scope", "missing"},
 		"an empty scope":               {`{"scope":{}}`, 422, "scope", "choose one"},
-		"two scopes":                   {`{"scope":{"all":true,"tenant":"acme"}}`, 422, "scope", "2 are given"},
+		"two scopes":                   {`{"scope":{"all":true,"tenant":"acme"}}`, 422, "scope", "(got 2)"},
 		"an unknown tenant":            {`{"scope":{"tenant":"nobody"}}`, 422, "scope.tenant", "no tenant \"nobody\""},
 		"an unknown pool":              {`{"scope":{"pool":"nothing"}}`, 422, "scope.pool", "no pool \"nothing\""},
 		"an unknown domain":            {`{"scope":{"domains":["a.example","nobody.example"]}}`, 404, "scope.domains", "domain 2 of the list"},
-		"revoke without emergency":     {`{"scope":{"all":true},"old_key_action":"revoke"}`, 422, "old_key_action", "only in an emergency"},
+		"revoke without emergency":     {`{"scope":{"all":true},"old_key_action":"revoke"}`, 422, "old_key_action", "requires an emergency"},
 		"store leak without emergency": {`{"scope":{"all":true},"compromise_scope":"all_keys"}`, 422, "compromise_scope", "emergency"},
-		"store leak in a drill":        {`{"scope":{"all":true},"drill":true,"compromise_scope":"all_keys","reason":"x"}`, 422, "compromise_scope", "not in a drill"},
+		"store leak in a drill":        {`{"scope":{"all":true},"drill":true,"compromise_scope":"all_keys","reason":"x"}`, 422, "compromise_scope", "not a drill"},
 		"no reason":                    {`{"scope":{"all":true},"emergency":true}`, 422, "reason", "requires a reason"},
-		"canary not ending at 100":     {`{"scope":{"all":true},"canary_percentages":[1,10]}`, 422, "canary_percentages", "the last of them 100"},
-		"decreasing canary":            {`{"scope":{"all":true},"canary_percentages":[10,1,100]}`, 422, "canary_percentages", "rise to 100"},
+		"canary not ending at 100":     {`{"scope":{"all":true},"canary_percentages":[1,10]}`, 422, "canary_percentages", "ending with 100"},
+		"decreasing canary":            {`{"scope":{"all":true},"canary_percentages":[10,1,100]}`, 422, "canary_percentages", "must increase"},
 		"zero canary stage":            {`{"scope":{"all":true},"canary_percentages":[0,100]}`, 422, "canary_percentages", "not a percentage"},
 		"malformed pause":              {`{"scope":{"all":true},"pause_between_stages":"soon"}`, 422, "pause_between_stages", "such as 1h"},
-		"excessive pause":              {`{"scope":{"all":true},"pause_between_stages":"9000h"}`, 422, "pause_between_stages", "want 0 to"},
+		"excessive pause":              {`{"scope":{"all":true},"pause_between_stages":"9000h"}`, 422, "pause_between_stages", "use 0 to"},
 	} {
 		if a := h.Do("POST", "/v1/rotations", c.body); a.Code != c.code || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.message) {
 			t.Errorf("%s: POST = %d %s, want %d for field %s with %q", name, a.Code, a.Body, c.code, c.field, c.message)

@@ -31,8 +31,8 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 		strings.Replace(limitedResp.Problem.Detail, "dedicated", "nothing", 1) != missingResp.Problem.Detail {
 		t.Errorf("error for another tenant's pool = %+v, want the same as for a missing pool, %+v", limitedResp.Problem, missingResp.Problem)
 	}
-	if resp := claim("admin", "dedicated"); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "limited to other tenants") {
-		t.Errorf("adding the domain as admin = %d %s, want 422 limited to other tenants", resp.Code, resp.Body)
+	if resp := claim("admin", "dedicated"); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "does not allow tenant") {
+		t.Errorf("adding the domain as admin = %d %s, want 422 does not allow tenant", resp.Code, resp.Body)
 	}
 	if env.NumGeneratedIDs != numIDs {
 		t.Error("an ID was generated for a domain that the pool rejects")

@@ -153,7 +153,7 @@ func TestSecondaryRejectsInvalidNameOrAddress(t *testing.T) {
 	env := newTestEnv(t)
 	for _, c := range [][3]string{
 		{"spf", `{"addresses":["203.0.113.53"]}`, "choose another name"},
-		{"backup1", `{"addresses":["192.0.2.53"]}`, "give the secondary an address of its own"},
+		{"backup1", `{"addresses":["192.0.2.53"]}`, "give the secondary its own address"},
 		{"backup1", `{"addresses":["far.example"]}`, "is not an IP address"},
 		{"backup1", `{"addresses":[]}`, "addresses"},
 		{"-", `{"addresses":["203.0.113.53"]}`, "name"},
@@ -230,7 +230,7 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	checkConflict("PATCH", "/v1/nameservers/face2", `{"marked_down":true}`, "face2 is the only reachable name server")
 	checkConflict("DELETE", "/v1/nameservers/face2", "", "face2 is the only reachable name server")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"marked_down":true}`)
-	checkConflict("DELETE", "/v1/nameservers/face2", "", "show the nodes again")
+	checkConflict("DELETE", "/v1/nameservers/face2", "", "make the nodes public again")
 }
 
 func TestListedSecondaryStagesNewAddresses(t *testing.T) {
