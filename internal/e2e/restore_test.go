@@ -75,7 +75,7 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 		t.Fatal(err)
 	}
 	// These tests have no customer DNS to verify against.
-	text = bytes.Replace(text, []byte("[bootstrap]\n"), []byte("[bootstrap]\nverification_off = true\n"), 1)
+	text = bytes.Replace(text, []byte("[bootstrap]\n"), []byte("[bootstrap]\nverification_disabled = true\n"), 1)
 	for _, configFunc := range extraConfig {
 		for section := range strings.SplitSeq("\n"+configFunc(node), "\n[") {
 			name, lines, ok := strings.Cut("\n["+section, "]\n")
