@@ -39,18 +39,18 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		message            string
 	}{
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "before: spf ip4:192.0.2.0/24"},
-		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, 3, "before: dmarc (none)"},
+		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, 3, "before: dmarc_policy (none)"},
 		{"PATCH", "/v1/pools/default", `{"vendor":"ses"}`, 3, "before: vendor (none)"},
 		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`), 3, "before: items name mx1.p-dns.test., ttl 300, type A, values 192.0.2.25"},
 		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 3, "warning: pool default: mx[0].host: mx1.p-dns.test has no address"},
 		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`), 1, "1 domain of 1 tenant:"},
 		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), 1, "192.0.2.1 ~all"},
 		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`, 4, "before: addresses 192.0.2.53 2001:db8::53"},
-		{"PATCH", "/v1/cluster/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "before: reports (none)"},
+		{"PATCH", "/v1/cluster/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "before: dmarc_report_host (none)"},
 
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "before: addresses 203.0.113.53"},
 		{"DELETE", "/v1/nameservers/copy", "", 4, "before: addresses 203.0.113.53"},
-		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"marked_down":true}`, 4, "before: off false"},
+		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"marked_down":true}`, 4, "before: marked_down false"},
 		{"DELETE", "/v1/signers/ses-eu", "", 2, "ses-eu deleted, keys that"},
 		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme suspended"},
 		{"POST", "/v1/rotations", `{"scope":{"all":true},"reason":"leak","emergency":true}`, 4, "4 domains of 1 tenant"},
@@ -77,9 +77,9 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 			t.Errorf("%s was rejected, but changed the state", desc)
 		}
 	}
-	resp := env.doWithHeader(api.ConfirmThresholdHeader, "5", "DELETE", records+"mx1/A", "")
-	if warnings := resp.Header().Values(api.WarningHeader); resp.Code != http.StatusNoContent || len(warnings) != 1 || !strings.Contains(warnings[0], "so mail to it bounces") {
-		t.Errorf("DELETE below the threshold = %d with warnings %q, want 204 and one warning about bounces", resp.Code, warnings)
+	resp := env.doWithHeader(api.ConfirmThresholdHeader, "5", "PATCH", records, servertest.RecordDeletion("mx1/A"))
+	if warnings := resp.Header().Values(api.WarningHeader); resp.Code != http.StatusOK || len(warnings) != 1 || !strings.Contains(warnings[0], "so mail to it bounces") {
+		t.Errorf("deletion below the threshold = %d with warnings %q, want 200 and one warning about bounces", resp.Code, warnings)
 	}
 }
 

@@ -58,7 +58,7 @@ func routeScopeCases() map[string]routeScopeCase {
 		"POST /v1/tokens":                          {},
 		"POST /v1/tokens/{id}/revoke-compromised":  {},
 		"DELETE /v1/tokens/{id}":                   {},
-		"GET /v1/tokens/self":                      {permittedScopes: "read tenant signer backup edge metrics vendor"},
+		"GET /v1/tokens/self":                      {permittedScopes: "read tenant signer backup tls_proxy metrics vendor"},
 		"GET /v1/overview":                         {permittedScopes: "read tenant"},
 		"GET /v1/nameservers":                      {permittedScopes: "read"},
 		"GET /v1/nameservers/{nameserver}":         {permittedScopes: "read"},
@@ -134,7 +134,7 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /v1/rotations/{id}/domains": {permittedScopes: "read tenant"},
 		"PATCH /v1/rotations/{id}":       {permittedScopes: "tenant", body: `{"state":"aborted"}`},
 
-		"GET /v1/tls/certificate-allowed":            {permittedScopes: "read edge"},
+		"GET /v1/tls/certificate-allowed":            {permittedScopes: "read tls_proxy"},
 		"POST /v1/dmarc-reports":                     {permittedScopes: "signer"},
 		"GET /v1/alignment":                          {permittedScopes: "signer"},
 		"POST /v1/signatures":                        {permittedScopes: "signer"},

@@ -35,7 +35,7 @@ func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 		}
 	}
 	log := env.LogBuffer.String()
-	for _, detail := range []string{"unknown token", "the token has expired", "not valid from this address", "its scope signer does not allow"} {
+	for _, detail := range []string{"unknown token", "the token has expired", "not valid from this address", "scope signer does not allow"} {
 		if strings.Count(log, detail) != 1 || !strings.Contains(log, "from=192.0.2.1") {
 			t.Errorf("want exactly one log line with \"%s\" and the source address, got:\n%s", detail, log)
 		}

@@ -50,7 +50,7 @@ func TestPoolWarnsIfVendorRejectsDelegation(t *testing.T) {
 	env := newTestEnv(t)
 	for vendor, wantWarning := range map[string]bool{`"vendor":"ses","own_from":true`: true, `"vendor":"mailgun","own_from":false`: false} {
 		pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/tried", `{"prefers_delegation":true,`+vendor+`}`))
-		if got := strings.Join(pool.Warnings, "; "); strings.Contains(got, "delegated: ses refuses") != wantWarning {
+		if got := strings.Join(pool.Warnings, "; "); strings.Contains(got, "prefers_delegation: ses rejects") != wantWarning {
 			t.Errorf("%s: warnings = %q, want a delegation warning = %t", vendor, got, wantWarning)
 		}
 	}

@@ -28,7 +28,7 @@ func TestInvalidRecordErrorsSuggestFix(t *testing.T) {
 		{"www.customer.example", "A", "192.0.2.7", "name", "would become www.customer.example.send.customer.example."},
 		{"www*", "A", "192.0.2.7", "name", "whole first label"},
 		{"x", "MX", "10 2001:db8::25", "values", "an address is not a name"},
-		{"x", "HTTPS", "1 svc alpn=h2", "values[0]", "write svc.send.customer.example."},
+		{"x", "HTTPS", "1 svc alpn=h2", "values[0]", "use svc.send.customer.example."},
 		{"x", "TXT", "v=spf1 include: other.example -all", "values", "without a blank"},
 		{"_dmarc", "TXT", "v=DMARC1", "values", "managed"},
 	} {

@@ -69,9 +69,9 @@ func TestDecodeRejectsInvalidJSON(t *testing.T) {
 		"an unknown member":            {`{"nam":"a"}`, "nam", "not a field"},
 		"a nested unknown member":      {`{"inner":[{},{"dep":""}]}`, "inner[1].dep", "not a field"},
 		"a member in the wrong case":   {`{"Name":"a"}`, "Name", "not a field"},
-		"a member twice":               {`{"name":"a","name":"b"}`, "name", "twice"},
-		"a member twice in a map":      {`{"tags":{"a":"1","a":"2"}}`, "tags.a", "twice"},
-		"a member twice, once escaped": {`{"name":"a","\u006eame":"b"}`, "name", "twice"},
+		"a member twice":               {`{"name":"a","name":"b"}`, "name", "more than once"},
+		"a member twice in a map":      {`{"tags":{"a":"1","a":"2"}}`, "tags.a", "more than once"},
+		"a member twice, once escaped": {`{"name":"a","\u006eame":"b"}`, "name", "more than once"},
 		"a wrong type":                 {`{"name":1}`, "name", "cannot be"},
 		"a number that does not fit":   {`{"count":65536}`, "count", "cannot be"},
 		"a negative number":            {`{"count":-1}`, "count", "cannot be"},
@@ -81,8 +81,8 @@ func TestDecodeRejectsInvalidJSON(t *testing.T) {
 		"numbers in a list of objects": {`{"inner":[{},0,1]}`, "inner[1]", "cannot be a number"},
 		"an object for a string":       {`{"tags":{"a":{}}}`, "tags.a", "cannot be an object"},
 		"a boolean for a number":       {`{"count":true}`, "count", "cannot be true or false"},
-		"a long list":                  {`{"inner":[` + strings.Repeat("{},", maxJSONElements) + `{}]}`, "inner", "at most 100000"},
-		"a wide object":                {`{"tags":{` + tooManyJSONMembers() + `}}`, "tags", "at most 100000"},
+		"a long list":                  {`{"inner":[` + strings.Repeat("{},", maxJSONElements) + `{}]}`, "inner", "the limit is 100000"},
+		"a wide object":                {`{"tags":{` + tooManyJSONMembers() + `}}`, "tags", "the limit is 100000"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := new(strictDecoder).decode([]byte(c.text), new(testBody))
