@@ -42,8 +42,8 @@ func TestExtraRecords(t *testing.T) {
 		{"TTL differs from SPF record", put(mustRRset("send.customer.test", zone.TypeTXT, 300, "x")), "ttl", "3600"},
 		{"SOA", put(zone.RRset{Owner: mustName("send.customer.test"), Type: zone.TypeSOA, TTL: 300, Data: [][]byte{{0}}}), "type", "SOA"},
 		{"invalid RDATA", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{1}}}), "values", ""},
-		{"duplicate value", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 1}, {192, 0, 2, 1}}}), "values[1]", "twice"},
-		{"CNAME mode", SetRecords{Domain: testID(2), RRsets: []zone.RRset{mustRRset("www.customer.test", zone.TypeA, 300, "192.0.2.1")}}, "name", "cname"},
+		{"duplicate value", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 1}, {192, 0, 2, 1}}}), "values[1]", "unique"},
+		{"CNAME mode", SetRecords{Domain: testID(2), RRsets: []zone.RRset{mustRRset("www.customer.test", zone.TypeA, 300, "192.0.2.1")}}, "name", "CNAME mode"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f.t = t

@@ -165,7 +165,7 @@ func TestCustomerNamesFixedAfterVerification(t *testing.T) {
 	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
 	f.mustApply(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2", "x3"}, Tracking: "go"}})
 	f.checkCustomerNames(testID(1), CustomerNames{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go"})
-	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2"}}}, apply.KindInvalid, "cname_labels.dkim", "want 3")
+	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2"}}}, apply.KindInvalid, "cname_labels.dkim", "3 are required")
 	f.verifyDomain(testID(1))
 	f.mustReject(PatchDomain{ID: testID(2), CustomerNames: &CustomerNames{Tracking: "go"}}, apply.KindConflict, "cname_labels", testID(1).String())
 	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "cname_labels", "cannot be changed")
