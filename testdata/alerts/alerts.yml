@@ -100,7 +100,7 @@ tests:
         alertname: AuthdAPIOverloaded
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, reason: concurrent_requests}
-            exp_annotations: {summary: "a is rejecting requests at the limit for requests", runbook: The API is overloaded}
+            exp_annotations: {summary: "a is rejecting requests at the limit for concurrent_requests", runbook: The API is overloaded}
 
   - name: a partly unresolvable domain, and a healthy domain whose probe goes down
     interval: 1m
