@@ -284,10 +284,10 @@ func TestInvalidBulkRotationsAreRejected(t *testing.T) {
 		field, message string
 	}{
 		"no scope":                     {`{"reason":"x"}`, 422, "scope", "missing"},
-		"an empty scope":               {`{"scope":{}}`, 422, "scope", "choose one"},
+		"an empty scope":               {`{"scope":{}}`, 422, "scope", "the scope is empty"},
 		"two scopes":                   {`{"scope":{"all":true,"tenant":"acme"}}`, 422, "scope", "(got 2)"},
-		"an unknown tenant":            {`{"scope":{"tenant":"nobody"}}`, 422, "scope.tenant", "no tenant \"nobody\""},
-		"an unknown pool":              {`{"scope":{"pool":"nothing"}}`, 422, "scope.pool", "no pool \"nothing\""},
+		"an unknown tenant":            {`{"scope":{"tenant":"nobody"}}`, 422, "scope.tenant", "tenant \"nobody\" not found"},
+		"an unknown pool":              {`{"scope":{"pool":"nothing"}}`, 422, "scope.pool", "pool \"nothing\" not found"},
 		"an unknown domain":            {`{"scope":{"domains":["a.example","nobody.example"]}}`, 404, "scope.domains", "domain 2 of the list"},
 		"revoke without emergency":     {`{"scope":{"all":true},"old_key_action":"revoke"}`, 422, "old_key_action", "requires an emergency"},
 		"store leak without emergency": {`{"scope":{"all":true},"compromise_scope":"all_keys"}`, 422, "compromise_scope", "emergency"},
