@@ -308,7 +308,7 @@ func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 		p.SPF = append(p.SPF, "c")
 		return nil
 	})
-	if err != nil || strings.TrimSpace(sent) != `PATCH{"spf":["a","c"],"merge_base":{"spf":["a"]}}` {
+	if err != nil || strings.TrimSpace(sent) != `PATCH{"merge_base":{"spf":["a"]},"spf":["a","c"]}` {
 		t.Errorf("UpdatePool() = %v and sent %s, want a PATCH with only the old and new SPF", err, sent)
 	}
 	errStop := errors.New("no")

@@ -213,7 +213,7 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 		fmt.Fprintf(w, "\n%s must change, because authd does not serve the old targets. If you own those names, customers need\n"+
 			"not act: make each old target a CNAME for the new one (see docs/script.md).\n", pluralize(len(t.RequiredRecordChanges), "record"))
 		if t.DryRun {
-			fmt.Fprintln(w, "Alternatively, let authd serve the old targets by adding their zone before the import: authd zone add ZONE --no-used-for-new-domains")
+			fmt.Fprintln(w, "Alternatively, have the nodes serve the old targets. Before the import, run: authd zone add ZONE --no-used-for-new-domains")
 		}
 		fmt.Fprintln(w)
 		writeRow(w, "LINE", "NAME", "TYPE", "CURRENT TARGET", "REQUIRED TARGET")

@@ -227,11 +227,11 @@ func TestInvalidVendorReportsAreRejected(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example").Domain
 	for name, c := range map[string]struct{ path, body, field string }{
-		"unknown state":    {sesReportPath, vendorReportJSON(d, "perhaps", "", "x"), "items[0].vendor.state"},
-		"no state":         {sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[],"vendor_status":{}}]}`, d), "items[0].vendor.state"},
-		"reason too long":  {sesReportPath, vendorReportJSON(d, "failed", strings.Repeat("x", 301), "x"), "items[0].vendor.reason"},
+		"unknown state":    {sesReportPath, vendorReportJSON(d, "perhaps", "", "x"), "items[0].vendor_status.state"},
+		"no state":         {sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[],"vendor_status":{}}]}`, d), "items[0].vendor_status.state"},
+		"reason too long":  {sesReportPath, vendorReportJSON(d, "failed", strings.Repeat("x", 301), "x"), "items[0].vendor_status.reason"},
 		"a name with a /":  {"/v1/signers/ses%2Feu/key-usage", vendorReportJSON(d, "ready", "", "x"), "name"},
-		"a negative queue": {sesReportPath, `{"items":[],"vendor_queue":{"domain_count":-1,"expected_done_at":"2030-01-01T00:00:00Z"}}`, "queue.domains"},
+		"a negative queue": {sesReportPath, `{"items":[],"vendor_queue":{"domain_count":-1,"expected_done_at":"2030-01-01T00:00:00Z"}}`, "vendor_queue.domain_count"},
 	} {
 		if resp := env.DoAs("signer", "POST", c.path, c.body); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Field, c.field) {
 			t.Errorf("%s: POST = %d %s, want 422 for the field %q", name, resp.Code, resp.Body, c.field)
