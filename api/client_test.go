@@ -427,7 +427,7 @@ func TestConfirmCallbacksAreOptional(t *testing.T) {
 		if strings.HasSuffix(r.URL.Path, "/large.test") {
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(http.StatusConflict)
-			json.NewEncoder(w).Encode(Problem{Status: http.StatusConflict, Code: CodeConfirmationRequired, Field: ConfirmThresholdHeader})
+			json.NewEncoder(w).Encode(Problem{Title: "Conflict", Status: http.StatusConflict, Code: CodeConfirmationRequired, Field: ConfirmThresholdHeader})
 			return
 		}
 		w.Header().Set(WarningHeader, "something broke")

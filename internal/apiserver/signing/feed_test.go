@@ -157,7 +157,7 @@ func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 					t.Errorf("feed checksum = %s, want the checksum of %+v", checksum, doc.Selectors[0])
 				}
 				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)
-				if strings.Contains(body, "store") {
+				if strings.Contains(body, "all_keys") {
 					env.PublishStandby(d.ID)
 					env.ConfirmStandbys(d.ID)
 					env.AdvanceTime(24 * time.Hour)
