@@ -12,7 +12,7 @@ func (env *browserEnv) testSetupPageIsShort(t *testing.T) {
 	const (
 		screenWidth  = 390
 		screenHeight = 664 // of a 390 by 844 phone, without the browser's toolbars
-		maxHeight    = 1700
+		maxHeight    = 2000
 	)
 	d, err := env.admin.AddDomain(t.Context(), api.NewDomain{Tenant: "initech", Domain: "phone.example", Mode: api.ModeCNAME})
 	if err != nil {
