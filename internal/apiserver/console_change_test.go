@@ -82,7 +82,7 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 
 	for _, invalid := range []url.Values{{}, {"all": {"yes"}, "tenant": {"acme"}}, {"all": {"yes"}, "pool": {"default"}}, {"tenant": {"acme"}, "pool": {"default"}}} {
 		invalid.Set("reason", "x")
-		submitForm("/new/rotation", invalid, "choose a tenant, a pool")
+		submitForm("/new/rotation", invalid, "a tenant, a pool, a list of domains")
 	}
 	p = submitForm("/new/rotation", url.Values{"tenant": {"acme"}, "reason": {"an exercise"}}, "The rotation has started")
 	pagePath, _, _ = strings.Cut(p.path, "?")
