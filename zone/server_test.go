@@ -420,7 +420,7 @@ func TestListenErrorsNameTheirCause(t *testing.T) {
 		{"Index", func(c *ServerConfig) { c.Index = nil }},
 		{"NSID", func(c *ServerConfig) { c.NSID = strings.Repeat("n", MaxNSIDLength+1) }},
 		{"Logger", func(c *ServerConfig) { c.Logger = nil }},
-		{"RateLimit: answers", func(c *ServerConfig) { c.RateLimit.Answers = -1 }},
+		{"RateLimit: responses_per_second", func(c *ServerConfig) { c.RateLimit.Answers = -1 }},
 		{"RateLimit: exempt", func(c *ServerConfig) { c.RateLimit.Exempt = []netip.Prefix{{}} }},
 		{"192.0.2.1:5353", func(c *ServerConfig) { c.Listen = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:5353")} }},
 		{"invalid", func(c *ServerConfig) { c.Listen = []netip.AddrPort{{}} }},

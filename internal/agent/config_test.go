@@ -26,7 +26,7 @@ func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {
 		"negative hold":           {valid + "listen = [\"127.0.0.1:1\"]\ncache_ttl = \"-1h\"\n", "cache_ttl: -1h0m0s must not be negative"},
 		"invalid duration":        {valid + "cache_ttl = \"long\"\n", "FILE:3:"},
 		"nothing to do":           {valid, "listen: missing"},
-		"unknown format":          {valid + "[[output]]\nformat = \"postfix\"\n", `format: "postfix" is not exim, opendkim, pem`},
+		"unknown format":          {valid + "[[output]]\nformat = \"postfix\"\n", `format: "postfix" is not one of exim, opendkim, pem`},
 		"no directory":            {valid + "[[output]]\nformat = \"pem\"\n", "dir: missing"},
 		"duplicate directory":     {valid + strings.Repeat("[[output]]\nformat = \"pem\"\ndir = \"x\"\n", 2), "is used twice"},
 		"world-readable keys":     {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"0644\"\n", "use 0600 or 0640"},

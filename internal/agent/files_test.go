@@ -284,7 +284,7 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 		return body
 	}
 	f.SignerName = "mx-1"
-	if want := fmt.Sprintf("\nauthd_agent_files_timestamp_seconds{server=\"mx-1\"} %d\n", testStartTime.Unix()); !strings.Contains(metrics(), want) {
+	if want := fmt.Sprintf("\nauthd_agent_files_last_sync_timestamp_seconds{signer=\"mx-1\"} %d\n", testStartTime.Unix()); !strings.Contains(metrics(), want) {
 		t.Errorf("while a key is missing, the metrics do not contain %q:\n%s", want, metrics())
 	}
 	f.fetchKeys = fakeFetchForFeedItems(next)
@@ -294,7 +294,7 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 	if got := selectorsInTables(t, "opendkim", dir); got["acme.example"] != "a2" {
 		t.Errorf("selectors after the key arrived = %v, want a2 for acme.example", got)
 	}
-	if want := fmt.Sprintf("{server=\"mx-1\"} %d\n", testStartTime.Add(time.Hour).Unix()); !strings.Contains(metrics(), want) {
+	if want := fmt.Sprintf("{signer=\"mx-1\"} %d\n", testStartTime.Add(time.Hour).Unix()); !strings.Contains(metrics(), want) {
 		t.Errorf("after all keys arrived, the metrics do not contain %q:\n%s", want, metrics())
 	}
 }

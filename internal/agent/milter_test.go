@@ -223,7 +223,7 @@ func TestMilterSignaturesVerify(t *testing.T) {
 			t.Errorf("%s: signers %q, error %v, reply %q; want valid signatures by %q", name, got, err, reply, tt.want)
 		}
 	}
-	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_signed_total 19\n") {
+	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_messages_signed_total 19\n") {
 		t.Errorf("metrics = %s, want authd_agent_messages_signed_total 19", body)
 	}
 }
@@ -304,7 +304,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 	if _, reply := env.passThroughMilter(t, localClient, typicalHeader("unused.example"), "x\r\n"); !strings.HasPrefix(reply, "451 4.7.0 The DKIM key of unused.example is not available now. Try again later.") {
 		t.Errorf("reply while no node is reachable = %q, want 451 4.7.0", reply)
 	}
-	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_refused_total 1\n") {
+	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_key_unavailable_total 1\n") {
 		t.Errorf("metrics = %s, want authd_agent_key_unavailable_total 1", body)
 	}
 }

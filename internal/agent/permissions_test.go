@@ -20,9 +20,9 @@ func TestMisconfiguredOpenDKIMTablesReported(t *testing.T) {
 		"good":              {valid, nil},
 		"without file:":     {strings.Replace(valid, "file:"+dir+"/KeyTable", dir+"/KeyTable", 1), nil},
 		"included":          {"Include /etc/opendkim/authd.conf\n", nil},
-		"nothing":           {"UserID opendkim\n", []string{`"" as KeyTable: write KeyTable file:` + dir, `"" as SigningTable: write SigningTable refile:` + dir}},
+		"nothing":           {"UserID opendkim\n", []string{`"" as KeyTable: change it to KeyTable file:` + dir, `"" as SigningTable: change it to SigningTable refile:` + dir}},
 		"another directory": {strings.ReplaceAll(valid, dir, "/etc/opendkim"), []string{`"file:/etc/opendkim/KeyTable" as KeyTable`, `"refile:/etc/opendkim/SigningTable" as`}},
-		"no patterns":       {strings.Replace(valid, "refile:", "file:", 1), []string{`as SigningTable: write SigningTable refile:`}},
+		"no patterns":       {strings.Replace(valid, "refile:", "file:", 1), []string{`as SigningTable: change it to SigningTable refile:`}},
 	} {
 		path := filepath.Join(t.TempDir(), "opendkim.conf")
 		if err := os.WriteFile(path, []byte(tt.text), 0o600); err != nil {

@@ -148,7 +148,7 @@ func TestVaultPathVariants(t *testing.T) {
 			t.Errorf("GET %s = %s, want a Vault error list", path, body)
 		}
 	}
-	if body, _ := s.get(t, "/metrics", http.StatusOK); !strings.Contains(body, "\nauthd_agent_refused_total 0\n") {
+	if body, _ := s.get(t, "/metrics", http.StatusOK); !strings.Contains(body, "\nauthd_agent_key_unavailable_total 0\n") {
 		t.Errorf("metrics = %s, want authd_agent_key_unavailable_total 0", body)
 	}
 }
