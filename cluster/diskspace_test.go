@@ -100,7 +100,7 @@ func TestWritesStopWhenAllDisksAreLow(t *testing.T) {
 	c.waitForLeader() // the first to notice may have transferred leadership
 	for _, n := range c.nodes {
 		_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
-		if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "has 1.0 MiB free") || !strings.Contains(err.Error(), c.dir) {
+		if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "has only 1.0 MiB free") || !strings.Contains(err.Error(), c.dir) {
 			t.Errorf("Propose through %s = %v, want ErrWritesStopped with the path and the free space", n.config.ID, err)
 		}
 		wantZoneIndexConsistent(t, n)

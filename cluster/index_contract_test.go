@@ -196,7 +196,7 @@ func TestOpenFailsWithOnlyDamagedSnapshot(t *testing.T) {
 		if n, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil {
 			n.Close(t.Context())
 			t.Fatal("node opened with an empty state, want an error")
-		} else if !strings.Contains(err.Error(), "cannot be read") || !strings.Contains(err.Error(), "add it again") {
+		} else if !strings.Contains(err.Error(), "is unreadable") || !strings.Contains(err.Error(), "add it again") {
 			t.Fatalf("open error = %v, want the unreadable snapshot and the remedy", err)
 		}
 	}

@@ -229,8 +229,8 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 		leader.Members.heartbeats.failingSinceByNode[id] = leader.config.Now().Add(-time.Hour)
 	}
 	leader.Members.heartbeats.mu.Unlock()
-	if issue := issuesWithCode(leader, "node_unreachable"); !strings.Contains(issue, "node-4 does not answer") || !strings.Contains(issue, "node-5 does not answer") {
-		t.Errorf("node_unreachable issues = %q, want node-4 and node-5 as not answering", issue)
+	if issue := issuesWithCode(leader, "node_unreachable"); !strings.Contains(issue, "node-4 is unreachable") || !strings.Contains(issue, "node-5 is unreachable") {
+		t.Errorf("node_unreachable issues = %q, want node-4 and node-5 as unreachable", issue)
 	}
 }
 

@@ -406,7 +406,7 @@ func TestRestoreRequiresKEKOnAllNodes(t *testing.T) {
 	other := c.follower().config.ID
 	outdated[other].Store(true)
 	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(backup), RestoreOptions{AllowUnsealed: true})
-	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "node "+other+" holds [7]") {
+	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "node "+other+" has only versions [7]") {
 		t.Errorf("Restore while %s lacks the KEK = %v, want ErrNotCommitted that names the node", other, err)
 	}
 	outdated[other].Store(false)

@@ -27,9 +27,9 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 	}{
 		{"all upgraded", st, [3]uint16{2, 2, 2}, ""},
 		{"one outdated", st, [3]uint16{2, 1, 2}, "an older release is running on node-2"},
-		{"one unresponsive", st, [3]uint16{2, 2, 0}, "node-3 did not say"},
+		{"one unresponsive", st, [3]uint16{2, 2, 0}, "storage version of node-3"},
 		{"join pending", invited, [3]uint16{2, 2, 2}, "an invited node"},
-		{"pinned", pinned, [3]uint16{2, 2, 2}, "operator"},
+		{"pinned", pinned, [3]uint16{2, 2, 2}, "it is pinned"},
 	} {
 		s := StorageVersionStatus{StorageVersion: tc.state.StorageVersion(), Pinned: tc.state.StorageVersionPinned()}
 		for i, supported := range tc.supported {

@@ -35,8 +35,8 @@ func TestCheckSealingFindsUndecryptableKey(t *testing.T) {
 	c.KEKs = keys.NewMemoryKEKs([32]byte{2})
 	foreign := &testKeyring{Keyring: New(c), t: t, st: state.Empty()}
 	foreign.addDomain("alone.customer.test.")
-	if err := n.CheckCanDecrypt(foreign.st); err == nil || !strings.Contains(err.Error(), "cannot be opened") {
-		t.Errorf("CheckCanDecrypt(another cluster's state) = %v, want an error with \"cannot be opened\"", err)
+	if err := n.CheckCanDecrypt(foreign.st); err == nil || !strings.Contains(err.Error(), "cannot decrypt") {
+		t.Errorf("CheckCanDecrypt(another cluster's state) = %v, want an error with \"cannot decrypt\"", err)
 	}
 	foreign.st = n.st
 	d := foreign.addDomain("c.customer.test.")

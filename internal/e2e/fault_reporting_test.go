@@ -288,7 +288,7 @@ func (env *faultEnv) checkIssueShownEverywhere(code string) error {
 	line := fmt.Sprintf("\nauthd_issue{code=%q,remedy=%q,subject=%q,urgency=%q} ", issue.Code, issue.Remedy, issue.Subject, issue.Urgency)
 	if code == "no_leader" {
 		// A partitioned node would report this issue too, so the alert counts leaders instead.
-		line = "\nauthd_raft_leader 0\n"
+		line = "\nauthd_raft_is_leader 0\n"
 	}
 	for i := 1; i <= numLabNodes; i++ {
 		if r, err := env.tryRequest(i, "GET", "/metrics", nil); err == nil && strings.Contains(string(r.body), line) {

@@ -210,7 +210,7 @@ func (c *devCluster) droppedDatagrams(i int) int {
 	if err != nil {
 		c.Fatal(err)
 	}
-	const name = "\nauthd_dns_overflowed_total "
+	const name = "\nauthd_dns_dropped_total "
 	_, value, _ := strings.Cut(text, name)
 	value, _, _ = strings.Cut(value, "\n")
 	n, err := strconv.ParseFloat(value, 64)

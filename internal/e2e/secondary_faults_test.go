@@ -143,7 +143,7 @@ func (f *secondaryLab) checkWithIPFamilyBlocked(family, network, addrPrefix stri
 	f.addCustomersAndCompare("without-"+family+"-", 2)
 	f.eventually(labSettleTimeout, "authd nameserver list to name the unreachable addresses", func() error {
 		list, err := f.runCLI(1, "nameserver", "list")
-		if err == nil && strings.Count(list, ": no answer at "+addrPrefix) != len(f.secondaries) {
+		if err == nil && strings.Count(list, ": no response at "+addrPrefix) != len(f.secondaries) {
 			err = errors.New(list)
 		}
 		return err

@@ -180,7 +180,7 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 	index := c.State().Index()
 	tm := c.leader.term.Load()
 	records := []expectedTXTRecord{{name: parseName(t, "_acme-challenge.api.p-dns.test."), text: "one"}}
-	if err := tm.propagationChecker.checkRecords(t.Context(), index, records); fmt.Sprint(err) != "node-1: 192.0.2.1:53 answers NXDOMAIN" {
+	if err := tm.propagationChecker.checkRecords(t.Context(), index, records); fmt.Sprint(err) != "node-1: 192.0.2.1:53 returns NXDOMAIN" {
 		t.Errorf("checkRecords() with a node that lacks the record = %v, want NXDOMAIN from node-1", err)
 	}
 	c.apply(

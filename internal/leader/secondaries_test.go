@@ -307,7 +307,7 @@ func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
 				time.Sleep(2 * maxSerialPollInterval)
 				queried := monitor.secondariesResolversMayQuery(n.State())
 				if c.wantEffective == nil {
-					if states := l.term.Load().secondaryMonitor.listStates(); len(queried) != 0 || !strings.Contains(states[0].Problem, "no answer at "+c.unreachableAddr.String()) || states[0].IgnoredAddresses != "" {
+					if states := l.term.Load().secondaryMonitor.listStates(); len(queried) != 0 || !strings.Contains(states[0].Problem, "no response at "+c.unreachableAddr.String()) || states[0].IgnoredAddresses != "" {
 						t.Errorf("keys wait for %+v, states = %+v; want the secondary unlisted, with a problem that names the address", queried, states)
 					}
 					return
@@ -315,7 +315,7 @@ func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
 				if len(queried) != 1 || !slices.Equal(queried[0].Addresses, c.wantEffective) {
 					t.Fatalf("keys wait for %+v, want addresses %v; states: %+v", queried, c.wantEffective, l.term.Load().secondaryMonitor.listStates())
 				}
-				if states := l.term.Load().secondaryMonitor.listStates(); !strings.Contains(states[0].IgnoredAddresses, "no answer at "+c.unreachableAddr.String()) || states[0].Problem != "" {
+				if states := l.term.Load().secondaryMonitor.listStates(); !strings.Contains(states[0].IgnoredAddresses, "no response at "+c.unreachableAddr.String()) || states[0].Problem != "" {
 					t.Errorf("states = %+v, want the unreachable address in IgnoredAddresses and no problem", states)
 				}
 				s.locked(func() { s.unreachableAddr = netip.Addr{} })
