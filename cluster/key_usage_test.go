@@ -125,7 +125,7 @@ func TestUnreachableNodeBlocksOnlyKeyRevocation(t *testing.T) {
 	c.waitClockTrusted(leader)
 	clock.advance(29 * day) // beyond the maximum retirement period
 	eventually(t, "an issue that names the unreachable node", func() bool {
-		return strings.Contains(issueMessages(leader), "retired keys wait: "+down)
+		return strings.Contains(issueMessages(leader), down+" is unreachable; ")
 	})
 	addTenant(t, leader, "meanwhile")
 	if k, _ := keyRing(t, leader, id).KeyByID(old.ID); k.Stage != keys.Retired {
@@ -136,7 +136,7 @@ func TestUnreachableNodeBlocksOnlyKeyRevocation(t *testing.T) {
 	// The node's key usage before the crash is unknown, but the maximum retirement period has
 	// passed.
 	c.waitForKeyRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
-	if text := issueMessages(leader); strings.Contains(text, "retired keys wait") {
+	if text := issueMessages(leader); strings.Contains(text, "cannot be revoked until") {
 		t.Errorf("issues after the revocation = %q, want no waiting keys", text)
 	}
 }
