@@ -78,8 +78,9 @@ func (r Ring) RotateEmergency(a Algorithm, from uint32, action OldKeyAction, at 
 // leaked. It revokes the standby at once, so that a new key replaces the active one. It applies
 // action to all retired keys and prevents a rollback to them.
 //
-// A second call for the same active key revokes nothing, because the current standby was generated
-// after the leak, unless that standby has since been marked as compromised.
+// A second call for the same active key applies its action to the retired keys too. It keeps the
+// current standby, which was generated after the leak, unless that has since been marked as
+// compromised.
 func (r Ring) RotateAfterStoreCompromise(a Algorithm, from uint32, action OldKeyAction, at int64, p Policy) (Ring, error) {
 	return r.startEmergency(a, from, PendingSwitch{OldKeyAction: action, AllKeysLeaked: true}, at, p)
 }
@@ -136,6 +137,8 @@ func (r Ring) applyEmergency(a Algorithm, from uint32, pending PendingSwitch, at
 	compromisedStandby := func(k Key) bool { return k.Algorithm == a && k.isActivatableStandby() && k.Compromised }
 	if pending.AllKeysLeaked && (!r.PendingSwitch[a].AllKeysLeaked || slices.ContainsFunc(r.Keys, compromisedStandby)) {
 		r = r.revokeLeakedKeys(a, pending.OldKeyAction, at, p)
+	} else if pending.AllKeysLeaked {
+		r = r.applyActionToRetiredKeys(a, pending.OldKeyAction, at, p)
 	}
 	pending.OldKeyID = active.ID
 	pending.AllKeysLeaked = pending.AllKeysLeaked || r.PendingSwitch[a].AllKeysLeaked
@@ -185,9 +188,17 @@ func (r Ring) revokeLeakedKeys(a Algorithm, action OldKeyAction, at int64, p Pol
 		})
 	}
 	for i := range r.Keys {
-		switch k := &r.Keys[i]; {
-		case k.Algorithm == a && k.isActivatableStandby():
+		if k := &r.Keys[i]; k.Algorithm == a && k.isActivatableStandby() {
 			r = r.withKeyRevoked(i, at)
+		}
+	}
+	return r.applyActionToRetiredKeys(a, action, at, p).clearRollbackTarget(a)
+}
+
+// applyActionToRetiredKeys applies action to every retired private key of algorithm a.
+func (r Ring) applyActionToRetiredKeys(a Algorithm, action OldKeyAction, at int64, p Policy) Ring {
+	for i := range r.Keys {
+		switch k := &r.Keys[i]; {
 		case k.Algorithm != a || k.Stage != Retired || k.PublicOnly:
 		case action == ActionRevoke:
 			r = r.withKeyRevoked(i, at)
@@ -195,7 +206,7 @@ func (r Ring) revokeLeakedKeys(a Algorithm, action OldKeyAction, at int64, p Pol
 			r = r.revokeAfterSignersSwitch(i, at, p)
 		}
 	}
-	return r.clearRollbackTarget(a)
+	return r
 }
 
 // clearRollbackTarget returns the ring with rollback disabled for algorithm a.

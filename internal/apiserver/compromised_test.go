@@ -360,7 +360,6 @@ func (w *keyTheftSimulation) runDueStep() bool {
 		c := state.StepKey{Domain: task.Domain, Step: task.Step}
 		switch task.Step.Kind {
 		case keys.StepRevoke:
-			// The attacker's mail causes queries, which postpone the revocation.
 			c.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: w.rand.IntN(4) == 0}
 		case keys.StepPublish:
 			generated, err := w.GenerateNextKeys(w.Context(), fairqueue.Flow{Bucket: "test"}, task.Domain, []keys.Algorithm{keys.RSA2048})
