@@ -43,7 +43,7 @@ func TestParseLogo(t *testing.T) {
 		"unclosed element":   {rawSVGURL(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 9 9">`), false, "not an SVG"},
 		"a script":           {svgURL(`<g><script>alert(1)</script></g>`), false, "element script"},
 		"foreign object":     {svgURL(`<foreignObject/>`), false, "element foreignObject"},
-		"event handler":      {svgURL(`<path onload="alert(1)"/>`), false, "onload of path"},
+		"event handler":      {svgURL(`<path onload="alert(1)"/>`), false, "attribute onload of element path"},
 		"a link":             {svgURL(`<a xlink:href="#a"/>`), false, "element a:"},
 		"script in set":      {svgURL(`<set attributeName="href" to="javascript:alert(1)"/>`), false, "element set:"},
 		"an animated script": {svgURL(`<animate attributeName="href" values="javascript:alert(1)"/>`), false, "element animate:"},

@@ -33,7 +33,7 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 			if e.WaitingFor != "" || e.SwitchAt != nil || e.ActiveSelectors[0] != next || e.ReplacedSelectors[0] != old || e.OldKeyAction != api.OldKeyRevokeOnActivation {
 				t.Errorf("emergency = %+v, want a completed switch from %s to %s with action revoke", e, old, next)
 			}
-			if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+keys.TTLLong || !strings.Contains(e.MailAtRisk, "mail signed with "+old) {
+			if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+keys.TTLLong || !strings.Contains(e.MailAtRisk, "signed with "+old) {
 				t.Errorf("exposure ends at %v with mail at risk %q, want one long TTL from now and a mention of %s", e.ExposureEndsAt, e.MailAtRisk, old)
 			}
 			before := h.EncodedState()

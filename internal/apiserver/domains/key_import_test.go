@@ -222,8 +222,8 @@ func TestPublicOnlyKeyIsPublishedButNotDelivered(t *testing.T) {
 	der, err := x509.MarshalPKIXPublicKey(keystest.Pair(keystest.NumPairs - 1).Signer().Public())
 	text := encodePEM(t, "PUBLIC KEY", der, err)
 	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public_key": text})))
-	if !strings.Contains(got.NotRotatingReason, "k3 is public-only") {
-		t.Errorf("NotRotatingReason = %q, want it to mention that k3 is public-only", got.NotRotatingReason)
+	if !strings.Contains(got.NotRotatingReason, "k3 is an external key") {
+		t.Errorf("NotRotatingReason = %q, want it to mention that k3 is an external key", got.NotRotatingReason)
 	}
 	id, _ := state.ParseID(d.ID)
 	domain, _ := h.State().Domain(id)

@@ -56,7 +56,7 @@ func TestDelegationAdviceWarnsAboutConflicts(t *testing.T) {
 				return nil
 			}
 		}, "There are other records at send.customer.example", "There are other records at send.customer.example"},
-		"unresponsive name servers": {func(p *servertest.FakeCustomerDNS) { p.Err = errors.New("no server answers") }, "We cannot see whether there are more names below send.customer.example", "do not answer"},
+		"unresponsive name servers": {func(p *servertest.FakeCustomerDNS) { p.Err = errors.New("no server answers") }, "We cannot see whether there are more names below send.customer.example", "do not respond"},
 	} {
 		h := newFixture(t)
 		h.SetDNSVerification(true)

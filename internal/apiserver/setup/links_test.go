@@ -177,7 +177,7 @@ func TestSuspendedTenantLinksAreRejected(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/mode", `{"mode":"cname"}`}} {
 		h.TokensByScope["link"] = good
-		if a := h.DoAs("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeTenantSuspended || !strings.Contains(a.Problem.Detail, "ask K") {
+		if a := h.DoAs("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeTenantSuspended || !strings.Contains(a.Problem.Detail, "contact K") {
 			t.Errorf("%s %s = %d %s, want 403 naming the platform", call[0], call[1], a.Code, a.Body)
 		}
 	}

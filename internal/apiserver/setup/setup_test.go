@@ -102,7 +102,7 @@ func TestSetupShowsLatestCheckResults(t *testing.T) {
 	other.Records = slices.Clone(check.Records)
 	other.Records[1].Value = "k1.p-dns.test."
 	check.Records[1].Status = state.StatusWrong
-	check.Records[1].Fix = "value"
+	check.Records[1].Fix = "change_value"
 	check.Records[1].Advice = i18n.Message{Text: "Change it."}
 	for name, c := range map[string]struct {
 		check leader.DNSCheckStatus
