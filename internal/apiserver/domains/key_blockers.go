@@ -112,7 +112,7 @@ func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, 
 		return
 	}
 	for _, node := range report.UnreachableNodes {
-		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{Node: node, WaitingSince: request.UnixTime(k.RetiredAt), Reason: "it does not say whether the key is still in use"})
+		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{Node: node, WaitingSince: request.UnixTime(k.RetiredAt), Reason: "it has not reported whether signers fetched the key"})
 	}
 	if k.RevokeDeadline == 0 {
 		return

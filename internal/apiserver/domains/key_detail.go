@@ -91,7 +91,7 @@ func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *k
 		return false, "the key is active: rotate first"
 	}
 	if !usage.AllNodesReported {
-		return false, "not known: " + strings.Join(report.UnreachableNodes, ", ") + " did not say what it saw"
+		return false, "it is unknown whether signers still use the key, because " + strings.Join(report.UnreachableNodes, ", ") + " did not report key fetches"
 	}
 	// Ignore the deadlines of emergency rotations. Only the effect on mail matters here.
 	ring.Keys = slices.Clone(ring.Keys)
@@ -109,5 +109,5 @@ func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *k
 		return false, fmt.Sprintf("a signer may have fetched it as late as %s, so mail that it signed may be in transit until %s",
 			request.UnixTime(usage.LastDeliveryAt).Format(time.RFC3339), request.UnixTime(until).Format(time.RFC3339))
 	}
-	return true, "all mail that it signed had time to arrive"
+	return true, "all mail signed with the key has had time to arrive"
 }

@@ -51,7 +51,7 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 	h.ClusterTime += 17 * 86400
 	h.SetTime(time.Unix(h.ClusterTime, 0))
 	setUsage(keyusage.KeyReport{UnreachableNodes: []string{"node-3"}})
-	check(first, false, "node-3 did not say")
+	check(first, false, "node-3 did not report key fetches")
 	setUsage(keyusage.KeyReport{LastDeliveryAt: start,
 		Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: start, NewerKeyFetchedAt: h.ClusterTime}, {Signer: keyusage.Signer{TokenID: "other"}, NewerKeyFetchedAt: h.ClusterTime}}})
 	check(first, true, "had time to arrive")
