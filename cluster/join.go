@@ -162,7 +162,7 @@ func (n *Node) kekForToken(t JoinToken) ([]byte, error) {
 	n.kekSharingTokens.mu.Unlock()
 	if !ok || n.config.ReadKEKFile == nil {
 		return nil, errors.New("this node cannot send the KEK, because the join token was generated on another node or over the network, or the node has restarted since. " +
-			"Run authd node add again as root on this node. Alternatively, copy the KEK file from a node to the new machine and run authd join with --kek-file. " +
+			"Run authd node add again as root on this node; or copy the KEK file from a node to the new machine and run authd join with --kek-file. " +
 			"If a command supplies the KEK, run authd join with --kek-command")
 	}
 	text, err := n.config.ReadKEKFile()
