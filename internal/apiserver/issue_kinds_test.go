@@ -77,7 +77,7 @@ func stateDerivedIssueCases() []issueCase {
 			setLastBackup(env, 29*time.Hour)
 			env.MustApply(state.SetKEK{Version: 2})
 		}},
-		{"tenant_suspended", api.UrgencyNow, `^The tenant acme .* 10 domains \((send\.c\d\.example, ){3}…\)\.$`, func(env *testEnv) {
+		{"tenant_suspended", api.UrgencyNow, `^Tenant acme .* 10 domains \((send\.c\d\.example, ){3}…\)\.$`, func(env *testEnv) {
 			for i := range apiserver.MinMassSuspensionDomains {
 				env.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
 			}
