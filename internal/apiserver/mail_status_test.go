@@ -177,10 +177,10 @@ func TestOverviewShowsMailVendors(t *testing.T) {
 	for _, c := range []struct {
 		problem, title, message string
 	}{
-		{"", "Nothing needs attention", "Works"},
-		{api.AccountAccessKeyRejected, "1 thing needs attention", "rejects the connector's access key"},
-		{api.ConnectorStopped, "1 thing needs attention", "its connector was stopped"},
-		{"strike", "1 thing needs attention", "strike"},
+		{"", "Nothing needs attention", "Healthy"},
+		{api.AccountAccessKeyRejected, "1 issue needs attention", "rejects the connector's access key"},
+		{api.ConnectorStopped, "1 issue needs attention", "its connector was stopped"},
+		{"strike", "1 issue needs attention", "strike"},
 	} {
 		env.ReportVendorAccount("ses-eu", c.problem)
 		if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, c.title) || !strings.Contains(p.mainText, "ses-eu 1 0 0") || !strings.Contains(p.mainText, c.message) {

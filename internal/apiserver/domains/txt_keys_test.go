@@ -50,7 +50,7 @@ func TestPastedKeyDomainReportsNeededRecords(t *testing.T) {
 		t.Errorf("bounce host records = %+v, want the pool's MX and an SPF include", last)
 	}
 	a := h.Do("POST", "/v1/domains/customer.example/rotate", `{}`)
-	if a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "before its customer adds the DNS record k2._domainkey.customer.example or k3.") {
+	if a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "until the customer adds the DNS record k2._domainkey.customer.example or k3.") {
 		t.Errorf("rotate = %d %s, want 409 naming the missing records", a.Code, a.Body)
 	}
 }
