@@ -183,9 +183,9 @@ func (c *Client) ListServedRecords(ctx context.Context, owner RecordOwner) (Reco
 	return doJSON[RecordList](ctx, c, req, nil)
 }
 
-// Record returns the RRset with the given name and type, or an error with [CodeNotFound]. The name
+// GetRecord returns the RRset with the given name and type, or an error with [CodeNotFound]. The name
 // is relative to the zone, and "@" is the apex.
-func (c *Client) Record(ctx context.Context, owner RecordOwner, name, recordType string) (RRset, error) {
+func (c *Client) GetRecord(ctx context.Context, owner RecordOwner, name, recordType string) (RRset, error) {
 	req := newRequest(http.MethodGet, owner.path)
 	req.query.Set("name", name)
 	req.query.Set("type", recordType)

@@ -95,27 +95,27 @@ type SetSetupModeRequest struct {
 	Mode DomainMode `json:"mode" enum:"delegated,cname"`
 }
 
-// Appearance returns the platform's branding. It needs no token.
-func (c *Client) Appearance(ctx context.Context) (Appearance, error) {
+// GetAppearance returns the platform's branding. It needs no token.
+func (c *Client) GetAppearance(ctx context.Context) (Appearance, error) {
 	return doGet[Appearance](ctx, c, v1Path("appearance"))
 }
 
-// ChangeAppearance updates the platform's branding.
-func (c *Client) ChangeAppearance(ctx context.Context, a AppearanceChange, options ...RequestOption) (Appearance, error) {
+// UpdateAppearance updates the platform's branding.
+func (c *Client) UpdateAppearance(ctx context.Context, a AppearanceChange, options ...RequestOption) (Appearance, error) {
 	return doWrite[Appearance](ctx, c, http.MethodPatch, v1Path("appearance"), a, options)
 }
 
-// TenantAppearance returns the branding that a tenant's customers see: the tenant's own, or else
+// GetTenantAppearance returns the branding that a tenant's customers see: the tenant's own, or else
 // the platform's.
-func (c *Client) TenantAppearance(ctx context.Context, tenant string) (Appearance, error) {
+func (c *Client) GetTenantAppearance(ctx context.Context, tenant string) (Appearance, error) {
 	req := newRequest(http.MethodGet, v1Path("appearance"))
 	return doJSON[Appearance](ctx, c, req, req.setBodyAndOptions(nil, []RequestOption{forTenant(tenant)}))
 }
 
-// ChangeTenantAppearance updates a tenant's own branding. Clearing the name reverts to the
+// UpdateTenantAppearance updates a tenant's own branding. Clearing the name reverts to the
 // platform's.
-func (c *Client) ChangeTenantAppearance(ctx context.Context, tenant string, a AppearanceChange, options ...RequestOption) (Appearance, error) {
-	return c.ChangeAppearance(ctx, a, append(options[:len(options):len(options)], forTenant(tenant))...)
+func (c *Client) UpdateTenantAppearance(ctx context.Context, tenant string, a AppearanceChange, options ...RequestOption) (Appearance, error) {
+	return c.UpdateAppearance(ctx, a, append(options[:len(options):len(options)], forTenant(tenant))...)
 }
 
 func forTenant(tenant string) RequestOption {

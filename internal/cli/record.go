@@ -201,7 +201,7 @@ func (c *recordDeleteCmd) Run(s *session) error {
 		return err
 	}
 	// The API accepts the deletion of a missing RRset, which would hide a typo.
-	if _, err := s.api.Record(s.Ctx, loc.RecordOwner, loc.relativeName, c.Type); err != nil {
+	if _, err := s.api.GetRecord(s.Ctx, loc.RecordOwner, loc.relativeName, c.Type); err != nil {
 		return err
 	}
 	if _, err := s.api.UpdateRecord(s.Ctx, loc.RecordOwner, api.RecordChange{Name: loc.relativeName, Type: c.Type, Values: []string{}}); err != nil {

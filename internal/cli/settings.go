@@ -38,7 +38,7 @@ func (settingsShowCmd) Help() string {
 
 func (c *settingsShowCmd) Run(s *session) error {
 	if c.Tenant != "" {
-		a, err := s.api.TenantAppearance(s.Ctx, c.Tenant)
+		a, err := s.api.GetTenantAppearance(s.Ctx, c.Tenant)
 		if err != nil {
 			return err
 		}
@@ -53,7 +53,7 @@ func (c *settingsShowCmd) Run(s *session) error {
 		return err
 	}
 	result.Settings, result.Storage = cluster.Settings, cluster.StorageVersion
-	if result.Appearance, err = s.api.Appearance(s.Ctx); err != nil {
+	if result.Appearance, err = s.api.GetAppearance(s.Ctx); err != nil {
 		return err
 	}
 	return s.printTableOrJSON(result, func(w io.Writer) {
@@ -151,7 +151,7 @@ func (c *settingsSetCmd) Run(s *session) error {
 		if c.settingsChange() != (api.SettingsChange{}) {
 			return cmdenv.Usagef("--tenant can be combined only with the branding flags")
 		}
-		a, err := s.api.ChangeTenantAppearance(s.Ctx, c.Tenant, change)
+		a, err := s.api.UpdateTenantAppearance(s.Ctx, c.Tenant, change)
 		if err != nil {
 			return err
 		}
@@ -193,9 +193,9 @@ func (c *settingsSetCmd) updatePlatformSettings(s *session, appearance api.Appea
 		return err
 	}
 	if appearance == (api.AppearanceChange{}) {
-		result.Appearance, err = s.api.Appearance(s.Ctx)
+		result.Appearance, err = s.api.GetAppearance(s.Ctx)
 	} else {
-		result.Appearance, err = s.api.ChangeAppearance(s.Ctx, appearance)
+		result.Appearance, err = s.api.UpdateAppearance(s.Ctx, appearance)
 	}
 	if err != nil {
 		return err

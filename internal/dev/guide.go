@@ -45,10 +45,10 @@ This demo has no DNS caches, so new keys sign immediately. In production, they f
 func (d *localCluster) printGuide(ctx context.Context, c *api.Client) error {
 	// Setup links begin with this address. Update it, because the ports may have changed since the
 	// last start.
-	if appearance, err := c.Appearance(ctx); err != nil {
+	if appearance, err := c.GetAppearance(ctx); err != nil {
 		return err
 	} else if address := d.scheme() + d.pagesProxyAddr(); appearance.SetupBaseURL != address {
-		if _, err := c.ChangeAppearance(ctx, api.AppearanceChange{SetupBaseURL: &address}); err != nil {
+		if _, err := c.UpdateAppearance(ctx, api.AppearanceChange{SetupBaseURL: &address}); err != nil {
 			return err
 		}
 	}

@@ -96,7 +96,7 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 	}
 	appearance := seedAppearance
 	appearance.SetupBaseURL = new(d.scheme() + d.pagesProxyAddr())
-	if _, err := c.ChangeAppearance(ctx, appearance); err != nil {
+	if _, err := c.UpdateAppearance(ctx, appearance); err != nil {
 		return err
 	}
 	if d.simulateDNS {

@@ -266,7 +266,7 @@ func setZoneCounter(ctx context.Context, c *api.Client, o *contendedObject, writ
 	name := fmt.Sprintf("raced-%d", writer)
 	for {
 		condition := api.IfAbsent()
-		r, err := c.Record(ctx, api.ZoneRecords(contendedZone), name, "TXT")
+		r, err := c.GetRecord(ctx, api.ZoneRecords(contendedZone), name, "TXT")
 		if err == nil {
 			condition = api.IfUnchanged(r.ETag)
 		} else if !api.HasCode(err, api.CodeNotFound) {
@@ -287,7 +287,7 @@ func setZoneCounter(ctx context.Context, c *api.Client, o *contendedObject, writ
 }
 
 func readZoneCounter(ctx context.Context, c *api.Client, writer int) (counter int, err error) {
-	r, err := c.Record(ctx, api.ZoneRecords(contendedZone), fmt.Sprintf("raced-%d", writer), "TXT")
+	r, err := c.GetRecord(ctx, api.ZoneRecords(contendedZone), fmt.Sprintf("raced-%d", writer), "TXT")
 	if err != nil {
 		return 0, err
 	}
@@ -308,7 +308,7 @@ func setRRsetCounter(ctx context.Context, c *api.Client, _ *contendedObject, wri
 }
 
 func readRRsetCounter(ctx context.Context, c *api.Client, writer int) (counter int, err error) {
-	r, err := c.Record(ctx, api.ZoneRecords(contendedZone), "race", "TXT")
+	r, err := c.GetRecord(ctx, api.ZoneRecords(contendedZone), "race", "TXT")
 	for _, v := range r.Values {
 		var owner, n int
 		if _, err := fmt.Sscanf(v, `"%d=%d"`, &owner, &n); err != nil {

@@ -53,7 +53,7 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 	if _, err := s.admin.UpdateTenant(t.Context(), "initech", api.TenantPatch{FrameAncestors: &ancestors}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.admin.ChangeAppearance(t.Context(), api.AppearanceChange{ReturnURL: new(platform.URL + "/back")}); err != nil {
+	if _, err := s.admin.UpdateAppearance(t.Context(), api.AppearanceChange{ReturnURL: new(platform.URL + "/back")}); err != nil {
 		t.Fatal(err)
 	}
 	created, err := s.admin.AddSetupLink(t.Context(), domain, api.AddSetupLinkRequest{})

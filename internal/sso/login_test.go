@@ -37,12 +37,12 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 		t.Fatal(err)
 	}
 	for want, change := range map[string]func(*Config){
-		"issuer":                func(c *Config) { c.Issuer = "http://login.acme.test" },
-		"address":               func(c *Config) { c.RedirectURL = "console.acme.test/login/return" },
-		"client_secret_file":    func(c *Config) { c.ClientSecret = "" },
-		"group_roles is required":   func(c *Config) { c.TokenScopeByGroup = nil },
-		"IssueToken is not set": func(c *Config) { c.IssueToken = nil },
-		`"root" is not one of`:  func(c *Config) { c.TokenScopeByGroup = map[string]string{"a": "root"} },
+		"issuer":                  func(c *Config) { c.Issuer = "http://login.acme.test" },
+		"address":                 func(c *Config) { c.RedirectURL = "console.acme.test/login/return" },
+		"client_secret_file":      func(c *Config) { c.ClientSecret = "" },
+		"group_roles is required": func(c *Config) { c.TokenScopeByGroup = nil },
+		"IssueToken is not set":   func(c *Config) { c.IssueToken = nil },
+		`"root" is not one of`:    func(c *Config) { c.TokenScopeByGroup = map[string]string{"a": "root"} },
 	} {
 		c := good
 		change(&c)

@@ -57,7 +57,7 @@ func (c Config) Client(r *http.Request, token string, confirm *api.ConfirmOption
 
 // FetchAppearance returns the platform's appearance, or a neutral one if the API call fails.
 func FetchAppearance(ctx context.Context, c *api.Client) api.Appearance {
-	a, err := c.Appearance(ctx)
+	a, err := c.GetAppearance(ctx)
 	if err != nil {
 		return api.Appearance{Name: "Mail DNS", Color: "#1d56c9"}
 	}

@@ -26,7 +26,7 @@ type AppearanceOwner struct {
 func (h *API) registerAppearance(routes *request.Routes) {
 	tags := []string{"Platform"}
 	request.Register(routes, huma.Operation{
-		OperationID: "appearance", Method: http.MethodGet, Path: "/v1/appearance", Tags: tags,
+		OperationID: "get-appearance", Method: http.MethodGet, Path: "/v1/appearance", Tags: tags,
 		Summary:     "Get the appearance of customer-facing pages",
 		Description: "With a tenant's token or the secret of a setup link, returns the appearance that the tenant's customers see.",
 	}, request.AccessPublic, func(ctx context.Context, in *AppearanceOwner) (*appearanceResponse, error) {
@@ -46,7 +46,7 @@ func (h *API) registerAppearance(routes *request.Routes) {
 		return &appearanceResponse{tenantAppearance(st, in.Tenant)}, nil
 	})
 	request.Register(routes, huma.Operation{
-		OperationID: "change-appearance", Method: http.MethodPatch, Path: "/v1/appearance", Tags: tags,
+		OperationID: "update-appearance", Method: http.MethodPatch, Path: "/v1/appearance", Tags: tags,
 		Summary: "Update the appearance of the platform or of a tenant",
 		Description: "Omitted fields keep their values, and an empty string clears a field. If a tenant's appearance has a name, its customers see " +
 			"none of the platform's appearance except its setup_base_url. Setting an empty name deletes the tenant's appearance.",
