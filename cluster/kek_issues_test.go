@@ -77,7 +77,7 @@ func TestWrongKEKIsReported(t *testing.T) {
 type brokenKeyGenerator struct{ keys.PairSource }
 
 func (brokenKeyGenerator) Fault() error {
-	return errors.New("the key generator's child ended: no entropy today")
+	return errors.New("the key generator process exited: no entropy today")
 }
 
 func TestKeyGeneratorFailureIsReported(t *testing.T) {

@@ -36,7 +36,7 @@ func parseBINDPrivateKey(text string) (*Pair, error) {
 	for i, name := range []string{"Modulus", "PublicExponent", "PrivateExponent", "Prime1", "Prime2"} {
 		data, ok := decodeBase64Lenient(fields[name])
 		if !ok {
-			return nil, fmt.Errorf("the line %s: is missing or damaged: copy the whole file", name)
+			return nil, fmt.Errorf("the %s: line is missing or damaged: copy the whole file", name)
 		}
 		numbers[i] = new(big.Int).SetBytes(data)
 	}

@@ -110,7 +110,7 @@ func (d *ringDecoder) readKey(mode SelectorMode, prev *Key) Key {
 	if mode == FixedSlots {
 		k.Slot = d.readByte()
 		if k.Slot < 1 || k.Slot > maxSlotsPerAlgorithm {
-			d.setError(fmt.Errorf("invalid slot %d", k.Slot))
+			d.setError(fmt.Errorf("invalid CNAME selector number %d", k.Slot))
 			return k
 		}
 		k.Selector = SlotLabel(k.Algorithm, k.Slot)
@@ -176,7 +176,7 @@ func (d *ringDecoder) readVersion2Fields(r *Ring) {
 	r.RemovedLeakCachedUntil = d.readVarint()
 	r.LastDeliveryBySlot = readTimeMap(d, 2*maxSlotsPerAlgorithm, decodeLastDelivery)
 	if len(r.LastDeliveryBySlot) > 0 && r.Mode != FixedSlots {
-		d.setError(errors.New("slot deliveries in a ring without slots"))
+		d.setError(errors.New("per-selector delivery times in a ring that is not in CNAME mode"))
 	}
 	count := d.readCount(2)
 	if count == 0 {

@@ -41,27 +41,27 @@ var formatByPEMLabel = map[string]keyFormat{
 func (f keyFormat) mismatchError() error {
 	switch f {
 	case formatPKCS1, formatPKCS8:
-		return errors.New("it is a private key: import it as one, or send only its public key")
+		return errors.New("input is a private key: import it as a private key, or provide only its public key")
 	case formatPublicPKCS1, formatSPKI:
-		return errors.New("it is a public key: import the matching private key; if the key signs elsewhere, import it as a public key")
+		return errors.New("input is a public key: import the matching private key or, if another system signs with it, import it as a public key")
 	case formatEncrypted:
-		return errors.New("the key is encrypted: decrypt it first, as with openssl pkey -in FILE -out DECRYPTED")
+		return errors.New("the key is encrypted: decrypt it first, for example with openssl pkey -in FILE -out DECRYPTED")
 	case formatCertificate:
-		return errors.New("it is a certificate, which DKIM does not use: import a key (openssl x509 -pubkey -noout -in FILE prints a certificate's public key)")
+		return errors.New("input is a certificate, which DKIM does not use: import a key (openssl x509 -pubkey -noout -in FILE prints a certificate's public key)")
 	case formatCSR:
-		return errors.New("it is a certificate request: import the private key that it was created with")
+		return errors.New("input is a certificate request: import the private key that it was created with")
 	case formatEC:
-		return errors.New("it is an EC key, which DKIM does not support: generate an RSA or Ed25519 key")
+		return errors.New("input is an EC key, which DKIM does not support: generate an RSA or Ed25519 key")
 	case formatDSA:
-		return errors.New("it is a DSA key, which DKIM does not support: generate an RSA or Ed25519 key")
+		return errors.New("input is a DSA key, which DKIM does not support: generate an RSA or Ed25519 key")
 	case formatSSH:
-		return errors.New("it is an SSH key: generate a separate key for DKIM, as with openssl genpkey -algorithm ed25519")
+		return errors.New("input is an SSH key: generate a separate key for DKIM, for example with openssl genpkey -algorithm ed25519")
 	case formatPGP:
-		return errors.New("it is an OpenPGP key or message: generate a key for DKIM, as with openssl genpkey -algorithm ed25519")
+		return errors.New("input is an OpenPGP key or message: generate a key for DKIM, for example with openssl genpkey -algorithm ed25519")
 	case formatPKCS12:
-		return errors.New("it is a PKCS #12 file: extract the key first, as with openssl pkcs12 -nocerts -nodes -in FILE")
+		return errors.New("input is a PKCS #12 file: extract the key first, for example with openssl pkcs12 -nocerts -nodes -in FILE")
 	}
-	return errors.New("its format is unknown")
+	return errors.New("unknown key format")
 }
 
 // detectDERFormat identifies a DER structure by the tags of its first elements.
@@ -127,7 +127,7 @@ func detectCertificateOrCSR(tbs []byte) keyFormat {
 
 // unsupportedAlgorithmNames describes, by OID, key algorithms that DKIM does not support.
 var unsupportedAlgorithmNames = map[string]string{
-	"1.2.840.10045.2.1": "an EC key", "1.2.840.10040.4.1": "a DSA key", "1.2.840.113549.1.1.10": "a key for RSASSA-PSS alone",
+	"1.2.840.10045.2.1": "an EC key", "1.2.840.10040.4.1": "a DSA key", "1.2.840.113549.1.1.10": "a key restricted to RSASSA-PSS",
 	"1.3.101.110": "an X25519 key", "1.3.101.111": "an X448 key", "1.3.101.113": "an Ed448 key",
 }
 
@@ -138,7 +138,7 @@ func unsupportedAlgorithm(algorithm string) error {
 	if !ok {
 		name = "a key of algorithm " + truncateForError(algorithm)
 	}
-	return errors.New("it is " + name + ", which DKIM does not support: generate an RSA or Ed25519 key")
+	return errors.New("input is " + name + ", which DKIM does not support: generate an RSA or Ed25519 key")
 }
 
 // unsupportedFormatPrefixes lists the prefixes that identify key formats of other protocols.

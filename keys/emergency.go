@@ -125,7 +125,7 @@ func (r Ring) applyEmergency(a Algorithm, from uint32, pending PendingSwitch, at
 	case !pending.OldKeyAction.isValid():
 		return Ring{}, fmt.Errorf("%s is unknown", pending.OldKeyAction)
 	case r.DeletingSince != 0:
-		return Ring{}, errors.New("the domain is leaving and has no active key")
+		return Ring{}, errors.New("the domain is scheduled for deletion and has no active key")
 	}
 	active, hasActive := r.ActiveKey(a)
 	if !pending.Drill {
@@ -241,11 +241,11 @@ func (r Ring) RequestRotation(a Algorithm) (Ring, error) {
 	active, hasActive := r.ActiveKey(a)
 	switch {
 	case r.DeletingSince != 0:
-		return Ring{}, errors.New("rotating: the domain is leaving and has no active key")
+		return Ring{}, errors.New("rotating: the domain is scheduled for deletion and has no active key")
 	case !hasActive:
 		return Ring{}, fmt.Errorf("rotating: no active %s key", a)
 	case active.PublicOnly:
-		return Ring{}, fmt.Errorf("rotating: the private %s key is kept elsewhere", a)
+		return Ring{}, fmt.Errorf("rotating: authd does not have the private %s key", a)
 	case r.PendingSwitch[a].OldKeyID != 0:
 		return r, nil
 	}
@@ -282,11 +282,11 @@ func (r Ring) CancelPendingSwitch(a Algorithm) Ring {
 func (r Ring) applyEmergencyToInactiveKey(a Algorithm, from uint32, pending PendingSwitch, at int64, p Policy) (Ring, error) {
 	i := r.keyIndex(from)
 	if i < 0 || r.Keys[i].Algorithm != a {
-		return Ring{}, fmt.Errorf("key %d: no such key in the ring", from)
+		return Ring{}, fmt.Errorf("key %d: no such key", from)
 	}
 	k := &r.Keys[i]
 	if k.Stage == Standby {
-		return Ring{}, fmt.Errorf("%q is standby and has signed nothing: revoke it instead", k.Selector)
+		return Ring{}, fmt.Errorf("%q is a standby key and has never signed mail: revoke it instead", k.Selector)
 	}
 	switch {
 	case k.Stage != Retired || !r.hasKeyInStage(a, Active):

@@ -144,9 +144,9 @@ func (g *Generator) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.lastChildErr != nil {
-		return nil, fmt.Errorf("taking key pair: %w (the key generator's child: %w)", ctx.Err(), g.lastChildErr)
+		return nil, fmt.Errorf("taking key pair: %w (key generator process: %w)", ctx.Err(), g.lastChildErr)
 	}
-	return nil, fmt.Errorf("taking key pair: the key generator has none ready: %w", ctx.Err())
+	return nil, fmt.Errorf("taking key pair: no pregenerated key is available: %w", ctx.Err())
 }
 
 // TakePairNow implements [UrgentPairSource].
@@ -192,9 +192,9 @@ func (g *Generator) Fault() error {
 	defer g.mu.Unlock()
 	switch {
 	case g.lastChildErr != nil:
-		return fmt.Errorf("the key generator's child ended: %w", g.lastChildErr)
+		return fmt.Errorf("the key generator process exited: %w", g.lastChildErr)
 	case !g.bufferFull && g.NumReady() < min(minPairsDuringStall, cap(g.readyPairs)) && time.Since(g.lastPairAt) > g.stallTimeout:
-		return fmt.Errorf("the key generator's child has produced no key for %s", time.Since(g.lastPairAt).Round(time.Second))
+		return fmt.Errorf("the key generator process has produced no key for %s", time.Since(g.lastPairAt).Round(time.Second))
 	}
 	return nil
 }

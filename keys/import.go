@@ -24,7 +24,7 @@ func (r Ring) Import(m *Material, at int64) (Ring, error) {
 	case at <= 0:
 		return Ring{}, fmt.Errorf("importing key: time %d is not after 1970", at)
 	case r.DeletingSince != 0:
-		return Ring{}, errors.New("importing key: the domain is leaving")
+		return Ring{}, errors.New("importing key: the domain is scheduled for deletion")
 	}
 	for i := range r.Keys {
 		if r.Keys[i].Payload == m.Payload {
@@ -39,10 +39,10 @@ func (r Ring) Import(m *Material, at int64) (Ring, error) {
 	}
 	if i := r.standbyReplacedByImport(m.Algorithm, m.PublicOnly, m.Selector); i >= 0 {
 		if pending, isPending := r.PendingSwitch[m.Algorithm]; isPending && !pending.Planned {
-			return Ring{}, fmt.Errorf("importing key: an emergency rotation of key %d is waiting for standby %q: import the key once that standby is active", pending.OldKeyID, r.Keys[i].Selector)
+			return Ring{}, fmt.Errorf("importing key: an emergency rotation of key %d is waiting for standby key %q: retry the import once that key is active", pending.OldKeyID, r.Keys[i].Selector)
 		}
 		if r.hasCustomerTXTCopy(&r.Keys[i]) {
-			return Ring{}, fmt.Errorf("importing key: the customer's DNS has standby %q as a TXT record, which authd cannot change: import the key once that standby is active", r.Keys[i].Selector)
+			return Ring{}, fmt.Errorf("importing key: the customer's DNS has standby key %q as a TXT record, which authd cannot change: retry the import once that key is active", r.Keys[i].Selector)
 		}
 		if r.Mode == UniqueSelectors {
 			next = r.withKeyRevoked(i, at)
@@ -74,7 +74,7 @@ type DuplicateKeyError struct {
 }
 
 func (e *DuplicateKeyError) Error() string {
-	return fmt.Sprintf("the domain has this key already, at selector %q", e.Selector)
+	return fmt.Sprintf("the domain already has this key at selector %q", e.Selector)
 }
 
 // NextImportIDAndSelector returns the ID and slot that [Ring.Import] would assign to a key.

@@ -15,7 +15,7 @@ func TestImportRejectsConflictsAndExcessKeys(t *testing.T) {
 	}
 	r := ringWithConfirmedStandby(t, UniqueSelectors)
 	if _, err := r.BeginDeletion(late, DefaultPolicy()).Import(&imported, late); err == nil || !strings.Contains(err.Error(), "leaving") {
-		t.Errorf("Import during deletion = %v, want an error that the domain is leaving", err)
+		t.Errorf("Import during deletion = %v, want an error that the domain is scheduled for deletion", err)
 	}
 	duplicate := testMaterial(3, RSA2048, "s9")
 	duplicate.Payload = r.Keys[0].Payload

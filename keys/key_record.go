@@ -80,7 +80,7 @@ func payloadPrefix(a Algorithm) string {
 // Errors do not quote the p= value, because it may be a private key pasted by mistake.
 func ParseRecord(text string) (PublicKey, error) {
 	if len(text) > maxTXTPayloadSize {
-		return PublicKey{}, fmt.Errorf("reading key record: %d bytes, at most %d", len(text), maxTXTPayloadSize)
+		return PublicKey{}, fmt.Errorf("reading key record: %d bytes exceeds the limit of %d", len(text), maxTXTPayloadSize)
 	}
 	tags, err := parseTags(text)
 	if err != nil {

@@ -21,7 +21,7 @@ func TestParsePublicRejectsInvalidInput(t *testing.T) {
 		"a private key": {string(mustGenerate(t, Ed25519).PKCS8()), "it is a private key"},
 		"two keys":      {public + strings.Replace(public, "A", "B", 1), "one by one"},
 		"too long":      {strings.Repeat("A", maxKeyTextSize+1), "but a key has at most"},
-		"another PEM":   {string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("x")})), "it is a certificate"},
+		"another PEM":   {string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("x")})), "input is a certificate"},
 		"blank":         {" \n", "empty"},
 		"plain text":    {"hello!", "neither"},
 	} {

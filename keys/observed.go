@@ -124,18 +124,18 @@ func (r *Ring) mayActivateUnresolvable(k *Key) bool {
 // unresolvableError returns the error for an attempt to activate a key that verifiers cannot
 // resolve.
 func unresolvableError(k *Key) error {
-	return &NotReadyError{Subject: fmt.Sprintf("%s %q", k.Stage, k.Selector), Reason: "receivers do not find the record of that selector"}
+	return &NotReadyError{Subject: fmt.Sprintf("%s key %q", k.Stage, k.Selector), Reason: "the selector's record is missing from the customer's DNS"}
 }
 
 // checkActivatable returns a [*NotReadyError] if some verifier may not see k's record at the given
 // time.
 func (r *Ring) checkActivatable(k *Key, at int64) error {
-	subject := fmt.Sprintf("%s %q", k.Stage, k.Selector)
+	subject := fmt.Sprintf("%s key %q", k.Stage, k.Selector)
 	switch ready := r.activatableAt(k); {
 	case !r.mayActivateUnresolvable(k) && !r.isResolvable(k):
 		return unresolvableError(k)
 	case k.ServedByAllAt == 0:
-		return &NotReadyError{Subject: subject, Reason: "not every serving node has confirmed that it answers the record"}
+		return &NotReadyError{Subject: subject, Reason: "not all nodes have confirmed that they serve its record"}
 	case at < ready:
 		return &NotReadyError{Subject: subject, ReadyAt: ready}
 	}

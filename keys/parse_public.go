@@ -72,9 +72,9 @@ func parsePublic(text string, depth int) (PublicKey, error) {
 	text = trimKeyText(text)
 	switch {
 	case text == "":
-		return PublicKey{}, errors.New("it is empty: want the TXT payload, its p=, or PEM")
+		return PublicKey{}, errors.New("input is empty: want a TXT record value, its p= tag, or PEM")
 	case depth > maxEncodingLayers:
-		return PublicKey{}, errors.New("it is nested too deeply: import only the key")
+		return PublicKey{}, errors.New("input is nested too deeply: import only the key")
 	case strings.HasPrefix(text, "{") || strings.HasPrefix(text, "["):
 		return parsePublicJSON(text, depth)
 	case strings.Contains(text, pemBegin):
@@ -112,7 +112,7 @@ func extractTXTPayload(text string) (string, error) {
 		payload = text[i:] // skip an owner name or a console's label
 	}
 	if strings.Count(payload, "v=DKIM1") > 1 {
-		return "", errors.New("there are several records: import them one by one; a selector has only one (RFC 6376 section 3.6.2.2)")
+		return "", errors.New("input has several records: import them separately; a selector has only one (RFC 6376 section 3.6.2.2)")
 	}
 	return strings.ReplaceAll(payload, `\;`, ";"), nil
 }
@@ -143,7 +143,7 @@ func joinQuotedStrings(text string) (string, error) {
 		}
 	}
 	if inQuotes {
-		return "", errors.New("a quote is not closed: copy the whole record")
+		return "", errors.New("unterminated quote: copy the whole record")
 	}
 	return out.String(), nil
 }
@@ -157,7 +157,7 @@ func parsePublicBase64(text string, depth int) (PublicKey, error) {
 	data, ok := decodeBase64Lenient(keyTextUnescaper.Replace(text))
 	switch {
 	case !ok:
-		return PublicKey{}, errors.New("neither a TXT payload, nor base64, nor PEM")
+		return PublicKey{}, errors.New("input is not a TXT record value, base64 or PEM")
 	case len(data) == ed25519.PublicKeySize:
 		return parseEd25519PublicKey(data)
 	case strings.Contains(string(data), pemBegin):
@@ -185,7 +185,7 @@ func parsePublicPEM(text string) (PublicKey, error) {
 	case len(blocksWithLabelSuffix(blocks, "PRIVATE KEY")) > 0:
 		return PublicKey{}, formatPKCS8.mismatchError()
 	case len(public) > 1:
-		return PublicKey{}, fmt.Errorf("there are %d public keys: import them one by one", len(public))
+		return PublicKey{}, fmt.Errorf("input has %d public keys: import them separately", len(public))
 	case len(public) == 0 && formatByPEMLabel[blocks[0].label] != formatUnknown:
 		return PublicKey{}, formatByPEMLabel[blocks[0].label].mismatchError()
 	case len(public) == 0:
@@ -226,5 +226,5 @@ func parsePKIXOrPKCS1(der []byte) (PublicKey, error) {
 	case *ecdsa.PublicKey:
 		return PublicKey{}, formatEC.mismatchError()
 	}
-	return PublicKey{}, errors.New("it is not a public key that DKIM supports: want RSA or Ed25519")
+	return PublicKey{}, errors.New("input is not a public key that DKIM supports: want RSA or Ed25519")
 }

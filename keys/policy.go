@@ -131,15 +131,15 @@ func (p *Policy) durationsWithBounds(mode SelectorMode) []PolicyDurationField {
 	reason := "in delegated mode"
 	if mode == FixedSlots {
 		shortest = max(minRotationPeriod, p.RetireInterval+day)
-		reason = "in CNAME mode, retire_period plus one day"
+		reason = "in CNAME mode, the minimum is retire_period plus one day"
 	}
 	return []PolicyDurationField{
 		{"retire_period", &p.RetireInterval, retireIntervalLowerBound, retireIntervalUpperBound, ""},
 		{"min_retire_period", &p.MinRetireInterval, retireIntervalLowerBound, p.RetireInterval, "it cannot exceed retire_period"},
 		{"signer_cache_ttl", &p.SignerCacheTTL, minSignerCacheTTL, maxSignerCacheTTL, ""},
 		{"rotation_period", &p.Period, shortest, maxRotationPeriod, reason},
-		{"activation_margin", &p.ActivationMargin, 0, min(maxPublishSafety, p.Period), "and never longer than the period"},
-		{"rollback_window", &p.RollbackPeriod, 0, p.MinRetireInterval, "the most is min_retire_period"},
+		{"activation_margin", &p.ActivationMargin, 0, min(maxPublishSafety, p.Period), "it cannot exceed rotation_period"},
+		{"rollback_window", &p.RollbackPeriod, 0, p.MinRetireInterval, "it cannot exceed min_retire_period"},
 		{"revoked_period", &p.RevokedPeriod, minRevokedPeriod, maxRevokedPeriod, ""},
 		{"emergency_revoke_timeout", &p.EmergencyTimeout, minEmergencyTimeout, maxEmergencyTimeout, ""},
 	}
@@ -167,18 +167,18 @@ func (d *PolicyDurationField) checkBounds() error {
 	}
 	switch {
 	case value%time.Second != 0:
-		return &PolicyError{d.Name, fmt.Sprintf("%s is not in whole seconds", value)}
+		return &PolicyError{d.Name, fmt.Sprintf("%s is not a whole number of seconds", value)}
 	case value < d.minValue:
-		return &PolicyError{d.Name, fmt.Sprintf("%s is too short, at least %s%s", value, d.minValue, reason)}
+		return &PolicyError{d.Name, fmt.Sprintf("%s is too short: the minimum is %s%s", value, d.minValue, reason)}
 	case value > d.maxValue:
-		return &PolicyError{d.Name, fmt.Sprintf("%s is too long, at most %s%s", value, d.maxValue, reason)}
+		return &PolicyError{d.Name, fmt.Sprintf("%s is too long: the maximum is %s%s", value, d.maxValue, reason)}
 	}
 	return nil
 }
 
 func (p Policy) checkAlgorithms() error {
 	if len(p.Algorithms) == 0 {
-		return &PolicyError{"algorithms", "none is given, want rsa2048, ed25519 or both"}
+		return &PolicyError{"algorithms", "missing, want rsa2048, ed25519 or both"}
 	}
 	seen := map[Algorithm]bool{}
 	for _, a := range p.Algorithms {
@@ -186,7 +186,7 @@ func (p Policy) checkAlgorithms() error {
 			return &PolicyError{"algorithms", fmt.Sprintf("%s is unknown, want rsa2048 or ed25519", a)}
 		}
 		if seen[a] {
-			return &PolicyError{"algorithms", fmt.Sprintf("%s is given twice", a)}
+			return &PolicyError{"algorithms", fmt.Sprintf("%s is listed twice", a)}
 		}
 		seen[a] = true
 	}

@@ -46,9 +46,9 @@ func parsePrivate(text string, depth int) (*Pair, error) {
 	text = trimKeyText(text)
 	switch {
 	case text == "":
-		return nil, errors.New("it is empty")
+		return nil, errors.New("input is empty")
 	case depth > maxEncodingLayers:
-		return nil, errors.New("it is nested too deeply: import only the key")
+		return nil, errors.New("input is nested too deeply: import only the key")
 	case strings.HasPrefix(text, "{") || strings.HasPrefix(text, "["):
 		return parsePrivateJSON(text, depth)
 	case strings.Contains(text, pemBegin):
@@ -67,7 +67,7 @@ func parsePrivatePEM(text string) (*Pair, error) {
 	// Ignore other blocks next to a private key, such as its certificate.
 	private := blocksWithLabelSuffix(blocks, "PRIVATE KEY")
 	if len(private) > 1 {
-		return nil, fmt.Errorf("there are %d private keys: import them one by one", len(private))
+		return nil, fmt.Errorf("input has %d private keys: import them separately", len(private))
 	}
 	return parsePrivateBlock(append(private, blocks...)[0])
 }
@@ -93,7 +93,7 @@ func parsePrivateBlock(b pemBlock) (*Pair, error) {
 }
 
 // errNoPrivateKey is returned for input in no recognized format.
-var errNoPrivateKey = errors.New("there is no private key in it: want PEM (-----BEGIN PRIVATE KEY-----), or a key in base64")
+var errNoPrivateKey = errors.New("no private key found: want PEM (-----BEGIN PRIVATE KEY-----), or a key in base64")
 
 func parsePrivateDER(der []byte) (*Pair, error) {
 	switch format := detectDERFormat(der); format {
@@ -123,7 +123,7 @@ func parsePrivateBase64(text string, depth int) (*Pair, error) {
 		}
 	}
 	if hasRecord && strings.TrimSpace(key) == "" {
-		return nil, errors.New("it is a DNS record, which contains only the public key: import the matching private key; if the key signs elsewhere, import it as a public key")
+		return nil, errors.New("input is a DNS record, which contains only the public key: import the matching private key; if another system signs with it, import it as a public key")
 	}
 	data, ok := decodeBase64Lenient(keyTextUnescaper.Replace(key))
 	if !ok {
@@ -142,7 +142,7 @@ func parsePrivateBase64(text string, depth int) (*Pair, error) {
 	}
 	p, err := parsePrivateDER(data)
 	if errors.Is(err, errNoPrivateKey) {
-		err = fmt.Errorf("it is base64 of %d bytes, but not a key: an Ed25519 seed has %d bytes, or %d with the public key, and an RSA key is PKCS #1 or PKCS #8", len(data), ed25519.SeedSize, ed25519.PrivateKeySize)
+		err = fmt.Errorf("input is %d base64-encoded bytes, but not a key: an Ed25519 seed has %d bytes, or %d with the public key, and an RSA key is PKCS #1 or PKCS #8", len(data), ed25519.SeedSize, ed25519.PrivateKeySize)
 	}
 	return p, err
 }

@@ -23,7 +23,7 @@ func (r Ring) ForceRevoke(id uint32, at int64) (Ring, error) {
 func (r Ring) revokeKey(id uint32, at int64, force bool) (Ring, error) {
 	i := r.keyIndex(id)
 	if i < 0 {
-		return Ring{}, fmt.Errorf("revoking key %d: no such key in the ring", id)
+		return Ring{}, fmt.Errorf("revoking key %d: no such key", id)
 	}
 	k := &r.Keys[i]
 	switch k.Stage {
@@ -42,11 +42,11 @@ func (r Ring) revokeActive(i int, at int64, force bool) (Ring, error) {
 		if force {
 			return r.withKeyRevoked(i, at), nil
 		}
-		return Ring{}, fmt.Errorf("revoking active %q: %w", k.Selector,
-			&NotReadyError{Subject: fmt.Sprintf("a standby of %s", k.Algorithm), Reason: "none is published yet"})
+		return Ring{}, fmt.Errorf("revoking active key %q: %w", k.Selector,
+			&NotReadyError{Subject: fmt.Sprintf("the %s standby key", k.Algorithm), Reason: "it is not published yet"})
 	}
 	if err := r.checkActivatable(&r.Keys[j], at); err != nil && !force {
-		return Ring{}, fmt.Errorf("revoking active %q: %w", k.Selector, err)
+		return Ring{}, fmt.Errorf("revoking active key %q: %w", k.Selector, err)
 	}
 	// Activate the standby first, so that there is always an active key.
 	return r.promoteKey(j, at).withKeyRevoked(i, at), nil
@@ -180,7 +180,7 @@ func (r Ring) Undelete(at int64, algorithms []Algorithm, material []Material) (R
 		}
 		key, err := next.newSuccessorKey(m, at)
 		if err != nil {
-			return Ring{}, fmt.Errorf("undeleting ring: %s: %w", m.Algorithm, err)
+			return Ring{}, fmt.Errorf("restoring keys: %s: %w", m.Algorithm, err)
 		}
 		if next.Mode == UniqueSelectors {
 			key.Stage = Active
@@ -191,7 +191,7 @@ func (r Ring) Undelete(at int64, algorithms []Algorithm, material []Material) (R
 		needed = slices.DeleteFunc(needed, func(a Algorithm) bool { return a == m.Algorithm })
 	}
 	if len(needed) > 0 {
-		return Ring{}, fmt.Errorf("undeleting ring: %s has no key any more: supply a new one", needed[0])
+		return Ring{}, fmt.Errorf("restoring keys: no %s key is left: a new one is required", needed[0])
 	}
 	return next, nil
 }

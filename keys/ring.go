@@ -274,10 +274,10 @@ func (r Ring) keyFromMaterial(m *Material, at int64) (Key, error) {
 		return Key{}, err
 	}
 	if len(m.SealedPrivateKey) > 0 && m.SealedForKeyID != r.NextID {
-		return Key{}, fmt.Errorf("private key is sealed for key %d, but the next key is %d: seal it for that (Ring.NextPlacement)", m.SealedForKeyID, r.NextID)
+		return Key{}, fmt.Errorf("private key is sealed for key %d, but the next key is %d: use Ring.NextPlacement", m.SealedForKeyID, r.NextID)
 	}
 	if r.NextID == 1<<32-1 {
-		return Key{}, errors.New("key IDs are used up")
+		return Key{}, errors.New("key IDs are exhausted")
 	}
 	return Key{
 		ID: r.NextID, Selector: m.Selector, Algorithm: m.Algorithm, Stage: Standby,
@@ -293,13 +293,13 @@ func (m *Material) validate() error {
 	case m.Payload == "" || m.Payload == RevokedPayload(m.Algorithm):
 		return errors.New("no payload")
 	case len(m.Payload) > maxTXTPayloadSize:
-		return fmt.Errorf("payload of %d bytes, at most %d", len(m.Payload), maxTXTPayloadSize)
+		return fmt.Errorf("payload of %d bytes exceeds the limit of %d", len(m.Payload), maxTXTPayloadSize)
 	case len(m.SealedPrivateKey) > maxSealedSize:
-		return fmt.Errorf("sealed key of %d bytes, at most %d", len(m.SealedPrivateKey), maxSealedSize)
+		return fmt.Errorf("sealed key of %d bytes exceeds the limit of %d", len(m.SealedPrivateKey), maxSealedSize)
 	case m.PublicOnly && len(m.SealedPrivateKey) > 0:
 		return errors.New("public-only key with a sealed private key")
 	case !m.PublicOnly && len(m.SealedPrivateKey) == 0:
-		return errors.New("no sealed private key: set public-only where it is kept elsewhere")
+		return errors.New("no sealed private key: mark the key public-only if it is stored elsewhere")
 	}
 	return nil
 }
@@ -318,10 +318,10 @@ func (r Ring) checkUniqueSelector(m *Material) error {
 	}
 	count := r.countKeys(m.Algorithm)
 	if len(r.RemovedAtBySelector)+len(r.Keys) >= maxReservedSelectors {
-		return fmt.Errorf("the domain has reached its limit with %d recently used selectors: wait a month", len(r.RemovedAtBySelector))
+		return fmt.Errorf("the domain has too many recently used selectors (%d): try again in a month", len(r.RemovedAtBySelector))
 	}
 	if count >= MaxKeysPerAlgorithm {
-		return fmt.Errorf("the domain has reached the limit of %d %s keys: wait until one is removed", count, m.Algorithm)
+		return fmt.Errorf("the domain has reached the limit of %d %s keys: wait until a revoked key is deleted", count, m.Algorithm)
 	}
 	return nil
 }
@@ -336,11 +336,11 @@ type NotReadyError struct {
 func (e *NotReadyError) Error() string {
 	if e.ReadyAt == 0 {
 		if e.Reason == "" {
-			return e.Subject + " is not free yet"
+			return e.Subject + " is not available yet"
 		}
 		return e.Subject + " is not ready: " + e.Reason
 	}
-	return fmt.Sprintf("%s is not ready before %s", e.Subject, time.Unix(e.ReadyAt, 0).UTC().Format(time.RFC3339))
+	return fmt.Sprintf("%s is not ready until %s", e.Subject, time.Unix(e.ReadyAt, 0).UTC().Format(time.RFC3339))
 }
 
 // LastReplacedKey returns the key of algorithm a that a pending switch will replace or, if there is

@@ -128,10 +128,10 @@ func (k *memoryKEKs) Versions() []uint16 {
 func (k *memoryKEKs) SealWithVersion(random io.Reader, version uint16, b SealBinding, compact []byte) ([]byte, error) {
 	aead, ok := k.aeadByVersion[version]
 	if !ok {
-		return nil, fmt.Errorf("sealing private key: this node does not hold key-encryption key version %d", version)
+		return nil, fmt.Errorf("sealing private key: this node does not have KEK version %d", version)
 	}
 	if len(compact) == 0 {
-		return nil, errors.New("sealing private key: it is empty")
+		return nil, errors.New("sealing private key: key is empty")
 	}
 	sealed := make([]byte, kekVersionSize+nonceSize, SealedOverhead+len(compact))
 	binary.BigEndian.PutUint16(sealed, version)
@@ -149,11 +149,11 @@ func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 	version := binary.BigEndian.Uint16(sealed)
 	aead, ok := k.aeadByVersion[version]
 	if !ok {
-		return nil, fmt.Errorf("opening private key %d (%s): it needs key-encryption key version %d, which this node does not hold", b.KeyID, b.Selector, version)
+		return nil, fmt.Errorf("opening private key %d (%s): it needs KEK version %d, which this node does not have", b.KeyID, b.Selector, version)
 	}
 	compact, err := aead.Open(nil, sealed[kekVersionSize:kekVersionSize+nonceSize], sealed[kekVersionSize+nonceSize:], b.associatedData(version))
 	if err != nil {
-		return nil, fmt.Errorf("opening private key %d (%s): it was altered or sealed for another key, or this node's key-encryption key version %d is wrong", b.KeyID, b.Selector, version)
+		return nil, fmt.Errorf("opening private key %d (%s): it was altered or sealed for another key, or this node's KEK version %d is wrong", b.KeyID, b.Selector, version)
 	}
 	return compact, nil
 }
@@ -162,7 +162,7 @@ func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 func (k *memoryKEKs) MAC(version uint16, text []byte) (mac [32]byte, err error) {
 	key, ok := k.macKeyByVersion[version]
 	if !ok {
-		return mac, fmt.Errorf("computing MAC: this node does not hold key-encryption key version %d", version)
+		return mac, fmt.Errorf("computing MAC: this node does not have KEK version %d", version)
 	}
 	h := hmac.New(sha256.New, key[:])
 	h.Write(text) // never fails
@@ -181,7 +181,7 @@ func (b SealBinding) associatedData(version uint16) []byte {
 
 // String describes the store without revealing its keys.
 func (k *memoryKEKs) String() string {
-	return fmt.Sprintf("KEK store of key-encryption key version %d", k.currentVersion)
+	return fmt.Sprintf("KEK store at version %d", k.currentVersion)
 }
 
 // GoString implements [fmt.GoStringer] without revealing the keys.
@@ -203,24 +203,24 @@ const maxKEKFileSize = 64 << 10
 func readKEKFile(path string) (*memoryKEKs, fs.FileInfo, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, nil, fmt.Errorf("opening key-encryption keys: %w", err)
+		return nil, nil, fmt.Errorf("opening KEK file: %w", err)
 	}
 	defer f.Close()
 	info, err := f.Stat()
 	if err != nil {
-		return nil, nil, fmt.Errorf("opening key-encryption keys: %w", err)
+		return nil, nil, fmt.Errorf("opening KEK file: %w", err)
 	}
 	if err := CheckSecretFile(path, info); err != nil {
-		return nil, nil, fmt.Errorf("opening key-encryption keys: %w", err)
+		return nil, nil, fmt.Errorf("opening KEK file: %w", err)
 	}
 	text, err := io.ReadAll(io.LimitReader(f, maxKEKFileSize+1))
 	defer clear(text)
 	if err != nil {
-		return nil, nil, fmt.Errorf("reading key-encryption keys: %w", err)
+		return nil, nil, fmt.Errorf("reading KEK file: %w", err)
 	}
 	keks, err := parseKEKFile(text)
 	if err != nil {
-		return nil, nil, fmt.Errorf("reading key-encryption keys from %s: %w", path, err)
+		return nil, nil, fmt.Errorf("reading KEK file %s: %w", path, err)
 	}
 	return keks, info, nil
 }
@@ -334,11 +334,11 @@ func CreateKEKFile(path string, random io.Reader) error {
 	var key [kekSize]byte
 	defer clear(key[:])
 	if _, err := io.ReadFull(random, key[:]); err != nil {
-		return fmt.Errorf("generating key-encryption key: %w", err)
+		return fmt.Errorf("generating KEK: %w", err)
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return fmt.Errorf("writing key-encryption key: %w", err)
+		return fmt.Errorf("writing KEK: %w", err)
 	}
 	text := []byte("1 " + base64.StdEncoding.EncodeToString(key[:]) + "\n")
 	defer clear(text)
@@ -349,7 +349,7 @@ func CreateKEKFile(path string, random io.Reader) error {
 	}
 	if err != nil {
 		// Remove the partial file, which could later be mistaken for a valid one.
-		return errors.Join(fmt.Errorf("writing key-encryption key: %w", err), os.Remove(path))
+		return errors.Join(fmt.Errorf("writing KEK: %w", err), os.Remove(path))
 	}
 	return nil
 }

@@ -149,12 +149,12 @@ func AddKEKVersion(path string) (uint16, error) {
 		next = max(next, int(v)+1)
 	}
 	if next > 1<<16-1 {
-		return 0, errors.New("adding key-encryption key: versions are used up")
+		return 0, errors.New("adding KEK: version numbers are exhausted")
 	}
 	text, err := os.ReadFile(path)
 	defer clear(text)
 	if err != nil {
-		return 0, fmt.Errorf("adding key-encryption key: %w", err)
+		return 0, fmt.Errorf("adding KEK: %w", err)
 	}
 	var key [kekSize]byte
 	defer clear(key[:])
@@ -165,7 +165,7 @@ func AddKEKVersion(path string) (uint16, error) {
 	text = append(text, strconv.Itoa(next)+" "+base64.StdEncoding.EncodeToString(key[:])+"\n"...)
 	f, err := os.CreateTemp(filepath.Dir(path), ".kek-*")
 	if err != nil {
-		return 0, fmt.Errorf("adding key-encryption key: %w", err)
+		return 0, fmt.Errorf("adding KEK: %w", err)
 	}
 	_, err = f.Write(text)
 	err = errors.Join(err, f.Chmod(info.Mode().Perm()), f.Sync(), f.Close())
@@ -176,7 +176,7 @@ func AddKEKVersion(path string) (uint16, error) {
 		err = syncDir(filepath.Dir(path))
 	}
 	if err != nil {
-		return 0, errors.Join(fmt.Errorf("adding key-encryption key: %w", err), os.Remove(f.Name()))
+		return 0, errors.Join(fmt.Errorf("adding KEK: %w", err), os.Remove(f.Name()))
 	}
 	return uint16(next), nil
 }

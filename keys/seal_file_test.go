@@ -62,7 +62,7 @@ func TestKEKStoreReloadsAddedVersions(t *testing.T) {
 		t.Error("AddKEKVersion succeeded on an invalid file, want an error")
 	}
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%d"} {
-		if text := fmt.Sprintf(verb, keks); !strings.HasPrefix(text, "KEK store of key-encryption key version") {
+		if text := fmt.Sprintf(verb, keks); !strings.HasPrefix(text, "KEK store at version") {
 			t.Errorf("Sprintf(%q, keks) = %s, want a description without keys", verb, text)
 		}
 	}

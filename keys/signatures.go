@@ -71,7 +71,7 @@ const maxPendingSignTasks = 256
 const childReplyTimeout = time.Second
 
 // ErrBusy is returned by [SigningService.Sign] if the node is overloaded or shutting down.
-var ErrBusy = errors.New("this node has too many signatures to make")
+var ErrBusy = errors.New("this node has too many pending signing requests")
 
 // StartSigningService starts the child in the background, and restarts it until
 // [SigningService.Close] is called. The command must run a program that calls [RunSigningProcess].
@@ -119,7 +119,7 @@ func (s *SigningService) Sign(ctx context.Context, client string, private, diges
 		return s.signInProcess(ctx, private, digest)
 	case <-time.After(timeout):
 		if !s.childStalled.Swap(true) {
-			s.logger.Warn("the signing process is not responding; the node signs in its place", "timeout", s.replyTimeout)
+			s.logger.Warn("the signing process is not responding; signing in the main process instead", "timeout", s.replyTimeout)
 		}
 		return s.signInProcess(ctx, private, digest)
 	case <-ctx.Done():
@@ -195,7 +195,7 @@ func (s *SigningService) superviseChild() {
 		err := runChildProcess(s.ctx, s.childCommand, func(w io.Writer, r io.Reader) error {
 			replies := gob.NewDecoder(r)
 			if err := replies.Decode(new(signResult)); err != nil {
-				return fmt.Errorf("wait for the signer to start: %w", err)
+				return fmt.Errorf("wait for the signing process to start: %w", err)
 			}
 			backoff = minChildRestartBackoff
 			return s.exchangeTasks(w, replies)
@@ -262,7 +262,7 @@ const signingProcessNice = 5
 // priority of the calling process, and signs the tasks on standard input until that ends.
 func RunSigningProcess() error {
 	if err := addNice(signingProcessNice); err != nil {
-		return fmt.Errorf("lower the signer's priority: %w", err)
+		return fmt.Errorf("lower the signing process's priority: %w", err)
 	}
 	return serveSignTasks(os.Stdin, os.Stdout)
 }

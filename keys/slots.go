@@ -62,9 +62,9 @@ func (r *Ring) worstUsableSlotRank(a Algorithm) slotRank {
 // error is a [*NotReadyError].
 func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 	if slot := parseSlotLabel(a, wanted); wanted != "" && (slot == 0 || slot > r.slotsPerAlgorithm()) {
-		return 0, fmt.Errorf("selector %q is not a slot of %s, want %s to %s", truncateForError(wanted), a, SlotLabel(a, 1), SlotLabel(a, r.slotsPerAlgorithm()))
+		return 0, fmt.Errorf("selector %q is not valid for %s keys in CNAME mode, want %s to %s", truncateForError(wanted), a, SlotLabel(a, 1), SlotLabel(a, r.slotsPerAlgorithm()))
 	}
-	notReady := NotReadyError{Subject: fmt.Sprintf("a slot of %s", a)}
+	notReady := NotReadyError{Subject: fmt.Sprintf("a selector for the next %s key", a)}
 	worst := r.worstUsableSlotRank(a)
 	best, bestRank := uint8(0), slotRankUnusable
 	clearAt := func(slot uint8) int64 { return max(at, r.observedRecord(a, slot).OldAnswerExpiresAt) }
@@ -75,7 +75,7 @@ func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 			continue
 		}
 		if rank > worst && wanted == "" {
-			notReady.Reason = "the customer's DNS does not have the record of a free one"
+			notReady.Reason = "the customer's DNS has no record for any unused selector"
 			continue
 		}
 		k, used := r.KeyBySelector(label)
@@ -99,7 +99,7 @@ func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 		return best, nil
 	}
 	if wanted != "" {
-		notReady.Subject = "slot " + wanted
+		notReady.Subject = "selector " + wanted
 	}
 	return 0, &notReady
 }
@@ -262,7 +262,7 @@ func (r *Ring) hasSpareSlotInTime(a Algorithm, deadline int64) bool {
 func (r Ring) replaceInSameSlot(i int, m *Material, at int64) (Ring, error) {
 	old := &r.Keys[i]
 	if m.Selector != "" && m.Selector != old.Selector {
-		return Ring{}, fmt.Errorf("the key is sealed for %q, but replaces the compromised key at %q: seal it for that (Ring.NextPlacement)", truncateForError(m.Selector), old.Selector)
+		return Ring{}, fmt.Errorf("the key is sealed for %q, but replaces the compromised key at %q: use Ring.NextPlacement", truncateForError(m.Selector), old.Selector)
 	}
 	key, err := r.keyFromMaterial(m, at)
 	if err != nil {

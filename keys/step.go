@@ -100,7 +100,7 @@ func (r Ring) applyStep(s Step, at int64, p Policy, m *Material) (Ring, error) {
 	}
 	i := r.keyIndex(s.KeyID)
 	if i < 0 {
-		return Ring{}, errors.New("no such key in the ring")
+		return Ring{}, errors.New("no such key")
 	}
 	if s.Algorithm != 0 && s.Algorithm != r.Keys[i].Algorithm {
 		return Ring{}, fmt.Errorf("the key's algorithm is %s, not %s", r.Keys[i].Algorithm, s.Algorithm)
@@ -131,7 +131,7 @@ func (r Ring) Rotate(a Algorithm, from uint32, at int64, p Policy) (Ring, error)
 		return Ring{}, unresolvableError(&r.Keys[i])
 	}
 	if !ok {
-		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("the next key of %s", a), Reason: "it is not published yet"}
+		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("the next %s key", a), Reason: "it is not published yet"}
 	}
 	return r.ApplyStep(Step{Kind: StepActivate, KeyID: standby.ID}, at, p, nil)
 }
@@ -141,7 +141,7 @@ func (r Ring) Rotate(a Algorithm, from uint32, at int64, p Policy) (Ring, error)
 func (r Ring) Rollback(a Algorithm, from uint32, at int64, p Policy) (Ring, error) {
 	active, ok := r.ActiveKey(a)
 	if !ok {
-		return Ring{}, fmt.Errorf("no active %s key: there is nothing to go back from", a)
+		return Ring{}, fmt.Errorf("cannot roll back: no active %s key", a)
 	}
 	if from != 0 && from != active.ID {
 		return r, nil
@@ -152,7 +152,7 @@ func (r Ring) Rollback(a Algorithm, from uint32, at int64, p Policy) (Ring, erro
 	if last, _ := r.LastReplacedKey(a); last.Stage == Revoked {
 		return Ring{}, fmt.Errorf("%q is %s%s", last.Selector, last.Stage, last.remedyIfRevoked())
 	}
-	return Ring{}, fmt.Errorf("the active %s key has no predecessor or is the result of a rollback: there is nothing to go back to; rotate to the standby instead", a)
+	return Ring{}, fmt.Errorf("the active %s key has no predecessor or is the result of a rollback, so it cannot be rolled back: rotate to the standby key instead", a)
 }
 
 func (r Ring) publishKey(s Step, at int64, m *Material) (Ring, error) {
@@ -160,13 +160,13 @@ func (r Ring) publishKey(s Step, at int64, m *Material) (Ring, error) {
 		return Ring{}, fmt.Errorf("key material has algorithm %s", m.Algorithm)
 	}
 	if r.DeletingSince != 0 {
-		return Ring{}, errors.New("the domain is leaving")
+		return Ring{}, errors.New("the domain is scheduled for deletion")
 	}
 	if i := r.keyToReplaceInSameSlot(m.Algorithm); i >= 0 {
 		return r.replaceInSameSlot(i, m, at)
 	}
 	if k, ok := r.StandbyKey(m.Algorithm); ok {
-		return Ring{}, fmt.Errorf("%q is standby already", k.Selector)
+		return Ring{}, fmt.Errorf("%q is already the standby key", k.Selector)
 	}
 	key, err := r.newSuccessorKey(m, at)
 	if err != nil {
@@ -180,9 +180,9 @@ func (r Ring) publishKey(s Step, at int64, m *Material) (Ring, error) {
 
 func (r Ring) confirmKey(i int, at int64, p Policy) (Ring, error) {
 	if k := &r.Keys[i]; k.ServedByAllAt != 0 {
-		return Ring{}, errors.New("it is confirmed already")
+		return Ring{}, errors.New("the key is already confirmed")
 	} else if !r.awaitsNodeConfirmation(k) {
-		return Ring{}, fmt.Errorf("it is %s, not standby", k.Stage)
+		return Ring{}, fmt.Errorf("the key is %s, not standby", k.Stage)
 	}
 	next := r.clone()
 	k := &next.Keys[i]
@@ -223,16 +223,16 @@ func (k *Key) publishedAfter(retiredAt int64, sameAlgorithm bool) bool {
 func (r Ring) activateKey(i int, at int64, p Policy) (Ring, error) {
 	k := &r.Keys[i]
 	if r.DeletingSince != 0 {
-		return Ring{}, errors.New("the domain is leaving")
+		return Ring{}, errors.New("the domain is scheduled for deletion")
 	}
 	if k.Stage == Retired {
 		return r.rollBackTo(i, at, p)
 	}
 	if k.Stage != Standby {
-		return Ring{}, fmt.Errorf("it is %s, not standby%s", k.Stage, k.remedyIfRevoked())
+		return Ring{}, fmt.Errorf("the key is %s, not standby%s", k.Stage, k.remedyIfRevoked())
 	}
 	if k.PublicOnly {
-		return Ring{}, errors.New("its private key is kept elsewhere, so authd cannot sign with it")
+		return Ring{}, errors.New("authd does not have the private key, so it cannot sign with this key")
 	}
 	if err := r.checkActivatable(k, at); err != nil {
 		return Ring{}, err
@@ -246,7 +246,7 @@ func (k *Key) remedyIfRevoked() string {
 	if k.Stage != Revoked {
 		return ""
 	}
-	return ": a revoked key never signs again; rotate to the standby instead"
+	return ": a revoked key cannot be reactivated; rotate to the standby key instead"
 }
 
 // switchKey activates the key at index i. If an emergency rotation was pending, it also applies the
@@ -311,21 +311,21 @@ func (r Ring) promoteKey(i int, at int64) Ring {
 func (r Ring) rollBackTo(i int, at int64, p Policy) (Ring, error) {
 	k := &r.Keys[i]
 	if r.RollbackTarget[k.Algorithm] != k.ID {
-		return Ring{}, errors.New("it is retired and not the key that the active one replaced")
+		return Ring{}, errors.New("the key is retired and is not the active key's predecessor")
 	}
 	if !r.isResolvable(k) {
 		// Unlike a standby, a retired key must be resolvable even in an emergency rotation.
 		return Ring{}, unresolvableError(k)
 	}
 	if isUnconfirmedReplacement(k) {
-		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("retired %q", k.Selector), Reason: "not every serving node has confirmed that it answers the record"}
+		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("retired key %q", k.Selector), Reason: "not all nodes have confirmed that they serve its record"}
 	}
 	_, isAutomatic := r.autoRollbackAt(k)
 	if until := k.RetiredAt + seconds(p.RollbackPeriod); at > until && !isAutomatic {
-		return Ring{}, fmt.Errorf("it stopped signing too long ago: its rollback window of %s ended at %s; rotate to the standby instead", p.RollbackPeriod, time.Unix(until, 0).UTC().Format(time.RFC3339))
+		return Ring{}, fmt.Errorf("the key was retired too long ago: its rollback window of %s ended at %s; rotate to the standby key instead", p.RollbackPeriod, time.Unix(until, 0).UTC().Format(time.RFC3339))
 	}
 	if clearAt := r.observedRecord(k.Algorithm, k.Slot).OldAnswerExpiresAt; at < clearAt {
-		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("retired %q", k.Selector), ReadyAt: clearAt}
+		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("retired key %q", k.Selector), ReadyAt: clearAt}
 	}
 	next := r.switchKey(i, at, p)
 	next.Keys[i].ActivatedByBulkRotation = 0
@@ -369,13 +369,13 @@ func (r Ring) withKeyRevoked(i int, at int64) Ring {
 func (r Ring) removeKey(i int, at int64, p Policy) (Ring, error) {
 	k := &r.Keys[i]
 	if k.Stage != Revoked {
-		return Ring{}, fmt.Errorf("it is %s, not revoked", k.Stage)
+		return Ring{}, fmt.Errorf("the key is %s, not revoked", k.Stage)
 	}
 	if r.hasCustomerTXTCopy(k) {
-		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("removing revoked %q", k.Selector), Reason: "the customer's DNS still has its public key as a TXT record"}
+		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("deletion of revoked key %q", k.Selector), Reason: "the customer's DNS still has its public key as a TXT record"}
 	}
 	if due := r.removalDueAt(k, p); at < due {
-		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("removing revoked %q", k.Selector), ReadyAt: due}
+		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("deletion of revoked key %q", k.Selector), ReadyAt: due}
 	}
 	next := r.clone()
 	if next.Mode == UniqueSelectors {

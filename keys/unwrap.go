@@ -82,11 +82,11 @@ func findPEMBlocks(text string) (blocks []pemBlock, err error) {
 		}
 		label, rest, ok := strings.Cut(rest, pemDashes)
 		if !ok || strings.ContainsAny(label, "\r\n") {
-			return nil, errors.New("the line -----BEGIN … is cut short: copy the whole file")
+			return nil, errors.New("the -----BEGIN line is truncated: copy the whole file")
 		}
 		body, rest, ok := strings.Cut(rest, pemEnd+label+pemDashes)
 		if !ok {
-			return nil, fmt.Errorf("the block has no line -----END %s-----: copy the whole file", truncateForError(label))
+			return nil, fmt.Errorf("the PEM block has no -----END %s----- line: copy the whole file", truncateForError(label))
 		}
 		blocks = append(blocks, pemBlock{label, body})
 		text = rest
@@ -139,7 +139,7 @@ func decodeBase64Lenient(text string) ([]byte, bool) {
 // once. If no value is a key, it returns the error for the first value.
 func parseSingleKey[K interface{ Payload() string }](paths, values []string, parse func(string) (K, error)) (found K, err error) {
 	ok := false
-	err = errors.New("the JSON document has no such key: want it in a member named key, private_key or public_key")
+	err = errors.New("the JSON document has no key of the requested kind: want it in a member named key, private_key or public_key")
 	for i, value := range values {
 		key, parseErr := parse(value)
 		switch {
@@ -147,7 +147,7 @@ func parseSingleKey[K interface{ Payload() string }](paths, values []string, par
 			err = fmt.Errorf("member %s: %w", truncateForError(paths[i]), parseErr)
 		case parseErr != nil || ok && key.Payload() == found.Payload():
 		case ok:
-			return found, errors.New("the document has several keys: import them one by one")
+			return found, errors.New("the document has several keys: import them separately")
 		default:
 			found, ok = key, true
 		}
@@ -164,7 +164,7 @@ func parseSingleKey[K interface{ Payload() string }](paths, values []string, par
 func findJSONStrings(text string, match func(member, value string) bool) (paths, values []string, err error) {
 	var document any
 	if err := json.Unmarshal([]byte(text), &document); err != nil {
-		return nil, nil, errors.New("it looks like JSON but is not valid: copy the whole file")
+		return nil, nil, errors.New("input looks like JSON but is not valid: copy the whole file")
 	}
 	isJWK, tooDeep := false, false
 	var visit func(path, member string, level int, v any)
@@ -198,7 +198,7 @@ func findJSONStrings(text string, match func(member, value string) bool) (paths,
 	case tooDeep:
 		return nil, nil, fmt.Errorf("the JSON document has more than %d levels: import only the key", maxJSONDepth)
 	case isJWK && len(values) == 0:
-		return nil, nil, errors.New("it is a JSON Web Key: convert it to PEM first")
+		return nil, nil, errors.New("input is a JSON Web Key: convert it to PEM first")
 	}
 	return paths, values, nil
 }

@@ -44,16 +44,16 @@ func (r Ring) revokeOrPostpone(i int, at int64, p Policy, u *RetiredKeyUsage) (R
 func (r Ring) RevocableAt(id uint32, at int64, p Policy, u *RetiredKeyUsage) (int64, error) {
 	i := r.keyIndex(id)
 	if i < 0 {
-		return 0, fmt.Errorf("key %d: no such key in the ring", id)
+		return 0, fmt.Errorf("key %d: no such key", id)
 	}
 	return r.revocableAt(&r.Keys[i], at, p, u)
 }
 
 func (r Ring) revocableAt(k *Key, at int64, p Policy, u *RetiredKeyUsage) (int64, error) {
-	subject := fmt.Sprintf("revoking retired %q", k.Selector)
+	subject := fmt.Sprintf("revocation of retired key %q", k.Selector)
 	switch {
 	case k.Stage != Retired:
-		return 0, fmt.Errorf("it is %s, not retired", k.Stage)
+		return 0, fmt.Errorf("the key is %s, not retired", k.Stage)
 	case k.RevokeDeadline != 0 && (at >= k.RevokeDeadline || u != nil && u.AllNodesReported && u.SignersSwitched):
 		return at, nil
 	case k.RevokeDeadline != 0:
@@ -61,7 +61,7 @@ func (r Ring) revocableAt(k *Key, at int64, p Policy, u *RetiredKeyUsage) (int64
 	case at < earliestRevocationAt(k, p):
 		return 0, &NotReadyError{Subject: subject, ReadyAt: earliestRevocationAt(k, p)}
 	case u == nil || !u.AllNodesReported:
-		return 0, &NotReadyError{Subject: subject, Reason: "not every serving node has reported whether signers still fetch it"}
+		return 0, &NotReadyError{Subject: subject, Reason: "not all nodes have reported whether signers still fetch it"}
 	}
 	return max(at, revocationPostponedUntil(k, p, u)), nil
 }

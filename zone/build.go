@@ -125,7 +125,7 @@ func (b *blockBuilder) checkNameLimit() error {
 		limit = maxNamesPerPlatformZone
 	}
 	if len(b.nodes.list) >= limit {
-		return fmt.Errorf("%d names with those above its records, a zone has at most %d: leave some out, or use names of fewer labels", len(b.nodes.list), limit)
+		return fmt.Errorf("the zone has %d names, including empty non-terminals, and the limit is %d: delete some records, or use names with fewer labels", len(b.nodes.list), limit)
 	}
 	return nil
 }
@@ -135,7 +135,7 @@ func (b *blockBuilder) checkNameLimit() error {
 func checkHashCollisions(nodes []hashedNode) error {
 	for i := maxHashCollisions; i < len(nodes); i++ {
 		if nodes[i-maxHashCollisions].hash == nodes[i].hash {
-			return fmt.Errorf("%s and %d others have the same hash, as names have that were made for it: choose another", nodes[i].name, maxHashCollisions)
+			return fmt.Errorf("%s has a hash collision with %d other names, which suggests crafted names: choose another name", nodes[i].name, maxHashCollisions)
 		}
 	}
 	return nil
@@ -145,11 +145,11 @@ func checkHashCollisions(nodes []hashedNode) error {
 func (bn *draftNode) add(s RRset) error {
 	for _, existing := range bn.rrsets {
 		if existing.Type == s.Type {
-			return fmt.Errorf("%s %s is there twice", s.Owner, s.Type)
+			return fmt.Errorf("%s %s appears twice", s.Owner, s.Type)
 		}
 	}
 	if len(bn.rrsets) == maxTypesPerName {
-		return fmt.Errorf("%s %s: %d other types there, a name has at most %d", s.Owner, s.Type, len(bn.rrsets), maxTypesPerName)
+		return fmt.Errorf("%s %s: the name already has %d record types, and the limit is %d", s.Owner, s.Type, len(bn.rrsets), maxTypesPerName)
 	}
 	if len(s.Data) > 0 {
 		bn.rrsets = append(bn.rrsets, s)
@@ -201,7 +201,7 @@ func (b *blockBuilder) estimateSize(nodes []hashedNode) int {
 // build encodes the block.
 func (b *blockBuilder) build() (recordBlock, error) {
 	if len(b.anchors) > maxAnchorsPerBlock {
-		return "", fmt.Errorf("%d names outside the zone, at most %d", len(b.anchors), maxAnchorsPerBlock)
+		return "", fmt.Errorf("%d names outside the zone exceed the limit of %d", len(b.anchors), maxAnchorsPerBlock)
 	}
 	if b.hasCuts {
 		b.markNodesBelowCuts()

@@ -19,15 +19,15 @@ const (
 // renderCAA renders the CAA records of the pool's tracking hosts.
 func (p *Pool) renderCAA(plan *PoolPlan) error {
 	if len(plan.CAA) > 0 && plan.TrackingCNAME != "" {
-		return fmt.Errorf("caa: beside a CNAME there are no other records (RFC 1034 section 3.6.2)")
+		return fmt.Errorf("caa: CAA records cannot coexist with a tracking CNAME (RFC 1034 section 3.6.2)")
 	}
 	if len(plan.CAA) > maxCAAIssuers {
-		return fmt.Errorf("caa: %d CAs, at most %d", len(plan.CAA), maxCAAIssuers)
+		return fmt.Errorf("caa: %d CAs exceed the limit of %d", len(plan.CAA), maxCAAIssuers)
 	}
 	var data [][]byte
 	for _, ca := range plan.CAA {
 		if ca == "" || len(ca) > maxCAAIssuerLength {
-			return fmt.Errorf("caa: a CA of %d bytes, want 1 to %d", len(ca), maxCAAIssuerLength)
+			return fmt.Errorf("caa: CA value has %d bytes, want 1 to %d", len(ca), maxCAAIssuerLength)
 		}
 		data = append(data, caaIssueData(ca))
 	}
@@ -44,15 +44,15 @@ func caaIssueData(issuer string) []byte { return append([]byte("\x00\x05issue"),
 func CheckCAAIssuer(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
-			return fmt.Errorf("CA %s: %q in it: only printable ASCII is allowed", quoteInput(text), c)
+			return fmt.Errorf("CA %s: invalid character %q: only printable ASCII is allowed", quoteInput(text), c)
 		}
 	}
 	issuer, rest, hasParams := strings.Cut(text, ";")
 	if strings.TrimSpace(issuer) == "" {
-		return fmt.Errorf("CA %s: begin with the CA's domain, such as letsencrypt.org", quoteInput(text))
+		return fmt.Errorf("CA %s: must begin with the CA's domain, such as letsencrypt.org", quoteInput(text))
 	}
 	if strings.ContainsAny(strings.TrimSpace(issuer), ` "`) {
-		return fmt.Errorf("CA %s: write only the CA's domain, such as letsencrypt.org, and not the whole record", quoteInput(text))
+		return fmt.Errorf("CA %s: specify only the CA's domain, such as letsencrypt.org, not the whole record", quoteInput(text))
 	}
 	if err := checkCAA(caaIssueData(text)); err != nil {
 		return fmt.Errorf("CA %s: %w", quoteInput(text), err)
@@ -65,10 +65,10 @@ func CheckCAAIssuer(text string) error {
 		name = strings.TrimSpace(name)
 		value = strings.TrimSpace(value)
 		if !ok || name == "" || value == "" || strings.Contains(value, " ") {
-			return fmt.Errorf("CA %s: write parameters as name=value, with semicolons between them (RFC 8659 section 4.2)", quoteInput(text))
+			return fmt.Errorf("CA %s: parameters must be name=value pairs separated by semicolons (RFC 8659 section 4.2)", quoteInput(text))
 		}
 		if u, err := url.Parse(value); name == "accounturi" && (err != nil || u.Scheme == "" || u.Host == "") {
-			return fmt.Errorf("CA %s: accounturi is the URL of your account at the CA (RFC 8657 section 3)", quoteInput(text))
+			return fmt.Errorf("CA %s: accounturi must be the URL of your account at the CA (RFC 8657 section 3)", quoteInput(text))
 		}
 	}
 	return nil

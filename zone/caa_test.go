@@ -70,8 +70,8 @@ func TestCAAIssuerValidation(t *testing.T) {
 		}
 	}
 	for bad, wantErr := range map[string]string{
-		"":                            "begin with the CA's domain",
-		";":                           "begin with the CA's domain",
+		"":                            "must begin with the CA's domain",
+		";":                           "must begin with the CA's domain",
 		`0 issue "letsencrypt.org"`:   "not the whole record",
 		"https://letsencrypt.org/":    "a URL is not a name",
 		"letsencrypt.org, ca.example": "not the whole record",

@@ -20,7 +20,7 @@ func (e *RRsetError) Unwrap() error { return e.Err }
 func (b *blockBuilder) addPlanRecords(p *Plan, m managedNames) error {
 	for _, s := range p.Records {
 		if !s.Owner.In(p.Zone) {
-			return fmt.Errorf("%s %s lies outside %s", s.Owner, s.Type, p.Zone)
+			return fmt.Errorf("%s %s is outside %s", s.Owner, s.Type, p.Zone)
 		}
 		if err := m.checkConflict(p.Zone, s); err != nil {
 			return &RRsetError{s.Owner, s.Type, err}
@@ -42,9 +42,9 @@ func CheckManagedConflict(apex Name, s RRset) error {
 func (m managedNames) checkConflict(apex Name, s RRset) error {
 	switch {
 	case m.isReserved(apex, s.Owner, s.Type):
-		return fmt.Errorf("%s %s is managed: its records follow from the pool and the keys; change the pool, or choose another name", s.Owner, s.Type)
+		return fmt.Errorf("%s %s is managed by authd, which generates it from the pool and the keys: change the pool, or choose another name", s.Owner, s.Type)
 	case s.Owner == apex && (s.Type == TypeCNAME || s.Type == TypeDS):
-		return fmt.Errorf("%s %s: not at the apex of a zone", s.Owner, s.Type)
+		return fmt.Errorf("%s %s: not allowed at the apex of a zone", s.Owner, s.Type)
 	case s.Owner == apex && s.Type == TypeTXT:
 		return checkTXTBesideSPF(s)
 	case s.Owner.In(m.domainKeyParent):
@@ -58,10 +58,10 @@ func (m managedNames) checkConflict(apex Name, s RRset) error {
 // that are not published yet, and resolvers would cache those answers.
 func checkThirdPartyDKIMRecord(s RRset) error {
 	if s.Type != TypeTXT && s.Type != TypeCNAME {
-		return fmt.Errorf("%s %s: below %s are DKIM keys alone: TXT, or a CNAME to one", s.Owner, s.Type, labelDomainKey)
+		return fmt.Errorf("%s %s: only DKIM keys (TXT or CNAME records) are allowed below %s", s.Owner, s.Type, labelDomainKey)
 	}
 	if s.Owner.FirstLabel() == "*" {
-		return fmt.Errorf("%s %s: a wildcard would answer for every selector: name the selector", s.Owner, s.Type)
+		return fmt.Errorf("%s %s: a wildcard would match every selector: use a specific selector", s.Owner, s.Type)
 	}
 	return nil
 }
@@ -81,12 +81,12 @@ func (m managedNames) isReserved(apex, owner Name, t Type) bool {
 // checkTXTBesideSPF validates TXT records that will share an RRset with the pool's SPF record.
 func checkTXTBesideSPF(s RRset) error {
 	if s.TTL != TTLMail {
-		return fmt.Errorf("%s TXT: TTL %d, but it joins the SPF record there, whose TTL is %d (RFC 2181 section 5.2)", s.Owner, s.TTL, TTLMail)
+		return fmt.Errorf("%s TXT: TTL %d must match the SPF record at the same name, whose TTL is %d (RFC 2181 section 5.2)", s.Owner, s.TTL, TTLMail)
 	}
 	for _, d := range s.Data {
 		// Receivers treat two SPF records as a permanent error (RFC 7208, section 4.5).
 		if version, _, _ := strings.Cut(joinTXTStrings(string(d)), " "); strings.EqualFold(version, "v=spf1") {
-			return fmt.Errorf("%s TXT: an SPF record is there already, and two are an error (RFC 7208 section 4.5)", s.Owner)
+			return fmt.Errorf("%s TXT: an SPF record already exists, and only one is allowed (RFC 7208 section 4.5)", s.Owner)
 		}
 	}
 	return nil
@@ -103,13 +103,13 @@ func (b *blockBuilder) addUserRRset(anchor int, s RRset) error {
 	}
 	bn := b.ensureNode(anchor, s.Owner)
 	if s.Owner.FirstLabel() == "*" && (s.Type == TypeNS || s.Type == TypeDS) {
-		return fmt.Errorf("%s %s: a wildcard cannot be a cut (RFC 4592 sections 4.2 and 4.4)", s.Owner, s.Type)
+		return fmt.Errorf("%s %s: a wildcard cannot be delegated (RFC 4592 sections 4.2 and 4.4)", s.Owner, s.Type)
 	}
 	if bn.flags&nodeFlagDKIMKey != 0 {
-		return fmt.Errorf("%s %s: a DKIM key of this domain's own is there, and managed: leave the record out, or use another selector", s.Owner, s.Type)
+		return fmt.Errorf("%s %s: conflicts with a DKIM key managed by authd: omit the record, or use another selector", s.Owner, s.Type)
 	}
 	if len(bn.rrsets) > 0 && (s.Type == TypeCNAME || bn.hasType(TypeCNAME)) && !bn.hasType(s.Type) {
-		return fmt.Errorf("%s: other records beside a CNAME (RFC 1034 section 3.6.2)", s.Owner)
+		return fmt.Errorf("%s: a CNAME cannot coexist with other records (RFC 1034 section 3.6.2)", s.Owner)
 	}
 	if err := bn.add(s); err != nil {
 		return err
@@ -151,9 +151,9 @@ func (b *blockBuilder) checkCut(s RRset) error {
 	isAddress := s.Type == TypeA || s.Type == TypeAAAA
 	switch {
 	case s.Type == TypeDS && bn.flags&nodeFlagZoneCut == 0:
-		return fmt.Errorf("%s DS: only beside an NS record that makes a cut (RFC 4035 section 2.4)", s.Owner)
+		return fmt.Errorf("%s DS: requires a delegation (NS records) at the same name (RFC 4035 section 2.4)", s.Owner)
 	case bn.flags&nodeFlagZoneCut != 0 && s.Type != TypeNS && s.Type != TypeDS && !isAddress:
-		return fmt.Errorf("%s %s: hidden by the delegation there", s.Owner, s.Type)
+		return fmt.Errorf("%s %s: hidden by the delegation at the same name", s.Owner, s.Type)
 	case bn.flags&nodeFlagZoneCut != 0 && s.Type == TypeNS:
 		return checkReferralLimits(s)
 	}
@@ -168,7 +168,7 @@ func checkReferralLimits(s RRset) error {
 		labels += Name(d).NumLabels()
 	}
 	if len(s.Data) > maxAdditionalHosts || labels > maxFollowedLabels {
-		return fmt.Errorf("%s NS: %d name servers, whose names have %d labels together: write at most %d name servers and %d labels", s.Owner, len(s.Data), labels, maxAdditionalHosts, maxFollowedLabels)
+		return fmt.Errorf("%s NS: too many name servers (%d) or labels in their names (%d): use at most %d name servers and %d labels", s.Owner, len(s.Data), labels, maxAdditionalHosts, maxFollowedLabels)
 	}
 	return nil
 }

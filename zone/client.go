@@ -365,7 +365,7 @@ func parseTXTAnswer(m *dns.Msg) TXTAnswer {
 	case m.Rcode != dns.RcodeSuccess:
 		return TXTAnswer{Problem: dns.RcodeToString[m.Rcode]}
 	case !m.Authoritative:
-		return TXTAnswer{Problem: "an answer without authority"}
+		return TXTAnswer{Problem: "a non-authoritative answer"}
 	case len(m.Answer) != 1:
 		return TXTAnswer{Problem: fmt.Sprintf("%d records", len(m.Answer))}
 	}

@@ -26,7 +26,7 @@ func checkDKIMRecord(text string) error {
 	}
 	if !hasKey {
 		if strings.HasPrefix(text, "v=DKIM1") {
-			return fmt.Errorf("a DKIM record without p=: copy all of it (RFC 6376 section 3.6.1)")
+			return fmt.Errorf("the DKIM record has no p= tag: copy the whole record (RFC 6376 section 3.6.1)")
 		}
 		return nil // not a key record; possibly a policy
 	}
@@ -35,11 +35,11 @@ func checkDKIMRecord(text string) error {
 		var raw asn1.RawValue
 		var rest []byte
 		if rest, err = asn1.Unmarshal(data, &raw); err == nil && len(rest) > 0 {
-			err = fmt.Errorf("%d octets too many", len(rest))
+			err = fmt.Errorf("%d trailing bytes", len(rest))
 		}
 	}
 	if err != nil || algorithm == "ed25519" && len(data) != 0 && len(data) != 32 {
-		return fmt.Errorf("the DKIM key in p= is cut short or damaged: copy all of it")
+		return fmt.Errorf("the DKIM key in p= is truncated or damaged: copy the whole record")
 	}
 	return nil
 }

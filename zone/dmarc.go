@@ -19,7 +19,7 @@ const dmarcVersion = "v=DMARC1"
 func CheckDMARCPolicy(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
-			return fmt.Errorf("DMARC policy %s: %q in it: only printable ASCII is allowed", quoteInput(text), c)
+			return fmt.Errorf("DMARC policy %s: invalid character %q: only printable ASCII is allowed", quoteInput(text), c)
 		}
 	}
 	if err := checkDMARCLength(text); err != nil {
@@ -27,16 +27,16 @@ func CheckDMARCPolicy(text string) error {
 	}
 	rest, ok := strings.CutPrefix(text, dmarcVersion)
 	if rest = strings.TrimLeft(rest, " "); !ok || rest != "" && rest[0] != ';' {
-		return fmt.Errorf("DMARC policy %s: it must begin with %s; and nothing in front of it", quoteInput(text), dmarcVersion)
+		return fmt.Errorf("DMARC policy %s: must begin with exactly %s;", quoteInput(text), dmarcVersion)
 	}
 	seen := make(map[string]bool)
 	for _, tag := range ParseTagList(text) {
 		name, value := tag[0], tag[1]
 		if name == "" || value == "" {
-			return fmt.Errorf("DMARC policy %s: write tags as name=value, separated by semicolons", quoteInput(text))
+			return fmt.Errorf("DMARC policy %s: tags must be name=value pairs separated by semicolons", quoteInput(text))
 		}
 		if seen[name] {
-			return fmt.Errorf("DMARC policy %s: tag %s is there twice", quoteInput(text), quoteInput(name))
+			return fmt.Errorf("DMARC policy %s: tag %s appears twice", quoteInput(text), quoteInput(name))
 		}
 		seen[name] = true
 		if err := checkDMARCTag(name, value); err != nil {
@@ -53,7 +53,7 @@ func CheckDMARCPolicy(text string) error {
 // [Render] applies to a policy.
 func checkDMARCLength(text string) error {
 	if len(text) > MaxSPFLength {
-		return fmt.Errorf("DMARC policy of %d octets: at most %d", len(text), MaxSPFLength)
+		return fmt.Errorf("DMARC policy of %d bytes exceeds the limit of %d", len(text), MaxSPFLength)
 	}
 	return nil
 }
@@ -87,16 +87,16 @@ func checkDMARCTag(name, value string) error {
 		return checkChoice(value, "y", "n")
 	case "pct":
 		if n, err := strconv.Atoi(value); err != nil || n < 0 || n > 100 {
-			return errors.New("write a number from 0 to 100")
+			return errors.New("must be a number from 0 to 100")
 		}
 	case "ri":
 		if _, err := strconv.ParseUint(value, 10, 32); err != nil {
-			return errors.New("write a number of seconds")
+			return errors.New("must be a number of seconds")
 		}
 	case "fo":
 		for option := range strings.SplitSeq(value, ":") {
 			if err := checkChoice(strings.TrimSpace(option), "0", "1", "d", "s"); err != nil {
-				return fmt.Errorf("%w, several separated by colons", err)
+				return fmt.Errorf("%w, or several of these separated by colons", err)
 			}
 		}
 	case "rua", "ruf":
@@ -106,7 +106,7 @@ func checkDMARCTag(name, value string) error {
 			}
 		}
 	case "psd":
-		return errors.New("only public suffixes say that: leave it out")
+		return errors.New("this tag is only for public suffix domains: omit it")
 	}
 	return nil
 }
@@ -119,7 +119,7 @@ func checkChoice(value string, allowed ...string) error {
 			return nil
 		}
 	}
-	return errors.New("write " + strings.Join(allowed[:len(allowed)-1], ", ") + " or " + allowed[len(allowed)-1])
+	return errors.New("must be " + strings.Join(allowed[:len(allowed)-1], ", ") + " or " + allowed[len(allowed)-1])
 }
 
 // checkReportURI returns an error if uri is not valid in a rua or ruf tag.
@@ -127,22 +127,22 @@ func checkReportURI(uri string) error {
 	scheme, rest, ok := strings.Cut(uri, ":")
 	switch {
 	case strings.ContainsAny(uri, " \t"):
-		return errors.New("put commas between addresses, and no blanks into them")
+		return errors.New("addresses must be separated by commas and cannot contain spaces")
 	case ok && strings.EqualFold(scheme, "https") && strings.HasPrefix(rest, "//"):
 		return nil
 	case !ok && strings.Contains(uri, "@"):
-		return errors.New("write mailto: in front of the address: mailto:" + escapeInput(uri))
+		return errors.New("the address needs a mailto: prefix: use mailto:" + escapeInput(uri))
 	case !strings.EqualFold(scheme, "mailto"):
-		return errors.New("write an address for reports, such as mailto:dmarc@customer.example")
+		return errors.New("must be a report address, such as mailto:dmarc@customer.example")
 	}
 	address, _, _ := strings.Cut(rest, "?")
 	address, size, hasSize := strings.Cut(address, "!") // maximum report size (RFC 7489, section 6.2)
 	local, host, _ := strings.Cut(address, "@")
 	if _, err := ParseHost(host); local == "" || err != nil {
-		return errors.New("write a whole address after mailto:, such as mailto:dmarc@customer.example")
+		return errors.New("mailto: must be followed by a complete address, such as mailto:dmarc@customer.example")
 	}
 	if digits := strings.TrimRight(strings.ToLower(size), "kmgt"); hasSize && (digits == "" || !allDigits(digits) || len(size)-len(digits) > 1) {
-		return errors.New("write the largest size after ! as a number with k, m, g or t, such as !10m")
+		return errors.New("the size limit after ! must be a number with an optional unit k, m, g or t, such as !10m")
 	}
 	return nil
 }

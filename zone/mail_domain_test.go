@@ -15,7 +15,7 @@ func TestCheckMailDomainRejectsUnderscores(t *testing.T) {
 		"_spf.customer.example":              "records about customer.example",
 		"_mta-sts.customer.example":          "records about customer.example",
 		"_acme-challenge.customer.example":   "records about customer.example",
-		"_domainkey.example":                 "name the domain from which mail is sent",
+		"_domainkey.example":                 "use the domain that sends the mail",
 		"my_shop.customer.example":           "such as my-shop.customer.example",
 		"send.my_shop.customer.example":      "such as send.my-shop.customer.example",
 		"customer.example":                   "",

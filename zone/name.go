@@ -51,7 +51,7 @@ func ParseName(text string) (Name, error) {
 		wire = append(wire, 0)
 	}
 	if len(wire) > maxNameLength {
-		return "", fmt.Errorf("parsing name %s: %d octets, a name has at most %d", quoteInput(text), len(wire), maxNameLength)
+		return "", fmt.Errorf("parsing name %s: %d bytes exceeds the name limit of %d", quoteInput(text), len(wire), maxNameLength)
 	}
 	return Name(wire), nil
 }
@@ -63,7 +63,7 @@ func finishLabel(wire []byte, start int) error {
 	case n == 0:
 		return fmt.Errorf("empty label")
 	case n > maxLabelLength:
-		return fmt.Errorf("label of %d octets, at most %d", n, maxLabelLength)
+		return fmt.Errorf("label of %d bytes exceeds the limit of %d", n, maxLabelLength)
 	default:
 		wire[start] = byte(n)
 		return nil
@@ -77,17 +77,17 @@ func unescapeByte(text string) (c byte, n int, err error) {
 		return text[0], 1, nil
 	}
 	if len(text) < 2 {
-		return 0, 0, fmt.Errorf(`\ at the end`)
+		return 0, 0, fmt.Errorf(`trailing backslash`)
 	}
 	if !isDigit(text[1]) {
 		return text[1], 2, nil
 	}
 	if len(text) < 4 || !isDigit(text[2]) || !isDigit(text[3]) {
-		return 0, 0, fmt.Errorf(`\ and a digit without two more`)
+		return 0, 0, fmt.Errorf(`a \DDD escape needs three digits`)
 	}
 	v := int(text[1]-'0')*100 + int(text[2]-'0')*10 + int(text[3]-'0')
 	if v > 255 {
-		return 0, 0, fmt.Errorf(`\%d is no octet`, v)
+		return 0, 0, fmt.Errorf(`escape \%d is greater than 255`, v)
 	}
 	return byte(v), 4, nil
 }
@@ -106,9 +106,9 @@ func ParseHost(text string) (Name, error) {
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
 		case c == '*':
-			return "", fmt.Errorf("parsing host name %s: a wildcard cannot be claimed, give the name itself", quoteInput(text))
+			return "", fmt.Errorf("parsing host name %s: wildcards are not allowed: use a specific name", quoteInput(text))
 		case !isHostChar(c):
-			return "", fmt.Errorf("parsing host name %s: %q is not allowed, only letters, digits, hyphens and underscores are", quoteInput(text), c)
+			return "", fmt.Errorf("parsing host name %s: %q is not allowed: use only letters, digits, hyphens and underscores", quoteInput(text), c)
 		}
 	}
 	n, err := ParseName(text)
@@ -127,7 +127,7 @@ func ParseHost(text string) (Name, error) {
 		tld = l
 	}
 	if allDigits(tld) {
-		return "", fmt.Errorf("parsing host name %s: an address is not a name", quoteInput(text))
+		return "", fmt.Errorf("parsing host name %s: expected a host name, not an IP address", quoteInput(text))
 	}
 	return n, nil
 }
@@ -220,17 +220,17 @@ func (n Name) NumLabels() int {
 // too long.
 func (n Name) Child(labels ...string) (Name, error) {
 	if n == "" {
-		return "", fmt.Errorf("extending a name: there is none")
+		return "", fmt.Errorf("extending a name: name is empty")
 	}
 	size := len(n)
 	for _, l := range labels {
 		if l == "" || len(l) > maxLabelLength {
-			return "", fmt.Errorf("extending %s by %s: a label has 1 to %d octets", n, quoteInput(l), maxLabelLength)
+			return "", fmt.Errorf("extending %s by %s: a label must have 1 to %d bytes", n, quoteInput(l), maxLabelLength)
 		}
 		size += len(l) + 1
 	}
 	if size > maxNameLength {
-		return "", fmt.Errorf("extending %s by %s: %d octets, a name has at most %d", n, quoteInput(strings.Join(labels, ".")), size, maxNameLength)
+		return "", fmt.Errorf("extending %s by %s: %d bytes exceeds the name limit of %d", n, quoteInput(strings.Join(labels, ".")), size, maxNameLength)
 	}
 	var buf [maxNameLength]byte
 	wire := buf[:0]

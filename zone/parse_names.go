@@ -35,7 +35,7 @@ func ParseOwner(text string, apex Name) (Name, error) {
 	// origin would be appended.
 	for ancestor := apex; ancestor.NumLabels() > 1; ancestor = ancestor.Parent() {
 		if n.In(ancestor) {
-			return "", fmt.Errorf("%s is relative to %s and would become %s.%s: write it without %s, or the whole name with a final dot",
+			return "", fmt.Errorf("%s is relative to %s and would become %s.%s: omit %s, or use the full name with a trailing dot",
 				quoteInput(text), apex, n.Host(), apex, ancestor.Host())
 		}
 	}
@@ -62,11 +62,11 @@ func parseNameFromInput(text string) (Name, error) {
 		case err != nil:
 			return "", fmt.Errorf("parsing name %s: %w", quoteInput(text), err)
 		case size > 1 && c != '.' && isHostChar(c):
-			return "", fmt.Errorf(`%s: %s is the character %c, which needs no escape: write %c, or * where an export meant that by \052`, quoteInput(text), text[i:i+size], c, c)
+			return "", fmt.Errorf(`%s: %s is the character %c, which needs no escape: use %c (\052 in a zone export usually means the wildcard *)`, quoteInput(text), text[i:i+size], c, c)
 		case c == '*' && size == 1 && (i != 0 || len(text) > 1 && text[1] != '.'):
-			return "", fmt.Errorf("%s: a * stands for names only as the whole first label (RFC 4592 section 2.1.1): write *.example.net, or \\* for the character", quoteInput(text))
+			return "", fmt.Errorf("%s: a wildcard must be the entire first label (RFC 4592 section 2.1.1): use *.example.net, or \\* for a literal asterisk", quoteInput(text))
 		case size == 1 && !isHostChar(c) && c != '*' && c != '/': // RFC 2317 names contain a slash
-			return "", fmt.Errorf("%s: %q cannot be in a name: leave it out", quoteInput(text), c)
+			return "", fmt.Errorf("%s: %q is not allowed in a name", quoteInput(text), c)
 		}
 		i += size
 	}
@@ -78,23 +78,23 @@ func parseNameFromInput(text string) (Name, error) {
 func checkLooksLikeName(text string) error {
 	text = strings.TrimSuffix(text, ".")
 	if _, err := netip.ParseAddr(strings.Trim(text, "[]")); err == nil {
-		return errors.New("an address is not a name: give a host an A or AAAA record, and write the host's name")
+		return errors.New("expected a host name, not an IP address: add an A or AAAA record for a host, and use that host's name")
 	}
 	if i := strings.IndexFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }); i >= 0 {
-		return errors.New("an internationalised name is written in its A-label form: " + toALabels(text))
+		return errors.New("an internationalized name must be in Punycode (A-label) form: " + toALabels(text))
 	}
 	if sep := strings.Index(text, "://"); sep >= 0 {
-		return errors.New("a URL is not a name: write " + suggestHost(text[sep+3:]))
+		return errors.New("expected a host name, not a URL: use " + suggestHost(text[sep+3:]))
 	}
 	if sep := strings.LastIndexByte(text, '@'); sep >= 0 && sep < len(text)-1 {
-		return errors.New("a mail address is not a name: write " + suggestHost(text[sep+1:]))
+		return errors.New("expected a host name, not an email address: use " + suggestHost(text[sep+1:]))
 	}
 	if host, port, ok := cutLast(text, ':'); ok && host != "" && port != "" && allDigits(port) {
-		return errors.New("a port is not a part of a name: write " + suggestHost(host))
+		return errors.New("a host name cannot include a port: use " + suggestHost(host))
 	}
 	// 0/25.2.0.192.in-addr.arpa is a name (RFC 2317), but www.example.net/path is not.
 	if host, _, ok := strings.Cut(text, "/"); ok && !allDigits(host[strings.LastIndexByte(host, '.')+1:]) {
-		return errors.New("a path is not a part of a name: write " + suggestHost(host))
+		return errors.New("a host name cannot include a path: use " + suggestHost(host))
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func checkLooksLikeName(text string) error {
 func suggestHost(text string) string {
 	text = urlHost(text)
 	if _, err := netip.ParseAddr(strings.Trim(text, "[]")); err == nil || text == "" {
-		return "the name of a host"
+		return "a host name"
 	}
 	return strings.Trim(quoteInput(text), `"`)
 }

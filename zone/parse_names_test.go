@@ -44,7 +44,7 @@ func TestParseHostInput(t *testing.T) {
 			t.Errorf("ParseHostInput(%q) = %s, %v; want send.xn--bcher-kva.example", text, n.Host(), err)
 		}
 	}
-	for text, wantErr := range map[string]string{"": "empty", "https://192.0.2.1/": "an address is not a name", "customer": "two labels", "*.customer.example": "wildcard",
+	for text, wantErr := range map[string]string{"": "empty", "https://192.0.2.1/": "expected a host name, not an IP address", "customer": "two labels", "*.customer.example": "wildcard",
 		"a.example, b.example": "',' is not", "info@": "'@'", "bü cher.example": "A-label form", "a..example": "empty label"} {
 		if n, err := ParseHostInput(text); err == nil || !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("ParseHostInput(%q) = %s, %v; want an error containing %q", text, n, err, wantErr)

@@ -46,7 +46,7 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 		return nil, fmt.Errorf("rendering %q: a platform zone needs at least two labels", p.Apex)
 	}
 	if n, ok := readName([]byte(p.Contact)); !ok || n != p.Contact {
-		return nil, fmt.Errorf("rendering %s: contact %q is no name", p.Apex, p.Contact)
+		return nil, fmt.Errorf("rendering %s: contact %q is not a valid name", p.Apex, p.Contact)
 	}
 	out := &Platform{number: p.Number, apex: p.Apex, apexDepth: p.Apex.NumLabels(),
 		soaContact: p.Contact, mname: p.Apex, serial: p.Serial}
@@ -96,7 +96,7 @@ func (p *Platform) renderNameServers(b *blockBuilder, plan *PlatformPlan) error 
 	}
 	for _, s := range plan.Servers {
 		if !isNameServerLabel(s.Label) || p.findNameServer(s.Label) != nil {
-			return fmt.Errorf("name server %s: a label ns1, ns2, …, each once", quoteInput(s.Label))
+			return fmt.Errorf("name server %s: the label must be unique and of the form ns1, ns2, …", quoteInput(s.Label))
 		}
 		n, err := plan.Apex.Child(s.Label)
 		if err != nil {
@@ -194,11 +194,11 @@ func renderOperatorRecords(b *blockBuilder, plan *PlatformPlan) error {
 // name.
 func checkOperatorRecord(apex Name, s RRset) error {
 	if !s.Owner.In(apex) {
-		return fmt.Errorf("%s %s lies outside %s", s.Owner, s.Type, apex)
+		return fmt.Errorf("%s %s is outside %s", s.Owner, s.Type, apex)
 	}
 	if s.Owner == apex {
 		if s.Type == TypeNS || s.Type == TypeCNAME || s.Type == TypeDS {
-			return fmt.Errorf("%s %s: not at the apex of a platform zone", s.Owner, s.Type)
+			return fmt.Errorf("%s %s: not allowed at the apex of a platform zone", s.Owner, s.Type)
 		}
 		return nil
 	}
@@ -207,7 +207,7 @@ func checkOperatorRecord(apex Name, s RRset) error {
 		child = child.Parent()
 	}
 	if isReservedLabel(child.FirstLabel()) {
-		return fmt.Errorf("%s %s: %s and what lies below it is reserved", s.Owner, s.Type, child)
+		return fmt.Errorf("%s %s: %s and its subdomains are reserved", s.Owner, s.Type, child)
 	}
 	return nil
 }

@@ -57,7 +57,7 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 		return nil // the pool publishes no SPF record
 	}
 	if plan.SPFAll != "~all" && plan.SPFAll != "-all" {
-		return fmt.Errorf(`spf_all %s: "~all" or "-all"`, quoteInput(plan.SPFAll))
+		return fmt.Errorf(`spf_all %s: must be "~all" or "-all"`, quoteInput(plan.SPFAll))
 	}
 	for _, m := range plan.SPF {
 		if err := checkPoolSPFMechanism(m); err != nil {
@@ -67,7 +67,7 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 	text := formatSPF(plan.SPF, plan.SPFAll)
 	if len(text) > MaxSPFLength {
 		if plan.IncludeBase == "" {
-			return fmt.Errorf("spf: %d octets, and without a platform zone it cannot be split", len(text))
+			return fmt.Errorf("spf: the record is too long (%d bytes) and cannot be split without a platform zone", len(text))
 		}
 		var err error
 		if text, err = p.splitSPF(plan); err != nil {
@@ -75,7 +75,7 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 		}
 	}
 	if lookups := CountSPFLookups(plan.SPF) + len(p.spfIncludes); lookups > maxPoolSPFLookups || len(text) > MaxSPFLength {
-		return fmt.Errorf("spf: %d mechanisms need %d includes, and receivers follow %d (RFC 7208 section 4.6.4): merge address ranges, or include fewer vendors",
+		return fmt.Errorf("spf: %d mechanisms need %d includes, but the limit is %d (RFC 7208 section 4.6.4): merge address ranges, or include fewer vendors",
 			len(plan.SPF), lookups, maxPoolSPFLookups)
 	}
 	p.spf = newWireTXT(TTLMail, text)
@@ -91,21 +91,21 @@ func checkPoolSPFMechanism(m string) error {
 	family, text, _ := strings.Cut(m, ":")
 	if family == "include" {
 		if n, err := ParseHost(text); err != nil || n.Host() != text {
-			return fmt.Errorf("spf mechanism %s: %s is not the name of a host", quoteInput(m), quoteInput(text))
+			return fmt.Errorf("spf mechanism %s: %s is not a valid host name", quoteInput(m), quoteInput(text))
 		}
 		return nil
 	}
 	address, prefix, hasPrefix := strings.Cut(text, "/")
 	ip, err := netip.ParseAddr(address)
 	if err != nil || ip.Zone() != "" || (family != "ip4" || !ip.Is4()) && (family != "ip6" || !ip.Is6() || ip.Is4In6()) {
-		return fmt.Errorf("spf mechanism %s: only literal addresses, ip4:192.0.2.0/24 or ip6:2001:db8::/32, and include:vendor.example", quoteInput(m))
+		return fmt.Errorf("spf mechanism %s: must have the form ip4:192.0.2.0/24, ip6:2001:db8::/32 or include:vendor.example", quoteInput(m))
 	}
 	if !hasPrefix {
 		return nil
 	}
 	bits, err := strconv.Atoi(prefix)
 	if err != nil || bits < 1 || bits > ip.BitLen() || strconv.Itoa(bits) != prefix {
-		return fmt.Errorf("spf mechanism %s: prefix length 1 to %d", quoteInput(m), ip.BitLen())
+		return fmt.Errorf("spf mechanism %s: prefix length must be 1 to %d", quoteInput(m), ip.BitLen())
 	}
 	return nil
 }
@@ -156,15 +156,15 @@ func newMXRRset(list []MX) (wireRRset, error) {
 	var data [][]byte
 	for _, mx := range list {
 		if n, ok := readName([]byte(mx.Host)); !ok || n != mx.Host {
-			return wireRRset{}, fmt.Errorf("mx: host %q is no name", mx.Host)
+			return wireRRset{}, fmt.Errorf("mx: host %q is not a valid name", mx.Host)
 		}
 		if mx.Host == Root && len(list) > 1 {
-			return wireRRset{}, fmt.Errorf("mx: a null MX stands alone (RFC 7505 section 3)")
+			return wireRRset{}, fmt.Errorf("mx: a null MX cannot be combined with other MX records (RFC 7505 section 3)")
 		}
 		data = append(data, append([]byte{byte(mx.Preference >> 8), byte(mx.Preference)}, mx.Host...))
 	}
 	if len(data) > maxRRsetRecords {
-		return wireRRset{}, fmt.Errorf("mx: %d hosts, at most %d", len(data), maxRRsetRecords)
+		return wireRRset{}, fmt.Errorf("mx: %d hosts exceed the limit of %d", len(data), maxRRsetRecords)
 	}
 	return newWireRRset(TypeMX, TTLMail, sortRDATA(data)), nil
 }
@@ -172,10 +172,10 @@ func newMXRRset(list []MX) (wireRRset, error) {
 func (p *Pool) renderTrackingHost(plan *PoolPlan) error {
 	if plan.TrackingCNAME != "" {
 		if len(plan.TrackingAddresses) > 0 {
-			return fmt.Errorf("tracking: addresses beside a CNAME; give one of the two (RFC 1034 section 3.6.2)")
+			return fmt.Errorf("tracking: specify either addresses or a CNAME, not both (RFC 1034 section 3.6.2)")
 		}
 		if n, ok := readName([]byte(plan.TrackingCNAME)); !ok || n != plan.TrackingCNAME || n == Root {
-			return fmt.Errorf("tracking: CNAME %q is no name of a host", plan.TrackingCNAME)
+			return fmt.Errorf("tracking: CNAME %q is not a valid host name", plan.TrackingCNAME)
 		}
 		p.trackingCNAME = newWireRRset(TypeCNAME, TTLTracking, [][]byte{[]byte(plan.TrackingCNAME)})
 		return nil
@@ -212,11 +212,11 @@ func addressesToRDATA(addresses []netip.Addr) (ipv4, ipv6 [][]byte, err error) {
 		case a.Is6() && !a.Is4In6() && a.Zone() == "":
 			ipv6 = append(ipv6, a.AsSlice())
 		default:
-			return nil, nil, fmt.Errorf("address %q: neither IPv4 nor plain IPv6", a)
+			return nil, nil, fmt.Errorf("address %q: must be an IPv4 address or a plain IPv6 address", a)
 		}
 	}
 	if len(addresses) > maxRRsetRecords {
-		return nil, nil, fmt.Errorf("%d addresses, at most %d", len(addresses), maxRRsetRecords)
+		return nil, nil, fmt.Errorf("%d addresses exceed the limit of %d", len(addresses), maxRRsetRecords)
 	}
 	return sortRDATA(ipv4), sortRDATA(ipv6), nil
 }

@@ -48,7 +48,7 @@ type MismatchError struct {
 }
 
 func (e *MismatchError) Error() string {
-	return fmt.Sprintf("%s answers otherwise to %s: %s", e.Server, e.Question, e.Answer)
+	return fmt.Sprintf("%s returned an unexpected answer for %s: %s", e.Server, e.Question, e.Answer)
 }
 
 // Poll sends the questions that have not passed yet. It returns nil once all have passed, and

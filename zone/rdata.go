@@ -27,7 +27,7 @@ func CheckRecord(owner Name, t Type, data []byte) error {
 		}
 		n, ok := readName(field)
 		if !ok {
-			return fmt.Errorf("no name where one belongs")
+			return fmt.Errorf("missing or invalid domain name")
 		}
 		return checkTargetName(t, n)
 	})
@@ -56,12 +56,12 @@ func CheckType(t Type) error {
 		supported = append(supported, t.String())
 	}
 	slices.Sort(supported)
-	reason := "authd has only " + strings.Join(supported, ", ") + ": leave it out"
+	reason := "unsupported type: authd supports only " + strings.Join(supported, ", ")
 	switch t {
 	case TypeSOA:
-		reason = "a zone's SOA is managed"
+		reason = "the SOA record is managed by authd"
 	case typeSPF:
-		reason = "receivers read SPF from TXT records alone (RFC 7208 section 3.1): write a TXT record with the same value"
+		reason = "receivers read SPF only from TXT records (RFC 7208 section 3.1): use a TXT record with the same value"
 	}
 	return fmt.Errorf("adding %s records: %s", t, reason)
 }
@@ -111,7 +111,7 @@ func (l rdataLayout) forEachField(data []byte, visit func(f rdataField, field []
 	for _, f := range l.fields {
 		size, ok := f.size(data[off:])
 		if !ok {
-			return fmt.Errorf("%d octets of data: too short", len(data))
+			return fmt.Errorf("record data is too short (%d bytes)", len(data))
 		}
 		if err := visit(f, data[off:off+size]); err != nil {
 			return err
@@ -119,7 +119,7 @@ func (l rdataLayout) forEachField(data []byte, visit func(f rdataField, field []
 		off += size
 	}
 	if off != len(data) {
-		return fmt.Errorf("%d octets of data: %d too many", len(data), len(data)-off)
+		return fmt.Errorf("record data of %d bytes is too long by %d", len(data), len(data)-off)
 	}
 	return nil
 }
@@ -166,7 +166,7 @@ func lowercaseRDATANames(t Type, data []byte) {
 func checkTargetName(t Type, n Name) error {
 	if n == Root {
 		if t == TypeNS || t == TypeCNAME || t == TypePTR {
-			return fmt.Errorf("the root is not a host: write a name")
+			return fmt.Errorf("the target must be a host name, not the root")
 		}
 		return nil // the root means "no service" or "the owner name"
 	}
@@ -177,7 +177,7 @@ func checkTargetName(t Type, n Name) error {
 	for i := range len(text) {
 		// A wildcard also matches its literal name, and RFC 2317 names contain a slash.
 		if c := text[i]; !isHostChar(c) && c != '*' && c != '/' {
-			return fmt.Errorf("%s: %q cannot be in the name of a host", quoteInput(text), c)
+			return fmt.Errorf("%s: %q is not allowed in a host name", quoteInput(text), c)
 		}
 	}
 	return nil
@@ -191,14 +191,14 @@ func isHostChar(c byte) bool {
 // checkAAAA rejects IPv4-mapped IPv6 addresses, which are not routable.
 func checkAAAA(data []byte) error {
 	if a := netip.AddrFrom16([16]byte(data)); a.Is4In6() {
-		return fmt.Errorf("%s is an IPv4 address in another form: write an A record with %s", a, a.Unmap())
+		return fmt.Errorf("%s is an IPv4-mapped address: use an A record with %s", a, a.Unmap())
 	}
 	return nil
 }
 
 func checkNullMX(data []byte) error {
 	if preference := bigEndian16(data); string(data[2:]) == string(Root) && preference != 0 {
-		return fmt.Errorf("a null MX has preference 0 (RFC 7505 section 3): write 0 . instead")
+		return fmt.Errorf("a null MX must have preference 0 (RFC 7505 section 3): use 0 . instead")
 	}
 	return nil
 }
@@ -209,14 +209,14 @@ func bigEndian16(data []byte) int { return int(binary.BigEndian.Uint16(data)) }
 // for an algorithm that is not in want.
 func checkDigestLength(name string, length int, want map[byte]int, algorithm byte) error {
 	if n := want[algorithm]; n != 0 && n != length {
-		return fmt.Errorf("%s %d has %d octets, not %d: copy all of it", name, algorithm, n, length)
+		return fmt.Errorf("%s %d must have %d bytes, not %d: copy the whole digest", name, algorithm, n, length)
 	}
 	return nil
 }
 
 func checkDS(data []byte) error {
 	if !slices.Contains([]byte{1, 2, 4}, data[3]) {
-		return fmt.Errorf("digest type %d: resolvers check 2 (SHA-256) and 4 (SHA-384): copy another of the child's DS records", data[3])
+		return fmt.Errorf("unsupported digest type %d: use the child zone's DS record with type 2 (SHA-256) or 4 (SHA-384)", data[3])
 	}
 	return checkDigestLength("a digest of type", len(data)-4, map[byte]int{1: 20, 2: 32, 4: 48}, data[3])
 }
@@ -227,7 +227,7 @@ func checkTLSA(data []byte) error {
 		limit byte
 	}{{"usage", 3}, {"selector", 1}, {"matching type", 2}} {
 		if data[i] > field.limit && data[i] != 255 {
-			return fmt.Errorf("%s %d is not assigned: write 0 to %d (RFC 6698 section 2.1)", field.name, data[i], field.limit)
+			return fmt.Errorf("%s %d is not assigned: use 0 to %d (RFC 6698 section 2.1)", field.name, data[i], field.limit)
 		}
 	}
 	return checkDigestLength("a digest of matching type", len(data)-3, map[byte]int{1: 32, 2: 64}, data[2])
@@ -239,7 +239,7 @@ func checkCAA(data []byte) error {
 	tag := strings.ToLower(string(data[2 : 2+size]))
 	value := string(data[2+size:])
 	if tag == "" || len(tag) > 15 || strings.Trim(tag, "abcdefghijklmnopqrstuvwxyz0123456789") != "" {
-		return fmt.Errorf("tag %s: 1 to 15 letters and digits, such as issue, issuewild or iodef (RFC 8659 section 4.1)", quoteInput(tag))
+		return fmt.Errorf("tag %s: must be 1 to 15 letters and digits, such as issue, issuewild or iodef (RFC 8659 section 4.1)", quoteInput(tag))
 	}
 	switch tag {
 	case "issue", "issuewild":
@@ -249,12 +249,12 @@ func checkCAA(data []byte) error {
 			return fmt.Errorf("issuer %s: %w", quoteInput(issuer), err)
 		}
 		if i := strings.IndexFunc(issuer, func(r rune) bool { return !isHostChar(byte(r)) }); i >= 0 {
-			return fmt.Errorf(`issuer %s: write the domain of one authority, such as "ca.example", or ";" for none (RFC 8659 section 4.2)`, quoteInput(issuer))
+			return fmt.Errorf(`issuer %s: must be the domain of one CA, such as "ca.example", or ";" for none (RFC 8659 section 4.2)`, quoteInput(issuer))
 		}
 	case "iodef":
 		scheme, rest, _ := strings.Cut(value, ":")
 		if !slices.Contains([]string{"mailto", "http", "https"}, strings.ToLower(scheme)) || rest == "" {
-			return fmt.Errorf(`iodef %s: write a URL, such as "mailto:security@customer.example" (RFC 8659 section 4.4)`, quoteInput(value))
+			return fmt.Errorf(`iodef %s: must be a URL, such as "mailto:security@customer.example" (RFC 8659 section 4.4)`, quoteInput(value))
 		}
 	}
 	return nil

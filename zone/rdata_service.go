@@ -21,17 +21,17 @@ const (
 func checkSVCB(data []byte) error {
 	rest := data[2+nameLength(data[2:]):]
 	if bigEndian16(data) == 0 && len(rest) > 0 {
-		return fmt.Errorf("priority 0 makes an alias, which has no parameters (RFC 9460 section 2.4.2): write priority 1, or leave them out")
+		return fmt.Errorf("priority 0 (AliasMode) does not allow parameters (RFC 9460 section 2.4.2): use priority 1, or omit them")
 	}
 	values := make(map[int][]byte)
 	for prevKey := -1; len(rest) > 0; {
 		if len(rest) < 4 || len(rest) < 4+bigEndian16(rest[2:]) {
-			return fmt.Errorf("a parameter is cut short (RFC 9460 section 2.2)")
+			return fmt.Errorf("a parameter is truncated (RFC 9460 section 2.2)")
 		}
 		key := bigEndian16(rest)
 		size := bigEndian16(rest[2:])
 		if key <= prevKey || key > svcIPv6Hint {
-			return fmt.Errorf("%s is there twice, or unknown to some name servers: leave it out", svcKeyName(key))
+			return fmt.Errorf("%s is a duplicate or is not supported by all name servers: omit it", svcKeyName(key))
 		}
 		values[key] = rest[4 : 4+size]
 		prevKey = key
@@ -41,15 +41,15 @@ func checkSVCB(data []byte) error {
 		}
 	}
 	if _, ok := values[svcALPN]; !ok && values[svcNoDefaultALPN] != nil {
-		return fmt.Errorf("no-default-alpn alone leaves no protocol (RFC 9460 section 7.1.1): add alpn, such as alpn=h2")
+		return fmt.Errorf("no-default-alpn requires alpn (RFC 9460 section 7.1.1): add alpn, such as alpn=h2")
 	}
 	for list, prevKey := values[svcMandatory], 0; len(list) > 0; list = list[2:] {
 		key := bigEndian16(list)
 		if key <= prevKey {
-			return fmt.Errorf("mandatory names itself, or a key twice or out of order (RFC 9460 section 8)")
+			return fmt.Errorf("mandatory lists itself, or has duplicate or unordered keys (RFC 9460 section 8)")
 		}
 		if _, ok := values[key]; !ok {
-			return fmt.Errorf("mandatory names %s, which is not there (RFC 9460 section 8): add it, or leave it out of mandatory", svcKeyName(key))
+			return fmt.Errorf("mandatory lists %s, which is missing (RFC 9460 section 8): add it, or delete it from mandatory", svcKeyName(key))
 		}
 		prevKey = key
 	}
@@ -64,14 +64,14 @@ func checkSvcParam(key int, value []byte) error {
 	switch key {
 	case svcMandatory:
 		ok = len(value) > 0 && len(value)%2 == 0
-		want = "one key at least (RFC 9460 section 8)"
+		want = "at least one key (RFC 9460 section 8)"
 	case svcALPN:
 		off := 0
 		for off < len(value) && value[off] > 0 {
 			off += int(value[off]) + 1
 		}
 		ok = off == len(value) && off > 0
-		want = "one protocol at least, such as alpn=h2 (RFC 9460 section 7.1.1)"
+		want = "at least one protocol, such as alpn=h2 (RFC 9460 section 7.1.1)"
 	case svcNoDefaultALPN:
 		ok, want = len(value) == 0, "no value"
 	case svcPort:

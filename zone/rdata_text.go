@@ -40,13 +40,13 @@ func parseTXT(value string) ([]byte, error) {
 	case strings.HasPrefix(text, `"`):
 		return parseQuotedStrings(text)
 	case text == "":
-		return nil, fmt.Errorf(`empty: write "" for an empty text`)
+		return nil, fmt.Errorf(`empty value: use "" for an empty string`)
 	case len(text) > maxRRsetSize/2:
-		return nil, fmt.Errorf("%d octets, at most %d", len(text), maxRRsetSize/2)
+		return nil, fmt.Errorf("%d bytes exceeds the limit of %d", len(text), maxRRsetSize/2)
 	case strings.ContainsAny(text, "\r\n"):
-		return nil, fmt.Errorf("a line end inside: write the text in one line, and each record as a value of its own")
+		return nil, fmt.Errorf("the value contains a line break: use one line per value and one value per record")
 	case strings.Contains(text, `\`):
-		return nil, fmt.Errorf(`a \ in text without quotes: leave it out, or write the text in quotes and \\ for the character`)
+		return nil, fmt.Errorf(`backslash in unquoted text: delete it, or quote the text and escape it as \\`)
 	}
 	return encodeTXT(text), nil
 }
@@ -68,7 +68,7 @@ func parseQuotedStrings(text string) ([]byte, error) {
 		case c == '"':
 			quoted = !quoted
 		case !quoted && c != ' ' && c != '\t':
-			return nil, fmt.Errorf(`text outside the quotes: write one " at each end, and \" for one inside`)
+			return nil, fmt.Errorf(`text outside the quotes: put one " at each end, and escape inner quotes as \"`)
 		case c == '\\':
 			i++
 		}

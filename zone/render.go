@@ -59,11 +59,11 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 	case p.Zone == "" || p.Zone.NumLabels() < 2:
 		return fmt.Errorf("the zone %q needs at least two labels", p.Zone)
 	case len(p.Servers) == 0 || len(p.Servers) > maxNameServersPerDelegation:
-		return fmt.Errorf("%d name servers, a delegated domain has 1 to %d", len(p.Servers), maxNameServersPerDelegation)
+		return fmt.Errorf("got %d name servers, but a delegated domain needs 1 to %d", len(p.Servers), maxNameServersPerDelegation)
 	case p.KeysFrom != "" && (len(p.Keys) > 0 || len(p.Attachment) > 0):
 		return fmt.Errorf("both KeysFrom and keys or an attachment are set")
 	case len(p.Targets.Keys) > 0 || p.Targets.Bounce.Name != "" || p.Targets.Tracking.Name != "":
-		return fmt.Errorf("a delegated domain has no targets but that of its policy")
+		return fmt.Errorf("a delegated domain cannot have CNAME targets other than the DMARC target")
 	}
 	kind := anchorUnprovenZone
 	if p.Proven {
@@ -74,11 +74,11 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 	names := make([]Name, 0, maxNameServersPerDelegation)
 	for _, s := range p.Servers {
 		if s.Name == "" || s.Name.In(p.Zone) || !isNameServerLabel(s.Server) {
-			return fmt.Errorf("server name %q for %q: it must lie in a platform zone and name a server ns1, ns2, …", s.Name, s.Server)
+			return fmt.Errorf("server name %q for %q: must be in a platform zone and refer to a name server ns1, ns2, …", s.Name, s.Server)
 		}
 		bn := b.addAnchor(anchorCNAMETarget, s.Platform, s.Name)
 		if bn.flags&nodeFlagNameServer != 0 {
-			return fmt.Errorf("server name %s is there twice", s.Name)
+			return fmt.Errorf("server name %s appears twice", s.Name)
 		}
 		bn.flags |= nodeFlagNameServer | nodeFlagAlwaysExists // a name server always has addresses
 		bn.nameServerLabel = s.Server
@@ -193,11 +193,11 @@ func (b *blockBuilder) addDKIMKey(bn *draftNode, k KeyRecord) error {
 
 func (b *blockBuilder) addCNAMEDomain(p *Plan) error {
 	if p.Zone != "" || len(p.Servers) > 0 || len(p.Records) > 0 || p.KeysFrom != "" {
-		return fmt.Errorf("a domain in CNAME mode has neither zone nor servers nor extra records")
+		return fmt.Errorf("a domain in CNAME mode cannot have a zone, name servers or custom records")
 	}
 	for _, t := range p.Targets.Keys {
 		if t.Name == "" {
-			return fmt.Errorf("a key slot without a target")
+			return fmt.Errorf("a DKIM selector has no CNAME target")
 		}
 		if _, err := b.addTarget(t); err != nil {
 			return err
@@ -229,7 +229,7 @@ func (b *blockBuilder) addCNAMEDomain(p *Plan) error {
 		return nil
 	}
 	if p.Targets.DMARC.Name == "" {
-		return fmt.Errorf("a DMARC policy without a target to publish it at")
+		return fmt.Errorf("the DMARC policy has no CNAME target")
 	}
 	return b.addDMARCTarget(p)
 }

@@ -92,7 +92,7 @@ func ParseRRset(owner Name, t Type, ttl uint32, values []string) (RRset, error) 
 		return RRset{}, err
 	}
 	if len(values) > maxRRsetRecords {
-		return RRset{}, fmt.Errorf("reading %s records: %d values, at most %d", t, len(values), maxRRsetRecords)
+		return RRset{}, fmt.Errorf("reading %s records: %d values exceed the limit of %d", t, len(values), maxRRsetRecords)
 	}
 	for _, v := range values {
 		data, err := parseRDATA(t, v)
@@ -121,7 +121,7 @@ func checkStoredRRset(s RRset) error {
 			return fmt.Errorf("checking %s %s: %w", s.Owner, s.Type, err)
 		}
 		if i > 0 && bytes.Compare(s.Data[i-1], d) >= 0 {
-			return fmt.Errorf("checking %s %s: data not sorted, or twice the same", s.Owner, s.Type)
+			return fmt.Errorf("checking %s %s: values are unsorted or duplicated", s.Owner, s.Type)
 		}
 		size += len(d)
 	}
@@ -129,9 +129,9 @@ func checkStoredRRset(s RRset) error {
 	case len(s.Data) == 0:
 		return fmt.Errorf("checking %s %s: no values", s.Owner, s.Type)
 	case s.Type == TypeCNAME && len(s.Data) > 1:
-		return fmt.Errorf("checking %s %s: a name has at most one (RFC 2181 section 10.1)", s.Owner, s.Type)
+		return fmt.Errorf("checking %s %s: a name can have only one CNAME record (RFC 2181 section 10.1)", s.Owner, s.Type)
 	case len(s.Data) > maxRRsetRecords || size > maxRRsetSize:
-		return fmt.Errorf("checking %s %s: %d records of %d octets, at most %d of %d", s.Owner, s.Type, len(s.Data), size, maxRRsetRecords, maxRRsetSize)
+		return fmt.Errorf("checking %s %s: record set is too large (count %d, %d bytes): the limits are %d records and %d bytes", s.Owner, s.Type, len(s.Data), size, maxRRsetRecords, maxRRsetSize)
 	case s.TTL < MinTTL || s.TTL > MaxTTL:
 		return fmt.Errorf("checking %s %s: TTL %d, must be %d to %d", s.Owner, s.Type, s.TTL, MinTTL, MaxTTL)
 	}
@@ -142,12 +142,12 @@ func checkStoredRRset(s RRset) error {
 // what the server relies on: the length of addresses, the strings of TXT records, and target names.
 func checkStoredRDATA(t Type, data []byte) error {
 	if len(data) > maxRRsetSize {
-		return fmt.Errorf("%d octets of data, at most %d", len(data), maxRRsetSize)
+		return fmt.Errorf("record data of %d bytes exceeds the limit of %d", len(data), maxRRsetSize)
 	}
 	switch t {
 	case TypeA, TypeAAAA:
 		if want := map[Type]int{TypeA: 4, TypeAAAA: 16}[t]; len(data) != want {
-			return fmt.Errorf("an address of %d octets, not %d", len(data), want)
+			return fmt.Errorf("address has %d bytes, want %d", len(data), want)
 		}
 	case TypeTXT:
 		off := 0
@@ -155,7 +155,7 @@ func checkStoredRDATA(t Type, data []byte) error {
 			off += int(data[off]) + 1
 		}
 		if off != len(data) || off == 0 {
-			return fmt.Errorf("data are not strings")
+			return fmt.Errorf("record data is not a sequence of character strings")
 		}
 	default:
 		off, ok := rdataTargetOffset(t)
@@ -167,7 +167,7 @@ func checkStoredRDATA(t Type, data []byte) error {
 		}
 		n, ok := readName(data[off:])
 		if !ok || len(n) != len(data)-off && !t.hasSVCBLayout() || string(n) != string(data[off:off+len(n)]) {
-			return fmt.Errorf("data have no name in lower case where one belongs, or more after it")
+			return fmt.Errorf("record data lacks a lowercase domain name, or has trailing bytes")
 		}
 	}
 	return nil
@@ -216,11 +216,11 @@ func parseAddress(t Type, text string) ([]byte, error) {
 	a, err := netip.ParseAddr(text)
 	switch {
 	case err != nil || a.Zone() != "":
-		return nil, fmt.Errorf("not an address: write one like %s, or a CNAME record for another name", rdataLayouts[t].example)
+		return nil, fmt.Errorf("not an IP address: use an address such as %s, or a CNAME record to point to a name", rdataLayouts[t].example)
 	case t == TypeA && !a.Is4():
-		return nil, fmt.Errorf("an IPv6 address: write an AAAA record")
+		return nil, fmt.Errorf("this is an IPv6 address: use an AAAA record")
 	case t == TypeAAAA && a.Is4():
-		return nil, fmt.Errorf("an IPv4 address: write an A record")
+		return nil, fmt.Errorf("this is an IPv4 address: use an A record")
 	}
 	return a.AsSlice(), nil
 }
@@ -237,7 +237,7 @@ func parseRDATAWithMiekg(t Type, text string) ([]byte, error) {
 // invalidDataError returns the error for an invalid value of type t. It includes an example of a
 // valid one.
 func invalidDataError(t Type) error {
-	return fmt.Errorf("not %s data: write it like %s", t, rdataLayouts[t].example)
+	return fmt.Errorf("invalid %s data: expected a value such as %s", t, rdataLayouts[t].example)
 }
 
 // parsePlainTXT converts quoted strings of printable characters without escapes to RDATA, and
@@ -306,10 +306,10 @@ func parseGenericRDATA(t Type, fields []string) ([]byte, error) {
 	}
 	data, err := hex.DecodeString(strings.Join(fields[1:], ""))
 	if err != nil {
-		return nil, fmt.Errorf(`\# needs octets in hexadecimal: %w`, err)
+		return nil, fmt.Errorf(`\# needs hexadecimal data: %w`, err)
 	}
 	if uint64(len(data)) != length {
-		return nil, fmt.Errorf(`\# says %d octets, there are %d`, length, len(data))
+		return nil, fmt.Errorf(`\# length is %d, but the data length is %d`, length, len(data))
 	}
 	lowercaseRDATANames(t, data)
 	if err := checkStoredRDATA(t, data); err != nil {
@@ -326,22 +326,22 @@ func checkSingleRecord(text string) error {
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
 		case c == '\n' || c == '\r':
-			return fmt.Errorf("a line end inside: write a value in one line, and each record as a value of its own")
+			return fmt.Errorf("the value contains a line break: use one line per value and one value per record")
 		case c == '\\':
 			i++
 		case c == '"':
 			quoted = !quoted
 		case quoted:
 		case c == ';':
-			return fmt.Errorf("a ; outside quotes begins a comment: leave it out, or put the text into quotes")
+			return fmt.Errorf("a ; outside quotes begins a comment: delete it, or quote the text")
 		case c == '(' || c == ')':
-			return fmt.Errorf("parentheses outside quotes: leave them out")
+			return fmt.Errorf("parentheses are not allowed outside quotes")
 		case c == '@' && (i == 0 || text[i-1] == ' ') && (i+1 == len(text) || text[i+1] == ' '):
-			return fmt.Errorf("@ has no meaning here, write the name")
+			return fmt.Errorf("@ is not allowed in a value: use the full name")
 		}
 	}
 	if quoted {
-		return fmt.Errorf("a quote is not closed")
+		return fmt.Errorf("unterminated quote")
 	}
 	return nil
 }

@@ -11,12 +11,12 @@ func checkRRsetConflicts(s RRset) error {
 	case TypeMX:
 		for _, d := range s.Data {
 			if len(s.Data) > 1 && string(d[2:]) == string(Root) {
-				return fmt.Errorf("%s MX: a null MX stands alone (RFC 7505 section 3): leave out 0 . or the other hosts", s.Owner)
+				return fmt.Errorf("%s MX: a null MX cannot be combined with other MX records (RFC 7505 section 3): delete either 0 . or the other hosts", s.Owner)
 			}
 		}
 	case TypeCNAME:
 		if len(s.Data) == 1 && Name(s.Data[0]) == s.Owner {
-			return fmt.Errorf("%s CNAME: an alias of itself leads nowhere: write another name", s.Owner)
+			return fmt.Errorf("%s CNAME: the record points to itself: use another target", s.Owner)
 		}
 	case TypeTXT:
 		return checkDuplicateMailPolicies(s)
@@ -41,10 +41,10 @@ func checkDuplicateMailPolicies(s RRset) error {
 		}
 	}
 	if numSPF > 1 {
-		return fmt.Errorf("%s TXT: two SPF records are an error for receivers (RFC 7208 section 4.5): write one with the terms of both", s.Owner)
+		return fmt.Errorf("%s TXT: only one SPF record is allowed (RFC 7208 section 4.5): merge them", s.Owner)
 	}
 	if numDMARC > 1 {
-		return fmt.Errorf("%s TXT: receivers ignore two DMARC policies at one name (RFC 7489 section 6.6.3): write one", s.Owner)
+		return fmt.Errorf("%s TXT: receivers ignore multiple DMARC policies at one name (RFC 7489 section 6.6.3): keep only one", s.Owner)
 	}
 	return nil
 }

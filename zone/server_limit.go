@@ -58,11 +58,11 @@ func (c *RateLimit) Check() error {
 		}
 	}
 	if len(c.Exempt) > maxExemptPrefixes {
-		return fmt.Errorf("exempt: %d prefixes, at most %d", len(c.Exempt), maxExemptPrefixes)
+		return fmt.Errorf("exempt: %d prefixes exceed the limit of %d", len(c.Exempt), maxExemptPrefixes)
 	}
 	for i, p := range c.Exempt {
 		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() {
-			return fmt.Errorf("exempt[%d]: %s has host bits set: write %s", i, p, p.Masked())
+			return fmt.Errorf("exempt[%d]: %s has host bits set: use %s", i, p, p.Masked())
 		}
 	}
 	return nil

@@ -36,13 +36,13 @@ func (r *Responder) dispatchTSIG(v queryVerdict, dst, message []byte, from *quer
 	switch {
 	case v == verdictUnknownTSIGKey && q.tsig.keyName != nil && r.tsigHandler.HasKey(q.tsig.keyName):
 	case v == verdictUnknownTSIGKey:
-		r.tsigHandler.ReportRejection(from.addr(), "a signature with a key that is not known here")
+		r.tsigHandler.ReportRejection(from.addr(), "a request signed with an unknown TSIG key")
 		return dst, false
 	case isTransfer && v == verdictMalformed:
-		r.tsigHandler.ReportRejection(from.addr(), "a request for a zone that is malformed or cut off")
+		r.tsigHandler.ReportRejection(from.addr(), "a malformed or truncated zone transfer request")
 		return dst, false
 	case isTransfer:
-		r.tsigHandler.ReportRejection(from.addr(), "a request for a zone without a signature")
+		r.tsigHandler.ReportRejection(from.addr(), "a zone transfer request without a TSIG signature")
 		return dst, false
 	default:
 		return dst, false

@@ -24,7 +24,7 @@ func checkMailTXT(owner Name, text string) error {
 	case !strings.EqualFold(version, spfVersion):
 		return nil
 	case trimmed != text:
-		return fmt.Errorf("receivers ignore an SPF record that does not begin with %s: leave out what is in front of it", spfVersion)
+		return fmt.Errorf("receivers ignore an SPF record that does not begin with %s: delete the characters before it", spfVersion)
 	}
 	return checkSPFRecord(text)
 }
@@ -42,7 +42,7 @@ func IsSPF(text string) bool {
 func checkSPFRecord(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
-			return fmt.Errorf("SPF record: %q in it: only printable ASCII is allowed", c)
+			return fmt.Errorf("SPF record: invalid character %q: only printable ASCII is allowed", c)
 		}
 	}
 	terms := strings.Fields(text)[1:]
@@ -51,7 +51,7 @@ func checkSPFRecord(text string) error {
 		needsLookup, err := analyzeSPFTerm(term)
 		if name := strings.ToLower(spfModifierName(term)); name == "redirect" || name == "exp" {
 			if seen[name] {
-				err = errors.New(name + "= is there twice")
+				err = errors.New(name + "= appears twice")
 			}
 			seen[name] = true
 		}
@@ -63,7 +63,7 @@ func checkSPFRecord(text string) error {
 		}
 	}
 	if lookups > maxSPFLookups {
-		return fmt.Errorf("SPF record: %d terms cost receivers a look-up each, and the limit is %d (RFC 7208 section 4.6.4): write addresses as ip4: and ip6: terms", lookups, maxSPFLookups)
+		return fmt.Errorf("SPF record: %d DNS lookups exceed the limit of %d (RFC 7208 section 4.6.4): list addresses with ip4: and ip6: instead", lookups, maxSPFLookups)
 	}
 	return nil
 }
@@ -88,15 +88,15 @@ func analyzeSPFTerm(term string) (needsLookup bool, err error) {
 		case "exp":
 			return false, checkSPFDomain(value)
 		case "v":
-			return false, errors.New("the record has its version already: leave it out")
+			return false, errors.New("duplicate version tag: delete it")
 		case "ip4", "ip6", "include", "a", "mx", "exists", "ptr", "all":
-			return false, errors.New("a mechanism has a colon: write " + name + ":" + escapeInput(value))
+			return false, errors.New("a mechanism takes a colon, not an equals sign: use " + name + ":" + escapeInput(value))
 		}
 		return false, checkSPFMacros(value)
 	}
 	bare := strings.TrimLeft(term, "+-~?")
 	if len(term)-len(bare) > 1 {
-		return false, errors.New("one of + - ~ ? at most")
+		return false, errors.New("only one qualifier (+ - ~ ?) is allowed")
 	}
 	name, value := bare, ""
 	if i := strings.IndexAny(bare, ":/"); i >= 0 {
@@ -106,14 +106,14 @@ func analyzeSPFTerm(term string) (needsLookup bool, err error) {
 	switch name = strings.ToLower(name); name {
 	case "all":
 		if value != "" {
-			return false, errors.New("all has no value")
+			return false, errors.New("the all mechanism takes no value")
 		}
 		return false, nil
 	case "ip4", "ip6":
 		return false, checkSPFAddress(name, argument)
 	case "include", "exists":
 		if !hasArgument {
-			return true, errors.New("write a domain after it: " + name + ":other.example")
+			return true, errors.New("a domain is required, such as " + name + ":other.example")
 		}
 		return true, checkSPFDomain(argument)
 	case "a", "mx", "ptr":
@@ -123,7 +123,7 @@ func analyzeSPFTerm(term string) (needsLookup bool, err error) {
 		}
 		return true, err
 	}
-	return false, errors.New("receivers know no such term, and reject the whole record: " + suggestSPFTerm(bare))
+	return false, errors.New("unknown mechanism, which makes receivers reject the whole record: " + suggestSPFTerm(bare))
 }
 
 // suggestSPFTerm returns advice for an unknown SPF term, which is often a bare address or name.
@@ -131,14 +131,14 @@ func suggestSPFTerm(term string) string {
 	address, _, _ := strings.Cut(term, "/")
 	if a, err := netip.ParseAddr(address); err == nil {
 		if a.Is4() {
-			return "write ip4:" + escapeInput(term)
+			return "use ip4:" + escapeInput(term)
 		}
-		return "write ip6:" + escapeInput(term)
+		return "use ip6:" + escapeInput(term)
 	}
 	if strings.Contains(term, ".") && checkLooksLikeName(term) == nil {
-		return "write include:" + escapeInput(term) + " or a:" + escapeInput(term)
+		return "use include:" + escapeInput(term) + " or a:" + escapeInput(term)
 	}
-	return "write ip4:, ip6:, include:, a, mx or all"
+	return "use ip4:, ip6:, include:, a, mx or all"
 }
 
 func checkSPFAddress(family, text string) error {
@@ -146,11 +146,11 @@ func checkSPFAddress(family, text string) error {
 	a, err := netip.ParseAddr(address)
 	switch {
 	case err != nil || a.Zone() != "":
-		return errors.New("write an address after it, such as ip4:192.0.2.0/24")
+		return errors.New("an IP address is required, such as ip4:192.0.2.0/24")
 	case a.Is4() != (family == "ip4"):
-		return errors.New("the address is of the other family: write " + map[bool]string{true: "ip4:", false: "ip6:"}[a.Is4()] + escapeInput(text))
+		return errors.New("wrong address family: use " + map[bool]string{true: "ip4:", false: "ip6:"}[a.Is4()] + escapeInput(text))
 	case hasPrefix && !isValidPrefixLength(prefix, a.BitLen()):
-		return fmt.Errorf("write a prefix length from 0 to %d", a.BitLen())
+		return fmt.Errorf("the prefix length must be from 0 to %d", a.BitLen())
 	}
 	return nil
 }
@@ -165,7 +165,7 @@ func isValidPrefixLength(text string, limit int) bool {
 // cutSPFPrefixLengths removes the CIDR lengths from the value of an a or mx mechanism (RFC 7208,
 // section 5.3), and returns an error if they are invalid.
 func cutSPFPrefixLengths(value, name string) (domain string, err error) {
-	const advice = "write prefix lengths as /24, //64 or /24//64"
+	const advice = "prefix lengths must have the form /24, //64 or /24//64"
 	domain = value
 	if i := strings.LastIndex(domain, "//"); i >= 0 {
 		if name == "ptr" || !isValidPrefixLength(domain[i+2:], 128) {
@@ -187,7 +187,7 @@ func cutSPFPrefixLengths(value, name string) (domain string, err error) {
 // section 7.1).
 func checkSPFDomain(text string) error {
 	if text == "" {
-		return errors.New("write a domain after it, without a blank between")
+		return errors.New("a domain is required, with no space before it")
 	}
 	if err := checkSPFMacros(text); err != nil {
 		return err
@@ -201,14 +201,14 @@ func checkSPFDomain(text string) error {
 	name := strings.TrimSuffix(text, ".")
 	tld := name[strings.LastIndexByte(name, '.')+1:]
 	if tld == name || tld == "" || allDigits(tld) || strings.Trim(strings.ToLower(tld), "abcdefghijklmnopqrstuvwxyz0123456789-") != "" || tld[0] == '-' || tld[len(tld)-1] == '-' {
-		return errors.New("write a whole domain after it, such as other.example")
+		return errors.New("a fully qualified domain is required, such as other.example")
 	}
 	return nil
 }
 
 // checkSPFMacros returns an error if text has an invalid SPF macro (RFC 7208, section 7.1).
 func checkSPFMacros(text string) error {
-	const advice = "a % begins a macro, such as %{d}: write %% for the character"
+	const advice = "a % begins a macro, such as %{d}: use %% for a literal percent sign"
 	for i := 0; i < len(text); i++ {
 		if text[i] != '%' {
 			continue
@@ -255,7 +255,7 @@ type SPFTerm struct {
 // error if the record is invalid.
 func SPFLookupTerms(record string) (terms []SPFTerm, err error) {
 	if !IsSPF(record) {
-		return nil, fmt.Errorf("it does not begin with %s", spfVersion)
+		return nil, fmt.Errorf("the record does not begin with %s", spfVersion)
 	}
 	if err := checkSPFRecord(record); err != nil {
 		return nil, err

@@ -114,7 +114,7 @@ func parseUsageFile(data []byte) (f usageFile, err error) {
 		return f, err
 	}
 	if f.Version != usageFileVersion {
-		return f, fmt.Errorf("%w: version %d, this program reads %d: install the release that ran here before", state.ErrIncompatibleRelease, f.Version, usageFileVersion)
+		return f, fmt.Errorf("%w: file version is %d, but this release reads version %d: reinstall the release that this node ran before", state.ErrIncompatibleRelease, f.Version, usageFileVersion)
 	}
 	return f, nil
 }

@@ -120,7 +120,7 @@ func Open(c Config) (*Tracker, error) {
 		return nil, fmt.Errorf("%s was left unchanged: %w", t.path, err)
 	} else if err != nil {
 		// Usage until now is unknown, which only delays revocations.
-		c.Logger.Warn("key usage data is lost; starting with none", "file", t.path, "error", err)
+		c.Logger.Warn("cannot read the key usage file; starting with empty usage data", "file", t.path, "error", err)
 		t.deliveries = newDeliveryTable()
 		t.numDeliveries = 0
 		t.signers, _ = newSignerTable(nil, nil)

@@ -42,7 +42,7 @@ func TestExporterReportsDiagnosisAsMetrics(t *testing.T) {
 		"WRONG.test.":  {http.StatusOK, "\nauthd_probe_problem{code=\"glue_stale\",receivers=\"some\",responsible=\"owner\",zone=\"p-dns.test\"} 1\n"},
 		"unknown.test": {http.StatusServiceUnavailable, "No network. Mend it."},
 		"":             {http.StatusBadRequest, "empty"},
-		"192.0.2.1":    {http.StatusBadRequest, "an address is not a name"},
+		"192.0.2.1":    {http.StatusBadRequest, "expected a host name, not an IP address"},
 	} {
 		if status, text := scrapeProbe(e, target); status != want.status || !strings.Contains(text, want.text) {
 			t.Errorf("probe %q = %d %q, want %d with %q", target, status, text, want.status, want.text)

@@ -190,10 +190,10 @@ func (q *reconciler) handleAccountStatusChange(report api.VendorAccountStatus) {
 	}
 	q.loggedProblem = report.Problem
 	if report.Problem == "" {
-		q.logger.Info("the account at the mail vendor works again")
+		q.logger.Info("mail vendor account recovered")
 		return
 	}
-	q.logger.Warn("the account at the mail vendor has a problem", "error", &accountError{report.Problem, report.Message})
+	q.logger.Warn("mail vendor account has a problem", "error", &accountError{report.Problem, report.Message})
 	if q.health.outage == nil {
 		return
 	}

@@ -101,7 +101,7 @@ func (a *accountConfig) printDomainStatus(w io.Writer, domains []api.FromDomainK
 			fmt.Fprintf(&b, "  %s: %s\n", name, d.Reason)
 		}
 	}
-	_, err = fmt.Fprintf(w, "%s: %d of %d domains are ready there\n%s", a.Name, ready, len(entries), b.String())
+	_, err = fmt.Fprintf(w, "%s: %d of %d domains are ready at the vendor\n%s", a.Name, ready, len(entries), b.String())
 	return err
 }
 
@@ -154,10 +154,10 @@ func unsupportedKeyErrors(vendorName string, domains []api.FromDomainKeys) (errs
 				// This is an additional signature, such as the platform's.
 				continue
 			case k.Algorithm != "rsa":
-				reason = "the vendor takes RSA keys alone. A domain keeps its algorithm, so remove it, and add it to a pool with rsa2048"
+				reason = "the vendor accepts only RSA keys. A domain's algorithm cannot be changed, so delete the domain and add it to a pool that uses rsa2048"
 				continue
 			case vendorSpecs[vendorName].rejectsDottedSelectors && strings.Contains(k.Selector, "."):
-				reason = fmt.Sprintf("the vendor takes no selector with a dot, such as %s. To get another one: authd rotate %s", k.Selector, d.From)
+				reason = fmt.Sprintf("the vendor does not accept selector %s because it contains a dot. To get a new selector, run: authd rotate %s", k.Selector, d.From)
 				continue
 			}
 			reason = "" // one usable key is enough
@@ -195,5 +195,5 @@ func callWithRetry(ctx context.Context, interval time.Duration, call func() erro
 			return err
 		}
 	}
-	return fmt.Errorf("%w: other programs, such as a running connector, make all the calls that it allows. Try again when they are done", errRateLimited)
+	return fmt.Errorf("%w: other programs, such as a running connector, are using the whole quota. Try again when they have finished", errRateLimited)
 }

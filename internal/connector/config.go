@@ -74,7 +74,7 @@ func (c *config) validate() error {
 			return fmt.Errorf("account %s: %w", cmp.Or(a.Name, strconv.Itoa(i+1)), err)
 		}
 		if names[a.Name] {
-			return fmt.Errorf("account %s: name: two accounts have this name, and authd could not tell them apart", a.Name)
+			return fmt.Errorf("account %s: name: another account has this name: give each a unique name", a.Name)
 		}
 		if dirs[filepath.Clean(a.StateDir)] {
 			return fmt.Errorf("account %s: state_dir: another account uses %s: give each its own directory", a.Name, a.StateDir)
@@ -82,11 +82,11 @@ func (c *config) validate() error {
 		dirs[filepath.Clean(a.StateDir)] = true
 		names[a.Name] = true
 		if !mailvendor.HasOwnKeys(a.Vendor) && c.StateKeyFile == "" {
-			return errors.New("state_key_file: missing: the connector keeps a vendor's old key, encrypted, until the vendor signs with the new one. Want a path such as /run/authd-dns-connector/state.key")
+			return errors.New("state_key_file: missing: the connector needs it to encrypt the previous DKIM key, which it stores until the vendor signs with the new one. Use a path such as /run/authd-dns-connector/state.key")
 		}
 		if a.SetBounceHost {
 			if bounceRegion != "" && bounceRegion != a.Region {
-				return fmt.Errorf("account %s: use_bounce_host: %s and %s have it, and a customer's bounce host points to one region. Leave it out of the reserve region: the vendor uses a host of its own there", a.Name, bounceRegion, a.Region)
+				return fmt.Errorf("account %s: use_bounce_host: set for both %s and %s, but a bounce host can point to only one region. Omit it for the failover region, where the vendor will use its own bounce host", a.Name, bounceRegion, a.Region)
 			}
 			bounceRegion = a.Region
 		}
@@ -99,7 +99,7 @@ func (a *accountConfig) validate() error {
 		return fmt.Errorf("vendor: %q: want one of %s", a.Vendor, strings.Join(mailvendor.Names(), ", "))
 	}
 	if a.Name == "" {
-		return fmt.Errorf("name: missing: want a name for this account that stays when the machine is replaced, such as %s", strings.TrimRight(a.Vendor+"-"+a.Region, "-"))
+		return fmt.Errorf("name: missing: want a stable account name that does not depend on the machine, such as %s", strings.TrimRight(a.Vendor+"-"+a.Region, "-"))
 	}
 	if !keyclient.IsSafeFileName(a.Name) {
 		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", a.Name)
@@ -115,7 +115,7 @@ func (a *accountConfig) validate() error {
 	}
 	for _, name := range a.AdoptDomains {
 		if !keyclient.IsSafeFileName(name) || name != strings.ToLower(name) || !strings.Contains(name, ".") {
-			return fmt.Errorf("adopt: %q is not the name of a domain: want one such as customer.example, in lowercase", name)
+			return fmt.Errorf("adopt: %q is not a valid domain name: want a lowercase name such as customer.example", name)
 		}
 	}
 	return nil

@@ -128,7 +128,7 @@ func TestSESReasonsNameActualCause(t *testing.T) {
 		env.ses.withLock(func() { env.ses.rateLimited = true })
 		env.rotateKey(nthDomain(1), "k1", false, false)
 		advanceTime(time.Hour)
-		if got := reportedStatus(nthDomain(1)); !strings.HasPrefix(got, string(api.VendorWaiting)+": the vendor wants fewer calls") {
+		if got := reportedStatus(nthDomain(1)); !strings.HasPrefix(got, string(api.VendorWaiting)+": vendor rate limit exceeded") {
 			t.Errorf("status while rate limited = %q, want waiting with that reason", got)
 		}
 		env.ses.withLock(func() { env.ses.rateLimited = false })

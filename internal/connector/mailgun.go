@@ -47,10 +47,10 @@ func openMailgun(cfg *accountConfig) (vendor, error) {
 		return nil, fmt.Errorf("region: %q: want us or eu, the region of your Mailgun domains", cfg.Region)
 	}
 	if cfg.SetBounceHost {
-		return nil, errors.New("use_bounce_host: the connector cannot set it at Mailgun: leave it out")
+		return nil, errors.New("use_bounce_host: not supported for Mailgun: delete this setting")
 	}
 	if len(cfg.AdoptDomains) > 0 {
-		return nil, errors.New("adopt: the connector cannot take over domains at Mailgun: leave it out")
+		return nil, errors.New("adopt: not supported for Mailgun: delete this setting")
 	}
 	if cfg.Endpoint != "" {
 		baseURL = strings.TrimRight(cfg.Endpoint, "/")
@@ -144,7 +144,7 @@ func (m *mailgunClient) getDomain(ctx context.Context, domain string, k api.Sign
 		}
 		err := m.doRequest(ctx, http.MethodPut, path+"/keys/"+url.PathEscape(k.Selector)+"/activate", nil, &activation)
 		if err == nil && !activation.Active {
-			err = fmt.Errorf("%w: its record is not valid", errVendorRejected)
+			err = fmt.Errorf("%w: the key's DNS record is not valid", errVendorRejected)
 		}
 		if errors.Is(err, errVendorRejected) || errors.Is(err, errDomainNotFound) {
 			remote.reason = fmt.Sprintf("Mailgun does not sign with the key %s yet: %v", k.Selector, err)
@@ -172,10 +172,10 @@ func (m *mailgunClient) getDomain(ctx context.Context, domain string, k api.Sign
 	remote.isSigning = true
 	if d.Domain.State != "active" {
 		remote.sendingLimited = true
-		remote.reason = "Mailgun says that the domain is " + d.Domain.State
+		remote.reason = "Mailgun reports that the domain is " + d.Domain.State
 		for _, r := range d.Records {
 			if r.Valid != "valid" && strings.HasPrefix(r.Value, "v=spf1") {
-				remote.reason += fmt.Sprintf(", and wants a TXT record %s with %s", r.Name, r.Value)
+				remote.reason += fmt.Sprintf(" and requires a TXT record at %s with the value %s", r.Name, r.Value)
 			}
 		}
 	}
@@ -255,7 +255,7 @@ func mailgunPEM(k api.SigningKey) (string, error) {
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	rsaKey, ok := key.(*rsa.PrivateKey)
 	if err != nil || !ok {
-		return "", fmt.Errorf("%w: Mailgun takes RSA keys, and %s is not one", errVendorRejected, k.Selector)
+		return "", fmt.Errorf("%w: Mailgun accepts only RSA keys, but %s is not an RSA key", errVendorRejected, k.Selector)
 	}
 	return string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(rsaKey)})), nil
 }

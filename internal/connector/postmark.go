@@ -33,7 +33,7 @@ var postmarkSpec = vendorSpec{open: openPostmark, minCallInterval: 200 * time.Mi
 func openPostmark(cfg *accountConfig) (vendor, error) {
 	for key, set := range map[string]bool{"region": cfg.Region != "", "use_bounce_host": cfg.SetBounceHost, "adopt": len(cfg.AdoptDomains) > 0} {
 		if set {
-			return nil, fmt.Errorf("%s: Postmark does not support this setting: leave it out", key)
+			return nil, fmt.Errorf("%s: not supported for Postmark: delete this setting", key)
 		}
 	}
 	p := &postmarkClient{baseURL: "https://api.postmarkapp.com", token: func() (string, error) { return readVendorCredentials(cfg.VendorCredentialsFile) }, client: &http.Client{}}

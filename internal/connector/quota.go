@@ -50,7 +50,7 @@ func (r *reconciler) failIfOverQuota(d *domainEntry, capacity *fairqueue.Semapho
 	}
 	if d.State != stateFailed {
 		d.State, r.domainsToReport[d.Domain] = stateFailed, true
-		d.Reason = "the account at the vendor has so many names below " + d.RegisteredDomain + " that the remaining room is kept for other domains"
+		d.Reason = "the vendor account has too many subdomains of " + d.RegisteredDomain + "; its remaining capacity is reserved for other domains"
 	}
 	return true
 }

@@ -362,13 +362,13 @@ func (r *reconciler) reconcileDomain(ctx context.Context, name string) {
 		d.NextCheckAt = time.Now().Add(minNotReadyCheckInterval)
 	default:
 		if r.backoff == 0 {
-			r.logger.Warn("waiting for the mail vendor, or for authd", "domain", name, "error", err)
+			r.logger.Warn("request to the mail vendor or authd failed; retrying", "domain", name, "error", err)
 		}
 		r.backoff = min(max(2*r.backoff, r.spec.minCallInterval), maxBackoff)
 		r.backoffUntil = time.Now().Add(r.backoff)
 		d.NextCheckAt = time.Now().Add(minNotReadyCheckInterval) // let other domains go first
 		if errors.Is(err, errRateLimited) && !d.isReady() {
-			d.Reason = errRateLimited.Error() + ", because other programs call it too: authd tries again"
+			d.Reason = errRateLimited.Error() + " because other programs share the quota; authd will retry"
 		}
 	}
 	r.mu.Lock()

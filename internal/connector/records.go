@@ -89,9 +89,9 @@ func (q *reconciler) publishRecords(ctx context.Context, domain string, status *
 	case p != nil && p.Code == api.CodeConfirmationRequired:
 		err = &accountError{api.AccountTooManyNewKeys, ""}
 	case p != nil && keyclient.IsRejected(err) && !keyclient.IsAuthError(err):
-		err = fmt.Errorf("%w: authd does not publish the records: %s", errVendorRejected, p.Detail)
+		err = fmt.Errorf("%w: authd cannot publish the vendor's records: %s", errVendorRejected, p.Detail)
 	case err != nil:
-		return fmt.Errorf("asking authd: %w", err)
+		return fmt.Errorf("calling authd: %w", err)
 	}
 	q.health.recordCall(callPublishRecords, err, time.Now())
 	return err

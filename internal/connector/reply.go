@@ -32,7 +32,7 @@ func decodeReply(vendorName string, reply *http.Response, out any) error {
 	case code == http.StatusTooManyRequests:
 		return fmt.Errorf("%w: %s %s", errRateLimited, reply.Status, errBody.Message)
 	case code >= 500 || !isJSON:
-		return fmt.Errorf("asking %s: %s %s", vendorName, reply.Status, errBody.Message)
+		return fmt.Errorf("calling %s: %s %s", vendorName, reply.Status, errBody.Message)
 	}
 	return fmt.Errorf("%w: %s", errVendorRejected, errBody.Message)
 }

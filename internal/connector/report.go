@@ -19,7 +19,7 @@ const reasonNotCreated = "the vendor does not have the domain yet"
 
 // importedKeyNotReadyReason returns why a domain with an imported key is not ready, and the remedy.
 func importedKeyNotReadyReason(domain string) string {
-	return truncateReason("its key was imported, and mail vendors never get imported keys. Replace the key: authd rotate " + domain)
+	return truncateReason("the domain's key was imported, and imported keys are never sent to mail vendors. To replace it, run: authd rotate " + domain)
 }
 
 // usageReport returns the domain's keys in use and its status, as they are reported to authd.
@@ -35,11 +35,11 @@ func (d *domainEntry) usageReport() api.DomainKeyUsage {
 	usage.VendorStatus = &api.VendorStatus{State: api.VendorWaiting, Reason: truncateReason(d.Reason)}
 	switch {
 	case !d.listedInFeed && d.VendorRecordsPublished:
-		usage.VendorStatus.Reason = "the vendor's keys are still in DNS, and nobody keeps them current: the domain is in another pool, or its customer's records are gone"
+		usage.VendorStatus.Reason = "the vendor's keys are still in DNS but are no longer updated: the domain moved to another pool, or the customer's DNS records are missing"
 	case !d.listedInFeed:
-		usage.VendorStatus.Reason = "authd has no key that signs for the domain now"
+		usage.VendorStatus.Reason = "authd has no active key for the domain"
 	case d.keyNeed == needEmergencyKey:
-		usage.VendorStatus.Reason = "the vendor has a key that must not sign any more, and the next one is not there yet"
+		usage.VendorStatus.Reason = "the vendor's key must no longer be used, and its replacement is not installed yet"
 	case d.isReady():
 		usage.VendorStatus.State = api.VendorReady
 		usage.VendorStatus.Reason = ""

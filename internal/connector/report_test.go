@@ -46,7 +46,7 @@ func TestReportedStatusTransitions(t *testing.T) {
 				env.checkStatusTransitions("one", testDomain, rotated...)
 				env.rotateKey(testDomain, "k3", true, false)
 				advanceTime(time.Hour)
-				env.checkStatusTransitions("one", testDomain, "waiting: the vendor has a key that must not sign any more, and the next one is not there yet", statusAwaitingRecord, "ready: ")
+				env.checkStatusTransitions("one", testDomain, "waiting: the vendor's key must no longer be used, and its replacement is not installed yet", statusAwaitingRecord, "ready: ")
 				advanceTime(24 * time.Hour)
 				env.checkStatusTransitions("one", testDomain)
 				stop()

@@ -71,7 +71,7 @@ func awsCredentialsFromFile(path string) (aws.CredentialsProvider, error) {
 		}
 		fields := strings.Fields(text)
 		if len(fields) != 2 {
-			return key, &accountError{api.AccountAccessKeyRejected, path + " must have an access key ID and its secret access key, and nothing else"}
+			return key, &accountError{api.AccountAccessKeyRejected, path + " must contain only an access key ID and its secret access key"}
 		}
 		return aws.Credentials{AccessKeyID: fields[0], SecretAccessKey: fields[1]}, nil
 	}
@@ -86,7 +86,7 @@ func awsCredentialsFromFile(path string) (aws.CredentialsProvider, error) {
 func readVendorCredentials(path string) (string, error) {
 	text, err := keyclient.ReadSecret(path)
 	if err != nil {
-		return "", &accountError{api.AccountAccessKeyRejected, "the connector cannot read it: " + err.Error()}
+		return "", &accountError{api.AccountAccessKeyRejected, "cannot read the file: " + err.Error()}
 	}
 	return text, nil
 }
@@ -106,9 +106,9 @@ func (s *sesClient) checkAccount(ctx context.Context) error {
 	case err != nil:
 		return classifySESError(err)
 	case !reply.SendingEnabled:
-		return &accountError{api.AccountSuspended, "SES says SendingEnabled: false, EnforcementStatus: " + aws.ToString(reply.EnforcementStatus)}
+		return &accountError{api.AccountSuspended, "SES reports SendingEnabled: false, EnforcementStatus: " + aws.ToString(reply.EnforcementStatus)}
 	case !reply.ProductionAccessEnabled:
-		return &accountError{api.AccountSandbox, "SES says ProductionAccessEnabled: false"}
+		return &accountError{api.AccountSandbox, "SES reports ProductionAccessEnabled: false"}
 	}
 	return nil
 }
@@ -154,13 +154,13 @@ func (s *sesClient) getDomain(ctx context.Context, domain string, _ api.SigningK
 		switch {
 		case d.Status == types.DkimStatusSuccess && !d.SigningEnabled:
 			remote.dkimDisabled = true
-			remote.reason = "somebody switched DKIM off at SES. To switch it on: aws sesv2 put-email-identity-dkim-attributes --signing-enabled --email-identity " + domain
+			remote.reason = "DKIM signing is disabled at SES. To enable it, run: aws sesv2 put-email-identity-dkim-attributes --signing-enabled --email-identity " + domain
 		case !remote.isSigning && d.Status != types.DkimStatusPending:
-			remote.reason = "SES says " + string(d.Status) + " of the key's record"
+			remote.reason = "SES reports " + string(d.Status) + " for the DKIM record"
 		}
 	}
 	if v := reply.VerificationInfo; v != nil && v.ErrorType != "" && !remote.isSigning {
-		remote.reason = "SES says " + string(v.ErrorType) + " of the key's record"
+		remote.reason = "SES reports " + string(v.ErrorType) + " for the DKIM record"
 	}
 	if m := reply.MailFromAttributes; m != nil {
 		if m.MailFromDomainStatus != types.MailFromDomainStatusFailed {
@@ -168,7 +168,7 @@ func (s *sesClient) getDomain(ctx context.Context, domain string, _ api.SigningK
 			remote.bounceHost = aws.ToString(m.MailFromDomain)
 		}
 		if remote.isSigning && remote.bounceHost != "" && m.MailFromDomainStatus != types.MailFromDomainStatusSuccess {
-			remote.reason = "SES says " + string(m.MailFromDomainStatus) + " of the bounce host " + remote.bounceHost
+			remote.reason = "SES reports " + string(m.MailFromDomainStatus) + " for the bounce host " + remote.bounceHost
 		}
 	}
 	return remote, nil
@@ -212,7 +212,7 @@ func (s *sesClient) setBounceHost(ctx context.Context, domain, host string) erro
 func sesSigningAttributes(k api.SigningKey) (*types.DkimSigningAttributes, error) {
 	const maxBits = 2048
 	if k.Bits > maxBits || strings.Contains(k.Selector, ".") {
-		return nil, fmt.Errorf("%w: SES takes RSA keys of up to %d bits and selectors without a dot, and %s has %d bits", errVendorRejected, maxBits, k.Selector, k.Bits)
+		return nil, fmt.Errorf("%w: SES accepts only RSA keys of up to %d bits and selectors without a dot; key %s has %d bits", errVendorRejected, maxBits, k.Selector, k.Bits)
 	}
 	block, _ := pem.Decode([]byte(k.PrivateKey))
 	if block == nil {

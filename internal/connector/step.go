@@ -22,7 +22,7 @@ func (r *reconciler) performNextAction(ctx context.Context, d *storedDomain, ent
 	}
 	signing, err := keyclient.FetchUntilFingerprintMatches(ctx, r.fetchKeys, d.Domain, entry.feedFingerprint)
 	if err != nil {
-		return fmt.Errorf("asking authd: %w", err)
+		return fmt.Errorf("calling authd: %w", err)
 	}
 	if r.adoptDomains[d.Domain] && d.CurrentKey.Selector == "" {
 		if ok, err := r.mayReplaceVendorKey(ctx, d); !ok || err != nil {
@@ -93,7 +93,7 @@ func (r *reconciler) applyAction(ctx context.Context, act reconcileAction, in *d
 		d.CurrentKey = deliveredKey{}
 		d.PreviousKeys = nil
 		d.markNotReady()
-		return fmt.Errorf("%w: somebody else made this domain at the vendor, so authd does not change it", errVendorRejected)
+		return fmt.Errorf("%w: the domain already exists at the vendor and was not added by authd, so authd will not change it", errVendorRejected)
 	case actionInstallKey:
 		return r.deliverKey(ctx, d, in.desiredKey, signing, callInstallKey)
 	}
@@ -144,7 +144,7 @@ func (r *reconciler) desiredKey(d *storedDomain, signing api.SigningDocument) (a
 	}
 	i := slices.IndexFunc(signing.Selectors, func(k api.SigningKey) bool { return k.Domain == d.Domain && k.Algorithm == "rsa" })
 	if i < 0 {
-		return api.SigningKey{}, fmt.Errorf("%w: authd has no RSA key that signs for the domain now", errVendorRejected)
+		return api.SigningKey{}, fmt.Errorf("%w: authd has no active RSA key for the domain", errVendorRejected)
 	}
 	if d.staysRolledBack(signing.ReplacedKeyChecksums, signing.Selectors[i].PublicKey) {
 		if old, err := r.store.unsealKey(d.Domain, d.CurrentKey); err == nil {
@@ -268,7 +268,7 @@ func (r *reconciler) rollBackKey(ctx context.Context, d *storedDomain, old deliv
 	k, err := r.store.unsealKey(d.Domain, old)
 	if err != nil {
 		d.PreviousKeys = nil
-		return fmt.Errorf("%w: the vendor does not find the new key's record, and the old key cannot be read: %w", errVendorRejected, err)
+		return fmt.Errorf("%w: the vendor cannot find the new key's record, and the old key cannot be read: %w", errVendorRejected, err)
 	}
 	r.logger.Warn("the mail vendor did not find the new key's record: restoring the old key", "domain", d.Domain, "selector", d.CurrentKey.Selector, "old", old.Selector)
 	d.RolledBackPublicKey = d.CurrentKey.PublicKey

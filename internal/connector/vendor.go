@@ -81,14 +81,14 @@ type domainAtVendor struct {
 }
 
 var (
-	errDomainNotFound = errors.New("the vendor does not know the domain")
-	errDomainExists   = errors.New("the vendor has the domain already")
+	errDomainNotFound = errors.New("domain not found at the vendor")
+	errDomainExists   = errors.New("domain already exists at the vendor")
 	// errVendorRejected means that the vendor rejects a call for this domain alone, or until an
 	// operator intervenes.
-	errVendorRejected = errors.New("the vendor refuses it")
+	errVendorRejected = errors.New("vendor setup failed")
 	// errRateLimited means that the vendor throttled a call, because other programs use the account
 	// too.
-	errRateLimited = errors.New("the vendor wants fewer calls")
+	errRateLimited = errors.New("vendor rate limit exceeded")
 )
 
 // A vendorSpec describes how to connect to a mail vendor, and how that vendor behaves.

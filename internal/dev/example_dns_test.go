@@ -32,7 +32,7 @@ func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 	}{
 		"duplicate":             {demoRecord{"send", "NS", "ns1.p-dns.test", demoZone}, "already exists"},
 		"at a zone cut":         {demoRecord{"send", "TXT", "x", demoZone}, "hidden by the delegation"},
-		"CNAME with other data": {demoRecord{"www", "CNAME", "x.example", demoZone}, "other records beside a CNAME"},
+		"CNAME with other data": {demoRecord{"www", "CNAME", "x.example", demoZone}, "a CNAME cannot coexist with other records"},
 		"unknown type":          {demoRecord{"a", "FOO", "x", demoZone}, `"FOO"`},
 		"invalid address":       {demoRecord{"a", "A", "<script>", demoZone}, "not an address"},
 		"empty value":           {demoRecord{"a", "A", "", demoZone}, "reading A value"},

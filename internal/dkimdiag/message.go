@@ -154,7 +154,7 @@ func parseSignature(value string) (s signature, ok bool) {
 // failure, or is nil if the cause is unknown.
 func (m *Message) Check(records map[string]string) (valid bool, explanation string, diagnosis *api.Diagnosis) {
 	if m.tooCostlyToVerify {
-		return false, "The message has very long headers, very many, or thousands of empty lines. So authd did not verify its signatures.", nil
+		return false, "The signatures were not verified because the message has too many headers, very long headers, or thousands of empty lines.", nil
 	}
 	for _, s := range m.signatures {
 		record, ok := records[s.keyDNSName]
@@ -163,16 +163,16 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 		}
 		err := m.verify(s, record)
 		if err == nil {
-			return true, "The signature with the key " + s.tags["s"] + " is valid: nobody has changed the message since.", nil
+			return true, "The signature with the key " + s.tags["s"] + " is valid: the message has not changed since it was signed.", nil
 		}
 		if diagnosis == nil {
 			diagnosis = m.diagnoseFailure(s, record, err)
 		}
 	}
 	if len(bytes.TrimSpace(m.body)) == 0 && diagnosis != nil && diagnosis.Code == CodeMessageChanged {
-		return false, "authd has only the headers of the message. So it did not verify the signature.", nil
+		return false, "The signature was not verified because only the message headers were provided.", nil
 	}
-	return false, "authd could not verify a signature of the message.", diagnosis
+	return false, "No signature in the message could be verified.", diagnosis
 }
 
 // verify checks one signature as receivers do. It moves the signature to the top, so that the
@@ -197,19 +197,19 @@ func (m *Message) verify(s signature, record string) error {
 func (m *Message) diagnoseFailure(s signature, record string, err error) *api.Diagnosis {
 	if dkim.IsPermFail(err) || dkim.IsTempFail(err) || s.tags["l"] != "" {
 		return &api.Diagnosis{
-			Code: CodeSignatureInvalid, Responsible: api.ResponsibleMailAdmin, Remedy: "Check the configuration of the mail server that made this signature: docs/signing.md.",
+			Code: CodeSignatureInvalid, Responsible: api.ResponsibleMailAdmin, Remedy: "Check the configuration of the mail server that signed the message. See docs/signing.md.",
 			Message: fmt.Sprintf("Receivers cannot use the signature with the key %s: %s.", s.tags["s"], SanitizedErrorText(err)),
 		}
 	}
 	original, changes := *m, []string(nil)
 	switch end := signedBodyLen(m.body, s.tags); {
 	case end < 0:
-		changes = []string{"its body is not the one that was signed"}
+		changes = []string{"the body differs from the signed body"}
 	default:
 		original.body = m.body[:end]
 		if added := bytes.TrimSpace(m.body[end:]); len(added) > 0 {
 			first, _, _ := bytes.Cut(added, []byte("\n"))
-			changes = []string{fmt.Sprintf("lines were added at the end of its body, from %q on", Sanitize(string(first)))}
+			changes = []string{fmt.Sprintf("lines were appended to the body, starting with %q", Sanitize(string(first)))}
 		}
 		if original.verify(s, record) != nil {
 			changes = append(changes, original.describeHeaderChange(s, record))
@@ -218,7 +218,7 @@ func (m *Message) diagnoseFailure(s signature, record string, err error) *api.Di
 	return &api.Diagnosis{
 		Code: CodeMessageChanged, Responsible: api.ResponsibleMailAdmin,
 		Message: fmt.Sprintf("The message was changed after it was signed with the key %s: %s.", s.tags["s"], strings.Join(changes, ", and ")),
-		Remedy:  "Find out what changes mail on its way: a mailing list, a forwarder or a scanner. If it is yours, let the mail server sign after it.",
+		Remedy:  "Look for a mailing list, forwarder or scanner that modifies mail in transit. If you operate it, sign messages after that step.",
 	}
 }
 
@@ -289,7 +289,7 @@ func (m *Message) describeHeaderChange(s signature, record string) string {
 			return g.description
 		}
 	}
-	return "a signed header is another one, or was signed with another private key. Signed are " + Sanitize(strings.Join(signed, ", "))
+	return "a signed header was modified, or a different private key was used. The signed headers are " + Sanitize(strings.Join(signed, ", "))
 }
 
 // A headerChangeGuess is a change that may have been made to one header field after signing.
@@ -318,7 +318,7 @@ func (m *Message) headerGuesses(signed []string) iter.Seq[headerChangeGuess] {
 				if !strings.ContainsRune(" \t]:", rune(value[end])) {
 					continue
 				}
-				change := fmt.Sprintf("%q was put in front of its Subject", strings.TrimSpace(value[:end+1]))
+				change := fmt.Sprintf("%q was prepended to the Subject", strings.TrimSpace(value[:end+1]))
 				if !yield(headerChangeGuess{i, "Subject: " + strings.TrimSpace(value[end+1:]), change}) {
 					return
 				}

@@ -55,7 +55,7 @@ func CountSPFLookups(ctx context.Context, prober Prober, requester dnsprobe.Requ
 // addTrace adds the cost of one answer and returns the lookups that receivers would make next.
 func (c *SPFCost) addTrace(t dnsprobe.Trace) (next []zone.Question) {
 	if len(t.Views) == 0 || t.Views[0].Outcome == dnsprobe.OutcomeUnknown {
-		c.TempError = "no name server answers for " + t.Question.Name.Host()
+		c.TempError = "no name server answered for " + t.Question.Name.Host()
 		return nil
 	}
 	if t.Question.Type != zone.TypeTXT {
@@ -76,12 +76,12 @@ func (c *SPFCost) addTrace(t dnsprobe.Trace) (next []zone.Question) {
 		c.PermError = name + " has no SPF record"
 		return nil
 	case len(records) > 1:
-		c.PermError = fmt.Sprintf("%s has %d SPF records, and receivers want one", name, len(records))
+		c.PermError = fmt.Sprintf("%s has %d SPF records, but only one is allowed", name, len(records))
 		return nil
 	}
 	terms, err := zone.SPFLookupTerms(records[0])
 	if err != nil {
-		c.PermError = fmt.Sprintf("the SPF record of %s is wrong: %v", name, err)
+		c.PermError = fmt.Sprintf("the SPF record of %s is invalid: %v", name, err)
 	}
 	c.Lookups += len(terms)
 	queryTypes := map[string]zone.Type{"include": zone.TypeTXT, "redirect": zone.TypeTXT, "a": zone.TypeA, "mx": zone.TypeMX}
@@ -159,7 +159,7 @@ func (c *checker) adviseSPFInclude(ctx context.Context, vendor vendorSPF) {
 		c.addNote("spf-invalid", "vendor", vendor.vendorName, "zone", host, "why", domainCost.PermError, "value", vendor.include)
 		return
 	}
-	vendorCost := SPFCost{TempError: "not asked"}
+	vendorCost := SPFCost{TempError: "not queried"}
 	if n, err := zone.ParseHost(strings.TrimPrefix(vendor.include, "include:")); err == nil {
 		vendorCost = CountSPFLookups(ctx, c.prober, c.requester(), n)
 	}

@@ -110,7 +110,7 @@ func TestSPFAdviceForMailgun(t *testing.T) {
 		{"include:mailgun.org", []string{"v=spf1 a mx a:one.test -all"}, insertAdvice}, // ten lookups
 		{"include:mailgun.org", []string{"v=spf1 a mx include:one.test -all"}, "has no room for Mailgun's. Remove from it what you no longer use. Then check here again."},
 		{"include:mailgun.org", []string{"v=spf1 include:quiet.test -all"}, "If it has room for Mailgun's, write this after “v=spf1”, with a space before and after it: include:mailgun.org"},
-		{"include:mailgun.org", []string{"v=spf1 mx -all", "v=spf1 a -all"}, "customer.test has 2 SPF records, and receivers want one. Fix that first. The record also needs include:mailgun.org"},
+		{"include:mailgun.org", []string{"v=spf1 mx -all", "v=spf1 a -all"}, "customer.test has 2 SPF records, but only one is allowed. Fix that first. The record also needs include:mailgun.org"},
 		{"include:mailgun.org", []string{"v=spf1 mx Include:Mailgun.org -all"}, ""},
 		{"include:mailgun.org", []string{"v=spf1 include:mailgun.org a a a -all"}, ""}, // ten lookups
 		{"include:mailgun.org", []string{"v=spf1 include:mailgun.org a a a a -all"}, "look-ups, and that of customer.test does. Remove from it what you no longer use."},

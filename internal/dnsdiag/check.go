@@ -148,12 +148,12 @@ func (c *checker) detectWorkingTransports(ctx context.Context) *Diagnosis {
 	hasIPv6 := transports[dnsprobe.Transport{IPv6: true}]
 	switch {
 	case !hasIPv4 && !hasIPv6 && intercepted != "" && c.usesPrivateRoots:
-		return &Diagnosis{"no_network", fmt.Sprintf("The server that you named as a root server does not have the root zone (%s).", intercepted), ResponsibleUser, "", "Name another one.", false}
+		return &Diagnosis{"no_network", fmt.Sprintf("The server given with --root-server does not serve the root zone (%s).", intercepted), ResponsibleUser, "", "Specify a different root server.", false}
 	case !hasIPv4 && !hasIPv6 && intercepted != "":
-		return &Diagnosis{"dns_intercepted", fmt.Sprintf("Something answers in place of the root servers (%s), so nobody can see from here what receivers see.", intercepted),
-			ResponsibleUser, "", "Run the command on a machine whose DNS queries leave its network unchanged.", false}
+		return &Diagnosis{"dns_intercepted", fmt.Sprintf("This network intercepts DNS queries to the root servers (%s), so results from this machine may differ from those of mail receivers.", intercepted),
+			ResponsibleUser, "", "Run the command from a network that does not intercept DNS queries.", false}
 	case !hasIPv4 && !hasIPv6:
-		return &Diagnosis{"no_network", "No root server answers this machine over UDP.", ResponsibleUser, "", "Let this machine send DNS queries to port 53 of the Internet, or use another machine.", false}
+		return &Diagnosis{"no_network", "No root server is reachable from this machine over UDP.", ResponsibleUser, "", "Allow outbound DNS queries to port 53, or use another machine.", false}
 	}
 	for _, family := range []struct {
 		dnsprobe.Transport
@@ -163,9 +163,9 @@ func (c *checker) detectWorkingTransports(ctx context.Context) *Diagnosis {
 		tcp.TCP = true
 		switch {
 		case !transports[family.Transport]:
-			c.notes = append(c.notes, "This machine has no "+family.name+", so nothing was asked over it.")
+			c.notes = append(c.notes, "This machine has no "+family.name+" connectivity, so those addresses were not checked.")
 		case !transports[tcp]:
-			c.notes = append(c.notes, "This machine gets no answers over TCP with "+family.name+", so nobody is blamed for that.")
+			c.notes = append(c.notes, "This machine cannot query DNS over TCP on "+family.name+", so those TCP failures are ignored.")
 		}
 	}
 	return nil
@@ -180,8 +180,8 @@ func (c *checker) followAliases(ctx context.Context, name zone.Name) {
 			return
 		}
 		if slices.Contains(chain, next) || len(chain) == maxAliases {
-			c.addFinding(impactAllReceivers, "cname_loop", ResponsibleZoneOwner, name, "Make it point to the name that the platform gave.",
-				"The alias %s leads in a circle, or through more than %d others.", name.Host(), maxAliases)
+			c.addFinding(impactAllReceivers, "cname_loop", ResponsibleZoneOwner, name, "Point it to the target that the platform provided.",
+				"The CNAME chain at %s loops or has more than %d links.", name.Host(), maxAliases)
 			return
 		}
 		chain = append(chain, next)
@@ -260,10 +260,10 @@ func (c *checker) buildReport(name zone.Name) Report {
 		switch {
 		case c.ctx.Err() != nil:
 			r.Result = ResultUnknown
-			r.Problem = &Diagnosis{"check_timed_out", fmt.Sprintf("The name servers answer so slowly that the check did not end within %s.", checkTimeout), ResponsibleNone, "", "Try again.", false}
+			r.Problem = &Diagnosis{"check_timed_out", fmt.Sprintf("The check timed out after %s because the name servers respond too slowly.", checkTimeout), ResponsibleNone, "", "Try again.", false}
 		case c.budgetExhausted:
 			r.Result = ResultUnknown
-			r.Problem = &Diagnosis{"query_limit_exceeded", "There are so many name servers on the way that the check did not ask them all.", ResponsibleNone, "", "Check the zones on the way one by one.", false}
+			r.Problem = &Diagnosis{"query_limit_exceeded", "The check reached its query limit because the delegation chain has too many name servers.", ResponsibleNone, "", "Check each zone in the chain separately.", false}
 		}
 		return r
 	}

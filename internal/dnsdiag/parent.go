@@ -69,13 +69,13 @@ func (z *zoneChecker) checkDelegation(ctx context.Context) {
 		}
 	}
 	if len(undelegated) > 0 && len(undelegated) < answered {
-		z.addFinding(impactSomeReceivers, "delegation_inconsistent", ResponsibleServerOperator, z.parent, "Bring this server up to date. A new delegation may need some minutes.",
-			"The name server %s of %s does not delegate %s, and the others do.", formatServer(undelegated[0].Name, undelegated[0].Address), z.parent.Host(), z.apex.Host())
+		z.addFinding(impactSomeReceivers, "delegation_inconsistent", ResponsibleServerOperator, z.parent, "Update the zone on this server. A new delegation may take a few minutes to propagate.",
+			"The name server %s of %s does not delegate %s, but the other name servers do.", formatServer(undelegated[0].Name, undelegated[0].Address), z.parent.Host(), z.apex.Host())
 	}
 	if signed {
 		if matches, err := z.prober.DSMatchesDNSKEY(ctx, z.apex); err == nil && !matches {
-			z.addFinding(impactAllReceivers, "ds_stale", ResponsibleZoneOwner, z.apex, "Remove the DS record, or replace it if the zone is signed. Zones on authd are not.",
-				"The zone %s has a DS record for %s that fits none of its keys, so receivers that check DNSSEC refuse all answers.", z.parent.Host(), z.apex.Host())
+			z.addFinding(impactAllReceivers, "ds_stale", ResponsibleZoneOwner, z.apex, "Delete the DS record, or replace it if the zone is signed. authd does not sign zones.",
+				"The zone %s has a DS record for %s that matches no DNSKEY record, so validating resolvers reject all answers.", z.parent.Host(), z.apex.Host())
 		}
 	}
 	z.serverNames = z.delegatedNS
@@ -116,11 +116,11 @@ func formatServer(name zone.Name, addr netip.Addr) string {
 // server of a top-level domain is ignored, because it may be unreachable only from this host.
 func (z *zoneChecker) checkParentServer(h dnsprobe.ServerHealth) {
 	if unexpected := unexpectedResponse(h); unexpected != "" {
-		z.addFinding(impactSomeReceivers, "parent_nameserver_failing", ResponsibleServerOperator, z.parent, "Fix this server, or take it out of the NS records of "+z.parent.Host()+".",
-			"The name server %s is listed for %s, the zone above %s, and does not have it (%s).", formatServer(h.Server, h.Address), z.parent.Host(), z.apex.Host(), unexpected)
+		z.addFinding(impactSomeReceivers, "parent_nameserver_failing", ResponsibleServerOperator, z.parent, "Fix this server, or delete it from the NS records of "+z.parent.Host()+".",
+			"The name server %s is listed for %s, the parent zone of %s, but does not serve it (%s).", formatServer(h.Server, h.Address), z.parent.Host(), z.apex.Host(), unexpected)
 	} else if z.isUnresponsive(h) && z.parent.NumLabels() > 1 {
-		z.addFinding(impactSomeReceivers, "parent_nameserver_failing", ResponsibleServerOperator, z.parent, "Start this server, or take it out of the NS records of "+z.parent.Host()+".",
-			"The name server %s is listed for %s, the zone above %s, and does not answer.", formatServer(h.Server, h.Address), z.parent.Host(), z.apex.Host())
+		z.addFinding(impactSomeReceivers, "parent_nameserver_failing", ResponsibleServerOperator, z.parent, "Start this server, or delete it from the NS records of "+z.parent.Host()+".",
+			"The name server %s is listed for %s, the parent zone of %s, but does not answer.", formatServer(h.Server, h.Address), z.parent.Host(), z.apex.Host())
 	}
 }
 
@@ -178,20 +178,20 @@ func (z *zoneChecker) isStaleGlue(glue []netip.Addr, h dnsprobe.HostInfo, a neti
 // report if the server cannot be resolved.
 func (z *zoneChecker) checkServerName(h dnsprobe.HostInfo, glue []netip.Addr, level impact) {
 	name, apex := h.Name.Host(), z.apex.Host()
-	removeRemedy := "Take " + name + " out of the NS records of " + apex + ", or correct its name."
+	removeRemedy := "Delete " + name + " from the NS records of " + apex + ", or correct its name."
 	stale := slices.IndexFunc(glue, func(a netip.Addr) bool { return z.isStaleGlue(glue, h, a) })
 	switch {
 	case len(z.delegatedNS) > 0 && h.Name.In(z.apex) && len(glue) == 0:
-		z.addFinding(level, "glue_missing", ResponsibleZoneOwner, z.apex, "Add the addresses of "+name+" there (glue).",
-			"The zone %s lists the name server %s without an address, and nobody can find one, because the name lies in %s itself.", z.parent.Host(), name, apex)
+		z.addFinding(level, "glue_missing", ResponsibleZoneOwner, z.apex, "Add glue records for "+name+" to the parent zone.",
+			"The zone %s lists the name server %s without glue records. It cannot be resolved because its name is inside %s.", z.parent.Host(), name, apex)
 	case h.CyclicDependency:
-		z.addFinding(level, "delegation_loop", ResponsibleZoneOwner, z.apex, "List at least one name server whose name lies in another zone, or in "+apex+" with its addresses.",
-			"Nobody can find the name server %s of %s, because the delegations on the way to it depend on each other.", name, apex)
+		z.addFinding(level, "delegation_loop", ResponsibleZoneOwner, z.apex, "List at least one name server in another zone, or one in "+apex+" with glue records.",
+			"The name server %s of %s cannot be resolved because of a cyclic dependency between delegations.", name, apex)
 	case h.Failure != "" && len(glue) == 0:
 		z.addFinding(level, "nameserver_unresolvable", ResponsibleServerOperator, h.Zone, "Fix the name servers of "+h.Zone.Host()+".",
-			"Nobody finds the address of %s, a name server of %s, because the zone %s does not answer.", name, apex, h.Zone.Host())
+			"The name server %s of %s cannot be resolved because the zone %s does not answer.", name, apex, h.Zone.Host())
 	case h.CNAMETarget != "":
-		z.addFinding(level, "nameserver_is_cname", ResponsibleServerOperator, h.Zone, "Replace the CNAME record of "+name+" by A and AAAA records.",
+		z.addFinding(level, "nameserver_is_cname", ResponsibleServerOperator, h.Zone, "Replace the CNAME record of "+name+" with A and AAAA records.",
 			"The name server %s of %s is an alias (CNAME), and many resolvers do not follow it (RFC 2181 section 10.3).", name, apex)
 	case h.NXDomain:
 		z.addFinding(level, "nameserver_nxdomain", ResponsibleZoneOwner, z.apex, removeRemedy, "The name server %s of %s does not exist.", name, apex)
@@ -202,8 +202,8 @@ func (z *zoneChecker) checkServerName(h dnsprobe.HostInfo, glue []netip.Addr, le
 		if h.Name.In(z.apex) {
 			ownerZone = z.apex
 		}
-		z.addFinding(impactSomeReceivers, "glue_stale", ResponsibleZoneOwner, ownerZone, fmt.Sprintf("Change the addresses of %s there to %s.", name, formatAddrs(h.Addresses)),
-			"The zone %s gives the old address %s for the name server %s of %s.", z.parent.Host(), glue[stale], name, apex)
+		z.addFinding(impactSomeReceivers, "glue_stale", ResponsibleZoneOwner, ownerZone, fmt.Sprintf("Change the glue records for %s to %s.", name, formatAddrs(h.Addresses)),
+			"The zone %s has the outdated glue address %s for the name server %s of %s.", z.parent.Host(), glue[stale], name, apex)
 	}
 }
 

@@ -100,8 +100,8 @@ func (c *checker) checkRecords(ctx context.Context, loc dnsprobe.Location, chain
 	for _, a := range all {
 		if a.disagreeingServer != "" {
 			server, address, _ := strings.Cut(a.disagreeingServer, "/")
-			c.addFinding(impactSomeReceivers, "answers_differ", ResponsibleServerOperator, loc.Zone, "Find out why this server has other data. If it is a node of authd: authd status",
-				"The name server %s (%s) of %s answers something else for the %s records of %s than most others.",
+			c.addFinding(impactSomeReceivers, "answers_differ", ResponsibleServerOperator, loc.Zone, "Check why this server has different data. If it is an authd node, run: authd status",
+				"The name server %s (%s) of %s returns different %s records for %s than most other name servers.",
 				strings.TrimSuffix(server, "."), address, loc.Zone.Host(), a.Question.Type, a.Question.Name.Host())
 			break
 		}
@@ -121,7 +121,7 @@ func (c *checker) checkRecords(ctx context.Context, loc dnsprobe.Location, chain
 	case name == loc.Zone && c.checkedZones[loc.Zone]:
 		c.checkMailRecords(name, all)
 	case hasKeys:
-		c.notes = append(c.notes, "DKIM keys were not checked. The DKIM-Signature header of a message names its key: authd check --external SELECTOR._domainkey."+name.Host())
+		c.notes = append(c.notes, "DKIM keys were not checked. Take the selector from the s= tag of a message's DKIM-Signature header, and run: authd check --external SELECTOR._domainkey."+name.Host())
 	}
 	return "", false
 }
@@ -132,23 +132,23 @@ func (c *checker) reportMissingName(loc dnsprobe.Location, chain []zone.Name) {
 	switch {
 	case len(chain) > 1:
 		from := chain[len(chain)-2]
-		c.addFinding(impactAllReceivers, "cname_dangling", ResponsibleZoneOwner, from, "Compare the alias with the record that the platform gave. If they are the same, ask the platform.",
+		c.addFinding(impactAllReceivers, "cname_dangling", ResponsibleZoneOwner, from, "Compare the CNAME record with the one that the platform provided. If they match, contact the platform.",
 			"%s is an alias of %s, which does not exist.", from.Host(), name.Host())
 	case loc.Zone == zone.Root:
-		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleZoneOwner, name, "Correct the name.", "There is no top-level domain for %s.", name.Host())
+		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleZoneOwner, name, "Correct the name.", "The top-level domain of %s does not exist.", name.Host())
 	case loc.Zone.NumLabels() == 1:
-		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleZoneOwner, name, "Correct the name, or register the domain.", "Nobody has registered %s.", name.Host())
+		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleZoneOwner, name, "Correct the name, or register the domain.", "The domain %s is not registered.", name.Host())
 	default:
-		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleZoneOwner, name, "Add the NS records that the platform gave to the zone "+loc.Zone.Host()+".",
-			"The zone %s has nothing at %s, so nobody finds it.", loc.Zone.Host(), name.Host())
+		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleZoneOwner, name, "Add the NS records that the platform provided to the zone "+loc.Zone.Host()+".",
+			"The zone %s has no delegation or other records for %s.", loc.Zone.Host(), name.Host())
 	}
 }
 
 // checkDKIMKey checks the TXT record that should hold a DKIM key.
 func (c *checker) checkDKIMKey(loc dnsprobe.Location, chain []zone.Name, txt dnsprobe.ServerView) {
 	name := chain[0].Host()
-	const askPlatformRemedy = "Ask the platform for the right record. Its staff types: authd check "
-	const switchKeyRemedy = "Let the mail servers sign with a key that is there: authd check "
+	const askPlatformRemedy = "Contact the platform for the correct record. Platform operators can run: authd check "
+	const switchKeyRemedy = "Configure the mail servers to sign with a published key. For details, run: authd check "
 	_, domain, _ := strings.Cut(name, "."+domainKeyLabel+".")
 	switch {
 	case txt.Outcome == dnsprobe.OutcomeNXDomain && len(chain) > 1:
@@ -158,8 +158,8 @@ func (c *checker) checkDKIMKey(loc dnsprobe.Location, chain []zone.Name, txt dns
 	case txt.Outcome != dnsprobe.OutcomeRecords:
 		c.addFinding(impactAllReceivers, "key_missing", ResponsibleZoneOwner, chain[0], askPlatformRemedy+domain, "There is no DKIM key at %s.", name)
 	case len(txt.Records) > 1:
-		c.addFinding(impactAllReceivers, "key_duplicated", ResponsibleZoneOwner, chain[len(chain)-1], "Remove all but one of them.",
-			"There are %d TXT records at %s, and receivers take none of several (RFC 6376 section 3.6.2.2).", len(txt.Records), name)
+		c.addFinding(impactAllReceivers, "key_duplicated", ResponsibleZoneOwner, chain[len(chain)-1], "Delete all but one of them.",
+			"There are %d TXT records at %s, but a selector must have exactly one (RFC 6376 section 3.6.2.2).", len(txt.Records), name)
 	default:
 		var data []byte
 		for _, s := range txt.Records[0].TXTStrings {
@@ -168,7 +168,7 @@ func (c *checker) checkDKIMKey(loc dnsprobe.Location, chain []zone.Name, txt dns
 		public, ok := publicKeyTag(strings.Join(txt.Records[0].TXTStrings, ""))
 		switch {
 		case !ok || zone.CheckRecord(chain[0], zone.TypeTXT, data) != nil:
-			c.addFinding(impactAllReceivers, "key_malformed", ResponsibleZoneOwner, chain[len(chain)-1], "Copy the whole record again.", "The TXT record at %s is no DKIM key, or only a part of one.", name)
+			c.addFinding(impactAllReceivers, "key_malformed", ResponsibleZoneOwner, chain[len(chain)-1], "Copy the whole record again.", "The TXT record at %s is not a valid DKIM key, or is truncated.", name)
 		case public == "":
 			c.addFinding(impactAllReceivers, "key_revoked", ResponsibleServerOperator, loc.Zone, switchKeyRemedy+domain, "The DKIM key at %s was revoked.", name)
 		default:
@@ -194,13 +194,13 @@ func (c *checker) checkMailRecords(name zone.Name, all []majorityAnswer) {
 	spf := slices.ContainsFunc(all[0].majority.Records, func(r dnsprobe.RR) bool { return strings.HasPrefix(strings.Join(r.TXTStrings, ""), "v=spf1") })
 	before := len(c.findings)
 	if len(all) > 3 && all[3].majority.Outcome == dnsprobe.OutcomeNXDomain {
-		c.addFinding(impactAllReceivers, "key_missing", ResponsibleServerOperator, name, "Find out what the first key waits for: authd check "+name.Host(), "%s has no DKIM key, so no mail from it can be verified.", name.Host())
+		c.addFinding(impactAllReceivers, "key_missing", ResponsibleServerOperator, name, "To see why the first key is not published, run: authd check "+name.Host(), "%s has no DKIM key, so no mail from it can be verified.", name.Host())
 	}
 	if !spf {
-		c.addFinding(impactAllReceivers, "spf_missing", ResponsibleServerOperator, name, "Set the addresses of the domain's pool: authd pool set", "%s has no SPF record, so receivers do not know its mail servers.", name.Host())
+		c.addFinding(impactAllReceivers, "spf_missing", ResponsibleServerOperator, name, "Add the mail server addresses to the domain's pool with: authd pool set", "%s has no SPF record, so receivers cannot tell which servers may send its mail.", name.Host())
 	}
 	if all[1].majority.Outcome != dnsprobe.OutcomeRecords && all[2].majority.Outcome != dnsprobe.OutcomeRecords {
-		c.addFinding(impactSomeReceivers, "mx_missing", ResponsibleServerOperator, name, "Set the mail hosts of the domain's pool: authd pool set", "%s has no MX record, so bounces get lost, and some receivers refuse its mail.", name.Host())
+		c.addFinding(impactSomeReceivers, "mx_missing", ResponsibleServerOperator, name, "Add MX hosts to the domain's pool with: authd pool set", "%s has no MX record, so bounces are lost and some receivers reject its mail.", name.Host())
 	}
 	if len(c.findings) == before {
 		c.addSuccessfulStep(name, "%s has DKIM keys, an SPF record and an MX record.", name.Host())

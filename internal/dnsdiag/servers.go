@@ -66,28 +66,28 @@ func (z *zoneChecker) checkServers(ctx context.Context) {
 
 // serverFaults returns the faults to test for, most severe first.
 func (z *zoneChecker) serverFaults() []serverFault {
-	const startRemedy = "Start it, or let queries to port 53 through, over UDP and TCP."
+	const startRemedy = "Start the server, or allow UDP and TCP traffic to port 53."
 	return []serverFault{
-		{"nameserver_private_address", "has an address that the Internet does not reach", "Give it a public address.", func(h dnsprobe.ServerHealth) bool { return h.AddressIsPrivate }},
-		{"lame_delegation", "is not responsible for the zone (%s)", "Let this server answer for the zone, or take it out of the NS records.",
+		{"nameserver_private_address", "has an address that is not reachable from the Internet", "Give it a public address.", func(h dnsprobe.ServerHealth) bool { return h.AddressIsPrivate }},
+		{"lame_delegation", "is not authoritative for the zone (%s)", "Configure the zone on this server, or delete it from the NS records.",
 			func(h dnsprobe.ServerHealth) bool {
 				return unexpectedResponse(h) != "" && unexpectedResponse(h) != "SERVFAIL"
 			}},
-		{"nameserver_servfail", "answers %s", "Look into the log of this server. Often it could not copy the zone from another one, and its copy has expired.",
+		{"nameserver_servfail", "answers %s", "Check this server's log. A common cause is that zone transfers failed and its copy of the zone expired.",
 			func(h dnsprobe.ServerHealth) bool { return unexpectedResponse(h) == "SERVFAIL" }},
-		{"ipv6_unreachable", "does not answer over IPv6, and answers over IPv4", "Let it answer over IPv6, or remove its AAAA record, also from the glue.",
+		{"ipv6_unreachable", "answers over IPv4 but not over IPv6", "Enable IPv6 on the server, or delete its AAAA record, including the glue record.",
 			func(h dnsprobe.ServerHealth) bool {
 				return h.Address.Is6() && z.isUnresponsive(h) && slices.ContainsFunc(z.serverHealth, func(o dnsprobe.ServerHealth) bool { return o.Server == h.Server && o.Address.Is4() && servesZone(o) })
 			}},
 		{"nameserver_unreachable", "does not answer", startRemedy, z.isUnresponsive},
-		{"truncated_without_tcp", "cuts its answers off over UDP, and does not answer over TCP", "Let TCP queries to port 53 through.",
+		{"truncated_without_tcp", "truncates its UDP responses and does not answer over TCP", "Allow TCP traffic to port 53.",
 			func(h dnsprobe.ServerHealth) bool { return h.UDP.Truncated && z.isTransportBlocked(h, true) }},
-		{"edns_dropped", "does not answer questions with EDNS, which all resolvers ask", "Let the firewall pass queries with EDNS (RFC 6891), or update the name server.",
+		{"edns_dropped", "does not answer EDNS queries, which all resolvers send", "Allow EDNS queries (RFC 6891) through the firewall, or update the name server.",
 			func(h dnsprobe.ServerHealth) bool { return h.DropsEDNS }},
-		{"udp_blocked", "answers over TCP, and not over UDP", "Let UDP queries to port 53 through.", func(h dnsprobe.ServerHealth) bool { return z.isTransportBlocked(h, false) && h.TCP.Failure == "" }},
-		{"tcp_blocked", "answers over UDP, and not over TCP", "Let TCP queries to port 53 through. Receivers need it for long answers.",
+		{"udp_blocked", "answers over TCP but not over UDP", "Allow UDP traffic to port 53.", func(h dnsprobe.ServerHealth) bool { return z.isTransportBlocked(h, false) && h.TCP.Failure == "" }},
+		{"tcp_blocked", "answers over UDP but not over TCP", "Allow TCP traffic to port 53. Resolvers need it for large responses.",
 			func(h dnsprobe.ServerHealth) bool { return h.UDP.Failure == "" && z.isTransportBlocked(h, true) }},
-		{"nameserver_slow", "takes more than a second to answer", "Find out why this server is slow. Receivers may give up before it answers.",
+		{"nameserver_slow", "takes more than a second to answer", "Check why this server is slow. Resolvers may time out before it answers.",
 			func(h dnsprobe.ServerHealth) bool { return servesZone(h) && h.UDP.RTT > maxResponseTime }},
 	}
 }
@@ -126,7 +126,7 @@ func (z *zoneChecker) reportFault(f serverFault) {
 		addr += fmt.Sprintf(", and %d more", more)
 	}
 	if f.code == "lame_delegation" && isAuthdServerName(affected[0].Server) {
-		remedy += " If the domain is new: authd answers for it once its records were found."
+		remedy += " If the domain is new, authd starts serving it once its DNS records are verified."
 	}
 	z.addFinding(level, f.code, ResponsibleServerOperator, z.apex, remedy, "The name server %s (%s) of %s %s.", affected[0].Server.Host(), addr, z.apex.Host(), text)
 }
@@ -155,8 +155,8 @@ func (z *zoneChecker) checkSerials(ctx context.Context) {
 			if isAuthdServerName(h.Server) {
 				level = impactSomeReceivers
 			}
-			z.addFinding(level, "nameserver_serial_behind", ResponsibleServerOperator, z.apex, "Find out why this server does not get changes. If it is a node of authd: authd status",
-				"The name server %s has old data of %s: serial %d, and others have %d.", formatServer(h.Server, h.Address), z.apex.Host(), retry.UDP.Serial, newest.UDP.Serial)
+			z.addFinding(level, "nameserver_serial_behind", ResponsibleServerOperator, z.apex, "Check why this server does not receive updates. If it is an authd node, run: authd status",
+				"The name server %s has an outdated copy of %s: its serial is %d, but other servers have %d.", formatServer(h.Server, h.Address), z.apex.Host(), retry.UDP.Serial, newest.UDP.Serial)
 			return
 		}
 	}
@@ -184,10 +184,10 @@ func (z *zoneChecker) compareNSRecords() {
 	difference := func(a, b []zone.Name) []zone.Name {
 		return slices.DeleteFunc(slices.Clone(a), func(n zone.Name) bool { return slices.Contains(b, n) })
 	}
-	note := "The zone %s lists name servers for %s that the zone itself does not: %s. Its owner should remove those that are old."
+	note := "The zone %s lists name servers for %s that the zone itself does not: %s. Its owner should delete the obsolete NS records."
 	names := difference(z.delegatedNS, own)
 	if more := difference(own, z.delegatedNS); len(more) > 0 {
-		note = "The zone %s does not list all name servers of %s: %s is missing. Its owner should add the NS records."
+		note = "The zone %s does not list these name servers of %s: %s. Its owner should add the NS records."
 		names = more
 	}
 	if len(names) > 0 {

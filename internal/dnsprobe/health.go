@@ -144,7 +144,7 @@ func (p *Prober) ProbeTransports(ctx context.Context) (working map[Transport]boo
 				servers = append(servers, a)
 			}
 		}
-		best.Failure = "no root server has this address family"
+		best.Failure = "no root server has an address in this address family"
 		for _, r := range ParallelMap(servers, func(a netip.Addr) SOAReply {
 			c := query{serverAddr: netip.AddrPortFrom(a, p.config.ServerPort), name: zone.Root, qtype: dns.TypeSOA}
 			return p.querySOA(ctx, choose(transport.TCP, "tcp", "udp"), c, maxSOAQueryAttempts)

@@ -116,7 +116,7 @@ func (p *Prober) queryDelegation(ctx context.Context, s server, parent, apex zon
 	// The DS record lives on the parent side of the zone cut (RFC 4035, section 3.1.4.1).
 	dsResponse, ds := lookup(zone.TypeDS)
 	if !ds.isUsable() {
-		result.QueryProblem = "asked for DS: " + ds.err.Error()
+		result.QueryProblem = "DS query: " + ds.err.Error()
 		return result
 	}
 	slices.Sort(ns)

@@ -335,7 +335,7 @@ var errNoRoute = errors.New("this node has no route to the server")
 // these errors.
 func redactLocalAddress(err error) error {
 	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
-		return errors.New("no answer in time")
+		return errors.New("query timed out")
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok {
 		return op.Err

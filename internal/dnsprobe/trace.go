@@ -112,7 +112,7 @@ const (
 )
 
 func (o Outcome) String() string {
-	return [...]string{"unknown", "records", "no data", "NXDOMAIN", "ours", "endless aliases"}[o]
+	return [...]string{"unknown", "records", "no data", "NXDOMAIN", "ours", "CNAME loop"}[o]
 }
 
 // These limits bound the work that a hostile zone can cause in one call of [Prober.Trace].

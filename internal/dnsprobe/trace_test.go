@@ -94,7 +94,7 @@ func TestTraceReportsUnusableAnswers(t *testing.T) {
 	}{
 		"refused":           {negativeAnswerHandler(dns.RcodeRefused), "answers REFUSED"},
 		"servfail":          {negativeAnswerHandler(dns.RcodeServerFailure), "answers SERVFAIL"},
-		"unresponsive":      {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "UDP: no answer in time; TCP: no answer in time"},
+		"unresponsive":      {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "UDP: query timed out; TCP: query timed out"},
 		"always truncated":  {func(m *dns.Msg, q dns.Question, tcp bool) { m.Truncated = true }, "UDP: response truncated; TCP: response truncated"},
 		"not authoritative": {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Authoritative = false }, "is not authoritative for customer.test."},
 		"claims the root zone": {func(m *dns.Msg, q dns.Question, tcp bool) {

@@ -168,7 +168,7 @@ func (p *csvParser) fillRow(r *row, cells []string) error {
 				return fmt.Errorf("%s: %w", p.columns[i], err)
 			}
 		case cell != "":
-			return fmt.Errorf("%s, but the header has %d: put cells that contain a %q into quotes", i18n.FormatCount(len(cells), "field"), len(p.columns), p.separator)
+			return fmt.Errorf("%s, but the header has %d: quote any cell that contains %q", i18n.FormatCount(len(cells), "field"), len(p.columns), p.separator)
 		}
 	}
 	return nil

@@ -38,7 +38,7 @@ func ReadCustomers(in io.Reader) (list []Customer, bad []BadLine, err error) {
 			c, rowErr = r.toCustomer()
 		}
 		if first, repeated := seen[c.Domain]; rowErr == nil && repeated {
-			rowErr = fmt.Errorf("domain: %s is on line %d already", c.Domain.Host(), first)
+			rowErr = fmt.Errorf("domain: %s already appears on line %d", c.Domain.Host(), first)
 		}
 		if rowErr != nil {
 			bad = append(bad, BadLine{r.line, rowErr.Error()})
@@ -60,7 +60,7 @@ func (r *row) toCustomer() (c Customer, err error) {
 		return c, err
 	}
 	if len(r.item.ExistingKeys) == 0 {
-		return c, errors.New("selector: missing: it is the s= in the DKIM-Signature header of the customer's mail")
+		return c, errors.New("selector: missing: use the s= tag from the DKIM-Signature header of the customer's mail")
 	}
 	for selector := range strings.SplitSeq(strings.ToLower(r.item.ExistingKeys[0].Selector), ";") {
 		selector, _, _ = strings.Cut(strings.TrimSpace(selector), "._domainkey") // accept the record name that DNS providers show
@@ -73,7 +73,7 @@ func (r *row) toCustomer() (c Customer, err error) {
 		c.Selectors = append(c.Selectors, selector)
 	}
 	if len(c.Selectors) > maxSelectors {
-		return c, fmt.Errorf("selector: there are %d: list only those of the current keys, at most %d", len(c.Selectors), maxSelectors)
+		return c, fmt.Errorf("selector: too many selectors (%d): list only the current ones, at most %d", len(c.Selectors), maxSelectors)
 	}
 	return c, nil
 }

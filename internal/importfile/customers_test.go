@@ -26,7 +26,7 @@ func TestReadCustomersAcceptsSpreadsheetInput(t *testing.T) {
 	if want := "2 acme acme.example [mk1]\n3  hooli.example [mk1 mk2]\n"; got != want {
 		t.Errorf("ReadCustomers() =\n%s\nwant:\n%s", got, want)
 	}
-	want := []string{"domain: missing", "selector: missing", "acme.example is on line 2 already", "selector: ", `"mk1" appears twice`, "at most 3"}
+	want := []string{"domain: missing", "selector: missing", "acme.example already appears on line 2", "selector: ", `"mk1" appears twice`, "at most 3"}
 	if len(bad) != len(want) {
 		t.Fatalf("bad lines = %v, want %d of them", bad, len(want))
 	}

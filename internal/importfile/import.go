@@ -178,7 +178,7 @@ func (res *Result) addItem(item api.ImportItem, r api.ImportResult) {
 // rejectionReason returns why an item was rejected, prefixed with the field if one is known.
 func rejectionReason(r api.ImportResult) string {
 	if r.Problem == nil {
-		return "refused without a reason"
+		return "rejected without a reason"
 	}
 	if r.Problem.Field != "" {
 		return r.Problem.Field + ": " + r.Problem.Detail

@@ -122,7 +122,7 @@ func Read(in io.Reader, o Options) (list List, err error) {
 	}
 	unknown, err := readCSV(buffered, []string{"tenant", "domain"}, o.ReadKeyFile, handle)
 	if err == nil && len(unknown) > 0 { // the user may expect these columns to have an effect
-		return List{}, fmt.Errorf("unknown columns: %s. To leave a column out, put # before its name", strings.Join(unknown, ", "))
+		return List{}, fmt.Errorf("unknown columns: %s. To ignore a column, prefix its name with #", strings.Join(unknown, ", "))
 	}
 	return list, err
 }
@@ -171,11 +171,11 @@ func (r *row) validate(seen map[string]int) error {
 		return fmt.Errorf("mode: %q is neither delegated nor cname", truncate(string(r.item.Mode)))
 	}
 	if len(r.item.ExistingKeys) > 0 && r.item.ExistingKeys[0].PrivateKey == "" {
-		return errors.New("selector: it has no effect without a key_file; leave it out")
+		return errors.New("selector: requires key_file: add a key file, or omit the selector")
 	}
 	key := r.item.Tenant + "\x00" + string(name)
 	if first, repeated := seen[key]; repeated {
-		return fmt.Errorf("domain: %s of tenant %s is on line %d already", name.Host(), r.item.Tenant, first)
+		return fmt.Errorf("domain: %s of tenant %s already appears on line %d", name.Host(), r.item.Tenant, first)
 	}
 	seen[key] = r.line
 	r.item.Line = r.line
@@ -229,7 +229,7 @@ func parseLabels(cell string) (map[string]string, error) {
 	for _, part := range strings.Split(cell, ";") {
 		name, value, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if !ok || name == "" {
-			return nil, fmt.Errorf("%q is not name=value;name=value", truncate(cell))
+			return nil, fmt.Errorf("%q is not in the format name=value;name=value", truncate(cell))
 		}
 		if _, dup := labels[name]; dup {
 			return nil, fmt.Errorf("%q appears twice", truncate(name))
@@ -251,7 +251,7 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 	for part := range strings.SplitSeq(cell, ";") {
 		name, target, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if name == "" || ok && target == "" || !ok && strings.Contains(name, ":") {
-			return nil, nil, fmt.Errorf("%q is not NAME=TARGET;NAME=TARGET", truncate(part))
+			return nil, nil, fmt.Errorf("%q is not in the format NAME=TARGET;NAME=TARGET", truncate(part))
 		}
 		purpose, label, hasPrefix := strings.Cut(name, ":")
 		if !hasPrefix {
@@ -276,7 +276,7 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 		case purpose == "dmarc" && !hasPrefix:
 			targets.DMARC = target
 		case hasPrefix:
-			err = fmt.Errorf("%q: only bounce: and tracking: go before a name", truncate(name))
+			err = fmt.Errorf("%q: the only valid prefixes are bounce: and tracking:", truncate(name))
 		case slices.Contains(names.DKIM, label):
 			err = fmt.Errorf("%q appears twice", truncate(label))
 		default:
@@ -288,7 +288,7 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 		}
 	}
 	if len(names.DKIM) == 1 {
-		return nil, nil, fmt.Errorf("%q is the only selector, and the next key needs another one: add a second, even if the customer does not have its record yet", truncate(names.DKIM[0]))
+		return nil, nil, fmt.Errorf("%q is the only selector, but key rotation needs two: add a second, even if the customer does not have its record yet", truncate(names.DKIM[0]))
 	}
 	if strings.Join(targets.DKIM, "") == "" {
 		targets.DKIM = nil

@@ -73,16 +73,16 @@ func assignIDs(items []api.ImportItem, found []api.RecoveredDomainID, unproven b
 				r.MissingResources[resource]++
 			}
 		case f.Status == "found" && slices.Contains(owners[f.ID], i):
-			reason = "has the same ID as " + describeOtherLines(items, owners[f.ID], i) + ": delete the wrong lines"
+			reason = "has the same ID as " + describeOtherLines(items, owners[f.ID], i) + ": delete the incorrect lines"
 		case f.Status == "found":
-			reason = "its records have the ID of another domain, or an ID from before the oldest key in the file kek"
+			reason = "its records contain another domain's ID, or an ID that predates the oldest key in the KEK file"
 		case f.Status == "not_found" && hasTargetsOrKeys:
 		case f.Status == "not_found" && f.Detail == "":
 			reason = "the customer's DNS has no records for authd"
 		case f.Status == "not_found":
-			reason = "no record has an ID, so the list must have its targets or its key; the customer's DNS has " + f.Detail
+			reason = "no record contains a domain ID, so the list must include the domain's CNAME targets or key; the customer's DNS has " + f.Detail
 		case f.Status == "unreachable":
-			reason = "not all name servers of the customer answer, so try again later: " + f.Detail
+			reason = "some of the customer's name servers are unreachable; try again later: " + f.Detail
 		default:
 			reason = f.Detail
 		}

@@ -80,7 +80,7 @@ func configureMailgunPool(p *api.PoolSpec, region string) error {
 // and publishes the SPF records there.
 func configurePostmarkPool(p *api.PoolSpec, region string) error {
 	if region != "" {
-		return errors.New("there are no regions at Postmark: omit the flag")
+		return errors.New("not supported for Postmark, which has no regions: omit the flag")
 	}
 	p.SPF = nil
 	p.MX = nil

@@ -104,7 +104,7 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 		"no stock":                           {[]string{"[keys]\n", "[keys]\npregenerated_keys = 0\n"}, "keys.pregenerated_keys: 0 is not between 1 and 500"},
 		"too many workers":                   {[]string{"[dns]\n", "[dns]\nworkers = 257\n"}, "dns.workers: 257 is not between 0 and 256"},
 		"negative rate":                      {[]string{"[dns]\n", "[dns.rate_limit]\nnxdomains_per_second = -1\n[dns]\n"}, "dns.rate_limit.nxdomains_per_second: -1 is not between 0 and"},
-		"prefix with host bits":              {[]string{"[dns]\n", "[dns.rate_limit]\nexempt = [\"192.0.2.1/24\"]\n[dns]\n"}, "dns.rate_limit.exempt[0]: 192.0.2.1/24 has host bits set: write 192.0.2.0/24"},
+		"prefix with host bits":              {[]string{"[dns]\n", "[dns.rate_limit]\nexempt = [\"192.0.2.1/24\"]\n[dns]\n"}, "dns.rate_limit.exempt[0]: 192.0.2.1/24 has host bits set: use 192.0.2.0/24"},
 		"unknown log level":                  {[]string{"[dns]\n", "[log]\nlevel = \"loud\"\n[dns]\n"}, `log.level: "loud" is not`},
 		"unknown log format":                 {[]string{"[dns]\n", "[log]\nformat = \"xml\"\n[dns]\n"}, `log.format: "xml" is not`},
 		"missing key file":                   {[]string{`"key.pem"`, `"key2.pem"`}, "peer.key_file: "},

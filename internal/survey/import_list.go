@@ -84,15 +84,15 @@ func (r *Report) ImportCSV(files KeyFileByRecord, pattern TargetPattern) []byte 
 func (c *Customer) checkImportable(files KeyFileByRecord) error {
 	switch {
 	case c.Kind == KindUnknown:
-		return errors.New("nobody answered for them: run this command again")
+		return errors.New("the DNS lookup failed: run this command again")
 	case c.Kind == KindNone:
-		return errors.New("receivers find no key")
+		return errors.New("no DKIM key is published")
 	case c.UnusableKey:
-		return errors.New("receivers refuse the key, because it has fewer than 1,024 bits")
+		return errors.New("receivers reject the key because it has fewer than 1,024 bits")
 	case c.algorithm != keys.RSA2048:
 		return errors.New("the key is not an RSA key")
 	case !isValidTenantID(c.Tenant):
-		return errors.New("the column tenant does not have 1 to 63 of a-z, 0-9 and hyphens")
+		return errors.New("the tenant ID must be 1 to 63 lowercase letters, digits or hyphens")
 	case files[c.activeKeyRecord] == "":
 		return errors.New("the private key is not in the directory")
 	}

@@ -201,7 +201,7 @@ func (c *Customer) parseKey(view dnsprobe.ServerView) error {
 	case len(view.Records) == 0:
 		return errors.New("no TXT record")
 	case len(view.Records) > 1:
-		return fmt.Errorf("found %d TXT records, and a receiver may read the wrong one", len(view.Records))
+		return fmt.Errorf("found %d TXT records, so receivers may use the wrong one", len(view.Records))
 	}
 	payload := strings.Join(view.Records[0].TXTStrings, "")
 	key, err := keys.ParseRecord(payload)

@@ -45,7 +45,7 @@ func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Na
 	}
 	m, err := exchange(ctx, network, server, nil, k, newQuery(apex, dns.TypeSOA))
 	if err != nil {
-		return 0, fmt.Errorf("asking %s for the serial of %s: %w", server, apex.Host(), err)
+		return 0, fmt.Errorf("querying %s for the serial of %s: %w", server, apex.Host(), err)
 	}
 	// A server that has only a parent zone replies with the parent's SOA record.
 	records := slices.DeleteFunc(slices.Concat(m.Answer, m.Ns), func(rr dns.RR) bool {
@@ -54,7 +54,7 @@ func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Na
 	})
 	serial, ok := firstSerial(records)
 	if !ok {
-		return 0, fmt.Errorf("asking %s for the serial of %s: it has no such zone", server, apex.Host())
+		return 0, fmt.Errorf("querying %s for the serial of %s: the server does not have the zone", server, apex.Host())
 	}
 	return serial, nil
 }
@@ -175,15 +175,15 @@ func (s *tsigSigner) checkReply(wire []byte, m *dns.Msg) error {
 	t := m.IsTsig()
 	switch {
 	case t == nil:
-		return fmt.Errorf("it replies without a signature, with response code %d: it does not have this key", m.Rcode)
+		return fmt.Errorf("unsigned reply with response code %d: the server does not have this TSIG key", m.Rcode)
 	case t.Error != 0:
-		return fmt.Errorf("it refuses the signature: %s", describeTSIGError(t.Error))
+		return fmt.Errorf("the server rejected the TSIG signature: %s", describeTSIGError(t.Error))
 	case m.Rcode != dns.RcodeSuccess: // The library cannot verify a NOTAUTH reply.
-		return fmt.Errorf("it replies with response code %d", m.Rcode)
+		return fmt.Errorf("the server replied with response code %d", m.Rcode)
 	}
 	code, err := s.verify(wire, t)
 	if code != 0 {
-		return fmt.Errorf("its reply has %s", describeTSIGError(code))
+		return fmt.Errorf("the reply has %s", describeTSIGError(code))
 	}
 	return err
 }

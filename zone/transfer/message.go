@@ -24,7 +24,7 @@ const (
 	maxRequestSize    = 2048
 )
 
-var errMalformed = errors.New("the message is malformed or cut off")
+var errMalformed = errors.New("the message is malformed or truncated")
 
 // A request is a message with one question that ends in a TSIG record.
 type request struct {

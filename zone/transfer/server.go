@@ -180,7 +180,7 @@ func (s *Server) sendTransfer(r *request, k tsigSigner, z Zone, from netip.Addr,
 	w := transferWriter{request: r, signer: k, write: write, throttle: &s.throttle}
 	release, ok := s.acquireTransferSlot(k.key.Name)
 	if !ok {
-		s.reportRejectionf(from, "too many transfers at once: one secondary gets %d, all together get %d", maxTransfersPerKey, maxConcurrentTransfers)
+		s.reportRejectionf(from, "too many concurrent zone transfers: the limit is %d per secondary and %d in total", maxTransfersPerKey, maxConcurrentTransfers)
 		return w.send(r.newReply(dns.RcodeRefused))
 	}
 	defer release()

@@ -119,7 +119,7 @@ func (s *tsigSigner) packTSIGErrorReply(r *request, code uint16) ([]byte, error)
 func describeTSIGError(code uint16) string {
 	switch code {
 	case dns.RcodeBadSig:
-		return "a wrong signature: the secrets differ"
+		return "an invalid signature: the TSIG secrets differ"
 	case dns.RcodeBadKey:
 		return "an unknown key, or an algorithm other than hmac-sha256"
 	case dns.RcodeBadTime:

@@ -22,12 +22,12 @@ func QuerySourceSerialUnsigned(ctx context.Context, server netip.AddrPort, apex 
 	defer cancel()
 	reply, _, err := (&dns.Client{Net: "tcp"}).ExchangeContext(ctx, new(dns.Msg).SetQuestion(name.Host()+".", dns.TypeTXT), server.String())
 	if err != nil {
-		return 0, fmt.Errorf("asking %s for %s TXT: %w", server, name.Host(), err)
+		return 0, fmt.Errorf("querying %s for %s TXT: %w", server, name.Host(), err)
 	}
 	for _, rr := range reply.Answer {
 		if text, ok := rr.(*dns.TXT); ok {
 			return zone.ParseSerial(strings.Join(text.Txt, ""))
 		}
 	}
-	return 0, fmt.Errorf("%s does not have %s TXT, which says how old its copy of %s is", server, name.Host(), apex.Host())
+	return 0, fmt.Errorf("%s does not have %s TXT, which holds the serial of its copy of %s", server, name.Host(), apex.Host())
 }

@@ -27,7 +27,7 @@ func TestInvalidRecordErrorsSuggestFix(t *testing.T) {
 		{`\052`, "A", "192.0.2.7", "name", "write 4, or *"},
 		{"www.customer.example", "A", "192.0.2.7", "name", "would become www.customer.example.send.customer.example."},
 		{"www*", "A", "192.0.2.7", "name", "whole first label"},
-		{"x", "MX", "10 2001:db8::25", "values", "an address is not a name"},
+		{"x", "MX", "10 2001:db8::25", "values", "expected a host name, not an IP address"},
 		{"x", "HTTPS", "1 svc alpn=h2", "values[0]", "use svc.send.customer.example."},
 		{"x", "TXT", "v=spf1 include: other.example -all", "values", "without a blank"},
 		{"_dmarc", "TXT", "v=DMARC1", "values", "managed"},
