@@ -65,10 +65,10 @@ func (s *scenario) runLine(runLine string) error {
 	switch words[0] {
 	case "expect":
 		s.numExpectations++
+		if rest, ok := strings.CutPrefix(runLine, "expect error "); ok {
+			return s.expectRejection(rest)
+		}
 		return s.checkExpectation(words[1:])
-	case "refused":
-		s.numExpectations++
-		return s.expectRejection(strings.TrimPrefix(runLine, "refused"))
 	case "at":
 		offset, err := parseTimeOffset(words[1])
 		if err != nil {
@@ -83,8 +83,8 @@ func (s *scenario) runLine(runLine string) error {
 	return s.runCommand(words)
 }
 
-// expectRejection runs a line of the form "refused [servedUntil +TIME] COMMAND [| WORDS]", without
-// its first word.
+// expectRejection runs a line of the form "expect error [until +TIME] COMMAND [| TEXT]", without
+// its first two words.
 func (s *scenario) expectRejection(rest string) error {
 	command, want, _ := strings.Cut(rest, "|")
 	words := strings.Fields(command)
@@ -123,8 +123,8 @@ func (s *scenario) runCommand(words []string) error {
 	switch words[0] {
 	case "policy":
 		return s.setPolicy(words[1:])
-	case "check":
-		if words[1] == "slots" {
+	case "validate_policy":
+		if words[1] == "cname" {
 			return s.policy.Check(FixedSlots)
 		}
 		return s.policy.Check(UniqueSelectors)
@@ -139,15 +139,15 @@ func (s *scenario) runCommand(words []string) error {
 	case "run":
 		next, err = s.runDueSteps(words[1:])
 	case "revoke":
-		force := words[1] == "anyway"
+		force := words[1] == "force"
 		key, ok := s.ring.KeyBySelector(words[len(words)-1])
 		if !ok {
 			return errors.New("no such key")
 		}
 		next, err = s.ring.revokeKey(key.ID, s.now, force)
-	case "emergency", "leaked":
-		next, err = s.rotateEmergency(words[1:], words[0] == "leaked")
-	case "renew", "drill":
+	case "emergency", "emergency_all_keys":
+		next, err = s.rotateEmergency(words[1:], words[0] == "emergency_all_keys")
+	case "rotate", "drill":
 		var a Algorithm
 		a, err = ParseAlgorithm(words[1])
 		switch {
@@ -157,7 +157,7 @@ func (s *scenario) runCommand(words []string) error {
 		default:
 			next, err = s.ring.RequestRotation(a)
 		}
-	case "leave":
+	case "delete":
 		next = s.ring.BeginDeletion(s.now, s.policy)
 	case "restore":
 		var material []Material
@@ -224,9 +224,9 @@ func (s *scenario) roundTripRing() error {
 	return nil
 }
 
-var observedRecordPattern = regexp.MustCompile(`^(delegation|ke?[123])=(?:(alias|found)|missing|key(\d+))(?:@(.+))?$`)
+var observedRecordPattern = regexp.MustCompile(`^(delegation|ke?[123])=(?:(cname|found)|missing|key(\d+))(?:@(.+))?$`)
 
-// setCustomerDNS runs a command with the arguments "[slots=2] [SELECTOR=alias|missing|keyN[@TIME]]…
+// setCustomerDNS runs a command with the arguments "[selectors=2] [SELECTOR=cname|missing|keyN[@TIME]]…
 // [delegation=found|missing[@TIME]]".
 func (s *scenario) setCustomerDNS(words []string) error {
 	observed := &s.ring.CustomerDNS
@@ -239,7 +239,7 @@ func (s *scenario) setCustomerDNS(words []string) error {
 	}
 	observed.Checked, observed.ChangedAt = true, s.now
 	for _, word := range words {
-		if word == "slots=2" {
+		if word == "selectors=2" {
 			observed.SlotsPerAlgorithm = 2
 			continue
 		}
@@ -290,7 +290,7 @@ func (s *scenario) setPolicy(words []string) error {
 	return nil
 }
 
-// setUsage runs a command with the arguments "[unknown] [switched] [handed=TIME]".
+// setUsage runs a command with the arguments "[unknown] [switched] [last_fetched=TIME]".
 func (s *scenario) setUsage(words []string) error {
 	s.usage = RetiredKeyUsage{AllNodesReported: true}
 	for _, word := range words {
@@ -308,7 +308,7 @@ func (s *scenario) setUsage(words []string) error {
 			return err
 		}
 		switch name {
-		case "handed":
+		case "last_fetched":
 			s.usage.LastDeliveryAt = s.startTime + offset
 		default:
 			return fmt.Errorf("unknown key usage %q", name)
@@ -320,7 +320,7 @@ func (s *scenario) setUsage(words []string) error {
 // startRing runs a command with the arguments "MODE ALGORITHM… [without standby|keys] [jitter=N]".
 func (s *scenario) startRing(words []string) (Ring, error) {
 	mode := UniqueSelectors
-	if words[0] == "slots" {
+	if words[0] == "cname" {
 		mode = FixedSlots
 	}
 	var jitter int16
@@ -459,18 +459,18 @@ func (s *scenario) checkExpectation(words []string) error {
 	case "step":
 		return s.expectStep(words[1:])
 	case "stage":
-		got := "gone"
+		got := "deleted"
 		if key, ok := s.ring.KeyBySelector(words[1]); ok {
 			got = key.Stage.String()
 		}
 		return compareText(got, words[2])
-	case "ready":
+	case "ready_at":
 		key, _ := s.ring.KeyBySelector(words[1])
 		if s.ring.ActivatableAt(key) == 0 {
 			return compareText("unknown", words[2])
 		}
 		return compareText(s.formatTimeOffset(s.ring.ActivatableAt(key)), words[2])
-	case "verifiable":
+	case "verifiable_at":
 		key, _ := s.ring.KeyBySelector(words[1])
 		until := s.ring.VerifiableAt(key)
 		if until == 0 {
@@ -483,13 +483,13 @@ func (s *scenario) checkExpectation(words []string) error {
 			return err
 		}
 		return compareText(map[bool]string{true: "yes", false: "no"}[s.ring.NeedsCustomerRecord(a)], words[2])
-	case "pasted":
+	case "revoked_txt_keys":
 		got := []string{}
 		for _, id := range s.ring.RevokedKeysWithTXTCopy() {
 			got = append(got, fmt.Sprintf("key%d", id))
 		}
 		return compareText(cmp.Or(strings.Join(got, " "), "none"), strings.Join(words[1:], " "))
-	case "exposed":
+	case "exposed_until":
 		key, _ := s.ring.KeyBySelector(words[1])
 		until := s.ring.ExposedUntil(key.ID, s.policy)
 		if until == 0 {
