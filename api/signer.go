@@ -197,7 +197,7 @@ const (
 // A VendorStatus is the status of a domain at a mail vendor.
 type VendorStatus struct {
 	State  VendorState `json:"state" enum:"ready,waiting,failed" doc:"ready: the vendor signs the domain's mail with a key that receivers accept. waiting: the domain will become ready without intervention. failed: manual action is required."`
-	Reason string      `json:"reason,omitempty" maxLength:"300" example:"SES says PENDING of the DKIM record" doc:"Human-readable reason why the domain is not ready."`
+	Reason string      `json:"reason,omitempty" maxLength:"300" example:"SES reports PENDING for the DKIM record" doc:"Human-readable reason why the domain is not ready."`
 }
 
 // A DomainVendorStatus is the status of a domain at one named mail vendor, and the time since which

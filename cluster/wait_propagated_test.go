@@ -107,7 +107,7 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 				t.Fatalf("%s: WaitPropagated(%v) succeeded with a stale listener, want an error", change.desc, questions)
 			}
 			msg := err.Error()
-			return strings.Contains(msg, stale.config.ID+" (") && strings.Contains(msg, "answers otherwise to") && !strings.Contains(msg, leader.config.ID)
+			return strings.Contains(msg, stale.config.ID+" (") && strings.Contains(msg, "returned an unexpected answer for") && !strings.Contains(msg, leader.config.ID)
 		})
 		s.update(leader.State())
 		if err := leader.ServingNodes.WaitPropagated(ctx, index, questions...); err != nil {

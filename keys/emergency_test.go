@@ -69,7 +69,7 @@ func TestRequestRotationRejectsPublicOnlyKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.RequestRotation(RSA2048); err == nil || !strings.Contains(err.Error(), "elsewhere") {
+	if _, err := r.RequestRotation(RSA2048); err == nil || !strings.Contains(err.Error(), "does not have the private") {
 		t.Errorf("RequestRotation() = %v, want an error that the private key is kept elsewhere", err)
 	}
 }

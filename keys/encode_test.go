@@ -112,7 +112,7 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 	last := valid.clone()
 	last.NextID = 1<<32 - 1
 	m := testMaterial(1<<32-1, RSA2048, "s9")
-	if _, err := last.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "used up") {
+	if _, err := last.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "exhausted") {
 		t.Errorf("publish with the largest ID = %v, want an error that IDs are used up", err)
 	}
 	full := valid.clone()
@@ -120,7 +120,7 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 		full.RemovedAtBySelector["f"+big.NewInt(int64(i)).String()] = 1
 	}
 	m = testMaterial(3, RSA2048, "s9")
-	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "wait a month") {
+	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "try again in a month") {
 		t.Errorf("publish with too many reserved selectors = %v, want an error that advises waiting a month", err)
 	}
 	delete(full.RemovedAtBySelector, "f0")
@@ -162,7 +162,7 @@ func TestVersion2EncodingIsCanonical(t *testing.T) {
 		"out of order":                  {"\x02" + body + "\x00\x00\x02\x02\x01\x00\x02\x00\x01\x01\x00\x01\x00", "order"},
 		"duplicate algorithm":           {"\x02" + body + "\x00\x00\x02\x01\x01\x00\x01\x00\x01\x01\x00\x01\x00", "order"},
 		"trailing data":                 {"\x02" + body + "\x07\x00\x00\x01", "trailing bytes"},
-		"slot deliveries without slots": {"\x02" + body + "\x00\x01\x02k1\x02\x00", "without slots"},
+		"slot deliveries without slots": {"\x02" + body + "\x00\x01\x02k1\x02\x00", "not in CNAME mode"},
 		"truncated":                     {v2[:len(v2)-1], "unexpected end"},
 	} {
 		if _, err := DecodeRing(tt.encoded, payloadLookup(r)); err == nil || !strings.Contains(err.Error(), tt.wantErr) {

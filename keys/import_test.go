@@ -14,7 +14,7 @@ func TestImportRejectsConflictsAndExcessKeys(t *testing.T) {
 		return &Material{Algorithm: RSA2048, Selector: selector, Payload: "v=DKIM1; k=rsa; p=public" + selector, PublicOnly: true, Imported: true}
 	}
 	r := ringWithConfirmedStandby(t, UniqueSelectors)
-	if _, err := r.BeginDeletion(late, DefaultPolicy()).Import(&imported, late); err == nil || !strings.Contains(err.Error(), "leaving") {
+	if _, err := r.BeginDeletion(late, DefaultPolicy()).Import(&imported, late); err == nil || !strings.Contains(err.Error(), "scheduled for deletion") {
 		t.Errorf("Import during deletion = %v, want an error that the domain is scheduled for deletion", err)
 	}
 	duplicate := testMaterial(3, RSA2048, "s9")

@@ -22,7 +22,7 @@ func ringWithTXTCopies(t *testing.T) Ring {
 func TestImportKeepsStandbyThatCustomerCopiedToTXT(t *testing.T) {
 	m := testMaterial(3, RSA2048, "")
 	r := ringWithTXTCopies(t)
-	if _, err := r.Import(&m, testTime+1); err == nil || !strings.Contains(err.Error(), `has standby "k2" as a TXT record`) {
+	if _, err := r.Import(&m, testTime+1); err == nil || !strings.Contains(err.Error(), `has standby key "k2" as a TXT record`) {
 		t.Errorf("Import over a pasted standby = %v, want an error about the TXT record", err)
 	}
 	r.CustomerDNS.Records[0][1] = ObservedRecord{Found: true}

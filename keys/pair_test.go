@@ -229,10 +229,10 @@ func TestParsePrivateRejectsWeakOrUnsupportedKeys(t *testing.T) {
 		text []byte
 		want string
 	}{
-		"empty":            {nil, "it is empty"},
+		"empty":            {nil, "input is empty"},
 		"no PEM":           {[]byte("MIIEvQ"), "but not a key"},
 		"oversize":         {bytes.Repeat([]byte("a"), maxKeyTextSize+1), "at most 16384"},
-		"two keys":         {append(bytes.Clone(good), mustGenerate(t, Ed25519).PKCS8()...), "one by one"},
+		"two keys":         {append(bytes.Clone(good), mustGenerate(t, Ed25519).PKCS8()...), "import them separately"},
 		"public key":       {block("PUBLIC KEY", []byte{1}), `PEM block "PUBLIC KEY" holds no private key`},
 		"openssh":          {block("OPENSSH PRIVATE KEY", []byte{1}), "input is an SSH key"},
 		"encrypted PKCS 8": {block("ENCRYPTED PRIVATE KEY", []byte{1}), "decrypt it first"},

@@ -131,7 +131,7 @@ func (p *Policy) durationsWithBounds(mode SelectorMode) []PolicyDurationField {
 	reason := "in delegated mode"
 	if mode == FixedSlots {
 		shortest = max(minRotationPeriod, p.RetireInterval+day)
-		reason = "in CNAME mode, the minimum is retire_period plus one day"
+		reason = "retire_period plus one day, in CNAME mode"
 	}
 	return []PolicyDurationField{
 		{"retire_period", &p.RetireInterval, retireIntervalLowerBound, retireIntervalUpperBound, ""},

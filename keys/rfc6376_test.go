@@ -58,7 +58,7 @@ func TestRFC6376KeyRecordTags(t *testing.T) {
 		"v=DKIM1; p=" + p[:101]:               "not base64",
 		"v=DKIM1; p=" + p[:100]:               "not an RSA public key",
 		"v=DKIM1; k=ed25519; p=" + p:          "want 32",
-		canonical + strings.Repeat(" ", 2048): "at most 2048",
+		canonical + strings.Repeat(" ", 2048): "limit of 2048",
 	} {
 		_, err := ParseRecord(text)
 		if err == nil {

@@ -65,14 +65,14 @@ func TestNewRingRejectsInvalidInput(t *testing.T) {
 		"bad selector":                {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Selector = "S1" }), nil, "lower-case"},
 		"no payload":                  {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = "" }), nil, "no payload"},
 		"revoked payload":             {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = RevokedPayload(RSA2048) }), nil, "no payload"},
-		"long payload":                {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = strings.Repeat("a", 2049) }), nil, "at most 2048"},
+		"long payload":                {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = strings.Repeat("a", 2049) }), nil, "limit of 2048"},
 		"nothing sealed":              {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.SealedPrivateKey = nil }), nil, "no sealed private key"},
-		"sealed key too long":         {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.SealedPrivateKey = make([]byte, 1025) }), nil, "at most 1024"},
+		"sealed key too long":         {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.SealedPrivateKey = make([]byte, 1025) }), nil, "limit of 1024"},
 		"public-only with sealed key": {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.PublicOnly = true }), nil, "public-only key with a sealed"},
 		"sealed for another ID":       {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.SealedForKeyID = 2 }), nil, "sealed for key 2, but the next key is 1"},
 		"no such slot":                {FixedSlots, 0, testTime, modified(func(m *Material) { m.Selector = "ke1" }), nil, "want k1 to k3"},
 		"slot taken": {FixedSlots, 0, testTime, modified(func(m *Material) { m.Selector = "k2" }),
-			[]Material{testMaterial(2, RSA2048, "k2")}, "slot k2 is not free"},
+			[]Material{testMaterial(2, RSA2048, "k2")}, "selector k2 is not available"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := NewRing(tt.mode, tt.jitter, tt.at, tt.active, tt.standby)

@@ -80,12 +80,12 @@ func TestApplyStepRejectsInvalidSteps(t *testing.T) {
 		"publish without material":    {r, Step{Kind: StepPublish, Algorithm: RSA2048}, late, nil, "material"},
 		"wrong algorithm":             {r, Step{Kind: StepActivate, KeyID: 2, Algorithm: Ed25519}, late, nil, "not ed25519"},
 		"confirm of an active key":    {r, Step{Kind: StepConfirm, KeyID: 1}, late, nil, "not standby"},
-		"confirm again":               {r, Step{Kind: StepConfirm, KeyID: 2}, late, nil, "confirmed already"},
-		"a second standby":            {r, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "standby already"},
+		"confirm again":               {r, Step{Kind: StepConfirm, KeyID: 2}, late, nil, "already confirmed"},
+		"a second standby":            {r, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "already the standby key"},
 		"revocation of an active key": {r, Step{Kind: StepRevoke, KeyID: 1, Usage: &RetiredKeyUsage{AllNodesReported: true}}, late * 2, nil, "not retired"},
 		"removal of an active key":    {r, Step{Kind: StepDelete, KeyID: 1}, late * 2, nil, "not revoked"},
-		"publish during deletion":     {deleting, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "leaving"},
-		"activation during deletion":  {deleting, Step{Kind: StepActivate, KeyID: 1}, late, nil, "leaving"},
+		"publish during deletion":     {deleting, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "scheduled for deletion"},
+		"activation during deletion":  {deleting, Step{Kind: StepActivate, KeyID: 1}, late, nil, "scheduled for deletion"},
 	} {
 		if _, err := tt.ring.ApplyStep(tt.step, tt.at, DefaultPolicy(), tt.material); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
 			t.Errorf("%s: ApplyStep() = %v, want an error containing %q", name, err, tt.wantErr)

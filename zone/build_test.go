@@ -51,7 +51,7 @@ func TestRenderLimitsTypesPerName(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	for i := range maxTypesPerName + 1 {
 		p.Records = append(p.Records, RRset{mustParseName(t, "a.send.customer.test"), Type(65280 + i), 300, [][]byte{{0}}})
-		if _, err := Render(p); (err != nil) != (i == maxTypesPerName) || err != nil && !strings.Contains(err.Error(), "at most 32") {
+		if _, err := Render(p); (err != nil) != (i == maxTypesPerName) || err != nil && !strings.Contains(err.Error(), "the limit is 32") {
 			t.Errorf("Render with %d types: error = %v, want a limit error only above %d", i+1, err, maxTypesPerName)
 		}
 	}

@@ -211,7 +211,7 @@ func TestPropagationCheckComparesServerWithIndex(t *testing.T) {
 	check := empty.NewPropagationCheck(s.Addresses()[0].String(), sampleQuestions(t))
 	var mismatch *MismatchError
 	err := check.Poll(ctx)
-	if !errors.As(err, &mismatch) || !strings.Contains(err.Error(), "answers otherwise to TXT of short.p-dns.test.: 1 records") {
+	if !errors.As(err, &mismatch) || !strings.Contains(err.Error(), "returned an unexpected answer for TXT of short.p-dns.test.: 1 record") {
 		t.Errorf("Poll against an empty index = %v, want a mismatch for short.p-dns.test", err)
 	}
 	if len(check.pendingQuestions) != len(sampleQuestions(t))-1 { // both sides refuse elsewhere.example

@@ -27,7 +27,7 @@ func CheckDMARCPolicy(text string) error {
 	}
 	rest, ok := strings.CutPrefix(text, dmarcVersion)
 	if rest = strings.TrimLeft(rest, " "); !ok || rest != "" && rest[0] != ';' {
-		return fmt.Errorf("DMARC policy %s: must begin with exactly %s;", quoteInput(text), dmarcVersion)
+		return fmt.Errorf("DMARC policy %s: must begin with %s followed by a semicolon", quoteInput(text), dmarcVersion)
 	}
 	seen := make(map[string]bool)
 	for _, tag := range ParseTagList(text) {

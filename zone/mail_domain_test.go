@@ -7,10 +7,10 @@ import (
 
 func TestCheckMailDomainRejectsUnderscores(t *testing.T) {
 	for text, wantErr := range map[string]string{
-		"_domainkey.customer.example":        "DKIM keys of all services that send as customer.example, and they would end: add customer.example itself",
+		"_domainkey.customer.example":        "DKIM keys of every service that sends as customer.example, and those keys would stop working: add customer.example instead",
 		"_DomainKey.customer.example":        "DKIM keys",
 		"google._domainkey.customer.example": "DKIM keys",
-		"mail._domainkey.a.customer.example": "add a.customer.example itself",
+		"mail._domainkey.a.customer.example": "add a.customer.example instead",
 		"_dmarc.customer.example":            "DMARC policy of customer.example",
 		"_spf.customer.example":              "records about customer.example",
 		"_mta-sts.customer.example":          "records about customer.example",

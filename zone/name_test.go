@@ -77,12 +77,12 @@ func TestParseHost(t *testing.T) {
 		`a\.b.example`:                 "not allowed",
 		"a..example":                   "empty label",
 		"192.0.2.1":                    "address",
-		"a.example/b":                  "write a.example",
+		"a.example/b":                  "use a.example",
 		"2001:db8::1":                  "address",
-		"a.example:443":                "write a.example",
-		"info@a.example":               "write a.example",
+		"a.example:443":                "use a.example",
+		"info@a.example":               "use a.example",
 		"a.example.\n":                 "not allowed",
-		"https://u@a.example:8443/x?y": "write a.example",
+		"https://u@a.example:8443/x?y": "use a.example",
 		"a.example\x00.de":             "not allowed",
 	} {
 		if n, err := ParseHost(text); err == nil || !strings.Contains(err.Error(), remedy) {

@@ -26,10 +26,10 @@ func TestParseOwner(t *testing.T) {
 		}
 	}
 	for text, wantErr := range map[string]string{
-		"": "empty", "www.customer.example": "without customer.example",
-		"www.other.example.": "outside", "https://www": "write www", "info@www": "write www", "www:80": "write www", "www/path": "write www",
-		"www.": "outside", "bü cher": "A-label form", "www\x00": "leave it out", "a;b": "leave it out",
-		`\119ww`: "needs no escape", "2001:db8::1": "an address", "a..b": "empty label", `a\`: "at the end", "a*b": "whole first label",
+		"": "empty", "www.customer.example": "omit customer.example",
+		"www.other.example.": "outside", "https://www": "use www", "info@www": "use www", "www:80": "use www", "www/path": "use www",
+		"www.": "outside", "bü cher": "(A-label) form", "www\x00": "not allowed in a name", "a;b": "not allowed in a name",
+		`\119ww`: "needs no escape", "2001:db8::1": "an IP address", "a..b": "empty label", `a\`: "trailing backslash", "a*b": "entire first label",
 	} {
 		if n, err := ParseOwner(text, apex); err == nil || !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("ParseOwner(%q) = %s, %v; want an error containing %q", text, n, err, wantErr)
@@ -45,7 +45,7 @@ func TestParseHostInput(t *testing.T) {
 		}
 	}
 	for text, wantErr := range map[string]string{"": "empty", "https://192.0.2.1/": "expected a host name, not an IP address", "customer": "two labels", "*.customer.example": "wildcard",
-		"a.example, b.example": "',' is not", "info@": "'@'", "bü cher.example": "A-label form", "a..example": "empty label"} {
+		"a.example, b.example": "',' is not", "info@": "'@'", "bü cher.example": "(A-label) form", "a..example": "empty label"} {
 		if n, err := ParseHostInput(text); err == nil || !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("ParseHostInput(%q) = %s, %v; want an error containing %q", text, n, err, wantErr)
 		}
@@ -121,8 +121,8 @@ func TestCheckDMARCPolicyRejectsInvalidPolicies(t *testing.T) {
 	for text, wantErr := range map[string]string{
 		" v=DMARC1; p=reject": "begin with v=DMARC1", "v=DMARC1 p=none": "begin with v=DMARC1", "v=DMARC2; p=none": "begin with v=DMARC1", "p=none": "begin with v=DMARC1",
 		"v=DMARC1; p=none; rua=d@x.example":                                "mailto:d@x.example",
-		"v=DMARC1; p=none; rua=mailto:":                                    "whole address",
-		"v=DMARC1; p=none; rua=mailto:a":                                   "whole address",
+		"v=DMARC1; p=none; rua=mailto:":                                    "complete address",
+		"v=DMARC1; p=none; rua=mailto:a":                                   "complete address",
 		"v=DMARC1; p=none; ruf=x.example":                                  "such as mailto:",
 		"v=DMARC1; p=none; rua=mailto:a@x.example mailto:b@x.example":      "commas",
 		"v=DMARC1; p=none; rua=mailto:a@x.example; rua=mailto:b@x.example": "twice",
@@ -134,9 +134,9 @@ func TestCheckDMARCPolicyRejectsInvalidPolicies(t *testing.T) {
 		"v=DMARC1; p=none; fo=9":                                           "0, 1, d or s",
 		"v=DMARC1; p=none; fo=1,d":                                         "colons",
 		"v=DMARC1; p=none; ri=daily":                                       "seconds",
-		"v=DMARC1; p=none; psd=n":                                          "leave it out",
+		"v=DMARC1; p=none; psd=n":                                          "omit it",
 		"v=DMARC1; p=none sp=reject":                                       "semicolon",
-		"v=DMARC1; p=“none”":                                               "'“' in it",
+		"v=DMARC1; p=“none”":                                               "invalid character '“'",
 		"v=DMARC1; p=none\n":                                               "ASCII",
 		"v=DMARC1; p=drop":                                                 "quarantine",
 		"v=DMARC1; sp=none":                                                "add p=none",
@@ -149,22 +149,22 @@ func TestCheckDMARCPolicyRejectsInvalidPolicies(t *testing.T) {
 
 func TestInvalidSPFRecordsAreRejected(t *testing.T) {
 	for text, wantErr := range map[string]string{
-		"v=spf1 192.0.2.1 -all":                                           "write ip4:192.0.2.1",
-		"v=spf1 2001:db8::1 -all":                                         "write ip6:2001:db8::1",
-		"v=spf1 other.example -all":                                       "write include:other.example",
-		"v=spf1 ip4:2001:db8::1 -all":                                     "write ip6:",
+		"v=spf1 192.0.2.1 -all":                                           "use ip4:192.0.2.1",
+		"v=spf1 2001:db8::1 -all":                                         "use ip6:2001:db8::1",
+		"v=spf1 other.example -all":                                       "use include:other.example",
+		"v=spf1 ip4:2001:db8::1 -all":                                     "use ip6:",
 		"v=spf1 ip4:192.0.2.0/33 -all":                                    "0 to 32",
-		"v=spf1 ip4=192.0.2.1 -all":                                       "write ip4:192.0.2.1",
-		"v=spf1 include=other.example -all":                               "write include:other.example",
-		"v=spf1 include:https://other.example -all":                       "write other.example",
-		"v=spf1 include:other -all":                                       "a whole domain",
+		"v=spf1 ip4=192.0.2.1 -all":                                       "use ip4:192.0.2.1",
+		"v=spf1 include=other.example -all":                               "use include:other.example",
+		"v=spf1 include:https://other.example -all":                       "use other.example",
+		"v=spf1 include:other -all":                                       "a fully qualified domain",
 		"v=spf1 a:other.example/40 -all":                                  "/24",
-		"v=spf1 --all":                                                    "at most",
+		"v=spf1 --all":                                                    "only one qualifier",
 		"v=spf1 all:x":                                                    "no value",
 		"v=spf1 exists:%d.other.example -all":                             "%{d}",
 		"v=spf1 redirect=a.example redirect=b.example":                    "twice",
-		"v=spf1 ip4:192.0.2.1, ip4:192.0.2.2 -all":                        "an address after it",
-		"v=spf1 " + strings.Repeat("include:other.example ", 11) + "-all": "look-up",
+		"v=spf1 ip4:192.0.2.1, ip4:192.0.2.2 -all":                        "an IP address is required",
+		"v=spf1 " + strings.Repeat("include:other.example ", 11) + "-all": "DNS lookups",
 		"v=spf1 ip4:192.0.2.1\u00a0-all":                                  "ASCII",
 	} {
 		if err := checkMailTXT(mustParseName(t, "a.test"), text); err == nil || !strings.Contains(err.Error(), wantErr) {

@@ -140,6 +140,9 @@ func normalizeReply(reply []byte) (text, summary string, err error) {
 	summary = dns.RcodeToString[m.Rcode]
 	if m.Rcode == dns.RcodeSuccess {
 		summary = fmt.Sprintf("%d records", len(m.Answer))
+		if len(m.Answer) == 1 {
+			summary = "1 record"
+		}
 	}
 	return m.String(), summary, nil
 }

@@ -44,14 +44,14 @@ func TestRenderValidatesUserRecords(t *testing.T) {
 		{"other._domainkey.send.customer.test", TypeCNAME, []string{"other.esp.test."}, ""},
 		{"feb2009.other._domainkey.send.customer.test", TypeCNAME, []string{"other.esp.test."}, ""},
 		{"x.2511-abcdef._domainkey.send.customer.test", TypeTXT, []string{"x"}, ""},
-		{"2511-abcdef._domainkey.send.customer.test", TypeTXT, []string{"x"}, "own is there"},
-		{"2511-abcdef._domainkey.send.customer.test", TypeCNAME, []string{"other.esp.test."}, "own is there"},
-		{"other._domainkey.send.customer.test", TypeA, []string{"192.0.2.1"}, "DKIM keys alone"},
-		{"other._domainkey.send.customer.test", TypeNS, []string{"x.test."}, "DKIM keys alone"},
-		{"*._domainkey.send.customer.test", TypeTXT, []string{"x"}, "name the selector"},
-		{"*.other._domainkey.send.customer.test", TypeCNAME, []string{"x.test."}, "name the selector"},
+		{"2511-abcdef._domainkey.send.customer.test", TypeTXT, []string{"x"}, "DKIM key managed by authd"},
+		{"2511-abcdef._domainkey.send.customer.test", TypeCNAME, []string{"other.esp.test."}, "DKIM key managed by authd"},
+		{"other._domainkey.send.customer.test", TypeA, []string{"192.0.2.1"}, "only DKIM keys"},
+		{"other._domainkey.send.customer.test", TypeNS, []string{"x.test."}, "only DKIM keys"},
+		{"*._domainkey.send.customer.test", TypeTXT, []string{"x"}, "use a specific selector"},
+		{"*.other._domainkey.send.customer.test", TypeCNAME, []string{"x.test."}, "use a specific selector"},
 		{"*.send.customer.test", TypeNS, []string{"ns.test."}, "wildcard"},
-		{"x.send.customer.test", TypeDS, []string{"1 13 1 00112233445566778899AABBCCDDEEFF00112233"}, "cut"},
+		{"x.send.customer.test", TypeDS, []string{"1 13 1 00112233445566778899AABBCCDDEEFF00112233"}, "requires a delegation"},
 		{long + "." + long + "." + long + ".send.customer.test", TypeTXT, []string{"fits"}, ""},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testDomainID)
@@ -136,13 +136,13 @@ func TestRenderRejectsInvalidPlans(t *testing.T) {
 		"a server twice":         {func(p *Plan) { p.Servers[1] = p.Servers[0] }, "twice"},
 		"a server in the zone":   {func(p *Plan) { p.Servers[0].Name = mustParseName(t, "ns1.send.customer.test") }, "platform zone"},
 		"a server without label": {func(p *Plan) { p.Servers[0].Server = "www" }, "ns1"},
-		"targets of a zone":      {func(p *Plan) { p.Targets.Bounce = Target{mustParseName(t, "a.p.example"), 1} }, "no targets"},
+		"targets of a zone":      {func(p *Plan) { p.Targets.Bounce = Target{mustParseName(t, "a.p.example"), 1} }, "cannot have CNAME targets"},
 		"a key elsewhere":        {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "a.b.send.customer.test") }, "not below"},
 		"a key at _domainkey":    {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "_domainkey.send.customer.test") }, "not below"},
 		"a key twice":            {func(p *Plan) { p.Keys = append(p.Keys, p.Keys[0]) }, "twice"},
 		"a key without payload":  {func(p *Plan) { p.Keys[0].Payload = "" }, "no payload"},
 		"a key of TTL 1":         {func(p *Plan) { p.Keys[0].TTL = 1 }, "TTL 1"},
-		"a long policy":          {func(p *Plan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) }, "at most"},
+		"a long policy":          {func(p *Plan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) }, "exceeds the limit"},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testDomainID)
 		c.change(&p)
@@ -153,13 +153,13 @@ func TestRenderRejectsInvalidPlans(t *testing.T) {
 		change  func(p *Plan)
 		wantErr string
 	}{
-		"a zone":                     {func(p *Plan) { p.Zone = mustParseName(t, "a.test") }, "neither zone"},
-		"extra records":              {func(p *Plan) { p.Records = []RRset{mustRRset(t, "a.test", TypeA, 300, "192.0.2.1")} }, "extra records"},
-		"a slot without target":      {func(p *Plan) { p.Targets.Keys[1] = Target{} }, "without a target"},
+		"a zone":                     {func(p *Plan) { p.Zone = mustParseName(t, "a.test") }, "cannot have a zone"},
+		"extra records":              {func(p *Plan) { p.Records = []RRset{mustRRset(t, "a.test", TypeA, 300, "192.0.2.1")} }, "custom records"},
+		"a slot without target":      {func(p *Plan) { p.Targets.Keys[1] = Target{} }, "has no CNAME target"},
 		"a target twice":             {func(p *Plan) { p.Targets.Bounce = p.Targets.Tracking }, "twice"},
 		"a key at no target":         {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "k9."+testDomainID+".dkim.p.example") }, "not one of the targets"},
 		"a key at the bounce target": {func(p *Plan) { p.Keys[0].Owner = p.Targets.Bounce.Name }, "not one of the targets"},
-		"a policy without target":    {func(p *Plan) { p.DMARC, p.Targets.DMARC = "v=DMARC1; p=none", Target{} }, "without a target"},
+		"a policy without target":    {func(p *Plan) { p.DMARC, p.Targets.DMARC = "v=DMARC1; p=none", Target{} }, "has no CNAME target"},
 	} {
 		p := cnamePlan(t, testDomainID)
 		c.change(&p)
@@ -220,24 +220,24 @@ func TestRenderPoolRejectsInvalidPlans(t *testing.T) {
 		wantErr string
 	}{
 		"spf_all":                      {func(p *PoolPlan) { p.SPFAll = "?all" }, "?all"},
-		"unsupported mechanism":        {func(p *PoolPlan) { p.SPF = []string{"a:spf.test"} }, "literal"},
-		"include with a macro":         {func(p *PoolPlan) { p.SPF = []string{"include:%{d}.spf.test"} }, "not the name of a host"},
+		"unsupported mechanism":        {func(p *PoolPlan) { p.SPF = []string{"a:spf.test"} }, "must have the form"},
+		"include with a macro":         {func(p *PoolPlan) { p.SPF = []string{"include:%{d}.spf.test"} }, "not a valid host name"},
 		"ten vendors":                  {func(p *PoolPlan) { p.SPF = vendorIncludes(10) }, "fewer vendors"},
 		"vendors plus split parts":     {func(p *PoolPlan) { p.SPF = append(ranges(100), vendorIncludes(6)...) }, "fewer vendors"},
-		"invalid address":              {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2"} }, "literal"},
-		"wrong address family":         {func(p *PoolPlan) { p.SPF = []string{"ip4:2001:db8::1"} }, "literal"},
-		"a mapped address":             {func(p *PoolPlan) { p.SPF = []string{"ip6:::ffff:192.0.2.1"} }, "literal"},
+		"invalid address":              {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2"} }, "must have the form"},
+		"wrong address family":         {func(p *PoolPlan) { p.SPF = []string{"ip4:2001:db8::1"} }, "must have the form"},
+		"a mapped address":             {func(p *PoolPlan) { p.SPF = []string{"ip6:::ffff:192.0.2.1"} }, "must have the form"},
 		"a prefix of 33":               {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/33"} }, "1 to 32"},
 		"a prefix of 0":                {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/0"} }, "1 to 32"},
 		"a prefix of 024":              {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/024"} }, "1 to 32"},
 		"a space in a mechanism":       {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/24 +all"} }, "1 to 32"},
 		"more than nine includes":      {func(p *PoolPlan) { p.SPF = ranges(250) }, "includes"},
 		"too long without IncludeBase": {func(p *PoolPlan) { p.SPF, p.IncludeBase = ranges(40), "" }, "cannot be split"},
-		"MX without a host":            {func(p *PoolPlan) { p.MX[0].Host = "" }, "no name"},
+		"MX without a host":            {func(p *PoolPlan) { p.MX[0].Host = "" }, "not a valid name"},
 		"a null MX among others":       {func(p *PoolPlan) { p.MX = append(p.MX, MX{0, Root}) }, "null MX"},
-		"click addresses and CNAME":    {func(p *PoolPlan) { p.TrackingCNAME = mustParseName(t, "edge.test") }, "one of the two"},
-		"a mapped click address":       {func(p *PoolPlan) { p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.1")} }, "neither"},
-		"a long policy":                {func(p *PoolPlan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) }, "at most"},
+		"click addresses and CNAME":    {func(p *PoolPlan) { p.TrackingCNAME = mustParseName(t, "edge.test") }, "not both"},
+		"a mapped click address":       {func(p *PoolPlan) { p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.1")} }, "plain IPv6 address"},
+		"a long policy":                {func(p *PoolPlan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) }, "exceeds the limit"},
 	} {
 		p := testPool(t)
 		c.change(&p)
@@ -254,7 +254,7 @@ func TestRenderPlatformRejectsInvalidPlans(t *testing.T) {
 		"a top-level zone":     {func(p *PlatformPlan) { p.Apex = mustParseName(t, "example") }, "two labels"},
 		"no contact":           {func(p *PlatformPlan) { p.Contact = "" }, "contact"},
 		"invalid server label": {func(p *PlatformPlan) { p.Servers[0].Label = "dns1" }, "ns1"},
-		"a server twice":       {func(p *PlatformPlan) { p.Servers[1].Label = "ns1" }, "once"},
+		"a server twice":       {func(p *PlatformPlan) { p.Servers[1].Label = "ns1" }, "must be unique"},
 		"an include elsewhere": {func(p *PlatformPlan) { p.Includes = []RRset{mustRRset(t, "x.p.example", TypeTXT, 300, "x")} }, "not below"},
 	} {
 		p := testPlatform(t)
@@ -397,7 +397,7 @@ func TestRenderPoolLimitsSPFLookupsAndMX(t *testing.T) {
 	for n := range 200 {
 		p.SPF = append(p.SPF, fmt.Sprintf("ip6:2001:db8:1111:2222:3333:4444:5555:%x", 0x1000+n))
 	}
-	if _, err := RenderPool(p); err == nil || !strings.Contains(err.Error(), "receivers follow 9") {
+	if _, err := RenderPool(p); err == nil || !strings.Contains(err.Error(), "the limit is 9") {
 		t.Errorf("RenderPool with 200 mechanisms: error = %v, want the SPF lookup limit", err)
 	}
 	p.SPF = p.SPF[:50]
@@ -407,7 +407,7 @@ func TestRenderPoolLimitsSPFLookupsAndMX(t *testing.T) {
 	for n := range maxRRsetRecords + 1 {
 		p.MX = append(p.MX, MX{Preference: uint16(n), Host: mustParseName(t, "mx.p.example")})
 	}
-	if _, err := RenderPool(p); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("at most %d", maxRRsetRecords)) {
+	if _, err := RenderPool(p); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("exceed the limit of %d", maxRRsetRecords)) {
 		t.Errorf("RenderPool with too many MX hosts: error = %v, want the record limit", err)
 	}
 }

@@ -98,23 +98,23 @@ func TestParseRRsetRejectsInvalidInput(t *testing.T) {
 		wantErr string
 	}{
 		{TypeSOA, 300, []string{"a. b. 1 2 3 4 5"}, "managed"},
-		{typeAXFR, 300, []string{"x"}, "authd has only"},
+		{typeAXFR, 300, []string{"x"}, "authd supports only"},
 		{TypeA, 59, []string{"192.0.2.1"}, "TTL 59"},
 		{TypeA, 86401, []string{"192.0.2.1"}, "TTL 86401"},
 		{TypeA, 300, nil, "no values"},
 		{TypeA, 300, []string{"192.0.2"}, `"192.0.2"`},
 		{TypeA, 300, []string{"2001:db8::1"}, `"2001:db8::1"`},
-		{TypeA, 300, []string{`\# 3 c00002`}, "3 octets, not 4"},
+		{TypeA, 300, []string{`\# 3 c00002`}, "3 bytes, want 4"},
 		{TypeAAAA, 300, []string{"::ffff:192.0.2.1 x"}, "AAAA"},
-		{TypeCNAME, 300, []string{"a.test.", "b.test."}, "at most one"},
+		{TypeCNAME, 300, []string{"a.test.", "b.test."}, "only one CNAME"},
 		{TypeMX, 300, []string{"mx.test."}, "MX"},
 		{TypeMX, 300, []string{"10 mx.test. ; a comment"}, "comment"},
-		{TypeMX, 300, []string{"10 mx.test.\n60 IN A 192.0.2.1"}, "line end"},
+		{TypeMX, 300, []string{"10 mx.test.\n60 IN A 192.0.2.1"}, "line break"},
 		{TypeMX, 300, []string{"10 @"}, "@"},
 		{TypeMX, 300, []string{""}, "empty"},
 		{TypeTXT, 300, []string{""}, "empty"},
 		{TypeTXT, 300, []string{`"open`}, "quote"},
-		{TypeTXT, 300, []string{strings.Repeat("x", 70000)}, "at most"},
+		{TypeTXT, 300, []string{strings.Repeat("x", 70000)}, "exceeds the limit"},
 		{TypeCNAME, 300, []string{strings.Repeat("x", 64) + ".test."}, "CNAME"},
 		{Type(65400), 300, []string{`\# 1 00`}, "TYPE65400"},
 	} {
@@ -160,9 +160,9 @@ func TestAmbiguousValuesAreRejected(t *testing.T) {
 		t       Type
 		wantErr string
 	}{
-		"\\# 3 0102":     {TypeTLSA, "there are 2"},
-		"\"a\rb\"":       {TypeTXT, "line end"},
-		"\"a\nb\"":       {TypeTXT, "line end"},
+		"\\# 3 0102":     {TypeTLSA, "data length is 2"},
+		"\"a\rb\"":       {TypeTXT, "line break"},
+		"\"a\nb\"":       {TypeTXT, "line break"},
 		"10 mx.test ; x": {TypeMX, "comment"},
 		"( 10 mx.test )": {TypeMX, "parentheses"},
 	} {

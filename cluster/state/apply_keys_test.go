@@ -119,8 +119,8 @@ func TestRevocationDependsOnKeyUsage(t *testing.T) {
 	f.advanceClock(21 * day)
 	f.mustReject(revoke(unused), apply.KindTooEarly, "key")
 	f.advanceClock(day)
-	f.mustReject(revoke(nil), apply.KindTooEarly, "key", "not every serving node")
-	f.mustReject(revoke(&keys.RetiredKeyUsage{LastDeliveryAt: f.now}), apply.KindTooEarly, "key", "not every serving node")
+	f.mustReject(revoke(nil), apply.KindTooEarly, "key", "not all nodes")
+	f.mustReject(revoke(&keys.RetiredKeyUsage{LastDeliveryAt: f.now}), apply.KindTooEarly, "key", "not all nodes")
 	serial := f.domain(testID(1)).Serial
 	f.mustApply(revoke(&keys.RetiredKeyUsage{AllNodesReported: true, LastDeliveryAt: f.now - 3600}))
 	if k, _ := f.domain(testID(1)).Ring().KeyByID(1); k.Stage != keys.Retired || k.RevocationPostponedUntil != f.now-3600+16*day {

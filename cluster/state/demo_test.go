@@ -47,7 +47,7 @@ func TestDemoWaitsForAllNodes(t *testing.T) {
 	rotate := RotateKeys{Domain: testID(1), To: RotateToNext}
 	f.mustApply(rotate)
 	f.mustApply(f.commandForTask(f.st.Due(1, f.now)[0])) // publishes the next key
-	f.mustReject(rotate, apply.KindTooEarly, "key", "not every serving node has confirmed")
+	f.mustReject(rotate, apply.KindTooEarly, "key", "not all nodes have confirmed")
 }
 
 func TestCacheWaitIsEnforcedOutsideDemo(t *testing.T) {

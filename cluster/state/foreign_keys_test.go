@@ -45,7 +45,7 @@ func TestThirdPartyDKIMRecordsCoexistWithOwnKeys(t *testing.T) {
 		t.Error("removed record is still served")
 	}
 	overwrite := setDomainRecord(before.Keys[0].Selector+"._domainkey.send.customer.test", zone.TypeCNAME, 300, "news.esp.test.")
-	f.mustReject(overwrite, apply.KindInvalid, "values", "a DKIM key of this domain's own is there")
+	f.mustReject(overwrite, apply.KindInvalid, "values", "conflicts with a DKIM key managed by authd")
 }
 
 func TestImportKeyRejectsOccupiedSelector(t *testing.T) {

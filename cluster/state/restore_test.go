@@ -248,7 +248,7 @@ func TestRestoreReconfirmsWithdrawnStandbyKeys(t *testing.T) {
 		id := testID(uint64(i + 1))
 		confirm := StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}}
 		activate := RotateKeys{Domain: id, To: RotateToNext}
-		f.mustReject(activate, apply.KindTooEarly, "key", "not every serving node has confirmed")
+		f.mustReject(activate, apply.KindTooEarly, "key", "not all nodes have confirmed")
 		f.mustApply(confirm)
 		if r := f.mustReject(activate, apply.KindTooEarly, "key"); r.RetryAt != f.now+wait {
 			t.Errorf("domain %d: key is ready %d s after its confirmation, want %d", i+1, r.RetryAt-f.now, wait)

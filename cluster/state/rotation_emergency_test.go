@@ -274,6 +274,6 @@ func TestManualRotationIsAtomicAcrossAlgorithms(t *testing.T) {
 	if stage := f.keyStage(testID(1), 2); stage != keys.Active {
 		t.Errorf("stage of the first Ed25519 key after the rollback = %s, want active", stage)
 	}
-	f.mustReject(RotateKeys{Domain: testID(1), To: RotateToPrevious}, apply.KindConflict, "domain", "nothing to go back to")
+	f.mustReject(RotateKeys{Domain: testID(1), To: RotateToPrevious}, apply.KindConflict, "domain", "cannot be rolled back")
 	f.checkInvariants()
 }

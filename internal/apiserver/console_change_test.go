@@ -48,7 +48,7 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	submitForm(pagePath+"/revoke-setup-links", nil, "were revoked")
 	submitForm(pagePath+"/emergency-rotate", nil, "requires a reason")
 	submitForm(pagePath+"/emergency-rotate", url.Values{"reason": {"stolen"}}, "emergency rotation has started")
-	submitForm(pagePath+"/rollback", nil, "go back")
+	submitForm(pagePath+"/rollback", nil, "cannot be rolled back")
 	submitForm(pagePath+"/transfer", url.Values{"tenant": {"acme"}}, "was transferred")
 	submitForm(pagePath+"/delete", nil, "mail is no longer signed")
 	if p := b.submitForm(b.open("GET", pagePath, nil), pagePath+"/restore", nil); !strings.Contains(p.mainText, "The domain was restored") {

@@ -33,7 +33,7 @@ func TestKeyRollbackWithinWindow(t *testing.T) {
 			if string(before) != string(env.EncodedState()) {
 				t.Error("repeating the rollback changed the state")
 			}
-			if resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"rollback":true}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "nothing to go back to") {
+			if resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"rollback":true}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "cannot be rolled back") {
 				t.Errorf("rollback of a rollback = %d %s, want 409", resp.Code, resp.Body)
 			}
 		})

@@ -66,7 +66,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 		"subject replaced": {replace("Your  order", "Your invoice"), record, "a signed header was modified, or a different private key was used. The signed headers are from, to, subject, date, reply-to"},
 		"header added":     {replace("Date: ", "Reply-To: list@reader.example\r\nDate: "), record, "the header Reply-To was added"},
 		"different key in DNS": {func(m string) string { return m }, "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(make([]byte, ed25519.PublicKeySize)),
-			"was signed with another private key"},
+			"a different private key was used"},
 		"key revoked":       {func(m string) string { return m }, "v=DKIM1; k=ed25519; p=", "Receivers cannot use the signature with the key s1: key revoked"},
 		"signature expired": {replace(" v=1;", " v=1; x=1000000000;"), record, "signature has expired"},
 		"headers only":      {func(m string) string { return m[:strings.Index(m, "\r\n\r\n")] }, record, wantUnknown},

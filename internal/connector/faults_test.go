@@ -117,7 +117,7 @@ func TestSESReasonsNameActualCause(t *testing.T) {
 		}
 		env.ses.withLock(func() { env.ses.identities[nthDomain(0)].dkimDisabled = true })
 		advanceTime(2 * maxReadyRecheckInterval)
-		if got := reportedStatus(nthDomain(0)); !strings.HasPrefix(got, string(api.VendorFailed)+": somebody switched DKIM off") {
+		if got := reportedStatus(nthDomain(0)); !strings.HasPrefix(got, string(api.VendorFailed)+": DKIM signing is disabled") {
 			t.Errorf("status with DKIM turned off = %q, want failed with that reason", got)
 		}
 		env.ses.withLock(func() { env.ses.identities[nthDomain(0)].dkimDisabled = false })

@@ -70,7 +70,7 @@ func TestDomainRecoversAfterTenantSuspension(t *testing.T) {
 				for range days {
 					advanceTime(24 * time.Hour)
 					env.checkSigned(testDomain, "")
-					env.checkReportedState("one", testDomain, api.VendorWaiting, "no key that signs")
+					env.checkReportedState("one", testDomain, api.VendorWaiting, "no active key")
 				}
 				env.ses.withLock(func() {
 					if len(env.ses.calls) > 0 {

@@ -176,7 +176,7 @@ func TestForeignMailgunDomainIsNotModified(t *testing.T) {
 				defer env.startConnector("one", newStateDir(t, "mailgun"))()
 				env.rotateKey(testDomain, "k1", false, false)
 				advanceTime(24 * time.Hour)
-				want := "somebody else"
+				want := "was not added by authd"
 				if region != mailgunEUHost {
 					want = "already taken"
 				}

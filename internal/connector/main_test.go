@@ -76,12 +76,12 @@ func TestInvalidConfig(t *testing.T) {
 		{head + ses("", "a", "region = 'eu-central-1'"), "such as ses-eu-central-1"},
 		{head + ses("a/b", "a", ""), "want letters, digits"},
 		{head + ses("a", "", ""), "state_dir: missing"},
-		{head + ses("a", "a", "") + ses("a", "b", ""), "two accounts have this name"},
+		{head + ses("a", "a", "") + ses("a", "b", ""), "another account has this name"},
 		{head + ses("a", "/a", "") + ses("b", "/a/", ""), "account b: state_dir: another account uses"},
 		{nodes + ses("a", "a", ""), "state_key_file: missing"},
 		{head + ses("a", "a", "endpoint = 'http://192.0.2.1'"), "use https://"},
-		{head + ses("a", "a", "adopt = ['Customer.example']"), "in lowercase"},
-		{head + ses("a", "a", "region = 'x'\nuse_bounce_host = true") + ses("b", "b", "region = 'y'\nuse_bounce_host = true"), "x and y have it"},
+		{head + ses("a", "a", "adopt = ['Customer.example']"), "want a lowercase name"},
+		{head + ses("a", "a", "region = 'x'\nuse_bounce_host = true") + ses("b", "b", "region = 'y'\nuse_bounce_host = true"), "set for both x and y"},
 		{head + ses("a", "a", ""), "account a: token_file: missing"},
 	} {
 		path := writeFiles(t, map[string]string{"connector.toml": tt.text})

@@ -288,10 +288,10 @@ func TestPostmarkDomainNotReadyWhilePublishRejected(t *testing.T) {
 		stop()
 		env.resetAccount()
 		clear(env.dns)
-		env.publishErr = &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: "the slot is not free yet"}
+		env.publishErr = &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: "the selector is not available yet"}
 		defer env.startConnector(dir, domain)()
 		advanceTime(minReadyRecheckInterval + 65*time.Minute)
-		env.checkReportedState(domain, api.VendorFailed, "the slot is not free yet")
+		env.checkReportedState(domain, api.VendorFailed, "the selector is not available yet")
 		env.mu.Lock()
 		env.publishErr = nil
 		env.mu.Unlock()

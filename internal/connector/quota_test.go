@@ -30,7 +30,7 @@ func TestOneDomainCannotFillVendorAccount(t *testing.T) {
 		if got := count(); got != 20 {
 			t.Errorf("SES has %d of the greedy domain's names, want 20", got)
 		}
-		env.checkReportedState("one", greedy(59), api.VendorFailed, "has so many names below greedy.example")
+		env.checkReportedState("one", greedy(59), api.VendorFailed, "has too many subdomains of greedy.example")
 		stop()
 		defer env.startConnector("one", dir)()
 		env.rotateKey(greedy(60), "k1", false, false)

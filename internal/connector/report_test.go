@@ -88,7 +88,7 @@ func TestDomainsThatCannotSendAreReported(t *testing.T) {
 		env.checkAccountProblems("one", "", api.AccountDomainLimitReached)
 		env.sendFeedItem(api.FromDomainKeys{From: testDomain, NoKeyAction: api.NoKeyRejectMail, Selectors: []api.SigningSelector{}}) // its tenant is suspended
 		advanceTime(time.Minute)
-		env.checkReportedState("one", testDomain, api.VendorWaiting, "no key that signs")
+		env.checkReportedState("one", testDomain, api.VendorWaiting, "no active key")
 		env.checkKeysInUse("one", testDomain, "k1") // SES still has it
 		env.sendFeedItem(env.feedItem(testDomain))
 		advanceTime(time.Minute)

@@ -211,7 +211,7 @@ func TestForeignSESIdentityIsNotModified(t *testing.T) {
 		defer env.startConnector("one", newStateDir(t, "ses"))()
 		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(24 * time.Hour)
-		if d := env.firstConnectorDomainState(testDomain); d.isReady() || !strings.Contains(d.Reason, "somebody else") {
+		if d := env.firstConnectorDomainState(testDomain); d.isReady() || !strings.Contains(d.Reason, "was not added by authd") {
 			t.Errorf("record = %+v, want it not ready because authd did not create the domain", d)
 		}
 		env.ses.withLock(func() {

@@ -34,7 +34,7 @@ func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 		"at a zone cut":         {demoRecord{"send", "TXT", "x", demoZone}, "hidden by the delegation"},
 		"CNAME with other data": {demoRecord{"www", "CNAME", "x.example", demoZone}, "a CNAME cannot coexist with other records"},
 		"unknown type":          {demoRecord{"a", "FOO", "x", demoZone}, `"FOO"`},
-		"invalid address":       {demoRecord{"a", "A", "<script>", demoZone}, "not an address"},
+		"invalid address":       {demoRecord{"a", "A", "<script>", demoZone}, "not an IP address"},
 		"empty value":           {demoRecord{"a", "A", "", demoZone}, "reading A value"},
 		"space in name":         {demoRecord{"a b", "A", "192.0.2.1", demoZone}, `"a b`},
 		"name too long":         {demoRecord{strings.Repeat("a.", 200), "A", "192.0.2.1", demoZone}, "a.a.a."},

@@ -79,7 +79,7 @@ func TestCountSPFLookups(t *testing.T) {
 		"wide.test":    {lookups: 11},
 		"none.test":    {lookups: 1, permError: "none.test has no SPF record"},
 		"double.test":  {lookups: 1, permError: "double.test has 2 SPF records"},
-		"bad.test":     {lookups: 2, permError: "write ip4:192.0.2.1"},
+		"bad.test":     {lookups: 2, permError: "use ip4:192.0.2.1"},
 		"half.test":    {lookups: 3, tempError: "no response"},
 	} {
 		c := CountSPFLookups(t.Context(), dns, dnsprobe.Requester{}, parseNameOrEmpty(name))

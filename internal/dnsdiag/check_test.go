@@ -175,7 +175,7 @@ func TestCheckDiagnosesEachFault(t *testing.T) {
 // Resolution still works if the parent and the child list different name servers.
 func TestNSMismatchIsOnlyANote(t *testing.T) {
 	for _, c := range []struct{ target, old, server, want string }{
-		{"send.customer.test", "\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "host", "does not list all name servers of send.customer.test"},
+		{"send.customer.test", "\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "host", "does not list these name servers of send.customer.test"},
 		{"p-dns.test", "p-dns.test. 300 IN NS ns2.p-dns.test.\n", "node", "lists name servers for p-dns.test that the zone itself does not: ns2.p-dns.test"},
 	} {
 		synctest.Test(t, func(t *testing.T) {

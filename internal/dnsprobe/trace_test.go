@@ -49,7 +49,7 @@ func TestTraceFollowsAliasChains(t *testing.T) {
 		{"A k3._domainkey.customer.test", "no data"},
 		{"TXT away.customer.test", "nothing.other.test. → NXDOMAIN"},
 		{"TXT empty.customer.test", "other.test. → no data"},
-		{"TXT round.customer.test", "round.other.test. → endless aliases"},
+		{"TXT round.customer.test", "round.other.test. → CNAME loop"},
 		{"A in.customer.test", "db.corp.internal. → unknown"},
 		{"A secret.customer.test", "records A (not a public address)"},
 		{"MX customer.test", "records MX 10 mx.customer.test."},

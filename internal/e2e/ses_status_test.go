@@ -100,7 +100,7 @@ var sesScenarioSteps = []sesScenarioStep{
 			a.setSESIdentity(secondSESDomain, `{"status": "FAILED", "verified": false}`)
 			a.restartConnector("ses")
 		},
-		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailFailed, "vendor_failed", "SES says FAILED"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailFailed, "vendor_failed", "SES reports FAILED"}},
 		"", true,
 	},
 	{
@@ -110,7 +110,7 @@ var sesScenarioSteps = []sesScenarioStep{
 			a.runDNSCheck(firstSESDomain)
 			a.waitSESIdentityFailed(firstSESDomain)
 		},
-		map[string]expectedMailStatus{firstSESDomain: {api.MailFailed, "record_missing", "_domainkey"}, secondSESDomain: {api.MailFailed, "vendor_failed", "SES says FAILED"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailFailed, "record_missing", "_domainkey"}, secondSESDomain: {api.MailFailed, "vendor_failed", "SES reports FAILED"}},
 		"", false,
 	},
 	{

@@ -90,7 +90,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	if want := fmt.Sprintf("\n%d domains recovered, 0 already present\n", count); err == nil || !strings.Contains("\n"+out, want) {
 		t.Fatalf("domain recover = %v, want an error for the impostors and the line %q\n%s", err, want, out)
 	}
-	if strings.Count(out, "the ID of another domain") != impostors+1 || !strings.Contains(out, "the list must have its targets or its key") {
+	if strings.Count(out, "another domain's ID") != impostors+1 || !strings.Contains(out, "the list must include the domain's CNAME targets or key") {
 		t.Errorf("domain recover printed:\n%s\nwant %d lines about another domain's ID, and one about the pasted key", out, impostors+1)
 	}
 	l.Logf("%d domains were recovered after %s", count, time.Since(start))

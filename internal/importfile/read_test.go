@@ -84,7 +84,7 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 		{3, "tenant: missing"}, {4, "domain: missing"}, {5, "domain: "}, {6, "domain: "}, {7, "domain: "},
 		{8, `mode: "both" is neither`}, {9, "send.good.example of tenant acme already appears on line 2"},
 		{10, `labels: "oops"`}, {11, `labels: "a" appears twice`}, {12, "domain: "},
-		{13, `cname_targets: "s1=" is not NAME=TARGET`}, {14, `cname_targets: "what:s1": only bounce: and tracking:`}, {15, "6 fields, but the header has 5"},
+		{13, `cname_targets: "s1=" is not in the format NAME=TARGET`}, {14, `cname_targets: "what:s1": the only valid prefixes are bounce: and tracking:`}, {15, "6 fields, but the header has 5"},
 		{16, `cname_targets: "s1" is the only selector`}, {17, `"s1" appears twice`}, {18, `"s1" appears twice`}, {19, "not CSV"},
 	}
 	if len(bad) != len(want) {
@@ -100,7 +100,7 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 // Spreadsheets write a byte order mark.
 func TestReadSkipsBOMAndRejectsDuplicates(t *testing.T) {
 	rows, bad := mustRead(t, "\ufefftenant,domain,mode\nacme,a.example,cname\nacme,a.example,delegated\nacme,a.example,cname\n")
-	if len(rows) != 1 || len(bad) != 2 || bad[1].Line != 4 || !strings.Contains(bad[0].Reason, "on line 2 already") {
+	if len(rows) != 1 || len(bad) != 2 || bad[1].Line != 4 || !strings.Contains(bad[0].Reason, "already appears on line 2") {
 		t.Errorf("got %d items and bad lines %+v, want 1 item and duplicates on lines 3 and 4", len(rows), bad)
 	}
 }
@@ -138,7 +138,7 @@ func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 			t.Errorf("%s: item = %+v, want a.example of acme in cname mode with both labels", name, r)
 		}
 	}
-	if _, bad := mustRead(t, "tenant;domain;labels\nacme;a.example;city=x;tier=gold\n"); len(bad) != 1 || !strings.Contains(bad[0].Reason, "into quotes") {
+	if _, bad := mustRead(t, "tenant;domain;labels\nacme;a.example;city=x;tier=gold\n"); len(bad) != 1 || !strings.Contains(bad[0].Reason, "quote any cell") {
 		t.Errorf("with an unquoted separator in a cell, bad lines = %v, want one that suggests quotes", bad)
 	}
 }

@@ -20,18 +20,18 @@ func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 		reasons  []string // for the skipped lines, in order
 	}{
 		{"attacker copies another domain's ID", false,
-			[]string{"acme a.example: A tenant_and_domain", "evil evil.example: A none"}, []string{"a.example A"}, []string{"the ID of another domain"}},
+			[]string{"acme a.example: A tenant_and_domain", "evil evil.example: A none"}, []string{"a.example A"}, []string{"another domain's ID"}},
 		{"attacker claims another tenant's domain", false,
-			[]string{"evil a.example: A domain_only", "acme a.example: A tenant_and_domain"}, []string{"a.example A"}, []string{"the ID of another domain"}},
+			[]string{"evil a.example: A domain_only", "acme a.example: A tenant_and_domain"}, []string{"a.example A"}, []string{"another domain's ID"}},
 		{"domain was transferred", false, []string{"globex a.example: A domain_only"}, []string{"a.example A"}, nil},
 		{"transferred domain is also claimed by an attacker", false,
 			[]string{"evil a.example: A domain_only", "globex a.example: A domain_only"}, nil, []string{"globex (line 2)", "evil (line 1)"}},
-		{"the owner is not on the list", false, []string{"evil evil.example: A none"}, nil, []string{"the ID of another domain"}},
+		{"the owner is not on the list", false, []string{"evil evil.example: A none"}, nil, []string{"another domain's ID"}},
 		{"KEK is lost", true, []string{"acme a.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, nil},
 		{"KEK is lost and domains share an ID", true,
 			[]string{"acme a.example: A none", "evil evil.example: A none", "acme b.example: B none"}, []string{"b.example B"}, []string{"evil.example of evil", "a.example of acme"}},
 		{"KEK is lost for some domains", true,
-			[]string{"acme a.example: A tenant_and_domain", "evil evil.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, []string{"the ID of another domain"}},
+			[]string{"acme a.example: A tenant_and_domain", "evil evil.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, []string{"another domain's ID"}},
 	} {
 		var items []api.ImportItem
 		var found []api.RecoveredDomainID

@@ -362,15 +362,15 @@ func TestBadRequestsAreRefused(t *testing.T) {
 		tsig   int // the TSIG error code, or -1 if the reply has no TSIG record
 		reason string
 	}{
-		{"unsigned AXFR", signAndPack(t, new(dns.Msg).SetAxfr(testZoneApex), ""), dns.RcodeRefused, -1, "without a signature"},
-		{"unsigned IXFR", signAndPack(t, new(dns.Msg).SetIxfr(testZoneApex, 5, "a.", "b."), ""), dns.RcodeRefused, -1, "without a signature"},
-		{"an unknown key", signAndPack(t, unknownKey, testTSIGSecret), dns.RcodeNotAuth, dns.RcodeBadKey, "not known here"},
+		{"unsigned AXFR", signAndPack(t, new(dns.Msg).SetAxfr(testZoneApex), ""), dns.RcodeRefused, -1, "without a TSIG signature"},
+		{"unsigned IXFR", signAndPack(t, new(dns.Msg).SetIxfr(testZoneApex, 5, "a.", "b."), ""), dns.RcodeRefused, -1, "without a TSIG signature"},
+		{"an unknown key", signAndPack(t, unknownKey, testTSIGSecret), dns.RcodeNotAuth, dns.RcodeBadKey, "unknown TSIG key"},
 		{"another algorithm", signAndPack(t, sha512, testTSIGSecret), dns.RcodeNotAuth, dns.RcodeBadKey, "algorithm other than hmac-sha256"},
-		{"a wrong secret", signAndPack(t, signedRequest(dns.TypeAXFR), wrongSecret), dns.RcodeNotAuth, dns.RcodeBadSig, "the secrets differ"},
+		{"a wrong secret", signAndPack(t, signedRequest(dns.TypeAXFR), wrongSecret), dns.RcodeNotAuth, dns.RcodeBadSig, "the TSIG secrets differ"},
 		{"a replayed message", signAndPack(t, old, testTSIGSecret), dns.RcodeNotAuth, dns.RcodeBadTime, "the message was replayed"},
 		{"a truncated MAC", truncateMAC(good, 20), dns.RcodeNotAuth, dns.RcodeBadTrunc, "a truncated signature"},
 		{"a MAC of four bytes", truncateMAC(good, 4), dns.RcodeFormatError, -1, "malformed"},
-		{"a message cut off", good[:len(good)-20], dns.RcodeFormatError, -1, "cut off"},
+		{"a message cut off", good[:len(good)-20], dns.RcodeFormatError, -1, "truncated"},
 		{"another zone", signAndPack(t, unknownZone, testTSIGSecret), dns.RcodeNotAuth, 0, "AXFR of other.test."},
 		{"another question", signAndPack(t, signedRequest(dns.TypeTXT), testTSIGSecret), dns.RcodeRefused, 0, "TXT of p-dns.test."},
 		{"IXFR without a serial", signAndPack(t, signedRequest(dns.TypeIXFR), testTSIGSecret), dns.RcodeFormatError, 0, "IXFR of p-dns.test."},
@@ -536,7 +536,7 @@ func TestNotifyAndQuerySerial(t *testing.T) {
 		}
 	}
 	k.Secret = []byte("another one")
-	if _, err := QuerySerial(t.Context(), server, k, mustName(testZoneApex)); err == nil || !strings.Contains(err.Error(), "without a signature") {
+	if _, err := QuerySerial(t.Context(), server, k, mustName(testZoneApex)); err == nil || !strings.Contains(err.Error(), "unsigned reply") {
 		t.Errorf("QuerySerial with a wrong secret: error = %v, want an unsigned reply", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)

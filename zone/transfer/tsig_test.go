@@ -143,8 +143,8 @@ func TestQuerySerialAuthenticatesReply(t *testing.T) {
 	k, _ := (&fakeSource{}).Key(mustName("authd-far."))
 	for _, tt := range []struct{ secret, wantErr string }{
 		{testTSIGSecret, ""},
-		{"d3Jvbmc=", "a wrong signature"},
-		{"", "without a signature"},
+		{"d3Jvbmc=", "an invalid signature"},
+		{"", "unsigned reply"},
 	} {
 		server := startFakeSecondary(t, testSecretsByKeyName, func(w dns.ResponseWriter, query *dns.Msg) {
 			w.Write([]byte{1})
@@ -178,7 +178,7 @@ func TestQuerySerialIgnoresParentSOA(t *testing.T) {
 		w.WriteMsg(reply)
 	})
 	child := mustName("child." + testZoneApex)
-	if serial, err := QuerySerial(t.Context(), server, k, child); err == nil || !strings.Contains(err.Error(), "no such zone") {
+	if serial, err := QuerySerial(t.Context(), server, k, child); err == nil || !strings.Contains(err.Error(), "does not have the zone") {
 		t.Errorf("QuerySerial(%s) = %d, %v, want an error with \"no such zone\"", child, serial, err)
 	}
 }

@@ -21,15 +21,15 @@ func TestInvalidRecordErrorsSuggestFix(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	for _, c := range []struct{ owner, rrType, value, field, message string }{
-		{"w ww", "A", "192.0.2.7", "name", "leave it out"},
-		{"https://www", "A", "192.0.2.7", "name", "write www"},
-		{"www:443", "A", "192.0.2.7", "name", "write www"},
-		{`\052`, "A", "192.0.2.7", "name", "write 4, or *"},
+		{"w ww", "A", "192.0.2.7", "name", "not allowed in a name"},
+		{"https://www", "A", "192.0.2.7", "name", "use www"},
+		{"www:443", "A", "192.0.2.7", "name", "use www"},
+		{`\052`, "A", "192.0.2.7", "name", "use 4 ("},
 		{"www.customer.example", "A", "192.0.2.7", "name", "would become www.customer.example.send.customer.example."},
-		{"www*", "A", "192.0.2.7", "name", "whole first label"},
+		{"www*", "A", "192.0.2.7", "name", "entire first label"},
 		{"x", "MX", "10 2001:db8::25", "values", "expected a host name, not an IP address"},
 		{"x", "HTTPS", "1 svc alpn=h2", "values[0]", "use svc.send.customer.example."},
-		{"x", "TXT", "v=spf1 include: other.example -all", "values", "without a blank"},
+		{"x", "TXT", "v=spf1 include: other.example -all", "values", "no space before it"},
 		{"_dmarc", "TXT", "v=DMARC1", "values", "managed"},
 	} {
 		resp := env.setRecordValue(c.owner, c.rrType, c.value)
@@ -84,12 +84,12 @@ func TestPastedTXTValuesAreNormalized(t *testing.T) {
 		}
 	}
 	for value, message := range map[string]string{
-		"one\ntwo":           "a line end inside",
-		`a\b`:                `write the text in quotes`,
+		"one\ntwo":           "contains a line break",
+		`a\b`:                `quote the text`,
 		`""v=spf1 -all""`:    "outside the quotes",
-		`"v=spf1 -all`:       "not closed",
-		`" v=spf1 -all"`:     "leave out what is in front",
-		"v=spf1 v=spf1 -all": "version already",
+		`"v=spf1 -all`:       "unterminated quote",
+		`" v=spf1 -all"`:     "delete the characters before it",
+		"v=spf1 v=spf1 -all": "duplicate version tag",
 		" \n":                "empty",
 	} {
 		resp := env.setRecordValue("x", "TXT", value)
