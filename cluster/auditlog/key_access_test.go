@@ -365,7 +365,7 @@ func TestVerifierAcceptsUnknownKeyReadField(t *testing.T) {
 			t.Errorf("VerifyLine(%s) = %v, want nil", l, err)
 		}
 	}
-	for _, bad := range []string{strings.Replace(string(first), "Mars", "Moon", 1), strings.Replace(string(first), `,"hash"`, `,"follows":9,"hash"`, 1)} {
+	for _, bad := range []string{strings.Replace(string(first), "Mars", "Moon", 1), strings.Replace(string(first), `,"hash"`, `,"previous_seq":9,"hash"`, 1)} {
 		if _, err := new(Verifier).VerifyLine([]byte(bad)); err == nil {
 			t.Errorf("VerifyLine(%s) succeeded, want error", bad)
 		}

@@ -84,8 +84,8 @@ func TestEventWriterContinuesAfterPrune(t *testing.T) {
 	}
 	text, err := os.ReadFile(filepath.Join(dir, EventLogName, files[0].info.Name()))
 	must(t, err)
-	if !strings.HasPrefix(string(text), `{"follows":`) {
-		t.Errorf("first remaining file begins with %.80s, want a follows line", text)
+	if !strings.HasPrefix(string(text), `{"previous_seq":`) {
+		t.Errorf("first remaining file begins with %.80s, want a previous_seq line", text)
 	}
 	if changes, gaps := verifyEventFiles(t, dir); changes < 10 || len(gaps) != 0 {
 		t.Errorf("files have %d events and %d gaps, want at least 10 events and no gaps", changes, len(gaps))

@@ -70,7 +70,7 @@ func (v *Verifier) VerifyLine(line []byte) (*Line, error) {
 // none. Hashing the raw text keeps a field added by a later release from looking like tampering.
 // Events need no such treatment, because new fields go into their data, which is hashed as text.
 func rawKeyRead(line []byte) []byte {
-	const prefix, hashKey, suffix = `{"read":`, `,"hash":"`, `"}`
+	const prefix, hashKey, suffix = `{"key_read":`, `,"hash":"`, `"}`
 	rest, ok := bytes.CutPrefix(line, []byte(prefix))
 	size := len(rest) - len(hashKey) - 2*len(audit.Hash{}) - len(suffix)
 	if !ok || size <= 0 || !bytes.HasPrefix(rest[size:], []byte(hashKey)) || !json.Valid(rest[:size]) {
