@@ -102,7 +102,7 @@ func TestAddedValuesAreValidatedWithTheirRRset(t *testing.T) {
 			full.Data = append(full.Data, []byte{192, 0, 2, byte(i)})
 		}
 		f.mustApply(change(full))
-		f.mustReject(change(mustRRset(site.owner, zone.TypeA, 300, "198.51.100.1")), apply.KindInvalid, "values", "the limit is")
+		f.mustReject(change(mustRRset(site.owner, zone.TypeA, 300, "198.51.100.1")), apply.KindInvalid, "values", "at most")
 		f.mustReject(change(mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")), apply.KindInvalid, "type", "CNAME cannot coexist", "--replace-all-types")
 		short := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
 		short.TTL = 59
