@@ -289,7 +289,7 @@ func TestInvalidBulkRotationsAreRejected(t *testing.T) {
 		"an unknown tenant":            {`{"scope":{"tenant":"nobody"}}`, 422, "scope.tenant", "tenant \"nobody\" not found"},
 		"an unknown pool":              {`{"scope":{"pool":"nothing"}}`, 422, "scope.pool", "pool \"nothing\" not found"},
 		"an unknown domain":            {`{"scope":{"domains":["a.example","nobody.example"]}}`, 404, "scope.domains", "domain 2 of the list"},
-		"revoke without emergency":     {`{"scope":{"all":true},"old_key_action":"revoke"}`, 422, "old_key_action", "requires an emergency"},
+		"revoke without emergency":     {`{"scope":{"all":true},"old_key_action":"revoke"}`, 422, "old_key_action", "allowed only in an emergency"},
 		"store leak without emergency": {`{"scope":{"all":true},"compromise_scope":"all_keys"}`, 422, "compromise_scope", "emergency"},
 		"store leak in a drill":        {`{"scope":{"all":true},"drill":true,"compromise_scope":"all_keys","reason":"x"}`, 422, "compromise_scope", "not a drill"},
 		"no reason":                    {`{"scope":{"all":true},"emergency":true}`, 422, "reason", "requires a reason"},
