@@ -36,6 +36,7 @@ func EventTypes() []EventType {
 		{"cluster.leadership_transferred", "leadership transferred to $node", "An operator transferred leadership to another node.", ClusterEvent{}},
 		{"cluster.restored", "cluster restored from a backup", "The entire state was restored from a backup. Clients must read all resources again.", ClusterEvent{}},
 		{"cluster.recovered", "cluster recovered from node $node[, deleting nodes $removed_nodes]", "An operator rebuilt the cluster from a single node.", ClusterEvent{}},
+		{"cluster.time_confirmed", "jump of cluster time confirmed", "An operator confirmed that the nodes' clocks are correct, and cluster time jumped to them.", ClusterEvent{}},
 
 		{"node.invited", "node $id invited at $peer_address", "A join token was added for a node.", NodeEvent{}},
 		{"node.join_token_used", "node $id used its join token", "A node redeemed its join token and received its certificate.", NodeEvent{}},

@@ -3,7 +3,6 @@ package cluster
 import (
 	"fmt"
 	"testing"
-	"time"
 
 	"authd/cluster/state"
 	"authd/keys"
@@ -78,29 +77,5 @@ func TestBulkRotationSurvivesLeaderCrash(t *testing.T) {
 	c.waitAllApplied(next.State().Index())
 	for _, n := range c.nodes {
 		wantZoneIndexConsistent(t, n)
-	}
-}
-
-// With a wrong clock, a planned bulk rotation waits but an emergency rotation proceeds.
-func TestEmergencyBulkRotationIgnoresClockSkew(t *testing.T) {
-	c := newTestCluster(t, 1)
-	clock := c.useSharedClock()
-	c.startAll()
-	n := c.waitForLeader()
-	c.addConfirmedDomains(n, 2)
-	clock.advance(-time.Hour)
-	n.fsm.notifyChanged()
-	eventually(t, "the clock to be distrusted", func() bool { return !n.clock.isTrustedForScheduling(n.State().Time()) })
-	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: 2}
-	planned := startRotation(t, n, spec)
-	spec.Emergency = true
-	spec.OldKeyAction = keys.ActionRevoke
-	emergency := startRotation(t, n, spec)
-	eventually(t, "the emergency rotation to finish", func() bool { return rotationByID(n, emergency).State == state.RotationDone })
-	if r := rotationByID(n, emergency); r.Switched != 2 {
-		t.Errorf("emergency rotation = %+v, want 2 switched", r)
-	}
-	if r := rotationByID(n, planned); r.NumDomainsStarted != 0 {
-		t.Errorf("planned rotation with a wrong clock = %+v, want none started", r)
 	}
 }

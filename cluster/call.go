@@ -16,6 +16,7 @@ const (
 	rpcDialBack         peer.CallKind = 5
 	rpcCheckReachable   peer.CallKind = 6
 	rpcReadIndex        peer.CallKind = 7
+	rpcPeerCheck        peer.CallKind = 8
 	rpcChecksum         peer.CallKind = 60
 	rpcKeyUsage         peer.CallKind = 30
 	rpcCallLeaderJobs   peer.CallKind = 31

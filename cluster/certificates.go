@@ -24,8 +24,8 @@ type Certificates struct {
 	keyring              *keyring.Keyring
 	replica              stateAccess
 	renewalCheckInterval time.Duration
-	nodeCtx              context.Context // canceled when the node closes
-	now                  func() time.Time
+	nodeCtx              context.Context  // canceled when the node closes
+	now, wallClock       func() time.Time // cluster time, and the machine's own clock
 	logger               *slog.Logger
 }
 
@@ -45,20 +45,32 @@ func (c *Certificates) issueChain(pub crypto.PublicKey, id string, hosts []strin
 	if err != nil {
 		return nil, err
 	}
-	// Validity starts at cluster time, which is never ahead. A certificate dated by a fast clock
-	// would not be valid yet for the other nodes.
-	notBefore, now := c.now(), c.now()
-	if clusterTime := time.Unix(c.replica.State().Time(), 0); clusterTime.Unix() > 0 {
-		notBefore = clusterTime
-		if now.Before(clusterTime) {
-			now = clusterTime
-		}
-	}
-	der, err := IssueCertificate(ca, key, pub, id, hosts, notBefore, now.Add(CertificateLifetime))
+	from, to := c.possibleTimes(ca)
+	der, err := IssueCertificate(ca, key, pub, id, hosts, from, to.Add(CertificateLifetime))
 	if err != nil {
 		return nil, err
 	}
 	return [][]byte{der, ca.Raw}, nil
+}
+
+// possibleTimes returns the earlier and the later of cluster time and the wall clock, limited to
+// the validity of ca. Either may be the true time, so a certificate must be valid at both.
+func (c *Certificates) possibleTimes(ca *x509.Certificate) (from, to time.Time) {
+	now, wall := c.now().Round(0), c.wallClock().Round(0)
+	switch {
+	case wall.Before(ca.NotBefore) || wall.After(ca.NotAfter):
+		return now, now
+	case wall.Before(now):
+		return wall, now
+	}
+	return now, wall
+}
+
+// needsRenewal reports whether leaf, this node's certificate, must be replaced with one from ca.
+func (c *Certificates) needsRenewal(leaf, ca *x509.Certificate) bool {
+	from, to := c.possibleTimes(ca)
+	issuedWithWrongClock := c.identity.current.Load().isRenewed && leaf.NotAfter.Sub(to) > CertificateLifetime+maxUnconfirmedDowntime
+	return leaf.CheckSignatureFrom(ca) != nil || from.Before(leaf.NotBefore) || !to.Before(renewalTime(leaf)) || issuedWithWrongClock
 }
 
 // SetCA replaces the CA that issues node certificates. The certificate and the key are in PEM
@@ -133,7 +145,7 @@ func (c *Certificates) checkCAExpiry() error {
 
 // renewalTime returns when leaf is due for renewal.
 func renewalTime(leaf *x509.Certificate) time.Time {
-	return leaf.NotBefore.Add(leaf.NotAfter.Sub(leaf.NotBefore) * 2 / 3)
+	return leaf.NotAfter.Add(-min(leaf.NotAfter.Sub(leaf.NotBefore), CertificateLifetime) / 3)
 }
 
 // runRenewal periodically reloads the identity files, and renews this node's certificate when it is
@@ -180,7 +192,7 @@ func (c *Certificates) renewIfDue() error {
 	if err != nil {
 		return err
 	}
-	if c.now().Before(renewalTime(leaf)) && leaf.CheckSignatureFrom(ca) == nil {
+	if !c.needsRenewal(leaf, ca) {
 		return nil
 	}
 	key, err := NewCertificateKey()

@@ -1,55 +1,63 @@
 package cluster
 
 import (
+	"context"
 	"fmt"
-	"math"
-	"strings"
+	"slices"
 	"sync"
 	"time"
 
+	"authd/cluster/state"
 	"authd/keys"
 )
 
+// This file implements the rule that a wrong clock does no lasting harm.
+//
+// Cluster time can never be set back, so it does not simply follow a wall clock. It advances with
+// the monotonic clock, and the wall clocks only correct it:
+//
+//   - If a majority of the voters is ahead, cluster time jumps, and the state records the jump so
+//     that it shortens no key's life cycle. A large jump needs an operator's confirmation.
+//   - If a majority is behind, cluster time runs at half speed until it has been caught up with.
+//
+// Every component reads [Node.Now], so the cluster keeps working while wall clocks are wrong.
+
 const (
-	// maxClockJump is how far the wall clock may jump relative to the monotonic clock, and how far
-	// it may be behind cluster time, before the leader stops relying on it.
-	maxClockJump = 5 * time.Second
-	// maxClockSkew is the largest difference at which two nodes' clocks count as agreeing. Two
-	// consecutive leaders can thus differ by up to [keys.ClockSkewMargin].
+	// clockTolerance is the difference between cluster time and a wall clock that needs no
+	// correction.
+	clockTolerance = 5 * time.Second
+	// maxClockSkew is the largest difference at which two clocks count as agreeing. Two consecutive
+	// leaders can thus differ by up to [keys.ClockSkewMargin].
 	maxClockSkew = keys.ClockSkewMargin / 2 * time.Second
-	// clockCheckInterval is how often the leader compares its clock with those of the other voters.
-	// While they disagree, it retries after minClockCheckBackoff, doubling up to
-	// maxClockCheckBackoff.
-	clockCheckInterval   = time.Minute
-	minClockCheckBackoff = time.Second
-	maxClockCheckBackoff = 10 * time.Second
-	// followerClockCheckDelay delays a requested clock check on a node that is not the leader.
-	followerClockCheckDelay = 100 * time.Millisecond
+	// maxUnconfirmedJump is the largest jump that a running cluster follows on its own, and
+	// maxUnconfirmedDowntime the largest after all nodes were down.
+	maxUnconfirmedJump     = 15 * time.Minute
+	maxUnconfirmedDowntime = 24 * time.Hour
 )
 
-// A leaderClock supplies cluster time, the timestamp in log entries. The leader advances cluster
-// time only while a majority of the voters agrees with its clock. With a fast clock, a new key
-// would sign while DNS caches still deny that it exists, and cluster time can never be set back.
-// Without agreement, cluster time stands still and planned steps wait, but all other writes
-// continue.
-type leaderClock struct {
-	node           *Node
-	checkRequested chan struct{} // wakes run
-	// jumpBetween returns how far the wall clock jumped between two readings. Tests replace it.
+// A clusterClock is a node's view of cluster time. It is safe for concurrent use.
+type clusterClock struct {
+	wallClock func() time.Time
+	stateTime func() int64 // in Unix seconds; 0 before the first entry
+	// followsWallClock is [Config.TrustWallClock].
+	followsWallClock bool
+	// jumpBetween returns how far the wall clock jumped between two readings.
 	jumpBetween func(from, to time.Time) time.Duration
+	// onJump is called, with mu held, when the wall clock has jumped.
+	onJump func()
 
 	// mu guards the fields below.
-	mu                 sync.Mutex
-	trusted            bool // a majority of the voters agrees with this clock
-	comparedWithVoters bool // checked since the election or the last jump
-	numJumps           int  // a jump invalidates a check that is in progress
-	lastReading        time.Time
-	unreachableVoters  string // set only if they could have completed a majority
-	lastErr            error  // the problem that isTrustedForScheduling last found
-}
-
-func newLeaderClock(n *Node) *leaderClock {
-	return &leaderClock{node: n, checkRequested: make(chan struct{}, 1), jumpBetween: wallClockJump}
+	mu          sync.Mutex
+	lastReading time.Time
+	// measured is the last known cluster time plus the monotonic time since then. It is zero while
+	// the state is empty.
+	measured time.Time
+	lead     time.Duration // how much time measured has yet to lose by running at half speed
+	// compared is set once this process has compared its clock with those of other nodes. Before
+	// that, measured lacks the time for which the node was down. settled is set once cluster time
+	// has matched the wall clocks.
+	compared, settled bool
+	issues            []Issue // found by the last comparison as the leader
 }
 
 // wallClockJump returns the elapsed wall-clock time minus the elapsed monotonic time. It returns 0
@@ -58,175 +66,238 @@ func wallClockJump(from, to time.Time) time.Duration {
 	return to.Round(0).Sub(from.Round(0)) - to.Sub(from)
 }
 
-// readClock returns the current time. If the clock has jumped, it marks it as untrusted and
-// requests a check. The caller must hold c.mu.
-func (c *leaderClock) readClock() time.Time {
-	now := c.node.config.Now()
-	if !c.lastReading.IsZero() && c.jumpBetween(c.lastReading, now).Abs() > maxClockJump {
-		c.trusted, c.comparedWithVoters = false, false
-		c.numJumps++
-		c.requestCheck()
-	}
-	c.lastReading = now
-	return now
-}
-
-// requestCheck asks run to compare the clocks soon.
-func (c *leaderClock) requestCheck() {
-	select {
-	case c.checkRequested <- struct{}{}:
-	default:
-	}
-}
-
-// proposalTime returns the timestamp for a proposal, in Unix seconds. It is this node's time,
-// unless the clock is untrusted and ahead of cluster time. In that case cluster time stands still.
-func (c *leaderClock) proposalTime() int64 {
-	clusterTime := c.node.State().Time()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	now := c.readClock().Unix()
-	if clusterTime > 0 && now > clusterTime && !c.trusted {
-		if !c.comparedWithVoters {
-			c.requestCheck()
+// read advances c.measured, and returns the wall clock and the measured cluster time. The latter is
+// the wall clock itself if the two are close or the state is empty. The caller must hold c.mu.
+func (c *clusterClock) read() (wall, measured time.Time) {
+	wall = c.wallClock()
+	if !c.lastReading.IsZero() {
+		jump := c.jumpBetween(c.lastReading, wall)
+		if jump.Abs() > clockTolerance {
+			c.onJump()
 		}
-		return clusterTime
+		if elapsed := wall.Round(0).Sub(c.lastReading.Round(0)) - jump; elapsed > 0 && !c.measured.IsZero() {
+			lost := min(elapsed/2, c.lead)
+			c.lead -= lost
+			c.measured = c.measured.Add(elapsed - lost)
+		}
 	}
-	return max(now, 0)
+	c.lastReading = wall
+	if t := c.stateTime(); t > 0 && t > c.measured.Unix() {
+		c.measured = time.Unix(t, 0)
+	}
+	switch offset := wall.Sub(c.measured); {
+	case c.measured.IsZero():
+		return wall, wall
+	case c.followsWallClock || offset.Abs() <= clockTolerance:
+		c.measured, c.lead = wall.Round(0), 0
+		return wall, wall
+	}
+	return wall, c.measured
 }
 
-// isTrustedForScheduling reports whether this node's clock may decide which steps are due, given
-// the current cluster time in Unix seconds. It also updates the problem that the node reports.
-func (c *leaderClock) isTrustedForScheduling(clusterTime int64) bool {
+// now returns the best estimate of cluster time. Until the first comparison, that is the wall clock
+// if the cluster would follow it.
+func (c *clusterClock) now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.readClock().Unix()
-	offset := time.Duration(min(max(now-clusterTime, math.MinInt32), math.MaxInt32)) * time.Second
-	var err error
+	wall, measured := c.read()
+	if downtime := wall.Sub(measured); !c.compared && downtime > 0 && downtime <= maxUnconfirmedDowntime {
+		return wall
+	}
+	return measured
+}
+
+// readings returns the wall clock and the measured cluster time.
+func (c *clusterClock) readings() (wall, measured time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.read()
+}
+
+// proposalTime returns the timestamp for a log entry, in Unix seconds.
+func (c *clusterClock) proposalTime() int64 {
+	_, measured := c.readings()
+	return max(measured.Unix(), 0)
+}
+
+// Now returns the cluster time. It equals the wall clock unless that is wrong, or the cluster has
+// been off for so long that it waits for [Node.ConfirmTime].
+func (n *Node) Now() time.Time { return n.clock.now() }
+
+// adoptLeaderTime makes the leader's cluster time this node's.
+func (c *clusterClock) adoptLeaderTime(t time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.read()
+	c.measured, c.lead, c.compared = t, 0, true
+	c.settled = c.settled || c.lastReading.Sub(t).Abs() <= maxClockSkew
+}
+
+// A clockSample compares one member's clocks with this node's cluster time.
+type clockSample struct {
+	id    string
+	voter bool
+	// offset is how far the member's wall clock is ahead, and measuredOffset how far its measured
+	// cluster time is.
+	offset, measuredOffset time.Duration
+}
+
+// offsetOutside returns how far t lies outside the interval from start to end, during which it was
+// read. The result is negative if t is earlier.
+func offsetOutside(t, start, end time.Time) time.Duration {
 	switch {
-	case clusterTime == 0:
-	case offset < -maxClockJump:
-		err = fmt.Errorf("clock is %s behind the cluster's time: correct it; until then no key is rotated", -offset)
-	case !c.trusted && !c.comparedWithVoters:
-		c.requestCheck()
-		return false
-	case !c.trusted && c.unreachableVoters != "":
-		err = fmt.Errorf("clock is %s ahead of the cluster's time, which may be right: this node does not reach %s, whose clocks would show it. Correct the clock if it is wrong; otherwise check these machines, and the firewalls on the way; until then no key is rotated", offset, c.unreachableVoters)
-	case !c.trusted:
-		err = fmt.Errorf("clock is %s ahead of the cluster's time, and most nodes differ from it by more than %s: correct it; until then no key is rotated", offset, maxClockSkew)
+	case t.Before(start):
+		return t.Sub(start)
+	case t.After(end):
+		return t.Sub(end)
 	}
-	if err != nil && c.lastErr == nil {
-		c.node.logger.Error("key rotation is paused", "reason", err)
-	}
-	c.lastErr = err
-	return err == nil
+	return 0
 }
 
-// run periodically compares the leader's clock with those of the other voters. It calls onChange
-// when the clock becomes trusted or untrusted.
-func (c *leaderClock) run(onChange func()) {
-	backoff := minClockCheckBackoff
-	for {
-		delay := c.node.tuning.clockCheckInterval
-		if c.node.isLeader() {
-			agrees, changed := c.updateTrust()
-			if !agrees {
-				delay = backoff
-				backoff = min(2*backoff, maxClockCheckBackoff)
-			} else {
-				backoff = minClockCheckBackoff
-			}
-			if changed {
-				onChange()
-			}
-		} else {
-			backoff = minClockCheckBackoff
-			c.mu.Lock()
-			c.trusted, c.comparedWithVoters = false, false
-			c.lastErr = nil // only the leader's jobs would update it
-			c.mu.Unlock()
-		}
-		select {
-		case <-time.After(delay):
-		case <-c.checkRequested:
-			if !c.node.isLeader() {
-				select {
-				// The check is not urgent on a follower.
-				case <-time.After(followerClockCheckDelay):
-				case <-c.node.ctx.Done():
-				}
-			}
-		case <-c.node.ctx.Done():
-		}
-		if c.node.ctx.Err() != nil {
-			return
+// majorityOffset returns the offset on which a majority of numVoters agrees, and reports whether
+// there is one.
+func majorityOffset(samples []clockSample, numVoters int) (offset time.Duration, ok bool) {
+	var offsets []time.Duration
+	for _, s := range samples {
+		if s.voter {
+			offsets = append(offsets, s.offset)
 		}
 	}
+	slices.Sort(offsets)
+	quorum := numVoters/2 + 1
+	for i := 0; i+quorum <= len(offsets); i++ {
+		group := offsets[i : i+quorum]
+		median := group[(quorum-1)/2]
+		if group[quorum-1]-group[0] <= maxClockSkew && (!ok || median.Abs() < offset.Abs()) {
+			offset, ok = median, true
+		}
+	}
+	return offset, ok
 }
 
-// updateTrust compares the clocks, and reports whether a majority agrees and whether that result is
-// new. If the clock jumps during the comparison, it reports no agreement, so the caller retries.
-func (c *leaderClock) updateTrust() (agrees, changed bool) {
-	c.mu.Lock()
-	c.readClock()
-	numJumps := c.numJumps
-	c.mu.Unlock()
-	agrees = c.majorityAgrees()
+// correct applies the result of a comparison by the leader, and records the issues that it reveals.
+// It returns the time to which the leader must advance cluster time, or the zero time. It also
+// reports whether cluster time then matches a majority of the wall clocks, or is approaching it.
+func (c *clusterClock) correct(st state.State, samples []clockSample, numVoters int) (jumpTo time.Time, agreed bool) {
+	offset, agreed := majorityOffset(samples, numVoters)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.readClock()
-	if c.numJumps != numJumps {
-		return false, true
+	_, now := c.read()
+	c.compared, c.issues, c.lead = true, nil, 0
+	if !agreed {
+		c.issues = skewIssues(samples, 0, "cluster time")
+		return time.Time{}, false
 	}
-	changed = c.trusted != agrees || !c.comparedWithVoters
-	c.trusted, c.comparedWithVoters = agrees, true
-	return agrees, changed
+	target := now.Round(0).Add(offset)
+	var measuredByOthers time.Duration // time that this node missed, for example while it was down
+	for _, s := range samples {
+		measuredByOthers = max(measuredByOthers, min(s.measuredOffset, offset))
+	}
+	if st.Time() == 0 {
+		measuredByOthers = offset // a new cluster has nothing but its wall clocks
+	}
+	c.measured = now.Round(0).Add(measuredByOthers)
+	c.issues = skewIssues(samples, offset, "the other nodes' clocks")
+	limit := maxUnconfirmedDowntime
+	if c.settled {
+		limit = maxUnconfirmedJump
+	}
+	switch jump := offset - measuredByOthers; {
+	case jump > limit:
+		c.issues = append(c.issues, unconfirmedJumpIssue(c.measured, target))
+		return time.Time{}, false
+	case jump > clockTolerance:
+		return target, true
+	case jump < -clockTolerance:
+		c.lead = -jump
+		// The clocks may just have been corrected after the cluster followed them.
+		followed := time.Duration(st.UnmeasuredSince(now.Add(-2*maxUnconfirmedDowntime).Unix())) * time.Second
+		if c.lead > min(followed, maxUnconfirmedDowntime)+maxClockSkew {
+			c.issues = skewIssues(samples, 0, "cluster time")
+		}
+	default:
+		c.settled = true
+	}
+	return time.Time{}, true
 }
 
-// majorityAgrees reports whether a majority of the voters, including this node, has about the same
-// time as this node. Unreachable voters count as disagreeing. Nonvoters do not count, because the
-// leader always reaches a majority of the voters but may never have reached a new node.
-//
-// If the clock is already trusted, the request includes the time, so that every node can correct
-// key usage that it recorded with a fast clock. Otherwise such usage would count as current on
-// whichever day the node is next queried.
-func (c *leaderClock) majorityAgrees() bool {
-	var req statusRequest
-	c.mu.Lock()
-	now := c.readClock()
-	if c.trusted {
-		req.TrustedLeaderTime = now.Unix()
-	}
-	c.mu.Unlock()
-	if req.TrustedLeaderTime != 0 {
-		c.node.KeyUsage.CorrectFutureTimes(req.TrustedLeaderTime)
-	}
-	replies := c.node.Members.pollStatusWith(c.node.ctx, c.node.Members.listOthers(), req)
-	voters, numAgreeing := 0, 0
-	var unreachable []string
-	for _, m := range c.node.Members.list() {
-		if !m.Voter {
-			continue
-		}
-		voters++
-		if reply, ok := replies[m.ID]; m.ID == c.node.config.ID || ok && reply.clockSkew() <= maxClockSkew {
-			numAgreeing++
-		} else if !ok {
-			unreachable = append(unreachable, fmt.Sprintf("%s (%s)", m.ID, m.Address))
+// skewIssues returns an issue for each sample whose offset differs from want. The argument
+// reference names the clock that has this offset.
+func skewIssues(samples []clockSample, want time.Duration, reference string) (list []Issue) {
+	for _, s := range samples {
+		if skew := s.offset - want; skew.Abs() > maxClockSkew {
+			list = append(list, skewIssue(s.id, skew, reference))
 		}
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.unreachableVoters = ""
-	if numAgreeing+len(unreachable) > voters/2 {
-		c.unreachableVoters = strings.Join(unreachable, ", ")
-	}
-	return numAgreeing > voters/2
+	return list
 }
 
-// err returns the reason why the clock pauses key rotation, or nil if it does not.
-func (c *leaderClock) err() error {
+func skewIssue(id string, skew time.Duration, reference string) Issue {
+	direction := "ahead of"
+	if skew < 0 {
+		direction = "behind"
+	}
+	return Issue{Code: "clock_skew", Subject: id, Message: fmt.Sprintf("the clock of %s is %s %s %s", id, formatClockOffset(skew.Abs()), direction, reference)}
+}
+
+func unconfirmedJumpIssue(from, to time.Time) Issue {
+	return Issue{Code: "clock_jump_unconfirmed", Subject: to.UTC().Format(confirmedTimeLayout), Message: fmt.Sprintf(
+		"the nodes' clocks are %s ahead of cluster time (%s), and no node has measured that interval. Either the clocks are wrong, or the whole cluster was off. The cluster keeps its own time, so tokens expire and keys rotate late",
+		formatClockOffset(to.Sub(from)), from.UTC().Format(confirmedTimeLayout))}
+}
+
+// confirmedTimeLayout is RFC 3339 without seconds.
+const confirmedTimeLayout = "2006-01-02T15:04Z"
+
+// formatClockOffset formats d in whole seconds or, if it is long, in days.
+func formatClockOffset(d time.Duration) string {
+	if days := d.Round(24*time.Hour) / (24 * time.Hour); days > 2 {
+		return fmt.Sprintf("%d days", int64(days))
+	}
+	return d.Round(time.Second).String()
+}
+
+// clockIssues returns the problems with the nodes' clocks. The leader reports on all nodes. Without
+// a leader, each node reports on itself.
+func (n *Node) clockIssues() []Issue {
+	isLeader, hasLeader := n.isLeader(), n.Leader() != ""
+	c := n.clock
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.lastErr
+	if isLeader {
+		return slices.Clone(c.issues)
+	}
+	wall, measured := c.read()
+	skew := wall.Sub(measured)
+	if hasLeader || skew.Abs() <= maxClockSkew || skew > 0 && !c.settled {
+		return nil // before the clock has settled, downtime explains why it is ahead
+	}
+	return []Issue{skewIssue(n.config.ID, skew, "cluster time")}
+}
+
+// ErrTimeMismatch is returned by [Node.ConfirmTime] if the nodes' clocks do not show the given time.
+var ErrTimeMismatch = fmt.Errorf("%w: the nodes' clocks show another time", ErrNotCommitted)
+
+// maxConfirmedTimeError is how far the time that an operator confirms may be from the wall clocks.
+const maxConfirmedTimeError = time.Hour
+
+// ConfirmTime makes cluster time jump to the wall clocks of a majority of the voters, however far
+// they are ahead. They must show about the time that the operator confirms. The jump cannot be
+// undone.
+func (n *Node) ConfirmTime(ctx context.Context, actor Actor, confirmed time.Time) error {
+	check := n.checkPeers(ctx)
+	offset, ok := majorityOffset(check.clocks, check.numVoters)
+	if !ok {
+		return fmt.Errorf("%w: a majority of the voters must be reachable, and their clocks must agree", ErrTimeMismatch)
+	}
+	_, now := n.clock.readings()
+	target := now.Add(offset)
+	if confirmed.Sub(target).Abs() > maxConfirmedTimeError {
+		return fmt.Errorf("%w: %s, not %s", ErrTimeMismatch, target.UTC().Format(confirmedTimeLayout), confirmed.UTC().Format(confirmedTimeLayout))
+	}
+	if offset <= clockTolerance {
+		return nil
+	}
+	_, _, err := n.Propose(ctx, actor, state.AdvanceTime{To: target.Unix()}, state.RecordClusterEvent{EventType: "cluster.time_confirmed"})
+	return err
 }

@@ -5,17 +5,12 @@ import (
 	"time"
 )
 
-func TestFormerLeaderDropsClockIssue(t *testing.T) {
-	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		follower := sim.nodes[sim.memberIDsExcept(sim.waitLeader().config.ID)[0]]
-		// Record the problem as the leader's jobs would have done during an earlier term.
-		follower.clock.isTrustedForScheduling(time.Now().Add(time.Hour).Unix())
-		if issuesWithCode(follower, "clock_skew") == "" {
-			t.Fatal("node whose clock is an hour behind has no clock issue, want one")
+// The duration of an RPC must not count as clock skew.
+func TestOffsetOutside(t *testing.T) {
+	const sent, received = 1000, 1040
+	for clock, want := range map[int64]time.Duration{960: -40 * time.Second, 1000: 0, 1020: 0, 1040: 0, 1071: 31 * time.Second} {
+		if got := offsetOutside(time.Unix(clock, 0), time.Unix(sent, 0), time.Unix(received, 0)); got != want {
+			t.Errorf("offsetOutside(%d, %d, %d) = %s, want %s", clock, sent, received, got, want)
 		}
-		time.Sleep(sim.tuning.clockCheckInterval + time.Second)
-		if got := issuesWithCode(follower, "clock_skew"); got != "" {
-			t.Errorf("clock issue on a follower = %q, want none", got)
-		}
-	})
+	}
 }

@@ -58,8 +58,11 @@ type Config struct {
 	LastBackup func() (time.Time, uint16)
 	// Logger receives messages for the operator.
 	Logger *slog.Logger
-	// Now returns the current time, which is used to timestamp proposals.
+	// Now reads the machine's wall clock. Components should use [Node.Now] instead.
 	Now func() time.Time
+	// TrustWallClock makes cluster time follow the wall clock without any check. It is meant for
+	// demos, and for tests that skip time.
+	TrustWallClock bool
 	// Random is the source of randomness for tokens and nonces.
 	Random io.Reader
 }
@@ -137,8 +140,8 @@ type nodeTuning struct {
 	// other nodes may take to reach the checkpoint.
 	consistencyCheckInterval, consistencyRetryInterval, checksumTimeout time.Duration
 	// memoryScrubInterval is the pause between recomputations of the state's checksum.
-	// clockCheckInterval is how often the leader compares its clock with those of the other voters.
-	memoryScrubInterval, clockCheckInterval time.Duration
+	// peerCheckInterval is how often the leader checks the other members.
+	memoryScrubInterval, peerCheckInterval time.Duration
 	// storageVersionPollInterval is how often the leader polls the members for the storage versions
 	// that they support. storageVersionRaiseDelay is how long all must have supported a version
 	// before the leader raises it.
@@ -164,6 +167,8 @@ type nodeTuning struct {
 	network peer.Network
 	// certificateClock is the clock for verifying certificates. If it is nil, time.Now is used.
 	certificateClock func() time.Time
+	// clockJumpBetween replaces [wallClockJump] if it is not nil.
+	clockJumpBetween func(from, to time.Time) time.Duration
 
 	// noCommitNotices leaves it to Raft to tell followers about commits. Only a benchmark sets it.
 	noCommitNotices bool
@@ -178,7 +183,7 @@ func defaultTuning() nodeTuning {
 		leaderWaitTimeout:        time.Second,
 		minTrailingLogs:          minTrailingLogs,
 		restoreChunkSize:         restoreChunkSize,
-		consistencyCheckInterval: time.Hour, consistencyRetryInterval: time.Minute, checksumTimeout: 5 * time.Second, memoryScrubInterval: memoryScrubInterval, clockCheckInterval: clockCheckInterval,
+		consistencyCheckInterval: time.Hour, consistencyRetryInterval: time.Minute, checksumTimeout: 5 * time.Second, memoryScrubInterval: memoryScrubInterval, peerCheckInterval: peerCheckInterval,
 		diskStallTimeout: 3 * time.Second, removalGracePeriod: removalGracePeriod,
 		diskCheckInterval: 2 * time.Second, statfs: statfs,
 		accessLogHeadInterval: accessLogHeadInterval, storageVersionPollInterval: storageVersionPollInterval, storageVersionRaiseDelay: storageVersionRaiseDelay,

@@ -87,10 +87,9 @@
 //   - Secondaries receive incremental zone transfers without a journal. A state is immutable and
 //     shares memory with its successor, so a node keeps the states of the last thousand changes and
 //     compares two of them.
-//   - If the nodes' clocks disagree, planned key changes wait. DNS caches do not follow cluster
-//     time, so keys would sign too early if the leader's clock were fast. Cluster time therefore
-//     advances only while a majority of the clocks agree ([Node.ClockTrusted]). Emergency rotations
-//     still work.
+//   - Cluster time ([Node.Now]) advances with the monotonic clock, and a majority of the wall clocks
+//     only corrects it. DNS caches and mail queues do not follow a wall clock that jumps, so keys
+//     would otherwise sign or be revoked too early.
 //   - Nodes identify each other by certificate. An address is only a hint: each node announces its
 //     own whenever it connects, and the leader updates the Raft configuration. The leader also asks
 //     the other voters to dial it back, because Raft does not notice when no node can connect to

@@ -42,6 +42,7 @@ type IdentityConfig struct {
 // credentials holds the parsed contents of the identity files.
 type credentials struct {
 	keyPair      *tls.Certificate
+	isRenewed    bool // keyPair is from RenewedCertFile
 	roots        *x509.CertPool
 	fileContents []byte // all files concatenated, to detect changes
 }
@@ -143,11 +144,13 @@ func (i *Identity) loadFiles() (bool, error) {
 	if name := peer.NodeIDFromCert(pair.Leaf); name != i.config.ID {
 		return false, fmt.Errorf("reading peer.cert_file: %s is the certificate of node %q, but this is node %q", i.config.CertFile, name, i.config.ID)
 	}
-	// Ignore a renewed certificate if it is older, if its CA is no longer trusted, or if it belongs
-	// to another node that ran on this host.
+	// Ignore a renewed certificate if the operator has provided a newer one that is valid, if its CA
+	// is no longer trusted, or if it belongs to another node that ran on this host.
+	now := i.config.Now()
+	isProvidedValid := !now.Before(pair.Leaf.NotBefore) && now.Before(renewalTime(pair.Leaf))
 	if renewedPair, err := tls.X509KeyPair(renewed, renewed); err == nil && peer.NodeIDFromCert(renewedPair.Leaf) == i.config.ID &&
-		!renewedPair.Leaf.NotBefore.Before(pair.Leaf.NotBefore) && isSignedByRoots(renewedPair.Leaf, roots) {
-		creds.keyPair = &renewedPair
+		(!isProvidedValid || !renewedPair.Leaf.NotBefore.Before(pair.Leaf.NotBefore)) && isSignedByRoots(renewedPair.Leaf, roots) {
+		creds.keyPair, creds.isRenewed = &renewedPair, true
 	}
 	i.current.Store(creds)
 	return true, nil
@@ -155,7 +158,7 @@ func (i *Identity) loadFiles() (bool, error) {
 
 // isSignedByRoots reports whether one of roots signed leaf, even if leaf has expired.
 func isSignedByRoots(leaf *x509.Certificate, roots *x509.CertPool) bool {
-	_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, CurrentTime: leaf.NotBefore.Add(time.Second), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+	_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, CurrentTime: leaf.NotAfter.Add(-time.Second), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 	return err == nil
 }
 

@@ -72,7 +72,7 @@ func (n *Node) Issues() (list []Issue) {
 	n.consistencyChecker.mu.Unlock()
 	addError("state_diverged", consistency)
 	addError("memory_corrupted", memory)
-	addError("clock_skew", n.clock.err())
+	list = append(list, n.clockIssues()...)
 	addError("peer_listen_failed", n.peerTransport.ListenErr())
 	configuration, _ := n.configProblem.Load().(string)
 	add("config_not_applied", configuration)

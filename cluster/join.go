@@ -123,7 +123,7 @@ func (n *Node) Invite(ctx context.Context, actor Actor, m Member, apiHosts []str
 	if _, err := rand.Read(t.Secret[:]); err != nil {
 		return JoinToken{}, time.Time{}, err
 	}
-	expiry := n.config.Now().Add(ttl)
+	expiry := n.Now().Add(ttl)
 	results, _, err := n.Propose(ctx, actor, nodes.InviteNode{Invitation: nodes.Invitation{
 		ID: m.ID, Address: m.Address, Voter: m.Voter, TokenSecretHash: t.secretHash(), ExpiresAt: expiry.Unix(), APIHosts: apiHosts,
 	}})
@@ -147,7 +147,7 @@ type kekSharingTokens struct {
 func (n *Node) ShareKEKOnJoin(t JoinToken, expiry time.Time) {
 	n.kekSharingTokens.mu.Lock()
 	defer n.kekSharingTokens.mu.Unlock()
-	maps.DeleteFunc(n.kekSharingTokens.expiryByHash, func(_ [32]byte, expiry time.Time) bool { return expiry.Before(n.config.Now()) })
+	maps.DeleteFunc(n.kekSharingTokens.expiryByHash, func(_ [32]byte, expiry time.Time) bool { return expiry.Before(n.Now()) })
 	if n.kekSharingTokens.expiryByHash == nil {
 		n.kekSharingTokens.expiryByHash = map[[32]byte]time.Time{}
 	}
@@ -215,7 +215,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 	// Validate the token locally first, so that an attacker cannot fill the log with proposals.
 	invitation, ok := n.waitForInvitation(ctx, t)
 	if !ok {
-		return joinRPCResponse{}, invalidJoinTokenError(invitation, n.config.Now())
+		return joinRPCResponse{}, invalidJoinTokenError(invitation, n.Now())
 	}
 	if req.PreviousID != "" && req.PreviousID != invitation.ID {
 		return joinRPCResponse{}, fmt.Errorf("the join token is for the new node %s, but this machine has the files of %s. If you no longer need them, run this and then join again: systemctl stop authd-dns; rm -r /etc/authd-dns/* /var/lib/authd-dns/*",
@@ -283,7 +283,7 @@ func (n *Node) waitForInvitation(ctx context.Context, t JoinToken) (invitation n
 		changed := n.fsm.nextChange()
 		all := n.State().Nodes().Invitations()
 		if i := slices.IndexFunc(all, func(inv nodes.Invitation) bool { return inv.TokenSecretHash == t.secretHash() }); i >= 0 {
-			return all[i], all[i].AcceptsToken(t.secretHash(), n.config.Now().Unix())
+			return all[i], all[i].AcceptsToken(t.secretHash(), n.Now().Unix())
 		}
 		select {
 		case <-changed:

@@ -55,7 +55,6 @@ func clusterWithRetiredKey(t *testing.T) (c *testCluster, clock *testClock, id s
 		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ServedByAllAt > 0
 	})
-	c.waitClockTrusted(leader)
 	clock.advance(100 * day)
 	r := c.waitForKeyRing("the activation", leader, id, func(r keys.Ring) bool {
 		a, ok := r.ActiveKey(keys.RSA2048)
@@ -66,15 +65,6 @@ func clusterWithRetiredKey(t *testing.T) (c *testCluster, clock *testClock, id s
 		t.Fatalf("first key = %+v, want it retired", old)
 	}
 	return c, clock, id, old
-}
-
-func (c *testCluster) waitClockTrusted(leader *Node) {
-	c.t.Helper()
-	eventually(c.t, "the leader's clock to be trusted", func() bool {
-		leader.clock.mu.Lock()
-		defer leader.clock.mu.Unlock()
-		return leader.clock.trusted
-	})
 }
 
 func keyRecordName(t testing.TB, n *Node, id state.ID, k keys.Key) zone.Name {
@@ -122,7 +112,6 @@ func TestUnreachableNodeBlocksOnlyKeyRevocation(t *testing.T) {
 	c.waitAllApplied(addTenant(t, leader, "later"))
 	c.kill(down)
 	leader = c.waitForLeader()
-	c.waitClockTrusted(leader)
 	clock.advance(29 * day) // beyond the maximum retirement period
 	eventually(t, "an issue that names the unreachable node", func() bool {
 		return strings.Contains(issueMessages(leader), down+" is unreachable; ")
@@ -188,7 +177,6 @@ func TestRotationPausesWithoutQuorum(t *testing.T) {
 		}
 	}
 	leader = c.waitForLeader()
-	c.waitClockTrusted(leader)
 	eventually(t, "the rotation to resume", func() bool {
 		r := keyRing(t, leader, domainID)
 		current, _ := r.ActiveKey(keys.RSA2048)

@@ -117,24 +117,23 @@ func (ms *Members) call(ctx context.Context, id string, kind peer.CallKind, req,
 // pollStatus requests the status of members concurrently, waiting at most statusRPCTimeout. The
 // result is keyed by ID and omits the members that did not respond.
 func (ms *Members) pollStatus(ctx context.Context, members []Member) map[string]statusResponse {
-	return ms.pollStatusWith(ctx, members, statusRequest{})
+	return pollMembers[statusResponse](ctx, ms, members, rpcStatus, statusRequest{})
 }
 
-// pollStatusWith is like pollStatus but sends req.
-func (ms *Members) pollStatusWith(ctx context.Context, members []Member, req statusRequest) map[string]statusResponse {
+// pollMembers is like [Members.pollStatus] for any short RPC.
+func pollMembers[Reply any](ctx context.Context, ms *Members, members []Member, kind peer.CallKind, req any) map[string]Reply {
 	ctx, cancel := context.WithTimeout(ctx, statusRPCTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	replies := make(map[string]statusResponse)
+	replies := make(map[string]Reply)
 	for _, m := range members {
 		wg.Go(func() {
-			r := statusResponse{sentAt: ms.now()}
-			if err := ms.peers.Call(ctx, m.ID, m.Address, rpcStatus, req, &r); err != nil {
+			var r Reply
+			if err := ms.peers.Call(ctx, m.ID, m.Address, kind, req, &r); err != nil {
 				ms.logger.Debug("status request failed", "peer", m.ID, "error", err)
 				return
 			}
-			r.receivedAt = ms.now()
 			mu.Lock()
 			defer mu.Unlock()
 			replies[m.ID] = r

@@ -89,7 +89,8 @@ type Node struct {
 	removalTracker     removalTracker
 	peerRejections     atomic.Uint64 // rejected connections and messages
 	logLimiter         LogLimiter    // for messages that would repeat every second
-	clock              *leaderClock
+	clock              *clusterClock
+	peerChecker        *peerChecker
 	leaderJobRunner    leaderJobRunner
 	auditLogs          *auditLogs
 	consistencyChecker *consistencyChecker
@@ -127,6 +128,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	}
 	zoneIndex := n.buildZoneIndex()
 	n.fsm = newFSM(n.boot, zoneIndex, n.disk.Applied, n.fence, n.logger)
+	n.initClock()
 	n.initMembers(zoneIndex)
 	if err := n.openKeyUsage(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, errors.Join(err, n.closeStores()))
@@ -144,7 +146,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 // listening.
 func (n *Node) initPeers() (err error) {
 	c := peer.Config{
-		TLS: n.config.TLS, Network: n.tuning.network, Logger: n.logger,
+		TLS: n.config.TLS, ClusterTime: n.Now, Network: n.tuning.network, Logger: n.logger,
 		LocalHello: n.newHello, Authorize: n.authorizePeer, OnRaftConnection: n.recordKnownPeer, MemberIDAtAddress: func(address string) string { return n.Members.idByAddress(address) }, OnReject: n.logRejectedPeer,
 		Handler: n.handleRPC, EncodeError: errorToCode, DecodeError: codeToError,
 		HandleJoin: n.handleJoin, CACert: func() ([]byte, error) { return n.Certificates.caCertificate() },
@@ -183,11 +185,24 @@ func (n *Node) buildZoneIndex() *zone.Index {
 	return zoneIndex
 }
 
+// initClock creates n.clock and n.peerChecker.
+func (n *Node) initClock() {
+	n.peerChecker = newPeerChecker()
+	n.clock = &clusterClock{
+		wallClock: n.config.Now, stateTime: func() int64 { return n.State().Time() },
+		followsWallClock: n.config.TrustWallClock, jumpBetween: wallClockJump, onJump: n.peerChecker.request,
+	}
+	if n.tuning.clockJumpBetween != nil {
+		n.clock.jumpBetween = n.tuning.clockJumpBetween
+	}
+	n.clock.readings() // starts the measurement
+}
+
 // initMembers creates n.Members and n.Serving.
 func (n *Node) initMembers(zoneIndex *zone.Index) {
 	n.Members = &Members{
 		nodeID: n.config.ID, bootstrapMembers: n.config.BootstrapMembers, raftConfigAtStartup: n.boot.latestConfig, node: n, replica: n, peers: n.peerTransport,
-		localStatus: n.localStatus, knownPeers: n.knownPeers, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
+		localStatus: n.localStatus, knownPeers: n.knownPeers, nodeCtx: n.ctx, now: n.Now, logger: n.logger,
 		changeSem: make(chan struct{}, 1),
 	}
 	n.guessMovedAddresses()
@@ -211,28 +226,27 @@ func (n *Node) openKeyUsage() (err error) {
 		CallNode: func(ctx context.Context, node string, req, reply any) error {
 			return n.Members.call(ctx, node, rpcKeyUsage, req, reply)
 		},
-		SaveInterval: n.tuning.keyUsageSaveInterval, Now: n.config.Now, Logger: n.logger,
+		SaveInterval: n.tuning.keyUsageSaveInterval, Now: n.Now, Logger: n.logger,
 	})
 	return err
 }
 
 func (n *Node) newKeyring() *keyring.Keyring {
 	return keyring.New(keyring.Config{
-		State: n.State, KEKs: n.config.KEKs, PairSource: n.config.KeySource, Now: n.config.Now, Random: n.config.Random,
+		State: n.State, KEKs: n.config.KEKs, PairSource: n.config.KeySource, Now: n.Now, Random: n.config.Random,
 	})
 }
 
 // initComponents creates the components whose goroutines Start launches.
 func (n *Node) initComponents() {
 	n.logTail.init(n.boot)
-	n.clock = newLeaderClock(n)
 	n.leaderJobRunner.jobs = noLeaderJobs{}
 	n.Keyring = n.newKeyring()
 	n.consistencyChecker = newConsistencyChecker(n)
-	n.KeyAccessLog = auditlog.NewKeyAccessLog(n.config.DataDir, n.config.ID, n.config.Now, func() (nodes.KeyAccessLogHead, bool) { return n.State().Nodes().KeyAccessHead(n.config.ID) })
+	n.KeyAccessLog = auditlog.NewKeyAccessLog(n.config.DataDir, n.config.ID, n.Now, func() (nodes.KeyAccessLogHead, bool) { return n.State().Nodes().KeyAccessHead(n.config.ID) })
 	n.auditLogs = &auditLogs{
 		eventWriter: auditlog.NewEventWriter(n.config.DataDir), keyAccessLog: n.KeyAccessLog, nodeID: n.config.ID, dir: n.config.DataDir, retention: n.config.AuditRetention,
-		replica: n, nextStateChange: n.fsm.nextChange, diskMonitor: n.diskMonitor, headProposalInterval: n.tuning.accessLogHeadInterval, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
+		replica: n, nextStateChange: n.fsm.nextChange, diskMonitor: n.diskMonitor, headProposalInterval: n.tuning.accessLogHeadInterval, nodeCtx: n.ctx, now: n.Now, logger: n.logger,
 	}
 	if n.boot.didRestore {
 		n.auditLogs.eventWriter.StateReplaced(n.boot.auditBeforeRestore)
@@ -243,7 +257,7 @@ func (n *Node) initComponents() {
 	}
 	n.Certificates = &Certificates{
 		nodeID: n.config.ID, identity: n.config.Identity, keks: n.config.KEKs, keyring: n.Keyring, replica: n,
-		renewalCheckInterval: n.tuning.certificateCheckInterval, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
+		renewalCheckInterval: n.tuning.certificateCheckInterval, nodeCtx: n.ctx, now: n.Now, wallClock: n.config.Now, logger: n.logger,
 	}
 }
 

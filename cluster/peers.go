@@ -33,7 +33,9 @@ func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.CallKind,
 	case rpcKeyUsage:
 		return n.KeyUsage.HandleRequest(ctx, body)
 	case rpcStatus:
-		return decodeAndHandle(body, func(req statusRequest) (statusResponse, error) { return n.handleStatus(peerID, req), nil })
+		return n.handleStatus(peerID), nil
+	case rpcPeerCheck:
+		return decodeAndHandle(body, func(req peerCheckRequest) (peerCheckResponse, error) { return n.handlePeerCheck(req), nil })
 	case rpcConfirmApplied:
 		return decodeAndHandle(body, func(req confirmAppliedRequest) (confirmAppliedResponse, error) {
 			return n.ServingNodes.handleConfirmApplied(ctx, req)
@@ -67,18 +69,13 @@ func decodeAndHandle[A, R any](body []byte, handler func(A) (R, error)) (any, er
 }
 
 // A statusRequest asks a node for its status.
-type statusRequest struct {
-	// TrustedLeaderTime is the caller's time in Unix seconds if it is the leader and a majority
-	// agrees with its clock. Otherwise it is 0.
-	TrustedLeaderTime int64 `cbor:"1,keyasint,omitempty"`
-}
+type statusRequest struct{}
 
 // A statusResponse is a node's report of its own status.
 type statusResponse struct {
 	AppliedIndex uint64   `cbor:"1,keyasint"`
 	ServingDNS   bool     `cbor:"2,keyasint"`
 	Members      []Member `cbor:"3,keyasint"`
-	Clock        int64    `cbor:"4,keyasint"` // in Unix seconds
 	// CallerHasParticipated is set if the caller has taken part in the cluster with a log before.
 	CallerHasParticipated bool `cbor:"5,keyasint"`
 	Fenced                bool `cbor:"6,keyasint"`
@@ -103,31 +100,12 @@ type statusResponse struct {
 	LastBackupAt int64 `cbor:"75,keyasint,omitempty"`
 	// OldestBackupKEKVersion is the oldest KEK version that the last backup needs.
 	OldestBackupKEKVersion uint16 `cbor:"79,keyasint,omitempty"`
-
-	// sentAt and receivedAt are the start and the end of the RPC by the caller's clock.
-	sentAt, receivedAt time.Time
 }
 
-// clockSkew returns a lower bound on the difference between the responder's clock and the caller's.
-// It excludes the part that the duration of the RPC could explain.
-func (r *statusResponse) clockSkew() time.Duration {
-	switch {
-	case r.Clock < r.sentAt.Unix():
-		return time.Duration(r.sentAt.Unix()-r.Clock) * time.Second
-	case r.Clock > r.receivedAt.Unix():
-		return time.Duration(r.Clock-r.receivedAt.Unix()) * time.Second
-	}
-	return 0
-}
-
-// handleStatus handles a status request. If the request includes the leader's time, it also
-// corrects future timestamps in this node's key usage.
-func (n *Node) handleStatus(peerID string, req statusRequest) statusResponse {
+// handleStatus handles a status request.
+func (n *Node) handleStatus(peerID string) statusResponse {
 	if n.raft() != nil {
 		n.raftTransport.unreachablePeers.markReachable(raft.ServerID(peerID))
-	}
-	if req.TrustedLeaderTime != 0 {
-		n.KeyUsage.CorrectFutureTimes(req.TrustedLeaderTime)
 	}
 	return n.localStatus(peerID)
 }
@@ -136,7 +114,6 @@ func (n *Node) localStatus(peerID string) statusResponse {
 	r := statusResponse{
 		AppliedIndex:          n.fsm.current().Index(),
 		ServingDNS:            n.ServingNodes.listening.Load(),
-		Clock:                 n.config.Now().Unix(),
 		CallerHasParticipated: n.Members.knownPeers.contains(peerID),
 		Fenced:                n.fence.err() != nil,
 		KEKVersions:           n.config.KEKs.Versions(),

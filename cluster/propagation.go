@@ -215,4 +215,3 @@ func (s *ServingNodes) waitForPreviousProcess(ctx context.Context) error {
 		return errors.New("node closed")
 	}
 }
-

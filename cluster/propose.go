@@ -92,6 +92,13 @@ type commandBatch struct {
 	size    int
 }
 
+// isExemptFromStartupChecks reports whether the leader may need b in order to complete its checks;
+// see [peerChecker].
+func (b commandBatch) isExemptFromStartupChecks() bool {
+	_, advancesTime := b.entries[0].Command.(state.AdvanceTime)
+	return advancesTime || b.isConsistencyCheck()
+}
+
 // splitBatches divides entries into batches that each fit in one log entry.
 func splitBatches(entries []state.Entry) ([]commandBatch, error) {
 	var batches []commandBatch
@@ -302,6 +309,9 @@ func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchO
 	}
 	if err := b.node.checkWritable(); err != nil && !batch.isConsistencyCheck() {
 		return failedOutcome(ErrWritesStopped, err)
+	}
+	if !batch.isExemptFromStartupChecks() && !b.node.waitAsLeader(ctx, b.node.peerChecker.acceptsWrites) {
+		return failedOutcome(ErrNoLeader, errors.New("the leader has not completed its startup checks"))
 	}
 	abandon := func(cause error) batchOutcome {
 		if p.claimed.CompareAndSwap(false, true) {

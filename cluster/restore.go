@@ -25,7 +25,7 @@ type Backups struct {
 	replica     stateAccess
 	members     *Members
 	keyring     *keyring.Keyring
-	clock       *leaderClock
+	clock       *clusterClock
 	diskMonitor *diskMonitor
 	raftLog     *disk.Log
 	fence       *fence

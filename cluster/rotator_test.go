@@ -5,7 +5,6 @@ import (
 	"errors"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -43,18 +42,8 @@ func newTestClock() *testClock {
 // useSharedClock makes all nodes use one fake clock, and returns it.
 func (c *testCluster) useSharedClock() *testClock {
 	clock := newTestClock()
-	c.editConfig = func(config *Config) { config.Now = clock.now }
+	c.editConfig = func(config *Config) { config.Now, config.TrustWallClock = clock.now, true }
 	return clock
-}
-
-// usePerNodeClocks gives each node its own fake clock, and returns the clocks by node ID.
-func (c *testCluster) usePerNodeClocks() map[string]*testClock {
-	clocks := make(map[string]*testClock)
-	for _, m := range c.members {
-		clocks[m.ID] = newTestClock()
-	}
-	c.editConfig = func(config *Config) { config.Now = clocks[config.ID].now }
-	return clocks
 }
 
 func keyRing(t testing.TB, n *Node, id state.ID) keys.Ring {
@@ -85,11 +74,6 @@ func TestScheduledRotationCompletes(t *testing.T) {
 		return ok && k.ServedByAllAt > 0
 	})
 	standby, _ := first.StandbyKey(keys.RSA2048)
-	eventually(t, "the leader's clock to be trusted", func() bool {
-		leader.clock.mu.Lock()
-		defer leader.clock.mu.Unlock()
-		return leader.clock.trusted
-	})
 
 	clock.advance(100 * day)
 	after := c.waitForKeyRing("the activation and the next standby", leader, id, func(r keys.Ring) bool {
@@ -179,11 +163,6 @@ func TestUnreachableMemberBlocksOnlyStandbyConfirmation(t *testing.T) {
 		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ServedByAllAt > 0
 	})
-	eventually(t, "the leader's clock to be trusted", func() bool {
-		leader.clock.mu.Lock()
-		defer leader.clock.mu.Unlock()
-		return leader.clock.trusted
-	})
 	down := c.follower().config.ID
 	c.kill(down)
 
@@ -201,157 +180,6 @@ func TestUnreachableMemberBlocksOnlyStandbyConfirmation(t *testing.T) {
 	c.waitForKeyRing("the standby to be confirmed", leader, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ID == next.ID && k.ServedByAllAt > 0
-	})
-}
-
-func TestSlowClockIsReported(t *testing.T) {
-	c := newTestCluster(t, 1)
-	clock := c.useSharedClock()
-	c.startAll()
-	n := c.waitForLeader()
-	addTenant(t, n, "before")
-	before := n.State().Time()
-	clock.advance(-time.Hour)
-	n.fsm.notifyChanged()
-	eventually(t, "an issue about the clock", func() bool { return strings.Contains(issueMessages(n), "behind the cluster's time") })
-	addTenant(t, n, "after")
-	if got := n.State().Time(); got != before {
-		t.Errorf("cluster time went from %d to %d, want no change", before, got)
-	}
-}
-
-// A firewall may block a new node, but that is no evidence against the leader's clock.
-func TestUnreachableNonvoterDoesNotStopClusterTime(t *testing.T) {
-	c := newTestCluster(t, 1)
-	clock := c.useSharedClock()
-	c.startAll()
-	c.installCA()
-	c.admitWithToken(t, "node-4", false)
-	n := c.waitForLeader()
-	addTenant(t, n, "before")
-	before := n.State().Time()
-	clock.advance(time.Hour)
-	eventually(t, "cluster time to advance", func() bool {
-		addTenant(t, n, "after")
-		return n.State().Time() >= before+3600
-	})
-	if issue := issuesWithCode(n, "clock_skew"); issue != "" {
-		t.Errorf("clock issue = %q, want none", issue)
-	}
-}
-
-// A node that recorded key usage with a fast clock must learn the correct time from the next clock
-// check. Otherwise that usage would count as current on whichever day the node is next queried.
-func TestLeaderCorrectsKeyUsageTimesInFuture(t *testing.T) {
-	c := newTestCluster(t, 3)
-	clocks := c.usePerNodeClocks()
-	c.startAll()
-	leader := c.waitForLeader()
-	addTenant(t, leader, "before")
-	id := c.follower().config.ID
-	c.kill(id)
-	clocks[id].advance(10 * 365 * day)
-	c.start(id)
-	restarted := c.nodes[id]
-	restarted.KeyUsage.RecordSignerRequest(numberedSigner(1), 0)
-	latest := func() int64 {
-		signers, _ := restarted.KeyUsage.Signers(timeoutContext(t, testTimeout))
-		return signers[0].LastSeenAt
-	}
-	if now := clocks[leader.config.ID].now().Unix(); latest() < now+9*365*24*3600 {
-		t.Fatalf("key usage was recorded %d s ahead, want about ten years for the test to prove anything", latest()-now)
-	}
-	clocks[id].advance(-10 * 365 * day)
-	eventually(t, "the future timestamp to be corrected", func() bool {
-		leader = c.waitForLeader()
-		leader.clock.requestCheck() // otherwise it checks only once a minute
-		return latest() <= clocks[leader.config.ID].now().Unix()+int64(maxClockSkew/time.Second)
-	})
-}
-
-func TestLeaderClockJumpDoesNotAdvanceClusterTime(t *testing.T) {
-	c := newTestCluster(t, 3)
-	clocks := c.usePerNodeClocks()
-	c.startAll()
-	leader := c.waitForLeader()
-	addTenant(t, leader, "before")
-	before := leader.State().Time()
-	lc := leader.clock
-	lc.mu.Lock()
-	clocks[leader.config.ID].advance(10 * 365 * day)
-	lc.trusted = false // as the next check would find
-	lc.numJumps++      // invalidates a check that may be in progress
-	lc.mu.Unlock()
-	if lc.majorityAgrees() {
-		t.Fatal("majorityAgrees() = true with a clock ten years ahead, want false")
-	}
-	addTenant(t, leader, "after")
-	if got := leader.State().Time(); got != before {
-		t.Errorf("cluster time went from %d to %d, want no change", before, got)
-	}
-	leader.fsm.notifyChanged()
-	eventually(t, "an issue about the clock", func() bool {
-		return strings.Contains(issueMessages(leader), "most nodes differ")
-	})
-}
-
-// If the clock jumps during a check, the other nodes' agreement applies only to the time before the
-// jump.
-func TestClockJumpDuringCheckIsNotTrusted(t *testing.T) {
-	c := newTestCluster(t, 3)
-	clocks := c.usePerNodeClocks()
-	var jumpNode atomic.Pointer[string] // the node whose clock jumps when another node reads its own
-	c.editConfig = func(config *Config) {
-		id := config.ID
-		config.Now = func() time.Time {
-			if target := jumpNode.Load(); target != nil && *target != id && jumpNode.CompareAndSwap(target, nil) {
-				clocks[*target].advance(time.Hour)
-			}
-			return clocks[id].now()
-		}
-	}
-	c.startAll()
-	leader := c.waitForLeader()
-	lc := leader.clock
-	eventually(t, "the leader's clock to be trusted", func() bool { lc.mu.Lock(); defer lc.mu.Unlock(); return lc.trusted })
-	lc.mu.Lock()
-	lc.jumpBetween = func(from, to time.Time) time.Duration { return to.Sub(from) } // every change of the fake clock is a jump
-	before := lc.numJumps
-	lc.mu.Unlock()
-	jumpNode.Store(&leader.config.ID)
-	lc.updateTrust()
-	lc.mu.Lock()
-	defer lc.mu.Unlock()
-	if lc.trusted || lc.numJumps == before {
-		t.Errorf("trusted = %v after %d jumps, want false after at least one", lc.trusted, lc.numJumps-before)
-	}
-}
-
-func TestClockJumpTrustedOnceMajorityAgrees(t *testing.T) {
-	c := newTestCluster(t, 3)
-	clocks := c.usePerNodeClocks()
-	c.startAll()
-	leader := c.waitForLeader()
-	lc := leader.clock
-	eventually(t, "the leader's clock to be trusted", func() bool { lc.mu.Lock(); defer lc.mu.Unlock(); return lc.trusted })
-	addTenant(t, leader, "before")
-	before := leader.State().Time()
-	lc.mu.Lock()
-	lc.jumpBetween = func(from, to time.Time) time.Duration { return to.Sub(from) } // every change of the fake clock is a jump
-	lc.mu.Unlock()
-	clocks[leader.config.ID].advance(time.Hour)
-	addTenant(t, leader, "after")
-	if got := leader.State().Time(); got != before {
-		t.Errorf("after the leader's clock jumped, cluster time went from %d to %d, want no change", before, got)
-	}
-	for _, n := range c.nodes {
-		if n != leader {
-			clocks[n.config.ID].advance(time.Hour)
-		}
-	}
-	eventually(t, "cluster time to advance by an hour", func() bool {
-		addTenant(t, leader, "later")
-		return leader.State().Time() == before+3600
 	})
 }
 
@@ -410,17 +238,4 @@ func TestDuplicateStandbyKeyIsReplacedImmediately(t *testing.T) {
 		_, ok := r.StandbyKey(keys.RSA2048)
 		return ok
 	})
-}
-
-// The duration of a status RPC must not count as clock skew.
-func TestClockSkewExcludesRPCDuration(t *testing.T) {
-	const sent, received = 1000, 1040
-	for clock, want := range map[int64]time.Duration{
-		960: 40 * time.Second, 1000: 0, 1020: 0, 1040: 0, 1071: 31 * time.Second,
-	} {
-		r := statusResponse{Clock: clock, sentAt: time.Unix(sent, 0), receivedAt: time.Unix(received, 0)}
-		if got := r.clockSkew(); got != want {
-			t.Errorf("clockSkew() for clock %d and an RPC from %d to %d = %s, want %s", clock, sent, received, got, want)
-		}
-	}
 }

@@ -55,7 +55,6 @@ func TestSignerOnRevokedKeyIsReported(t *testing.T) {
 		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ServedByAllAt > 0
 	})
-	c.waitClockTrusted(n)
 	clock.advance(2 * day)
 	fileSigner := keyusage.Signer{TokenID: "mta", Name: "mx-3"}                    // reads key files, and its reload fails
 	tenantSigner := keyusage.Signer{TokenID: "free", Name: "mx-9", Tenant: "acme"} // a tenant's own reports are not trusted

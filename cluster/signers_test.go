@@ -49,7 +49,6 @@ func TestEmergencyRevocationWaitsForEachSigner(t *testing.T) {
 				k, ok := r.StandbyKey(keys.RSA2048)
 				return ok && k.ServedByAllAt > 0
 			})
-			c.waitClockTrusted(leader)
 			clock.advance(2 * day) // keys fetched before the nodes started have expired from signers' caches
 			nodes := []*Node{c.nodes["node-1"], c.nodes["node-2"], c.nodes["node-3"]}
 			named := keyusage.Signer{TokenID: "mta", Name: "mx-3"}

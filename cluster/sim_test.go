@@ -140,7 +140,7 @@ func monthScaleTuning() nodeTuning {
 	t.certificateCheckInterval = time.Hour
 	t.voterPromotionInterval = time.Hour
 	t.dialBackInterval = time.Hour
-	t.clockCheckInterval = 10 * time.Minute
+	t.peerCheckInterval = 10 * time.Minute
 	t.storageVersionPollInterval = time.Hour
 	t.memoryScrubInterval = 6 * time.Hour
 	t.minTrailingLogs = 16
@@ -272,13 +272,12 @@ func (sim *simCluster) openNode(id string) *Node {
 	sim.t.Helper()
 	tuning := sim.tuning
 	tuning.network = sim.network.forHost(id)
-	tuning.certificateClock = sim.clocks[id].now
+	clock := sim.clocks[id]
+	clock.jumpBetween(time.Time{}, time.Time{}) // a new process has not seen earlier jumps
+	tuning.certificateClock, tuning.clockJumpBetween = clock.now, clock.jumpBetween
 	n, err := openWithTuning(sim.nodeConfig(id), tuning)
 	must(sim.t, err)
 	sim.attachLeaderJobs(n)
-	clock := sim.clocks[id]
-	clock.skewAtLastJumpCheck = clock.skew
-	n.clock.jumpBetween = clock.jumpBetween
 	return n
 }
 

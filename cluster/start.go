@@ -38,7 +38,7 @@ func (n *Node) Start() error {
 	n.wg.Go(n.Members.runHeartbeatObserver)
 	n.wg.Go(n.raftTransport.detector.run)
 	n.wg.Go(n.proposalBatcher.run)
-	n.wg.Go(func() { n.clock.run(n.fsm.notifyChanged) }) // wake the goroutines that wait on Changed
+	n.wg.Go(n.runPeerChecks)
 	n.wg.Go(n.KeyUsage.Run)
 	n.wg.Go(n.runSnapshotter)
 	n.wg.Go(n.auditLogs.runAuditWriter)
@@ -181,7 +181,7 @@ func (n *Node) runElectionWatcher() {
 		case won := <-n.raft().LeaderCh():
 			if won {
 				n.logger.Info("this node is now the leader")
-				n.clock.requestCheck() // no step is due until the clock has been checked
+				n.peerChecker.request()
 				n.syncLeaderJobs()
 				n.appendEmptyCommand()
 			}

@@ -7,7 +7,7 @@ type Stats struct {
 	// LogTailEntries and LogTailBytes are the size of the log that a restart would replay.
 	LogTailEntries, LogTailBytes int64
 	Disk                         DiskSpace
-	ClockOffset                  time.Duration // this node's time minus cluster time
+	ClockOffset                  time.Duration // this node's wall clock minus cluster time
 	PeerRejections               uint64        // rejected connections and messages from other nodes
 	PregeneratedKeys             int
 }
@@ -15,9 +15,8 @@ type Stats struct {
 // Stats returns the node's current measurements.
 func (n *Node) Stats() Stats {
 	stats := Stats{Disk: n.DiskSpace(), PeerRejections: n.peerRejections.Load(), PregeneratedKeys: n.config.KeySource.NumReady()}
-	if clusterTime := n.fsm.current().Time(); clusterTime > 0 {
-		stats.ClockOffset = time.Duration(n.config.Now().Unix()-clusterTime) * time.Second
-	}
+	wall, _ := n.clock.readings()
+	stats.ClockOffset = wall.Sub(n.Now()).Round(time.Second)
 	n.logTail.mu.Lock()
 	defer n.logTail.mu.Unlock()
 	stats.LogTailEntries = n.logTail.entries

@@ -72,7 +72,7 @@ func (n *Node) StorageVersion(ctx context.Context) StorageVersionStatus {
 			s.RaiseAt = time.Unix(r.StorageVersionRaiseAt, 0).UTC()
 		}
 	}
-	s.evaluate(state.MaxStorageVersion, st, n.config.Now())
+	s.evaluate(state.MaxStorageVersion, st, n.Now())
 	s.HighestCommon.Release = n.config.Release
 	return s
 }
@@ -132,7 +132,7 @@ func (n *Node) runStorageVersionRaiser() {
 		if st.DomainCount() == 0 {
 			delay = 0 // a new cluster has no reason to downgrade
 		}
-		next, due := n.storageVersions.recordStatus(state.MaxStorageVersion, n.StorageVersion(n.ctx), st, n.config.Now(), delay)
+		next, due := n.storageVersions.recordStatus(state.MaxStorageVersion, n.StorageVersion(n.ctx), st, n.Now(), delay)
 		if !due {
 			continue
 		}

@@ -83,13 +83,8 @@ func (n *Node) syncLeaderJobs() {
 	})
 }
 
-// StateChanged returns a channel that is closed when the state changes next, or when the result of
-// [Node.ClockTrusted] may have changed.
+// StateChanged returns a channel that is closed when the state changes next.
 func (n *Node) StateChanged() <-chan struct{} { return n.fsm.nextChange() }
-
-// ClockTrusted reports whether this leader's clock may decide which steps are due. That requires a
-// majority of the voters to agree with it, and it must not be behind cluster time.
-func (n *Node) ClockTrusted() bool { return n.clock.isTrustedForScheduling(n.State().Time()) }
 
 // CallLeader sends req to [LeaderJobs.HandleLeaderCall] on the leader and decodes the response into
 // reply. It returns false if there is no leader, if this node is the leader, or if the call does

@@ -117,14 +117,18 @@ func earliestRevocationAt(k *Key, p Policy) int64 {
 	return lastPossibleSignatureAt(k, p) + seconds(p.MinRetireInterval)
 }
 
-// revocationDueAt returns the scheduled revocation time of the retired key k. If the domain is
-// scheduled for deletion, only the minimum retire interval applies.
-func (r Ring) revocationDueAt(k *Key, p Policy) int64 {
-	due := max(earliestRevocationAt(k, p), k.RevocationPostponedUntil)
+// retirementEndsAt returns the time at which the retired key k is revoked unless something
+// postpones that. If the domain is scheduled for deletion, only the minimum retire interval applies.
+func (r Ring) retirementEndsAt(k *Key, p Policy) int64 {
 	if r.DeletingSince != 0 {
-		return due
+		return earliestRevocationAt(k, p)
 	}
-	return max(due, lastPossibleSignatureAt(k, p)+seconds(p.RetireInterval))
+	return max(earliestRevocationAt(k, p), lastPossibleSignatureAt(k, p)+seconds(p.RetireInterval))
+}
+
+// revocationDueAt returns the scheduled revocation time of the retired key k.
+func (r Ring) revocationDueAt(k *Key, p Policy) int64 {
+	return max(r.retirementEndsAt(k, p), k.RevocationPostponedUntil)
 }
 
 // removalDueAt returns the time at which the revoked key k is due to be removed from the ring,

@@ -15,6 +15,9 @@ type RetiredKeyUsage struct {
 	// SignersSwitched is set if every signer that fetched the key within [Policy.SignerCacheTTL]
 	// has since fetched a newer one.
 	SignersSwitched bool `cbor:"4,keyasint"`
+	// UnmeasuredSeconds is how far the clock has jumped since the key was retired. That time may
+	// not have passed, so it does not count. The caller of [Ring.ApplyStep] sets it.
+	UnmeasuredSeconds int64 `cbor:"-"`
 }
 
 // revokeOrPostpone revokes the retired key at index i. If the key is still in use, it sets
@@ -63,15 +66,18 @@ func (r Ring) revocableAt(k *Key, at int64, p Policy, u *RetiredKeyUsage) (int64
 	case u == nil || !u.AllNodesReported:
 		return 0, &NotReadyError{Subject: subject, Reason: "not all nodes have reported whether signers still fetch it"}
 	}
-	return max(at, revocationPostponedUntil(k, p, u)), nil
+	return max(at, r.revocationPostponedUntil(k, p, u)), nil
 }
 
 // revocationPostponedUntil returns the time to which u postpones the revocation of k, or 0. A signer
 // that fetched the private key after its retirement may cache it, and its mail must then verify for
 // the minimum retire interval.
-func revocationPostponedUntil(k *Key, p Policy, u *RetiredKeyUsage) int64 {
-	if u.LastDeliveryAt <= k.RetiredAt {
-		return 0
+func (r Ring) revocationPostponedUntil(k *Key, p Policy, u *RetiredKeyUsage) (until int64) {
+	if u.LastDeliveryAt > k.RetiredAt {
+		until = u.LastDeliveryAt + p.remainingSignerCacheTTL(u.LastDeliveryAt) + seconds(p.MinRetireInterval)
 	}
-	return u.LastDeliveryAt + p.remainingSignerCacheTTL(u.LastDeliveryAt) + seconds(p.MinRetireInterval)
+	if u.UnmeasuredSeconds > 0 {
+		until = max(until, r.retirementEndsAt(k, p)) + u.UnmeasuredSeconds
+	}
+	return until
 }

@@ -58,7 +58,7 @@ func (n *node) start(prefix ...string) error {
 	c.Stdout, c.Stderr = logFile, logFile
 	c.Env = append(append(os.Environ(), "STATE_DIRECTORY="+n.dataDir()), n.cluster.extraNodeEnv...) // as systemd does
 	if len(n.cluster.extraNodeEnv) == 0 {                                                           // otherwise env sets an accelerated clock
-		c.Env = append(c.Env, "AUTHD_LAB_CLOCK="+n.clockOffsetFile())
+		c.Env = append(c.Env, "AUTHD_LAB_CLOCK_ERROR="+n.clockOffsetFile())
 	}
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := c.Start(); err != nil {

@@ -23,7 +23,6 @@ type usageFile struct {
 	StateTime        int64             `cbor:"3,keyasint"` // the replicated state's time when the file was written
 	Gaps             []dataGap         `cbor:"5,keyasint"`
 	DeliveryShards   []cbor.RawMessage `cbor:"7,keyasint"` // one element per shard of a deliveryTable
-	LatestTime       int64             `cbor:"8,keyasint"`
 	Signers          []Signer          `cbor:"9,keyasint"` // indexed by delivery.SignerNumber
 	SignerActivities []SignerActivity  `cbor:"10,keyasint"`
 }
@@ -49,7 +48,6 @@ func (t *Tracker) save(complete bool) error {
 	}
 	t.mu.Lock()
 	f.Gaps = t.gaps
-	f.LatestTime = t.latestRecordedTime
 	f.Signers = t.signers.byNumber
 	f.SignerActivities = t.signers.activities
 	body, err := cbor.Marshal(f)
@@ -92,7 +90,6 @@ func (t *Tracker) load(now int64) error {
 		return err
 	}
 	t.gaps = f.Gaps
-	t.latestRecordedTime = f.LatestTime
 	if t.deliveries, t.signers, t.numDeliveries, err = f.decodeDeliveries(); err != nil {
 		return err
 	}

@@ -29,9 +29,6 @@ type keyQuery struct {
 type keysRequest struct {
 	MinAppliedIndex uint64     `cbor:"1,keyasint"` // log index to apply before replying
 	Keys            []keyQuery `cbor:"2,keyasint"`
-	// TrustedLeaderTime is the current Unix time if the sender is the leader and a majority of the
-	// nodes agrees with its clock. Otherwise it is 0.
-	TrustedLeaderTime int64 `cbor:"3,keyasint,omitempty"`
 }
 
 type keysReply struct {
@@ -93,10 +90,6 @@ func (t *Tracker) handleKeysRequest(ctx context.Context, req keysRequest) (keysR
 		return keysReply{}, err
 	}
 	now := t.now()
-	if req.TrustedLeaderTime != 0 {
-		t.CorrectFutureTimes(req.TrustedLeaderTime)
-		now = req.TrustedLeaderTime
-	}
 	var r keysReply
 	capacity := maxSignersPerReply
 	for _, k := range req.Keys[:min(len(req.Keys), MaxKeysPerRequest)] {
@@ -252,12 +245,11 @@ type KeyRef struct {
 	Key    uint32
 }
 
-// KeyReportsAt is like [Tracker.DomainKeyReports] for up to [MaxKeysPerRequest] keys of any
-// domains. It returns the reports in the order of refs. Only a leader whose clock agrees with a
-// majority of the nodes may call it, because every node corrects its recorded times to now.
-func (t *Tracker) KeyReportsAt(ctx context.Context, now int64, refs []KeyRef) []KeyReport {
+// KeyReports is like [Tracker.DomainKeyReports] for up to [MaxKeysPerRequest] keys of any
+// domains. It returns the reports in the order of refs.
+func (t *Tracker) KeyReports(ctx context.Context, refs []KeyRef) []KeyReport {
 	st := t.config.State()
-	req := keysRequest{MinAppliedIndex: st.Index(), TrustedLeaderTime: now}
+	req := keysRequest{MinAppliedIndex: st.Index()}
 	reports := make([]KeyReport, len(refs))
 	positions := []int(nil)
 	for i, ref := range refs {
@@ -305,7 +297,7 @@ func (t *Tracker) collectKeyReports(ctx context.Context, req keysRequest) []KeyR
 	st := t.config.State()
 	for i := range reports {
 		reports[i].Signers = dropFetchesOfOldTokens(st, reports[i].Signers)
-		reports[i].addVendorUsage(st, req.Keys[i], max(req.TrustedLeaderTime, t.now()))
+		reports[i].addVendorUsage(st, req.Keys[i], t.now())
 		slices.Sort(reports[i].UnreachableNodes)
 		slices.SortFunc(reports[i].Signers, func(a, b SignerFetch) int { return a.Signer.Compare(b.Signer) })
 	}

@@ -26,7 +26,6 @@ func (t *Tracker) RecordSignerRequest(s Signer, syncedAt int64) {
 	now := t.now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.latestRecordedTime = max(t.latestRecordedTime, now)
 	if number, ok := t.signers.numberFor(s); ok {
 		t.signers.activities[number].merge(SignerActivity{LastSeenAt: now, KeyChangesSyncedAt: min(syncedAt, now), FirstSeenAt: now})
 	}

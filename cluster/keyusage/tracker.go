@@ -48,7 +48,7 @@ type Config struct {
 	CallNode     func(ctx context.Context, node string, req, reply any) error
 	// SaveInterval is how often the tracker's data is written to disk.
 	SaveInterval time.Duration
-	Now          func() time.Time
+	Now          func() time.Time // returns the cluster time
 	Logger       *slog.Logger
 }
 
@@ -64,14 +64,12 @@ type Tracker struct {
 	signerScans signerScans
 
 	// mu guards the fields below.
-	mu                 sync.Mutex
-	gaps               []dataGap
-	deliveries         deliveryTable
-	signers            signerTable
-	numDeliveries      int   // total for all domains
-	latestRecordedTime int64 // the latest time recorded anywhere in the tracker
-	saveErr            error
-	foundFutureTimes   bool // the last comparison with the leader's time found future times
+	mu            sync.Mutex
+	gaps          []dataGap
+	deliveries    deliveryTable
+	signers       signerTable
+	numDeliveries int // total for all domains
+	saveErr       error
 }
 
 // A delivery records when a signer last fetched a key or reported that it signs with it.
@@ -142,42 +140,16 @@ func newTracker(c Config) *Tracker {
 // Recording a use with too early a time could cause the key to be revoked too early.
 func (t *Tracker) now() int64 { return max(t.config.Now().Unix(), t.config.State().Time()) }
 
-// CorrectFutureTimes clamps all recorded times to now plus the allowed clock skew. Later times were
-// recorded while this node's clock was ahead, and would delay revocations. The argument must be the
-// leader's time, which a majority of the nodes agrees with.
-func (t *Tracker) CorrectFutureTimes(now int64) {
-	limit := now + maxClockSkew
+// RecordClockLag records that the node's clock read from when it should have read until. Deliveries
+// up to now were recorded too early, so keys that were retired in between count as used.
+func (t *Tracker) RecordClockLag(from, until int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.latestRecordedTime <= limit {
-		t.foundFutureTimes = false
-		return
-	}
-	if !t.foundFutureTimes {
-		// Warn only once, because this repeats every minute while the clock stays ahead.
-		t.config.Logger.Warn("key usage was recorded while the clock was ahead; clamping it to the current time", "ahead", time.Duration(t.latestRecordedTime-limit)*time.Second)
-	}
-	t.foundFutureTimes = true
-	t.latestRecordedTime = limit
-	for i := range t.gaps {
-		t.gaps[i].Until = min(t.gaps[i].Until, limit)
-	}
-	for _, shard := range t.deliveries {
-		// This is rare, so holding the lock for all shards is acceptable.
-		for _, list := range shard {
-			for i := range list {
-				list[i].At = min(list[i].At, limit)
-			}
-		}
-	}
-	for i, a := range t.signers.activities {
-		t.signers.activities[i] = SignerActivity{LastSeenAt: min(a.LastSeenAt, limit), KeyChangesSyncedAt: min(a.KeyChangesSyncedAt, limit), FirstSeenAt: min(a.FirstSeenAt, limit)}
-	}
+	t.recordGap(from, until)
 }
 
 // recordGap records that usage data between from and now may be missing. The caller must hold t.mu.
 func (t *Tracker) recordGap(from, now int64) {
-	t.latestRecordedTime = max(t.latestRecordedTime, now)
 	if len(t.gaps) == maxDataGaps {
 		t.gaps = append([]dataGap{{t.gaps[0].From, t.gaps[1].Until}}, t.gaps[2:]...)
 	}
@@ -267,7 +239,6 @@ func (t *Tracker) recordUse(id state.ID, key uint32, s Signer, dropped bool, sig
 	now := t.now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.latestRecordedTime = max(t.latestRecordedTime, now)
 	list := t.deliveries.shardFor(id)[id]
 	signer, ok := t.signers.numberFor(s)
 	if ok {

@@ -114,25 +114,14 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	}
 }
 
-func TestCorrectFutureTimesClampsRecordedTimes(t *testing.T) {
-	const today, ahead = 1000 * secondsPerDay, 200 * secondsPerDay
-	n := newTestTracker(t, today+ahead)
-	n.recordGap(today-60, n.clock) // a restart while the clock was ahead
+func TestKeysRetiredDuringClockLagCountAsUsed(t *testing.T) {
+	const lagging, correct = 1000 * secondsPerDay, 1010 * secondsPerDay
+	n := newTestTracker(t, lagging)
 	n.RecordDelivery(state.ID{1}, 1, signerWithToken("signer"))
-	n.clock = today // the clock is corrected
-
-	query := keyQuery{Domain: state.ID{1}, KeyID: 1, RetiredAt: today + secondsPerDay}
-	if got := n.localKeyReport(query, today); got.LastDeliveryAt != today+ahead {
-		t.Fatalf("before the correction, report = %+v, want a delivery in the future", got)
-	}
-	n.CorrectFutureTimes(today)
-	got := n.localKeyReport(query, today)
-	if got.LastDeliveryAt != today+30 || got.Signers[0].FetchedAt != today+30 {
-		t.Errorf("after CorrectFutureTimes, report = %+v, want all times clamped to 30s from now", got)
-	}
-	n.CorrectFutureTimes(today + 60)
-	if again := n.localKeyReport(query, today); again.LastDeliveryAt != got.LastDeliveryAt {
-		t.Errorf("after a second CorrectFutureTimes, report = %+v, want the delivery time unchanged", again)
+	n.RecordClockLag(lagging, correct)
+	query := keyQuery{Domain: state.ID{1}, KeyID: 1, RetiredAt: lagging + secondsPerDay}
+	if got := n.localKeyReport(query, correct).LastDeliveryAt; got != correct {
+		t.Errorf("LastDeliveryAt = %d, want the end of the lag, %d", got, correct)
 	}
 }
 

@@ -87,6 +87,7 @@ func (t *Transport) joinTLSConfig(base *tls.Config, hello *tls.ClientHelloInfo) 
 	cfg := base.Clone()
 	cfg.GetConfigForClient = nil
 	cfg.ClientAuth = tls.NoClientCert
+	cfg.VerifyConnection = nil
 	cfg.NextProtos = []string{protocolJoin}
 	ca, err := t.cfg.CACert()
 	if err != nil {

@@ -43,6 +43,9 @@ type Config struct {
 	TLS *tls.Config
 	// RootCAs returns the currently trusted CAs. If it is nil, the pools in TLS are used.
 	RootCAs func() *x509.CertPool
+	// ClusterTime is a second clock, besides the one in TLS. A peer's certificate must be valid by
+	// one of them, so that a wrong clock does not split the cluster. It may be nil.
+	ClusterTime func() time.Time
 	// Network is the underlying network. If it is nil, TCP is used.
 	Network Network
 	// Logger receives messages for the operator.
@@ -125,7 +128,7 @@ func New(cfg Config) (*Transport, error) {
 	}
 	tc := cfg.TLS.Clone()
 	tc.MinVersion = tls.VersionTLS13
-	tc.ClientAuth = tls.RequireAndVerifyClientCert
+	tc.ClientAuth = tls.RequireAnyClientCert // see verifyPeer
 	if tc.ClientCAs == nil {
 		tc.ClientCAs = tc.RootCAs
 	}
@@ -322,6 +325,7 @@ func (t *Transport) tlsConfig() *tls.Config {
 func (t *Transport) serverTLSConfig() *tls.Config {
 	tc := t.tlsConfig()
 	tc.NextProtos = []string{protocolRaft, protocolCall}
+	tc.VerifyConnection = t.verifyPeer(tc.ClientCAs, x509.ExtKeyUsageClientAuth, "")
 	tc.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if len(hello.SupportedProtos) != 1 || hello.SupportedProtos[0] != protocolJoin || t.cfg.HandleJoin == nil {
 			return nil, nil
@@ -377,10 +381,8 @@ func (t *Transport) dial(ctx context.Context, id, target, protocol string) (*tra
 	tc := t.tlsConfig()
 	tc.NextProtos = []string{protocol}
 	tc.ServerName = id
-	if id == "" {
-		tc.InsecureSkipVerify = true // skip only the name check; VerifyConnection checks the chain
-		tc.VerifyConnection = func(s tls.ConnectionState) error { return verifyChain(s, tc.RootCAs) }
-	}
+	tc.InsecureSkipVerify = true // see verifyPeer
+	tc.VerifyConnection = t.verifyPeer(tc.RootCAs, x509.ExtKeyUsageServerAuth, id)
 	c, err := t.cfg.Network.Dial(ctx, target)
 	if err != nil {
 		return nil, err
@@ -404,13 +406,27 @@ func (t *Transport) dial(ctx context.Context, id, target, protocol string) (*tra
 	return &trackedConn{Conn: client, transport: t, peer: peer}, nil
 }
 
-func verifyChain(s tls.ConnectionState, roots *x509.CertPool) error {
-	intermediates := x509.NewCertPool()
-	for _, c := range s.PeerCertificates[1:] {
-		intermediates.AddCert(c)
+// verifyPeer returns a function that verifies a peer's certificate chain and, unless id is empty,
+// its name. It replaces the verification in crypto/tls, which knows only one clock.
+func (t *Transport) verifyPeer(roots *x509.CertPool, usage x509.ExtKeyUsage, id string) func(tls.ConnectionState) error {
+	return func(s tls.ConnectionState) error {
+		if len(s.PeerCertificates) == 0 {
+			return errors.New("peer presented no certificate")
+		}
+		options := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{usage}, DNSName: id}
+		for _, c := range s.PeerCertificates[1:] {
+			options.Intermediates.AddCert(c)
+		}
+		if t.baseTLS.Time != nil {
+			options.CurrentTime = t.baseTLS.Time()
+		}
+		_, err := s.PeerCertificates[0].Verify(options)
+		if err != nil && t.cfg.ClusterTime != nil {
+			options.CurrentTime = t.cfg.ClusterTime()
+			_, err = s.PeerCertificates[0].Verify(options)
+		}
+		return err
 	}
-	_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates})
-	return err
 }
 
 // closeRaft closes all Raft connections and permanently refuses new ones.

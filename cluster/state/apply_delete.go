@@ -117,6 +117,10 @@ func (w domainRules) expireDomain(c ExpireDomain) Result {
 		next := *d
 		next.DeleteAt = w.time + pendingDomainTimeout
 		w.storeDomain(d, &next) // not reported as a change
+	case w.measuredDeletionTime(d) > w.time:
+		next := *d
+		next.DeleteAt = w.measuredDeletionTime(d)
+		w.storeDomain(d, &next)
 	default:
 		w.purgeDomain(d)
 		result.Changed = true

@@ -26,7 +26,12 @@ func (w keyRules) stepKey(c StepKey) Result {
 	if result.Rejection != nil {
 		return result
 	}
-	next, err := ring.ApplyStep(c.Step, w.time, policy, c.Material)
+	step, r := w.discountTimeJumps(old, ring, c.Step)
+	if r != nil {
+		result.Rejection = r
+		return result
+	}
+	next, err := ring.ApplyStep(step, w.time, policy, c.Material)
 	if err != nil {
 		result.Rejection = ringErrorRejection(old, "key", err)
 		return result

@@ -16,6 +16,7 @@ var commandsByCode = newCommandTable(
 	commandDef[SetSettings]{apply: adaptRule(clusterRules.setSettings)},
 	commandDef[Reschedule]{apply: adaptRule(clusterRules.reschedule), emitsNoEvent: true},
 	commandDef[CheckConsistency]{apply: adaptRule(clusterRules.requestConsistencyCheck), emitsNoEvent: true},
+	commandDef[AdvanceTime]{apply: adaptRule(clusterRules.advanceTime), emitsNoEvent: true},
 	commandDef[nodes.SetCookieSecret]{apply: withClusterEvent("cluster.cookie_secret_rotated", adaptNodesRule((*nodes.Nodes).SetCookieSecret))},
 	commandDef[SetKEK]{apply: adaptRule(clusterRules.setKEK)},
 	commandDef[SetStorageVersion]{apply: adaptRule(clusterRules.setStorageVersion)},

@@ -85,6 +85,9 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables, at int64) {
 	if sameCluster && live.kekVersion != 0 {
 		w.kekVersion = live.kekVersion // the previous KEK may be compromised
 	}
+	if sameCluster {
+		w.timeJumps = live.timeJumps
+	}
 	w.nodes.KeepLiveDataOnRestore(&live.nodes, sameCluster)
 	if sameCluster && w.settings().ClusterID != "" {
 		w.platformConfig.KeepLiveSecondaries(w, &live.platformConfig, &live.nodes)

@@ -225,6 +225,7 @@ func (w *writer) loadSnapshotItem(section byte, item string) error {
 		return decodeObject(item, func(core snapshotCore) bool {
 			w.raftIndex = core.Index
 			w.time = core.Time
+			w.timeJumps = core.TimeJumps
 			w.epoch = core.Epoch
 			w.storedVersion = core.StorageVersion
 			w.versionPinned = core.VersionPinned

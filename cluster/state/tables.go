@@ -21,6 +21,8 @@ type tables struct {
 	nonPlatformSettings Settings
 	// epoch counts the recoveries of the cluster from a single node.
 	epoch uint32
+	// timeJumps lists the recent jumps of time, oldest first. The slice is replaced, never modified.
+	timeJumps []timeJump
 	// storedVersion is zero for FirstStorageVersion. versionPinned is set if an operator has
 	// forbidden raising it.
 	storedVersion StorageVersion

@@ -11,7 +11,7 @@ func (sink metricSink) addNodeStats(s cluster.Stats) {
 	sink.addGauge(newDesc("disk_reserve_bytes", "Free space below which the node gives up leadership."), float64(s.Disk.Reserve))
 	sink.addGauge(newDesc("pregenerated_keys", "RSA keys that were generated in advance and are available for use."), float64(s.PregeneratedKeys))
 	sink.addCounter(newDesc("peer_rejections_total", "Connections and messages from other nodes that were rejected."), s.PeerRejections)
-	sink.addGauge(newDesc("clock_offset_seconds", "This node's clock minus the cluster time, which advances only with writes."), s.ClockOffset.Seconds())
+	sink.addGauge(newDesc("clock_offset_seconds", "This node's clock minus the cluster time."), s.ClockOffset.Seconds())
 }
 
 // addLeaderStats adds the age of the leader's oldest propagation wait and the results of its DNS

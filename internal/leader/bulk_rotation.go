@@ -59,19 +59,14 @@ func (r *rotator) advanceBulkRotations() bool {
 	return advanced
 }
 
-// isBulkRotationDue reports whether an unplanned bulk rotation can advance now. If the clock is not
-// trusted, only a real emergency advances, using the state's time as the emergency rotation of a
-// single domain does. A standby key that was ready by then is still ready.
+// isBulkRotationDue reports whether an unplanned bulk rotation can advance now.
 func (r *rotator) isBulkRotationDue(id state.ID) bool {
 	st := r.term.Node.State()
 	rotation, ok := st.Rotations().Get(id)
 	if !ok || rotation.IsPlanned() {
 		return false
 	}
-	if r.term.Node.ClockTrusted() {
-		return rotation.IsDue(max(r.term.Now().Unix(), st.Time()))
-	}
-	return rotation.Emergency && !rotation.Drill && rotation.IsDue(st.Time())
+	return rotation.IsDue(max(r.term.Now().Unix(), st.Time()))
 }
 
 // advanceBulkRotation proposes entries concurrently until the rotation is no longer due. A surplus

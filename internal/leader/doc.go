@@ -7,9 +7,8 @@
 // state.
 //
 // The package does not decide what is allowed. Package state determines what is due, and validates
-// each step again when it is applied. No step is timed by a clock that disagrees with the majority
-// of nodes ([Node.ClockTrusted]), and no key signs until all serving nodes have been seen to serve
-// its record.
+// each step again when it is applied. Steps are timed by cluster time ([cluster.Node.Now]), and no
+// key signs until all serving nodes have been seen to serve its record.
 //
 // # Decisions
 //

@@ -154,8 +154,6 @@ func (n *fakeNode) WaitApplied(context.Context, uint64) error { return nil }
 
 // These methods of fakeNode support the rotator. They generate no keys or secrets.
 
-func (n *fakeNode) ClockTrusted() bool { return true }
-
 func (n *fakeNode) NewRootSecret(io.Reader) (c nodes.PutSecret, err error) {
 	return c, errors.New("fakeNode does not create secrets")
 }

@@ -33,7 +33,6 @@ type Node interface {
 	State() state.State
 	ZoneIndex() *zone.Index
 	StateChanged() <-chan struct{}
-	ClockTrusted() bool
 	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	WaitApplied(ctx context.Context, index uint64) error
 	CallLeader(ctx context.Context, req, reply any) bool
@@ -66,7 +65,7 @@ var _ Keyring = (*keyring.Keyring)(nil)
 // KeyUsage is the part of [keyusage.Tracker] that the leader's jobs use. See that type for the
 // contracts.
 type KeyUsage interface {
-	KeyReportsAt(ctx context.Context, now int64, refs []keyusage.KeyRef) []keyusage.KeyReport
+	KeyReports(ctx context.Context, refs []keyusage.KeyRef) []keyusage.KeyReport
 	DomainsWithKeyFetches(ctx context.Context, first, until int, since int64) []state.ID
 	Signers(ctx context.Context) (list []keyusage.SignerStatus, unreachable []string)
 }

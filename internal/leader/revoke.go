@@ -40,9 +40,6 @@ func (r *rotator) runRevocations() {
 // use, and postpones the others.
 func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 	st := r.term.Node.State()
-	if !r.term.Node.ClockTrusted() {
-		return
-	}
 	now := r.term.Now().Unix()
 	var refs []keyusage.KeyRef
 	var overdue, pending []state.DueTask
@@ -74,7 +71,7 @@ func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 		r.mu.Unlock()
 		return
 	}
-	reports := r.term.KeyUsage.KeyReportsAt(r.term.ctx, now, refs)
+	reports := r.term.KeyUsage.KeyReports(r.term.ctx, refs)
 	now = r.term.Now().Unix() // the call may have waited for an unreachable node
 	var ready []state.DueTask
 	var unreachable []string

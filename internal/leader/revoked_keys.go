@@ -54,9 +54,7 @@ func newRevokedKeyMonitor(t *term) *revokedKeyMonitor {
 func (m *revokedKeyMonitor) run() {
 	for m.term.sleep(m.term.RejectionBackoff) {
 		m.watchNewlyRevoked()
-		if m.term.Node.ClockTrusted() {
-			m.refreshUses()
-		}
+		m.refreshUses()
 	}
 }
 
@@ -115,7 +113,7 @@ func (m *revokedKeyMonitor) refreshUses() {
 		lastSeen := m.signersLastSeen()
 		for batch := range slices.Chunk(refs, keyusage.MaxKeysPerRequest) {
 			st := m.term.Node.State()
-			for i, report := range m.term.KeyUsage.KeyReportsAt(m.term.ctx, now, batch) {
+			for i, report := range m.term.KeyUsage.KeyReports(m.term.ctx, batch) {
 				m.countKeyUses(st, batch[i], &report, now, lastSeen, bySigner)
 			}
 		}

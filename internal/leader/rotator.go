@@ -154,9 +154,6 @@ type roundWork struct {
 // runRound proposes the tasks that are due, and reports whether it made progress.
 func (r *rotator) runRound() bool {
 	material := r.term.Node.State()
-	if !r.term.Node.ClockTrusted() {
-		return false
-	}
 	w := r.findWork(material)
 	if len(w.needPropagationCheck.tasks) > 0 {
 		select {

@@ -342,7 +342,7 @@ func (sim *simulation) DomainsWithKeyFetches(context.Context, int, int, int64) (
 	return nil
 }
 func (sim *simulation) Signers(context.Context) ([]keyusage.SignerStatus, []string) { return nil, nil }
-func (sim *simulation) KeyReportsAt(_ context.Context, now int64, refs []keyusage.KeyRef) []keyusage.KeyReport {
+func (sim *simulation) KeyReports(_ context.Context, refs []keyusage.KeyRef) []keyusage.KeyReport {
 	reports := make([]keyusage.KeyReport, len(refs))
 	for i := range reports {
 		for n := range sim.nodeDown {

@@ -159,7 +159,7 @@ func (w *webhookDispatcher) finishDelivery(c webhookCompletion) {
 	if w.endpoints[e.hook.ID] != e {
 		return // the webhook was removed or reconfigured
 	}
-	e.applyResult(&c.delivery, c.result, w.term.Now(), w.term.Node.ClockTrusted())
+	e.applyResult(&c.delivery, c.result, w.term.Now())
 	if c.delivery.givenUp {
 		w.term.Logger.Warn("skipping an event that the receiver has rejected for five days while accepting others", "webhook", e.hook.ID, "event", c.delivery.Event.Seq, "answer", c.result.describe())
 	}

@@ -307,9 +307,8 @@ func laterTime(a, b time.Time) time.Time {
 	return b
 }
 
-// applyResult updates e with the result of a delivery. Unless clockTrusted is set, it does not give
-// up on an event or a webhook because of elapsed time.
-func (e *webhookEndpoint) applyResult(d *WebhookDelivery, res WebhookDeliveryResult, now time.Time, clockTrusted bool) {
+// applyResult updates e with the result of a delivery.
+func (e *webhookEndpoint) applyResult(d *WebhookDelivery, res WebhookDeliveryResult, now time.Time) {
 	e.inFlight--
 	if d.queue != nil {
 		d.queue.inFlight = false
@@ -323,7 +322,7 @@ func (e *webhookEndpoint) applyResult(d *WebhookDelivery, res WebhookDeliveryRes
 		// This is not the receiver's fault.
 		e.pausedUntil = laterTime(e.pausedUntil, now.Add(res.RetryAfter))
 	default:
-		e.handleFailure(d, res, now, clockTrusted)
+		e.handleFailure(d, res, now)
 	}
 }
 
@@ -370,7 +369,7 @@ func (e *webhookEndpoint) dequeue(d *WebhookDelivery) {
 
 // handleFailure backs off after a failed delivery. After webhookEventGiveUpTimeout it skips the
 // event if the receiver accepts others, and otherwise disables the webhook.
-func (e *webhookEndpoint) handleFailure(d *WebhookDelivery, res WebhookDeliveryResult, now time.Time, clockTrusted bool) {
+func (e *webhookEndpoint) handleFailure(d *WebhookDelivery, res WebhookDeliveryResult, now time.Time) {
 	if e.firstFailureThisTerm.IsZero() {
 		e.firstFailureThisTerm = now
 	}
@@ -397,7 +396,7 @@ func (e *webhookEndpoint) handleFailure(d *WebhookDelivery, res WebhookDeliveryR
 	}
 	since := time.Unix(e.oldestEventFailingSince, 0)
 	switch {
-	case !clockTrusted || now.Sub(since) < webhookEventGiveUpTimeout:
+	case now.Sub(since) < webhookEventGiveUpTimeout:
 	case e.lastSuccessAt.After(since):
 		// The receiver accepts other events, so this one is the cause.
 		if d.Event != nil && e.oldestQueuedSeq() == d.Event.Seq {

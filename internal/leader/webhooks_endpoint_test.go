@@ -35,7 +35,7 @@ func (f *webhookFixture) takeDueDeliveries() (list []WebhookDelivery) {
 }
 
 func (f *webhookFixture) respond(d WebhookDelivery, status int) {
-	f.applyResult(&d, WebhookDeliveryResult{Status: status}, f.now, true)
+	f.applyResult(&d, WebhookDeliveryResult{Status: status}, f.now)
 }
 
 // emitEvents emits n events that belong to no domain.
@@ -117,7 +117,7 @@ func TestWebhookHonorsRetryAfter(t *testing.T) {
 		f := newWebhookFixture(t, "none")
 		f.queueOneEventPerDomain(2)
 		first := f.takeDueDeliveries()[0]
-		f.applyResult(&first, WebhookDeliveryResult{Status: 503, RetryAfter: retryAfter}, f.now, true)
+		f.applyResult(&first, WebhookDeliveryResult{Status: 503, RetryAfter: retryAfter}, f.now)
 		f.now = f.now.Add(want - time.Second)
 		early, _ := f.dueDeliveries(f.node.State(), f.now)
 		for _, d := range early {
@@ -134,7 +134,7 @@ func TestWebhookHonorsRetryAfter(t *testing.T) {
 	f := newWebhookFixture(t, "none")
 	f.queueOneEventPerDomain(12)
 	d := f.takeDueDeliveries()[0]
-	f.applyResult(&d, WebhookDeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
+	f.applyResult(&d, WebhookDeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now)
 	if len(f.takeDueDeliveries()) != 0 {
 		t.Error("deliveries started immediately after Retry-After, want a pause")
 	}
@@ -155,14 +155,14 @@ func TestRetryAfterIsNotCutShort(t *testing.T) {
 		{"new event", 1, func(f *webhookFixture, _ []WebhookDelivery) { f.queuesByDomain[state.ID{1}].hasNewEvent = true }},
 		{"receiver is down", maxInFlightPerWebhook, func(f *webhookFixture, others []WebhookDelivery) {
 			for _, d := range others {
-				f.applyResult(&d, WebhookDeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
+				f.applyResult(&d, WebhookDeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now)
 			}
 		}},
 	} {
 		f := newWebhookFixture(t, "none")
 		f.queueOneEventPerDomain(tt.numDomains)
 		list := f.takeDueDeliveries()
-		f.applyResult(&list[0], WebhookDeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
+		f.applyResult(&list[0], WebhookDeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now)
 		tt.then(f, list[1:])
 		end := f.now.Add(time.Hour)
 		f.now = end.Add(-time.Second)
@@ -183,7 +183,7 @@ func TestRetryAfterDoesNotStallFullWebhook(t *testing.T) {
 	f := newWebhookFixture(t, "tenant.*")
 	f.emitEvents(1)
 	first := f.takeDueDeliveries()[0]
-	f.applyResult(&first, WebhookDeliveryResult{Status: 429, RetryAfter: time.Hour}, f.now, true)
+	f.applyResult(&first, WebhookDeliveryResult{Status: 429, RetryAfter: time.Hour}, f.now)
 	f.emitEvents(maxQueuedEventsPerWebhook + 10)
 	f.fillQueues(f.node.State())
 	end := f.now.Add(maxWholeWebhookRetryAfter)
@@ -209,7 +209,7 @@ func TestRateLimitedDeliveryIsNotAFailure(t *testing.T) {
 		if len(list) != 1 {
 			t.Fatalf("got %d deliveries, want 1", len(list))
 		}
-		f.applyResult(&list[0], WebhookDeliveryResult{Failure: "others", RetryAfter: time.Minute, Throttled: true}, f.now, true)
+		f.applyResult(&list[0], WebhookDeliveryResult{Failure: "others", RetryAfter: time.Minute, Throttled: true}, f.now)
 		f.now = f.now.Add(time.Minute)
 	}
 	if f.disableReason != "" || f.oldestEventFailingSince != 0 || f.numFailingDomains != 0 {
@@ -307,7 +307,7 @@ func TestRejectedEventDoesNotDisableWebhook(t *testing.T) {
 				status = 400
 				tries++
 			}
-			f.applyResult(&d, WebhookDeliveryResult{Status: status}, f.now, true)
+			f.applyResult(&d, WebhookDeliveryResult{Status: status}, f.now)
 			skipped = skipped || d.givenUp
 		}
 	}
@@ -448,7 +448,7 @@ func TestWebhookDisableReasonIsSanitized(t *testing.T) {
 	result := WebhookDeliveryResult{Failure: "x509:\ncertificate\x00 is valid for " + strings.Repeat("bücher.example, ", 100) + "\xff"}
 	for end := f.now.Add(webhookEventGiveUpTimeout + 3*time.Hour); f.disableReason == "" && f.now.Before(end); f.now = f.now.Add(time.Minute) {
 		for _, d := range f.takeDueDeliveries() {
-			f.applyResult(&d, result, f.now, true)
+			f.applyResult(&d, result, f.now)
 		}
 	}
 	if rejection := apply.CheckDisplayText("disable", f.disableReason); rejection != nil || !strings.Contains(f.disableReason, "x509: certificate  is valid") {

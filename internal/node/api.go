@@ -23,7 +23,7 @@ func (p *process) startAPI(ctx context.Context) error {
 		Replica: p.node, Members: p.node.Members, Propagation: p.node.ServingNodes, Certificates: p.node.Certificates, Snapshots: p.node.Backups,
 		KeyAccessLog: p.node.KeyAccessLog, Keyring: p.node.Keyring, DigestSigner: p.signingService, KeyUsage: p.node.KeyUsage, Leader: p.leader,
 		Webhooks: p.webhooks, CustomerDNS: p.prober, AllowedNetworks: p.config.dnsCheckAllowedNetworks(), Logger: p.logger,
-		NodeID: p.config.ID, Version: buildinfo.String(), Now: p.now,
+		NodeID: p.config.ID, Version: buildinfo.String(), Now: p.node.Now,
 		BackupHistory: &lastBackupMarker{p.config.DataDir}, DNSStats: p.dnsStats, NotReadyReasons: p.notReadyReasons, SaveDMARCReport: p.dmarcReportSaver(),
 		LabMode: isLabBuild, MaxProcs: p.numCPUs,
 	})

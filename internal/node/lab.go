@@ -4,6 +4,7 @@ package node
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
@@ -28,9 +29,10 @@ const (
 	// real start time in Unix nanoseconds, and the speed factor, as in
 	// "1767225600,1767225600000000000,8000". All processes of a run use the same value.
 	labClockSpeedEnv = "AUTHD_LAB_TIME"
-	// labClockSkewFileEnv names a file that holds the skew of this node's wall clock in seconds.
-	// The node polls the file.
-	labClockSkewFileEnv = "AUTHD_LAB_CLOCK"
+	// labSkippedTimeFileEnv names a file that holds the number of seconds that a test has skipped.
+	// labClockErrorFileEnv is similar, but simulates a wrong wall clock. The node polls the file.
+	labSkippedTimeFileEnv = "AUTHD_LAB_CLOCK"
+	labClockErrorFileEnv  = "AUTHD_LAB_CLOCK_ERROR"
 	// labPrimesFileEnv names a file with one hexadecimal 1024-bit prime per line. RSA keys built
 	// from them can sign and take no time to generate.
 	labPrimesFileEnv = "AUTHD_LAB_PRIMES"
@@ -38,7 +40,7 @@ const (
 
 // newClock returns the node's clock, which the environment may skew or speed up.
 func newClock() (func() time.Time, error) {
-	if path := os.Getenv(labClockSkewFileEnv); path != "" {
+	if path := cmp.Or(os.Getenv(labSkippedTimeFileEnv), os.Getenv(labClockErrorFileEnv)); path != "" {
 		return newSkewedClock(path)
 	}
 	text := os.Getenv(labClockSpeedEnv)
@@ -52,6 +54,12 @@ func newClock() (func() time.Time, error) {
 	return func() time.Time {
 		return time.Unix(epoch, (time.Now().UnixNano()-realStart)*factor)
 	}, nil
+}
+
+// labSkipsTime reports whether the wall clock simulates the passing of time, so that its jumps are
+// not errors.
+func labSkipsTime() bool {
+	return os.Getenv(labClockSpeedEnv) != "" || os.Getenv(labSkippedTimeFileEnv) != ""
 }
 
 // newSkewedClock returns a clock that is off by the number of seconds in the file at path. The skew

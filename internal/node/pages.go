@@ -27,13 +27,13 @@ import (
 // once there is a public certificate.
 func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handler) error {
 	c := p.config.Web
-	shared := webui.Config{APITransport: apiHandler.InProcessTransport, Logger: p.logger, Now: p.now, Catalog: apiHandler.Catalog()}
+	shared := webui.Config{APITransport: apiHandler.InProcessTransport, Logger: p.logger, Now: p.node.Now, Catalog: apiHandler.Catalog()}
 	config := console.Config{
 		Config: shared, DeriveKey: p.node.Keyring.DerivedKey, SessionEnded: apiHandler.SessionEnded, EndSession: apiHandler.EndSession,
 		RedeemLoginCode: func(code string) (string, bool) { return redeemLoginCode(p.config.DataDir, code) },
 	}
 	if c.OIDC.Issuer != "" {
-		if provider, err := c.OIDC.newProvider(sso.NewTokenIssuer(apiHandler.RootTransport("local"), p.now)); err == nil {
+		if provider, err := c.OIDC.newProvider(sso.NewTokenIssuer(apiHandler.RootTransport("local"), p.node.Now)); err == nil {
 			// readConfiguredFiles has already reported any error.
 			config.Provider = provider
 		}

@@ -127,7 +127,7 @@ func cancelOnEOF(ctx context.Context, pipe io.Reader) context.Context {
 // A process is a running node. Its fields are in the order in which start opens them.
 type process struct {
 	config            startConfig
-	now               func() time.Time // the clock of all components; a lab build may scale it
+	now               func() time.Time // the wall clock; a lab build may scale it
 	numCPUs           int              // number of processors that the node may use
 	logger            *slog.Logger
 	mayServeStaleData bool
@@ -240,7 +240,7 @@ func (p *process) start(ctx context.Context) error {
 	p.webhooks, p.zoneTransferSource = p.newWebhooks(), newZoneTransferSource(p.node, p.logger)
 	p.publicCert = &publicCertCache{node: p.node, logger: p.logger}
 	p.leader, err = leader.New(leader.Config{
-		Node: p.node, Serving: p.node.ServingNodes, Keyring: p.bootstrapKeyring(), KeyUsage: p.node.KeyUsage, KEKs: keks, Logger: p.logger, Now: p.now, Random: rand.Reader, DeliverWebhook: p.webhooks.Deliver,
+		Node: p.node, Serving: p.node.ServingNodes, Keyring: p.bootstrapKeyring(), KeyUsage: p.node.KeyUsage, KEKs: keks, Logger: p.logger, Now: p.node.Now, Random: rand.Reader, DeliverWebhook: p.webhooks.Deliver,
 		Prober: p.prober, ResolverValidatesDNSSEC: p.prober.HasValidatingResolver, QueryParentZone: p.prober.CheckDelegation, QueryZoneHost: p.prober.QueryZoneHost, QueryDS: p.prober.ValidDSRecords,
 		SendNotify: p.zoneTransferSource.sendNotify, QuerySerial: p.zoneTransferSource.querySerial, ObtainCertificate: p.obtainCertificate,
 	})
@@ -427,7 +427,7 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 		Bind:           p.config.Peer.Listen, Advertise: p.config.Peer.Advertise,
 		BootstrapMembers: members, Identity: p.peerIdentity,
 		KEKs: keks, ReadKEKFile: p.kekFileForJoiningNode, KeySource: source,
-		Logger: p.logger, Now: p.now, Random: rand.Reader, Release: buildinfo.Release(),
+		Logger: p.logger, Now: p.now, TrustWallClock: labSkipsTime() || p.config.Bootstrap.DemoDNS.IsValid(), Random: rand.Reader, Release: buildinfo.Release(),
 		LastBackup: (&lastBackupMarker{p.config.DataDir}).LastBackup,
 	})
 }

@@ -61,6 +61,7 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	policy := req.State.RotationPolicy(d)
 	now := request.ClusterTime(req.State, h.now())
 	usage := report.Usage(policy.EffectiveSignerCacheTTL(now), now)
+	usage.UnmeasuredSeconds = req.State.UnmeasuredSince(k.RetiredAt)
 	out.SafeToRevoke, out.SafeToRevokeReason = safeToRevoke(ring, k, policy, now, &usage, &report)
 	return &struct{ Body api.KeyDetail }{out}, nil
 }
@@ -105,8 +106,10 @@ func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *k
 		return false, fmt.Sprintf("mail signed with the key may be in transit until %s", request.UnixTime(notReady.ReadyAt).Format(time.RFC3339))
 	case err != nil:
 		return false, err.Error()
+	case until > now && usage.LastDeliveryAt <= k.RetiredAt:
+		return false, fmt.Sprintf("the clock has jumped, so mail signed with the key may be in transit until %s", request.UnixTime(until).Format(time.RFC3339))
 	case until > now:
-		return false, fmt.Sprintf("a signer may have fetched it as late as %s, so mail that it signed may be in transit until %s",
+		return false, fmt.Sprintf("a signer may have fetched the key as late as %s, so mail signed with it may be in transit until %s",
 			request.UnixTime(usage.LastDeliveryAt).Format(time.RFC3339), request.UnixTime(until).Format(time.RFC3339))
 	}
 	return true, "all mail signed with the key has had time to arrive"

@@ -60,7 +60,7 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 		t.Errorf("key detail = %+v, want retired key %s with one signer", p, first)
 	}
 	setUsage(keyusage.KeyReport{LastDeliveryAt: h.ClusterTime - 86400})
-	check(first, false, "a signer may have fetched it")
+	check(first, false, "a signer may have fetched the key")
 	setUsage(keyusage.KeyReport{})
 	check(first, true, "had time to arrive")
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first+"/revoke", `{"reason":"done"}`)

@@ -1,0 +1,181 @@
+package cluster
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"authd/cluster/state"
+)
+
+const (
+	// peerCheckInterval is how often the leader compares its clock and its history with those of
+	// the other members. While no majority of the clocks matches cluster time, it retries after
+	// minPeerCheckBackoff, doubling up to maxPeerCheckBackoff.
+	peerCheckInterval   = time.Minute
+	minPeerCheckBackoff = time.Second
+	maxPeerCheckBackoff = 10 * time.Second
+)
+
+// A peerCheckRequest asks a member for its clocks and its position in the log.
+type peerCheckRequest struct {
+	// LeaderTime is the cluster time in Unix milliseconds if the caller is the leader and has
+	// passed its startup checks. Otherwise it is 0.
+	LeaderTime int64  `cbor:"1,keyasint,omitempty"`
+	Term       uint64 `cbor:"2,keyasint,omitempty"` // the caller's Raft term
+}
+
+type peerCheckResponse struct {
+	// WallClock and MeasuredTime are in Unix milliseconds. MeasuredTime is 0 if the node has no
+	// state.
+	WallClock    int64 `cbor:"1,keyasint"`
+	MeasuredTime int64 `cbor:"2,keyasint"`
+}
+
+// A peerChecker holds the state of the leader's checks.
+//
+// A node that becomes the leader directly after it has started knows neither how long it was down
+// nor whether its disk is current. It accepts writes only after it has asked the other members.
+type peerChecker struct {
+	requested chan struct{} // wakes runPeerChecks
+	// acceptsWrites is closed once this process has passed the checks as the leader, or has been
+	// checked by another leader.
+	acceptsWrites     chan struct{}
+	acceptsWritesOnce sync.Once
+}
+
+func newPeerChecker() *peerChecker {
+	return &peerChecker{requested: make(chan struct{}, 1), acceptsWrites: make(chan struct{})}
+}
+
+// request asks for a check soon.
+func (p *peerChecker) request() {
+	select {
+	case p.requested <- struct{}{}:
+	default:
+	}
+}
+
+func (p *peerChecker) markPassed() { p.acceptsWritesOnce.Do(func() { close(p.acceptsWrites) }) }
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// waitAsLeader waits until done is closed, and reports whether it is. It gives up when ctx is done
+// or this node is no longer the leader.
+func (n *Node) waitAsLeader(ctx context.Context, done <-chan struct{}) bool {
+	for !isClosed(done) {
+		if ctx.Err() != nil || n.ctx.Err() != nil || !n.isLeader() {
+			return false
+		}
+		select {
+		case <-done:
+		case <-time.After(proposeRetryDelay):
+		}
+	}
+	return true
+}
+
+// handlePeerCheck adopts the leader's time, and reports this node's clocks and position.
+func (n *Node) handlePeerCheck(req peerCheckRequest) peerCheckResponse {
+	if req.LeaderTime != 0 && (n.raft() == nil || req.Term >= n.raft().CurrentTerm()) {
+		before := n.Now()
+		n.clock.adoptLeaderTime(time.UnixMilli(req.LeaderTime))
+		if after := n.Now(); after.Sub(before) > maxUnconfirmedJump {
+			n.KeyUsage.RecordClockLag(before.Unix(), after.Unix())
+		}
+		n.peerChecker.markPassed()
+	}
+	wall, measured := n.clock.readings()
+	r := peerCheckResponse{WallClock: wall.UnixMilli()}
+	if n.State().Time() > 0 {
+		r.MeasuredTime = measured.UnixMilli()
+	}
+	return r
+}
+
+func (n *Node) newPeerCheckRequest() (req peerCheckRequest) {
+	if n.isLeader() && isClosed(n.peerChecker.acceptsWrites) {
+		_, measured := n.clock.readings()
+		req.LeaderTime = measured.UnixMilli()
+		req.Term = n.raft().CurrentTerm()
+	}
+	return req
+}
+
+// A peerCheck is the result of asking all members.
+type peerCheck struct {
+	replies   map[string]peerCheckResponse // by ID, without this node and those that did not respond
+	clocks    []clockSample                // of this node and those that responded
+	numVoters int
+}
+
+// checkPeers asks the other members for their clocks and positions, and waits at most
+// statusRPCTimeout.
+func (n *Node) checkPeers(ctx context.Context) peerCheck {
+	_, start := n.clock.readings()
+	check := peerCheck{replies: pollMembers[peerCheckResponse](ctx, n.Members, n.Members.listOthers(), rpcPeerCheck, n.newPeerCheckRequest())}
+	wall, end := n.clock.readings()
+	for _, m := range n.Members.list() {
+		if m.Voter {
+			check.numVoters++
+		}
+		sample := clockSample{id: m.ID, voter: m.Voter}
+		if r, ok := check.replies[m.ID]; ok {
+			sample.offset = offsetOutside(time.UnixMilli(r.WallClock), start, end)
+			sample.measuredOffset = offsetOutside(time.UnixMilli(r.MeasuredTime), start, end)
+		} else if m.ID == n.config.ID {
+			sample.offset = wall.Sub(end)
+		} else {
+			continue
+		}
+		check.clocks = append(check.clocks, sample)
+	}
+	return check
+}
+
+// runPeerChecks checks the other members periodically, and on request, while this node is the
+// leader.
+func (n *Node) runPeerChecks() {
+	backoff := minPeerCheckBackoff
+	for n.ctx.Err() == nil {
+		delay := n.tuning.peerCheckInterval
+		if n.isLeader() && !n.checkPeersAsLeader() {
+			delay = backoff
+			backoff = min(2*backoff, maxPeerCheckBackoff)
+		} else {
+			backoff = minPeerCheckBackoff
+		}
+		select {
+		case <-time.After(delay):
+		case <-n.peerChecker.requested:
+		case <-n.ctx.Done():
+		}
+	}
+}
+
+// checkPeersAsLeader checks the other members and acts on the result. It reports whether the next
+// check can wait for the usual interval.
+func (n *Node) checkPeersAsLeader() bool {
+	check := n.checkPeers(n.ctx)
+	jumpTo, agreed := n.clock.correct(n.State(), check.clocks, check.numVoters)
+	if !jumpTo.IsZero() {
+		ctx, cancel := context.WithTimeout(n.ctx, internalWriteTimeout)
+		defer cancel()
+		if _, _, err := n.Propose(ctx, Actor{ID: "clock"}, state.AdvanceTime{To: jumpTo.Unix()}); err != nil {
+			n.logger.Warn("advancing cluster time", "error", err)
+			return false
+		}
+	}
+	if !isClosed(n.peerChecker.acceptsWrites) || !jumpTo.IsZero() {
+		n.peerChecker.markPassed()
+		n.peerChecker.request() // sends the time to the other members
+	}
+	return agreed
+}
