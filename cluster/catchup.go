@@ -82,7 +82,7 @@ func (n *Node) replicatesTo(id raft.ServerID, target raft.ServerAddress) bool {
 	}
 	for _, m := range n.Members.list() {
 		if m.ID == string(id) {
-			return m.Address == string(target)
+			return toRaftServer(m).Address == target
 		}
 	}
 	return false

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
 	"time"
 
 	"authd/cluster/auditlog"
@@ -110,6 +111,9 @@ func checkBootstrap(c *Config) error {
 		}
 		if seen[m.ID] {
 			return fmt.Errorf("opening node %s: Bootstrap lists %s twice", c.ID, m.ID)
+		}
+		if slices.ContainsFunc(c.BootstrapMembers, func(other Member) bool { return other.Address == m.Address && other.ID != m.ID }) {
+			return fmt.Errorf("opening node %s: two bootstrap members have the address %s", c.ID, m.Address)
 		}
 		seen[m.ID] = true
 	}

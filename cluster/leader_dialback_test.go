@@ -246,3 +246,24 @@ func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {
 		t.Errorf("issue on a node that does not lead = %q, want none", got)
 	}
 }
+
+func TestNodesSwapAddresses(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.startAll()
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
+	var followers []string
+	for id, n := range c.nodes {
+		if n != c.waitForLeader() {
+			followers = append(followers, id)
+		}
+	}
+	addresses := map[string]string{followers[0]: c.member(followers[1]).Address, followers[1]: c.member(followers[0]).Address}
+	c.stop(followers[0])
+	c.stop(followers[1])
+	c.editConfig = func(config *Config) { config.Bind = addresses[config.ID] }
+	c.start(followers...)
+	c.waitAddressesKnown(addresses)
+	for id, n := range c.nodes {
+		c.waitAllApplied(addTenant(t, n, "through-"+id))
+	}
+}

@@ -15,11 +15,16 @@ import (
 )
 
 func toRaftServer(m Member) raft.Server {
-	s := raft.Server{ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address), Suffrage: raft.Nonvoter}
+	s := raft.Server{ID: raft.ServerID(m.ID), Address: peer.RaftAddress(m.ID, m.Address), Suffrage: raft.Nonvoter}
 	if m.Voter {
 		s.Suffrage = raft.Voter
 	}
 	return s
+}
+
+func fromRaftServer(s raft.Server) Member {
+	_, address := peer.SplitRaftAddress(s.Address)
+	return Member{ID: string(s.ID), Address: address, Voter: s.Suffrage == raft.Voter}
 }
 
 // raftAccess is the interface through which a node's components use Raft.
@@ -70,23 +75,13 @@ func (ms *Members) list() []Member {
 	}
 	members := make([]Member, len(servers))
 	for i, s := range servers {
-		members[i] = Member{ID: string(s.ID), Address: string(s.Address), Voter: s.Suffrage == raft.Voter}
+		members[i] = fromRaftServer(s)
 	}
 	return members
 }
 
 func containsMember(members []Member, id string) bool {
 	return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id })
-}
-
-// idByAddress returns the ID of the member at address, or "" if there is none.
-func (ms *Members) idByAddress(address string) string {
-	for _, m := range ms.list() {
-		if m.Address == address {
-			return m.ID
-		}
-	}
-	return ""
 }
 
 func (ms *Members) isVoter(id string) bool {

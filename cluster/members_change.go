@@ -188,6 +188,9 @@ func (ms *Members) changeConfigurationLocked(req membershipRequest, expected *Me
 	}
 	s := toRaftServer(req.Member)
 	if req.Op == opAddMember && !containsMember(ms.list(), req.Member.ID) {
+		if slices.ContainsFunc(ms.list(), func(m Member) bool { return m.Address == req.Member.Address }) {
+			return classifiedError{ErrNotCommitted, fmt.Errorf("another node already has the address %s", req.Member.Address)}
+		}
 		ms.heartbeats.markAdded(req.Member.ID)
 	}
 	var f raft.Future
@@ -261,7 +264,7 @@ func (ms *Members) transferOwnLeadership(ctx context.Context, to string) error {
 	if target.ID == "" {
 		return fmt.Errorf("transferring leadership to %q: not a member", to)
 	}
-	if err := ms.node.waitFuture(ctx, ms.node.raft().LeadershipTransferToServer(raft.ServerID(target.ID), raft.ServerAddress(target.Address))); err != nil {
+	if err := ms.node.waitFuture(ctx, ms.node.raft().LeadershipTransferToServer(raft.ServerID(target.ID), toRaftServer(target).Address)); err != nil {
 		return fmt.Errorf("transferring leadership to %s: %w", target.ID, err)
 	}
 	return nil

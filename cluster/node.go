@@ -147,7 +147,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 func (n *Node) initPeers() (err error) {
 	c := peer.Config{
 		TLS: n.config.TLS, ClusterTime: n.Now, Network: n.tuning.network, Logger: n.logger,
-		LocalHello: n.newHello, Authorize: n.authorizePeer, OnRaftConnection: n.recordKnownPeer, MemberIDAtAddress: func(address string) string { return n.Members.idByAddress(address) }, OnReject: n.logRejectedPeer,
+		LocalHello: n.newHello, Authorize: n.authorizePeer, OnRaftConnection: n.recordKnownPeer, OnReject: n.logRejectedPeer,
 		Handler: n.handleRPC, EncodeError: errorToCode, DecodeError: codeToError,
 		HandleJoin: n.handleJoin, CACert: func() ([]byte, error) { return n.Certificates.caCertificate() },
 	}

@@ -66,7 +66,7 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 		dir: dir, node: n, state: n.boot.state,
 	}
 	for _, s := range n.boot.latestConfig.Servers {
-		m := Member{ID: string(s.ID), Address: string(s.Address), Voter: s.Suffrage == raft.Voter}
+		m := fromRaftServer(s)
 		if m.ID == id {
 			r.Survivor = m
 		} else {

@@ -68,7 +68,7 @@ func (n *Node) startRaft() error {
 		return err
 	}
 	logger := newRaftLogger(n.logger)
-	n.raftTransport = wrapRaftTransport(newNetworkTransport(n.peerTransport.RaftStreamLayer(), logger), n.fence)
+	n.raftTransport = wrapRaftTransport(newNetworkTransport(n.peerTransport.RaftStreamLayer(n.config.ID), logger), n.fence)
 	n.raftTransport.mustAbstainFromElections = n.mustAbstainFromElections
 	n.raftTransport.isLeader = n.isLeader
 	n.raftTransport.leaderID = n.Leader

@@ -39,7 +39,7 @@ func (d *failureDetector) stepDownIfStalled() {
 			ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.config.ID),
 			Addr: n.raftTransport.EncodePeer(raft.ServerID(n.config.ID), n.raftTransport.LocalAddr()),
 		}}
-		err := n.raftTransport.TimeoutNow(raft.ServerID(target.ID), raft.ServerAddress(target.Address), &req, new(raft.TimeoutNowResponse))
+		err := n.raftTransport.TimeoutNow(raft.ServerID(target.ID), toRaftServer(target).Address, &req, new(raft.TimeoutNowResponse))
 		if err != nil {
 			n.logger.Warn("leadership transfer after disk stall failed", "to", target.ID, "error", err)
 		}

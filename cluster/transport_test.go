@@ -62,7 +62,7 @@ func TestRequestVoteRetriesBrokenConn(t *testing.T) {
 	c.start(restarted)
 	c.waitAllApplied(addTenant(t, c.waitForLeader(), "zeta"))
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(oldLeader.config.ID), Addr: []byte(oldLeader.raftTransport.LocalAddr())}
-	address := raft.ServerAddress(c.member(restarted).Address)
+	address := toRaftServer(c.member(restarted)).Address
 	connErrors := oldLeader.peerTransport.ConnErrors()
 	if err := oldLeader.raftTransport.RequestVote(raft.ServerID(restarted), address, &raft.RequestVoteRequest{RPCHeader: header}, new(raft.RequestVoteResponse)); err != nil {
 		t.Errorf("RequestVote to a restarted peer = %v, want nil", err)

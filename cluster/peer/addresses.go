@@ -44,12 +44,8 @@ func (t *Transport) setLastDialed(peer, address string) {
 
 // connect dials node id at target, its configured address. If that fails or takes longer than
 // advertisedAddressDialDelay, it also tries the node's advertised address and returns the first
-// connection that succeeds. If id is empty, connect looks it up by target; if no member is known
-// there, any member may answer.
+// connection that succeeds.
 func (t *Transport) connect(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
-	if id == "" {
-		id = t.cfg.MemberIDAtAddress(target)
-	}
 	advertised, _ := t.PeerAddresses(id)
 	if advertised == "" || advertised == target {
 		return t.dial(ctx, id, target, protocol)
@@ -90,14 +86,4 @@ func (t *Transport) connect(ctx context.Context, id, target, protocol string) (*
 		}
 	}()
 	return first.conn, nil
-}
-
-// addressOwner returns the ID of the member configured at address. It returns "" if there is none
-// or if that member now advertises a different address.
-func (t *Transport) addressOwner(address string) string {
-	owner := t.cfg.MemberIDAtAddress(address)
-	if advertised, _ := t.PeerAddresses(owner); advertised != "" && advertised != address {
-		return ""
-	}
-	return owner
 }

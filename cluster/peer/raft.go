@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -15,12 +16,28 @@ import (
 // of their own. Every message from it was sent by the node whose certificate opened the
 // connections, and is rejected if its header names another node.
 
-// RaftStreamLayer returns the stream layer for a raft.NetworkTransport that only sends. Inbound
-// messages are delivered by [Transport.ServeRaft].
-func (t *Transport) RaftStreamLayer() raft.StreamLayer { return outboundLayer{t} }
+// RaftAddress returns the address by which Raft knows node id at address, in the form
+// "id@host:port". Raft uses addresses to pool connections and to remember votes, and requires them
+// to be unique. With the ID in it, an address stays unambiguous when nodes swap theirs.
+func RaftAddress(id, address string) raft.ServerAddress {
+	return raft.ServerAddress(id + "@" + address)
+}
+
+// SplitRaftAddress is the inverse of [RaftAddress].
+func SplitRaftAddress(a raft.ServerAddress) (id, address string) {
+	id, address, _ = strings.Cut(string(a), "@")
+	return id, address
+}
+
+// RaftStreamLayer returns the stream layer for a raft.NetworkTransport that only sends, as node id.
+// Inbound messages are delivered by [Transport.ServeRaft].
+func (t *Transport) RaftStreamLayer(id string) raft.StreamLayer { return outboundLayer{t, id} }
 
 // outboundLayer is a raft.StreamLayer that dials peers and never accepts.
-type outboundLayer struct{ transport *Transport }
+type outboundLayer struct {
+	transport *Transport
+	nodeID    string
+}
 
 // Accept implements net.Listener. It blocks until the transport is closed.
 func (s outboundLayer) Accept() (net.Conn, error) {
@@ -28,8 +45,10 @@ func (s outboundLayer) Accept() (net.Conn, error) {
 	return nil, net.ErrClosed
 }
 
-// Addr implements net.Listener. It returns the advertised address.
-func (s outboundLayer) Addr() net.Addr { return s.transport.advertise }
+// Addr implements net.Listener. It returns this node's [RaftAddress].
+func (s outboundLayer) Addr() net.Addr {
+	return tcpAddr(RaftAddress(s.nodeID, s.transport.advertise.String()))
+}
 
 // Close implements net.Listener. It permanently shuts down Raft traffic on the transport.
 func (s outboundLayer) Close() error {
@@ -41,7 +60,8 @@ func (s outboundLayer) Close() error {
 func (s outboundLayer) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(s.transport.raftCtx, timeout)
 	defer cancel()
-	return s.transport.connect(ctx, "", string(target), protocolRaft)
+	id, address := SplitRaftAddress(target)
+	return s.transport.connect(ctx, id, address, protocolRaft)
 }
 
 // inboundLayer is the raft.StreamLayer of a raft.NetworkTransport that only receives. It accepts
@@ -82,7 +102,7 @@ func (t *Transport) ServeRaft(newTransport func(raft.StreamLayer) *raft.NetworkT
 		}
 		layer, ok := layers[c.peer]
 		if !ok {
-			layer = inboundLayer{outboundLayer{t}, make(chan net.Conn)}
+			layer = inboundLayer{outboundLayer{transport: t}, make(chan net.Conn)}
 			layers[c.peer] = layer
 			raftTransport := newTransport(layer)
 			defer func() { // runs when ServeRaft returns, not per iteration
@@ -107,7 +127,7 @@ func (t *Transport) forwardVerified(ctx context.Context, peer string, received <
 	for {
 		select {
 		case rpc := <-received:
-			if err := t.verifySender(peer, rpc); err != nil {
+			if err := verifySender(peer, rpc); err != nil {
 				t.cfg.OnReject("Raft message rejected", peer, "peer", peer, "error", err)
 				rpc.Respond(nil, err)
 				continue
@@ -123,9 +143,9 @@ func (t *Transport) forwardVerified(ctx context.Context, peer string, received <
 	}
 }
 
-// verifySender checks that the header of rpc names peer as the sender, with an address that does
-// not belong to another member.
-func (t *Transport) verifySender(peer string, rpc raft.RPC) error {
+// verifySender checks that the header of rpc names peer as the sender, both in its ID and in its
+// address.
+func verifySender(peer string, rpc raft.RPC) error {
 	message, ok := rpc.Command.(raft.WithRPCHeader)
 	if !ok {
 		return fmt.Errorf("message %T has no header", rpc.Command)
@@ -134,8 +154,8 @@ func (t *Transport) verifySender(peer string, rpc raft.RPC) error {
 	if string(h.ID) != peer {
 		return fmt.Errorf("message from node %q arrived with the certificate of node %q", h.ID, peer)
 	}
-	if owner := t.addressOwner(string(h.Addr)); owner != "" && owner != peer {
-		return fmt.Errorf("node %q advertises the address of node %q, %s, as its own: check peer.advertise", peer, owner, h.Addr)
+	if id, _ := SplitRaftAddress(raft.ServerAddress(h.Addr)); id != peer {
+		return fmt.Errorf("message from node %q has the address of node %q", peer, id)
 	}
 	return nil
 }

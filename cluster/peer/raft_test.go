@@ -20,18 +20,14 @@ func newRaftTransport(s raft.StreamLayer) *raft.NetworkTransport {
 func TestRejectsSpoofedRaftHeader(t *testing.T) {
 	ca := newTestCA(t)
 	members := []string{"node-1", "node-2", "node-3"}
-	receiver := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) {
-		tr.cfg.MemberIDAtAddress = func(address string) string {
-			return map[string]string{"192.0.2.2:7301": "node-2", "192.0.2.3:7301": "node-3"}[address]
-		}
-	}, members...)
+	receiver := startTransport(t, ca.tlsConfig("node-1"), members...)
 	received := make(chan raft.RPC)
 	stop := make(chan struct{})
 	defer close(stop)
 	go receiver.ServeRaft(newRaftTransport, received, stop)
-	sender := newRaftTransport(startTransport(t, ca.tlsConfig("node-2"), members...).RaftStreamLayer())
+	sender := newRaftTransport(startTransport(t, ca.tlsConfig("node-2"), members...).RaftStreamLayer("node-2"))
 	defer sender.Close()
-	addr := raft.ServerAddress(receiver.listener.Addr().String())
+	addr := RaftAddress("node-1", receiver.listener.Addr().String())
 
 	send := map[string]func(raft.RPCHeader) error{
 		"AppendEntries": func(h raft.RPCHeader) error {
@@ -59,9 +55,9 @@ func TestRejectsSpoofedRaftHeader(t *testing.T) {
 			header  raft.RPCHeader
 			wantErr string
 		}{
-			{header("node-3", "192.0.2.2:7301"), `from node "node-3" arrived with the certificate of node "node-2"`},
-			{header("", "192.0.2.2:7301"), `from node "" arrived with`},
-			{header("node-2", "192.0.2.3:7301"), `the address of node "node-3"`},
+			{header("node-3", "node-2@192.0.2.2:7301"), `from node "node-3" arrived with the certificate of node "node-2"`},
+			{header("", "node-2@192.0.2.2:7301"), `from node "" arrived with`},
+			{header("node-2", "node-3@192.0.2.3:7301"), `the address of node "node-3"`},
 		} {
 			if err := sendRPC(spoof.header); err == nil || !strings.Contains(err.Error(), spoof.wantErr) {
 				t.Errorf("%s as %q at %q: error = %v, want it to contain %q", name, spoof.header.ID, spoof.header.Addr, err, spoof.wantErr)
@@ -71,7 +67,7 @@ func TestRejectsSpoofedRaftHeader(t *testing.T) {
 			t.Errorf("%s: got %d rejections, want 3", name, n)
 		}
 		done := make(chan error, 1)
-		go func() { done <- sendRPC(header("node-2", "192.0.2.2:7301")) }()
+		go func() { done <- sendRPC(header("node-2", "node-2@192.0.2.2:7301")) }()
 		select {
 		case rpc := <-received:
 			if h := rpc.Command.(raft.WithRPCHeader).GetRPCHeader(); !bytes.Equal(h.ID, []byte("node-2")) {

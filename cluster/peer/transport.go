@@ -58,8 +58,6 @@ type Config struct {
 	Authorize func(peer string, remote Hello) error
 	// OnRaftConnection is called for every Raft connection, inbound or outbound.
 	OnRaftConnection func(peer string)
-	// MemberIDAtAddress returns the ID of the member configured at address, or "" if there is none.
-	MemberIDAtAddress func(address string) string
 	// OnReject is called with a log message and attributes when a connection or Raft message is
 	// rejected. The peer argument is a node ID, or the remote host if the ID is unknown.
 	OnReject func(msg, peer string, attrs ...any)
@@ -376,7 +374,7 @@ func NodeIDFromCert(c *x509.Certificate) string {
 	return c.DNSNames[0]
 }
 
-// dial connects to node id at target. If id is empty, it accepts any member.
+// dial connects to node id at target.
 func (t *Transport) dial(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
 	tc := t.tlsConfig()
 	tc.NextProtos = []string{protocol}
@@ -389,7 +387,7 @@ func (t *Transport) dial(ctx context.Context, id, target, protocol string) (*tra
 	}
 	client := tls.Client(c, tc)
 	peer, err := t.handshake(client, true)
-	if err == nil && id != "" && peer != id {
+	if err == nil && peer != id {
 		err = fmt.Errorf("certificate belongs to node %q", peer)
 	}
 	if err == nil {

@@ -113,11 +113,11 @@ func startTransportWith(t *testing.T, c *tls.Config, configure func(*Transport),
 			}
 			return nil
 		},
-		OnRaftConnection: func(string) {}, MemberIDAtAddress: func(string) string { return "" },
-		OnReject:    func(string, string, ...any) { tr.numRejections.Add(1) },
-		Handler:     func(_ context.Context, peer string, _ CallKind, _ []byte) (any, error) { return peer, nil },
-		EncodeError: func(error) uint8 { return 1 },
-		DecodeError: func(_ uint8, text string) error { return errors.New(text) },
+		OnRaftConnection: func(string) {},
+		OnReject:         func(string, string, ...any) { tr.numRejections.Add(1) },
+		Handler:          func(_ context.Context, peer string, _ CallKind, _ []byte) (any, error) { return peer, nil },
+		EncodeError:      func(error) uint8 { return 1 },
+		DecodeError:      func(_ uint8, text string) error { return errors.New(text) },
 	})
 	must(t, err)
 	configure(tr.Transport)
