@@ -144,7 +144,7 @@ test:
 
 # hashicorp/raft v1.7.3 has a race of its own when a member's address changes: updateLastAppended reads
 # the peer's ID, which stays the same, without the lock. These tests run only without the detector.
-RAFT_RACE := ^(TestMovedNodeAnnouncesItsAddress|TestClusterRecoversAfterNewAddressesAreSupplied|TestClusterSurvivesAllAddressesChangingTwice)$$
+RAFT_RACE := ^(TestMovedNodeAnnouncesItsAddress|TestClusterRecoversAfterNewAddressesAreSupplied|TestNodesSwapAddresses)$$
 RACE = CGO_ENABLED=1 $(GO) test -race -vet=off -parallel 4 -timeout 60m $(TESTFLAGS)
 
 test-race:

@@ -1,11 +1,8 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"net/netip"
-	"slices"
 	"sync"
 	"time"
 )
@@ -231,50 +228,4 @@ func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string
 		}
 		ms.logger.Info("a node has a new address", "peer", m.ID, "from", old.Address, "to", reached)
 	}
-}
-
-// guessMovedAddresses gives the peer transport likely addresses for the other members, in case all
-// nodes moved while they were down. A wrong guess is harmless, because peers are identified by
-// their certificates.
-func (n *Node) guessMovedAddresses() {
-	address := cmp.Or(n.config.Advertise, n.config.Bind)
-	newSelf, _ := netip.ParseAddrPort(address)
-	var oldSelf netip.AddrPort
-	for _, m := range n.Members.list() {
-		if m.ID == n.config.ID {
-			oldSelf, _ = netip.ParseAddrPort(m.Address)
-		}
-	}
-	for _, m := range n.Members.list() {
-		if addr, err := netip.ParseAddrPort(m.Address); err == nil && m.ID != n.config.ID && newSelf.IsValid() && newSelf.Addr() != oldSelf.Addr() {
-			n.peerTransport.SetPeerAddress(m.ID, netip.AddrPortFrom(renumberAddr(addr.Addr(), oldSelf.Addr(), newSelf.Addr()), addr.Port()).String())
-		}
-	}
-	// The operator may have updated the bootstrap list after the move. If it does not have this
-	// node's current address, it is still the original list.
-	edited := slices.ContainsFunc(n.config.BootstrapMembers, func(m Member) bool { return m.ID == n.config.ID && m.Address == address })
-	for _, m := range n.config.BootstrapMembers {
-		if edited && containsMember(n.Members.list(), m.ID) && !slices.Contains(n.Members.list(), m) {
-			n.peerTransport.SetPeerAddress(m.ID, m.Address)
-		}
-	}
-}
-
-// renumberAddr applies the change from oldSelf to newSelf to the address a, for each byte that a
-// shares with oldSelf. For example, if 10.1.0.11 became 10.2.0.11, then 10.1.0.12 becomes
-// 10.2.0.12.
-func renumberAddr(a, oldSelf, newSelf netip.Addr) netip.Addr {
-	octets := a.AsSlice()
-	from := oldSelf.AsSlice()
-	to := newSelf.AsSlice()
-	if len(octets) != len(from) || len(octets) != len(to) {
-		return a
-	}
-	for i := range octets {
-		if octets[i] == from[i] {
-			octets[i] = to[i]
-		}
-	}
-	moved, _ := netip.AddrFromSlice(octets)
-	return moved
 }

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"net"
-	"net/netip"
 	"strings"
 	"sync"
 	"syscall"
@@ -197,41 +196,6 @@ func TestClusterRecoversAfterNewAddressesAreSupplied(t *testing.T) {
 		addTenant(t, n, "through-"+id)
 	}
 	c.waitAddressesKnown(addresses)
-}
-
-// The network is renumbered twice, and the bootstrap list is never updated.
-func TestClusterSurvivesAllAddressesChangingTwice(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
-	for _, ip := range []string{"127.200.1.1", "127.200.2.1"} {
-		addresses := make(map[string]string)
-		for id, n := range c.nodes {
-			_, port, err := net.SplitHostPort(n.config.Bind)
-			must(t, err)
-			addresses[id] = net.JoinHostPort(ip, port)
-		}
-		c.stopAll()
-		c.editConfig = func(config *Config) { config.Bind = addresses[config.ID] }
-		c.startAll()
-		for id, n := range c.nodes {
-			addTenant(t, n, "through-"+id)
-		}
-		c.waitAddressesKnown(addresses)
-	}
-}
-
-func TestRenumberAddr(t *testing.T) {
-	for _, tc := range []struct{ addr, oldSelf, newSelf, want string }{
-		{"10.1.0.12", "10.1.0.11", "10.2.0.11", "10.2.0.12"},
-		{"127.0.0.1", "127.0.0.1", "127.0.0.2", "127.0.0.2"},
-		{"2001:db8:1::2", "2001:db8:1::1", "2001:db8:2::1", "2001:db8:2::2"},
-		{"10.1.0.12", "10.1.0.11", "2001:db8::1", "10.1.0.12"},
-	} {
-		if got := renumberAddr(netip.MustParseAddr(tc.addr), netip.MustParseAddr(tc.oldSelf), netip.MustParseAddr(tc.newSelf)); got.String() != tc.want {
-			t.Errorf("renumberAddr(%s, %s, %s) = %s, want %s", tc.addr, tc.oldSelf, tc.newSelf, got, tc.want)
-		}
-	}
 }
 
 func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {

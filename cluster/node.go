@@ -205,7 +205,6 @@ func (n *Node) initMembers(zoneIndex *zone.Index) {
 		localStatus: n.localStatus, knownPeers: n.knownPeers, nodeCtx: n.ctx, now: n.Now, logger: n.logger,
 		changeSem: make(chan struct{}, 1),
 	}
-	n.guessMovedAddresses()
 	n.ServingNodes = &ServingNodes{
 		nodeID: n.config.ID, members: n.Members, state: n.State, waitApplied: n.WaitApplied, appliedFile: n.disk.Applied,
 		dnsClient: zone.NewClient(zoneIndex), previousProcessDone: n.config.PreviousProcessDone, fence: n.fence, nodeCtx: n.ctx,

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"path"
 	"time"
 )
 
@@ -95,19 +94,16 @@ func (t *trial) writeThroughEachNode(ctx context.Context, nodes ...*node) error 
 	return nil
 }
 
-// changeAllPeerAddrs changes the peer addresses of all nodes at once. If only the network prefix
-// changes, the nodes must find each other. If the host parts change too, it registers the new
+// changeAllPeerAddrs changes the peer addresses of all nodes at once. It then registers the new
 // addresses through the API, as an operator would.
 func changeAllPeerAddrs(ctx context.Context, t *trial) error {
 	network := 1 + t.random.IntN(200)
 	shift := t.random.IntN(numNodes)
 	restart := t.random.IntN(2) == 0
-	renumbered := true // only the network prefix has changed
 	t.workload.markFaultStart()
 	for i, n := range t.nodes {
 		n.faulty.Store(restart)
 		next := peerAddress(network, 1+(i+shift)%numNodes)
-		renumbered = renumbered && path.Ext(next) == path.Ext(n.peerAddr)
 		if err := n.setPeerAddr(next); err != nil {
 			return err
 		}
@@ -131,9 +127,6 @@ func changeAllPeerAddrs(ctx context.Context, t *trial) error {
 	}
 	chosen := t.nodes[t.random.IntN(numNodes)]
 	for _, n := range t.otherNodes(chosen) {
-		if renumbered {
-			break
-		}
 		body := map[string]any{"id": n.id(), "peer_address": n.peerAddr + ":7301"}
 		if err := t.retryRequest(ctx, chosen, http.MethodPost, "/v1/cluster/nodes", body, nil); err != nil {
 			return err
