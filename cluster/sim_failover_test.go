@@ -74,3 +74,25 @@ func (sim *simCluster) killLeader(round int, r *rand.Rand) time.Duration {
 	sim.backgroundOps.Wait()
 	return took
 }
+
+// The leader commits the promotion of a third voter with that node alone, and dies. The remaining
+// voter does not know of the promotion.
+func TestNewVoterIsElectedByNodeThatMissedItsPromotion(t *testing.T) {
+	tuning := hourScaleTuning()
+	tuning.voterPromotionInterval = time.Hour // the test changes the voters itself
+	runSim(t, tuning, func(t *testing.T, sim *simCluster) {
+		leader := sim.waitLeader()
+		others := sim.memberIDsExcept(leader.config.ID)
+		behind, promoted := others[0], sim.member(others[1])
+		must(t, leader.Members.setSuffrage(t.Context(), promoted, false))
+		sim.waitUntil("the demotion", time.Minute, func() bool { return !sim.nodes[behind].Members.isVoter(promoted.ID) })
+		sim.network.cut(leader.config.ID, behind)
+		promoted.Voter = false
+		must(t, leader.Members.setSuffrage(t.Context(), promoted, true))
+		sim.isolate(leader.config.ID)
+		if sim.nodes[behind].Members.isVoter(promoted.ID) {
+			t.Fatalf("%s knows of the promotion, so the test proves nothing", behind)
+		}
+		must(t, sim.trackedWrite(sim.waitLeader(others...), "after", time.Minute))
+	})
+}

@@ -70,6 +70,7 @@ func (n *Node) startRaft() error {
 	logger := newRaftLogger(n.logger)
 	n.raftTransport = wrapRaftTransport(newNetworkTransport(n.peerTransport.RaftStreamLayer(n.config.ID), logger), n.fence)
 	n.raftTransport.mustAbstainFromElections = n.mustAbstainFromElections
+	n.raftTransport.members = n.Members.list
 	n.raftTransport.isLeader = n.isLeader
 	n.raftTransport.leaderID = n.Leader
 	n.raftTransport.numBrokenConns = n.peerTransport.ConnErrors

@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -30,6 +31,8 @@ import (
 //     [failureDetector].
 //   - Replication resumes as soon as an unreachable peer returns; see [unreachablePeers].
 //   - A node can send RPCs only under the ID in its certificate, which package peer enforces.
+//   - A candidate that is a voter only in entries that this node lacks can get its vote; see
+//     [raftTransport.admitCandidate].
 //   - Election RPCs are retried if the pooled connection was broken, as after a peer's restart.
 //     Raft tries only once, and the candidate would then wait for two to four seconds.
 type raftTransport struct {
@@ -39,6 +42,8 @@ type raftTransport struct {
 	isDiskStalled func() bool
 	// mustAbstainFromElections reports whether this node must take no part in elections.
 	mustAbstainFromElections func() bool
+	// members returns the members in Raft's latest configuration.
+	members func() []Member
 	// checkSpace returns an error if a snapshot of size bytes cannot be stored.
 	checkSpace func(size int64) error
 	// isLeader reports whether this node is the leader. leaderID returns the leader's ID, or "" if
@@ -98,6 +103,7 @@ func wrapRaftTransport(t *raft.NetworkTransport, f *fence) *raftTransport {
 		NetworkTransport: t, fence: f,
 		isDiskStalled:            func() bool { return false },
 		mustAbstainFromElections: func() bool { return false },
+		members:                  func() []Member { return nil },
 		isLeader:                 func() bool { return false },
 		leaderID:                 func() string { return "" },
 		numBrokenConns:           func() uint64 { return 0 },
@@ -315,9 +321,28 @@ func (t *raftTransport) handlePreVote(rpc raft.RPC, req *raft.RequestPreVoteRequ
 
 // deliverToRaft passes an RPC to Raft, unless the transport is closed first.
 func (t *raftTransport) deliverToRaft(rpc raft.RPC) {
+	switch req := rpc.Command.(type) {
+	case *raft.RequestVoteRequest:
+		t.admitCandidate(&req.RPCHeader, req.LastLogIndex)
+	case *raft.RequestPreVoteRequest:
+		t.admitCandidate(&req.RPCHeader, req.LastLogIndex)
+	}
 	select {
 	case t.rpcsToRaft <- rpc:
 	case <-t.stop:
+	}
+}
+
+// admitCandidate lets Raft consider a candidate whose log is longer than this node's, even if it is
+// not a voter in this node's configuration. The entry that promoted it may be committed already,
+// and no leader could be elected without this vote (Raft dissertation, section 4.1).
+//
+// Raft uses the ID in the header only to look the candidate up, and records the vote under its
+// address. admitCandidate therefore substitutes the ID of a voter.
+func (t *raftTransport) admitCandidate(header *raft.RPCHeader, lastLogIndex uint64) {
+	voters := slices.DeleteFunc(slices.Clone(t.members()), func(m Member) bool { return !m.Voter })
+	if len(voters) > 0 && !containsMember(voters, string(header.ID)) && lastLogIndex > t.lastIndex() {
+		header.ID = []byte(voters[0].ID)
 	}
 }
 

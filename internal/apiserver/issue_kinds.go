@@ -39,7 +39,7 @@ var issueKinds = map[string]issueKind{
 	"node_marked_down": {api.UrgencySoon, "When the node is running again, run: authd node mark-up NODE. If it will not return, run: authd node delete NODE", "A node is lost", blocksDNSTraffic, false},
 	"node_unreachable": {api.UrgencySoon, "Start the node: systemctl start authd-dns. If it is running, check that the firewalls allow all nodes to connect to each other. For a long outage, run: authd node mark-down NODE --reason \"...\". If it will not return, run: authd node delete NODE", "A node is lost", 0, false},
 
-	"no_leader":                {api.UrgencySoon, "Start a majority of the voters. If they are running at new addresses, run: authd node set-address NODE HOST:PORT", "Quorum is lost", 0, true},
+	"no_leader":                {api.UrgencySoon, "Start a majority of the voters. If they are running at new addresses, run: authd node set-address NODE HOST:PORT. If a majority is permanently lost, see: authd node recover --help", "Quorum is lost", 0, true},
 	"inbound_peers_blocked":    {api.UrgencySoon, "Allow all nodes to connect to this node. Check the firewall and peer.advertise", "Quorum is lost", 0, false},
 	"voting_suspended":         {api.UrgencySoon, "Wait for the node to catch up", "Quorum is lost", 0, false},
 	"split_brain":              {api.UrgencyNow, "Stop the nodes of the old cluster", "Quorum is lost", 0, true},
