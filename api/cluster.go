@@ -72,7 +72,7 @@ type LeadershipTransfer struct {
 // A ConsistencyCheck is the result of comparing the nodes' state checksums.
 type ConsistencyCheck struct {
 	LogIndex uint64         `json:"log_index" doc:"Log index at which the nodes were compared."`
-	Result   string         `json:"result" enum:"consistent,diverged,no_majority,inconclusive" doc:"Result of the comparison. consistent: the checksums match. diverged: a majority agrees, and the other nodes replace their data. no_majority: no majority agrees, and writes are stopped. inconclusive: too few nodes responded."`
+	Result   string         `json:"result" enum:"consistent,incomplete,diverged,no_majority,inconclusive" doc:"Result of the comparison. consistent: all nodes responded, and their checksums match. incomplete: a majority agrees, but some node did not respond. diverged: a majority agrees, and the nodes that differ fence themselves. no_majority: no majority agrees, and writes are stopped. inconclusive: too few nodes responded."`
 	Nodes    []NodeChecksum `json:"nodes" nullable:"false"`
 }
 

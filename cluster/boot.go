@@ -39,21 +39,16 @@ type bootState struct {
 	auditBeforeRestore audit.Log // events of the state that the restore replaced
 }
 
-// replaceNodeAdvice tells the operator what to do about an unreadable data directory.
-const replaceNodeAdvice = "delete this node from the cluster, delete its data directory and add it again"
-
 // A bootStateBuilder builds the state from the newest valid snapshot and from the node's own log up
 // to the applied index. It leaves the disk in a condition from which Raft can start: one snapshot,
 // and no gap between it and the log.
 type bootStateBuilder struct {
-	disk   *disk.Store
-	dir    string
-	logger *slog.Logger
-	// forRecovery is set when an operator inspects what may be the last copy of the data. Raft will
-	// not start, so a log with a gap is kept.
-	forRecovery bool
-	nodeID      string // this node's ID
-	knownPeers  *knownPeers
+	disk       *disk.Store
+	dir        string
+	now        func() time.Time
+	logger     *slog.Logger
+	nodeID     string // this node's ID
+	knownPeers *knownPeers
 
 	snapshotIndex uint64 // index of the snapshot that was used, or 0
 	firstIndex    uint64
@@ -68,8 +63,8 @@ func (b *bootStateBuilder) build() (bootState, error) {
 	if err := b.readLogBounds(); err != nil {
 		return s, err
 	}
-	if err := b.discardIfDiverged(); err != nil {
-		return s, err
+	if _, err := b.disk.Log.CurrentTerm(); err != nil {
+		return s, fmt.Errorf("%w; %s", err, disk.DamagedDataAdvice)
 	}
 	position := b.disk.Applied.Get()
 	start := time.Now()
@@ -87,11 +82,11 @@ func (b *bootStateBuilder) build() (bootState, error) {
 	}
 	hasState, err := raft.HasExistingState(b.disk.Log, b.disk.Log, b.disk.Snapshots)
 	if err != nil {
-		return s, fmt.Errorf("reading log store: %w; %s", err, replaceNodeAdvice)
+		return s, fmt.Errorf("reading log store: %w; %s", err, disk.DamagedDataAdvice)
 	}
 	s.hasNoRaftState = !hasState && position.AppliedIndex == 0
 	if b.lastIndex == 0 && !hasState && position.AppliedIndex > 0 {
-		return s, fmt.Errorf("the Raft log is missing, although this node had applied index %d, and a voter that lost its log must not vote; %s", position.AppliedIndex, replaceNodeAdvice)
+		return s, fmt.Errorf("the Raft log is missing, although this node had applied index %d, and a voter that lost its log must not vote; %s", position.AppliedIndex, disk.DamagedDataAdvice)
 	}
 	if err := b.dropDamagedCoveredLog(); err != nil {
 		return s, err
@@ -101,26 +96,23 @@ func (b *bootStateBuilder) build() (bootState, error) {
 		return s, err
 	}
 	s.minServingIndex = b.minServingIndex(s, hasSnapshot, position.AppliedIndex)
-	if b.forRecovery {
-		if !contiguous {
-			s.minServingIndex = max(s.minServingIndex, b.lastIndex)
-		}
-		return s, nil
-	}
 	if !contiguous || max(b.snapshotIndex, b.lastIndex) < position.AppliedIndex {
-		if contiguous && b.couldElectItself(s.latestConfig) || !contiguous && hasSnapshot && b.couldElectItself(meta.Configuration) {
-			return s, fmt.Errorf("Raft log entries are lost, and this node was once the only voter, so starting it could create a second cluster. If another node is the leader, %s. Otherwise, run: authd node recover", replaceNodeAdvice)
+		config := s.latestConfig
+		if !contiguous && hasSnapshot {
+			config = meta.Configuration // the log will be deleted
+		}
+		if b.couldElectItself(config) || len(s.latestConfig.Servers) <= 1 && len(b.knownPeers.listExcept(b.nodeID)) == 0 {
+			return s, fmt.Errorf("log entries are lost, and this node is or was the only voter, so starting it would lose changes or create a second cluster; %s", disk.DamagedDataAdvice)
 		}
 		return s, b.abstainUntilCaughtUp(contiguous)
 	}
 	return s, nil
 }
 
-// couldElectItself reports whether config makes this node the only voter although it has known
-// other nodes, which may have become voters since.
+// couldElectItself reports whether config makes this node the only voter.
 func (b *bootStateBuilder) couldElectItself(config raft.Configuration) bool {
 	voters := slices.DeleteFunc(slices.Clone(config.Servers), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
-	return len(voters) == 1 && string(voters[0].ID) == b.nodeID && len(b.knownPeers.listExcept(b.nodeID)) > 0
+	return len(voters) == 1 && string(voters[0].ID) == b.nodeID
 }
 
 // dropDamagedCoveredLog deletes the log if its last entry is damaged and the snapshot covers all of
@@ -147,7 +139,7 @@ func (b *bootStateBuilder) readLogBounds() error {
 		b.lastIndex, err = b.disk.Log.LastIndex()
 	}
 	if err != nil {
-		return fmt.Errorf("%w; %s", err, replaceNodeAdvice)
+		return fmt.Errorf("%w; %s", err, disk.DamagedDataAdvice)
 	}
 	return nil
 }
@@ -249,9 +241,11 @@ func (b *bootStateBuilder) readLog(batches chan<- []replayEntry, done <-chan str
 		if err := b.disk.Log.GetLog(index, &e.Log); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrCorrupt) {
 			e.err = err
 		} else if err != nil {
-			e.err = fmt.Errorf("entry %d: %w; %s", index, err, replaceNodeAdvice)
+			e.err = fmt.Errorf("entry %d: %w; %s", index, err, disk.DamagedDataAdvice)
 		} else if index <= appliedIndex {
-			e.entryContent, e.err = decodeEntry(&e.Log)
+			if e.entryContent, e.err = decodeEntry(&e.Log); e.err != nil && !errors.Is(e.err, state.ErrIncompatibleRelease) {
+				e.err = fmt.Errorf("%w; %s", e.err, disk.DamagedDataAdvice)
+			}
 		}
 		batch, size = append(batch, e), size+len(e.Data)
 		if len(batch) < maxReplayBatchEntries && size < maxReplayBatchBytes && index < b.lastIndex && e.err == nil {
@@ -272,7 +266,7 @@ func (b *bootStateBuilder) readLog(batches chan<- []replayEntry, done <-chan str
 
 // abstainUntilCaughtUp records that this node lost log entries that it may have acknowledged. The
 // node neither votes nor starts an election until it has them again. If the log has a gap, it is
-// deleted, because Raft cannot start with it and keeping only its first part would bring back an
+// set aside, because Raft cannot start with it and keeping only its first part would bring back an
 // old configuration.
 func (b *bootStateBuilder) abstainUntilCaughtUp(contiguous bool) error {
 	abstainUntil := max(b.disk.Applied.Get().CatchUpIndex, b.disk.Applied.Get().AppliedIndex, b.lastIndex)
@@ -283,7 +277,11 @@ func (b *bootStateBuilder) abstainUntilCaughtUp(contiguous bool) error {
 	if contiguous || b.lastIndex == 0 {
 		return nil
 	}
-	b.logger.Error("deleting the log", "from", b.firstIndex, "to", b.lastIndex)
+	path := disk.NewSetAsidePath(b.dir, b.now())
+	if err := b.disk.CopyLog(path); err != nil {
+		return fmt.Errorf("setting the damaged log aside: %w; %s", err, disk.DamagedDataAdvice)
+	}
+	b.logger.Error("the damaged log was set aside", "from", b.firstIndex, "to", b.lastIndex, "path", path)
 	return b.disk.Log.DeleteRange(b.firstIndex, b.lastIndex)
 }
 

@@ -71,8 +71,11 @@ type NodeChecksum struct {
 type ConsistencyVerdict string
 
 const (
-	// VerdictAgreed means that a majority of the voters responded, and all checksums are equal.
+	// VerdictAgreed means that all members responded, and all checksums are equal.
 	VerdictAgreed ConsistencyVerdict = "consistent"
+	// VerdictIncomplete means that a majority of the voters agrees and no checksum differs, but some
+	// member did not respond.
+	VerdictIncomplete ConsistencyVerdict = "incomplete"
 	// VerdictMinorityDiverged means that a majority of the voters agrees, and some other node
 	// differs.
 	VerdictMinorityDiverged ConsistencyVerdict = "diverged"
@@ -136,7 +139,7 @@ func (c *consistencyChecker) runCheckpointProposer() {
 		c.mu.Lock()
 		elapsed := time.Since(c.lastCheckAt)
 		interval := c.node.tuning.consistencyCheckInterval
-		if c.splitErr != nil {
+		if c.splitErr != nil || c.divergedErr != nil {
 			interval = c.node.tuning.consistencyRetryInterval
 		}
 		c.mu.Unlock()
@@ -270,6 +273,8 @@ func compareChecksums(index uint64, votes []checksumVote) ConsistencyReport {
 		}
 	}
 	switch {
+	case majority != nil && len(votersByChecksum) == 1 && slices.ContainsFunc(votes, func(v checksumVote) bool { return v.sum == nil }):
+		r.Verdict = VerdictIncomplete
 	case majority != nil && len(votersByChecksum) == 1:
 		r.Verdict = VerdictAgreed
 	case majority != nil:
@@ -334,12 +339,12 @@ func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch r.Verdict {
-	case VerdictAgreed:
+	case VerdictAgreed, VerdictIncomplete: // a fenced node does not respond, but reports itself
 		c.splitErr, c.divergedErr = nil, nil
 	case VerdictMinorityDiverged:
 		c.counts.Diverged++
 		c.splitErr = nil
-		c.divergedErr = fmt.Errorf("consistency check at index %d: the state of %s differs from the majority (%s). An affected node fences itself and restarts; check that it does", r.Index, strings.Join(diverged, ", "), r)
+		c.divergedErr = fmt.Errorf("consistency check at index %d: the state of %s differs from the majority (%s). An affected node fences itself", r.Index, strings.Join(diverged, ", "), r)
 		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", diverged, "checksums", r.String())
 	case VerdictNoMajority:
 		c.counts.Split++

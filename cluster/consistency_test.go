@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -65,8 +66,8 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 	}
 }
 
-// testDivergedNode corrupts one node of three, and checks that it is fenced and recovers after a
-// restart.
+// testDivergedNode corrupts one node of three, and checks that it is fenced and can
+// rejoin.
 func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c *testCluster) *Node) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -102,11 +103,23 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	}
 	must(t, bad.Close(timeoutContext(t, testTimeout)))
 
-	// The restarted node discards the diverged state.
+	// A restart changes nothing.
+	c.start(id)
+	if n := c.nodes[id]; issuesWithCode(n, "node_diverged") == "" || n.State().DomainCount() != 1 || isClosed(n.RestartNeeded()) {
+		t.Errorf("after a restart: issues %q and %d domains, want a diverged node that keeps its data and needs no successor", issueMessages(n), n.State().DomainCount())
+	}
+	for d := range next.State().Domains(state.ID{}) {
+		if got := next.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), d.ID, 1)[1].UnreachableNodes; !slices.Contains(got, id) {
+			t.Errorf("nodes that do not report key usage = %v, want %s among them", got, id)
+		}
+	}
+	c.stop(id)
+	setAside, err := RequestRejoin(c.dataDir(id), time.Now())
+	must(t, err)
 	c.start(id)
 	restarted := c.nodes[id]
-	if restarted.MinServingIndex() == 0 || restarted.State().DomainCount() != 0 {
-		t.Errorf("after restart: %d domains, MinServingIndex() = %d, want no domains and a nonzero index", restarted.State().DomainCount(), restarted.MinServingIndex())
+	if r, err := OpenRecovery(id, setAside, "", restarted.logger); err != nil || r.NumDomains != 1 {
+		t.Errorf("OpenRecovery(%s) = %+v, %v; want the old data", setAside, r, err)
 	}
 	must(t, restarted.WaitApplied(timeoutContext(t, testTimeout), index))
 	if hasTenant(restarted, "ghost") {
@@ -219,7 +232,7 @@ func TestCompareChecksums(t *testing.T) {
 	}{
 		"one node":                                {[]checksumVote{v("1", true, a)}, VerdictAgreed, ""},
 		"all agree":                               {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, a)}, VerdictAgreed, ""},
-		"one down":                                {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil)}, VerdictAgreed, ""},
+		"one down":                                {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil)}, VerdictIncomplete, ""},
 		"two down":                                {[]checksumVote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, VerdictTooFewResponses, ""},
 		"one differs":                             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a)}, VerdictMinorityDiverged, "2"},
 		"one differs and one is down":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, nil)}, VerdictNoMajority, ""},

@@ -61,17 +61,16 @@ func TestOpenRecoveryKeepsDamagedLog(t *testing.T) {
 	for _, commit := range []bool{false, true} {
 		r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 		must(t, err)
-		if r.LastIndex != damagedIndex-1 || r.IndexBeforeDataLoss < last {
-			t.Errorf("LastIndex = %d, IndexBeforeDataLoss = %d, want %d and at least %d", r.LastIndex, r.IndexBeforeDataLoss, damagedIndex-1, last)
+		if r.LastIndex < last || len(r.SkippedEntries) != 1 || r.SkippedEntries[0].Index != damagedIndex {
+			t.Errorf("LastIndex = %d, SkippedEntries = %v, want at least %d, and entry %d", r.LastIndex, r.SkippedEntries, last, damagedIndex)
 		}
 		if commit {
-			must(t, r.Commit("the others are gone"))
+			mustCommitRecovery(t, r, "the others are gone")
 		}
-		must(t, r.Close())
 	}
 	c.start("node-1")
 	addTenant(t, c.waitForLeader(), "more")
-	wantTenants(t, c.waitForLeader(), "in-the-log", "in-the-snapshot", "more")
+	wantTenants(t, c.waitForLeader(), "in-the-log", "in-the-snapshot", "last", "more")
 }
 
 // Without its log, the node that bootstrapped the cluster does not know that there are other
@@ -98,7 +97,6 @@ func TestBootstrapNodeWithLostLogDoesNotStart(t *testing.T) {
 	if len(r.LostMembers) == 0 || len(r.FindLiveMembers(timeoutContext(t, testTimeout), nil)) > 0 {
 		t.Errorf("LostMembers = %v, want the known peers, with none found alive", r.LostMembers)
 	}
-	must(t, r.Close())
 }
 
 // editLogEntry modifies the stored bytes of an entry in the log of a stopped node.
@@ -191,9 +189,8 @@ func testStartWithDamagedLastEntry(t *testing.T, damage func([]byte)) {
 	}
 	must(t, store.Close())
 	c.editLogEntry("node-1", list[0].Index, damage)
-	r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
+	_, err = OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	must(t, r.Close())
 	c.start("node-1")
 	addTenant(t, c.waitForLeader(), "more")
 	wantTenants(t, c.waitForLeader(), "kept", "more")

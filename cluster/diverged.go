@@ -4,26 +4,99 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"authd/cluster/disk"
 )
 
-// divergedMarkerFile is the name of a marker file in the data directory. It means that this node's
-// state differs from that of the others. The next process discards the data and receives the state
-// from the leader.
-const divergedMarkerFile = "diverged"
+// This file implements the rule that a node never destroys data by itself.
+//
+// A node that finds that its data is not the cluster's may hold the only good copy. It fences
+// itself, also across restarts, and keeps answering DNS queries. An operator then decides. If the
+// node is to rejoin, its next process moves the old data aside and starts like a new member.
 
-// fenceSelfAsDiverged takes this node out of the cluster because its state has diverged. It marks
-// the data directory, transfers leadership to a voter in the majority, and fences the node.
+const (
+	// divergedMarkerFile exists in the data directory of a diverged node. It holds the ID of the
+	// conflicting peer, which may be empty, and the reason, on one line each.
+	divergedMarkerFile = "diverged"
+	// rejoinMarkerFile makes the next process set the data aside. It holds the name of the
+	// directory to use, so that an interrupted move continues there.
+	rejoinMarkerFile = "rejoin"
+)
+
+// A divergedError is the reason why a node's data cannot be trusted to be the cluster's.
+type divergedError struct {
+	reason string
+	// conflictingPeer is the node whose history contradicts this node's, if that is the reason.
+	conflictingPeer string
+}
+
+func (e *divergedError) Error() string { return e.reason }
+
+// divergence returns why this node is fenced as diverged, or nil if it is not.
+func (n *Node) divergence() *divergedError {
+	cause, _ := errors.AsType[*divergedError](n.fence.err())
+	return cause
+}
+
+// markDiverged makes later processes of this node start fenced.
+func (n *Node) markDiverged(cause *divergedError) {
+	if n.fence.err() != nil {
+		return // the first cause counts, and the node may no longer own the directory
+	}
+	if err := disk.WriteCheckedFile(filepath.Join(n.config.DataDir, divergedMarkerFile), cause.conflictingPeer+"\n"+cause.reason+"\n"); err != nil {
+		n.logger.Error("marking this node's data as diverged", "error", err)
+	}
+}
+
+// fenceAsDiverged takes this node out of the cluster until an operator decides about its data.
+func (n *Node) fenceAsDiverged(cause *divergedError) {
+	n.markDiverged(cause)
+	n.fence.trip(cause)
+}
+
+// handleDiskFailure fences the node after its stores have reported cause.
+func (n *Node) handleDiskFailure(cause error) {
+	if errors.Is(cause, disk.ErrApplied) {
+		n.fenceAsDiverged(&divergedError{reason: "the leader's log contradicts entries that this node has applied"})
+		return
+	}
+	n.fence.trip(cause)
+}
+
+// readDivergedMarker returns the cause that an earlier process recorded in dir, or nil.
+func readDivergedMarker(dir string) *divergedError {
+	text, err := disk.ReadCheckedFile(filepath.Join(dir, divergedMarkerFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return &divergedError{reason: fmt.Sprintf("its data is marked as diverged, but the reason is unreadable (%v)", err)}
+	}
+	peerID, reason, _ := strings.Cut(text, "\n")
+	return &divergedError{reason: strings.TrimSpace(reason), conflictingPeer: peerID}
+}
+
+// waitAppliedUnlessDiverged is like [Node.WaitApplied], but fails on a diverged node, whose indexes
+// do not refer to the cluster's entries. Other nodes then report it as one that may still serve or
+// deliver a revoked key.
+func (n *Node) waitAppliedUnlessDiverged(ctx context.Context, index uint64) error {
+	if n.divergence() != nil {
+		return errors.New("its data has diverged")
+	}
+	return n.WaitApplied(ctx, index)
+}
+
+// fenceSelfAsDiverged takes this node out of the cluster because its checksum differs. A leader
+// first transfers leadership to a voter in the majority.
 func (c *consistencyChecker) fenceSelfAsDiverged(r ConsistencyReport) {
 	n := c.node
-	cause := fmt.Errorf("consistency check at index %d: this node's state differs from the majority's (%s)", r.Index, r)
-	if err := markDiverged(n.config.DataDir, cause.Error()); err != nil {
-		n.logger.Error("marking this node's state as diverged", "error", err)
-	}
+	cause := &divergedError{reason: fmt.Sprintf("consistency check at index %d: this node's state differs from the majority's (%s)", r.Index, r)}
+	n.markDiverged(cause)
 	if n.isLeader() {
 		for _, m := range n.Members.list() {
 			if !m.Voter || !r.nodeResult(m.ID).MatchesMajority {
@@ -41,44 +114,47 @@ func (c *consistencyChecker) fenceSelfAsDiverged(r ConsistencyReport) {
 	n.fence.trip(cause)
 }
 
-// markDiverged writes reason to the divergedMarkerFile in dir.
-func markDiverged(dir, reason string) error {
-	f, err := os.OpenFile(filepath.Join(dir, divergedMarkerFile), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
+// RequestRejoin makes the next process of the node with the data directory dir move its data aside
+// and fetch the cluster's. It returns the directory that will hold the old data. The node may be
+// running.
+func RequestRejoin(dir string, now time.Time) (setAsidePath string, err error) {
+	if path, ok := pendingRejoinPath(dir, now); ok {
+		return path, nil
 	}
-	_, err = f.WriteString(reason + "\n")
-	return errors.Join(err, f.Sync(), f.Close())
+	path := disk.NewSetAsidePath(dir, now)
+	if err := disk.WriteCheckedFile(filepath.Join(dir, rejoinMarkerFile), filepath.Base(path)+"\n"); err != nil {
+		return "", fmt.Errorf("requesting a rejoin: %w", err)
+	}
+	return path, nil
 }
 
-// discardIfDiverged sets the snapshots aside and deletes the log if the data directory is marked as
-// diverged. The node then abstains from elections and answers no DNS queries until it has caught
-// up. The marker is removed last, so a crash only repeats the work.
-func (b *bootStateBuilder) discardIfDiverged() error {
-	path := filepath.Join(b.dir, divergedMarkerFile)
-	reason, err := os.ReadFile(path)
-	if errors.Is(err, os.ErrNotExist) {
+// pendingRejoinPath returns where the data in dir is to be moved, and reports whether a rejoin has
+// been requested.
+func pendingRejoinPath(dir string, now time.Time) (string, bool) {
+	name, err := disk.ReadCheckedFile(filepath.Join(dir, rejoinMarkerFile))
+	if errors.Is(err, disk.ErrCorrupt) {
+		return disk.NewSetAsidePath(dir, now), true
+	}
+	return filepath.Join(dir, disk.SetAsideDir, strings.TrimSpace(name)), err == nil
+}
+
+// setDataAside moves everything that determines this node's view of the cluster from dir to path.
+func setDataAside(dir, path string) error {
+	if err := disk.MoveStore(dir, path, divergedMarkerFile, supersededMarkerFile, knownPeersFile); err != nil {
+		return fmt.Errorf("moving the data to %s: %w", path, err)
+	}
+	if err := os.Remove(filepath.Join(dir, rejoinMarkerFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// carryOutRejoin sets this node's data aside if that has been requested.
+func (n *Node) carryOutRejoin() error {
+	path, ok := pendingRejoinPath(n.config.DataDir, n.config.Now())
+	if !ok {
 		return nil
 	}
-	if err != nil {
-		return fmt.Errorf("reading %s: %w", path, err)
-	}
-	b.logger.Error("local state has diverged; discarding it and fetching it from the other nodes", "reason", strings.TrimSpace(string(reason)))
-	if err := b.disk.Applied.Update(func(v *disk.Position) {
-		v.CatchUpIndex, v.InstalledSnapshotIndex = max(v.CatchUpIndex, v.AppliedIndex, b.lastIndex), 0
-	}); err != nil {
-		return err
-	}
-	if err := b.disk.Snapshots.QuarantineAll(); err != nil {
-		return err
-	}
-	if b.lastIndex > 0 {
-		if err := b.disk.Log.DeleteRange(b.firstIndex, b.lastIndex); err != nil {
-			return err
-		}
-	}
-	if err := b.readLogBounds(); err != nil {
-		return err
-	}
-	return os.Remove(path)
+	n.logger.Warn("moving this node's data aside, and fetching the cluster's", "to", path)
+	return setDataAside(n.config.DataDir, path)
 }

@@ -155,6 +155,9 @@ func (n *Node) recordRemovalClaim(reason error) {
 // recovered without it. It changes nothing and takes no lock, so a new process can call it while
 // the old one still runs.
 func CheckDataDir(dir string) error {
+	if _, ok := pendingRejoinPath(dir, time.Time{}); ok {
+		return nil // the data will be set aside
+	}
 	if err := disk.CheckStorageVersion(dir); err != nil {
 		return err
 	}

@@ -28,8 +28,7 @@ func newRecoveredCluster(t *testing.T) *testCluster {
 	c.kill("node-2")
 	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	must(t, r.Commit("their disks are destroyed"))
-	must(t, r.Close())
+	mustCommitRecovery(t, r, "their disks are destroyed")
 	old := c.members
 	c.members = slices.DeleteFunc(slices.Clone(old), func(m Member) bool { return m.ID != "node-3" })
 	c.start("node-3")
@@ -122,8 +121,7 @@ func TestMistakenRecoveryLeavesMajorityRunning(t *testing.T) {
 	c.waitForLeader()
 	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	must(t, r.Commit("their disks are destroyed"))
-	must(t, r.Close())
+	mustCommitRecovery(t, r, "their disks are destroyed")
 	recoveredNode := c.openNode("node-3")
 	must(t, recoveredNode.Start())
 	majority := []*Node{c.nodes["node-1"], c.nodes["node-2"]}

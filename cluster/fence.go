@@ -16,22 +16,24 @@ var errFenced = errors.New("this node is fenced")
 // but Raft panics if a store returns an error. Tripping the fence closes the Raft transport, so
 // that the other nodes elect a new leader. Raft goroutines that run into the failure are parked,
 // and callers stop waiting for Raft. A fenced process never rejoins the cluster; its supervisor
-// starts a new one.
+// starts a new one, unless the node has diverged.
 type fence struct {
 	logger *slog.Logger
 	// tripped is closed by the first call of trip, and released when the node is closed.
 	tripped, released chan struct{}
+	// restartNeeded is closed when a new process could rejoin the cluster.
+	restartNeeded chan struct{}
 
 	// mu guards cause and onTrip.
 	mu     sync.Mutex
 	cause  error
 	onTrip func()
 
-	releaseOnce sync.Once
+	releaseOnce, restartOnce sync.Once
 }
 
 func newFence(logger *slog.Logger) *fence {
-	return &fence{logger: logger, tripped: make(chan struct{}), released: make(chan struct{})}
+	return &fence{logger: logger, tripped: make(chan struct{}), released: make(chan struct{}), restartNeeded: make(chan struct{})}
 }
 
 // trip fences the node. Only the first call has an effect.
@@ -45,13 +47,20 @@ func (f *fence) trip(cause error) {
 	close(f.tripped)
 	onTrip := f.onTrip
 	f.mu.Unlock()
-	f.logger.Error("node is fenced: it still answers DNS but receives no more changes; if no new process takes over, restart the node",
-		"cause", cause)
+	if _, diverged := errors.AsType[*divergedError](cause); diverged {
+		f.logger.Error("node is fenced because its data has diverged: it still answers DNS queries but receives no more changes; run: authd status", "cause", cause)
+	} else {
+		f.logger.Error("node is fenced: it still answers DNS but receives no more changes; if no new process takes over, restart the node",
+			"cause", cause)
+		f.requestRestart()
+	}
 	if onTrip != nil {
 		// Use a new goroutine, because the caller may hold Raft's locks.
 		go onTrip()
 	}
 }
+
+func (f *fence) requestRestart() { f.restartOnce.Do(func() { close(f.restartNeeded) }) }
 
 // setOnTrip sets the function that runs when the fence trips. If it has already tripped, fn is
 // started immediately.

@@ -35,8 +35,8 @@ type fsm struct {
 	// saveStorageVersion records the storage version of the next state, before that state is marked
 	// as applied on disk.
 	saveStorageVersion func(state.StorageVersion) error
-	// markDiverged makes the next process discard this node's data.
-	markDiverged func(reason string) error
+	// requestRejoin makes the next process set this node's data aside.
+	requestRejoin func() error
 	// onCommit is called with the index of committed entries, before they are applied.
 	onCommit func(index uint64)
 	// onConsistencyCheckpoint receives the state after each entry that requests a consistency
@@ -77,7 +77,7 @@ type fsm struct {
 func newFSM(boot bootState, zoneIndex *zone.Index, applied *disk.AppliedIndexFile, fence *fence, logger *slog.Logger) *fsm {
 	s := &fsm{
 		zoneIndex: zoneIndex, appliedFile: applied, fence: fence, logger: logger,
-		onSnapshotInstalled: func(*raft.SnapshotMeta) error { return nil }, markDiverged: func(string) error { return nil },
+		onSnapshotInstalled: func(*raft.SnapshotMeta) error { return nil }, requestRejoin: func() error { return nil },
 		saveStorageVersion: func(state.StorageVersion) error { return nil }, onBackupRestored: func() {}, onStateReplaced: func(audit.Log) {},
 		onCommit: func(uint64) {}, onConsistencyCheckpoint: func(state.State) {}, onApplyDuration: func(time.Duration) {},
 		bootIndex:    boot.state.Index(),
@@ -282,12 +282,12 @@ func (s *fsm) Restore(r io.ReadCloser) error {
 // catches the unknown ones.
 const maxConsecutiveSnapshotInstalls = 3
 
-// fenceForRepeatedInstalls marks this node's data to be discarded and fences the node. The next
+// fenceForRepeatedInstalls marks this node's data to be set aside and fences the node. The next
 // process starts with an empty log, which cannot conflict with the leader's.
 func (s *fsm) fenceForRepeatedInstalls(meta *raft.SnapshotMeta) {
 	cause := fmt.Errorf("%d consecutive snapshots were installed without a log entry: rejecting snapshot %s", s.consecutiveSnapshotInstalls-1, meta.ID)
-	if err := s.markDiverged(cause.Error()); err != nil {
-		s.logger.Error("marking this node's state as diverged", "error", err)
+	if err := s.requestRejoin(); err != nil {
+		s.logger.Error("requesting a rejoin", "error", err)
 	}
 	s.fence.tripAndPark("%w", cause)
 }

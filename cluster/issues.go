@@ -39,7 +39,11 @@ func (n *Node) Issues() (list []Issue) {
 	index := n.fsm.current().Index()
 	add("catching_up", messageIf(index < n.boot.minServingIndex, "this node is catching up and has applied only %d of %d log entries", index, n.boot.minServingIndex))
 	cause := n.fence.err()
-	add("node_fenced", messageIf(cause != nil, "this node is fenced: %v. It still answers DNS queries, but receives no updates", cause))
+	if n.divergence() != nil {
+		add("node_diverged", fmt.Sprintf("%v. The node is fenced: it receives no updates, and may still serve revoked keys", cause))
+	} else {
+		add("node_fenced", messageIf(cause != nil, "this node is fenced: %v. It still answers DNS queries, but receives no updates", cause))
+	}
 	members := n.Members.list()
 	var memberErr error
 	if len(members) > 0 && !containsMember(members, n.config.ID) {

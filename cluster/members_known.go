@@ -3,7 +3,6 @@ package cluster
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"strings"
@@ -58,20 +57,25 @@ func (ms *Members) mayConnect(id string) bool {
 // node returns with an empty disk, the others do not let it bootstrap again. Otherwise it would
 // vote although it has lost entries that it had acknowledged.
 type knownPeers struct {
-	path string
+	path       string
+	wasCorrupt bool // the file was damaged, so ids started empty
 	// mu guards the fields below.
 	mu    sync.Mutex
 	ids   map[string]bool
 	dirty bool // the last write failed, so the file may differ from ids
 }
 
+// knownPeersFile is the name of the file for [knownPeers] in the data directory.
+const knownPeersFile = "known-peers"
+
 func openKnownPeers(path string) (*knownPeers, error) {
-	text, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
+	text, err := disk.ReadCheckedFile(path)
+	corrupt := errors.Is(err, disk.ErrCorrupt)
+	if err != nil && !errors.Is(err, os.ErrNotExist) && !corrupt {
 		return nil, fmt.Errorf("reading known nodes: %w", err)
 	}
-	k := &knownPeers{path: path, ids: make(map[string]bool)}
-	for _, id := range strings.Fields(string(text)) {
+	k := &knownPeers{path: path, ids: make(map[string]bool), wasCorrupt: corrupt}
+	for _, id := range strings.Fields(text) {
 		k.ids[id] = true
 	}
 	return k, nil
@@ -111,10 +115,7 @@ func (k *knownPeers) setKnown(id string, known bool) error {
 			b.WriteString(id + "\n")
 		}
 	}
-	err := disk.ReplaceFile(k.path, func(w io.Writer) error {
-		_, err := io.WriteString(w, b.String())
-		return err
-	})
+	err := disk.WriteCheckedFile(k.path, b.String())
 	k.dirty = err != nil
 	return err
 }

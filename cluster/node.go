@@ -122,7 +122,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	if err := n.initPeers(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)
 	}
-	if err := n.openStores(false); err != nil {
+	if err := n.openStores(); err != nil {
 		n.closeStores()
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)
 	}
@@ -135,6 +135,9 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	}
 	n.initComponents()
 	n.setFSMCallbacks()
+	if cause := readDivergedMarker(c.DataDir); cause != nil {
+		n.fence.trip(cause)
+	}
 	if n.boot.minServingIndex > 0 {
 		n.logger.Warn("state on disk is older than what this node had served; it must catch up first",
 			"index", n.boot.state.Index(), "need", n.boot.minServingIndex)
@@ -206,7 +209,7 @@ func (n *Node) initMembers(zoneIndex *zone.Index) {
 		changeSem: make(chan struct{}, 1),
 	}
 	n.ServingNodes = &ServingNodes{
-		nodeID: n.config.ID, members: n.Members, state: n.State, waitApplied: n.WaitApplied, appliedFile: n.disk.Applied,
+		nodeID: n.config.ID, members: n.Members, state: n.State, waitApplied: n.waitAppliedUnlessDiverged, appliedFile: n.disk.Applied,
 		dnsClient: zone.NewClient(zoneIndex), previousProcessDone: n.config.PreviousProcessDone, fence: n.fence, nodeCtx: n.ctx,
 	}
 }
@@ -215,7 +218,7 @@ func (n *Node) initMembers(zoneIndex *zone.Index) {
 func (n *Node) openKeyUsage() (err error) {
 	n.KeyUsage, err = keyusage.Open(keyusage.Config{
 		ID: n.config.ID, Dir: n.config.DataDir, Context: n.ctx,
-		State: n.State, WaitApplied: n.WaitApplied, WaitSoleProcess: n.ServingNodes.waitForPreviousProcess,
+		State: n.State, WaitApplied: n.waitAppliedUnlessDiverged, WaitSoleProcess: n.ServingNodes.waitForPreviousProcess,
 		ServingNodes: func() (ids []string) {
 			for _, m := range n.ServingNodes.List() {
 				ids = append(ids, m.ID)
@@ -264,41 +267,57 @@ func (n *Node) initComponents() {
 func (n *Node) setFSMCallbacks() {
 	n.fsm.onApplyDuration = n.logTail.addReplayDuration
 	n.fsm.onConsistencyCheckpoint = n.consistencyChecker.addCheckpoint
-	n.fsm.markDiverged = func(reason string) error { return markDiverged(n.config.DataDir, reason) }
+	n.fsm.requestRejoin = func() error {
+		_, err := RequestRejoin(n.config.DataDir, n.config.Now())
+		return err
+	}
 	n.fsm.onSnapshotInstalled = n.disk.MarkSnapshotInstalled
 	n.fsm.saveStorageVersion = n.disk.SetStorageVersion
 	n.fsm.onBackupRestored = n.logTail.forceSnapshot
 	n.fsm.onStateReplaced = n.auditLogs.eventWriter.StateReplaced
 }
 
-// openStores opens the data directory and builds the state from it. See [bootStateBuilder] for the
-// meaning of forRecovery.
-func (n *Node) openStores(forRecovery bool) (err error) {
+// openStores opens the data directory and builds the state from it.
+func (n *Node) openStores() (err error) {
 	dir := n.config.DataDir
+	if err := n.carryOutRejoin(); err != nil {
+		return err
+	}
 	if err := CheckDataDir(dir); err != nil {
 		return err
 	}
 	n.diskMonitor = &diskMonitor{node: n}
 	if n.disk, err = disk.Open(disk.Config{
 		Dir: dir, ID: n.config.ID, NoSync: n.tuning.noSync, Logger: n.logger, RaftLogger: newRaftLogger(n.logger),
-		OnFailure: n.fence.trip, ExitGoroutine: n.fence.parkUntilClosed,
+		OnFailure: n.handleDiskFailure, ExitGoroutine: n.fence.parkUntilClosed,
 		OnAppend: n.logTail.add, SnapshotUrgency: n.logTail.snapshotUrgency, CheckSpace: n.diskMonitor.checkSpace,
 		Faults: disk.Faults{Log: n.diskFaultHooks.log.inject, Applied: n.diskFaultHooks.applied.inject, Snapshots: n.diskFaultHooks.snapshots.inject},
 	}); err != nil {
 		return err
 	}
-	if n.knownPeers, err = openKnownPeers(filepath.Join(dir, "met")); err != nil {
+	if n.knownPeers, err = openKnownPeers(filepath.Join(dir, knownPeersFile)); err != nil {
 		return err
 	}
-	b := bootStateBuilder{disk: n.disk, dir: dir, logger: n.logger, forRecovery: forRecovery, nodeID: n.config.ID, knownPeers: n.knownPeers}
+	b := bootStateBuilder{disk: n.disk, dir: dir, logger: n.logger, now: n.config.Now, nodeID: n.config.ID, knownPeers: n.knownPeers}
 	if n.boot, err = b.build(); err != nil {
 		return err
 	}
 	if err := n.disk.SetStorageVersion(n.boot.state.StorageVersion()); err != nil {
 		return err
 	}
+	if n.knownPeers.wasCorrupt {
+		// Assume the worst: that every member has taken part.
+		for _, s := range n.boot.latestConfig.Servers {
+			if err := n.knownPeers.setKnown(string(s.ID), true); err != nil {
+				return err
+			}
+		}
+	}
+	if n.boot.hasNoRaftState && disk.HasSetAsideData(dir) {
+		n.config.BootstrapMembers = nil // the cluster exists, so the node waits for its data
+	}
 	if broken := n.disk.Snapshots.QuarantinePath(); n.boot.hasNoRaftState && len(n.config.BootstrapMembers) > 0 && broken != "" {
-		return fmt.Errorf("the snapshot in %s is unreadable and the log is missing, so this node has lost its data and would answer that no domain exists; %s", broken, replaceNodeAdvice)
+		return fmt.Errorf("the snapshot in %s is unreadable and the log is missing, so this node has lost its data and would answer that no domain exists; %s", broken, disk.DamagedDataAdvice)
 	}
 	return nil
 }
@@ -342,6 +361,10 @@ func (n *Node) recordKnownPeer(id string) {
 // Fenced returns a channel that is closed when the node is fenced. The process then takes no
 // further part in the cluster, and only a new process can rejoin it.
 func (n *Node) Fenced() <-chan struct{} { return n.fence.tripped }
+
+// RestartNeeded returns a channel that is closed when the node is fenced and a new process could
+// rejoin the cluster. That is not the case while its data is diverged.
+func (n *Node) RestartNeeded() <-chan struct{} { return n.fence.restartNeeded }
 
 // Leader returns the ID of the current leader, or "" if none is known.
 func (n *Node) Leader() string {

@@ -79,6 +79,7 @@ type statusResponse struct {
 	// CallerHasParticipated is set if the caller has taken part in the cluster with a log before.
 	CallerHasParticipated bool `cbor:"5,keyasint"`
 	Fenced                bool `cbor:"6,keyasint"`
+	Diverged              bool `cbor:"7,keyasint,omitempty"` // AppliedIndex may not refer to the cluster's log
 	// KEKVersions lists the KEK versions that the node holds.
 	KEKVersions []uint16 `cbor:"43,keyasint"`
 	// DiskLow is set if the node is low on disk space and should not become the leader.
@@ -116,6 +117,7 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		ServingDNS:            n.ServingNodes.listening.Load(),
 		CallerHasParticipated: n.Members.knownPeers.contains(peerID),
 		Fenced:                n.fence.err() != nil,
+		Diverged:              n.divergence() != nil,
 		KEKVersions:           n.config.KEKs.Versions(),
 		DiskLow:               n.diskMonitor.isLow(),
 		DiskBytesAboveReserve: n.diskMonitor.bytesAboveReserve(),
@@ -151,7 +153,9 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 			n.logger.Error("this node is no longer a cluster member and must not serve DNS", "peer", id)
 			return NeverReachedIndex
 		}
-		required = max(required, r.AppliedIndex)
+		if !r.Diverged {
+			required = max(required, r.AppliedIndex)
+		}
 	}
 	if err := n.removalClaim.err(); err != nil && n.Leader() == "" {
 		n.logger.Error("this node is no longer a cluster member and must not serve DNS", "reason", err)
@@ -167,12 +171,12 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 	return required
 }
 
-// waitForMembership waits until the Raft configuration includes this node, and reports whether it
-// does.
+// waitForMembership waits until the Raft configuration includes this node and the leader, and
+// reports whether it does. A node that rejoins may be in the very first configuration.
 func (n *Node) waitForMembership(ctx context.Context) bool {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
-	for !containsMember(n.Members.list(), n.config.ID) {
+	for !containsMember(n.Members.list(), n.config.ID) || !containsMember(n.Members.list(), n.Leader()) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():

@@ -137,6 +137,9 @@ func failedOutcome(kind, cause error) batchOutcome {
 // proposeBatch submits b to the leader, forwarding it if necessary. It retries only when it is
 // certain that no leader accepted the batch.
 func (n *Node) proposeBatch(ctx context.Context, b commandBatch) batchOutcome {
+	if cause := n.divergence(); cause != nil {
+		return failedOutcome(ErrWritesStopped, fmt.Errorf("%w: %w", errFenced, cause))
+	}
 	if n.raft() == nil {
 		return failedOutcome(ErrNotCommitted, errors.New("the node is not started"))
 	}

@@ -3,9 +3,10 @@ package cluster
 import (
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
+	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -23,8 +24,8 @@ import (
 // that the recovered node also serves until it replaces that key
 // (TestPartitionedOldEpochRevokesNoKeys).
 
-// A Recovery turns the only surviving node into a single-node cluster. It keeps the node's stores
-// open until Close is called. The recovery takes effect only with [Recovery.Commit].
+// A Recovery turns the only surviving node into a single-node cluster. Nothing is written before
+// [Recovery.Commit].
 type Recovery struct {
 	// Survivor is this node, which becomes the only member. LostMembers are the others. A member
 	// that appeared only in lost log entries has no address.
@@ -34,129 +35,188 @@ type Recovery struct {
 	// log. The entries between the two are kept, because other nodes may have acknowledged them.
 	// Entries that only other nodes had are lost.
 	AppliedIndex, LastIndex uint64
-	// IndexBeforeDataLoss is the index that this node had reached before its disk lost entries, or
-	// 0 if it lost none.
+	// IndexBeforeDataLoss is the index that this node had reached before its disk lost the entries
+	// after LastIndex, or 0 if it lost none.
 	IndexBeforeDataLoss uint64
+	// SkippedEntries lists the entries up to LastIndex that are unreadable. Their changes are lost.
+	SkippedEntries []SkippedEntry
 	// NumDomains is the number of domains in the recovered state.
 	NumDomains int
 
-	dir   string
-	node  *Node
-	state state.State
-	term  uint64
+	storeConfig disk.Config
+	state       state.State
+	term        uint64
+	config      raft.Configuration // the last one on disk
+}
+
+// A SkippedEntry is a log entry that a [Recovery] cannot read.
+type SkippedEntry struct {
+	Index uint64
+	// After is the cluster time of the last readable change before the entry.
+	After time.Time
+	Err   error
 }
 
 // OpenRecovery reads the data directory of a stopped node and prepares its recovery. address is the
 // node's new peer address, or "" to keep the old one.
-func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, err error) {
-	n := &Node{config: Config{ID: id, DataDir: dir}, tuning: defaultTuning(), logger: logger, fence: newFence(logger)}
-	defer func() {
-		if err != nil {
-			err = errors.Join(fmt.Errorf("recovering %s: %w", id, err), n.closeStores())
-		}
-	}()
-	if err := n.openStores(true); err != nil {
-		return nil, err
+func OpenRecovery(id, dir, address string, logger *slog.Logger) (*Recovery, error) {
+	r := &Recovery{state: state.Empty(), storeConfig: disk.Config{
+		Dir: dir, ID: id, Logger: logger, RaftLogger: newRaftLogger(logger),
+		OnFailure: func(error) {}, CheckSpace: func(int64) error { return nil },
+	}}
+	err := r.readStore()
+	if err == nil {
+		err = r.findMembers(id, address)
 	}
-	if n.boot.hasNoRaftState {
-		return nil, errors.New("the data directory contains no state to recover")
-	}
-	r = &Recovery{
-		AppliedIndex: n.disk.Applied.Get().AppliedIndex, IndexBeforeDataLoss: n.boot.minServingIndex,
-		dir: dir, node: n, state: n.boot.state,
-	}
-	for _, s := range n.boot.latestConfig.Servers {
-		m := fromRaftServer(s)
-		if m.ID == id {
-			r.Survivor = m
-		} else {
-			r.LostMembers = append(r.LostMembers, m)
-		}
-	}
-	for _, other := range n.knownPeers.listExcept(id) {
-		if r.IndexBeforeDataLoss > 0 && !containsMember(r.LostMembers, other) {
-			// The lost entries may have added this node.
-			r.LostMembers = append(r.LostMembers, Member{ID: other})
-		}
-	}
-	if r.Survivor.ID == "" && address == "" {
-		return nil, errors.New("this node's log shows that it was deleted from the cluster; specify its address to recover from it anyway")
-	}
-	r.Survivor.ID, r.Survivor.Voter = id, true
-	if address != "" {
-		r.Survivor.Address = address
-	}
-	if err := r.applyLogTail(); err != nil {
-		return nil, err
+	if err != nil {
+		return nil, fmt.Errorf("recovering %s: %w", id, err)
 	}
 	r.NumDomains = r.state.DomainCount()
 	return r, nil
 }
 
-// applyLogTail applies the log entries after the applied index, up to the first missing or damaged
-// one.
-func (r *Recovery) applyLogTail() error {
-	n := r.node
-	r.LastIndex = n.boot.state.Index()
-	snapshots, err := n.disk.Snapshots.List()
+// readStore builds the state from the newest readable snapshot and the log.
+func (r *Recovery) readStore() (err error) {
+	if err := CheckDataDir(r.storeConfig.Dir); err != nil {
+		return err
+	}
+	store, err := disk.OpenReadOnly(r.storeConfig)
 	if err != nil {
 		return err
 	}
-	var snapshotIndex uint64 // entries up to here are not needed, so they may be damaged
-	if len(snapshots) > 0 {
-		snapshotIndex = snapshots[0].Index
-		r.LastIndex = max(r.LastIndex, snapshots[0].Index)
-		r.term = snapshots[0].Term
-	}
-	last, err := n.disk.Log.LastIndex()
+	defer func() { err = errors.Join(err, store.Close()) }()
+	r.AppliedIndex = store.Position.AppliedIndex
+	st, meta, ok, err := store.LoadNewestSnapshot()
 	if err != nil {
 		return err
 	}
-	a := applier{pendingRestore: n.boot.pendingRestore}
+	if ok {
+		r.state, r.config = st, meta.Configuration
+		r.LastIndex, r.term = meta.Index, meta.Term
+	}
+	if err := r.applyLog(store); err != nil {
+		return err
+	}
+	if reached := max(r.AppliedIndex, store.Position.CatchUpIndex, store.LastIndex); reached > r.LastIndex {
+		r.IndexBeforeDataLoss = reached
+	}
+	if r.term == 0 {
+		return errors.New("the data directory contains no state to recover; restore a backup with: authd init --restore")
+	}
+	return nil
+}
+
+// applyLog applies the entries after r.LastIndex. It skips those that are unreadable or missing,
+// unless the log does not even reach back to the snapshot.
+func (r *Recovery) applyLog(store *disk.ReadOnlyStore) error {
+	if store.FirstIndex > r.LastIndex+1 {
+		return nil
+	}
+	var a applier
 	a.beginBatch(r.state)
 	defer func() {
 		r.state = a.endBatch()
 		a.abortRestore()
 	}()
-	for index := snapshotIndex + 1; index <= last; index++ {
+	for index := r.LastIndex + 1; index <= store.LastIndex && len(r.SkippedEntries) < maxSkippedEntries; index++ {
+		r.LastIndex = index
 		var l raft.Log
-		if err := n.disk.Log.GetLog(index, &l); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrCorrupt) {
-			break // IndexBeforeDataLoss reports the loss
-		} else if err != nil {
-			return fmt.Errorf("entry %d: %w", index, err)
+		var content entryContent
+		err := store.GetLog(index, &l)
+		if err == nil {
+			r.term = max(r.term, l.Term)
+			content, err = decodeEntry(&l)
 		}
-		r.LastIndex = max(r.LastIndex, l.Index)
-		r.term = max(r.term, l.Term)
-		if index <= a.batch.Index() || l.Type != raft.LogCommand && l.Type != raft.LogConfiguration {
+		switch {
+		case errors.Is(err, state.ErrIncompatibleRelease) && index <= r.AppliedIndex:
+			return err // the release that applied the entry can read it
+		case err != nil:
+			r.SkippedEntries = append(r.SkippedEntries, SkippedEntry{index, time.Unix(a.currentState().Time(), 0), err})
+			continue
+		case l.Type == raft.LogConfiguration:
+			r.config = raft.DecodeConfiguration(l.Data)
+		case l.Type != raft.LogCommand:
 			continue
 		}
-		e, err := decodeEntry(&l)
-		if err != nil {
+		if _, err := a.applyEntry(&l, content); err != nil {
 			return err
 		}
-		if _, err := a.applyEntry(&l, e); err != nil {
-			return err
-		}
-	}
-	if r.term == 0 {
-		return errors.New("no Raft term found on disk: the log is lost")
 	}
 	return nil
 }
 
-// Commit completes the recovery. It writes the state as a snapshot whose configuration contains
-// only this node, advances the applied index to it, and deletes the log. The operator's statement
-// about the lost members goes into the audit log.
-//
-// If Commit is interrupted after it has written the applied index, the next start deletes the rest
-// of the log (see the index contract). If it is interrupted earlier, the recovery must be repeated.
-func (r *Recovery) Commit(statement string) error {
-	n := r.node
-	st := r.recoveredState(statement, time.Now())
-	config := raft.Configuration{Servers: []raft.Server{toRaftServer(r.Survivor)}}
-	_, addrEncoder := raft.NewInmemTransport(raft.ServerAddress(r.Survivor.Address)) // used only to encode addresses
+// maxSkippedEntries is the number of unreadable entries at which a recovery gives up the rest of the
+// log.
+const maxSkippedEntries = 1000
+
+// findMembers sets the survivor and the lost members.
+func (r *Recovery) findMembers(id, address string) error {
+	for _, s := range r.config.Servers {
+		if m := fromRaftServer(s); m.ID == id {
+			r.Survivor = m
+		} else {
+			r.LostMembers = append(r.LostMembers, m)
+		}
+	}
+	if r.IndexBeforeDataLoss > 0 || len(r.SkippedEntries) > 0 {
+		// The lost entries may have added nodes.
+		known, err := openKnownPeers(filepath.Join(r.storeConfig.Dir, knownPeersFile))
+		if err != nil {
+			return err
+		}
+		for _, other := range slices.DeleteFunc(known.listExcept(id), func(other string) bool { return containsMember(r.LostMembers, other) }) {
+			r.LostMembers = append(r.LostMembers, Member{ID: other})
+		}
+	}
+	if r.Survivor.ID == "" && address == "" {
+		return errors.New("this node's log shows that it was deleted from the cluster; specify its address to recover from it anyway")
+	}
+	r.Survivor.ID, r.Survivor.Voter = id, true
+	if address != "" {
+		r.Survivor.Address = address
+	}
+	return nil
+}
+
+// recoveryStagingDir is the subdirectory of the data directory in which a recovery writes the new
+// store.
+const recoveryStagingDir = "recovery.tmp"
+
+// Commit completes the recovery. It writes a new store with one snapshot, whose configuration
+// contains only this node, and moves the old store aside, to the returned path. The operator's
+// statement about the lost members goes into the audit log.
+func (r *Recovery) Commit(statement string) (setAsidePath string, err error) {
+	dir, now := r.storeConfig.Dir, time.Now()
+	staging := filepath.Join(dir, recoveryStagingDir)
+	if err := os.RemoveAll(staging); err != nil {
+		return "", err
+	}
+	if err := r.writeStore(staging, r.recoveredState(statement, now)); err != nil {
+		return "", errors.Join(err, os.RemoveAll(staging))
+	}
+	setAsidePath = disk.NewSetAsidePath(dir, now)
+	if err := setDataAside(dir, setAsidePath); err != nil {
+		return "", err
+	}
+	if err := disk.MoveStore(staging, dir); err != nil {
+		return "", fmt.Errorf("moving the recovered data from %s: %w", staging, err)
+	}
+	return setAsidePath, os.Remove(staging)
+}
+
+// writeStore creates a store in dir that holds st.
+func (r *Recovery) writeStore(dir string, st state.State) (err error) {
+	config := r.storeConfig
+	config.Dir = dir
+	store, err := disk.Open(config)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, store.Close()) }()
+	members := raft.Configuration{Servers: []raft.Server{toRaftServer(r.Survivor)}}
+	_, addrEncoder := raft.NewInmemTransport(members.Servers[0].Address) // used only to encode addresses
 	defer addrEncoder.Close()
-	sink, err := n.disk.Snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.term, config, r.LastIndex, addrEncoder)
+	sink, err := store.Snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.term, members, r.LastIndex, addrEncoder)
 	if err != nil {
 		return fmt.Errorf("writing snapshot: %w", err)
 	}
@@ -166,28 +226,9 @@ func (r *Recovery) Commit(statement string) error {
 	if err := sink.Close(); err != nil {
 		return fmt.Errorf("writing snapshot: %w", err)
 	}
-	err = n.disk.Applied.Update(func(v *disk.Position) {
-		v.AppliedIndex, v.InstalledSnapshotIndex, v.CatchUpIndex = r.LastIndex, r.LastIndex, 0
-	})
-	if err != nil {
-		return err
-	}
-	first, err := n.disk.Log.FirstIndex()
-	if err != nil {
-		return err
-	}
-	last, err := n.disk.Log.LastIndex()
-	if err != nil {
-		return err
-	}
-	if first != 0 {
-		if err := n.disk.Log.DeleteRange(first, last); err != nil {
-			return err
-		}
-	}
-	// Clear the known peers, because nodes that return under an old name start with an empty disk.
-	return disk.ReplaceFile(filepath.Join(r.dir, "met"), func(io.Writer) error { return nil })
+	return errors.Join(
+		store.SetStorageVersion(st.StorageVersion()),
+		store.Log.SetCurrentTerm(r.term),
+		store.Applied.Update(func(v *disk.Position) { v.AppliedIndex, v.InstalledSnapshotIndex = r.LastIndex, r.LastIndex }),
+	)
 }
-
-// Close closes the node's stores.
-func (r *Recovery) Close() error { return r.node.closeStores() }

@@ -74,7 +74,6 @@ func TestFindLiveNameServers(t *testing.T) {
 	c.kill("node-1")
 	r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	defer r.Close()
 	reply := func(flags, rcode byte) []byte { return []byte{0, 0, flags, rcode, 0, 0, 0, 0, 0, 0, 0, 0} }
 	for name, tc := range map[string]struct {
 		reply []byte
@@ -114,8 +113,7 @@ func TestRecoveryClearsLostMembers(t *testing.T) {
 	c.kill("node-3")
 	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	must(t, r.Commit("both are shredded"))
-	must(t, r.Close())
+	mustCommitRecovery(t, r, "both are shredded")
 	c.members = []Member{c.member("node-3")}
 	c.start("node-3")
 	st := c.waitForLeader().State()

@@ -2,6 +2,9 @@ package cluster
 
 import (
 	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -29,8 +32,7 @@ func TestRecoverClusterFromOneNode(t *testing.T) {
 	if _, err := openWithTuning(c.nodeConfig("node-3"), c.tuning); err == nil || !strings.Contains(err.Error(), "another process") {
 		t.Errorf("opening the node during a recovery = %v, want an error about another process", err)
 	}
-	must(t, r.Commit("their disks are destroyed"))
-	must(t, r.Close())
+	mustCommitRecovery(t, r, "their disks are destroyed")
 
 	c.members = slices.DeleteFunc(slices.Clone(c.members), func(m Member) bool { return m.ID != "node-3" })
 	c.start("node-3")
@@ -58,9 +60,14 @@ func TestRecoveryWithoutCommitChangesNothing(t *testing.T) {
 	for _, id := range []string{"node-1", "node-2", "node-3"} {
 		c.kill(id)
 	}
-	r, err := OpenRecovery("node-2", c.dataDir("node-2"), "", slog.New(slog.DiscardHandler))
+	must(t, os.WriteFile(filepath.Join(c.dataDir("node-2"), divergedMarkerFile), []byte("any reason\n"), 0o600))
+	before := fileHashes(t, c.dataDir("node-2"))
+	_, err := OpenRecovery("node-2", c.dataDir("node-2"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	must(t, r.Close())
+	if !maps.Equal(before, fileHashes(t, c.dataDir("node-2"))) {
+		t.Error("OpenRecovery changed the data directory")
+	}
+	must(t, os.Remove(filepath.Join(c.dataDir("node-2"), divergedMarkerFile)))
 	if _, err := OpenRecovery("node-7", c.dataDir("node-2"), "", slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), "belongs to node") {
 		t.Errorf("OpenRecovery(another node's directory) = %v, want an error that names the owner", err)
 	}
@@ -72,4 +79,10 @@ func TestRecoveryWithoutCommitChangesNothing(t *testing.T) {
 	if n := len(c.waitForLeader().Members.list()); n != 3 {
 		t.Errorf("cluster has %d members, want 3", n)
 	}
+}
+
+func mustCommitRecovery(t testing.TB, r *Recovery, statement string) {
+	t.Helper()
+	_, err := r.Commit(statement)
+	must(t, err)
 }

@@ -79,7 +79,7 @@ func TestDataOfNewerReleaseIsLeftUntouched(t *testing.T) {
 	storageVersionFile := filepath.Join(dir, "storage-version")
 	for name, relabel := range map[string]func(from, relabel []byte){
 		"the storage version file": func(_, to []byte) {
-			must(t, os.WriteFile(storageVersionFile, append(to, " for authd v7.0.0\n"...), 0o600))
+			must(t, disk.WriteCheckedFile(storageVersionFile, string(to)+" for authd v7.0.0\n"))
 		},
 		"snapshots": func(from, to []byte) { rewriteSnapshotVersions(t, dir, from, to) },
 	} {
@@ -100,7 +100,7 @@ func TestDataOfNewerReleaseIsLeftUntouched(t *testing.T) {
 		}
 		relabel(futureStorageVersionLabel, currentStorageVersionLabel)
 	}
-	must(t, os.WriteFile(storageVersionFile, append(currentStorageVersionLabel, '\n'), 0o600))
+	must(t, disk.WriteCheckedFile(storageVersionFile, string(currentStorageVersionLabel)+"\n"))
 	c.start("node-1")
 	wantTenants(t, c.waitForLeader(), "one", "three", "two")
 }

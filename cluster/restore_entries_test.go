@@ -172,8 +172,9 @@ func TestRecoveryCompletesPendingRestore(t *testing.T) {
 		if !slices.Equal(tenants, concatSorted(mr.tenants)) || r.state.Index() != last+1 {
 			t.Errorf("recovered state has tenants %v at index %d, want %v at %d", tenants, r.state.Index(), mr.tenants, last+1)
 		}
-		must(t, r.node.disk.Log.DeleteRange(last+1, last+1)) // the other nodes continue without this entry
-		must(t, r.Close())
+		stopped = mr.openDisk(id)
+		must(t, stopped.Log.DeleteRange(last+1, last+1)) // the other nodes continue without this entry
+		must(t, stopped.Close())
 		mr.start(id)
 	})
 }

@@ -35,8 +35,7 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		if found := findLive(); len(found) != 0 {
 			t.Fatalf("findLiveMembers() across a partition = %q, want none", found)
 		}
-		must(t, r.Commit("the disks are destroyed, I believe"))
-		must(t, r.Close())
+		mustCommitRecovery(t, r, "the disks are destroyed, I believe")
 		sim.mu.Lock()
 		sim.splitBrain = true // the states diverge from here on
 		sim.mu.Unlock()

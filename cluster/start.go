@@ -28,7 +28,11 @@ const (
 )
 
 // Start starts listening for peers, and starts Raft and the node's background goroutines.
+// A diverged node starts without Raft, and only reports its status to the other nodes.
 func (n *Node) Start() error {
+	if n.divergence() != nil {
+		return n.startWithoutRaft()
+	}
 	if err := n.startRaft(); err != nil {
 		n.cancel()
 		return fmt.Errorf("starting node %s: %w", n.config.ID, err)
@@ -54,6 +58,19 @@ func (n *Node) Start() error {
 	n.wg.Go(n.consistencyChecker.runMemoryScrubber)
 	n.wg.Go(n.auditLogs.runAccessLogHeadProposer)
 	n.wg.Go(n.auditLogs.runPruner)
+	return nil
+}
+
+func (n *Node) startWithoutRaft() error {
+	if err := n.peerTransport.Listen(n.config.Bind, n.config.Advertise, true); err != nil {
+		return err
+	}
+	n.peerTransport.RaftStreamLayer(n.config.ID).Close()
+	n.peerTransport.Start()
+	if n.config.Identity != nil {
+		n.wg.Go(n.Certificates.runRenewal)
+	}
+	n.wg.Go(n.KeyUsage.Run)
 	return nil
 }
 
@@ -180,7 +197,11 @@ func (n *Node) runElectionWatcher() {
 	for {
 		select {
 		case won := <-n.raft().LeaderCh():
-			if won {
+			if won && n.isJoining() && n.mustAbstainFromElections() {
+				// The first entries of the log can make a rejoining node the only voter, which
+				// needs no votes.
+				n.fenceAsDiverged(&divergedError{reason: "this node elected itself before it had received the cluster's log"})
+			} else if won {
 				n.logger.Info("this node is now the leader")
 				n.peerChecker.request()
 				n.syncLeaderJobs()

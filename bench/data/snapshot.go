@@ -30,7 +30,7 @@ func (g *generator) installSnapshots() error {
 	}
 	for _, n := range nodes {
 		dir := filepath.Join(g.clusterDir, n.id)
-		for _, old := range []string{"raft.db", "applied", "met", "snapshots"} {
+		for _, old := range []string{"raft.db", "applied", "known-peers", "snapshots"} {
 			if err := os.RemoveAll(filepath.Join(dir, old)); err != nil {
 				return err
 			}

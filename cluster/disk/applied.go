@@ -121,7 +121,19 @@ func (a *AppliedIndexFile) load() error {
 			return err
 		}
 	}
-	for slot := range numPositionSlots {
+	if err := a.parse(content); err != nil {
+		return err
+	}
+	a.syncedPosition = a.position
+	a.writeSlot = (a.durableSlot + 1) % numPositionSlots
+	// The data may exist only in the page cache, if the previous process was killed between a write
+	// and its sync.
+	return a.file.Sync()
+}
+
+// parse sets the position to the newest valid slot in content.
+func (a *AppliedIndexFile) parse(content []byte) error {
+	for slot := range min(numPositionSlots, len(content)/slotSpacing) {
 		raw := content[slot*slotSpacing:][:slotSize]
 		if hasOtherFormatVersion(raw) {
 			return fmt.Errorf("%w: format is %q, but this program reads %q: install the release that the other nodes run", state.ErrIncompatibleRelease, raw[:len(slotMagic)], slotMagic)
@@ -133,11 +145,7 @@ func (a *AppliedIndexFile) load() error {
 			a.durableSlot = slot
 		}
 	}
-	a.syncedPosition = a.position
-	a.writeSlot = (a.durableSlot + 1) % numPositionSlots
-	// The data may exist only in the page cache, if the previous process was killed between a write
-	// and its sync.
-	return a.file.Sync()
+	return nil
 }
 
 // hasOtherFormatVersion reports whether slot was written in another version of the format. If the

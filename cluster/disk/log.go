@@ -48,34 +48,50 @@ type Log struct {
 	highestCorruptIndex uint64 // highest such entry still in the log, or 0
 
 	baseSnapshot atomic.Pointer[baseSnapshot]
+	applied      *AppliedIndexFile
 
 	// fencingEnabled is set once Raft uses the log. Until then, disk errors are returned to the
 	// caller.
 	fencingEnabled atomic.Bool
 }
 
+// DamagedDataAdvice tells the operator what to do about an unreadable data directory.
+const DamagedDataAdvice = "if the other nodes have a leader, run: authd node rejoin; otherwise, run: authd node recover"
+
+// ErrApplied is passed to [Config.OnFailure] if Raft tries to delete entries that the node has
+// applied and that no snapshot covers. They were committed, so no leader can lack them.
+var ErrApplied = errors.New("the entries have been applied")
+
 // openLog opens raft.db. If another process holds the file, the error says so.
-func openLog(cfg Config) (*Log, error) {
+func openLog(cfg Config, readOnly bool) (*Log, error) {
 	path := filepath.Join(cfg.Dir, raftFile)
-	bolt, err := raftboltdb.New(raftboltdb.Options{
-		Path:   path,
-		NoSync: cfg.NoSync,
-		BoltOptions: &bbolt.Options{
-			Timeout:         fileLockTimeout,
-			NoFreelistSync:  true, // otherwise every commit writes the whole freelist
-			FreelistType:    bbolt.FreelistMapType,
-			InitialMmapSize: initialMmapSize,
-			MaxSize:         MaxLogSize,
-		},
-	})
+	var bolt *raftboltdb.BoltStore
+	err := checkLogStructure(path)
+	if err == nil {
+		bolt, err = raftboltdb.New(raftboltdb.Options{
+			Path:   path,
+			NoSync: cfg.NoSync,
+			BoltOptions: &bbolt.Options{
+				ReadOnly:        readOnly,
+				Timeout:         fileLockTimeout,
+				NoFreelistSync:  true, // otherwise every commit writes the whole freelist
+				FreelistType:    bbolt.FreelistMapType,
+				InitialMmapSize: initialMmapSize,
+				MaxSize:         MaxLogSize,
+			},
+		})
+	}
 	if errors.Is(err, berrors.ErrTimeout) {
 		return nil, fmt.Errorf("opening %s: in use by another process; stop that process, or give this node its own data directory", cfg.Dir)
 	}
 	if errors.Is(err, berrors.ErrVersionMismatch) {
 		return nil, fmt.Errorf("opening %s (left unchanged): %w: install the release that the other nodes run", path, state.ErrIncompatibleRelease)
 	}
+	if errors.Is(err, berrors.ErrInvalid) || errors.Is(err, berrors.ErrChecksum) {
+		err = fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
 	if err != nil {
-		return nil, fmt.Errorf("opening %s: %w; delete this node from the cluster, delete its data directory and add it again", path, err)
+		return nil, fmt.Errorf("opening %s: %w; %s", path, err, DamagedDataAdvice)
 	}
 	return &Log{bolt: bolt, path: path, cfg: cfg}, nil
 }
@@ -262,6 +278,9 @@ func (s *Log) DeleteRange(low, high uint64) error {
 		return err
 	}
 	low = max(low, 1) // Raft passes 0 if the log is empty
+	if s.fencingEnabled.Load() && s.holdsAppliedEntries(low, high) {
+		return s.runOrFence("truncating log", func() error { return ErrApplied })
+	}
 	fromEnd := high >= last
 	if fromEnd {
 		high = last
@@ -286,6 +305,14 @@ func (s *Log) DeleteRange(low, high uint64) error {
 		}
 	}
 	return nil
+}
+
+// holdsAppliedEntries reports whether the range includes an applied entry that no snapshot covers.
+func (s *Log) holdsAppliedEntries(low, high uint64) bool {
+	if base := s.baseSnapshot.Load(); base != nil {
+		low = max(low, base.index+1)
+	}
+	return low <= min(high, s.applied.Get().AppliedIndex)
 }
 
 // clearCorruption resets highestCorruptIndex if that entry is in the deleted range.
@@ -344,17 +371,38 @@ func (s *Log) close() error {
 // ownerNodeIDKey is the stable store key for the ID of the node that owns the data directory.
 const ownerNodeIDKey = "authd-node"
 
-// checkOwner returns an error if the data directory belongs to another node, and claims it if it
-// has no owner. Two nodes with one identity could vote twice.
-func (s *Log) checkOwner(dir, id string) error {
-	owner, err := s.bolt.Get([]byte(ownerNodeIDKey))
+// checkOwner returns an error if the data directory belongs to another node, and reports whether it
+// has an owner. Two nodes with one identity could vote twice.
+func (s *Log) checkOwner(dir, id string) (hasOwner bool, err error) {
+	owner, err := s.Get([]byte(ownerNodeIDKey))
 	switch {
 	case errors.Is(err, raftboltdb.ErrKeyNotFound):
-		return s.bolt.Set([]byte(ownerNodeIDKey), []byte(id))
+		return false, nil
 	case err != nil:
-		return fmt.Errorf("reading owner of %s: %w", dir, err)
+		return false, fmt.Errorf("reading the owner of %s: %w; %s", dir, err, DamagedDataAdvice)
 	case !bytes.Equal(owner, []byte(id)):
-		return fmt.Errorf("data directory %s belongs to node %q, but this is node %q; check id and data_dir", dir, owner, id)
+		return true, fmt.Errorf("data directory %s belongs to node %q, but this is node %q; check id and data_dir", dir, owner, id)
 	}
-	return nil
+	return true, nil
+}
+
+// currentTermKey is the key under which hashicorp/raft stores its term.
+const currentTermKey = "CurrentTerm"
+
+// SetCurrentTerm sets the term in which Raft starts.
+func (s *Log) SetCurrentTerm(term uint64) error { return s.SetUint64([]byte(currentTermKey), term) }
+
+// CurrentTerm returns the term in which Raft starts, or 0 if none is stored. It also verifies the
+// stored vote.
+func (s *Log) CurrentTerm() (uint64, error) {
+	for _, key := range []string{"LastVoteTerm", "LastVoteCand"} {
+		if _, err := s.Get([]byte(key)); err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
+			return 0, err
+		}
+	}
+	term, err := s.GetUint64([]byte(currentTermKey))
+	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
+		return 0, nil
+	}
+	return term, err
 }

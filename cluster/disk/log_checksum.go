@@ -21,10 +21,11 @@ const checksumSize = 4
 
 func entryChecksum(l *raft.Log) []byte {
 	table := crc32.MakeTable(crc32.Castagnoli)
-	var header [17]byte
+	var header [25]byte
 	binary.BigEndian.PutUint64(header[:], l.Index)
 	binary.BigEndian.PutUint64(header[8:], l.Term)
 	header[16] = byte(l.Type)
+	binary.BigEndian.PutUint64(header[17:], uint64(l.AppendedAt.UnixNano()))
 	return binary.BigEndian.AppendUint32(nil, crc32.Update(crc32.Checksum(header[:], table), table, l.Data))
 }
 

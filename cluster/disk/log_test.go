@@ -20,7 +20,7 @@ func testConfig(t *testing.T) Config {
 }
 
 func TestStableStoreDetectsCorruptValue(t *testing.T) {
-	s, err := openLog(testConfig(t))
+	s, err := openLog(testConfig(t), false)
 	must(t, err)
 	defer s.close()
 	must(t, s.SetUint64([]byte("term"), 7))
@@ -39,7 +39,7 @@ func TestStableStoreDetectsCorruptValue(t *testing.T) {
 
 // A local snapshot may finish just after a later one from the leader has been installed.
 func TestLateSnapshotDoesNotRewindLogBase(t *testing.T) {
-	s, err := openLog(testConfig(t))
+	s, err := openLog(testConfig(t), false)
 	must(t, err)
 	defer s.close()
 	must(t, s.supersedeWithSnapshot(10, 2))
@@ -51,7 +51,7 @@ func TestLateSnapshotDoesNotRewindLogBase(t *testing.T) {
 
 // Raft compacts from index 0 if installing a snapshot has left the log empty.
 func TestDeleteRangeFromZeroTerminates(t *testing.T) {
-	s, err := openLog(testConfig(t))
+	s, err := openLog(testConfig(t), false)
 	must(t, err)
 	defer s.close()
 	must(t, s.DeleteRange(0, 652))
@@ -69,7 +69,7 @@ func TestCorruptCompactableEntryDoesNotFence(t *testing.T) {
 	c := testConfig(t)
 	c.ExitGoroutine = func() {}
 	written := &raft.Log{Index: 5, Term: 2, Data: []byte("a change")}
-	s, err := openLog(c)
+	s, err := openLog(c, false)
 	must(t, err)
 	must(t, s.StoreLog(written))
 	must(t, s.close())
@@ -87,7 +87,7 @@ func TestCorruptCompactableEntryDoesNotFence(t *testing.T) {
 			must(t, db.Close())
 		}
 		flip()
-		s, err = openLog(c)
+		s, err = openLog(c, false)
 		must(t, err)
 		var got raft.Log
 		s.setBaseSnapshot(written.Index+1, written.Term)

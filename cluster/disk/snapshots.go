@@ -23,7 +23,7 @@ const (
 	snapshotStateFile = "state.bin"
 	tmpSuffix         = ".tmp" // marks a snapshot that is being written or removed
 
-	quarantineDir = "broken" // holds the last unusable snapshot for inspection
+	quarantineDir = "broken" // holds unusable snapshots for inspection
 	// numRetainedSnapshots is the number of snapshots kept: the newest and its predecessor.
 	numRetainedSnapshots = 2
 )
@@ -72,36 +72,32 @@ func (s *Snapshots) removeUnfinished() error {
 }
 
 // loadNewest loads the newest readable snapshot whose index is at most maxIndex, and marks it as
-// usable. A maxIndex of 0 means no limit. Snapshots that are passed over are quarantined, and ok is
-// false if none remains. A snapshot from an incompatible release is left in place and results in
+// usable. A maxIndex of 0 means no limit. It calls passOver for each newer or damaged snapshot, and
+// ok is false if none remains. A snapshot from an incompatible release results in
 // [state.ErrIncompatibleRelease].
-func (s *Snapshots) loadNewest(maxIndex uint64) (st state.State, meta *raft.SnapshotMeta, ok bool, err error) {
-	// The store lists only a few snapshots, so quarantining one may reveal an older one.
-	for {
-		metas, err := s.files.List()
-		if err != nil {
-			return st, nil, false, fmt.Errorf("listing snapshots: %w", err)
+func (s *Snapshots) loadNewest(maxIndex uint64, passOver func(id string) error) (st state.State, meta *raft.SnapshotMeta, ok bool, err error) {
+	metas, unusable, err := s.listAll()
+	if err != nil {
+		return st, nil, false, err
+	}
+	for _, m := range metas {
+		if st, err = s.load(m, maxIndex); err == nil {
+			s.markUsable(m.ID)
+			meta = m
+			break
 		}
-		quarantined := false
-		for _, meta := range metas {
-			st, err := s.load(meta, maxIndex)
-			if err == nil {
-				s.markUsable(meta.ID)
-				return st, meta, true, nil
-			}
-			if errors.Is(err, state.ErrIncompatibleRelease) {
-				return st, nil, false, fmt.Errorf("loading snapshot %s (left in place): %w", meta.ID, err)
-			}
-			s.cfg.Logger.Error("snapshot cannot be used", "id", meta.ID, "index", meta.Index, "error", err)
-			if err := s.quarantine(meta.ID); err != nil {
-				return st, nil, false, err
-			}
-			quarantined = true
+		if errors.Is(err, state.ErrIncompatibleRelease) {
+			return st, nil, false, fmt.Errorf("loading snapshot %s (left in place): %w", m.ID, err)
 		}
-		if !quarantined {
-			return st, nil, false, nil
+		unusable[m.ID] = err
+	}
+	for id, cause := range unusable {
+		s.cfg.Logger.Error("snapshot cannot be used", "id", id, "error", cause)
+		if err := passOver(id); err != nil {
+			return st, nil, false, err
 		}
 	}
+	return st, meta, meta != nil, nil
 }
 
 var errSnapshotNotInstalled = errors.New("snapshot was received or restored, but the node stopped before installing it")
@@ -136,19 +132,19 @@ func (s *Snapshots) markUsable(id string) {
 	s.usableIDs[id] = true
 }
 
-// quarantine moves a snapshot out of the store, replacing any previously quarantined one.
+// quarantine moves a snapshot out of the store.
 func (s *Snapshots) quarantine(id string) error {
 	dest := filepath.Join(s.dir, quarantineDir)
-	if err := os.RemoveAll(dest); err != nil {
+	if err := os.MkdirAll(dest, 0o700); err != nil {
 		return fmt.Errorf("quarantining snapshot %s: %w", id, err)
 	}
-	if err := os.Rename(filepath.Join(s.dir, snapshotDir, id), dest); err != nil {
+	if err := os.Rename(filepath.Join(s.dir, snapshotDir, id), filepath.Join(dest, id)); err != nil {
 		return fmt.Errorf("quarantining snapshot %s: %w", id, err)
 	}
 	return nil
 }
 
-// QuarantinePath returns the path of the snapshot that this or an earlier process moved out of the
+// QuarantinePath returns the directory of the snapshots that this or an earlier process moved out of the
 // store as unusable, or "" if there is none.
 func (s *Snapshots) QuarantinePath() string {
 	path := filepath.Join(s.dir, quarantineDir)
@@ -158,38 +154,20 @@ func (s *Snapshots) QuarantinePath() string {
 	return path
 }
 
-// QuarantineAll moves every snapshot out of the store. Only the newest is kept on disk.
-func (s *Snapshots) QuarantineAll() error {
-	// List returns a limited number of snapshots, newest first.
-	for first := true; ; first = false {
-		metas, err := s.files.List()
-		if err != nil {
-			return fmt.Errorf("listing snapshots: %w", err)
-		}
-		if len(metas) == 0 {
-			return nil
-		}
-		for i, meta := range metas {
-			if first && i == 0 {
-				err = s.quarantine(meta.ID)
-			} else {
-				err = os.RemoveAll(filepath.Join(s.dir, snapshotDir, meta.ID))
-			}
-			if err != nil {
-				return err
-			}
-		}
-	}
-}
-
 // List implements raft.SnapshotStore.
 func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
-	metas, err := s.files.List()
+	metas, unreadable, err := s.listAll()
 	if err != nil {
 		return nil, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	for id, err := range unreadable {
+		if s.usableIDs[id] && errors.Is(err, ErrCorrupt) {
+			delete(s.usableIDs, id)
+			s.foundCorrupt.Store(true)
+		}
+	}
 	kept := metas[:0]
 	for _, meta := range metas {
 		if s.usableIDs[meta.ID] {
@@ -221,7 +199,7 @@ type snapshotReader struct {
 
 // Open implements raft.SnapshotStore.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	metas, err := s.files.List()
+	metas, _, err := s.listAll()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -415,6 +393,10 @@ func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 	if err != nil {
 		return nil, err
 	}
+	meta := &raft.SnapshotMeta{ID: sink.ID(), Version: version, Index: index, Term: term, Configuration: c, ConfigurationIndex: configIndex}
+	if err := WriteCheckedFile(filepath.Join(s.dir, snapshotDir, sink.ID()+tmpSuffix, snapshotCheckedMetaFile), describeMeta(meta)); err != nil {
+		return nil, errors.Join(err, sink.Cancel())
+	}
 	p, err := newWriteThrottle(filepath.Join(s.dir, snapshotDir, sink.ID()+tmpSuffix, snapshotStateFile))
 	if err != nil {
 		return nil, errors.Join(err, sink.Cancel())
@@ -442,9 +424,9 @@ func (s *snapshotSink) Close() error {
 // remove them in one step, so it is configured to retain one more. A follower that is receiving a
 // removed snapshot is sent the newest one instead.
 func (s *Snapshots) removeOld() error {
-	metas, err := s.files.List()
+	metas, _, err := s.listAll()
 	if err != nil {
-		return fmt.Errorf("listing snapshots: %w", err)
+		return err
 	}
 	for _, meta := range metas[min(numRetainedSnapshots, len(metas)):] {
 		// Rename first, so that removeUnfinished cleans up if the removal is interrupted.

@@ -22,8 +22,9 @@ const storageVersionFile = "storage-version"
 // snapshots, which may be newer than that file. It modifies nothing and needs no lock.
 func CheckStorageVersion(dir string) error {
 	version, err := readStorageVersion(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		version, err = state.FirstStorageVersion, nil // a new directory
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, ErrCorrupt) {
+		// The directory is new, or the snapshots and log entries must speak for themselves.
+		version, err = state.FirstStorageVersion, nil
 	}
 	if err == nil {
 		err = version.Check()
@@ -38,11 +39,11 @@ func CheckStorageVersion(dir string) error {
 }
 
 func readStorageVersion(dir string) (state.StorageVersion, error) {
-	text, err := os.ReadFile(filepath.Join(dir, storageVersionFile))
+	text, err := ReadCheckedFile(filepath.Join(dir, storageVersionFile))
 	if err != nil {
 		return state.StorageVersion{}, err
 	}
-	version, err := state.ParseStorageVersion(strings.TrimSuffix(string(text), "\n"))
+	version, err := state.ParseStorageVersion(strings.TrimSuffix(text, "\n"))
 	if err != nil {
 		return version, fmt.Errorf("file %s: %w: copy this file from another node", storageVersionFile, err)
 	}
@@ -88,11 +89,7 @@ func (s *Store) SetStorageVersion(version state.StorageVersion) error {
 	if current, err := readStorageVersion(s.dir); err == nil && current == version {
 		return nil
 	}
-	err := ReplaceFile(filepath.Join(s.dir, storageVersionFile), func(w io.Writer) error {
-		_, err := io.WriteString(w, version.String()+"\n")
-		return err
-	})
-	if err != nil {
+	if err := WriteCheckedFile(filepath.Join(s.dir, storageVersionFile), version.String()+"\n"); err != nil {
 		return fmt.Errorf("writing the storage version: %w", err)
 	}
 	return nil

@@ -80,15 +80,20 @@ func Open(cfg Config) (_ *Store, err error) {
 		}
 	}()
 	// Open the log first, because its lock keeps other processes away from the remaining files.
-	if s.Log, err = openLog(cfg); err != nil {
+	if s.Log, err = openLog(cfg, false); err != nil {
 		return nil, err
 	}
-	if err := s.Log.checkOwner(cfg.Dir, cfg.ID); err != nil {
+	hasOwner, err := s.Log.checkOwner(cfg.Dir, cfg.ID)
+	if err == nil && !hasOwner {
+		err = s.Log.Set([]byte(ownerNodeIDKey), []byte(cfg.ID))
+	}
+	if err != nil {
 		return nil, err
 	}
 	if s.Applied, err = openAppliedIndexFile(filepath.Join(cfg.Dir, appliedIndexFileName), cfg.Faults.Applied, cfg.OnFailure); err != nil {
 		return nil, err
 	}
+	s.Log.applied = s.Applied
 	if s.Snapshots, err = openSnapshots(cfg, s.Log.setBaseSnapshot); err != nil {
 		return nil, err
 	}
@@ -99,7 +104,7 @@ func Open(cfg Config) (_ *Store, err error) {
 // index if applied is 0. It quarantines the snapshots that it passes over, and lists the returned
 // one to Raft from then on. If there is no such snapshot, ok is false.
 func (s *Store) LoadNewestSnapshot(applied uint64) (st state.State, meta *raft.SnapshotMeta, ok bool, err error) {
-	if st, meta, ok, err = s.Snapshots.loadNewest(applied); ok {
+	if st, meta, ok, err = s.Snapshots.loadNewest(applied, s.Snapshots.quarantine); ok {
 		s.Log.setBaseSnapshot(meta.Index, meta.Term)
 	}
 	return st, meta, ok, err

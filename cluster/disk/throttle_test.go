@@ -1,7 +1,6 @@
 package disk
 
 import (
-	"bytes"
 	"os"
 	"path/filepath"
 	"strings"
@@ -59,24 +58,5 @@ func TestOldSnapshotsAreReaped(t *testing.T) {
 	must(t, err)
 	if len(entries) != numRetainedSnapshots || len(metas) != numRetainedSnapshots || metas[0].Index != 4 || metas[1].Index != 3 {
 		t.Errorf("directory has %v and List() = %v, want only the snapshots at indexes 4 and 3", entries, metas)
-	}
-}
-
-func TestQuarantineAllKeepsNewestSnapshot(t *testing.T) {
-	s, err := openSnapshots(testConfig(t), func(uint64, uint64) {})
-	must(t, err)
-	var newest string
-	for index := range uint64(numRetainedSnapshots) {
-		sink, err := s.Create(1, index+1, 1, raft.Configuration{}, 0, nil)
-		must(t, err)
-		sink.(*snapshotSink).isOwnState = true
-		must(t, sink.Close())
-		newest = sink.ID()
-	}
-	must(t, s.QuarantineAll())
-	meta, err := os.ReadFile(filepath.Join(s.QuarantinePath(), "meta.json"))
-	must(t, err)
-	if !bytes.Contains(meta, []byte(newest)) {
-		t.Errorf("quarantined snapshot = %s, want %s", meta, newest)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"authd/cluster"
 	"authd/cluster/state/apply"
@@ -17,7 +18,7 @@ import (
 // RecoverCmd implements "authd node recover", the last resort after a permanent loss of quorum. It
 // turns one surviving node into a new single-node cluster.
 type RecoverCmd struct {
-	Config          string `required:"" type:"path" placeholder:"FILE" help:"Path of the node's configuration file. The node must be stopped."`
+	Config          string `type:"path" default:"/etc/authd-dns/authd.toml" placeholder:"FILE" help:"Path of the node's configuration file (default: ${default}). The node must be stopped."`
 	Reason          string `help:"How the other nodes' disks were destroyed, for the audit log. The command prompts for it if omitted."`
 	ConfirmDNSMoved bool   `help:"Confirm that servers other than the old nodes now answer at the name servers' addresses."`
 	Yes             bool   `help:"Skip confirmation prompts."`
@@ -68,11 +69,13 @@ func (c *RecoverCmd) Run(env *cmdenv.Env) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, r.Close()) }()
 	fmt.Fprintf(env.Stdout, "%s will become a single-node cluster at %s, with %s.\n", r.Survivor.ID, r.Survivor.Address, i18n.FormatCount(r.NumDomains, "domain"))
 	fmt.Fprintf(env.Stdout, "Its applied index is %d, and its log is kept up to index %d. Changes that other nodes committed after index %d will be lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
 	if r.IndexBeforeDataLoss > 0 {
 		fmt.Fprintf(env.Stdout, "WARNING: This node's disk has lost changes. It had previously reached index %d. Look for another surviving node first.\n", r.IndexBeforeDataLoss)
+	}
+	for _, e := range r.SkippedEntries {
+		fmt.Fprintf(env.Stdout, "WARNING: Log entry %d is unreadable, so its changes will be lost. They were made after %s. Cause: %v\n", e.Index, e.After.UTC().Format(time.RFC3339), e.Err)
 	}
 	for _, m := range r.LostMembers {
 		fmt.Fprintf(env.Stdout, "Will be permanently deleted: %s at %s\n", m.ID, cmp.Or(m.Address, "an unknown address"))
@@ -83,10 +86,11 @@ func (c *RecoverCmd) Run(env *cmdenv.Env) (err error) {
 	if err := c.confirm(env, r); err != nil {
 		return err
 	}
-	if err := r.Commit(c.Reason); err != nil {
+	setAside, err := r.Commit(c.Reason)
+	if err != nil {
 		return fmt.Errorf("recovering %s: %w", config.ID, err)
 	}
-	_, err = fmt.Fprintf(env.Stdout, "Recovery is complete. Start %s, and then add new nodes with: authd node add\n", config.ID)
+	_, err = fmt.Fprintf(env.Stdout, "Recovery is complete, and the old data is in %s. Start %s, and then add new nodes with: authd node add\n", setAside, config.ID)
 	return err
 }
 

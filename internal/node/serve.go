@@ -379,7 +379,7 @@ func (p *process) startDNS(ctx context.Context) error {
 	var inherited []zone.Socket
 	if p.handover.predecessor != nil {
 		select {
-		case <-p.node.Fenced():
+		case <-p.node.RestartNeeded():
 			return errors.New("the new process is also fenced: the previous process has newer data and continues to serve DNS")
 		default:
 		}

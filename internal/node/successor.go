@@ -277,7 +277,7 @@ func (p *process) awaitSuccessorServing(conn *net.UnixConn) (m handoverMessage, 
 // The supervisor then starts the installed program, which either serves or reports which release to
 // install.
 func (p *process) startSuccessorsAsNeeded(ctx context.Context) {
-	fenced := p.node.Fenced()
+	fenced := p.node.RestartNeeded()
 	backoff := minSuccessorBackoff
 	var retry, outdated <-chan time.Time
 	for {
@@ -324,7 +324,7 @@ func (p *process) startSuccessorsAsNeeded(ctx context.Context) {
 
 func (p *process) needsSuccessor() bool {
 	select {
-	case <-p.node.Fenced():
+	case <-p.node.RestartNeeded():
 		return true
 	default:
 		return p.handover.nodeReleased.Load()

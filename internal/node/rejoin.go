@@ -1,0 +1,71 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"authd/cluster"
+	"authd/internal/cmdenv"
+)
+
+// RejoinCmd implements "authd node rejoin".
+type RejoinCmd struct {
+	Config string `type:"path" default:"/etc/authd-dns/authd.toml" placeholder:"FILE" help:"Path of the node's configuration file (default: ${default})."`
+	Yes    bool   `help:"Skip the confirmation prompt."`
+}
+
+func (RejoinCmd) Help() string {
+	return `Run this command on a node whose data has diverged or is damaged, or whose disk was restored from a
+snapshot. The node moves its data to the set-aside subdirectory of data_dir, and fetches the
+cluster's data from the leader. Nothing is deleted. A running node keeps answering DNS queries in the
+meantime. A stopped node rejoins when it is started.
+
+The other nodes must be able to elect a leader without this one. If they cannot, as in a cluster of
+two whose first node is affected, use "authd node recover" on the node that has the good data.
+
+    authd node rejoin
+`
+}
+
+// Run asks the node's next process to set its data aside, and starts that process if the node is
+// running.
+func (c *RejoinCmd) Run(env *cmdenv.Env) error {
+	config, err := LoadConfig(c.Config)
+	if err != nil {
+		return err
+	}
+	if _, err := os.Stat(config.DataDir); err != nil {
+		return fmt.Errorf("%s has no data to set aside: %w", config.ID, err)
+	}
+	if !c.Yes {
+		fmt.Fprintf(env.Stdout, "%s will stop using its data, and will need a leader to get a new copy. Changes that only this node has will no longer be served.\n", config.ID)
+		if id, err := env.Prompter()("Type the ID of this node to continue: "); id != config.ID {
+			return errors.Join(fmt.Errorf("nothing was changed: %q is not %s; type that ID, or use --yes", id, config.ID), err)
+		}
+	}
+	path, err := cluster.RequestRejoin(config.DataDir, time.Now())
+	if err = errors.Join(err, chownTreeToDirOwner(config.DataDir)); err != nil {
+		return err
+	}
+	lock, err := lockDataDir(config.DataDir)
+	if err == nil {
+		fmt.Fprintf(env.Stdout, "When %s is started, it moves its data to %s and rejoins the cluster.\n", config.ID, path)
+		return errors.Join(lock.Close(), chownTreeToDirOwner(config.DataDir))
+	}
+	if !errors.Is(err, errDataDirLocked) {
+		return err
+	}
+	pid, err := ReadPIDFile(filepath.Join(config.DataDir, lockFile))
+	if err == nil {
+		err = syscall.Kill(pid, syscall.SIGHUP)
+	}
+	if err != nil {
+		return fmt.Errorf("the rejoin is requested, but %s could not be reloaded: %w; restart it", config.ID, err)
+	}
+	_, err = fmt.Fprintf(env.Stdout, "%s is moving its data to %s and rejoining the cluster. To follow its progress, run: authd status\n", config.ID, path)
+	return err
+}
