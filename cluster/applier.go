@@ -75,6 +75,7 @@ func (a *applier) applyEntry(l *raft.Log, e entryContent) (response any, err err
 	if a.pendingRestore != nil && a.pendingRestore.term != l.Term {
 		a.abortRestore()
 	}
+	a.batch.RecordEntry(l.Index, l.Term, logEntryID(l))
 	results := a.batch.Apply(l.Index, e.commands)
 	if e.restoreStep == nil {
 		return applyResult{index: l.Index, results: results}, nil

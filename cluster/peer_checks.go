@@ -30,6 +30,10 @@ type peerCheckResponse struct {
 	// state.
 	WallClock    int64 `cbor:"1,keyasint"`
 	MeasuredTime int64 `cbor:"2,keyasint"`
+	// Position is the last entry that the node has applied. Term is its Raft term after that.
+	Position state.LogPosition `cbor:"3,keyasint"`
+	Term     uint64            `cbor:"4,keyasint"`
+	Fenced   bool              `cbor:"5,keyasint,omitempty"`
 }
 
 // A peerChecker holds the state of the leader's checks.
@@ -38,14 +42,15 @@ type peerCheckResponse struct {
 // nor whether its disk is current. It accepts writes only after it has asked the other members.
 type peerChecker struct {
 	requested chan struct{} // wakes runPeerChecks
-	// acceptsWrites is closed once this process has passed the checks as the leader, or has been
-	// checked by another leader.
-	acceptsWrites     chan struct{}
-	acceptsWritesOnce sync.Once
+	// mayReplicate is closed once this process, as the leader, has found no conflicting history, and
+	// acceptsWrites once it has also corrected cluster time. Hearing from another leader that has
+	// passed the checks closes both.
+	mayReplicate, acceptsWrites         chan struct{}
+	mayReplicateOnce, acceptsWritesOnce sync.Once
 }
 
 func newPeerChecker() *peerChecker {
-	return &peerChecker{requested: make(chan struct{}, 1), acceptsWrites: make(chan struct{})}
+	return &peerChecker{requested: make(chan struct{}, 1), mayReplicate: make(chan struct{}), acceptsWrites: make(chan struct{})}
 }
 
 // request asks for a check soon.
@@ -56,7 +61,12 @@ func (p *peerChecker) request() {
 	}
 }
 
-func (p *peerChecker) markPassed() { p.acceptsWritesOnce.Do(func() { close(p.acceptsWrites) }) }
+func (p *peerChecker) allowReplication() { p.mayReplicateOnce.Do(func() { close(p.mayReplicate) }) }
+
+func (p *peerChecker) markPassed() {
+	p.allowReplication()
+	p.acceptsWritesOnce.Do(func() { close(p.acceptsWrites) })
+}
 
 func isClosed(c <-chan struct{}) bool {
 	select {
@@ -93,7 +103,10 @@ func (n *Node) handlePeerCheck(req peerCheckRequest) peerCheckResponse {
 		n.peerChecker.markPassed()
 	}
 	wall, measured := n.clock.readings()
-	r := peerCheckResponse{WallClock: wall.UnixMilli()}
+	r := peerCheckResponse{WallClock: wall.UnixMilli(), Position: n.State().LogPosition(), Fenced: n.raft() == nil || n.fence.err() != nil}
+	if !r.Fenced {
+		r.Term = n.raft().CurrentTerm()
+	}
 	if n.State().Time() > 0 {
 		r.MeasuredTime = measured.UnixMilli()
 	}
@@ -163,7 +176,17 @@ func (n *Node) runPeerChecks() {
 // checkPeersAsLeader checks the other members and acts on the result. It reports whether the next
 // check can wait for the usual interval.
 func (n *Node) checkPeersAsLeader() bool {
+	term := n.raft().CurrentTerm()
+	if !n.isLeader() || n.raft().CurrentTerm() != term {
+		return false
+	}
 	check := n.checkPeers(n.ctx)
+	for id, r := range check.replies {
+		if n.verifyHistory(id, r, term) != nil {
+			return false
+		}
+	}
+	n.peerChecker.allowReplication()
 	jumpTo, agreed := n.clock.correct(n.State(), check.clocks, check.numVoters)
 	if !jumpTo.IsZero() {
 		ctx, cancel := context.WithTimeout(n.ctx, internalWriteTimeout)

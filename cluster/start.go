@@ -43,6 +43,7 @@ func (n *Node) Start() error {
 	n.wg.Go(n.raftTransport.detector.run)
 	n.wg.Go(n.proposalBatcher.run)
 	n.wg.Go(n.runPeerChecks)
+	n.wg.Go(n.awaitConflictResolution)
 	n.wg.Go(n.KeyUsage.Run)
 	n.wg.Go(n.runSnapshotter)
 	n.wg.Go(n.auditLogs.runAuditWriter)
@@ -71,6 +72,7 @@ func (n *Node) startWithoutRaft() error {
 		n.wg.Go(n.Certificates.runRenewal)
 	}
 	n.wg.Go(n.KeyUsage.Run)
+	n.wg.Go(n.awaitConflictResolution)
 	return nil
 }
 
@@ -87,6 +89,7 @@ func (n *Node) startRaft() error {
 	logger := newRaftLogger(n.logger)
 	n.raftTransport = wrapRaftTransport(newNetworkTransport(n.peerTransport.RaftStreamLayer(n.config.ID), logger), n.fence)
 	n.raftTransport.mustAbstainFromElections = n.mustAbstainFromElections
+	n.raftTransport.verifyFollower = n.verifyFollower
 	n.raftTransport.members = n.Members.list
 	n.raftTransport.isLeader = n.isLeader
 	n.raftTransport.leaderID = n.Leader

@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"sync"
 	"time"
@@ -24,6 +25,7 @@ import (
 //     would cost an fsync on every node.
 //   - A follower applies only entries that the leader has sent (Raft dissertation, figure 3.1), and
 //     never old ones that a snapshot has replaced; see [raftTransport.limitCommitIndex].
+//   - A leader verifies a follower's history before it replicates to it; see [Node.verifyFollower].
 //   - A snapshot that is older than this node's state is rejected.
 //   - TimeoutNow is accepted only from the current leader. Raft accepts it from any node, because
 //     the RPC has no term.
@@ -42,6 +44,8 @@ type raftTransport struct {
 	isDiskStalled func() bool
 	// mustAbstainFromElections reports whether this node must take no part in elections.
 	mustAbstainFromElections func() bool
+	// verifyFollower returns an error if the leader of term must not replicate to the member id.
+	verifyFollower func(id string, term uint64) error
 	// members returns the members in Raft's latest configuration.
 	members func() []Member
 	// checkSpace returns an error if a snapshot of size bytes cannot be stored.
@@ -75,6 +79,9 @@ type raftTransport struct {
 	mu          sync.Mutex
 	commitIndex uint64 // highest index that is known to be committed
 	followers   map[raft.ServerID]*followerProgress
+	// verifiedTerms holds the term in which each follower was verified. A failed RPC clears it,
+	// because the follower may return with another disk.
+	verifiedTerms map[raft.ServerID]uint64
 }
 
 // A followerProgress is the leader's knowledge of one follower's log in the current term.
@@ -117,6 +124,8 @@ func wrapRaftTransport(t *raft.NetworkTransport, f *fence) *raftTransport {
 		rpcsToRaft:               make(chan raft.RPC),
 		authenticatedRPCs:        make(chan raft.RPC),
 		stop:                     make(chan struct{}),
+		verifyFollower:           func(string, uint64) error { return nil },
+		verifiedTerms:            make(map[raft.ServerID]uint64),
 		followers:                make(map[raft.ServerID]*followerProgress),
 	}
 }
@@ -140,13 +149,53 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 		if err := t.waitUntilReachable(id, target); err != nil {
 			return err
 		}
+		if err := t.ensureVerified(id, args.Term); err != nil {
+			return err
+		}
 	}
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
-	t.unreachablePeers.recordResult(id, err)
+	t.recordResult(id, err)
 	if !heartbeat {
 		t.recordReplication(id, target, args, err == nil && resp.Success && resp.Term == args.Term)
 	}
 	return err
+}
+
+// InstallSnapshot implements raft.Transport.
+func (t *raftTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	// A snapshot replaces everything, and uses a new connection, so verify the follower each time.
+	if err := t.verifyFollower(string(id), args.Term); err != nil {
+		return err
+	}
+	return t.NetworkTransport.InstallSnapshot(id, target, args, resp, data)
+}
+
+// ensureVerified calls verifyFollower unless it has already succeeded for the follower in term.
+func (t *raftTransport) ensureVerified(id raft.ServerID, term uint64) error {
+	t.mu.Lock()
+	verified := t.verifiedTerms[id] == term
+	t.mu.Unlock()
+	if verified {
+		return nil
+	}
+	if err := t.verifyFollower(string(id), term); err != nil {
+		t.recordResult(id, err)
+		return err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.verifiedTerms[id] = term
+	return nil
+}
+
+// recordResult records whether an RPC to a follower has succeeded.
+func (t *raftTransport) recordResult(id raft.ServerID, err error) {
+	t.unreachablePeers.recordResult(id, err)
+	if err != nil {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		delete(t.verifiedTerms, id)
+	}
 }
 
 // recordReplication updates a follower's progress after an AppendEntries RPC. A failure discards

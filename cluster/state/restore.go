@@ -81,6 +81,7 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables, at int64) {
 	sameCluster := w.settings().ClusterID == live.settings().ClusterID
 	w.accounts.ReplaceOrDisableWebhooks(&live.accounts, sameCluster && w.settings().ClusterID != "", w.LastEventSeq(), w.time)
 	w.epoch = live.epoch
+	w.position, w.earlierTerms = live.position, live.earlierTerms
 	w.deletedKeysExposedUntil = max(w.deletedKeysExposedUntil, live.deletedKeysExposedUntil)
 	if sameCluster && live.kekVersion != 0 {
 		w.kekVersion = live.kekVersion // the previous KEK may be compromised

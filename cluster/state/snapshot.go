@@ -100,8 +100,10 @@ type snapshotCore struct {
 	LastVendorNumber   uint32                  `cbor:"14,keyasint,omitempty"` // most recently assigned
 	Vendors            []Vendor                `cbor:"15,keyasint,omitempty"`
 
-	DeletedKeysExposedUntil int64      `cbor:"16,keyasint,omitempty"`
-	TimeJumps               []timeJump `cbor:"17,keyasint,omitempty"`
+	DeletedKeysExposedUntil int64         `cbor:"16,keyasint,omitempty"`
+	TimeJumps               []timeJump    `cbor:"17,keyasint,omitempty"`
+	Position                LogPosition   `cbor:"18,keyasint,omitzero"`
+	EarlierTerms            []LogPosition `cbor:"19,keyasint,omitempty"`
 }
 
 // WriteSnapshot writes st to w in the versioned, checksummed snapshot format. Equal states produce
@@ -182,6 +184,7 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 func (t *tables) coreSnapshot() snapshotCore {
 	return snapshotCore{
 		Index: t.raftIndex, Time: t.time, TimeJumps: t.timeJumps, Epoch: t.epoch, StorageVersion: t.storedVersion, VersionPinned: t.versionPinned,
+		Position: t.position, EarlierTerms: t.earlierTerms,
 		Settings: t.nonPlatformSettings, KEKVersion: t.kekVersion, Audit: t.audit.ChainEnds(),
 		Accounts: t.accounts.SnapshotHeader(), Nodes: t.nodes.SnapshotHeader(), PlatformConfig: t.platformConfig.SnapshotHeader(),
 		LastRotationNumber: t.rotations.lastNumber, RescheduleScans: t.rescheduleScans, LastVendorNumber: t.lastVendorNumber, Vendors: t.vendorList(),

@@ -226,6 +226,7 @@ func (w *writer) loadSnapshotItem(section byte, item string) error {
 			w.raftIndex = core.Index
 			w.time = core.Time
 			w.timeJumps = core.TimeJumps
+			w.position, w.earlierTerms = core.Position, core.EarlierTerms
 			w.epoch = core.Epoch
 			w.storedVersion = core.StorageVersion
 			w.versionPinned = core.VersionPinned

@@ -23,6 +23,10 @@ type tables struct {
 	epoch uint32
 	// timeJumps lists the recent jumps of time, oldest first. The slice is replaced, never modified.
 	timeJumps []timeJump
+	// position identifies the last log entry, and earlierTerms the last entry of each earlier term,
+	// oldest first. The slice is replaced, never modified.
+	position     LogPosition
+	earlierTerms []LogPosition
 	// storedVersion is zero for FirstStorageVersion. versionPinned is set if an operator has
 	// forbidden raising it.
 	storedVersion StorageVersion

@@ -1,0 +1,136 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"authd/cluster/state"
+)
+
+// This file implements the rule that a node proves that its history is the cluster's.
+//
+// Raft is safe only if no disk forgets what it has acknowledged. A disk that was restored from a
+// snapshot does, and its node can be elected although it lacks committed entries. A leader
+// therefore asks each member for the last entry that it has applied, before it replicates to that
+// member and then periodically. If its own log lacks or contradicts that entry, it fences itself.
+// The followers' stores also refuse to delete applied entries; see [disk.ErrApplied].
+
+// logEntryID returns a number that distinguishes l from other entries with the same index and term.
+// The leader sets AppendedAt, in nanoseconds. The data of a configuration is left out, because each
+// bootstrap member encodes the first one itself.
+func logEntryID(l *raft.Log) uint64 {
+	id := uint64(l.AppendedAt.UnixNano())
+	if l.Type == raft.LogCommand {
+		id ^= uint64(crc32.ChecksumIEEE(l.Data)) << 32
+	}
+	return id
+}
+
+// describeHistoryConflict explains how this node's log differs from the history up to p, or returns
+// "" if it contains that history.
+func (n *Node) describeHistoryConflict(p state.LogPosition) string {
+	st := n.State()
+	if st.Contradicts(p) {
+		return "contradicts"
+	}
+	if p.Index == 0 || p == st.LogPosition() {
+		return ""
+	}
+	var l raft.Log
+	switch err := n.disk.Log.GetLog(p.Index, &l); {
+	case err == nil && l.Type != raft.LogNoop && l.Type != raft.LogBarrier:
+		if l.Term != p.Term || logEntryID(&l) != p.EntryID {
+			return "contradicts"
+		}
+	case p.Index > n.State().Index():
+		return "lacks" // the log has no such entry, and no snapshot can have replaced it
+	}
+	return ""
+}
+
+var errNewerTerm = errors.New("the peer is in a later term")
+
+// verifyHistory checks the reply of the member with the given ID, which was requested while this
+// node was the leader of term. If the member has applied other entries, this node fences itself.
+func (n *Node) verifyHistory(id string, r peerCheckResponse, term uint64) error {
+	if r.Fenced {
+		return nil // it receives no entries, and may be the one that has diverged
+	}
+	if r.Term > term {
+		return errNewerTerm // a later leader may have committed anything
+	}
+	verb := n.describeHistoryConflict(r.Position)
+	if verb == "" {
+		return nil
+	}
+	if n.raft().CurrentTerm() != term {
+		return errNewerTerm
+	}
+	cause := &divergedError{conflictingPeer: id, reason: fmt.Sprintf(
+		"%s has applied changes up to index %d that this node's log %s. The disk of one of the two was probably restored from a snapshot or copied", id, r.Position.Index, verb)}
+	n.fenceAsDiverged(cause)
+	return cause
+}
+
+// verifyFollower checks the history of a member before this node, the leader of term, sends it
+// entries or a snapshot.
+func (n *Node) verifyFollower(id string, term uint64) error {
+	// Otherwise a lagging follower could apply this node's entries before the conflict is found.
+	if !n.waitAsLeader(n.ctx, n.peerChecker.mayReplicate) {
+		return ErrNoLeader
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
+	defer cancel()
+	var r peerCheckResponse
+	if err := n.Members.call(ctx, id, rpcPeerCheck, n.newPeerCheckRequest(), &r); err != nil {
+		return err
+	}
+	if r.Fenced {
+		return fmt.Errorf("%s is fenced", id)
+	}
+	return n.verifyHistory(id, r, term)
+}
+
+// conflictPollInterval is how often a node that is fenced because of a peer's history checks
+// whether that peer has rejoined.
+const conflictPollInterval = 10 * time.Second
+
+// awaitConflictResolution runs until the node closes. If the node is fenced because of a peer's
+// history and an operator makes that peer rejoin, this node's data has been chosen. It then removes
+// the marker and asks for a restart.
+func (n *Node) awaitConflictResolution() {
+	select {
+	case <-n.fence.tripped:
+	case <-n.ctx.Done():
+		return
+	}
+	cause := n.divergence()
+	for cause != nil && cause.conflictingPeer != "" {
+		select {
+		case <-time.After(conflictPollInterval):
+		case <-n.ctx.Done():
+			return
+		}
+		ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
+		var r peerCheckResponse
+		err := n.Members.call(ctx, cause.conflictingPeer, rpcPeerCheck, peerCheckRequest{}, &r)
+		cancel()
+		if err != nil || r.Fenced || n.describeHistoryConflict(r.Position) != "" {
+			continue
+		}
+		if err := os.Remove(filepath.Join(n.config.DataDir, divergedMarkerFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
+			n.logger.Error("removing the marker of diverged data", "error", err)
+			continue
+		}
+		n.logger.Info("the conflicting node has rejoined, so this node resumes", "peer", cause.conflictingPeer)
+		n.fence.requestRestart()
+		return
+	}
+}

@@ -1,0 +1,54 @@
+package state
+
+import "slices"
+
+// Raft assumes that an index and a term identify a log entry. A node whose disk was rolled back can
+// reuse both for other entries. The state therefore remembers the entries from which it was built,
+// by IDs that package cluster derives from their contents.
+
+// A LogPosition identifies the last log entry that a state includes, and thereby its whole history.
+// The zero value is the position of the empty state.
+type LogPosition struct {
+	Index   uint64 `cbor:"1,keyasint,omitempty"`
+	Term    uint64 `cbor:"2,keyasint,omitempty"`
+	EntryID uint64 `cbor:"3,keyasint,omitempty"`
+	// TermID is the ID of the first entry of Term that the state includes.
+	TermID uint64 `cbor:"4,keyasint,omitempty"`
+}
+
+// maxEarlierTerms limits the terms that a state remembers.
+const maxEarlierTerms = 512
+
+// RecordEntry records the identity of the log entry at index. Call it before [Applier.Apply].
+func (a *Applier) RecordEntry(index, term, entryID uint64) {
+	w := a.w
+	if w.position.Term != term {
+		if w.position.Term != 0 {
+			kept := w.earlierTerms[max(0, len(w.earlierTerms)+1-maxEarlierTerms):]
+			w.earlierTerms = append(slices.Clip(kept), w.position)
+		}
+		w.position = LogPosition{Term: term, TermID: entryID}
+	}
+	w.position.Index, w.position.EntryID = index, entryID
+}
+
+// LogPosition returns the position of st.
+func (st State) LogPosition() LogPosition { return st.tables().position }
+
+// Contradicts reports whether p cannot be part of the history of st. It reports false for a
+// position after that of st, and for one that is too old to tell.
+func (st State) Contradicts(p LogPosition) bool {
+	t := st.tables()
+	if p.Index == 0 || p.Index > t.position.Index {
+		return false
+	}
+	if len(t.earlierTerms) == maxEarlierTerms && p.Term < t.earlierTerms[0].Term {
+		return false
+	}
+	for _, end := range append(slices.Clip(t.earlierTerms), t.position) {
+		if end.Term == p.Term {
+			return end.TermID != p.TermID || p.Index > end.Index || p.Index == end.Index && p.EntryID != end.EntryID
+		}
+	}
+	return true
+}
