@@ -52,7 +52,10 @@ func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 	if err == nil && !n.Members.mayConnect(peerID) {
 		return fmt.Errorf("node %q is not a member of this cluster", peerID)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return n.checkProcessIdentity(peerID, remote)
 }
 
 // A helloFinding is the conclusion that a node draws from a peer's hello.
@@ -112,6 +115,7 @@ func (n *Node) newHello(peerID string) peer.Hello {
 	st := n.State()
 	return peer.Hello{
 		Epoch: st.RecoveryEpoch(), HasState: st.Index() > 0, AppliedIndex: st.Index(), RecipientNotMember: n.isKnownNonMember(peerID),
+		ProcessID: n.processID, DuplicateProcessID: n.duplicates.lastDuplicate(peerID), Diverged: n.divergence() != nil,
 		StorageVersion: st.StorageVersion().Number, MaxStorageVersion: state.MaxStorageVersion, Release: st.StorageVersion().Release,
 	}
 }

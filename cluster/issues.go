@@ -60,6 +60,7 @@ func (n *Node) Issues() (list []Issue) {
 	add("voting_suspended", messageIf(n.mustAbstainFromElections(), "this node has lost committed log entries and does not vote until it has caught up"))
 	addError("inbound_peers_blocked", n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
 	list = append(list, n.Members.unresponsiveNodeIssues()...)
+	list = append(list, n.duplicates.issues()...)
 	list = append(list, n.markedDownIssues()...)
 	list = append(list, n.Members.slowJoinIssues()...)
 	_, damagedIndex := n.disk.Log.CorruptReads()

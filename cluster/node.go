@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -60,9 +61,10 @@ type Node struct {
 	Backups      *Backups
 	Certificates *Certificates
 
-	config Config
-	tuning nodeTuning
-	logger *slog.Logger
+	config    Config
+	tuning    nodeTuning
+	logger    *slog.Logger
+	processID uint64 // random and never 0; see [duplicateDetector]
 
 	fence         *fence
 	disk          *disk.Store
@@ -87,6 +89,7 @@ type Node struct {
 	epochConflict      peerConflict
 	removalClaim       peerConflict // the last peer's claim that this node is not a member
 	removalTracker     removalTracker
+	duplicates         duplicateDetector
 	peerRejections     atomic.Uint64 // rejected connections and messages
 	logLimiter         LogLimiter    // for messages that would repeat every second
 	clock              *clusterClock
@@ -117,7 +120,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	if err := c.validate(); err != nil {
 		return nil, err
 	}
-	n = &Node{config: c, tuning: t, logger: c.Logger, fence: newFence(c.Logger)}
+	n = &Node{config: c, tuning: t, logger: c.Logger, processID: rand.Uint64() | 1, fence: newFence(c.Logger)}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	if err := n.initPeers(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)

@@ -2,6 +2,7 @@ package peer
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -23,19 +24,26 @@ type Hello struct {
 	Release                           string
 	// Address is the sender's advertised address.
 	Address string
+	// ProcessID is a random number that identifies the sender's process. DuplicateProcessID is a
+	// process that the sender has found to be using the recipient's identity beside another, or 0.
+	ProcessID, DuplicateProcessID uint64
+	// Diverged is set if the sender's data is not the cluster's.
+	Diverged bool
 }
 
 // On the wire, a Hello is a two-byte length followed by the flags, epoch, index, storage versions,
-// release and address. Later releases may append fields. Older releases ignore those, so that they
-// can still parse the message and find out that they are too old.
+// release, address and process IDs. Later releases may append fields. Older releases ignore those,
+// so that they can still parse the message and find out that they are too old.
 const (
-	helloFixedSize = 1 + 4 + 8 + 2 + 2 + 1 // up to and including the length of Release
-	maxHelloSize   = 1 << 10
+	helloFixedSize      = 1 + 4 + 8 + 2 + 2 + 1 // up to and including the length of Release
+	helloProcessIDsSize = 8 + 8
+	maxHelloSize        = 1 << 10
 )
 
 const (
 	flagHasState           = 1
 	flagRecipientNotMember = 2
+	flagDiverged           = 4
 )
 
 func (h Hello) encode() []byte {
@@ -46,14 +54,18 @@ func (h Hello) encode() []byte {
 	if h.RecipientNotMember {
 		flags |= flagRecipientNotMember
 	}
+	if h.Diverged {
+		flags |= flagDiverged
+	}
 	release := h.Release[:min(len(h.Release), 255)]
 	address := h.Address[:min(len(h.Address), 255)]
-	b := binary.BigEndian.AppendUint16(nil, uint16(helloFixedSize+len(release)+1+len(address)))
+	b := binary.BigEndian.AppendUint16(nil, uint16(helloFixedSize+len(release)+1+len(address)+helloProcessIDsSize))
 	b = binary.BigEndian.AppendUint32(append(b, flags), h.Epoch)
 	b = binary.BigEndian.AppendUint64(b, h.AppliedIndex)
 	b = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(b, h.StorageVersion), h.MaxStorageVersion)
 	b = append(append(b, byte(len(release))), release...)
-	return append(append(b, byte(len(address))), address...)
+	b = append(append(b, byte(len(address))), address...)
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, h.ProcessID), h.DuplicateProcessID)
 }
 
 func readHello(r io.Reader) (h Hello, err error) {
@@ -69,12 +81,15 @@ func readHello(r io.Reader) (h Hello, err error) {
 		return h, err
 	}
 	release, rest := cutLengthPrefixedString(b[helloFixedSize-1:])
-	address, _ := cutLengthPrefixedString(rest)
+	address, rest := cutLengthPrefixedString(rest)
+	var processIDs [helloProcessIDsSize]byte
+	copy(processIDs[:], rest)
 	return Hello{
 		Epoch: binary.BigEndian.Uint32(b[1:]), AppliedIndex: binary.BigEndian.Uint64(b[5:]),
 		HasState: b[0]&flagHasState != 0, RecipientNotMember: b[0]&flagRecipientNotMember != 0,
 		StorageVersion: binary.BigEndian.Uint16(b[13:]), MaxStorageVersion: binary.BigEndian.Uint16(b[15:]),
-		Release: release, Address: address,
+		Release: release, Address: address, Diverged: b[0]&flagDiverged != 0,
+		ProcessID: binary.BigEndian.Uint64(processIDs[:]), DuplicateProcessID: binary.BigEndian.Uint64(processIDs[8:]),
 	}, nil
 }
 
@@ -117,4 +132,18 @@ func (t *Transport) exchangeHello(ctx context.Context, c net.Conn, peer string, 
 		return remote, ctx.Err()
 	}
 	return remote, c.SetDeadline(time.Time{})
+}
+
+// FetchHello connects to node id at address, and returns its Hello without authorizing it.
+func (t *Transport) FetchHello(ctx context.Context, id, address string) (Hello, error) {
+	c, err := t.cfg.Network.Dial(ctx, address)
+	if err != nil {
+		return Hello{}, err
+	}
+	defer c.Close()
+	client := tls.Client(c, t.clientTLSConfig(id, protocolCall))
+	if err := client.HandshakeContext(ctx); err != nil {
+		return Hello{}, err
+	}
+	return t.exchangeHello(ctx, client, id, true)
 }

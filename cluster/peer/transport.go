@@ -320,6 +320,15 @@ func (t *Transport) tlsConfig() *tls.Config {
 	return tc
 }
 
+func (t *Transport) clientTLSConfig(id, protocol string) *tls.Config {
+	tc := t.tlsConfig()
+	tc.NextProtos = []string{protocol}
+	tc.ServerName = id
+	tc.InsecureSkipVerify = true // see verifyPeer
+	tc.VerifyConnection = t.verifyPeer(tc.RootCAs, x509.ExtKeyUsageServerAuth, id)
+	return tc
+}
+
 func (t *Transport) serverTLSConfig() *tls.Config {
 	tc := t.tlsConfig()
 	tc.NextProtos = []string{protocolRaft, protocolCall}
@@ -376,16 +385,11 @@ func NodeIDFromCert(c *x509.Certificate) string {
 
 // dial connects to node id at target.
 func (t *Transport) dial(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
-	tc := t.tlsConfig()
-	tc.NextProtos = []string{protocol}
-	tc.ServerName = id
-	tc.InsecureSkipVerify = true // see verifyPeer
-	tc.VerifyConnection = t.verifyPeer(tc.RootCAs, x509.ExtKeyUsageServerAuth, id)
 	c, err := t.cfg.Network.Dial(ctx, target)
 	if err != nil {
 		return nil, err
 	}
-	client := tls.Client(c, tc)
+	client := tls.Client(c, t.clientTLSConfig(id, protocol))
 	peer, err := t.handshake(client, true)
 	if err == nil && peer != id {
 		err = fmt.Errorf("certificate belongs to node %q", peer)

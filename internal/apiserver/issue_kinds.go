@@ -37,6 +37,7 @@ var issueKinds = map[string]issueKind{
 	"not_a_member":     {api.UrgencySoon, "Add the node again, or stop it permanently", "A node runs but does not answer DNS", blocksDNSTraffic | blocksAPITraffic, false},
 	"node_fenced":      {api.UrgencySoon, "If the node does not recover automatically, restart it: systemctl restart authd-dns", "A node is fenced", blocksDNSTraffic | blocksAPITraffic, false},
 	"node_diverged":    {api.UrgencyNow, "If the other nodes have a leader, run on NODE: authd node rejoin. Otherwise, see the runbook before you choose which data to keep", "A node has diverged", blocksDNSTraffic | blocksAPITraffic, false},
+	"duplicate_node":   {api.UrgencyNow, "Stop authd on the machine that the cluster does not use, and disable it: systemctl disable --now authd-dns", "Two machines run as one node", 0, true},
 	"node_marked_down": {api.UrgencySoon, "When the node is running again, run: authd node mark-up NODE. If it will not return, run: authd node delete NODE", "A node is lost", blocksDNSTraffic, false},
 	"node_unreachable": {api.UrgencySoon, "Start the node: systemctl start authd-dns. If it is running, check that the firewalls allow all nodes to connect to each other. For a long outage, run: authd node mark-down NODE --reason \"...\". If it will not return, run: authd node delete NODE", "A node is lost", 0, false},
 

@@ -1,0 +1,146 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"authd/cluster/peer"
+)
+
+// A cloned machine runs a second process with a node's identity. Each of the two could vote, so a
+// partition could produce two leaders. Every process therefore has a random ID, which it sends in
+// its hello. When a node sees a new ID for a peer, it dials the peer's previous address. If the
+// previous process still answers, the new one is a duplicate. The node then rejects it and says so
+// in its next hello, which makes the duplicate fence itself.
+
+// A peerProcess is one process that has used a peer's identity.
+type peerProcess struct {
+	id      uint64
+	address string // advertised
+}
+
+// maxDuplicatesPerPeer limits the duplicate processes that are remembered for one peer.
+const maxDuplicatesPerPeer = 8
+
+// peerProcesses tracks the processes that have used one peer's identity.
+type peerProcesses struct {
+	current    peerProcess
+	probed     uint64        // ID of the previous process while it is being dialed, or 0
+	duplicates []peerProcess // the most recently seen is last
+	lastSeenAt time.Time     // when a duplicate was last seen
+}
+
+// A duplicateDetector finds processes that share a peer's identity. It is safe for concurrent use.
+type duplicateDetector struct {
+	mu     sync.Mutex
+	byPeer map[string]*peerProcesses
+}
+
+// observe records a hello from process p of the given peer. It reports whether p is a known
+// duplicate. If p replaces another process, it also returns that one, and the caller must pass the
+// result of dialing it to finishProbe.
+func (d *duplicateDetector) observe(peerID string, p peerProcess) (isDuplicate bool, previous peerProcess) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	known := d.byPeer[peerID]
+	switch {
+	case known == nil:
+		if d.byPeer == nil {
+			d.byPeer = make(map[string]*peerProcesses)
+		}
+		d.byPeer[peerID] = &peerProcesses{current: p}
+	case slices.Contains(known.duplicates, p):
+		known.addDuplicate(p)
+		return true, previous
+	case p.id != known.current.id && p.id != known.probed:
+		previous, known.current = known.current, p
+		known.probed = previous.id
+	}
+	return false, previous
+}
+
+// finishProbe records that of two processes of the given peer, winner is the legitimate one and
+// duplicate is not. Both are zero if only one of them is running.
+func (d *duplicateDetector) finishProbe(peerID string, winner, duplicate peerProcess) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	known := d.byPeer[peerID]
+	known.probed = 0
+	if duplicate.id != 0 {
+		known.current = winner
+		known.addDuplicate(duplicate)
+	}
+}
+
+func (k *peerProcesses) addDuplicate(p peerProcess) {
+	k.duplicates = append(slices.DeleteFunc(k.duplicates, func(other peerProcess) bool { return other == p }), p)
+	k.duplicates = k.duplicates[max(0, len(k.duplicates)-maxDuplicatesPerPeer):]
+	k.lastSeenAt = time.Now()
+}
+
+// lastDuplicate returns the ID of the duplicate of the given peer that was seen last, or 0.
+func (d *duplicateDetector) lastDuplicate(peerID string) uint64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if known := d.byPeer[peerID]; known != nil && len(known.duplicates) > 0 {
+		return known.duplicates[len(known.duplicates)-1].id
+	}
+	return 0
+}
+
+// issues returns an issue for each peer of which a duplicate was seen recently.
+func (d *duplicateDetector) issues() (list []Issue) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(d.byPeer)) {
+		if known := d.byPeer[id]; len(known.duplicates) > 0 && time.Since(known.lastSeenAt) <= peerConflictTTL {
+			list = append(list, Issue{Code: "duplicate_node", Subject: id, Message: fmt.Sprintf(
+				"two machines run as %s. The cluster uses the one at %s. The other advertises %s, receives no updates, and may still serve revoked keys",
+				id, known.current.address, known.duplicates[len(known.duplicates)-1].address)})
+		}
+	}
+	return list
+}
+
+// checkProcessIdentity handles the process IDs in a member's hello. It returns an error if either
+// side of the connection is a duplicate.
+func (n *Node) checkProcessIdentity(peerID string, remote peer.Hello) error {
+	if remote.DuplicateProcessID == n.processID {
+		cause := &divergedError{reason: fmt.Sprintf("%s reports that another machine already runs as %s. This machine is probably a clone or an old copy", peerID, n.config.ID)}
+		n.fenceAsDiverged(cause)
+		return cause
+	}
+	p := peerProcess{remote.ProcessID, remote.Address}
+	isDuplicate, previous := n.duplicates.observe(peerID, p)
+	if isDuplicate {
+		return fmt.Errorf("another machine already runs as %s", peerID)
+	}
+	if previous.id != 0 {
+		go n.probePreviousProcess(peerID, previous, p, remote.Diverged)
+	}
+	return nil
+}
+
+// probePreviousProcess finds out whether the previous process of a peer is still running beside the
+// next one. If so, the older one wins, unless it has diverged and the next one has not.
+func (n *Node) probePreviousProcess(peerID string, previous, next peerProcess, nextHasDiverged bool) {
+	ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
+	defer cancel()
+	hello, err := n.peerTransport.FetchHello(ctx, peerID, previous.address)
+	if err != nil || hello.ProcessID != previous.id {
+		n.duplicates.finishProbe(peerID, peerProcess{}, peerProcess{})
+		return
+	}
+	winner, duplicate := previous, next
+	if hello.Diverged && !nextHasDiverged {
+		winner, duplicate = next, previous
+	}
+	n.duplicates.finishProbe(peerID, winner, duplicate)
+	n.logger.Error("two machines run as the same node", "peer", peerID, "address", winner.address, "duplicate", duplicate.address)
+	n.peerTransport.SetPeerAddress(peerID, winner.address)
+	n.peerTransport.Disconnect(peerID)
+}
