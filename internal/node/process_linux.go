@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -79,4 +80,25 @@ func handoverSocketAddr(dir string) (address *net.UnixAddr, cleanup func(), err 
 	}
 	name := fmt.Sprintf("/proc/self/fd/%d/%s", fd, handoverSocketFile)
 	return &net.UnixAddr{Name: name, Net: "unixpacket"}, func() { unix.Close(fd) }, nil
+}
+
+// killPeerProcess kills the process at the other end of conn. It asks the kernel for the PID, because
+// the process may be in another PID namespace.
+func killPeerProcess(conn *net.UnixConn) error {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var cred *unix.Ucred
+	var credErr error
+	if err := raw.Control(func(fd uintptr) { cred, credErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) }); err != nil {
+		return err
+	}
+	if credErr != nil {
+		return credErr
+	}
+	if cred.Pid <= 0 {
+		return errors.New("the process is in another PID namespace; stop it there")
+	}
+	return unix.Kill(int(cred.Pid), unix.SIGKILL)
 }

@@ -29,3 +29,6 @@ func requireLinux() error {
 func handoverSocketAddr(string) (address *net.UnixAddr, cleanup func(), err error) {
 	return nil, nil, errors.ErrUnsupported
 }
+
+// killPeerProcess returns [errors.ErrUnsupported], because this system has no handover.
+func killPeerProcess(*net.UnixConn) error { return errors.ErrUnsupported }

@@ -26,6 +26,8 @@ type handoverState struct {
 	supervisorPipe *os.File       // if set, the supervisor starts successors on request
 	sighup         chan os.Signal // registered early, so that SIGHUP never kills the process
 
+	successorTimeout time.Duration // defaultSuccessorTimeout, except in tests
+
 	listener      *net.UnixListener
 	dataDirLock   *os.File
 	predecessor   *predecessorProcess // nil unless this process took over from another
@@ -43,6 +45,10 @@ const (
 	minSuccessorBackoff = time.Second // doubles after each attempt
 	maxSuccessorBackoff = time.Minute
 
+	// defaultSuccessorTimeout is how long a successor may take to load the state and catch up. Its
+	// predecessor answers from a state that no longer changes in the meantime.
+	defaultSuccessorTimeout = 10 * time.Minute
+
 	// outdatedReleaseGracePeriod is how long a process keeps answering DNS after it finds that its
 	// release is too old for the cluster's data. It gives a newer installed release time to take
 	// over without losing a query.
@@ -50,7 +56,7 @@ const (
 )
 
 func newHandoverState(configPath string, supervisorFD int) *handoverState {
-	h := &handoverState{configPath: configPath, sighup: make(chan os.Signal, 1), successorFailed: make(chan struct{}, 1), completed: make(chan struct{})}
+	h := &handoverState{configPath: configPath, successorTimeout: defaultSuccessorTimeout, sighup: make(chan os.Signal, 1), successorFailed: make(chan struct{}, 1), completed: make(chan struct{})}
 	signal.Notify(h.sighup, syscall.SIGHUP)
 	if supervisorFD > 0 {
 		unix.CloseOnExec(supervisorFD)
@@ -238,11 +244,16 @@ func (p *process) handOver(conn *net.UnixConn) error {
 
 // awaitSuccessorServing waits until the successor answers DNS. Once the successor is ready, this
 // process stops reading the sockets. If the successor then takes too long, this process resumes
-// reading, and both answer.
+// reading, and both answer. A successor that does not serve within the timeout is killed.
 func (p *process) awaitSuccessorServing(conn *net.UnixConn) (m handoverMessage, err error) {
-	// Loading a large state is slow, so there is no deadline. If the successor exits, the
-	// connection closes.
-	conn.SetReadDeadline(time.Time{})
+	deadline := time.Now().Add(p.handover.successorTimeout)
+	conn.SetReadDeadline(deadline)
+	defer func() {
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			// The successor holds the stores, so no other process can start until it has exited.
+			err = errors.Join(err, killPeerProcess(conn))
+		}
+	}()
 	if m, _, err = receiveHandoverMessage(conn); err != nil || m.Kind != handoverMsgPauseDNS {
 		return m, err
 	}
@@ -262,7 +273,7 @@ func (p *process) awaitSuccessorServing(conn *net.UnixConn) (m handoverMessage, 
 	}
 	dns.Resume()
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		conn.SetReadDeadline(time.Time{})
+		conn.SetReadDeadline(deadline)
 		m, _, err = receiveHandoverMessage(conn)
 	}
 	return m, err
