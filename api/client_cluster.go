@@ -67,6 +67,12 @@ func (c *Client) UpdateClusterCA(ctx context.Context, a ClusterCA, options ...Re
 	return err
 }
 
+// ConfirmTime confirms that the nodes' clocks are correct, so that cluster time jumps to them.
+func (c *Client) ConfirmTime(ctx context.Context, t TimeConfirmation, options ...RequestOption) error {
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPost, v1Path("cluster", "time-confirmation"), t, options...)
+	return err
+}
+
 // RotateKEK reseals all private keys under another version of the key-encryption key.
 func (c *Client) RotateKEK(ctx context.Context, k RotateKEKRequest, options ...RequestOption) (KEKStatus, error) {
 	return doControlRequest[KEKStatus](ctx, c, http.MethodPost, v1Path("cluster", "kek"), k, options...)

@@ -102,6 +102,11 @@ type CreatedInvitation struct {
 	ExpiresAt     string       `json:"expires_at" format:"date-time"`
 }
 
+// A TimeConfirmation is the body of POST /v1/cluster/time-confirmation.
+type TimeConfirmation struct {
+	CurrentTime time.Time `json:"current_time" doc:"Current time according to a source other than the nodes. It must be within an hour of their clocks."`
+}
+
 // A ClusterCA is the certificate and key of the CA that issues the nodes' certificates. It is the
 // body of PUT /v1/cluster/ca.
 type ClusterCA struct {

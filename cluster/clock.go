@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -275,9 +276,6 @@ func (n *Node) clockIssues() []Issue {
 	return []Issue{skewIssue(n.config.ID, skew, "cluster time")}
 }
 
-// ErrTimeMismatch is returned by [Node.ConfirmTime] if the nodes' clocks do not show the given time.
-var ErrTimeMismatch = fmt.Errorf("%w: the nodes' clocks show another time", ErrNotCommitted)
-
 // maxConfirmedTimeError is how far the time that an operator confirms may be from the wall clocks.
 const maxConfirmedTimeError = time.Hour
 
@@ -288,12 +286,12 @@ func (n *Node) ConfirmTime(ctx context.Context, actor Actor, confirmed time.Time
 	check := n.checkPeers(ctx)
 	offset, ok := majorityOffset(check.clocks, check.numVoters)
 	if !ok {
-		return fmt.Errorf("%w: a majority of the voters must be reachable, and their clocks must agree", ErrTimeMismatch)
+		return errors.New("the time cannot be confirmed until a majority of the voters is reachable and their clocks agree")
 	}
 	_, now := n.clock.readings()
 	target := now.Add(offset)
 	if confirmed.Sub(target).Abs() > maxConfirmedTimeError {
-		return fmt.Errorf("%w: %s, not %s", ErrTimeMismatch, target.UTC().Format(confirmedTimeLayout), confirmed.UTC().Format(confirmedTimeLayout))
+		return fmt.Errorf("the nodes' clocks show %s, not %s; correct them if they are wrong", target.UTC().Format(confirmedTimeLayout), confirmed.UTC().Format(confirmedTimeLayout))
 	}
 	if offset <= clockTolerance {
 		return nil

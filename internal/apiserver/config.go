@@ -39,6 +39,7 @@ type Replica interface {
 	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member, apiHosts []string, ttl time.Duration) (cluster.JoinToken, time.Time, error)
 	ShareKEKOnJoin(t cluster.JoinToken, expiresAt time.Time)
 	CheckConsistency(ctx context.Context) (cluster.ConsistencyReport, error)
+	ConfirmTime(ctx context.Context, actor cluster.Actor, confirmed time.Time) error
 }
 
 var _ Replica = (*cluster.Node)(nil)

@@ -43,6 +43,7 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /v1/cluster/backup":                   {permittedScopes: "backup"},
 		"POST /v1/cluster/restore":                 {},
 		"POST /v1/cluster/backup/confirm":          {permittedScopes: "backup"},
+		"POST /v1/cluster/time-confirmation":       {},
 		"PUT /v1/cluster/ca":                       {},
 		"POST /v1/cluster/consistency-check":       {},
 		"POST /v1/cluster/invitations":             {},

@@ -3,6 +3,7 @@ package cli
 import (
 	"os"
 	"path/filepath"
+	"time"
 
 	"authd/api"
 )
@@ -11,14 +12,35 @@ import (
 type clusterCmd struct {
 	clientFlags
 
-	Status   clusterStatusCmd   `cmd:"" help:"Show cluster health, open issues and how to resolve them."`
-	RotateCA clusterRotateCACmd `cmd:"" name:"rotate-ca" help:"Replace the CA that issues node certificates."`
+	Status      clusterStatusCmd      `cmd:"" help:"Show cluster health, open issues and how to resolve them."`
+	ConfirmTime clusterConfirmTimeCmd `cmd:"" help:"Confirm that the nodes' clocks are correct after a large jump."`
+	RotateCA    clusterRotateCACmd    `cmd:"" name:"rotate-ca" help:"Replace the CA that issues node certificates."`
 }
 
 func (clusterCmd) Help() string {
 	return `    authd cluster status
     authd cluster rotate-ca ./new-ca
 `
+}
+
+type clusterConfirmTimeCmd struct {
+	Time time.Time `arg:"" format:"2006-01-02T15:04Z07:00" help:"Current time, such as 2027-03-30T14:05Z. It must be within an hour of the nodes' clocks."`
+}
+
+func (clusterConfirmTimeCmd) Help() string {
+	return `The cluster keeps its own time, and does not follow a large jump of the nodes' clocks. If the jump is
+real, because all nodes were off for more than a day or were suspended, "authd status" asks for this
+command. Check the time against another source first: cluster time can never be set back.
+
+    authd cluster confirm-time 2027-03-30T14:05Z
+`
+}
+
+func (c *clusterConfirmTimeCmd) Run(s *session) error {
+	if err := s.api.ConfirmTime(s.Ctx, api.TimeConfirmation{CurrentTime: c.Time}); err != nil {
+		return err
+	}
+	return s.printLineOrJSON(nil, "the nodes' clocks are confirmed")
 }
 
 type clusterRotateCACmd struct {

@@ -50,6 +50,7 @@ type Node interface {
 	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member, apiHosts []string, ttl time.Duration) (cluster.JoinToken, time.Time, error)
 	ShareKEKOnJoin(t cluster.JoinToken, expiresAt time.Time)
 	CheckConsistency(ctx context.Context) (cluster.ConsistencyReport, error)
+	ConfirmTime(ctx context.Context, actor cluster.Actor, confirmed time.Time) error
 }
 
 // Members is the subset of [cluster.Members] that the API uses. The methods are documented there.
@@ -119,6 +120,12 @@ func (h *API) Register(routes *request.Routes) {
 		Description: "This check also runs automatically every hour. A node whose state differs from that of a majority of the voters fences " +
 			"itself. If nodes differ and there is no majority, no node is fenced, but writes stop.",
 	}, request.AccessAdmin, h.checkConsistency)
+	request.Register(routes, huma.Operation{
+		OperationID: "confirm-time", Method: http.MethodPost, Path: "/v1/cluster/time-confirmation", Tags: tags, DefaultStatus: http.StatusNoContent,
+		Summary: "Confirm that the nodes' clocks are correct after a large jump",
+		Description: "The cluster does not follow its clocks across a long interval that no node has measured, such as an outage of all nodes for " +
+			"more than a day. This operation makes it do so, and cannot be undone.",
+	}, request.AccessAdmin, h.confirmTime)
 }
 
 // consistencyCheckTimeout limits the time to compare the states of all nodes.
@@ -281,6 +288,13 @@ func (h *API) setCA(ctx context.Context, in *struct {
 }) (*struct{}, error) {
 	err := h.Certificates.SetCA(ctx, h.actor(ctx, in.ReasonParam.Reason), []byte(in.Body.Certificate), []byte(in.Body.PrivateKey))
 	return nil, toMembershipError(err)
+}
+
+func (h *API) confirmTime(ctx context.Context, in *struct {
+	request.ReasonParam
+	Body api.TimeConfirmation
+}) (*struct{}, error) {
+	return nil, toMembershipError(h.Node.ConfirmTime(ctx, h.actor(ctx, in.ReasonParam.Reason), in.Body.CurrentTime))
 }
 
 func (h *API) removeNode(ctx context.Context, in *struct {

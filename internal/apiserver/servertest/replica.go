@@ -320,6 +320,9 @@ func (r *Replica) WaitPropagated(_ context.Context, index uint64, questions ...z
 	return r.PropagationErr
 }
 
+// ConfirmTime returns r.ProposeErr.
+func (r *Replica) ConfirmTime(context.Context, cluster.Actor, time.Time) error { return r.ProposeErr }
+
 // Status returns r.Members. Unless r.OmitDefaultBackupStatus is set, the first node reports a
 // recent backup, so that tests see no issue about backups.
 func (r *Replica) Status(context.Context) []cluster.MemberStatus {
