@@ -396,7 +396,7 @@ func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.T
 		list = append(list, newIssuef("backup_overdue", "", last.LastBackupAt.Add(maxBackupAge).Unix(), "the last backup was saved on %s", last.LastBackupAt.UTC().Format(time.DateOnly)))
 	case last.OldestBackupKEKVersion == 0 && st.KEKVersion() != 0:
 		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup may require an earlier version of the key-encryption key (KEK); the current version is %d", st.KEKVersion()))
-	case last.OldestBackupKEKVersion < st.KEKVersion():
+	case st.KEKVersion() != 0 && last.OldestBackupKEKVersion != st.KEKVersion():
 		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup requires version %d of the key-encryption key (KEK), but the current version is %d", last.OldestBackupKEKVersion, st.KEKVersion()))
 	}
 	return list

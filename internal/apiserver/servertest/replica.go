@@ -329,7 +329,7 @@ func (r *Replica) Status(context.Context) []cluster.MemberStatus {
 	members := slices.Clone(r.Members)
 	if !r.OmitDefaultBackupStatus && len(members) > 0 {
 		members[0].LastBackupAt = time.Unix(math.MaxUint32, 0)
-		members[0].OldestBackupKEKVersion = math.MaxUint16
+		members[0].OldestBackupKEKVersion = r.State().KEKVersion()
 	}
 	return members
 }
