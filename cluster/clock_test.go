@@ -1,8 +1,14 @@
 package cluster
 
 import (
+	"fmt"
+	"slices"
+	"strings"
 	"testing"
 	"time"
+
+	"authd/cluster/state"
+	"authd/keys"
 )
 
 // The duration of an RPC must not count as clock skew.
@@ -13,4 +19,138 @@ func TestOffsetOutside(t *testing.T) {
 			t.Errorf("offsetOutside(%d, %d, %d) = %s, want %s", clock, sent, received, got, want)
 		}
 	}
+}
+
+// setAllClocks gives the wall clocks of all members the same error.
+func (sim *simCluster) setAllClocks(skew time.Duration) {
+	for _, id := range sim.memberIDs() {
+		sim.clocks[id].setSkew(skew)
+	}
+}
+
+// clockIssueCodes returns the sorted codes of all nodes' issues about clocks, with the subjects of
+// those that concern one node.
+func (sim *simCluster) clockIssueCodes() string {
+	var list []string
+	for _, n := range sim.nodes {
+		for _, issue := range n.clockIssues() {
+			if issue.Code == "clock_skew" {
+				issue.Code += ":" + issue.Subject
+			}
+			list = append(list, issue.Code)
+		}
+	}
+	slices.Sort(list)
+	return strings.Join(list, " ")
+}
+
+func (sim *simCluster) waitClockIssues(want string) {
+	sim.t.Helper()
+	sim.waitUntil(fmt.Sprintf("the clock issues %q", want), 2*time.Minute, func() bool { return sim.clockIssueCodes() == want })
+}
+
+func (sim *simCluster) wantTrueTime() {
+	sim.t.Helper()
+	for id, n := range sim.nodes {
+		if offset := n.Now().Sub(time.Now()); offset.Abs() > maxClockSkew {
+			sim.t.Errorf("%s: cluster time on %s is %s off the true time", sim.elapsed(), id, offset)
+		}
+	}
+}
+
+func TestWrongClockIsReportedUntilCorrected(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		leader := sim.waitLeader().config.ID
+		for _, id := range []string{leader, sim.memberIDsExcept(leader)[0]} {
+			for _, skew := range []time.Duration{time.Minute, -400 * day} {
+				sim.clocks[id].setSkew(skew)
+				sim.waitClockIssues("clock_skew:" + id)
+				sim.wantTrueTime()
+				sim.clocks[id].setSkew(0)
+				sim.waitClockIssues("")
+			}
+		}
+	})
+}
+
+// An operator's tools for emergencies work while all clocks are wrong, even after a restart, and no
+// certificate is left that a client with a correct clock rejects.
+func TestWrongClocksDoNotBlockEmergencies(t *testing.T) {
+	for _, skew := range []time.Duration{366 * day, 20 * 366 * day} {
+		runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+			id := addDomain(t, sim.waitLeader(), "send.customer.test.")
+			sim.setAllClocks(skew)
+			sim.waitClockIssues("clock_jump_unconfirmed")
+			time.Sleep(2 * sim.tuning.certificateCheckInterval)
+			for _, id := range sim.memberIDs() {
+				sim.stop(id)
+			}
+			sim.startAll()
+			leader := sim.waitLeader()
+			mustCommit(t, leader, state.RotateKeys{Domain: id, To: state.RotateEmergency, KeyStoreCompromised: true, OldKeyAction: keys.ActionRetire})
+			sim.waitUntil("the emergency rotation", time.Hour, func() bool { return keyInStage(1, keys.Retired)(keyRing(t, leader, id)) })
+			_, _, err := leader.Invite(t.Context(), Actor{ID: "test"}, sim.member("node-4"), nil, time.Hour)
+			must(t, err)
+			sim.setAllClocks(0)
+			sim.waitClockIssues("")
+			time.Sleep(2 * sim.tuning.certificateCheckInterval)
+			sim.wantTrueTime()
+			for id, n := range sim.nodes {
+				leaf := n.config.Identity.Certificate().Leaf
+				if time.Now().Before(leaf.NotBefore) || time.Until(leaf.NotAfter) < 0 || time.Until(leaf.NotAfter) > CertificateLifetime+time.Minute {
+					t.Errorf("certificate of %s is valid from %s to %s, want from before %s for at most its lifetime", id, leaf.NotBefore, leaf.NotAfter, time.Now())
+				}
+			}
+		})
+	}
+}
+
+// The outage outlasts the certificates. A key that is retired before the confirmation stays
+// published for its whole period.
+func TestClusterResumesAfterMonthsWithoutPower(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		id := addDomain(t, sim.waitLeader(), "send.customer.test.")
+		time.Sleep(time.Minute)
+		for _, id := range sim.memberIDs() {
+			sim.kill(id)
+		}
+		time.Sleep(200 * day)
+		sim.startAll()
+		sim.waitClockIssues("clock_jump_unconfirmed")
+		leader := sim.waitLeader()
+		mustCommit(t, leader, state.RotateKeys{Domain: id, To: state.RotateToNext})
+		follower := sim.nodes[sim.memberIDsExcept(leader.config.ID)[0]]
+		if err := follower.ConfirmTime(t.Context(), Actor{ID: "test"}, time.Now().Add(-day)); err == nil {
+			t.Error("ConfirmTime(yesterday) succeeded, want an error")
+		}
+		must(t, follower.ConfirmTime(t.Context(), Actor{ID: "test"}, time.Now()))
+		sim.waitClockIssues("")
+		time.Sleep(5 * time.Minute)
+		sim.wantTrueTime()
+		k, _ := keyRing(t, leader, id).KeyByID(1)
+		if remaining := time.Until(time.Unix(k.RevocationPostponedUntil, 0)); k.Stage != keys.Retired || remaining < 21*day || remaining > 22*day {
+			t.Errorf("key is %s for another %s, want it retired for almost 22 days", k.Stage, remaining)
+		}
+	})
+}
+
+// A jump that is small enough to be followed is worked off at half speed, without an issue.
+func TestClusterTimeReturnsAfterSmallJump(t *testing.T) {
+	runSimOfSize(t, 1, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		sim.allowSmallTimeJump()
+		sim.setAllClocks(10 * time.Minute)
+		n := sim.waitLeader()
+		sim.waitUntil("cluster time to follow", 2*time.Minute, func() bool { return time.Until(n.Now()) > 9*time.Minute })
+		sim.setAllClocks(0)
+		time.Sleep(2 * time.Minute)
+		sim.waitClockIssues("")
+		time.Sleep(20 * time.Minute)
+		sim.wantTrueTime()
+	})
+}
+
+func (sim *simCluster) allowSmallTimeJump() {
+	sim.mu.Lock()
+	defer sim.mu.Unlock()
+	sim.maxTimeAhead = maxUnconfirmedJump
 }

@@ -19,10 +19,12 @@ import (
 
 // corruptState changes a node's state without a log entry, as faulty memory or a bug would. No
 // write may be in progress.
-func corruptState(t testing.TB, n *Node) {
+func corruptState(t testing.TB, n *Node) { corruptStateWithTenant(t, n, "ghost") }
+
+func corruptStateWithTenant(t testing.TB, n *Node, tenant string) {
 	t.Helper()
 	st := n.State()
-	bad, results, _ := st.Apply(st.Index(), []state.Entry{{At: st.Time(), Actor: "test", Command: accounts.AddTenant{ID: "ghost", Name: "Ghost"}}})
+	bad, results, _ := st.Apply(st.Index(), []state.Entry{{At: st.Time(), Actor: "test", Command: accounts.AddTenant{ID: tenant, Name: tenant}}})
 	if results[0].Rejection != nil {
 		t.Fatalf("AddTenant was rejected: %v", results[0].Rejection)
 	}

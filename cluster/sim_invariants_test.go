@@ -42,7 +42,7 @@ func (sim *simCluster) checkStateInvariants(n *Node, st state.State) {
 			sim.t.Errorf("%s: checksums of %s and %s differ at index %d", sim.elapsed(), id, other, index)
 		}
 	}
-	if ahead := time.Duration(st.Time()-time.Now().Unix()) * time.Second; ahead > maxClockSkew {
+	if ahead := time.Duration(st.Time()-time.Now().Unix()) * time.Second; ahead > maxClockSkew+sim.maxTimeAhead {
 		sim.t.Errorf("%s: cluster time is %s ahead of the true time, want at most maxClockSkew", sim.elapsed(), ahead)
 	}
 	for d := range st.Domains(state.ID{}) {
@@ -150,7 +150,7 @@ func (sim *simCluster) wantRetiredKeysNotOverdue(id string, n *Node) {
 	st := n.State()
 	for d := range st.Domains(state.ID{}) {
 		pool, _ := st.PlatformConfig().Pool(d.Pool)
-		limit := time.Now().Add(pool.RotationPolicy.SignerCacheTTL + pool.RotationPolicy.MinRetireInterval + time.Minute)
+		limit := time.Now().Add(pool.RotationPolicy.SignerCacheTTL + pool.RotationPolicy.RetireInterval + time.Minute)
 		for _, k := range d.Ring().Keys {
 			if until := time.Unix(k.RevocationPostponedUntil, 0); k.Stage == keys.Retired && until.After(limit) {
 				sim.t.Errorf("%s: %s, key %s of %s: stays retired until %s, %s from now, want at most the policy's maximum", sim.elapsed(), id, k.Selector, d.Name, until.UTC(), time.Until(until))

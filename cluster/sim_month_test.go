@@ -7,7 +7,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
 )
@@ -323,7 +322,7 @@ func TestClockJumpsRevokeNothingEarly(t *testing.T) {
 			// No two clocks agree.
 			sim.clocks[id].setSkew(time.Duration(i-1) * time.Hour)
 		}
-		sim.checkClusterTime(leader, true, "apart")
+		sim.checkClusterTime(leader, "apart")
 		sim.healAndVerify()
 		time.Sleep(20 * day)
 		if c := sim.totals(); c.keysActivated < 6 || c.keysRevoked < 4 {
@@ -337,7 +336,7 @@ func (sim *simCluster) skewClock(leader *Node, id string, skew time.Duration, i 
 	sim.t.Helper()
 	sim.counts.faults++
 	sim.clocks[id].setSkew(skew)
-	sim.checkClusterTime(leader, id == leader.config.ID, fmt.Sprintf("%s-%d", id, i))
+	sim.checkClusterTime(leader, fmt.Sprintf("%s-%d", id, i))
 	sim.clocks[id].setSkew(0)
 	sim.breakConnections(id)
 	sim.waitUntil("cluster time to match the true time", 3*time.Hour, func() bool {
@@ -355,30 +354,18 @@ func (sim *simCluster) breakConnections(id string) {
 	sim.heal()
 }
 
-// checkClusterTime writes through leader for two hours, and checks that cluster time stands still
-// if wantFrozen is set and advances otherwise.
-func (sim *simCluster) checkClusterTime(leader *Node, wantFrozen bool, name string) {
+// checkClusterTime writes through leader for two hours while some clock is wrong. Cluster time must
+// advance with the true time, and the leader must report the clock.
+func (sim *simCluster) checkClusterTime(leader *Node, name string) {
 	sim.t.Helper()
-	time.Sleep(5 * time.Minute)
-	must(sim.t, sim.trackedWrite(leader, "first-"+name, time.Minute))
-	from := leader.State().Time()
-	before := sim.totals()
-	const hours = 2 // kept short, because a leader with an untrusted clock polls often
-	for i := range hours {
+	for i := range 2 {
 		time.Sleep(time.Hour)
 		must(sim.t, sim.trackedWrite(leader, fmt.Sprintf("hour-%s-%d", name, i), time.Minute))
 	}
-	advanced := time.Duration(leader.State().Time()-from) * time.Second
-	after := sim.totals()
-	switch {
-	case !wantFrozen && (advanced-hours*time.Hour).Abs() > time.Second:
-		// Timestamps have a resolution of one second.
-		sim.t.Errorf("%s: with one follower's clock wrong, cluster time advanced by %s, want 2h", sim.elapsed(), advanced)
-	case wantFrozen && advanced != 0:
-		sim.t.Errorf("%s: with an untrusted leader clock, cluster time advanced by %s, want 0", sim.elapsed(), advanced)
-	case wantFrozen && (after.keysActivated != before.keysActivated || after.keysRevoked != before.keysRevoked):
-		sim.t.Errorf("%s: keys were activated or revoked while cluster time stood still", sim.elapsed())
-	case wantFrozen && !strings.Contains(issueMessages(leader), "clock is"):
+	if lag := time.Since(time.Unix(leader.State().Time(), 0)); lag.Abs() > clockTolerance {
+		sim.t.Errorf("%s: cluster time is %s behind the true time, want it to ignore the wrong clock", sim.elapsed(), lag)
+	}
+	if issuesWithCode(leader, "clock_skew") == "" {
 		sim.t.Errorf("%s: issues = %q, want one about the clock", sim.elapsed(), issueMessages(leader))
 	}
 }

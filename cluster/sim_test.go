@@ -44,8 +44,9 @@ type simCluster struct {
 
 	// mu guards the fields below.
 	mu                      sync.Mutex
-	splitBrain              bool     // there are two clusters, so states are no longer compared
-	expectedMembers         []string // the nodes that the operator regards as members
+	splitBrain              bool          // there are two clusters, so states are no longer compared
+	maxTimeAhead            time.Duration // how far cluster time may be ahead, besides maxClockSkew
+	expectedMembers         []string      // the nodes that the operator regards as members
 	joinedByToken           map[string]bool
 	running                 map[string]*Node
 	lastSerials             map[nodeZone]uint32
@@ -270,15 +271,23 @@ func simDNSAddress(i int) netip.AddrPort {
 // openNode opens a node without starting it.
 func (sim *simCluster) openNode(id string) *Node {
 	sim.t.Helper()
+	n, err := sim.openOnHost(id, sim.nodeConfig(id))
+	must(sim.t, err)
+	return n
+}
+
+// openOnHost opens a node that uses the network and the clock of the given host.
+func (sim *simCluster) openOnHost(host string, config Config) (*Node, error) {
 	tuning := sim.tuning
-	tuning.network = sim.network.forHost(id)
-	clock := sim.clocks[id]
+	tuning.network = sim.network.forHost(host)
+	clock := sim.clocks[host]
 	clock.jumpBetween(time.Time{}, time.Time{}) // a new process has not seen earlier jumps
 	tuning.certificateClock, tuning.clockJumpBetween = clock.now, clock.jumpBetween
-	n, err := openWithTuning(sim.nodeConfig(id), tuning)
-	must(sim.t, err)
-	sim.attachLeaderJobs(n)
-	return n
+	n, err := openWithTuning(config, tuning)
+	if err == nil {
+		sim.attachLeaderJobs(n)
+	}
+	return n, err
 }
 
 // start opens and starts nodes, as authd serve does.
@@ -292,20 +301,26 @@ func (sim *simCluster) start(ids ...string) {
 		}
 		sim.mu.Unlock()
 		must(sim.t, n.Start())
-		for i, m := range sim.members {
-			if m.ID == id {
-				n.ServingNodes.SetDNSAddress(simDNSAddress(i))
-			}
-		}
-		sim.nodes[id] = n
-		sim.mu.Lock()
-		sim.running[id] = n
-		sim.mu.Unlock()
-		if !sim.skipInvariants {
-			sim.invariantWatchers.Go(func() { sim.watchInvariants(n) })
-		}
-		sim.invariantWatchers.Go(func() { sim.markListeningWhenCaughtUp(n) })
+		sim.register(n)
 	}
+}
+
+// register adds a started node to the running ones.
+func (sim *simCluster) register(n *Node) {
+	id := n.config.ID
+	for i, m := range sim.members {
+		if m.ID == id {
+			n.ServingNodes.SetDNSAddress(simDNSAddress(i))
+		}
+	}
+	sim.nodes[id] = n
+	sim.mu.Lock()
+	sim.running[id] = n
+	sim.mu.Unlock()
+	if !sim.skipInvariants {
+		sim.invariantWatchers.Go(func() { sim.watchInvariants(n) })
+	}
+	sim.invariantWatchers.Go(func() { sim.markListeningWhenCaughtUp(n) })
 }
 
 // markListeningWhenCaughtUp marks the node's DNS listeners as open once it has caught up with its

@@ -1,0 +1,148 @@
+package cluster
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// followAdvice plays an operator who does what the nodes' issues and errors say, and the supervisor
+// that restarts fenced processes. It returns once the cluster has been healthy for longer than the
+// interval of its periodic checks.
+func (sim *mistakeSim) followAdvice() {
+	sim.t.Helper()
+	const pollInterval = 10 * time.Second
+	start := time.Now()
+	lastProblem, lastLeader := start, start
+	for time.Since(lastProblem) <= sim.tuning.peerCheckInterval+pollInterval {
+		startErrs := sim.restartNodes()
+		time.Sleep(pollInterval)
+		var leader *Node
+		for _, n := range sim.nodes {
+			if n.isLeader() {
+				leader, lastLeader = n, time.Now()
+			}
+		}
+		problems := sim.handleIssues(leader)
+		for _, id := range slices.Sorted(maps.Keys(startErrs)) {
+			problems = append(problems, startErrs[id].Error())
+			if !strings.Contains(startErrs[id].Error(), "authd node rejoin") {
+				sim.t.Fatalf("%s: %s does not start, and gives no advice: %v", sim.elapsed(), id, startErrs[id])
+			}
+			if leader != nil {
+				sim.rejoin(id)
+			}
+		}
+		if leader == nil && time.Since(lastLeader) > 2*time.Minute {
+			sim.recoverFromBestNode()
+			lastLeader = time.Now()
+		}
+		if len(problems) > 0 || leader == nil {
+			lastProblem = time.Now()
+		}
+		if time.Since(start) > 15*time.Minute {
+			sim.t.Fatalf("%s: the advice has not helped; problems: %q", sim.elapsed(), problems)
+		}
+	}
+}
+
+// restartNodes starts the nodes that are stopped or need a new process, and returns the errors by
+// node.
+func (sim *mistakeSim) restartNodes() map[string]error {
+	errs := make(map[string]error)
+	for _, id := range sim.memberIDs() {
+		if n := sim.nodes[id]; n != nil && isClosed(n.RestartNeeded()) {
+			sim.stop(id)
+		}
+		if sim.nodes[id] == nil {
+			if err := sim.tryStart(id); err != nil {
+				sim.note("%v", err)
+				errs[id] = err
+			}
+		}
+	}
+	return errs
+}
+
+// handleIssues applies the remedy of each issue that concerns the cluster's health, and returns the
+// issues. The leader may be nil.
+func (sim *mistakeSim) handleIssues(leader *Node) (problems []string) {
+	for _, id := range sim.memberIDs() {
+		n := sim.nodes[id]
+		if n == nil {
+			continue
+		}
+		if !n.ServingNodes.listening.Load() {
+			problems = append(problems, id+" does not serve DNS")
+		}
+		for _, issue := range n.Issues() {
+			ctx, cancel := context.WithTimeout(sim.t.Context(), 20*time.Second)
+			switch issue.Code {
+			case "node_diverged":
+				if leader != nil {
+					sim.rejoin(id)
+				}
+			case "duplicate_node":
+				sim.stopClone()
+			case "clock_jump_unconfirmed":
+				sim.note("confirming the time: %v", n.ConfirmTime(ctx, Actor{ID: "test"}, time.Now()))
+			case "no_leader", "node_unreachable":
+				sim.setMovedAddresses(ctx, n)
+			case "node_fenced", "clock_skew", "catching_up", "voting_suspended", "not_a_member", "state_diverged", "split_brain", "node_certificate_problem":
+			default:
+				cancel()
+				continue // the damage is harmless, as in an audit log
+			}
+			cancel()
+			problems = append(problems, id+": "+issue.Message)
+		}
+	}
+	return problems
+}
+
+// setMovedAddresses does what authd node set-address does on n, for each member that has moved.
+func (sim *mistakeSim) setMovedAddresses(ctx context.Context, n *Node) {
+	for _, m := range n.Members.listOthers() {
+		if address := sim.member(m.ID).Address; address != m.Address {
+			m.Address = address
+			sim.note("setting the address of %s: %v", m.ID, n.Members.Add(ctx, m))
+		}
+	}
+}
+
+// rejoin does what authd node rejoin does.
+func (sim *mistakeSim) rejoin(id string) {
+	sim.note("%s rejoins", id)
+	_, err := RequestRejoin(sim.dataDir(id), time.Now())
+	must(sim.t, err)
+	sim.stopIfRunning(id, sim.stop)
+}
+
+// recoverFromBestNode rebuilds the cluster from the node that has the longest history, and adds the
+// other nodes again.
+func (sim *mistakeSim) recoverFromBestNode() {
+	var best *Recovery
+	for _, id := range sim.memberIDs() {
+		sim.stopIfRunning(id, sim.stop)
+		r, err := OpenRecovery(id, sim.dataDir(id), sim.member(id).Address, sim.nodeConfig(id).Logger)
+		if err != nil {
+			sim.note("%v", err)
+		} else if best == nil || r.LastIndex > best.LastIndex {
+			best = r
+		}
+	}
+	if best == nil {
+		sim.t.Skipf("%s: the only copy of the data is unreadable, so the advice is to restore a backup", sim.elapsed())
+	}
+	survivor := best.Survivor.ID
+	sim.note("recovering from %s", survivor)
+	mustCommitRecovery(sim.t, best, "test")
+	must(sim.t, sim.tryStart(survivor))
+	leader := sim.waitLeader(survivor)
+	for _, id := range sim.memberIDsExcept(survivor) {
+		sim.rejoin(id)
+		must(sim.t, leader.Members.Add(timeoutContext(sim.t, time.Minute), Member{ID: id, Address: sim.member(id).Address}))
+	}
+}
