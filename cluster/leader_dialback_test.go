@@ -44,7 +44,25 @@ func (fw *firewallNetwork) Dial(ctx context.Context, address string) (net.Conn, 
 	if blocked {
 		return nil, syscall.EHOSTUNREACH
 	}
-	return new(net.Dialer).DialContext(ctx, "tcp", address)
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	return firewallConn{conn, fw, address}, err
+}
+
+// A firewallConn fails once its address is blocked, even if it was dialed before.
+type firewallConn struct {
+	net.Conn
+	fw      *firewallNetwork
+	address string
+}
+
+func (c firewallConn) Write(b []byte) (int, error) {
+	c.fw.mu.Lock()
+	blocked := c.fw.blockedAddresses[c.address]
+	c.fw.mu.Unlock()
+	if blocked {
+		return 0, syscall.EHOSTUNREACH
+	}
+	return c.Conn.Write(b)
 }
 
 func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
