@@ -158,6 +158,7 @@ test-long: packages
 	$(RACE) ./internal/leader
 	AUTHD_IMPORT=5000 AUTHD_CHECKED=500 $(LONG) ./internal/leader -run 'ImportAtOneProvider|FlakyDNS'
 	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
+	AUTHD_MISTAKE_SEEDS=10 $(LONG) ./cluster -run WrongClocksAndDisks
 	AUTHD_LIFE_STEPS=100000 $(LONG) ./cluster/state -run EverySignatureVerifies
 	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary
 

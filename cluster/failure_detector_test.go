@@ -33,7 +33,7 @@ func newSlowElectionCluster(t *testing.T) *testCluster {
 
 // sendTimeoutNow makes one node ask another to start an election.
 func sendTimeoutNow(from, to *Node) error {
-	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(from.config.ID)}}
+	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(from.config.ID), Addr: []byte(from.raftTransport.LocalAddr())}}
 	return from.raftTransport.TimeoutNow(raft.ServerID(to.config.ID), to.raftTransport.LocalAddr(), req, new(raft.TimeoutNowResponse))
 }
 

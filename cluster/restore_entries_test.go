@@ -302,14 +302,15 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var a applier
 			defer a.abortRestore()
-			before := state.Empty()
-			a.beginBatch(before)
+			unchanged := state.Empty().NewApplier() // sees the same entries, but not their contents
+			a.beginBatch(state.Empty())
 			var last any
 			for i, data := range tc.entries {
 				l := &raft.Log{Index: uint64(i + 1), Term: 1, Type: raft.LogCommand, Data: data}
 				if tc.terms != nil {
 					l.Term = tc.terms[i]
 				}
+				unchanged.RecordEntry(l.Index, l.Term, logEntryID(l))
 				e, err := decodeEntry(l)
 				must(t, err)
 				if last, err = a.applyEntry(l, e); (err != nil) != (tc.want == "error" && i == len(tc.entries)-1) {
@@ -325,6 +326,7 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 			case tc.want != "" && (!strings.Contains(rejection, tc.want) || a.didRestore):
 				t.Errorf("rejection = %q, want %q and no restore", rejection, tc.want)
 			}
+			before, _ := unchanged.Finish()
 			if tc.want != "" && st.WithRaftIndex(0).Checksum() != before.Checksum() {
 				t.Error("failed restore changed the state")
 			}

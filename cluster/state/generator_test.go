@@ -181,6 +181,10 @@ func (g *commandGenerator) nonDomainCommand() Command {
 		if g.oneIn("webhook", 2) {
 			return g.webhookCommand()
 		}
+		if g.oneIn("time jump", 2) {
+			g.now += rapid.Int64Range(1, 30*day).Draw(g.t, "jump")
+			return AdvanceTime{To: g.now + 1}
+		}
 		return CheckConsistency{}
 	case 18:
 		return g.nodeCommand()

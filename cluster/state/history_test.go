@@ -167,6 +167,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		platform.PutZone{Apex: mustName("third.example"), Contact: mustName("hostmaster.p-dns.test")},
 		platform.RemoveZone{Apex: mustName("third.example")},
 		CheckConsistency{},
+		AdvanceTime{To: f.now + 1},
 	}
 }
 
