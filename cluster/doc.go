@@ -41,6 +41,8 @@
 //   - [Node.StorageVersion] reports the progress of a rolling upgrade.
 //   - [Node.Issues] lists the problems that need an operator. A node whose disk or data has failed
 //     is fenced: it leaves Raft, but still answers DNS queries.
+//   - [RequestRejoin] makes a node set its data aside and fetch the cluster's. [OpenRecovery]
+//     rebuilds the cluster from one node, and [Node.ConfirmTime] accepts a large jump of the clocks.
 //
 // # Subpackages
 //
@@ -97,8 +99,13 @@
 //   - Restoring a backup is a series of log entries. It is therefore ordered with all other
 //     changes, and happens on all nodes or on none.
 //   - Nodes compare their states every hour, because a bug could make them diverge without Raft
-//     noticing. A node that differs from the majority replaces its data. Each node also verifies
-//     its own state continuously, because faulty memory can change data without a write.
+//     noticing. A node that differs from the majority fences itself. Each node also verifies its
+//     own state continuously, because faulty memory can change data without a write.
+//   - A node never destroys data by itself, because it may hold the only good copy. A diverged node
+//     stays fenced across restarts until an operator chooses the data to keep.
+//   - Raft assumes that no disk is rolled back or cloned. A leader therefore fences itself if its
+//     log lacks or contradicts an entry that a member has applied, and nodes reject a second
+//     process that uses a peer's identity.
 //   - authd works around several weaknesses of hashicorp/raft. The unexported type transport lists
 //     each workaround with its reason. For example, followers learn that an entry is committed
 //     after 0.9 ms instead of 93 ms (medians).

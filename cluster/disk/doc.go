@@ -5,6 +5,10 @@
 // snapshots. A disk error fences the node, because hashicorp/raft would panic on it.
 // [Store.IsStalled] reveals a write that hangs.
 //
+// The log refuses to truncate entries that the node has applied ([ErrApplied]). [MoveStore] moves a
+// store that is no longer used to [SetAsideDir], which only an operator deletes. [OpenReadOnly]
+// inspects a store without writing to it.
+//
 // The package does not decide when a snapshot is due, what an entry means, or what a node may do
 // after losing entries, and it does not monitor free disk space. Package cluster does those things.
 //
