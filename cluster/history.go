@@ -82,10 +82,6 @@ func (n *Node) verifyHistory(id string, r peerCheckResponse, term uint64) error 
 // verifyFollower checks the history of a member before this node, the leader of term, sends it
 // entries or a snapshot.
 func (n *Node) verifyFollower(id string, term uint64) error {
-	// Otherwise a lagging follower could apply this node's entries before the conflict is found.
-	if !n.waitAsLeader(n.ctx, n.peerChecker.mayReplicate) {
-		return ErrNoLeader
-	}
 	ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
 	defer cancel()
 	var r peerCheckResponse
@@ -95,7 +91,17 @@ func (n *Node) verifyFollower(id string, term uint64) error {
 	if r.Fenced {
 		return fmt.Errorf("%s is fenced", id)
 	}
-	return n.verifyHistory(id, r, term)
+	if err := n.verifyHistory(id, r, term); errors.Is(err, errNewerTerm) && r.Term > term {
+		return nil // the member rejects the entries, which is how Raft learns of the later term
+	} else if err != nil {
+		return err
+	}
+	// Wait for the other members' replies, or a lagging follower could apply this node's entries
+	// before a conflict is found.
+	if !n.waitAsLeader(n.ctx, n.peerChecker.mayReplicate) {
+		return ErrNoLeader
+	}
+	return nil
 }
 
 // conflictPollInterval is how often a node that is fenced because of a peer's history checks

@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -94,5 +95,53 @@ func TestNewVoterIsElectedByNodeThatMissedItsPromotion(t *testing.T) {
 			t.Fatalf("%s knows of the promotion, so the test proves nothing", behind)
 		}
 		must(t, sim.trackedWrite(sim.waitLeader(others...), "after", time.Minute))
+	})
+}
+
+// The only voter of two nodes is restored to a disk from several terms ago.
+func TestRestoredSoleVoterFencesItself(t *testing.T) {
+	runSimOfSize(t, 2, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		time.Sleep(time.Minute) // the leader demotes the other node
+		voter := sim.waitLeader().config.ID
+		other := sim.memberIDsExcept(voter)[0]
+		sim.stop(voter)
+		snapshot := t.TempDir()
+		must(t, os.CopyFS(snapshot, os.DirFS(sim.dataDir(voter))))
+		for i := range 3 {
+			sim.start(voter)
+			must(t, sim.trackedWrite(sim.waitLeader(), fmt.Sprint("lost-", i), time.Minute))
+			time.Sleep(time.Second)
+			sim.stop(voter)
+		}
+		must(t, os.RemoveAll(sim.dataDir(voter)))
+		must(t, os.CopyFS(sim.dataDir(voter), os.DirFS(snapshot)))
+		sim.mu.Lock()
+		sim.splitBrain = true
+		sim.forgetNodeObservations(voter)
+		sim.mu.Unlock()
+		sim.start(voter)
+		n := sim.nodes[voter]
+		sim.waitUntil("the voter to fence itself", time.Minute, func() bool {
+			if sim.trackedWrite(n, "on-old-data", time.Second) == nil {
+				t.Fatal("the restored voter accepted a write")
+			}
+			return n.divergence() != nil
+		})
+		if !hasTenant(sim.nodes[other], "lost-2") {
+			t.Errorf("%s has lost an acknowledged write", other)
+		}
+
+		// The operator keeps the restored data, so the voter resumes.
+		sim.stop(other)
+		_, err := RequestRejoin(sim.dataDir(other), time.Now())
+		must(t, err)
+		sim.mu.Lock()
+		sim.forgetNodeObservations(other)
+		sim.mu.Unlock()
+		sim.start(other)
+		sim.waitUntil("the voter to ask for a restart", time.Minute, func() bool { return isClosed(n.RestartNeeded()) })
+		sim.stop(voter)
+		sim.start(voter)
+		must(t, sim.trackedWrite(sim.waitLeader(), "resumed", time.Minute))
 	})
 }

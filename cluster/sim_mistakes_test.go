@@ -185,8 +185,8 @@ func (sim *mistakeSim) rollBackDisks(ids ...string) {
 	for _, id := range ids {
 		copies[id] = sim.copyDataDir(id)
 	}
-	if sim.rand.IntN(2) == 0 {
-		// After the rollback, the nodes will reuse the term that this restart begins.
+	for range sim.rand.IntN(4) {
+		// After the rollback, the nodes will reuse the terms that these restarts begin.
 		sim.stop(ids[0])
 		must(sim.t, sim.tryStart(ids[0]))
 		sim.waitLeader()
