@@ -119,7 +119,13 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	setAside, err := RequestRejoin(c.dataDir(id), time.Now())
 	must(t, err)
 	c.start(id)
+	eventually(t, "the rejoining node to hear from the leader", func() bool { return c.nodes[id].Leader() != "" })
+	c.stop(id) // before it has asked how far it must catch up
+	c.start(id)
 	restarted := c.nodes[id]
+	if !restarted.mustAbstainFromElections() {
+		t.Error("node that restarted while it was rejoining takes part in elections")
+	}
 	if r, err := OpenRecovery(id, setAside, "", restarted.logger); err != nil || r.NumDomains != 1 {
 		t.Errorf("OpenRecovery(%s) = %+v, %v; want the old data", setAside, r, err)
 	}

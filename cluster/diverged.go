@@ -26,6 +26,9 @@ const (
 	// rejoinMarkerFile makes the next process set the data aside. It holds the name of the
 	// directory to use, so that an interrupted move continues there.
 	rejoinMarkerFile = "rejoin"
+	// rejoiningMarkerFile exists from then until the node has caught up. The node is a new member
+	// for that long, even if it restarts with part of the log.
+	rejoiningMarkerFile = "rejoining"
 )
 
 // A divergedError is the reason why a node's data cannot be trusted to be the cluster's.
@@ -143,18 +146,54 @@ func setDataAside(dir, path string) error {
 	if err := disk.MoveStore(dir, path, divergedMarkerFile, supersededMarkerFile, knownPeersFile); err != nil {
 		return fmt.Errorf("moving the data to %s: %w", path, err)
 	}
-	if err := os.Remove(filepath.Join(dir, rejoinMarkerFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	return nil
+}
+
+// IsRejoinRequested reports whether the data in dir has yet to be set aside after [RequestRejoin].
+func IsRejoinRequested(dir string) bool {
+	_, ok := pendingRejoinPath(dir, time.Time{})
+	return ok
+}
+
+// CancelRejoin withdraws a request to rejoin, and lets a node that is waiting for the cluster's data
+// start without it.
+func CancelRejoin(dir string) error {
+	return errors.Join(removeIfExists(filepath.Join(dir, rejoinMarkerFile)), removeIfExists(filepath.Join(dir, rejoiningMarkerFile)))
+}
+
+func removeIfExists(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil
 }
 
-// carryOutRejoin sets this node's data aside if that has been requested.
-func (n *Node) carryOutRejoin() error {
-	path, ok := pendingRejoinPath(n.config.DataDir, n.config.Now())
-	if !ok {
-		return nil
+// finishRejoin removes the rejoiningMarkerFile once this node has applied index.
+func (n *Node) finishRejoin(index uint64) {
+	if n.WaitApplied(n.ctx, index) != nil {
+		return
 	}
-	n.logger.Warn("moving this node's data aside, and fetching the cluster's", "to", path)
-	return setDataAside(n.config.DataDir, path)
+	if err := errors.Join(n.disk.Applied.Sync(index), removeIfExists(filepath.Join(n.config.DataDir, rejoiningMarkerFile))); err != nil {
+		n.logger.Warn("recording that this node has rejoined", "error", err)
+	}
+}
+
+// carryOutRejoin sets this node's data aside if that has been requested, and sets n.isRejoining.
+func (n *Node) carryOutRejoin() error {
+	dir := n.config.DataDir
+	rejoining := filepath.Join(dir, rejoiningMarkerFile)
+	if path, ok := pendingRejoinPath(dir, n.config.Now()); ok {
+		n.logger.Warn("moving this node's data aside, and fetching the cluster's", "to", path)
+		if err := setDataAside(dir, path); err != nil {
+			return err
+		}
+		if err := os.Rename(filepath.Join(dir, rejoinMarkerFile), rejoining); err != nil {
+			return err
+		}
+	}
+	if _, err := os.Stat(rejoining); err == nil {
+		n.isRejoining = true
+		n.config.BootstrapMembers = nil
+	}
+	return nil
 }

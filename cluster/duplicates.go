@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"context"
+	"crypto/rand"
+	"encoding/binary"
 	"fmt"
 	"maps"
 	"slices"
@@ -16,6 +18,12 @@ import (
 // its hello. When a node sees a new ID for a peer, it dials the peer's previous address. If the
 // previous process still answers, the new one is a duplicate. The node then rejects it and says so
 // in its next hello, which makes the duplicate fence itself.
+
+func newProcessID() uint64 {
+	var b [8]byte
+	rand.Read(b[:])
+	return binary.BigEndian.Uint64(b[:]) | 1
+}
 
 // A peerProcess is one process that has used a peer's identity.
 type peerProcess struct {

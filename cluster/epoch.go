@@ -159,7 +159,7 @@ func (n *Node) recordRemovalClaim(reason error) {
 // recovered without it. It changes nothing and takes no lock, so a new process can call it while
 // the old one still runs.
 func CheckDataDir(dir string) error {
-	if _, ok := pendingRejoinPath(dir, time.Time{}); ok {
+	if IsRejoinRequested(dir) {
 		return nil // the data will be set aside
 	}
 	if err := disk.CheckStorageVersion(dir); err != nil {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -70,6 +69,7 @@ type Node struct {
 	disk          *disk.Store
 	fsm           *fsm
 	boot          bootState
+	isRejoining   bool // see rejoiningMarkerFile
 	knownPeers    *knownPeers
 	peerTransport *peer.Transport
 
@@ -120,7 +120,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	if err := c.validate(); err != nil {
 		return nil, err
 	}
-	n = &Node{config: c, tuning: t, logger: c.Logger, processID: rand.Uint64() | 1, fence: newFence(c.Logger)}
+	n = &Node{config: c, tuning: t, logger: c.Logger, processID: newProcessID(), fence: newFence(c.Logger)}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	if err := n.initPeers(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)
@@ -316,9 +316,6 @@ func (n *Node) openStores() (err error) {
 			}
 		}
 	}
-	if n.boot.hasNoRaftState && disk.HasSetAsideData(dir) {
-		n.config.BootstrapMembers = nil // the cluster exists, so the node waits for its data
-	}
 	if broken := n.disk.Snapshots.QuarantinePath(); n.boot.hasNoRaftState && len(n.config.BootstrapMembers) > 0 && broken != "" {
 		return fmt.Errorf("the snapshot in %s is unreadable and the log is missing, so this node has lost its data and would answer that no domain exists; %s", broken, disk.DamagedDataAdvice)
 	}
@@ -411,9 +408,11 @@ func (n *Node) minVotingIndex() uint64 {
 	return n.disk.Applied.Get().CatchUpIndex
 }
 
-// isJoining reports whether this process started with an empty disk and does not bootstrap the
-// cluster.
-func (n *Node) isJoining() bool { return n.boot.hasNoRaftState && len(n.config.BootstrapMembers) == 0 }
+// isJoining reports whether this process started without the cluster's data, and does not bootstrap
+// the cluster.
+func (n *Node) isJoining() bool {
+	return n.isRejoining || n.boot.hasNoRaftState && len(n.config.BootstrapMembers) == 0
+}
 
 // CatchUpProgress returns a counter that grows while this node receives log entries or snapshot
 // bytes. It also reports whether the node is currently loading a snapshot.

@@ -147,7 +147,19 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 		return NeverReachedIndex
 	}
 	applied := n.fsm.current().Index()
-	for id, r := range n.Members.pollStatus(ctx, n.Members.listOthers()) {
+	replies := n.Members.pollStatus(ctx, n.Members.listOthers())
+	for n.isJoining() && !n.knowsCatchUpIndex.Load() && len(replies) == 0 {
+		// Without a reply, a new node would take its first few entries for the whole log.
+		select {
+		case <-time.After(statusRPCTimeout):
+		case <-ctx.Done():
+			return NeverReachedIndex
+		case <-n.fence.tripped:
+			return NeverReachedIndex
+		}
+		replies = n.Members.pollStatus(ctx, n.Members.listOthers())
+	}
+	for id, r := range replies {
 		if r.CallerNotMember && r.AppliedIndex >= applied && n.Leader() == "" {
 			// A node that hears from a leader is a member.
 			n.logger.Error("this node is no longer a cluster member and must not serve DNS", "peer", id)
@@ -167,6 +179,9 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 			return NeverReachedIndex
 		}
 		n.knowsCatchUpIndex.Store(true)
+		if n.isRejoining {
+			go n.finishRejoin(required)
+		}
 	}
 	return required
 }

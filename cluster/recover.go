@@ -100,6 +100,9 @@ func (r *Recovery) readStore() (err error) {
 	if reached := max(r.AppliedIndex, store.Position.CatchUpIndex, store.LastIndex); reached > r.LastIndex {
 		r.IndexBeforeDataLoss = reached
 	}
+	if r.term == 0 && disk.HasSetAsideData(r.storeConfig.Dir) {
+		return fmt.Errorf("the data directory contains no state to recover; to use earlier data, move its files back from %s", filepath.Join(r.storeConfig.Dir, disk.SetAsideDir))
+	}
 	if r.term == 0 {
 		return errors.New("the data directory contains no state to recover; restore a backup with: authd init --restore")
 	}
@@ -201,7 +204,7 @@ func (r *Recovery) Commit(statement string) (setAsidePath string, err error) {
 	if err := disk.MoveStore(staging, dir); err != nil {
 		return "", fmt.Errorf("moving the recovered data from %s: %w", staging, err)
 	}
-	return setAsidePath, os.Remove(staging)
+	return setAsidePath, errors.Join(CancelRejoin(dir), os.Remove(staging))
 }
 
 // writeStore creates a store in dir that holds st.
