@@ -134,7 +134,8 @@ func (n *Node) checkProcessIdentity(peerID string, remote peer.Hello) error {
 }
 
 // probePreviousProcess finds out whether the previous process of a peer is still running beside the
-// next one. If so, the older one wins, unless it has diverged and the next one has not.
+// next one. If so, all nodes should choose the same winner: one that has not diverged, else the one
+// at the member's address in the Raft configuration, else the one that was seen first.
 func (n *Node) probePreviousProcess(peerID string, previous, next peerProcess, nextHasDiverged bool) {
 	ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
 	defer cancel()
@@ -144,7 +145,8 @@ func (n *Node) probePreviousProcess(peerID string, previous, next peerProcess, n
 		return
 	}
 	winner, duplicate := previous, next
-	if hello.Diverged && !nextHasDiverged {
+	nextIsConfigured := next.address != previous.address && slices.ContainsFunc(n.Members.list(), func(m Member) bool { return m.ID == peerID && m.Address == next.address })
+	if !nextHasDiverged && (hello.Diverged || nextIsConfigured) {
 		winner, duplicate = next, previous
 	}
 	n.duplicates.finishProbe(peerID, winner, duplicate)

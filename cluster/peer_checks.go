@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -93,8 +94,9 @@ func (n *Node) waitAsLeader(ctx context.Context, done <-chan struct{}) bool {
 }
 
 // handlePeerCheck adopts the leader's time, and reports this node's clocks and position.
-func (n *Node) handlePeerCheck(req peerCheckRequest) peerCheckResponse {
-	if req.LeaderTime != 0 && (n.raft() == nil || req.Term >= n.raft().CurrentTerm()) {
+func (n *Node) handlePeerCheck(peerID string, req peerCheckRequest) peerCheckResponse {
+	isFromLeader := n.raft() == nil || req.Term >= n.raft().CurrentTerm() && cmp.Or(n.Leader(), peerID) == peerID
+	if req.LeaderTime != 0 && isFromLeader {
 		before := n.Now()
 		n.clock.adoptLeaderTime(time.UnixMilli(req.LeaderTime))
 		if after := n.Now(); after.Sub(before) > maxUnconfirmedJump {

@@ -35,7 +35,7 @@ func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.CallKind,
 	case rpcStatus:
 		return n.handleStatus(peerID), nil
 	case rpcPeerCheck:
-		return decodeAndHandle(body, func(req peerCheckRequest) (peerCheckResponse, error) { return n.handlePeerCheck(req), nil })
+		return decodeAndHandle(body, func(req peerCheckRequest) (peerCheckResponse, error) { return n.handlePeerCheck(peerID, req), nil })
 	case rpcConfirmApplied:
 		return decodeAndHandle(body, func(req confirmAppliedRequest) (confirmAppliedResponse, error) {
 			return n.ServingNodes.handleConfirmApplied(ctx, req)

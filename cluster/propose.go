@@ -95,8 +95,7 @@ type commandBatch struct {
 // isExemptFromStartupChecks reports whether the leader may need b in order to complete its checks;
 // see [peerChecker].
 func (b commandBatch) isExemptFromStartupChecks() bool {
-	_, advancesTime := b.entries[0].Command.(state.AdvanceTime)
-	return advancesTime || b.isConsistencyCheck()
+	return b.isConsistencyCheck() || slices.ContainsFunc(b.entries, func(e state.Entry) bool { _, ok := e.Command.(state.AdvanceTime); return ok })
 }
 
 // splitBatches divides entries into batches that each fit in one log entry.
