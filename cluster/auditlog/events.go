@@ -58,6 +58,9 @@ const maxReplacedStateLogs = 4
 // restore.
 func (w *EventWriter) StateReplaced(events audit.Log) {
 	w.stateWasReplaced.Store(true)
+	if head, _ := events.Head(); head == 0 {
+		return // a rejoining node starts with an empty state
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.replacedStateLogs = append(w.replacedStateLogs, events)
@@ -139,7 +142,7 @@ func (w *EventWriter) gapReason(events *audit.Log) string {
 	if hash, ok := events.HashAt(w.lastSeq); ok && hash == w.lastHash {
 		return ""
 	}
-	return "a backup was restored; later events continue the backup's history"
+	return "a backup was restored, or this node had diverged; later events continue the cluster's history"
 }
 
 // write appends complete lines, the last of which is for the event with the given seq and hash.
