@@ -79,11 +79,11 @@ func compareEpochs(peerID string, local, remote peer.Hello, isMember func(id str
 	case local.Epoch == remote.Epoch:
 		return findingNone, nil
 	case remote.Epoch < local.Epoch:
-		return findingPeerInOlderEpoch, fmt.Errorf("node %q has data from before the cluster was recovered (epoch %d, current epoch %d); delete its data directory and add it again", peerID, remote.Epoch, local.Epoch)
+		return findingPeerInOlderEpoch, fmt.Errorf("node %q has data from before the cluster was recovered (epoch %d, current epoch %d); set its data aside (authd node rejoin) and add it again", peerID, remote.Epoch, local.Epoch)
 	case !isMember(peerID):
 		return findingNone, fmt.Errorf("node %q belongs to a different epoch of the cluster (epoch %d, local epoch %d) and is not a member", peerID, remote.Epoch, local.Epoch)
 	}
-	return findingSelfInOlderEpoch, fmt.Errorf("node %q belongs to a later epoch of the cluster (epoch %d, local epoch %d), because the cluster was recovered without this node; stop this node, delete its data directory and add it again", peerID, remote.Epoch, local.Epoch)
+	return findingSelfInOlderEpoch, fmt.Errorf("node %q belongs to a later epoch of the cluster (epoch %d, local epoch %d), because the cluster was recovered without this node; stop this node, set its data aside (authd node rejoin) and add it again", peerID, remote.Epoch, local.Epoch)
 }
 
 // A peerConflict records the most recent disagreement with a peer about the epoch or about this

@@ -56,7 +56,7 @@ func TestOldEpochNodesCannotElectLeader(t *testing.T) {
 			n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)) // as a starting process does
 			return n.fence.err() != nil
 		})
-		if err := n.fence.err().Error(); !strings.Contains(err, "epoch 1, local epoch 0") || !strings.Contains(err, "delete its data directory") {
+		if err := n.fence.err().Error(); !strings.Contains(err, "epoch 1, local epoch 0") || !strings.Contains(err, "authd node rejoin") {
 			t.Errorf("%s: fence error = %q, want both epochs and the remedy", id, err)
 		}
 		if hasTenant(n, "after") {

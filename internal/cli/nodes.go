@@ -265,7 +265,7 @@ func (c *nodeAddCmd) printJoinCommand(w io.Writer, invitation *api.CreatedInvita
 		fmt.Fprintf(w, "Run this on the new machine within %s. Keep it secret: it gives access to all private keys.\n  %s%s\n", validity, line, secret)
 		return
 	}
-	fmt.Fprintf(w, "Copy the file kek from an existing node to the new machine, and run this there within %s:\n  %s--kek kek %s\n", validity, line, secret)
+	fmt.Fprintf(w, "Copy the file kek from an existing node to the new machine, and run this there within %s:\n  %s--kek-file kek %s\n", validity, line, secret)
 }
 
 type nodeSetAddressCmd struct {

@@ -29,9 +29,10 @@ func (RecoverCmd) Help() string {
 new cluster from that node's disk. Committed changes that never reached this node are lost. The
 command asks for confirmation before it makes changes.
 
-First destroy the other nodes' disks. If a majority of those nodes is still running, they form a
+First destroy the other nodes' disks, or stop each node and run "authd node rejoin" there, which
+sets its data aside. If a majority of those nodes runs again with the old data, they form a
 second cluster with different keys, and customers' mail will fail. You must therefore confirm that
-the disks are destroyed. The command aborts if it can reach an old node, or if anything still
+this has been done. The command aborts if it can reach an old node, or if anything still
 answers at the name servers' addresses. If only the network has failed, repair it instead.
 
 Afterwards, add new nodes with "authd node add".
@@ -109,13 +110,13 @@ func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery,
 		return fmt.Errorf("reading peer.ca_file: %s contains no certificate", caFile)
 	}
 	if live := r.FindLiveMembers(env.Ctx, roots); len(live) > 0 {
-		return fmt.Errorf("nothing was changed: %s. If a majority is running, no data is lost: restart this node, or replace it (authd node delete, authd node add). Otherwise, first stop those nodes and destroy their data directories", strings.Join(live, "; "))
+		return fmt.Errorf("nothing was changed: %s. If a majority is running, no data is lost: restart this node, or replace it (authd node delete, authd node add). Otherwise, first stop those nodes and run on each: authd node rejoin", strings.Join(live, "; "))
 	}
 	if c.ConfirmDNSMoved {
 		return nil
 	}
 	if answering := r.FindLiveNameServers(env.Ctx); len(answering) > 0 {
-		return fmt.Errorf("nothing was changed: %s, so an old node is still running, although its peer address is unreachable from here: stop it and destroy its data directory. If a different server now uses that address, add --confirm-dns-moved", strings.Join(answering, "; "))
+		return fmt.Errorf("nothing was changed: %s, so an old node is still running, although its peer address is unreachable from here: stop it, and set its data aside (authd node rejoin). If a different server now uses that address, add --confirm-dns-moved", strings.Join(answering, "; "))
 	}
 	return nil
 }

@@ -12,6 +12,9 @@ import (
 	"authd/internal/cmdenv"
 )
 
+// rejoinStartTimeout is how long a running node may take to start the process that rejoins.
+const rejoinStartTimeout = time.Minute
+
 // RejoinCmd implements "authd node rejoin".
 type RejoinCmd struct {
 	Config string `type:"path" default:"/etc/authd-dns/authd.toml" placeholder:"FILE" help:"Path of the node's configuration file (default: ${default})."`
@@ -24,8 +27,8 @@ snapshot. The node moves its data to the set-aside subdirectory of data_dir, and
 cluster's data from the leader. Nothing is deleted. A running node keeps answering DNS queries in the
 meantime. A stopped node rejoins when it is started.
 
-The other nodes must be able to elect a leader without this one. If they cannot, as in a cluster of
-two whose first node is affected, use "authd node recover" on the node that has the good data.
+Another node must be able to become the leader. If this node is the only voter and another has the
+good data, use "authd node recover" there instead. Never rejoin a clone of a running node.
 
     authd node rejoin
 `
@@ -66,6 +69,11 @@ func (c *RejoinCmd) Run(env *cmdenv.Env) error {
 	if err != nil {
 		return fmt.Errorf("the rejoin is requested, but %s could not be reloaded: %w; restart it", config.ID, err)
 	}
-	_, err = fmt.Fprintf(env.Stdout, "%s is moving its data to %s and rejoining the cluster. To follow its progress, run: authd status\n", config.ID, path)
+	for deadline := time.Now().Add(rejoinStartTimeout); cluster.IsRejoinRequested(config.DataDir); time.Sleep(100 * time.Millisecond) {
+		if time.Now().After(deadline) || env.Ctx.Err() != nil {
+			return fmt.Errorf("the rejoin is requested, but no new process of %s has started; restart the node to carry it out", config.ID)
+		}
+	}
+	_, err = fmt.Fprintf(env.Stdout, "%s has moved its data to %s and is rejoining the cluster. To follow its progress, run: authd status\n", config.ID, path)
 	return err
 }
