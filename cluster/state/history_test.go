@@ -195,7 +195,7 @@ func commandsForRemainingEventTypes() []Command {
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}, // turns verification on, so that the next domain is pending
 		newAddDomain(testID(92), "send.waits.test", zone.ModeDelegated, "zeta"), ChangeMode{testID(92), zone.ModeCNAME},
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}},
-		RecordClusterEvent{EventType: "cluster.restored"}, RecordClusterEvent{EventType: "cluster.recovered", Node: "node-1", NodesRemovedByRecovery: []string{"node-2"}},
+		RecordClusterEvent{EventType: "cluster.time_confirmed"}, RecordClusterEvent{EventType: "cluster.restored"}, RecordClusterEvent{EventType: "cluster.recovered", Node: "node-1", NodesRemovedByRecovery: []string{"node-2"}},
 	}
 }
 

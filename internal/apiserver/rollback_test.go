@@ -196,7 +196,7 @@ func TestInvalidRotationsAreRejectedWithRemedy(t *testing.T) {
 		}
 	}
 	pool := `{"spf":["ip4:192.0.2.0/24"],"mx":[],"dkim":{"algorithms":["rsa2048"],"rotation_period":"24h"}}`
-	if resp := env.Do("PATCH", "/v1/pools/fast", pool); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "at least") {
+	if resp := env.Do("PATCH", "/v1/pools/fast", pool); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "the minimum is") {
 		t.Errorf("pool with a period below the minimum = %d %s, want 422", resp.Code, resp.Body)
 	}
 	if string(before) != string(env.EncodedState()) {
@@ -235,8 +235,8 @@ func TestRestoredDomainWithoutFreeSlotReportsReadyTime(t *testing.T) {
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/k2/revoke", `{"reason":"leaked"}`)
 	freeAt := env.ClusterTime + keys.TTLShort + keys.TTLOverrunMargin
 	resp := env.Do("POST", "/v1/domains/"+d.ID+"/restore", "")
-	if resp.Code != http.StatusConflict || resp.Problem.RetryAt == nil || resp.Problem.RetryAt.Unix() != freeAt || !strings.Contains(resp.Problem.Detail, "slot") {
-		t.Errorf("restore = %d %s, want 409 about slots with ready time %d", resp.Code, resp.Body, freeAt)
+	if resp.Code != http.StatusConflict || resp.Problem.RetryAt == nil || resp.Problem.RetryAt.Unix() != freeAt || !strings.Contains(resp.Problem.Detail, "a selector for the next") {
+		t.Errorf("restore = %d %s, want 409 about selectors with ready time %d", resp.Code, resp.Body, freeAt)
 	}
 	env.ClusterTime = freeAt
 	id, err := state.ParseID(d.ID)

@@ -148,7 +148,7 @@ func (c *checker) detectWorkingTransports(ctx context.Context) *Diagnosis {
 	hasIPv6 := transports[dnsprobe.Transport{IPv6: true}]
 	switch {
 	case !hasIPv4 && !hasIPv6 && intercepted != "" && c.usesPrivateRoots:
-		return &Diagnosis{"no_network", fmt.Sprintf("The server given with --root-server does not serve the root zone (%s).", intercepted), ResponsibleUser, "", "Specify a different root server.", false}
+		return &Diagnosis{"no_network", fmt.Sprintf("The specified root server does not serve the root zone (%s).", intercepted), ResponsibleUser, "", "Specify a different root server.", false}
 	case !hasIPv4 && !hasIPv6 && intercepted != "":
 		return &Diagnosis{"dns_intercepted", fmt.Sprintf("This network intercepts DNS queries to the root servers (%s), so results from this machine may differ from those of mail receivers.", intercepted),
 			ResponsibleUser, "", "Run the command from a network that does not intercept DNS queries.", false}
