@@ -91,7 +91,7 @@ func (c *RecoverCmd) Run(env *cmdenv.Env) (err error) {
 	if err != nil {
 		return fmt.Errorf("recovering %s: %w", config.ID, err)
 	}
-	_, err = fmt.Fprintf(env.Stdout, "Recovery is complete, and the old data is in %s. Start %s, and then add new nodes with: authd node add\n", setAside, config.ID)
+	_, err = fmt.Fprintf(env.Stdout, "The old data is in %s.\nRecovery is complete. Start %s, and then add new nodes with: authd node add\n", setAside, config.ID)
 	return err
 }
 
