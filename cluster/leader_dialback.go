@@ -29,19 +29,42 @@ const maxFailedDialBackRounds = 2
 type dialBackResponse struct {
 	Address   string `cbor:"1,keyasint,omitempty"`
 	HasLeader bool   `cbor:"2,keyasint,omitempty"`
+	// MovedMembers holds, by ID, the advertised addresses that differ from the Raft configuration.
+	// If the leader and a follower have both moved, only a third node has heard from both.
+	MovedMembers map[string]string `cbor:"3,keyasint,omitempty"`
 }
 
 // handleDialBack tries to connect to the peer that requested a dial-back.
 func (ms *Members) handleDialBack(ctx context.Context, peerID string) dialBackResponse {
 	ctx, cancel := context.WithTimeout(ctx, statusRPCTimeout)
 	defer cancel()
-	r := dialBackResponse{HasLeader: ms.node.Leader() != ""}
+	r := dialBackResponse{HasLeader: ms.node.Leader() != "", MovedMembers: ms.movedMembers()}
 	if err := ms.call(ctx, peerID, rpcStatus, statusRequest{}, nil); err != nil {
 		ms.logger.Debug("dial-back failed", "peer", peerID, "error", err)
 		return r
 	}
 	_, r.Address = ms.peers.PeerAddresses(peerID)
 	return r
+}
+
+// movedMembers returns the value of [dialBackResponse.MovedMembers].
+func (ms *Members) movedMembers() map[string]string {
+	moved := make(map[string]string)
+	for _, m := range ms.listOthers() {
+		if advertised, _ := ms.peers.PeerAddresses(m.ID); advertised != "" && advertised != m.Address {
+			moved[m.ID] = advertised
+		}
+	}
+	return moved
+}
+
+// learnAddresses records the new addresses of members that this process has not heard from.
+func (ms *Members) learnAddresses(moved map[string]string) {
+	for _, m := range ms.listOthers() {
+		if advertised, _ := ms.peers.PeerAddresses(m.ID); advertised == "" && moved[m.ID] != "" {
+			ms.peers.SetPeerAddress(m.ID, moved[m.ID])
+		}
+	}
 }
 
 // A dialBackResult summarizes which voters can connect to this node.
@@ -75,6 +98,7 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 			if err := ms.peers.Call(ctx, m.ID, m.Address, rpcDialBack, struct{}{}, &resp); err != nil {
 				return
 			}
+			ms.learnAddresses(resp.MovedMembers)
 			mu.Lock()
 			defer mu.Unlock()
 			r.hasLeader = r.hasLeader || resp.HasLeader

@@ -229,21 +229,26 @@ func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {
 	}
 }
 
+// One of the two nodes becomes the leader before the other starts, so only the third node knows
+// both addresses.
 func TestNodesSwapAddresses(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
 	var followers []string
-	for id, n := range c.nodes {
-		if n != c.waitForLeader() {
-			followers = append(followers, id)
-		}
+	for _, m := range c.waitForLeader().Members.listOthers() {
+		followers = append(followers, m.ID)
 	}
 	addresses := map[string]string{followers[0]: c.member(followers[1]).Address, followers[1]: c.member(followers[0]).Address}
 	c.stop(followers[0])
 	c.stop(followers[1])
 	c.editConfig = func(config *Config) { config.Bind = addresses[config.ID] }
-	c.start(followers...)
+	c.start(followers[0])
+	eventually(t, "the moved node to lead", func() bool {
+		leader := c.waitForLeader()
+		return leader.config.ID == followers[0] || leader.Members.transferOwnLeadership(timeoutContext(t, testTimeout), followers[0]) == nil
+	})
+	c.start(followers[1])
 	c.waitAddressesKnown(addresses)
 	for id, n := range c.nodes {
 		c.waitAllApplied(addTenant(t, n, "through-"+id))
