@@ -13,6 +13,8 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
+
+	"authd/cluster/disk"
 )
 
 // bbolt does not detect a changed byte inside an entry. Without its own checksum, the node would
@@ -188,6 +190,11 @@ func testStartWithDamagedLastEntry(t *testing.T, damage func([]byte)) {
 		must(t, store.DeleteRange(list[0].Index+1, last))
 	}
 	must(t, store.Close())
+	// The leader's jobs may have written after the snapshot. Their entries must not count as lost.
+	data, err := disk.Open(disk.Config{Dir: c.dataDir("node-1"), ID: "node-1", Logger: slog.New(slog.DiscardHandler)})
+	must(t, err)
+	must(t, data.Applied.Update(func(p *disk.Position) { p.AppliedIndex = list[0].Index }))
+	must(t, data.Close())
 	c.editLogEntry("node-1", list[0].Index, damage)
 	_, err = OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)

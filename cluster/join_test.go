@@ -140,8 +140,13 @@ func verifyHost(t *testing.T, ca, leaf *x509.Certificate, host string) error {
 	return err
 }
 
+// wholeDaysBetween replaces [wallClockJump] for a fake clock that jumps by whole days.
+// [time.Time.Add] shifts the monotonic reading too, which would hide the jump.
+func wholeDaysBetween(from, to time.Time) time.Duration { return to.Sub(from).Round(day) }
+
 func TestRenewedCertificateKeepsAPIHosts(t *testing.T) {
 	c := newTestCluster(t, 3)
+	c.tuning.clockJumpBetween = wholeDaysBetween
 	var offset atomic.Int64
 	c.editConfig = func(config *Config) {
 		if config.ID == "node-4" {
@@ -172,6 +177,7 @@ func TestRenewedCertificateKeepsAPIHosts(t *testing.T) {
 		}
 	}
 	check(first)
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "acme")) // gives every node the cluster time
 	offset.Store(int64(200 * day))
 	eventually(t, "a renewed certificate", func() bool { return identity.Certificate().Leaf.NotAfter.After(first.NotAfter) })
 	check(identity.Certificate().Leaf)
@@ -398,6 +404,7 @@ func TestCertificateRenewedBeforeExpiry(t *testing.T) {
 
 func TestCertificateFromFastClockIsValidNow(t *testing.T) {
 	c := newTestCluster(t, 3) // in a cluster of one, the fast clock would be the majority
+	c.tuning.clockJumpBetween = wholeDaysBetween
 	identity, _ := c.newIdentity(t, nil, time.Now())
 	old := identity.Certificate().Leaf
 	var offset atomic.Int64
@@ -409,12 +416,7 @@ func TestCertificateFromFastClockIsValidNow(t *testing.T) {
 	}
 	c.startAll()
 	c.installCA()
-	if n := c.waitForLeader(); n.config.ID == "node-1" {
-		// A leader detects clock jumps with the monotonic clock, but this fake clock shifts the
-		// monotonic reading too.
-		must(t, n.Members.transferOwnLeadership(timeoutContext(t, testTimeout), ""))
-		c.waitForLeader()
-	}
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "acme")) // gives every node the cluster time
 	offset.Store(int64(200 * day))
 	eventually(t, "a renewed certificate", func() bool { return identity.Certificate().Leaf.NotAfter.After(old.NotAfter) })
 	if leaf := identity.Certificate().Leaf; leaf.NotBefore.After(time.Now()) {

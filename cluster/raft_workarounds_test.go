@@ -6,8 +6,6 @@ import (
 	"errors"
 	"log/slog"
 	"net"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -274,8 +272,8 @@ func TestRepeatedSnapshotInstallsFenceNode(t *testing.T) {
 	if err := n.fence.err(); err == nil || !strings.Contains(err.Error(), "consecutive snapshots") {
 		t.Fatalf("fence error = %v, want one about consecutive snapshots", err)
 	}
-	if _, err := os.Stat(filepath.Join(c.dataDir("node-1"), divergedMarkerFile)); err != nil {
-		t.Errorf("Stat(divergedMarkerFile) = %v, want the marker to exist", err)
+	if !IsRejoinRequested(c.dataDir("node-1")) {
+		t.Error("IsRejoinRequested() = false, want true")
 	}
 }
 

@@ -58,7 +58,8 @@ type SkippedEntry struct {
 }
 
 // OpenRecovery reads the data directory of a stopped node and prepares its recovery. address is the
-// node's new peer address, or "" to keep the old one.
+// node's new peer address, or "" to keep the old one. The caller must keep the node from starting
+// until [Recovery.Commit] has returned.
 func OpenRecovery(id, dir, address string, logger *slog.Logger) (*Recovery, error) {
 	r := &Recovery{state: state.Empty(), storeConfig: disk.Config{
 		Dir: dir, ID: id, Logger: logger, RaftLogger: newRaftLogger(logger),

@@ -20,6 +20,9 @@ func TestRecoverClusterFromOneNode(t *testing.T) {
 		must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
 		want = append(want, id)
 	}
+	if _, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), "another process") {
+		t.Errorf("OpenRecovery(running node) = %v, want an error about another process", err)
+	}
 	for _, id := range []string{"node-1", "node-2", "node-3"} {
 		c.kill(id)
 	}
@@ -28,9 +31,6 @@ func TestRecoverClusterFromOneNode(t *testing.T) {
 	must(t, err)
 	if r.Survivor.ID != "node-3" || len(r.LostMembers) != 2 || r.AppliedIndex == 0 || r.LastIndex < r.AppliedIndex || r.IndexBeforeDataLoss != 0 {
 		t.Errorf("OpenRecovery() = %+v, want node-3 with 2 lost members and a complete log", r)
-	}
-	if _, err := openWithTuning(c.nodeConfig("node-3"), c.tuning); err == nil || !strings.Contains(err.Error(), "another process") {
-		t.Errorf("opening the node during a recovery = %v, want an error about another process", err)
 	}
 	mustCommitRecovery(t, r, "their disks are destroyed")
 
