@@ -62,12 +62,12 @@ type Domain struct {
 	CNAMELabels              *CNAMELabels         `json:"cname_labels,omitempty" doc:"Customer's names that point to authd, in cname mode. Returned for a single domain, and changeable with PATCH, until the domain is first verified."`
 	DNSWarnings              []string             `json:"dns_warnings,omitempty" doc:"Warnings about other records in the customer's DNS that cause problems."`
 	DNSWarningsData          []AdviceData         `json:"dns_warnings_data,omitempty" doc:"Machine-readable form of dns_warnings, in the same order."`
-	DNSCheck                 *DNSCheck            `json:"dns_check,omitempty" doc:"Last and next check of the customer's DNS. Returned for a single domain, and in lists with dns_checks=true. Omitted if there is no leader or verification is disabled."`
+	DNSCheck                 *DNSCheck            `json:"dns_check,omitempty" doc:"Last and next check of the customer's DNS. Returned for a single domain, and in lists with include_dns_checks=true. Omitted if there is no leader or verification is disabled."`
 	Keys                     []Key                `json:"keys" nullable:"false"`
 	FirstKeyExpectedAt       *time.Time           `json:"first_key_expected_at,omitempty" doc:"Time at which the first key is expected after an import. Returned for a single domain until the key exists."`
 	RecordNeededForNextKey   *NeededRecord        `json:"record_needed_for_next_key,omitempty" doc:"Present if the next key cannot be activated because the customer's DNS does not point to it. Activation is automatic once the customer adds a record. Omitted if the key is due in more than a month."`
 	DMARCResults             *DMARCResults        `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports for the domain. Omitted until a report has been received."`
-	Mail                     *MailStatus          `json:"mail,omitempty" doc:"Whether the domain's mail can currently be sent, signed and verified and, if not, the required action and responsible party. Returned for a single domain, and in lists with dns_checks=true."`
+	Mail                     *MailStatus          `json:"mail,omitempty" doc:"Whether the domain's mail can currently be sent, signed and verified and, if not, the required action and responsible party. Returned for a single domain, and in lists with include_dns_checks=true."`
 	Vendors                  []DomainVendorStatus `json:"vendors,omitempty" doc:"Status of the domain at each mail vendor, such as Amazon SES. Mail can be sent through any vendor where the state is ready. Omitted if no vendor has the domain."`
 	NotRotatingReason        string               `json:"not_rotating_reason,omitempty" doc:"Reason why scheduled key rotation is not taking place. Omitted if keys rotate on schedule."`
 	Labels                   map[string]string    `json:"labels"`
@@ -212,7 +212,7 @@ type Record struct {
 	AdviceData     *AdviceData   `json:"advice_data,omitempty" doc:"Machine-readable form of advice, for composing your own messages."`
 	Fix            RecordFix     `json:"fix,omitempty" enum:"add,change_name,change_value,change_type,wait,other" doc:"Action required of the customer. add: create the record. change_name, change_value, change_type: correct that part of the record. wait: the record exists but has not reached all name servers. other: change other records, as described in advice."`
 
-	AlternativeTXTValue       string `json:"alternative_txt_value,omitempty" doc:"Value of a TXT record to add at the same name if the customer cannot add a CNAME. authd cannot update it, so the customer must add a new key at each rotation. Omitted if the selector currently has no key. Unless keys=true, returned only if the customer already publishes a key this way."`
+	AlternativeTXTValue       string `json:"alternative_txt_value,omitempty" doc:"Value of a TXT record to add at the same name if the customer cannot add a CNAME. authd cannot update it, so the customer must add a new key at each rotation. Omitted if the selector currently has no key. Unless include_public_keys=true, returned only if the customer already publishes a key this way."`
 	QuotedAlternativeTXTValue string `json:"quoted_alternative_txt_value,omitempty" doc:"Value of alternative_txt_value as quoted strings, for control panels that accept at most 255 characters."`
 	HasTXTKey                 bool   `json:"has_txt_key,omitempty" doc:"Whether the customer published a key here as a TXT record instead of the CNAME. authd cannot update it."`
 	SafeToDelete              bool   `json:"safe_to_delete,omitempty" doc:"Whether the customer can delete this TXT record because its key is no longer valid. Deletion is required if the key was compromised."`

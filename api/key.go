@@ -37,7 +37,7 @@ type Key struct {
 	CanActivateAt    *time.Time `json:"can_activate_at" doc:"Earliest time at which the key can be activated."`
 	NextStepDueAt    *time.Time `json:"next_step_due_at" doc:"Time at which the key's next step is due. For a key replaced in an emergency, the deadline for its revocation."`
 	NextStep         KeyStep    `json:"next_step" doc:"Next step in the key's life cycle. Empty if the key is waiting for another key."`
-	PublicKey        string     `json:"public_key,omitempty" doc:"Value of the TXT record that publishes the key. Within a domain, returned only with keys=true."`
+	PublicKey        string     `json:"public_key,omitempty" doc:"Value of the TXT record that publishes the key. Within a domain, returned only with include_public_keys=true."`
 
 	// WaitingFor is set only in responses for a single domain or key.
 	WaitingFor []KeyStepBlocker `json:"waiting_for,omitempty" doc:"Nodes and signers that block the key's next step. For a standby key: nodes that do not serve its record yet. For an old key: nodes that have not reported its usage, mail vendors that still have it and, after an emergency, mail servers that have not fetched the next key. Omitted if there are none."`

@@ -9,7 +9,7 @@ type Tenant struct {
 	ID                string    `json:"id" example:"acme"`
 	Name              string    `json:"name" example:"Acme"`
 	Suspended         bool      `json:"suspended" doc:"Whether the tenant is suspended. If so, its signing documents are empty, but DNS is unchanged."`
-	DomainCount       int       `json:"domain_count" doc:"Number of the tenant's domains, including pending and leaving ones."`
+	DomainCount       int       `json:"domain_count" doc:"Number of the tenant's domains, including those that are pending or scheduled for deletion."`
 	MaxDomains        int       `json:"max_domains" doc:"Maximum number of domains that the tenant's own tokens can add. Further requests fail with status 409 and field set to tenant. Admins and imports are exempt."`
 	MemoryBytes       int       `json:"memory_bytes" doc:"Memory that the tenant's domains use on each node, in bytes, excluding the first 8192 bytes of each domain. It is 0 for most tenants."`
 	MaxMemoryBytes    int       `json:"max_memory_bytes" doc:"Maximum memory that the tenant's own tokens can allocate, in bytes. Further requests fail with status 409 and field set to tenant. Admins and imports are exempt."`

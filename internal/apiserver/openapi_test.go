@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net/http"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -40,6 +41,21 @@ func TestOpenAPIDocumentsMatchGoldenFiles(t *testing.T) {
 		}
 		if !bytes.Equal(want, render()) {
 			t.Errorf("%s differs from the generated document; if the change is intended, run: go test ./internal/apiserver -run OpenAPI -update", file)
+		}
+	}
+}
+
+// A description that says "name=true" must follow a rename of that parameter or field.
+func TestOpenAPIDescriptionsNameExistingOptions(t *testing.T) {
+	var documents []byte
+	for _, render := range newStubHandler(t).Routes().OpenAPIDocuments {
+		documents = append(documents, render()...)
+	}
+	for _, m := range regexp.MustCompile(`(\w+)=(?:true|false)`).FindAllSubmatch(documents, -1) {
+		name := string(m[1])
+		declaration := regexp.MustCompile(`"name": "` + name + `"|"` + name + `": \{[^{}]*"boolean"`)
+		if !declaration.Match(documents) {
+			t.Errorf("a description mentions %s, want the name of a parameter or boolean field", m[0])
 		}
 	}
 }

@@ -70,7 +70,7 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 		t.Errorf("keys = %+v, want an active and a standby key without public keys", d.Keys)
 	}
 	if k := h.GetDomainWithKeys(d).Keys[0]; !strings.HasPrefix(k.PublicKey, "v=DKIM1; k=rsa; p=") {
-		t.Errorf("key with keys=true = %+v, want an RSA public key", k)
+		t.Errorf("key with include_public_keys=true = %+v, want an RSA public key", k)
 	}
 	if n := len(h.WaitedIndexes); n != 1 || a.Header().Get("Authd-Raft-Index") != fmt.Sprint(h.WaitedIndexes[0]) {
 		t.Errorf("waited for indexes %v, want only Authd-Raft-Index %s", h.WaitedIndexes, a.Header().Get("Authd-Raft-Index"))
