@@ -34,7 +34,8 @@ const peerConflictTTL = time.Minute
 // authorizePeer returns an error if a peer with a valid certificate must not connect, given its
 // hello.
 func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
-	local := n.newHello(peerID)
+	local := n.newHello(peerID, remote)
+	n.recordForgottenMember(peerID, local, remote)
 	finding, err := compareEpochs(peerID, local, remote, n.Members.mayConnect)
 	switch finding {
 	case findingSelfRemoved:
@@ -111,10 +112,12 @@ func (c *peerConflict) err() error {
 }
 
 // newHello returns the hello that this node sends to a peer at the start of a connection.
-func (n *Node) newHello(peerID string) peer.Hello {
+func (n *Node) newHello(peerID string, remote peer.Hello) peer.Hello {
 	st := n.State()
+	isForgotten := n.isForgottenMember(peerID, remote)
 	return peer.Hello{
-		Epoch: st.RecoveryEpoch(), HasState: st.Index() > 0, AppliedIndex: st.Index(), RecipientNotMember: n.isKnownNonMember(peerID),
+		Epoch: st.RecoveryEpoch(), HasState: st.Index() > 0, AppliedIndex: st.Index(), RecipientNotMember: n.isKnownNonMember(peerID) && !isForgotten,
+		Position: peer.LogPosition(st.LogPosition()), LacksRecipientHistory: isForgotten,
 		ProcessID: n.processID, DuplicateProcessID: n.duplicates.lastDuplicate(peerID), Diverged: n.divergence() != nil,
 		StorageVersion: st.StorageVersion().Number, MaxStorageVersion: state.MaxStorageVersion, Release: st.StorageVersion().Release,
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"authd/cluster/peer"
 	"authd/cluster/state"
 )
 
@@ -102,6 +103,34 @@ func (n *Node) verifyFollower(id string, term uint64) error {
 		return ErrNoLeader
 	}
 	return nil
+}
+
+// isForgottenMember reports whether a peer that this node does not know as a member has applied
+// entries that are not in this node's history, as it has if this node's disk was restored to a time
+// before the peer joined. The history of a deleted node, in contrast, is part of the cluster's.
+func (n *Node) isForgottenMember(id string, remote peer.Hello) bool {
+	st := n.State()
+	if remote.Diverged || remote.Epoch != st.RecoveryEpoch() || !n.isKnownNonMember(id) {
+		return false
+	}
+	p := state.LogPosition(remote.Position)
+	return st.Contradicts(p) || n.isLeader() && p.Index > n.raft().LastIndex() // a follower may lag
+}
+
+// recordForgottenMember raises an issue if either side of a connection has forgotten the other.
+// Neither fences itself, because a nonmember must not be able to stop the cluster: it may have been
+// deleted after an attack, or belong to a lost cluster whose backup is being restored.
+func (n *Node) recordForgottenMember(peerID string, local, remote peer.Hello) {
+	var restored, forgotten string
+	switch {
+	case local.LacksRecipientHistory:
+		restored, forgotten = n.config.ID, peerID
+	case remote.LacksRecipientHistory:
+		restored, forgotten = peerID, n.config.ID
+	default:
+		return
+	}
+	n.historyConflict.record(fmt.Errorf("%[1]s does not know %[2]s as a member, and lacks changes that %[2]s has applied. The data of %[1]s was probably restored from a snapshot or a backup. The two serve different records and keys", restored, forgotten))
 }
 
 // conflictPollInterval is how often a node that is fenced because of a peer's history checks

@@ -87,6 +87,7 @@ func (n *Node) Issues() (list []Issue) {
 	addError("kek_command_failed", n.Keyring.CheckKEKCommand())
 	addError("key_generation_failed", n.Keyring.CheckGenerator())
 	addError("split_brain", n.epochConflict.err())
+	addError("history_conflict", n.historyConflict.err())
 	list = append(list, n.leaderJobRunner.jobs.Issues()...)
 	addError("audit_log_write_failed", n.auditLogs.writeErr())
 	addError("key_usage_write_failed", n.KeyUsage.SaveError())

@@ -88,6 +88,7 @@ type Node struct {
 	logTail            logTail
 	epochConflict      peerConflict
 	removalClaim       peerConflict // the last peer's claim that this node is not a member
+	historyConflict    peerConflict // see [Node.isForgottenMember]
 	removalTracker     removalTracker
 	duplicates         duplicateDetector
 	peerRejections     atomic.Uint64 // rejected connections and messages

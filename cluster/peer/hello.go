@@ -29,21 +29,30 @@ type Hello struct {
 	ProcessID, DuplicateProcessID uint64
 	// Diverged is set if the sender's data is not the cluster's.
 	Diverged bool
+	// Position identifies the last log entry that the sender has applied.
+	Position LogPosition
+	// LacksRecipientHistory is set if the recipient has applied entries that the sender's log lacks
+	// or contradicts, and the sender does not know it as a member.
+	LacksRecipientHistory bool
 }
 
+// A LogPosition has the fields of the type with the same name in package state.
+type LogPosition struct{ Index, Term, EntryID, TermID uint64 }
+
 // On the wire, a Hello is a two-byte length followed by the flags, epoch, index, storage versions,
-// release, address and process IDs. Later releases may append fields. Older releases ignore those,
-// so that they can still parse the message and find out that they are too old.
+// release, address, process IDs and position. Later releases may append fields. Older releases
+// ignore those, so that they can still parse the message and find out that they are too old.
 const (
-	helloFixedSize      = 1 + 4 + 8 + 2 + 2 + 1 // up to and including the length of Release
-	helloProcessIDsSize = 8 + 8
-	maxHelloSize        = 1 << 10
+	helloFixedSize   = 1 + 4 + 8 + 2 + 2 + 1 // up to and including the length of Release
+	helloTrailerSize = 6 * 8                 // the process IDs and the position
+	maxHelloSize     = 1 << 10
 )
 
 const (
-	flagHasState           = 1
-	flagRecipientNotMember = 2
-	flagDiverged           = 4
+	flagHasState              = 1
+	flagRecipientNotMember    = 2
+	flagDiverged              = 4
+	flagLacksRecipientHistory = 8
 )
 
 func (h Hello) encode() []byte {
@@ -57,15 +66,21 @@ func (h Hello) encode() []byte {
 	if h.Diverged {
 		flags |= flagDiverged
 	}
+	if h.LacksRecipientHistory {
+		flags |= flagLacksRecipientHistory
+	}
 	release := h.Release[:min(len(h.Release), 255)]
 	address := h.Address[:min(len(h.Address), 255)]
-	b := binary.BigEndian.AppendUint16(nil, uint16(helloFixedSize+len(release)+1+len(address)+helloProcessIDsSize))
+	b := binary.BigEndian.AppendUint16(nil, uint16(helloFixedSize+len(release)+1+len(address)+helloTrailerSize))
 	b = binary.BigEndian.AppendUint32(append(b, flags), h.Epoch)
 	b = binary.BigEndian.AppendUint64(b, h.AppliedIndex)
 	b = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(b, h.StorageVersion), h.MaxStorageVersion)
 	b = append(append(b, byte(len(release))), release...)
 	b = append(append(b, byte(len(address))), address...)
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, h.ProcessID), h.DuplicateProcessID)
+	for _, v := range []uint64{h.ProcessID, h.DuplicateProcessID, h.Position.Index, h.Position.Term, h.Position.EntryID, h.Position.TermID} {
+		b = binary.BigEndian.AppendUint64(b, v)
+	}
+	return b
 }
 
 func readHello(r io.Reader) (h Hello, err error) {
@@ -82,14 +97,16 @@ func readHello(r io.Reader) (h Hello, err error) {
 	}
 	release, rest := cutLengthPrefixedString(b[helloFixedSize-1:])
 	address, rest := cutLengthPrefixedString(rest)
-	var processIDs [helloProcessIDsSize]byte
-	copy(processIDs[:], rest)
+	var trailer [helloTrailerSize]byte
+	copy(trailer[:], rest)
+	word := func(i int) uint64 { return binary.BigEndian.Uint64(trailer[8*i:]) }
 	return Hello{
 		Epoch: binary.BigEndian.Uint32(b[1:]), AppliedIndex: binary.BigEndian.Uint64(b[5:]),
 		HasState: b[0]&flagHasState != 0, RecipientNotMember: b[0]&flagRecipientNotMember != 0,
 		StorageVersion: binary.BigEndian.Uint16(b[13:]), MaxStorageVersion: binary.BigEndian.Uint16(b[15:]),
 		Release: release, Address: address, Diverged: b[0]&flagDiverged != 0,
-		ProcessID: binary.BigEndian.Uint64(processIDs[:]), DuplicateProcessID: binary.BigEndian.Uint64(processIDs[8:]),
+		ProcessID: word(0), DuplicateProcessID: word(1), Position: LogPosition{word(2), word(3), word(4), word(5)},
+		LacksRecipientHistory: b[0]&flagLacksRecipientHistory != 0,
 	}, nil
 }
 
@@ -111,19 +128,22 @@ func (t *Transport) exchangeHello(ctx context.Context, c net.Conn, peer string, 
 	}
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	local := t.cfg.LocalHello(peer)
-	if t.advertise != nil {
-		local.Address = t.advertise.String()
+	send := func() error {
+		local := t.cfg.LocalHello(peer, remote)
+		if t.advertise != nil {
+			local.Address = t.advertise.String()
+		}
+		_, err := c.Write(local.encode())
+		return err
 	}
-	msg := local.encode()
 	if isClient {
-		_, err = c.Write(msg)
+		err = send()
 	}
 	if err == nil {
 		remote, err = readHello(c)
 	}
 	if err == nil && !isClient {
-		_, err = c.Write(msg)
+		err = send()
 	}
 	if err != nil {
 		return remote, fmt.Errorf("exchanging hello: %w", err)

@@ -51,8 +51,9 @@ type Config struct {
 	// Logger receives messages for the operator.
 	Logger *slog.Logger
 
-	// LocalHello returns the Hello to send to peer.
-	LocalHello func(peer string) Hello
+	// LocalHello returns the Hello to send to peer. If the peer has dialed, remote is its Hello.
+	// Otherwise remote is zero.
+	LocalHello func(peer string, remote Hello) Hello
 	// Authorize is called after peer has presented its certificate and its Hello. A non-nil error
 	// rejects the connection.
 	Authorize func(peer string, remote Hello) error

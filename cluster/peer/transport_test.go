@@ -106,7 +106,7 @@ func startTransportWith(t *testing.T, c *tls.Config, configure func(*Transport),
 	var err error
 	tr.Transport, err = New(Config{
 		TLS: c, Logger: slog.New(slog.DiscardHandler),
-		LocalHello: func(string) Hello { return Hello{} },
+		LocalHello: func(string, Hello) Hello { return Hello{} },
 		Authorize: func(peer string, _ Hello) error {
 			if !slices.Contains(members, peer) {
 				return errors.New("not a member")
@@ -197,7 +197,7 @@ func TestEitherEndCanRejectHello(t *testing.T) {
 	ca := newTestCA(t)
 	newNode := func(id string, hello Hello, wantEpoch uint32) *testTransport {
 		return startTransportWith(t, ca.tlsConfig(id), func(tr *Transport) {
-			tr.cfg.LocalHello = func(string) Hello { return hello }
+			tr.cfg.LocalHello = func(string, Hello) Hello { return hello }
 			tr.cfg.Authorize = func(_ string, remote Hello) error {
 				if remote.Epoch != wantEpoch {
 					return fmt.Errorf("epoch %d", remote.Epoch)
@@ -221,7 +221,7 @@ func TestEitherEndCanRejectHello(t *testing.T) {
 			t.Errorf("%s: call error = %v, want success = %t", name, err, c.ok)
 		}
 	}
-	for _, h := range []Hello{{}, {Epoch: 1 << 31, HasState: true, AppliedIndex: 1 << 63, RecipientNotMember: true}, {HasState: true}, {RecipientNotMember: true}, {StorageVersion: 1, MaxStorageVersion: 2, Release: "v1.1.0"}} {
+	for _, h := range []Hello{{}, {Epoch: 1 << 31, HasState: true, AppliedIndex: 1 << 63, RecipientNotMember: true}, {HasState: true}, {Position: LogPosition{1, 2, 3, 4}, LacksRecipientHistory: true}, {RecipientNotMember: true}, {StorageVersion: 1, MaxStorageVersion: 2, Release: "v1.1.0"}} {
 		if got, err := readHello(bytes.NewReader(append(h.encode(), "more"...))); err != nil || got != h {
 			t.Errorf("round trip of %+v = %+v, want it unchanged", h, got)
 		}

@@ -44,6 +44,7 @@ var issueKinds = map[string]issueKind{
 	"no_leader":                {api.UrgencySoon, "Start a majority of the voters. If they are running at new addresses, run: authd node set-address NODE HOST:PORT. If a majority is permanently lost, see: authd node recover --help", "Quorum is lost", 0, true},
 	"inbound_peers_blocked":    {api.UrgencySoon, "Allow all nodes to connect to this node. Check the firewall and peer.advertise", "Quorum is lost", 0, false},
 	"voting_suspended":         {api.UrgencySoon, "Wait for the node to catch up", "Quorum is lost", 0, false},
+	"history_conflict":         {api.UrgencyNow, "Make no more changes until you have chosen which data to keep", "A restored node has forgotten the others", 0, true},
 	"split_brain":              {api.UrgencyNow, "Stop the nodes of the old cluster", "Quorum is lost", 0, true},
 	"disk_failing":             {api.UrgencySoon, "Check the disk, and replace it if it is faulty", "A disk is stalled or corrupt", 0, false},
 	"disk_space_low":           {api.UrgencySoon, "Free up space, or enlarge the disk", "A disk is full", 0, false},
