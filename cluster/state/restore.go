@@ -36,6 +36,7 @@ func PrepareRestore(r io.Reader, from State, deadline int64, buildIndex bool) (*
 	w := &writer{tables: st.tables().fork()}
 	rs := &PendingRestore{liveAtStart: from, deadline: max(deadline, st.Time(), from.Time())}
 	live := from.tables()
+	w.carryOverTimeJumps(from)
 	w.keepLiveDataOnRestore(new(tables), live, rs.deadline)
 	w.reconcileRestoredKeys(w.domainsDifferingFrom(live), live, rs.deadline)
 	rs.reconciledBackup = State{t: w.tables}
@@ -50,6 +51,9 @@ func PrepareRestore(r io.Reader, from State, deadline int64, buildIndex bool) (*
 func (rs *PendingRestore) Finish(current State) (State, *zone.Index) {
 	w := &writer{tables: rs.reconciledBackup.tables().fork()}
 	since, live := rs.liveAtStart.tables(), current.tables()
+	if seconds := live.unmeasuredSince(since.time); seconds > 0 {
+		w.recordTimeJump(timeJump{End: live.time, Seconds: seconds})
+	}
 	w.keepLiveDataOnRestore(since, live, rs.deadline)
 	w.reconcileRestoredKeys(w.domainsChangedSince(since, live), live, rs.deadline)
 	w.jumpSerialsPastServed(live, rs.deadline)
@@ -85,9 +89,6 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables, at int64) {
 	w.deletedKeysExposedUntil = max(w.deletedKeysExposedUntil, live.deletedKeysExposedUntil)
 	if sameCluster && live.kekVersion != 0 {
 		w.kekVersion = live.kekVersion // the previous KEK may be compromised
-	}
-	if sameCluster {
-		w.timeJumps = live.timeJumps
 	}
 	w.nodes.KeepLiveDataOnRestore(&live.nodes, sameCluster)
 	if sameCluster && w.settings().ClusterID != "" {

@@ -40,6 +40,13 @@ func (w clusterRules) advanceTime(c AdvanceTime) Result {
 	if c.To <= w.time {
 		return resultUnchanged
 	}
+	w.recordTimeJump(timeJump{End: c.To, Seconds: c.To - w.time})
+	w.time = c.To
+	return resultChanged
+}
+
+// recordTimeJump adds jump to the recorded ones, and forgets those that no longer matter.
+func (w *writer) recordTimeJump(jump timeJump) {
 	jumps := slices.DeleteFunc(slices.Clone(w.timeJumps), func(j timeJump) bool {
 		return w.time-j.End-w.unmeasuredSince(j.End) > timeJumpRetention
 	})
@@ -47,9 +54,18 @@ func (w clusterRules) advanceTime(c AdvanceTime) Result {
 		jumps[1].Seconds += jumps[0].Seconds
 		jumps = jumps[1:]
 	}
-	w.timeJumps = append(jumps, timeJump{End: c.To, Seconds: c.To - w.time})
-	w.time = c.To
-	return resultChanged
+	w.timeJumps = append(jumps, jump)
+}
+
+// carryOverTimeJumps records in w, a backup, the unmeasured time between it and live. Unless the
+// backup is from the history of live, only a wall clock vouches for its age.
+func (w *writer) carryOverTimeJumps(live State) {
+	switch {
+	case w.position.Index <= live.LogPosition().Index && !live.Contradicts(w.position):
+		w.timeJumps = live.tables().timeJumps
+	case live.Time() > w.time:
+		w.recordTimeJump(timeJump{End: live.Time(), Seconds: live.Time() - w.time})
+	}
 }
 
 // UnmeasuredSince returns the number of seconds that cluster time has jumped since the Unix time at.

@@ -55,3 +55,24 @@ func TestRecordedTimeJumpsAreBounded(t *testing.T) {
 		t.Errorf("after the retention period, state has %d jumps, want 1", n)
 	}
 }
+
+// The clock of a new cluster may be ahead, so the age of a backup must not shorten any wait.
+func TestBackupAgeIsUnmeasuredInNewCluster(t *testing.T) {
+	withHistory := func(st State, entryID uint64) State {
+		tables := st.tables().fork()
+		tables.position = LogPosition{Index: 1, Term: 1, EntryID: entryID, TermID: entryID}
+		return State{t: tables}
+	}
+	f := newFixture(t)
+	start := f.now
+	f.jump(day)
+	backup := withHistory(f.st, 1)
+	f.advanceClock(100 * day)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	for entryID, wantDays := range map[uint64]int64{1: 1, 2: 101} {
+		live := withHistory(f.st, entryID)
+		if days := mustRestore(t, backup, live, live).UnmeasuredSince(start) / day; days != wantDays {
+			t.Errorf("after restoring history 1 into history %d, %d days are unmeasured, want %d", entryID, days, wantDays)
+		}
+	}
+}
