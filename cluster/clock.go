@@ -242,9 +242,9 @@ func skewIssue(id string, skew time.Duration, reference string) Issue {
 }
 
 func unconfirmedJumpIssue(from, to time.Time) Issue {
-	return Issue{Code: "clock_jump_unconfirmed", Subject: to.UTC().Format(confirmedTimeLayout), Message: fmt.Sprintf(
-		"the nodes' clocks are %s ahead of cluster time (%s), and no node has measured that interval. Either the clocks are wrong, or the whole cluster was off. The cluster keeps its own time, so tokens expire and keys rotate late",
-		formatClockOffset(to.Sub(from)), from.UTC().Format(confirmedTimeLayout))}
+	return Issue{Code: "clock_jump_unconfirmed", Message: fmt.Sprintf(
+		"the nodes' clocks are %s ahead of cluster time (%s), and no node has measured that interval. Either the clocks are wrong, or the whole cluster was off. The cluster keeps its own time, so tokens expire and keys rotate late. Only if the clocks are correct, run: authd cluster confirm-time %s",
+		formatClockOffset(to.Sub(from)), from.UTC().Format(confirmedTimeLayout), to.UTC().Format(confirmedTimeLayout))}
 }
 
 // confirmedTimeLayout is RFC 3339 without seconds.

@@ -154,3 +154,13 @@ func (sim *simCluster) allowSmallTimeJump() {
 	defer sim.mu.Unlock()
 	sim.maxTimeAhead = maxUnconfirmedJump
 }
+
+// The subject is a metric label. If it changed with the time, no alert would last long enough to
+// fire.
+func TestUnconfirmedJumpIssueHasNoSubject(t *testing.T) {
+	to := time.Date(2027, 3, 30, 14, 5, 0, 0, time.UTC)
+	issue := unconfirmedJumpIssue(to.Add(-9999*day), to)
+	if issue.Subject != "" || len(issue.Message) > maxIssueMessageLen || !strings.HasSuffix(issue.Message, "confirm-time 2027-03-30T14:05Z") {
+		t.Errorf("unconfirmedJumpIssue() = %+v, want no subject and a short message that ends with the command", issue)
+	}
+}
