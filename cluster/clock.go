@@ -56,7 +56,7 @@ type clusterClock struct {
 	lead     time.Duration // how much time measured has yet to lose by running at half speed
 	// compared is set once this process has compared its clock with those of other nodes. Before
 	// that, measured lacks the time for which the node was down. settled is set once cluster time
-	// has matched the wall clocks.
+	// has matched the wall clocks, and spreads between nodes, so that it is lost only if all are down.
 	compared, settled bool
 	issues            []Issue // found by the last comparison as the leader
 }
@@ -126,18 +126,25 @@ func (c *clusterClock) proposalTime() int64 {
 func (n *Node) Now() time.Time { return n.clock.now() }
 
 // adoptLeaderTime makes the leader's cluster time this node's.
-func (c *clusterClock) adoptLeaderTime(t time.Time) {
+func (c *clusterClock) adoptLeaderTime(t time.Time, settled bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.read()
 	c.measured, c.lead, c.compared = t, 0, true
-	c.settled = c.settled || c.lastReading.Sub(t).Abs() <= maxClockSkew
+	c.settled = c.settled || settled || c.lastReading.Sub(t).Abs() <= maxClockSkew
+}
+
+func (c *clusterClock) isSettled() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.settled
 }
 
 // A clockSample compares one member's clocks with this node's cluster time.
 type clockSample struct {
-	id    string
-	voter bool
+	id      string
+	voter   bool
+	settled bool // see clusterClock.settled
 	// offset is how far the member's wall clock is ahead, and measuredOffset how far its measured
 	// cluster time is.
 	offset, measuredOffset time.Duration
@@ -193,6 +200,7 @@ func (c *clusterClock) correct(st state.State, samples []clockSample, numVoters 
 	var measuredByOthers time.Duration // time that this node missed, for example while it was down
 	for _, s := range samples {
 		measuredByOthers = max(measuredByOthers, min(s.measuredOffset, offset))
+		c.settled = c.settled || s.settled
 	}
 	if st.Time() == 0 {
 		measuredByOthers = offset // a new cluster has nothing but its wall clocks

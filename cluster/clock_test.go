@@ -164,3 +164,16 @@ func TestUnconfirmedJumpIssueHasNoSubject(t *testing.T) {
 		t.Errorf("unconfirmedJumpIssue() = %+v, want no subject and a short message that ends with the command", issue)
 	}
 }
+
+func TestRollingRestartDoesNotConfirmJump(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		sim.setAllClocks(20 * time.Hour)
+		for _, id := range sim.memberIDs() {
+			sim.stop(id)
+			sim.start(id)
+			time.Sleep(2 * time.Minute)
+		}
+		sim.wantTrueTime()
+		sim.waitClockIssues("clock_jump_unconfirmed")
+	})
+}

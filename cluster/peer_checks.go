@@ -22,8 +22,9 @@ const (
 type peerCheckRequest struct {
 	// LeaderTime is the cluster time in Unix milliseconds if the caller is the leader and has
 	// passed its startup checks. Otherwise it is 0.
-	LeaderTime int64  `cbor:"1,keyasint,omitempty"`
-	Term       uint64 `cbor:"2,keyasint,omitempty"` // the caller's Raft term
+	LeaderTime   int64  `cbor:"1,keyasint,omitempty"`
+	Term         uint64 `cbor:"2,keyasint,omitempty"` // the caller's Raft term
+	ClockSettled bool   `cbor:"3,keyasint,omitempty"`
 }
 
 type peerCheckResponse struct {
@@ -32,9 +33,10 @@ type peerCheckResponse struct {
 	WallClock    int64 `cbor:"1,keyasint"`
 	MeasuredTime int64 `cbor:"2,keyasint"`
 	// Position is the last entry that the node has applied. Term is its Raft term after that.
-	Position state.LogPosition `cbor:"3,keyasint"`
-	Term     uint64            `cbor:"4,keyasint"`
-	Fenced   bool              `cbor:"5,keyasint,omitempty"`
+	Position     state.LogPosition `cbor:"3,keyasint"`
+	Term         uint64            `cbor:"4,keyasint"`
+	Fenced       bool              `cbor:"5,keyasint,omitempty"`
+	ClockSettled bool              `cbor:"6,keyasint,omitempty"`
 }
 
 // A peerChecker holds the state of the leader's checks.
@@ -98,7 +100,7 @@ func (n *Node) handlePeerCheck(peerID string, req peerCheckRequest) peerCheckRes
 	isFromLeader := n.raft() == nil || req.Term >= n.raft().CurrentTerm() && cmp.Or(n.Leader(), peerID) == peerID
 	if req.LeaderTime != 0 && isFromLeader {
 		before := n.Now()
-		n.clock.adoptLeaderTime(time.UnixMilli(req.LeaderTime))
+		n.clock.adoptLeaderTime(time.UnixMilli(req.LeaderTime), req.ClockSettled)
 		if after := n.Now(); after.Sub(before) > maxUnconfirmedJump {
 			n.KeyUsage.RecordClockLag(before.Unix(), after.Unix())
 		}
@@ -111,6 +113,7 @@ func (n *Node) handlePeerCheck(peerID string, req peerCheckRequest) peerCheckRes
 	}
 	if n.State().Time() > 0 {
 		r.MeasuredTime = measured.UnixMilli()
+		r.ClockSettled = n.clock.isSettled()
 	}
 	return r
 }
@@ -119,6 +122,7 @@ func (n *Node) newPeerCheckRequest() (req peerCheckRequest) {
 	if n.isLeader() && isClosed(n.peerChecker.acceptsWrites) {
 		_, measured := n.clock.readings()
 		req.LeaderTime = measured.UnixMilli()
+		req.ClockSettled = n.clock.isSettled()
 		req.Term = n.raft().CurrentTerm()
 	}
 	return req
@@ -144,6 +148,7 @@ func (n *Node) checkPeers(ctx context.Context) peerCheck {
 		sample := clockSample{id: m.ID, voter: m.Voter}
 		if r, ok := check.replies[m.ID]; ok {
 			sample.offset = offsetOutside(time.UnixMilli(r.WallClock), start, end)
+			sample.settled = r.ClockSettled
 			sample.measuredOffset = offsetOutside(time.UnixMilli(r.MeasuredTime), start, end)
 		} else if m.ID == n.config.ID {
 			sample.offset = wall.Sub(end)
