@@ -211,8 +211,17 @@ func (c *clusterClock) correct(st state.State, samples []clockSample, numVoters 
 	if c.settled {
 		limit = maxUnconfirmedJump
 	}
+	// In a running cluster, a wall clock that matches the measured time is probably right.
+	deviating := skewIssues(samples, measuredByOthers, "cluster time")
 	switch jump := offset - measuredByOthers; {
+	case c.settled && jump.Abs() > maxClockSkew && 2*len(deviating) <= len(samples):
+		// Nonvoters contradict the voters, as the second of two nodes can.
+		c.issues = deviating
+		return time.Time{}, false
 	case jump > limit:
+		if c.settled && len(deviating) < len(samples) {
+			c.issues = deviating
+		}
 		c.issues = append(c.issues, unconfirmedJumpIssue(c.measured, target))
 		return time.Time{}, false
 	case jump > clockTolerance:

@@ -177,3 +177,21 @@ func TestRollingRestartDoesNotConfirmJump(t *testing.T) {
 		sim.waitClockIssues("clock_jump_unconfirmed")
 	})
 }
+
+func TestCorrectClockIsNotBlamed(t *testing.T) {
+	runSimOfSize(t, 2, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		time.Sleep(time.Minute) // the leader demotes the other node
+		voter := sim.waitLeader().config.ID
+		for _, skew := range []time.Duration{10 * time.Minute, 366 * day, -day} {
+			sim.clocks[voter].setSkew(skew)
+			time.Sleep(2 * time.Minute)
+			sim.waitClockIssues("clock_skew:" + voter)
+			sim.wantTrueTime()
+		}
+	})
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		sim.clocks["node-1"].setSkew(366 * day)
+		sim.clocks["node-2"].setSkew(366 * day)
+		sim.waitClockIssues("clock_jump_unconfirmed clock_skew:node-1 clock_skew:node-2")
+	})
+}
