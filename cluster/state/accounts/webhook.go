@@ -132,7 +132,7 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 	case len(a.webhooks) >= MaxWebhooks, h.Tenant != "" && len(a.webhooks) >= MaxWebhooks-reservedPlatformWebhooks:
 		return false, apply.Conflict("id", "the cluster has reached the limit of %d webhooks: delete one first", len(a.webhooks))
 	case h.LastDeliveredSeq > w.LastEventSeq():
-		return false, apply.Invalid("after", "event %d does not exist yet; the newest event is %d", h.LastDeliveredSeq, w.LastEventSeq())
+		return false, apply.Invalid("start_after_seq", "event %d does not exist yet; the newest event is %d", h.LastDeliveredSeq, w.LastEventSeq())
 	}
 	h = Webhook{ID: h.ID, URL: h.URL, Tenant: h.Tenant, Types: h.Types, Note: h.Note, LastDeliveredSeq: h.LastDeliveredSeq, SecretGeneration: 1, CreatedAt: w.Time()}
 	a.webhooks = slices.Insert(slices.Clone(a.webhooks), i, h)

@@ -13,12 +13,12 @@ func TestAddWebhookValidation(t *testing.T) {
 	f := newFixture(t)
 	valid := Webhook{ID: "h1", URL: "https://hooks.example/"}
 	for field, change := range map[string]func(*Webhook){
-		"id":             func(h *Webhook) { h.ID = "H 1" },
-		"url":            func(h *Webhook) { h.URL = strings.Repeat("x", maxWebhookURLLen+1) },
-		"event_types":    func(h *Webhook) { h.Types = slices.Repeat([]string{"domain.*"}, maxWebhookEventTypes+1) },
-		"event_types[0]": func(h *Webhook) { h.Types = []string{""} },
-		"note":           func(h *Webhook) { h.Note = "a\nb" },
-		"after":          func(h *Webhook) { h.LastDeliveredSeq = 1 << 40 },
+		"id":              func(h *Webhook) { h.ID = "H 1" },
+		"url":             func(h *Webhook) { h.URL = strings.Repeat("x", maxWebhookURLLen+1) },
+		"event_types":     func(h *Webhook) { h.Types = slices.Repeat([]string{"domain.*"}, maxWebhookEventTypes+1) },
+		"event_types[0]":  func(h *Webhook) { h.Types = []string{""} },
+		"note":            func(h *Webhook) { h.Note = "a\nb" },
+		"start_after_seq": func(h *Webhook) { h.LastDeliveredSeq = 1 << 40 },
 	} {
 		h := valid
 		change(&h)

@@ -194,6 +194,6 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 // holds.
 func eventsTrimmedError(field string, after, trimmed uint64) *request.Error {
 	return request.Errorf(http.StatusGone, api.CodeGone, field,
-		"events %d to %d are no longer retained; reload the current state and continue with after=%d, or read the audit log files on the nodes",
-		after+1, trimmed, trimmed)
+		"events %d to %d are no longer retained; reload the current state and continue with %s=%d, or read the audit log files on the nodes",
+		after+1, trimmed, field, trimmed)
 }

@@ -53,8 +53,8 @@ const (
 )
 
 // chargeForReplay charges the caller's tenant for the events in (after, last] that w would receive
-// again. It returns a 429 error if the tenant has exceeded its limit.
-func (h *webhookHandler) chargeForReplay(req *request.Request, w *accounts.Webhook, after, last uint64) error {
+// again. It returns a 429 error for field if the tenant has exceeded its limit.
+func (h *webhookHandler) chargeForReplay(req *request.Request, w *accounts.Webhook, field string, after, last uint64) error {
 	tenant, ok := req.State.Accounts().Tenant(req.Caller.Tenant)
 	if !ok {
 		return nil
@@ -71,8 +71,8 @@ func (h *webhookHandler) chargeForReplay(req *request.Request, w *accounts.Webho
 		return nil
 	}
 	h.OnReject("tenant_changes")
-	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "after",
-		"tenant %q has reached its limit of replayed events, so nothing was replayed; retry in %s, or omit after to resume delivery without a replay", tenant.ID, wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
+	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, field,
+		"tenant %q has reached its limit of replayed events, so nothing was replayed; retry in %s, or omit %s to skip the replay", tenant.ID, wait, field).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
 func (h *webhookHandler) Register(routes *request.Routes) {
@@ -245,9 +245,9 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 		w.LastDeliveredSeq = *in.StartAfterSeq
 	}
 	if trimmed, _ := req.State.AuditLog().LastEvicted(); w.LastDeliveredSeq < trimmed {
-		return w, eventsTrimmedError("after", w.LastDeliveredSeq, trimmed)
+		return w, eventsTrimmedError("start_after_seq", w.LastDeliveredSeq, trimmed)
 	}
-	if err := h.chargeForReplay(req, &w, w.LastDeliveredSeq, head); err != nil {
+	if err := h.chargeForReplay(req, &w, "start_after_seq", w.LastDeliveredSeq, head); err != nil {
 		return w, err
 	}
 	w.ID = req.NewObjectID()
@@ -302,7 +302,7 @@ func (h *webhookHandler) replayWebhook(ctx context.Context, in *struct {
 		}
 		w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 		if err == nil {
-			err = h.chargeForReplay(request.FromContext(ctx), &w, after, w.LastDeliveredSeq)
+			err = h.chargeForReplay(request.FromContext(ctx), &w, "after", after, w.LastDeliveredSeq)
 		}
 		if err != nil {
 			return nil, err

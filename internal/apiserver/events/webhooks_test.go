@@ -132,7 +132,7 @@ func TestInvalidWebhooksAreRejected(t *testing.T) {
 		"nonstandard port":    {`{"url":"https://hooks.example:22/"}`, 422, "url", "port 443"},
 		"unknown event type":  {`{"url":"https://hooks.example/","event_types":["domain.*","domain.sold"]}`, 422, "event_types[1]", "domain.sold"},
 		"unknown tenant":      {`{"url":"https://hooks.example/","tenant":"nobody"}`, 404, "tenant", "nobody"},
-		"future event":        {`{"url":"https://hooks.example/","start_after_seq":99999}`, 422, "after", "99999"},
+		"future event":        {`{"url":"https://hooks.example/","start_after_seq":99999}`, 422, "start_after_seq", "99999"},
 	} {
 		resp := env.Do("POST", "/v1/webhooks", c.body)
 		if resp.Code != c.status || resp.Problem.Field != c.field || !strings.Contains(resp.Problem.Detail, c.message) {
@@ -180,10 +180,10 @@ func TestTenantManagesOnlyOwnWebhooks(t *testing.T) {
 // events to it.
 func TestWebhookReplayIsRateLimited(t *testing.T) {
 	env := newTestEnv(t)
-	for i := range 4 * events.ReplayedEventsPerChange {
+	for i := range 8 * events.ReplayedEventsPerChange {
 		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), api.ModeCNAME)
 	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes_per_hour":1}`) // per hour, which allows a burst of three
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes_per_hour":2}`) // allows a burst of six changes
 	resp := env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/","start_after_seq":0}`)
 	if resp.Code != http.StatusCreated {
 		t.Fatalf("first replay = %d %s, want 201", resp.Code, resp.Body)
@@ -194,6 +194,10 @@ func TestWebhookReplayIsRateLimited(t *testing.T) {
 	resp = env.DoAs("tenant:acme", "POST", "/v1/webhooks/"+id+"/replay?after=0", "")
 	if resp.Code != http.StatusTooManyRequests || !strings.Contains(resp.Problem.Detail, "nothing was replayed") || resp.Header().Get("Retry-After") == "" {
 		t.Errorf("second replay = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
+	}
+	resp = env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/2","start_after_seq":0}`)
+	if resp.Problem.Field != "start_after_seq" || !strings.Contains(resp.Problem.Detail, "omit start_after_seq") {
+		t.Errorf("replay to a new webhook = %d %s, want an error that names start_after_seq", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/replay?after=0", "")
 }
