@@ -71,9 +71,9 @@ func checkLanguageTag(tag string) error {
 		return nil
 	}
 	if fixed := strings.ReplaceAll(tag, "_", "-"); languageTagPattern.MatchString(fixed) {
-		return fmt.Errorf("%s.json: browsers do not know a language of this name: rename the file to %s.json", tag, fixed)
+		return fmt.Errorf("%s.json: invalid language tag: rename the file to %s.json", tag, fixed)
 	}
-	return fmt.Errorf("%s.json: browsers do not know a language of this name: name the file like de.json or pt-BR.json", tag)
+	return fmt.Errorf("%s.json: invalid language tag: name the file like de.json or pt-BR.json", tag)
 }
 
 // merge adds the templates of l to c. For a language that c already has, they override the existing

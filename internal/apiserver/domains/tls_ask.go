@@ -36,7 +36,7 @@ func (h *certPermissionHandler) Register(routes *request.Routes) {
 		d, ok := st.DomainOfTrackingHost(n)
 		if !ok {
 			return nil, request.Errorf(http.StatusForbidden, api.CodeForbidden, "domain",
-				"%s is not the host for links of a verified domain, or its record was not found in the customer's DNS", n.Host())
+				"%s is not the tracking host of a verified domain, or its record was not found in the customer's DNS", n.Host())
 		}
 		if at := st.TrackingCertAllowedAt(d); at > h.now().Unix() {
 			p := request.Errorf(http.StatusForbidden, api.CodeTooEarly, "domain", "too many new tracking hosts under %s this week: a certificate for %s is allowed from %s", d.RegisteredDomain.Host(), n.Host(), request.UnixTime(at).Format(time.RFC3339))

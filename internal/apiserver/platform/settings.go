@@ -98,7 +98,7 @@ func (h *settingsHandler) storageVersionCommand(ctx context.Context, in *api.Set
 	}
 	s := h.storageVersion(ctx)
 	if s.BlockedReason != "" && !(s.Pinned && c.Pin != nil) {
-		return c, request.Errorf(http.StatusConflict, api.CodeConflict, "raise_storage_version", "the storage version stays %d: %s", s.StorageVersion.Number, s.BlockedReason)
+		return c, request.Errorf(http.StatusConflict, api.CodeConflict, "raise_storage_version", "cannot raise the storage version above %d: %s", s.StorageVersion.Number, s.BlockedReason)
 	}
 	if s.HighestCommon.Number > s.StorageVersion.Number {
 		c.StorageVersion = s.HighestCommon

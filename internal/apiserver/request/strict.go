@@ -74,7 +74,7 @@ func checkJSONLimits(data []byte) error {
 		case err != nil:
 			return err
 		case hasNUL && token.Kind() == '"' && strings.Contains(token.String(), "\x00"):
-			return errors.New(`the body has the character NUL (\u0000), which no field takes`)
+			return errors.New(`the body contains a NUL character (\u0000), which is not allowed`)
 		}
 		depth := d.StackDepth()
 		if depth == 0 {
