@@ -76,7 +76,7 @@ type Domain struct {
 	RegisteredDomain         string               `json:"registered_domain,omitempty"`
 	CreatedAt                time.Time            `json:"created_at"`
 	VerifiedAt               *time.Time           `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
-	ReplyHostMissing         bool                 `json:"reply_host_missing,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's replies field."`
+	ReplyHostMissing         bool                 `json:"reply_host_missing,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's reply_host field."`
 	RecordsVisibleAt         *time.Time           `json:"records_visible_at,omitempty" doc:"Time until which caches may still report the customer's new records as missing. No key signs before then. Omitted if the records are visible to all receivers, or if none has been found yet."`
 	DeletionRequestedAt      *time.Time           `json:"deletion_requested_at"`
 	RecordsDeletedByTransfer []RRset              `json:"records_deleted_by_transfer,omitempty" doc:"Extra records that were deleted by a transfer to another tenant. Returned only in the response to the transfer."`
