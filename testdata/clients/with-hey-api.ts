@@ -5,7 +5,7 @@ import { client } from "./hey-api/client.gen";
 client.setConfig({ baseUrl: process.env.AUTHD_ADDR, auth: () => process.env.AUTHD_TOKEN });
 
 async function main() {
-  const hook = await addWebhook({ body: { url: `${process.env.RECEIVER}/hey`, types: ["domain.*", "key.*"] } });
+  const hook = await addWebhook({ body: { url: `${process.env.RECEIVER}/hey`, event_types: ["domain.*", "key.*"] } });
   if (hook.error) throw new Error(hook.error.detail);
 
   const added = await addDomain({ body: { tenant: "hey", from: "hey.example", mode: "delegated" } });

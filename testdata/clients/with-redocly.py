@@ -5,7 +5,7 @@ from authd import Client, NewDomain, NewWebhook, RotateRequest
 
 client = Client(os.environ["AUTHD_ADDR"], auth={"bearer": os.environ["AUTHD_TOKEN"]})
 
-client.add_webhook(NewWebhook(url=os.environ["RECEIVER"] + "/python", types=["domain.*", "key.*"]))
+client.add_webhook(NewWebhook(url=os.environ["RECEIVER"] + "/python", event_types=["domain.*", "key.*"]))
 
 added = client.add_domain(NewDomain(tenant="python", from_="python.example", mode="delegated"))
 for record in added.records:

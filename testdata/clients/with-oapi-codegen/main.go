@@ -21,7 +21,7 @@ func main() {
 		log.Fatal(err)
 	}
 	ctx := context.Background()
-	hook, err := authd.AddWebhookWithResponse(ctx, nil, NewWebhook{Url: os.Getenv("RECEIVER") + "/go", Types: &[]string{"domain.*", "key.*"}})
+	hook, err := authd.AddWebhookWithResponse(ctx, nil, NewWebhook{Url: os.Getenv("RECEIVER") + "/go", EventTypes: &[]string{"domain.*", "key.*"}})
 	if err != nil {
 		log.Fatal(err)
 	}
