@@ -44,7 +44,7 @@ type WriteClusterFilesCmd struct {
 type clusterManifest struct {
 	ClusterID      string            `toml:"cluster_id"`
 	AdminTokenHash string            `toml:"admin_token_hash"`
-	Brand          string            `toml:"brand"`
+	Brand          string            `toml:"brand_label"`
 	Members        []BootstrapMember `toml:"members"`
 }
 

@@ -116,7 +116,7 @@ type bootstrapConfig struct {
 	ClusterID            string            `toml:"cluster_id"`
 	AdminTokenHash       string            `toml:"admin_token_hash"`
 	EncryptedCAFile      string            `toml:"encrypted_ca_file"`
-	Brand                string            `toml:"brand"`
+	Brand                string            `toml:"brand_label"`
 	VerificationDisabled bool              `toml:"verification_disabled"`
 	DemoDNS              netip.AddrPort    `toml:"demo_dns"`
 	AlwaysVerifyTenant   string            `toml:"demo_tenant"`

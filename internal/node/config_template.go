@@ -119,7 +119,7 @@ admin_token_hash = {{q .AdminTokenHash}}
 encrypted_ca_file = {{q .SealedCAFile}}
 {{- end}}
 {{- if .Brand}}
-brand            = {{q .Brand}}
+brand_label      = {{q .Brand}}
 {{- end}}
 {{- if .VerificationDisabled}}
 verification_disabled = true # all customers' records count as found: for authd dev only
