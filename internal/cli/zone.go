@@ -39,7 +39,7 @@ func (zoneAddCmd) Help() string {
 will always own. Later zones and reverse zones hold only your own records, unless you specify
 --used-for-new-domains.
 
-    authd zone add p-dns.test --contact hostmaster@p-dns.test
+    authd zone add mail-dns.test --contact hostmaster@mail-dns.test
     authd zone add old.test --no-used-for-new-domains
 `
 }
