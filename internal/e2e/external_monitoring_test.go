@@ -15,7 +15,7 @@ type outsideCheckResult struct {
 	Result  string `json:"result"`
 	Problem struct {
 		Code    string `json:"code"`
-		Zone    string `json:"zone"`
+		Zone    string `json:"responsible_zone"`
 		Message string `json:"message"`
 	} `json:"problem"`
 	Notes []string `json:"notes"`

@@ -58,8 +58,8 @@ func TestParentDelegationCheck(t *testing.T) {
 	}
 	w.startResolver()
 	w.restartWithLabResolver()
-	if c := w.checkParentDelegation(); c.Status != "none" || !strings.Contains(c.Detail, "authd dev") {
-		t.Errorf("parent check with verification off = %+v, want status none and a mention of authd dev", c)
+	if c := w.checkParentDelegation(); c.Status != "not_applicable" || !strings.Contains(c.Detail, "authd dev") {
+		t.Errorf("parent check with verification off = %+v, want status not_applicable and a mention of authd dev", c)
 	}
 	w.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
 	w.waitForReplication(1, 2, 3)

@@ -206,7 +206,9 @@ func (v *vendorLab) connectVendor(pool string, from ...string) {
 	v.vendorByPool[pool], v.fakeServers[pool] = vendor, httptest.NewServer(vendor)
 	v.mu.Unlock()
 	v.Cleanup(v.fakeServers[pool].Close)
-	v.mustRunDocCommand("pool add " + pool + " --vendor " + pool)
+	if _, err := v.runCLI(1, "pool", "show", pool); err != nil { // the pool remains when its vendor is disconnected
+		v.mustRunDocCommand("pool add " + pool + " --vendor " + pool)
+	}
 	v.connectorHost.writeHostFile("/etc/authd-dns-connector/"+pool+".key", account.accessKey+"\n")
 	scope := "signer --enforces-from"
 	if pool == "postmark" {

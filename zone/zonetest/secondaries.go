@@ -129,11 +129,11 @@ remote-control:
 }
 
 // Reconfigure replaces the configuration of the running server, and applies it with the commands
-// that follow "Then: " in config.
+// that follow "Then run: " in config.
 func (s *Secondary) Reconfigure(config string) {
 	s.lab.Helper()
 	s.configure(config)
-	_, followUp, _ := strings.Cut(config, "Then: ")
+	_, followUp, _ := strings.Cut(config, "Then run: ")
 	followUp, _, _ = strings.Cut(followUp, "\n")
 	for command := range strings.SplitSeq(followUp, "; ") {
 		args := strings.Fields(command)
