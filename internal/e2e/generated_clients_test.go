@@ -196,7 +196,6 @@ func TestAPIDocExamplesWork(t *testing.T) {
 		// The third reply is a webhook, which has no state. DNS verification is off.
 		var reply struct {
 			State, Detail string
-			Signs         []string
 			Webhook       api.Webhook
 		}
 		if err := replies.Decode(&reply); err != nil || reply.State != want || reply.Detail != "" || want == "" && reply.Webhook.ID == "" {

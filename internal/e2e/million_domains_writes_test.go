@@ -187,8 +187,10 @@ func (m *scaleBench) importUntil(done func() bool, imported *atomic.Int64) {
 				}
 				r, err := m.tryRequest(2, "POST", "/v1/import", map[string]any{"items": items})
 				var got struct {
-					Added   int
-					Results []struct{ ID string }
+					Added   int `json:"added_count"`
+					Results []struct {
+						ID string `json:"domain_id"`
+					}
 				}
 				if err == nil && r.status == 200 {
 					err = json.Unmarshal(r.body, &got)
