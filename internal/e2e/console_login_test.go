@@ -139,7 +139,7 @@ group_roles = { dns-admins = "admin", helpdesk = "support" }
 	eve := o.newConsoleUser()
 	_, target := eve.mustGetPage("/login/account", http.StatusSeeOther, "")
 	eve.mustGetPage(provider.logIn("eve", target), http.StatusForbidden, "you are in &#34;sales&#34;")
-	if nodeLog := o.readLog(); !strings.Contains(nodeLog, "identity provider login denied") || !strings.Contains(nodeLog, "web.oidc.group_roles has only") {
+	if nodeLog := o.readLog(); !strings.Contains(nodeLog, "identity provider login denied") || !strings.Contains(nodeLog, "web.oidc.group_roles lists only") {
 		t.Error("node log does not explain why Eve's login was denied")
 	}
 
