@@ -84,8 +84,7 @@ func (c *tokenAddCmd) Run(s *session) error {
 		if err != nil || ttl <= 0 {
 			return cmdenv.Usagef("--expires: %q must be a positive duration, such as 720h, or \"never\"", c.Expires)
 		}
-		expiresAt := time.Now().Add(ttl).UTC().Truncate(time.Second)
-		body.ExpiresAt = &expiresAt
+		body.TTL = c.Expires
 	}
 	var t api.CreatedToken
 	create := func() (string, error) {

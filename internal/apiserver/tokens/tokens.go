@@ -194,6 +194,14 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 		out.AllowedSubnets = append(out.AllowedSubnets, p)
 	}
 	switch {
+	case in.TTL != "" && (in.ExpiresAt != nil || in.NeverExpires):
+		return out, request.InvalidField("ttl", "ttl cannot be combined with expires_at or never_expires")
+	case in.TTL != "":
+		ttl, err := time.ParseDuration(in.TTL)
+		if err != nil || ttl < time.Second {
+			return out, request.InvalidField("ttl", "invalid ttl %q: must be a duration of at least 1s, such as 720h", request.TruncateInput(in.TTL))
+		}
+		out.ExpiresAt = now.Add(ttl).Unix()
 	case in.ExpiresAt != nil && in.NeverExpires:
 		return out, request.InvalidField("never_expires", "expires_at (%s) and never_expires cannot be combined", in.ExpiresAt.Format(time.RFC3339))
 	case in.ExpiresAt == nil && !in.NeverExpires && out.Scope == accounts.ScopeAdmin:

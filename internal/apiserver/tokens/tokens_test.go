@@ -45,6 +45,7 @@ func TestAdminTokenExpiresByDefault(t *testing.T) {
 	for body, want := range map[string]time.Duration{
 		`{"scope":"admin"}`:                      tokens.DefaultAdminTokenTTL,
 		`{"scope":"admin","expires_at":null}`:    tokens.DefaultAdminTokenTTL,
+		`{"scope":"admin","ttl":"2h"}`:           2 * time.Hour,
 		`{"scope":"admin","never_expires":true}`: 0,
 		`{"scope":"signer"}`:                     0,
 		`{"scope":"backup"}`:                     0,
