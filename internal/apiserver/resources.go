@@ -36,6 +36,7 @@ func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
 	h.domains = domains.New(domains.Config{
 		Writer: w, ScanLimiter: h.scanLimiter, RateLimiter: h.rateLimiter, Replica: c.Replica, Keyring: c.Keyring, KeyUsage: c.KeyUsage, Leader: c.Leader,
 		Prober: c.CustomerDNS, Signing: signing, Catalog: c.Catalog, Now: c.Now, StandbyConfirmTimeout: c.StandbyConfirmTimeout, DiagnoseUnresolvable: h.issueTracker.diagnoseUnreachableZones,
+		MemberStatus: c.Members.Status,
 		NewSetupLink: func(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
 			return h.setup.SignedSetupLink(ctx, st, d, expiresAt, language)
 		},

@@ -87,6 +87,8 @@ type Config struct {
 	// DiagnoseUnresolvable returns the reason why receivers cannot resolve any customer's records,
 	// or nil if they can.
 	DiagnoseUnresolvable func(context.Context) *api.Diagnosis
+	// MemberStatus returns the status of every node.
+	MemberStatus func(context.Context) []cluster.MemberStatus
 	// NewSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.
 	NewSetupLink func(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error)
 }
@@ -112,7 +114,8 @@ func New(c Config) *API {
 	w := c.Writer
 	builder := &AddDomainBuilder{c.Keyring}
 	checker := &DNSChecker{Writer: w, leader: c.Leader, prober: c.Prober, limiter: c.RateLimiter, now: c.Now}
-	keyAPI := &keyHandler{Writer: w, replica: c.Replica, keyring: c.Keyring, usage: c.KeyUsage, leader: c.Leader, dnsChecker: checker, now: c.Now, standbyConfirmTimeout: c.StandbyConfirmTimeout}
+	staleNodes := staleNodeFinder{c.Replica, c.MemberStatus}
+	keyAPI := &keyHandler{Writer: w, staleNodes: staleNodes, replica: c.Replica, keyring: c.Keyring, usage: c.KeyUsage, leader: c.Leader, dnsChecker: checker, now: c.Now, standbyConfirmTimeout: c.StandbyConfirmTimeout}
 	evaluator := &mailEvaluator{
 		keyHandler: keyAPI, signing: c.Signing, signerActivity: c.Signing.SignerActivity, firstKeyEstimator: &firstKeyEstimator{c.ScanLimiter, c.Now}, issues: c.Replica.Issues, diagnoseUnresolvable: c.DiagnoseUnresolvable, now: c.Now,
 	}
@@ -124,7 +127,7 @@ func New(c Config) *API {
 			&mailExplainer{dnsChecker: checker, evaluator: evaluator, waitPropagated: w.WaitPropagated, checkParentZone: c.Leader.CheckParent, now: c.Now},
 			&importer{Writer: w, builder: builder, prober: c.Prober},
 			&overviewHandler{c.ScanLimiter, checker, evaluator, c.Now},
-			&bulkRotationHandler{Writer: w, ScanLimiter: c.ScanLimiter, keyring: c.Keyring, usage: c.KeyUsage, secondaryStates: c.Leader.ListSecondaryStates, limiter: c.RateLimiter, now: c.Now},
+			&bulkRotationHandler{Writer: w, staleNodes: staleNodes, ScanLimiter: c.ScanLimiter, keyring: c.Keyring, usage: c.KeyUsage, secondaryStates: c.Leader.ListSecondaryStates, limiter: c.RateLimiter, now: c.Now},
 		},
 	}
 }

@@ -25,6 +25,7 @@ type keyHandler struct {
 	keyring               Keyring
 	usage                 KeyUsage
 	leader                Leader
+	staleNodes            staleNodeFinder
 	dnsChecker            *DNSChecker
 	now                   func() time.Time
 	standbyConfirmTimeout time.Duration // see Config.StandbyConfirmTimeout
@@ -108,6 +109,9 @@ func (h *keyHandler) rotateKeys(ctx context.Context, domain string, wait request
 			h.leader.CheckDNSSoon(ctx, d.ID) // the rotation relied on the last DNS check
 		}
 		resp.Body.Emergency = h.emergencyResult(ctx, st, current, c, result)
+		if h.staleNodes.warn(ctx) {
+			resp.Body.Emergency.ExposureEndsAt = nil
+		}
 		warnAboutSharedKeys(ctx, st, d)
 	}
 	return resp, nil
@@ -266,6 +270,9 @@ func (h *keyHandler) revoke(ctx context.Context, in *struct {
 	}
 	command := state.RevokeKey{Domain: d.ID, Selector: in.Selector, Force: in.Body.Force}
 	_, err = h.Write(ctx, in.WaitParam, in.Body.Reason, command)
+	if err == nil {
+		h.staleNodes.warn(ctx)
+	}
 	return domainResponseAfterWrite(h.Writer, d.ID, err)
 }
 

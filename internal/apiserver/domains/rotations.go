@@ -37,6 +37,7 @@ type (
 type bulkRotationHandler struct {
 	*request.Writer
 	*request.ScanLimiter
+	staleNodes      staleNodeFinder
 	keyring         Keyring
 	usage           KeyUsage
 	secondaryStates func(context.Context) ([]leader.SecondaryState, bool) // the leader's view of the secondaries
@@ -128,6 +129,9 @@ func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	result, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.StartRotation{ID: id, RotationSpec: spec})
 	if err != nil {
 		return nil, err
+	}
+	if in.Body.Emergency {
+		h.staleNodes.warn(ctx)
 	}
 	return h.currentRotationResponse(ctx, result.ID)
 }

@@ -73,6 +73,7 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 			return nil, err
 		}
 		out.Rotation = &resp.Body
+		h.staleNodes.warn(ctx)
 	}
 	return &compromisedTokenResponse{out}, h.AwaitPropagationIfRequested(ctx, in.WaitParam, index)
 }
