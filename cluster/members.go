@@ -162,6 +162,11 @@ func (ms *Members) Status(ctx context.Context) []MemberStatus {
 	replies := ms.pollStatus(ctx, ms.listOthers())
 	replies[ms.nodeID] = ms.localStatus(ms.nodeID)
 	leader := ms.node.Leader()
+	for id, r := range replies {
+		if r.IsLeader && replies[ms.nodeID].Fenced {
+			leader = id // a fenced node receives no heartbeats
+		}
+	}
 	statuses := make([]MemberStatus, len(members))
 	for i, m := range members {
 		r, ok := replies[m.ID]

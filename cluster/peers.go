@@ -80,6 +80,7 @@ type statusResponse struct {
 	CallerHasParticipated bool `cbor:"5,keyasint"`
 	Fenced                bool `cbor:"6,keyasint"`
 	Diverged              bool `cbor:"7,keyasint,omitempty"` // AppliedIndex may not refer to the cluster's log
+	IsLeader              bool `cbor:"8,keyasint,omitempty"`
 	// KEKVersions lists the KEK versions that the node holds.
 	KEKVersions []uint16 `cbor:"43,keyasint"`
 	// DiskLow is set if the node is low on disk space and should not become the leader.
@@ -118,6 +119,7 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		CallerHasParticipated: n.Members.knownPeers.contains(peerID),
 		Fenced:                n.fence.err() != nil,
 		Diverged:              n.divergence() != nil,
+		IsLeader:              n.isLeader(),
 		KEKVersions:           n.config.KEKs.Versions(),
 		DiskLow:               n.diskMonitor.isLow(),
 		DiskBytesAboveReserve: n.diskMonitor.bytesAboveReserve(),

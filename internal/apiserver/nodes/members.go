@@ -160,6 +160,11 @@ func (h *API) viewCluster(ctx context.Context) *clusterResponse {
 	// change meanwhile.
 	out.LeaderID = h.Node.Leader()
 	for _, s := range members {
+		if out.LeaderID == "" && s.Leader && s.Healthy && isFenced(members, h.NodeID) {
+			out.LeaderID = s.ID
+		}
+	}
+	for _, s := range members {
 		out.Nodes = append(out.Nodes, api.Member{
 			ID: s.ID, PeerAddress: s.Address, IsVoter: s.Voter, IsLeader: s.ID == out.LeaderID,
 			ServesDNS: s.ServingDNS, AppliedIndex: s.AppliedIndex, SoftwareVersion: s.Release, Healthy: s.Healthy, Joining: s.Joining, MarkedDown: viewMarkedDown(st, s.ID),
@@ -334,4 +339,9 @@ func toMembershipError(err error) error {
 		return request.FromProposeError(err)
 	}
 	return request.Errorf(http.StatusConflict, api.CodeConflict, "", "%s", err)
+}
+
+// isFenced reports whether the local node, which always responds, is fenced.
+func isFenced(members []cluster.MemberStatus, localID string) bool {
+	return slices.ContainsFunc(members, func(s cluster.MemberStatus) bool { return s.ID == localID && !s.Healthy })
 }
