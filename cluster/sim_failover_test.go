@@ -156,6 +156,8 @@ func TestNodeRestoredToBeforeJoinIsReported(t *testing.T) {
 		must(t, os.CopyFS(snapshot, os.DirFS(sim.dataDir(restored))))
 		sim.start(restored)
 		sim.joinVia(sim.waitLeader(), restored, forgotten, true)
+		sim.stop(forgotten) // the process that has joined ignores claims that it was deleted
+		sim.start(forgotten)
 		sim.stop(restored)
 		sim.wipeDisk(restored)
 		must(t, os.CopyFS(sim.dataDir(restored), os.DirFS(snapshot)))
