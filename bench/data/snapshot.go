@@ -5,7 +5,7 @@ package main
 import (
 	"errors"
 	"fmt"
-	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -14,6 +14,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"authd/cluster/disk"
+	"authd/cluster/peer"
 	"authd/cluster/state"
 )
 
@@ -26,7 +28,7 @@ func (g *generator) installSnapshots() error {
 	}
 	var members raft.Configuration
 	for _, n := range nodes {
-		members.Servers = append(members.Servers, raft.Server{ID: raft.ServerID(n.id), Address: raft.ServerAddress(n.addr)})
+		members.Servers = append(members.Servers, raft.Server{ID: raft.ServerID(n.id), Address: peer.RaftAddress(n.id, n.addr)})
 	}
 	for _, n := range nodes {
 		dir := filepath.Join(g.clusterDir, n.id)
@@ -39,25 +41,29 @@ func (g *generator) installSnapshots() error {
 		if n.id == g.nodeWithoutDomains {
 			st = g.stateWithoutDomains
 		}
-		if err := writeRaftSnapshot(dir, st, members); err != nil {
+		if err := writeRaftSnapshot(dir, n.id, st, members); err != nil {
 			return fmt.Errorf("write snapshot for %s: %w", n.id, err)
 		}
 	}
 	return nil
 }
 
-func writeRaftSnapshot(dir string, st state.State, members raft.Configuration) error {
-	store, err := raft.NewFileSnapshotStoreWithLogger(dir, 1, hclog.NewNullLogger())
+func writeRaftSnapshot(dir, nodeID string, st state.State, members raft.Configuration) (err error) {
+	store, err := disk.Open(disk.Config{
+		Dir: dir, ID: nodeID, Logger: slog.Default(), RaftLogger: hclog.NewNullLogger(),
+		OnFailure: func(error) {}, CheckSpace: func(int64) error { return nil },
+	})
 	if err != nil {
 		return err
 	}
+	defer func() { err = errors.Join(err, store.Close()) }()
 	const term = 1
 	_, encoder := raft.NewInmemTransport("") // used only to encode the members
-	sink, err := store.Create(raft.SnapshotVersionMax, st.Index(), term, members, 1, encoder)
+	sink, err := store.Snapshots.Create(raft.SnapshotVersionMax, st.Index(), term, members, 1, encoder)
 	if err != nil {
 		return err
 	}
-	if err := st.WriteSnapshot(io.Writer(sink)); err != nil {
+	if err := st.WriteSnapshot(sink); err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
 	return sink.Close()
