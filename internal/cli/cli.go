@@ -51,16 +51,21 @@ type rootCmd struct {
 	Agent      agentCmd      `cmd:"" group:"platform" help:"Sign mail or supply DKIM keys on a mail server, even while the cluster is unreachable."`
 	Signer     signerCmd     `cmd:"" group:"platform" help:"Manage signers: the mail servers and vendor connectors that fetch DKIM keys."`
 
-	Serve        node.ServeCmd               `cmd:"" group:"service" help:"Run a node from its configuration file."`
-	Export       exportZonesAndKeysCmd       `cmd:"" group:"service" help:"Export zone files and private keys for use without authd."`
-	Version      node.VersionCmd             `cmd:"" group:"service" help:"Print the version, commit and commit date."`
-	Completion   completionCmd               `cmd:"" group:"service" help:"Print a shell completion script for bash, zsh or fish."`
+	Serve      node.ServeCmd         `cmd:"" group:"service" help:"Run a node from its configuration file."`
+	Export     exportZonesAndKeysCmd `cmd:"" group:"service" help:"Export zone files and private keys for use without authd."`
+	Version    node.VersionCmd       `cmd:"" group:"service" help:"Print the version, commit and commit date."`
+	Completion completionCmd         `cmd:"" group:"service" help:"Print a shell completion script for bash, zsh or fish."`
+}
+
+// childProcessCmd defines the command line of a node's child processes. It is separate because a
+// parser for [rootCmd] would occupy several megabytes in each of them for as long as the node runs.
+type childProcessCmd struct {
 	GenerateKeys node.KeyGeneratorProcessCmd `cmd:"" hidden:"" help:"Generate keys for the parent process."`
 	SignMail     node.SigningProcessCmd      `cmd:"" hidden:"" help:"Sign mail for the parent process."`
 }
 
 // newParser returns a parser that fills in cli. The parser calls exit after it has printed help.
-func newParser(env *cmdenv.Env, cli *rootCmd, exit func(int)) *kong.Kong {
+func newParser(env *cmdenv.Env, cli any, exit func(int)) *kong.Kong {
 	groups := []kong.Group{
 		{Key: "api", Title: "API:"},
 		{Key: "files", Title: "Multi-node provisioning (Kubernetes, Ansible):"},
@@ -88,15 +93,18 @@ func newParser(env *cmdenv.Env, cli *rootCmd, exit func(int)) *kong.Kong {
 
 // execute parses and runs a command line, and returns the exit status.
 func execute(env *cmdenv.Env, args []string) int {
+	var root any = new(rootCmd)
 	switch {
 	case len(args) == 0:
 		args = []string{"--help"}
 	case len(args) == 1 && args[0] == "--version":
 		// This is not a global flag, because some subcommands have their own --version.
 		args = []string{"version"}
+	case args[0] == "generate-keys" || args[0] == "sign-mail":
+		root = new(childProcessCmd)
 	}
 	printedHelp := false
-	parser := newParser(env, new(rootCmd), func(int) { printedHelp = true })
+	parser := newParser(env, root, func(int) { printedHelp = true })
 	if printCompletions(parser) {
 		return ExitOK
 	}
