@@ -60,6 +60,7 @@ func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) er
 		if err != nil {
 			return fmt.Errorf("section %d: %w", f.section, err)
 		}
+		r.recycle(f)
 		if f, err = r.nextFrame(); err != nil {
 			return err
 		}

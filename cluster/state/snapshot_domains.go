@@ -23,7 +23,8 @@ type decodedDomainFrame struct {
 // decoded. The keys are later sorted and loaded in bulk.
 type indexBuilder struct {
 	keysByIndex [numIndexes][]string
-	scratch     indexKeys // keys of the current domain
+	keyChunks   [numIndexes]strings.Builder // see addIndexKey
+	scratch     indexKeys                   // keys of the current domain
 
 	keyData        []domainKeyData // only when rerendering; otherwise the snapshot's key index is used
 	numPrivateKeys int             // keys whose private key is stored
@@ -85,10 +86,7 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 	last := ""
 	for j := range order {
 		batch := <-j.out
-		select {
-		case r.freeBuffers <- j.frame.body:
-		default:
-		}
+		r.recycle(j.frame)
 		if err == nil {
 			err = batch.err
 		}
@@ -289,7 +287,7 @@ func (b *indexBuilder) addKeys(id ID, ring keys.Ring, rerender bool) error {
 func (b *indexBuilder) add(t *tables, d *Domain) {
 	b.scratch.clear()
 	t.appendIndexKeys(&b.scratch, d)
-	b.scratch.forEach(nil, func(index int, key []byte) { b.keysByIndex[index] = append(b.keysByIndex[index], string(key)) })
+	b.scratch.forEach(nil, b.addIndexKey)
 	b.domainCountByGroup[d.HealthGroup()]++
 	b.domainCountByPool[d.Pool]++
 	b.domainCountByTenant[d.Tenant]++
@@ -310,6 +308,21 @@ func (b *indexBuilder) add(t *tables, d *Domain) {
 	}
 }
 
+// indexKeyChunkSize is the size in bytes of an allocation that loaded index keys share.
+const indexKeyChunkSize = 4 << 10
+
+// addIndexKey adds a copy of key to the given index. Keys share allocations, because small ones
+// would be interleaved with garbage and pin its pages. A chunk is freed with the last of its keys.
+func (b *indexBuilder) addIndexKey(index int, key []byte) {
+	chunk := &b.keyChunks[index]
+	if chunk.Len()+len(key) > chunk.Cap() {
+		chunk.Reset()
+		chunk.Grow(indexKeyChunkSize)
+	}
+	chunk.Write(key)
+	b.keysByIndex[index] = append(b.keysByIndex[index], chunk.String()[chunk.Len()-len(key):])
+}
+
 func newIndexBuilder() indexBuilder {
 	return indexBuilder{
 		keyCountByKEK: make(map[uint16]int), domainCountByPlatformZone: make(map[uint32]int),
@@ -318,11 +331,12 @@ func newIndexBuilder() indexBuilder {
 	}
 }
 
-// merge adds the data of other to b.
+// merge moves the data of other to b.
 func (b *indexBuilder) merge(other *indexBuilder) {
 	for i, entries := range other.keysByIndex {
 		b.keysByIndex[i] = append(b.keysByIndex[i], entries...)
 	}
+	clear(other.keysByIndex[:])
 	b.keyData = append(b.keyData, other.keyData...)
 	for i, n := range other.domainCountByGroup {
 		b.domainCountByGroup[i] += n
@@ -353,16 +367,16 @@ func (w *writer) startIndexing(b *indexBuilder) *sync.WaitGroup {
 	for i, list := range b.keysByIndex {
 		wg.Go(func() { sortAndLoadIndex(&w.indexes[i], list) })
 	}
+	clear(b.keysByIndex[:]) // free each list as soon as it is loaded
 	return wg
 }
 
-// sortAndLoadIndex sorts list and loads it into t. It copies each key, because the originals are
-// interleaved with garbage and would pin its pages.
+// sortAndLoadIndex sorts list and loads it into t.
 func sortAndLoadIndex(t *domainIndex, list []string) {
 	slices.Sort(list)
 	t.BulkLoad(func(yield func(string, struct{}) bool) {
 		for _, key := range slices.Compact(list) {
-			yield(strings.Clone(key), struct{}{})
+			yield(key, struct{}{})
 		}
 	})
 }

@@ -186,6 +186,14 @@ func (r *snapshotReader) readBody(size int) ([]byte, error) {
 	return body, nil
 }
 
+// recycle lets a later frame reuse the buffer of f.
+func (r *snapshotReader) recycle(f snapshotFrame) {
+	select {
+	case r.freeBuffers <- f.body:
+	default:
+	}
+}
+
 // forEachItem calls fn for each item in f, and stops at the first error.
 func (f snapshotFrame) forEachItem(fn func(item string) error) error {
 	r := newDecodingCodec(string(f.body))

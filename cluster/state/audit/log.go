@@ -196,7 +196,8 @@ func (l *Log) ScanEncodedEvents(yield func(string) bool) {
 }
 
 // Load rebuilds a Log from the results of [Log.ChainEnds] and [Log.ScanEncodedEvents]. It fails
-// unless the events hash to chain.Head.
+// unless the events hash to chain.HeadHash. It clears each element of events after use, so that the
+// log is never in memory twice.
 func Load(chain ChainEnds, events []string) (l Log, err error) {
 	if uint64(len(events)) > min(chain.HeadSeq, MaxEvents) {
 		return l, fmt.Errorf("load audit log: too many events: %w", apply.ErrCorrupt)
@@ -205,7 +206,8 @@ func Load(chain ChainEnds, events []string) (l Log, err error) {
 	l.lastEvictedHash = chain.LastEvictedHash
 	l.lastSeq = chain.HeadSeq - uint64(len(events))
 	buf := make([]byte, 0, 1024)
-	for _, canonical := range events {
+	for i, canonical := range events {
+		events[i] = ""
 		var e *Event
 		if e, buf, err = parseAndVerifyEvent(canonical, buf); err != nil || e.Seq != l.lastSeq+1 {
 			return l, fmt.Errorf("load audit log: event %d: %w", l.lastSeq+1, apply.ErrCorrupt)
