@@ -12,15 +12,44 @@ import (
 // do, so a fixed headroom suits most clusters. With a million domains a collection still takes 1.4
 // s of CPU time (bench/RESULTS.md, "The write path") and must be rare.
 const (
-	heapHeadroom        = 128 << 20 // bytes
-	startupHeapHeadroom = 1 << 30   // bytes; speeds up the start, until DNS is served
-	minGCPercent        = 12        // fits a million changing domains in 3.5 GiB
-	maxGCPercent        = 400       // a small node's allocations are mostly short-lived
-	defaultGCPercent    = 100       // the runtime's default, used until the first sample
-	// gcTuneInterval is short because a starting node reads a gigabyte in two seconds. Uncollected
-	// garbage would pin the pages that it shares with live data.
-	gcTuneInterval = time.Second
+	heapHeadroom     = 128 << 20 // bytes
+	minGCPercent     = 12        // fits a million changing domains in 3.5 GiB
+	maxGCPercent     = 400       // a small node's allocations are mostly short-lived
+	defaultGCPercent = 100       // the runtime's default, used until the first sample
+	gcTuneInterval   = time.Second
 )
+
+// These constants apply until DNS is served. Loading produces nearly as much garbage as live data,
+// so the headroom determines the peak. It is small unless the heap is so large that frequent
+// collections would delay the first answer by seconds.
+const (
+	startupHeapHeadroom      = 32 << 20  // bytes
+	largeHeapSize            = 512 << 20 // bytes
+	largeStartupHeapHeadroom = 1 << 30   // bytes
+	// startupGCTuneInterval is short because a starting node reads a gigabyte in two seconds.
+	startupGCTuneInterval = 20 * time.Millisecond
+)
+
+// These constants control when a node returns its headroom to the operating system. The runtime
+// would keep it indefinitely, although only changes need it: DNS answers allocate nothing.
+const (
+	maxIdleAllocBytes = 512 << 10 // per gcTuneInterval
+	minIdleIntervals  = 5
+	// A release costs a collection, so the garbage must reach both of these limits.
+	minReleaseBytes   = 8 << 20
+	minReleasePercent = 4 // of the live heap
+)
+
+// headroomFor returns the number of bytes by which a heap of liveBytes may grow.
+func headroomFor(liveBytes uint64, isStarting bool) uint64 {
+	switch {
+	case !isStarting:
+		return heapHeadroom
+	case liveBytes < largeHeapSize:
+		return startupHeapHeadroom
+	}
+	return largeStartupHeapHeadroom
+}
 
 // gcPercentFor returns the GC percentage that lets a heap of liveBytes grow by headroom.
 func gcPercentFor(headroom, liveBytes uint64) int {
@@ -33,27 +62,53 @@ func isSignificantGCPercentChange(current, next int) bool {
 	return 5*max(current-next, next-current) > current
 }
 
-// tuneGC adjusts the GC percentage to the size of the live heap until ctx is done.
+// A releasePolicy decides when to return unused memory to the operating system.
+type releasePolicy struct {
+	allocatedAtSample  uint64
+	allocatedAtRelease uint64
+	idleIntervals      int
+}
+
+// shouldRelease reports whether the process is idle and has enough garbage for a release. The
+// caller passes the total of all allocations and the size of the live heap once per gcTuneInterval.
+func (p *releasePolicy) shouldRelease(allocatedBytes, liveBytes uint64) bool {
+	p.idleIntervals++
+	if allocatedBytes-p.allocatedAtSample > maxIdleAllocBytes {
+		p.idleIntervals = 0
+	}
+	p.allocatedAtSample = allocatedBytes
+	garbage := allocatedBytes - p.allocatedAtRelease
+	if p.idleIntervals < minIdleIntervals || garbage < max(minReleaseBytes, liveBytes*minReleasePercent/100) {
+		return false
+	}
+	p.allocatedAtRelease = allocatedBytes
+	return true
+}
+
+// tuneGC adjusts the GC percentage to the size of the live heap, and releases unused memory while
+// the node is idle, until ctx is done.
 func tuneGC(ctx context.Context, isStarting func() bool) {
-	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	tick := time.NewTicker(gcTuneInterval)
-	defer tick.Stop()
+	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}}
+	var release releasePolicy
 	for current := defaultGCPercent; ; {
-		headroom := uint64(heapHeadroom)
-		if isStarting() {
-			headroom = startupHeapHeadroom
+		metrics.Read(samples)
+		live := samples[0].Value.Uint64()
+		allocated := samples[1].Value.Uint64()
+		starting := isStarting()
+		if next := gcPercentFor(headroomFor(live, starting), live); isSignificantGCPercentChange(current, next) {
+			debug.SetGCPercent(next)
+			current = next
 		}
-		metrics.Read(sample)
-		if sample[0].Value.Kind() == metrics.KindUint64 {
-			if next := gcPercentFor(headroom, sample[0].Value.Uint64()); isSignificantGCPercentChange(current, next) {
-				debug.SetGCPercent(next)
-				current = next
-			}
+		interval := gcTuneInterval
+		if starting {
+			interval = startupGCTuneInterval
+		} else if release.shouldRelease(allocated, live) {
+			debug.FreeOSMemory()
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-time.After(interval):
 		}
 	}
 }

@@ -406,8 +406,7 @@ func (p *process) startDNS(ctx context.Context) error {
 	p.node.ServingNodes.SetDNSAddress(p.config.DNS.propagationCheckAddress(dns.Addresses()[0]))
 	p.node.ServingNodes.SetListening(true)
 	p.finishTakeOver(ctx)
-	// Loading the state left about as much garbage as live data. An idle node allocates nothing, so
-	// the collector would not run for a long time.
+	// Release the garbage from loading now, because tuneGC waits until the node is idle.
 	p.tasks.Go(debug.FreeOSMemory)
 	return nil
 }
