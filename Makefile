@@ -12,6 +12,7 @@
 #                 bench/README.md). It installs them with apt.
 # make chaos      Injects faults into a real cluster for an hour, as root, and adds the results to
 #                 bench/CHAOS.md. CHAOS=fault,fault, RUNS=n and SEED=s select a shorter run.
+#                 RATE=50 CHAOSFLAGS='-busy -think 300ms' suits a machine with other work.
 #                 QUERIES=1000000 RATE=6000 repeats each fault until that many queries have been
 #                 sent to the unaffected nodes. LIFE=10000 instead runs that many rotations in
 #                 accelerated time, and verifies mail through worst-case caches (15 minutes).
@@ -269,13 +270,14 @@ QUERIES ?= 0
 SEED  ?= 0
 LIMIT ?= 55m
 LIFE  ?= 0
+CHAOSFLAGS ?=
 
 chaos:
 	@mkdir -p $(TOOLS)
 	$(GO) build -tags lab -o $(TOOLS)/chaos-authd ./cmd/authd
 	$(GO) build -o $(TOOLS)/chaos ./bench/chaos
 	$(TOOLS)/chaos -binary $(TOOLS)/chaos-authd -dir $(TOOLS)/chaos-run -faults '$(CHAOS)' -runs $(RUNS) -rate $(RATE) -queries $(QUERIES) -seed $(SEED) -limit $(LIMIT) -life $(LIFE) \
-	  -totals bench/CHAOS.md -commit "$$(git describe --always --dirty)"
+	  $(CHAOSFLAGS) -totals bench/CHAOS.md -commit "$$(git describe --always --dirty)"
 
 gobench:
 	$(GO) test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...

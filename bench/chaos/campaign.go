@@ -25,6 +25,7 @@ type trialResult struct {
 	WrongAnswers                 int           `json:"wrong"`
 	NotLinearizable              bool          `json:"illegal,omitempty"`
 	LinearizabilityCheckTimedOut bool          `json:"undecided,omitempty"`
+	MayHaveForked                bool          `json:"forked,omitempty"` // so linearizability was not checked
 	StatesDiffer                 bool          `json:"differ,omitempty"`
 	Queries                      int64         `json:"asked"`
 	HealthyNodeQueries           int64         `json:"left"`           // queries to nodes without a fault
@@ -46,7 +47,9 @@ func (r *trialResult) passed() bool {
 }
 
 // isConclusive reports whether the trial completed and at least half of its operations succeeded.
-func (r *trialResult) isConclusive() bool { return r.AbortReason == "" && 2*r.SucceededOps >= r.Ops }
+func (r *trialResult) isConclusive() bool {
+	return r.AbortReason == "" && r.Ops > 0 && 2*r.SucceededOps >= r.Ops
+}
 
 // A campaign runs a sequence of trials, each of which injects one fault.
 type campaign struct {
@@ -59,7 +62,9 @@ type campaign struct {
 	// If queriesPerFault is nonzero, each fault is repeated until that many queries have been sent
 	// to healthy nodes. Otherwise the number of runs decides.
 	queriesPerFault int64
+	meanThinkTime   time.Duration
 	out             io.Writer
+	journal         io.Writer // receives the steps of each mistake and its repair
 
 	ctx                    context.Context
 	cluster                *testCluster
@@ -239,23 +244,27 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 		c.tearDownCluster()
 		return r
 	}
-	if c.trialsOnCurrentCluster >= maxTrialsPerCluster {
+	if c.trialsOnCurrentCluster >= maxTrialsPerCluster || c.cluster != nil && (len(c.cluster.nodes) != f.clusterSize() || c.workload.mayHaveForked.Load()) {
 		c.tearDownCluster()
 	}
 	if c.cluster == nil {
-		if err := c.setUpCluster(seed); err != nil {
+		if err := c.setUpCluster(f.clusterSize(), seed); err != nil {
 			return abort(err)
 		}
 	}
 	c.trialsOnCurrentCluster++
-	t := &trial{testCluster: c.cluster, workload: c.workload, random: rand.New(rand.NewPCG(seed, 2))}
-	c.workload.mu.Lock()
-	domains := len(c.workload.addedDomains)
-	c.workload.mu.Unlock()
+	t := &trial{testCluster: c.cluster, workload: c.workload, random: rand.New(rand.NewPCG(seed, 2)), journal: c.journal}
+	t.notef("== %s, seed %d", f.name, seed)
+	domains := len(c.workload.domains())
 	c.workload.beginTrial()
 	c.probes.takeStats()
 	sleep(c.ctx, 500*time.Millisecond)
 	err := f.inject(c.ctx, t)
+	if errors.Is(err, errOnlyCopyLost) {
+		c.reportProblem("%v", err)
+		c.tearDownCluster()
+		return r
+	}
 	if err == nil {
 		err = c.cluster.waitHealthy(c.ctx, recoveryTimeout)
 	}
@@ -266,7 +275,7 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 	r.MaxWriteGap, r.WriteRecoveryTime = c.workload.maxWriteGapAndRecovery()
 
 	c.workload.pauseMu.Lock()
-	v, err := c.workload.verify(c.ctx, domains)
+	v, err := c.workload.verify(c.ctx, domains, t.destroyed)
 	if err != nil {
 		c.workload.pauseMu.Unlock() // abort waits for the clients, which wait for this lock
 		return abort(fmt.Errorf("verify after %s: %w", f.name, err))
@@ -293,6 +302,7 @@ func (c *campaign) summarizeTrial(r *trialResult, t *trial, v trialFindings) {
 	r.WrongAnswers = v.wrongAnswers + t.findings.wrongAnswers
 	r.NotLinearizable = v.notLinearizable
 	r.LinearizabilityCheckTimedOut = v.linearizabilityCheckTimedOut
+	r.MayHaveForked = c.workload.mayHaveForked.Load()
 	r.StatesDiffer = v.statesDiffer
 	r.UnconfirmedWritesLost = t.unconfirmedWritesLost
 	r.ManualRestarts = t.manualRestarts
@@ -314,7 +324,7 @@ func (c *campaign) summarizeTrial(r *trialResult, t *trial, v trialFindings) {
 }
 
 // setUpCluster starts a new cluster with its workload and probes.
-func (c *campaign) setUpCluster(seed uint64) error {
+func (c *campaign) setUpCluster(size int, seed uint64) error {
 	c.numClustersStarted++
 	c.trialsOnCurrentCluster = 0
 	dir := filepath.Join(c.dir, fmt.Sprintf("world-%d", c.numClustersStarted))
@@ -324,18 +334,18 @@ func (c *campaign) setUpCluster(seed uint64) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	tc, err := startCluster(c.ctx, dir, c.binary, c.plainDirsAsDisks, nil)
+	tc, err := startCluster(c.ctx, dir, c.binary, size, c.plainDirsAsDisks, nil)
 	c.cluster = tc
 	if err != nil {
 		return fmt.Errorf("start cluster: %w", err)
 	}
-	c.workload = &workload{cluster: tc, seed: seed}
+	c.workload = &workload{cluster: tc, seed: seed, meanThinkTime: c.meanThinkTime}
 	c.workload.history.Store(newHistory())
 	if err := c.workload.setUp(c.ctx); err != nil {
 		return fmt.Errorf("populate cluster: %w", err)
 	}
 	c.workload.startClients(c.ctx)
-	c.probes = &probeSet{cluster: tc, interval: time.Second / time.Duration(c.queryRatePerNode), registers: c.workload.registers, reportProblem: c.reportProblem}
+	c.probes = &probeSet{cluster: tc, interval: time.Second / time.Duration(c.queryRatePerNode), workload: c.workload, reportProblem: c.reportProblem}
 	return c.probes.start()
 }
 
@@ -363,11 +373,11 @@ func (c *campaign) saveLogs(name string) string {
 	if c.cluster == nil {
 		return "none"
 	}
-	dir := filepath.Join(c.dir, fmt.Sprintf("found-%03d-%s", len(c.results)+1, name))
+	dir := filepath.Join(c.dir, fmt.Sprintf("found-%03d-%s", len(c.results)+1, strings.ReplaceAll(name, "/", "-")))
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err.Error()
 	}
-	for _, n := range c.cluster.nodes {
+	for _, n := range c.cluster.allNodes() {
 		if n == nil {
 			continue
 		}

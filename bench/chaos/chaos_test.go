@@ -30,13 +30,13 @@ func TestClusterSurvivesFaults(t *testing.T) {
 	goBuild(t, authd, "-tags", "lab", "authd/cmd/authd")
 	goBuild(t, chaos, "authd/bench/chaos")
 	out, err := exec.Command(chaos, "-plain", "-busy", "-binary", authd, "-dir", filepath.Join(dir, "run"),
-		"-faults", "leader-kill,all-kill,leader-cut,corrupt-log,corrupt-snapshot,corrupt-applied-index,wiped,restore,restore-kill,transfer,unreachable-leader,all-moved,ipv6-gone,broken-configuration", "-runs", "1", "-seed", "1", "-rate", "200").CombinedOutput()
+		"-faults", "leader-kill,all-kill,leader-cut,wiped,restore,restore-kill,transfer,unreachable-leader,all-moved,ipv6-gone,broken-configuration,damaged-byte/3,disk-rollback/3", "-runs", "1", "-seed", "1", "-rate", "200").CombinedOutput()
 	t.Logf("%s", out)
 	if err != nil {
 		// Log the problem reports, because the temporary directory is removed and the failure may
 		// be hard to reproduce.
 		problemFiles, _ := filepath.Glob(filepath.Join(dir, "run", "found-*", "complaints"))
-		for _, file := range problemFiles {
+		for _, file := range append(problemFiles, filepath.Join(dir, "run", "journal.log")) {
 			text, err := os.ReadFile(file)
 			t.Logf("%s: %v\n%s", filepath.Base(file), err, text)
 		}
@@ -125,7 +125,7 @@ func TestAbortedWriteHasUnknownOutcome(t *testing.T) {
 	dial := func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, network, server.Listener.Addr().String())
 	}
-	tc := &testCluster{}
+	tc := &testCluster{nodes: make([]*node, numNodes)}
 	for i := range tc.nodes {
 		tc.nodes[i] = &node{num: i + 1, cluster: tc}
 		tc.httpClients[i] = &http.Client{Transport: &http.Transport{DialContext: dial, DialTLSContext: dial}}

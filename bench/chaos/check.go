@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -18,6 +19,9 @@ import (
 // lower bound at each node: the highest value that the node has served or acknowledged, or that all
 // nodes have confirmed. No answer may be below that bound. Records that several clients write must
 // have a linearizable history. Finally, the snapshots of all nodes must be identical.
+//
+// A history that has forked is not linearizable. Each acknowledged domain must then be served or set
+// aside, unless the fault destroyed every copy of it.
 
 // trialFindings holds the defects that the checks after a fault detected.
 type trialFindings struct {
@@ -35,21 +39,32 @@ func (f *trialFindings) reportProblem(format string, args ...any) {
 
 // verify checks the data of all nodes against the responses that the clients received. The clients
 // must be paused. firstDomain is the index of the first added domain that no earlier call has
-// checked.
-func (w *workload) verify(ctx context.Context, firstDomain int) (f trialFindings, err error) {
+// checked, and destroyed holds the domains of which the fault left no copy.
+func (w *workload) verify(ctx context.Context, firstDomain int, destroyed map[string]bool) (f trialFindings, err error) {
 	if err := w.waitAllNodesCaughtUp(ctx); err != nil {
 		return f, err
 	}
-	h := w.history.Load()
-	w.verifyRegisters(&f)
-	w.verifyDomains(&f, firstDomain)
-	if err := w.recordFinalReads(ctx, h, &f); err != nil {
+	if err := forEach(w.cluster.nodes, (*node).checkNoPanic); err != nil {
+		return f, err
+	}
+	if err := w.verifyTime(ctx, &f); err != nil {
 		return f, err
 	}
 	if err := w.waitForIdenticalSnapshots(ctx); errors.Is(err, errStatesDiffer) {
 		f.statesDiffer = true
 		f.reportProblem("%v", err)
 	} else if err != nil {
+		return f, err
+	}
+	if w.mayHaveForked.Load() {
+		setAside, err := findDomainsOnDisks(w.cluster.nodes, "set-aside")
+		w.verifyDomains(&f, slices.DeleteFunc(slices.Clone(w.domains()), func(d addedDomain) bool { return setAside[d.name] || destroyed[d.name] }))
+		return f, err
+	}
+	h := w.history.Load()
+	w.verifyRegisters(&f)
+	w.verifyDomains(&f, w.domains()[firstDomain:])
+	if err := w.recordFinalReads(ctx, h, &f); err != nil {
 		return f, err
 	}
 	switch h.checkLinearizable() {
@@ -110,12 +125,8 @@ func (w *workload) verifyRegisters(f *trialFindings) {
 	}
 }
 
-// verifyDomains checks that every node serves a DKIM key for each added domain, starting at index
-// firstDomain.
-func (w *workload) verifyDomains(f *trialFindings, firstDomain int) {
-	w.mu.Lock()
-	domains := w.addedDomains[firstDomain:]
-	w.mu.Unlock()
+// verifyDomains checks that every node serves a DKIM key for each of the domains.
+func (w *workload) verifyDomains(f *trialFindings, domains []addedDomain) {
 	for _, c := range domains {
 		for i := range w.cluster.nodes {
 			if text, err := queryWithRetry(i+1, c.query); err != nil || !strings.HasPrefix(text, "v=DKIM1") {
@@ -224,7 +235,7 @@ func (w *workload) waitForIdenticalSnapshots(ctx context.Context) error {
 		if err := w.waitAllNodesCaughtUp(ctx); err != nil {
 			return err
 		}
-		var checksums [numNodes][sha256.Size]byte
+		var checksums [maxNodes][sha256.Size]byte
 		for i, n := range w.cluster.nodes {
 			r, err := w.cluster.request(ctx, n, http.MethodGet, "/v1/cluster/backup", nil, nil)
 			if err != nil {
@@ -235,7 +246,7 @@ func (w *workload) waitForIdenticalSnapshots(ctx context.Context) error {
 			}
 			checksums[i] = sha256.Sum256(r.body)
 		}
-		for i := 1; i < numNodes; i++ {
+		for i := range w.cluster.nodes {
 			if checksums[i] != checksums[0] {
 				return fmt.Errorf("node-1 and node-%d: %w", i+1, errStatesDiffer)
 			}

@@ -16,7 +16,6 @@ import (
 )
 
 const (
-	meanThinkTime          = 20 * time.Millisecond
 	failureBackoff         = 50 * time.Millisecond
 	idempotentRetryTimeout = 15 * time.Second // how long sendWithRetry keeps trying
 )
@@ -36,7 +35,7 @@ func (c *workloadClient) run(ctx context.Context) {
 		select {
 		case <-c.workload.stop:
 			return
-		case <-time.After(meanThinkTime/2 + time.Duration(c.random.Int64N(int64(meanThinkTime)))):
+		case <-time.After(c.workload.meanThinkTime/2 + time.Duration(c.random.Int64N(int64(c.workload.meanThinkTime)))):
 		}
 		c.resetNodeForTrial()
 		c.workload.pauseMu.RLock()
@@ -56,7 +55,7 @@ func (c *workloadClient) resetNodeForTrial() {
 	current := c.workload.trialNum
 	c.workload.mu.Unlock()
 	if current != c.lastResetTrialNum {
-		c.lastResetTrialNum, c.targetNodeIndex = current, c.id%numNodes
+		c.lastResetTrialNum, c.targetNodeIndex = current, c.id%len(c.workload.cluster.nodes)
 	}
 }
 
@@ -88,14 +87,14 @@ func (c *workloadClient) sendOnce(ctx context.Context, method, path string, body
 	}
 	r, err := c.workload.cluster.request(ctx, c.workload.cluster.nodes[node], method, path, body, header)
 	if err != nil {
-		c.targetNodeIndex = (c.targetNodeIndex + 1) % numNodes
+		c.targetNodeIndex = (c.targetNodeIndex + 1) % len(c.workload.cluster.nodes)
 		if dial := (*net.OpError)(nil); errors.As(err, &dial) && dial.Op == "dial" {
 			return nil, node, outcomeNotApplied
 		}
 		return nil, node, outcomeUnknown
 	}
 	if r.status == http.StatusServiceUnavailable {
-		c.targetNodeIndex = (c.targetNodeIndex + 1) % numNodes // the node has no leader, is fenced, or is stopping
+		c.targetNodeIndex = (c.targetNodeIndex + 1) % len(c.workload.cluster.nodes) // the node has no leader, is fenced, or is stopping
 	}
 	return r, node, writeOutcome(r)
 }
@@ -135,7 +134,7 @@ func (c *workloadClient) sendWithRetry(ctx context.Context, method, path string,
 		if time.Now().After(deadline) || ctx.Err() != nil {
 			return r, node, outcomeUnknown
 		}
-		c.targetNodeIndex = (c.targetNodeIndex + 1) % numNodes
+		c.targetNodeIndex = (c.targetNodeIndex + 1) % len(c.workload.cluster.nodes)
 		time.Sleep(failureBackoff)
 	}
 }
@@ -273,7 +272,7 @@ func (c *workloadClient) addOrDeleteContestedDomain(ctx context.Context) outcome
 	name := contestedDomainName(c.random.IntN(numContestedNames))
 	id, err := c.workload.cluster.getDomainID(ctx, c.workload.cluster.nodes[c.targetNodeIndex], name)
 	if err != nil {
-		c.targetNodeIndex = (c.targetNodeIndex + 1) % numNodes
+		c.targetNodeIndex = (c.targetNodeIndex + 1) % len(c.workload.cluster.nodes)
 		return outcomeNotApplied
 	}
 	start := time.Now()

@@ -16,10 +16,15 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"authd/api"
 )
 
-// numNodes is the size of the cluster.
-const numNodes = 3
+const (
+	numNodes     = 3 // size of the cluster, unless the fault specifies another
+	maxNodes     = 5
+	cloneNodeNum = maxNodes + 1 // number of the spare machine
+)
 
 // These timeouts are generous because the machine may be busy with other work. They do not affect
 // the measurements.
@@ -28,7 +33,7 @@ const (
 	recoveryTimeout    = 5 * time.Minute
 	requestTimeout     = 9 * time.Second       // a node decides a write within 8s
 	propagationTimeout = 21 * time.Second      // and waits up to 12s more for all nodes to serve it
-	pollInterval       = 20 * time.Millisecond // between attempts in waitFor
+	pollInterval       = 20 * time.Millisecond // minimum between attempts in waitFor
 )
 
 // A testCluster is a cluster of real authd processes, each in its own network namespace.
@@ -37,21 +42,25 @@ type testCluster struct {
 	binary       string
 	token        string
 	extraNodeEnv []string // additional environment variables for the nodes
-	nodes        [numNodes]*node
-	httpClients  [numNodes]*http.Client
+	nodes        []*node
+	clone        *node // a second process of one of the nodes, or nil
+	httpClients  [maxNodes]*http.Client
 }
 
 // startCluster sets up a cluster as an operator would, and starts it. The HTTP clients validate
 // certificates against now, or against the system clock if now is nil. The variables in env are
 // added to the nodes' environment.
-func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now func() time.Time, env ...string) (*testCluster, error) {
-	tc := &testCluster{dir: dir, binary: binary, extraNodeEnv: env}
+func startCluster(ctx context.Context, dir, binary string, size int, plainDirs bool, now func() time.Time, env ...string) (*testCluster, error) {
+	tc := &testCluster{dir: dir, binary: binary, extraNodeEnv: env, nodes: make([]*node, size)}
 	args := []string{"init", "--output-dir", filepath.Join(dir, "cluster"), "--dns-listen", "0.0.0.0:53"}
-	for i := 1; i <= numNodes; i++ {
+	for i := 1; i <= size; i++ {
 		args = append(args, "--node", fmt.Sprintf("node-%d=%s:7301", i, clientFacingAddr(i)))
-	}
-	if err := runCommand(binary, args...); err != nil {
-		return nil, err
+		if i < tc.numVoters() {
+			continue // the first run defines the bootstrap members
+		}
+		if err := runCommand(binary, args...); err != nil {
+			return nil, err
+		}
 	}
 	token, err := os.ReadFile(filepath.Join(dir, "cluster", "admin.token"))
 	if err != nil {
@@ -92,6 +101,11 @@ func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now f
 			return nil, err
 		}
 	}
+	for _, n := range tc.nodes[tc.numVoters():] {
+		if err := tc.addMember(ctx, tc.nodes[0], n); err != nil {
+			return tc, err
+		}
+	}
 	if err := tc.waitHealthy(ctx, startTimeout); err != nil {
 		return tc, err
 	}
@@ -104,10 +118,21 @@ func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now f
 	return tc, err
 }
 
+// numVoters returns the number of voters in a healthy cluster, which is odd.
+func (tc *testCluster) numVoters() int { return (len(tc.nodes) - 1) | 1 }
+
+// addMember asks via to add n to the cluster, or to update its peer address.
+func (tc *testCluster) addMember(ctx context.Context, via, n *node) error {
+	return tc.retryRequest(ctx, via, http.MethodPost, "/v1/cluster/nodes", api.AddNodeRequest{NodeID: n.id(), PeerAddress: n.peerAddr + ":7301"}, nil)
+}
+
+// allNodes returns the members and the clone, which may be nil.
+func (tc *testCluster) allNodes() []*node { return append([]*node{tc.clone}, tc.nodes...) }
+
 // close kills all nodes and removes their disks.
 func (tc *testCluster) close() error {
 	var errs []error
-	for _, n := range tc.nodes {
+	for _, n := range tc.allNodes() {
 		if n == nil || n.disk == nil {
 			continue
 		}
@@ -192,19 +217,19 @@ var errPermanent = errors.New("permanent failure")
 
 // waitFor calls try until it returns nil or errPermanent, the timeout expires, or ctx is done.
 func waitFor(ctx context.Context, timeout time.Duration, condition string, try func() error) error {
-	deadline := time.Now().Add(timeout)
+	start := time.Now()
 	for {
 		err := try()
 		if err == nil {
 			return nil
 		}
-		if errors.Is(err, errPermanent) || time.Now().After(deadline) {
+		if errors.Is(err, errPermanent) || time.Since(start) > timeout {
 			return fmt.Errorf("wait for %s (timeout %s): %w", condition, timeout, err)
 		}
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("wait for %s: %w", condition, ctx.Err())
-		case <-time.After(pollInterval):
+		case <-time.After(max(pollInterval, time.Since(start)/20)):
 		}
 	}
 }
@@ -255,14 +280,14 @@ func (tc *testCluster) waitHealthy(ctx context.Context, timeout time.Duration) e
 				return fmt.Errorf("%s reports leader %q, but another node reports %q", n.id(), v.Leader, leader)
 			}
 			leader = v.Leader
-			if len(v.Nodes) != numNodes {
+			if len(v.Nodes) != len(tc.nodes) {
 				return fmt.Errorf("%s reports %d nodes", n.id(), len(v.Nodes))
 			}
 			for _, m := range v.Nodes {
 				if !m.Serving || !m.Healthy {
 					return fmt.Errorf("%s reports that %s is not serving or not healthy", n.id(), m.ID)
 				}
-				if !m.Voter {
+				if !m.Voter && tc.numVoters() == len(tc.nodes) {
 					return fmt.Errorf("%s reports that %s is not a voter", n.id(), m.ID)
 				}
 				low = min(low, m.Applied)

@@ -3,7 +3,12 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 )
 
@@ -18,6 +23,14 @@ type fault struct {
 	weight int
 }
 
+// clusterSize returns the number of nodes that f needs, which may follow a slash in its name.
+func (f fault) clusterSize() int {
+	if size, err := strconv.Atoi(path.Base(f.name)); err == nil {
+		return size
+	}
+	return numNodes
+}
+
 // A trial is one injection of one fault.
 type trial struct {
 	*testCluster
@@ -28,11 +41,24 @@ type trial struct {
 	findings              trialFindings
 	manualRestarts        int // nodes that did not recover by themselves
 	unconfirmedWritesLost int // served but unconfirmed writes that a node lost with its power
+
+	// The remaining fields are used by [mistakes].
+	undo             []func() error  // ends the wrong clocks and the ordinary faults
+	destroyed        map[string]bool // unique domains of which no copy is left
+	mayNeedRecovery  bool            // the fault may have hit the only voter
+	damagedPath      string          // a damaged file outside the data directory, or ""
+	undamagedContent []byte
+	journal          io.Writer
+}
+
+// notef records a step of the fault or of the operator in the journal.
+func (t *trial) notef(format string, args ...any) {
+	fmt.Fprintln(t.journal, time.Now().UTC().Format("15:04:05.000"), fmt.Sprintf(format, args...))
 }
 
 // allFaults returns all faults, in the order in which they are reported.
 func allFaults() []fault {
-	return []fault{
+	return append([]fault{
 		{"leader-kill", "SIGKILL of the leader, then a restart", onLeader((*trial).crashNode), 20},
 		{"follower-kill", "SIGKILL of a follower, then a restart", onFollower((*trial).crashNode), 5},
 		{"all-kill", "SIGKILL of all nodes; one restarts and answers alone, then the others restart", killAllNodes, 5},
@@ -56,19 +82,14 @@ func allFaults() []fault {
 		{"disk-error", "the leader's disk returns EIO", onLeader((*trial).failDisk), 3},
 		{"follower-disk-error", "a follower's disk returns EIO", onFollower((*trial).failDisk), 2},
 		{"sync-error", "fsync returns EIO on a follower (strace)", failFsync, 2},
-		{"corrupt-log", "a stopped node's raft.db is corrupted or truncated", corruptRaftLog, 10},
-		{"corrupt-snapshot", "a stopped node's newest snapshot is corrupted or truncated", corruptSnapshot, 5},
-		{"corrupt-applied-index", "a stopped node's applied index is corrupted or truncated", corruptAppliedIndex, 5},
 		{"wiped", "a follower comes back with an empty disk", wipeFollower, 3},
 		{"restore", "the state is saved and restored, through the log", saveAndRestoreSnapshot, 2},
 		{"restore-kill", "SIGKILL of the leader while the state is restored", interruptRestore, 2},
-		{"leader-clock", "the leader's clock is off by an hour or ten years for a while", onLeader((*trial).stepClock), 3},
-		{"follower-clock", "a follower's clock is off by an hour or ten years for a while", onFollower((*trial).stepClock), 2},
 		{"rolling-restart", "each node in turn gets SIGTERM and restarts", rollingRestart, 3},
 		{"broken-configuration", "all nodes get an invalid configuration, then reload and restart", breakConfig, 3},
 		{"hand-over", "each node hands over to a new process", handOverEachNode, 3},
 		{"transfer", "leadership is transferred", transferLeadership, 5},
-	}
+	}, mistakes()...)
 }
 
 // A nodeFault causes a failure on one node and then repairs it.
@@ -94,13 +115,23 @@ func onFollower(inject nodeFault) func(context.Context, *trial) error {
 	}
 }
 
-func lookupFault(name string) (fault, error) {
-	for _, f := range allFaults() {
-		if f.name == name {
-			return f, nil
-		}
+// selectFaults returns the faults that match a comma-separated list of patterns, in the syntax of
+// [path.Match]. An empty list selects all faults.
+func selectFaults(patterns string) (selected []fault, err error) {
+	if patterns == "" {
+		return allFaults(), nil
 	}
-	return fault{}, fmt.Errorf("unknown fault %q: see -list", name)
+	for pattern := range strings.SplitSeq(patterns, ",") {
+		matches := slices.DeleteFunc(allFaults(), func(f fault) bool {
+			ok, _ := path.Match(strings.TrimSpace(pattern), f.name) // a malformed pattern matches nothing
+			return !ok
+		})
+		if len(matches) == 0 {
+			return nil, fmt.Errorf("unknown fault %q: see -list", pattern)
+		}
+		selected = append(selected, matches...)
+	}
+	return selected, nil
 }
 
 // sleep waits for d or until ctx is done.

@@ -50,10 +50,10 @@ func breakConfig(ctx context.Context, t *trial) (err error) {
 	if err := t.restartAll(); err != nil {
 		return err
 	}
-	if err := t.waitRecovered(ctx, t.nodes[:]...); err != nil {
+	if err := t.waitRecovered(ctx, t.nodes...); err != nil {
 		return err
 	}
-	if err := t.writeThroughEachNode(ctx, t.nodes[:]...); err != nil {
+	if err := t.writeThroughEachNode(ctx, t.nodes...); err != nil {
 		return err
 	}
 	if err := t.waitUsingOlderConfig(ctx, true); err != nil {
@@ -99,7 +99,7 @@ func (t *trial) expectConfigRejectedOnSIGHUP(ctx context.Context) error {
 }
 
 // waitUsingOlderConfig waits until all nodes (if want is true) or no nodes (if it is false) report
-// that they are running with an previous configuration.
+// that they are running with a previous configuration.
 func (t *trial) waitUsingOlderConfig(ctx context.Context, want bool) error {
 	for _, n := range t.nodes {
 		err := waitFor(ctx, recoveryTimeout, n.id()+" to report its configuration status", func() error {

@@ -45,7 +45,6 @@ func (t *trial) waitHealthyOrRestartNode(ctx context.Context, n *node) error {
 
 // killAndRestart kills n, starts it again and waits until it answers.
 func (t *trial) killAndRestart(ctx context.Context, n *node) error {
-	n.faulty.Store(true)
 	if err := n.kill(); err != nil {
 		return err
 	}
@@ -106,7 +105,6 @@ func (t *trial) failDisk(ctx context.Context, n *node) error {
 	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return err
 	}
-	n.faulty.Store(true)
 	if err := n.kill(); err != nil {
 		return err
 	}
@@ -127,7 +125,7 @@ func (t *trial) restartWithStrace(ctx context.Context, n *node, inject string) e
 	if err := n.stop(); err != nil {
 		return err
 	}
-	err := n.start("strace", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:"+inject)
+	err := n.startUnder("strace", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:"+inject)
 	if err != nil {
 		return err
 	}
@@ -175,77 +173,6 @@ func failFsync(ctx context.Context, t *trial) error {
 	return t.killAndRestart(ctx, n)
 }
 
-// corruptFile changes a few random bytes of a file, or truncates it.
-func (t *trial) corruptFile(path string) error {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	info, err := f.Stat()
-	if err != nil {
-		return err
-	}
-	size := info.Size()
-	if size == 0 {
-		return fmt.Errorf("%s is empty", path)
-	}
-	if t.random.IntN(3) == 0 {
-		return errors.Join(f.Truncate(t.random.Int64N(size)), f.Sync())
-	}
-	for range 1 + t.random.IntN(16) {
-		offset := t.random.Int64N(size)
-		buf := make([]byte, 1)
-		if _, err := f.ReadAt(buf, offset); err != nil {
-			return err
-		}
-		buf[0] ^= byte(1 + t.random.IntN(255))
-		if _, err := f.WriteAt(buf, offset); err != nil {
-			return err
-		}
-	}
-	return f.Sync()
-}
-
-// corruptNodeFile kills a node, corrupts its last data file that matches pattern, and restarts it.
-// If the node exits, it is replaced with an empty one. Either way, it must not serve wrong data or
-// cause acknowledged writes to be lost.
-func (t *trial) corruptNodeFile(ctx context.Context, pattern string) error {
-	n, err := t.randomFollower(ctx)
-	if t.random.IntN(5) == 0 { // less often, because it costs an election
-		n, err = t.findLeader(ctx)
-	}
-	if err != nil {
-		return err
-	}
-	if err := t.markFaultyAndInject(n, n.kill); err != nil {
-		return err
-	}
-	if err := t.waitForWriteAfterFault(ctx); err != nil {
-		return err
-	}
-	files, err := filepath.Glob(filepath.Join(n.dataDir(), pattern))
-	if err != nil {
-		return err
-	}
-	if len(files) == 0 {
-		return fmt.Errorf("%s has no file matching %s", n.id(), pattern)
-	}
-	path := files[len(files)-1] // for snapshots, this is the newest
-	if err := t.corruptFile(path); err != nil {
-		return err
-	}
-	if err := n.start(); err != nil {
-		return err
-	}
-	err = t.waitRecovered(ctx, n)
-	if err == nil || n.isRunning() {
-		return err
-	}
-	// The node detected the corruption and exited, which is acceptable. Replace it, as it advises.
-	return t.wipeAndRejoinNode(ctx, n)
-}
-
 // wipeAndRejoinNode deletes the data of a stopped node, removes it from the cluster and adds it
 // again.
 func (t *trial) wipeAndRejoinNode(ctx context.Context, n *node) error {
@@ -263,23 +190,10 @@ func (t *trial) wipeAndRejoinNode(ctx context.Context, n *node) error {
 	if err := n.start(); err != nil {
 		return err
 	}
-	body := map[string]any{"id": n.id(), "peer_address": n.peerAddr + ":7301"}
-	if err := t.retryRequest(ctx, leader, http.MethodPost, "/v1/cluster/nodes", body, nil); err != nil {
+	if err := t.addMember(ctx, leader, n); err != nil {
 		return err
 	}
 	return t.waitRecovered(ctx, n)
-}
-
-func corruptRaftLog(ctx context.Context, t *trial) error { return t.corruptNodeFile(ctx, "raft.db") }
-func corruptAppliedIndex(ctx context.Context, t *trial) error {
-	return t.corruptNodeFile(ctx, "applied")
-}
-
-func corruptSnapshot(ctx context.Context, t *trial) error {
-	if err := t.ensureSnapshots(ctx); err != nil {
-		return err
-	}
-	return t.corruptNodeFile(ctx, completeSnapshotGlob)
 }
 
 // completeSnapshotGlob matches a node's complete snapshots. The directory of a snapshot that is

@@ -120,39 +120,28 @@ func changeAllPeerAddrs(ctx context.Context, t *trial) error {
 	if restart {
 		err = t.restartAll()
 	} else {
-		err = t.handOverToNewProcesses(ctx, t.nodes[:]...)
+		err = t.handOverToNewProcesses(ctx, t.nodes...)
 	}
 	if err != nil {
 		return err
 	}
 	chosen := t.nodes[t.random.IntN(numNodes)]
 	for _, n := range t.otherNodes(chosen) {
-		body := map[string]any{"id": n.id(), "peer_address": n.peerAddr + ":7301"}
-		if err := t.retryRequest(ctx, chosen, http.MethodPost, "/v1/cluster/nodes", body, nil); err != nil {
+		if err := t.addMember(ctx, chosen, n); err != nil {
 			return err
 		}
 	}
 	if restart {
-		if err := t.waitRecovered(ctx, t.nodes[:]...); err != nil {
+		if err := t.waitRecovered(ctx, t.nodes...); err != nil {
 			return err
 		}
 	}
-	return t.writeThroughEachNode(ctx, t.nodes[:]...)
+	return t.writeThroughEachNode(ctx, t.nodes...)
 }
 
 // restartAll kills all nodes and then starts them again.
 func (t *trial) restartAll() error {
-	for _, n := range t.nodes {
-		if err := n.kill(); err != nil {
-			return err
-		}
-	}
-	for _, n := range t.nodes {
-		if err := n.start(); err != nil {
-			return err
-		}
-	}
-	return nil
+	return errors.Join(forEach(t.nodes, (*node).kill), forEach(t.nodes, (*node).start))
 }
 
 // removeIPv6 removes the IPv6 addresses of all nodes for a while, and meanwhile restarts or reloads
@@ -179,7 +168,7 @@ func removeIPv6(ctx context.Context, t *trial) (err error) {
 		err = t.handOverToNewProcesses(ctx, chosen)
 	}
 	if err == nil {
-		err = t.writeThroughEachNode(ctx, t.nodes[:]...)
+		err = t.writeThroughEachNode(ctx, t.nodes...)
 	}
 	if err != nil {
 		return err

@@ -63,7 +63,7 @@ func (t *trial) crashAllNodes(ctx context.Context, losePower bool) error {
 			return err
 		}
 	}
-	if err := t.waitRecovered(ctx, t.nodes[:]...); err != nil {
+	if err := t.waitRecovered(ctx, t.nodes...); err != nil {
 		return err
 	}
 	return t.waitForWriteAfterFault(ctx)
@@ -112,7 +112,7 @@ func cutPower(ctx context.Context, t *trial) error     { return t.crashAllNodes(
 func suspendNode(minDuration, maxDuration time.Duration) nodeFault {
 	return func(t *trial, ctx context.Context, n *node) error {
 		d := t.randomDuration(minDuration, maxDuration)
-		err := t.markFaultyAndInject(n, func() error { return n.signal(syscall.SIGSTOP) })
+		err := t.markFaultyAndInject(n, n.suspend)
 		if err != nil {
 			return err
 		}
@@ -131,7 +131,6 @@ func suspendNode(minDuration, maxDuration time.Duration) nodeFault {
 func rollingRestart(ctx context.Context, t *trial) error {
 	t.workload.markFaultStart()
 	for _, n := range t.nodes {
-		n.faulty.Store(true)
 		if err := n.stop(); err != nil {
 			return err
 		}

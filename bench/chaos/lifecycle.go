@@ -477,7 +477,7 @@ func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecyc
 	if l.customerDNS, err = startFakeDNS(l.clock); err != nil {
 		return l, fmt.Errorf("start customer DNS: %w", err)
 	}
-	tc, err := startCluster(ctx, dir, o.binary, true, l.clock.now, l.clock.envVar(), "AUTHD_LAB_PRIMES="+primes)
+	tc, err := startCluster(ctx, dir, o.binary, numNodes, true, l.clock.now, l.clock.envVar(), "AUTHD_LAB_PRIMES="+primes)
 	l.cluster = tc
 	return l, err
 }

@@ -5,6 +5,9 @@
 //	go build -tags lab -o authd ./cmd/authd
 //	chaos -binary ./authd -faults leader-kill,disk-full -runs 3 -seed 7
 //
+// A fault with a name such as disk-rollback/5 runs on a cluster of that size, and a simulated
+// operator repairs the damage. The file journal.log in -dir records the steps of both.
+//
 // With -life, it tests the key life cycle instead. The nodes' clocks run thousands of times faster,
 // keys rotate while nodes are killed and partitioned, and all signed mail must verify.
 //
@@ -23,7 +26,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 )
@@ -34,7 +36,7 @@ type options struct {
 	runsPerFault, queryRatePerNode                 int
 	queriesPerFault                                int64
 	seed                                           uint64
-	timeLimit                                      time.Duration
+	timeLimit, meanThinkTime                       time.Duration
 	listFaults, plainDirsAsDisks, allowLateAnswers bool
 
 	targetRotations, numDomains, numWatchedDomains int
@@ -45,10 +47,11 @@ func parseOptions(args []string) (o options, err error) {
 	f := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	f.StringVar(&o.binary, "binary", "", "authd binary to test, built with -tags lab so that key generation is free")
 	f.StringVar(&o.dir, "dir", filepath.Join(os.TempDir(), "authd-chaos"), "directory for disks, logs and progress; an interrupted run resumes from it")
-	f.StringVar(&o.faultNames, "faults", "", "comma-separated list of faults (default all)")
+	f.StringVar(&o.faultNames, "faults", "", "comma-separated list of faults, or patterns such as clone/* and */5 (default all)")
 	f.IntVar(&o.runsPerFault, "runs", 0, "number of runs of each fault; with 0, run each once and then by weight until -limit")
 	f.IntVar(&o.queryRatePerNode, "rate", 1000, "DNS queries per second to each node")
 	f.Int64Var(&o.queriesPerFault, "queries", 0, "repeat each fault until this many queries were sent to healthy nodes, instead of using -runs")
+	f.DurationVar(&o.meanThinkTime, "think", 20*time.Millisecond, "mean pause between two requests of each API client")
 	f.Uint64Var(&o.seed, "seed", 0, "random seed; 0 chooses a new one")
 	f.DurationVar(&o.timeLimit, "limit", 55*time.Minute, "time after which no new run starts")
 	f.StringVar(&o.totalsPath, "totals", "", "file of cumulative results to add to")
@@ -71,6 +74,9 @@ func parseOptions(args []string) (o options, err error) {
 	}
 	if o.queryRatePerNode < 1 || o.queryRatePerNode > 20000 {
 		return o, fmt.Errorf("-rate: %d is not between 1 and 20000", o.queryRatePerNode)
+	}
+	if o.meanThinkTime <= 0 {
+		return o, errors.New("-think must be positive")
 	}
 	if o.queriesPerFault < 0 || o.queriesPerFault > 0 && o.runsPerFault > 0 {
 		return o, errors.New("-queries must be positive and cannot be combined with -runs")
@@ -116,16 +122,9 @@ func main() {
 // runCampaign runs the fault campaign that o describes and prints the result table. It reports
 // whether all trials passed.
 func runCampaign(ctx context.Context, o options, out io.Writer) (bool, error) {
-	selected := allFaults()
-	if o.faultNames != "" {
-		selected = nil
-		for name := range strings.SplitSeq(o.faultNames, ",") {
-			f, err := lookupFault(strings.TrimSpace(name))
-			if err != nil {
-				return false, err
-			}
-			selected = append(selected, f)
-		}
+	selected, err := selectFaults(o.faultNames)
+	if err != nil {
+		return false, err
 	}
 	if err := os.MkdirAll(o.dir, 0o755); err != nil {
 		return false, err
@@ -133,10 +132,15 @@ func runCampaign(ctx context.Context, o options, out io.Writer) (bool, error) {
 	if err := mountPrivateRunDir(); err != nil {
 		return false, err
 	}
-	if err := createNetwork(numNodes); err != nil {
+	if err := createNetwork(cloneNodeNum); err != nil {
 		return false, fmt.Errorf("create network: %w", err)
 	}
-	c := &campaign{dir: o.dir, binary: o.binary, seed: o.seed, queryRatePerNode: o.queryRatePerNode, queriesPerFault: o.queriesPerFault, plainDirsAsDisks: o.plainDirsAsDisks, allowLateAnswers: o.allowLateAnswers, out: out, ctx: ctx}
+	journal, err := os.OpenFile(filepath.Join(o.dir, "journal.log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	if err != nil {
+		return false, err
+	}
+	defer journal.Close()
+	c := &campaign{journal: journal, meanThinkTime: o.meanThinkTime, dir: o.dir, binary: o.binary, seed: o.seed, queryRatePerNode: o.queryRatePerNode, queriesPerFault: o.queriesPerFault, plainDirsAsDisks: o.plainDirsAsDisks, allowLateAnswers: o.allowLateAnswers, out: out, ctx: ctx}
 	if c.seed == 0 {
 		c.seed = rand.Uint64N(1 << 40)
 	}

@@ -39,14 +39,17 @@ type node struct {
 	handingOver atomic.Bool
 }
 
+func (n *node) String() string  { return n.id() }
 func (n *node) id() string      { return fmt.Sprintf("node-%d", n.num) }
 func (n *node) dataDir() string { return filepath.Join(n.disk.dir, "data") }
 func (n *node) logPath() string { return filepath.Join(n.cluster.dir, n.id()+".log") }
 func (n *node) apiURL() string  { return "https://" + clientFacingAddr(n.num) + ":8301" }
 
-// start starts the node's process without waiting for it to be ready. A prefix is a command, such
-// as strace, that wraps authd.
-func (n *node) start(prefix ...string) error {
+// start starts the node's process without waiting for it to be ready.
+func (n *node) start() error { return n.startUnder() }
+
+// startUnder is like start, but wraps authd in a command such as strace.
+func (n *node) startUnder(prefix ...string) error {
 	logFile, err := os.OpenFile(n.logPath(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return err
@@ -105,16 +108,46 @@ func (n *node) signal(s syscall.Signal) error {
 	return nil
 }
 
-// kill sends SIGKILL to the node and waits for it to exit.
+// suspend marks the node as faulty and sends it SIGSTOP.
+func (n *node) suspend() error {
+	n.faulty.Store(true)
+	return n.signal(syscall.SIGSTOP)
+}
+
+var panicRE = regexp.MustCompile(`(?m)(^panic: |^fatal error: |panic while serving).{0,200}`)
+
+// checkNoPanic returns an error if the node's log shows a panic, which a restart or a retry would
+// otherwise hide.
+func (n *node) checkNoPanic() error {
+	text, err := os.ReadFile(n.logPath())
+	if line := panicRE.Find(text); line != nil {
+		return fmt.Errorf("%s: %s", n, line)
+	}
+	return err
+}
+
+// lastLogLine returns the last line that the node has printed.
+func (n *node) lastLogLine() string {
+	text, err := os.ReadFile(n.logPath())
+	if err != nil {
+		return err.Error()
+	}
+	text = bytes.TrimSpace(text)
+	return string(text[bytes.LastIndexByte(text, '\n')+1:])
+}
+
+// kill marks the node as faulty, sends it SIGKILL and waits for it to exit.
 func (n *node) kill() error {
+	n.faulty.Store(true)
 	if err := n.signal(syscall.SIGKILL); err != nil {
 		return err
 	}
 	return n.waitExit(10 * time.Second)
 }
 
-// stop sends SIGTERM to the node and waits for it to exit.
+// stop marks the node as faulty, sends it SIGTERM and waits for it to exit.
 func (n *node) stop() error {
+	n.faulty.Store(true)
 	if err := n.signal(syscall.SIGTERM); err != nil {
 		return err
 	}
@@ -212,7 +245,7 @@ func (n *node) writeConfigs() error {
 	text = dataDirLineRE.ReplaceAll(text, fmt.Appendf(nil, "data_dir = %q\npid_file = %q", n.dataDir(), n.pidFile()))
 	text = peerAddressRE.ReplaceAll(text, []byte("10.0.0.1$1:7301"))
 	text = bytes.Replace(text, []byte(`"0.0.0.0:53"`), fmt.Appendf(nil, `"0.0.0.0:53", "[%s]:53"`, clientFacingAddr6(n.num)), 1)
-	if !bootstrapSectionRE.Match(text) {
+	if n.num <= n.cluster.numVoters() && !bootstrapSectionRE.Match(text) {
 		return fmt.Errorf("%s has no [bootstrap] section", n.configPath)
 	}
 	extraConfig := "\n[dns.rate_limit]\nexempt = [\"192.0.2.0/24\", \"" + peerNetwork + "\"]\n" + dnsCheckConfigSection

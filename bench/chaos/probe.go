@@ -22,11 +22,12 @@ import (
 type txtRegister struct {
 	domain, label string
 	packedQuery   []byte // the DNS query for the record in wire format, with ID 0
+	isInitial     bool   // added before the first trial
 
 	maxValueSent        atomic.Int64           // highest value sent to any node
 	maxValueAcked       atomic.Int64           // highest value acknowledged
 	maxServedByAllNodes atomic.Int64           // highest value that all nodes are confirmed to serve
-	maxSeenByNode       [numNodes]atomic.Int64 // highest value that each node has served or acknowledged
+	maxSeenByNode       [maxNodes]atomic.Int64 // highest value that each node has served or acknowledged
 }
 
 func (r *txtRegister) name() string { return r.label + "." + r.domain }
@@ -95,11 +96,11 @@ type probeStats struct {
 type probeSet struct {
 	cluster       *testCluster
 	interval      time.Duration // mean time between queries to one node
-	registers     func() []*txtRegister
+	workload      *workload
 	reportProblem func(format string, args ...any)
 
 	mu           sync.Mutex // guards stats, statsResetAt and the probers' pending queries
-	stats        [numNodes]probeStats
+	stats        [maxNodes]probeStats
 	statsResetAt time.Time // when takeStats was last called
 
 	stop chan struct{}
@@ -126,7 +127,7 @@ const (
 
 func (p *probeSet) start() error {
 	p.stop = make(chan struct{})
-	for i := range numNodes {
+	for i := range p.cluster.nodes {
 		c, err := net.Dial("udp", clientFacingAddr(i+1)+":53")
 		if err != nil {
 			return err
@@ -165,11 +166,11 @@ func (p *probeSet) stopProbing() {
 }
 
 // takeStats returns the statistics of each node and resets them.
-func (p *probeSet) takeStats() (all [numNodes]probeStats) {
+func (p *probeSet) takeStats() (all [maxNodes]probeStats) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	all = p.stats
-	p.stats = [numNodes]probeStats{}
+	p.stats = [maxNodes]probeStats{}
 	p.statsResetAt = time.Now()
 	return all
 }
@@ -198,7 +199,7 @@ func (p *nodeProber) sendLoop() {
 			return
 		case <-tick.C:
 		}
-		registers := p.set.registers()
+		registers := p.set.workload.registers()
 		if len(registers) == 0 {
 			continue
 		}
@@ -313,6 +314,8 @@ func (p *nodeProber) handleReply(reply []byte) {
 		number, err = strconv.ParseInt(strings.TrimPrefix(text, "v"), 10, 64)
 	}
 	switch {
+	case p.set.workload.mayHaveForked.Load() && number <= r.maxValueSent.Load() && (err == nil || !r.isInitial):
+		// The node may have an older value, or lack a recently added register.
 	case err != nil:
 		c.wrongAnswers++
 		p.set.reportProblem("node-%d: bad answer for %s: %v", p.node+1, r.name(), err)

@@ -74,7 +74,7 @@ func (r *faultSummary) addResult(result trialResult) {
 		r.inconsistentRuns++
 	case result.ManualRestarts > 0:
 		r.abortedRuns++
-	case result.isConclusive():
+	case result.isConclusive() && !result.MayHaveForked:
 		r.linearizableRuns++
 	}
 }
@@ -129,7 +129,10 @@ func formatSummaryTable(rows []faultSummary) string {
 const totalsFileIntro = "# What `make chaos` has found\n\n" +
 	"`make chaos` breaks a real cluster of three nodes while clients read and write, and compares the answers\n" +
 	"with what the cluster had confirmed. Each node has a disk and a network of its own. The program writes this\n" +
-	"file, and adds to it with each run.\n\n"
+	"file, and adds to it with each run.\n\n" +
+	"A fault such as `clone/5` runs on that many nodes, together with a crash, a partition or a full disk. A simulated\n" +
+	"operator then follows authd's advice. After a rollback or a recovery, the history is not linearizable. A write is then\n" +
+	"lost if it survived the fault on some disk, but is neither served nor set aside.\n\n"
 
 // formatLostWrites returns the sentence that says whether any of the runs lost a write.
 func formatLostWrites(rows []faultSummary) string {
@@ -179,15 +182,11 @@ func appendTotals(path string, rows []faultSummary) error {
 	}
 	all := append(old, rows...)
 	var totals []faultSummary
-	for _, f := range allFaults() {
-		total, found := faultSummary{fault: f.name}, false
-		for _, r := range all {
-			if r.fault == f.name {
-				total, found = total.merge(r), true
-			}
-		}
-		if found {
-			totals = append(totals, total)
+	for _, r := range all { // includes faults that no longer exist
+		if i := slices.IndexFunc(totals, func(total faultSummary) bool { return total.fault == r.fault }); i >= 0 {
+			totals[i] = totals[i].merge(r)
+		} else {
+			totals = append(totals, r)
 		}
 	}
 	var b strings.Builder

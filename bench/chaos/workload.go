@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -35,6 +36,12 @@ type addedDomain struct {
 type workload struct {
 	cluster *testCluster
 	seed    uint64
+
+	meanThinkTime  time.Duration // between two operations of a client
+	retiredKeyName string        // owner name of the retired key of retiredKeyDomain
+	// mayHaveForked is set once a disk has been rolled back or the cluster recovered. Acknowledged
+	// writes may then be set aside, so that answers can go back in time.
+	mayHaveForked atomic.Bool
 
 	history            atomic.Pointer[history]
 	pauseMu            sync.RWMutex // clients hold a read lock during each operation
@@ -95,7 +102,7 @@ func (w *workload) setUp(ctx context.Context) error {
 			}
 		}
 	}
-	return nil
+	return w.retireKey(ctx)
 }
 
 // addRegister creates a register for a client and waits until all nodes serve it.
@@ -113,6 +120,7 @@ func (w *workload) addRegister(ctx context.Context, client int) error {
 			r.maxServedByAllNodes.Store(1)
 			w.history.Load().record(operation{client: client, key: r.name(), kind: opPut, value: registerValue(1), start: start, end: time.Now()})
 			w.mu.Lock()
+			r.isInitial = w.trialNum == 0
 			w.allRegisters = append(w.allRegisters, r)
 			w.writableRegisters[client] = append(w.writableRegisters[client], r)
 			w.mu.Unlock()
@@ -136,10 +144,17 @@ func (w *workload) registers() []*txtRegister {
 	return w.allRegisters[:len(w.allRegisters):len(w.allRegisters)]
 }
 
+// domains returns the unique domains whose creation has been acknowledged.
+func (w *workload) domains() []addedDomain {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Clip(w.addedDomains)
+}
+
 func (w *workload) startClients(ctx context.Context) {
 	w.stop = make(chan struct{})
 	for i := range numClients {
-		c := &workloadClient{workload: w, id: i, targetNodeIndex: i % numNodes, random: rand.New(rand.NewPCG(w.seed, uint64(i)))}
+		c := &workloadClient{workload: w, id: i, targetNodeIndex: i % len(w.cluster.nodes), random: rand.New(rand.NewPCG(w.seed, uint64(i)))}
 		w.wg.Go(func() { c.run(ctx) })
 	}
 }

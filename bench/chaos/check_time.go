@@ -1,0 +1,83 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"authd/api"
+)
+
+// Once all clocks are correct, cluster time may be behind by maxClusterTimeLag. It may be ahead by
+// maxClusterTimeLead, because a restarted cluster follows its clocks that far.
+const (
+	maxClusterTimeLag  = 5 * time.Minute
+	maxClusterTimeLead = 24 * time.Hour
+)
+
+// retiredKeyDomain has a retired key, which must stay in DNS for far longer than any campaign.
+const retiredKeyDomain = "retired.chaos.test"
+
+// retireKey adds retiredKeyDomain and retires its first key.
+func (w *workload) retireKey(ctx context.Context) error {
+	tc, n := w.cluster, w.cluster.nodes[0]
+	var d apiDomain
+	if err := tc.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "domain": retiredKeyDomain, "mode": api.ModeDelegated}, &d); err != nil {
+		return err
+	}
+	w.retiredKeyName = findKeyInStage(&d, api.KeyActive).Selector + "._domainkey." + retiredKeyDomain
+	if err := tc.retryRequest(ctx, n, http.MethodPost, "/v1/domains/"+d.ID+"/rotate", map[string]any{}, nil); err != nil {
+		return err
+	}
+	return waitFor(ctx, startTimeout, "a retired key", func() error {
+		err := tc.retryRequest(ctx, n, http.MethodGet, "/v1/domains/"+d.ID, nil, &d)
+		if err == nil && findKeyInStage(&d, api.KeyRetired).Selector == "" {
+			err = errors.New("the rotation is pending")
+		}
+		return err
+	})
+}
+
+// verifyTime checks that every node still publishes the retired key, and that its cluster time is
+// close to the true time.
+func (w *workload) verifyTime(ctx context.Context, f *trialFindings) error {
+	for _, n := range w.cluster.nodes {
+		text, err := queryWithRetry(n.num, packTXTQuery(w.retiredKeyName))
+		if _, key, _ := strings.Cut(text, "p="); key == "" {
+			f.wrongAnswers++
+			f.reportProblem("%s: the retired key was revoked early: got %q, %v", n, text, err)
+		}
+		lag, err := n.fetchClusterTimeLag(ctx)
+		if err != nil {
+			return err
+		}
+		if lag > maxClusterTimeLag || -lag > maxClusterTimeLead {
+			f.wrongAnswers++
+			f.reportProblem("%s: cluster time is off by %s", n, -lag)
+		}
+	}
+	return nil
+}
+
+// fetchClusterTimeLag returns how far n's clock is ahead of cluster time, according to
+// its metrics.
+func (n *node) fetchClusterTimeLag(ctx context.Context) (time.Duration, error) {
+	const metric = "authd_clock_offset_seconds "
+	r, err := n.cluster.request(ctx, n, http.MethodGet, "/metrics", nil, nil)
+	if err != nil {
+		return 0, err
+	}
+	for lines := bufio.NewScanner(bytes.NewReader(r.body)); lines.Scan(); {
+		if text, ok := strings.CutPrefix(lines.Text(), metric); ok {
+			seconds, err := strconv.ParseFloat(text, 64)
+			return time.Duration(seconds * float64(time.Second)), err
+		}
+	}
+	return 0, fmt.Errorf("%s: /metrics has no %s", n.id(), metric)
+}

@@ -1,0 +1,253 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"authd/api"
+)
+
+// This file simulates an operator, who runs a command only if authd has printed it. The one
+// exception is the runbook's procedure for a cluster without a leader, to which the issues refer.
+
+const (
+	operatorInterval = time.Second // between two inspections of the cluster
+	// The operator believes that the cluster is healthy, or has a leader, after stableRounds
+	// inspections, and gives up on an election after leaderlessRounds.
+	stableRounds     = 3
+	leaderlessRounds = 15
+)
+
+// errOnlyCopyLost ends a trial in which a single node rightly advises restoring a backup.
+var errOnlyCopyLost = errors.New("the only copy of the data is unreadable")
+
+// isExpectedIssue reports whether the issue needs no action, or results from the workload or from
+// the lack of an Internet.
+func isExpectedIssue(issue api.Issue) bool {
+	return issue.Urgency == api.UrgencyLater || strings.Contains(issue.Message, "no data is lost") || slices.Contains([]string{
+		"compromised_keys", "no_mail_server", "outbound_dns_blocked", "resolvers_not_validating", "zone_unresolvable", "delegation_mismatch",
+	}, issue.Code)
+}
+
+func (n *node) socketAddr() string { return "unix:" + filepath.Join(n.dataDir(), "api.sock") }
+
+// fetchStatus returns what "authd status" shows on n's machine, without the expected issues.
+func (n *node) fetchStatus(ctx context.Context) (cluster api.Cluster, issues []api.Issue, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{n.socketAddr()}, RetryTimeout: -1})
+	if err != nil {
+		return cluster, nil, err
+	}
+	defer client.Close()
+	list, err := client.ListIssues(ctx)
+	if err != nil {
+		return cluster, nil, err
+	}
+	cluster, err = client.GetCluster(ctx)
+	return cluster, slices.DeleteFunc(list.Items, isExpectedIssue), err
+}
+
+// checkHasIssue returns an error unless n lists an issue with the given code.
+func (n *node) checkHasIssue(ctx context.Context, code string) error {
+	_, issues, err := n.fetchStatus(ctx)
+	if err == nil && !slices.ContainsFunc(issues, func(i api.Issue) bool { return i.Code == code }) {
+		err = fmt.Errorf("%s does not report %s", n, code)
+	}
+	return err
+}
+
+// runAuthd runs an authd command on n's machine, and returns its output.
+func (t *trial) runAuthd(ctx context.Context, n *node, args ...string) (string, error) {
+	c := exec.CommandContext(ctx, "nsenter", append([]string{"--net=/run/netns/" + netnsName(n.num), "--", t.binary}, args...)...)
+	c.Env = append(os.Environ(), "AUTHD_ADDR="+n.socketAddr())
+	out, err := c.CombinedOutput()
+	t.notef("%s: authd %s: %q", n, strings.Join(args, " "), out)
+	if err != nil {
+		err = fmt.Errorf("%s: authd %s: %w: %s", n, strings.Join(args, " "), err, out)
+	}
+	return string(out), err
+}
+
+// An inspection is what the operator sees on all machines.
+type inspection struct {
+	hasLeader bool
+	// advice holds, for each node with a problem, its issues or the error with which it exited.
+	advice map[*node]string
+	// members is each node's view of the cluster.
+	members map[*node][]api.Member
+}
+
+func (t *trial) inspect(ctx context.Context) inspection {
+	in := inspection{advice: map[*node]string{}, members: map[*node][]api.Member{}}
+	for _, n := range t.nodes {
+		if !n.isRunning() {
+			in.advice[n] = "stopped: " + n.lastLogLine()
+			continue
+		}
+		cluster, issues, err := n.fetchStatus(ctx)
+		if err != nil {
+			in.advice[n] = err.Error()
+		}
+		in.hasLeader = in.hasLeader || cluster.LeaderID == n.id()
+		in.members[n] = cluster.Nodes
+		for _, issue := range issues {
+			in.advice[n] += fmt.Sprintf("%s (%s): %s %s\n", issue.Code, issue.Subject, issue.Message, issue.Remedy)
+		}
+	}
+	return in
+}
+
+// followAdvice applies the remedies that the nodes print until they report no issues.
+func (t *trial) followAdvice(ctx context.Context) error {
+	var healthy, withLeader, withoutLeader streak
+	var last inspection
+	for deadline := time.Now().Add(recoveryTimeout); healthy < stableRounds; sleep(ctx, operatorInterval) {
+		if ctx.Err() != nil || time.Now().After(deadline) {
+			return fmt.Errorf("the advice has not helped: %q", last.advice)
+		}
+		in := t.inspect(ctx)
+		healthy.update(in.hasLeader && len(in.advice) == 0)
+		withLeader.update(in.hasLeader)
+		withoutLeader.update(!in.hasLeader)
+		for _, n := range t.nodes {
+			if in.advice[n] != last.advice[n] {
+				t.notef("%s reports %q", n, in.advice[n])
+			}
+			if err := t.applyRemedy(ctx, n, in, withLeader >= stableRounds); err != nil {
+				return err
+			}
+		}
+		last = in
+		if withoutLeader >= leaderlessRounds && (t.mayNeedRecovery || t.workload.mayHaveForked.Load()) && recoveryAdviceRE.MatchString(fmt.Sprint(in.advice)) {
+			if err := t.recoverFromBestNode(ctx); err != nil {
+				return err
+			}
+			withoutLeader = 0
+		}
+	}
+	if t.clone != nil && t.clone.isRunning() {
+		return errors.New("the clone is running, but no node reports it")
+	}
+	return t.restoreDamagedFile() // if no node has named the file, the damage was harmless
+}
+
+// A streak counts how many consecutive times a condition has held.
+type streak int
+
+func (s *streak) update(holds bool) {
+	*s++
+	if !holds {
+		*s = 0
+	}
+}
+
+// applyRemedy follows the advice that n has printed.
+func (t *trial) applyRemedy(ctx context.Context, n *node, in inspection, hasStableLeader bool) error {
+	advises := func(text string) bool { return strings.Contains(in.advice[n], text) }
+	switch {
+	case advises("Stop authd on the machine that the cluster does not use") && t.clone != nil && t.clone.isRunning():
+		if advises("uses the one at " + t.clone.peerAddr) {
+			return fmt.Errorf("%s prefers the fenced clone: %s", n, in.advice[n])
+		}
+		t.notef("the clone is stopped")
+		return t.clone.stop()
+	case filepath.Dir(t.damagedPath) == filepath.Dir(n.configPath) && advises(credentialFiles[filepath.Base(t.damagedPath)]):
+		t.notef("%s is restored, and %s restarted", t.damagedPath, n)
+		return errors.Join(t.restoreDamagedFile(), n.stop(), n.start())
+	case advises("run on " + n.id() + ": authd node rejoin"), advises("stopped: ") && advises("authd node rejoin"):
+		if !hasStableLeader {
+			return nil
+		}
+		n.handingOver.Store(true)
+		if err := t.rejoin(ctx, n); err != nil || n.isRunning() {
+			return err
+		}
+		return n.start()
+	case advises("stopped: "):
+		return n.start() // as systemd does
+	case advises("authd node set-address"):
+		for _, o := range t.otherNodes(n) {
+			address := o.peerAddr + ":7301"
+			if slices.ContainsFunc(in.members[n], func(m api.Member) bool { return m.ID == o.id() && m.PeerAddress != address }) {
+				_, _ = t.runAuthd(ctx, n, "node", "set-address", o.id(), address) // the next round retries
+			}
+		}
+	}
+	return nil
+}
+
+// credentialFiles maps the files beside a node's configuration to the text by which issues refer to
+// them.
+var credentialFiles = map[string]string{"kek": "KEK", "ca.pem": "ca_file", "cert.pem": "cert_file", "key.pem": "key_file"}
+
+// restoreDamagedFile replaces the damaged file, if any, in a node's configuration directory.
+func (t *trial) restoreDamagedFile() error {
+	path := t.damagedPath
+	if path == "" {
+		return nil
+	}
+	t.damagedPath = ""
+	return os.WriteFile(path, t.undamagedContent, 0o600)
+}
+
+func (t *trial) rejoin(ctx context.Context, n *node) error {
+	_, err := t.runAuthd(ctx, n, "node", "rejoin", "--yes", "--config", n.configPath)
+	return err
+}
+
+var (
+	recoveryAdviceRE = regexp.MustCompile(`run: authd node recover|choose which data to keep`)
+	lastIndexRE      = regexp.MustCompile(`log is kept up to index (\d+)`)
+)
+
+// recoverFromBestNode rebuilds the cluster from the node with the longest intact log, as described
+// in docs/runbook.md, "A node has diverged".
+func (t *trial) recoverFromBestNode(ctx context.Context) error {
+	if err := forEach(t.nodes, (*node).stop); err != nil {
+		return err
+	}
+	t.workload.mayHaveForked.Store(true)
+	var best *node
+	bestScore := math.MinInt
+	for _, n := range t.nodes {
+		out, _ := t.runAuthd(ctx, n, "node", "recover", "--config", n.configPath) // fails at the prompt
+		if match := lastIndexRE.FindStringSubmatch(out); match != nil {
+			score, _ := strconv.Atoi(match[1])
+			if strings.Contains(out, "WARNING") {
+				score -= math.MaxInt32
+			}
+			if score > bestScore {
+				best, bestScore = n, score
+			}
+		} else if len(t.nodes) == 1 && strings.Contains(out, "authd init --restore") {
+			return errOnlyCopyLost
+		}
+	}
+	if best == nil {
+		return errors.New("no node can be recovered")
+	}
+	if err := forEach(t.otherNodes(best), func(n *node) error { return t.rejoin(ctx, n) }); err != nil {
+		return err
+	}
+	if _, err := t.runAuthd(ctx, best, "node", "recover", "--yes", "--reason", "the other nodes set their data aside", "--config", best.configPath); err != nil {
+		return err
+	}
+	if err := errors.Join(best.start(), t.waitRecovered(ctx, best)); err != nil {
+		return err
+	}
+	return forEach(t.otherNodes(best), func(n *node) error {
+		_, err := t.runAuthd(ctx, best, "node", "add", "--preconfigured", "--id", n.id(), n.peerAddr+":7301")
+		return errors.Join(err, n.start())
+	})
+}
