@@ -123,6 +123,10 @@ func (tr *issueTracker) listAll(ctx context.Context) []api.Issue {
 	st := tr.replica.State()
 	members := tr.members.Status(ctx)
 	list := slices.Concat(memberIssues(st, members, tr.replica.Leader()), signing.VendorAccountIssues(st, tr.now().Unix()), suspendedTenantIssues(st), expiringTokenIssues(st, tr.now()), compromisedKeyIssues(st, tr.now()), backgroundJobIssues(st, tr.now().Unix()), redundancyIssues(st, members, tr.now()), tr.mailServerIssues(ctx, st))
+	if !slices.ContainsFunc(members, func(m cluster.MemberStatus) bool { return m.ID == tr.nodeID }) {
+		// This node is waiting for the cluster's data, or has been deleted.
+		list = append(list, tr.localNodeIssues()...)
+	}
 	seen := map[[2]string]bool{}
 	list = slices.DeleteFunc(list, func(issue api.Issue) bool {
 		key := [2]string{issue.Code, issue.Subject}
@@ -378,6 +382,8 @@ const maxBackupAge = 30 * time.Hour
 // operator should resolve before customers depend on the cluster.
 func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.Time) (list []api.Issue) {
 	switch len(members) {
+	case 0:
+		return nil // this node has no data yet
 	case 1:
 		list = append(list, newIssuef("too_few_nodes", "", 0, "the cluster has only one node. If it goes down, receivers cannot verify your customers' mail"))
 	case 2:

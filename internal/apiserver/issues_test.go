@@ -49,6 +49,16 @@ func TestUnreachableNodeIsReportedOnce(t *testing.T) {
 	}
 }
 
+// A node that joins or rejoins knows no members at first, and a deleted node is not among them.
+func TestNonMemberListsItsOwnIssues(t *testing.T) {
+	env := newTestEnv(t)
+	env.Configure(func(c *apiserver.Config) { c.NotReadyReasons = func() []string { return []string{"no data"} } })
+	for _, members := range [][]cluster.MemberStatus{nil, {{Member: cluster.Member{ID: "node-2"}, Healthy: true}}} {
+		env.Members = members
+		env.wantIssues("soon dns_not_serving node-1")
+	}
+}
+
 // Platforms suspend spammers every day, but suspending most customers is probably a mistake.
 func TestOnlyLargeSuspensionIsAnIssue(t *testing.T) {
 	env := newTestEnv(t)
