@@ -131,14 +131,21 @@ func (c *Certificates) checkValidity() error {
 	case remaining < certificateWarningPeriod:
 		return fmt.Errorf("this node's certificate expires in %s and could not be renewed", formatDays(int(remaining.Hours()/24)))
 	}
-	return c.checkCAExpiry()
+	return c.checkCA()
 }
 
-// checkCAExpiry returns an error if the cluster's CA expires within [CertificateLifetime].
-func (c *Certificates) checkCAExpiry() error {
+// checkCA returns an error if the cluster's CA is missing from the trusted ones, or expires within
+// [CertificateLifetime].
+func (c *Certificates) checkCA() error {
 	ca, err := x509.ParseCertificate(c.replica.State().Nodes().CA().Certificate)
-	if err != nil || ca.NotAfter.Sub(c.now()) > CertificateLifetime {
-		return nil //nolint:nilerr // the CA lasts long enough, or certificates are issued externally
+	if err != nil {
+		return nil //nolint:nilerr // certificates are issued externally
+	}
+	if roots := c.identity.Roots(); !isSignedByRoots(ca, roots) && !isSignedByRoots(c.identity.Certificate().Leaf, roots) {
+		return fmt.Errorf("peer.ca_file lacks the cluster's CA or is damaged, so this node rejects the other nodes. Copy %s from another node", c.identity.config.CAFile)
+	}
+	if ca.NotAfter.Sub(c.now()) > CertificateLifetime {
+		return nil
 	}
 	return fmt.Errorf("the cluster's CA expires on %s, and all node certificates expire with it. Generate a new CA and switch to it with: authd cluster rotate-ca", ca.NotAfter.UTC().Format(time.DateOnly))
 }

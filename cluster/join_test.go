@@ -449,6 +449,24 @@ func TestExpiringCertificateIsReported(t *testing.T) {
 	}
 }
 
+// A CA certificate with a damaged name still parses, but verifies no node's certificate.
+func TestDamagedCAFileIsReported(t *testing.T) {
+	c := newTestCluster(t, 1)
+	identity, files := c.newIdentity(t, nil, time.Now())
+	c.editConfig = func(config *Config) { config.Identity = identity }
+	c.startAll()
+	c.installCA()
+	n := c.waitForLeader()
+	must(t, n.Certificates.checkValidity())
+	der := slices.Clone(n.State().Nodes().CA().Certificate)
+	name := identity.Certificate().Leaf.Issuer.CommonName
+	der[strings.LastIndex(string(der), name)]++
+	must(t, os.WriteFile(files.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
+	eventually(t, "an issue about the CA file", func() bool {
+		return strings.Contains(issuesWithCode(n, "node_certificate_problem"), "peer.ca_file lacks the cluster's CA")
+	})
+}
+
 // The test follows the runbook's steps for replacing the CA: trust both CAs, switch to the new one,
 // and remove the old one.
 func TestCARollover(t *testing.T) {
@@ -479,8 +497,8 @@ func TestCARollover(t *testing.T) {
 		wantProblem bool
 	}{{CertificateLifetime + time.Hour, false}, {CertificateLifetime - time.Hour, true}, {-time.Hour, true}} {
 		later.now = func() time.Time { return next.cert.NotAfter.Add(-tc.remaining) }
-		if err := later.checkCAExpiry(); (err != nil) != tc.wantProblem {
-			t.Errorf("checkCAExpiry() %s before expiry = %v, want an error: %t", tc.remaining, err, tc.wantProblem)
+		if err := later.checkCA(); (err != nil) != tc.wantProblem {
+			t.Errorf("checkCA() %s before expiry = %v, want an error: %t", tc.remaining, err, tc.wantProblem)
 		}
 	}
 }
