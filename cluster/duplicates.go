@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -139,13 +140,24 @@ func (n *Node) checkProcessIdentity(peerID string, remote peer.Hello) error {
 func (n *Node) probePreviousProcess(peerID string, previous, next peerProcess, nextHasDiverged bool) {
 	ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
 	defer cancel()
+	var configured string
+	for _, m := range n.Members.list() {
+		if m.ID == peerID {
+			configured = m.Address
+		}
+	}
+	// A bootstrap member sends its first hello before it listens, and so without an address.
+	previous.address = cmp.Or(previous.address, configured)
 	hello, err := n.peerTransport.FetchHello(ctx, peerID, previous.address)
 	if err != nil || hello.ProcessID != previous.id {
 		n.duplicates.finishProbe(peerID, peerProcess{}, peerProcess{})
+		// The process may be running elsewhere than it advertises. It then has to send a new hello,
+		// which repeats the comparison the other way around.
+		n.peerTransport.DisconnectProcess(peerID, previous.id)
 		return
 	}
 	winner, duplicate := previous, next
-	nextIsConfigured := next.address != previous.address && slices.ContainsFunc(n.Members.list(), func(m Member) bool { return m.ID == peerID && m.Address == next.address })
+	nextIsConfigured := next.address != previous.address && next.address == configured
 	if !nextHasDiverged && (hello.Diverged || nextIsConfigured) {
 		winner, duplicate = next, previous
 	}

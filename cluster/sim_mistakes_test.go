@@ -39,6 +39,29 @@ func TestClusterSurvivesWrongClocksAndDisks(t *testing.T) {
 	}
 }
 
+// The last bootstrap member to start contacts all others before it listens.
+func TestCloneOfBootstrapProcessIsDetected(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, c *simCluster) {
+		sim := &mistakeSim{simCluster: c}
+		defer sim.stopClone()
+		sim.startClone("node-3", true)
+		sim.waitCloneDetected()
+	})
+}
+
+func TestCloneThatStartsFirstIsDetected(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, c *simCluster) {
+		sim := &mistakeSim{simCluster: c}
+		defer sim.stopClone()
+		id := sim.memberIDsExcept(sim.waitLeader().config.ID)[0]
+		sim.stop(id)
+		sim.startClone(id, true)
+		time.Sleep(sim.maxElectionDuration()) // the clone opens all connections that it needs
+		sim.start(id)
+		sim.waitCloneDetected()
+	})
+}
+
 // A mistakeSim is a simulated cluster whose history may fork, so that the usual invariants do not
 // apply.
 type mistakeSim struct {
@@ -252,33 +275,43 @@ func (sim *mistakeSim) divergeSilently() {
 // sides of a later partition must not both accept writes.
 func (sim *mistakeSim) cloneNode() {
 	id := sim.randomMember()
-	others := sim.memberIDsExcept(id)
-	if len(others) == 0 {
+	if len(sim.memberIDs()) == 1 {
 		return // no other node could notice
 	}
+	sim.startClone(id, sim.rand.IntN(2) == 0)
+	sim.waitCloneDetected()
+	sim.isolate(id)
+	time.Sleep(30 * time.Second)
+	if sim.trackedWrite(sim.clone, fmt.Sprintf("through-clone-%d", sim.numWrites), 10*time.Second) == nil {
+		sim.t.Error("the clone acknowledged a write")
+	}
+	sim.writeSome()
+}
+
+// startClone starts a copy of a node on another host. If keepAddress is set, the copy advertises
+// the original's address.
+func (sim *mistakeSim) startClone(id string, keepAddress bool) {
 	sim.note("%s is cloned", id)
 	const host = "clone"
 	sim.clocks[host] = new(skewedClock)
 	config := sim.nodeConfig(id)
 	config.DataDir, config.Bind = sim.copyDataDir(id), host+":7300"
-	if sim.rand.IntN(2) == 0 {
-		config.Advertise = sim.member(id).Address // the configuration was not adapted
+	if keepAddress {
+		config.Advertise = sim.member(id).Address
 	}
 	clone, err := sim.openOnHost(host, config)
 	must(sim.t, err)
 	sim.clone = clone
 	must(sim.t, clone.Start())
 	clone.QueryCatchUpIndex(sim.t.Context())
+}
+
+func (sim *mistakeSim) waitCloneDetected() {
+	others := sim.memberIDsExcept(sim.clone.config.ID)
 	sim.waitUntil("the clone to be fenced and reported", time.Minute, func() bool {
-		must(sim.t, clone.CheckMembership()) // as authd serve does every second
-		return clone.divergence() != nil && slices.ContainsFunc(others, func(other string) bool { return issuesWithCode(sim.nodes[other], "duplicate_node") != "" })
+		must(sim.t, sim.clone.CheckMembership()) // as authd serve does every second
+		return sim.clone.divergence() != nil && slices.ContainsFunc(others, func(other string) bool { return issuesWithCode(sim.nodes[other], "duplicate_node") != "" })
 	})
-	sim.isolate(id)
-	time.Sleep(30 * time.Second)
-	if sim.trackedWrite(clone, fmt.Sprintf("through-clone-%d", sim.numWrites), 10*time.Second) == nil {
-		sim.t.Error("the clone acknowledged a write")
-	}
-	sim.writeSome()
 }
 
 func (sim *mistakeSim) stopClone() {

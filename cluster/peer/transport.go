@@ -109,9 +109,10 @@ type Transport struct {
 
 // connInfo describes an authenticated connection.
 type connInfo struct {
-	peer     string
-	protocol string
-	inbound  bool
+	peer      string
+	protocol  string
+	inbound   bool
+	processID uint64 // from the peer's Hello
 }
 
 // New validates the TLS configuration and returns a Transport that is not yet listening.
@@ -272,7 +273,7 @@ func (t *Transport) removeUnauthenticated(c net.Conn) {
 func (t *Transport) serveConn(c net.Conn) {
 	defer t.wg.Done()
 	server := tls.Server(c, t.serverTLSConfig())
-	peer, err := t.handshake(server, false)
+	peer, processID, err := t.handshake(server, false)
 	if err == nil && server.ConnectionState().NegotiatedProtocol == protocolJoin {
 		t.serveJoin(server, func() { t.removeUnauthenticated(c) })
 		return
@@ -284,7 +285,7 @@ func (t *Transport) serveConn(c net.Conn) {
 		return
 	}
 	protocol := server.ConnectionState().NegotiatedProtocol
-	if err := t.track(server, connInfo{peer, protocol, true}); err != nil {
+	if err := t.track(server, connInfo{peer, protocol, true, processID}); err != nil {
 		t.cfg.OnReject("node connection refused", peer, "from", c.RemoteAddr().String(), "peer", peer, "error", err)
 		c.Close()
 		return
@@ -344,35 +345,35 @@ func (t *Transport) serverTLSConfig() *tls.Config {
 }
 
 // handshake performs the TLS handshake and the Hello exchange, authorizes the peer and returns its
-// node ID. For a join connection it performs only the TLS handshake and returns "".
-func (t *Transport) handshake(c *tls.Conn, isClient bool) (peer string, err error) {
+// node and process IDs. For a join connection it performs only the TLS handshake and returns "".
+func (t *Transport) handshake(c *tls.Conn, isClient bool) (peer string, processID uint64, err error) {
 	ctx, cancel := context.WithTimeout(t.ctx, t.handshakeTimeout)
 	defer cancel()
 	if err := c.HandshakeContext(ctx); err != nil {
-		return "", err
+		return "", 0, err
 	}
 	state := c.ConnectionState()
 	if state.NegotiatedProtocol == protocolJoin && len(state.PeerCertificates) == 0 {
-		return "", nil // a joining node has no identity yet
+		return "", 0, nil // a joining node has no identity yet
 	}
 	if p := state.NegotiatedProtocol; p != protocolRaft && p != protocolCall {
-		return "", fmt.Errorf("unsupported protocol %q", p)
+		return "", 0, fmt.Errorf("unsupported protocol %q", p)
 	}
 	peer = NodeIDFromCert(state.PeerCertificates[0])
 	if peer == "" {
-		return "", errors.New("certificate has no DNS name")
+		return "", 0, errors.New("certificate has no DNS name")
 	}
 	remote, err := t.exchangeHello(ctx, c, peer, isClient)
 	if err != nil {
-		return "", err
+		return "", 0, err
 	}
 	if err := t.cfg.Authorize(peer, remote); err != nil {
-		return "", err
+		return "", 0, err
 	}
 	if remote.Address != "" {
 		t.SetPeerAddress(peer, remote.Address)
 	}
-	return peer, nil
+	return peer, remote.ProcessID, nil
 }
 
 // NodeIDFromCert returns the ID of the node that c was issued to, which is its first DNS name, or
@@ -391,12 +392,12 @@ func (t *Transport) dial(ctx context.Context, id, target, protocol string) (*tra
 		return nil, err
 	}
 	client := tls.Client(c, t.clientTLSConfig(id, protocol))
-	peer, err := t.handshake(client, true)
+	peer, processID, err := t.handshake(client, true)
 	if err == nil && peer != id {
 		err = fmt.Errorf("certificate belongs to node %q", peer)
 	}
 	if err == nil {
-		err = t.track(client, connInfo{peer, protocol, false})
+		err = t.track(client, connInfo{peer, protocol, false, processID})
 	}
 	if err != nil {
 		c.Close()
@@ -441,6 +442,11 @@ func (t *Transport) closeRaft() {
 // Disconnect closes all connections to and from peer. Call it when peer leaves the cluster.
 func (t *Transport) Disconnect(peer string) {
 	t.closeConns(func(p connInfo) bool { return p.peer == peer })
+}
+
+// DisconnectProcess closes the connections to and from one process of peer.
+func (t *Transport) DisconnectProcess(peer string, processID uint64) {
+	t.closeConns(func(p connInfo) bool { return p.peer == peer && p.processID == processID })
 }
 
 // closeConns closes the open connections for which match returns true.
