@@ -145,7 +145,7 @@ func delayFsync(ctx context.Context, t *trial) error {
 		return err
 	}
 	if leader != n { // the restarted node may already be the leader
-		err = t.retryRequest(ctx, leader, http.MethodPost, "/v1/cluster/leader", map[string]any{"id": n.id()}, nil)
+		err = t.retryRequest(ctx, leader, http.MethodPost, "/v1/cluster/leader", map[string]any{"new_leader_id": n.id()}, nil)
 		if err != nil {
 			return err
 		}

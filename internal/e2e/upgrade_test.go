@@ -111,7 +111,7 @@ func (u *upgradeCluster) makeLeader(i int) {
 		if err != nil || strings.Contains(text, fmt.Sprintf(`"leader_id":%q`, nodeName(i))) {
 			return err
 		}
-		_, err = u.adminRequest(i, http.MethodPost, "/v1/cluster/leader", fmt.Sprintf(`{"id":%q}`, nodeName(i)))
+		_, err = u.adminRequest(i, http.MethodPost, "/v1/cluster/leader", fmt.Sprintf(`{"new_leader_id":%q}`, nodeName(i)))
 		return fmt.Errorf("another node is the leader (transfer: %w)", err)
 	})
 }
