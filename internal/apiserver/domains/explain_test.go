@@ -70,7 +70,7 @@ func TestExplainDiagnoses(t *testing.T) {
 		"a customer who still uses the vendor's records": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","tenants":["acme"],"keep_pending":true}`)
 			h.AddDomainWithSetupLink("acme", "customer.example", cname)
-		}, api.DiagnosisNotMigrated, api.ResponsibleNone, "through ses as before"},
+		}, api.DiagnosisNotMigrated, api.ResponsibleNone, "through ses with the customer's existing records"},
 		"a vendor's customer who has added authd's records": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","tenants":["acme"],"keep_pending":true}`)
 			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "customer.example", cname), "")
@@ -230,7 +230,7 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/k1/revoke", `{"reason":"test"}`)
 		}, "", "", ""},
-		"a message with a key that never signed": {"customer.example?sent_message=true&signature_keys=k2._domainkey.customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "authd does not have this key, and DNS does not have it either"},
+		"a message with a key that never signed": {"customer.example?sent_message=true&signature_keys=k2._domainkey.customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "authd does not have this key, and it is not in DNS"},
 		"a message signed with the active key":   {"customer.example?sent_message=true&signature_keys=s1._domainkey.other.example,k1._domainkey.Customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
 		"a message with a revoked key": {"customer.example?sent_message=true&signature_keys=k1._domainkey.customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("customer.example", cname)
