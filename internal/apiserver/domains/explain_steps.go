@@ -215,9 +215,9 @@ func (h *mailExplainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *
 	}
 	check := h.checkParentZone(ctx, p.Apex)
 	switch {
-	case check.Status == "none":
+	case check.Status == leader.ParentStatusNone:
 		return "", nil
-	case check.Status == "unknown", check.DownReason != "" && len(check.Differences) == 0:
+	case check.Status == leader.ParentStatusUnknown, check.DownReason != "" && len(check.Differences) == 0:
 		// Behind NAT, nodes may be unable to reach their own public addresses.
 		return "", request.Diagnosisf("zone_reachability_unknown", api.ResponsibleOperator, "Run this on a host outside the cluster's network: authd check --external "+apex,
 			"authd cannot determine whether receivers can reach the name servers of %s: %s.", apex, cmp.Or(check.DownReason, check.Detail))

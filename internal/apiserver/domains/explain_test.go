@@ -272,6 +272,18 @@ func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 	}
 }
 
+func TestExplainOmitsUncheckedDelegation(t *testing.T) {
+	h := newFixture(t)
+	h.AddSigningDomain("customer.example", api.ModeCNAME)
+	for status, want := range map[leader.ParentStatus]bool{leader.ParentStatusSame: true, leader.ParentStatusNone: false} {
+		h.ParentZoneCheck = leader.ParentCheck{Status: status}
+		a := h.MustDo(http.StatusOK, "GET", "/v1/mail-check/customer.example", "")
+		if got := strings.Contains(a.Body.String(), `"delegation"`); got != want {
+			t.Errorf("parent status %s: has delegation step = %t, want %t: %s", status, got, want, a.Body)
+		}
+	}
+}
+
 // A tenant learns nothing about other tenants or about the nodes.
 func TestExplainRestrictsTenants(t *testing.T) {
 	h := newFixture(t)
