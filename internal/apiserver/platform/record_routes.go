@@ -128,6 +128,7 @@ func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string
 func (c recordContainer) buildCommand(items []api.RecordChange) (state.SetRecords, error) {
 	var command state.SetRecords
 	command.PlatformApex, command.Domain = c.commandTarget()
+	indexByRRset := map[rrsetKey]int{}
 	for i, item := range items {
 		parsed, err := c.parseChange(item)
 		if err != nil {
@@ -137,6 +138,12 @@ func (c recordContainer) buildCommand(items []api.RecordChange) (state.SetRecord
 			return command, request.InvalidField(request.IndexedField("items", i),
 				"an item that has replace_all_types or lacks values must be the only item: send it in a separate request")
 		}
+		key := rrsetKey{parsed.RRsets[0].Owner, parsed.RRsets[0].Type}
+		if first, ok := indexByRRset[key]; ok {
+			return command, request.InvalidField(request.IndexedField("items", i),
+				"items[%d] has the same name and type: list all values of an RRset in one item", first)
+		}
+		indexByRRset[key] = i
 		command.Replace, command.RemoveValues = parsed.Replace, parsed.RemoveValues
 		command.RRsets = append(command.RRsets, parsed.RRsets...)
 	}

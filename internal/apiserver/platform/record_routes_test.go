@@ -25,6 +25,22 @@ func forZoneAndDomain(t *testing.T, run func(env *testEnv, records string)) {
 	}
 }
 
+// If a client sends one item per record, the last item must not silently replace the others.
+func TestPatchRecordsRejectsDuplicateRRset(t *testing.T) {
+	forZoneAndDomain(t, func(env *testEnv, records string) {
+		resp := env.MustDo(http.StatusUnprocessableEntity, "PATCH", records, `{"items":[
+			{"name":"www","type":"A","values":["192.0.2.1"]},
+			{"name":"www","type":"AAAA","values":["2001:db8::1"]},
+			{"name":"WWW","type":"A","values":["192.0.2.2"]}]}`)
+		if got := servertest.Decode[api.Problem](env, resp).Field; got != "items[2]" {
+			env.Errorf("rejected field = %q, want items[2]", got)
+		}
+		if env.HasRRset(records, "www/A") {
+			env.Errorf("the rejected request added www A")
+		}
+	})
+}
+
 // A certificate for a name and its wildcard needs two ACME challenges at one name, possibly from
 // two clients (RFC 8555, section 8.4).
 func TestPatchRecordAddsAndRemovesValues(t *testing.T) {
