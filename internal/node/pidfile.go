@@ -65,5 +65,10 @@ func ReadPIDFile(path string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	return strconv.Atoi(string(bytes.TrimSpace(text)))
+	pid, err := strconv.Atoi(string(bytes.TrimSpace(text)))
+	if err == nil && pid <= 0 {
+		// A signal to such an ID would reach a process group, or all processes.
+		return 0, fmt.Errorf("%s: invalid process ID %d", path, pid)
+	}
+	return pid, err
 }
