@@ -1,19 +1,26 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/internal/cmdenv"
 )
 
 // rejoinStartTimeout is how long a running node may take to start the process that rejoins.
 const rejoinStartTimeout = time.Minute
+
+// rejoinStatusTimeout is how long a running node may take to report its role.
+const rejoinStatusTimeout = 10 * time.Second
 
 // RejoinCmd implements "authd node rejoin".
 type RejoinCmd struct {
@@ -43,6 +50,9 @@ func (c *RejoinCmd) Run(env *cmdenv.Env) error {
 	}
 	if _, err := os.Stat(config.DataDir); err != nil {
 		return fmt.Errorf("%s has no data to set aside: %w", config.ID, err)
+	}
+	if leadsAsOnlyVoter(env.Ctx, config.ID, config.DataDir) {
+		return fmt.Errorf("nothing was changed: %s is the leader and the only voter, so no node could send it the cluster's data. If another node has the data to keep, stop this node first, and see \"A node has diverged\" in the runbook", config.ID)
 	}
 	if !c.Yes {
 		fmt.Fprintf(env.Stdout, "%s will stop using its data, and will need a leader to get a new copy. Changes that only this node has will no longer be served.\n", config.ID)
@@ -76,4 +86,28 @@ func (c *RejoinCmd) Run(env *cmdenv.Env) error {
 	}
 	_, err = fmt.Fprintf(env.Stdout, "%s has moved its data to %s and is rejoining the cluster. To follow its progress, run: authd status\n", config.ID, path)
 	return err
+}
+
+// leadsAsOnlyVoter reports whether the node is running as the leader, and has no evidence of another
+// voter. A stopped node's data cannot tell, because it may predate the other nodes.
+func leadsAsOnlyVoter(ctx context.Context, id, dataDir string) bool {
+	socket := filepath.Join(dataDir, "api.sock")
+	conn, err := net.Dial("unix", socket)
+	if err != nil {
+		return false // the client would keep retrying
+	}
+	conn.Close()
+	ctx, cancel := context.WithTimeout(ctx, rejoinStatusTimeout)
+	defer cancel()
+	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + socket}})
+	if err != nil {
+		return false
+	}
+	defer client.Close()
+	status, err := client.GetCluster(ctx)
+	if err != nil || status.LeaderID != id || slices.ContainsFunc(status.Nodes, func(m api.Member) bool { return m.IsVoter && m.ID != id }) {
+		return false
+	}
+	issues, err := client.ListIssues(ctx)
+	return err != nil || !slices.ContainsFunc(issues.Items, func(i api.Issue) bool { return i.Code == "history_conflict" })
 }
