@@ -63,6 +63,9 @@ func (h *API) registerBackups(routes *request.Routes) {
 		Description: "`GET /v1/issues` reports an issue if the last confirmed backup is old, or requires a key-encryption key that has been " +
 			"replaced. `authd backup save` calls this operation automatically.",
 	}, request.AccessBackup, func(_ context.Context, in *confirmBackupRequest) (*struct{}, error) {
+		if err := h.checkDataIsCurrent(); err != nil {
+			return nil, err
+		}
 		if h.BackupHistory == nil {
 			return nil, nil
 		}
@@ -86,6 +89,18 @@ func (h *API) registerBackups(routes *request.Routes) {
 		RequestBody: &huma.RequestBody{Required: true, Content: binary},
 		Responses:   map[string]*huma.Response{"200": {Description: "The restored cluster", Content: request.JSONContent(routes.Schema(api.Cluster{}))}},
 	}, request.AccessAdmin, h.restoreBackup)
+}
+
+// checkDataIsCurrent returns an error if this node knows that its data may not be the cluster's. Its
+// backups then do not count. It still delivers them, because it may hold the only good copy.
+func (h *API) checkDataIsCurrent() error {
+	for _, issue := range h.Node.Issues() {
+		switch issue.Code {
+		case "node_diverged", "node_fenced", "history_conflict", "catching_up", "voting_suspended", "not_a_member":
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "", "the backup may lack changes, because %s reports %s. Save another one from a healthy node", h.NodeID, issue.Code)
+		}
+	}
+	return nil
 }
 
 // oldestKEKVersion returns the oldest version of the key-encryption key that st needs, or 0 if it

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/cluster/state"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
@@ -26,6 +27,18 @@ func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
 	}
 	if resp := env.DoAs("backup", "POST", "/v1/cluster/backup/confirm", ""); resp.Code != http.StatusNoContent || !history.savedAt.Equal(env.Now) {
 		t.Errorf("confirm backup = %d %s with backup time %s, want 204 and the current time", resp.Code, resp.Body, history.savedAt)
+	}
+}
+
+func TestBackupOfDivergedNodeIsNotRecorded(t *testing.T) {
+	env := servertest.New(t)
+	history := &fakeBackupHistory{}
+	env.Configure(func(c *apiserver.Config) { c.BackupHistory = history })
+	env.NodeIssues = []cluster.Issue{{Code: "node_diverged"}}
+	env.MustDo(http.StatusOK, "GET", "/v1/cluster/backup", "")
+	env.MustDo(http.StatusConflict, "POST", "/v1/cluster/backup/confirm", "")
+	if !history.savedAt.IsZero() {
+		t.Errorf("backup time = %s, want zero", history.savedAt)
 	}
 }
 

@@ -46,6 +46,7 @@ type API struct {
 // Node is the subset of [cluster.Node] that this package uses. The methods are documented there.
 type Node interface {
 	Leader() string
+	Issues() []cluster.Issue
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
 	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member, apiHosts []string, ttl time.Duration) (cluster.JoinToken, time.Time, error)
 	ShareKEKOnJoin(t cluster.JoinToken, expiresAt time.Time)
