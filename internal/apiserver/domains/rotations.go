@@ -254,6 +254,12 @@ func (h *bulkRotationHandler) showRotation(ctx context.Context, in *RotationPath
 			out.Body.ExposureEndsAt = nil
 		}
 	}
+	if out.Body.ExposureEndsAt != nil {
+		if stale := h.staleNodes.describe(ctx); stale != "" {
+			out.Body.MailAtRisk += ". The end of the exposure is unknown, because " + stale
+			out.Body.ExposureEndsAt = nil
+		}
+	}
 	h.extendETAForVendors(ctx, r, &out.Body)
 	return out, nil
 }

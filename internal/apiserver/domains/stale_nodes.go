@@ -15,9 +15,18 @@ type staleNodeFinder struct {
 	memberStatus func(context.Context) []cluster.MemberStatus
 }
 
-// warn adds a warning to the response if any machine may answer DNS queries without receiving
-// changes, and reports whether it has. It ignores an unreachable node that is marked down.
+// warn adds the result of describe to the response as a warning, and reports whether there is one.
 func (f staleNodeFinder) warn(ctx context.Context) bool {
+	text := f.describe(ctx)
+	if text != "" {
+		request.FromContext(ctx).AddWarningHeader(text)
+	}
+	return text != ""
+}
+
+// describe names the machines that may answer DNS queries without receiving changes, or returns ""
+// if there are none. It ignores an unreachable node that is marked down.
+func (f staleNodeFinder) describe(ctx context.Context) string {
 	var names []string
 	for _, m := range f.memberStatus(ctx) {
 		if _, down := f.replica.State().Nodes().MarkedDown(m.ID); !m.Healthy && (m.ServingDNS || !down && !m.Joining) {
@@ -27,17 +36,16 @@ func (f staleNodeFinder) warn(ctx context.Context) bool {
 			switch issue.Code {
 			case "duplicate_node":
 				names = append(names, "the duplicate of "+issue.Subject)
-			case "history_conflict":
+			case "history_conflict", "split_brain":
 				names = append(names, "a node with conflicting data")
 			}
 		}
 	}
 	if len(names) == 0 {
-		return false
+		return ""
 	}
 	slices.Sort(names)
 	req := request.FromContext(ctx)
-	req.AddWarningHeader(strings.Join(req.Caller.RedactNodes(slices.Compact(names)), " and ") +
-		" cannot receive changes, and may keep serving revoked keys until repaired or stopped" + req.Caller.RedactForTenant(". For the remedy, run: authd status"))
-	return true
+	return strings.Join(req.Caller.RedactNodes(slices.Compact(names)), " and ") +
+		" cannot receive changes, and may keep serving revoked keys until repaired or stopped" + req.Caller.RedactForTenant(". For the remedy, run: authd status")
 }

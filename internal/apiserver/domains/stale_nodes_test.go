@@ -1,6 +1,7 @@
 package domains_test
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 
@@ -23,5 +24,21 @@ func TestEmergencyNamesStaleNodes(t *testing.T) {
 	}
 	if at := servertest.Decode[api.RotateResponse](t, single).Emergency.ExposureEndsAt; at != nil {
 		t.Errorf("exposure_ends_at = %s, want null", at)
+	}
+}
+
+func TestBulkExposureHasNoEndWithStaleNodes(t *testing.T) {
+	h := newFixture(t)
+	h.ConfirmStandbys(h.AddDomain("acme", "c.customer.example", api.ModeDelegated).ID)
+	id := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old_key_action":"revoke","reason":"leaked"}`)).ID
+	h.AdvanceRotations()
+	if h.GetRotation(id).ExposureEndsAt == nil {
+		t.Fatal("exposure_ends_at = null in a healthy cluster, want a time")
+	}
+	for _, code := range []string{"duplicate_node", "history_conflict", "split_brain"} {
+		h.Members[0].Issues = []cluster.Issue{{Code: code, Subject: "node-3"}}
+		if r := h.GetRotation(id); r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "revoked keys") {
+			t.Errorf("%s: exposure ends at %v with mail at risk %q, want no end and a warning", code, r.ExposureEndsAt, r.MailAtRisk)
+		}
 	}
 }
