@@ -37,6 +37,8 @@ type bootState struct {
 	pendingRestore     *pendingRestore
 	didRestore         bool
 	auditBeforeRestore audit.Log // events of the state that the restore replaced
+	// undecodableIndex is the first entry after the applied index that cannot be decoded, or 0.
+	undecodableIndex uint64
 }
 
 // A bootStateBuilder builds the state from the newest valid snapshot and from the node's own log up
@@ -211,6 +213,11 @@ func (b *bootStateBuilder) replayLog(s *bootState, appliedIndex uint64) (contigu
 			}
 			if e.err != nil {
 				return false, e.err
+			}
+			if e.Index > appliedIndex && s.undecodableIndex == 0 {
+				if _, err := decodeEntry(&e.Log); err != nil {
+					s.undecodableIndex = e.Index
+				}
 			}
 			s.logTailEntries++
 			s.logTailBytes += int64(len(e.Data))

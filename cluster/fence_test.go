@@ -79,6 +79,10 @@ func TestUnreadableEntryFencesNode(t *testing.T) {
 	if n.State().Index() >= n.raft().LastIndex() {
 		t.Error("unreadable entry was skipped, want the state to stay before it")
 	}
+	c.kill("node-1")
+	if issue := issuesWithCode(c.openNode("node-1"), "no_leader"); !strings.Contains(issue, "cannot decode log entry") {
+		t.Errorf("no_leader in the next process = %q, want it to name the entry", issue)
+	}
 }
 
 func TestStalledLeaderIsReplaced(t *testing.T) {

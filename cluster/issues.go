@@ -55,7 +55,10 @@ func (n *Node) Issues() (list []Issue) {
 	addError("not_a_member", memberErr)
 	addError("node_marked_down", n.ServingNodes.checkNotMarkedDown())
 	if n.Leader() == "" && cause == nil && memberErr == nil {
-		add("no_leader", "the cluster has no leader, so no changes are possible. Running nodes still answer DNS queries")
+		// A process that reaches such an entry is fenced and replaced at once, so an operator hardly
+		// ever sees its node_fenced.
+		undecodable := messageIf(index < n.boot.undecodableIndex, ". %s cannot decode log entry %d. Install the release that wrote the entry, or skip it with: authd node recover", n.config.ID, n.boot.undecodableIndex)
+		add("no_leader", "the cluster has no leader, so no changes are possible. Running nodes still answer DNS queries"+undecodable)
 	}
 	add("voting_suspended", messageIf(n.mustAbstainFromElections(), "this node has lost committed log entries and does not vote until it has caught up"))
 	addError("inbound_peers_blocked", n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
