@@ -102,10 +102,10 @@ func (r *Recovery) readStore() (err error) {
 		r.IndexBeforeDataLoss = reached
 	}
 	if r.term == 0 && disk.HasSetAsideData(r.storeConfig.Dir) {
-		return fmt.Errorf("the data directory contains no state to recover; to use earlier data, move its files back from %s", filepath.Join(r.storeConfig.Dir, disk.SetAsideDir))
+		return fmt.Errorf("the data directory contains no state to recover; restore a backup on a new machine (authd init --restore) or, to use earlier data, move its files back from %s and repeat this command", filepath.Join(r.storeConfig.Dir, disk.SetAsideDir))
 	}
 	if r.term == 0 {
-		return errors.New("the data directory contains no state to recover; restore a backup with: authd init --restore")
+		return errors.New("the data directory contains no state to recover; restore a backup on a new machine with: authd init --restore")
 	}
 	return nil
 }
