@@ -23,7 +23,7 @@ func main() {
 	if err != nil {
 		panic(err)
 	}
-	for d, err := range c.Domains(context.Background(), api.DomainFilter{Tenant: "acme"}) {
+	for d, err := range c.ListDomains(context.Background(), api.DomainFilter{Tenant: "acme"}) {
 		fmt.Println(d.Domain, err)
 	}
 }
