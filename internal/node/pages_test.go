@@ -97,7 +97,7 @@ func TestLoginConfigValidation(t *testing.T) {
 	}
 	for want, change := range map[string]func(*oidcConfig){
 		"client_secret_file": func(c *oidcConfig) { c.ClientSecretFile += ".gone" },
-		"address":            func(c *oidcConfig) { c.ConsoleURL = "" },
+		"console_url":        func(c *oidcConfig) { c.ConsoleURL = "" },
 		"not one of admin":   func(c *oidcConfig) { c.Groups = map[string]string{"a": "root"} },
 	} {
 		c := valid

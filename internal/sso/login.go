@@ -77,7 +77,7 @@ func New(c Config) (*Provider, error) {
 
 // Check validates the fields that an operator configures.
 func (c *Config) Check() error {
-	for name, address := range map[string]string{"issuer": c.Issuer, "address": c.RedirectURL} {
+	for name, address := range map[string]string{"issuer": c.Issuer, "console_url": c.RedirectURL} {
 		u, err := url.Parse(address)
 		if err != nil || u.Host == "" || u.Scheme != "https" && (u.Scheme != "http" || !isLoopbackHost(u.Hostname())) {
 			return fmt.Errorf("%s: %q is not an https:// URL", name, address)

@@ -38,7 +38,7 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 	}
 	for want, change := range map[string]func(*Config){
 		"issuer":                  func(c *Config) { c.Issuer = "http://login.acme.test" },
-		"address":                 func(c *Config) { c.RedirectURL = "console.acme.test/login/return" },
+		"console_url":             func(c *Config) { c.RedirectURL = "console.acme.test/login/return" },
 		"client_secret_file":      func(c *Config) { c.ClientSecret = "" },
 		"group_roles is required": func(c *Config) { c.TokenScopeByGroup = nil },
 		"IssueToken is not set":   func(c *Config) { c.IssueToken = nil },
