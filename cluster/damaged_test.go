@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"authd/cluster/disk"
+	"authd/cluster/state"
 )
 
 // bbolt does not detect a changed byte inside an entry. Without its own checksum, the node would
@@ -73,6 +74,27 @@ func TestOpenRecoveryKeepsDamagedLog(t *testing.T) {
 	c.start("node-1")
 	addTenant(t, c.waitForLeader(), "more")
 	wantTenants(t, c.waitForLeader(), "in-the-log", "in-the-snapshot", "last", "more")
+}
+
+// A forgotten jump would count toward the retirement of keys.
+func TestRecoveryKeepsDamagedTimeJumpUnmeasured(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.startAll()
+	n := c.waitForLeader()
+	addTenant(t, n, "before")
+	start := n.State().Time()
+	const jump = 30 * 24 * 3600
+	_, index, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.AdvanceTime{To: start + jump})
+	must(t, err)
+	addTenant(t, n, "after")
+	want := n.State().UnmeasuredSince(start)
+	c.stop("node-1")
+	c.editLogEntry("node-1", index, corruptEntryData)
+	r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
+	must(t, err)
+	if got := r.state.UnmeasuredSince(start); got < want || want == 0 {
+		t.Errorf("UnmeasuredSince() = %d after the recovery, want at least %d and not 0", got, want)
+	}
 }
 
 // Without its log, the node that bootstrapped the cluster does not know that there are other

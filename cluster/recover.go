@@ -122,6 +122,7 @@ func (r *Recovery) applyLog(store *disk.ReadOnlyStore) error {
 		r.state = a.endBatch()
 		a.abortRestore()
 	}()
+	afterGap := false // entries have been skipped since the last command
 	for index := r.LastIndex + 1; index <= store.LastIndex && len(r.SkippedEntries) < maxSkippedEntries; index++ {
 		r.LastIndex = index
 		var l raft.Log
@@ -136,11 +137,18 @@ func (r *Recovery) applyLog(store *disk.ReadOnlyStore) error {
 			return err // the release that applied the entry can read it
 		case err != nil:
 			r.SkippedEntries = append(r.SkippedEntries, SkippedEntry{index, time.Unix(a.currentState().Time(), 0), err})
+			afterGap = true
 			continue
 		case l.Type == raft.LogConfiguration:
 			r.config = raft.DecodeConfiguration(l.Data)
 		case l.Type != raft.LogCommand:
 			continue
+		}
+		if afterGap && len(content.commands) > 0 {
+			// A skipped entry may have recorded a jump, so the gap must not count as measured time.
+			jump := state.Entry{Actor: "node-recover", Command: state.AdvanceTime{To: content.commands[0].At}}
+			content.commands = slices.Insert(content.commands, 0, jump)
+			afterGap = false
 		}
 		if _, err := a.applyEntry(&l, content); err != nil {
 			return err
