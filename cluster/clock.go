@@ -310,6 +310,9 @@ func (n *Node) ConfirmTime(ctx context.Context, actor Actor, confirmed time.Time
 	if confirmed.Sub(target).Abs() > maxConfirmedTimeError {
 		return fmt.Errorf("the nodes' clocks show %s, not %s; correct them if they are wrong", target.UTC().Format(confirmedTimeLayout), confirmed.UTC().Format(confirmedTimeLayout))
 	}
+	if offset < -maxClockSkew {
+		return fmt.Errorf("cluster time is %s ahead of the nodes' clocks and cannot be set back; it runs at half speed until they have caught up. See \"A clock is wrong\" in docs/runbook.md", formatClockOffset(-offset))
+	}
 	if offset <= clockTolerance {
 		return nil
 	}
