@@ -141,7 +141,7 @@ func (d *diskMonitor) checkVoterDisks() {
 	}
 	var quorumErr error
 	if withSpace <= voters/2 {
-		quorumErr = fmt.Errorf("too few voters have enough disk space (%d of %d), so writes are stopped. Free up space on the others. DNS and key delivery still work", withSpace, voters)
+		quorumErr = fmt.Errorf("too few voters have enough disk space (%d of %d), so writes are stopped. Free up space on the nodes that lack it. DNS and key delivery still work", withSpace, voters)
 	}
 	d.mu.Lock()
 	d.quorumErr = quorumErr
