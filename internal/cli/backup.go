@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/term"
 
+	"authd/api"
 	"authd/internal/cmdenv"
 	"authd/internal/node"
 )
@@ -70,7 +71,12 @@ func (c *backupSaveCmd) Run(s *session) error {
 			return fmt.Errorf("the backup was saved to %s, but the copy command failed: %w", c.File, err)
 		}
 	}
-	if err := s.api.ConfirmBackup(s.Ctx, snapshot.KEKVersion); err != nil { // the backup is valid even if this fails
+	err = s.api.ConfirmBackup(s.Ctx, snapshot.KEKVersion)
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeConflict {
+		// The node's data is stale. Fail, so that a nightly job does not delete the older backups.
+		return fmt.Errorf("%s was saved, but %w", c.File, err)
+	}
+	if err != nil { // the backup is valid even if this fails
 		fmt.Fprintf(s.Stderr, "authd: warning: the backup was saved, but the cluster did not record it and may report that backups are overdue: %v\n", err)
 	}
 	_, err = fmt.Fprintf(s.Stdout, "%s: %d bytes, %s\n", c.File, size, summary)
