@@ -535,7 +535,7 @@ func TestRemovedSecondaryIsKeptUntilCachesExpire(t *testing.T) {
 		if n.mustGetTestSecondary(t).DeletingSince == 0 || len(l.term.Load().secondaryMonitor.secondariesResolversMayQuery(n.State())) != 1 {
 			t.Error("keys do not wait for a removed secondary that the parent still lists")
 		}
-		if c := l.term.Load().secondaryMonitor.listStates()[0]; !strings.Contains(c.StillReferredBy, "test lists it") {
+		if c := l.term.Load().secondaryMonitor.listStates()[0]; !strings.Contains(c.StillReferredBy, "the parent zone test;") {
 			t.Errorf("state = %+v, want StillReferredBy to name the parent zone", c)
 		}
 		s.locked(func() { s.parentDelegation = defaultDelegation })
