@@ -129,13 +129,18 @@ func (u *upgradeCluster) checkConsistencyUnderEachLeader() {
 }
 
 // checkConsistency waits for the consistency check, which the leader also runs hourly, to find the
-// same state on all running nodes.
+// same state on all nodes.
 func (u *upgradeCluster) checkConsistency(node int) {
+	u.Helper()
+	u.waitConsistencyResult(node, "consistent")
+}
+
+func (u *upgradeCluster) waitConsistencyResult(node int, want string) {
 	u.Helper()
 	u.waitFor("a successful consistency check", func() error {
 		text, err := u.adminRequest(node, http.MethodPost, "/v1/cluster/consistency-check", "{}")
-		if err == nil && !strings.Contains(text, `"result":"consistent"`) {
-			err = fmt.Errorf("consistency check = %s, want the verdict agreed", text)
+		if err == nil && !strings.Contains(text, fmt.Sprintf(`"result":%q`, want)) {
+			err = fmt.Errorf("consistency check = %s, want the result %s", text, want)
 		}
 		return err
 	})
@@ -265,7 +270,7 @@ func (u *upgradeCluster) catchUpFromSnapshot(leader int, binary string) {
 	const node = 3
 	u.makeLeader(leader)
 	u.stopNode(node)
-	u.checkConsistency(leader)
+	u.waitConsistencyResult(leader, "incomplete") // the running nodes agree
 	for _, i := range []int{1, 2} {
 		before := u.countInLog(i, "snapshot saved")
 		u.waitFor("snapshots of "+nodeName(i), func() error {
