@@ -331,7 +331,7 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 			late.issueCode = "rotation_blocked"
 		case task.Step.Kind == keys.StepPublish && sim.keyGenFails:
 			// Keys are generated in order, so only the first domains are named.
-			late.issueCode = "waits " + string(waitFailingKeyStep)
+			late.issueCode = "task_stalled " + string(waitFailingKeyStep)
 		}
 		list = append(list, late)
 	}
