@@ -96,7 +96,7 @@ func (h *API) registerBackups(routes *request.Routes) {
 func (h *API) checkDataIsCurrent() error {
 	for _, issue := range h.Node.Issues() {
 		switch issue.Code {
-		case "node_diverged", "node_fenced", "history_conflict", "catching_up", "voting_suspended", "not_a_member":
+		case "node_diverged", "node_fenced", "history_conflict", "catching_up", "voting_suspended", "not_a_member", "no_leader":
 			return request.Errorf(http.StatusConflict, api.CodeConflict, "", "the backup may lack changes, because %s reports %s. Save another one from a healthy node", h.NodeID, issue.Code)
 		}
 	}

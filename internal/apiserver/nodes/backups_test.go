@@ -30,15 +30,19 @@ func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
 	}
 }
 
-func TestBackupOfDivergedNodeIsNotRecorded(t *testing.T) {
-	env := servertest.New(t)
-	history := &fakeBackupHistory{}
-	env.Configure(func(c *apiserver.Config) { c.BackupHistory = history })
-	env.NodeIssues = []cluster.Issue{{Code: "node_diverged"}}
-	env.MustDo(http.StatusOK, "GET", "/v1/cluster/backup", "")
-	env.MustDo(http.StatusConflict, "POST", "/v1/cluster/backup/confirm", "")
-	if !history.savedAt.IsZero() {
-		t.Errorf("backup time = %s, want zero", history.savedAt)
+func TestBackupOfStaleNodeIsNotRecorded(t *testing.T) {
+	for _, code := range []string{"node_diverged", "no_leader"} {
+		t.Run(code, func(t *testing.T) {
+			env := servertest.New(t)
+			history := &fakeBackupHistory{}
+			env.Configure(func(c *apiserver.Config) { c.BackupHistory = history })
+			env.NodeIssues = []cluster.Issue{{Code: code}}
+			env.MustDo(http.StatusOK, "GET", "/v1/cluster/backup", "")
+			env.MustDo(http.StatusConflict, "POST", "/v1/cluster/backup/confirm", "")
+			if !history.savedAt.IsZero() {
+				t.Errorf("backup time = %s, want zero", history.savedAt)
+			}
+		})
 	}
 }
 
