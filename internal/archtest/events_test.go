@@ -20,7 +20,7 @@ func TestEventNamesInCodeAreRegistered(t *testing.T) {
 		subjects[subject], known[k.Name] = true, true
 	}
 	for _, s := range parsedSources(t) {
-		if s.isTest || s.pkg == "internal/node" || s.pkg == "internal/dev" { // these have file names that look like events, such as node.toml
+		if s.isTest || s.pkg == "internal/node" || s.pkg == "internal/dev" || s.pkg == "bench/chaos" { // these have file names that look like events, such as node.toml
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
