@@ -99,16 +99,22 @@ func isManualActor(actor string) bool {
 
 // stateWithEvent returns a state whose audit log has reached event seq. It waits if this node lags
 // behind the one on which the client saw that event. It returns a 410 error if the event belongs to
-// a history that a restore has replaced. A negative seq or an empty hash is not checked.
+// a history that a restore has replaced, and a 503 error if this node cannot tell. A negative seq
+// or an empty hash is not checked.
 func (h *auditHandler) stateWithEvent(ctx context.Context, seq int64, hash string) (state.State, error) {
 	st := request.FromContext(ctx).State
 	if seq < 0 {
 		return st, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
+	start := time.Now()
+	waitCtx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
 	defer cancel()
 	for head, _ := st.AuditLog().Head(); uint64(seq) > head; head, _ = st.AuditLog().Head() {
-		if h.replica.WaitApplied(ctx, st.Index()+1) != nil {
+		if h.replica.WaitApplied(waitCtx, st.Index()+1) != nil {
+			if h.replica.LastCaughtUp(ctx).Before(start) || h.replica.State().Index() > st.Index() {
+				return st, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
+					"this node is not in sync with the leader, and does not have event %d; retry on another node", seq).WithHeader("Retry-After", "1")
+			}
 			return st, request.Errorf(http.StatusGone, api.CodeGone, "after",
 				"event %d does not exist; the newest event is %d. If the cluster was restored from a backup, reload your data and continue after event %[2]d", seq, head)
 		}

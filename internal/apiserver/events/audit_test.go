@@ -147,6 +147,12 @@ func TestAuditWaitsForUnappliedEvents(t *testing.T) {
 	if resp := env.Send(r.WithContext(ctx)); resp.Code != http.StatusGone || !strings.Contains(resp.Problem.Detail, "backup") {
 		t.Errorf("GET after an unknown event = %d %s, want 410 that mentions a backup", resp.Code, resp.Body)
 	}
+	env.Lag = time.Hour
+	ctx, cancel = context.WithTimeout(r.Context(), 50*time.Millisecond)
+	defer cancel()
+	if resp := env.Send(r.WithContext(ctx)); resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != api.CodeNoLeader {
+		t.Errorf("GET after an unknown event on a partitioned node = %d %s, want 503 no_leader", resp.Code, resp.Body)
+	}
 }
 
 // Between two polls, a restored history can grow past the follower's position.
