@@ -47,7 +47,7 @@ func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 			return p.checkScrapedSince(c.apiURL(node), since)
 		})
 	}
-	c.waitForLeader(1, 2, 3) // a backup does not count during an election
+	c.waitForLeader(1, 2, 3) // a backup does not count without a leader
 	if out, err := c.runCLI(1, "backup", "save", filepath.Join(l.TempDir(), "backup")); err != nil {
 		t.Fatalf("saving a backup, to clear the missing-backup alert: %v\n%s", err, out)
 	}

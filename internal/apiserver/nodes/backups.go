@@ -62,7 +62,8 @@ func (h *API) registerBackups(routes *request.Routes) {
 		Summary: "Confirm that a backup is complete and safely stored",
 		Description: "`GET /v1/issues` reports an issue if the last confirmed backup is old, or requires a key-encryption key that has been " +
 			"replaced. `authd backup save` calls this operation automatically.",
-	}, request.AccessBackup, func(_ context.Context, in *confirmBackupRequest) (*struct{}, error) {
+	}, request.AccessBackup, func(ctx context.Context, in *confirmBackupRequest) (*struct{}, error) {
+		h.awaitElection(ctx)
 		if err := h.checkDataIsCurrent(); err != nil {
 			return nil, err
 		}
@@ -89,6 +90,20 @@ func (h *API) registerBackups(routes *request.Routes) {
 		RequestBody: &huma.RequestBody{Required: true, Content: binary},
 		Responses:   map[string]*huma.Response{"200": {Description: "The restored cluster", Content: request.JSONContent(routes.Schema(api.Cluster{}))}},
 	}, request.AccessAdmin, h.restoreBackup)
+}
+
+const (
+	electionWaitTimeout  = 10 * time.Second
+	electionPollInterval = 100 * time.Millisecond
+)
+
+// awaitElection waits briefly for a leader, so that a routine election does not fail a backup.
+func (h *API) awaitElection(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, electionWaitTimeout)
+	defer cancel()
+	for h.Node.Leader() == "" && ctx.Err() == nil {
+		time.Sleep(electionPollInterval)
+	}
 }
 
 // checkDataIsCurrent returns an error if this node knows that its data may not be the cluster's. Its
