@@ -81,7 +81,7 @@ func ExampleProblem() {
 }
 
 // This example adds an address range to a pool. Concurrent changes to the pool are kept.
-func ExampleClient_ChangePool() {
+func ExampleClient_UpdatePool() {
 	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:/var/lib/authd-dns/api.sock"}})
 	if err != nil {
 		panic(err)
