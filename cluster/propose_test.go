@@ -257,7 +257,12 @@ func TestProposeBeforeStart(t *testing.T) {
 // soon as the leader steps down or is replaced, not only when its context expires.
 func TestForwardedWriteFailsWhenLeaderStalls(t *testing.T) {
 	c := newTestCluster(t, 3)
-	c.startAll()
+	for _, m := range c.members {
+		// If a job's write stalled first, the test's would stay queued, and its outcome be known.
+		n := c.openNode(m.ID)
+		n.SetLeaderJobs(noLeaderJobs{})
+		must(t, n.Start())
+	}
 	old, follower := c.waitForLeader(), c.follower()
 	c.waitAllApplied(addTenant(t, old, "before"))
 	eventually(t, "the follower to track the leader", func() bool { r := follower.leaderTenure.Load(); return r != nil && r.leader == old.config.ID })
