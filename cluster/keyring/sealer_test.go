@@ -106,6 +106,15 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 	}
 }
 
+// The API reports any other error as an internal one.
+func TestWrongKEKOpensNoSecret(t *testing.T) {
+	n := newTestKeyring(t, keystest.NewSource())
+	n.addRootSecret()
+	if _, err := n.withKEKs(9).DerivedKey("test"); !errors.Is(err, ErrWrongKEK) {
+		t.Errorf("DerivedKey() = %v, want %v", err, ErrWrongKEK)
+	}
+}
+
 // A node cannot check a new version until the leader has resealed the root secret.
 func TestUncheckedKEKVersionIsNotUsed(t *testing.T) {
 	n := newTestKeyring(t, keystest.NewSource())

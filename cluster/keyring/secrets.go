@@ -39,7 +39,8 @@ func (kr *Keyring) DerivedKeyFromState(st state.State, purpose string) (key [32]
 	return key, nil
 }
 
-// OpenSecret decrypts the named secret. The error wraps [ErrNoSecret] if the secret does not exist.
+// OpenSecret decrypts the named secret. The error wraps [ErrNoSecret] if the secret does not exist,
+// and [ErrWrongKEK] if this node cannot decrypt it.
 func (kr *Keyring) OpenSecret(name string) ([]byte, error) {
 	return kr.openSecret(kr.config.State(), name)
 }
@@ -51,7 +52,7 @@ func (kr *Keyring) openSecret(st state.State, name string) ([]byte, error) {
 	}
 	plain, err := kr.config.KEKs.Open(SecretSealBinding(name), s.Sealed)
 	if err != nil {
-		return nil, fmt.Errorf("decrypting secret %q: %w", name, err)
+		return nil, fmt.Errorf("%w: decrypting secret %q: %w", ErrWrongKEK, name, err)
 	}
 	return plain, nil
 }
