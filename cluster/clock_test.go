@@ -52,7 +52,7 @@ func (sim *simCluster) waitClockIssues(want string) {
 func (sim *simCluster) wantTrueTime() {
 	sim.t.Helper()
 	for id, n := range sim.nodes {
-		if offset := n.Now().Sub(time.Now()); offset.Abs() > maxClockSkew {
+		if offset := time.Until(n.Now()); offset.Abs() > maxClockSkew {
 			sim.t.Errorf("%s: cluster time on %s is %s off the true time", sim.elapsed(), id, offset)
 		}
 	}

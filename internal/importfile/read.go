@@ -276,7 +276,7 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 		case purpose == "dmarc" && !hasPrefix:
 			targets.DMARC = target
 		case hasPrefix:
-			err = fmt.Errorf("%q: the only valid prefixes are bounce: and tracking:", truncate(name))
+			err = fmt.Errorf(`%q: the only valid prefixes are "bounce:" and "tracking:"`, truncate(name))
 		case slices.Contains(names.DKIM, label):
 			err = fmt.Errorf("%q appears twice", truncate(label))
 		default:

@@ -84,7 +84,7 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 		{3, "tenant: missing"}, {4, "domain: missing"}, {5, "domain: "}, {6, "domain: "}, {7, "domain: "},
 		{8, `mode: "both" is neither`}, {9, "send.good.example of tenant acme already appears on line 2"},
 		{10, `labels: "oops"`}, {11, `labels: "a" appears twice`}, {12, "domain: "},
-		{13, `cname_targets: "s1=" is not in the format NAME=TARGET`}, {14, `cname_targets: "what:s1": the only valid prefixes are bounce: and tracking:`}, {15, "6 fields, but the header has 5"},
+		{13, `cname_targets: "s1=" is not in the format NAME=TARGET`}, {14, `cname_targets: "what:s1": the only valid prefixes are "bounce:" and "tracking:"`}, {15, "6 fields, but the header has 5"},
 		{16, `cname_targets: "s1" is the only selector`}, {17, `"s1" appears twice`}, {18, `"s1" appears twice`}, {19, "not CSV"},
 	}
 	if len(bad) != len(want) {
