@@ -194,7 +194,7 @@ func (kr *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 	}
 	compact, err := kr.config.KEKs.Open(keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.SealedPrivateKey)
 	if err != nil {
-		return nil, fmt.Errorf("decrypting key %q: %w", k.Selector, err)
+		return nil, fmt.Errorf("%w: decrypting key %q: %w", ErrWrongKEK, k.Selector, err)
 	}
 	defer clear(compact)
 	p, err := keys.PairFromCompactKey(k.Payload, compact)

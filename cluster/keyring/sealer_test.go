@@ -107,11 +107,16 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 }
 
 // The API reports any other error as an internal one.
-func TestWrongKEKOpensNoSecret(t *testing.T) {
+func TestWrongKEKOpensNothing(t *testing.T) {
 	n := newTestKeyring(t, keystest.NewSource())
 	n.addRootSecret()
 	if _, err := n.withKEKs(9).DerivedKey("test"); !errors.Is(err, ErrWrongKEK) {
 		t.Errorf("DerivedKey() = %v, want %v", err, ErrWrongKEK)
+	}
+	d := n.addDomain("a.customer.test.")
+	k, _ := d.Ring().KeyByID(1)
+	if _, err := n.withKEKs(9).OpenKey(d, k); !errors.Is(err, ErrWrongKEK) {
+		t.Errorf("OpenKey() = %v, want %v", err, ErrWrongKEK)
 	}
 }
 

@@ -277,7 +277,7 @@ func TestKeyDecryptionFailureIsLogged(t *testing.T) {
 	h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.FailKeyOpensAndSnapshots = true
 	a := h.Do("GET", "/v1/dkim/customer.example", "")
-	if a.Code != http.StatusInternalServerError || !strings.Contains(h.LogBuffer.String(), "cannot decrypt signing key") {
-		t.Errorf("key fetch = %d %s, want 500 and a logged error; log:\n%s", a.Code, a.Body, h.LogBuffer)
+	if a.Code != http.StatusServiceUnavailable || !strings.Contains(h.LogBuffer.String(), "cannot decrypt signing key") {
+		t.Errorf("key fetch = %d %s, want 503 and a logged error; log:\n%s", a.Code, a.Body, h.LogBuffer)
 	}
 }

@@ -293,7 +293,7 @@ func (h *keyHandler) writeKeyError(w http.ResponseWriter, err error) {
 			"this node cannot write its key access log, so it returns only keys that this token has fetched before; retry on another node, and see /health for the cause")
 		return
 	}
-	api.WriteVaultErrors(w, http.StatusInternalServerError, "this node cannot decrypt the domain's keys; see its log for the cause")
+	api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node cannot decrypt the domain's keys; retry on another node, and check this node's key-encryption key with: authd status")
 }
 
 // publicKeyTag returns the value of the p= tag in a DKIM key record, or "" if there is none.
