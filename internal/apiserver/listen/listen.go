@@ -66,7 +66,7 @@ type Config struct {
 	CertFile, KeyFile string
 	// SocketPath, if not empty, is the path of a Unix socket on which the server also listens. Only
 	// the node's own user can connect to it, and needs neither TLS nor a token. A failure to open
-	// the socket is logged but not fatal, because the disk may be full.
+	// the socket is logged and retried, because the disk may be full.
 	SocketPath string
 	// GetCertificate, if not nil, supplies the certificate instead of the files. CertFile or
 	// KeyFile must still be set to enable TLS.
@@ -261,9 +261,19 @@ func (s *Server) serveUnixSocket(c Config) {
 	ln, err := listenUnixSocket(c.SocketPath)
 	if err != nil {
 		c.Logger.Warn("local socket unavailable; commands on this machine need a token", "error", err)
+	}
+	if errors.Is(err, errSocketPathTooLong) {
 		return
 	}
 	s.wg.Go(func() {
+		for err != nil {
+			select {
+			case <-time.After(listenRetryInterval):
+				ln, err = listenUnixSocket(c.SocketPath)
+			case <-s.closing:
+				return
+			}
+		}
 		if err := s.http.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
 			c.Logger.Error("local socket listener failed", "address", c.SocketPath, "error", err)
 		}

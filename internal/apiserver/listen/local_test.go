@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"authd/api"
 	"authd/cluster/state/audit"
@@ -97,4 +98,21 @@ func TestLocalSocketFailureIsNotFatal(t *testing.T) {
 	}
 	servertest.StartServer(t, listen.Config{SocketPath: filepath.Join(dir, "api.sock")})
 	servertest.StartServer(t, listen.Config{SocketPath: filepath.Join(t.TempDir(), "missing", "api.sock")})
+}
+
+// The missing directory stands in for a disk that is full when the node starts.
+func TestLocalSocketIsRetried(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "later", "api.sock")
+	servertest.StartServer(t, listen.Config{Handler: servertest.New(t).Handler, SocketPath: path})
+	if err := os.Mkdir(filepath.Dir(path), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		if _, err := os.Stat(path); err == nil {
+			break
+		}
+	}
+	if status, body := createTokenOverSocket(t, path, ""); status != http.StatusCreated {
+		t.Errorf("create token over the socket = %d %s, want 201", status, body)
+	}
 }
