@@ -28,6 +28,14 @@ func (h *heartbeatTracker) markAdded(id string) {
 	h.newlyAddedNodes[id] = true
 }
 
+// markResponsive clears the failure of a member that has responded. Raft would not report the end
+// of a failure from an earlier term.
+func (h *heartbeatTracker) markResponsive(id string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.failingSinceByNode, id)
+}
+
 // runHeartbeatObserver feeds Raft's heartbeat observations to ms.heartbeats. The tracker is reset
 // whenever this node's Raft state changes, because a new leader's heartbeats detect failures within
 // seconds.

@@ -104,3 +104,17 @@ func TestMarkAddedClearsHeartbeatFailure(t *testing.T) {
 		t.Error("markAdded kept the failure of the previous node with that name")
 	}
 }
+
+// A heartbeat from an earlier term can fail after this node has been elected again. Raft never
+// reports the end of such a failure.
+func TestLateHeartbeatFailureClears(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		leader := sim.waitLeader()
+		follower := raft.ServerID(sim.memberIDsExcept(leader.config.ID)[0])
+		leader.Members.heartbeats.observe(raft.FailedHeartbeatObservation{PeerID: follower}, leader.Now())
+		time.Sleep(2 * unresponsiveTimeout)
+		if got := issuesWithCode(leader, "node_unreachable"); got != "" {
+			t.Errorf("issues = %q, want none about a node that responds", got)
+		}
+	})
+}

@@ -92,6 +92,7 @@ func (n *Node) startRaft() error {
 	n.raftTransport.verifyFollower = n.verifyFollower
 	n.raftTransport.members = n.Members.list
 	n.raftTransport.isLeader = n.isLeader
+	n.raftTransport.onResponse = n.Members.heartbeats.markResponsive
 	n.raftTransport.leaderID = n.Leader
 	n.raftTransport.numBrokenConns = n.peerTransport.ConnErrors
 	n.raftTransport.isDiskStalled = n.isDiskStalled

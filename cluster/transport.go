@@ -46,6 +46,8 @@ type raftTransport struct {
 	mustAbstainFromElections func() bool
 	// verifyFollower returns an error if the leader of term must not replicate to the member id.
 	verifyFollower func(id string, term uint64) error
+	// onResponse is called when the member id has responded to this leader.
+	onResponse func(id string)
 	// members returns the members in Raft's latest configuration.
 	members func() []Member
 	// checkSpace returns an error if a snapshot of size bytes cannot be stored.
@@ -125,6 +127,7 @@ func wrapRaftTransport(t *raft.NetworkTransport, f *fence) *raftTransport {
 		authenticatedRPCs:        make(chan raft.RPC),
 		stop:                     make(chan struct{}),
 		verifyFollower:           func(string, uint64) error { return nil },
+		onResponse:               func(string) {},
 		verifiedTerms:            make(map[raft.ServerID]uint64),
 		followers:                make(map[raft.ServerID]*followerProgress),
 	}
@@ -191,11 +194,13 @@ func (t *raftTransport) ensureVerified(id raft.ServerID, term uint64) error {
 // recordResult records whether an RPC to a follower has succeeded.
 func (t *raftTransport) recordResult(id raft.ServerID, err error) {
 	t.unreachablePeers.recordResult(id, err)
-	if err != nil {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		delete(t.verifiedTerms, id)
+	if err == nil {
+		t.onResponse(string(id))
+		return
 	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.verifiedTerms, id)
 }
 
 // recordReplication updates a follower's progress after an AppendEntries RPC. A failure discards
