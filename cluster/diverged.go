@@ -168,6 +168,13 @@ func removeIfExists(path string) error {
 	return nil
 }
 
+// awaitsCurrentMembership reports whether this node is rejoining, and may so far have received only
+// an old configuration that lacks the leader. Like a node without any configuration, it then accepts
+// every peer with a valid certificate.
+func (n *Node) awaitsCurrentMembership() bool {
+	return n.isRejoining && !n.knowsCatchUpIndex.Load() && n.fence.err() == nil
+}
+
 // finishRejoin removes the rejoiningMarkerFile once this node has applied index.
 func (n *Node) finishRejoin(index uint64) {
 	if n.WaitApplied(n.ctx, index) != nil {

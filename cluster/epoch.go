@@ -50,7 +50,7 @@ func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 			n.fence.trip(err)
 		}
 	}
-	if err == nil && !n.Members.mayConnect(peerID) {
+	if err == nil && !n.awaitsCurrentMembership() && !n.Members.mayConnect(peerID) {
 		return fmt.Errorf("node %q is not a member of this cluster", peerID)
 	}
 	if err != nil {

@@ -93,10 +93,11 @@ func notMemberError(peerID string) error {
 func (n *Node) logShowsOwnRemoval() bool { return n.isKnownNonMember(n.config.ID) }
 
 // isKnownNonMember reports whether id is in neither the last committed configuration nor the latest
-// one. It returns false if no committed configuration is known, or if this node has diverged.
+// one. It returns false if no committed configuration is known, or if this node has diverged or is
+// rejoining.
 func (n *Node) isKnownNonMember(id string) bool {
 	committed := n.fsm.committedConfig.Load()
-	if n.divergence() != nil || committed == nil || len(committed.Servers) == 0 {
+	if n.divergence() != nil || n.awaitsCurrentMembership() || committed == nil || len(committed.Servers) == 0 {
 		return false
 	}
 	inCommitted := slices.ContainsFunc(committed.Servers, func(s raft.Server) bool { return string(s.ID) == id })

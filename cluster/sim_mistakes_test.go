@@ -73,7 +73,23 @@ type mistakeSim struct {
 	clone      *Node           // a second process of some member, or nil
 }
 
-func runMistakes(t *testing.T, size int, r *rand.Rand) {
+// After a recovery, the cluster's snapshot lists the survivor as the only member. If the survivor
+// later rejoins and receives that snapshot, it must still accept the current leader.
+func TestRejoinFromSnapshotThatLacksLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sim := startMistakeSim(t, 3, nil)
+		sim.recoverFromBestNode()
+		survivor := sim.waitLeader().config.ID
+		sim.followAdvice()
+		sim.rejoin(survivor)
+		sim.followAdvice()
+		sim.verify()
+		sim.shutdown()
+	})
+}
+
+// startMistakeSim starts a healthy cluster that has a retired key.
+func startMistakeSim(t *testing.T, size int, r *rand.Rand) *mistakeSim {
 	sim := &mistakeSim{simCluster: newSimCluster(t, size, hourScaleTuning()), rand: r, mustRemain: make(map[string]bool)}
 	sim.skipInvariants, sim.splitBrain = true, true
 	t.Cleanup(sim.stopClone)
@@ -84,7 +100,11 @@ func runMistakes(t *testing.T, size int, r *rand.Rand) {
 	time.Sleep(time.Minute)
 	mustCommit(t, sim.waitLeader(), state.RotateKeys{Domain: sim.domain, To: state.RotateToNext})
 	sim.followAdvice()
+	return sim
+}
 
+func runMistakes(t *testing.T, size int, r *rand.Rand) {
+	sim := startMistakeSim(t, size, r)
 	faults := []func(){
 		sim.stepSomeClocks, func() { sim.stepClocks(size, 366*day) }, sim.rollBackRandomDisk, sim.rollBackLeaderDisk, sim.rollBackMajority,
 		sim.divergeSilently, sim.cloneNode, sim.swapAddresses, sim.damageByte, sim.damageByte, sim.damageByte,
