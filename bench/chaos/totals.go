@@ -158,7 +158,10 @@ const totalsNotes = "Some early runs failed in other ways:\n\n" +
 	"- Commit 8297e094: other work took nearly all of the processors. 786 DNS queries were answered later than after two seconds, and\n" +
 	"  a node without a leader was behind the others when their data were compared, which counted as \"illegal\".\n" +
 	"- Commit ea5e2701: in seven runs, a node with a wrong clock added domains and replied that it had not. In one, a leader\n" +
-	"  stopped again and again at a damaged entry that it did not need. Both defects are fixed. In one run, the test filled its disks.\n\n" +
+	"  stopped again and again at a damaged entry that it did not need. Both defects are fixed. In one run, the test filled its disks.\n" +
+	"- Commit 3b86d776e: a node that started on a full disk never opened its local socket. That defect is fixed.\n" +
+	"- Commit 90425bf60, in an interrupted run that the tables omit: a reelected leader kept reporting two healthy nodes\n" +
+	"  as unreachable. That defect is fixed.\n\n" +
 	"| Column | What it counts |\n|---|---|\n" +
 	"| legal histories | runs in which all reads and writes have a possible order (checked with porcupine), and at least half of them succeeded |\n" +
 	"| illegal | runs without such an order, or after which the nodes had different data |\n" +
