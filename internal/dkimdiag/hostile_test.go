@@ -63,6 +63,7 @@ func unusualMessages(t testing.TB) []messageTestCase {
 		{"name that only EqualFold matches", "DKIM-\u017fignature: v=1\r\n" + signature + message, true},
 		{"name that grows in lower case", makeSignatureField(t, message, "\u023a\u023a\u023a") + "\u023a\u023a\u023a:\n" + message, false},
 		{"signature that covers another", other + makeSignatureField(t, other+message, "DKIM-Signature") + other + message, true},
+		{"covered signature moved above", other + makeSignatureField(t, other+message, "DKIM-Signature") + message, false},
 		{"signature last", testHeader + signature + testBody, true},
 		{"added field above the signature", "To: a\r\n" + makeSignatureField(t, message, "To") + message, false},
 		{"line of carriage returns", signature + testHeader + "\r\r\nSubject: Other\r\n" + testBody, false},

@@ -175,11 +175,11 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 	return false, "No signature in the message could be verified.", diagnosis
 }
 
-// verify checks one signature as receivers do. It moves the signature to the top, so that the
+// verify checks one signature as receivers do. It copies the signature to the top, so that the
 // library can skip all others. That does not change the result, because signed fields are
 // selected from the bottom (RFC 6376, section 5.4.2).
 func (m *Message) verify(s signature, record string) error {
-	headers := slices.Concat(m.headers[s.headerIndex:s.headerIndex+1], m.headers[:s.headerIndex], m.headers[s.headerIndex+1:])
+	headers := slices.Concat(m.headers[s.headerIndex:s.headerIndex+1], m.headers)
 	headers = slices.DeleteFunc(headers, func(h string) bool { return h == "" })
 	message := io.MultiReader(strings.NewReader(strings.Join(headers, "\n")+"\n\n"), bytes.NewReader(m.body))
 	results, err := dkim.VerifyWithOptions(message, &dkim.VerifyOptions{
