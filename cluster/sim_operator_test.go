@@ -133,11 +133,8 @@ func (sim *mistakeSim) recoverFromBestNode() {
 			best = r
 		}
 	}
-	if best == nil && len(sim.memberIDs()) > 1 {
-		sim.t.Fatalf("%s: no node can be recovered, although only one was damaged", sim.elapsed())
-	}
 	if best == nil {
-		sim.t.Skipf("%s: the only copy of the data is unreadable, so the advice is to restore a backup", sim.elapsed())
+		sim.t.Fatalf("%s: no node can be recovered, and the simulated operator has no backup to restore", sim.elapsed())
 	}
 	survivor := best.Survivor.ID
 	sim.note("recovering from %s", survivor)
