@@ -54,3 +54,18 @@ func TestDomainIDAuthenticatesNameAndTenant(t *testing.T) {
 	loadKEKs(otherPath)
 	checkProof("with another key-encryption key", id, "send.customer.test.", "acme", ProofNone)
 }
+
+// Customers copy IDs into their DNS, so every later release must be able to verify them. The
+// expected ID was computed with Python's hmac module.
+func TestDomainIDFormatIsPinned(t *testing.T) {
+	kr := &Keyring{config: Config{KEKs: keys.NewMemoryKEKs([32]byte{1})}}
+	id, err := state.ParseID("aebagbafaz5wsfp7reiaxgdmpu")
+	must(t, err)
+	for _, text := range []string{"customer.test.", "send.customer.test."} {
+		name, err := zone.ParseName(text)
+		must(t, err)
+		if got := kr.VerifyDomainID(id, name, "acme"); got != ProofTenant {
+			t.Errorf("VerifyDomainID(%s, %s, acme) = %s, want %s", id, text, got, ProofTenant)
+		}
+	}
+}
