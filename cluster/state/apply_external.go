@@ -201,10 +201,11 @@ func (st State) checkExternalKeyConflicts(d *Domain, k ExternalKey) *apply.Rejec
 			return apply.Conflict("key", "this key of %s was revoked, and cannot be published again: create a new one", name)
 		}
 	}
+	// No rotation of a key in a ring would end an external copy of it.
 	payload := canonicalKeyRecord(k.Payload)
 	for _, id := range st.tables().domainIDsWithKey(hashPublicKey(payload)) {
 		holder, ok := st.Domain(id)
-		if ok && (id == d.ID || holder.Tenant != d.Tenant) && hasPublicKey(holder, keys.Key{Payload: payload}) {
+		if ok && hasPublicKey(holder, keys.Key{Payload: payload}) {
 			return domainConflict([]ID{id}, "key", "key %s is already used by domain %s: import a different key", apply.Quote(k.Selector), id)
 		}
 	}

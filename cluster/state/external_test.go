@@ -290,3 +290,26 @@ func TestStolenExternalKeyEndsInRelatedDomains(t *testing.T) {
 	add(testID(3), "a.customer.test", "zeta")
 	f.mustReject(newPutVendorKeys(testID(3), stolen), apply.KindConflict, "key", "was revoked")
 }
+
+// An emergency ends a key either in the ring or beside it, so no key may be in both places.
+func TestRingKeyCannotAlsoBeExternal(t *testing.T) {
+	f := newFixture(t)
+	id := f.addDelegatedDomain(1, "a.customer.test", "acme")
+	sibling := f.addDelegatedDomain(2, "b.customer.test", "acme")
+	stranger := f.addDelegatedDomain(3, "send.other.test", "zeta")
+	for _, k := range f.domain(id).Ring().Keys {
+		_, p, _ := strings.Cut(k.Payload, "p=")
+		for _, target := range []ID{id, sibling, stranger} {
+			f.mustReject(newImportExternalKey(target, "copy", p), apply.KindConflict, "key", "already used")
+		}
+	}
+}
+
+func TestExternalKeyCannotJoinRing(t *testing.T) {
+	f := newFixture(t)
+	id := f.addDelegatedDomain(1, "send.customer.test", "acme")
+	for _, c := range []Command{newImportExternalKey(id, "s", "STOLEN"), newEmergencyFor(id, "s")} {
+		f.mustApply(c)
+		f.mustReject(newImportKey(f, id, "STOLEN", nil), apply.KindConflict, "key", "external key")
+	}
+}

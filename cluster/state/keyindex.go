@@ -190,6 +190,11 @@ func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse b
 			if r := w.authorizeGrant(d, SendAsGrant{DKIMKey: &k}); r != nil {
 				return r
 			}
+			for _, o := range d.External {
+				if (o.isPublished() || o.Compromised) && isSamePublicKey(o.Payload, k.Payload) {
+					return domainConflict([]ID{d.ID}, "key", "this is the external key %s of %s: import a different key", apply.Quote(o.Selector), apply.QuoteName(d.Name))
+				}
+			}
 		}
 		if owner, err := d.keyOwnerName(k.Selector); err == nil && slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
 			return domainConflict([]ID{d.ID}, "selector", "a custom record already exists at %s: use another selector, or delete that record first", apply.QuoteName(owner))

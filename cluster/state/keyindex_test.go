@@ -175,8 +175,8 @@ func TestExternalCopiesDoNotBlockKeyOwner(t *testing.T) {
 		id := testID(uint64(n) + 1)
 		f.mustApply(newAddDomain(id, fmt.Sprintf("send.customer%d.test", n), zone.ModeDelegated, "acme"))
 	}
-	f.mustApply(newImportKey(f, testID(1), "OWNERS", nil))
 	f.mustApply(newImportExternalKey(testID(2), "squat", "OWNERS"))
+	f.mustApply(newImportKey(f, testID(1), "OWNERS", nil))
 	d := f.domain(testID(1))
 	if k, ok := d.Ring().StandbyKey(keys.RSA2048); !ok || !k.Imported {
 		t.Errorf("owner's standby key = %+v, want the imported private key", k)
