@@ -311,6 +311,9 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	if !visible && d.Adopted == old.Adopted && maps.Equal(d.Labels, old.Labels) && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount && slices.Equal(d.CustomerNames.relativeNames(), old.CustomerNames.relativeNames()) {
 		return Result{ID: c.ID}
 	}
+	if r := w.authorizeSharedDomainChange(old); r != nil {
+		return Result{ID: c.ID, Rejection: r}
+	}
 	if visible {
 		d.Serial = w.serialAfterPoolMove(old, d.Pool)
 	}

@@ -67,3 +67,19 @@ func (w *writer) removePool(c platform.RemovePool) Result {
 	changed, r := w.platformConfig.RemovePool(w, c)
 	return Result{Changed: changed, Rejection: r}
 }
+
+// authorizeSharedDomainChange rejects deleting or changing a pool's fallback or cosigning domain
+// unless an admin does it, because the mail of all the pool's tenants depends on that domain.
+func (w *writer) authorizeSharedDomainChange(d *Domain) *apply.Rejection {
+	if w.actorIsAdminOrNode() {
+		return nil
+	}
+	for p := range w.platformConfig.Pools() {
+		isFallback := p.Fallback.Domain == d.Name && p.Fallback.Owner == d.Tenant
+		isCosigner := p.CosigningDomain == d.Name && p.CosigningTenant == d.Tenant
+		if isFallback || isCosigner {
+			return apply.Forbidden("domain", "%s is a pool's fallback or cosigning domain, so only an admin can change or delete it", apply.QuoteName(d.Name))
+		}
+	}
+	return nil
+}

@@ -94,3 +94,28 @@ func TestAdoptionPreventsExpiry(t *testing.T) {
 		t.Error("domain did not expire after Adopted was turned off")
 	}
 }
+
+func TestOnlyAdminChangesSharedDomain(t *testing.T) {
+	const name = "notify.platform.example"
+	fallback, cosigned := testPoolSpec(), testPoolSpec()
+	fallback.Fallback = platform.Fallback{LocalPart: "via-{tenant}", Domain: mustName(name), Owner: "acme"}
+	cosigned.CosigningDomain, cosigned.CosigningTenant = mustName(name), "acme"
+	for _, spec := range []platform.PoolSpec{fallback, cosigned} {
+		f := newFixture(t)
+		f.entryTemplate.Reason = "test"
+		id := f.addDelegatedDomain(1, name, "acme")
+		f.mustApply(newAddDomain(testID(2), name, zone.ModeCNAME, "zeta"))
+		spec.Open = true
+		f.mustApply(platform.PutPool{ID: "open", Spec: spec})
+		commands := []Command{PatchDomain{ID: id, Pool: new("open")}, DeleteDomain{ID: id}, DeleteDomain{ID: id, Immediate: true}}
+		f.withActor(f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp}), func() {
+			for _, c := range commands {
+				f.mustReject(c, apply.KindForbidden, "domain", "only an admin")
+			}
+			f.mustApply(DeleteDomain{ID: testID(2)}) // another tenant's domain of the same name
+		})
+		for _, c := range commands {
+			f.mustApply(c)
+		}
+	}
+}
