@@ -38,13 +38,15 @@ func (w *writer) HoldsPrivateKeys(transport string) bool {
 	if (State{t: w.tables}).holdsPrivateKeys(transport) {
 		return true
 	}
-	// A signer token can read keys, whichever vendor its connector reports.
+	// A signer token can read keys, whichever vendor its connector reports. Its holder keeps them
+	// when the token is revoked.
+	isSigner := func(t accounts.AccessToken) bool { return t.Transport == transport && t.Scope == accounts.ScopeSigner }
 	for t := range w.accounts.Tokens() {
-		if t.Transport == transport && t.Scope == accounts.ScopeSigner {
+		if isSigner(*t) {
 			return true
 		}
 	}
-	return false
+	return slices.ContainsFunc(w.accounts.RevokedTokens(), isSigner)
 }
 
 func (w *writer) Secrets() *nodes.Nodes { return &w.nodes }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
 	"authd/keys"
 )
@@ -47,5 +48,24 @@ func TestRemovingKeyHolderRotatesKeys(t *testing.T) {
 			}
 			f.checkInvariants()
 		})
+	}
+}
+
+func TestRemovingTransportOfRevokedSignerRotatesKeys(t *testing.T) {
+	f := newFixture(t)
+	f.setTransports("default", "smtp", "postmark")
+	id := f.addDelegatedDomain(1, "send.customer.example", "acme")
+	old, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048)
+	f.mustApply(RecordVendorStatus{Name: "postmark", Account: &VendorAccount{Kind: "postmark"}})
+	f.addToken("signer", accounts.AccessToken{Scope: accounts.ScopeSigner, Transport: "postmark"})
+	f.mustApply(accounts.RevokeAccessToken{ID: "signer"})
+	f.reloadFromSnapshot()
+	f.setTransports("default", "smtp")
+	for f.st.IsRescheduling() {
+		f.mustApply(Reschedule{})
+	}
+	f.runForHours(48)
+	if got := f.keyStage(id, old.ID); got != keys.Retired {
+		t.Errorf("the old key is %v, want retired", got)
 	}
 }
