@@ -3,7 +3,6 @@ package domains
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -102,12 +101,11 @@ func warnAboutExternalKeys(ctx context.Context, d *state.Domain) {
 	}
 }
 
-// warnAboutVendorKeys warns the caller of a bulk emergency rotation about the vendors whose keys it
-// does not replace.
-func warnAboutVendorKeys(req *request.Request) {
-	for v := range req.State.Vendors() {
-		if slices.Contains(state.VendorsWithOwnKeys(), v.Account.Kind) && req.Caller.IsStaff() {
-			req.AddWarningHeader(fmt.Sprintf("mail vendor %s signs with its own keys, which this rotation does not replace. If one was stolen, run: authd rotate DOMAIN --emergency --expected-selector SELECTOR --reason REASON", v.Name))
-		}
+// warnAboutSkippedExternalKeys warns the caller of a bulk emergency rotation that it leaves external
+// keys valid. example is one of its domains that has such keys, or nil if none does.
+func warnAboutSkippedExternalKeys(ctx context.Context, example *state.Domain) {
+	if example != nil {
+		request.FromContext(ctx).AddWarningHeader(fmt.Sprintf("this rotation does not revoke external keys, such as %s of %s. If one was stolen, run: authd rotate DOMAIN --emergency --expected-selector SELECTOR --reason REASON",
+			example.DescribeExternalKeys(), example.Name.Host()))
 	}
 }

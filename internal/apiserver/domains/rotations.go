@@ -115,7 +115,7 @@ func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	h.estimateTotalAndEnd(&spec)
+	withExternalKeys := h.estimateTotalAndEnd(&spec)
 	if spec.Total == 0 {
 		return nil, request.InvalidField("scope", "the scope contains no domains. To list the domains, run: authd list")
 	}
@@ -132,7 +132,7 @@ func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	}
 	if in.Body.Emergency {
 		h.staleNodes.warn(ctx)
-		warnAboutVendorKeys(request.FromContext(ctx))
+		warnAboutSkippedExternalKeys(ctx, withExternalKeys)
 	}
 	return h.currentRotationResponse(ctx, result.ID)
 }
