@@ -129,18 +129,13 @@ func TestVendorChangeNeedsNoDNSEdits(t *testing.T) {
 	v.mustRunCLI("pool", "set", "main", "--spf", "ip4:192.0.2.0/24", "--mx", "10 mx1.p-dns.test.")
 	v.connectOwnMailServer()
 	v.switchTransport("ses", "smtp")
-	keysAtSES := map[string]string{}
-	for _, domain := range v.domains {
-		keysAtSES[domain] = v.waitActiveKeyRecordName(domain)
-	}
-	v.setTransports("smtp")
+	v.keepOnlyAndWaitForNewKeys("smtp")
 	v.disconnectVendor("ses")
 
 	v.mustRunDocCommand("pool set main --add-spf include:mailgun.org")
 	v.connectVendor("mailgun")
 	v.switchTransport("smtp", "mailgun")
-	v.setTransports("mailgun")
-	v.waitForNewKeys("mailgun", keysAtSES)
+	v.keepOnlyAndWaitForNewKeys("mailgun")
 	v.restartResolver() // a day has passed for the nodes, but not for the resolver's cache
 
 	v.connectVendor("postmark")
@@ -385,14 +380,21 @@ func (v *vendorLab) disconnectVendor(kind string) {
 	v.connectorHost.runShell("rm /etc/authd-dns-connector/" + kind + ".token")
 }
 
-// waitForNewKeys advances the clock by a day, and waits until every domain sends through a vendor
-// with another key than old, which a removed transport knows.
-func (v *vendorLab) waitForNewKeys(kind string, old map[string]string) {
+// keepOnlyAndWaitForNewKeys removes the other transports, which know the current keys. It advances
+// the clock past the planned rotation, and waits until every domain sends with a new key.
+func (v *vendorLab) keepOnlyAndWaitForNewKeys(kind string) {
 	v.Helper()
-	const day = 25 * time.Hour // standby keys must be a day old
+	// In CNAME mode, a standby is ready 65 minutes after its confirmation, and signs a day later.
+	const rotationDelay = 26 * time.Hour
+	old := map[string]string{}
+	for _, domain := range v.domains {
+		old[domain] = v.waitActiveKeyRecordName(domain)
+		v.waitForConfirmedStandby(domain)
+	}
 	start := time.Now()
-	v.mustRunCLI("show", v.domains[0]) // logs the keys
-	v.clockOffset += day
+	v.setTransports(kind)
+	v.restartResolver() // its cache does not follow the nodes' clock
+	v.clockOffset += rotationDelay
 	v.writeFile("clock", fmt.Sprint(int(v.clockOffset.Seconds())))
 	v.eventually(v.switchTimeout(), "mail with the next keys through "+kind, func() error {
 		for _, domain := range v.domains {

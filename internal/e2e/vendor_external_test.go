@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"fmt"
+	"slices"
 	"syscall"
 	"time"
 
@@ -33,4 +34,18 @@ func (v *vendorLab) restartResolver() {
 	defer v.mu.Unlock()
 	v.resolver.SignalAndWait(syscall.SIGTERM)
 	v.resolver = v.startResolver()
+}
+
+// waitForConfirmedStandby waits until all nodes serve the next key of domain. Time that the test
+// skips before then does not count toward the key's activation.
+func (v *vendorLab) waitForConfirmedStandby(domain string) {
+	v.Helper()
+	v.eventually(v.switchTimeout(), "a confirmed standby key of "+domain, func() error {
+		var d api.Domain
+		v.mustRequest(1, "GET", "/v1/domains/"+domain, nil, &d)
+		if !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyStandby && k.CanActivateAt != nil }) {
+			return fmt.Errorf("keys = %+v", d.Keys)
+		}
+		return nil
+	})
 }
