@@ -11,6 +11,7 @@ import (
 type DKIMRecord struct {
 	KeyType string // the k= tag, or "rsa" if there is none
 	Key     []byte // the decoded p= tag; empty if the key is revoked
+	Testing bool   // t= has the flag y, so receivers treat signed mail as unsigned
 
 	hashes, services string // the h= and s= tags
 }
@@ -44,6 +45,8 @@ func ParseDKIM(text string) (DKIMRecord, error) {
 			r.hashes = tag.Value
 		case "s":
 			r.services = tag.Value
+		case "t":
+			r.Testing = listContains(tag.Value, "y")
 		}
 	}
 	encoded, ok := DKIMKeyTag(text)

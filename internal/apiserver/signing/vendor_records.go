@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"net/http"
 	"slices"
 	"strings"
@@ -19,6 +20,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/keys"
+	"authd/mailauth"
 	"authd/zone"
 )
 
@@ -178,7 +180,7 @@ func parseVendorRecords(d *state.Domain, vendor string, items []api.VendorRecord
 		field := request.IndexedField("items", i)
 		selector, isKey := strings.CutSuffix(item.Name, "._domainkey")
 		if isKey && item.Type == zone.TypeTXT.String() && state.IsVendorSelector(vendor, selector) {
-			if _, err := keys.ParsePublic(item.Value); err != nil && item.Value != "" {
+			if err := checkVendorKey(item.Value); err != nil && item.Value != "" {
 				return nil, nil, request.InvalidField(field+".value", "%s", err)
 			}
 			specs = append(specs, state.ExternalKeySpec{Selector: selector, Payload: item.Value, Retired: item.Retired})
@@ -207,6 +209,22 @@ func parseVendorRecords(d *state.Domain, vendor string, items []api.VendorRecord
 		}
 	}
 	return specs, sets, nil
+}
+
+// checkVendorKey rejects a key record with which mail would not pass DKIM at all receivers. The text
+// is published unchanged, and the sending decision relies on every published key.
+func checkVendorKey(text string) error {
+	record, err := mailauth.ParseDKIM(text)
+	switch {
+	case err != nil:
+		return err
+	case record.Testing:
+		return errors.New("the key has the flag t=y, so receivers would treat its mail as unsigned: turn off test mode at the vendor")
+	case record.KeyType != "rsa":
+		return errors.New("most receivers verify only RSA keys: create one at the vendor")
+	}
+	_, err = keys.ParseRecord(text)
+	return err
 }
 
 // vendorRecordQuestions returns the DNS questions for items, which parseVendorRecords must have

@@ -120,6 +120,26 @@ func TestVendorCanPublishOnlyDocumentedRecords(t *testing.T) {
 	}
 }
 
+func TestVendorCannotPublishUnusableKey(t *testing.T) {
+	env := newPostmarkEnv(t)
+	env.AddDelegatedDomain("acme", "mail.customer.example")
+	for name, tt := range map[string]struct {
+		value string
+		want  int
+	}{
+		"strict":      {"t=s;" + postmarkKey(), http.StatusNoContent},
+		"testing":     {"t=s:y;" + postmarkKey(), http.StatusUnprocessableEntity},
+		"Ed25519":     {"k=ed25519;p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=", http.StatusUnprocessableEntity},
+		"bare base64": {strings.TrimPrefix(postmarkKey(), "k=rsa;p="), http.StatusUnprocessableEntity},
+		"quoted":      {`"` + postmarkKey() + `"`, http.StatusUnprocessableEntity},
+	} {
+		body := fmt.Sprintf(`{"items":[{"name":"20261223093000pm._domainkey","type":"TXT","value":%q}]}`, tt.value)
+		if resp := env.DoAs("vendor", "PUT", postmarkPath+"records/mail.customer.example", body); resp.Code != tt.want {
+			t.Errorf("%s: PUT = %d %s, want %d", name, resp.Code, resp.Body, tt.want)
+		}
+	}
+}
+
 // checkNoWildcardAlternative checks that TXT keys are offered only while the
 // pool's vendor does not need the wildcard.
 func (env *testEnv) checkNoWildcardAlternative(d api.Domain) {
