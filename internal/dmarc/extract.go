@@ -15,6 +15,7 @@ import (
 	"mime/quotedprintable"
 	"net/mail"
 	"net/textproto"
+	"slices"
 	"strings"
 
 	"authd/api"
@@ -77,7 +78,7 @@ func (e *reportExtractor) readPart(header textproto.MIMEHeader, body io.Reader, 
 	}
 	mediaType, params, _ := mime.ParseMediaType(header.Get("Content-Type"))
 	if strings.HasPrefix(mediaType, "multipart/") && params["boundary"] != "" {
-		return e.readMultipart(multipart.NewReader(body, params["boundary"]), depth)
+		return e.readMultipart(body, params["boundary"], depth)
 	}
 	switch strings.ToLower(strings.TrimSpace(header.Get("Content-Transfer-Encoding"))) {
 	case "base64":
@@ -100,11 +101,15 @@ func (e *reportExtractor) readPart(header textproto.MIMEHeader, body io.Reader, 
 	return err
 }
 
-func (e *reportExtractor) readMultipart(parts *multipart.Reader, depth int) error {
+func (e *reportExtractor) readMultipart(body io.Reader, boundary string, depth int) error {
+	raw, readErr := io.ReadAll(body) // the parts before an error are still valid
+	parts := multipart.NewReader(bytes.NewReader(raw), boundary)
 	for {
 		part, err := parts.NextRawPart()
 		if err == io.EOF {
-			return nil
+			preamble, _, _ := bytes.Cut(raw, []byte("--"+boundary))
+			_, epilogue, _ := bytes.Cut(raw, []byte("--"+boundary+"--"))
+			return cmp.Or(checkNoReportIn(preamble), checkNoReportIn(epilogue), readErr)
 		}
 		if err != nil {
 			return fmt.Errorf("read MIME part: %w", err)
@@ -174,7 +179,7 @@ func (e *reportExtractor) readFile(src io.Reader, depth int) error {
 	}
 	switch format := detectFormat(start); format {
 	case formatGzip:
-		return e.readFile(&gzipReader{src: in, extractor: e}, depth+1)
+		return e.readDecompressed(&gzipReader{src: in, extractor: e}, depth+1)
 	case formatZip:
 		return e.readZip(in, depth)
 	case formatUnknown:
@@ -186,13 +191,29 @@ func (e *reportExtractor) readFile(src io.Reader, depth int) error {
 		var detector archiveDetector
 		err := e.readXML(bufio.NewReader(io.TeeReader(in, &detector)), format)
 		if detector.found {
-			return errors.New("compressed data follows XML in the same file")
+			return errors.New("compressed or encoded data follows XML in the same file")
 		}
 		if depth > 0 && errors.Is(err, errNotReport) {
 			return errors.New("decompressed file is not a DMARC aggregate report")
 		}
 		return err
 	}
+}
+
+// readDecompressed is like readFile for the output of a decompressor. The checksum comes last, so
+// it keeps the reports only if it can read src to the end.
+func (e *reportExtractor) readDecompressed(src io.Reader, depth int) error {
+	numBefore := len(e.reports)
+	err := e.readFile(src, depth)
+	if len(e.reports) == numBefore {
+		return err
+	}
+	// The decompressors repeat an error that readFile has already received.
+	if _, err := io.Copy(io.Discard, sizeLimitReader{src, e}); err != nil {
+		e.reports = e.reports[:numBefore]
+		return fmt.Errorf("verify compressed file: %w", err)
+	}
+	return err
 }
 
 // readXML reads one report, or several that were concatenated.
@@ -217,16 +238,47 @@ func (e *reportExtractor) readXML(in *bufio.Reader, format fileFormat) error {
 // checkNoReportFollows returns an error if ignoring the rest of in would lose a report.
 func checkNoReportFollows(in io.Reader) error {
 	rest, err := io.ReadAll(in)
-	if bytes.Contains(rest, []byte("policy_published>")) {
+	return cmp.Or(checkNoReportIn(rest), err)
+}
+
+// checkNoReportIn returns an error if ignoring text would lose a report.
+func checkNoReportIn(text []byte) error {
+	if containsEncodedFile(text) {
+		return errors.New("compressed or encoded file is embedded in other content")
+	}
+	return checkNoXMLReportIn(text)
+}
+
+// checkNoXMLReportIn looks for a report in UTF-8, escaped for HTML, or in UTF-16.
+func checkNoXMLReportIn(text []byte) error {
+	const tag = "policy_published"
+	if containsAny(text, tag+">", tag+"&gt;", strings.Join(strings.Split(tag+">", ""), "\x00")) {
 		return errors.New("report is embedded in other text")
 	}
-	return err
+	return nil
+}
+
+// maxSignatureSize is the length of the longest signature in containsEncodedFile.
+const maxSignatureSize = 8
+
+// containsEncodedFile reports whether b contains the start of a file that may hold a report. A
+// chance match, as in an image, adds a reason but loses no report.
+func containsEncodedFile(b []byte) bool {
+	return containsAny(b, gzipSignature, zipEntrySignature,
+		"H4sIA", "H4sIC", "UEsDB", // base64 of gzip without and with a file name, and of zip
+		"PD94bWwg", "PGZlZWRi", // base64 of "<?xml " and "<feedb"
+		"M'XL(", "M4$L#!", // uuencoded gzip and zip
+	)
+}
+
+func containsAny(b []byte, substrings ...string) bool {
+	return slices.ContainsFunc(substrings, func(s string) bool { return bytes.Contains(b, []byte(s)) })
 }
 
 // gzipSignature starts each member of a gzip file.
 const gzipSignature = "\x1f\x8b\x08"
 
-// An archiveDetector is a writer that looks for the start of a gzip member or zip entry.
+// An archiveDetector is a writer that applies containsEncodedFile to a stream.
 type archiveDetector struct {
 	tail  []byte // the end of the previous write, where a signature may begin
 	found bool
@@ -234,8 +286,8 @@ type archiveDetector struct {
 
 func (d *archiveDetector) Write(p []byte) (int, error) {
 	b := append(d.tail, p...)
-	d.found = d.found || bytes.Contains(b, []byte(gzipSignature)) || bytes.Contains(b, []byte(zipEntrySignature))
-	d.tail = append(b[:0], b[max(0, len(b)-len(zipEntrySignature)):]...)
+	d.found = d.found || containsEncodedFile(b)
+	d.tail = append(b[:0], b[max(0, len(b)-maxSignatureSize):]...)
 	return len(p), nil
 }
 
@@ -309,7 +361,7 @@ func (e *reportExtractor) readZip(in io.Reader, depth int) error {
 	if bytes.Count(unread, []byte(zipEntrySignature)) > len(archive.File) || bytes.Contains(unread, []byte(gzipSignature)) {
 		return errors.New("zip archive has files that its directory does not list")
 	}
-	return checkNoReportFollows(bytes.NewReader(unread))
+	return checkNoXMLReportIn(unread)
 }
 
 func (e *reportExtractor) readZipEntry(f *zip.File, depth int) error {
@@ -321,7 +373,7 @@ func (e *reportExtractor) readZipEntry(f *zip.File, depth int) error {
 		return fmt.Errorf("open zip entry: %w", err)
 	}
 	defer in.Close()
-	return e.readFile(in, depth+1)
+	return e.readDecompressed(in, depth+1)
 }
 
 // A sizeLimitReader counts the bytes that it reads toward the extractor's size limit.

@@ -2,8 +2,10 @@ package dmarc
 
 import (
 	"archive/zip"
+	"compress/gzip"
 	"encoding/base64"
 	"fmt"
+	"html"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -116,6 +118,18 @@ func TestPartlyReadMessageHasReason(t *testing.T) {
 		{"deep nesting", deep, "nested more than"},
 		{"malformed part", "no header\n\n" + report, "read MIME part"},
 		{"report in a cover note", "\nHello\n" + report, "embedded"},
+		{"gzip in a cover note", "\nHello\n" + gzipText(t, report), "embedded"},
+		{"zip in a cover note", "\nHello\n" + zipFiles(t, zip.Deflate, report), "embedded"},
+		{"zip in an image", "Content-Type: image/gif\n\nGIF89a" + zipFiles(t, zip.Deflate, report), "embedded"},
+		{"base64 gzip in a cover note", "\n" + attachment(gzipText(t, report)), "embedded"},
+		{"base64 zip in a cover note", "\n" + attachment(zipFiles(t, zip.Deflate, report)), "embedded"},
+		{"base64 report in a cover note", "\n" + attachment(report), "embedded"},
+		{"uuencoded gzip in a cover note", "\nbegin 644 report.xml.gz\nM'XL(````", "embedded"},
+		{"UTF-16 report in a cover note", "\nHello" + strings.Join(strings.Split(report, ""), "\x00"), "embedded"},
+		{"escaped report in HTML", "Content-Type: text/html\n\n<pre>" + html.EscapeString(report), "embedded"},
+		{"base64 gzip in HTML", "Content-Type: text/html\n\n<pre>" + attachment(gzipText(t, report)), "follows XML"},
+		{"report in the preamble", strings.Replace(multipartOf(), "\n\n", "\n\n"+report+"\n", 1), "embedded"},
+		{"report in the epilogue", multipartOf() + attachment(report), "embedded"},
 		{"report after gzip", attachment(gzipText(t, report) + report), "read gzip member"},
 		{"two equal archives", attachment(strings.Repeat(zipFiles(t, zip.Deflate, report), 2)), "does not list"},
 		{"two archives", attachment(zipFiles(t, zip.Store, report) + zipFiles(t, zip.Deflate, report)), "does not list"},
@@ -128,6 +142,37 @@ func TestPartlyReadMessageHasReason(t *testing.T) {
 		reports, rejected := ReadReports(api.DMARCReportSender{}, []byte(multipartOf(attachment(report), tt.part)), 1<<20)
 		if len(reports) == 0 || !strings.Contains(fmt.Sprint(rejected), tt.want) {
 			t.Errorf("%s: ReadReports() = %d reports, %v, want at least one, and %q", tt.name, len(reports), rejected, tt.want)
+		}
+	}
+}
+
+func TestDamagedReportIsNotCounted(t *testing.T) {
+	// The report is longer than the buffers, so that parsing starts before the checksum is read.
+	unclosed := reportXMLPrefix + strings.Repeat(oneRowXML, 100)
+	report := unclosed + reportXMLSuffix
+	storeInGzip := func(text string) string {
+		var out strings.Builder
+		w, _ := gzip.NewWriterLevel(&out, gzip.NoCompression) // the level is valid
+		fmt.Fprint(w, text)
+		w.Close()
+		return out.String()
+	}
+	corrupt := strings.NewReplacer("<count>1", "<count>9", "1\x009\x002", "1\x009\x003").Replace
+	stored := storeInGzip(report)
+	for _, tt := range []struct{ name, file, want string }{
+		{"no end tag", unclosed, "truncated"},
+		{"no end tag before a report", unclosed + report, "second report"},
+		{"partial row before a report", unclosed + "<record><row>" + report, "second report"},
+		{"gzip checksum", corrupt(stored), "checksum"},
+		{"gzip checksum of UTF-16", corrupt(storeInGzip(strings.Join(strings.Split(report, ""), "\x00") + "\x00")), "checksum"},
+		{"gzip checksum after another error", corrupt(storeInGzip(report + "<feedback/>" + report)), "checksum"},
+		{"gzip without checksum", stored[:len(stored)-8], "unexpected EOF"},
+		{"zip checksum", corrupt(zipFiles(t, zip.Store, report)), "checksum"},
+	} {
+		message := multipartOf(attachment(stored), attachment(tt.file), attachment(stored))
+		reports, rejected := ReadReports(api.DMARCReportSender{}, []byte(message), MaxReportSize)
+		if len(reports) != 2 || !strings.Contains(fmt.Sprint(rejected), tt.want) {
+			t.Errorf("%s: ReadReports() = %d reports, %v, want the 2 intact ones, and %q", tt.name, len(reports), rejected, tt.want)
 		}
 	}
 }

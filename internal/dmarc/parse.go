@@ -35,6 +35,7 @@ type parser struct {
 	openElements     []openXMLElement // open elements, outermost first
 	textSinceLastTag []byte           // character data since the last tag
 	done             bool
+	hasMetadata      bool
 	extractor        *reportExtractor // counts the tags and rows of the whole message
 	numMalformedRows int
 
@@ -93,6 +94,12 @@ func (p *parser) handleTag(next tag, text []byte) error {
 		}
 		if len(p.openElements) == maxElementDepth {
 			return fmt.Errorf("report has more than %d nested elements", maxElementDepth)
+		}
+		if name == "report_metadata" {
+			if p.hasMetadata { // the rows of both would count under the second ID and domain
+				return errors.New("second report begins before the first one ends")
+			}
+			p.hasMetadata = true
 		}
 		p.textSinceLastTag = p.textSinceLastTag[:0]
 		p.startElement(name)
