@@ -113,7 +113,7 @@ func (c *surveyCustomerDNSCmd) Run(env *cmdenv.Env) error {
 	if c.Output == "json" {
 		err = printJSON(env.Stdout, report)
 	} else {
-		_, err = io.WriteString(env.Stdout, c.formatReport(report)+c.formatImportListSummary(report)+c.formatOmittedTargetsWarning(report))
+		_, err = io.WriteString(env.Stdout, c.formatReport(report)+c.formatImportListSummary(report)+c.formatOmittedTargetsWarning(report)+formatReplacedKeysWarning(report))
 	}
 	if err == nil && len(bad) > 0 {
 		err = partialSuccessError(fmt.Sprintf("%d of %s failed validation: fix the errors and run the command again", len(bad), pluralize(len(list)+len(bad), "line")))
@@ -166,6 +166,7 @@ func (c *surveyCustomerDNSCmd) formatReport(report *survey.Report) string {
 		text    string
 	}{
 		{survey.OutcomeNothingToDo, nothingToDo},
+		{survey.OutcomeSecondKey, "with a second key that authd will replace: the customer need not act, but see the warning below"},
 		{survey.OutcomeOneCNAME, "with one CNAME: the customer must add a second one before a rotation"},
 		{survey.OutcomeSharedTarget, "with a CNAME to a shared name: the customer must add authd's CNAMEs before a rotation"},
 		{survey.OutcomeVendor, "with a CNAME to a mail vendor: the customer must add authd's CNAMEs"},
@@ -245,12 +246,7 @@ func (c *surveyCustomerDNSCmd) formatOmittedTargetsWarning(report *survey.Report
 	isUnbound := func(customer *survey.Customer) bool {
 		return c.WriteImportFile != "" && customer.ExclusionReason == "" && len(customer.UnboundTargets) > 0
 	}
-	n := 0
-	for i := range report.Customers {
-		if isUnbound(&report.Customers[i]) {
-			n++
-		}
-	}
+	n := countCustomers(report, isUnbound)
 	if n == 0 {
 		return ""
 	}
@@ -261,4 +257,27 @@ func (c *surveyCustomerDNSCmd) formatOmittedTargetsWarning(report *survey.Report
 	}
 	return fmt.Sprintf("\nThe file omits CNAME targets of %s%s, so authd will not serve those names.\n%s\n",
 		pluralize(n, "customer"), formatExampleDomains(report, n, isUnbound), remedy)
+}
+
+// formatReplacedKeysWarning returns a warning about published keys that the migration replaces, or
+// "" if there are none.
+func formatReplacedKeysWarning(report *survey.Report) string {
+	losesKey := func(customer *survey.Customer) bool { return len(customer.ReplacedSelectors) > 0 }
+	n := countCustomers(report, losesKey)
+	if n == 0 {
+		return ""
+	}
+	return fmt.Sprintf("\nWarning: only the active key is imported, so authd will replace the other keys of %s%s.\n"+
+		"Mail signed with those keys will then fail DKIM. Let authd serve their names only after they have\n"+
+		"not signed for ten days. With -o json, \"replaced_selectors\" lists them.\n",
+		pluralize(n, "customer"), formatExampleDomains(report, n, losesKey))
+}
+
+func countCustomers(report *survey.Report, match func(*survey.Customer) bool) (n int) {
+	for i := range report.Customers {
+		if match(&report.Customers[i]) {
+			n++
+		}
+	}
+	return n
 }

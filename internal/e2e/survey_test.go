@@ -153,6 +153,11 @@ func TestSurveyOutputMatchesDocExample(t *testing.T) {
 	if code := cli.Run(t.Context(), append(command, "--resolver", resolverAddr), strings.NewReader(""), &out, &errOut); code != 0 {
 		t.Fatalf("survey: exit status %d, want 0\n%s%s", code, out.String(), errOut.String())
 	}
+	for _, want := range []string{"1  with a second key", "replace the other keys of 1 customer (acme.example)"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("survey printed %q, want %q in it", out.String(), want)
+		}
+	}
 	written, err := os.ReadFile("import.csv")
 	if got := strings.ReplaceAll(string(written), dir, keyFiles); err != nil || got != blocks[2] {
 		t.Errorf("import.csv (read error: %v):\n%s\nwant, as in docs/how-to/script.md:\n%s", err, got, blocks[2])

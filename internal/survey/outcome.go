@@ -10,9 +10,10 @@ import (
 // An Outcome predicts whether authd can rotate and revoke a customer's keys after the import.
 type Outcome string
 
-// Only OutcomeNothingToDo promises that the customer need not edit DNS.
+// Only OutcomeNothingToDo and OutcomeSecondKey promise that the customer need not edit DNS.
 const (
 	OutcomeNothingToDo     Outcome = "nothing_to_do"    // the active selector and another point to the customer's own targets
+	OutcomeSecondKey       Outcome = "second_key"       // likewise, but see Customer.ReplacedSelectors
 	OutcomeOneCNAME        Outcome = "one_cname"        // there is no record for the next key
 	OutcomeSharedTarget    Outcome = "shared_target"    // other domains point to the same name
 	OutcomeVendor          Outcome = "vendor"           // the key is in a mail vendor's zone
@@ -29,8 +30,9 @@ func isVendorHost(host string) bool {
 	return mailvendor.OwnsDomain(registrableDomain(host))
 }
 
-// Classify decides how each customer is imported, and sets the outcomes, exclusion reasons and
-// unbound targets in r. If files is nil, it assumes that the operator has all private keys.
+// Classify decides how each customer is imported, and sets the outcomes, exclusion reasons, unbound
+// targets and replaced selectors in r. If files is nil, it assumes that the operator has all
+// private keys.
 //
 // A customer's targets come from pattern and the operator's list alone. The customer's DNS can only
 // confirm them, so it can neither claim another customer's name nor take that name off the list.
@@ -61,6 +63,7 @@ func (r *Report) Classify(files KeyFileByRecord, pattern TargetPattern) {
 			// Without key files, only the targets tell the operator's line from a vendor's.
 			imported[key] = files != nil || len(c.boundTargets) > 0
 		}
+		c.ReplacedSelectors = c.findReplacedSelectors()
 		c.Outcome = c.predictOutcome(domainsByTarget[c.CNAMETarget] > 1)
 		r.OutcomeCounts[c.Outcome]++
 	}
@@ -94,7 +97,19 @@ func (c *Customer) predictOutcome(isTargetShared bool) Outcome {
 			return OutcomeUnmatchedTarget
 		}
 	}
+	if len(c.ReplacedSelectors) > 0 {
+		return OutcomeSecondKey
+	}
 	return OutcomeNothingToDo
+}
+
+func (c *Customer) findReplacedSelectors() (selectors []string) {
+	for _, i := range c.otherKeys {
+		if c.ExclusionReason == "" && c.boundTargets[c.selectors[i]] != "" {
+			selectors = append(selectors, c.selectors[i])
+		}
+	}
+	return selectors
 }
 
 // countDomainsBy counts the distinct domains for each value of key.

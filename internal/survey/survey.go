@@ -75,6 +75,10 @@ type Customer struct {
 	// not assign to the customer.
 	UnboundTargets []string `json:"unmatched_targets,omitempty"`
 
+	// ReplacedSelectors holds the selectors whose keys disappear once authd serves their targets,
+	// because only the active key is imported. Mail that they signed then fails DKIM.
+	ReplacedSelectors []string `json:"replaced_selectors,omitempty"`
+
 	selectors       []string
 	cnameTargets    []string          // CNAME target of each selector, or ""
 	vendorSelectors []string          // selectors whose CNAME chain enters a vendor's zone
@@ -178,10 +182,10 @@ func surveyCustomer(entry importfile.Customer, lookup func(zone.Question) (dnspr
 		if slices.ContainsFunc(view.Aliases, func(n zone.Name) bool { return isVendorHost(n.Host()) }) {
 			c.vendorSelectors = append(c.vendorSelectors, selector)
 		}
+		if hasKey(view) && (c.Kind != KindNone || len(view.Records) > 1) {
+			c.otherKeys = append(c.otherKeys, i)
+		}
 		if c.Kind != KindNone {
-			if new(Customer).parseKey(view) == nil {
-				c.otherKeys = append(c.otherKeys, i)
-			}
 			continue
 		}
 		if err := c.parseKey(view); err != nil {
@@ -197,6 +201,16 @@ func surveyCustomer(entry importfile.Customer, lookup func(zone.Question) (dnspr
 		}
 	}
 	return c
+}
+
+// hasKey reports whether any record in view is a key. A receiver may choose any of them.
+func hasKey(view dnsprobe.ServerView) bool {
+	for i := range view.Records {
+		if new(Customer).parseKey(dnsprobe.ServerView{Records: view.Records[i : i+1]}) == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // parseKey records in c the key that a receiver would get from view, or returns why there is none.

@@ -124,3 +124,30 @@ func TestImportListOmitsCustomersWithoutPrivateKey(t *testing.T) {
 		}
 	}
 }
+
+func TestReplacedSelectors(t *testing.T) {
+	key := keystest.Pair(1).Payload()
+	records := map[string][]string{"active": {key}, "old": {key}, "several": {"other", key}, "revoked": {"v=DKIM1; p="}}
+	config := configWithResolver(func(name string, m *dns.Msg) error {
+		selector, _, ok := strings.Cut(name, "._domainkey.")
+		if !ok {
+			return nil
+		}
+		target := selector + ".a.old.test."
+		m.Answer = []dns.RR{&dns.CNAME{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET}, Target: target}}
+		for _, text := range records[selector] {
+			m.Answer = append(m.Answer, &dns.TXT{Hdr: dns.RR_Header{Name: target, Rrtype: dns.TypeTXT, Class: dns.ClassINET}, Txt: []string{text[:len(text)/2], text[len(text)/2:]}})
+		}
+		return nil
+	})
+	for selectors, want := range map[string]string{"active old": "old", "active several": "several", "several active": "several", "active revoked": ""} {
+		report, err := Run(t.Context(), config, []importfile.Customer{newCustomer(t, "a", "a.example", strings.Fields(selectors)...)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		report.Classify(nil, TargetPattern{"{selector}.{tenant}.old.test"})
+		if c := report.Customers[0]; strings.Join(c.ReplacedSelectors, " ") != want || (c.Outcome == OutcomeNothingToDo) != (want == "") {
+			t.Errorf("%s: ReplacedSelectors = %q with the outcome %s, want %q", selectors, c.ReplacedSelectors, c.Outcome, want)
+		}
+	}
+}

@@ -27,14 +27,15 @@ import (
 func TestSurveyPredictsRotationAfterImport(t *testing.T) {
 	r := &surveyResolver{T: t, records: map[string][]string{}, privateKeyFiles: fstest.MapFS{}, primesByBitSize: map[int][]*big.Int{}}
 	// A letter describes one selector: a CNAME to the customer's own name, to its own name with a
-	// lost private key, to a shared name, to a vendor or to a foreign name; a TXT record; nothing.
+	// lost private key or with an empty key, to a shared name, to a vendor or to a foreign name; a
+	// TXT record; nothing.
 	shapes := []string{""}
 	maxSelectors := 3
 	if testing.Short() {
 		maxSelectors = 2
 	}
 	for i := 0; len(shapes[i]) < maxSelectors; i++ {
-		for _, kind := range "olsvftn" {
+		for _, kind := range "olesvftn" {
 			if shapes[i] == "" || kind != 'l' {
 				shapes = append(shapes, shapes[i]+string(kind))
 			}
@@ -78,12 +79,17 @@ func TestSurveyPredictsRotationAfterImport(t *testing.T) {
 		if c.ExclusionReason == "" {
 			rows = rows[1:]
 			h := newFixture(t)
-			rotated = r.canReplaceKeys(h, r.importList(h, header+rows[0], 1)[0])
+			item := r.importList(h, header+rows[0], 1)[0]
+			lost := h.selectorsWithLostKeys(item)
+			if !slices.Equal(lost, c.ReplacedSelectors) || len(lost) > 0 && c.Outcome == dkimsurvey.OutcomeNothingToDo {
+				t.Errorf("%s has the outcome %s and replaced selectors %q, but loses the keys at %q", c.Domain, c.Outcome, c.ReplacedSelectors, lost)
+			}
+			rotated = r.canReplaceKeys(h, item)
 		}
-		if rotated != (c.Outcome == dkimsurvey.OutcomeNothingToDo) {
+		if rotated != (c.Outcome == dkimsurvey.OutcomeNothingToDo || c.Outcome == dkimsurvey.OutcomeSecondKey) {
 			t.Errorf("%s has the outcome %s, but keys replaced = %t", c.Domain, c.Outcome, rotated)
 		}
-		if rotated {
+		if rotated && len(c.ReplacedSelectors) == 0 {
 			numRotated++
 		}
 	}
@@ -115,13 +121,35 @@ func (r *surveyResolver) addCustomer(name, selectorPrefix, shape string, firstKe
 			target = selector + name + ".provider.test."
 		}
 		r.records[owner] = []string{"CNAME " + target}
-		if kind == 'v' || kind == 'l' {
+		switch kind {
+		case 'e':
+			r.records[target] = []string{`TXT "v=DKIM1; p="`}
+		case 'v', 'l':
 			r.records[target] = []string{publicKeyRecord(r.primePair(512, key+2))}
-		} else {
+		default:
 			r.records[target] = []string{r.newKeyFileAndRecord(key)}
 		}
 	}
 	return fmt.Sprintf("Org_%s,%s.example,%s\n", name, name, strings.Join(selectors, ";"))
+}
+
+// selectorsWithLostKeys returns the selectors at which receivers would no longer find the key if
+// the operator's names pointed to authd.
+func (h *fixture) selectorsWithLostKeys(item api.ImportItem) (lost []string) {
+	if item.CNAMETargets == nil {
+		return nil
+	}
+	for i, target := range item.CNAMETargets.DKIM {
+		if !strings.HasSuffix(target, ".old.test") {
+			continue
+		}
+		selector := item.CNAMELabels.DKIM[i]
+		old, err := keys.ParseRecord(strings.Join(h.DNS.TXT(selector+"._domainkey."+item.Domain), ""))
+		if err == nil && !slices.Contains(h.servedTXT(h.DomainByName(item.Domain).Targets.Keys[i].Name.Host()), old.Payload()) {
+			lost = append(lost, selector)
+		}
+	}
+	return lost
 }
 
 // canReplaceKeys points the operator's names to authd, as docs/how-to/script.md describes. It
