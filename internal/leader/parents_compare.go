@@ -1,0 +1,254 @@
+package leader
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/cluster/state"
+	"authd/zone"
+)
+
+// A ParentStatus summarizes a [ParentCheck].
+type ParentStatus string
+
+// These are the values of [ParentCheck.Status].
+const (
+	// ParentStatusSame means that the delegation matches the configuration.
+	ParentStatusSame ParentStatus = "match"
+	// ParentStatusDiffers means that it does not; see Differences.
+	ParentStatusDiffers ParentStatus = "mismatch"
+	// ParentStatusUnknown means that no server gave a usable answer.
+	ParentStatusUnknown ParentStatus = "unknown"
+	// ParentStatusNone means that there is nothing to compare; see Detail.
+	ParentStatusNone ParentStatus = "not_applicable"
+)
+
+// A ParentCheck is the result of comparing a platform zone's delegation in its parent zone with the
+// cluster's configuration.
+type ParentCheck struct {
+	Zone        zone.Name
+	Parent      zone.Name // empty if the parent zone was not found
+	Status      ParentStatus
+	Detail      string // the reason for "unknown" or "not_applicable"; otherwise the next step for DNSSEC
+	Servers     []zone.ParentServer
+	Differences []ParentDifference // most serious first
+	// Notes lists the things that this node could not check. They are not differences.
+	Notes []string
+	// UnreachableServers lists the addresses of the cluster's name servers that did not answer this
+	// node.
+	UnreachableServers []unreachableServer
+	// DS holds the RDATA of the DS records that belong in the parent zone. It is empty if the zone
+	// is unsigned or should not have a DS record yet.
+	DS []string
+	// DSCachedUntil is the time until which resolvers may still have a removed DS record cached. It
+	// is zero if they cannot.
+	DSCachedUntil time.Time
+	// DownReason explains why resolvers cannot resolve the zone, and resolvable is set if they can.
+	// If neither is set, the check was inconclusive.
+	DownReason string
+	resolvable bool
+	// downOnlyByTimeouts is set if the only evidence for DownReason is that no address answered
+	// this node.
+	downOnlyByTimeouts bool
+	// resolvableFromOtherNode is set if another node can resolve the zone, so the fault may be this
+	// node's.
+	resolvableFromOtherNode bool
+}
+
+// An unreachableServer is an address of a name server that did not answer.
+type unreachableServer struct {
+	Name    zone.Name
+	Address netip.Addr
+}
+
+// A ParentDifference is one mismatch between a platform zone's delegation and the configuration.
+type ParentDifference struct {
+	Kind    DifferenceKind
+	Name    zone.Name // the name server concerned, or else the zone
+	Message string    // describes the parent's data and the expected data
+	Remedy  string    // the change to make, usually at the registrar
+}
+
+// A DifferenceKind classifies a [ParentDifference].
+type DifferenceKind string
+
+// These are the values of [ParentDifference.Kind].
+const (
+	DifferenceDS          DifferenceKind = "wrong_ds"      // a DS record matches no key, or signatures are missing
+	DifferenceUndelegated DifferenceKind = "not_delegated" // the parent has no delegation
+	DifferenceLame        DifferenceKind = "lame_ns"       // another server answers at a configured address
+	DifferenceGlue        DifferenceKind = "wrong_glue"    // the glue differs from the configured addresses
+	DifferenceMissing     DifferenceKind = "missing_ns"    // a name server is missing from the delegation
+	DifferenceExtra       DifferenceKind = "extra_ns"      // the delegation lists a name server that it should not
+)
+
+// compareParentWithConfig compares the parent zone's view of apex with the configuration in st.
+func compareParentWithConfig(st state.State, apex zone.Name, view zone.ParentView, now time.Time) ParentCheck {
+	c := ParentCheck{Zone: apex, Parent: view.Parent, Status: ParentStatusSame, Servers: view.Servers, DSCachedUntil: dsCachedUntil(st, apex, now)}
+	var servers []zone.ParentServer
+	var unreachable []string
+	servesChild := false
+	for _, s := range view.Servers {
+		switch {
+		case s.QueryProblem != "":
+			unreachable = append(unreachable, s.Server+": "+oneLine(s.QueryProblem))
+		case s.ServesChildZone:
+			servesChild = true
+		default:
+			servers = append(servers, s)
+		}
+	}
+	switch {
+	case len(servers) == 0 && servesChild:
+		c.Status = ParentStatusNone
+		c.Detail = "the servers of the parent zone " + view.Parent.Host() + " also serve this zone, so the delegation cannot be checked"
+		return c
+	case len(servers) == 0:
+		c.Status = ParentStatusUnknown
+		c.Detail = "no server of " + view.Parent.Host() + " returned a usable response: " + strings.Join(unreachable, "; ")
+		return c
+	}
+	c.Notes = unreachable
+	c.compareDelegation(st, servers, &view, now)
+	c.findLameServers(st, view.Hosts)
+	c.checkResolvable(st, servers, &view, now)
+	if len(c.Differences) > 0 {
+		c.Status = ParentStatusDiffers
+	}
+	return c
+}
+
+// oneLine replaces the newlines in a joined error message with commas.
+func oneLine(text string) string { return strings.ReplaceAll(text, "\n", ", ") }
+
+// compareDelegation compares the DS, NS and glue records on the parent's servers with the
+// configuration. It adds each difference once, however many servers show it.
+func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
+	count := func(match func(zone.ParentServer) bool) (n int) {
+		for _, s := range servers {
+			if match(s) {
+				n++
+			}
+		}
+		return n
+	}
+	addDifference := func(kind DifferenceKind, name zone.Name, n int, text, remedy string) {
+		if n == 0 {
+			return
+		}
+		if n < len(servers) {
+			text += fmt.Sprintf(" (on %d of the %d responding servers of %s; a change may still be propagating)", n, len(servers), c.Parent.Host())
+		}
+		c.Differences = append(c.Differences, ParentDifference{kind, name, text, remedy})
+	}
+	delegates := func(s zone.ParentServer) bool { return len(s.NS) > 0 }
+	c.compareDS(st, servers, view, now, addDifference)
+	addDifference(DifferenceUndelegated, c.Zone, len(servers)-count(delegates), "the parent does not delegate the zone, so it cannot be resolved", "at the registrar, add the records listed by: authd zone show")
+	hosts := expectedNameServers(st, c.Zone)
+	for _, s := range hosts {
+		name, want := s.name, formatAddresses(s.addresses)
+		if s.required {
+			addDifference(DifferenceMissing, name, count(func(s zone.ParentServer) bool { return delegates(s) && !slices.Contains(s.NS, name) }),
+				"this name server is missing from the delegation", c.glueMismatchRemedy(st, view, s, nil, "add it, with "+want))
+		}
+		var parentGlue []netip.Addr
+		n := count(func(p zone.ParentServer) bool {
+			if glue := glueAddresses(p, name); slices.Contains(p.NS, name) && formatAddresses(glue) != want {
+				parentGlue = glue
+				return true
+			}
+			return false
+		})
+		addDifference(DifferenceGlue, name, n, "the parent's glue has "+formatAddresses(parentGlue)+", but authd has "+want, c.glueMismatchRemedy(st, view, s, parentGlue, "change its addresses to "+want))
+	}
+	var listed []zone.Name
+	for _, s := range servers {
+		listed = append(listed, s.NS...)
+	}
+	slices.Sort(listed)
+	for _, name := range slices.Compact(listed) {
+		if !slices.ContainsFunc(hosts, func(s expectedNameServer) bool { return s.name == name }) {
+			text := "this name server is in the delegation, but is not configured in authd"
+			if s, ok := st.PlatformConfig().Secondary(name.FirstLabel()); ok && name.Parent() == c.Zone {
+				text = "secondary " + s.Name + " is in the delegation, but is being deleted"
+			}
+			if _, ok := st.PlatformConfig().NameServer(name.FirstLabel()); ok && name.Parent() == c.Zone {
+				text = "this name server is in the delegation, but the nodes are hidden primaries"
+			}
+			addDifference(DifferenceExtra, name, count(func(s zone.ParentServer) bool { return slices.Contains(s.NS, name) }), text, "delete it")
+		}
+	}
+}
+
+// An expectedNameServer is a name server that the parent of a platform zone may list.
+type expectedNameServer struct {
+	name                 zone.Name
+	addresses            []netip.Addr
+	required             bool   // the parent must list it
+	changeAddressCommand string // the command that changes its address
+}
+
+// expectedNameServers returns the cluster's public name servers and the secondaries that are not
+// being removed. A secondary is required in the parent zone once it is in the zone's own NS
+// records.
+func expectedNameServers(st state.State, apex zone.Name) (servers []expectedNameServer) {
+	add := func(label string, addresses []netip.Addr, required bool, moveCommand string) {
+		if name, err := apex.Child(label); err == nil {
+			// An invalid name is not served either.
+			servers = append(servers, expectedNameServer{name, addresses, required, moveCommand})
+		}
+	}
+	for s := range st.PlatformConfig().PublicServers() {
+		add(s.Label, s.Addresses, true, "authd nameserver set")
+	}
+	for s := range st.PlatformConfig().Secondaries() {
+		if s.DeletingSince == 0 {
+			add(s.Name, s.Addresses, st.PlatformConfig().IsInNSRRset(s, apex), "authd nameserver set")
+		}
+	}
+	return servers
+}
+
+func glueAddresses(s zone.ParentServer, name zone.Name) (addrs []netip.Addr) {
+	for _, g := range s.Glue {
+		if g.Name == name {
+			addrs = append(addrs, g.Address)
+		}
+	}
+	return addrs
+}
+
+// formatAddresses returns addrs as a sorted, space-separated list for use in messages.
+func formatAddresses(addrs []netip.Addr) string {
+	if len(addrs) == 0 {
+		return "no address"
+	}
+	sorted := slices.SortedFunc(slices.Values(addrs), netip.Addr.Compare)
+	texts := make([]string, len(sorted))
+	for i, a := range sorted {
+		texts[i] = a.String()
+	}
+	return strings.Join(texts, " ")
+}
+
+// findLameServers adds a difference for each configured address at which a foreign server answers,
+// and a note for each that does not answer.
+func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
+	for _, s := range expectedNameServers(st, c.Zone) {
+		name := s.name
+		for _, h := range hosts {
+			if !s.required || !slices.Contains(s.addresses, h.Address) {
+				continue
+			}
+			if h.QueryProblem != "" {
+				c.UnreachableServers = append(c.UnreachableServers, unreachableServer{name, h.Address})
+				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) did not respond to this node, but may be reachable from elsewhere: %s", h.Address, name.Host(), oneLine(h.QueryProblem)))
+			} else if err := checkOwnServer(st, c.Zone, h); err != nil {
+				c.Differences = append(c.Differences, ParentDifference{DifferenceLame, name, err.Error(), "no change at the registrar; check which server responds at that address, or change the address with " + s.changeAddressCommand})
+			}
+		}
+	}
+}
