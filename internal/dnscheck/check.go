@@ -220,6 +220,7 @@ func (c *checker) runFullCheck(ctx context.Context) (*Report, error) {
 	c.findAlignment(ctx)
 	c.diagnose(ctx)
 	c.report.misconfiguration = c.report.detectMisconfiguration()
+	c.noteTestingKeys()
 	c.noteLostWildcard(ctx)
 	c.checkMailRecords(ctx)
 	return c.report, nil
@@ -433,11 +434,20 @@ func (c *checker) checkDNSSEC(ctx context.Context) error {
 
 // questionsToValidate returns a question for each RRset outside the platform zones that a receiver
 // needs in order to resolve r.
-func (c *checker) questionsToValidate(r *Record) (questions []zone.Question) {
+func (c *checker) questionsToValidate(r *Record) []zone.Question {
 	if r.Purpose == state.PurposeDelegation {
 		return []zone.Question{{Name: r.Owner, Type: zone.TypeDS}}
 	}
-	q := questionFor(r.CustomerRecord)
+	questions := c.questionsAlongAliases(questionFor(r.CustomerRecord))
+	if n := len(questions); n > 0 && questions[n-1].Type == zone.TypeMX { // a bounce host also has SPF
+		questions = append(questions, zone.Question{Name: questions[n-1].Name, Type: zone.TypeTXT})
+	}
+	return questions
+}
+
+// questionsAlongAliases returns a question for each RRset outside the platform zones that an earlier
+// query for q visited.
+func (c *checker) questionsAlongAliases(q zone.Question) (questions []zone.Question) {
 	v, _ := c.firstServerAnswer(q.Name, q.Type)
 	if q.Name.FirstLabel() == "*" { // only an expanded wildcard needs NSEC records
 		q.Name = childName(q.Name.Parent(), "_")
@@ -448,9 +458,6 @@ func (c *checker) questionsToValidate(r *Record) (questions []zone.Question) {
 	}
 	if v.Outcome == dnsprobe.OutcomeOwnZone {
 		return questions
-	}
-	if r.Purpose == state.PurposeBounce {
-		questions = append(questions, zone.Question{Name: q.Name, Type: zone.TypeTXT})
 	}
 	return append(questions, q)
 }

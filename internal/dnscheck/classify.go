@@ -322,6 +322,29 @@ func (c *checker) classifyPastedKey(v *recordVerdict, r state.CustomerRecord, re
 	}
 }
 
+// noteTestingKeys adds a note for each pasted key with t=y. Such a key counts as found, because its
+// signatures verify, but receivers may treat the mail as unsigned (RFC 6376, section 3.6.1).
+func (c *checker) noteTestingKeys() {
+	for _, r := range c.report.Records {
+		if r.Observed.Status != state.StatusFound || r.Observed.TXTKeyChecksum == 0 {
+			continue
+		}
+		owner := r.Owner
+		if named, ok := c.externalKeyRecord(); ok && r.Purpose == state.PurposeWildcard {
+			owner = named.Owner
+		}
+		v, _ := c.firstServerAnswer(owner, zone.TypeTXT)
+		if slices.ContainsFunc(joinTXTRecords(v.Records), isTestingKey) {
+			c.addNote("key-testing", "name", v.FinalName(owner).Host())
+		}
+	}
+}
+
+func isTestingKey(record string) bool {
+	r, err := mailauth.ParseDKIM(record)
+	return err == nil && r.Testing
+}
+
 // markFlattenedEmptySlots treats copies of empty slots as missing instead of wrong if the customer's
 // DNS also has a copy of a key. A provider that flattens aliases serves both.
 func (c *checker) markFlattenedEmptySlots() {

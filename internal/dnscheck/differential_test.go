@@ -75,6 +75,7 @@ func TestDifferential(t *testing.T) {
 	}
 	for i, c := range w.customers {
 		w.compareRecords(c, byCustomer[i])
+		w.compareNotes(c, byCustomer[i])
 		w.compareDecision(c, byCustomer[i])
 	}
 	for _, name := range slices.Sorted(maps.Keys(w.counts)) {
@@ -236,6 +237,13 @@ func (w *differential) followInstructions(c *customer) {
 		c.badSignatures = c.pick("", "", "letters1", "letters2", "letters-bounce", "alias", c.apex)
 		c.lacksNSEC = c.oneIn(2)
 	}
+	// Receivers that do not validate still enforce adkim=s, so such a zone has no single result.
+	if c.isSigned && c.badSignatures == "" && c.seed%3 != 0 && !strings.Contains(strings.ToLower(c.records), "adkim") {
+		c.badSignatures = "_dmarc"
+		if strings.Contains(c.records, "CNAME policy") {
+			c.badSignatures = "policy"
+		}
+	}
 }
 
 // compareAnswers checks property 3.
@@ -339,6 +347,29 @@ func (w *differential) compareRecords(c *customer, messages []message) {
 	}
 	if c.hasDMARCTypo && (hasNote("dmarc-missing") || !isBroken && c.st.CanSign(c.domain(0))) {
 		w.failf(c, "the DMARC record has a mistake, but the notes are %v", c.report.Notes)
+	}
+}
+
+// compareNotes checks the notes about problems that leave the required records intact.
+func (w *differential) compareNotes(c *customer, messages []message) {
+	if d := c.domain(0); !c.st.CanSign(d) || d.SigningScope().Host() != c.apex {
+		return
+	}
+	expect := func(want bool, code, text string) {
+		got := slices.ContainsFunc(c.report.Notes, func(n i18n.Message) bool { return n.Code == code && strings.Contains(n.Text, text) })
+		if got != want {
+			w.failf(c, "notes = %v, want %s about %q: %t", c.report.Notes, code, text, want)
+		}
+		if want {
+			w.counts["note: "+code]++
+		}
+	}
+	for _, m := range messages {
+		name := m.Selector + "._domainkey." + c.host
+		expect(m.DKIM && strings.Contains(fmt.Sprint(w.resolve(name, dns.TypeTXT)), "; t=y"), "key-testing", name)
+	}
+	if name := "_dmarc." + c.apex; !c.hasDMARCTypo && strings.Contains(c.records, name) {
+		expect(len(w.resolve(name, dns.TypeTXT)) == 0, "dmarc-dnssec-broken", "of "+c.apex)
 	}
 }
 

@@ -22,6 +22,7 @@ import (
 // A customer is one generated case of [TestDifferential].
 type customer struct {
 	*simulation
+	seed       int
 	rand       *rand.Rand
 	apex, host string // the customer's zone and the domain, without a trailing dot
 	from       string // the domain of the From address
@@ -66,7 +67,7 @@ func txt(text string) string {
 // newCustomer generates the zone of a customer who has not added authd's records yet.
 func newCustomer(t *testing.T, seed int) *customer {
 	apex := fmt.Sprintf("c%d.test", seed)
-	c := &customer{simulation: newSimulation(apex), rand: rand.New(rand.NewPCG(uint64(seed), 1)), apex: apex}
+	c := &customer{simulation: newSimulation(apex), seed: seed, rand: rand.New(rand.NewPCG(uint64(seed), 1)), apex: apex}
 	c.host = c.pick("", "shop.", "shop.", "shop.eu.") + apex
 	c.from = c.pick(c.host, apex, "news."+c.host)
 	mode := "cname"
@@ -163,6 +164,9 @@ func (c *customer) addRecord(r state.CustomerRecord, style string) {
 			text = c.pick("p="+key, text+";", "v = DKIM1; h=sha1:sha256; s=email; t=s; n=note; p = "+key[:40]+" "+key[40:], text+"; future=1",
 				text[:255], `"`+text+`"`, text+"; k=rsa", text+"; h=sha1", text+"; s=web", "v=DKIM1; k=ed25519; p="+key, "v=DKIM1;; p="+key,
 				"v=DKIM1; k=RSA; p="+key, "v=dkim1; p="+key, "v=DKIM1 k=rsa; p="+key, "v=DKIM1; P="+key)
+			if c.seed%3 != 0 {
+				text = strings.NewReplacer("; t=s", "; t=y : s", "; future=1", "; t=y").Replace(text)
+			}
 		}
 		c.add(owner, txt(text))
 	case r.Purpose == state.PurposeBounce:

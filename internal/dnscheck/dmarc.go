@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"authd/cluster/state"
+	"authd/internal/dnsprobe"
 	"authd/mailauth"
 	"authd/zone"
 )
@@ -137,6 +138,7 @@ func (c *checker) checkDMARC(ctx context.Context, from zone.Name) {
 	}
 	isBroken := false
 	for _, n := range slices.Compact([]zone.Name{c.domain.Name, from, owner}) {
+		c.noteBogusDMARC(ctx, n)
 		if c.noteBrokenDMARC(ctx, n) {
 			c.noteDMARCLocation(ctx, n)
 			isBroken = isBroken || from.In(n)
@@ -159,6 +161,24 @@ func (c *checker) checkDMARC(ctx context.Context, from zone.Name) {
 		if !slices.ContainsFunc(policy.ReportURIs, func(u string) bool { return strings.HasPrefix(strings.ToLower(u), uri) }) {
 			c.addNote("dmarc-add-report-address", "zone", owner.Host(), "name", c.relativeToCustomerZone(q.Name), "value", withRUAAddress(policy.Text, uri))
 			c.noteDMARCLocation(ctx, owner)
+		}
+	}
+}
+
+// noteBogusDMARC adds a note if validating resolvers reject the DMARC record of n. If the whole zone
+// is bogus, nothing proves ownership, and the required records carry the advice.
+func (c *checker) noteBogusDMARC(ctx context.Context, n zone.Name) {
+	texts, _ := c.dmarcTexts(ctx, n) // there is nothing to note without an answer
+	_, isCustomers := c.traces[dmarcQuestion(n)]
+	if !isCustomers || len(mailauth.DMARCRecords(texts)) == 0 || !c.hasOwnershipProof() {
+		return
+	}
+	ctx, release := dnsprobe.WithOptionalQueries(ctx)
+	defer release()
+	for _, q := range c.questionsAlongAliases(dmarcQuestion(n)) {
+		if bogus, err := c.prober.IsBogus(ctx, q); err == nil && bogus {
+			c.addNote("dmarc-dnssec-broken", "zone", n.Host(), "name", q.Name.Host())
+			return
 		}
 	}
 }

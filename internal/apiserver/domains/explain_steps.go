@@ -169,7 +169,8 @@ func (h *mailExplainer) queryCustomerDNS(ctx context.Context, t *mailTrace) {
 func (t *mailTrace) customerDNSWarnings() (warnings []string) {
 	for _, note := range t.lastDNSCheck.Notes {
 		switch note.Code {
-		case "wildcard-stopped", "preflight-wildcard-incomplete", "dmarc-malformed", "dmarc-multiple-records", "dmarc-name-has-zone-twice", "dmarc-alias-broken":
+		case "wildcard-stopped", "preflight-wildcard-incomplete", "dmarc-malformed", "dmarc-multiple-records", "dmarc-name-has-zone-twice", "dmarc-alias-broken",
+			"dmarc-dnssec-broken", "key-testing":
 			warnings = append(warnings, note.Text)
 		}
 	}
