@@ -74,7 +74,8 @@ func newCustomer(t *testing.T, seed int) *customer {
 	if c.host != apex && c.oneIn(3) {
 		mode = "delegated"
 	}
-	if err := c.addDomain([]string{c.host, mode, "shop"}); err != nil {
+	pool := [...]string{"default", "vendor"}[seed%2] // both authorize the same addresses
+	if err := c.addDomain([]string{c.host, mode, "shop", "pool", pool}); err != nil {
 		t.Fatal(err)
 	}
 	c.isSigned = c.oneIn(3)
@@ -179,7 +180,7 @@ func (c *customer) addRecord(r state.CustomerRecord, style string) {
 
 // addBounceSPF adds the SPF record of a bounce host that is not an alias.
 func (c *customer) addBounceSPF(owner, style string) {
-	const pool = "default.spf.letters.test"
+	pool := c.domain(0).Pool + ".spf.letters.test"
 	terms := "ip4:192.0.2.0/24 ~all"
 	if style == "paste" {
 		c.add("spf."+c.apex, txt("v=spf1 include:"+pool+" -all"))

@@ -45,6 +45,10 @@ var baseState = sync.OnceValue(func() state.State {
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, AskForDKIMWildcard: true, RotationPolicy: keys.DefaultPolicy(),
 	}})
+	sim.mustApply(platform.PutPool{ID: "vendor", Spec: platform.PoolSpec{
+		SPF: []string{"include:vendor.test"}, AllowSPFIncludes: true, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
+		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, RotationPolicy: keys.DefaultPolicy(),
+	}})
 	sim.mustApply(accounts.AddTenant{ID: "shop", Name: "Shop"})
 	sim.mustApply(accounts.AddTenant{ID: "second", Name: "Second account of the shop"})
 	sim.mustApply(accounts.AddTenant{ID: "stranger", Name: "Stranger"})

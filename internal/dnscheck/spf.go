@@ -3,6 +3,7 @@ package dnscheck
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"blitiri.com.ar/go/spf"
 
+	"authd/cluster/state"
 	"authd/internal/dnsprobe"
 	"authd/zone"
 )
@@ -71,6 +73,35 @@ func CountSPFLookups(ctx context.Context, prober Prober, requester dnsprobe.Requ
 	return c
 }
 
+// CheckPoolIncludes returns an error for each SPF record that d's pool includes and that receivers
+// reject. It ignores records that it cannot resolve. [CheckFull] does not call it, because all
+// checks would share the rate limit of the vendor's name servers.
+func CheckPoolIncludes(ctx context.Context, prober Prober, st state.State, d *state.Domain) (errs []error) {
+	pool, ok := st.PlatformConfig().Pool(d.Pool)
+	if !ok {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, spfCountTimeout)
+	defer cancel()
+	ctx, release := dnsprobe.WithOptionalQueries(ctx)
+	defer release()
+	requester := newChecker(prober, st, d).requester()
+	for _, mechanism := range pool.SPF {
+		host, isInclude := strings.CutPrefix(mechanism, "include:")
+		n, err := zone.ParseHost(host)
+		if !isInclude || err != nil {
+			continue
+		}
+		switch cost := CountSPFLookups(ctx, prober, requester, n); {
+		case cost.PermError != "":
+			errs = append(errs, fmt.Errorf("%s: %s", mechanism, quoteRecord(cost.PermError)))
+		case cost.Lookups > MaxSPFLookups, cost.VoidLookups > MaxSPFVoidLookups:
+			errs = append(errs, fmt.Errorf("%s: too many DNS lookups", mechanism))
+		}
+	}
+	return errs
+}
+
 // vendorsNeedingApexSPF lists the mail vendors that require their SPF include at the domain itself,
 // not only at its bounce host. A pool may list the include before it sends through the vendor.
 var vendorsNeedingApexSPF = [...]vendorSPF{{"include:mailgun.org", "Mailgun"}}
@@ -130,7 +161,7 @@ func (c *checker) noteRejectedSPF(ctx context.Context, vendor vendorSPF) {
 	ctx, release := dnsprobe.WithOptionalQueries(ctx)
 	defer release()
 	n := c.domain.Name
-	isRejected := c.evaluateSPFIncludeWithCost(ctx, vendor.include, n) == spf.PermError
+	isRejected := c.evaluateVendorSPF(ctx, vendor.include, n) == spf.PermError
 	if !isRejected && c.domain.VerifiedAt != 0 {
 		return // later terms affect only other mail, and take up to ten more queries
 	}
@@ -143,7 +174,7 @@ func (c *checker) noteRejectedSPF(ctx context.Context, vendor vendorSPF) {
 }
 
 // includesVendor reports whether the domain's SPF record is valid and authorizes the vendor,
-// directly or through another record.
+// directly, through another record or with a flattened copy.
 func (c *checker) includesVendor(ctx context.Context, vendor vendorSPF) bool {
 	// A direct include needs no queries, so assume first that no other term matches.
 	ownRecordOnly := func(ctx context.Context, q zone.Question) ([]dnsprobe.RR, error) {
@@ -161,7 +192,7 @@ func (c *checker) includesVendor(ctx context.Context, vendor vendorSPF) bool {
 	defer release()
 	return slices.ContainsFunc([]lookupFunc{ownRecordOnly, c.lookup}, func(lookup lookupFunc) bool {
 		return evaluateSPFInclude(ctx, lookup, vendor.include, c.domain.Name, spf.OverrideVoidLookupLimit(MaxSPFLookups)) == spf.Pass
-	})
+	}) || c.evaluateFlattenedSPF(ctx, vendor.include, c.domain.Name) == spf.Pass
 }
 
 // adviseSPFInclude adds a note on how to add the vendor's include to the customer's SPF record. It

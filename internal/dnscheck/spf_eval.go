@@ -60,6 +60,72 @@ func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string
 	return result
 }
 
+// evaluateVendorSPF returns the SPF result at n for the servers of a vendor's include mechanism. The
+// record at n may have the mechanism itself, or a flattened copy. An error in the vendor's own record
+// is not the customer's to fix, and is left to [CheckPoolIncludes].
+func (c *checker) evaluateVendorSPF(ctx context.Context, include string, n zone.Name) spf.Result {
+	result := c.evaluateSPFIncludeWithCost(ctx, include, n)
+	if result == spf.Pass {
+		return result
+	}
+	if flat := c.evaluateFlattenedSPF(ctx, include, n); flat == spf.Pass || flat == spf.TempError && result != spf.PermError {
+		return flat
+	}
+	return result
+}
+
+// evaluateFlattenedSPF returns Pass if the SPF record at n authorizes the addresses that the include
+// mechanism does, and otherwise the first other result. It returns None if either has no addresses.
+func (c *checker) evaluateFlattenedSPF(ctx context.Context, include string, n zone.Name) spf.Result {
+	if own, _ := c.spfAddresses(ctx, n); len(own) == 0 {
+		return spf.None // without any queries to the vendor
+	}
+	ctx, release := dnsprobe.WithOptionalQueries(ctx)
+	defer release()
+	vendor := parseNameOrEmpty(strings.TrimPrefix(include, "include:"))
+	addresses, answered := c.spfAddresses(ctx, vendor)
+	if !answered {
+		return spf.TempError
+	}
+	result := spf.None
+	for _, ip := range addresses {
+		switch atVendor, _ := evaluateSPF(ctx, c.lookup, ip, vendor); atVendor {
+		case spf.TempError:
+			return atVendor
+		case spf.Pass:
+			if result, _ = evaluateSPF(ctx, c.lookup, ip, n); result != spf.Pass {
+				return result
+			}
+		}
+	}
+	return result
+}
+
+// maxSPFAddresses limits the addresses with which a flattened copy is tested.
+const maxSPFAddresses = 256
+
+// spfAddresses returns the hosts' addresses and the ends of the ranges that the SPF record at n
+// mentions, directly or through other records. It also reports whether all queries were answered.
+func (c *checker) spfAddresses(ctx context.Context, n zone.Name) (addresses []netip.Addr, answered bool) {
+	collect := func(ctx context.Context, q zone.Question) ([]dnsprobe.RR, error) {
+		records, err := c.lookup(ctx, q)
+		for _, rr := range records {
+			if rr.Address.IsValid() {
+				addresses = append(addresses, rr.Address)
+			}
+			if text := strings.Join(rr.TXTStrings, ""); zone.IsSPF(text) {
+				for term := range strings.FieldsSeq(text) {
+					_, value, _ := strings.Cut(term, ":")
+					addresses = append(addresses, rangeEnds(value)...)
+				}
+			}
+		}
+		return records, err
+	}
+	result, _ := evaluateSPF(ctx, collect, unlistedAddr(), n)
+	return addresses[:min(len(addresses), maxSPFAddresses)], result != spf.TempError
+}
+
 // evaluatePoolSPF returns Pass if the SPF record at n authorizes the servers of the domain's pool,
 // and otherwise the first other result. It tests both ends of each address range.
 func (c *checker) evaluatePoolSPF(ctx context.Context, n zone.Name) spf.Result {
@@ -70,7 +136,7 @@ func (c *checker) evaluatePoolSPF(ctx context.Context, n zone.Name) spf.Result {
 	for _, mechanism := range pool.SPF {
 		kind, value, _ := strings.Cut(mechanism, ":")
 		if kind == "include" {
-			if result := c.evaluateSPFIncludeWithCost(ctx, mechanism, n); result != spf.Pass {
+			if result := c.evaluateVendorSPF(ctx, mechanism, n); result != spf.Pass {
 				return result
 			}
 		}

@@ -188,3 +188,30 @@ func TestSPFEvaluationIsBounded(t *testing.T) {
 		t.Errorf("CountSPFLookups() after cancellation = %+v, want a temporary error", got)
 	}
 }
+
+func TestFlattenedVendorSPF(t *testing.T) {
+	st, d := newTestDomain(t)
+	const valid = "v=spf1 -ip4:203.0.113.1 ip4:192.0.2.0/24 include:more.test -all"
+	for _, tt := range []struct {
+		vendor, terms string
+		want          spf.Result
+	}{
+		{valid, "ip4:192.0.2.0/24 ip6:2001:db8::/32", spf.Pass},
+		{valid, "include:more.test ip4:192.0.2.0/25 ip4:192.0.2.128/25", spf.Pass},
+		{valid, "ip4:192.0.2.0/24", spf.Fail},
+		{valid, "include:more.test ip4:192.0.2.0/25", spf.Fail},
+		{"no SPF record", "ip4:192.0.2.0/24", spf.Fail},
+		{"silent", "ip4:192.0.2.0/24", spf.TempError},
+		{"silent", "", spf.Fail},
+		{"silent", "include:vendor.test", spf.Pass},
+	} {
+		c := newChecker(txtProber{
+			"customer.test": {"v=spf1 " + tt.terms + " -all"}, "vendor.test": {tt.vendor}, "more.test": {"v=spf1 ip6:2001:db8::/32"},
+		}, st, d)
+		got := c.evaluateVendorSPF(t.Context(), "include:vendor.test", d.Name)
+		includes := c.includesVendor(t.Context(), vendorSPF{include: "include:vendor.test"})
+		if got != tt.want || includes != (tt.want == spf.Pass) {
+			t.Errorf("vendor %q, customer %q: result = %s, includesVendor() = %t, want %s", tt.vendor, tt.terms, got, includes, tt.want)
+		}
+	}
+}

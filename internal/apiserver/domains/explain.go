@@ -71,6 +71,7 @@ type mailTrace struct {
 	alignment         *dnscheck.Alignment   // result of a query for this request, or nil
 	foreignKeyRecords map[string]string     // TXT records of the message's keys that are not authd's, by selector
 	preflight         *api.DNSPreflight     // what the missing records would break; nil if not checked
+	spfIncludeErrors  []error               // records that the pool includes and receivers reject
 }
 
 func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{ Body api.MailExplanation }, error) {
@@ -133,6 +134,10 @@ func (h *mailExplainer) runSteps(ctx context.Context, t *mailTrace, out *api.Mai
 		out.Steps = append(out.Steps, api.ExplanationStep{Step: "bounces", Advisory: true, Message: warning})
 	}
 	h.queryCustomerDNS(ctx, t)
+	for _, err := range t.spfIncludeErrors {
+		message := "SPF can fail because the pool includes an invalid record (" + err.Error() + "). The operator must ask its owner to correct it, or remove it from the pool."
+		out.Steps = append(out.Steps, api.ExplanationStep{Step: "bounces", Advisory: true, Message: message})
+	}
 	for _, warning := range t.customerDNSWarnings() {
 		out.Steps = append(out.Steps, api.ExplanationStep{Step: "records", Advisory: true, Message: warning})
 	}

@@ -156,6 +156,7 @@ func (h *mailExplainer) queryCustomerDNS(ctx context.Context, t *mailTrace) {
 				t.preflight = &preflight
 			}
 		}
+		t.spfIncludeErrors = dnscheck.CheckPoolIncludes(budgetCtx, h.dnsChecker.prober, t.st, t.signingDomain)
 	case errors.Is(err, dnscheck.ErrNoResponse):
 		t.lastDNSCheck = *leader.NewDNSCheckStatus(report, err, now)
 		t.lastDNSCheck.UnreachableNameservers = []string{strings.TrimPrefix(err.Error(), dnscheck.ErrNoResponse.Error()+": ")}

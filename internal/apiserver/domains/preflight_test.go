@@ -2,6 +2,7 @@ package domains_test
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -71,6 +72,22 @@ func TestDelegationAdviceWarnsAboutConflicts(t *testing.T) {
 		}
 		if p := h.Explain("send.customer.example").Problem; p == nil || !strings.Contains(p.Message+" "+p.Remedy, c.explanation) || strings.Contains(p.Remedy, "preflight") || c.explanation == "" && strings.Contains(p.Remedy, "ends") {
 			t.Errorf("%s: explained problem = %+v, want one with %q", name, p, c.explanation)
+		}
+	}
+}
+
+// A vendor can break its SPF record after the pool was validated.
+func TestExplanationWarnsAboutInvalidInclude(t *testing.T) {
+	for record, want := range map[string]bool{"v=spf1 -all": false, "other": true, "v=spf1 ipv4:192.0.2.1": true, "v=spf1 include:vendor.example": true} {
+		h := newFixture(t)
+		h.SetDNSVerification(true)
+		texts := map[string][]string{"vendor.example": {"v=spf1 ip4:192.0.2.1"}}
+		h.DNS.TXT = func(name string) []string { return texts[name] }
+		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["include:vendor.example"]}`)
+		texts["vendor.example"] = []string{record}
+		h.AddDomain("acme", "customer.example", api.ModeCNAME)
+		if steps := fmt.Sprint(h.Explain("customer.example").Steps); strings.Contains(steps, "SPF can fail") != want {
+			t.Errorf("vendor's record %q: steps = %s, want a warning: %t", record, steps, want)
 		}
 	}
 }
