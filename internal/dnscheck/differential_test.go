@@ -215,7 +215,7 @@ func (w *differential) followInstructions(c *customer) {
 		switch name := note.Values["name"]; note.Code {
 		case "preflight-wildcard-stops":
 			w.counts["zones with records to copy"]++
-			c.records += strings.ReplaceAll(note.Values["value"], "; ", "\n") + "\n"
+			c.addCopies(strings.Split(note.Values["value"], "; "))
 		case "preflight-wildcard-hidden":
 			c.warned = append(c.warned, name, "*."+name)
 		case "preflight-existing-subdomains", "preflight-subdomains-unknown":
@@ -369,6 +369,9 @@ func (w *differential) compareNotes(c *customer, messages []message) {
 	for _, m := range messages {
 		name := m.Selector + "._domainkey." + c.host
 		expect(m.DKIM && strings.Contains(fmt.Sprint(w.resolve(name, dns.TypeTXT)), "; t=y"), "key-testing", name)
+	}
+	if c.hasCopies {
+		expect(c.forgottenCopy != "", "wildcard-stopped", ": "+c.forgottenCopy)
 	}
 	if name := "_dmarc." + c.apex; !c.hasDMARCTypo && strings.Contains(c.records, name) {
 		expect(len(w.resolve(name, dns.TypeTXT)) == 0, "dmarc-dnssec-broken", "of "+c.apex)

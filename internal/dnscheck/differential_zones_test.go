@@ -36,6 +36,9 @@ type customer struct {
 	hasFromPolicy bool // from is not the apex, and has its own DMARC record
 	hasNameInUse  bool // the bounce host has other records
 
+	hasCopies     bool   // the customer copied the records of a wildcard
+	forgottenCopy string // the record that the customer left out, or ""
+
 	answersBefore map[dns.Question]string
 	warned        []string // names about which authd warned; "*.x" stands for all below x
 	report        *dnscheck.Report
@@ -139,6 +142,20 @@ func (c *customer) addDMARC() {
 	if c.from != c.apex && c.domain(0).Mode == zone.ModeCNAME && c.oneIn(3) {
 		c.hasFromPolicy = true
 		c.add("_dmarc."+c.from, valid())
+	}
+}
+
+// addCopies adds the copies of a wildcard's records. It may forget an MX record, which leaves the
+// set of names unchanged because the wildcard also has an address.
+func (c *customer) addCopies(lines []string) {
+	c.hasCopies = true
+	for i, line := range lines {
+		if owner, _, isMX := strings.Cut(line, " MX "); isMX && i == c.seed%len(lines) && c.domain(0).Mode == zone.ModeCNAME {
+			c.forgottenCopy = line
+			c.warned = append(c.warned, owner+"."+c.apex)
+			continue
+		}
+		c.records += line + "\n"
 	}
 }
 

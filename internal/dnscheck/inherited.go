@@ -1,8 +1,10 @@
 package dnscheck
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"authd/internal/dnsprobe"
@@ -56,30 +58,83 @@ func (c *checker) findInheritedRecords(ctx context.Context, p *PreflightResult) 
 	return nil
 }
 
-// noteLostWildcard adds a note if the domain's name has no MX or address records, although a
-// wildcard beside it has records. The customer's new records have probably ended the match.
+// maxLostWildcardNames limits the names whose copies a DNS check compares with a wildcard. Each
+// takes two queries per type.
+const maxLostWildcardNames = 3
+
+// noteLostWildcard adds a note if the domain's name or an ancestor has none or only some of the
+// records of a wildcard above it. The customer's new records have probably ended the match.
 func (c *checker) noteLostWildcard(ctx context.Context) {
-	n := c.domain.Name
-	if c.domain.Mode != zone.ModeCNAME || n == c.report.Zone || !c.hasOwnershipProof() {
+	apex := c.report.Zone
+	if c.domain.Mode != zone.ModeCNAME || apex == "" || !c.hasOwnershipProof() {
 		return
 	}
-	// Some providers never answer NXDOMAIN, so try two types before querying all of them.
-	wildcard := childName(n.Parent(), "*")
-	if c.trace(ctx, 1, mxQuestion(wildcard), zone.Question{Name: wildcard, Type: zone.TypeA}) != nil || !c.hasRecords(wildcard) {
-		return
+	var names []zone.Name
+	for n := c.domain.Name; n != apex && n.In(apex) && len(names) < maxLostWildcardNames; n = n.Parent() {
+		names = append(names, n)
 	}
-	records, err := c.wildcardRecords(ctx, wildcard)
-	if err == nil && len(records) > 0 && c.queryConflictingTypes(ctx, n) == nil && c.isNoDataOrNXDomain(mxQuestion(n)) && !c.hasRecords(n) {
-		text := c.describeCopies(n, records)
-		c.addNote("wildcard-stopped", "name", n.Host(), "value", text)
+	var highest zone.Name
+	var inherited, lines []string
+	for _, n := range slices.Backward(names) {
+		if len(inherited) == 0 {
+			inherited = c.siblingWildcardRecords(ctx, n)
+		}
+		for _, owner := range []zone.Name{n, childName(n, "*")} {
+			if len(inherited) == 0 || owner == "" {
+				break
+			}
+			existing, err := c.wildcardRecords(ctx, owner)
+			if err != nil {
+				return
+			}
+			missing, isIndependent := missingCopies(inherited, existing)
+			if isIndependent {
+				inherited = nil
+			}
+			for _, r := range missing {
+				highest = cmp.Or(highest, n)
+				lines = append(lines, c.relativeToCustomerZone(owner)+" "+r)
+			}
+		}
+	}
+	if text := joinCopies(lines); text != "" {
+		c.addNote("wildcard-stopped", "name", highest.Host(), "value", text)
 		if strings.Contains(text, "…") {
 			c.addNote("preflight-wildcard-incomplete")
 		}
 	}
 }
 
-// wildcardRecords returns the type and value of each record at n, a name that only a wildcard can
-// match. It does not follow aliases. An ellipsis marks each possible omission.
+// siblingWildcardRecords returns the records of the wildcard beside n, if it is known to answer MX
+// or A queries.
+func (c *checker) siblingWildcardRecords(ctx context.Context, n zone.Name) []string {
+	// Some providers never answer NXDOMAIN, so try two types before querying all of them.
+	wildcard := childName(n.Parent(), "*")
+	if c.trace(ctx, 1, mxQuestion(wildcard), zone.Question{Name: wildcard, Type: zone.TypeA}) != nil || !c.hasRecords(wildcard) {
+		return nil
+	}
+	records, _ := c.wildcardRecords(ctx, wildcard) // there is nothing to note without an answer
+	return records
+}
+
+// missingCopies returns the inherited records that a name lacks, except those of a type for which it
+// has its own. A name is independent of the wildcard if it leads to other hosts, or cannot be given
+// the wildcard's alias.
+func missingCopies(inherited, existing []string) (missing []string, isIndependent bool) {
+	missing = slices.Clone(inherited)
+	for _, r := range existing {
+		rrType, _, _ := strings.Cut(r, " ")
+		isOwn := !slices.Contains(inherited, r)
+		if isOwn && (slices.Contains([]string{"MX", "A", "AAAA", "CNAME"}, rrType) || strings.HasPrefix(inherited[0], "CNAME ")) {
+			return nil, true
+		}
+		missing = slices.DeleteFunc(missing, func(m string) bool { return m == r || isOwn && strings.HasPrefix(m, rrType+" ") })
+	}
+	return missing, false
+}
+
+// wildcardRecords returns the type and value of each record at n, which is a wildcard, a match or
+// a copy. It does not follow aliases. An ellipsis marks each possible omission.
 func (c *checker) wildcardRecords(ctx context.Context, n zone.Name) (records []string, err error) {
 	if n == "" {
 		return nil, nil
@@ -127,6 +182,11 @@ func (c *checker) describeCopies(n zone.Name, records []string) string {
 			lines = append(lines, prefix+c.relativeToCustomerZone(n)+" "+r)
 		}
 	}
+	return joinCopies(lines)
+}
+
+// joinCopies joins the records to copy, and truncates the list to maxCopiesTextLen.
+func joinCopies(lines []string) string {
 	text := strings.Join(lines, "; ")
 	if len(text) > maxCopiesTextLen {
 		text = strings.ToValidUTF8(text[:maxCopiesTextLen], "") + "…"

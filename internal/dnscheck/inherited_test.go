@@ -21,3 +21,17 @@ func TestTruncatedWildcardListIsMarked(t *testing.T) {
 		}
 	}
 }
+
+func TestMissingCopies(t *testing.T) {
+	for _, tt := range []struct{ inherited, existing, want string }{
+		{"MX 1 a.;MX 2 b.;A 192.0.2.1", "MX 1 a.", "MX 2 b.;A 192.0.2.1"},
+		{"MX 1 a.;A 192.0.2.1", "A 192.0.2.2", ""},
+		{"A 192.0.2.1;TXT v=spf1 -all", "TXT v=spf1 mx", "A 192.0.2.1"},
+		{"A 192.0.2.1", "CNAME a.", ""},
+		{"CNAME a.", "TXT text", ""},
+	} {
+		if got, _ := missingCopies(strings.Split(tt.inherited, ";"), strings.Split(tt.existing, ";")); strings.Join(got, ";") != tt.want {
+			t.Errorf("missingCopies(%q, %q) = %q, want %q", tt.inherited, tt.existing, got, tt.want)
+		}
+	}
+}
