@@ -32,6 +32,13 @@ func (p *DNSPreflight) IsConflictFree() bool {
 	return len(p.ConflictingRecords) == 0 && len(p.InheritedRecords) == 0 && (p.SubdomainPresence == "" || p.SubdomainPresence == "none")
 }
 
+// MayRelyOnWildcard reports whether a wildcard in the customer's DNS could still be answering for the
+// domain's name. Adding the domain's records would end that, so warn the customer if there is no
+// [DNSPreflight] result.
+func (d *Domain) MayRelyOnWildcard() bool {
+	return d.State == DomainPending && d.Domain != d.RegisteredDomain
+}
+
 // DNSProviderHints describes a DNS provider's control panel, for instructions to customers.
 type DNSProviderHints struct {
 	HelpURL               string            `json:"help_url,omitempty" example:"https://www.godaddy.com/help/manage-dns-records-680" doc:"URL of the provider's instructions for adding records."`

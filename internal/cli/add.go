@@ -66,8 +66,8 @@ func (c *domainAddCmd) Run(s *session) error {
 			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", zoneName)
 		}
 		warnIfRepliesUndeliverable(w, &added.Domain)
-		if preflight != nil && !preflight.IsConflictFree() {
-			printSetupConflicts(w, added.Domain.Domain, preflight)
+		if mayConflict(&added.Domain, preflight) {
+			printSetupConflicts(w, &added.Domain, preflight)
 		}
 	})
 }

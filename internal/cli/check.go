@@ -77,8 +77,8 @@ func (c *checkDomainCmd) runVerifyRecords(s *session) error {
 		fmt.Fprintf(w, "%s\nQueried name servers: %s\n", result.Detail, strings.Join(result.RespondingNameservers, " "))
 		warnIfRepliesUndeliverable(w, &result.Domain)
 		printRecordStatus(w, &result.Domain)
-		if preflight != nil && !preflight.IsConflictFree() {
-			printSetupConflicts(w, result.Domain.Domain, preflight)
+		if mayConflict(&result.Domain, preflight) {
+			printSetupConflicts(w, &result.Domain, preflight)
 		}
 	}); err != nil {
 		return err

@@ -86,8 +86,8 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 	if d.Mode == api.ModeCNAME && !d.UsesTXTKeys {
 		fmt.Fprintf(w, "\nIf the customer cannot add CNAME records, run: authd show %s --txt-keys\n", d.ID)
 	}
-	if d.Mode == api.ModeDelegated && d.State == api.DomainPending || preflight != nil && !preflight.IsConflictFree() {
-		printSetupConflicts(w, d.Domain, preflight)
+	if d.Mode == api.ModeDelegated && d.State == api.DomainPending || mayConflict(d, preflight) {
+		printSetupConflicts(w, d, preflight)
 	}
 	printRecordAdvice(w, d)
 	if zoneName, hosts := relativeHostNames(d.CustomerRecords()); len(hosts) > 0 {

@@ -10,10 +10,23 @@ import (
 	"authd/api"
 )
 
-// printSetupConflicts prints which existing records would stop working if name were set up.
+// needsPreflight reports whether setting up d could break existing records.
+func needsPreflight(d *api.Domain) bool {
+	return d.MayRelyOnWildcard() || d.Mode == api.ModeDelegated && d.State == api.DomainPending
+}
+
+// mayConflict reports whether the preflight check found a conflict, or was needed but failed.
+func mayConflict(d *api.Domain, preflight *api.DNSPreflight) bool {
+	return needsPreflight(d) && (preflight == nil || !preflight.IsConflictFree())
+}
+
+// printSetupConflicts prints which existing records would stop working if d were set up.
 // If preflight is nil, it prints a general warning.
-func printSetupConflicts(w io.Writer, name string, preflight *api.DNSPreflight) {
+func printSetupConflicts(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
+	name := d.Domain
 	switch {
+	case preflight == nil && d.Mode == api.ModeCNAME:
+		fmt.Fprintf(w, "\nThe check for wildcards did not finish. These records stop any wildcard from matching %s. Before the customer adds them, run: authd check %s --preflight cname\n", name, name)
 	case preflight == nil:
 		fmt.Fprintf(w, "\nThese records hide any existing names below %s. To look for such names, run: authd check %s --preflight delegated\n", name, name)
 	case preflight.IsConflictFree():
@@ -58,7 +71,7 @@ func (s *session) showDomain(d *api.Domain) error {
 // preflightPending looks up the existing records that setting up a pending domain would break. It
 // returns nil if there cannot be any, for JSON output, and if the lookup fails.
 func (s *session) preflightPending(d *api.Domain) *api.DNSPreflight {
-	if s.outputJSON || d.Mode == api.ModeCNAME && d.Domain == d.RegisteredDomain || d.State != api.DomainPending {
+	if s.outputJSON || !needsPreflight(d) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(s.Ctx, preflightTimeout)

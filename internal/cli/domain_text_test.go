@@ -18,6 +18,7 @@ func TestPrintDomainExplainsState(t *testing.T) {
 	}{
 		{api.Domain{State: api.DomainPending, DeleteAt: &deleteAt, DNSCheck: check}, []string{"deleted at 2027-01-03", "next DNS check is at 2027-01-02", "authd check"}},
 		{api.Domain{State: api.DomainPending, DNSCheck: check}, []string{"has not added the records yet. The next DNS check is at 2027-01-02", "authd check"}},
+		{api.Domain{State: api.DomainPending, Mode: api.ModeCNAME, RegisteredDomain: "example"}, []string{"did not finish", "--preflight cname"}},
 		{api.Domain{State: api.DomainDegraded, DNSCheck: check}, []string{"DNS records are missing", "next DNS check"}},
 		{api.Domain{State: api.DomainDegraded, Unresolvable: true}, []string{"name servers are unreachable"}},
 		{api.Domain{State: api.DomainRecordsLost}, []string{"no longer signed"}},

@@ -146,7 +146,7 @@ func (c *checker) wildcardRecords(ctx context.Context, n zone.Name) (records []s
 		}
 		v, ok := c.firstServerAnswer(n, t)
 		switch {
-		case !ok && (t == zone.TypeMX || t == zone.TypeA):
+		case !ok && (t == zone.TypeMX || t == zone.TypeA), !ok && len(records) == 0 && slices.Contains(conflictingRRTypes[:], t):
 			return nil, fmt.Errorf("%w: query for wildcard records", ErrNoResponse)
 		case !ok && len(records) > 0: // some servers drop queries for rarer types
 			records = append(records, t.String()+" …")

@@ -4,6 +4,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"authd/internal/dnsprobe"
+	"authd/zone"
 )
 
 func TestTruncatedWildcardListIsMarked(t *testing.T) {
@@ -32,6 +35,17 @@ func TestMissingCopies(t *testing.T) {
 	} {
 		if got, _ := missingCopies(strings.Split(tt.inherited, ";"), strings.Split(tt.existing, ";")); strings.Join(got, ";") != tt.want {
 			t.Errorf("missingCopies(%q, %q) = %q, want %q", tt.inherited, tt.existing, got, tt.want)
+		}
+	}
+}
+
+func TestUnansweredQueryDoesNotRuleOutWildcard(t *testing.T) {
+	st, d := newTestDomain(t)
+	for _, rrType := range conflictingRRTypes {
+		c := newChecker(fixedViewsProber{{Outcome: dnsprobe.OutcomeNoData}}, st, d)
+		c.traces[zone.Question{Name: d.Name, Type: rrType}] = dnsprobe.Trace{}
+		if records, err := c.wildcardRecords(t.Context(), d.Name); err == nil {
+			t.Errorf("wildcardRecords() without an answer for %s = %q, want an error", rrType, records)
 		}
 	}
 }

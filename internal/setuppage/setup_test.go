@@ -69,7 +69,7 @@ func cnameSetup() *api.Setup {
 	s.Domain.State = api.DomainVerified
 	s.DNSProvider = "Gandi"
 	s.NeedsTrailingDot = true
-	s.Preflight = nil
+	s.Preflight = &api.DNSPreflight{}
 	s.Domain.Records, s.CanSend = nil, true
 	add := func(host, rrType, value string, purpose api.RecordPurpose, status api.RecordStatus) {
 		r := api.Record{Name: host + ".send.initech.example", RelativeName: host + ".send", Type: rrType, Value: value, Purpose: purpose, Status: status}

@@ -182,7 +182,14 @@ func (v *setupView) Hints() (list []string) {
 }
 
 // WildcardWarnings returns the notes about names that the customer's wildcard would stop matching.
+// Without a preflight result, it says what has not been checked.
 func (v *setupView) WildcardWarnings() (list []string) {
+	if v.Preflight == nil && v.Domain.MayRelyOnWildcard() {
+		list = append(list, v.lang.Format(i18n.NewMessage("preflight-wildcard-unchecked", "name", v.Domain.Domain)))
+		if v.Mode == modeDelegated {
+			list = append(list, v.lang.Format(i18n.NewMessage("preflight-subdomains-unknown", "name", v.Domain.Domain)))
+		}
+	}
 	if p := v.Preflight; p != nil && len(p.InheritedRecords) > 0 {
 		for i, text := range translateAdvice(v.lang, p.Notes, p.NotesData) {
 			if strings.HasPrefix(p.NotesData[i].MessageCode, "preflight-wildcard-") {

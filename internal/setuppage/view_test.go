@@ -20,3 +20,14 @@ func TestInheritedRecordsAreAWarningNotAHint(t *testing.T) {
 		t.Errorf("warnings = %q and hints = %q, want only the warning %q", got, v.Hints(), m.Text)
 	}
 }
+
+func TestMissingPreflightIsAWarning(t *testing.T) {
+	for state, want := range map[api.DomainState]int{api.DomainPending: 1, api.DomainVerified: 0} {
+		s := cnameSetup()
+		s.Domain.State = state
+		s.Preflight = nil
+		if got := newSetupView(s, "secret", pageParams{}, i18n.English()).WildcardWarnings(); len(got) != want {
+			t.Errorf("%s: warnings = %q, want %d", state, got, want)
+		}
+	}
+}

@@ -10,7 +10,7 @@ import (
 
 // warnings returns what the customer must know before adding the records: which existing records
 // they would hide, and where they would have no effect. Without a preflight result, it assumes that
-// a pending delegation may hide some.
+// a pending domain may hide some.
 func (s renderer) warnings() (list []i18n.Message) {
 	add := func(notes []string, data []api.AdviceData, include func(code string) bool) {
 		for i, text := range notes {
@@ -28,6 +28,9 @@ func (s renderer) warnings() (list []i18n.Message) {
 		add(p.Notes, p.NotesData, func(string) bool { return true })
 	case p == nil && s.Domain.Mode == api.ModeDelegated && s.Domain.State == api.DomainPending:
 		list = append(list, i18n.NewMessage("preflight-subdomains-unknown", "name", s.Domain.Domain))
+	}
+	if s.Preflight == nil && s.Domain.MayRelyOnWildcard() {
+		list = append(list, i18n.NewMessage("preflight-wildcard-unchecked", "name", s.Domain.Domain))
 	}
 	add(s.Domain.DNSWarnings, s.Domain.DNSWarningsData, func(code string) bool { return code == "dns-at-other-provider" })
 	return list

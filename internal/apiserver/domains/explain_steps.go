@@ -151,7 +151,7 @@ func (h *mailExplainer) queryCustomerDNS(ctx context.Context, t *mailTrace) {
 		if t.signingDomain.IsVerifiedByImportOnly() {
 			h.dnsChecker.leader.CheckDNSSoon(ctx, t.signingDomain.ID)
 		}
-		if t.signingDomain.VerifiedAt == 0 && (t.signingDomain.Mode == zone.ModeDelegated || t.signingDomain.Name != report.Zone) && !report.Complete() {
+		if t.needsPreflight() {
 			if preflight, err := h.dnsChecker.Preflight(budgetCtx, t.st, t.signingDomain.Tenant, t.signingDomain.Name, t.signingDomain.Mode); err == nil {
 				t.preflight = &preflight
 			}
@@ -163,6 +163,19 @@ func (h *mailExplainer) queryCustomerDNS(ctx context.Context, t *mailTrace) {
 		t.lastDNSCheck.NameServersDownSince = now
 		h.dnsChecker.leader.CheckDNSSoon(ctx, t.signingDomain.ID)
 	}
+}
+
+// needsPreflight reports whether the customer has yet to add records that could break others.
+func (t *mailTrace) needsPreflight() bool {
+	d := t.signingDomain
+	apex := d.CustomerZoneApex()
+	if report := t.freshDNSReport; report != nil {
+		if report.Complete() {
+			return false
+		}
+		apex = report.Zone
+	}
+	return d.VerifiedAt == 0 && (d.Mode == zone.ModeDelegated || d.Name != apex)
 }
 
 // customerDNSWarnings returns the notes about the customer's own records that are broken, or that
@@ -181,6 +194,8 @@ func (t *mailTrace) customerDNSWarnings() (warnings []string) {
 				warnings = append(warnings, p.Notes[i])
 			}
 		}
+	} else if d := t.signingDomain; d.Mode == zone.ModeCNAME && !t.st.CanSign(d) && t.needsPreflight() {
+		warnings = append(warnings, "The check for wildcards did not finish. Before the customer adds records, run: authd check --preflight cname "+d.Name.Host())
 	}
 	return warnings
 }

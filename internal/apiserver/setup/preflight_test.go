@@ -1,6 +1,8 @@
 package setup_test
 
 import (
+	"errors"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -34,5 +36,24 @@ func TestInheritedRecordsStopOneClickAndAppearInSnippets(t *testing.T) {
 		if err != nil || strings.Contains(text, strings.TrimSuffix(taken.Value, ".")) {
 			t.Errorf("Render(%s) = %q, %v, want no record at a name that is in use", format, text, err)
 		}
+	}
+}
+
+func TestFailedPreflightStopsOneClickAndIsReported(t *testing.T) {
+	h := newFixture(t)
+	h.SetDNSVerification(true)
+	h.startDNSProvider()
+	h.DNS.Err = errors.New("no server answers")
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+	d := h.AddDomain("acme", "shop.customer.example", api.ModeCNAME)
+	h.MustDo(http.StatusBadGateway, "GET", "/v1/domains/"+d.ID+"/one-click-setup", "")
+	for _, format := range api.SnippetFormats {
+		s := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/record-snippet?format="+format, ""))
+		if !strings.Contains(s.Text, "could not check whether shop.customer.example relies") {
+			t.Errorf("%s snippet = %q, want a warning about the missing check", format, s.Text)
+		}
+	}
+	if steps := fmt.Sprint(h.Explain(d.Domain).Steps); !strings.Contains(steps, "--preflight cname") {
+		t.Errorf("steps = %s, want a warning about the missing check", steps)
 	}
 }
