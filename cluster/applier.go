@@ -86,12 +86,11 @@ func (a *applier) applyEntry(l *raft.Log, e entryContent) (response any, err err
 
 // recordHistory records the facts about l by which nodes compare their histories.
 func (a *applier) recordHistory(l *raft.Log) {
-	id := logEntryID(l)
-	a.batch.RecordEntry(l.Index, l.Term, id)
-	switch l.Type {
-	case raft.LogCommand:
-		a.batch.RecordOrigin(id)
-	case raft.LogConfiguration:
+	a.batch.RecordEntry(l.Index, l.Term, logEntryID(l))
+	switch {
+	case isOriginEntry(l):
+		a.batch.RecordOrigin(state.Origin(l.Data[1:]))
+	case l.Type == raft.LogConfiguration:
 		for _, s := range raft.DecodeConfiguration(l.Data).Servers {
 			a.batch.RecordMember(string(s.ID))
 		}
@@ -108,7 +107,7 @@ type entryContent struct {
 // advance the index.
 func decodeEntry(l *raft.Log) (c entryContent, err error) {
 	switch {
-	case l.Type != raft.LogCommand || len(l.Data) == 0:
+	case l.Type != raft.LogCommand || len(l.Data) == 0 || isOriginEntry(l):
 		return c, nil
 	case l.Data[0] == restoreEntryTag:
 		c.restoreStep = new(restoreStep)

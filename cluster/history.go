@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"context"
+	"crypto/hmac"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
@@ -125,11 +127,29 @@ func (n *Node) isForgottenMember(id string, remote peer.Hello) bool {
 	return st.Contradicts(p) || n.isLeader() && p.Index > n.raft().LastIndex() // a follower may lag
 }
 
+// originEntryTag is the first byte of the log entry that carries the [state.Origin]; compare
+// [restoreEntryTag].
+const originEntryTag = 'O'
+
+// newOriginEntry returns the data of a log entry with a new origin. An entry's ID cannot serve as
+// the origin, because hellos reveal it, and because it is a time that an attacker can guess.
+func newOriginEntry() []byte {
+	var origin state.Origin
+	rand.Read(origin[:])
+	return append([]byte{originEntryTag}, origin[:]...)
+}
+
+func isOriginEntry(l *raft.Log) bool {
+	return l.Type == raft.LogCommand && len(l.Data) == 1+len(state.Origin{}) && l.Data[0] == originEntryTag
+}
+
 // originProof returns the [peer.Hello.OriginProof] of the node with the given ID. Nonmembers also
 // receive hellos, so it depends on the ID, which keeps them from echoing it.
 func originProof(st state.State, id string) uint64 {
-	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(id), st.Origin()))
-	return binary.BigEndian.Uint64(sum[:])
+	origin := st.Origin()
+	mac := hmac.New(sha256.New, origin[:])
+	mac.Write([]byte(id))
+	return binary.BigEndian.Uint64(mac.Sum(nil))
 }
 
 // joinedInUnknownHistory reports whether a peer has received this cluster's log in the current
@@ -137,7 +157,7 @@ func originProof(st state.State, id string) uint64 {
 // be able to stop the cluster: a deleted node, whatever it claims, a node from before a recovery,
 // and a node of a lost cluster that had the same CA.
 func joinedInUnknownHistory(st state.State, id string, remote peer.Hello) bool {
-	return remote.Epoch == st.RecoveryEpoch() && st.Origin() != 0 && remote.OriginProof == originProof(st, id) && !st.WasEverMember(id)
+	return remote.Epoch == st.RecoveryEpoch() && !st.Origin().IsZero() && remote.OriginProof == originProof(st, id) && !st.WasEverMember(id)
 }
 
 // fenceIfRolledBack fences this node if it is the leader, and a forgotten member proves that it has

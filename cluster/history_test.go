@@ -6,7 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"authd/cluster/peer"
+	"authd/cluster/state"
 )
 
 // The first node is restored to a time before the second joined. The second has the only good copy,
@@ -72,8 +75,31 @@ func TestNonmemberCannotFenceLeader(t *testing.T) {
 		wantNotFenced("deleted node", deleted, 0, originProof(st, deleted))
 		wantNotFenced("other epoch", unknown, 1, originProof(st, unknown))
 		wantNotFenced("node of a lost cluster that echoes the proof", unknown, 0, originProof(st, n.config.ID))
+		// A hello reveals when the first entry of the term was appended.
+		var forger applier
+		forger.beginBatch(state.Empty())
+		forger.recordHistory(&raft.Log{Type: raft.LogCommand, AppendedAt: time.Unix(0, int64(n.newHello(unknown, peer.Hello{}).Position.TermID))})
+		wantNotFenced("node that rebuilds the first entry from a hello", unknown, 0, originProof(forger.endBatch(), unknown))
 		sim.kill(sim.memberIDsExcept(n.config.ID)[0])
 		sim.kill(sim.memberIDsExcept(n.config.ID)[1])
 		wantNotFenced("leader that has lost its quorum", unknown, 0, originProof(st, unknown))
 	})
+}
+
+func TestOriginIsRandomAndPermanent(t *testing.T) {
+	originAfter := func(entries ...[]byte) state.Origin {
+		var a applier
+		a.beginBatch(state.Empty())
+		for _, data := range entries {
+			a.recordHistory(&raft.Log{Type: raft.LogCommand, Data: data})
+		}
+		return a.endBatch().Origin()
+	}
+	first, second := newOriginEntry(), newOriginEntry()
+	if got := originAfter(first); got == originAfter(second) {
+		t.Errorf("two clusters have the origin %x, want different ones", got)
+	}
+	if got, want := originAfter(nil, first, second), originAfter(first); got != want {
+		t.Errorf("origin after a second origin entry = %x, want %x", got, want)
+	}
 }

@@ -311,7 +311,6 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 					l.Term = tc.terms[i]
 				}
 				unchanged.RecordEntry(l.Index, l.Term, logEntryID(l))
-				unchanged.RecordOrigin(logEntryID(l))
 				e, err := decodeEntry(l)
 				must(t, err)
 				if last, err = a.applyEntry(l, e); (err != nil) != (tc.want == "error" && i == len(tc.entries)-1) {

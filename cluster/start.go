@@ -218,10 +218,15 @@ func (n *Node) runElectionWatcher() {
 	}
 }
 
-// appendEmptyCommand commits an empty command, retrying while this node is the leader.
+// appendEmptyCommand commits an empty command, retrying while this node is the leader. In a new
+// cluster, the entry carries the origin.
 func (n *Node) appendEmptyCommand() {
+	var data []byte
+	if n.State().Origin().IsZero() {
+		data = newOriginEntry()
+	}
 	for n.isLeader() {
-		if n.waitFuture(n.ctx, n.raft().Apply(nil, raftEnqueueTimeout)) == nil {
+		if n.waitFuture(n.ctx, n.raft().Apply(data, raftEnqueueTimeout)) == nil {
 			return
 		}
 		select {

@@ -32,16 +32,22 @@ func (a *Applier) RecordEntry(index, term, entryID uint64) {
 	w.position.Index, w.position.EntryID = index, entryID
 }
 
-// RecordOrigin makes entryID the origin of the history, unless it already has one.
-func (a *Applier) RecordOrigin(entryID uint64) {
-	if a.w.origin == 0 {
-		a.w.origin = entryID
+// An Origin is a random secret that a cluster's first leader appends to the log. Unlike the cluster
+// ID and the CA, it is not inherited by a cluster that is rebuilt from a backup.
+type Origin [32]byte
+
+// IsZero reports whether o is unset.
+func (o Origin) IsZero() bool { return o == Origin{} }
+
+// RecordOrigin makes o the origin of the history, unless it already has one.
+func (a *Applier) RecordOrigin(o Origin) {
+	if a.w.origin.IsZero() {
+		a.w.origin = o
 	}
 }
 
-// Origin returns the ID of the first log entry with commands, or 0 if there is none. Unlike the
-// cluster ID and the CA, it is not inherited by a cluster that is rebuilt from a backup.
-func (st State) Origin() uint64 { return st.tables().origin }
+// Origin returns the origin of the history of st, or the zero value if it has none yet.
+func (st State) Origin() Origin { return st.tables().origin }
 
 // RecordMember records that a Raft configuration includes the node with the given ID.
 func (a *Applier) RecordMember(id string) {

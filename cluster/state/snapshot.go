@@ -104,7 +104,7 @@ type snapshotCore struct {
 	TimeJumps               []timeJump    `cbor:"17,keyasint,omitempty"`
 	Position                LogPosition   `cbor:"18,keyasint,omitzero"`
 	EarlierTerms            []LogPosition `cbor:"19,keyasint,omitempty"`
-	Origin                  uint64        `cbor:"20,keyasint,omitempty"`
+	Origin                  Origin        `cbor:"20,keyasint,omitzero"`
 	AllMemberIDs            []string      `cbor:"21,keyasint,omitempty"`
 	Rewinds                 timeRewinds   `cbor:"22,keyasint,omitzero"`
 }

@@ -28,7 +28,7 @@ type tables struct {
 	// oldest first. The slice is replaced, never modified.
 	position     LogPosition
 	earlierTerms []LogPosition
-	origin       uint64 // see [State.Origin]
+	origin       Origin
 	// allMemberIDs lists the current and former members, sorted. The slice is replaced, never modified.
 	allMemberIDs []string
 	// storedVersion is zero for FirstStorageVersion. versionPinned is set if an operator has

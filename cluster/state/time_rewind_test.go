@@ -103,7 +103,7 @@ func TestBackupFollowsRewindOfRebuiltCluster(t *testing.T) {
 	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
 	backup := bytes.NewReader(mustSnapshot(t, f.st))
 	rebuilt := f.st.tables().fork()
-	rebuilt.origin++
+	rebuilt.origin[0]++
 	live, _, _ := State{t: rebuilt}.Apply(f.st.Index()+1, []Entry{{At: f.now, Command: RewindTime{Seconds: 10 * day}}})
 	pending, err := PrepareRestore(backup, live, live.Time(), false)
 	if err != nil {
