@@ -34,8 +34,9 @@ type timeRewinds struct {
 // read under different totals are not comparable.
 func (st State) RewoundSeconds() int64 { return st.tables().rewinds.ClusterSeconds }
 
-// CredentialTimeOffset returns the seconds to add to an expiry time that a client holds, so that no
-// rewind extends it. Unlike [State.RewoundSeconds], it follows a backup into a new cluster.
+// CredentialTimeOffset returns the total by which the data has been rewound. Credentials that only
+// a client stores depend on it, so that no rewind extends them. Unlike [State.RewoundSeconds], it
+// follows a backup into a new cluster.
 func (st State) CredentialTimeOffset() int64 { return st.tables().rewinds.DataSeconds }
 
 // LastEventSeqBefore returns the sequence number of the last event before the given time.

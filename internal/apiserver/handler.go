@@ -187,7 +187,7 @@ func serveRoot(w http.ResponseWriter) {
 
 // identify authenticates the caller by its access token or setup link.
 func (h *Handler) identify(st state.State, r *http.Request) (request.Identity, *request.Error) {
-	if token := request.BearerToken(r); len(token) == setup.LinkSecretLength && st.Bootstrapped() {
+	if token := request.BearerToken(r); setup.IsLinkSecret(token) && st.Bootstrapped() {
 		return h.setup.AuthenticateSetupLink(st, r, token)
 	}
 	caller, p := request.Authenticate(st, r, h.now())

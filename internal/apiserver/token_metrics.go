@@ -51,7 +51,7 @@ func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 		return
 	}
 	detail, tokenID := "unknown token", ""
-	if len(token) == setup.LinkSecretLength {
+	if setup.IsLinkSecret(token) {
 		detail = "unknown, revoked or expired setup link"
 	}
 	if t, ok := st.Accounts().TokenByHash(sha256.Sum256([]byte(token))); ok {

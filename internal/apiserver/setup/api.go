@@ -91,5 +91,5 @@ func SetupURLForWebhook(deriveKey func(purpose string) ([32]byte, error), st sta
 		return ""
 	}
 	expiresAt := min(createdAt.Unix(), st.Time()) + state.DefaultSetupLinkTTL // the event may predate a rewind
-	return linkURL(st, d, signedLinkSecret(key, d, expiresAt+st.CredentialTimeOffset()), "")
+	return linkURL(st, d, signedLinkSecret(key, d, st, expiresAt), "")
 }

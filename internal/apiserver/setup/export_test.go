@@ -11,12 +11,15 @@ const (
 	CustomerLimitKeyPrefix = customerLimitKeyPrefix
 	MinDNSCheckInterval    = minDNSCheckInterval
 	DefaultBrandColor      = defaultBrandColor
+	LinkKeyPurpose         = linkKeyPurpose
+	LinkSecretLength       = linkSecretLength
 )
 
 var (
 	LinkEncoding     = linkEncoding
 	ParseLinkSecret  = parseLinkSecret
 	SignedLinkSecret = signedLinkSecret
+	VerifyLinkSecret = verifyLinkSecret
 )
 
 // LimitPreflights allows n concurrent preflight checks, for which pages wait up to

@@ -109,6 +109,26 @@ func TestRewindDoesNotReviveLink(t *testing.T) {
 	}
 }
 
+// A cluster that is rebuilt from a backup knows nothing of later rewinds.
+func TestOlderBackupDoesNotExtendLink(t *testing.T) {
+	h := newFixture(t)
+	id := h.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID
+	backup := h.State()
+	h.MustApply(state.RewindTime{Seconds: 10 * 24 * 3600})
+	secret := h.AddSetupLink(id)
+	expiresAt := time.Unix(h.State().Time()+state.DefaultSetupLinkTTL, 0)
+	key, err := h.DerivedKey(setup.LinkKeyPurpose)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, _, p := setup.VerifyLinkSecret(key, backup, secret, expiresAt.Add(-time.Second)); p != nil {
+		t.Errorf("VerifyLinkSecret(before the expiry) = %v, want nil", p)
+	}
+	if _, _, p := setup.VerifyLinkSecret(key, backup, secret, expiresAt); p == nil || p.Code != api.CodeSetupLinkExpired {
+		t.Errorf("VerifyLinkSecret(at the expiry) = %v, want %s", p, api.CodeSetupLinkExpired)
+	}
+}
+
 // The page of an expired link offers to request a new one only if a webhook would deliver the
 // request.
 func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
@@ -158,7 +178,7 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	checkRejected("too long", good+"a")
 	checkRejected("trailing newline", good[:setup.LinkSecretLength-1]+"\n")
 	checkRejected("upper case", strings.ToUpper(good))
-	checkRejected("unknown domain", setup.SignedLinkSecret([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
+	checkRejected("unknown domain", setup.SignedLinkSecret([32]byte{}, &state.Domain{ID: state.ID{9}}, h.State(), 1<<31))
 	checkRejected("only the ID", d.ID+strings.Repeat("a", setup.LinkSecretLength-len(d.ID)))
 
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/setup-links", "")
@@ -221,9 +241,15 @@ func TestLinkExpiryLimitsAndMissingKey(t *testing.T) {
 	}
 }
 
+func TestHexTokenIsNotLinkSecret(t *testing.T) {
+	if token := strings.Repeat("0123456789abcdef", 4); setup.IsLinkSecret(token) {
+		t.Errorf("IsLinkSecret(%q) = true, want false", token)
+	}
+}
+
 func FuzzReadLink(f *testing.F) {
 	d := &state.Domain{ID: state.ID{1, 2, 3}, Tenant: "acme"}
-	f.Add(setup.SignedLinkSecret([32]byte{1}, d, 1_800_000_000))
+	f.Add(setup.SignedLinkSecret([32]byte{1}, d, state.Empty(), 1_800_000_000))
 	f.Add(strings.Repeat("a", setup.LinkSecretLength))
 	f.Add(strings.Repeat("a", setup.LinkSecretLength-8) + "\r\n======")
 	f.Fuzz(func(t *testing.T, text string) {
