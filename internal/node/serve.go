@@ -3,13 +3,11 @@ package node
 import (
 	"context"
 	"crypto/rand"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
@@ -284,90 +282,6 @@ func (p *process) checkDemoIsLocal() error {
 	}
 	return fmt.Errorf("listen on %s: the data in %s comes from authd dev, which does not verify domains: listen on loopback, or create a production cluster with authd init",
 		addr, p.config.DataDir)
-}
-
-// prepareWithoutDataDir opens everything that the node needs except its data directory, which an
-// old process may still have locked.
-func (p *process) prepareWithoutDataDir() (keks keys.KEKStore, source keys.PairSource, err error) {
-	if err := cluster.CheckDataDir(p.config.DataDir); err != nil {
-		return nil, nil, err
-	}
-	if keks, err = p.readConfiguredFiles(); err != nil {
-		return nil, nil, err
-	}
-	if p.takeOver && len(p.nonFatalFileErrs) > 0 {
-		return nil, nil, errors.Join(p.nonFatalFileErrs...) // the old process still has these files in memory
-	}
-	if err := p.config.loadErr; err != nil {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, invalidConfigError(err))
-	}
-	p.reportConfigProblem("file", errors.Join(p.nonFatalFileErrs...))
-	if source, err = p.startChildProcesses(); err != nil {
-		return nil, nil, fmt.Errorf("start key generator: %w", err)
-	}
-	if err := os.MkdirAll(p.config.DataDir, 0o700); err != nil {
-		return nil, nil, fmt.Errorf("create data directory: %w", err)
-	}
-	return keks, source, nil
-}
-
-// readConfiguredFiles reads the files that the configuration names, and writes nothing. Customers'
-// mail depends on DNS answers, so errors in files that DNS does not need are added to
-// p.nonFatalFileErrs instead of being returned.
-func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
-	if len(p.config.Keys.KEKCommand) > 0 {
-		p.kekCommandStore = newCommandKEKStore(p.config.runKEKCommand)
-		keks = p.kekCommandStore
-	} else if keks, err = keys.OpenKEKFile(p.config.Keys.KEKFile); err != nil {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, fmt.Errorf("opening keys.kek_file: %w; without it, this node cannot deliver keys to mail servers", err))
-		keks = keys.DeferredKEKFile(p.config.Keys.KEKFile)
-	}
-	if err := p.readPeerIdentity(); err != nil {
-		return nil, err
-	}
-	for _, pair := range []struct{ section, cert, key string }{
-		{"api", p.config.API.CertFile, p.config.API.KeyFile}, {"web", p.config.Web.CertFile, p.config.Web.KeyFile},
-	} {
-		if pair.cert == "" {
-			continue
-		}
-		if _, err := tls.LoadX509KeyPair(pair.cert, pair.key); err != nil {
-			p.nonFatalFileErrs = append(p.nonFatalFileErrs, fmt.Errorf("reading %s.cert_file and %[1]s.key_file: %w", pair.section, err))
-		} else if err := checkSecretFile(pair.section+".key_file", pair.key); err != nil {
-			p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
-		}
-	}
-	if err := p.config.Web.OIDC.validate(); err != nil {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
-		p.needsHandoverToRetry = true
-	}
-	if p.prober, err = dnsprobe.New(dnsprobe.Config{
-		Resolvers: p.config.DNSChecks.Resolvers.addrPorts(), Timeout: time.Duration(p.config.DNSChecks.Timeout), ServerPort: p.config.DNSChecks.NameServerPort, AllowedNetworks: p.config.dnsCheckAllowedNetworks(),
-		DNSSECTestName: p.config.DNSChecks.signedZone(), Stub: demoStubZone(p.config.Bootstrap.DemoDNS),
-	}); err != nil {
-		return nil, fmt.Errorf("configure DNS checks: %w", err)
-	}
-	return keks, nil
-}
-
-// readPeerIdentity reads the TLS files for peer connections. If they are unusable, a node that has
-// data still serves it but receives no changes.
-func (p *process) readPeerIdentity() (err error) {
-	c := cluster.IdentityConfig{
-		ID: p.config.ID, CAFile: p.config.Peer.CAFile, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile,
-		RenewedCertFile: filepath.Join(p.config.DataDir, "certificate.pem"), Now: p.now,
-	}
-	permErr := p.config.checkFilePermissions()
-	if p.peerIdentity, err = cluster.OpenIdentity(c); err != nil && p.hadDataAtStartup {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
-		p.peerIdentity, err = cluster.NewPlaceholderIdentity(c)
-	} else if err == nil && permErr != nil {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, permErr)
-		if !p.hadDataAtStartup {
-			err = permErr
-		}
-	}
-	return err
 }
 
 // startDNS opens the DNS listeners. During a handover it adopts the predecessor's sockets and then
