@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/audit"
 )
 
 // If cluster time is ahead of the true time, an operator can rewind it. Every timestamp in the state
 // moves back with it, so all ages and remaining waits stay the same: no key is revoked earlier or
 // later, and an expired token stays expired. Only events, which are hashed, and DMARC totals, which
-// receivers have dated, keep their times.
+// receivers have dated, keep their times; see [State.EventTime].
 
 // RewindTime is the command that moves cluster time and all timestamps back by Seconds.
 type RewindTime struct {
@@ -26,8 +27,14 @@ func (RewindTime) Code() apply.Code { return 70 }
 type timeRewinds struct {
 	ClusterSeconds int64 `cbor:"1,keyasint,omitempty"` // see [State.RewoundSeconds]
 	DataSeconds    int64 `cbor:"2,keyasint,omitempty"` // see [State.CredentialTimeOffset]
-	// LastEventSeq is the last event before the most recent rewind.
-	LastEventSeq uint64 `cbor:"3,keyasint,omitempty"`
+	// Recent lists the rewinds that may follow a retained event, oldest first.
+	Recent []timeRewind `cbor:"3,keyasint,omitempty"`
+}
+
+// A timeRewind is one rewind and its place in the audit log.
+type timeRewind struct {
+	LastEventSeq uint64 `cbor:"1,keyasint,omitempty"` // the last event before the rewind
+	Seconds      int64  `cbor:"2,keyasint,omitempty"`
 }
 
 // RewoundSeconds returns the total by which this cluster's time has been rewound. Times that were
@@ -41,7 +48,23 @@ func (st State) CredentialTimeOffset() int64 { return st.tables().rewinds.DataSe
 
 // LastEventSeqBefore returns the sequence number of the last event before the given time.
 func (st State) LastEventSeqBefore(at time.Time) uint64 {
-	return st.AuditLog().LastSeqBefore(at, st.tables().rewinds.LastEventSeq)
+	var rewoundAfter uint64
+	if recent := st.tables().rewinds.Recent; len(recent) > 0 {
+		rewoundAfter = recent[len(recent)-1].LastEventSeq
+	}
+	return st.AuditLog().LastSeqBefore(at, rewoundAfter)
+}
+
+// EventTime returns the time of the retained event e, moved back by all later rewinds. Unlike
+// e.Time, it is comparable with cluster time and with the timestamps in st.
+func (st State) EventTime(e *audit.Event) time.Time {
+	at := e.Time.Unix()
+	for _, r := range st.tables().rewinds.Recent {
+		if e.Seq <= r.LastEventSeq {
+			at = max(at-r.Seconds, 1)
+		}
+	}
+	return time.Unix(at, 0).UTC()
 }
 
 // PredatesRewind reports whether e was prepared before the last rewind of st, so that its times are
@@ -93,7 +116,11 @@ func (w *writer) rewind(seconds int64) {
 		w.replacedDomains = nil // a rewind changes no transport, and there may be a million domains
 		return true
 	})
-	w.rewinds = timeRewinds{w.rewinds.ClusterSeconds + seconds, w.rewinds.DataSeconds + seconds, w.LastEventSeq()}
+	w.rewinds.ClusterSeconds += seconds
+	w.rewinds.DataSeconds += seconds
+	lastEvicted, _ := loaded.AuditLog().LastEvicted()
+	recent := slices.DeleteFunc(slices.Clone(w.rewinds.Recent), func(r timeRewind) bool { return r.LastEventSeq <= lastEvicted })
+	w.rewinds.Recent = append(recent, timeRewind{w.LastEventSeq(), seconds})
 }
 
 // isTimestampName reports whether the int64 values in a field with the given name are Unix times. A

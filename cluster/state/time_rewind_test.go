@@ -115,3 +115,16 @@ func TestBackupFollowsRewindOfRebuiltCluster(t *testing.T) {
 		t.Errorf("restored key was created at %d, want %d, as in the live state", got, want)
 	}
 }
+
+func TestEventTimeKeepsAgeAcrossRewinds(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	head, _ := f.st.AuditLog().Head()
+	st, _, _ := f.st.Apply(f.st.Index()+1, []Entry{{Command: RewindTime{Seconds: day}}, {Command: RewindTime{Seconds: 2 * day}}})
+	for seq := head; seq <= head+2; seq++ { // before, between and after the rewinds
+		e, _ := st.AuditLog().Event(seq)
+		if got := st.EventTime(e).Unix(); got != st.Time() {
+			t.Errorf("EventTime(event %d) = %d, want %d", seq, got, st.Time())
+		}
+	}
+}

@@ -232,6 +232,17 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	if page := servertest.Decode[api.Setup](env, env.DoAs("link", "GET", "/v1/setup", "")); page.Domain.ID != d.ID {
 		t.Errorf("GET /v1/setup with the link = %+v, want domain %s", page, d.ID)
 	}
+
+	// A rewind must not renew the link of an old event.
+	env.MustApply(state.AdvanceTime{To: env.State().Time() + state.DefaultSetupLinkTTL})
+	env.MustApply(state.RewindTime{Seconds: state.DefaultSetupLinkTTL})
+	env.SetTime(time.Unix(env.State().Time(), 0))
+	env.deliverLatestEventOfType(created.Webhook.ID, "domain.degraded")
+	_, secret, _ = strings.Cut(nextRequest().Message(t).Data.SetupURL, "/s/")
+	env.TokensByScope["link"] = strings.TrimSuffix(secret, "?language=ja")
+	if resp := env.DoAs("link", "GET", "/v1/setup", ""); resp.Problem.Code != api.CodeSetupLinkExpired {
+		t.Errorf("GET /v1/setup with the link of an old event = %d, want %s", resp.Code, api.CodeSetupLinkExpired)
+	}
 }
 
 // After a domain is transferred, the previous tenant's webhooks must not receive its current state.

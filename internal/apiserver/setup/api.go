@@ -90,6 +90,6 @@ func SetupURLForWebhook(deriveKey func(purpose string) ([32]byte, error), st sta
 	if err != nil {
 		return ""
 	}
-	expiresAt := min(createdAt.Unix(), st.Time()) + state.DefaultSetupLinkTTL // the event may predate a rewind
+	expiresAt := createdAt.Unix() + state.DefaultSetupLinkTTL
 	return linkURL(st, d, signedLinkSecret(key, d, st, expiresAt), "")
 }

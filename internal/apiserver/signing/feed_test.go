@@ -323,6 +323,21 @@ func TestFeedLongPollWaitsForChange(t *testing.T) {
 	}
 }
 
+func TestRewindDoesNotMakeLaggingSignerCurrent(t *testing.T) {
+	env := newTestEnv(t)
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
+	f.catchUp()
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	const rewind = 10 * 24 * 3600
+	want := []int64{env.State().Time() - rewind}
+	env.MustApply(state.RewindTime{Seconds: rewind})
+	clear(env.SyncedAtBySigner)
+	f.read(1)
+	if got := slices.Collect(maps.Values(env.SyncedAtBySigner)); !slices.Equal(got, want) {
+		t.Errorf("signer has seen the changes up to %v, want %v", got, want)
+	}
+}
+
 // A cursor from another history must never be mistaken for a valid one.
 func TestFeedRejectsUnknownCursor(t *testing.T) {
 	env := newTestEnv(t)
