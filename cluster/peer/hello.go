@@ -133,8 +133,8 @@ func (t *Transport) exchangeHello(ctx context.Context, c net.Conn, peer string, 
 	defer stop()
 	send := func() error {
 		local := t.cfg.LocalHello(peer, remote)
-		if t.advertise != nil {
-			local.Address = t.advertise.String()
+		if address := t.advertise.Load(); address != nil {
+			local.Address = *address
 		}
 		_, err := c.Write(local.encode())
 		return err

@@ -47,7 +47,7 @@ func (s outboundLayer) Accept() (net.Conn, error) {
 
 // Addr implements net.Listener. It returns this node's [RaftAddress].
 func (s outboundLayer) Addr() net.Addr {
-	return tcpAddr(RaftAddress(s.nodeID, s.transport.advertise.String()))
+	return tcpAddr(RaftAddress(s.nodeID, *s.transport.advertise.Load()))
 }
 
 // Close implements net.Listener. It permanently shuts down Raft traffic on the transport.

@@ -88,8 +88,8 @@ type Transport struct {
 	handshakeTimeout time.Duration // defaultHandshakeTimeout, except in tests
 	listener         net.Listener  // nil until bound; retryListen sets it with mu held
 	bindAddr         string
-	listenErr        atomic.Pointer[error] // why listener is nil
-	advertise        net.Addr
+	listenErr        atomic.Pointer[error]  // why listener is nil
+	advertise        atomic.Pointer[string] // nil until Listen, which outbound calls may precede
 	ctx              context.Context
 	cancel           context.CancelFunc
 	wg               sync.WaitGroup
@@ -162,14 +162,13 @@ func (t *Transport) Listen(bind, advertise string, retry bool) error {
 	}
 	t.listener, t.bindAddr = listener, bind
 	t.setListenError(err)
-	switch {
-	case advertise != "":
-		t.advertise = tcpAddr(advertise)
-	case err != nil:
-		t.advertise = tcpAddr(bind)
-	default:
-		t.advertise = listener.Addr()
+	if advertise == "" {
+		advertise = bind
+		if err == nil {
+			advertise = listener.Addr().String()
+		}
 	}
+	t.advertise.Store(&advertise)
 	return nil
 }
 
