@@ -68,12 +68,13 @@ func TestStaleDNSListenerBlocksStandbyConfirmation(t *testing.T) {
 	if _, ok := stale.State().Domain(id); !ok {
 		t.Error("stale node has not applied the domain, so the test proves nothing")
 	}
-	if got := c.waitStandbyBlockedBy(stale, id, stale.config.ID, "REFUSED"); got.Since != first.Since {
-		t.Errorf("wait reported by a follower = %+v, want the leader's %+v", got, first)
-	}
-	if text := issueMessages(leader); !strings.Contains(text, "the oldest has waited for "+stale.config.ID+" since") {
-		t.Errorf("issues = %q, want standby keys waiting for the stale node", text)
-	}
+	// An election restarts the wait, so compare with the current leader.
+	eventually(t, "a follower that reports the leader's wait", func() bool {
+		return c.waitStandbyBlockedBy(c.follower(), id, stale.config.ID, "REFUSED") == c.waitStandbyBlockedBy(c.waitForLeader(), id, stale.config.ID, "REFUSED")
+	})
+	eventually(t, "an issue that names the stale node", func() bool {
+		return strings.Contains(issueMessages(c.waitForLeader()), "the oldest has waited for "+stale.config.ID+" since")
+	})
 	c.serveAndAdvertiseDNS(stale)
 	c.waitForKeyRing("a confirmed standby", leader, id, hasConfirmedStandby)
 	eventually(t, "the end of the wait", func() bool { return len(c.leaderJobsOf(leader).DomainWaits(t.Context(), state.ID{})) == 0 })
