@@ -53,7 +53,7 @@ var issueKinds = map[string]issueKind{
 	"clock_skew":               {api.UrgencySoon, "Correct the clock of NODE, and check that it is synchronized: timedatectl", "A clock is wrong", 0, false},
 	"clock_jump_unconfirmed":   {api.UrgencyNow, "Compare the clocks with an independent source, and correct them if they are wrong", "A clock is wrong", 0, true},
 	"peer_listen_failed":       {api.UrgencySoon, "Correct authd.toml, and restart the node", "The configuration is not applied", 0, false},
-	"config_not_applied":       {api.UrgencySoon, "Correct authd.toml, and reload the node: systemctl reload authd-dns", "The configuration is not applied", 0, false},
+	"config_not_applied":       {api.UrgencySoon, "Correct any errors in authd.toml, and reload the node: systemctl reload authd-dns", "The configuration is not applied", 0, false},
 	"node_certificate_problem": {api.UrgencySoon, "Check the node's log for the cause: journalctl -u authd-dns", "A certificate expires", 0, false},
 	"api_certificate_expiring": {api.UrgencySoon, replaceCertificateRemedy, "A certificate expires", 0, false},
 	"api_certificate_expired":  {api.UrgencySoon, replaceCertificateRemedy, "A certificate expires", blocksAPITraffic, false},

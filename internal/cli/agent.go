@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 
 	"authd/internal/agent"
@@ -43,6 +45,9 @@ func (c *agentCmd) Run(env *cmdenv.Env) error {
 		return agent.Run(env.Ctx, opts)
 	}
 	issues, err := agent.Check(env.Ctx, opts, env.Stdout)
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok && pathErr.Path == c.Config && errors.Is(err, fs.ErrNotExist) {
+		return hintError{err, "To check the milter on a node, add: --config " + node.MilterConfigPath}
+	}
 	if err != nil {
 		return err
 	}

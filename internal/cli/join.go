@@ -51,6 +51,11 @@ const (
 	joinPollInterval      = 200 * time.Millisecond
 )
 
+// remainingJoinSteps tells the operator how to do what [joinClusterCmd.finishJoin] would have done.
+const remainingJoinSteps = `  Once it serves DNS, check whether two name servers share an address: authd nameserver list
+  If so, move one to this machine: authd nameserver set NAME ADDRESS
+  If this machine sends mail, its milter also needs a token. See docs/how-to/install.md`
+
 func (c *joinClusterCmd) Run(env *cmdenv.Env) error {
 	joined, err := c.JoinCluster(env)
 	if err != nil {
@@ -65,12 +70,9 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) error {
 	})
 	defer hintTimer.Stop()
 	if err := joined.StartService(env); errors.Is(err, context.Canceled) {
-		return fmt.Errorf("interrupted while %s is still starting. To see its progress, run: journalctl -u authd-dns\n"+
-			"  Once it serves DNS, check whether two name servers share an address: authd nameserver list\n"+
-			"  If so, move one to this machine: authd nameserver set NAME ADDRESS\n"+
-			"  If this machine sends mail, its milter also needs a token. See docs/how-to/install.md", joined.ID)
+		return fmt.Errorf("interrupted while %s is still starting. To see its progress, run: journalctl -u authd-dns\n%s", joined.ID, remainingJoinSteps)
 	} else if err != nil {
-		return fmt.Errorf("%s is configured, but failed to start: %w", joined.ID, err)
+		return fmt.Errorf("%s is configured, but failed to start: %w\n%s", joined.ID, err, remainingJoinSteps)
 	}
 	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + filepath.Join(c.DataDir, "api.sock")}, UserAgent: "authd-cli"})
 	if err != nil {

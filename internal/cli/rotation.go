@@ -189,7 +189,7 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 		writeRow(w, "Compromised TXT records", fmt.Sprintf("%d: authd rotation show %s --domains --outcome switched", r.CompromisedTXTRecords, r.ID))
 	}
 	if r.CompromisedTokenID != "" {
-		writeRow(w, "Grants revoked", r.GrantsRevoked)
+		writeRow(w, "Grants revoked or being replaced", r.GrantsRevoked)
 	}
 	if r.GrantsRemaining > 0 {
 		writeRow(w, "Grants NOT revoked", fmt.Sprintf("%d: authd domain show DOMAIN", r.GrantsRemaining))
@@ -211,7 +211,11 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 		writeRow(w, "Stage", text)
 	}
 	if r.MailAtRisk != "" {
-		writeRow(w, "Exposure ends", formatTime(r.ExposureEndsAt))
+		end := "not known yet. For each key, see: authd list --compromised"
+		if r.ExposureEndsAt != nil {
+			end = formatTime(r.ExposureEndsAt)
+		}
+		writeRow(w, "Exposure ends", end)
 		writeRow(w, "Mail at risk", r.MailAtRisk)
 		writeRow(w, "Signers on old key", formatSignersOnOldKey(r))
 	}

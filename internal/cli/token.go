@@ -193,6 +193,7 @@ func printCompromisedToken(w io.Writer, id string, reply *api.RevokeCompromisedT
 		fmt.Fprintln(w, "Its scope cannot use keys or publish records, so DNS is unchanged.")
 	} else {
 		fmt.Fprintf(w, "Rotation %s revokes its grants in %s. To see how long an attacker can still send, run:\n    authd rotation show %s\n", r.ID, pluralize(r.TotalDomains, "domain"), r.ID)
+		fmt.Fprintln(w, "If a mail server used this token, give it a new one and restart its agent or milter. Otherwise, it will sign with revoked keys.")
 	}
 	printRemovedRecords(w, reply.DeletedRecords)
 	if len(reply.RemainingGrants) > 0 {

@@ -168,7 +168,7 @@ func TestInvalidConfigIsReportedBeforeHandover(t *testing.T) {
 	f.waitForHealth(f.dir, ip, checkNoIssues) // the file is restored, so no reload is needed
 	f.writeConfig(f.dir, ip, "[log]\nformat = \"json\"\n")
 	f.waitForHealth(f.dir, ip, func(h api.Health) error {
-		if text := joinIssueMessages(h); !strings.Contains(text, "has changed, but this node still uses its previous configuration. Run: systemctl reload") {
+		if text := joinIssueMessages(h); !strings.Contains(text, "has changed, but this node still uses its previous configuration") {
 			return fmt.Errorf("want an issue about a changed file that was not reloaded, got: %s", text)
 		}
 		return nil

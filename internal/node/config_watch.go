@@ -114,7 +114,7 @@ func (p *process) watchConfig(ctx context.Context) {
 		}
 		lastText, checkedAt = text, time.Now()
 		if err := p.runConfigCheck(ctx); err == nil && p.configChangedOnDisk() {
-			p.problems.set("file", fmt.Errorf("%s has changed, but this node still uses its previous configuration. Run: systemctl reload authd-dns", p.handover.configPath))
+			p.problems.set("file", fmt.Errorf("%s has changed, but this node still uses its previous configuration", p.handover.configPath))
 		}
 	}
 }

@@ -60,7 +60,7 @@ func (c *JoinCmd) ConfigPath() string { return filepath.Join(c.ConfigDir, "authd
 func (c *JoinCmd) JoinCluster(env *cmdenv.Env) (JoinedNode, error) {
 	renewed := fileExists(c.ConfigPath())
 	joined, err := c.requestJoinAndWriteFiles(env)
-	wantsMilter := c.ConfigDir == defaultConfigDir && fileExists(milterConfigPath)
+	wantsMilter := c.ConfigDir == defaultConfigDir && fileExists(MilterConfigPath)
 	return JoinedNode{ID: joined.ID, Address: joined.Address, CertificateRenewed: renewed, WantsMilter: wantsMilter}, err
 }
 
@@ -278,7 +278,7 @@ func (j JoinedNode) StartService(env *cmdenv.Env) error {
 	cmd.Stderr = cmdenv.RawWriter(env.Stderr)
 	err := cmd.Run()
 	if errors.Is(err, exec.ErrNotFound) {
-		return errors.New("systemd is not available on this machine: start the node manually with authd serve")
+		return errors.New("systemd is not available on this machine: start the node as \"Without systemd\" in docs/how-to/grow.md describes")
 	}
 	interrupted := err != nil && (env.Ctx.Err() != nil || cmd.ProcessState != nil && cmd.ProcessState.ExitCode() < 0) // Ctrl-C also reaches systemctl
 	if err != nil && !interrupted {

@@ -31,7 +31,7 @@ import (
 const (
 	milterUser       = "authd-dns-milter"
 	milterDir        = "/etc/authd-dns-milter"
-	milterConfigPath = milterDir + "/milter.toml"
+	MilterConfigPath = milterDir + "/milter.toml" // configures the milter that runs on a node
 	milterTokenFile  = milterDir + "/token"
 
 	// fallbackMilterUID is the milter's user and group ID if no package has created milterUser.
@@ -111,7 +111,7 @@ func writeMilterFiles(c *nodeConfig) error {
 			return err
 		}
 	}
-	for path, text := range map[string][]byte{caFile: ca, milterConfigPath: fmt.Appendf(nil, milterConfigTemplate, address)} {
+	for path, text := range map[string][]byte{caFile: ca, MilterConfigPath: fmt.Appendf(nil, milterConfigTemplate, address)} {
 		if err := createFile(path, text, 0o644); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
@@ -200,7 +200,7 @@ func setUpMilter(ctx context.Context, warnings io.Writer) (cred *syscall.Credent
 	if newToken {
 		if err := checkMilterTLS(ctx, c); err != nil {
 			fmt.Fprintf(warnings, "authd: warning: the milter cannot reach this node's API, so it will defer mail: %v. "+
-				"Set nodes in %s to an address that a node's certificate includes\n", err, milterConfigPath)
+				"Set nodes in %s to an address that a node's certificate includes\n", err, MilterConfigPath)
 		}
 	}
 	if cred, err = milterUserAndGroup(); err != nil {
@@ -251,7 +251,7 @@ func (j JoinedNode) StartMilter(env *cmdenv.Env) error {
 // runMilter runs the milter with the given credential until it ends or ctx is done.
 func runMilter(ctx context.Context, program string, cred *syscall.Credential, log io.Writer) error {
 	// The milter's user may be unable to enter the program's directory, such as /root.
-	cmd := exec.CommandContext(ctx, "/proc/self/exe", "agent", "--config", milterConfigPath)
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", "agent", "--config", MilterConfigPath)
 	cmd.Args[0] = program
 	cmd.Dir = "/"
 	cmd.Env = []string{} // root's environment may hold an admin token

@@ -339,7 +339,9 @@ func (h *mailExplainer) checkMessageSignatures(_ context.Context, t *mailTrace) 
 		}
 		first = cmp.Or(first, problem)
 	}
-	return "", cmp.Or(first, request.Diagnosisf("not_signed", api.ResponsibleMailAdmin, remedyCheckAgent, "The message has no DKIM signature from %s, so the sending mail server did not sign it.", t.signingDomain.Name.Host()))
+	return "", cmp.Or(first, request.Diagnosisf("not_signed", api.ResponsibleMailAdmin,
+		"Check that the milter's trusted_networks include the application's address. "+remedyCheckAgent,
+		"The message has no DKIM signature from %s, so the sending mail server did not sign it.", t.signingDomain.Name.Host()))
 }
 
 const remedyCheckAgent = "On the mail server, run: authd agent check. See docs/how-to/signing.md for the causes of unsigned mail."
