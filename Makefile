@@ -4,7 +4,8 @@
 # make test-rest  Runs only the tests that test-all adds. .ci/run uses it.
 # make test-race  Runs the quick tests of package cluster with the race detector. It needs gcc.
 # make test-long  Runs what takes too long for CI: all quick tests with the race detector, long
-#                 simulations, and large random samples.
+#                 simulations, and large random samples. Unchanged packages are skipped, and -j2
+#                 runs its two halves at once.
 # make lint       Runs gofmt, go vet and staticcheck.
 # make fuzz-short Fuzzes the parsers of network input for FUZZTIME each. .ci/run uses it.
 # make fuzz       Runs every fuzz target for FUZZTIME.
@@ -64,7 +65,7 @@ PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnsse
 # mail server, and because the Postfix and Exim packages conflict.
 MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
 
-.PHONY: build release release-twice module-path licence notices lint test test-all test-rest test-race test-long programs packages screenshots fuzz fuzz-short bench chaos gobench clean
+.PHONY: build release release-twice module-path licence notices lint test test-all test-rest test-race test-long test-long-race test-long-samples programs packages screenshots fuzz fuzz-short bench chaos gobench clean
 
 # The values that "authd version" prints. The date is that of the commit, so that builds are
 # reproducible. All three are empty outside a git repository.
@@ -128,7 +129,7 @@ BUILT := '^TestScripts$$'
 # settings. The compiler is faster without debug information and with a larger initial heap, and
 # tests and the linker are faster with fewer garbage collections. Releases use no cgo, so neither do
 # the tests, except for the race detector.
-TESTING := lint test test-all test-rest test-race test-long programs fuzz-short
+TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples programs fuzz-short
 $(TESTING): export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath '-gcflags=all=-dwarf=false -d=gcstart=128'
 $(TESTING): export GOGC ?= 300
 $(TESTING): export CGO_ENABLED := 0
@@ -152,11 +153,15 @@ test-race:
 	$(RACE) -short -skip '$(RAFT_RACE)' ./cluster
 
 # The variables select larger sizes than CI uses. testdata/README.md lists even longer runs.
-LONG = $(GO) test -vet=off -count=1 -timeout 60m
+LONG = $(GO) test -vet=off -timeout 60m $(TESTFLAGS)
 
-test-long: packages
+test-long: test-long-race test-long-samples
+
+test-long-race: packages
 	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' ./...
 	$(RACE) ./internal/leader
+
+test-long-samples: packages
 	AUTHD_IMPORT=5000 AUTHD_CHECKED=500 $(LONG) ./internal/leader -run 'ImportAtOneProvider|FlakyDNS'
 	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
 	AUTHD_MISTAKE_SEEDS=10 $(LONG) ./cluster -run WrongClocksAndDisks
