@@ -227,7 +227,7 @@ func memberIssues(st state.State, members []cluster.MemberStatus, leader string)
 		}
 		if issue.Code == "node_unreachable" && st.Settings().VerificationDisabled {
 			// The cluster is run by "authd dev".
-			issue.Remedy = "Restart it in the data directory of authd dev: authd serve --config " + issue.Subject + ".toml"
+			issue.Remedy = "Restart it from the demo's data directory: authd serve --config " + issue.Subject + ".toml"
 		}
 	}
 	return list

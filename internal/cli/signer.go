@@ -84,7 +84,7 @@ func (c *signerListCmd) printSignatureCounts(s *session) error {
 			writeRow(w, d.Domain, d.Signatures, formatTime(&d.LastSignedAt), d.DomainID)
 		}
 		if len(counts.Items) == 0 {
-			fmt.Fprintln(w, "Only signatures that the nodes make are counted, as with --key-location nodes.")
+			fmt.Fprintln(w, "Only signatures that the nodes make are counted, not those of a mail server that fetches keys.")
 		}
 		if len(counts.UnreachableNodes) > 0 {
 			fmt.Fprintf(w, "The counts may be too low: %s did not respond, or may have lost counts in a crash.\n", strings.Join(counts.UnreachableNodes, ", "))
