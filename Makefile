@@ -157,9 +157,12 @@ LONG = $(GO) test -vet=off -timeout 60m $(TESTFLAGS)
 
 test-long: test-long-race test-long-samples
 
+# The race detector can crash if two processors fire timers of one synctest bubble at once
+# (https://go.dev/issue/78156), so the longest simulations use one processor.
 test-long-race: packages
-	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' ./...
-	$(RACE) ./internal/leader
+	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -Ev '/internal/(connector|leader)$$')
+	$(RACE) -cpu 1 -short ./internal/connector
+	$(RACE) -cpu 1 ./internal/leader
 
 test-long-samples: packages
 	AUTHD_IMPORT=5000 AUTHD_CHECKED=500 $(LONG) ./internal/leader -run 'ImportAtOneProvider|FlakyDNS'
