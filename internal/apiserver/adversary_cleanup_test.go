@@ -79,6 +79,14 @@ func (a *attack) transferDomains() {
 // planned rotation.
 func (a *attack) waitForKeySwitch() { a.passTime(4*time.Hour, 12) }
 
+// waitForPlannedRotation waits until a planned rotation must have revoked the old key. A CNAME domain
+// whose selectors are all in use first waits for an earlier key to be revoked, so that can take
+// twice the 22 days for which a retired key stays published. The pool's rotation period is longer.
+func (a *attack) waitForPlannedRotation() {
+	a.passTime(4*time.Hour, 3)
+	a.passTime(3*24*time.Hour, 20)
+}
+
 // removeSubzones removes the zones that were added below d, because they prevent its transfer.
 func (a *attack) removeSubzones(d api.Domain) {
 	for _, other := range a.listDomains() {
@@ -97,9 +105,7 @@ func (a *attack) moveDomainOutOfPool() {
 			a.mustDoAsStaff("PATCH", "/v1/domains/"+d.ID, `{"pool":"default"}`)
 		}
 	})
-	// This is enough for a planned rotation, but less than the pool's rotation period.
-	a.passTime(4*time.Hour, 3)
-	a.passTime(10*24*time.Hour, 4)
+	a.waitForPlannedRotation()
 	a.authorizedVictims = []string{"platform.example"}
 	a.checkForgeries()
 }
@@ -112,8 +118,7 @@ func (a *attack) removeTransport() {
 	for a.State().IsRescheduling() {
 		a.MustApply(state.Reschedule{})
 	}
-	a.passTime(4*time.Hour, 3)
-	a.passTime(10*24*time.Hour, 4)
+	a.waitForPlannedRotation()
 	a.authorizedVictims = nil
 	a.checkForgeries()
 }
