@@ -35,7 +35,9 @@ func TestAPIAndCLIAreBackwardCompatible(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The list may be empty until v1.0.0-rc.2; see testdata/releases/README.md.
+	if len(dirs) == 0 {
+		t.Fatalf("no release in %s", releasesDir)
+	}
 	for _, dir := range dirs {
 		old := loadReleaseSurface(t, dir)
 		for _, change := range append(current.Commands.breakingChanges(old.Commands), current.API.breakingChanges(old.API)...) {

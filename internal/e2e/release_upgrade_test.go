@@ -23,7 +23,7 @@ func TestUpgradeFromEachRelease(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(commits) == 0 {
-		t.Skip("there is no release to upgrade from; see testdata/releases/README.md")
+		t.Fatalf("no release in %s", releasesDir)
 	}
 	for _, file := range commits {
 		release := filepath.Base(filepath.Dir(file))
