@@ -20,7 +20,7 @@
 # make gobench    Runs the Go benchmarks.
 # make screenshots
 #                 Regenerates docs/pictures from a cluster with half a year of simulated history.
-# make build      Builds ./authd and ./authd-connector.
+# make build      Builds ./authd.
 # make release    Writes Debian and Red Hat packages, archives (including one for macOS), container
 #                 images, checksums, an SBOM and release notes to dist/. It needs no network once
 #                 the modules are downloaded. SIGNING_KEY=FILE signs the checksums with an SSH key.
@@ -30,7 +30,7 @@
 #                 Changes the module path everywhere.
 # make licence NAME=Apache-2.0 TEXT=FILE
 #                 Records the project's licence in every file that names it.
-# make notices    Regenerates THIRD_PARTY_NOTICES, the licences of all code in the two programs.
+# make notices    Regenerates THIRD_PARTY_NOTICES, the licences of all code in the program.
 
 SHELL       := bash
 GO          ?= go
@@ -77,18 +77,16 @@ DAY     = $(shell TZ=UTC git log -1 --date=format-local:%F --format=%cd 2>/dev/n
 BUILD = CGO_ENABLED=0 $(GO) build -trimpath -buildvcs=false -tags timetzdata \
   -ldflags "$(STRIP) -X $$info.release=$(RELEASE) -X $$info.commit=$(COMMIT) -X $$info.date=$(DAY)"
 
-COMMANDS := ./cmd/authd ./cmd/authd-connector
-
 build:
-	info=$$($(GO) list ./internal/buildinfo); $(BUILD) -o ./ $(COMMANDS)
+	info=$$($(GO) list ./internal/buildinfo); $(BUILD) -o ./ ./cmd/authd
 
 # The packaging tool is a separate module, to keep its dependencies out of authd.
 release: STRIP := -s -w
 release:
 	info=$$($(GO) list ./internal/buildinfo); for architecture in amd64 arm64; do \
-	  GOARCH=$$architecture $(BUILD) -o $(TOOLS)/release/$$architecture/ $(COMMANDS) || exit; \
+	  GOARCH=$$architecture $(BUILD) -o $(TOOLS)/release/$$architecture/ ./cmd/authd || exit; \
 	done; \
-	GOOS=darwin GOARCH=arm64 $(BUILD) -o $(TOOLS)/release/darwin-arm64/ $(COMMANDS)
+	GOOS=darwin GOARCH=arm64 $(BUILD) -o $(TOOLS)/release/darwin-arm64/ ./cmd/authd
 	$(GO) -C deploy/release build -o $(TOOLS)/release/make .
 	$(TOOLS)/release/make -version '$(RELEASE)' -time $$(git log -1 --format=%ct) -programs $(TOOLS)/release -out dist -key '$(SIGNING_KEY)'
 
@@ -160,8 +158,7 @@ test-long: test-long-race test-long-samples
 # The race detector can crash if two processors fire timers of one synctest bubble at once
 # (https://go.dev/issue/78156), so the longest simulations use one processor.
 test-long-race: packages
-	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -Ev '/internal/(connector|leader)$$')
-	$(RACE) -cpu 1 -short ./internal/connector
+	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -v '/internal/leader$$')
 	$(RACE) -cpu 1 ./internal/leader
 
 test-long-samples: packages
@@ -171,7 +168,6 @@ test-long-samples: packages
 	AUTHD_LIFE_STEPS=100000 $(LONG) ./cluster/state -run EverySignatureVerifies
 	AUTHD_ZONES=2000 $(LONG) ./internal/dnscheck -run Differential
 	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary
-	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/connector -run TestSending
 
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy') && echo -skip $(BUILT)
@@ -294,4 +290,4 @@ gobench:
 	$(GO) test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
 
 clean:
-	rm -rf authd authd-connector dist $(TOOLS)
+	rm -rf authd dist $(TOOLS)

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// documents lists the files and directories that are shipped with the programs.
+// documents lists the files and directories that are shipped with the program.
 var documents = []string{"README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md", "THIRD_PARTY_NOTICES", "docs", "deploy/Caddyfile", "deploy/*.*"}
 
 // An entry is a file in an archive, or a directory if its name ends with a slash.
@@ -23,18 +23,15 @@ type entry struct {
 	content []byte
 }
 
-// systems lists the platforms that get an archive, with the directory of their programs. The macOS
+// systems lists the platforms that get an archive, with the directory of their program. The macOS
 // build is only for evaluation.
 var systems = []struct{ name, program string }{{"linux_amd64", "amd64"}, {"linux_arm64", "arm64"}, {"darwin_arm64", "darwin-arm64"}}
 
-// writeArchives writes a tar.gz file for each system, with the programs, documents and examples.
+// writeArchives writes a tar.gz file for each system, with the program, documents and examples.
 func (r release) writeArchives() error {
 	for _, system := range systems {
 		top := "authd_" + r.version + "_" + system.name
-		var entries []entry
-		for _, name := range commands {
-			entries = append(entries, entry{name: top + "/" + name, mode: 0o755, from: r.program(system.program, name)})
-		}
+		entries := []entry{{name: top + "/authd", mode: 0o755, from: r.program(system.program)}}
 		for _, pattern := range documents {
 			paths, err := filepath.Glob(pattern)
 			if err != nil {

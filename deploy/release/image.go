@@ -108,8 +108,8 @@ func (r release) imageConfig(architecture, root string) map[string]any {
 	}
 }
 
-// imageRoot returns the file system of the image as a tar archive: the programs, their data
-// directories, and the root certificates for verifying webhook endpoints.
+// imageRoot returns the file system of the image as a tar archive: the program, its data
+// directory, and the root certificates for verifying webhook endpoints.
 func (r release) imageRoot(architecture string) ([]byte, error) {
 	var certs bytes.Buffer
 	for root := range bundle.Roots() {
@@ -124,11 +124,8 @@ func (r release) imageRoot(architecture string) ([]byte, error) {
 		{name: "etc/", mode: 0o755},
 		{name: "etc/authd-dns/", mode: 0o755},
 		{name: "etc/ssl/certs/ca-certificates.crt", mode: 0o644, content: certs.Bytes()},
-		{name: "run/authd-dns-connector/", mode: 0o700, owner: imageUser},
-		{name: "usr/bin/authd", mode: 0o755, from: r.program(architecture, "authd")},
-		{name: "usr/bin/authd-connector", mode: 0o755, from: r.program(architecture, "authd-connector")},
+		{name: "usr/bin/authd", mode: 0o755, from: r.program(architecture)},
 		{name: "var/lib/authd-dns/", mode: 0o700, owner: imageUser},
-		{name: "var/lib/authd-dns-connector/", mode: 0o700, owner: imageUser},
 	}, r.time)
 	return root.Bytes(), err
 }

@@ -22,22 +22,19 @@ import (
 // architectures lists the GOARCH values of the Linux builds.
 var architectures = []string{"amd64", "arm64"}
 
-// commands are the names of the programs in a release.
-var commands = []string{"authd", "authd-connector"}
-
 // A release holds the settings that all files of one release share.
 type release struct {
 	version  string    // 1.2.0, or 1.2.0+5.g4c88482f0a1b between two releases
 	time     time.Time // commit time
-	programs string    // a directory with the commands in amd64, arm64 and darwin-arm64
+	programs string    // a directory with authd in amd64, arm64 and darwin-arm64
 	out      string    // output directory
 	only     string    // if set, the only part to build
 	key      string    // if set, the SSH key file that signs the checksums
 }
 
-// program returns the path of the named command for one architecture.
-func (r release) program(architecture, name string) string {
-	return filepath.Join(r.programs, architecture, name)
+// program returns the path of authd for one architecture.
+func (r release) program(architecture string) string {
+	return filepath.Join(r.programs, architecture, "authd")
 }
 
 // file returns the path of the versioned output file whose name ends in rest.
@@ -48,7 +45,7 @@ func (r release) file(rest string) string {
 func main() {
 	version := flag.String("version", "", "the version, as printed by .ci/version")
 	seconds := flag.Int64("time", 0, "the commit time, in Unix seconds")
-	programs := flag.String("programs", "", "directory with authd and authd-connector in amd64, arm64 and darwin-arm64")
+	programs := flag.String("programs", "", "directory with authd in amd64, arm64 and darwin-arm64")
 	out := flag.String("out", "dist", "output directory, which is emptied first")
 	only := flag.String("only", "", "build only this part: notes, contents, archives, images or packages")
 	key := flag.String("key", "", "file of the SSH key that signs SHA256SUMS")

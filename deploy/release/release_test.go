@@ -23,8 +23,7 @@ func chdirRoot(t *testing.T) {
 	t.Chdir("../..")
 }
 
-// fakePrograms builds empty programs in place of authd and authd-connector, and returns their
-// directory.
+// fakePrograms builds empty programs in place of authd, and returns their directory.
 func fakePrograms(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -34,9 +33,7 @@ func fakePrograms(t *testing.T) string {
 	}
 	run(t, dir, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", "program", source)
 	for _, system := range systems {
-		for _, name := range commands {
-			run(t, dir, "install", "-D", "program", filepath.Join(system.program, name))
-		}
+		run(t, dir, "install", "-D", "program", filepath.Join(system.program, "authd"))
 	}
 	return dir
 }
@@ -180,7 +177,7 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 		run(t, r.out, "dpkg-deb", "--contents", "authd-dns-agent_1.2.0_arm64.deb"),
 		run(t, r.out, "rpm", "-qpl", "--nosignature", "authd-dns-agent-1.2.0-1.aarch64.rpm"),
 	} {
-		for _, want := range []string{"/usr/bin/authd-connector", "/usr/lib/systemd/system/authd-dns-connector.service", "/etc/authd-dns-connector/connector.toml"} {
+		for _, want := range []string{"/usr/lib/systemd/system/authd-dns-agent.service", "/etc/authd-dns-agent/agent.toml"} {
 			if !strings.Contains(list, want) {
 				t.Errorf("authd-dns-agent lacks %s; it contains:\n%s", want, list)
 			}
@@ -190,8 +187,8 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 		run(t, r.out, "tar", "-tf", "authd_1.2.0_linux_arm64.tar.gz"),
 		run(t, r.out, "sh", "-c", `tar -xOf $0 $(tar -xOf $0 manifest.json | sed 's/.*"Layers":\["//; s/".*//') | tar -tz`, "authd_1.2.0_image_arm64.tar"),
 	} {
-		if !strings.Contains(list, "/authd\n") || !strings.Contains(list, "/authd-connector\n") {
-			t.Errorf("an archive or image lacks a program; it contains:\n%s", list)
+		if !strings.Contains(list, "/authd\n") {
+			t.Errorf("an archive or image lacks the program; it contains:\n%s", list)
 		}
 	}
 	if got := run(t, r.out, "rpm", "-qp", "--nosignature", "authd-dns-1.2.0-1.aarch64.rpm"); got != "authd-dns-1.2.0-1.aarch64" {
@@ -356,21 +353,16 @@ func TestSBOMListsEachModuleOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Either program may be the only one that links a module, or both may link it.
-	for _, linkers := range [][]string{{"authd"}, {"authd-connector"}, commands} {
-		r := release{version: "1.2.0", time: time.Unix(1766232000, 0), programs: fakePrograms(t), out: t.TempDir()}
-		for _, name := range linkers {
-			if err := errors.Join(os.Remove(r.program("amd64", name)), os.Symlink(self, r.program("amd64", name))); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if err := r.writeSBOM(); err != nil {
-			t.Fatal(err)
-		}
-		text := mustRead(t, r.file("sbom.cdx.json"))
-		if got := bytes.Count(text, []byte(`"pkg:golang/github.com/goreleaser/nfpm/v2@v2`)); got != 1 {
-			t.Errorf("the SBOM lists a module of %q %d times, want 1", linkers, got)
-		}
+	r := release{version: "1.2.0", time: time.Unix(1766232000, 0), programs: fakePrograms(t), out: t.TempDir()}
+	if err := errors.Join(os.Remove(r.program("amd64")), os.Symlink(self, r.program("amd64"))); err != nil {
+		t.Fatal(err)
+	}
+	if err := r.writeSBOM(); err != nil {
+		t.Fatal(err)
+	}
+	text := mustRead(t, r.file("sbom.cdx.json"))
+	if got := bytes.Count(text, []byte(`"pkg:golang/github.com/goreleaser/nfpm/v2@v2`)); got != 1 {
+		t.Errorf("the SBOM lists nfpm %d times, want 1", got)
 	}
 }
 

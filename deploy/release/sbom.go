@@ -6,10 +6,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"os"
-	"runtime/debug"
-	"slices"
 	"strings"
 	"time"
 )
@@ -28,24 +25,15 @@ type hash struct {
 	Content   string `json:"content"`
 }
 
-// writeSBOM writes the software bill of materials, which vulnerability scanners read. It lists each
-// module of any program once. All architectures use the same modules.
+// writeSBOM writes the software bill of materials, which vulnerability scanners read. All
+// architectures use the same modules.
 func (r release) writeSBOM() error {
-	var goVersion string
-	deps := map[string]*debug.Module{}
-	for _, name := range commands {
-		info, err := buildinfo.ReadFile(r.program(architectures[0], name))
-		if err != nil {
-			return fmt.Errorf("read modules of %s: %w", name, err)
-		}
-		goVersion = info.GoVersion
-		for _, m := range info.Deps {
-			deps[m.Path] = m
-		}
+	info, err := buildinfo.ReadFile(r.program(architectures[0]))
+	if err != nil {
+		return fmt.Errorf("read modules of authd: %w", err)
 	}
-	modules := []component{{Type: "library", Name: "std", Version: goVersion, PURL: "pkg:golang/std@" + strings.TrimPrefix(goVersion, "go")}}
-	for _, path := range slices.Sorted(maps.Keys(deps)) {
-		m := deps[path]
+	modules := []component{{Type: "library", Name: "std", Version: info.GoVersion, PURL: "pkg:golang/std@" + strings.TrimPrefix(info.GoVersion, "go")}}
+	for _, m := range info.Deps {
 		if m.Replace != nil {
 			m = m.Replace
 		}

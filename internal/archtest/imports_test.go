@@ -27,7 +27,7 @@ var importLayers = []packageSet{
 	{"cmd/..."},
 	{"internal/cli"},
 	{"internal/dev"},
-	{"internal/node", "internal/agent", "internal/connector"},
+	{"internal/node", "internal/agent"},
 	{"internal/apiserver/...", "internal/console", "internal/setuppage"},
 	{"internal/leader"},
 	{"internal/..."}, // libraries
@@ -60,7 +60,7 @@ var forbiddenImports = []struct {
 	},
 	{
 		packageSet{
-			"internal/agent", "internal/connector", "internal/keyclient",
+			"internal/agent", "internal/keyclient",
 			"internal/console", "internal/setuppage", "internal/webui",
 		},
 		clusterInternalPackages, "clients use the HTTP API",
@@ -71,7 +71,7 @@ var forbiddenImports = []struct {
 
 // testSupportPackages contains the packages that only tests may import. They belong to no layer.
 var testSupportPackages = packageSet{
-	"cluster/state/apply/applytest", "internal/connector/vendortest", "internal/apiserver/servertest",
+	"cluster/state/apply/applytest", "internal/apiserver/servertest",
 	"internal/webui/webuitest", "keys/keystest", "zone/zonetest",
 }
 
@@ -93,9 +93,8 @@ var restrictedImports = []struct {
 	{"blitiri.com.ar/go/spf", packageSet{"internal/dnscheck"}},
 	{"filippo.io/age/...", packageSet{"internal/node"}},
 	{"filippo.io/edwards25519/...", packageSet{"keys"}},
-	{"github.com/alecthomas/kong/...", packageSet{"internal/cli", "internal/connector"}},
+	{"github.com/alecthomas/kong/...", packageSet{"internal/cli"}},
 	{"github.com/anishathalye/...", nil},
-	{"github.com/aws/...", packageSet{"internal/connector"}},
 	{"github.com/cespare/xxhash/...", packageSet{"cluster/state/..."}},
 	{"github.com/chromedp/...", nil},
 	{"github.com/coreos/go-oidc/...", packageSet{"internal/sso"}},
@@ -116,7 +115,7 @@ var restrictedImports = []struct {
 	{"os/exec", packageSet{"internal/agent", "internal/cmdenv", "internal/dev", "internal/node", "keys"}},
 }
 
-// isProductionCode reports whether the file is compiled into one of the released programs.
+// isProductionCode reports whether the file is compiled into the released program.
 func (s *sourceFile) isProductionCode() bool {
 	return !s.isTest && !nonProductPackages.contains(s.pkg) && !testSupportPackages.contains(s.pkg)
 }

@@ -13,11 +13,11 @@ import (
 	"testing"
 )
 
-// Releases include programs for macOS, which lacks some Linux system calls. The test only
-// type-checks them, which takes seconds instead of the minutes of a build.
-func TestProgramsTypeCheckForMacOS(t *testing.T) {
+// Releases include a program for macOS, which lacks some Linux system calls. The test only
+// type-checks it, which takes seconds instead of the minutes of a build.
+func TestProgramTypeChecksForMacOS(t *testing.T) {
 	markLongTest(t)
-	list := exec.Command("go", "list", "-deps", "-json=ImportPath,ImportMap,Dir,GoFiles,Module", "../../cmd/authd", "../../cmd/authd-connector")
+	list := exec.Command("go", "list", "-deps", "-json=ImportPath,ImportMap,Dir,GoFiles,Module", "../../cmd/authd")
 	list.Env = append(os.Environ(), "GOOS=darwin", "GOARCH=arm64", "CGO_ENABLED=0")
 	list.Stderr = os.Stderr
 	out, err := list.Output()

@@ -17,9 +17,9 @@ import (
 
 const noticesFile = "../../THIRD_PARTY_NOTICES"
 
-const noticesHeader = `The programs authd and authd-connector contain the Go modules below. Each licence stands after
+const noticesHeader = `The program authd contains the Go modules below. Each licence stands after
 the modules that it is for, with the file that it was read from. The source of a module is at its
-name, for example https://github.com/miekg/dns; the programs contain them unchanged.
+name, for example https://github.com/miekg/dns; the program contains them unchanged.
 
 "make notices" writes this file.
 `
@@ -94,7 +94,7 @@ type linkedPackage struct {
 	}
 }
 
-// linkedPackages returns the third-party packages that the released programs link. The standard
+// linkedPackages returns the third-party packages that the released program links. The standard
 // library counts as one package.
 func linkedPackages(t *testing.T) (linked []linkedPackage) {
 	t.Helper()
@@ -103,7 +103,7 @@ func linkedPackages(t *testing.T) (linked []linkedPackage) {
 	if _, err := os.Stat(filepath.Join(repoRoot, "go.mod")); err != nil {
 		t.Fatal(err)
 	}
-	list := exec.Command("go", "list", "-deps", "-json=ImportPath,Dir,Standard,Module", "../../cmd/authd", "../../cmd/authd-connector")
+	list := exec.Command("go", "list", "-deps", "-json=ImportPath,Dir,Standard,Module", "../../cmd/authd")
 	list.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64")
 	out, err := list.Output()
 	if err != nil {

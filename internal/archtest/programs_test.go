@@ -6,41 +6,13 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 )
 
-// programDependencies returns the import paths of all packages that the program in cmd/name links.
-func programDependencies(t *testing.T, name string) []string {
-	t.Helper()
-	list := exec.Command("go", "list", "-deps", "../../cmd/"+name)
-	list.Stderr = os.Stderr
-	out, err := list.Output()
-	if err != nil {
-		t.Fatalf("go list -deps ./cmd/%s: %v", name, err)
-	}
-	return strings.Fields(string(out))
-}
-
-func TestOnlyConnectorLinksAWSSDK(t *testing.T) {
-	parsedSources(t) // The test cache sees the files that this process reads, but not those of go list.
-	awsPackages := func(program string) []string {
-		return slices.DeleteFunc(programDependencies(t, program), func(path string) bool {
-			return !strings.HasPrefix(path, "github.com/aws/")
-		})
-	}
-	if got := awsPackages("authd"); len(got) > 0 {
-		t.Errorf("authd links %d AWS packages, such as %s, want none", len(got), got[0])
-	}
-	if len(awsPackages("authd-connector")) == 0 {
-		t.Error("authd-connector links no AWS package, so this test would not notice one in authd")
-	}
-}
-
 // The linker ignores an -X flag that names no variable, so a stale one would silently leave a
 // release without its version.
-func TestMakefileSetsVersionOfBothPrograms(t *testing.T) {
+func TestMakefileSetsVersion(t *testing.T) {
 	makefile, err := os.ReadFile("../../Makefile")
 	if err != nil {
 		t.Fatal(err)
@@ -72,9 +44,13 @@ func TestMakefileSetsVersionOfBothPrograms(t *testing.T) {
 			t.Errorf("the Makefile sets %s, which is not a variable in %s", m[1], pkg)
 		}
 	}
-	for _, program := range []string{"authd", "authd-connector"} {
-		if !slices.ContainsFunc(programDependencies(t, program), func(path string) bool { return strings.HasSuffix(path, "/"+pkg) }) {
-			t.Errorf("%s does not link %s", program, pkg)
-		}
+	list := exec.Command("go", "list", "-deps", "../../cmd/authd")
+	list.Stderr = os.Stderr
+	deps, err := list.Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	if !strings.Contains(string(deps), "/"+pkg+"\n") {
+		t.Errorf("authd does not link %s", pkg)
 	}
 }

@@ -14,8 +14,6 @@ import (
 	"testing"
 
 	"github.com/alecthomas/kong"
-
-	"authd/internal/connector"
 )
 
 const (
@@ -186,7 +184,6 @@ func writeCommandReference(t *testing.T, page *markdown) {
 	for _, n := range root.Children {
 		writeCommand(page, n, "##")
 	}
-	writeCommand(page, connector.NewCommandParser().Model.Node, "##")
 }
 
 // isAPIFlag reports whether f is one of the flags that all clients of the API share.
@@ -237,12 +234,12 @@ func flagRow(f *kong.Flag) []string {
 // with the keys that it accepts.
 func writeConfigReference(t *testing.T, page *markdown) {
 	page.paragraph("# Configuration files")
-	page.paragraph("The files configure [a node](#authdtoml), [the agent](#agenttoml) and [the connector](#connectortoml).")
+	page.paragraph("The files configure [a node](#authdtoml) and [the agent](#agenttoml).")
 	// An entry is an optional comment, followed by a section header or by keys that share it.
 	entryPattern := regexp.MustCompile(`(?m)((?:^#.*\n)*)(?:^(\[.*\])\n|((?:^[\w \]].*\n)*))`)
 	keyPattern := regexp.MustCompile(`(?m)^\w.*(?:\n[ \]].*)*`)
 	oneLine := func(s string) string { return strings.Join(strings.Fields(s), " ") }
-	for _, name := range []string{"authd.toml", "agent.toml", "connector.toml"} {
+	for _, name := range []string{"authd.toml", "agent.toml"} {
 		page.paragraph("## " + name)
 		var rows [][]string
 		flush := func() {

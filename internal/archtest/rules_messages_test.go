@@ -16,7 +16,6 @@ import (
 	"github.com/alecthomas/kong"
 
 	"authd/internal/cli"
-	"authd/internal/connector"
 )
 
 // These tests check that the commands and flags that messages suggest exist. Every "authd …" in a
@@ -42,14 +41,9 @@ func hasFlag(n *kong.Node, flag string) bool {
 var (
 	flagMentionPattern  = regexp.MustCompile(`(?:^|[^\w-])--([a-z][a-z-]+)`)
 	authdCommandPattern = regexp.MustCompile(`\bauthd((?: [a-z][a-z-]*)+)([^\n;|&)"` + "`" + `]*)`)
-
-	connectorCommandPattern = regexp.MustCompile(`\bauthd-connector(?: ([a-z]+))?(?: --[a-z-]+)*`)
-	// connectorProseWords lists words that follow "authd-connector" in prose, and are not
-	// subcommands.
-	connectorProseWords = []string{"handles", "instead", "registers"}
 )
 
-// checkMentionedCommands validates the authd and authd-connector command lines in text. It returns
+// checkMentionedCommands validates the authd command lines in text. It returns
 // their number, a description of each problem, and the text with those command lines removed.
 func checkMentionedCommands(k *kong.Kong, text string) (found int, problems []string, rest string) {
 	if strings.Contains(text, "%s ") { // %s may stand for the program's name
@@ -59,20 +53,6 @@ func checkMentionedCommands(k *kong.Kong, text string) (found int, problems []st
 		}
 	}
 	rest = text
-	for _, m := range connectorCommandPattern.FindAllStringSubmatch(text, -1) {
-		found++
-		root := connector.NewCommandParser().Model.Node
-		isCommand := func(n *kong.Node) bool { return n.Name == m[1] }
-		if m[1] != "" && !slices.ContainsFunc(root.Children, isCommand) && !slices.Contains(connectorProseWords, m[1]) {
-			problems = append(problems, m[0]+": no such command")
-		}
-		for _, f := range flagMentionPattern.FindAllStringSubmatch(m[0], -1) {
-			if !hasFlag(root, f[1]) {
-				problems = append(problems, "authd-connector has no flag --"+f[1])
-			}
-		}
-		rest = strings.Replace(rest, m[0], "", 1)
-	}
 	for _, m := range authdCommandPattern.FindAllStringSubmatch(text, -1) {
 		cmd, words := k.Model.Node, strings.Fields(m[1])
 		for len(words) > 0 {
@@ -111,7 +91,7 @@ func TestCommandsInMessagesExist(t *testing.T) {
 			for _, problem := range problems {
 				t.Errorf("%s: %s", s.fset.Position(text.pos), problem)
 			}
-			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv", "internal/connector", "internal/dev", "internal/mailvendor", "internal/node", "internal/survey"}, s.pkg) && flagMentionPattern.MatchString(rest) {
+			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv", "internal/dev", "internal/mailvendor", "internal/node", "internal/survey"}, s.pkg) && flagMentionPattern.MatchString(rest) {
 				t.Errorf("%s: %q mentions a flag without its command, but the reader may be using another command or the API", s.fset.Position(text.pos), text.value)
 			}
 		}
@@ -123,12 +103,12 @@ func TestCommandsInMessagesExist(t *testing.T) {
 
 func TestCommandsInDocsExist(t *testing.T) {
 	k := authdParser(t)
-	if _, problems, _ := checkMentionedCommands(k, "`authd zone shows p-dns.test`, authd token add --token x; authd-connector test; authd-connector check --once"); len(problems) != 4 {
-		t.Fatalf("checkMentionedCommands(4 invalid commands) reported %q, want 4 problems", problems)
+	if _, problems, _ := checkMentionedCommands(k, "`authd zone shows p-dns.test`, authd token add --token x"); len(problems) != 2 {
+		t.Fatalf("checkMentionedCommands(2 invalid commands) reported %q, want 2 problems", problems)
 	}
 	paths := handWrittenDocs(t)
 	total := 0
-	for _, path := range append(paths, "../../README.md", "../../CHANGELOG.md", "../../ARCHITECTURE.md", "../../deploy/authd.toml", "../../deploy/agent.toml", "../../deploy/connector.toml", "../../deploy/authd-dns-backup.service") {
+	for _, path := range append(paths, "../../README.md", "../../CHANGELOG.md", "../../ARCHITECTURE.md", "../../deploy/authd.toml", "../../deploy/agent.toml", "../../deploy/authd-dns-backup.service") {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)

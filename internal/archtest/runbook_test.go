@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"authd/internal/cli"
-	"authd/internal/connector"
 )
 
 // Every authd command line in the runbook, whether in a code block or in backquotes, must parse.
@@ -225,16 +224,13 @@ func TestSystemdUnitCommandsParse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		lines := regexp.MustCompile(`/usr/bin/(authd|authd-connector) ([^\n']+)`).FindAllStringSubmatch(string(text), -1)
+		lines := regexp.MustCompile(`/usr/bin/authd ([^\n']+)`).FindAllStringSubmatch(string(text), -1)
 		if len(lines) == 0 {
 			t.Errorf("%s: no command found", path)
 		}
 		for _, m := range lines {
 			parser := cli.NewCommandParser(t.Context())
-			if m[1] == "authd-connector" {
-				parser = connector.NewCommandParser()
-			}
-			if _, err := parser.Parse(regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(m[2], -1)); err != nil {
+			if _, err := parser.Parse(regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(m[1], -1)); err != nil {
 				t.Errorf("%s: command %s does not parse: %v", path, m[0], err)
 			}
 		}

@@ -6,22 +6,17 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
-	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/internal/connector/vendortest"
 )
 
 // A sendingSession runs the application of docs/how-to/api.md against "authd dev", in each
@@ -30,21 +25,19 @@ type sendingSession struct {
 	*tourSession
 	nodes    []string
 	apps     []*docApplication
-	signer   *api.Client                  // fetches the keys of the platform's own servers
-	vendors  map[string]vendortest.Vendor // by transport
+	signer   *api.Client // fetches the keys of the platform's own servers
 	messages []deliveredMessage
 }
 
 // A deliveredMessage is a signed message, with the answer from which it was built.
 type deliveredMessage struct {
-	transport string
-	sender    api.Sender
-	text      []byte
+	sender api.Sender
+	text   []byte
 }
 
 // TestDocumentedApplicationSends signs up one customer, who edits DNS once. The application then
-// sends through own servers, Amazon SES, Mailgun, Postmark and own servers again, knowing only the
-// answers to the sender request. go-msgauth verifies every message.
+// sends before and after a key rotation and a change of the pool's SPF addresses, bounce host and
+// link host, knowing only the answers to the sender request. go-msgauth verifies every message.
 func TestDocumentedApplicationSends(t *testing.T) {
 	markLongParallel(t)
 	s := startSendingSession(t)
@@ -54,35 +47,20 @@ func TestDocumentedApplicationSends(t *testing.T) {
 	if again := s.apps[1].addCustomer("org_9fK2", "Wonka", "help@wonka.example"); again != id || strings.HasPrefix(id, "error") {
 		t.Fatalf("addCustomer = %q, and then %q, want the same ID twice", id, again)
 	}
-	// Keep the demo's customers away from the vendors, whose rate limits would slow the test.
-	s.mustRun("authd pool add main --wildcard --spf include:mailgun.org --tracking-a 192.0.2.80")
+	s.mustRun("authd pool add main --spf ip4:192.0.2.0/24 --mx '10 mx.old.example.' --tracking-a 192.0.2.80")
 	s.mustRun("authd domain set wonka.example --pool main")
 	s.mustRun("curl -sSf -d domain=wonka.example http://127.0.0.1:8310/all")
-	// Mailgun also requires its include in the customer's own SPF record.
-	s.mustRun("curl -sSf -d 'domain=wonka.example&name=@&type=TXT&value=v=spf1 include:mailgun.org ~all' http://127.0.0.1:8310/add")
 	s.messages = nil
-	s.sendUntilVia("smtp")
+	s.sendCustomerMail()
+	s.checkHosts(s.messages[0], "ip4:192.0.2.0/24", "mx.old.example.", "192.0.2.80")
 
-	s.mustRun("authd pool set main --transports smtp,ses,mailgun,postmark")
-	postmark := s.connectVendors()
-	for _, transports := range []string{"ses,smtp,mailgun,postmark", "mailgun,ses,smtp,postmark", "postmark,mailgun,ses,smtp"} {
-		s.mustRun("authd pool set main --transports " + transports)
-		s.sendUntilVia(strings.Split(transports, ",")[0])
-	}
-	postmark.SetFaults(vendortest.Faults{AccountClosed: true})
-	s.sendUntilVia("mailgun")
-	s.mustRun("authd pool set main --transports smtp")
-	s.sendUntilVia("smtp")
-
+	s.mustRun("authd rotate wonka.example")
+	s.sendCustomerMail()
+	s.mustRun("authd pool set main --wait --spf ip4:198.51.100.0/24 --mx '10 mx.new.example.' --tracking-a 198.51.100.80")
+	s.sendCustomerMail()
 	for _, m := range s.messages {
 		s.verify(m) // it may have been in transit until now
-	}
-	link := regexp.MustCompile(`https://(.+\.wonka\.example)/`).FindSubmatch(s.messages[0].text)
-	if link == nil {
-		t.Fatalf("the first message has no link in the customer's domain:\n%s", s.messages[0].text)
-	}
-	if got, err := s.resolver(dns.TypeA)(string(link[1])); !slices.Equal(got, []string{"192.0.2.80"}) {
-		t.Errorf("addresses of the first message's link host %s = %q, %v, want 192.0.2.80", link[1], got, err)
+		s.checkHosts(m, "ip4:198.51.100.0/24", "mx.new.example.", "198.51.100.80")
 	}
 
 	// The last node answers without a quorum. The address is new, so no answer is cached.
@@ -152,61 +130,12 @@ func (s *sendingSession) checkSeededTenants() {
 	s.waitUntil("authd status finds no issues", func() bool { return strings.HasPrefix(s.runCommand("authd status"), "No issues found.") })
 }
 
-// connectVendors starts the fake vendors, and one connector for all of them.
-func (s *sendingSession) connectVendors() *vendortest.Postmark {
-	s.Helper()
-	const keyID, secret = "AKIAIOSFODNN7EXAMPLE", "01234567-89ab-cdef-0123-456789abcdef"
-	ses := vendortest.NewSES(keyID, secret, "eu-central-1", s.resolver(dns.TypeTXT))
-	ses.DNSCheckInterval = 0
-	mailgun := vendortest.NewMailgun(secret, s.resolver(dns.TypeTXT))
-	postmark := vendortest.NewPostmark(secret, s.resolver(dns.TypeTXT), s.resolver(dns.TypeCNAME))
-	postmark.NegativeTTL = 0
-	s.vendors = map[string]vendortest.Vendor{"ses": ses, "mailgun": mailgun, "postmark": postmark}
-
-	config := fmt.Sprintf("nodes = [%q]\nstate_key_file = 'state.key'\n", s.nodes[0])
-	for _, account := range []struct{ name, region, scope, credentials string }{
-		{"ses", "eu-central-1", "signer", keyID + "\n" + secret},
-		{"mailgun", "eu", "signer", secret},
-		{"postmark", "", "vendor:postmark", secret},
-	} {
-		server := httptest.NewServer(s.vendors[account.name])
-		s.Cleanup(server.Close)
-		s.mustRun(fmt.Sprintf("authd token add --scope %s --transport %s --save %[2]s.token", account.scope, account.name))
-		s.writeFile(account.name+".key", account.credentials+"\n")
-		config += fmt.Sprintf(`[[account]]
-			vendor = '%[1]s'
-			name = '%[1]s'
-			state_dir = '%[1]s'
-			token_file = '%[1]s.token'
-			credentials_file = '%[1]s.key'
-			region = %q
-			endpoint = %q
-			`, account.name, account.region, server.URL)
-	}
-	s.writeFile("connector.toml", config)
-	connector := exec.CommandContext(s.Context(), buildProgram(s.T, "authd-connector"), "--config", filepath.Join(s.dir, "connector.toml"))
-	connector.Stderr = s.Output()
-	connector.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
-	if err := connector.Start(); err != nil {
-		s.Fatal(err)
-	}
-	s.Cleanup(func() { _ = connector.Wait() }) // the end of the test kills it
-	return postmark
-}
-
-func (s *sendingSession) writeFile(name, text string) {
-	s.Helper()
-	if err := os.WriteFile(filepath.Join(s.dir, name), []byte(text), 0o600); err != nil {
-		s.Fatal(err)
-	}
-}
-
-// sendUntilVia has each application send the customer's mail until a message leaves through the
-// given transport. After the first message, none may be deferred.
-func (s *sendingSession) sendUntilVia(transport string) {
+// sendCustomerMail has each application send one message from the customer's address. After the
+// first message, none may be deferred.
+func (s *sendingSession) sendCustomerMail() {
 	s.Helper()
 	for _, app := range s.apps {
-		s.waitUntil(app.language+" sends through "+transport, func() bool {
+		s.waitUntil(app.language+" sends", func() bool {
 			app.now += 20 // the cached answer expires
 			got := app.sendMail("org_9fK2", "help@wonka.example", s.deliver)
 			if len(s.messages) == 0 {
@@ -216,38 +145,44 @@ func (s *sendingSession) sendUntilVia(transport string) {
 			if got != "sent" || *last.sender.From != "help@wonka.example" {
 				s.Fatalf("%s: sendMail = %q from %s, want sent from the customer's address", app.language, got, *last.sender.From)
 			}
-			if last.transport != transport {
-				time.Sleep(maxScriptPollInterval) // each attempt costs a signature
-			}
-			return last.transport == transport
+			return true
 		})
 	}
-	s.Logf("message %d was sent through %s", len(s.messages), transport)
+}
+
+// checkHosts checks the SPF and MX records of m's bounce host, and the address of its link host.
+func (s *sendingSession) checkHosts(m deliveredMessage, spf, mx, linkAddr string) {
+	s.Helper()
+	check := func(host *string, qtype uint16, want string) {
+		s.Helper()
+		if host == nil || !strings.HasSuffix(*host, ".wonka.example") {
+			s.Fatalf("sender = %+v, want bounce and link hosts in the customer's domain", m.sender)
+		}
+		got, err := s.resolver(qtype)(*host)
+		if len(got) != 1 || !slices.Contains(strings.Fields(got[0]), want) {
+			s.Errorf("%s %s = %q, %v, want one record with %s", *host, dns.Type(qtype), got, err, want)
+		}
+	}
+	check(m.sender.Transports[0].ReturnPathDomain, dns.TypeTXT, spf)
+	check(m.sender.Transports[0].ReturnPathDomain, dns.TypeMX, mx)
+	check(m.sender.TrackingDomain, dns.TypeA, linkAddr)
 }
 
 // deliver is a [deliverFunc] that verifies and records each accepted message.
-func (s *sendingSession) deliver(transport api.Transport, sender api.Sender) bool {
+func (s *sendingSession) deliver(_ api.Transport, sender api.Sender) bool {
 	text := fmt.Appendf(nil, "From: %s\r\nTo: somebody@receiver.example\r\nSubject: News\r\n\r\nGood news!\r\n", *sender.From)
-	if sender.TrackingDomain != nil {
-		text = fmt.Appendf(text, "https://%s/news\r\n", *sender.TrackingDomain)
-	}
-	send := s.sendThroughOwnServer
-	if transport.Name != api.TransportSMTP {
-		send = s.vendors[transport.Name].Send
-	}
-	signed, err := send(*sender.SigningDomain, text)
+	signed, err := s.sign(*sender.SigningDomain, text)
 	if err != nil {
-		s.Logf("%s refused a message: %v", transport.Name, err)
-		return false
+		s.Fatal(err)
 	}
-	m := deliveredMessage{transport.Name, sender, signed}
+	m := deliveredMessage{sender, signed}
 	s.verify(m)
 	s.messages = append(s.messages, m)
 	return true
 }
 
-// sendThroughOwnServer signs text with the key that authd gives to mail servers.
-func (s *sendingSession) sendThroughOwnServer(domain string, text []byte) ([]byte, error) {
+// sign signs text with the key that authd gives to mail servers.
+func (s *sendingSession) sign(domain string, text []byte) ([]byte, error) {
 	signing, err := s.signer.GetSigningKeys(s.Context(), domain)
 	if err != nil || len(signing.Selectors) == 0 {
 		s.Fatalf("GetSigningKeys(%q) = %q, %v, want a key", domain, signing.NoKeyReason, err)
@@ -268,17 +203,17 @@ func (s *sendingSession) verify(m deliveredMessage) {
 	s.Helper()
 	results, err := dkim.VerifyWithOptions(bytes.NewReader(m.text), &dkim.VerifyOptions{LookupTXT: s.resolver(dns.TypeTXT)})
 	if err != nil || len(results) != 1 {
-		s.Fatalf("message through %s has %d signatures, %v, want one:\n%s", m.transport, len(results), err, m.text)
+		s.Fatalf("message has %d signatures, %v, want one:\n%s", len(results), err, m.text)
 	}
 	_, from, _ := strings.Cut(*m.sender.From, "@")
 	if r := results[0]; r.Err != nil || !dns.IsSubDomain(from+".", r.Domain+".") {
-		s.Fatalf("signature through %s by %s: %v, want a valid one that aligns with %s:\n%s", m.transport, r.Domain, r.Err, from, m.text)
+		s.Fatalf("signature by %s: %v, want a valid one that aligns with %s:\n%s", r.Domain, r.Err, from, m.text)
 	}
 }
 
 // resolver returns a function that looks up records of one type without a cache. It asks the
 // customers' DNS provider, and follows a CNAME record or a delegation to the first node.
-func (s *sendingSession) resolver(qtype uint16) vendortest.LookupFunc {
+func (s *sendingSession) resolver(qtype uint16) func(name string) ([]string, error) {
 	return func(name string) (values []string, err error) {
 		for _, flag := range []string{"-p 5310", "-p 5301"} {
 			server := "127.0.0.1:" + strings.TrimPrefix(s.portReplacer.Replace(flag), "-p ")
@@ -291,7 +226,7 @@ func (s *sendingSession) resolver(qtype uint16) vendortest.LookupFunc {
 				if txt, ok := rr.(*dns.TXT); ok {
 					values = append(values, strings.Join(txt.Txt, ""))
 				} else if rr.Header().Rrtype == qtype {
-					values = append(values, dns.Field(rr, 1))
+					values = append(values, dns.Field(rr, dns.NumField(rr)))
 				} else if alias, ok := rr.(*dns.CNAME); ok {
 					name = alias.Target
 				}

@@ -24,7 +24,7 @@ import (
 // higher speed, the leader's observations of a parent zone would expire before its next check.
 const faultEnvClockSpeedup = 20
 
-// TestInjectedFaultsAreReportedAsIssues injects twenty faults, one after another, and measures how
+// TestInjectedFaultsAreReportedAsIssues injects faults, one after another, and measures how
 // long each takes to appear in the API's list of issues. "authd status", the console and the
 // metrics must then show the same issue.
 func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
@@ -48,11 +48,10 @@ func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
 // secondary, into which a test injects faults.
 type faultEnv struct {
 	*internetEnv
-	parentZoneBackend   *dnsRelayBackend
-	secondary           *labSecondary
-	clockStart          time.Time // when the cluster's clock matched real time
-	sendConnectorReport func()    // sends a vendor connector's report; nil if none is running
-	browser             *http.Client
+	parentZoneBackend *dnsRelayBackend
+	secondary         *labSecondary
+	clockStart        time.Time // when the cluster's clock matched real time
+	browser           *http.Client
 }
 
 type injectedFault struct {
@@ -96,14 +95,14 @@ func startFaultEnv(l *lab) *faultEnv {
 }
 
 func (env *faultEnv) signingFaults() []injectedFault {
-	reportKeyInUse := func(signer *cluster, name, domain string, item, body map[string]any) {
+	reportKeyInUse := func(signer *cluster, name, domain string) {
 		var d domainResponse
 		env.mustRequest(1, "GET", "/v1/domains/"+domain+"?include_public_keys=true", nil, &d)
 		var selectors []string
 		for _, k := range d.Keys {
 			selectors = append(selectors, k.Selector)
 		}
-		item["domain"], item["selectors"], body["items"] = domain, selectors[:1], []any{item}
+		body := map[string]any{"items": []any{map[string]any{"domain": domain, "selectors": selectors[:1]}}}
 		env.eventually(labSettleTimeout, name+" reports", func() error {
 			r, err := signer.tryRequest(1, "POST", "/v1/signers/"+name+"/key-usage", body)
 			if err == nil && r.status/100 != 2 {
@@ -119,20 +118,9 @@ func (env *faultEnv) signingFaults() []injectedFault {
 			}
 		}},
 		{"A mail server keeps a key that was revoked", "mail_server_uses_revoked_keys", func() {
-			reportKeyInUse(env.withNewToken("--scope signer --enforces-from"), "mx-1", "c0.test", map[string]any{}, map[string]any{})
+			reportKeyInUse(env.withNewToken("--scope signer --enforces-from"), "mx-1", "c0.test")
 			env.runCommandLine("rotate c0.test --emergency --old-key-action revoke --reason stolen")
 		}},
-		{"Customers send through a vendor that has no connector", "no_connector", func() {
-			env.runCommandLine("pool add ses --transports ses --preset ses --region eu-central-1")
-			env.runCommandLine("add vendor.test --mode cname --pool ses")
-		}},
-		{"The vendor suspends the account", "vendor_account_problem", func() {
-			connector := env.withNewToken("--scope signer --transport ses")
-			env.sendConnectorReport = func() {
-				reportKeyInUse(connector, "ses", "vendor.test", map[string]any{"vendor_status": map[string]any{"state": "ready"}}, map[string]any{"vendor_account_status": map[string]any{"kind": "ses", "problem": "suspended"}})
-			}
-		}},
-		{"The vendor's connector stops", "connector_inactive", func() { env.sendConnectorReport = nil }},
 		{"A webhook's receiver is gone", "webhook_failing", func() {
 			env.runCommandLine("webhook add https://hooks.nowhere.test/authd")
 			env.runCommandLine("add late.test --mode cname")
@@ -246,12 +234,8 @@ func (env *faultEnv) overwriteFile(name, text string) {
 	}
 }
 
-// findIssue returns the first issue with the given code that node 1 lists. It first sends the
-// simulated connector's report, if there is a connector.
+// findIssue returns the first issue with the given code that node 1 lists.
 func (env *faultEnv) findIssue(code string) (api.Issue, error) {
-	if env.sendConnectorReport != nil {
-		env.sendConnectorReport()
-	}
 	var list api.IssueList
 	env.mustRequest(1, "GET", "/v1/issues", nil, &list)
 	var codes []string

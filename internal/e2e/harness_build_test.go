@@ -38,20 +38,14 @@ var builtPrograms struct {
 // program is built only once for each value of GOFLAGS.
 func buildAuthd(t *testing.T) (binary string) {
 	t.Helper()
-	return buildProgram(t, "authd")
-}
-
-// buildProgram is like buildAuthd, but builds the program in cmd/name.
-func buildProgram(t *testing.T, name string) (binary string) {
-	t.Helper()
-	binary = filepath.Join(t.TempDir(), name)
-	sharedPath := filepath.Join(filepath.Dir(os.Args[0]), fmt.Sprintf("%s-%08x", name, crc32.ChecksumIEEE([]byte(os.Getenv("GOFLAGS")))))
+	binary = filepath.Join(t.TempDir(), "authd")
+	sharedPath := filepath.Join(filepath.Dir(os.Args[0]), fmt.Sprintf("authd-%08x", crc32.ChecksumIEEE([]byte(os.Getenv("GOFLAGS")))))
 	builtPrograms.Lock()
 	defer builtPrograms.Unlock()
 	if !builtPrograms.done[sharedPath] {
-		tieTestCacheToSources(t, name)
-		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", sharedPath, "../../cmd/"+name).CombinedOutput(); err != nil {
-			t.Fatalf("build %s: %v\n%s", name, err, out)
+		tieTestCacheToSources(t)
+		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", sharedPath, "../../cmd/authd").CombinedOutput(); err != nil {
+			t.Fatalf("build authd: %v\n%s", err, out)
 		}
 		if builtPrograms.done == nil {
 			builtPrograms.done = map[string]bool{}
@@ -64,22 +58,22 @@ func buildProgram(t *testing.T, name string) (binary string) {
 	return binary
 }
 
-// tieTestCacheToSources makes a cached test result depend on the sources of cmd/name. The go
+// tieTestCacheToSources makes a cached test result depend on the sources of cmd/authd. The go
 // command records only the files that the test process itself opens or stats, not those that a
 // compiler started by the test reads. Directories are included so that a new file counts as a
 // change.
-func tieTestCacheToSources(t *testing.T, name string) {
+func tieTestCacheToSources(t *testing.T) {
 	t.Helper()
 	const format = `{{if and .Module .Module.Main}}
 		{{- range .GoFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
 		{{- range .SFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
 		{{- range .EmbedFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
 	{{- end}}`
-	list := exec.Command("go", "list", "-deps", "-f", format, "../../cmd/"+name)
+	list := exec.Command("go", "list", "-deps", "-f", format, "../../cmd/authd")
 	list.Stderr = os.Stderr
 	out, err := list.Output()
 	if err != nil {
-		t.Fatalf("list sources of %s: %v", name, err)
+		t.Fatalf("list sources of authd: %v", err)
 	}
 	paths := []string{"../../go.mod"}
 	for line := range strings.Lines(string(out)) {

@@ -53,19 +53,13 @@ type cluster struct {
 // alone if it is up to date.
 func (l *lab) buildAuthd(tags string) string {
 	l.Helper()
-	return l.buildProgram("authd", tags)
-}
-
-// buildProgram is like buildAuthd, but builds the program in cmd/name.
-func (l *lab) buildProgram(name, tags string) string {
-	l.Helper()
-	binary := filepath.Join(l.dir, name+"-"+tags)
-	sharedPath := filepath.Join(filepath.Dir(os.Args[0]), name+"-"+tags+os.Getenv("CGO_ENABLED"))
+	binary := filepath.Join(l.dir, "authd-"+tags)
+	sharedPath := filepath.Join(filepath.Dir(os.Args[0]), "authd-"+tags+os.Getenv("CGO_ENABLED"))
 	// The flag -buildvcs=false is needed because, in a user namespace, the repository may appear to
 	// belong to another user.
-	cmd := exec.Command("flock", sharedPath+".lock", "sh", "-ec", `go build -buildvcs=false -ldflags=-w -tags "$1" -o "$2" "../../cmd/$4"; cp "$2" "$3"`, "sh", tags, sharedPath, binary, name)
+	cmd := exec.Command("flock", sharedPath+".lock", "sh", "-ec", `go build -buildvcs=false -ldflags=-w -tags "$1" -o "$2" ../../cmd/authd; cp "$2" "$3"`, "sh", tags, sharedPath, binary)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		l.Fatalf("build %s: %v\n%s", name, err, out)
+		l.Fatalf("build authd: %v\n%s", err, out)
 	}
 	return binary
 }
@@ -88,10 +82,6 @@ func (l *lab) makeReleaseWithTags(part, tags string) (binary string) {
 	l.runProgram("install", "-D", binary, filepath.Join(programs, "amd64/authd"))
 	for _, platform := range []string{"arm64", "darwin-arm64"} {
 		l.writeFile("programs/"+platform+"/authd", "no test runs this")
-	}
-	// Linking the connector would slow down every lab. Its own tests build it.
-	for _, platform := range []string{"amd64", "arm64", "darwin-arm64"} {
-		l.writeFile("programs/"+platform+"/authd-connector", "no test runs this")
 	}
 	l.runProgram("go", "-C", "../../deploy/release", "build", "-buildvcs=false", "-o", filepath.Join(l.dir, "release"), ".")
 	cmd := exec.Command(filepath.Join(l.dir, "release"), "-version", "v0.0.0+1.g0", "-time", "1", "-programs", programs, "-out", filepath.Join(l.dir, "dist"), "-only", part)

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"encoding/base64"
+	"fmt"
 	"html"
 	"io"
 	"net/http"
@@ -83,4 +84,23 @@ func (o *singleNode) checkFallbackAddress(tenant string) {
 			o.Fatalf("sender of a domain without records = %q, %v, want %s", text, err, want)
 		}
 	}
+}
+
+var (
+	inlineMarkupPattern = regexp.MustCompile(`(?s)<(script|style).*?</(script|style)>|</?(b|strong|em|code|span|bdi|wbr|a)\b[^>]*>`)
+	whitespacePattern   = regexp.MustCompile(`\s+`)
+)
+
+// readPageText returns the body of an HTTP response without scripts, styles and inline tags, and
+// with white space collapsed. It returns an error for any status but 200.
+func readPageText(reply *http.Response, err error) (string, error) {
+	if err != nil {
+		return "", err
+	}
+	defer reply.Body.Close()
+	body, err := io.ReadAll(reply.Body)
+	if err == nil && reply.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s: %s", reply.Status, body)
+	}
+	return whitespacePattern.ReplaceAllString(html.UnescapeString(inlineMarkupPattern.ReplaceAllString(string(body), "")), " "), err
 }

@@ -3,9 +3,10 @@ package e2e
 import (
 	"bufio"
 	"context"
+	"crypto/rand"
+	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -16,7 +17,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -28,21 +28,20 @@ import (
 )
 
 // A fairnessFixture is a node together with the resources that its tenants share: a DNS provider, a
-// mail server, an Amazon SES account, and the mailbox for DMARC reports.
+// mail server, and the mailbox for DMARC reports.
 type fairnessFixture struct {
 	*singleNode
 	dnsProvider      *fakeDNSProvider
 	admin            *api.Client
 	browser          *http.Client
 	dmarcMailboxAddr string
-	sesURL           string // base URL of the fake SES
-	workDir          string // files of the agent and the connector
+	workDir          string // files of the agent
 }
 
 // TestAbusiveTenantsDoNotDelayCustomer has 200 free accounts exhaust every scarce resource. A
 // customer with a verified domain runs the same workload before and during the attack, and may be
-// slowed at most twofold. The test takes minutes, because Amazon SES allows one call per second,
-// and a DNS provider ten queries.
+// slowed at most twofold. The test takes minutes, because a DNS provider gets only ten queries per
+// second.
 //
 //	AUTHD_STRANGERS=1h go test ./internal/e2e -run AbusiveTenants -v -timeout 2h
 func TestAbusiveTenantsDoNotDelayCustomer(t *testing.T) {
@@ -113,7 +112,7 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 	f.mustRunCLI("zone", "add", "p-dns.test")
 	f.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
 	f.mustRunCLI("settings", "set", "--dmarc-report-host", "reports.p-dns.test")
-	f.startSigners()
+	f.startAgent()
 	return f
 }
 
@@ -141,9 +140,8 @@ func (f *fairnessFixture) clientWithToken(token string) *api.Client {
 	return c
 }
 
-// startSigners starts an agent for a simulated mail server that loads its key table on each reload,
-// a fake Amazon SES, and the connector for it.
-func (f *fairnessFixture) startSigners() {
+// startAgent starts an agent for a simulated mail server that loads its key table on each reload.
+func (f *fairnessFixture) startAgent() {
 	f.Helper()
 	write := func(name, text string, mode os.FileMode) {
 		f.Helper()
@@ -151,7 +149,6 @@ func (f *fairnessFixture) startSigners() {
 			f.Fatal(err)
 		}
 	}
-	write("amazon.key", "AKIAIOSFODNN7EXAMPLE\nwJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\n", 0o600)
 	write("reload", "#!/bin/sh\necho >>"+f.workDir+"/reloads\ncp "+f.workDir+"/files/KeyTable "+f.workDir+"/loaded.new && mv "+f.workDir+"/loaded.new "+f.workDir+"/loaded\n", 0o700)
 	head := fmt.Sprintf("nodes = [\"https://%s\"]\nca_file = %q\n", loopbackAddr(f.apiPort), filepath.Join(f.dir, "ca.pem"))
 	write("agent.toml", head+fmt.Sprintf(`token_file = "token"
@@ -163,25 +160,6 @@ reload_command = [%q]
 `, filepath.Join(f.workDir, "reload")), 0o600)
 	f.mustRunCLI("token", "add", "--scope", "signer", "--enforces-from", "--pools", "default", "--save", filepath.Join(f.workDir, "token"))
 	f.startProcess("agent", exec.Command(f.binary, "agent", "--config", filepath.Join(f.workDir, "agent.toml")))
-	requireSESPython(f.T)
-	f.dnsProvider.addRecord(f.T, "amazonses.com", "TXT", `"v=spf1 ip4:192.0.2.0/24 -all"`)
-	_, port, err := testPorts.allocate()
-	if err != nil {
-		f.Fatal(err)
-	}
-	f.sesURL = "http://" + loopbackAddr(port)
-	f.startProcess("ses", exec.Command(fakeSESPythonPath, "../../testdata/ses/ses.py", strconv.Itoa(port), filepath.Join(f.workDir, "calls"), strconv.Itoa(f.dnsProvider.port), strconv.Itoa(f.singleNode.dnsPort)))
-	write("ses.toml", head+fmt.Sprintf("state_key_file = \"state.key\"\n[[account]]\ntoken_file = \"ses.token\"\nvendor = \"ses\"\nname = \"ses\"\nstate_dir = \"ses\"\nregion = \"eu-central-1\"\ncredentials_file = \"amazon.key\"\nendpoint = %q\n", f.sesURL), 0o600)
-	f.mustRunCLI("pool", "add", "ses", "--open", "--transports", "ses", "--preset", "ses", "--region", "eu-central-1")
-	f.mustRunCLI("token", "add", "--scope", "signer", "--transport", "ses", "--save", filepath.Join(f.workDir, "ses.token"))
-	f.retryUntilOK("the fake SES", func() error {
-		reply, err := http.Post(f.sesURL+"/_ctl", "application/json", strings.NewReader(`{"find": 1}`))
-		if err == nil {
-			reply.Body.Close()
-		}
-		return err
-	})
-	f.startProcess("connector", exec.Command(buildProgram(f.T, "authd-connector"), "--config", filepath.Join(f.workDir, "ses.toml")))
 }
 
 // startProcess starts a program that is stopped when the test ends. If the test fails, the end of
@@ -200,7 +178,8 @@ func (f *fairnessFixture) startProcess(name string, c *exec.Cmd) {
 		f.Fatal(err)
 	}
 	f.Cleanup(func() {
-		stopProcess(c)
+		_ = c.Process.Signal(syscall.SIGTERM) // fails if the process has already exited
+		_ = c.Wait()
 		if text, err := os.ReadFile(log.Name()); f.Failed() && err == nil {
 			f.Logf("%s: …%s", name, text[max(0, len(text)-5000):])
 		}
@@ -226,7 +205,7 @@ func (f *fairnessFixture) retryUntilOK(op string, fn func() error) {
 
 // addTenantWithDomain adds a tenant with one domain, publishes the domain's records, and returns a
 // token for the tenant. Verification must be off.
-func (f *fairnessFixture) addTenantWithDomain(tenant, domain, pool string) (token string) {
+func (f *fairnessFixture) addTenantWithDomain(tenant, domain string) (token string) {
 	f.Helper()
 	ctx := f.Context()
 	if _, err := f.admin.AddTenant(ctx, api.AddTenantRequest{ID: tenant}); err != nil {
@@ -239,7 +218,7 @@ func (f *fairnessFixture) addTenantWithDomain(tenant, domain, pool string) (toke
 	var d api.AddDomainResult
 	f.retryUntilOK(domain, func() (err error) {
 		// On a busy machine, the node may have no spare key yet.
-		d, err = f.admin.AddDomain(ctx, api.NewDomain{Tenant: tenant, Domain: domain, Mode: api.ModeCNAME, Pool: pool})
+		d, err = f.admin.AddDomain(ctx, api.NewDomain{Tenant: tenant, Domain: domain, Mode: api.ModeCNAME})
 		return err
 	})
 	f.dnsProvider.addRequiredRecords(f.T, &d.Domain)
@@ -273,7 +252,7 @@ type verifiedCustomer struct {
 
 func (f *fairnessFixture) addVerifiedCustomer() *verifiedCustomer {
 	f.Helper()
-	c := &verifiedCustomer{fairnessFixture: f, client: f.clientWithToken(f.addTenantWithDomain("globex", "globex.example", ""))}
+	c := &verifiedCustomer{fairnessFixture: f, client: f.clientWithToken(f.addTenantWithDomain("globex", "globex.example"))}
 	d, err := f.admin.AddDomain(f.Context(), api.NewDomain{Tenant: "globex", Domain: "send.globex.example", Mode: api.ModeDelegated})
 	if err != nil {
 		f.Fatal(err)
@@ -297,7 +276,6 @@ func (c *verifiedCustomer) runWorkload(duration time.Duration) map[string][]time
 		c.changeRecord()
 		c.addDomainForMailServer()
 		c.timePagesAndDMARCMailbox()
-		c.addDomainAtSES()
 	}
 	return c.latenciesByOp
 }
@@ -402,36 +380,12 @@ func probeDMARCMailbox(ctx context.Context, mailbox, from string) error {
 	return nil
 }
 
-func (c *verifiedCustomer) addDomainAtSES() {
-	c.Helper()
-	name := fmt.Sprintf("shop.globex%d.example", c.round)
-	var d api.AddDomainResult
-	c.retryUntilOK(name, func() (err error) {
-		d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", Domain: name, Mode: api.ModeCNAME, Pool: "ses"})
-		return err
-	})
-	c.dnsProvider.addRequiredRecords(c.T, &d.Domain)
-	c.waitVerified(c.client, name)
-	deployed := func(selector string) bool {
-		reply, err := http.Get(c.sesURL + "/_ids")
-		if err != nil {
-			return false
-		}
-		defer reply.Body.Close()
-		var identities map[string]struct{ Sel, Status string }
-		err = json.NewDecoder(reply.Body).Decode(&identities)
-		return err == nil && identities[name].Sel == selector && identities[name].Status == "SUCCESS"
-	}
-	c.measure("a new domain's key is at SES", func() { c.waitKeyDeployed(name, deployed) })
-}
-
 // addAttackers creates free accounts, each with a subdomain of the same registered domain.
 func (f *fairnessFixture) addAttackers(accounts int) (list []*attacker) {
 	f.Helper()
-	pools := []string{"", "ses"}
 	for i := range accounts {
 		a := &attacker{fairnessFixture: f, index: i, tenant: fmt.Sprintf("evil-%d", i), domain: fmt.Sprintf("n%d.evil.example", i)}
-		a.token = f.addTenantWithDomain(a.tenant, a.domain, pools[i%len(pools)])
+		a.token = f.addTenantWithDomain(a.tenant, a.domain)
 		link, err := f.admin.AddSetupLink(f.Context(), a.domain, api.AddSetupLinkRequest{})
 		if err != nil {
 			f.Fatal(err)
@@ -547,4 +501,23 @@ func drainAndGetStatus(reply *http.Response, err error) int {
 	defer reply.Body.Close()
 	io.Copy(io.Discard, reply.Body)
 	return reply.StatusCode
+}
+
+// enableFastKeyGeneration makes the programs that the test builds derive valid RSA keys from
+// numPrimes precomputed primes. Each pair of primes yields a different key.
+func enableFastKeyGeneration(t *testing.T, dir string, numPrimes int) {
+	t.Helper()
+	t.Setenv("GOFLAGS", os.Getenv("GOFLAGS")+" -buildvcs=false -tags=lab")
+	t.Setenv("AUTHD_LAB_PRIMES", filepath.Join(dir, "primes"))
+	var primes []string
+	for range numPrimes / 2 {
+		key, err := rsa.GenerateKey(rand.Reader, 2048)
+		if err != nil {
+			t.Fatal(err)
+		}
+		primes = append(primes, key.Primes[0].Text(16), key.Primes[1].Text(16))
+	}
+	if err := os.WriteFile(filepath.Join(dir, "primes"), []byte(strings.Join(primes, "\n")), 0o600); err != nil {
+		t.Fatal(err)
+	}
 }
