@@ -1,6 +1,6 @@
 # Three authd nodes in containers, one per machine; see docs/how-to/containers.md. On the machine of
 # node-1, in the directory that contains mail-dns/node-1, run:
-#   AUTHD_VERSION=1.0.0-rc.2 docker compose up -d node-1
+#   AUTHD_VERSION=VERSION docker compose up -d node-1
 
 x-node: &node
   image: authd:${AUTHD_VERSION:?set it to the version that "docker load" printed}

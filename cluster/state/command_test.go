@@ -18,7 +18,7 @@ import (
 	"authd/zone"
 )
 
-// pinnedCommandNames lists every command code that has been released. The codes must never change,
+// pinnedCommandNames lists every command code. A code must not change once it is released,
 // because running clusters have them in their logs and snapshots.
 var pinnedCommandNames = map[apply.Code]string{
 	1: "SetSettings", 2: "Reschedule", 3: "CheckConsistency", 4: "SetCookieSecret", 5: "SetKEK",

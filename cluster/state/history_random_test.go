@@ -31,7 +31,7 @@ const (
 
 // TestOldRandomLogsReplayIdentically detects changes in behavior that are not gated by a storage
 // version. Such a change would make nodes of different releases diverge in their data or DNS
-// answers. Each release records random logs and the log of writeHistory, with a stateHash after
+// answers. Each storage version has random logs and the log of writeHistory, with a stateHash after
 // each entry.
 func TestOldRandomLogsReplayIdentically(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join(historyDir, "drawn-*.gz"))
@@ -59,7 +59,7 @@ func TestOldRandomLogsReplayIdentically(t *testing.T) {
 				st, _, _ = st.Apply(index, entries)
 				data = data[size:]
 				if !bytes.Equal(data[:stateHashLen], stateHash(st)) {
-					t.Fatalf("state after entry %d differs from the release that wrote it; the behavior of one of these commands changed without a storage version: %s", index, commandNames(entries))
+					t.Fatalf("state after entry %d differs from the recorded one; the behavior of one of these commands changed without a storage version: %s", index, commandNames(entries))
 				}
 				data = data[stateHashLen:]
 			}

@@ -21,22 +21,18 @@ import (
 	"authd/zone"
 )
 
-var updateHistoryFlag = flag.Bool("update", false, "write the snapshot and logs of the next release into testdata/history")
+var updateHistoryFlag = flag.Bool("update", false, "rewrite the snapshot and logs of the newest storage version in testdata/history")
 
 const historyDir = "../../testdata/history"
 
-// TestOldSnapshotsAndLogsOpen checks that this release reads the snapshots of earlier releases, and
-// that replaying their logs produces the same state. Each release adds a snapshot and a log to
-// testdata/history. Existing files must never change.
+// TestOldSnapshotsAndLogsOpen checks that the recorded snapshot of each storage version can be read,
+// and that replaying its log produces the same state. Until a version has been released, it may
+// change, and -update rewrites its files.
 func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 	if *updateHistoryFlag {
-		released, err := filepath.Glob(historyDir + "/../releases/v*")
-		if err != nil {
-			t.Fatal(err)
-		}
-		next := strconv.Itoa(len(released) + 1)
-		writeHistory(t, filepath.Join(historyDir, "state-"+next))
-		writeRandomLogs(t, filepath.Join(historyDir, "state-"+next+".log"), filepath.Join(historyDir, "drawn-"+next+".gz"))
+		version := strconv.Itoa(MaxStorageVersion)
+		writeHistory(t, filepath.Join(historyDir, "state-"+version))
+		writeRandomLogs(t, filepath.Join(historyDir, "state-"+version+".log"), filepath.Join(historyDir, "drawn-"+version+".gz"))
 	}
 	snapshots, err := filepath.Glob(filepath.Join(historyDir, "state-*.snapshot"))
 	if err != nil || len(snapshots) == 0 {
@@ -54,7 +50,7 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 			}
 			replayed := replayLog(t, strings.TrimSuffix(path, ".snapshot")+".log")
 			if !bytes.Equal(mustSnapshot(t, loaded), mustSnapshot(t, replayed)) {
-				t.Error("replaying the log no longer produces the recorded snapshot, so nodes of different releases would diverge")
+				t.Error("replaying the log no longer produces the recorded snapshot, so nodes of different builds would diverge; if this storage version is unreleased, run this test with -update")
 			}
 			checkStateInvariants(t, loaded)
 			if d, _ := loaded.SigningDomainFor(mustName("brought.test"), AllDomainsFilter()); d == nil || d.ID != testID(5) {
@@ -217,7 +213,7 @@ func TestRecordedLogHasEveryCommandType(t *testing.T) {
 		}
 	}
 	if len(missing) > 0 {
-		t.Errorf("history log has no entry for %v; add them to commandsOfRemainingTypes and regenerate the files before the release (go test ./cluster/state -run OldSnapshots -update)", missing)
+		t.Errorf("history log has no entry for %v; add them to commandsOfRemainingTypes and regenerate the files (go test ./cluster/state -run OldSnapshots -update)", missing)
 	}
 }
 

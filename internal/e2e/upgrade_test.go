@@ -38,20 +38,10 @@ type upgradeCluster struct {
 // simulated next release.
 func startNextReleaseUpgrade(t *testing.T) *upgradeCluster {
 	t.Helper()
-	return startUpgradeCluster(t, "today", func(path string) { buildWithEdits(t, path, fastUpgradeSourceEdits) },
-		"tomorrow", func(path string) {
-			buildWithEdits(t, path, slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
-		})
-}
-
-// startUpgradeCluster builds two binaries with the given file names, and starts a cluster with the
-// old one.
-func startUpgradeCluster(t *testing.T, oldName string, buildOld func(path string), newName string, buildNew func(path string)) *upgradeCluster {
-	t.Helper()
 	dir := t.TempDir()
-	u := &upgradeCluster{oldBinary: filepath.Join(dir, oldName), newBinary: filepath.Join(dir, newName), startTime: time.Now()}
-	buildOld(u.oldBinary)
-	buildNew(u.newBinary)
+	u := &upgradeCluster{oldBinary: filepath.Join(dir, "today"), newBinary: filepath.Join(dir, "tomorrow"), startTime: time.Now()}
+	buildWithEdits(t, u.oldBinary, fastUpgradeSourceEdits)
+	buildWithEdits(t, u.newBinary, slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
 	u.devCluster = &devCluster{T: t, binary: filepath.Join(dir, "authd")}
 	u.replaceBinary(u.oldBinary)
 	u.logStep("built")
