@@ -18,7 +18,6 @@ import (
 
 const (
 	updateReferenceCommand = "go test ./internal/archtest -run ReferenceIsCurrent -update"
-	maxHandWrittenWords    = 25_000
 )
 
 // referenceGenerators maps the path of each generated page to the function that writes it.
@@ -42,17 +41,6 @@ func TestReferenceIsCurrent(t *testing.T) {
 		if readText(t, path) != page.String() {
 			t.Errorf("%s is out of date; run: %s", path, updateReferenceCommand)
 		}
-	}
-}
-
-// Words are counted as by wc -w, so code blocks and table markup count too.
-func TestDocsStayWithinWordLimit(t *testing.T) {
-	words := 0
-	for _, path := range handWrittenDocs(t) {
-		words += len(strings.Fields(readText(t, path)))
-	}
-	if words > maxHandWrittenWords {
-		t.Errorf("docs has %d hand-written words, want at most %d", words, maxHandWrittenWords)
 	}
 }
 

@@ -61,13 +61,6 @@ var (
 // vaguePackageNames are package names that do not describe a package's contents.
 var vaguePackageNames = []string{"util", "utils", "common", "helper", "helpers", "misc", "shared", "base", "lib"}
 
-// Functions and files with more lines than these are listed in the test log. They are guidelines,
-// and do not fail the test.
-const (
-	longFunctionLines = 120
-	longFileLines     = 700
-)
-
 // A sourceFile is a parsed Go file of the repository.
 type sourceFile struct {
 	pkg, name string // such as "cluster/state" and "apply.go"
@@ -338,24 +331,6 @@ func requiresLabTag(t *testing.T, s *sourceFile) bool {
 		return with && !without
 	}
 	return false
-}
-
-// This test never fails. It logs long functions and files that may be worth splitting.
-func TestReportLongFunctionsAndFiles(t *testing.T) {
-	for _, s := range parsedSources(t) {
-		if lines := bytes.Count(s.text, []byte("\n")); lines > longFileLines {
-			t.Logf("%s has %d lines; consider splitting it", s.path(), lines)
-		}
-		for _, d := range s.file.Decls {
-			f, ok := d.(*ast.FuncDecl)
-			if !ok {
-				continue
-			}
-			if lines := s.fset.Position(f.End()).Line - s.fset.Position(f.Pos()).Line; lines > longFunctionLines {
-				t.Logf("%s: %s has %d lines", s.fset.Position(f.Pos()), f.Name.Name, lines)
-			}
-		}
-	}
 }
 
 // If a package comment has a "Where things are" section, every file that it lists must exist.

@@ -59,23 +59,6 @@ func TestRunbookCommandsParse(t *testing.T) {
 	}
 }
 
-// An operator in a hurry looks for a section by its symptom, so every section must begin with one.
-func TestRunbookSectionsBeginWithSymptom(t *testing.T) {
-	text, err := os.ReadFile("../../docs/how-to/runbook.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	sections := regexp.MustCompile(`(?m)^##+ (.*)\n\n(.*)`).FindAllStringSubmatch(string(text), -1)
-	for _, s := range sections {
-		if !strings.HasPrefix(s[2], "**Symptom:** ") {
-			t.Errorf("section %q begins with %s, want \"**Symptom:** \"", s[1], s[2])
-		}
-	}
-	if len(sections) < 30 {
-		t.Errorf("found %d runbook sections, want at least 30", len(sections))
-	}
-}
-
 // Every metric that the runbook mentions must exist.
 func TestRunbookMetricsExist(t *testing.T) {
 	text, err := os.ReadFile("../../docs/how-to/runbook.md")

@@ -14,7 +14,6 @@ import (
 
 // Whenever the leader postpones work because it is waiting for something outside the cluster, it
 // calls [term.waitExpired]. That ends the wait at its timeout, and raises an issue after an hour.
-// TestEveryLeaderWaitHasDeadline in package archtest finds code that waits without calling it.
 //
 // Only an emergency rotation measures its wait from a replicated time. The other waits deliberately
 // restart with each leader. They give one leader time to gather evidence, and a replicated time
