@@ -3,7 +3,6 @@ package apiserver_test
 import (
 	"fmt"
 	"net/http"
-	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -13,7 +12,6 @@ import (
 	"authd/api"
 	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/internal/apiserver/servertest"
 )
 
 // firstBadgeText returns the text of the first status badge below n, such as "Healthy".
@@ -123,12 +121,10 @@ func TestExplainListsAllMissingRecords(t *testing.T) {
 func TestConsoleUsesSuccessStyleOnlyForSuccess(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
-	receiver, _ := servertest.NewWebhookReceiver(t, http.StatusBadGateway)
-	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+receiver+`"}`)).Webhook
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
-	statusMessage := func(page, action string, form url.Values) (class, text string) {
-		for _, p := range b.submitForm(b.open("GET", page, nil), action, form).elements("p") {
+	statusMessage := func(page, action string) (class, text string) {
+		for _, p := range b.submitForm(b.open("GET", page, nil), action, nil).elements("p") {
 			if attribute(p, "role") == "status" && textContent(p) != "" {
 				return attribute(p, "class"), textContent(p)
 			}
@@ -140,12 +136,9 @@ func TestConsoleUsesSuccessStyleOnlyForSuccess(t *testing.T) {
 			env.SetCustomerRecords(d, "")
 		}
 		path := "/domains/" + d.ID
-		if class, message := statusMessage(path, path+"/check", nil); message == "" || strings.Contains(class, "good") != good {
+		if class, message := statusMessage(path, path+"/check"); message == "" || strings.Contains(class, "good") != good {
 			t.Errorf("check of %s with all records present = %t: message %q has class %q, want \"good\" only on success", path, good, message, class)
 		}
-	}
-	if class, message := statusMessage("/webhooks/"+hook.ID, "/webhooks/"+hook.ID+"/test", nil); message == "" || strings.Contains(class, "good") {
-		t.Errorf("failed webhook test: message %q has class %q, want a message without class \"good\"", message, class)
 	}
 }
 

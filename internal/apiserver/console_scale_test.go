@@ -96,7 +96,7 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 			b.signIn(env.TokensByScope[scope])
 			paths := []string{"/", "/domains", "/domains?state=pending", "/domains?state=missing_future_key_record", "/domains?state=needs_attention", "/domains?state=verified", "/search?q=customer-4", "/rotations", "/audit"}
 			if scope == "admin" {
-				paths = append(paths, "/domains/customer-5.example", "/domains/customer-5.example/rotate", "/tenants", "/tenants/acme", "/tenants/globex", "/cluster")
+				paths = append(paths, "/domains/customer-5.example", "/tenants", "/tenants/acme", "/tenants/globex", "/cluster")
 			}
 			for _, path := range paths {
 				c := cost{minDuration: time.Hour}

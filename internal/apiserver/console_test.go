@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -169,7 +168,7 @@ func (b *browser) submitForm(p htmlPage, action string, values url.Values) htmlP
 		filled := url.Values{}
 		for n := range form.Descendants() {
 			name := attribute(n, "name")
-			if n.Type != html.ElementNode || name == "" || (attribute(n, "type") == "radio" || attribute(n, "type") == "checkbox") && !slices.ContainsFunc(n.Attr, func(a html.Attribute) bool { return a.Key == "checked" }) {
+			if n.Type != html.ElementNode || name == "" {
 				continue
 			}
 			filled.Set(name, attribute(n, "value"))
@@ -230,15 +229,14 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 				}
 				for _, form := range p.elements("form") {
 					target := attribute(form, "action")
-					if scope == "support" && (strings.HasSuffix(target, "/check") || strings.HasSuffix(target, "/setup-link") || strings.HasPrefix(target, "/domains") && !strings.HasPrefix(target, "/domains/")) {
-						continue
-					}
-					if isWrite := attribute(form, "method") == "post" && attribute(form, "action") != "/logout" && attribute(form, "action") != "/check-delegation"; isWrite && scope != "admin" && scope != "tenant:acme" {
-						t.Errorf("page %s has a form for %s, which the token may not use", path, attribute(form, "action"))
+					isWrite := attribute(form, "method") == "post" && target != "/logout" && target != "/check-delegation"
+					isSupportTask := strings.HasSuffix(target, "/check") || strings.HasSuffix(target, "/setup-link")
+					if isWrite && (!isSupportTask || scope == "read") {
+						t.Errorf("page %s has a form for %s, which the token may not use", path, target)
 					}
 				}
 			}
-			want := map[string]int{"admin": 40, "read": 25, "support": 25, "tenant:acme": 25, "signer": 1, "backup": 1, "tls_proxy": 1}[scope]
+			want := map[string]int{"admin": 25, "read": 25, "support": 25, "tenant:acme": 25, "signer": 1, "backup": 1, "tls_proxy": 1}[scope]
 			if len(seen) < want {
 				t.Errorf("%d pages are reachable, want at least %d", len(seen), want)
 			}
@@ -254,9 +252,9 @@ func TestConsolePageAccessByScope(t *testing.T) {
 	d, rotation := env.addSampleData()
 	paths := []string{
 		"/", "/search?q=initech", "/domains", "/domains/" + d.ID, "/domains/" + d.ID + "/history", "/tenants", "/tenants/acme", "/rotations", "/rotations/" + rotation,
-		"/rotations/" + rotation + "/domains", "/cluster", "/audit", "/domains/" + d.ID + "/rotate", "/tenants/acme/suspend", "/rotations/" + rotation + "/abort", "/new/domain", "/new/token",
+		"/rotations/" + rotation + "/domains", "/cluster", "/audit",
 	}
-	for scope, want := range map[string]string{"admin": "11111111111111111", "read": "11111111111000000", "tenant:acme": "11111111110110110", "tenant:globex": "11100101000100010", "signer": "10000000000000000", "backup": "10000000000000000"} {
+	for scope, want := range map[string]string{"admin": "111111111111", "read": "111111111110", "tenant:acme": "111111111101", "tenant:globex": "111001010001", "signer": "100000000000", "backup": "100000000000"} {
 		b := newBrowser(env)
 		b.signIn(env.TokensByScope[scope])
 		got := ""
@@ -353,7 +351,8 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
 	before := env.EncodedState()
-	page := b.open("GET", "/tenants/acme/suspend", nil)
+	page := b.open("GET", "/domains/"+d.ID, nil)
+	action := "/domains/" + d.ID + "/setup-link"
 	token := ""
 	for _, input := range page.elements("input") {
 		if attribute(input, "name") == "csrf" {
@@ -361,12 +360,12 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 		}
 	}
 	for _, form := range []url.Values{{}, {"csrf": {""}}, {"csrf": {token + "A"}}, {"csrf": {token[1:]}}} {
-		if p := b.open("POST", "/tenants/acme/suspend", form); p.status != http.StatusForbidden || !strings.Contains(p.mainText, "Nothing was changed") {
+		if p := b.open("POST", action, form); p.status != http.StatusForbidden || !strings.Contains(p.mainText, "Nothing was changed") {
 			t.Errorf("POST with %v = %d, want 403: %s", form, p.status, p.mainText)
 		}
 	}
 	for _, site := range []string{"cross-site", "same-site"} {
-		r := httptest.NewRequest("POST", "https://console.example/domains/"+d.ID+"/delete", strings.NewReader(url.Values{"csrf": {token}}.Encode()))
+		r := httptest.NewRequest("POST", "https://console.example"+action, strings.NewReader(url.Values{"csrf": {token}}.Encode()))
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		r.Header.Set("Sec-Fetch-Site", site)
 		r.AddCookie(b.cookies["__Host-authd"])
@@ -379,8 +378,8 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 	if string(env.EncodedState()) != string(before) {
 		t.Error("a rejected form changed the state")
 	}
-	if p := b.submitForm(page, "/tenants/acme/suspend", url.Values{"reason": {"did not pay"}}); p.status != http.StatusOK || !strings.Contains(p.mainText, "Suspended") {
-		t.Errorf("POST of the genuine form = %d, want 200 and a suspended tenant: %s", p.status, p.mainText)
+	if p := b.submitForm(page, action, nil); p.status != http.StatusOK || !strings.Contains(p.mainText, "/s/") {
+		t.Errorf("POST of the genuine form = %d, want 200 and a setup link: %s", p.status, p.mainText)
 	}
 }
 
@@ -395,8 +394,8 @@ func TestConsoleEscapesUserInput(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
 	for _, path := range []string{
-		"/", "/domains", "/domains/" + d.ID, "/tenants", "/tenants/evil", "/audit", "/rotations", "/tenants/evil/suspend", "/search?q=" + url.QueryEscape(evil),
-		"/new/domain?domain=" + url.QueryEscape(evil), "/domains?tenant=" + url.QueryEscape(evil), "/login?next=" + url.QueryEscape(evil), "/domains/" + url.PathEscape(evil), "/?done=" + url.QueryEscape(evil),
+		"/", "/domains", "/domains/" + d.ID, "/tenants", "/tenants/evil", "/audit", "/rotations", "/search?q=" + url.QueryEscape(evil),
+		"/domains?tenant=" + url.QueryEscape(evil), "/login?next=" + url.QueryEscape(evil), "/domains/" + url.PathEscape(evil),
 	} {
 		p := b.open("GET", path, nil)
 		for _, n := range p.elements("script") {

@@ -12,11 +12,10 @@ import (
 	"authd/internal/leader"
 )
 
-// A failing webhook appears in the overview, and its page shows the cause and the available
-// actions.
+// A failing webhook appears in the overview, and its page shows the cause and the remedy.
 func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	env := newTestEnv(t)
-	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusBadGateway)
+	const url = "https://hooks.example/authd"
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`)).Webhook
 	failing := accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime}}}
 	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "webhooks"}, failing); err != nil {
@@ -34,10 +33,7 @@ func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	if !strings.Contains(p.mainText, "500 <b>out of order</b>") {
 		t.Errorf("webhook page = %s, want the receiver's last response", p.mainText)
 	}
-	if tested := b.submitForm(p, "/webhooks/"+hook.ID+"/test", nil); !strings.Contains(tested.mainText, "status 502") || nextRequest().Message(t).Type != api.WebhookTest {
-		t.Errorf("page after a test message = %s, want status 502 and a delivered test message", tested.mainText)
-	}
-	if replayed := b.submitForm(p, "/webhooks/"+hook.ID+"/replay", nil); !strings.Contains(replayed.mainText, "Delivery is being retried now.") || !strings.Contains(replayed.mainText, "Healthy") {
-		t.Errorf("page after a replay = %s, want a confirmation and the state Healthy", replayed.mainText)
+	if want := "authd webhook replay " + hook.ID; !strings.Contains(p.mainText, want) {
+		t.Errorf("webhook page = %s, want the command %q", p.mainText, want)
 	}
 }

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"net/http"
 	"net/url"
 	"time"
 
@@ -92,7 +91,7 @@ func (req *request) serveAudit() error {
 	}
 	names := req.loadTokenNotes()
 	p := auditPage{
-		HasOlderInFiles: list.NextCursor == nil && list.OldestSeq > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canEditDomains(),
+		HasOlderInFiles: list.NextCursor == nil && list.OldestSeq > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canViewWebhooks(),
 		ManualFilter: filterLink{Path: urlWith("manual", ifElse(filter.ManualOnly, "", "1")), Name: "Manual changes", Current: filter.ManualOnly},
 		From:         query.Get("since"), To: query.Get("until"), OtherParams: auditFilterParams(query),
 	}
@@ -107,61 +106,10 @@ func (req *request) serveAudit() error {
 	for _, e := range list.Items {
 		row := newEventRow(req.now, e, names)
 		row.ActorURL = urlWith("actor", e.Actor)
-		if e.Undo() != nil && req.canEditDomains() {
-			row.UndoURL = "/audit/" + formatSeq(e.Seq) + "/undo"
-		}
 		p.Events = append(p.Events, row)
 	}
 	if list.NextCursor != nil {
 		p.NextURL = urlWith("before", formatSeq(*list.NextCursor))
 	}
 	return req.render("/audit", "audit", p)
-}
-
-// findUndo returns the event in the request's path, and the request that undoes it.
-func (req *request) findUndo() (e api.Event, u *api.UndoRequest, err error) {
-	seq, err := parseSeq(req.r.PathValue("id"))
-	if err != nil || seq == 0 {
-		return e, nil, badParamError("sequence number", req.r.PathValue("id"))
-	}
-	page, err := req.ListAuditEvents(req.ctx, api.AuditFilter{}, int64(seq)-1, 1)
-	if err != nil {
-		return e, nil, err
-	}
-	if len(page.Items) > 0 && page.Items[0].Seq == seq {
-		e = page.Items[0]
-		u = e.Undo()
-	}
-	if u == nil {
-		return e, nil, &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Detail: "this change cannot be undone"}
-	}
-	return e, u, nil
-}
-
-func confirmUndo(req *request) (confirmPage, error) {
-	e, u, err := req.findUndo()
-	if err != nil {
-		return confirmPage{}, err
-	}
-	p := confirmPage{Back: pageLink{"/audit", "Audit log"}, Title: "Undo this change?", SubmitLabel: "Undo change", Fields: []formField{reasonField(false)}}
-	effect := "This restores the previous values and overwrites any later changes to them."
-	if u.Method == http.MethodDelete {
-		effect = "This deletes the object that the change added, even if it is now in use."
-	}
-	p.Effects = [][]textPart{describeEvent(req.now, e), textWithValues(effect)}
-	if len(u.Body) > 0 {
-		p.Effects = append(p.Effects, textWithValues("API request: "+u.Method+" "+u.Path+" "+string(u.Body)))
-	}
-	return p, nil
-}
-
-func runUndo(req *request) error {
-	_, u, err := req.findUndo()
-	if err == nil {
-		err = req.Undo(req.ctx, *u, req.reasonOption())
-	}
-	if err != nil {
-		return err
-	}
-	return req.redirect("/audit", "")
 }

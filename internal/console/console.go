@@ -21,9 +21,6 @@ type consoleFrame struct {
 	Sections         []navSection
 	TokenDescription string // the token's owner and permissions
 	SearchQuery      string // text in the search box
-	Notice           string // reports the success of the previous action
-	Warning          string // reports a problem that a check found
-	Alert            string // reports that the previous action failed
 }
 
 // A navSection is an entry in the console's navigation bar.
@@ -33,37 +30,31 @@ type navSection struct{ Path, Name string }
 func (h *Handler) Register(mux *http.ServeMux) {
 	h.registerLogin(mux)
 	for pattern, serve := range map[string]func(*request) error{
-		"GET /{$}":                       (*request).serveOverview,
-		"GET /search":                    (*request).serveSearch,
-		"GET /mail-check":                (*request).serveMailCheck,
-		"GET /domains":                   (*request).serveDomains,
-		"GET /dns-failures":              (*request).serveDNSFailures,
-		"GET /domains.csv":               (*request).serveDomainsCSV,
-		"GET /domains/{domain}":          (*request).serveDomain,
-		"GET /domains/{domain}/history":  (*request).serveDomainHistory,
-		"GET /pools/{pool}":              (*request).servePool,
-		"GET /tenants":                   (*request).serveTenants,
-		"GET /tenants/{tenant}":          (*request).serveTenant,
-		"GET /rotations":                 (*request).serveRotations,
-		"GET /rotations/{id}":            (*request).serveRotation,
-		"GET /rotations/{id}/domains":    (*request).serveRotationDomains,
-		"GET /cluster":                   (*request).serveCluster,
-		"GET /audit":                     (*request).serveAudit,
-		"GET /webhooks":                  (*request).serveWebhooks,
-		"GET /webhooks/{id}":             (*request).serveWebhook,
-		"POST /webhooks/{id}/test":       (*request).serveTestWebhook,
-		"POST /webhooks/{id}/replay":     (*request).serveResumeWebhook,
-		"POST /domains/{domain}/check":   (*request).serveDNSCheck,
-		"POST /check-delegation":         (*request).serveZoneDelegation,
-		"GET /domains/{domain}/{action}": (*request).serveConfirmPage,
+		"GET /{$}":                          (*request).serveOverview,
+		"GET /search":                       (*request).serveSearch,
+		"GET /mail-check":                   (*request).serveMailCheck,
+		"GET /domains":                      (*request).serveDomains,
+		"GET /dns-failures":                 (*request).serveDNSFailures,
+		"GET /domains.csv":                  (*request).serveDomainsCSV,
+		"GET /domains/{domain}":             (*request).serveDomain,
+		"GET /domains/{domain}/history":     (*request).serveDomainHistory,
+		"GET /pools/{pool}":                 (*request).servePool,
+		"GET /tenants":                      (*request).serveTenants,
+		"GET /tenants/{tenant}":             (*request).serveTenant,
+		"GET /rotations":                    (*request).serveRotations,
+		"GET /rotations/{id}":               (*request).serveRotation,
+		"GET /rotations/{id}/domains":       (*request).serveRotationDomains,
+		"GET /cluster":                      (*request).serveCluster,
+		"GET /audit":                        (*request).serveAudit,
+		"GET /webhooks":                     (*request).serveWebhooks,
+		"GET /webhooks/{id}":                (*request).serveWebhook,
+		"POST /domains/{domain}/check":      (*request).serveDNSCheck,
+		"POST /check-delegation":            (*request).serveZoneDelegation,
+		"POST /domains/{domain}/setup-link": (*request).serveSetupLink,
+		"GET /domains/{domain}/check":       (*request).redirectToDomain,
+		"GET /domains/{domain}/setup-link":  (*request).redirectToDomain,
 	} {
 		mux.HandleFunc(pattern, h.requireLogin(serve))
-	}
-	for _, pattern := range []string{"/domains/{domain}/{action}", "/tenants/{tenant}/{action}", "/rotations/{id}/{action}", "/audit/{id}/{action}", "/new/{action}"} {
-		if !strings.HasPrefix(pattern, "/domains/") {
-			mux.HandleFunc("GET "+pattern, h.requireLogin((*request).serveConfirmPage))
-		}
-		mux.HandleFunc("POST "+pattern, h.requireLogin((*request).serveAction))
 	}
 }
 
@@ -78,8 +69,6 @@ type request struct {
 	token api.Token
 	frame consoleFrame
 	now   time.Time // in the browser's time zone
-
-	warnings []string // the API's warnings about the changes that this request made
 }
 
 // requireLogin returns a handler that calls serve for a logged-in user, and redirects others to the
@@ -99,7 +88,7 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 			return
 		}
 		req := &request{h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
-		req.Client = h.apiClient(r, s.token, func(text string) { req.warnings = append(req.warnings, req.formatSentence(text)) })
+		req.Client = h.config.Client(r, s.token)
 		if req.token, err = req.GetCurrentToken(req.ctx); api.HasCode(err, api.CodeUnauthorized) {
 			clearSessionCookie(w, r)
 			h.redirectToLogin(w, r, "expired")
@@ -109,7 +98,7 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 			h.rejectForgedForm(w, r)
 			return
 		}
-		req.frame = consoleFrame{CSRFToken: s.csrfToken, TimeZone: req.now.Location(), TokenDescription: describeToken(req.token), Notice: successNotices[r.FormValue("done")]}
+		req.frame = consoleFrame{CSRFToken: s.csrfToken, TimeZone: req.now.Location(), TokenDescription: describeToken(req.token)}
 		for _, sec := range navSections {
 			if sec.allowed(req) {
 				req.frame.Sections = append(req.frame.Sections, sec.navSection)
@@ -176,21 +165,21 @@ func (req *request) canReadAll() bool {
 
 // canDoSupportTasks reports whether the token may run DNS checks and create setup links.
 func (req *request) canDoSupportTasks() bool {
-	return req.canEditDomains() || req.token.Scope == "support"
+	return req.isAdmin() || req.token.Scope == "support" || req.ownTenant() != ""
 }
 
-// canEditDomains reports whether the token may change the domains that it can see.
-func (req *request) canEditDomains() bool { return req.isAdmin() || req.ownTenant() != "" }
+// canViewWebhooks reports whether the token may read webhooks.
+func (req *request) canViewWebhooks() bool { return req.isAdmin() || req.ownTenant() != "" }
 
 // navSections lists the entries of the navigation bar, and who may see each.
 var navSections = []struct {
 	navSection
 	allowed func(*request) bool
 }{
-	{navSection{"/", "Overview"}, func(req *request) bool { return req.canReadAll() || req.canEditDomains() }},
-	{navSection{"/domains", "Domains"}, func(req *request) bool { return req.canReadAll() || req.canEditDomains() }},
+	{navSection{"/", "Overview"}, func(req *request) bool { return req.canReadAll() || req.ownTenant() != "" }},
+	{navSection{"/domains", "Domains"}, func(req *request) bool { return req.canReadAll() || req.ownTenant() != "" }},
 	{navSection{"/tenants", "Tenants"}, (*request).canReadAll},
-	{navSection{"/rotations", "Rotations"}, func(req *request) bool { return req.canReadAll() || req.canEditDomains() }},
+	{navSection{"/rotations", "Rotations"}, func(req *request) bool { return req.canReadAll() || req.ownTenant() != "" }},
 	{navSection{"/cluster", "Cluster"}, (*request).canReadAll},
 	{navSection{"/audit", "Audit log"}, (*request).canDoSupportTasks},
 }
@@ -232,34 +221,10 @@ func (req *request) renderStatus(status int, sectionPath, name string, data any)
 	req.h.render(req.w, status, name, webui.FetchAppearance(req.ctx, req.Client), &req.frame, data)
 }
 
-// setNoticeOrWarning shows text as a success notice if ok is true, and otherwise as a warning.
-func (req *request) setNoticeOrWarning(ok bool, text string) {
-	if ok {
-		req.frame.Notice = text
-	} else {
-		req.frame.Warning = text
-	}
-}
-
-// redirect ends a form submission with a redirect, so that the user can reload the resulting page.
-// path may contain untrusted input. notice is a key of [successNotices], or "". If the API returned
-// warnings, which a redirect would lose, it shows them with a link to path instead.
-func (req *request) redirect(path string, notice string) error {
-	if len(req.warnings) > 0 {
-		return req.render("", "warnings", warningsPage{successNotices[notice], req.warnings, safeRedirectPath(path)})
-	}
-	if notice != "" {
-		path += "?done=" + notice
-	}
+// redirect redirects to path, which may contain untrusted input. It always returns nil.
+func (req *request) redirect(path string) error {
 	http.Redirect(req.w, req.r, safeRedirectPath(path), http.StatusSeeOther)
 	return nil
-}
-
-// A warningsPage is the data of the page that shows the API's warnings about an applied change.
-type warningsPage struct {
-	Notice   string
-	Warnings []string
-	NextPath string
 }
 
 // An errorPage is the data of the page that explains an error.

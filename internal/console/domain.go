@@ -34,11 +34,15 @@ type domainPage struct {
 	Tenant               api.Tenant
 	History              []eventRow
 	NumEvents            int
-	CanEdit              bool
 	CanSupport           bool
-	IsAdmin              bool
-	CanRollBack          bool
-	DangerLinks          []pageLink // actions that can stop mail or cannot be undone
+	Commands             []command
+	CheckResult          checkResult
+}
+
+// A checkResult is the message about a DNS check that has just run.
+type checkResult struct {
+	Class string // "good", "bad" if the check itself failed, or ""
+	Text  string
 }
 
 type recordRow struct {
@@ -71,25 +75,29 @@ type keyHolderRow struct {
 // Without it, a node that is down would delay the page for longer.
 const keyUsageTimeout = 700 * time.Millisecond
 
-func (req *request) serveDomain() error { return req.renderDomain(nil) }
+func (req *request) serveDomain() error { return req.renderDomain(nil, checkResult{}) }
+
+// redirectToDomain answers a browser that refreshes the result of a form.
+func (req *request) redirectToDomain() error {
+	return req.redirect("/domains/" + url.PathEscape(req.r.PathValue("domain")))
+}
 
 // serveDNSCheck checks the customer's DNS and shows the domain with the result.
 func (req *request) serveDNSCheck() error {
 	result, err := req.VerifyDomain(req.ctx, req.r.PathValue("domain"))
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeUpstreamDNSFailure {
-		req.frame.Alert = req.formatSentence(p.Detail)
-		return req.renderDomain(&api.Domain{DNSCheck: &api.DNSCheck{LastCheckAt: &req.now, UnreachableSince: &req.now}})
+		unreachable := &api.Domain{DNSCheck: &api.DNSCheck{LastCheckAt: &req.now, UnreachableSince: &req.now}}
+		return req.renderDomain(unreachable, checkResult{"bad", req.formatSentence(p.Detail)})
 	}
 	if err != nil {
 		return err
 	}
-	req.setNoticeOrWarning(result.AllRecordsFound, req.formatSentence(result.Detail))
-	return req.renderDomain(&result.Domain)
+	return req.renderDomain(&result.Domain, checkResult{ifElse(result.AllRecordsFound, "good", ""), req.formatSentence(result.Detail)})
 }
 
 // renderDomain renders the domain's page. observed, if not nil, is the result of a DNS check that
 // has just run.
-func (req *request) renderDomain(observed *api.Domain) error {
+func (req *request) renderDomain(observed *api.Domain, result checkResult) error {
 	d, err := req.GetDomain(req.ctx, req.r.PathValue("domain"))
 	if err != nil {
 		return err
@@ -115,7 +123,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 	p := domainPage{
 		Domain: d, Path: "/domains/" + d.ID, MailCheckPath: mailCheckURL(d.Domain, d.Tenant), Badge: domainBadge(d), ShowTXTKeys: d.UsesTXTKeys, Keys: newKeyChart(timeline, canSign, req.now),
 		RotationDays: int(parseDurationOrZero(timeline.Policy.RotationPeriod) / (24 * time.Hour)), Tenant: tenant, NumEvents: len(timeline.Changes),
-		CanEdit: req.canEditDomains(), CanSupport: req.canDoSupportTasks(), IsAdmin: req.isAdmin(),
+		CanSupport: req.canDoSupportTasks(), Commands: domainCommands(d), CheckResult: result,
 	}
 	p.VerificationDisabled = d.Sending.HasWarning(api.DiagnosisVerificationDisabled) && observed == nil
 	p.PoolPath = req.poolPath(d.Pool)
@@ -140,12 +148,6 @@ func (req *request) renderDomain(observed *api.Domain) error {
 	if c := d.Compromised; c != nil {
 		p.Summary = strings.TrimSpace(describeCompromise(c, req.now) + " " + p.Summary)
 	}
-	p.CanRollBack = slices.ContainsFunc(d.Keys, func(k api.Key) bool {
-		return k.Stage == api.KeyRetired && k.RetiredAt != nil && req.now.Before(k.RetiredAt.Add(parseDurationOrZero(timeline.Policy.RollbackWindow)))
-	})
-	if p.CanEdit && d.State != api.DomainDeleting {
-		p.DangerLinks = p.dangerLinks()
-	}
 	for _, e := range slices.Backward(timeline.Changes) {
 		if len(p.History) == 8 {
 			break
@@ -153,24 +155,6 @@ func (req *request) renderDomain(observed *api.Domain) error {
 		p.History = append(p.History, newEventRow(req.now, e, names))
 	}
 	return req.render("/domains", "domain", p)
-}
-
-func (p *domainPage) dangerLinks() []pageLink {
-	list := []pageLink{{p.Path + "/emergency-rotate", "Replace a compromised key…"}}
-	for _, k := range p.Domain.Keys {
-		if k.Stage == api.KeyRetired {
-			list = append(list, pageLink{urlWithQuery(p.Path+"/revoke", url.Values{"key": {k.Selector}}), "Revoke key " + k.Selector + "…"})
-		}
-	}
-	list = append(list, pageLink{p.Path + "/revoke-setup-links", "Revoke setup links…"})
-	if p.IsAdmin {
-		list = append(list, pageLink{p.Path + "/transfer", "Transfer to another tenant…"})
-	}
-	list = append(list, pageLink{p.Path + "/delete", "Delete " + p.Domain.Domain + "…"})
-	if p.IsAdmin && !p.Tenant.Suspended {
-		list = append(list, pageLink{"/tenants/" + p.Tenant.ID + "/suspend", "Suspend tenant " + p.Tenant.Name + " and all its domains…"})
-	}
-	return list
 }
 
 // summarize returns the text below the page's heading.

@@ -240,16 +240,6 @@ func (req *request) formatSentence(text string) string {
 	return localizeTimes(req.now, i18n.ToSentence(text))
 }
 
-// textWithValues builds a sentence from parts that alternate between plain text and values.
-func textWithValues(parts ...string) (out []textPart) {
-	for i, text := range parts {
-		if text != "" {
-			out = append(out, textPart{text, i%2 == 1})
-		}
-	}
-	return out
-}
-
 // describeEvent returns the description of e as a sentence, with localized times.
 func describeEvent(now time.Time, e api.Event) (out []textPart) {
 	for _, part := range e.MessageParts() {
@@ -315,7 +305,6 @@ type eventRow struct {
 	Reason      string
 	Domain      string // shown in lists that cover several domains
 	ID          string
-	UndoURL     string // the confirmation page for undoing the event, or ""
 }
 
 func newEventRow(now time.Time, e api.Event, n tokenNotesByID) eventRow {

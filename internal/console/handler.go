@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"strings"
 	"time"
 
 	"authd/api"
@@ -66,22 +65,6 @@ func New(c Config) (*Handler, error) {
 
 // Assets implements [webui.Site].
 func (*Handler) Assets() (css, js string) { return styleSheet, script }
-
-// minDomainsForConfirmation is the number of affected domains from which a change needs
-// confirmation.
-const minDomainsForConfirmation = 10
-
-// apiClient returns an API client that uses token. It rejects a change that affects many domains
-// unless the form in r confirms that change. warn, if not nil, receives the API's warnings.
-func (h *Handler) apiClient(r *http.Request, token string, warn func(string)) *api.Client {
-	confirm := func(effect string) error {
-		if summary, _, _ := strings.Cut(effect, "\n"); r.PostFormValue("confirmed") != summary {
-			return &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmationRequired, Field: api.ConfirmThresholdHeader, Detail: effect}
-		}
-		return nil
-	}
-	return h.config.Client(r, token, &api.ConfirmOptions{DomainThreshold: minDomainsForConfirmation, Confirm: confirm, Warn: warn})
-}
 
 // page is the data of every template.
 type page struct {

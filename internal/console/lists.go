@@ -22,7 +22,6 @@ type domainsPage struct {
 	NextURL         string // empty on the last page
 	Tenant          string
 	Pool            string
-	CanEdit         bool
 	CSVURL          string
 	PoolPath        string // set if the list is filtered by a pool that the token may see
 	EmptyButHasMore bool   // no domain matched so far, but the scan continues on the next page
@@ -95,7 +94,7 @@ func (req *request) serveDomains() error {
 	query := req.r.URL.Query()
 	filter := req.domainFilter()
 	state := query.Get("state")
-	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool, CanEdit: req.canEditDomains()}
+	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool}
 	cursor := query.Get("cursor")
 	query.Del("cursor")
 	p.CSVURL = urlWithQuery("/domains.csv", query)
@@ -159,7 +158,6 @@ type searchPage struct {
 	Rows         []domainRow
 	Tenants      []api.Tenant
 	HasMore      bool
-	CanEdit      bool
 	CanViewAudit bool
 }
 
@@ -169,7 +167,7 @@ const maxSearchResults = 20
 func (req *request) serveSearch() error {
 	text := strings.TrimSpace(req.r.FormValue("q"))
 	if text == "" {
-		return req.redirect("/domains", "")
+		return req.redirect("/domains")
 	}
 	if strings.Contains(text, "@") {
 		http.Redirect(req.w, req.r, mailCheckURL(text, ""), http.StatusSeeOther)
@@ -185,16 +183,15 @@ func (req *request) serveSearch() error {
 		return err
 	}
 	if len(domains.Items) == 1 && len(tenants.Items) == 0 {
-		return req.redirect("/domains/"+domains.Items[0].ID, "")
+		return req.redirect("/domains/" + domains.Items[0].ID)
 	}
 	hasMore := domains.Truncated || tenants.NextCursor != ""
-	return req.render("/domains", "search", searchPage{text, req.domainRows(domains.Items), tenants.Items, hasMore, req.canEditDomains(), req.canDoSupportTasks()})
+	return req.render("/domains", "search", searchPage{text, req.domainRows(domains.Items), tenants.Items, hasMore, req.canDoSupportTasks()})
 }
 
 type tenantsPage struct {
 	Rows    []api.Tenant
 	NextURL string
-	IsAdmin bool
 }
 
 func (req *request) serveTenants() error {
@@ -202,7 +199,7 @@ func (req *request) serveTenants() error {
 	if err != nil {
 		return err
 	}
-	p := tenantsPage{Rows: list.Items, IsAdmin: req.isAdmin()}
+	p := tenantsPage{Rows: list.Items}
 	if list.NextCursor != "" {
 		p.NextURL = urlWithQuery("/tenants", url.Values{"cursor": {list.NextCursor}})
 	}
@@ -211,11 +208,9 @@ func (req *request) serveTenants() error {
 
 type tenantPage struct {
 	api.Tenant
-	Domains     []domainRow
-	HasMore     bool
-	IsAdmin     bool
-	CanEdit     bool
-	DangerLinks []pageLink
+	Domains  []domainRow
+	HasMore  bool
+	Commands []command
 }
 
 func (req *request) serveTenant() error {
@@ -228,10 +223,7 @@ func (req *request) serveTenant() error {
 		return err
 	}
 	slices.SortFunc(list.Items, api.Domain.CompareNames)
-	p := tenantPage{Tenant: t, Domains: req.domainRows(list.Items), HasMore: list.NextCursor != "", IsAdmin: req.isAdmin(), CanEdit: req.canEditDomains()}
-	if p.IsAdmin && !t.Suspended {
-		p.DangerLinks = []pageLink{{"/tenants/" + t.ID + "/suspend", "Suspend " + t.Name + "…"}}
-	}
+	p := tenantPage{Tenant: t, Domains: req.domainRows(list.Items), HasMore: list.NextCursor != "", Commands: tenantCommands(t)}
 	return req.render("/tenants", "tenant", p)
 }
 

@@ -63,7 +63,7 @@ func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 
 func (h *Handler) renderLogin(w http.ResponseWriter, r *http.Request, status int, form loginForm) {
 	form.HasProvider = h.config.Provider != nil
-	h.render(w, status, "login", webui.FetchAppearance(r.Context(), h.apiClient(r, "", nil)), nil, form)
+	h.render(w, status, "login", webui.FetchAppearance(r.Context(), h.config.Client(r, "")), nil, form)
 }
 
 // safeRedirectPath returns next if it is a path within the console, and otherwise "/". That
@@ -94,7 +94,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	// Token logins are not rate limited. A token has 256 random bits, so guessing is hopeless, and
 	// a limit would affect colleagues who share an address.
-	_, err := h.apiClient(r, token, nil).GetCurrentToken(r.Context())
+	_, err := h.config.Client(r, token).GetCurrentToken(r.Context())
 	if api.HasCode(err, api.CodeUnauthorized) {
 		reject(http.StatusUnauthorized, "This token is invalid. It may have expired or be restricted to other IP addresses.")
 		return
@@ -155,7 +155,7 @@ func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 // renderPostLoginRedirect renders a page that immediately refreshes to next.
 func (h *Handler) renderPostLoginRedirect(w http.ResponseWriter, r *http.Request, next string) {
 	w.Header().Set("Refresh", "0; url="+next)
-	h.render(w, http.StatusOK, "signed-in", webui.FetchAppearance(r.Context(), h.apiClient(r, "", nil)), nil, nil)
+	h.render(w, http.StatusOK, "signed-in", webui.FetchAppearance(r.Context(), h.config.Client(r, "")), nil, nil)
 }
 
 // isCrossOrigin reports whether r is a form submission from another origin.

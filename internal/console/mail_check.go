@@ -13,7 +13,6 @@ type mailCheckPage struct {
 	ResponsibleName string // who must fix the problem, or ""
 	Path            string // of the domain's page
 	OfferSetupLink  bool   // the customer must act, and the token may create links
-	OfferAddDomain  bool   // the domain does not exist, and the token may add it
 	OfferAuditLink  bool   // the domain does not exist, and the token may search the audit log for it
 
 	Warnings []string // about compromised keys
@@ -71,7 +70,6 @@ func (req *request) serveMailCheck() error {
 		p.Problem.Message = localizeTimes(req.now, p.Problem.Message)
 		p.ResponsibleName = responsiblePartyLabels[p.Problem.Responsible]
 		p.OfferSetupLink = p.DomainID != "" && p.Problem.Responsible == api.ResponsibleCustomer && req.canDoSupportTasks()
-		p.OfferAddDomain = p.DomainID == "" && req.canEditDomains()
 		p.OfferAuditLink = p.DomainID == "" && req.canDoSupportTasks()
 	}
 	return req.render("/domains", "mail-check", p)

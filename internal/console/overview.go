@@ -26,7 +26,6 @@ type overviewPage struct {
 	Leader           string
 	LowUrgencyIssues []string             // messages of the issues with urgency "later"
 	FirstSteps       *gettingStartedGuide // set only while the platform has no domains
-	CanEdit          bool
 	CanViewAudit     bool
 }
 
@@ -42,14 +41,14 @@ type attentionItem struct {
 }
 
 func (req *request) serveOverview() error {
-	if !req.canReadAll() && !req.canEditDomains() {
+	if !req.canReadAll() && req.ownTenant() == "" {
 		return req.render("", "error", errorPage{Title: "This token cannot use the console", Text: "You are signed in as " + req.frame.TokenDescription + ". Sign in with a token that has scope admin, support, read or tenant."})
 	}
 	overview, err := req.Client.GetOverview(req.ctx)
 	if err != nil {
 		return err
 	}
-	p := overviewPage{Domains: overview.Domains, CanEdit: req.canEditDomains(), CanViewAudit: req.canDoSupportTasks()}
+	p := overviewPage{Domains: overview.Domains, CanViewAudit: req.canDoSupportTasks()}
 	for _, c := range overview.Compromised {
 		path := "/domains/" + c.DomainID
 		p.Todo = append(p.Todo, attentionItem{Badge: compromisedBadge(), Name: c.Domain, Path: path, Text: describeCompromise(&c, req.now), ActionLabel: "View", ActionURL: path})

@@ -73,21 +73,16 @@ func rotationDomainListURL(r api.BulkRotation) string {
 	return "/rotations/" + r.ID + "/domains"
 }
 
-type rotationsPage struct {
-	Rows    []rotationRow
-	CanEdit bool
-}
-
 func (req *request) serveRotations() error {
 	list, err := collectUpTo(req.Client.ListRotations(req.ctx), 100)
 	if err != nil {
 		return err
 	}
-	p := rotationsPage{CanEdit: req.canEditDomains()}
+	var rows []rotationRow
 	for _, r := range list {
-		p.Rows = append(p.Rows, newRotationRow(r, req.now))
+		rows = append(rows, newRotationRow(r, req.now))
 	}
-	return req.render("/rotations", "rotations", p)
+	return req.render("/rotations", "rotations", rows)
 }
 
 // A rotationPage is the data of the page that shows the progress of a bulk rotation.
@@ -99,10 +94,9 @@ type rotationPage struct {
 	Scope       pageLink
 	StartedBy   string
 	OldKeysText string
-	CanEdit     bool
 	InProgress  bool
 	Signers     []string
-	DangerLinks []pageLink
+	Commands    []command
 }
 
 // A rotationStageRow is the progress bar for one stage of a bulk rotation.
@@ -121,7 +115,7 @@ func (req *request) serveRotation() error {
 	}
 	names := req.loadTokenNotes()
 	p := rotationPage{
-		rotationRow: newRotationRow(r, req.now), Scope: pageLink{rotationDomainListURL(r), capitalize(r.DescribeScope())}, StartedBy: names.actorName(r.Actor), CanEdit: req.canEditDomains(), InProgress: r.EndedAt == nil,
+		rotationRow: newRotationRow(r, req.now), Scope: pageLink{rotationDomainListURL(r), capitalize(r.DescribeScope())}, StartedBy: names.actorName(r.Actor), Commands: rotationCommands(r), InProgress: r.EndedAt == nil,
 		OldKeysText: map[api.OldKeyAction]string{
 			api.OldKeyRetire:                   "Retired, and kept in DNS for mail in transit",
 			api.OldKeyRevokeOnActivation:       "Revoked when the new key is activated",
@@ -151,12 +145,6 @@ func (req *request) serveRotation() error {
 			name += " at " + s.Address
 		}
 		p.Signers = append(p.Signers, name)
-	}
-	if p.CanEdit && p.InProgress {
-		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/abort", "Abort this rotation…"})
-	}
-	if p.CanEdit && r.Direction == api.DirectionForward {
-		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/rollback", "Roll back this rotation…"})
 	}
 	return req.render("/rotations", "rotation", p)
 }

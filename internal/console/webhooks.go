@@ -2,7 +2,6 @@ package console
 
 import (
 	"strconv"
-	"time"
 
 	"authd/api"
 )
@@ -48,7 +47,7 @@ func (req *request) serveWebhooks() error {
 // A webhookPage is the data of the page that shows a webhook and its recent delivery attempts.
 type webhookPage struct {
 	webhookRow
-	Now time.Time
+	Commands []command
 }
 
 func (req *request) serveWebhook() error {
@@ -56,30 +55,5 @@ func (req *request) serveWebhook() error {
 	if err != nil {
 		return err
 	}
-	return req.render("/audit", "webhook", webhookPage{req.newWebhookRow(w), req.now})
-}
-
-// serveTestWebhook sends a test message and shows the receiver's response.
-func (req *request) serveTestWebhook() error {
-	attempt, err := req.TestWebhook(req.ctx, req.r.PathValue("id"))
-	if err != nil {
-		return err
-	}
-	result := "The receiver accepted the test message."
-	if attempt.HTTPStatus == 0 {
-		result = "The test message got no response: " + attempt.Error + "."
-	} else if !attempt.Accepted {
-		result = "The receiver responded to the test message with status " + strconv.Itoa(attempt.HTTPStatus) + ". Only a 2xx status counts as delivered."
-	}
-	req.setNoticeOrWarning(attempt.Accepted, result)
-	return req.serveWebhook()
-}
-
-// serveResumeWebhook resumes a webhook's deliveries immediately.
-func (req *request) serveResumeWebhook() error {
-	w, err := req.ReplayWebhook(req.ctx, req.r.PathValue("id"), nil)
-	if err != nil {
-		return err
-	}
-	return req.redirect("/webhooks/"+w.ID, "replayed")
+	return req.render("/audit", "webhook", webhookPage{req.newWebhookRow(w), webhookCommands(w)})
 }

@@ -411,35 +411,36 @@ func (env *browserEnv) testTenantSearch(t *testing.T) {
 	}
 	p := env.signIn(t, 2, env.adminToken())
 	callCDP(p, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Asia/Tokyo"})
-	p.navigate("/new/domain")
-	p.fillField("Tenant", "er bak")
-	p.waitForJS("the tenant suggestion", `[...document.querySelectorAll("#tenant-list option")].map(o => o.value).join() === "7731"`)
+	p.navigate("/search?q=er+bak")
+	p.waitForText("Corner Bakery", "7731")
 	p.navigate("/audit")
 	p.waitForText("Times are local (Asia/Tokyo)")
 	p.checkRecordedDefects()
 }
 
-// testCSRFProtection submits a form with a wrong CSRF token, and another from a different site.
-// Neither may take effect.
+// testCSRFProtection submits a form as it is, with a wrong CSRF token, and from a different site.
+// Only the first may take effect.
 func (env *browserEnv) testCSRFProtection(t *testing.T) {
 	p := env.signIn(t, 2, env.adminToken())
-	p.navigate("/new/tenant")
-	evalJS[string](p, `document.querySelector("main [name=csrf]").value = "x"`)
-	p.fillField("ID", "forged")
-	p.pressEnter()
+	const page = "/domains/send.acme.example"
+	p.navigate(page)
+	p.click("Add a setup link")
+	p.waitForText("Send this link to the customer")
+	p.checkDefects()
+
+	p.navigate(page)
+	evalJS[string](p, `document.querySelector("[action$=setup-link] [name=csrf]").value = "x"`)
+	p.click("Add a setup link")
 	p.waitForText("This form has expired or was submitted from another site")
 
 	attacker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/html")
-		fmt.Fprintf(w, `<form method="post" action="%s/new/tenant"><input name="id" value="forged"><button>A prize</button></form>`, env.pagesURL(2))
+		fmt.Fprintf(w, `<form method="post" action="%s/setup-link"><button>A prize</button></form>`, env.pagesURL(2)+page)
 	}))
 	defer attacker.Close()
 	runBrowserAction(p, chromedp.Navigate(strings.Replace(attacker.URL, "127.0.0.1", "localhost", 1)))
 	p.click("A prize")
 	p.waitForText("Sign in")
-	if _, err := env.admin.GetTenant(t.Context(), "forged"); !api.HasCode(err, api.CodeNotFound) {
-		t.Errorf("Tenant(\"forged\") error = %v, want not found", err)
-	}
 }
 
 // testInvalidTokens checks that repeated logins with a wrong token are rejected without being

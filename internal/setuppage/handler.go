@@ -42,7 +42,7 @@ func (*Handler) Assets() (css, js string) { return styleSheet, script }
 // apiClient returns an API client that uses the secret in r's setup link. A link can change only
 // its own domain, so the client needs no confirmation for changes that affect many domains.
 func (h *Handler) apiClient(r *http.Request) *api.Client {
-	return h.config.Client(r, r.PathValue("link"), nil)
+	return h.config.Client(r, r.PathValue("link"))
 }
 
 // page is the data of every template.

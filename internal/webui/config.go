@@ -37,17 +37,15 @@ func (c Config) Language(r *http.Request) *i18n.Language {
 	return c.Catalog.Negotiate(r.URL.Query().Get("language"), r.Header.Get("Accept-Language"))
 }
 
-// Client returns a client that calls the API with token on behalf of the sender of r. If confirm is
-// not nil, it must confirm changes that affect many domains.
-func (c Config) Client(r *http.Request, token string, confirm *api.ConfirmOptions) *api.Client {
+// Client returns a client that calls the API with token on behalf of the sender of r.
+func (c Config) Client(r *http.Request, token string) *api.Client {
 	client, err := api.NewClient(api.ClientConfig{
-		NodeAddresses:  []string{"http://localhost"},
-		Transport:      c.APITransport(r.RemoteAddr),
-		Token:          token,
-		UserAgent:      "authd-pages",
-		RetryTimeout:   2 * time.Second,
-		ConfirmOptions: confirm,
-		Language:       c.Language(r).Tag, // the API puts it in the DNS provider's return URL
+		NodeAddresses: []string{"http://localhost"},
+		Transport:     c.APITransport(r.RemoteAddr),
+		Token:         token,
+		UserAgent:     "authd-pages",
+		RetryTimeout:  2 * time.Second,
+		Language:      c.Language(r).Tag, // the API puts it in the DNS provider's return URL
 	})
 	if err != nil {
 		panic(err) // the node URL above is invalid

@@ -52,7 +52,7 @@ func (c *countingReader) Read(p []byte) (n int, err error) {
 // Unauthenticated clients can post forms, and forms are parsed in memory.
 func TestFormSizeIsLimited(t *testing.T) {
 	h := newHandler(t)
-	for _, target := range []string{"POST /login", "GET /login", "POST /logout", "POST /s/x/mode", "POST /s/x/check", "POST /new/token", "GET /domains"} {
+	for _, target := range []string{"POST /login", "GET /login", "POST /logout", "POST /s/x/mode", "POST /s/x/check", "POST /domains/x/setup-link", "GET /domains"} {
 		for contentType, start := range map[string]string{
 			"application/x-www-form-urlencoded": "token=",
 			"multipart/form-data; boundary=x":   "--x\r\nContent-Disposition: form-data; name=\"token\"; filename=\"f\"\r\n\r\n",
