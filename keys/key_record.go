@@ -74,9 +74,9 @@ func payloadPrefix(a Algorithm) string {
 }
 
 // ParseRecord parses a DKIM key record, given as the concatenated strings of a TXT record. It
-// rejects unsupported key sizes (see [ShortKeyError]), weak RSA exponents and moduli, Ed25519
-// points of small order, and records that do not allow email or SHA-256. It drops notes and unknown
-// tags, so [PublicKey.Payload] returns a canonical record.
+// rejects unsupported key sizes, weak RSA exponents and moduli, Ed25519 points of small order, and
+// records that do not allow email or SHA-256. It drops notes and unknown tags, so
+// [PublicKey.Payload] returns a canonical record.
 //
 // Errors do not quote the p= value, because it may be a private key pasted by mistake.
 func ParseRecord(text string) (PublicKey, error) {

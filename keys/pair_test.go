@@ -91,9 +91,6 @@ func TestPEMRoundTrip(t *testing.T) {
 			if again.Payload() != p.Payload() || !bytes.Equal(again.CompactPrivateKey(), p.CompactPrivateKey()) {
 				t.Errorf("%s: ParsePrivate returned a different key, want the original", a)
 			}
-			if public, err := PublicKeyFromPrivatePEM(string(text)); err != nil || public.Payload() != p.Payload() {
-				t.Errorf("%s: PublicKeyFromPrivatePEM() = %v, %v; want the pair's public key", a, public, err)
-			}
 		}
 	}
 }

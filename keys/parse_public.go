@@ -1,7 +1,6 @@
 package keys
 
 import (
-	"crypto"
 	"crypto/ecdsa"
 	"crypto/ed25519"
 	"crypto/rsa"
@@ -29,40 +28,6 @@ func ParsePublic(text string) (PublicKey, error) {
 		return PublicKey{}, fmt.Errorf("reading public key: %w", err)
 	}
 	return p, nil
-}
-
-// PublicKeyFromPrivatePEM returns the public key of a PEM-encoded private key. It is about 100
-// times faster than [ParsePrivate], which also checks the private key for weaknesses.
-func PublicKeyFromPrivatePEM(private string) (PublicKey, error) {
-	blocks, err := findPEMBlocks(private)
-	if err != nil {
-		return PublicKey{}, err
-	}
-	blocks = blocksWithLabelSuffix(blocks, "PRIVATE KEY")
-	if len(blocks) != 1 {
-		return PublicKey{}, fmt.Errorf("%d private keys in PEM, want 1", len(blocks))
-	}
-	der, err := blocks[0].decodeDER()
-	if err != nil {
-		return PublicKey{}, err
-	}
-	defer clear(der)
-	key, err := x509.ParsePKCS8PrivateKey(der)
-	if err != nil {
-		key, err = x509.ParsePKCS1PrivateKey(der)
-	}
-	if err != nil {
-		return PublicKey{}, err
-	}
-	signer, ok := key.(crypto.Signer)
-	if !ok {
-		return PublicKey{}, fmt.Errorf("key of type %T cannot sign", key)
-	}
-	public, err := x509.MarshalPKIXPublicKey(signer.Public())
-	if err != nil {
-		return PublicKey{}, err
-	}
-	return parsePKIXOrPKCS1(public)
 }
 
 func parsePublic(text string, depth int) (PublicKey, error) {

@@ -13,19 +13,11 @@ import (
 // small factors, and the test takes only microseconds.
 const smallFactorBound = 2000
 
-// A ShortKeyError reports that an RSA key is too short for verifiers. Its value is the key's size
-// in bits.
-type ShortKeyError int
-
-func (bits ShortKeyError) Error() string {
-	return fmt.Sprintf("rsa key has %d bits, at least %d are required: generate a new one", int(bits), minRSABits)
-}
-
 // checkRSAPublic returns an error if the public key with modulus n and exponent e is unsupported or
 // known to be weak.
 func checkRSAPublic(n, e *big.Int) error {
 	if n.Sign() <= 0 || n.BitLen() < minRSABits {
-		return ShortKeyError(n.BitLen())
+		return fmt.Errorf("rsa key has %d bits, at least %d are required: generate a new one", n.BitLen(), minRSABits)
 	}
 	if n.BitLen() > maxRSABits {
 		return fmt.Errorf("rsa key has %d bits, at most %d are supported: generate a new one", n.BitLen(), maxRSABits)

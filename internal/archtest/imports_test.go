@@ -203,7 +203,7 @@ func TestCheckImport(t *testing.T) {
 		{"internal/leader", "a.go", "m/internal/apiserver/request", false},
 		{"internal/leader", "a.go", "m/internal/dnscheck", true},
 		{"internal/dnscheck", "a.go", "m/internal/leader", false},
-		{"internal/survey", "a.go", "m/internal/dnsprobe", true},
+		{"internal/dnscheck", "a.go", "m/internal/dnsprobe", true},
 		{"internal/console", "a.go", "m/cluster/state", false},
 		{"internal/apiserver/request", "a.go", "m/internal/apiserver/domains", false},
 		{"cluster", "a.go", "m/internal/i18n", false},

@@ -19,10 +19,9 @@ import (
 // of "authd --help": commands in "first" and "daily" get a line each, and the others are listed by
 // name only.
 type rootCmd struct {
-	Survey surveyCustomerDNSCmd `cmd:"" group:"first" help:"Assess how a stolen DKIM key would affect your customers."`
-	Dev    dev.Command          `cmd:"" group:"first" help:"Run a local demo cluster."`
-	Init   initClusterCmd       `cmd:"" group:"first" help:"Create a cluster with this machine as its first node."`
-	Join   joinClusterCmd       `cmd:"" group:"first" help:"Join this machine to an existing cluster."`
+	Dev  dev.Command    `cmd:"" group:"first" help:"Run a local demo cluster."`
+	Init initClusterCmd `cmd:"" group:"first" help:"Create a cluster with this machine as its first node."`
+	Join joinClusterCmd `cmd:"" group:"first" help:"Join this machine to an existing cluster."`
 
 	Add    domainAddShortcutCmd     `cmd:"" group:"daily" help:"Add a customer's domain and print its setup link."`
 	List   domainListShortcutCmd    `cmd:"" group:"daily" help:"List domains and their issues."`

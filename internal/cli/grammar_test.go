@@ -9,7 +9,7 @@ import (
 )
 
 // standaloneCommands are the top-level commands that are neither nouns nor shortcuts.
-var standaloneCommands = []string{"agent", "completion", "dev", "export", "init", "join", "serve", "survey", "version"}
+var standaloneCommands = []string{"agent", "completion", "dev", "export", "init", "join", "serve", "version"}
 
 // longFormByShortcut maps each top-level shortcut to the command that it stands for.
 var longFormByShortcut = map[string]string{

@@ -52,7 +52,7 @@ rejected. To ignore a column, prefix its name with #.
     globex,globex.example,cname,bulk,
 
 To migrate customers who already have your CNAMEs without changing their DNS, put the CNAMEs in
-"cname_targets" and the current signing key in "key_file". "authd survey" generates such a file:
+"cname_targets" and the current signing key in "key_file":
 
     tenant,domain,mode,cname_targets,key_file,selector
     acme,acme.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce:em42=u42.old.test;tracking:url42=c.u42.old.test,42.pem,s1

@@ -9,10 +9,9 @@
 //     delegation.
 //   - [Prober.Locate] and [Prober.LookupHost] follow referrals down to a name, and
 //     [Prober.CheckServer] tests one server over UDP and TCP.
-//   - [Prober.Lookup] queries the recursive resolvers, as a mail receiver does.
 //   - [Prober.IsBogus] and [Prober.HasValidatingResolver] query the resolvers about DNSSEC.
 //
-// Apart from the last two items, resolvers are used only to find name servers and their addresses.
+// Apart from the last item, resolvers are used only to find name servers and their addresses.
 // If [Config.Roots] is set, that search starts at the root servers instead.
 //
 // The owner of a zone controls which servers the package is directed to. It therefore queries only

@@ -15,19 +15,17 @@ import (
 
 // A csvParser holds the state for parsing one CSV file.
 type csvParser struct {
-	requiredColumns []string // columns that must be present
-	separator       rune
-	columns         []string // keys of columnParsers; "" for an ignored column
-	unknownColumns  []string // header cells that match no column
-	readKeyFile     func(file string) (string, error)
+	separator   rune
+	columns     []string // keys of columnParsers; "" for an ignored column
+	readKeyFile func(file string) (string, error)
 }
 
-// readCSV parses RFC 4180 with a header line, calls handle for each row, and returns the unknown
-// columns. It accepts what spreadsheets write: other separators, blank rows, and rows without their
-// trailing empty cells. Fields cannot span lines, so a stray quote affects only its own line.
-func readCSV(in io.Reader, required []string, readKey func(file string) (string, error), handle func(row, error) error) (unknown []string, err error) {
-	p := csvParser{requiredColumns: required, readKeyFile: readKey}
-	err = forEachLine(in, func(n int, text string) error {
+// readCSV parses RFC 4180 with a header line, and calls handle for each row. It accepts what
+// spreadsheets write: other separators, blank rows, and rows without their trailing empty cells.
+// Fields cannot span lines, so a stray quote affects only its own line.
+func readCSV(in io.Reader, readKey func(file string) (string, error), handle func(row, error) error) error {
+	p := csvParser{readKeyFile: readKey}
+	err := forEachLine(in, func(n int, text string) error {
 		if p.columns == nil {
 			return p.parseHeaderLine(n, text)
 		}
@@ -42,9 +40,9 @@ func readCSV(in io.Reader, required []string, readKey func(file string) (string,
 		return handle(r, rowErr)
 	})
 	if err == nil && p.columns == nil {
-		err = errors.New("file is empty: the first line must name the columns, such as " + strings.Join(required, ","))
+		err = errors.New("file is empty: the first line must name the columns, such as tenant,domain")
 	}
-	return p.unknownColumns, err
+	return err
 }
 
 // parseHeaderLine parses the header, or skips the "sep=" line that Excel writes before it.
@@ -67,7 +65,7 @@ func (p *csvParser) parseHeaderLine(n int, text string) error {
 	for len(cells) > 1 && strings.TrimSpace(cells[len(cells)-1]) == "" {
 		cells = cells[:len(cells)-1]
 	}
-	p.columns, p.unknownColumns, err = mapColumns(n, cells, p.requiredColumns)
+	p.columns, err = mapColumns(n, cells)
 	return err
 }
 
@@ -91,10 +89,9 @@ var columnAliases = map[string]string{
 	"domain_name": "domain", "sending_domain": "domain", "tags": "labels",
 }
 
-// mapColumns returns the canonical column for each header cell, or "" for none, and lists the
-// unknown cells. Cells that begin with # are ignored. A cell that looks like a misspelling of a
-// known column is an error.
-func mapColumns(line int, cells, requiredColumns []string) (columns, unknown []string, err error) {
+// mapColumns returns the canonical column for each header cell, or "" for a cell that begins with
+// #. An unknown cell is an error.
+func mapColumns(line int, cells []string) (columns []string, err error) {
 	names := make([]string, len(cells))
 	seen := map[string]bool{}
 	for i, cell := range cells {
@@ -109,10 +106,11 @@ func mapColumns(line int, cells, requiredColumns []string) (columns, unknown []s
 		case columnParsers[name] == nil:
 			continue
 		case seen[name]:
-			return nil, nil, fmt.Errorf("line %d: column %q appears twice, the second time as %q: rename one of them", line, name, truncate(cells[i]))
+			return nil, fmt.Errorf("line %d: column %q appears twice, the second time as %q: rename one of them", line, name, truncate(cells[i]))
 		}
 		columns[i], seen[name] = name, true
 	}
+	var unknown []string
 	for i, cell := range cells {
 		cell = strings.TrimSpace(strings.ToValidUTF8(cell, "?"))
 		if columns[i] != "" || strings.HasPrefix(cell, "#") {
@@ -120,17 +118,20 @@ func mapColumns(line int, cells, requiredColumns []string) (columns, unknown []s
 		}
 		for name := range columnParsers {
 			if !seen[name] && isMisspelling(names[i], name) {
-				return nil, nil, fmt.Errorf("line %d: unknown column %q: if it is %q, correct it; otherwise, rename or remove it", line, truncate(cell), name)
+				return nil, fmt.Errorf("line %d: unknown column %q: if it is %q, correct it; otherwise, rename or remove it", line, truncate(cell), name)
 			}
 		}
 		unknown = append(unknown, cmp.Or(truncate(cell), fmt.Sprintf("number %d", i+1)))
 	}
-	for _, required := range requiredColumns {
+	for _, required := range []string{"tenant", "domain"} {
 		if !seen[required] {
-			return nil, nil, fmt.Errorf("line %d: column %q is missing: the first line must name the columns, such as %s", line, required, strings.Join(requiredColumns, ","))
+			return nil, fmt.Errorf("line %d: column %q is missing: the first line must name the columns, such as tenant,domain", line, required)
 		}
 	}
-	return columns, unknown, nil
+	if len(unknown) > 0 { // the user may expect these columns to have an effect
+		return nil, fmt.Errorf("unknown columns: %s. To ignore a column, prefix its name with #", strings.Join(unknown, ", "))
+	}
+	return columns, nil
 }
 
 // isMisspelling reports whether word differs from name by one insertion, deletion, substitution or

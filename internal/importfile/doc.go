@@ -2,8 +2,7 @@
 // and imports them through the API.
 //
 // Start with [Read], whose result goes to [DryRun] and [Import]. [PlanRecovery] matches a list with
-// the IDs in customers' DNS after a total loss of data, and [ReadCustomers] reads the simpler list
-// that a DNS survey needs.
+// the IDs in customers' DNS after a total loss of data.
 //
 // The package opens no files itself.
 package importfile

@@ -106,7 +106,7 @@ func Read(in io.Reader, o Options) (list List, err error) {
 		return list, err
 	}
 	seen := map[string]int{}
-	tenants := TenantSpellings{}
+	tenants := tenantSpellings{}
 	handle := func(r row, rowErr error) error {
 		if rowErr == nil {
 			rowErr = r.validate(seen)
@@ -124,19 +124,16 @@ func Read(in io.Reader, o Options) (list List, err error) {
 		list.Items = append(list.Items, r.item)
 		return nil
 	}
-	unknown, err := readCSV(buffered, []string{"tenant", "domain"}, o.ReadKeyFile, handle)
-	if err == nil && len(unknown) > 0 { // the user may expect these columns to have an effect
-		return List{}, fmt.Errorf("unknown columns: %s. To ignore a column, prefix its name with #", strings.Join(unknown, ", "))
-	}
+	err = readCSV(buffered, o.ReadKeyFile, handle)
 	return list, err
 }
 
-// TenantSpellings holds the tenant IDs of a file by their lower-case form. It finds conflicts that
+// tenantSpellings holds the tenant IDs of a file by their lower-case form. It finds conflicts that
 // a dry run would miss because the lines are sent in different requests.
-type TenantSpellings map[string]string
+type tenantSpellings map[string]string
 
 // Add records id, or returns an error if an earlier ID differs from it only in case.
-func (s TenantSpellings) Add(id string) error {
+func (s tenantSpellings) Add(id string) error {
 	lower := strings.ToLower(id)
 	if first, ok := s[lower]; ok && first != id {
 		return fmt.Errorf("tenant: %q differs only in case from %q on an earlier line", truncate(id), truncate(first))
