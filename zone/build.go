@@ -239,7 +239,7 @@ func (b *blockBuilder) build() (recordBlock, error) {
 func (b *blockBuilder) markNodesBelowCuts() {
 	for _, bn := range b.nodes.list {
 		apex := Name(b.anchors[bn.anchorIndex].name)
-		for ancestor := bn.name; ancestor != apex; ancestor = ancestor.Parent() {
+		for ancestor := range bn.name.SuffixesBelow(apex) {
 			if b.nodes.find(ancestor).flags&nodeFlagZoneCut != 0 {
 				bn.flags |= nodeFlagAtOrBelowCut
 			}

@@ -176,10 +176,7 @@ func checkReferralLimits(s RRset) error {
 // only s, so that the error can be attributed to one line of a zone file.
 func (b *blockBuilder) checkNotHiddenByCut(s RRset) error {
 	apex := b.anchors[b.nodes.find(s.Owner).anchorIndex].name
-	if string(s.Owner) == apex {
-		return nil
-	}
-	for ancestor := s.Owner.Parent(); string(ancestor) != apex; ancestor = ancestor.Parent() {
+	for ancestor := range s.Owner.Parent().SuffixesBelow(Name(apex)) {
 		if b.nodes.find(ancestor).flags&nodeFlagZoneCut != 0 && s.Type != TypeA && s.Type != TypeAAAA {
 			return fmt.Errorf("%s %s: hidden by the delegation at %s", s.Owner, s.Type, ancestor)
 		}

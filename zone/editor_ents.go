@@ -45,8 +45,10 @@ func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
 
 // adjustAncestorCounts adds delta to the counts of n and its ancestors.
 func (e *Editor) adjustAncestorCounts(n Name, delta int32) {
-	for ; n.NumLabels() >= minENTLabels; n = n.Parent() {
-		e.entCountDeltas[n] += delta
+	for suffix := range n.Suffixes() {
+		if suffix.NumLabels() >= minENTLabels {
+			e.entCountDeltas[suffix] += delta
+		}
 	}
 }
 

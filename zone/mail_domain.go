@@ -11,7 +11,7 @@ import (
 // sign as customer.example, and would disable the keys of its other mail services.
 func CheckMailDomain(n Name) error {
 	var underscored Name // the ancestor closest to the root whose first label has an underscore
-	for rest := n; rest != Root; rest = rest.Parent() {
+	for rest := range n.Suffixes() {
 		if strings.Contains(rest.FirstLabel(), "_") {
 			underscored = rest
 		}

@@ -2,6 +2,7 @@ package zone
 
 import (
 	"fmt"
+	"iter"
 	"strings"
 )
 
@@ -119,7 +120,7 @@ func ParseHost(text string) (Name, error) {
 		return "", fmt.Errorf("parsing host name %s: it needs at least two labels, such as customer.example", quoteInput(text))
 	}
 	tld := ""
-	for rest := n; rest != Root; rest = rest.Parent() {
+	for rest := range n.Suffixes() {
 		l := rest.FirstLabel()
 		if l[0] == '-' || l[len(l)-1] == '-' {
 			return "", fmt.Errorf("parsing host name %s: a label begins or ends with a hyphen", quoteInput(text))
@@ -143,7 +144,7 @@ func (n Name) String() string {
 	}
 	var b strings.Builder
 	b.Grow(len(n))
-	for rest := n; len(rest) > 1; rest = rest.Parent() {
+	for rest := range n.Suffixes() {
 		for _, c := range []byte(rest.FirstLabel()) {
 			switch {
 			case c != '.' && isHostChar(c) || c == '*' || c == '/': // safe without escaping in all DNS software
@@ -190,7 +191,43 @@ func (n Name) In(apex Name) bool {
 	return off == len(n)-len(apex)
 }
 
-// Parent returns n without its first label. The parent of the root is the root.
+// Suffixes returns an iterator over n and its ancestors, from the longest to the shortest. It omits
+// the root, and ends for every n, even an empty or malformed one.
+func (n Name) Suffixes() iter.Seq[Name] {
+	return func(yield func(Name) bool) {
+		for suffix := n; len(suffix) > len(Root); suffix = suffix.Parent() {
+			if !yield(suffix) {
+				return
+			}
+		}
+	}
+}
+
+// SuffixesBelow is like [Name.Suffixes], but stops before apex. It yields nothing unless n is below
+// apex.
+func (n Name) SuffixesBelow(apex Name) iter.Seq[Name] {
+	return func(yield func(Name) bool) {
+		if !n.In(apex) {
+			return
+		}
+		for suffix := range n.Suffixes() {
+			if suffix == apex || !yield(suffix) {
+				return
+			}
+		}
+	}
+}
+
+// Suffix returns the last numLabels labels of n, or n if it has no more than that.
+func (n Name) Suffix(numLabels int) Name {
+	for range n.NumLabels() - numLabels {
+		n = n.Parent()
+	}
+	return n
+}
+
+// Parent returns n without its first label. The root and the zero Name are their own parents, so
+// use [Name.Suffixes] to visit all ancestors.
 func (n Name) Parent() Name {
 	if len(n) < 2 {
 		return n
@@ -209,7 +246,7 @@ func (n Name) FirstLabel() string {
 // NumLabels returns the number of labels in n, not counting the root.
 func (n Name) NumLabels() int {
 	count := 0
-	for rest := n; len(rest) > 1; rest = rest.Parent() {
+	for range n.Suffixes() {
 		count++
 	}
 	return count

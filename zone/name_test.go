@@ -180,6 +180,46 @@ func FuzzName(f *testing.F) {
 	})
 }
 
+func TestSuffixesAgreeWithMiekg(t *testing.T) {
+	names := []string{".", "test.", "b.test.", "a.b.test.", "xb.test.", `a\.b.test.`, `\001b.test.`, "b.example."}
+	for _, name := range names {
+		n := mustParseName(t, name)
+		for _, apex := range names {
+			var want []Name
+			for _, start := range dns.Split(name) {
+				if suffix := name[start:]; suffix != apex && dns.IsSubDomain(apex, suffix) {
+					want = append(want, mustParseName(t, suffix))
+				}
+			}
+			if got := slices.Collect(n.SuffixesBelow(mustParseName(t, apex))); !slices.Equal(got, want) {
+				t.Errorf("%s: SuffixesBelow(%s) = %v, want %v", name, apex, got, want)
+			}
+			for _, suffix := range want {
+				numLabels := dns.CountLabel(suffix.String())
+				if got := n.Suffix(numLabels); got != suffix {
+					t.Errorf("%s: Suffix(%d) = %s, want %s", name, numLabels, got, suffix)
+				}
+			}
+		}
+	}
+}
+
+// Each suffix has a label and is shorter than the last, so the iteration ends for any bytes.
+func FuzzSuffixes(f *testing.F) {
+	for _, wire := range []string{"", "\x00", "\x00\x00", "\x01", "\x03abc", "\x09abc", "\x01a\x01b\x00"} {
+		f.Add(wire)
+	}
+	f.Fuzz(func(t *testing.T, wire string) {
+		limit := len(wire)
+		for suffix := range Name(wire).Suffixes() {
+			if len(suffix) < 2 || len(suffix) > limit {
+				t.Fatalf("Name(%q).Suffixes() yields %q, want 2 to %d bytes", wire, string(suffix), limit)
+			}
+			limit = len(suffix) - 1
+		}
+	})
+}
+
 func TestMalformedNameCanBePrinted(t *testing.T) {
 	for _, n := range []Name{"\x03abc", "\x09abc", "abc", "\x01a\x05bc"} {
 		if !strings.ContainsAny(n.String(), "abc") || !strings.ContainsAny(n.Host(), "abc") {

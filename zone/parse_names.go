@@ -33,8 +33,8 @@ func ParseOwner(text string, apex Name) (Name, error) {
 	}
 	// Catch the classic zone file mistake of a full name without its trailing dot, to which the
 	// origin would be appended.
-	for ancestor := apex; ancestor.NumLabels() > 1; ancestor = ancestor.Parent() {
-		if n.In(ancestor) {
+	for ancestor := range apex.Suffixes() {
+		if ancestor.NumLabels() > 1 && n.In(ancestor) {
 			return "", fmt.Errorf("%s is relative to %s and would become %s.%s: omit %s, or use the full name with a trailing dot",
 				quoteInput(text), apex, n.Host(), apex, ancestor.Host())
 		}
@@ -189,7 +189,7 @@ func toASCIIName(text string) string {
 // unescapedString returns the labels of n joined by dots, without escaping or a trailing dot.
 func (n Name) unescapedString() string {
 	var b strings.Builder
-	for rest := n; len(rest) > 1; rest = rest.Parent() {
+	for rest := range n.Suffixes() {
 		if b.Len() > 0 {
 			b.WriteByte('.')
 		}

@@ -202,10 +202,7 @@ func checkOperatorRecord(apex Name, s RRset) error {
 		}
 		return nil
 	}
-	child := s.Owner // the ancestor directly below the apex
-	for child.Parent() != apex {
-		child = child.Parent()
-	}
+	child := s.Owner.Suffix(apex.NumLabels() + 1)
 	if isReservedLabel(child.FirstLabel()) {
 		return fmt.Errorf("%s %s: %s and its subdomains are reserved", s.Owner, s.Type, child)
 	}

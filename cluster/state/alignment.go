@@ -118,9 +118,11 @@ func (t *tables) tenantsOfClosestDomains(n zone.Name) []string {
 	if len(owners) == 0 {
 		add(t.indexes[indexBySigningScope].lookupN(n, maxSubdomainsScannedPerMessage))
 	}
-	for len(owners) == 0 && n != zone.Root {
-		n = n.Parent()
-		add(t.indexes[indexByName].lookup(n))
+	for ancestor := range n.Parent().Suffixes() {
+		if len(owners) > 0 {
+			break
+		}
+		add(t.indexes[indexByName].lookup(ancestor))
 	}
 	return owners
 }
@@ -182,7 +184,7 @@ func (t *tables) orgDomainHasOtherTenant(n zone.Name, ownKey string) bool {
 		})
 		return first
 	}
-	for ; n != zone.Root; n = n.Parent() {
+	for n := range n.Suffixes() {
 		for _, rank := range [...]string{orgClassFormerlyVerified, orgClassVerified, orgClassBounceOnly} {
 			prefix := n.SortKey() + exactNameSep + rank
 			first := firstKey(prefix, prefix)

@@ -191,7 +191,7 @@ func (d *Domain) signingScopeLimit() zone.Name {
 	if d.ScopeLimitLabelCount == 0 {
 		return ""
 	}
-	return ancestorWithLabels(d.Name, int(d.ScopeLimitLabelCount))
+	return d.Name.Suffix(int(d.ScopeLimitLabelCount))
 }
 
 // checkIDUnused rejects an ID that is zero, is or was in use, or shares its prefix with another

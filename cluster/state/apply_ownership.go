@@ -40,7 +40,7 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 // The list is not limited, because the other tenant could then add zones faster than they are
 // superseded. Each was added by a command that cost as much as superseding it does.
 func (w domainRules) zonesDisplacedBy(d *Domain) (list []*Domain, r *apply.Rejection) {
-	for n := d.Name.Parent(); n != zone.Root; n = n.Parent() {
+	for n := range d.Name.Parent().Suffixes() {
 		other := w.domainOwningZone(n)
 		if other == nil {
 			continue
@@ -161,7 +161,7 @@ func (t *tables) domainOwningZone(n zone.Name) *Domain {
 
 // domainOwningEnclosingZone returns the domain that owns the closest zone at or above n, or nil.
 func (t *tables) domainOwningEnclosingZone(n zone.Name) *Domain {
-	for ; n != zone.Root; n = n.Parent() {
+	for n := range n.Suffixes() {
 		if d := t.domainOwningZone(n); d != nil {
 			return d
 		}

@@ -157,7 +157,7 @@ func (w domainRules) checkBindable(field string, n zone.Name) (*platform.Zone, *
 	if s := w.platformConfig.SecondaryOwningName(n, p.Apex); s != nil {
 		return nil, apply.Conflict(field, "%s belongs to the secondary %s", apply.QuoteName(n), s.Name)
 	}
-	for rest := n; rest != p.Apex; rest = rest.Parent() {
+	for rest := range n.SuffixesBelow(p.Apex) {
 		// A label that looks like an ID would be mistaken for a generated name.
 		if _, err := ParseID(rest.FirstLabel()); err == nil || rest.FirstLabel() == "*" {
 			return nil, apply.Invalid(field, "%s cannot be a CNAME target: it must not contain a wildcard or a label that looks like a domain ID (%d base32 characters)", apply.QuoteName(n), IDTextLength)

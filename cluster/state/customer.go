@@ -291,7 +291,7 @@ func (st State) DomainOfTarget(n zone.Name) (*Domain, bool) {
 
 // FindIDInName returns the first label of n that is a valid domain ID.
 func FindIDInName(n zone.Name) (ID, bool) {
-	for ; n != zone.Root; n = n.Parent() {
+	for n := range n.Suffixes() {
 		if id, err := ParseID(n.FirstLabel()); err == nil {
 			return id, true
 		}
@@ -303,7 +303,7 @@ func FindIDInName(n zone.Name) (ID, bool) {
 // before n, a name that authd once generated for a customer, can be served again. Each is empty if
 // it exists or is not needed.
 func (st State) MissingZoneAndServerFor(n zone.Name) (apex zone.Name, server string) {
-	for ; n != zone.Root; n = n.Parent() {
+	for n := range n.Suffixes() {
 		if _, err := ParseID(n.FirstLabel()); err != nil {
 			continue
 		}

@@ -58,7 +58,10 @@ func (w *writer) IsDomainID(label string) bool {
 
 func (w *writer) OverlappingDomains(apex zone.Name) []string {
 	ids := w.indexes[indexByName].firstInSubtree(apex)
-	for parent := apex.Parent(); ids == nil && parent != zone.Root; parent = parent.Parent() {
+	for parent := range apex.Parent().Suffixes() {
+		if ids != nil {
+			break
+		}
 		ids = w.indexes[indexByName].lookup(parent)
 	}
 	return idStrings(ids)

@@ -137,7 +137,10 @@ func (st State) sendingDomain(from zone.Name, filter DomainFilter, now int64) *D
 		return best
 	}
 	var ids []ID
-	for n := from; n != zone.Root && (best == nil || n != best.Name); n = n.Parent() {
+	for n := range from.Suffixes() {
+		if best != nil && n == best.Name {
+			break
+		}
 		ids = append(ids, t.indexes[indexByName].lookup(n)...)
 	}
 	if best == nil {

@@ -107,16 +107,7 @@ func (d *Domain) SigningScope() zone.Name {
 	if d.SigningScopeLabelCount == 0 || d.VerifiedAt == 0 {
 		return d.Name
 	}
-	return ancestorWithLabels(d.Name, int(top))
-}
-
-// ancestorWithLabels returns the ancestor of n that has the given number of labels, or n if it has
-// no more than that.
-func ancestorWithLabels(n zone.Name, labels int) zone.Name {
-	for n.NumLabels() > labels {
-		n = n.Parent()
-	}
-	return n
+	return d.Name.Suffix(int(top))
 }
 
 // CustomerZoneApex returns the apex of the DNS zone in which the customer adds the records for d.
@@ -125,7 +116,7 @@ func (d *Domain) CustomerZoneApex() zone.Name {
 	if d.ZoneApexLabelCount == 0 {
 		return cmp.Or(d.RegisteredDomain, d.Name)
 	}
-	return ancestorWithLabels(d.Name, int(d.ZoneApexLabelCount))
+	return d.Name.Suffix(int(d.ZoneApexLabelCount))
 }
 
 // ExpectedSigningScope returns the signing scope that d will have once the customer has added its
@@ -134,7 +125,7 @@ func (d *Domain) ExpectedSigningScope(apex zone.Name) zone.Name {
 	if d.VerifiedAt != 0 || !d.Name.In(apex) {
 		return d.SigningScope()
 	}
-	return ancestorWithLabels(d.Name, max(apex.NumLabels(), int(d.ScopeLimitLabelCount)))
+	return d.Name.Suffix(max(apex.NumLabels(), int(d.ScopeLimitLabelCount)))
 }
 
 const (
@@ -173,7 +164,7 @@ const (
 // may be that tenant's and would go out with another's signature. This does not apply if s excludes
 // the suspended tenant.
 func (st State) SigningDomainFor(from zone.Name, s DomainFilter) (best *Domain, reason UnsignedReason) {
-	for n := from; n != zone.Root; n = n.Parent() {
+	for n := range from.Suffixes() {
 		if st.IsBlockedBySuspension(n, s) {
 			return nil, UnsignedSuspended
 		}
@@ -182,7 +173,7 @@ func (st State) SigningDomainFor(from zone.Name, s DomainFilter) (best *Domain, 
 	if best != nil {
 		return best, UnsignedNoDomain
 	}
-	for n := from; n != zone.Root; n = n.Parent() {
+	for n := range from.Suffixes() {
 		if st.HasPendingSigningDomain(n, s) {
 			return nil, UnsignedAwaitingRecords
 		}
@@ -274,7 +265,7 @@ func (st State) BestSigningDomain(from zone.Name, s DomainFilter) (best *Domain)
 			}
 		}
 	}
-	for n := from; n != zone.Root; n = n.Parent() {
+	for n := range from.Suffixes() {
 		consider(t.indexes[indexByName].lookup(n))
 	}
 	// A suspended tenant may have sent the message through its domain below the name. In that case,
@@ -296,7 +287,7 @@ func (st State) SigningScopeOverlapsOtherTenant(d *Domain) bool {
 			return ok && other.Tenant != d.Tenant && other.VerifiedAt != 0 && st.CanSign(other)
 		})
 	}
-	for n := top; n != zone.Root; n = n.Parent() {
+	for n := range top.Suffixes() {
 		if anyOtherTenant(t.indexes[indexByName].lookupN(n, maxSigningCandidates)) {
 			return true
 		}

@@ -350,7 +350,7 @@ func (c *checker) addServersToReport(t dnsprobe.Trace) {
 		return // a third party's zone
 	}
 	if encloses && c.report.Zone == "" {
-		c.report.Zone = t.Zone
+		c.report.Zone = c.editableZone(t.Zone)
 	}
 	for _, v := range t.Views {
 		if !slices.Contains(c.report.Servers, v.Server) && len(c.report.Servers) < maxReportedServers {

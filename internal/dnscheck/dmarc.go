@@ -82,8 +82,8 @@ func (c *checker) findAlignment(ctx context.Context) {
 	if subdomain != "" {
 		authors = append(authors, subdomain)
 	}
-	for n := d.Name.Parent(); d.RegisteredDomain != "" && n.In(d.RegisteredDomain); n = n.Parent() {
-		authors = append(authors, n)
+	for n := range d.Name.SuffixesBelow(d.RegisteredDomain) {
+		authors = append(authors, n.Parent())
 	}
 	var unaligned state.FromDomainSet
 	for _, author := range authors {

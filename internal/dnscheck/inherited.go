@@ -30,7 +30,7 @@ func (c *checker) findInheritedRecords(ctx context.Context, p *PreflightResult) 
 	}
 	var highest zone.Name
 	var copies []string
-	for n, i := d.Name, 0; n != apex && n.In(apex) && i < maxInheritingNames; n, i = n.Parent(), i+1 {
+	for _, n := range firstSuffixesBelow(d.Name, apex, maxInheritingNames) {
 		// Only a wildcard above n matches a name below *.n. Unlike a random name, this one tells
 		// whether the customer has already made the copies.
 		records, err := c.wildcardRecords(ctx, parseNameOrEmpty("x.*."+n.Host()))
@@ -69,10 +69,7 @@ func (c *checker) noteLostWildcard(ctx context.Context) {
 	if c.domain.Mode != zone.ModeCNAME || apex == "" || !c.hasOwnershipProof() {
 		return
 	}
-	var names []zone.Name
-	for n := c.domain.Name; n != apex && n.In(apex) && len(names) < maxLostWildcardNames; n = n.Parent() {
-		names = append(names, n)
-	}
+	names := firstSuffixesBelow(c.domain.Name, apex, maxLostWildcardNames)
 	var highest zone.Name
 	var inherited, lines []string
 	for _, n := range slices.Backward(names) {
@@ -192,4 +189,10 @@ func joinCopies(lines []string) string {
 		text = strings.ToValidUTF8(text[:maxCopiesTextLen], "") + "…"
 	}
 	return text
+}
+
+// firstSuffixesBelow returns n and its closest ancestors below apex, at most limit names in all.
+func firstSuffixesBelow(n, apex zone.Name, limit int) []zone.Name {
+	names := slices.Collect(n.SuffixesBelow(apex))
+	return names[:min(len(names), limit)]
 }

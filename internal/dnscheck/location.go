@@ -55,14 +55,23 @@ func (c *checker) locateQuestion(ctx context.Context, q zone.Question) RecordLoc
 			return RecordLocation{}
 		}
 	}
-	return c.locationInZone(c.traces[q].Zone, q.Name)
+	return c.locationInZone(c.editableZone(c.traces[q].Zone), q.Name)
+}
+
+// editableZone returns apex, or the customer's registered domain if apex is above it. A registry
+// answers for domains that nobody has registered, but customers cannot edit its zone.
+func (c *checker) editableZone(apex zone.Name) zone.Name {
+	if c.domain.RegisteredDomain.In(apex) {
+		return c.domain.RegisteredDomain
+	}
+	return apex
 }
 
 // locationInZone returns the location of n in the zone at apex.
 func (c *checker) locationInZone(apex, n zone.Name) RecordLocation {
 	p := RecordLocation{Zone: apex, NameInControlPanel: n.RelativeHost(apex)}
 	for _, t := range c.traces {
-		if t.Zone != apex {
+		if c.editableZone(t.Zone) != apex {
 			continue
 		}
 		for _, v := range t.Views {

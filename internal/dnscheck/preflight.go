@@ -181,10 +181,8 @@ const maxCAAAncestors = 8
 
 // findCAAAndDMARC records in p the CAA records and the DMARC Policy Record that apply to the name.
 func (c *checker) findCAAAndDMARC(ctx context.Context, p *PreflightResult) error {
-	var ancestors []zone.Name
-	for n := c.domain.Name; n.NumLabels() > 1 && len(ancestors) < maxCAAAncestors; n = n.Parent() {
-		ancestors = append(ancestors, n)
-	}
+	tld := c.domain.Name.Suffix(1)
+	ancestors := firstSuffixesBelow(c.domain.Name, tld, maxCAAAncestors)
 	var questions []zone.Question
 	for _, n := range ancestors {
 		questions = append(questions, zone.Question{Name: n, Type: zone.TypeCAA}, dmarcQuestion(n))

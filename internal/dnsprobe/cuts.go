@@ -32,10 +32,7 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 	if err != nil {
 		return nil, fmt.Errorf("find zone cuts below %s: %w", ancestor, err)
 	}
-	var pending []zone.Name // from name upward
-	for at := name; at != ancestor; at = at.Parent() {
-		pending = append(pending, at)
-	}
+	pending := slices.Collect(name.SuffixesBelow(ancestor)) // from name upward
 	var cuts []zone.Name
 	for referrals := 0; len(pending) > 0; {
 		at := pending[len(pending)-1]

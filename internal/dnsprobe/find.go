@@ -52,7 +52,7 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 		}
 		return z, nil
 	}
-	for at := name; ; at = at.Parent() {
+	for _, at := range append(slices.Collect(name.Suffixes()), zone.Root) {
 		if z, ok := p.cache.getZone(at); ok {
 			return z, nil
 		}
@@ -82,10 +82,8 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 			p.cache.serversByZone.put(at, z, minCacheTTL)
 			return z, nil
 		}
-		if at == zone.Root {
-			return nil, errors.New("resolvers returned no zone, not even the root")
-		}
 	}
+	return nil, errors.New("resolvers returned no zone, not even the root")
 }
 
 // cacheZone resolves the name servers in a resolver's NS records for apex and caches the result.

@@ -74,10 +74,7 @@ func (s Stub) zoneOf(n zone.Name) zone.Name {
 	if s.Parent == "" || n == s.Parent || !n.In(s.Parent) {
 		return ""
 	}
-	for n.Parent() != s.Parent {
-		n = n.Parent()
-	}
-	return n
+	return n.Suffix(s.Parent.NumLabels() + 1)
 }
 
 // These limits bound the work that a hostile zone can cause.

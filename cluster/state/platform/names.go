@@ -30,14 +30,11 @@ func IsNameServerLabel(label string) bool {
 // DMARC reports.
 func isReservedName(n, apex zone.Name) bool {
 	top := n
-	for top != apex {
-		if top.FirstLabel() == "_report" && top.Parent().FirstLabel() == "_dmarc" {
+	for suffix := range n.SuffixesBelow(apex) {
+		if suffix.FirstLabel() == "_report" && suffix.Parent().FirstLabel() == "_dmarc" {
 			return true
 		}
-		if top.Parent() == apex {
-			break
-		}
-		top = top.Parent()
+		top = suffix
 	}
 	switch label := top.FirstLabel(); label {
 	case DKIMSubtreeLabel, BounceSubtreeLabel, TrackingSubtreeLabel, DMARCSubtreeLabel, LabelSPF:
@@ -55,7 +52,10 @@ func IsBindableAsTarget(n, apex zone.Name) bool {
 	if !isReservedName(n, apex) {
 		return true
 	}
-	for ; n.NumLabels() >= apex.NumLabels()+2 && n.FirstLabel() != "_report"; n = n.Parent() {
+	for n := range n.SuffixesBelow(apex) {
+		if n.FirstLabel() == "_report" {
+			break
+		}
 		if n.NumLabels() == apex.NumLabels()+2 {
 			return slices.Contains([]string{DKIMSubtreeLabel, BounceSubtreeLabel, TrackingSubtreeLabel, DMARCSubtreeLabel}, n.Parent().FirstLabel())
 		}

@@ -172,10 +172,8 @@ func (cfg *Config) SecondaryOwningName(n, apex zone.Name) *Secondary {
 	if n == apex {
 		return nil
 	}
-	for n.Parent() != apex {
-		n = n.Parent()
-	}
-	if i, ok := cfg.findSecondary(n.FirstLabel()); ok {
+	child := n.Suffix(apex.NumLabels() + 1)
+	if i, ok := cfg.findSecondary(child.FirstLabel()); ok {
 		return &cfg.secondaries[i]
 	}
 	return nil

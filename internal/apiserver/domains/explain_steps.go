@@ -32,7 +32,7 @@ func (t *mailTrace) relatedDomains() (list []*state.Domain) {
 			list = append(list, d)
 		}
 	}
-	for n := t.fromDomain; n != zone.Root; n = n.Parent() {
+	for n := range t.fromDomain.Suffixes() {
 		for _, d := range t.st.DomainsNamed(n) {
 			add(d)
 		}

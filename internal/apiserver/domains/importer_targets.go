@@ -31,7 +31,7 @@ func extractForeignTargets(st state.State, bound *state.BoundTargets) (foreign s
 }
 
 func inPlatformZone(st state.State, n zone.Name) bool {
-	for ; n != zone.Root; n = n.Parent() {
+	for n := range n.Suffixes() {
 		if _, ok := st.PlatformConfig().ZoneByApex(n); ok {
 			return true
 		}

@@ -29,7 +29,10 @@ func (h *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 	defer release()
 	text := strings.ToLower(strings.Trim(zone.NormalizeHostInput(in.Query), "."))
 	domains := searchByID(req, text)
-	for name := text; len(domains) == 0 && name != ""; name = parentName(name) {
+	for _, name := range searchTerms(text) {
+		if len(domains) > 0 {
+			break
+		}
 		if tenant := cmp.Or(req.Caller.Tenant, in.Tenant); tenant != "" {
 			domains, out.Truncated = searchTenantDomains(req.State, tenant, name)
 		} else {
@@ -49,17 +52,19 @@ func (h *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 	return out, nil
 }
 
-// parentName returns the parent of the name in text. It returns "" if text is not a valid name or
-// the parent is outside the registered domain.
-func parentName(text string) string {
-	n, err := zone.ParseHost(text)
-	if err != nil || n.NumLabels() < 2 {
-		return ""
+// searchTerms returns text, unless it is empty. If text is a host name, its ancestors up to the
+// registered domain follow.
+func searchTerms(text string) []string {
+	if text == "" {
+		return nil
 	}
-	if registrable, isSuffix := request.LookupRegistrableDomain(n); isSuffix || registrable == n {
-		return ""
+	terms := []string{text}
+	if n, err := zone.ParseHost(text); err == nil {
+		for suffix := range n.SuffixesBelow(request.RegisteredDomain(n)) {
+			terms = append(terms, suffix.Parent().Host())
+		}
 	}
-	return n.Parent().Host()
+	return terms
 }
 
 // searchByID returns the domain whose ID is one of the labels in text, if the caller may see it.

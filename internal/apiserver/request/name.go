@@ -123,7 +123,7 @@ func RegisteredDomain(n zone.Name) zone.Name {
 // Unlike [RegisteredDomain], it ignores private suffixes, such as those of free DNS providers: for
 // a name below one, it returns the provider's domain.
 func DomainBoughtFromRegistry(n zone.Name) zone.Name {
-	for parent := n.Parent(); parent != zone.Root; parent = parent.Parent() {
+	for parent := range n.Parent().Suffixes() {
 		publicSuffix, icann := publicsuffix.PublicSuffix(parent.Host())
 		if publicSuffix == parent.Host() && (icann || parent.NumLabels() == 1) {
 			break

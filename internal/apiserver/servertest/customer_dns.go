@@ -14,6 +14,8 @@ import (
 type FakeCustomerDNS struct {
 	NS  []zone.Name // the answer to every NS query
 	Err error       // if not nil, no name server responds
+	// Zone is the zone that answers. It defaults to the last two labels of the name.
+	Zone zone.Name
 	// ApexDelegated makes the NS query for the registered domain succeed despite Err, as if the
 	// customer had delegated the whole domain to NS.
 	ApexDelegated bool
@@ -35,9 +37,9 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		t := &traces[i]
-		t.Question, t.Zone = q, q.Name
-		for t.Zone.NumLabels() > 2 {
-			t.Zone = t.Zone.Parent()
+		t.Question, t.Zone = q, q.Name.Suffix(2)
+		if d.Zone != "" {
+			t.Zone = d.Zone
 		}
 		if d.Err != nil && !(d.ApexDelegated && q.Type == zone.TypeNS && q.Name.NumLabels() == 2) {
 			t.ServerFailures = []string{d.Err.Error()}

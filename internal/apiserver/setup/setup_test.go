@@ -25,6 +25,26 @@ import (
 	"authd/zone"
 )
 
+// The registry answers for a mistyped domain. Its zone must not be taken for the customer's.
+func TestSetupOfUnregisteredDomain(t *testing.T) {
+	h := newFixture(t)
+	for _, tt := range []struct {
+		name, registry, want string
+		mode                 api.DomainMode
+	}{
+		{"shpo.example", "example", "shpo.example", api.ModeCNAME},
+		{"send.sohp.example", "example", "sohp.example", api.ModeDelegated},
+		{"shop.test", ".", "shop.test", api.ModeCNAME},
+	} {
+		h.DNS.Zone = servertest.MustName(tt.registry)
+		d := h.AddDomainWithSetupLink("acme", tt.name, tt.mode)
+		h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
+		if s := h.GetSetup(); s.Zone != tt.want || s.FromDomain != tt.want {
+			t.Errorf("%s: zone = %q, From domain = %q, want %q for both", tt.name, s.Zone, s.FromDomain, tt.want)
+		}
+	}
+}
+
 func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	h := newFixture(t)
 	h.DNS.RespondingServer = "ns1.dns-parking.com"

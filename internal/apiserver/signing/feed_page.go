@@ -206,7 +206,8 @@ func (f *feedPageBuilder) hasCosigningDomain(tenant string) bool {
 // addDomain adds the names for which d signs or will sign. A name for which another domain signs is
 // listed with that domain.
 func (f *feedPageBuilder) addDomain(d *state.Domain) {
-	for n, top := d.Name, d.ExpectedSigningScope(d.RegisteredDomain); ; n = n.Parent() {
+	top := d.ExpectedSigningScope(d.RegisteredDomain)
+	for n := range d.Name.Suffixes() {
 		if item := f.itemFor(n, d.Tenant); item.signingDomain != nil && item.signingDomain.ID == d.ID || item.NoKeyAction != "" {
 			f.addItem(n, d.Tenant, item)
 		}
@@ -218,7 +219,7 @@ func (f *feedPageBuilder) addDomain(d *state.Domain) {
 
 // addNamesUpTo adds items for n and its ancestors, up to and including top.
 func (f *feedPageBuilder) addNamesUpTo(n, top zone.Name, tenant string) {
-	for ; ; n = n.Parent() {
+	for n := range n.Suffixes() {
 		f.addItem(n, tenant, f.itemFor(n, tenant))
 		if n == top {
 			return
