@@ -1,122 +1,55 @@
 package cluster
 
 import (
-	"context"
-	"net"
 	"strings"
-	"sync"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/raft"
 )
 
-// A firewallNetwork is a [peer.Network] that blocks incoming connections to some addresses. Nodes
-// at those addresses can still connect to others.
-type firewallNetwork struct {
-	mu               sync.Mutex // guards the fields below
-	blockedAddresses map[string]bool
-	dropAll          bool // every dial blocks until its context is done
-}
-
-func (fw *firewallNetwork) setBlocked(address string, blocked bool) {
-	fw.mu.Lock()
-	defer fw.mu.Unlock()
-	fw.blockedAddresses[address] = blocked
-}
-
-// Listen implements peer.Network.
-func (fw *firewallNetwork) Listen(_ context.Context, address string) (net.Listener, error) {
-	return net.Listen("tcp", address)
-}
-
-// Dial implements peer.Network.
-func (fw *firewallNetwork) Dial(ctx context.Context, address string) (net.Conn, error) {
-	fw.mu.Lock()
-	blocked := fw.blockedAddresses[address]
-	dropAll := fw.dropAll
-	fw.mu.Unlock()
-	if dropAll {
-		<-ctx.Done()
-		return nil, ctx.Err()
-	}
-	if blocked {
-		return nil, syscall.EHOSTUNREACH
-	}
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
-	return firewallConn{conn, fw, address}, err
-}
-
-// A firewallConn fails once its address is blocked, even if it was dialed before.
-type firewallConn struct {
-	net.Conn
-	fw      *firewallNetwork
-	address string
-}
-
-func (c firewallConn) Write(b []byte) (int, error) {
-	c.fw.mu.Lock()
-	blocked := c.fw.blockedAddresses[c.address]
-	c.fw.mu.Unlock()
-	if blocked {
-		return 0, syscall.EHOSTUNREACH
-	}
-	return c.Conn.Write(b)
-}
-
+// The test uses simulated time, because on a busy machine an ordinary election can replace the
+// leader before it notices the firewall.
 func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
-	c := newTestCluster(t, 3)
-	fw := &firewallNetwork{blockedAddresses: make(map[string]bool)}
-	c.tuning.network = fw
-	c.startAll()
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
-
-	old := c.waitForLeader()
-	fw.setBlocked(old.config.Bind, true)
-	for _, m := range old.Members.listOthers() {
-		old.peerTransport.Disconnect(m.ID) // the leader can reconnect, but the others cannot
-	}
-	c.waitOtherLeader(old)
-	if !old.reachability.isAvoidingCandidacy() && issuesWithCode(old, "inbound_peers_blocked") == "" {
-		t.Error("old leader neither abstains nor reports that it is unreachable")
-	}
-	for id, n := range c.nodes {
-		if n != old {
-			addTenant(t, n, "through-"+id)
+	runSim(t, defaultTuning(), func(t *testing.T, sim *simCluster) {
+		old := sim.waitLeader()
+		sim.network.setFirewall(old.config.ID, true)
+		others := sim.memberIDsExcept(old.config.ID)
+		for _, id := range others {
+			old.peerTransport.Disconnect(id) // the leader can reconnect, but the others cannot
 		}
-	}
-	fw.setBlocked(old.config.Bind, false)
-	eventually(t, "the old leader to take part in elections again", func() bool { return !old.reachability.isAvoidingCandidacy() })
-	addTenant(t, old, "through-the-old-leader")
+		sim.waitUntil("the old leader to abstain", time.Minute, old.reachability.isAvoidingCandidacy)
+		sim.waitLeader(others...)
+		for _, id := range others {
+			addTenant(t, sim.nodes[id], "through-"+id)
+		}
+
+		sim.network.setFirewall(old.config.ID, false)
+		sim.waitUntil("the old leader to take part in elections again", time.Minute, func() bool {
+			return !old.reachability.isAvoidingCandidacy()
+		})
+		addTenant(t, old, "through-the-old-leader")
+	})
 }
 
-// A reload must not wait for a dial to a node that has moved away.
+// A restart must not wait for a dial to a node that has moved away.
 func TestCloseDoesNotWaitForUnresponsivePeers(t *testing.T) {
-	c := newTestCluster(t, 3)
-	fw := &firewallNetwork{blockedAddresses: make(map[string]bool)}
-	c.tuning.network = fw
-	c.startAll()
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
-	n := c.follower()
-	fw.mu.Lock()
-	fw.dropAll = true
-	fw.mu.Unlock()
-	eventually(t, "the node to ask for votes", func() bool {
-		for _, m := range n.Members.listOthers() {
-			// Disconnect on every attempt, because a dial may have been in progress.
-			n.peerTransport.Disconnect(m.ID)
-			c.nodes[m.ID].peerTransport.Disconnect(n.config.ID)
+	runSim(t, defaultTuning(), func(t *testing.T, sim *simCluster) {
+		id := sim.memberIDsExcept(sim.waitLeader().config.ID)[0]
+		sim.isolate(id)
+		for _, other := range sim.memberIDsExcept(id) {
+			sim.nodes[id].peerTransport.Disconnect(other)
 		}
-		return n.raft().State() == raft.Candidate
+		sim.waitUntil("the node to ask for votes", time.Minute, func() bool {
+			return sim.nodes[id].raft().State() == raft.Candidate
+		})
+		start := time.Now()
+		sim.stop(id)
+		if took := time.Since(start); took > raftRPCTimeout/2 {
+			t.Errorf("Close took %s, want at most %s", took, raftRPCTimeout/2)
+		}
+		sim.heal()
 	})
-	start := time.Now()
-	if err := n.Close(timeoutContext(t, testTimeout)); err != nil {
-		t.Error(err)
-	}
-	if took := time.Since(start); took > raftRPCTimeout/2 {
-		t.Errorf("Close took %s, want at most %s", took, raftRPCTimeout/2)
-	}
 }
 
 // An unreachable node remains the leader and reports the problem if no other node can lead. If it

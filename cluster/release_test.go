@@ -148,6 +148,7 @@ func TestKeyUsageFileOfNewerReleaseIsKept(t *testing.T) {
 // to keep it.
 func TestFollowerRejectsSnapshotOfNewerReleaseByHeader(t *testing.T) {
 	c := newTestCluster(t, 3)
+	c.tuning.snapshotCheckInterval = time.Hour // a later snapshot would be readable
 	c.tuning.minTrailingLogs = 1
 	c.startAll()
 	c.waitAllApplied(addTenant(t, c.waitForLeader(), "one"))

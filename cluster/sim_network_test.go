@@ -25,6 +25,7 @@ type simNetwork struct {
 	listeners map[string]*simListener     // by address
 	cutSince  map[linkDirection]time.Time // when each cut began
 	conns     map[*simConn]bool
+	firewalls map[string]bool // hosts that accept no connections
 }
 
 // deadConnTimeout is how long a connection survives a cut. It simulates the TCP timeout that
@@ -43,6 +44,7 @@ func newSimNetwork(latency time.Duration) *simNetwork {
 	return &simNetwork{
 		latency: latency, listeners: make(map[string]*simListener),
 		cutSince: make(map[linkDirection]time.Time), conns: make(map[*simConn]bool),
+		firewalls: make(map[string]bool),
 	}
 }
 
@@ -51,6 +53,13 @@ func (sn *simNetwork) setLatency(latency time.Duration) {
 	sn.mu.Lock()
 	defer sn.mu.Unlock()
 	sn.latency = latency
+}
+
+// setFirewall sets whether connections to host are rejected. The host can still connect to others.
+func (sn *simNetwork) setFirewall(host string, rejects bool) {
+	sn.mu.Lock()
+	defer sn.mu.Unlock()
+	sn.firewalls[host] = rejects
 }
 
 // cut blocks the traffic in one direction between two hosts.
@@ -136,6 +145,9 @@ func (n simHostNetwork) Dial(ctx context.Context, to string) (net.Conn, error) {
 	sn := n.network
 	sn.mu.Lock()
 	defer sn.mu.Unlock()
+	if sn.firewalls[host] {
+		return nil, syscall.EHOSTUNREACH
+	}
 	l := sn.listeners[to]
 	if l == nil {
 		return nil, syscall.ECONNREFUSED
