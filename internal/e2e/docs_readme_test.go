@@ -52,7 +52,7 @@ func runREADMETranscript(t *testing.T, tools string) {
 		if !transcriptPattern(want).MatchString(got) {
 			t.Fatalf("%s printed\n%s\nwant\n%s", step.command, got, want)
 		}
-		if strings.HasPrefix(step.command, "dig ") {
+		if strings.Contains(step.command, "._domainkey.") {
 			shownKeys = append(shownKeys, rsaModulusPrefixPattern.FindString(want))
 			servedKeys = append(servedKeys, rsaModulusPrefixPattern.FindString(got))
 		}
