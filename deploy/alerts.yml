@@ -51,29 +51,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will be low on disk space within a day"
           runbook: "A disk is full"
-      # These three alerts use "authd check --external", with job="authd-probe". It queries DNS as
-      # receivers do, independently of the issues above.
-      - alert: AuthdDomainUnresolvable
-        expr: max by (instance, code, zone) (authd_probe_problem{receivers="all"}) > 0
+      # These two alerts use blackbox_exporter with blackbox.yml and job="authd-probe", so they do not
+      # depend on what the nodes report. Resolvers begin with UDP, so TCP alone is not enough.
+      - alert: AuthdDNSDown
+        expr: absent(probe_success{job="authd-probe",module="authd_udp"} == 1)
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "no receiver can resolve {{ $labels.instance }}: {{ $labels.code }} in zone {{ $labels.zone }}"
-          runbook: "A domain does not resolve"
-      - alert: AuthdDomainPartlyUnresolvable
-        expr: max by (instance, code, zone) (authd_probe_problem{receivers="some"}) > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "some receivers cannot reliably resolve {{ $labels.instance }}: {{ $labels.code }} in zone {{ $labels.zone }}"
-          runbook: "A domain does not resolve"
-      - alert: AuthdProbeDown
-        expr: min(up{job="authd-probe"}) == 0
+          summary: "no name server answers the probe, or the probe is not running: without DNS, receivers cannot verify any mail"
+          runbook: "A DNS probe fails"
+      - alert: AuthdProbeFailing
+        expr: probe_success{job="authd-probe"} == 0 or up{job="authd-probe"} == 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "authd check --external cannot complete its checks: it may be down or have no Internet connection"
-          runbook: "A domain does not resolve"
+          summary: "the probe {{ $labels.module }} of {{ $labels.instance }} is failing"
+          runbook: "A DNS probe fails"
       # These metrics come from "authd agent" on the mail servers. An agent hears from a node every
       # ten seconds. An emergency rotation waits ten minutes for an agent, so the first alert fires
       # before that.

@@ -54,9 +54,6 @@
 //   - Rate limits truncate replies and never drop them. UDP source addresses can be forged, so a
 //     client over its limit gets a short reply that makes a real resolver retry over TCP. See
 //     [RateLimit].
-//   - The command "authd check --external" resolves names with the same code as the nodes (package
-//     internal/dnsprobe), but starts at the root servers, so that no cache hides a stale
-//     delegation.
 //   - A differential test sends the same queries to authd, Knot and NSD. It lists every known
 //     difference with the RFC that allows it. Any other difference is a bug.
 //

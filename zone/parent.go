@@ -25,9 +25,7 @@ type ParentView struct {
 // A ParentServer is one authoritative server of the parent zone, with the delegation that it
 // reports.
 type ParentServer struct {
-	Server  string // "name/address"
-	Name    Name
-	Address netip.Addr
+	Server string // "name/address"
 	// NS holds the sorted names of the delegated name servers. It is empty if there is no
 	// delegation.
 	NS   []Name

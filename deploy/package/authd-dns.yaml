@@ -34,7 +34,6 @@ contents:
   - {src: deploy/authd-dns-milter.service, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/authd-dns-backup.service, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/authd-dns-backup.timer, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
-  - {src: deploy/authd-dns-probe.service, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/package/needrestart.conf, dst: /etc/needrestart/conf.d/authd-dns.conf, type: config, packager: deb, file_info: {mode: 0644}}
   # The layout matches the source tree, so that relative links in the documents work.
   - {src: "docs/*.md", dst: /usr/share/doc/authd-dns/docs/, file_info: {mode: 0644}}

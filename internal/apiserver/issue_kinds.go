@@ -67,7 +67,7 @@ var issueKinds = map[string]issueKind{
 	"key_access_log_failed":    {api.UrgencySoon, "Check the free space and the permissions of the data directory", "A disk is full", 0, false},
 
 	"zone_unresolvable":             {api.UrgencySoon, "Show the records that the parent zone needs: authd zone show NODE", "The delegation is wrong", 0, true},
-	"zone_reachability_unknown":     {api.UrgencyLater, "On a machine outside your network, run: authd check --external NODE", "The delegation is wrong", 0, true},
+	"zone_reachability_unknown":     {api.UrgencyLater, "On a machine outside your network, run: dig +trace SOA NODE", "The delegation is wrong", 0, true},
 	"nameserver_address_stale":      {api.UrgencySoon, "Point the name server at a running node: authd nameserver set NODE ADDRESS", "The delegation is wrong", 0, true},
 	"delegation_mismatch":           {api.UrgencySoon, "Show the differences and how to fix them: authd zone show NODE", "The delegation is wrong", 0, true},
 	"rotation_blocked":              {api.UrgencySoon, "Start the server that is blocking the keys, or mark it down with authd node mark-down or authd nameserver mark-down", "A rotation is stuck", 0, true},

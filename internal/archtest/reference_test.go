@@ -265,7 +265,6 @@ func writeMetricReference(t *testing.T, page *markdown) {
 	for _, exporter := range []struct{ pkg, title, intro string }{
 		{"internal/apiserver", "Node", "The API serves these at `/metrics`, with the standard `go_` and `process_` metrics. Use a token with the scope `metrics`."},
 		{"internal/agent", "Agent", "The agent serves these at `/metrics` on its `listen` address."},
-		{"internal/cli", "External probe", "The service `authd-dns-probe` serves these at `/probe?target=NAME`."},
 	} {
 		var rows [][]string
 		for _, s := range parsedSources(t) {

@@ -22,7 +22,6 @@ var testOnlyConfigFields = map[string]string{
 	"internal/leader.Config.MaxRotatorRoundInterval":  "a default",
 	"internal/leader.Config.RejectionBackoff":         "a default",
 	"cluster.Config.TLS":                              "the configuration from Identity, which reads files",
-	"internal/dnsdiag.Config.Prober":                  "the public DNS, which needs no configuration",
 	"internal/dnsprobe.Config.Exchange":               "the real network; tests use a fake",
 }
 

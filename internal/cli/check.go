@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"io"
-	"net/netip"
 	"strings"
 
 	"authd/api"
@@ -16,10 +15,6 @@ type checkDomainCmd struct {
 	Tenant      string         `placeholder:"ID" help:"Sending tenant (default: any tenant)."`
 	RecordsOnly bool           `alone:"" help:"Check only the records in the customer's DNS, and show their current values."`
 	Preflight   api.DomainMode `alone:"" placeholder:"MODE" enum:"delegated,cname," default:"" help:"For a domain that is not yet added, report what would stop working in the customer's DNS in this mode: delegated or cname."`
-
-	External   bool         `alone:"" help:"Check from the public DNS, as mail receivers do. Requires no token or node."`
-	RootServer []netip.Addr `with:"external" placeholder:"ADDRESS" help:"With --external, start at this root server, for networks with a private DNS root (default: the Internet's root servers)."`
-	Listen     string       `with:"external" placeholder:"HOST:PORT" help:"With --external, run as a Prometheus exporter that serves http://HOST:PORT/probe?target=DOMAIN."`
 }
 
 func (checkDomainCmd) Help() string {
@@ -37,25 +32,12 @@ to check immediately.
     authd domain check send.customer.example --records-only
     authd domain check news.customer.example --preflight delegated
 
-With --external, the check can run on any machine. It starts at the root servers and queries every
-name server on the path over UDP and TCP, IPv4 and IPv6, which takes up to 25 seconds. For DNSSEC,
-it checks the DS record but not the signatures. To check a DKIM key too, derive its name from a
-message's DKIM-Signature header: s=mailer1-x7k2; d=customer.example becomes
-mailer1-x7k2._domainkey.customer.example.
-
-    authd domain check --external send.customer.example
-    authd domain check --external mailer1._domainkey.customer.example
-    authd domain check --external --listen 127.0.0.1:9853
-
-The exit status is 0 if the check passes and 1 if it fails. It is 3 if --external is inconclusive,
-for example because this machine cannot send DNS queries to the Internet.
+The exit status is 0 if the check passes and 1 if it fails.
 `
 }
 
 func (c *checkDomainCmd) Run(s *session) error {
 	switch {
-	case c.External:
-		return c.checkFromRootServers(s)
 	case c.Address == "":
 		return cmdenv.Usagef("specify an email address or domain to check, such as orders@customer.example")
 	case c.Preflight != "":

@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"syscall"
 
 	"authd/api"
 	"authd/internal/dkimdiag"
@@ -35,9 +34,6 @@ func (c *checkDomainCmd) diagnoseMailPath(s *session) error {
 		address, tenant = d.Domain, d.Tenant
 	}
 	explanation, err := s.api.CheckMail(s.Ctx, address, tenant, keys)
-	if errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT) {
-		return fmt.Errorf("%w\n  To check from public DNS without a node, run: authd check --external %s", err, address)
-	}
 	if err != nil {
 		return err
 	}

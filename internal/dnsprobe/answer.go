@@ -59,8 +59,6 @@ type answer struct {
 	view          ServerView
 	enclosingZone zone.Name // zone that contains the query name, if the response identifies it
 	nextHop       *nextHop  // where resolution continues, or nil if view is complete
-	// rawResponse is the full response. Only [Prober.queryAndParse] sets it.
-	rawResponse *dns.Msg
 }
 
 func (a answer) isUsable() bool { return a.err == nil }

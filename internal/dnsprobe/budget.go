@@ -82,11 +82,6 @@ func (b *QueryBudget) QueriesUsed() int {
 	return maxQueriesPerCheck - max(0, int(b.queriesLeft.Load()))
 }
 
-// Exhausted reports whether a query was dropped because the check had reached a query limit.
-func (b *QueryBudget) Exhausted() bool {
-	return b.queriesLeft.Load() < 0 || b.resolverQueriesLeft.Load() < 0
-}
-
 // ServerBusy reports whether a query was dropped because too many others were waiting for the same
 // server. The check is then incomplete, through no fault of the customer.
 func (b *QueryBudget) ServerBusy() bool { return b.serverBusy.Load() }

@@ -29,7 +29,10 @@ func TestOptionalQueriesChargeParentBudget(t *testing.T) {
 		}
 	}
 	release()
-	if !optional.Exhausted() || parent.Exhausted() || parent.queriesLeft.Load() != 0 {
-		t.Errorf("queries left = %d, parent exhausted = %t, optional exhausted = %t, want 0, false, true", parent.queriesLeft.Load(), parent.Exhausted(), optional.Exhausted())
+	if left := parent.queriesLeft.Load(); left != 0 {
+		t.Errorf("queries left = %d, want 0", left)
+	}
+	if _, err := optional.startQuery(); err != errBudgetExhausted {
+		t.Errorf("startQuery() = %v, want %v", err, errBudgetExhausted)
 	}
 }

@@ -23,7 +23,7 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 	if ancestor == "" || name == ancestor || !name.In(ancestor) || name.NumLabels()-ancestor.NumLabels() > maxCutSearchLabels {
 		return nil, fmt.Errorf("find zone cuts: %s is not 1 to %d labels below %s", name, maxCutSearchLabels, ancestor)
 	}
-	if p.isForbiddenName(name) {
+	if isPrivateName(name) {
 		return nil, fmt.Errorf("find zone cuts: %w", privateNameError(name))
 	}
 	ctx, _, release := ensureBudget(ctx)
@@ -70,7 +70,7 @@ func (p *Prober) findCutAt(ctx context.Context, requester Requester, z *zoneServ
 		child *nextHop
 		err   error
 	}
-	replies := ParallelMap(z.servers, func(s server) reply {
+	replies := parallelMap(z.servers, func(s server) reply {
 		child, err := p.queryCutAt(ctx, s, requester, z, at)
 		return reply{child, err}
 	})

@@ -30,7 +30,7 @@ const maxNSECProbeServers = 3
 // error means that the query could not be sent.
 func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, name zone.Name) (time.Duration, error) {
 	randomName, err := randomSibling(name)
-	if err != nil || apex == "" || !randomName.In(apex) || p.isForbiddenName(apex) {
+	if err != nil || apex == "" || !randomName.In(apex) || isPrivateName(apex) {
 		return 0, nil // name has no valid sibling that may be queried
 	}
 	ctx, _, release := ensureBudget(ctx)

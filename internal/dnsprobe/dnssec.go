@@ -18,7 +18,7 @@ import (
 // returns an error if no resolver answers.
 func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 	err := validateQuestion(q)
-	if err == nil && p.isPrivateQuestion(q) {
+	if err == nil && isPrivateQuestion(q) {
 		err = privateNameError(q.Name)
 	}
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"sync"
@@ -25,7 +26,7 @@ type zoneServers struct {
 // that delegates it. The result may be an ancestor of that zone, whose servers then return a
 // referral.
 func (p *Prober) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers, error) {
-	if p.isPrivateQuestion(q) {
+	if isPrivateQuestion(q) {
 		return nil, privateNameError(q.Name)
 	}
 	if !isParentSideType(q.Type) {
@@ -39,18 +40,10 @@ func (p *Prober) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers
 	return p.enclosingZone(ctx, q.Name.Parent())
 }
 
-// enclosingZone returns the zone that contains name. It uses the resolvers unless a stub or root
-// servers are configured.
+// enclosingZone returns the zone that contains name. It uses the resolvers, except in a stub zone.
 func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServers, error) {
 	if s := p.config.Stub; s.zoneOf(name) != "" {
 		return &zoneServers{apex: s.zoneOf(name), servers: []server{{s.Server, s.Address.Addr(), s.Address.Port()}}}, nil
-	}
-	if len(p.config.Roots) > 0 {
-		z, a := p.resolveIteratively(ctx, zone.Question{Name: name, Type: zone.TypeSOA})
-		if len(z.servers) == 0 {
-			return nil, fmt.Errorf("find zone of %s: %w", name, a.err)
-		}
-		return z, nil
 	}
 	for _, at := range append(slices.Collect(name.Suffixes()), zone.Root) {
 		if z, ok := p.cache.getZone(at); ok {
@@ -112,21 +105,12 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 		return nil, fmt.Errorf("no name servers found for %s", h.childZone)
 	}
 	names := h.childServerNames[:min(len(h.childServerNames), maxServersPerZone)]
-	fromRoot := len(p.config.Roots) > 0
-	if fromRoot {
-		var err error
-		if ctx, err = withPendingZone(ctx, h.childZone); err != nil {
-			return nil, err
-		}
-	}
 	type hostResult struct {
 		addresses []netip.Addr
 		err       error
 	}
-	hosts := ParallelMap(names, func(n zone.Name) (found hostResult) {
-		if !fromRoot {
-			found.addresses, found.err = p.lookupServerAddrs(ctx, n)
-		}
+	hosts := parallelMap(names, func(n zone.Name) (found hostResult) {
+		found.addresses, found.err = p.lookupServerAddrs(ctx, n)
 		if len(found.addresses) == 0 {
 			// Only glue can locate the in-domain servers of a broken zone.
 			for _, g := range h.glue {
@@ -134,9 +118,6 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 					found = hostResult{append(found.addresses, g.Address), nil}
 				}
 			}
-		}
-		if fromRoot && len(found.addresses) == 0 {
-			found.addresses, found.err = p.lookupServerAddrs(ctx, n)
 		}
 		return found
 	})
@@ -162,12 +143,20 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 	return z, nil
 }
 
+// pickServers returns up to limit servers in random order, preferring those that are reachable.
+func (p *Prober) pickServers(servers []server, limit int) []server {
+	servers = slices.Clone(servers)
+	rand.Shuffle(len(servers), func(i, j int) { servers[i], servers[j] = servers[j], servers[i] })
+	slices.SortStableFunc(servers, p.compareReachability)
+	return servers[:min(len(servers), limit)]
+}
+
 // compareReachability orders IPv4 servers first, then IPv6 servers, which not every node can reach,
 // and finally servers that cannot be queried, so that these do not displace usable ones.
 func (p *Prober) compareReachability(a, b server) int {
 	rank := func(s server) int {
 		switch {
-		case p.isForbiddenAddr(s.address), p.isFamilyUnreachable(s.address):
+		case p.isForbiddenAddr(s.address):
 			return 2
 		case s.address.Is6():
 			return 1
@@ -182,7 +171,7 @@ func (p *Prober) lookupServerAddrs(ctx context.Context, name zone.Name) ([]netip
 	if a, ok := p.cache.addrsByHost.get(name); ok {
 		return a, nil
 	}
-	if p.isForbiddenName(name) {
+	if isPrivateName(name) {
 		return nil, errNotPublic
 	}
 	var found []netip.Addr

@@ -14,10 +14,6 @@ import (
 	"authd/zone"
 )
 
-// maxTLDServers limits the servers of a top-level domain that are queried when resolution starts at
-// the root. They all serve the same data and are heavily loaded.
-const maxTLDServers = 4
-
 // maxGlueAddresses limits the glue addresses that are accepted from a parent zone and then queried.
 const maxGlueAddresses = 32
 
@@ -27,7 +23,7 @@ const maxGlueAddresses = 32
 func (p *Prober) CheckDelegation(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
 	ctx, _, release := ensureBudget(ctx)
 	defer release()
-	view, err := p.LookupDelegation(ctx, apex)
+	view, err := p.lookupDelegation(ctx, apex)
 	if err != nil {
 		return view, err
 	}
@@ -39,19 +35,17 @@ func (p *Prober) CheckDelegation(ctx context.Context, apex zone.Name) (zone.Pare
 			}
 		}
 	}
-	view.Hosts = ParallelMap(addresses, func(a netip.Addr) zone.ParentHost { return p.QueryZoneHost(ctx, a, apex) })
+	view.Hosts = parallelMap(addresses, func(a netip.Addr) zone.ParentHost { return p.QueryZoneHost(ctx, a, apex) })
 	return view, nil
 }
 
-// LookupDelegation is like [Prober.CheckDelegation], but does not query the glue addresses and
+// lookupDelegation is like [Prober.CheckDelegation], but does not query the glue addresses and
 // leaves the result's Hosts empty.
-func (p *Prober) LookupDelegation(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
+func (p *Prober) lookupDelegation(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
 	q := zone.Question{Name: apex, Type: zone.TypeNS}
 	if err := validateQuestion(q); err != nil {
 		return zone.ParentView{}, fmt.Errorf("query parent zone: %w", err)
 	}
-	ctx, _, release := ensureBudget(ctx)
-	defer release()
 	var view zone.ParentView
 	for range 2 {
 		parent, err := p.zoneToQuery(ctx, q)
@@ -59,11 +53,7 @@ func (p *Prober) LookupDelegation(ctx context.Context, apex zone.Name) (zone.Par
 			return zone.ParentView{}, fmt.Errorf("find parent zone of %s: %w", apex, err)
 		}
 		view.Parent = parent.apex
-		servers := parent.servers
-		if len(p.config.Roots) > 0 && parent.apex.NumLabels() < 2 {
-			servers = p.pickServers(servers, maxTLDServers)
-		}
-		view.Servers = ParallelMap(servers, func(s server) zone.ParentServer { return p.queryDelegation(ctx, s, parent.apex, apex) })
+		view.Servers = parallelMap(parent.servers, func(s server) zone.ParentServer { return p.queryDelegation(ctx, s, parent.apex, apex) })
 		if !parent.fromCache || slices.ContainsFunc(view.Servers, func(s zone.ParentServer) bool { return s.QueryProblem == "" }) {
 			break
 		}
@@ -72,9 +62,9 @@ func (p *Prober) LookupDelegation(ctx context.Context, apex zone.Name) (zone.Par
 	return view, nil
 }
 
-// ParallelMap calls f for each item, with bounded concurrency, and returns the results in the order
+// parallelMap calls f for each item, with bounded concurrency, and returns the results in the order
 // of items.
-func ParallelMap[T, R any](items []T, f func(T) R) []R {
+func parallelMap[T, R any](items []T, f func(T) R) []R {
 	results := make([]R, len(items))
 	var group errgroup.Group
 	group.SetLimit(maxParallelQueries)
@@ -90,7 +80,7 @@ func ParallelMap[T, R any](items []T, f func(T) R) []R {
 
 // queryDelegation returns the delegation of apex according to s, a server of the parent zone.
 func (p *Prober) queryDelegation(ctx context.Context, s server, parent, apex zone.Name) zone.ParentServer {
-	result := zone.ParentServer{Server: s.String(), Name: s.name, Address: s.address}
+	result := zone.ParentServer{Server: s.String()}
 	lookup := func(t zone.Type) (*dns.Msg, answer) {
 		q := zone.Question{Name: apex, Type: t}
 		m, err := p.queryServer(ctx, s, Requester{}, q)
@@ -214,7 +204,7 @@ func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex zone.N
 	case m.Rcode == dns.RcodeServerFailure:
 		host.QueryProblem = "answers SERVFAIL"
 	default:
-		host.Primary, _, host.Answer = parseSOA(m)
+		host.Primary, host.Answer = parseSOA(m)
 		for _, rr := range m.Answer {
 			if s, ok := rr.(*dns.RRSIG); ok && s.TypeCovered == dns.TypeSOA {
 				host.SignedUntil = max(host.SignedUntil, int64(s.Expiration))
@@ -224,21 +214,21 @@ func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex zone.N
 	return host
 }
 
-// parseSOA returns the primary server and serial of the SOA record in m. If m is not an
-// authoritative answer with an SOA record, unexpected describes it.
-func parseSOA(m *dns.Msg) (primary zone.Name, serial uint32, unexpected string) {
+// parseSOA returns the primary server of the SOA record in m. If m is not an authoritative answer
+// with an SOA record, unexpected describes it.
+func parseSOA(m *dns.Msg) (primary zone.Name, unexpected string) {
 	switch {
 	case m.Rcode != dns.RcodeSuccess:
-		return "", 0, rcodeName(m.Rcode)
+		return "", rcodeName(m.Rcode)
 	case !m.Authoritative:
-		return "", 0, "not authoritative"
+		return "", "not authoritative"
 	}
 	for _, rr := range m.Answer {
 		if soa, ok := rr.(*dns.SOA); ok {
 			if name, err := zone.ParseName(soa.Ns); err == nil {
-				return name, soa.Serial, ""
+				return name, ""
 			}
 		}
 	}
-	return "", 0, "no SOA record"
+	return "", "no SOA record"
 }

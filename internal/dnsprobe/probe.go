@@ -5,14 +5,10 @@
 //
 //   - [Prober.Trace] queries a zone's authoritative servers and follows alias chains to their end.
 //   - [Prober.ZoneCuts] finds the zone cuts between two names.
-//   - [Prober.CheckDelegation] and [Prober.LookupDelegation] report the parent side of a
-//     delegation.
-//   - [Prober.Locate] and [Prober.LookupHost] follow referrals down to a name, and
-//     [Prober.CheckServer] tests one server over UDP and TCP.
+//   - [Prober.CheckDelegation] reports the parent side of a delegation.
 //   - [Prober.IsBogus] and [Prober.HasValidatingResolver] query the resolvers about DNSSEC.
 //
 // Apart from the last item, resolvers are used only to find name servers and their addresses.
-// If [Config.Roots] is set, that search starts at the root servers instead.
 //
 // The owner of a zone controls which servers the package is directed to. It therefore queries only
 // public addresses, limits each to ten queries per second ([RateLimiter]), and bounds the work of
@@ -41,9 +37,6 @@ type Config struct {
 	// Resolvers are the recursive resolvers used to find name servers. If it is empty,
 	// /etc/resolv.conf is read on each use.
 	Resolvers []netip.AddrPort
-	// Roots lists root servers. If it is not empty, zones are found without resolvers by following
-	// referrals and glue from the root, as a resolver with an empty cache would.
-	Roots []netip.Addr
 	// Timeout limits each query. Zero means 2 seconds.
 	Timeout time.Duration
 	// ServerPort is the port of authoritative servers. Zero means 53.
@@ -98,9 +91,6 @@ type Prober struct {
 	// lastGoodResolverIndex is the index of the resolver that answered most recently, which is
 	// tried first.
 	lastGoodResolverIndex atomic.Int32
-	// ipv4Unreachable and ipv6Unreachable are set if [Prober.ProbeTransports] found the address
-	// family unusable.
-	ipv4Unreachable, ipv6Unreachable atomic.Bool
 }
 
 // New returns a Prober, or an error if c is invalid.
@@ -139,7 +129,7 @@ func New(c Config) (*Prober, error) {
 // Resolvers returns the configured resolvers, or those currently in /etc/resolv.conf. The file is
 // read on each call because it can appear, disappear or change while the program runs.
 func (p *Prober) Resolvers() ([]netip.AddrPort, error) {
-	if len(p.config.Resolvers) > 0 || len(p.config.Roots) > 0 {
+	if len(p.config.Resolvers) > 0 {
 		return p.config.Resolvers, nil
 	}
 	list, err := systemResolvers()
@@ -182,10 +172,6 @@ func (p *Prober) resolve(ctx context.Context, name zone.Name, t uint16) (*dns.Ms
 	defer release()
 	if budget.resolverQueriesLeft.Add(-1) < 0 {
 		return nil, errBudgetExhausted
-	}
-	if len(p.config.Roots) > 0 {
-		_, a := p.resolveIteratively(ctx, zone.Question{Name: name, Type: zone.Type(t)})
-		return a.rawResponse, a.err
 	}
 	// Disable DNSSEC validation, so that the servers of a bogus zone are still found.
 	m, err := p.queryResolvers(ctx, query{name: name, qtype: t, checkingDisabled: true})
@@ -247,7 +233,6 @@ type query struct {
 	// recursionDesired is the RD bit, which is set only for resolvers. checkingDisabled is the CD
 	// bit, which makes a resolver answer even if validation fails (RFC 4035, section 3.2.2).
 	recursionDesired, checkingDisabled bool
-	noEDNS                             bool
 	dnssecOK                           bool // the DO bit, which requests signatures (RFC 3225)
 }
 
@@ -257,9 +242,7 @@ func (c query) message() *dns.Msg {
 	m.RecursionDesired = c.recursionDesired
 	m.CheckingDisabled = c.checkingDisabled
 	m.AuthenticatedData = c.recursionDesired // request the AD bit (RFC 6840, section 5.7)
-	if !c.noEDNS {
-		m.SetEdns0(zone.MaxUDPSize, c.dnssecOK)
-	}
+	m.SetEdns0(zone.MaxUDPSize, c.dnssecOK)
 	return m
 }
 
@@ -267,7 +250,7 @@ func (c query) message() *dns.Msg {
 func (p *Prober) exchange(ctx context.Context, c query) (*dns.Msg, error) {
 	var errs [2]error
 	for i, proto := range [...]string{"udp", "tcp"} {
-		m, _, err := p.sendOnce(ctx, proto, c)
+		m, err := p.sendOnce(ctx, proto, c)
 		if err == nil && m.Truncated {
 			err = errors.New("response truncated")
 		}
@@ -293,35 +276,29 @@ func isNotSent(err error) bool {
 	return ok || errors.Is(err, errNoRoute)
 }
 
-// sendOnce waits for the rate limiter and sends c over "udp" or "tcp". It returns the response and
-// the round-trip time.
-func (p *Prober) sendOnce(ctx context.Context, proto string, c query) (*dns.Msg, time.Duration, error) {
-	if p.isFamilyUnreachable(c.serverAddr.Addr()) {
-		return nil, 0, errNoRoute
-	}
+// sendOnce waits for the rate limiter and sends c over "udp" or "tcp".
+func (p *Prober) sendOnce(ctx context.Context, proto string, c query) (*dns.Msg, error) {
 	ctx, budget, release := ensureBudget(ctx)
 	defer release()
 	if !c.recursionDesired && c.serverAddr != p.config.Stub.Address {
 		if err := p.config.RateLimiter.wait(ctx, c.serverAddr.Addr(), c.requester, budget); err != nil {
-			return nil, 0, notSentError{fmt.Errorf("wait for rate limiter: %w", err)}
+			return nil, notSentError{fmt.Errorf("wait for rate limiter: %w", err)}
 		}
 	}
 	done, err := budget.startQuery()
 	if err != nil {
-		return nil, 0, notSentError{err}
+		return nil, notSentError{err}
 	}
 	question := c.message()
-	sent := time.Now()
 	m, err := p.config.Exchange(ctx, proto, question, c.serverAddr)
-	rtt := time.Since(sent)
 	done()
 	if err == nil {
 		err = validateResponse(m, question)
 	}
 	if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) {
-		return nil, 0, errNoRoute
+		return nil, errNoRoute
 	}
-	return m, rtt, redactLocalAddress(err)
+	return m, redactLocalAddress(err)
 }
 
 // errNoRoute is returned for an unreachable network, such as IPv6 on an IPv4-only node.

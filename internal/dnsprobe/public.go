@@ -42,21 +42,16 @@ var privateZones = [...]string{"alt.", "corp.", "home.", "home.arpa.", "internal
 
 // isPrivateQuestion reports whether q must not be sent because its name is off limits. Questions
 // about the root's delegation of a top-level domain are allowed.
-func (p *Prober) isPrivateQuestion(q zone.Question) bool {
-	return p.isForbiddenName(q.Name) && !(isParentSideType(q.Type) && q.Name.NumLabels() == 1)
+func isPrivateQuestion(q zone.Question) bool {
+	return isPrivateName(q.Name) && !(isParentSideType(q.Type) && q.Name.NumLabels() == 1)
 }
 
 func privateNameError(n zone.Name) error {
 	return fmt.Errorf("%s is a private-use name and is not queried", n)
 }
 
-// isForbiddenName reports whether n must not be queried because the node's resolvers might know it
-// from a private network. No name is off limits when resolution starts at the root, which reveals
-// only public data.
-func (p *Prober) isForbiddenName(n zone.Name) bool {
-	return len(p.config.Roots) == 0 && isPrivateName(n)
-}
-
+// isPrivateName reports whether n must not be queried because the node's resolvers might know it
+// from a private network.
 func isPrivateName(n zone.Name) bool {
 	if n.NumLabels() < 2 {
 		return n != zone.Root

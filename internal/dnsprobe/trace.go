@@ -181,7 +181,7 @@ type traceSession struct {
 
 // zoneToQuery is like [Prober.zoneToQuery], but uses the request's ZoneHint where it applies.
 func (w *traceSession) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers, error) {
-	if w.ZoneHint != "" && q.Name.In(w.ZoneHint) && !isParentSideType(q.Type) && !w.prober.isPrivateQuestion(q) {
+	if w.ZoneHint != "" && q.Name.In(w.ZoneHint) && !isParentSideType(q.Type) && !isPrivateQuestion(q) {
 		return w.prober.enclosingZone(ctx, w.ZoneHint) // its servers refer to any child zone
 	}
 	return w.prober.zoneToQuery(ctx, q)
@@ -321,7 +321,7 @@ func (tr *questionTracer) queryServers(ctx context.Context, z *zoneServers, q zo
 	for wanted > 0 && len(servers) > 0 {
 		batch := servers[:min(wanted, len(servers))]
 		servers = servers[len(batch):]
-		results := ParallelMap(batch, func(s server) answer { return tr.queryAndDetectWildcard(ctx, s, z.apex, q, visited) })
+		results := parallelMap(batch, func(s server) answer { return tr.queryAndDetectWildcard(ctx, s, z.apex, q, visited) })
 		for _, a := range results {
 			if a.isUsable() {
 				wanted--

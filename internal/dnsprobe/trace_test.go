@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/miekg/dns"
@@ -355,7 +356,13 @@ func TestTraceDoesNotBlameServerWithoutRoute(t *testing.T) {
 	p := w.newProber(func(c *Config) {
 		c.AllowedNetworks = append(slices.Clone(c.AllowedNetworks), netip.MustParsePrefix("2001:db8::/32"))
 	})
-	p.ipv6Unreachable.Store(true)
+	exchange := p.config.Exchange
+	p.config.Exchange = func(ctx context.Context, proto string, q *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
+		if to.Addr().Is6() {
+			return nil, syscall.ENETUNREACH
+		}
+		return exchange(ctx, proto, q, to)
+	}
 	var r TraceRequest
 	// The last question starts only after maxFailuresPerServer others have finished.
 	for i := range maxParallelQueries + maxFailuresPerServer {

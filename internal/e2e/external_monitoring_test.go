@@ -1,93 +1,90 @@
 package e2e_test
 
 import (
-	"encoding/json"
 	"fmt"
-	"io"
-	"net/http"
+	"net/url"
+	"os"
 	"os/exec"
-	"strings"
+	"regexp"
+	"syscall"
 	"testing"
+
+	"authd/zone/zonetest"
 )
 
-// An outsideCheckResult holds the fields of "authd check --external -o json" that the test uses.
-type outsideCheckResult struct {
-	Result  string `json:"result"`
-	Problem struct {
-		Code    string `json:"code"`
-		Zone    string `json:"responsible_zone"`
-		Message string `json:"message"`
-	} `json:"problem"`
-	Notes []string `json:"notes"`
-}
-
-// runOutsideCheck runs "authd check --external" as an external monitor would, without a token or an
-// API address. It returns the exit status and the decoded output.
-func (env *internetEnv) runOutsideCheck(name string) (status int, result outsideCheckResult) {
-	env.Helper()
-	cmd := exec.Command(env.binary, "check", "--external", name, "-o", "json", "--root-server", "192.0.2.10,2001:db8::10")
-	cmd.Env = []string{}
-	out, err := cmd.Output()
-	if err := json.Unmarshal(out, &result); err != nil {
-		env.Fatalf("authd check --external %s: %v: %s", name, err, out)
-	}
-	if exit, ok := err.(*exec.ExitError); ok {
-		status = exit.ExitCode()
-	}
-	return status, result
-}
-
-// TestOutsideCheckDiagnosesDelegation checks real nodes starting from a real root server: first
-// while the delegation is healthy, and then with a lame or unresponsive server at the address of
-// ns2.
-func TestOutsideCheckDiagnosesDelegation(t *testing.T) {
+// TestBlackboxProbeAlerts monitors real nodes with Debian's blackbox_exporter and Prometheus. It
+// uses deploy/blackbox.yml, the scrape job in the guide, and deploy/alerts.yml without its delays.
+func TestBlackboxProbeAlerts(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
-	delegated := env.addDomain(delegatedDomain, "delegated")
-	cname := env.addDomain(cnameDomain, "cname")
-	env.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
-	key := strings.TrimSuffix(env.waitActiveKeyRecordName(delegatedDomain), ".")
-	env.waitForReplication(1, 2, 3)
-	alias := ""
-	for _, r := range cname.Records {
-		if strings.Contains(r.Name, "._domainkey.") && alias == "" {
-			alias = r.Name
-		}
+	programs := zonetest.RequirePrograms(t, "prometheus", "prometheus-blackbox-exporter")
+	c := l.startAuthdDev(l.buildAuthd(""))
+	var queries queryLog
+	var backends []*dnsRelayBackend
+	for node := 1; node <= numLabNodes; node++ {
+		backend := newDNSRelayBackend(c.dnsAddr(node))
+		l.startDNSRelay(&queries, "platform", backend, fmt.Sprint("192.0.2.1", node))
+		backends = append(backends, backend)
 	}
-	for _, name := range []string{"p-dns.test", "p-dns.example", delegatedDomain, key, cnameDomain, alias} {
-		if status, result := env.runOutsideCheck(name); status != 0 || result.Result != "good" {
-			t.Errorf("check of %s: exit status %d, %+v; want 0 and result good", name, status, result)
-		}
+	const refusing, referring = "127.0.0.41:5353", "127.0.0.42:5353"
+	l.startKnot("refusing", refusing, map[string]string{"other.test.": soaRecord + "@ NS ns.invalid.\n"})
+	l.startKnot("referring", referring, map[string]string{"test.": soaRecord + "@ NS ns.invalid.\np-dns NS ns.invalid.\n"})
+
+	guide, err := os.ReadFile("../../docs/how-to/cluster.md")
+	if err != nil {
+		t.Fatal(err)
 	}
-	env.startProcess("exporter", exec.Command(env.binary, "check", "--external", "--listen", "127.0.0.1:9853", "--root-server", "192.0.2.10"))
-	l.eventually(labSettleTimeout, "metrics of a domain", func() error {
-		resp, err := http.Get("http://127.0.0.1:9853/probe?target=" + delegatedDomain)
-		if err != nil {
-			return err
-		}
-		defer resp.Body.Close()
-		if text, err := io.ReadAll(resp.Body); err != nil || !strings.Contains(string(text), "\nprobe_success 1\n") {
-			return fmt.Errorf("status %s, error %v; want probe_success 1: %s", resp.Status, err, text)
-		}
-		return nil
-	})
-	originalBackend := env.platformNSBackends[1].get()
-	env.startKnot("other", "127.0.0.41:5353", map[string]string{"other.test.": soaRecord + "@ NS ns.invalid.\n"})
-	for _, tc := range []struct{ name, backendAddr, code, zone string }{
-		{delegatedDomain, "127.0.0.41:5353", "lame_delegation", delegatedDomain},
-		{alias, "127.0.0.41:5353", "lame_delegation", "p-dns.test"},
-		{"p-dns.test", "127.0.0.42:5353", "nameserver_unreachable", "p-dns.test"},
-	} {
-		env.platformNSBackends[1].set(tc.backendAddr)
-		if status, result := env.runOutsideCheck(tc.name); status != 1 || result.Problem.Code != tc.code || !strings.HasPrefix(result.Problem.Zone, strings.TrimSuffix(tc.zone, "test")) {
-			t.Errorf("check of %s with ns2 replaced: exit status %d, %+v; want 1 and code %s", tc.name, status, result, tc.code)
-		}
+	rules, err := os.ReadFile("../../deploy/alerts.yml")
+	if err != nil {
+		t.Fatal(err)
 	}
-	env.platformNSBackends[1].set(originalBackend)
-	if status, result := env.runOutsideCheck("none.customer.test"); status != 1 || result.Problem.Code != "not_delegated" {
-		t.Errorf("check of an undelegated name: exit status %d, %+v; want 1 and code not_delegated", status, result)
+	l.writeFile("prometheus/alerts.yml", regexp.MustCompile(` +for: .*\n`).ReplaceAllString(string(rules), ""))
+	config := l.writeFile("prometheus/prometheus.yml", `
+global: {scrape_interval: 2s, evaluation_interval: 1s}
+rule_files: [alerts.yml]
+scrape_configs:
+`+regexp.MustCompile(`  - job_name: authd-probe\n(    .*\n)+`).FindString(string(guide)))
+	l.startProcess("prometheus", exec.Command(programs[0], "--config.file="+config, "--storage.tsdb.path="+config+".data", "--web.listen-address=127.0.0.1:9090"))
+	prometheus := prometheusAPI("http://127.0.0.1:9090/api/v1/")
+	startExporter := func() *zonetest.Process {
+		return l.startProcess("blackbox", exec.Command(programs[1], "--config.file=../../deploy/blackbox.yml"))
 	}
+
+	// Each of the three addresses has two probes, over UDP and TCP.
+	type counts struct{ succeeded, failed, warnings, pages int }
+	waitFor := func(description string, want counts) {
+		t.Helper()
+		l.eventually(labStartTimeout, description, func() error {
+			for query, n := range map[string]int{
+				`probe_success == 1`: want.succeeded,
+				`probe_success == 0`: want.failed,
+				`ALERTS{alertname="AuthdProbeFailing",alertstate="firing"}`: want.warnings,
+				`ALERTS{alertname="AuthdDNSDown",alertstate="firing"}`:      want.pages,
+			} {
+				var found struct{ Result []any }
+				if err := prometheus.getData("query?query="+url.QueryEscape(query), &found); err != nil || len(found.Result) != n {
+					return fmt.Errorf("%s = %v, %v, want %d series", query, found.Result, err, n)
+				}
+			}
+			return nil
+		})
+	}
+	exporter := startExporter()
+	waitFor("a healthy cluster", counts{succeeded: 6})
+
+	exporter.SignalAndWait(syscall.SIGTERM)
+	waitFor("a stopped exporter", counts{warnings: 6, pages: 1})
+
+	backends[0].set(refusing)
+	backends[1].set(referring)
+	startExporter()
+	waitFor("two servers without the zone", counts{succeeded: 2, failed: 4, warnings: 4})
+
+	for i, backend := range backends {
+		c.killNode(i + 1)
+		backend.set(c.dnsAddr(i + 1))
+	}
+	waitFor("a dead cluster", counts{failed: 6, warnings: 6, pages: 1})
 }

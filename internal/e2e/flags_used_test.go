@@ -99,9 +99,8 @@ var flagsAllowedNoEffect = map[string]string{
 	"nameserver add --software": "needs an applied change", "domain import --update": "needs an applied change",
 	"domain import --skip-invalid": "needs an invalid line", "domain import --compare-node": "needs CNAME targets", "domain recover --skip-ownership-check": "needs an ID in the customer's DNS",
 	"domain recover --dry-run": "needs an ID in the customer's DNS", "backup restore --without-keys": "needs a backup", "backup restore --skip-integrity-check": "needs a backup",
-	"domain check --root-server": "needs --listen and a scrape by Prometheus",
-	"check --root-server":        "needs --listen and a scrape by Prometheus", "tenant set --reason": "needs a suspended tenant",
-	"pool set --open": "needs a closed pool",
+	"tenant set --reason": "needs a suspended tenant",
+	"pool set --open":     "needs a closed pool",
 }
 
 // TestNoFlagIsIgnored adds each flag of a command to each example in its help text. The flag must

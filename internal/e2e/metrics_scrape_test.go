@@ -191,9 +191,11 @@ func (p prometheusAPI) checkNoAlertsSince(since time.Time) error {
 	for _, group := range reply.Groups {
 		for _, rule := range group.Rules {
 			rules++
-			// Two alerts are tolerated. The lab's zones have no parent. The disk is shared with the
-			// rest of the machine, so its first minute of usage does not predict a day.
-			idle := rule.State == "inactive" || rule.Name == "AuthdWarningIssue" && rule.State == "pending" || rule.Name == "AuthdDiskFillingUp"
+			// Three alerts are tolerated. The lab's zones have no parent, and nothing probes them.
+			// The disk is shared with the rest of the machine, so its first minute of usage does
+			// not predict a day.
+			tolerated := rule.Name == "AuthdWarningIssue" && rule.State == "pending" || rule.Name == "AuthdDNSDown" || rule.Name == "AuthdDiskFillingUp"
+			idle := rule.State == "inactive" || tolerated
 			if !idle || rule.Health != "ok" || !rule.LastEvaluation.After(since) {
 				errs = append(errs, fmt.Errorf("alert %s is %s (health %s, last error: %s), want inactive and freshly evaluated", rule.Name, rule.State, rule.Health, rule.LastError))
 			}

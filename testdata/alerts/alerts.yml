@@ -102,25 +102,32 @@ tests:
           - exp_labels: {severity: warning, instance: a, reason: concurrent_requests}
             exp_annotations: {summary: "a is rejecting requests at the limit for concurrent_requests", runbook: The API is overloaded}
 
-  - name: a partly unresolvable domain, and a healthy domain whose probe goes down
+  - name: one name server stops answering, and then the other answers only over TCP
     interval: 1m
     input_series:
-      - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="glue_stale",receivers="some",responsible="owner",zone="p-dns.test"}', values: '1x30'}
-      - {series: 'up{instance="p-dns.test",job="authd-probe"}', values: '1x30'}
-      - {series: 'probe_success{instance="customer.test",job="authd-probe"}', values: '1x30'}
-      - {series: 'up{instance="customer.test",job="authd-probe"}', values: '1x10 0x20'}
+      - {series: 'probe_success{job="authd-probe",instance="a",module="authd_udp"}', values: '1x5 0x40'}
+      - {series: 'probe_success{job="authd-probe",instance="b",module="authd_udp"}', values: '1x30 0x15'}
+      - {series: 'probe_success{job="authd-probe",instance="b",module="authd_tcp"}', values: '1x45'}
     alert_rule_test:
-      - {eval_time: 20m, alertname: AuthdProbeDown, exp_alerts: []}
-      - eval_time: 20m
-        alertname: AuthdDomainPartlyUnresolvable
+      - {eval_time: 15m, alertname: AuthdProbeFailing, exp_alerts: []}
+      - eval_time: 25m
+        alertname: AuthdProbeFailing
         exp_alerts:
-          - exp_labels: {severity: warning, instance: p-dns.test, code: glue_stale, zone: p-dns.test}
-            exp_annotations: {summary: "some receivers cannot reliably resolve p-dns.test: glue_stale in zone p-dns.test", runbook: A domain does not resolve}
-      - eval_time: 29m
-        alertname: AuthdProbeDown
-        exp_alerts:
-          - exp_labels: {severity: warning}
-            exp_annotations: {summary: "authd check --external cannot complete its checks: it may be down or have no Internet connection", runbook: A domain does not resolve}
+          - exp_labels: {severity: warning, job: authd-probe, instance: a, module: authd_udp}
+            exp_annotations: {summary: the probe authd_udp of a is failing, runbook: A DNS probe fails}
+      - {eval_time: 33m, alertname: AuthdDNSDown, exp_alerts: []}
+      - eval_time: 37m
+        alertname: AuthdDNSDown
+        exp_alerts: &down
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "no name server answers the probe, or the probe is not running: without DNS, receivers cannot verify any mail"
+              runbook: A DNS probe fails
+
+  - name: the probe was never configured
+    interval: 1m
+    input_series: [{series: 'up{job="authd",instance="a"}', values: '1x10'}]
+    alert_rule_test: [{eval_time: 6m, alertname: AuthdDNSDown, exp_alerts: *down}]
 
   - name: a single bad sample does not fire, and a lasting issue keeps firing across a leader change
     interval: 30s
@@ -185,14 +192,3 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations: *lost
-
-  - name: a zone that no receiver can resolve
-    interval: 1m
-    input_series:
-      - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="nameserver_unreachable",receivers="all",responsible="operator",zone="p-dns.test"}', values: '1x30'}
-    alert_rule_test:
-      - eval_time: 20m
-        alertname: AuthdDomainUnresolvable
-        exp_alerts:
-          - exp_labels: {severity: critical, instance: p-dns.test, code: nameserver_unreachable, zone: p-dns.test}
-            exp_annotations: {summary: "no receiver can resolve p-dns.test: nameserver_unreachable in zone p-dns.test", runbook: A domain does not resolve}

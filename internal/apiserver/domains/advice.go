@@ -216,7 +216,7 @@ func (t *mailTrace) diagnoseUnreachableDNS() *api.Diagnosis {
 	if len(t.lastDNSCheck.UnreachableNameservers) > 0 {
 		detail = ": " + t.lastDNSCheck.UnreachableNameservers[0]
 	}
-	return request.Diagnosisf("customer_dns_unreachable", api.ResponsibleCustomer, "If this lasts more than an hour, the customer should contact their DNS provider. For details, run: authd check --external "+zoneName,
+	return request.Diagnosisf("customer_dns_unreachable", api.ResponsibleCustomer, "If this lasts more than an hour, the customer should contact their DNS provider. For details, run: dig +trace SOA "+zoneName,
 		"The name servers of %s do not respond%s.", zoneName, detail)
 }
 

@@ -269,7 +269,7 @@ func (h *mailExplainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *
 		return "", nil
 	case check.Status == leader.ParentStatusUnknown, check.DownReason != "" && len(check.Differences) == 0:
 		// Behind NAT, nodes may be unable to reach their own public addresses.
-		return "", request.Diagnosisf("zone_reachability_unknown", api.ResponsibleOperator, "Run this on a host outside the cluster's network: authd check --external "+apex,
+		return "", request.Diagnosisf("zone_reachability_unknown", api.ResponsibleOperator, "Run this on a host outside the cluster's network: dig +trace SOA "+apex,
 			"authd cannot determine whether receivers can reach the name servers of %s: %s.", apex, cmp.Or(check.DownReason, check.Detail))
 	case check.DownReason != "":
 		return "", request.Diagnosisf("zone_unresolvable", api.ResponsibleOperator, check.Differences[0].Remedy, "Resolvers cannot resolve the platform zone %s: %s.", apex, check.DownReason)

@@ -137,7 +137,7 @@ func TestExplainDiagnoses(t *testing.T) {
 		"name servers that do not answer this node": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
 			h.ParentZoneCheck = leader.ParentCheck{Status: "match", DownReason: "no server answers"}
-		}, "zone_reachability_unknown", api.ResponsibleOperator, "authd check --external p-dns.test"},
+		}, "zone_reachability_unknown", api.ResponsibleOperator, "dig +trace SOA p-dns.test"},
 		"a parent zone that does not answer": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ParentZoneCheck = leader.ParentCheck{Status: "unknown", Detail: "no reply"}
