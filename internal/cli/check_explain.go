@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -37,12 +36,7 @@ func (c *checkDomainCmd) diagnoseMailPath(s *session) error {
 	if err != nil {
 		return err
 	}
-	verified := true
-	if message != nil {
-		if verified, err = s.verifyMessageSignature(message, &explanation); err != nil {
-			return err
-		}
-	}
+	verified := message == nil || verifyMessageSignature(message, &explanation)
 	if err := s.printTableOrJSON(explanation, func(w io.Writer) {
 		printExplanation(w, &explanation, verified)
 		for i := range explanation.Compromised {
@@ -74,74 +68,16 @@ func (c *checkDomainCmd) diagnoseMailPath(s *session) error {
 // verifyMessageSignature reports whether the DKIM signature of message is valid, and adds the
 // outcome to explanation. It verifies locally, using the key records in explanation, so the message
 // is never sent to the server.
-func (s *session) verifyMessageSignature(message *dkimdiag.Message, explanation *api.MailExplanation) (bool, error) {
-	if slices.ContainsFunc(explanation.Steps, func(step api.ExplanationStep) bool { return step.Step == "message" && !step.OK }) {
-		// The domain can send, but the message's key is not usable now.
-		evidence, err := s.evidenceOfLaterChange(message, explanation)
-		if evidence == "" {
-			return false, err
-		}
-		// Check again without the message, whose problem may have displaced one of the domain.
-		*explanation, err = s.api.CheckMail(s.Ctx, message.From, explanation.Tenant, nil)
-		explanation.Steps = append(explanation.Steps, api.ExplanationStep{Step: "message", OK: true, Message: evidence})
-		return false, err
-	}
+func verifyMessageSignature(message *dkimdiag.Message, explanation *api.MailExplanation) bool {
 	if explanation.Failed() {
-		return false, nil
+		return false
 	}
 	valid, text, diagnosis := message.Check(explanation.KeyTXTByName)
-	if diagnosis != nil {
-		evidence, err := s.evidenceOfLaterChange(message, explanation)
-		if err != nil {
-			return false, err
-		}
-		text = strings.TrimSpace(diagnosis.Message + " " + evidence)
-		if evidence != "" {
-			diagnosis = nil
-		}
-	} else if result := message.ReceiverResult(explanation.SigningDomain, explanation.KeyTXTByName); result != "" && (!valid || result != "pass") {
-		text += " Its Authentication-Results header says dkim=" + result + "."
-		if !valid && slices.Contains([]string{"fail", "neutral", "permerror", "policy"}, result) {
-			diagnosis = &api.Diagnosis{
-				Code: dkimdiag.CodeSignatureInvalid, Responsible: api.ResponsibleMailAdmin, Message: text,
-				Remedy: "Look for the receiver's reason in that header, or check a new, complete message.",
-			}
-		}
-		valid = false // the receiver may see another key than authd's own copy
-	}
 	if diagnosis != nil {
 		explanation.Problem = diagnosis
 	}
 	explanation.Steps = append(explanation.Steps, api.ExplanationStep{Step: "message", OK: diagnosis == nil, Message: text})
-	return valid, nil
-}
-
-// evidenceOfLaterChange describes why a message that does not verify now may have verified on
-// delivery. It returns "" if nothing suggests that.
-func (s *session) evidenceOfLaterChange(message *dkimdiag.Message, explanation *api.MailExplanation) (string, error) {
-	result := message.ReceiverResult(explanation.SigningDomain, explanation.KeyTXTByName)
-	if result == "pass" {
-		return "This copy does not verify, but its Authentication-Results header says dkim=pass for " + explanation.SigningDomain +
-			". If the receiver wrote that, the copy or the key changed after delivery.", nil
-	}
-	if result != "" || explanation.DomainID == "" {
-		return "", nil
-	}
-	d, err := s.api.GetDomain(s.Ctx, explanation.DomainID)
-	if err != nil {
-		return "", err
-	}
-	for _, k := range d.Keys {
-		if k.Imported && k.RevokedAt == nil {
-			continue // the key was in DNS before its import
-		}
-		// In CNAME mode, a new key takes over the selector of an old one.
-		changedAt := cmp.Or(k.RevokedAt, &k.CreatedAt)
-		if message.Predates(k.Selector+"._domainkey."+d.Domain, *changedAt) {
-			return fmt.Sprintf("The message does not verify now, but it is older than the last change to the key %s (%s). Check a newer message.", k.Selector, formatTime(changedAt)), nil
-		}
-	}
-	return "", nil
+	return valid
 }
 
 // printMissingRecords prints the records of a domain if any are missing or wrong in the customer's

@@ -98,7 +98,7 @@ func TestCheckAllocatesLinearlyInMessageSize(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		passesDKIMCheck(message)
 		runtime.ReadMemStats(&after)
-		const maxPerByte = 500 // about 80 verifications that each copy the message a few times
+		const maxPerByte = 10 * maxSignatures // each verification copies the message a few times
 		if got := (after.TotalAlloc - before.TotalAlloc) / uint64(len(message)); got > maxPerByte {
 			t.Errorf("Check(%s) allocated %d bytes per input byte, want at most %d", name, got, maxPerByte)
 		}
