@@ -43,7 +43,7 @@ func (r *DMARCResults) FailureMessage() string {
 type DMARCFailureSource struct {
 	Address        string `json:"address" example:"203.0.113.9"`
 	FailedMessages uint32 `json:"failed_messages"`
-	OwnerKind      string `json:"owner_kind" enum:"platform,other,unknown" doc:"Owner of the address. platform: it is in the SPF record of the domain's pool. other: it is not. unknown: it may belong to a mail vendor, or the pool lists no addresses."`
+	OwnerKind      string `json:"owner_kind" enum:"platform,other,unknown" doc:"Owner of the address. platform: it is in the SPF record of the domain's pool. other: it is not. unknown: a record that the pool includes may list it, or the pool lists no addresses."`
 }
 
 // KeyDMARCResults counts the messages signed with one key, according to DMARC reports.

@@ -78,7 +78,7 @@ type PoolPlan struct {
 	Number            uint32
 	ID                string
 	Serial            uint32
-	SPF               []string     // mechanisms, such as "ip4:192.0.2.0/24" or "include:vendor.example"
+	SPF               []string     // mechanisms, such as "ip4:192.0.2.0/24" or "include:relay.example"
 	SPFAll            string       // "~all" or "-all"
 	MX                []MX         // mail exchangers for bounce hosts
 	ReplyMX           []MX         // mail exchangers for the apex of a delegated zone, where replies arrive

@@ -75,7 +75,7 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 		}
 	}
 	if lookups := CountSPFLookups(plan.SPF) + len(p.spfIncludes); lookups > maxPoolSPFLookups || len(text) > MaxSPFLength {
-		return fmt.Errorf("spf: %d mechanisms need %d includes, but the limit is %d (RFC 7208 section 4.6.4): merge address ranges, or include fewer vendors",
+		return fmt.Errorf("spf: %d mechanisms need %d includes, but the limit is %d (RFC 7208 section 4.6.4): merge address ranges, or use fewer includes",
 			len(plan.SPF), lookups, maxPoolSPFLookups)
 	}
 	p.spf = newWireTXT(TTLMail, text)
@@ -86,7 +86,7 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 }
 
 // checkPoolSPFMechanism returns an error unless m is an ip4, ip6 or include mechanism. Literal
-// addresses cost receivers no lookup, and mail vendors require includes.
+// addresses cost receivers no lookup, and includes cover servers that others operate.
 func checkPoolSPFMechanism(m string) error {
 	family, text, _ := strings.Cut(m, ":")
 	if family == "include" {
@@ -98,7 +98,7 @@ func checkPoolSPFMechanism(m string) error {
 	address, prefix, hasPrefix := strings.Cut(text, "/")
 	ip, err := netip.ParseAddr(address)
 	if err != nil || ip.Zone() != "" || (family != "ip4" || !ip.Is4()) && (family != "ip6" || !ip.Is6() || ip.Is4In6()) {
-		return fmt.Errorf("spf mechanism %s: must have the form ip4:192.0.2.0/24, ip6:2001:db8::/32 or include:vendor.example", quoteInput(m))
+		return fmt.Errorf("spf mechanism %s: must have the form ip4:192.0.2.0/24, ip6:2001:db8::/32 or include:relay.example", quoteInput(m))
 	}
 	if !hasPrefix {
 		return nil

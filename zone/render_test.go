@@ -222,8 +222,8 @@ func TestRenderPoolRejectsInvalidPlans(t *testing.T) {
 		"spf_all":                      {func(p *PoolPlan) { p.SPFAll = "?all" }, "?all"},
 		"unsupported mechanism":        {func(p *PoolPlan) { p.SPF = []string{"a:spf.test"} }, "must have the form"},
 		"include with a macro":         {func(p *PoolPlan) { p.SPF = []string{"include:%{d}.spf.test"} }, "not a valid host name"},
-		"ten vendors":                  {func(p *PoolPlan) { p.SPF = vendorIncludes(10) }, "fewer vendors"},
-		"vendors plus split parts":     {func(p *PoolPlan) { p.SPF = append(ranges(100), vendorIncludes(6)...) }, "fewer vendors"},
+		"ten includes":                 {func(p *PoolPlan) { p.SPF = spfIncludes(10) }, "fewer includes"},
+		"includes plus split parts":    {func(p *PoolPlan) { p.SPF = append(ranges(100), spfIncludes(6)...) }, "fewer includes"},
 		"invalid address":              {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2"} }, "must have the form"},
 		"wrong address family":         {func(p *PoolPlan) { p.SPF = []string{"ip4:2001:db8::1"} }, "must have the form"},
 		"a mapped address":             {func(p *PoolPlan) { p.SPF = []string{"ip6:::ffff:192.0.2.1"} }, "must have the form"},
@@ -278,9 +278,9 @@ func TestRenderPlatformRejectsInvalidPlans(t *testing.T) {
 	}
 }
 
-func vendorIncludes(n int) (list []string) {
+func spfIncludes(n int) (list []string) {
 	for i := range n {
-		list = append(list, fmt.Sprintf("include:spf%d.vendor.test", i))
+		list = append(list, fmt.Sprintf("include:spf%d.relay.test", i))
 	}
 	return list
 }

@@ -14,7 +14,7 @@ type SourceClassifier struct {
 }
 
 // AddSPF adds the terms of an SPF record, such as ip4:192.0.2.0/24, ip6:2001:db8::1 and
-// include:vendor.example.
+// include:relay.example.
 func (s *SourceClassifier) AddSPF(spf []string) {
 	for _, term := range spf {
 		kind, text, _ := strings.Cut(term, ":")
@@ -28,7 +28,7 @@ func (s *SourceClassifier) AddSPF(spf []string) {
 }
 
 // Classify returns "platform" if source is one of the platform's addresses, and "other" if it is
-// not. It returns "unknown" instead of "other" if an included vendor might use the address, or if
+// not. It returns "unknown" instead of "other" if an included record might list the address, or if
 // no addresses were added.
 func (s *SourceClassifier) Classify(source netip.Addr) string {
 	switch {

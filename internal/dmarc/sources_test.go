@@ -7,7 +7,7 @@ import (
 
 func TestClassifySourceBySPF(t *testing.T) {
 	literal := []string{"ip4:192.0.2.0/24", "ip6:2001:db8::1"}
-	vendor := []string{"include:vendor.example"}
+	include := []string{"include:relay.example"}
 	for _, c := range []struct {
 		spf          [][]string
 		source, want string
@@ -15,8 +15,8 @@ func TestClassifySourceBySPF(t *testing.T) {
 		{[][]string{literal}, "192.0.2.25", "platform"},
 		{[][]string{literal}, "2001:db8::1", "platform"},
 		{[][]string{literal}, "2001:db8::2", "other"},
-		{[][]string{literal, vendor}, "192.0.2.25", "platform"},
-		{[][]string{literal, vendor}, "203.0.113.9", "unknown"},
+		{[][]string{literal, include}, "192.0.2.25", "platform"},
+		{[][]string{literal, include}, "203.0.113.9", "unknown"},
 		{nil, "192.0.2.25", "unknown"},
 	} {
 		var classifier SourceClassifier

@@ -122,7 +122,7 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 	case r.verdict.misplacementAdviceCode != "":
 		return FixName, c.messageAboutRecord(r, r.verdict.misplacementAdviceCode, "zone", zone, "wrong", c.relativeToCustomerZone(r.verdict.misplacedAt))
 	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && r.verdict.fromWildcard:
-		// The broken alias is a wildcard that may serve another vendor. This name has no record.
+		// The broken alias is a wildcard that may serve another sender. This name has no record.
 		return FixAdd, c.messageAboutRecord(r, "record-answered-by-wildcard")
 	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && !c.isForeignRecord(r) && r.verdict.misconfig != misconfigMissingSPF:
 		return FixValue, c.messageAboutRecord(r, "value-unresolvable")

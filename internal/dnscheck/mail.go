@@ -12,7 +12,7 @@ import (
 	"authd/zone"
 )
 
-// checkMailRecords looks for MX, DMARC and SPF problems in the customer's DNS that would harm mail
+// checkMailRecords looks for MX and DMARC problems in the customer's DNS that would harm mail
 // delivery. These records belong to the customer, so it only adds notes.
 func (c *checker) checkMailRecords(ctx context.Context) {
 	// The Author Domain, which also receives replies, is usually the highest name in the signing
@@ -35,7 +35,6 @@ func (c *checker) checkMailRecords(ctx context.Context) {
 		}
 	}
 	c.checkDMARC(ctx, from)
-	c.checkDomainSPF(ctx)
 	c.noteDNSProviderIfAllMissing()
 }
 

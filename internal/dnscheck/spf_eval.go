@@ -45,7 +45,7 @@ func evaluateSPFInclude(ctx context.Context, lookup lookupFunc, include string, 
 // evaluateSPFIncludeWithCost is like [evaluateSPFInclude], but counts the lookups that receivers need
 // to reach the last server in the included record.
 func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string, n zone.Name) spf.Result {
-	// A record that costs no more than including the pool's own needs no queries to the vendor.
+	// A record that costs no more than including the pool's own needs no further queries.
 	const lookupsThroughPool = 2
 	if result := evaluateSPFInclude(ctx, c.lookup, include, n, spf.OverrideLookupLimit(lookupsThroughPool)); result != spf.PermError {
 		return result
@@ -60,10 +60,10 @@ func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string
 	return result
 }
 
-// evaluateVendorSPF returns the SPF result at n for the servers of a vendor's include mechanism. The
-// record at n may have the mechanism itself, or a flattened copy. An error in the vendor's own record
+// evaluateIncludeOrCopy returns the SPF result at n for the servers of an include mechanism. The
+// record at n may have the mechanism itself, or a flattened copy. An error in the included record
 // is not the customer's to fix, and is left to [CheckPoolIncludes].
-func (c *checker) evaluateVendorSPF(ctx context.Context, include string, n zone.Name) spf.Result {
+func (c *checker) evaluateIncludeOrCopy(ctx context.Context, include string, n zone.Name) spf.Result {
 	result := c.evaluateSPFIncludeWithCost(ctx, include, n)
 	if result == spf.Pass {
 		return result
@@ -78,20 +78,20 @@ func (c *checker) evaluateVendorSPF(ctx context.Context, include string, n zone.
 // mechanism does, and otherwise the first other result. It returns None if either has no addresses.
 func (c *checker) evaluateFlattenedSPF(ctx context.Context, include string, n zone.Name) spf.Result {
 	if own, _ := c.spfAddresses(ctx, n); len(own) == 0 {
-		return spf.None // without any queries to the vendor
+		return spf.None // without any queries for the included record
 	}
 	ctx, release := dnsprobe.WithOptionalQueries(ctx)
 	defer release()
-	vendor := parseNameOrEmpty(strings.TrimPrefix(include, "include:"))
-	addresses, answered := c.spfAddresses(ctx, vendor)
+	included := parseNameOrEmpty(strings.TrimPrefix(include, "include:"))
+	addresses, answered := c.spfAddresses(ctx, included)
 	if !answered {
 		return spf.TempError
 	}
 	result := spf.None
 	for _, ip := range addresses {
-		switch atVendor, _ := evaluateSPF(ctx, c.lookup, ip, vendor); atVendor {
+		switch original, _ := evaluateSPF(ctx, c.lookup, ip, included); original {
 		case spf.TempError:
-			return atVendor
+			return original
 		case spf.Pass:
 			if result, _ = evaluateSPF(ctx, c.lookup, ip, n); result != spf.Pass {
 				return result
@@ -136,7 +136,7 @@ func (c *checker) evaluatePoolSPF(ctx context.Context, n zone.Name) spf.Result {
 	for _, mechanism := range pool.SPF {
 		kind, value, _ := strings.Cut(mechanism, ":")
 		if kind == "include" {
-			if result := c.evaluateVendorSPF(ctx, mechanism, n); result != spf.Pass {
+			if result := c.evaluateIncludeOrCopy(ctx, mechanism, n); result != spf.Pass {
 				return result
 			}
 		}

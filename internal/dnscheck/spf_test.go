@@ -9,11 +9,8 @@ import (
 
 	"blitiri.com.ar/go/spf"
 
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
 	"authd/internal/dnsprobe"
 	"authd/internal/i18n"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -101,56 +98,6 @@ func TestCountSPFLookups(t *testing.T) {
 	}
 }
 
-// Mailgun, unlike other vendors, requires its SPF include at the customer's own domain. The advice
-// must not break the customer's other mail.
-func TestSPFAdviceForMailgun(t *testing.T) {
-	st, d := newTestDomain(t)
-	const insertAdvice = "In the SPF record of customer.test, write this after “v=spf1”, with a space before and after it: include:mailgun.org"
-	for _, tt := range []struct {
-		spf    string
-		record []string
-		want   string
-	}{
-		{"include:mailgun.org", nil, "Add this record: type TXT, name customer.test, value v=spf1 include:mailgun.org ?all"},
-		{"include:mailgun.org", []string{"v=spf1 mx -all"}, insertAdvice},
-		{"include:mailgun.org", []string{"v=spf1 a mx a:one.test -all"}, insertAdvice}, // ten lookups
-		{"include:mailgun.org", []string{"v=spf1 a mx include:one.test -all"}, "has no room for Mailgun's. Remove from it what you no longer use. Then check here again."},
-		{"include:mailgun.org", []string{"v=spf1 include:quiet.test -all"}, "If it has room for Mailgun's, write this after “v=spf1”, with a space before and after it: include:mailgun.org"},
-		{"include:mailgun.org", []string{"v=spf1 mx -all", "v=spf1 a -all"}, "customer.test has 2 SPF records, but only one is allowed. Fix that first. The record also needs include:mailgun.org"},
-		{"include:mailgun.org", []string{"v=spf1 mx Include:Mailgun.org -all"}, ""},
-		{"include:mailgun.org", []string{"v=spf1 include:mailgun.org a a a -all"}, ""}, // ten lookups
-		{"include:mailgun.org", []string{"v=spf1 include:mailgun.org a a a a -all"}, "look-ups, and that of customer.test does. Remove from it what you no longer use."},
-		{"include:mailgun.org", []string{"unknown"}, ""},
-		{"include:mailgun.org", []string{"v=spf1 +a +mx +include:mailgun.org ~all"}, ""},
-		{"include:mailgun.org", []string{"v=spf1 redirect=outer.test"}, ""},
-		{"include:mailgun.org", []string{"v=spf1 -all include:mailgun.org"}, insertAdvice},
-		{"include:mailgun.org", []string{"v=spf1 include:gone.test include:mailgun.org -all"}, "gone.test has no SPF record. Correct it."},
-		{"include:mailgun.org", []string{"v=spf1 include:mailgun.org include:gone.test -all"}, ""},
-		{"include:mailgun.org", []string{`"v=spf1 mx -all"`}, "no quotation marks. Then check here again."},
-		{"include:mailgun.org", []string{"CNAME host.test"}, "for an SPF record with include:mailgun.org"},
-		{"include:mailgun.org", []string{"CNAME host.test", "v=spf1 -all"}, "for an SPF record with include:mailgun.org"},
-		{"include:mailgun.org", []string{"CNAME host.test", "v=spf1 include:mailgun.org"}, ""},
-		{"include:amazonses.com", nil, ""},
-	} {
-		next, results, _ := st.Apply(st.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: platform.PutPool{
-			ID: d.Pool, Spec: platform.PoolSpec{RotationPolicy: keys.DefaultPolicy(), SPF: []string{tt.spf}, AllowSPFIncludes: true, SPFAll: "~all"},
-		}}})
-		if r := results[0].Rejection; r != nil {
-			t.Fatalf("PutPool rejected: %s", r.Message)
-		}
-		c := newChecker(txtProber{
-			"customer.test": tt.record, "one.test": {"v=spf1 a -all"}, "quiet.test": {"silent"},
-			"outer.test":  {"v=spf1 include:mailgun.org -all"},
-			"mailgun.org": {"v=spf1 a a a a a a ~all"}, // seven lookups, counting the include
-		}, next, d)
-		c.report.Records = []Record{{Observed: state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}}} // advice to edit records requires proof of ownership
-		c.checkDomainSPF(t.Context())
-		if got := joinNoteTexts(c.report.Notes); !strings.HasSuffix(got, tt.want) || (got == "") != (tt.want == "") {
-			t.Errorf("pool SPF %s, customer record %q: notes = %q, want suffix %q", tt.spf, tt.record, got, tt.want)
-		}
-	}
-}
-
 // joinNoteTexts returns the texts of notes, separated by spaces.
 func joinNoteTexts(notes []i18n.Message) string {
 	var all []string
@@ -162,16 +109,14 @@ func joinNoteTexts(notes []i18n.Message) string {
 
 func TestLookupsWithinIncludeCount(t *testing.T) {
 	st, d := newTestDomain(t)
-	d.VerifiedAt = 1
 	for numTerms, want := range map[int]spf.Result{0: spf.Pass, 5: spf.Pass, 6: spf.PermError, 9: spf.PermError} {
 		c := newChecker(txtProber{
-			"customer.test": {"v=spf1 " + strings.Repeat("a ", numTerms) + "include:vendor.test -all"},
-			"vendor.test":   {"v=spf1 a a a a -all"},
+			"customer.test": {"v=spf1 " + strings.Repeat("a ", numTerms) + "include:relay.test -all"},
+			"relay.test":    {"v=spf1 a a a a -all"},
 		}, st, d)
-		got := c.evaluateSPFIncludeWithCost(t.Context(), "include:vendor.test", d.Name)
-		c.noteRejectedSPF(t.Context(), vendorSPF{include: "include:vendor.test"})
-		if got != want || (len(c.report.Notes) == 0) != (want == spf.Pass) {
-			t.Errorf("%d terms before the include: result = %s with notes %v, want %s", numTerms, got, c.report.Notes, want)
+		got := c.evaluateSPFIncludeWithCost(t.Context(), "include:relay.test", d.Name)
+		if got != want {
+			t.Errorf("%d terms before the include: result = %s, want %s", numTerms, got, want)
 		}
 	}
 }
@@ -189,12 +134,12 @@ func TestSPFEvaluationIsBounded(t *testing.T) {
 	}
 }
 
-func TestFlattenedVendorSPF(t *testing.T) {
+func TestFlattenedSPFInclude(t *testing.T) {
 	st, d := newTestDomain(t)
 	const valid = "v=spf1 -ip4:203.0.113.1 ip4:192.0.2.0/24 include:more.test -all"
 	for _, tt := range []struct {
-		vendor, terms string
-		want          spf.Result
+		included, terms string
+		want            spf.Result
 	}{
 		{valid, "ip4:192.0.2.0/24 ip6:2001:db8::/32", spf.Pass},
 		{valid, "include:more.test ip4:192.0.2.0/25 ip4:192.0.2.128/25", spf.Pass},
@@ -203,15 +148,14 @@ func TestFlattenedVendorSPF(t *testing.T) {
 		{"no SPF record", "ip4:192.0.2.0/24", spf.Fail},
 		{"silent", "ip4:192.0.2.0/24", spf.TempError},
 		{"silent", "", spf.Fail},
-		{"silent", "include:vendor.test", spf.Pass},
+		{"silent", "include:relay.test", spf.Pass},
 	} {
 		c := newChecker(txtProber{
-			"customer.test": {"v=spf1 " + tt.terms + " -all"}, "vendor.test": {tt.vendor}, "more.test": {"v=spf1 ip6:2001:db8::/32"},
+			"customer.test": {"v=spf1 " + tt.terms + " -all"}, "relay.test": {tt.included}, "more.test": {"v=spf1 ip6:2001:db8::/32"},
 		}, st, d)
-		got := c.evaluateVendorSPF(t.Context(), "include:vendor.test", d.Name)
-		includes := c.includesVendor(t.Context(), vendorSPF{include: "include:vendor.test"})
-		if got != tt.want || includes != (tt.want == spf.Pass) {
-			t.Errorf("vendor %q, customer %q: result = %s, includesVendor() = %t, want %s", tt.vendor, tt.terms, got, includes, tt.want)
+		got := c.evaluateIncludeOrCopy(t.Context(), "include:relay.test", d.Name)
+		if got != tt.want {
+			t.Errorf("included %q, customer %q: result = %s, want %s", tt.included, tt.terms, got, tt.want)
 		}
 	}
 }

@@ -4,7 +4,7 @@ import "slices"
 
 // deletionAdviceCodes lists the messages that ask customers to delete one of their own records.
 var deletionAdviceCodes = [...]string{
-	"key-obsolete", "key-duplicated", "ns-delegated-elsewhere", "ns-extra-nameservers", "conflict-bounce-mx", "conflict-other-records", "dmarc-multiple-records", "spf-include-exceeds-limit", "spf-too-many-lookups",
+	"key-obsolete", "key-duplicated", "ns-delegated-elsewhere", "ns-extra-nameservers", "conflict-bounce-mx", "conflict-other-records", "dmarc-multiple-records",
 	"record-obsolete", "delete", "undo-how", "undo-dmarc", "wildcard-conflict", "key-testing",
 }
 
