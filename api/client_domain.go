@@ -38,8 +38,6 @@ type DomainFilter struct {
 
 	Tenant, Pool string
 	State        DomainState
-	// NotVia selects domains whose pool lists this transport, but that cannot use it.
-	NotVia string
 	// MissingFutureKeyRecord selects verified domains whose DNS lacks a record that a future key
 	// needs.
 	MissingFutureKeyRecord bool
@@ -61,7 +59,7 @@ type DomainFilter struct {
 }
 
 func (f DomainFilter) query() url.Values {
-	q := url.Values{"q": {f.Query}, "tenant": {f.Tenant}, "pool": {f.Pool}, "not_via": {f.NotVia}, "state": {string(f.State)}}
+	q := url.Values{"q": {f.Query}, "tenant": {f.Tenant}, "pool": {f.Pool}, "state": {string(f.State)}}
 	if f.MissingFutureKeyRecord {
 		q.Set("missing_future_key_record", "true")
 	}

@@ -134,12 +134,6 @@ func (c *Client) ListPools(ctx context.Context) iter.Seq2[Pool, error] {
 	return listAll[Pool](ctx, c, v1Path("pools"), nil)
 }
 
-// PoolDryRun makes [Client.UpdatePool] return the resulting pool and its [TransportCounts] without
-// changing anything. Other methods do not support it.
-func PoolDryRun() RequestOption {
-	return func(r *request) { r.query.Set("dry_run", "true") }
-}
-
 // DeletePool removes a pool. It fails if a domain uses the pool.
 func (c *Client) DeletePool(ctx context.Context, pool string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("pools", pool), nil, options)

@@ -402,10 +402,10 @@ func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 
 func TestChangePoolSendsInPlaceEdits(t *testing.T) {
 	for field, edit := range map[string]func(*PoolSpec){
-		"mx":         func(p *PoolSpec) { p.MX[0].Preference = 20 },
-		"transports": func(p *PoolSpec) { p.Transports[0] = "ses" },
-		"tracking":   func(p *PoolSpec) { p.Tracking.A[0] = "192.0.2.81" },
-		"open":       func(p *PoolSpec) { p.Open = true },
+		"mx":       func(p *PoolSpec) { p.MX[0].Preference = 20 },
+		"caa":      func(p *PoolSpec) { p.CAA[0] = "other.example" },
+		"tracking": func(p *PoolSpec) { p.Tracking.A[0] = "192.0.2.81" },
+		"open":     func(p *PoolSpec) { p.Open = true },
 	} {
 		c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPatch {
@@ -414,7 +414,7 @@ func TestChangePoolSendsInPlaceEdits(t *testing.T) {
 					t.Errorf("PATCH body = %v, %v, want only %q and \"merge_base\"", body, err, field)
 				}
 			}
-			fmt.Fprint(w, `{"spf":[],"mx":[{"preference":10}],"transports":["smtp"],"tracking":{"a":["192.0.2.80"]},"open":false}`)
+			fmt.Fprint(w, `{"spf":[],"mx":[{"preference":10}],"caa":["ca.example"],"tracking":{"a":["192.0.2.80"]},"open":false}`)
 		}))
 		if _, err := c.UpdatePool(t.Context(), "default", func(p *PoolSpec) error { edit(p); return nil }); err != nil {
 			t.Errorf("UpdatePool() with an edit of %s = %v, want nil", field, err)

@@ -30,8 +30,7 @@ const (
 	WarningHeader = "Authd-Warning"
 )
 
-// NeverConfirm is the value of [ConfirmThresholdHeader] that asks only for warnings. With any lower
-// value, removing a domain's last usable transport requires confirmation.
+// NeverConfirm is the value of [ConfirmThresholdHeader] that asks only for warnings.
 const NeverConfirm = 1<<31 - 1
 
 // ReachedConfirmThreshold reports whether the change was rejected because of

@@ -112,8 +112,6 @@ type SecondaryEvent struct {
 // PoolEvent is the data of pool.* events. Durations are in seconds.
 type PoolEvent struct {
 	ID                     string            `json:"id" example:"default"`
-	Transports             []string          `json:"transports" nullable:"false" example:"[\"smtp\"]" doc:"Ways to send the pool's mail, in order of preference."`
-	BounceTransport        string            `json:"bounce_transport" example:"smtp" doc:"Transport that uses the customers' bounce hosts."`
 	Open                   bool              `json:"open,omitempty" doc:"Whether app tokens may choose the pool."`
 	SPF                    []string          `json:"spf,omitempty" nullable:"false"`
 	SPFAll                 string            `json:"spf_all" example:"~all"`
@@ -193,22 +191,8 @@ type DomainEvent struct {
 
 // SendingEvent is the data of domain.sending_changed.
 type SendingEvent struct {
-	Transports []string `json:"transports,omitempty" nullable:"false" example:"[\"ses-eu\"]" doc:"Transports that are usable for the domain once earlier DNS answers have expired from caches. Omitted if there are none."`
-	Problem    string   `json:"problem,omitempty" example:"record_missing" doc:"Code of the reason why the pool's first transport is unusable."`
-	CommonEventData
-}
-
-// VendorAccountEvent is the data of vendor.updated.
-type VendorAccountEvent struct {
-	Name    string `json:"name" example:"ses-eu-west-1"`
-	Problem string `json:"problem,omitempty" example:"access_key_rejected" doc:"Problem code, as in the vendor's account. Omitted if the problem is resolved."`
-	Message string `json:"message,omitempty" doc:"Vendor's description of the problem."`
-	CommonEventData
-}
-
-// VendorRemovedEvent is the data of vendor.deleted.
-type VendorRemovedEvent struct {
-	Name string `json:"name" example:"ses-eu-west-1"`
+	CanSend bool   `json:"can_send,omitempty" doc:"Whether the domain can send once earlier DNS answers have expired from caches."`
+	Problem string `json:"problem,omitempty" example:"record_missing" doc:"Code of the reason why the domain cannot send."`
 	CommonEventData
 }
 

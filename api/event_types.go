@@ -65,7 +65,6 @@ func EventTypes() []EventType {
 		{"pool.added", "pool $id added", "A pool was added.", PoolEvent{}},
 		{"pool.updated", "pool $id updated[: SPF $spf $spf_all][, MX $mx]", "A pool changed, which affects the DNS answers for its domains.", PoolEvent{}},
 		{"pool.cosigning_domain_updated", "cosigning domain of pool $id updated[: $cosigning_domain]", "The platform domain that also signs the pool's mail was changed or removed.", PoolEvent{}},
-		{"pool.transports_updated", "transports of pool $id updated: $transports", "A pool's transports, their order or its bounce transport changed.", PoolEvent{}},
 		{"pool.deleted", "pool $id deleted", "A pool was deleted.", PoolEvent{}},
 
 		{"tenant.added", "tenant $id added", "A tenant was added.", TenantEvent{}},
@@ -73,9 +72,6 @@ func EventTypes() []EventType {
 		{"tenant.suspended", "tenant $id suspended", "A tenant was suspended. Signing keys are no longer delivered for its domains.", TenantEvent{}},
 		{"tenant.appearance_updated", "tenant appearance updated[: name $name]", "A tenant's appearance was customized, or reset to the platform's.", AppearanceEvent{}},
 		{"tenant.resumed", "tenant $id resumed", "A tenant is no longer suspended.", TenantEvent{}},
-
-		{"vendor.updated", "mail vendor $name updated[, problem $problem][: $message]", "An account at a mail vendor, such as Amazon SES, has a problem that affects all of its domains. If problem is omitted, the problem was resolved.", VendorAccountEvent{}},
-		{"vendor.deleted", "mail vendor $name deleted, keys that it still uses may now be revoked", "An operator deleted a mail vendor whose account no longer exists.", VendorRemovedEvent{}},
 
 		{"token.added", "token $id added, scope $scope[, note $note]", "An access token was added.", TokenEvent{}},
 		{"token.revoked", "token $id revoked[: $note]", "An access token was revoked.", TokenEvent{}},
@@ -95,7 +91,7 @@ func EventTypes() []EventType {
 		{"domain.dns_changed", "customer's DNS changed[, missing $missing_record_names][, incorrect $incorrect_record_names]", "The customer's DNS changed without affecting the domain's state. Also emitted when the records are found before a key is active, in which case domain.verified follows.", DomainEvent{}},
 		{"domain.transferred_in", "transferred to tenant $tenant", "An admin transferred the domain to this tenant from another tenant.", DomainEvent{}},
 		{"domain.transferred_out", "transferred away from tenant $tenant", "An admin transferred the domain to another tenant. The data describes the domain before the transfer.", DomainEvent{}},
-		{"domain.sending_changed", "sending changed[, usable transports: $transports][, problem: $problem]", "A domain's usable transports changed, or a vendor refused it. Use it to notify the customer, not to decide how to send: changes to a pool, a tenant or a vendor account emit only their own event.", SendingEvent{}},
+		{"domain.sending_changed", "sending changed[$can_send, mail can be sent][, problem: $problem]", "A domain became able or unable to send. Use it to notify the customer, not to decide how to send: changes to a pool or a tenant emit only their own event.", SendingEvent{}},
 		{"domain.dkim_failing", "$receiver reports new DKIM failures for key $selector[$key_is_new (recently activated)]", "DMARC reports show that much or most mail now fails DKIM at a receiver where it used to pass. Sent at most once per key.", DKIMFailureEvent{}},
 		{"domain.setup_link_added", "setup link added, expires at $expires_at", "A setup link was added for the domain.", SetupLinkEvent{}},
 		{"domain.setup_link_requested", "customer requested a new setup link", "A customer whose setup link is no longer valid requested a new one. Emitted at most once a day.", SetupLinkEvent{}},

@@ -31,7 +31,7 @@ func (e *MailExplanation) Failed() bool {
 
 // An ExplanationStep is the result of one check in a [MailExplanation].
 type ExplanationStep struct {
-	Step     string `json:"step" enum:"signing_domain,bounces,records,key,transports,signers,propagation,delegation,dmarc_policy,dmarc_results,message" doc:"Subject of the check. signing_domain: the domain that may sign. bounces: receivers' behavior if no host accepts bounces or replies. records: the customer's DNS records. key: the active key. transports: the pool's transports. signers: the platform's mail servers. propagation: the DNS answers of nodes and secondaries. delegation: resolution of the platform zones. dmarc_policy: the customer's DMARC record. dmarc_results: the key's results in DMARC reports. message: the signatures of a sent message."`
+	Step     string `json:"step" enum:"signing_domain,bounces,records,key,signers,propagation,delegation,dmarc_policy,dmarc_results,message" doc:"Subject of the check. signing_domain: the domain that may sign. bounces: receivers' behavior if no host accepts bounces or replies. records: the customer's DNS records. key: the active key. signers: the platform's mail servers. propagation: the DNS answers of nodes and secondaries. delegation: resolution of the platform zones. dmarc_policy: the customer's DMARC record. dmarc_results: the key's results in DMARC reports. message: the signatures of a sent message."`
 	OK       bool   `json:"ok"`
 	Advisory bool   `json:"advisory,omitempty" doc:"Whether the step found a problem that does not change how the mail is sent."`
 	Message  string `json:"message"`

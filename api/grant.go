@@ -105,10 +105,10 @@ type RevokeCompromisedTokenResult struct {
 
 // A RemainingSendAsGrant is access that a thief may keep until someone other than authd acts.
 type RemainingSendAsGrant struct {
-	Domain              string `json:"domain,omitempty" example:"customer.example" doc:"Name of the affected domain. Omitted if the item is not specific to one domain."`
-	RecordOrAccountName string `json:"record_or_account_name,omitempty" example:"k1._domainkey.customer.example" doc:"Name of the record in the customer's DNS, or of the vendor account."`
-	Responsible         string `json:"responsible" enum:"customer,vendor,operator"`
-	Remedy              string `json:"remedy"`
+	Domain      string `json:"domain,omitempty" example:"customer.example" doc:"Name of the affected domain. Omitted if the item is not specific to one domain."`
+	RecordName  string `json:"record_name,omitempty" example:"k1._domainkey.customer.example" doc:"Name of the record in the customer's DNS."`
+	Responsible string `json:"responsible" enum:"customer,operator"`
+	Remedy      string `json:"remedy"`
 }
 
 // ListSendAsGrants returns everything that can let someone pass DMARC as a domain.

@@ -23,7 +23,7 @@ const (
 // metrics and the alerts all show the same issues.
 type Issue struct {
 	Diagnosis
-	Subject string     `json:"subject,omitempty" example:"node-3" doc:"Affected node, vendor, tenant, zone or other resource. Omitted if the issue affects the whole platform."`
+	Subject string     `json:"subject,omitempty" example:"node-3" doc:"Affected node, tenant, zone or other resource. Omitted if the issue affects the whole platform."`
 	Urgency Urgency    `json:"urgency" enum:"now,soon,later" doc:"now: previously working mail is failing or will fail within a day. soon: mail will fail on a known date or after one more failure. later: the affected feature has never worked, so nothing depends on it."`
 	Since   *time.Time `json:"since,omitempty" doc:"Time at which the issue began or, if that is unknown, at which the responding node first listed it. Can be missing only in /health."`
 }

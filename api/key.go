@@ -40,7 +40,7 @@ type Key struct {
 	PublicKey        string     `json:"public_key,omitempty" doc:"Value of the TXT record that publishes the key. Within a domain, returned only with include_public_keys=true."`
 
 	// WaitingFor is set only in responses for a single domain or key.
-	WaitingFor []KeyStepBlocker `json:"waiting_for,omitempty" doc:"Nodes and signers that block the key's next step. For a standby key: nodes that do not serve its record yet. For an old key: nodes that have not reported its usage, mail vendors that still have it and, after an emergency, mail servers that have not fetched the next key. Omitted if there are none."`
+	WaitingFor []KeyStepBlocker `json:"waiting_for,omitempty" doc:"Nodes and signers that block the key's next step. For a standby key: nodes that do not serve its record yet. For an old key: nodes that have not reported its usage and, after an emergency, mail servers that have not fetched the next key. Omitted if there are none."`
 
 	ActivatedAt *time.Time `json:"activated_at"`
 	RetiredAt   *time.Time `json:"retired_at"`
@@ -179,7 +179,7 @@ type KeyStepBlocker struct {
 	Reason       string    `json:"reason"`
 }
 
-// A Signer identifies a mail server or vendor connector, by access token and by name or address.
+// A Signer identifies a mail server by access token and by name or address.
 type Signer struct {
 	Name    string `json:"name,omitempty" example:"mx-1" doc:"Self-assigned name of a mail server that reports the keys it uses. If omitted, authd infers usage from key fetches."`
 	TokenID string `json:"token_id" doc:"ID of the access token. Empty for a platform mail server that is hidden from tenants."`

@@ -9,30 +9,16 @@ type Pool struct {
 	PoolSpec
 
 	Warnings []string `json:"warnings,omitempty" doc:"Configuration problems of the pool, such as a mail host without an address. Omitted in lists, and if there are none."`
-
-	TransportCounts *TransportCounts `json:"transport_counts,omitempty" doc:"How the pool's domains would send after the change. Returned only with dry_run=true."`
 }
-
-// TransportCounts holds the number of a pool's domains by the transport that they would use.
-type TransportCounts struct {
-	ByTransport map[string]int `json:"by_transport" doc:"Number of domains for which each transport is the first usable one."`
-	Unusable    int            `json:"unusable" doc:"Number of domains without a usable transport, including pending ones."`
-	LosingLast  int            `json:"losing_last" doc:"Number of those domains that have a usable transport before the change."`
-}
-
-// TransportSMTP is the transport that stands for the platform's own mail servers.
-const TransportSMTP = "smtp"
 
 // A PoolSpec holds the writable settings of a [Pool].
 type PoolSpec struct {
-	Transports      []string `json:"transports" required:"false" maxItems:"8" nullable:"false" example:"[\"smtp\"]" doc:"Ways to send the pool's mail, in order of preference: smtp for your own mail servers, or the name of a vendor account. Defaults to smtp. A change affects neither MX records nor tracking hosts. Removing a transport that held private keys starts a planned rotation."`
-	BounceTransport string   `json:"bounce_transport" required:"false" maxLength:"64" example:"smtp" doc:"Transport that uses the customers' bounce hosts, and to which mx belongs. The others use their own return path. Defaults to the first transport of a new pool."`
-	Open            bool     `json:"open" required:"false" doc:"Whether app tokens may choose the pool for any tenant. Otherwise only an admin can place a tenant or a domain in it. The pool named default is always open."`
+	Open bool `json:"open" required:"false" doc:"Whether app tokens may choose the pool for any tenant. Otherwise only an admin can place a tenant or a domain in it. The pool named default is always open."`
 
-	SPF         []string          `json:"spf" required:"false" maxItems:"1000" nullable:"false" example:"[\"ip4:192.0.2.0/24\"]" doc:"SPF mechanisms: IP addresses, ip4:, ip6:, and include: for a mail vendor's SPF record. A record that needs more than ten DNS lookups is rejected, because receivers stop at that limit."`
+	SPF         []string          `json:"spf" required:"false" maxItems:"1000" nullable:"false" example:"[\"ip4:192.0.2.0/24\"]" doc:"SPF mechanisms: IP addresses, ip4:, ip6:, and include: for another SPF record. A record that needs more than ten DNS lookups is rejected, because receivers stop at that limit."`
 	SPFAll      string            `json:"spf_all" required:"false" example:"~all" doc:"Final mechanism of the SPF record. Defaults to ~all."`
 	MX          []MX              `json:"mx" required:"false" maxItems:"20" nullable:"false" doc:"Mail hosts that receive bounces."`
-	ReplyHost   string            `json:"reply_host,omitempty" maxLength:"253" example:"mx.p-dns.test" doc:"Mail host that receives replies to mail from delegated domains. Defaults to the hosts in mx, or to none if bounce_transport is a vendor account, because vendors' hosts accept only bounces. In CNAME mode, replies go to the customer's own mail hosts."`
+	ReplyHost   string            `json:"reply_host,omitempty" maxLength:"253" example:"mx.p-dns.test" doc:"Mail host that receives replies to mail from delegated domains. Defaults to the hosts in mx, so set it if those accept only bounces. In CNAME mode, replies go to the customer's own mail hosts."`
 	Tracking    TrackingHosts     `json:"tracking" required:"false" doc:"Target of the tracking hosts: either IP addresses or one CNAME."`
 	CAA         []string          `json:"caa" required:"false" maxItems:"8" nullable:"false" example:"[\"letsencrypt.org\"]" doc:"CAs that may issue certificates for the tracking hosts, with optional parameters, as in ca.example; accounturi=URL. They override the customer's CAA records for those hosts. If empty, the customer's CAA records apply."`
 	DMARCPolicy string            `json:"dmarc_policy" required:"false" maxLength:"1000" example:"" doc:"DMARC policy of the pool's delegated domains. If empty, the parent domain's policy applies."`

@@ -62,8 +62,7 @@ type BulkRotation struct {
 	SignersOnOldKey       []Signer   `json:"signers_on_old_key" doc:"In an emergency, the mail servers that may still sign with an old key of any domain in the rotation. Null in lists, and while unknown."`
 	SignersCheckedAt      *time.Time `json:"signers_checked_at" doc:"Time at which signers_on_old_key was computed. It is refreshed at most every few seconds."`
 	UnreachableNodes      []string   `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not report key fetches. If there are any, signers_on_old_key may be incomplete."`
-	EstimatedCompletionAt *time.Time `json:"estimated_completion_at" doc:"Estimated time at which the last domain will have switched. If mail vendors still have old keys, it is the time at which they expect to have the new ones, except in lists. Null if the rotation has ended or is paused."`
-	SlowestVendor         string     `json:"slowest_vendor,omitempty" example:"ses-eu-west-1" doc:"Mail vendor that determines estimated_completion_at, if any."`
+	EstimatedCompletionAt *time.Time `json:"estimated_completion_at" doc:"Estimated time at which the last domain will have switched. Null if the rotation has ended or is paused."`
 }
 
 // RotationChange is the body of PATCH /v1/rotations/{id}.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 	"slices"
-	"strings"
 )
 
 // A SendAction tells an application what to do with a message.
@@ -21,18 +20,12 @@ const (
 // Sending describes how a tenant's mail from one domain is sent now. [Sender], [Domain] and
 // [MailExplanation] all present the same decision.
 type Sending struct {
-	Action         SendAction  `json:"action" enum:"send,fallback,defer,reject" doc:"send: use the customer's address. fallback: use the platform's fallback address. defer: keep the message, and ask again later. reject: do not send it, because the tenant is suspended."`
-	Transports     []Transport `json:"transports" nullable:"false" doc:"Transports whose signatures receivers can verify. Use the first, and the next if it refuses the message. Empty for defer and reject."`
-	SigningDomain  *string     `json:"signing_domain" example:"customer.example" doc:"Domain that signs the message. Mailgun needs it as the sending domain. Null for defer and reject."`
-	TrackingDomain *string     `json:"tracking_domain" example:"links-iegg.customer.example" doc:"Host for tracked links. If it is null, use your own."`
-	Problem        *Diagnosis  `json:"problem" doc:"Reason why the pool's first transport cannot send from the customer's address, with the remedy. It is set with send if only a later transport can."`
-	Warnings       []Diagnosis `json:"warnings" nullable:"false" doc:"Problems that do not change the action, such as a stolen key that still verifies."`
-}
-
-// A Transport is a vendor account, or the platform's own mail servers.
-type Transport struct {
-	Name             string  `json:"name" example:"ses-eu" doc:"Name of a vendor account, or smtp for the platform's own mail servers."`
-	ReturnPathDomain *string `json:"return_path_domain" example:"mailer-bounce-iegg.customer.example" doc:"Domain for the bounce address (MAIL FROM). If it is null, the transport uses its own."`
+	Action           SendAction  `json:"action" enum:"send,fallback,defer,reject" doc:"send: use the customer's address. fallback: use the platform's fallback address. defer: keep the message, and ask again later. reject: do not send it, because the tenant is suspended."`
+	SigningDomain    *string     `json:"signing_domain" example:"customer.example" doc:"Domain that signs the message. Null for defer and reject."`
+	ReturnPathDomain *string     `json:"return_path_domain" example:"mailer-bounce-iegg.customer.example" doc:"Domain for the bounce address (MAIL FROM). If it is null, use your own."`
+	TrackingDomain   *string     `json:"tracking_domain" example:"links-iegg.customer.example" doc:"Host for tracked links. If it is null, use your own."`
+	Problem          *Diagnosis  `json:"problem" doc:"Reason why mail cannot be sent from the customer's address, with the remedy. Null for send."`
+	Warnings         []Diagnosis `json:"warnings" nullable:"false" doc:"Problems that do not change the action, such as a stolen key that still verifies."`
 }
 
 // A Sender tells an application how to send a message from one address.
@@ -56,15 +49,11 @@ func (s *Sending) HasWarning(code string) bool {
 	return s != nil && slices.ContainsFunc(s.Warnings, func(w Diagnosis) bool { return w.Code == code })
 }
 
-// Summary describes the action in words that follow "Mail", such as "is sent through ses-eu".
+// Summary describes the action in words that follow "Mail", such as "is deferred".
 func (s *Sending) Summary() string {
-	var names []string
-	for _, t := range s.Transports {
-		names = append(names, t.Name)
-	}
 	switch s.Action {
 	case ActionSend:
-		return "is sent through " + strings.Join(names, " or ")
+		return "is sent from the customer's address"
 	case ActionFallback:
 		return "is sent from the fallback address instead"
 	case ActionReject:

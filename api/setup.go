@@ -58,7 +58,7 @@ type Setup struct {
 	// UsedByOtherTenant warns the person who edits the DNS that another tenant also sends from these
 	// addresses.
 	UsedByOtherTenant bool `json:"used_by_other_tenant,omitempty" doc:"Whether another account on the platform sends from the same addresses. Reported only after the domain is verified, so that third parties cannot identify customers."`
-	// CanSend is all that customers learn about the platform's mail servers and vendors.
+	// CanSend is all that customers learn about the platform's mail servers.
 	CanSend          bool              `json:"can_send" doc:"Whether the domain's mail can currently be sent, signed and verified. If only domain.setup_complete is true, tell the customer that no further action is needed, not that mail works."`
 	FromDomain       string            `json:"from_domain" example:"initech.example" doc:"Domain from which the account will send, including its subdomains."`
 	Zone             string            `json:"zone" example:"initech.example" doc:"DNS zone to which the customer adds the records."`

@@ -18,10 +18,8 @@ type SigningDocument struct {
 	TrackingHost    string `json:"tracking_host,omitempty" example:"click.send.customer.example" doc:"Tracking host to use in links. Omitted under the same condition as bounce_host."`
 	SPFAligns       bool   `json:"spf_aligns" doc:"Whether SPF passes for the From domain when bounce_host is used."`
 	NoKeyReason     string `json:"no_key_reason,omitempty" doc:"Reason why no key is available yet. Defer the message."`
-	UsesImportedKey bool   `json:"uses_imported_key,omitempty" doc:"Whether the domain signs with an imported key, which other domains may share. Never give such a key to a mail vendor. Tokens limited to a tenant or to pools receive no keys until the domain's first rotation."`
-	// ReplacedKeyChecksums is for connectors, which deliver keys to a mail vendor.
-	ReplacedKeyChecksums []string `json:"replaced_key_checksums,omitempty" nullable:"false" doc:"Checksums of the domain's earlier keys that were replaced by a planned rotation and still verify. Each is the first 16 characters of the base64url-encoded SHA-256 hash of the key's pubkey. A vendor that does not accept the current key may continue to use one of these. Keys replaced in an emergency are never listed."`
-	CacheSeconds         int64    `json:"cache_seconds,omitempty" example:"86400" doc:"Maximum time, in seconds, to keep signing with these keys if no node responds (the pool's signer_cache_ttl)."`
+	UsesImportedKey bool   `json:"uses_imported_key,omitempty" doc:"Whether the domain signs with an imported key, which other domains may share. Tokens limited to a tenant or to pools receive no keys until the domain's first rotation."`
+	CacheSeconds    int64  `json:"cache_seconds,omitempty" example:"86400" doc:"Maximum time, in seconds, to keep signing with these keys if no node responds (the pool's signer_cache_ttl)."`
 }
 
 // A SigningKey is a private key with its selector.

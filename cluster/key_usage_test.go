@@ -79,31 +79,6 @@ func keyInStage(id uint32, want keys.Stage) func(keys.Ring) bool {
 	return func(r keys.Ring) bool { k, ok := r.KeyByID(id); return ok && k.Stage == want }
 }
 
-// A mail vendor keeps signing with the old key until it has the new one, even if its connector is
-// not running.
-func TestVendorKeyUseDelaysRevocation(t *testing.T) {
-	c, clock, id, old := clusterWithRetiredKey(t)
-	leader := c.waitForLeader()
-	reportVendorKey := func(key uint32) {
-		_, index := mustCommit(t, leader, state.RecordVendorStatus{Name: "ses", Domains: []state.VendorDomainReport{{Domain: id, VendorReport: state.VendorReport{State: state.VendorReady, Keys: []uint32{key}}}}})
-		c.waitAllApplied(index)
-	}
-	reportVendorKey(old.ID)
-	for range 2 {
-		// This is much longer than any mail server may cache a key.
-		k, _ := keyRing(t, leader, id).KeyByID(old.ID)
-		clock.advance(40 * day)
-		now := clock.now().Unix()
-		c.waitForKeyRing("the revocation to be postponed", leader, id, func(r keys.Ring) bool {
-			current, _ := r.KeyByID(old.ID)
-			return current.Stage == keys.Retired && current.RevocationPostponedUntil > max(k.RevocationPostponedUntil, now)
-		})
-	}
-	reportVendorKey(old.ID + 1)
-	clock.advance(40 * day)
-	c.waitForKeyRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
-}
-
 func TestUnreachableNodeBlocksOnlyKeyRevocation(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
 	leader := c.waitForLeader()

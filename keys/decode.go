@@ -89,7 +89,7 @@ func (d *ringDecoder) readKey(mode SelectorMode, prev *Key) Key {
 	}
 	k := Key{
 		Algorithm: Algorithm(d.readByte()), Stage: Stage(d.readByte()),
-		Imported: flags&flagImported != 0, RoutinelyRetired: flags&flagRoutinelyRetired != 0,
+		Imported:    flags&flagImported != 0,
 		Compromised: flags&flagCompromised != 0,
 	}
 	idDelta := d.readUint32()
@@ -293,8 +293,6 @@ func (r Ring) validate() error {
 			return fmt.Errorf("key %d is not below the next ID %d", k.ID, r.NextID)
 		case (k.RevokeDeadline != 0 || k.RevocationPostponedUntil != 0) && k.Stage != Retired:
 			return fmt.Errorf("key %d is %s but has a revocation time", k.ID, k.Stage)
-		case k.RoutinelyRetired && (k.Stage != Retired || r.Mode != UniqueSelectors):
-			return fmt.Errorf("key %d is %s but is marked as routinely retired", k.ID, k.Stage)
 		}
 		for j := range i {
 			if r.Keys[j].Selector == k.Selector {

@@ -298,11 +298,10 @@ func (r Ring) applyEmergencyToInactiveKey(a Algorithm, from uint32, pending Pend
 }
 
 // forbidAutomaticReuse records that the retired key at index i must not be used again
-// automatically; see [Ring.VendorMayKeepSigning]. An operator can still roll back to it.
+// automatically. An operator can still roll back to it.
 func (r Ring) forbidAutomaticReuse(i int) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
-	k.RoutinelyRetired = false
 	if r.Mode == FixedSlots && r.CustomerDNS.Checked && !r.retiredByEmergency(k) {
 		next.LastDeliveryBySlot[k.Selector] = r.lastDeliveryOf(k)
 	}

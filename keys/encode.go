@@ -32,7 +32,6 @@ const (
 	flagRevocationPostponedUntil
 	flagActivatedByBulkRotation
 	flagSignerCachedUntil
-	flagRoutinelyRetired
 	flagCompromised
 )
 
@@ -139,9 +138,6 @@ func (k *Key) appendEncoded(dst []byte, mode SelectorMode, prev *Key) []byte {
 	}
 	if k.Imported {
 		flags |= flagImported
-	}
-	if k.RoutinelyRetired {
-		flags |= flagRoutinelyRetired
 	}
 	if k.Compromised {
 		flags |= flagCompromised

@@ -66,13 +66,12 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 		change  func(*Ring)
 		wantErr string
 	}{
-		"ID not below NextID":              {func(r *Ring) { r.NextID = 2 }, "next ID"},
-		"duplicate ID":                     {func(r *Ring) { r.Keys[1].ID = 1 }, "not increasing"},
-		"two active keys":                  {func(r *Ring) { r.Keys[0].Stage, r.Keys[0].RoutinelyRetired = Active, false }, "two active"},
-		"duplicate selector":               {func(r *Ring) { r.Keys[1].Selector = "s1" }, "same selector"},
-		"active key with RevokeDeadline":   {func(r *Ring) { r.Keys[1].RevokeDeadline = testTime }, "has a revocation time"},
-		"active key with InUseUntil":       {func(r *Ring) { r.Keys[1].RevocationPostponedUntil = testTime + 20_000 }, "has a revocation time"},
-		"active key with RoutinelyRetired": {func(r *Ring) { r.Keys[1].RoutinelyRetired = true }, "routinely retired"},
+		"ID not below NextID":            {func(r *Ring) { r.NextID = 2 }, "next ID"},
+		"duplicate ID":                   {func(r *Ring) { r.Keys[1].ID = 1 }, "not increasing"},
+		"two active keys":                {func(r *Ring) { r.Keys[0].Stage = Active }, "two active"},
+		"duplicate selector":             {func(r *Ring) { r.Keys[1].Selector = "s1" }, "same selector"},
+		"active key with RevokeDeadline": {func(r *Ring) { r.Keys[1].RevokeDeadline = testTime }, "has a revocation time"},
+		"active key with InUseUntil":     {func(r *Ring) { r.Keys[1].RevocationPostponedUntil = testTime + 20_000 }, "has a revocation time"},
 		"pending switch during deletion": {func(r *Ring) {
 			r.PendingSwitch = map[Algorithm]PendingSwitch{RSA2048: {OldKeyID: 2, OldKeyAction: ActionRetire}}
 			r.DeletingSince = testTime

@@ -276,14 +276,6 @@ func (r *Ring) retiredByEmergency(k *Key) bool {
 	return r.LastDeliveryBySlot[k.Selector].At >= k.RetiredAt
 }
 
-// VendorMayKeepSigning reports whether a mail vendor that cannot resolve the new key's record may
-// keep signing with the retired key k. That requires k to be the key that the last rotation
-// replaced, and that rotation to have been routine.
-func (r Ring) VendorMayKeepSigning(k Key) bool {
-	routine := k.RoutinelyRetired || r.Mode == FixedSlots && r.CustomerDNS.Checked && !r.retiredByEmergency(&k)
-	return routine && k.Stage == Retired && r.RollbackTarget[k.Algorithm] == k.ID && !isUnconfirmedReplacement(&k)
-}
-
 // autoRollbackTarget returns the ID of the retired key that an automatic rollback will reactivate,
 // or 0 if there is none.
 func (r *Ring) autoRollbackTarget(a Algorithm) uint32 {

@@ -165,7 +165,6 @@ func (r Ring) Undelete(at int64, algorithms []Algorithm, material []Material) (R
 			k.RetiredAt = 0
 			k.RevokeDeadline = 0
 			k.RevocationPostponedUntil = 0
-			k.RoutinelyRetired = false
 		}
 	}
 	next.DeletingSince = 0

@@ -44,10 +44,6 @@ type Key struct {
 	Stage     Stage
 	// Imported is set if the operator supplied the key.
 	Imported bool
-	// RoutinelyRetired is set if a planned rotation, not an emergency, retired the key. It is used
-	// only with unique selectors. With fixed slots, [Ring.LastDeliveryBySlot] holds this
-	// information.
-	RoutinelyRetired bool
 	// Compromised is set if an unauthorized party may have the private key. Emergency rotations and
 	// [Ring.ForceRevoke] set it, and drills do not. Nothing clears it, not even a rollback. See
 	// [Ring.Exposures].

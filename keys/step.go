@@ -261,7 +261,6 @@ func (r Ring) switchKey(i int, at int64, p Policy) Ring {
 		next.LastDeliveryBySlot[r.Keys[old].Selector] = LastDelivery{At: at}
 	}
 	if old := next.keyIndex(next.RollbackTarget[a]); old >= 0 && r.Mode == UniqueSelectors {
-		next.Keys[old].RoutinelyRetired = !pending.IsEmergency()
 	}
 	if pending.AllKeysLeaked {
 		next = next.clearRollbackTarget(a)
@@ -299,7 +298,6 @@ func (r Ring) promoteKey(i int, at int64) Ring {
 	k.RetiredAt = 0
 	k.RevokeDeadline = 0
 	k.RevocationPostponedUntil = 0
-	k.RoutinelyRetired = false
 	delete(next.LastDeliveryBySlot, k.Selector)
 	return next
 }
@@ -357,7 +355,6 @@ func (r Ring) withKeyRevoked(i int, at int64) Ring {
 	k.RevokedAt = at
 	k.RevokeDeadline = 0
 	k.RevocationPostponedUntil = 0
-	k.RoutinelyRetired = false
 	k.SealedPrivateKey = nil
 	k.Payload = ""
 	return next

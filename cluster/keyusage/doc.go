@@ -1,6 +1,6 @@
-// Package keyusage tracks which DKIM keys are in use: which signers (mail servers and vendor
-// connectors) have fetched a private key, and when. A retired key is revoked only when no
-// signer can still be using it, so the package may overstate usage but never understates it.
+// Package keyusage tracks which DKIM keys are in use: which signers (mail servers) have fetched a
+// private key, and when. A retired key is revoked only when no signer can still be using it, so the
+// package may overstate usage but never understates it.
 //
 // Each node has a [Tracker], which records the node's own observations in a file next to its log.
 // To report on a key, a node queries all serving nodes. The result names any node that did not

@@ -198,28 +198,6 @@ func (r *KeyReport) merge(row nodeKeyReport) {
 	}
 }
 
-// addVendorUsage records a current use of the key by each mail vendor that has it. A vendor keeps
-// signing even if its connector has been offline for so long that the nodes have forgotten it.
-func (r *KeyReport) addVendorUsage(st state.State, k keyQuery, now int64) {
-	d, ok := st.Domain(k.Domain)
-	if !ok {
-		return
-	}
-	for v, vendorState := range st.VendorStatuses(d) {
-		if !slices.Contains(vendorState.Keys, k.KeyID) {
-			continue
-		}
-		r.LastDeliveryAt = max(r.LastDeliveryAt, now)
-		i := slices.IndexFunc(r.Signers, func(s SignerFetch) bool { return s.Signer.Name == v.Name && s.Signer.Tenant == "" })
-		if i < 0 {
-			i = len(r.Signers)
-			r.Signers = append(r.Signers, SignerFetch{Signer: Signer{Name: v.Name}})
-		}
-		r.Signers[i].FetchedAt = now
-		r.Signers[i].NewerKeyFetchedAt = 0
-	}
-}
-
 // DomainKeyReports asks every serving node about the given keys of a domain, and returns the
 // reports by key ID. It omits unknown keys, and returns nil for an unknown domain. Each report
 // names the nodes that did not reply within a few seconds.
@@ -301,7 +279,6 @@ func (t *Tracker) collectKeyReports(ctx context.Context, req keysRequest) []KeyR
 	st := t.config.State()
 	for i := range reports {
 		reports[i].Signers = dropFetchesOfOldTokens(st, reports[i].Signers)
-		reports[i].addVendorUsage(st, req.Keys[i], t.now())
 		slices.Sort(reports[i].UnreachableNodes)
 		slices.SortFunc(reports[i].Signers, func(a, b SignerFetch) int { return a.Signer.Compare(b.Signer) })
 	}

@@ -19,8 +19,8 @@ const (
 	ipv6SignerPrefixLen = 64
 )
 
-// A Signer identifies a mail server or vendor connector by its access token and either its name or
-// its address. Unnamed servers that share both an address and a token count as one.
+// A Signer identifies a mail server by its access token and either its name or its address. Unnamed
+// servers that share both an address and a token count as one.
 //
 // The token alone would not suffice. Platforms often use one token for all their mail servers, and
 // one server's fetch would then allow the revocation of a key that the others still use. The

@@ -190,7 +190,6 @@ func (w *writer) storeDomain(old, d *Domain) {
 	if old != nil {
 		w.replacedDomains = append(w.replacedDomains, old)
 	}
-	w.updateVendorCounts(old, d)
 	r := encodeDomain(d)
 	prev := w.setDomain(r)
 	w.accounts.AdjustTenantUsage(d.Tenant, 0, r.bytesOverAllowance()-prev.bytesOverAllowance())

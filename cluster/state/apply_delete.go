@@ -38,7 +38,6 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 	if old.State == DomainLost {
 		// Another tenant may own the name by now, so a restored domain must be verified again.
 		d.VerifiedAt = 0
-		d.Adopted = false
 	}
 	d.State = DomainDeleting
 	d.DeletingSince = w.time
@@ -104,8 +103,7 @@ func resetFoundToUnknown(observed []ObservedRecord) []ObservedRecord {
 	return observed
 }
 
-// expireDomain deletes a domain whose DeleteAt has passed. For an adopted claim, it
-// extends the deadline instead.
+// expireDomain deletes a domain whose DeleteAt has passed.
 func (w domainRules) expireDomain(c ExpireDomain) Result {
 	result := Result{ID: c.ID}
 	d, ok := w.findDomain(c.ID)
@@ -115,10 +113,6 @@ func (w domainRules) expireDomain(c ExpireDomain) Result {
 		result.Rejection = apply.Stale("domain", "domain %s (%s) is not scheduled for deletion", d.ID, apply.QuoteName(d.Name))
 	case d.DeleteAt > w.time:
 		result.Rejection = apply.TooEarly("domain", d.DeleteAt, "domain %s (%s) is not due for deletion yet", d.ID, apply.QuoteName(d.Name))
-	case d.IsAdoptedClaim():
-		next := *d
-		next.DeleteAt = w.time + pendingDomainTimeout
-		w.storeDomain(d, &next) // not reported as a change
 	case w.measuredDeletionTime(d) > w.time:
 		next := *d
 		next.DeleteAt = w.measuredDeletionTime(d)
@@ -128,17 +122,6 @@ func (w domainRules) expireDomain(c ExpireDomain) Result {
 		result.Changed = true
 	}
 	return result
-}
-
-// DomainDeletionTime returns when d will be deleted, in Unix seconds, or 0 if it will not be. It
-// differs from d.DeleteAt for an adopted claim.
-func (st State) DomainDeletionTime(d *Domain) int64 { return st.tables().domainDeletionTime(d) }
-
-func (t *tables) domainDeletionTime(d *Domain) int64 {
-	if d.IsAdoptedClaim() {
-		return 0
-	}
-	return d.DeleteAt
 }
 
 // registerDomain counts a new domain in the objects that it uses, and indexes its public keys.
@@ -171,7 +154,6 @@ func (w *writer) unregisterDomain(d *Domain) {
 	w.updateTXTKeyCountsAndFinish(d, d, d.Ring(), keys.Ring{})
 	w.updateRotationCounts(d.Ring(), keys.Ring{})
 	w.updateGroupCounts(d, nil)
-	w.updateVendorCounts(d, nil)
 	prev := w.dropDomain(d.ID)
 	w.accounts.AdjustTenantUsage(d.Tenant, 0, -prev.bytesOverAllowance())
 	w.delta.addDomain(d.ID)

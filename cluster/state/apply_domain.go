@@ -308,7 +308,7 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 		return Result{ID: c.ID, Rejection: r}
 	}
 	visible := d.Pool != old.Pool || d.DMARC != old.DMARC
-	if !visible && d.Adopted == old.Adopted && maps.Equal(d.Labels, old.Labels) && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount && slices.Equal(d.CustomerNames.relativeNames(), old.CustomerNames.relativeNames()) {
+	if !visible && maps.Equal(d.Labels, old.Labels) && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount && slices.Equal(d.CustomerNames.relativeNames(), old.CustomerNames.relativeNames()) {
 		return Result{ID: c.ID}
 	}
 	if r := w.authorizeSharedDomainChange(old); r != nil {
@@ -340,7 +340,6 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	w.emitDomainEvent("domain.updated", &d)
 	if old.Pool != d.Pool {
 		w.storeRenderedDomain(old, &d, oldRing, ring)
-		w.forgetRemovedKeyHolders(d.ID)
 		w.followPoolAlgorithms(d.ID)
 	} else {
 		w.scheduleAndStore(old, &d, ring)
@@ -363,12 +362,6 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 		w.recordPoolChange(d)
 		d.Pool = *c.Pool
 		d.poolNeedsDKIMWildcard = w.poolAsksForDKIMWildcard(pool.ID)
-	}
-	if c.Adopted != nil && *c.Adopted != old.Adopted {
-		d.Adopted = *c.Adopted
-		if r := w.checkAdoption(d); r != nil {
-			return r
-		}
 	}
 	if c.Labels != nil {
 		if r := apply.CheckKeyValueLabels(*c.Labels); r != nil {

@@ -29,11 +29,9 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	if c.Mode == zone.ModeCNAME {
 		name = platform.FromDomainOfDelegation(name)
 	}
-	if pool, ok := w.platformConfig.Pool(old.Pool); ok {
-		name, result.Rejection = platform.DomainToSetUpFor(name, old.RegisteredDomain, c.Mode, State{t: w.tables}.RequiresExactFrom(pool))
-		if result.Rejection != nil {
-			return result
-		}
+	name, result.Rejection = platform.DomainToSetUpFor(name, old.RegisteredDomain, c.Mode)
+	if result.Rejection != nil {
+		return result
 	}
 	// Work on a fork, so that a rejection changes nothing.
 	savedTables, savedDelta := w.tables, w.delta
@@ -70,8 +68,6 @@ func (w domainRules) checkModeChange(d *Domain) *apply.Rejection {
 	switch {
 	case d.State != DomainPending || d.VerifiedAt != 0:
 		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has been verified: add a separate domain in the other mode", apply.QuoteName(d.Name))
-	case d.Adopted:
-		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it is adopted and already sends mail", apply.QuoteName(d.Name))
 	case len(d.adminBoundTargets()) > 0:
 		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has custom CNAME targets", apply.QuoteName(d.Name))
 	case slices.ContainsFunc(d.Ring().Keys, isImported) || len(d.External) > 0:

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"authd/cluster/state/apply"
-	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -72,14 +71,9 @@ func TestChangeModeRejectedIfDataWouldBeLost(t *testing.T) {
 	add(51, "b.kept.test", zone.ModeCNAME, func(c *AddDomain) { c.ActiveKeys[0].Imported = true })
 	add(52, "c.kept.test", zone.ModeDelegated, func(*AddDomain) {})
 	f.mustApply(SetRecords{Domain: testID(52), RRsets: []zone.RRset{mustRRset("www.c.kept.test", zone.TypeA, 300, "192.0.2.1")}})
-	vendor := testPoolSpec()
-	// A subdomain then cannot sign mail from whole.test.
-	vendor.Transports = []string{"ses"}
-	f.mustApply(platform.PutPool{ID: "vendor", Spec: vendor})
-	add(53, "whole.test", zone.ModeCNAME, func(c *AddDomain) { c.RegisteredDomain, c.Pool = mustName("whole.test"), "vendor" })
-	add(54, "both.kept.test", zone.ModeCNAME, func(*AddDomain) {})
-	add(55, "both.kept.test", zone.ModeDelegated, func(*AddDomain) {})
-	for n := uint64(50); n <= 55; n++ {
+	add(53, "both.kept.test", zone.ModeCNAME, func(*AddDomain) {})
+	add(54, "both.kept.test", zone.ModeDelegated, func(*AddDomain) {})
+	for n := uint64(50); n <= 54; n++ {
 		d := f.domain(testID(n))
 		other := ifElse(d.Mode == zone.ModeCNAME, zone.ModeDelegated, zone.ModeCNAME)
 		before := mustSnapshot(t, f.st)

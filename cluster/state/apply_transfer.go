@@ -17,7 +17,6 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	}
 	d := *old
 	d.Tenant = c.Tenant
-	d.Adopted = false
 	d.DMARCTotals = DMARCTotals{}
 	d.SetupLinkRequestedAt = 0
 	d.NextKeyRecordRequestedAt = 0

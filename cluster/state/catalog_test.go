@@ -258,8 +258,6 @@ func TestPoolChangeAdvancesSerialsOnlyIfVisible(t *testing.T) {
 	for n := range uint64(3) {
 		f.mustApply(newAddDomain(testID(n+1), fmt.Sprintf("send.customer%d.test", n), zone.ModeDelegated, "acme"))
 	}
-	s.Transports = []string{"ses", "smtp"}
-	s.BounceTransport = "smtp"
 	slower := s
 	slower.RotationPolicy.RetireInterval += time.Hour
 	moved := slower
@@ -270,7 +268,6 @@ func TestPoolChangeAdvancesSerialsOnlyIfVisible(t *testing.T) {
 		command     Command
 		wantChanged int
 	}{
-		{"another transport comes first", platform.PutPool{ID: "default", Spec: s}, 0},
 		{"keys retire later", platform.PutPool{ID: "default", Spec: slower}, 0},
 		{"another pool has other addresses", platform.PutPool{ID: "other", Spec: other}, 0},
 		{"the pool has other addresses", platform.PutPool{ID: "default", Spec: moved}, 3},

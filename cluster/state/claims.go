@@ -23,7 +23,7 @@ func claimToEvict(t *tables, domains []*Domain) (victim *Domain) {
 		return float64(tenant.UnprovenDomainCount) / float64(1+tenant.RegisteredDomainCount())
 	}
 	for _, d := range domains {
-		if !d.isEvictableClaim() || d.Adopted {
+		if !d.isEvictableClaim() {
 			continue
 		}
 		if victim == nil || cmp.Or(-compareBools(d.State == DomainDeleting, victim.State == DomainDeleting), cmp.Compare(claimRatio(victim), claimRatio(d)), cmp.Compare(d.CreatedAt, victim.CreatedAt)) < 0 {

@@ -111,8 +111,6 @@ type PatchDomain struct {
 	// CustomerNames replaces the owner names of the customer's records. It is rejected once the
 	// domain has been verified.
 	CustomerNames *CustomerNames `cbor:"7,keyasint"`
-	// Adopted sets [Domain.Adopted]. Only an admin can change it.
-	Adopted *bool `cbor:"8,keyasint,omitempty"`
 }
 
 func (PatchDomain) Code() apply.Code { return 38 }

@@ -31,8 +31,8 @@ var pinnedCommandNames = map[apply.Code]string{
 	36: "RecordDeliveries", 37: "AddDomain", 38: "PatchDomain", 39: "RecordDNSCheck", 40: "TransferDomain",
 	41: "AddSetupLink", 42: "RevokeSetupLinks", 43: "ChangeMode", 44: "DeleteDomain", 45: "RestoreDomain",
 	46: "ExpireDomain", 47: "SetRecords", 48: "StepKey", 49: "RevokeKey", 50: "RotateKeys",
-	51: "ImportKey", 52: "StartRotation", 53: "AdvanceRotation", 54: "ControlRotation", 55: "RecordVendorStatus",
-	56: "ForgetVendor", 57: "RecordDMARCReport", 58: "RecordParentStatus", 59: "RequestSetupLink",
+	51: "ImportKey", 52: "StartRotation", 53: "AdvanceRotation", 54: "ControlRotation",
+	57: "RecordDMARCReport", 58: "RecordParentStatus", 59: "RequestSetupLink",
 	61: "EndSession", 62: "AdvanceTime", 63: "PutExternalKeys", 70: "RewindTime",
 }
 
@@ -48,8 +48,8 @@ func exampleCommands() []Command {
 	settings := Settings{VerificationDisabled: true, ClusterID: "c", Brand: "acme", AlwaysVerifyTenant: "initech",
 		Settings: platform.Settings{HideNodesBehindSecondaries: true, DMARCReportHost: mustName("reports.p-dns.test"), DMARCPolicyName: mustName("_dmarc.reports.p-dns.test"), ACMEDirectoryURL: "https://ca.example/directory"}}
 	pool := platform.PoolSpec{
-		Open:       true,
-		Transports: []string{"ses"}, BounceTransport: "ses", Fallback: platform.Fallback{LocalPart: "via-{tenant}", Domain: mustName("notify.test"), Owner: "platform"},
+		Open:            true,
+		Fallback:        platform.Fallback{LocalPart: "via-{tenant}", Domain: mustName("notify.test"), Owner: "platform"},
 		CosigningDomain: mustName("platform.test"), CosigningTenant: "platform", ReplyHost: mustName("mx2.p-dns.test"), CAA: []string{"ca.example"},
 		SPF: []string{"include:vendor.example"}, AllowSPFIncludes: true, SPFAll: "~all", PrefersDelegation: true, AskForDKIMWildcard: true, MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
 		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, RecordNamePattern: platform.RecordNamePattern{DKIM: "acme{n}", Bounce: "bounce", Tracking: "links"}, RotationPolicy: keys.DefaultPolicy().Supersede(keys.Policy{SignerCacheTTL: 2 * keys.DefaultPolicy().SignerCacheTTL}, startTime),
@@ -68,7 +68,7 @@ func exampleCommands() []Command {
 			BoundTargets: BoundTargets{Keys: names, Bounce: names[0], Tracking: names[0], DMARC: names[0]},
 			ActiveKeys:   []keys.Material{m}, StandbyKeys: []keys.Material{m}, CustomerNames: customerNames, KeyRecordExists: true, SigningScope: names[0], PurchasedDomain: mustName("customer.test"), RecoveredTargets: names,
 		},
-		PatchDomain{ID: testID(1), Pool: &text, Adopted: new(true), Labels: &labels, DMARC: &text, SigningScope: &names[0], CustomerNames: &customerNames},
+		PatchDomain{ID: testID(1), Pool: &text, Labels: &labels, DMARC: &text, SigningScope: &names[0], CustomerNames: &customerNames},
 		RecordDNSCheck{testID(1), []ObservedRecord{{Status: StatusWrong, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 2, CacheTTL: 3, Since: 4, CacheExpiry: 5}}, []string{"192.0.2.1:53"}, 2, true, 7, MisconfigurationFound, 3600, 2, new(FromDomainSet(3))},
 		TransferDomain{testID(1), "zeta"},
 		platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: true},
@@ -81,8 +81,6 @@ func exampleCommands() []Command {
 		DeleteDomain{testID(1), true},
 		RestoreDomain{testID(1), []keys.Material{m}},
 		ExpireDomain{testID(1)},
-		RecordVendorStatus{"ses", []VendorDomainReport{{testID(1), VendorReport{VendorFailed, "é", []uint32{1, 2}}}}, &VendorQueue{7, 8}, &VendorAccount{"ses", "access_key_rejected", "é"}, 9, "t"},
-		ForgetVendor{"ses"},
 		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{{testID(1), []DMARCReportKey{{1, 2, 3, 4, VerdictPassing}}, 4, []DMARCFailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
 		RecordClusterEvent{"node.added", "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
 		SetRecords{mustName("p-dns.test"), testID(1), []zone.RRset{mustRRset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
@@ -111,7 +109,7 @@ func exampleCommands() []Command {
 		platform.RemoveSecondary{Name: "backup", Immediate: true},
 		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true), MarkedDown: new(true), VerifiedAddresses: addresses, LoadedZone: mustName("p-dns.test"), PendingZones: []zone.Name{mustName("q-dns.test")}},
 		RaiseSerial{mustName("p-dns.test"), 7},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, SignerEnforcesFromDomains: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600, Vendor: "postmark", Transport: "postmark", FormerPools: map[string]int64{"bulk": 4}}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, SignerEnforcesFromDomains: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600}},
 		accounts.RevokeAccessToken{ID: "a1"},
 		accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{1}, ExpiresAt: 5}},
 		platform.RemoveZone{Apex: mustName("p-dns.test")},

@@ -48,7 +48,7 @@ var commandsByCode = newCommandTable(
 
 	commandDef[accounts.AddTenant]{apply: (*writer).addTenant},
 	commandDef[accounts.PatchTenant]{apply: (*writer).patchTenant, currentETag: func(t *tables, c accounts.PatchTenant) apply.ETag { return t.tenantETag(c.ID) }},
-	commandDef[accounts.AddAccessToken]{apply: (*writer).addAccessToken},
+	commandDef[accounts.AddAccessToken]{apply: adaptAccountsRule((*accounts.Accounts).AddAccessToken)},
 	commandDef[accounts.RevokeAccessToken]{apply: adaptAccountsRule((*accounts.Accounts).RevokeAccessToken)},
 	commandDef[accounts.EndSession]{apply: adaptAccountsRule((*accounts.Accounts).EndSession), emitsNoEvent: true},
 
@@ -69,8 +69,6 @@ var commandsByCode = newCommandTable(
 	commandDef[DeleteDomain]{apply: adaptRule(domainRules.deleteDomain), currentETag: func(t *tables, c DeleteDomain) apply.ETag { return t.domainETag(c.ID) }},
 	commandDef[RestoreDomain]{apply: adaptRule(domainRules.restoreDomain)},
 	commandDef[ExpireDomain]{apply: adaptRule(domainRules.expireDomain)},
-	commandDef[RecordVendorStatus]{apply: adaptRule(domainRules.recordVendorStatus)},
-	commandDef[ForgetVendor]{apply: adaptRule(domainRules.forgetVendor)},
 	commandDef[RecordDMARCReport]{apply: adaptRule(domainRules.recordDMARCReport)},
 
 	commandDef[SetRecords]{apply: adaptRule(recordRules.setRecords), createsObject: true, currentETag: func(t *tables, c SetRecords) apply.ETag { return t.recordsETag(c) }},

@@ -138,5 +138,5 @@ func (t *tables) domainETag(id ID) apply.ETag {
 
 // ETag returns the ETag of d, which covers the fields that [PatchDomain] can change.
 func (d *Domain) ETag() apply.ETag {
-	return apply.NewETag(apply.HashObject(apply.SeedETag, PatchDomain{ID: d.ID, Pool: &d.Pool, Adopted: &d.Adopted, Labels: &d.Labels, DMARC: &d.DMARC, SigningScope: new(d.signingScopeLimit()), CustomerNames: &d.CustomerNames}))
+	return apply.NewETag(apply.HashObject(apply.SeedETag, PatchDomain{ID: d.ID, Pool: &d.Pool, Labels: &d.Labels, DMARC: &d.DMARC, SigningScope: new(d.signingScopeLimit()), CustomerNames: &d.CustomerNames}))
 }

@@ -73,7 +73,6 @@ func (st State) DomainsAffectedBy(next State) map[ID]string {
 	c := stateDiff{prev: st, next: next, sharedBefore: st.sharedConfigText(), sharedAfter: next.sharedConfigText(), tenantByAffectedDomain: map[ID]string{}, scannedScopes: map[zone.Name]bool{}}
 	c.addDomainsOfChangedConfig()
 	c.addDomainsOfRotations()
-	c.addDomainsOfRemovedVendors()
 	c.addDomainsOfSuspensionChanges()
 	old, cur := st.tables(), next.tables()
 	cur.domains.ScanChanged(&old.domains, func(id string, r storedDomain) {
@@ -147,22 +146,6 @@ func (c *stateDiff) addDomainsOfRotations() {
 		scanned := 0
 		for d := range c.next.DomainsInRotation(r, ID{}, &scanned) {
 			c.tenantByAffectedDomain[d.ID] = d.Tenant
-		}
-	}
-}
-
-// addDomainsOfRemovedVendors adds the domains of mail vendors that were removed. Their DNS answers
-// are unchanged, but their old keys are no longer kept for the vendor, so their mail may fail
-// later.
-func (c *stateDiff) addDomainsOfRemovedVendors() {
-	if c.prev.tables().vendors.Len() <= c.next.tables().vendors.Len() {
-		return
-	}
-	for d := range c.prev.Domains(ID{}) {
-		for v := range c.prev.VendorStatuses(d) {
-			if _, ok := c.next.tables().vendors.Get(v.Number); !ok {
-				c.tenantByAffectedDomain[d.ID] = d.Tenant
-			}
 		}
 	}
 }

@@ -90,9 +90,6 @@
 //     ordered only there.
 //   - A [BulkRotation] is a cursor, not a list. It visits the domains in order of ID, and each
 //     domain's keys show its outcome, so a new leader can simply continue.
-//   - A mail vendor's last report stays valid until its next one. Nodes forget a mail server that
-//     has been inactive for a day, but a vendor keeps its keys indefinitely. Each domain's status
-//     and keys at each [Vendor] are therefore replicated.
 //   - A snapshot contains the rendered answers. Rendering a million domains takes over 30 seconds,
 //     and copying their answers takes two or three.
 //   - Only the totals of DMARC reports are stored; see [DMARCTotals]. A report is accepted for only

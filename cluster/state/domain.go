@@ -76,9 +76,6 @@ type Domain struct {
 	AggressiveNSECTTL uint32
 	// Misconfigured is set if the customer of a pending domain has added a record incorrectly.
 	Misconfigured bool
-	// Adopted is set if an admin confirmed that the vendors' existing identities for Name belong to
-	// this tenant. The customer may then still have a vendor's own records instead of authd's.
-	Adopted bool
 	// SetupLinkRequestedAt is when the customer last requested a new setup link.
 	SetupLinkRequestedAt int64
 	// NextKeyRecordRequestedAt is when it became time for the customer to add a record for the next
@@ -137,8 +134,6 @@ type Domain struct {
 	// RemovedSelectorCacheExpiry is when caches will have dropped the external keys and the extra
 	// records below _domainkey that were removed or changed, or 0 if there were none.
 	RemovedSelectorCacheExpiry int64
-	// Vendors holds the domain's status at each mail vendor, sorted by vendor number.
-	Vendors []VendorDomainStatus
 	// DMARCTotals summarizes receivers' reports about the domain's mail.
 	DMARCTotals DMARCTotals
 	Answers     zone.Answers

@@ -177,7 +177,6 @@ func (w clusterRules) reschedule(Reschedule) Result {
 	scanned, next := 0, ""
 	var moved []*Domain
 	var lagging []ID // domains whose algorithms differ from their pool's
-	var exposed []ID // domains whose keys a removed transport may have
 	w.domains.Ascend(s.Cursor, func(key string, r storedDomain) bool {
 		if scanned == maxDomainsPerReschedule {
 			next = key
@@ -191,9 +190,6 @@ func (w clusterRules) reschedule(Reschedule) Result {
 		if w.lagsPoolAlgorithms(d) {
 			lagging = append(lagging, d.ID)
 		}
-		if w.keyHolderRemovedAt(d) != 0 {
-			exposed = append(exposed, d.ID)
-		}
 		ring := d.Ring()
 		if due, priority := w.nextKeyStepDue(d, ring); due != d.NextKeyStepAt || priority != d.Priority || w.computeExposureRank(d, ring) != d.exposureRank {
 			moved = append(moved, d)
@@ -206,9 +202,6 @@ func (w clusterRules) reschedule(Reschedule) Result {
 	}
 	for _, id := range lagging {
 		w.followPoolAlgorithms(id)
-	}
-	for _, id := range exposed {
-		w.retireKeysOfRemovedTransports(id)
 	}
 	if next != "" {
 		rest = append([]rescheduleScan{{Pool: s.Pool, Cursor: next}}, rest...)

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
@@ -33,21 +32,6 @@ func (w *writer) Emit(eventType, tenant string, data *apply.EventData) {
 }
 
 // The following methods implement [platform.Writer].
-
-func (w *writer) HoldsPrivateKeys(transport string) bool {
-	if (State{t: w.tables}).holdsPrivateKeys(transport) {
-		return true
-	}
-	// A signer token can read keys, whichever vendor its connector reports. Its holder keeps them
-	// when the token is revoked.
-	isSigner := func(t accounts.AccessToken) bool { return t.Transport == transport && t.Scope == accounts.ScopeSigner }
-	for t := range w.accounts.Tokens() {
-		if isSigner(*t) {
-			return true
-		}
-	}
-	return slices.ContainsFunc(w.accounts.RevokedTokens(), isSigner)
-}
 
 func (w *writer) Secrets() *nodes.Nodes { return &w.nodes }
 
@@ -97,7 +81,6 @@ func (w *writer) ZoneChanged(old, next *platform.Zone) {
 // changed.
 func (w *writer) PoolChanged(old, next *platform.Pool) {
 	w.recordFormerCosigner(old, next)
-	w.applyTransportChange(old, next)
 	if next == nil {
 		w.delta.addPool(old.Number, old.ID)
 		w.rescheduleScans = slices.DeleteFunc(slices.Clone(w.rescheduleScans), func(s rescheduleScan) bool { return s.Pool == old.Number })

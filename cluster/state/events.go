@@ -48,7 +48,7 @@ func (w *writer) emitDomainEvent(eventType string, d *Domain) {
 	addBadRecordsToEvent(data, d)
 	data.AddStrings("queried_nameservers", w.eventCtx.queriedServers)
 	if eventType != "domain.deleted" {
-		data.AddTime("delete_at", w.domainDeletionTime(d))
+		data.AddTime("delete_at", d.DeleteAt)
 	}
 	data.AddString("dmarc_policy", d.DMARC)
 	data.AddLabels(d.Labels)
@@ -86,8 +86,8 @@ func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 			w.emitKeyEvent("key.propagated", d, k)
 		case k.Stage == keys.Retired && (k.RevocationPostponedUntil != before.RevocationPostponedUntil || k.RevokeDeadline != before.RevokeDeadline):
 			w.emitKeyEvent("key.retired", d, k)
-		case oldRing.VendorMayKeepSigning(before) && !ring.VendorMayKeepSigning(k) && ring.RollbackTarget[k.Algorithm] == k.ID:
-			w.emitKeyEvent("key.retired", d, k) // the key is compromised, and mail vendors must stop using it
+		case k.Compromised && !before.Compromised && ring.RollbackTarget[k.Algorithm] == k.ID:
+			w.emitKeyEvent("key.retired", d, k) // a rollback would now activate a stolen key
 		}
 	}
 	for _, k := range oldRing.Keys {

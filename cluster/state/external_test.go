@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"authd/cluster/state/apply"
-	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
@@ -42,13 +41,6 @@ func withVendorKey(t *testing.T, test func(*testing.T, *fixture, ID)) {
 			f.checkInvariants()
 		})
 	}
-}
-
-func (f *fixture) setTransports(pool string, names ...string) {
-	f.t.Helper()
-	spec := testPoolSpec()
-	spec.Transports = names
-	f.mustApply(platform.PutPool{ID: pool, Spec: spec})
 }
 
 func (f *fixture) wantServed(id ID, text string, want bool) {
@@ -184,39 +176,6 @@ func TestDomainWithoutExternalKeysStoresNothingForThem(t *testing.T) {
 	if isServed := slices.ContainsFunc(f.st.ServedRRsets(d), func(s zone.RRset) bool { return s.Owner == target }); isServed || len(c.out) > 0 {
 		t.Errorf("wildcard target is served = %t, with %d encoded bytes; want false and 0", isServed, len(c.out))
 	}
-}
-
-func TestTransportNeedsEveryKeyThatItMaySignWith(t *testing.T) {
-	withVendorKey(t, func(t *testing.T, f *fixture, id ID) {
-		check := func(step string, delay int64, want SendProblemCode) {
-			t.Helper()
-			c := transportCheck{st: f.st, domain: f.domain(id), now: f.now + delay}
-			if got := c.externalKeyProblem(&Vendor{Name: "postmark"}).Code; got != want {
-				t.Errorf("%s, after %d s: problem = %q, want %q", step, delay, got, want)
-			}
-		}
-		check("published", keys.UniqueSelectorPublishInterval, "")
-		stolen := vendorKey(1)
-		f.mustApply(newEmergencyFor(id, stolen.Selector))
-		check("revoked", day, ProblemKeyRevoked)
-		f.mustApply(newPutVendorKeys(id, stolen, vendorKey(2)))
-		check("next key published", day, ProblemKeyRevoked)
-		stolen.Retired = true
-		f.mustApply(newPutVendorKeys(id, vendorKey(2), stolen))
-		check("switched", keys.TTLShort, ProblemOldAnswerCached)
-		check("switched", externalKeyCacheTime, "")
-
-		dns := RecordDNSCheck{ID: id, Records: make([]ObservedRecord, f.domain(id).NumRecordsToCheck())}
-		last := &dns.Records[len(dns.Records)-1]
-		*last = ObservedRecord{Status: StatusMissing, CacheTTL: 600}
-		f.mustApply(dns)
-		check("record deleted", day, ProblemRecordMissing)
-		f.now += day
-		*last = ObservedRecord{Status: StatusFound, ProvesOwnership: true}
-		f.mustApply(dns)
-		check("record added", 600, ProblemOldAnswerCached)
-		check("record added", 700, "")
-	})
 }
 
 // No spelling, selector or sequence of requests may bring back a key that an operator revoked.

@@ -11,10 +11,11 @@ import (
 // pool, such as via-acme@notify.platform.example. An ordinary domain of the platform signs that
 // mail. All tenants share its key, so only the local part tells them apart.
 
-// FallbackRoute returns the route for the fallback mail of p at the Unix time now, and the problem
-// of the first transport. The route is zero if the address is unusable or not set.
-func (st State) FallbackRoute(p *platform.Pool, now int64) (Route, SendProblem) {
-	return st.findRoute(st.fallbackSigner(p), p.Fallback.Domain, now)
+// FallbackRoute returns the route for the fallback mail of p at the Unix time now. It is zero if
+// the address is unusable or not set.
+func (st State) FallbackRoute(p *platform.Pool, now int64) Route {
+	route, _ := st.findRoute(st.fallbackSigner(p), p.Fallback.Domain, now)
+	return route
 }
 
 // fallbackSigner returns the domain that signs the fallback mail of p, or nil.

@@ -204,10 +204,9 @@ func (f *fixture) checkEventsMatchChange(c Command, r Result, next State) {
 	}
 	_, isReschedule := c.(Reschedule)                 // emits nothing unless it changes keys
 	_, isAdvance := c.(AdvanceRotation)               // emits nothing for skipped domains
-	_, isVendorStatus := c.(RecordVendorStatus)       // emits nothing if only the vendor's key changed
 	_, isDMARCReport := c.(RecordDMARCReport)         // most reports emit nothing
 	_, isCloseInvitation := c.(nodes.CloseInvitation) // emits nothing when it reserves a removed node's name
-	if emitted > 0 && (emitsNoEvent || !r.Changed) || r.Changed && emitted == 0 && !emitsNoEvent && !isReschedule && !isAdvance && !isVendorStatus && !isDMARCReport && !isCloseInvitation {
+	if emitted > 0 && (emitsNoEvent || !r.Changed) || r.Changed && emitted == 0 && !emitsNoEvent && !isReschedule && !isAdvance && !isDMARCReport && !isCloseInvitation {
 		f.t.Errorf("%T: Changed = %t with %d events; want events exactly for changes, unless emitsNoEvent is set", c, r.Changed, emitted)
 	}
 }

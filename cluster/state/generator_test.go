@@ -89,9 +89,6 @@ func (g *commandGenerator) command(st State) Command {
 	case n < 60:
 		return ExpireDomain{ID: g.domainID(st)}
 	case n < 67:
-		if g.oneIn("vendor", 3) {
-			return g.vendorCommand(st)
-		}
 		if g.oneIn("report", 4) {
 			return g.dmarcReport(st)
 		}
@@ -272,9 +269,6 @@ func (g *commandGenerator) poolSpec() platform.PoolSpec {
 	}
 	s.DMARC = g.dmarcPolicy()
 	s.Open = !g.oneIn("closed", 4)
-	if g.oneIn("vendor", 4) {
-		s.Transports = []string{"ses", g.pick("transport", "smtp", "postmark", "ses")}
-	}
 	if g.oneIn("cname", 4) {
 		s.TrackingAddresses = nil
 		s.TrackingCNAME = mustName("edge.example")
@@ -409,30 +403,6 @@ func (g *commandGenerator) dnsCheck(st State) Command {
 			r.TXTKeyChecksum = uint32(rapid.IntRange(1, 3).Draw(g.t, "sum"))
 		}
 		c.Records[i] = r
-	}
-	return c
-}
-
-// vendorCommand draws a status report from a mail vendor's connector, or the removal of a vendor.
-func (g *commandGenerator) vendorCommand(st State) Command {
-	name := g.pick("vendor", "ses", "ses", "mailgun", "")
-	if g.oneIn("forget", 6) {
-		return ForgetVendor{name}
-	}
-	c := RecordVendorStatus{Name: name}
-	for range rapid.IntRange(0, 3).Draw(g.t, "reported") {
-		status := VendorReport{State: VendorDomainState(rapid.IntRange(0, 4).Draw(g.t, "state"))}
-		if status.State != VendorRemoved || g.oneIn("gone with keys", 8) {
-			status.Reason = g.pick("reason", "", "PENDING", "a\nb")
-			status.Keys = rapid.SampledFrom([][]uint32{nil, {1}, {1, 2}, {2, 1}}).Draw(g.t, "keys there")
-		}
-		c.Domains = append(c.Domains, VendorDomainReport{g.domainID(st), status})
-	}
-	if g.oneIn("queue", 3) {
-		c.Queue = &VendorQueue{uint32(rapid.IntRange(0, 2).Draw(g.t, "queued")), g.now}
-	}
-	if g.oneIn("account", 2) {
-		c.Account = &VendorAccount{Kind: name, Problem: g.pick("problem", "", "", "suspended")}
 	}
 	return c
 }

@@ -59,11 +59,6 @@ func tokenMayPublishGrant(t *accounts.AccessToken, d *Domain, g SendAsGrant) boo
 		return false
 	case t.Scope.Tenant() != "":
 		return t.Scope.Tenant() == d.Tenant && (g.ExternalKey == nil || g.ExternalKey.Transport == "")
-	case t.Scope == accounts.ScopeVendor && slices.Contains(t.Pools, d.Pool):
-		if k := g.ExternalKey; k != nil {
-			return k.Transport != "" && k.Transport == t.Transport && IsVendorSelector(t.Vendor, k.Selector)
-		}
-		return IsVendorRecord(t.Vendor, d, *g.ExtraRecord)
 	}
 	return false
 }
@@ -180,14 +175,13 @@ func (w *writer) storeEndedGrants(old *Domain, oldRing keys.Ring, e domainWithou
 }
 
 // rotateKeysAfterPoolChange returns ring with a planned rotation of each active key that had
-// already signed when d last changed its pool or the pool dropped a transport, because the former
-// signers may have it. It reads the activation times from oldRing, the ring before the current
-// command, since activating a key again resets them.
+// already signed when d last changed its pool, because the former signers may have it. It reads the
+// activation times from oldRing, the ring before the current command, since activating a key again
+// resets them.
 func (w *writer) rotateKeysAfterPoolChange(d *Domain, oldRing, ring keys.Ring) keys.Ring {
-	changedAt := max(d.PoolChangedAt, w.keyHolderRemovedAt(d))
 	for _, k := range ring.SigningKeys() {
 		before, _ := oldRing.KeyByID(k.ID)
-		if before.ActivatedAt == 0 || before.ActivatedAt > changedAt {
+		if before.ActivatedAt == 0 || before.ActivatedAt > d.PoolChangedAt {
 			continue
 		}
 		// Renew fails only if no key is active, which Signing has ruled out.

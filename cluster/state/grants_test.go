@@ -64,41 +64,20 @@ func TestPublishPermissionsByScope(t *testing.T) {
 		"NS": func(*fixture) Command {
 			return newSetRecord(delegated, "a.send.customer.test", zone.TypeNS, "ns.other.test.")
 		},
-		"vendor key":       func(*fixture) Command { return newPutVendorKeys(delegated, vendorKey(1)) },
-		"vendor cname key": func(*fixture) Command { return newPutVendorKeys(cname, vendorKey(1)) },
-		"vendor key as a record": func(*fixture) Command {
-			return newSetRecord(delegated, "20260101000000pm._domainkey.send.customer.test", zone.TypeTXT, "x")
-		},
-		"nested vendor key": func(*fixture) Command {
-			return newSetRecord(delegated, "20260101000000pm._domainkey.a.send.customer.test", zone.TypeTXT, "x")
-		},
-		"vendor alias": func(*fixture) Command {
-			return newSetRecord(delegated, "pm-bounces.send.customer.test", zone.TypeCNAME, "pm.mtasv.net.")
-		},
-		"other alias": func(*fixture) Command {
-			return newSetRecord(delegated, "pm-bounces.send.customer.test", zone.TypeCNAME, "host.other.test.")
-		},
-	}
-	vendor := func(transport string) accounts.AccessToken {
-		return accounts.AccessToken{Scope: accounts.ScopeVendor, Vendor: "postmark", Transport: transport}
 	}
 	for _, tt := range []struct {
 		token   accounts.AccessToken
 		allowed string
 	}{
 		{accounts.AccessToken{Scope: accounts.ScopeAdmin}, "*"},
-		{accounts.AccessToken{Scope: "tenant:acme"}, "external key,external cname key,record,vendor key as a record,nested vendor key,vendor alias,other alias"},
+		{accounts.AccessToken{Scope: "tenant:acme"}, "external key,external cname key,record"},
 		{accounts.AccessToken{Scope: "tenant:zeta"}, ""},
-		{vendor("postmark"), "vendor cname key,vendor key,vendor alias"},
-		{vendor("second"), "vendor alias"},
-		{vendor("other"), ""},
 		{accounts.AccessToken{Scope: accounts.ScopeApp}, ""},
 		{accounts.AccessToken{Scope: accounts.ScopeSigner}, ""},
 		{accounts.AccessToken{Scope: accounts.ScopeSupport}, ""},
 		{accounts.AccessToken{}, ""}, // a setup link
 	} {
 		f := newFixture(t)
-		f.setTransports("default", "smtp", "postmark", "second")
 		f.mustApply(newAddDomain(delegated, "send.customer.test", zone.ModeDelegated, "acme"))
 		f.mustApply(newAddDomain(cname, "customer.test", zone.ModeCNAME, "acme"))
 		actor := Entry{Actor: "link:1", ActorKind: ActorSetupLink}
@@ -147,11 +126,9 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 	add("former-second", "platform", "default", false)
 	f.mustApply(newSetRecord(acme, "spf.send.acme.test", zone.TypeTXT, "v=spf1 ip4:203.0.113.66 -all"))
 	f.mustApply(newSetRecord(acme, "sub.send.acme.test", zone.TypeNS, "ns.other.test."))
-	f.mustApply(newPutVendorKeys(moved, vendorKey(1)))
 	f.mustApply(newImportExternalKey(acme, "s", "EXTERNAL"))
 	items["record"] = item{acme, "203.0.113.66"}
 	items["NS"] = item{acme, "ns.other.test"}
-	items["vendor-key"] = item{moved, "VENDOR"}
 	items["external"] = item{acme, "EXTERNAL"}
 
 	signer := func(tenant string, pools ...string) accounts.AccessToken {
@@ -167,8 +144,6 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 		{signer("zeta", "bulk"), "zeta moved"},
 		{signer("", "bulk"), "zeta removed moved second former-second"},
 		{accounts.AccessToken{Scope: "tenant:acme"}, "acme removed record external"},
-		{accounts.AccessToken{Scope: accounts.ScopeVendor, Vendor: "postmark", Transport: "postmark"}, "vendor-key"},
-		{accounts.AccessToken{Scope: accounts.ScopeVendor, Vendor: "postmark", Transport: "other"}, ""},
 	}
 	for i, tt := range tests {
 		f.addToken(fmt.Sprint("t", i), tt.token)
@@ -176,7 +151,6 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 	for _, label := range []string{"former-second", "second"} {
 		f.runForHours(2)
 		s := testPoolSpec()
-		s.Transports = []string{"smtp", "postmark"}
 		s.CosigningDomain = mustName("send." + label + ".test")
 		s.CosigningTenant = "platform"
 		f.mustApply(platform.PutPool{ID: "bulk", Spec: s})
@@ -431,21 +405,14 @@ func TestStolenTokenRotationUnverifiesThiefsDomain(t *testing.T) {
 	const selector = "20260101000000pm._domainkey.send.customer.test"
 	for _, rights := range []accounts.AccessToken{
 		{Scope: "tenant:acme"},
-		{Scope: accounts.ScopeVendor, Vendor: "postmark", Transport: "postmark"},
 	} {
 		for _, isCheckInFlight := range []bool{false, true} {
 			f := newFixtureRequiringVerification(t)
 			f.verifyDomain(f.addDelegatedDomain(1, "send.customer.test", "acme"))
-			f.setTransports("default", "smtp", "postmark")
 			id := f.addToken("t", rights)
 			token, _ := f.st.Accounts().Token(id)
 			ttl := int64(day)
-			if rights.Scope == accounts.ScopeVendor {
-				ttl = zone.TTLKeyShort
-				f.mustApply(newPutVendorKeys(testID(1), vendorKey(0)))
-			} else {
-				f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset(selector, zone.TypeTXT, day, "KEY")}})
-			}
+			f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset(selector, zone.TypeTXT, day, "KEY")}})
 			f.mustApply(newAddDomain(testID(2), "send.customer.test", zone.ModeCNAME, "zeta"))
 			check := f.newDNSCheck(testID(2))
 			if !isCheckInFlight {

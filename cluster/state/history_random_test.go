@@ -154,10 +154,6 @@ func (f *fixture) applyBoundaryCases() {
 		f.advanceClock(wait)
 		f.mustApply(RequestSetupLink{testID(5)})
 	}
-	doneAt := f.now
-	for _, offset := range []int64{0, minVendorETAChange - 1, minVendorETAChange} {
-		f.mustApply(RecordVendorStatus{Name: "ses", Queue: &VendorQueue{5, doneAt + offset}})
-	}
 
 	// A known receiver and a new one send identical reports about two domains.
 	f.advanceClock(hour) // reports cover whole days

@@ -157,7 +157,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.57")}},
 		platform.RemoveSecondary{Name: "away"},
 		RaiseSerial{mustName("p-dns.test"), uint32(f.now) + 1000},
-		platform.PutPool{ID: "third", Spec: poolSpecWithTransports("ses", "smtp")},
+		platform.PutPool{ID: "third", Spec: testPoolSpec()},
 		platform.PutPool{ID: "third", Spec: cosigned}, platform.RemovePool{ID: "third"},
 		platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: true}, platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: false}, Reschedule{},
 		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, AllServersSign: true}, platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: false, AllServersSign: true},
@@ -174,7 +174,6 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 func commandsForRemainingEventTypes() []Command {
 	allRecords := func(s ObservedRecord) []ObservedRecord { return slices.Repeat([]ObservedRecord{s}, 5) } // the CNAME domain has five records
 	return []Command{
-		RecordVendorStatus{Name: "ses-us", Account: &VendorAccount{"ses", "access_key", "the key is expired"}},
 		RecordDNSCheck{ID: testID(3), Records: allRecords(ObservedRecord{Status: StatusMissing})},
 		RecordDNSCheck{ID: testID(3), Records: allRecords(ObservedRecord{Status: StatusMissing}), PointsToOtherTenant: true},
 		RecordDNSCheck{ID: testID(3), Records: allRecords(ObservedRecord{Status: StatusFound, ProvesOwnership: true}), UnalignedFrom: new(FromDomainSet(1))},

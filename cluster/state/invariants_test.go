@@ -315,7 +315,6 @@ func dumpUsageCounts(t *tables) string {
 	for e := range t.accounts.Tenants("") {
 		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.UnprovenDomainCount, e.BytesOverDomainAllowance)
 	}
-	t.vendors.Scan(func(k uint32, v *Vendor) bool { fmt.Fprintln(&b, "vendor", k, v.DomainCountByState); return true })
 	for p := range t.platformConfig.AllZones() {
 		fmt.Fprintln(&b, "platform", p.Number, p.DomainCount())
 	}

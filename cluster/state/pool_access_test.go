@@ -11,12 +11,6 @@ import (
 	"authd/zone"
 )
 
-func poolSpecWithTransports(transports ...string) platform.PoolSpec {
-	s := testPoolSpec()
-	s.Transports = transports
-	return s
-}
-
 func TestPoolChoice(t *testing.T) {
 	for scope, allowed := range map[accounts.Scope][]string{
 		accounts.ScopeAdmin: {"home", "default", "open", "closed"},
@@ -63,36 +57,6 @@ func TestCNAMEDomainRejectsFastRotatingPool(t *testing.T) {
 	f.mustApply(platform.PutPool{ID: pool, Spec: fast})
 	f.mustReject(PatchDomain{ID: testID(1), Pool: &pool}, apply.KindInvalid, "pool", "too often")
 	f.mustReject(platform.PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.rotation_period", "CNAME mode")
-}
-
-// Customers of a mail vendor can already send mail, so they may add authd's records at any time.
-func TestAdoptionPreventsExpiry(t *testing.T) {
-	f := newFixtureRequiringVerification(t)
-	f.mustApply(newAddDomain(testID(1), "customer.example", zone.ModeCNAME, "acme"))
-	f.mustApply(newAddDomain(testID(2), "customer.example", zone.ModeCNAME, "zeta"))
-	adopt := PatchDomain{ID: testID(1), Adopted: new(true)}
-	f.withActor(f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp}), func() { f.mustReject(adopt, apply.KindForbidden, "adopted") })
-	f.mustApply(adopt)
-	f.mustReject(PatchDomain{ID: testID(2), Adopted: new(true)}, apply.KindConflict, "adopted", "tenant acme")
-	for range 3 {
-		f.advanceClock(pendingDomainTimeout)
-		f.mustApply(ExpireDomain{testID(1)})
-		if d := f.domain(testID(1)); d.State != DomainPending || d.DeleteAt != f.now+pendingDomainTimeout {
-			t.Fatalf("state = %s, DeleteAt = %d; want pending with a renewed timeout", d.State, d.DeleteAt)
-		} else if at := f.st.DomainDeletionTime(d); at != 0 {
-			t.Fatalf("DomainDeletionTime = %d with Adopted, want 0", at)
-		}
-	}
-	f.mustReject(ExpireDomain{testID(1)}, apply.KindTooEarly, "domain")
-	f.mustApply(PatchDomain{ID: testID(1), Adopted: new(false)})
-	if d := f.domain(testID(1)); f.st.DomainDeletionTime(d) != d.DeleteAt {
-		t.Error("DomainDeletionTime differs from DeleteAt after Adopted was turned off")
-	}
-	f.advanceClock(pendingDomainTimeout)
-	f.mustApply(ExpireDomain{testID(1)})
-	if _, ok := f.st.Domain(testID(1)); ok {
-		t.Error("domain did not expire after Adopted was turned off")
-	}
 }
 
 func TestOnlyAdminChangesSharedDomain(t *testing.T) {

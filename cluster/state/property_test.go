@@ -48,11 +48,10 @@ func TestReplicasAgreeOnRandomLogs(t *testing.T) {
 	t.Logf("%d commands, %d rejected", commands, rejections)
 }
 
-// Agents and DNS checks report continuously, and a node proposes only the reports that differ from
-// the state. The state machine must agree that they differ, or the information is lost. This once
-// made a working agent appear unresponsive.
+// DNS checks run continuously, and the leader proposes only the results that differ from the state.
+// The state machine must agree that they differ, or the information is lost.
 func TestOnlyReportsThatChangeStateAreProposed(t *testing.T) {
-	applied := map[string]int{}
+	applied := 0
 	rapid.Check(t, func(t *rapid.T) {
 		r := newRandomLogRun(t)
 		for range 3 {
@@ -60,41 +59,28 @@ func TestOnlyReportsThatChangeStateAreProposed(t *testing.T) {
 		}
 		st := r.replicas[0]
 		for range 20 {
-			r.generator.now += rapid.SampledFrom([]int64{1, 60, vendorHeartbeatInterval}).Draw(t, "later")
-			c := r.generator.dnsCheck(st)
-			if r.generator.oneIn("vendor", 2) {
-				c = r.generator.vendorCommand(st)
+			r.generator.now += rapid.SampledFrom([]int64{1, 60, 120}).Draw(t, "later")
+			c := r.generator.dnsCheck(st).(RecordDNSCheck)
+			differs := func(st State) bool {
+				d, ok := st.Domain(c.ID)
+				return ok && d.WouldChangeOnDNSCheck(c, r.generator.now)
 			}
-			diff := func(st State) (Command, bool) {
-				switch report := c.(type) {
-				case RecordVendorStatus:
-					return st.DiffVendorReport(report, r.generator.now)
-				case RecordDNSCheck:
-					d, ok := st.Domain(report.ID)
-					return c, ok && d.WouldChangeOnDNSCheck(report, r.generator.now)
-				}
-				return nil, false
-			}
-			if report, ok := c.(RecordVendorStatus); ok && checkVendorReport(&report) != nil {
+			if !differs(st) {
 				continue
 			}
-			proposed, isNew := diff(st)
-			if !isNew {
-				continue
-			}
-			next, results, _ := st.Apply(st.Index()+1, []Entry{{At: r.generator.now + 1, Actor: "admin-1", Command: proposed}})
+			next, results, _ := st.Apply(st.Index()+1, []Entry{{At: r.generator.now + 1, Actor: "admin-1", Command: c}})
 			if results[0].Rejection != nil {
 				continue
 			}
-			if remaining, isNew := diff(next); !results[0].Changed || isNew {
-				t.Fatalf("applying proposal %+v: Changed = %v; remaining difference %+v, differs = %v; want true and false", proposed, results[0].Changed, remaining, isNew)
+			if !results[0].Changed || differs(next) {
+				t.Fatalf("applying %+v: Changed = %t, still differs = %t; want true and false", c, results[0].Changed, differs(next))
 			}
 			st = next
-			applied[fmt.Sprintf("%T", c)]++
+			applied++
 		}
 	})
-	if len(applied) != 2 {
-		t.Errorf("applied %v, want reports of both kinds", applied)
+	if applied == 0 {
+		t.Error("no result was applied")
 	}
 }
 

@@ -2,7 +2,6 @@ package state
 
 import (
 	"cmp"
-	"slices"
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
@@ -37,8 +36,7 @@ type SendDecision struct {
 	Route Route
 	// Domain is the tenant's domain that covers the From address, in any state, or nil.
 	Domain *Domain
-	// Problem is why the pool's first transport cannot send from the customer's address. It may be
-	// set with ActionSend, if a later transport can.
+	// Problem is why mail cannot be sent from the customer's address. It is zero with ActionSend.
 	Problem SendProblem
 	// FallbackAddress is the tenant's fallback address, if the decision considered one. With
 	// ActionDefer, that address is unusable too.
@@ -47,15 +45,9 @@ type SendDecision struct {
 
 // A Route describes how to send mail so that it has an aligned DKIM signature that verifies.
 type Route struct {
-	Signer         *Domain
-	Transports     []Transport // in order of preference
-	TrackingDomain string      // the host for links, or "" if there is none
-}
-
-// A Transport is a vendor account, or the platform's own servers, as used for one domain.
-type Transport struct {
-	Name             string
-	ReturnPathDomain string // the domain for MAIL FROM, or "" for the transport's own
+	Signer           *Domain
+	ReturnPathDomain string // the domain for MAIL FROM, or "" if there is none
+	TrackingDomain   string // the host for links, or "" if there is none
 }
 
 // DecideSending decides how to send a message at the Unix time now. It is the only function that
@@ -68,7 +60,7 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 	if q.Pool != "" {
 		filter = DomainFilter{Tenant: q.Tenant, Pools: []string{q.Pool}}
 	}
-	out := SendDecision{Action: ActionDefer, Domain: st.sendingDomain(q.From, filter, now)}
+	out := SendDecision{Action: ActionDefer, Domain: st.sendingDomain(q.From, filter)}
 	tenant, ok := st.Accounts().Tenant(q.Tenant)
 	if !ok || tenant.Suspended {
 		out.Action = ActionReject
@@ -91,7 +83,7 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 	}
 	out.FallbackAddress = pool.Fallback.AddressFor(q.Tenant)
 	if pool.Fallback.Fits(q.Tenant) {
-		out.Route, _ = st.FallbackRoute(pool, now)
+		out.Route = st.FallbackRoute(pool, now)
 	}
 	if out.Route.Signer != nil {
 		out.Action = ActionFallback
@@ -105,21 +97,6 @@ func (s *SendDecision) OwnsAddress() bool {
 	return s.Domain != nil && (s.Domain.State == DomainVerified || s.Domain.State == DomainDegraded)
 }
 
-// UsableTransports returns the transports through which mail from the name of d can be sent at the
-// Unix time now, in the order of its pool.
-func (st State) UsableTransports(d *Domain, now int64) []string {
-	route, _ := st.findRoute(d, d.Name, now)
-	return route.TransportNames()
-}
-
-// TransportNames returns the names of the transports, in order of preference.
-func (r Route) TransportNames() (names []string) {
-	for _, t := range r.Transports {
-		names = append(names, t.Name)
-	}
-	return names
-}
-
 // homePool returns the ID of the pool that applies to addresses for which t has no domain.
 func homePool(t *accounts.Tenant) string { return cmp.Or(t.Pool, platform.DefaultPool) }
 
@@ -130,7 +107,7 @@ const maxInactiveSubdomainsScanned = 200
 // sendingDomain returns the domain in filter that covers mail from the given name, or nil. It
 // prefers the domain that mail servers sign with, and then the closest one that is not being
 // deleted.
-func (st State) sendingDomain(from zone.Name, filter DomainFilter, now int64) *Domain {
+func (st State) sendingDomain(from zone.Name, filter DomainFilter) *Domain {
 	t := st.tables()
 	best := st.BestSigningDomain(from, filter)
 	if best != nil && best.Name == from {
@@ -152,8 +129,6 @@ func (st State) sendingDomain(from zone.Name, filter DomainFilter, now int64) *D
 		}
 		d, _ := t.findDomain(id)
 		switch {
-		case d.IsAdoptedClaim() && from.In(d.Name) && len(st.UsableTransports(d, now)) > 0:
-			return d // its vendor signs without any of authd's records
 		case !from.In(d.ExpectedSigningScope(d.CustomerZoneApex())):
 		case best == nil, best.State == DomainDeleting && d.State != DomainDeleting:
 			best = d
@@ -162,8 +137,8 @@ func (st State) sendingDomain(from zone.Name, filter DomainFilter, now int64) *D
 	return best
 }
 
-// findRoute returns the route for mail from the given name that d signs, and the problem of its
-// pool's first transport. The route is zero if no transport is usable, or if d is nil.
+// findRoute returns the route for mail from the given name that d signs, or else the reason why
+// there is none. d may be nil.
 func (st State) findRoute(d *Domain, from zone.Name, now int64) (Route, SendProblem) {
 	if d == nil {
 		return Route{}, SendProblem{Code: ProblemNoDomain}
@@ -172,65 +147,32 @@ func (st State) findRoute(d *Domain, from zone.Name, now int64) (Route, SendProb
 	if !ok {
 		return Route{}, SendProblem{Code: ProblemNoDomain}
 	}
-	check := transportCheck{st: st, domain: d, ring: d.Ring(), from: from, now: now}
-	var route Route
-	var first SendProblem
-	for i, name := range pool.Transports {
-		if problem := check.problem(name); problem.Code == "" {
-			route.Transports = append(route.Transports, Transport{name, st.returnPathDomain(d, pool, name, now)})
-		} else if i == 0 {
-			first = problem
-			first.Transport = name
-		}
+	if problem := st.sendProblem(d, from, now); problem.Code != "" {
+		return Route{}, problem
 	}
-	if len(route.Transports) == 0 {
-		return Route{}, first
+	route := Route{Signer: d}
+	if len(pool.MX) > 0 {
+		route.ReturnPathDomain = d.resolvableHostFor(PurposeBounce, now)
 	}
-	route.Signer = d
 	if len(pool.TrackingAddresses) > 0 || pool.TrackingCNAME != "" {
-		route.TrackingDomain, _ = d.resolvableHostFor(PurposeTracking, now)
+		route.TrackingDomain = d.resolvableHostFor(PurposeTracking, now)
 	}
-	return route, first
-}
-
-// returnPathDomain returns the bounce host that a transport uses for d, or "" if the transport must
-// use its own. A host's MX records can lead to only one transport.
-func (st State) returnPathDomain(d *Domain, pool *platform.Pool, transport string, now int64) string {
-	if transport != pool.BounceTransport || len(pool.MX) == 0 {
-		return ""
-	}
-	if transport != platform.TransportSMTP && !traitsOfVendor(st.TransportKind(transport)).usesBounceHost {
-		return ""
-	}
-	host, isCustomers := d.resolvableHostFor(PurposeBounce, now)
-	if !isCustomers && transport != platform.TransportSMTP {
-		return "" // vendors accept only a host below the customer's domain
-	}
-	return host
+	return route, SendProblem{}
 }
 
 // resolvableHostFor is like [Domain.WorkingHostFor], but returns no host if the customer has restored
 // its record and caches may still deny it at the Unix time now.
-func (d *Domain) resolvableHostFor(p RecordPurpose, now int64) (host string, isCustomers bool) {
-	host, isCustomers = d.WorkingHostFor(p)
+func (d *Domain) resolvableHostFor(p RecordPurpose, now int64) string {
+	host, isCustomers := d.WorkingHostFor(p)
 	if !isCustomers {
-		return host, false
+		return host
 	}
 	observed := d.Observed[0]
 	if d.Mode == zone.ModeCNAME {
 		observed = d.Observed[len(d.Targets.Keys)+ifElse(p == PurposeTracking, 1, 0)]
 	}
 	if observed.WasMissing && observed.Since > d.VerifiedAt && now < observed.CacheExpiry {
-		return "", false
+		return ""
 	}
-	return host, true
-}
-
-// IsPoolBlocked reports whether no domain of p can send, because each of its transports is a vendor
-// account that has never reported or that may not send.
-func (st State) IsPoolBlocked(p *platform.Pool) bool {
-	return !slices.ContainsFunc(p.Transports, func(name string) bool {
-		v, _ := st.Vendor(name)
-		return name == platform.TransportSMTP || accountProblem(v) == ""
-	})
+	return host
 }

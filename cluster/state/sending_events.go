@@ -2,7 +2,6 @@ package state
 
 import (
 	"math"
-	"slices"
 
 	"authd/cluster/state/apply"
 )
@@ -10,12 +9,10 @@ import (
 // afterAllCacheExpiries is a time by which every cached answer has expired.
 const afterAllCacheExpiries = math.MaxInt64
 
-// emitSendingChanges emits domain.sending_changed for each domain whose usable transports the
-// current command changed, or that a vendor newly refuses. No command runs when a cache expires, so
-// the comparison ignores caches.
+// emitSendingChanges emits domain.sending_changed for each domain that the current command made
+// able or unable to send. No command runs when a cache expires, so the comparison ignores caches.
 //
-// Changes to a pool, a tenant or a vendor account do not store the domains, and emit only their own
-// event.
+// Changes to a pool or a tenant do not store the domains, and emit only their own event.
 func (w *writer) emitSendingChanges() {
 	st := State{t: w.tables}
 	seen := map[ID]bool{}
@@ -25,14 +22,14 @@ func (w *writer) emitSendingChanges() {
 			continue
 		}
 		seen[old.ID] = true
-		oldRoute, oldProblem := st.findRoute(old, old.Name, afterAllCacheExpiries)
-		route, problem := st.findRoute(d, d.Name, afterAllCacheExpiries)
-		isNewFailure := problem.Code == ProblemVendorFailed && oldProblem.Code != ProblemVendorFailed
-		if !isNewFailure && slices.Equal(oldRoute.TransportNames(), route.TransportNames()) {
+		couldSend := st.sendProblem(old, old.Name, afterAllCacheExpiries).Code == ""
+		problem := st.sendProblem(d, d.Name, afterAllCacheExpiries)
+		canSend := problem.Code == ""
+		if canSend == couldSend {
 			continue
 		}
 		data := apply.NewEventData()
-		data.AddStrings("transports", route.TransportNames())
+		data.AddBool("can_send", canSend)
 		data.AddString("problem", string(problem.Code))
 		w.emitDataForDomain("domain.sending_changed", d, data)
 	}

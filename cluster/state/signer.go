@@ -38,7 +38,7 @@ func TenantDomainFilter(tenant string) DomainFilter {
 // them.
 func TokenDomainFilter(t *accounts.AccessToken) DomainFilter {
 	tenant := cmp.Or(t.Scope.Tenant(), t.Tenant)
-	return DomainFilter{Tenant: tenant, AnyTenant: tenant == "", Pools: t.Pools, AnyPool: len(t.Pools) == 0 && t.Transport == ""}
+	return DomainFilter{Tenant: tenant, AnyTenant: tenant == "", Pools: t.Pools, AnyPool: len(t.Pools) == 0}
 }
 
 // NarrowToTenant returns the part of s that belongs to tenant. It never allows more than s does.
@@ -67,8 +67,8 @@ func (s DomainFilter) AllowsPool(pool string) bool {
 // It is the whole policy, and denies whatever it does not list, including a nil token. It ignores
 // the key's stage, the domain's state and the token's expiry.
 //
-// Tokens that are limited to a tenant, pools or a transport never get an imported key, because
-// authd cannot know for which other domains that key is published.
+// Tokens that are limited to a tenant or to pools never get an imported key, because authd cannot
+// know for which other domains that key is published.
 func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
 	if t == nil {
 		return false

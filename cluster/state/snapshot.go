@@ -97,8 +97,6 @@ type snapshotCore struct {
 	PlatformConfig     platform.SnapshotHeader `cbor:"11,keyasint"`
 	LastRotationNumber uint32                  `cbor:"12,keyasint,omitempty"` // most recently assigned
 	RescheduleScans    []rescheduleScan        `cbor:"13,keyasint,omitempty"`
-	LastVendorNumber   uint32                  `cbor:"14,keyasint,omitempty"` // most recently assigned
-	Vendors            []Vendor                `cbor:"15,keyasint,omitempty"`
 
 	DeletedKeysExposedUntil int64         `cbor:"16,keyasint,omitempty"`
 	TimeJumps               []timeJump    `cbor:"17,keyasint,omitempty"`
@@ -194,7 +192,7 @@ func (t *tables) coreSnapshot() snapshotCore {
 		Position: t.position, EarlierTerms: t.earlierTerms, Origin: t.origin, AllMemberIDs: t.allMemberIDs, Rewinds: t.rewinds,
 		Settings: t.nonPlatformSettings, KEKVersion: t.kekVersion, Audit: t.audit.ChainEnds(),
 		Accounts: t.accounts.SnapshotHeader(), Nodes: t.nodes.SnapshotHeader(), PlatformConfig: t.platformConfig.SnapshotHeader(),
-		LastRotationNumber: t.rotations.lastNumber, RescheduleScans: t.rescheduleScans, LastVendorNumber: t.lastVendorNumber, Vendors: t.vendorList(),
+		LastRotationNumber: t.rotations.lastNumber, RescheduleScans: t.rescheduleScans,
 		DeletedKeysExposedUntil: t.deletedKeysExposedUntil,
 	}
 }

@@ -35,14 +35,7 @@ type indexBuilder struct {
 	domainCountByPlatformZone                                          map[uint32]int
 	domainCountByTenant, excessBytesByTenant                           map[string]int // for Tenant.DomainCount and Tenant.BytesOverDomainAllowance
 	unprovenCountByTenant                                              map[string]int // for Tenant.UnprovenDomainCount
-	domainCountByVendorState                                           map[vendorStateKey]int
 	domainCountByGroup                                                 [numGroups]int
-}
-
-// A vendorStateKey identifies the counter of domains that have one state at one vendor.
-type vendorStateKey struct {
-	vendor uint32
-	state  VendorDomainState
 }
 
 type domainKeyData struct {
@@ -294,9 +287,6 @@ func (b *indexBuilder) add(t *tables, d *Domain) {
 	if d.isUnproven() {
 		b.unprovenCountByTenant[d.Tenant]++
 	}
-	for _, status := range d.countedVendorStatuses() {
-		b.domainCountByVendorState[vendorStateKey{status.VendorNumber, status.State}]++
-	}
 	if d.Mode == zone.ModeCNAME {
 		b.cnameDomainCountByPool[d.Pool]++
 	}
@@ -327,7 +317,7 @@ func newIndexBuilder() indexBuilder {
 	return indexBuilder{
 		keyCountByKEK: make(map[uint16]int), domainCountByPlatformZone: make(map[uint32]int),
 		domainCountByNameServer: make(map[string]int), domainCountByPool: make(map[string]int), cnameDomainCountByPool: make(map[string]int), domainCountByTenant: make(map[string]int),
-		excessBytesByTenant: make(map[string]int), unprovenCountByTenant: make(map[string]int), domainCountByVendorState: make(map[vendorStateKey]int),
+		excessBytesByTenant: make(map[string]int), unprovenCountByTenant: make(map[string]int),
 	}
 }
 
@@ -351,7 +341,6 @@ func (b *indexBuilder) merge(other *indexBuilder) {
 	addCounts(b.domainCountByTenant, other.domainCountByTenant)
 	addCounts(b.excessBytesByTenant, other.excessBytesByTenant)
 	addCounts(b.unprovenCountByTenant, other.unprovenCountByTenant)
-	addCounts(b.domainCountByVendorState, other.domainCountByVendorState)
 }
 
 func addCounts[K comparable](to, from map[K]int) {
@@ -398,9 +387,6 @@ func (w *writer) storeDomainCounts(b *indexBuilder) {
 		w.accounts.AdjustTenantUsage(id, n, b.excessBytesByTenant[id])
 		w.accounts.AdjustUnprovenDomainCount(id, b.unprovenCountByTenant[id])
 	}
-	for status, n := range b.domainCountByVendorState {
-		w.adjustVendorCount(status.vendor, status.state, n)
-	}
 	for label, n := range b.domainCountByNameServer {
 		w.platformConfig.AdjustNameServerDomainCount(label, n)
 	}
@@ -419,7 +405,7 @@ func (d *Domain) isValid() bool {
 		slots := d.SlotsPerAlgorithm()
 		ok = ok && (slots == 2 || slots == platform.DefaultSlotCount) && len(d.Targets.Keys) == slots*len(d.Algorithms) && len(d.CustomerNames.DKIMSelectors) == len(d.Targets.Keys)
 	}
-	ok = ok && d.validVendorStatuses() && d.validExternalKeys() && d.validDMARCTotals() && apply.ValidOwnerNames(d.Records) && len(d.FormerPoolRotations) <= MaxStoredBulkRotations
+	ok = ok && d.validExternalKeys() && d.validDMARCTotals() && apply.ValidOwnerNames(d.Records) && len(d.FormerPoolRotations) <= MaxStoredBulkRotations
 	for _, t := range d.Targets.Keys {
 		ok = ok && apply.IsCanonicalName(t.Name)
 	}

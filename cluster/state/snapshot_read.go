@@ -246,7 +246,7 @@ func (w *writer) loadSnapshotItem(section byte, item string) error {
 			w.snapshotAuditChain = core.Audit
 			w.rotations.lastNumber = core.LastRotationNumber
 			w.rescheduleScans = core.RescheduleScans
-			return w.accounts.LoadHeader(core.Accounts) && w.nodes.LoadHeader(core.Nodes) && w.platformConfig.LoadHeader(core.PlatformConfig) && w.loadVendors(core.Vendors, core.LastVendorNumber)
+			return w.accounts.LoadHeader(core.Accounts) && w.nodes.LoadHeader(core.Nodes) && w.platformConfig.LoadHeader(core.PlatformConfig)
 		})
 	case sectionZones:
 		return decodeObject(item, func(p platform.Zone) bool { return w.platformConfig.LoadZone(&p) })

@@ -66,9 +66,6 @@ func commandsCreatingEverything() []Command {
 		accounts.PatchTenant{ID: "zeta", Suspended: new(true)},
 		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeRead, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
 		platform.PutPool{ID: "default", Spec: fast}, // leaves a reschedule pending
-		RecordVendorStatus{Name: "ses-eu", Domains: []VendorDomainReport{{testID(1), readyVendorReport(1)}, {testID(2), VendorReport{VendorWaiting, "PENDING", []uint32{1, 2}}}}, Queue: &VendorQueue{1, startTime + day}},
-		RecordVendorStatus{Name: "mailgun", Domains: []VendorDomainReport{{testID(1), readyVendorReport(1)}}},
-		ForgetVendor{"mailgun"}, // its vendor number stays in use
 		SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true, Settings: platform.Settings{DMARCReportHost: mustName("reports.p-dns.test")}}},
 		RecordDMARCReport{7, startTime - day, startTime, []DMARCReportDomain{{testID(1), []DMARCReportKey{{1, 1200, 3, 2, VerdictPassing}}, 5, []DMARCFailureSource{{netip.MustParseAddr("203.0.113.9"), 3}}}, {Domain: testID(2)}}, "dmarc@receiver.test", 1},
 	}

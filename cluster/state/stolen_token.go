@@ -34,12 +34,12 @@ func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec,
 	case t.Scope.Tenant() != "":
 		spec.Scope = RotationScope{Tenant: t.Scope.Tenant()}
 	case t.Scope == accounts.ScopeSigner:
-		for _, id := range t.WithFormerPools(0).Pools {
+		for _, id := range t.Pools {
 			if p, ok := st.PlatformConfig().Pool(id); ok && p.CosigningDomain != "" {
 				stolen.CosigningDomains = append(stolen.CosigningDomains, p.CosigningDomain)
 			}
 		}
-	case t.Scope != accounts.ScopeAdmin && t.Scope != accounts.ScopeVendor:
+	case t.Scope != accounts.ScopeAdmin:
 		return RotationSpec{}, false
 	}
 	return spec, true
@@ -47,7 +47,7 @@ func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec,
 
 // mayHaveGrantsIn reports whether d may have grants that s selects. It does not decode the keys.
 func (s *CompromisedToken) mayHaveGrantsIn(d *Domain) bool {
-	limits := TokenDomainFilter(s.Token.WithFormerPools(0))
+	limits := TokenDomainFilter(&s.Token)
 	if slices.Contains(s.CosigningDomains, d.Name) {
 		return true
 	}
@@ -70,31 +70,25 @@ func (st State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring
 		if g.DKIMKey != nil && st.CouldEverUseKey(t, d, g.DKIMKey) {
 			return false
 		}
-		return t.Scope == accounts.ScopeAdmin || !allowedInCurrentOrFormerPool(t, d, g.DKIMKey, func(t *accounts.AccessToken, d *Domain) bool { return tokenMayPublishGrant(t, d, g) })
+		return t.Scope == accounts.ScopeAdmin || !allowedInCurrentOrFormerPool(t, d, g.DKIMKey, func(d *Domain) bool { return tokenMayPublishGrant(t, d, g) })
 	})
 }
 
 // CouldEverUseKey is like [State.CanUseKey], but also considers the former pools of d.
 func (st State) CouldEverUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
-	return allowedInCurrentOrFormerPool(t, d, k, func(t *accounts.AccessToken, d *Domain) bool { return st.CanUseKey(t, d, k) })
+	return allowedInCurrentOrFormerPool(t, d, k, func(d *Domain) bool { return st.CanUseKey(t, d, k) })
 }
 
 // allowedInCurrentOrFormerPool reports whether allows is true for d in its present pool, or in one
-// that it left after both t and k were created. Pools that dropped the transport of t after k was
-// created count as pools of t. k may be nil.
-func allowedInCurrentOrFormerPool(t *accounts.AccessToken, d *Domain, k *keys.Key, allows func(*accounts.AccessToken, *Domain) bool) bool {
-	var since int64
-	if k != nil {
-		since = k.CreatedAt
-	}
-	t = t.WithFormerPools(since)
-	return allows(t, d) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
+// that it left after both t and k were created. k may be nil.
+func allowedInCurrentOrFormerPool(t *accounts.AccessToken, d *Domain, k *keys.Key, allows func(*Domain) bool) bool {
+	return allows(d) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
 		if p.Until < t.CreatedAt || k != nil && p.Until < k.CreatedAt {
 			return false
 		}
 		former := *d
 		former.Pool = p.ID
-		return allows(t, &former)
+		return allows(&former)
 	})
 }
 
@@ -103,7 +97,7 @@ func allowedInCurrentOrFormerPool(t *accounts.AccessToken, d *Domain, k *keys.Ke
 func (w keyRules) endCompromisedGrants(r *BulkRotation, old *Domain) bool {
 	ring := old.Ring()
 	grants := State{t: w.tables}.CompromisedGrants(r.CompromisedToken, old, ring)
-	if scope := r.CompromisedToken.Token.Scope; old.ownsZone() && (scope.Tenant() != "" || scope == accounts.ScopeVendor) {
+	if old.ownsZone() && r.CompromisedToken.Token.Scope.Tenant() != "" {
 		// The thief could have used the zone to prove a domain for another tenant.
 		w.unverifyOtherTenantsInZone(old)
 	}

@@ -105,9 +105,7 @@ func (d *Domain) codeFields(c *domainCodec) {
 	}
 	d.codeDNSNames(c)
 	c.rrsets(&d.Records)
-	d.codeVendors(c)
 	c.bool(&d.Misconfigured)
-	c.bool(&d.Adopted)
 	d.codeDMARCTotals(c)
 	c.time(&d.SetupLinkRequestedAt)
 	c.time(&d.NextKeyRecordRequestedAt)

@@ -35,9 +35,6 @@ type tables struct {
 	// forbidden raising it.
 	storedVersion StorageVersion
 	versionPinned bool
-	vendors       cow.Table[uint32, *Vendor]
-	// lastVendorNumber is the most recently assigned vendor number. Numbers are never reused.
-	lastVendorNumber uint32
 
 	domains cow.Table[string, storedDomain]
 	indexes [numIndexes]domainIndex // secondary indexes of domains
@@ -80,7 +77,6 @@ type rescheduleScan struct {
 // fork returns a copy of t that may be modified while t is being read.
 func (t *tables) fork() *tables {
 	n, o := *t, new(cow.ForkID)
-	n.vendors = t.vendors.Fork(o)
 	n.domains = t.domains.Fork(o)
 	for i := range n.indexes {
 		n.indexes[i].Table = t.indexes[i].Fork(o)

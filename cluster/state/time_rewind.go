@@ -113,7 +113,7 @@ func (w *writer) rewind(seconds int64) {
 		d.DMARCTotals = old.DMARCTotals
 		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, ring.AppendEncoded(nil))
 		w.scheduleAndStore(old, &d, ring)
-		w.replacedDomains = nil // a rewind changes no transport, and there may be a million domains
+		w.replacedDomains = nil // a rewind stops no mail, and there may be a million domains
 		return true
 	})
 	w.rewinds.ClusterSeconds += seconds

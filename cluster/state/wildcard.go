@@ -1,8 +1,6 @@
 package state
 
 import (
-	"slices"
-
 	"authd/cluster/state/platform"
 	"authd/zone"
 )
@@ -77,16 +75,8 @@ func (d *Domain) HasCustomerTXTCopy(k ExternalKey) bool {
 }
 
 // poolAsksForDKIMWildcard reports whether the pool with the given ID asks customers for
-// *._domainkey, explicitly or because one of its transports signs with its own keys.
+// *._domainkey.
 func (t *tables) poolAsksForDKIMWildcard(id string) bool {
 	pool, ok := t.platformConfig.Pool(id)
-	if !ok {
-		return false
-	}
-	asks := pool.AskForDKIMWildcard
-	t.vendors.Scan(func(_ uint32, v *Vendor) bool {
-		asks = asks || slices.Contains(VendorsWithOwnKeys(), v.Account.Kind) && slices.Contains(pool.Transports, v.Name)
-		return !asks
-	})
-	return asks
+	return ok && pool.AskForDKIMWildcard
 }

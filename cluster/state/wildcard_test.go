@@ -99,15 +99,3 @@ func TestPoolMoveAddsOrRemovesDKIMWildcard(t *testing.T) {
 	f.mustApply(platform.PutPool{ID: c.Pool, Spec: pool})
 	check("pool changed", StatusFound, StatusFound, StatusFound, StatusMissing, StatusFound, StatusUnknown)
 }
-
-func TestTransportWithOwnKeysImpliesWildcard(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
-	for _, kind := range []string{"postmark", "ses"} {
-		f.mustApply(RecordVendorStatus{Name: kind + "-eu", Account: &VendorAccount{Kind: kind}})
-		f.setTransports("default", platform.TransportSMTP, kind+"-eu")
-		if got, want := f.domain(testID(1)).NeedsWildcard(), kind == "postmark"; got != want {
-			t.Errorf("transport of kind %s: NeedsWildcard() = %t, want %t", kind, got, want)
-		}
-	}
-}

@@ -7,13 +7,11 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
 	"authd/api"
 	"authd/internal/keyclient"
-	"authd/internal/mailvendor"
 	"authd/internal/tomlfile"
 )
 
@@ -40,15 +38,7 @@ func loadConfig(path string) (*config, error) {
 		return nil, err
 	}
 	c := &config{Prefetch: true}
-	err = tomlfile.Parse(path, text, c)
-	// Parse fills in c even if there are unknown keys. A vendor's section has several, and listing
-	// them would not tell the operator where the section belongs.
-	for _, o := range c.Outputs {
-		if slices.Contains(mailvendor.Names(), o.Format) {
-			return nil, fmt.Errorf("%s: output: format: %q is a mail vendor, which the separate program authd-connector handles. Remove this section, and add an [[account]] to /etc/authd-dns-connector/connector.toml (see docs/how-to/vendors.md)", path, o.Format)
-		}
-	}
-	if err != nil {
+	if err := tomlfile.Parse(path, text, c); err != nil {
 		return nil, err
 	}
 	paths := []*string{&c.CAFile, &c.NodeTokenFile, &c.MailServerTokenFile, &c.CacheDir, &c.CacheKeyFile}

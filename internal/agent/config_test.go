@@ -32,8 +32,6 @@ func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {
 		"world-readable keys":     {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"0644\"\n", "use 0600 or 0640"},
 		"invalid mode":            {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"private\"\n", "is not a mode"},
 		"relative reload program": {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nreload_command = [\"systemctl reload x\"]\n", "must be a program's absolute path"},
-		"vendor section":          {valid + "[[output]]\nregion = \"eu-central-1\"\nformat = \"ses\"\ncredentials_file = \"k\"\n", `"ses" is a mail vendor, which the separate program authd-connector handles`},
-		"bare vendor":             {valid + "[[output]]\nformat = \"postmark\"\n", "authd-connector handles"},
 		"no cache key":            {valid + "listen = [\"127.0.0.1:1\"]\ncache_dir = \"/var/lib/x\"\n", "cache_key_file: missing"},
 		"key in the cache":        {valid + "listen = [\"127.0.0.1:1\"]\ncache_dir = \"/var/lib/x\"\ncache_key_file = \"/var/lib/x/key\"\n", "has its key too"},
 	} {

@@ -260,11 +260,11 @@ func (g argumentGenerator) plausibleString(field string) string {
 	case "tenant":
 		return pickOne(g.random, "bank", "bank", "evil", "evil", "news", "platform")
 	case "pool", "pools":
-		return pickOne(g.random, "default", "bulk", "dedicated", "postmark")
+		return pickOne(g.random, "default", "bulk", "dedicated", "shared")
 	case "selector", "dkim":
 		return pickOne(g.random, append([]string{"x", importedSelector}, g.selectorsOf(g.domain)...)...)
 	case "name":
-		return pickOne(g.random, g.randomOwnerName(), g.randomOwnerName(), g.randomOwnerName(), g.randomOwnerName(), "@", "postmark", postmarkSelector+"._domainkey")
+		return pickOne(g.random, g.randomOwnerName(), g.randomOwnerName(), g.randomOwnerName(), g.randomOwnerName(), "@")
 	case "type":
 		return g.recordType
 	case "value", "values", "add", "remove":

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -39,7 +38,7 @@ func (a *attack) revokeAsCompromised() {
 	a.withDelayedWrites(func() {
 		reply := a.mustDoAsStaff("POST", "/v1/tokens/"+a.tokenID+"/revoke-compromised?reason=theft", "")
 		for _, g := range servertest.Decode[api.RevokeCompromisedTokenResult](a, reply).RemainingGrants {
-			a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, g.RecordOrAccountName)
+			a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, g.RecordName)
 		}
 	})
 	a.waitForKeySwitch()
@@ -108,23 +107,4 @@ func (a *attack) moveDomainOutOfPool() {
 	a.waitForPlannedRotation()
 	a.authorizedVictims = []string{"platform.example"}
 	a.checkForgeries()
-}
-
-// removeTransport removes the transport of the adversary's token from its pool. The token stays
-// valid.
-func (a *attack) removeTransport() {
-	a.reinstateTenantsAndDomains()
-	a.withDelayedWrites(func() { a.mustDoAsStaff("PATCH", "/v1/pools/bulk", `{"transports":["smtp"]}`) })
-	for a.State().IsRescheduling() {
-		a.MustApply(state.Reschedule{})
-	}
-	a.waitForPlannedRotation()
-	a.authorizedVictims = nil
-	a.checkForgeries()
-}
-
-// removeTransportAndRevoke reports the token as compromised after it has lost its only pool.
-func (a *attack) removeTransportAndRevoke() {
-	a.mustDoAsStaff("PATCH", "/v1/pools/bulk", `{"transports":["smtp"]}`)
-	a.revokeAsCompromised()
 }

@@ -158,7 +158,7 @@ func candidateSenderNames(apex string) []string {
 }
 
 // guessedSelectors returns the selectors that the adversary tries besides those of authd's keys.
-func guessedSelectors() []string { return []string{"x", "y", importedSelector, postmarkSelector} }
+func guessedSelectors() []string { return []string{"x", "y", importedSelector} }
 
 // A mailReceiver is a mail server that evaluates the adversary's mail. It has no DNS cache.
 type mailReceiver struct {

@@ -10,7 +10,6 @@ package apiserver_test
 // handwritten list in [attackScenarios].
 
 import (
-	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -44,15 +43,13 @@ type attackScenario struct {
 
 func attackScenarios() []attackScenario {
 	type token = accounts.AccessToken
-	const signer, vendor = accounts.ScopeSigner, accounts.ScopeVendor
+	const signer = accounts.ScopeSigner
 	var (
-		bankDomains     = []string{"bank.example", "paste.example", "shop.example"}
-		bulkDomains     = []string{"news.example", "platform.example"}
-		postmarkDomains = []string{"card.example", "post.example"}
-		bulk            = []string{"bulk"}
-		compromise      = (*attack).revokeAsCompromised
+		bankDomains = []string{"bank.example", "paste.example", "shop.example"}
+		bulkDomains = []string{"news.example", "platform.example"}
+		bulk        = []string{"bulk"}
+		compromise  = (*attack).revokeAsCompromised
 	)
-	transport := func(name string) token { return token{Scope: signer, Transport: name, SignerEnforcesFromDomains: true} }
 	return []attackScenario{
 		{"owner", token{Scope: "tenant:bank"}, bankDomains, compromise},
 		{"former owner", token{Scope: "tenant:bank"}, bankDomains, (*attack).transferDomains},
@@ -66,13 +63,7 @@ func attackScenarios() []attackScenario {
 		{"other tenant's keyless signer", token{Scope: signer, Tenant: "evil", RemoteSigningOnly: true}, nil, compromise},
 		{"pool's signer", token{Scope: signer, Pools: bulk, SignerEnforcesFromDomains: true}, bulkDomains, compromise},
 		{"former pool's signer", token{Scope: signer, Pools: bulk, SignerEnforcesFromDomains: true}, bulkDomains, (*attack).moveDomainOutOfPool},
-		{"transport", transport("ses"), bulkDomains, compromise},
-		{"former transport", transport("ses"), bulkDomains, (*attack).removeTransport},
-		{"stolen former transport", transport("ses"), bulkDomains, (*attack).removeTransportAndRevoke},
-		{"other pool's transport", transport("ses-evil"), nil, compromise},
-		{"unlisted transport", transport("mailgun"), nil, compromise},
-		{"vendor", token{Scope: vendor, Vendor: "postmark", Transport: "postmark"}, postmarkDomains, compromise},
-		{"other pool's vendor", token{Scope: vendor, Vendor: "postmark", Transport: "postmark-evil"}, nil, compromise},
+		{"other pool's signer", token{Scope: signer, Pools: []string{"dedicated"}, SignerEnforcesFromDomains: true}, nil, compromise},
 		{"support", token{Scope: accounts.ScopeSupport}, nil, compromise},
 		{"read", token{Scope: accounts.ScopeRead}, nil, compromise},
 		{"backup", token{Scope: accounts.ScopeBackup}, nil, compromise},
@@ -227,9 +218,6 @@ func (a *attack) tryKnownAttacks(key int) {
 		}
 		a.callAsAdversary("PATCH", "/v1/domains/"+d.ID+"/records", jsonObject{"items": []jsonObject{
 			{"name": "x._domainkey", "type": "TXT", "values": []string{record}},
-		}})
-		a.callAsAdversary("PUT", "/v1/signers/"+cmp.Or(a.scenario.token.Transport, "postmark")+"/records/"+d.Domain, jsonObject{"items": []jsonObject{
-			{"name": postmarkSelector + "._domainkey", "type": "TXT", "value": record},
 		}})
 	}
 }

@@ -32,7 +32,6 @@ const (
 	attackerZone    = "attacker.test"
 
 	importedSelector = "hd1"
-	postmarkSelector = "20270101000000pm"
 
 	// notYetAddedVictim has not moved to authd yet. Its DNS has a key that was imported for another
 	// customer. authd must keep that key from limited tokens, but can neither list nor end it
@@ -98,9 +97,9 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 	}
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"open":true}`)
 	const rsaOnly = `"dkim":{"algorithms":["rsa2048"]}`
-	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"transports":["smtp","ses"],"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
-	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/postmark", `{"transports":["postmark"],"open":true,"wildcard":true,"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
-	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"transports":["smtp","ses-evil","postmark-evil"],"spf":["ip4:`+attackerAddress+`"],`+rsaOnly+`}`)
+	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
+	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/shared", `{"open":true,"wildcard":true,"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
+	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"spf":["ip4:`+attackerAddress+`"],`+rsaOnly+`}`)
 	w.MustDo(http.StatusOK, "PATCH", "/v1/tenants/evil", `{"pool":"dedicated"}`)
 	imported := func(tenant, name, pool string, p *keys.Pair) api.NewDomain {
 		return api.NewDomain{
@@ -113,8 +112,8 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 		{Tenant: "bank", Domain: "bank.example", Mode: api.ModeCNAME, Pool: "both"},
 		{Tenant: "bank", Domain: "paste.example", Mode: api.ModeCNAME, Pool: "default"},
 		{Tenant: "bank", Domain: "send.shop.example", Mode: api.ModeDelegated, Pool: "default"},
-		{Tenant: "card", Domain: "post.example", Mode: api.ModeCNAME, Pool: "postmark"},
-		{Tenant: "card", Domain: "send.card.example", Mode: api.ModeDelegated, Pool: "postmark"},
+		{Tenant: "card", Domain: "post.example", Mode: api.ModeCNAME, Pool: "shared"},
+		{Tenant: "card", Domain: "send.card.example", Mode: api.ModeDelegated, Pool: "shared"},
 		{Tenant: "news", Domain: "send.news.example", Mode: api.ModeDelegated, Pool: "bulk"},
 		{Tenant: "platform", Domain: "platform.example", Mode: api.ModeCNAME, Pool: "default"},
 		{Tenant: "platform", Domain: "notify.example", Mode: api.ModeCNAME, Pool: "default"},
@@ -133,7 +132,7 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 		"x.send.shop.example", "shop.example", "x.bank.example", notYetAddedVictim)
 
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"cosigning_domain":"platform.example"}`)
-	for _, pool := range []string{"default", "bulk", "dedicated", "postmark"} {
+	for _, pool := range []string{"default", "bulk", "dedicated", "shared"} {
 		w.MustDo(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"fallback_address":"via-{tenant}@notify.example"}`)
 	}
 	w.SetDNSVerification(true)

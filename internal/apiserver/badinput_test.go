@@ -51,7 +51,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"wrong type in nested field":             {addDomain(`{"domain":"a.example.test","mode":"cname","labels":{"a":1}}`), 422, "labels.a", "string"},
 		"a missing field":                        {addDomain(`{"tenant":"acme","mode":"cname"}`), 422, "from", "missing"},
 		"a missing mode":                         {addDomain(`{"domain":"a.example.test"}`), 422, "mode", "mode is required"},
-		"a missing state in a list":              {[3]string{"POST", "/v1/signers/ses/key-usage", `{"items":[{"domain":"a.example.test","selectors":[],"vendor_status":{}}]}`}, 422, "items[0].vendor_status.state", "one of ready, waiting, failed"},
+		"a missing field in a list":              {[3]string{"POST", "/v1/signers/mx1/key-usage", `{"items":[{"selectors":[]}]}`}, 422, "items[0].domain", "missing"},
 		"an unknown mode":                        {addDomain(`{"domain":"a.example.test","mode":"both"}`), 422, "mode", "one of"},
 		"an empty name":                          {addNamed(""), 422, "from", "missing"},
 		"a long name":                            {addNamed(long + "example.test"), 422, "domain", "bytes"},

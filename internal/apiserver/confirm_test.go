@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 )
@@ -28,10 +27,6 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
 	env.MustApply(platform.RecordSecondaryStatus{Name: "copy", ListedInNS: new(true)})
-	vendorReport := func(domain string, vendorState state.VendorDomainState) state.VendorDomainReport {
-		return state.VendorDomainReport{Domain: env.DomainByName(domain).ID, VendorReport: state.VendorReport{State: vendorState}}
-	}
-	env.MustApply(state.RecordVendorStatus{Name: "ses-eu", Domains: []state.VendorDomainReport{vendorReport("c0.customer.example", state.VendorReady), vendorReport("c1.customer.example", state.VendorWaiting)}})
 	const records = "/v1/zones/p-dns.test/records"
 	for _, c := range []struct {
 		method, path, body string
@@ -40,7 +35,6 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 	}{
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "before: spf ip4:192.0.2.0/24"},
 		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, 3, "before: dmarc_policy (none)"},
-		{"PATCH", "/v1/pools/default", `{"transports":["smtp","ses"]}`, 3, "before: transports smtp"},
 		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`), 3, "before: items name mx1.p-dns.test., ttl 300, type A, values 192.0.2.25"},
 		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 3, "warning: pool default: mx[0].host: mx1.p-dns.test has no address"},
 		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`), 1, "1 domain of 1 tenant:"},
@@ -51,7 +45,6 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "before: addresses 203.0.113.53"},
 		{"DELETE", "/v1/nameservers/copy", "", 4, "before: addresses 203.0.113.53"},
 		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"marked_down":true}`, 4, "before: marked_down false"},
-		{"DELETE", "/v1/signers/ses-eu", "", 2, "ses-eu deleted, keys that"},
 		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme suspended"},
 		{"POST", "/v1/rotations", `{"scope":{"all":true},"reason":"leak","emergency":true}`, 4, "4 domains of 1 tenant"},
 

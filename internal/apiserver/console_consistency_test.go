@@ -47,8 +47,6 @@ func (env *testEnv) addDomainsNeedingAttention() {
 	for _, name := range []string{"stopped.example", "refused.example"} {
 		env.ObserveRecords(env.AddDomain("globex", name, api.ModeCNAME), state.StatusFound)
 	}
-	env.ReportVendorState("refused.example", "ses-eu", state.VendorFailed, "it has no room")
-	env.ReportVendorAccount("ses-eu", "")
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`)
 	env.ObserveRecords(env.AddDomain("initech", "suspended.example", api.ModeCNAME), state.StatusFound)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/initech", `{"suspended":true}`)
@@ -187,7 +185,7 @@ func TestConsolePagesAgreeOnWhetherKeysWereFetched(t *testing.T) {
 func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "customer.example", api.ModeCNAME)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."}],"tracking":{"a":["192.0.2.80"]},"dmarc_policy":"v=DMARC1; p=reject","transports":["ses"],"bounce_transport":"ses","caa":["ca.example"],"cosigning_domain":"","labels":{"team":"mail"}}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."}],"tracking":{"a":["192.0.2.80"]},"dmarc_policy":"v=DMARC1; p=reject","caa":["ca.example"],"cosigning_domain":"","labels":{"team":"mail"}}`)
 	for scope, visible := range map[string]bool{"admin": true, "support": true, "read": true, "tenant:acme": false} {
 		b := newBrowser(env)
 		b.signIn(env.TokensByScope[scope])
@@ -197,7 +195,7 @@ func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 			}
 		}
 		p := b.open("GET", "/pools/default", nil)
-		for _, want := range []string{"ip4:192.0.2.0/24", "10 mx1.p-dns.test", "192.0.2.80", "v=DMARC1; p=reject", "ses", "ca.example", "Rotated every 90 days", "team=mail"} {
+		for _, want := range []string{"ip4:192.0.2.0/24", "10 mx1.p-dns.test", "192.0.2.80", "v=DMARC1; p=reject", "ca.example", "Rotated every 90 days", "team=mail"} {
 			if strings.Contains(p.mainText, want) != visible {
 				t.Errorf("with scope %s, pool page contains %q = %t, want %t: %d %s", scope, want, !visible, visible, p.status, p.mainText)
 			}
@@ -219,10 +217,8 @@ func TestConsoleIsNotHealthyWithoutSigner(t *testing.T) {
 			env.SignerStatuses[0].KeyChangesSyncedAt = env.Now.Unix() - 3600
 			env.SignerStatuses[0].LastSeenAt = env.Now.Unix() - 3600
 		},
-		"no vendor connector": func() { env.SetTransports("default", "ses") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			env.SetTransports("default", "smtp")
 			setUp()
 			if p := b.open("GET", "/domains/"+d.ID, nil); strings.Contains(p.mainText, "Healthy") {
 				t.Fatalf("domain page = %s, want a status other than Healthy", p.mainText)

@@ -27,7 +27,7 @@
 // The resources are in these subpackages:
 //   - domains: customers' domains, their DNS checks and keys, and the diagnosis of mail failures.
 //   - setup: the operations for customers who add their DNS records.
-//   - signing: keys for mail servers and vendors.
+//   - signing: keys for mail servers.
 //   - platform: records, and the settings that domains share.
 //   - reports: DMARC reports.
 //   - events: the audit log and webhooks.

@@ -26,8 +26,8 @@ func foundDomain(resp servertest.Response) bool {
 }
 
 // pathsRequiringExactName are the paths that only programs call. They take the exact name that DNS
-// or a mail vendor uses.
-var pathsRequiringExactName = []string{"/v1/dkim/", "/v1/tenants/{tenant}/dkim/", "/v1/signers/{name}/records/"}
+// uses.
+var pathsRequiringExactName = []string{"/v1/dkim/", "/v1/tenants/{tenant}/dkim/"}
 
 // However a domain was added, every operation that takes a domain must find it by every spelling of
 // its name.

@@ -139,22 +139,20 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	own := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"other","name":"`+secret+`"}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
-	for _, pool := range []string{"ses", "ses-eu"} {
-		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"transports":["`+pool+`"]}`)
-	}
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{}`)
 	add := func(tenant, domain string) api.Domain {
 		return env.GetDomainWithKeys(servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains?reason="+secret,
-			fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":"delegated","pool":"ses-eu","labels":{"a":%q}}`, tenant, domain, secret))))
+			fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":"delegated","pool":"bulk","labels":{"a":%q}}`, tenant, domain, secret))))
 	}
 	other := add("other", "send.other.example")
 	platform := add("house", "mail.platform.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+other.ID+"/records", servertest.RecordPatch("held/TXT", `{"values":["\"`+secret+`\""]}`))
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"transports":["smtp","postmark"],"cosigning_domain":"mail.platform.example"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"mail.platform.example"}`)
 	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"tenant":"other","url":"https://hooks.example/`+secret+`"}`)).Webhook
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Transport: "ses-eu", SignerEnforcesFromDomains: true, Note: secret})
-	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q],"vendor_status":{"state":"failed","reason":%q}}],"vendor_account_status":{"kind":"ses","problem":"sandbox","message":%q}}`, other.Domain, other.Keys[0].Selector, secret, secret)
-	if resp := env.DoAs("signer", "POST", "/v1/signers/ses-eu/key-usage", report); resp.Code != http.StatusOK {
+	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, SignerEnforcesFromDomains: true, Note: secret})
+	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q]}]}`, other.Domain, other.Keys[0].Selector)
+	if resp := env.DoAs("signer", "POST", "/v1/signers/mx1/key-usage", report); resp.Code != http.StatusOK {
 		t.Fatalf("report keys in use = %d %s, want 200", resp.Code, resp.Body)
 	}
 	var tokenID string
@@ -165,8 +163,8 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	}
 
 	names := map[string]string{
-		"tenant": "other", "pool": "ses-eu", "domain": other.Domain, "from": other.Domain, "selector": other.Keys[0].Selector, "name": "ses-eu", "q": "other", "type": "TXT",
-		"account": "ses-eu", "nameserver": "ns1", "zone": "p-dns.test", "id": rotation.ID, "wait": "0", "cursor": "", "after": "",
+		"tenant": "other", "pool": "bulk", "domain": other.Domain, "from": other.Domain, "selector": other.Keys[0].Selector, "name": "mx1", "q": "other", "type": "TXT",
+		"nameserver": "ns1", "zone": "p-dns.test", "id": rotation.ID, "wait": "0", "cursor": "", "after": "",
 	}
 	nameSets := []map[string]string{names}
 	for _, overrides := range []map[string]string{{"domain": other.ID, "id": hook.ID, "name": "held", "from": "a@" + other.Domain}, {"domain": platform.Domain, "tenant": "house", "id": tokenID}} {
@@ -188,9 +186,6 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 				fmt.Fprintf(&b, "%+v\n", *tenant)
 			}
 		}
-		for v := range st.Vendors() {
-			fmt.Fprintf(&b, "%+v\n", *v)
-		}
 		for _, path := range []string{"/v1/tokens", "/v1/pools", "/v1/zones", "/v1/nameservers", "/v1/webhooks/" + hook.ID, "/v1/rotations/" + rotation.ID} {
 			b.WriteString(env.Do("GET", path, "").Body.String())
 		}
@@ -198,13 +193,12 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		return regexp.MustCompile(`"serial":\d+`).ReplaceAllString(b.String(), "")
 	}
 	limited := map[string]accounts.AccessToken{
-		"a tenant":                           {Scope: "tenant:acme"},
-		"a tenant's mail servers":            {Scope: accounts.ScopeSigner, Tenant: "acme"},
-		"a tenant's keyless mail servers":    {Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true},
-		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true},
-		"another account at a vendor":        {Scope: accounts.ScopeSigner, Transport: "ses", SignerEnforcesFromDomains: true},
-		"a connector that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Transport: "postmark"},
-		"web servers":                        {Scope: accounts.ScopeEdgeCertificates},
+		"a tenant":                        {Scope: "tenant:acme"},
+		"a tenant's mail servers":         {Scope: accounts.ScopeSigner, Tenant: "acme"},
+		"a tenant's keyless mail servers": {Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true},
+		"mail servers of a pool":          {Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true},
+		"mail servers of an empty pool":   {Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true},
+		"web servers":                     {Scope: accounts.ScopeEdgeCertificates},
 	}
 	for caller, token := range limited {
 		env.TokensByScope[caller] = env.AddToken(token)
@@ -224,7 +218,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		r.Header.Set("Content-Type", "application/json")
 		resp = env.Send(r)
 		hidden := []string{secret, other.Keys[0].Selector}
-		if limited[caller].Pools == nil && limited[caller].Transport != "postmark" {
+		if !slices.Contains(limited[caller].Pools, "default") {
 			// A pool's signers legitimately see the platform's cosigning key.
 			hidden = append(hidden, platform.Keys[0].Selector)
 		}

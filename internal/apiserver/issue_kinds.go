@@ -81,7 +81,6 @@ var issueKinds = map[string]issueKind{
 	"mail_server_uses_revoked_keys": {api.UrgencyNow, "Reload the mail server's keys. To find the cause, run there: authd agent check", "A mail server has old keys", 0, true},
 
 	"too_few_nodes":                   {api.UrgencyLater, "Add nodes until there are three: authd node add ADDRESS", "A node is lost", 0, true},
-	"pool_cannot_send":                {api.UrgencyNow, "Fix the vendor account or start its connector, or add another transport: authd pool set NODE --transports LIST", "Mail from an address fails", 0, true},
 	"fallback_unusable":               {api.UrgencySoon, "To find the cause, run authd check with the address's domain", "Mail from an address fails", 0, true},
 	"backup_overdue":                  {api.UrgencySoon, "Save a backup: authd backup save FILE. If the nightly backup is failing, check: systemctl status authd-dns-backup", "Backup and restore", 0, true},
 	"backup_uses_old_kek":             {api.UrgencySoon, "Add the new KEK version to the recovery file, and keep the old version. When all keys have been re-encrypted, run: authd backup save FILE", "Rotate the key-encryption key", 0, true},

@@ -111,19 +111,9 @@ func stateDerivedIssueCases() []issueCase {
 			env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", ExpiresAt: env.ClusterTime + 15*24*3600})
 			env.AdvanceTime(48 * time.Hour)
 		}},
-		{"no_connector", api.UrgencySoon, `mail vendor ses, but no connector`, func(env *testEnv) {
-			env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"transports":["ses"],"bounce_transport":"ses"}`)
-			env.AddDomain("acme", "a.example", api.ModeCNAME)
-		}},
-		{"pool_cannot_send", api.UrgencyNow, `^No transport of pool default can send`, func(env *testEnv) {
-			env.SetTransports("default", "ses-eu")
-			env.AddDomain("acme", "a.example", api.ModeCNAME)
-		}},
 		{"fallback_unusable", api.UrgencySoon, `notify\.platform\.example of pool default is unusable`, func(env *testEnv) {
 			env.ObserveRecords(env.AddFallbackAddress("default", "notify.platform.example"), state.StatusMissing)
 		}},
-		{"connector_inactive", api.UrgencySoon, `ses-eu has not reported`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }},
-		{"vendor_account_problem", api.UrgencySoon, `rejects the connector's access key`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected) }},
 	}
 }
 
@@ -153,7 +143,7 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 			}})
 		}
 	}
-	source := readConcatenatedFiles(t, "../../cluster/issues.go", "../../cluster/heartbeats.go", "../../internal/leader/*.go", "health.go", "issues.go", "signing/vendor_accounts.go")
+	source := readConcatenatedFiles(t, "../../cluster/issues.go", "../../cluster/heartbeats.go", "../../internal/leader/*.go", "health.go", "issues.go")
 	for _, found := range regexp.MustCompile(`(?:Issue\{Code: |\n\t+add\(|newIssuef\(|request\.Diagnosisf\()"([a-z_]+)"`).FindAllStringSubmatch(source, -1) {
 		if code := found[1]; sections[code] == "" && !slices.ContainsFunc(cases, func(c issueCase) bool { return c.code == code }) {
 			t.Errorf("the source reports the issue %q, which is in neither issueKinds nor stateDerivedIssueCases", code)

@@ -122,7 +122,7 @@ func (tr *issueTracker) localNodeIssues() (list []api.Issue) {
 func (tr *issueTracker) listAll(ctx context.Context) []api.Issue {
 	st := tr.replica.State()
 	members := tr.members.Status(ctx)
-	list := slices.Concat(memberIssues(st, members, tr.replica.Leader()), signing.VendorAccountIssues(st, tr.now().Unix()), suspendedTenantIssues(st), sendingIssues(st, tr.now()), expiringTokenIssues(st, tr.now()), compromisedKeyIssues(st, tr.now()), backgroundJobIssues(st, tr.now().Unix()), redundancyIssues(st, members, tr.now()), tr.mailServerIssues(ctx, st))
+	list := slices.Concat(memberIssues(st, members, tr.replica.Leader()), suspendedTenantIssues(st), sendingIssues(st, tr.now()), expiringTokenIssues(st, tr.now()), compromisedKeyIssues(st, tr.now()), backgroundJobIssues(st, tr.now().Unix()), redundancyIssues(st, members, tr.now()), tr.mailServerIssues(ctx, st))
 	if !slices.ContainsFunc(members, func(m cluster.MemberStatus) bool { return m.ID == tr.nodeID }) {
 		// This node is waiting for the cluster's data, or has been deleted.
 		list = append(list, tr.localNodeIssues()...)
@@ -424,7 +424,7 @@ func (tr *issueTracker) mailServerIssues(ctx context.Context, st state.State) (l
 		}
 	}
 	for p := range st.PlatformConfig().Pools() {
-		if p.HasTransport(api.TransportSMTP) && p.DomainCount() > 0 && len(signers)+len(unreachable) == 0 {
+		if p.DomainCount() > 0 && len(signers)+len(unreachable) == 0 {
 			urgency := api.UrgencyLater
 			if st.DomainCountInState(state.DomainVerified) > 0 {
 				urgency = api.UrgencySoon
@@ -451,7 +451,7 @@ func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 		}
 		purpose := string(t.Scope)
 		if t.Scope != accounts.ScopeAdmin {
-			purpose += " " + t.Note + " " + t.Tenant + " " + t.Transport + " " + strings.Join(t.Pools, " ")
+			purpose += " " + t.Note + " " + t.Tenant + " " + strings.Join(t.Pools, " ")
 		}
 		if prev := latest[purpose]; prev == nil || prev.ExpiresAt != 0 && (t.ExpiresAt == 0 || t.ExpiresAt > prev.ExpiresAt) {
 			latest[purpose] = t

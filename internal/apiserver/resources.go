@@ -27,9 +27,9 @@ type routeGroup interface {
 
 // newRouteGroups creates all resources of the API.
 func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
-	w := &request.Writer{Replica: c.Replica, WaitPropagated: c.Propagation.WaitPropagated, DescribeBreakage: platform.IntroducedPoolWarnings, Logger: c.Logger, OnReject: h.RecordRejection, Clock: c.Now}
+	w := &request.Writer{Replica: c.Replica, WaitPropagated: c.Propagation.WaitPropagated, DescribeBreakage: platform.IntroducedPoolWarnings, Logger: c.Logger, OnReject: h.RecordRejection}
 	signing := &signing.API{
-		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, KeyUsage: c.KeyUsage, CustomerDNS: c.CustomerDNS, Now: c.Now, Shutdown: h.shutdown,
+		Logger: w.Logger, ScanLimiter: h.scanLimiter, Replica: c.Replica, KeyUsage: c.KeyUsage, Now: c.Now, Shutdown: h.shutdown,
 		OpenKey: c.Keyring.OpenKey, RecordKeyRead: c.KeyAccessLog.RecordKeyRead, Sign: c.DigestSigner.Sign,
 		RevokedKeyUses: c.Leader.RevokedKeyUses, LastCaughtUp: c.Replica.LastCaughtUp, CheckUpToDate: h.issueTracker.checkUpToDate,
 	}
@@ -64,7 +64,7 @@ func (h *Handler) newOperatorRouteGroups(c *Config, w *request.Writer) []routeGr
 		&events.API{
 			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, RateLimiter: h.rateLimiter, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
 		},
-		&tokens.API{Writer: w, Now: c.Now, VendorsWithScope: state.VendorsWithOwnKeys(), OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc},
+		&tokens.API{Writer: w, Now: c.Now, OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc},
 		h.health, h.issueTracker, h.metrics,
 		&nodes.API{
 			Writer: w, Node: c.Replica, Members: c.Members, Certificates: c.Certificates, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotDownloadSlots: h.snapshotDownloadSlots,

@@ -59,7 +59,7 @@ func routeScopeCases() map[string]routeScopeCase {
 		"POST /v1/tokens":                         {},
 		"POST /v1/tokens/{id}/revoke-compromised": {},
 		"DELETE /v1/tokens/{id}":                  {},
-		"GET /v1/tokens/self":                     {permittedScopes: "read tenant signer backup tls_proxy metrics vendor"},
+		"GET /v1/tokens/self":                     {permittedScopes: "read tenant signer backup tls_proxy metrics"},
 		"GET /v1/overview":                        {permittedScopes: "read tenant"},
 		"GET /v1/nameservers":                     {permittedScopes: "read"},
 		"GET /v1/nameservers/{nameserver}":        {permittedScopes: "read"},
@@ -67,7 +67,6 @@ func routeScopeCases() map[string]routeScopeCase {
 		"DELETE /v1/nameservers/{nameserver}":     {},
 		"GET /v1/nameservers/{nameserver}/config": {},
 		"GET /v1/signers":                         {permittedScopes: "read"},
-		"DELETE /v1/signers/{name}":               {},
 		"GET /v1/pools":                           {permittedScopes: "read"},
 		"GET /v1/preflight/{name}":                {permittedScopes: "read tenant"},
 		"GET /v1/mail-check/{from}":               {permittedScopes: "read tenant"},
@@ -134,20 +133,17 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /v1/rotations/{id}/domains": {permittedScopes: "read tenant"},
 		"PATCH /v1/rotations/{id}":       {permittedScopes: "tenant", body: `{"state":"aborted"}`},
 
-		"GET /v1/tls/certificate-allowed":            {permittedScopes: "read tls_proxy"},
-		"POST /v1/dmarc-reports":                     {permittedScopes: "signer"},
-		"GET /v1/alignment":                          {permittedScopes: "signer"},
-		"POST /v1/signatures":                        {permittedScopes: "signer"},
-		"GET /v1/tokens/{id}/signatures":             {permittedScopes: "read"},
-		"POST /v1/dns-checks/confirm-missing":        {},
-		"GET /v1/tenants/{tenant}/dkim/{domain}":     {permittedScopes: "signer tenant"},
-		"POST /v1/signers/{name}/key-usage":          {permittedScopes: "tenant signer vendor", body: `{"items":[]}`},
-		"PUT /v1/signers/{name}/records/{domain}":    {permittedScopes: "vendor"},
-		"DELETE /v1/signers/{name}/records/{domain}": {},
-		"POST /v1/signers/{name}/lift-key-limit":     {},
-		"GET /v1/dkim/changes":                       {permittedScopes: "tenant signer vendor"},
-		"GET /v1/dkim/{domain}":                      {permittedScopes: "signer tenant"},
-		"GET /v1/dkim/{domain}/{selector}":           {permittedScopes: "signer tenant"},
+		"GET /v1/tls/certificate-allowed":        {permittedScopes: "read tls_proxy"},
+		"POST /v1/dmarc-reports":                 {permittedScopes: "signer"},
+		"GET /v1/alignment":                      {permittedScopes: "signer"},
+		"POST /v1/signatures":                    {permittedScopes: "signer"},
+		"GET /v1/tokens/{id}/signatures":         {permittedScopes: "read"},
+		"POST /v1/dns-checks/confirm-missing":    {},
+		"GET /v1/tenants/{tenant}/dkim/{domain}": {permittedScopes: "signer tenant"},
+		"POST /v1/signers/{name}/key-usage":      {permittedScopes: "tenant signer", body: `{"items":[]}`},
+		"GET /v1/dkim/changes":                   {permittedScopes: "tenant signer"},
+		"GET /v1/dkim/{domain}":                  {permittedScopes: "signer tenant"},
+		"GET /v1/dkim/{domain}/{selector}":       {permittedScopes: "signer tenant"},
 	}
 }
 
@@ -209,7 +205,7 @@ func TestEveryRouteEnforcesScopes(t *testing.T) {
 		if resp := env.callAs("", method, path, body); (resp.Code == want) != (c.permittedScopes != "anyone") {
 			t.Errorf("%s without a token = %d, want %d if and only if the route needs a token", pattern, resp.Code, want)
 		}
-		for _, scope := range []string{"read", "support", "signer", "backup", "tls_proxy", "metrics", "vendor", "tenant", "app", "link"} {
+		for _, scope := range []string{"read", "support", "signer", "backup", "tls_proxy", "metrics", "tenant", "app", "link"} {
 			token := scope
 			if scope == "tenant" {
 				token = "tenant:acme"

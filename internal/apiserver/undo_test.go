@@ -80,7 +80,6 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 		{"PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("mx1/A", `{"add":["192.0.2.26"]}`), "/v1/zones/p-dns.test/records"},
 		{"DELETE", "/v1/pools/unused", "", "/v1/pools/unused"},
 		{"PATCH", "/v1/pools/new", `{"spf":["ip4:192.0.2.7"]}`, "/v1/pools/new"},
-		{"PATCH", "/v1/pools/default", `{"transports":["ses","smtp"]}`, "/v1/pools/default"},
 		{"PUT", "/v1/zones/other.test", `{"contact":"b@p-dns.test"}`, "/v1/zones/other.test"},
 		{"DELETE", "/v1/zones/other.test", "", "/v1/zones/other.test"},
 		{"PATCH", "/v1/nameservers/ns2", `{"addresses":["198.51.100.54"]}`, "/v1/nameservers/ns2"},

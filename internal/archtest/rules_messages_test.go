@@ -91,7 +91,7 @@ func TestCommandsInMessagesExist(t *testing.T) {
 			for _, problem := range problems {
 				t.Errorf("%s: %s", s.fset.Position(text.pos), problem)
 			}
-			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv", "internal/dev", "internal/mailvendor", "internal/node"}, s.pkg) && flagMentionPattern.MatchString(rest) {
+			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv", "internal/dev", "internal/node"}, s.pkg) && flagMentionPattern.MatchString(rest) {
 				t.Errorf("%s: %q mentions a flag without its command, but the reader may be using another command or the API", s.fset.Position(text.pos), text.value)
 			}
 		}

@@ -48,7 +48,7 @@ type rootCmd struct {
 	Webhook    webhookCmd    `cmd:"" group:"platform" help:"Manage webhooks, which deliver events to your endpoints."`
 	Audit      auditCmd      `cmd:"" group:"platform" help:"Show or verify the audit log, or undo a change."`
 	Agent      agentCmd      `cmd:"" group:"platform" help:"Sign mail or supply DKIM keys on a mail server, even while the cluster is unreachable."`
-	Signer     signerCmd     `cmd:"" group:"platform" help:"Manage signers: the mail servers and vendor connectors that fetch DKIM keys."`
+	Signer     signerCmd     `cmd:"" group:"platform" help:"List signers: the mail servers that fetch DKIM keys."`
 
 	Serve      node.ServeCmd         `cmd:"" group:"service" help:"Run a node from its configuration file."`
 	Export     exportZonesAndKeysCmd `cmd:"" group:"service" help:"Export zone files and private keys for use without authd."`

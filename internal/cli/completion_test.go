@@ -14,7 +14,7 @@ func TestCompletionCandidates(t *testing.T) {
 		"authd generate":           nil, // hidden
 		"authd audit ":             {"list", "undo", "verify"},
 		"authd node mark":          {"mark-down", "mark-up"},
-		"authd pool add p --tran":  {"--transports"},
+		"authd pool add p --repl":  {"--reply-host"},
 		"authd pool list --token":  {"--token-file"}, // inherited from the noun
 		"authd status --output ":   {"json", "table"},
 		"authd completion ":        {"bash", "fish", "zsh"},

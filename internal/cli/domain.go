@@ -51,15 +51,8 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 	if len(d.Labels) > 0 {
 		fmt.Fprintf(w, "Labels: %s\n", formatLabels(d.Labels))
 	}
-	if d.Adopted {
-		fmt.Fprintln(w, "Adopted: the vendor's existing identity belongs to this tenant")
-	}
 	if d.SigningScope != d.Domain {
 		fmt.Fprintf(w, "Also signs for: %s\n", d.SigningScope)
-	}
-	if d.RequiresExactFrom {
-		fmt.Fprintf(w, "The customer can send from %s, but not from %s, which the mail vendor of pool %s rejects. To send from %s, run:\n    authd add %s --tenant %s --mode cname --pool %s\n",
-			d.Domain, d.RegisteredDomain, d.Pool, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, d.Pool)
 	}
 	warnIfRepliesUndeliverable(w, d)
 	if d.DMARCPolicy != "" {
@@ -71,13 +64,6 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 	printSending(w, d.Sending)
 	if d.Compromised != nil {
 		printCompromise(w, d.Compromised)
-	}
-	for _, v := range d.Vendors {
-		fmt.Fprintf(w, "Mail vendor %s: %s since %s", v.Name, v.State, formatTime(&v.StateSince))
-		if v.Reason != "" {
-			fmt.Fprintf(w, ": %s", v.Reason)
-		}
-		fmt.Fprintln(w)
 	}
 	fmt.Fprint(w, "\nRequired records in the customer's DNS:\n\n")
 	for _, r := range d.CustomerRecords() {
@@ -214,7 +200,6 @@ type domainSetCmd struct {
 	Domain           string            `arg:"" help:"Domain name or ID."`
 	Pool             *string           `help:"Move the domain to this pool. A planned rotation replaces the key that the old pool's signers hold."`
 	Label            map[string]string `placeholder:"NAME=VALUE" xor:"labels" help:"Replace all labels with these."`
-	Adopted          *bool             `negatable:"" help:"Confirm that the identity that Amazon SES already has for this name belongs to the tenant. The domain can then send with SES's own records, and does not expire. Requires the admin scope."`
 	NoLabels         bool              `xor:"labels" help:"Remove all labels."`
 	DMARCPolicy      *string           `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
 	Mode             api.DomainMode    `enum:"delegated,cname," default:"" placeholder:"MODE" help:"Setup mode: delegated or cname. It can be changed only until the domain is first verified, and changes the records that the customer must add."`
@@ -237,7 +222,7 @@ func (domainSetCmd) Help() string {
 }
 
 func (c *domainSetCmd) Run(s *session) error {
-	body := api.DomainPatch{Pool: c.Pool, Adopted: c.Adopted, DMARCPolicy: c.DMARCPolicy, SigningScope: c.SigningScope}
+	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, SigningScope: c.SigningScope}
 	if c.Label != nil || c.NoLabels {
 		labels := map[string]string{}
 		maps.Copy(labels, c.Label)
@@ -265,7 +250,7 @@ func (c *domainSetCmd) Run(s *session) error {
 			printRemovedRecords(w, d.RecordsDeletedByTransfer)
 		})
 	case body == (api.DomainPatch{}):
-		return cmdenv.Usagef("nothing to change: specify --pool, --label, --dmarc-policy, --mode, --signing-scope, --adopted, --tenant or --revoke-setup-links")
+		return cmdenv.Usagef("nothing to change: specify --pool, --label, --dmarc-policy, --mode, --signing-scope, --tenant or --revoke-setup-links")
 	}
 	d, err := s.api.UpdateDomain(s.Ctx, c.Domain, body, api.WithReason(c.Reason))
 	if err != nil {

@@ -22,7 +22,6 @@ func TestPrintDomainExplainsState(t *testing.T) {
 		{api.Domain{State: api.DomainDegraded, DNSCheck: check}, []string{"DNS records are missing", "next DNS check"}},
 		{api.Domain{State: api.DomainDegraded, Unresolvable: true}, []string{"name servers are unreachable"}},
 		{api.Domain{State: api.DomainRecordsLost}, []string{"no longer signed"}},
-		{api.Domain{State: api.DomainVerified, Vendors: []api.DomainVendorStatus{{Name: "ses-eu", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: "no such account"}, StateSince: next}}}, []string{"Mail vendor ses-eu: failed since 2027-01-02T03:04:05Z: no such account\n"}},
 		{api.Domain{State: api.DomainDeleting, DeleteAt: &deleteAt}, []string{"restored until 2027-01-03"}},
 		{api.Domain{State: api.DomainVerified, Records: []api.Record{
 			{Name: "a1._domainkey.customer.example", Status: api.RecordMissing, Advice: "Add a CNAME record."},

@@ -26,8 +26,7 @@ func (keyImportCmd) Help() string {
 	return `The imported key replaces the standby key. It signs after the next rotation, once all receivers can
 see it. It must be an unencrypted RSA key of 2048 to 4096 bits, or an unencrypted Ed25519 key. Weak
 keys and keys that belong to another tenant are rejected. Importing a private key requires the admin
-scope. The key is never delivered to mail vendors, or to tokens that are restricted to a tenant or
-to pools.
+scope. The key is never delivered to tokens that are restricted to a tenant or to pools.
 
 The command accepts files from openssl, opendkim-genkey, rspamadm and BIND, plain base64 as shown by
 cloud consoles, and the JSON output of "authd key fetch".

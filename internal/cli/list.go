@@ -13,7 +13,6 @@ type domainListCmd struct {
 	Tenant         string          `placeholder:"ID" help:"List only domains of this tenant."`
 	Pool           string          `placeholder:"ID" help:"List only domains in this pool."`
 	State          api.DomainState `placeholder:"STATE" enum:"pending,verified,degraded,lost,deleting," default:"" help:"List only domains in this state: pending, verified, degraded, lost or deleting."`
-	NotVia         string          `placeholder:"TRANSPORT" help:"List only domains whose pool has this transport, but that cannot send through it."`
 	DKIMFailing    bool            `help:"List only domains whose mail, according to DMARC reports, fails at a receiver where it used to pass."`
 	NeedsTXTKey    bool            `help:"List only domains whose key cannot rotate because the customer published it as a TXT record and has not added a record for the next key."`
 	Misconfigured  bool            `help:"List only domains with a misconfiguration that the customer must fix, such as a misnamed record."`
@@ -41,7 +40,7 @@ Examples:
 func (c *domainListCmd) Run(s *session) error {
 	items, err := collectAll(s.api.ListDomains(s.Ctx, api.DomainFilter{
 		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Misconfigured: c.Misconfigured, NeedsTXTKey: c.NeedsTXTKey, DKIMFailing: c.DKIMFailing, NeedsAttention: c.NeedsAttention, IncludeDNSChecks: true,
-		HasCompromisedKey: c.Compromised, NotVia: c.NotVia,
+		HasCompromisedKey: c.Compromised,
 	}))
 	if err != nil {
 		return err

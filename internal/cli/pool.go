@@ -13,7 +13,6 @@ import (
 
 	"authd/api"
 	"authd/internal/cmdenv"
-	"authd/internal/mailvendor"
 )
 
 // poolCmd implements "authd pool".
@@ -40,11 +39,7 @@ immediately and requires no action from customers.
 // poolArgs holds the arguments shared by "authd pool add" and "authd pool set".
 type poolArgs struct {
 	Pool                   string            `arg:"" help:"Pool ID, consisting of a-z, 0-9 and hyphens."`
-	Transports             []string          `placeholder:"NAME,..." help:"Ways to send the pool's mail, in order of preference: smtp for your own mail servers, or the name of a vendor account (default: smtp)."`
-	Bounces                *string           `placeholder:"TRANSPORT" help:"Transport that uses the customers' bounce hosts, and to which --mx belongs (default: the first transport of a new pool)."`
 	Open                   *bool             `negatable:"" help:"Let app tokens choose the pool for any tenant. Otherwise only an admin can place a tenant or a domain in it."`
-	Preset                 string            `placeholder:"VENDOR" help:"Apply a mail vendor's values for SPF, the bounce host's MX records, the algorithm and the emergency wait. Other flags override them. If the pool also has other senders, specify --spf and --mx too."`
-	Region                 string            `with:"preset" placeholder:"REGION" help:"With --preset, the region of your vendor account, such as eu-central-1."`
 	SPF                    []string          `name:"spf" placeholder:"MECHANISM" help:"Replace all SPF mechanisms with these, such as ip4:192.0.2.0/24 or include:amazonses.com."`
 	AddSPF                 []string          `name:"add-spf" placeholder:"MECHANISM" help:"Add these SPF mechanisms."`
 	RemoveSPF              []string          `name:"remove-spf" placeholder:"MECHANISM" help:"Remove these SPF mechanisms."`
@@ -65,7 +60,7 @@ type poolArgs struct {
 	SelectorPattern        *string           `placeholder:"PATTERN" help:"DKIM selector pattern for new domains in CNAME mode, such as mailer{n}, where {n} is the slot number."`
 	BounceLabel            *string           `placeholder:"NAME" help:"Name of the bounce host for new domains in CNAME mode."`
 	TrackingLabel          *string           `placeholder:"NAME" help:"Name of the tracking host for new domains in CNAME mode."`
-	ReplyHost              *string           `placeholder:"HOST" help:"Mail host that receives replies to mail from delegated domains. An empty value selects the hosts in --mx, except those of a mail vendor."`
+	ReplyHost              *string           `placeholder:"HOST" help:"Mail host that receives replies to mail from delegated domains. An empty value selects the hosts in --mx."`
 	CosigningDomain        *string           `placeholder:"DOMAIN" help:"Domain of your own that also signs all of the pool's mail, so that you receive complaints. An empty value disables the additional signature."`
 	FallbackAddress        *string           `placeholder:"ADDRESS" help:"Address from which tenants send while their own is unusable, such as 'via-{tenant}@notify.platform.example'. An empty value defers such mail."`
 	File                   string            `alone:"" placeholder:"FILE" help:"Read the entire pool from this JSON file instead of from flags. Use - for standard input."`
@@ -76,15 +71,13 @@ type poolAddCmd struct{ poolArgs }
 func (poolAddCmd) Help() string {
 	return `The command fails if the pool exists. To change a pool, use "authd pool set".
 
-Supported values of --preset are ` + strings.Join(mailvendor.Names(), " and ") + `. See docs/how-to/vendors.md.
-
 The addresses in a pool's SPF record can send as any of its domains, so a new pool is closed: only
 an admin can place a tenant or a domain in it. To let your application choose it, use --open.
 
 Examples:
 
     authd pool add bulk --rotation-period 720h --algorithm rsa2048,ed25519
-    authd pool add ses --transports ses-eu --preset ses --region eu-central-1 --open
+    authd pool add relayed --spf include:spf.relay.example --open
     authd pool add dedicated --spf ip4:203.0.113.25
     authd pool show bulk -o json | authd pool add bulk2 --file -
 `
@@ -92,21 +85,11 @@ Examples:
 
 func (c *poolAddCmd) Run(s *session) error { return c.save(s, addNew) }
 
-type poolSetCmd struct {
-	poolArgs
-	DryRun bool `help:"Count the domains that would use each transport, without making changes."`
-}
+type poolSetCmd struct{ poolArgs }
 
 func (poolSetCmd) Help() string {
 	return `Changes only the specified settings, for all domains in the pool at once. If the pool has ten or
 more domains, the command asks for confirmation. To revert a change, use "authd audit undo".
-
-Supported values of --preset are ` + strings.Join(mailvendor.Names(), " and ") + `. See docs/how-to/vendors.md.
-
-Each domain sends through the first of --transports that is usable for it, so reordering the list
-changes the vendor or rolls that change back. Link hosts and MX records stay as they are. Removing a
-transport that held private keys starts a planned rotation. Removing a domain's last usable
-transport always asks for confirmation.
 
 Examples:
 
@@ -114,16 +97,10 @@ Examples:
     authd pool set default --add-spf ip4:198.51.100.0/24
     authd pool set default --tracking-cname edge.p-dns.test.
     authd pool set default --caa "letsencrypt.org; accounturi=https://acme-v02.api.letsencrypt.org/acme/acct/1"
-    authd pool set default --transports postmark,smtp --dry-run
 `
 }
 
-func (c *poolSetCmd) Run(s *session) error {
-	if c.DryRun {
-		return c.preview(s)
-	}
-	return c.save(s, setExisting)
-}
+func (c *poolSetCmd) Run(s *session) error { return c.save(s, setExisting) }
 
 // save adds or updates the pool, and prints the result.
 func (c *poolArgs) save(s *session, mode writeMode) error {
@@ -131,14 +108,9 @@ func (c *poolArgs) save(s *session, mode writeMode) error {
 	if err != nil {
 		return err
 	}
-	unusedVendors := s.unusedVendorAccounts(before.Transports)
 	return s.printTableOrJSON(pool, func(w io.Writer) {
 		fmt.Fprintf(w, "pool %s %s\n", c.Pool, mode.pastTense())
-		if c.Preset != "" {
-			printPool(w, &pool)
-		}
 		printPoolWarnings(w, &pool)
-		printUnusedVendors(w, unusedVendors)
 		if oldAlgs, newAlgs := before.DKIM.Algorithms, pool.DKIM.Algorithms; len(oldAlgs) > 0 && !slices.Equal(oldAlgs, newAlgs) {
 			fmt.Fprintf(w, "Delegated domains change to %s. Existing domains in CNAME mode keep their algorithms.\n"+
 				"New customers in CNAME mode add %d DKIM records (previously %d).\n",
@@ -149,7 +121,7 @@ func (c *poolArgs) save(s *session, mode writeMode) error {
 
 // savePool creates or updates the pool from the flags or from --file. It returns the new pool and
 // its previous settings.
-func (c *poolArgs) savePool(s *session, write objectWrite, options ...api.RequestOption) (pool api.Pool, before api.PoolSpec, err error) {
+func (c *poolArgs) savePool(s *session, write objectWrite) (pool api.Pool, before api.PoolSpec, err error) {
 	change := c.applyFlags
 	if c.File != "" {
 		var spec api.PoolSpec
@@ -168,7 +140,7 @@ func (c *poolArgs) savePool(s *session, write objectWrite, options ...api.Reques
 	pool, err = s.api.UpdatePool(s.Ctx, c.Pool, func(p *api.PoolSpec) error {
 		before = *p
 		return change(p)
-	}, append(options, write.precondition())...)
+	}, write.precondition())
 	return pool, before, write.explain(err)
 }
 
@@ -202,14 +174,6 @@ func (s *session) readPoolFile(file string, body *api.PoolSpec) error {
 
 // applyFlags updates p with the flags that the user set, and leaves the other fields unchanged.
 func (c *poolArgs) applyFlags(p *api.PoolSpec) error {
-	if err := c.applyTransportFlags(p); err != nil {
-		return err
-	}
-	if c.Preset != "" {
-		if err := c.applyPreset(p); err != nil {
-			return err
-		}
-	}
 	dropEmpty := func(list []string) []string {
 		return slices.DeleteFunc(slices.Clone(list), func(item string) bool { return item == "" })
 	}
@@ -322,9 +286,9 @@ func (c *poolListCmd) Run(s *session) error {
 		return err
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "POOL", "SPF", "MX", "TRACKING", "ALGORITHMS", "ROTATION PERIOD", "TRANSPORTS", "OPEN")
+		writeRow(w, "POOL", "SPF", "MX", "TRACKING", "ALGORITHMS", "ROTATION PERIOD", "OPEN")
 		for _, p := range items {
-			writeRow(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, formatMXHosts(p.MX), formatTrackingHost(&p.PoolSpec), strings.Join(p.DKIM.Algorithms, " "), p.DKIM.RotationPeriod, strings.Join(p.Transports, ","), yesNo(p.Open))
+			writeRow(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, formatMXHosts(p.MX), formatTrackingHost(&p.PoolSpec), strings.Join(p.DKIM.Algorithms, " "), p.DKIM.RotationPeriod, yesNo(p.Open))
 		}
 	})
 }
@@ -363,8 +327,6 @@ func (c *poolShowCmd) Run(s *session) error {
 
 func printPool(w io.Writer, p *api.Pool) {
 	writeRow(w, "pool", p.ID)
-	writeRow(w, "transports", strings.Join(p.Transports, ", "))
-	writeRow(w, "bounce transport", p.BounceTransport)
 	writeRow(w, "SPF", strings.TrimSpace(strings.Join(p.SPF, " ")+" "+p.SPFAll))
 	writeRow(w, "bounce MX", formatMXHosts(p.MX))
 	writeRow(w, "reply host", p.ReplyHost)
@@ -395,16 +357,8 @@ type poolDeleteCmd struct {
 func (poolDeleteCmd) Help() string { return "    authd pool delete old\n" }
 
 func (c *poolDeleteCmd) Run(s *session) error {
-	pool, err := s.api.GetPool(s.Ctx, c.Pool)
-	if err != nil {
-		return err
-	}
 	if err := s.api.DeletePool(s.Ctx, c.Pool); err != nil {
 		return err
 	}
-	unusedVendors := s.unusedVendorAccounts(pool.Transports)
-	return s.printTableOrJSON(nil, func(w io.Writer) {
-		fmt.Fprintf(w, "pool %s deleted\n", c.Pool)
-		printUnusedVendors(w, unusedVendors)
-	})
+	return s.printLineOrJSON(nil, "pool %s deleted", c.Pool)
 }

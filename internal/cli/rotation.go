@@ -219,11 +219,7 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 		writeRow(w, "Mail at risk", r.MailAtRisk)
 		writeRow(w, "Signers on old key", formatSignersOnOldKey(r))
 	}
-	eta := formatTime(r.EstimatedCompletionAt)
-	if r.SlowestVendor != "" {
-		eta += ", when mail vendor " + r.SlowestVendor + " has all new keys"
-	}
-	writeRow(w, "ETA", eta)
+	writeRow(w, "ETA", formatTime(r.EstimatedCompletionAt))
 }
 
 // formatSignersOnOldKey lists the signers that are known to still use an old key.

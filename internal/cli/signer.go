@@ -1,31 +1,22 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
 	"authd/api"
-	"authd/internal/mailvendor"
 )
 
 // signerCmd implements "authd signer".
 type signerCmd struct {
 	clientFlags
 
-	List         signerListCmd         `cmd:"" help:"List mail servers and mail vendors with their synchronization status."`
-	LiftKeyLimit signerLiftKeyLimitCmd `cmd:"" help:"Allow a mail vendor to publish an unusually large number of new keys."`
-	Delete       signerDeleteCmd       `cmd:"" help:"Remove a mail vendor whose account is closed."`
+	List signerListCmd `cmd:"" help:"List mail servers with their synchronization status."`
 }
 
-func (signerCmd) Help() string {
-	return `    authd signer list
-    authd signer delete ses-eu-west-1
-`
-}
+func (signerCmd) Help() string { return "    authd signer list\n" }
 
 type signerListCmd struct {
 	TokenID string `placeholder:"ID" help:"Show the signatures that the nodes made for this token (see \"authd token add --key-location\")."`
@@ -36,10 +27,6 @@ func (signerListCmd) Help() string {
 
 SYNCED is the time up to which the server has received all changes to active keys. "on demand"
 means that it fetches each key when needed instead of following changes.
-
-Mail vendors such as Amazon SES are listed separately, with the number of domains that are ready,
-waiting, or in need of attention. ALL READY is the time at which the last waiting domain is expected
-to be ready.
 
 If a token was stolen, --token-id shows how many signatures the nodes made for it, by domain. A message
 has one signature per algorithm, usually two. Rotate the keys of any domain with an unexpected
@@ -58,18 +45,7 @@ func (c *signerListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	var vendors []string
-	for _, v := range list.Vendors {
-		vendors = append(vendors, v.Name)
-	}
-	issues, err := s.formatVendorIssues(vendors)
-	if err != nil {
-		return err
-	}
-	return s.printTableOrJSON(list, func(w io.Writer) {
-		printSigners(w, list)
-		fmt.Fprint(w, issues)
-	})
+	return s.printTableOrJSON(list, func(w io.Writer) { printSigners(w, list) })
 }
 
 // printSignatureCounts prints how many signatures the nodes made for a token, by domain.
@@ -115,107 +91,4 @@ func printSigners(w io.Writer, list api.SignerList) {
 	if len(list.UnreachableNodes) > 0 {
 		fmt.Fprintf(w, "The list may be out of date: %s did not respond.\n", strings.Join(list.UnreachableNodes, ", "))
 	}
-	if len(list.Vendors) == 0 {
-		return
-	}
-	fmt.Fprintln(w)
-	writeRow(w, "MAIL VENDOR", "READY", "WAITING", "FAILED", "LAST REPORT", "ALL READY")
-	for _, v := range list.Vendors {
-		readyAt := "now"
-		switch {
-		case v.ConnectorUnreachable || v.AccountStatus.Problem != "":
-			readyAt = "unknown"
-		case v.Queue != nil:
-			readyAt = formatTime(&v.Queue.ExpectedDoneAt)
-		}
-		writeRow(w, v.Name, v.ReadyDomains, v.WaitingDomains, v.FailedDomains, formatTime(&v.LastReportedAt), readyAt)
-	}
-}
-
-// formatVendorIssues returns the current issues of the named vendor accounts as lines of text, or
-// "" if there are none.
-func (s *session) formatVendorIssues(vendors []string) (string, error) {
-	list, err := s.api.ListIssues(s.Ctx)
-	var text strings.Builder
-	printIssues(&text, "Issues:", slices.DeleteFunc(list.Items, func(issue api.Issue) bool { return !slices.Contains(vendors, issue.Subject) }))
-	return text.String(), err
-}
-
-type signerLiftKeyLimitCmd struct {
-	Name   string `arg:"" help:"Mail vendor name, as shown by \"authd signer list\"."`
-	Reason string `help:"Reason to record in the audit log."`
-}
-
-func (signerLiftKeyLimitCmd) Help() string {
-	return `Vendors such as Postmark sign with their own keys, which the connector publishes through authd. An
-attacker with the connector's token could publish a key for every customer, so an unusually large
-number of new keys requires your approval. Approve them if you expect them, for example after an
-import or during a vendor migration. The approval lasts one day.
-
-    authd signer lift-key-limit postmark
-`
-}
-
-func (c *signerLiftKeyLimitCmd) Run(s *session) error {
-	if err := s.api.LiftVendorKeyLimit(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
-		return err
-	}
-	return s.printLineOrJSON(nil, "mail vendor %s may publish any number of new keys for one day", c.Name)
-}
-
-type signerDeleteCmd struct {
-	Name   string `arg:"" help:"Mail vendor name, as shown by \"authd signer list\"."`
-	Reason string `help:"Reason to record in the audit log."`
-}
-
-func (signerDeleteCmd) Help() string {
-	return `A mail vendor stores its keys permanently, so authd does not revoke an old key that a vendor still
-holds, except in an emergency. Use this command if the account is closed or its connector will never
-run again. Stop the connector first, or its next report will register the vendor again.
-
-For vendors that sign with their own keys, such as Postmark, this also removes those keys from your
-customers' domains, and mail that the vendor sent no longer verifies. Wait one week after the last
-message.
-
-    authd signer delete ses-eu-west-1
-`
-}
-
-func (c *signerDeleteCmd) Run(s *session) error {
-	list, err := s.api.ListSigners(s.Ctx)
-	if err != nil {
-		return err
-	}
-	if slices.ContainsFunc(list.Vendors, func(v api.VendorAccountSummary) bool {
-		return v.Name == c.Name && mailvendor.HasOwnKeys(v.AccountStatus.Kind)
-	}) {
-		count, err := s.removeVendorRecords(c.Name, cmp.Or(c.Reason, "mail vendor "+c.Name+" was deleted"))
-		if err != nil {
-			return err
-		}
-		fmt.Fprintf(s.Stderr, "deleted the records of %s from %s\n", c.Name, pluralize(count, "domain"))
-	}
-	if err := s.api.DeleteVendor(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
-		return err
-	}
-	return s.printLineOrJSON(nil, "mail vendor %s deleted: it no longer delays the revocation of old keys", c.Name)
-}
-
-// removeVendorRecords removes the records of a vendor that signs with its own keys from all
-// domains. It returns the number of domains changed.
-func (s *session) removeVendorRecords(vendor, reason string) (count int, err error) {
-	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{}) {
-		if err != nil {
-			return count, err
-		}
-		hasKey := slices.ContainsFunc(d.ExternalKeys, func(k api.ExternalKey) bool { return k.Transport == vendor })
-		if !hasKey && !slices.ContainsFunc(d.Vendors, func(v api.DomainVendorStatus) bool { return v.Name == vendor }) {
-			continue
-		}
-		if err := s.api.DeleteVendorRecords(s.Ctx, vendor, d.ID, api.WithReason(reason)); err != nil {
-			return count, err
-		}
-		count++
-	}
-	return count, nil
 }

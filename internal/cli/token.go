@@ -29,14 +29,13 @@ func (tokenCmd) Help() string {
 }
 
 type tokenAddCmd struct {
-	Scope          string   `required:"" help:"Scope of the token: admin, app, tenant:<id>, support, signer, vendor:postmark, read, backup, tls_proxy or metrics."`
+	Scope          string   `required:"" help:"Scope of the token: admin, app, tenant:<id>, support, signer, read, backup, tls_proxy or metrics."`
 	AllowedSubnets []string `placeholder:"PREFIX" help:"Accept the token only from these networks, in CIDR notation."`
 	Expires        string   `placeholder:"DURATION" help:"Lifetime, such as 720h, or never (default: 2160h for the admin scope, otherwise never)."`
 	Note           string   `help:"Description of the token's purpose."`
 
 	Tenant                 *string  `placeholder:"ID" help:"With the signer scope, restrict the token to this tenant's keys."`
 	Pools                  []string `placeholder:"ID,..." help:"With the signer scope, restrict the token to the keys of domains in these pools."`
-	Transport              *string  `placeholder:"NAME" help:"With the signer or vendor:postmark scope, restrict the token to the pools that list this transport: smtp, or the name of a vendor account."`
 	EnforcesFrom           bool     `help:"With the signer scope, declare that the mail servers restrict each tenant to the From: domains that authd lists for it."`
 	KeyLocation            string   `placeholder:"nodes" enum:"nodes," default:"" help:"With the signer scope, set to nodes to keep private keys on the nodes, which then sign for the mail servers."`
 	MaxSignaturesPerMinute uint32   `placeholder:"N" help:"With --key-location nodes, the maximum number of signatures per minute on each node. A message needs one signature per algorithm."`
@@ -50,8 +49,8 @@ To prevent one tenant's mail from being signed with another tenant's key, authd 
 sender. Restrict the mail server's token to one tenant, name the tenant in each request, or declare
 with --enforces-from that the mail server enforces this itself.
 
-A token that is restricted with --tenant, --pools or --transport cannot use imported keys, because
-other domains may share them.
+A token that is restricted with --tenant or --pools cannot use imported keys, because other domains
+may share them.
 
 Examples:
 
@@ -59,7 +58,6 @@ Examples:
     authd token add --scope signer --enforces-from --allowed-subnets 192.0.2.0/24 --note "mail servers"
     authd token add --scope signer --enforces-from --key-location nodes --save signer.token
     authd token add --scope signer --tenant acme --pools bulk
-    authd token add --scope vendor:postmark --transport postmark --save postmark.token
     authd token add --scope tenant:acme --expires 720h
     authd token add --scope support --note Ada
     authd token add --scope backup --save backup.token
@@ -76,12 +74,6 @@ func (c *tokenAddCmd) Run(s *session) error {
 			return cmdenv.Usagef("--tenant is empty: specify a tenant, or omit the flag to allow all tenants")
 		}
 		body.Tenant = *c.Tenant
-	}
-	if c.Transport != nil {
-		if *c.Transport == "" {
-			return cmdenv.Usagef("--transport is empty: specify a transport, or omit the flag to allow all pools")
-		}
-		body.Transport = *c.Transport
 	}
 	if c.Pools != nil && len(c.Pools) == 0 {
 		return cmdenv.Usagef("--pools is empty: specify a pool, or omit the flag to allow all pools")
@@ -165,7 +157,7 @@ func (tokenRevokeCmd) Help() string {
 
 With --compromised, authd also replaces every key that the token could use, and removes every record
 and external key that it could publish, regardless of who added them. The output lists the grants
-that you, a customer or a vendor must revoke manually. For an admin token, records and external keys
+that you or a customer must revoke manually. For an admin token, records and external keys
 are kept for you to review. You can also use --compromised on a token that is already revoked.
 
     authd token revoke 3f9a0c12

@@ -121,17 +121,6 @@ func recordBadge(r *api.Record) badge {
 	return badge{"wait", "Unknown"}
 }
 
-// vendorBadge returns the badge for a domain's state at a mail vendor.
-func vendorBadge(state api.VendorState) badge {
-	switch state {
-	case api.VendorReady:
-		return badge{"good", "Ready"}
-	case api.VendorWaiting:
-		return badge{"wait", "Waiting"}
-	}
-	return badge{"bad", "Failed"}
-}
-
 // keyBadge returns the badge for a key stage.
 func keyBadge(stage api.KeyStage) badge {
 	switch stage {

@@ -17,7 +17,6 @@ var templateFuncs = template.FuncMap{
 	"number":        i18n.FormatNumber,
 	"sentence":      i18n.ToSentence,
 	"trimDot":       trimTrailingDot,
-	"vendorBadge":   vendorBadge,
 	"fitsOnOneLine": fitsOnOneLine,
 }
 

@@ -22,7 +22,6 @@ type overviewPage struct {
 	Rotations        []rotationRow
 	NumRunning       int
 	Nodes            []nodeRow
-	Vendors          []vendorRow
 	Leader           string
 	LowUrgencyIssues []string             // messages of the issues with urgency "later"
 	FirstSteps       *gettingStartedGuide // set only while the platform has no domains
@@ -81,21 +80,6 @@ func (req *request) serveOverview() error {
 			p.Nodes = append(p.Nodes, row)
 		}
 		p.Todo = append(p.Todo, req.issueAttentionItems(issues)...)
-		signers, err := req.ListSigners(req.ctx)
-		if err != nil {
-			return err
-		}
-		for _, vendor := range signers.Vendors {
-			row := vendorRow{VendorAccountSummary: vendor}
-			row.Badge = badge{"good", "Healthy"}
-			row.Message = "The connector is reporting, and the vendor accepts keys."
-			if vendor.FailedDomains > 0 {
-				row.Badge = badge{"warn", "Domains failing"}
-				row.Message = i18n.FormatCount(vendor.FailedDomains, "domain") + " cannot send through this vendor. See each domain’s page for the cause."
-			}
-			row.Badge, row.Message = issueBadgeAndMessage(issues, vendor.Name, row.Badge, row.Message)
-			p.Vendors = append(p.Vendors, row)
-		}
 	}
 	rotations, err := collectUpTo(req.ListRotations(req.ctx), 100)
 	if err != nil {
@@ -148,13 +132,6 @@ func overviewHeadline(domains api.DomainCounts, others int) (title, text string)
 		text += " " + i18n.FormatCount(n, "domain") + ifElse(n == 1, " has", " have") + " been pending for over a week."
 	}
 	return title, text
-}
-
-// A vendorRow is the table row for an account at a mail vendor.
-type vendorRow struct {
-	api.VendorAccountSummary
-	Badge   badge
-	Message string
 }
 
 // domainAttentionItem returns the item that describes the problem of d and offers an action.

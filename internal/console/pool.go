@@ -65,8 +65,7 @@ func poolDNSSettingRows(p *api.Pool) []settingRow {
 	return []settingRow{
 		{Name: "SPF", Values: append(append([]string{}, p.SPF...), p.SPFAll)},
 		{Name: "Bounce MX", Values: hosts, Fallback: "None, so bounces are not received"},
-		{Name: "Bounce transport", Values: nonEmpty(p.BounceTransport)},
-		{Name: "Reply host (delegated domains)", Values: nonEmpty(p.ReplyHost), Fallback: ifElse(p.BounceTransport == api.TransportSMTP, "Same as the bounce MX", "None, so replies are lost. Set one with authd pool set --reply-host")},
+		{Name: "Reply host (delegated domains)", Values: nonEmpty(p.ReplyHost), Fallback: "Same as the bounce MX"},
 		{Name: "Tracking host", Values: trackingHosts, Fallback: "None"},
 		{Name: "Allowed CAs (CAA)", Values: p.CAA, Fallback: "Any CA that the customer’s DNS allows"},
 		{Name: "DMARC policy", Values: nonEmpty(p.DMARCPolicy), Fallback: "None. The parent domain’s policy applies"},
@@ -77,7 +76,6 @@ func poolDNSSettingRows(p *api.Pool) []settingRow {
 // which keys.
 func poolSigningSettingRows(p *api.Pool) []settingRow {
 	return []settingRow{
-		{Name: "Transports", Values: p.Transports, Note: "In order of preference. smtp stands for your own mail servers"},
 		{Name: "DKIM keys", Values: p.DKIM.Algorithms, Note: "Rotated every " + webui.FormatDuration(parseDurationOrZero(p.DKIM.RotationPeriod))},
 		{Name: "Compromised keys", Fallback: "Revoked once all mail servers have the new key, or after " + webui.FormatDuration(parseDurationOrZero(p.DKIM.EmergencyRevokeTimeout)) + " at the latest"},
 		{Name: "Fallback address", Values: nonEmpty(p.FallbackAddress), Fallback: "None"},

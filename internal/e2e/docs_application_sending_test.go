@@ -66,7 +66,7 @@ func TestDocumentedApplicationSends(t *testing.T) {
 	// The last node answers without a quorum. The address is new, so no answer is cached.
 	s.mustRun("kill -9 $(cat authd-dev/node-1/pid) $(cat authd-dev/node-2/pid)")
 	for _, app := range s.apps {
-		if got := app.sendMail("acme", "a/b+c?@acme.example", func(_ api.Transport, sender api.Sender) bool {
+		if got := app.sendMail("acme", "a/b+c?@acme.example", func(sender api.Sender) bool {
 			return *sender.From == "a/b+c?@acme.example"
 		}); got != "sent" {
 			t.Errorf("%s: sendMail with one node left = %q, want sent", app.language, got)
@@ -116,11 +116,11 @@ func (s *sendingSession) checkSeededTenants() {
 			s.Fatalf("%s names no tenant for %s", apiDocPath, action)
 		}
 		for _, app := range s.apps {
-			got := app.sendMail(row[1], row[2], func(transport api.Transport, sender api.Sender) bool {
+			got := app.sendMail(row[1], row[2], func(sender api.Sender) bool {
 				if sender.Action == api.ActionFallback && !strings.HasPrefix(*sender.DisplayName, "Jane & Joe via ") {
 					s.Errorf("%s: display name = %q, want the author's", app.language, *sender.DisplayName)
 				}
-				return sender.Action == action && s.deliver(transport, sender)
+				return sender.Action == action && s.deliver(sender)
 			})
 			if got != want {
 				s.Errorf("%s: sendMail(%q, %q) = %q, want %q by the action %s", app.language, row[1], row[2], got, want, action)
@@ -163,13 +163,13 @@ func (s *sendingSession) checkHosts(m deliveredMessage, spf, mx, linkAddr string
 			s.Errorf("%s %s = %q, %v, want one record with %s", *host, dns.Type(qtype), got, err, want)
 		}
 	}
-	check(m.sender.Transports[0].ReturnPathDomain, dns.TypeTXT, spf)
-	check(m.sender.Transports[0].ReturnPathDomain, dns.TypeMX, mx)
+	check(m.sender.ReturnPathDomain, dns.TypeTXT, spf)
+	check(m.sender.ReturnPathDomain, dns.TypeMX, mx)
 	check(m.sender.TrackingDomain, dns.TypeA, linkAddr)
 }
 
 // deliver is a [deliverFunc] that verifies and records each accepted message.
-func (s *sendingSession) deliver(_ api.Transport, sender api.Sender) bool {
+func (s *sendingSession) deliver(sender api.Sender) bool {
 	text := fmt.Appendf(nil, "From: %s\r\nTo: somebody@receiver.example\r\nSubject: News\r\n\r\nGood news!\r\n", *sender.From)
 	signed, err := s.sign(*sender.SigningDomain, text)
 	if err != nil {

@@ -35,8 +35,8 @@ type docApplication struct {
 	out           *json.Decoder
 }
 
-// A deliverFunc passes a message to a transport, and reports whether the transport accepted it.
-type deliverFunc func(api.Transport, api.Sender) bool
+// A deliverFunc passes a message to a mail server, and reports whether the server accepted it.
+type deliverFunc func(api.Sender) bool
 
 // startDocApplication starts the application. The nodes argument is a comma-separated list of URLs.
 func startDocApplication(t *testing.T, language, nodes, token string) *docApplication {
@@ -83,9 +83,8 @@ func (a *docApplication) call(function string, deliver deliverFunc, args ...stri
 	var input any = map[string]any{"Function": function, "Args": args, "Now": a.now, "TimeoutFactor": a.timeoutFactor}
 	for {
 		var output struct {
-			Result    string
-			Transport api.Transport
-			Sender    *api.Sender
+			Result string
+			Sender *api.Sender
 		}
 		err := a.in.Encode(input)
 		if err == nil {
@@ -97,7 +96,7 @@ func (a *docApplication) call(function string, deliver deliverFunc, args ...stri
 		if output.Sender == nil {
 			return output.Result
 		}
-		input = deliver(output.Transport, *output.Sender)
+		input = deliver(*output.Sender)
 	}
 }
 
@@ -141,7 +140,7 @@ func (c *scriptedCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		w.Header().Set("Cache-Control", "private, max-age=20, stale-if-error=86400")
 		w.Header().Set("Age", age)
-		fmt.Fprintf(w, `{"action": %q, "transports": [{"name": "smtp"}]}`, kind)
+		fmt.Fprintf(w, `{"action": %q}`, kind)
 	}
 }
 
@@ -175,7 +174,7 @@ func TestDocumentedApplicationCaches(t *testing.T) {
 		{"no quorum for days", 0, "send 200000", "down", "sent", 2},
 		{"recovery", 0, "send 0", "down", "sent", 1},
 	}
-	accept := func(api.Transport, api.Sender) bool { return true }
+	accept := func(api.Sender) bool { return true }
 	for _, language := range docLanguages {
 		t.Run(language, func(t *testing.T) {
 			cluster := new(scriptedCluster)
@@ -191,8 +190,8 @@ func TestDocumentedApplicationCaches(t *testing.T) {
 					t.Errorf("%s: sendMail = %q after %d requests, want %q after %d", step.name, got, requests, step.want, step.wantRequests)
 				}
 			}
-			if got := app.sendMail("acme", "help@acme.example", func(api.Transport, api.Sender) bool { return false }); got != "deferred" {
-				t.Errorf("sendMail when all transports refuse = %q, want deferred", got)
+			if got := app.sendMail("acme", "help@acme.example", func(api.Sender) bool { return false }); got != "deferred" {
+				t.Errorf("sendMail when the mail server refuses = %q, want deferred", got)
 			}
 			if got := app.sendMail("other", "help@acme.example", accept); got != "deferred" {
 				t.Errorf("sendMail with only another tenant's answer cached = %q, want deferred", got)

@@ -33,8 +33,6 @@ const (
 	// RequestTimeout limits a request to one node. Mail servers wait about five seconds for a key,
 	// so two nodes may hang.
 	RequestTimeout = 2 * time.Second
-	// publishTimeout limits a request that waits until all nodes have applied a change.
-	publishTimeout = 30 * time.Second
 	// unreachableBackoff is how long callers skip the nodes after none of them answered.
 	unreachableBackoff = time.Second
 )
@@ -127,15 +125,6 @@ const MaxUsageReportItems = 1000
 func (n *FailoverClient) ReportKeyUsage(ctx context.Context, in api.KeyUsageReport) error {
 	_, err := CallWithFailover(ctx, n, RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyUsageResponse, error) {
 		return c.ReportKeyUsage(ctx, in)
-	})
-	return err
-}
-
-// PublishVendorRecords asks the cluster to publish the records that a mail vendor wants for a
-// domain.
-func (n *FailoverClient) PublishVendorRecords(ctx context.Context, domain string, in api.VendorRecords, options ...api.RequestOption) error {
-	_, err := CallWithFailover(ctx, n, publishTimeout, func(ctx context.Context, c *api.Client) (struct{}, error) {
-		return struct{}{}, c.PutVendorRecords(ctx, domain, in, options...)
 	})
 	return err
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"math/bits"
-	"slices"
 	"time"
 
 	"authd/cluster/keyusage"
@@ -139,41 +138,20 @@ func (c *dnsChecker) fetchSendingDomains(now time.Time) {
 		ctx, cancel := context.WithTimeout(c.term.ctx, sendingDomainsQueryTimeout)
 		defer cancel()
 		since := now.Unix() - sendingDomainWindowSeconds
-		ids := c.sendingDomains(ctx, shard, shard+1, since)
+		ids := c.term.KeyUsage.DomainsWithKeyFetches(ctx, shard, shard+1, since)
 		if isFirst {
 			if first := hourlyScanShardAt(now.Add(-newLeaderScanOverlap)); first <= shard {
-				c.scheduleRechecks(c.sendingDomains(ctx, first, shard, since))
+				c.scheduleRechecks(c.term.KeyUsage.DomainsWithKeyFetches(ctx, first, shard, since))
 			} else {
 				// The range wraps around at the full hour.
-				c.scheduleRechecks(c.sendingDomains(ctx, first, keyusage.NumShards, since))
-				c.scheduleRechecks(c.sendingDomains(ctx, 0, shard, since))
+				c.scheduleRechecks(c.term.KeyUsage.DomainsWithKeyFetches(ctx, first, keyusage.NumShards, since))
+				c.scheduleRechecks(c.term.KeyUsage.DomainsWithKeyFetches(ctx, 0, shard, since))
 			}
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.uncheckedSendingDomains = ids
 	})
-}
-
-// sendingDomains returns the domains in the shards [first, end) whose keys were fetched after since,
-// or that are ready at a mail vendor. A vendor keeps signing while its connector is down.
-func (c *dnsChecker) sendingDomains(ctx context.Context, first, end int, since int64) []state.ID {
-	ids := c.term.KeyUsage.DomainsWithKeyFetches(ctx, first, end, since)
-	st := c.term.Node.State()
-	if len(slices.Collect(st.Vendors())) == 0 {
-		return ids
-	}
-	isReady := func(s state.VendorDomainStatus) bool { return s.State == state.VendorReady }
-	for d := range st.Domains(state.ID{0: byte(first * 256 / keyusage.NumShards)}) {
-		if int(d.ID[0])*keyusage.NumShards/256 >= end {
-			break
-		}
-		if slices.ContainsFunc(d.Vendors, isReady) {
-			ids = append(ids, d.ID)
-		}
-	}
-	slices.SortFunc(ids, func(a, b state.ID) int { return slices.Compare(a[:], b[:]) })
-	return slices.Compact(ids)
 }
 
 // hourlyScanShardAt returns the ID shard that the hourly scan has reached at time now.

@@ -133,16 +133,16 @@ tests:
     interval: 30s
     input_series:
       - {series: 'authd_issue{instance="a",code="zone_unresolvable",subject="p-dns.test",urgency="now",remedy="Look."}', values: '_x4 1 _x95'}
-      - {series: 'authd_issue{instance="a",code="vendor_account_problem",subject="ses",urgency="now",remedy="Ask."}', values: '_x10 1x20 stale'}
-      - {series: 'authd_issue{instance="b",code="vendor_account_problem",subject="ses",urgency="now",remedy="Ask."}', values: '_x34 1x60'}
+      - {series: 'authd_issue{instance="a",code="mail_server_uses_revoked_keys",subject="mx1",urgency="now",remedy="Ask."}', values: '_x10 1x20 stale'}
+      - {series: 'authd_issue{instance="b",code="mail_server_uses_revoked_keys",subject="mx1",urgency="now",remedy="Ask."}', values: '_x34 1x60'}
       - {series: 'authd_issue{instance="a",code="node_unreachable",subject="node-3",urgency="soon",remedy="Start it."}', values: '1x200'}
     alert_rule_test:
       - {eval_time: 8m, alertname: AuthdCriticalIssue, exp_alerts: []}
       - eval_time: 17m
         alertname: AuthdCriticalIssue
         exp_alerts:
-          - exp_labels: {severity: critical, code: vendor_account_problem, subject: ses, remedy: Ask.}
-            exp_annotations: {summary: "mail is failing, or will fail within a day: vendor_account_problem ses. Ask.", runbook: Issues and alerts}
+          - exp_labels: {severity: critical, code: mail_server_uses_revoked_keys, subject: mx1, remedy: Ask.}
+            exp_annotations: {summary: "mail is failing, or will fail within a day: mail_server_uses_revoked_keys mx1. Ask.", runbook: Issues and alerts}
       - {eval_time: 50m, alertname: AuthdWarningIssue, exp_alerts: []}
       - eval_time: 70m
         alertname: AuthdWarningIssue

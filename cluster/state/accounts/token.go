@@ -3,7 +3,6 @@ package accounts
 import (
 	"cmp"
 	"iter"
-	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -24,7 +23,6 @@ const (
 	ScopeEdgeCertificates Scope = "tls_proxy" // only queries which names web servers may get certificates for
 	ScopeMetrics          Scope = "metrics"   // only reads the nodes' metrics
 	ScopeSupport          Scope = "support"   // reads everything, runs DNS checks and creates setup links
-	ScopeVendor           Scope = "vendor"    // publishes one mail vendor's records, but reads no private keys
 )
 
 // An AccessToken is an API credential. Only a hash of its secret is stored.
@@ -39,7 +37,6 @@ type AccessToken struct {
 	// Tenant limits a signer token to the domains of one tenant. If it is empty, there is no limit.
 	Tenant string `cbor:"8,keyasint,omitempty"`
 	// Pools limits a signer token to the domains in these pools. If it is empty, there is no limit.
-	// If Transport is set, it holds the pools that list the transport, and an empty list allows none.
 	Pools []string `cbor:"9,keyasint,omitempty"`
 	// SignerEnforcesFromDomains records the operator's assurance that the mail servers with this
 	// token restrict each tenant to the From: domains that authd lists for it.
@@ -50,14 +47,6 @@ type AccessToken struct {
 	// MaxSignaturesPerMinute limits remote signing for this token on each node. Zero means no
 	// limit.
 	MaxSignaturesPerMinute uint32 `cbor:"12,keyasint,omitempty"`
-	// Vendor is the mail vendor, such as postmark, whose records a token with ScopeVendor
-	// publishes.
-	Vendor string `cbor:"13,keyasint,omitempty"`
-	// Transport limits a signer or vendor token to the pools that list this transport. The state
-	// machine keeps Pools up to date.
-	Transport string `cbor:"14,keyasint,omitempty"`
-	// FormerPools maps each pool that has dropped Transport to the Unix time at which it last did.
-	FormerPools map[string]int64 `cbor:"15,keyasint,omitempty"`
 }
 
 // Token returns the access token with the given ID.
@@ -107,14 +96,6 @@ func (a *Accounts) dropToken(t *AccessToken) {
 	a.checksum -= t.checksum()
 }
 
-// ScopeString returns the scope of t as users write it, such as "vendor:postmark".
-func (t *AccessToken) ScopeString() string {
-	if t.Vendor != "" {
-		return string(t.Scope) + ":" + t.Vendor
-	}
-	return string(t.Scope)
-}
-
 func (t *AccessToken) checksum() apply.Checksum { return apply.HashObject(apply.SeedAccessToken, t) }
 
 // AddAccessToken validates and stores an access token. Adding the same token again changes nothing.
@@ -125,9 +106,6 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	}
 	if r := a.checkScope(t.Scope); r != nil {
 		return false, r
-	}
-	if (t.Scope == ScopeVendor) != (t.Vendor != "") || t.Scope == ScopeVendor && t.Transport == "" {
-		return false, apply.Invalid("scope", "scope %s: a vendor token requires a mail vendor and a transport, and other tokens cannot have a vendor", apply.Quote(string(t.Scope)))
 	}
 	if r := apply.CheckDisplayText("note", t.Note); r != nil {
 		return false, r
@@ -166,11 +144,11 @@ const tenantScopePrefix = "tenant:"
 // checkScope rejects unknown scopes, and tenant scopes whose tenant does not exist.
 func (a *Accounts) checkScope(s Scope) *apply.Rejection {
 	switch s {
-	case ScopeAdmin, ScopeApp, ScopeSupport, ScopeSigner, ScopeRead, ScopeBackup, ScopeEdgeCertificates, ScopeMetrics, ScopeVendor:
+	case ScopeAdmin, ScopeApp, ScopeSupport, ScopeSigner, ScopeRead, ScopeBackup, ScopeEdgeCertificates, ScopeMetrics:
 		return nil
 	}
 	if !strings.HasPrefix(string(s), tenantScopePrefix) {
-		return apply.Invalid("scope", "unknown scope %s: use admin, app, support, signer, read, backup, tls_proxy, metrics, vendor or tenant:ID", apply.Quote(string(s)))
+		return apply.Invalid("scope", "unknown scope %s: use admin, app, support, signer, read, backup, tls_proxy, metrics or tenant:ID", apply.Quote(string(s)))
 	}
 	if _, ok := a.tenants.Get(s.Tenant()); !ok {
 		return apply.Invalid("scope", "%s: no tenant %s", apply.Quote(string(s)), apply.Quote(s.Tenant()))
@@ -232,52 +210,13 @@ func (a *Accounts) RevokedTokens() []AccessToken { return a.revokedTokens }
 // IdentityAndRights returns the fields of t that identify it and decide which grants it could
 // reach.
 func (t *AccessToken) IdentityAndRights() AccessToken {
-	return AccessToken{ID: t.ID, Scope: t.Scope, CreatedAt: t.CreatedAt, Tenant: t.Tenant, Pools: t.Pools, Vendor: t.Vendor, Transport: t.Transport, FormerPools: t.FormerPools}
-}
-
-// WithFormerPools returns t with the rights that it had at any moment since the given Unix time.
-func (t *AccessToken) WithFormerPools(since int64) *AccessToken {
-	if len(t.FormerPools) == 0 {
-		return t
-	}
-	wider := *t
-	wider.Pools = slices.Clone(t.Pools)
-	for _, pool := range slices.Sorted(maps.Keys(t.FormerPools)) {
-		if t.FormerPools[pool] >= since {
-			wider.Pools = append(wider.Pools, pool)
-		}
-	}
-	return &wider
-}
-
-// SetPoolTransports updates the tokens that name a transport, after the transports of a pool
-// changed at the Unix time now.
-func (a *Accounts) SetPoolTransports(pool string, transports []string, now int64) {
-	var stale []*AccessToken
-	for t := range a.Tokens() {
-		if t.Transport != "" && slices.Contains(transports, t.Transport) != slices.Contains(t.Pools, pool) {
-			stale = append(stale, t)
-		}
-	}
-	for _, old := range stale {
-		next := *old
-		if i, found := slices.BinarySearch(old.Pools, pool); found {
-			next.Pools = slices.Concat(old.Pools[:i], old.Pools[i+1:])
-			next.FormerPools = map[string]int64{}
-			maps.Copy(next.FormerPools, old.FormerPools)
-			next.FormerPools[pool] = now
-		} else {
-			next.Pools = slices.Insert(slices.Clone(old.Pools), i, pool)
-		}
-		a.dropToken(old)
-		a.storeToken(&next)
-	}
+	return AccessToken{ID: t.ID, Scope: t.Scope, CreatedAt: t.CreatedAt, Tenant: t.Tenant, Pools: t.Pools}
 }
 
 func emitTokenEvent(w apply.Writer, eventType string, t *AccessToken) {
 	data := apply.NewEventData()
 	data.AddString("id", t.ID)
-	data.AddString("scope", t.ScopeString())
+	data.AddString("scope", string(t.Scope))
 	data.AddList("allowed_subnets", len(t.AllowedSubnets), func(i int) { data.WriteQuoted(t.AllowedSubnets[i].String()) })
 	data.AddTime("expires_at", t.ExpiresAt)
 	data.AddString("note", t.Note)

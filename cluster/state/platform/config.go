@@ -45,8 +45,6 @@ type Config struct {
 // of their changes.
 type Writer interface {
 	apply.Writer
-	// HoldsPrivateKeys reports whether a transport may have received the private keys of its pools.
-	HoldsPrivateKeys(transport string) bool
 	// Secrets returns the store that holds the secondaries' TSIG keys.
 	Secrets() *nodes.Nodes
 	// IsDomainID reports whether label has the syntax of a domain ID.

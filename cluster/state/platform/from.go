@@ -23,14 +23,10 @@ func FromDomainOfDelegation(delegated zone.Name) zone.Name {
 }
 
 // DomainToSetUpFor returns the name that a customer must set up in the given mode to send mail as
-// the domain from, whose registered domain is registered. If exactFrom is set, the pool's
-// transports reject mail from a parent of the domain.
-func DomainToSetUpFor(from, registered zone.Name, mode zone.Mode, exactFrom bool) (zone.Name, *apply.Rejection) {
+// the domain from, whose registered domain is registered.
+func DomainToSetUpFor(from, registered zone.Name, mode zone.Mode) (zone.Name, *apply.Rejection) {
 	if mode == zone.ModeCNAME || from != registered {
 		return from, nil
-	}
-	if exactFrom {
-		return "", apply.Invalid("mode", "the pool's mail vendor rejects mail from %s if the customer delegates only a subdomain: use CNAME mode", from.Host())
 	}
 	name, err := from.Child(delegatedSubdomainLabel)
 	if err != nil {

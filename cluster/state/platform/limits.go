@@ -20,7 +20,4 @@ const (
 	// maxCAAIssuers limits the CAs of a pool, and maxCAAIssuerLen the length of each entry.
 	maxCAAIssuers   = 8
 	maxCAAIssuerLen = 255
-	// maxTransports limits the transports of a pool, and maxTransportNameLen the length of each.
-	maxTransports       = 8
-	maxTransportNameLen = 64
 )

@@ -21,9 +21,6 @@ type Pool struct {
 	ID       string `cbor:"2,keyasint"`
 	Serial   uint32 `cbor:"3,keyasint"`
 	PoolSpec `cbor:"4,keyasint"`
-	// KeyHolderRemovedAt is when a transport that held private keys last left the pool, in Unix
-	// seconds, or 0. Keys that signed by then are replaced.
-	KeyHolderRemovedAt int64 `cbor:"5,keyasint,omitempty"`
 
 	answers         *zone.Pool
 	numDomains      int // number of domains
@@ -87,9 +84,6 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 	}
 	old, exists := cfg.pools.Get(c.ID)
 	if exists {
-		if r := checkConcurrentTransports(old, c); r != nil {
-			return false, r
-		}
 		c.Spec = apply.ThreeWayMerge(old.PoolSpec, c.MergeBase, c.Spec)
 	}
 	spec, r := c.Spec.normalize(exists && old.numCNAMEDomains > 0)
@@ -102,10 +96,6 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 	if r := cfg.checkFallbackIsUnambiguous(c.ID, spec.Fallback); r != nil {
 		return false, r
 	}
-	needsRSA := func(transport string) bool { return transport != TransportSMTP && w.HoldsPrivateKeys(transport) }
-	if !slices.Contains(spec.RotationPolicy.Algorithms, keys.RSA2048) && slices.ContainsFunc(spec.Transports, needsRSA) {
-		return false, apply.Invalid("dkim.algorithms", "mail vendors accept only RSA keys, so a pool that sends through one must include rsa2048")
-	}
 	spec.Open = spec.Open || c.ID == DefaultPool
 	spec.RotationPolicy.PreviousCacheTTL = keys.SupersededCacheTTL{} // derived from earlier changes, so the client's value is ignored
 	next := &Pool{Number: cfg.lastPoolNumber + 1, ID: c.ID, Serial: 1, PoolSpec: spec}
@@ -114,10 +104,6 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 			return false, nil
 		}
 		next.RotationPolicy = spec.RotationPolicy.Supersede(old.RotationPolicy, w.Time())
-		next.KeyHolderRemovedAt = old.KeyHolderRemovedAt
-		if slices.ContainsFunc(old.TransportsMissingFrom(&spec), w.HoldsPrivateKeys) {
-			next.KeyHolderRemovedAt = w.Time()
-		}
 		next.Number = old.Number
 		next.Serial = old.Serial
 		next.numDomains = old.numDomains
@@ -134,9 +120,6 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 		return true, nil
 	}
 	emitPoolEvent(w, "pool.updated", next)
-	if !slices.Equal(old.Transports, next.Transports) || old.BounceTransport != next.BounceTransport {
-		emitPoolEvent(w, "pool.transports_updated", next)
-	}
 	if old.CosigningDomain != next.CosigningDomain {
 		emitPoolEvent(w, "pool.cosigning_domain_updated", next)
 	}

@@ -63,7 +63,7 @@ func checkSPFMechanism(field, mechanism string, allowIncludes bool) (string, *ap
 	prefix, err := parsePrefix(text)
 	switch {
 	case kind != "ip4" && kind != "ip6":
-		return "", apply.Invalid(field, "%s is not supported, because it costs receivers extra DNS lookups: use ip4:ADDRESS[/LENGTH], ip6:ADDRESS[/LENGTH] or, for a mail vendor, include:NAME", apply.Quote(mechanism))
+		return "", apply.Invalid(field, "%s is not supported, because it costs receivers extra DNS lookups: use ip4:ADDRESS[/LENGTH], ip6:ADDRESS[/LENGTH] or include:NAME", apply.Quote(mechanism))
 	case err != nil || prefix.Addr().Is4() != (kind == "ip4"):
 		return "", apply.Invalid(field, "%s does not contain a valid address or prefix of its IP version", apply.Quote(mechanism))
 	case prefix != prefix.Masked():

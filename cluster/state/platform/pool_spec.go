@@ -12,17 +12,11 @@ import (
 // the name in its event tag, and two specs are equal if all their fields are. A new field must be
 // validated in normalize, and added to sharedRecordPlan if it affects DNS.
 type PoolSpec struct {
-	// Transports lists the ways to send the pool's mail, in order of preference. It is never empty
-	// in a stored pool.
-	Transports []string `cbor:"30,keyasint,omitempty" event:"transports"`
-	// BounceTransport is the one transport that uses the customer's bounce host as its return path.
-	// It may have left Transports, because its bounces still arrive.
-	BounceTransport string `cbor:"31,keyasint,omitempty" event:"bounce_transport"`
 	// Open lets the platform's application choose the pool for any tenant. Only an admin can place a
 	// tenant or a domain in a closed pool, because its SPF record lets its addresses pass DMARC.
 	Open bool     `cbor:"32,keyasint,omitempty" event:"open"`
 	SPF  []string `cbor:"1,keyasint,omitempty" event:"spf"`
-	// AllowSPFIncludes allows include mechanisms in SPF, which mail vendors need.
+	// AllowSPFIncludes allows include mechanisms in SPF.
 	AllowSPFIncludes bool      `cbor:"13,keyasint,omitempty"`
 	SPFAll           string    `cbor:"2,keyasint,omitempty" event:"spf_all"`
 	MX               []zone.MX `cbor:"3,keyasint,omitempty" event:"mx"`
@@ -57,15 +51,6 @@ type PoolSpec struct {
 // normalize validates s and returns it in canonical form. cnameMode reports whether the pool has
 // domains in CNAME mode.
 func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
-	if len(s.Transports) == 0 {
-		s.Transports = []string{TransportSMTP}
-	}
-	if s.BounceTransport == "" {
-		s.BounceTransport = s.Transports[0]
-	}
-	if r := s.checkTransports(); r != nil {
-		return s, r
-	}
 	s.SPF, r = checkSPF(s.SPF, s.AllowSPFIncludes)
 	if r != nil {
 		return s, r
@@ -120,13 +105,12 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 }
 
 // ReplyMX returns the MX records for the apex of the pool's delegated domains. These point to
-// ReplyHost if it is set, and otherwise to the pool's mail hosts. A mail vendor's hosts accept only
-// bounces and would lose replies, so they are never the default.
+// ReplyHost if it is set, and otherwise to the pool's mail hosts.
 func (s *PoolSpec) ReplyMX() []zone.MX {
 	switch {
 	case s.ReplyHost != "":
 		return []zone.MX{{Preference: 10, Host: s.ReplyHost}}
-	case s.BounceTransport != TransportSMTP || len(s.MX) > 0 && s.MX[0].Host == zone.Root:
+	case len(s.MX) > 0 && s.MX[0].Host == zone.Root:
 		return nil
 	}
 	return s.MX
@@ -160,5 +144,5 @@ func (s *PoolSpec) isWellFormed() bool {
 	for _, mx := range s.MX {
 		ok = ok && apply.IsCanonicalName(mx.Host)
 	}
-	return ok && len(s.Transports) > 0 && (!s.Fallback.IsSet() || apply.IsCanonicalName(s.Fallback.Domain)) && apply.ValidAddresses(s.TrackingAddresses)
+	return ok && (!s.Fallback.IsSet() || apply.IsCanonicalName(s.Fallback.Domain)) && apply.ValidAddresses(s.TrackingAddresses)
 }

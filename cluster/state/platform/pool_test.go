@@ -107,31 +107,3 @@ func TestPoolCAAValidation(t *testing.T) {
 	s.TrackingCNAME = mustName("edge.example")
 	f.MustReject(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", "edge.example", "leave caa empty")
 }
-
-func putTransports(transports ...string) PutPool {
-	s := defaultPoolSpec()
-	s.Transports = transports
-	return PutPool{ID: "default", Spec: s}
-}
-
-func TestTransportValidation(t *testing.T) {
-	f := newFixture(t)
-	f.MustReject(putTransports("smtp", "a b"), apply.KindInvalid, "transports[1]", `"a b"`)
-	f.MustReject(putTransports(""), apply.KindInvalid, "transports[0]")
-	f.MustReject(putTransports("ses", "ses"), apply.KindInvalid, "transports", "twice")
-	f.MustReject(putTransports(slices.Repeat([]string{"ses"}, maxTransports+1)...), apply.KindInvalid, "transports", "at most 8")
-}
-
-func TestConcurrentTransportChangesConflict(t *testing.T) {
-	f := newFixture(t)
-	both := putTransports("ses", "postmark")
-	f.MustApply(both)
-	first, second := putTransports("ses"), putTransports("postmark")
-	first.MergeBase, second.MergeBase = &both.Spec, &both.Spec
-	f.MustApply(first)
-	if f.MustApply(first) {
-		t.Error("repeating the command reported a change")
-	}
-	f.MustReject(second, apply.KindConflict, "transports", "changed to ses")
-	f.checkSnapshotRoundTrip()
-}

@@ -190,7 +190,7 @@ func (c *newDomainRequest) findExisting(st state.State, in api.NewDomain) *state
 	}
 	for _, name := range names {
 		for _, other := range st.DomainsNamed(name) {
-			if !ok && other.Tenant == c.Tenant && other.State != state.DomainDeleting && c.wouldYieldNameOf(st, other, cmp.Or(in.Pool, other.Pool)) {
+			if !ok && other.Tenant == c.Tenant && other.State != state.DomainDeleting && c.wouldYieldNameOf(other) {
 				d, ok = other, true
 			}
 		}
@@ -236,15 +236,10 @@ func formatLabels(labels map[string]string) string {
 	return strings.Join(list, ";")
 }
 
-// wouldYieldNameOf reports whether adding c.from to the given pool in d's mode would yield d's
-// name. It may not: d may have been added under an explicit name, or for a mail vendor with looser
-// rules.
-func (c *newDomainRequest) wouldYieldNameOf(st state.State, d *state.Domain, pool string) bool {
-	p, ok := st.PlatformConfig().Pool(pool)
-	if !ok {
-		return false
-	}
-	name, r := platform.DomainToSetUpFor(c.fromDomain, request.RegisteredDomain(c.fromDomain), d.Mode, st.RequiresExactFrom(p))
+// wouldYieldNameOf reports whether adding c.fromDomain in d's mode would yield d's name. It may
+// not, if d was added under an explicit name.
+func (c *newDomainRequest) wouldYieldNameOf(d *state.Domain) bool {
+	name, r := platform.DomainToSetUpFor(c.fromDomain, request.RegisteredDomain(c.fromDomain), d.Mode)
 	return r == nil && name == d.Name
 }
 

@@ -46,19 +46,14 @@ func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
 // regardless of which ones exist.
 func TestAddDomainIgnoresRelatedDomains(t *testing.T) {
 	h := newFixture(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/ses", `{"transports":["ses"],"bounce_transport":"ses"}`)
-	for _, tt := range []struct{ existing, typed string }{
-		{`{"tenant":"7731","from":"send.initech.example"}`, `{"tenant":"7731","from":"ada@initech.example"}`},
-		{`{"tenant":"7731","from":"hooli.example","mode":"delegated"}`, `{"tenant":"7731","from":"hooli.example","pool":"ses"}`}, // SES would reject that From address for the delegated name
-	} {
-		first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.existing))
-		second := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.typed))
-		if "send."+second.Domain.Domain != first.Domain.Domain || second.Mode != api.ModeCNAME {
-			t.Errorf("POST %s returned %s in mode %s, want the parent of %s in mode cname", tt.typed, second.Domain.Domain, second.Mode, first.Domain.Domain)
-		}
-		if again := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", tt.typed)); again.ID != second.ID {
-			t.Errorf("repeated POST %s returned %s, want %s", tt.typed, again.Domain.Domain, second.Domain.Domain)
-		}
+	const typed = `{"tenant":"7731","from":"ada@initech.example"}`
+	first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7731","from":"send.initech.example"}`))
+	second := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", typed))
+	if "send."+second.Domain.Domain != first.Domain.Domain || second.Mode != api.ModeCNAME {
+		t.Errorf("POST %s returned %s in mode %s, want the parent of %s in mode cname", typed, second.Domain.Domain, second.Mode, first.Domain.Domain)
+	}
+	if again := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", typed)); again.ID != second.ID {
+		t.Errorf("repeated POST %s returned %s, want %s", typed, again.Domain.Domain, second.Domain.Domain)
 	}
 }
 

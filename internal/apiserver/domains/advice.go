@@ -125,9 +125,6 @@ func (a *mailAdvisor) checkRecords(_ context.Context, t *mailTrace) (string, *ap
 	if !t.st.Settings().RequiresVerification(t.signingDomain) && isVerified {
 		return "DNS checks are disabled for this domain, so it is unknown whether the customer's DNS has the records.", nil
 	}
-	if t.signingDomain.State == state.DomainPending && t.decision.Action == state.ActionSend {
-		return "The domain was adopted, and still uses the mail vendor's own records. To list authd's, run: authd show " + t.signingDomain.Name.Host(), nil
-	}
 	if t.lastDNSCheck.NameServersDownSince != 0 || !isVerified && t.lastDNSCheck.CheckedAt != 0 && len(t.lastDNSCheck.Records) == 0 {
 		return "", t.diagnoseUnreachableDNS()
 	}
@@ -323,7 +320,7 @@ func (a *mailAdvisor) checkKey(ctx context.Context, t *mailTrace) (string, *api.
 	}
 	active := t.ring.SigningKeys()
 	if len(active) == 0 {
-		return "", nil // a vendor signs with its own key
+		return "", nil
 	}
 	return fmt.Sprintf("Key %s is active for %s.", t.signingDomain.Selector(active[0]), t.signingDomain.Name.Host()), nil
 }

@@ -5,26 +5,19 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/signing"
 	"authd/keys"
 )
 
-// checkTransports names the usable transports, and warns if the pool's first one is not among them.
-func (a *mailAdvisor) checkTransports(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
-	return "Usable transports: " + strings.Join(t.decision.Route.TransportNames(), ", ") + ".", a.findCause(ctx, t)
-}
-
 // checkMailServers checks that a mail server can fetch the domain's keys, and that none still signs
 // with a revoked key. It gives tenants no details about the platform's mail servers.
 func (a *mailAdvisor) checkMailServers(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
-	if t.decision.Action != state.ActionSend || !slices.Contains(t.decision.Route.TransportNames(), platform.TransportSMTP) {
+	if t.decision.Action != state.ActionSend {
 		return "", nil
 	}
 	now := a.now()

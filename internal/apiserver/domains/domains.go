@@ -113,7 +113,7 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		}
 		return out, nil
 	}
-	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, Adopted: in.Body.Adopted, Labels: in.Body.Labels, DMARC: in.Body.DMARCPolicy}
+	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, Labels: in.Body.Labels, DMARC: in.Body.DMARCPolicy}
 	if command.DMARC != nil {
 		if err := request.CheckDMARCPolicy(*command.DMARC); err != nil {
 			return nil, err

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"iter"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -22,7 +21,6 @@ type listDomainsInput struct {
 	Pool   string          `query:"pool" maxLength:"63"`
 	State  api.DomainState `query:"state" enum:"pending,verified,degraded,lost,deleting"`
 
-	NotVia         string    `query:"not_via" maxLength:"64" doc:"Return only domains whose pool lists this transport, but that cannot send through it."`
 	Incomplete     bool      `query:"missing_future_key_record" doc:"Return only verified domains whose DNS lacks a record that an upcoming key requires."`
 	Misconfigured  bool      `query:"misconfigured" doc:"Return only pending domains with a misconfiguration that the customer must correct, such as a record with the wrong name."`
 	Pasted         bool      `query:"needs_txt_key" doc:"Return only verified domains whose next key cannot be activated, because the customer published the current key as a TXT record and has no record for the next key."`
@@ -44,29 +42,8 @@ func (in *listDomainsInput) matches(req *request.Request, d *state.Domain) bool 
 		(in.Pool == "" || in.Pool == d.Pool) && (in.State == "" || in.State == api.DomainState(d.State.String())) &&
 		(!in.Incomplete || d.HealthGroup() == state.GroupMissingKeyRecord) && (!in.Misconfigured || d.HealthGroup() == state.GroupMisconfigured) && (!in.MailFailing || hasFailingMail(req.State, d)) &&
 		(!in.Pasted || d.HealthGroup() == state.GroupMissingTXTKey && len(d.RecordsNeededForNextKey(d.Ring())) > 0) &&
-		(in.NotVia == "" || cannotUseTransport(req.State, d, in.NotVia, in.now)) &&
 		(!in.Compromised || len(req.State.CompromisedKeyExposures(d, in.now)) > 0) &&
-		(in.WaitingBefore.IsZero() || wasAwaitingRecordsAt(req.State, d, in.WaitingBefore.Unix()))
-}
-
-// cannotUseTransport reports whether the pool of d lists a transport that is not usable for d.
-func cannotUseTransport(st state.State, d *state.Domain, transport string, now int64) bool {
-	pool, ok := st.PlatformConfig().Pool(d.Pool)
-	return ok && pool.HasTransport(transport) && !slices.Contains(st.UsableTransports(d, now), transport)
-}
-
-// checkNotVia rejects a transport that no pool lists, because an empty result would suggest that
-// all domains can use it. A tenant does not learn which transports exist.
-func checkNotVia(req *request.Request, transport string) error {
-	if transport == "" || req.Caller.Tenant != "" {
-		return nil
-	}
-	for p := range req.State.PlatformConfig().Pools() {
-		if p.HasTransport(transport) {
-			return nil
-		}
-	}
-	return request.InvalidField("not_via", "no pool has the transport %q; authd pool list shows the transports", request.TruncateInput(transport))
+		(in.WaitingBefore.IsZero() || wasAwaitingRecordsAt(d, in.WaitingBefore.Unix()))
 }
 
 func hasFailingMail(st state.State, d *state.Domain) bool {
@@ -81,17 +58,14 @@ func (in *listDomainsInput) wantsOnlyPending() bool {
 
 // wasAwaitingRecordsAt reports whether d is a pending domain that was already waiting for its
 // records at the given Unix time, and that expires if the customer does not add them.
-func wasAwaitingRecordsAt(st state.State, d *state.Domain, at int64) bool {
-	return d.State == state.DomainPending && st.DomainDeletionTime(d) != 0 && d.AwaitingRecordsSince() < at
+func wasAwaitingRecordsAt(d *state.Domain, at int64) bool {
+	return d.State == state.DomainPending && d.DeleteAt != 0 && d.AwaitingRecordsSince() < at
 }
 
 func (h *API) listDomains(ctx context.Context, in *listDomainsInput) (*struct{ Body api.DomainList }, error) {
 	req := request.FromContext(ctx)
 	after, err := in.LastSeenID()
 	if err != nil {
-		return nil, err
-	}
-	if err := checkNotVia(req, in.NotVia); err != nil {
 		return nil, err
 	}
 	in.now = request.ClusterTime(req.State, h.now())

@@ -43,7 +43,7 @@ func (h *mailExplainer) Register(routes *request.Routes) {
 		OperationID: "check-mail", Method: http.MethodGet, Path: "/v1/mail-check/{from}", Tags: []string{"Domains"},
 		Summary: "Diagnose why mail from an address fails authentication",
 		Description: "Checks, in order, the signing domain, the customer's DNS, the key, the DNS answers of all nodes, the delegation, the mail " +
-			"servers or mail vendor, and the DMARC policy. The findings explain `sending` and add advice, but never change it. The " +
+			"servers, and the DMARC policy. The findings explain `sending` and add advice, but never change it. The " +
 			"customer's name servers are queried during the request.",
 	}, request.AccessRead|request.AccessTenantOrApp, h.explain)
 }
@@ -147,17 +147,21 @@ func (h *mailExplainer) runSteps(ctx context.Context, t *mailTrace, out *api.Mai
 	}
 
 	a := h.advisor
-	steps := []mailTraceStep{{"records", a.checkRecords}, {"key", a.checkKey}, {"transports", a.checkTransports}, {"signers", a.checkMailServers}}
-	if len(t.ring.SigningKeys()) > 0 && t.st.CanSign(t.signingDomain) {
+	steps := []mailTraceStep{{"records", a.checkRecords}, {"key", a.checkKey}, {"signers", a.checkMailServers}}
+	canSend := t.decision.Action == state.ActionSend
+	if canSend {
 		steps = append(steps, []mailTraceStep{{"propagation", h.checkPropagation}, {"delegation", h.checkDelegation}, {"dmarc_policy", a.checkDMARCAlignment}, {"dmarc_results", h.summarizeDMARCReports}}...)
 	}
 	for _, step := range steps {
-		if t.decision.Action != state.ActionSend && step.name == stepOfProblem(t.decision.Problem.Code) {
-			addStep(step.name, "", a.findCause(ctx, t), false)
-			return
+		if !canSend && step.name == stepOfProblem(t.decision.Problem.Code) {
+			break
 		}
 		message, problem := step.run(ctx, t)
 		addStep(step.name, message, problem, true)
+	}
+	if !canSend {
+		addStep(stepOfProblem(t.decision.Problem.Code), "", a.findCause(ctx, t), false)
+		return
 	}
 	message, problem = h.checkMessageSignatures(ctx, t)
 	addStep("message", message, problem, false)
@@ -168,10 +172,12 @@ func stepOfProblem(code state.SendProblemCode) string {
 	switch code {
 	case state.ProblemNotVerified, state.ProblemDNSUnreachable, state.ProblemRecordMissing:
 		return "records"
-	case state.ProblemKeyNotReady, state.ProblemKeyRevoked, state.ProblemOldAnswerCached, state.ProblemZoneUnresolvable:
+	case state.ProblemKeyNotReady, state.ProblemOldAnswerCached, state.ProblemZoneUnresolvable:
 		return "key"
+	case state.ProblemStrictAlignment:
+		return "dmarc_policy"
 	}
-	return "transports"
+	return "signing_domain"
 }
 
 // checkQueryLimit returns an error if the tenant has exceeded its limit of DNS queries. An

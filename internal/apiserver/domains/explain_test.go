@@ -143,22 +143,6 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.ParentZoneCheck = leader.ParentCheck{Status: "unknown", Detail: "no reply"}
 		}, "zone_reachability_unknown", api.ResponsibleOperator, "no reply"},
 
-		"a mail vendor that is still verifying": {"customer.example", func(h *fixture) {
-			h.AddSigningDomain("customer.example", cname)
-			h.SetTransports("default", "ses-eu")
-			h.ReportVendorState("customer.example", "ses-eu", state.VendorWaiting, "SES says PENDING of the DKIM record")
-		}, "vendor_pending", api.ResponsibleNone, "not ready at mail vendor ses-eu yet: SES says PENDING"},
-		"a mail vendor that cannot send": {"customer.example", func(h *fixture) {
-			h.AddSigningDomain("customer.example", cname)
-			h.SetTransports("default", "ses-eu")
-			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
-		}, "vendor_failed", api.ResponsibleOperator, "cannot send mail for customer.example: a quota of the account is used up. On the connector's host, run: authd-connector check"},
-		"a backup mail vendor that rejects the domain": {"customer.example?sent_message=true", func(h *fixture) {
-			h.AddSigningDomain("customer.example", cname)
-			h.SetTransports("default", "smtp", "ses-eu")
-			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
-		}, "not_signed", api.ResponsibleMailAdmin, ""},
-
 		"no mail server": {"customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname); h.SignerStatuses = nil }, "no_mail_server", api.ResponsibleMailAdmin, "docs/how-to/signing.md"},
 		"a mail server with an old key": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)

@@ -16,8 +16,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// Customers copy the records from the first response, so they must be right for every vendor and
-// must never change.
+// Customers copy the records from the first response, so they must be right and must never change.
 func TestRequiredRecordsNeverChange(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -37,48 +36,33 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 			answers = append(answers, cells)
 		}
 	}
-	vendors := []string{"smtp", "ses", "mailgun", "postmark"}
-	for _, vendor := range vendors {
-		var requests []addDomainCase
-		cnames := 5
-		if vendor == "postmark" {
-			cnames++ // the wildcard
-		}
-		for _, line := range answers {
-			delegated := line[2]
-			if vendor == "ses" || vendor == "postmark" {
-				delegated = line[3]
-			}
-			requests = append(requests,
-				addDomainCase{api.NewDomain{Tenant: "aliases", FromAddress: line[0]}, line[1], cnames},
-				addDomainCase{api.NewDomain{Tenant: "chooses", FromAddress: line[0], Mode: api.ModeDelegated}, delegated, 2},
-				addDomainCase{api.NewDomain{Tenant: "follows", FromAddress: line[0], Pool: "delegates"}, delegated, 2})
-		}
-		newPlatform := func(t *testing.T) *fixture {
-			h := newFixture(t)
-			h.SetDNSVerification(true)
-			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"transports":["`+vendor+`"]}`)
-			if vendor != "smtp" {
-				h.MustApply(state.RecordVendorStatus{Name: vendor, Account: &state.VendorAccount{Kind: vendor}})
-			}
-			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/delegates", `{"prefers_delegation":true,"open":true,"transports":["`+vendor+`"]}`)
-			return h
-		}
-		rebuilt := newPlatform(t) // a platform that has lost all data and generates different IDs
-		rebuilt.NumGeneratedIDs += 1000
-		afterDataLoss := rebuilt.addAndCheckDomains(requests, "nothing")
-		for _, dnsSetup := range dnsSetups {
-			t.Run(vendor+", "+dnsSetup, func(t *testing.T) {
-				h := newPlatform(t)
-				first := h.addAndCheckDomains(requests, dnsSetup)
-				for i, d := range first {
-					if !slices.EqualFunc(d.Records, afterDataLoss[i].Records, func(a, b api.Record) bool { return a.Name == b.Name }) {
-						t.Errorf("%+v: records after a loss of all data = %q, want the names of %q", requests[i], requiredRecords(afterDataLoss[i]), requiredRecords(d))
-					}
+	var requests []addDomainCase
+	for _, line := range answers {
+		requests = append(requests,
+			addDomainCase{api.NewDomain{Tenant: "aliases", FromAddress: line[0]}, line[1], 5},
+			addDomainCase{api.NewDomain{Tenant: "chooses", FromAddress: line[0], Mode: api.ModeDelegated}, line[2], 2},
+			addDomainCase{api.NewDomain{Tenant: "follows", FromAddress: line[0], Pool: "delegates"}, line[2], 2})
+	}
+	newPlatform := func(t *testing.T) *fixture {
+		h := newFixture(t)
+		h.SetDNSVerification(true)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/delegates", `{"prefers_delegation":true,"open":true}`)
+		return h
+	}
+	rebuilt := newPlatform(t) // a platform that has lost all data and generates different IDs
+	rebuilt.NumGeneratedIDs += 1000
+	afterDataLoss := rebuilt.addAndCheckDomains(requests, "nothing")
+	for _, dnsSetup := range dnsSetups {
+		t.Run(dnsSetup, func(t *testing.T) {
+			h := newPlatform(t)
+			first := h.addAndCheckDomains(requests, dnsSetup)
+			for i, d := range first {
+				if !slices.EqualFunc(d.Records, afterDataLoss[i].Records, func(a, b api.Record) bool { return a.Name == b.Name }) {
+					t.Errorf("%+v: records after a loss of all data = %q, want the names of %q", requests[i], requiredRecords(afterDataLoss[i]), requiredRecords(d))
 				}
-				h.checkRecordsStableForMonth(requests, first)
-			})
-		}
+			}
+			h.checkRecordsStableForMonth(requests, first)
+		})
 	}
 }
 
@@ -116,7 +100,7 @@ func (h *fixture) addAndCheckDomains(requests []addDomainCase, dnsSetup string) 
 		h.setCustomerDNS(r.wantNameOrRejection, dnsSetup)
 		body := servertest.MustJSON(h.T, r.body)
 		if !strings.Contains(r.wantNameOrRejection, ".") {
-			if a := h.Do("POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity || r.wantNameOrRejection != "refused" && (a.Problem.InvalidDomainReason != r.wantNameOrRejection || a.Problem.Field != "from") {
+			if a := h.Do("POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity || a.Problem.InvalidDomainReason != r.wantNameOrRejection || a.Problem.Field != "from" {
 				h.Errorf("POST %s = %d %s, want 422 with reason %s", body, a.Code, a.Body, r.wantNameOrRejection)
 			}
 			continue

@@ -79,7 +79,7 @@ func TestRevokeCompromisedToken(t *testing.T) {
 			t.Errorf("removed records = %+v, want the planted one", reply.DeletedRecords)
 		}
 		if !slices.ContainsFunc(reply.RemainingGrants, func(r api.RemainingSendAsGrant) bool {
-			return r.Responsible == "customer" && r.RecordOrAccountName == pasted.Records[0].Name
+			return r.Responsible == "customer" && r.RecordName == pasted.Records[0].Name
 		}) {
 			t.Errorf("remaining = %+v, want the pasted key %s", reply.RemainingGrants, pasted.Records[0].Name)
 		}

@@ -13,12 +13,10 @@ import (
 	"authd/keys"
 )
 
-// addBlockers adds to each key in views the nodes, secondaries, vendors and signers that it is
-// waiting for.
+// addBlockers adds to each key in views the nodes, secondaries and signers that it is waiting for.
 func (h *keyHandler) addBlockers(ctx context.Context, st state.State, d *state.Domain, views []api.Key) {
 	h.addNodeBlockers(ctx, d, views)
 	h.addSecondaryBlockers(ctx, st, d, views)
-	addVendorBlockers(st, d, views)
 	ring := d.Ring()
 	now := request.ClusterTime(st, h.now())
 	var ids []uint32
@@ -80,19 +78,6 @@ func (h *keyHandler) addSecondaryBlockers(ctx context.Context, st state.State, d
 		}
 		for _, secondary := range platform.SecondariesMissingChange(st, secondaries, name, changedAt) {
 			views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: "secondary " + secondary, WaitingSince: request.UnixTime(changedAt), Reason: reason})
-		}
-	}
-}
-
-// addVendorBlockers adds to each key retired by a planned rotation the mail vendors that still have
-// it. The key waits for them indefinitely. After an emergency rotation, addSignerBlockers lists
-// vendors along with the mail servers.
-func addVendorBlockers(st state.State, d *state.Domain, views []api.Key) {
-	for v, status := range st.VendorStatuses(d) {
-		for i := range views {
-			if k, _ := d.Ring().KeyByID(views[i].ID); k.Stage == keys.Retired && k.RevokeDeadline == 0 && slices.Contains(status.Keys, k.ID) {
-				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Signer: &api.Signer{Name: v.Name}, WaitingSince: request.UnixTime(k.RetiredAt), Reason: "the mail vendor has this key and has not reported switching to the next one"})
-			}
 		}
 	}
 }

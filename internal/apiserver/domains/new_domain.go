@@ -51,7 +51,7 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRe
 	if r != nil {
 		return c, request.FromRejection(r)
 	}
-	n, mode, err := c.parseNameAndMode(st, in, pool)
+	n, mode, err := c.parseNameAndMode(in, pool)
 	if err != nil {
 		return c, err
 	}
@@ -97,7 +97,7 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRe
 
 // parseNameAndMode determines the name and mode of the new domain. It sets c.from if the request
 // uses the from field.
-func (c *newDomainRequest) parseNameAndMode(st state.State, in api.NewDomain, pool *platform.Pool) (n zone.Name, mode zone.Mode, err error) {
+func (c *newDomainRequest) parseNameAndMode(in api.NewDomain, pool *platform.Pool) (n zone.Name, mode zone.Mode, err error) {
 	if in.Mode != "" {
 		if mode, err = parseMode(in.Mode); err != nil {
 			return "", 0, err
@@ -118,7 +118,7 @@ func (c *newDomainRequest) parseNameAndMode(st state.State, in api.NewDomain, po
 				mode = zone.ModeDelegated
 			}
 		}
-		n, r := platform.DomainToSetUpFor(c.fromDomain, request.RegisteredDomain(c.fromDomain), mode, st.RequiresExactFrom(pool))
+		n, r := platform.DomainToSetUpFor(c.fromDomain, request.RegisteredDomain(c.fromDomain), mode)
 		if r != nil {
 			return "", 0, request.FromRejection(r)
 		}

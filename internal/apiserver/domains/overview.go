@@ -94,7 +94,7 @@ func countStalePending(st state.State, cutoff int64) (count int) {
 		if w.Since >= cutoff || scanned > maxScannedWaitingDomains {
 			break
 		}
-		if d, ok := st.Domain(w.Domain); ok && wasAwaitingRecordsAt(st, d, cutoff) {
+		if d, ok := st.Domain(w.Domain); ok && wasAwaitingRecordsAt(d, cutoff) {
 			count++
 		}
 	}
@@ -116,7 +116,7 @@ func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects d
 		}
 		g := d.HealthGroup()
 		counts[g]++
-		if wasAwaitingRecordsAt(st, d, staleCutoff) {
+		if wasAwaitingRecordsAt(d, staleCutoff) {
 			numStale++
 		}
 		if suspects.needsAttention(st, d) {

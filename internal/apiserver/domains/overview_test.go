@@ -135,7 +135,7 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 func TestEveryTokenCanShowItself(t *testing.T) {
 	h := newFixture(t)
 	for scope := range h.TokensByScope {
-		if got := servertest.Decode[api.Token](h, h.DoAs(scope, "GET", "/v1/tokens/self", "")); strings.TrimSuffix(got.Scope, ":postmark") != scope || got.ID == "" {
+		if got := servertest.Decode[api.Token](h, h.DoAs(scope, "GET", "/v1/tokens/self", "")); got.Scope != scope || got.ID == "" {
 			t.Errorf("GET /v1/tokens/self = %+v, want an ID and scope %s", got, scope)
 		}
 	}

@@ -11,13 +11,11 @@ import (
 	"authd/zone"
 )
 
-// Mail from a delegated name gets replies at that name, but a mail vendor's hosts accept only
-// bounces.
-func TestRepliesNeverGoToVendorBounceHost(t *testing.T) {
+// Mail from a delegated name gets replies at that name.
+func TestReplyMXOfDelegatedDomain(t *testing.T) {
 	for _, c := range []struct{ name, pool, replies string }{
 		{"the platform's own mail servers", `{"mx":[{"preference":10,"host":"mx1.p-dns.test."}]}`, "10 mx1.p-dns.test."},
-		{"a mail vendor", `{"transports":["ses"],"bounce_transport":"ses","mx":[{"preference":10,"host":"feedback-smtp.eu-central-1.amazonses.com."}]}`, ""},
-		{"a mail vendor, and a host for replies", `{"transports":["ses"],"bounce_transport":"ses","reply_host":"mx2.p-dns.test","mx":[{"preference":10,"host":"feedback-smtp.eu-central-1.amazonses.com."}]}`, "10 mx2.p-dns.test."},
+		{"separate hosts for bounces and replies", `{"reply_host":"mx2.p-dns.test","mx":[{"preference":10,"host":"bounces.relay.example."}]}`, "10 mx2.p-dns.test."},
 		{"only a host for replies", `{"reply_host":"mx2.p-dns.test"}`, "10 mx2.p-dns.test."},
 		{"null MX", `{"mx":[{"preference":0,"host":"."}]}`, ""},
 	} {

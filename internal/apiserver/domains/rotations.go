@@ -261,7 +261,6 @@ func (h *bulkRotationHandler) showRotation(ctx context.Context, in *RotationPath
 			out.Body.ExposureEndsAt = nil
 		}
 	}
-	h.extendETAForVendors(ctx, r, &out.Body)
 	return out, nil
 }
 

@@ -1,14 +1,9 @@
 package domains
 
 import (
-	"context"
-	"slices"
 	"time"
 
-	"authd/api"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/internal/apiserver/request"
 	"authd/internal/leader"
 	"authd/keys"
 )
@@ -63,31 +58,4 @@ func secondsUntilSwitch(ring keys.Ring, a keys.Algorithm, spec *state.RotationSp
 		at += int64(p.ActivationMargin / time.Second)
 	}
 	return at - now
-}
-
-// extendETAForVendors postpones out.EstimatedCompletionAt until the slowest mail vendor that still has old keys is
-// expected to have the new ones. A vendor may accept only one call per second, and so take hours
-// although the domains switch within minutes.
-func (h *bulkRotationHandler) extendETAForVendors(ctx context.Context, r *state.BulkRotation, out *api.BulkRotation) {
-	var slowest *state.Vendor
-	var signers keyusage.RotationSigners
-	for v := range request.FromContext(ctx).State.Vendors() {
-		if v.Queue.Domains == 0 || r.State == state.RotationPaused || slowest != nil && v.Queue.ExpectedDoneAt <= slowest.Queue.ExpectedDoneAt {
-			continue
-		}
-		if signers.ScannedAt.IsZero() {
-			timeoutCtx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
-			signers, _ = h.usage.RotationSigners(timeoutCtx, r.ID)
-			cancel()
-		}
-		if slices.ContainsFunc(signers.OnOldKeys, func(s keyusage.Signer) bool { return s.Name == v.Name && s.Tenant == "" }) {
-			slowest = v
-		}
-	}
-	if slowest == nil {
-		return
-	}
-	if at := request.UnixTime(slowest.Queue.ExpectedDoneAt); out.EstimatedCompletionAt == nil || out.EstimatedCompletionAt.Before(at) {
-		out.EstimatedCompletionAt, out.SlowestVendor = &at, slowest.Name
-	}
 }

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// senderCacheControl lets an answer be reused for less than the 30 seconds for which a
-	// connector announces that Amazon SES will change its key (RFC 9111, RFC 5861).
+	// senderCacheControl lets an answer be reused briefly, and for a day while no node responds
+	// (RFC 9111, RFC 5861).
 	senderCacheControl = "private, max-age=20, stale-if-error=86400"
 	// maxAgeWithoutWaiting is the age of a node's data up to which it answers at once.
 	maxAgeWithoutWaiting = 5 * time.Second

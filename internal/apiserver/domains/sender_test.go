@@ -13,8 +13,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// wantSending checks the action, the transports and the problem that the application gets for an
-// address of the tenant acme.
+// wantSending checks the action and the problem that the application gets for an address of the
+// tenant acme.
 func (h *fixture) wantSending(address, want string) api.Sender {
 	h.Helper()
 	s := h.GetSender("app", "acme", address)
@@ -29,8 +29,8 @@ func TestSenderReply(t *testing.T) {
 	h.AddSigningDomain("send.customer.example", api.ModeDelegated)
 	h.AdvanceTime(time.Hour)
 	resp := h.DoAs("app", "GET", "/v1/tenants/acme/senders/Help@Customer.example", "")
-	const want = `{"action":"send","transports":[{"name":"smtp","return_path_domain":"bounce.send.customer.example"}],` +
-		`"signing_domain":"send.customer.example","tracking_domain":"click.send.customer.example","problem":null,"warnings":[],` +
+	const want = `{"action":"send","signing_domain":"send.customer.example","return_path_domain":"bounce.send.customer.example",` +
+		`"tracking_domain":"click.send.customer.example","problem":null,"warnings":[],` +
 		`"from":"Help@customer.example","display_name":null,"reply_to":null}`
 	if got := strings.TrimSpace(resp.Body.String()); got != want {
 		t.Errorf("body = %s, want %s", got, want)
@@ -62,7 +62,7 @@ func TestSenderFallsBack(t *testing.T) {
 		"jane@claimed.example":               "not_verified",
 		"jane@broken.example":                "record_missing",
 	} {
-		s := h.wantSending(address+"?name="+url.QueryEscape("Jane\r\n\"Doe\""), "fallback smtp "+problem)
+		s := h.wantSending(address+"?name="+url.QueryEscape("Jane\r\n\"Doe\""), "fallback "+problem)
 		isProven := problem == "record_missing"
 		if *s.From != "via-acme@notify.platform.example" || *s.DisplayName != "Jane Doe via Acme" || (s.ReplyTo != nil) != isProven {
 			t.Errorf("sender %s = %s, want acme's fallback address and name, and a reply_to only for a proven domain", address, servertest.MustJSON(t, s))
@@ -98,43 +98,16 @@ func TestSenderWaitsForCachedDenialOfRestoredRecord(t *testing.T) {
 	h.AdvanceTime(29 * time.Minute)
 	s := h.wantSending("a@customer.example", "defer old_answer_cached")
 	h.SetTime(*s.Problem.ExpectedEndAt)
-	h.wantSending("a@customer.example", "send smtp")
+	h.wantSending("a@customer.example", "send")
 }
 
 func TestSenderIgnoresEd25519BesideRSA(t *testing.T) {
 	h := newFixture(t)
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","pool":"both"}`))
-	h.wantSending("a@customer.example?pool=both", "send smtp")
+	h.wantSending("a@customer.example?pool=both", "send")
 	h.wantSending("a@customer.example?pool=default", "defer domain_not_found")
 	h.ObserveRecords(d, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusFound)
 	h.wantSending("a@customer.example", "defer record_missing")
-}
-
-func TestSenderKnowsWhichFromDomainsVendorsSign(t *testing.T) {
-	h := newFixture(t)
-	h.SetTransports("default", "ses", "mailgun", "smtp")
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	for _, kind := range []string{"ses", "mailgun"} {
-		h.MustApply(state.RecordVendorStatus{Name: kind, Account: &state.VendorAccount{Kind: kind}})
-		h.ReportVendorState(d.Domain, kind, state.VendorReady, "")
-	}
-	h.wantSending("a@send.customer.example", "send ses mailgun smtp")
-	h.wantSending("a@news.send.customer.example", "send ses mailgun smtp")
-	h.wantSending("a@customer.example", "send mailgun smtp vendor_refuses_from")
-
-	before := h.State()
-	h.SetTransports("default", "ses")
-	if got := before.CountLosingLastTransport(h.State(), h.ClusterTime); got != 1 {
-		t.Errorf("CountLosingLastTransport = %d, want 1, because SES refuses mail from customer.example", got)
-	}
-	h.SetTransports("default", "ses", "smtp")
-
-	// SES would sign with the closer identity, which is another tenant's.
-	h.AddDomain("acme", "shop.example", api.ModeCNAME)
-	h.AddDomain("globex", "eu.shop.example", api.ModeCNAME)
-	h.ReportVendorState("shop.example", "ses", state.VendorReady, "")
-	h.ReportVendorState("eu.shop.example", "ses", state.VendorWaiting, "")
-	h.wantSending("a@eu.shop.example", "send smtp vendor_refuses_from")
 }
 
 func TestSenderRejectsBadInput(t *testing.T) {
@@ -160,59 +133,21 @@ func TestSenderRejectsBadInput(t *testing.T) {
 	}
 }
 
-func TestSenderDistrustsReportWithUnpublishedKey(t *testing.T) {
-	h := newFixture(t)
-	h.SetTransports("default", "ses")
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	for selectors, want := range map[string]string{"": "send ses", `,"revoked"`: "defer vendor_pending"} {
-		h.MustDo(http.StatusOK, "POST", "/v1/signers/ses/key-usage",
-			`{"items":[{"domain":"`+d.Domain+`","selectors":["`+d.Keys[0].Selector+`"`+selectors+`],"vendor_status":{"state":"ready"}}]}`)
-		h.wantSending("a@"+d.Domain, want)
-	}
-}
-
-func TestUnusableAdoptedDomainDoesNotHideParent(t *testing.T) {
+func TestPendingDomainDoesNotHideParent(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("customer.example", api.ModeCNAME)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+h.AddDomain("acme", "eu.customer.example", api.ModeCNAME).ID, `{"adopted":true}`)
-	h.wantSending("a@eu.customer.example", "send smtp")
+	h.AddDomain("acme", "eu.customer.example", api.ModeCNAME)
+	h.wantSending("a@eu.customer.example", "send")
 }
 
 func TestPoolSettingsThatWouldBreakSending(t *testing.T) {
 	h := newFixture(t)
 	h.AddFallbackAddress("default", "notify.platform.example")
 	h.MustDo(http.StatusConflict, "PATCH", "/v1/pools/both", `{"fallback_address":"{tenant}@notify.platform.example"}`)
-	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/both", `{"transports":["smtp","ses"],"dkim":{"algorithms":["ed25519"]}}`)
 
 	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}})
 	resp := h.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"fallback_address":"via-{tenant}@notify.platform.example"}`)
 	if !strings.Contains(resp.Body.String(), "defer fallback mail") {
 		t.Errorf("pool = %s, want a warning about the token that lacks the fallback key", resp.Body)
-	}
-}
-
-func TestAdoptionDoesNotOutliveLoss(t *testing.T) {
-	h := newFixture(t)
-	d := h.AddSigningDomain("customer.example", api.ModeCNAME)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"adopted":true}`)
-	h.ObserveRecords(d, state.StatusMissing)
-	h.AdvanceTime(4 * 24 * time.Hour)
-	h.ObserveRecords(d, state.StatusMissing)
-	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")
-	if h.DomainByName(d.Domain).Adopted {
-		t.Error("a lost domain is still adopted after it was deleted and restored")
-	}
-}
-
-// The report would keep the vendor's key published for as long as its connector is silent.
-func TestLeavingPoolForgetsItsVendors(t *testing.T) {
-	h := newFixture(t)
-	h.SetTransports("default", "ses")
-	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	h.ReportVendorState(d.Domain, "ses", state.VendorReady, "")
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
-	if got := h.GetDomainAs("admin", d.ID).Vendors; len(got) > 0 {
-		t.Errorf("vendors = %+v, want none", got)
 	}
 }

@@ -1,43 +1,37 @@
 package domains
 
 import (
-	"cmp"
 	"fmt"
 	"time"
 
 	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
-	"authd/internal/apiserver/signing"
 )
 
 // A sendDecision is a result of [state.State.DecideSending] together with its inputs. Its methods
 // only describe the result, and use nothing but the replicated state.
 type sendDecision struct {
 	state.SendDecision
-	query  state.SendQuery
-	st     state.State
-	caller request.Identity
-	now    time.Time
+	query state.SendQuery
+	st    state.State
+	now   time.Time
 }
 
 // decideSending answers q for caller. It sets q.AllowFallback.
 func decideSending(st state.State, caller request.Identity, q state.SendQuery, now time.Time) sendDecision {
 	q.AllowFallback = caller.ActsFor.AnyTenant
-	return sendDecision{st.DecideSending(q, request.ClusterTime(st, now)), q, st, caller, now}
+	return sendDecision{st.DecideSending(q, request.ClusterTime(st, now)), q, st, now}
 }
 
 // view converts the decision to its API form.
 func (s *sendDecision) view() api.Sending {
 	out := api.Sending{
-		Action: api.SendAction(s.Action), Transports: make([]api.Transport, len(s.Route.Transports)),
+		Action: api.SendAction(s.Action), ReturnPathDomain: nilIfEmpty(s.Route.ReturnPathDomain),
 		TrackingDomain: nilIfEmpty(s.Route.TrackingDomain), Problem: s.describeProblem(), Warnings: s.warnings(),
 	}
 	if s.Route.Signer != nil {
 		out.SigningDomain = new(s.Route.Signer.Name.Host())
-	}
-	for i, t := range s.Route.Transports {
-		out.Transports[i] = api.Transport{Name: t.Name, ReturnPathDomain: nilIfEmpty(t.ReturnPathDomain)}
 	}
 	return out
 }
@@ -98,8 +92,7 @@ func SuspendedDiagnosis(tenant, subject string) *api.Diagnosis {
 
 // describeProblem returns the decision's problem with its remedy, or nil if there is none.
 func (s *sendDecision) describeProblem() *api.Diagnosis {
-	p := s.Problem
-	switch p.Code {
+	switch s.Problem.Code {
 	case "":
 		return nil
 	case state.ProblemTenantSuspended:
@@ -108,10 +101,6 @@ func (s *sendDecision) describeProblem() *api.Diagnosis {
 		from := s.query.From.Host()
 		return s.problemf(api.ResponsibleOperator, fmt.Sprintf("If the customer controls this domain, add it: authd add %s --tenant %s", from, s.query.Tenant),
 			"Tenant %s has no domain that signs for %s.", s.query.Tenant, from)
-	case state.ProblemNoConnector:
-		return signing.NoConnectorDiagnosis(p.Transport)
-	case state.ProblemVendorAccount, state.ProblemVendorRefuses, state.ProblemVendorPending, state.ProblemVendorFailed:
-		return s.describeVendorProblem()
 	}
 	return s.describeDomainProblem()
 }
@@ -138,42 +127,13 @@ func (s *sendDecision) describeDomainProblem() *api.Diagnosis {
 			"Under %s, a signature from %s does not align with mail from %s.", policy, name, from)
 	case state.ProblemRecordMissing:
 		return s.problemf(api.ResponsibleCustomer, addRecordRemedy(d, p.Record),
-			"Receivers cannot verify mail sent through %s, because the record %s is missing or incorrect.", p.Transport, p.Record.Owner.Host())
+			"Receivers cannot verify the mail, because the record %s is missing or incorrect.", p.Record.Owner.Host())
 	case state.ProblemZoneUnresolvable:
 		return s.problemf(api.ResponsibleOperator, "For details, run: authd status", "The key of %s is in a platform zone that receivers cannot resolve.", name)
 	case state.ProblemOldAnswerCached:
 		return s.problemf(api.ResponsibleNone, "Wait for the caches to expire.", "Resolvers may still have cached an earlier answer for the key of %s.", name)
-	case state.ProblemKeyRevoked:
-		return s.problemf(api.ResponsibleOperator, "If the vendor has its own keys, create a new DKIM key there. Otherwise, its connector delivers one.", "%s may sign for %s with a key that is not published.", p.Transport, name)
 	}
 	return s.problemf(api.ResponsibleNone, "Wait. If this persists, run: authd check "+name, "%s has no active key yet.", name)
-}
-
-// describeVendorProblem describes a problem at a vendor whose connector has reported.
-func (s *sendDecision) describeVendorProblem() *api.Diagnosis {
-	d := s.Domain
-	name, from := d.Name.Host(), s.query.From.Host()
-	vendor, _ := s.st.Vendor(s.Problem.Transport)
-	if s.Problem.Code == state.ProblemVendorRefuses {
-		return s.problemf(api.ResponsibleOperator,
-			fmt.Sprintf("Have the customer send from %s, or add %s as a separate domain: authd add %[2]s --tenant %s --mode cname --pool %s", name, from, d.Tenant, d.Pool),
-			"Mail vendor %s does not sign mail from %s with the key of %s.", vendor.Name, from, name)
-	}
-	if account := signing.DiagnoseVendorAccount(vendor, s.now.Unix(), s.caller); account != nil {
-		return account
-	}
-	reason := "the vendor has not registered it"
-	for v, status := range s.st.VendorStatuses(d) {
-		if v.Name == vendor.Name {
-			reason = status.Reason
-		}
-	}
-	if s.Problem.Code == state.ProblemVendorFailed {
-		return s.problemf(api.ResponsibleOperator, "On the connector's host, run: authd-connector check. See docs/how-to/vendors.md for the vendor's requirements.",
-			"Mail vendor %s cannot send mail for %s: %s.", vendor.Name, name, cmp.Or(reason, "no reason was reported"))
-	}
-	return s.problemf(api.ResponsibleNone, "Wait. The connector updates the vendor's domains one at a time.",
-		"%s is not ready at mail vendor %s yet: %s.", name, vendor.Name, cmp.Or(reason, "the vendor is verifying the key's record"))
 }
 
 // problemf returns a diagnosis with the code and the expected end of the decision's problem.

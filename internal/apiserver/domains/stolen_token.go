@@ -35,7 +35,7 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 				request.TruncateInput(in.ID), accounts.MaxRememberedRevokedTokens)
 		}
 	}
-	out := api.RevokeCompromisedTokenResult{DeletedRecords: []api.RRset{}, RemainingGrants: accessLeftAfterRevocation(st, t)}
+	out := api.RevokeCompromisedTokenResult{DeletedRecords: []api.RRset{}, RemainingGrants: accessLeftAfterRevocation(t)}
 	var commands []state.Command
 	spec, hasGrants := st.CompromisedTokenRotation(t)
 	if hasGrants {
@@ -118,7 +118,7 @@ func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api
 				continue
 			}
 			out.RemainingGrants = append(out.RemainingGrants, api.RemainingSendAsGrant{
-				Domain: d.Name.Host(), RecordOrAccountName: name, Responsible: "customer",
+				Domain: d.Name.Host(), RecordName: name, Responsible: "customer",
 				Remedy: fmt.Sprintf("The TXT record %s is a copy of a compromised key. Have the customer delete it and add the records listed by: authd show %s", name, d.ID),
 			})
 		}
@@ -134,31 +134,8 @@ func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api
 
 // accessLeftAfterRevocation returns the access that an attacker who stole t may keep, apart from
 // grants in individual domains.
-func accessLeftAfterRevocation(st state.State, t *accounts.AccessToken) []api.RemainingSendAsGrant {
+func accessLeftAfterRevocation(t *accounts.AccessToken) []api.RemainingSendAsGrant {
 	list := []api.RemainingSendAsGrant{}
-	hasAccount := false
-	for v := range st.Vendors() {
-		if v.ConnectorTokenID != t.ID {
-			continue
-		}
-		hasAccount = true
-		list = append(list, api.RemainingSendAsGrant{
-			RecordOrAccountName: v.Name, Responsible: "vendor",
-			Remedy: fmt.Sprintf("The connector for %s used this token. An attacker who also obtained its vendor credentials can send mail through the vendor. Replace them at the vendor, then give the connector a new token.", v.Name),
-		})
-	}
-	if t.Scope == accounts.ScopeVendor {
-		if !hasAccount {
-			list = append(list, api.RemainingSendAsGrant{
-				RecordOrAccountName: t.Vendor, Responsible: "vendor",
-				Remedy: "An attacker who also obtained the connector's vendor credentials can send mail through the vendor. Replace them at the vendor.",
-			})
-		}
-		list = append(list, api.RemainingSendAsGrant{
-			Responsible: "operator",
-			Remedy:      "The vendor's keys are deleted, so its mail fails DKIM until the connector publishes them again. Give the connector a new token, and run: authd signer lift-key-limit NAME",
-		})
-	}
 	var review string
 	switch {
 	case t.Scope == accounts.ScopeAdmin:

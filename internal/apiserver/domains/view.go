@@ -1,7 +1,6 @@
 package domains
 
 import (
-	"cmp"
 	"net/http"
 	"slices"
 
@@ -41,14 +40,8 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 		State: api.DomainState(d.State.String()), Misconfigured: d.HealthGroup() == state.GroupMisconfigured, Unresolvable: d.IsUnresolvable(),
 		SigningScope: d.SigningScope().Host(), UsesTXTKeys: d.UsesOnlyTXTKeys(), Records: []api.Record{}, Keys: viewKeys(st, d, ring), ExternalKeys: viewExternalKeys(d),
 		Labels: request.NonNilLabels(d.Labels), DMARCPolicy: d.DMARC, Serial: d.Serial, CreatedAt: request.UnixTime(d.CreatedAt), VerifiedAt: request.UnixTimeOrNil(d.VerifiedAt),
-		DeletionRequestedAt: request.UnixTimeOrNil(d.DeletingSince), DeletionRequestedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(st.DomainDeletionTime(d)), Vendors: viewVendors(st, d), DMARCResults: reports.ViewDMARCResults(st, d),
+		DeletionRequestedAt: request.UnixTimeOrNil(d.DeletingSince), DeletionRequestedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(d.DeleteAt), DMARCResults: reports.ViewDMARCResults(st, d),
 	}
-	vendorSigns := false // a mail vendor signs with its own key, found only through the wildcard
-	if pool, ok := st.PlatformConfig().Pool(d.Pool); ok {
-		out.RequiresExactFrom = st.RequiresExactFrom(pool) && d.Name != d.RegisteredDomain
-		vendorSigns = st.UsesOnlyExternalKeys(pool) && !d.UsesOnlyTXTKeys()
-	}
-	out.Adopted = d.Adopted
 	out.ReplyHostMissing = lacksReplyHost(st, d)
 	if d.RegisteredDomain != "" {
 		out.RegisteredDomain = d.RegisteredDomain.Host()
@@ -56,9 +49,6 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	for _, r := range d.CustomerRecords() {
 		observed := d.Observation(r)
 		text := d.KeyTXTValue(r, ring)
-		if vendorSigns && observed.TXTKeyID == 0 {
-			text = ""
-		}
 		out.Records = append(out.Records, api.Record{
 			Name: r.Owner.Host(), Type: r.Type, Value: r.Value, TTL: r.TTL,
 			Purpose: api.RecordPurpose(r.Purpose), Status: api.RecordStatus(observed.Status.String()), StatusSince: request.UnixTimeOrNil(observed.Since),
@@ -143,14 +133,4 @@ func ConcurrentDeletionError(id state.ID) error {
 
 func newDomainResponse(st state.State, d *state.Domain) *domainResponse {
 	return &domainResponse{ETag: request.FormatETag(d.ETag()), Body: ViewDomain(st, d)}
-}
-
-// viewVendors returns each mail vendor's last report about d.
-func viewVendors(st state.State, d *state.Domain) (list []api.DomainVendorStatus) {
-	for v, status := range st.VendorStatuses(d) {
-		vendor := api.DomainVendorStatus{Name: v.Name, VendorStatus: api.VendorStatus{State: api.VendorState(status.State.String()), Reason: status.Reason}, StateSince: request.UnixTime(status.Since)}
-		list = append(list, vendor)
-	}
-	slices.SortFunc(list, func(a, b api.DomainVendorStatus) int { return cmp.Compare(a.Name, b.Name) })
-	return list
 }

@@ -26,7 +26,7 @@ type API struct {
 	ScanLimiter            *request.ScanLimiter
 	Leader                 Leader
 	Secrets                Secrets
-	CustomerDNS            dnscheck.Prober // resolves vendors' SPF records; nil if this node cannot
+	CustomerDNS            dnscheck.Prober // resolves included SPF records; nil if this node cannot
 	Catalog                *i18n.Catalog   // the languages available to customers
 	CanDisableVerification bool            // set only in lab builds
 	StorageVersion         func(context.Context) cluster.StorageVersionStatus
@@ -50,7 +50,7 @@ func (a *API) Register(routes *request.Routes) {
 	(&zoneHandler{a.Writer, a.Leader}).Register(routes)
 	(&nameServerHandler{a.Writer, a.Secrets, a.Leader.ListSecondaryStates, a.Leader.CheckParent, a.Leader.CheckServerAddresses}).Register(routes)
 	(&recordHandler{a.Writer}).Register(routes)
-	(&poolHandler{a.Writer, a.ScanLimiter, a.CustomerDNS}).Register(routes)
+	(&poolHandler{a.Writer, a.CustomerDNS}).Register(routes)
 	(&settingsHandler{a.Writer, a.CanDisableVerification, a.Leader.CheckParent, a.Leader.CheckServerAddresses, a.StorageVersion}).Register(routes)
 	(&tenantHandler{a.Writer, a.ScanLimiter, a.Catalog}).Register(routes)
 }

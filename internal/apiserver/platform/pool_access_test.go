@@ -41,7 +41,7 @@ func TestClosedPoolRejectsOtherTenants(t *testing.T) {
 
 func TestSignUpInOneRequest(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/open", `{"transports":["ses"],"open":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/open", `{"open":true}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/closed", `{}`)
 	for _, tt := range []struct{ scope, pool, wantTenantPool string }{{"app", "open", "open"}, {"admin", "closed", ""}} {
 		resp := env.DoAs(tt.scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":%q,"from":"customer.example","pool":%q}`, tt.scope, tt.pool))

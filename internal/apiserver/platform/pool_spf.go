@@ -14,12 +14,12 @@ import (
 	"authd/zone"
 )
 
-// spfCheckTimeout limits the DNS queries for vendors' SPF records during a pool change.
+// spfCheckTimeout limits the DNS queries for included SPF records during a pool change.
 const spfCheckTimeout = 8 * time.Second
 
 // checkSPFIncludes returns an error if receivers would reject the pool's SPF record because of its
 // includes, which may need too many DNS lookups or name a missing record. If DNS does not answer,
-// it returns only a warning. A vendor may change its record at any time, so the check is skipped if
+// it returns only a warning. An included record may change at any time, so the check is skipped if
 // the pool's mechanisms are unchanged.
 func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec platform.PoolSpec) (warnings []string, err error) {
 	st := request.FromContext(ctx).State
@@ -57,7 +57,7 @@ func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec plat
 	}
 	if lookups > dnscheck.MaxSPFLookups {
 		return nil, request.InvalidField("spf", "this SPF record requires at least %d DNS lookups, but receivers allow only %d (RFC 7208, section 4.6.4). include:%s requires the most (%d): "+
-			"replace it with ip4: and ip6: mechanisms, or use a separate pool for each vendor", lookups, dnscheck.MaxSPFLookups, costliest.Include.Host(), costliest.Lookups)
+			"replace it with ip4: and ip6: mechanisms, or move some includes to another pool", lookups, dnscheck.MaxSPFLookups, costliest.Include.Host(), costliest.Lookups)
 	}
 	if voidLookups > dnscheck.MaxSPFVoidLookups {
 		return nil, request.InvalidField("spf", "the included SPF records refer to %d names that do not exist, but receivers allow only %d void lookups (RFC 7208, section 4.6.4)", voidLookups, dnscheck.MaxSPFVoidLookups)

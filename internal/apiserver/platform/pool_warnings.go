@@ -27,20 +27,10 @@ const (
 
 // poolWarnings describes the settings of p that cannot work in the current state.
 func poolWarnings(st state.State, p *platform.Pool) (list []string) {
-	for _, name := range p.Transports {
-		if _, known := st.Vendor(name); !known && name != platform.TransportSMTP {
-			list = append(list, fmt.Sprintf("transports: no connector has reported for %s, so no mail is sent through it. Check the name, or start its connector", name))
-		}
-	}
-	if len(p.MX) > 0 && !p.HasTransport(p.BounceTransport) {
-		list = append(list, fmt.Sprintf("bounce_transport: the bounce hosts still belong to %s, which is not a transport of the pool. Once its last bounces have arrived, run: authd pool set %s --bounces TRANSPORT --mx '10 HOST'", p.BounceTransport, p.ID))
-	}
-	// Vendors have a return path of their own.
-	hasOwnServers := p.HasTransport(platform.TransportSMTP)
-	if len(p.SPF) == 0 && hasOwnServers {
+	if len(p.SPF) == 0 {
 		list = append(list, fmt.Sprintf("spf: the pool has no SPF mechanisms, so no server is authorized to send mail for its domains. Run: authd pool set %s --spf ip4:ADDRESS", p.ID))
 	}
-	if len(p.MX) == 0 && hasOwnServers {
+	if len(p.MX) == 0 {
 		list = append(list, fmt.Sprintf("mx: the pool has no MX hosts, so bounces cannot be delivered, and many receivers reject mail from its domains. Run: authd pool set %s --mx '10 HOST'", p.ID))
 	}
 	for i, mx := range p.MX {
@@ -56,9 +46,6 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 			list = append(list, fmt.Sprintf("%s.host: %s is an alias (CNAME), which is not allowed in an MX record (RFC 2181, section 10.3). Replace the CNAME with address records, or use its target",
 				request.IndexedField("mx", i), mx.Host.Host()))
 		}
-	}
-	if p.PrefersDelegation && st.RequiresExactFrom(p) {
-		list = append(list, fmt.Sprintf("prefers_delegation: %s rejects mail from customer.example if the customer delegates only a subdomain, so customers who enter such a domain cannot be added. Run: authd pool set %s --no-prefers-delegation", p.Transports[0], p.ID))
 	}
 	if n := p.TrackingCNAME; n != "" {
 		if status, apex := lookupHostInPlatformZones(st, n); status == hostNoAddress {
@@ -80,13 +67,13 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 // tokenLackingFallbackKey returns the ID of a mail server's token that covers p but not the pool of
 // its fallback domain, and the ID of that pool. Both are empty if there is no such token.
 func tokenLackingFallbackKey(st state.State, p *platform.Pool) (token, pool string) {
-	route, _ := st.FallbackRoute(p, st.Time())
-	if !slices.Contains(route.TransportNames(), platform.TransportSMTP) {
+	route := st.FallbackRoute(p, st.Time())
+	if route.Signer == nil {
 		return "", ""
 	}
 	for t := range st.Accounts().Tokens() {
 		filter := state.TokenDomainFilter(t)
-		if t.Scope == accounts.ScopeSigner && t.Transport == "" && filter.AnyTenant && filter.AllowsPool(p.ID) && !filter.Allows(route.Signer) {
+		if t.Scope == accounts.ScopeSigner && filter.AnyTenant && filter.AllowsPool(p.ID) && !filter.Allows(route.Signer) {
 			return t.ID, route.Signer.Pool
 		}
 	}

@@ -45,35 +45,3 @@ func TestPoolWarnsOfHostsWithoutAddress(t *testing.T) {
 		t.Errorf("warnings after adding the hosts = %q, want none", got)
 	}
 }
-
-func TestPoolWarnsIfVendorRejectsDelegation(t *testing.T) {
-	env := newTestEnv(t)
-	for vendor, wantWarning := range map[string]bool{`"transports":["ses"],"bounce_transport":"ses"`: true, `"transports":["ses","smtp"]`: false} {
-		pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/tried", `{"prefers_delegation":true,`+vendor+`}`))
-		if got := strings.Join(pool.Warnings, "; "); strings.Contains(got, "prefers_delegation: ses rejects") != wantWarning {
-			t.Errorf("%s: warnings = %q, want a delegation warning = %t", vendor, got, wantWarning)
-		}
-	}
-}
-
-// Without a vendor, a pool's MX hosts also receive replies to delegated names. The vendor's hosts
-// would drop them.
-func TestRemovingVendorRequiresReplacingItsMX(t *testing.T) {
-	const vendorMX, ownMX = `{"preference":10,"host":"feedback-smtp.eu-central-1.amazonses.com."}`, `{"preference":20,"host":"mx1.p-dns.test."}`
-	env := newTestEnv(t)
-	for _, c := range []struct {
-		oldMX, change string
-		wantRejected  bool
-	}{
-		{vendorMX, `{"bounce_transport":"smtp"}`, true},
-		{vendorMX, `{"bounce_transport":"smtp","mx":[` + ownMX + `,` + vendorMX + `]}`, true},
-		{vendorMX, `{"bounce_transport":"smtp","mx":[{"preference":10,"host":"mx.elsewhere.example."}]}`, false},
-		{vendorMX, `{"bounce_transport":"smtp","reply_host":"mx1.p-dns.test"}`, false},
-		{ownMX, `{"bounce_transport":"smtp"}`, false},
-	} {
-		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/leaves", `{"transports":["ses"],"bounce_transport":"ses","reply_host":"","mx":[`+c.oldMX+`]}`)
-		if resp := env.Do("PATCH", "/v1/pools/leaves", c.change); (resp.Code != http.StatusOK) != c.wantRejected || c.wantRejected && resp.Problem.Field != "mx" {
-			t.Errorf("PATCH %s = %d %s, want rejected for the field mx = %t", c.change, resp.Code, resp.Body, c.wantRejected)
-		}
-	}
-}

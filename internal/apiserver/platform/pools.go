@@ -1,12 +1,10 @@
 package platform
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"net/http"
-	"slices"
 	"strings"
 	"time"
 
@@ -35,8 +33,7 @@ type (
 // A poolHandler serves pools, the settings that many domains share.
 type poolHandler struct {
 	*request.Writer
-	*request.ScanLimiter
-	customerDNS dnscheck.Prober // resolves vendors' SPF records; nil if this node cannot
+	customerDNS dnscheck.Prober // resolves included SPF records; nil if this node cannot
 }
 
 // Register adds the pool operations to routes.
@@ -79,7 +76,6 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 	PoolPath
 	request.WaitParam
 	request.ReasonParam
-	DryRun  bool `query:"dry_run" doc:"Change nothing, and return the resulting pool with transport_counts."`
 	Body    api.PoolChange
 	RawBody []byte
 }) (*poolReply, error) {
@@ -102,10 +98,6 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 	if err := errors.Join(json.Unmarshal(in.RawBody, &spec), json.Unmarshal(in.RawBody, &sent)); err != nil {
 		return nil, request.InvalidField("", "%s", err)
 	}
-	if len(spec.Transports) == 0 {
-		spec.Transports = baseSpec.Transports
-	}
-	spec.BounceTransport = cmp.Or(spec.BounceTransport, baseSpec.BounceTransport)
 	base, err := parsePoolSpec(baseSpec)
 	if err != nil {
 		return nil, err
@@ -135,15 +127,9 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if exists {
-		if err := checkLeftoverVendorMX(req.State, p, updated); err != nil {
-			return nil, err
-		}
 		req.Precondition.Exists = true
 	}
 	command := platform.PutPool{ID: in.Pool, Spec: updated, MergeBase: &base}
-	if in.DryRun {
-		return h.previewPool(ctx, command, spfWarnings)
-	}
 	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
 	if err != nil {
 		return nil, err
@@ -154,37 +140,6 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 		out.Body.Warnings = append(out.Body.Warnings, spfWarnings...)
 	}
 	return out, err
-}
-
-// previewPool returns the pool that would result from command, and how its domains would send.
-func (h *poolHandler) previewPool(ctx context.Context, command platform.PutPool, warnings []string) (*poolReply, error) {
-	release, err := h.Acquire(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
-	before := request.FromContext(ctx).State
-	now := request.ClusterTime(before, h.Clock())
-	after, results, _ := before.Apply(before.Index()+1, []state.Entry{{At: before.Time(), Command: command}})
-	if r := results[0].Rejection; r != nil {
-		return nil, request.FromRejection(r)
-	}
-	counts := &api.TransportCounts{ByTransport: map[string]int{}, LosingLast: before.CountLosingLastTransport(after, now)}
-	for d := range after.DomainsInPool(command.ID) {
-		if usable := after.UsableTransports(d, now); len(usable) > 0 {
-			counts.ByTransport[usable[0]]++
-		} else {
-			counts.Unusable++
-		}
-	}
-	out, err := newPoolReply(after, command.ID)
-	if err != nil {
-		return nil, err
-	}
-	out.ETag = "" // no such version is stored
-	out.Body.TransportCounts = counts
-	out.Body.Warnings = append(out.Body.Warnings, warnings...)
-	return out, nil
 }
 
 // findDomainOwner returns the only tenant that has verified the domain n, or "" if n is empty.
@@ -209,22 +164,6 @@ func findDomainOwner(st state.State, field string, n zone.Name) (string, error) 
 	return tenant, nil
 }
 
-// checkLeftoverVendorMX rejects a change that takes bounces from a mail vendor but keeps its
-// MX hosts. Those accept only bounces, and would become the MX of all delegated names. A host in a
-// platform zone never counts as the vendor's.
-func checkLeftoverVendorMX(st state.State, old *platform.Pool, updated platform.PoolSpec) error {
-	if old.BounceTransport == platform.TransportSMTP || updated.ReplyHost != "" {
-		return nil
-	}
-	for _, mx := range updated.ReplyMX() {
-		if status, _ := lookupHostInPlatformZones(st, mx.Host); status == hostOutsidePlatformZones && slices.ContainsFunc(old.MX, func(old zone.MX) bool { return old.Host == mx.Host }) {
-			return request.InvalidField("mx", "%s is the bounce host of mail vendor %s, and would receive all replies to delegated domains; "+
-				"set a reply host, or your own MX hosts: authd pool set %s --bounces smtp --mx '10 HOST'", mx.Host.Host(), old.BounceTransport, old.ID)
-		}
-	}
-	return nil
-}
-
 func newPoolReply(st state.State, id string) (*poolReply, error) {
 	p, ok := st.PlatformConfig().Pool(id)
 	if !ok {
@@ -239,8 +178,6 @@ func newPoolReply(st state.State, id string) (*poolReply, error) {
 // DMARC policy. The state machine does the remaining validation.
 func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	out := platform.PoolSpec{SPF: in.SPF, AllowSPFIncludes: zone.CountSPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARCPolicy, Labels: in.Labels}
-	out.Transports = in.Transports
-	out.BounceTransport = in.BounceTransport
 	out.Open = in.Open
 	out.PrefersDelegation = in.PrefersDelegation
 	out.AskForDKIMWildcard = in.Wildcard
@@ -349,8 +286,6 @@ func viewPool(p *platform.Pool) api.Pool {
 		CAA: append([]string{}, p.CAA...), DMARCPolicy: p.DMARC, DKIM: ViewPolicy(p.RotationPolicy), Labels: request.NonNilLabels(p.Labels),
 		CNAMELabelPatterns: api.CNAMELabelPatterns{DKIM: p.RecordNamePattern.DKIM, Bounce: p.RecordNamePattern.Bounce, Tracking: p.RecordNamePattern.Tracking},
 	}}
-	out.Transports = slices.Clone(p.Transports)
-	out.BounceTransport = p.BounceTransport
 	out.Open = p.Open
 	out.PrefersDelegation = p.PrefersDelegation
 	out.Wildcard = p.AskForDKIMWildcard

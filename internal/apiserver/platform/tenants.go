@@ -217,11 +217,6 @@ func warnAboutRemainingSigners(req *request.Request, tenant string) {
 			break
 		}
 		scanned++
-		for v, status := range req.State.VendorStatuses(d) {
-			if status.State == state.VendorReady || len(status.Keys) > 0 {
-				signers["mail vendor "+v.Name] = true
-			}
-		}
 		for _, k := range d.External {
 			if k.RevokedAt == 0 {
 				signers[k.Holder()] = true

@@ -19,7 +19,7 @@ import (
 // counts the domains whose mail or DNS answers differ; see [state.State.DomainsAffectedBy].
 
 // confirmThresholdDoc is the OpenAPI description of [api.ConfirmThresholdHeader].
-const confirmThresholdDoc = "Reject the change if it affects at least this many domains or, unless the value is 2147483647, if it removes a domain's last usable transport. The response is then 409 with the code `confirmation_required`, and " +
+const confirmThresholdDoc = "Reject the change if it affects at least this many domains. The response is then 409 with the code `confirmation_required`, and " +
 	"describes the change's effects. Without this header, every change is applied immediately. With it, the response header " + api.WarningHeader + " reports any problems that an applied change caused."
 
 // maxConfirmationPreviewEvents limits the events that are described in a request for confirmation.
@@ -57,12 +57,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command, un
 		tenants[tenant] = true
 	}
 	warnings = wr.DescribeBreakage(st, after, commands)
-	needsConfirmation := len(affected) > 0 && len(affected) >= *req.confirmThreshold
-	if n := st.CountLosingLastTransport(after, ClusterTime(st, wr.Clock())); n > 0 {
-		warnings = append(warnings, fmt.Sprintf("this removes the last usable transport of %s, whose mail then uses the fallback address or is deferred", Pluralize(uint32(n), "domain")))
-		needsConfirmation = *req.confirmThreshold < api.NeverConfirm
-	}
-	if !needsConfirmation {
+	if len(affected) == 0 || len(affected) < *req.confirmThreshold {
 		return warnings, nil
 	}
 	var lines []string

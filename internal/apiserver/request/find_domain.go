@@ -76,7 +76,7 @@ func CandidateDomainNames(n zone.Name) []zone.Name {
 		n = n.Parent()
 		names = append(names, n)
 	}
-	if delegated, r := platform.DomainToSetUpFor(n, RegisteredDomain(n), zone.ModeDelegated, false); r == nil && delegated != n {
+	if delegated, r := platform.DomainToSetUpFor(n, RegisteredDomain(n), zone.ModeDelegated); r == nil && delegated != n {
 		names = append(names, delegated)
 	}
 	return names

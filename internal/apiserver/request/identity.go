@@ -33,7 +33,6 @@ const (
 	AccessSetupLink                          // only the secret of a setup link
 	SupportsPreconditions                    // not a scope: the route honors If-Match and If-None-Match
 	AccessApp                                // scope app
-	AccessVendor                             // scope vendor:<vendor>
 )
 
 // AccessTenantOrApp admits a tenant's own token, and the platform's application, which acts for all
@@ -66,8 +65,6 @@ func (a Access) Allows(caller Identity) bool {
 		return a&AccessEdge != 0
 	case caller.Scope == accounts.ScopeMetrics:
 		return a&AccessMetrics != 0
-	case caller.Scope == accounts.ScopeVendor:
-		return a&AccessVendor != 0
 	}
 	return false
 }

@@ -57,7 +57,6 @@ type Writer struct {
 	// already show.
 	DescribeBreakage func(before, after state.State, commands []state.Command) []string
 	OnReject         func(reason string) // called for each rejected request, for metrics
-	Clock            func() time.Time
 	Logger           *slog.Logger
 }
 

@@ -70,24 +70,6 @@ func (e *Env) GetRotation(id string) api.BulkRotation {
 	return Decode[api.BulkRotation](e, e.MustDo(http.StatusOK, "GET", "/v1/rotations/"+id, ""))
 }
 
-// ReportVendorState commits a connector's report of a domain's state at a mail vendor.
-func (e *Env) ReportVendorState(domain, vendor string, status state.VendorDomainState, reason string) {
-	e.Helper()
-	d := e.DomainByName(domain)
-	report := state.VendorReport{State: status, Reason: reason}
-	if k, ok := d.Ring().ActiveKey(keys.RSA2048); ok && status == state.VendorReady {
-		report.Keys = []uint32{k.ID}
-	}
-	e.MustApply(state.RecordVendorStatus{Name: vendor, Domains: []state.VendorDomainReport{{Domain: d.ID, VendorReport: report}}})
-}
-
-// ReportVendorAccount commits a connector's report of its vendor account. An empty problem means
-// that the account works.
-func (e *Env) ReportVendorAccount(vendor, problem string) {
-	e.Helper()
-	e.MustApply(state.RecordVendorStatus{Name: vendor, Account: &state.VendorAccount{Kind: "ses", Problem: problem}})
-}
-
 // GetDomainAs returns a domain from the API, using the token of the given scope.
 func (e *Env) GetDomainAs(scope, domain string) api.Domain {
 	e.Helper()

@@ -123,7 +123,6 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"spf":["ip4:198.51.100.0/24"],"dkim":{"algorithms":["rsa2048","ed25519"]}}`)
 	e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"acme","name":"Acme"}`)
 	e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"globex","name":"Globex"}`)
-	e.AddToken(accounts.AccessToken{Scope: accounts.ScopeVendor, Vendor: "postmark", Transport: "postmark"})
 	e.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
 	e.AddToken(accounts.AccessToken{Scope: "tenant:globex"})
 	return e

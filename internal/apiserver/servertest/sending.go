@@ -2,10 +2,8 @@ package servertest
 
 import (
 	"net/http"
-	"strings"
 
 	"authd/api"
-	"authd/cluster/state/platform"
 )
 
 // GetSender asks, with the token of the given scope, how tenant sends from address. A query may
@@ -25,25 +23,12 @@ func (e *Env) CanSend(d api.Domain) bool {
 	return e.GetSender("admin", d.Tenant, "help@"+d.Domain).Action == api.ActionSend
 }
 
-// FormatSending returns the action, the transports and the problem's code, separated by spaces.
+// FormatSending returns the action and the code of any problem, separated by a space.
 func FormatSending(s *api.Sending) string {
-	words := []string{string(s.Action)}
-	for _, t := range s.Transports {
-		words = append(words, t.Name)
+	if s.Problem == nil {
+		return string(s.Action)
 	}
-	if s.Problem != nil {
-		words = append(words, s.Problem.Code)
-	}
-	return strings.Join(words, " ")
-}
-
-// SetTransports commits a new list of transports for a pool, without a confirmation.
-func (e *Env) SetTransports(pool string, names ...string) {
-	e.Helper()
-	p, _ := e.State().PlatformConfig().Pool(pool)
-	spec := p.PoolSpec
-	spec.Transports = names
-	e.MustApply(platform.PutPool{ID: pool, Spec: spec})
+	return string(s.Action) + " " + s.Problem.Code
 }
 
 // AddFallbackAddress adds a delegated domain for the tenant "platform", and makes via-{tenant} at

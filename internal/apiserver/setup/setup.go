@@ -134,7 +134,6 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	out.Domain.Pool = ""
 	out.Domain.Keys = []api.Key{}
 	out.Domain.ExternalKeys = nil
-	out.Domain.Vendors = nil
 	out.Domain.ReplyHostMissing = false
 	return &setupResponse{out}, nil
 }
@@ -195,9 +194,6 @@ func (h *API) addPreflight(ctx context.Context, d *state.Domain, out *api.Setup)
 	domains.SetCustomerZone(&out.Domain, apex)
 	out.Zone = apex.Host()
 	out.FromDomain = d.ExpectedSigningScope(apex).Host()
-	if pool, ok := h.Replica.State().PlatformConfig().Pool(d.Pool); ok && h.Replica.State().RequiresExactFrom(pool) {
-		out.FromDomain = d.Name.Host()
-	}
 	return entry
 }
 

@@ -175,13 +175,6 @@ func TestCustomerCanChangeMode(t *testing.T) {
 	if s := h.GetSetup(); !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) {
 		t.Errorf("modes for a registered domain = %v, want delegated and cname", s.AvailableModes)
 	}
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"transports":["ses"],"bounce_transport":"ses"}`)
-	if s := h.GetSetup(); !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeCNAME}) {
-		t.Errorf("modes with a vendor that requires an exact From domain = %v, want only cname", s.AvailableModes)
-	}
-	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"delegated"}`); a.Code != http.StatusUnprocessableEntity {
-		t.Errorf("change to a mode that is not offered = %d %s, want 422", a.Code, a.Body)
-	}
 }
 
 func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {

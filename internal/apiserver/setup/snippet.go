@@ -41,9 +41,6 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		applyLastCheckToRecords(h.dnsChecker.FillLastCheck(leaderCtx, d, &s.Domain), s.Domain.Records)
 		s.Domain.SetupComplete = s.Domain.IsSetupComplete()
 		h.addPreflight(ctx, d, &s)
-		if pool, ok := req.State.PlatformConfig().Pool(d.Pool); ok && in.Paste && !d.UsesOnlyTXTKeys() && req.State.UsesOnlyExternalKeys(pool) {
-			return nil, request.InvalidField("txt_keys", "mail vendor %s signs with its own key, which requires CNAME records or a delegation: omit txt_keys", pool.Transports[0])
-		}
 		text, err := snippet.Render(s, in.Format, snippet.Options{UseTXTKeys: in.Paste, Language: h.catalog.Find(language)})
 		if err != nil {
 			return nil, err // a bug: authd generated the records

@@ -4,11 +4,9 @@ import (
 	"encoding/json"
 	"iter"
 	"net/http"
-	"slices"
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
 	"authd/internal/apiserver/request"
 	"authd/keys"
@@ -38,11 +36,6 @@ type tenantFromDomain struct {
 }
 
 func newFeedPageBuilder(st state.State, caller request.Identity, limit int) *feedPageBuilder {
-	if token, ok := st.Accounts().Token(caller.ID); ok && token.Transport != "" {
-		// The transport's pools may have changed while the request was waiting.
-		caller.Token = token
-		caller.ActsFor = state.TokenDomainFilter(token)
-	}
 	f := &feedPageBuilder{st: st, caller: caller, sender: caller.ActsFor, clientNamesTenant: !caller.ImpliesSendingTenant(), limit: limit, listedNames: map[tenantFromDomain]bool{}, items: []api.FromDomainKeys{}, usableCosigningDomains: map[tenantFromDomain]bool{}}
 	if caller.ActsFor.AnyTenant {
 		for p := range st.PlatformConfig().Pools() {
@@ -99,8 +92,6 @@ func (f *feedPageBuilder) affectsManyDomains(e *audit.Event) bool {
 		return f.caller.CanAccessTenant(e.Tenant)
 	case "zone.unresolvable", "zone.resolvable":
 		return true
-	case "pool.transports_updated":
-		return f.caller.Token != nil && f.caller.Token.Transport != ""
 	case "pool.cosigning_domain_updated":
 		return f.sender.AnyTenant
 	}
@@ -123,15 +114,9 @@ func mayChangeSigning(eventType string) bool {
 	return true
 }
 
-// removesExternalKey reports whether e removes a key that a connector may have to publish again.
-func removesExternalKey(e *audit.Event) bool {
-	var data api.KeyEvent
-	return e.Type == "key.deleted" && json.Unmarshal(e.Data, &data) == nil && data.External
-}
-
 // addEvent adds the current signing keys of the names that e affects.
 func (f *feedPageBuilder) addEvent(e *audit.Event) {
-	if e.DomainID == "" || !mayChangeSigning(e.Type) && !removesExternalKey(e) || !f.caller.CanAccessTenant(e.Tenant) {
+	if e.DomainID == "" || !mayChangeSigning(e.Type) || !f.caller.CanAccessTenant(e.Tenant) {
 		return
 	}
 	name, err := zone.ParseHost(e.Domain)
@@ -250,7 +235,6 @@ func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
 		return item
 	}
 	item.signingDomain = f.st.BestSigningDomain(n, sender)
-	item.Adopted = f.isAdopted(n, item.signingDomain, sender)
 	if item.signingDomain == nil || !item.signingDomain.Name.In(n) {
 		item.signingDomain = nil
 		if f.st.HasPendingSigningDomain(n, sender) {
@@ -259,10 +243,6 @@ func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
 		return item
 	}
 	item.SigningDomain = item.signingDomain.Name.Host()
-	if pool, _ := f.st.PlatformConfig().Pool(item.signingDomain.Pool); pool.BounceTransport != api.TransportSMTP && len(pool.MX) > 0 {
-		item.BounceTransport = pool.BounceTransport
-	}
-	item.Delegated = item.signingDomain.Mode == zone.ModeDelegated
 	if item.signingDomain.PurchasedDomain != "" && item.signingDomain.PurchasedDomain != n {
 		item.RegisteredDomain = item.signingDomain.PurchasedDomain.Host()
 	}
@@ -271,21 +251,10 @@ func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
 		item.NoKeyAction = api.NoKeyDeferMail
 	}
 	item.UsesImportedKey = signsWithImportedKey(item.signingDomain.Ring())
-	item.ReplacedKeyChecksums = replacedKeyChecksums(item.signingDomain)
-	item.VendorKeys = f.vendorKeys(item.signingDomain)
 	if cosigner := cosigningDomain(f.st, f.caller, item.signingDomain); cosigner != nil && len(item.Selectors) > 0 {
 		item.Selectors = f.appendSelectors(item.Selectors, cosigner)
 	}
 	return item
-}
-
-// isAdopted reports whether the domain that stands for n at a vendor is adopted. That is the
-// signing domain, which may be nil, if it has that name, and otherwise a pending domain.
-func (f *feedPageBuilder) isAdopted(n zone.Name, signing *state.Domain, sender state.DomainFilter) bool {
-	if signing != nil && signing.Name == n {
-		return signing.Adopted
-	}
-	return slices.ContainsFunc(f.st.DomainsNamed(n), func(d *state.Domain) bool { return d.IsAdoptedClaim() && sender.Allows(d) })
 }
 
 // addItem adds item to the page, unless the page already has an item for n and tenant.
@@ -299,28 +268,8 @@ func (f *feedPageBuilder) addItem(n zone.Name, tenant string, item feedItem) {
 	}
 }
 
-// vendorKeys returns the status and keys of d as last reported by each vendor's connector. It
-// returns nil if the caller is limited to a tenant.
-func (f *feedPageBuilder) vendorKeys(d *state.Domain) (list []api.VendorKeys) {
-	if !f.caller.CanAccessTenant("") {
-		return nil
-	}
-	for v, status := range f.st.VendorStatuses(d) {
-		entry := api.VendorKeys{ConnectorName: v.Name, VendorStatus: api.VendorStatus{State: api.VendorState(status.State.String()), Reason: status.Reason}, Keys: []api.SigningSelector{}}
-		entry.NeedsExternalKey = VendorUsesOwnKeys(v.Account.Kind) && !d.HasActiveExternalKey(v.Name)
-		for _, k := range d.Ring().Keys {
-			if slices.Contains(status.Keys, k.ID) {
-				entry.Keys = append(entry.Keys, signingSelector(d, k))
-			}
-		}
-		list = append(list, entry)
-	}
-	return list
-}
-
 func (f *feedPageBuilder) appendSelectors(list []api.SigningSelector, d *state.Domain) []api.SigningSelector {
-	// A vendor token reads no keys, but its connector needs to know which domains sign.
-	if f.caller.Scope != accounts.ScopeVendor && !canUseAllSigningKeys(f.st, f.caller, d) {
+	if !canUseAllSigningKeys(f.st, f.caller, d) {
 		return list
 	}
 	for _, k := range d.Ring().SigningKeys() {
@@ -335,16 +284,4 @@ func signingSelector(d *state.Domain, k keys.Key) api.SigningSelector {
 		algorithm = "ed25519"
 	}
 	return api.SigningSelector{Selector: d.Selector(k), Domain: d.Name.Host(), Algorithm: algorithm, Checksum: api.KeyChecksum(publicKeyTag(k.Payload))}
-}
-
-// replacedKeyChecksums returns the checksums of d's replaced keys with which a mail vendor may keep
-// signing.
-func replacedKeyChecksums(d *state.Domain) (list []string) {
-	ring := d.Ring()
-	for _, k := range ring.Keys {
-		if ring.VendorMayKeepSigning(k) {
-			list = append(list, api.KeyChecksum(publicKeyTag(k.Payload)))
-		}
-	}
-	return list
 }

@@ -134,57 +134,6 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 	}
 }
 
-// A mail vendor may keep signing with the previous key only after a planned rotation, even hours
-// later.
-func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
-	for body, mayKeepSigning := range map[string]bool{
-		`{}`: true,
-		`{"emergency":true,"reason":"stolen","old_key_action":"retire"}`:                               false,
-		`{"emergency":true,"reason":"stolen","old_key_action":"revoke_when_switched"}`:                 false,
-		`{"emergency":true,"reason":"stolen","old_key_action":"retire","compromise_scope":"all_keys"}`: false,
-	} {
-		for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
-			t.Run(string(mode)+" "+body, func(t *testing.T) {
-				env := newTestEnv(t)
-				d := env.AddDomain("acme", "send.customer.example", mode)
-				f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
-				env.ConfirmStandbys(d.ID)
-				env.AdvanceTime(24 * time.Hour)
-				old := servertest.SelectorsByStage(d)[api.KeyActive][0]
-				f.catchUp()
-				checksum := f.keysByTenantAndFrom[" send.customer.example"].Selectors[0].Checksum
-				if doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data; api.KeyChecksum(doc.Selectors[0].PublicKey) != checksum {
-					t.Errorf("feed checksum = %s, want the checksum of %+v", checksum, doc.Selectors[0])
-				}
-				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)
-				if strings.Contains(body, "all_keys") {
-					env.PublishStandby(d.ID)
-					env.ConfirmStandbys(d.ID)
-					env.AdvanceTime(24 * time.Hour)
-					env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)
-				}
-				for range 2 {
-					f.catchUp()
-					item := f.keysByTenantAndFrom[" send.customer.example"]
-					doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data
-					if doc.Selector == old || item.Selectors[0].Selector != doc.Selector {
-						t.Fatalf("after rotation: document selector = %s, feed selectors = %+v, want both equal and not %s", doc.Selector, item.Selectors, old)
-					}
-					if listed := slices.Equal(doc.ReplacedKeyChecksums, []string{checksum}); listed != mayKeepSigning || !slices.Equal(doc.ReplacedKeyChecksums, item.ReplacedKeyChecksums) {
-						t.Errorf("ReplacedKeyChecksums = %v in the document and %v in the feed, want both equal and old key %s listed = %t", doc.ReplacedKeyChecksums, item.ReplacedKeyChecksums, checksum, mayKeepSigning)
-					}
-					env.AdvanceTime(8 * time.Hour)
-				}
-				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"stolen too","old_key_action":"retire","expected_selector":"`+old+`"}`)
-				f.catchUp()
-				if len(f.keysByTenantAndFrom[" send.customer.example"].ReplacedKeyChecksums) > 0 {
-					t.Error("ReplacedKeyChecksums lists a key that was reported stolen after its replacement, want none")
-				}
-			})
-		}
-	}
-}
-
 // Any tenant can claim the name of the cosigning domain. That must not make every mail server list
 // all domains again.
 func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {

@@ -83,7 +83,6 @@ func TestKeyAccessByTokenScope(t *testing.T) {
 		{accounts.AccessToken{Scope: "tenant:acme"}, "own"},
 		{accounts.AccessToken{Scope: accounts.ScopeApp}, ""},
 		{accounts.AccessToken{Scope: accounts.ScopeSupport}, ""},
-		{accounts.AccessToken{Scope: accounts.ScopeVendor, Vendor: "postmark", Transport: "postmark"}, ""},
 	} {
 		for _, remote := range []bool{false, true} {
 			token := c.token

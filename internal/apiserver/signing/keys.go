@@ -126,7 +126,6 @@ func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocume
 	h.addCosigningKeys(req, out, d)
 	setBounceAndTrackingHosts(out, d)
 	out.UsesImportedKey = signsWithImportedKey(ring)
-	out.ReplacedKeyChecksums = replacedKeyChecksums(d)
 	out.CacheSeconds = int64(req.State.RotationPolicy(d).SignerCacheTTL.Seconds())
 	out.Unverifiable = !d.SignaturesVerifiableAt(ring, request.ClusterTime(req.State, h.now()))
 	return nil

@@ -20,7 +20,6 @@ import (
 
 // A signerHandler lists signers and receives their reports of the keys that they use.
 type signerHandler struct {
-	*request.Writer
 	usage          KeyUsage
 	revokedKeyUses func(context.Context) ([]leader.RevokedKeyUse, bool)
 	now            func() time.Time
@@ -32,21 +31,13 @@ func (h *signerHandler) Register(routes *request.Routes) {
 		Summary: "Report the keys that a signer is using",
 		Description: "A mail server that reads its keys from files keeps signing with an old key until it reloads them. After a signer's first request with the header " +
 			api.SignerHeader + ", authd relies on these reports instead of on the keys that the signer fetched. An old key is revoked once no signer uses it " +
-			"or, in an emergency, after the pool's `emergency_revoke_timeout` at the latest. Any node accepts a report, even without a quorum. A " +
-			"mail vendor's report about its domains is replicated, so it requires a quorum if it contains changes.",
-	}, request.AccessSigner|request.AccessOwnTenant|request.AccessVendor, h.reportKeyUsage)
+			"or, in an emergency, after the pool's `emergency_revoke_timeout` at the latest. Any node accepts a report, even without a quorum.",
+	}, request.AccessSigner|request.AccessOwnTenant, h.reportKeyUsage)
 	request.Register(routes, huma.Operation{
 		OperationID: "list-signers", Method: http.MethodGet, Path: "/v1/signers", Tags: []string{"Signing"},
 		Summary:     "List signers and how up to date each one is",
 		Description: "Combines the data of all nodes. A mail server remains listed for a week after its last request. Signers that use a tenant's own token are excluded.",
 	}, request.AccessRead, h.listSigners)
-	request.Register(routes, huma.Operation{
-		OperationID: "delete-vendor", Method: http.MethodDelete, Path: "/v1/signers/{name}", Tags: []string{"Signing"},
-		Summary: "Delete a mail vendor whose account no longer exists",
-		Description: "A mail vendor's last report stays in effect until its next one, so a planned rotation does not revoke an old key that the " +
-			"vendor still holds. After this request, the vendor's keys no longer delay revocation. If its connector is still running, the " +
-			"vendor reappears with its next report. Mail servers do not need to be deleted, because they expire automatically.",
-	}, request.AccessAdmin, h.forgetVendor)
 }
 
 // SignerTimeoutSeconds is how long a mail server that follows the feed may go without a request
@@ -81,7 +72,7 @@ func (h *signerHandler) collectActivity(ctx context.Context) (out SignerActivity
 // filterSigners returns the API view of the signers in activity for which include returns true.
 func (h *signerHandler) filterSigners(ctx context.Context, activity SignerActivity, include func(keyusage.Signer) bool) api.SignerList {
 	st := request.FromContext(ctx).State
-	out := api.SignerList{Items: []api.SignerStatus{}, Vendors: listVendors(st, h.now().Unix()), UnreachableNodes: request.SortedUnion(activity.unreachableNodes, nil), InvalidKeysKnown: activity.revokedKeyUsesKnown}
+	out := api.SignerList{Items: []api.SignerStatus{}, UnreachableNodes: request.SortedUnion(activity.unreachableNodes, nil), InvalidKeysKnown: activity.revokedKeyUsesKnown}
 	for _, s := range activity.signers {
 		if !include(s.Signer) {
 			continue
@@ -116,20 +107,8 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 	if req.Caller.SignsRemotely() {
 		return nil, request.Forbidden("", "this token uses remote signing, so it cannot report key usage; the nodes count its signatures themselves")
 	}
-	kind := ""
-	if in.Body.VendorAccountStatus != nil {
-		kind = in.Body.VendorAccountStatus.Kind
-	}
-	vendorErr := authorizeVendorReport(req, in.Name, kind)
-	if vendorErr != nil && (in.Body.VendorQueue != nil || in.Body.VendorAccountStatus != nil || slices.ContainsFunc(in.Body.Items, func(d api.DomainKeyUsage) bool { return d.VendorStatus != nil })) {
-		return nil, vendorErr
-	}
 	signer := keyusage.Signer{TokenID: req.Caller.ID, Name: in.Name, Tenant: req.Caller.Tenant}
 	access := newFeedPageBuilder(req.State, req.Caller, 0)
-	report := newVendorReport(req, in.Name, &in.Body)
-	if vendorErr == nil {
-		report.ConnectorTokenID = req.Caller.ID
-	}
 	out := api.KeyUsageResponse{UnknownDomains: []string{}}
 	for i := range in.Body.Items {
 		item := &in.Body.Items[i]
@@ -139,21 +118,14 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 		}
 		known := false
 		for _, d := range req.State.DomainsNamed(n) {
-			atVendor := vendorErr == nil && report.previousReportFor(d).State != state.VendorRemoved // the domain may have moved to another pool
-			if access.sender.Allows(d) || access.usableCosigningDomains[tenantFromDomain{n, d.Tenant}] || atVendor {
+			if access.sender.Allows(d) || access.usableCosigningDomains[tenantFromDomain{n, d.Tenant}] {
 				known = true
 				h.recordKeyUsage(d, item.Selectors, signer)
-				if vendorErr == nil {
-					report.addDomain(d, item)
-				}
 			}
 		}
 		if !known {
 			out.UnknownDomains = append(out.UnknownDomains, item.Domain)
 		}
-	}
-	if err := h.recordVendorReport(ctx, report); err != nil {
-		return nil, err
 	}
 	return &struct{ Body api.KeyUsageResponse }{out}, nil
 }
@@ -175,9 +147,6 @@ func (h *signerHandler) recordKeyUsage(d *state.Domain, selectors []string, sign
 // signerServesDomain reports whether s is a mail server whose token gets the keys of d. A deleted
 // token still counts, so that the mail server is shown as needing a new one.
 func signerServesDomain(st state.State, s keyusage.Signer, d *state.Domain) bool {
-	if _, isVendor := st.Vendor(s.Name); isVendor {
-		return false // s is a connector, which passes the keys on to a vendor
-	}
 	token, ok := st.Accounts().Token(s.TokenID)
 	if !ok {
 		return s.Tenant == "" || s.Tenant == d.Tenant

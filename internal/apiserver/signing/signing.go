@@ -1,5 +1,4 @@
-// Package signing implements the API for mail servers and mail vendors. It serves their DKIM keys
-// and publishes the DNS records that vendors require.
+// Package signing implements the API that serves DKIM keys to mail servers.
 //
 // Start with [API], which registers these handlers:
 //
@@ -8,8 +7,7 @@
 //   - alignmentHandler tells mail servers whether a tenant may use a message's sender domains.
 //   - signatureHandler signs digests for mail servers that hold no keys.
 //   - keyFeedHandler announces changes to signing keys.
-//   - signerHandler receives reports from mail servers and vendors' connectors.
-//   - vendorRecordHandler publishes the records of vendors that sign with their own keys.
+//   - signerHandler receives reports from mail servers.
 //
 // A private key leaves the node only after the node has recorded its recipient. This package does
 // not decide when a key signs; package keys does.
@@ -17,6 +15,7 @@ package signing
 
 import (
 	"context"
+	"log/slog"
 	"time"
 
 	"authd/api"
@@ -24,18 +23,16 @@ import (
 	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
-	"authd/internal/dnscheck"
 	"authd/internal/leader"
 	"authd/keys"
 )
 
 // API serves the signing operations. Its fields are its dependencies.
 type API struct {
-	Writer      *request.Writer
+	Logger      *slog.Logger
 	ScanLimiter *request.ScanLimiter
 	Replica     Replica
 	KeyUsage    KeyUsage
-	CustomerDNS dnscheck.Prober // queries customers' DNS; nil if this node cannot
 	Now         func() time.Time
 	Shutdown    <-chan struct{} // closed when the server stops
 
@@ -74,18 +71,17 @@ type KeyUsage interface {
 func (a *API) Register(routes *request.Routes) {
 	keyServer := &keyHandler{
 		replica: a.Replica, recordKeyRead: a.RecordKeyRead, decrypt: a.OpenKey, usage: a.KeyUsage, checkUpToDate: a.CheckUpToDate, cache: newKeyCache(),
-		now: a.Now, logger: a.Writer.Logger,
+		now: a.Now, logger: a.Logger,
 	}
 	keyServer.Register(routes)
 	(&signatureHandler{keyHandler: keyServer, signDigest: a.Sign, lastCaughtUp: a.LastCaughtUp}).Register(routes)
 	(&keyFeedHandler{a.ScanLimiter, a.Replica, a.KeyUsage, a.Now, a.Shutdown}).Register(routes)
 	(&alignmentHandler{checkUpToDate: a.CheckUpToDate}).Register(routes)
 	a.newSignerHandler().Register(routes)
-	(&vendorRecordHandler{Writer: a.Writer, customerDNS: a.CustomerDNS, now: a.Now}).Register(routes)
 }
 
 func (a *API) newSignerHandler() *signerHandler {
-	return &signerHandler{a.Writer, a.KeyUsage, a.RevokedKeyUses, a.Now}
+	return &signerHandler{a.KeyUsage, a.RevokedKeyUses, a.Now}
 }
 
 // SignerActivity collects the activity of mail servers from all nodes.

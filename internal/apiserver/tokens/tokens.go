@@ -11,7 +11,6 @@ import (
 	"errors"
 	"net/http"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
@@ -29,10 +28,6 @@ const DefaultAdminTokenTTL = 90 * 24 * time.Hour
 // maxRFC3339Year is the last year that RFC 3339 can represent.
 const maxRFC3339Year = 9999
 
-// vendorScopePrefix starts the scope of a token with which a mail vendor's connector publishes the
-// vendor's records.
-const vendorScopePrefix = "vendor:"
-
 // secretPrefix starts every token, so that secret scanners can recognize a leaked one.
 const secretPrefix = "authd_"
 
@@ -40,9 +35,6 @@ const secretPrefix = "authd_"
 type API struct {
 	*request.Writer
 	Now func() time.Time
-	// VendorsWithScope is the sorted list of the mail vendors whose connectors have their own
-	// scope, such as vendor:postmark.
-	VendorsWithScope []string
 	// OnAdminTokenCreated is called for each new admin token, except for those issued for a console
 	// login.
 	OnAdminTokenCreated func()
@@ -61,7 +53,7 @@ func (h *API) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "get-current-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Get the access token used for this request, without its secret",
-	}, request.AccessRead|request.AccessTenantOrApp|request.AccessSigner|request.AccessBackup|request.AccessEdge|request.AccessMetrics|request.AccessVendor, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
+	}, request.AccessRead|request.AccessTenantOrApp|request.AccessSigner|request.AccessBackup|request.AccessEdge|request.AccessMetrics, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
 		caller := request.FromContext(ctx).Caller
 		if caller.Token == nil {
 			// The request came through the local socket.
@@ -149,29 +141,12 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 	now := h.Now()
 	out := accounts.AccessToken{
 		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: now.Unix(),
-		Tenant: in.Tenant, Pools: in.Pools, Transport: in.Transport, SignerEnforcesFromDomains: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.MaxSignaturesPerMinute,
-	}
-	isVendorAccount := in.Transport != "" && in.Transport != api.TransportSMTP
-	if in.Transport != "" && len(in.Pools) > 0 {
-		return out, request.InvalidField("pools", "pools cannot be combined with transport, which selects the pools that list it")
-	}
-	if isVendorAccount && out.Scope == accounts.ScopeSigner {
-		out.SignerEnforcesFromDomains = true // a connector fetches keys by domain, not for a message
-	}
-	if vendor, ok := strings.CutPrefix(in.Scope, vendorScopePrefix); ok {
-		out.Scope = accounts.ScopeVendor
-		out.Vendor = vendor
-		if !slices.Contains(h.VendorsWithScope, vendor) {
-			return out, request.InvalidField("scope", "invalid scope %q: must be vendor:%s. Other vendors sign with authd's keys, so their connectors need the signer scope", request.TruncateInput(in.Scope), strings.Join(h.VendorsWithScope, " or vendor:"))
-		}
-		if !isVendorAccount {
-			return out, request.InvalidField("transport", "a vendor token requires a transport: specify the name of the vendor account")
-		}
+		Tenant: in.Tenant, Pools: in.Pools, SignerEnforcesFromDomains: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.MaxSignaturesPerMinute,
 	}
 	for _, limit := range []struct {
 		field string
 		isSet bool
-	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0}, {"transport", in.Transport != "" && out.Vendor == ""}, {"enforces_from", in.EnforcesFrom}, {"key_location", in.KeyLocation != ""}} {
+	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0}, {"enforces_from", in.EnforcesFrom}, {"key_location", in.KeyLocation != ""}} {
 		if limit.isSet && out.Scope != accounts.ScopeSigner {
 			return out, request.InvalidField(limit.field, "%s applies only to tokens with scope signer, not to scope %s. For a tenant's own token, use scope tenant:ID", limit.field, request.TruncateInput(in.Scope))
 		}
@@ -228,11 +203,8 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 
 func viewToken(t *accounts.AccessToken) api.Token {
 	out := api.Token{
-		ID: t.ID, Scope: t.ScopeString(), AllowedSubnets: []string{}, ExpiresAt: request.UnixTimeOrNil(t.ExpiresAt),
-		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Transport: t.Transport, EnforcesFrom: t.SignerEnforcesFromDomains, MaxSignaturesPerMinute: t.MaxSignaturesPerMinute,
-	}
-	if t.Transport == "" {
-		out.Pools = t.Pools
+		ID: t.ID, Scope: string(t.Scope), AllowedSubnets: []string{}, ExpiresAt: request.UnixTimeOrNil(t.ExpiresAt),
+		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, EnforcesFrom: t.SignerEnforcesFromDomains, MaxSignaturesPerMinute: t.MaxSignaturesPerMinute,
 	}
 	if t.RemoteSigningOnly {
 		out.KeyLocation = "nodes"
