@@ -185,12 +185,6 @@ func WithLanguage(tag string) RequestOption {
 	}
 }
 
-// WaitForPropagation makes a write return only after all serving nodes answer DNS queries with the
-// change.
-func WaitForPropagation() RequestOption {
-	return func(r *request) { r.query.Set("wait", "propagated") }
-}
-
 // IfUnchanged makes a write conditional on the object still having the given ETag. If the object
 // has changed, the error is a [*Problem] with [CodePreconditionFailed].
 func IfUnchanged(etag string) RequestOption {

@@ -24,10 +24,9 @@
 //
 // # Options and lists
 //
-// Most writes accept a [RequestOption]. [WithReason] records a reason in the audit log,
-// [IfUnchanged] guards against concurrent edits, and [WaitForPropagation] waits until DNS serves
-// the change. Methods that list objects, such as [Client.ListDomains], return iterators that fetch
-// pages as needed.
+// Most writes accept a [RequestOption]. [WithReason] records a reason in the audit log, and
+// [IfUnchanged] guards against concurrent edits. Methods that list objects, such as
+// [Client.ListDomains], return iterators that fetch pages as needed.
 //
 // # Other users
 //

@@ -53,7 +53,7 @@ func (s *Sending) HasWarning(code string) bool {
 func (s *Sending) Summary() string {
 	switch s.Action {
 	case ActionSend:
-		return "is sent from the customer's address"
+		return "can be sent"
 	case ActionFallback:
 		return "is sent from the fallback address instead"
 	case ActionReject:

@@ -1,7 +1,6 @@
-// Package fairqueue divides a scarce resource, such as key generation, connections or capacity at a
-// mail vendor, fairly among its users. It does not know what the resource is. It does not limit
-// queries to other name servers (see package dnsprobe) or the rate of a tenant's changes (see
-// package request).
+// Package fairqueue divides a scarce resource, such as key generation or connections, fairly among
+// its users. It does not know what the resource is. It does not limit queries to other name servers
+// (see package dnsprobe) or the rate of a tenant's changes (see package request).
 //
 // Read [Flow] first. The package has four mechanisms:
 //

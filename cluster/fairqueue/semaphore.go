@@ -5,11 +5,10 @@ import (
 	"sync"
 )
 
-// A Semaphore is a non-blocking weighted semaphore that divides a limited quantity, such as memory
-// or capacity at a mail vendor, among buckets. The first half is first come, first served. Beyond
-// that, a bucket may hold at most an eighth of what is still free. Nothing is denied while there is
-// plenty, and after twenty greedy buckets there is still capacity for the next one. A Semaphore is
-// safe for concurrent use.
+// A Semaphore is a non-blocking weighted semaphore that divides a limited quantity, such as memory,
+// among buckets. The first half is first come, first served. Beyond that, a bucket may hold at most
+// an eighth of what is still free. Nothing is denied while there is plenty, and after twenty greedy
+// buckets there is still capacity for the next one. A Semaphore is safe for concurrent use.
 type Semaphore struct {
 	limit int64
 
@@ -45,13 +44,6 @@ func (s *Semaphore) TryAcquireLeavingReserve(reserve int64, bucket string, n int
 	}
 	s.add(bucket, n)
 	return true
-}
-
-// CanAcquire reports whether [Semaphore.TryAcquire] would succeed. It acquires nothing.
-func (s *Semaphore) CanAcquire(bucket string, n int64) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.fits(0, bucket, n)
 }
 
 // fits reports whether bucket may acquire n more units. A bucket that holds nothing yet may acquire

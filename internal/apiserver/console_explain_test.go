@@ -20,7 +20,7 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["support"])
 	for address, want := range map[string][]string{
-		"orders@customer.example":           {"Mail from orders@customer.example is sent from the customer", "Receivers can verify", "View customer.example"},
+		"orders@customer.example":           {"Mail from orders@customer.example can be sent", "Receivers can verify", "View customer.example"},
 		"orders@waits.example":              {"Mail from orders@waits.example is deferred", "has no CNAME record", "Customer:", "Add a setup link", "Failed"},
 		"orders@stranger.example":           {"No domain signs mail from orders@stranger.example", "No domain in authd signs for stranger.example", "authd operator:"},
 		"orders@<script>alert(1)</script>.": {"not an email address or a domain"},

@@ -125,7 +125,7 @@ func TestGroupHelpSectionOrder(t *testing.T) {
 		t.Errorf("authd signer --help: exit status = %d, want %d", code, ExitOK)
 	}
 	last := 0
-	for _, part := range []string{"Examples:\n\n    authd signer list\n    authd signer delete", "\nCommands:\n", "\nFlags:\n", "\nAPI:\n"} {
+	for _, part := range []string{"Examples:\n\n    authd signer list", "\nCommands:\n", "\nFlags:\n", "\nAPI:\n"} {
 		pos := strings.Index(out.String(), part)
 		if pos <= last {
 			t.Errorf("help section %q is missing or out of order:\n%s", part, out.String())

@@ -97,8 +97,8 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 		if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "are valid again") {
 			t.Errorf("restore does not warn that revoked tokens are valid again: %s", out)
 		}
-		if out := env.runOnMachine("authd check hello@news.acme.example || true"); !strings.Contains(out, "Usable transports: smtp.") {
-			t.Errorf("authd check after the restore reports no usable transport:\n%s", out)
+		if out := env.runOnMachine("authd check hello@news.acme.example 2>&1 || true"); !strings.Contains(out, "news.acme.example can be sent") {
+			t.Errorf("authd check after the restore does not report that mail can be sent:\n%s", out)
 		}
 		env.runOnMachine(checkMilterIsolationScript) // the backup does not contain this machine's token
 	}
