@@ -271,7 +271,7 @@ type AddDomainResult struct {
 // A NewDomain is the body of POST /v1/domains. It specifies the domain either as the customer typed
 // it, in FromAddress, or exactly, in Domain and Mode.
 type NewDomain struct {
-	Tenant     string `json:"tenant,omitempty" maxLength:"63" example:"7731" doc:"Your application's ID for the account that will send mail from the domain. The tenant is created if it does not exist. Optional with a tenant's own token."`
+	Tenant     string `json:"tenant,omitempty" maxLength:"63" example:"7731" doc:"Your application's ID for the account that will send mail from the domain. The tenant is created if it does not exist."`
 	TenantName string `json:"tenant_name,omitempty" maxLength:"200" example:"Initech" doc:"Display name of the tenant, shown on the setup page as the sender. Without it, the page refers only to one of your customers."`
 
 	FromAddress         string               `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"Customer's input: a domain, an email address or a URL. For an email address, the part after the @ is used. Specify either from or domain."`

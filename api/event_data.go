@@ -140,22 +140,19 @@ type PoolEvent struct {
 
 // TenantEvent is the data of tenant.* events.
 type TenantEvent struct {
-	ID                string   `json:"id" example:"acme"`
-	Name              string   `json:"name,omitempty" example:"Acme"`
-	Pool              string   `json:"pool,omitempty"`
-	Suspended         bool     `json:"suspended,omitempty"`
-	MaxDomains        int      `json:"max_domains"`
-	MaxMemoryBytes    int      `json:"max_memory_bytes"`
-	MaxChangesPerHour int      `json:"max_changes_per_hour"`
-	FrameAncestors    []string `json:"frame_ancestors,omitempty" nullable:"false" doc:"Origins that may embed the setup pages of the tenant's customers."`
-	Language          string   `json:"language,omitempty" example:"de" doc:"Language of the tenant's setup pages. If omitted, the browser's language is used."`
+	ID             string   `json:"id" example:"acme"`
+	Name           string   `json:"name,omitempty" example:"Acme"`
+	Pool           string   `json:"pool,omitempty"`
+	Suspended      bool     `json:"suspended,omitempty"`
+	FrameAncestors []string `json:"frame_ancestors,omitempty" nullable:"false" doc:"Origins that may embed the setup pages of the tenant's customers."`
+	Language       string   `json:"language,omitempty" example:"de" doc:"Language of the tenant's setup pages. If omitted, the browser's language is used."`
 	CommonEventData
 }
 
 // TokenEvent is the data of token.* events.
 type TokenEvent struct {
 	ID             string     `json:"id" example:"4be0643f1d98573b"`
-	Scope          string     `json:"scope" example:"tenant:acme"`
+	Scope          string     `json:"scope" example:"signer"`
 	AllowedSubnets []string   `json:"allowed_subnets,omitempty" nullable:"false" doc:"Subnets from which the token may be used. Omitted if unrestricted."`
 	ExpiresAt      *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the token. Omitted if it never expires."`
 	Note           string     `json:"note,omitempty"`

@@ -68,7 +68,7 @@ func EventTypes() []EventType {
 		{"pool.deleted", "pool $id deleted", "A pool was deleted.", PoolEvent{}},
 
 		{"tenant.added", "tenant $id added", "A tenant was added.", TenantEvent{}},
-		{"tenant.updated", "tenant $id updated, domain limit $max_domains, byte limit $max_memory_bytes, hourly change limit $max_changes_per_hour", "A tenant's name, limits or origins allowed to embed its setup pages changed.", TenantEvent{}},
+		{"tenant.updated", "tenant $id updated", "A tenant's name, pool, language or origins allowed to embed its setup pages changed.", TenantEvent{}},
 		{"tenant.suspended", "tenant $id suspended", "A tenant was suspended. Signing keys are no longer delivered for its domains.", TenantEvent{}},
 		{"tenant.appearance_updated", "tenant appearance updated[: name $name]", "A tenant's appearance was customized, or reset to the platform's.", AppearanceEvent{}},
 		{"tenant.resumed", "tenant $id resumed", "A tenant is no longer suspended.", TenantEvent{}},

@@ -98,9 +98,8 @@ type SendAsGrantList struct {
 // do.
 type RevokeCompromisedTokenResult struct {
 	Rotation        *BulkRotation          `json:"rotation" doc:"Bulk rotation that revokes the token's grants. Null if the token's scope can neither use keys nor publish records."`
-	DeletedRecords  []RRset                `json:"deleted_records" nullable:"false" doc:"Up to 1000 of the records that the rotation deletes, with absolute names. Recreate any that their owners still need."`
 	RemainingGrants []RemainingSendAsGrant `json:"remaining_grants" nullable:"false" doc:"Grants that authd cannot revoke. At most 1000 items concern individual domains."`
-	Truncated       bool                   `json:"truncated,omitempty" doc:"Whether deleted_records or remaining_grants is incomplete."`
+	Truncated       bool                   `json:"truncated,omitempty" doc:"Whether remaining_grants is incomplete."`
 }
 
 // A RemainingSendAsGrant is access that a thief may keep until someone other than authd acts.

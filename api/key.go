@@ -173,7 +173,7 @@ func (s KeySigner) MayUseKey() bool {
 
 // A KeyStepBlocker is a node or a signer that a key's next step waits for.
 type KeyStepBlocker struct {
-	Node         string    `json:"node,omitempty" example:"node-3" doc:"Name of the node or secondary. Node names are hidden from tenants."`
+	Node         string    `json:"node,omitempty" example:"node-3" doc:"Name of the node or secondary."`
 	Signer       *Signer   `json:"signer,omitempty"`
 	WaitingSince time.Time `json:"waiting_since" doc:"For a signer, the last time that it fetched the key."`
 	Reason       string    `json:"reason"`
@@ -182,7 +182,7 @@ type KeyStepBlocker struct {
 // A Signer identifies a mail server by access token and by name or address.
 type Signer struct {
 	Name    string `json:"name,omitempty" example:"mx-1" doc:"Self-assigned name of a mail server that reports the keys it uses. If omitted, authd infers usage from key fetches."`
-	TokenID string `json:"token_id" doc:"ID of the access token. Empty for a platform mail server that is hidden from tenants."`
+	TokenID string `json:"token_id" doc:"ID of the access token."`
 	Address string `json:"address" example:"192.0.2.25" doc:"Client IP address, or the /64 prefix for IPv6. Mail servers that share an address and a token count as one. The value others groups a token's remaining addresses if there are too many to track. Empty for a node's local socket or a named mail server."`
 }
 

@@ -17,8 +17,7 @@ type Overview struct {
 	Compromised []CompromiseWarning `json:"compromised,omitempty" doc:"Up to 20 domains whose compromised keys still verify. To list all of them, use GET /v1/domains?compromised=true."`
 }
 
-// DomainCounts holds the number of domains in each state. For a tenant's token, it counts only that
-// tenant's domains.
+// DomainCounts holds the number of domains in each state.
 type DomainCounts struct {
 	Total                  int `json:"total"`
 	Pending                int `json:"pending"`

@@ -41,7 +41,6 @@ type BulkRotation struct {
 	GrantsRemaining       int                   `json:"grants_remaining,omitempty" doc:"Number of the compromised token's grants (keys and records) that authd failed to revoke. To find them, list each domain's grants."`
 	Reason                string                `json:"reason"`
 	Actor                 string                `json:"actor" doc:"ID of the token that started the rotation."`
-	StartedByTenant       string                `json:"started_by_tenant,omitempty" doc:"Tenant whose own token started the rotation. Omitted if the platform started it."`
 	StartedAt             time.Time             `json:"started_at"`
 	EndedAt               *time.Time            `json:"ended_at"`
 	TotalDomains          int                   `json:"total_domains" doc:"Number of domains in the rotation. This is an estimate until all have been counted."`

@@ -6,18 +6,14 @@ import "time"
 type Tenant struct {
 	ETagged
 
-	ID                string    `json:"id" example:"acme"`
-	Name              string    `json:"name" example:"Acme"`
-	Pool              string    `json:"pool" example:"default" doc:"Pool of the tenant's new domains, and the only pool that its own tokens can choose. If empty, it is the pool named default."`
-	Suspended         bool      `json:"suspended" doc:"Whether the tenant is suspended. If so, its signing documents are empty, but DNS is unchanged."`
-	DomainCount       int       `json:"domain_count" doc:"Number of the tenant's domains, including those that are pending or scheduled for deletion."`
-	MaxDomains        int       `json:"max_domains" doc:"Maximum number of domains that the tenant's own tokens can add. Further requests fail with status 409 and field set to tenant. Admins and imports are exempt."`
-	MemoryBytes       int       `json:"memory_bytes" doc:"Memory that the tenant's domains use on each node, in bytes, excluding the first 8192 bytes of each domain. It is 0 for most tenants."`
-	MaxMemoryBytes    int       `json:"max_memory_bytes" doc:"Maximum memory that the tenant's own tokens can allocate, in bytes. Further requests fail with status 409 and field set to tenant. Admins and imports are exempt."`
-	MaxChangesPerHour int       `json:"max_changes_per_hour" doc:"Maximum number of changes per hour that the tenant's own tokens can make through each node. Further requests fail with status 429 (rate_limited)."`
-	FrameAncestors    []string  `json:"frame_ancestors" nullable:"false" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the setup pages of the tenant's customers."`
-	Language          string    `json:"language,omitempty" example:"de" doc:"Language of the setup pages for links that specify none. If omitted, the browser's language is used."`
-	CreatedAt         time.Time `json:"created_at"`
+	ID             string    `json:"id" example:"acme"`
+	Name           string    `json:"name" example:"Acme"`
+	Pool           string    `json:"pool" example:"default" doc:"Pool of the tenant's new domains. If empty, it is the pool named default."`
+	Suspended      bool      `json:"suspended" doc:"Whether the tenant is suspended. If so, its signing documents are empty, but DNS is unchanged."`
+	DomainCount    int       `json:"domain_count" doc:"Number of the tenant's domains, including those that are pending or scheduled for deletion."`
+	FrameAncestors []string  `json:"frame_ancestors" nullable:"false" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the setup pages of the tenant's customers."`
+	Language       string    `json:"language,omitempty" example:"de" doc:"Language of the setup pages for links that specify none. If omitted, the browser's language is used."`
+	CreatedAt      time.Time `json:"created_at"`
 }
 
 // TenantList is one page of tenants.
@@ -31,20 +27,13 @@ type AddTenantRequest struct {
 	ID   string `json:"id" minLength:"1" maxLength:"63" example:"acme" doc:"Consists of A-Z, a-z, 0-9, underscores and hyphens. IDs are case-sensitive, but no two may differ only in case."`
 	Name string `json:"name,omitempty" maxLength:"200" example:"Acme" doc:"Display name shown to the tenant's customers. Defaults to the ID, in which case no name is shown."`
 	Pool string `json:"pool,omitempty" maxLength:"63" doc:"Pool of the tenant's domains. See PATCH /v1/tenants/{tenant}."`
-
-	MaxDomains        uint32 `json:"max_domains,omitempty" maximum:"20000000" doc:"Maximum number of domains. See PATCH /v1/tenants/{tenant}."`
-	MaxMemoryBytes    uint32 `json:"max_memory_bytes,omitempty" maximum:"1073741824" doc:"Maximum memory, in bytes. See PATCH /v1/tenants/{tenant}."`
-	MaxChangesPerHour uint32 `json:"max_changes_per_hour,omitempty" maximum:"3600000" doc:"Maximum number of changes per hour. See PATCH /v1/tenants/{tenant}."`
 }
 
 // A TenantPatch is the body of PATCH /v1/tenants/{tenant}. Nil fields are left unchanged.
 type TenantPatch struct {
-	Name              *string `json:"name,omitempty" minLength:"1" maxLength:"200" example:"Initech" doc:"Display name shown to the tenant's customers. If it equals the ID, no name is shown."`
-	Pool              *string `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Pool of the tenant's new domains, and the only pool that its own tokens can choose. Existing domains stay in their pools. An empty string selects the pool named default."`
-	Suspended         *bool   `json:"suspended,omitempty" doc:"Set to true to suspend the tenant: its keys are no longer delivered and its domains get no setup links. DNS is unchanged. Set to false to resume. Cannot be combined with other fields."`
-	MaxDomains        *uint32 `json:"max_domains,omitempty" maximum:"20000000" example:"50000" doc:"Maximum number of domains that the tenant's own tokens can add. Lowering it removes no domains. 0 selects the default of 10000. A new tenant starts with 10% of the default, and gains 1% for each registered domain in which a name has been verified."`
-	MaxMemoryBytes    *uint32 `json:"max_memory_bytes,omitempty" maximum:"1073741824" example:"67108864" doc:"Maximum memory that the tenant's own tokens can allocate, in bytes, excluding the first 8192 bytes of each domain. 0 selects the default of 16777216. A new tenant starts with a fraction of the default, as for max_domains."`
-	MaxChangesPerHour *uint32 `json:"max_changes_per_hour,omitempty" maximum:"3600000" example:"36000" doc:"Sustained number of changes per hour that the tenant's own tokens can request through one node. 0 selects the default of 3600. A new tenant starts with a fraction of the default, as for max_domains. Unused quota accumulates for up to three hours. The peak rate per second is 20 or one thousandth of this value, whichever is higher."`
+	Name *string `json:"name,omitempty" minLength:"1" maxLength:"200" example:"Initech" doc:"Display name shown to the tenant's customers. If it equals the ID, no name is shown."`
+	Pool *string `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Pool of the tenant's new domains. Existing domains stay in their pools. An empty string selects the pool named default."`
+	Suspended *bool `json:"suspended,omitempty" doc:"Set to true to suspend the tenant: its keys are no longer delivered and its domains get no setup links. DNS is unchanged. Set to false to resume. Cannot be combined with other fields."`
 
 	FrameAncestors *[]string `json:"frame_ancestors,omitempty" maxItems:"10" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the setup pages of the tenant's customers. Replaces the existing list."`
 

@@ -5,7 +5,7 @@ import "time"
 // A Token describes an access token. Its secret is returned only once, in a [CreatedToken].
 type Token struct {
 	ID             string     `json:"id" example:"4be0643f1d98573b"`
-	Scope          string     `json:"scope" example:"tenant:acme"`
+	Scope          string     `json:"scope" example:"signer"`
 	AllowedSubnets []string   `json:"allowed_subnets" nullable:"false" example:"[\"192.0.2.0/24\"]" doc:"Subnets from which the token may be used. Empty if unrestricted."`
 	ExpiresAt      *time.Time `json:"expires_at"`
 	CreatedAt      time.Time  `json:"created_at"`
@@ -23,7 +23,7 @@ const SSOTokenNoteSuffix = " (single sign-on)"
 
 // AddTokenRequest is the body of POST /v1/tokens.
 type AddTokenRequest struct {
-	Scope          string     `json:"scope" maxLength:"80" pattern:"^(admin|app|support|read|signer|backup|tls_proxy|metrics|tenant:.*)$" patternDescription:"admin, app, support, read, signer, backup, tls_proxy, metrics or tenant:<id>" example:"signer" doc:"Permissions of the token. admin: full access. app: for your application; manages customers' domains, setup links, rotations and webhooks, but not nodes, tokens, key imports or extra records. support: reads everything, checks customers' DNS and creates setup links. read: read-only access. signer: for mail servers that sign. backup: only saves snapshots. tls_proxy: for web servers; only calls GET /v1/tls/certificate-allowed. metrics: for Prometheus; only reads GET /metrics. tenant:<id>: access limited to one tenant."`
+	Scope          string     `json:"scope" enum:"admin,app,support,read,signer,backup,tls_proxy,metrics" example:"signer" doc:"Permissions of the token. admin: full access. app: for your application; manages customers' domains, setup links, rotations and webhooks, but not nodes, tokens, key imports or extra records. support: reads everything, checks customers' DNS and creates setup links. read: read-only access. signer: for mail servers that sign. backup: only saves snapshots. tls_proxy: for web servers; only calls GET /v1/tls/certificate-allowed. metrics: for Prometheus; only reads GET /metrics."`
 	AllowedSubnets []string   `json:"allowed_subnets,omitempty" maxItems:"32" nullable:"false" example:"[\"192.0.2.0/24\"]"`
 	ExpiresAt      *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the token. By default, admin tokens expire after 90 days and other tokens never expire."`
 	TTL            string     `json:"ttl,omitempty" example:"720h" doc:"Lifetime of the token. Unlike expires_at, it does not depend on the client's clock."`

@@ -6,7 +6,6 @@ import "time"
 type Webhook struct {
 	ID                  string     `json:"id" example:"3f9a0c1211a5d0be"`
 	URL                 string     `json:"url" example:"https://hooks.customer.example/authd"`
-	Tenant              string     `json:"tenant,omitempty" example:"acme" doc:"Tenant whose events the webhook receives. Omitted if it receives events for the whole cluster."`
 	EventTypes          []string   `json:"event_types" nullable:"false" example:"[\"domain.*\",\"key.dns_record_required\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
 	Note                string     `json:"note"`
 	State               string     `json:"state" enum:"ok,failing,disabled" doc:"ok: deliveries succeed. failing: the last delivery failed and is being retried. disabled: nothing is delivered; see disabled_reason."`
@@ -29,7 +28,6 @@ type WebhookList struct {
 // NewWebhook is the body of POST /v1/webhooks.
 type NewWebhook struct {
 	URL           string   `json:"url" minLength:"1" maxLength:"1000" example:"https://hooks.customer.example/authd" doc:"URL to which events are delivered. It must use HTTPS on port 443, and its host must have a public IP address."`
-	Tenant        string   `json:"tenant,omitempty" maxLength:"63" example:"acme" doc:"Tenant whose events to deliver. Optional with a tenant's own token."`
 	EventTypes    []string `json:"event_types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.dns_record_required\"]" doc:"Event types to deliver. A pattern such as domain.* matches all types with that prefix. Defaults to all types that the token may receive."`
 	Note          string   `json:"note,omitempty" maxLength:"200"`
 	StartAfterSeq *uint64  `json:"start_after_seq,omitempty" doc:"Sequence number after which delivery starts. By default, delivery starts with the next new event."`

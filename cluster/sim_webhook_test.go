@@ -86,7 +86,7 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 		st := sim.waitLeader().State()
 		h, _ := st.Accounts().Webhook("h1")
 		last := uint64(0)
-		for e := range st.AuditLog().EventsMatching(h.Tenant, h.SubscribesToType, 0, math.MaxUint64) {
+		for e := range st.AuditLog().EventsMatching(h.SubscribesToType, 0, math.MaxUint64) {
 			want[e.Seq], last = e.Domain, e.Seq
 		}
 		sim.waitUntil("the last event", 3*time.Hour, func() bool {

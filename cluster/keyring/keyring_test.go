@@ -149,12 +149,16 @@ func TestNewAccountsDoNotStarveEstablishedTenant(t *testing.T) {
 		for i := range numRequests {
 			entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: fmt.Sprint("free", i)}})
 		}
-		entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: "agency", MaxChanges: 3600}})
+		entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: "agency"}})
 		n.st, _, _ = n.st.Apply(1, entries)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan string, numRequests+1)
 		requestKeys := func(tenantID string) {
-			tenant, _ := n.st.Accounts().Tenant(tenantID)
+			stored, _ := n.st.Accounts().Tenant(tenantID)
+			tenant := *stored
+			if tenantID == "agency" {
+				tenant.RegisteredDomainBitmap[0] = 1
+			}
 			flow := fairqueue.Flow{Bucket: tenant.QuotaBucketKey(), Account: tenantID}
 			if _, _, err := n.GenerateInitialKeys(ctx, flow, state.ID{1}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048}); err == nil {
 				done <- tenantID

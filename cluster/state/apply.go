@@ -190,9 +190,7 @@ func (w *writer) storeDomain(old, d *Domain) {
 	if old != nil {
 		w.replacedDomains = append(w.replacedDomains, old)
 	}
-	r := encodeDomain(d)
-	prev := w.setDomain(r)
-	w.accounts.AdjustTenantUsage(d.Tenant, 0, r.bytesOverAllowance()-prev.bytesOverAllowance())
+	prev := w.setDomain(encodeDomain(d))
 	w.reindex(old, d)
 	w.updateGroupCounts(old, d)
 	if old == nil || old.Answers != d.Answers {

@@ -155,7 +155,6 @@ func (w *writer) unregisterDomain(d *Domain) {
 	w.updateRotationCounts(d.Ring(), keys.Ring{})
 	w.updateGroupCounts(d, nil)
 	prev := w.dropDomain(d.ID)
-	w.accounts.AdjustTenantUsage(d.Tenant, 0, -prev.bytesOverAllowance())
 	w.delta.addDomain(d.ID)
 	setIfAbsent(w.beforeEntry.answers, d.ID, prev.answers)
 }
@@ -181,7 +180,7 @@ func (d *Domain) adminBoundTargets() (names []zone.Name) {
 // zones that d uses.
 func (w *writer) adjustDomainCounts(d *Domain, delta int) {
 	w.adjustPoolDomainCount(d, delta)
-	w.accounts.AdjustTenantUsage(d.Tenant, delta, 0)
+	w.accounts.AdjustDomainCount(d.Tenant, delta)
 	for _, s := range d.Servers {
 		w.platformConfig.AdjustNameServerDomainCount(s.Server, delta)
 	}

@@ -54,9 +54,6 @@ func (w domainRules) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	if d.Answers, err = w.renderAnswers(d, ring); err != nil {
 		return apply.Invalid("domain", "%v", err)
 	}
-	if r := w.checkMemoryQuota(d); r != nil {
-		return r
-	}
 	w.unverifyDomains(displaced)
 	if d.ownsZone() && c.KeyRecordExists {
 		w.unverifyOtherTenantsInZone(d)
@@ -213,7 +210,7 @@ func (w domainRules) checkIDUnused(id ID) *apply.Rejection {
 	return nil
 }
 
-// checkNewDomain validates the name, mode, tenant and pool in c, and checks quotas and conflicts
+// checkNewDomain validates the name, mode, tenant and pool in c, and checks limits and conflicts
 // with existing domains.
 func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 	if r := apply.CheckHost("domain", c.Name); r != nil {
@@ -227,11 +224,6 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 	}
 	if _, ok := w.accounts.Tenant(c.Tenant); !ok {
 		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(c.Tenant))
-	}
-	if w.accounts.TenantOfToken(w.entry.Actor) != "" {
-		if r := w.accounts.CheckDomainQuota(c.Tenant); r != nil {
-			return r
-		}
 	}
 	pool, _ := w.platformConfig.Pool(c.Pool)
 	if c.Mode == zone.ModeCNAME {
@@ -330,9 +322,6 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 		return Result{ID: c.ID, Rejection: apply.Invalid("dmarc_policy", "%v", err)}
 	}
 	d.Answers = answers
-	if r := w.checkMemoryQuota(&d); r != nil {
-		return Result{ID: c.ID, Rejection: r}
-	}
 	if old.Pool != d.Pool {
 		w.adjustPoolDomainCount(old, -1)
 		w.adjustPoolDomainCount(&d, 1)

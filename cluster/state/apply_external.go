@@ -285,11 +285,6 @@ func (w keyRules) storeExternalKeys(old, d *Domain) Result {
 		result.Rejection = apply.RejectionFromRenderError("selector", err)
 		return result
 	}
-	if len(d.External) > len(old.External) { // a quota must not block a revocation
-		if result.Rejection = w.checkMemoryQuota(d); result.Rejection != nil {
-			return result
-		}
-	}
 	w.storeRenderedDomain(old, d, ring, ring)
 	result.Changed = true
 	return result

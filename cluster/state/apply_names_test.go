@@ -141,7 +141,7 @@ func TestReplaceAllTypesIsAtomic(t *testing.T) {
 	})
 }
 
-// A tenant cannot replace NS records that an admin has set.
+// The application cannot replace NS records that an admin has set.
 func TestReplaceAllTypesAuthorizesEachChange(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -151,10 +151,10 @@ func TestReplaceAllTypesAuthorizesEachChange(t *testing.T) {
 	set := func(set zone.RRset) SetRecords {
 		return SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{set}}
 	}
-	tenant := f.addToken("own", accounts.AccessToken{Scope: "tenant:acme"})
-	f.withActor(tenant, func() { f.mustReject(set(ns), apply.KindForbidden, "type", "admin") })
+	app := f.addToken("own", accounts.AccessToken{Scope: accounts.ScopeApp})
+	f.withActor(app, func() { f.mustReject(set(ns), apply.KindForbidden, "name", "admin") })
 	f.mustApply(set(ns))
-	f.withActor(tenant, func() { f.mustReject(set(a), apply.KindForbidden, "type", "admin") })
+	f.withActor(app, func() { f.mustReject(set(a), apply.KindForbidden, "name", "admin") })
 	f.checkRecords(site, ns)
 	f.mustApply(set(a))
 	f.checkRecords(site, a)

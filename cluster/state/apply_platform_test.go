@@ -155,13 +155,12 @@ func TestAccessTokens(t *testing.T) {
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.ID = "" }), apply.KindInvalid, "id")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.Hash = [32]byte{} }), apply.KindInvalid, "id")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.Scope = "root" }), apply.KindInvalid, "scope", "root")
-	f.mustReject(modified(func(b *accounts.AccessToken) { b.Scope = "tenant:nobody" }), apply.KindInvalid, "scope", "nobody")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.ExpiresAt = startTime }), apply.KindInvalid, "expires_at")
 	f.mustReject(modified(func(b *accounts.AccessToken) {
 		b.AllowedSubnets = []netip.Prefix{netip.MustParsePrefix("192.0.2.1/24")}
 	}), apply.KindInvalid, "allowed_subnets[0]")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.Note = "\x00" }), apply.KindInvalid, "note")
-	f.mustApply(modified(func(b *accounts.AccessToken) { b.Scope = "tenant:acme" }))
+	f.mustApply(modified(func(b *accounts.AccessToken) { b.Scope = accounts.ScopeApp }))
 	f.mustApply(accounts.RevokeAccessToken{ID: "a1"})
 	if _, ok := f.st.Accounts().TokenByHash(a.Hash); ok {
 		t.Error("TokenByHash found a dropped token")

@@ -37,9 +37,6 @@ func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRse
 	if d.Answers, err = w.renderKeepingCurrentKeys(d); err != nil {
 		return apply.RejectionFromRenderError(field, err)
 	}
-	if r := w.checkMemoryQuota(d); r != nil {
-		return r
-	}
 	w.storeDomain(old, d)
 	data := apply.NewEventData()
 	data.AddRRsets(sets)

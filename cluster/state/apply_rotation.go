@@ -1,8 +1,6 @@
 package state
 
 import (
-	"cmp"
-
 	"authd/cluster/state/apply"
 	"authd/keys"
 )
@@ -40,7 +38,7 @@ func (w keyRules) startRotation(c StartRotation) Result {
 	rotation := &BulkRotation{
 		ID: c.ID, Number: w.rotations.lastNumber, RotationSpec: spec,
 		Actor: sanitizeText(w.entry.Actor, maxActorLen), Reason: sanitizeText(w.entry.Reason, apply.MaxReasonLen),
-		StartedAt: w.time, State: RotationRunning, Tenant: w.soleTenantInScope(&spec.Scope), StartedByTenant: w.accounts.TenantOfToken(w.entry.Actor),
+		StartedAt: w.time, State: RotationRunning, Tenant: w.soleTenantInScope(&spec.Scope),
 		MarkingCompromised: spec.Emergency && !spec.Drill,
 	}
 	w.rotations.byNumber.Set(rotation.Number, rotation)
@@ -123,92 +121,30 @@ func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
 }
 
 // makeRoomForRotation makes room for the bulk rotation c, or rejects it if too many are running. If
-// too many are stored, it deletes the oldest finished one, preferring the same tenant's, and then
-// any tenant's.
-//
-// Accounts are free, so all tenants' own tokens together get only half of the slots, and never one
-// that the platform needs for an emergency. Emergency and planned rotations have separate slots,
-// because an attacker can pause an emergency indefinitely. If tenants hold all their slots of one
-// kind, the rotation with the fewest unstarted domains is aborted. The domains that it has started
-// still finish.
+// too many are stored, it deletes the oldest finished one.
 func (w keyRules) makeRoomForRotation(c StartRotation) *apply.Rejection {
 	limit := MaxStoredBulkRotations
-	tenantLimit := (MaxStoredBulkRotations - maxPlannedRotations) / 2
 	if !c.Emergency {
 		limit = maxPlannedRotations
-		tenantLimit = maxPlannedRotations / 2
-	}
-	all := rotationCounts{}
-	tenants := rotationCounts{}
-	own := rotationCounts{}
-	tenant := w.accounts.TenantOfToken(w.entry.Actor)
-	numSameKind := 0         // tenants' unfinished rotations of the same kind as c
-	var victim *BulkRotation // the one among them with the fewest unstarted domains
-	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
-		all.add(number, r)
-		if r.StartedByTenant != "" {
-			tenants.add(number, r)
-			if !r.HasEnded() && r.Emergency == c.Emergency {
-				numSameKind++
-				if victim == nil || r.numUnstarted() < victim.numUnstarted() {
-					victim = r
-				}
-			}
-		}
-		if tenant != "" && r.StartedByTenant == tenant {
-			own.add(number, r)
-		}
-		return true
-	})
-	running := all.unfinished
-	if !c.Emergency {
-		running -= tenants.unfinished
-	}
-	if c.Emergency && !w.actorIsAdminOrNode() {
-		running = all.unfinished - tenants.unfinished
+	} else if !w.actorIsAdminOrNode() {
 		limit = maxNonAdminRotations
 	}
-	switch {
-	case own.unfinished >= maxTenantRotations:
-		return apply.Conflict("scope", "%d bulk rotations of tenant %s are in progress, and at most %d are allowed: wait for one to finish, or abort one", own.unfinished, apply.Quote(tenant), maxTenantRotations)
-	case tenant == "" && running >= limit:
-		return apply.Conflict("scope", "%d bulk rotations are in progress, and at most %d are allowed: wait for one to finish, or abort one", running, limit)
-	case tenant != "" && numSameKind >= tenantLimit:
-		w.withoutActor(func() { w.abortRotation(victim) })
-		tenants.oldestEndedNumber = cmp.Or(tenants.oldestEndedNumber, victim.Number)
+	running := 0
+	var oldestEnded uint32
+	for r := range w.rotations.All() {
+		if !r.HasEnded() {
+			running++
+		} else if oldestEnded == 0 {
+			oldestEnded = r.Number
+		}
 	}
-	switch {
-	case own.total >= maxTenantRotations:
-		w.rotations.byNumber.Delete(own.oldestEndedNumber)
-	case tenants.oldestEndedNumber != 0 && (all.total >= MaxStoredBulkRotations || tenant != "" && tenants.total >= MaxStoredBulkRotations/2):
-		w.rotations.byNumber.Delete(tenants.oldestEndedNumber)
-	case all.total >= MaxStoredBulkRotations:
-		w.rotations.byNumber.Delete(all.oldestEndedNumber)
+	if running >= limit {
+		return apply.Conflict("scope", "%d bulk rotations are in progress, and at most %d are allowed: wait for one to finish, or abort one", running, limit)
+	}
+	if w.rotations.byNumber.Len() >= MaxStoredBulkRotations {
+		w.rotations.byNumber.Delete(oldestEnded)
 	}
 	return nil
-}
-
-// abortRotation ends r, so that it starts no more domains.
-func (w keyRules) abortRotation(r *BulkRotation) {
-	next := *r
-	next.State, next.EndedAt = RotationAborted, w.time
-	w.rotations.byNumber.Set(next.Number, &next)
-	w.emitRotationEvent("rotation.aborted", &next)
-}
-
-// rotationCounts counts stored bulk rotations.
-type rotationCounts struct {
-	total, unfinished int
-	oldestEndedNumber uint32 // number of the oldest finished rotation, or 0
-}
-
-func (c *rotationCounts) add(number uint32, r *BulkRotation) {
-	c.total++
-	if !r.HasEnded() {
-		c.unfinished++
-	} else if c.oldestEndedNumber == 0 {
-		c.oldestEndedNumber = number
-	}
 }
 
 // controlRotation pauses, resumes, aborts or rolls back a bulk rotation.

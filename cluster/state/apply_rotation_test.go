@@ -395,125 +395,17 @@ func TestStartRotationValidation(t *testing.T) {
 	}
 }
 
-// A tenant can neither fill the rotation table with paused rotations to block a platform-wide
-// emergency, nor evict the rotations of others.
-func TestTenantCannotExhaustRotationTable(t *testing.T) {
-	f := newFixtureWithDomains(t, 1)
-	for i, scope := range []accounts.Scope{"tenant:acme", "tenant:acme", "tenant:zeta"} {
-		f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: fmt.Sprint("t", i), Hash: [32]byte{byte(i + 1)}, Scope: scope}})
-	}
-	all := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRetire}
-	tenantSpec := RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRetire, CanaryStagePercents: []uint8{1, 100}}
-	f.mustApply(StartRotation{testID(200), all})
-	f.mustApply(ControlRotation{testID(200), RotationVerbAbort})
-	for i := range maxTenantRotations {
-		f.entryTemplate.Actor = fmt.Sprint("t", i%2)
-		f.mustApply(StartRotation{testID(uint64(300 + i)), tenantSpec})
-	}
-	f.mustReject(StartRotation{testID(400), tenantSpec}, apply.KindConflict, "scope", `tenant "acme"`, "at most 4", "abort one")
-	f.entryTemplate.Actor = "t2"
-	f.mustApply(StartRotation{testID(401), all})
-	f.entryTemplate.Actor = "t0"
-	for i := range 2 * MaxStoredBulkRotations {
-		f.mustApply(ControlRotation{testID(uint64(300 + i)), RotationVerbAbort})
-		f.mustApply(StartRotation{testID(uint64(300 + i + maxTenantRotations)), tenantSpec})
-	}
-	f.entryTemplate.Actor = "an admin's"
-	f.mustApply(StartRotation{testID(402), all})
-	for _, id := range []ID{testID(200), testID(401), testID(402)} {
-		if _, ok := f.st.Rotations().Get(id); !ok {
-			t.Errorf("rotation %s of another actor was evicted", id)
-		}
-	}
-	kept := 0
-	for range f.st.Rotations().All() {
-		kept++
-	}
-	if kept != 3+maxTenantRotations {
-		t.Errorf("table has %d rotations, want %d", kept, 3+maxTenantRotations)
-	}
+// Tenants can make the application start rotations, which must not block an admin's emergency.
+func TestAppCannotExhaustRotationTable(t *testing.T) {
+f := newFixtureWithDomains(t, 1)
+spec := RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRetire}
+f.withActor(f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp}), func() {
+for i := range uint64(maxNonAdminRotations) {
+f.mustApply(StartRotation{testID(300 + i), spec})
 }
-
-// Even many accounts together can neither block the platform's emergency rotation nor evict its
-// rotations.
-func TestManyTenantsCannotBlockPlatformRotations(t *testing.T) {
-	f := newFixtureWithDomains(t, 1)
-	global := RotationSpec{Scope: RotationScope{All: true}, OldKeyAction: keys.ActionRetire}
-	f.mustApply(StartRotation{testID(200), global})
-	f.mustApply(ControlRotation{testID(200), RotationVerbAbort})
-	start := func(i, n int, total uint32) StartRotation {
-		tenant := fmt.Sprint("free", i)
-		return StartRotation{testID(uint64(1000 + 10*i + n)), RotationSpec{Scope: RotationScope{Tenant: tenant}, Emergency: n > 0, OldKeyAction: keys.ActionRetire, CanaryStagePercents: []uint8{1, 100}, Total: total}}
-	}
-	actAsNewTenant := func(i int) {
-		tenant := fmt.Sprint("free", i)
-		f.entryTemplate.Actor = ""
-		f.mustApply(accounts.AddTenant{ID: tenant})
-		f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: tenant, Hash: [32]byte{byte(i + 1)}, Scope: accounts.Scope("tenant:" + tenant)}})
-		f.entryTemplate.Actor = tenant
-	}
-	actAsNewTenant(0)
-	large := f.mustApply(start(0, 1, 300))
-	for i := 1; i < MaxStoredBulkRotations; i++ {
-		actAsNewTenant(i)
-		for n := range maxTenantRotations {
-			c := start(i, n, 2)
-			if r := f.apply(c); r.Rejection == nil && i%2 == 0 {
-				f.mustApply(ControlRotation{c.ID, RotationVerbAbort})
-			}
-		}
-	}
-	actAsNewTenant(MaxStoredBulkRotations)
-	f.mustApply(start(MaxStoredBulkRotations, 1, 1)) // evicts a rotation with few remaining domains
-	if r, ok := f.st.Rotations().Get(large.ID); !ok || r.HasEnded() {
-		t.Error("small rotations of other tenants evicted or aborted the large one")
-	}
-	f.entryTemplate.Actor = ""
-	for i := range MaxStoredBulkRotations + 1 {
-		f.mustApply(accounts.RevokeAccessToken{ID: fmt.Sprint("free", i)})
-	}
-	f.entryTemplate.Actor = "an admin's"
-	for i := range maxPlannedRotations {
-		f.mustApply(StartRotation{testID(uint64(300 + i)), global})
-	}
-	global.Emergency = true
-	f.mustApply(StartRotation{testID(400), global})
-	for _, id := range []ID{testID(200), testID(300), testID(400)} {
-		if _, ok := f.st.Rotations().Get(id); !ok {
-			t.Errorf("platform's rotation %s was evicted", id)
-		}
-	}
-}
-
-// Accounts that keep their emergency rotations paused cannot block another tenant's planned
-// rotation.
-func TestPausedEmergenciesDoNotBlockPlannedRotations(t *testing.T) {
-	f := newFixtureWithDomains(t, 1)
-	const attackers = MaxStoredBulkRotations / maxTenantRotations
-	for i := range attackers + 1 {
-		tenant := fmt.Sprint("free", i)
-		f.entryTemplate.Actor = ""
-		f.mustApply(accounts.AddTenant{ID: tenant})
-		f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: tenant, Hash: [32]byte{byte(i + 1)}, Scope: accounts.Scope("tenant:" + tenant)}})
-		f.entryTemplate.Actor = tenant
-		spec := RotationSpec{Scope: RotationScope{Tenant: tenant}, Emergency: i < attackers, OldKeyAction: keys.ActionRetire, CanaryStagePercents: []uint8{1, 100}}
-		for n := range maxTenantRotations {
-			c := StartRotation{testID(uint64(1000 + 10*i + n)), spec}
-			f.mustApply(c)
-			if i < attackers {
-				f.mustApply(ControlRotation{c.ID, RotationVerbPause})
-			}
-		}
-	}
-	open := 0
-	for r := range f.st.Rotations().All() {
-		if !r.HasEnded() {
-			open++
-		}
-	}
-	if open > MaxStoredBulkRotations/2 {
-		t.Errorf("tenants hold %d of %d table entries, want at most half", open, MaxStoredBulkRotations)
-	}
+f.mustReject(StartRotation{testID(400), spec}, apply.KindConflict, "scope", "abort one")
+})
+f.mustApply(StartRotation{testID(400), spec})
 }
 
 // A bulk rotation's OldKeysCachedUntil is the maximum over its domains.

@@ -32,9 +32,8 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 		result.Rejection = ringErrorRejection(old, "domain", err)
 		return result
 	}
-	stored, _ := w.domains.Get(d.ID.tableKey())
-	w.accounts.AdjustTenantUsage(old.Tenant, -1, -stored.bytesOverAllowance())
-	w.accounts.AdjustTenantUsage(d.Tenant, 1, stored.bytesOverAllowance())
+	w.accounts.AdjustDomainCount(old.Tenant, -1)
+	w.accounts.AdjustDomainCount(d.Tenant, 1)
 	w.eventCtx.emergency = true
 	w.emitDomainEvent("domain.transferred_out", old) // for the former tenant
 	w.emitDomainEvent("domain.transferred_in", e.domain)

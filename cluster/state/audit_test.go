@@ -93,21 +93,6 @@ func TestDomainRemovalEventIncludesName(t *testing.T) {
 	}
 }
 
-// An event's Tenant field determines who may read it, so it must be set even if the event's subject
-// no longer exists.
-func TestTokenEventsBelongToTokensTenant(t *testing.T) {
-	for scope, tenant := range map[accounts.Scope]string{"tenant:acme": "acme", accounts.ScopeSigner: ""} {
-		f := newFixture(t)
-		f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: "t1", Hash: [32]byte{1}, Scope: scope}})
-		f.mustApply(accounts.RevokeAccessToken{ID: "t1"})
-		events := allEvents(f.st)
-		events = events[len(events)-2:]
-		if events[0].Type != "token.added" || events[1].Type != "token.revoked" || events[0].Tenant != tenant || events[1].Tenant != tenant {
-			t.Errorf("scope %s: events = %+v, want token.added and token.revoked of tenant %q", scope, events, tenant)
-		}
-	}
-}
-
 func TestAuditLogContainsNoSecrets(t *testing.T) {
 	f := newFixture(t)
 	for _, c := range exampleCommands() {

@@ -163,16 +163,6 @@ func (g *commandGenerator) nonDomainCommand() Command {
 		if g.oneIn("frames", 4) {
 			return accounts.PatchTenant{ID: tenant, FrameAncestors: new(g.pick("frames", "", "https://app.acme.example", "'none'"))}
 		}
-		if g.oneIn("limit", 2) {
-			c := accounts.PatchTenant{ID: tenant}
-			if g.oneIn("domains", 2) {
-				c.MaxDomains = new(uint32(rapid.IntRange(0, 3).Draw(g.t, "max domains")))
-			} else {
-				c.MaxMemoryBytes = new(rapid.SampledFrom([]uint32{0, 1, 5000}).Draw(g.t, "max bytes"))
-				c.MaxChanges = new(rapid.SampledFrom([]uint32{0, 7200}).Draw(g.t, "max changes"))
-			}
-			return c
-		}
 		return accounts.AddTenant{ID: tenant, Name: tenant}
 	case 16:
 		if g.oneIn("webhook", 2) {
@@ -206,7 +196,7 @@ func (g *commandGenerator) nonDomainCommand() Command {
 			return SetStorageVersion{StorageVersion: StorageVersion{Number: MaxStorageVersion}, Pin: new(g.oneIn("pin", 2))}
 		}
 	case 12:
-		scope := accounts.Scope(g.pick("scope", "admin", "signer", "read", "tenant:acme", "tenant:nobody", "root"))
+		scope := accounts.Scope(g.pick("scope", "admin", "signer", "read", "app", "root"))
 		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: g.pick("id", "a1", "a2", "a3"), Hash: [32]byte{byte(g.uniqueCounter)}, Scope: scope}}
 	}
 	if g.oneIn("log out", 2) {
@@ -258,7 +248,7 @@ func (g *commandGenerator) webhookCommand() Command {
 	case 4:
 		return accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: id, LastDeliveredSeq: after, FailingSince: int64(rapid.IntRange(0, 1).Draw(g.t, "failing"))}}}
 	}
-	return accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", Tenant: g.pick("tenant", "", "acme", "nobody"), LastDeliveredSeq: after}}
+	return accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", LastDeliveredSeq: after}}
 }
 
 func (g *commandGenerator) poolSpec() platform.PoolSpec {

@@ -48,35 +48,18 @@ func (d *Domain) Grants(ring keys.Ring) []SendAsGrant {
 	return grants
 }
 
-// tokenMayPublishGrant reports whether t may add g to d. It denies whatever it does not list.
-func tokenMayPublishGrant(t *accounts.AccessToken, d *Domain, g SendAsGrant) bool {
-	switch {
-	case t.Scope == accounts.ScopeAdmin:
-		return true
-	case g.DKIMKey != nil:
-		return false // An emergency rotation would promote a thief's private key.
-	case g.ExtraRecord != nil && g.ExtraRecord.Type == zone.TypeNS:
-		return false
-	case t.Scope.Tenant() != "":
-		return t.Scope.Tenant() == d.Tenant && (g.ExternalKey == nil || g.ExternalKey.Transport == "")
-	}
-	return false
-}
-
-// authorizeGrant rejects g unless the actor of the current entry may publish it in d. It is called
+// authorizeGrant rejects g unless the actor of the current entry is an admin. It is called
 // wherever outside material enters a domain. Removing a record needs the same right as adding it.
 func (w *writer) authorizeGrant(d *Domain, g SendAsGrant) *apply.Rejection {
 	switch {
-	case tokenMayPublishGrant(w.actorToken(), d, g):
+	case w.actorToken().Scope == accounts.ScopeAdmin:
 		return nil
 	case g.DKIMKey != nil:
 		return apply.Forbidden("keys", "only an admin can import a private key for %s", apply.QuoteName(d.Name))
 	case g.ExternalKey != nil:
-		return apply.Forbidden("keys", "this token cannot publish a key for %s; use an admin token, or a token of the domain's tenant", apply.QuoteName(d.Name))
-	case g.ExtraRecord.Type == zone.TypeNS:
-		return apply.Forbidden("type", "only an admin can change NS records, because they delegate part of %s to other servers", apply.QuoteName(d.Name))
+		return apply.Forbidden("keys", "this token cannot publish a key for %s; use an admin token", apply.QuoteName(d.Name))
 	}
-	return apply.Forbidden("name", "this token cannot change records of %s; use an admin token, or a token of the domain's tenant", apply.QuoteName(d.Name))
+	return apply.Forbidden("name", "this token cannot change records of %s; use an admin token", apply.QuoteName(d.Name))
 }
 
 // A domainWithoutGrants is a domain and ring from which endGrants has removed grants. It is not

@@ -70,8 +70,7 @@ func TestPublishPermissionsByScope(t *testing.T) {
 		allowed string
 	}{
 		{accounts.AccessToken{Scope: accounts.ScopeAdmin}, "*"},
-		{accounts.AccessToken{Scope: "tenant:acme"}, "external key,external cname key,record"},
-		{accounts.AccessToken{Scope: "tenant:zeta"}, ""},
+		{accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"}, ""},
 		{accounts.AccessToken{Scope: accounts.ScopeApp}, ""},
 		{accounts.AccessToken{Scope: accounts.ScopeSigner}, ""},
 		{accounts.AccessToken{Scope: accounts.ScopeSupport}, ""},
@@ -143,7 +142,6 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 		{signer("acme"), "acme removed"},
 		{signer("zeta", "bulk"), "zeta moved"},
 		{signer("", "bulk"), "zeta removed moved second former-second"},
-		{accounts.AccessToken{Scope: "tenant:acme"}, "acme removed record external"},
 	}
 	for i, tt := range tests {
 		f.addToken(fmt.Sprint("t", i), tt.token)
@@ -395,43 +393,6 @@ func TestZoneOwnerChangeUnverifiesDomainsInside(t *testing.T) {
 		f.verifyDomain(alias)
 		if f.domain(alias).State != DomainVerified {
 			t.Errorf("%s: a later DNS check leaves the CNAME domain %s, want verified", name, f.domain(alias).State)
-		}
-	}
-}
-
-// A thief can verify a domain for its own tenant by adding a record to the victim's zone. The
-// rotation for the stolen token must undo that.
-func TestStolenTokenRotationUnverifiesThiefsDomain(t *testing.T) {
-	const selector = "20260101000000pm._domainkey.send.customer.test"
-	for _, rights := range []accounts.AccessToken{
-		{Scope: "tenant:acme"},
-	} {
-		for _, isCheckInFlight := range []bool{false, true} {
-			f := newFixtureRequiringVerification(t)
-			f.verifyDomain(f.addDelegatedDomain(1, "send.customer.test", "acme"))
-			id := f.addToken("t", rights)
-			token, _ := f.st.Accounts().Token(id)
-			ttl := int64(day)
-			f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset(selector, zone.TypeTXT, day, "KEY")}})
-			f.mustApply(newAddDomain(testID(2), "send.customer.test", zone.ModeCNAME, "zeta"))
-			check := f.newDNSCheck(testID(2))
-			if !isCheckInFlight {
-				f.mustApply(check)
-				if !f.maySend("zeta", "send.customer.test") {
-					t.Fatal("the thief's tenant cannot send before the rotation")
-				}
-			}
-			spec, _ := f.st.CompromisedTokenRotation(token)
-			f.mustApply(newStartRotation(spec))
-			f.advanceDueRotations()
-			f.apply(check)
-			f.checkInvariants()
-			if f.maySend("zeta", "send.customer.test") {
-				t.Errorf("scope %s, check in flight %t: the thief's tenant may still send", rights.Scope, isCheckInFlight)
-			}
-			if got := f.st.SummarizeExposures(f.now+ttl-1, 10); !got.Exposed() {
-				t.Errorf("scope %s: no warning while caches may hold the removed record", rights.Scope)
-			}
 		}
 	}
 }

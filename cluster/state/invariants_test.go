@@ -313,7 +313,7 @@ func dumpUsageCounts(t *tables) string {
 		fmt.Fprintln(&b, "server", s.Label, intField(s, "domains"))
 	}
 	for e := range t.accounts.Tenants("") {
-		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.UnprovenDomainCount, e.BytesOverDomainAllowance)
+		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.UnprovenDomainCount)
 	}
 	for p := range t.platformConfig.AllZones() {
 		fmt.Fprintln(&b, "platform", p.Number, p.DomainCount())

@@ -17,14 +17,8 @@ const (
 
 	maxDomains = 20_000_000
 	// maxTombstones limits the IDs of deleted domains plus those of existing ones, which will
-	// eventually be deleted. Each takes about 25 bytes. A deleted domain counts against its
-	// tenant's quota for domainDeletionDelay, so one tenant with the default quota would need two
-	// centuries to reach the limit.
+	// eventually be deleted. Each takes about 25 bytes.
 	maxTombstones = 50_000_000
-	// quotaFreeBytesPerDomain is the number of bytes of each domain that do not count against its
-	// tenant's memory quota. It is three times the average size, so that key steps rarely change a
-	// tenant's usage.
-	quotaFreeBytesPerDomain = 8 << 10
 	// maxDomainsPerName limits the domains with the same name. A tenant can have only one for each
 	// mode, so reaching the limit takes many colluding tenants.
 	maxDomainsPerName = 256
@@ -37,15 +31,11 @@ const (
 	maxDomainRecordBytes = 256 << 10
 
 	// MaxStoredBulkRotations limits the bulk rotations that are stored, and therefore those that
-	// are running. The lower limit for planned rotations leaves room for emergencies. Each tenant's
-	// own tokens can have maxTenantRotations, and all tenants together half of
-	// MaxStoredBulkRotations.
+	// are running. The lower limit for planned rotations leaves room for emergencies.
 	MaxStoredBulkRotations = 64
 	maxPlannedRotations    = 16
-	maxTenantRotations     = 4
-	// maxNonAdminRotations is the number of the platform's unfinished rotations at which only an
-	// admin can start another emergency. Together with the tenants' half, it leaves room for the
-	// admin.
+	// maxNonAdminRotations is the number of unfinished rotations at which only an admin can start
+	// another emergency.
 	maxNonAdminRotations = 24
 	// maxRotationDomainList limits the explicit list of domains in a bulk rotation, which is stored
 	// at 16 bytes for each.

@@ -19,7 +19,7 @@ func TestDocumentedLimitsMatchCode(t *testing.T) {
 		t.Fatal(err)
 	}
 	for label, limit := range map[string]int{
-		"Domains": maxDomains, "Tenants": accounts.MaxTenants, "Domains that a tenant adds with its own tokens": accounts.DefaultTenantDomainLimit,
+		"Domains": maxDomains, "Tenants": accounts.MaxTenants,
 		"Platform zones": platform.MaxZones, "Pools": platform.MaxPools, "Addresses and networks in the SPF record of a pool": platform.MaxSPFMechanisms,
 		"Your own records in a platform zone": platform.MaxZoneRRsets, "A domain's own records": MaxDomainRRsets,
 		"Access tokens": accounts.MaxTokens, "Webhooks": accounts.MaxWebhooks, "Rotations of many domains at once": MaxStoredBulkRotations,

@@ -15,7 +15,6 @@ func TestPoolChoice(t *testing.T) {
 	for scope, allowed := range map[accounts.Scope][]string{
 		accounts.ScopeAdmin: {"home", "default", "open", "closed"},
 		accounts.ScopeApp:   {"home", "default", "open"},
-		"tenant:acme":       {"home"},
 	} {
 		for _, pool := range []string{"home", "default", "open", "closed", "missing"} {
 			t.Run(fmt.Sprint(scope, " ", pool), func(t *testing.T) {

@@ -185,15 +185,13 @@ func TestRestoreKeepsTokensRevoked(t *testing.T) {
 		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: fmt.Sprintf("t%d", n), Hash: [32]byte{n}, Scope: scope}}
 	}
 	f := newFixture(t)
-	for n, scope := range []accounts.Scope{accounts.ScopeAdmin, accounts.ScopeSigner, "tenant:acme"} {
+	for n, scope := range []accounts.Scope{accounts.ScopeAdmin, accounts.ScopeSigner, accounts.ScopeApp} {
 		f.mustApply(addToken(byte(n+1), scope))
 	}
 	backup := f.st
 	f.mustApply(accounts.RevokeAccessToken{ID: "t1"})
 	f.mustApply(accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{7}, ExpiresAt: f.now + 3600}})
 	f.mustApply(addToken(4, accounts.ScopeAdmin))
-	f.mustApply(accounts.AddTenant{ID: "late", Name: "Late"})
-	f.mustApply(addToken(5, "tenant:late")) // its tenant is not in the backup
 	ids := func(st State) (ids string) {
 		for a := range st.Accounts().Tokens() {
 			if found, ok := st.Accounts().TokenByHash(a.Hash); !ok || found.ID != a.ID {

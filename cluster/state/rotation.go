@@ -81,9 +81,6 @@ type BulkRotation struct {
 	// an emergency is not done until they are gone.
 	NumAwaitingCustomerRecord uint32 `cbor:"49,keyasint"`
 	NumOldTXTKeysPublished    uint32 `cbor:"50,keyasint"`
-	// StartedByTenant is the tenant whose own token started the rotation, or empty if the platform
-	// did.
-	StartedByTenant string `cbor:"51,keyasint,omitempty"`
 
 	// MarkingCompromised reports that an emergency has yet to mark the compromised keys of the
 	// domains from CompromiseMarkCursor on. The marking continues while the rotation is paused,
@@ -107,9 +104,6 @@ func (r *BulkRotation) NumDomainsBlockingStage() uint32 {
 	}
 	return r.Waiting - min(r.Waiting, r.NumAwaitingCustomerRecord)
 }
-
-// numUnstarted returns the number of domains that r has not started yet.
-func (r *BulkRotation) numUnstarted() uint32 { return r.Total - min(r.Total, r.NumDomainsStarted) }
 
 // A RotationSpec holds the parameters of a [BulkRotation].
 type RotationSpec struct {

@@ -24,9 +24,6 @@ type SendQuery struct {
 	Tenant string
 	From   zone.Name // the domain of the From address
 	Pool   string    // if not empty, only domains in this pool are considered
-	// AllowFallback must be false for callers that are limited to the tenant, because all tenants
-	// share the fallback domain's key.
-	AllowFallback bool
 }
 
 // A SendDecision is the answer to a [SendQuery].
@@ -78,7 +75,7 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 		poolID = out.Domain.Pool
 	}
 	pool, ok := st.PlatformConfig().Pool(poolID)
-	if !ok || !q.AllowFallback || !pool.Fallback.IsSet() {
+	if !ok || !pool.Fallback.IsSet() {
 		return out
 	}
 	out.FallbackAddress = pool.Fallback.AddressFor(q.Tenant)

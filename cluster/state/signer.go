@@ -37,8 +37,7 @@ func TenantDomainFilter(tenant string) DomainFilter {
 // TokenDomainFilter returns the domains for which t acts. Its scope decides what it may do with
 // them.
 func TokenDomainFilter(t *accounts.AccessToken) DomainFilter {
-	tenant := cmp.Or(t.Scope.Tenant(), t.Tenant)
-	return DomainFilter{Tenant: tenant, AnyTenant: tenant == "", Pools: t.Pools, AnyPool: len(t.Pools) == 0}
+	return DomainFilter{Tenant: t.Tenant, AnyTenant: t.Tenant == "", Pools: t.Pools, AnyPool: len(t.Pools) == 0}
 }
 
 // NarrowToTenant returns the part of s that belongs to tenant. It never allows more than s does.
@@ -80,8 +79,6 @@ func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool 
 		return true
 	case k.Imported:
 		return false
-	case t.Scope.Tenant() != "":
-		return s.Allows(d)
 	case !isSigner:
 		return false
 	case s.Allows(d):

@@ -33,7 +33,7 @@ type indexBuilder struct {
 
 	domainCountByNameServer, domainCountByPool, cnameDomainCountByPool map[string]int
 	domainCountByPlatformZone                                          map[uint32]int
-	domainCountByTenant, excessBytesByTenant                           map[string]int // for Tenant.DomainCount and Tenant.BytesOverDomainAllowance
+	domainCountByTenant                                                map[string]int // for Tenant.DomainCount
 	unprovenCountByTenant                                              map[string]int // for Tenant.UnprovenDomainCount
 	domainCountByGroup                                                 [numGroups]int
 }
@@ -205,7 +205,6 @@ func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 		return r, fmt.Errorf("domain %s: answers do not match its tenant, pool or serial: %w", d.ID, apply.ErrCorrupt)
 	}
 	c.add(c.tables, d)
-	c.excessBytesByTenant[d.Tenant] += r.bytesOverAllowance()
 	c.checksum += r.checksum()
 	return r, c.addKeys(d.ID, ring, c.rerender)
 }
@@ -317,7 +316,7 @@ func newIndexBuilder() indexBuilder {
 	return indexBuilder{
 		keyCountByKEK: make(map[uint16]int), domainCountByPlatformZone: make(map[uint32]int),
 		domainCountByNameServer: make(map[string]int), domainCountByPool: make(map[string]int), cnameDomainCountByPool: make(map[string]int), domainCountByTenant: make(map[string]int),
-		excessBytesByTenant: make(map[string]int), unprovenCountByTenant: make(map[string]int),
+		unprovenCountByTenant: make(map[string]int),
 	}
 }
 
@@ -339,7 +338,6 @@ func (b *indexBuilder) merge(other *indexBuilder) {
 	addCounts(b.cnameDomainCountByPool, other.cnameDomainCountByPool)
 	addCounts(b.domainCountByPlatformZone, other.domainCountByPlatformZone)
 	addCounts(b.domainCountByTenant, other.domainCountByTenant)
-	addCounts(b.excessBytesByTenant, other.excessBytesByTenant)
 	addCounts(b.unprovenCountByTenant, other.unprovenCountByTenant)
 }
 
@@ -384,7 +382,7 @@ func (w *writer) storeDomainCounts(b *indexBuilder) {
 		w.platformConfig.AdjustPoolDomainCounts(id, n, b.cnameDomainCountByPool[id])
 	}
 	for id, n := range b.domainCountByTenant {
-		w.accounts.AdjustTenantUsage(id, n, b.excessBytesByTenant[id])
+		w.accounts.AdjustDomainCount(id, n)
 		w.accounts.AdjustUnprovenDomainCount(id, b.unprovenCountByTenant[id])
 	}
 	for label, n := range b.domainCountByNameServer {

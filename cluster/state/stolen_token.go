@@ -9,8 +9,8 @@ import (
 	"authd/zone"
 )
 
-// A CompromisedToken selects the grants that a rotation ends: those that the token could have read
-// or published. Authorship is not used, because editing a record changes its author.
+// A CompromisedToken selects the grants that a rotation ends: the keys that the token could have
+// used.
 type CompromisedToken struct {
 	// Token holds the rights of the token, but not its hash.
 	Token accounts.AccessToken `cbor:"1,keyasint"`
@@ -26,13 +26,11 @@ type FormerPool struct {
 }
 
 // CompromisedTokenRotation returns the rotation that ends the grants of t. It reports false if the
-// scope of t can neither use keys nor publish anything.
+// scope of t cannot use keys.
 func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec, bool) {
 	stolen := &CompromisedToken{Token: t.IdentityAndRights()}
 	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeAfterSignersSwitch, CompromisedToken: stolen}
 	switch {
-	case t.Scope.Tenant() != "":
-		spec.Scope = RotationScope{Tenant: t.Scope.Tenant()}
 	case t.Scope == accounts.ScopeSigner:
 		for _, id := range t.Pools {
 			if p, ok := st.PlatformConfig().Pool(id); ok && p.CosigningDomain != "" {
@@ -59,36 +57,27 @@ func (s *CompromisedToken) mayHaveGrantsIn(d *Domain) bool {
 	})
 }
 
-// CompromisedGrants returns the grants of d that the token could have read or published, in the
-// present pool of d or in a former one.
+// CompromisedGrants returns the keys of d that the token could have used, in the present pool of d
+// or in a former one.
 //
-// An admin could have published every record and external key, and ending those would stop every
-// customer's mail. They are left for the operator to review.
+// Only an admin can publish other grants, and ending them all would stop every customer's mail.
+// They are left for the operator to review.
 func (st State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring) []SendAsGrant {
-	t := &s.Token
 	return slices.DeleteFunc(d.Grants(ring), func(g SendAsGrant) bool {
-		if g.DKIMKey != nil && st.CouldEverUseKey(t, d, g.DKIMKey) {
-			return false
-		}
-		return t.Scope == accounts.ScopeAdmin || !allowedInCurrentOrFormerPool(t, d, g.DKIMKey, func(d *Domain) bool { return tokenMayPublishGrant(t, d, g) })
+		return g.DKIMKey == nil || !st.CouldEverUseKey(&s.Token, d, g.DKIMKey)
 	})
 }
 
-// CouldEverUseKey is like [State.CanUseKey], but also considers the former pools of d.
+// CouldEverUseKey is like [State.CanUseKey], but also considers the pools that d left after both t
+// and k were created.
 func (st State) CouldEverUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
-	return allowedInCurrentOrFormerPool(t, d, k, func(d *Domain) bool { return st.CanUseKey(t, d, k) })
-}
-
-// allowedInCurrentOrFormerPool reports whether allows is true for d in its present pool, or in one
-// that it left after both t and k were created. k may be nil.
-func allowedInCurrentOrFormerPool(t *accounts.AccessToken, d *Domain, k *keys.Key, allows func(*Domain) bool) bool {
-	return allows(d) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
-		if p.Until < t.CreatedAt || k != nil && p.Until < k.CreatedAt {
+	return st.CanUseKey(t, d, k) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
+		if p.Until < t.CreatedAt || p.Until < k.CreatedAt {
 			return false
 		}
 		former := *d
 		former.Pool = p.ID
-		return allows(&former)
+		return st.CanUseKey(t, &former, k)
 	})
 }
 
@@ -97,10 +86,6 @@ func allowedInCurrentOrFormerPool(t *accounts.AccessToken, d *Domain, k *keys.Ke
 func (w keyRules) endCompromisedGrants(r *BulkRotation, old *Domain) bool {
 	ring := old.Ring()
 	grants := State{t: w.tables}.CompromisedGrants(r.CompromisedToken, old, ring)
-	if old.ownsZone() && r.CompromisedToken.Token.Scope.Tenant() != "" {
-		// The thief could have used the zone to prove a domain for another tenant.
-		w.unverifyOtherTenantsInZone(old)
-	}
 	if len(grants) == 0 {
 		return false
 	}
@@ -112,10 +97,6 @@ func (w keyRules) endCompromisedGrants(r *BulkRotation, old *Domain) bool {
 	}
 	var exposed int64
 	for _, g := range grants {
-		if g.DKIMKey == nil {
-			exposed = max(exposed, e.ring.RemovedLeakCachedUntil)
-			continue
-		}
 		exposed = max(exposed, e.ring.ExposedUntil(g.DKIMKey.ID, w.rotationPolicy(old)))
 	}
 	w.attributeEventsToRotation(r, func() {

@@ -21,28 +21,6 @@ func encodeDomain(d *Domain) storedDomain {
 	return storedDomain{string(d.appendTo(make([]byte, 0, typicalDomainMetadataSize+apply.TotalRRsetSize(d.Records)))), d.Answers} // sized so that the buffer rarely grows
 }
 
-// bytesOverAllowance returns the number of bytes by which r exceeds quotaFreeBytesPerDomain.
-func (r storedDomain) bytesOverAllowance() int {
-	return max(0, len(r.encodedFields)+len(r.answers)-quotaFreeBytesPerDomain)
-}
-
-// checkMemoryQuota rejects storing d if the actor is a tenant's own token and the tenant would
-// exceed its memory quota. It measures the rendered size rather than the input, because one record
-// whose name has a hundred labels creates a hundred names.
-func (w *writer) checkMemoryQuota(d *Domain) *apply.Rejection {
-	tenant, ok := w.accounts.Tenant(d.Tenant)
-	if !ok || w.accounts.TenantOfToken(w.entry.Actor) == "" {
-		return nil
-	}
-	prev, _ := w.domains.Get(d.ID.tableKey())
-	growth := encodeDomain(d).bytesOverAllowance() - prev.bytesOverAllowance()
-	if growth <= 0 || tenant.BytesOverDomainAllowance+growth <= tenant.MemoryLimit() {
-		return nil
-	}
-	return apply.Conflict("tenant", "the domains of tenant %s would use %d bytes beyond the allowance of %d per domain, but its own tokens can use at most %d: delete records or labels, or ask the operator to raise the limit",
-		apply.Quote(tenant.ID), tenant.BytesOverDomainAllowance+growth, quotaFreeBytesPerDomain, tenant.MemoryLimit())
-}
-
 // domainFormatVersion is the newest version of the encoding in storedDomain.encodedFields. A change
 // to the format needs a new version, and a new [StorageVersion].
 const domainFormatVersion = 1

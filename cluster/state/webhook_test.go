@@ -9,11 +9,11 @@ import (
 	"authd/cluster/state/platform"
 )
 
-func TestWebhookFiltersByTenantAndType(t *testing.T) {
+func TestWebhookFiltersByType(t *testing.T) {
 	f := newFixture(t)
 	before, _ := f.st.AuditLog().Head()
 	for _, c := range []Command{
-		accounts.AddTenant{ID: "beta", Name: "acme"}, // the event's data contains another tenant's ID
+		accounts.AddTenant{ID: "beta"},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
 		platform.PutPool{ID: "another", Spec: testPoolSpec()},
 		accounts.PatchTenant{ID: "acme", Suspended: new(false)},
@@ -25,17 +25,16 @@ func TestWebhookFiltersByTenantAndType(t *testing.T) {
 		want string
 	}{
 		{accounts.Webhook{}, "tenant.added tenant.suspended pool.added tenant.resumed"},
-		{accounts.Webhook{Tenant: "acme"}, "tenant.suspended tenant.resumed"},
 		{accounts.Webhook{Types: []string{"pool.*", "tenant.resumed"}}, "pool.added tenant.resumed"},
 		{accounts.Webhook{Types: []string{"tenant"}}, ""},
-		{accounts.Webhook{Tenant: "acme", Types: []string{"*"}}, "tenant.suspended tenant.resumed"},
+		{accounts.Webhook{Types: []string{"*"}}, "tenant.added tenant.suspended pool.added tenant.resumed"},
 	} {
 		var got []string
-		for e := range f.st.AuditLog().EventsMatching(c.hook.Tenant, c.hook.SubscribesToType, before, math.MaxUint64) {
+		for e := range f.st.AuditLog().EventsMatching(c.hook.SubscribesToType, before, math.MaxUint64) {
 			got = append(got, e.Type)
 		}
 		if strings.Join(got, " ") != c.want {
-			t.Errorf("events for tenant %q and types %q = %q, want %q", c.hook.Tenant, c.hook.Types, got, c.want)
+			t.Errorf("events for types %q = %q, want %q", c.hook.Types, got, c.want)
 		}
 	}
 }
@@ -47,9 +46,7 @@ func TestRestoreResetsWebhookCursors(t *testing.T) {
 	f.mustApply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "old", URL: "https://hooks.example/old"}})
 	backup := f.st
 	f.mustApply(accounts.RemoveWebhook{ID: "old"})
-	f.mustApply(accounts.AddTenant{ID: "later", Name: "later"})
 	f.mustApply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "new", URL: "https://hooks.example/new"}})
-	f.mustApply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "stray", URL: "https://hooks.example/", Tenant: "later"}})
 	head, _ := backup.AuditLog().Head()
 
 	next := mustRestore(t, backup, f.st, f.st)

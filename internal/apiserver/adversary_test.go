@@ -51,9 +51,6 @@ func attackScenarios() []attackScenario {
 		compromise  = (*attack).revokeAsCompromised
 	)
 	return []attackScenario{
-		{"owner", token{Scope: "tenant:bank"}, bankDomains, compromise},
-		{"former owner", token{Scope: "tenant:bank"}, bankDomains, (*attack).transferDomains},
-		{"other tenant", token{Scope: "tenant:evil"}, nil, compromise},
 		{"app", token{Scope: accounts.ScopeApp}, nil, compromise},
 		{"signer", token{Scope: signer, SignerEnforcesFromDomains: true}, victimDomains(), compromise},
 		{"keyless signer", token{Scope: signer, SignerEnforcesFromDomains: true, RemoteSigningOnly: true}, victimDomains(), compromise},

@@ -105,30 +105,31 @@ func TestTokenIsValidUntilExpiry(t *testing.T) {
 
 func TestScopePermissionMatrix(t *testing.T) {
 	env := newTestEnv(t)
+	env.AddTenantSigners()
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	for _, c := range []struct {
-		method, path, body          string
-		read, signer, acme, foreign int
+		method, path, body         string
+		read, signer, app, limited int
 	}{
-		{"GET", "/v1/tenants", "", 200, 403, 200, 200},
-		{"GET", "/v1/tenants/acme", "", 200, 403, 200, 404},
+		{"GET", "/v1/tenants", "", 200, 403, 200, 403},
+		{"GET", "/v1/tenants/acme", "", 200, 403, 200, 403},
 		{"POST", "/v1/tenants", `{"id":"x"}`, 403, 403, 403, 403},
-		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 403, 403, 403, 403},
+		{"PATCH", "/v1/tenants/acme", `{}`, 403, 403, 200, 403},
 		{"POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated"}`, 403, 403, 200, 403},
-		{"GET", "/v1/domains", "", 200, 403, 200, 200},
-		{"GET", "/v1/domains/" + d.ID, "", 200, 403, 200, 404},
-		{"GET", "/v1/domains/send.customer.example", "", 200, 403, 200, 404},
-		{"GET", "/v1/domains/" + d.ID + "/records?include_generated=true", "", 200, 403, 200, 404},
-		{"PATCH", "/v1/domains/" + d.ID, `{}`, 403, 403, 200, 404},
-		{"PATCH", "/v1/domains/" + d.ID, `{"tenant":"globex"}`, 403, 403, 403, 404},
-		{"POST", "/v1/domains/" + d.ID + "/verify", "", 403, 403, 200, 404},
-		{"POST", "/v1/domains/" + d.ID + "/restore", "", 403, 403, 200, 404},
-		{"POST", "/v1/domains/" + d.ID + "/rotate", `{"expected_selector":"nope"}`, 403, 403, 422, 404},
-		{"DELETE", "/v1/domains/" + d.ID + "?now=true&reason=x", "", 403, 403, 403, 404},
-		{"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch("x/A", `{"ttl":300,"values":["192.0.2.1"]}`), 403, 403, 200, 404},
-		{"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch("sub/NS", `{"ttl":300,"values":["ns.example.test."]}`), 403, 403, 403, 404},
-		{"POST", "/v1/domains/" + d.ID + "/keys/nope/revoke", `{"reason":"x","force":true}`, 403, 403, 403, 404},
-		{"GET", "/v1/dkim/send.customer.example", "", 403, 200, 200, 404},
+		{"GET", "/v1/domains", "", 200, 403, 200, 403},
+		{"GET", "/v1/domains/" + d.ID, "", 200, 403, 200, 403},
+		{"GET", "/v1/domains/send.customer.example", "", 200, 403, 200, 403},
+		{"GET", "/v1/domains/" + d.ID + "/records?include_generated=true", "", 200, 403, 200, 403},
+		{"PATCH", "/v1/domains/" + d.ID, `{}`, 403, 403, 200, 403},
+		{"PATCH", "/v1/domains/" + d.ID, `{"tenant":"globex"}`, 403, 403, 403, 403},
+		{"POST", "/v1/domains/" + d.ID + "/verify", "", 403, 403, 200, 403},
+		{"POST", "/v1/domains/" + d.ID + "/restore", "", 403, 403, 200, 403},
+		{"POST", "/v1/domains/" + d.ID + "/rotate", `{"expected_selector":"nope"}`, 403, 403, 422, 403},
+		{"DELETE", "/v1/domains/" + d.ID + "?now=true&reason=x", "", 403, 403, 403, 403},
+		{"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch("x/A", `{"ttl":300,"values":["192.0.2.1"]}`), 403, 403, 403, 403},
+		{"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch("sub/NS", `{"ttl":300,"values":["ns.example.test."]}`), 403, 403, 403, 403},
+		{"POST", "/v1/domains/" + d.ID + "/keys/nope/revoke", `{"reason":"x","force":true}`, 403, 403, 403, 403},
+		{"GET", "/v1/dkim/send.customer.example", "", 403, 200, 403, 404},
 		{"GET", "/v1/pools", "", 200, 403, 403, 403},
 		{"PATCH", "/v1/pools/default", `{}`, 403, 403, 403, 403},
 		{"GET", "/v1/zones", "", 200, 403, 403, 403},
@@ -142,11 +143,11 @@ func TestScopePermissionMatrix(t *testing.T) {
 		{"POST", "/v1/cluster/backup/confirm", "", 403, 403, 403, 403},
 		{"POST", "/v1/cluster/leader", `{}`, 403, 403, 403, 403},
 		{"POST", "/v1/import", `{"items":[]}`, 403, 403, 403, 403},
-		{"GET", "/v1/audit", "", 403, 403, 200, 200},
-		{"GET", "/v1/domains/" + d.ID + "/send-as-grants", "", 200, 403, 200, 404},
-		{"GET", "/v1/domains/" + d.ID + "/timeline", "", 200, 403, 200, 404},
+		{"GET", "/v1/audit", "", 403, 403, 403, 403},
+		{"GET", "/v1/domains/" + d.ID + "/send-as-grants", "", 200, 403, 200, 403},
+		{"GET", "/v1/domains/" + d.ID + "/timeline", "", 200, 403, 200, 403},
 	} {
-		for scope, want := range map[string]int{"read": c.read, "signer": c.signer, "tenant:acme": c.acme, "tenant:globex": c.foreign} {
+		for scope, want := range map[string]int{"read": c.read, "signer": c.signer, "app": c.app, "globex's signer": c.limited} {
 			if resp := env.DoAs(scope, c.method, c.path, c.body); resp.Code != want {
 				t.Errorf("with scope %s, %s %s = %d, want %d: %s", scope, c.method, c.path, resp.Code, want, resp.Body)
 			}
@@ -155,14 +156,14 @@ func TestScopePermissionMatrix(t *testing.T) {
 }
 
 // Using an admin-only field in an otherwise permitted operation is also forbidden.
-func TestTenantCannotSetAdminOnlyFields(t *testing.T) {
+func TestAppCannotSetAdminOnlyFields(t *testing.T) {
 	env := newTestEnv(t)
 	for field, body := range map[string]string{
 		"allow_apex_delegation": `{"tenant":"acme","domain":"customer.example","mode":"delegated","allow_apex_delegation":true}`,
-		"cname_targets":         `{"domain":"customer.example","mode":"cname","cname_targets":{"bounce":"b.p-dns.test"}}`,
+		"cname_targets":         `{"tenant":"acme","domain":"customer.example","mode":"cname","cname_targets":{"bounce":"b.p-dns.test"}}`,
 	} {
-		if resp := env.DoAs("tenant:acme", "POST", "/v1/domains", body); resp.Code != http.StatusForbidden || resp.Problem.Field != field {
-			t.Errorf("add domain with %s as a tenant = %d %s, want 403 for that field", field, resp.Code, resp.Body)
+		if resp := env.DoAs("app", "POST", "/v1/domains", body); resp.Code != http.StatusForbidden || resp.Problem.Field != field {
+			t.Errorf("add domain with %s as app = %d %s, want 403 for that field", field, resp.Code, resp.Body)
 		}
 	}
 }
@@ -171,21 +172,13 @@ func TestListsAreFilteredByTenant(t *testing.T) {
 	env := newTestEnv(t)
 	own := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	env.AddDomain("globex", "send.customer2.example", api.ModeDelegated)
-	domains := servertest.Decode[api.DomainList](env, env.DoAs("tenant:acme", "GET", "/v1/domains", ""))
+	domains := servertest.Decode[api.DomainList](env, env.DoAs("app", "GET", "/v1/domains?tenant=acme", ""))
 	if len(domains.Items) != 1 || domains.Items[0].ID != own.ID {
 		t.Errorf("tenant's domain list = %+v, want only its own domain", domains.Items)
 	}
-	if other := servertest.Decode[api.DomainList](env, env.DoAs("tenant:acme", "GET", "/v1/domains?tenant=globex", "")); len(other.Items) != 0 {
-		t.Errorf("list of another tenant's domains = %+v, want none", other.Items)
-	}
-	tenants := servertest.Decode[api.TenantList](env, env.DoAs("tenant:acme", "GET", "/v1/tenants", ""))
-	if len(tenants.Items) != 1 || tenants.Items[0].ID != "acme" {
-		t.Errorf("tenant list = %+v, want only acme", tenants.Items)
-	}
 }
 
-// A tenant must not learn that another tenant has claimed the same name.
-func TestNameIsAmbiguousOnlyAmongVisibleDomains(t *testing.T) {
+func TestNameClaimedByTwoTenantsIsAmbiguous(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
 	acmeDomain := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
@@ -196,9 +189,6 @@ func TestNameIsAmbiguousOnlyAmongVisibleDomains(t *testing.T) {
 	}
 	for _, id := range []string{acmeDomain.ID, globexDomain.ID} {
 		env.MustDo(http.StatusOK, "GET", "/v1/domains/"+id, "")
-	}
-	if own := servertest.Decode[api.Domain](env, env.DoAs("tenant:globex", "GET", "/v1/domains/send.customer.example", "")); own.ID != globexDomain.ID {
-		t.Errorf("GET by name as globex returned domain %s, want %s", own.ID, globexDomain.ID)
 	}
 }
 
@@ -235,7 +225,6 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 180*day}) // replaces the previous token
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeBackup, Note: "for a week", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 7*day})
-	env.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "of a customer", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
 	for days, want := range map[int]string{1: "", 60: "", 80: "(mx1) expires on ", 91: "(mx1) expired on ", 120: ""} {
 		env.SetTime(time.Unix(env.ClusterTime+int64(days)*day, 0))
 		if s := tokenIssues(); !strings.Contains(s, want) || want == "" && s != "" || strings.Count(s, "\n") > 1 {

@@ -423,7 +423,7 @@ func (w *keyTheftSimulation) checkWarnings(v *theftVictim, accepted []uint32) {
 	if page := w.browser.signIn(w.TokensByScope["admin"]); !strings.Contains(page.mainText, "compromised key") {
 		w.Fatalf("the console's overview does not warn of %s: %s", v.name, page.mainText)
 	}
-	d, exists := w.State().Domain(v.id)
+	_, exists := w.State().Domain(v.id)
 	if !exists {
 		w.exposureCounts["deleted"]++
 		return
@@ -441,10 +441,6 @@ func (w *keyTheftSimulation) checkWarnings(v *theftVictim, accepted []uint32) {
 		"domain":   w.GetDomainAs("admin", v.id.String()).Compromised,
 		"check":    find(w.Explain("ceo@" + v.name).Compromised),
 		"timeline": timeline.Compromised,
-	}
-	if resp := w.DoAs("tenant:"+d.Tenant, "GET", "/v1/overview", ""); resp.Code != http.StatusForbidden {
-		// The request is forbidden while the tenant is suspended.
-		views["tenant's overview"] = find(servertest.Decode[api.Overview](w, resp).Compromised)
 	}
 	for name, c := range views {
 		if c == nil {

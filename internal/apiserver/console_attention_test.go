@@ -94,10 +94,10 @@ func TestAttentionListIsSortedBySeverity(t *testing.T) {
 	env := newTestEnv(t)
 	env.addDomainsWithDNSProblems()
 	env.ObserveRecords(env.AddDomain("globex", "lacks.example", api.ModeCNAME), state.StatusFound, state.StatusMissing)
-	for scope, want := range map[string]string{"admin": "lacks silent typo", "tenant:acme": "silent typo", "tenant:globex": "lacks"} {
+	for tenant, want := range map[string]string{"": "lacks silent typo", "acme": "silent typo", "globex": "lacks"} {
 		var names []string
 		for cursor := ""; ; {
-			page := servertest.Decode[api.DomainList](env, env.DoAs(scope, "GET", "/v1/domains?limit=1&needs_attention=true"+cursor, ""))
+			page := servertest.Decode[api.DomainList](env, env.Do("GET", "/v1/domains?limit=1&needs_attention=true&tenant="+tenant+cursor, ""))
 			for _, d := range page.Items {
 				names = append(names, strings.TrimSuffix(d.Domain, ".example"))
 			}
@@ -106,8 +106,8 @@ func TestAttentionListIsSortedBySeverity(t *testing.T) {
 			}
 			cursor = "&cursor=" + page.NextCursor
 		}
-		if got := strings.Join(names, " "); !sameWords(got, want) || scope == "admin" && !strings.HasPrefix(got, "lacks") {
-			t.Errorf("domains that need attention with scope %s = %q, want %q", scope, got, want)
+		if got := strings.Join(names, " "); !sameWords(got, want) || tenant == "" && !strings.HasPrefix(got, "lacks") {
+			t.Errorf("domains that need attention for tenant %q = %q, want %q", tenant, got, want)
 		}
 	}
 	for _, position := range []string{"9 x", "x", "-1 " + env.DomainByName("typo.example").ID.String()} {
@@ -175,15 +175,15 @@ func TestConsoleListsRecentlyBrokenDomains(t *testing.T) {
 	if results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "dns-checks"}, check); err != nil || results[0].Rejection != nil {
 		t.Fatalf("Propose = %v, %v; want success", results, err)
 	}
-	for _, scope := range []string{"support", "admin", "tenant:acme", "tenant:globex"} {
+	for _, scope := range []string{"support", "admin"} {
 		b := newBrowser(env)
 		b.signIn(env.TokensByScope[scope])
 		if overview := b.open("GET", "/", nil); !strings.Contains(overview.mainText, "DNS failures since yesterday") {
 			t.Errorf("with scope %s, the overview has no link to the broken domains: %s", scope, overview.mainText)
 		}
 		p := b.open("GET", "/dns-failures", nil)
-		if listed := strings.Contains(p.mainText, "lacks.example") && strings.Contains(p.mainText, "Degraded The customer's DNS has no CNAME record at k"); listed != (scope != "tenant:globex") || strings.Contains(p.mainText, "well.example") {
-			t.Errorf("with scope %s, /dns-failures = %s; want only the broken domains that the scope may see", scope, p.mainText)
+		if listed := strings.Contains(p.mainText, "lacks.example") && strings.Contains(p.mainText, "Degraded The customer's DNS has no CNAME record at k"); !listed || strings.Contains(p.mainText, "well.example") {
+			t.Errorf("with scope %s, /dns-failures = %s; want only the broken domains", scope, p.mainText)
 		}
 	}
 }

@@ -86,7 +86,7 @@ func TestConsoleListStatusMatchesDomainPage(t *testing.T) {
 func TestConsoleAttentionCountsAgree(t *testing.T) {
 	env := newTestEnv(t)
 	env.addDomainsNeedingAttention()
-	for _, scope := range []string{"admin", "support", "tenant:acme", "tenant:globex"} {
+	for _, scope := range []string{"admin", "support"} {
 		b := newBrowser(env)
 		b.signIn(env.TokensByScope[scope])
 		list := b.open("GET", "/domains?state=needs_attention", nil)
@@ -186,7 +186,7 @@ func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "customer.example", api.ModeCNAME)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."}],"tracking":{"a":["192.0.2.80"]},"dmarc_policy":"v=DMARC1; p=reject","caa":["ca.example"],"cosigning_domain":"","labels":{"team":"mail"}}`)
-	for scope, visible := range map[string]bool{"admin": true, "support": true, "read": true, "tenant:acme": false} {
+	for scope, visible := range map[string]bool{"admin": true, "support": true, "read": true, "app": false} {
 		b := newBrowser(env)
 		b.signIn(env.TokensByScope[scope])
 		for _, path := range []string{"/domains/" + d.ID, "/domains?pool=default"} {

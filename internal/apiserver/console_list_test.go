@@ -65,11 +65,8 @@ func TestListFiltersPendingDomains(t *testing.T) {
 			t.Errorf("GET /v1/domains?%s = %q, want %q", query, got, want)
 		}
 	}
-	for _, scope := range []string{"admin", "tenant:acme"} {
-		got := servertest.Decode[api.Overview](env, env.DoAs(scope, "GET", "/v1/overview", "")).Domains
-		if want := map[string]int{"admin": 1, "tenant:acme": 0}[scope]; got.Misconfigured != want || got.StalePending != 1 {
-			t.Errorf("domain counts with scope %s = %+v, want %d misconfigured and 1 stale pending", scope, got, want)
-		}
+	if got := servertest.Decode[api.Overview](env, env.Do("GET", "/v1/overview", "")).Domains; got.Misconfigured != 1 || got.StalePending != 1 {
+		t.Errorf("domain counts = %+v, want 1 misconfigured and 1 stale pending", got)
 	}
 	if got := env.Do("GET", "/v1/domains?state=pending&cursor="+request.CursorAfter("12 x"), ""); got.Code != http.StatusUnprocessableEntity {
 		t.Errorf("GET with an invalid cursor = %d, want 422", got.Code)

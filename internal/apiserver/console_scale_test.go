@@ -91,7 +91,7 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 		env := newTestEnv(t)
 		env.addManyDomains(numDomains)
 		out := map[string]cost{}
-		for _, scope := range []string{"admin", "tenant:acme"} {
+		for _, scope := range []string{"admin", "support"} {
 			b := newBrowser(env)
 			b.signIn(env.TokensByScope[scope])
 			paths := []string{"/", "/domains", "/domains?state=pending", "/domains?state=missing_future_key_record", "/domains?state=needs_attention", "/domains?state=verified", "/search?q=customer-4", "/rotations", "/audit"}

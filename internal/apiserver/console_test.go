@@ -197,7 +197,7 @@ func (env *testEnv) addSampleData() (d api.Domain, rotation string) {
 	env.SetDNSVerification(true)
 	env.AddDomain("acme", "waits.example", api.ModeCNAME)
 	env.ObserveRecords(env.AddDomain("acme", "lacks.example", api.ModeCNAME), state.StatusFound, state.StatusMissing)
-	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/acme","tenant":"acme"}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/acme"}`)
 	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"reason":"a test"}`))
 	return d, r.ID
 }
@@ -206,7 +206,7 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for _, scope := range []string{"admin", "read", "support", "tenant:acme", "signer", "backup", "tls_proxy"} {
+	for _, scope := range []string{"admin", "read", "support", "app", "signer", "backup", "tls_proxy"} {
 		t.Run(scope, func(t *testing.T) {
 			env := newTestEnv(t)
 			d, _ := env.addSampleData()
@@ -231,12 +231,12 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 					target := attribute(form, "action")
 					isWrite := attribute(form, "method") == "post" && target != "/logout" && target != "/check-delegation"
 					isSupportTask := strings.HasSuffix(target, "/check") || strings.HasSuffix(target, "/setup-link")
-					if isWrite && (!isSupportTask || scope == "read") {
+					if isWrite && (!isSupportTask || scope == "read"){
 						t.Errorf("page %s has a form for %s, which the token may not use", path, target)
 					}
 				}
 			}
-			want := map[string]int{"admin": 25, "read": 25, "support": 25, "tenant:acme": 25, "signer": 1, "backup": 1, "tls_proxy": 1}[scope]
+			want := map[string]int{"admin": 25, "read": 25, "support": 25, "app": 1, "signer": 1, "backup": 1, "tls_proxy": 1}[scope]
 			if len(seen) < want {
 				t.Errorf("%d pages are reachable, want at least %d", len(seen), want)
 			}
@@ -254,7 +254,7 @@ func TestConsolePageAccessByScope(t *testing.T) {
 		"/", "/search?q=initech", "/domains", "/domains/" + d.ID, "/domains/" + d.ID + "/history", "/tenants", "/tenants/acme", "/rotations", "/rotations/" + rotation,
 		"/rotations/" + rotation + "/domains", "/cluster", "/audit",
 	}
-	for scope, want := range map[string]string{"admin": "111111111111", "read": "111111111110", "tenant:acme": "111111111101", "tenant:globex": "111001010001", "signer": "100000000000", "backup": "100000000000"} {
+	for scope, want := range map[string]string{"admin": "111111111111", "read": "111111111110", "signer": "100000000000", "backup": "100000000000"} {
 		b := newBrowser(env)
 		b.signIn(env.TokensByScope[scope])
 		got := ""

@@ -65,9 +65,6 @@ func TestPropagationTimeoutReportsCommittedWrite(t *testing.T) {
 		t.Errorf("POST = %d %s, want 504 propagation_timeout with the node and the committed index", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "GET", "/v1/tenants/initech", "")
-	if resp := env.DoAs("tenant:acme", "POST", "/v1/domains?wait=propagated", `{"tenant":"acme","domain":"send.customer.example","mode":"cname"}`); resp.Code != http.StatusGatewayTimeout || strings.Contains(resp.Problem.Detail, "node-3") {
-		t.Errorf("POST as a tenant = %d %s, want 504 without the names of nodes", resp.Code, resp.Body)
-	}
 }
 
 // A token's secret appears in only one response. Returning an error instead would leave a valid

@@ -101,22 +101,19 @@ func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
 	only := add(`{"tenant":"acme","domain":"news.only.example","mode":"cname"}`)
 	both := add(`{"tenant":"acme","from":"both.example","mode":"delegated"}`)
 	exact := add(`{"tenant":"acme","domain":"both.example","mode":"cname"}`)
-	for _, c := range []struct{ scope, name, want string }{
-		{"tenant:acme", "shop.example", typed.ID},
-		{"tenant:globex", "shop.example", otherTenant.ID},
-		{"tenant:globex", "send.shop.example", ""},
-		{"admin", "shop.example", typed.ID + " " + otherTenant.ID}, // another tenant's claim must not hide the customer's domain
-		{"admin", "send.shop.example", typed.ID},
-		{"admin", "news.shop.example", news.ID},
-		{"admin", "other.shop.example", ""},
-		{"admin", "only.example", ""},
-		{"admin", "news.only.example", only.ID},
-		{"admin", "both.example", exact.ID},
-		{"admin", "send.both.example", both.ID},
-		{"admin", "example", ""},
-		{"admin", "co.uk", ""},
+	for _, c := range []struct{ name, want string }{
+		{"shop.example", typed.ID + " " + otherTenant.ID}, // another tenant's claim must not hide the customer's domain
+		{"send.shop.example", typed.ID},
+		{"news.shop.example", news.ID},
+		{"other.shop.example", ""},
+		{"only.example", ""},
+		{"news.only.example", only.ID},
+		{"both.example", exact.ID},
+		{"send.both.example", both.ID},
+		{"example", ""},
+		{"co.uk", ""},
 	} {
-		resp := env.DoAs(c.scope, "GET", "/v1/domains/"+c.name, "")
+		resp := env.DoAs("app", "GET", "/v1/domains/"+c.name, "")
 		found := append([]string{}, resp.Problem.ConflictingDomainIDs...)
 		if resp.Code == http.StatusOK {
 			found = append(found, servertest.Decode[api.Domain](env, resp).ID)
@@ -125,7 +122,7 @@ func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
 		slices.Sort(found)
 		slices.Sort(want)
 		if !slices.Equal(found, want) {
-			t.Errorf("scope %s found %v for %s, want %v: %s", c.scope, found, c.name, want, resp.Body)
+			t.Errorf("found %v for %s, want %v: %s", found, c.name, want, resp.Body)
 		}
 		for _, id := range resp.Problem.ConflictingDomainIDs {
 			if !strings.Contains(resp.Problem.Detail, id) {

@@ -69,7 +69,7 @@ func New(c Config) (*Handler, error) {
 	}
 	h.issueTracker = &issueTracker{replica: c.Replica, health: h.health, members: c.Members, listSigners: c.KeyUsage.Signers, nodeID: c.NodeID, now: c.Now}
 	h.health.issues = h.issueTracker
-	h.routes = request.NewRoutes(request.RoutesConfig{MaxConcurrentDecodes: c.MaxProcs, BodyReadTimeout: c.BodyReadTimeout, RateLimiter: h.rateLimiter, OnReject: h.RecordRejection, Now: c.Now, Logger: c.Logger})
+	h.routes = request.NewRoutes(request.RoutesConfig{MaxConcurrentDecodes: c.MaxProcs, BodyReadTimeout: c.BodyReadTimeout, OnReject: h.RecordRejection, Logger: c.Logger})
 	h.metrics = newMetrics(&c, h.issueTracker.listForMetrics, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated)
 	h.scanLimiter = &request.ScanLimiter{Queue: fairqueue.New(c.MaxProcs), OnReject: h.RecordRejection}
 	h.endLongPolls = sync.OnceFunc(func() { close(h.shutdown) })
@@ -161,7 +161,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		header.Del("Connection")
-		defer listen.MarkAuthenticated(r, caller.FairQueueFlow().Bucket, caller.Tenant != "")()
+		defer listen.MarkAuthenticated(r, caller.FairQueueFlow().Bucket, caller.SetupLink != nil)()
 	}
 	matched, p := h.routes.Match(r)
 	if p == nil {

@@ -135,7 +135,6 @@ func (d *openAPISchemaDocument) generateRequests(nameSets []map[string]string) (
 func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	const secret = "zyzzyva" // marks all private data of the other tenant
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes_per_hour":3600000}`)
 	own := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"other","name":"`+secret+`"}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
@@ -149,7 +148,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+other.ID+"/records", servertest.RecordPatch("held/TXT", `{"values":["\"`+secret+`\""]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"mail.platform.example"}`)
 	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
-	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"tenant":"other","url":"https://hooks.example/`+secret+`"}`)).Webhook
+	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/`+secret+`"}`)).Webhook
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, SignerEnforcesFromDomains: true, Note: secret})
 	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q]}]}`, other.Domain, other.Keys[0].Selector)
 	if resp := env.DoAs("signer", "POST", "/v1/signers/mx1/key-usage", report); resp.Code != http.StatusOK {
@@ -193,12 +192,11 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		return regexp.MustCompile(`"serial":\d+`).ReplaceAllString(b.String(), "")
 	}
 	limited := map[string]accounts.AccessToken{
-		"a tenant":                        {Scope: "tenant:acme"},
-		"a tenant's mail servers":         {Scope: accounts.ScopeSigner, Tenant: "acme"},
+		"a tenant's mail servers": {Scope: accounts.ScopeSigner, Tenant: "acme"},
 		"a tenant's keyless mail servers": {Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true},
-		"mail servers of a pool":          {Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true},
-		"mail servers of an empty pool":   {Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true},
-		"web servers":                     {Scope: accounts.ScopeEdgeCertificates},
+		"mail servers of a pool": {Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true},
+		"mail servers of an empty pool": {Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true},
+		"web servers": {Scope: accounts.ScopeEdgeCertificates},
 	}
 	for caller, token := range limited {
 		env.TokensByScope[caller] = env.AddToken(token)

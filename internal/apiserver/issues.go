@@ -301,8 +301,8 @@ func suspendedTenantIssues(st state.State) (list []api.Issue) {
 const maxCountedCompromisedDomains = 1000
 
 // compromisedKeyIssues returns a single issue for all compromised keys that still verify. Because
-// tenants can cause this issue, it never pages an operator. A stuck emergency rotation of the
-// platform does, with the code emergency_rotation_stalled.
+// tenants can cause this issue, it never pages an operator. A stuck emergency bulk rotation does,
+// with the code emergency_rotation_stalled.
 func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
 	s := st.SummarizeExposures(request.ClusterTime(st, now), maxCountedCompromisedDomains)
 	if !s.Exposed() {
@@ -337,15 +337,13 @@ func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
 const emergencyAlertDelaySeconds = 3 * 60 * 60 // in seconds
 
 // backgroundJobIssues returns the issues for stalled rotations, failing webhooks, and new keys
-// whose mail fails. It omits the rotations and webhooks that belong to tenants.
+// whose mail fails.
 func backgroundJobIssues(st state.State, now int64) (list []api.Issue) {
 	for r := range st.Rotations().All() {
-		if r.StartedByTenant == "" {
-			list = append(list, rotationIssues(st, r, now)...)
-		}
+		list = append(list, rotationIssues(st, r, now)...)
 	}
 	for _, hook := range st.Accounts().Webhooks() {
-		if status := hook.State(); hook.Tenant == "" && status != "ok" {
+		if status := hook.State(); status != "ok" {
 			list = append(list, newIssuef("webhook_failing", hook.ID, max(hook.FailingSince, hook.DisabledAt), "event deliveries to %s have failed. The webhook is %s", hook.URL, status))
 		}
 	}
@@ -416,7 +414,7 @@ const maxInactiveMailServerIssues = 5
 func (tr *issueTracker) mailServerIssues(ctx context.Context, st state.State) (list []api.Issue) {
 	signers, unreachable := tr.listSigners(ctx)
 	for _, s := range signers {
-		if idle := tr.now().Unix() - s.LastSeenAt; s.Signer.Tenant == "" && s.KeyChangesSyncedAt != 0 && idle > signing.SignerTimeoutSeconds && len(list) < maxInactiveMailServerIssues {
+		if idle := tr.now().Unix() - s.LastSeenAt; s.KeyChangesSyncedAt != 0 && idle > signing.SignerTimeoutSeconds && len(list) < maxInactiveMailServerIssues {
 			name := cmp.Or(s.Signer.Name, s.Signer.AddressString())
 			issue := newIssuef("mail_server_inactive", name, s.LastSeenAt, "mail server %s has not polled for key changes since %s", name, request.UnixTime(s.LastSeenAt).Format(time.RFC3339))
 			issue.Responsible = api.ResponsibleMailAdmin
@@ -446,9 +444,6 @@ const tokenExpiryWarningPeriod = 14 * 24 * time.Hour
 func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 	latest := map[string]*accounts.AccessToken{}
 	for t := range st.Accounts().Tokens() {
-		if strings.HasPrefix(string(t.Scope), request.TenantScopePrefix) {
-			continue // tenants manage their own tokens
-		}
 		purpose := string(t.Scope)
 		if t.Scope != accounts.ScopeAdmin {
 			purpose += " " + t.Note + " " + t.Tenant + " " + strings.Join(t.Pools, " ")

@@ -36,11 +36,12 @@ func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) 
 	d = env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "send.globex.example")
 	env.TokensByScope["link"] = env.AddSetupLink(d.ID)
+	env.AddTenantSigners()
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"/records", servertest.RecordPatch("held/A", `{"ttl":300,"values":["192.0.2.1"]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["10.77.0.53"]}`)
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "rack 7", SignerEnforcesFromDomains: true})
 	rotation = servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old_key_action":"revoke","reason":"leaked"}`)).ID
-	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/", Tenant: "acme"}}
+	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/"}}
 	if results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
 		t.Fatalf("Propose = %v, %v; want success", results, err)
 	}
@@ -59,8 +60,8 @@ func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) 
 	return env, d, rotation
 }
 
-// No response or error may reveal the platform's internals to an anonymous caller, a tenant or the
-// holder of a setup link.
+// No response or error may reveal the platform's internals to an anonymous caller, a tenant's mail
+// server or the holder of a setup link.
 func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -96,7 +97,7 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 				if strings.Contains(path, "?") || !request.IsWrite(method) || fault != "behind" {
 					wait = ""
 				}
-				for _, scope := range []string{"", "tenant:acme", "link"} {
+				for _, scope := range []string{"", "acme's signer", "link"} {
 					resp := env.callAs(scope, method, path+wait, body)
 					if resp.Code < 300 {
 						numOK++
@@ -107,8 +108,8 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 					}
 				}
 			}
-			if numOK < 30 {
-				t.Errorf("%d calls succeeded, want at least 30", numOK)
+			if numOK < 15 {
+				t.Errorf("%d calls succeeded, want at least 15", numOK)
 			}
 		})
 	}

@@ -22,7 +22,7 @@ var rejectionReasons = []string{
 	"unauthenticated_connections", // a connection without an authenticated request was evicted
 	"concurrent_requests",         // too many requests in flight
 	"request_body_bytes",          // too many body bytes in flight
-	"tenant_changes",              // a tenant exceeded its rate limit for changes
+	"dns_queries",                 // DNS checks exceeded a tenant's query limit
 	"concurrent_lists",            // too many concurrent scans of all domains or events
 	"write_queue",                 // the leader's write queue is full
 	"concurrent_backups",          // too many snapshots are being saved

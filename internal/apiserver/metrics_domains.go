@@ -32,7 +32,7 @@ func numDomainsLeftInRotation(r *state.BulkRotation) uint64 {
 func (sink metricSink) addDomainStats(st state.State) {
 	var remaining [len(rotationKinds)][2]uint64 // running, paused
 	for r := range st.Rotations().All() {
-		if r.StartedByTenant == "" && !r.HasEnded() {
+		if !r.HasEnded() {
 			count := &remaining[rotationKindIndex(r)][0]
 			if r.State == state.RotationPaused {
 				count = &remaining[rotationKindIndex(r)][1]
@@ -41,7 +41,7 @@ func (sink metricSink) addDomainStats(st state.State) {
 		}
 	}
 	rotations := newDesc("rotation_domains_remaining",
-		"Domains that unfinished bulk rotations have yet to start or roll back. Excludes rotations started by tenants.", "kind", "state")
+		"Domains that unfinished bulk rotations have yet to start or roll back.", "kind", "state")
 	for kind, name := range rotationKinds {
 		sink.addGauge(rotations, float64(remaining[kind][0]), name, state.RotationRunning.String())
 		sink.addGauge(rotations, float64(remaining[kind][1]), name, state.RotationPaused.String())

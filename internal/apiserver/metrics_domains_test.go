@@ -40,18 +40,3 @@ func TestMetricsTrackBulkRotationProgress(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)
 	env.wantMetrics(`authd_rotation_domains_remaining{kind="emergency",state="paused"} 0`)
 }
-
-// Anyone can create an account and pause an emergency rotation indefinitely, so that must not page
-// an operator.
-func TestTenantRotationDoesNotPageOperator(t *testing.T) {
-	env := newTestEnv(t)
-	env.ConfirmStandbys(env.AddDomain("acme", "a.example", api.ModeCNAME).ID)
-	resp := env.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"reason":"leaked"}`)
-	if r := servertest.Decode[api.BulkRotation](env, resp); resp.Code != http.StatusAccepted || r.StartedByTenant != "acme" {
-		t.Errorf("POST /v1/rotations = %d %s, want 202, started by tenant acme", resp.Code, resp.Body)
-	}
-	env.wantMetrics(`authd_rotation_domains_remaining{kind="emergency",state="running"} 0`)
-	env.AdvanceRotations()
-	env.AdvanceTime(4 * time.Hour)
-	env.wantIssues("soon compromised_keys") // never "now", which pages an operator
-}

@@ -16,7 +16,6 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/fairqueue"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
@@ -25,45 +24,45 @@ import (
 // isSemaphoreIdle reports whether the semaphore's whole capacity is available.
 func isSemaphoreIdle(sem *fairqueue.Semaphore) bool { return sem.Available() == sem.Limit() }
 
-// A tenant that floods the API, with any number of tokens, must not starve other tenants, and its
-// rejected requests must change nothing.
+// A tenant that floods the API, with any number of setup links, must not starve other tenants, and
+// its rejected requests must change nothing.
 func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	env := newTestEnv(t)
 	// An unproven tenant gets half of what is not reserved for proven tenants and the platform.
 	const capacity, tenantQuota = 16, 2
 	env.Handler.Routes().AdmissionControl.RequestSlots = fairqueue.NewSemaphore(capacity)
-	second := env.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "another"})
-	env.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
+	env.SetDNSVerification(true)
+	var links []string
+	for i := range tenantQuota + 2 {
+		links = append(links, env.AddSetupLink(env.AddDelegatedDomain("acme", fmt.Sprintf("a%d.customer.test", i)).ID))
+	}
+	otherLink := env.AddSetupLink(env.AddDelegatedDomain("globex", "g.customer.test").ID)
 	started := make(chan struct{})
 	release := make(chan struct{})
 	env.OnPropose = func() { started <- struct{}{}; <-release }
-	add := func(secret, tenant, domain string) servertest.Response {
-		r := httptest.NewRequest("POST", "/v1/domains", strings.NewReader(fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":"cname","pool":"default"}`, tenant, domain)))
+	write := func(secret string) servertest.Response {
+		r := httptest.NewRequest("POST", "/v1/setup/request-link", nil)
+		if secret == env.TokensByScope["app"] {
+			r = httptest.NewRequest("PATCH", "/v1/tenants/globex", strings.NewReader(`{"name":"Renamed"}`))
+		}
 		r.Header.Set("Authorization", "Bearer "+secret)
 		return env.Send(r)
 	}
 	var wg sync.WaitGroup
-	var mu sync.Mutex
-	codes := map[int]int{}
-	startAdd := func(secret, tenant, domain string) {
+	startWrite := func(secret string) {
 		wg.Go(func() {
-			resp := add(secret, tenant, domain)
-			mu.Lock()
-			defer mu.Unlock()
-			codes[resp.Code]++
+			if resp := write(secret); resp.Code >= 300 {
+				t.Errorf("admitted request = %d %s, want success", resp.Code, resp.Body)
+			}
 		})
 		<-started
 	}
-	for i := range tenantQuota {
-		secret := env.TokensByScope["tenant:acme"]
-		if i%2 == 1 {
-			secret = second
-		}
-		startAdd(secret, "acme", fmt.Sprintf("a%d.customer.test", i))
+	for _, secret := range links[:tenantQuota] {
+		startWrite(secret)
 	}
 	before := env.EncodedState()
-	for _, secret := range []string{env.TokensByScope["tenant:acme"], second} {
-		resp := add(secret, "acme", "refused.customer.test")
+	for _, secret := range links[tenantQuota:] {
+		resp := write(secret)
 		if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "rate_limited" || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
 			t.Errorf("request beyond the tenant's quota = %d %s, want 429 rate_limited with Retry-After", resp.Code, resp.Body)
 		}
@@ -71,19 +70,16 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	if !bytes.Equal(before, env.EncodedState()) {
 		t.Error("a rejected write changed the state")
 	}
-	startAdd(env.TokensByScope["tenant:globex"], "globex", "g.customer.test")
-	startAdd(env.TokensByScope["admin"], "globex", "h.customer.test")
+	startWrite(otherLink)
+	startWrite(env.TokensByScope["app"])
 	if resp := env.Do("GET", "/ready", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET /ready during the flood = %d, want 200", resp.Code)
 	}
 	close(release)
 	env.OnPropose = nil
 	wg.Wait()
-	if codes[http.StatusCreated] != tenantQuota+2 {
-		t.Errorf("status counts of the admitted requests = %v, want %d with status 201", codes, tenantQuota+2)
-	}
-	if resp := add(second, "acme", "later.customer.test"); resp.Code != http.StatusCreated {
-		t.Errorf("request after the flood = %d %s, want 201", resp.Code, resp.Body)
+	if resp := write(links[tenantQuota]); resp.Code >= 300 {
+		t.Errorf("request after the flood = %d %s, want success", resp.Code, resp.Body)
 	}
 	if text := env.Do("GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_api_limit_rejections_total{reason="concurrent_requests"} 2`) || !strings.Contains(text, `authd_api_limit_rejections_total{reason="write_queue"} 0`) {
 		t.Error("metrics do not show 2 rejections for reason requests and 0 for reason queue")

@@ -31,7 +31,7 @@ func writeBodiesByETagRoute(d api.Domain) map[string][2]string {
 		"PATCH /v1/pools/default":   {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
 		"PUT /v1/zones/p-dns.test":  {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
 		"PATCH /v1/nameservers/ns1": {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
-		"PATCH /v1/tenants/acme":    {`{"max_domains":5}`, `{"max_domains":6}`},
+		"PATCH /v1/tenants/acme":    {`{"name":"A"}`, `{"name":"B"}`},
 		"PATCH /v1/domains/" + d.ID: {`{"labels":{"a":"1"}}`, `{"labels":{"a":"2"}}`},
 	}
 }

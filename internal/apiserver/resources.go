@@ -62,7 +62,7 @@ func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
 func (h *Handler) newOperatorRouteGroups(c *Config, w *request.Writer) []routeGroup {
 	return []routeGroup{
 		&events.API{
-			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, RateLimiter: h.rateLimiter, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
+			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
 		},
 		&tokens.API{Writer: w, Now: c.Now, OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc},
 		h.health, h.issueTracker, h.metrics,

@@ -10,19 +10,15 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
 )
 
 // A routeScopeCase describes which scopes besides admin may call a route.
 type routeScopeCase struct {
-	// permittedScopes is a space-separated list of the permitted scopes. "read" implies support,
-	// and "tenant" implies app unless [isDeniedToAppScope] holds. "link" means a setup link, and
-	// "anyone" means that no token is needed.
+	// permittedScopes is a space-separated list of the permitted scopes. "read" implies support.
+	// "link" means a setup link, and "anyone" means that no token is needed.
 	permittedScopes string
-	// body is a valid request body for a write that tenants may make. With it, a request for
-	// another tenant's object reaches the ownership check.
+	// body is a valid request body.
 	body string
 }
 
@@ -37,7 +33,7 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /openapi-operators.json": {permittedScopes: "anyone"},
 		"GET /ready":                  {permittedScopes: "anyone"},
 
-		"GET /v1/audit":                           {permittedScopes: "support tenant"},
+		"GET /v1/audit":                           {permittedScopes: "support"},
 		"GET /v1/cluster":                         {permittedScopes: "read"},
 		"POST /v1/cluster/kek":                    {},
 		"GET /v1/cluster/backup":                  {permittedScopes: "backup"},
@@ -59,8 +55,8 @@ func routeScopeCases() map[string]routeScopeCase {
 		"POST /v1/tokens":                         {},
 		"POST /v1/tokens/{id}/revoke-compromised": {},
 		"DELETE /v1/tokens/{id}":                  {},
-		"GET /v1/tokens/self":                     {permittedScopes: "read tenant signer backup tls_proxy metrics"},
-		"GET /v1/overview":                        {permittedScopes: "read tenant"},
+		"GET /v1/tokens/self": {permittedScopes: "read app signer backup tls_proxy metrics"},
+		"GET /v1/overview": {permittedScopes: "read app"},
 		"GET /v1/nameservers":                     {permittedScopes: "read"},
 		"GET /v1/nameservers/{nameserver}":        {permittedScopes: "read"},
 		"PATCH /v1/nameservers/{nameserver}":      {},
@@ -68,8 +64,8 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /v1/nameservers/{nameserver}/config": {},
 		"GET /v1/signers":                         {permittedScopes: "read"},
 		"GET /v1/pools":                           {permittedScopes: "read"},
-		"GET /v1/preflight/{name}":                {permittedScopes: "read tenant"},
-		"GET /v1/mail-check/{from}":               {permittedScopes: "read tenant"},
+		"GET /v1/preflight/{name}":                {permittedScopes: "read app"},
+		"GET /v1/mail-check/{from}":               {permittedScopes: "read app"},
 		"GET /v1/pools/{pool}":                    {permittedScopes: "read"},
 		"PATCH /v1/pools/{pool}":                  {},
 		"DELETE /v1/pools/{pool}":                 {},
@@ -82,32 +78,32 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /v1/zones/{zone}/records":            {permittedScopes: "read"},
 		"PATCH /v1/zones/{zone}/records":          {},
 
-		"GET /v1/tenants":  {permittedScopes: "read tenant"},
+		"GET /v1/tenants":  {permittedScopes: "read app"},
 		"POST /v1/tenants": {},
-		"GET /v1/tenants/{tenant}/senders/{address}": {permittedScopes: "read tenant"},
-		"GET /v1/tenants/{tenant}":                   {permittedScopes: "read tenant"},
+		"GET /v1/tenants/{tenant}/senders/{address}": {permittedScopes: "read app"},
+		"GET /v1/tenants/{tenant}":                   {permittedScopes: "read app"},
 		"PATCH /v1/tenants/{tenant}":                 {permittedScopes: "app"},
 
-		"GET /v1/domains":                                {permittedScopes: "read tenant"},
-		"POST /v1/domains":                               {permittedScopes: "tenant", body: `{"tenant":"acme","from":"customer9.example"}`},
-		"GET " + domainPath:                              {permittedScopes: "read tenant"},
-		"GET " + domainPath + "/record-snippet":          {permittedScopes: "read tenant"},
-		"GET " + domainPath + "/domain-connect-template": {permittedScopes: "read tenant"},
+		"GET /v1/domains":                                {permittedScopes: "read app"},
+		"POST /v1/domains":                               {permittedScopes: "app", body: `{"tenant":"acme","from":"customer9.example"}`},
+		"GET " + domainPath:                              {permittedScopes: "read app"},
+		"GET " + domainPath + "/record-snippet":          {permittedScopes: "read app"},
+		"GET " + domainPath + "/domain-connect-template": {permittedScopes: "read app"},
 		"GET " + domainPath + "/one-click-setup":         {permittedScopes: "read"},
-		"GET " + domainPath + "/send-as-grants":          {permittedScopes: "read tenant"},
-		"GET " + domainPath + "/timeline":                {permittedScopes: "read tenant"},
-		"GET " + domainPath + "/records":                 {permittedScopes: "read tenant"},
-		"GET " + domainPath + "/keys/{selector}":         {permittedScopes: "read tenant"},
-		"PATCH " + domainPath:                            {permittedScopes: "tenant", body: `{"labels":{"a":"b"}}`},
-		"DELETE " + domainPath:                           {permittedScopes: "tenant"},
-		"POST " + domainPath + "/setup-links":            {permittedScopes: "support tenant", body: `{}`},
-		"DELETE " + domainPath + "/setup-links":          {permittedScopes: "tenant"},
-		"POST " + domainPath + "/verify":                 {permittedScopes: "support tenant"},
-		"POST " + domainPath + "/restore":                {permittedScopes: "tenant"},
-		"POST " + domainPath + "/rotate":                 {permittedScopes: "tenant", body: `{}`},
-		"POST " + domainPath + "/keys":                   {permittedScopes: "tenant", body: `{}`},
-		"POST " + domainPath + "/keys/{selector}/revoke": {permittedScopes: "tenant", body: `{"reason":"x"}`},
-		"PATCH " + domainPath + "/records":               {permittedScopes: "tenant", body: servertest.RecordPatch("held/A", `{"add":["192.0.2.2"]}`)},
+		"GET " + domainPath + "/send-as-grants":          {permittedScopes: "read app"},
+		"GET " + domainPath + "/timeline":                {permittedScopes: "read app"},
+		"GET " + domainPath + "/records":                 {permittedScopes: "read app"},
+		"GET " + domainPath + "/keys/{selector}":         {permittedScopes: "read app"},
+		"PATCH " + domainPath:                            {permittedScopes: "app", body: `{"labels":{"a":"b"}}`},
+		"DELETE " + domainPath:                           {permittedScopes: "app"},
+		"POST " + domainPath + "/setup-links":            {permittedScopes: "support app", body: `{}`},
+		"DELETE " + domainPath + "/setup-links":          {permittedScopes: "app"},
+		"POST " + domainPath + "/verify":                 {permittedScopes: "support app"},
+		"POST " + domainPath + "/restore":                {permittedScopes: "app"},
+		"POST " + domainPath + "/rotate":                 {permittedScopes: "app", body: `{}`},
+		"POST " + domainPath + "/keys":                   {},
+		"POST " + domainPath + "/keys/{selector}/revoke": {permittedScopes: "app", body: `{"reason":"x"}`},
+		"PATCH " + domainPath + "/records":               {},
 
 		"GET /v1/domain-connect": {permittedScopes: "read"},
 		"PUT /v1/domain-connect": {},
@@ -119,31 +115,31 @@ func routeScopeCases() map[string]routeScopeCase {
 		"POST /v1/setup/request-link": {permittedScopes: "link"},
 		"PUT /v1/setup/mode":          {permittedScopes: "link", body: `{"mode":"cname"}`},
 
-		"GET /v1/webhooks":              {permittedScopes: "tenant"},
-		"POST /v1/webhooks":             {permittedScopes: "tenant", body: `{"url":"https://hooks.example/"}`},
-		"GET /v1/webhooks/{id}":         {permittedScopes: "tenant"},
-		"DELETE /v1/webhooks/{id}":      {permittedScopes: "tenant"},
-		"POST /v1/webhooks/{id}/secret": {permittedScopes: "tenant"},
-		"POST /v1/webhooks/{id}/replay": {permittedScopes: "tenant"},
-		"POST /v1/webhooks/{id}/test":   {permittedScopes: "tenant"},
+		"GET /v1/webhooks":              {permittedScopes: "app"},
+		"POST /v1/webhooks":             {permittedScopes: "app", body: `{"url":"https://hooks.example/"}`},
+		"GET /v1/webhooks/{id}":         {permittedScopes: "app"},
+		"DELETE /v1/webhooks/{id}":      {permittedScopes: "app"},
+		"POST /v1/webhooks/{id}/secret": {permittedScopes: "app"},
+		"POST /v1/webhooks/{id}/replay": {permittedScopes: "app"},
+		"POST /v1/webhooks/{id}/test":   {permittedScopes: "app"},
 
-		"GET /v1/rotations":              {permittedScopes: "read tenant"},
-		"POST /v1/rotations":             {permittedScopes: "tenant", body: `{"scope":{"tenant":"acme"}}`},
-		"GET /v1/rotations/{id}":         {permittedScopes: "read tenant"},
-		"GET /v1/rotations/{id}/domains": {permittedScopes: "read tenant"},
-		"PATCH /v1/rotations/{id}":       {permittedScopes: "tenant", body: `{"state":"aborted"}`},
+		"GET /v1/rotations":              {permittedScopes: "read app"},
+		"POST /v1/rotations":             {permittedScopes: "app", body: `{"scope":{"tenant":"acme"}}`},
+		"GET /v1/rotations/{id}":         {permittedScopes: "read app"},
+		"GET /v1/rotations/{id}/domains": {permittedScopes: "read app"},
+		"PATCH /v1/rotations/{id}":       {permittedScopes: "app", body: `{"state":"aborted"}`},
 
-		"GET /v1/tls/certificate-allowed":        {permittedScopes: "read tls_proxy"},
-		"POST /v1/dmarc-reports":                 {permittedScopes: "signer"},
-		"GET /v1/alignment":                      {permittedScopes: "signer"},
-		"POST /v1/signatures":                    {permittedScopes: "signer"},
-		"GET /v1/tokens/{id}/signatures":         {permittedScopes: "read"},
-		"POST /v1/dns-checks/confirm-missing":    {},
-		"GET /v1/tenants/{tenant}/dkim/{domain}": {permittedScopes: "signer tenant"},
-		"POST /v1/signers/{name}/key-usage":      {permittedScopes: "tenant signer", body: `{"items":[]}`},
-		"GET /v1/dkim/changes":                   {permittedScopes: "tenant signer"},
-		"GET /v1/dkim/{domain}":                  {permittedScopes: "signer tenant"},
-		"GET /v1/dkim/{domain}/{selector}":       {permittedScopes: "signer tenant"},
+		"GET /v1/tls/certificate-allowed": {permittedScopes: "read tls_proxy"},
+		"POST /v1/dmarc-reports": {permittedScopes: "signer"},
+		"GET /v1/alignment": {permittedScopes: "signer"},
+		"POST /v1/signatures": {permittedScopes: "signer"},
+		"GET /v1/tokens/{id}/signatures": {permittedScopes: "read"},
+		"POST /v1/dns-checks/confirm-missing": {},
+		"GET /v1/tenants/{tenant}/dkim/{domain}": {permittedScopes: "signer"},
+		"POST /v1/signers/{name}/key-usage": {permittedScopes: "signer", body: `{"items":[]}`},
+		"GET /v1/dkim/changes": {permittedScopes: "signer"},
+		"GET /v1/dkim/{domain}": {permittedScopes: "signer"},
+		"GET /v1/dkim/{domain}/{selector}": {permittedScopes: "signer"},
 	}
 }
 
@@ -161,15 +157,6 @@ func (c routeScopeCase) buildRequest(pattern string, d api.Domain, rotation stri
 	}
 	return method, strings.NewReplacer("{domain}", domain, "{tenant}", d.Tenant, "{address}", "help@"+d.Domain, "{id}", id,
 		"{selector}", d.Keys[0].Selector, "{name}", "held", "{zone}", "p-dns.test", "{pool}", "default", "{nameserver}", "ns1").Replace(path), c.body
-}
-
-// isDeniedToAppScope reports whether a route that tenants may call is denied to the scope app.
-// Those are the routes that read private keys or the audit log, or that publish records or keys.
-func isDeniedToAppScope(pattern string) bool {
-	if !strings.HasPrefix(pattern, "GET ") && (strings.Contains(pattern, "/records") || strings.HasSuffix(pattern, "/keys")) {
-		return true
-	}
-	return strings.Contains(pattern, "/dkim") || strings.HasSuffix(pattern, "/key-usage") || pattern == "GET /v1/audit"
 }
 
 func (env *testEnv) callAs(scope, method, path, body string) servertest.Response {
@@ -205,15 +192,10 @@ func TestEveryRouteEnforcesScopes(t *testing.T) {
 		if resp := env.callAs("", method, path, body); (resp.Code == want) != (c.permittedScopes != "anyone") {
 			t.Errorf("%s without a token = %d, want %d if and only if the route needs a token", pattern, resp.Code, want)
 		}
-		for _, scope := range []string{"read", "support", "signer", "backup", "tls_proxy", "metrics", "tenant", "app", "link"} {
-			token := scope
-			if scope == "tenant" {
-				token = "tenant:acme"
-			}
+		for _, scope := range []string{"read", "support", "signer", "backup", "tls_proxy", "metrics", "app", "link"} {
 			scopes := strings.Fields(c.permittedScopes)
-			allowed := c.permittedScopes == "anyone" || slices.Contains(scopes, scope) || scope == "support" && slices.Contains(scopes, "read") ||
-				scope == "app" && slices.Contains(scopes, "tenant") && !isDeniedToAppScope(pattern)
-			resp := env.callAs(token, method, path, body)
+			allowed := c.permittedScopes == "anyone" || slices.Contains(scopes, scope) || scope == "support" && slices.Contains(scopes, "read")
+			resp := env.callAs(scope, method, path, body)
 			if denied := resp.Code == http.StatusForbidden && strings.Contains(resp.Body.String(), "the token's scope"); denied == allowed {
 				t.Errorf("%s with scope %s = %d %s, want allowed = %t", pattern, scope, resp.Code, resp.Body, allowed)
 			}
@@ -228,39 +210,27 @@ func TestEveryRouteEnforcesScopes(t *testing.T) {
 	}
 }
 
-// On every route that a tenant may call, another tenant's objects must appear not to exist, and
-// must stay unchanged.
+// On every route that a tenant's mail server may call, another tenant's domains must appear not to
+// exist, and must stay unchanged.
 func TestOtherTenantsObjectsAreNotFound(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"/records", servertest.RecordPatch("held/A", `{"ttl":300,"values":["192.0.2.1"]}`))
-	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"}}`))
-	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/", Tenant: "acme"}}
-	if results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
-		t.Fatalf("Propose = %v, %v; want success", results, err)
-	}
+	env.AddTenantSigners()
 	before, numCalls := env.EncodedState(), 0
 	for pattern, c := range routeScopeCases() {
-		_, path, _ := strings.Cut(pattern, " ")
-		addressed := strings.Contains(path, "{") && !strings.Contains(path, "/preflight/") && !strings.Contains(path, "/mail-check/") && !strings.Contains(path, "/signers/") || pattern == "POST /v1/rotations"
-		if !addressed || !slices.Contains(strings.Fields(c.permittedScopes), "tenant") {
+		if !strings.Contains(pattern, "{domain}") || !slices.Contains(strings.Fields(c.permittedScopes), "signer") {
 			continue
 		}
 		numCalls++
-		method, path, body := c.buildRequest(pattern, d, rotation.ID)
-		want := http.StatusNotFound
-		if pattern == "POST /v1/rotations" {
-			want = http.StatusForbidden // the body explicitly names another tenant
-		}
-		if resp := env.callAs("tenant:globex", method, path, body); resp.Code != want {
-			t.Errorf("%s as another tenant = %d %s, want %d", pattern, resp.Code, resp.Body, want)
-		}
-		if resp := env.callAs("tenant:globex", method, strings.Replace(path, d.ID, d.Domain, 1), body); resp.Code != want {
-			t.Errorf("%s by name as another tenant = %d %s, want %d", pattern, resp.Code, resp.Body, want)
+		method, path, body := c.buildRequest(pattern, d, "")
+		for caller, want := range map[string]int{"acme's signer": http.StatusOK, "globex's signer": http.StatusNotFound} {
+			if resp := env.DoAs(caller, method, strings.Replace(path, d.ID, d.Domain, 1), body); resp.Code != want {
+				t.Errorf("%s as %s = %d %s, want %d", pattern, caller, resp.Code, resp.Body, want)
+			}
 		}
 	}
-	if numCalls < 25 {
-		t.Errorf("tested %d routes, want at least 25", numCalls)
+	if numCalls < 3 {
+		t.Errorf("tested %d routes, want at least 3", numCalls)
 	}
 	if !bytes.Equal(before, env.EncodedState()) {
 		t.Error("another tenant's requests changed the state")

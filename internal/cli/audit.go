@@ -41,7 +41,7 @@ type auditListCmd struct {
 
 func (auditListCmd) Help() string {
 	return `Changes are listed oldest first. Those marked with an asterisk can be undone with "authd audit
-undo". A tenant's token shows only that tenant's changes.
+undo".
 
     authd audit list
     authd audit list --domain acme.example --manual

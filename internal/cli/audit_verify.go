@@ -102,7 +102,7 @@ func verifyClusterAuditLog(s *session) (*auditlog.Verifier, error) {
 		for _, item := range page.Items {
 			e := audit.Event(item)
 			if err := chain.VerifyEvent(&e); err != nil {
-				return nil, fmt.Errorf("%w (a tenant token sees only part of the audit log, so use an admin token)", err)
+				return nil, err
 			}
 		}
 		if page.NextCursor == nil {

@@ -14,14 +14,13 @@ func TestDescribeEvent(t *testing.T) {
 		"name server ns1 updated, addresses 192.0.2.1 2001:db8::1": {Type: "nameserver.updated", Data: json.RawMessage(`{"name":"ns1","addresses":["192.0.2.1","2001:db8::1"]}`)},
 		"records of zone p.test updated: a.p.test A (values: 2) b.p.test A deleted": {Type: "zone.records_updated",
 			Data: json.RawMessage(`{"zone":"p.test","records":[{"name":"a.p.test","type":"A","ttl":300,"values":2},{"name":"b.p.test","type":"A"}]}`)},
-		"node node-4 marked down":                                                      {Type: "node.marked_down", Data: json.RawMessage(`{"id":"node-4"}`)},
-		"a.example: degraded, missing k1._domainkey.a.example":                         {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"missing_record_names":["k1._domainkey.a.example"]}`)},
-		"a.example: degraded, name servers unreachable":                                {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"unresolvable":true}`)},
-		"a.example: transferred to tenant acme":                                        {Type: "domain.transferred_in", Domain: "a.example", Tenant: "acme", Data: json.RawMessage(`{}`)},
-		"a.example: key k1 activated, emergency, rotation abc":                         {Type: "key.activated", Domain: "a.example", Data: json.RawMessage(`{"selector":"k1","bulk_rotation_id":"abc","emergency":true}`)},
-		"tenant a updated, domain limit 10000000, byte limit 1, hourly change limit 2": {Type: "tenant.updated", Data: json.RawMessage(`{"id":"a","max_domains":10000000,"max_memory_bytes":1,"max_changes_per_hour":2}`)},
-		`send.acme.example: domain.sold {"to":"x"}`:                                    {Type: "domain.sold", Domain: "send.acme.example", Data: json.RawMessage(`{"to":"x"}`)},
-		"domain.added no JSON":                                                         {Type: "domain.added", Data: json.RawMessage(`no JSON`)},
+		"node node-4 marked down":                              {Type: "node.marked_down", Data: json.RawMessage(`{"id":"node-4"}`)},
+		"a.example: degraded, missing k1._domainkey.a.example": {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"missing_record_names":["k1._domainkey.a.example"]}`)},
+		"a.example: degraded, name servers unreachable":        {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"unresolvable":true}`)},
+		"a.example: transferred to tenant acme":                {Type: "domain.transferred_in", Domain: "a.example", Tenant: "acme", Data: json.RawMessage(`{}`)},
+		"a.example: key k1 activated, emergency, rotation abc": {Type: "key.activated", Domain: "a.example", Data: json.RawMessage(`{"selector":"k1","bulk_rotation_id":"abc","emergency":true}`)},
+		`send.acme.example: domain.sold {"to":"x"}`:            {Type: "domain.sold", Domain: "send.acme.example", Data: json.RawMessage(`{"to":"x"}`)},
+		"domain.added no JSON":                                 {Type: "domain.added", Data: json.RawMessage(`no JSON`)},
 	} {
 		if got := describeEvent(e); got != want {
 			t.Errorf("describeEvent(%s) = %q, want %q", e.Type, got, want)

@@ -46,7 +46,7 @@ type recordLocation struct {
 // locateRecord returns the platform zone or domain whose name is the longest suffix of name.
 func (s *session) locateRecord(name string) (recordLocation, error) {
 	zones, err := collectAll(s.api.ListZones(s.Ctx))
-	if err != nil && !api.HasStatus(err, http.StatusForbidden) { // a tenant's token has no access to platform zones
+	if err != nil && !api.HasStatus(err, http.StatusForbidden) { // an app token has no access to platform zones
 		return recordLocation{}, err
 	}
 	name = strings.TrimSuffix(name, ".")

@@ -29,7 +29,7 @@ func (tokenCmd) Help() string {
 }
 
 type tokenAddCmd struct {
-	Scope          string   `required:"" help:"Scope of the token: admin, app, tenant:<id>, support, signer, read, backup, tls_proxy or metrics."`
+	Scope          string   `required:"" help:"Scope of the token: admin, app, support, signer, read, backup, tls_proxy or metrics."`
 	AllowedSubnets []string `placeholder:"PREFIX" help:"Accept the token only from these networks, in CIDR notation."`
 	Expires        string   `placeholder:"DURATION" help:"Lifetime, such as 720h, or never (default: 2160h for the admin scope, otherwise never)."`
 	Note           string   `help:"Description of the token's purpose."`
@@ -58,8 +58,7 @@ Examples:
     authd token add --scope signer --enforces-from --allowed-subnets 192.0.2.0/24 --note "mail servers"
     authd token add --scope signer --enforces-from --key-location nodes --save signer.token
     authd token add --scope signer --tenant acme --pools bulk
-    authd token add --scope tenant:acme --expires 720h
-    authd token add --scope support --note Ada
+    authd token add --scope support --note Ada --expires 720h
     authd token add --scope backup --save backup.token
     authd token add --scope tls_proxy --note "web servers for links"
     authd token add --scope metrics --note Prometheus --save metrics.token
@@ -187,7 +186,6 @@ func printCompromisedToken(w io.Writer, id string, reply *api.RevokeCompromisedT
 		fmt.Fprintf(w, "Rotation %s revokes its grants in %s. To see how long an attacker can still send, run:\n    authd rotation show %s\n", r.ID, pluralize(r.TotalDomains, "domain"), r.ID)
 		fmt.Fprintln(w, "If a mail server used this token, give it a new one and restart its agent or milter. Otherwise, it will sign with revoked keys.")
 	}
-	printRemovedRecords(w, reply.DeletedRecords)
 	if len(reply.RemainingGrants) > 0 {
 		fmt.Fprint(w, "\nThese grants must be revoked manually:\n")
 	}

@@ -31,7 +31,6 @@ func (webhookCmd) Help() string {
 
 type webhookAddCmd struct {
 	URL           string   `arg:"" help:"URL that receives the events, such as https://hooks.example/authd."`
-	Tenant        string   `help:"Deliver only this tenant's events."`
 	EventTypes    []string `placeholder:"TYPE" help:"Deliver only these event types, such as domain.*,key.dns_record_required (default: all)."`
 	StartAfterSeq *uint64  `placeholder:"N" help:"Start delivery after event N (default: start with the next event)."`
 	Note          string   `help:"Description of the webhook's purpose."`
@@ -49,13 +48,12 @@ Internet over HTTPS on port 443.
 Examples:
 
     authd webhook add https://hooks.example/authd --event-types "domain.*,key.dns_record_required"
-    authd webhook add https://hooks.acme.example/mail --tenant acme
     authd webhook test 3f9a0c1211a5d0be
 `
 }
 
 func (c *webhookAddCmd) Run(s *session) error {
-	created, err := s.api.AddWebhook(s.Ctx, api.NewWebhook{URL: c.URL, Tenant: c.Tenant, EventTypes: c.EventTypes, StartAfterSeq: c.StartAfterSeq, Note: c.Note})
+	created, err := s.api.AddWebhook(s.Ctx, api.NewWebhook{URL: c.URL, EventTypes: c.EventTypes, StartAfterSeq: c.StartAfterSeq, Note: c.Note})
 	if err != nil {
 		return err
 	}
@@ -75,13 +73,13 @@ func (c *webhookListCmd) Run(s *session) error {
 }
 
 func printWebhooks(w io.Writer, items ...api.Webhook) {
-	writeRow(w, "ID", "URL", "TENANT", "TYPES", "STATE", "LAST EVENT", "FAILING SINCE")
+	writeRow(w, "ID", "URL", "TYPES", "STATE", "LAST EVENT", "FAILING SINCE")
 	for _, hook := range items {
 		since := hook.DisabledAt
 		if since == nil {
 			since = hook.FailingSince
 		}
-		writeRow(w, hook.ID, hook.URL, hook.Tenant, strings.Join(hook.EventTypes, ","), hook.State, strconv.FormatUint(hook.DeliveredThroughSeq, 10), formatTime(since))
+		writeRow(w, hook.ID, hook.URL, strings.Join(hook.EventTypes, ","), hook.State, strconv.FormatUint(hook.DeliveredThroughSeq, 10), formatTime(since))
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"strings"
 	"time"
 
 	"authd/api"
@@ -149,15 +148,6 @@ func (h *Handler) redirectToLogin(w http.ResponseWriter, r *http.Request, reason
 
 func (req *request) isAdmin() bool { return req.token.Scope == "admin" }
 
-// ownTenant returns the tenant ID of a token with scope tenant:<id>, or "" for other scopes.
-func (req *request) ownTenant() string {
-	id, _ := strings.CutPrefix(req.token.Scope, "tenant:")
-	if id == req.token.Scope {
-		return ""
-	}
-	return id
-}
-
 // canReadAll reports whether the token may read the whole platform.
 func (req *request) canReadAll() bool {
 	return req.isAdmin() || req.token.Scope == "read" || req.token.Scope == "support"
@@ -165,21 +155,21 @@ func (req *request) canReadAll() bool {
 
 // canDoSupportTasks reports whether the token may run DNS checks and create setup links.
 func (req *request) canDoSupportTasks() bool {
-	return req.isAdmin() || req.token.Scope == "support" || req.ownTenant() != ""
+	return req.isAdmin() || req.token.Scope == "support"
 }
 
 // canViewWebhooks reports whether the token may read webhooks.
-func (req *request) canViewWebhooks() bool { return req.isAdmin() || req.ownTenant() != "" }
+func (req *request) canViewWebhooks() bool { return req.isAdmin() }
 
 // navSections lists the entries of the navigation bar, and who may see each.
 var navSections = []struct {
 	navSection
 	allowed func(*request) bool
 }{
-	{navSection{"/", "Overview"}, func(req *request) bool { return req.canReadAll() || req.ownTenant() != "" }},
-	{navSection{"/domains", "Domains"}, func(req *request) bool { return req.canReadAll() || req.ownTenant() != "" }},
+	{navSection{"/", "Overview"}, (*request).canReadAll},
+	{navSection{"/domains", "Domains"}, (*request).canReadAll},
 	{navSection{"/tenants", "Tenants"}, (*request).canReadAll},
-	{navSection{"/rotations", "Rotations"}, func(req *request) bool { return req.canReadAll() || req.ownTenant() != "" }},
+	{navSection{"/rotations", "Rotations"}, (*request).canReadAll},
 	{navSection{"/cluster", "Cluster"}, (*request).canReadAll},
 	{navSection{"/audit", "Audit log"}, (*request).canDoSupportTasks},
 }
@@ -206,7 +196,7 @@ func describeToken(t api.Token) string {
 	case "metrics":
 		return name + ", with access to metrics only"
 	}
-	return name + ", with access to tenant " + strings.TrimPrefix(t.Scope, "tenant:")
+	return name + ", with scope " + t.Scope
 }
 
 // render writes the named template with status 200, and highlights the given section. It always

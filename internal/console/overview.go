@@ -40,8 +40,8 @@ type attentionItem struct {
 }
 
 func (req *request) serveOverview() error {
-	if !req.canReadAll() && req.ownTenant() == "" {
-		return req.render("", "error", errorPage{Title: "This token cannot use the console", Text: "You are signed in as " + req.frame.TokenDescription + ". Sign in with a token that has scope admin, support, read or tenant."})
+	if !req.canReadAll() {
+		return req.render("", "error", errorPage{Title: "This token cannot use the console", Text: "You are signed in as " + req.frame.TokenDescription + ". Sign in with a token that has scope admin, support or read."})
 	}
 	overview, err := req.Client.GetOverview(req.ctx)
 	if err != nil {
@@ -58,37 +58,32 @@ func (req *request) serveOverview() error {
 	if overview.HasMore {
 		p.MoreURL = "/domains?state=needs_attention"
 	}
-	if req.canReadAll() {
-		c, err := req.Client.GetCluster(req.ctx)
-		if err != nil {
-			return err
-		}
-		p.Leader = c.LeaderID
-		issues, err := req.listIssues()
-		if err != nil {
-			return err
-		}
-		for _, issue := range issues {
-			if issue.Urgency == api.UrgencyLater && !c.Settings.VerificationDisabled {
-				// A cluster without verification is a demo, which needs no such reminders.
-				p.LowUrgencyIssues = append(p.LowUrgencyIssues, issue.Message+" "+issue.Remedy)
-			}
-		}
-		for _, n := range c.Nodes {
-			row := newNodeRow(n, c)
-			row.PeerAddress = "" // shown only on the cluster page
-			p.Nodes = append(p.Nodes, row)
-		}
-		p.Todo = append(p.Todo, req.issueAttentionItems(issues)...)
+	c, err := req.Client.GetCluster(req.ctx)
+	if err != nil {
+		return err
 	}
+	p.Leader = c.LeaderID
+	issues, err := req.listIssues()
+	if err != nil {
+		return err
+	}
+	for _, issue := range issues {
+		if issue.Urgency == api.UrgencyLater && !c.Settings.VerificationDisabled {
+			// A cluster without verification is a demo, which needs no such reminders.
+			p.LowUrgencyIssues = append(p.LowUrgencyIssues, issue.Message+" "+issue.Remedy)
+		}
+	}
+	for _, n := range c.Nodes {
+		row := newNodeRow(n, c)
+		row.PeerAddress = "" // shown only on the cluster page
+		p.Nodes = append(p.Nodes, row)
+	}
+	p.Todo = append(p.Todo, req.issueAttentionItems(issues)...)
 	rotations, err := collectUpTo(req.ListRotations(req.ctx), 100)
 	if err != nil {
 		return err
 	}
 	for _, r := range rotations {
-		if r.StartedByTenant != "" && req.ownTenant() == "" {
-			continue // staff need not see rotations that a tenant started
-		}
 		if r.State == api.RotationRunning || r.State == api.RotationPaused {
 			p.NumRunning++
 		}

@@ -359,7 +359,7 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 		t.Fatal(err)
 	}
 	checked := map[string]bool{}
-	for _, scope := range []string{"admin", "read", "tenant:acme", "signer", "backup", "tls_proxy"} {
+	for _, scope := range []string{"admin", "read", "app", "signer", "backup", "tls_proxy"} {
 		t.Run(scope, func(t *testing.T) {
 			created, err := env.admin.AddToken(t.Context(), api.AddTokenRequest{Scope: scope, Note: "a test"})
 			for err != nil && strings.Contains(err.Error(), "its secret cannot be shown again") {

@@ -34,6 +34,7 @@ type fairnessFixture struct {
 	dnsProvider      *fakeDNSProvider
 	admin            *api.Client
 	browser          *http.Client
+	appToken         string
 	dmarcMailboxAddr string
 	workDir          string // files of the agent
 }
@@ -107,6 +108,11 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, MaxIdleConnsPerHost: 200}}
 	t.Cleanup(f.browser.CloseIdleConnections)
 	f.admin = f.clientWithToken(f.token)
+	created, err := f.admin.AddToken(t.Context(), api.AddTokenRequest{Scope: "app"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.appToken = string(created.Secret)
 
 	f.mustRunCLI("nameserver", "add", "ns1", "192.0.2.53", "--force")
 	f.mustRunCLI("zone", "add", "p-dns.test")
@@ -203,16 +209,12 @@ func (f *fairnessFixture) retryUntilOK(op string, fn func() error) {
 	f.Fatalf("timed out waiting for %s: %v", op, err)
 }
 
-// addTenantWithDomain adds a tenant with one domain, publishes the domain's records, and returns a
-// token for the tenant. Verification must be off.
-func (f *fairnessFixture) addTenantWithDomain(tenant, domain string) (token string) {
+// addTenantWithDomain adds a tenant with one domain, and publishes the domain's records.
+// Verification must be off.
+func (f *fairnessFixture) addTenantWithDomain(tenant, domain string) {
 	f.Helper()
 	ctx := f.Context()
 	if _, err := f.admin.AddTenant(ctx, api.AddTenantRequest{ID: tenant}); err != nil {
-		f.Fatal(err)
-	}
-	created, err := f.admin.AddToken(ctx, api.AddTokenRequest{Scope: "tenant:" + tenant})
-	if err != nil {
 		f.Fatal(err)
 	}
 	var d api.AddDomainResult
@@ -225,7 +227,6 @@ func (f *fairnessFixture) addTenantWithDomain(tenant, domain string) (token stri
 	if d.State != api.DomainVerified {
 		f.Fatalf("%s is %s, want verified while verification is off", domain, d.State)
 	}
-	return string(created.Secret)
 }
 
 // waitVerified requests DNS checks of domain until it is verified.
@@ -252,7 +253,8 @@ type verifiedCustomer struct {
 
 func (f *fairnessFixture) addVerifiedCustomer() *verifiedCustomer {
 	f.Helper()
-	c := &verifiedCustomer{fairnessFixture: f, client: f.clientWithToken(f.addTenantWithDomain("globex", "globex.example"))}
+	f.addTenantWithDomain("globex", "globex.example")
+	c := &verifiedCustomer{fairnessFixture: f, client: f.clientWithToken(f.appToken)}
 	d, err := f.admin.AddDomain(f.Context(), api.NewDomain{Tenant: "globex", Domain: "send.globex.example", Mode: api.ModeDelegated})
 	if err != nil {
 		f.Fatal(err)
@@ -294,7 +296,7 @@ func (c *verifiedCustomer) changeRecord() {
 	c.Helper()
 	c.measure("a changed record is in DNS", func() {
 		c.retryUntilOK("a record", func() error {
-			_, err := c.client.UpdateRecord(c.Context(), api.DomainRecords("send.globex.example"), api.RecordChange{Name: "www", Type: "TXT", TTL: 300, Values: []string{fmt.Sprintf("%q", fmt.Sprint(c.round))}})
+			_, err := c.admin.UpdateRecord(c.Context(), api.DomainRecords("send.globex.example"), api.RecordChange{Name: "www", Type: "TXT", TTL: 300, Values: []string{fmt.Sprintf("%q", fmt.Sprint(c.round))}})
 			return err
 		})
 	})
@@ -385,7 +387,7 @@ func (f *fairnessFixture) addAttackers(accounts int) (list []*attacker) {
 	f.Helper()
 	for i := range accounts {
 		a := &attacker{fairnessFixture: f, index: i, tenant: fmt.Sprintf("evil-%d", i), domain: fmt.Sprintf("n%d.evil.example", i)}
-		a.token = f.addTenantWithDomain(a.tenant, a.domain)
+		f.addTenantWithDomain(a.tenant, a.domain)
 		link, err := f.admin.AddSetupLink(f.Context(), a.domain, api.AddSetupLinkRequest{})
 		if err != nil {
 			f.Fatal(err)
@@ -423,12 +425,13 @@ func startAttack(list []*attacker) (stopAttack func() map[string]int) {
 	}
 }
 
-// An attacker is a free account that tries to exhaust shared resources.
+// An attacker is a free account that tries to exhaust shared resources, through the application and
+// its setup link.
 type attacker struct {
 	*fairnessFixture
-	index                                  int
-	tenant, token, domain, setupLinkSecret string
-	idleConns                              []net.Conn
+	index                           int
+	tenant, domain, setupLinkSecret string
+	idleConns                       []net.Conn
 }
 
 // attackOnce performs operation n of a cycle through all scarce resources. It returns the
@@ -441,9 +444,9 @@ func (a *attacker) attackOnce(n int) (op string, status int) {
 	case 1: // changes the mail server's tables
 		return "change", a.requestStatus("PATCH", domainPath, fmt.Sprintf(`{"signing_scope": %q}`, []string{a.domain, "evil.example"}[n/10%2]))
 	case 2:
-		return "claim", a.requestStatus("POST", "/v1/domains", fmt.Sprintf(`{"domain": "c%d-%d.free.example", "mode": "cname"}`, a.index, n))
+		return "claim", a.requestStatus("POST", "/v1/domains", fmt.Sprintf(`{"tenant": %q, "domain": "c%d-%d.free.example", "mode": "cname"}`, a.tenant, a.index, n))
 	case 3:
-		return "list", a.requestStatus("GET", "/v1/domains?limit=1000", "")
+		return "list", a.requestStatus("GET", "/v1/domains?limit=1000&tenant="+a.tenant, "")
 	case 4:
 		return "log-in", drainAndGetStatus(a.browser.PostForm(a.consoleURL()+"/login", url.Values{"token": {"authd_wrong"}}))
 	case 5:
@@ -487,7 +490,7 @@ func (a *attacker) requestStatus(method, path, body string) int {
 	if err != nil {
 		return 0
 	}
-	r.Header.Set("Authorization", "Bearer "+a.token)
+	r.Header.Set("Authorization", "Bearer "+a.appToken)
 	r.Header.Set("Content-Type", "application/json")
 	return drainAndGetStatus(a.browser.Do(r))
 }

@@ -172,8 +172,8 @@ func TestPropagationCheckReportsProblemPerRecord(t *testing.T) {
 }
 
 // newKeyTheftFixture returns a leader with the given tenants, and a function that adds a domain and
-// starts an emergency rotation of it. Tenants whose names begin with "old" are established, and the
-// others are new accounts.
+// starts an emergency rotation of it. Tenants whose names begin with "free" share a registered
+// domain.
 func newKeyTheftFixture(t *testing.T, tenants ...string) (l *Leader, n *fakeNode, addStolenDomain func(i int, tenant string) state.ID) {
 	l, n = newTestLeader(t, func(*Config) {})
 	n.apply(
@@ -181,15 +181,11 @@ func newKeyTheftFixture(t *testing.T, tenants ...string) (l *Leader, n *fakeNode
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
 	)
 	for _, tenant := range tenants {
-		add := accounts.AddTenant{ID: tenant, Name: tenant}
-		if strings.HasPrefix(tenant, "old") {
-			add.MaxChanges = accounts.DefaultTenantChangesPerHour
-		}
-		n.apply(add)
+		n.apply(accounts.AddTenant{ID: tenant, Name: tenant})
 	}
 	return l, n, func(i int, tenant string) state.ID {
 		id := state.ID{0: byte(i), 1: byte(i >> 8), 2: 1}
-		name := parseName(t, fmt.Sprintf("c%d.%s.test.", i, tenant))
+		name := parseName(t, fmt.Sprintf("c%d.%s.test.", i, strings.TrimRight(tenant, "0123456789")))
 		key := keys.Material{Algorithm: keys.RSA2048, SealedForKeyID: 1, Payload: "v=DKIM1; k=rsa; p=" + id.String(), SealedPrivateKey: []byte("sealed key of " + id.String())}
 		add := state.AddDomain{ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: name.Parent(), PurchasedDomain: name.Parent(), ActiveKeys: []keys.Material{key}}
 		n.apply(add, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevokeAfterSignersSwitch})

@@ -80,7 +80,7 @@ func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 		if !usage.AllNodesReported {
 			unreachable = reports[i].UnreachableNodes
 		}
-		r.setLaggingSigners(refs[i], dropTenantSignerFetches(reports[i].SignersOnOldKey(keyPolicyOf(st, t.Domain).EffectiveSignerCacheTTL(st.Time()), now)))
+		r.setLaggingSigners(refs[i], reports[i].SignersOnOldKey(keyPolicyOf(st, t.Domain).EffectiveSignerCacheTTL(st.Time()), now))
 		if delay := r.revocationDelay(st, t, now, &usage); delay > 0 {
 			r.postpone(t, delay)
 			continue

@@ -69,7 +69,7 @@ func (m *revokedKeyMonitor) watchNewlyRevoked() {
 			quota.ForceAcquire(quotaBucketOf(st, d.Tenant), 1)
 		}
 	}
-	for event := range st.AuditLog().EventsBefore(math.MaxUint64, "") {
+	for event := range st.AuditLog().EventsBefore(math.MaxUint64) {
 		if event.Seq <= m.lastAuditSeq || event.Time.Unix() < since || len(m.withdrawnAtByKey) >= maxWatchedRevokedKeys {
 			break
 		}
@@ -146,7 +146,7 @@ func (m *revokedKeyMonitor) signersLastSeen() map[keyusage.Signer]int64 {
 // therefore counts only while it is unresponsive, for example because its token was revoked.
 func (m *revokedKeyMonitor) countKeyUses(st state.State, ref keyusage.KeyRef, report *keyusage.KeyReport, now int64, lastSeen map[keyusage.Signer]int64, bySigner map[keyusage.Signer]*RevokedKeyUse) {
 	at := m.withdrawnAtByKey[ref]
-	fetches := dropTenantSignerFetches(report.SignersOnOldKey(keyPolicyOf(st, ref.Domain).EffectiveSignerCacheTTL(st.Time()), now))
+	fetches := report.SignersOnOldKey(keyPolicyOf(st, ref.Domain).EffectiveSignerCacheTTL(st.Time()), now)
 	d, ok := st.Domain(ref.Domain)
 	if ok {
 		k, exists := d.Ring().KeyByID(ref.Key)
@@ -170,13 +170,6 @@ func (m *revokedKeyMonitor) countKeyUses(st state.State, ref keyusage.KeyRef, re
 		}
 		u.NumKeys, u.Since = u.NumKeys+1, min(u.Since, at)
 	}
-}
-
-// dropTenantSignerFetches removes the fetches by tenants' mail servers, modifying the slice in
-// place. Those servers sign only for their tenant's domains, and a tenant must not be able to page
-// the platform's staff.
-func dropTenantSignerFetches(fetches []keyusage.SignerFetch) []keyusage.SignerFetch {
-	return slices.DeleteFunc(fetches, func(s keyusage.SignerFetch) bool { return s.Signer.Tenant != "" })
 }
 
 func (m *revokedKeyMonitor) currentUses() []RevokedKeyUse {

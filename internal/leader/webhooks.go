@@ -18,10 +18,6 @@ const (
 	// If the leader dies, the deliveries since the last commit are repeated.
 	minWebhookDispatchInterval   = 100 * time.Millisecond
 	minWebhookCheckpointInterval = time.Second
-	// webhookInFlightThrottleThreshold is the total number of deliveries in flight at which each
-	// tenant's webhook is limited to one at a time. Every delivery uses a socket, and an attacker
-	// can register hundreds of slow receivers.
-	webhookInFlightThrottleThreshold = 1000
 	// maxRememberedWebhookAttempts is how many delivery attempts the leader remembers per webhook.
 	maxRememberedWebhookAttempts = 20
 )
@@ -33,7 +29,6 @@ type webhookDispatcher struct {
 	endpoints         map[string]*webhookEndpoint
 	wakeTimeByWebhook map[string]time.Time // when each endpoint next has work; absent if it waits for an event
 	completions       chan webhookCompletion
-	inFlight          int       // running deliveries
 	committingCursors bool      // a commit of the cursors is in progress
 	lastCheckpointAt  time.Time // when the last commit started
 
@@ -129,12 +124,7 @@ func (w *webhookDispatcher) sendDue() <-chan struct{} {
 
 // startDeliveries starts the deliveries to e that are due.
 func (w *webhookDispatcher) startDeliveries(e *webhookEndpoint, st state.State) {
-	e.maxInFlight = maxInFlightPerWebhook
-	if w.inFlight >= webhookInFlightThrottleThreshold && e.hook.Tenant != "" {
-		e.maxInFlight = 1
-	}
 	list, wakeAt := e.dueDeliveries(st, w.term.Now())
-	w.inFlight += len(list)
 	delete(w.wakeTimeByWebhook, e.hook.ID)
 	if !wakeAt.IsZero() {
 		w.wakeTimeByWebhook[e.hook.ID] = wakeAt
@@ -154,7 +144,6 @@ func (w *webhookDispatcher) signalCompletion(c webhookCompletion) {
 // finishDelivery records the result of a delivery and starts the endpoint's next ones.
 func (w *webhookDispatcher) finishDelivery(c webhookCompletion) {
 	w.recordAttempt(c)
-	w.inFlight--
 	e := c.endpoint
 	if w.endpoints[e.hook.ID] != e {
 		return // the webhook was removed or reconfigured

@@ -83,7 +83,6 @@ type webhookEndpoint struct {
 	queuesByDomain   map[state.ID]*domainEventQueue // by domain; the zero ID holds events without one
 	// numQueued counts the events in queuesByDomain, and inFlight those that are being delivered.
 	numQueued, inFlight int
-	maxInFlight         int // current limit for inFlight
 
 	numFailingDomains    int       // domains that began to fail since the last success
 	webhookBackoff                 // applies while the receiver is down
@@ -134,7 +133,6 @@ type WebhookDeliveryResult struct {
 	Body       string // first kilobyte of the response
 	Duration   time.Duration
 	RetryAfter time.Duration // delay that the receiver asked for, or 0
-	Throttled  bool          // not sent because of rate limiting; retry after RetryAfter
 }
 
 // OK reports whether the receiver accepted the delivery.
@@ -148,7 +146,7 @@ func (r *WebhookDeliveryResult) describe() string {
 }
 
 func newWebhookEndpoint(h accounts.Webhook) *webhookEndpoint {
-	return &webhookEndpoint{hook: h, queuedThroughSeq: h.LastDeliveredSeq, queuesByDomain: map[state.ID]*domainEventQueue{}, oldestEventFailingSince: h.FailingSince, maxInFlight: maxInFlightPerWebhook}
+	return &webhookEndpoint{hook: h, queuedThroughSeq: h.LastDeliveredSeq, queuesByDomain: map[state.ID]*domainEventQueue{}, oldestEventFailingSince: h.FailingSince}
 }
 
 // isDown reports whether the receiver appears to accept no events at all.
@@ -213,7 +211,7 @@ func (e *webhookEndpoint) peekForNewEvents(st state.State) {
 	}
 	from := max(e.queuedThroughSeq, e.peekedThroughSeq)
 	e.peekedThroughSeq = lastWebhookSeqToRead(st, from)
-	for range st.AuditLog().EventsMatching(e.hook.Tenant, e.hook.SubscribesToType, from, e.peekedThroughSeq) {
+	for range st.AuditLog().EventsMatching(e.hook.SubscribesToType, from, e.peekedThroughSeq) {
 		e.hasNewEvent = true
 		break
 	}
@@ -248,7 +246,7 @@ func (e *webhookEndpoint) fillQueues(st state.State) {
 		return
 	}
 	last := lastWebhookSeqToRead(st, e.queuedThroughSeq)
-	for event := range st.AuditLog().EventsMatching(e.hook.Tenant, e.hook.SubscribesToType, e.queuedThroughSeq, last) {
+	for event := range st.AuditLog().EventsMatching(e.hook.SubscribesToType, e.queuedThroughSeq, last) {
 		id, _ := state.ParseID(event.DomainID) // zero for an event without a domain
 		q := e.queuesByDomain[id]
 		if q == nil {
@@ -270,7 +268,7 @@ func (e *webhookEndpoint) fillQueues(st state.State) {
 // at which one will be. While the receiver is down, it picks the queue that failed least recently,
 // so that an event that is always rejected cannot hide that others are accepted.
 func (e *webhookEndpoint) nextQueue(now time.Time) (id state.ID, best *domainEventQueue, wakeAt time.Time) {
-	if e.inFlight >= e.maxInFlight || e.isDown() && e.inFlight > 0 {
+	if e.inFlight >= maxInFlightPerWebhook || e.isDown() && e.inFlight > 0 {
 		return id, nil, wakeAt
 	}
 	for domain, q := range e.queuesByDomain {
@@ -318,9 +316,6 @@ func (e *webhookEndpoint) applyResult(d *WebhookDelivery, res WebhookDeliveryRes
 		e.handleSuccess(d, now)
 	case res.Status == 410:
 		e.disableReason = "the endpoint responded with 410 Gone"
-	case res.Throttled:
-		// This is not the receiver's fault.
-		e.pausedUntil = laterTime(e.pausedUntil, now.Add(res.RetryAfter))
 	default:
 		e.handleFailure(d, res, now)
 	}

@@ -1,7 +1,6 @@
 package leader
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -199,23 +198,6 @@ func TestRetryAfterDoesNotStallFullWebhook(t *testing.T) {
 	}
 }
 
-// A delivery that was held back by rate limiting is not the receiver's fault, so it is retried
-// promptly however often that happens.
-func TestRateLimitedDeliveryIsNotAFailure(t *testing.T) {
-	f := newWebhookFixture(t, "tenant.*")
-	f.emitEvents(1)
-	for range 10_000 {
-		list := f.takeDueDeliveries()
-		if len(list) != 1 {
-			t.Fatalf("got %d deliveries, want 1", len(list))
-		}
-		f.applyResult(&list[0], WebhookDeliveryResult{Failure: "others", RetryAfter: time.Minute, Throttled: true}, f.now)
-		f.now = f.now.Add(time.Minute)
-	}
-	if f.disableReason != "" || f.oldestEventFailingSince != 0 || f.numFailingDomains != 0 {
-		t.Errorf("disableReason = %q, oldestEventFailingSince = %d, numFailingDomains = %d; want all zero", f.disableReason, f.oldestEventFailingSince, f.numFailingDomains)
-	}
-}
 
 // A receiver is down overnight, and no one retries by hand. The next event finds it working, and
 // all other events follow at once, even those with a long backoff.
@@ -396,47 +378,6 @@ func TestWebhookGetsBackupRestoreNoticeBeforeEvents(t *testing.T) {
 	}
 	if list := f.takeDueDeliveries(); len(list) != 1 || list[0].Event == nil {
 		t.Errorf("deliveries after the notice = %+v, want one event", list)
-	}
-}
-
-// Many accounts have slow receivers, and each delivery in flight uses a socket. The total must stay
-// bounded, while the platform's own receiver keeps its full concurrency.
-func TestSlowWebhookReceiversUseBoundedSockets(t *testing.T) {
-	ctx, cancel := context.WithCancel(t.Context())
-	l, _ := newTestLeader(t, func(c *Config) {
-		c.DeliverWebhook = func(context.Context, WebhookDelivery) WebhookDeliveryResult {
-			<-ctx.Done()
-			return WebhookDeliveryResult{}
-		}
-	})
-	tm := l.term.Load()
-	tm.ctx = ctx
-	defer tm.wg.Wait()
-	defer cancel()
-	f := newWebhookFixture(t, "none")
-	f.queueOneEventPerDomain(2 * maxInFlightPerWebhook)
-	send := func(tenant string) int {
-		e := newWebhookEndpoint(f.hook)
-		e.hook.Tenant = tenant
-		e.queuedThroughSeq = f.queuedThroughSeq
-		e.numQueued = f.numQueued
-		for id, q := range f.queuesByDomain {
-			e.queuesByDomain[id] = &domainEventQueue{eventSeqs: q.eventSeqs}
-		}
-		tm.webhookDispatcher.startDeliveries(e, f.node.State())
-		return e.inFlight
-	}
-	const receivers = 1000
-	for i := range receivers {
-		if send(fmt.Sprint("t", i)) == 0 {
-			t.Fatalf("receiver %d got no delivery, want at least 1", i)
-		}
-	}
-	if limit := webhookInFlightThrottleThreshold + receivers; tm.webhookDispatcher.inFlight > limit {
-		t.Errorf("%d deliveries are in flight, want at most %d", tm.webhookDispatcher.inFlight, limit)
-	}
-	if got := send(""); got != maxInFlightPerWebhook {
-		t.Errorf("the platform's receiver got %d concurrent deliveries, want %d", got, maxInFlightPerWebhook)
 	}
 }
 

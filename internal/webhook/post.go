@@ -102,7 +102,6 @@ type Result struct {
 	// Duration is how long the attempt took.
 	Duration   time.Duration
 	RetryAfter time.Duration // the delay that the receiver requested, or 0
-	Throttled  bool          // the caller did not send the message because of a rate limit
 }
 
 // FormatSecret returns a secret in the "whsec_" text format that receivers configure.

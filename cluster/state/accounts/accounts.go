@@ -93,9 +93,10 @@ func (a *Accounts) LoadTenant(t *Tenant) bool {
 		return false
 	}
 	a.storeTenant(t)
-	return t.Number > 0 && t.Number <= a.lastTenantNumber && checkTenantLimits(t.MaxDomains, t.MaxMemoryBytes, t.MaxChanges) == nil &&
+	return t.Number > 0 && t.Number <= a.lastTenantNumber &&
 		checkFrameAncestors(t.FrameAncestors) == nil && checkLanguage(t.Language) == nil && t.Appearance.check() == nil
 }
 
-// LoadToken adds an access token from a snapshot. It reports false for a duplicate.
-func (a *Accounts) LoadToken(t *AccessToken) bool { return a.storeToken(t) }
+// LoadToken adds an access token from a snapshot, and reports whether its scope is valid and it is
+// not a duplicate.
+func (a *Accounts) LoadToken(t *AccessToken) bool { return t.checkScope() == nil && a.storeToken(t) }

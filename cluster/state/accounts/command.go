@@ -6,24 +6,18 @@ import "authd/cluster/state/apply"
 
 // AddTenant is the command that creates a tenant. Repeating it with the same name changes nothing.
 type AddTenant struct {
-	ID             string `cbor:"1,keyasint"`
-	Name           string `cbor:"2,keyasint"`
-	MaxDomains     uint32 `cbor:"3,keyasint,omitempty"` // 0 selects the default
-	MaxMemoryBytes uint32 `cbor:"4,keyasint,omitempty"` // 0 selects the default
-	MaxChanges     uint32 `cbor:"5,keyasint,omitempty"` // 0 selects the default
-	Pool           string `cbor:"6,keyasint,omitempty"` // empty selects the default
+	ID   string `cbor:"1,keyasint"`
+	Name string `cbor:"2,keyasint"`
+	Pool string `cbor:"6,keyasint,omitempty"` // empty selects the default
 }
 
 func (AddTenant) Code() apply.Code { return 28 }
 
 // PatchTenant is the command that updates a tenant. Each non-nil field replaces the [Tenant] field
-// of the same name. A limit of 0 selects the default.
+// of the same name.
 type PatchTenant struct {
 	ID             string  `cbor:"1,keyasint"`
 	Suspended      *bool   `cbor:"2,keyasint,omitempty"`
-	MaxDomains     *uint32 `cbor:"3,keyasint,omitempty"`
-	MaxMemoryBytes *uint32 `cbor:"4,keyasint,omitempty"`
-	MaxChanges     *uint32 `cbor:"5,keyasint,omitempty"`
 	FrameAncestors *string `cbor:"6,keyasint,omitempty"`
 	Language       *string `cbor:"7,keyasint,omitempty"`
 	Name           *string `cbor:"8,keyasint,omitempty"`
@@ -53,7 +47,7 @@ type EndSession struct {
 
 func (EndSession) Code() apply.Code { return 61 }
 
-// AddWebhook is the command that creates a webhook. It uses only the fields ID, URL, Tenant, Types,
+// AddWebhook is the command that creates a webhook. It uses only the fields ID, URL, Types,
 // Note and LastDeliveredSeq.
 type AddWebhook struct {
 	Webhook Webhook `cbor:"1,keyasint"`

@@ -51,12 +51,6 @@ func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejec
 	panic(fmt.Sprintf("unknown command type %T", c))
 }
 
-// addRegisteredDomains records that tenant has verified names under count registered domains.
-func (f *fixture) addRegisteredDomains(tenant string, count int) {
-	for n := range count {
-		f.accounts.MarkRegisteredDomainVerified(tenant, nthRegisteredDomain(f.T, n))
-	}
-}
 
 func nthRegisteredDomain(t testing.TB, n int) zone.Name {
 	name, err := zone.ParseHost(fmt.Sprintf("customer%d.example", n))

@@ -6,7 +6,7 @@ import "slices"
 // read from a backup.
 //
 // If the backup is of the same cluster, its tokens are discarded, because restoring them would
-// revive revoked ones. A new cluster keeps the backup's tokens, which mail servers and tenants
+// revive revoked ones. A new cluster keeps the backup's tokens, which the platform's programs
 // still hold. It drops the backup's admin tokens, however, because they may have been revoked since
 // and it has its own.
 func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool) {
@@ -16,11 +16,6 @@ func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool) {
 		}
 	}
 	for t := range live.Tokens() {
-		if tenant := t.Scope.Tenant(); tenant != "" {
-			if _, ok := a.tenants.Get(tenant); !ok {
-				continue
-			}
-		}
 		a.storeToken(t)
 	}
 	a.endedSessions = live.endedSessions
@@ -37,10 +32,7 @@ func (a *Accounts) ReplaceOrDisableWebhooks(live *Accounts, sameCluster bool, la
 	if sameCluster {
 		a.webhooks = live.webhooks
 	}
-	a.webhooks = slices.DeleteFunc(slices.Clone(a.webhooks), func(h Webhook) bool {
-		_, ok := a.tenants.Get(h.Tenant)
-		return !ok && h.Tenant != ""
-	})
+	a.webhooks = slices.Clone(a.webhooks)
 	for i := range a.webhooks {
 		h := &a.webhooks[i]
 		h.LastDeliveredSeq = lastEvent

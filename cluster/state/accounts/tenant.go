@@ -20,16 +20,8 @@ type Tenant struct {
 	Name      string `cbor:"3,keyasint"`
 	Suspended bool   `cbor:"4,keyasint"` // DNS is unaffected, but signers get no keys
 	CreatedAt int64  `cbor:"5,keyasint"`
-	// Pool is the pool of the tenant's new domains, and the only one that its own tokens may choose.
-	// If it is empty, the default pool applies.
+	// Pool is the pool of the tenant's new domains. If it is empty, the default pool applies.
 	Pool string `cbor:"20,keyasint,omitempty"`
-	// MaxDomains and MaxMemoryBytes limit what the tenant's own tokens can add. Zero selects the
-	// default; see [Tenant.DomainLimit] and [Tenant.MemoryLimit].
-	MaxDomains     uint32 `cbor:"6,keyasint,omitempty"`
-	MaxMemoryBytes uint32 `cbor:"7,keyasint,omitempty"`
-	// MaxChanges limits the average number of changes per hour that the tenant's own tokens make
-	// through one node. Zero selects the default; see [Tenant.HourlyChangeLimit].
-	MaxChanges uint32 `cbor:"8,keyasint,omitempty"`
 	// FrameAncestors is a space-separated list of the origins that may embed the tenant's setup
 	// pages, such as "https://app.acme.example".
 	FrameAncestors string `cbor:"9,keyasint,omitempty"`
@@ -40,10 +32,9 @@ type Tenant struct {
 	// empty.
 	Appearance Appearance `cbor:"12,keyasint,omitzero"`
 	// DomainCount is the number of the tenant's domains, and UnprovenDomainCount the number of
-	// those that were never verified. BytesOverDomainAllowance is the memory that they use beyond
-	// the allowance for each domain. All three are derived from the domains and are not stored in
+	// those that were never verified. Both are derived from the domains and are not stored in
 	// snapshots.
-	DomainCount, UnprovenDomainCount, BytesOverDomainAllowance int `cbor:"-"`
+	DomainCount, UnprovenDomainCount int `cbor:"-"`
 	// RegisteredDomainBitmap has one bit set, chosen by hash, for each registered domain under
 	// which the tenant has verified a name. Bits are never cleared.
 	RegisteredDomainBitmap [registeredDomainBitmapBits / 64]uint64 `cbor:"10,keyasint"`
@@ -62,24 +53,16 @@ func (t *Tenant) RegisteredDomainCount() (count int) {
 	return count
 }
 
-// scaleByVerifiedDomains returns the fraction of a default limit that applies to t: a tenth, plus a
-// hundredth for each verified registered domain. This keeps an attacker with hundreds of free
-// accounts from filling the nodes' memory or evicting other tenants' events. Limits set by an admin
-// are not scaled.
-func (t *Tenant) scaleByVerifiedDomains(limit int) int {
-	return min(limit, limit/10+limit/100*t.RegisteredDomainCount())
+// HourlyChangeLimit returns the limit on the changes that t's customers make with setup links on
+// one node. The limit on DNS queries for t is a multiple of it. Because accounts are free, it is a
+// tenth of [TenantChangesPerHour], plus a hundredth for each verified registered domain.
+func (t *Tenant) HourlyChangeLimit() int {
+	return TenantChangesPerHour * min(100, 10+t.RegisteredDomainCount()) / 100
 }
 
 // HasReducedLimits reports whether t has verified too few registered domains to get the full
-// default limits, and no admin has set its MaxChanges. New tenants share some quotas as if they
-// were one tenant.
-func (t *Tenant) HasReducedLimits() bool {
-	return t.MaxChanges == 0 && t.scaleByVerifiedDomains(100) < 100
-}
-
-// IsProven reports whether t has verified a domain, or an admin has set its MaxChanges. An attacker
-// can create hundreds of accounts for which neither is true.
-func (t *Tenant) IsProven() bool { return t.MaxChanges != 0 || t.RegisteredDomainCount() > 0 }
+// limits. New tenants share some quotas as if they were one tenant.
+func (t *Tenant) HasReducedLimits() bool { return t.HourlyChangeLimit() < TenantChangesPerHour }
 
 // QuotaBucketKey returns the key under which t is charged for scarce resources. An established
 // tenant has its own bucket. Because accounts are free, new tenants that verified names under the
@@ -95,31 +78,6 @@ func (t *Tenant) QuotaBucketKey() string {
 		}
 	}
 	return ""
-}
-
-// DomainLimit returns the effective limit on DomainCount. Without MaxDomains, it grows with
-// [Tenant.RegisteredDomainCount] up to the default.
-func (t *Tenant) DomainLimit() int {
-	if t.MaxDomains == 0 {
-		return t.scaleByVerifiedDomains(DefaultTenantDomainLimit)
-	}
-	return int(t.MaxDomains)
-}
-
-// MemoryLimit returns the effective limit on BytesOverDomainAllowance.
-func (t *Tenant) MemoryLimit() int {
-	if t.MaxMemoryBytes == 0 {
-		return t.scaleByVerifiedDomains(defaultTenantMemoryLimit)
-	}
-	return int(t.MaxMemoryBytes)
-}
-
-// HourlyChangeLimit returns the effective limit on changes per hour.
-func (t *Tenant) HourlyChangeLimit() int {
-	if t.MaxChanges == 0 {
-		return t.scaleByVerifiedDomains(DefaultTenantChangesPerHour)
-	}
-	return int(t.MaxChanges)
 }
 
 // Tenant returns the tenant with the given ID.
@@ -157,13 +115,10 @@ func (a *Accounts) CheckNewTenantID(field, id string) *apply.Rejection {
 	return nil
 }
 
-// AddTenant creates a tenant. If the tenant exists, it changes nothing, and rejects a name or limit
+// AddTenant creates a tenant. If the tenant exists, it changes nothing, and rejects a name or pool
 // that differs.
 func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *apply.Rejection) {
 	if r := apply.CheckDisplayText("name", c.Name); r != nil {
-		return false, r
-	}
-	if r := checkTenantLimits(c.MaxDomains, c.MaxMemoryBytes, c.MaxChanges); r != nil {
 		return false, r
 	}
 	switch old, ok := a.tenants.Get(c.ID); {
@@ -172,12 +127,6 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 		return false, apply.Conflict("id", "tenant %s already exists with the name %s: update that tenant, or choose another ID", c.ID, apply.Quote(old.Name))
 	case c.Pool != "" && c.Pool != old.Pool:
 		return false, apply.Conflict("pool", "tenant %s already exists with a different pool: update the tenant instead", c.ID)
-	case c.MaxDomains != 0 && c.MaxDomains != old.MaxDomains:
-		return false, apply.Conflict("max_domains", "tenant %s already exists with a different domain limit (%d): update the tenant instead", c.ID, old.DomainLimit())
-	case c.MaxMemoryBytes != 0 && c.MaxMemoryBytes != old.MaxMemoryBytes:
-		return false, apply.Conflict("max_memory_bytes", "tenant %s already exists with a different memory limit in bytes (%d): update the tenant instead", c.ID, old.MemoryLimit())
-	case c.MaxChanges != 0 && c.MaxChanges != old.MaxChanges:
-		return false, apply.Conflict("max_changes_per_hour", "tenant %s already exists with a different limit of changes per hour (%d): update the tenant instead", c.ID, old.HourlyChangeLimit())
 	default:
 		return false, nil
 	}
@@ -188,7 +137,7 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 		return false, apply.Invalid("id", "the cluster already has %d tenants, and at most %d are allowed", a.tenants.Len(), MaxTenants)
 	}
 	a.lastTenantNumber++
-	added := &Tenant{Number: a.lastTenantNumber, ID: c.ID, Name: c.Name, Pool: c.Pool, CreatedAt: w.Time(), MaxDomains: c.MaxDomains, MaxMemoryBytes: c.MaxMemoryBytes, MaxChanges: c.MaxChanges}
+	added := &Tenant{Number: a.lastTenantNumber, ID: c.ID, Name: c.Name, Pool: c.Pool, CreatedAt: w.Time()}
 	a.storeTenant(added)
 	emitTenantEvent(w, "tenant.added", added)
 	return true, nil
@@ -213,11 +162,8 @@ func (a *Accounts) updateTenant(w apply.Writer, id, eventType string, update fun
 	return true, nil
 }
 
-// PatchTenant updates a tenant. Lowering a limit below the current usage removes nothing.
+// PatchTenant updates a tenant.
 func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *apply.Rejection) {
-	if r := checkTenantLimits(valueOrZero(c.MaxDomains), valueOrZero(c.MaxMemoryBytes), valueOrZero(c.MaxChanges)); r != nil {
-		return false, r
-	}
 	if r := apply.CheckDisplayText("name", valueOrZero(c.Name)); r != nil {
 		return false, r
 	}
@@ -239,9 +185,6 @@ func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *
 		setIfPresent(&t.Suspended, c.Suspended)
 		setIfPresent(&t.FrameAncestors, c.FrameAncestors)
 		setIfPresent(&t.Language, c.Language)
-		setIfPresent(&t.MaxDomains, c.MaxDomains)
-		setIfPresent(&t.MaxMemoryBytes, c.MaxMemoryBytes)
-		setIfPresent(&t.MaxChanges, c.MaxChanges)
 	})
 }
 
@@ -285,27 +228,9 @@ func checkLanguage(tag string) *apply.Rejection {
 // maxLanguageLen is the maximum length of Tenant.Language, in bytes.
 const maxLanguageLen = 35
 
-func checkTenantLimits(domains, size, changes uint32) *apply.Rejection {
-	if domains > maxTenantDomains {
-		return apply.Invalid("max_domains", "%d is too high: use at most %d, or 0 for the default of %d", domains, maxTenantDomains, DefaultTenantDomainLimit)
-	}
-	if size > maxTenantMemoryLimit {
-		return apply.Invalid("max_memory_bytes", "%d is too high: use at most %d, or 0 for the default of %d", size, maxTenantMemoryLimit, defaultTenantMemoryLimit)
-	}
-	if changes > maxTenantChangesPerHour {
-		return apply.Invalid("max_changes_per_hour", "got %d changes per hour, but at most %d are allowed; use 0 for the default of %d", changes, maxTenantChangesPerHour, DefaultTenantChangesPerHour)
-	}
-	return nil
-}
-
-// AdjustTenantUsage adds domains and bytes, which may be negative, to a tenant's DomainCount and
-// BytesOverDomainAllowance.
-func (a *Accounts) AdjustTenantUsage(tenant string, domains, bytes int) {
-	if domains != 0 || bytes != 0 {
-		a.updateTenantWithoutEvent(tenant, func(t *Tenant) {
-			t.DomainCount, t.BytesOverDomainAllowance = t.DomainCount+domains, t.BytesOverDomainAllowance+bytes
-		})
-	}
+// AdjustDomainCount adds delta to a tenant's count of domains.
+func (a *Accounts) AdjustDomainCount(tenant string, delta int) {
+	a.updateTenantWithoutEvent(tenant, func(t *Tenant) { t.DomainCount += delta })
 }
 
 // AdjustUnprovenDomainCount adds delta to a tenant's count of domains that were never verified.
@@ -333,17 +258,6 @@ func (a *Accounts) updateTenantWithoutEvent(tenant string, update func(*Tenant))
 	}
 }
 
-// CheckDomainQuota returns a rejection if the tenant's own tokens may not add another domain. The
-// quota keeps one tenant from filling the nodes' memory. It does not apply to the platform's
-// tokens.
-func (a *Accounts) CheckDomainQuota(tenant string) *apply.Rejection {
-	t, ok := a.tenants.Get(tenant)
-	if !ok || t.DomainCount < t.DomainLimit() {
-		return nil
-	}
-	return apply.Conflict("tenant", "tenant %s has %s, and its own tokens can add at most %d: delete a domain and wait until the deletion is final, have customers add their DNS records, or ask the operator to raise the limit", apply.Quote(t.ID), apply.Pluralize(int(t.DomainCount), "domain"), t.DomainLimit())
-}
-
 // storeTenant adds or replaces t.
 func (a *Accounts) storeTenant(t *Tenant) {
 	old, existed := a.tenants.Set(t.ID, t)
@@ -361,9 +275,7 @@ func (t *Tenant) checksum() apply.Checksum {
 	b := binary.BigEndian.AppendUint32(make([]byte, 0, 64), t.Number)
 	b = apply.AppendLengthPrefixed(apply.AppendLengthPrefixed(b, t.ID), t.Name)
 	b = binary.AppendVarint(b, t.CreatedAt)
-	for _, n := range [...]int{int(t.MaxDomains), t.DomainCount, int(t.MaxMemoryBytes), t.BytesOverDomainAllowance, int(t.MaxChanges)} {
-		b = binary.AppendVarint(b, int64(n))
-	}
+	b = binary.AppendVarint(b, int64(t.DomainCount))
 	for _, word := range t.RegisteredDomainBitmap {
 		b = binary.BigEndian.AppendUint64(b, word)
 	}
@@ -384,7 +296,6 @@ func (t *Tenant) checksum() apply.Checksum {
 func (t *Tenant) ETag() apply.ETag {
 	writable := *t
 	writable.DomainCount = 0
-	writable.BytesOverDomainAllowance = 0
 	writable.RegisteredDomainBitmap = [registeredDomainBitmapBits / 64]uint64{}
 	return apply.NewETag(writable.checksum())
 }
@@ -395,9 +306,6 @@ func emitTenantEvent(w apply.Writer, eventType string, t *Tenant) {
 	data.AddString("name", t.Name)
 	data.AddString("pool", t.Pool)
 	data.AddBool("suspended", t.Suspended)
-	data.AddInt("max_domains", int64(t.DomainLimit()))
-	data.AddInt("max_memory_bytes", int64(t.MemoryLimit()))
-	data.AddInt("max_changes_per_hour", int64(t.HourlyChangeLimit()))
 	data.AddStrings("frame_ancestors", strings.Fields(t.FrameAncestors))
 	data.AddString("language", t.Language)
 	w.Emit(eventType, t.ID, data)

@@ -5,7 +5,6 @@ import (
 	"iter"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"authd/cluster/state/apply"
 )
@@ -13,7 +12,7 @@ import (
 // A Scope determines what an access token may do.
 type Scope string
 
-// The fixed scopes. A tenant's own token has the scope "tenant:<id>" instead.
+// Values of [Scope].
 const (
 	ScopeAdmin            Scope = "admin"
 	ScopeApp              Scope = "app" // manages domains, setup links, rotations and webhooks, but reads no private keys
@@ -68,15 +67,6 @@ func (a *Accounts) Tokens() iter.Seq[*AccessToken] {
 	}
 }
 
-// TenantOfToken returns the tenant that owns the access token whose ID is actor. It returns "" if
-// there is no such token or its scope is not a tenant scope.
-func (a *Accounts) TenantOfToken(actor string) string {
-	if t, ok := a.tokens.Get(actor); ok {
-		return t.Scope.Tenant()
-	}
-	return ""
-}
-
 // storeToken adds t. It reports false if a token with the same ID or hash already exists.
 func (a *Accounts) storeToken(t *AccessToken) bool {
 	_, idExists := a.Token(t.ID)
@@ -104,7 +94,7 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	if r := apply.CheckID("id", t.ID); r != nil {
 		return false, r
 	}
-	if r := a.checkScope(t.Scope); r != nil {
+	if r := t.checkScope(); r != nil {
 		return false, r
 	}
 	if r := apply.CheckDisplayText("note", t.Note); r != nil {
@@ -138,31 +128,16 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	return true, nil
 }
 
-// tenantScopePrefix precedes the tenant ID in the scope of a tenant's own token.
-const tenantScopePrefix = "tenant:"
-
-// checkScope rejects unknown scopes, and tenant scopes whose tenant does not exist.
-func (a *Accounts) checkScope(s Scope) *apply.Rejection {
-	switch s {
+// checkScope rejects an unknown scope, and a limit to one tenant that the scope would not enforce.
+func (t *AccessToken) checkScope() *apply.Rejection {
+	if t.Tenant != "" && t.Scope != ScopeSigner {
+		return apply.Invalid("tenant", "only a token with scope signer can be limited to a tenant")
+	}
+	switch t.Scope {
 	case ScopeAdmin, ScopeApp, ScopeSupport, ScopeSigner, ScopeRead, ScopeBackup, ScopeEdgeCertificates, ScopeMetrics:
 		return nil
 	}
-	if !strings.HasPrefix(string(s), tenantScopePrefix) {
-		return apply.Invalid("scope", "unknown scope %s: use admin, app, support, signer, read, backup, tls_proxy, metrics or tenant:ID", apply.Quote(string(s)))
-	}
-	if _, ok := a.tenants.Get(s.Tenant()); !ok {
-		return apply.Invalid("scope", "%s: no tenant %s", apply.Quote(string(s)), apply.Quote(s.Tenant()))
-	}
-	return nil
-}
-
-// Tenant returns the ID in a scope of the form "tenant:<id>", or "" for any other scope.
-func (s Scope) Tenant() string {
-	id, ok := strings.CutPrefix(string(s), tenantScopePrefix)
-	if !ok {
-		return ""
-	}
-	return id
+	return apply.Invalid("scope", "unknown scope %s: use admin, app, support, signer, read, backup, tls_proxy or metrics", apply.Quote(string(t.Scope)))
 }
 
 func checkSubnets(subnets []netip.Prefix) *apply.Rejection {
@@ -220,5 +195,5 @@ func emitTokenEvent(w apply.Writer, eventType string, t *AccessToken) {
 	data.AddList("allowed_subnets", len(t.AllowedSubnets), func(i int) { data.WriteQuoted(t.AllowedSubnets[i].String()) })
 	data.AddTime("expires_at", t.ExpiresAt)
 	data.AddString("note", t.Note)
-	w.Emit(eventType, t.Scope.Tenant(), data)
+	w.Emit(eventType, "", data)
 }

@@ -11,9 +11,8 @@ import (
 // A Webhook is a URL to which the leader delivers events. It has no queue of its own:
 // LastDeliveredSeq is a cursor into the audit log.
 type Webhook struct {
-	ID     string `cbor:"1,keyasint"`
-	URL    string `cbor:"2,keyasint"`
-	Tenant string `cbor:"3,keyasint,omitempty"` // whose events are delivered; empty selects all events
+	ID  string `cbor:"1,keyasint"`
+	URL string `cbor:"2,keyasint"`
 	// Types selects event types, either exactly ("domain.lost") or by prefix ("domain.*"). If it is
 	// empty, all types are delivered.
 	Types []string `cbor:"4,keyasint,omitempty"`
@@ -44,25 +43,14 @@ type Webhook struct {
 const SecretOverlapPeriod = 24 * 3600
 
 const (
-	// MaxWebhooks limits the webhooks for which the leader scans events. Tenants cannot use the
-	// last reservedPlatformWebhooks of them, and each tenant can have at most maxTenantWebhooks.
-	MaxWebhooks              = 2500
-	reservedPlatformWebhooks = 100
-	maxTenantWebhooks        = 10
-	// Because accounts are free, tenants without a verified domain have a lower limit each, and a
-	// combined limit that leaves most webhooks to others.
-	maxWebhooksPerUnprovenTenant = 2
-	maxTotalUnprovenWebhooks     = 400
+	// MaxWebhooks limits the webhooks for which the leader scans events. It also bounds the
+	// sockets that slow receivers can hold.
+	MaxWebhooks = 100
 
 	maxWebhookURLLen     = 1000 // in bytes
 	maxWebhookEventTypes = 50
 	maxEventTypeLen      = 64 // in bytes
 )
-
-// MatchesEvent reports whether h receives events of the given tenant and type.
-func (h *Webhook) MatchesEvent(tenant, eventType string) bool {
-	return (h.Tenant == "" || h.Tenant == tenant) && h.SubscribesToType(eventType)
-}
 
 // SubscribesToType reports whether h.Types selects the given event type.
 func (h *Webhook) SubscribesToType(eventType string) bool {
@@ -108,42 +96,20 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 	if r := h.check(); r != nil {
 		return false, r
 	}
-	if _, ok := a.tenants.Get(h.Tenant); !ok && h.Tenant != "" {
-		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(h.Tenant))
-	}
 	i, found := a.findWebhook(h.ID)
 	if found {
 		return false, apply.Conflict("id", "webhook %s already exists", apply.Quote(h.ID))
 	}
-	numOwn, numUnproven := 0, 0
-	for _, other := range a.webhooks {
-		if h.Tenant != "" && other.Tenant == h.Tenant {
-			numOwn++
-		}
-		if a.isUnprovenTenant(other.Tenant) {
-			numUnproven++
-		}
-	}
 	switch {
-	case a.isUnprovenTenant(h.Tenant) && (numOwn >= maxWebhooksPerUnprovenTenant || numUnproven >= maxTotalUnprovenWebhooks):
-		return false, apply.Conflict("tenant", "tenant %s has no verified domain, and such tenants are limited to %d webhooks each and %d in total: delete a webhook, or verify a domain first", apply.Quote(h.Tenant), maxWebhooksPerUnprovenTenant, maxTotalUnprovenWebhooks)
-	case numOwn >= maxTenantWebhooks:
-		return false, apply.Conflict("tenant", "tenant %s has reached the limit of %d webhooks: delete one first", apply.Quote(h.Tenant), numOwn)
-	case len(a.webhooks) >= MaxWebhooks, h.Tenant != "" && len(a.webhooks) >= MaxWebhooks-reservedPlatformWebhooks:
+	case len(a.webhooks) >= MaxWebhooks:
 		return false, apply.Conflict("id", "the cluster has reached the limit of %d webhooks: delete one first", len(a.webhooks))
 	case h.LastDeliveredSeq > w.LastEventSeq():
 		return false, apply.Invalid("start_after_seq", "event %d does not exist yet; the newest event is %d", h.LastDeliveredSeq, w.LastEventSeq())
 	}
-	h = Webhook{ID: h.ID, URL: h.URL, Tenant: h.Tenant, Types: h.Types, Note: h.Note, LastDeliveredSeq: h.LastDeliveredSeq, SecretGeneration: 1, CreatedAt: w.Time()}
+	h = Webhook{ID: h.ID, URL: h.URL, Types: h.Types, Note: h.Note, LastDeliveredSeq: h.LastDeliveredSeq, SecretGeneration: 1, CreatedAt: w.Time()}
 	a.webhooks = slices.Insert(slices.Clone(a.webhooks), i, h)
 	emitWebhookEvent(w, "webhook.added", &h)
 	return true, nil
-}
-
-// isUnprovenTenant reports whether tenant exists and is not yet proven. See [Tenant.IsProven].
-func (a *Accounts) isUnprovenTenant(tenant string) bool {
-	t, ok := a.tenants.Get(tenant)
-	return ok && !t.IsProven()
 }
 
 // check validates the size and character set of the fields of h. The API decides which URLs are
@@ -273,7 +239,7 @@ func emitWebhookEvent(w apply.Writer, eventType string, h *Webhook) {
 	data.AddStrings("event_types", h.Types)
 	data.AddInt("delivered_through_seq", int64(h.LastDeliveredSeq))
 	data.AddString("disabled_reason", h.DisabledReason)
-	w.Emit(eventType, h.Tenant, data)
+	w.Emit(eventType, "", data)
 }
 
 // validWebhooks reports whether the webhooks in a snapshot are well formed, sorted and within the

@@ -24,57 +24,15 @@ func TestAddWebhookValidation(t *testing.T) {
 		change(&h)
 		f.MustReject(AddWebhook{h}, apply.KindInvalid, field)
 	}
-	unknownTenant := valid
-	unknownTenant.Tenant = "nobody"
-	f.MustReject(AddWebhook{unknownTenant}, apply.KindNotFound, "tenant")
 	f.MustApply(AddWebhook{valid})
 	f.MustReject(AddWebhook{valid}, apply.KindConflict, "id")
-	for i := range maxTenantWebhooks {
-		if i == maxWebhooksPerUnprovenTenant {
-			f.MustReject(AddWebhook{Webhook{ID: "own-early", URL: valid.URL, Tenant: "acme"}}, apply.KindConflict, "tenant")
-			f.markProven("acme")
-		}
-		f.MustApply(AddWebhook{Webhook{ID: fmt.Sprint("own-", i), URL: valid.URL, Tenant: "acme"}})
+	for i := range MaxWebhooks - 1 {
+		f.MustApply(AddWebhook{Webhook{ID: fmt.Sprint("more-", i), URL: valid.URL}})
 	}
-	f.MustReject(AddWebhook{Webhook{ID: "own-more", URL: valid.URL, Tenant: "acme"}}, apply.KindConflict, "tenant")
+	f.MustReject(AddWebhook{Webhook{ID: "last", URL: valid.URL}}, apply.KindConflict, "id", "limit")
 	for _, c := range []any{RemoveWebhook{"x"}, RotateWebhookSecret{"x", 1}, SetWebhook{ID: "x"}} {
 		f.MustReject(c, apply.KindNotFound, "id")
 	}
-}
-
-// markProven makes a tenant count as proven by setting its change limit, as an admin would.
-func (f *fixture) markProven(tenant string) {
-	f.MustApply(PatchTenant{ID: tenant, MaxChanges: new(uint32(DefaultTenantChangesPerHour))})
-}
-
-// An attacker creates hundreds of accounts, each with as many webhooks as it may have.
-func TestManyAccountsCannotExhaustWebhooks(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipping slow test in short mode")
-	}
-	f := newFixture(t)
-	add := func(id, tenant string) AddWebhook {
-		return AddWebhook{Webhook{ID: id, URL: "https://hooks.example/", Tenant: tenant}}
-	}
-	for i := range maxTotalUnprovenWebhooks / maxWebhooksPerUnprovenTenant {
-		tenant := fmt.Sprint("free", i)
-		f.MustApply(AddTenant{ID: tenant, Name: tenant})
-		for n := range maxWebhooksPerUnprovenTenant {
-			f.MustApply(add(fmt.Sprint(tenant, "-", n), tenant))
-		}
-	}
-	f.MustReject(AddWebhook{Webhook{ID: "customer", URL: "https://hooks.example/", Tenant: "acme"}}, apply.KindConflict, "tenant")
-	f.markProven("acme")
-	f.MustApply(add("customer", "acme"))
-	for i := 0; len(f.accounts.Webhooks()) < MaxWebhooks-reservedPlatformWebhooks; i++ {
-		tenant := fmt.Sprint("more", i)
-		f.MustApply(AddTenant{ID: tenant, Name: tenant})
-		f.markProven(tenant)
-		f.MustApply(add(tenant, tenant))
-	}
-	f.markProven("zeta")
-	f.MustReject(AddWebhook{Webhook{ID: "one-more", URL: "https://hooks.example/", Tenant: "zeta"}}, apply.KindConflict, "id")
-	f.MustApply(AddWebhook{Webhook{ID: "platform", URL: "https://hooks.example/"}})
 }
 
 // The leader records deliveries with a delay. That must not undo a change that an operator made in

@@ -133,11 +133,8 @@ func mustDecodeStored(stored string) *Event {
 	return e
 }
 
-// Positions of fields in the canonical encoding of an event.
-const (
-	domainIDFieldIndex = 5
-	tenantFieldIndex   = 6
-)
+// domainIDFieldIndex is the position of the domain ID in the canonical encoding of an event.
+const domainIDFieldIndex = 5
 
 // storedEventField returns one field of a stored event without decoding the rest. That keeps it
 // cheap to select a few of 100,000 events.

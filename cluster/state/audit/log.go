@@ -10,7 +10,6 @@ import (
 	"math"
 	"slices"
 	"sort"
-	"strings"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -34,11 +33,8 @@ type Log struct {
 	lastHash        Hash   // hash of the last event
 	lastEvictedHash Hash   // hash of the last evicted event, or zero
 	sizeBytes       int
-	entries         cow.Window[string, eventSearchHashes]
+	entries         cow.Window[string, uint16] // with a short hash of each event's domain ID, for searches
 }
-
-// eventSearchHashes holds short hashes of an event's domain ID and tenant, to speed up searches.
-type eventSearchHashes struct{ domain, tenant uint16 }
 
 func shortHash(text string) uint16 { return uint16(xxhash.Sum64String(text)) }
 
@@ -67,7 +63,7 @@ func (l *Log) appendEncoded(canonical []byte) {
 	l.lastHash = sha256.Sum256(buf)
 	copy(buf, l.lastHash[:])
 	stored := string(buf)
-	l.entries.Push(l.lastSeq, stored, eventSearchHashes{shortHash(storedEventField(stored, domainIDFieldIndex)), shortHash(storedEventField(stored, tenantFieldIndex))})
+	l.entries.Push(l.lastSeq, stored, shortHash(storedEventField(stored, domainIDFieldIndex)))
 	l.sizeBytes += len(buf)
 	for l.entries.Len() > MaxEvents || l.sizeBytes > maxLogSize && l.entries.Len() > 1 {
 		oldest := l.entries.PopOldest()
@@ -93,31 +89,25 @@ func (l *Log) EventsAfter(seq uint64) iter.Seq[*Event] {
 	}
 }
 
-// EventsMatching iterates over the retained events in the range (after, last] that belong to tenant
-// and whose type satisfies matchType. An empty tenant matches all events. Events that cannot belong
-// to the tenant are not decoded.
-func (l *Log) EventsMatching(tenant string, matchType func(eventType string) bool, after, last uint64) iter.Seq[*Event] {
+// EventsMatching iterates over the retained events in the range (after, last] whose type satisfies
+// matchType.
+func (l *Log) EventsMatching(matchType func(eventType string) bool, after, last uint64) iter.Seq[*Event] {
 	return func(yield func(*Event) bool) {
 		l.entries.Ascend(after+1, func(seq uint64, stored string) bool {
 			if seq > last {
 				return false
 			}
-			if !strings.Contains(stored, tenant) {
-				return true
-			}
 			e := mustDecodeStored(stored)
-			return tenant != "" && e.Tenant != tenant || !matchType(e.Type) || yield(e)
+			return !matchType(e.Type) || yield(e)
 		})
 	}
 }
 
-// EventsBefore iterates over a tenant's retained events before seq, newest first. An empty tenant
-// matches all events.
-func (l *Log) EventsBefore(seq uint64, tenant string) iter.Seq[*Event] {
-	want := shortHash(tenant)
+// EventsBefore iterates over the retained events before seq, newest first.
+func (l *Log) EventsBefore(seq uint64) iter.Seq[*Event] {
 	return func(yield func(*Event) bool) {
-		l.entries.Descend(seq, func(m eventSearchHashes) bool { return tenant == "" || m.tenant == want }, func(stored string) bool {
-			return tenant != "" && storedEventField(stored, tenantFieldIndex) != tenant || yield(mustDecodeStored(stored))
+		l.entries.Descend(seq, func(uint16) bool { return true }, func(stored string) bool {
+			return yield(mustDecodeStored(stored))
 		})
 	}
 }
@@ -127,7 +117,7 @@ func (l *Log) EventsOfDomain(id string) iter.Seq[*Event] {
 	want := shortHash(id)
 	return func(yield func(*Event) bool) {
 		var found []string
-		l.entries.Descend(math.MaxUint64, func(m eventSearchHashes) bool { return m.domain == want }, func(stored string) bool {
+		l.entries.Descend(math.MaxUint64, func(hash uint16) bool { return hash == want }, func(stored string) bool {
 			if storedEventField(stored, domainIDFieldIndex) == id {
 				found = append(found, stored)
 			}

@@ -68,15 +68,8 @@ func (h *API) addDomain(ctx context.Context, in *struct {
 	return h.respondWithSetupLink(ctx, http.StatusCreated, id, domain.annotateError(err))
 }
 
-// checkNewDomainTenant checks that the caller may add a domain for the tenant named in the request.
-// It sets in.Tenant to the caller's tenant if the field is empty.
+// checkNewDomainTenant checks that a domain can be added for the tenant named in the request.
 func checkNewDomainTenant(req *request.Request, in *api.NewDomain) error {
-	if callerTenant := req.Caller.Tenant; callerTenant != "" {
-		in.Tenant = cmp.Or(in.Tenant, callerTenant)
-		if in.Tenant != callerTenant {
-			return request.Forbidden("tenant", "this token can add domains only for tenant %s: omit tenant", callerTenant)
-		}
-	}
 	if in.Tenant == "" {
 		return request.InvalidField("tenant", "tenant is required: set it to your application's ID for the account that will send mail from the domain")
 	}
@@ -85,14 +78,10 @@ func checkNewDomainTenant(req *request.Request, in *api.NewDomain) error {
 	}
 	t, exists := req.State.Accounts().Tenant(in.Tenant)
 	switch {
-	case !exists && req.Caller.Tenant != "":
-		return request.TenantNotFound(in.Tenant)
 	case !exists:
 		if r := req.State.Accounts().CheckNewTenantID("tenant", in.Tenant); r != nil {
 			return request.FromRejection(r)
 		}
-	case req.Caller.Tenant != "" && in.TenantName != "" && in.TenantName != t.Name:
-		return request.Forbidden("tenant_name", "a tenant's token cannot change tenant_name, because customers see it on the setup page: omit tenant_name")
 	case t.Suspended:
 		return request.Errorf(http.StatusConflict, api.CodeTenantSuspended, "tenant", "tenant %s is suspended, so no domains or setup links can be added: lift the suspension first", t.ID)
 	}
@@ -108,13 +97,6 @@ const keyGenerationTimeout = 8 * time.Second
 // createDomain adds a domain with new or imported keys, creating its tenant if necessary.
 func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason string, domain newDomainRequest, tenantName string) (state.ID, error) {
 	st := request.FromContext(ctx).State
-	caller := request.FromContext(ctx).Caller
-	if caller.Tenant != "" {
-		if r := st.Accounts().CheckDomainQuota(domain.Tenant); r != nil {
-			// Check the quota first, to avoid generating keys for a domain that will be rejected.
-			return state.ID{}, request.FromRejection(r)
-		}
-	}
 	keyCtx, cancel := context.WithTimeout(ctx, keyGenerationTimeout)
 	defer cancel()
 	command, err := h.addDomainBuilder.buildWithKeys(keyCtx, domain)

@@ -57,8 +57,7 @@ func TestAddDomainIgnoresRelatedDomains(t *testing.T) {
 	}
 }
 
-// A rejected request must neither create nor rename a tenant, and a tenant cannot add a domain for
-// another.
+// A rejected request must neither create nor rename a tenant.
 func TestRejectedAddDomainChangesNothing(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
@@ -78,11 +77,11 @@ func TestRejectedAddDomainChangesNothing(t *testing.T) {
 			t.Errorf("POST %s changed the state, want no change", body)
 		}
 	}
-	if a := h.DoAs("tenant:acme", "POST", "/v1/domains", `{"tenant":"initech","from":"customer.example"}`); a.Code != http.StatusForbidden || a.Problem.Field != "tenant" {
-		t.Errorf("adding a domain for another tenant = %d %s, want 403 for field tenant", a.Code, a.Body)
+	if a := h.DoAs("app", "POST", "/v1/domains", `{"from":"customer.example"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "tenant" {
+		t.Errorf("adding a domain without a tenant = %d %s, want 422 for field tenant", a.Code, a.Body)
 	}
-	if d := servertest.Decode[api.AddDomainResult](h, h.DoAs("tenant:acme", "POST", "/v1/domains", `{"from":"customer.example"}`)); d.Tenant != "acme" || d.SetupURLWarning == "" {
-		t.Errorf("domain added without a tenant = %+v, want tenant acme and a warning", d)
+	if d := servertest.Decode[api.AddDomainResult](h, h.DoAs("app", "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`)); d.Tenant != "acme" || d.SetupURLWarning == "" {
+		t.Errorf("added domain = %+v, want tenant acme and a warning", d)
 	}
 }
 

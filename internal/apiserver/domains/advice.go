@@ -36,7 +36,7 @@ type mailAdvisor struct {
 // check, or zero if the current leader has none.
 func (a *mailAdvisor) addSending(ctx context.Context, st state.State, d *state.Domain, lastCheck leader.DNSCheckStatus, out *api.Domain) {
 	req := request.FromContext(ctx)
-	decision := decideSending(st, req.Caller, state.SendQuery{Tenant: d.Tenant, From: d.Name}, a.now())
+	decision := decideSending(st, state.SendQuery{Tenant: d.Tenant, From: d.Name}, a.now())
 	out.Sending = new(decision.view())
 	out.Compromised = viewCompromise(st, d, a.now())
 	if warning := a.diagnoseUnresolvable(ctx); warning != nil {
@@ -337,7 +337,7 @@ func (a *mailAdvisor) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Diag
 	}
 	for _, issue := range a.issues() {
 		if issue.Code == "clock_skew" {
-			return request.Diagnosisf("clock_skew", api.ResponsibleOperator, "Correct the clock. See \"A clock is wrong\" in docs/how-to/runbook.md.", "New keys of %s cannot be activated, because the nodes' clocks disagree%s.", name, t.req.Caller.RedactForTenant(": "+issue.Message))
+			return request.Diagnosisf("clock_skew", api.ResponsibleOperator, "Correct the clock. See \"A clock is wrong\" in docs/how-to/runbook.md.", "New keys of %s cannot be activated, because the nodes' clocks disagree: %s.", name, issue.Message)
 		}
 	}
 	view := viewKeys(t.st, t.signingDomain, t.ring)

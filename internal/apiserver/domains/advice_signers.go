@@ -15,7 +15,7 @@ import (
 )
 
 // checkMailServers checks that a mail server can fetch the domain's keys, and that none still signs
-// with a revoked key. It gives tenants no details about the platform's mail servers.
+// with a revoked key.
 func (a *mailAdvisor) checkMailServers(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	if t.decision.Action != state.ActionSend {
 		return "", nil
@@ -39,17 +39,13 @@ func (a *mailAdvisor) checkMailServers(ctx context.Context, t *mailTrace) (strin
 			numValid++
 		}
 	}
-	caller := t.req.Caller
-	isTenant := caller.Tenant != ""
 	switch {
-	case behind != nil && !isTenant:
+	case behind != nil:
 		remedy := "Reload the mail server's keys. For details, run on that server: authd agent check"
 		if !behind.TokenValid {
 			remedy = "Give the mail server a new token: authd token add --scope signer"
 		}
 		return "", request.Diagnosisf("mail_server_uses_revoked_keys", api.ResponsibleMailAdmin, remedy, "Mail server %s may still sign with keys that have been invalid since %s.", behind.Signer, behind.InvalidKeysSince.UTC().Format(time.RFC3339))
-	case numValid > 0 && isTenant:
-		return "Mail servers can fetch the key.", nil
 	case numValid > 0:
 		return fmt.Sprintf("Mail servers that can fetch the key: %d.", numValid), nil
 	case len(list.UnreachableNodes) > 0:
@@ -63,10 +59,6 @@ func (a *mailAdvisor) checkMailServers(ctx context.Context, t *mailTrace) (strin
 			"No mail server with access to the key has fetched keys in the last week. The key was imported, so tokens limited to a tenant or to pools cannot use it.")
 	case len(list.Items) == 0:
 		return "", request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin, "Connect a mail server. See docs/how-to/signing.md.", "No mail server with access to the key has fetched keys in the last week.")
-	case isTenant && slices.ContainsFunc(list.Items, func(s api.SignerStatus) bool { return s.InvalidKeyCount > 0 && s.TokenValid }):
-		return "", request.Diagnosisf("mail_server_uses_revoked_keys", api.ResponsibleMailAdmin, "Contact the platform's operator.", "The platform's mail servers may still sign with keys that are no longer valid.")
-	case isTenant:
-		return "", request.Diagnosisf("signer_token_invalid", api.ResponsibleMailAdmin, "Contact the platform's operator.", "The platform's mail servers currently cannot fetch keys.")
 	}
 	return "", request.Diagnosisf("signer_token_invalid", api.ResponsibleMailAdmin, "Give the mail server a new token: authd token add --scope signer",
 		"The token of mail server %s is not valid, so it cannot fetch keys.", list.Items[0].Signer)

@@ -128,8 +128,8 @@ func New(c Config) *API {
 			checker, keyAPI, &senderHandler{c.Replica, c.Now}, &certPermissionHandler{c.Now}, &grantHandler{c.Now}, &timelineHandler{c.ScanLimiter, c.Now},
 			&mailExplainer{dnsChecker: checker, advisor: advisor, waitPropagated: w.WaitPropagated, checkParentZone: c.Leader.CheckParent, now: c.Now},
 			&importer{Writer: w, builder: builder, prober: c.Prober},
-			&overviewHandler{c.ScanLimiter, checker, advisor, c.Now},
-			&bulkRotationHandler{Writer: w, staleNodes: staleNodes, ScanLimiter: c.ScanLimiter, keyring: c.Keyring, usage: c.KeyUsage, secondaryStates: c.Leader.ListSecondaryStates, limiter: c.RateLimiter, now: c.Now},
+			&overviewHandler{checker, advisor, c.Now},
+			&bulkRotationHandler{Writer: w, staleNodes: staleNodes, ScanLimiter: c.ScanLimiter, keyring: c.Keyring, usage: c.KeyUsage, secondaryStates: c.Leader.ListSecondaryStates, now: c.Now},
 		},
 	}
 }

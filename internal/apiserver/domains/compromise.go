@@ -2,7 +2,6 @@ package domains
 
 import (
 	"fmt"
-	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -123,18 +122,15 @@ func exposureRemedy(d *state.Domain, ring keys.Ring, e keys.Exposure) (responsib
 	return api.ResponsibleNone, ""
 }
 
-// viewCompromises returns the compromised-key warnings for those domains that the caller may see.
-// It returns at most maxAttentionDomains warnings, and examines at most [request.MaxScanPerPage]
-// domains.
-func viewCompromises(req *request.Request, domains iter.Seq[*state.Domain], now time.Time) []api.CompromiseWarning {
+// viewCompromises returns the compromised-key warnings for domains. It returns at most
+// maxAttentionDomains warnings.
+func viewCompromises(st state.State, domains []*state.Domain, now time.Time) []api.CompromiseWarning {
 	var list []api.CompromiseWarning
-	examined := 0
-	for d := range domains {
-		if examined == request.MaxScanPerPage || len(list) == maxAttentionDomains {
+	for _, d := range domains {
+		if len(list) == maxAttentionDomains {
 			break
 		}
-		examined++
-		if c := viewCompromise(req.State, d, now); c != nil && req.Caller.CanAccessTenant(d.Tenant) {
+		if c := viewCompromise(st, d, now); c != nil {
 			list = append(list, *c)
 		}
 	}

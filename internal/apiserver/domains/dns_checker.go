@@ -43,8 +43,8 @@ func (c *DNSChecker) Register(routes *request.Routes) {
 	}
 	check := op("verify-domain", http.MethodPost, "/v1/domains/{domain}/verify", "Check the customer's DNS now")
 	check.Tags = []string{request.TagCustomers}
-	request.Register(routes, check, request.AccessTenantOrApp|request.AccessSupport, c.verifyDomain)
-	request.Register(routes, op("preflight-domain", http.MethodGet, "/v1/preflight/{name}", "Check a name's DNS for conflicts and warnings before adding it"), request.AccessRead|request.AccessTenantOrApp, c.showPreflight)
+	request.Register(routes, check, request.AccessApp|request.AccessSupport, c.verifyDomain)
+	request.Register(routes, op("preflight-domain", http.MethodGet, "/v1/preflight/{name}", "Check a name's DNS for conflicts and warnings before adding it"), request.AccessRead|request.AccessApp, c.showPreflight)
 	request.Register(routes, op("confirm-missing-records", http.MethodPost, "/v1/dns-checks/confirm-missing", "Confirm that many customers' records are really missing, ending the six-hour wait for a suspected resolver failure"), request.AccessAdmin, c.confirmMissingRecords)
 }
 

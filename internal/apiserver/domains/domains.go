@@ -38,16 +38,16 @@ func (h *API) registerDomains(routes *request.Routes) {
 	create.DefaultStatus = http.StatusCreated
 	create.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddDomainResult{})
 	routes.OmitProperties(api.NewDomain{}, "existing_keys", "signing_scope") // admins find these documented at POST /v1/import
-	request.Register(routes, create, request.AccessTenantOrApp, h.addDomain)
+	request.Register(routes, create, request.AccessApp, h.addDomain)
 	list := customerOp("list-domains", http.MethodGet, "/v1/domains", "List domains")
 	list.Description = "The sort order depends on the filter. All domains and verified domains are sorted by name, grouped by suffix. Pending domains " +
 		"are sorted by waiting time, longest first. Lists for one tenant or any other state are sorted by ID."
-	request.Register(routes, list, request.AccessRead|request.AccessTenantOrApp, h.listDomains)
-	request.Register(routes, customerOp("get-domain", http.MethodGet, "/v1/domains/{domain}", "Get a domain, including its state, keys and required DNS records"), request.AccessRead|request.AccessTenantOrApp, h.showDomain)
-	request.Register(routes, customerOp("delete-domain", http.MethodDelete, "/v1/domains/{domain}", "Delete a domain: signing stops immediately, and the domain is deleted after 16 days"), request.AccessTenantOrApp|request.SupportsPreconditions, h.deleteDomain)
+	request.Register(routes, list, request.AccessRead|request.AccessApp, h.listDomains)
+	request.Register(routes, customerOp("get-domain", http.MethodGet, "/v1/domains/{domain}", "Get a domain, including its state, keys and required DNS records"), request.AccessRead|request.AccessApp, h.showDomain)
+	request.Register(routes, customerOp("delete-domain", http.MethodDelete, "/v1/domains/{domain}", "Delete a domain: signing stops immediately, and the domain is deleted after 16 days"), request.AccessApp|request.SupportsPreconditions, h.deleteDomain)
 	request.Register(routes, op("update-domain", http.MethodPatch, "/v1/domains/{domain}", "Update a domain's pool, labels, policy, tenant, or the parent names that it signs for"),
-		request.AccessTenantOrApp|request.SupportsPreconditions, h.patchDomain)
-	request.Register(routes, customerOp("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Restore a domain that is scheduled for deletion, keeping its ID"), request.AccessTenantOrApp, h.restoreDomain)
+		request.AccessApp|request.SupportsPreconditions, h.patchDomain)
+	request.Register(routes, customerOp("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Restore a domain that is scheduled for deletion, keeping its ID"), request.AccessApp, h.restoreDomain)
 }
 
 func (h *API) showDomain(ctx context.Context, in *struct {
@@ -118,7 +118,7 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		if err := request.CheckDMARCPolicy(*command.DMARC); err != nil {
 			return nil, err
 		}
-		if err := checkDMARCReportHosts(request.FromContext(ctx).State, *command.DMARC, request.FromContext(ctx).Caller.Tenant == ""); err != nil {
+		if err := checkDMARCReportHosts(request.FromContext(ctx).State, *command.DMARC, request.FromContext(ctx).Caller.IsAdmin()); err != nil {
 			return nil, err
 		}
 	}

@@ -1,7 +1,6 @@
 package domains
 
 import (
-	"cmp"
 	"context"
 	"iter"
 	"strconv"
@@ -36,9 +35,9 @@ type listDomainsInput struct {
 	now         int64 // in Unix seconds
 }
 
-// matches reports whether d passes the filters and the caller may see it.
+// matches reports whether d passes the filters.
 func (in *listDomainsInput) matches(req *request.Request, d *state.Domain) bool {
-	return req.Caller.CanAccessTenant(d.Tenant) && (!in.NeedsAttention || in.dnsSuspects.needsAttention(req.State, d)) && (in.Tenant == "" || in.Tenant == d.Tenant) &&
+	return (!in.NeedsAttention || in.dnsSuspects.needsAttention(req.State, d)) && (in.Tenant == "" || in.Tenant == d.Tenant) &&
 		(in.Pool == "" || in.Pool == d.Pool) && (in.State == "" || in.State == api.DomainState(d.State.String())) &&
 		(!in.Incomplete || d.HealthGroup() == state.GroupMissingKeyRecord) && (!in.Misconfigured || d.HealthGroup() == state.GroupMisconfigured) && (!in.MailFailing || hasFailingMail(req.State, d)) &&
 		(!in.Pasted || d.HealthGroup() == state.GroupMissingTXTKey && len(d.RecordsNeededForNextKey(d.Ring())) > 0) &&
@@ -122,11 +121,11 @@ func (h *API) collectPage(ctx context.Context, in *listDomainsInput, after strin
 func candidateDomainsAfter(req *request.Request, in *listDomainsInput, after string) (iter.Seq2[string, *state.Domain], error) {
 	st := req.State
 	first, second, _ := strings.Cut(after, " ")
-	if in.NeedsAttention && in.Tenant == "" && req.Caller.Tenant == "" {
+	if in.NeedsAttention && in.Tenant == "" {
 		return in.dnsSuspects.attentionDomainsAfter(st, after)
 	}
 	since, sinceErr := strconv.ParseInt(first, 10, 64)
-	if in.wantsOnlyPending() && in.Tenant == "" && req.Caller.Tenant == "" && !in.Misconfigured && !in.MailFailing && (after == "" || sinceErr == nil) {
+	if in.wantsOnlyPending() && in.Tenant == "" && !in.Misconfigured && !in.MailFailing && (after == "" || sinceErr == nil) {
 		id, err := state.ParseID(second)
 		if after != "" && err != nil {
 			return nil, invalidCursorError(after)
@@ -176,8 +175,8 @@ func longestWaitingFirst(st state.State, from state.DomainAwaitingRecords, befor
 // at the domain with the given ID and name.
 func scanNarrowestIndex(req *request.Request, in *listDomainsInput, start state.ID, name zone.Name) iter.Seq[*state.Domain] {
 	st := req.State
-	if tenant := cmp.Or(req.Caller.Tenant, in.Tenant); tenant != "" {
-		return st.DomainsOfTenant(tenant, start)
+	if in.Tenant != "" {
+		return st.DomainsOfTenant(in.Tenant, start)
 	}
 	switch {
 	case in.MailFailing:

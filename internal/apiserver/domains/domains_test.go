@@ -345,7 +345,7 @@ func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	other := h.AddDomain("globex", "send.other.example", api.ModeDelegated)
 	acme, _ := h.State().Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), 700, false, h.Now)
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), 700, h.Now)
 	for range 2 {
 		// The limit applies even to requests with the platform's own token.
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
@@ -361,14 +361,15 @@ func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 func TestTransferDomainToAnotherTenant(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	if a := h.DoAs("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`); a.Code != http.StatusForbidden {
-		t.Errorf("transfer by the tenant = %d %s, want 403", a.Code, a.Body)
+	if a := h.DoAs("app", "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`); a.Code != http.StatusForbidden {
+		t.Errorf("transfer by the application = %d %s, want 403", a.Code, a.Body)
 	}
 	transferred := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
 	if transferred.Tenant != "globex" || transferred.ID != d.ID || transferred.Records[0].Value != d.Records[0].Value || transferred.State != api.DomainVerified {
 		t.Errorf("transferred domain = %+v, want it verified for globex with the same ID and records", transferred)
 	}
-	if a := h.DoAs("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {
+	h.AddTenantSigners()
+	if a := h.DoAs("acme's signer", "GET", "/v1/dkim/"+d.Domain, ""); a.Code != http.StatusNotFound {
 		t.Errorf("GET by the previous tenant = %d %s, want 404", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusNotFound, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"nobody"}`)
@@ -393,8 +394,8 @@ func TestSetAndDeleteExtraRecords(t *testing.T) {
 	if !strings.Contains(served.Body.String(), "default._bimi.send.customer.example.") {
 		t.Errorf("served records = %s, want them to include default._bimi", served.Body)
 	}
-	if a := h.DoAs("tenant:acme", "PATCH", base, servertest.RecordDeletion("sub/NS")); a.Code != http.StatusForbidden {
-		t.Errorf("tenant deleting a delegation that an admin added = %d %s, want 403", a.Code, a.Body)
+	if a := h.DoAs("app", "PATCH", base, servertest.RecordDeletion("sub/NS")); a.Code != http.StatusForbidden {
+		t.Errorf("application deleting a delegation that an admin added = %d %s, want 403", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordDeletion("sub/NS"))
 	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordDeletion("sub/NS"))

@@ -118,11 +118,11 @@ func (h *keyHandler) addSignersOnOldKeys(ctx context.Context, st state.State, d 
 		}
 		if report, ok := h.usage.DomainKeyReports(ctx, d.ID, k.ID)[k.ID]; ok {
 			for _, s := range report.SignersOnOldKey(cacheTTL, request.ClusterTime(st, h.now())) {
-				if signer := request.FromContext(ctx).Caller.ViewSigner(s.Signer); !slices.Contains(out.SignersOnOldKey, signer) {
+				if signer := request.ViewSigner(s.Signer); !slices.Contains(out.SignersOnOldKey, signer) {
 					out.SignersOnOldKey = append(out.SignersOnOldKey, signer)
 				}
 			}
-			out.UnreachableNodes = request.SortedUnion(out.UnreachableNodes, request.FromContext(ctx).Caller.RedactNodes(report.UnreachableNodes))
+			out.UnreachableNodes = request.SortedUnion(out.UnreachableNodes, report.UnreachableNodes)
 		}
 	}
 }

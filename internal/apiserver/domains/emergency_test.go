@@ -185,7 +185,7 @@ func TestBulkEmergencyWarnsAboutExternalKeys(t *testing.T) {
 	for _, tt := range []struct {
 		scope, tenant string
 		want          bool
-	}{{"admin", "acme", true}, {"app", "acme", true}, {"tenant:acme", "acme", true}, {"admin", "globex", false}} {
+	}{{"admin", "acme", true}, {"app", "acme", true}, {"admin", "globex", false}} {
 		h := newFixture(t)
 		h.AddDelegatedDomain("globex", "send.other.example")
 		d := h.AddDelegatedDomain("acme", "send.customer.example")

@@ -1,10 +1,8 @@
 package domains
 
 import (
-	"cmp"
 	"context"
 	"net/http"
-	"slices"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -45,7 +43,7 @@ func (h *mailExplainer) Register(routes *request.Routes) {
 		Description: "Checks, in order, the signing domain, the customer's DNS, the key, the DNS answers of all nodes, the delegation, the mail " +
 			"servers, and the DMARC policy. The findings explain `sending` and add advice, but never change it. The " +
 			"customer's name servers are queried during the request.",
-	}, request.AccessRead|request.AccessTenantOrApp, h.explain)
+	}, request.AccessRead|request.AccessApp, h.explain)
 }
 
 type explainInput struct {
@@ -81,21 +79,18 @@ func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{
 	}
 	req := request.FromContext(ctx)
 	t := &mailTrace{req: req, st: req.State, in: in, fromDomain: name, sender: state.AllDomainsFilter()}
-	if tenant := cmp.Or(req.Caller.Tenant, in.Tenant); tenant != "" {
-		if _, ok := t.st.Accounts().Tenant(tenant); !ok || in.Tenant != "" && !req.Caller.CanAccessTenant(in.Tenant) {
+	if in.Tenant != "" {
+		if _, ok := t.st.Accounts().Tenant(in.Tenant); !ok {
 			return nil, request.NotFound("tenant", "tenant %q not found", request.TruncateInput(in.Tenant))
 		}
-		t.sender = state.TenantDomainFilter(tenant)
-	}
-	if err := h.checkQueryLimit(ctx, t.st, req.Caller.Tenant); err != nil {
-		return nil, err
+		t.sender = state.TenantDomainFilter(in.Tenant)
 	}
 	out := api.MailExplanation{FromDomain: name.Host(), Steps: []api.ExplanationStep{}}
 	h.runSteps(ctx, t, &out)
 	if t.decision != nil {
 		out.Sending = new(t.decision.view())
 	}
-	out.Compromised = viewCompromises(req, slices.Values(t.relatedDomains()), h.now())
+	out.Compromised = viewCompromises(req.State, t.relatedDomains(), h.now())
 	if t.signingDomain != nil {
 		out.SigningDomain = t.signingDomain.Name.Host()
 		out.DomainID = t.signingDomain.ID.String()
@@ -178,17 +173,4 @@ func stepOfProblem(code state.SendProblemCode) string {
 		return "dmarc_policy"
 	}
 	return "signing_domain"
-}
-
-// checkQueryLimit returns an error if the tenant has exceeded its limit of DNS queries. An
-// explanation also sends requests to all nodes, so it is rejected altogether in that case.
-func (h *mailExplainer) checkQueryLimit(ctx context.Context, st state.State, tenant string) error {
-	if tenant == "" || h.dnsChecker.prober == nil {
-		return nil
-	}
-	_, budget, err := h.dnsChecker.AcquireQueryBudget(ctx, st, tenant, true)
-	if err == nil {
-		budget.ReleaseAndCharge() // no query was sent, so nothing is charged
-	}
-	return err
 }

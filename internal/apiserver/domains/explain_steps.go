@@ -77,7 +77,7 @@ func (h *mailExplainer) findSigningDomain(t *mailTrace) (string, *api.Diagnosis)
 	if tenant == "" {
 		return "", t.diagnoseNoSigningDomain()
 	}
-	t.decision = new(decideSending(t.st, t.req.Caller, state.SendQuery{Tenant: tenant, From: t.fromDomain}, h.now()))
+	t.decision = new(decideSending(t.st, state.SendQuery{Tenant: tenant, From: t.fromDomain}, h.now()))
 	d := t.decision.Domain
 	if d != nil {
 		t.signingDomain, t.ring = d, d.Ring()
@@ -102,7 +102,7 @@ func (h *mailExplainer) findSigningDomain(t *mailTrace) (string, *api.Diagnosis)
 // diagnoseNoSigningDomain explains why no domain may sign for the From domain.
 func (t *mailTrace) diagnoseNoSigningDomain() *api.Diagnosis {
 	host := t.fromDomain.Host()
-	if t.sender.Tenant != "" && t.req.Caller.Tenant == "" {
+	if t.sender.Tenant != "" {
 		if isWrong, _ := t.st.SigningDomainFor(t.fromDomain, state.AllDomainsFilter()); isWrong != nil {
 			return request.Diagnosisf("wrong_tenant", api.ResponsibleOperator, "Find out which tenant really sends this mail, and why the mail server reports a different one.",
 				"%s belongs to tenant %s, but this mail comes from tenant %s.", isWrong.Name.Host(), isWrong.Tenant, t.sender.Tenant)
@@ -213,7 +213,7 @@ func (h *mailExplainer) checkPropagation(ctx context.Context, t *mailTrace) (str
 	if err := h.waitPropagated(timeoutCtx, t.st.Index(), zone.Question{Name: name, Type: zone.TypeTXT}); err != nil {
 		// This is not a problem: a key signs only after all nodes have served its record, and
 		// resolvers try another node if one is unreachable.
-		message = fmt.Sprintf("Not all nodes have confirmed that they serve the key's record%s. Resolvers fall back to the other nodes.", t.req.Caller.RedactForTenant(" (for details, run: authd status)"))
+		message = "Not all nodes have confirmed that they serve the key's record (for details, run: authd status). Resolvers fall back to the other nodes."
 	}
 	view := slices.DeleteFunc(viewKeys(t.st, t.signingDomain, t.ring), func(v api.Key) bool { return v.ID != k.ID })
 	h.advisor.keyHandler.addSecondaryBlockers(ctx, t.st, t.signingDomain, view)
@@ -243,7 +243,7 @@ func (h *mailExplainer) checkDelegation(ctx context.Context, t *mailTrace) (stri
 		if !slices.ContainsFunc(names, func(n zone.Name) bool { return n.In(p.Apex) }) {
 			continue
 		}
-		message, problem := h.checkPlatformZone(ctx, t, p)
+		message, problem := h.checkPlatformZone(ctx, p)
 		if problem == nil {
 			return message, nil
 		}
@@ -253,16 +253,8 @@ func (h *mailExplainer) checkDelegation(ctx context.Context, t *mailTrace) (stri
 }
 
 // checkPlatformZone checks that receivers can reach the name servers of the platform zone p.
-func (h *mailExplainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *platform.Zone) (string, *api.Diagnosis) {
+func (h *mailExplainer) checkPlatformZone(ctx context.Context, p *platform.Zone) (string, *api.Diagnosis) {
 	apex := p.Apex.Host()
-	if t.req.Caller.Tenant != "" {
-		// The full check queries the parent zone's servers, which a tenant must not be able to
-		// trigger at will.
-		if p.UnresolvableSince != 0 {
-			return "", request.Diagnosisf("zone_unresolvable", api.ResponsibleOperator, "Contact the platform's operator.", "Resolvers cannot resolve the platform zone %s.", apex)
-		}
-		return "", nil
-	}
 	check := h.checkParentZone(ctx, p.Apex)
 	switch {
 	case check.Status == leader.ParentStatusNone:

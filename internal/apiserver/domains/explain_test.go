@@ -250,37 +250,24 @@ func TestExplainOmitsUncheckedDelegation(t *testing.T) {
 	}
 }
 
-// A tenant learns nothing about other tenants or about the nodes.
-func TestExplainRestrictsTenants(t *testing.T) {
+func TestExplainWithFaultsAndBadInput(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("customer.example", api.ModeCNAME)
-	if a := h.DoAs("tenant:globex", "GET", "/v1/mail-check/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "domain_not_found" {
-		t.Errorf("explain for another tenant's domain = %d %s, want domain_not_found without a mention of acme", a.Code, a.Body)
-	}
-	if a := h.DoAs("tenant:globex", "GET", "/v1/mail-check/customer.example?tenant=acme", ""); a.Code != http.StatusNotFound {
-		t.Errorf("explain as another tenant = %d %s, want 404", a.Code, a.Body)
-	}
+	h.MustDo(http.StatusNotFound, "GET", "/v1/mail-check/customer.example?tenant=nobody", "")
 	h.PropagationErr = errors.New("waiting for node-2 (dial tcp 10.0.0.2:8311: connection refused)")
-	h.ParentZoneCheck = leader.ParentCheck{Status: "mismatch", DownReason: "a tenant must not trigger the parent check"}
-	if a := h.DoAs("tenant:acme", "GET", "/v1/mail-check/customer.example", ""); strings.Contains(a.Body.String(), "10.0.0.2") || servertest.Decode[api.MailExplanation](h, a).Problem != nil {
+	if a := h.DoAs("app", "GET", "/v1/mail-check/customer.example", ""); strings.Contains(a.Body.String(), "10.0.0.2") || servertest.Decode[api.MailExplanation](h, a).Problem != nil {
 		t.Errorf("explain with a lagging node = %d %s, want no problem and no node address", a.Code, a.Body)
 	}
 	h.PropagationErr = nil
-	if a := h.DoAs("tenant:acme", "GET", "/v1/mail-check/customer.example", ""); servertest.Decode[api.MailExplanation](h, a).Problem != nil {
-		t.Errorf("explain for the tenant's own domain = %d %s, want no problem", a.Code, a.Body)
-	}
 	h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "new.example", api.ModeCNAME), "")
 	h.mustVerify("new.example")
 	h.NodeIssues = []cluster.Issue{{Code: "clock_skew", Message: "node-2 is behind by 40s"}}
-	if a := h.DoAs("tenant:acme", "GET", "/v1/mail-check/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "clock_skew" {
-		t.Errorf("explain with a wrong clock = %d %s, want clock_skew without a node name", a.Code, a.Body)
+	if a := h.DoAs("app", "GET", "/v1/mail-check/new.example", ""); servertest.Decode[api.MailExplanation](h, a).Problem.Code != "clock_skew" {
+		t.Errorf("explain with a wrong clock = %d %s, want clock_skew", a.Code, a.Body)
 	}
 	acme, _ := h.State().Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), 700, false, h.Now)
-	if a := h.DoAs("tenant:acme", "GET", "/v1/mail-check/customer.example", ""); a.Code != http.StatusTooManyRequests {
-		t.Errorf("explain over the tenant's query limit = %d %s, want 429", a.Code, a.Body)
-	}
-	h.Explain("customer.example") // staff are not rejected
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), 700, h.Now)
+	h.Explain("customer.example") // the tenant's query limit does not reject the request
 	for _, bad := range []string{"@", "a%20b", "x@", strings.Repeat("a", 300)} {
 		if a := h.Do("GET", "/v1/mail-check/"+bad, ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "from" {
 			t.Errorf("explain for %q = %d %s, want 422 for field from", bad, a.Code, a.Body)

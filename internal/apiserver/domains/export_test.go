@@ -8,7 +8,6 @@ import (
 
 // These are exported for the external tests.
 const (
-	RotatedDomainsPerChange = rotatedDomainsPerChange
 	MaxUnconfirmedRemovals  = maxUnconfirmedRemovals
 	ImportBatchSize         = importBatchSize
 	MaxSearchResults        = maxSearchResults

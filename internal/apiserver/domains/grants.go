@@ -30,7 +30,7 @@ func (h *grantHandler) Register(routes *request.Routes) {
 		Description: "A grant is anything that can allow a sender to pass DMARC as the domain. The list covers the records that authd serves for " +
 			"the domain, and copies of its keys in the customer's DNS. Other domains under the same organizational domain have their own " +
 			"lists. The audit log shows who added each grant.",
-	}, request.AccessRead|request.AccessTenantOrApp, h.listGrants)
+	}, request.AccessRead|request.AccessApp, h.listGrants)
 }
 
 func (h *grantHandler) listGrants(ctx context.Context, in *request.DomainPath) (*struct{ Body api.SendAsGrantList }, error) {

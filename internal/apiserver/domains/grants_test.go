@@ -19,6 +19,7 @@ func tokenID(t *testing.T, h *servertest.Env, scope string) string {
 
 func TestListGrants(t *testing.T) {
 	h := servertest.New(t)
+	h.AddTenantSigners()
 	delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	cname := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+delegated.ID+"/records", servertest.RecordPatch("@/TXT", `{"values":["proof"]}`))
@@ -44,16 +45,13 @@ func TestListGrants(t *testing.T) {
 		if !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 			t.Errorf("GET %s = %q, want %q", path, got, want)
 		}
-		tokenIDs := []string{tokenID(t, h, "admin"), tokenID(t, h, "signer"), tokenID(t, h, "tenant:acme")}
+		tokenIDs := []string{tokenID(t, h, "admin"), tokenID(t, h, "signer"), tokenID(t, h, "acme's signer")}
 		slices.Sort(tokenIDs)
 		if !slices.Equal(grants[0].HolderTokenIDs, tokenIDs) {
 			t.Errorf("tokens of the key = %q, want %q", grants[0].HolderTokenIDs, tokenIDs)
 		}
-		if body := h.DoAs("tenant:acme", "GET", path, "").Body.String(); !strings.Contains(body, "v=DKIM1") || strings.Contains(body, tokenID(t, h, "admin")) {
-			t.Errorf("the tenant got %s, want grants without the platform's token IDs", body)
-		}
-		if code := h.DoAs("tenant:globex", "GET", path, "").Code; code != http.StatusNotFound {
-			t.Errorf("another tenant got status %d, want 404", code)
+		if body := h.DoAs("app", "GET", path, "").Body.String(); !strings.Contains(body, "v=DKIM1") || strings.Contains(body, tokenID(t, h, "admin")) {
+			t.Errorf("the application got %s, want grants without the platform's token IDs", body)
 		}
 	}
 }
@@ -61,22 +59,20 @@ func TestListGrants(t *testing.T) {
 func TestRevokeCompromisedToken(t *testing.T) {
 	for _, revokedBefore := range []bool{false, true} {
 		h := servertest.New(t)
+		h.AddTenantSigners()
 		delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-		h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+delegated.ID+"/records", servertest.RecordPatch("x/TXT", `{"values":["planted"]}`))
+		h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+delegated.ID+"/records", servertest.RecordPatch("x/TXT", `{"values":["kept"]}`))
 		h.SetDNSVerification(true)
 		pasted := h.AddDomain("acme", "pasted.example", api.ModeCNAME)
 		h.ObserveDKIMRecords("pasted.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1})
-		id := tokenID(t, h, "tenant:acme")
+		id := tokenID(t, h, "acme's signer")
 		if revokedBefore {
 			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
 		}
 
 		reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/revoke-compromised", ""))
-		if code := h.DoAs("tenant:acme", "GET", "/v1/tokens/self", "").Code; code != http.StatusUnauthorized {
+		if code := h.DoAs("acme's signer", "GET", "/v1/tokens/self", "").Code; code != http.StatusUnauthorized {
 			t.Errorf("the token gets status %d, want 401", code)
-		}
-		if len(reply.DeletedRecords) != 1 || reply.DeletedRecords[0].Name != "x.send.customer.example." || reply.DeletedRecords[0].Values[0] != `"planted"` {
-			t.Errorf("removed records = %+v, want the planted one", reply.DeletedRecords)
 		}
 		if !slices.ContainsFunc(reply.RemainingGrants, func(r api.RemainingSendAsGrant) bool {
 			return r.Responsible == "customer" && r.RecordName == pasted.Records[0].Name
@@ -84,11 +80,11 @@ func TestRevokeCompromisedToken(t *testing.T) {
 			t.Errorf("remaining = %+v, want the pasted key %s", reply.RemainingGrants, pasted.Records[0].Name)
 		}
 		h.AdvanceRotations()
-		if r := h.GetRotation(reply.Rotation.ID); r.CompromisedTokenID != id || r.GrantsRevoked != 3 || r.State == api.RotationDone {
-			t.Errorf("rotation = %+v, want 3 ended grants of %s, and not done while a key is pasted", r, id)
+		if r := h.GetRotation(reply.Rotation.ID); r.CompromisedTokenID != id || r.GrantsRevoked != 2 || r.State == api.RotationDone {
+			t.Errorf("rotation = %+v, want 2 ended grants of %s, and not done while a key is pasted", r, id)
 		}
-		if h.HasRRset("/v1/domains/"+delegated.ID+"/records", "x/TXT") {
-			t.Error("the planted record still exists, want it deleted")
+		if !h.HasRRset("/v1/domains/"+delegated.ID+"/records", "x/TXT") {
+			t.Error("a record that the token could not publish was deleted")
 		}
 	}
 }
@@ -112,7 +108,8 @@ func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 // An ordinary revocation ends no grants, so the revoked token must stay on the list.
 func TestGrantsListFormerTokens(t *testing.T) {
 	h := servertest.New(t)
-	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+tokenID(t, h, "tenant:acme"), "")
+	h.AddTenantSigners()
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+tokenID(t, h, "acme's signer"), "")
 	h.AdvanceTime(time.Minute)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	signer := tokenID(t, h, "signer")

@@ -33,8 +33,7 @@ func (h *keyHandler) addBlockers(ctx context.Context, st state.State, d *state.D
 	reports := h.usage.DomainKeyReports(ctx, d.ID, ids...)
 	for i := range views {
 		if report, ok := reports[views[i].ID]; ok && slices.Contains(ids, views[i].ID) {
-			report.UnreachableNodes = request.FromContext(ctx).Caller.RedactNodes(report.UnreachableNodes)
-			h.addSignerBlockers(request.FromContext(ctx).Caller, st, d, &report, &views[i])
+			h.addSignerBlockers(st, d, &report, &views[i])
 		}
 	}
 }
@@ -44,11 +43,10 @@ func (h *keyHandler) addNodeBlockers(ctx context.Context, d *state.Domain, views
 	if !hasUnconfirmedStandby(d) {
 		return
 	}
-	caller := request.FromContext(ctx).Caller
 	for _, w := range h.leader.DomainPropagationWaits(ctx, d.ID) {
 		for i := range views {
 			if views[i].ID == w.Key {
-				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: caller.RedactNodes([]string{w.Node})[0], WaitingSince: request.UnixTime(w.Since), Reason: cmp.Or(caller.RedactForTenant(w.Reason), "it does not serve the key yet")})
+				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: w.Node, WaitingSince: request.UnixTime(w.Since), Reason: cmp.Or(w.Reason, "it does not serve the key yet")})
 			}
 		}
 	}
@@ -90,7 +88,7 @@ func isRevocationDue(k keys.Key, view *api.Key, now int64) bool {
 
 // addSignerBlockers adds to view the nodes and signers that block the revocation of a retired key,
 // according to the key's usage report.
-func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, d *state.Domain, report *keyusage.KeyReport, view *api.Key) {
+func (h *keyHandler) addSignerBlockers(st state.State, d *state.Domain, report *keyusage.KeyReport, view *api.Key) {
 	k, _ := d.Ring().KeyByID(view.ID)
 	now := request.ClusterTime(st, h.now())
 	if !isRevocationDue(k, view, now) {
@@ -103,7 +101,7 @@ func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, 
 		return
 	}
 	for _, s := range report.SignersOnOldKey(st.RotationPolicy(d).EffectiveSignerCacheTTL(now), now) {
-		signer := caller.ViewSigner(s.Signer)
+		signer := request.ViewSigner(s.Signer)
 		reason := "it has this key and has not fetched the next one"
 		if s.Signer.Name != "" {
 			reason = "it has this key and has not reported switching to the next one"

@@ -23,7 +23,7 @@ func (h *keyHandler) registerShowKey(routes *request.Routes) {
 		Summary: "Get a DKIM key and its usage",
 		Description: "Returns the key's stage, the signers that fetched it, and whether it is safe to revoke. Waits up to " +
 			"two seconds for every serving node. Nodes that do not respond are listed; the key's usage at those nodes is unknown.",
-	}, request.AccessRead|request.AccessTenantOrApp, h.showKey)
+	}, request.AccessRead|request.AccessApp, h.showKey)
 }
 
 func (h *keyHandler) showKey(ctx context.Context, in *struct {
@@ -55,9 +55,8 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	if !ok {
 		return nil, request.NotFound("selector", "key %q of %s has been deleted", request.TruncateInput(in.Selector), d.Name.Host())
 	}
-	report.UnreachableNodes = req.Caller.RedactNodes(report.UnreachableNodes)
-	out.Usage = viewKeyUsage(req.Caller, &report)
-	h.addSignerBlockers(req.Caller, req.State, d, &report, &out.Key)
+	out.Usage = viewKeyUsage(&report)
+	h.addSignerBlockers(req.State, d, &report, &out.Key)
 	policy := req.State.RotationPolicy(d)
 	now := request.ClusterTime(req.State, h.now())
 	usage := report.Usage(policy.EffectiveSignerCacheTTL(now), now)
@@ -66,7 +65,7 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	return &struct{ Body api.KeyDetail }{out}, nil
 }
 
-func viewKeyUsage(caller request.Identity, report *keyusage.KeyReport) api.KeyUsage {
+func viewKeyUsage(report *keyusage.KeyReport) api.KeyUsage {
 	out := api.KeyUsage{
 		UnreachableNodes: append([]string{}, report.UnreachableNodes...),
 		LastFetchedAt:    request.UnixTimeOrNil(report.LastDeliveryAt), SignersIncomplete: report.SignersIncomplete || len(report.UnreachableNodes) > 0,
@@ -74,7 +73,7 @@ func viewKeyUsage(caller request.Identity, report *keyusage.KeyReport) api.KeyUs
 	}
 	for _, s := range report.Signers {
 		if s.FetchedAt != 0 {
-			out.Signers = append(out.Signers, api.KeySigner{Signer: caller.ViewSigner(s.Signer), LastFetchedAt: request.UnixTimeOrNil(s.FetchedAt), NewerKeyFetchedAt: request.UnixTimeOrNil(s.NewerKeyFetchedAt)})
+			out.Signers = append(out.Signers, api.KeySigner{Signer: request.ViewSigner(s.Signer), LastFetchedAt: request.UnixTimeOrNil(s.FetchedAt), NewerKeyFetchedAt: request.UnixTimeOrNil(s.NewerKeyFetchedAt)})
 		}
 	}
 	return out

@@ -28,7 +28,7 @@ func (h *keyHandler) registerImportKey(routes *request.Routes) {
 			"Returns 422 for a weak key, and 409 for a key that the domain or another tenant already has.",
 		DefaultStatus: http.StatusCreated,
 	}
-	request.Register(routes, op, request.AccessOwnTenant, h.importKey)
+	request.Register(routes, op, request.AccessAdmin, h.importKey)
 }
 
 func (h *keyHandler) importKey(ctx context.Context, in *struct {
@@ -39,9 +39,6 @@ func (h *keyHandler) importKey(ctx context.Context, in *struct {
 	d, err := request.FromContext(ctx).FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
-	}
-	if in.Body.PrivateKey != "" && !request.FromContext(ctx).Caller.IsAdmin() {
-		return nil, request.Forbidden("private_key", "only an admin can import a private key: let authd generate the next key, or send the public key of an external signer")
 	}
 	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
 		return domainResponseAfterWrite(h.Writer, d.ID, err)

@@ -39,14 +39,14 @@ func (h *keyHandler) Register(routes *request.Routes) {
 		Description: "Requires a standby key that has reached its `can_activate_at`; before that, the response is 409 with `retry_at`. An emergency " +
 			"rotation does not wait: its response lists the completed steps, the pending steps and the mail that is at risk. " +
 			"If the domain has external keys, `expected_selector` must name the stolen key.",
-	}, request.AccessTenantOrApp, h.rotate)
+	}, request.AccessApp, h.rotate)
 	h.registerShowKey(routes)
 	request.Register(routes, huma.Operation{
 		OperationID: "revoke-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys/{selector}/revoke", Tags: tags,
 		Summary: "Revoke a DKIM key immediately",
 		Description: "Publishes the key's record with an empty `p=` tag. This is not a rotation. Unless revocation is forced, the active key is " +
 			"revoked only if another key of the same algorithm can sign.",
-	}, request.AccessTenantOrApp, h.revoke)
+	}, request.AccessApp, h.revoke)
 	h.registerImportKey(routes)
 }
 
@@ -127,7 +127,7 @@ func warnAboutSharedKeys(ctx context.Context, st state.State, before *state.Doma
 	var others []string
 	for _, k := range before.Ring().SigningKeys() {
 		for d := range st.DomainsWithKey(k.Payload) {
-			if d.ID != before.ID && request.FromContext(ctx).Caller.CanAccessTenant(d.Tenant) && !slices.Contains(others, d.Name.Host()) {
+			if d.ID != before.ID && !slices.Contains(others, d.Name.Host()) {
 				others = append(others, d.Name.Host())
 			}
 		}

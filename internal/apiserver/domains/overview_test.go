@@ -20,9 +20,8 @@ func TestOverviewListsDomainsNeedingAttention(t *testing.T) {
 	h.AddDomain("acme", "waits.example", api.ModeCNAME)
 	h.ObserveRecords(h.AddDomain("globex", "other.example", api.ModeCNAME), state.StatusFound, state.StatusMissing)
 	for scope, want := range map[string]api.DomainCounts{
-		"admin":       {Total: 4, Pending: 1, Verified: 3, MissingFutureKeyRecord: 2, NeedsAttention: 2},
-		"read":        {Total: 4, Pending: 1, Verified: 3, MissingFutureKeyRecord: 2, NeedsAttention: 2},
-		"tenant:acme": {Total: 3, Pending: 1, Verified: 2, MissingFutureKeyRecord: 1, NeedsAttention: 1},
+		"admin": {Total: 4, Pending: 1, Verified: 3, MissingFutureKeyRecord: 2, NeedsAttention: 2},
+		"read":  {Total: 4, Pending: 1, Verified: 3, MissingFutureKeyRecord: 2, NeedsAttention: 2},
 	} {
 		got := servertest.Decode[api.Overview](h, h.DoAs(scope, "GET", "/v1/overview", ""))
 		if got.Domains != want || len(got.NeedsAttention) != want.MissingFutureKeyRecord || got.HasMore {
@@ -51,6 +50,7 @@ func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {
 		for _, d := range found.Items {
 			out = append(out, d.Domain)
 		}
+		text, _, _ = strings.Cut(text, "&")
 		for _, t := range servertest.Decode[api.TenantList](h, h.DoAs(scope, "GET", "/v1/tenants?q="+text, "")).Items {
 			out = append(out, t.ID)
 		}
@@ -58,18 +58,17 @@ func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {
 	}
 	for _, c := range []struct{ scope, text, want string }{
 		{"admin", "init", "send.initech.example send.initrode.example"},
-		{"tenant:acme", "init", "send.initech.example"},
-		{"tenant:acme", "rode", ""},
-		{"tenant:acme", "globex", ""},
+		{"app", "init&tenant=acme", "send.initech.example"},
+		{"app", "rode&tenant=acme", ""},
 		{"read", "glob", "globex"},
 		{"admin", own.ID + ".ns1.p-dns.test", "send.initech.example"},
-		{"tenant:globex", own.ID, ""},
+		{"app", own.ID + "&tenant=globex", ""},
 		{"admin", "info@send.initech.example", "send.initech.example"},
 		{"admin", "Ada%20%3Cada@initech.example%3E", "send.initech.example"},
 		{"admin", "https://www.initech.example:8443/shop?a=b", "send.initech.example"},
 		{"admin", "news.send.initech.example.", "send.initech.example"},
-		{"tenant:acme", "news.send.initech.example", "send.initech.example"},
-		{"tenant:acme", "news.send.initrode.example", ""},
+		{"app", "news.send.initech.example&tenant=acme", "send.initech.example"},
+		{"app", "news.send.initrode.example&tenant=acme", ""},
 		{"admin", "news.another.example", ""},
 		{"admin", "%00%ff", ""},
 		{"admin", "%20", ""},
@@ -77,9 +76,6 @@ func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {
 		if got := search(c.scope, c.text); got != c.want {
 			t.Errorf("search for %q as %s = %q, want %q", c.text, c.scope, got, c.want)
 		}
-	}
-	if got := servertest.Decode[api.DomainList](h, h.DoAs("tenant:acme", "GET", "/v1/domains?q=init&tenant=globex", "")); len(got.Items) != 0 {
-		t.Errorf("search in another tenant = %+v, want nothing", got.Items)
 	}
 	if got := h.Do("GET", "/v1/domains?q=init&cursor=MTph", "").Code; got != http.StatusUnprocessableEntity {
 		t.Errorf("search with a cursor = %d, want 422", got)
@@ -104,7 +100,7 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.initech.example")
 	h.AddDelegatedDomain("globex", "send.initrode.example")
-	for _, scope := range []string{"admin", "tenant:acme"} {
+	for _, scope := range []string{"admin", "support"} {
 		forward := servertest.Decode[api.AuditPage](h, h.DoAs(scope, "GET", "/v1/audit?limit=1000", ""))
 		var backward []uint64
 		query := "?newest_first=true&limit=2"

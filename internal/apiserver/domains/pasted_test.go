@@ -104,8 +104,8 @@ func TestOnlyAdminCanImportShortKey(t *testing.T) {
 		t.Errorf("imported domain = %+v, want it verified with an active key", d)
 	}
 	item.Domain = "other.example"
-	if a := h.DoAs("tenant:acme", "POST", "/v1/domains", servertest.MustJSON(t, item)); a.Code != http.StatusForbidden || !strings.Contains(a.Body.String(), "only an admin") {
-		t.Errorf("import by a tenant = %d %s, want 403", a.Code, a.Body)
+	if a := h.DoAs("app", "POST", "/v1/domains", servertest.MustJSON(t, item)); a.Code != http.StatusForbidden || !strings.Contains(a.Body.String(), "only an admin") {
+		t.Errorf("import by the application = %d %s, want 403", a.Code, a.Body)
 	}
 }
 

@@ -29,12 +29,12 @@ func (c *DNSChecker) showPreflight(ctx context.Context, in *struct {
 	}
 	ctx, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
 	defer cancel()
-	ctx, budget, err := c.AcquireQueryBudget(ctx, request.FromContext(ctx).State, request.FromContext(ctx).Caller.Tenant, false)
+	ctx, budget, err := c.AcquireQueryBudget(ctx, request.FromContext(ctx).State, "", false)
 	if err != nil {
 		return nil, err
 	}
 	defer budget.ReleaseAndCharge()
-	out, err := c.Preflight(ctx, request.FromContext(ctx).State, request.FromContext(ctx).Caller.Tenant, n, mode)
+	out, err := c.Preflight(ctx, request.FromContext(ctx).State, "", n, mode)
 	if err != nil {
 		return nil, err
 	}

@@ -17,14 +17,14 @@ func TestPreflightHidesOtherTenantsDomains(t *testing.T) {
 	h := newFixture(t)
 	const path = "/v1/preflight/send.customer.example"
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.customer.example")}
-	before := h.DoAs("tenant:globex", "GET", path, "")
+	before := h.DoAs("app", "GET", path, "")
 	found := servertest.Decode[api.DNSPreflight](h, before)
 	if found.Zone != "customer.example" || len(found.NameServers) != 1 || len(found.ConflictingRecords) != 1 ||
 		!slices.ContainsFunc(found.Notes, func(n string) bool { return strings.Contains(n, "name servers answer") }) {
 		t.Errorf("preflight = %s, want zone customer.example with one name server, one conflict and a note about it", before.Body)
 	}
 	h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	if after := h.DoAs("tenant:globex", "GET", path, ""); after.Body.String() != before.Body.String() {
+	if after := h.DoAs("app", "GET", path, ""); after.Body.String() != before.Body.String() {
 		t.Errorf("preflight after another tenant added the name:\n%s\nwant it unchanged:\n%s", after.Body, before.Body)
 	}
 }

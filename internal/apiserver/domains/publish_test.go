@@ -19,6 +19,7 @@ func TestRecordPublishingPermissionsByScope(t *testing.T) {
 	private := api.SecretString(pair.PKCS8())
 	subdomain := api.NewDomain{Tenant: "acme", Domain: "x.send.customer.example", Mode: api.ModeDelegated, ExistingKeys: []api.ExistingPrivateKey{{PrivateKey: private}}}
 	h := newFixture(t)
+	h.AddTenantSigners()
 	h.AddDelegatedDomain("acme", "send.customer.example")
 	before := h.CurrentState
 	for _, c := range []struct {
@@ -26,13 +27,13 @@ func TestRecordPublishingPermissionsByScope(t *testing.T) {
 		body               any
 		allowed            string
 	}{
-		{"record", "PATCH", domain + "/records", api.RecordChangeList{Items: []api.RecordChange{{Name: "b", Type: "TXT", Values: []string{"v=spf1 +all"}}}}, "admin tenant:acme"},
-		{"external key", "POST", domain + "/keys", api.ImportKeyRequest{PublicKey: pair.Payload(), Selector: "s"}, "admin tenant:acme"},
+		{"record", "PATCH", domain + "/records", api.RecordChangeList{Items: []api.RecordChange{{Name: "b", Type: "TXT", Values: []string{"v=spf1 +all"}}}}, "admin"},
+		{"external key", "POST", domain + "/keys", api.ImportKeyRequest{PublicKey: pair.Payload(), Selector: "s"}, "admin"},
 		{"private key", "POST", domain + "/keys", api.ImportKeyRequest{PrivateKey: private}, "admin"},
 		{"subdomain with a key", "POST", "/v1/domains", subdomain, "admin"},
 		{"import", "POST", "/v1/import", api.ImportRequest{Items: []api.ImportItem{{NewDomain: subdomain}}}, "admin"},
 	} {
-		for _, caller := range []string{"admin", "tenant:acme", "app"} {
+		for _, caller := range []string{"admin", "acme's signer", "app"} {
 			h.CurrentState = before
 			index := h.State().Index()
 			a := h.DoAs(caller, c.method, c.path, servertest.MustJSON(t, c.body))
@@ -72,7 +73,7 @@ func TestAppTokenCannotSmuggleRecordsViaPolicyOrName(t *testing.T) {
 // name must be neither verified nor served.
 func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 	const name = "x.send.customer.example"
-	for _, caller := range []string{"app", "tenant:globex"} {
+	for _, caller := range []string{"app", "admin"} {
 		h := newFixture(t)
 		h.AddDelegatedDomain("acme", "send.customer.example")
 		h.SetDNSVerification(true)
@@ -81,7 +82,7 @@ func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 		if a.Code != http.StatusCreated || servertest.Decode[api.Domain](h, a).State != api.DomainPending {
 			t.Fatalf("claim as %s = %d %s, want a pending domain", caller, a.Code, a.Body)
 		}
-		h.DoAs("tenant:globex", "PATCH", "/v1/domains/"+name+"/records", servertest.RecordPatch("b/TXT", `{"values":["v=spf1 +all"]}`))
+		h.Do("PATCH", "/v1/domains/"+name+"/records", servertest.RecordPatch("b/TXT", `{"values":["v=spf1 +all"]}`))
 		for owner, want := range map[string]int{"send.customer.example": 1, name: 0, "b." + name: 0} {
 			if got := queryTXT(t, h, owner); len(got) != want {
 				t.Errorf("after a claim as %s, %s TXT = %v, want %d records", caller, owner, got, want)

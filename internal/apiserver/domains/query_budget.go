@@ -14,7 +14,7 @@ import (
 // A DNS check queries resolvers and other parties' name servers, and the owner of a zone controls
 // how many queries that takes. The queries are therefore charged to the domain's tenant, regardless
 // of whose token requested the check. A tenant may cause DNSQueriesPerAllowedChange queries for
-// each change in its hourly limit, which by default makes 72,000 per hour and 360 per second on one
+// each change in its hourly limit, which makes at most 72,000 per hour and 360 per second on one
 // node. Most checks take 20 to 60. QueryLimitKeyPrefix is the prefix of the rate limiter's keys.
 const (
 	DNSQueriesPerAllowedChange = 20
@@ -38,8 +38,8 @@ func (c *DNSChecker) AcquireQueryBudget(ctx context.Context, st state.State, ten
 	}
 	account, isCharged := st.Accounts().Tenant(tenant) // the platform's own queries are not charged
 	if isCharged {
-		if wait := c.limiter.SpendTenant(QueryLimitKeyPrefix, DNSQueriesPerAllowedChange, account, 1, false, c.now()); wait > 0 {
-			c.OnReject("tenant_changes")
+		if wait := c.limiter.SpendTenant(QueryLimitKeyPrefix, DNSQueriesPerAllowedChange, account, c.now()); wait > 0 {
+			c.OnReject("dns_queries")
 			return ctx, QueryBudget{}, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 				"nothing was checked: tenant %q has exceeded its query limit for DNS checks; try again in %s", tenant, wait).
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))

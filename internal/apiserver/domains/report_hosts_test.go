@@ -20,12 +20,12 @@ func TestDMARCPolicyRejectsUnknownPlatformReportHost(t *testing.T) {
 		"v=DMARC1; p=none; rua=mailto:a@customer.example":                               http.StatusOK,
 		"": http.StatusOK,
 	} {
-		if a := h.DoAs("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"dmarc_policy":"`+policy+`"}`); a.Code != status || status != http.StatusOK && a.Problem.Field != "dmarc_policy" {
+		if a := h.DoAs("app", "PATCH", "/v1/domains/"+d.ID, `{"dmarc_policy":"`+policy+`"}`); a.Code != status || status != http.StatusOK && a.Problem.Field != "dmarc_policy" {
 			t.Errorf("PATCH with policy %q = %d %s, want %d", policy, a.Code, a.Body, status)
 		}
 		h.MustDo(status, "PATCH", "/v1/domains/"+d.ID, `{"dmarc_policy":"`+policy+`"}`)
 	}
-	if a := h.DoAs("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","dmarc_policy":"v=DMARC1; p=none; rua=mailto:a@shop.p-dns.test"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "dmarc_policy" {
+	if a := h.DoAs("app", "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","dmarc_policy":"v=DMARC1; p=none; rua=mailto:a@shop.p-dns.test"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "dmarc_policy" {
 		t.Errorf("adding a domain with an unknown report host = %d %s, want 422 for field dmarc", a.Code, a.Body)
 	}
 }

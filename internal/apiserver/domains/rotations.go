@@ -2,7 +2,6 @@ package domains
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
@@ -41,7 +40,6 @@ type bulkRotationHandler struct {
 	keyring         Keyring
 	usage           KeyUsage
 	secondaryStates func(context.Context) ([]leader.SecondaryState, bool) // the leader's view of the secondaries
-	limiter         *request.RateLimiter
 	now             func() time.Time
 }
 
@@ -54,23 +52,23 @@ func (h *bulkRotationHandler) Register(routes *request.Routes) {
 			"switches each domain once its standby key has been published for `activation_margin` and a DNS check has found the key's record " +
 			"in the customer's DNS, and it skips suspended tenants. An emergency rotation does neither. The set of domains is fixed at the " +
 			"start: domains that are added or join the pool later are excluded, and domains that leave the pool remain included.",
-	}, request.AccessTenantOrApp, h.startRotation)
+	}, request.AccessApp, h.startRotation)
 	request.Register(routes, huma.Operation{
 		OperationID: "list-rotations", Method: http.MethodGet, Path: "/v1/rotations", Tags: tags,
 		Summary: "List recent bulk rotations, newest first",
-	}, request.AccessRead|request.AccessTenantOrApp, h.listRotations)
+	}, request.AccessRead|request.AccessApp, h.listRotations)
 	request.Register(routes, huma.Operation{
 		OperationID: "get-rotation", Method: http.MethodGet, Path: "/v1/rotations/{id}", Tags: tags,
 		Summary: "Get the progress of a bulk rotation",
-	}, request.AccessRead|request.AccessTenantOrApp, h.showRotation)
+	}, request.AccessRead|request.AccessApp, h.showRotation)
 	request.Register(routes, huma.Operation{
 		OperationID: "list-rotation-domains", Method: http.MethodGet, Path: "/v1/rotations/{id}/domains", Tags: tags,
 		Summary: "List the outcome for each domain of a bulk rotation, sorted by ID",
-	}, request.AccessRead|request.AccessTenantOrApp, h.listOutcomes)
+	}, request.AccessRead|request.AccessApp, h.listOutcomes)
 	request.Register(routes, huma.Operation{
 		OperationID: "update-rotation", Method: http.MethodPatch, Path: "/v1/rotations/{id}", Tags: tags,
 		Summary: "Pause, resume, abort or roll back a bulk rotation",
-	}, request.AccessTenantOrApp, h.changeRotation)
+	}, request.AccessApp, h.changeRotation)
 	request.Register(routes, huma.Operation{
 		OperationID: "revoke-compromised-token", Method: http.MethodPost, Path: "/v1/tokens/{id}/revoke-compromised", Tags: []string{"Operations"}, DefaultStatus: http.StatusAccepted,
 		Summary: "Revoke a compromised token and everything that it had access to",
@@ -119,9 +117,6 @@ func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	if spec.Total == 0 {
 		return nil, request.InvalidField("scope", "the scope contains no domains. To list the domains, run: authd list")
 	}
-	if err := h.chargeTenant(request.FromContext(ctx), &spec); err != nil {
-		return nil, err
-	}
 	id, err := h.keyring.NewID()
 	if err != nil {
 		return nil, err
@@ -135,31 +130,6 @@ func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 		warnAboutSkippedExternalKeys(ctx, withExternalKeys)
 	}
 	return h.currentRotationResponse(ctx, result.ID)
-}
-
-// A bulk rotation generates a key and about five events for each domain, and an emergency takes
-// precedence over other tenants' work. It is therefore charged to the tenant as one change per
-// rotatedDomainsPerChange domains. The first rotation is always admitted, however large.
-const (
-	rotatedDomainsPerChange = 5
-	rotationLimitKeyPrefix  = "rotations of "
-)
-
-// chargeTenant charges a bulk rotation to the caller's tenant, if the caller has one. It returns an
-// error if the tenant has exceeded its limit.
-func (h *bulkRotationHandler) chargeTenant(req *request.Request, spec *state.RotationSpec) error {
-	tenant, ok := req.State.Accounts().Tenant(req.Caller.Tenant)
-	if !ok {
-		return nil
-	}
-	wait := h.limiter.SpendTenant(rotationLimitKeyPrefix, 1, tenant, max(1, float64(spec.Total)/rotatedDomainsPerChange), spec.Emergency, h.now())
-	if wait == 0 {
-		return nil
-	}
-	h.Writer.OnReject("tenant_changes")
-	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "scope",
-		"nothing was rotated: tenant %q has exceeded its rate limit for bulk rotations; try again in %s, rotate the domains individually, or contact the operator", tenant.ID, wait).
-		WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
 // parseRotationSpec validates a request body and converts it to the form that the state stores.
@@ -187,13 +157,9 @@ func parseRotationSpec(body api.StartRotationRequest, req *request.Request) (sta
 	return spec, err
 }
 
-// parseRotationScope resolves the names in s and checks that the caller may rotate them.
+// parseRotationScope resolves the names in s.
 func parseRotationScope(s api.RotationScope, req *request.Request) (state.RotationScope, error) {
 	out := state.RotationScope{Tenant: s.Tenant, Pool: s.Pool, All: s.All}
-	callerTenant := req.Caller.Tenant
-	if (s.All || s.Pool != "") && !req.Caller.CanAccessTenant("") || s.Tenant != "" && !req.Caller.CanAccessTenant(s.Tenant) {
-		return out, request.Forbidden("scope", "a token of tenant %s can rotate only that tenant's domains: use the scope {\"tenant\":%q}", callerTenant, callerTenant)
-	}
 	if !s.All && s.Pool == "" && s.Tenant == "" && len(s.Domains) == 0 {
 		return out, request.InvalidField("scope", "the scope is empty: choose a tenant, a pool, a list of domains, or all domains")
 	}
@@ -219,12 +185,11 @@ func parseRotationScope(s api.RotationScope, req *request.Request) (state.Rotati
 	return out, nil
 }
 
-// findRotation returns the bulk rotation with the given ID if the caller may see it. A tenant sees
-// only rotations of its own domains.
+// findRotation returns the bulk rotation with the given ID.
 func findRotation(req *request.Request, id string) (*state.BulkRotation, error) {
 	rotationID, err := state.ParseID(id)
 	if err == nil {
-		if found, ok := req.State.Rotations().Get(rotationID); ok && req.Caller.CanAccessTenant(found.Tenant) {
+		if found, ok := req.State.Rotations().Get(rotationID); ok {
 			return found, nil
 		}
 	}
@@ -266,12 +231,7 @@ func (h *bulkRotationHandler) showRotation(ctx context.Context, in *RotationPath
 
 func (h *bulkRotationHandler) listRotations(ctx context.Context, in *request.PageParams) (*struct{ Body BulkRotationList }, error) {
 	req := request.FromContext(ctx)
-	var all []*state.BulkRotation
-	for r := range req.State.Rotations().All() {
-		if req.Caller.CanAccessTenant(r.Tenant) {
-			all = append(all, r)
-		}
-	}
+	all := slices.Collect(req.State.Rotations().All())
 	slices.Reverse(all)
 	after, err := in.LastSeenID()
 	if err != nil {
@@ -397,7 +357,7 @@ func viewRotation(st state.State, r *state.BulkRotation) api.BulkRotation {
 		ID: r.ID.String(), State: api.RotationState(r.State.String()), Direction: api.RotationDirection(r.Direction()),
 		Scope:             api.RotationScope{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
 		ListedDomainCount: len(r.Scope.Domains), Emergency: r.Emergency, IsDrill: r.Drill, OldKeyAction: api.OldKeyAction(r.OldKeyAction.String()), CompromiseScope: r.CompromiseKind(),
-		Reason: r.Reason, Actor: r.Actor, StartedByTenant: r.StartedByTenant, StartedAt: request.UnixTime(r.StartedAt), EndedAt: request.UnixTimeOrNil(r.EndedAt),
+		Reason: r.Reason, Actor: r.Actor, StartedAt: request.UnixTime(r.StartedAt), EndedAt: request.UnixTimeOrNil(r.EndedAt),
 		TotalDomains: int(max(r.Total, r.NumDomainsStarted)), DoneDomains: int(r.NumDomainsStarted - r.Waiting),
 		SwitchedDomains: int(r.Switched), WaitingDomains: int(r.Waiting), DomainsNeedingRecord: int(r.NumAwaitingCustomerRecord), CompromisedTXTRecords: int(r.NumOldTXTKeysPublished), SkippedDomains: int(r.Skipped), AbandonedDomains: int(r.NumAbandoned),
 		RolledBackDomains: int(r.RolledBack), RollbackFailedDomains: int(r.NotRolledBack), UnreachableNodes: []string{},

@@ -75,9 +75,9 @@ func (h *bulkRotationHandler) addSignersOnOldKeys(ctx context.Context, r *state.
 	at := signers.ScannedAt.UTC().Truncate(time.Second)
 	out.SignersCheckedAt = &at
 	out.SignersOnOldKey = []api.Signer{}
-	out.UnreachableNodes = request.SortedUnion(request.FromContext(ctx).Caller.RedactNodes(signers.UnreportedNodes), nil)
+	out.UnreachableNodes = request.SortedUnion(signers.UnreportedNodes, nil)
 	for _, s := range signers.OnOldKeys {
-		if signer := request.FromContext(ctx).Caller.ViewSigner(s); !slices.Contains(out.SignersOnOldKey, signer) {
+		if signer := request.ViewSigner(s); !slices.Contains(out.SignersOnOldKey, signer) {
 			out.SignersOnOldKey = append(out.SignersOnOldKey, signer)
 		}
 	}

@@ -194,23 +194,17 @@ func TestBulkRotationHonorsIdempotencyKey(t *testing.T) {
 	}
 }
 
-// A tenant's audit log has the events of its own rotations, even after one of their domains has
-// been deleted.
-func TestTenantAuditLogHasRotationEvents(t *testing.T) {
+// The events of a rotation name its only tenant, even after one of its domains has been deleted.
+func TestRotationEventsNameTenant(t *testing.T) {
 	h := newFixture(t)
 	deleted := h.AddDomain("acme", "a.example", api.ModeCNAME)
 	h.AddDomain("acme", "b.example", api.ModeCNAME)
 	h.AddDomain("globex", "c.example", api.ModeCNAME)
 	mixed := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["b.example","c.example"]},"reason":"plain"}`))
-	for _, tenant := range []string{"tenant:acme", "tenant:globex"} {
-		if a := h.DoAs(tenant, "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
-			t.Errorf("GET of a rotation across tenants as %s = %d, want 404", tenant, a.Code)
-		}
-	}
 	for _, scope := range []string{`{"domains":["a.example","b.example"]}`, `{"tenant":"acme"}`} {
-		own := servertest.Decode[api.BulkRotation](h, h.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"leaked"}`))
+		own := servertest.Decode[api.BulkRotation](h, h.DoAs("app", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"leaked"}`))
 		for _, newState := range []string{"paused", "running", "aborted"} {
-			if a := h.DoAs("tenant:acme", "PATCH", "/v1/rotations/"+own.ID, `{"state":"`+newState+`"}`); a.Code != http.StatusOK {
+			if a := h.DoAs("app", "PATCH", "/v1/rotations/"+own.ID, `{"state":"`+newState+`"}`); a.Code != http.StatusOK {
 				t.Fatalf("PATCH to state %s = %d %s, want 200", newState, a.Code, a.Body)
 			}
 		}
@@ -218,53 +212,31 @@ func TestTenantAuditLogHasRotationEvents(t *testing.T) {
 			h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+deleted.ID+"?now=true&reason=test", "")
 		}
 		var eventTypes []string
-		for _, e := range servertest.Decode[api.AuditPage](h, h.DoAs("tenant:acme", "GET", "/v1/audit?limit=1000", "")).Items {
+		for _, e := range servertest.Decode[api.AuditPage](h, h.Do("GET", "/v1/audit?limit=1000", "")).Items {
+			if e.Tenant != "acme" {
+				continue
+			}
 			if strings.HasPrefix(e.Type, "rotation.") && strings.Contains(string(e.Data), own.ID) {
 				eventTypes = append(eventTypes, e.Type)
 			}
 			if strings.Contains(string(e.Data), mixed.ID) {
-				t.Errorf("tenant sees event %+v of a rotation across tenants", e)
+				t.Errorf("event %+v of a rotation across tenants names one", e)
 			}
 		}
 		if len(eventTypes) != 4 || !slices.Equal(eventTypes[1:], []string{"rotation.paused", "rotation.resumed", "rotation.aborted"}) {
 			t.Errorf("scope %s: rotation events = %q, want the start, then paused, resumed and aborted", scope, eventTypes)
 		}
-		if a := h.DoAs("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
-			t.Errorf("scope %s: GET of the tenant's own rotation = %d %s, want 200", scope, a.Code, a.Body)
-		}
 	}
 }
 
-func TestBulkRotationIsolatesTenants(t *testing.T) {
+func TestListRotationsPagesNewestFirst(t *testing.T) {
 	h := newFixture(t)
 	h.ConfirmStandbys(h.AddDomain("acme", "a.example", api.ModeCNAME).ID)
 	h.ConfirmStandbys(h.AddDomain("globex", "b.example", api.ModeCNAME).ID)
-	own := servertest.Decode[api.BulkRotation](h, h.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["a.example"]},"emergency":true,"reason":"leaked"}`))
+	own := servertest.Decode[api.BulkRotation](h, h.DoAs("app", "POST", "/v1/rotations", `{"scope":{"domains":["a.example"]},"emergency":true,"reason":"leaked"}`))
 	other := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"plain"}`))
-	if a := h.DoAs("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
-		t.Errorf("GET of the tenant's own rotation = %d %s, want 200", a.Code, a.Body)
-	}
-	for _, call := range [][3]string{{"GET", "", ""}, {"GET", "/domains", ""}, {"PATCH", "", `{"state":"aborted"}`}} {
-		if a := h.DoAs("tenant:acme", call[0], "/v1/rotations/"+other.ID+call[1], call[2]); a.Code != http.StatusNotFound {
-			t.Errorf("%s on the platform's rotation = %d, want 404", call, a.Code)
-		}
-	}
-	for _, scope := range []string{`{"all":true}`, `{"pool":"default"}`, `{"tenant":"globex"}`} {
-		if a := h.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"x"}`); a.Code != http.StatusForbidden {
-			t.Errorf("tenant rotating scope %s = %d %s, want 403", scope, a.Code, a.Body)
-		}
-	}
-	if a := h.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["b.example"]},"reason":"x"}`); a.Code != http.StatusNotFound {
-		t.Errorf("tenant rotating another tenant's domain = %d %s, want 404", a.Code, a.Body)
-	}
 	cursor := ""
 	mixed := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.example","b.example"]},"reason":"plain"}`))
-	if a := h.DoAs("tenant:acme", "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
-		t.Errorf("GET of a rotation across tenants = %d %s, want 404", a.Code, a.Body)
-	}
-	if list := servertest.Decode[domains.BulkRotationList](h, h.DoAs("tenant:acme", "GET", "/v1/rotations", "")); len(list.Items) != 1 {
-		t.Errorf("tenant's rotations = %+v, want 1", list)
-	}
 	for page, want := range []string{mixed.ID, other.ID, own.ID} {
 		list := servertest.Decode[domains.BulkRotationList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations?limit=1&cursor="+cursor, ""))
 		if len(list.Items) != 1 || list.Items[0].ID != want || (list.Next == "") != (page == 2) {

@@ -42,7 +42,7 @@ func (h *senderHandler) Register(routes *request.Routes) {
 		Description: "Call this before each message. Any node responds from memory, even without a quorum. Reuse the response for 20 " +
 			"seconds, less its `Age`. If no node responds, keep using it for a day, and defer the message if you have none. A tenant's " +
 			"own token never gets `fallback`.",
-	}, request.AccessRead|request.AccessTenantOrApp, h.getSender)
+	}, request.AccessRead|request.AccessApp, h.getSender)
 }
 
 type senderInput struct {
@@ -63,17 +63,16 @@ func (h *senderHandler) getSender(ctx context.Context, in *senderInput) (*sender
 	if err != nil {
 		return nil, err
 	}
-	caller := request.FromContext(ctx).Caller
 	st, age := h.stateAndAge(ctx)
 	tenant, ok := st.Accounts().Tenant(in.Tenant)
-	if !ok || !caller.CanAccessTenant(in.Tenant) {
+	if !ok {
 		return nil, request.NotFound("tenant", "tenant %q not found", request.TruncateInput(in.Tenant))
 	}
-	if _, ok := st.PlatformConfig().Pool(in.Pool); in.Pool != "" && !ok && caller.Tenant == "" {
+	if _, ok := st.PlatformConfig().Pool(in.Pool); in.Pool != "" && !ok {
 		return nil, request.NotFound("pool", "pool %q not found", request.TruncateInput(in.Pool))
 	}
 
-	s := decideSending(st, caller, state.SendQuery{Tenant: tenant.ID, From: from, Pool: in.Pool}, h.now())
+	s := decideSending(st, state.SendQuery{Tenant: tenant.ID, From: from, Pool: in.Pool}, h.now())
 	out := &senderOutput{CacheControl: senderCacheControl, Age: int64(age.Seconds()), Body: api.Sender{Sending: s.view()}}
 	address := localPart + "@" + from.Host()
 	switch s.Action {

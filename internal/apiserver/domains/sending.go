@@ -18,9 +18,8 @@ type sendDecision struct {
 	now   time.Time
 }
 
-// decideSending answers q for caller. It sets q.AllowFallback.
-func decideSending(st state.State, caller request.Identity, q state.SendQuery, now time.Time) sendDecision {
-	q.AllowFallback = caller.ActsFor.AnyTenant
+// decideSending answers q.
+func decideSending(st state.State, q state.SendQuery, now time.Time) sendDecision {
 	return sendDecision{st.DecideSending(q, request.ClusterTime(st, now)), q, st, now}
 }
 

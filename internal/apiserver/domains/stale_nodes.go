@@ -45,7 +45,6 @@ func (f staleNodeFinder) describe(ctx context.Context) string {
 		return ""
 	}
 	slices.Sort(names)
-	req := request.FromContext(ctx)
-	return strings.Join(req.Caller.RedactNodes(slices.Compact(names)), " and ") +
-		" cannot receive changes, and may keep serving revoked keys until repaired or stopped" + req.Caller.RedactForTenant(". For the remedy, run: authd status")
+	return strings.Join(slices.Compact(names), " and ") +
+		" cannot receive changes, and may keep serving revoked keys until repaired or stopped. For the remedy, run: authd status"
 }

@@ -35,7 +35,7 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 				request.TruncateInput(in.ID), accounts.MaxRememberedRevokedTokens)
 		}
 	}
-	out := api.RevokeCompromisedTokenResult{DeletedRecords: []api.RRset{}, RemainingGrants: accessLeftAfterRevocation(t)}
+	out := api.RevokeCompromisedTokenResult{RemainingGrants: accessLeftAfterRevocation(t)}
 	var commands []state.Command
 	spec, hasGrants := st.CompromisedTokenRotation(t)
 	if hasGrants {
@@ -78,38 +78,19 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 	return &compromisedTokenResponse{out}, h.AwaitPropagationIfRequested(ctx, in.WaitParam, index)
 }
 
-// addCompromisedTokenGrants adds to out the records that the rotation will remove, and the keys
-// that it cannot revoke.
+// addCompromisedTokenGrants adds to out the keys that the rotation cannot revoke.
 func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api.RevokeCompromisedTokenResult) {
 	r := &state.BulkRotation{RotationSpec: spec, StartedAt: st.Time()}
 	scanned := 0
 	pasted := 0
 	imported := 0
-	addDeleted := func(s api.RRset) {
-		if len(out.DeletedRecords) == maxReportedGrants {
-			out.Truncated = true
-			return
-		}
-		out.DeletedRecords = append(out.DeletedRecords, s)
-	}
 	for d := range st.DomainsInRotation(r, state.ID{}, &scanned) {
 		ring := d.Ring()
 		for _, g := range st.CompromisedGrants(spec.CompromisedToken, d, ring) {
-			var name string // of the customer's copy of the key
-			switch k := g.ExternalKey; {
-			case g.ExtraRecord != nil:
-				addDeleted(viewRemovedRecord(*g.ExtraRecord))
-			case k != nil && d.HasCustomerTXTCopy(*k):
-				name = externalRecordName(d, k.Selector)
-			case k != nil:
-				addDeleted(viewRemovedRecord(d.ExternalKeyRecord(*k)))
-			case ring.HasCustomerTXTCopy(*g.DKIMKey):
-				name = keyRecordName(d, g.DKIMKey)
-			}
-			if g.DKIMKey != nil && g.DKIMKey.Imported {
+			if g.DKIMKey.Imported {
 				imported++
 			}
-			if name == "" {
+			if !ring.HasCustomerTXTCopy(*g.DKIMKey) {
 				continue
 			}
 			pasted++
@@ -117,6 +98,7 @@ func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api
 				out.Truncated = true
 				continue
 			}
+			name := keyRecordName(d, g.DKIMKey)
 			out.RemainingGrants = append(out.RemainingGrants, api.RemainingSendAsGrant{
 				Domain: d.Name.Host(), RecordName: name, Responsible: "customer",
 				Remedy: fmt.Sprintf("The TXT record %s is a copy of a compromised key. Have the customer delete it and add the records listed by: authd show %s", name, d.ID),
@@ -140,7 +122,7 @@ func accessLeftAfterRevocation(t *accounts.AccessToken) []api.RemainingSendAsGra
 	switch {
 	case t.Scope == accounts.ScopeAdmin:
 		review = "An admin token can publish records and external keys, change pools, and add tokens, webhooks and nodes. Such changes are not reverted."
-	case t.Scope == accounts.ScopeApp, t.Scope.Tenant() != "":
+	case t.Scope == accounts.ScopeApp:
 		review = "The token could add and delete domains, change their pools and DMARC policies, and add webhooks and setup links. Such changes are not reverted."
 	case t.Scope == accounts.ScopeSupport:
 		review = "The token could add setup links, which remain valid."

@@ -16,16 +16,16 @@ func TestTenantIDKeepsItsCase(t *testing.T) {
 		lower := strings.ToLower(id)
 		d := h.AddDelegatedDomain(id, "send.customer.example")
 		h.AddDomain(id, "other.example", api.ModeCNAME)
-		token := h.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"tenant:`+id+`"}`)
+		token := h.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer","tenant":"`+id+`"}`)
 		h.TokensByScope["own"] = servertest.Decode[map[string]any](t, token)["secret"].(string)
-		for _, scope := range []string{"admin", "own"} {
+		for _, scope := range []string{"admin", "support"} {
 			for _, path := range []string{"tenants/" + id, "tenants?q=" + lower, "domains?tenant=" + id, "domains/" + d.ID, "audit"} {
 				if got := h.DoAs(scope, "GET", "/v1/"+path, ""); got.Code != http.StatusOK || !strings.Contains(got.Body.String(), `"`+id+`"`) {
 					t.Errorf("GET %s as %s = %d %s, want %s in it", path, scope, got.Code, got.Body, id)
 				}
 			}
 		}
-		h.GetSigningKeys("signer", "/v1/tenants/"+id+"/dkim/"+d.Domain)
+		h.GetSigningKeys("own", "/v1/tenants/"+id+"/dkim/"+d.Domain)
 		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+id, `{"name":"Renamed"}`)
 		if got := h.Do("GET", "/v1/tenants?q="+id, ""); !strings.Contains(got.Body.String(), id) {
 			t.Errorf("search for %s = %s, want the tenant", id, got.Body)

@@ -23,7 +23,7 @@ func (h *timelineHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "get-domain-timeline", Method: http.MethodGet, Path: "/v1/domains/{domain}/timeline", Tags: []string{"Keys"},
 		Summary: "Get the past and upcoming events of a domain and its keys",
-	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainTimeline }, error) {
+	}, request.AccessRead|request.AccessApp, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainTimeline }, error) {
 		req := request.FromContext(ctx)
 		st := req.State
 		d, err := req.FindDomain(in.Domain)
@@ -42,11 +42,7 @@ func (h *timelineHandler) Register(routes *request.Routes) {
 		defer release()
 		for e := range st.AuditLog().EventsOfDomain(d.ID.String()) {
 			out.HasFullHistory = out.HasFullHistory || e.Type == "domain.added"
-			if !req.Caller.CanAccessTenant(e.Tenant) {
-				// The domain belonged to another tenant at the time.
-				continue
-			}
-			change := request.ViewEvent(st, req.Caller, e)
+			change := api.Event(*e)
 			if req.Caller.Scope == accounts.ScopeRead || req.Caller.Scope == accounts.ScopeSupport {
 				change.ClientAddress = ""
 			}

@@ -1,7 +1,6 @@
 package domains_test
 
 import (
-	"net/http"
 	"slices"
 	"testing"
 
@@ -42,18 +41,5 @@ func TestTimelineHasKeysAndChanges(t *testing.T) {
 	}
 	if addresses == 0 || len(readerView.Changes) != len(timeline.Changes) {
 		t.Errorf("admin sees %d source addresses and scope read sees %d events, want some addresses and %d events", addresses, len(readerView.Changes), len(timeline.Changes))
-	}
-}
-
-// After a transfer, the new tenant must not see the domain's earlier events.
-func TestTimelineHidesPreviousTenantEvents(t *testing.T) {
-	h := newFixture(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
-	for scope, want := range map[string]bool{"admin": true, "tenant:globex": false} {
-		timeline := servertest.Decode[api.DomainTimeline](h, h.DoAs(scope, "GET", "/v1/domains/"+d.ID+"/timeline", ""))
-		if got := slices.ContainsFunc(timeline.Changes, func(e api.Event) bool { return e.Tenant == "acme" }); got != want || len(timeline.Changes) == 0 {
-			t.Errorf("%s sees events of acme = %t among %d events, want %t among at least 1", scope, got, len(timeline.Changes), want)
-		}
 	}
 }

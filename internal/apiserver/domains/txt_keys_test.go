@@ -171,9 +171,6 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 	if got := signingDomains("signer"); !slices.Equal(got, []string{"send.customer.example", "platform.example"}) {
 		t.Errorf("signing domains = %s, want send.customer.example and platform.example", got)
 	}
-	if got := signingDomains("tenant:acme"); !slices.Equal(got, []string{"send.customer.example"}) {
-		t.Errorf("signing domains for a tenant's token = %s, want only send.customer.example", got)
-	}
 	// Mail servers for the whole pool cosign as the platform, but those of a single tenant do not.
 	platform := h.DomainByName("platform.example")
 	digest := sha256.Sum256([]byte("a message"))

@@ -30,10 +30,10 @@ func (h *auditHandler) Register(routes *request.Routes) {
 		Summary: "List audit log events, oldest first",
 		Description: "Each change is recorded as an event: `type` identifies the change, and `data` holds the resulting values. Each event carries " +
 			"a SHA-256 hash of the previous event and itself, which `authd audit verify` checks. The cluster retains the last 100,000 " +
-			"events, and every node also writes all events to files. A tenant's token sees only events about that tenant's resources. " +
+			"events, and every node also writes all events to files. " +
 			"To follow the log, poll with `after` and `after_hash` set to the `newest_seq` and `head_hash` of the last page. Returns 410 " +
 			"if events following `after` are no longer retained, or if a restore has replaced that event.",
-	}, request.AccessOwnTenant|request.AccessSupport, h.listAudit)
+	}, request.AccessSupport, h.listAudit)
 	h.documentEventSchemas(routes)
 }
 
@@ -129,7 +129,6 @@ func (h *auditHandler) stateWithEvent(ctx context.Context, seq int64, hash strin
 }
 
 func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ Body api.AuditPage }, error) {
-	req := request.FromContext(ctx)
 	st, err := h.stateWithEvent(ctx, in.After, in.AfterHash)
 	if err != nil {
 		return nil, err
@@ -164,7 +163,7 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 			before = min(before, uint64(in.Before))
 		}
 		scanned := 0
-		for e := range st.AuditLog().EventsBefore(before, req.Caller.Tenant) {
+		for e := range st.AuditLog().EventsBefore(before) {
 			if e.Seq <= rangeStart {
 				break
 			}
@@ -174,12 +173,12 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 			}
 			before, scanned = e.Seq, scanned+1
 			if in.matches(e) {
-				out.Items = append(out.Items, request.ViewEvent(st, req.Caller, e))
+				out.Items = append(out.Items, api.Event(*e))
 			}
 		}
 		return &struct{ Body api.AuditPage }{out}, nil
 	}
-	isFiltered := req.Caller.Tenant != "" || in.Type != "" || in.Actor != "" || in.Domain != "" || in.ManualOnly
+	isFiltered := in.Type != "" || in.Actor != "" || in.Domain != "" || in.ManualOnly
 	scanned := 0
 	for e := range st.AuditLog().EventsAfter(max(after, rangeStart)) {
 		if e.Seq > rangeEnd {
@@ -190,8 +189,8 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 			break
 		}
 		after, scanned = e.Seq, scanned+1
-		if req.Caller.CanAccessTenant(e.Tenant) && in.matches(e) {
-			out.Items = append(out.Items, request.ViewEvent(st, req.Caller, e))
+		if in.matches(e) {
+			out.Items = append(out.Items, api.Event(*e))
 		}
 	}
 	return &struct{ Body api.AuditPage }{out}, nil

@@ -63,29 +63,6 @@ func TestAuditPagesFormHashChain(t *testing.T) {
 	}
 }
 
-func TestTenantAuditLogHidesOtherTenantsAndSources(t *testing.T) {
-	env := newTestEnv(t)
-	env.AddDelegatedDomain("acme", "send.customer.example")
-	env.AddDelegatedDomain("globex", "send.customer2.example")
-	d := servertest.Decode[api.Domain](env, env.MustDo(200, "GET", "/v1/domains/send.customer.example", ""))
-	if resp := env.DoAs("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"labels":{"a":"b"}}`); resp.Code != 200 {
-		t.Fatalf("PATCH domain as its tenant = %d %s, want 200", resp.Code, resp.Body)
-	}
-	page := servertest.Decode[api.AuditPage](env, env.DoAs("tenant:acme", "GET", "/v1/audit?limit=1000", ""))
-	numWithSource := 0
-	for _, e := range page.Items {
-		if e.Tenant != "acme" {
-			t.Errorf("tenant acme got event %+v, want only its own events", e)
-		}
-		if e.ClientAddress != "" {
-			numWithSource++
-		}
-	}
-	if len(page.Items) < 4 || numWithSource != 1 {
-		t.Errorf("got %d events, %d of them with a source address; want at least 4, and 1 with a source address", len(page.Items), numWithSource)
-	}
-}
-
 // overflowAuditLog makes more changes than the audit log retains.
 func (env *testEnv) overflowAuditLog() {
 	env.Helper()
@@ -113,14 +90,14 @@ func TestTrimmedEventsReturnGone(t *testing.T) {
 	}
 }
 
-// A tenant with few events must not make one request scan the whole log.
-func TestAuditScanIsLimitedForTenants(t *testing.T) {
+// A filter that matches few events must not make one request scan the whole log.
+func TestFilteredAuditScanIsLimited(t *testing.T) {
 	env := newTestEnv(t)
 	commands := slices.Repeat([]state.Command{state.RecordClusterEvent{EventType: "cluster.restored"}}, request.MaxScanPerPage)
 	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, commands...); err != nil {
 		t.Fatal(err)
 	}
-	page := servertest.Decode[api.AuditPage](env, env.DoAs("tenant:acme", "GET", "/v1/audit", ""))
+	page := servertest.Decode[api.AuditPage](env, env.DoAs("support", "GET", "/v1/audit?actor=nobody", ""))
 	if page.NextCursor == nil || *page.NextCursor != request.MaxScanPerPage {
 		t.Errorf("next = %s with %d events in the log, want %d", servertest.MustJSON(t, page.NextCursor), page.NewestSeq, request.MaxScanPerPage)
 	}
@@ -160,15 +137,15 @@ func TestAuditRevealsRestoreToFollower(t *testing.T) {
 	env := newTestEnv(t)
 	backup := env.State()
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
-	page := servertest.Decode[api.AuditPage](env, env.DoAs("tenant:acme", "GET", "/v1/audit", ""))
+	page := servertest.Decode[api.AuditPage](env, env.DoAs("support", "GET", "/v1/audit", ""))
 	poll := fmt.Sprintf("/v1/audit?after=%d&after_hash=%s", page.NewestSeq, page.HeadHash)
-	if resp := env.DoAs("tenant:acme", "GET", poll, ""); resp.Code != http.StatusOK {
+	if resp := env.DoAs("support", "GET", poll, ""); resp.Code != http.StatusOK {
 		t.Errorf("poll before the restore = %d %s, want 200", resp.Code, resp.Body)
 	}
 	env.CurrentState = backup
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"three"}`)
-	if resp := env.DoAs("tenant:acme", "GET", poll, ""); resp.Code != http.StatusGone || resp.Problem.Field != "after_hash" {
+	if resp := env.DoAs("support", "GET", poll, ""); resp.Code != http.StatusGone || resp.Problem.Field != "after_hash" {
 		t.Errorf("poll after the restore = %d %s, want 410 for after_hash", resp.Code, resp.Body)
 	}
 }

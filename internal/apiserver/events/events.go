@@ -22,7 +22,6 @@ type API struct {
 	ScanLimiter *request.ScanLimiter
 	Replica     Replica
 	Webhooks    *Webhooks
-	RateLimiter *request.RateLimiter
 	Now         func() time.Time
 
 	// RecentDeliveryAttempts returns the latest delivery attempts for a webhook. See
@@ -40,5 +39,5 @@ type Replica interface {
 // Register adds the operations for events and webhooks to routes.
 func (h *API) Register(routes *request.Routes) {
 	(&auditHandler{h.ScanLimiter, h.Replica}).Register(routes)
-	(&webhookHandler{h.Writer, h.Webhooks, h.RecentDeliveryAttempts, h.RateLimiter, h.Now}).Register(routes)
+	(&webhookHandler{h.Writer, h.Webhooks, h.RecentDeliveryAttempts, h.Now}).Register(routes)
 }

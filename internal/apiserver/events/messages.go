@@ -5,14 +5,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
-	"authd/internal/apiserver/request"
 	"authd/internal/leader"
 	"authd/internal/webhook"
 )
@@ -35,49 +33,6 @@ type Webhooks struct {
 	// SetupLink returns the domain's setup link as if it had been created at the given time, or ""
 	// if there is none.
 	SetupLink func(st state.State, d *state.Domain, createdAt time.Time) string
-
-	mu sync.Mutex
-	// nextUnprovenSendAt is the earliest time for the next message of a tenant without a verified
-	// domain. It is guarded by mu.
-	nextUnprovenSendAt time.Time
-}
-
-// Tenants do not prove that they own a webhook's receiver, because most receivers are third-party
-// services that could not answer a challenge. Instead, the traffic that can be directed at a victim
-// is limited. Accounts are free, so all tenants without a verified domain share one message per
-// unprovenTenantSendInterval on each node. A message that would wait longer than
-// unprovenTenantQueueTimeout is retried after unprovenTenantRetryDelay. Other tenants have paid for
-// a domain, and are limited only by their rate of changes.
-const (
-	unprovenTenantSendInterval = 100 * time.Millisecond
-	unprovenTenantQueueTimeout = 10 * time.Second
-	unprovenTenantRetryDelay   = time.Minute
-)
-
-// waitToSend blocks until a message may be sent to hook. It returns false if the wait would be too
-// long or ctx is done.
-func (w *Webhooks) waitToSend(ctx context.Context, st state.State, hook *accounts.Webhook) bool {
-	if tenant, ok := st.Accounts().Tenant(hook.Tenant); hook.Tenant == "" || ok && tenant.IsProven() {
-		return true
-	}
-	w.mu.Lock()
-	now := time.Now()
-	sendAt := w.nextUnprovenSendAt
-	if sendAt.Before(now) {
-		sendAt = now
-	}
-	if sendAt.Sub(now) > unprovenTenantQueueTimeout {
-		w.mu.Unlock()
-		return false
-	}
-	w.nextUnprovenSendAt = sendAt.Add(unprovenTenantSendInterval)
-	w.mu.Unlock()
-	select {
-	case <-time.After(sendAt.Sub(now)):
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // deriveSecret returns the signing secret of hook for the given generation. Secrets are never
@@ -92,25 +47,21 @@ func (w *Webhooks) Deliver(ctx context.Context, d leader.WebhookDelivery) leader
 	if d.Event == nil {
 		m.Data.MissedEvents = &api.MissedEvents{FirstSeq: d.FirstMissingSeq, LastSeq: d.LastMissingSeq, CausedByRestore: d.FirstMissingSeq == 0}
 	} else {
-		m = w.buildMessage(d.State, &d.Webhook, d.Event)
-		if m.Data.Domain != nil {
-			// The receiver is allowed to see the domain.
-			m.Data.SetupURL = w.setupLinkForEvent(d.State, d.Event)
-		}
+		m = w.buildMessage(d.State, d.Event)
+		m.Data.SetupURL = w.setupLinkForEvent(d.State, d.Event)
 	}
-	return leader.WebhookDeliveryResult(w.post(ctx, d.State, &d.Webhook, d.ID, m))
+	return leader.WebhookDeliveryResult(w.post(ctx, &d.Webhook, d.ID, m))
 }
 
-// buildMessage returns the message for e. It includes the current state of the event's domain if
-// the owner of hook may see it.
-func (w *Webhooks) buildMessage(st state.State, hook *accounts.Webhook, e *audit.Event) api.WebhookMessage {
-	event := request.ViewEvent(st, request.Identity{Tenant: hook.Tenant}, e)
+// buildMessage returns the message for e. It includes the current state of the event's domain.
+func (w *Webhooks) buildMessage(st state.State, e *audit.Event) api.WebhookMessage {
+	event := api.Event(*e)
 	out := api.WebhookMessage{Type: e.Type, Timestamp: e.Time, Data: api.WebhookData{Event: &event}}
 	id, err := state.ParseID(e.DomainID)
 	if err != nil {
 		return out // the event is not about a domain
 	}
-	if d, ok := st.Domain(id); ok && (hook.Tenant == "" || d.Tenant == hook.Tenant) {
+	if d, ok := st.Domain(id); ok {
 		view := w.ViewDomain(st, d)
 		out.Data.Domain = &view
 	}
@@ -131,10 +82,7 @@ func (w *Webhooks) setupLinkForEvent(st state.State, e *audit.Event) string {
 
 // post signs m with the secret of hook and sends it. For a day after a secret rotation, it also
 // signs with the previous secret.
-func (w *Webhooks) post(ctx context.Context, st state.State, hook *accounts.Webhook, id string, m api.WebhookMessage) webhook.Result {
-	if !w.waitToSend(ctx, st, hook) {
-		return webhook.Result{Failure: "not sent: too many deliveries are in progress for tenants without a verified domain", RetryAfter: unprovenTenantRetryDelay, Throttled: true}
-	}
+func (w *Webhooks) post(ctx context.Context, hook *accounts.Webhook, id string, m api.WebhookMessage) webhook.Result {
 	body, err := json.Marshal(m)
 	if err == nil && len(body) > maxWebhookMessageSize {
 		m.Data.Domain = nil

@@ -1,7 +1,6 @@
 package events
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -39,40 +38,7 @@ type webhookHandler struct {
 	*request.Writer
 	webhooks       *Webhooks
 	recentAttempts func(ctx context.Context, webhookID string) ([]leader.WebhookAttempt, bool)
-	rateLimiter    *request.RateLimiter
 	now            func() time.Time
-}
-
-// Tenants do not prove that they own a webhook's receiver, so replayed events are charged to the
-// tenant that requests them. Otherwise, free accounts could make the nodes flood a third party's
-// web server. A tenant may replay replayedEventsPerChange events for each change that its rate
-// limit allows. The first replay is always accepted, whatever its size.
-const (
-	replayedEventsPerChange = 5
-	replayLimitKeyPrefix    = "events of "
-)
-
-// chargeForReplay charges the caller's tenant for the events in (after, last] that w would receive
-// again. It returns a 429 error for field if the tenant has exceeded its limit.
-func (h *webhookHandler) chargeForReplay(req *request.Request, w *accounts.Webhook, field string, after, last uint64) error {
-	tenant, ok := req.State.Accounts().Tenant(req.Caller.Tenant)
-	if !ok {
-		return nil
-	}
-	n := 0
-	for range req.State.AuditLog().EventsMatching(w.Tenant, w.SubscribesToType, after, last) {
-		n++
-	}
-	if n == 0 {
-		return nil
-	}
-	wait := h.rateLimiter.SpendTenant(replayLimitKeyPrefix, replayedEventsPerChange, tenant, float64(n), false, h.now())
-	if wait == 0 {
-		return nil
-	}
-	h.OnReject("tenant_changes")
-	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, field,
-		"tenant %q has reached its limit of replayed events, so nothing was replayed; retry in %s, or omit %s to skip the replay", tenant.ID, wait, field).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
 func (h *webhookHandler) Register(routes *request.Routes) {
@@ -83,25 +49,25 @@ func (h *webhookHandler) Register(routes *request.Routes) {
 	}
 	customerOp := opWithTag(request.TagCustomers)
 	webhookOp := opWithTag("Webhooks")
-	request.Register(routes, customerOp("GET", "", "list-webhooks", "List webhooks", ""), request.AccessTenantOrApp, h.listWebhooks)
+	request.Register(routes, customerOp("GET", "", "list-webhooks", "List webhooks", ""), request.AccessApp, h.listWebhooks)
 	addOp := customerOp("POST", "", "add-webhook", "Add a webhook",
 		"The leader posts each event to the URL as JSON, signed according to Standard Webhooks 1.0.0. Events of one domain are "+
 			"delivered in order. Any status other than 2xx, including a redirect, is a failure. Failed deliveries are retried for five "+
 			"days, but status 410 disables the webhook immediately. An event may be delivered more than once, with the same `webhook-id`. "+
-			"A tenant's token creates webhooks for that tenant's events, and an `app` token for events about customers.")
+			"An `app` token creates webhooks only for events about customers.")
 	addOp.DefaultStatus = http.StatusCreated
-	request.Register(routes, addOp, request.AccessTenantOrApp, h.addWebhook)
-	request.Register(routes, webhookOp("GET", "/{id}", "get-webhook", "Get a webhook and its recent delivery attempts", ""), request.AccessTenantOrApp, h.showWebhook)
-	request.Register(routes, customerOp("DELETE", "/{id}", "delete-webhook", "Delete a webhook", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
+	request.Register(routes, addOp, request.AccessApp, h.addWebhook)
+	request.Register(routes, webhookOp("GET", "/{id}", "get-webhook", "Get a webhook and its recent delivery attempts", ""), request.AccessApp, h.showWebhook)
+	request.Register(routes, customerOp("DELETE", "/{id}", "delete-webhook", "Delete a webhook", ""), request.AccessApp, func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
 		return nil, h.changeWebhook(ctx, in, func(*accounts.Webhook) state.Command { return accounts.RemoveWebhook{ID: in.ID} })
 	})
 	request.Register(routes, webhookOp("POST", "/{id}/secret", "rotate-webhook-secret", "Rotate a webhook's signing secret",
-		"For one day, each message is signed with both the new and the previous secret."), request.AccessTenantOrApp, h.rotateWebhookSecret)
+		"For one day, each message is signed with both the new and the previous secret."), request.AccessApp, h.rotateWebhookSecret)
 	request.Register(routes, customerOp("POST", "/{id}/test", "test-webhook", "Send a test event to a webhook",
-		"The node that handles the request sends a `webhook.test` event and returns the receiver's response. The status is 200 even if the delivery fails."), request.AccessTenantOrApp, h.testWebhook)
+		"The node that handles the request sends a `webhook.test` event and returns the receiver's response. The status is 200 even if the delivery fails."), request.AccessApp, h.testWebhook)
 	request.Register(routes, webhookOp("POST", "/{id}/replay", "replay-webhook", "Replay events or resume delivery",
 		"Delivery restarts after the event given in `after`, or at the webhook's current position if `after` is omitted. In both "+
-			"cases, any retry delay ends and a disabled webhook is enabled."), request.AccessTenantOrApp, h.replayWebhook)
+			"cases, any retry delay ends and a disabled webhook is enabled."), request.AccessApp, h.replayWebhook)
 	h.documentWebhookMessages(routes)
 }
 
@@ -125,7 +91,7 @@ func (h *webhookHandler) documentWebhookMessages(routes *request.Routes) {
 
 func viewWebhook(w *accounts.Webhook) api.Webhook {
 	out := api.Webhook{
-		ID: w.ID, URL: w.URL, Tenant: w.Tenant, EventTypes: append([]string{}, w.Types...), Note: w.Note, State: w.State(), DeliveredThroughSeq: w.LastDeliveredSeq,
+		ID: w.ID, URL: w.URL, EventTypes: append([]string{}, w.Types...), Note: w.Note, State: w.State(), DeliveredThroughSeq: w.LastDeliveredSeq,
 		FailingSince: request.UnixTimeOrNil(w.FailingSince), DisabledReason: w.DisabledReason, DisabledAt: request.UnixTimeOrNil(w.DisabledAt), CreatedAt: request.UnixTime(w.CreatedAt), SecretRotatedAt: request.UnixTimeOrNil(w.SecretRotatedAt),
 	}
 	return out
@@ -144,7 +110,7 @@ func onlyCustomerEvents(types []string) bool {
 }
 
 func canAccessWebhook(caller request.Identity, w *accounts.Webhook) bool {
-	return caller.CanAccessTenant(w.Tenant) && (caller.Scope != accounts.ScopeApp || onlyCustomerEvents(w.Types))
+	return caller.Scope != accounts.ScopeApp || onlyCustomerEvents(w.Types)
 }
 
 // findWebhook returns the webhook with the given ID, or a 404 error if it does not exist or the
@@ -217,11 +183,7 @@ func (h *webhookHandler) addWebhook(ctx context.Context, in *struct {
 }
 
 func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook) (w accounts.Webhook, err error) {
-	w = accounts.Webhook{URL: in.URL, Tenant: in.Tenant, Types: in.EventTypes, Note: in.Note}
-	w.Tenant = cmp.Or(w.Tenant, req.Caller.Tenant)
-	if !req.Caller.CanAccessTenant(w.Tenant) {
-		return w, request.TenantNotFound(w.Tenant)
-	}
+	w = accounts.Webhook{URL: in.URL, Types: in.EventTypes, Note: in.Note}
 	if err := h.webhooks.Sender.CheckURL(in.URL); err != nil {
 		return w, request.InvalidField("url", "%q: %s", request.TruncateInput(in.URL), err)
 	}
@@ -246,9 +208,6 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 	}
 	if trimmed, _ := req.State.AuditLog().LastEvicted(); w.LastDeliveredSeq < trimmed {
 		return w, eventsTrimmedError("start_after_seq", w.LastDeliveredSeq, trimmed)
-	}
-	if err := h.chargeForReplay(req, &w, "start_after_seq", w.LastDeliveredSeq, head); err != nil {
-		return w, err
 	}
 	w.ID = req.NewObjectID()
 	return w, nil
@@ -300,13 +259,6 @@ func (h *webhookHandler) replayWebhook(ctx context.Context, in *struct {
 		if trimmed, _ := request.FromContext(ctx).State.AuditLog().LastEvicted(); after < trimmed {
 			return nil, eventsTrimmedError("after", after, trimmed)
 		}
-		w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
-		if err == nil {
-			err = h.chargeForReplay(request.FromContext(ctx), &w, "after", after, w.LastDeliveredSeq)
-		}
-		if err != nil {
-			return nil, err
-		}
 		c.ResumeAfterSeq = &after
 	}
 	if err := h.changeWebhook(ctx, &in.WebhookWriteParams, func(*accounts.Webhook) state.Command { return c }); err != nil {
@@ -324,7 +276,7 @@ func (h *webhookHandler) testWebhook(ctx context.Context, in *WebhookPath) (*str
 	}
 	now := h.now().UTC()
 	id := fmt.Sprintf("%s_test_%d", w.ID, now.UnixNano())
-	result := h.webhooks.post(ctx, req.State, &w, id, api.WebhookMessage{Type: api.WebhookTest, Timestamp: now.Truncate(time.Second)})
+	result := h.webhooks.post(ctx, &w, id, api.WebhookMessage{Type: api.WebhookTest, Timestamp: now.Truncate(time.Second)})
 	return &struct{ Body api.WebhookAttempt }{viewAttempt(&leader.WebhookAttempt{FinishedAt: h.now().Unix(), DeliveryID: id, EventType: api.WebhookTest, Result: leader.WebhookDeliveryResult(result)})}, nil
 }
 

@@ -1,19 +1,16 @@
 package events_test
 
 import (
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	standard "github.com/standard-webhooks/standard-webhooks/libraries/go"
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/events"
 	"authd/internal/apiserver/servertest"
@@ -131,7 +128,6 @@ func TestInvalidWebhooksAreRejected(t *testing.T) {
 		"IPv4-mapped address": {`{"url":"https://[::ffff:127.0.0.1]/"}`, 422, "url", "public address"},
 		"nonstandard port":    {`{"url":"https://hooks.example:22/"}`, 422, "url", "port 443"},
 		"unknown event type":  {`{"url":"https://hooks.example/","event_types":["domain.*","domain.sold"]}`, 422, "event_types[1]", "domain.sold"},
-		"unknown tenant":      {`{"url":"https://hooks.example/","tenant":"nobody"}`, 404, "tenant", "nobody"},
 		"future event":        {`{"url":"https://hooks.example/","start_after_seq":99999}`, 422, "start_after_seq", "99999"},
 	} {
 		resp := env.Do("POST", "/v1/webhooks", c.body)
@@ -147,59 +143,30 @@ func TestInvalidWebhooksAreRejected(t *testing.T) {
 	}
 }
 
-func TestTenantManagesOnlyOwnWebhooks(t *testing.T) {
+func TestAppManagesOnlyCustomerWebhooks(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/all"}`)
-	if resp := env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://hooks.example/","tenant":"globex"}`); resp.Code != http.StatusNotFound {
-		t.Errorf("add webhook for another tenant = %d %s, want 404", resp.Code, resp.Body)
-	}
-	resp := env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://hooks.example/"}`)
+	resp := env.DoAs("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/"}`)
 	own := servertest.Decode[api.CreatedWebhook](env, resp).Webhook
-	if resp.Code != http.StatusCreated || own.Tenant != "acme" {
-		t.Fatalf("add own webhook = %d %s, want 201 with tenant acme", resp.Code, resp.Body)
+	if resp.Code != http.StatusCreated {
+		t.Fatalf("add own webhook = %d %s, want 201", resp.Code, resp.Body)
 	}
-	if list := servertest.Decode[api.WebhookList](env, env.DoAs("tenant:acme", "GET", "/v1/webhooks", "")); len(list.Items) != 1 || list.Items[0].ID != own.ID {
-		t.Errorf("tenant's list = %+v, want only its own webhook", list)
+	if list := servertest.Decode[api.WebhookList](env, env.DoAs("app", "GET", "/v1/webhooks", "")); len(list.Items) != 1 || list.Items[0].ID != own.ID {
+		t.Errorf("application's list = %+v, want only its own webhook", list)
 	}
 	if list := servertest.Decode[api.WebhookList](env, env.Do("GET", "/v1/webhooks?limit=1", "")); len(list.Items) != 1 || list.NextCursor == "" {
 		t.Errorf("admin's first page = %+v, want one webhook and a next cursor", list)
 	}
 	env.WebhookAttempts = []leader.WebhookAttempt{{FinishedAt: env.ClusterTime, DeliveryID: "x_1", EventSeq: 1, EventType: "domain.added", Result: leader.WebhookDeliveryResult{Status: 500, Body: "sorry"}}}
-	if list := servertest.Decode[api.Webhook](env, env.DoAs("tenant:acme", "GET", "/v1/webhooks/"+own.ID, "")).RecentAttempts; len(list) != 1 || list[0].ResponseBody != "sorry" || list[0].Accepted {
+	if list := servertest.Decode[api.Webhook](env, env.DoAs("app", "GET", "/v1/webhooks/"+own.ID, "")).RecentAttempts; len(list) != 1 || list[0].ResponseBody != "sorry" || list[0].Accepted {
 		t.Errorf("attempts = %+v, want one failed attempt with the receiver's reply", list)
 	}
-	if w := servertest.Decode[api.Webhook](env, env.DoAs("tenant:acme", "POST", "/v1/webhooks/"+own.ID+"/replay?after=3", "")); w.DeliveredThroughSeq != 3 {
+	if w := servertest.Decode[api.Webhook](env, env.DoAs("app", "POST", "/v1/webhooks/"+own.ID+"/replay?after=3", "")); w.DeliveredThroughSeq != 3 {
 		t.Errorf("webhook after replay = %+v, want After 3", w)
 	}
-	if resp := env.DoAs("tenant:acme", "DELETE", "/v1/webhooks/"+own.ID, ""); resp.Code != http.StatusNoContent || len(env.State().Accounts().Webhooks()) != 1 {
+	if resp := env.DoAs("app", "DELETE", "/v1/webhooks/"+own.ID, ""); resp.Code != http.StatusNoContent || len(env.State().Accounts().Webhooks()) != 1 {
 		t.Errorf("DELETE own webhook = %d %s, want 204 and one remaining webhook", resp.Code, resp.Body)
 	}
-}
-
-// Tenants do not prove that they own a receiver, and a request of a few bytes can send thousands of
-// events to it.
-func TestWebhookReplayIsRateLimited(t *testing.T) {
-	env := newTestEnv(t)
-	for i := range 8 * events.ReplayedEventsPerChange {
-		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), api.ModeCNAME)
-	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes_per_hour":2}`) // allows a burst of six changes
-	resp := env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/","start_after_seq":0}`)
-	if resp.Code != http.StatusCreated {
-		t.Fatalf("first replay = %d %s, want 201", resp.Code, resp.Body)
-	}
-	id := servertest.Decode[api.CreatedWebhook](env, resp).Webhook.ID
-	head, _ := env.State().AuditLog().Head()
-	env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/replay?after="+fmt.Sprint(head), "") // marks all events as delivered
-	resp = env.DoAs("tenant:acme", "POST", "/v1/webhooks/"+id+"/replay?after=0", "")
-	if resp.Code != http.StatusTooManyRequests || !strings.Contains(resp.Problem.Detail, "nothing was replayed") || resp.Header().Get("Retry-After") == "" {
-		t.Errorf("second replay = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
-	}
-	resp = env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/2","start_after_seq":0}`)
-	if resp.Problem.Field != "start_after_seq" || !strings.Contains(resp.Problem.Detail, "omit start_after_seq") {
-		t.Errorf("replay to a new webhook = %d %s, want an error that names start_after_seq", resp.Code, resp.Body)
-	}
-	env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/replay?after=0", "")
 }
 
 func TestActionableEventsIncludeSetupLink(t *testing.T) {
@@ -243,53 +210,6 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	if resp := env.DoAs("link", "GET", "/v1/setup", ""); resp.Problem.Code != api.CodeSetupLinkExpired {
 		t.Errorf("GET /v1/setup with the link of an old event = %d, want %s", resp.Code, api.CodeSetupLinkExpired)
 	}
-}
-
-// After a domain is transferred, the previous tenant's webhooks must not receive its current state.
-func TestWebhookMessageOmitsOtherTenantsData(t *testing.T) {
-	env := newTestEnv(t)
-	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	st := env.State()
-	seq, _ := st.AuditLog().Head()
-	e, _ := st.AuditLog().Event(seq)
-	own := &accounts.Webhook{Tenant: "acme"}
-	if got := env.Config.Webhooks.BuildMessage(st, own, e); got.Data.Domain == nil || got.Data.Event.ClientAddress != "" {
-		t.Errorf("message about the tenant's own domain = %+v, want the domain and no source address", got)
-	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
-	if got := env.Config.Webhooks.BuildMessage(env.State(), own, e); got.Data.Domain != nil {
-		t.Errorf("domain in the message after a transfer = %+v, want nil", got.Data.Domain)
-	}
-}
-
-// An attacker has hundreds of free accounts whose webhooks point at a victim's web server.
-func TestUnprovenTenantsShareWebhookRateLimit(t *testing.T) {
-	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"max_changes_per_hour":3600}`)
-	st := env.State()
-	synctest.Test(t, func(t *testing.T) {
-		const numMessages = 1000
-		w, start := &events.Webhooks{}, time.Now()
-		sent := make(chan bool, numMessages)
-		for range numMessages {
-			go func() { sent <- w.WaitToSend(t.Context(), st, &accounts.Webhook{Tenant: "acme"}) }()
-		}
-		synctest.Wait()
-		for _, tenant := range []string{"", "globex"} {
-			if !w.WaitToSend(t.Context(), st, &accounts.Webhook{Tenant: tenant}) || time.Since(start) != 0 {
-				t.Errorf("message of tenant %q was delayed or dropped, want it sent immediately", tenant)
-			}
-		}
-		numSent := 0
-		for range numMessages {
-			if <-sent {
-				numSent++
-			}
-		}
-		if elapsed := time.Since(start); numSent != int(events.UnprovenTenantQueueTimeout/events.UnprovenTenantSendInterval)+1 || elapsed != events.UnprovenTenantQueueTimeout {
-			t.Errorf("sent %d messages in %s, want %d in %s", numSent, elapsed, int(events.UnprovenTenantQueueTimeout/events.UnprovenTenantSendInterval)+1, events.UnprovenTenantQueueTimeout)
-		}
-	})
 }
 
 // The platform's application has its own webhooks. It receives no events about nodes and tokens,

@@ -229,8 +229,8 @@ func contextWithConn(ctx context.Context, c net.Conn) context.Context {
 
 // MarkAuthenticated records that r has a valid token, which protects its connection from eviction
 // by anonymous clients until done is called. The connection counts against the quota of bucket.
-// isTenant is false for the tokens of the platform's own programs.
-func MarkAuthenticated(r *http.Request, bucket string, isTenant bool) (done func()) {
+// isSetupLink is true if bucket belongs to a tenant's customers.
+func MarkAuthenticated(r *http.Request, bucket string, isSetupLink bool) (done func()) {
 	if release, ok := r.Context().Value(releaseSlotContextKey{}).(func()); ok {
 		release()
 	}
@@ -239,7 +239,7 @@ func MarkAuthenticated(r *http.Request, bucket string, isTenant bool) (done func
 		return func() {}
 	}
 	prefix := platformTokenBucketPrefix
-	if isTenant {
+	if isSetupLink {
 		prefix = tenantBucketPrefix
 	}
 	tc.quotaBucket.Store(prefix + bucket)

@@ -18,8 +18,8 @@ func TestClosedPoolRejectsOtherTenants(t *testing.T) {
 		return env.DoAs(scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer.example","mode":"cname","pool":%q}`, pool))
 	}
 	numIDs := env.NumGeneratedIDs
-	limitedResp := claim("tenant:acme", "dedicated")
-	missingResp := claim("tenant:acme", "nothing")
+	limitedResp := claim("app", "dedicated")
+	missingResp := claim("app", "nothing")
 	if limitedResp.Code != http.StatusUnprocessableEntity || limitedResp.Problem.Field != "pool" ||
 		strings.Replace(limitedResp.Problem.Detail, "dedicated", "nothing", 1) != missingResp.Problem.Detail {
 		t.Errorf("error for another tenant's pool = %+v, want the same as for a missing pool, %+v", limitedResp.Problem, missingResp.Problem)
@@ -31,11 +31,11 @@ func TestClosedPoolRejectsOtherTenants(t *testing.T) {
 		t.Error("an ID was generated for a domain that the pool rejects")
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"pool":"dedicated"}`)
-	if d := servertest.Decode[api.Domain](env, claim("tenant:acme", "")); d.Pool != "dedicated" {
+	if d := servertest.Decode[api.Domain](env, claim("app", "")); d.Pool != "dedicated" {
 		t.Errorf("Pool = %q, want the tenant's pool", d.Pool)
 	}
-	if resp := env.DoAs("tenant:acme", "GET", "/v1/pools", ""); resp.Code != http.StatusForbidden {
-		t.Errorf("GET /v1/pools with a tenant token = %d, want 403", resp.Code)
+	if resp := env.DoAs("app", "GET", "/v1/pools", ""); resp.Code != http.StatusForbidden {
+		t.Errorf("GET /v1/pools with an app token = %d, want 403", resp.Code)
 	}
 }
 

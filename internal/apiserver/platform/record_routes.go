@@ -26,10 +26,10 @@ type recordContainer struct {
 
 // A recordContainerPath is the part of a request path that names a recordContainer.
 type recordContainerPath interface {
-	findContainer(r *request.Request, st state.State) (recordContainer, error)
+	findContainer(st state.State) (recordContainer, error)
 }
 
-func (in ZonePath) findContainer(_ *request.Request, st state.State) (recordContainer, error) {
+func (in ZonePath) findContainer(st state.State) (recordContainer, error) {
 	p, err := findZone(st, in.Zone)
 	if err != nil {
 		return recordContainer{}, err
@@ -40,8 +40,8 @@ func (in ZonePath) findContainer(_ *request.Request, st state.State) (recordCont
 // A domainContainerPath is a recordContainerPath that names a domain.
 type domainContainerPath request.DomainPath
 
-func (in domainContainerPath) findContainer(r *request.Request, st state.State) (recordContainer, error) {
-	d, err := request.FindDomain(st, r.Caller, in.Domain)
+func (in domainContainerPath) findContainer(st state.State) (recordContainer, error) {
+	d, err := request.FindDomain(st, in.Domain)
 	if err != nil {
 		return recordContainer{}, err
 	}
@@ -106,7 +106,7 @@ func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string
 	tags := []string{"Domains"}
 	request.Register(routes, huma.Operation{
 		OperationID: "list-domain-records", Method: http.MethodGet, Path: path, Tags: tags, Summary: "List a domain's extra records",
-	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
+	}, request.AccessRead|request.AccessApp, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ListRecordsParams
 	}) (*recordsReply, error) {
@@ -115,8 +115,8 @@ func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string
 	request.Register(routes, huma.Operation{
 		OperationID: "update-domain-records", Method: http.MethodPatch, Path: path, Tags: tags, Metadata: request.UpsertMetadata(),
 		Summary:     "Add, update or delete extra records of a delegated domain",
-		Description: changeRecordsDescription + " Names that authd manages are reserved. NS records require the `admin` scope.",
-	}, request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+		Description: changeRecordsDescription + " Names that authd manages are reserved.",
+	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {

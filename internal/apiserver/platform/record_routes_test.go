@@ -120,8 +120,8 @@ func TestInvalidRecordChangesHaveNoEffect(t *testing.T) {
 	})
 }
 
-// NS records delegate part of the domain to a third party, so a tenant can neither set nor remove
-// them.
+// NS records delegate part of the domain to a third party, so the application can neither set nor
+// remove them.
 func TestOnlyAdminCanChangeNSRecords(t *testing.T) {
 	env := newTestEnv(t)
 	records := "/v1/domains/" + env.AddDelegatedDomain("acme", "send.customer.example").ID + "/records"
@@ -132,11 +132,11 @@ func TestOnlyAdminCanChangeNSRecords(t *testing.T) {
 			t.Errorf("PATCH %s %s as %s = %d, want %d: %s", rrset, body, scope, resp.Code, want, resp.Body)
 		}
 	}
-	checkStatus("tenant:acme", 403, "sub/NS", ns)
-	checkStatus("tenant:acme", 403, "sub/NS", `{"add":["ns.other.test."]}`)
+	checkStatus("app", 403, "sub/NS", ns)
+	checkStatus("app", 403, "sub/NS", `{"add":["ns.other.test."]}`)
 	checkStatus("admin", 200, "sub/NS", ns)
-	checkStatus("tenant:acme", 403, "sub/A", address)
-	checkStatus("tenant:acme", 403, "sub/NS", `{"remove":["ns.other.test."]}`)
-	checkStatus("tenant:acme", 403, "sub/NS", `{"values":[]}`)
+	checkStatus("app", 403, "sub/A", address)
+	checkStatus("app", 403, "sub/NS", `{"remove":["ns.other.test."]}`)
+	checkStatus("app", 403, "sub/NS", `{"values":[]}`)
 	checkStatus("admin", 200, "sub/A", address)
 }

@@ -28,7 +28,7 @@ func (h *recordHandler) Register(routes *request.Routes) {
 }
 
 func listRecords(ctx context.Context, path recordContainerPath, in ListRecordsParams) (*recordsReply, error) {
-	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
+	container, err := path.findContainer(request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +88,7 @@ func filterRRsets(sets []zone.RRset, keep func(zone.RRset) bool) (kept []zone.RR
 // changeRecords applies the items of a PATCH request atomically.
 func (h *recordHandler) changeRecords(ctx context.Context, path recordContainerPath, in ChangeRecordsParams) (*recordsReply, error) {
 	req := request.FromContext(ctx)
-	container, err := path.findContainer(req, req.State)
+	container, err := path.findContainer(req.State)
 	if err != nil {
 		return nil, err
 	}
@@ -103,7 +103,7 @@ func (h *recordHandler) changeRecords(ctx context.Context, path recordContainerP
 	if err != nil {
 		return nil, prefixFieldWithItemIndex(rejectedRRsetIndex(c.RRsets, err), err)
 	}
-	if container, err = path.findContainer(req, h.Replica.State()); err != nil {
+	if container, err = path.findContainer(h.Replica.State()); err != nil {
 		return nil, err
 	}
 	requested := map[rrsetKey]bool{}

@@ -19,7 +19,7 @@ import (
 // Inputs and outputs of the tenant operations.
 type (
 	tenantReply struct {
-		ETag string `header:"ETag" doc:"Version of the tenant's name, limits and suspension. Send it in If-Match."`
+		ETag string `header:"ETag" doc:"Version of the tenant's settings and suspension. Send it in If-Match."`
 		Body api.Tenant
 	}
 	tenantsPage struct{ Body api.TenantList }
@@ -42,7 +42,7 @@ func (h *tenantHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "list-tenants", Method: http.MethodGet, Path: "/v1/tenants", Tags: tags,
 		Summary: "List tenants, sorted by ID",
-	}, request.AccessRead|request.AccessTenantOrApp, h.listTenants)
+	}, request.AccessRead|request.AccessApp, h.listTenants)
 	request.Register(routes, huma.Operation{
 		OperationID: "add-tenant", Method: http.MethodPost, Path: "/v1/tenants", Tags: []string{"Platform"},
 		Summary: "Add a tenant", DefaultStatus: http.StatusCreated,
@@ -51,11 +51,11 @@ func (h *tenantHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "get-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}", Tags: tags,
 		Summary: "Get a tenant",
-	}, request.AccessRead|request.AccessTenantOrApp, h.showTenant)
+	}, request.AccessRead|request.AccessApp, h.showTenant)
 	request.Register(routes, huma.Operation{
 		OperationID: "update-tenant", Method: http.MethodPatch, Path: "/v1/tenants/{tenant}", Tags: tags,
 		Summary:     "Update or suspend a tenant",
-		Description: "Changes the tenant's name, its suspension, the limits on additions and changes by its own tokens, or how setup pages appear to its customers.",
+		Description: "Changes the tenant's name, its suspension, its pool, or how setup pages appear to its customers.",
 	}, request.AccessAdmin|request.AccessApp|request.SupportsPreconditions, h.patchTenant)
 }
 
@@ -76,12 +76,6 @@ func (h *tenantHandler) listTenants(ctx context.Context, in *struct {
 		return in.Query == "" || text != "" && (strings.Contains(strings.ToLower(t.ID), text) || strings.Contains(strings.ToLower(t.Name), text))
 	}
 	out := &tenantsPage{Body: api.TenantList{Items: []api.Tenant{}}}
-	if tenantID := req.Caller.Tenant; tenantID != "" {
-		if t, ok := req.State.Accounts().Tenant(tenantID); ok && matches(t) {
-			out.Body.Items = append(out.Body.Items, ViewTenant(t))
-		}
-		return out, nil
-	}
 	if in.Query != "" {
 		release, err := h.Acquire(ctx)
 		if err != nil {
@@ -117,7 +111,7 @@ func (h *tenantHandler) addTenant(ctx context.Context, in *struct {
 	if name == "" {
 		name = in.Body.ID
 	}
-	if _, err := h.Write(ctx, in.WaitParam, "", accounts.AddTenant{ID: in.Body.ID, Name: name, Pool: in.Body.Pool, MaxDomains: in.Body.MaxDomains, MaxMemoryBytes: in.Body.MaxMemoryBytes, MaxChanges: in.Body.MaxChangesPerHour}); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, "", accounts.AddTenant{ID: in.Body.ID, Name: name, Pool: in.Body.Pool}); err != nil {
 		return nil, err
 	}
 	t, err := h.currentTenant(in.Body.ID)
@@ -133,7 +127,7 @@ func (h *tenantHandler) addTenant(ctx context.Context, in *struct {
 func (h *tenantHandler) showTenant(ctx context.Context, in *TenantPath) (*tenantReply, error) {
 	req := request.FromContext(ctx)
 	t, ok := req.State.Accounts().Tenant(in.Tenant)
-	if !ok || !req.Caller.CanAccessTenant(in.Tenant) {
+	if !ok {
 		return nil, request.TenantNotFound(in.Tenant)
 	}
 	return &tenantReply{request.FormatETag(t.ETag()), ViewTenant(t)}, nil
@@ -148,7 +142,7 @@ func (h *tenantHandler) patchTenant(ctx context.Context, in *struct {
 	if suspended := in.Body.Suspended; suspended != nil && in.Body != (api.TenantPatch{Suspended: suspended}) {
 		return nil, request.InvalidField("suspended", "suspended cannot be combined with other changes; send it in a separate request")
 	}
-	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Pool: in.Body.Pool, Suspended: in.Body.Suspended, MaxDomains: in.Body.MaxDomains, MaxMemoryBytes: in.Body.MaxMemoryBytes, MaxChanges: in.Body.MaxChangesPerHour}
+	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Pool: in.Body.Pool, Suspended: in.Body.Suspended}
 	if in.Body.FrameAncestors != nil {
 		ancestors, err := parseFrameAncestors(*in.Body.FrameAncestors)
 		if err != nil {
@@ -190,7 +184,7 @@ func (h *tenantHandler) currentTenant(id string) (*tenantReply, error) {
 func ViewTenant(t *accounts.Tenant) api.Tenant {
 	return api.Tenant{
 		ID: t.ID, Name: t.Name, Pool: t.Pool, Suspended: t.Suspended, CreatedAt: request.UnixTime(t.CreatedAt),
-		DomainCount: t.DomainCount, MaxDomains: t.DomainLimit(), MemoryBytes: t.BytesOverDomainAllowance, MaxMemoryBytes: t.MemoryLimit(), MaxChangesPerHour: t.HourlyChangeLimit(),
+		DomainCount:    t.DomainCount,
 		FrameAncestors: strings.Fields(t.FrameAncestors), Language: t.Language,
 	}
 }

@@ -65,28 +65,23 @@ const scanQueueTimeout = 8 * time.Second
 // Acquire waits until the request may scan all domains or events. The caller must call release
 // before it writes the response.
 //
-// A scan of a large cluster takes about 100 ms, even if it returns only one tenant's few domains,
-// so without a queue one tenant could occupy all processors. The platform's own programs have
-// priority, because mail servers use scans to follow key changes.
+// A scan of a large cluster takes about 100 ms, even if it returns only a few domains, so without a
+// queue one caller could occupy all processors.
 func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, scanQueueTimeout)
 	defer cancel()
-	if caller := FromContext(ctx).Caller; l.Queue.Acquire(waitCtx, caller.FairQueueFlow(), caller.Tenant == "") != nil {
+	if l.Queue.Acquire(waitCtx, FromContext(ctx).Caller.FairQueueFlow(), true) != nil {
 		l.OnReject("concurrent_lists")
 		return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many list requests are in progress; retry when some have finished").WithHeader("Retry-After", "1")
 	}
 	return l.Queue.Release, nil
 }
 
-// FairQueueFlow returns the fair queuing flow of the caller. All tokens of a tenant share one flow,
-// and all its setup links share another. A tenant can create a link for each domain, and its
-// customers must not slow down its own programs.
+// FairQueueFlow returns the fair queuing flow of the caller. All setup links of a tenant share one
+// flow, because a tenant can get a link for each domain.
 func (i Identity) FairQueueFlow() fairqueue.Flow {
-	switch {
-	case i.SetupLink != nil:
-		return fairqueue.Flow{Bucket: customerBucketPrefix + i.QuotaBucket, Account: i.Tenant}
-	case i.Tenant != "":
-		return fairqueue.Flow{Bucket: i.QuotaBucket, Account: i.Tenant}
+	if i.SetupLink != nil {
+		return fairqueue.Flow{Bucket: customerBucketPrefix + i.QuotaBucket, Account: i.ActsFor.Tenant}
 	}
 	return fairqueue.Flow{Bucket: i.ID}
 }
@@ -96,22 +91,22 @@ const customerBucketPrefix = "customers of "
 // CapacityQuota returns the bucket that the caller's requests are charged to, and how many quarters
 // of a semaphore's capacity they must leave free for others.
 func (i Identity) CapacityQuota() (bucket string, reservedQuarters int64) {
-	flow := i.FairQueueFlow()
-	if i.Tenant == "" {
-		return flow.Bucket, 0
+	if i.SetupLink == nil {
+		return i.ID, 0
 	}
-	return TenantCapacityQuota(flow.Bucket, i.QuotaBucket, flow.Account)
+	bucket, reservedQuarters = TenantCapacityQuota(i.QuotaBucket, i.ActsFor.Tenant)
+	return customerBucketPrefix + bucket, reservedQuarters
 }
 
-// TenantCapacityQuota is like [Identity.CapacityQuota] for a tenant. Tenants leave half of the
-// capacity for the platform's own programs, such as mail servers. Tenants that never verified a
+// TenantCapacityQuota is like [Identity.CapacityQuota] for a tenant's customers. They leave half of
+// the capacity for the platform's own programs, such as mail servers. Tenants that never verified a
 // domain, whose tenantBucket is empty, may all be one attacker. They leave three quarters, and so
 // each can safely have its own bucket.
-func TenantCapacityQuota(flowBucket, tenantBucket, account string) (bucket string, reservedQuarters int64) {
+func TenantCapacityQuota(tenantBucket, tenant string) (bucket string, reservedQuarters int64) {
 	if tenantBucket == "" {
-		return flowBucket + account, 3 // flowBucket is empty, or the prefix for customers
+		return tenant, 3
 	}
-	return flowBucket, 2
+	return tenantBucket, 2
 }
 
 // TenantQuotaBucket returns the quota bucket of a tenant, or "" if the tenant does not exist. See

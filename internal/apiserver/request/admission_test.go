@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"testing"
 
+	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 )
 
@@ -34,7 +35,7 @@ func TestTenantsLeaveCapacityForPlatform(t *testing.T) {
 	for i := range 2 * maxRequestsInFlight {
 		var err error
 		for err == nil {
-			_, err = a.tryAcquire(Identity{ID: "x", Tenant: fmt.Sprint("free", i)}, 1000)
+			_, err = a.tryAcquire(Identity{ID: "x", ActsFor: state.TenantDomainFilter(fmt.Sprint("free", i)), SetupLink: &SetupLink{}}, 1000)
 		}
 	}
 	for i := range maxRequestsInFlight / 8 {
@@ -48,7 +49,7 @@ func TestTenantsLeaveCapacityForPlatform(t *testing.T) {
 func TestSetupLinksLeaveCapacityForPlatform(t *testing.T) {
 	a := newAdmission(1)
 	for i := range maxRequestsInFlight {
-		caller := Identity{ID: fmt.Sprint("setup-link:", i), Tenant: "acme", SetupLink: &SetupLink{}}
+		caller := Identity{ID: fmt.Sprint("setup-link:", i), ActsFor: state.TenantDomainFilter("acme"), SetupLink: &SetupLink{}}
 		a.tryAcquire(caller, 0)
 	}
 	if _, err := a.tryAcquire(Identity{ID: "signer"}, 0); err != nil {
@@ -56,13 +57,11 @@ func TestSetupLinksLeaveCapacityForPlatform(t *testing.T) {
 	}
 }
 
-// A tenant's customers must not use up the quota of its own programs.
-func TestSetupLinksAndTokensHaveSeparateQuotas(t *testing.T) {
-	for _, tenantBucket := range []string{"", "acme.example"} {
-		tokens, _ := Identity{Tenant: "acme", QuotaBucket: tenantBucket}.CapacityQuota()
-		links, _ := Identity{Tenant: "acme", QuotaBucket: tenantBucket, SetupLink: &SetupLink{}}.CapacityQuota()
-		if tokens == links {
-			t.Errorf("with tenant bucket %q, CapacityQuota() = %q for both tokens and setup links, want different buckets", tenantBucket, tokens)
+func TestUnknownScopeAllowsNothing(t *testing.T) {
+	const everyScope = ^(AccessPublic | AccessSetupLink)
+	for scope, want := range map[accounts.Scope]bool{"app": true, "app:acme": false, "": false} {
+		if got := everyScope.Allows(Identity{Scope: scope}); got != want {
+			t.Errorf("Allows(scope %q) = %t, want %t", scope, got, want)
 		}
 	}
 }

@@ -6,12 +6,11 @@ import (
 	"authd/keys"
 )
 
-// A token acts for the domains of one tenant, of some pools, or for everything. A route's [Access]
-// decides which tokens may send a request, and [Identity.ActsFor] decides which objects the request
-// may read and change. The zero Identity acts for nothing.
+// A route's [Access] decides which tokens may send a request. Signer tokens and setup links may act
+// for only some domains, so the routes that admit them must also check [Identity.ActsFor]. The zero
+// Identity acts for nothing.
 
-// CanAccessTenant reports whether i may read and change the objects of tenant. The empty tenant
-// stands for the platform.
+// CanAccessTenant reports whether i acts for tenant. The empty tenant stands for the platform.
 func (i Identity) CanAccessTenant(tenant string) bool { return i.ActsFor.AllowsTenant(tenant) }
 
 // CanUseKey reports whether i may read k, a key of d, or have a node sign with it. See

@@ -46,7 +46,7 @@ func parseConfirmThreshold(h http.Header) (*int, *Error) {
 // many domains as the caller's threshold. Otherwise it returns warnings about anything that the
 // change breaks. undo, if not nil, supplies the old values for the description.
 func (wr *Writer) requireConfirmation(req *Request, commands []state.Command, undo *api.UndoRequest) (warnings []string, _ *Error) {
-	if req.confirmThreshold == nil || req.Caller.Tenant != "" || req.isPartlyCommitted {
+	if req.confirmThreshold == nil || req.Caller.SetupLink != nil || req.isPartlyCommitted {
 		return nil, nil
 	}
 	st := wr.Replica.State()

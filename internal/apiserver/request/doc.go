@@ -10,8 +10,8 @@
 // # Path of a request
 //
 //   - [Authenticate] maps the token to an [Identity].
-//   - [Routes.Serve] checks the route's [Access], the [RateLimiter] and [AdmissionControl], reads
-//     the preconditions and the idempotency key, and calls the handler.
+//   - [Routes.Serve] checks the route's [Access] and [AdmissionControl], reads the preconditions
+//     and the idempotency key, and calls the handler.
 //   - The handler parses its input with functions such as [ParseHost], [FindDomain] and [Paginate].
 //   - [Writer.Write] requires confirmation if the change affects many domains, derives the request
 //     that undoes it, and proposes it to the cluster.

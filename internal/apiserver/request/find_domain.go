@@ -17,9 +17,9 @@ type DomainPath struct {
 	Domain string `path:"domain" maxLength:"1024" example:"send.customer.example" doc:"The domain's name, its ID, or the name that the customer entered when it was added. For example, customer.example also matches send.customer.example."`
 }
 
-// FindDomain calls [FindDomain] with the request's state and caller.
+// FindDomain calls [FindDomain] with the request's state.
 func (r *Request) FindDomain(text string) (*state.Domain, error) {
-	return FindDomain(r.State, r.Caller, text)
+	return FindDomain(r.State, text)
 }
 
 // maxListedAmbiguousDomains limits the candidates that are listed in the error for an ambiguous
@@ -27,14 +27,14 @@ func (r *Request) FindDomain(text string) (*state.Domain, error) {
 const maxListedAmbiguousDomains = 20
 
 // FindDomain finds a domain by its ID, by its name, or by the name that its customer typed when it
-// was added. It considers only domains that the caller may access.
+// was added. It searches the domains of all tenants.
 //
 // The closest match of each tenant is a candidate. If there are several, FindDomain returns an
 // error that asks for the ID. Otherwise an attacker could take a customer's place by claiming the
 // same name.
-func FindDomain(st state.State, caller Identity, text string) (*state.Domain, error) {
+func FindDomain(st state.State, text string) (*state.Domain, error) {
 	if id, err := state.ParseID(text); err == nil || !strings.Contains(text, ".") {
-		if d, ok := st.Domain(id); ok && caller.CanAccessTenant(d.Tenant) {
+		if d, ok := st.Domain(id); ok {
 			return d, nil
 		}
 		return nil, NotFound("domain", "domain with ID %q not found", TruncateInput(text))
@@ -47,7 +47,7 @@ func FindDomain(st state.State, caller Identity, text string) (*state.Domain, er
 	for _, name := range CandidateDomainNames(n) {
 		closer := found
 		for _, d := range st.DomainsNamed(name) {
-			if caller.CanAccessTenant(d.Tenant) && !slices.ContainsFunc(closer, func(c *state.Domain) bool { return c.Tenant == d.Tenant && c.State != state.DomainDeleting }) {
+			if !slices.ContainsFunc(closer, func(c *state.Domain) bool { return c.Tenant == d.Tenant && c.State != state.DomainDeleting }) {
 				found = append(found, d)
 			}
 		}

@@ -24,7 +24,6 @@ const (
 	AccessAdmin           Access = 0         // scope admin only
 	AccessRead            Access = 1 << iota // scopes read and support
 	AccessSupport                            // scope support
-	AccessOwnTenant                          // scope tenant:<id>; the handler checks ownership
 	AccessSigner                             // scope signer
 	AccessBackup                             // scope backup
 	AccessEdge                               // scope tls_proxy
@@ -34,10 +33,6 @@ const (
 	SupportsPreconditions                    // not a scope: the route honors If-Match and If-None-Match
 	AccessApp                                // scope app
 )
-
-// AccessTenantOrApp admits a tenant's own token, and the platform's application, which acts for all
-// tenants.
-const AccessTenantOrApp = AccessOwnTenant | AccessApp
 
 // Allows reports whether caller may use a route with access a.
 func (a Access) Allows(caller Identity) bool {
@@ -49,8 +44,6 @@ func (a Access) Allows(caller Identity) bool {
 		return a&AccessSetupLink != 0 && caller.SetupLink != nil
 	case caller.IsAdmin():
 		return true
-	case caller.Tenant != "":
-		return a&AccessOwnTenant != 0
 	case caller.Scope == accounts.ScopeApp:
 		return a&AccessApp != 0
 	case caller.Scope == accounts.ScopeRead:
@@ -87,13 +80,12 @@ const SetupLinkActorPrefix = "setup-link:"
 type Identity struct {
 	ID          string
 	Scope       accounts.Scope
-	Tenant      string             // set for scope tenant:<id>
 	ActsFor     state.DomainFilter // the domains that the caller may act for
 	ClientAddr  string             // client address
 	Signer      keyusage.Signer
 	Token       *accounts.AccessToken // nil for the local socket and for setup links
 	SetupLink   *SetupLink            // nil unless the caller holds a setup link
-	QuotaBucket string                // the tenant's quota bucket; see TenantQuotaBucket
+	QuotaBucket string                // for a setup link, its tenant's quota bucket; see TenantQuotaBucket
 }
 
 // IsAdmin reports whether the caller has the admin scope.
@@ -108,26 +100,6 @@ func (i Identity) SignsRemotely() bool { return i.Token != nil && i.Token.Remote
 func (i Identity) IsStaff() bool {
 	return i.IsAdmin() || i.Scope == accounts.ScopeRead || i.Scope == accounts.ScopeSupport
 }
-
-// RedactForTenant returns text, or "" if the caller is a tenant. Use it for errors that may contain
-// addresses in the platform's network.
-func (i Identity) RedactForTenant(text string) string {
-	if i.Tenant != "" {
-		return ""
-	}
-	return text
-}
-
-// RedactNodes returns the node names, or a generic description if the caller is a tenant.
-func (i Identity) RedactNodes(names []string) []string {
-	if i.Tenant != "" && len(names) > 0 {
-		return []string{"a node of the platform"}
-	}
-	return names
-}
-
-// TenantScopePrefix precedes the tenant ID in the scope of a tenant's own token.
-const TenantScopePrefix = "tenant:"
 
 // maxTokenLen exceeds the length of any token that authd issues. Longer input is not hashed.
 const maxTokenLen = 256
@@ -165,11 +137,7 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 		return Identity{}, Unauthorized()
 	}
 	caller := Identity{ID: token.ID, Scope: token.Scope, ClientAddr: source, Token: token, ActsFor: state.TokenDomainFilter(token)}
-	if id, isTenant := strings.CutPrefix(string(token.Scope), TenantScopePrefix); isTenant {
-		caller.Tenant, caller.QuotaBucket = id, TenantQuotaBucket(st, id)
-	}
 	signer := keyusage.SignerFromAddr(token.ID, address)
-	signer.Tenant = caller.Tenant
 	var p *Error
 	caller.Signer, p = identifySigner(r, signer)
 	if p != nil {
@@ -257,7 +225,7 @@ func identifySigner(r *http.Request, byAddress keyusage.Signer) (keyusage.Signer
 		return byAddress, Errorf(http.StatusBadRequest, api.CodeMalformed, api.SignerHeader,
 			"the header is empty or repeated: send one signer name, such as mx-1, or omit the header")
 	}
-	return keyusage.Signer{TokenID: byAddress.TokenID, Name: name, Tenant: byAddress.Tenant}, CheckSignerName(api.SignerHeader, name)
+	return keyusage.Signer{TokenID: byAddress.TokenID, Name: name}, CheckSignerName(api.SignerHeader, name)
 }
 
 const maxSignerNameLen = 64
@@ -268,13 +236,4 @@ func CheckSignerName(field, name string) *Error {
 		return nil
 	}
 	return InvalidField(field, "invalid signer name %q: must be 1 to %d letters, digits, dots, hyphens or underscores", TruncateInput(name), maxSignerNameLen)
-}
-
-// ViewSigner converts s to its API form. For a tenant, it hides the identity of mail servers that
-// are not the tenant's own.
-func (i Identity) ViewSigner(s keyusage.Signer) api.Signer {
-	if i.Tenant != "" && s.Tenant != i.Tenant {
-		return api.Signer{Name: "a mail server of the platform"}
-	}
-	return api.Signer{Name: s.Name, TokenID: s.TokenID, Address: s.AddressString()}
 }

@@ -8,39 +8,21 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// Changes by a tenant's tokens are rate limited, because each is stored in the Raft log, in every
-// node's audit files, and in the window of recent events that all tenants share. Without a limit,
-// one token could push the whole history out of that window in 100 seconds.
-//
-// The limit is checked before the body is read or a key is generated, so a rejected request is
-// cheap. Each node counts separately, so a tenant that uses three nodes gets three times the rate.
-// The leader could count for all nodes, but it learns of a new domain only after the keys have been
-// generated.
 const (
-	// sustainedCapacitySeconds is how much unused allowance a tenant can accumulate. Three hours'
-	// worth is enough to add all the domains that it may have.
-	sustainedCapacitySeconds = 3 * 3600
-	// A tenant's peak rate is minPeakChangesPerSecond changes per second, or
-	// peakFractionOfHourlyLimit of its hourly limit per second if that is more. It keeps the leader
-	// available for other tenants' writes.
+	// sustainedCapacitySeconds is how much unused allowance a key can accumulate.
+	sustainedCapacitySeconds = 160 * 60
+	// The peak rate is minPeakChangesPerSecond changes per second, or peakFractionOfHourlyLimit of
+	// the hourly limit per second if that is more.
 	minPeakChangesPerSecond   = 20
 	peakFractionOfHourlyLimit = 0.001
 	// burstSecondsAtPeakRate is the size of a burst, in seconds at the peak rate.
 	burstSecondsAtPeakRate = 5
-	// emergencyReserveSeconds is the part of the allowance that is reserved for rotating and
-	// revoking keys. Otherwise a thief could use a stolen token to keep the tenant from revoking
-	// them.
-	emergencyReserveSeconds = sustainedCapacitySeconds / 10
-	// A request counts as one more change for each bodyBytesPerChange of its body, and for each
-	// queryBytesPerChange of its query, whose reason is stored with the event.
-	bodyBytesPerChange  = 4 << 10
-	queryBytesPerChange = 256
 	// minBucketsToPrune is the number of token buckets below which idle ones are not removed.
 	minBucketsToPrune = 1024
 )
 
-// A RateLimiter limits the rate of each tenant's changes on one node. It is safe for concurrent
-// use.
+// A RateLimiter limits the work that outsiders can cause on one node: changes with setup links,
+// queries to customers' DNS, and DMARC reports. It is safe for concurrent use.
 type RateLimiter struct {
 	mu             sync.Mutex // guards the fields below
 	buckets        map[string]*tokenBucket
@@ -55,15 +37,14 @@ type tokenBucket struct {
 	peakAllowance, sustainedAllowance float64
 }
 
-// NewRateLimiter returns a limiter in which every tenant has its full allowance.
+// NewRateLimiter returns a limiter in which every key has its full allowance.
 func NewRateLimiter() *RateLimiter {
 	return &RateLimiter{buckets: map[string]*tokenBucket{}, pruneThreshold: minBucketsToPrune}
 }
 
 // Spend deducts cost changes from the allowance of key and returns zero. If the allowance is
-// exhausted, it deducts nothing and returns how long to wait. An emergency may use the reserved
-// part of the allowance.
-func (l *RateLimiter) Spend(key string, hourlyLimit int, cost float64, emergency bool, now time.Time) (wait time.Duration) {
+// exhausted, it deducts nothing and returns how long to wait.
+func (l *RateLimiter) Spend(key string, hourlyLimit int, cost float64, now time.Time) (wait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b, ok := l.buckets[key]
@@ -78,11 +59,7 @@ func (l *RateLimiter) Spend(key string, hourlyLimit int, cost float64, emergency
 	b.sustainedAllowance = min(sustainedCapacitySeconds, b.sustainedAllowance+elapsed)
 
 	peakCost, sustainedCost := secondsPerChange(hourlyLimit)
-	required := sustainedCost
-	if !emergency {
-		required += emergencyReserveSeconds
-	}
-	if deficit := max(peakCost-b.peakAllowance, required-b.sustainedAllowance); deficit > 0 {
+	if deficit := max(peakCost-b.peakAllowance, sustainedCost-b.sustainedAllowance); deficit > 0 {
 		return time.Duration(math.Ceil(deficit)) * time.Second
 	}
 	b.peakAllowance, b.sustainedAllowance = b.peakAllowance-cost*peakCost, b.sustainedAllowance-cost*sustainedCost // a large request can make them negative
@@ -98,25 +75,25 @@ const (
 	newTenantChangesPerHour = 10
 )
 
-// SpendTenant is like [RateLimiter.Spend] for tenant t's allowance of the given kind of resource.
+// SpendTenant is like [RateLimiter.Spend] for one unit of a kind of resource that t uses.
 // The tenant gets unitsPerChange units for each change in its hourly limit.
 //
 // An attacker can create hundreds of accounts, so new tenants in the same quota bucket also share
 // one allowance, apart from a few changes each.
-func (l *RateLimiter) SpendTenant(kind string, unitsPerChange int, t *accounts.Tenant, cost float64, emergency bool, now time.Time) (wait time.Duration) {
-	wait = l.Spend(kind+t.ID, unitsPerChange*t.HourlyChangeLimit(), cost, emergency, now)
-	if wait > 0 || !t.HasReducedLimits() || l.Spend(kind+newTenantAllowanceKeyPrefix+t.ID, unitsPerChange*newTenantChangesPerHour, cost, emergency, now) == 0 {
+func (l *RateLimiter) SpendTenant(kind string, unitsPerChange int, t *accounts.Tenant, now time.Time) (wait time.Duration) {
+	wait = l.Spend(kind+t.ID, unitsPerChange*t.HourlyChangeLimit(), 1, now)
+	if wait > 0 || !t.HasReducedLimits() || l.Spend(kind+newTenantAllowanceKeyPrefix+t.ID, unitsPerChange*newTenantChangesPerHour, 1, now) == 0 {
 		return wait
 	}
-	return l.Spend(kind+sharedAllowanceKeyPrefix+t.QuotaBucketKey(), unitsPerChange*sharedHourlyLimit(t), cost, emergency, now)
+	return l.Spend(kind+sharedAllowanceKeyPrefix+t.QuotaBucketKey(), unitsPerChange*sharedHourlyLimit(t), 1, now)
 }
 
 // sharedHourlyLimit returns the hourly limit that t shares with the other new tenants in its quota
-// bucket. The bucket of tenants that never verified a domain gets the full default, because it has
+// bucket. The bucket of tenants that never verified a domain gets the full limit, because it has
 // many members.
 func sharedHourlyLimit(t *accounts.Tenant) int {
 	if t.QuotaBucketKey() == "" {
-		return accounts.DefaultTenantChangesPerHour
+		return accounts.TenantChangesPerHour
 	}
 	return t.HourlyChangeLimit()
 }

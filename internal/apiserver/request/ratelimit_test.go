@@ -13,7 +13,7 @@ import (
 func spendChanges(l *RateLimiter, hourly int, start time.Time, seconds, perSecond int) (allowed int) {
 	for s := range seconds {
 		for range perSecond {
-			if l.Spend("acme", hourly, 1, false, start.Add(time.Duration(s)*time.Second)) != 0 {
+			if l.Spend("acme", hourly, 1, start.Add(time.Duration(s)*time.Second)) != 0 {
 				break
 			}
 			allowed++
@@ -43,29 +43,29 @@ func TestRateLimiterPeakAndSustainedRates(t *testing.T) {
 	}
 	now = now.Add(100 * time.Second)
 	spendChanges(l, 60, now, 1, 100)
-	wait := l.Spend("acme", 60, 1, false, now)
-	if wait < time.Second || l.Spend("acme", 60, 1, false, now.Add(wait-time.Second)) == 0 {
+	wait := l.Spend("acme", 60, 1, now)
+	if wait < time.Second || l.Spend("acme", 60, 1, now.Add(wait-time.Second)) == 0 {
 		t.Errorf("Spend() = %s, want the shortest sufficient wait of at least 1s", wait)
 	}
-	if l.Spend("acme", 60, 1, false, now.Add(wait)) != 0 {
+	if l.Spend("acme", 60, 1, now.Add(wait)) != 0 {
 		t.Errorf("Spend is still limited after waiting the %s that it returned", wait)
 	}
-	if l.Spend("other", 3600, 1, false, now) != 0 {
+	if l.Spend("other", 3600, 1, now) != 0 {
 		t.Error("Spend is limited for another tenant, want it allowed")
 	}
-	if l.Spend("acme", 3_600_000, 1, false, now.Add(wait+time.Second)) != 0 {
+	if l.Spend("acme", 3_600_000, 1, now.Add(wait+time.Second)) != 0 {
 		t.Error("Spend is limited after the hourly limit was raised, want it allowed")
 	}
 }
 
 // An attacker's 200 accounts each make as many changes as they can for a day. All tenants share the
 // window of events, so together these accounts must not get more than a few tenants do. They must
-// not delay a new tenant's first changes, or a tenant whose limit an admin has set.
+// not delay a new tenant's first changes, or an established tenant.
 func TestNewTenantsShareOneAllowance(t *testing.T) {
 	l := NewRateLimiter()
 	now := time.Unix(1_800_000_000, 0)
 	spendUpTo := func(tenant *accounts.Tenant, limit int) (allowed int) {
-		for allowed < limit && l.SpendTenant("", 1, tenant, 1, false, now) == 0 {
+		for allowed < limit && l.SpendTenant("", 1, tenant, now) == 0 {
 			allowed++
 		}
 		return allowed
@@ -80,37 +80,14 @@ func TestNewTenantsShareOneAllowance(t *testing.T) {
 			allowed += spendUpTo(&accounts.Tenant{ID: fmt.Sprint("stranger", i)}, 100)
 		}
 	}
-	if limit := 24*accounts.DefaultTenantChangesPerHour + sustainedCapacitySeconds + 200*newTenantChangesPerHour*(24+3); allowed > limit {
+	if limit := 24*accounts.TenantChangesPerHour + sustainedCapacitySeconds + 200*newTenantChangesPerHour*(24+3); allowed > limit {
 		t.Errorf("200 accounts made %d changes in a day, want at most %d", allowed, limit)
 	}
 	if n := spendUpTo(&accounts.Tenant{ID: "customer"}, 20); n != 20 {
 		t.Errorf("a new tenant made %d changes during the attack, want 20", n)
 	}
-	if n := spendUpTo(&accounts.Tenant{ID: "agency2", MaxChanges: 3600}, 90); n != 90 {
-		t.Errorf("a tenant with its own limit made %d changes during the attack, want 90", n)
-	}
-}
-
-// A thief can use up a tenant's allowance with a stolen token, but the tenant must still be able to
-// replace its keys.
-func TestEmergencyRoutesHaveReservedAllowance(t *testing.T) {
-	l := NewRateLimiter()
-	now := time.Unix(1_800_000_000, 0)
-	spendChanges(l, 3600, now, 3600, 100)
-	now = now.Add(3599 * time.Second)
-	if l.Spend("acme", 3600, 1, false, now) == 0 {
-		t.Fatal("Spend is allowed after an hour of changes, want the allowance exhausted")
-	}
-	if wait := l.Spend("acme", 3600, 1, true, now.Add(time.Second)); wait != 0 {
-		t.Errorf("emergency Spend() = %s, want 0", wait)
-	}
-	for _, pattern := range []string{"POST /v1/domains/{domain}/rotate", "POST /v1/domains/{domain}/keys/{selector}/revoke", "POST /v1/rotations"} {
-		if !isEmergencyRoute(pattern) {
-			t.Errorf("isEmergencyRoute(%q) = false, want true", pattern)
-		}
-	}
-	if isEmergencyRoute("POST /v1/domains") {
-		t.Error("isEmergencyRoute(POST /v1/domains) = true, want false")
+	if n := spendUpTo(&accounts.Tenant{ID: "agency2", RegisteredDomainBitmap: [4]uint64{1<<64 - 1, 1<<64 - 1}}, 90); n != 90 {
+		t.Errorf("an established tenant made %d changes during the attack, want 90", n)
 	}
 }
 
@@ -118,10 +95,10 @@ func TestRateLimiterToleratesClockGoingBack(t *testing.T) {
 	l := NewRateLimiter()
 	now := time.Unix(1_800_000_000, 0)
 	spendChanges(l, 3600, now, 1, 1000)
-	if l.Spend("acme", 3600, 1, false, now.Add(-time.Hour)) == 0 {
+	if l.Spend("acme", 3600, 1, now.Add(-time.Hour)) == 0 {
 		t.Error("Spend is allowed after the clock went back, want it limited")
 	}
-	if l.Spend("acme", 3600, 1, false, now.Add(-time.Hour+time.Second)) != 0 {
+	if l.Spend("acme", 3600, 1, now.Add(-time.Hour+time.Second)) != 0 {
 		t.Error("Spend is limited one second after the clock went back, want it allowed")
 	}
 }
@@ -130,9 +107,9 @@ func TestRateLimiterPrunesIdleBuckets(t *testing.T) {
 	l := NewRateLimiter()
 	now := time.Unix(1_800_000_000, 0)
 	for i := range minBucketsToPrune {
-		l.Spend(fmt.Sprint("early", i), 3600, 1, false, now)
+		l.Spend(fmt.Sprint("early", i), 3600, 1, now)
 	}
-	l.Spend("late", 3600, 1, false, now.Add(4*time.Hour))
+	l.Spend("late", 3600, 1, now.Add(4*time.Hour))
 	if len(l.buckets) != 1 {
 		t.Errorf("limiter has %d buckets, want 1", len(l.buckets))
 	}

@@ -40,11 +40,9 @@ type Routes struct {
 
 // A RoutesConfig configures [NewRoutes].
 type RoutesConfig struct {
-	MaxConcurrentDecodes int           // number of large bodies to decode concurrently
-	BodyReadTimeout      time.Duration // does not apply to bulk routes
-	RateLimiter          *RateLimiter
+	MaxConcurrentDecodes int                 // number of large bodies to decode concurrently
+	BodyReadTimeout      time.Duration       // does not apply to bulk routes
 	OnReject             func(reason string) // called for each rejected request, for metrics
-	Now                  func() time.Time
 	Logger               *slog.Logger
 }
 
@@ -121,7 +119,7 @@ func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 		"holds the index of the replicated log that the response reflects."
 	c.Servers = []*huma.Server{{URL: "/", Description: "The node that served this document. All nodes serve the same API."}}
 	c.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
-		"token": {Type: "http", Scheme: "bearer", Description: "An access token (`authd_…`) with a scope such as `admin`, `support`, `read`, `signer` or `tenant:<id>`. For `/v1/setup`, use " +
+		"token": {Type: "http", Scheme: "bearer", Description: "An access token (`authd_…`) with a scope such as `admin`, `app`, `support`, `read` or `signer`. For `/v1/setup`, use " +
 			"the secret of a setup link instead."},
 	}
 	format := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: decode}

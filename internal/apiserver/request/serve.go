@@ -2,7 +2,6 @@ package request
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"mime"
 	"net/http"
@@ -11,7 +10,6 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 )
 
 const openAPIHint = "see /openapi.json for application operations and /openapi-operators.json for all others"
@@ -43,9 +41,6 @@ func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, 
 	if p := rt.checkRequest(w, r, req); p != nil {
 		return p
 	}
-	if p := rs.checkRateLimit(r, pattern, st, caller); p != nil {
-		return p
-	}
 	release, p := rs.admit(r, rt, caller)
 	if p != nil {
 		return p
@@ -72,9 +67,6 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 		p := Forbidden("", "the token's scope %q does not allow %s", req.Caller.Scope, r.Method+" "+TruncateInput(r.URL.Path))
 		if r.URL.Path == "/v1/setup" {
 			p.Detail += ": use the secret of a setup link instead"
-		}
-		if req.Caller.Scope == accounts.ScopeApp && rt.access&AccessOwnTenant != 0 {
-			p.Detail += ": use an admin token or the tenant's own token"
 		}
 		return p
 	}
@@ -160,67 +152,4 @@ func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release fun
 	}
 	return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 		"this token or its tenant has too many requests in progress, so this attempt changed nothing; try again when some have finished").WithHeader("Retry-After", "1")
-}
-
-// rateLimitedResponseDelay delays the response to a rate-limited request, so that a client that
-// ignores Retry-After cannot keep the processors busy.
-const rateLimitedResponseDelay = 100 * time.Millisecond
-
-// checkRateLimit charges a write to the tenant whose own token sent it. The platform's tokens are
-// not limited.
-func (rs *Routes) checkRateLimit(r *http.Request, pattern string, st state.State, caller Identity) *Error {
-	if caller.Tenant == "" || caller.SetupLink != nil || !IsWrite(r.Method) { // the setup handlers limit customers' writes
-		return nil
-	}
-	tenant, ok := st.Accounts().Tenant(caller.Tenant)
-	if !ok {
-		return nil // an unknown tenant has nothing to change
-	}
-	size := max(0, r.ContentLength)
-	if r.ContentLength < 0 {
-		r.Body = &meteredBody{ReadCloser: r.Body, charge: func(changes float64) { rs.config.RateLimiter.ChargeTenantExtra("", 1, tenant, changes) }}
-	}
-	wait := rs.config.RateLimiter.SpendTenant("", 1, tenant, float64(1+size/bodyBytesPerChange+int64(len(r.URL.RawQuery)/queryBytesPerChange)), isEmergencyRoute(pattern), rs.config.Now())
-	if wait == 0 {
-		return nil
-	}
-	rs.config.OnReject("tenant_changes")
-	select {
-	case <-time.After(rateLimitedResponseDelay):
-	case <-r.Context().Done():
-	}
-	return Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
-		"this attempt changed nothing: tenant %q has reached its rate limit for changes (%d per hour on average%s); try again in %s, or ask the operator to raise the limit",
-		tenant.ID, tenant.HourlyChangeLimit(), sharedLimitHint(tenant), wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
-}
-
-// sharedLimitHint returns a suffix for the error message that explains why a new tenant can be
-// limited after only a few changes.
-func sharedLimitHint(tenant *accounts.Tenant) string {
-	if tenant.HasReducedLimits() {
-		return ", or fewer while many other new tenants are making changes"
-	}
-	return ""
-}
-
-// isEmergencyRoute reports whether the route can rotate or revoke a compromised key.
-func isEmergencyRoute(pattern string) bool {
-	return strings.HasSuffix(pattern, "/rotate") || strings.HasSuffix(pattern, "/revoke") || pattern == "POST /v1/rotations"
-}
-
-// A meteredBody charges a request body of unknown length to the rate limit as it is read.
-type meteredBody struct {
-	io.ReadCloser
-	bytesRead int64
-	charge    func(changes float64)
-}
-
-func (b *meteredBody) Read(p []byte) (n int, err error) {
-	n, err = b.ReadCloser.Read(p)
-	before := b.bytesRead / bodyBytesPerChange
-	b.bytesRead += int64(n)
-	if b.bytesRead/bodyBytesPerChange > before {
-		b.charge(float64(b.bytesRead/bodyBytesPerChange - before))
-	}
-	return n, err
 }

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/state/audit"
 )
 
 // This file holds conversions to API types that several resource packages use.
@@ -64,17 +64,9 @@ func Pluralize(n uint32, singular string, plural ...string) string {
 	return fmt.Sprintf("%d %ss", n, singular)
 }
 
-// ViewEvent converts e to its API form. A tenant sees the source address only of changes that its
-// own tokens made.
-func ViewEvent(st state.State, caller Identity, e *audit.Event) api.Event {
-	out := api.Event(*e)
-	if caller.Tenant == "" {
-		return out
-	}
-	if actor, ok := st.Accounts().Token(e.Actor); !ok || string(actor.Scope) != TenantScopePrefix+caller.Tenant {
-		out.ClientAddress = ""
-	}
-	return out
+// ViewSigner converts s to its API form.
+func ViewSigner(s keyusage.Signer) api.Signer {
+	return api.Signer{Name: s.Name, TokenID: s.TokenID, Address: s.AddressString()}
 }
 
 // ViewSettings converts the cluster's settings to their API form.

@@ -103,7 +103,7 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 		if p.Code == api.CodeTooManyRequests {
 			wr.OnReject("write_queue")
 		}
-		if req.Caller.Tenant != "" && slices.Contains([]string{api.CodeTooManyRequests, api.CodeWritesStopped, api.CodeNotImplemented}, p.Code) {
+		if req.Caller.SetupLink != nil && slices.Contains([]string{api.CodeTooManyRequests, api.CodeWritesStopped, api.CodeNotImplemented}, p.Code) {
 			p.Detail = "this attempt changed nothing: the platform is temporarily not accepting changes"
 		}
 		wr.Logger.Warn("write not confirmed", "code", p.Code, "error", err)
@@ -217,7 +217,7 @@ func (wr *Writer) AwaitPropagationIfRequested(ctx context.Context, w WaitParam, 
 	defer cancel()
 	if err := wr.WaitPropagated(waitCtx, index, questions...); err != nil {
 		return Errorf(http.StatusGatewayTimeout, api.CodePropagationTimeout, "wait",
-			"the change was committed at Raft index %d, but not every serving node has confirmed that it serves it%s", index, FromContext(ctx).Caller.RedactForTenant(": "+err.Error()))
+			"the change was committed at Raft index %d, but not every serving node has confirmed that it serves it: %s", index, err)
 	}
 	return nil
 }

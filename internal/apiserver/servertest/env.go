@@ -123,8 +123,6 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"spf":["ip4:198.51.100.0/24"],"dkim":{"algorithms":["rsa2048","ed25519"]}}`)
 	e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"acme","name":"Acme"}`)
 	e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"globex","name":"Globex"}`)
-	e.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
-	e.AddToken(accounts.AccessToken{Scope: "tenant:globex"})
 	return e
 }
 
@@ -159,6 +157,17 @@ func (e *Env) AddToken(access accounts.AccessToken) string {
 	}
 	e.TokensByScope[string(access.Scope)] = secret
 	return secret
+}
+
+// AddTenantSigners adds a signer token that is limited to each tenant. Their keys in
+// e.TokensByScope are "acme's signer" and "globex's signer".
+func (e *Env) AddTenantSigners() {
+	e.Helper()
+	unlimited := e.TokensByScope["signer"]
+	for _, tenant := range []string{"acme", "globex"} {
+		e.TokensByScope[tenant+"'s signer"] = e.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: tenant})
+	}
+	e.TokensByScope["signer"] = unlimited
 }
 
 // A Response is a recorded API response.

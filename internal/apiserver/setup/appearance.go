@@ -28,15 +28,19 @@ func (h *API) registerAppearance(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "get-appearance", Method: http.MethodGet, Path: "/v1/appearance", Tags: tags,
 		Summary:     "Get the appearance of customer-facing pages",
-		Description: "With a tenant's token or the secret of a setup link, returns the appearance that the tenant's customers see.",
+		Description: "With the secret of a setup link, returns the appearance that the tenant's customers see.",
 	}, request.AccessPublic, func(ctx context.Context, in *AppearanceOwner) (*appearanceResponse, error) {
 		st := request.FromContext(ctx).State
 		caller := request.FromContext(ctx).Caller
 		if in.Tenant == "" {
-			return &appearanceResponse{tenantAppearance(st, caller.Tenant)}, nil
+			tenant := ""
+			if caller.SetupLink != nil {
+				tenant = caller.ActsFor.Tenant
+			}
+			return &appearanceResponse{tenantAppearance(st, tenant)}, nil
 		}
 		t, ok := st.Accounts().Tenant(in.Tenant)
-		if !ok || !(request.AccessRead | request.AccessTenantOrApp).Allows(caller) || !caller.CanAccessTenant(in.Tenant) {
+		if !ok || !(request.AccessRead | request.AccessApp).Allows(caller) {
 			return nil, request.TenantNotFound(in.Tenant)
 		}
 		if request.FromContext(ctx).IsUndoLookup {

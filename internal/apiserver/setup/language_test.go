@@ -68,7 +68,7 @@ func TestLinkDefaultsToTenantLanguage(t *testing.T) {
 	}
 	for _, step := range [][3]string{
 		{`{"language":"pt-br"}`, `{}`, "?language=pt-BR"},
-		{`{"max_domains":7}`, `{}`, "?language=pt-BR"},
+		{`{"name":"Renamed"}`, `{}`, "?language=pt-BR"},
 		{`{}`, `{"language":"fr"}`, "?language=fr"},
 		{`{"language":""}`, `{}`, ""},
 	} {

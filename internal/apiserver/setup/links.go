@@ -121,7 +121,7 @@ func verifyLinkSecret(key [32]byte, st state.State, text string, now time.Time) 
 		p.Code = api.CodeSetupLinkExpired
 		p.Detail = "this setup link has expired: request a new one from the sender"
 		p.CanRequestSetupLink = slices.ContainsFunc(st.Accounts().Webhooks(), func(h accounts.Webhook) bool {
-			return h.DisabledReason == "" && h.MatchesEvent(d.Tenant, "domain.setup_link_requested")
+			return h.DisabledReason == "" && h.SubscribesToType("domain.setup_link_requested")
 		})
 		return l, d, p
 	}
@@ -144,7 +144,7 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	}
 	address := request.ClientAddress(r)
 	id := request.SetupLinkActorPrefix + l.Domain.String()
-	return request.Identity{ID: id, Scope: "setup link", Tenant: d.Tenant, ActsFor: state.TenantDomainFilter(d.Tenant), QuotaBucket: request.TenantQuotaBucket(st, d.Tenant), ClientAddr: address.String(), Signer: keyusage.SignerFromAddr(id, address), SetupLink: &l}, nil
+	return request.Identity{ID: id, Scope: "setup link", ActsFor: state.TenantDomainFilter(d.Tenant), QuotaBucket: request.TenantQuotaBucket(st, d.Tenant), ClientAddr: address.String(), Signer: keyusage.SignerFromAddr(id, address), SetupLink: &l}, nil
 }
 
 const requestNewLinkPath = "/v1/setup/request-link"
@@ -158,11 +158,11 @@ func (h *linkHandler) Register(routes *request.Routes) {
 		OperationID: "add-setup-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/setup-links", Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
 		Summary:     "Add a setup link for a domain",
 		Description: "Returns a secret URL of the domain's setup page, to send to the customer. Existing links remain valid.",
-	}, request.AccessTenantOrApp|request.AccessSupport, h.addLink)
+	}, request.AccessApp|request.AccessSupport, h.addLink)
 	request.Register(routes, huma.Operation{
 		OperationID: "revoke-setup-links", Method: http.MethodDelete, Path: "/v1/domains/{domain}/setup-links", Tags: []string{"Domains"},
 		Summary: "Revoke all setup links of a domain",
-	}, request.AccessTenantOrApp, func(ctx context.Context, in *struct {
+	}, request.AccessApp, func(ctx context.Context, in *struct {
 		request.DomainPath
 		request.WaitParam
 		request.ReasonParam

@@ -134,7 +134,6 @@ func TestOlderBackupDoesNotExtendLink(t *testing.T) {
 func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
 	h := newFixture(t)
 	secret := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID)
-	h.AddDomain("globex", "send.globex.example", api.ModeDelegated)
 	h.advanceClocks(domains.DefaultSetupLinkTTL)
 	for _, step := range []struct {
 		webhook    string
@@ -142,8 +141,7 @@ func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
 	}{
 		{"", false},
 		{`{"url":"https://hooks.example/1","event_types":["key.*"]}`, false},
-		{`{"url":"https://hooks.example/2","tenant":"globex"}`, false},
-		{`{"url":"https://hooks.example/3","tenant":"acme","event_types":["domain.*"]}`, true},
+		{`{"url":"https://hooks.example/3","event_types":["domain.*"]}`, true},
 	} {
 		if step.webhook != "" {
 			h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", step.webhook)

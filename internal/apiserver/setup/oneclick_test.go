@@ -190,7 +190,7 @@ func TestDomainConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 	for _, bad := range []string{`{}`, `{"provider_id":""}`, `{"provider_id":"acme"}`, `{"provider_id":"a b.example"}`, `{"provider_id":"` + strings.Repeat("a", 60) + `.example"}`} {
 		h.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/domain-connect", bad)
 	}
-	for _, scope := range []string{"read", "tenant:acme", "signer"} {
+	for _, scope := range []string{"read", "app", "signer"} {
 		if a := h.DoAs(scope, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`); a.Code != http.StatusForbidden {
 			t.Errorf("PUT /v1/domain-connect as %s = %d, want 403", scope, a.Code)
 		}
@@ -213,7 +213,7 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	// as the limit allows, and not after the retry delay.
 	acme, _ := h.State().Accounts().Tenant("acme")
 	hourly := domains.DNSQueriesPerAllowedChange * acme.HourlyChangeLimit()
-	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", hourly, 700, false, h.Now)
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", hourly, 700, h.Now)
 	time.AfterFunc(100*time.Millisecond, func() {
 		h.Handler.RateLimiter().ChargeTenantExtra(domains.QueryLimitKeyPrefix, domains.DNSQueriesPerAllowedChange, acme, -700)
 	})

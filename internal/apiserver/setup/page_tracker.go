@@ -154,8 +154,7 @@ func (t *pageTracker) startPreflight(ctx context.Context, d *state.Domain) prefl
 	st := t.dnsChecker.Replica.State()
 	ctx = context.WithoutCancel(ctx)
 	_, hasConnectKey := st.Nodes().Secret(domainConnectSecretName)
-	bucket := request.TenantQuotaBucket(st, d.Tenant)
-	bucket, reservedQuarters := request.TenantCapacityQuota(bucket, bucket, d.Tenant)
+	bucket, reservedQuarters := request.TenantCapacityQuota(request.TenantQuotaBucket(st, d.Tenant), d.Tenant)
 	if now.Before(s.refreshAt) && hasConnectKey == s.hadDomainConnectKey || !t.preflightSlots.TryAcquireLeavingReserve(reservedQuarters*t.preflightSlots.Limit()/4, bucket, 1) {
 		return *s
 	}

@@ -296,5 +296,5 @@ func (h *API) chargeCustomerChange(st state.State, tenant string) (wait time.Dur
 	if !ok {
 		return 0
 	}
-	return h.limiter.SpendTenant(customerLimitKeyPrefix, 1, account, 1, false, h.now())
+	return h.limiter.SpendTenant(customerLimitKeyPrefix, 1, account, h.now())
 }

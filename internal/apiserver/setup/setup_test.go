@@ -165,7 +165,7 @@ func TestCustomerCanChangeMode(t *testing.T) {
 		}
 	}
 	// The platform can change the mode with PATCH.
-	if a := h.DoAs("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"mode":"delegated"}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).Mode != api.ModeDelegated {
+	if a := h.DoAs("app", "PATCH", "/v1/domains/"+d.ID, `{"mode":"delegated"}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).Mode != api.ModeDelegated {
 		t.Errorf("mode change by PATCH = %d %s, want 200 in mode delegated", a.Code, a.Body)
 	}
 	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"mode":"cname","pool":"both"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "mode" {
@@ -423,13 +423,13 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 	h := newFixture(t)
 	st := h.State()
 	acme, _ := st.Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.HourlyChangeLimit(), float64(10*acme.HourlyChangeLimit()), false, h.Now) // as if used up by its other customers
+	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.HourlyChangeLimit(), float64(10*acme.HourlyChangeLimit()), h.Now) // as if used up by its other customers
 	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("mode change over the customers' limit = %d %s, want 429", a.Code, a.Body)
 	}
-	if a := h.DoAs("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"more.customer.example","mode":"cname"}`); a.Code != http.StatusCreated {
-		t.Errorf("change with the tenant's own token = %d %s, want 201", a.Code, a.Body)
+	if a := h.DoAs("app", "POST", "/v1/domains", `{"tenant":"acme","domain":"more.customer.example","mode":"cname"}`); a.Code != http.StatusCreated {
+		t.Errorf("change by the application = %d %s, want 201", a.Code, a.Body)
 	}
 	h.AddDomainWithSetupLink("globex", "mail.customer.example", api.ModeDelegated)
 	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`); a.Code != http.StatusOK {

@@ -53,7 +53,7 @@ func (h *keyFeedHandler) Register(routes *request.Routes) {
 			"previous item for its From domain. Status 410 means that the changes since that cursor are no longer retained: start again " +
 			"without `after`. Items contain no private keys; fetch them from `GET /v1/dkim/{domain}`. If that response has different " +
 			"selectors than the item, the node is lagging: retry the request.",
-	}, request.AccessSigner|request.AccessOwnTenant, h.followChanges)
+	}, request.AccessSigner, h.followChanges)
 }
 
 // A feedCursor is a client's position in the feed.

@@ -237,11 +237,11 @@ func TestFeedRespectsTokenLimits(t *testing.T) {
 	env.AddDelegatedDomain("globex", "mail.other.example")
 	all := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner})
 	acme := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
-	globex := env.newFeedClient(accounts.AccessToken{Scope: "tenant:globex"})
+	globex := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "globex"})
 	bulk := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true})
 	all.wantSignedNames("all", "acme "+customerDomainFeedEntry, "globex "+otherDomainFeedEntry)
 	acme.wantSignedNames("one tenant", customerDomainFeedEntry)
-	globex.wantSignedNames("a tenant's own token", otherDomainFeedEntry)
+	globex.wantSignedNames("another tenant", otherDomainFeedEntry)
 	bulk.wantSignedNames("another pool")
 
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/mail.other.example", `{"pool":"both"}`)

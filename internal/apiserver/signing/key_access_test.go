@@ -80,7 +80,6 @@ func TestKeyAccessByTokenScope(t *testing.T) {
 		{accounts.AccessToken{Scope: signer, Tenant: "acme"}, "own"},
 		{accounts.AccessToken{Scope: signer, Tenant: "acme", Pools: []string{"default"}}, "own"},
 		{accounts.AccessToken{Scope: signer, Tenant: "acme", Pools: []string{"bulk"}}, ""},
-		{accounts.AccessToken{Scope: "tenant:acme"}, "own"},
 		{accounts.AccessToken{Scope: accounts.ScopeApp}, ""},
 		{accounts.AccessToken{Scope: accounts.ScopeSupport}, ""},
 	} {

@@ -55,13 +55,13 @@ func (h *keyHandler) Register(routes *request.Routes) {
 			"there is no response: the customer's records may not be published yet, or a setting may be wrong. The token may also be sent " +
 			"in the `X-Vault-Token` header.",
 		Responses: responses,
-	}, request.AccessSigner|request.AccessOwnTenant, func(w http.ResponseWriter, r *http.Request) { h.serveKeys(w, r, r.PathValue("domain"), "") })
+	}, request.AccessSigner, func(w http.ResponseWriter, r *http.Request) { h.serveKeys(w, r, r.PathValue("domain"), "") })
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "get-tenant-signing-keys", Method: http.MethodGet, Path: "/v1/tenants/{tenant}/dkim/{domain}", Tags: []string{"Signing"},
 		Summary:     "Get the current signing keys for a tenant's From domain (HashiCorp Vault KV version 1)",
 		Description: "Equivalent to `GET /v1/dkim/{domain}`, except that the path identifies the sending tenant.",
 		Responses:   responses,
-	}, request.AccessSigner|request.AccessOwnTenant, func(w http.ResponseWriter, r *http.Request) { h.serveKeys(w, r, r.PathValue("domain"), "") })
+	}, request.AccessSigner, func(w http.ResponseWriter, r *http.Request) { h.serveKeys(w, r, r.PathValue("domain"), "") })
 	h.registerVault(routes)
 }
 
@@ -86,10 +86,10 @@ const reasonAwaitingRecords = "the domain's records are missing from the custome
 
 // writeNoSigningDomain replies that no domain signs for the requested name, which allows the mail
 // server to reject the message. A node that may be missing recent domains replies 503 instead.
-func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, caller request.Identity, unsigned state.UnsignedReason) {
+func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, unsigned state.UnsignedReason) {
 	if err := h.checkUpToDate(); err != nil {
 		w.Header().Set("Retry-After", "5")
-		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node's data may be out of date; retry on another node"+caller.RedactForTenant(". "+err.Error()))
+		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node's data may be out of date; retry on another node. "+err.Error())
 		return
 	}
 	if _, hasZone := h.replica.State().PlatformConfig().FirstZone(); !hasZone {

@@ -32,11 +32,11 @@ func (h *signerHandler) Register(routes *request.Routes) {
 		Description: "A mail server that reads its keys from files keeps signing with an old key until it reloads them. After a signer's first request with the header " +
 			api.SignerHeader + ", authd relies on these reports instead of on the keys that the signer fetched. An old key is revoked once no signer uses it " +
 			"or, in an emergency, after the pool's `emergency_revoke_timeout` at the latest. Any node accepts a report, even without a quorum.",
-	}, request.AccessSigner|request.AccessOwnTenant, h.reportKeyUsage)
+	}, request.AccessSigner, h.reportKeyUsage)
 	request.Register(routes, huma.Operation{
 		OperationID: "list-signers", Method: http.MethodGet, Path: "/v1/signers", Tags: []string{"Signing"},
 		Summary:     "List signers and how up to date each one is",
-		Description: "Combines the data of all nodes. A mail server remains listed for a week after its last request. Signers that use a tenant's own token are excluded.",
+		Description: "Combines the data of all nodes. A mail server remains listed for a week after its last request.",
 	}, request.AccessRead, h.listSigners)
 }
 
@@ -48,7 +48,7 @@ const SignerTimeoutSeconds int64 = 600
 const signerListRetention = 7 * 24 * time.Hour
 
 func (h *signerHandler) listSigners(ctx context.Context, _ *struct{}) (*struct{ Body api.SignerList }, error) {
-	return &struct{ Body api.SignerList }{h.filterSigners(ctx, h.collectActivity(ctx), func(s keyusage.Signer) bool { return s.Tenant == "" })}, nil
+	return &struct{ Body api.SignerList }{h.filterSigners(ctx, h.collectActivity(ctx), func(keyusage.Signer) bool { return true })}, nil
 }
 
 // SignerActivity is the recent activity of all mail servers, collected from all nodes.
@@ -77,7 +77,7 @@ func (h *signerHandler) filterSigners(ctx context.Context, activity SignerActivi
 		if !include(s.Signer) {
 			continue
 		}
-		view := api.SignerStatus{Signer: request.FromContext(ctx).Caller.ViewSigner(s.Signer), LastRequestAt: request.UnixTime(s.LastSeenAt), SyncedAt: request.UnixTimeOrNil(s.KeyChangesSyncedAt)}
+		view := api.SignerStatus{Signer: request.ViewSigner(s.Signer), LastRequestAt: request.UnixTime(s.LastSeenAt), SyncedAt: request.UnixTimeOrNil(s.KeyChangesSyncedAt)}
 		if token, ok := st.Accounts().Token(s.Signer.TokenID); ok {
 			view.TokenNote = token.Note
 			view.TokenValid = token.ExpiresAt == 0 || token.ExpiresAt > h.now().Unix()
@@ -107,7 +107,7 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 	if req.Caller.SignsRemotely() {
 		return nil, request.Forbidden("", "this token uses remote signing, so it cannot report key usage; the nodes count its signatures themselves")
 	}
-	signer := keyusage.Signer{TokenID: req.Caller.ID, Name: in.Name, Tenant: req.Caller.Tenant}
+	signer := keyusage.Signer{TokenID: req.Caller.ID, Name: in.Name}
 	access := newFeedPageBuilder(req.State, req.Caller, 0)
 	out := api.KeyUsageResponse{UnknownDomains: []string{}}
 	for i := range in.Body.Items {
@@ -149,7 +149,7 @@ func (h *signerHandler) recordKeyUsage(d *state.Domain, selectors []string, sign
 func signerServesDomain(st state.State, s keyusage.Signer, d *state.Domain) bool {
 	token, ok := st.Accounts().Token(s.TokenID)
 	if !ok {
-		return s.Tenant == "" || s.Tenant == d.Tenant
+		return true
 	}
 	caller := request.Identity{Scope: token.Scope, Token: token}
 	return state.TokenDomainFilter(token).Allows(d) && canUseAllSigningKeys(st, caller, d)

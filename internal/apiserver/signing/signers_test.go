@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
-	"net/http/httptest"
-	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -14,7 +12,6 @@ import (
 	"authd/api"
 	"authd/cluster/keyusage"
 	"authd/cluster/state/accounts"
-	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/signing"
 	"authd/internal/leader"
@@ -82,7 +79,6 @@ func TestListSigners(t *testing.T) {
 	const week = 7 * 24 * 3600
 	env.SignerStatuses = []keyusage.SignerStatus{
 		{Signer: active, SignerActivity: keyusage.SignerActivity{LastSeenAt: now, KeyChangesSyncedAt: now - 5}}, {Signer: old, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - 600}},
-		{Signer: keyusage.Signer{TokenID: "free", Name: "mx-1", Tenant: "globex"}, SignerActivity: keyusage.SignerActivity{LastSeenAt: now}},
 		{Signer: expired, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}}, {Signer: expiredWithOldKey, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}},
 	}
 	env.RevokedUses = []leader.RevokedKeyUse{{Signer: old, NumKeys: 3, Since: now - 300}, {Signer: expiredWithOldKey, NumKeys: 1, Since: now - 300}}
@@ -125,25 +121,5 @@ func TestInvalidKeyUsageReportsAreRejected(t *testing.T) {
 	r.Header.Set(api.SignerHeader, "mx 1")
 	if resp := env.Send(r); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != api.SignerHeader {
 		t.Errorf("GET with a space in the signer name = %d %s, want 422 for the header", resp.Code, resp.Body)
-	}
-}
-
-// A tenant's mail servers are distinguished from the platform's, whatever names they use.
-func TestTenantSignersAreSeparateFromPlatform(t *testing.T) {
-	env := newTestEnv(t)
-	env.AddDelegatedDomain("acme", "send.customer.example")
-	r := httptest.NewRequest("GET", "/v1/dkim/send.customer.example", nil)
-	r.Header.Set("Authorization", "Bearer "+env.AddToken(accounts.AccessToken{Scope: "tenant:acme"}))
-	r.Header.Set(api.SignerHeader, "mx-1")
-	caller, err := request.Authenticate(env.State(), r, env.Now)
-	if err != nil || caller.Signer.Name != "mx-1" || caller.Signer.Tenant != "acme" {
-		t.Errorf("Authenticate() signer = %+v, error %v, want mx-1 of tenant acme", caller.Signer, err)
-	}
-	platform := keyusage.Signer{TokenID: "kumo", Address: netip.MustParseAddr("10.0.0.7")}
-	if view := caller.ViewSigner(platform); view.Address != "" || view.TokenID != "" {
-		t.Errorf("tenant's view of a platform signer = %+v, want no address or token", view)
-	}
-	if view := caller.ViewSigner(caller.Signer); view.Name != "mx-1" || view.TokenID != caller.ID {
-		t.Errorf("tenant's view of its own signer = %+v, want mx-1 with its token", view)
 	}
 }

@@ -56,7 +56,7 @@ func (h *keyHandler) registerVault(routes *request.Routes) {
 			"403": {Description: "The token is missing or does not permit this request", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
 			"404": {Description: "The key does not exist or is not available to signers", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
 		},
-	}, request.AccessSigner|request.AccessOwnTenant, func(w http.ResponseWriter, r *http.Request) {
+	}, request.AccessSigner, func(w http.ResponseWriter, r *http.Request) {
 		h.serveKeys(w, r, r.PathValue("domain"), r.PathValue("selector"))
 	})
 }
@@ -91,7 +91,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, s
 	}
 	n, err := zone.ParseMailDomain(domain)
 	if err != nil {
-		h.writeNoSigningDomain(w, req.Caller, state.UnsignedNoDomain)
+		h.writeNoSigningDomain(w, state.UnsignedNoDomain)
 		return
 	}
 	d, unsigned := req.State.SigningDomainFor(n, sender)
@@ -101,7 +101,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, s
 		api.WriteVaultErrors(w, http.StatusNotFound)
 		return
 	case d == nil && unsigned != state.UnsignedAwaitingRecords:
-		h.writeNoSigningDomain(w, req.Caller, unsigned)
+		h.writeNoSigningDomain(w, unsigned)
 		return
 	case selector != "":
 		k, ok := fetchableKey(d, d.Ring(), selector, h.now().Unix())

@@ -53,7 +53,7 @@ func (h *API) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "get-current-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Get the access token used for this request, without its secret",
-	}, request.AccessRead|request.AccessTenantOrApp|request.AccessSigner|request.AccessBackup|request.AccessEdge|request.AccessMetrics, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
+	}, request.AccessRead|request.AccessApp|request.AccessSigner|request.AccessBackup|request.AccessEdge|request.AccessMetrics, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
 		caller := request.FromContext(ctx).Caller
 		if caller.Token == nil {
 			// The request came through the local socket.
@@ -148,7 +148,7 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 		isSet bool
 	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0}, {"enforces_from", in.EnforcesFrom}, {"key_location", in.KeyLocation != ""}} {
 		if limit.isSet && out.Scope != accounts.ScopeSigner {
-			return out, request.InvalidField(limit.field, "%s applies only to tokens with scope signer, not to scope %s. For a tenant's own token, use scope tenant:ID", limit.field, request.TruncateInput(in.Scope))
+			return out, request.InvalidField(limit.field, "%s applies only to tokens with scope signer, not to scope %s", limit.field, request.TruncateInput(in.Scope))
 		}
 	}
 	if _, ok := st.Accounts().Tenant(in.Tenant); in.Tenant != "" && !ok {
@@ -159,11 +159,6 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 	}
 	if in.MaxSignaturesPerMinute > 0 && in.KeyLocation == "" {
 		return out, request.InvalidField("max_signatures_per_minute", "max_signatures_per_minute requires key_location=nodes, because authd cannot limit a mail server that has the private keys")
-	}
-	if id, ok := strings.CutPrefix(in.Scope, request.TenantScopePrefix); ok {
-		if _, ok := st.Accounts().Tenant(id); !ok {
-			return out, request.InvalidField("scope", "tenant %q not found", request.TruncateInput(id))
-		}
 	}
 	for i, text := range in.AllowedSubnets {
 		p, err := netip.ParsePrefix(text)

@@ -49,7 +49,7 @@ func TestAdminTokenExpiresByDefault(t *testing.T) {
 		`{"scope":"admin","never_expires":true}`: 0,
 		`{"scope":"signer"}`:                     0,
 		`{"scope":"backup"}`:                     0,
-		`{"scope":"tenant:acme"}`:                0,
+		`{"scope":"app"}`:                        0,
 		fmt.Sprintf(`{"scope":"admin","expires_at":%q}`, formatRFC3339(env.ClusterTime+3600)): time.Hour,
 	} {
 		created := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", body))
