@@ -18,11 +18,9 @@ func TestParseRecordSizeLimit(t *testing.T) {
 func TestParsePublicRejectsInvalidInput(t *testing.T) {
 	public := string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: []byte("x")}))
 	for name, tt := range map[string]struct{ text, wantErr string }{
-		"a private key": {string(mustGenerate(t, Ed25519).PKCS8()), "input is a private key"},
-		"two keys":      {public + strings.Replace(public, "A", "B", 1), "import them separately"},
-		"too long":      {strings.Repeat("A", maxKeyTextSize+1), "but a key has at most"},
-		"another PEM":   {string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("x")})), "input is a certificate"},
-		"blank":         {" \n", "empty"},
+		"a private key": {string(mustGenerate(t, Ed25519).PKCS8()), "not a public key"},
+		"two keys":      {public + strings.Replace(public, "A", "B", 1), "one key"},
+		"another PEM":   {string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("x")})), "not a public key"},
 		"plain text":    {"hello!", "not a TXT record value"},
 	} {
 		if _, err := ParsePublic(tt.text); err == nil || !strings.Contains(err.Error(), tt.wantErr) {

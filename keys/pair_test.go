@@ -227,11 +227,11 @@ func TestParsePrivateRejectsWeakOrUnsupportedKeys(t *testing.T) {
 		want string
 	}{
 		"empty":            {nil, "input is empty"},
-		"no PEM":           {[]byte("MIIEvQ"), "but not a key"},
+		"no PEM":           {[]byte("MIIEvQ"), "PEM or base64"},
 		"oversize":         {bytes.Repeat([]byte("a"), maxKeyTextSize+1), "at most 16384"},
 		"two keys":         {append(bytes.Clone(good), mustGenerate(t, Ed25519).PKCS8()...), "import them separately"},
-		"public key":       {block("PUBLIC KEY", []byte{1}), `PEM block "PUBLIC KEY" holds no private key`},
-		"openssh":          {block("OPENSSH PRIVATE KEY", []byte{1}), "input is an SSH key"},
+		"public key":       {block("PUBLIC KEY", []byte{1}), `type "PUBLIC KEY"`},
+		"openssh":          {block("OPENSSH PRIVATE KEY", []byte{1}), "OPENSSH"},
 		"encrypted PKCS 8": {block("ENCRYPTED PRIVATE KEY", []byte{1}), "decrypt it first"},
 		"encrypted PKCS 1": {pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY",
 			Headers: map[string]string{"Proc-Type": "4,ENCRYPTED"}, Bytes: []byte{1}}), "decrypt it first"},

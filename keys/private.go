@@ -6,10 +6,11 @@ import (
 	"crypto/rsa"
 	"crypto/x509"
 	"encoding/asn1"
+	"encoding/base64"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"math/big"
-	"slices"
 	"strings"
 )
 
@@ -18,133 +19,89 @@ var (
 	oidEd25519 = asn1.ObjectIdentifier{1, 3, 101, 112} // RFC 8410, section 3
 )
 
-// ParsePrivate parses a private key in any of the formats that other tools write or that authd
-// delivers to signers:
+// maxKeyTextSize limits the size of a key file in bytes. A 4096-bit key in PEM needs 3.3 KiB.
+const maxKeyTextSize = 16 << 10
+
+// errKeyFormat names the formats that [ParsePrivate] accepts.
+var errKeyFormat = errors.New("want an RSA or Ed25519 private key in PEM or base64 (PKCS #1, PKCS #8, or an Ed25519 seed)")
+
+// ParsePrivate parses a private key in one of these formats:
 //
-//   - PKCS #1 or PKCS #8 in PEM, possibly with surrounding text or escaped newlines
-//   - the same in bare base64, as cloud consoles expect it
+//   - PKCS #1 or PKCS #8 in PEM, possibly with surrounding text
+//   - the same in bare base64
 //   - an Ed25519 seed in base64, optionally followed by the public key
-//   - a K*.private file from BIND
-//   - a JSON document that contains one of these
 //
 // It rejects RSA keys of fewer than 1024 or more than 4096 bits, even or small public exponents,
-// inconsistent keys, and other algorithms. If the text is something other than a private key, the
-// error names its format.
+// inconsistent keys, and other algorithms. Its errors never quote the key.
 func ParsePrivate(text string) (*Pair, error) {
-	p, err := parsePrivate(text, 0)
+	p, err := parsePrivate(text)
 	if err != nil {
 		return nil, fmt.Errorf("reading private key: %w", err)
 	}
 	return p, nil
 }
 
-// parsePrivate parses a private key from text that was nested in depth layers of JSON or base64.
-func parsePrivate(text string, depth int) (*Pair, error) {
+func parsePrivate(text string) (*Pair, error) {
 	if len(text) > maxKeyTextSize {
 		return nil, fmt.Errorf("input has %d bytes, but a key has at most %d", len(text), maxKeyTextSize)
 	}
-	text = trimKeyText(text)
-	switch {
-	case text == "":
-		return nil, errors.New("input is empty")
-	case depth > maxEncodingLayers:
-		return nil, errors.New("input is nested too deeply: import only the key")
-	case strings.HasPrefix(text, "{") || strings.HasPrefix(text, "["):
-		return parsePrivateJSON(text, depth)
-	case strings.Contains(text, pemBegin):
+	text = strings.TrimSpace(text)
+	if strings.Contains(text, pemBegin) {
 		return parsePrivatePEM(text)
-	case strings.HasPrefix(text, bindPrivateHeader):
-		return parseBINDPrivateKey(text)
 	}
-	return parsePrivateBase64(text, depth)
-}
-
-func parsePrivatePEM(text string) (*Pair, error) {
-	blocks, err := findPEMBlocks(text)
-	if err != nil {
-		return nil, err
-	}
-	// Ignore other blocks next to a private key, such as its certificate.
-	private := blocksWithLabelSuffix(blocks, "PRIVATE KEY")
-	if len(private) > 1 {
-		return nil, fmt.Errorf("input has %d private keys: import them separately", len(private))
-	}
-	return parsePrivateBlock(append(private, blocks...)[0])
-}
-
-func parsePrivateBlock(b pemBlock) (*Pair, error) {
-	format := formatByPEMLabel[b.label]
-	if b.isEncrypted() {
-		format = formatEncrypted
-	}
-	if format != formatUnknown {
-		return nil, format.mismatchError()
-	}
-	der, err := b.decodeDER()
-	if err != nil {
-		return nil, err
-	}
-	defer clear(der)
-	p, err := parsePrivateDER(der)
-	if errors.Is(err, errNoPrivateKey) {
-		err = fmt.Errorf("the PEM block %q holds no private key: want PRIVATE KEY (PKCS #8) or RSA PRIVATE KEY (PKCS #1)", truncateForError(b.label))
-	}
-	return p, err
-}
-
-// errNoPrivateKey is returned for input in no recognized format.
-var errNoPrivateKey = errors.New("no private key found: want PEM (-----BEGIN PRIVATE KEY-----), or a key in base64")
-
-func parsePrivateDER(der []byte) (*Pair, error) {
-	switch format := detectDERFormat(der); format {
-	case formatPKCS1:
-		return parsePKCS1(der)
-	case formatPKCS8:
-		return parsePKCS8(der)
-	case formatUnknown:
-		return nil, errNoPrivateKey
-	default:
-		return nil, format.mismatchError()
-	}
-}
-
-// parsePrivateBase64 parses a key in bare base64, as used by cloud consoles and rspamd. A DNS
-// record may follow the key, as in the output of rspamadm dkim_keygen.
-func parsePrivateBase64(text string, depth int) (*Pair, error) {
-	if format := detectUnsupportedTextFormat(text); format != formatUnknown {
-		return nil, format.mismatchError()
-	}
-	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(l string) bool { return strings.HasPrefix(l, ";") }) // drop comments
-	key, hasRecord := strings.Join(lines, "\n"), false
-	for _, marker := range []string{"_domainkey", "DKIM1", "DNSKEY", "p="} {
-		if i := strings.Index(key, marker); i >= 0 {
-			key = key[:strings.LastIndexByte(key[:i], '\n')+1]
-			hasRecord = true
-		}
-	}
-	if hasRecord && strings.TrimSpace(key) == "" {
-		return nil, errors.New("input is a DNS record, which contains only the public key: import the matching private key; if another system signs with it, import it as a public key")
-	}
-	data, ok := decodeBase64Lenient(keyTextUnescaper.Replace(key))
-	if !ok {
-		return nil, errNoPrivateKey
-	}
+	data, err := base64.StdEncoding.DecodeString(text)
 	defer clear(data)
 	switch {
+	case err != nil:
+		return nil, fmt.Errorf("unknown format: %w", errKeyFormat)
+	case len(data) == 0:
+		return nil, fmt.Errorf("input is empty: %w", errKeyFormat)
 	case len(data) == ed25519.SeedSize:
 		return newEd25519Pair(ed25519.NewKeyFromSeed(data)), nil
 	case len(data) == ed25519.PrivateKeySize:
 		return parseLibsodiumKey(data)
-	case strings.Contains(string(data), pemBegin):
-		return parsePrivate(string(data), depth+1)
-	case detectUnsupportedTextFormat(string(data)) != formatUnknown:
-		return nil, detectUnsupportedTextFormat(string(data)).mismatchError()
 	}
-	p, err := parsePrivateDER(data)
-	if errors.Is(err, errNoPrivateKey) {
-		err = fmt.Errorf("input is %d base64-encoded bytes, but not a key: an Ed25519 seed has %d bytes, or %d with the public key, and an RSA key is PKCS #1 or PKCS #8", len(data), ed25519.SeedSize, ed25519.PrivateKeySize)
+	return parsePrivateDER(data)
+}
+
+const pemBegin = "-----BEGIN "
+
+// parsePrivatePEM parses the only private key in text, which must contain pemBegin. It ignores other
+// blocks, such as the key's certificate.
+func parsePrivatePEM(text string) (*Pair, error) {
+	var all, private []*pem.Block
+	for b, rest := pem.Decode([]byte(text)); b != nil; b, rest = pem.Decode(rest) {
+		defer clear(b.Bytes)
+		all = append(all, b)
+		if strings.HasSuffix(b.Type, "PRIVATE KEY") {
+			private = append(private, b)
+		}
 	}
-	return p, err
+	if len(all) != strings.Count(text, pemBegin) { // pem.Decode skips damaged blocks
+		return nil, fmt.Errorf("a PEM block is damaged, so copy the whole file unchanged: %w", errKeyFormat)
+	}
+	if len(private) > 1 {
+		return nil, fmt.Errorf("input has %d private keys: import them separately", len(private))
+	}
+	switch b := append(private, all...)[0]; {
+	case b.Type == "ENCRYPTED PRIVATE KEY" || strings.Contains(b.Headers["Proc-Type"], "ENCRYPTED"):
+		return nil, errors.New("the key is encrypted: decrypt it first, for example with openssl pkey -in FILE -out DECRYPTED")
+	case b.Type == "PRIVATE KEY" || b.Type == "RSA PRIVATE KEY":
+		return parsePrivateDER(b.Bytes)
+	default:
+		return nil, fmt.Errorf("input is a PEM block of type %q: %w", truncateForError(b.Type), errKeyFormat)
+	}
+}
+
+// parsePrivateDER parses PKCS #8 or PKCS #1.
+func parsePrivateDER(der []byte) (*Pair, error) {
+	if _, err := asn1.Unmarshal(der, new(pkcs8Key)); err == nil {
+		return parsePKCS8(der)
+	}
+	if _, err := asn1.Unmarshal(der, new(pkcs1Key)); err == nil {
+		return parsePKCS1(der)
+	}
+	return nil, fmt.Errorf("input is valid base64, but not a key: %w", errKeyFormat)
 }
 
 // parseLibsodiumKey parses an Ed25519 seed followed by its public key, the libsodium format that
@@ -157,20 +114,20 @@ func parseLibsodiumKey(data []byte) (*Pair, error) {
 	return newEd25519Pair(key), nil
 }
 
-// parsePrivateJSON parses the only private key in a JSON document, such as authd's reply to a
-// signer, a Vault secret or an export.
-func parsePrivateJSON(text string, depth int) (*Pair, error) {
-	paths, values, err := findJSONStrings(text, func(member, value string) bool {
-		if strings.Contains(value, "PRIVATE KEY-----") {
-			return true
-		}
-		hasKeyName := member == "key" || strings.HasSuffix(member, ".key") || strings.Contains(member, "priv") || strings.Contains(member, "seed")
-		return hasKeyName && !strings.Contains(member, "pub")
-	})
-	if err != nil {
-		return nil, err
+// unsupportedAlgorithmNames describes, by OID, key algorithms that DKIM does not support.
+var unsupportedAlgorithmNames = map[string]string{
+	"1.2.840.10045.2.1": "an EC key", "1.2.840.10040.4.1": "a DSA key", "1.2.840.113549.1.1.10": "a key restricted to RSASSA-PSS",
+	"1.3.101.110": "an X25519 key", "1.3.101.111": "an X448 key", "1.3.101.113": "an Ed448 key",
+}
+
+// unsupportedAlgorithm returns the error for a key whose algorithm, given as an OID, DKIM does not
+// support.
+func unsupportedAlgorithm(algorithm string) error {
+	name, ok := unsupportedAlgorithmNames[algorithm]
+	if !ok {
+		name = "a key of algorithm " + truncateForError(algorithm)
 	}
-	return parseSingleKey(paths, values, func(value string) (*Pair, error) { return parsePrivate(value, depth+1) })
+	return errors.New("input is " + name + ", which DKIM does not support: generate an RSA or Ed25519 key")
 }
 
 // pkcs8Key is the OneAsymmetricKey structure of RFC 5958, section 2. PublicKey may be present if

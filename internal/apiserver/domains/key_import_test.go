@@ -108,7 +108,7 @@ func badKeys(t *testing.T) map[string][2]string {
 		"RSA of 16384 bits":               {rawRSAKey{N: huge, E: intact.E, D: intact.D, P: p, Q: q, DP: p, DQ: p, QI: p}.pem(t), "at most 4096"},
 		"an encrypted key":                {encodePEM(t, "ENCRYPTED PRIVATE KEY", edDER, err), "decrypt"},
 		"legacy PEM encryption":           {strings.Replace(intact.pem(t), "KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1), "decrypt"},
-		"a public key":                    {encodePEM(t, "PUBLIC KEY", publicDER, publicErr), "input is a public key"},
+		"a public key":                    {encodePEM(t, "PUBLIC KEY", publicDER, publicErr), "PUBLIC KEY"},
 		"primes of another modulus":       {wrongModulus.pem(t), "do not match"},
 		"private exponent of another key": {wrongExponent.pem(t), "another key"},
 		"e = 1":                           {rsaKeyFromPrimes(p, q, 1).pem(t), "exponent 1"},
@@ -122,7 +122,7 @@ func badKeys(t *testing.T) map[string][2]string {
 		"a short Ed25519 seed":            {encodePEM(t, "PRIVATE KEY", shortDER, err), "31"},
 		"two keys":                        {intact.pem(t) + edPEM, "import them separately"},
 		"no key":                          {"  \n", "set exactly one of private_key"},
-		"no PEM":                          {"MIIEvQ", "not a key"},
+		"no PEM":                          {"MIIEvQ", "PEM or base64"},
 		"truncated key":                   {intact.pem(t)[:400], "copy the whole file"},
 		"oversized input":                 {strings.Repeat("A", 17<<10), ""},
 	}
@@ -253,8 +253,7 @@ func TestImportKeyRetriesWhenKeyIDIsTaken(t *testing.T) {
 	}
 }
 
-// A key that was delivered to a signer can be imported into another domain, either alone or as the
-// whole document in both of Vault's formats.
+// A key that was delivered to a signer can be imported into another domain.
 func TestDeliveredKeysCanBeImported(t *testing.T) {
 	for _, pool := range []string{"default", "ed"} {
 		h := newFixture(t)
@@ -265,15 +264,10 @@ func TestDeliveredKeysCanBeImported(t *testing.T) {
 		from := add("from.customer.example")
 		v1 := h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+from.Domain, "")
 		doc := servertest.Decode[api.VaultSigningReply](h, v1).Data
-		v2 := servertest.MustJSON(t, api.NewVaultReply(api.NewVaultVersioned(doc, h.Now))) // the format that agents store
-		for name, text := range map[string]string{
-			"document": v1.Body.String(), "document2": v2, "key": string(doc.Selectors[0].PrivateKey),
-		} {
-			to := add(name + ".customer.example")
-			a := h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+to.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": text}))
-			if got := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a)); !slices.ContainsFunc(got.Keys, func(k api.Key) bool { return k.Imported && k.PublicKey == from.Keys[0].PublicKey }) {
-				t.Errorf("pool %s, %s: the imported key differs from the delivered one", pool, name)
-			}
+		to := add("to.customer.example")
+		a := h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+to.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": string(doc.Selectors[0].PrivateKey)}))
+		if got := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a)); !slices.ContainsFunc(got.Keys, func(k api.Key) bool { return k.Imported && k.PublicKey == from.Keys[0].PublicKey }) {
+			t.Errorf("pool %s: the imported key differs from the delivered one", pool)
 		}
 	}
 }
