@@ -17,7 +17,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/api"
-	"authd/internal/keyclient"
 )
 
 // Options holds the command-line options of the agent.
@@ -72,7 +71,7 @@ func Run(ctx context.Context, opts Options) error {
 
 // An agent holds the running components.
 type agent struct {
-	nodes   *keyclient.FailoverClient
+	nodes   *failoverClient
 	store   *keyStore // nil if the mail server only reads files
 	handler *vaultHandler
 	writers []*fileWriter
@@ -85,13 +84,13 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		return nil, err
 	}
 	a := &agent{logger: logger}
-	if a.nodes, err = keyclient.NewFailoverClient(client, logger); err != nil {
+	if a.nodes, err = newFailoverClient(client, logger); err != nil {
 		return nil, err
 	}
 	for _, o := range c.Outputs {
 		outputClient := client
 		outputClient.SignerName = o.SignerName
-		nodes, err := keyclient.NewFailoverClient(outputClient, logger)
+		nodes, err := newFailoverClient(outputClient, logger)
 		if err != nil {
 			return nil, err
 		}
@@ -142,11 +141,11 @@ func (c *config) openPrefetcher(client api.ClientConfig, logger *slog.Logger) (*
 	if err != nil {
 		return nil, fmt.Errorf("prefetch: getting host name: %w", err)
 	}
-	if !keyclient.IsSafeFileName(host) {
+	if !isSafeFileName(host) {
 		return nil, fmt.Errorf("prefetch: invalid host name %q: use only letters, digits, dots, hyphens and underscores, or set prefetch = false", host)
 	}
 	client.SignerName = host + prefetchSignerSuffix
-	nodes, err := keyclient.NewFailoverClient(client, logger)
+	nodes, err := newFailoverClient(client, logger)
 	if err != nil {
 		return nil, err
 	}

@@ -1,16 +1,22 @@
 package agent
 
 import (
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"time"
-
-	"authd/internal/keyclient"
 )
 
 // A diskCache stores key sets on disk, so that a restarted agent can serve them while no node is
@@ -22,8 +28,9 @@ import (
 //
 // A nil diskCache stores nothing.
 type diskCache struct {
-	dir         *keyclient.AtomicDir
-	sealer      *keyclient.Sealer
+	dir         *atomicDir
+	key         []byte
+	aead        cipher.AEAD
 	logger      *slog.Logger
 	writeFailed atomic.Bool // whether the last write failed
 }
@@ -52,11 +59,19 @@ func openDiskCache(dir, keyFile string, logger *slog.Logger) (*diskCache, error)
 	if dir == "" {
 		return nil, nil
 	}
-	sealer, err := keyclient.OpenSealer(keyFile)
+	key, err := loadOrCreateKey(keyFile)
 	if err != nil {
 		return nil, fmt.Errorf("opening cache_key_file: %w", err)
 	}
-	return &diskCache{dir: keyclient.PrivateDir(dir), sealer: sealer, logger: logger}, nil
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return nil, err
+	}
+	aead, err := cipher.NewGCMWithRandomNonce(block)
+	if err != nil {
+		return nil, err
+	}
+	return &diskCache{dir: privateDir(dir), key: key, aead: aead, logger: logger}, nil
 }
 
 // load returns the cached key sets. It deletes files that are incomplete, damaged or encrypted
@@ -135,13 +150,17 @@ func (c *diskCache) remove(q keyQuery) {
 
 // fileName returns the name of the file that holds the key set for q.
 func (c *diskCache) fileName(q keyQuery) string {
-	return c.sealer.Hash(q.Tenant+"\n"+q.FromDomain) + cacheSuffix
+	h := hmac.New(sha256.New, c.key)
+	h.Write([]byte(q.Tenant + "\n" + q.FromDomain))
+	return hex.EncodeToString(h.Sum(nil)) + cacheSuffix
 }
 
+// writeSealed encrypts v and binds it to the file name, so that an attacker who can write the files
+// cannot give one domain the keys of another.
 func (c *diskCache) writeSealed(name string, v any) {
 	text, err := json.Marshal(v)
 	if err == nil {
-		err = c.dir.WriteFile(name, c.sealer.Seal(name, text))
+		err = c.dir.WriteFile(name, c.aead.Seal(nil, nil, text, []byte(name)))
 	}
 	c.logWriteResult(err)
 }
@@ -156,7 +175,7 @@ func (c *diskCache) readSealed(name string, v any) error {
 	if err != nil {
 		return err
 	}
-	plaintext, err := c.sealer.Open(name, text)
+	plaintext, err := c.aead.Open(nil, nil, text, []byte(name))
 	if err != nil {
 		return err
 	}
@@ -173,4 +192,30 @@ func (c *diskCache) logWriteResult(err error) {
 		return
 	}
 	c.logger.Info("cache writes succeed again")
+}
+
+const cacheKeySize = 32
+
+// loadOrCreateKey reads the hexadecimal key in path. If the file does not exist, it generates a key
+// and stores it there.
+func loadOrCreateKey(path string) ([]byte, error) {
+	text, err := os.ReadFile(path)
+	if err == nil {
+		key, err := hex.DecodeString(strings.TrimSpace(string(text)))
+		if err != nil || len(key) != cacheKeySize {
+			return nil, fmt.Errorf("%s must have %d hexadecimal digits and nothing else; delete it, and a new one is created at the next start", path, 2*cacheKeySize)
+		}
+		return key, nil
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	key := make([]byte, cacheKeySize)
+	if _, err := rand.Read(key); err != nil {
+		return nil, err
+	}
+	if err := privateDir(filepath.Dir(path)).WriteFile(filepath.Base(path), []byte(hex.EncodeToString(key)+"\n")); err != nil {
+		return nil, err
+	}
+	return key, nil
 }

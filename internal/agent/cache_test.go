@@ -9,8 +9,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"authd/internal/keyclient"
 )
 
 func openTestCache(t *testing.T, dir, key string) *diskCache {
@@ -104,7 +102,7 @@ func TestDamagedCacheKeyErrorNamesFile(t *testing.T) {
 
 func TestCacheRemovesTempFiles(t *testing.T) {
 	dir, key := newPopulatedCacheDir(t)
-	leftover := filepath.Join(dir, keyclient.TempPrefix+"killed")
+	leftover := filepath.Join(dir, tempPrefix+"killed")
 	if err := os.WriteFile(leftover, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -2,19 +2,25 @@ package agent
 
 import (
 	"context"
+	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
+	"log/slog"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
+	"syscall"
+	"time"
 
 	"authd/api"
-	"authd/internal/keyclient"
+	"authd/internal/i18n"
 )
 
 // Check queries each node, writes to w which keys the agent would serve, and returns the problems
 // that it found. It changes nothing.
-func Check(ctx context.Context, opts Options, w io.Writer) ([]keyclient.Problem, error) {
+func Check(ctx context.Context, opts Options, w io.Writer) ([]Problem, error) {
 	c, err := loadConfig(opts.ConfigPath)
 	if err != nil {
 		return nil, err
@@ -26,15 +32,15 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]keyclient.Problem,
 	if _, err := c.mailServerTokenHash(); err != nil {
 		return nil, fmt.Errorf("%s: %w", opts.ConfigPath, err)
 	}
-	var problems []keyclient.Problem
+	var problems []Problem
 	for _, out := range c.Outputs {
 		for _, err := range append(out.checkMailServerAccess(), out.checkHostPrerequisites()) {
 			if err != nil {
-				problems = append(problems, keyclient.Problem{Subject: "output " + out.Dir, Err: err})
+				problems = append(problems, Problem{Subject: "output " + out.Dir, Err: err})
 			}
 		}
 	}
-	domains, found, err := keyclient.ProbeNodes(ctx, client, opts.Logger, w)
+	domains, found, err := probeNodes(ctx, client, opts.Logger, w)
 	problems = append(problems, found...)
 	if err != nil {
 		return problems, err
@@ -47,8 +53,9 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]keyclient.Problem,
 	if err != nil {
 		return problems, err
 	}
-	if len(c.Outputs)+len(c.Milter.Listen) > 0 && keyclient.TokenRequiresTenant(domains) {
-		problems = append(problems, keyclient.Problem{Subject: "token_file", Err: keyclient.ErrTokenRequiresTenant})
+	hasTenant := func(d api.FromDomainKeys) bool { return d.Tenant != "" }
+	if len(c.Outputs)+len(c.Milter.Listen) > 0 && slices.ContainsFunc(domains, hasTenant) {
+		problems = append(problems, Problem{Subject: "token_file", Err: errTokenRequiresTenant})
 	}
 	return problems, nil
 }
@@ -57,8 +64,8 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]keyclient.Problem,
 func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 	var b strings.Builder
 	for i, d := range domains {
-		if i == keyclient.MaxDomainsShown {
-			fmt.Fprintf(&b, "  and %d more\n", len(domains)-keyclient.MaxDomainsShown)
+		if i == maxDomainsShown {
+			fmt.Fprintf(&b, "  and %d more\n", len(domains)-maxDomainsShown)
 			break
 		}
 		names := make([]string, len(d.Selectors))
@@ -95,4 +102,70 @@ func (o *outputConfig) checkHostPrerequisites() error {
 		}
 	}
 	return nil
+}
+
+// A Problem is a fault that [Check] found.
+type Problem struct {
+	Subject string // a configuration key, or the address of a node
+	Err     error
+}
+
+// maxDomainsShown is the maximum number of domains that [Check] lists.
+const maxDomainsShown = 20
+
+// probeNodes lists the token's domains at every node and writes a line for each node that answers.
+// It returns the last list and a problem for each node that failed. The error is for other
+// failures.
+func probeNodes(ctx context.Context, cfg api.ClientConfig, logger *slog.Logger, w io.Writer) (domains []api.FromDomainKeys, problems []Problem, err error) {
+	nodes, err := newFailoverClient(cfg, logger)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer nodes.Close()
+	for _, n := range nodes.nodes {
+		start := time.Now()
+		items, err := listDomains(ctx, n.api)
+		if err != nil {
+			problems = append(problems, Problem{Subject: n.address, Err: err})
+			continue
+		}
+		domains = items
+		if _, err := fmt.Fprintf(w, "%s responded in %s: %s\n", n.address, time.Since(start).Round(time.Millisecond), i18n.FormatCount(len(items), "From: domain")); err != nil {
+			return domains, problems, err
+		}
+	}
+	return domains, problems, nil
+}
+
+// listDomains reads all From: domains from one node.
+func listDomains(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, err error) {
+	for after := ""; ; {
+		reqCtx, cancel := context.WithTimeout(ctx, feedTimeout)
+		page, err := c.ListSigningChanges(reqCtx, after, 0)
+		cancel()
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, page.Items...)
+		if page.FullListComplete {
+			return all, nil
+		}
+		after = page.NextCursor
+	}
+}
+
+// Hint returns advice on which configuration key to check, or "" if there is none.
+func (p Problem) Hint() string {
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](p.Err); ok {
+		return "check that ca_file contains the cluster's CA certificate"
+	}
+	switch {
+	case api.HasStatus(p.Err, http.StatusUnauthorized):
+		return "check that token_file contains a valid token with the signer scope"
+	case api.HasStatus(p.Err, http.StatusForbidden):
+		return "the token needs the signer scope"
+	case errors.Is(p.Err, syscall.ECONNREFUSED):
+		return "check that nodes lists the nodes' API addresses"
+	}
+	return ""
 }

@@ -2,16 +2,18 @@ package agent
 
 import (
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
+	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"authd/api"
-	"authd/internal/keyclient"
 	"authd/internal/tomlfile"
 )
 
@@ -45,8 +47,14 @@ func loadConfig(path string) (*config, error) {
 	for i := range c.Outputs {
 		paths = append(paths, &c.Outputs[i].Dir)
 	}
-	if err := keyclient.ResolvePaths(path, paths...); err != nil {
-		return nil, err
+	dir, err := filepath.Abs(filepath.Dir(path))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	for _, p := range paths {
+		if *p != "" && !filepath.IsAbs(*p) {
+			*p = filepath.Join(dir, *p)
+		}
 	}
 	if err := c.validate(); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
@@ -56,8 +64,13 @@ func loadConfig(path string) (*config, error) {
 
 // validate checks c and fills in defaults. Its errors begin with the offending key.
 func (c *config) validate() error {
-	if err := keyclient.ValidateNodeAddresses(c.Nodes); err != nil {
-		return err
+	if len(c.Nodes) == 0 {
+		return errors.New("nodes: missing: list the nodes' API addresses, such as https://192.0.2.11:8301")
+	}
+	for _, address := range c.Nodes {
+		if err := rejectPlaintextURL(address); err != nil {
+			return fmt.Errorf("nodes: %w", err)
+		}
 	}
 	for _, l := range c.Listen {
 		if err := validateLocalListenAddress(l, "127.0.0.1:8200", "replies contain private keys"); err != nil {
@@ -121,7 +134,22 @@ func validateLocalListenAddress(address, example, risk string) error {
 
 // nodeClientConfig returns the API client configuration for reaching the nodes.
 func (c *config) nodeClientConfig() (api.ClientConfig, error) {
-	return keyclient.ClientConfig(c.Nodes, c.CAFile, c.NodeTokenFile, "authd-agent")
+	client := api.ClientConfig{NodeAddresses: c.Nodes, UserAgent: "authd-agent"}
+	isRemote := func(address string) bool { return !strings.HasPrefix(address, "unix:") }
+	var err error
+	if c.NodeTokenFile != "" {
+		if client.Token, err = readToken(c.NodeTokenFile); err != nil {
+			return client, err
+		}
+	} else if slices.ContainsFunc(c.Nodes, isRemote) {
+		return client, errors.New("token_file: missing: set a file that contains a token; create one with authd token add --scope signer --save FILE")
+	}
+	if c.CAFile != "" {
+		if client.RootCAsPEM, err = os.ReadFile(c.CAFile); err != nil {
+			return client, fmt.Errorf("ca_file: %w", err)
+		}
+	}
+	return client, nil
 }
 
 // mailServerTokenHash returns the SHA-256 hash of the token that the mail server must send, or nil
@@ -130,7 +158,7 @@ func (c *config) mailServerTokenHash() ([]byte, error) {
 	if c.MailServerTokenFile == "" {
 		return nil, nil
 	}
-	text, err := keyclient.ReadSecret(c.MailServerTokenFile)
+	text, err := readSecret(c.MailServerTokenFile)
 	if err != nil {
 		return nil, fmt.Errorf("client_token_file: %w", err)
 	}
@@ -162,4 +190,48 @@ func listen(address string) (net.Listener, error) {
 		return nil, fmt.Errorf("%w; %w", err, l.Close())
 	}
 	return l, nil
+}
+
+// maxSecretBytes limits the size of a file that holds a token or another secret.
+const maxSecretBytes = 4 << 10
+
+// rejectPlaintextURL returns an error if secrets sent to address would cross the network
+// unencrypted. Plain HTTP is allowed only for loopback addresses.
+func rejectPlaintextURL(address string) error {
+	u, err := url.Parse(address)
+	if err != nil || !strings.HasPrefix(address, "http://") {
+		return nil // api.NewClient reports all other errors
+	}
+	if ip, err := netip.ParseAddr(u.Hostname()); u.Hostname() != "localhost" && (err != nil || !ip.IsLoopback()) {
+		return fmt.Errorf("%s: anyone on the network path could read the keys: use https://", address)
+	}
+	return nil
+}
+
+// readToken reads an authd access token from a file.
+func readToken(path string) (string, error) {
+	token, err := readSecret(path)
+	if err != nil {
+		return "", fmt.Errorf("token_file: %w", err)
+	}
+	if !strings.HasPrefix(token, "authd_") || strings.ContainsAny(token, " \t\r\n") {
+		return "", fmt.Errorf("token_file: %s must contain one token and nothing else: create it with authd token add --scope signer --save FILE", path)
+	}
+	return token, nil
+}
+
+// readSecret returns the trimmed contents of a small file. It rejects a world-accessible file.
+func readSecret(path string) (string, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return "", err
+	}
+	if info.Mode().IsRegular() && info.Mode().Perm()&0o007 != 0 {
+		return "", fmt.Errorf("%s is accessible to all users on this machine: run chmod o= %s", path, path)
+	}
+	if info.Size() > maxSecretBytes {
+		return "", fmt.Errorf("%s is too large: %d bytes, but the maximum is %d", path, info.Size(), maxSecretBytes)
+	}
+	text, err := os.ReadFile(path)
+	return strings.TrimSpace(string(text)), err
 }

@@ -4,7 +4,7 @@
 // The agent fetches signing keys from the nodes of a cluster, caches them, and serves them on a
 // loopback address with the HashiCorp Vault API, as a node does. The mail server can therefore keep
 // signing while a node or the whole cluster is unreachable. For mail servers that read keys from
-// files, the agent writes those files. Package connector serves mail vendors.
+// files, the agent writes those files.
 //
 // The agent never generates keys and never decides which key signs. It stops serving a key that no
 // node has confirmed within the hold period, because authd revokes a retired key once that period
@@ -28,6 +28,5 @@
 //     fields and finds the author, and [validatingMilterListener] rejects packets that the milter
 //     library cannot handle.
 //   - [fileWriter] maintains key files and lookup tables in one of the [tableFormats].
-//
-// Package keyclient talks to the nodes and writes files safely.
+//   - [failoverClient] talks to the nodes, and [atomicDir] writes files safely.
 package agent

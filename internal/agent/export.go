@@ -9,7 +9,6 @@ import (
 
 	"authd/api"
 	"authd/internal/i18n"
-	"authd/internal/keyclient"
 )
 
 // Export writes the active private keys and OpenDKIM's tables to the empty directory dir, and
@@ -18,7 +17,7 @@ import (
 func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int, err error) {
 	cfg.SignerName = "authd-export"
 	logger := slog.New(slog.DiscardHandler)
-	nodes, err := keyclient.NewFailoverClient(cfg, logger)
+	nodes, err := newFailoverClient(cfg, logger)
 	if err != nil {
 		return 0, err
 	}

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/keyclient"
 	"authd/keys"
 )
 
@@ -162,7 +161,7 @@ var testStartTime = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
-	n, err := keyclient.NewFailoverClient(api.ClientConfig{NodeAddresses: []string{"http://one", "http://two"}, Transport: c}, logger)
+	n, err := newFailoverClient(api.ClientConfig{NodeAddresses: []string{"http://one", "http://two"}, Transport: c}, logger)
 	if err != nil {
 		t.Fatal(err)
 	}

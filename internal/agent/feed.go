@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/keyclient"
 )
 
 // applyChanges handles a page of the change feed. It refetches the key sets that changed, and then
@@ -77,7 +76,7 @@ func (s *keyStore) markStale(matches func(from, domain string) bool) (marked []k
 func (s *keyStore) refetchChanged(items []api.FromDomainKeys) {
 	changed := map[string]string{} // the new fingerprint, by domain
 	for _, item := range items {
-		changed[item.From] = keyclient.FeedFingerprint(item)
+		changed[item.From] = feedFingerprint(item)
 		if _, ok := changed[item.SigningDomain]; !ok && item.SigningDomain != "" {
 			changed[item.SigningDomain] = ""
 		}

@@ -19,7 +19,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/api"
-	"authd/internal/keyclient"
 )
 
 // A fileWriter maintains the key files and lookup tables of a mail server that reads files. It
@@ -37,8 +36,8 @@ import (
 type fileWriter struct {
 	outputConfig
 	holdPeriod time.Duration // how long keys stay in the tables without confirmation by a node
-	nodes      *keyclient.FailoverClient
-	outputDir  *keyclient.AtomicDir
+	nodes      *failoverClient
+	outputDir  *atomicDir
 	logger     *slog.Logger
 	now        func() time.Time
 	// fetchKeys returns the private keys for a From: domain.
@@ -108,7 +107,7 @@ const (
 	maxConcurrentFetches = 8
 )
 
-func newFileWriter(cfg outputConfig, holdPeriod time.Duration, n *keyclient.FailoverClient, logger *slog.Logger) (*fileWriter, error) {
+func newFileWriter(cfg outputConfig, holdPeriod time.Duration, n *failoverClient, logger *slog.Logger) (*fileWriter, error) {
 	d, err := cfg.newDir()
 	if err != nil {
 		return nil, err
@@ -163,7 +162,7 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 	changed := map[string]api.FromDomainKeys{}
 	for _, item := range page.Items {
 		if item.Tenant != "" {
-			return keyclient.ErrTokenRequiresTenant
+			return errTokenRequiresTenant
 		}
 		if f.initialListing != nil {
 			f.initialListing[item.From] = item
@@ -280,7 +279,7 @@ func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromD
 		for i, from := range batch {
 			if len(changed[from].Selectors) > 0 {
 				g.Go(func() error {
-					fetched[i], errs[i] = keyclient.FetchUntilFingerprintMatches(ctx, f.fetchKeys, from, keyclient.FeedFingerprint(changed[from]))
+					fetched[i], errs[i] = fetchUntilFingerprintMatches(ctx, f.fetchKeys, from, feedFingerprint(changed[from]))
 					return nil
 				})
 			}
@@ -309,7 +308,7 @@ func keyFileName(domain, selector string) string {
 
 // writeKey writes a private key to its file and returns the file's checksum.
 func (f *fileWriter) writeKey(k api.SigningKey) (checksum string, err error) {
-	if !keyclient.IsSafeFileName(k.Domain) || !keyclient.IsSafeFileName(k.Selector) {
+	if !isSafeFileName(k.Domain) || !isSafeFileName(k.Selector) {
 		return "", fmt.Errorf("domain %q or selector %q is not a safe file name", k.Domain, k.Selector)
 	}
 	text, err := privateKeyPEM(k)
@@ -393,7 +392,7 @@ func (f *fileWriter) reloadMailServer(ctx context.Context) error {
 // reportKeyUsage reports the selectors in use for the changed domains, and periodically for all
 // domains.
 func (f *fileWriter) reportKeyUsage(ctx context.Context, from map[string]lookupTableDomain, changed map[string]api.FromDomainKeys) error {
-	fullReport := f.now().Sub(f.lastFullReportAt) >= keyclient.FullUsageReportInterval
+	fullReport := f.now().Sub(f.lastFullReportAt) >= fullUsageReportInterval
 	used := map[string]map[string]bool{} // selectors, by signing domain
 	include := func(name string) {
 		for _, state := range []api.FromDomainKeys{f.state.TableDomains[name].FromDomainKeys, changed[name], from[name].FromDomainKeys} {
@@ -417,7 +416,7 @@ func (f *fileWriter) reportKeyUsage(ctx context.Context, from map[string]lookupT
 			}
 		}
 	}
-	for batch := range slices.Chunk(slices.Sorted(maps.Keys(used)), keyclient.MaxUsageReportItems) {
+	for batch := range slices.Chunk(slices.Sorted(maps.Keys(used)), maxUsageReportItems) {
 		var report api.KeyUsageReport
 		for _, domain := range batch {
 			selectors := slices.AppendSeq([]string{}, maps.Keys(used[domain])) // not nil, because the API rejects null

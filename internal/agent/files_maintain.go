@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/keyclient"
 )
 
 // fileVerifyInterval is how often the agent checks for damaged files and expired keys. If the hold
@@ -147,7 +146,7 @@ func (f *fileWriter) deleteObsoleteFiles(next *outputDirState) error {
 		if err != nil || e.IsDir() || used[name] {
 			return err
 		}
-		if strings.HasPrefix(e.Name(), keyclient.TempPrefix) {
+		if strings.HasPrefix(e.Name(), tempPrefix) {
 			return f.outputDir.Remove(name)
 		}
 		if filepath.Ext(name) != ".pem" {

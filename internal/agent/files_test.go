@@ -21,7 +21,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/keyclient"
 )
 
 // testKeys returns a shared set of private keys, because generating one takes a few milliseconds.
@@ -213,7 +212,7 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 			if got := selectorsInTables(t, format, dir); !maps.Equal(got, map[string]string{"acme.example": "a2", "zeta.example": "z1", "new.example": "n1"}) {
 				t.Fatalf("%s, killed before step %d (%s): selectors after recovery = %v, want a2, z1 and n1", format, last, crashStep, got)
 			}
-			if leftovers, _ := filepath.Glob(filepath.Join(dir, "*", "*", keyclient.TempPrefix+"*")); len(leftovers) > 0 {
+			if leftovers, _ := filepath.Glob(filepath.Join(dir, "*", "*", tempPrefix+"*")); len(leftovers) > 0 {
 				t.Fatalf("temporary files after recovery = %v, want none", leftovers)
 			}
 		}

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/keyclient"
 )
 
 const (
@@ -55,7 +54,7 @@ type keySet struct {
 	signsRemotely bool
 	// signingDomain is the customer domain that signs.
 	signingDomain string
-	fingerprint   string // see keyclient.KeysFingerprint
+	fingerprint   string // see keysFingerprint
 	// dkimKeys returns the parsed keys in signingJSON.
 	dkimKeys func() ([]dkimKey, error)
 	// trackedByFeed is set if the change feed announces changes to these keys. Every successful
@@ -69,7 +68,7 @@ func newKeySet(q keyQuery, signing api.SigningDocument, fetchedAt time.Time) (*k
 	if err != nil {
 		return nil, fmt.Errorf("encoding the keys for %s: %w", q.FromDomain, err)
 	}
-	set := &keySet{keyQuery: q, signingJSON: body, fetchedAt: fetchedAt, holdPeriod: time.Duration(signing.CacheSeconds) * time.Second, hasKeys: len(signing.Selectors) > 0, signsRemotely: len(signing.Selectors) > 0 && signing.Selectors[0].PrivateKey == "", signingDomain: signing.Domain, fingerprint: keyclient.KeysFingerprint(signing), dkimKeys: lazyDKIMKeys(body)}
+	set := &keySet{keyQuery: q, signingJSON: body, fetchedAt: fetchedAt, holdPeriod: time.Duration(signing.CacheSeconds) * time.Second, hasKeys: len(signing.Selectors) > 0, signsRemotely: len(signing.Selectors) > 0 && signing.Selectors[0].PrivateKey == "", signingDomain: signing.Domain, fingerprint: keysFingerprint(signing), dkimKeys: lazyDKIMKeys(body)}
 	set.imported = signing.UsesImportedKey
 	if set.holdPeriod <= 0 {
 		set.holdPeriod = defaultHoldPeriod
@@ -81,7 +80,7 @@ func newKeySet(q keyQuery, signing api.SigningDocument, fetchedAt time.Time) (*k
 // A keyStore holds the key sets that the mail server has requested, and fetches them again when
 // they may have changed. It is safe for concurrent use.
 type keyStore struct {
-	nodes      *keyclient.FailoverClient
+	nodes      *failoverClient
 	prefetcher *keyPrefetcher // nil if prefetching is disabled
 	cache      *diskCache
 	logger     *slog.Logger
@@ -98,7 +97,7 @@ type keyStore struct {
 }
 
 // newKeyStore returns a store that initially holds the key sets in c.
-func newKeyStore(n *keyclient.FailoverClient, c *diskCache, holdPeriod time.Duration, logger *slog.Logger) (*keyStore, error) {
+func newKeyStore(n *failoverClient, c *diskCache, holdPeriod time.Duration, logger *slog.Logger) (*keyStore, error) {
 	s := &keyStore{nodes: n, cache: c, holdPeriod: holdPeriod, logger: logger, now: time.Now, sets: map[keyQuery]*keySet{}, inFlight: map[keyQuery]*keyFetch{}}
 	cached, err := c.load()
 	if err != nil {
@@ -159,7 +158,7 @@ func (s *keyStore) get(ctx context.Context, q keyQuery) (*keySet, time.Duration,
 		if fetch.err == nil {
 			return fetch.result, 0, nil
 		}
-		if api.HasStatus(fetch.err, http.StatusNotFound) || !usable && keyclient.IsRejected(fetch.err) {
+		if api.HasStatus(fetch.err, http.StatusNotFound) || !usable && isRejected(fetch.err) {
 			return nil, 0, fetch.err
 		}
 	case <-ctx.Done():

@@ -16,7 +16,6 @@ import (
 	"golang.org/x/net/netutil"
 
 	"authd/api"
-	"authd/internal/keyclient"
 )
 
 // milterConfig is the [milter] section of the configuration file.
@@ -101,7 +100,7 @@ func (f *mailFilter) wrapListener(l net.Listener) net.Listener {
 func (f *mailFilter) checkTokenNeedsNoTenant(ctx context.Context) error {
 	_, err := f.store.nodes.SigningKeys(ctx, "", "authd.invalid") // a reserved name (RFC 2606)
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeSendingTenantRequired {
-		return fmt.Errorf("milter: %w", keyclient.ErrTokenRequiresTenant)
+		return fmt.Errorf("milter: %w", errTokenRequiresTenant)
 	}
 	return nil // if no node answers now, the problem shows up with each message
 }
@@ -172,7 +171,7 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 func (f *mailFilter) attachRemoteSigners(q keyQuery, keys []dkimKey) (remote []dkimKey, err error) {
 	sign := func(ctx context.Context, m api.SignRequest) (api.SignResponse, error) {
 		m.Tenant = q.Tenant
-		return keyclient.CallWithFailover(ctx, f.store.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.SignResponse, error) { return c.SignDigest(ctx, m) })
+		return callWithFailover(ctx, f.store.nodes, requestTimeout, func(ctx context.Context, c *api.Client) (api.SignResponse, error) { return c.SignDigest(ctx, m) })
 	}
 	for _, k := range keys {
 		if k.private, err = k.remoteKey.RemoteSigner(q.FromDomain, sign); err != nil {

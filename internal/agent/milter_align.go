@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/keyclient"
 	"authd/zone"
 )
 
@@ -110,13 +109,13 @@ func (f *mailFilter) checkAlignment(m tenantSender, localPart string) (api.Align
 	if approved && nodes.AllNodesUnreachable() {
 		return api.AlignmentOwnDomain, nil
 	}
-	reply, err := keyclient.CallWithFailover(context.Background(), nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.AlignmentResponse, error) {
+	reply, err := callWithFailover(context.Background(), nodes, requestTimeout, func(ctx context.Context, c *api.Client) (api.AlignmentResponse, error) {
 		return c.CheckAlignment(ctx, m.tenant, localPart+"@"+m.fromDomain, m.envelopeDomain)
 	})
 	switch {
 	case err == nil && reply.Result == api.AlignmentOwnDomain:
 		f.alignmentApprovals.add(m, now)
-	case err == nil || keyclient.IsRejected(err):
+	case err == nil || isRejected(err):
 		f.alignmentApprovals.remove(m)
 	case approved:
 		return api.AlignmentOwnDomain, nil

@@ -13,12 +13,11 @@ import (
 	"github.com/d--j/go-milter"
 
 	"authd/api"
-	"authd/internal/keyclient"
 )
 
 // checkSigning has the running agent sign a test message on each milter address, and writes the
 // results to w. The message is never delivered.
-func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (problems []keyclient.Problem, err error) {
+func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (problems []Problem, err error) {
 	i := slices.IndexFunc(domains, func(d api.FromDomainKeys) bool { return len(d.Selectors) > 0 })
 	for _, address := range c.Listen {
 		if i < 0 {
@@ -30,7 +29,7 @@ func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (
 		case errors.Is(signErr, syscall.ECONNREFUSED) || errors.Is(signErr, fs.ErrNotExist):
 			result = address + " will sign mail once the agent is running"
 		case signErr != nil:
-			problems = append(problems, keyclient.Problem{Subject: "milter " + address, Err: signErr})
+			problems = append(problems, Problem{Subject: "milter " + address, Err: signErr})
 			continue
 		}
 		if _, err := fmt.Fprintln(w, result); err != nil {

@@ -14,7 +14,6 @@ import (
 	"github.com/d--j/go-milter"
 
 	"authd/api"
-	"authd/internal/keyclient"
 	"authd/keys"
 	"authd/keys/keystest"
 )
@@ -139,7 +138,7 @@ func TestMilterFailsOverFromLocalNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if env.store.nodes, err = keyclient.NewFailoverClient(client, slog.New(slog.DiscardHandler)); err != nil {
+	if env.store.nodes, err = newFailoverClient(client, slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
 	defer env.store.nodes.Close()

@@ -10,8 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"authd/internal/keyclient"
 )
 
 // An outputConfig is an [[output]] section of the configuration file. It describes the key
@@ -41,7 +39,7 @@ func (o *outputConfig) validate() error {
 		}
 		o.SignerName = host
 	}
-	if !keyclient.IsSafeFileName(o.SignerName) {
+	if !isSafeFileName(o.SignerName) {
 		return fmt.Errorf("signer_name: %q may contain only letters, digits, dots, hyphens and underscores", o.SignerName)
 	}
 	if len(o.ReloadCommand) > 0 && !filepath.IsAbs(o.ReloadCommand[0]) {
@@ -65,14 +63,14 @@ func (o *outputConfig) fileMode() (fs.FileMode, error) {
 	return fs.FileMode(mode), nil
 }
 
-// newDir returns a durable [keyclient.AtomicDir] that writes files with the configured owner, group
+// newDir returns a durable [atomicDir] that writes files with the configured owner, group
 // and mode.
-func (o *outputConfig) newDir() (*keyclient.AtomicDir, error) {
+func (o *outputConfig) newDir() (*atomicDir, error) {
 	mode, err := o.fileMode()
 	if err != nil {
 		return nil, err
 	}
-	d := &keyclient.AtomicDir{Path: o.Dir, FileMode: mode, UID: -1, GID: -1, SyncWrites: true}
+	d := &atomicDir{Path: o.Dir, FileMode: mode, UID: -1, GID: -1, SyncWrites: true}
 	if o.Owner != "" {
 		u, err := user.Lookup(o.Owner)
 		if err != nil {

@@ -12,8 +12,6 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-
-	"authd/internal/keyclient"
 )
 
 // The mail server often runs as a different user than the agent. This file checks that it can read
@@ -157,7 +155,7 @@ func (u mailServerUser) checkPathAndTreeReadable(dir, path string) error {
 		if err != nil {
 			return err
 		}
-		if !e.IsDir() && (e.Name() == stateFile || strings.HasPrefix(e.Name(), keyclient.TempPrefix)) {
+		if !e.IsDir() && (e.Name() == stateFile || strings.HasPrefix(e.Name(), tempPrefix)) {
 			return nil // only the agent reads these
 		}
 		return u.checkAccess(path, info)
@@ -196,10 +194,10 @@ func (u mailServerUser) checkAccess(path string, info fs.FileInfo) error {
 	if !u.requiresSafeKeys {
 		return nil
 	}
-	if err := keyclient.CheckNoOtherWriters(info, u.uid); err != nil {
+	if err := checkNoOtherWriters(info, u.uid); err != nil {
 		return fmt.Errorf("%s: %w, so OpenDKIM rejects keys below it: fix the permissions, or use a different dir", path, err)
 	}
-	if mode := info.Mode(); mode.IsRegular() && (mode&0o004 != 0 || mode&0o040 != 0 && !keyclient.IsPrivateGroup(int(stat.Gid), u.uid)) {
+	if mode := info.Mode(); mode.IsRegular() && (mode&0o004 != 0 || mode&0o040 != 0 && !isPrivateGroup(int(stat.Gid), u.uid)) {
 		return fmt.Errorf("%s: other users can read it, so OpenDKIM rejects this key: set mode to 0600, and owner to the mail server's user", path)
 	}
 	return nil

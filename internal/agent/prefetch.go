@@ -16,7 +16,6 @@ import (
 
 	"authd/api"
 	"authd/cluster/fairqueue"
-	"authd/internal/keyclient"
 )
 
 // A keyPrefetcher fetches the keys of all customers before the mail server requests them, so that a
@@ -27,7 +26,7 @@ import (
 // server requests a key, the agent queries the nodes as usual, and serves a prefetched key only if
 // no node answers.
 type keyPrefetcher struct {
-	nodes  *keyclient.FailoverClient // uses the prefetcher's signer name
+	nodes  *failoverClient // uses the prefetcher's signer name
 	cache  *diskCache
 	logger *slog.Logger
 	now    func() time.Time
@@ -60,7 +59,7 @@ const (
 	prefetchBatchSize = 100
 )
 
-func newKeyPrefetcher(n *keyclient.FailoverClient, c *diskCache, logger *slog.Logger) (*keyPrefetcher, error) {
+func newKeyPrefetcher(n *failoverClient, c *diskCache, logger *slog.Logger) (*keyPrefetcher, error) {
 	p := &keyPrefetcher{
 		nodes: n, cache: c, logger: logger, now: time.Now, sets: map[keyQuery]*keySet{}, pendingFingerprints: map[keyQuery]string{}, suspendedDomains: map[keyQuery]bool{}, capacity: fairqueue.NewSemaphore(maxKeySets),
 		domainsToReportUnused: map[string]bool{}, wake: make(chan struct{}, 1),
@@ -108,8 +107,8 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 				p.suspendedDomains[q] = true
 			}
 		case !known && !p.capacity.TryAcquire(bucket, 1):
-		case current == nil || current.fingerprint != keyclient.FeedFingerprint(item):
-			p.pendingFingerprints[q] = keyclient.FeedFingerprint(item)
+		case current == nil || current.fingerprint != feedFingerprint(item):
+			p.pendingFingerprints[q] = feedFingerprint(item)
 		}
 	}
 	if page.FullListComplete && !p.initialListingDone {
@@ -215,7 +214,7 @@ func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 			signing, err := p.nodes.SigningKeys(ctx, q.Tenant, q.FromDomain)
 			if err != nil {
 				failed.Store(!api.HasStatus(err, http.StatusNotFound))
-			} else if keyclient.KeysFingerprint(signing) == want {
+			} else if keysFingerprint(signing) == want {
 				p.store(q, signing, fetchedAt)
 			}
 			return nil
@@ -263,7 +262,7 @@ func (p *keyPrefetcher) reportUnused(ctx context.Context) bool {
 		return true
 	}
 	var report api.KeyUsageReport
-	for _, domain := range domains[:min(len(domains), keyclient.MaxUsageReportItems)] {
+	for _, domain := range domains[:min(len(domains), maxUsageReportItems)] {
 		report.Items = append(report.Items, api.DomainKeyUsage{Domain: domain, Selectors: []string{}})
 	}
 	if err := p.nodes.ReportKeyUsage(ctx, report); err != nil {

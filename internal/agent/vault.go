@@ -24,7 +24,6 @@ import (
 	"golang.org/x/net/idna"
 
 	"authd/api"
-	"authd/internal/keyclient"
 )
 
 // A vaultHandler serves keys to the mail server with versions 1 and 2 of HashiCorp Vault's KV API.
@@ -188,7 +187,7 @@ func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selector s
 			return json.Marshal(api.KeyDocument{SigningKey: k, Stage: api.KeyActive})
 		}
 	}
-	k, err := keyclient.CallWithFailover(r.Context(), h.store.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
+	k, err := callWithFailover(r.Context(), h.store.nodes, requestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
 		return c.GetSigningKey(ctx, set.FromDomain, selector)
 	})
 	if err != nil {
@@ -225,8 +224,8 @@ var errKeysStayOnNodes = errors.New("the agent's token was created with --key-lo
 func (h *vaultHandler) writeError(w http.ResponseWriter, err error) {
 	p, ok := errors.AsType[*api.Problem](err)
 	switch {
-	case ok && keyclient.IsRejected(err):
-		if keyclient.IsAuthError(err) {
+	case ok && isRejected(err):
+		if isAuthError(err) {
 			// An invalid token delays mail just as unreachable nodes do.
 			h.numUnavailableReplies.Add(1)
 		}

@@ -60,8 +60,7 @@ var forbiddenImports = []struct {
 	},
 	{
 		packageSet{
-			"internal/agent", "internal/keyclient",
-			"internal/console", "internal/setuppage", "internal/webui",
+			"internal/agent", "internal/console", "internal/setuppage", "internal/webui",
 		},
 		clusterInternalPackages, "clients use the HTTP API",
 	},

@@ -24,7 +24,7 @@ keeps an encrypted copy, so signing continues while the nodes are unreachable.
 
 For Postfix and Sendmail, the agent signs mail as a milter. Other mail servers can read keys through
 the same HashiCorp Vault-compatible API that the nodes provide. For programs such as OpenDKIM and
-Exim, the agent writes key files. Mail vendors such as Amazon SES require authd-connector instead.
+Exim, the agent writes key files.
 
 See docs/how-to/signing.md to configure each mail server, and deploy/agent.toml to configure the agent.
 

@@ -3,7 +3,7 @@
 // ignored.
 //
 // The package does not validate values. That is left to the packages that define the configuration
-// types: internal/node, internal/agent and internal/connector. Start with [Read] and [Parse].
+// types: internal/node and internal/agent. Start with [Read] and [Parse].
 package tomlfile
 
 import (
@@ -41,7 +41,6 @@ func Read(path string) ([]byte, error) {
 }
 
 // Parse decodes text into v, which must point to a struct. The path appears only in error messages.
-// If the only errors are unknown keys, Parse still sets the fields of the known ones.
 func Parse(path string, text []byte, v any) error {
 	text = bytes.TrimPrefix(text, []byte("\ufeff")) // some editors write a byte order mark
 	err := toml.NewDecoder(bytes.NewReader(text)).DisallowUnknownFields().Decode(v)

@@ -1,4 +1,4 @@
-package keyclient
+package agent
 
 import (
 	"crypto/rand"
@@ -14,13 +14,13 @@ import (
 	"syscall"
 )
 
-// An AtomicDir changes the files of one directory in atomic steps, so that a reader can use them
+// An atomicDir changes the files of one directory in atomic steps, so that a reader can use them
 // after any step. File names are relative to the directory.
 //
-// The process may run as root while the directory belongs to the mail server's user. A Dir
+// The process may run as root while the directory belongs to the mail server's user. It
 // therefore never lets a name escape the directory, even through that user's symbolic links. It
 // never changes the owner of an existing file, which could be a hard link.
-type AtomicDir struct {
+type atomicDir struct {
 	Path       string      // absolute
 	FileMode   fs.FileMode // of new files
 	UID, GID   int         // of new files; -1 means those of the process
@@ -29,11 +29,11 @@ type AtomicDir struct {
 	BeforeStep func(step string) error
 }
 
-// TempPrefix is the name prefix of files that are still being written.
-const TempPrefix = ".new-"
+// tempPrefix is the name prefix of files that are still being written.
+const tempPrefix = ".new-"
 
 // RunStep calls d.BeforeStep and, unless that fails, calls do.
-func (d *AtomicDir) RunStep(name string, do func() error) error {
+func (d *atomicDir) RunStep(name string, do func() error) error {
 	if d.BeforeStep != nil {
 		if err := d.BeforeStep(name); err != nil {
 			return err
@@ -43,7 +43,7 @@ func (d *AtomicDir) RunStep(name string, do func() error) error {
 }
 
 // Open opens the directory, creating it if necessary. The caller must close it.
-func (d *AtomicDir) Open() (*os.Root, error) {
+func (d *atomicDir) Open() (*os.Root, error) {
 	trusted, rest, err := resolveTrustedPrefix(d.Path)
 	if err != nil {
 		return nil, err
@@ -81,7 +81,7 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 			return trusted, filepath.Join(remaining...), nil
 		case err != nil:
 			return "", "", err
-		case CheckNoOtherWriters(parent, os.Geteuid()) != nil && !(parent.Mode()&fs.ModeSticky != 0 && isOwnedBy(info, 0, os.Geteuid())):
+		case checkNoOtherWriters(parent, os.Geteuid()) != nil && !(parent.Mode()&fs.ModeSticky != 0 && isOwnedBy(info, 0, os.Geteuid())):
 			// Another user could replace the next element. In a sticky directory such as /tmp, only
 			// the element's owner can.
 			return trusted, filepath.Join(remaining...), nil
@@ -107,7 +107,7 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 
 // mkdirAll creates a directory and its missing parents. Only users who may read the files can enter
 // them.
-func (d *AtomicDir) mkdirAll(root *os.Root, name string) error {
+func (d *atomicDir) mkdirAll(root *os.Root, name string) error {
 	if info, err := root.Stat(name); err == nil && info.IsDir() {
 		return nil
 	}
@@ -127,16 +127,16 @@ func (d *AtomicDir) mkdirAll(root *os.Root, name string) error {
 	})
 }
 
-func (d *AtomicDir) chown(f *os.File) error {
+func (d *atomicDir) chown(f *os.File) error {
 	if d.UID < 0 && d.GID < 0 {
 		return nil
 	}
 	return f.Chown(d.UID, d.GID)
 }
 
-// ReadFile reads a file that [AtomicDir.WriteFile] wrote. It fails if the mode or owner has changed
+// ReadFile reads a file that [atomicDir.WriteFile] wrote. It fails if the mode or owner has changed
 // since.
-func (d *AtomicDir) ReadFile(root *os.Root, name string) ([]byte, error) {
+func (d *atomicDir) ReadFile(root *os.Root, name string) ([]byte, error) {
 	info, err := root.Lstat(name)
 	if err != nil {
 		return nil, err
@@ -149,7 +149,7 @@ func (d *AtomicDir) ReadFile(root *os.Root, name string) ([]byte, error) {
 }
 
 // WriteFile creates or replaces a file atomically, creating its directory if necessary.
-func (d *AtomicDir) WriteFile(name string, data []byte) error {
+func (d *atomicDir) WriteFile(name string, data []byte) error {
 	root, err := d.Open()
 	if err != nil {
 		return err
@@ -159,7 +159,7 @@ func (d *AtomicDir) WriteFile(name string, data []byte) error {
 		return err
 	}
 	var f *os.File
-	tempName := filepath.Join(filepath.Dir(name), TempPrefix+rand.Text())
+	tempName := filepath.Join(filepath.Dir(name), tempPrefix+rand.Text())
 	err = d.RunStep("create", func() (err error) {
 		f, err = root.OpenFile(tempName, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		return err
@@ -187,7 +187,7 @@ func (d *AtomicDir) WriteFile(name string, data []byte) error {
 }
 
 // Remove deletes a file.
-func (d *AtomicDir) Remove(name string) error {
+func (d *atomicDir) Remove(name string) error {
 	root, err := d.Open()
 	if err != nil {
 		return err
@@ -198,10 +198,10 @@ func (d *AtomicDir) Remove(name string) error {
 
 // RemoveTempFiles deletes the temporary files that a killed process left in d, but not those in its
 // subdirectories. No write may be in progress. Errors are ignored, because nothing reads the files.
-func (d *AtomicDir) RemoveTempFiles() {
+func (d *atomicDir) RemoveTempFiles() {
 	entries, _ := os.ReadDir(d.Path)
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), TempPrefix) {
+		if strings.HasPrefix(e.Name(), tempPrefix) {
 			_ = d.Remove(e.Name())
 		}
 	}
@@ -223,22 +223,22 @@ func syncDirectory(root *os.Root, name string) error {
 	return nil
 }
 
-// CheckNoOtherWriters returns an error if anyone but root and the user uid can write to a file.
-func CheckNoOtherWriters(info fs.FileInfo, uid int) error {
+// checkNoOtherWriters returns an error if anyone but root and the user uid can write to a file.
+func checkNoOtherWriters(info fs.FileInfo, uid int) error {
 	stat := info.Sys().(*syscall.Stat_t)
 	switch {
 	case info.Mode().Perm()&0o002 != 0:
 		return errors.New("it is world-writable")
 	case int(stat.Uid) != 0 && int(stat.Uid) != uid:
 		return fmt.Errorf("user %d can write to it", stat.Uid)
-	case info.Mode().Perm()&0o020 != 0 && !IsPrivateGroup(int(stat.Gid), uid):
+	case info.Mode().Perm()&0o020 != 0 && !isPrivateGroup(int(stat.Gid), uid):
 		return fmt.Errorf("group %d can write to it", stat.Gid)
 	}
 	return nil
 }
 
-// IsPrivateGroup reports whether a group has no members but root and one user.
-func IsPrivateGroup(gid, uid int) bool {
+// isPrivateGroup reports whether a group has no members but root and one user.
+func isPrivateGroup(gid, uid int) bool {
 	name := ""
 	if u, err := user.LookupId(strconv.Itoa(uid)); err == nil {
 		// In a container, the user may have no name.
@@ -267,12 +267,12 @@ func IsPrivateGroup(gid, uid int) bool {
 	return true
 }
 
-// IsSafeFileName reports whether s can neither escape a directory nor break a line of a key table.
-func IsSafeFileName(s string) bool {
+// isSafeFileName reports whether s can neither escape a directory nor break a line of a key table.
+func isSafeFileName(s string) bool {
 	return s != "" && s[0] != '.' && strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == ""
 }
 
-// PrivateDir returns a Dir whose files only the process's user can read. It is not durable.
-func PrivateDir(dir string) *AtomicDir {
-	return &AtomicDir{Path: dir, FileMode: 0o600, UID: -1, GID: -1}
+// privateDir returns a directory whose files only the process's user can read. It is not durable.
+func privateDir(dir string) *atomicDir {
+	return &atomicDir{Path: dir, FileMode: 0o600, UID: -1, GID: -1}
 }

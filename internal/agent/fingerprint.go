@@ -1,4 +1,4 @@
-package keyclient
+package agent
 
 import (
 	"context"
@@ -10,18 +10,18 @@ import (
 	"authd/api"
 )
 
-// KeysFingerprint identifies the keys in s by their DNS names and checksums. Names alone are not
+// keysFingerprint identifies the keys in s by their DNS names and checksums. Names alone are not
 // enough, because a stolen key may be replaced under the same selector.
-func KeysFingerprint(s api.SigningDocument) string {
+func keysFingerprint(s api.SigningDocument) string {
 	selectors := make([]api.SigningSelector, len(s.Selectors))
 	for i, k := range s.Selectors {
 		selectors[i] = api.SigningSelector{Selector: k.Selector, Domain: k.Domain, Checksum: api.KeyChecksum(k.PublicKey)}
 	}
-	return FeedFingerprint(api.FromDomainKeys{Selectors: selectors})
+	return feedFingerprint(api.FromDomainKeys{Selectors: selectors})
 }
 
-// FeedFingerprint is like [KeysFingerprint] for an item of the change feed.
-func FeedFingerprint(s api.FromDomainKeys) string {
+// feedFingerprint is like [keysFingerprint] for an item of the change feed.
+func feedFingerprint(s api.FromDomainKeys) string {
 	parts := make([]string, len(s.Selectors))
 	for i, k := range s.Selectors {
 		parts[i] = k.Selector + "._domainkey." + k.Domain + "=" + k.Checksum
@@ -30,12 +30,12 @@ func FeedFingerprint(s api.FromDomainKeys) string {
 	return strings.Join(parts, " ")
 }
 
-// FetchUntilFingerprintMatches calls fetch until it returns keys with the fingerprint want, because
+// fetchUntilFingerprintMatches calls fetch until it returns keys with the fingerprint want, because
 // a lagging node may return older ones. It gives up after a few attempts.
-func FetchUntilFingerprintMatches(ctx context.Context, fetch func(ctx context.Context, from string) (api.SigningDocument, error), from, want string) (s api.SigningDocument, err error) {
+func fetchUntilFingerprintMatches(ctx context.Context, fetch func(ctx context.Context, from string) (api.SigningDocument, error), from, want string) (s api.SigningDocument, err error) {
 	const maxAttempts, retryDelay = 5, 100 * time.Millisecond
 	for range maxAttempts {
-		if s, err = fetch(ctx, from); err != nil || KeysFingerprint(s) == want {
+		if s, err = fetch(ctx, from); err != nil || keysFingerprint(s) == want {
 			return s, err
 		}
 		select {
@@ -44,5 +44,5 @@ func FetchUntilFingerprintMatches(ctx context.Context, fetch func(ctx context.Co
 			return s, ctx.Err()
 		}
 	}
-	return s, fmt.Errorf("nodes returned the keys %s, but the change feed lists %s", KeysFingerprint(s), want)
+	return s, fmt.Errorf("nodes returned the keys %s, but the change feed lists %s", keysFingerprint(s), want)
 }

@@ -1,4 +1,4 @@
-package keyclient
+package agent
 
 import (
 	"os"
@@ -38,7 +38,7 @@ func TestDirRejectsSymlinkEscape(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		d := &AtomicDir{Path: filepath.Join(top, "theirs/files"), FileMode: 0o600, UID: otherUID, GID: -1}
+		d := &atomicDir{Path: filepath.Join(top, "theirs/files"), FileMode: 0o600, UID: otherUID, GID: -1}
 		if err := d.WriteFile("keys/a.example/s1.pem", []byte("secret")); err == nil {
 			t.Errorf("%s: WriteFile through another user's symlink succeeded, want an error", name)
 		}
@@ -68,7 +68,7 @@ func TestDirFollowsTrustedSymlinks(t *testing.T) {
 	if err := os.Symlink(loop, loop); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := (&AtomicDir{Path: loop, FileMode: 0o600, UID: -1, GID: -1}).Open(); err == nil {
+	if _, err := (&atomicDir{Path: loop, FileMode: 0o600, UID: -1, GID: -1}).Open(); err == nil {
 		t.Error("Open of a symlink loop succeeded, want an error")
 	}
 }
@@ -98,9 +98,9 @@ func TestCheckNoOtherWriters(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = CheckNoOtherWriters(info, mailUID)
+		err = checkNoOtherWriters(info, mailUID)
 		if (err == nil) != (tt.want == "") || err != nil && err.Error() != tt.want {
-			t.Errorf("CheckNoOtherWriters(owner %d, mode %o) = %v, want %q", tt.uid, tt.mode, err, tt.want)
+			t.Errorf("checkNoOtherWriters(owner %d, mode %o) = %v, want %q", tt.uid, tt.mode, err, tt.want)
 		}
 	}
 }

@@ -1,0 +1,207 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"authd/api"
+)
+
+// failoverClient is a client for the nodes of one cluster. A request goes first to the node that
+// answered last, and then to the others. It is safe for concurrent use.
+type failoverClient struct {
+	nodes              []node
+	preferredNodeIndex atomic.Uint32 // index of the node that answered last
+	// unreachableUntil is the time, in Unix nanoseconds, until which callers skip the nodes after
+	// none of them answered. It is zero once a node answers again.
+	unreachableUntil atomic.Int64
+	lastReplyAt      atomic.Int64 // when a node last answered, in Unix seconds
+	logger           *slog.Logger
+}
+
+type node struct {
+	address string
+	api     *api.Client
+}
+
+const (
+	// requestTimeout limits a request to one node. Mail servers wait about five seconds for a key,
+	// so two nodes may hang.
+	requestTimeout = 2 * time.Second
+	// unreachableBackoff is how long callers skip the nodes after none of them answered.
+	unreachableBackoff = time.Second
+)
+
+// newFailoverClient returns a client for the nodes in c. The caller must close it.
+func newFailoverClient(c api.ClientConfig, logger *slog.Logger) (*failoverClient, error) {
+	n := &failoverClient{logger: logger}
+	for _, address := range c.NodeAddresses {
+		nodeConfig := c
+		nodeConfig.NodeAddresses, nodeConfig.RetryTimeout = []string{address}, -1 // fail over to the next node instead of retrying
+		client, err := api.NewClient(nodeConfig)
+		if err != nil {
+			return nil, err
+		}
+		n.nodes = append(n.nodes, node{address, client})
+	}
+	return n, nil
+}
+
+// Close closes the connections to all nodes.
+func (n *failoverClient) Close() {
+	for _, member := range n.nodes {
+		member.api.Close()
+	}
+}
+
+// AllNodesUnreachable reports whether a request failed on all nodes within the last second.
+func (n *failoverClient) AllNodesUnreachable() bool {
+	return time.Now().UnixNano() < n.unreachableUntil.Load()
+}
+
+// callWithFailover invokes call for one node after another until one answers. The timeout applies
+// to each node separately. A rejection that the other nodes would repeat counts as an answer.
+func callWithFailover[T any](ctx context.Context, n *failoverClient, timeout time.Duration, call func(context.Context, *api.Client) (T, error)) (T, error) {
+	var zero T
+	var errs, deniedErr error
+	first := n.preferredNodeIndex.Load()
+	for i := range n.nodes {
+		index := (first + uint32(i)) % uint32(len(n.nodes))
+		reqCtx, cancel := context.WithTimeout(ctx, timeout)
+		out, err := call(reqCtx, n.nodes[index].api)
+		cancel()
+		switch {
+		case err == nil || isRejected(err) && !isAuthError(err):
+			n.preferredNodeIndex.Store(index)
+			n.lastReplyAt.Store(time.Now().Unix())
+			if n.unreachableUntil.Swap(0) != 0 {
+				n.logger.Info("a node is reachable again", "address", n.nodes[index].address)
+			}
+			return out, err
+		case isAuthError(err):
+			// A lagging node may not know a new token yet.
+			deniedErr = err
+		}
+		errs = errors.Join(errs, fmt.Errorf("%s: %w", n.nodes[index].address, err))
+		if ctx.Err() != nil {
+			return zero, errs
+		}
+	}
+	if deniedErr != nil {
+		return zero, deniedErr
+	}
+	if n.unreachableUntil.Swap(time.Now().Add(unreachableBackoff).UnixNano()) == 0 {
+		n.logger.Warn("no node is reachable: continuing with the keys fetched so far", "error", errs)
+	}
+	return zero, errs
+}
+
+// SigningKeys returns the keys that currently sign mail from a domain. If tenant is empty, the
+// token determines the sender.
+func (n *failoverClient) SigningKeys(ctx context.Context, tenant, from string) (api.SigningDocument, error) {
+	return callWithFailover(ctx, n, requestTimeout, func(ctx context.Context, c *api.Client) (api.SigningDocument, error) {
+		if tenant != "" {
+			return c.GetTenantSigningKeys(ctx, tenant, from)
+		}
+		return c.GetSigningKeys(ctx, from)
+	})
+}
+
+// LastReplyUnix returns the Unix time at which a node last answered, or 0 if none has.
+func (n *failoverClient) LastReplyUnix() int64 { return n.lastReplyAt.Load() }
+
+// fullUsageReportInterval is how often a client reports all keys in use, in case a node lost track.
+const fullUsageReportInterval = time.Hour
+
+// maxUsageReportItems is the maximum number of domains in one report.
+const maxUsageReportItems = 1000
+
+// ReportKeyUsage reports to the cluster which keys are in use.
+func (n *failoverClient) ReportKeyUsage(ctx context.Context, in api.KeyUsageReport) error {
+	_, err := callWithFailover(ctx, n, requestTimeout, func(ctx context.Context, c *api.Client) (api.KeyUsageResponse, error) {
+		return c.ReportKeyUsage(ctx, in)
+	})
+	return err
+}
+
+// isRejected reports whether err is a definite rejection by a working node: an API error with a
+// status below 500 other than 429.
+func isRejected(err error) bool {
+	p, ok := errors.AsType[*api.Problem](err)
+	return ok && p.Status < http.StatusInternalServerError && p.Status != http.StatusTooManyRequests
+}
+
+// isAuthError reports whether err means that a node rejected the token, with status 401 or 403.
+func isAuthError(err error) bool {
+	return api.HasStatus(err, http.StatusUnauthorized) || api.HasStatus(err, http.StatusForbidden)
+}
+
+const (
+	// feedWaitSeconds is how long a node holds a feed request open while there are no changes. If
+	// the node hangs, the client tries another one shortly afterwards.
+	feedWaitSeconds = 10
+	feedTimeout     = (feedWaitSeconds + 4) * time.Second
+	// The retry delay doubles while a page of changes cannot be applied, for example because a
+	// reload command fails.
+	minApplyRetryDelay = time.Second
+	maxApplyRetryDelay = time.Minute
+)
+
+// NextChanges reads the page of the change feed that follows the cursor after, waiting up to wait
+// seconds for changes. If the cursor has expired, it restarts the feed from the beginning.
+func (n *failoverClient) NextChanges(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
+	read := func(after string) (api.SigningChanges, error) {
+		return callWithFailover(ctx, n, feedTimeout, func(ctx context.Context, c *api.Client) (api.SigningChanges, error) {
+			return c.ListSigningChanges(ctx, after, wait)
+		})
+	}
+	page, err := read(after)
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeGone && after != "" {
+		return read("")
+	}
+	return page, err
+}
+
+// FollowChanges passes each page of the change feed to apply until ctx is done. If apply fails, it
+// reads the same page again. Each time the feed cannot be read, it calls onUnreachable instead.
+func (n *failoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger, apply func(context.Context, api.SigningChanges) error, onUnreachable func(context.Context) error) {
+	lastError, delay := "", minApplyRetryDelay
+	for ctx.Err() == nil {
+		page, err := n.NextChanges(ctx, after, feedWaitSeconds)
+		if err != nil {
+			delay = minApplyRetryDelay
+			err = errors.Join(err, onUnreachable(ctx))
+		} else if err = apply(ctx, page); err != nil {
+			delay = min(2*delay, maxApplyRetryDelay)
+		}
+		if err == nil {
+			after = page.NextCursor
+			if lastError != "" {
+				logger.Info("resumed following the change feed")
+			}
+			lastError, delay = "", minApplyRetryDelay
+			continue
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		if lastError != err.Error() {
+			// Log each distinct error once, not on every retry.
+			lastError = err.Error()
+			logger.Warn("cannot follow the change feed", "error", err)
+		}
+		select {
+		case <-time.After(delay):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// errTokenRequiresTenant means that the token needs a tenant with each request. It cannot be used
+// where a key is selected by the From: domain alone, as it is by key files and the milter.
+var errTokenRequiresTenant = errors.New("the token does not identify the sending tenant, and key files and the milter protocol cannot either: create one with authd token add --scope signer --enforces-from, or with --tenant for a single tenant")
