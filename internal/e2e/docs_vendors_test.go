@@ -1,0 +1,72 @@
+package e2e
+
+import (
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/base64"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/miekg/dns"
+)
+
+// TestVendorGuide runs the commands of docs/how-to/vendors.md, and looks up the records that each
+// vendor asks for.
+func TestVendorGuide(t *testing.T) {
+	markLongParallel(t)
+	page, err := os.ReadFile("../../docs/how-to/vendors.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	bin := filepath.Dir(buildAuthd(t))
+	installFakePrograms(t, bin)
+	s := &sendingSession{tourSession: startTourSession(t, bin)}
+	run := func(text string) {
+		t.Helper()
+		for _, command := range regexp.MustCompile(`(?m)^    .+`).FindAllString(text, -1) {
+			t.Log(s.mustRun(command + " --wait"))
+		}
+	}
+	const domain = "mail.shop.example"
+	check := func(prefix string, qtype uint16, want ...string) {
+		t.Helper()
+		got, err := s.resolver(qtype)(prefix + domain)
+		slices.Sort(got)
+		if err != nil || !slices.Equal(got, want) {
+			t.Errorf("%s%s %s = %q, %v, want %q", prefix, domain, dns.Type(qtype), got, err, want)
+		}
+	}
+
+	private, err := rsa.GenerateKey(rand.Reader, 1024) // the size of Postmark's keys
+	if err != nil {
+		t.Fatal(err)
+	}
+	public, err := x509.MarshalPKIXPublicKey(&private.PublicKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	key := base64.StdEncoding.EncodeToString(public)
+	setup, revocation, _ := strings.Cut(strings.ReplaceAll(string(page), "MIGf…", key), "To revoke")
+	run(setup)
+	s.mustRun("curl -sSf -d domain=" + domain + " http://127.0.0.1:8310/all")
+	check("token1._domainkey.", dns.TypeCNAME, "token1.dkim.amazonses.com.")
+	check("bounce.", dns.TypeTXT, "v=spf1 include:amazonses.com ~all")
+	check("bounce.", dns.TypeMX, "feedback-smtp.eu-central-1.amazonses.com.")
+	check("", dns.TypeMX, "mx1.p-dns.test.")
+
+	s.mustRun("authd domain set --wait --pool mailgun " + domain)
+	check("pdk1._domainkey.", dns.TypeCNAME, "pdk1._domainkey.1a2b3.dkim1.mailgun.com.")
+	check("", dns.TypeTXT, "v=spf1 include:mailgun.org ~all")
+	check("", dns.TypeMX, "mxa.mailgun.org.", "mxb.mailgun.org.")
+
+	s.mustRun("authd domain set --wait --pool postmark " + domain)
+	check("20261201pm._domainkey.", dns.TypeTXT, "k=rsa; p="+key)
+	check("pm-bounces.", dns.TypeCNAME, "pm.mtasv.net.")
+	run(revocation)
+	check("20261201pm._domainkey.", dns.TypeTXT)
+}
