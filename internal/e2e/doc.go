@@ -1,4 +1,4 @@
-// Package e2e tests the built programs, alone and together with real name servers, mail servers and
+// Package e2e tests the built program, alone and together with real name servers, mail servers and
 // a browser. It contains only tests and exports nothing.
 //
 // Tests in package e2e run authd on free loopback ports. Tests in package e2e_test are lab tests:

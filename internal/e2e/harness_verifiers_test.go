@@ -49,7 +49,7 @@ func (h *mailHost) startDKIMVerifiers() *dkimVerifiers {
 // given domain.
 func (v *dkimVerifiers) verify(text []byte, domain string) error {
 	var errs error
-	if err := verifyDKIMAt(resolverAddress, text, domain); err != nil {
+	if err := verifyWithMsgauth(text, domain); err != nil {
 		errs = fmt.Errorf("go-msgauth: %w", err)
 	}
 	cmd := v.hostCommand("opendkim", "-x", "/etc/opendkim.conf", "-vvv", "-t", "-")
@@ -71,11 +71,10 @@ func (v *dkimVerifiers) verify(text []byte, domain string) error {
 	return errs
 }
 
-// verifyDKIMAt verifies a message with go-msgauth, querying server for the keys. All signatures
-// must be valid, and one must be by domain.
-func verifyDKIMAt(server string, text []byte, domain string) error {
-	lookup := func(name string) ([]string, error) { return lookupTXTAt(server, name) }
-	results, err := dkim.VerifyWithOptions(bytes.NewReader(text), &dkim.VerifyOptions{LookupTXT: lookup})
+// verifyWithMsgauth verifies a message with go-msgauth. All signatures must be valid, and one
+// must be by domain.
+func verifyWithMsgauth(text []byte, domain string) error {
+	results, err := dkim.VerifyWithOptions(bytes.NewReader(text), &dkim.VerifyOptions{LookupTXT: lookupTXT})
 	if err != nil {
 		return err
 	}
@@ -98,7 +97,12 @@ type rspamdResult struct {
 }
 
 func (v *dkimVerifiers) scanWithRspamd(text []byte) (result rspamdResult, err error) {
-	resp, err := http.Post("http://127.0.0.1:11333/checkv2", "message/rfc822", bytes.NewReader(text))
+	req, err := http.NewRequest(http.MethodPost, "http://127.0.0.1:11333/checkv2", bytes.NewReader(text))
+	if err != nil {
+		return result, err
+	}
+	req.Header.Set("IP", remoteClientAddress) // rspamd does not verify mail from a loopback address
+	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return result, err
 	}

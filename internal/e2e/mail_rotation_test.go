@@ -13,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
 
@@ -181,6 +182,85 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 		}
 	}
 	t.Logf("%d messages verified at each of %d nodes with go-msgauth and dkimpy", len(sent), numLabNodes)
+}
+
+// TestPostfixMailVerifiesAcrossRotation sends mail from a delegated, a CNAME and an imported domain
+// through Postfix and the agent's milter, before and after a rotation. dkimpy and three other
+// verifiers must accept each message, and still accept the earlier one after the rotation.
+func TestPostfixMailVerifiesAcrossRotation(t *testing.T) {
+	requireDKIMPy(t)
+	requireMailServers(t)
+	l := enterLab(t)
+	if l == nil {
+		return
+	}
+	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 12)))
+	l.Setenv("AUTHD_LAB_CLOCK", l.writeFile("clock", "0"))
+	m := &mailLab{internetEnv: startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), "shop")}
+	m.startUnbound(rootHints, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")
+	m.restartWithLabResolver()
+	m.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+
+	const importedDomain = cnameDomain
+	domains := []string{delegatedDomain, "shop.test", importedDomain}
+	delegated := m.addDomain(delegatedDomain, "delegated")
+	cname := m.addDomain("shop.test", "cname")
+	m.startCustomerZones(map[string]string{
+		"customer.test.":     delegated.customerRecords(),
+		"shop.test.":         cname.customerRecords(),
+		importedDomain + ".": legacyCNAMEs,
+	})
+	m.writeLegacyKey("42.pem")
+	m.mustRunCLI("domain", "import", l.writeFile("move.csv", legacyImportFile), "--wait")
+	for _, domain := range domains {
+		m.verifyDomain(m.getDomain(1, domain).ID, api.DomainVerified)
+		m.customers = append(m.customers, &mailCustomer{signingDomain: domain})
+	}
+	m.makeStandbyKeysReady(3 * time.Hour)
+
+	l.runProgram("ip", "addr", "add", remoteClientAddress+"/32", "dev", "lo")
+	postfix := &mailSender{inbox: l.startInbox(), mailHost: m.startPostfixWithAgent()[0]}
+	dkimpy := l.startDKIMPyVerifier()
+	others := m.newMailHost("receiver", "127.0.0.52", "_rspamd", "opendkim").startDKIMVerifiers()
+	verify := func(domain string, r receivedMessage) {
+		t.Helper()
+		if err := errors.Join(dkimpy.verify(r.text), others.verify(r.text, domain)); err != nil {
+			t.Fatalf("verify mail from %s, signed with %q: %v", domain, r.signingKeyNames, err)
+		}
+	}
+	// send returns the first message that arrives with other keys than oldKeys.
+	send := func(domain string, oldKeys []string) (last receivedMessage) {
+		t.Helper()
+		_, err := postfix.sendUntilReceivedMatches(domain, func(r receivedMessage) bool {
+			last = r
+			return oldKeys == nil || !slices.Equal(r.signingKeyNames, oldKeys)
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return last
+	}
+	for _, domain := range domains {
+		before := send(domain, nil)
+		verify(domain, before)
+		if domain == importedDomain && before.signingKeyNames[0] != "s1."+domain {
+			t.Errorf("mail from %s is signed with %q, want the imported key s1", domain, before.signingKeyNames)
+		}
+		m.eventually(labSettleTimeout, "the rotation of "+domain, func() error {
+			// This fails until the nodes notice the new clock offset.
+			if out, err := m.runCLI(2, "rotate", domain, "--wait"); err != nil {
+				return fmt.Errorf("%w\n%s", err, out)
+			}
+			return nil
+		})
+		after := send(domain, before.signingKeyNames)
+		verify(domain, after)
+		verify(domain, before)
+		if dkimpy.verify(slices.Concat(after.text, []byte("P.S.\r\n"))) == nil {
+			t.Error("dkimpy verified a message with a modified body, want an error")
+		}
+		t.Logf("verified %s and %s", before.signingKeyNames, after.signingKeyNames)
+	}
 }
 
 // twoKeysReadyPattern matches the metrics of a node that has enough spare keys for a new domain.

@@ -23,6 +23,10 @@ em42 CNAME u42.p-dns.example.
 url42 CNAME c.u42.p-dns.example.
 `
 
+// legacyImportFile imports the customer with [legacyCNAMEs], and the key in the file 42.pem.
+const legacyImportFile = "tenant,domain,mode,cname_targets,key_file,selector\nacme," + cnameDomain +
+	",cname,s1=s1.u42.p-dns.example;s2=s2.u42.dkim.p-dns.example;bounce:em42=u42.p-dns.example;tracking:url42=c.u42.p-dns.example,42.pem,s1\n"
+
 // TestMigrationFromLegacyNameServer moves a platform zone from another name server to authd. The
 // customer changes no record, and mail must verify before and after the move, and after a key
 // rotation.
@@ -57,8 +61,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 		f.set(legacyAddr)
 	}
 
-	file := l.writeFile("move.csv", "tenant,domain,mode,cname_targets,key_file,selector\nacme,"+cnameDomain+
-		",cname,s1=s1.u42.p-dns.example;s2=s2.u42.dkim.p-dns.example;bounce:em42=u42.p-dns.example;tracking:url42=c.u42.p-dns.example,42.pem,s1\n")
+	file := l.writeFile("move.csv", legacyImportFile)
 	w.mustRunCLI("domain", "import", file, "--wait")
 	if d := w.getDomain(2, cnameDomain); d.State != api.DomainVerified {
 		l.Fatalf("domain imported with its key is %s, want verified", d.State)
