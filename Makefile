@@ -159,8 +159,9 @@ test-long: test-long-race test-long-samples
 # The race detector can crash if two processors fire timers of one synctest bubble at once
 # (https://go.dev/issue/78156), so the longest simulations use one processor.
 test-long-race: packages
-	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -v '/internal/leader$$')
+	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -Ev '/internal/(leader|mailsim)$$')
 	$(RACE) -cpu 1 ./internal/leader
+	$(RACE) -cpu 1 -short ./internal/mailsim
 
 test-long-samples: packages
 	AUTHD_IMPORT=5000 AUTHD_CHECKED=500 $(LONG) ./internal/leader -run 'ImportAtOneProvider|FlakyDNS'
@@ -169,6 +170,7 @@ test-long-samples: packages
 	AUTHD_LIFE_STEPS=100000 $(LONG) ./cluster/state -run EverySignatureVerifies
 	AUTHD_ZONES=2000 $(LONG) ./internal/dnscheck -run Differential
 	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary
+	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/mailsim
 
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy') && echo -skip $(BUILT)

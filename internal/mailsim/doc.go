@@ -1,0 +1,14 @@
+// Package mailsim tests the sending decision against independent DKIM and SPF verifiers. It contains
+// only tests.
+//
+// They run the API, the leader's jobs and a mail server in simulated time, with random faults.
+// Customers send only as GET /v1/tenants/{tenant}/senders/{address} says. Two receivers judge the
+// mail, one with a DNS cache and one without.
+//
+// Safety: the mail has an aligned signature that verifies, its return path passes SPF, and its
+// links keep resolving. A stolen key that verifies appears in the warnings.
+//
+// Liveness: three hours after a disturbance, the answer is send, with bounce and link hosts.
+//
+// A seed fixes the steps but not the order of goroutines, so both must hold for any order.
+package mailsim

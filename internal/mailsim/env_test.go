@@ -1,0 +1,278 @@
+package mailsim
+
+import (
+	"bytes"
+	"context"
+	"crypto"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"io"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/emersion/go-msgauth/dkim"
+
+	"authd/api"
+	"authd/cluster"
+	"authd/cluster/fairqueue"
+	"authd/cluster/keyusage"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/nodes"
+	"authd/internal/apiserver"
+	"authd/internal/apiserver/servertest"
+	"authd/internal/leader"
+	"authd/keys"
+	"authd/zone"
+)
+
+// This file has the node and the mail server of the simulation in sending_test.go.
+
+// A simNode is a cluster of one node without Raft.
+type simNode struct {
+	*servertest.Replica
+	lacksQuorum atomic.Bool
+
+	mu        sync.Mutex // guards the fields below, and the Replica's clock and keyring
+	changed   chan struct{}
+	index     *zone.Index // nil if the state has changed since it was built
+	responder *zone.Responder
+	pairs     map[string]*keys.Pair // opened keys by payload, to save CPU time
+}
+
+// buildIndex brings n.index and n.responder up to date. The caller holds n.mu.
+func (n *simNode) buildIndex() {
+	if n.index == nil {
+		n.index = n.State().BuildDNSIndex()
+		n.responder = zone.NewResponder(n.index, "")
+	}
+}
+
+func (n *simNode) Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+	if n.lacksQuorum.Load() {
+		return nil, 0, cluster.ErrNoLeader
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	defer close(n.changed)
+	n.changed = make(chan struct{})
+	n.index = nil
+	n.ClusterTime = time.Now().Unix()
+	return n.Replica.Propose(ctx, actor, commands...)
+}
+
+func (n *simNode) StateChanged() <-chan struct{} {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.changed
+}
+
+func (n *simNode) WaitApplied(ctx context.Context, index uint64) error {
+	for changed := n.StateChanged(); n.State().Index() < index; changed = n.StateChanged() {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func (n *simNode) ZoneIndex() *zone.Index {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.buildIndex()
+	return n.index
+}
+
+func (n *simNode) replyToDNS(query []byte) []byte {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.buildIndex()
+	return bytes.Clone(n.responder.Reply(nil, query, true))
+}
+
+func (n *simNode) queryTXT(_ context.Context, _ string, names []zone.Name) (list []zone.TXTAnswer, err error) {
+	for _, name := range names {
+		list = append(list, zone.TXTAnswer{Text: strings.Join(n.query(simQuestion{name.Host(), "TXT"}).values, "")})
+	}
+	return list, nil
+}
+
+func (n *simNode) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.ClusterTime = time.Now().Unix()
+	return n.Replica.GenerateNextKeys(ctx, flow, id, algorithms)
+}
+
+func (n *simNode) OpenKey(d *state.Domain, k keys.Key) (_ *keys.Pair, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.pairs[k.Payload] == nil {
+		n.pairs[k.Payload], err = n.Replica.OpenKey(d, k)
+	}
+	return n.pairs[k.Payload], err
+}
+
+// NewDomainID spreads IDs evenly, because they determine when a domain's DNS is checked.
+func (*simNode) NewDomainID(name zone.Name, _ string) (state.ID, error) {
+	sum := sha256.Sum256([]byte(name))
+	return state.ID(sum[:]), nil
+}
+
+func (*simNode) NewRootSecret(io.Reader) (nodes.PutSecret, error) {
+	return nodes.PutSecret{}, errors.ErrUnsupported
+}
+
+func (*simNode) ConfirmApplied(context.Context, cluster.Member, uint64) (string, error) {
+	return "192.0.2.53:53", nil
+}
+
+func (*simNode) CallLeader(context.Context, any, any) bool          { return false }
+func (*simNode) CallHelperNode(context.Context, int, any, any) bool { return false }
+func (*simNode) SetLeaderJobs(cluster.LeaderJobs)                   {}
+func (*simNode) List() []cluster.Member                             { return []cluster.Member{{ID: "node-1"}} }
+
+// A simEnv runs the real API server and leader jobs in a synctest bubble.
+type simEnv struct {
+	*servertest.Env
+	logger     *slog.Logger
+	node       *simNode
+	leader     *leader.Leader
+	stopLeader func()
+	zones      *simDNS
+	receivers  []*simReceiver
+	send       func(domain string, message []byte) ([]byte, error) // signs at the mail server
+}
+
+func newSimEnv(t *testing.T) *simEnv {
+	e := &simEnv{Env: servertest.New(t), logger: slog.New(slog.DiscardHandler)}
+	time.Sleep(time.Until(e.Now))
+	t.Cleanup(func() { time.Sleep(time.Hour) }) // lets the API server's background work end
+	e.SetDNSVerification(true)
+	e.node = &simNode{Replica: e.Replica, changed: make(chan struct{}), pairs: map[string]*keys.Pair{}}
+	e.zones = &simDNS{records: map[simQuestion][]string{}}
+	cold := &simReceiver{name: "cold", node: e.node, zones: e.zones}
+	caching := &simReceiver{name: "caching", node: e.node, zones: e.zones, cache: map[simQuestion]simCacheEntry{}}
+	e.receivers = []*simReceiver{cold, caching}
+	e.startNode()
+	e.startMailServer()
+	return e
+}
+
+func (e *simEnv) must(err error) {
+	e.Helper()
+	if err != nil {
+		e.Fatal(err)
+	}
+}
+
+// start runs task until the test ends or the caller calls stop.
+func (e *simEnv) start(task func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(e.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { task(ctx) })
+	stop = func() {
+		cancel()
+		wg.Wait()
+	}
+	e.Cleanup(stop)
+	return stop
+}
+
+func (e *simEnv) startNode() {
+	usage, err := keyusage.Open(keyusage.Config{
+		ID: "node-1", Dir: e.TempDir(), Context: e.Context(), State: e.State, WaitApplied: e.node.WaitApplied,
+		WaitSoleProcess: func(context.Context) error { return nil },
+		ServingNodes:    func() []string { return []string{"node-1"} },
+		CallNode:        func(context.Context, string, any, any) error { return errors.ErrUnsupported },
+		SaveInterval:    24 * time.Hour, Now: time.Now, Logger: e.logger,
+	})
+	e.must(err)
+	e.leader, err = leader.New(leader.Config{
+		Node: e.node, Serving: e.node, Keyring: e.node, KeyUsage: usage, KEKs: e.KEKs, Prober: e.zones,
+		QueryTXT: e.node.queryTXT, Logger: e.logger, Now: time.Now, Random: rand.Reader,
+	})
+	e.must(err)
+	e.Configure(func(c *apiserver.Config) {
+		c.Replica = e.node
+		c.Keyring = e.node
+		c.KeyUsage = usage
+		c.Leader = e.leader
+		c.CustomerDNS = e.zones
+		c.Logger = e.logger
+		c.Now = time.Now
+	})
+	e.start(func(context.Context) { usage.Run() })
+	e.stopLeader = e.start(e.leader.Lead)
+}
+
+// startMailServer starts the platform's own mail server. Like the agent, it keeps a key for an hour,
+// or until the feed reports a change.
+func (e *simEnv) startMailServer() {
+	type cacheEntry struct {
+		signed []byte
+		expiry time.Time
+	}
+	var cache sync.Map // by unsigned message
+	client, err := api.NewClient(api.ClientConfig{
+		NodeAddresses: []string{"http://127.0.0.1:8301"},
+		Token:         e.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true}),
+		SignerName:    "mx-1",
+		Transport:     e.Handler.InProcessTransport(simMailAddress + ":1"),
+		RetryTimeout:  -1,
+	})
+	e.must(err)
+	e.start(func(ctx context.Context) {
+		for page := range client.FollowSigningChanges(ctx, "") {
+			if len(page.Items) > 0 || page.StartsFullList {
+				cache.Clear()
+			}
+		}
+	})
+	signedByKey := map[[2]string][]byte{} // saves CPU time
+	e.send = func(domain string, message []byte) ([]byte, error) {
+		if entry, ok := cache.Load(string(message)); ok && time.Now().Before(entry.(cacheEntry).expiry) {
+			return entry.(cacheEntry).signed, nil
+		}
+		doc, err := client.GetSigningKeys(e.Context(), domain)
+		if err != nil || len(doc.Selectors) == 0 {
+			return nil, errors.Join(errors.New("the mail server has no key"), err)
+		}
+		k := doc.Selectors[0]
+		id := [2]string{k.PublicKey, string(message)}
+		if signedByKey[id] == nil {
+			block, _ := pem.Decode([]byte(k.PrivateKey))
+			key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
+			e.must(err)
+			signedByKey[id] = e.sign(message, k.Domain, k.Selector, key.(crypto.Signer))
+		}
+		cache.Store(string(message), cacheEntry{signedByKey[id], time.Now().Add(time.Hour)})
+		return signedByKey[id], nil
+	}
+}
+
+func (e *simEnv) sign(message []byte, domain, selector string, key crypto.Signer) []byte {
+	var out bytes.Buffer
+	e.must(dkim.Sign(&out, bytes.NewReader(message), &dkim.SignOptions{Domain: domain, Selector: selector, Signer: key}))
+	return out.Bytes()
+}
+
+func messageFrom(address string) []byte {
+	return []byte("From: " + address + "\r\nSubject: Hello\r\n\r\nHello\r\n")
+}
+
+// advanceTime lets d pass, and waits until all goroutines are idle.
+func advanceTime(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
