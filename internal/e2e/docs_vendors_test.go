@@ -51,22 +51,24 @@ func TestVendorGuide(t *testing.T) {
 		t.Fatal(err)
 	}
 	key := base64.StdEncoding.EncodeToString(public)
-	setup, revocation, _ := strings.Cut(strings.ReplaceAll(string(page), "MIGf…", key), "To revoke")
+	// authd looks up a pool's includes. Only the simulated DNS provider is asked about .example.
+	local := strings.NewReplacer(".com", ".example", ".org", ".example", ".net", ".example", "MIGf…", key)
+	setup, revocation, _ := strings.Cut(local.Replace(string(page)), "To revoke")
 	run(setup)
-	s.mustRun("curl -sSf -d domain=" + domain + " http://127.0.0.1:8310/all")
-	check("token1._domainkey.", dns.TypeCNAME, "token1.dkim.amazonses.com.")
-	check("bounce.", dns.TypeTXT, "v=spf1 include:amazonses.com ~all")
-	check("bounce.", dns.TypeMX, "feedback-smtp.eu-central-1.amazonses.com.")
+	s.mustRun("curl -sSf -d domain=shop.example http://127.0.0.1:8310/all")
+	check("token1._domainkey.", dns.TypeCNAME, "token1.dkim.amazonses.example.")
+	check("bounce.", dns.TypeTXT, "v=spf1 include:amazonses.example ~all")
+	check("bounce.", dns.TypeMX, "feedback-smtp.eu-central-1.amazonses.example.")
 	check("", dns.TypeMX, "mx1.p-dns.test.")
 
 	s.mustRun("authd domain set --wait --pool mailgun " + domain)
-	check("pdk1._domainkey.", dns.TypeCNAME, "pdk1._domainkey.1a2b3.dkim1.mailgun.com.")
-	check("", dns.TypeTXT, "v=spf1 include:mailgun.org ~all")
-	check("", dns.TypeMX, "mxa.mailgun.org.", "mxb.mailgun.org.")
+	check("pdk1._domainkey.", dns.TypeCNAME, "pdk1._domainkey.1a2b3.dkim1.mailgun.example.")
+	check("", dns.TypeTXT, "v=spf1 include:mailgun.example ~all")
+	check("", dns.TypeMX, "mxa.mailgun.example.", "mxb.mailgun.example.")
 
 	s.mustRun("authd domain set --wait --pool postmark " + domain)
 	check("20261201pm._domainkey.", dns.TypeTXT, "k=rsa; p="+key)
-	check("pm-bounces.", dns.TypeCNAME, "pm.mtasv.net.")
+	check("pm-bounces.", dns.TypeCNAME, "pm.mtasv.example.")
 	run(revocation)
 	check("20261201pm._domainkey.", dns.TypeTXT)
 }
