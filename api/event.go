@@ -19,7 +19,7 @@ type Event struct {
 	Actor         string          `json:"actor" doc:"Originator of the change: an access token's ID, local (a node's local socket), setup-link: followed by a domain ID (a customer on the setup page), or dns-checks (a change observed in the customer's DNS). Other values, such as key-rotator, are components of authd."`
 	ClientAddress string          `json:"client_address,omitempty" doc:"IP address of the client."`
 	Reason        string          `json:"reason,omitempty" doc:"Reason given by the actor."`
-	Data          json.RawMessage `json:"data" doc:"State after the change. The fields depend on the event type, and omitted fields are empty, false or 0. For a reversible change, undo holds the request (method, path and body) that restores the previous values, unless it exceeds 8192 bytes."`
+	Data          json.RawMessage `json:"data" doc:"State after the change. The fields depend on the event type, and omitted fields are empty, false or 0."`
 	Hash          string          `json:"hash" doc:"Hex-encoded SHA-256 hash of the previous hash and this event. To verify the chain, run authd audit verify."`
 }
 

@@ -4,8 +4,16 @@ import "time"
 
 // CommonEventData holds the fields that the data of any event can have.
 type CommonEventData struct {
-	Undo      *UndoRequest `json:"undo,omitempty" doc:"Request that reverts the change. Omitted if there is none."`
-	Truncated bool         `json:"truncated,omitempty" doc:"Whether long strings or lists were truncated. A truncated list keeps its first 4 elements. Read the resource for the full values."`
+	Change    *Change `json:"change,omitempty" doc:"Old and new values, for changes to pools, platform zones and their records, name servers, settings and appearances."`
+	Truncated bool    `json:"truncated,omitempty" doc:"Whether long strings or lists were truncated. A truncated list keeps its first 4 elements. Read the resource for the full values."`
+}
+
+// A Change holds the old and new values of the fields that an event changed, as text for people.
+// It contains no secrets.
+type Change struct {
+	Before        map[string]string `json:"before,omitempty" doc:"Old values by field name. Omitted if the object was added."`
+	After         map[string]string `json:"after,omitempty" doc:"New values by field name. Omitted if the object was deleted."`
+	OmittedFields int               `json:"omitted_fields,omitempty" doc:"Number of changed fields that did not fit in the event."`
 }
 
 // ClusterEvent is the data of cluster.* events.

@@ -1,8 +1,11 @@
 package api
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 )
 
@@ -32,7 +35,7 @@ func EventTypes() []EventType {
 		{"cluster.ca_updated", "CA for node certificates updated", "The CA that issues the nodes' certificates was set, or its key was re-encrypted.", ClusterEvent{}},
 		{"cluster.cookie_secret_rotated", "DNS cookie secret rotated", "The secret for DNS cookies was replaced.", ClusterEvent{}},
 		{"cluster.secret_updated", "secret $name updated", "A platform secret was added or replaced.", ClusterSecretEvent{}},
-		{"cluster.appearance_updated", "platform appearance updated: name $name[, setup pages at $setup_base_url]", "The platform's customer-facing appearance changed.", AppearanceEvent{}},
+		{"cluster.appearance_updated", "platform appearance updated", "The platform's customer-facing appearance changed.", AppearanceEvent{}},
 		{"cluster.leadership_transferred", "leadership transferred to $node", "An operator transferred leadership to another node.", ClusterEvent{}},
 		{"cluster.restored", "cluster restored from a backup", "The entire state was restored from a backup. Clients must read all resources again.", ClusterEvent{}},
 		{"cluster.recovered", "cluster recovered from node $node[, deleting nodes $removed_nodes]", "An operator rebuilt the cluster from a single node.", ClusterEvent{}},
@@ -47,14 +50,14 @@ func EventTypes() []EventType {
 		{"node.marked_up", "node $id marked up", "A node is no longer marked down. Changes wait for it again.", NodeEvent{}},
 
 		{"zone.added", "zone $zone added, contact $contact", "A platform zone was added.", ZoneEvent{}},
-		{"zone.updated", "zone $zone updated, contact $contact", "A platform zone's contact changed.", ZoneEvent{}},
+		{"zone.updated", "zone $zone updated", "A platform zone's contact changed.", ZoneEvent{}},
 		{"zone.unresolvable", "zone $zone does not resolve, signing switches to another zone", "A platform zone no longer resolves. Signing switches to keys in the other platform zones.", ZoneEvent{}},
 		{"zone.resolvable", "zone $zone resolves again", "A platform zone resolves again.", ZoneEvent{}},
-		{"zone.records_updated", "records of zone $zone updated: $records", "The operator's records in a platform zone changed.", RecordsEvent{}},
+		{"zone.records_updated", "records of zone $zone updated", "The operator's records in a platform zone changed.", RecordsEvent{}},
 		{"zone.deleted", "zone $zone deleted", "A platform zone was deleted.", ZoneEvent{}},
 
 		{"nameserver.added", "name server $name added at $addresses", "A name server was added.", NameServerEvent{}},
-		{"nameserver.updated", "name server $name updated, addresses $addresses", "A name server's addresses changed.", NameServerEvent{}},
+		{"nameserver.updated", "name server $name updated", "A name server's addresses changed.", NameServerEvent{}},
 		{"nameserver.deleted", "name server $name deleted", "A name server was deleted.", NameServerEvent{}},
 
 		{"secondary.added", "secondary $name added at $addresses", "A secondary name server was added.", SecondaryEvent{}},
@@ -63,14 +66,14 @@ func EventTypes() []EventType {
 		{"secondary.deleted", "secondary $name deleted", "A secondary was deleted.", SecondaryEvent{}},
 
 		{"pool.added", "pool $id added", "A pool was added.", PoolEvent{}},
-		{"pool.updated", "pool $id updated[: SPF $spf $spf_all][, MX $mx]", "A pool changed, which affects the DNS answers for its domains.", PoolEvent{}},
+		{"pool.updated", "pool $id updated", "A pool changed, which affects the DNS answers for its domains.", PoolEvent{}},
 		{"pool.cosigning_domain_updated", "cosigning domain of pool $id updated[: $cosigning_domain]", "The platform domain that also signs the pool's mail was changed or removed.", PoolEvent{}},
 		{"pool.deleted", "pool $id deleted", "A pool was deleted.", PoolEvent{}},
 
 		{"tenant.added", "tenant $id added", "A tenant was added.", TenantEvent{}},
 		{"tenant.updated", "tenant $id updated", "A tenant's name, pool, language or origins allowed to embed its setup pages changed.", TenantEvent{}},
 		{"tenant.suspended", "tenant $id suspended", "A tenant was suspended. Signing keys are no longer delivered for its domains.", TenantEvent{}},
-		{"tenant.appearance_updated", "tenant appearance updated[: name $name]", "A tenant's appearance was customized, or reset to the platform's.", AppearanceEvent{}},
+		{"tenant.appearance_updated", "tenant appearance updated", "A tenant's appearance was customized, or reset to the platform's.", AppearanceEvent{}},
 		{"tenant.resumed", "tenant $id resumed", "A tenant is no longer suspended.", TenantEvent{}},
 
 		{"token.added", "token $id added, scope $scope[, note $note]", "An access token was added.", TokenEvent{}},
@@ -147,8 +150,27 @@ func (e *Event) MessageParts() (parts []EventMessagePart) {
 		}
 		template = after
 	}
-	if data["truncated"] == true {
+	var common CommonEventData
+	if json.Unmarshal(e.Data, &common) == nil && common.Change != nil && common.Change.Before != nil {
+		return append(parts, common.Change.messageParts()...)
+	}
+	if common.Truncated {
 		parts = append(parts, EventMessagePart{", and more", false})
+	}
+	return parts
+}
+
+// messageParts describes each field as "; name: old -> new".
+func (c *Change) messageParts() (parts []EventMessagePart) {
+	value := func(text string) EventMessagePart { return EventMessagePart{cmp.Or(text, "(none)"), text != ""} }
+	for _, name := range slices.Sorted(maps.Keys(c.Before)) {
+		parts = append(parts, EventMessagePart{"; " + name + ": ", false}, value(c.Before[name]))
+		if c.After != nil {
+			parts = append(parts, EventMessagePart{" -> ", false}, value(c.After[name]))
+		}
+	}
+	if c.OmittedFields > 0 {
+		parts = append(parts, EventMessagePart{fmt.Sprintf("; %d more not recorded", c.OmittedFields), false})
 	}
 	return parts
 }

@@ -42,9 +42,6 @@ type Actor struct {
 	// Idempotency makes the commands take effect only once, however often they are proposed. The
 	// zero value disables that.
 	Idempotency state.Idempotency
-	// UndoRequest is the API request that reverts the commands, as a JSON object. It is stored in
-	// the event of the first command.
-	UndoRequest []byte
 	// Precondition must hold for the object that the command changes. It may be used only with a
 	// single command.
 	Precondition state.Precondition
@@ -62,9 +59,6 @@ func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Comma
 	for i, c := range commands {
 		entries[i] = state.Entry{Actor: actor.ID, ActorKind: actor.Kind, Source: actor.ClientAddress, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), Precondition: actor.Precondition, Command: c}
 		entries[i].RewoundSeconds = &n.clock.rewoundSeconds
-	}
-	if len(entries) > 0 {
-		entries[0].UndoRequest = actor.UndoRequest
 	}
 	batches, err := splitBatches(entries)
 	if err != nil {

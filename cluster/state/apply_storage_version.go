@@ -1,6 +1,10 @@
 package state
 
-import "authd/cluster/state/apply"
+import (
+	"strconv"
+
+	"authd/cluster/state/apply"
+)
 
 // SetStorageVersion is the command that raises the storage version, or pins or unpins it.
 type SetStorageVersion struct {
@@ -28,6 +32,7 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 	case !raises && pinned == w.versionPinned:
 		return resultUnchanged
 	}
+	before := w.storageVersionFields()
 	if raises {
 		if r := w.raiseStorageVersion(c.StorageVersion); r != nil {
 			return rejected(r)
@@ -37,8 +42,16 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 	data := apply.NewEventData()
 	data.AddInt("storage_version", int64(w.storageVersion()))
 	data.AddBool("pinned", pinned)
+	data.AddChange(before, w.storageVersionFields())
 	w.Emit("cluster.storage_version_updated", "", data)
 	return resultChanged
+}
+
+func (t *tables) storageVersionFields() apply.Fields {
+	return apply.Fields{
+		"storage_version":        strconv.Itoa(int(t.storageVersion())),
+		"storage_version_pinned": strconv.FormatBool(t.versionPinned),
+	}
 }
 
 // raiseStorageVersion renders the pools and platform zones under the new storage version, as every

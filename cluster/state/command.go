@@ -21,7 +21,6 @@ type Entry struct {
 	Reason       string
 	Idempotency  Idempotency // zero if the request has no idempotency key
 	Precondition Precondition
-	UndoRequest  []byte // JSON of the request that undoes the command, for its event; may be nil
 	Command      Command
 	// RewoundSeconds is the [State.RewoundSeconds] under which the entry's times were read. If it is
 	// nil, they count as current.

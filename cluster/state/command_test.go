@@ -229,20 +229,20 @@ func TestDecodeBatchRejectsInvalidInput(t *testing.T) {
 		"no entries":               raw([]any{}),
 		"not an array":             raw(map[int]int{}),
 		"short envelope":           raw([]any{[]any{ExpireDomain{}.Code(), 1, "", ""}}),
-		"an unknown code":          raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, nil, 0}}),
-		"an unknown field":         raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 16), 2: 1}, nil, nil, nil, 0}}),
-		"short ID":                 raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 15)}, nil, nil, nil, 0}}),
-		"long ID":                  raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 17)}, nil, nil, nil, 0}}),
-		"number instead of string": raw([]any{[]any{accounts.AddTenant{}.Code(), 1, "", "", "", map[int]any{1: 5}, nil, nil, nil, 0}}),
-		"an unknown actor kind":    raw([]any{[]any{Reschedule{}.Code(), 1, "", "", "", map[int]any{}, nil, nil, nil, 3}}),
-		"a time before 1970":       raw([]any{[]any{Reschedule{}.Code(), -1, "", "", "", map[int]any{}, nil, nil, nil, 0}}),
-		"reason too long":          raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", apply.MaxReasonLen+1), map[int]any{}, nil, nil, nil, 0}}),
+		"an unknown code":          raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, 0, nil}}),
+		"an unknown field":         raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 16), 2: 1}, nil, nil, 0, nil}}),
+		"short ID":                 raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 15)}, nil, nil, 0, nil}}),
+		"long ID":                  raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 17)}, nil, nil, 0, nil}}),
+		"number instead of string": raw([]any{[]any{accounts.AddTenant{}.Code(), 1, "", "", "", map[int]any{1: 5}, nil, nil, 0, nil}}),
+		"an unknown actor kind":    raw([]any{[]any{Reschedule{}.Code(), 1, "", "", "", map[int]any{}, nil, nil, 3, nil}}),
+		"a time before 1970":       raw([]any{[]any{Reschedule{}.Code(), -1, "", "", "", map[int]any{}, nil, nil, 0, nil}}),
+		"reason too long":          raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", apply.MaxReasonLen+1), map[int]any{}, nil, nil, 0, nil}}),
 	} {
 		if entries, err := DecodeBatch(data); err == nil {
 			t.Errorf("%s: DecodeBatch = %+v, want an error", name, entries)
 		}
 	}
-	if _, err := DecodeBatch(raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, nil, 0}})); err == nil || !strings.Contains(err.Error(), "install the release") {
+	if _, err := DecodeBatch(raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, 0, nil}})); err == nil || !strings.Contains(err.Error(), "install the release") {
 		t.Errorf("DecodeBatch of an unknown code: error = %v, want one that tells the operator to upgrade", err)
 	}
 }

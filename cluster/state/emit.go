@@ -1,7 +1,6 @@
 package state
 
 import (
-	"bytes"
 	"slices"
 	"strings"
 	"time"
@@ -109,15 +108,6 @@ func (w *writer) appendEvent(e *audit.Event) {
 	e.Actor = sanitizeText(w.entry.Actor, maxActorLen)
 	e.ClientAddress = sanitizeText(w.entry.Source, maxClientAddressLen)
 	e.Reason = w.Reason()
-	if w.entry.UndoRequest != nil {
-		// Only the first event of a command includes the undo request.
-		prefix := bytes.TrimSuffix(e.Data, []byte("}"))
-		if len(prefix) > 1 {
-			prefix = append(prefix, ',')
-		}
-		e.Data = slices.Concat(prefix, []byte(`"undo":`), w.entry.UndoRequest, []byte("}"))
-		w.entry.UndoRequest = nil
-	}
 	w.audit.Add(e)
 }
 

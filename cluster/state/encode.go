@@ -25,7 +25,6 @@ type entryEnvelope struct {
 	Body        cbor.RawMessage
 	Idempotency *Idempotency  // nil if not set
 	If          *Precondition // nil if not set
-	Undo        []byte
 	Kind        ActorKind
 	Rewound     *int64
 }
@@ -36,10 +35,6 @@ const (
 	maxEnvelopeOverhead = 123
 	maxEncodedETagSize  = 9
 )
-
-// MaxUndoRequestSize is the maximum size of [Entry.UndoRequest], in bytes. A longer request must be
-// omitted, because a truncated one would be harmful.
-const MaxUndoRequestSize = 8 << 10
 
 // Encode validates e and caches the encoding of its command for [EncodeBatch]. It returns an upper
 // bound on the size of e in a batch, in bytes.
@@ -55,7 +50,7 @@ func (e *Entry) Encode() (size int, err error) {
 			return 0, fmt.Errorf("encode command with code %d: %w", e.Command.Code(), err)
 		}
 	}
-	return len(e.encodedCommand) + len(e.Actor) + len(e.Source) + len(e.Reason) + len(e.UndoRequest) + len(e.Precondition.ETags)*maxEncodedETagSize + maxEnvelopeOverhead, nil
+	return len(e.encodedCommand) + len(e.Actor) + len(e.Source) + len(e.Reason) + len(e.Precondition.ETags)*maxEncodedETagSize + maxEnvelopeOverhead, nil
 }
 
 // EncodeBatch encodes entries as the data of one Raft log entry. The encoding is deterministic. It
@@ -70,7 +65,7 @@ func EncodeBatch(entries []Entry) ([]byte, error) {
 		if _, err := e.Encode(); err != nil {
 			return nil, fmt.Errorf("encode batch: entry %d: %w", i, err)
 		}
-		out[i] = entryEnvelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.encodedCommand, Undo: e.UndoRequest, Kind: e.ActorKind, Rewound: e.RewoundSeconds}
+		out[i] = entryEnvelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.encodedCommand, Kind: e.ActorKind, Rewound: e.RewoundSeconds}
 		if e.Idempotency.isSet() {
 			out[i].Idempotency = &entries[i].Idempotency
 		}
@@ -101,8 +96,6 @@ func (e Entry) check() error {
 		return fmt.Errorf("source has %d bytes, want at most %d", len(e.Source), maxClientAddressLen)
 	case len(e.Reason) > apply.MaxReasonLen:
 		return fmt.Errorf("reason has %d bytes, want at most %d", len(e.Reason), apply.MaxReasonLen)
-	case len(e.UndoRequest) > MaxUndoRequestSize:
-		return fmt.Errorf("undo request has %d bytes, want at most %d", len(e.UndoRequest), MaxUndoRequestSize)
 	case len(e.Precondition.ETags) > MaxPreconditionETags:
 		return fmt.Errorf("condition has %d ETags, want at most %d", len(e.Precondition.ETags), MaxPreconditionETags)
 	}
@@ -139,7 +132,7 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 		if err != nil {
 			return nil, fmt.Errorf("decode batch: entry %d: %w", i, err)
 		}
-		entries[i] = Entry{At: env.At, Actor: env.Actor, ActorKind: env.Kind, Source: env.Source, Reason: env.Reason, UndoRequest: env.Undo, RewoundSeconds: env.Rewound, Command: c}
+		entries[i] = Entry{At: env.At, Actor: env.Actor, ActorKind: env.Kind, Source: env.Source, Reason: env.Reason, RewoundSeconds: env.Rewound, Command: c}
 		if env.Idempotency != nil {
 			entries[i].Idempotency = *env.Idempotency
 		}

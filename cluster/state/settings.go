@@ -1,6 +1,8 @@
 package state
 
 import (
+	"strconv"
+
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 )
@@ -73,11 +75,25 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 		return rejected(r)
 	}
 	w.storeNonPlatformSettings(s)
-	w.emitClusterEvent("cluster.settings_updated")
+	data := w.clusterEventData()
+	data.AddChange(old.fields(), s.fields())
+	w.Emit("cluster.settings_updated", "", data)
 	return resultChanged
 }
 
-func (w *writer) emitClusterEvent(eventType string) {
+func (s Settings) fields() apply.Fields {
+	return apply.Fields{
+		"verification_disabled": strconv.FormatBool(s.VerificationDisabled),
+		"brand_label":           s.Brand,
+		"hidden_primaries":      strconv.FormatBool(s.HideNodesBehindSecondaries),
+		"dmarc_report_host":     apply.FormatHost(s.DMARCReportHost),
+		"acme_directory":        s.ACMEDirectoryURL,
+	}
+}
+
+func (w *writer) emitClusterEvent(eventType string) { w.Emit(eventType, "", w.clusterEventData()) }
+
+func (w *writer) clusterEventData() *apply.EventData {
 	data, s := apply.NewEventData(), w.settings()
 	data.AddString("id", s.ClusterID)
 	data.AddInt("kek_version", int64(w.kekVersion))
@@ -89,5 +105,5 @@ func (w *writer) emitClusterEvent(eventType string) {
 	if s.ACMEDirectoryURL != "" {
 		data.AddString("acme_directory", s.ACMEDirectoryURL)
 	}
-	w.Emit(eventType, "", data)
+	return data
 }

@@ -12,7 +12,6 @@ package apiserver_test
 import (
 	"fmt"
 	"math/rand/v2"
-	"net/http"
 	"os"
 	"slices"
 	"strconv"
@@ -189,7 +188,6 @@ func (a *attack) run() {
 
 	// No later action of the adversary or of staff may restore the adversary's access.
 	a.reinstateTenantsAndDomains()
-	a.applyUndos(a.undoRequests()...)
 	a.passTime(3*time.Hour, 2)
 	a.checkForgeries()
 	a.tryKnownAttacks(0)
@@ -252,7 +250,7 @@ func (a *attack) makeRoutineStaffChange() {
 		d = pickOne(a.random, a.initialDomains...)
 	}
 	path := "/v1/domains/" + d.ID
-	switch a.random.IntN(8) {
+	switch a.random.IntN(7) {
 	case 0:
 		a.doAsStaff("DELETE", path, "")
 	case 1:
@@ -267,10 +265,6 @@ func (a *attack) makeRoutineStaffChange() {
 		a.doAsStaff("PATCH", path, `{"pool":"`+d.Pool+`"}`)
 	case 6:
 		a.doAsStaff("POST", path+"/rotate", `{}`)
-	case 7:
-		if undos := a.undoRequests(); len(undos) > 0 {
-			a.applyUndos(pickOne(a.random, undos...))
-		}
 	}
 }
 
@@ -291,28 +285,6 @@ func (a *attack) mustDoAsStaff(method, path, body string) servertest.Response {
 		a.Fatalf("%s %s %s = %d %s, want success", method, path, body, reply.Code, reply.Body)
 	}
 	return reply
-}
-
-// undoRequests returns the requests that the audit log offers for undoing the adversary's changes.
-func (a *attack) undoRequests() (all []api.UndoRequest) {
-	if a.tokenID == "" {
-		return nil
-	}
-	reply := a.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&actor="+a.tokenID, "")
-	for _, e := range servertest.Decode[struct{ Items []api.Event }](a, reply).Items {
-		if u := e.Undo(); u != nil {
-			all = append(all, *u)
-		}
-	}
-	return all
-}
-
-func (a *attack) applyUndos(undos ...api.UndoRequest) {
-	for _, u := range undos {
-		if a.doAsStaff(u.Method, u.Path, string(u.Body)).Code < 300 {
-			a.checkForgeries()
-		}
-	}
 }
 
 // reinstateTenantsAndDomains resumes suspended tenants and restores the domains that are scheduled

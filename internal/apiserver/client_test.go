@@ -40,8 +40,8 @@ func TestClientCoversEveryOperation(t *testing.T) {
 	methods := reflect.ValueOf(c)
 	for i := range methods.NumMethod() {
 		m := methods.Method(i)
-		if m.Type().NumIn() == 0 || methods.Type().Method(i).Name == "Undo" {
-			// Skip Close, and Undo, which requests arbitrary paths.
+		if m.Type().NumIn() == 0 {
+			// Skip Close.
 			continue
 		}
 		for _, owner := range []api.RecordOwner{api.ZoneRecords("p-dns.test"), api.DomainRecords("send.acme.example")} {

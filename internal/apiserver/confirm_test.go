@@ -33,18 +33,18 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		domains            int // affected domains; 0 if no confirmation is needed
 		message            string
 	}{
-		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "before: spf ip4:192.0.2.0/24"},
-		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, 3, "before: dmarc_policy (none)"},
-		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`), 3, "before: items name mx1.p-dns.test., ttl 300, type A, values 192.0.2.25"},
+		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "spf: ip4:192.0.2.0/24 -> "},
+		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, 3, "dmarc_policy: (none) -> "},
+		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`), 3, "mx1.p-dns.test A: 192.0.2.25 (TTL 300) -> 192.0.2.26 (TTL 300)"},
 		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 3, "warning: pool default: mx[0].host: mx1.p-dns.test has no address"},
 		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`), 1, "1 domain of 1 tenant:"},
 		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), 1, "192.0.2.1 ~all"},
-		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`, 4, "before: addresses 192.0.2.53 2001:db8::53"},
-		{"PATCH", "/v1/cluster/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "before: dmarc_report_host (none)"},
+		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`, 4, "addresses: 192.0.2.53, 2001:db8::53 -> 192.0.2.99"},
+		{"PATCH", "/v1/cluster/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "dmarc_report_host: (none) -> "},
 
-		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "before: addresses 203.0.113.53"},
-		{"DELETE", "/v1/nameservers/copy", "", 4, "before: addresses 203.0.113.53"},
-		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"marked_down":true}`, 4, "before: marked_down false"},
+		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "addresses: 203.0.113.53 -> "},
+		{"DELETE", "/v1/nameservers/copy", "", 4, "addresses 203.0.113.53"},
+		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"marked_down":true}`, 4, "marked_down: false -> "},
 		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme suspended"},
 		{"POST", "/v1/rotations", `{"scope":{"all":true},"reason":"leak","emergency":true}`, 4, "4 domains of 1 tenant"},
 

@@ -1,6 +1,7 @@
 package apiserver_test
 
 import (
+	"cmp"
 	"encoding/json"
 	"maps"
 	"net/http"
@@ -118,7 +119,7 @@ func patchFieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) 
 		case reflect.Bool:
 			values = []any{true, false}
 		case reflect.String:
-			values = []any{f.Tag.Get("example"), "globex", "other.p-dns.test", "via-{tenant}@send.customer.example", "https://other.example", "#123456", "48h", "200h", "300h", "480h", "600h", "2000h", "-all", "v=DMARC1; p=reject", "de", "both", "send.customer.example", "delegated", api.LogoSVGPrefix + "PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCAzMiAzMiIvPg=="}
+			values = []any{cmp.Or(f.Tag.Get("example"), "globex"), "globex", "other.p-dns.test", "via-{tenant}@send.customer.example", "https://other.example", "#123456", "48h", "200h", "300h", "480h", "600h", "2000h", "-all", "v=DMARC1; p=reject", "de", "both", "send.customer.example", "delegated", api.LogoSVGPrefix + "PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCAzMiAzMiIvPg=="}
 		case reflect.Map:
 			values = []any{map[string]string{"a": "b"}}
 		case reflect.Slice:

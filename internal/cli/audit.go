@@ -16,12 +16,10 @@ type auditCmd struct {
 
 	List   auditListCmd   `cmd:"" help:"List changes in the audit log."`
 	Verify auditVerifyCmd `cmd:"" help:"Verify that no entry was modified, inserted or removed."`
-	Undo   auditUndoCmd   `cmd:"" help:"Undo a change by restoring the previous values."`
 }
 
 func (auditCmd) Help() string {
 	return `    authd audit list
-    authd audit undo 1234
     authd audit verify
 `
 }
@@ -40,8 +38,8 @@ type auditListCmd struct {
 }
 
 func (auditListCmd) Help() string {
-	return `Changes are listed oldest first. Those marked with an asterisk can be undone with "authd audit
-undo".
+	return `Changes are listed oldest first. Those to pools, zones, name servers and settings show the old
+and the new values.
 
     authd audit list
     authd audit list --domain acme.example --manual
@@ -68,38 +66,6 @@ func (c *auditListCmd) Run(s *session) error {
 		return err
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) { printAuditEvents(w, items) })
-}
-
-type auditUndoCmd struct {
-	Change uint64 `arg:"" help:"Change number, as shown by \"authd audit list\"."`
-}
-
-func (auditUndoCmd) Help() string {
-	return `Only the changes that "authd audit list" marks with an asterisk can be undone. These are changes
-that require the admin scope, such as changes to pools and zones. Revoked keys, revoked tokens and
-secrets are not restored.
-
-    authd audit undo 1234
-`
-}
-
-// Run sends the undo request that is stored in the audit event.
-func (c *auditUndoCmd) Run(s *session) error {
-	page, err := s.api.ListAuditEvents(s.Ctx, api.AuditFilter{}, int64(c.Change)-1, 1)
-	if err != nil && !api.HasCode(err, api.CodeGone) {
-		return err
-	}
-	if len(page.Items) == 0 || page.Items[0].Seq != c.Change {
-		return fmt.Errorf("change %d does not exist or is no longer retained; to see the retained changes, run: authd audit list", c.Change)
-	}
-	request := page.Items[0].Undo()
-	if request == nil {
-		return fmt.Errorf("change %d cannot be undone; changes that can be undone have an asterisk in: authd audit list", c.Change)
-	}
-	if err := s.api.Undo(s.Ctx, *request, api.WithReason(fmt.Sprintf("undoes change %d", c.Change))); err != nil {
-		return err
-	}
-	return s.printLineOrJSON(request, "change %d undone with the request %s %s %s", c.Change, request.Method, request.Path, request.Body)
 }
 
 func (c *auditListCmd) auditFilter() api.AuditFilter {
@@ -158,10 +124,6 @@ func (d *dateFlag) UnmarshalText(text []byte) (err error) {
 func printAuditEvents(w io.Writer, items []api.Event) {
 	writeRow(w, "CHANGE", "TIME", "ACTOR", "DESCRIPTION", "REASON")
 	for _, e := range items {
-		star := ""
-		if e.Undo() != nil {
-			star = "*"
-		}
-		writeRow(w, fmt.Sprint(e.Seq, star), formatTime(&e.Time), e.Actor, describeEvent(e), e.Reason)
+		writeRow(w, fmt.Sprint(e.Seq), formatTime(&e.Time), e.Actor, describeEvent(e), e.Reason)
 	}
 }

@@ -46,7 +46,7 @@ type rootCmd struct {
 	Settings   settingsCmd   `cmd:"" group:"platform" help:"Show or change platform settings, branding and the storage version."`
 	Token      tokenCmd      `cmd:"" group:"platform" help:"Manage API tokens."`
 	Webhook    webhookCmd    `cmd:"" group:"platform" help:"Manage webhooks, which deliver events to your endpoints."`
-	Audit      auditCmd      `cmd:"" group:"platform" help:"Show or verify the audit log, or undo a change."`
+	Audit      auditCmd      `cmd:"" group:"platform" help:"Show or verify the audit log."`
 	Agent      agentCmd      `cmd:"" group:"platform" help:"Sign mail or supply DKIM keys on a mail server, even while the cluster is unreachable."`
 	Signer     signerCmd     `cmd:"" group:"platform" help:"List signers: the mail servers that fetch DKIM keys."`
 

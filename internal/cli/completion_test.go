@@ -12,7 +12,7 @@ func TestCompletionCandidates(t *testing.T) {
 	for line, want := range map[string][]string{
 		"authd n":                  {"nameserver", "node"},
 		"authd generate":           nil, // hidden
-		"authd audit ":             {"list", "undo", "verify"},
+		"authd audit ":             {"list", "verify"},
 		"authd node mark":          {"mark-down", "mark-up"},
 		"authd pool add p --repl":  {"--reply-host"},
 		"authd pool list --token":  {"--token-file"}, // inherited from the noun

@@ -10,9 +10,9 @@ import (
 
 func TestDescribeEvent(t *testing.T) {
 	for want, e := range map[string]api.Event{
-		"send.acme.example: added in cname mode, pool default":     {Type: "domain.added", Domain: "send.acme.example", Data: json.RawMessage(`{"mode":"cname","pool":"default"}`)},
-		"name server ns1 updated, addresses 192.0.2.1 2001:db8::1": {Type: "nameserver.updated", Data: json.RawMessage(`{"name":"ns1","addresses":["192.0.2.1","2001:db8::1"]}`)},
-		"records of zone p.test updated: a.p.test A (values: 2) b.p.test A deleted": {Type: "zone.records_updated",
+		"send.acme.example: added in cname mode, pool default": {Type: "domain.added", Domain: "send.acme.example", Data: json.RawMessage(`{"mode":"cname","pool":"default"}`)},
+		"name server ns1 added at 192.0.2.1 2001:db8::1":       {Type: "nameserver.added", Data: json.RawMessage(`{"name":"ns1","addresses":["192.0.2.1","2001:db8::1"]}`)},
+		"extra records updated: a.p.test A (values: 2) b.p.test A deleted": {Type: "domain.records_updated",
 			Data: json.RawMessage(`{"zone":"p.test","records":[{"name":"a.p.test","type":"A","ttl":300,"values":2},{"name":"b.p.test","type":"A"}]}`)},
 		"node node-4 marked down":                              {Type: "node.marked_down", Data: json.RawMessage(`{"id":"node-4"}`)},
 		"a.example: degraded, missing k1._domainkey.a.example": {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"missing_record_names":["k1._domainkey.a.example"]}`)},

@@ -20,7 +20,7 @@ const helpWidth = 80 // in columns
 // want.
 var commandSynonyms = map[string]string{
 	"start": "init", "bootstrap": "init",
-	"log": "audit list", "events": "audit list", "history": "audit list", "undo": "audit undo",
+	"log": "audit list", "events": "audit list", "history": "audit list",
 	"explain": "check", "verify": "check", "probe": "check", "test": "check",
 	"server": "nameserver", "ns": "nameserver", "secondary": "nameserver",
 	"dns": "record", "records": "record",

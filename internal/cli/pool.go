@@ -89,7 +89,7 @@ type poolSetCmd struct{ poolArgs }
 
 func (poolSetCmd) Help() string {
 	return `Changes only the specified settings, for all domains in the pool at once. If the pool has ten or
-more domains, the command asks for confirmation. To revert a change, use "authd audit undo".
+more domains, the command asks for confirmation. "authd audit list" shows the previous values.
 
 Examples:
 

@@ -60,7 +60,7 @@ const (
 var shortModeScripts = []string{
 	"../../testdata/scripts/add-and-set.txtar",
 	"../../testdata/scripts/agent-gives-keys.txtar",
-	"../../testdata/scripts/ask-and-undo.txtar",
+	"../../testdata/scripts/confirm.txtar",
 	"../../testdata/scripts/cname-customer.txtar",
 	"../../testdata/scripts/config-is-strict.txtar",
 	"../../testdata/scripts/delegated-customer.txtar",

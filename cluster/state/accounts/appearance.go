@@ -1,6 +1,11 @@
 package accounts
 
-import "authd/cluster/state/apply"
+import (
+	"crypto/sha256"
+	"fmt"
+
+	"authd/cluster/state/apply"
+)
 
 // An Appearance is the branding of the pages that customers see. The fields are documented at
 // api.Appearance, and the API validates their contents.
@@ -38,6 +43,19 @@ func (a *Appearance) namedFields() [9][2]string {
 	}
 }
 
+// fields describes a for the audit log, which has room only for a hash of the logo.
+func (a *Appearance) fields() apply.Fields {
+	f := apply.Fields{}
+	for _, field := range a.namedFields() {
+		f[field[0]] = field[1]
+	}
+	if a.Logo != "" {
+		sum := sha256.Sum256([]byte(a.Logo))
+		f["logo"] = fmt.Sprintf("image %x", sum[:4])
+	}
+	return f
+}
+
 func (a *Appearance) size() (bytes int) {
 	for _, field := range a.namedFields() {
 		bytes += len(field[1])
@@ -69,6 +87,7 @@ func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool,
 	}
 	data := apply.NewEventData()
 	addAppearanceToEvent(data, &c.Appearance)
+	data.AddChange(current.fields(), c.Appearance.fields())
 	if c.Tenant != "" {
 		if old, ok := a.tenants.Get(c.Tenant); ok && a.tenantAppearanceBytes-old.Appearance.size()+c.Appearance.size() > maxTotalAppearanceSize {
 			return false, apply.Invalid("logo", "the branding of all tenants already uses %d of the %d bytes available, and this logo does not fit: use a smaller logo", a.tenantAppearanceBytes, maxTotalAppearanceSize)

@@ -57,6 +57,11 @@ func (e *EventData) WriteQuoted(s string) {
 	if len(s) > maxEventStringLen {
 		s, e.truncated = s[:maxEventStringLen], true
 	}
+	e.writeString(s)
+}
+
+// writeString is like WriteQuoted, but does not truncate s.
+func (e *EventData) writeString(s string) {
 	s = strings.ToValidUTF8(s, "?")
 	e.buf = append(e.buf, '"')
 	for i := range len(s) {

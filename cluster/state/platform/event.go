@@ -1,6 +1,7 @@
 package platform
 
 import (
+	"cmp"
 	"net/netip"
 	"reflect"
 
@@ -9,22 +10,29 @@ import (
 	"authd/zone"
 )
 
-func emitZoneEvent(w Writer, eventType string, p *Zone) {
+// In the following functions, old is nil for an added object, and next is nil for a deleted one.
+
+func emitZoneEvent(w Writer, eventType string, old, next *Zone) {
+	p := cmp.Or(next, old)
 	data := apply.NewEventData()
 	data.AddString("zone", p.Apex.Host())
 	data.AddString("contact", p.SOAContact.Host())
 	data.AddBool("used_for_new_domains", !p.Internal)
+	data.AddChange(old.fields(), next.fields())
 	w.Emit(eventType, "", data)
 }
 
-func emitNameServerEvent(w Writer, eventType string, s *NameServer) {
+func emitNameServerEvent(w Writer, eventType string, old, next *NameServer) {
+	s := cmp.Or(next, old)
 	data := apply.NewEventData()
 	data.AddString("name", s.Label)
 	data.AddList("addresses", len(s.Addresses), func(i int) { data.WriteQuoted(s.Addresses[i].String()) })
+	data.AddChange(old.fields(), next.fields())
 	w.Emit(eventType, "", data)
 }
 
-func emitSecondaryEvent(w Writer, eventType string, s *Secondary) {
+func emitSecondaryEvent(w Writer, eventType string, old, next *Secondary) {
+	s := cmp.Or(next, old)
 	data := apply.NewEventData()
 	data.AddString("name", s.Name)
 	data.AddList("addresses", len(s.Addresses), func(i int) { data.WriteQuoted(s.Addresses[i].String()) })
@@ -35,14 +43,17 @@ func emitSecondaryEvent(w Writer, eventType string, s *Secondary) {
 	data.AddBool("signs_zones", s.SignsZones)
 	data.AddList("notify_addresses", len(s.NotifyOverrides), func(i int) { data.WriteQuoted(s.NotifyOverrides[i].String()) })
 	data.AddList("pending_addresses", len(s.PendingAddresses), func(i int) { data.WriteQuoted(s.PendingAddresses[i].String()) })
+	data.AddChange(old.fields(), next.fields())
 	w.Emit(eventType, "", data)
 }
 
-func emitPoolEvent(w Writer, eventType string, p *Pool) {
+func emitPoolEvent(w Writer, eventType string, old, next *Pool) {
+	p := cmp.Or(next, old)
 	data := apply.NewEventData()
 	data.AddString("id", p.ID)
 	addEventTaggedFields(data, reflect.ValueOf(p.PoolSpec))
 	data.AddString("fallback_address", p.Fallback.String())
+	data.AddChange(old.fields(), next.fields())
 	w.Emit(eventType, "", data)
 }
 

@@ -89,7 +89,7 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 	if r := cfg.renderAllZones(w, "addresses", undo); r != nil {
 		return false, r
 	}
-	emitNameServerEvent(w, eventType, next)
+	emitNameServerEvent(w, eventType, old, next)
 	return true, nil
 }
 
@@ -110,6 +110,6 @@ func (cfg *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool,
 	if r := cfg.renderAllZones(w, "nameserver", func() { cfg.nameServersByLabel.Set(c.Label, s) }); r != nil {
 		return false, r
 	}
-	emitNameServerEvent(w, "nameserver.deleted", s)
+	emitNameServerEvent(w, "nameserver.deleted", s, nil)
 	return true, nil
 }

@@ -116,12 +116,12 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 	}
 	if !exists {
 		cfg.lastPoolNumber = next.Number
-		emitPoolEvent(w, "pool.added", next)
+		emitPoolEvent(w, "pool.added", nil, next)
 		return true, nil
 	}
-	emitPoolEvent(w, "pool.updated", next)
+	emitPoolEvent(w, "pool.updated", old, next)
 	if old.CosigningDomain != next.CosigningDomain {
-		emitPoolEvent(w, "pool.cosigning_domain_updated", next)
+		emitPoolEvent(w, "pool.cosigning_domain_updated", next, next)
 	}
 	return true, nil
 }
@@ -205,7 +205,7 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 		return false, r
 	}
 	w.PoolChanged(p, nil)
-	emitPoolEvent(w, "pool.deleted", p)
+	emitPoolEvent(w, "pool.deleted", p, nil)
 	return true, nil
 }
 

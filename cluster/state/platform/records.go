@@ -49,6 +49,7 @@ func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (cha
 	data := apply.NewEventData()
 	data.AddString("zone", apex.Host())
 	data.AddRRsets(sets)
+	data.AddChange(apply.RecordFields(p.Records, next.Records), apply.RecordFields(next.Records, p.Records))
 	w.Emit("zone.records_updated", "", data)
 	return true, nil
 }

@@ -73,7 +73,9 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	}
 	startsSigning := next.SignsZones && (!found || !cfg.secondaries[pos].SignsZones)
 	list := slices.Clone(cfg.secondaries)
+	var old *Secondary
 	if found {
+		old = &cfg.secondaries[pos]
 		list[pos] = next
 	} else {
 		list = slices.Insert(list, pos, next)
@@ -88,7 +90,7 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	if startsSigning {
 		cfg.resetAllServersSignSince()
 	}
-	emitSecondaryEvent(w, ifElse(found, "secondary.updated", "secondary.added"), &next)
+	emitSecondaryEvent(w, ifElse(found, "secondary.updated", "secondary.added"), old, &next)
 	return true, nil
 }
 
@@ -203,7 +205,7 @@ func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r
 			return false, r
 		}
 		w.Secrets().RemoveSecret(SecondarySecretName(c.Name))
-		emitSecondaryEvent(w, "secondary.deleted", &next)
+		emitSecondaryEvent(w, "secondary.deleted", &next, nil)
 		return true, nil
 	}
 	if next.DeletingSince != 0 && len(next.PendingAddresses) == 0 {
@@ -253,6 +255,7 @@ func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (cha
 
 func (cfg *Config) replaceSecondary(w Writer, pos int, next Secondary, eventType string) (changed bool, r *apply.Rejection) {
 	list := slices.Clone(cfg.secondaries)
+	old := list[pos]
 	list[pos] = next
 	if r := cfg.checkPublicSecondaryRemains(list); r != nil {
 		return false, r
@@ -260,7 +263,7 @@ func (cfg *Config) replaceSecondary(w Writer, pos int, next Secondary, eventType
 	if r := cfg.setSecondaries(w, list, "name"); r != nil {
 		return false, r
 	}
-	emitSecondaryEvent(w, eventType, &next)
+	emitSecondaryEvent(w, eventType, &old, &next)
 	return true, nil
 }
 

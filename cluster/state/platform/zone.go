@@ -156,7 +156,7 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 		if r := cfg.renderZone(w, &next, "contact"); r != nil {
 			return false, r
 		}
-		emitZoneEvent(w, "zone.updated", &next)
+		emitZoneEvent(w, "zone.updated", p, &next)
 		return true, nil
 	}
 	if r := cfg.checkNewZone(w, c.Apex); r != nil {
@@ -172,7 +172,7 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 		return false, r
 	}
 	cfg.lastZoneNumber++
-	emitZoneEvent(w, "zone.added", next)
+	emitZoneEvent(w, "zone.added", nil, next)
 	return true, nil
 }
 
@@ -226,7 +226,7 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 	cfg.zones.Delete(p.Number)
 	cfg.removePendingZone(c.Apex)
 	w.ZoneChanged(p, nil)
-	emitZoneEvent(w, "zone.deleted", p)
+	emitZoneEvent(w, "zone.deleted", p, nil)
 	return true, nil
 }
 
@@ -244,7 +244,7 @@ func (cfg *Config) RecordZoneStatus(w Writer, c RecordZoneStatus) (changed bool,
 	next := *p
 	next.UnresolvableSince = ifElse(c.Unresolvable, w.Time(), 0)
 	cfg.storeZones(w, &next)
-	emitZoneEvent(w, ifElse(c.Unresolvable, "zone.unresolvable", "zone.resolvable"), &next)
+	emitZoneEvent(w, ifElse(c.Unresolvable, "zone.unresolvable", "zone.resolvable"), p, &next)
 	return true, nil
 }
 

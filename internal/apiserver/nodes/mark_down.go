@@ -56,7 +56,6 @@ func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterRes
 	case !down && node.AppliedIndex < st.Index():
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s has applied the Raft log only up to index %d of %d; mark it up once it has caught up", in.ID, node.AppliedIndex, st.Index())
 	}
-	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/cluster/nodes/"+in.ID, api.NodeChange{MarkedDown: !down})
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, nodes.MarkDown{Node: in.ID, Down: down}); err != nil {
 		return nil, err
 	}

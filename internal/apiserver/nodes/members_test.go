@@ -169,8 +169,8 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
-	if last.Type != "node.marked_down" || string(last.Data) != `{"id":"node-2","undo":{"method":"PATCH","path":"/v1/cluster/nodes/node-2","body":{"marked_down":false}}}` || last.Reason != "its host is dead" {
-		t.Errorf("last audit event = %+v, want node.marked_down with the reason and an undo request", last)
+	if last.Type != "node.marked_down" || string(last.Data) != `{"id":"node-2"}` || last.Reason != "its host is dead" {
+		t.Errorf("last audit event = %+v, want node.marked_down with the reason", last)
 	}
 	patchNode("node-1/off?reason=dead", 409, "the only node that serves DNS")
 	patchNode("node-2/on", 409, "is unreachable")

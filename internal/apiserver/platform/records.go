@@ -39,8 +39,6 @@ func listRecords(ctx context.Context, path recordContainerPath, in ListRecordsPa
 	sets := container.records
 	if in.Served {
 		sets = container.servedRRsets()
-	}
-	if in.Served || request.FromContext(ctx).IsUndoLookup {
 		// Use absolute names.
 		container.apex = zone.Root
 	}

@@ -51,17 +51,11 @@ func (check parentZoneChecker) checkCanDisableDNSSEC(ctx context.Context, field 
 // showSecondary returns the current configuration and zone transfer status of the named secondary.
 func (h *nameServerHandler) showSecondary(ctx context.Context, name string) (*serverReply, error) {
 	st := h.Replica.State()
-	if request.FromContext(ctx).IsUndoLookup {
-		st = request.FromContext(ctx).State
-	}
 	s, ok := st.PlatformConfig().Secondary(name)
 	if !ok {
 		return nil, request.NotFound("nameserver", "secondary %q not found", request.TruncateInput(name))
 	}
-	var states []leader.SecondaryState
-	if !request.FromContext(ctx).IsUndoLookup {
-		states, _ = h.secondaryStates(ctx)
-	}
+	states, _ := h.secondaryStates(ctx)
 	return &serverReply{request.FormatETag(s.ETag()), api.PlatformNameServer{Secondary: viewSecondary(st, s, states)}}, nil
 }
 
@@ -198,7 +192,6 @@ func (h *nameServerHandler) markSecondaryDownOrUp(ctx context.Context, in *patch
 			return nil, err
 		}
 	}
-	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/nameservers/"+in.Name, api.PlatformNameServerChange{MarkedDown: new(!down)})
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RecordSecondaryStatus{Name: in.Name, MarkedDown: &down}); err != nil {
 		return nil, err
 	}

@@ -70,7 +70,7 @@ func (h *nameServerHandler) Register(routes *request.Routes) {
 			"is assigned a TSIG key and a host name in each platform zone, and is added to the NS records once it serves all zones. If a "+
 			"secondary is already in the NS records, its new addresses stay in `pending_addresses` until it serves all zones at them. "+
 			"A new key is not activated until every secondary serves it, except those that are marked down. Omitted fields keep their values.")
-	updateOp.Metadata = request.UpsertMetadata("addresses")
+	updateOp.Metadata = request.UpsertMetadata()
 	request.Register(routes, updateOp, request.AccessAdmin|request.SupportsPreconditions, h.updateServer)
 	request.Register(routes, op("GET", "/{nameserver}/config", "get-secondary-config", "Get a secondary's zone transfer configuration, including its TSIG key", ""), request.AccessAdmin, h.secondaryConfig)
 	request.Register(routes, op("DELETE", "/{nameserver}", "delete-nameserver", "Delete a name server",

@@ -66,7 +66,7 @@ func (h *settingsHandler) patchSettings(ctx context.Context, in *struct {
 			return nil, err
 		}
 		if settings == request.FromContext(ctx).State.Settings() {
-			commands[0] = c // the undo request is stored in the event of the first command
+			commands[0] = c
 		} else {
 			commands = append(commands, c)
 		}

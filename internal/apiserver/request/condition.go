@@ -46,11 +46,8 @@ func isUpsert(op *huma.Operation) bool {
 const upsertKey = "upsert"
 
 // UpsertMetadata returns the [huma.Operation.Metadata] for a PATCH operation that adds its object
-// if the object does not exist. requiredFields are the fields that are needed to add it. Every undo
-// request includes them.
-func UpsertMetadata(requiredFields ...string) map[string]any {
-	return map[string]any{upsertKey: requiredFields}
-}
+// if the object does not exist.
+func UpsertMetadata() map[string]any { return map[string]any{upsertKey: true} }
 
 // parsePrecondition parses the If-Match and If-None-Match headers of r. It ignores If-None-Match on
 // reads: no response may be cached, so a full response is always correct.

@@ -1,12 +1,7 @@
 package request
 
 import (
-	"cmp"
-	"encoding/json"
-	"fmt"
-	"maps"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -44,8 +39,8 @@ func parseConfirmThreshold(h http.Header) (*int, *Error) {
 
 // requireConfirmation returns an error that describes the change if commands affect at least as
 // many domains as the caller's threshold. Otherwise it returns warnings about anything that the
-// change breaks. undo, if not nil, supplies the old values for the description.
-func (wr *Writer) requireConfirmation(req *Request, commands []state.Command, undo *api.UndoRequest) (warnings []string, _ *Error) {
+// change breaks.
+func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (warnings []string, _ *Error) {
 	if req.confirmThreshold == nil || req.Caller.SetupLink != nil || req.isPartlyCommitted {
 		return nil, nil
 	}
@@ -72,33 +67,9 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command, un
 		}
 		lines = append(lines, text)
 	}
-	var oldValues any
-	if undo != nil && json.Unmarshal(undo.Body, &oldValues) == nil {
-		lines = append(lines, "before: "+formatJSONValue(oldValues))
-	}
 	for _, text := range warnings {
 		lines = append(lines, "warning: "+text)
 	}
 	return nil, Errorf(http.StatusConflict, api.CodeConfirmationRequired, api.ConfirmThresholdHeader, "this change affects %s of %s:\n  %s",
 		Pluralize(uint32(len(affected)), "domain"), Pluralize(uint32(len(tenants)), "tenant"), strings.Join(lines, "\n  "))
-}
-
-// formatJSONValue formats a decoded JSON value for people.
-func formatJSONValue(v any) string {
-	var parts []string
-	switch v := v.(type) {
-	case nil:
-	case map[string]any:
-		for _, name := range slices.Sorted(maps.Keys(v)) {
-			parts = append(parts, name+" "+formatJSONValue(v[name]))
-		}
-		return cmp.Or(strings.Join(parts, ", "), "(none)")
-	case []any:
-		for _, item := range v {
-			parts = append(parts, formatJSONValue(item))
-		}
-	default:
-		parts = append(parts, fmt.Sprint(v))
-	}
-	return cmp.Or(strings.Join(parts, " "), "(none)")
 }

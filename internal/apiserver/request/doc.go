@@ -13,6 +13,6 @@
 //   - [Routes.Serve] checks the route's [Access] and [AdmissionControl], reads the preconditions
 //     and the idempotency key, and calls the handler.
 //   - The handler parses its input with functions such as [ParseHost], [FindDomain] and [Paginate].
-//   - [Writer.Write] requires confirmation if the change affects many domains, derives the request
-//     that undoes it, and proposes it to the cluster.
+//   - [Writer.Write] requires confirmation if the change affects many domains, and proposes it to
+//     the cluster.
 package request

@@ -21,19 +21,8 @@ type Request struct {
 	Idempotency    state.Idempotency // zero unless the request is a write with an Idempotency-Key
 	PreviousResult *state.Result     // result of an earlier identical request, or nil
 	// Precondition holds the If-Match and If-None-Match conditions of a write.
-	Precondition     state.Precondition
-	confirmThreshold *int // the value of api.ConfirmThresholdHeader, or nil
-	// undoable is set on routes that only an admin may use. An admin replays an undo with full
-	// rights, so it must contain nothing that another scope could have written.
-	undoable bool
-	// findUndo, if not nil, derives the request that undoes the change between two states.
-	findUndo func(before, after state.State) *api.UndoRequest
-	// Undo lets a handler supply the undo request if it cannot be derived from GET responses. It is
-	// ignored unless the route is undoable.
-	Undo *api.UndoRequest
-	// IsUndoLookup is set on the internal GET requests from which an undo request is derived. The
-	// handler must then use only State, and not query DNS or other nodes.
-	IsUndoLookup      bool
+	Precondition      state.Precondition
+	confirmThreshold  *int // the value of api.ConfirmThresholdHeader, or nil
 	isPartlyCommitted bool // part of the request is already in the log
 }
 

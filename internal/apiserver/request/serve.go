@@ -52,10 +52,6 @@ func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, 
 	if p := req.readIdempotencyKey(w, r, pattern, rt); p != nil {
 		return p
 	}
-	if IsWrite(r.Method) && rt.access&^SupportsPreconditions == AccessAdmin {
-		req.undoable = true
-		req.findUndo = rs.newUndoFinder(r, pattern, caller)
-	}
 	rs.mux.ServeHTTP(w, r.WithContext(req.attachTo(r.Context())))
 	return nil
 }

@@ -1,7 +1,6 @@
 package request
 
 import (
-	"bytes"
 	"context"
 	"log/slog"
 	"net/http"
@@ -81,17 +80,9 @@ func (i Identity) Actor(reason string) cluster.Actor {
 // ProposeAs is like [Writer.Propose], but records actor instead of the request's caller.
 func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	req := FromContext(ctx)
-	undo := wr.undoRequest(req, commands)
-	warnings, confirmErr := wr.requireConfirmation(req, commands, undo)
+	warnings, confirmErr := wr.requireConfirmation(req, commands)
 	if confirmErr != nil {
 		return nil, 0, confirmErr
-	}
-	if undo != nil {
-		actor.UndoRequest = bytes.TrimSpace(EncodeJSON(undo))
-	}
-	if len(actor.UndoRequest) > state.MaxUndoRequestSize {
-		actor.UndoRequest = nil
-		warnings = append(warnings, "this change cannot be undone, because the previous values are too large for the audit log")
 	}
 	proposeCtx, cancel := context.WithTimeout(ctx, ProposeTimeout)
 	defer cancel()
@@ -122,18 +113,6 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 		req.setReplayedHeader(results[0])
 	}
 	return results, index, nil
-}
-
-// undoRequest returns the request that undoes commands, or nil if there is none.
-func (wr *Writer) undoRequest(req *Request, commands []state.Command) *api.UndoRequest {
-	if !req.undoable {
-		return nil
-	}
-	if req.Undo != nil || req.findUndo == nil || req.isPartlyCommitted {
-		return req.Undo
-	}
-	st := wr.Replica.State()
-	return req.findUndo(st, stateAfter(st, commands))
 }
 
 // stateAfter returns the state that would result from applying commands to st.

@@ -282,9 +282,6 @@ func (r *Replica) Propose(_ context.Context, actor cluster.Actor, commands ...st
 	for i, c := range commands {
 		entries = append(entries, state.Entry{At: r.ClusterTime, Actor: actor.ID, ActorKind: actor.Kind, Source: actor.ClientAddress, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), Precondition: actor.Precondition, Command: c})
 	}
-	if len(entries) > 0 {
-		entries[0].UndoRequest = actor.UndoRequest
-	}
 	next, results, _ := r.CurrentState.Apply(r.CurrentState.Index()+1, entries)
 	r.CurrentState = next
 	if r.CommandAfterNextProposal != nil {

@@ -39,13 +39,9 @@ func (h *API) registerAppearance(routes *request.Routes) {
 			}
 			return &appearanceResponse{tenantAppearance(st, tenant)}, nil
 		}
-		t, ok := st.Accounts().Tenant(in.Tenant)
+		_, ok := st.Accounts().Tenant(in.Tenant)
 		if !ok || !(request.AccessRead | request.AccessApp).Allows(caller) {
 			return nil, request.TenantNotFound(in.Tenant)
-		}
-		if request.FromContext(ctx).IsUndoLookup {
-			// Omit the values that the tenant inherits from the platform.
-			return &appearanceResponse{viewAppearance(t.Appearance)}, nil
 		}
 		return &appearanceResponse{tenantAppearance(st, in.Tenant)}, nil
 	})

@@ -96,7 +96,6 @@ func (h *API) addToken(ctx context.Context, in *struct {
 	}
 	secret := GenerateSecret(&access)
 	access.ID = req.NewObjectID()
-	req.Undo = request.NewUndoByDeletion("/v1/tokens/" + access.ID)
 	results, err := h.WriteAll(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.AddAccessToken{Token: access})
 	created := api.CreatedToken{Secret: api.SecretString(secret), Details: viewToken(&access)}
 	if apiErr, ok := errors.AsType[*request.Error](err); ok && apiErr.Code == api.CodePropagationTimeout {
