@@ -407,6 +407,7 @@ func readProblem(r *http.Response) error {
 		p = &Problem{Detail: strings.TrimSpace(string(data[:min(len(data), maxQuotedSize)]))}
 	}
 	p.Status = r.StatusCode
+	p.etag = r.Header.Get("ETag")
 	if p.Title == "" {
 		p.Title = http.StatusText(p.Status)
 	}

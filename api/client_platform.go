@@ -64,28 +64,40 @@ func (c *Client) DeleteNameserver(ctx context.Context, label string, options ...
 	return err
 }
 
-// UpdatePool reads a pool, calls change to modify it, and writes back only the difference, so that
-// concurrent changes by others are kept. If the pool does not exist, change receives an empty one,
+// UpdatePool reads a pool, calls change to modify it, and writes it back unless another client has
+// changed it meanwhile. In that case it starts again, so change may be called several times, and
+// eventually fails with [CodeConflict]. If the pool does not exist, change receives an empty one,
 // which is then created.
 func (c *Client) UpdatePool(ctx context.Context, pool string, change func(*PoolSpec) error, options ...RequestOption) (Pool, error) {
-	p, err := c.GetPool(ctx, pool)
-	if err != nil && !HasCode(err, CodeNotFound) {
-		return p, err
+	for range maxEditAttempts {
+		p, err := c.GetPool(ctx, pool)
+		header, condition := "If-Match", p.ETag
+		if HasCode(err, CodeNotFound) {
+			header, condition = "If-None-Match", "*"
+		} else if err != nil {
+			return p, err
+		}
+		before, err := p.PoolSpec.clone() // change may modify slices and maps in place
+		if err != nil {
+			return p, fmt.Errorf("copy pool: %w", err)
+		}
+		if err := change(&p.PoolSpec); err != nil {
+			return p, err
+		}
+		// Send only the changed fields, because a newer node may have fields that this client does
+		// not know.
+		fields := changedFields(reflect.ValueOf(before), reflect.ValueOf(p.PoolSpec))
+		req, err := c.newWriteRequest(http.MethodPatch, v1Path("pools", pool), fields, options)
+		if req.hasETag() && req.header.Get("If-Match") != p.ETag {
+			return p, &Problem{Status: http.StatusPreconditionFailed, Code: CodePreconditionFailed, Field: "If-Match", Detail: "the pool has changed since you read it"}
+		}
+		req.header.Set(header, condition)
+		p, err = doJSONWithConfirm[Pool](ctx, c, req, err)
+		if !failedPrecondition(err, header) {
+			return p, err
+		}
 	}
-	before, err := p.PoolSpec.clone() // change may modify slices and maps in place
-	if err != nil {
-		return p, fmt.Errorf("copy pool: %w", err)
-	}
-	if err := change(&p.PoolSpec); err != nil {
-		return p, err
-	}
-	// Send only the changed fields, because a newer node may have fields that this client does not
-	// know.
-	oldSpec := reflect.ValueOf(before)
-	newSpec := reflect.ValueOf(p.PoolSpec)
-	fields := changedFields(oldSpec, newSpec)
-	fields["merge_base"] = changedFields(newSpec, oldSpec) // also for a new pool, which another client may create meanwhile
-	return doWrite[Pool](ctx, c, http.MethodPatch, v1Path("pools", pool), fields, options)
+	return Pool{}, newContentionProblem()
 }
 
 // clone returns a deep copy of s.

@@ -116,3 +116,24 @@ func (r *request) shouldRetry(err error) (retry bool, wait time.Duration) {
 	}
 	return false, 0
 }
+
+// maxEditAttempts limits how often a write starts again because its object has changed. An attempt
+// fails only if another write has succeeded, so there is no need to wait between them.
+const maxEditAttempts = 10
+
+// newContentionProblem returns the error for a write that has used up [maxEditAttempts].
+func newContentionProblem() *Problem {
+	return &Problem{Status: http.StatusConflict, Code: CodeConflict, Detail: "nothing was changed, because other clients keep changing the same object: try again"}
+}
+
+// hasETag reports whether r applies only to a specific version of its object.
+func (r *request) hasETag() bool {
+	condition := r.header.Get("If-Match")
+	return condition != "" && condition != "*"
+}
+
+// failedPrecondition reports whether err says that the condition in header did not hold.
+func failedPrecondition(err error, header string) bool {
+	p, ok := errors.AsType[*Problem](err)
+	return ok && p.Code == CodePreconditionFailed && p.Field == header
+}

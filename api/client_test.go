@@ -291,8 +291,8 @@ func TestListFollowsCursors(t *testing.T) {
 	}
 }
 
-// UpdatePool sends only the old and new values of the fields that differ. That lets the node keep
-// concurrent changes, and fields that an older client does not know.
+// UpdatePool sends only the fields that differ. That lets the node keep fields that
+// an older client does not know.
 func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 	sent := ""
 	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
@@ -308,8 +308,8 @@ func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 		p.SPF = append(p.SPF, "c")
 		return nil
 	})
-	if err != nil || strings.TrimSpace(sent) != `PATCH{"merge_base":{"spf":["a"]},"spf":["a","c"]}` {
-		t.Errorf("UpdatePool() = %v and sent %s, want a PATCH with only the old and new SPF", err, sent)
+	if err != nil || strings.TrimSpace(sent) != `PATCH{"spf":["a","c"]}` {
+		t.Errorf("UpdatePool() = %v and sent %s, want a PATCH with only the new SPF", err, sent)
 	}
 	errStop := errors.New("no")
 	if _, err := newTestClient(t, node).UpdatePool(t.Context(), "bulk", func(*PoolSpec) error { return errStop }); !errors.Is(err, errStop) {
@@ -410,8 +410,8 @@ func TestChangePoolSendsInPlaceEdits(t *testing.T) {
 		c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPatch {
 				var body map[string]any
-				if err := json.NewDecoder(r.Body).Decode(&body); err != nil || len(body) != 2 || body[field] == nil {
-					t.Errorf("PATCH body = %v, %v, want only %q and \"merge_base\"", body, err, field)
+				if err := json.NewDecoder(r.Body).Decode(&body); err != nil || len(body) != 1 || body[field] == nil {
+					t.Errorf("PATCH body = %v, %v, want only %q", body, err, field)
 				}
 			}
 			fmt.Fprint(w, `{"spf":[],"mx":[{"preference":10}],"caa":["ca.example"],"tracking":{"a":["192.0.2.80"]},"open":false}`)

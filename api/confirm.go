@@ -54,16 +54,29 @@ func (o *ConfirmOptions) reportWarnings(header http.Header) {
 }
 
 // doJSONWithConfirm is like [doJSON], but if the server requires confirmation, it calls
-// [ConfirmOptions.Confirm] and repeats the request without the threshold.
-func doJSONWithConfirm[T any](ctx context.Context, c *Client, req *request, err error) (T, error) {
-	out, err := doJSON[T](ctx, c, req, err)
-	p, ok := errors.AsType[*Problem](err)
-	if !ok || !p.ReachedConfirmThreshold() || c.config.ConfirmOptions == nil || c.config.ConfirmOptions.Confirm == nil {
-		return out, err
+// [ConfirmOptions.Confirm] and repeats the request without the threshold. A confirmation covers
+// only the version of the object that it described. If that changes, the user is asked again.
+func doJSONWithConfirm[T any](ctx context.Context, c *Client, req *request, buildErr error) (out T, err error) {
+	for range maxEditAttempts {
+		out, err = doJSON[T](ctx, c, req, buildErr)
+		p, ok := errors.AsType[*Problem](err)
+		if !ok || !p.ReachedConfirmThreshold() || c.config.ConfirmOptions == nil || c.config.ConfirmOptions.Confirm == nil {
+			return out, err
+		}
+		if err := c.config.ConfirmOptions.Confirm(p.Detail); err != nil {
+			return out, err
+		}
+		confirmed := *req
+		confirmed.header = req.header.Clone()
+		confirmed.header.Del(ConfirmThresholdHeader)
+		if p.etag == "" || req.hasETag() {
+			return doJSON[T](ctx, c, &confirmed, nil)
+		}
+		confirmed.header.Set("If-Match", p.etag)
+		out, err = doJSON[T](ctx, c, &confirmed, nil)
+		if !failedPrecondition(err, "If-Match") {
+			return out, err
+		}
 	}
-	if err := c.config.ConfirmOptions.Confirm(p.Detail); err != nil {
-		return out, err
-	}
-	req.header.Del(ConfirmThresholdHeader)
-	return doJSON[T](ctx, c, req, nil)
+	return out, newContentionProblem()
 }

@@ -35,12 +35,6 @@ type PoolSpec struct {
 	Wildcard          bool `json:"wildcard,omitempty" doc:"Whether new and existing customers in CNAME mode are also asked to add *._domainkey. The wildcard allows signing with any selector, which is required by mail vendors that choose their own."`
 }
 
-// PoolChange is the body of PATCH /v1/pools/{pool}.
-type PoolChange struct {
-	PoolSpec
-	MergeBase *PoolSpec `json:"merge_base,omitempty" doc:"Lists as you last read them. If set, only your additions and removals are applied, and concurrent changes are preserved."`
-}
-
 // CNAMELabelPatterns holds the patterns for the labels that customers add in CNAME mode. authd
 // appends a short suffix that is unique to each domain. An empty pattern defaults to one that
 // begins with [Settings.BrandLabel].

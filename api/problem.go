@@ -28,6 +28,8 @@ type Problem struct {
 	// RetryAfter is the delay in the Retry-After header (RFC 9110, section 10.2.3). [Client] sets
 	// it.
 	RetryAfter time.Duration `json:"-"`
+
+	etag string // version of the object that a request for confirmation describes
 }
 
 // Error returns the details, status and code on one line.

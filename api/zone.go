@@ -14,7 +14,7 @@ type Zone struct {
 
 // ZoneSpec is the body of PUT /v1/zones/{zone}.
 type ZoneSpec struct {
-	Contact           string `json:"contact,omitempty" maxLength:"320" example:"hostmaster@p-dns.test" doc:"Mailbox responsible for the zone. Defaults to hostmaster@ followed by the zone name."`
+	Contact           string `json:"contact,omitempty" maxLength:"320" example:"hostmaster@p-dns.test" doc:"Mailbox responsible for the zone. If omitted, an existing zone is unchanged; the default is hostmaster@ followed by the zone name."`
 	UsedForNewDomains *bool  `json:"used_for_new_domains,omitempty" doc:"Whether new customers are assigned names in the zone. Their DNS records refer to these names permanently. If omitted, an existing zone is unchanged; the default is true for the first two zones, and false for later zones and reverse zones."`
 }
 

@@ -42,9 +42,6 @@ const (
 // SetSettings is the command that updates the cluster's settings. ClusterID can be set only once.
 type SetSettings struct {
 	Settings Settings `cbor:"1,keyasint"`
-	// MergeBase is the version that the client edited to produce Settings. See
-	// [apply.ThreeWayMerge].
-	MergeBase *Settings `cbor:"2,keyasint,omitempty"`
 }
 
 func (SetSettings) Code() apply.Code { return 1 }

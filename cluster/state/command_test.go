@@ -56,10 +56,10 @@ func exampleCommands() []Command {
 	}
 	appearance := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example", Tagline: "It is yours.", Address: "https://setup.acme.example", TaglineLanguage: "en"}
 	return []Command{
-		SetSettings{Settings: settings, MergeBase: &settings},
+		SetSettings{Settings: settings},
 		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("hostmaster.p-dns.test"), Internal: true},
 		platform.PutNameServer{Label: "ns1", Addresses: addresses},
-		platform.PutPool{ID: "default", Spec: pool, MergeBase: &pool},
+		platform.PutPool{ID: "default", Spec: pool},
 		accounts.AddTenant{ID: "acme", Name: "Acmé", Pool: "default"},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true), FrameAncestors: &text, Language: &text, Pool: &text, Name: &text},
 		AddDomain{
@@ -77,7 +77,7 @@ func exampleCommands() []Command {
 		RevokeSetupLinks{testID(1)},
 		RequestSetupLink{testID(1)},
 		ChangeMode{testID(1), zone.ModeCNAME},
-		accounts.SetAppearance{Appearance: appearance, Tenant: "acme", MergeBase: &appearance},
+		accounts.SetAppearance{Appearance: appearance, Tenant: "acme"},
 		DeleteDomain{testID(1), true},
 		RestoreDomain{testID(1), []keys.Material{m}},
 		ExpireDomain{testID(1)},
@@ -105,7 +105,7 @@ func exampleCommands() []Command {
 		accounts.RotateWebhookSecret{ID: "h1", FromGeneration: 1},
 		accounts.SetWebhook{ID: "h1", ResumeAfterSeq: new(uint64(5)), DisableReason: "gone", Revision: 1},
 		accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: "h1", Revision: 1, LastDeliveredSeq: 5, FailingSince: 6, RestoreAnnounced: true}}},
-		platform.PutSecondary{Name: "backup", Addresses: addresses, Secret: &nodes.Secret{Name: "secondary-backup", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, ServesDelegatedZones: true, SignsZones: true, NotifyTargets: addresses, MergeBase: &platform.PutSecondary{Name: "backup"}},
+		platform.PutSecondary{Name: "backup", Addresses: addresses, Secret: &nodes.Secret{Name: "secondary-backup", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, ServesDelegatedZones: true, SignsZones: true, NotifyTargets: addresses},
 		platform.RemoveSecondary{Name: "backup", Immediate: true},
 		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true), MarkedDown: new(true), VerifiedAddresses: addresses, LoadedZone: mustName("p-dns.test"), PendingZones: []zone.Name{mustName("q-dns.test")}},
 		RaiseSerial{mustName("p-dns.test"), 7},

@@ -13,15 +13,17 @@ import (
 // commandsByCode is the table of all commands, indexed by code. A new command needs a type with a
 // Code method and an entry here. The test that pins the codes lists the remaining steps.
 var commandsByCode = newCommandTable(
-	commandDef[SetSettings]{apply: adaptRule(clusterRules.setSettings)},
+	commandDef[SetSettings]{apply: adaptRule(clusterRules.setSettings), currentETag: func(t *tables, _ SetSettings) apply.ETag { return State{t: t}.SettingsETag() }},
 	commandDef[Reschedule]{apply: adaptRule(clusterRules.reschedule)},
 	commandDef[CheckConsistency]{apply: adaptRule(clusterRules.requestConsistencyCheck), emitsNoEvent: true},
 	commandDef[AdvanceTime]{apply: adaptRule(clusterRules.advanceTime), emitsNoEvent: true},
 	commandDef[RewindTime]{apply: adaptRule(clusterRules.rewindTime)},
 	commandDef[nodes.SetCookieSecret]{apply: withClusterEvent("cluster.cookie_secret_rotated", adaptNodesRule((*nodes.Nodes).SetCookieSecret))},
 	commandDef[SetKEK]{apply: adaptRule(clusterRules.setKEK)},
-	commandDef[SetStorageVersion]{apply: adaptRule(clusterRules.setStorageVersion)},
-	commandDef[accounts.SetAppearance]{apply: adaptAccountsRule((*accounts.Accounts).SetAppearance)},
+	commandDef[SetStorageVersion]{apply: adaptRule(clusterRules.setStorageVersion), currentETag: func(t *tables, _ SetStorageVersion) apply.ETag { return State{t: t}.SettingsETag() }},
+	commandDef[accounts.SetAppearance]{apply: adaptAccountsRule((*accounts.Accounts).SetAppearance), currentETag: func(t *tables, c accounts.SetAppearance) apply.ETag {
+		return t.accounts.StoredAppearance(c.Tenant).ETag()
+	}},
 	commandDef[nodes.PutSecret]{apply: adaptNodesRule((*nodes.Nodes).PutSecret)},
 	commandDef[Reseal]{apply: adaptRule(clusterRules.reseal), emitsNoEvent: true},
 	commandDef[nodes.RecordKeyAccessHead]{apply: adaptNodesRule((*nodes.Nodes).RecordKeyAccessHead), emitsNoEvent: true},

@@ -1,6 +1,8 @@
 package state
 
 import (
+	"slices"
+
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
@@ -16,18 +18,21 @@ type Precondition struct {
 	Absent bool
 	// ETags, if not empty, must contain the object's current ETag.
 	ETags []apply.ETag
+	// Base, if not nil, is the ETag of the version from which the command was built, or 0 if the
+	// object did not exist. On a node that lags, it is older than the version that the client read.
+	Base *apply.ETag
 }
 
 // MaxPreconditionETags is the maximum number of ETags in a Condition.
 const MaxPreconditionETags = 16
 
-func (c Precondition) isSet() bool { return c.Exists || c.Absent || len(c.ETags) > 0 }
+func (c Precondition) isSet() bool { return c.Exists || c.Absent || len(c.ETags) > 0 || c.Base != nil }
 
-// IfMatchField and IfNoneMatchField are the values of [apply.Rejection.Field] for a failed
-// Precondition.
+// These are the values of [apply.Rejection.Field] for a failed Precondition.
 const (
 	IfMatchField     = "If-Match"
 	IfNoneMatchField = "If-None-Match"
+	BaseField        = "base"
 )
 
 // checkPrecondition rejects cmd if c does not hold. If the object is missing and the command cannot
@@ -45,15 +50,26 @@ func (t *tables) checkPrecondition(c Precondition, info *commandInfo, cmd Comman
 		return apply.Stale(IfNoneMatchField, "the resource already exists: get it, then update it")
 	case current == 0 && (c.Exists || len(c.ETags) > 0) && info.createsObject:
 		return apply.Stale(IfMatchField, "the resource does not exist or has been deleted")
-	case current == 0 || len(c.ETags) == 0:
-		return nil
+	case current != 0 && len(c.ETags) > 0 && !slices.Contains(c.ETags, current):
+		return apply.Stale(IfMatchField, "the resource has changed since you read it: read it again and retry")
+	case c.Base != nil && *c.Base != current:
+		return apply.Stale(BaseField, "the resource has changed since the node read it")
 	}
-	for _, etag := range c.ETags {
-		if etag == current {
-			return nil
-		}
+	return nil
+}
+
+// ETag returns the ETag of the object that c changes, or 0 if it does not exist or has no ETag.
+func (st State) ETag(c Command) apply.ETag {
+	info, ok := lookupCommand(c.Code())
+	if !ok || info.currentETag == nil {
+		return 0
 	}
-	return apply.Stale(IfMatchField, "the resource has changed since you read it: read it again and retry")
+	return info.currentETag(st.tables(), c)
+}
+
+// SettingsETag returns the ETag of the settings, including whether the storage version is pinned.
+func (st State) SettingsETag() apply.ETag {
+	return apply.NewETag(apply.HashObject(apply.SeedETag, []any{st.Settings(), st.StorageVersionPinned()}))
 }
 
 // etagAfterCommand returns the ETag of the object that c has just changed, which the client can use

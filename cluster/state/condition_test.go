@@ -39,7 +39,7 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-			initialTag := currentETag(f.st, c.first)
+			initialTag := f.st.ETag(c.first)
 			first := f.mustApply(c.first)
 			if first.ETag == 0 || first.ETag == initialTag {
 				t.Fatalf("ETag after the first write = %s, want nonzero and different from %s", first.ETag, initialTag)
@@ -54,7 +54,7 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 			if repeated := f.mustApply(c.second); repeated.Changed || repeated.ETag != second.ETag {
 				t.Errorf("repeated write: ETag = %s, want %s and no change", repeated.ETag, second.ETag)
 			}
-			if current := currentETag(f.st, c.second); current != second.ETag || current == first.ETag {
+			if current := f.st.ETag(c.second); current != second.ETag || current == first.ETag {
 				t.Errorf("current ETag = %s, want %s from the second write", current, second.ETag)
 			}
 			if c.remove == nil {
@@ -117,11 +117,6 @@ func TestETagHasCanonicalText(t *testing.T) {
 			t.Errorf("ParseETag(%q) = %s, want failure", text, tag)
 		}
 	}
-}
-
-// currentETag returns the ETag of the object that c modifies.
-func currentETag(tab State, c Command) apply.ETag {
-	return commandsByCode[c.Code()].currentETag(tab.tables(), c)
 }
 
 func TestDomainETagCoversCustomerNames(t *testing.T) {

@@ -32,7 +32,7 @@ type entryEnvelope struct {
 // maxEnvelopeOverhead is the maximum encoded size of an entry without its strings, ETags and
 // command, and maxEncodedETagSize that of one ETag. Both are in bytes.
 const (
-	maxEnvelopeOverhead = 123
+	maxEnvelopeOverhead = 132
 	maxEncodedETagSize  = 9
 )
 

@@ -50,7 +50,7 @@ func (g *commandGenerator) entry(st State) Entry {
 		e.Idempotency = NewIdempotency("admin-1", g.pick("key", "a", "b", "c", "d", "e"), []byte(g.pick("request", "x", "y")))
 	}
 	if commandsByCode[e.Command.Code()].currentETag != nil && g.oneIn("condition", 4) {
-		tag := currentETag(st, e.Command)
+		tag := st.ETag(e.Command)
 		e.Precondition = rapid.SampledFrom([]Precondition{{Exists: true}, {Absent: true}, {ETags: []apply.ETag{tag}}, {ETags: []apply.ETag{1, 2}}}).Draw(g.t, "if")
 	}
 	return e

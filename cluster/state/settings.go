@@ -57,7 +57,7 @@ func (t *tables) storeNonPlatformSettings(s Settings) {
 // setSettings validates and stores the cluster's settings.
 func (w clusterRules) setSettings(c SetSettings) Result {
 	old := w.settings()
-	s := apply.ThreeWayMerge(old, c.MergeBase, c.Settings)
+	s := c.Settings
 	if r := apply.CheckDisplayText("cluster_id", s.ClusterID); r != nil {
 		return rejected(r)
 	}

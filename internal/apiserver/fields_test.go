@@ -29,6 +29,7 @@ var patchableResources = []struct {
 	{"PATCH", "/v1/domains/DOMAIN", api.DomainPatch{}},
 	{"PATCH", "/v1/domains/PENDING", api.DomainPatch{}},
 	{"PATCH", "/v1/nameservers/copy", api.SecondarySpec{}},
+	{"PUT", "/v1/zones/second.test", api.ZoneSpec{}},
 }
 
 // untestedPatchRoutes lists the PATCH routes that have no two fields to change concurrently, each
@@ -85,6 +86,7 @@ func newPatchableResourcesEnv(t *testing.T) (env *testEnv, expandPath func(strin
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","tagline":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"tagline":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
+	env.MustDo(http.StatusOK, "PUT", "/v1/zones/second.test", `{"used_for_new_domains":false}`)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.SetDNSVerification(true) // some settings require verification
 	p := env.AddDomain("acme", "mail.pending.example", api.ModeCNAME)
@@ -167,9 +169,10 @@ func (env *testEnv) singleFieldChanges(pathPattern string, body any, send func(s
 	return list
 }
 
-// Two clients concurrently change different fields of one resource. Both changes must survive, so
-// repeating either one changes nothing.
-func TestConcurrentFieldChangesAreMerged(t *testing.T) {
+// Two clients concurrently change different fields of one resource. The second write commits after
+// the node has read the resource for the first, as on a follower that lags. Both must survive if
+// they are acknowledged, so repeating either one changes nothing.
+func TestConcurrentEditsAreNotLost(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
@@ -182,12 +185,18 @@ func TestConcurrentFieldChangesAreMerged(t *testing.T) {
 		}
 		changes := env.singleFieldChanges(c.path, c.body, send, get)
 		pairs, before := 0, env.CurrentState
-		for i, first := range changes {
-			for _, second := range changes[i+1:] {
+		for _, first := range changes {
+			for _, second := range changes {
+				if first == second {
+					continue
+				}
 				env.CurrentState = before
-				env.OnPropose = func() { env.OnPropose = nil; send(second) }
+				env.OnPropose = func() { env.OnPropose = nil; env.MustDo(http.StatusOK, c.method, path, second) }
 				if resp := send(first); resp.Code != http.StatusOK {
-					continue // the changes conflict, and the client got an error
+					if send(first).Code == http.StatusOK {
+						t.Errorf("%s: %s failed only because it raced with %s: %s", path, first, second, resp.Body)
+					}
+					continue // the changes contradict each other
 				}
 				pairs++
 				for _, req := range []string{first, second} {

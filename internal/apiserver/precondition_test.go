@@ -28,11 +28,14 @@ func (env *testEnv) doWithHeader(header, value, method, path, body string) serve
 // request bodies.
 func writeBodiesByETagRoute(d api.Domain) map[string][2]string {
 	return map[string][2]string{
-		"PATCH /v1/pools/default":   {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
-		"PUT /v1/zones/p-dns.test":  {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
-		"PATCH /v1/nameservers/ns1": {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
-		"PATCH /v1/tenants/acme":    {`{"name":"A"}`, `{"name":"B"}`},
-		"PATCH /v1/domains/" + d.ID: {`{"labels":{"a":"1"}}`, `{"labels":{"a":"2"}}`},
+		"PATCH /v1/pools/default":          {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
+		"PUT /v1/zones/p-dns.test":         {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
+		"PATCH /v1/nameservers/ns1":        {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
+		"PATCH /v1/cluster/settings":       {`{"brand_label":"a"}`, `{"storage_version_pinned":true}`},
+		"PATCH /v1/appearance":             {`{"name":"A"}`, `{"name":"B"}`},
+		"PATCH /v1/appearance?tenant=acme": {`{"name":"A"}`, `{"name":"B"}`},
+		"PATCH /v1/tenants/acme":           {`{"name":"A"}`, `{"name":"B"}`},
+		"PATCH /v1/domains/" + d.ID:        {`{"labels":{"a":"1"}}`, `{"labels":{"a":"2"}}`},
 	}
 }
 
@@ -180,24 +183,104 @@ func TestInvalidPreconditionsAreRejected(t *testing.T) {
 	}
 }
 
-// Both clients see that the pool does not exist. The later write must not discard the values of the
-// earlier one.
-func TestConcurrentPoolCreationsAreMerged(t *testing.T) {
-	env := newTestEnv(t)
-	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: env.TokensByScope["admin"], Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
+// newConfirmingClient returns an admin's client. It calls confirm for changes that affect a domain.
+func (env *testEnv) newConfirmingClient(confirm func(effect string) error) *api.Client {
+	env.Helper()
+	c, err := api.NewClient(api.ClientConfig{
+		NodeAddresses:  []string{"http://127.0.0.1"},
+		Token:          env.TokensByScope["admin"],
+		Transport:      env.Handler.InProcessTransport("192.0.2.1:1"),
+		ConfirmOptions: &api.ConfirmOptions{DomainThreshold: 1, Confirm: confirm},
+	})
 	if err != nil {
-		t.Fatal(err)
+		env.Fatal(err)
 	}
-	p, err := c.UpdatePool(t.Context(), "new", func(p *api.PoolSpec) error {
-		p.SPF = append(p.SPF, "ip4:192.0.2.1")
-		_, err := c.UpdatePool(t.Context(), "new", func(p *api.PoolSpec) error {
-			p.SPF = append(p.SPF, "ip4:192.0.2.2")
+	return c
+}
+
+// Another client creates or changes the pool after each of the first reads.
+func TestUpdatePoolReadsAgain(t *testing.T) {
+	for _, races := range []int{1, 3, 100} {
+		env := newTestEnv(t)
+		reads := 0
+		p, err := env.newConfirmingClient(nil).UpdatePool(t.Context(), "new", func(p *api.PoolSpec) error {
+			p.SPF = append(p.SPF, "ip4:198.51.100.1")
+			reads++
+			if reads <= races {
+				env.MustDo(http.StatusOK, "PATCH", "/v1/pools/new", fmt.Sprintf(`{"spf":["ip4:192.0.2.%d"]}`, reads))
+			}
 			return nil
 		})
-		return err
-	})
-	if want := []string{"ip4:192.0.2.2", "ip4:192.0.2.1"}; err != nil || !slices.Equal(p.SPF, want) {
-		t.Errorf("ChangePool: SPF = %q, error %v; want %q", p.SPF, err, want)
+		want := []string{fmt.Sprintf("ip4:192.0.2.%d", races), "ip4:198.51.100.1"}
+		switch {
+		case races == 100 && !api.HasCode(err, api.CodeConflict):
+			t.Errorf("UpdatePool() with %d races = %v, want a conflict", races, err)
+		case races < 100 && (err != nil || !slices.Equal(p.SPF, want)):
+			t.Errorf("UpdatePool() with %d races = %q, %v, want %q", races, p.SPF, err, want)
+		}
+	}
+}
+
+func TestNodeGivesUpOnContendedObject(t *testing.T) {
+	env := newTestEnv(t)
+	races := 0
+	env.OnPropose = func() {
+		races++
+		settings := env.State().Settings()
+		settings.Brand = fmt.Sprint("brand", races)
+		env.CommandBeforeNextProposal = state.SetSettings{Settings: settings}
+	}
+	env.MustDo(http.StatusConflict, "PATCH", "/v1/cluster/settings", `{"brand_label":"mine"}`)
+}
+
+// The client's ETag is current, but the node fills in the omitted fields from an older version.
+func TestLaggingNodeKeepsVersionThatClientRead(t *testing.T) {
+	env := newTestEnv(t)
+	const path = "/v1/pools/default"
+	follower := env.CurrentState
+	etag := env.MustDo(http.StatusOK, "PATCH", path, `{"labels":{"a":"b"}}`).Header().Get("ETag")
+	leader := env.CurrentState
+	env.CurrentState = follower
+	env.OnPropose = func() { env.OnPropose = nil; env.CurrentState = leader }
+	resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"spf_all":"-all"}`)
+	if p := servertest.Decode[api.Pool](env, resp); p.Labels["a"] != "b" || p.SPFAll != "-all" {
+		t.Errorf("PATCH = %d %s, want both edits", resp.Code, resp.Body)
+	}
+}
+
+// Another client changes the same field while the user reads the prompt.
+func TestEditDuringConfirmationAsksAgain(t *testing.T) {
+	for _, tt := range []struct {
+		path, otherEdit, want string
+		edit                  func(*api.Client) (any, error)
+	}{
+		{"/v1/pools/default", `{"spf":["ip4:192.0.2.1"]}`, "ip4:192.0.2.1 -> ip4:192.0.2.1 ip4:198.51.100.2", func(c *api.Client) (any, error) {
+			return c.UpdatePool(t.Context(), "default", func(p *api.PoolSpec) error {
+				p.SPF = append(p.SPF, "ip4:198.51.100.2")
+				return nil
+			}, api.IfExists())
+		}},
+		{"/v1/nameservers/ns1", `{"addresses":["192.0.2.1"]}`, "192.0.2.1 -> 192.0.2.2", func(c *api.Client) (any, error) {
+			return c.UpdateNameserver(t.Context(), "ns1", api.NameServerSpec{Addresses: []string{"192.0.2.2"}}, api.IfExists())
+		}},
+		{"/v1/cluster/settings", `{"dmarc_report_host":"a.p-dns.test"}`, "a.p-dns.test -> b.p-dns.test", func(c *api.Client) (any, error) {
+			return c.UpdateSettings(t.Context(), api.SettingsChange{DMARCReportHost: new("b.p-dns.test")})
+		}},
+	} {
+		env := newTestEnv(t)
+		env.AddDelegatedDomain("acme", "send.customer.example")
+		var prompts []string
+		_, err := tt.edit(env.newConfirmingClient(func(effect string) error {
+			if prompts == nil {
+				env.MustDo(http.StatusOK, "PATCH", tt.path, tt.otherEdit)
+			}
+			prompts = append(prompts, effect)
+			return nil
+		}))
+		_, logged := env.lastChange()
+		if err != nil || len(prompts) != 2 || !strings.Contains(prompts[1], tt.want) || !strings.Contains(logged, tt.want) {
+			t.Errorf("edit of %s = %v, asked %q and logged %q, want %q in a second prompt and in the log", tt.path, err, prompts, logged, tt.want)
+		}
 	}
 }
 

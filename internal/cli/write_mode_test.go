@@ -3,13 +3,14 @@ package cli
 import (
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"authd/internal/apiserver/servertest"
 )
 
 // Another client may add or delete an object between the command's read and its write. Here every
-// read returns the outdated answer, so only the write's precondition can catch the conflict.
+// read before the write returns the outdated answer, so only a precondition can catch the conflict.
 func TestAddAndSetDetectConcurrentChange(t *testing.T) {
 	for _, tt := range []struct {
 		noun, name string
@@ -25,12 +26,15 @@ func TestAddAndSetDetectConcurrentChange(t *testing.T) {
 			command := func(verb string) []string { return append([]string{tt.noun, verb, tt.name}, tt.args...) }
 			// runWithReads runs a command, and answers its reads with the given status and body.
 			runWithReads := func(status int, body, verb string) string {
+				var wrote atomic.Bool
 				return startHandler(t, fixture, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-					if r.Method != http.MethodGet {
+					if r.Method != http.MethodGet || wrote.Load() {
+						wrote.Store(true)
 						fixture.Handler.ServeHTTP(w, r)
 						return
 					}
 					w.Header().Set("Content-Type", "application/problem+json")
+					w.Header().Set("ETag", `"0000000000000001"`)
 					w.WriteHeader(status)
 					w.Write([]byte(body))
 				}))(ExitFailure, command(verb)...)

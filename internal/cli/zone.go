@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"io"
 
 	"authd/api"
@@ -59,11 +58,11 @@ func (c *zoneSetCmd) Run(s *session) error { return c.save(s, setExisting) }
 
 func (c *zoneArgs) save(s *session, mode writeMode) error {
 	write := objectWrite{mode, "zone", c.Zone}
-	before, err := s.api.GetZone(s.Ctx, c.Zone)
+	_, err := s.api.GetZone(s.Ctx, c.Zone)
 	if err := write.check(err); err != nil {
 		return err
 	}
-	spec := api.ZoneSpec{Contact: cmp.Or(c.Contact, before.Contact), UsedForNewDomains: c.UsedForNewDomains}
+	spec := api.ZoneSpec{Contact: c.Contact, UsedForNewDomains: c.UsedForNewDomains}
 	z, err := s.api.PutZone(s.Ctx, c.Zone, spec, write.precondition())
 	if err != nil {
 		return write.explain(err)

@@ -93,7 +93,7 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 		for deadline := time.Now().Add(scriptTimeout); len(lost) > 0 && time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
 			lost = o.lostUpdates(t) // a node may not have applied the last writes yet
 		}
-		t.Logf("%s: %d writes acknowledged (%.0f per second), %d retried after 412, %d with unknown outcome, %d lost",
+		t.Logf("%s: %d writes acknowledged (%.0f per second), %d conflicts, %d with unknown outcome, %d lost",
 			o.name, o.ackedWrites.Load(), float64(o.ackedWrites.Load())/duration.Seconds(), o.conflicts.Load(), o.unknownOutcomeWrites.Load(), len(lost))
 		if len(lost) > 0 {
 			t.Errorf("%s: acknowledged writes were lost: %q", o.name, lost)
@@ -158,6 +158,8 @@ func (o *contendedObject) runWriter(ctx context.Context, writer int) {
 		case err == nil:
 			o.ackedCounterByWriter[writer] = next
 			o.ackedWrites.Add(1)
+		case api.HasCode(err, api.CodeConflict):
+			o.conflicts.Add(1)
 		case ctx.Err() == nil:
 			o.unknownOutcomeWrites.Add(1)
 		}

@@ -34,6 +34,17 @@ const (
 // PlatformAppearance returns the platform's branding. Fields that were never set are empty.
 func (a *Accounts) PlatformAppearance() Appearance { return a.platformAppearance }
 
+// StoredAppearance returns a tenant's own branding, or the platform's if there is no such tenant.
+func (a *Accounts) StoredAppearance(tenant string) Appearance {
+	if t, ok := a.tenants.Get(tenant); ok {
+		return t.Appearance
+	}
+	return a.platformAppearance
+}
+
+// ETag returns the ETag of a.
+func (a Appearance) ETag() apply.ETag { return apply.NewETag(apply.HashObject(apply.SeedETag, a)) }
+
 // namedFields returns the name and value of each field, in the order in which events list them. It
 // returns an array to avoid allocating, because many domain changes compute the size.
 func (a *Appearance) namedFields() [9][2]string {
@@ -77,11 +88,7 @@ func (a *Appearance) check() *apply.Rejection {
 
 // SetAppearance changes the branding of the platform, or of a tenant if c.Tenant is set.
 func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool, r *apply.Rejection) {
-	current := a.platformAppearance
-	if t, ok := a.tenants.Get(c.Tenant); ok {
-		current = t.Appearance
-	}
-	c.Appearance = apply.ThreeWayMerge(current, c.MergeBase, c.Appearance)
+	current := a.StoredAppearance(c.Tenant)
 	if r := c.Appearance.check(); r != nil {
 		return false, r
 	}

@@ -104,9 +104,6 @@ type WebhookCursor struct {
 type SetAppearance struct {
 	Appearance Appearance `cbor:"1,keyasint"`
 	Tenant     string     `cbor:"2,keyasint,omitempty"`
-	// MergeBase is the version that the client edited to produce Appearance. See
-	// [apply.ThreeWayMerge].
-	MergeBase *Appearance `cbor:"3,keyasint,omitempty"`
 }
 
 func (SetAppearance) Code() apply.Code { return 7 }

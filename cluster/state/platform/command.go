@@ -45,8 +45,6 @@ func (RemoveNameServer) Code() apply.Code { return 21 }
 type PutPool struct {
 	ID   string   `cbor:"1,keyasint"`
 	Spec PoolSpec `cbor:"2,keyasint"`
-	// MergeBase is the version that the client edited to produce Spec. See [apply.ThreeWayMerge].
-	MergeBase *PoolSpec `cbor:"3,keyasint,omitempty"`
 }
 
 func (PutPool) Code() apply.Code { return 26 }
@@ -74,9 +72,6 @@ type PutSecondary struct {
 	// NotifyTargets lists the destinations of NOTIFY messages. If it is empty, they are sent to
 	// Addresses.
 	NotifyTargets []netip.Addr `cbor:"6,keyasint,omitempty"`
-	// MergeBase is the version that the client edited to produce this command. See
-	// [apply.ThreeWayMerge].
-	MergeBase *PutSecondary `cbor:"7,keyasint,omitempty"`
 }
 
 func (PutSecondary) Code() apply.Code { return 22 }

@@ -83,9 +83,6 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 		return false, r
 	}
 	old, exists := cfg.pools.Get(c.ID)
-	if exists {
-		c.Spec = apply.ThreeWayMerge(old.PoolSpec, c.MergeBase, c.Spec)
-	}
 	spec, r := c.Spec.normalize(exists && old.numCNAMEDomains > 0)
 	if r != nil {
 		return false, r

@@ -23,9 +23,6 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 		return false, r
 	}
 	pos, found := cfg.findSecondary(c.Name)
-	if found {
-		c = apply.ThreeWayMerge(cfg.secondaries[pos].AsPutCommand(), c.MergeBase, c)
-	}
 	addresses, r := cfg.checkSecondaryAddresses(c)
 	if r != nil {
 		return false, r

@@ -3,7 +3,6 @@ package platform
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"net/http"
 	"strings"
 	"time"
@@ -57,7 +56,7 @@ func (h *poolHandler) Register(routes *request.Routes) {
 		Summary: "Add or update a pool",
 		Description: "Changes apply to all domains in the pool at once. Omitted fields, including those within `tracking`, `dkim` and `cname_label_patterns`, keep " +
 			"their values, or take their defaults in a new pool. Lists and labels are replaced as a whole.",
-	}, request.AccessAdmin|request.SupportsPreconditions, h.patchPool)
+	}, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.patchPool))
 	request.Register(routes, huma.Operation{
 		OperationID: "delete-pool", Method: http.MethodDelete, Path: "/v1/pools/{pool}", Tags: tags,
 		Summary: "Delete a pool that no domain uses",
@@ -76,46 +75,31 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 	PoolPath
 	request.WaitParam
 	request.ReasonParam
-	Body    api.PoolChange
+	Body    api.PoolSpec
 	RawBody []byte
 }) (*poolReply, error) {
 	req := request.FromContext(ctx)
 	p, exists := req.State.PlatformConfig().Pool(in.Pool)
-	view := func() (v api.PoolSpec) {
-		// Return a new copy each time, because json.Unmarshal reuses existing slices.
-		if exists {
-			v = viewPool(p).PoolSpec
-		}
-		return v
+	var base platform.PoolSpec
+	var spec api.PoolSpec
+	if exists {
+		base = p.PoolSpec
+		spec = viewPool(p).PoolSpec
 	}
-	baseSpec, spec := view(), view()
 	if in.Body.Labels != nil {
 		spec.Labels = nil
 	}
-	sent := struct {
-		MergeBase *api.PoolSpec `json:"merge_base"`
-	}{&baseSpec}
-	if err := errors.Join(json.Unmarshal(in.RawBody, &spec), json.Unmarshal(in.RawBody, &sent)); err != nil {
+	if err := json.Unmarshal(in.RawBody, &spec); err != nil {
 		return nil, request.InvalidField("", "%s", err)
-	}
-	base, err := parsePoolSpec(baseSpec)
-	if err != nil {
-		return nil, err
 	}
 	updated, err := parsePoolSpec(spec)
 	if err != nil {
 		return nil, err
 	}
-	if exists && base.CosigningDomain == p.CosigningDomain {
-		base.CosigningTenant = p.CosigningTenant
-	}
 	if updated.CosigningDomain == base.CosigningDomain {
 		updated.CosigningTenant = base.CosigningTenant
 	} else if updated.CosigningTenant, err = findDomainOwner(req.State, "cosigning_domain", updated.CosigningDomain); err != nil {
 		return nil, err
-	}
-	if exists && base.Fallback.Domain == p.Fallback.Domain {
-		base.Fallback.Owner = p.Fallback.Owner
 	}
 	if updated.Fallback.Domain == base.Fallback.Domain {
 		updated.Fallback.Owner = base.Fallback.Owner
@@ -129,7 +113,7 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 	if exists {
 		req.Precondition.Exists = true
 	}
-	command := platform.PutPool{ID: in.Pool, Spec: updated, MergeBase: &base}
+	command := platform.PutPool{ID: in.Pool, Spec: updated}
 	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
 	if err != nil {
 		return nil, err

@@ -68,7 +68,7 @@ func (h *nameServerHandler) putSecondary(ctx context.Context, in *patchServerInp
 	old, exists := request.FromContext(ctx).State.PlatformConfig().Secondary(in.Name)
 	if exists {
 		command = old.AsPutCommand()
-		command.MergeBase = new(old.AsPutCommand())
+		request.FromContext(ctx).Precondition.Exists = true // a retry must not reverse a deletion
 	}
 	if in.Body.Addresses != nil {
 		command.Addresses = addrs

@@ -71,7 +71,7 @@ func (h *nameServerHandler) Register(routes *request.Routes) {
 			"secondary is already in the NS records, its new addresses stay in `pending_addresses` until it serves all zones at them. "+
 			"A new key is not activated until every secondary serves it, except those that are marked down. Omitted fields keep their values.")
 	updateOp.Metadata = request.UpsertMetadata()
-	request.Register(routes, updateOp, request.AccessAdmin|request.SupportsPreconditions, h.updateServer)
+	request.Register(routes, updateOp, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.updateServer))
 	request.Register(routes, op("GET", "/{nameserver}/config", "get-secondary-config", "Get a secondary's zone transfer configuration, including its TSIG key", ""), request.AccessAdmin, h.secondaryConfig)
 	request.Register(routes, op("DELETE", "/{nameserver}", "delete-nameserver", "Delete a name server",
 		"`ns1` to `ns99` can be removed only if no domain was assigned that name server. A secondary is removed from the NS records "+

@@ -15,6 +15,11 @@ import (
 	"authd/internal/apiserver/request"
 )
 
+type settingsReply struct {
+	ETag string `header:"ETag" doc:"Version of the settings. Send it in If-Match."`
+	Body api.Settings
+}
+
 // A settingsHandler serves the cluster-wide settings.
 type settingsHandler struct {
 	*request.Writer
@@ -28,14 +33,15 @@ type settingsHandler struct {
 func (h *settingsHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "get-settings", Method: http.MethodGet, Path: "/v1/cluster/settings", Tags: []string{"Operations"}, Summary: "Get the cluster's settings",
-	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Settings }, error) {
-		return &struct{ Body api.Settings }{request.ViewSettings(request.FromContext(ctx).State)}, nil
+	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*settingsReply, error) {
+		st := request.FromContext(ctx).State
+		return &settingsReply{request.FormatETag(st.SettingsETag()), request.ViewSettings(st)}, nil
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "update-settings", Method: http.MethodPatch, Path: "/v1/cluster/settings", Tags: []string{"Operations"},
 		Summary:     "Update the cluster's settings",
 		Description: "Omitted fields keep their values. The response schema describes each setting.",
-	}, request.AccessAdmin, h.patchSettings)
+	}, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.patchSettings))
 }
 
 // checkNodesReachable returns an error if a name server has a private address that does not answer.
@@ -54,32 +60,27 @@ func (h *settingsHandler) patchSettings(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.SettingsChange
-}) (*struct{ Body api.Settings }, error) {
+}) (*settingsReply, error) {
 	settings, err := h.mergeSettings(ctx, &in.Body)
 	if err != nil {
 		return nil, err
 	}
-	commands := []state.Command{state.SetSettings{Settings: settings, MergeBase: new(request.FromContext(ctx).State.Settings())}}
-	if in.Body.RaiseStorageVersion || in.Body.StorageVersionPinned != nil {
-		c, err := h.storageVersionCommand(ctx, &in.Body)
-		if err != nil {
-			return nil, err
+	st := request.FromContext(ctx).State
+	var command state.Command = state.SetSettings{Settings: settings}
+	pin := in.Body.StorageVersionPinned
+	if in.Body.RaiseStorageVersion || pin != nil && *pin != st.StorageVersionPinned() {
+		if settings != st.Settings() {
+			return nil, request.InvalidField("", "the storage version cannot be changed together with other settings: send a separate request")
 		}
-		if settings == request.FromContext(ctx).State.Settings() {
-			commands[0] = c
-		} else {
-			commands = append(commands, c)
-		}
-	}
-	if len(commands) > 1 {
-		if err := request.DryRun(request.FromContext(ctx).State, commands); err != nil {
+		if command, err = h.storageVersionCommand(ctx, &in.Body); err != nil {
 			return nil, err
 		}
 	}
-	if _, err := h.WriteAll(ctx, in.WaitParam, in.ReasonParam.Reason, commands...); err != nil {
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
+	if err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.Settings }{request.ViewSettings(h.Replica.State())}, nil
+	return &settingsReply{request.FormatETag(result.ETag), request.ViewSettings(h.Replica.State())}, nil
 }
 
 // storageVersionCommand returns the command that raises, pins or unpins the storage version.

@@ -61,7 +61,7 @@ func (h *zoneHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "put-zone", Method: http.MethodPut, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary: "Add a platform zone or update its contact",
-	}, request.AccessAdmin|request.SupportsPreconditions, h.putZone)
+	}, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.putZone))
 	request.Register(routes, huma.Operation{
 		OperationID: "delete-zone", Method: http.MethodDelete, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary: "Delete an unused platform zone",
@@ -99,6 +99,9 @@ func (h *zoneHandler) putZone(ctx context.Context, in *struct {
 	rname, err := parseZoneContact(body.Contact, apex)
 	if err != nil {
 		return nil, err
+	}
+	if old, ok := request.FromContext(ctx).State.PlatformConfig().ZoneByApex(apex); ok && body.Contact == "" {
+		rname = old.SOAContact
 	}
 	internal := !isForCustomersByDefault(request.FromContext(ctx).State, apex)
 	if body.UsedForNewDomains != nil {

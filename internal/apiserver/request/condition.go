@@ -1,11 +1,14 @@
 package request
 
 import (
+	"context"
+	"errors"
 	"net/http"
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/apply"
 )
@@ -109,4 +112,28 @@ func parseETags(text string) (tags []apply.ETag, p *Error) {
 		return nil, InvalidField(state.IfMatchField, "If-Match has %d ETags, but must have 1 to %d", len(tags), state.MaxPreconditionETags)
 	}
 	return tags, nil
+}
+
+// maxEditAttempts limits how often [Edit] calls a handler.
+const maxEditAttempts = 10
+
+// errStaleBase reports that a command was built from an outdated version of its object.
+var errStaleBase = errors.New("object has changed")
+
+// Edit wraps a handler that reads an object from [Request.State] and replaces it with one command.
+// The state machine rejects that command if the object has changed, since it would revert the
+// change. By then this node has applied the change, so Edit calls the handler again.
+func Edit[I, O any](wr *Writer, handler func(context.Context, *I) (*O, error)) func(context.Context, *I) (*O, error) {
+	return func(ctx context.Context, in *I) (*O, error) {
+		req := FromContext(ctx)
+		req.isEdit = true
+		for range maxEditAttempts {
+			out, err := handler(ctx, in)
+			if !errors.Is(err, errStaleBase) {
+				return out, err
+			}
+			req.State = wr.Replica.State()
+		}
+		return nil, Errorf(http.StatusConflict, api.CodeConflict, "", "nothing was changed, because other clients keep changing the same object: try again")
+	}
 }

@@ -15,15 +15,17 @@ import (
 // context.
 type Request struct {
 	Caller         Identity
-	State          state.State // the state when the request arrived
+	State          state.State // the state when the request arrived, or when Edit retried it
 	writer         http.ResponseWriter
 	AcceptLanguage string
 	Idempotency    state.Idempotency // zero unless the request is a write with an Idempotency-Key
 	PreviousResult *state.Result     // result of an earlier identical request, or nil
 	// Precondition holds the If-Match and If-None-Match conditions of a write.
-	Precondition      state.Precondition
-	confirmThreshold  *int // the value of api.ConfirmThresholdHeader, or nil
-	isPartlyCommitted bool // part of the request is already in the log
+	Precondition          state.Precondition
+	confirmThreshold      *int // the value of api.ConfirmThresholdHeader, or nil
+	supportsPreconditions bool // the route accepts If-Match
+	isEdit                bool // the handler runs within Edit
+	isPartlyCommitted     bool // part of the request is already in the log
 }
 
 type requestContextKey struct{}

@@ -66,6 +66,7 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 		}
 		return p
 	}
+	req.supportsPreconditions = rt.supportsPreconditions
 	req.Precondition, p = parsePrecondition(r, rt)
 	if p != nil {
 		return p

@@ -88,6 +88,9 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 	defer cancel()
 	actor.Idempotency = req.Idempotency
 	actor.Precondition = req.Precondition
+	if req.isEdit {
+		actor.Precondition.Base = new(req.State.ETag(commands[0]))
+	}
 	results, index, err := wr.Replica.Propose(proposeCtx, actor, commands...)
 	if err != nil {
 		p := FromProposeError(err)
@@ -103,6 +106,9 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 				"the request was only partly applied; send it again to apply the rest")
 		}
 		return nil, 0, p
+	}
+	if req.isEdit && results[0].Rejection != nil && results[0].Rejection.Field == state.BaseField {
+		return nil, 0, errStaleBase
 	}
 	req.isPartlyCommitted = true
 	req.SetLogIndexHeader(index)

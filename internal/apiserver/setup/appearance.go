@@ -15,7 +15,10 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-type appearanceResponse struct{ Body api.Appearance }
+type appearanceResponse struct {
+	ETag string `header:"ETag" doc:"Version of the appearance. Send it in If-Match."`
+	Body api.Appearance
+}
 
 // An AppearanceOwner holds the query parameter that selects a tenant's appearance. An empty Tenant
 // selects the platform's.
@@ -32,25 +35,26 @@ func (h *API) registerAppearance(routes *request.Routes) {
 	}, request.AccessPublic, func(ctx context.Context, in *AppearanceOwner) (*appearanceResponse, error) {
 		st := request.FromContext(ctx).State
 		caller := request.FromContext(ctx).Caller
+		etag := request.FormatETag(st.Accounts().StoredAppearance(in.Tenant).ETag())
 		if in.Tenant == "" {
 			tenant := ""
 			if caller.SetupLink != nil {
 				tenant = caller.ActsFor.Tenant
 			}
-			return &appearanceResponse{tenantAppearance(st, tenant)}, nil
+			return &appearanceResponse{etag, tenantAppearance(st, tenant)}, nil
 		}
 		_, ok := st.Accounts().Tenant(in.Tenant)
 		if !ok || !(request.AccessRead | request.AccessApp).Allows(caller) {
 			return nil, request.TenantNotFound(in.Tenant)
 		}
-		return &appearanceResponse{tenantAppearance(st, in.Tenant)}, nil
+		return &appearanceResponse{etag, tenantAppearance(st, in.Tenant)}, nil
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "update-appearance", Method: http.MethodPatch, Path: "/v1/appearance", Tags: tags,
 		Summary: "Update the appearance of the platform or of a tenant",
 		Description: "Omitted fields keep their values, and an empty string clears a field. If a tenant's appearance has a name, its customers see " +
 			"none of the platform's appearance except its setup_base_url. Setting an empty name deletes the tenant's appearance.",
-	}, request.AccessAdmin, h.changeAppearance)
+	}, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.changeAppearance))
 }
 
 func (h *API) changeAppearance(ctx context.Context, in *struct {
@@ -67,7 +71,6 @@ func (h *API) changeAppearance(ctx context.Context, in *struct {
 		}
 		before = viewAppearance(t.Appearance)
 	}
-	base, _ := h.parseAppearance(before) // fails if the tenant has no appearance yet
 	after := accounts.Appearance{}
 	if in.Tenant == "" || in.Body.Name == nil || *in.Body.Name != "" {
 		var err error
@@ -78,10 +81,21 @@ func (h *API) changeAppearance(ctx context.Context, in *struct {
 	if in.Tenant != "" && after.Address != "" {
 		return nil, request.InvalidField("setup_base_url", "the base URL of the setup pages cannot be set per tenant. To set it for the platform, run: authd settings set --setup-base-url URL")
 	}
-	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.SetAppearance{Appearance: after, Tenant: in.Tenant, MergeBase: &base}); err != nil {
+	if in.Tenant == "" {
+		// Do not store the defaults, because the default name follows the brand.
+		stored := request.FromContext(ctx).State.Accounts().PlatformAppearance()
+		if in.Body.Name == nil {
+			after.Name = stored.Name
+		}
+		if in.Body.Color == nil {
+			after.Color = stored.Color
+		}
+	}
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.SetAppearance{Appearance: after, Tenant: in.Tenant})
+	if err != nil {
 		return nil, err
 	}
-	return &appearanceResponse{tenantAppearance(h.Replica.State(), in.Tenant)}, nil
+	return &appearanceResponse{request.FormatETag(result.ETag), tenantAppearance(h.Replica.State(), in.Tenant)}, nil
 }
 
 // defaultBrandColor is the color of the main button if none is configured.
