@@ -43,9 +43,9 @@ type DomainFilter struct {
 	MissingFutureKeyRecord bool
 	// Misconfigured selects pending domains whose customer has added incorrect records.
 	Misconfigured bool
-	// NeedsTXTKey selects verified domains whose customer publishes keys as TXT records and has not
-	// added the next key yet.
-	NeedsTXTKey bool
+	// PastedKey selects verified domains whose key cannot rotate, because the customer's DNS has a
+	// TXT copy of it and no CNAME for the next key.
+	PastedKey bool
 	// NeedsAttention selects domains that have a problem, and sorts the most severe first.
 	NeedsAttention bool
 	// DKIMFailing selects domains whose mail fails at a receiver where it used to pass.
@@ -63,8 +63,8 @@ func (f DomainFilter) query() url.Values {
 	if f.MissingFutureKeyRecord {
 		q.Set("missing_future_key_record", "true")
 	}
-	if f.NeedsTXTKey {
-		q.Set("needs_txt_key", "true")
+	if f.PastedKey {
+		q.Set("pasted_key", "true")
 	}
 	if f.NeedsAttention {
 		q.Set("needs_attention", "true")

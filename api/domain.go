@@ -43,93 +43,72 @@ const (
 type Domain struct {
 	ETagged
 
-	Domain                   string             `json:"domain" example:"send.customer.example"`
-	Tenant                   string             `json:"tenant" example:"acme"`
-	Mode                     DomainMode         `json:"mode" enum:"delegated,cname"`
-	Pool                     string             `json:"pool" example:"default"`
-	ID                       string             `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"Permanent ID of the domain. It never changes, in the API or in DNS."`
-	State                    DomainState        `json:"state" enum:"pending,verified,degraded,lost,deleting" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are missing, or the customer's DNS has been unresponsive for a day. lost: the records have been missing for three days or point to another tenant's domain, and signing has stopped. deleting: the domain is scheduled for deletion, and can be restored until delete_at."`
-	SigningScope             string             `json:"signing_scope" example:"customer.example" doc:"Highest From domain that this domain signs for, as determined by the customer's DNS. The domain also signs for all of its own subdomains."`
-	Misconfigured            bool               `json:"misconfigured,omitempty" doc:"Whether the domain is pending because of a misconfiguration that the customer must correct, such as a record with the wrong name."`
-	Unresolvable             bool               `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
-	SetupComplete            bool               `json:"setup_complete" doc:"Whether all required records exist, so that the customer has nothing left to do. A domain can be verified earlier, because verification requires only one record."`
-	UsesTXTKeys              bool               `json:"uses_txt_keys,omitempty" doc:"Whether the customer publishes keys as TXT records because they cannot add CNAMEs. authd cannot update these records, so the customer must add each new key. Omitted if authd requests CNAMEs, including from customers who had a TXT record before an import."`
-	Records                  []Record           `json:"records" nullable:"false" doc:"Records that the customer must add to their DNS, once."`
-	CNAMELabels              *CNAMELabels       `json:"cname_labels,omitempty" doc:"Customer's names that point to authd, in cname mode. Returned for a single domain, and changeable with PATCH, until the domain is first verified."`
-	DNSWarnings              []string           `json:"dns_warnings,omitempty" doc:"Warnings about other records in the customer's DNS that cause problems."`
-	DNSWarningsData          []AdviceData       `json:"dns_warnings_data,omitempty" doc:"Machine-readable form of dns_warnings, in the same order."`
-	DNSCheck                 *DNSCheck          `json:"dns_check,omitempty" doc:"Last and next check of the customer's DNS. Returned for a single domain, and in lists with include_dns_checks=true. Omitted if there is no leader or verification is disabled."`
-	Keys                     []Key              `json:"keys" nullable:"false"`
-	FirstKeyExpectedAt       *time.Time         `json:"first_key_expected_at,omitempty" doc:"Time at which the first key is expected after an import. Returned for a single domain until the key exists."`
-	RecordNeededForNextKey   *NeededRecord      `json:"record_needed_for_next_key,omitempty" doc:"Present if the next key cannot be activated because the customer's DNS does not point to it. Activation is automatic once the customer adds a record. Omitted if the key is due in more than a month."`
-	DMARCResults             *DMARCResults      `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports for the domain. Omitted until a report has been received."`
-	Sending                  *Sending           `json:"sending,omitempty" doc:"How the tenant's mail from this name is sent now. Returned for a single domain, and in lists with include_dns_checks=true. Applications use GET /v1/tenants/{tenant}/senders/{address} instead."`
-	Compromised              *CompromiseWarning `json:"compromised,omitempty" doc:"Present if forged mail can pass verification because a compromised key is still in DNS or in caches. Returned together with sending."`
-	ExternalKeys             []ExternalKey      `json:"external_keys,omitempty" doc:"Keys that authd publishes for signers that hold the private key, oldest first."`
-	Labels                   map[string]string  `json:"labels"`
-	DMARCPolicy              string             `json:"dmarc_policy"`
-	Serial                   uint32             `json:"serial" doc:"Serial number that changes whenever the domain's DNS answers change."`
-	RegisteredDomain         string             `json:"registered_domain,omitempty"`
-	CreatedAt                time.Time          `json:"created_at"`
-	VerifiedAt               *time.Time         `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
-	ReplyHostMissing         bool               `json:"reply_host_missing,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's reply_host field."`
-	RecordsVisibleAt         *time.Time         `json:"records_visible_at,omitempty" doc:"Time until which caches may still report the customer's new records as missing. No key signs before then. Omitted if the records are visible to all receivers, or if none has been found yet."`
-	DeletionRequestedAt      *time.Time         `json:"deletion_requested_at"`
-	RecordsDeletedByTransfer []RRset            `json:"records_deleted_by_transfer,omitempty" doc:"Extra records that were deleted by a transfer to another tenant. Returned only in the response to the transfer."`
-	DeletionRequestedBy      string             `json:"deletion_requested_by,omitempty" example:"4be0643f1d98573b" doc:"Token that scheduled the domain for deletion, or local for root on a node."`
-	DeleteAt                 *time.Time         `json:"delete_at" doc:"Time at which a pending or deleting domain will be deleted. Null if no deletion is scheduled."`
+	Domain string `json:"domain" example:"send.customer.example"`
+	Tenant string `json:"tenant" example:"acme"`
+	Mode DomainMode `json:"mode" enum:"delegated,cname"`
+	Pool string `json:"pool" example:"default"`
+	ID string `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"Permanent ID of the domain. It never changes, in the API or in DNS."`
+	State DomainState `json:"state" enum:"pending,verified,degraded,lost,deleting" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are missing, or the customer's DNS has been unresponsive for a day. lost: the records have been missing for three days or point to another tenant's domain, and signing has stopped. deleting: the domain is scheduled for deletion, and can be restored until delete_at."`
+	SigningScope string `json:"signing_scope" example:"customer.example" doc:"Highest From domain that this domain signs for, as determined by the customer's DNS. The domain also signs for all of its own subdomains."`
+	Misconfigured bool `json:"misconfigured,omitempty" doc:"Whether the domain is pending because of a misconfiguration that the customer must correct, such as a record with the wrong name."`
+	Unresolvable bool `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
+	SetupComplete bool `json:"setup_complete" doc:"Whether all required records exist, so that the customer has nothing left to do. A domain can be verified earlier, because verification requires only one record."`
+	Records []Record `json:"records" nullable:"false" doc:"Records that the customer must add to their DNS, once."`
+	CNAMELabels *CNAMELabels `json:"cname_labels,omitempty" doc:"Customer's names that point to authd, in cname mode. Returned for a single domain, and changeable with PATCH, until the domain is first verified."`
+	DNSWarnings []string `json:"dns_warnings,omitempty" doc:"Warnings about other records in the customer's DNS that cause problems."`
+	DNSWarningsData []AdviceData `json:"dns_warnings_data,omitempty" doc:"Machine-readable form of dns_warnings, in the same order."`
+	DNSCheck *DNSCheck `json:"dns_check,omitempty" doc:"Last and next check of the customer's DNS. Returned for a single domain, and in lists with include_dns_checks=true. Omitted if there is no leader or verification is disabled."`
+	Keys []Key `json:"keys" nullable:"false"`
+	FirstKeyExpectedAt *time.Time `json:"first_key_expected_at,omitempty" doc:"Time at which the first key is expected after an import. Returned for a single domain until the key exists."`
+	RecordNeededForNextKey *NeededRecord `json:"record_needed_for_next_key,omitempty" doc:"Present if the next key cannot be activated because the customer's DNS does not point to it. Activation is automatic once the customer adds a record. Omitted if the key is due in more than a month."`
+	DMARCResults *DMARCResults `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports for the domain. Omitted until a report has been received."`
+	Sending *Sending `json:"sending,omitempty" doc:"How the tenant's mail from this name is sent now. Returned for a single domain, and in lists with include_dns_checks=true. Applications use GET /v1/tenants/{tenant}/senders/{address} instead."`
+	Compromised *CompromiseWarning `json:"compromised,omitempty" doc:"Present if forged mail can pass verification because a compromised key is still in DNS or in caches. Returned together with sending."`
+	ExternalKeys []ExternalKey `json:"external_keys,omitempty" doc:"Keys that authd publishes for signers that hold the private key, oldest first."`
+	Labels map[string]string `json:"labels"`
+	DMARCPolicy string `json:"dmarc_policy"`
+	Serial uint32 `json:"serial" doc:"Serial number that changes whenever the domain's DNS answers change."`
+	RegisteredDomain string `json:"registered_domain,omitempty"`
+	CreatedAt time.Time `json:"created_at"`
+	VerifiedAt *time.Time `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
+	ReplyHostMissing bool `json:"reply_host_missing,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's reply_host field."`
+	RecordsVisibleAt *time.Time `json:"records_visible_at,omitempty" doc:"Time until which caches may still report the customer's new records as missing. No key signs before then. Omitted if the records are visible to all receivers, or if none has been found yet."`
+	DeletionRequestedAt *time.Time `json:"deletion_requested_at"`
+	RecordsDeletedByTransfer []RRset `json:"records_deleted_by_transfer,omitempty" doc:"Extra records that were deleted by a transfer to another tenant. Returned only in the response to the transfer."`
+	DeletionRequestedBy string `json:"deletion_requested_by,omitempty" example:"4be0643f1d98573b" doc:"Token that scheduled the domain for deletion, or local for root on a node."`
+	DeleteAt *time.Time `json:"delete_at" doc:"Time at which a pending or deleting domain will be deleted. Null if no deletion is scheduled."`
 }
 
 // IsSetupComplete reports whether the customer has nothing left to do. A domain can be verified
 // earlier, because one record proves ownership, while bounces and tracking links need the others.
 func (d *Domain) IsSetupComplete() bool {
-	if d.State != DomainVerified || len(d.Records) == 0 || d.UsesTXTKeys && d.RecordNeededForNextKey != nil {
+	if d.State != DomainVerified || len(d.Records) == 0 {
 		return false
 	}
-	hasKey := !d.UsesTXTKeys
 	for _, r := range d.Records {
 		found := r.Status == RecordFound
 		switch {
 		case r.SafeToDelete:
 			return false
-		case d.UsesTXTKeys && r.Purpose == PurposeDKIM: // one key suffices; the other selectors are for later keys
-			hasKey = hasKey || found
-		case r.OnlyForTXTKeys(), d.UsesTXTKeys && r.Purpose != PurposeBounce:
-			// With TXT keys, only the overall status of the bounce host matters, because the
-			// customer adds no CNAMEs.
 		case r.Purpose == PurposeDMARC && r.Status == RecordUnknown: // authd stores this status only if the record is missing
 		case !found:
 			return false
 		}
 	}
-	return hasKey
+	return true
 }
 
-// CustomerRecords returns the records that the customer has added or must add. A key that is
-// published as text, or can only be added as text, appears as a TXT record. Code that shows a
-// domain's records should use this method instead of the Records field.
+// CustomerRecords returns the records that the customer has added or must add. A copy of a key that
+// is still in use appears as a TXT record. Code that shows a domain's records should use this
+// method instead of the Records field.
 func (d *Domain) CustomerRecords() (list []Record) {
 	for _, r := range d.Records {
-		switch isKey := r.Purpose == PurposeDKIM; {
-		case isKey && d.UsesTXTKeys && r.AlternativeTXTValue == "", !isKey && d.UsesTXTKeys && r.Type == "CNAME", !d.UsesTXTKeys && r.OnlyForTXTKeys():
-			continue // the selector has no key now, or the record is for the other kind of setup
-		case isKey && (d.UsesTXTKeys || r.HasTXTKey && !r.SafeToDelete):
-			r.Type, r.Value = "TXT", r.QuotedAlternativeTXTValue
+		if r.TXTKey != "" {
+			r.Type, r.Value = "TXT", `"`+r.TXTKey+`"`
 		}
 		list = append(list, r)
 	}
 	return list
-}
-
-// BounceStatus returns the status of the bounce host. authd checks that host as a whole, even if
-// the customer adds its MX and SPF records separately.
-func (d *Domain) BounceStatus() RecordStatus {
-	for _, r := range d.Records {
-		if r.Purpose == PurposeBounce {
-			return r.Status
-		}
-	}
-	return RecordUnknown
 }
 
 // FailureSummary returns a sentence that describes what happened to the records of a degraded or
@@ -160,8 +139,6 @@ const (
 	PurposeBounce     RecordPurpose = "bounce"     // the alias of the bounce host
 	PurposeTracking   RecordPurpose = "tracking"   // the alias of the tracking host
 	PurposeWildcard   RecordPurpose = "wildcard"   // *._domainkey
-	PurposeMX         RecordPurpose = "mx"         // the MX record of an unaliased bounce host
-	PurposeSPF        RecordPurpose = "spf"        // the SPF record of an unaliased bounce host
 	PurposeDMARC      RecordPurpose = "dmarc"      // publishes the DMARC policy
 )
 
@@ -199,7 +176,7 @@ type Record struct {
 	Type           string        `json:"type" example:"CNAME"`
 	Value          string        `json:"value"`
 	TTL            uint32        `json:"ttl"`
-	Purpose        RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,tracking,wildcard,mx,spf,dmarc" doc:"Purpose of the record. wildcard: the *._domainkey record, if the pool requires it. mx, spf: records for the bounce host of a customer who publishes keys as TXT records and cannot add CNAMEs. authd checks the bounce host as a whole, not these records individually."`
+	Purpose        RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,tracking,wildcard,dmarc" doc:"Purpose of the record. wildcard: the *._domainkey record, if the pool requires it."`
 	Status         RecordStatus  `json:"status" enum:"found,missing,incorrect,unknown" doc:"found: the name resolves to the data that authd serves. missing: the record does not exist; observed_answer may list other records at the name, such as a proxy's addresses. incorrect: the name has different data. unknown: the record has not been checked yet, or DNS did not respond."`
 	StatusSince    *time.Time    `json:"status_since" doc:"Time at which the record entered this status."`
 	ObservedAnswer string        `json:"observed_answer,omitempty" doc:"Current answer from the customer's DNS. Present only if there is a problem."`
@@ -208,10 +185,8 @@ type Record struct {
 	AdviceData     *AdviceData   `json:"advice_data,omitempty" doc:"Machine-readable form of advice, for composing your own messages."`
 	Fix            RecordFix     `json:"fix,omitempty" enum:"add,change_name,change_value,change_type,wait,other" doc:"Action required of the customer. add: create the record. change_name, change_value, change_type: correct that part of the record. wait: the record exists but has not reached all name servers. other: change other records, as described in advice."`
 
-	AlternativeTXTValue       string `json:"alternative_txt_value,omitempty" doc:"Value of a TXT record to add at the same name if the customer cannot add a CNAME. authd cannot update it, so the customer must add a new key at each rotation. Omitted if the selector currently has no key. Unless include_public_keys=true, returned only if the customer already publishes a key this way."`
-	QuotedAlternativeTXTValue string `json:"quoted_alternative_txt_value,omitempty" doc:"Value of alternative_txt_value as quoted strings, for control panels that accept at most 255 characters."`
-	HasTXTKey                 bool   `json:"has_txt_key,omitempty" doc:"Whether the customer published a key here as a TXT record instead of the CNAME. authd cannot update it."`
-	SafeToDelete              bool   `json:"safe_to_delete,omitempty" doc:"Whether the customer can delete this TXT record because its key is no longer valid. Deletion is required if the key was compromised."`
+	TXTKey       string `json:"txt_key,omitempty" doc:"Key that the customer's DNS has here as a TXT record instead of the CNAME, for example from before an import. authd cannot update it. Omitted once the key is revoked."`
+	SafeToDelete bool   `json:"safe_to_delete,omitempty" doc:"Whether the customer can delete this TXT record because its key is no longer valid. Deletion is required if the key was compromised."`
 }
 
 // AdviceData is the machine-readable form of advice for a customer. The codes and their sentences
@@ -229,15 +204,6 @@ func (r *Record) HasUnconfirmedFailure() bool {
 
 // IsWildcard reports whether r is *._domainkey, which only some pools require.
 func (r *Record) IsWildcard() bool { return r.Purpose == PurposeWildcard }
-
-// OnlyForTXTKeys reports whether r is needed only by customers who publish keys as TXT records.
-// They cannot add CNAMEs, so MX and SPF records replace the CNAME of the bounce host.
-func (r *Record) OnlyForTXTKeys() bool { return r.Purpose == PurposeMX || r.Purpose == PurposeSPF }
-
-// UnquotedValue returns the value of a TXT record as one string, without zone file quoting.
-func (r *Record) UnquotedValue() string {
-	return strings.ReplaceAll(strings.Trim(r.Value, `"`), `" "`, "")
-}
 
 // A NeededRecord names the missing DNS records that keep a domain's next key from signing.
 type NeededRecord struct {

@@ -14,14 +14,10 @@ type RecordSnippet struct {
 	Text   string `json:"text" doc:"Records in the requested format. text: instructions for a DNS control panel. zone: zone file lines (RFC 1035). cloudflare, route53: Terraform configuration."`
 }
 
-// GetRecordSnippet returns the records that a customer must add, in one of the [SnippetFormats]. If txtKeys
-// is true, keys appear as TXT records instead of CNAMEs.
-func (c *Client) GetRecordSnippet(ctx context.Context, domain, format string, txtKeys bool, options ...RequestOption) (RecordSnippet, error) {
+// GetRecordSnippet returns the records that a customer must add, in one of the [SnippetFormats].
+func (c *Client) GetRecordSnippet(ctx context.Context, domain, format string, options ...RequestOption) (RecordSnippet, error) {
 	req := newRequest(http.MethodGet, v1Path("domains", domain, "record-snippet"))
 	req.query.Set("format", format)
-	if txtKeys {
-		req.query.Set("txt_keys", "true")
-	}
 	for _, option := range options {
 		option(req)
 	}

@@ -163,8 +163,6 @@ const (
 	PurposeBounce     RecordPurpose = "bounce"
 	PurposeTracking   RecordPurpose = "tracking"
 	PurposeWildcard   RecordPurpose = "wildcard"
-	PurposeMX         RecordPurpose = "mx"
-	PurposeSPF        RecordPurpose = "spf"
 	PurposeDMARC      RecordPurpose = "dmarc"
 )
 
@@ -380,34 +378,6 @@ func (d *Domain) CompromisedTXTKeyRecords(ring keys.Ring) []CustomerRecord {
 // CNAME.
 func (d *Domain) HasAnyTXTKey() bool {
 	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.ownershipObservations(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID != 0 })
-}
-
-// UsesOnlyTXTKeys reports whether the customer appears unable to add CNAME records: all key records
-// that were found are TXT records, and at least one was added after d was created. Older ones show
-// nothing, because authd had not asked for a CNAME yet.
-func (d *Domain) UsesOnlyTXTKeys() bool {
-	isAlias := func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID == 0 }
-	addedLater := func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since >= d.CreatedAt }
-	return d.HasAnyTXTKey() && !slices.ContainsFunc(d.ownershipObservations(), isAlias) && slices.ContainsFunc(d.ownershipObservations(), addedLater)
-}
-
-// RecordPredatesImport reports whether the customer already had the record r when d was imported.
-func (d *Domain) RecordPredatesImport(r CustomerRecord) bool {
-	observed := d.Observation(r)
-	return observed.Status == StatusFound && observed.Since < d.CreatedAt
-}
-
-// KeyTXTValue returns the value of a TXT record that the customer can add instead of the CNAME r.
-// It returns "" if there is currently no key for r.
-func (d *Domain) KeyTXTValue(r CustomerRecord, ring keys.Ring) string {
-	if r.Purpose != PurposeDKIM {
-		return ""
-	}
-	k, ok := ring.KeyBySelector(d.SlotLabel(r))
-	if ok && (k.Stage == keys.Active || k.Stage == keys.Standby || k.Stage == keys.Retired && d.Observation(r).TXTKeyID == k.ID) {
-		return k.Payload
-	}
-	return ""
 }
 
 // WorkingHostFor returns the bounce host or tracking host that currently works for d. If the

@@ -21,7 +21,7 @@ const (
 	GroupLost                                      // in the state DomainLost
 	GroupDegraded                                  // in the state DomainDegraded
 	GroupMissingKeyRecord                          // verified, but a record for a future key is missing or wrong
-	GroupMissingTXTKey                             // like GroupMissingKeyRecord, for a customer who pastes each key as a TXT record
+	GroupMissingTXTKey                             // like GroupMissingKeyRecord, if the customer's DNS has a TXT copy of a key
 	GroupPending                                   // the customer has not added all records yet
 	GroupMisconfigured                             // pending, and the customer has added a record incorrectly
 	GroupDeleting                                  // scheduled for deletion

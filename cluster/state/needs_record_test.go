@@ -161,11 +161,8 @@ func TestSwitchBetweenTXTAndCNAMEKeepsSigning(t *testing.T) {
 	keyToPaste := func(slot int) ObservedRecord {
 		t.Helper()
 		d := c.domain(id)
-		text := d.KeyTXTValue(d.CustomerRecords()[slot], d.Ring())
-		for _, k := range d.Ring().Keys {
-			if text != "" && k.Payload == text {
-				return txtKeyObservation(k.ID)
-			}
+		if k, ok := d.Ring().KeyBySelector(d.slotLabelAt(slot)); ok {
+			return txtKeyObservation(k.ID)
 		}
 		t.Fatalf("no key to paste at slot %d; keys: %+v", slot, d.Ring().Keys)
 		return ObservedRecord{}

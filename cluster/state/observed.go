@@ -46,9 +46,8 @@ const (
 type ObservedRecord struct {
 	_      struct{} `cbor:",toarray"`
 	Status RecordStatus
-	// ProvesOwnership is set if the record points to a name that only this domain has, or holds a
-	// key whose private key only its tenant has. That shows that the customer authorized the
-	// tenant.
+	// ProvesOwnership is set if the record points to a name that only this domain has, which shows
+	// that the customer authorized the tenant. A copy of a key only keeps that proof.
 	ProvesOwnership bool
 	// Partial is set if the record was found, but some of the customer's name servers lack it, or
 	// if some NS records of a delegation are missing. An active key keeps signing, but no key is
@@ -171,7 +170,7 @@ func (d *Domain) hasOwnershipProof() bool {
 }
 
 // KeyRecordsLackOwnershipProof reports whether key records of d were found, but none proves
-// ownership, because their keys have been revoked.
+// ownership, because their keys have been revoked or d is lost.
 func (d *Domain) KeyRecordsLackOwnershipProof() bool {
 	return !d.hasOwnershipProof() && slices.ContainsFunc(d.ownershipObservations(), func(s ObservedRecord) bool { return s.Status == StatusFound })
 }

@@ -61,7 +61,7 @@ func (a *attack) transferDomains() {
 			a.removeSubzones(d)
 			reply := a.mustDoAsStaff("PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
 			for _, r := range servertest.Decode[api.Domain](a, reply).Records {
-				if r.HasTXTKey {
+				if r.TXTKey != "" || r.SafeToDelete {
 					a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, r.Name)
 				}
 			}

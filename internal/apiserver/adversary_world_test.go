@@ -348,7 +348,12 @@ type customerDNS map[string][]api.Record
 func (c customerDNS) addRequiredRecords(d api.Domain, paste bool) {
 	for _, r := range d.Records {
 		if paste && r.Purpose == api.PurposeDKIM {
-			r.Type, r.Value = "TXT", r.AlternativeTXTValue
+			r.Type, r.Value = "TXT", ""
+			for _, k := range d.Keys {
+				if strings.HasPrefix(r.Name, k.Selector+".") {
+					r.Value = k.PublicKey
+				}
+			}
 		}
 		if r.Value != "" {
 			c[r.Name] = append(c[r.Name], r)

@@ -58,9 +58,7 @@ func (c *domainAddCmd) Run(s *session) error {
 			fmt.Fprintf(w, "Send this setup link to the customer:\n  %s\nOr ask the customer to add these DNS records:\n", added.SetupURL)
 		}
 		for _, r := range added.Records {
-			if !r.OnlyForTXTKeys() {
-				writeRow(w, "  "+fqdn(r.Name), r.Type, r.Value)
-			}
+			writeRow(w, "  "+fqdn(r.Name), r.Type, r.Value)
 		}
 		if zoneName, _ := relativeHostNames(added.Records); zoneName != added.RegisteredDomain {
 			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", zoneName)

@@ -76,9 +76,6 @@ func (c *checkDomainCmd) runVerifyRecords(s *session) error {
 func printRecordStatus(w io.Writer, d *api.Domain) {
 	fmt.Fprintln(w)
 	for _, r := range d.CustomerRecords() {
-		if r.OnlyForTXTKeys() {
-			r.Status = d.BounceStatus() // the bounce host's records share one status
-		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", r.Status, fqdn(r.Name), r.Type, formatRecordValue(&r))
 	}
 	printResolverCacheDelay(w, d)

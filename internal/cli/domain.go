@@ -69,9 +69,6 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 	for _, r := range d.CustomerRecords() {
 		fmt.Fprintf(w, "%s\t%d\tIN\t%s\t%s\n", fqdn(r.Name), r.TTL, r.Type, formatRecordValue(&r))
 	}
-	if d.Mode == api.ModeCNAME && !d.UsesTXTKeys {
-		fmt.Fprintf(w, "\nIf the customer cannot add CNAME records, run: authd show %s --txt-keys\n", d.ID)
-	}
 	if d.Mode == api.ModeDelegated && d.State == api.DomainPending || mayConflict(d, preflight) {
 		printSetupConflicts(w, d, preflight)
 	}

@@ -45,14 +45,13 @@ func TestPrintDomainExplainsState(t *testing.T) {
 func TestPrintDomainMentionsPastedKeyRecord(t *testing.T) {
 	due := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC)
 	d := api.Domain{Domain: "customer.example", ID: "abc", Mode: api.ModeCNAME, State: api.DomainVerified, Records: []api.Record{
-		{Name: "a1._domainkey.customer.example", Type: "CNAME", Value: "alias.test.", Status: api.RecordFound, QuotedAlternativeTXTValue: `"v=DKIM1; p=" "AAAA"`},
+		{Name: "a1._domainkey.customer.example", Type: "CNAME", Value: "alias.test.", Status: api.RecordFound, TXTKey: "v=DKIM1; p=AAAA"},
 		{Name: "a2._domainkey.customer.example", Type: "CNAME", Status: api.RecordMissing},
-		{Name: "a-bounce.customer.example", Type: "TXT", Purpose: api.PurposeSPF, Value: `"v=spf1 include:x.test ~all"`},
 	}, RecordNeededForNextKey: &api.NeededRecord{CandidateNames: []string{"a2._domainkey.customer.example"}, RotationDueAt: &due}}
 	var out strings.Builder
 	printDomain(&out, &d, nil)
 	if text := out.String(); !strings.Contains(text, "adds the DNS record a2._domainkey.customer.example. The rotation is due at 2027-01-02") ||
-		!strings.Contains(text, "authd show abc --txt-keys") || strings.Contains(text, "v=spf1") {
-		t.Errorf("printDomain printed:\n%s\nwant the needed record with its due date, the --txt-keys hint, and no SPF record", text)
+		!strings.Contains(text, "v=DKIM1") {
+		t.Errorf("printDomain printed:\n%s\nwant the needed record with its due date, and the pasted key", text)
 	}
 }

@@ -190,7 +190,7 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 		}
 		if len(t.DomainCountBySharedTarget) > 0 {
 			fmt.Fprint(w, "\nThese CNAME targets are shared by several customers. Keep their existing records. authd cannot rotate a shared key.\n"+
-				"Rotation starts for each customer who adds their own CNAME records (authd list --needs-txt-key).\n\n")
+				"Rotation starts for each customer who adds their own CNAME records (authd list --pasted-key).\n\n")
 			writeRow(w, "NAME", "DOMAINS")
 			for _, name := range slices.Sorted(maps.Keys(t.DomainCountBySharedTarget)) {
 				writeRow(w, name, t.DomainCountBySharedTarget[name])

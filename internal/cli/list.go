@@ -14,7 +14,7 @@ type domainListCmd struct {
 	Pool           string          `placeholder:"ID" help:"List only domains in this pool."`
 	State          api.DomainState `placeholder:"STATE" enum:"pending,verified,degraded,lost,deleting," default:"" help:"List only domains in this state: pending, verified, degraded, lost or deleting."`
 	DKIMFailing    bool            `help:"List only domains whose mail, according to DMARC reports, fails at a receiver where it used to pass."`
-	NeedsTXTKey    bool            `help:"List only domains whose key cannot rotate because the customer published it as a TXT record and has not added a record for the next key."`
+	PastedKey      bool            `help:"List only domains whose key cannot rotate because the customer published it as a TXT record and has not added a record for the next key."`
 	Misconfigured  bool            `help:"List only domains with a misconfiguration that the customer must fix, such as a misnamed record."`
 
 	Compromised bool `help:"List only domains with a compromised key whose signatures still verify."`
@@ -39,7 +39,7 @@ Examples:
 
 func (c *domainListCmd) Run(s *session) error {
 	items, err := collectAll(s.api.ListDomains(s.Ctx, api.DomainFilter{
-		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Misconfigured: c.Misconfigured, NeedsTXTKey: c.NeedsTXTKey, DKIMFailing: c.DKIMFailing, NeedsAttention: c.NeedsAttention, IncludeDNSChecks: true,
+		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Misconfigured: c.Misconfigured, PastedKey: c.PastedKey, DKIMFailing: c.DKIMFailing, NeedsAttention: c.NeedsAttention, IncludeDNSChecks: true,
 		HasCompromisedKey: c.Compromised,
 	}))
 	if err != nil {

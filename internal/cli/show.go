@@ -16,10 +16,9 @@ type domainShowCmd struct {
 	Name string `arg:"" name:"domain" help:"Domain name or ID."`
 
 	Records   string `placeholder:"FORMAT" enum:"text,zone,cloudflare,route53," default:"" help:"Print only the records that the customer must add, in this format: text (instructions), zone (zone file), cloudflare or route53 (Terraform)."`
-	TXTKeys   bool   `help:"Print the customer's records with the keys as TXT records, for customers who cannot add CNAME records."`
 	SetupLink bool   `alone:"" help:"Create a secret link to the customer's setup page."`
 	Expires   string `with:"setup-link" placeholder:"DURATION" help:"With --setup-link, the lifetime of the link, such as 7d or 12h, at most 90 days (default: 30d)."`
-	Language  string `with:"setup-link,records,txt-keys" placeholder:"TAG" help:"With --setup-link or --records, the language, such as de or pt-BR (default: the tenant's language)."`
+	Language  string `with:"setup-link,records" placeholder:"TAG" help:"With --setup-link or --records, the language, such as de or pt-BR (default: the tenant's language)."`
 	OneClick  bool   `alone:"" help:"Check whether the customer's DNS provider supports one-click setup, and print the link."`
 	ReturnURL string `with:"one-click" placeholder:"URL" help:"With --one-click, the URL to which the customer returns. It must be on your site or on one of the tenant's (see \"authd tenant set --frame-ancestors\")."`
 }
@@ -38,9 +37,6 @@ send.customer.example. If several tenants have the name, use the domain's ID.
 ` + keyStagesHelp + `
 Anyone who has a link created with --setup-link can open the setup page without logging in. To revoke all
 links, run "authd domain set NAME --revoke-setup-links".
-
-With --txt-keys, one key is enough to start. Because authd cannot update a TXT record in the customer's
-DNS, the customer must add the next key before each rotation. This command shows the record to add.
 `
 }
 
@@ -51,7 +47,7 @@ func (c *domainShowCmd) Run(s *session) error {
 		return c.createSetupLink(s, name)
 	case c.OneClick:
 		return c.printDomainConnectLink(s, name)
-	case c.Records != "" || c.TXTKeys:
+	case c.Records != "":
 		return c.printRecordSnippet(s, name)
 	}
 	d, err := s.api.GetDomain(s.Ctx, name, api.WithPublicKeys())
@@ -76,11 +72,7 @@ func (c *domainShowCmd) Run(s *session) error {
 // printRecordSnippet prints the records that the customer must add, in the format given by
 // --records.
 func (c *domainShowCmd) printRecordSnippet(s *session, name string) error {
-	format := c.Records
-	if format == "" {
-		format = "text"
-	}
-	snippet, err := s.api.GetRecordSnippet(s.Ctx, name, format, c.TXTKeys, api.WithLanguage(c.Language))
+	snippet, err := s.api.GetRecordSnippet(s.Ctx, name, c.Records, api.WithLanguage(c.Language))
 	if err != nil {
 		return err
 	}

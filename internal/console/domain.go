@@ -22,7 +22,6 @@ type domainPage struct {
 	MailCheckPath        string // the page that diagnoses the domain's mail
 	Badge                badge
 	Summary              string
-	ShowTXTKeys          bool
 	VerificationDisabled bool   // authd does not check the customer's DNS
 	PoolPath             string // empty if the token may not see the pool
 	Keys                 keyChart
@@ -121,7 +120,7 @@ func (req *request) renderDomain(observed *api.Domain, result checkResult) error
 	canSign := (d.State == api.DomainVerified || d.State == api.DomainDegraded) && !tenant.Suspended
 	names := req.loadTokenNotes()
 	p := domainPage{
-		Domain: d, Path: "/domains/" + d.ID, MailCheckPath: mailCheckURL(d.Domain, d.Tenant), Badge: domainBadge(d), ShowTXTKeys: d.UsesTXTKeys, Keys: newKeyChart(timeline, canSign, req.now),
+		Domain: d, Path: "/domains/" + d.ID, MailCheckPath: mailCheckURL(d.Domain, d.Tenant), Badge: domainBadge(d), Keys: newKeyChart(timeline, canSign, req.now),
 		RotationDays: int(parseDurationOrZero(timeline.Policy.RotationPeriod) / (24 * time.Hour)), Tenant: tenant, NumEvents: len(timeline.Changes),
 		CanSupport: req.canDoSupportTasks(), Commands: domainCommands(d), CheckResult: result,
 	}
@@ -204,7 +203,7 @@ func (p *domainPage) describeState(now time.Time) string {
 	switch n := countMissingKeyRecords(*d); {
 	case d.RecordNeededForNextKey != nil:
 		return "Rotation is blocked until the customer adds the DNS record " + strings.Join(d.RecordNeededForNextKey.CandidateNames, " or ") + ". The current key remains active."
-	case n > 0 && !p.ShowTXTKeys:
+	case n > 0:
 		return i18n.FormatCount(n, "record") + " for future keys " + ifElse(n == 1, "is", "are") + " missing, so rotation is limited."
 	case slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.HasUnconfirmedFailure() }):
 		return "The customer’s DNS has changed, and another DNS check must confirm this before the domain’s state changes. " + dnsProblem

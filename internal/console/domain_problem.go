@@ -68,11 +68,11 @@ func describeDomainProblem(d *api.Domain, now time.Time) string {
 	for _, r := range d.Records {
 		// Mail works, so report the first record that has a lesser problem.
 		switch {
-		case r.OnlyForTXTKeys(), r.SafeToDelete, r.Fix == api.FixWait, r.Fix == "" && (r.Status == api.RecordFound || r.Status == api.RecordUnknown):
+		case r.SafeToDelete, r.Fix == api.FixWait, r.Fix == "" && (r.Status == api.RecordFound || r.Status == api.RecordUnknown):
 		case r.Fix != "" && r.Fix != api.FixAdd, r.Status == api.RecordIncorrect:
 			return r.RelativeName + ": " + describeRecordProblem(&r)
 		case !hasTXTKey(d) || r.Purpose == api.PurposeBounce:
-			// With TXT keys, other records are for a later key or cannot be added.
+			// An imported customer with a pasted key has not added the other records yet.
 			return "The DNS record " + r.Name + " is missing."
 		}
 	}

@@ -94,7 +94,7 @@ func countMissingKeyRecords(d api.Domain) (n int) {
 // hasTXTKey reports whether the customer has published a key as a TXT record. The other key records
 // are then expected to be missing until the next key is due.
 func hasTXTKey(d *api.Domain) bool {
-	return slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.HasTXTKey })
+	return slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.TXTKey != "" })
 }
 
 // recordBadge returns the badge for the status of r in the customer's DNS.

@@ -291,7 +291,7 @@ func (e *fakeDNSProvider) addRequiredRecords(ctx context.Context, c *api.Client,
 		d := domains[name]
 		for _, r := range d.CustomerRecords() {
 			if r.Type == "TXT" {
-				r.Value = r.UnquotedValue()
+				r.Value = r.TXTKey
 			}
 			required = append(required, r)
 		}

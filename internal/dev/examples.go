@@ -20,7 +20,6 @@ var exampleDomains = []struct {
 	{"doubled.example", []customerEdit{appendZoneNameTwice}},
 	{"exchanged.example", []customerEdit{swapNamesAndValues}},
 	{"proxied.example", []customerEdit{replaceWithProxyAddress}},
-	{"quoted.example", []customerEdit{pasteQuotedKey}},
 	{"silent.example", nil},
 	{"degraded.example", []customerEdit{enterCorrectRecords, deleteAllRecords}},
 	{"lost.example", []customerEdit{enterCorrectRecords, pointAtOtherTenant}},
@@ -76,18 +75,6 @@ func replaceWithProxyAddress(records, _ []api.Record) []api.Record {
 		records[i].Value = "192.0.2.91"
 	}
 	return records
-}
-
-// pasteQuotedKey is a customerEdit in which the customer pastes a key with quotation marks, and the
-// provider stores them as part of the value.
-func pasteQuotedKey(records, _ []api.Record) []api.Record {
-	i := slices.IndexFunc(records, func(r api.Record) bool { return r.AlternativeTXTValue != "" })
-	if i < 0 {
-		return nil
-	}
-	records[i].Type = "TXT"
-	records[i].Value = `"` + records[i].AlternativeTXTValue + `"`
-	return records[i : i+1]
 }
 
 // seedExampleDomains adds the example domains, applies each customer's edits, and has authd check

@@ -174,10 +174,10 @@ func addCustomer(ctx context.Context, c *api.Client, customer demoCustomer) (api
 	if _, err := c.AddTenant(ctx, api.AddTenantRequest{ID: customer.tenant, Name: customer.name}); err != nil {
 		return api.Domain{}, err
 	}
-	d, err := c.GetDomain(ctx, customer.domain, api.WithPublicKeys())
+	d, err := c.GetDomain(ctx, customer.domain)
 	if api.HasCode(err, api.CodeNotFound) {
 		if _, err = c.AddDomain(ctx, api.NewDomain{Tenant: customer.tenant, Domain: customer.domain, Mode: customer.mode, Pool: seedPoolID}); err == nil {
-			d, err = c.GetDomain(ctx, customer.domain, api.WithPublicKeys())
+			d, err = c.GetDomain(ctx, customer.domain)
 		}
 	}
 	return d, err

@@ -117,8 +117,6 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 		return "", i18n.Message{}
 	case c.report.InternalView:
 		return "", i18n.NewMessage(NoteInternalView)
-	case r.isFlattenedEmptySlot():
-		return FixAdd, i18n.Message{} // no key to paste yet
 	case r.verdict.misplacementAdviceCode != "":
 		return FixName, c.messageAboutRecord(r, r.verdict.misplacementAdviceCode, "zone", zone, "wrong", c.relativeToCustomerZone(r.verdict.misplacedAt))
 	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && r.verdict.fromWildcard:
@@ -150,11 +148,11 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 	switch r.verdict.misconfig {
 	case misconfigCorruptKey:
 		if r.verdict.hasWrongTags {
-			return FixValue, c.messageAboutRecord(r, "key-malformed", "type", "TXT", "value", c.pasteableKey(r))
+			return FixValue, c.messageAboutRecord(r, "key-malformed", "type", "TXT", "value", c.keyToRepair(r))
 		}
-		return FixValue, c.messageAboutRecord(r, "key-has-extra-characters", "type", "TXT", "value", c.pasteableKey(r))
+		return FixValue, c.messageAboutRecord(r, "key-has-extra-characters", "type", "TXT", "value", c.keyToRepair(r))
 	case misconfigTruncatedKey: // this control panel needs the text split into strings
-		return FixValue, c.messageAboutRecord(r, "key-truncated", "type", "TXT", "value", QuoteTXT(c.pasteableKey(r)))
+		return FixValue, c.messageAboutRecord(r, "key-truncated", "type", "TXT", "value", quoteTXT(c.keyToRepair(r)))
 	case misconfigMissingSPF:
 		if v, _ := c.firstServerAnswer(r.Owner, questionFor(r.CustomerRecord).Type); len(v.Aliases) > 0 {
 			break // no TXT record can be added beside an alias, so its target must change
@@ -180,6 +178,12 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 // The code is "" for all others.
 func (c *checker) simpleAdviceCode(r *Record) (FixKind, string) {
 	switch r.verdict.misconfig {
+	case misconfigCopiedKey:
+		return FixType, "key-copied"
+	case misconfigCorruptKey, misconfigTruncatedKey:
+		if c.keyToRepair(r) == "" {
+			return FixType, "key-copied"
+		}
 	case misconfigSwappedTarget:
 		return FixValue, "value-of-another-record"
 	case misconfigDeletedDomain:
@@ -203,23 +207,17 @@ func (c *checker) simpleAdviceCode(r *Record) (FixKind, string) {
 }
 
 // adviseMultipleTXT returns the advice for a key that shares its name with another TXT record.
-// While the domain is unproven, the customer is told to add a different key instead of deleting
-// anything.
 func (c *checker) adviseMultipleTXT(r *Record) (FixKind, i18n.Message) {
-	if c.domain.VerifiedAt != 0 {
-		code := "conflict-other-records"
-		if c.hasOnlyOwnKey(r) {
-			code = "key-duplicated"
-		}
-		return FixOther, c.messageAboutRecord(r, code, "type", "TXT", "value", c.pasteableKey(r))
+	key := c.keyToRepair(r)
+	switch isOwn := c.hasOnlyOwnKey(r); {
+	case key == "" && isOwn:
+		return FixType, c.messageAboutRecord(r, "key-copied")
+	case key == "":
+		return c.adviseNameInUse(r)
+	case isOwn:
+		return FixOther, c.messageAboutRecord(r, "key-duplicated", "type", "TXT", "value", key)
 	}
-	for i := range c.report.Records {
-		o := &c.report.Records[i]
-		if text := c.pasteableKey(o); o.Purpose == state.PurposeDKIM && o.Observed.Status == state.StatusMissing && o.Answer == "" && text != "" {
-			return FixOther, c.messageAboutRecord(o, "key-split-across-records", "type", "TXT", "value", QuoteTXT(text))
-		}
-	}
-	return FixOther, c.adviseKeepRecord(r)
+	return FixOther, c.messageAboutRecord(r, "conflict-other-records", "type", "TXT", "value", key)
 }
 
 // messageAboutRecord returns a message with the type, name and value of r. The key-value pairs add
@@ -298,11 +296,6 @@ func (c *checker) adviseNameInUse(r *Record) (FixKind, i18n.Message) {
 	hasMX := strings.HasPrefix(r.Answer, "MX ")
 	delegated := r.Purpose == state.PurposeDelegation
 	switch {
-	case r.Answer == "" && c.customerPastesKeys() && r.Purpose == state.PurposeDKIM:
-		if text := c.pasteableKey(r); text != "" {
-			return FixAdd, c.messageAboutRecord(r, "record-missing", "type", "TXT", "value", text)
-		}
-		return FixAdd, i18n.Message{} // no key to paste yet
 	case r.Answer == "" || r.Observed.Status == state.StatusMissing && delegated && strings.HasPrefix(r.Answer, "NS "):
 		return FixAdd, c.messageAboutRecord(r, "record-missing")
 	case hasMX && delegated:
@@ -319,37 +312,21 @@ func (c *checker) adviseNameInUse(r *Record) (FixKind, i18n.Message) {
 	return FixOther, c.messageAboutRecord(r, "conflict-other-records")
 }
 
-// customerPastesKeys reports whether the customer pastes keys into TXT records, correctly or not,
-// instead of using aliases. It is like [state.Domain.UsesOnlyTXTKeys], but uses the results of this
-// check.
-func (c *checker) customerPastesKeys() bool {
-	pasted := false
-	for _, r := range c.report.Records {
-		switch {
-		case r.Purpose != state.PurposeDKIM:
-		case r.Observed.Status == state.StatusFound && r.Observed.TXTKeyID == 0:
-			return false
-		case r.Observed.Status == state.StatusFound, r.verdict.misconfig == misconfigCorruptKey, r.verdict.misconfig == misconfigTruncatedKey, r.verdict.misconfig == misconfigMultipleTXT:
-			pasted = pasted || !c.domain.RecordPredatesImport(r.CustomerRecord)
-		}
-	}
-	return pasted
-}
-
-// pasteableKey returns the TXT value of the key in r's slot, or "" if there is no key to show. The
-// value has no quotes, because many control panels treat them as part of the text.
-func (c *checker) pasteableKey(r *Record) string {
+// keyToRepair returns the correct value for a damaged copy at r. It returns "" if the customer needs
+// the CNAME instead, because the key has not signed or the domain is unproven. The value has no
+// quotes, because many control panels treat them as part of the text.
+func (c *checker) keyToRepair(r *Record) string {
 	for _, k := range c.keysInSlot(r.CustomerRecord) {
-		if publicKeyTag(k.Payload) != "" {
+		if c.domain.VerifiedAt != 0 && k.ActivatedAt != 0 && publicKeyTag(k.Payload) != "" {
 			return k.Payload
 		}
 	}
 	return ""
 }
 
-// QuoteTXT splits text into quoted strings of at most 255 bytes, a format that all control panels
+// quoteTXT splits text into quoted strings of at most 255 bytes, a format that all control panels
 // accept. It returns "" if text is empty.
-func QuoteTXT(text string) string {
+func quoteTXT(text string) string {
 	if text == "" {
 		return ""
 	}

@@ -52,12 +52,6 @@ func (r *Record) Status() state.RecordStatus {
 	return r.Observed.Status
 }
 
-// isFlattenedEmptySlot reports whether the customer's DNS correctly mirrors a slot that has no key
-// yet. The record counts as missing, because it is unknown whether it will follow the slot.
-func (r *Record) isFlattenedEmptySlot() bool {
-	return r.verdict.misconfig == misconfigEmptySlot && r.Observed.Status == state.StatusMissing
-}
-
 // A FixKind is the kind of change that the customer must make to a record. The API uses the same
 // values.
 type FixKind string
@@ -144,7 +138,7 @@ func (r *Report) detectMisconfiguration() state.Misconfiguration {
 
 // Complete reports whether every required record was found.
 func (r *Report) Complete() bool {
-	return !slices.ContainsFunc(r.Records, func(rec Record) bool { return rec.Observed.Status != state.StatusFound && !rec.isFlattenedEmptySlot() })
+	return !slices.ContainsFunc(r.Records, func(rec Record) bool { return rec.Observed.Status != state.StatusFound })
 }
 
 // A checker holds the state of one running DNS check.

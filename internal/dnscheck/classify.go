@@ -24,6 +24,7 @@ const (
 	misconfigSwappedTarget                        // points to another target of the same domain
 	misconfigOtherDomain                          // points to a target of another domain
 	misconfigDeletedDomain                        // points to a target of a deleted domain
+	misconfigCopiedKey                            // a copy of a slot's record where an alias is required
 	misconfigCorruptKey                           // a pasted key with extra characters or wrong tags
 	misconfigEmptySlot                            // a copy of the record that authd serves for a slot without a key
 	misconfigTruncatedKey                         // only the beginning of a pasted key
@@ -277,7 +278,7 @@ func (c *checker) areDeletedDomainServers(servers []string) bool {
 }
 
 // classifyPastedKey classifies TXT records found in place of an alias to a key. The customer may
-// have pasted the key itself.
+// have pasted the key itself, or the DNS provider may flatten the alias.
 func (c *checker) classifyPastedKey(v *recordVerdict, r state.CustomerRecord, records []dnsprobe.RR) {
 	for _, rr := range records {
 		text := strings.Join(rr.TXTStrings, "")
@@ -291,14 +292,15 @@ func (c *checker) classifyPastedKey(v *recordVerdict, r state.CustomerRecord, re
 			want := publicKeyTag(k.Payload)
 			switch {
 			case want == "":
+			case p == want && len(records) == 1 && c.domain.VerifiedAt == 0:
+				v.misconfig = misconfigCopiedKey
 			case p == want && len(records) == 1: // the result for multiple records is undefined (RFC 6376, section 3.6.2.2)
 				v.Status = state.StatusFound
 				v.misconfig = misconfigNone
 				v.TXTKeyID = k.ID
 				v.TXTKeyChecksum = keyChecksum(p)
-				// A tenant cannot import a private key that another tenant has. Only an operator can,
-				// when migrating many customers that share one key.
-				v.ProvesOwnership = true
+				// A copy keeps ownership but never establishes it, because domains may share a key.
+				v.ProvesOwnership = c.domain.State == state.DomainVerified || c.domain.State == state.DomainDegraded
 				return
 			case p == want:
 				isInUse = !k.Compromised
@@ -345,13 +347,16 @@ func isTestingKey(record string) bool {
 	return err == nil && r.Testing
 }
 
-// markFlattenedEmptySlots treats copies of empty slots as missing instead of wrong if the customer's
-// DNS also has a copy of a key. A provider that flattens aliases serves both.
+// markFlattenedEmptySlots recognizes empty key records as copies of authd's if the customer's DNS
+// also has a copy of a key. A provider that flattens aliases serves both.
 func (c *checker) markFlattenedEmptySlots() {
+	hasCopy := slices.ContainsFunc(c.report.Records, func(r Record) bool {
+		return r.Observed.TXTKeyID != 0 || r.verdict.misconfig == misconfigCopiedKey
+	})
 	for i := range c.report.Records {
 		r := &c.report.Records[i]
-		if r.verdict.misconfig == misconfigEmptySlot && r.Observed.Status == state.StatusWrong && c.pasteableKey(r) == "" && c.customerPastesKeys() {
-			r.Observed.Status = state.StatusMissing
+		if hasCopy && r.verdict.misconfig == misconfigEmptySlot {
+			r.verdict.misconfig = misconfigCopiedKey
 		}
 	}
 }

@@ -147,6 +147,7 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 		add := state.AddDomain{ID: state.ID{byte(i + 2)}, Name: parseNameOrEmpty(name), Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: parseNameOrEmpty(name)}
 		if i > 0 {
 			add.ActiveKeys = []keys.Material{k}
+			add.KeyRecordExists = true
 		}
 		mustApply(add)
 		if i == 0 {

@@ -224,6 +224,13 @@ func (w *differential) followInstructions(c *customer) {
 	}
 	w.storeCheck(c)
 	style := c.pick("alias", "chain", "wildcard", "flatten", "paste", "paste", "paste")
+	if d.Mode == zone.ModeCNAME && (style == "flatten" || style == "paste") {
+		// A copy only keeps ownership, so this customer once had a CNAME to the empty slot.
+		proof := dnscheck.NothingObservedCommand(d)
+		proof.Records[2] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}
+		c.mustApply(proof)
+		c.mustApply(c.report.Command())
+	}
 	for _, r := range c.report.Records {
 		if r.Advice.Code == "record-answered-by-wildcard" && r.Type != "NS" {
 			c.warned = append(c.warned, r.Owner.Host())

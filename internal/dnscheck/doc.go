@@ -22,8 +22,8 @@
 // # Decisions
 //
 //   - A record is classified by what it resolves to, not by its text. A chain of the customer's own
-//     aliases therefore counts as found, and so does a key that the customer pasted into a TXT
-//     record.
+//     aliases therefore counts as found. So does a TXT copy of a key, but only for a domain that
+//     was verified or imported: a copy keeps ownership, and never establishes it.
 //   - Customers are never told to delete a record that authd did not ask for. An attacker can claim
 //     a domain and choose the names on which its owner's mail or website depends. If a name is in
 //     use at the first check, the domain therefore gets a different one.

@@ -46,7 +46,7 @@ func (s *scenario) followAdvice(n int) (err error) {
 			return nil // no server answers, and the advice is to contact the DNS provider
 		}
 		remaining := slices.DeleteFunc(slices.Clone(r.Records), func(rec dnscheck.Record) bool {
-			return rec.Status() == state.StatusFound || slices.Contains(unactionableAdvice, rec.Advice.Code) || rec.Fix == dnscheck.FixAdd && rec.Advice.Text == "" // no key to paste yet
+			return rec.Status() == state.StatusFound || slices.Contains(unactionableAdvice, rec.Advice.Code)
 		})
 		policies := slices.DeleteFunc(slices.Clone(r.Notes), func(note i18n.Message) bool { return rrTypeByDMARCNoteCode[note.Code] == "" })
 		if _, ownsZone := s.zoneTextByApex[r.Zone.String()]; len(remaining)+len(policies) == 0 || !ownsZone && r.Zone.String() != sectionTLDRecords+"." {
@@ -109,7 +109,7 @@ func (s *scenario) applyAdvice(apex zone.Name, r dnscheck.Record) {
 			}
 		case "ds-stale":
 			panel.delete(v["name"], "DS", "")
-		case "bounce-spf-missing", "record-at-wrong-provider", "key-split-across-records":
+		case "bounce-spf-missing", "record-at-wrong-provider":
 		default:
 			panel.delete(v["name"], "", "")
 		}

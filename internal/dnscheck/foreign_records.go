@@ -27,7 +27,7 @@ func (c *checker) isForeignRecord(r *Record) bool {
 		return false
 	}
 	switch r.verdict.misconfig {
-	case misconfigSwappedTarget, misconfigDeletedDomain, misconfigCorruptKey, misconfigTruncatedKey, misconfigUnexpectedDS, misconfigBogusDNSSEC, misconfigMissingSPF, misconfigInconsistentServers:
+	case misconfigSwappedTarget, misconfigDeletedDomain, misconfigCopiedKey, misconfigCorruptKey, misconfigTruncatedKey, misconfigUnexpectedDS, misconfigBogusDNSSEC, misconfigMissingSPF, misconfigInconsistentServers:
 		return false
 	case misconfigMultipleTXT:
 		return !c.hasOnlyOwnKey(r)

@@ -118,6 +118,8 @@ func (sim *simulation) addDomain(words []string) error {
 		switch options[0] {
 		case "registered":
 			c.RegisteredDomain = mustName(options[1])
+		case "imports":
+			c.KeyRecordExists = true
 		case "selectors":
 			c.CustomerNames.DKIMSelectors = strings.Split(options[1], ",")
 		case "bounce":
@@ -144,6 +146,7 @@ func (sim *simulation) addDomain(words []string) error {
 	}
 	c.AllowApexDelegation = c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain
 	c.ActiveKeys = []keys.Material{sim.newKeyMaterial(keys.IDAndSelector{ID: 1}, c.Mode)}
+	c.ActiveKeys[0].Imported = c.KeyRecordExists
 	c.StandbyKeys = []keys.Material{sim.newKeyMaterial(keys.IDAndSelector{ID: 2}, c.Mode)}
 	for n := range sim.domains {
 		// A name can be added below the tenant's own delegated domain only after that domain is

@@ -44,16 +44,13 @@ func cnameDomain(domain string) api.Domain {
 		d.Records = append(d.Records, api.Record{Name: name + "." + domain, Type: "CNAME", Value: target + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDKIM})
 	}
 	slices.SortFunc(d.Records, func(a, b api.Record) int { return strings.Compare(a.Name, b.Name) })
-	d.Records = append(d.Records, api.Record{Name: "acme-bounce." + domain, Type: "MX", Value: "10 mx1.p-dns.test.", Purpose: api.PurposeMX})
 	return d
 }
 
-// formatRecords formats records for comparison, leaving out the MX records that templates omit.
+// formatRecords formats records for comparison.
 func formatRecords(records []api.Record) (all []string) {
 	for _, r := range records {
-		if r.Purpose != api.PurposeMX {
-			all = append(all, fmt.Sprintf("%s %d %s %s", r.Name, r.TTL, r.Type, r.Value))
-		}
+		all = append(all, fmt.Sprintf("%s %d %s %s", r.Name, r.TTL, r.Type, r.Value))
 	}
 	return all
 }

@@ -73,9 +73,6 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 	hash := sha256.New()
 	fmt.Fprintln(hash, p.KeyDomain, accountParam) // a template without this parameter would hide the sending account
 	for _, r := range d.Records {
-		if r.OnlyForTXTKeys() { // needed only by customers who cannot add CNAME records
-			continue
-		}
 		// The template repository rejects this host (DCTL1027), and a provider would delete the
 		// customer's own wildcard to make room for it.
 		if r.IsWildcard() {

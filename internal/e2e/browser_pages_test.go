@@ -52,7 +52,6 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 				{"without JavaScript", (*browserEnv).testWithoutJavaScript},
 				{"one-click setup declined", (*browserEnv).testDeclineOneClick},
 				{"customer adds records", (*browserEnv).testCustomerAddsRecords},
-				{"key with quotation marks", (*browserEnv).testKeyPastedWithQuotes},
 				// This must come last, because afterwards links open in new tabs.
 				{"embedded setup page", (*browserEnv).checkEmbeddedSetupPage},
 			},
@@ -251,23 +250,6 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	phone.checkDefects()
 }
 
-// testKeyPastedWithQuotes opens the setup page of a customer who pasted a key with quotation marks.
-// The page must show the wrong key and still leave enough width for the correct one.
-func (env *browserEnv) testKeyPastedWithQuotes(t *testing.T) {
-	// This domain is part of the demo data.
-	created, err := env.admin.AddSetupLink(t.Context(), "quoted.example", api.AddSetupLinkRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := env.browser.newPage(t, env.pagesURL(1))
-	p.navigate("/s/" + string(created.Secret))
-	p.waitForText("The key contains extra characters")
-	p.checkDefects()
-	if width := evalJS[float64](p, `document.querySelector("table.records code.text").getBoundingClientRect().width`); width < 200 {
-		t.Errorf("key column is %.0f px wide, want at least 200", width)
-	}
-}
-
 // setupPageLanguages lists the built-in languages of the setup page.
 var setupPageLanguages = []string{"de", "es", "fr", "pt-BR", "en", "ja"}
 
@@ -318,7 +300,7 @@ func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
 	if p.hasClickable("Copy the link") {
 		t.Error("page shows the copy button although JavaScript is disabled")
 	}
-	for _, mode := range []struct{ label, wantText string }{{"CNAME records", ".bounce."}, {"TXT records", "v=DKIM1"}, {"NS records", ".ns1."}} {
+	for _, mode := range []struct{ label, wantText string }{{"CNAME records", ".bounce."}, {"NS records", ".ns1."}} {
 		// Retry, because a switch may have to wait for a key from the idle-priority generator, and
 		// frequent switches are rate limited.
 		env.waitForWithin(3*time.Minute, mode.label, func() error {

@@ -15,10 +15,8 @@ import (
 type recordRow struct {
 	Number            int
 	Type              string
-	Priority          string // of an MX record; control panels have a separate field for it
 	Name              string // as entered in the customer's control panel
 	Value             string
-	QuotedValue       string // a long TXT value split into quoted strings, or ""
 	UnicodeName       string // Name decoded from Punycode, or "" if that is the same
 	Purpose           api.RecordPurpose
 	Class, StatusCode string // CSS class and message code of the status
@@ -29,27 +27,14 @@ type recordRow struct {
 
 // addRecordRows builds the record table and counts the rows by status.
 func (v *setupView) addRecordRows() {
-	var records []api.Record
 	for _, r := range v.Domain.Records {
-		if !v.showsRecord(&r) {
-			continue
-		}
 		row := recordRow{Number: len(v.Records) + 1, Type: r.Type, Name: r.RelativeName, Value: r.Value, Purpose: r.Purpose}
 		if w := unicodeName(row.Name); w != row.Name {
 			row.UnicodeName = w
 		}
-		switch {
-		case r.Type == "CNAME" && (v.Mode == modeTXTKeys || r.HasTXTKey && !r.SafeToDelete):
-			row.Type, row.Value = "TXT", r.AlternativeTXTValue
-			if strings.Contains(r.QuotedAlternativeTXTValue, `" "`) {
-				row.QuotedValue = r.QuotedAlternativeTXTValue
-			}
-		case r.Type == "TXT":
-			row.Value = strings.Trim(r.Value, `"`)
-		case r.Type == "MX":
-			row.Priority, row.Value, _ = strings.Cut(r.Value, " ")
-		}
-		if row.Type != "TXT" {
+		if r.TXTKey != "" {
+			row.Type, row.Value = "TXT", r.TXTKey
+		} else {
 			row.Value = strings.TrimSuffix(row.Value, ".")
 			if v.NeedsTrailingDot {
 				row.Value += "."
@@ -60,17 +45,14 @@ func (v *setupView) addRecordRows() {
 		}
 		v.setRowStatus(&row, &r)
 		v.Records = append(v.Records, row)
-		records = append(records, r)
 	}
-	v.addAdvice(records)
+	v.addAdvice(v.Domain.Records)
 	for _, r := range v.Records {
 		switch r.Class {
 		case "good":
 			v.NumFound++
 		case "bad":
 			v.NumMisconfigured++
-		case "off":
-			v.NumObsolete++
 		}
 	}
 }
@@ -97,7 +79,7 @@ func (v *setupView) addAdvice(records []api.Record) {
 	count := map[problemKey]int{}
 	shown := map[string]bool{}
 	needsAdvice := func(i int) bool {
-		return slices.Contains([]string{"bad", "warn", "off"}, v.Records[i].Class) && records[i].Advice != ""
+		return slices.Contains([]string{"bad", "warn"}, v.Records[i].Class) && records[i].Advice != ""
 	}
 	for i := range records {
 		if r := &records[i]; needsAdvice(i) && r.AdviceData != nil && v.lang.Template(pluralPrefix+r.AdviceData.MessageCode) != "" {
@@ -123,22 +105,9 @@ func (v *setupView) addAdvice(records []api.Record) {
 	}
 }
 
-// showsRecord reports whether r is needed in the setup mode that the customer chose.
-func (v *setupView) showsRecord(r *api.Record) bool {
-	onlyForTXT := r.OnlyForTXTKeys() // replaces the CNAME of the bounce host
-	if v.Mode != modeTXTKeys {
-		return !onlyForTXT
-	}
-	return onlyForTXT || r.Type != "CNAME" || r.AlternativeTXTValue != ""
-}
-
 // setRowStatus sets the status of row from the last DNS check of r. If the name servers did not
 // respond, it never reports the record as missing.
 func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
-	status := r.Status
-	if r.OnlyForTXTKeys() {
-		status = v.Domain.BounceStatus()
-	}
 	observed := ""
 	if r.ObservedAnswer != "" {
 		observed = v.lang.Text("dns-answer", "text", webui.TruncateValue(r.ObservedAnswer))
@@ -146,9 +115,7 @@ func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
 	checked := v.Domain.DNSCheck != nil && v.Domain.DNSCheck.LastCheckAt != nil
 	set := func(class, code, observed string) { row.Class, row.StatusCode, row.Observed = class, code, observed }
 	switch {
-	case r.SafeToDelete && r.Fix != api.FixType:
-		set("off", "status-obsolete", "")
-	case status == api.RecordFound && !r.SafeToDelete:
+	case r.Status == api.RecordFound && !r.SafeToDelete:
 		set("good", "status-found", "")
 	case r.Fix == api.FixWait:
 		set("wait", statusPropagating, v.lang.Text("dns-partly-propagated"))
@@ -162,11 +129,11 @@ func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
 		set("bad", statusMissing, observed)
 	case r.Fix == api.FixOther:
 		set("bad", statusConflict, observed)
-	case status == api.RecordUnknown && !checked:
+	case r.Status == api.RecordUnknown && !checked:
 		set("wait", "status-unchecked", "")
-	case status == api.RecordUnknown:
+	case r.Status == api.RecordUnknown:
 		set("warn", "status-unreachable", v.lang.Text("dns-unreachable"))
-	case status == api.RecordIncorrect && r.Fix == "":
+	case r.Status == api.RecordIncorrect && r.Fix == "":
 		set("bad", "status-incorrect", observed)
 	case v.Params.Returned && !r.IsWildcard(): // The provider does not add the wildcard.
 		set("wait", statusPropagating, observed)

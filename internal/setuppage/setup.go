@@ -26,7 +26,6 @@ func (h *Handler) Register(mux *http.ServeMux) {
 
 // pageParams holds the query parameters of the setup page. The server keeps no other session state.
 type pageParams struct {
-	UseTXTKeys    bool   // show keys as TXT records instead of CNAMEs
 	Returned      bool   // the customer accepted the change at the DNS provider
 	Declined      bool   // the customer returned from the DNS provider without the change
 	LinkRequested bool   // the customer asked for a new link
@@ -34,36 +33,8 @@ type pageParams struct {
 }
 
 func parsePageParams(q url.Values) pageParams {
-	return pageParams{UseTXTKeys: q.Has("txt"), Returned: q.Has("returned"), Declined: q.Has("declined"), LinkRequested: q.Has("requested"), Language: q.Get("language")}
+	return pageParams{Returned: q.Has("returned"), Declined: q.Has("declined"), LinkRequested: q.Has("requested"), Language: q.Get("language")}
 }
-
-// txtKeysCookie records that the customer chose TXT records, because the link in their email does
-// not include that choice.
-const txtKeysCookie = "txt"
-
-// pageParamsWithCookie returns the query parameters of r, combined with the choice in
-// [txtKeysCookie].
-func pageParamsWithCookie(r *http.Request) pageParams {
-	params := parsePageParams(r.URL.Query())
-	_, err := r.Cookie(txtKeysCookie)
-	params.UseTXTKeys = params.UseTXTKeys || err == nil
-	return params
-}
-
-// setTXTKeysCookie sets or deletes [txtKeysCookie], for the path of this link only.
-func setTXTKeysCookie(w http.ResponseWriter, r *http.Request, useTXTKeys bool) {
-	c := http.Cookie{
-		Name: txtKeysCookie, Value: "1", Path: "/s/" + url.PathEscape(r.PathValue("link")), MaxAge: -1,
-		HttpOnly: true, Secure: r.TLS != nil || !webui.IsLoopback(r.Host), SameSite: http.SameSiteLaxMode,
-	}
-	if useTXTKeys {
-		c.MaxAge = int(maxLinkTTL / time.Second)
-	}
-	http.SetCookie(w, &c)
-}
-
-// maxLinkTTL is the longest lifetime of a setup link.
-const maxLinkTTL = 90 * 24 * time.Hour
 
 // Query encodes p as a query string with a leading "?", or returns "" if p is empty.
 func (p pageParams) Query() string {
@@ -72,7 +43,7 @@ func (p pageParams) Query() string {
 		set  bool
 		text string
 	}{
-		{p.UseTXTKeys, "txt"}, {p.Returned, "returned"}, {p.Declined, "declined"}, {p.LinkRequested, "requested"},
+		{p.Returned, "returned"}, {p.Declined, "declined"}, {p.LinkRequested, "requested"},
 		{p.Language != "", "language=" + url.QueryEscape(p.Language)},
 	} {
 		if param.set {
@@ -95,7 +66,7 @@ func (h *Handler) serveSetup(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) renderSetup(w http.ResponseWriter, r *http.Request, s *api.Setup) {
-	v := newSetupView(s, r.PathValue("link"), pageParamsWithCookie(r), h.config.Language(r))
+	v := newSetupView(s, r.PathValue("link"), parsePageParams(r.URL.Query()), h.config.Language(r))
 	v.FrameAncestorList = frameAncestorList(s.FrameAncestors)
 	if v.FrameAncestorList != "" {
 		w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.FrameAncestorList))
@@ -129,8 +100,7 @@ func shareablePageURL(r *http.Request, a api.Appearance) string {
 			base = "http://" + r.Host
 		}
 	}
-	params := pageParamsWithCookie(r)
-	return strings.TrimSuffix(base, "/") + setupPath(r, pageParams{UseTXTKeys: params.UseTXTKeys, Language: params.Language})
+	return strings.TrimSuffix(base, "/") + setupPath(r, pageParams{Language: r.URL.Query().Get("language")})
 }
 
 // renderError renders the page that explains err. Forged, revoked and truncated links all get the
@@ -216,14 +186,9 @@ func (h *Handler) redirectCheckGETToSetup(w http.ResponseWriter, r *http.Request
 // retry.
 const maxModeChangeRetryDelay = 6 * time.Second
 
-// serveSetMode changes the setup mode. The choice of TXT records is only another view of CNAME
-// mode.
+// serveSetMode changes the setup mode.
 func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
-	choice := r.PostFormValue("mode")
-	mode := api.DomainMode(choice)
-	if choice == modeTXTKeys {
-		mode = api.ModeCNAME
-	}
+	mode := api.DomainMode(r.PostFormValue("mode"))
 	c := h.apiClient(r)
 	s, err := c.GetSetup(r.Context())
 	if err == nil && s.Domain.Mode != mode {
@@ -242,8 +207,7 @@ func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 		h.renderError(w, r, err)
 		return
 	}
-	setTXTKeysCookie(w, r, choice == modeTXTKeys)
-	http.Redirect(w, r, setupPath(r, pageParams{UseTXTKeys: choice == modeTXTKeys, Language: r.URL.Query().Get("language")}), http.StatusSeeOther)
+	http.Redirect(w, r, setupPath(r, pageParams{Language: r.URL.Query().Get("language")}), http.StatusSeeOther)
 }
 
 // serveOneClickReturn handles the redirect from the DNS provider after one-click setup. Only DNS
@@ -265,7 +229,7 @@ func (h *Handler) serveSnippet(w http.ResponseWriter, r *http.Request) {
 	if format == "" {
 		format = "text"
 	}
-	text, err := snippet.Render(s, format, snippet.Options{UseTXTKeys: pageParamsWithCookie(r).UseTXTKeys, SetupURL: shareablePageURL(r, s.Appearance), Language: h.config.Language(r)})
+	text, err := snippet.Render(s, format, snippet.Options{SetupURL: shareablePageURL(r, s.Appearance), Language: h.config.Language(r)})
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return

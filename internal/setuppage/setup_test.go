@@ -76,10 +76,6 @@ func cnameSetup() *api.Setup {
 		if status == api.RecordMissing {
 			r.Fix = api.FixAdd
 		}
-		if purpose == api.PurposeDKIM && status == api.RecordFound {
-			r.AlternativeTXTValue = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
-			r.QuotedAlternativeTXTValue = `"` + r.AlternativeTXTValue[:255] + `" "` + r.AlternativeTXTValue[255:] + `"`
-		}
 		s.Domain.Records = append(s.Domain.Records, r)
 	}
 	add("acme1._domainkey", "CNAME", "k1."+domainID+".dkim.p-dns.example.", api.PurposeDKIM, api.RecordFound)
@@ -87,8 +83,6 @@ func cnameSetup() *api.Setup {
 	add("acme3._domainkey", "CNAME", "k3."+domainID+".dkim.p-dns.example.", api.PurposeDKIM, api.RecordFound)
 	add("acme-bounce", "CNAME", domainID+".bounce.p-dns.example.", api.PurposeBounce, api.RecordMissing)
 	add("links", "CNAME", domainID+".click.p-dns.example.", api.PurposeTracking, api.RecordMissing)
-	add("acme-bounce", "MX", "10 mx1.p-dns.example.", api.PurposeMX, api.RecordUnknown)
-	add("acme-bounce", "TXT", `"v=spf1 include:default.spf.p-dns.example ~all"`, api.PurposeSPF, api.RecordUnknown)
 	return s
 }
 
@@ -169,6 +163,7 @@ func goldenPageStates() map[string]struct {
 		*api.Setup
 		query string
 	}
+	key := "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
 	oneClick := func(s *api.Setup) {
 		s.OneClickURL = "https://dcc.godaddy.example/apply?domain=initech.example&host=send"
 	}
@@ -199,16 +194,7 @@ func goldenPageStates() map[string]struct {
 			s.Domain.Records = s.Domain.Records[3:]
 			s.AvailableModes = []api.DomainMode{api.ModeCNAME}
 		}), ""},
-		"txt-keys": {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = api.RecordMissing, api.DomainPending }), "?txt"},
-		"txt-keys-none-added": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State = api.DomainPending
-			s.CanSend = false
-			s.Domain.Records = s.Domain.Records[:5]
-			for i := range s.Domain.Records {
-				s.Domain.Records[i].Status = api.RecordMissing
-			}
-		}), "?txt"},
-		"txt-key-done":                {withChange(withFoundRecords(cnameSetup(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].HasTXTKey, s.Domain.UsesTXTKeys = true, true }), ""},
+		"txt-key-done":                {withChange(withFoundRecords(cnameSetup(), 0, 3, 4), func(s *api.Setup) { s.Domain.Records[0].TXTKey = key }), ""},
 		"name-has-zone-twice":         {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-has-zone-twice", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
 		"name-and-value-exchanged":    {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-and-value-swapped", "name", "send", "value", delegatedSetup().Domain.Records[1].Value)), ""},
 		"old-values":                  {withMisconfiguredRecord(withMisconfiguredRecord(cnameSetup(), 3, api.FixValue, "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-outdated", "value", domainID+".bounce.p-dns.example.")), 4, api.FixType, `TXT "click"`, i18n.NewMessage("wrong-type-txt", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
@@ -256,16 +242,11 @@ func goldenPageStates() map[string]struct {
 			return withMisconfiguredRecord(withMisconfiguredRecord(delegatedSetup(), 0, api.FixName, "", advice), 1, api.FixName, "", advice)
 		}(), ""},
 		"key-in-quotes": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State = api.DomainPending
+			s.Domain.State = api.DomainDegraded
 			s.CanSend = false
-			s.Domain.Records = s.Domain.Records[:5]
-			key := s.Domain.Records[0].AlternativeTXTValue
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
 				r.Status, r.Fix = api.RecordMissing, api.FixAdd
-				if i > 1 {
-					r.AlternativeTXTValue, r.QuotedAlternativeTXTValue = "", ""
-				}
 			}
 			withMisconfiguredRecord(s, 0, api.FixValue, `TXT "„v=DKIM1`, i18n.NewMessage("key-has-extra-characters", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
 		}), ""},
@@ -289,7 +270,6 @@ func goldenPageStates() map[string]struct {
 		"domainkey-delegated-elsewhere": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State = api.DomainPending
 			s.CanSend = false
-			s.Domain.Records = s.Domain.Records[:5]
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
 				r.Status, r.Fix = api.RecordMissing, api.FixAdd
@@ -302,26 +282,9 @@ func goldenPageStates() map[string]struct {
 			}
 			addNote(&s.Domain, i18n.NewMessage("dns-at-other-provider", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
 		}), ""},
-		"no-key-yet":            {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records = nil }), "?txt"},
 		"awaiting-verification": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.Domain.State = api.DomainPending }), ""},
-		"next-key": {withChange(withFoundRecords(cnameSetup(), 0, 3), func(s *api.Setup) {
-			s.Domain.UsesTXTKeys = true
-			s.Domain.Records[0].HasTXTKey = true
-			s.Domain.RecordNeededForNextKey = &api.NeededRecord{CandidateNames: []string{s.Domain.Records[1].Name}}
-			s.Domain.Records[1].Status = api.RecordMissing
-			s.Domain.Records[1].Fix = api.FixAdd
-			s.Domain.Records[2].AlternativeTXTValue = ""
-		}), ""},
-		"key-to-delete": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
-			r := &s.Domain.Records[0]
-			s.Domain.UsesTXTKeys = true
-			r.HasTXTKey = true
-			r.SafeToDelete = true
-			r.Fix = api.FixOther
-			setAdvice(r, i18n.NewMessage("key-obsolete"))
-		}), ""},
 		"preexisting-txt-key": {withChange(withFoundRecords(cnameSetup(), 0, 3, 4), func(s *api.Setup) {
-			s.Domain.Records[0].HasTXTKey = true
+			s.Domain.Records[0].TXTKey = key
 			for i := 1; i < 3; i++ {
 				s.Domain.Records[i].Status = api.RecordMissing
 				s.Domain.Records[i].Fix = api.FixAdd
@@ -329,7 +292,6 @@ func goldenPageStates() map[string]struct {
 		}), ""},
 		"preexisting-txt-key-obsolete": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
-			r.HasTXTKey = true
 			r.SafeToDelete = true
 			r.Fix = api.FixType
 			setAdvice(r, i18n.NewMessage("wrong-type-txt", "type", r.Type, "name", r.RelativeName, "value", r.Value))
@@ -550,7 +512,6 @@ func TestModeFormWorksWithoutJavaScript(t *testing.T) {
 		path, mode, call, location string
 	}{
 		"CNAMEs":       {"/s/secret/mode", "cname", `PUT /v1/setup/mode {"mode":"cname"}`, "/s/secret"},
-		"txt":          {"/s/secret/mode", "txt", `PUT /v1/setup/mode {"mode":"cname"}`, "/s/secret?txt"},
 		"current mode": {"/s/secret/mode", "delegated", "GET /v1/setup", "/s/secret"},
 	} {
 		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": delegatedSetup(), "PUT /v1/setup/mode": cnameSetup()}}
@@ -613,7 +574,7 @@ func TestOneClickReturnRedirectsToSetupPage(t *testing.T) {
 func TestGETRequestsChangeNothing(t *testing.T) {
 	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup()}}
 	h := newFakeHandler(t, f)
-	for _, path := range []string{"", "?txt", "/steps.txt", "/steps.txt?format=zone", "/check", "/mode", "/back"} {
+	for _, path := range []string{"", "/steps.txt", "/steps.txt?format=zone", "/check", "/mode", "/back"} {
 		webuitest.Browse(h, "/s/secret"+path, nil)
 	}
 	for _, call := range f.Calls {
@@ -637,7 +598,7 @@ func TestHostileInputIsEscaped(t *testing.T) {
 	s.Appearance = api.Appearance{TaglineLanguage: "en", Name: evil, HomeURL: "javascript:alert(1)", HelpContact: "javascript:alert(1)", ReturnURL: "javascript:alert(1)", Tagline: evil, Logo: evil}
 	s.OneClickURL = "javascript:alert(1)"
 	s.FrameAncestors = []string{"https://app.acme.example", "https://x.example; script-src *", "* 'unsafe-inline'"}
-	for _, state := range []string{"", "?txt", "?returned"} {
+	for _, state := range []string{"", "?returned"} {
 		w := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret"+state, nil)
 		root := webuitest.Parse(t, w.Body.String())
 		if n := webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Script }); len(n) != 1 {

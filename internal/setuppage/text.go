@@ -11,7 +11,7 @@ import (
 // started yet.
 func (v *setupView) Heading() string {
 	if code := v.nextStepMessageCode(); code != "" {
-		return v.lang.Text(code, "count", strconv.Itoa(v.NumRequired()-v.NumFound))
+		return v.lang.Text(code, "count", strconv.Itoa(v.NumRemaining()))
 	}
 	return ""
 }
@@ -20,8 +20,6 @@ func (v *setupView) Heading() string {
 // started yet.
 func (v *setupView) nextStepMessageCode() string {
 	switch {
-	case v.IsGeneratingKey():
-		return "preparing"
 	case v.NumMisconfigured > 0:
 		return "misconfigured"
 	case v.IsPropagating():
@@ -32,10 +30,6 @@ func (v *setupView) nextStepMessageCode() string {
 		return "wildcard-remaining"
 	case v.IsPartlySetUp():
 		return "incomplete"
-	case v.NeedsNextKey():
-		return "next-key"
-	case v.NeedsOnlyDeletions():
-		return "delete"
 	case v.AwaitsVerification():
 		return "verifying"
 	}
@@ -104,10 +98,10 @@ func (v *setupView) Summary() checkSummary {
 		}
 	}
 	switch {
-	case unknown > 0 && unknown == v.NumTotal():
+	case unknown > 0 && unknown == len(v.Records):
 		s.Class, s.Text = "warn", v.lang.Text("status-unreachable")
 	case v.NumFound > 0 || v.NumMisconfigured > 0:
-		s.Text = v.lang.Text("some-found", "found", strconv.Itoa(v.NumFound), "count", strconv.Itoa(v.NumRequired()))
+		s.Text = v.lang.Text("some-found", "found", strconv.Itoa(v.NumFound), "count", strconv.Itoa(len(v.Records)))
 	default:
 		s.Text = v.lang.Text("waiting")
 	}

@@ -10,12 +10,10 @@ import (
 	"authd/internal/i18n"
 )
 
-// The setup modes that a customer can choose. The first two are domain modes in the API.
-// modeTXTKeys is CNAME mode with the keys added as TXT records.
+// The setup modes that a customer can choose.
 const (
 	modeDelegated = string(api.ModeDelegated)
 	modeCNAME     = string(api.ModeCNAME)
-	modeTXTKeys   = "txt"
 )
 
 // A setupView is the data of the setup page's templates.
@@ -43,7 +41,6 @@ type setupView struct {
 	Records          []recordRow
 	NumFound         int
 	NumMisconfigured int
-	NumObsolete      int // records that the customer should delete
 	// SharedProblems holds the misconfigurations that several records have in common.
 	SharedProblems []sharedProblem
 	// Conflicts holds the existing records that a delegation would hide.
@@ -67,26 +64,12 @@ func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.La
 	if v.ProviderName == "" {
 		v.ProviderName = l.Text("provider")
 	}
-	if v.Mode == modeCNAME && (params.UseTXTKeys || s.Domain.UsesTXTKeys || hasOnlyBrokenTXTKey(s.Domain.Records)) {
-		v.Mode = modeTXTKeys
-	}
 	v.addModeChoices()
 	v.addRecordRows()
 	if v.Mode == modeDelegated && v.NumFound == 0 {
 		v.Conflicts = delegationConflicts(s, l)
 	}
 	return v
-}
-
-// hasOnlyBrokenTXTKey reports whether the customer has added a damaged key as a TXT record, and no
-// valid key.
-func hasOnlyBrokenTXTKey(records []api.Record) bool {
-	broken, found := false, false
-	for _, r := range records {
-		broken = broken || r.AdviceData != nil && slices.Contains([]string{"key-has-extra-characters", "key-malformed", "key-truncated", "key-duplicated"}, r.AdviceData.MessageCode)
-		found = found || r.Purpose == api.PurposeDKIM && r.Status == api.RecordFound
-	}
-	return broken && !found
 }
 
 // templateName returns the template for the current state of the setup.
@@ -111,7 +94,7 @@ func (v *setupView) RefreshSeconds() int {
 // HasStarted reports whether the customer is past the first step, and now has to fix or complete
 // the records, or wait.
 func (v *setupView) HasStarted() bool {
-	return v.NumMisconfigured > 0 || v.RecordsDisappeared() || v.IsPartlySetUp() || v.IsWaiting() || v.NeedsNextKey() || v.NeedsOnlyDeletions() || v.needsOnlyWildcard()
+	return v.NumMisconfigured > 0 || v.RecordsDisappeared() || v.IsPartlySetUp() || v.IsWaiting() || v.needsOnlyWildcard()
 }
 
 // IsPropagating reports whether all remaining records have been added but have not reached every
@@ -122,7 +105,7 @@ func (v *setupView) IsPropagating() bool {
 
 // OffersOneClick reports whether the page offers to let the DNS provider add or repair the records.
 func (v *setupView) OffersOneClick() bool {
-	return v.OneClickURL != "" && !v.IsGeneratingKey() && !v.IsWaiting() && !v.NeedsOnlyDeletions() && !v.NeedsNextKey() && !v.HasConflict() && !v.needsOnlyWildcard()
+	return v.OneClickURL != "" && !v.IsWaiting() && !v.HasConflict() && !v.needsOnlyWildcard()
 }
 
 // WildcardName returns the name of the wildcard record as the customer enters it, or "" if the page
@@ -155,11 +138,6 @@ func (v *setupView) OneClickHost() string {
 	return u.Hostname()
 }
 
-// NeedsNextKey reports whether a customer who uses TXT keys has to add the next key.
-func (v *setupView) NeedsNextKey() bool {
-	return v.Mode == modeTXTKeys && v.Domain.RecordNeededForNextKey != nil
-}
-
 // HasConflict reports whether existing records occupy a required name. Another setup mode may avoid
 // the conflict.
 func (v *setupView) HasConflict() bool {
@@ -168,12 +146,6 @@ func (v *setupView) HasConflict() bool {
 
 // Hints returns advice about adding the records.
 func (v *setupView) Hints() (list []string) {
-	if v.Mode == modeTXTKeys {
-		list = append(list, v.lang.Text("txt-one-key-is-enough", "platform", v.Appearance.Name))
-		if !slices.ContainsFunc(v.Domain.Records, func(r api.Record) bool { return r.OnlyForTXTKeys() }) {
-			list = append(list, v.lang.Text("txt-more-records-follow"))
-		}
-	}
 	if v.Preflight != nil {
 		list = append(list, translateAdvice(v.lang, v.Preflight.Notes, v.Preflight.NotesData)...)
 	}
@@ -200,11 +172,6 @@ func (v *setupView) WildcardWarnings() (list []string) {
 	return list
 }
 
-// NeedsOnlyDeletions reports whether the only remaining step is to delete obsolete records.
-func (v *setupView) NeedsOnlyDeletions() bool {
-	return v.NumObsolete > 0 && v.NumRemaining() == 0 && !v.NeedsNextKey()
-}
-
 // IsWaiting reports whether the customer only has to wait for propagation or verification.
 func (v *setupView) IsWaiting() bool { return v.IsPropagating() || v.AwaitsVerification() }
 
@@ -226,11 +193,10 @@ func (v *setupView) RecordsDisappeared() bool {
 	return v.NumRemaining() > 0 && !v.Domain.Unresolvable && (v.Domain.State == api.DomainDegraded || v.Domain.State == api.DomainRecordsLost)
 }
 
-// IsPartlySetUp reports whether the domain is verified but some records are missing. With TXT keys,
-// missing keys do not count, because one is enough.
+// IsPartlySetUp reports whether the domain is verified but some records are missing.
 func (v *setupView) IsPartlySetUp() bool {
 	return v.Domain.State == api.DomainVerified && v.NumFound > 0 && slices.ContainsFunc(v.Records, func(r recordRow) bool {
-		return r.StatusCode == statusMissing && (v.Mode != modeTXTKeys || r.Purpose != api.PurposeDKIM)
+		return r.StatusCode == statusMissing
 	})
 }
 
@@ -240,65 +206,26 @@ func (v *setupView) FoundNothing() bool {
 	return !v.OffersOneClick() && v.NumFound == 0 && v.NumMisconfigured == 0 && slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.StatusCode == statusMissing })
 }
 
-// IsGeneratingKey reports whether there is no record to show yet, because the key for the TXT
-// record is still being generated.
-func (v *setupView) IsGeneratingKey() bool {
-	return !slices.ContainsFunc(v.Records, func(r recordRow) bool { return v.Mode != modeTXTKeys || r.Purpose == api.PurposeDKIM })
-}
-
 // AwaitsVerification reports whether all records were found but authd has not verified the domain
 // yet.
 func (v *setupView) AwaitsVerification() bool {
-	return !v.IsGeneratingKey() && v.NumRemaining() == 0 && !v.IsComplete() && !v.NeedsNextKey() && v.NumObsolete == 0
+	return v.NumRemaining() == 0 && !v.IsComplete()
 }
 
 // NumRemaining returns the number of records that the customer must still add or fix.
-func (v *setupView) NumRemaining() int { return v.NumTotal() - v.NumFound }
-
-// NumTotal returns the number of records in the table, excluding obsolete ones.
-func (v *setupView) NumTotal() int { return len(v.Records) - v.NumObsolete }
-
-// NumRequired returns the number of records that complete the setup. With TXT keys, one key is
-// enough.
-func (v *setupView) NumRequired() int {
-	if v.Mode != modeTXTKeys {
-		return v.NumTotal()
-	}
-	needed, keys := 0, 0
-	for _, r := range v.Records {
-		switch {
-		case r.Purpose == api.PurposeDKIM && r.Class == "good":
-			keys++
-		case r.Purpose != api.PurposeDKIM && r.Class != "off":
-			needed++
-		}
-	}
-	return needed + max(keys, 1)
-}
+func (v *setupView) NumRemaining() int { return len(v.Records) - v.NumFound }
 
 // addModeChoices lists the available setup modes, if there is more than one.
 func (v *setupView) addModeChoices() {
-	for _, m := range [][2]string{{modeCNAME, "CNAME"}, {modeDelegated, "NS"}, {modeTXTKeys, "TXT"}} {
+	for _, m := range [][2]string{{modeCNAME, "CNAME"}, {modeDelegated, "NS"}} {
 		choice := modeChoice{Mode: m[0], Title: v.lang.Text("mode-title", "type", m[1]), Text: v.lang.Text("mode-" + m[0]), Current: m[0] == v.Mode}
-		mode := api.DomainMode(choice.Mode)
-		if choice.Mode == modeTXTKeys {
-			mode = api.ModeCNAME
-		}
-		if choice.Current || slices.Contains(v.Setup.AvailableModes, mode) && (choice.Mode != modeTXTKeys || v.canUseTXTKeys()) {
+		if choice.Current || slices.Contains(v.Setup.AvailableModes, api.DomainMode(choice.Mode)) {
 			v.ModeChoices = append(v.ModeChoices, choice)
 		}
 	}
 	if len(v.ModeChoices) == 1 {
 		v.ModeChoices = nil
 	}
-}
-
-// canUseTXTKeys reports whether a key is available as a TXT record, or none exists yet. Some mail
-// vendors cannot sign with such a key.
-func (v *setupView) canUseTXTKeys() bool {
-	isKey := func(r api.Record) bool { return r.Purpose == api.PurposeDKIM }
-	hasTXTValue := func(r api.Record) bool { return r.AlternativeTXTValue != "" }
-	return slices.ContainsFunc(v.Domain.Records, hasTXTValue) || !slices.ContainsFunc(v.Domain.Records, isKey)
 }
 
 // ColumnHeading returns a heading for the record table, using the DNS provider's own label if it is
@@ -331,11 +258,11 @@ func (v *setupView) ValueHeading() string {
 	return v.ColumnHeading(v.Records[0].Type)
 }
 
-// ShowsModeChoicesFirst reports whether the mode choices precede the records, because there are no
-// records yet, or the DNS provider does not support the delegation that they describe.
+// ShowsModeChoicesFirst reports whether the mode choices precede the records, because the DNS
+// provider does not support the delegation that they describe.
 func (v *setupView) ShowsModeChoicesFirst() bool {
 	cannotDelegate := v.Mode == modeDelegated && v.ProviderHints != nil && v.ProviderHints.DelegationUnsupported
-	return len(v.ModeChoices) > 0 && (v.IsGeneratingKey() || cannotDelegate && !v.HasStarted())
+	return len(v.ModeChoices) > 0 && cannotDelegate && !v.HasStarted()
 }
 
 // CanChoose reports whether the page offers the given setup mode.
@@ -425,7 +352,7 @@ func (v *setupView) ActionURL(subpath string) string {
 // SnippetURL returns the URL of the records as text in the given format. The empty format is the
 // one for people.
 func (v *setupView) SnippetURL(format string) string {
-	q := pageParams{UseTXTKeys: v.Mode == modeTXTKeys, Language: v.Params.Language}.Query()
+	q := pageParams{Language: v.Params.Language}.Query()
 	if format != "" {
 		separator := "&"
 		if q == "" {

@@ -69,7 +69,7 @@ func (s renderer) splitPublishedAndMissing(records []record) (published, missing
 		switch {
 		case l.found:
 			published = append(published, l)
-		case !s.Domain.IsSetupComplete(): // one pasted key is enough
+		case !s.Domain.IsSetupComplete():
 			missing = append(missing, l)
 		}
 	}
@@ -96,8 +96,8 @@ func (s renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing 
 // writeStep writes the numbered instruction for one record, with the fields that a control panel
 // asks for.
 func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r record) {
-	value := r.value()
-	if r.rrType != "TXT" && s.NeedsTrailingDot {
+	value := r.target
+	if s.NeedsTrailingDot {
 		value += "."
 	}
 	prefix := strconv.Itoa(number) + "."
@@ -121,9 +121,6 @@ func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r 
 	}
 	writeField("type", r.rrType)
 	writeField("name", r.relativeHost)
-	if r.priority != "" {
-		writeField("priority", r.priority)
-	}
 	writeField("value", value)
 	if r.correctionAdvice != nil {
 		fmt.Fprintf(b, "   %s\n", singleLine(l.Format(*r.correctionAdvice)))

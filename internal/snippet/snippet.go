@@ -15,8 +15,6 @@ import (
 
 // Options configures [Render].
 type Options struct {
-	// UseTXTKeys renders keys as TXT records, for a customer who cannot add CNAME records.
-	UseTXTKeys bool
 	// SetupURL is the URL of the setup page, which the instructions mention if it is set.
 	SetupURL string
 	// Language is the language of the instructions. If it is nil, English is used.
@@ -32,7 +30,7 @@ type renderer struct{ api.Setup }
 func Render(data api.Setup, format string, o Options) (string, error) {
 	s := renderer{data}
 	s.Zone, s.FromDomain = cmp.Or(s.Zone, s.Domain.RegisteredDomain), cmp.Or(s.FromDomain, s.Domain.Domain)
-	records, err := s.buildRecords(o.UseTXTKeys)
+	records, err := s.buildRecords()
 	if err != nil {
 		return "", fmt.Errorf("render records of %q: %w", s.Domain.Domain, err)
 	}
@@ -54,9 +52,7 @@ func Render(data api.Setup, format string, o Options) (string, error) {
 type record struct {
 	name, relativeHost, rrType string
 	ttl                        uint32
-	priority                   string // MX records only
-	target                     string // without a trailing dot; empty for a TXT record
-	txtValue                   string // TXT records only
+	target                     string // without a trailing dot
 	found                      bool
 	propagating                bool          // found, but not yet on all of the customer's name servers
 	otherZoneAdvice            *i18n.Message // advice if the name belongs to another zone, or nil
@@ -66,40 +62,23 @@ type record struct {
 }
 
 // buildRecords returns the validated records that the customer must add.
-func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
+func (s renderer) buildRecords() ([]record, error) {
 	var records []record
-	d := s.Domain
-	d.UsesTXTKeys = d.UsesTXTKeys || useTXTKeys
-	for _, r := range d.CustomerRecords() {
+	for _, r := range s.Domain.Records {
+		if r.TXTKey != "" {
+			continue // The copy stays until its key is revoked, and a CNAME cannot share its name.
+		}
 		rec := record{name: strings.TrimSuffix(r.Name, "."), rrType: r.Type, ttl: r.TTL, propagating: r.Fix == api.FixWait}
-		status := r.Status
-		if r.OnlyForTXTKeys() {
-			status = s.Domain.BounceStatus()
-		}
-		rec.found = rec.propagating || status == api.RecordFound && !r.HasUnconfirmedFailure() && !(r.SafeToDelete && r.Type == "CNAME")
-		switch r.Type {
-		case "TXT":
-			rec.txtValue = r.UnquotedValue()
-			if r.Purpose == api.PurposeDKIM {
-				rec.txtValue = r.AlternativeTXTValue
-			}
-		case "MX":
-			rec.priority, rec.target, _ = strings.Cut(r.Value, " ")
-		default:
-			rec.target = r.Value
-		}
-		rec.target = strings.TrimSuffix(rec.target, ".")
-		if !needsNoEscaping(rec.name) || rec.rrType != "TXT" && !needsNoEscaping(rec.target) || strings.Trim(rec.priority, "0123456789") != "" {
+		rec.found = rec.propagating || r.Status == api.RecordFound && !r.HasUnconfirmedFailure() && !r.SafeToDelete
+		rec.target = strings.TrimSuffix(r.Value, ".")
+		if !needsNoEscaping(rec.name) || !needsNoEscaping(rec.target) {
 			return nil, fmt.Errorf("invalid host name in record %q %s %q", r.Name, r.Type, r.Value)
-		}
-		if strings.ContainsFunc(rec.txtValue, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }) {
-			return nil, fmt.Errorf("TXT value %q has characters that DNS control panels may alter", rec.txtValue)
 		}
 		rec.relativeHost, rec.isDKIMWildcard = r.RelativeName, r.IsWildcard()
 		if !rec.found {
 			rec.otherZoneAdvice = otherZoneAdvice(&r)
 			if rec.otherZoneAdvice != nil {
-				rec.otherZoneAdvice.Values["type"], rec.otherZoneAdvice.Values["value"] = rec.rrType, rec.value()
+				rec.otherZoneAdvice.Values["type"], rec.otherZoneAdvice.Values["value"] = rec.rrType, rec.target
 			} else if slices.Contains([]api.RecordFix{api.FixName, api.FixValue, api.FixType, api.FixOther}, r.Fix) && r.AdviceData != nil {
 				rec.correctionAdvice = &i18n.Message{Code: r.AdviceData.MessageCode, Values: r.AdviceData.MessageArgs, Text: r.Advice}
 			}
@@ -141,23 +120,6 @@ func (s renderer) wildcardNoteArgs(rec record) []string {
 	return []string{"platform", s.platformName(), "name", rec.relativeHost, "domain", s.Domain.Domain}
 }
 
-// value returns the value that the customer copies.
-func (rec *record) value() string {
-	if rec.rrType == "TXT" {
-		return rec.txtValue
-	}
-	return rec.target
-}
-
-// quotedTXTStrings splits text into quoted strings of at most 255 bytes (RFC 1035, section 3.3).
-func quotedTXTStrings(text string) []string {
-	var parts []string
-	for part := range slices.Chunk([]byte(text), 255) {
-		parts = append(parts, `"`+string(part)+`"`)
-	}
-	return parts
-}
-
 // unprovenNoteArgs returns the arguments of the message that names the account requesting an
 // unverified domain.
 func (s renderer) unprovenNoteArgs() []string {
@@ -183,14 +145,7 @@ func (s renderer) renderZoneFile(records []record) string {
 	var b strings.Builder
 	b.WriteString(s.headerComments(";", records))
 	for _, rec := range recordsSafeToAdd(records) {
-		value := rec.target + "."
-		switch {
-		case rec.rrType == "TXT":
-			value = strings.Join(quotedTXTStrings(rec.txtValue), " ")
-		case rec.priority != "":
-			value = rec.priority + " " + value
-		}
-		fmt.Fprintf(&b, "%s.\t%d\tIN\t%s\t%s\n", rec.name, rec.ttl, rec.rrType, value)
+		fmt.Fprintf(&b, "%s.\t%d\tIN\t%s\t%s.\n", rec.name, rec.ttl, rec.rrType, rec.target)
 	}
 	return b.String()
 }

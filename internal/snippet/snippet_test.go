@@ -18,9 +18,6 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// longKey does not fit into one string of a TXT record.
-var longKey = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
-
 // delegatedSetup returns the setup page data of a delegated domain.
 func delegatedSetup() api.Setup {
 	ns := func(server string) api.Record {
@@ -35,22 +32,21 @@ func delegatedSetup() api.Setup {
 
 func cnameSetup() api.Setup {
 	s := api.Setup{Domain: api.Domain{Domain: "globex.example", RegisteredDomain: "globex.example"}, DNSProvider: "Cloudflare"}
-	add := func(host, rrType, value string, purpose api.RecordPurpose, status api.RecordStatus, text string) {
+	add := func(host, rrType, value string, purpose api.RecordPurpose, status api.RecordStatus) {
 		s.Domain.Records = append(s.Domain.Records, api.Record{
-			Name: host + ".globex.example", RelativeName: host, Type: rrType, Value: value, TTL: 3600, Purpose: purpose, Status: status, AlternativeTXTValue: text,
+			Name: host + ".globex.example", RelativeName: host, Type: rrType, Value: value, TTL: 3600, Purpose: purpose, Status: status,
 		})
 	}
-	add("acme1._domainkey", "CNAME", "k1.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordFound, longKey)
-	add("acme2._domainkey", "CNAME", "k2.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordMissing, "")
-	add("acme3._domainkey", "CNAME", "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordMissing, "")
-	add("acme-bounce", "CNAME", "bounce.b6tk3kfkxn4hnxvvwmrgjm4jwa.p-dns.test.", api.PurposeBounce, api.RecordMissing, "")
-	add("acme-bounce", "MX", "10 mx1.p-dns.test.", api.PurposeMX, api.RecordUnknown, "")
-	add("acme-bounce", "MX", "20 mx2.p-dns.test.", api.PurposeMX, api.RecordUnknown, "")
-	add("acme-bounce", "TXT", `"v=spf1 include:default.spf.p-dns.test ~all"`, api.PurposeSPF, api.RecordUnknown, "")
+	add("acme1._domainkey", "CNAME", "k1.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordFound)
+	add("acme2._domainkey", "CNAME", "k2.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordMissing)
+	add("acme3._domainkey", "CNAME", "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordMissing)
+	add("acme-bounce", "CNAME", "bounce.b6tk3kfkxn4hnxvvwmrgjm4jwa.p-dns.test.", api.PurposeBounce, api.RecordMissing)
 	return s
 }
 
 func TestSnippetsMatchGoldenFiles(t *testing.T) {
+	pasted := cnameSetup()
+	pasted.Domain.Records[0].TXTKey = "v=DKIM1; p=AAAA"
 	for name, c := range map[string]struct {
 		setup api.Setup
 		o     snippet.Options
@@ -59,7 +55,7 @@ func TestSnippetsMatchGoldenFiles(t *testing.T) {
 		"aliased":           {cnameSetup(), snippet.Options{}},
 		"wildcard":          {withDKIMWildcard(markMissing), snippet.Options{}},
 		"wildcard-conflict": {withDKIMWildcard(markNameTaken), snippet.Options{}},
-		"pasted":            {cnameSetup(), snippet.Options{UseTXTKeys: true}},
+		"pasted":            {pasted, snippet.Options{}},
 	} {
 		for _, format := range api.SnippetFormats {
 			got, err := snippet.Render(c.setup, format, c.o)
@@ -163,46 +159,30 @@ func parseTerraform(t *testing.T, text string) (resources []map[string]cty.Value
 
 func TestTerraformContainsRequiredRecords(t *testing.T) {
 	for _, s := range []api.Setup{delegatedSetup(), cnameSetup()} {
-		for _, paste := range []bool{false, true} {
-			if paste && s.Domain.Records[0].Type == "NS" {
-				continue
+		var want []string
+		for _, r := range s.Domain.Records {
+			want = append(want, r.Name+" "+r.Type+" "+strings.TrimSuffix(r.Value, "."))
+		}
+		for _, format := range []string{"cloudflare", "route53"} {
+			snippet, err := snippet.Render(s, format, snippet.Options{})
+			if err != nil {
+				t.Fatal(err)
 			}
-			var want []string
-			for _, r := range s.Domain.Records {
-				switch copied := r.Purpose == api.PurposeMX || r.Purpose == api.PurposeSPF; {
-				case copied && !paste, paste && r.Type == "CNAME" && r.AlternativeTXTValue == "":
-				case r.Type == "CNAME" && paste:
-					want = append(want, r.Name+" TXT "+r.AlternativeTXTValue)
-				default:
-					want = append(want, r.Name+" "+r.Type+" "+strings.Trim(strings.TrimSuffix(r.Value, "."), `"`))
+			var got []string
+			for _, r := range parseTerraform(t, snippet) {
+				if r["zone_id"].AsString() != "Z1" || r["ttl"].AsBigFloat().String() != "3600" {
+					t.Errorf("resource = %v, want zone_id Z1 and ttl 3600", r)
+				}
+				values := []cty.Value{r["content"]}
+				if format == "route53" {
+					values = r["records"].AsValueSlice()
+				}
+				for _, v := range values {
+					got = append(got, r["name"].AsString()+" "+r["type"].AsString()+" "+v.AsString())
 				}
 			}
-			for _, format := range []string{"cloudflare", "route53"} {
-				snippet, err := snippet.Render(s, format, snippet.Options{UseTXTKeys: paste})
-				if err != nil {
-					t.Fatal(err)
-				}
-				var got []string
-				for _, r := range parseTerraform(t, snippet) {
-					if r["zone_id"].AsString() != "Z1" || r["ttl"].AsBigFloat().String() != "3600" {
-						t.Errorf("resource = %v, want zone_id Z1 and ttl 3600", r)
-					}
-					values := []cty.Value{r["content"]}
-					if format == "route53" {
-						values = r["records"].AsValueSlice()
-					}
-					for _, v := range values {
-						value := strings.ReplaceAll(v.AsString(), `" "`, "")
-						value = strings.Trim(strings.ReplaceAll(value, `""`, ""), `"`)
-						if p, ok := r["priority"]; ok {
-							value = p.AsBigFloat().String() + " " + value
-						}
-						got = append(got, r["name"].AsString()+" "+r["type"].AsString()+" "+value)
-					}
-				}
-				if strings.Join(got, "\n") != strings.Join(want, "\n") {
-					t.Errorf("%s records with UseTXTKeys = %t:\n%s\nwant:\n%s", format, paste, strings.Join(got, "\n"), strings.Join(want, "\n"))
-				}
+			if strings.Join(got, "\n") != strings.Join(want, "\n") {
+				t.Errorf("%s records:\n%s\nwant:\n%s", format, strings.Join(got, "\n"), strings.Join(want, "\n"))
 			}
 		}
 	}
@@ -233,11 +213,9 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 		name, value := delegatedSetup(), delegatedSetup()
 		name.Domain.Records[1].Name = bad
 		value.Domain.Records[1].Value = bad
-		pasted := cnameSetup()
-		pasted.Domain.Records[0].AlternativeTXTValue = "v=DKIM1" + bad + "\"\n"
 		for _, format := range api.SnippetFormats {
-			for i, s := range []api.Setup{name, value, pasted} {
-				if got, err := snippet.Render(s, format, snippet.Options{UseTXTKeys: i == 2}); err == nil {
+			for _, s := range []api.Setup{name, value} {
+				if got, err := snippet.Render(s, format, snippet.Options{}); err == nil {
 					t.Errorf("Render(%s) accepted %q, want an error:\n%s", format, bad, got)
 				}
 			}

@@ -10,7 +10,7 @@ import (
 // each provider returns them; any other form would show as a permanent diff.
 
 // renderCloudflare returns Terraform for version 5 of the Cloudflare provider, whose values have no
-// trailing dot and whose TXT content is quoted.
+// trailing dot.
 func (s renderer) renderCloudflare(records []record) string {
 	zone := resourceName(s.Domain.Domain)
 	var b strings.Builder
@@ -19,16 +19,9 @@ func (s renderer) renderCloudflare(records []record) string {
 	fmt.Fprintf(&b, "\ndata \"cloudflare_zone\" %q {\n  filter = {\n    name = %s\n  }\n}\n", zone, quoteHCL(s.Zone))
 	names := resourceNamer{}
 	for _, l := range records {
-		content := l.target
-		if l.rrType == "TXT" {
-			content = strings.Join(quotedTXTStrings(l.txtValue), " ")
-		}
 		attributes := [][2]string{
 			{"zone_id", "data.cloudflare_zone." + zone + ".zone_id"},
-			{"name", quoteHCL(l.name)}, {"type", quoteHCL(l.rrType)}, {"content", quoteHCL(content)}, {"ttl", strconv.Itoa(int(l.ttl))},
-		}
-		if l.priority != "" {
-			attributes = append(attributes, [2]string{"priority", l.priority})
+			{"name", quoteHCL(l.name)}, {"type", quoteHCL(l.rrType)}, {"content", quoteHCL(l.target)}, {"ttl", strconv.Itoa(int(l.ttl))},
 		}
 		if l.rrType == "CNAME" {
 			attributes = append(attributes, [2]string{"proxied", "false"})
@@ -38,8 +31,7 @@ func (s renderer) renderCloudflare(records []record) string {
 	return b.String()
 }
 
-// renderRoute53 returns Terraform for Amazon Route 53, with one resource per RRset. The provider
-// adds the outer quotes of a TXT value, so only the quotes between its strings are written.
+// renderRoute53 returns Terraform for Amazon Route 53, with one resource per RRset.
 func (s renderer) renderRoute53(records []record) string {
 	zone := resourceName(s.Domain.Domain)
 	var b strings.Builder
@@ -57,14 +49,7 @@ func (s renderer) renderRoute53(records []record) string {
 				values = nil // already written with the RRset's first record
 				break
 			}
-			value := l.target
-			switch {
-			case l.rrType == "TXT":
-				value = strings.Trim(strings.Join(quotedTXTStrings(l.txtValue), ""), `"`)
-			case l.priority != "":
-				value = l.priority + " " + value
-			}
-			values = append(values, quoteHCL(value))
+			values = append(values, quoteHCL(l.target))
 		}
 		if len(values) == 0 {
 			continue

@@ -232,7 +232,7 @@ func (t *mailTrace) diagnoseMissingRecords(missingNeeded []checkedRecord) *api.D
 		}
 		return request.Diagnosisf(code, api.ResponsibleCustomer, prefix+remedy, "%s: %s%s", r.Owner.Host(), problem, more)
 	}
-	action := cmp.Or(r.Advice.Text, addRecordRemedy(t.signingDomain, r.CustomerRecord))
+	action := cmp.Or(r.Advice.Text, addRecordRemedy(r.CustomerRecord))
 	if r.Purpose == state.PurposeDelegation {
 		if impact := t.describeDelegationImpact(r.Owner.Host()); impact != "" {
 			action = strings.TrimSuffix(action, ".") + impact
@@ -354,7 +354,7 @@ func (a *mailAdvisor) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Diag
 		}
 	}
 	if records := t.signingDomain.RecordsNeededForNextKey(t.ring); len(records) > 0 {
-		return request.Diagnosisf("record_missing", api.ResponsibleCustomer, addRecordRemedy(t.signingDomain, records[0]),
+		return request.Diagnosisf("record_missing", api.ResponsibleCustomer, addRecordRemedy(records[0]),
 			"No key of %s can be activated, because the customer's DNS does not point to any of them.", name)
 	}
 	problem := request.Diagnosisf("key_not_ready", api.ResponsibleNone, "Wait. authd activates the key once older answers have expired from resolvers' caches.", "The first key of %s is not active yet.", name)

@@ -19,7 +19,7 @@ import (
 // GroupHealthy, only the leader's suspects need it.
 var attentionGroupOrder = [...]state.DomainHealthGroup{state.GroupLost, state.GroupDegraded, state.GroupMissingTXTKey, state.GroupMissingKeyRecord, state.GroupHealthy, state.GroupMisconfigured}
 
-// maxScannedPastedKeyDomains limits the scan of domains whose customers paste keys as TXT records.
+// maxScannedPastedKeyDomains limits the scan of domains whose customers have a TXT copy of a key.
 const maxScannedPastedKeyDomains = 500
 
 // dnsSuspectIDs holds the sorted IDs of the domains in which the leader's last DNS check found a
@@ -39,8 +39,8 @@ func (s dnsSuspectIDs) contains(id state.ID) bool {
 	return found
 }
 
-// needsAttention reports whether d needs attention. It is normal for a customer who pastes keys to
-// lack the record of the next key until that record is due.
+// needsAttention reports whether d needs attention. It is normal for an imported customer with a
+// pasted key to lack the record of the next key until that record is due.
 func (s dnsSuspectIDs) needsAttention(st state.State, d *state.Domain) bool {
 	switch g := d.HealthGroup(); g {
 	case state.GroupMissingTXTKey:

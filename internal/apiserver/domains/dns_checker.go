@@ -145,7 +145,7 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 	if !ok {
 		return nil, ConcurrentDeletionError(d.ID)
 	}
-	out.Domain = ViewDomainWithKeys(st, current)
+	out.Domain = viewDomainWithKeys(st, current)
 	SetCustomerZone(&out.Domain, report.Zone)
 	addRecordCheckResults(&out, report, budget.ServerBusy())
 	return &verifyResponse{out}, nil
@@ -281,7 +281,7 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 			advice = s.Notes[0]
 		}
 		for i := range out.Records {
-			if r := &out.Records[i]; r.Status != api.RecordFound && !r.OnlyForTXTKeys() {
+			if r := &out.Records[i]; r.Status != api.RecordFound {
 				setAdvice(r, advice)
 			}
 		}

@@ -52,7 +52,7 @@ func (h *API) registerDomains(routes *request.Routes) {
 
 func (h *API) showDomain(ctx context.Context, in *struct {
 	request.DomainPath
-	IncludeKeys bool `query:"include_public_keys" doc:"Include public keys: the public_key field of each key, and the alternative_txt_value field of each record that the customer can publish instead of a CNAME."`
+	IncludeKeys bool `query:"include_public_keys" doc:"Include the public_key field of each key."`
 }) (*domainResponse, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
@@ -61,7 +61,7 @@ func (h *API) showDomain(ctx context.Context, in *struct {
 	}
 	out := newDomainResponse(req.State, d)
 	if in.IncludeKeys {
-		out.Body = ViewDomainWithKeys(req.State, d)
+		out.Body = viewDomainWithKeys(req.State, d)
 	}
 	if d.State == state.DomainPending && d.Mode == zone.ModeCNAME {
 		out.Body.CNAMELabels = &api.CNAMELabels{DKIM: d.CustomerNames.DKIMSelectors, Bounce: d.CustomerNames.Bounce, Tracking: d.CustomerNames.Tracking}

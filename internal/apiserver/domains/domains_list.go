@@ -22,7 +22,7 @@ type listDomainsInput struct {
 
 	Incomplete     bool      `query:"missing_future_key_record" doc:"Return only verified domains whose DNS lacks a record that an upcoming key requires."`
 	Misconfigured  bool      `query:"misconfigured" doc:"Return only pending domains with a misconfiguration that the customer must correct, such as a record with the wrong name."`
-	Pasted         bool      `query:"needs_txt_key" doc:"Return only verified domains whose next key cannot be activated, because the customer published the current key as a TXT record and has no record for the next key."`
+	Pasted         bool      `query:"pasted_key" doc:"Return only verified domains whose next key cannot be activated, because the customer published the current key as a TXT record and has no record for the next key."`
 	NeedsAttention bool      `query:"needs_attention" doc:"Return only domains that need attention, most severe first: lost and degraded domains, verified domains with a problem in a key's record or the customer's name servers, and misconfigured pending domains."`
 	DNSChecks      bool      `query:"include_dns_checks" doc:"Include the result of each domain's last DNS check (dns_check, dns_warnings and the advice for each record) and how its mail is sent (sending and compromised)."`
 	Compromised    bool      `query:"compromised" doc:"Return only domains with a compromised key whose signatures still verify."`

@@ -348,7 +348,7 @@ func (t *mailTrace) checkMessageKey(selector string) (string, *api.Diagnosis) {
 		return "", request.Diagnosisf("key_revoked", api.ResponsibleMailAdmin, remedyCheckAgent, "The message is signed with key %s, which was revoked on %s.", selector, request.UnixTime(k.RevokedAt).Format(time.RFC3339))
 	}
 	if r := t.missingKeyRecord(k); r != nil {
-		return "", request.Diagnosisf("key_record_missing", api.ResponsibleCustomer, addRecordRemedy(t.signingDomain, r.CustomerRecord), "The message is signed with key %s, whose record is no longer in the customer's DNS.", selector)
+		return "", request.Diagnosisf("key_record_missing", api.ResponsibleCustomer, addRecordRemedy(r.CustomerRecord), "The message is signed with key %s, whose record is no longer in the customer's DNS.", selector)
 	}
 	return fmt.Sprintf("The message is signed with key %s, whose record is published.", selector), nil
 }
@@ -357,8 +357,7 @@ func (t *mailTrace) checkMessageKey(selector string) (string, *api.Diagnosis) {
 // and nil otherwise.
 func (t *mailTrace) missingKeyRecord(k keys.Key) *checkedRecord {
 	for _, r := range t.checkedRecords() {
-		isWrong := r.Status == state.StatusWrong && !t.signingDomain.UsesOnlyTXTKeys() // a pasted record may hold another key of the same domain
-		if r.Purpose == state.PurposeDKIM && t.signingDomain.SlotLabel(r.CustomerRecord) == k.Selector && (r.Status == state.StatusMissing || isWrong) {
+		if r.Purpose == state.PurposeDKIM && t.signingDomain.SlotLabel(r.CustomerRecord) == k.Selector && (r.Status == state.StatusMissing || r.Status == state.StatusWrong) {
 			return &r
 		}
 	}

@@ -157,9 +157,7 @@ func (h *fixture) checkSameRecords(when string, first, current api.Domain) {
 // requiredRecords returns the records that d's customer must add, each as name, type and value.
 func requiredRecords(d api.Domain) (list []string) {
 	for _, r := range d.Records {
-		if !r.OnlyForTXTKeys() {
-			list = append(list, r.Name+" "+r.Type+" "+r.Value)
-		}
+		list = append(list, r.Name+" "+r.Type+" "+r.Value)
 	}
 	return list
 }

@@ -160,7 +160,7 @@ func toCustomerNames(in *api.CNAMELabels) state.CustomerNames {
 }
 
 // parseImportedKeys parses the private keys that take the place of generated ones. It accepts short
-// keys: they are already in use, and replacing one could require the customer to paste a new
+// keys: they are already in use, and replacing one could require the customer to add a new
 // record.
 func (c *newDomainRequest) parseImportedKeys(in []api.ExistingPrivateKey) error {
 	if len(in) == 0 {

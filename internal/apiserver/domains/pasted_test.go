@@ -55,11 +55,14 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	}
 	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
 	required := v.Domain.CustomerRecords()
-	if required[0].Type != "TXT" || required[0].UnquotedValue() != keystest.Pair(61).Payload() || required[0].Status != api.RecordFound {
+	if required[0].Type != "TXT" || required[0].TXTKey != keystest.Pair(61).Payload() || required[0].Status != api.RecordFound {
 		t.Errorf("existing record = %+v, want the pasted TXT record with status found", required[0])
 	}
 	if r := required[1]; r.Type != "CNAME" || r.AdviceData == nil || r.AdviceData.MessageArgs["type"] != "CNAME" || r.AdviceData.MessageArgs["value"]+"." != next.Value || v.Domain.SetupComplete {
 		t.Errorf("next record = %+v with SetupComplete = %t, want advice to add a CNAME to %s, and false", r, v.Domain.SetupComplete, next.Value)
+	}
+	if !h.CanSend(d) {
+		t.Error("the domain cannot send with its pasted key")
 	}
 	steps := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/record-snippet", "")).Text
 	page := h.RequestSetup(h.AddSetupLink(d.Domain)).Body.String()

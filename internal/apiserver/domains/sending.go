@@ -125,7 +125,7 @@ func (s *sendDecision) describeDomainProblem() *api.Diagnosis {
 		return s.problemf(api.ResponsibleCustomer, fmt.Sprintf("Send from %s, or set up %s as a separate domain.", name, from),
 			"Under %s, a signature from %s does not align with mail from %s.", policy, name, from)
 	case state.ProblemRecordMissing:
-		return s.problemf(api.ResponsibleCustomer, addRecordRemedy(d, p.Record),
+		return s.problemf(api.ResponsibleCustomer, addRecordRemedy(p.Record),
 			"Receivers cannot verify the mail, because the record %s is missing or incorrect.", p.Record.Owner.Host())
 	case state.ProblemZoneUnresolvable:
 		return s.problemf(api.ResponsibleOperator, "For details, run: authd status", "The key of %s is in a platform zone that receivers cannot resolve.", name)
@@ -142,12 +142,7 @@ func (s *sendDecision) problemf(responsible api.ResponsibleParty, remedy, format
 	return out
 }
 
-// addRecordRemedy returns the instruction to the customer to add r, a record of d.
-func addRecordRemedy(d *state.Domain, r state.CustomerRecord) string {
-	if d.UsesOnlyTXTKeys() {
-		if text := d.KeyTXTValue(r, d.Ring()); text != "" {
-			r.Type, r.Value = "TXT", text
-		}
-	}
+// addRecordRemedy returns the instruction to the customer to add r.
+func addRecordRemedy(r state.CustomerRecord) string {
 	return fmt.Sprintf("Add a %s record with the name %s and the value %s", r.Type, r.Owner.Host(), r.Value)
 }

@@ -1,7 +1,6 @@
 package domains
 
 import (
-	"fmt"
 	"strings"
 
 	"authd/api"
@@ -11,44 +10,15 @@ import (
 	"authd/keys"
 )
 
-// Some customers cannot add CNAME records, and paste keys as TXT records instead. authd cannot
-// change those records, so a rotation may have to wait for the customer. This file describes what
-// the customer must do.
-
-// bounceRecordsWithoutCNAME returns the records for the bounce host of a customer who pastes keys,
-// and who therefore cannot add a CNAME there either. They are the pool's MX records and an SPF
-// record that includes the pool's, so that the platform's addresses can still change.
-func bounceRecordsWithoutCNAME(st state.State, d *state.Domain) (records []api.Record) {
-	pool, poolExists := st.PlatformConfig().Pool(d.Pool)
-	include, ok := st.PlatformConfig().SPFIncludeName(d.Pool)
-	if _, found := d.WorkingHostFor(state.PurposeBounce); !ok || !poolExists || found || !d.UsesOnlyTXTKeys() || d.CustomerNames.Bounce == "" {
-		return nil
-	}
-	name := d.CustomerNames.Bounce + "." + d.Name.Host()
-	add := func(purpose state.RecordPurpose, recordType, value string) {
-		records = append(records, api.Record{
-			Name: name, Type: recordType, Value: value, TTL: state.CustomerRecordTTL,
-			Purpose: api.RecordPurpose(purpose), Status: api.RecordUnknown,
-		})
-	}
-	for _, mx := range pool.MX {
-		add(state.PurposeMX, "MX", fmt.Sprintf("%d %s", mx.Preference, mx.Host))
-	}
-	add(state.PurposeSPF, "TXT", `"v=spf1 include:`+include.Host()+` ~all"`)
-	return records
-}
+// A customer's DNS may have a TXT copy of a key, from before an import or because the provider
+// flattens CNAMEs. authd cannot change a copy, so a rotation may have to wait for the customer. This
+// file describes what the customer must do.
 
 // addRecordRemovalAdvice adds advice to the TXT records of d that are no longer needed. The
-// customer should delete them, or replace them with the CNAME records that authd asks for.
+// customer should replace them with the CNAME records that authd asks for.
 func addRecordRemovalAdvice(d *api.Domain) {
 	for i := range d.Records {
-		r := &d.Records[i]
-		switch {
-		case !r.SafeToDelete || r.Advice != "":
-		case d.UsesTXTKeys:
-			r.Fix = api.FixOther
-			setAdvice(r, i18n.NewMessage("key-obsolete"))
-		default:
+		if r := &d.Records[i]; r.SafeToDelete && r.Advice == "" {
 			r.Fix = api.FixType
 			setAdvice(r, i18n.NewMessage("wrong-type-txt", "type", r.Type, "name", r.RelativeName, "value", strings.TrimSuffix(r.Value, ".")))
 		}

@@ -8,14 +8,14 @@ import (
 	"authd/cluster/state"
 	"authd/internal/apiserver/reports"
 	"authd/internal/apiserver/request"
-	"authd/internal/dnscheck"
+	"authd/keys"
 	"authd/zone"
 )
 
 // ViewDomain converts a domain to its API form. It omits the public keys, which are long and rarely
 // needed.
 func ViewDomain(st state.State, d *state.Domain) api.Domain {
-	out := ViewDomainWithKeys(st, d)
+	out := viewDomainWithKeys(st, d)
 	omitPublicKeys(&out)
 	return out
 }
@@ -24,21 +24,15 @@ func omitPublicKeys(out *api.Domain) {
 	for i := range out.Keys {
 		out.Keys[i].PublicKey = ""
 	}
-	for i := range out.Records {
-		if r := &out.Records[i]; !out.UsesTXTKeys && !r.HasTXTKey {
-			r.AlternativeTXTValue, r.QuotedAlternativeTXTValue = "", ""
-		}
-	}
 }
 
-// ViewDomainWithKeys is like [ViewDomain], but includes the public keys, both in the list of keys
-// and as TXT values that a customer can paste.
-func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
+// viewDomainWithKeys is like [ViewDomain], but includes the public keys.
+func viewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	ring := d.Ring()
 	out := api.Domain{
 		Domain: d.Name.Host(), Tenant: d.Tenant, Mode: ModeName(d.Mode), Pool: d.Pool, ID: d.ID.String(),
 		State: api.DomainState(d.State.String()), Misconfigured: d.HealthGroup() == state.GroupMisconfigured, Unresolvable: d.IsUnresolvable(),
-		SigningScope: d.SigningScope().Host(), UsesTXTKeys: d.UsesOnlyTXTKeys(), Records: []api.Record{}, Keys: viewKeys(st, d, ring), ExternalKeys: viewExternalKeys(d),
+		SigningScope: d.SigningScope().Host(), Records: []api.Record{}, Keys: viewKeys(st, d, ring), ExternalKeys: viewExternalKeys(d),
 		Labels: request.NonNilLabels(d.Labels), DMARCPolicy: d.DMARC, Serial: d.Serial, CreatedAt: request.UnixTime(d.CreatedAt), VerifiedAt: request.UnixTimeOrNil(d.VerifiedAt),
 		DeletionRequestedAt: request.UnixTimeOrNil(d.DeletingSince), DeletionRequestedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(d.DeleteAt), DMARCResults: reports.ViewDMARCResults(st, d),
 	}
@@ -48,14 +42,16 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	}
 	for _, r := range d.CustomerRecords() {
 		observed := d.Observation(r)
-		text := d.KeyTXTValue(r, ring)
+		text := ""
+		if k, ok := ring.KeyByID(observed.TXTKeyID); ok && k.Stage != keys.Revoked {
+			text = k.Payload
+		}
 		out.Records = append(out.Records, api.Record{
 			Name: r.Owner.Host(), Type: r.Type, Value: r.Value, TTL: r.TTL,
 			Purpose: api.RecordPurpose(r.Purpose), Status: api.RecordStatus(observed.Status.String()), StatusSince: request.UnixTimeOrNil(observed.Since),
-			AlternativeTXTValue: text, QuotedAlternativeTXTValue: dnscheck.QuoteTXT(text), HasTXTKey: observed.TXTKeyID != 0, SafeToDelete: d.VerifiedAt != 0 && d.IsObsoleteTXTKeyRecord(r, ring), // in an unproven domain, the record may hold the key of unrelated mail
+			TXTKey: text, SafeToDelete: d.VerifiedAt != 0 && d.IsObsoleteTXTKeyRecord(r, ring), // in an unproven domain, the record may hold the key of unrelated mail
 		})
 	}
-	out.Records = append(out.Records, bounceRecordsWithoutCNAME(st, d)...)
 	SetCustomerZone(&out, d.CustomerZoneApex())
 	addRecordRemovalAdvice(&out)
 	if at := d.VisibleAt(); at > st.Time() {

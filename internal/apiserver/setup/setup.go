@@ -102,7 +102,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 		return nil, domains.ConcurrentDeletionError(link.Domain)
 	}
 	out := api.Setup{
-		Appearance: tenantAppearance(st, d.Tenant), Domain: domains.ViewDomainWithKeys(st, d), AvailableModes: []api.DomainMode{}, UsedByOtherTenant: isSharedWithOtherTenant(st, d), LinkExpiresAt: request.UnixTime(link.ExpiresAt),
+		Appearance: tenantAppearance(st, d.Tenant), Domain: domains.ViewDomain(st, d), AvailableModes: []api.DomainMode{}, UsedByOtherTenant: isSharedWithOtherTenant(st, d), LinkExpiresAt: request.UnixTime(link.ExpiresAt),
 	}
 	for _, mode := range st.AvailableModes(d) {
 		out.AvailableModes = append(out.AvailableModes, domains.ModeName(mode))

@@ -19,7 +19,6 @@ func (h *API) registerSnippets(routes *request.Routes) {
 	}, request.AccessRead|request.AccessApp, func(ctx context.Context, in *struct {
 		request.DomainPath
 		Format string `query:"format" enum:"text,zone,cloudflare,route53" default:"text" doc:"Output format: text for step-by-step instructions, zone for zone file lines, or cloudflare or route53 for Terraform configuration."`
-		Paste  bool   `query:"txt_keys" doc:"Return the keys as TXT records, for customers who cannot create CNAME records."`
 
 		Language string `query:"language" maxLength:"35" example:"de" doc:"Language of the instructions. Defaults to the tenant's language, or to English if it has none."`
 	}) (*struct{ Body api.RecordSnippet }, error) {
@@ -35,13 +34,13 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		if t, ok := req.State.Accounts().Tenant(d.Tenant); ok && language == "" {
 			language = t.Language
 		}
-		s := api.Setup{Appearance: tenantAppearance(req.State, d.Tenant), TenantName: tenantDisplayName(req.State, d.Tenant), Domain: domains.ViewDomainWithKeys(req.State, d)}
+		s := api.Setup{Appearance: tenantAppearance(req.State, d.Tenant), TenantName: tenantDisplayName(req.State, d.Tenant), Domain: domains.ViewDomain(req.State, d)}
 		leaderCtx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 		defer cancel()
 		applyLastCheckToRecords(h.dnsChecker.FillLastCheck(leaderCtx, d, &s.Domain), s.Domain.Records)
 		s.Domain.SetupComplete = s.Domain.IsSetupComplete()
 		h.addPreflight(ctx, d, &s)
-		text, err := snippet.Render(s, in.Format, snippet.Options{UseTXTKeys: in.Paste, Language: h.catalog.Find(language)})
+		text, err := snippet.Render(s, in.Format, snippet.Options{Language: h.catalog.Find(language)})
 		if err != nil {
 			return nil, err // a bug: authd generated the records
 		}
