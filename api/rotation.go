@@ -37,8 +37,8 @@ type BulkRotation struct {
 	OldKeyAction          OldKeyAction          `json:"old_key_action"`
 	CompromiseScope       string                `json:"compromise_scope" enum:"active_key,all_keys,token"`
 	CompromisedTokenID    string                `json:"compromised_token_id,omitempty" doc:"ID of the compromised token whose grants the rotation revokes. The rotation covers only domains that the token could access."`
-	GrantsRevoked         int                   `json:"grants_revoked,omitempty" doc:"Number of the compromised token's grants (keys and records) that have been revoked or are being replaced."`
-	GrantsRemaining       int                   `json:"grants_remaining,omitempty" doc:"Number of the compromised token's grants (keys and records) that authd failed to revoke. To find them, list each domain's grants."`
+	GrantsRevoked         int                   `json:"grants_revoked,omitempty" doc:"Number of the compromised token's grants that have been revoked or are being replaced."`
+	GrantsRemaining       int                   `json:"grants_remaining,omitempty" doc:"Number of the compromised token's grants that authd failed to revoke. To find them, list each domain's grants."`
 	Reason                string                `json:"reason"`
 	Actor                 string                `json:"actor" doc:"ID of the token that started the rotation."`
 	StartedAt             time.Time             `json:"started_at"`

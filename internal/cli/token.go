@@ -147,17 +147,16 @@ func (c *tokenListCmd) Run(s *session) error {
 
 type tokenRevokeCmd struct {
 	ID          string `arg:"" help:"Token ID, as shown by \"authd token list\"."`
-	Compromised bool   `help:"Treat the token as stolen: also replace the keys that it could read and remove the records that it could publish."`
+	Compromised bool   `help:"Treat the token as stolen: also replace the keys that it could read."`
 	Reason      string `help:"Reason to record in the audit log."`
 }
 
 func (tokenRevokeCmd) Help() string {
 	return `Revoking a token does not change DNS, so keys that were fetched with it remain valid.
 
-With --compromised, authd also replaces every key that the token could use, and removes every record
-and external key that it could publish, regardless of who added them. The output lists the grants
-that you or a customer must revoke manually. For an admin token, records and external keys
-are kept for you to review. You can also use --compromised on a token that is already revoked.
+With --compromised, authd also replaces every key that the token could use. The output lists the
+grants that you or a customer must revoke manually. For an admin token, records are kept for you to
+review. You can also use --compromised on a token that is already revoked.
 
     authd token revoke 3f9a0c12
     authd token revoke 3f9a0c12 --compromised --reason "break-in on mx1"

@@ -71,10 +71,8 @@ func (h *bulkRotationHandler) Register(routes *request.Routes) {
 	}, request.AccessApp, h.changeRotation)
 	request.Register(routes, huma.Operation{
 		OperationID: "revoke-compromised-token", Method: http.MethodPost, Path: "/v1/tokens/{id}/revoke-compromised", Tags: []string{"Operations"}, DefaultStatus: http.StatusAccepted,
-		Summary: "Revoke a compromised token and everything that it had access to",
-		Description: "Starts an emergency rotation of every key that the token could use, and deletes every record and external key that it could " +
-			"publish, regardless of who added them. For an `admin` token, records and external keys are kept for you to review. The token " +
-			"may already be expired or recently revoked.",
+		Summary:     "Revoke a compromised token and everything that it had access to",
+		Description: "Starts an emergency rotation of every key that the token could use. The token may already be expired or recently revoked.",
 	}, request.AccessAdmin, h.revokeCompromisedToken)
 }
 
