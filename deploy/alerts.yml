@@ -54,7 +54,7 @@ groups:
       # These two alerts use blackbox_exporter with blackbox.yml and job="authd-probe", so they do not
       # depend on what the nodes report. Resolvers begin with UDP, so TCP alone is not enough.
       - alert: AuthdDNSDown
-        expr: absent(probe_success{job="authd-probe",module="authd_udp"} == 1)
+        expr: absent(probe_success{job="authd-probe",module="soa_udp"} == 1)
         for: 5m
         labels: {severity: critical}
         annotations:

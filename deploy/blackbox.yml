@@ -1,7 +1,7 @@
 # Modules for Prometheus's blackbox_exporter, which ask a name server for the SOA record of a platform
 # zone. Replace p-dns.test with your zone. docs/how-to/cluster.md has the scrape job.
 modules:
-  authd_udp:
+  soa_udp:
     prober: dns
     timeout: 5s
     dns: &query
@@ -10,7 +10,7 @@ modules:
       recursion_desired: false
       validate_answer_rrs: # a referral also has the code NOERROR
         fail_if_none_matches_regexp: ['\sSOA\s']
-  authd_tcp:
+  soa_tcp:
     prober: dns
     timeout: 5s
     dns:

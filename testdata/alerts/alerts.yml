@@ -105,16 +105,16 @@ tests:
   - name: one name server stops answering, and then the other answers only over TCP
     interval: 1m
     input_series:
-      - {series: 'probe_success{job="authd-probe",instance="a",module="authd_udp"}', values: '1x5 0x40'}
-      - {series: 'probe_success{job="authd-probe",instance="b",module="authd_udp"}', values: '1x30 0x15'}
-      - {series: 'probe_success{job="authd-probe",instance="b",module="authd_tcp"}', values: '1x45'}
+      - {series: 'probe_success{job="authd-probe",instance="a",module="soa_udp"}', values: '1x5 0x40'}
+      - {series: 'probe_success{job="authd-probe",instance="b",module="soa_udp"}', values: '1x30 0x15'}
+      - {series: 'probe_success{job="authd-probe",instance="b",module="soa_tcp"}', values: '1x45'}
     alert_rule_test:
       - {eval_time: 15m, alertname: AuthdProbeFailing, exp_alerts: []}
       - eval_time: 25m
         alertname: AuthdProbeFailing
         exp_alerts:
-          - exp_labels: {severity: warning, job: authd-probe, instance: a, module: authd_udp}
-            exp_annotations: {summary: the probe authd_udp of a is failing, runbook: A DNS probe fails}
+          - exp_labels: {severity: warning, job: authd-probe, instance: a, module: soa_udp}
+            exp_annotations: {summary: the probe soa_udp of a is failing, runbook: A DNS probe fails}
       - {eval_time: 33m, alertname: AuthdDNSDown, exp_alerts: []}
       - eval_time: 37m
         alertname: AuthdDNSDown
