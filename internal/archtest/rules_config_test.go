@@ -27,7 +27,7 @@ var testOnlyConfigFields = map[string]string{
 
 // allowedDefaultedConfigFields lists the fields that a constructor may replace if they are nil. All
 // callers want the same default, and only that constructor reads them.
-var allowedDefaultedConfigFields = []string{"cluster/peer.Network", "internal/dnsprobe.Exchange", "internal/dnsprobe.RateLimiter"}
+var allowedDefaultedConfigFields = []string{"cluster/peer.Network", "internal/dnsprobe.Exchange"}
 
 func TestProductionCodeSetsEveryConfigField(t *testing.T) {
 	fields := map[string]bool{}

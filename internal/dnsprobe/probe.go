@@ -11,7 +11,7 @@
 // Apart from the last item, resolvers are used only to find name servers and their addresses.
 //
 // The owner of a zone controls which servers the package is directed to. It therefore queries only
-// public addresses, limits each to ten queries per second ([RateLimiter]), and bounds the work of
+// public addresses, limits each to ten queries per second, and bounds the work of
 // each check ([QueryBudget]).
 package dnsprobe
 
@@ -51,8 +51,6 @@ type Config struct {
 	Exchange func(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error)
 	// Stub configures zones whose server is known in advance. Queries to it are not rate limited.
 	Stub Stub
-	// RateLimiter limits the queries to each server. If it is nil, the Prober uses one of its own.
-	RateLimiter *RateLimiter
 }
 
 // A Stub declares that every child of Parent is a zone whose only name server is Server, at
@@ -86,8 +84,9 @@ const (
 
 // A Prober queries name servers and resolvers. It is safe for concurrent use.
 type Prober struct {
-	config Config
-	cache  serverCache
+	config  Config
+	cache   serverCache
+	limiter rateLimiter
 	// lastGoodResolverIndex is the index of the resolver that answered most recently, which is
 	// tried first.
 	lastGoodResolverIndex atomic.Int32
@@ -112,9 +111,6 @@ func New(c Config) (*Prober, error) {
 	c.Resolvers = slices.Clone(c.Resolvers[:min(len(c.Resolvers), maxResolvers)])
 	if c.DNSSECTestName == "" {
 		c.DNSSECTestName = zone.Root
-	}
-	if c.RateLimiter == nil {
-		c.RateLimiter = new(RateLimiter)
 	}
 	if c.Exchange == nil {
 		c.Exchange = func(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
@@ -281,7 +277,7 @@ func (p *Prober) sendOnce(ctx context.Context, proto string, c query) (*dns.Msg,
 	ctx, budget, release := ensureBudget(ctx)
 	defer release()
 	if !c.recursionDesired && c.serverAddr != p.config.Stub.Address {
-		if err := p.config.RateLimiter.wait(ctx, c.serverAddr.Addr(), c.requester, budget); err != nil {
+		if err := p.limiter.wait(ctx, c.serverAddr.Addr(), c.requester, budget); err != nil {
 			return nil, notSentError{fmt.Errorf("wait for rate limiter: %w", err)}
 		}
 	}

@@ -63,10 +63,9 @@ type Requester struct {
 	RegisteredDomain zone.Name // empty if the domain has never been verified
 }
 
-// A RateLimiter limits the rate of queries to each server address and queues them fairly. The zero
-// value is ready to use. Several Probers may share one, so that the limit applies to all of them
-// together.
-type RateLimiter struct {
+// A rateLimiter limits the rate of queries to each server address and queues them fairly. The zero
+// value is ready to use.
+type rateLimiter struct {
 	mu             sync.Mutex // guards queuesByServer and their contents
 	queuesByServer map[netip.Addr]*serverQueue
 }
@@ -78,7 +77,7 @@ type serverQueue struct {
 	waitersByPriority [numPriorities][]*waiter       // by priority, in order of arrival
 	numWaiting        int
 	numGranted        uint64      // waiters released so far
-	dispatchTimer     *time.Timer // calls RateLimiter.dispatch
+	dispatchTimer     *time.Timer // calls rateLimiter.dispatch
 }
 
 // A waiter is a query that is queued in the rate limiter.
@@ -98,7 +97,7 @@ func (w *waiter) goesBefore(o *waiter) bool {
 
 // wait blocks until a query may be sent to the given address. It returns errServerBusy if the queue
 // is full or the wait takes too long.
-func (l *RateLimiter) wait(ctx context.Context, to netip.Addr, req Requester, budget *QueryBudget) error {
+func (l *rateLimiter) wait(ctx context.Context, to netip.Addr, req Requester, budget *QueryBudget) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -146,7 +145,7 @@ func (l *RateLimiter) wait(ctx context.Context, to netip.Addr, req Requester, bu
 
 // dispatch releases the next waiter for an address if a slot is free, and schedules itself again.
 // It removes the queue once that has been idle for a second.
-func (l *RateLimiter) dispatch(to netip.Addr) {
+func (l *rateLimiter) dispatch(to netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	q, now := l.queuesByServer[to], time.Now()

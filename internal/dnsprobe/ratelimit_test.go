@@ -15,10 +15,10 @@ import (
 
 var busyServerAddr = netip.MustParseAddr("192.0.2.1")
 
-// A recordingLimiter is a RateLimiter that records the tenant and time of each query that it
+// A recordingLimiter is a rateLimiter that records the tenant and time of each query that it
 // releases.
 type recordingLimiter struct {
-	RateLimiter
+	rateLimiter
 	mu              sync.Mutex // guards the fields below
 	releasedTenants []string
 	releaseTimes    []time.Time
@@ -247,31 +247,28 @@ func TestInteractiveWaitTimesOut(t *testing.T) {
 
 // The timer can fire again after the queue was removed, which must not panic.
 func TestDispatchAfterQueueRemovalDoesNotPanic(t *testing.T) {
-	new(RateLimiter).dispatch(netip.MustParseAddr("192.0.2.1"))
+	new(rateLimiter).dispatch(netip.MustParseAddr("192.0.2.1"))
 }
 
-func TestSharedRateLimiterLimitsAllProbers(t *testing.T) {
+func TestProberLimitsQueryRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		shared := new(RateLimiter)
 		var mu sync.Mutex
 		var sentAt []time.Time
-		c := Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(busyServerAddr, 53)}, RateLimiter: shared}
+		c := Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(busyServerAddr, 53)}}
 		c.Exchange = func(_ context.Context, _ string, q *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
 			mu.Lock()
 			defer mu.Unlock()
 			sentAt = append(sentAt, time.Now())
 			return new(dns.Msg).SetReply(q), nil
 		}
-		for range 4 {
-			p, err := New(c)
-			if err != nil {
-				t.Fatal(err)
-			}
-			for range maxQueriesPerSecond {
-				go func() {
-					_, _ = p.exchange(t.Context(), query{serverAddr: netip.AddrPortFrom(busyServerAddr, 53), name: "customer.example."})
-				}()
-			}
+		p, err := New(c)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range 4 * maxQueriesPerSecond {
+			go func() {
+				_, _ = p.exchange(t.Context(), query{serverAddr: netip.AddrPortFrom(busyServerAddr, 53), name: "customer.example."})
+			}()
 		}
 		advanceTime(time.Minute)
 		if len(sentAt) != 4*maxQueriesPerSecond || sentAt[maxQueriesPerSecond].Sub(sentAt[0]) < time.Second {
