@@ -44,18 +44,6 @@ type Lab struct {
 // the caller must then return.
 func EnterLab(t *testing.T) *Lab {
 	t.Helper()
-	return enterLab(t, false)
-}
-
-// EnterLabNow is like [EnterLab] for a test that takes many minutes. It starts the test immediately
-// rather than queuing it with the parallel tests, where it might be scheduled last and run alone.
-func EnterLabNow(t *testing.T) *Lab {
-	t.Helper()
-	return enterLab(t, true)
-}
-
-func enterLab(t *testing.T, startNow bool) *Lab {
-	t.Helper()
 	if os.Getenv(labTestEnvVar) == t.Name() {
 		l := &Lab{T: t, Dir: t.TempDir()}
 		l.Run("ip", "link", "set", "lo", "up")
@@ -63,12 +51,8 @@ func enterLab(t *testing.T, startNow bool) *Lab {
 		return l
 	}
 	RequirePrograms(t, labPrograms[:]...)
-	if startNow {
-		runInNamespace(t, t.Parallel)
-		return nil
-	}
 	t.Parallel() // the test has its own network and mostly waits
-	runInNamespace(t, func() {})
+	runInNamespace(t)
 	return nil
 }
 
@@ -100,9 +84,8 @@ func FailUnlessShort(t testing.TB, format string, args ...any) {
 	t.Fatalf(format, args...)
 }
 
-// runInNamespace runs the test binary again in new namespaces, for this test only. It calls started
-// once the process is running.
-func runInNamespace(t *testing.T, started func()) {
+// runInNamespace runs the test binary again in new namespaces, for this test only.
+func runInNamespace(t *testing.T) {
 	t.Helper()
 	limit := 8 * time.Minute
 	if end, ok := t.Deadline(); ok {
@@ -133,7 +116,6 @@ func runInNamespace(t *testing.T, started func()) {
 		FailUnlessShort(t, "starting a process in new network and process namespaces: %v: run as root", err)
 		return
 	}
-	started()
 	err := c.Wait()
 	var filtered strings.Builder
 	for line := range strings.Lines(out.String()) {
