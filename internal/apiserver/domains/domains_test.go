@@ -345,7 +345,8 @@ func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	other := h.AddDomain("globex", "send.other.example", api.ModeDelegated)
 	acme, _ := h.State().Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), 700, h.Now)
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), h.Now)
+	h.Handler.RateLimiter().ChargeTenantExtra(domains.QueryLimitKeyPrefix, domains.DNSQueriesPerAllowedChange, acme, 700)
 	for range 2 {
 		// The limit applies even to requests with the platform's own token.
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")

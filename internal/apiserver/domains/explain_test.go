@@ -266,7 +266,8 @@ func TestExplainWithFaultsAndBadInput(t *testing.T) {
 		t.Errorf("explain with a wrong clock = %d %s, want clock_skew", a.Code, a.Body)
 	}
 	acme, _ := h.State().Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), 700, h.Now)
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), h.Now)
+	h.Handler.RateLimiter().ChargeTenantExtra(domains.QueryLimitKeyPrefix, domains.DNSQueriesPerAllowedChange, acme, 700)
 	h.Explain("customer.example") // the tenant's query limit does not reject the request
 	for _, bad := range []string{"@", "a%20b", "x@", strings.Repeat("a", 300)} {
 		if a := h.Do("GET", "/v1/mail-check/"+bad, ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "from" {

@@ -97,11 +97,11 @@ func (h *API) chargeReportToSender(st state.State, address string) time.Duration
 	isLarge := largeReceiverID(address) != 0
 	limit := hourlyReportLimit(st.DomainCountInState(state.DomainVerified), isLarge)
 	if !isLarge {
-		if wait := h.limiter.Spend("reports at "+registryDomainOf(address), addressLimitsPerSenderDomain*limit, 1, h.now()); wait > 0 {
+		if wait := h.limiter.Spend("reports at "+registryDomainOf(address), addressLimitsPerSenderDomain*limit, h.now()); wait > 0 {
 			return wait
 		}
 	}
-	return h.limiter.Spend("reports of "+address, limit, 1, h.now())
+	return h.limiter.Spend("reports of "+address, limit, h.now())
 }
 
 // registryDomainOf returns the part of an address's domain that must be bought from a registry.

@@ -182,9 +182,9 @@ const maxLoggedRejectionsPerHour = 600
 func (h *API) logRejection(sender api.DMARCReportSender, result reportResult, reason string) {
 	isLarge := sender.Authenticated && largeReceiverID(sender.Address) != 0
 	key := fmt.Sprintf("report log %s %t", result, isLarge)
-	if h.limiter.Spend(key, maxLoggedRejectionsPerHour, 1, h.now()) == 0 {
+	if h.limiter.Spend(key, maxLoggedRejectionsPerHour, h.now()) == 0 {
 		h.Logger.Info("DMARC report not counted", "sender", sender.Address, "result", result, "reason", reason)
-	} else if h.limiter.Spend(key+" overflow", 1, 1, h.now()) == 0 {
+	} else if h.limiter.Spend(key+" overflow", 1, h.now()) == 0 {
 		h.Logger.Warn("too many rejected DMARC reports to log each one; see authd_dmarc_reports_total", "result", result)
 	}
 }

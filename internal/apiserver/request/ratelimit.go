@@ -42,9 +42,9 @@ func NewRateLimiter() *RateLimiter {
 	return &RateLimiter{buckets: map[string]*tokenBucket{}, pruneThreshold: minBucketsToPrune}
 }
 
-// Spend deducts cost changes from the allowance of key and returns zero. If the allowance is
+// Spend deducts one change from the allowance of key and returns zero. If the allowance is
 // exhausted, it deducts nothing and returns how long to wait.
-func (l *RateLimiter) Spend(key string, hourlyLimit int, cost float64, now time.Time) (wait time.Duration) {
+func (l *RateLimiter) Spend(key string, hourlyLimit int, now time.Time) (wait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b, ok := l.buckets[key]
@@ -62,7 +62,8 @@ func (l *RateLimiter) Spend(key string, hourlyLimit int, cost float64, now time.
 	if deficit := max(peakCost-b.peakAllowance, sustainedCost-b.sustainedAllowance); deficit > 0 {
 		return time.Duration(math.Ceil(deficit)) * time.Second
 	}
-	b.peakAllowance, b.sustainedAllowance = b.peakAllowance-cost*peakCost, b.sustainedAllowance-cost*sustainedCost // a large request can make them negative
+	b.peakAllowance -= peakCost
+	b.sustainedAllowance -= sustainedCost
 	return 0
 }
 
@@ -71,7 +72,7 @@ const (
 	sharedAllowanceKeyPrefix    = "share of "
 	newTenantAllowanceKeyPrefix = "first of "
 	// newTenantChangesPerHour is how many changes a new tenant can make without using the shared
-	// allowance. It is enough to add a few domains.
+	// allowance. It is enough to set up a few domains.
 	newTenantChangesPerHour = 10
 )
 
@@ -81,11 +82,11 @@ const (
 // An attacker can create hundreds of accounts, so new tenants in the same quota bucket also share
 // one allowance, apart from a few changes each.
 func (l *RateLimiter) SpendTenant(kind string, unitsPerChange int, t *accounts.Tenant, now time.Time) (wait time.Duration) {
-	wait = l.Spend(kind+t.ID, unitsPerChange*t.HourlyChangeLimit(), 1, now)
-	if wait > 0 || !t.HasReducedLimits() || l.Spend(kind+newTenantAllowanceKeyPrefix+t.ID, unitsPerChange*newTenantChangesPerHour, 1, now) == 0 {
+	wait = l.Spend(kind+t.ID, unitsPerChange*t.HourlyChangeLimit(), now)
+	if wait > 0 || !t.HasReducedLimits() || l.Spend(kind+newTenantAllowanceKeyPrefix+t.ID, unitsPerChange*newTenantChangesPerHour, now) == 0 {
 		return wait
 	}
-	return l.Spend(kind+sharedAllowanceKeyPrefix+t.QuotaBucketKey(), unitsPerChange*sharedHourlyLimit(t), 1, now)
+	return l.Spend(kind+sharedAllowanceKeyPrefix+t.QuotaBucketKey(), unitsPerChange*sharedHourlyLimit(t), now)
 }
 
 // sharedHourlyLimit returns the hourly limit that t shares with the other new tenants in its quota

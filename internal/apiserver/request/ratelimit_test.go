@@ -13,7 +13,7 @@ import (
 func spendChanges(l *RateLimiter, hourly int, start time.Time, seconds, perSecond int) (allowed int) {
 	for s := range seconds {
 		for range perSecond {
-			if l.Spend("acme", hourly, 1, start.Add(time.Duration(s)*time.Second)) != 0 {
+			if l.Spend("acme", hourly, start.Add(time.Duration(s)*time.Second)) != 0 {
 				break
 			}
 			allowed++
@@ -43,17 +43,17 @@ func TestRateLimiterPeakAndSustainedRates(t *testing.T) {
 	}
 	now = now.Add(100 * time.Second)
 	spendChanges(l, 60, now, 1, 100)
-	wait := l.Spend("acme", 60, 1, now)
-	if wait < time.Second || l.Spend("acme", 60, 1, now.Add(wait-time.Second)) == 0 {
+	wait := l.Spend("acme", 60, now)
+	if wait < time.Second || l.Spend("acme", 60, now.Add(wait-time.Second)) == 0 {
 		t.Errorf("Spend() = %s, want the shortest sufficient wait of at least 1s", wait)
 	}
-	if l.Spend("acme", 60, 1, now.Add(wait)) != 0 {
+	if l.Spend("acme", 60, now.Add(wait)) != 0 {
 		t.Errorf("Spend is still limited after waiting the %s that it returned", wait)
 	}
-	if l.Spend("other", 3600, 1, now) != 0 {
+	if l.Spend("other", 3600, now) != 0 {
 		t.Error("Spend is limited for another tenant, want it allowed")
 	}
-	if l.Spend("acme", 3_600_000, 1, now.Add(wait+time.Second)) != 0 {
+	if l.Spend("acme", 3_600_000, now.Add(wait+time.Second)) != 0 {
 		t.Error("Spend is limited after the hourly limit was raised, want it allowed")
 	}
 }
@@ -95,10 +95,10 @@ func TestRateLimiterToleratesClockGoingBack(t *testing.T) {
 	l := NewRateLimiter()
 	now := time.Unix(1_800_000_000, 0)
 	spendChanges(l, 3600, now, 1, 1000)
-	if l.Spend("acme", 3600, 1, now.Add(-time.Hour)) == 0 {
+	if l.Spend("acme", 3600, now.Add(-time.Hour)) == 0 {
 		t.Error("Spend is allowed after the clock went back, want it limited")
 	}
-	if l.Spend("acme", 3600, 1, now.Add(-time.Hour+time.Second)) != 0 {
+	if l.Spend("acme", 3600, now.Add(-time.Hour+time.Second)) != 0 {
 		t.Error("Spend is limited one second after the clock went back, want it allowed")
 	}
 }
@@ -107,9 +107,9 @@ func TestRateLimiterPrunesIdleBuckets(t *testing.T) {
 	l := NewRateLimiter()
 	now := time.Unix(1_800_000_000, 0)
 	for i := range minBucketsToPrune {
-		l.Spend(fmt.Sprint("early", i), 3600, 1, now)
+		l.Spend(fmt.Sprint("early", i), 3600, now)
 	}
-	l.Spend("late", 3600, 1, now.Add(4*time.Hour))
+	l.Spend("late", 3600, now.Add(4*time.Hour))
 	if len(l.buckets) != 1 {
 		t.Errorf("limiter has %d buckets, want 1", len(l.buckets))
 	}

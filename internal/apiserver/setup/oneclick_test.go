@@ -213,7 +213,8 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	// as the limit allows, and not after the retry delay.
 	acme, _ := h.State().Accounts().Tenant("acme")
 	hourly := domains.DNSQueriesPerAllowedChange * acme.HourlyChangeLimit()
-	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", hourly, 700, h.Now)
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", hourly, h.Now)
+	h.Handler.RateLimiter().ChargeTenantExtra(domains.QueryLimitKeyPrefix, domains.DNSQueriesPerAllowedChange, acme, 700)
 	time.AfterFunc(100*time.Millisecond, func() {
 		h.Handler.RateLimiter().ChargeTenantExtra(domains.QueryLimitKeyPrefix, domains.DNSQueriesPerAllowedChange, acme, -700)
 	})

@@ -423,7 +423,8 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 	h := newFixture(t)
 	st := h.State()
 	acme, _ := st.Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.HourlyChangeLimit(), float64(10*acme.HourlyChangeLimit()), h.Now) // as if used up by its other customers
+	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.HourlyChangeLimit(), h.Now)
+	h.Handler.RateLimiter().ChargeTenantExtra(setup.CustomerLimitKeyPrefix, 1, acme, float64(10*acme.HourlyChangeLimit())) // as if used up by its other customers
 	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("mode change over the customers' limit = %d %s, want 429", a.Code, a.Body)
