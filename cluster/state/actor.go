@@ -20,19 +20,19 @@ func (w *writer) checkActorNotRevoked() *apply.Rejection {
 	return nil
 }
 
-// actorToken returns the rights of the current entry's actor. A node acts as an admin. A setup link
-// gets the zero token, which allows nothing.
-func (w *writer) actorToken() *accounts.AccessToken {
+// actorScope returns the scope of the current entry's actor. A node acts as an admin. A setup link
+// gets the empty scope, which allows nothing.
+func (w *writer) actorScope() accounts.Scope {
 	switch w.entry.ActorKind {
 	case ActorNode:
-		return &accounts.AccessToken{Scope: accounts.ScopeAdmin}
+		return accounts.ScopeAdmin
 	case ActorToken:
 		if t, ok := w.accounts.Token(w.entry.Actor); ok {
-			return t
+			return t.Scope
 		}
 	}
-	return &accounts.AccessToken{}
+	return ""
 }
 
 // actorIsAdminOrNode reports whether the current entry's actor is an admin or a node.
-func (w *writer) actorIsAdminOrNode() bool { return w.actorToken().Scope == accounts.ScopeAdmin }
+func (w *writer) actorIsAdminOrNode() bool { return w.actorScope() == accounts.ScopeAdmin }

@@ -23,7 +23,7 @@ type Precondition struct {
 	Base *apply.ETag
 }
 
-// MaxPreconditionETags is the maximum number of ETags in a Condition.
+// MaxPreconditionETags is the maximum number of ETags in a Precondition.
 const MaxPreconditionETags = 16
 
 func (c Precondition) isSet() bool { return c.Exists || c.Absent || len(c.ETags) > 0 || c.Base != nil }

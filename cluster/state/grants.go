@@ -52,7 +52,7 @@ func (d *Domain) Grants(ring keys.Ring) []SendAsGrant {
 // wherever outside material enters a domain. Removing a record needs the same right as adding it.
 func (w *writer) authorizeGrant(d *Domain, g SendAsGrant) *apply.Rejection {
 	switch {
-	case w.actorToken().Scope == accounts.ScopeAdmin:
+	case w.actorScope() == accounts.ScopeAdmin:
 		return nil
 	case g.DKIMKey != nil:
 		return apply.Forbidden("keys", "only an admin can import a private key for %s", apply.QuoteName(d.Name))

@@ -33,7 +33,7 @@ func (st State) ChoosePool(id, tenant string, scope accounts.Scope) (*platform.P
 
 // choosePool calls [State.ChoosePool] for the actor of the current entry.
 func (w *writer) choosePool(id, tenant string) (*platform.Pool, *apply.Rejection) {
-	return State{t: w.tables}.ChoosePool(id, tenant, w.actorToken().Scope)
+	return State{t: w.tables}.ChoosePool(id, tenant, w.actorScope())
 }
 
 func (w *writer) addTenant(c accounts.AddTenant) Result {

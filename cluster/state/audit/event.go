@@ -136,10 +136,11 @@ func mustDecodeStored(stored string) *Event {
 // domainIDFieldIndex is the position of the domain ID in the canonical encoding of an event.
 const domainIDFieldIndex = 5
 
-// storedEventField returns one field of a stored event without decoding the rest. That keeps it
+// storedDomainID returns the domain ID of a stored event without decoding the rest. That keeps it
 // cheap to select a few of 100,000 events.
-func storedEventField(stored string, field int) string {
-	for rest := stored[sha256.Size:]; ; field-- {
+func storedDomainID(stored string) string {
+	rest := stored[sha256.Size:]
+	for field := domainIDFieldIndex; ; field-- {
 		size, at := 0, 0
 		for ; rest[at] != ':'; at++ {
 			size = 10*size + int(rest[at]-'0')

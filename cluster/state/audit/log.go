@@ -63,7 +63,7 @@ func (l *Log) appendEncoded(canonical []byte) {
 	l.lastHash = sha256.Sum256(buf)
 	copy(buf, l.lastHash[:])
 	stored := string(buf)
-	l.entries.Push(l.lastSeq, stored, shortHash(storedEventField(stored, domainIDFieldIndex)))
+	l.entries.Push(l.lastSeq, stored, shortHash(storedDomainID(stored)))
 	l.sizeBytes += len(buf)
 	for l.entries.Len() > MaxEvents || l.sizeBytes > maxLogSize && l.entries.Len() > 1 {
 		oldest := l.entries.PopOldest()
@@ -118,7 +118,7 @@ func (l *Log) EventsOfDomain(id string) iter.Seq[*Event] {
 	return func(yield func(*Event) bool) {
 		var found []string
 		l.entries.Descend(math.MaxUint64, func(hash uint16) bool { return hash == want }, func(stored string) bool {
-			if storedEventField(stored, domainIDFieldIndex) == id {
+			if storedDomainID(stored) == id {
 				found = append(found, stored)
 			}
 			return true
