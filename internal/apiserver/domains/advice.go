@@ -35,7 +35,6 @@ type mailAdvisor struct {
 // addSending sets out.Sending and out.Compromised for d. lastCheck is the result of d's last DNS
 // check, or zero if the current leader has none.
 func (a *mailAdvisor) addSending(ctx context.Context, st state.State, d *state.Domain, lastCheck leader.DNSCheckStatus, out *api.Domain) {
-	req := request.FromContext(ctx)
 	decision := decideSending(st, state.SendQuery{Tenant: d.Tenant, From: d.Name}, a.now())
 	out.Sending = new(decision.view())
 	out.Compromised = viewCompromise(st, d, a.now())
@@ -45,7 +44,7 @@ func (a *mailAdvisor) addSending(ctx context.Context, st state.State, d *state.D
 	if decision.Domain == nil || decision.Domain.ID != d.ID {
 		return // another of the tenant's domains signs for this name
 	}
-	t := &mailTrace{req: req, st: st, decision: &decision, signingDomain: d, ring: d.Ring(), fromDomain: d.Name, lastDNSCheck: lastCheck}
+	t := &mailTrace{st: st, decision: &decision, signingDomain: d, ring: d.Ring(), fromDomain: d.Name, lastDNSCheck: lastCheck}
 	if problem := out.Sending.Problem; problem != nil {
 		out.Sending.Problem = a.findCause(ctx, t)
 		out.Sending.Problem.Code = problem.Code

@@ -143,7 +143,7 @@ func candidateDomainsAfter(req *request.Request, in *listDomainsInput, after str
 		}
 	}
 	return func(yield func(string, *state.Domain) bool) {
-		for d := range scanNarrowestIndex(req, in, start, name) {
+		for d := range scanNarrowestIndex(st, in, start, name) {
 			if !yield(d.ID.String()+" "+d.Name.Host(), d) {
 				return
 			}
@@ -173,12 +173,10 @@ func longestWaitingFirst(st state.State, from state.DomainAwaitingRecords, befor
 
 // scanNarrowestIndex returns an iterator over the most selective index for the filters, beginning
 // at the domain with the given ID and name.
-func scanNarrowestIndex(req *request.Request, in *listDomainsInput, start state.ID, name zone.Name) iter.Seq[*state.Domain] {
-	st := req.State
-	if in.Tenant != "" {
-		return st.DomainsOfTenant(in.Tenant, start)
-	}
+func scanNarrowestIndex(st state.State, in *listDomainsInput, start state.ID, name zone.Name) iter.Seq[*state.Domain] {
 	switch {
+	case in.Tenant != "":
+		return st.DomainsOfTenant(in.Tenant, start)
 	case in.MailFailing:
 		return st.DomainsWithFailingMail(start)
 	case in.Incomplete:

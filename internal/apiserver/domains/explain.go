@@ -56,7 +56,6 @@ type explainInput struct {
 // A mailTrace holds the inputs and intermediate results of the steps that diagnose mail from one
 // address.
 type mailTrace struct {
-	req               *request.Request
 	st                state.State
 	in                *explainInput
 	fromDomain        zone.Name
@@ -77,8 +76,7 @@ func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{
 	if err != nil {
 		return nil, request.InvalidField("from", "%q is not an email address or a domain: %s", request.TruncateInput(in.From), err)
 	}
-	req := request.FromContext(ctx)
-	t := &mailTrace{req: req, st: req.State, in: in, fromDomain: name, sender: state.AllDomainsFilter()}
+	t := &mailTrace{st: request.FromContext(ctx).State, in: in, fromDomain: name, sender: state.AllDomainsFilter()}
 	if in.Tenant != "" {
 		if _, ok := t.st.Accounts().Tenant(in.Tenant); !ok {
 			return nil, request.NotFound("tenant", "tenant %q not found", request.TruncateInput(in.Tenant))
@@ -90,7 +88,7 @@ func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{
 	if t.decision != nil {
 		out.Sending = new(t.decision.view())
 	}
-	out.Compromised = viewCompromises(req.State, t.relatedDomains(), h.now())
+	out.Compromised = viewCompromises(t.st, t.relatedDomains(), h.now())
 	if t.signingDomain != nil {
 		out.SigningDomain = t.signingDomain.Name.Host()
 		out.DomainID = t.signingDomain.ID.String()

@@ -82,7 +82,7 @@ func (h *bulkRotationHandler) changeRotation(ctx context.Context, in *struct {
 	request.ReasonParam
 	Body api.RotationChange
 }) (*rotationResponse, error) {
-	r, err := findRotation(request.FromContext(ctx), in.ID)
+	r, err := findRotation(request.FromContext(ctx).State, in.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -184,10 +184,10 @@ func parseRotationScope(s api.RotationScope, req *request.Request) (state.Rotati
 }
 
 // findRotation returns the bulk rotation with the given ID.
-func findRotation(req *request.Request, id string) (*state.BulkRotation, error) {
+func findRotation(st state.State, id string) (*state.BulkRotation, error) {
 	rotationID, err := state.ParseID(id)
 	if err == nil {
-		if found, ok := req.State.Rotations().Get(rotationID); ok {
+		if found, ok := st.Rotations().Get(rotationID); ok {
 			return found, nil
 		}
 	}
@@ -205,7 +205,7 @@ func (h *bulkRotationHandler) currentRotationResponse(ctx context.Context, id st
 
 func (h *bulkRotationHandler) showRotation(ctx context.Context, in *RotationPath) (*rotationResponse, error) {
 	req := request.FromContext(ctx)
-	r, err := findRotation(req, in.ID)
+	r, err := findRotation(req.State, in.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -259,7 +259,7 @@ func (h *bulkRotationHandler) listOutcomes(ctx context.Context, in *struct {
 	Outcome api.Outcome `query:"outcome" enum:"not_started,waiting,switched,skipped,rolled_back,rotated_again" doc:"Return only domains with this outcome."`
 }) (*struct{ Body api.RotationOutcomeList }, error) {
 	req := request.FromContext(ctx)
-	r, err := findRotation(req, in.ID)
+	r, err := findRotation(req.State, in.ID)
 	if err != nil {
 		return nil, err
 	}

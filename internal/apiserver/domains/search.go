@@ -27,7 +27,7 @@ func (h *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 	}
 	defer release()
 	text := strings.ToLower(strings.Trim(zone.NormalizeHostInput(in.Query), "."))
-	domains := searchByID(req, text)
+	domains := searchByID(req.State, text)
 	for _, name := range searchTerms(text) {
 		if len(domains) > 0 {
 			break
@@ -68,10 +68,10 @@ func searchTerms(text string) []string {
 
 // searchByID returns the domain whose ID is one of the labels in text. Users often paste the names
 // that their records point to.
-func searchByID(req *request.Request, text string) []*state.Domain {
+func searchByID(st state.State, text string) []*state.Domain {
 	for label := range strings.SplitSeq(text, ".") {
 		if id, err := state.ParseID(label); err == nil {
-			if d, ok := req.State.Domain(id); ok {
+			if d, ok := st.Domain(id); ok {
 				return []*state.Domain{d}
 			}
 		}

@@ -40,8 +40,7 @@ func (h *senderHandler) Register(routes *request.Routes) {
 		OperationID: "get-sender", Method: http.MethodGet, Path: "/v1/tenants/{tenant}/senders/{address}", Tags: []string{request.TagCustomers},
 		Summary: "Find out how to send a message from an address",
 		Description: "Call this before each message. Any node responds from memory, even without a quorum. Reuse the response for 20 " +
-			"seconds, less its `Age`. If no node responds, keep using it for a day, and defer the message if you have none. A tenant's " +
-			"own token never gets `fallback`.",
+			"seconds, less its `Age`. If no node responds, keep using it for a day, and defer the message if you have none.",
 	}, request.AccessRead|request.AccessApp, h.getSender)
 }
 

@@ -178,13 +178,12 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 		}
 		return &struct{ Body api.AuditPage }{out}, nil
 	}
-	isFiltered := in.Type != "" || in.Actor != "" || in.Domain != "" || in.ManualOnly
 	scanned := 0
 	for e := range st.AuditLog().EventsAfter(max(after, rangeStart)) {
 		if e.Seq > rangeEnd {
 			break
 		}
-		if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage && isFiltered {
+		if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage {
 			out.NextCursor = &after
 			break
 		}

@@ -114,7 +114,7 @@ func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, err error) {
 // it considers only the connections from that address.
 //
 // It prefers the connection that has gone longest without an authenticated request. The next choice
-// is a connection of the tenant bucket that holds the most. The last is a connection of a platform
+// is a connection of the bucket of setup links that holds the most. The last is a connection of a
 // token that holds more than half of the limit, because that token may be stolen.
 func (t *connTracker) chooseConnToEvict(client netip.Addr) (oldest *trackedConn) {
 	earliest := int64(0)
@@ -129,7 +129,7 @@ func (t *connTracker) chooseConnToEvict(client netip.Addr) (oldest *trackedConn)
 	}
 	victim := fairqueue.ChooseEvictionVictim(func(yield func(*trackedConn) bool) {
 		for c := range t.openConns {
-			if bucket, _ := c.quotaBucket.Load().(string); strings.HasPrefix(bucket, tenantBucketPrefix) && (!client.IsValid() || c.client == client) && !yield(c) {
+			if bucket, _ := c.quotaBucket.Load().(string); strings.HasPrefix(bucket, setupLinkBucketPrefix) && (!client.IsValid() || c.client == client) && !yield(c) {
 				return
 			}
 		}
@@ -154,10 +154,10 @@ func (t *connTracker) chooseConnToEvict(client netip.Addr) (oldest *trackedConn)
 	return nil
 }
 
-// These prefixes distinguish the buckets of tenants from those of the platform's own tokens.
+// These prefixes distinguish the buckets of setup links from those of tokens.
 const (
-	tenantBucketPrefix        = "tenants: "
-	platformTokenBucketPrefix = "token "
+	setupLinkBucketPrefix = "setup links: "
+	tokenBucketPrefix     = "token "
 )
 
 // removeLocked stops tracking c. It does nothing if c was already removed. The caller must hold
@@ -238,9 +238,9 @@ func MarkAuthenticated(r *http.Request, bucket string, isSetupLink bool) (done f
 	if !ok {
 		return func() {}
 	}
-	prefix := platformTokenBucketPrefix
+	prefix := tokenBucketPrefix
 	if isSetupLink {
-		prefix = tenantBucketPrefix
+		prefix = setupLinkBucketPrefix
 	}
 	tc.quotaBucket.Store(prefix + bucket)
 	tc.addAuthenticatedRequests(1)

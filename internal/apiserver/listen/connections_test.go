@@ -59,9 +59,9 @@ func TestManyTenantsCannotHoldAllConnections(t *testing.T) {
 	tracker := newConnTracker(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
 	admit := func(tenant string) *trackedConn {
 		c := &trackedConn{tracker: tracker, client: netip.MustParseAddr("192.0.2.1")}
-		c.quotaBucket.Store(platformTokenBucketPrefix)
+		c.quotaBucket.Store(tokenBucketPrefix)
 		if tenant != "" {
-			c.quotaBucket.Store(tenantBucketPrefix + tenant)
+			c.quotaBucket.Store(setupLinkBucketPrefix + tenant)
 		}
 		if _, err := tracker.admit(c); err != nil {
 			t.Fatalf("connection of tenant %q was rejected (%v), want it admitted", tenant, err)
@@ -92,7 +92,7 @@ func TestOneTokenCannotHoldAllConnections(t *testing.T) {
 	tracker := newConnTracker(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
 	admit := func(token string) *trackedConn {
 		c := &trackedConn{tracker: tracker, client: netip.MustParseAddr("192.0.2.1")}
-		c.quotaBucket.Store(platformTokenBucketPrefix + token)
+		c.quotaBucket.Store(tokenBucketPrefix + token)
 		if _, err := tracker.admit(c); err != nil {
 			t.Fatalf("connection with token %s was rejected (%v), want it admitted", token, err)
 		}
