@@ -43,40 +43,39 @@ const (
 type Domain struct {
 	ETagged
 
-	Domain string `json:"domain" example:"send.customer.example"`
-	Tenant string `json:"tenant" example:"acme"`
-	Mode DomainMode `json:"mode" enum:"delegated,cname"`
-	Pool string `json:"pool" example:"default"`
-	ID string `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"Permanent ID of the domain. It never changes, in the API or in DNS."`
-	State DomainState `json:"state" enum:"pending,verified,degraded,lost,deleting" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are missing, or the customer's DNS has been unresponsive for a day. lost: the records have been missing for three days or point to another tenant's domain, and signing has stopped. deleting: the domain is scheduled for deletion, and can be restored until delete_at."`
-	SigningScope string `json:"signing_scope" example:"customer.example" doc:"Highest From domain that this domain signs for, as determined by the customer's DNS. The domain also signs for all of its own subdomains."`
-	Misconfigured bool `json:"misconfigured,omitempty" doc:"Whether the domain is pending because of a misconfiguration that the customer must correct, such as a record with the wrong name."`
-	Unresolvable bool `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
-	SetupComplete bool `json:"setup_complete" doc:"Whether all required records exist, so that the customer has nothing left to do. A domain can be verified earlier, because verification requires only one record."`
-	Records []Record `json:"records" nullable:"false" doc:"Records that the customer must add to their DNS, once."`
-	CNAMELabels *CNAMELabels `json:"cname_labels,omitempty" doc:"Customer's names that point to authd, in cname mode. Returned for a single domain, and changeable with PATCH, until the domain is first verified."`
-	DNSWarnings []string `json:"dns_warnings,omitempty" doc:"Warnings about other records in the customer's DNS that cause problems."`
-	DNSWarningsData []AdviceData `json:"dns_warnings_data,omitempty" doc:"Machine-readable form of dns_warnings, in the same order."`
-	DNSCheck *DNSCheck `json:"dns_check,omitempty" doc:"Last and next check of the customer's DNS. Returned for a single domain, and in lists with include_dns_checks=true. Omitted if there is no leader or verification is disabled."`
-	Keys []Key `json:"keys" nullable:"false"`
-	FirstKeyExpectedAt *time.Time `json:"first_key_expected_at,omitempty" doc:"Time at which the first key is expected after an import. Returned for a single domain until the key exists."`
-	RecordNeededForNextKey *NeededRecord `json:"record_needed_for_next_key,omitempty" doc:"Present if the next key cannot be activated because the customer's DNS does not point to it. Activation is automatic once the customer adds a record. Omitted if the key is due in more than a month."`
-	DMARCResults *DMARCResults `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports for the domain. Omitted until a report has been received."`
-	Sending *Sending `json:"sending,omitempty" doc:"How the tenant's mail from this name is sent now. Returned for a single domain, and in lists with include_dns_checks=true. Applications use GET /v1/tenants/{tenant}/senders/{address} instead."`
-	Compromised *CompromiseWarning `json:"compromised,omitempty" doc:"Present if forged mail can pass verification because a compromised key is still in DNS or in caches. Returned together with sending."`
-	ExternalKeys []ExternalKey `json:"external_keys,omitempty" doc:"Keys that authd publishes for signers that hold the private key, oldest first."`
-	Labels map[string]string `json:"labels"`
-	DMARCPolicy string `json:"dmarc_policy"`
-	Serial uint32 `json:"serial" doc:"Serial number that changes whenever the domain's DNS answers change."`
-	RegisteredDomain string `json:"registered_domain,omitempty"`
-	CreatedAt time.Time `json:"created_at"`
-	VerifiedAt *time.Time `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
-	ReplyHostMissing bool `json:"reply_host_missing,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's reply_host field."`
-	RecordsVisibleAt *time.Time `json:"records_visible_at,omitempty" doc:"Time until which caches may still report the customer's new records as missing. No key signs before then. Omitted if the records are visible to all receivers, or if none has been found yet."`
-	DeletionRequestedAt *time.Time `json:"deletion_requested_at"`
-	RecordsDeletedByTransfer []RRset `json:"records_deleted_by_transfer,omitempty" doc:"Extra records that were deleted by a transfer to another tenant. Returned only in the response to the transfer."`
-	DeletionRequestedBy string `json:"deletion_requested_by,omitempty" example:"4be0643f1d98573b" doc:"Token that scheduled the domain for deletion, or local for root on a node."`
-	DeleteAt *time.Time `json:"delete_at" doc:"Time at which a pending or deleting domain will be deleted. Null if no deletion is scheduled."`
+	Domain                   string             `json:"domain" example:"send.customer.example"`
+	Tenant                   string             `json:"tenant" example:"acme"`
+	Mode                     DomainMode         `json:"mode" enum:"delegated,cname"`
+	Pool                     string             `json:"pool" example:"default"`
+	ID                       string             `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"Permanent ID of the domain. It never changes, in the API or in DNS."`
+	State                    DomainState        `json:"state" enum:"pending,verified,degraded,lost,deleting" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are missing, or the customer's DNS has been unresponsive for a day. lost: the records have been missing for three days or point to another tenant's domain, and signing has stopped. deleting: the domain is scheduled for deletion, and can be restored until delete_at."`
+	SigningScope             string             `json:"signing_scope" example:"customer.example" doc:"Highest From domain that this domain signs for, as determined by the customer's DNS. The domain also signs for all of its own subdomains."`
+	Misconfigured            bool               `json:"misconfigured,omitempty" doc:"Whether the domain is pending because of a misconfiguration that the customer must correct, such as a record with the wrong name."`
+	Unresolvable             bool               `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
+	SetupComplete            bool               `json:"setup_complete" doc:"Whether all required records exist, so that the customer has nothing left to do. A domain can be verified earlier, because verification requires only one record."`
+	Records                  []Record           `json:"records" nullable:"false" doc:"Records that the customer must add to their DNS, once."`
+	CNAMELabels              *CNAMELabels       `json:"cname_labels,omitempty" doc:"Customer's names that point to authd, in cname mode. Returned for a single domain, and changeable with PATCH, until the domain is first verified."`
+	DNSWarnings              []string           `json:"dns_warnings,omitempty" doc:"Warnings about other records in the customer's DNS that cause problems."`
+	DNSWarningsData          []AdviceData       `json:"dns_warnings_data,omitempty" doc:"Machine-readable form of dns_warnings, in the same order."`
+	DNSCheck                 *DNSCheck          `json:"dns_check,omitempty" doc:"Last and next check of the customer's DNS. Returned for a single domain, and in lists with include_dns_checks=true. Omitted if there is no leader or verification is disabled."`
+	Keys                     []Key              `json:"keys" nullable:"false"`
+	FirstKeyExpectedAt       *time.Time         `json:"first_key_expected_at,omitempty" doc:"Time at which the first key is expected after an import. Returned for a single domain until the key exists."`
+	RecordNeededForNextKey   *NeededRecord      `json:"record_needed_for_next_key,omitempty" doc:"Present if the next key cannot be activated because the customer's DNS does not point to it. Activation is automatic once the customer adds a record. Omitted if the key is due in more than a month."`
+	DMARCResults             *DMARCResults      `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports for the domain. Omitted until a report has been received."`
+	Sending                  *Sending           `json:"sending,omitempty" doc:"How the tenant's mail from this name is sent now. Returned for a single domain, and in lists with include_dns_checks=true. Applications use GET /v1/tenants/{tenant}/senders/{address} instead."`
+	Compromised              *CompromiseWarning `json:"compromised,omitempty" doc:"Present if forged mail can pass verification because a compromised key is still in DNS or in caches. Returned together with sending."`
+	Labels                   map[string]string  `json:"labels"`
+	DMARCPolicy              string             `json:"dmarc_policy"`
+	Serial                   uint32             `json:"serial" doc:"Serial number that changes whenever the domain's DNS answers change."`
+	RegisteredDomain         string             `json:"registered_domain,omitempty"`
+	CreatedAt                time.Time          `json:"created_at"`
+	VerifiedAt               *time.Time         `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
+	ReplyHostMissing         bool               `json:"reply_host_missing,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's reply_host field."`
+	RecordsVisibleAt         *time.Time         `json:"records_visible_at,omitempty" doc:"Time until which caches may still report the customer's new records as missing. No key signs before then. Omitted if the records are visible to all receivers, or if none has been found yet."`
+	DeletionRequestedAt      *time.Time         `json:"deletion_requested_at"`
+	RecordsDeletedByTransfer []RRset            `json:"records_deleted_by_transfer,omitempty" doc:"Extra records that were deleted by a transfer to another tenant. Returned only in the response to the transfer."`
+	DeletionRequestedBy      string             `json:"deletion_requested_by,omitempty" example:"4be0643f1d98573b" doc:"Token that scheduled the domain for deletion, or local for root on a node."`
+	DeleteAt                 *time.Time         `json:"delete_at" doc:"Time at which a pending or deleting domain will be deleted. Null if no deletion is scheduled."`
 }
 
 // IsSetupComplete reports whether the customer has nothing left to do. A domain can be verified
@@ -138,7 +137,6 @@ const (
 	PurposeDKIM       RecordPurpose = "dkim"       // publishes a DKIM key
 	PurposeBounce     RecordPurpose = "bounce"     // the alias of the bounce host
 	PurposeTracking   RecordPurpose = "tracking"   // the alias of the tracking host
-	PurposeWildcard   RecordPurpose = "wildcard"   // *._domainkey
 	PurposeDMARC      RecordPurpose = "dmarc"      // publishes the DMARC policy
 )
 
@@ -176,7 +174,7 @@ type Record struct {
 	Type           string        `json:"type" example:"CNAME"`
 	Value          string        `json:"value"`
 	TTL            uint32        `json:"ttl"`
-	Purpose        RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,tracking,wildcard,dmarc" doc:"Purpose of the record. wildcard: the *._domainkey record, if the pool requires it."`
+	Purpose        RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,tracking,dmarc" doc:"Purpose of the record."`
 	Status         RecordStatus  `json:"status" enum:"found,missing,incorrect,unknown" doc:"found: the name resolves to the data that authd serves. missing: the record does not exist; observed_answer may list other records at the name, such as a proxy's addresses. incorrect: the name has different data. unknown: the record has not been checked yet, or DNS did not respond."`
 	StatusSince    *time.Time    `json:"status_since" doc:"Time at which the record entered this status."`
 	ObservedAnswer string        `json:"observed_answer,omitempty" doc:"Current answer from the customer's DNS. Present only if there is a problem."`
@@ -201,9 +199,6 @@ type AdviceData struct {
 func (r *Record) HasUnconfirmedFailure() bool {
 	return r.Status == RecordFound && r.Fix != "" && r.Fix != FixWait
 }
-
-// IsWildcard reports whether r is *._domainkey, which only some pools require.
-func (r *Record) IsWildcard() bool { return r.Purpose == PurposeWildcard }
 
 // A NeededRecord names the missing DNS records that keep a domain's next key from signing.
 type NeededRecord struct {

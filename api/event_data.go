@@ -130,7 +130,6 @@ type PoolEvent struct {
 	CAA                    []string          `json:"caa,omitempty" nullable:"false" doc:"CAs that may issue certificates for the tracking hosts."`
 	DMARCPolicy            string            `json:"dmarc_policy,omitempty"`
 	PrefersDelegation      bool              `json:"prefers_delegation,omitempty" doc:"Whether customers delegate a subdomain instead of adding CNAMEs."`
-	Wildcard               bool              `json:"wildcard,omitempty" doc:"Whether customers in CNAME mode also add *._domainkey."`
 	CosigningDomain        string            `json:"cosigning_domain,omitempty" doc:"Platform domain that adds its own signature to all of the pool's mail."`
 	FallbackAddress        string            `json:"fallback_address,omitempty" doc:"Address for mail that cannot be sent from the customer's."`
 	Labels                 map[string]string `json:"labels,omitempty"`
@@ -207,8 +206,6 @@ type KeyEvent struct {
 	Stage              KeyStage   `json:"stage,omitempty" enum:"standby,active,retired,revoked,deleted"`
 	Algorithm          string     `json:"algorithm" example:"rsa2048"`
 	Imported           bool       `json:"imported,omitempty" doc:"Whether an operator imported the key."`
-	External           bool       `json:"external,omitempty" doc:"Whether the private key is held outside authd."`
-	Transport          string     `json:"transport,omitempty" doc:"Vendor account that holds the external key."`
 	RetiredUntil       *time.Time `json:"retired_until,omitempty" doc:"Earliest time at which the retired key is revoked, postponed because the key was still in use."`
 	Emergency          bool       `json:"emergency,omitempty" doc:"Whether the change was requested as an emergency. Not set on later events that result from the request."`
 	BulkRotationID     string     `json:"bulk_rotation_id,omitempty" doc:"ID of the bulk rotation that caused the event."`

@@ -8,20 +8,18 @@ import (
 
 // The kinds of a [SendAsGrant].
 const (
-	GrantKindKey         = "key"
-	GrantKindExternalKey = "external_key"
-	GrantKindRecord      = "record"
-	GrantKindSPF         = "spf"
+	GrantKindKey    = "key"
+	GrantKindRecord = "record"
+	GrantKindSPF    = "spf"
 )
 
 // A SendAsGrant is something in DNS that can let its holder pass DMARC as a domain.
 type SendAsGrant struct {
-	Kind                 string   `json:"kind" enum:"key,external_key,record,spf" doc:"key: a DKIM key that has signed or was imported. external_key: a DKIM key whose private key is held outside authd. record: an extra record of any type, because it can contain or point to a key or an SPF record. spf: the pool's SPF record, or its CNAME for the tracking host, whose target can publish one."`
+	Kind                 string   `json:"kind" enum:"key,record,spf" doc:"key: a DKIM key that has signed or was imported. record: an extra record of any type, because it can contain or point to a key or an SPF record. spf: the pool's SPF record, or its CNAME for the tracking host, whose target can publish one."`
 	RecordName           string   `json:"record_name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"DNS name that receivers look up. It can be a wildcard."`
 	RecordType           string   `json:"record_type" example:"TXT"`
 	RecordValues         []string `json:"record_values" nullable:"false" doc:"Values of the record. Empty for a revoked key."`
 	Selector             string   `json:"selector,omitempty" example:"2601-3kfkxn"`
-	Transport            string   `json:"transport,omitempty" doc:"Vendor account that holds the external key."`
 	KeyStage             KeyStage `json:"key_stage,omitempty" enum:"standby,active,retired,revoked" doc:"Stage of the key. A revoked key is listed only while customer_has_txt_copy is true."`
 	Imported             bool     `json:"imported,omitempty" doc:"Whether the key was generated outside authd, so that third parties may have it."`
 	CustomerHasTXTCopy   bool     `json:"customer_has_txt_copy,omitempty" doc:"Whether the customer's DNS has a copy of the key, which only the customer can remove."`
@@ -32,29 +30,22 @@ type SendAsGrant struct {
 
 // DescribeHolder describes who can use g, in one line.
 func (g SendAsGrant) DescribeHolder() string {
-	var parts []string
 	switch g.Kind {
-	case GrantKindExternalKey:
-		if g.Transport != "" {
-			parts = append(parts, "mail vendor "+g.Transport)
-		} else {
-			parts = append(parts, "the holder of the private key, which authd does not have")
-		}
 	case GrantKindRecord:
 		return "anyone that the record authorizes: " + abbreviateRecordValue(strings.Join(g.RecordValues, " "))
 	case GrantKindSPF:
 		return "the pool's senders: " + abbreviateRecordValue(strings.Join(g.RecordValues, " "))
-	default:
-		if len(g.HolderTokenIDs) == 0 {
-			parts = append(parts, "the platform's mail servers")
-		} else {
-			parts = append(parts, summarizeTokenIDs(g.HolderTokenIDs, g.OmittedTokenCount))
-		}
-		if len(g.FormerHolderTokenIDs) > 0 {
-			parts = append(parts, "formerly "+summarizeTokenIDs(g.FormerHolderTokenIDs, 0))
-		}
 	}
-	if g.Kind == GrantKindKey && g.Imported {
+	var parts []string
+	if len(g.HolderTokenIDs) == 0 {
+		parts = append(parts, "the platform's mail servers")
+	} else {
+		parts = append(parts, summarizeTokenIDs(g.HolderTokenIDs, g.OmittedTokenCount))
+	}
+	if len(g.FormerHolderTokenIDs) > 0 {
+		parts = append(parts, "formerly "+summarizeTokenIDs(g.FormerHolderTokenIDs, 0))
+	}
+	if g.Imported {
 		parts = append(parts, "anyone who had the key before it was imported")
 	}
 	if g.CustomerHasTXTCopy {

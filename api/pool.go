@@ -32,7 +32,6 @@ type PoolSpec struct {
 	FallbackAddress string `json:"fallback_address" required:"false" maxLength:"330" example:"" doc:"Address from which tenants send while their own is unusable, such as via-{tenant}@notify.platform.example. The local part must contain {tenant}. When you set it, exactly one tenant must have verified the domain. If it is empty, such mail is deferred."`
 
 	PrefersDelegation bool `json:"prefers_delegation,omitempty" doc:"Whether domains added with from default to delegation instead of CNAMEs, such as send.customer.example for customer.example. Applies only to new domains."`
-	Wildcard          bool `json:"wildcard,omitempty" doc:"Whether new and existing customers in CNAME mode are also asked to add *._domainkey. The wildcard allows signing with any selector, which is required by mail vendors that choose their own."`
 }
 
 // CNAMELabelPatterns holds the patterns for the labels that customers add in CNAME mode. authd

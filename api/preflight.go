@@ -16,14 +16,13 @@ type DNSPreflight struct {
 	ProviderHints    *DNSProviderHints `json:"provider_hints,omitempty" doc:"Known details of the DNS provider's control panel."`
 	// ConflictingRecords lists existing records at the names that authd needs, and below a name
 	// that would be delegated.
-	ConflictingRecords  []ExistingRecord `json:"conflicting_records" nullable:"false" doc:"Existing records that would stop working. Records for incoming mail are listed first."`
-	InheritedRecords    []ExistingRecord `json:"inherited_records,omitempty" nullable:"false" doc:"Names that get these records from a wildcard, which would stop matching them. The customer keeps the answers by copying the records to each name, except within a delegated domain."`
-	SubdomainPresence   string           `json:"subdomain_presence,omitempty" enum:"none,some,unknown" doc:"Whether names exist below the name to be delegated. Such names would stop resolving. some: at least one exists, even if conflicting_records lists none. unknown: the customer's name servers do not reveal this. Omitted if the name would not be delegated."`
-	DKIMWildcardRecords []string         `json:"dkim_wildcard_records,omitempty" nullable:"false" example:"[\"TXT \\\"v=DKIM1; p=\\\"\"]" doc:"Existing records at *._domainkey, in CNAME mode. They conflict only if the pool requires the wildcard."`
-	CAA                 []string         `json:"caa" nullable:"false" doc:"CAs that may issue certificates for the name (RFC 8659). Empty if unrestricted."`
-	DMARCPolicy         string           `json:"dmarc_policy" doc:"DMARC policy that applies to the name, or empty if there is none."`
-	Notes               []string         `json:"notes" nullable:"false" doc:"Advice for the customer, most important first."`
-	NotesData           []AdviceData     `json:"dns_warnings_data" nullable:"false" doc:"Machine-readable form of notes, in the same order."`
+	ConflictingRecords []ExistingRecord `json:"conflicting_records" nullable:"false" doc:"Existing records that would stop working. Records for incoming mail are listed first."`
+	InheritedRecords   []ExistingRecord `json:"inherited_records,omitempty" nullable:"false" doc:"Names that get these records from a wildcard, which would stop matching them. The customer keeps the answers by copying the records to each name, except within a delegated domain."`
+	SubdomainPresence  string           `json:"subdomain_presence,omitempty" enum:"none,some,unknown" doc:"Whether names exist below the name to be delegated. Such names would stop resolving. some: at least one exists, even if conflicting_records lists none. unknown: the customer's name servers do not reveal this. Omitted if the name would not be delegated."`
+	CAA                []string         `json:"caa" nullable:"false" doc:"CAs that may issue certificates for the name (RFC 8659). Empty if unrestricted."`
+	DMARCPolicy        string           `json:"dmarc_policy" doc:"DMARC policy that applies to the name, or empty if there is none."`
+	Notes              []string         `json:"notes" nullable:"false" doc:"Advice for the customer, most important first."`
+	NotesData          []AdviceData     `json:"dns_warnings_data" nullable:"false" doc:"Machine-readable form of notes, in the same order."`
 }
 
 // IsConflictFree reports whether setting up the domain is known to break no existing record. It

@@ -30,8 +30,8 @@
 // # Key pairs and records
 //
 // [Generate] creates a [Pair], and [ParseRecord] reads a [PublicKey] from a DKIM key record.
-// [ParsePrivate] and [ParsePublic] read key files in PEM or base64. All three parsers reject weak
-// keys. Printing a Pair shows only its public key.
+// [ParsePrivate] reads key files in PEM or base64. Both parsers reject weak keys. Printing a Pair
+// shows only its public key.
 //
 // [Generator] and [SigningService] move RSA work to child processes, so that it does not delay DNS
 // answers.

@@ -19,11 +19,9 @@ func (k ExposureKind) String() string {
 
 // An Exposure describes a compromised key whose signatures may still verify.
 type Exposure struct {
-	// Key is the zero Key for keys that have been removed from the ring, or were never in it.
-	Key Key
-	// ExternalSelector is the selector of a key that is published beside the ring.
-	ExternalSelector string
-	Kind             ExposureKind
+	// Key is the zero Key for keys that have been removed from the ring.
+	Key  Key
+	Kind ExposureKind
 	// CachedUntil is the latest time at which the key expires from caches, in Unix seconds. It is 0
 	// if that depends on manual action, on a step that is not scheduled yet, or on a step that is
 	// overdue.

@@ -88,18 +88,3 @@ func FuzzReadPair(f *testing.F) {
 		}
 	})
 }
-
-// FuzzParsePublic checks that the payload of a public key parsed from any format parses to the same
-// key.
-func FuzzParsePublic(f *testing.F) {
-	f.Fuzz(func(t *testing.T, text string) {
-		public, err := ParsePublic(text)
-		if err != nil {
-			return
-		}
-		again, err := ParseRecord(public.Payload())
-		if err != nil || again.Payload() != public.Payload() {
-			t.Fatalf("ParsePublic(%q) has payload %q, and ParseRecord of that = %v, want the same key", text, public.Payload(), err)
-		}
-	})
-}

@@ -91,3 +91,14 @@ func TestEmergencyCoversDroppedAlgorithm(t *testing.T) {
 		f.wantSigningAlgorithms(id, keys.Ed25519)
 	}
 }
+
+func newEmergencyFor(id ID, selector string) RotateKeys {
+	return RotateKeys{Domain: id, To: RotateEmergency, FromSelector: selector, OldKeyAction: keys.ActionRevokeAfterSignersSwitch}
+}
+
+func (f *fixture) wantServed(id ID, text string, want bool) {
+	f.t.Helper()
+	if got := f.servesText(id, text); got != want {
+		f.t.Errorf("%s is served = %t, want %t", text, got, want)
+	}
+}

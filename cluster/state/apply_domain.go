@@ -85,7 +85,6 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 		ID: c.ID, Name: c.Name, Mode: c.Mode, State: DomainPending, Tenant: c.Tenant, Pool: c.Pool,
 		Labels: maps.Clone(c.Labels), DMARC: c.DMARC, Algorithms: slices.Clone(pool.RotationPolicy.Algorithms),
 		Serial: w.initialDomainSerial(), RegisteredDomain: c.RegisteredDomain, PurchasedDomain: c.PurchasedDomain, AllowApexDelegation: c.AllowApexDelegation, CreatedAt: w.time, DeleteAt: w.time + pendingDomainTimeout,
-		poolNeedsDKIMWildcard: w.poolAsksForDKIMWildcard(pool.ID),
 	}
 	if len(d.Labels) == 0 {
 		d.Labels = nil
@@ -350,7 +349,6 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 		}
 		w.recordPoolChange(d)
 		d.Pool = *c.Pool
-		d.poolNeedsDKIMWildcard = w.poolAsksForDKIMWildcard(pool.ID)
 	}
 	if c.Labels != nil {
 		if r := apply.CheckKeyValueLabels(*c.Labels); r != nil {

@@ -70,9 +70,6 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 		return rejected(r)
 	}
 	w.eventCtx.emergency = c.To == RotateEmergency
-	if old.ExternalKeyBySelector(c.FromSelector) != nil {
-		return w.rotateExternalKey(old, c)
-	}
 	result, ring := Result{ID: c.Domain}, old.Ring()
 	fromKey, found := findKeyBySelectorOrSlot(old, ring, c.FromSelector)
 	switch {
@@ -82,8 +79,6 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 		result.Rejection = apply.Conflict("domain", "%s is scheduled for deletion and signs no mail: restore it first, or use an emergency rotation if a key was stolen", apply.QuoteName(old.Name))
 	case !w.eventCtx.emergency && w.isDomainTenantSuspended(old):
 		result.Rejection = apply.Conflict("domain", "tenant %s, which owns %s, is suspended: resume it first, or use an emergency rotation if a key was stolen", old.Tenant, apply.QuoteName(old.Name))
-	case w.eventCtx.emergency && c.FromSelector == "" && !c.KeyStoreCompromised && slices.ContainsFunc(old.External, ExternalKey.isPublished):
-		result.Rejection = old.ambiguousEmergencyRejection(ring)
 	case c.FromSelector != "" && !found:
 		result.Rejection = apply.Invalid("expected_selector", "%s has no key with the selector %s: check its keys, or omit the expected selector", apply.QuoteName(old.Name), apply.Quote(c.FromSelector))
 	case c.FromSelector != "" && fromKey.Stage == keys.Standby:
@@ -267,9 +262,6 @@ func (w keyRules) revokeKey(c RevokeKey) Result {
 	if r != nil {
 		return rejected(r)
 	}
-	if old.ExternalKeyBySelector(c.Selector) != nil {
-		return w.revokeExternalKey(old, c.Selector, c.Force)
-	}
 	result := Result{ID: c.Domain}
 	ring := old.Ring()
 	key, ok := findKeyBySelectorOrSlot(old, ring, c.Selector)
@@ -438,7 +430,6 @@ func (w *writer) storeRenderedDomain(old, d *Domain, oldRing, ring keys.Ring) {
 	w.updateRotationCounts(oldRing, ring)
 	w.updateRotationExposure(d, oldRing, ring)
 	w.emitKeyEvents(d, oldRing, ring)
-	w.emitExternalKeyEvents(old, d)
 	if w.updateKeyRecordRequestTime(d, ring) {
 		w.emitKeyNeedsRecord(d, ring)
 	}

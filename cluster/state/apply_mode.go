@@ -70,7 +70,7 @@ func (w domainRules) checkModeChange(d *Domain) *apply.Rejection {
 		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has been verified: add a separate domain in the other mode", apply.QuoteName(d.Name))
 	case len(d.adminBoundTargets()) > 0:
 		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has custom CNAME targets", apply.QuoteName(d.Name))
-	case slices.ContainsFunc(d.Ring().Keys, isImported) || len(d.External) > 0:
+	case slices.ContainsFunc(d.Ring().Keys, isImported):
 		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has imported keys", apply.QuoteName(d.Name))
 	case len(d.Records) > 0:
 		return domainConflict([]ID{d.ID}, "mode", "%s has custom records, which only a delegated domain can have: delete them first", apply.QuoteName(d.Name))

@@ -124,7 +124,6 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 		}
 		d.Targets.Keys = append(d.Targets.Keys, t)
 	}
-	d.setWildcardZone(w.tables)
 	d.Targets.Bounce, r = assign("cname_targets.bounce", b.Bounce, 0, platform.BounceSubtreeLabel)
 	if r != nil {
 		return r

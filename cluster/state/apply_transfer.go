@@ -44,11 +44,6 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	w.emitVerifiedIfNewlyReady(nil, e.domain, ring, e.ring) // the domain is new to this tenant
 	result.Changed = true
 	result.DeletedRecords = e.removedRecords
-	for _, k := range old.External {
-		if k.isPublished() {
-			result.DeletedRecords = append(result.DeletedRecords, old.ExternalKeyRecord(k))
-		}
-	}
 	return result
 }
 

@@ -33,7 +33,7 @@ var pinnedCommandNames = map[apply.Code]string{
 	46: "ExpireDomain", 47: "SetRecords", 48: "StepKey", 49: "RevokeKey", 50: "RotateKeys",
 	51: "ImportKey", 52: "StartRotation", 53: "AdvanceRotation", 54: "ControlRotation",
 	57: "RecordDMARCReport", 58: "RecordParentStatus", 59: "RequestSetupLink",
-	61: "EndSession", 62: "AdvanceTime", 63: "PutExternalKeys", 70: "RewindTime",
+	61: "EndSession", 62: "AdvanceTime", 70: "RewindTime",
 }
 
 // exampleCommands returns one command of each type, with every field set.
@@ -51,7 +51,7 @@ func exampleCommands() []Command {
 		Open:            true,
 		Fallback:        platform.Fallback{LocalPart: "via-{tenant}", Domain: mustName("notify.test"), Owner: "platform"},
 		CosigningDomain: mustName("platform.test"), CosigningTenant: "platform", ReplyHost: mustName("mx2.p-dns.test"), CAA: []string{"ca.example"},
-		SPF: []string{"include:vendor.example"}, AllowSPFIncludes: true, SPFAll: "~all", PrefersDelegation: true, AskForDKIMWildcard: true, MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
+		SPF: []string{"include:vendor.example"}, AllowSPFIncludes: true, SPFAll: "~all", PrefersDelegation: true, MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
 		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, RecordNamePattern: platform.RecordNamePattern{DKIM: "acme{n}", Bounce: "bounce", Tracking: "links"}, RotationPolicy: keys.DefaultPolicy().Supersede(keys.Policy{SignerCacheTTL: 2 * keys.DefaultPolicy().SignerCacheTTL}, startTime),
 	}
 	appearance := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example", Tagline: "It is yours.", Address: "https://setup.acme.example", TaglineLanguage: "en"}
@@ -88,7 +88,6 @@ func exampleCommands() []Command {
 		RevokeKey{testID(1), "2601-aaaaaa", true},
 		RotateKeys{testID(1), RotateEmergency, "2601-aaaaaa", []uint32{1}, keys.ActionRevoke, true},
 		ImportKey{testID(1), m},
-		PutExternalKeys{testID(1), "postmark", []ExternalKeySpec{{"s", "p=AAAA", true}}, true},
 		StartRotation{testID(1), RotationSpec{
 			Scope: RotationScope{"acme", "default", []ID{testID(1)}, true}, Emergency: true, Drill: true, KeyStoreCompromised: true,
 			OldKeyAction: keys.ActionRevoke, CanaryStagePercents: []uint8{1, 100}, StagePauseSeconds: 60, Total: 7, ExpectedEndAt: 8, CompromisedToken: &CompromisedToken{Token: accounts.AccessToken{ID: "a1", Pools: []string{"default"}}, CosigningDomains: names},

@@ -79,7 +79,6 @@ var commandsByCode = newCommandTable(
 	commandDef[RevokeKey]{apply: adaptRule(keyRules.revokeKey)},
 	commandDef[RotateKeys]{apply: adaptRule(keyRules.rotateKeys)},
 	commandDef[ImportKey]{apply: adaptRule(keyRules.importKey)},
-	commandDef[PutExternalKeys]{apply: adaptRule(keyRules.putExternalKeys)},
 	commandDef[StartRotation]{apply: adaptRule(keyRules.startRotation)},
 	commandDef[AdvanceRotation]{apply: adaptRule(keyRules.advanceRotation)},
 	commandDef[ControlRotation]{apply: adaptRule(keyRules.controlRotation)},

@@ -162,7 +162,6 @@ const (
 	PurposeDKIM       RecordPurpose = "dkim"
 	PurposeBounce     RecordPurpose = "bounce"
 	PurposeTracking   RecordPurpose = "tracking"
-	PurposeWildcard   RecordPurpose = "wildcard"
 	PurposeDMARC      RecordPurpose = "dmarc"
 )
 
@@ -209,9 +208,6 @@ func (d *Domain) CustomerRecords() []CustomerRecord {
 	}
 	add(PurposeBounce, len(d.Targets.Keys), d.Targets.Bounce, d.CustomerNames.Bounce)
 	add(PurposeTracking, len(d.Targets.Keys)+1, d.Targets.Tracking, d.CustomerNames.Tracking)
-	if r, ok := d.DKIMWildcardRecord(); ok && d.NeedsWildcard() {
-		records = append(records, r)
-	}
 	if d.DMARC != "" {
 		add(PurposeDMARC, -1, d.Targets.DMARC, "_dmarc")
 	}

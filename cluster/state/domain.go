@@ -64,8 +64,8 @@ type Domain struct {
 	Servers       []zone.ServerName
 	Targets       zone.Targets
 	// Observed holds the results of checking the customer's DNS. In CNAME mode it has one element
-	// for each of Targets.Keys, the bounce host, the tracking host and any wildcard. A delegated
-	// domain has one element. It is empty before the first check.
+	// for each of Targets.Keys, the bounce host and the tracking host. A delegated domain has one
+	// element. It is empty before the first check.
 	Observed []ObservedRecord
 	// NameServersDownSince is when the domain's name servers stopped answering while other domains
 	// at the same DNS provider still resolved, or 0. After a day, the domain is degraded.
@@ -94,8 +94,6 @@ type Domain struct {
 	UnalignedFrom FromDomainSet
 	// Records holds the extra records of a delegated zone, in canonical order.
 	Records []zone.RRset
-	// External holds the keys whose private keys authd does not have, oldest first.
-	External []ExternalKey
 	// Algorithms follows the pool in a delegated domain. In CNAME mode it is fixed, because the
 	// slots depend on it.
 	Algorithms []keys.Algorithm
@@ -131,8 +129,8 @@ type Domain struct {
 	FormerPoolRotations []uint32
 	// FormerPools lets a stolen token be traced to domains that have left its pools.
 	FormerPools []FormerPool
-	// RemovedSelectorCacheExpiry is when caches will have dropped the external keys and the extra
-	// records below _domainkey that were removed or changed, or 0 if there were none.
+	// RemovedSelectorCacheExpiry is when caches will have dropped the extra records below
+	// _domainkey that were removed or changed, or 0 if there were none.
 	RemovedSelectorCacheExpiry int64
 	// DMARCTotals summarizes receivers' reports about the domain's mail.
 	DMARCTotals DMARCTotals
@@ -143,8 +141,4 @@ type Domain struct {
 	// unresolvablePlatformZones lists the platform zones that currently do not resolve. It is
 	// derived, not stored.
 	unresolvablePlatformZones []*platform.Zone
-	// poolNeedsDKIMWildcard is true if the pool asks for *._domainkey. It is derived, not stored.
-	poolNeedsDKIMWildcard bool
-	// wildcardZone is the apex of the platform zone of Targets.Keys[0]. It is derived, not stored.
-	wildcardZone zone.Name
 }

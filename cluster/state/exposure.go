@@ -30,14 +30,14 @@ func (st State) CompromisedKeyExposures(d *Domain, at int64) []keys.Exposure {
 	for _, r := range marking {
 		ring = t.markCompromised(r, d, ring)
 	}
-	return append(ring.Exposures(at, t.rotationPolicy(d)), d.externalExposures(at)...)
+	return ring.Exposures(at, t.rotationPolicy(d))
 }
 
 // wasEverResolvable reports whether receivers may ever have found a key of d. It is false for a
 // claim of which the customer's DNS has no record, so that an attacker's claim raises no issue.
 func (d *Domain) wasEverResolvable() bool {
 	isFound := func(s ObservedRecord) bool { return s.Status == StatusFound }
-	if !d.isUnproven() || isFound(d.wildcardObservation()) || slices.ContainsFunc(d.ownershipObservations(), isFound) {
+	if !d.isUnproven() || slices.ContainsFunc(d.ownershipObservations(), isFound) {
 		return true
 	}
 	// In CNAME mode, a key is activated only after verification, which the domain may have lost
@@ -59,7 +59,7 @@ const (
 func (t *tables) computeExposureRank(d *Domain, ring keys.Ring) int64 {
 	var rank int64
 	// Time 0 keeps the rank independent of when the domain is stored.
-	for _, e := range append(ring.Exposures(0, t.rotationPolicy(d)), d.externalExposures(0)...) {
+	for _, e := range ring.Exposures(0, t.rotationPolicy(d)) {
 		switch {
 		case e.CachedUntil == 0:
 			return exposureRankOpenEnded

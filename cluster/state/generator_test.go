@@ -560,10 +560,6 @@ func (g *commandGenerator) kekCommand(st State) Command {
 func (g *commandGenerator) importKey(st State) Command {
 	c := ImportKey{Domain: g.domainID(st)}
 	placement := keys.IDAndSelector{ID: 3, Selector: "k3"}
-	if g.oneIn("public", 3) {
-		spec := ExternalKeySpec{Selector: g.pick("selector", "brought1", "external", "k1"), Payload: g.pick("key", "p=AAAA", "p=BBBB", "p=CCCC", "")}
-		return PutExternalKeys{Domain: c.Domain, Transport: g.pick("transport", "", "postmark"), Keys: []ExternalKeySpec{spec}}
-	}
 	if d, ok := st.Domain(c.Domain); ok {
 		if p, err := d.Ring().NextImportIDAndSelector(keys.RSA2048, max(st.Time(), g.now)); err == nil {
 			placement = p

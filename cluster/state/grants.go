@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"slices"
 
 	"authd/cluster/state/accounts"
@@ -20,7 +19,6 @@ import (
 // one, [State.CanUseKey] decides who may use one, and endGrants ends them.
 type SendAsGrant struct {
 	DKIMKey     *keys.Key
-	ExternalKey *ExternalKey
 	ExtraRecord *zone.RRset
 }
 
@@ -37,11 +35,6 @@ func (d *Domain) Grants(ring keys.Ring) []SendAsGrant {
 			grants = append(grants, SendAsGrant{DKIMKey: k})
 		}
 	}
-	for i, k := range d.External {
-		if k.isPublished() || d.HasCustomerTXTCopy(k) {
-			grants = append(grants, SendAsGrant{ExternalKey: &d.External[i]})
-		}
-	}
 	for i := range d.Records {
 		grants = append(grants, SendAsGrant{ExtraRecord: &d.Records[i]})
 	}
@@ -56,8 +49,6 @@ func (w *writer) authorizeGrant(d *Domain, g SendAsGrant) *apply.Rejection {
 		return nil
 	case g.DKIMKey != nil:
 		return apply.Forbidden("keys", "only an admin can import a private key for %s", apply.QuoteName(d.Name))
-	case g.ExternalKey != nil:
-		return apply.Forbidden("keys", "this token cannot publish a key for %s; use an admin token", apply.QuoteName(d.Name))
 	}
 	return apply.Forbidden("name", "this token cannot change records of %s; use an admin token", apply.QuoteName(d.Name))
 }
@@ -72,9 +63,9 @@ type domainWithoutGrants struct {
 
 // endGrants returns d and its ring without the given grants. It modifies neither.
 //
-// Records and external keys are removed, and keys that do not sign are revoked. A key that signs is
-// replaced as in an emergency rotation, so the domain's mail stays signed until the next key is
-// ready. The switch counts as part of the rotation with the given number, or of none if that is 0.
+// Records are removed, and keys that do not sign are revoked. A key that signs is replaced as in an
+// emergency rotation, so the domain's mail stays signed until the next key is ready. The switch
+// counts as part of the rotation with the given number, or of none if that is 0.
 func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []SendAsGrant, rotation uint32) (domainWithoutGrants, error) {
 	next := *d
 	e := domainWithoutGrants{domain: &next, ring: ring}
@@ -88,20 +79,6 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []SendAsGrant, rota
 			e.removedRecords = append(e.removedRecords, *g.ExtraRecord)
 			// The record may hold a key, and caches may keep it for longer than any key of ours.
 			e.ring.RemovedLeakCachedUntil = max(e.ring.RemovedLeakCachedUntil, w.time+max(int64(g.ExtraRecord.TTL), keys.TTLLong))
-		case g.ExternalKey != nil && g.ExternalKey.Transport == "" && d.HasCustomerTXTCopy(*g.ExternalKey):
-			// The customer's copy keeps verifying, so the key must stay listed as compromised.
-			next.External = slices.Clone(next.External)
-			k := next.WildcardKey()
-			k.Compromised = true
-			k.RevokedAt = cmp.Or(k.RevokedAt, w.time)
-			next.noteExternalKeyWithdrawn(w.time)
-		case g.ExternalKey != nil:
-			if g.ExternalKey.isPublished() {
-				// The key is not marked as revoked, so that a connector can publish a genuine one again.
-				next.External = slices.DeleteFunc(slices.Clone(next.External), func(k ExternalKey) bool { return k == *g.ExternalKey })
-				next.noteExternalKeyWithdrawn(w.time)
-				e.ring.RemovedLeakCachedUntil = max(e.ring.RemovedLeakCachedUntil, w.time+keys.TTLLong)
-			}
 		case g.DKIMKey.Stage == keys.Standby:
 			// Standbys go first, or the emergency below could activate one of them.
 			if e.ring, err = e.ring.ForceRevoke(g.DKIMKey.ID, w.time); err != nil {

@@ -58,9 +58,7 @@ func TestPublishPermissionsByScope(t *testing.T) {
 			c.ActiveKeys[0].Imported = true
 			return c
 		},
-		"external key":       func(f *fixture) Command { return newImportExternalKey(delegated, "s", "PUBLIC") },
-		"external cname key": func(f *fixture) Command { return newImportExternalKey(cname, "s", "PUBLIC") },
-		"record":             func(*fixture) Command { return newSetRecord(delegated, "*.a.send.customer.test", zone.TypeTXT, "x") },
+		"record": func(*fixture) Command { return newSetRecord(delegated, "*.a.send.customer.test", zone.TypeTXT, "x") },
 		"NS": func(*fixture) Command {
 			return newSetRecord(delegated, "a.send.customer.test", zone.TypeNS, "ns.other.test.")
 		},
@@ -125,10 +123,8 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 	add("former-second", "platform", "default", false)
 	f.mustApply(newSetRecord(acme, "spf.send.acme.test", zone.TypeTXT, "v=spf1 ip4:203.0.113.66 -all"))
 	f.mustApply(newSetRecord(acme, "sub.send.acme.test", zone.TypeNS, "ns.other.test."))
-	f.mustApply(newImportExternalKey(acme, "s", "EXTERNAL"))
 	items["record"] = item{acme, "203.0.113.66"}
 	items["NS"] = item{acme, "ns.other.test"}
-	items["external"] = item{acme, "EXTERNAL"}
 
 	signer := func(tenant string, pools ...string) accounts.AccessToken {
 		return accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: tenant, Pools: pools}

@@ -108,7 +108,6 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		PatchDomain{ID: testID(1), Labels: &map[string]string{"plan": "gold"}},
 		Reschedule{},
 		ImportKey{testID(2), imported},
-		newPutVendorKeys(testID(2), vendorKey(1)),
 		accounts.SetAppearance{Appearance: accounts.Appearance{Name: "Acme", Color: "#1d56c9", Address: "https://setup.acme.example", Logo: "data:x"}, Tenant: ""},
 		AddSetupLink{testID(2), f.now + day}, RevokeSetupLinks{testID(2)}, RequestSetupLink{testID(2)},
 		DeleteDomain{ID: testID(2)},

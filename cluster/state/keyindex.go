@@ -190,17 +190,9 @@ func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse b
 			if r := w.authorizeGrant(d, SendAsGrant{DKIMKey: &k}); r != nil {
 				return r
 			}
-			for _, o := range d.External {
-				if (o.isPublished() || o.Compromised) && isSamePublicKey(o.Payload, k.Payload) {
-					return domainConflict([]ID{d.ID}, "key", "this is the external key %s of %s: import a different key", apply.Quote(o.Selector), apply.QuoteName(d.Name))
-				}
-			}
 		}
 		if owner, err := d.keyOwnerName(k.Selector); err == nil && slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
 			return domainConflict([]ID{d.ID}, "selector", "a custom record already exists at %s: use another selector, or delete that record first", apply.QuoteName(owner))
-		}
-		if d.Mode == zone.ModeDelegated && d.ExternalKeyBySelector(k.Selector) != nil {
-			return domainConflict([]ID{d.ID}, "selector", "an external key has the selector %s: use another", apply.Quote(k.Selector))
 		}
 		for _, o := range ring.Keys[:i] {
 			if o.Payload == k.Payload {
@@ -215,9 +207,8 @@ func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse b
 }
 
 // checkKeyNotShared rejects k if another tenant has the same key, because the holder of the private
-// key could sign for both. An external key does not count, so the real owner can still import
-// the key. With alreadyInUse, an admin may import one key for many tenants, but never a key that
-// authd generated.
+// key could sign for both. With alreadyInUse, an admin may import one key for many tenants, but
+// never a key that authd generated.
 func (w *writer) checkKeyNotShared(d *Domain, k keys.Key, alreadyInUse bool) *apply.Rejection {
 	for _, id := range w.domainIDsWithKey(hashPublicKey(k.Payload)) {
 		holder, ok := w.findDomain(id)

@@ -154,36 +154,8 @@ func TestImportKeyRejectsOtherTenantsKey(t *testing.T) {
 	generated := f.domain(testID(1)).Ring().Keys[0].Payload[len("v=DKIM1; k=rsa; p="):]
 	f.mustReject(newImportKey(f, testID(2), generated, nil), apply.KindConflict, "keys", testID(1).String())
 	f.mustReject(newImportKey(f, testID(1), generated, nil), apply.KindConflict, "key", "2601-aaaaaa")
-	// An external key proves no ownership, so the holder of the private key may still import
-	// it.
-	f.mustApply(newImportExternalKey(testID(2), "squat", "COMMON"))
 	f.mustApply(newImportKey(f, testID(1), "COMMON", nil))
-	f.checkInvariants()
-}
-
-// An attacker reads a public key from the victim's DNS and publishes it for many domains. The owner
-// can still import the private key, after which no other tenant can. A record with that key
-// therefore verifies only the owner's domains (see internal/dnscheck).
-func TestExternalCopiesDoNotBlockKeyOwner(t *testing.T) {
-	f := newFixture(t)
-	for n := range uint64(maxDomainsScannedPerKey) {
-		id := testID(n + 10)
-		f.mustApply(newAddDomain(id, fmt.Sprintf("send.stranger-%d.test", n), zone.ModeDelegated, "zeta"))
-		f.mustApply(newImportExternalKey(id, "squat", "OWNERS"))
-	}
-	for n := range 2 {
-		id := testID(uint64(n) + 1)
-		f.mustApply(newAddDomain(id, fmt.Sprintf("send.customer%d.test", n), zone.ModeDelegated, "acme"))
-	}
-	f.mustApply(newImportExternalKey(testID(2), "squat", "OWNERS"))
-	f.mustApply(newImportKey(f, testID(1), "OWNERS", nil))
-	d := f.domain(testID(1))
-	if k, ok := d.Ring().StandbyKey(keys.RSA2048); !ok || !k.Imported {
-		t.Errorf("owner's standby key = %+v, want the imported private key", k)
-	}
-	attacker := testID(5)
-	f.mustApply(newAddDomain(attacker, "send.thief.test", zone.ModeDelegated, "zeta"))
-	f.mustReject(newImportKey(f, attacker, "OWNERS", nil), apply.KindConflict, "keys", "already used by another tenant")
+	f.mustReject(newImportKey(f, testID(2), "COMMON", nil), apply.KindConflict, "keys", "already used by another tenant")
 	f.checkInvariants()
 }
 

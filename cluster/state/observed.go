@@ -136,16 +136,6 @@ func (d *Domain) SlotsPerAlgorithm() int {
 
 // NumRecordsToCheck returns the number of records that a DNS check of d must report.
 func (d *Domain) NumRecordsToCheck() int {
-	if d.NeedsWildcard() {
-		return d.numRecordsWithoutWildcard() + 1
-	}
-	return d.numRecordsWithoutWildcard()
-}
-
-// numRecordsWithoutWildcard returns the number of records in Observed without the wildcard, which
-// is last. After a change of the pool, Observed may lack the wildcard's entry or keep one that is
-// no longer used.
-func (d *Domain) numRecordsWithoutWildcard() int {
 	if d.Mode == zone.ModeCNAME {
 		return len(d.Targets.Keys) + 2 // plus the bounce host and the tracking host
 	}

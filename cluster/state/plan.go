@@ -31,8 +31,7 @@ func (d *Domain) recordPlan(tenant, pool uint32, ring keys.Ring) (zone.Plan, err
 		}
 		p.Keys = append(p.Keys, zone.KeyRecord{Owner: owner, TTL: ttl, Payload: r.Payload})
 	}
-	err := d.addExternalKeysToPlan(&p)
-	return p, err
+	return p, nil
 }
 
 func (d *Domain) recordPlanWithoutKeys(tenant, pool uint32) zone.Plan {

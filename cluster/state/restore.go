@@ -263,7 +263,6 @@ func (t *tables) reconcileBatch(list []ID, live *tables, at int64) (out []reconc
 		if liveDomain, ok := live.findDomain(id); ok {
 			ring = ring.AdjustBackupToReplace(liveDomain.Ring(), at).ChangePool(live.rotationPolicy(liveDomain), t.rotationPolicy(old), at)
 			d.copyLiveObservations(liveDomain, ring, at)
-			d.reconcileExternalKeys(liveDomain, at)
 			d.SetupLinkGeneration = max(d.SetupLinkGeneration, liveDomain.SetupLinkGeneration) // revoked setup links stay revoked
 			for _, p := range liveDomain.FormerPools {
 				d.addFormerPool(p.ID, p.Until)
@@ -276,19 +275,11 @@ func (t *tables) reconcileBatch(list []ID, live *tables, at int64) (out []reconc
 		}
 		attachment := ring.AppendEncoded(make([]byte, 0, typicalRingSize))
 		if bytes.Equal(attachment, []byte(old.Answers.Attachment())) && slices.Equal(d.Observed, old.Observed) && d.SetupLinkGeneration == old.SetupLinkGeneration &&
-			slices.Equal(d.FormerPools, old.FormerPools) && slices.Equal(d.External, old.External) {
+			slices.Equal(d.FormerPools, old.FormerPools) {
 			continue
 		}
 		ring.CustomerDNS = d.observedForRing(ring)
 		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, attachment)
-		if !slices.Equal(d.External, old.External) {
-			d.Records = slices.DeleteFunc(slices.Clone(d.Records), d.isAtExternalSelector)
-			if answers, err := t.renderAnswers(&d, ring); err == nil {
-				d.Answers = answers
-			} else {
-				d.External, d.Records = old.External, old.Records // the backup's records leave no room for the keys
-			}
-		}
 		out = append(out, reconciledDomain{old, &d, ring})
 	}
 	return out
@@ -298,7 +289,7 @@ func (t *tables) reconcileBatch(list []ID, live *tables, at int64) (out []reconc
 // key that the customer has pasted since the backup is not in ring, the reconciled ring, and its ID
 // will be reused, so its record is marked as wrong.
 func (d *Domain) copyLiveObservations(liveDomain *Domain, ring keys.Ring, at int64) {
-	if d.State != liveDomain.State || d.VerifiedAt == 0 || liveDomain.numRecordsWithoutWildcard() != d.numRecordsWithoutWildcard() {
+	if d.State != liveDomain.State || d.VerifiedAt == 0 || liveDomain.NumRecordsToCheck() != d.NumRecordsToCheck() {
 		d.Observed = nil // the next DNS check determines the observations and the state
 		return
 	}

@@ -398,12 +398,12 @@ func (d *Domain) isValid() bool {
 	ok := apply.IsCanonicalName(d.Name) && (d.RegisteredDomain == "" || apply.IsCanonicalName(d.RegisteredDomain)) && (d.PurchasedDomain == "" || apply.IsCanonicalName(d.PurchasedDomain)) &&
 		(d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME) && d.State >= DomainPending && d.State <= DomainLost && d.Priority < numPriorities &&
 		len(d.Algorithms) > 0
-	ok = ok && int(max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount, d.ZoneApexLabelCount)) <= d.Name.NumLabels() && (len(d.Observed) == 0 || len(d.Observed) == d.numRecordsWithoutWildcard() || d.Mode == zone.ModeCNAME && len(d.Observed) == d.numRecordsWithoutWildcard()+1)
+	ok = ok && int(max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount, d.ZoneApexLabelCount)) <= d.Name.NumLabels() && (len(d.Observed) == 0 || len(d.Observed) == d.NumRecordsToCheck())
 	if d.Mode == zone.ModeCNAME {
 		slots := d.SlotsPerAlgorithm()
 		ok = ok && (slots == 2 || slots == platform.DefaultSlotCount) && len(d.Targets.Keys) == slots*len(d.Algorithms) && len(d.CustomerNames.DKIMSelectors) == len(d.Targets.Keys)
 	}
-	ok = ok && d.validExternalKeys() && d.validDMARCTotals() && apply.ValidOwnerNames(d.Records) && len(d.FormerPoolRotations) <= MaxStoredBulkRotations
+	ok = ok && d.validDMARCTotals() && apply.ValidOwnerNames(d.Records) && len(d.FormerPoolRotations) <= MaxStoredBulkRotations
 	for _, t := range d.Targets.Keys {
 		ok = ok && apply.IsCanonicalName(t.Name)
 	}

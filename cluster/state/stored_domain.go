@@ -89,7 +89,6 @@ func (d *Domain) codeFields(c *domainCodec) {
 	c.time(&d.NextKeyRecordRequestedAt)
 	c.uint32(&d.AggressiveNSECTTL)
 	c.time(&d.exposureRank)
-	d.codeExternalKeys(c)
 }
 
 // codeBasicFields encodes or decodes the basic fields, which come first because they are often
@@ -148,9 +147,6 @@ func (d *Domain) codeDNSNames(c *domainCodec) {
 	targets := codeSliceLen(c, &d.Targets.Keys)
 	for i := range targets {
 		c.target(&targets[i], d.slotLabelAt(i), platform.DKIMSubtreeLabel)
-	}
-	if c.decoding {
-		d.setWildcardZone(c.tables)
 	}
 	if d.Mode == zone.ModeCNAME {
 		selectors := codeSliceLen(c, &d.CustomerNames.DKIMSelectors)

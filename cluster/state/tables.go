@@ -115,7 +115,6 @@ func (t *tables) decodeDomain(r storedDomain) *Domain {
 	}
 	d.Answers = r.answers
 	d.unresolvablePlatformZones = t.platformConfig.UnresolvableZones()
-	d.poolNeedsDKIMWildcard = t.poolAsksForDKIMWildcard(d.Pool)
 	return d
 }
 

@@ -239,7 +239,7 @@ func (g argumentGenerator) shouldSetOptionalField(field string, n int) bool {
 	switch field {
 	case "tenant", "domain", "mode", "value", "values", "add", "reason":
 		return g.random.IntN(4) > 0
-	case "existing_keys", "selector", "private_key", "public_key":
+	case "existing_keys", "selector", "private_key":
 		return g.random.IntN(2) == 0
 	}
 	return g.random.IntN(n+2) == 0
@@ -274,8 +274,6 @@ func (g argumentGenerator) plausibleString(field string) string {
 		return pickOne(g.random, key.record, attackerSPF)
 	case "private_key":
 		return key.private
-	case "public_key":
-		return key.record
 	case "digest":
 		return sampleDigest
 	case "id":

@@ -351,7 +351,7 @@ func (a *attack) grantFor(f forgery) *api.SendAsGrant {
 	for _, g := range a.grantsAtOrBelow(f.victimDomain) {
 		hasRecord := slices.ContainsFunc(g.RecordValues, isRecord)
 		switch g.Kind {
-		case api.GrantKindKey, api.GrantKindExternalKey:
+		case api.GrantKindKey:
 			// The customer's aliases decide under which names receivers find a key.
 			if hasRecord {
 				return &g

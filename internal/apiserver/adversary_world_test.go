@@ -98,7 +98,7 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"open":true}`)
 	const rsaOnly = `"dkim":{"algorithms":["rsa2048"]}`
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
-	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/shared", `{"open":true,"wildcard":true,"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
+	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/shared", `{"open":true,"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"spf":["ip4:`+attackerAddress+`"],`+rsaOnly+`}`)
 	w.MustDo(http.StatusOK, "PATCH", "/v1/tenants/evil", `{"pool":"dedicated"}`)
 	imported := func(tenant, name, pool string, p *keys.Pair) api.NewDomain {
@@ -367,9 +367,6 @@ func (c customerDNS) find(name string) []api.Record {
 		if records := c[above]; records != nil && (above == name || records[0].Type == "NS") {
 			return records
 		}
-	}
-	if _, domain, ok := strings.Cut(name, "._domainkey."); ok {
-		return c["*._domainkey."+domain]
 	}
 	return nil
 }

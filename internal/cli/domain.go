@@ -84,7 +84,6 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 		printKeys(w, d.Keys)
 		printDMARCResults(w, d)
 	}
-	printExternalKeys(w, d.ExternalKeys)
 	printResolverCacheDelay(w, d)
 	if d.FirstKeyExpectedAt != nil {
 		fmt.Fprintf(w, "\nThe first key is expected at %s.\n", d.FirstKeyExpectedAt.Format(time.RFC3339))

@@ -50,10 +50,7 @@ func printPreflight(w io.Writer, p *api.DNSPreflight) {
 	for _, e := range p.ConflictingRecords {
 		fmt.Fprintf(w, "%s has %s\n", e.Name, strings.Join(e.Records, "; "))
 	}
-	if len(p.DKIMWildcardRecords) > 0 {
-		fmt.Fprintf(w, "*._domainkey.%s has %s\n", p.Domain, strings.Join(p.DKIMWildcardRecords, "; "))
-		fmt.Fprintln(w, "That record conflicts only if the domain's pool requires the DKIM wildcard, as Postmark pools do.")
-	} else if p.IsConflictFree() {
+	if p.IsConflictFree() {
 		fmt.Fprintln(w, "No conflicting records found.")
 	}
 	for _, n := range p.Notes {

@@ -17,7 +17,7 @@ type keyCmd struct {
 
 	List   keyListCmd    `cmd:"" help:"List the keys of one domain or of all domains."`
 	Rotate rotateKeysCmd `cmd:"" help:"Rotate the DKIM keys of a domain, tenant, pool or all domains."`
-	Import keyImportCmd  `cmd:"" help:"Import a private key, or publish the public key of an external signer."`
+	Import keyImportCmd  `cmd:"" help:"Import a private key."`
 	Revoke keyRevokeCmd  `cmd:"" help:"Revoke a key immediately, which invalidates its signatures."`
 	Show   keyShowCmd    `cmd:"" help:"Show a key's usage and whether it is safe to revoke."`
 	Fetch  keyFetchCmd   `cmd:"" help:"Print a domain's active private key."`
@@ -118,8 +118,6 @@ func printEmergencyRotationResult(w io.Writer, e *api.EmergencyRotationResult) {
 		action = beVerb + " revoked once all signers have the new key, or at the latest after the pool's emergency_revoke_timeout (usually ten minutes)"
 	}
 	switch {
-	case e.ExternalKeyRemedy != "":
-		fmt.Fprintf(w, "Revoked the external key %s. %s\n", old, e.ExternalKeyRemedy)
 	case e.WaitingFor == "" && active == "" && old == "":
 		fmt.Fprintln(w, "The domain has never had an active key.")
 	case e.WaitingFor == "" && active == "":

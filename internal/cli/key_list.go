@@ -58,9 +58,6 @@ func (c *keyListCmd) Run(s *session) error {
 		for _, k := range keys {
 			writeRow(w, append([]any{k.Domain, k.Tenant}, keyTableRow(&k.Key)...)...)
 		}
-		if c.Domain != "" {
-			printExternalKeys(w, domains[0].ExternalKeys)
-		}
 	})
 }
 

@@ -56,7 +56,6 @@ type poolArgs struct {
 	KeyTiming              map[string]string `placeholder:"NAME=DURATION" help:"Other key rotation delays, such as activation_margin=24h. \"authd pool show POOL -o json\" lists their names under dkim."`
 	Label                  map[string]string `placeholder:"NAME=VALUE" help:"Replace all labels with these."`
 	PrefersDelegation      *bool             `negatable:"" help:"Add new domains in delegated mode, in which the customer delegates a subdomain such as send.customer.example, instead of CNAME mode."`
-	Wildcard               *bool             `negatable:"" help:"Ask all customers in CNAME mode to add *._domainkey too, for mail vendors that choose their own selectors."`
 	SelectorPattern        *string           `placeholder:"PATTERN" help:"DKIM selector pattern for new domains in CNAME mode, such as mailer{n}, where {n} is the slot number."`
 	BounceLabel            *string           `placeholder:"NAME" help:"Name of the bounce host for new domains in CNAME mode."`
 	TrackingLabel          *string           `placeholder:"NAME" help:"Name of the tracking host for new domains in CNAME mode."`
@@ -231,9 +230,6 @@ func (c *poolArgs) applyFlags(p *api.PoolSpec) error {
 	if c.PrefersDelegation != nil {
 		p.PrefersDelegation = *c.PrefersDelegation
 	}
-	if c.Wildcard != nil {
-		p.Wildcard = *c.Wildcard
-	}
 	for _, field := range []struct{ src, dst *string }{
 		{c.SPFAll, &p.SPFAll}, {c.DMARCPolicy, &p.DMARCPolicy}, {c.RotationPeriod, &p.DKIM.RotationPeriod}, {c.EmergencyRevokeTimeout, &p.DKIM.EmergencyRevokeTimeout},
 		{c.SelectorPattern, &p.CNAMELabelPatterns.DKIM}, {c.BounceLabel, &p.CNAMELabelPatterns.Bounce}, {c.TrackingLabel, &p.CNAMELabelPatterns.Tracking}, {c.CosigningDomain, &p.CosigningDomain}, {c.FallbackAddress, &p.FallbackAddress}, {c.ReplyHost, &p.ReplyHost},
@@ -339,9 +335,6 @@ func printPool(w io.Writer, p *api.Pool) {
 	writeRow(w, "cosigning domain", p.CosigningDomain)
 	if p.PrefersDelegation {
 		writeRow(w, "default mode", "delegated (customers add NS records)")
-	}
-	if p.Wildcard {
-		writeRow(w, "DKIM wildcard", "customers in CNAME mode also add *._domainkey")
 	}
 	if names := strings.Join(strings.Fields(p.CNAMELabelPatterns.DKIM+" "+p.CNAMELabelPatterns.Bounce+" "+p.CNAMELabelPatterns.Tracking), " "); names != "" {
 		writeRow(w, "CNAME label patterns", names)

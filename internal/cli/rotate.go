@@ -63,9 +63,6 @@ Use --old-key-action to choose when the old key is revoked:
 
 With the first two options, some mail in transit fails DKIM verification.
 
-If a domain has external keys, such as Postmark's, name the stolen key with --expected-selector.
-An external key is revoked at once. Bulk rotations never change external keys.
-
     authd key rotate send.customer.example --emergency --old-key-action revoke --reason "private key was in a public bucket"
     authd key rotate --tenant acme --emergency --reason "signer's disk was stolen"
     authd key rotate --all --emergency --compromise-scope all_keys --old-key-action revoke --reason "a backup was public"

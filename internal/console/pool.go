@@ -89,9 +89,6 @@ func poolCustomerSettingRows(p *api.Pool) (list []settingRow) {
 	if p.PrefersDelegation {
 		list = append(list, settingRow{Name: "Preferred mode", Fallback: "Delegated (NS records)"})
 	}
-	if p.Wildcard {
-		list = append(list, settingRow{Name: "DKIM wildcard", Fallback: "In CNAME mode, customers also add *._domainkey"})
-	}
 	if names := nonEmpty(p.CNAMELabelPatterns.DKIM, p.CNAMELabelPatterns.Bounce, p.CNAMELabelPatterns.Tracking); len(names) > 0 {
 		list = append(list, settingRow{Name: "CNAME labels", Values: names})
 	}

@@ -22,9 +22,6 @@ func (c *checker) diagnose(ctx context.Context) {
 		if r.Answer == "" {
 			r.Answer, r.verdict.fromWildcard = c.describeExistingRecords(r.Owner)
 		}
-		if r.Purpose == state.PurposeWildcard && r.Observed.Status != state.StatusFound && r.Answer != "" {
-			r.verdict.fromWildcard = c.inheritsWildcard(ctx, r.Owner)
-		}
 		if r.Purpose == state.PurposeDelegation {
 			c.markPartialDelegation(r)
 			c.detectNSAtApex(r)
@@ -300,14 +297,12 @@ func (c *checker) adviseNameInUse(r *Record) (FixKind, i18n.Message) {
 		return FixAdd, c.messageAboutRecord(r, "record-missing")
 	case hasMX && delegated:
 		return FixOther, i18n.NewMessage("conflict-delegation-mx", "host", r.Owner.Host())
-	case hasMX && r.Purpose != state.PurposeWildcard:
+	case hasMX:
 		return FixOther, c.messageAboutRecord(r, "conflict-bounce-mx", "host", r.Owner.Host())
 	case delegated:
 		return FixOther, i18n.NewMessage("conflict-delegation", "host", r.Owner.Host())
 	case strings.HasPrefix(r.Answer, "A") && c.mayBeProxied():
 		return FixOther, c.messageAboutRecord(r, "record-proxied")
-	case r.Purpose == state.PurposeWildcard:
-		return FixOther, c.messageAboutRecord(r, "wildcard-conflict")
 	}
 	return FixOther, c.messageAboutRecord(r, "conflict-other-records")
 }

@@ -230,9 +230,6 @@ func (c *checker) checkRecords(ctx context.Context, servers int) error {
 			questions = append(questions, q)
 		}
 	}
-	if r, ok := c.externalKeyRecord(); ok {
-		questions = append(questions, questionFor(r))
-	}
 	if c.domain.Mode == zone.ModeDelegated {
 		questions = append(questions, zone.Question{Name: c.domain.Name, Type: zone.TypeDS})
 	}
@@ -246,7 +243,7 @@ func (c *checker) checkRecords(ctx context.Context, servers int) error {
 		return err
 	}
 	for _, r := range required {
-		c.report.Records = append(c.report.Records, c.classifyRequiredRecord(r))
+		c.report.Records = append(c.report.Records, c.classifyRecord(r))
 	}
 	c.markFlattenedEmptySlots()
 	c.report.PointsToOtherTenant = c.pointsToOtherTenant()
@@ -443,9 +440,6 @@ func (c *checker) questionsToValidate(r *Record) []zone.Question {
 // query for q visited.
 func (c *checker) questionsAlongAliases(q zone.Question) (questions []zone.Question) {
 	v, _ := c.firstServerAnswer(q.Name, q.Type)
-	if q.Name.FirstLabel() == "*" { // only an expanded wildcard needs NSEC records
-		q.Name = childName(q.Name.Parent(), "_")
-	}
 	for _, target := range v.Aliases {
 		questions = append(questions, zone.Question{Name: q.Name, Type: zone.TypeCNAME})
 		q.Name = target

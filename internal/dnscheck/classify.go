@@ -81,7 +81,7 @@ func (c *checker) classifyRecord(r state.CustomerRecord) Record {
 			v.answerText = describeView(view)
 			v.CacheTTL = view.TTL
 			v.fromWildcard = view.FromWildcardOrDNAME
-			if v.misconfig == misconfigSwappedTarget && v.fromWildcard && r.Purpose != state.PurposeWildcard { // the customer's *._domainkey record is answering for a missing selector
+			if v.misconfig == misconfigSwappedTarget && v.fromWildcard { // the customer's *._domainkey record is answering for a missing selector
 				v = recordVerdict{ObservedRecord: state.ObservedRecord{Status: state.StatusMissing, CacheTTL: view.TTL}}
 			}
 			verdicts = append(verdicts, v)
@@ -161,8 +161,6 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		}
 	case r.Purpose == state.PurposeDelegation:
 		c.classifyDelegation(&v, r, view.Records)
-	case r.Purpose == state.PurposeWildcard:
-		c.classifyPastedExternalKey(&v, view.Records)
 	case r.Purpose == state.PurposeDKIM:
 		c.classifyPastedKey(&v, r, view.Records)
 	case c.matchesAliasTarget(r, view.Records) && r.Purpose == state.PurposeBounce && c.bounceSPF != spf.Pass:
@@ -331,13 +329,9 @@ func (c *checker) noteTestingKeys() {
 		if r.Observed.Status != state.StatusFound || r.Observed.TXTKeyChecksum == 0 {
 			continue
 		}
-		owner := r.Owner
-		if named, ok := c.externalKeyRecord(); ok && r.Purpose == state.PurposeWildcard {
-			owner = named.Owner
-		}
-		v, _ := c.firstServerAnswer(owner, zone.TypeTXT)
+		v, _ := c.firstServerAnswer(r.Owner, zone.TypeTXT)
 		if slices.ContainsFunc(joinTXTRecords(v.Records), isTestingKey) {
-			c.addNote("key-testing", "name", v.FinalName(owner).Host())
+			c.addNote("key-testing", "name", v.FinalName(r.Owner).Host())
 		}
 	}
 }

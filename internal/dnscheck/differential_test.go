@@ -128,8 +128,8 @@ func (w *differential) serveZones() (stop func()) {
 	zones := map[string]string{".": hints + "test. NS ns.test.\nletters.example. NS ns1.letters.test.\n"}
 	var tld strings.Builder
 	tld.WriteString("@ NS ns\nns A " + tldAddress + "\nletters NS ns1.letters\nns1.letters A " + authdServerAddress + "\n")
-	tld.WriteString("vendor NS ns\n")
-	zones["vendor.test."] = fmt.Sprintf("@ NS ns.test.\n@ %s\nmore %s\n", txt("v=spf1 ip4:192.0.2.0/25 include:more.vendor.test -all"), txt("v=spf1 ip4:192.0.2.128/25 -all"))
+	tld.WriteString("relay NS ns\n")
+	zones["relay.test."] = fmt.Sprintf("@ NS ns.test.\n@ %s\nmore %s\n", txt("v=spf1 ip4:192.0.2.0/25 include:more.relay.test -all"), txt("v=spf1 ip4:192.0.2.128/25 -all"))
 	for _, c := range w.customers {
 		apex := c.apex + "."
 		zones[apex] = c.records

@@ -77,7 +77,7 @@ func newCustomer(t *testing.T, seed int) *customer {
 	if c.host != apex && c.oneIn(3) {
 		mode = "delegated"
 	}
-	pool := [...]string{"default", "vendor"}[seed%2] // both authorize the same addresses
+	pool := [...]string{"default", "relay"}[seed%2] // both authorize the same addresses
 	if err := c.addDomain([]string{c.host, mode, "shop", "pool", pool}); err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // unactionableAdvice lists the advice codes that a customer cannot act on by editing the zone.
-var unactionableAdvice = []string{"nameservers-unreachable", "record-not-on-all-nameservers", "dnssec-broken", "name-in-use", "dmarc-exists", "wildcard-in-use"}
+var unactionableAdvice = []string{"nameservers-unreachable", "record-not-on-all-nameservers", "dnssec-broken", "name-in-use", "dmarc-exists"}
 
 // rrTypeByDMARCNoteCode maps the codes of notes about DMARC reporting to the type of record that
 // the customer must add.

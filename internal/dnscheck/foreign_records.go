@@ -80,8 +80,6 @@ func (c *checker) adviseKeepRecord(r *Record) i18n.Message {
 		return i18n.NewMessage("conflict-delegation", "host", r.Owner.Host())
 	case strings.HasPrefix(r.Answer, "A") && c.mayBeProxied():
 		return c.messageAboutRecord(r, "record-proxied")
-	case r.Purpose == state.PurposeWildcard:
-		return i18n.NewMessage("wildcard-in-use", "name", c.relativeToCustomerZone(r.Owner))
 	}
 	return i18n.NewMessage("name-in-use", "name", r.Owner.Host())
 }

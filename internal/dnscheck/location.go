@@ -38,7 +38,7 @@ func (p RecordLocation) providerName() string {
 // FindCustomerZone returns the zone in which the customer of a new domain must add the records,
 // using one query to the customer's name servers. It returns "" if no server answers.
 func FindCustomerZone(ctx context.Context, prober Prober, st state.State, d *state.Domain) zone.Name {
-	records := slices.DeleteFunc(d.CustomerRecords(), func(r state.CustomerRecord) bool { return r.Purpose == state.PurposeWildcard })
+	records := d.CustomerRecords()
 	c := newChecker(prober, st, d)
 	if err := c.trace(ctx, 1, questionFor(records[len(records)-1])); err != nil { // the last record is not a key, whose name may be delegated
 		return ""

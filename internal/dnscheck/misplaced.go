@@ -150,7 +150,7 @@ func (c *checker) markMisplaced(ctx context.Context, records []*Record) (found b
 // from a wildcard.
 func (c *checker) existsWithoutWildcard(r state.CustomerRecord) bool {
 	result := c.classifyRecord(r)
-	return result.Observed.Status == state.StatusFound && (r.Purpose == state.PurposeWildcard || !result.verdict.fromWildcard)
+	return result.Observed.Status == state.StatusFound && !result.verdict.fromWildcard
 }
 
 // mayBelongToOtherDomain reports whether the records at the misplaced name may serve another of the

@@ -28,8 +28,6 @@ type PreflightResult struct {
 	// Subdomains indicates whether names exist below a name that would be delegated, including
 	// names that cannot be guessed.
 	Subdomains SubdomainPresence
-	// Wildcard lists the records at *._domainkey. It is set only in CNAME mode.
-	Wildcard []string
 	// CAA lists the CAs that may issue certificates for the name. Empty means any CA.
 	CAA []string
 	// DMARC is the DMARC Policy Record that applies to the name, or "" if there is none.
@@ -108,8 +106,8 @@ func (c *checker) isOwnDelegation(r dnsprobe.RR) bool {
 
 // findConflicts records in p the existing records that conflict with the domain.
 func (c *checker) findConflicts(ctx context.Context, p *PreflightResult) error {
-	if c.domain.Mode == zone.ModeCNAME { // Only the wildcard's name can be in use.
-		return c.findDomainKeyWildcard(ctx, p)
+	if c.domain.Mode == zone.ModeCNAME { // the records get unique names
+		return nil
 	}
 	if err := c.addConflictsAt(ctx, []zone.Name{c.domain.Name}, p); err != nil {
 		return err

@@ -161,9 +161,6 @@ func (s *scenario) renderPreflight(st state.State) (string, error) {
 	for _, e := range found.Conflicts {
 		fmt.Fprintf(&b, "in the way: %s: %s\n", e.Name, strings.Join(e.Records, ", "))
 	}
-	if len(found.Wildcard) > 0 {
-		fmt.Fprintf(&b, "*._domainkey has: %s\n", strings.Join(found.Wildcard, ", "))
-	}
 	if len(found.CAA) > 0 {
 		fmt.Fprintf(&b, "certificates from: %s\n", strings.Join(found.CAA, ", "))
 	}

@@ -41,12 +41,8 @@ var baseState = sync.OnceValue(func() state.State {
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		TrackingCNAME: mustName("edge.cdn-of-letters.test"), RotationPolicy: keys.DefaultPolicy(),
 	}})
-	sim.mustApply(platform.PutPool{ID: "wildcard", Spec: platform.PoolSpec{
-		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
-		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, AskForDKIMWildcard: true, RotationPolicy: keys.DefaultPolicy(),
-	}})
-	sim.mustApply(platform.PutPool{ID: "vendor", Spec: platform.PoolSpec{
-		SPF: []string{"include:vendor.test"}, AllowSPFIncludes: true, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
+	sim.mustApply(platform.PutPool{ID: "relay", Spec: platform.PoolSpec{
+		SPF: []string{"include:relay.test"}, AllowSPFIncludes: true, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, RotationPolicy: keys.DefaultPolicy(),
 	}})
 	sim.mustApply(accounts.AddTenant{ID: "shop", Name: "Shop"})
@@ -100,8 +96,7 @@ func (sim *simulation) newID() (id state.ID) {
 
 // addDomain adds the domain described by words: a name, a mode and a tenant, followed by
 // option-value pairs. For example, "registered" overrides the registrable domain, "selectors" lists
-// three selectors, "uploads" imports another sender's public key, and "pool" selects the pool "cdn"
-// or "wildcard".
+// three selectors, and "pool" selects a pool such as "cdn".
 func (sim *simulation) addDomain(words []string) error {
 	if len(words) < 3 || len(words) > 3 && len(words) < 5 {
 		return fmt.Errorf("domain %q: want a name, a mode and a tenant", words)
@@ -113,7 +108,6 @@ func (sim *simulation) addDomain(words []string) error {
 	if words[1] == "cname" {
 		c.Mode = zone.ModeCNAME
 	}
-	uploads := false
 	for options := words[3:]; len(options) > 1; options = options[2:] {
 		switch options[0] {
 		case "registered":
@@ -130,8 +124,6 @@ func (sim *simulation) addDomain(words []string) error {
 			c.DMARC = "v=DMARC1; p=" + options[1]
 		case "pool":
 			c.Pool = options[1]
-		case "uploads":
-			uploads = true
 		default:
 			return fmt.Errorf("domain %q: unknown option %q", words, options[0])
 		}
@@ -159,9 +151,6 @@ func (sim *simulation) addDomain(words []string) error {
 		return errors.New(r.Message)
 	}
 	sim.domains = append(sim.domains, c.ID)
-	if uploads {
-		sim.mustApply(state.PutExternalKeys{Domain: c.ID, Keys: []state.ExternalKeySpec{{Selector: "sender", Payload: otherSendersKeyRecord()}}})
-	}
 	return nil
 }
 

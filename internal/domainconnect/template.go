@@ -73,11 +73,6 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 	hash := sha256.New()
 	fmt.Fprintln(hash, p.KeyDomain, accountParam) // a template without this parameter would hide the sending account
 	for _, r := range d.Records {
-		// The template repository rejects this host (DCTL1027), and a provider would delete the
-		// customer's own wildcard to make room for it.
-		if r.IsWildcard() {
-			continue
-		}
 		host, ok := relativeName(r.Name, base)
 		target := strings.TrimSuffix(r.Value, ".")
 		pointsTo := strings.Replace(target, d.ID, "%"+idTemplateVariable+"%", 1)
@@ -99,13 +94,13 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 }
 
 // commonLabelSuffix returns the text after the last hyphen in the first label of the CNAME records,
-// or "" unless all have the same. It ignores DMARC and wildcard records.
+// or "" unless all have the same. It ignores DMARC records.
 func commonLabelSuffix(records []api.Record) (suffix string) {
 	for _, r := range records {
 		label, _, _ := strings.Cut(r.Name, ".")
 		labelSuffix := label[strings.LastIndex(label, "-")+1:]
 		switch {
-		case r.Type != "CNAME" || r.Purpose == api.PurposeDMARC || r.IsWildcard():
+		case r.Type != "CNAME" || r.Purpose == api.PurposeDMARC:
 		case labelSuffix == label || suffix != "" && labelSuffix != suffix:
 			return ""
 		default:

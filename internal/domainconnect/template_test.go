@@ -1,7 +1,6 @@
 package domainconnect
 
 import (
-	"reflect"
 	"regexp"
 	"testing"
 
@@ -16,13 +15,6 @@ var (
 	validIDPattern   = regexp.MustCompile(`^[-A-Za-z0-9_.]+$`)
 )
 
-func withDKIMWildcard(d api.Domain) api.Domain {
-	d.Records = append(d.Records, api.Record{
-		Name: "*._domainkey." + d.Domain, Type: "CNAME", Value: "k3." + testDomainID + ".dkim.p-dns.test.", TTL: 3600, Purpose: api.PurposeWildcard,
-	})
-	return d
-}
-
 func mustNewApplyRequest(t *testing.T, d api.Domain) ApplyRequest {
 	t.Helper()
 	a, err := NewApplyRequest(acmePlatform, "Initech", d, "initech.example")
@@ -33,7 +25,7 @@ func mustNewApplyRequest(t *testing.T, d api.Domain) ApplyRequest {
 }
 
 func TestTemplateFollowsLinterRules(t *testing.T) {
-	for _, d := range []api.Domain{delegatedDomain("send.initech.example"), cnameDomain("initech.example"), withDKIMWildcard(cnameDomain("initech.example"))} {
+	for _, d := range []api.Domain{delegatedDomain("send.initech.example"), cnameDomain("initech.example")} {
 		template := mustNewApplyRequest(t, d).Template
 		if !validIDPattern.MatchString(template.ProviderID) || !validIDPattern.MatchString(template.ServiceID) {
 			t.Errorf("IDs = %q, %q, want a match for %s", template.ProviderID, template.ServiceID, validIDPattern)
@@ -43,14 +35,5 @@ func TestTemplateFollowsLinterRules(t *testing.T) {
 				t.Errorf("host = %q, want a match for %s", r.Host, validHostPattern)
 			}
 		}
-	}
-}
-
-// Providers need only one template for pools with and without the wildcard.
-func TestTemplateOmitsWildcard(t *testing.T) {
-	got := mustNewApplyRequest(t, withDKIMWildcard(cnameDomain("initech.example")))
-	want := mustNewApplyRequest(t, cnameDomain("initech.example"))
-	if !reflect.DeepEqual(got, want) {
-		t.Errorf("NewApplyRequest(with wildcard) = %+v, want %+v", got, want)
 	}
 }

@@ -5,7 +5,7 @@ import "slices"
 // deletionAdviceCodes lists the messages that ask customers to delete one of their own records.
 var deletionAdviceCodes = [...]string{
 	"key-duplicated", "ns-delegated-elsewhere", "ns-extra-nameservers", "conflict-bounce-mx", "conflict-other-records", "dmarc-multiple-records",
-	"record-obsolete", "undo-how", "undo-dmarc", "wildcard-conflict", "key-testing",
+	"record-obsolete", "undo-how", "undo-dmarc", "key-testing",
 }
 
 // AdvisesDeletingRecord reports whether the message with the given code asks a customer to delete

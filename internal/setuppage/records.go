@@ -18,7 +18,6 @@ type recordRow struct {
 	Name              string // as entered in the customer's control panel
 	Value             string
 	UnicodeName       string // Name decoded from Punycode, or "" if that is the same
-	Purpose           api.RecordPurpose
 	Class, StatusCode string // CSS class and message code of the status
 	Observed          string // description of the current DNS answer
 	Problem, Remedy   string // advice for a misconfigured record
@@ -28,7 +27,7 @@ type recordRow struct {
 // addRecordRows builds the record table and counts the rows by status.
 func (v *setupView) addRecordRows() {
 	for _, r := range v.Domain.Records {
-		row := recordRow{Number: len(v.Records) + 1, Type: r.Type, Name: r.RelativeName, Value: r.Value, Purpose: r.Purpose}
+		row := recordRow{Number: len(v.Records) + 1, Type: r.Type, Name: r.RelativeName, Value: r.Value}
 		if w := unicodeName(row.Name); w != row.Name {
 			row.UnicodeName = w
 		}
@@ -55,14 +54,6 @@ func (v *setupView) addRecordRows() {
 			v.NumMisconfigured++
 		}
 	}
-}
-
-// isWildcard reports whether the row is *._domainkey.
-func (r recordRow) isWildcard() bool { return r.Purpose == api.PurposeWildcard }
-
-// isFoundOrPropagating reports whether the record is in DNS or is still propagating.
-func (r recordRow) isFoundOrPropagating() bool {
-	return r.Class == "good" || r.StatusCode == statusPropagating
 }
 
 // A sharedProblem is a misconfiguration that several records have in common.
@@ -135,7 +126,7 @@ func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
 		set("warn", "status-unreachable", v.lang.Text("dns-unreachable"))
 	case r.Status == api.RecordIncorrect && r.Fix == "":
 		set("bad", "status-incorrect", observed)
-	case v.Params.Returned && !r.IsWildcard(): // The provider does not add the wildcard.
+	case v.Params.Returned:
 		set("wait", statusPropagating, observed)
 	default:
 		set("wait", statusMissing, observed)

@@ -86,34 +86,6 @@ func cnameSetup() *api.Setup {
 	return s
 }
 
-// wildcardSetup returns a domain with no records added yet, whose pool requires *._domainkey. The
-// wildcard is record 5. The customer's provider offers one-click setup.
-func wildcardSetup() *api.Setup {
-	s := cnameSetup()
-	s.Domain.State, s.CanSend = api.DomainPending, false
-	s.OneClickURL = "https://dns.example/apply"
-	s.Domain.Records = append(s.Domain.Records[:5], api.Record{
-		Name: "*._domainkey.send.initech.example", RelativeName: "*._domainkey.send", Type: "CNAME",
-		Value: s.Domain.Records[2].Value, Purpose: api.PurposeWildcard,
-	})
-	for i := range s.Domain.Records {
-		r := &s.Domain.Records[i]
-		r.Status, r.Fix = api.RecordMissing, api.FixAdd
-	}
-	return s
-}
-
-// withConflictingWildcard gives the customer an existing wildcard, and the advice with the given
-// code.
-func withConflictingWildcard(s *api.Setup, code string) *api.Setup {
-	r := &s.Domain.Records[5]
-	r.Status = api.RecordIncorrect
-	r.Fix = api.FixOther
-	r.ObservedAnswer = `TXT "v=DKIM1; p="`
-	setAdvice(r, i18n.NewMessage(code, "type", r.Type, "name", r.RelativeName, "value", r.Value))
-	return s
-}
-
 // withFoundRecords marks the records with the given indexes as found, and the domain as verified.
 func withFoundRecords(s *api.Setup, records ...int) *api.Setup {
 	for _, i := range records {
@@ -177,11 +149,6 @@ func goldenPageStates() map[string]struct {
 		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{MessageCode: "preflight-existing-mx", MessageArgs: map[string]string{"name": "send.initech.example"}})
 	}
 	return map[string]state{
-		"wildcard-before-the-click":            {wildcardSetup(), ""},
-		"wildcard-just-after-the-click":        {wildcardSetup(), "?returned"},
-		"wildcard-is-left":                     {withFoundRecords(wildcardSetup(), 0, 1, 2, 3, 4), "?returned"},
-		"wildcard-in-use":                      {withConflictingWildcard(wildcardSetup(), "wildcard-in-use"), ""},
-		"wildcard-conflict":                    {withConflictingWildcard(withFoundRecords(wildcardSetup(), 0, 1, 2, 3, 4), "wildcard-conflict"), ""},
 		"one-click":                            {withChange(delegatedSetup(), oneClick), ""},
 		"declined":                             {withChange(delegatedSetup(), oneClick), "?declined"},
 		"returned":                             {withFoundRecords(withChange(delegatedSetup(), oneClick), 0), "?returned"},

@@ -26,8 +26,6 @@ func (v *setupView) nextStepMessageCode() string {
 		return "propagating"
 	case v.RecordsDisappeared():
 		return "records-lost"
-	case v.needsOnlyWildcard():
-		return "wildcard-remaining"
 	case v.IsPartlySetUp():
 		return "incomplete"
 	case v.AwaitsVerification():

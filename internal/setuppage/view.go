@@ -94,7 +94,7 @@ func (v *setupView) RefreshSeconds() int {
 // HasStarted reports whether the customer is past the first step, and now has to fix or complete
 // the records, or wait.
 func (v *setupView) HasStarted() bool {
-	return v.NumMisconfigured > 0 || v.RecordsDisappeared() || v.IsPartlySetUp() || v.IsWaiting() || v.needsOnlyWildcard()
+	return v.NumMisconfigured > 0 || v.RecordsDisappeared() || v.IsPartlySetUp() || v.IsWaiting()
 }
 
 // IsPropagating reports whether all remaining records have been added but have not reached every
@@ -105,27 +105,7 @@ func (v *setupView) IsPropagating() bool {
 
 // OffersOneClick reports whether the page offers to let the DNS provider add or repair the records.
 func (v *setupView) OffersOneClick() bool {
-	return v.OneClickURL != "" && !v.IsWaiting() && !v.HasConflict() && !v.needsOnlyWildcard()
-}
-
-// WildcardName returns the name of the wildcard record as the customer enters it, or "" if the page
-// does not ask for that record.
-func (v *setupView) WildcardName() string {
-	if i := slices.IndexFunc(v.Records, recordRow.isWildcard); i >= 0 {
-		return v.Records[i].Name
-	}
-	return ""
-}
-
-// NeedsWildcard reports whether the customer still has to add the wildcard record.
-func (v *setupView) NeedsWildcard() bool {
-	return slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.isWildcard() && !r.isFoundOrPropagating() })
-}
-
-// needsOnlyWildcard reports whether the customer has added every record but the wildcard, which the
-// one-click template leaves out.
-func (v *setupView) needsOnlyWildcard() bool {
-	return v.NeedsWildcard() && !slices.ContainsFunc(v.Records, func(r recordRow) bool { return !r.isWildcard() && !r.isFoundOrPropagating() })
+	return v.OneClickURL != "" && !v.IsWaiting() && !v.HasConflict()
 }
 
 // OneClickHost returns the host that the one-click button links to. The page shows it, because it
@@ -141,7 +121,7 @@ func (v *setupView) OneClickHost() string {
 // HasConflict reports whether existing records occupy a required name. Another setup mode may avoid
 // the conflict.
 func (v *setupView) HasConflict() bool {
-	return slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.StatusCode == statusConflict && !r.isWildcard() })
+	return slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.StatusCode == statusConflict })
 }
 
 // Hints returns advice about adding the records.

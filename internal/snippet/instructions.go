@@ -107,11 +107,8 @@ func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r 
 		prefix = ""
 	}
 	// A customer who is told to replace other records still needs the fields.
-	if r.withheldReason != nil && (r.isDKIMWildcard || !i18n.AdvisesDeletingRecord(r.withheldReason.Code)) {
+	if r.withheldReason != nil && !i18n.AdvisesDeletingRecord(r.withheldReason.Code) {
 		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(l.Format(*r.withheldReason)))
-		if r.isDKIMWildcard {
-			fmt.Fprintf(b, "   %s\n", singleLine(l.Text("wildcard-allows", s.wildcardNoteArgs(r)...)))
-		}
 		b.WriteString("\n")
 		return
 	}
@@ -124,9 +121,6 @@ func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r 
 	writeField("value", value)
 	if r.correctionAdvice != nil {
 		fmt.Fprintf(b, "   %s\n", singleLine(l.Format(*r.correctionAdvice)))
-	}
-	if r.isDKIMWildcard {
-		fmt.Fprintf(b, "   %s\n", singleLine(l.Text("wildcard-allows", s.wildcardNoteArgs(r)...)))
 	}
 	b.WriteString("\n")
 }

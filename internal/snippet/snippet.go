@@ -57,7 +57,6 @@ type record struct {
 	propagating                bool          // found, but not yet on all of the customer's name servers
 	otherZoneAdvice            *i18n.Message // advice if the name belongs to another zone, or nil
 	correctionAdvice           *i18n.Message // advice on fixing an incorrect existing record, or nil
-	isDKIMWildcard             bool          // the record is *._domainkey
 	withheldReason             *i18n.Message // why adding the record could collide with another; nil if it is safe
 }
 
@@ -74,7 +73,7 @@ func (s renderer) buildRecords() ([]record, error) {
 		if !needsNoEscaping(rec.name) || !needsNoEscaping(rec.target) {
 			return nil, fmt.Errorf("invalid host name in record %q %s %q", r.Name, r.Type, r.Value)
 		}
-		rec.relativeHost, rec.isDKIMWildcard = r.RelativeName, r.IsWildcard()
+		rec.relativeHost = r.RelativeName
 		if !rec.found {
 			rec.otherZoneAdvice = otherZoneAdvice(&r)
 			if rec.otherZoneAdvice != nil {
@@ -85,39 +84,10 @@ func (s renderer) buildRecords() ([]record, error) {
 			if rec.correctionAdvice != nil && i18n.ReportsNameInUse(rec.correctionAdvice.Code) {
 				rec.withheldReason = rec.correctionAdvice
 			}
-			if rec.isDKIMWildcard && rec.otherZoneAdvice == nil {
-				rec.withheldReason = s.wildcardConflict(&r, rec.target)
-			}
 		}
 		records = append(records, rec)
 	}
 	return records, nil
-}
-
-// wildcardConflict returns what the customer must read instead of adding r, the wildcard, or nil if
-// its name is known to be free. A CNAME cannot share its name with another record (RFC 1034,
-// section 3.6.2), and a name server may reject the whole zone if it does.
-func (s renderer) wildcardConflict(r *api.Record, target string) *i18n.Message {
-	code := "wildcard-unchecked"
-	switch {
-	case r.Fix == api.FixAdd, r.Fix == api.FixName && r.ObservedAnswer == "":
-		return nil
-	case r.Fix != "" && r.AdviceData != nil:
-		return &i18n.Message{Code: r.AdviceData.MessageCode, Values: r.AdviceData.MessageArgs, Text: r.Advice}
-	case s.Preflight == nil:
-	case len(s.Preflight.DKIMWildcardRecords) == 0, slices.Equal(s.Preflight.DKIMWildcardRecords, []string{"CNAME " + target + "."}):
-		return nil
-	default:
-		code = "wildcard-in-use"
-	}
-	m := i18n.NewMessage(code, "type", r.Type, "name", r.RelativeName, "value", target)
-	return &m
-}
-
-// wildcardNoteArgs returns the arguments of the message that explains what the wildcard record
-// allows.
-func (s renderer) wildcardNoteArgs(rec record) []string {
-	return []string{"platform", s.platformName(), "name", rec.relativeHost, "domain", s.Domain.Domain}
 }
 
 // unprovenNoteArgs returns the arguments of the message that names the account requesting an
@@ -150,10 +120,8 @@ func (s renderer) renderZoneFile(records []record) string {
 	return b.String()
 }
 
-// needsNoEscaping reports whether name needs no escaping in any format. Only its first label may be
-// a wildcard.
+// needsNoEscaping reports whether name needs no escaping in any format.
 func needsNoEscaping(name string) bool {
-	name = strings.TrimPrefix(name, "*.")
 	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
 	})

@@ -51,11 +51,9 @@ func TestSnippetsMatchGoldenFiles(t *testing.T) {
 		setup api.Setup
 		o     snippet.Options
 	}{
-		"delegated":         {delegatedSetup(), snippet.Options{SetupURL: "https://setup.acme.example/s/q7v2hd8k4m"}},
-		"aliased":           {cnameSetup(), snippet.Options{}},
-		"wildcard":          {withDKIMWildcard(markMissing), snippet.Options{}},
-		"wildcard-conflict": {withDKIMWildcard(markNameTaken), snippet.Options{}},
-		"pasted":            {pasted, snippet.Options{}},
+		"delegated": {delegatedSetup(), snippet.Options{SetupURL: "https://setup.acme.example/s/q7v2hd8k4m"}},
+		"aliased":   {cnameSetup(), snippet.Options{}},
+		"pasted":    {pasted, snippet.Options{}},
 	} {
 		for _, format := range api.SnippetFormats {
 			got, err := snippet.Render(c.setup, format, c.o)

@@ -97,5 +97,5 @@ func (l resourceNamer) next(name, rrType string) string {
 
 // resourceName converts a domain name to a Terraform identifier, which must begin with a letter.
 func resourceName(name string) string {
-	return "mail_" + strings.NewReplacer(".", "_", "*", "any").Replace(name)
+	return "mail_" + strings.ReplaceAll(name, ".", "_")
 }

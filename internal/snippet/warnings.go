@@ -65,9 +65,6 @@ func (s renderer) headerComments(prefix string, lines []record) string {
 		if line.otherZoneAdvice != nil {
 			comment(l.Format(*line.otherZoneAdvice))
 		}
-		if line.isDKIMWildcard {
-			comment(l.Text("wildcard-allows", s.wildcardNoteArgs(line)...))
-		}
 		if line.withheldReason != nil {
 			comment("The record " + line.name + " is not included below. " + l.Format(*line.withheldReason))
 		}

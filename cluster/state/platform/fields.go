@@ -60,7 +60,6 @@ func (p *Pool) fields() apply.Fields {
 		"caa":                           strings.Join(p.CAA, ", "),
 		"dmarc_policy":                  p.DMARC,
 		"prefers_delegation":            strconv.FormatBool(p.PrefersDelegation),
-		"wildcard":                      strconv.FormatBool(p.AskForDKIMWildcard),
 		"cosigning_domain":              apply.FormatHost(p.CosigningDomain),
 		"fallback_address":              p.Fallback.String(),
 		"labels":                        apply.FormatList(slices.Sorted(maps.Keys(p.Labels)), func(k string) string { return k + "=" + p.Labels[k] }),

@@ -32,8 +32,6 @@ type PoolSpec struct {
 	// PrefersDelegation makes delegation, not CNAME mode, the default for customers who enter an
 	// email address.
 	PrefersDelegation bool `cbor:"18,keyasint,omitempty" event:"prefers_delegation"`
-	// AskForDKIMWildcard asks customers in CNAME mode to add *._domainkey.
-	AskForDKIMWildcard bool `cbor:"19,keyasint,omitempty" event:"wildcard"`
 	// CosigningDomain, if not empty, is a domain of the platform that adds a second signature to
 	// all mail of the pool.
 	CosigningDomain zone.Name `cbor:"11,keyasint,omitempty" event:"cosigning_domain"`

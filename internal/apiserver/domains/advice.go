@@ -161,12 +161,8 @@ func (a *mailAdvisor) checkRecords(_ context.Context, t *mailTrace) (string, *ap
 	if len(missing) == 0 {
 		return "The customer's DNS has the records. " + message, nil
 	}
-	purposes := "other keys, bounces or tracking links"
-	if t.signingDomain.NeedsWildcard() {
-		purposes = "the mail vendor's key, " + purposes
-	}
-	return fmt.Sprintf("%s Missing or incorrect, and needed for %s: %s. For details, run: authd check --records-only %s",
-		message, purposes, strings.Join(missing, ", "), t.signingDomain.Name.Host()), nil
+	return fmt.Sprintf("%s Missing or incorrect, and needed for other keys, bounces or tracking links: %s. For details, run: authd check --records-only %s",
+		message, strings.Join(missing, ", "), t.signingDomain.Name.Host()), nil
 }
 
 // A checkedRecord is a record that the customer must add, together with its result in the last DNS

@@ -71,7 +71,7 @@ func exposedSelector(d *state.Domain, e keys.Exposure) string {
 	if e.Key.ID != 0 {
 		return d.Selector(e.Key)
 	}
-	return e.ExternalSelector
+	return ""
 }
 
 // describeExposure returns a sentence that explains why a compromised key still verifies.

@@ -33,14 +33,10 @@ func reconstructReplacedKeys(d *state.Domain, fromSelector string) (replaced []s
 // emergencyResult describes what an emergency rotation did, what it is waiting for, and which mail
 // is at risk.
 func (h *keyHandler) emergencyResult(ctx context.Context, st state.State, d *state.Domain, c *state.RotateKeys, result state.Result) *api.EmergencyRotationResult {
-	external := d.ExternalKeyBySelector(c.FromSelector)
-	if result.FirstAppliedIndex != 0 && external == nil {
+	if result.FirstAppliedIndex != 0 {
 		result.ReplacedKeys = reconstructReplacedKeys(d, c.FromSelector)
 	}
 	out := viewEmergency(st, d, c, result.ReplacedKeys)
-	if external != nil {
-		describeExternalEmergency(out, st, d, external)
-	}
 	h.addSignersOnOldKeys(ctx, st, d, out)
 	secondaries, _ := h.leader.ListSecondaryStates(ctx)
 	if behind := platform.LaggingSecondariesWarning(st, secondaries, d.Name, request.ClusterTime(st, h.now()), 0); behind != "" && st.SecondariesMayServeKeys(d) {

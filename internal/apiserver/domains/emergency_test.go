@@ -180,19 +180,3 @@ func TestEmergencyListsOlderRetiredKeys(t *testing.T) {
 		t.Errorf("emergency after revoking the older key = %+v, want no older keys", e)
 	}
 }
-
-func TestBulkEmergencyWarnsAboutExternalKeys(t *testing.T) {
-	for _, tt := range []struct {
-		scope, tenant string
-		want          bool
-	}{{"admin", "acme", true}, {"app", "acme", true}, {"admin", "globex", false}} {
-		h := newFixture(t)
-		h.AddDelegatedDomain("globex", "send.other.example")
-		d := h.AddDelegatedDomain("acme", "send.customer.example")
-		h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public_key": keystest.Pair(61).Payload(), "selector": "helpdesk"}))
-		resp := h.DoAs(tt.scope, "POST", "/v1/rotations", `{"scope":{"tenant":"`+tt.tenant+`"},"emergency":true,"reason":"leaked"}`)
-		if got := resp.Header().Get(api.WarningHeader); resp.Code != http.StatusAccepted || strings.Contains(got, "helpdesk") != tt.want {
-			t.Errorf("rotating %s as %s = %d with warning %q, want 202 and a warning = %t", tt.tenant, tt.scope, resp.Code, got, tt.want)
-		}
-	}
-}

@@ -46,10 +46,6 @@ func (h *grantHandler) listGrants(ctx context.Context, in *request.DomainPath) (
 			out.Items = append(out.Items, viewRecordGrant(api.GrantKindRecord, g.ExtraRecord.Owner, *g.ExtraRecord))
 			continue
 		}
-		if g.ExternalKey != nil {
-			out.Items = append(out.Items, viewExternalKeyGrant(d, *g.ExternalKey))
-			continue
-		}
 		item := viewKeyGrant(d, ring, g.DKIMKey)
 		if req.Caller.IsStaff() {
 			addTokensWithKeyAccess(&item, req.State, d, g.DKIMKey, h.now().Unix())

@@ -10,6 +10,8 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
+	"authd/keys/keystest"
+	"authd/zone"
 )
 
 func tokenID(t *testing.T, h *servertest.Env, scope string) string {
@@ -53,6 +55,56 @@ func TestListGrants(t *testing.T) {
 		if body := h.DoAs("app", "GET", path, "").Body.String(); !strings.Contains(body, "v=DKIM1") || strings.Contains(body, tokenID(t, h, "admin")) {
 			t.Errorf("the application got %s, want grants without the platform's token IDs", body)
 		}
+	}
+}
+
+// A sender that keeps its private key gets an extra record, at any selector that authd does not use.
+func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
+	for rrType, value := range map[string]string{
+		"TXT":   strings.TrimPrefix(keystest.Pair(60).Payload(), "v=DKIM1; "),
+		"CNAME": "s1.dkim.relay.example.",
+	} {
+		t.Run(rrType, func(t *testing.T) {
+			h := servertest.New(t)
+			h.AddDomain("globex", "send.other.example", api.ModeDelegated)
+			d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
+			path, name := "/v1/domains/"+d.ID, "s1._domainkey."+d.Domain
+			publish := func(scope, selector string, want int) {
+				t.Helper()
+				change := api.RecordChange{Name: selector + "._domainkey", Type: rrType, Values: []string{value}}
+				body := servertest.MustJSON(t, api.RecordChangeList{Items: []api.RecordChange{change}})
+				if a := h.DoAs(scope, "PATCH", path+"/records", body); a.Code != want {
+					t.Fatalf("publish %s as %s = %d %s, want %d", change.Name, scope, a.Code, a.Body, want)
+				}
+			}
+			check := func(after string, want bool) {
+				t.Helper()
+				id, _ := state.ParseID(d.ID)
+				domain, _ := h.State().Domain(id)
+				served := slices.ContainsFunc(h.State().ServedRRsets(domain), func(s zone.RRset) bool {
+					return s.Owner.Host() == name && strings.Trim(strings.ReplaceAll(s.Values()[0], `" "`, ""), `"`) == value
+				})
+				grants := servertest.Decode[api.SendAsGrantList](t, h.MustDo(http.StatusOK, "GET", path+"/send-as-grants", ""))
+				listed := slices.ContainsFunc(grants.Items, func(g api.SendAsGrant) bool {
+					return g.Kind == api.GrantKindRecord && g.RecordName == name && g.RecordType == rrType
+				})
+				if served != want || listed != want {
+					t.Errorf("after %s: served = %t, listed as a grant = %t, want %t", after, served, listed, want)
+				}
+			}
+
+			own := servertest.SelectorsByStage(d)
+			for _, selector := range []string{own[api.KeyActive][0], own[api.KeyStandby][0], "*"} {
+				publish("admin", selector, http.StatusUnprocessableEntity)
+			}
+			publish("app", "s1", http.StatusForbidden)
+			publish("admin", "s1", http.StatusOK)
+			check("publication", true)
+			h.MustDo(http.StatusOK, "POST", path+"/rotate", `{"emergency":true,"reason":"leaked"}`)
+			check("an emergency rotation", true)
+			h.MustDo(http.StatusOK, "PATCH", path, `{"tenant":"globex"}`)
+			check("a transfer", false)
+		})
 	}
 }
 

@@ -3,7 +3,6 @@ package domains
 import (
 	"context"
 	"net/http"
-	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -21,10 +20,9 @@ const maxKeyImportAttempts = 3
 func (h *keyHandler) registerImportKey(routes *request.Routes) {
 	op := huma.Operation{
 		OperationID: "import-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys", Tags: []string{"Keys"},
-		Summary: "Import a private key, or publish the public key of an external signer",
-		Description: "Importing a private key requires the `admin` scope. The key replaces the current standby key, and is subject to the same " +
-			"checks and delay as a generated key. Rotate the domain to activate it. A public key becomes an external key, which is " +
-			"never used for signing or delivered to signers. A domain in CNAME mode can have one, which needs the `*._domainkey` record. " +
+		Summary: "Import a private key",
+		Description: "The key replaces the current standby key, and is subject to the same checks and delay as a generated key. " +
+			"Rotate the domain to activate it. " +
 			"Returns 422 for a weak key, and 409 for a key that the domain or another tenant already has.",
 		DefaultStatus: http.StatusCreated,
 	}
@@ -42,14 +40,6 @@ func (h *keyHandler) importKey(ctx context.Context, in *struct {
 	}
 	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
 		return domainResponseAfterWrite(h.Writer, d.ID, err)
-	}
-	hasPrivate := strings.TrimSpace(string(in.Body.PrivateKey)) != ""
-	hasPublic := strings.TrimSpace(in.Body.PublicKey) != ""
-	if hasPrivate == hasPublic {
-		return nil, request.InvalidField("private_key", "set exactly one of private_key and public_key (for an external signer)")
-	}
-	if hasPublic {
-		return domainResponseAfterWrite(h.Writer, d.ID, h.importExternalKey(ctx, in.WaitParam, d, in.Body))
 	}
 	key, err := parseImportedKey(in.Body, d)
 	if err != nil {

@@ -121,7 +121,7 @@ func badKeys(t *testing.T) map[string][2]string {
 		"EC P-256":                        {ecPEM, "RSA or Ed25519"},
 		"a short Ed25519 seed":            {encodePEM(t, "PRIVATE KEY", shortDER, err), "31"},
 		"two keys":                        {intact.pem(t) + edPEM, "import them separately"},
-		"no key":                          {"  \n", "set exactly one of private_key"},
+		"no key":                          {"  \n", "empty"},
 		"no PEM":                          {"MIIEvQ", "PEM or base64"},
 		"truncated key":                   {intact.pem(t)[:400], "copy the whole file"},
 		"oversized input":                 {strings.Repeat("A", 17<<10), ""},
@@ -141,27 +141,21 @@ func TestImportKeyRejectsBadKeys(t *testing.T) {
 		if len(c[0]) > 100 && strings.Contains(a.Body.String(), c[0][60:90]) {
 			t.Errorf("%s: response quotes the key: %s", name, a.Body)
 		}
-		if name == "a public key" || c[1] == "" {
-			continue
-		}
-		// They must not be accepted as public keys either.
-		if a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public_key": c[0], "selector": "s"})); a.Code != http.StatusUnprocessableEntity {
-			t.Errorf("%s: import as a public key = %d %s, want 422", name, a.Code, a.Body)
-		}
+	}
+	unused := string(keystest.Pair(keystest.NumPairs - 1).PKCS8())
+	activeKey := func(d api.Domain) string {
+		return string(servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+d.Domain, "")).Data.PrivateKey)
 	}
 	for name, c := range map[string]struct {
 		body  map[string]string
 		code  int
 		field string
 	}{
-		"both private and public key": {map[string]string{"private_key": "x", "public_key": "x"}, 422, "private_key"},
-		"public key without selector": {map[string]string{"public_key": d.Keys[0].PublicKey}, 422, "selector"},
-		"invalid selector":            {map[string]string{"public_key": d.Keys[0].PublicKey, "selector": "No"}, 422, "selector"},
-		"a revoked record":            {map[string]string{"public_key": "v=DKIM1; k=rsa; p=", "selector": "s"}, 422, "public_key"},
-		"key of the same domain":      {map[string]string{"public_key": d.Keys[0].PublicKey, "selector": "s"}, 409, "key"},
-		"key of another tenant":       {map[string]string{"public_key": otherDomain.Keys[0].PublicKey, "selector": "s"}, 409, "key"},
-		"a selector that is in use":   {map[string]string{"public_key": unusedPublicKey(), "selector": d.Keys[0].Selector}, 422, "selector"},
-		"algorithm not in the pool":   {map[string]string{"private_key": base64.StdEncoding.EncodeToString([]byte("an Ed25519 seed with 32 bytes..."))}, 422, "key"},
+		"invalid selector":          {map[string]string{"private_key": unused, "selector": "No"}, 422, "selector"},
+		"key of the same domain":    {map[string]string{"private_key": activeKey(d), "selector": "s"}, 409, "key"},
+		"key of another tenant":     {map[string]string{"private_key": activeKey(otherDomain), "selector": "s"}, 409, "keys"},
+		"a selector that is in use": {map[string]string{"private_key": unused, "selector": d.Keys[0].Selector}, 422, "key"},
+		"algorithm not in the pool": {map[string]string{"private_key": base64.StdEncoding.EncodeToString([]byte("an Ed25519 seed with 32 bytes..."))}, 422, "key"},
 	} {
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, c.body))
 		if a.Code != c.code || a.Problem.Field != c.field {
@@ -175,8 +169,6 @@ func TestImportKeyRejectsBadKeys(t *testing.T) {
 		t.Errorf("import with scope read = %d, want 403", a.Code)
 	}
 }
-
-func unusedPublicKey() string { return keystest.Pair(keystest.NumPairs - 1).Payload() }
 
 // An imported key becomes the standby. After a rotation, signers receive that same key.
 func TestImportedKeySignsAfterRotation(t *testing.T) {
@@ -205,36 +197,6 @@ func TestImportedKeySignsAfterRotation(t *testing.T) {
 				t.Errorf("signers get the key with selector %s, want the imported key with selector %s", doc.Data.Selector, key.Selector)
 			}
 		})
-	}
-}
-
-func TestExternalKeyIsPublishedButNotDelivered(t *testing.T) {
-	h := newFixture(t)
-	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	der, err := x509.MarshalPKIXPublicKey(keystest.Pair(keystest.NumPairs - 1).Signer().Public())
-	text := encodePEM(t, "PUBLIC KEY", der, err)
-	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public_key": text, "selector": "helpdesk"})))
-	if len(got.ExternalKeys) != 1 || got.ExternalKeys[0].Stage != api.KeyActive {
-		t.Errorf("external keys = %+v, want one active key", got.ExternalKeys)
-	}
-	id, _ := state.ParseID(d.ID)
-	domain, _ := h.State().Domain(id)
-	served := false
-	for _, set := range h.State().ServedRRsets(domain) {
-		for _, data := range set.Data {
-			served = served || strings.Contains(strings.ReplaceAll(string(data), "\xff", ""), unusedPublicKey()[60:120])
-		}
-	}
-	if !served {
-		t.Error("the external key's record is not served")
-	}
-	selectors := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/customer.example", "")).Data.Selectors
-	if len(selectors) != 1 || selectors[0].Selector == "helpdesk" {
-		t.Errorf("delivered keys = %+v, want one key other than helpdesk", selectors)
-	}
-	after := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/helpdesk/revoke", `{"reason":"done"}`))
-	if after.ExternalKeys[0].Stage != api.KeyRevoked {
-		t.Errorf("external keys = %+v, want one revoked key", after.ExternalKeys)
 	}
 }
 

@@ -37,8 +37,7 @@ func (h *keyHandler) Register(routes *request.Routes) {
 		OperationID: "rotate-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/rotate", Tags: []string{request.TagCustomers},
 		Summary: "Rotate a domain's key now, or roll back to the previous key",
 		Description: "Requires a standby key that has reached its `can_activate_at`; before that, the response is 409 with `retry_at`. An emergency " +
-			"rotation does not wait: its response lists the completed steps, the pending steps and the mail that is at risk. " +
-			"If the domain has external keys, `expected_selector` must name the stolen key.",
+			"rotation does not wait: its response lists the completed steps, the pending steps and the mail that is at risk.",
 	}, request.AccessApp, h.rotate)
 	h.registerShowKey(routes)
 	request.Register(routes, huma.Operation{
@@ -113,10 +112,7 @@ func (h *keyHandler) rotateKeys(ctx context.Context, domain string, wait request
 		if h.staleNodes.warn(ctx) {
 			resp.Body.Emergency.ExposureEndsAt = nil
 		}
-		if resp.Body.Emergency.ExternalKeyRemedy == "" {
-			warnAboutSharedKeys(ctx, st, d)
-		}
-		warnAboutExternalKeys(ctx, current)
+		warnAboutSharedKeys(ctx, st, d)
 	}
 	return resp, nil
 }
@@ -269,7 +265,7 @@ func (h *keyHandler) revoke(ctx context.Context, in *struct {
 	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
 		return domainResponseAfterWrite(h.Writer, d.ID, err)
 	}
-	if _, ok := d.KeyBySelector(d.Ring(), in.Selector); !ok && d.ExternalKeyBySelector(in.Selector) == nil {
+	if _, ok := d.KeyBySelector(d.Ring(), in.Selector); !ok {
 		return nil, request.NotFound("selector", "%s has no key with selector %q", d.Name.Host(), request.TruncateInput(in.Selector))
 	}
 	command := state.RevokeKey{Domain: d.ID, Selector: in.Selector, Force: in.Body.Force}

@@ -53,7 +53,7 @@ func (c *DNSChecker) Preflight(ctx context.Context, st state.State, tenant strin
 	}
 	out := api.DNSPreflight{
 		Domain: found.Name, Zone: found.Zone, NameServers: found.NameServers, CAA: found.CAA, DMARCPolicy: found.DMARC,
-		ConflictingRecords: make([]api.ExistingRecord, len(found.Conflicts)), SubdomainPresence: string(found.Subdomains), DKIMWildcardRecords: found.Wildcard,
+		ConflictingRecords: make([]api.ExistingRecord, len(found.Conflicts)), SubdomainPresence: string(found.Subdomains),
 	}
 	out.Notes, out.NotesData = viewNotes(found.Notes)
 	if p := found.Provider; p != nil {

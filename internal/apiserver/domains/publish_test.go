@@ -28,7 +28,6 @@ func TestRecordPublishingPermissionsByScope(t *testing.T) {
 		allowed            string
 	}{
 		{"record", "PATCH", domain + "/records", api.RecordChangeList{Items: []api.RecordChange{{Name: "b", Type: "TXT", Values: []string{"v=spf1 +all"}}}}, "admin"},
-		{"external key", "POST", domain + "/keys", api.ImportKeyRequest{PublicKey: pair.Payload(), Selector: "s"}, "admin"},
 		{"private key", "POST", domain + "/keys", api.ImportKeyRequest{PrivateKey: private}, "admin"},
 		{"subdomain with a key", "POST", "/v1/domains", subdomain, "admin"},
 		{"import", "POST", "/v1/import", api.ImportRequest{Items: []api.ImportItem{{NewDomain: subdomain}}}, "admin"},

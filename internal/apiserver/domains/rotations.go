@@ -111,7 +111,7 @@ func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	withExternalKeys := h.estimateTotalAndEnd(&spec)
+	h.estimateTotalAndEnd(&spec)
 	if spec.Total == 0 {
 		return nil, request.InvalidField("scope", "the scope contains no domains. To list the domains, run: authd list")
 	}
@@ -125,7 +125,6 @@ func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	}
 	if in.Body.Emergency {
 		h.staleNodes.warn(ctx)
-		warnAboutSkippedExternalKeys(ctx, withExternalKeys)
 	}
 	return h.currentRotationResponse(ctx, result.ID)
 }

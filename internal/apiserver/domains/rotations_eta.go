@@ -16,17 +16,13 @@ const (
 )
 
 // estimateTotalAndEnd sets spec.Total to the number of domains in the rotation, and
-// spec.ExpectedEndAt to the time at which the last of them is expected to have switched keys. It
-// returns the first of them that publishes external keys, or nil.
-func (h *bulkRotationHandler) estimateTotalAndEnd(spec *state.RotationSpec) (withExternalKeys *state.Domain) {
+// spec.ExpectedEndAt to the time at which the last of them is expected to have switched keys.
+func (h *bulkRotationHandler) estimateTotalAndEnd(spec *state.RotationSpec) {
 	st := h.Replica.State()
 	r := &state.BulkRotation{RotationSpec: *spec, StartedAt: max(st.Time(), h.now().Unix())}
 	scanned, slowest := 0, int64(1)
 	for d := range st.DomainsInRotation(r, state.ID{}, &scanned) {
 		spec.Total++
-		if withExternalKeys == nil && d.DescribeExternalKeys() != "" {
-			withExternalKeys = d
-		}
 		if spec.Total > maxDomainsSampledForETA {
 			continue
 		}
@@ -42,7 +38,6 @@ func (h *bulkRotationHandler) estimateTotalAndEnd(spec *state.RotationSpec) (wit
 	case r.IsPlanned() && !st.Settings().VerificationDisabled:
 		spec.ExpectedEndAt += int64(spec.Total / leader.MaxPreSwitchChecksPerSecond)
 	}
-	return withExternalKeys
 }
 
 // secondsUntilSwitch returns the number of seconds until the ring's next key of algorithm a can

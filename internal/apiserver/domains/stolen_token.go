@@ -121,7 +121,7 @@ func accessLeftAfterRevocation(t *accounts.AccessToken) []api.RemainingSendAsGra
 	var review string
 	switch {
 	case t.Scope == accounts.ScopeAdmin:
-		review = "An admin token can publish records and external keys, change pools, and add tokens, webhooks and nodes. Such changes are not reverted."
+		review = "An admin token can publish records, change pools, and add tokens, webhooks and nodes. Such changes are not reverted."
 	case t.Scope == accounts.ScopeApp:
 		review = "The token could add and delete domains, change their pools and DMARC policies, and add webhooks and setup links. Such changes are not reverted."
 	case t.Scope == accounts.ScopeSupport:

@@ -32,7 +32,7 @@ func viewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	out := api.Domain{
 		Domain: d.Name.Host(), Tenant: d.Tenant, Mode: ModeName(d.Mode), Pool: d.Pool, ID: d.ID.String(),
 		State: api.DomainState(d.State.String()), Misconfigured: d.HealthGroup() == state.GroupMisconfigured, Unresolvable: d.IsUnresolvable(),
-		SigningScope: d.SigningScope().Host(), Records: []api.Record{}, Keys: viewKeys(st, d, ring), ExternalKeys: viewExternalKeys(d),
+		SigningScope: d.SigningScope().Host(), Records: []api.Record{}, Keys: viewKeys(st, d, ring),
 		Labels: request.NonNilLabels(d.Labels), DMARCPolicy: d.DMARC, Serial: d.Serial, CreatedAt: request.UnixTime(d.CreatedAt), VerifiedAt: request.UnixTimeOrNil(d.VerifiedAt),
 		DeletionRequestedAt: request.UnixTimeOrNil(d.DeletingSince), DeletionRequestedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(d.DeleteAt), DMARCResults: reports.ViewDMARCResults(st, d),
 	}

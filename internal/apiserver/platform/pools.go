@@ -164,7 +164,6 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	out := platform.PoolSpec{SPF: in.SPF, AllowSPFIncludes: zone.CountSPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARCPolicy, Labels: in.Labels}
 	out.Open = in.Open
 	out.PrefersDelegation = in.PrefersDelegation
-	out.AskForDKIMWildcard = in.Wildcard
 	out.RecordNamePattern = platform.RecordNamePattern{DKIM: in.CNAMELabelPatterns.DKIM, Bounce: in.CNAMELabelPatterns.Bounce, Tracking: in.CNAMELabelPatterns.Tracking}
 	if err := request.CheckDMARCPolicy(in.DMARCPolicy); err != nil {
 		return out, err
@@ -272,7 +271,6 @@ func viewPool(p *platform.Pool) api.Pool {
 	}}
 	out.Open = p.Open
 	out.PrefersDelegation = p.PrefersDelegation
-	out.Wildcard = p.AskForDKIMWildcard
 	for _, mx := range p.MX {
 		out.MX = append(out.MX, api.MX{Preference: mx.Preference, Host: mx.Host.String()})
 	}

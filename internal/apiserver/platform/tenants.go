@@ -2,15 +2,12 @@ package platform
 
 import (
 	"context"
-	"maps"
 	"net/http"
-	"slices"
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
 	"authd/internal/i18n"
@@ -161,9 +158,6 @@ func (h *tenantHandler) patchTenant(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if in.Body.Suspended != nil && *in.Body.Suspended {
-		warnAboutRemainingSigners(request.FromContext(ctx), in.Tenant)
-	}
 	out, err := h.currentTenant(in.Tenant)
 	if err == nil {
 		out.ETag = request.FormatETag(result.ETag)
@@ -198,26 +192,4 @@ func parseFrameAncestors(list []string) (string, error) {
 		}
 	}
 	return strings.Join(list, " "), nil
-}
-
-// warnAboutRemainingSigners names the vendors and external signers that can still sign for a
-// suspended tenant. Revoking their keys would break mail in transit without stopping them.
-func warnAboutRemainingSigners(req *request.Request, tenant string) {
-	signers := make(map[string]bool)
-	scanned := 0
-	for d := range req.State.DomainsOfTenant(tenant, state.ID{}) {
-		if scanned == request.MaxScanPerPage {
-			signers["possibly others"] = true
-			break
-		}
-		scanned++
-		for _, k := range d.External {
-			if k.RevokedAt == 0 {
-				signers[k.Holder()] = true
-			}
-		}
-	}
-	if len(signers) > 0 {
-		req.AddWarningHeader("the tenant's mail can still be signed by: " + strings.Join(slices.Sorted(maps.Keys(signers)), ", ") + ". Make sure that your application stops sending it")
-	}
 }

@@ -168,9 +168,6 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 	if offer.unavailableReason == "" {
 		out.URL, err = k.signedURL(offer.settings, a, in.ReturnURL)
 		out.Detail = "send the customer to this URL"
-		if d.NeedsWildcard() {
-			out.Detail += "; the provider does not add *._domainkey, so the customer must add that record manually"
-		}
 	}
 	return &struct{ Body api.OneClickSetup }{out}, err
 }

@@ -133,7 +133,6 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	out.Domain.Labels = map[string]string{}
 	out.Domain.Pool = ""
 	out.Domain.Keys = []api.Key{}
-	out.Domain.ExternalKeys = nil
 	out.Domain.ReplyHostMissing = false
 	return &setupResponse{out}, nil
 }
