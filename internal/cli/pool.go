@@ -122,13 +122,13 @@ func (c *poolArgs) save(s *session, mode writeMode) error {
 // its previous settings.
 func (c *poolArgs) savePool(s *session, write objectWrite) (pool api.Pool, before api.PoolSpec, err error) {
 	change := c.applyFlags
+	var file poolFile
 	if c.File != "" {
-		var spec api.PoolSpec
-		if err := s.readPoolFile(c.File, &spec); err != nil {
+		if err := s.readPoolFile(c.File, &file); err != nil {
 			return pool, before, err
 		}
 		change = func(p *api.PoolSpec) error {
-			*p = spec
+			*p = file.PoolSpec
 			return nil
 		}
 	}
@@ -136,10 +136,21 @@ func (c *poolArgs) savePool(s *session, write objectWrite) (pool api.Pool, befor
 	if err := write.check(err); err != nil {
 		return pool, before, err
 	}
+	condition := write.precondition()
+	hasVersion := write.mode == setExisting && file.ID == c.Pool && file.Version != ""
+	if hasVersion {
+		condition = api.IfUnchanged(file.Version)
+	}
 	pool, err = s.api.UpdatePool(s.Ctx, c.Pool, func(p *api.PoolSpec) error {
 		before = *p
 		return change(p)
-	}, write.precondition())
+	}, condition)
+	if hasVersion && api.HasCode(err, api.CodePreconditionFailed) {
+		return pool, before, hintError{
+			fmt.Errorf("pool %s has changed since the file was exported", c.Pool),
+			`To overwrite that change, remove "etag" from the file. To keep it, start again from: authd pool show ` + c.Pool + " -o json",
+		}
+	}
 	return pool, before, write.explain(err)
 }
 
@@ -150,7 +161,14 @@ func printPoolWarnings(w io.Writer, p *api.Pool) {
 	}
 }
 
-func (s *session) readPoolFile(file string, body *api.PoolSpec) error {
+// A poolFile is the output of "pool show -o json" and the input of --file.
+type poolFile struct {
+	api.Pool
+	// Version is the pool's ETag. The serial cannot replace it, because it counts only DNS changes.
+	Version string `json:"etag,omitempty"`
+}
+
+func (s *session) readPoolFile(file string, pool *poolFile) error {
 	in := s.Stdin
 	if file != "-" {
 		f, err := os.Open(file)
@@ -160,14 +178,11 @@ func (s *session) readPoolFile(file string, body *api.PoolSpec) error {
 		defer f.Close()
 		in = f
 	}
-	// Accept the output of "pool show -o json", but ignore its ID and serial.
-	var pool api.Pool
 	d := json.NewDecoder(in)
 	d.DisallowUnknownFields()
-	if err := d.Decode(&pool); err != nil {
+	if err := d.Decode(pool); err != nil {
 		return fmt.Errorf("reading pool from %s: %w", file, err)
 	}
-	*body = pool.PoolSpec
 	return nil
 }
 
@@ -315,7 +330,7 @@ func (c *poolShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTableOrJSON(p, func(w io.Writer) {
+	return s.printTableOrJSON(poolFile{p, p.ETag}, func(w io.Writer) {
 		printPool(w, &p)
 		printPoolWarnings(w, &p)
 	})

@@ -2,6 +2,8 @@ package cli
 
 import (
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -57,4 +59,28 @@ func TestZoneSetKeepsContact(t *testing.T) {
 	if out := run(ExitOK, "zone", "list"); !strings.Contains(out, "acme.example") {
 		t.Errorf("authd zone list printed %q, want the contact at acme.example", out)
 	}
+}
+
+func TestPoolSetRejectsOutdatedFile(t *testing.T) {
+	run := startAPI(t, servertest.New(t))
+	run(ExitOK, "pool", "add", "bulk", "--spf", "ip4:192.0.2.1")
+	run(ExitOK, "pool", "add", "other", "--spf", "ip4:192.0.2.9")
+	shown := run(ExitOK, "pool", "show", "bulk", "-o", "json")
+	edit := func(spf string) string {
+		file := filepath.Join(t.TempDir(), "pool.json")
+		if err := os.WriteFile(file, []byte(strings.ReplaceAll(shown, "ip4:192.0.2.1", spf)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return file
+	}
+	first, second := edit("ip4:192.0.2.2"), edit("ip4:192.0.2.3")
+	run(ExitOK, "pool", "set", "bulk", "--file", first)
+	if out := run(ExitFailure, "pool", "set", "bulk", "--file", second); !strings.Contains(out, "authd pool show bulk") {
+		t.Errorf("set from an outdated file printed %q, want it to suggest show", out)
+	}
+	if out := run(ExitOK, "pool", "show", "bulk"); !strings.Contains(out, "ip4:192.0.2.2") {
+		t.Errorf("authd pool show printed %q, want the first edit", out)
+	}
+	// The version says nothing about other pools.
+	run(ExitOK, "pool", "set", "other", "--file", second)
 }
