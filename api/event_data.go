@@ -4,7 +4,7 @@ import "time"
 
 // CommonEventData holds the fields that the data of any event can have.
 type CommonEventData struct {
-	Change    *Change `json:"change,omitempty" doc:"Old and new values, for changes to pools, platform zones and their records, name servers, settings and appearances."`
+	Change    *Change `json:"change,omitempty" doc:"Old and new values, for changes to tenants, domains, pools, platform zones, records, name servers, settings and appearances."`
 	Truncated bool    `json:"truncated,omitempty" doc:"Whether long strings or lists were truncated. A truncated list keeps its first 4 elements. Read the resource for the full values."`
 }
 

@@ -325,7 +325,7 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 		w.adjustPoolDomainCount(old, -1)
 		w.adjustPoolDomainCount(&d, 1)
 	}
-	w.emitDomainEvent("domain.updated", &d)
+	w.emitDomainUpdated(old, &d)
 	if old.Pool != d.Pool {
 		w.storeRenderedDomain(old, &d, oldRing, ring)
 		w.followPoolAlgorithms(d.ID)

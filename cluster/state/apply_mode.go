@@ -55,7 +55,7 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 		return result
 	}
 	w.delta.Merge(savedDelta)
-	w.emitDomainEvent("domain.updated", d)
+	w.emitDomainUpdated(old, d)
 	w.emitVerifiedIfNewlyReady(old, d, old.Ring(), d.Ring())
 	result.Changed = true
 	return result

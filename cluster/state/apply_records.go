@@ -40,6 +40,7 @@ func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRse
 	w.storeDomain(old, d)
 	data := apply.NewEventData()
 	data.AddRRsets(sets)
+	data.AddChange(apply.RecordFields(old.Records, d.Records), apply.RecordFields(d.Records, old.Records))
 	w.emitDataForDomain("domain.records_updated", d, data)
 	return nil
 }

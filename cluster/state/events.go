@@ -1,6 +1,7 @@
 package state
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
@@ -39,6 +40,30 @@ func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
 // emitDomainEvent emits an event that describes the current state of d, or its last state if it was
 // deleted.
 func (w *writer) emitDomainEvent(eventType string, d *Domain) {
+	w.emitDataForDomain(eventType, d, w.domainEventData(eventType, d))
+}
+
+// emitDomainUpdated emits an event with the settings that differ between old and d.
+func (w *writer) emitDomainUpdated(old, d *Domain) {
+	data := w.domainEventData("domain.updated", d)
+	data.AddSmallChange(old.fields(), d.fields())
+	w.emitDataForDomain("domain.updated", d, data)
+}
+
+func (d *Domain) fields() apply.Fields {
+	return apply.Fields{
+		"mode":                  ifElse(d.Mode == zone.ModeCNAME, "cname", "delegated"),
+		"pool":                  d.Pool,
+		"dmarc_policy":          d.DMARC,
+		"labels":                apply.FormatList(slices.Sorted(maps.Keys(d.Labels)), func(k string) string { return k + "=" + d.Labels[k] }),
+		"signing_scope":         apply.FormatHost(d.signingScopeLimit()),
+		"cname_labels.dkim":     strings.Join(d.CustomerNames.DKIMSelectors, ", "),
+		"cname_labels.bounce":   d.CustomerNames.Bounce,
+		"cname_labels.tracking": d.CustomerNames.Tracking,
+	}
+}
+
+func (w *writer) domainEventData(eventType string, d *Domain) *apply.EventData {
 	data := apply.NewEventData()
 	data.AddString("state", ifElse(eventType == "domain.deleted", "deleted", d.State.String()))
 	data.AddString("mode", ifElse(d.Mode == zone.ModeCNAME, "cname", "delegated"))
@@ -53,7 +78,7 @@ func (w *writer) emitDomainEvent(eventType string, d *Domain) {
 	data.AddString("dmarc_policy", d.DMARC)
 	data.AddLabels(d.Labels)
 	data.AddString("signing_scope", d.SigningScope().Host())
-	w.emitDataForDomain(eventType, d, data)
+	return data
 }
 
 // addBadRecordsToEvent adds the names of the customer's records that are missing or wrong.

@@ -159,3 +159,29 @@ func TestAuditLogCountsValuesThatDoNotFit(t *testing.T) {
 		t.Errorf("logged %d values and omitted %d, want %d in all and a message that says so", len(change.After), change.OmittedFields, len(items))
 	}
 }
+
+func TestAuditLogShowsOldValuesOfTenantsAndDomains(t *testing.T) {
+	env := newTestEnv(t)
+	domain := "/v1/domains/" + env.AddDelegatedDomain("acme", "send.acme.example").ID
+	for _, c := range []struct{ path, body, want string }{
+		{"/v1/tenants/acme", `{"name":"%s"}`, "%s"},
+		{domain, `{"labels":{"plan":"%s"}}`, "plan=%s"},
+		{domain + "/records", `{"items":[{"name":"note","type":"TXT","values":["%s"]}]}`, `"%s"`},
+	} {
+		env.MustDo(http.StatusOK, "PATCH", c.path, fmt.Sprintf(c.body, "first"))
+		env.MustDo(http.StatusOK, "PATCH", c.path, fmt.Sprintf(c.body, "second"))
+		change, _ := env.lastChange()
+		before, after := fmt.Sprintf(c.want, "first"), fmt.Sprintf(c.want, "second")
+		if len(change.Before) != 1 || !strings.Contains(fmt.Sprint(change.Before), before) || !strings.Contains(fmt.Sprint(change.After), after) {
+			t.Errorf("PATCH %s logged %+v, want only %s -> %s", c.path, change, before, after)
+		}
+	}
+	labels := map[string]string{}
+	for i := range 16 {
+		labels[fmt.Sprint("k", i)] = strings.Repeat("x", 60)
+	}
+	env.MustDo(http.StatusOK, "PATCH", domain, servertest.MustJSON(t, api.DomainPatch{Labels: &labels}))
+	if change, _ := env.lastChange(); change.OmittedFields != 1 {
+		t.Errorf("long labels logged %+v, want one omitted field", change)
+	}
+}

@@ -139,7 +139,7 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 	a.lastTenantNumber++
 	added := &Tenant{Number: a.lastTenantNumber, ID: c.ID, Name: c.Name, Pool: c.Pool, CreatedAt: w.Time()}
 	a.storeTenant(added)
-	emitTenantEvent(w, "tenant.added", added)
+	emitTenantEvent(w, "tenant.added", nil, added)
 	return true, nil
 }
 
@@ -157,7 +157,7 @@ func (a *Accounts) updateTenant(w apply.Writer, id, eventType string, update fun
 	}
 	a.storeTenant(&next)
 	if eventType != "" {
-		emitTenantEvent(w, eventType, &next)
+		emitTenantEvent(w, eventType, old, &next)
 	}
 	return true, nil
 }
@@ -300,7 +300,7 @@ func (t *Tenant) ETag() apply.ETag {
 	return apply.NewETag(writable.checksum())
 }
 
-func emitTenantEvent(w apply.Writer, eventType string, t *Tenant) {
+func emitTenantEvent(w apply.Writer, eventType string, old, t *Tenant) {
 	data := apply.NewEventData()
 	data.AddString("id", t.ID)
 	data.AddString("name", t.Name)
@@ -308,7 +308,15 @@ func emitTenantEvent(w apply.Writer, eventType string, t *Tenant) {
 	data.AddBool("suspended", t.Suspended)
 	data.AddStrings("frame_ancestors", strings.Fields(t.FrameAncestors))
 	data.AddString("language", t.Language)
+	if old != nil {
+		data.AddSmallChange(old.fields(), t.fields())
+	}
 	w.Emit(eventType, t.ID, data)
+}
+
+// fields omits Suspended, whose changes have event types of their own.
+func (t *Tenant) fields() apply.Fields {
+	return apply.Fields{"name": t.Name, "pool": t.Pool, "frame_ancestors": t.FrameAncestors, "language": t.Language}
 }
 
 // SuspensionChangesSince returns the IDs of the tenants that were suspended or resumed since old,

@@ -18,10 +18,21 @@ type Fields map[string]string
 // maxChangeSize limits the names and values in one change, in bytes.
 const maxChangeSize = 16 << 10
 
+// maxSmallChangeSize replaces maxChangeSize for changes that need no admin. They can fill the audit
+// log, which nodes keep in memory.
+const maxSmallChangeSize = 1 << 10
+
 // AddChange adds the field "change" with the values that differ, unless there are none. It omits
 // values that do not fit instead of shortening them, because operators copy them into commands. Call
 // it last, because its size counts toward the limit for later lists.
-func (e *EventData) AddChange(before, after Fields) {
+func (e *EventData) AddChange(before, after Fields) { e.addChange(before, after, maxChangeSize) }
+
+// AddSmallChange is like [EventData.AddChange], with a lower limit for changes that need no admin.
+func (e *EventData) AddSmallChange(before, after Fields) {
+	e.addChange(before, after, maxSmallChangeSize)
+}
+
+func (e *EventData) addChange(before, after Fields, limit int) {
 	all := Fields{}
 	maps.Copy(all, before)
 	maps.Copy(all, after)
@@ -31,7 +42,7 @@ func (e *EventData) AddChange(before, after Fields) {
 		n := 2*len(name) + len(before[name]) + len(after[name])
 		switch {
 		case before[name] == after[name]:
-		case size+n > maxChangeSize:
+		case size+n > limit:
 			omitted++
 		default:
 			changed = append(changed, name)
