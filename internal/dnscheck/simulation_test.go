@@ -42,7 +42,7 @@ var baseState = sync.OnceValue(func() state.State {
 		TrackingCNAME: mustName("edge.cdn-of-letters.test"), RotationPolicy: keys.DefaultPolicy(),
 	}})
 	sim.mustApply(platform.PutPool{ID: "relay", Spec: platform.PoolSpec{
-		SPF: []string{"include:relay.test"}, AllowSPFIncludes: true, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
+		SPF: []string{"include:relay.test"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, RotationPolicy: keys.DefaultPolicy(),
 	}})
 	sim.mustApply(accounts.AddTenant{ID: "shop", Name: "Shop"})

@@ -29,16 +29,15 @@ func (s *PoolSpec) CheckRotationPolicy(cnameMode bool) *apply.Rejection {
 	return apply.Invalid("dkim", "%v", err)
 }
 
-// checkSPF validates SPF mechanisms and returns them in canonical form. It allows ip4 and ip6, and
-// include if allowIncludes is set. Other mechanisms would use up the receiver's ten lookups (RFC
-// 7208, section 4.6.4).
-func checkSPF(in []string, allowIncludes bool) ([]string, *apply.Rejection) {
+// checkSPF validates SPF mechanisms and returns them in canonical form. It allows ip4, ip6 and
+// include. Other mechanisms would use up the receiver's ten lookups (RFC 7208, section 4.6.4).
+func checkSPF(in []string) ([]string, *apply.Rejection) {
 	if len(in) > MaxSPFMechanisms {
 		return nil, apply.Invalid("spf", "got %d mechanisms, but at most %d are allowed", len(in), MaxSPFMechanisms)
 	}
 	out := make([]string, 0, len(in))
 	for i, mechanism := range in {
-		canonical, r := checkSPFMechanism(apply.IndexedFieldName("spf", i), mechanism, allowIncludes)
+		canonical, r := checkSPFMechanism(apply.IndexedFieldName("spf", i), mechanism)
 		if r != nil {
 			return nil, r
 		}
@@ -51,9 +50,9 @@ func checkSPF(in []string, allowIncludes bool) ([]string, *apply.Rejection) {
 }
 
 // checkSPFMechanism validates one SPF mechanism and returns it in canonical form.
-func checkSPFMechanism(field, mechanism string, allowIncludes bool) (string, *apply.Rejection) {
+func checkSPFMechanism(field, mechanism string) (string, *apply.Rejection) {
 	kind, text, _ := strings.Cut(mechanism, ":")
-	if allowIncludes && kind == "include" {
+	if kind == "include" {
 		n, err := zone.ParseHost(text)
 		if err != nil {
 			return "", apply.Invalid(field, "%v", err)

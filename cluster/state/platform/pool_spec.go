@@ -14,12 +14,10 @@ import (
 type PoolSpec struct {
 	// Open lets the platform's application choose the pool for any tenant. Only an admin can place a
 	// tenant or a domain in a closed pool, because its SPF record lets its addresses pass DMARC.
-	Open bool     `cbor:"32,keyasint,omitempty" event:"open"`
-	SPF  []string `cbor:"1,keyasint,omitempty" event:"spf"`
-	// AllowSPFIncludes allows include mechanisms in SPF.
-	AllowSPFIncludes bool      `cbor:"13,keyasint,omitempty"`
-	SPFAll           string    `cbor:"2,keyasint,omitempty" event:"spf_all"`
-	MX               []zone.MX `cbor:"3,keyasint,omitempty" event:"mx"`
+	Open   bool      `cbor:"32,keyasint,omitempty" event:"open"`
+	SPF    []string  `cbor:"1,keyasint,omitempty" event:"spf"`
+	SPFAll string    `cbor:"2,keyasint,omitempty" event:"spf_all"`
+	MX     []zone.MX `cbor:"3,keyasint,omitempty" event:"mx"`
 	// ReplyHost receives replies to mail from delegated domains. See [PoolSpec.ReplyMX] for the
 	// default.
 	ReplyHost         zone.Name    `cbor:"17,keyasint,omitempty" event:"reply_host"`
@@ -49,11 +47,10 @@ type PoolSpec struct {
 // normalize validates s and returns it in canonical form. cnameMode reports whether the pool has
 // domains in CNAME mode.
 func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
-	s.SPF, r = checkSPF(s.SPF, s.AllowSPFIncludes)
+	s.SPF, r = checkSPF(s.SPF)
 	if r != nil {
 		return s, r
 	}
-	s.AllowSPFIncludes = zone.CountSPFLookups(s.SPF) > 0
 	if s.SPFAll != "~all" && s.SPFAll != "-all" {
 		return s, apply.Invalid("spf_all", "%s must be ~all or -all", apply.Quote(s.SPFAll))
 	}

@@ -27,10 +27,9 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 		field    string
 		wantText string
 	}{
-		{"include without SPFIncludes", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1", "include:x.test"} }), "spf[1]", "include:x.test"},
-		{"include of a wildcard", specWith(func(s *PoolSpec) { s.SPF, s.AllowSPFIncludes = []string{"ip4:192.0.2.1", "include:*.x.test"}, true }), "spf[1]", "wildcard"},
-		{"duplicate include", specWith(func(s *PoolSpec) { s.SPF, s.AllowSPFIncludes = []string{"include:x.test", "include:X.test."}, true }), "spf[1]", "twice"},
-		{"unsupported mechanism", specWith(func(s *PoolSpec) { s.SPF, s.AllowSPFIncludes = []string{"a:x.test"}, true }), "spf[0]", "a:x.test"},
+		{"include of a wildcard", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1", "include:*.x.test"} }), "spf[1]", "wildcard"},
+		{"duplicate include", specWith(func(s *PoolSpec) { s.SPF = []string{"include:x.test", "include:X.test."} }), "spf[1]", "twice"},
+		{"unsupported mechanism", specWith(func(s *PoolSpec) { s.SPF = []string{"a:x.test"} }), "spf[0]", "a:x.test"},
 		{"invalid address", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:x"} }), "spf[0]", "ip4:x"},
 		{"wrong address family", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:2001:db8::1"} }), "spf[0]", ""},
 		{"host bits set", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1/24"} }), "spf[0]", "192.0.2.0/24"},
@@ -81,17 +80,10 @@ func TestPoolSPFIncludesAreNormalized(t *testing.T) {
 	f := newFixture(t)
 	s := defaultPoolSpec()
 	s.SPF = []string{"include:Amazonses.com.", "ip4:192.0.2.1"}
-	s.AllowSPFIncludes = true
-	withInclude := PutPool{ID: "ses", Spec: s}
-	s.SPF = s.SPF[1:]
-	f.MustApply(withInclude)
+	f.MustApply(PutPool{ID: "ses", Spec: s})
 	p, _ := f.cfg.Pool("ses")
 	if !slices.Equal(p.SPF, []string{"include:amazonses.com", "ip4:192.0.2.1"}) {
 		t.Errorf("SPF = %q, want [include:amazonses.com ip4:192.0.2.1]", p.SPF)
-	}
-	f.MustApply(PutPool{ID: "ses", Spec: s})
-	if p, _ = f.cfg.Pool("ses"); p.AllowSPFIncludes {
-		t.Error("AllowSPFIncludes = true for a pool without include mechanisms, want false")
 	}
 }
 

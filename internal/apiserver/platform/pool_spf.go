@@ -24,7 +24,7 @@ const spfCheckTimeout = 8 * time.Second
 func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec platform.PoolSpec) (warnings []string, err error) {
 	st := request.FromContext(ctx).State
 	includeName, ok := st.PlatformConfig().SPFIncludeName(id)
-	if old, known := st.PlatformConfig().Pool(id); !ok || !spec.AllowSPFIncludes || known && slices.Equal(old.SPF, spec.SPF) {
+	if old, known := st.PlatformConfig().Pool(id); !ok || zone.CountSPFLookups(spec.SPF) == 0 || known && slices.Equal(old.SPF, spec.SPF) {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, spfCheckTimeout)

@@ -161,7 +161,7 @@ func newPoolReply(st state.State, id string) (*poolReply, error) {
 // parsePoolSpec parses the names, addresses and durations of a pool and checks the syntax of its
 // DMARC policy. The state machine does the remaining validation.
 func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
-	out := platform.PoolSpec{SPF: in.SPF, AllowSPFIncludes: zone.CountSPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARCPolicy, Labels: in.Labels}
+	out := platform.PoolSpec{SPF: in.SPF, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARCPolicy, Labels: in.Labels}
 	out.Open = in.Open
 	out.PrefersDelegation = in.PrefersDelegation
 	out.RecordNamePattern = platform.RecordNamePattern{DKIM: in.CNAMELabelPatterns.DKIM, Bounce: in.CNAMELabelPatterns.Bounce, Tracking: in.CNAMELabelPatterns.Tracking}
