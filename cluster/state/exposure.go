@@ -172,9 +172,9 @@ func (t *tables) markCompromised(r *BulkRotation, d *Domain, ring keys.Ring) key
 	if r.CompromisedToken == nil {
 		return ring.MarkCompromised(r.StartedAt, r.KeyStoreCompromised)
 	}
-	for _, g := range (State{t: t}).CompromisedGrants(r.CompromisedToken, d, ring) {
-		if g.DKIMKey != nil && g.DKIMKey.CreatedAt <= r.StartedAt {
-			ring = ring.MarkKeyCompromised(g.DKIMKey.ID)
+	for _, k := range (State{t: t}).CompromisedKeys(r.CompromisedToken, d, ring) {
+		if k.CreatedAt <= r.StartedAt {
+			ring = ring.MarkKeyCompromised(k.ID)
 		}
 	}
 	return ring

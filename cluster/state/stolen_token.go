@@ -57,15 +57,19 @@ func (s *CompromisedToken) mayHaveGrantsIn(d *Domain) bool {
 	})
 }
 
-// CompromisedGrants returns the keys of d that the token could have used, in the present pool of d
+// CompromisedKeys returns the keys of d that the token could have used, in the present pool of d
 // or in a former one.
 //
 // Only an admin can publish other grants, and ending them all would stop every customer's mail.
 // They are left for the operator to review.
-func (st State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring) []SendAsGrant {
-	return slices.DeleteFunc(d.Grants(ring), func(g SendAsGrant) bool {
-		return g.DKIMKey == nil || !st.CouldEverUseKey(&s.Token, d, g.DKIMKey)
-	})
+func (st State) CompromisedKeys(s *CompromisedToken, d *Domain, ring keys.Ring) []*keys.Key {
+	var list []*keys.Key
+	for _, g := range d.Grants(ring) {
+		if g.DKIMKey != nil && st.CouldEverUseKey(&s.Token, d, g.DKIMKey) {
+			list = append(list, g.DKIMKey)
+		}
+	}
+	return list
 }
 
 // CouldEverUseKey is like [State.CanUseKey], but also considers the pools that d left after both t
@@ -85,7 +89,10 @@ func (st State) CouldEverUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key)
 // whether the domain now takes part in the rotation, to switch keys or to get a new standby.
 func (w keyRules) endCompromisedGrants(r *BulkRotation, old *Domain) bool {
 	ring := old.Ring()
-	grants := State{t: w.tables}.CompromisedGrants(r.CompromisedToken, old, ring)
+	var grants []SendAsGrant
+	for _, k := range (State{t: w.tables}).CompromisedKeys(r.CompromisedToken, old, ring) {
+		grants = append(grants, SendAsGrant{DKIMKey: k})
+	}
 	if len(grants) == 0 {
 		return false
 	}

@@ -86,11 +86,11 @@ func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api
 	imported := 0
 	for d := range st.DomainsInRotation(r, state.ID{}, &scanned) {
 		ring := d.Ring()
-		for _, g := range st.CompromisedGrants(spec.CompromisedToken, d, ring) {
-			if g.DKIMKey.Imported {
+		for _, k := range st.CompromisedKeys(spec.CompromisedToken, d, ring) {
+			if k.Imported {
 				imported++
 			}
-			if !ring.HasCustomerTXTCopy(*g.DKIMKey) {
+			if !ring.HasCustomerTXTCopy(*k) {
 				continue
 			}
 			pasted++
@@ -98,7 +98,7 @@ func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api
 				out.Truncated = true
 				continue
 			}
-			name := keyRecordName(d, g.DKIMKey)
+			name := keyRecordName(d, k)
 			out.RemainingGrants = append(out.RemainingGrants, api.RemainingSendAsGrant{
 				Domain: d.Name.Host(), RecordName: name, Responsible: "customer",
 				Remedy: fmt.Sprintf("The TXT record %s is a copy of a compromised key. Have the customer delete it and add the records listed by: authd show %s", name, d.ID),
