@@ -1,6 +1,7 @@
 package state
 
 import (
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
@@ -101,8 +102,8 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 			result.Rejection = r.WithRRset(set)
 			return result
 		}
-		if r := w.authorizeGrant(old, SendAsGrant{ExtraRecord: &set}); r != nil {
-			result.Rejection = r.WithRRset(set)
+		if w.actorScope() != accounts.ScopeAdmin {
+			result.Rejection = apply.Forbidden("name", "this token cannot change records of %s; use an admin token", apply.QuoteName(old.Name)).WithRRset(set)
 			return result
 		}
 		edited, r := apply.UpdateRRsets(&d.Records, &size, set, MaxDomainRRsets, maxDomainRecordBytes)

@@ -3,7 +3,6 @@ package state
 import (
 	"slices"
 
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
@@ -15,8 +14,8 @@ import (
 // Every extra record is a grant, whatever its name and type. With relaxed alignment (RFC 9989), a
 // key or an SPF record at any name in the zone counts, and a wildcard or a CNAME can hide either.
 //
-// Grants have four operations: [Domain.Grants] lists them, authorizeGrant decides who may publish
-// one, [State.CanUseKey] decides who may use one, and endGrants ends them.
+// Only an admin may import a key or change an extra record. [Domain.Grants] lists grants,
+// [State.CanUseKey] decides who may use one, and endGrants ends them.
 type SendAsGrant struct {
 	DKIMKey     *keys.Key
 	ExtraRecord *zone.RRset
@@ -39,18 +38,6 @@ func (d *Domain) Grants(ring keys.Ring) []SendAsGrant {
 		grants = append(grants, SendAsGrant{ExtraRecord: &d.Records[i]})
 	}
 	return grants
-}
-
-// authorizeGrant rejects g unless the actor of the current entry is an admin. It is called
-// wherever outside material enters a domain. Removing a record needs the same right as adding it.
-func (w *writer) authorizeGrant(d *Domain, g SendAsGrant) *apply.Rejection {
-	switch {
-	case w.actorScope() == accounts.ScopeAdmin:
-		return nil
-	case g.DKIMKey != nil:
-		return apply.Forbidden("keys", "only an admin can import a private key for %s", apply.QuoteName(d.Name))
-	}
-	return apply.Forbidden("name", "this token cannot change records of %s; use an admin token", apply.QuoteName(d.Name))
 }
 
 // A domainWithoutGrants is a domain and ring from which endGrants has removed grants. It is not

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
 	"authd/keys"
@@ -186,10 +187,8 @@ func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse b
 		if k.Payload == "" {
 			continue
 		}
-		if k.Imported {
-			if r := w.authorizeGrant(d, SendAsGrant{DKIMKey: &k}); r != nil {
-				return r
-			}
+		if k.Imported && w.actorScope() != accounts.ScopeAdmin {
+			return apply.Forbidden("keys", "only an admin can import a private key for %s", apply.QuoteName(d.Name))
 		}
 		if owner, err := d.keyOwnerName(k.Selector); err == nil && slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
 			return domainConflict([]ID{d.ID}, "selector", "a custom record already exists at %s: use another selector, or delete that record first", apply.QuoteName(owner))
