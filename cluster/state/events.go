@@ -111,8 +111,6 @@ func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 			w.emitKeyEvent("key.propagated", d, k)
 		case k.Stage == keys.Retired && (k.RevocationPostponedUntil != before.RevocationPostponedUntil || k.RevokeDeadline != before.RevokeDeadline):
 			w.emitKeyEvent("key.retired", d, k)
-		case k.Compromised && !before.Compromised && ring.RollbackTarget[k.Algorithm] == k.ID:
-			w.emitKeyEvent("key.retired", d, k) // a rollback would now activate a stolen key
 		}
 	}
 	for _, k := range oldRing.Keys {
