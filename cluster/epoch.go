@@ -32,31 +32,36 @@ const supersededMarkerFile = "superseded"
 const peerConflictTTL = time.Minute
 
 // authorizePeer returns an error if a peer with a valid certificate must not connect, given its
-// hello.
+// hello. A nonmember's hello can raise an issue. It has no other effect, unless it proves that this
+// node has forgotten a member.
 func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 	local := n.newHello(peerID, remote)
-	n.recordForgottenMember(peerID, local, remote)
 	if local.LacksRecipientHistory {
+		n.recordForgottenMember(n.config.ID, peerID)
 		n.fenceIfRolledBack(peerID, remote)
 	}
-	finding, err := compareEpochs(peerID, local, remote, n.Members.mayConnect)
+	finding, err := compareEpochs(peerID, local, remote)
+	if finding == findingPeerInOlderEpoch {
+		n.epochConflict.record(err)
+		return err
+	}
+	if !n.awaitsCurrentMembership() && !n.Members.mayConnect(peerID) {
+		return fmt.Errorf("node %q is not a member of this cluster", peerID)
+	}
+	if remote.LacksRecipientHistory && !local.LacksRecipientHistory {
+		n.recordForgottenMember(peerID, n.config.ID)
+	}
 	switch finding {
 	case findingSelfRemoved:
 		n.recordRemovalClaim(notMemberError(peerID)) // keep the connection; the peer rejects it itself
-	case findingPeerInOlderEpoch:
-		n.epochConflict.record(err)
 	case findingSelfInOlderEpoch:
 		n.handleLaterEpoch(err)
+		return err
 	}
-	if err == nil {
-		if err = compareStorageVersions(peerID, local, remote); errors.Is(err, state.ErrIncompatibleRelease) {
+	if err := compareStorageVersions(peerID, local, remote); err != nil {
+		if errors.Is(err, state.ErrIncompatibleRelease) {
 			n.fence.trip(err)
 		}
-	}
-	if err == nil && !n.awaitsCurrentMembership() && !n.Members.mayConnect(peerID) {
-		return fmt.Errorf("node %q is not a member of this cluster", peerID)
-	}
-	if err != nil {
 		return err
 	}
 	return n.checkProcessIdentity(peerID, remote)
@@ -69,12 +74,12 @@ const (
 	findingNone             helloFinding = iota
 	findingSelfRemoved                   // an up-to-date peer does not know this node as a member
 	findingPeerInOlderEpoch              // the peer belongs to an earlier epoch
-	findingSelfInOlderEpoch              // the peer is a member and belongs to a later epoch
+	findingSelfInOlderEpoch              // the peer belongs to a later epoch
 )
 
 // compareEpochs interprets a peer's hello. It returns an error if the two nodes belong to different
 // epochs. A node that has no state yet is compatible with every epoch.
-func compareEpochs(peerID string, local, remote peer.Hello, isMember func(id string) bool) (helloFinding, error) {
+func compareEpochs(peerID string, local, remote peer.Hello) (helloFinding, error) {
 	switch {
 	case !local.HasState || !remote.HasState:
 		return findingNone, nil
@@ -84,8 +89,6 @@ func compareEpochs(peerID string, local, remote peer.Hello, isMember func(id str
 		return findingNone, nil
 	case remote.Epoch < local.Epoch:
 		return findingPeerInOlderEpoch, fmt.Errorf("node %q has data from before the cluster was recovered (epoch %d, current epoch %d); set its data aside (authd node rejoin) and add it again", peerID, remote.Epoch, local.Epoch)
-	case !isMember(peerID):
-		return findingNone, fmt.Errorf("node %q belongs to a different epoch of the cluster (epoch %d, local epoch %d) and is not a member", peerID, remote.Epoch, local.Epoch)
 	}
 	return findingSelfInOlderEpoch, fmt.Errorf("node %q belongs to a later epoch of the cluster (epoch %d, local epoch %d), because the cluster was recovered without this node; stop this node, set its data aside (authd node rejoin) and add it again", peerID, remote.Epoch, local.Epoch)
 }

@@ -154,7 +154,6 @@ func TestPeerConflictExpires(t *testing.T) {
 }
 
 // Nodes of different epochs do not connect, and a node without state is compatible with any epoch.
-// A nonmember cannot supersede a cluster, whichever epoch it claims.
 func TestCompareEpochs(t *testing.T) {
 	hello := func(epoch uint32, index uint64) peer.Hello {
 		return peer.Hello{Epoch: epoch, HasState: true, AppliedIndex: index}
@@ -162,20 +161,18 @@ func TestCompareEpochs(t *testing.T) {
 	notMember := func(h peer.Hello) peer.Hello { h.RecipientNotMember = true; return h }
 	for name, tc := range map[string]struct {
 		local, remote peer.Hello
-		isMember      bool
 		finding       helloFinding
 		compatible    bool
 	}{
-		"same epoch":                        {hello(1, 5), hello(1, 9), true, findingNone, true},
-		"local node has no state":           {peer.Hello{}, hello(1, 9), true, findingNone, true},
-		"peer has no state":                 {hello(1, 5), peer.Hello{}, true, findingNone, true},
-		"peer in earlier epoch":             {hello(1, 5), hello(0, 9), true, findingPeerInOlderEpoch, false},
-		"peer in later epoch":               {hello(1, 5), hello(2, 9), true, findingSelfInOlderEpoch, false},
-		"nonmember in later epoch":          {hello(1, 5), hello(2, 9), false, findingNone, false},
-		"up-to-date peer denies membership": {hello(1, 5), notMember(hello(1, 5)), true, findingSelfRemoved, true},
-		"lagging peer denies membership":    {hello(1, 5), notMember(hello(1, 4)), true, findingNone, true},
+		"same epoch":                        {hello(1, 5), hello(1, 9), findingNone, true},
+		"local node has no state":           {peer.Hello{}, hello(1, 9), findingNone, true},
+		"peer has no state":                 {hello(1, 5), peer.Hello{}, findingNone, true},
+		"peer in earlier epoch":             {hello(1, 5), hello(0, 9), findingPeerInOlderEpoch, false},
+		"peer in later epoch":               {hello(1, 5), hello(2, 9), findingSelfInOlderEpoch, false},
+		"up-to-date peer denies membership": {hello(1, 5), notMember(hello(1, 5)), findingSelfRemoved, true},
+		"lagging peer denies membership":    {hello(1, 5), notMember(hello(1, 4)), findingNone, true},
 	} {
-		finding, err := compareEpochs("node-2", tc.local, tc.remote, func(string) bool { return tc.isMember })
+		finding, err := compareEpochs("node-2", tc.local, tc.remote)
 		if finding != tc.finding || (err == nil) != tc.compatible {
 			t.Errorf("%s: compareEpochs() = %d, %v, want %d, compatible = %t", name, finding, err, tc.finding, tc.compatible)
 		}

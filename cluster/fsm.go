@@ -39,6 +39,8 @@ type fsm struct {
 	requestRejoin func() error
 	// onCommit is called with the index of committed entries, before they are applied.
 	onCommit func(index uint64)
+	// onConfigCommitted receives the previous value of committedConfig after each change.
+	onConfigCommitted func(previous *raft.Configuration)
 	// onConsistencyCheckpoint receives the state after each entry that requests a consistency
 	// check.
 	onConsistencyCheckpoint func(state.State)
@@ -87,6 +89,7 @@ func newFSM(boot bootState, zoneIndex *zone.Index, applied *disk.AppliedIndexFil
 		applier:      applier{restoreBuildsZoneIndex: true, pendingRestore: boot.pendingRestore},
 		stateChanged: make(chan struct{}),
 	}
+	s.onConfigCommitted = func(*raft.Configuration) {}
 	s.committedConfig.Store(&boot.committedConfig)
 	s.currentState.Store(&boot.state)
 	s.ixfrHistory.reset(boot.state)
@@ -131,7 +134,7 @@ func (s *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 		s.lastDeliveredIndex = l.Index
 		if l.Type == raft.LogConfiguration {
 			config := raft.DecodeConfiguration(l.Data)
-			s.committedConfig.Store(&config)
+			s.onConfigCommitted(s.committedConfig.Swap(&config))
 		}
 		if l.Index <= s.bootIndex {
 			continue
@@ -270,7 +273,7 @@ func (s *fsm) Restore(r io.ReadCloser) error {
 	if err != nil {
 		s.fence.tripAndPark("restoring snapshot %s: %w", meta.ID, err)
 	}
-	s.committedConfig.Store(&meta.Configuration)
+	s.onConfigCommitted(s.committedConfig.Swap(&meta.Configuration))
 	s.bootIndex, s.lastDeliveredIndex = 0, meta.Index
 	s.applier.abortRestore() // no node takes a snapshot during a restore, so this one has ended
 	s.restorePending.Store(false)

@@ -177,17 +177,8 @@ func (n *Node) fenceIfRolledBack(id string, remote peer.Hello) {
 		"%s has joined the cluster, but this node's log has no record of that. This node's disk was probably restored from a snapshot", id)})
 }
 
-// recordForgottenMember raises an issue if either side of a connection has forgotten the other.
-func (n *Node) recordForgottenMember(peerID string, local, remote peer.Hello) {
-	var restored, forgotten string
-	switch {
-	case local.LacksRecipientHistory:
-		restored, forgotten = n.config.ID, peerID
-	case remote.LacksRecipientHistory:
-		restored, forgotten = peerID, n.config.ID
-	default:
-		return
-	}
+// recordForgottenMember raises the issue that the node restored has forgotten a member.
+func (n *Node) recordForgottenMember(restored, forgotten string) {
 	n.historyConflict.record(fmt.Errorf("%[1]s does not know %[2]s as a member, and lacks changes that %[2]s has applied. The data of %[1]s was probably restored from a snapshot or a backup. The two serve different records and keys", restored, forgotten))
 }
 

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"testing"
@@ -83,6 +84,43 @@ func TestNonmemberCannotFenceLeader(t *testing.T) {
 		sim.kill(sim.memberIDsExcept(n.config.ID)[0])
 		sim.kill(sim.memberIDsExcept(n.config.ID)[1])
 		wantNotFenced("leader that has lost its quorum", unknown, 0, originProof(st, unknown))
+	})
+}
+
+func TestDeletedNodeCannotAffectMembers(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		const deleted = "node-4"
+		leader := sim.waitLeader()
+		sim.joinVia(leader, leader.config.ID, deleted, false)
+		intruder := sim.nodes[deleted].Members
+		members := intruder.listOthers()
+		if got := len(intruder.pollStatus(t.Context(), members)); got != len(members) {
+			t.Fatalf("%d nodes answered a member, want %d", got, len(members))
+		}
+		must(t, leader.Members.Remove(t.Context(), deleted))
+		sim.setExpectedMember(deleted, false)
+		time.Sleep(time.Minute)
+		if got := len(intruder.pollStatus(t.Context(), members)); got != 0 {
+			t.Errorf("%d nodes answered a deleted node on its open connections, want none", got)
+		}
+		sim.stop(deleted)
+		for id, n := range sim.nodes {
+			for claim, edit := range map[string]func(*peer.Hello){
+				"newer storage version":  func(h *peer.Hello) { h.StorageVersion, h.MaxStorageVersion = 999, 999 },
+				"later epoch":            func(h *peer.Hello) { h.Epoch++ },
+				"recipient is deleted":   func(h *peer.Hello) { h.RecipientNotMember = true },
+				"recipient is forgotten": func(h *peer.Hello) { h.LacksRecipientHistory = true },
+				"recipient is a clone":   func(h *peer.Hello) { h.DuplicateProcessID = n.processID },
+			} {
+				hello := n.newHello(id, peer.Hello{})
+				edit(&hello)
+				err := n.authorizePeer(deleted, hello)
+				effect := errors.Join(n.fence.err(), n.removalClaim.err(), n.epochConflict.err(), n.historyConflict.err())
+				if err == nil || effect != nil {
+					t.Fatalf("%s: authorizePeer(%s) = %v with the effect %v, want an error and no effect", id, claim, err, effect)
+				}
+			}
+		}
 	})
 }
 

@@ -21,6 +21,12 @@ type peerReportedMembers struct {
 	lastPollAt time.Time // when the other members were last polled
 }
 
+func (r *peerReportedMembers) forget(id string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.ids, id)
+}
+
 // mayConnect reports whether a node with a valid cluster certificate may connect. A new node has no
 // configuration and accepts all such nodes. A node that was down may not know a member that was
 // added in the meantime, so it polls the members that it knows.

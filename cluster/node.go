@@ -283,6 +283,7 @@ func (n *Node) setFSMCallbacks() {
 	n.fsm.onSnapshotInstalled = n.disk.MarkSnapshotInstalled
 	n.fsm.saveStorageVersion = n.disk.SetStorageVersion
 	n.fsm.onBackupRestored = n.logTail.forceSnapshot
+	n.fsm.onConfigCommitted = n.disconnectRemovedMembers
 	n.fsm.onStateReplaced = n.auditLogs.eventWriter.StateReplaced
 }
 

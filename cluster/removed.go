@@ -103,3 +103,15 @@ func (n *Node) isKnownNonMember(id string) bool {
 	inCommitted := slices.ContainsFunc(committed.Servers, func(s raft.Server) bool { return string(s.ID) == id })
 	return !inCommitted && !containsMember(n.Members.list(), id)
 }
+
+// disconnectRemovedMembers closes the connections from the nodes in previous that are no longer
+// members, because a connection is authorized only when it is opened. Outbound connections stay
+// open: a leader that has removed itself may still have to reply.
+func (n *Node) disconnectRemovedMembers(previous *raft.Configuration) {
+	for _, s := range previous.Servers {
+		if id := string(s.ID); n.isKnownNonMember(id) {
+			n.Members.reportedByPeers.forget(id)
+			go n.peerTransport.DisconnectInbound(id) // closing a TLS connection can block
+		}
+	}
+}

@@ -443,6 +443,11 @@ func (t *Transport) Disconnect(peer string) {
 	t.closeConns(func(p connInfo) bool { return p.peer == peer })
 }
 
+// DisconnectInbound closes the connections on which peer can send requests.
+func (t *Transport) DisconnectInbound(peer string) {
+	t.closeConns(func(p connInfo) bool { return p.peer == peer && p.inbound })
+}
+
 // DisconnectProcess closes the connections to and from one process of peer.
 func (t *Transport) DisconnectProcess(peer string, processID uint64) {
 	t.closeConns(func(p connInfo) bool { return p.peer == peer && p.processID == processID })
