@@ -47,7 +47,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 
 	var first *x509.Certificate
 	env.eventually(2*time.Minute, "a public certificate", func() (err error) {
-		first, err = fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html")
+		first, err = fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/static/pages.css", "text/css")
 		return err
 	})
 	t.Logf("%s after enabling ACME, the nodes serve a certificate for %s", time.Since(start).Round(time.Second), strings.Join(first.DNSNames, " and "))
@@ -62,11 +62,15 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 		})
 		env.mustRequest(i, "GET", "/health", nil, nil) // clients that trust only ca.pem still work
 	}
-	if _, err := fetchServedCertificate(roots, "127.0.0.1:443", "api.p-dns.test", "/health", "application/json"); err != nil {
-		t.Errorf("fetching /health from the API host on port 443: %v", err)
+	for _, host := range []string{"api.p-dns.test", "setup.p-dns.test"} {
+		for _, path := range []string{"/health", "/v1/cluster", "/login"} {
+			if _, err := fetchServedCertificate(roots, "127.0.0.1:443", host, path, ""); err == nil || !strings.Contains(err.Error(), "404 Not Found") {
+				t.Errorf("fetching %s%s on port 443 = %v, want status 404", host, path, err)
+			}
+		}
 	}
 	env.eventually(2*time.Minute, "the renewed certificate", func() error {
-		next, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html")
+		next, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/static/pages.css", "text/css")
 		if err == nil && next.Equal(first) {
 			err = errors.New("node still serves the first certificate")
 		}
@@ -74,7 +78,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	})
 	patchSettings(map[string]any{"acme_directory": ""})
 	env.eventually(labSettleTimeout, "the public certificate to be withdrawn", func() error {
-		if _, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html"); err == nil {
+		if _, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/static/pages.css", "text/css"); err == nil {
 			return errors.New("node still serves a public certificate")
 		}
 		return nil

@@ -23,8 +23,8 @@ import (
 	"authd/internal/webui"
 )
 
-// startWebPages serves the console and setup pages on the configured addresses, and on port 443
-// once there is a public certificate.
+// startWebPages serves the console and setup pages on the configured addresses. Port 443 is open
+// to everyone, so it gets only the setup pages.
 func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handler) error {
 	c := p.config.Web
 	shared := webui.Config{APITransport: apiHandler.InProcessTransport, Logger: p.logger, Now: p.node.Now, Catalog: apiHandler.Catalog()}
@@ -50,7 +50,11 @@ func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handl
 	if err != nil {
 		return err
 	}
-	p.tasks.Go(func() { p.serveHTTPS(ctx, apiHandler, handler) })
+	publicHandler, err := webui.NewHandler(p.logger, setupPages)
+	if err != nil {
+		return err
+	}
+	p.tasks.Go(func() { p.serveHTTPS(ctx, publicHandler) })
 	if len(c.Listen) == 0 {
 		return nil
 	}

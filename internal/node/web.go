@@ -8,12 +8,10 @@ import (
 	"log/slog"
 	"net/http"
 	"net/netip"
-	"strings"
 	"sync"
 	"time"
 
 	"authd/cluster"
-	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
 	"authd/internal/leader"
 )
@@ -82,9 +80,9 @@ const (
 	publicCertPollInterval = time.Second
 )
 
-// serveHTTPS serves the API and the pages on port 443, once there is a public certificate and until
-// ctx is done. If another program, such as a proxy, has the port, it returns.
-func (p *process) serveHTTPS(ctx context.Context, api *apiserver.Handler, pages http.Handler) {
+// serveHTTPS serves the setup pages on port 443, once there is a public certificate and until ctx
+// is done. If another program, such as a proxy, has the port, it returns.
+func (p *process) serveHTTPS(ctx context.Context, pages http.Handler) {
 	for p.publicCert.load() == nil {
 		select {
 		case <-time.After(publicCertPollInterval):
@@ -97,7 +95,7 @@ func (p *process) serveHTTPS(ctx context.Context, api *apiserver.Handler, pages 
 		addrs = append(addrs, netip.AddrPortFrom(dns.Addr(), httpsPort))
 	}
 	server, err := listen.Open(listen.Config{
-		Name: "the web pages and the API", Addrs: addrs, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile, GetCertificate: p.peerIdentity.Certificate, GetPublicCertificate: p.publicCert.forHost, Handler: hostRouter{api, pages}, Logger: p.logger,
+		Name: "the setup pages", Addrs: addrs, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile, GetCertificate: p.peerIdentity.Certificate, GetPublicCertificate: p.publicCert.forHost, Handler: pages, Logger: p.logger,
 	})
 	if err != nil {
 		p.logger.Info("not listening on port 443", "reason", err)
@@ -109,19 +107,4 @@ func (p *process) serveHTTPS(ctx context.Context, api *apiserver.Handler, pages 
 	if err := server.Close(drainCtx); err != nil {
 		p.logger.Info("requests on port 443 were interrupted by shutdown", "error", err)
 	}
-}
-
-// A hostRouter sends requests whose host name begins with "api." to the API, and all others to the
-// pages.
-type hostRouter struct {
-	*apiserver.Handler
-	pages http.Handler
-}
-
-func (h hostRouter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if strings.HasPrefix(strings.ToLower(r.Host), "api.") {
-		h.Handler.ServeHTTP(w, r)
-		return
-	}
-	h.pages.ServeHTTP(w, r)
 }
