@@ -14,18 +14,14 @@ import (
 
 // This file implements the rule that a wrong clock does no lasting harm.
 //
-// Cluster time does not simply follow a wall clock. It advances with the monotonic clock, and
-// the wall clocks only correct it:
+// Cluster time never moves back. It advances with the monotonic clock, and the wall clocks only
+// correct it:
 //
 //   - If a majority of the voters is ahead, cluster time jumps, and the state records the jump so
 //     that it shortens no key's life cycle. A large jump needs an operator's confirmation.
 //   - If a majority is behind, cluster time runs at half speed until it has been caught up with.
-//     An operator's confirmation rewinds it at once; see [state.RewindTime].
 //
 // Every component reads [Node.Now], so the cluster keeps working while wall clocks are wrong.
-//
-// Components keep such readings in memory, so a process that applies a rewind asks to be replaced.
-// Until then, its clusterClock continues without the rewind, and it proposes nothing.
 
 const (
 	// clockTolerance is the difference between cluster time and a wall clock that needs no
@@ -44,8 +40,6 @@ const (
 type clusterClock struct {
 	wallClock func() time.Time
 	stateTime func() int64 // in Unix seconds; 0 before the first entry
-	// rewoundSeconds is the [state.State.RewoundSeconds] with which this process started.
-	rewoundSeconds int64
 	// followsWallClock is [Config.TrustWallClock].
 	followsWallClock bool
 	// jumpBetween returns how far the wall clock jumped between two readings.
@@ -129,32 +123,7 @@ func (c *clusterClock) proposalTime() int64 {
 
 // Now returns the cluster time. It equals the wall clock unless that is wrong, or the cluster has
 // been off for so long that it waits for [Node.ConfirmTime].
-func (n *Node) Now() time.Time {
-	return n.clock.now().Add(-time.Duration(n.clock.missedRewind(n.State())) * time.Second)
-}
-
-// missedRewind returns the seconds by which st has been rewound since this process started.
-func (c *clusterClock) missedRewind(st state.State) int64 {
-	return st.RewoundSeconds() - c.rewoundSeconds
-}
-
-var errTimeRewound = errors.New("cluster time has been set back, and this node is restarting; try again")
-
-// restartIfRewound asks for a new process if st has been rewound since this one started.
-func (n *Node) restartIfRewound(st state.State) {
-	if seconds := n.clock.missedRewind(st); seconds != 0 && !isClosed(n.RestartNeeded()) {
-		n.logger.Warn("cluster time has been set back; if no new process takes over, restart the node", "seconds", seconds)
-		n.fence.requestRestart()
-	}
-}
-
-// toPeerTime converts a reading of c to Unix milliseconds without any rewind, on which all processes
-// agree. fromPeerTime is its inverse.
-func (c *clusterClock) toPeerTime(t time.Time) int64 { return t.UnixMilli() + 1000*c.rewoundSeconds }
-
-func (c *clusterClock) fromPeerTime(ms int64) time.Time {
-	return time.UnixMilli(ms - 1000*c.rewoundSeconds)
-}
+func (n *Node) Now() time.Time { return n.clock.now() }
 
 // adoptLeaderTime makes the leader's cluster time this node's.
 func (c *clusterClock) adoptLeaderTime(t time.Time, settled bool) {
@@ -292,14 +261,20 @@ func skewIssue(id string, skew time.Duration, reference string) Issue {
 	return Issue{Code: "clock_skew", Subject: id, Message: fmt.Sprintf("the clock of %s is %s %s %s", id, formatClockOffset(skew.Abs()), direction, reference)}
 }
 
+// unconfirmedJumpIssue describes clocks that show to at the cluster time from. It omits their time,
+// because a confirmation cannot be undone, and must come from an independent source.
 func unconfirmedJumpIssue(from, to time.Time) Issue {
-	format := "the nodes' clocks are %s ahead of cluster time (%s), and no node has measured that interval. Either the clocks are wrong, or the whole cluster was off. The cluster keeps its own time"
+	format := "the nodes' clocks are %s ahead of cluster time (%s), and no node has measured that interval. " +
+		"Either the clocks are wrong, or the whole cluster was off. " +
+		"The cluster keeps its own time, so tokens expire and keys rotate late. " +
+		"Only if the clocks are correct, see: authd cluster confirm-time --help"
 	if to.Before(from) {
-		format = "the nodes' clocks are %s behind cluster time (%s). Either they are wrong now, or the cluster followed them when they were ahead. Cluster time runs at half speed"
+		format = "the nodes' clocks are %s behind cluster time (%s). " +
+			"Either they are wrong now, or the cluster followed them when they were ahead. " +
+			"Cluster time runs at half speed until they agree, so tokens expire and keys rotate late"
 	}
-	return Issue{Code: "clock_jump_unconfirmed", Message: fmt.Sprintf(
-		format+", so tokens expire and keys rotate late. Only if the clocks are correct, run: authd cluster confirm-time %s",
-		formatClockOffset(to.Sub(from).Abs()), from.UTC().Format(confirmedTimeLayout), to.UTC().Format(confirmedTimeLayout))}
+	offset := formatClockOffset(to.Sub(from).Abs())
+	return Issue{Code: "clock_jump_unconfirmed", Message: fmt.Sprintf(format, offset, from.UTC().Format(confirmedTimeLayout))}
 }
 
 // confirmedTimeLayout is RFC 3339 without seconds.
@@ -335,7 +310,7 @@ func (n *Node) clockIssues() []Issue {
 const maxConfirmedTimeError = time.Hour
 
 // ConfirmTime makes cluster time jump to the wall clocks of a majority of the voters, however far
-// they are ahead or behind. They must show about the time that the operator confirms.
+// they are ahead. They must show about the time that the operator confirms.
 func (n *Node) ConfirmTime(ctx context.Context, actor Actor, confirmed time.Time) error {
 	check := n.checkPeers(ctx)
 	offset, ok := majorityOffset(check.clocks, check.numVoters)
@@ -347,16 +322,13 @@ func (n *Node) ConfirmTime(ctx context.Context, actor Actor, confirmed time.Time
 	if confirmed.Sub(target).Abs() > maxConfirmedTimeError {
 		return fmt.Errorf("the nodes' clocks show %s, not %s; correct them if they are wrong", target.UTC().Format(confirmedTimeLayout), confirmed.UTC().Format(confirmedTimeLayout))
 	}
-	var commands []state.Command
-	switch {
-	case offset < -maxClockSkew:
-		commands = append(commands, state.RewindTime{Seconds: int64(-offset / time.Second)})
-	case offset > clockTolerance:
-		commands = append(commands, state.AdvanceTime{To: target.Unix()}, state.RecordClusterEvent{EventType: "cluster.time_confirmed"})
-	default:
+	if offset < -maxClockSkew {
+		return fmt.Errorf(`cluster time is %s ahead of the nodes' clocks, and never moves back: see "A clock is wrong" in the runbook`, formatClockOffset(-offset))
+	}
+	if offset <= clockTolerance {
 		return nil
 	}
-	results, _, err := n.Propose(ctx, actor, commands...)
+	results, _, err := n.Propose(ctx, actor, state.AdvanceTime{To: target.Unix()}, state.RecordClusterEvent{EventType: "cluster.time_confirmed"})
 	if err == nil && results[0].Rejection != nil {
 		return results[0].Rejection
 	}

@@ -134,10 +134,37 @@ func TestClusterResumesAfterMonthsWithoutPower(t *testing.T) {
 	})
 }
 
+func TestClusterTimeNeverMovesBack(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		const skew = 366 * day
+		sim.allowTimeAhead(skew)
+		leader := sim.waitLeader()
+		sim.setAllClocks(skew)
+		must(t, leader.ConfirmTime(t.Context(), Actor{ID: "test"}, time.Now().Add(skew)))
+		time.Sleep(5 * time.Minute)
+		confirmed := leader.Now()
+
+		sim.setAllClocks(0)
+		sim.waitClockIssues("clock_jump_unconfirmed")
+		if err := leader.ConfirmTime(t.Context(), Actor{ID: "test"}, time.Now()); err == nil || !strings.Contains(err.Error(), "never moves back") {
+			t.Errorf("ConfirmTime(a year before cluster time) = %v, want a refusal", err)
+		}
+		for _, id := range sim.memberIDs() {
+			sim.stop(id)
+			sim.start(id)
+			time.Sleep(time.Minute)
+			must(t, sim.trackedWrite(sim.nodes[id], "via-"+id, time.Minute))
+			if now := sim.nodes[id].Now(); now.Before(confirmed) {
+				t.Errorf("%s: Now() = %s, want at least %s", id, now, confirmed)
+			}
+		}
+	})
+}
+
 // A jump that is small enough to be followed is worked off at half speed, without an issue.
 func TestClusterTimeReturnsAfterSmallJump(t *testing.T) {
 	runSimOfSize(t, 1, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		sim.allowSmallTimeJump()
+		sim.allowTimeAhead(maxUnconfirmedJump)
 		sim.setAllClocks(10 * time.Minute)
 		n := sim.waitLeader()
 		sim.waitUntil("cluster time to follow", 2*time.Minute, func() bool { return time.Until(n.Now()) > 9*time.Minute })
@@ -149,10 +176,10 @@ func TestClusterTimeReturnsAfterSmallJump(t *testing.T) {
 	})
 }
 
-func (sim *simCluster) allowSmallTimeJump() {
+func (sim *simCluster) allowTimeAhead(limit time.Duration) {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
-	sim.maxTimeAhead = maxUnconfirmedJump
+	sim.maxTimeAhead = limit
 }
 
 // The subject is a metric label. If it changed with the time, no alert would last long enough to
@@ -160,8 +187,8 @@ func (sim *simCluster) allowSmallTimeJump() {
 func TestUnconfirmedJumpIssueHasNoSubject(t *testing.T) {
 	to := time.Date(2027, 3, 30, 14, 5, 0, 0, time.UTC)
 	issue := unconfirmedJumpIssue(to.Add(-9999*day), to)
-	if issue.Subject != "" || len(issue.Message) > maxIssueMessageLen || !strings.HasSuffix(issue.Message, "confirm-time 2027-03-30T14:05Z") {
-		t.Errorf("unconfirmedJumpIssue() = %+v, want no subject and a short message that ends with the command", issue)
+	if issue.Subject != "" || len(issue.Message) > maxIssueMessageLen || !strings.Contains(issue.Message, "confirm-time") || strings.Contains(issue.Message, "2027") {
+		t.Errorf("unconfirmedJumpIssue() = %+v, want no subject and a short message that names the command, but not the time to confirm", issue)
 	}
 }
 

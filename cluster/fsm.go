@@ -44,8 +44,6 @@ type fsm struct {
 	// onConsistencyCheckpoint receives the state after each entry that requests a consistency
 	// check.
 	onConsistencyCheckpoint func(state.State)
-	// onPublished receives each state once it is the current one.
-	onPublished func(state.State)
 
 	currentState atomic.Pointer[state.State]
 	// loadingSnapshot is set while a whole state is being read.
@@ -84,7 +82,6 @@ func newFSM(boot bootState, zoneIndex *zone.Index, applied *disk.AppliedIndexFil
 		onSnapshotInstalled: func(*raft.SnapshotMeta) error { return nil }, requestRejoin: func() error { return nil },
 		saveStorageVersion: func(state.StorageVersion) error { return nil }, onBackupRestored: func() {}, onStateReplaced: func(audit.Log) {},
 		onCommit: func(uint64) {}, onConsistencyCheckpoint: func(state.State) {}, onApplyDuration: func(time.Duration) {},
-		onPublished:  func(state.State) {},
 		bootIndex:    boot.state.Index(),
 		applier:      applier{restoreBuildsZoneIndex: true, pendingRestore: boot.pendingRestore},
 		stateChanged: make(chan struct{}),
@@ -210,7 +207,6 @@ func (s *fsm) replaceState(source string, zoneIndex *zone.Index, old, st state.S
 func (s *fsm) setCurrent(st state.State) {
 	s.currentState.Store(&st)
 	s.notifyChanged()
-	s.onPublished(st)
 }
 
 // current returns the most recently published state.

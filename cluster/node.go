@@ -195,12 +195,8 @@ func (n *Node) buildZoneIndex() *zone.Index {
 // initClock creates n.clock and n.peerChecker.
 func (n *Node) initClock() {
 	n.peerChecker = newPeerChecker()
-	stateTime := func() int64 {
-		st := n.State()
-		return st.Time() + n.clock.missedRewind(st)
-	}
 	n.clock = &clusterClock{
-		wallClock: n.config.Now, stateTime: stateTime, rewoundSeconds: n.State().RewoundSeconds(),
+		wallClock: n.config.Now, stateTime: func() int64 { return n.State().Time() },
 		followsWallClock: n.config.TrustWallClock, jumpBetween: wallClockJump, onJump: n.peerChecker.request,
 	}
 	if n.tuning.clockJumpBetween != nil {
@@ -279,7 +275,6 @@ func (n *Node) setFSMCallbacks() {
 		_, err := RequestRejoin(n.config.DataDir, n.config.Now())
 		return err
 	}
-	n.fsm.onPublished = n.restartIfRewound
 	n.fsm.onSnapshotInstalled = n.disk.MarkSnapshotInstalled
 	n.fsm.saveStorageVersion = n.disk.SetStorageVersion
 	n.fsm.onBackupRestored = n.logTail.forceSnapshot
@@ -370,8 +365,7 @@ func (n *Node) recordKnownPeer(id string) {
 func (n *Node) Fenced() <-chan struct{} { return n.fence.tripped }
 
 // RestartNeeded returns a channel that is closed when the node is fenced and a new process could
-// rejoin the cluster. That is not the case while its data is diverged. It is also closed when
-// cluster time has been rewound.
+// rejoin the cluster. That is not the case while its data is diverged.
 func (n *Node) RestartNeeded() <-chan struct{} { return n.fence.restartNeeded }
 
 // Leader returns the ID of the current leader, or "" if none is known.

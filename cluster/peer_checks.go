@@ -20,7 +20,7 @@ const (
 
 // A peerCheckRequest asks a member for its clocks and its position in the log.
 type peerCheckRequest struct {
-	// LeaderTime is the cluster time (see toPeerTime) if the caller is the leader and has
+	// LeaderTime is the cluster time in Unix milliseconds if the caller is the leader and has
 	// passed its startup checks. Otherwise it is 0.
 	LeaderTime   int64  `cbor:"1,keyasint,omitempty"`
 	Term         uint64 `cbor:"2,keyasint,omitempty"` // the caller's Raft term
@@ -28,7 +28,7 @@ type peerCheckRequest struct {
 }
 
 type peerCheckResponse struct {
-	// WallClock is in Unix milliseconds. MeasuredTime (see toPeerTime) is 0 if the node has no state.
+	// Both times are in Unix milliseconds. MeasuredTime is 0 if the node has no state.
 	WallClock    int64 `cbor:"1,keyasint"`
 	MeasuredTime int64 `cbor:"2,keyasint"`
 	// Position is the last entry that the node has applied. Term is its Raft term after that.
@@ -99,7 +99,7 @@ func (n *Node) handlePeerCheck(peerID string, req peerCheckRequest) peerCheckRes
 	isFromLeader := n.raft() == nil || req.Term >= n.raft().CurrentTerm() && cmp.Or(n.Leader(), peerID) == peerID
 	if req.LeaderTime != 0 && isFromLeader {
 		before := n.clock.now()
-		n.clock.adoptLeaderTime(n.clock.fromPeerTime(req.LeaderTime), req.ClockSettled)
+		n.clock.adoptLeaderTime(time.UnixMilli(req.LeaderTime), req.ClockSettled)
 		if after := n.clock.now(); after.Sub(before) > maxUnconfirmedJump {
 			n.KeyUsage.RecordClockLag(before.Unix(), after.Unix())
 		}
@@ -111,7 +111,7 @@ func (n *Node) handlePeerCheck(peerID string, req peerCheckRequest) peerCheckRes
 		r.Term = n.raft().CurrentTerm()
 	}
 	if n.State().Time() > 0 {
-		r.MeasuredTime = n.clock.toPeerTime(measured)
+		r.MeasuredTime = measured.UnixMilli()
 		r.ClockSettled = n.clock.isSettled()
 	}
 	return r
@@ -120,7 +120,7 @@ func (n *Node) handlePeerCheck(peerID string, req peerCheckRequest) peerCheckRes
 func (n *Node) newPeerCheckRequest() (req peerCheckRequest) {
 	if n.isLeader() && isClosed(n.peerChecker.acceptsWrites) {
 		_, measured := n.clock.readings()
-		req.LeaderTime = n.clock.toPeerTime(measured)
+		req.LeaderTime = measured.UnixMilli()
 		req.ClockSettled = n.clock.isSettled()
 		req.Term = n.raft().CurrentTerm()
 	}
@@ -148,7 +148,7 @@ func (n *Node) checkPeers(ctx context.Context) peerCheck {
 		if r, ok := check.replies[m.ID]; ok {
 			sample.offset = offsetOutside(time.UnixMilli(r.WallClock), start, end)
 			sample.settled = r.ClockSettled
-			sample.measuredOffset = offsetOutside(n.clock.fromPeerTime(r.MeasuredTime), start, end)
+			sample.measuredOffset = offsetOutside(time.UnixMilli(r.MeasuredTime), start, end)
 		} else if m.ID == n.config.ID {
 			sample.offset = wall.Sub(end)
 		} else {

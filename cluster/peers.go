@@ -132,7 +132,7 @@ func (n *Node) localStatus(peerID string) statusResponse {
 	}
 	if n.config.LastBackup != nil {
 		at, kek := n.config.LastBackup()
-		if at.Sub(n.Now()) <= maxUnconfirmedJump { // a later time predates a rewind
+		if at.Sub(n.Now()) <= maxUnconfirmedJump { // a later time comes from a wrong clock
 			r.LastBackupAt = max(0, at.Unix())
 		}
 		r.OldestBackupKEKVersion = kek

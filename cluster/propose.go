@@ -52,13 +52,9 @@ type Actor struct {
 // not fit in one log entry, it proposes several entries in sequence. If a later one fails, Propose
 // returns the results of the earlier ones and an error that wraps [ErrOutcomeUnknown].
 func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Command) ([]state.Result, uint64, error) {
-	if n.clock.missedRewind(n.State()) != 0 {
-		return nil, 0, classifiedError{ErrNotCommitted, errTimeRewound}
-	}
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
 		entries[i] = state.Entry{Actor: actor.ID, ActorKind: actor.Kind, Source: actor.ClientAddress, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), Precondition: actor.Precondition, Command: c}
-		entries[i].RewoundSeconds = &n.clock.rewoundSeconds
 	}
 	batches, err := splitBatches(entries)
 	if err != nil {
@@ -428,9 +424,6 @@ func (b *proposalBatcher) proposeGroup(group []*proposal) {
 	for _, p := range group {
 		for _, e := range p.entries {
 			e.At = now
-			if own := &b.node.clock.rewoundSeconds; e.RewoundSeconds == nil || *own < *e.RewoundSeconds {
-				e.RewoundSeconds = own
-			}
 			entries = append(entries, e)
 		}
 	}

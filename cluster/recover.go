@@ -146,7 +146,7 @@ func (r *Recovery) applyLog(store *disk.ReadOnlyStore) error {
 		}
 		if afterGap && len(content.commands) > 0 {
 			// A skipped entry may have recorded a jump, so the gap must not count as measured time.
-			jump := state.Entry{Actor: "node-recover", Command: state.AdvanceTime{To: content.commands[0].At}, RewoundSeconds: content.commands[0].RewoundSeconds}
+			jump := state.Entry{Actor: "node-recover", Command: state.AdvanceTime{To: content.commands[0].At}}
 			content.commands = slices.Insert(content.commands, 0, jump)
 			afterGap = false
 		}

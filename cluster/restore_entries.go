@@ -259,9 +259,6 @@ func (a *applier) finishRestore(l *raft.Log, p *pendingRestore, commands []state
 	old := a.currentState()
 	at := old.Time()
 	for _, e := range commands {
-		if e.PredatesRewind(old) {
-			return errTimeRewound, nil
-		}
 		at = max(at, e.At)
 	}
 	switch {

@@ -72,7 +72,7 @@ func (sim *simCluster) checkSerialNeverDecreases(key nodeZone, serial uint32) {
 // checkKeyStageTiming records a key's stage on node id, and checks the timing of its confirmation,
 // activation and revocation.
 func (sim *simCluster) checkKeyStageTiming(id string, st state.State, d *state.Domain, k keys.Key) {
-	ref := keyRef{d.ID, k.ID, k.CreatedAt + st.RewoundSeconds()}
+	ref := keyRef{d.ID, k.ID, k.CreatedAt}
 	history := sim.keyHistories[ref]
 	if history == nil {
 		history = newKeyHistory()

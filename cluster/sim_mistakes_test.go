@@ -107,7 +107,7 @@ func runMistakes(t *testing.T, size int, r *rand.Rand) {
 	sim := startMistakeSim(t, size, r)
 	faults := []func(){
 		sim.stepSomeClocks, func() { sim.stepClocks(size, 366*day) }, sim.rollBackRandomDisk, sim.rollBackLeaderDisk, sim.rollBackMajority,
-		sim.divergeSilently, sim.cloneNode, sim.swapAddresses, sim.damageByte, sim.damageByte, sim.damageByte, sim.confirmWrongTime,
+		sim.divergeSilently, sim.cloneNode, sim.swapAddresses, sim.damageByte, sim.damageByte, sim.damageByte,
 	}
 	for _, i := range r.Perm(len(faults)) {
 		sim.writeSome()

@@ -25,9 +25,6 @@ type usageFile struct {
 	DeliveryShards   []cbor.RawMessage `cbor:"7,keyasint"` // one element per shard of a deliveryTable
 	Signers          []Signer          `cbor:"9,keyasint"` // indexed by delivery.SignerNumber
 	SignerActivities []SignerActivity  `cbor:"10,keyasint"`
-
-	RewoundSeconds     int64 `cbor:"11,keyasint,omitempty"`
-	OpenedWithoutState bool  `cbor:"12,keyasint,omitempty"`
 }
 
 const (
@@ -39,11 +36,7 @@ const (
 // save writes the tracker's data to disk. It reads the state's time first, so that the node had
 // applied everything up to that time when the data was collected.
 func (t *Tracker) save(complete bool) error {
-	st := t.config.State()
-	f := usageFile{
-		Version: usageFileVersion, Complete: complete, StateTime: st.Time() + st.RewoundSeconds() - t.rewoundSeconds,
-		RewoundSeconds: t.rewoundSeconds, OpenedWithoutState: t.openedWithoutState,
-	}
+	f := usageFile{Version: usageFileVersion, Complete: complete, StateTime: t.config.State().Time()}
 	for i := range t.deliveries {
 		t.mu.Lock()
 		shard, err := cbor.Marshal(t.deliveries[i])
@@ -96,17 +89,9 @@ func (t *Tracker) load(now int64) error {
 	if err != nil {
 		return err
 	}
-	missed := t.rewoundSeconds - f.RewoundSeconds
-	f = state.Rewound(f, missed)
 	t.gaps = f.Gaps
 	if t.deliveries, t.signers, t.numDeliveries, err = f.decodeDeliveries(); err != nil {
 		return err
-	}
-	if missed != 0 {
-		t.deliveries = state.Rewound(t.deliveries, missed)
-		if f.OpenedWithoutState {
-			t.recordGap(0, now) // the first times came from the wall clock, and are now too early
-		}
 	}
 	if !f.Complete {
 		t.recordGap(f.StateTime, now)

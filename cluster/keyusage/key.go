@@ -2,7 +2,6 @@ package keyusage
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"authd/cluster/state"
@@ -81,9 +80,6 @@ func (s *SignerFetch) addDelivery(k *keyQuery, d delivery) {
 func (t *Tracker) waitUpToDate(ctx context.Context, index uint64) error {
 	if err := t.config.WaitApplied(ctx, index); err != nil {
 		return err
-	}
-	if t.config.State().RewoundSeconds() != t.rewoundSeconds {
-		return errors.New("cluster time has been set back, and the node is restarting")
 	}
 	return t.config.WaitSoleProcess(ctx)
 }

@@ -62,9 +62,6 @@ type Tracker struct {
 	config      Config
 	path        string
 	signerScans signerScans
-	// rewoundSeconds is the [state.State.RewoundSeconds] under which all times are recorded.
-	rewoundSeconds     int64
-	openedWithoutState bool
 
 	// mu guards the fields below.
 	mu            sync.Mutex
@@ -116,8 +113,6 @@ type dataGap struct{ From, Until int64 }
 // leaves it alone and returns an error that wraps [state.ErrIncompatibleRelease].
 func Open(c Config) (*Tracker, error) {
 	t := newTracker(c)
-	t.rewoundSeconds = c.State().RewoundSeconds()
-	t.openedWithoutState = c.State().Time() == 0
 	now := t.now()
 	if err := t.load(now); errors.Is(err, state.ErrIncompatibleRelease) {
 		return nil, fmt.Errorf("%s was left unchanged: %w", t.path, err)

@@ -68,24 +68,6 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func TestUsageMovesBackWithClusterTime(t *testing.T) {
-	const start, rewind = 1_800_000_000, 200 * secondsPerDay
-	n := newTestTracker(t, start)
-	n.apply(accounts.AddTenant{ID: "acme", Name: "acme"})
-	n.reloadFromDisk()
-	query := keyQuery{Domain: state.ID{1}, KeyID: 1, CreatedAt: start - rewind, SignerCacheTTL: secondsPerDay}
-	n.RecordDelivery(query.Domain, query.KeyID, signerWithToken("signer-1"))
-	n.apply(state.RewindTime{Seconds: rewind})
-	n.clock += secondsPerDay - rewind
-	for range 2 { // the times move only once
-		must(t, n.Close(true))
-		n.reloadFromDisk()
-		if got := n.localKeyReport(query, n.clock); got.LastDeliveryAt != start-rewind || len(got.Signers) != 1 || got.Signers[0].LastRequestAt != start-rewind {
-			t.Errorf("report = %+v, want one delivery at %d", got, start-rewind)
-		}
-	}
-}
-
 func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	const start, day = 1_800_000_000, secondsPerDay
 	n := newTestTracker(t, start)

@@ -137,9 +137,6 @@ func rejected(r *apply.Rejection) Result { return Result{Rejection: r} }
 // apply applies one command. If its idempotency key has been seen before, it returns the earlier
 // result instead. The command's method is responsible for emitting events.
 func (w *writer) apply(e Entry) Result {
-	if e.PredatesRewind(State{t: w.tables}) {
-		return rejected(apply.Stale("", "cluster time has just been set back: try again"))
-	}
 	if e.At > w.time {
 		w.time = e.At
 	}
@@ -240,4 +237,4 @@ func (d *Domain) platformZoneNumbers() (numbers []uint32) {
 
 // initialDomainSerial returns the serial for a new domain. Using the current time puts it past the
 // serial of any earlier domain with the same name.
-func (w *writer) initialDomainSerial() uint32 { return uint32(w.time + w.rewinds.DataSeconds) }
+func (w *writer) initialDomainSerial() uint32 { return uint32(w.time) }

@@ -14,7 +14,7 @@ type Command interface {
 
 // An Entry is a command together with the metadata that its proposer adds.
 type Entry struct {
-	At           int64  // proposer's clock in Unix seconds; only RewindTime lowers the state's time
+	At           int64  // proposer's clock in Unix seconds; the state's time never decreases
 	Actor        string // token ID, or a name such as "key-rotator"
 	ActorKind    ActorKind
 	Source       string // client address, if any
@@ -22,9 +22,6 @@ type Entry struct {
 	Idempotency  Idempotency // zero if the request has no idempotency key
 	Precondition Precondition
 	Command      Command
-	// RewoundSeconds is the [State.RewoundSeconds] under which the entry's times were read. If it is
-	// nil, they count as current.
-	RewoundSeconds *int64
 
 	encodedCommand []byte // cached encoding of Command, or nil
 }

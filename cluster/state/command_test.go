@@ -33,7 +33,7 @@ var pinnedCommandNames = map[apply.Code]string{
 	46: "ExpireDomain", 47: "SetRecords", 48: "StepKey", 49: "RevokeKey", 50: "RotateKeys",
 	51: "ImportKey", 52: "StartRotation", 53: "AdvanceRotation", 54: "ControlRotation",
 	57: "RecordDMARCReport", 58: "RecordParentStatus", 59: "RequestSetupLink",
-	61: "EndSession", 62: "AdvanceTime", 70: "RewindTime",
+	61: "EndSession", 62: "AdvanceTime",
 }
 
 // exampleCommands returns one command of each type, with every field set.
@@ -118,7 +118,6 @@ func exampleCommands() []Command {
 		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
 		CheckConsistency{},
 		AdvanceTime{To: 1},
-		RewindTime{Seconds: 1},
 		nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{2}}},
 		nodes.InviteNode{Invitation: nodes.Invitation{ID: "node-4", Address: "192.0.2.14:7301", Voter: true, TokenSecretHash: [32]byte{1}, ExpiresAt: 5, AdmittedAt: 6, APIHosts: []string{"10.0.0.14"}}},
 		nodes.AdmitNode{ID: "node-4", TokenSecretHash: [32]byte{1}},

@@ -17,7 +17,6 @@ var commandsByCode = newCommandTable(
 	commandDef[Reschedule]{apply: adaptRule(clusterRules.reschedule)},
 	commandDef[CheckConsistency]{apply: adaptRule(clusterRules.requestConsistencyCheck), emitsNoEvent: true},
 	commandDef[AdvanceTime]{apply: adaptRule(clusterRules.advanceTime), emitsNoEvent: true},
-	commandDef[RewindTime]{apply: adaptRule(clusterRules.rewindTime)},
 	commandDef[nodes.SetCookieSecret]{apply: withClusterEvent("cluster.cookie_secret_rotated", adaptNodesRule((*nodes.Nodes).SetCookieSecret))},
 	commandDef[SetKEK]{apply: adaptRule(clusterRules.setKEK)},
 	commandDef[SetStorageVersion]{apply: adaptRule(clusterRules.setStorageVersion), currentETag: func(t *tables, _ SetStorageVersion) apply.ETag { return State{t: t}.SettingsETag() }},

@@ -26,7 +26,6 @@ type entryEnvelope struct {
 	Idempotency *Idempotency  // nil if not set
 	If          *Precondition // nil if not set
 	Kind        ActorKind
-	Rewound     *int64
 }
 
 // maxEnvelopeOverhead is the maximum encoded size of an entry without its strings, ETags and
@@ -65,7 +64,7 @@ func EncodeBatch(entries []Entry) ([]byte, error) {
 		if _, err := e.Encode(); err != nil {
 			return nil, fmt.Errorf("encode batch: entry %d: %w", i, err)
 		}
-		out[i] = entryEnvelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.encodedCommand, Kind: e.ActorKind, Rewound: e.RewoundSeconds}
+		out[i] = entryEnvelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.encodedCommand, Kind: e.ActorKind}
 		if e.Idempotency.isSet() {
 			out[i].Idempotency = &entries[i].Idempotency
 		}
@@ -132,7 +131,7 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 		if err != nil {
 			return nil, fmt.Errorf("decode batch: entry %d: %w", i, err)
 		}
-		entries[i] = Entry{At: env.At, Actor: env.Actor, ActorKind: env.Kind, Source: env.Source, Reason: env.Reason, RewoundSeconds: env.Rewound, Command: c}
+		entries[i] = Entry{At: env.At, Actor: env.Actor, ActorKind: env.Kind, Source: env.Source, Reason: env.Reason, Command: c}
 		if env.Idempotency != nil {
 			entries[i].Idempotency = *env.Idempotency
 		}

@@ -168,9 +168,6 @@ func (g *commandGenerator) nonDomainCommand() Command {
 		if g.oneIn("webhook", 2) {
 			return g.webhookCommand()
 		}
-		if g.oneIn("rewind", 3) {
-			return RewindTime{Seconds: rapid.Int64Range(0, 30*day).Draw(g.t, "seconds")}
-		}
 		if g.oneIn("time jump", 2) {
 			g.now += rapid.Int64Range(1, 30*day).Draw(g.t, "jump")
 			return AdvanceTime{To: g.now + 1}

@@ -164,7 +164,6 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		platform.RemoveZone{Apex: mustName("third.example")},
 		CheckConsistency{},
 		AdvanceTime{To: f.now + 1},
-		RewindTime{Seconds: 1},
 	}
 }
 

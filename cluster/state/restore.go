@@ -34,10 +34,6 @@ func PrepareRestore(r io.Reader, from State, deadline int64, buildIndex bool) (*
 		return nil, err
 	}
 	w := &writer{tables: st.tables().fork()}
-	if missed := from.rewindMissedBy(st); missed > 0 {
-		w.rewind(missed)
-	}
-	w.rewinds.ClusterSeconds = from.RewoundSeconds()
 	rs := &PendingRestore{liveAtStart: from, deadline: max(deadline, w.time, from.Time())}
 	live := from.tables()
 	w.carryOverTimeJumps(from)

@@ -104,16 +104,12 @@ type snapshotCore struct {
 	EarlierTerms            []LogPosition `cbor:"19,keyasint,omitempty"`
 	Origin                  Origin        `cbor:"20,keyasint,omitzero"`
 	AllMemberIDs            []string      `cbor:"21,keyasint,omitempty"`
-	Rewinds                 timeRewinds   `cbor:"22,keyasint,omitzero"`
 }
 
 // WriteSnapshot writes st to w in the versioned, checksummed snapshot format. Equal states produce
 // identical bytes.
-func (st State) WriteSnapshot(w io.Writer) error { return st.writeRewoundSnapshot(w, 0) }
-
-// writeRewoundSnapshot writes a snapshot in which all objects except domains are [Rewound].
-func (st State) writeRewoundSnapshot(w io.Writer, seconds int64) error {
-	sw := &snapshotWriter{w: bufio.NewWriterSize(w, 64<<10), rewindBy: seconds}
+func (st State) WriteSnapshot(w io.Writer) error {
+	sw := &snapshotWriter{w: bufio.NewWriterSize(w, 64<<10)}
 	sw.writeHeader(st.StorageVersion().snapshotHeaderLine())
 	sw.writeTables(st.tables())
 	sw.writeTrailer()
@@ -134,7 +130,6 @@ type snapshotWriter struct {
 	numFrames uint64
 	section   byte
 	frame     []byte
-	rewindBy  int64 // in seconds
 }
 
 func (sw *snapshotWriter) write(b []byte) {
@@ -189,7 +184,7 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 func (t *tables) coreSnapshot() snapshotCore {
 	return snapshotCore{
 		Index: t.raftIndex, Time: t.time, TimeJumps: t.timeJumps, Epoch: t.epoch, StorageVersion: t.storedVersion, VersionPinned: t.versionPinned,
-		Position: t.position, EarlierTerms: t.earlierTerms, Origin: t.origin, AllMemberIDs: t.allMemberIDs, Rewinds: t.rewinds,
+		Position: t.position, EarlierTerms: t.earlierTerms, Origin: t.origin, AllMemberIDs: t.allMemberIDs,
 		Settings: t.nonPlatformSettings, KEKVersion: t.kekVersion, Audit: t.audit.ChainEnds(),
 		Accounts: t.accounts.SnapshotHeader(), Nodes: t.nodes.SnapshotHeader(), PlatformConfig: t.platformConfig.SnapshotHeader(),
 		LastRotationNumber: t.rotations.lastNumber, RescheduleScans: t.rescheduleScans,
@@ -205,9 +200,6 @@ func (sw *snapshotWriter) beginSection(section byte) {
 
 // writeObject adds v as a CBOR item. It reports false after an error.
 func (sw *snapshotWriter) writeObject(v any) bool {
-	if sw.rewindBy != 0 {
-		v = Rewound(v, sw.rewindBy)
-	}
 	b, err := apply.Marshal(v)
 	if err != nil && sw.err == nil {
 		sw.err = err

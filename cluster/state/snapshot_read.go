@@ -234,7 +234,6 @@ func (w *writer) loadSnapshotItem(section byte, item string) error {
 			w.raftIndex = core.Index
 			w.time = core.Time
 			w.timeJumps = core.TimeJumps
-			w.rewinds = core.Rewinds
 			w.position, w.earlierTerms = core.Position, core.EarlierTerms
 			w.origin, w.allMemberIDs = core.Origin, core.AllMemberIDs
 			w.epoch = core.Epoch

@@ -23,7 +23,6 @@ type tables struct {
 	epoch uint32
 	// timeJumps lists the recent jumps of time, oldest first. The slice is replaced, never modified.
 	timeJumps []timeJump
-	rewinds   timeRewinds
 	// position identifies the last log entry, and earlierTerms the last entry of each earlier term,
 	// oldest first. The slice is replaced, never modified.
 	position     LogPosition

@@ -30,8 +30,8 @@ type clusterConfirmTimeCmd struct {
 func (clusterConfirmTimeCmd) Help() string {
 	return `The cluster keeps its own time, and does not follow a large jump of the nodes' clocks. If the jump is
 real, because all nodes were off for more than a day or were suspended, "authd status" asks for this
-command. It also sets cluster time back after clocks that were ahead have been corrected. Check the
-time against another source first: tokens that expire because of a wrong time stay expired.
+command. It cannot be undone, because cluster time never moves back. Save a backup first, and take
+the time from a source other than the nodes.
 
     authd cluster confirm-time 2027-03-30T14:05Z
 `

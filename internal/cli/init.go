@@ -133,6 +133,7 @@ func (c *initClusterCmd) confirmZone(env *cmdenv.Env) error {
 	if !isRegistrableDomain(name) {
 		question += "\nA short, dedicated domain is better, but its registrar may take up to a day to delegate it."
 	}
+	question += "\nThis machine's clock shows " + time.Now().UTC().Format("2006-01-02 15:04 UTC") + ". If that is wrong, correct it first: cluster time never moves back."
 	question += "\nThe setup page gets a certificate from Let's Encrypt. By continuing, you accept their terms."
 	answer, err := env.Prompter()(question + " Continue? (y/n) ")
 	if !strings.HasPrefix(strings.ToLower(answer), "y") {

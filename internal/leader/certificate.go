@@ -155,7 +155,7 @@ func (c *certRenewer) renewIfDue() error {
 	}
 	names := platform.SetupAndAPIHosts(p.Apex)
 	renewAt, expiresAt := cert.renewalWindow(names)
-	if cert.CA == ca && now.Before(renewAt) {
+	if cert.CA == ca && c.term.WallClock().Before(renewAt) {
 		return nil
 	}
 	status := "no public certificate has been issued yet"
@@ -206,7 +206,7 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 		c.term.Logger.Warn("cannot obtain public certificate", "ca", ca, "failed", cert.NumFailures, "error", err)
 	} else {
 		issued := Certificate{CA: ca, AttemptedCA: ca, Chain: reply.Chain, Key: reply.Key}
-		if renewAt, _ := issued.renewalWindow(names); !c.term.Now().Before(renewAt) {
+		if renewAt, _ := issued.renewalWindow(names); !c.term.WallClock().Before(renewAt) {
 			// Back off as after a failure, or the next orders would exhaust the CA's rate limit.
 			issued.NumFailures = cert.NumFailures
 			issued.NextAttemptAt = cert.NextAttemptAt

@@ -41,12 +41,13 @@ func (n *fakeNode) OpenSecret(name string) ([]byte, error) {
 type fakeCA struct {
 	*testing.T
 	*fakeNode
-	now            time.Time
-	requestOffsets []string // time of each request, relative to the start
-	failWith       error
-	retryAfter     time.Duration
-	clockLag       time.Duration // how far the CA's clock is behind the leader's
-	leader         *Leader
+	now             time.Time
+	requestOffsets  []string // time of each request, relative to the start
+	failWith        error
+	retryAfter      time.Duration
+	clockLag        time.Duration // how far the CA's clock is behind the leader's
+	clusterTimeLead time.Duration // how far cluster time is ahead of the leader's clock
+	leader          *Leader
 }
 
 const testACMEDirectoryURL = "https://ca.example/directory"
@@ -55,7 +56,8 @@ func newFakeCA(t *testing.T) *fakeCA {
 	c := &fakeCA{T: t, now: time.Now()}
 	start := c.now
 	c.leader, c.fakeNode = newTestLeader(t, func(config *Config) {
-		config.Now = func() time.Time { return c.now }
+		config.Now = func() time.Time { return c.now.Add(c.clusterTimeLead) }
+		config.WallClock = func() time.Time { return c.now }
 		config.QueryTXT = c.queryTXT
 		config.ObtainCertificate = func(ctx context.Context, r CertificateRequest) (CertificateResult, error) {
 			c.requestOffsets = append(c.requestOffsets, c.now.Sub(start).String())
@@ -133,6 +135,17 @@ func TestCertificateRenewsAtTwoThirdsOfLifetime(t *testing.T) {
 	c.advanceAndCheckRenewal(0)
 	if cert, err := PublicCertificate(c); err != nil || cert.Key != nil || len(c.requestOffsets) != 3 {
 		t.Errorf("PublicCertificate() without a CA = %v, %v; want no certificate and no further request", cert, err)
+	}
+}
+
+func TestCertificateRenewalIgnoresClusterTime(t *testing.T) {
+	c := newFakeCA(t)
+	c.clusterTimeLead = 366 * 24 * time.Hour
+	for range 3 {
+		must(t, c.advanceAndCheckRenewal(24*time.Hour))
+	}
+	if len(c.requestOffsets) != 1 {
+		t.Errorf("CA request times = %s, want one request", c.requestOffsets)
 	}
 }
 

@@ -108,6 +108,9 @@ type Config struct {
 	// ObtainCertificate requests a certificate from an ACME CA. If it is nil, there is no public
 	// certificate.
 	ObtainCertificate func(ctx context.Context, r CertificateRequest) (CertificateResult, error)
+	// WallClock decides when that certificate is renewed, because the CA does not know cluster time.
+	// It is required only with ObtainCertificate.
+	WallClock func() time.Time
 	// Logger receives messages for the operator.
 	Logger *slog.Logger
 	// Now is the clock that determines what is due.

@@ -29,7 +29,7 @@ func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handl
 	c := p.config.Web
 	shared := webui.Config{APITransport: apiHandler.InProcessTransport, Logger: p.logger, Now: p.node.Now, Catalog: apiHandler.Catalog()}
 	config := console.Config{
-		Config: shared, DeriveKey: p.deriveConsoleKey, SessionEnded: apiHandler.SessionEnded, EndSession: apiHandler.EndSession,
+		Config: shared, DeriveKey: p.node.Keyring.DerivedKey, SessionEnded: apiHandler.SessionEnded, EndSession: apiHandler.EndSession,
 		RedeemLoginCode: func(code string) (string, bool) { return redeemLoginCode(p.config.DataDir, code) },
 	}
 	if c.OIDC.Issuer != "" {
@@ -148,10 +148,4 @@ func redeemLoginCode(dataDir, code string) (token string, ok bool) {
 		err = os.Remove(path)
 	}
 	return token, err == nil
-}
-
-// deriveConsoleKey returns a key for the console's cookies. It changes when cluster time is rewound,
-// which would otherwise revive expired sessions.
-func (p *process) deriveConsoleKey(purpose string) ([32]byte, error) {
-	return p.node.Keyring.DerivedKey(fmt.Sprint(purpose, " ", p.node.State().CredentialTimeOffset()))
 }

@@ -240,7 +240,7 @@ func (p *process) start(ctx context.Context) error {
 	p.leader, err = leader.New(leader.Config{
 		Node: p.node, Serving: p.node.ServingNodes, Keyring: p.bootstrapKeyring(), KeyUsage: p.node.KeyUsage, KEKs: keks, Logger: p.logger, Now: p.node.Now, Random: rand.Reader, DeliverWebhook: p.webhooks.Deliver,
 		Prober: p.prober, ResolverValidatesDNSSEC: p.prober.HasValidatingResolver, QueryParentZone: p.prober.CheckDelegation, QueryZoneHost: p.prober.QueryZoneHost, QueryDS: p.prober.ValidDSRecords,
-		SendNotify: p.zoneTransferSource.sendNotify, QuerySerial: p.zoneTransferSource.querySerial, ObtainCertificate: p.obtainCertificate,
+		SendNotify: p.zoneTransferSource.sendNotify, QuerySerial: p.zoneTransferSource.querySerial, ObtainCertificate: p.obtainCertificate, WallClock: p.now,
 	})
 	if err != nil {
 		return err

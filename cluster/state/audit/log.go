@@ -132,19 +132,12 @@ func (l *Log) EventsOfDomain(id string) iter.Seq[*Event] {
 }
 
 // LastSeqBefore returns the sequence number of the last event before the given time. It relies on
-// event times never decreasing, except directly after the event rewoundAfter.
-func (l *Log) LastSeqBefore(at time.Time, rewoundAfter uint64) uint64 {
-	isLate := func(seq uint64) bool {
-		e, ok := l.Event(seq)
-		return ok && !e.Time.Before(at)
-	}
-	if isLate(rewoundAfter + 1) {
-		rewoundAfter = 0 // all later events are late too, so the result is among the earlier ones
-	}
+// event times never decreasing.
+func (l *Log) LastSeqBefore(at time.Time) uint64 {
 	first := l.lastEvictedSeq() + 1
 	return l.lastEvictedSeq() + uint64(sort.Search(l.entries.Len(), func(i int) bool {
-		seq := first + uint64(i)
-		return seq > rewoundAfter && isLate(seq)
+		e, ok := l.Event(first + uint64(i))
+		return ok && !e.Time.Before(at)
 	}))
 }
 

@@ -147,7 +147,7 @@ func TestLogQueries(t *testing.T) {
 			t.Errorf("%s: sequence numbers = %v, want %v", name, seqs(c.got), c.want)
 		}
 	}
-	if last := l.LastSeqBefore(time.Unix(1_790_000_004, 0), 0); last != 4 {
+	if last := l.LastSeqBefore(time.Unix(1_790_000_004, 0)); last != 4 {
 		t.Errorf("LastSeqBefore(time of event 5) = %d, want 4", last)
 	}
 }

@@ -78,10 +78,10 @@ func (in *auditQuery) seqRange(st state.State) (before, last uint64) {
 	before, _ = a.LastEvicted()
 	last, _ = a.Head()
 	if !in.Since.IsZero() {
-		before = st.LastEventSeqBefore(in.Since)
+		before = a.LastSeqBefore(in.Since)
 	}
 	if !in.Until.IsZero() {
-		last = st.LastEventSeqBefore(in.Until)
+		last = a.LastSeqBefore(in.Until)
 	}
 	return before, last
 }

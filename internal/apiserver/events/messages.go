@@ -69,12 +69,12 @@ func (w *Webhooks) buildMessage(st state.State, e *audit.Event) api.WebhookMessa
 }
 
 // setupLinkForEvent returns a setup link if e requires the customer to act, and "" otherwise. The
-// same event yields the same link, unless cluster time is rewound in between.
+// same event yields the same link.
 func (w *Webhooks) setupLinkForEvent(st state.State, e *audit.Event) string {
 	if id, err := state.ParseID(e.DomainID); err == nil && slices.Contains([]string{"domain.degraded", "domain.lost", "domain.setup_link_requested", "key.dns_record_required"}, e.Type) {
 		if d, ok := st.Domain(id); ok && d.State != state.DomainDeleting && d.Tenant == e.Tenant {
 			// The domain may have been transferred since the event.
-			return w.SetupLink(st, d, st.EventTime(e))
+			return w.SetupLink(st, d, e.Time)
 		}
 	}
 	return ""

@@ -200,9 +200,8 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 		t.Errorf("GET /v1/setup with the link = %+v, want domain %s", page, d.ID)
 	}
 
-	// A rewind must not renew the link of an old event.
+	// A late delivery must not renew the link of an old event.
 	env.MustApply(state.AdvanceTime{To: env.State().Time() + state.DefaultSetupLinkTTL})
-	env.MustApply(state.RewindTime{Seconds: state.DefaultSetupLinkTTL})
 	env.SetTime(time.Unix(env.State().Time(), 0))
 	env.deliverLatestEventOfType(created.Webhook.ID, "domain.degraded")
 	_, secret, _ = strings.Cut(nextRequest().Message(t).Data.SetupURL, "/s/")

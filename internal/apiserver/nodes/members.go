@@ -125,7 +125,7 @@ func (h *API) Register(routes *request.Routes) {
 		OperationID: "confirm-time", Method: http.MethodPost, Path: "/v1/cluster/time-confirmation", Tags: tags, DefaultStatus: http.StatusNoContent,
 		Summary: "Confirm that the nodes' clocks are correct after a large jump",
 		Description: "The cluster does not follow its clocks across a long interval that no node has measured, such as an outage of all nodes for " +
-			"more than a day. This operation makes it do so. If cluster time is ahead of the clocks, it is set back with all stored times, and the nodes reload.",
+			"more than a day. This operation makes it do so. It cannot be undone, because cluster time never moves back.",
 	}, request.AccessAdmin, h.confirmTime)
 }
 

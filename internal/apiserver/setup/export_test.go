@@ -11,7 +11,6 @@ const (
 	CustomerLimitKeyPrefix = customerLimitKeyPrefix
 	MinDNSCheckInterval    = minDNSCheckInterval
 	DefaultBrandColor      = defaultBrandColor
-	LinkKeyPurpose         = linkKeyPurpose
 	LinkSecretLength       = linkSecretLength
 )
 
@@ -19,7 +18,6 @@ var (
 	LinkEncoding     = linkEncoding
 	ParseLinkSecret  = parseLinkSecret
 	SignedLinkSecret = signedLinkSecret
-	VerifyLinkSecret = verifyLinkSecret
 )
 
 // LimitPreflights allows n concurrent preflight checks, for which pages wait up to

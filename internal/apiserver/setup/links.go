@@ -7,7 +7,6 @@ import (
 	"crypto/sha256"
 	"encoding/base32"
 	"encoding/binary"
-	"math"
 	"net/http"
 	"slices"
 	"time"
@@ -28,10 +27,6 @@ import (
 //
 // The signature also covers the domain's tenant and link generation, so a transfer or a revocation
 // invalidates all earlier links.
-//
-// A link also records how far cluster time had been rewound when it was created. Later rewinds move
-// its expiry back. A cluster that was rebuilt from an older backup knows of fewer rewinds, and uses
-// the expiry as it is.
 
 // A linkHandler creates, authenticates and revokes setup links.
 type linkHandler struct {
@@ -45,10 +40,9 @@ type linkHandler struct {
 const (
 	linkKeyPurpose    = "set-up links" // argument to Keyring.DerivedKey
 	linkExpiryOffset  = len(state.ID{})
-	linkRewoundOffset = linkExpiryOffset + 4
-	linkMACOffset     = linkRewoundOffset + 4
+	linkMACOffset     = linkExpiryOffset + 4
 	linkSecretRawSize = linkMACOffset + 16
-	// linkSecretLength is the length of a setup link's secret: 64 characters from a-z and 2-7. The
+	// linkSecretLength is the length of a setup link's secret: 58 characters from a-z and 2-7. The
 	// alphabet has no characters that mail programs mangle or that readers confuse.
 	linkSecretLength = (linkSecretRawSize*8 + 4) / 5
 )
@@ -57,15 +51,11 @@ const (
 var linkEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // signedLinkSecret returns the signed secret of a link to d's setup page that is valid until
-// expiresAt, in Unix seconds of the cluster time of st.
-func signedLinkSecret(key [32]byte, d *state.Domain, st state.State, expiresAt int64) string {
+// expiresAt, in Unix seconds.
+func signedLinkSecret(key [32]byte, d *state.Domain, expiresAt int64) string {
 	b := binary.BigEndian.AppendUint32(d.ID[:], uint32(expiresAt))
-	b = binary.BigEndian.AppendUint32(b, uint32(linkRewoundSeconds(st)))
 	return linkEncoding.EncodeToString(append(b, linkMAC(key, b, d)...))
 }
-
-// linkRewoundSeconds returns the total of all rewinds, limited to what a link can store.
-func linkRewoundSeconds(st state.State) int64 { return min(st.CredentialTimeOffset(), math.MaxUint32) }
 
 func linkMAC(key [32]byte, signed []byte, d *state.Domain) []byte {
 	mac := hmac.New(sha256.New, key[:])
@@ -75,8 +65,7 @@ func linkMAC(key [32]byte, signed []byte, d *state.Domain) []byte {
 	return mac.Sum(nil)[:linkSecretRawSize-linkMACOffset]
 }
 
-// IsLinkSecret reports whether text has the form of a link's secret. The length alone does not tell,
-// because an operator may choose 64 hex digits as the first admin token.
+// IsLinkSecret reports whether text has the form of a link's secret.
 func IsLinkSecret(text string) bool {
 	_, _, ok := parseLinkSecret(text)
 	return ok
@@ -110,8 +99,6 @@ func verifyLinkSecret(key [32]byte, st state.State, text string, now time.Time) 
 	if !ok {
 		raw = make([]byte, linkSecretRawSize)
 	}
-	rewoundAtCreation := int64(binary.BigEndian.Uint32(raw[linkRewoundOffset:]))
-	l.ExpiresAt -= max(0, linkRewoundSeconds(st)-rewoundAtCreation)
 	validMAC := hmac.Equal(raw[linkMACOffset:], linkMAC(key, raw[:linkMACOffset], d))
 	switch {
 	case !validMAC || !ok || !exists || d.State == state.DomainDeleting:
@@ -216,7 +203,7 @@ func (h *linkHandler) newLink(ctx context.Context, st state.State, d *state.Doma
 		return api.SetupLink{}, err
 	}
 	h.pageTracker.prefetchPreflight(ctx, d)
-	secret := signedLinkSecret(key, d, st, expiresAt)
+	secret := signedLinkSecret(key, d, expiresAt)
 	return api.SetupLink{Secret: api.SecretString(secret), ExpiresAt: request.UnixTime(expiresAt), URL: linkURL(st, d, secret, language)}, nil
 }
 

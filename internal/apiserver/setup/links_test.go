@@ -93,42 +93,6 @@ func TestExpiredLinkCanRequestNewLink(t *testing.T) {
 	}
 }
 
-func TestRewindDoesNotReviveLink(t *testing.T) {
-	h := newFixture(t)
-	id := h.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID
-	expired := h.AddSetupLink(id)
-	h.advanceClocks(domains.DefaultSetupLinkTTL)
-	valid := h.AddSetupLink(id)
-	const rewind = 200 * 24 * 3600
-	h.MustApply(state.RewindTime{Seconds: rewind})
-	h.advanceClocks(-rewind * time.Second)
-	for secret, want := range map[string]int{expired: http.StatusUnauthorized, valid: http.StatusOK, h.AddSetupLink(id): http.StatusOK} {
-		if a := h.RequestSetup(secret); a.Code != want {
-			t.Errorf("GET /v1/setup = %d %s, want %d", a.Code, a.Body, want)
-		}
-	}
-}
-
-// A cluster that is rebuilt from a backup knows nothing of later rewinds.
-func TestOlderBackupDoesNotExtendLink(t *testing.T) {
-	h := newFixture(t)
-	id := h.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID
-	backup := h.State()
-	h.MustApply(state.RewindTime{Seconds: 10 * 24 * 3600})
-	secret := h.AddSetupLink(id)
-	expiresAt := time.Unix(h.State().Time()+state.DefaultSetupLinkTTL, 0)
-	key, err := h.DerivedKey(setup.LinkKeyPurpose)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, _, p := setup.VerifyLinkSecret(key, backup, secret, expiresAt.Add(-time.Second)); p != nil {
-		t.Errorf("VerifyLinkSecret(before the expiry) = %v, want nil", p)
-	}
-	if _, _, p := setup.VerifyLinkSecret(key, backup, secret, expiresAt); p == nil || p.Code != api.CodeSetupLinkExpired {
-		t.Errorf("VerifyLinkSecret(at the expiry) = %v, want %s", p, api.CodeSetupLinkExpired)
-	}
-}
-
 // The page of an expired link offers to request a new one only if a webhook would deliver the
 // request.
 func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
@@ -176,7 +140,7 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	checkRejected("too long", good+"a")
 	checkRejected("trailing newline", good[:setup.LinkSecretLength-1]+"\n")
 	checkRejected("upper case", strings.ToUpper(good))
-	checkRejected("unknown domain", setup.SignedLinkSecret([32]byte{}, &state.Domain{ID: state.ID{9}}, h.State(), 1<<31))
+	checkRejected("unknown domain", setup.SignedLinkSecret([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
 	checkRejected("only the ID", d.ID+strings.Repeat("a", setup.LinkSecretLength-len(d.ID)))
 
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/setup-links", "")
@@ -247,7 +211,7 @@ func TestHexTokenIsNotLinkSecret(t *testing.T) {
 
 func FuzzReadLink(f *testing.F) {
 	d := &state.Domain{ID: state.ID{1, 2, 3}, Tenant: "acme"}
-	f.Add(setup.SignedLinkSecret([32]byte{1}, d, state.Empty(), 1_800_000_000))
+	f.Add(setup.SignedLinkSecret([32]byte{1}, d, 1_800_000_000))
 	f.Add(strings.Repeat("a", setup.LinkSecretLength))
 	f.Add(strings.Repeat("a", setup.LinkSecretLength-8) + "\r\n======")
 	f.Fuzz(func(t *testing.T, text string) {

@@ -246,7 +246,7 @@ func (h *oneClickHandler) oneClickURLForPage(ctx context.Context, d *state.Domai
 			return ""
 		}
 		req := request.FromContext(ctx)
-		returnURL = address + "/s/" + signedLinkSecret(key, d, req.State, req.Caller.SetupLink.ExpiresAt) + "/back"
+		returnURL = address + "/s/" + signedLinkSecret(key, d, req.Caller.SetupLink.ExpiresAt) + "/back"
 		if l := request.FromContext(ctx).AcceptLanguage; l != "" {
 			returnURL += "?language=" + h.catalog.Negotiate("", l).Tag
 		}

@@ -150,7 +150,7 @@ func clientSyncedAt(st state.State, c feedCursor, now int64) int64 {
 		return 0
 	}
 	if missed, ok := st.AuditLog().Event(c.lastSeenSeq + 1); ok {
-		return st.EventTime(missed).Unix()
+		return missed.Time.Unix()
 	}
 	return now
 }

@@ -272,14 +272,13 @@ func TestFeedLongPollWaitsForChange(t *testing.T) {
 	}
 }
 
-func TestRewindDoesNotMakeLaggingSignerCurrent(t *testing.T) {
+func TestLaggingSignerIsSyncedUpToFirstMissedEvent(t *testing.T) {
 	env := newTestEnv(t)
 	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
 	f.catchUp()
 	env.AddDelegatedDomain("acme", "send.customer.example")
-	const rewind = 10 * 24 * 3600
-	want := []int64{env.State().Time() - rewind}
-	env.MustApply(state.RewindTime{Seconds: rewind})
+	want := []int64{env.State().Time()}
+	env.SetTime(time.Unix(want[0], 0).Add(time.Hour))
 	clear(env.SyncedAtBySigner)
 	f.read(1)
 	if got := slices.Collect(maps.Values(env.SyncedAtBySigner)); !slices.Equal(got, want) {
