@@ -47,10 +47,9 @@ type Config struct {
 	// AuditRetention limits how long the audit log and the key access log are kept. The zero value
 	// keeps them forever.
 	AuditRetention auditlog.Retention
-	// PreviousProcessDone is closed once the previous process of this node has stopped answering
-	// DNS queries from its older state, as it does briefly during a handover. Until then, the node
-	// confirms no index. It is nil if there is no previous process.
-	PreviousProcessDone <-chan struct{}
+	// ConfigProblems describes the parts of the node's configuration that have not taken effect, or
+	// returns "" if there are none. It may be nil.
+	ConfigProblems func() string
 	// Release is the version of this program, such as "v1.1.0". It is used in messages and may be
 	// empty.
 	Release string

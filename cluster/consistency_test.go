@@ -107,8 +107,8 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 
 	// A restart changes nothing.
 	c.start(id)
-	if n := c.nodes[id]; issuesWithCode(n, "node_diverged") == "" || n.State().DomainCount() != 1 || isClosed(n.RestartNeeded()) {
-		t.Errorf("after a restart: issues %q and %d domains, want a diverged node that keeps its data and needs no successor", issueMessages(n), n.State().DomainCount())
+	if n := c.nodes[id]; issuesWithCode(n, "node_diverged") == "" || n.State().DomainCount() != 1 {
+		t.Errorf("after a restart: issues %q and %d domains, want a diverged node that keeps its data", issueMessages(n), n.State().DomainCount())
 	}
 	for d := range next.State().Domains(state.ID{}) {
 		if got := next.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), d.ID, 1)[1].UnreachableNodes; !slices.Contains(got, id) {

@@ -3,11 +3,16 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"authd/cluster/disk"
 )
 
 const (
@@ -21,6 +26,9 @@ const (
 	// diskChecksPerPeerPoll is how many times the leader measures its own disk between polls of the
 	// other voters' disks, and between attempts to transfer leadership.
 	diskChecksPerPeerPoll = 5
+	// minBytesToResume is the free space beyond the reserve that a node needs after a full disk. The
+	// log store grows in steps of this size.
+	minBytesToResume = 16 << 20
 )
 
 // A diskMonitor watches the free space in the data directory. While space is low, the node writes
@@ -223,6 +231,20 @@ func (n *Node) DiskSpace() DiskSpace {
 	n.diskMonitor.mu.Lock()
 	defer n.diskMonitor.mu.Unlock()
 	return n.diskMonitor.space
+}
+
+// CanResumeAfterFullDisk reports whether a full disk has fenced the node, and a restart would now
+// succeed: the disk has ample space, and accepts a write.
+func (n *Node) CanResumeAfterFullDisk() bool {
+	// bbolt does not wrap all of its errors.
+	if cause := n.fence.err(); cause == nil || !strings.Contains(cause.Error(), unix.ENOSPC.Error()) {
+		return false
+	}
+	if n.diskMonitor.isLow() || n.diskMonitor.bytesAboveReserve() < minBytesToResume {
+		return false
+	}
+	path := filepath.Join(n.config.DataDir, "write-test")
+	return disk.WriteCheckedFile(path, "test\n") == nil && os.Remove(path) == nil
 }
 
 // formatBytes formats a size for display, as in "1.5 GiB".

@@ -149,8 +149,8 @@ func setDataAside(dir, path string) error {
 	return nil
 }
 
-// IsRejoinRequested reports whether the data in dir has yet to be set aside after [RequestRejoin].
-func IsRejoinRequested(dir string) bool {
+// isRejoinRequested reports whether the data in dir has yet to be set aside after [RequestRejoin].
+func isRejoinRequested(dir string) bool {
 	_, ok := pendingRejoinPath(dir, time.Time{})
 	return ok
 }

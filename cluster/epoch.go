@@ -165,10 +165,9 @@ func (n *Node) recordRemovalClaim(reason error) {
 
 // CheckDataDir returns an error if this program must not use the data directory, because an
 // incompatible release wrote it ([state.ErrIncompatibleRelease]) or because its cluster was
-// recovered without it. It changes nothing and takes no lock, so a new process can call it while
-// the old one still runs.
+// recovered without it. It changes nothing and takes no lock, so the node may be running.
 func CheckDataDir(dir string) error {
-	if IsRejoinRequested(dir) {
+	if isRejoinRequested(dir) {
 		return nil // the data will be set aside
 	}
 	if err := disk.CheckStorageVersion(dir); err != nil {

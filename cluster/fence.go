@@ -15,25 +15,22 @@ var errFenced = errors.New("this node is fenced")
 // A fence isolates a node whose disk or state has failed. The node must keep answering DNS queries,
 // but Raft panics if a store returns an error. Tripping the fence closes the Raft transport, so
 // that the other nodes elect a new leader. Raft goroutines that run into the failure are parked,
-// and callers stop waiting for Raft. A fenced process never rejoins the cluster; its supervisor
-// starts a new one, unless the node has diverged.
+// and callers stop waiting for Raft. A fenced process never rejoins the cluster.
 type fence struct {
 	logger *slog.Logger
 	// tripped is closed by the first call of trip, and released when the node is closed.
 	tripped, released chan struct{}
-	// restartNeeded is closed when a new process could rejoin the cluster.
-	restartNeeded chan struct{}
 
 	// mu guards cause and onTrip.
 	mu     sync.Mutex
 	cause  error
 	onTrip func()
 
-	releaseOnce, restartOnce sync.Once
+	releaseOnce sync.Once
 }
 
 func newFence(logger *slog.Logger) *fence {
-	return &fence{logger: logger, tripped: make(chan struct{}), released: make(chan struct{}), restartNeeded: make(chan struct{})}
+	return &fence{logger: logger, tripped: make(chan struct{}), released: make(chan struct{})}
 }
 
 // trip fences the node. Only the first call has an effect.
@@ -50,9 +47,8 @@ func (f *fence) trip(cause error) {
 	if _, diverged := errors.AsType[*divergedError](cause); diverged {
 		f.logger.Error("node is fenced because its data has diverged: it still answers DNS queries but receives no more changes; run: authd status", "cause", cause)
 	} else {
-		f.logger.Error("node is fenced: it still answers DNS but receives no more changes; if no new process takes over, restart the node",
+		f.logger.Error("node is fenced: it still answers DNS but receives no more changes; fix the cause, and restart the node",
 			"cause", cause)
-		f.requestRestart()
 	}
 	if onTrip != nil {
 		// Use a new goroutine, because the caller may hold Raft's locks.
@@ -60,7 +56,12 @@ func (f *fence) trip(cause error) {
 	}
 }
 
-func (f *fence) requestRestart() { f.restartOnce.Do(func() { close(f.restartNeeded) }) }
+// replaceCause changes the reason why a fenced node is fenced.
+func (f *fence) replaceCause(cause error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.cause = cause
+}
 
 // setOnTrip sets the function that runs when the fence trips. If it has already tripped, fn is
 // started immediately.

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -50,6 +51,33 @@ func TestDiskErrorFencesLeader(t *testing.T) {
 	wantSameState(t, c.nodes[id], next)
 }
 
+func TestCanResumeAfterFullDisk(t *testing.T) {
+	const reserve = 100 << 20
+	for _, tt := range []struct {
+		name             string
+		cause            error
+		free             uint64
+		writeFails, want bool
+	}{
+		{name: "space was freed", cause: syscall.ENOSPC, free: 2 * reserve, want: true},
+		{name: "little space", cause: syscall.ENOSPC, free: reserve + 1<<20},
+		{name: "writes still fail", cause: syscall.ENOSPC, free: 2 * reserve, writeFails: true},
+		{name: "another cause", cause: syscall.EIO, free: 2 * reserve},
+		{name: "not fenced", free: 2 * reserve},
+	} {
+		n := &Node{config: Config{DataDir: t.TempDir(), DiskReserveBytes: reserve}, fence: &fence{cause: tt.cause}}
+		n.tuning.statfs = func(string) (free, total uint64, err error) { return tt.free, 10 * reserve, nil }
+		n.diskMonitor = &diskMonitor{node: n}
+		n.diskMonitor.measure()
+		if tt.writeFails {
+			must(t, os.Remove(n.config.DataDir))
+		}
+		if got := n.CanResumeAfterFullDisk(); got != tt.want {
+			t.Errorf("%s: CanResumeAfterFullDisk() = %t, want %t", tt.name, got, tt.want)
+		}
+	}
+}
+
 func TestAppliedIndexWriteErrorFences(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -75,6 +103,9 @@ func TestUnreadableEntryFencesNode(t *testing.T) {
 	eventually(t, "the node to be fenced", func() bool { return n.fence.err() != nil })
 	if issues := issueMessages(n); !strings.Contains(issues, "install the release") {
 		t.Errorf("issues = %q, want the remedy to install the release", issues)
+	}
+	if err := n.CheckReleaseCompatible(); err != nil {
+		t.Errorf("CheckReleaseCompatible() = %v, want nil, because the entry would stop every node", err)
 	}
 	if n.State().Index() >= n.raft().LastIndex() {
 		t.Error("unreadable entry was skipped, want the state to stay before it")

@@ -213,8 +213,8 @@ func (n *Node) awaitConflictResolution() {
 			n.logger.Error("removing the marker of diverged data", "error", err)
 			continue
 		}
-		n.logger.Info("the conflicting node has rejoined, so this node resumes", "peer", cause.conflictingPeer)
-		n.fence.requestRestart()
+		n.logger.Info("the conflicting node has rejoined, so this node resumes when it is restarted", "peer", cause.conflictingPeer)
+		n.fence.replaceCause(fmt.Errorf("its conflict with %s is resolved, and it needs only a restart", cause.conflictingPeer))
 		return
 	}
 }

@@ -55,8 +55,7 @@ func (n *Node) Issues() (list []Issue) {
 	addError("not_a_member", memberErr)
 	addError("node_marked_down", n.ServingNodes.checkNotMarkedDown())
 	if n.Leader() == "" && cause == nil && memberErr == nil {
-		// A process that reaches such an entry is fenced and replaced at once, so an operator hardly
-		// ever sees its node_fenced.
+		// Without a leader, the node does not reach such an entry, and is not fenced.
 		undecodable := messageIf(index < n.boot.undecodableIndex, ". %s cannot decode log entry %d. Install the release that wrote the entry, or skip it with: authd node recover", n.config.ID, n.boot.undecodableIndex)
 		add("no_leader", "the cluster has no leader, so no changes are possible. Running nodes still answer DNS queries"+undecodable)
 	}
@@ -82,8 +81,9 @@ func (n *Node) Issues() (list []Issue) {
 	addError("memory_corrupted", memory)
 	list = append(list, n.clockIssues()...)
 	addError("peer_listen_failed", n.peerTransport.ListenErr())
-	configuration, _ := n.configProblem.Load().(string)
-	add("config_not_applied", configuration)
+	if n.config.ConfigProblems != nil {
+		add("config_not_applied", n.config.ConfigProblems())
+	}
 	addError("node_certificate_problem", n.Certificates.checkValidity())
 	addError("kek_unavailable", n.Keyring.CheckSealing())
 	addError("kek_file_invalid", n.Keyring.CheckKEKFile())
@@ -101,10 +101,6 @@ func (n *Node) Issues() (list []Issue) {
 // SetExtraIssues sets a source of issues outside this package, such as the API server. The node
 // includes them in the status that it reports to its peers.
 func (n *Node) SetExtraIssues(issues func() []Issue) { n.extraIssues.Store(&issues) }
-
-// SetConfigurationProblem sets a message about a part of this node's configuration that has not
-// taken effect. An empty string clears it.
-func (n *Node) SetConfigurationProblem(problem string) { n.configProblem.Store(problem) }
 
 // maxIssueMessageLen is the length in bytes to which an issue's message is truncated for other
 // nodes.

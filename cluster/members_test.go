@@ -183,30 +183,6 @@ func TestTransferLeadership(t *testing.T) {
 	t.Logf("new leader elected %s after the old one was closed", time.Since(start))
 }
 
-// During a handover, the previous process answers on the same sockets from its last state. A full
-// disk once prolonged a handover, and a change that all nodes had confirmed was still answered with
-// the old data.
-func TestNoPropagationConfirmedWhilePreviousProcessServes(t *testing.T) {
-	c := newTestCluster(t, 3)
-	predecessorDone := make(chan struct{})
-	c.editConfig = func(config *Config) {
-		if config.ID == "node-2" {
-			config.PreviousProcessDone = predecessorDone
-		}
-	}
-	c.startAll()
-	index := addTenant(t, c.waitForLeader(), "acme")
-	c.waitAllApplied(index)
-	for _, n := range c.nodes {
-		err := n.ServingNodes.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index)
-		if err == nil || !strings.Contains(err.Error(), "node-2") {
-			t.Errorf("%s: WaitPropagated() = %v, want an error that names node-2", n.config.ID, err)
-		}
-	}
-	close(predecessorDone)
-	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
-}
-
 func TestWaitPropagatedNamesUnreachableNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()

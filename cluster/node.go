@@ -103,8 +103,7 @@ type Node struct {
 	reachability       leaderReachability
 	freshness          freshnessTracker
 
-	configProblem atomic.Value // a string; see SetConfigurationProblem
-	extraIssues   atomic.Pointer[func() []Issue]
+	extraIssues atomic.Pointer[func() []Issue]
 
 	diskFaultHooks struct{ log, applied, snapshots diskFaultHook } // used only by tests
 
@@ -214,7 +213,7 @@ func (n *Node) initMembers(zoneIndex *zone.Index) {
 	}
 	n.ServingNodes = &ServingNodes{
 		nodeID: n.config.ID, members: n.Members, state: n.State, waitApplied: n.waitAppliedUnlessDiverged, appliedFile: n.disk.Applied,
-		dnsClient: zone.NewClient(zoneIndex), previousProcessDone: n.config.PreviousProcessDone, fence: n.fence, nodeCtx: n.ctx,
+		dnsClient: zone.NewClient(zoneIndex), fence: n.fence, nodeCtx: n.ctx,
 	}
 }
 
@@ -222,7 +221,7 @@ func (n *Node) initMembers(zoneIndex *zone.Index) {
 func (n *Node) openKeyUsage() (err error) {
 	n.KeyUsage, err = keyusage.Open(keyusage.Config{
 		ID: n.config.ID, Dir: n.config.DataDir, Context: n.ctx,
-		State: n.State, WaitApplied: n.waitAppliedUnlessDiverged, WaitSoleProcess: n.ServingNodes.waitForPreviousProcess,
+		State: n.State, WaitApplied: n.waitAppliedUnlessDiverged,
 		ServingNodes: func() (ids []string) {
 			for _, m := range n.ServingNodes.List() {
 				ids = append(ids, m.ID)
@@ -363,10 +362,6 @@ func (n *Node) recordKnownPeer(id string) {
 // Fenced returns a channel that is closed when the node is fenced. The process then takes no
 // further part in the cluster, and only a new process can rejoin it.
 func (n *Node) Fenced() <-chan struct{} { return n.fence.tripped }
-
-// RestartNeeded returns a channel that is closed when the node is fenced and a new process could
-// rejoin the cluster. That is not the case while its data is diverged.
-func (n *Node) RestartNeeded() <-chan struct{} { return n.fence.restartNeeded }
 
 // Leader returns the ID of the current leader, or "" if none is known.
 func (n *Node) Leader() string {

@@ -188,30 +188,9 @@ func (s *ServingNodes) handleConfirmApplied(ctx context.Context, req confirmAppl
 	if err := s.waitApplied(ctx, req.Index); err != nil {
 		return confirmAppliedResponse{}, err
 	}
-	if err := s.waitForPreviousProcess(ctx); err != nil {
-		return confirmAppliedResponse{}, err
-	}
 	if err := s.appliedFile.Sync(req.Index); err != nil {
 		s.fence.trip(err)
 		return confirmAppliedResponse{}, err
 	}
 	return confirmAppliedResponse{AppliedIndex: s.state().Index(), DNSAddress: s.dnsAddress()}, nil
-}
-
-// waitForPreviousProcess waits until this node's previous process has stopped answering DNS
-// queries.
-func (s *ServingNodes) waitForPreviousProcess(ctx context.Context) error {
-	if s.previousProcessDone == nil {
-		return nil
-	}
-	select {
-	case <-s.previousProcessDone:
-		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("the previous process may still be answering: %w", ctx.Err())
-	case <-s.fence.tripped:
-		return errFenced
-	case <-s.nodeCtx.Done():
-		return errors.New("node closed")
-	}
 }

@@ -272,8 +272,8 @@ func TestRepeatedSnapshotInstallsFenceNode(t *testing.T) {
 	if err := n.fence.err(); err == nil || !strings.Contains(err.Error(), "consecutive snapshots") {
 		t.Fatalf("fence error = %v, want one about consecutive snapshots", err)
 	}
-	if !IsRejoinRequested(c.dataDir("node-1")) {
-		t.Error("IsRejoinRequested() = false, want true")
+	if !isRejoinRequested(c.dataDir("node-1")) {
+		t.Error("isRejoinRequested() = false, want true")
 	}
 }
 

@@ -169,8 +169,8 @@ func TestFollowerRejectsSnapshotOfNewerReleaseByHeader(t *testing.T) {
 	case <-time.After(testTimeout):
 		t.Fatal("follower was not fenced after receiving an unreadable snapshot")
 	}
-	if err := n.fence.err(); !errors.Is(err, state.ErrIncompatibleRelease) {
-		t.Errorf("fence error = %v, want ErrIncompatibleRelease", err)
+	if err := n.CheckReleaseCompatible(); !errors.Is(err, state.ErrReleaseTooOld) {
+		t.Errorf("CheckReleaseCompatible() = %v, want ErrReleaseTooOld", err)
 	}
 	if n.disk.Snapshots.BytesReceived() != 0 {
 		t.Errorf("BytesReceived() = %d, want 0", n.disk.Snapshots.BytesReceived())

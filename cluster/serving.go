@@ -16,15 +16,14 @@ import (
 // ServingNodes tracks the members that must serve each change in DNS, and checks that they do. It
 // is safe for concurrent use.
 type ServingNodes struct {
-	nodeID              string
-	members             *Members
-	state               func() state.State
-	waitApplied         func(ctx context.Context, index uint64) error
-	appliedFile         *disk.AppliedIndexFile
-	dnsClient           *zone.Client
-	previousProcessDone <-chan struct{} // see [Config.PreviousProcessDone]
-	fence               *fence
-	nodeCtx             context.Context // canceled when the node closes
+	nodeID      string
+	members     *Members
+	state       func() state.State
+	waitApplied func(ctx context.Context, index uint64) error
+	appliedFile *disk.AppliedIndexFile
+	dnsClient   *zone.Client
+	fence       *fence
+	nodeCtx     context.Context // canceled when the node closes
 
 	listening          atomic.Bool
 	dnsListenerAddress atomic.Pointer[netip.AddrPort] // address of this node's DNS listener, or nil

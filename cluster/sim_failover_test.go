@@ -139,7 +139,7 @@ func TestRestoredSoleVoterFencesItself(t *testing.T) {
 		sim.forgetNodeObservations(other)
 		sim.mu.Unlock()
 		sim.start(other)
-		sim.waitUntil("the voter to ask for a restart", time.Minute, func() bool { return isClosed(n.RestartNeeded()) })
+		sim.waitUntil("the voter to ask for a restart", time.Minute, func() bool { return issuesWithCode(n, "node_fenced") != "" })
 		sim.stop(voter)
 		sim.start(voter)
 		must(t, sim.trackedWrite(sim.waitLeader(), "resumed", time.Minute))

@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// followAdvice plays an operator who does what the nodes' issues and errors say, and the supervisor
-// that restarts fenced processes. It returns once the cluster has been healthy for longer than the
-// interval of its periodic checks.
+// followAdvice plays an operator who does what the nodes' issues and errors say. It returns once the
+// cluster has been healthy for longer than the interval of its periodic checks.
 func (sim *mistakeSim) followAdvice() {
 	sim.t.Helper()
 	const pollInterval = 10 * time.Second
@@ -48,12 +47,11 @@ func (sim *mistakeSim) followAdvice() {
 	}
 }
 
-// restartNodes starts the nodes that are stopped or need a new process, and returns the errors by
-// node.
+// restartNodes starts the nodes that are stopped or fenced, and returns the errors by node.
 func (sim *mistakeSim) restartNodes() map[string]error {
 	errs := make(map[string]error)
 	for _, id := range sim.memberIDs() {
-		if n := sim.nodes[id]; n != nil && isClosed(n.RestartNeeded()) {
+		if n := sim.nodes[id]; n != nil && issuesWithCode(n, "node_fenced") != "" {
 			sim.stop(id)
 		}
 		if sim.nodes[id] == nil {

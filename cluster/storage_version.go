@@ -239,10 +239,11 @@ func compareStorageVersions(peerID string, local, remote peer.Hello) error {
 }
 
 // CheckReleaseCompatible returns an error if this node has found that its release cannot read the
-// cluster's data. The error names a release that can. Such a node must not start answering DNS
-// queries, because its answers would become stale.
+// cluster's storage version. The error names a release that can. Such a node must not answer DNS
+// queries, because the others continue without it. An undecodable entry does not count, because it
+// may affect all nodes.
 func (n *Node) CheckReleaseCompatible() error {
-	if err := n.fence.err(); errors.Is(err, state.ErrIncompatibleRelease) {
+	if err := n.fence.err(); errors.Is(err, state.ErrReleaseTooOld) {
 		return err
 	}
 	return nil

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
-	"os"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -33,10 +32,6 @@ type ServerConfig struct {
 	RateLimit RateLimit
 	// TSIGHandler, if not nil, answers messages that are signed with a shared key.
 	TSIGHandler TSIGHandler
-	// Inherited holds the sockets of a previous process, from [Server.Sockets]. Those that match an
-	// address in Listen are used instead of new ones. [Listen] closes all of the files, even if it
-	// fails.
-	Inherited []Socket
 	// Logger receives operational errors; queries are not logged. It is required.
 	Logger *slog.Logger
 }
@@ -96,16 +91,14 @@ func defaultLimits() serverLimits {
 const activeConnsPerCPU = 2
 
 // A Server answers DNS queries over UDP and TCP. For each address it has one UDP socket per worker
-// and one TCP listener, all with SO_REUSEPORT. It can hand these sockets over to a successor
-// process; see [Socket].
+// and one TCP listener, all with SO_REUSEPORT.
 type Server struct {
-	config          ServerConfig
-	limits          serverLimits
-	addresses       []netip.AddrPort
-	failedAddresses []FailedAddress
-	workers         []*udpWorker
-	listeners       []*tcpListener
-	counters        []*socketCounters
+	config    ServerConfig
+	limits    serverLimits
+	addresses []netip.AddrPort
+	workers   []*udpWorker
+	listeners []*tcpListener
+	counters  []*socketCounters
 	// activeConnSem is a semaphore that limits how many connections are answered concurrently.
 	// Without it, thousands of busy connections could starve Raft and the API of CPU time.
 	activeConnSem chan struct{}
@@ -114,12 +107,10 @@ type Server struct {
 	// values, which stay in use until a possibly slow client has accepted the replies.
 	responders, replyBuffers sync.Pool
 
-	socketsSharedWithProcess atomic.Bool // another process also holds the sockets
-	pause                    atomic.Pointer[pauseState]
-	closing                  atomic.Bool
-	stopReading              atomic.Bool   // set during Close once udpDrainDuration has passed
-	closeStarted             chan struct{} // closed when closing is set
-	wg                       sync.WaitGroup
+	closing      atomic.Bool
+	stopReading  atomic.Bool   // set during Close once udpDrainDuration has passed
+	closeStarted chan struct{} // closed when closing is set
+	wg           sync.WaitGroup
 
 	// mu guards the fields below. It is taken to accept and close connections, but not to answer
 	// queries.
@@ -131,23 +122,12 @@ type Server struct {
 	numRejectedConns uint64
 }
 
-// A FailedAddress is an address that a [Server] does not serve because its sockets could not be
-// opened.
-type FailedAddress struct {
-	Address netip.AddrPort
-	Err     error
-}
-
-// FailedAddresses returns the addresses in [ServerConfig.Listen] that could not be opened.
-func (s *Server) FailedAddresses() []FailedAddress { return s.failedAddresses }
-
-// Listen opens the configured sockets and starts answering queries. If only some addresses can be
-// opened, it serves those; see [Server.FailedAddresses]. If none can, it returns the error for the
-// first.
+// Listen opens the configured sockets and starts answering queries. It opens all addresses or
+// none, but skips those of a family that the kernel does not support. On Linux, an address need not
+// be assigned to the machine yet.
 func Listen(c ServerConfig) (*Server, error) { return listen(c, defaultLimits()) }
 
 func listen(c ServerConfig, l serverLimits) (*Server, error) {
-	defer closeSockets(c.Inherited) // the server uses duplicates of these descriptors
 	if err := c.validate(); err != nil {
 		return nil, fmt.Errorf("invalid DNS server configuration: %w", err)
 	}
@@ -164,15 +144,17 @@ func listen(c ServerConfig, l serverLimits) (*Server, error) {
 		c.Workers = 1
 	}
 	s := newServer(c, l)
-	s.socketsSharedWithProcess.Store(len(c.Inherited) > 0)
 	for _, address := range c.Listen {
-		if err := s.openAddress(address); err != nil {
-			s.failedAddresses = append(s.failedAddresses, FailedAddress{address, fmt.Errorf("listen for DNS on %s: %w", address, err)})
+		err := s.openAddress(address)
+		if errors.Is(err, syscall.EAFNOSUPPORT) {
+			c.Logger.Warn("skipping a DNS address whose family the kernel does not support", "address", address)
+		} else if err != nil {
+			s.closeAllSockets()
+			return nil, fmt.Errorf("listen for DNS on %s: %w", address, err)
 		}
 	}
-	if len(s.failedAddresses) > 0 && len(s.listeners) == 0 {
-		s.closeAllSockets()
-		return nil, s.failedAddresses[0].Err
+	if len(s.addresses) == 0 {
+		return nil, fmt.Errorf("listen for DNS on %s: %w", c.Listen[0], syscall.EAFNOSUPPORT)
 	}
 	for _, w := range s.workers {
 		s.wg.Go(w.run)
@@ -210,7 +192,7 @@ func (s *Server) makeResponder() *Responder {
 func (s *Server) SetCookieSecrets(c CookieSecrets) { s.shared.cookieSecrets.Store(&c) }
 
 // Addresses returns the addresses that the server listens on, in the order of
-// [ServerConfig.Listen]. Failed addresses are omitted, and port 0 is replaced by the actual port.
+// [ServerConfig.Listen]. Skipped addresses are omitted, and port 0 is replaced by the actual port.
 func (s *Server) Addresses() []netip.AddrPort { return s.addresses }
 
 // openAddress opens the UDP sockets and the TCP listener for one address.
@@ -242,11 +224,8 @@ func (s *Server) tryOpenAddress(address netip.AddrPort) (workers []*udpWorker, l
 			}
 		}
 	}()
-	// Every inherited socket needs a worker, because the kernel distributes datagrams over all of
-	// them.
-	files := s.config.inheritedFiles(false, address)
-	for i := range max(s.config.Workers, len(files)) {
-		socket, err := adoptOrOpen(files, i, adoptUDP, func() (*udpSocket, error) { return listenUDP(address) })
+	for range s.config.Workers {
+		socket, err := listenUDP(address)
 		if err != nil {
 			return workers, nil, err
 		}
@@ -262,14 +241,6 @@ func (s *Server) tryOpenAddress(address netip.AddrPort) (workers []*udpWorker, l
 	return workers, listener, err
 }
 
-// adoptOrOpen adopts files[i] if it exists, and opens a new socket otherwise.
-func adoptOrOpen[S any](files []*os.File, i int, adopt func(*os.File) (S, error), open func() (S, error)) (S, error) {
-	if i < len(files) {
-		return adopt(files[i])
-	}
-	return open()
-}
-
 // newCounters registers and returns the counters for one socket.
 func (s *Server) newCounters(proto string, address netip.AddrPort) *socketCounters {
 	c := &socketCounters{proto: proto, family: "ipv6"}
@@ -282,17 +253,15 @@ func (s *Server) newCounters(proto string, address netip.AddrPort) *socketCounte
 
 // Close shuts the server down gracefully. It answers the queries that have already arrived, waits
 // for active TCP exchanges until ctx is done, and closes the sockets. The kernel refuses new
-// queries from the start of the call, unless another process shares the sockets. If exchanges had
-// to be aborted, the error wraps that of ctx. Close may be called more than once.
+// queries from the start of the call. If exchanges had to be aborted, the error wraps that of ctx.
+// Close may be called more than once.
 func (s *Server) Close(ctx context.Context) error {
 	if s.closing.CompareAndSwap(false, true) {
 		close(s.closeStarted)
-		if !s.socketsSharedWithProcess.Load() {
-			for _, w := range s.workers {
-				w.stopReceiving() // on all sockets, before any worker stops reading
-			}
-			time.Sleep(s.limits.udpDrainDuration)
+		for _, w := range s.workers {
+			w.stopReceiving() // on all sockets, before any worker stops reading
 		}
+		time.Sleep(s.limits.udpDrainDuration)
 		s.stopReading.Store(true)
 		for _, w := range s.workers {
 			w.interrupt()

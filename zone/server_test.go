@@ -422,7 +422,6 @@ func TestListenErrorsNameTheirCause(t *testing.T) {
 		{"Logger", func(c *ServerConfig) { c.Logger = nil }},
 		{"RateLimit: responses_per_second", func(c *ServerConfig) { c.RateLimit.Answers = -1 }},
 		{"RateLimit: exempt", func(c *ServerConfig) { c.RateLimit.Exempt = []netip.Prefix{{}} }},
-		{"192.0.2.1:5353", func(c *ServerConfig) { c.Listen = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:5353")} }},
 		{"invalid", func(c *ServerConfig) { c.Listen = []netip.AddrPort{{}} }},
 	} {
 		config := good
@@ -436,17 +435,19 @@ func TestListenErrorsNameTheirCause(t *testing.T) {
 	}
 }
 
-// An address that the host has lost, or does not have yet, must not keep the server from serving
-// the others.
-func TestListenSkipsUnavailableAddress(t *testing.T) {
-	unavailable := netip.MustParseAddrPort("192.0.2.1:5353")
-	s, err := Listen(ServerConfig{Listen: []netip.AddrPort{unavailable, netip.MustParseAddrPort("127.0.0.1:0")}, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)})
+func TestListenOpensAllAddressesOrNone(t *testing.T) {
+	other, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer s.Close(t.Context())
-	if failed, open := s.FailedAddresses(), s.Addresses(); len(failed) != 1 || failed[0].Address != unavailable || len(open) != 1 || !open[0].Addr().IsLoopback() {
-		t.Errorf("FailedAddresses() = %v, Addresses() = %v; want only %s to fail and loopback to be open", failed, open, unavailable)
+	defer other.Close()
+	busy := other.LocalAddr().(*net.UDPAddr).AddrPort()
+	s, err := Listen(ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0"), busy}, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)})
+	if err == nil {
+		s.Close(t.Context())
+	}
+	if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), busy.String()) {
+		t.Errorf("Listen = %v, want EADDRINUSE for %s", err, busy)
 	}
 }
 

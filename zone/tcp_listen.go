@@ -35,7 +35,7 @@ type tcpListener struct {
 }
 
 func (s *Server) openTCP(address netip.AddrPort) (*tcpListener, error) {
-	l, err := adoptOrOpen(s.config.inheritedFiles(true, address), 0, adoptTCP, func() (*net.TCPListener, error) { return listenTCP(address) })
+	l, err := listenTCP(address)
 	if err != nil {
 		return nil, err
 	}
@@ -83,24 +83,17 @@ func (l *tcpListener) hasPendingConn() (pending bool) {
 func (l *tcpListener) run() {
 	defer l.listener.Close()
 	for drains := 0; ; {
-		if l.server.waitIfPaused() {
-			if l.server.closing.Load() {
-				return // the successor process accepts the pending connections
-			}
-			continue
-		}
 		conn, err := l.listener.AcceptTCP()
 		switch {
 		case err == nil:
 			l.server.admitConn(conn, l.counters)
 		case errors.Is(err, net.ErrClosed):
 			return
-		case l.server.pause.Load() != nil: // paused; wait at the top of the loop
 		case l.server.closing.Load():
 			// Keep accepting connections that were established at the last moment, because the
 			// kernel resets those left over.
 			drains++
-			if drains > maxAcceptDrainExtensions || l.server.socketsSharedWithProcess.Load() || !l.hasPendingConn() {
+			if drains > maxAcceptDrainExtensions || !l.hasPendingConn() {
 				return
 			}
 			l.startDrain()

@@ -5,6 +5,7 @@ package zone
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"net"
 	"net/netip"
 	"os"
@@ -33,8 +34,7 @@ const (
 	// pollRetryDelay is the delay after poll fails because the kernel is short of memory.
 	pollRetryDelay = time.Millisecond
 	// maxDrainBatches limits the batches that a closing worker answers. It exceeds the capacity of
-	// the receive buffer. The limit is needed because a socket shared with a successor may never
-	// become empty.
+	// the receive buffer. The socket may never become empty if stopReceiving has failed.
 	maxDrainBatches = 1024
 
 	// supportsReusePort reports whether each worker can have its own socket on the same port.
@@ -59,7 +59,15 @@ type udpSocket struct {
 // newUDPSocket returns a udpSocket for a duplicate of conn's descriptor, and closes conn.
 func newUDPSocket(conn *net.UDPConn) (*udpSocket, error) {
 	defer conn.Close()
-	fd, err := dupSocket(conn)
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	var fd int
+	err = withFD(raw, func(original int) (err error) {
+		fd, err = unix.FcntlInt(uintptr(original), unix.F_DUPFD_CLOEXEC, 0)
+		return os.NewSyscallError("fcntl", err)
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +76,7 @@ func newUDPSocket(conn *net.UDPConn) (*udpSocket, error) {
 		unix.Close(fd)
 		return nil, os.NewSyscallError("fcntl", err)
 	}
-	return &udpSocket{File: os.NewFile(uintptr(fd), "udp"), address: toAddrPort(conn.LocalAddr())}, nil
+	return &udpSocket{File: os.NewFile(uintptr(fd), "udp"), address: conn.LocalAddr().(*net.UDPAddr).AddrPort()}, nil
 }
 
 // A udpWorker answers the queries on one UDP socket, on its own thread. It receives, answers and
@@ -177,31 +185,19 @@ func (w *udpWorker) run() {
 
 func (w *udpWorker) serve(fd, wake uintptr) {
 	w.pollFDs = [2]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}, {Fd: int32(wake), Events: unix.POLLIN}}
-	for s := w.server; ; {
-		switch {
-		case s.waitIfPaused():
-			if s.closing.Load() {
-				return // the successor process answers the queued datagrams
-			}
-		case s.stopReading.Load():
-			for i := 0; i < maxDrainBatches && w.serveBatch(fd); i++ {
-			}
-			return
-		case !w.serveBatch(fd):
+	for !w.server.stopReading.Load() {
+		if !w.serveBatch(fd) {
 			w.waitReadable()
 		}
+	}
+	for i := 0; i < maxDrainBatches && w.serveBatch(fd); i++ {
 	}
 }
 
 // waitReadable blocks until a datagram arrives or interrupt is called.
 func (w *udpWorker) waitReadable() {
-	n, err := unix.Poll(w.pollFDs[:], -1)
-	switch {
-	case err != nil && err != unix.EINTR:
+	if _, err := unix.Poll(w.pollFDs[:], -1); err != nil && err != unix.EINTR {
 		time.Sleep(pollRetryDelay)
-	case n > 0 && w.pollFDs[1].Revents != 0:
-		var buf [8]byte
-		w.wakeEventFD.Read(buf[:])
 	}
 }
 
@@ -336,7 +332,7 @@ func (w *udpWorker) sendBatch(fd uintptr, n int) {
 func listenUDP(address netip.AddrPort) (*udpSocket, error) {
 	lc := net.ListenConfig{Control: func(network, _ string, c syscall.RawConn) error {
 		return withFD(c, func(fd int) error {
-			err := setUDPOptions(fd, network == "udp4", address.Addr().IsUnspecified())
+			err := errors.Join(setFreeBind(fd), setUDPOptions(fd, network == "udp4", address.Addr().IsUnspecified()))
 			if err == nil && address.Port() != 0 {
 				err = setReusePort(fd)
 			}
@@ -364,7 +360,7 @@ func listenUDP(address netip.AddrPort) (*udpSocket, error) {
 
 func listenTCP(address netip.AddrPort) (*net.TCPListener, error) {
 	lc := net.ListenConfig{KeepAlive: -1, Control: func(_, _ string, c syscall.RawConn) error {
-		return withFD(c, setReusePort)
+		return errors.Join(withFD(c, setFreeBind), withFD(c, setReusePort))
 	}}
 	lc.SetMultipathTCP(false) // MPTCP does not help short exchanges and adds kernel attack surface
 	l, err := lc.Listen(context.Background(), networkName("tcp", address), address.String())
@@ -383,6 +379,11 @@ func withFD(c syscall.RawConn, set func(fd int) error) (err error) {
 
 func setReusePort(fd int) error {
 	return os.NewSyscallError("setsockopt SO_REUSEPORT", unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1))
+}
+
+// setFreeBind lets a socket of either family bind an address that the machine does not have yet.
+func setFreeBind(fd int) error {
+	return os.NewSyscallError("setsockopt IP_FREEBIND", unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_FREEBIND, 1))
 }
 
 func setUDPOptions(fd int, ipv4, isWildcard bool) error {

@@ -129,32 +129,9 @@ func TestServeBatchDoesNotAllocate(t *testing.T) {
 	}
 }
 
-func TestSuccessorAnswersQueuedDatagram(t *testing.T) {
-	idle := newUnstartedWorker(t, "127.0.0.1") // not running, so the query stays queued
-	for !isFreeForTCP(idle.socket.address) {   // the port was only checked for UDP
-		idle = newUnstartedWorker(t, "127.0.0.1")
+func TestListenOpensAddressesThatMachineLacks(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "192.0.2.99", "127.0.0.1")
+	if got := s.Addresses(); len(got) != 2 {
+		t.Errorf("Addresses() = %v, want both addresses", got)
 	}
-	first := idle.server
-	first.workers = append(first.workers, idle)
-	address := idle.socket.address
-	conn := mustDial(t, "udp", address)
-	if _, err := conn.Write(packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)); err != nil {
-		t.Fatal(err)
-	}
-	second := startSuccessor(t, first, address)
-	idle.close()
-	if n, err := conn.Read(make([]byte, MaxUDPSize)); err != nil || n == 0 {
-		t.Errorf("Read = %d, %v; want the reply to the queued query", n, err)
-	}
-	if got := second.Addresses(); len(got) != 1 || got[0] != address {
-		t.Errorf("Addresses() = %v, want %v", got, address)
-	}
-}
-
-func isFreeForTCP(addr netip.AddrPort) bool {
-	l, err := net.Listen("tcp", addr.String())
-	if err == nil {
-		l.Close()
-	}
-	return err == nil
 }

@@ -31,16 +31,12 @@ type udpSocket struct {
 	address netip.AddrPort
 }
 
-func newUDPSocket(conn *net.UDPConn) (*udpSocket, error) {
-	return &udpSocket{UDPConn: conn, address: toAddrPort(conn.LocalAddr())}, nil
-}
-
 func listenUDP(address netip.AddrPort) (*udpSocket, error) {
 	conn, err := net.ListenUDP(networkName("udp", address), net.UDPAddrFromAddrPort(address))
 	if err != nil {
 		return nil, err
 	}
-	return newUDPSocket(conn)
+	return &udpSocket{UDPConn: conn, address: conn.LocalAddr().(*net.UDPAddr).AddrPort()}, nil
 }
 
 func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWorker, error) {
@@ -59,12 +55,6 @@ func (w *udpWorker) run() {
 	query := make([]byte, maxUDPQuerySize)
 	reply := make([]byte, 0, MaxUDPSize)
 	for {
-		if w.server.waitIfPaused() {
-			if w.server.closing.Load() {
-				return
-			}
-			w.socket.SetReadDeadline(time.Time{})
-		}
 		n, from, err := w.socket.ReadFromUDPAddrPort(query)
 		switch {
 		case err == nil:

@@ -173,9 +173,7 @@ func (c *workloadClient) writeOwnRegister(ctx context.Context) outcome {
 	switch o {
 	case outcomeApplied:
 		storeMax(&r.maxValueAcked, number)
-		if !c.workload.cluster.nodes[node].handingOver.Load() {
-			storeMax(&r.maxSeenByNode[node], number)
-		}
+		storeMax(&r.maxSeenByNode[node], number)
 		if c.id == waitServedClientID {
 			if reply.status == http.StatusOK {
 				storeMax(&r.maxServedByAllNodes, number)

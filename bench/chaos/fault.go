@@ -86,8 +86,7 @@ func allFaults() []fault {
 		{"restore", "the state is saved and restored, through the log", saveAndRestoreSnapshot, 2},
 		{"restore-kill", "SIGKILL of the leader while the state is restored", interruptRestore, 2},
 		{"rolling-restart", "each node in turn gets SIGTERM and restarts", rollingRestart, 3},
-		{"broken-configuration", "all nodes get an invalid configuration, then reload and restart", breakConfig, 3},
-		{"hand-over", "each node hands over to a new process", handOverEachNode, 3},
+		{"broken-configuration", "all nodes get an invalid configuration, then restart", breakConfig, 3},
 		{"transfer", "leadership is transferred", transferLeadership, 5},
 	}, mistakes()...)
 }

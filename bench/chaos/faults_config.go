@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"os"
 	"strings"
-	"syscall"
 )
 
 // configCorruptions are functions that make a configuration file invalid in different ways.
@@ -22,8 +21,8 @@ var configCorruptions = [...]func(text []byte) []byte{
 	func(text []byte) []byte { return bytes.Replace(text, []byte(`"kek"`), []byte(`kek`), 1) },
 }
 
-// breakConfig makes the same invalid change to every node's configuration. A reload must fail and
-// be reported, and a restart must bring each node back with its last good configuration.
+// breakConfig makes the same invalid change to every node's configuration. The check must fail,
+// and a restart must bring each node back with its last good configuration.
 func breakConfig(ctx context.Context, t *trial) (err error) {
 	corrupt := configCorruptions[t.random.IntN(len(configCorruptions))]
 	originals := make(map[*node][]byte)
@@ -41,10 +40,10 @@ func breakConfig(ctx context.Context, t *trial) (err error) {
 			return err
 		}
 	}
-	if err := t.expectConfigRejectedOnSIGHUP(ctx); err != nil {
-		return err
-	}
 	for _, n := range t.nodes {
+		if _, err := t.runAuthd(ctx, n, "serve", "--check", "--config", n.configPath); err == nil {
+			return fmt.Errorf("%s: serve --check accepts an invalid configuration", n)
+		}
 		n.faulty.Store(true)
 	}
 	if err := t.restartAll(); err != nil {
@@ -64,38 +63,10 @@ func breakConfig(ctx context.Context, t *trial) (err error) {
 			return err
 		}
 	}
-	if err := handOverEachNode(ctx, t); err != nil {
+	if err := rollingRestart(ctx, t); err != nil {
 		return err
 	}
 	return t.waitUsingOlderConfig(ctx, false)
-}
-
-// expectConfigRejectedOnSIGHUP sends SIGHUP to all nodes, and checks that each reports an invalid
-// configuration and keeps its process.
-func (t *trial) expectConfigRejectedOnSIGHUP(ctx context.Context) error {
-	var before [numNodes]int
-	for i, n := range t.nodes {
-		var err error
-		if before[i], err = n.readPID(); err != nil {
-			return err
-		}
-		if err := syscall.Kill(before[i], syscall.SIGHUP); err != nil {
-			return fmt.Errorf("send SIGHUP to %s: %w", n.id(), err)
-		}
-	}
-	if err := t.waitUsingOlderConfig(ctx, true); err != nil {
-		return err
-	}
-	for i, n := range t.nodes {
-		after, err := n.readPID()
-		if err != nil {
-			return err
-		}
-		if after != before[i] {
-			return fmt.Errorf("%s reloaded an invalid configuration", n.id())
-		}
-	}
-	return nil
 }
 
 // waitUsingOlderConfig waits until all nodes (if want is true) or no nodes (if it is false) report

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// fillDisk fills n's disk for a while. The node must keep answering DNS queries, and should recover
-// by itself once there is free space.
+// fillDisk fills n's disk for a while. The node must keep answering DNS queries, and if it was
+// fenced, exit once there is free space.
 func (t *trial) fillDisk(ctx context.Context, n *node) error {
 	t.workload.markFaultStart()
 	if err := n.disk.fill(); err != nil {
@@ -22,13 +22,25 @@ func (t *trial) fillDisk(ctx context.Context, n *node) error {
 	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return errors.Join(err, n.disk.removeFiller())
 	}
+	n.faulty.Store(true)
 	if err := n.disk.removeFiller(); err != nil {
+		return err
+	}
+	if n.checkReady(ctx) != nil {
+		if err := n.waitExit(time.Minute + selfRecoveryTimeout); err != nil {
+			return err
+		}
+		if err := n.start(); err != nil { // as systemd does
+			return err
+		}
+	}
+	if err := t.waitRecovered(ctx, n); err != nil {
 		return err
 	}
 	return t.waitHealthyOrRestartNode(ctx, n)
 }
 
-// selfRecoveryTimeout is how long a fenced node has to recover by itself.
+// selfRecoveryTimeout is how long a node has to recover by itself.
 const selfRecoveryTimeout = 30 * time.Second
 
 // waitHealthyOrRestartNode waits for the cluster to become healthy. If it does not,

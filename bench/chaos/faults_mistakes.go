@@ -51,9 +51,6 @@ func withOperator(inject func(*trial, context.Context) error) func(context.Conte
 		if err := t.followAdvice(ctx); err != nil {
 			return err
 		}
-		for _, n := range t.nodes {
-			n.handingOver.Store(false) // set for a rejoin
-		}
 		return t.waitRecovered(ctx, t.nodes...)
 	}
 }
@@ -190,7 +187,7 @@ func (t *trial) cloneNode(ctx context.Context) error {
 	}
 	advertised := []string{n.peerAddr, clone.peerAddr}[t.random.IntN(2)]
 	config = advertiseLineRE.ReplaceAll(config, fmt.Appendf(nil, "advertise = %q", advertised+":7301"))
-	adapt := strings.NewReplacer(n.dataDir(), clone.dataDir(), n.pidFile(), clone.pidFile(),
+	adapt := strings.NewReplacer(n.dataDir(), clone.dataDir(),
 		clientFacingAddr(n.num), clientFacingAddr(clone.num), clientFacingAddr6(n.num), clientFacingAddr6(clone.num))
 	t.pause(ctx)
 	t.notef("a clone of %s starts, and advertises %s", n, advertised)

@@ -99,10 +99,9 @@ func (t *trial) writeThroughEachNode(ctx context.Context, nodes ...*node) error 
 func changeAllPeerAddrs(ctx context.Context, t *trial) error {
 	network := 1 + t.random.IntN(200)
 	shift := t.random.IntN(numNodes)
-	restart := t.random.IntN(2) == 0
 	t.workload.markFaultStart()
 	for i, n := range t.nodes {
-		n.faulty.Store(restart)
+		n.faulty.Store(true)
 		next := peerAddress(network, 1+(i+shift)%numNodes)
 		if err := n.setPeerAddr(next); err != nil {
 			return err
@@ -116,13 +115,7 @@ func changeAllPeerAddrs(ctx context.Context, t *trial) error {
 			return err
 		}
 	}
-	var err error
-	if restart {
-		err = t.restartAll()
-	} else {
-		err = t.handOverToNewProcesses(ctx, t.nodes...)
-	}
-	if err != nil {
+	if err := t.restartAll(); err != nil {
 		return err
 	}
 	chosen := t.nodes[t.random.IntN(numNodes)]
@@ -131,10 +124,8 @@ func changeAllPeerAddrs(ctx context.Context, t *trial) error {
 			return err
 		}
 	}
-	if restart {
-		if err := t.waitRecovered(ctx, t.nodes...); err != nil {
-			return err
-		}
+	if err := t.waitRecovered(ctx, t.nodes...); err != nil {
+		return err
 	}
 	return t.writeThroughEachNode(ctx, t.nodes...)
 }
@@ -144,9 +135,8 @@ func (t *trial) restartAll() error {
 	return errors.Join(forEach(t.nodes, (*node).kill), forEach(t.nodes, (*node).start))
 }
 
-// removeIPv6 removes the IPv6 addresses of all nodes for a while, and meanwhile restarts or reloads
-// one node. The nodes must keep answering over IPv4, and must answer over IPv6 once the addresses
-// are back.
+// removeIPv6 removes the IPv6 addresses of all nodes for a while, and meanwhile restarts one node.
+// The nodes must keep answering over IPv4, and must answer over IPv6 once the addresses are back.
 func removeIPv6(ctx context.Context, t *trial) (err error) {
 	defer func() {
 		for _, n := range t.nodes {
@@ -160,13 +150,7 @@ func removeIPv6(ctx context.Context, t *trial) (err error) {
 		}
 	}
 	chosen := t.nodes[t.random.IntN(numNodes)]
-	if t.random.IntN(2) == 0 {
-		chosen.handingOver.Store(true) // it reloads by itself when its address returns
-		defer chosen.handingOver.Store(false)
-		err = t.killAndRestart(ctx, chosen)
-	} else {
-		err = t.handOverToNewProcesses(ctx, chosen)
-	}
+	err = t.killAndRestart(ctx, chosen)
 	if err == nil {
 		err = t.writeThroughEachNode(ctx, t.nodes...)
 	}

@@ -2,8 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net/http"
 	"syscall"
 	"time"
@@ -145,54 +143,6 @@ func rollingRestart(ctx context.Context, t *trial) error {
 		}
 	}
 	return t.waitForWriteAfterFault(ctx)
-}
-
-// handOverEachNode makes each node in turn hand over to a new process, as during an upgrade. No
-// query may fail, even at the node that is reloading.
-func handOverEachNode(ctx context.Context, t *trial) error {
-	t.workload.markFaultStart()
-	for _, n := range t.nodes {
-		if err := t.handOverToNewProcesses(ctx, n); err != nil {
-			return err
-		}
-		if err := t.waitHealthy(ctx, recoveryTimeout); err != nil {
-			return err
-		}
-	}
-	return t.waitForWriteAfterFault(ctx)
-}
-
-// handOverToNewProcesses sends SIGHUP to the nodes, and waits until each has a new process and its
-// old one has exited.
-func (t *trial) handOverToNewProcesses(ctx context.Context, nodes ...*node) error {
-	before := make(map[*node]int)
-	for _, n := range nodes {
-		n.handingOver.Store(true)
-		defer n.handingOver.Store(false)
-		var err error
-		if before[n], err = n.readPID(); err != nil {
-			return err
-		}
-		if err := syscall.Kill(before[n], syscall.SIGHUP); err != nil {
-			return fmt.Errorf("send SIGHUP to %s: %w", n.id(), err)
-		}
-	}
-	for _, n := range nodes {
-		err := waitFor(ctx, startTimeout, n.id()+" to hand over", func() error {
-			after, err := n.readPID()
-			if err == nil && after == before[n] {
-				err = errors.New("no new process has taken over")
-			}
-			if err == nil && syscall.Kill(before[n], 0) == nil {
-				err = errors.New("old process has not exited")
-			}
-			return err
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func transferLeadership(ctx context.Context, t *trial) error {

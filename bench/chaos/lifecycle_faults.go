@@ -5,7 +5,6 @@ import (
 	"fmt"
 	mathrand "math/rand/v2"
 	"net/http"
-	"syscall"
 	"time"
 
 	"authd/api"
@@ -34,13 +33,6 @@ func (l *lifecycleTest) injectFaults(ctx context.Context, seed uint64) error {
 				return err
 			}
 			return n.start()
-		}},
-		{"handed to a successor", 2, false, func(n *node) error {
-			pid, err := n.readPID()
-			if err != nil {
-				return err
-			}
-			return syscall.Kill(pid, syscall.SIGHUP)
 		}},
 	}
 	var weighted []int

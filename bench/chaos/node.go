@@ -11,8 +11,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strconv"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -27,16 +25,12 @@ type node struct {
 	configPath     string // initially the file from "authd init --output-dir", later possibly joinConfigPath
 	joinConfigPath string // the same configuration without the bootstrap section
 
-	pgid   int           // process group of the process and its successors
+	pgid   int           // process group of the process and its children
 	exited chan struct{} // closed when the whole process group has exited
 
 	// faulty is set while the node has a fault or is recovering from one. Queries to it may fail
 	// during that time.
 	faulty atomic.Bool
-
-	// handingOver is set while a new process takes over. The new process acknowledges writes before
-	// its DNS server answers, and until then the old process serves older data.
-	handingOver atomic.Bool
 }
 
 func (n *node) String() string  { return n.id() }
@@ -73,9 +67,9 @@ func (n *node) startUnder(prefix ...string) error {
 	return c.Process.Release()
 }
 
-// reapProcessGroup waits for all processes of a group and then closes exited. When a fenced process
-// starts a successor and exits, the successor becomes a child of this process, which is the init
-// process of its namespace. Exit statuses are ignored, because faults cause failures on purpose.
+// reapProcessGroup waits for all processes of a group and then closes exited. Orphans become
+// children of this process, which is the init process of its namespace.
+// Exit statuses are ignored, because faults cause failures on purpose.
 func reapProcessGroup(pgid int, exited chan struct{}) {
 	defer close(exited)
 	for {
@@ -166,22 +160,11 @@ func (n *node) waitExit(timeout time.Duration) error {
 	}
 }
 
-func (n *node) pidFile() string { return filepath.Join(n.cluster.dir, n.id()+".pid") }
-
 // clockOffsetFile returns the path of the file that holds the node's clock offset in seconds.
 func (n *node) clockOffsetFile() string { return filepath.Join(n.cluster.dir, n.id()+".clock") }
 
 func (n *node) setClockOffset(offset time.Duration) error {
 	return os.WriteFile(n.clockOffsetFile(), fmt.Appendf(nil, "%d\n", int64(offset.Seconds())), 0o600)
-}
-
-// readPID returns the ID of the node's current process, from its PID file.
-func (n *node) readPID() (int, error) {
-	text, err := os.ReadFile(n.pidFile())
-	if err != nil {
-		return 0, err
-	}
-	return strconv.Atoi(strings.TrimSpace(string(text)))
 }
 
 // A clusterStatus is a node's response to GET /v1/cluster.
@@ -242,7 +225,7 @@ func (n *node) writeConfigs() error {
 	if err != nil {
 		return err
 	}
-	text = dataDirLineRE.ReplaceAll(text, fmt.Appendf(nil, "data_dir = %q\npid_file = %q", n.dataDir(), n.pidFile()))
+	text = dataDirLineRE.ReplaceAll(text, fmt.Appendf(nil, "data_dir = %q", n.dataDir()))
 	text = peerAddressRE.ReplaceAll(text, []byte("10.0.0.1$1:7301"))
 	text = bytes.Replace(text, []byte(`"0.0.0.0:53"`), fmt.Appendf(nil, `"0.0.0.0:53", "[%s]:53"`, clientFacingAddr6(n.num)), 1)
 	if n.num <= n.cluster.numVoters() && !bootstrapSectionRE.Match(text) {

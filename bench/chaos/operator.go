@@ -169,11 +169,10 @@ func (t *trial) applyRemedy(ctx context.Context, n *node, in inspection, hasStab
 		if !hasStableLeader {
 			return nil
 		}
-		n.handingOver.Store(true)
-		if err := t.rejoin(ctx, n); err != nil || n.isRunning() {
-			return err
-		}
-		return n.start()
+		return errors.Join(t.rejoin(ctx, n), n.stop(), n.start())
+	case advises("node_fenced (" + n.id() + ")"):
+		t.notef("%s is restarted", n)
+		return errors.Join(n.stop(), n.start())
 	case advises("stopped: "):
 		return n.start() // as systemd does
 	case advises("authd node set-address"):

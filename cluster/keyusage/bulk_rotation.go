@@ -61,7 +61,7 @@ type deliveryRow struct {
 
 // handleDeliveriesRequest returns this node's key deliveries in the requested shards.
 func (t *Tracker) handleDeliveriesRequest(ctx context.Context, req deliveriesRequest) (deliveriesReply, error) {
-	if err := t.waitUpToDate(ctx, req.Index); err != nil {
+	if err := t.config.WaitApplied(ctx, req.Index); err != nil {
 		return deliveriesReply{}, err
 	}
 	var r deliveriesReply

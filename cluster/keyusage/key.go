@@ -75,18 +75,9 @@ func (s *SignerFetch) addDelivery(k *keyQuery, d delivery) {
 	}
 }
 
-// waitUpToDate waits until this node has applied index and no other process serves for it, so that
-// the tracker has all of the node's data.
-func (t *Tracker) waitUpToDate(ctx context.Context, index uint64) error {
-	if err := t.config.WaitApplied(ctx, index); err != nil {
-		return err
-	}
-	return t.config.WaitSoleProcess(ctx)
-}
-
 // handleKeysRequest returns this node's usage data for the requested keys.
 func (t *Tracker) handleKeysRequest(ctx context.Context, req keysRequest) (keysReply, error) {
-	if err := t.waitUpToDate(ctx, req.MinAppliedIndex); err != nil {
+	if err := t.config.WaitApplied(ctx, req.MinAppliedIndex); err != nil {
 		return keysReply{}, err
 	}
 	now := t.now()

@@ -36,7 +36,7 @@ type signaturesReply struct {
 
 // handleSignaturesRequest returns this node's signature counts for the requested token.
 func (t *Tracker) handleSignaturesRequest(ctx context.Context, req signaturesRequest) (r signaturesReply, err error) {
-	if err := t.waitUpToDate(ctx, req.Index); err != nil {
+	if err := t.config.WaitApplied(ctx, req.Index); err != nil {
 		return r, err
 	}
 	for shard := range t.deliveries {

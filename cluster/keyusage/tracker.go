@@ -39,9 +39,6 @@ type Config struct {
 	State func() state.State
 	// WaitApplied waits until this node has applied the given log index.
 	WaitApplied func(ctx context.Context, index uint64) error
-	// WaitSoleProcess waits until no other process serves for this node, as its predecessor does
-	// briefly during a handover.
-	WaitSoleProcess func(ctx context.Context) error
 	// ServingNodes returns the nodes that may answer DNS queries and deliver keys, including this
 	// one. CallNode sends a request to [Tracker.HandleRequest] on another node.
 	ServingNodes func() []string

@@ -28,11 +28,10 @@ func newTestTracker(t testing.TB, at int64) *testTracker {
 	n := &testTracker{t: t, clock: at, st: state.Empty()}
 	n.c = Config{
 		ID: "node-1", Dir: t.TempDir(), Context: t.Context(),
-		State:           func() state.State { return n.st },
-		WaitApplied:     func(context.Context, uint64) error { return nil },
-		WaitSoleProcess: func(context.Context) error { return nil },
-		ServingNodes:    func() []string { return []string{"node-1"} },
-		Now:             func() time.Time { return time.Unix(n.clock, 0) }, Logger: slog.New(slog.DiscardHandler),
+		State:        func() state.State { return n.st },
+		WaitApplied:  func(context.Context, uint64) error { return nil },
+		ServingNodes: func() []string { return []string{"node-1"} },
+		Now:          func() time.Time { return time.Unix(n.clock, 0) }, Logger: slog.New(slog.DiscardHandler),
 	}
 	n.Tracker = newTracker(n.c)
 	return n

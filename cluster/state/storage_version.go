@@ -46,8 +46,11 @@ var FirstStorageVersion = StorageVersion{Number: 1}
 // data is not corrupt, so the caller must stop without deleting or moving anything.
 var ErrIncompatibleRelease = errors.New("data was written by another release of authd")
 
+// ErrReleaseTooOld is an [ErrIncompatibleRelease] for data that declares a newer storage version.
+var ErrReleaseTooOld = fmt.Errorf("%w", ErrIncompatibleRelease)
+
 // Check returns nil if this program supports v. Otherwise it returns an error that wraps
-// [ErrIncompatibleRelease] and names the release to install.
+// [ErrReleaseTooOld] and names the release to install.
 func (v StorageVersion) Check() error {
 	if v.Number <= MaxStorageVersion {
 		return nil
@@ -56,7 +59,7 @@ func (v StorageVersion) Check() error {
 	if v.Release != "" {
 		release = "authd " + v.Release + " or later"
 	}
-	return fmt.Errorf("%w: the data has storage version %d, but this program supports only up to %d: install %s", ErrIncompatibleRelease, v.Number, MaxStorageVersion, release)
+	return fmt.Errorf("%w: the data has storage version %d, but this program supports only up to %d: install %s", ErrReleaseTooOld, v.Number, MaxStorageVersion, release)
 }
 
 // incompatibleReleaseError returns an error that wraps ErrIncompatibleRelease, for data from an

@@ -96,8 +96,7 @@ func isServingButMarkedDown(c *api.Cluster, id string) bool {
 	return slices.ContainsFunc(c.Nodes, func(m api.Member) bool { return m.ID == id && m.MarkedDown != nil && m.ServesDNS })
 }
 
-// monitorNodes reports node exits and leader changes, and handles handover requests, until the
-// command is interrupted.
+// monitorNodes reports node exits and leader changes until the command is interrupted.
 func (d *localCluster) monitorNodes() {
 	c, err := d.newAdminClient(0, startupTimeout)
 	if err != nil {
@@ -113,15 +112,8 @@ func (d *localCluster) monitorNodes() {
 		case <-tick.C:
 			// An error means that no node answers. The node exits are reported separately.
 			_ = d.updateLeaderSymlink(d.Ctx, c)
-		case name := <-d.supervisor.handoverRequests:
-			d.display.printEvent("%s is handing over to a new process", name)
-			if err := d.supervisor.startSuccessor(name); err != nil {
-				d.display.printEvent("%s: %v", name, err)
-			}
 		case e := <-d.supervisor.exits:
-			if !e.otherProcessRunning { // after a handover, the node runs in another process
-				d.reportNodeExit(e)
-			}
+			d.reportNodeExit(e)
 		}
 	}
 }

@@ -17,10 +17,9 @@ import (
 
 // A supervisor starts and stops the node processes of a local cluster.
 type supervisor struct {
-	executable       string
-	dir              string
-	exits            chan nodeExit // receives one value for each process that exits
-	handoverRequests chan string   // names of nodes that request a successor process
+	executable string
+	dir        string
+	exits      chan nodeExit // receives one value for each process that exits
 
 	mu       sync.Mutex     // guards children
 	children []*nodeProcess // in the order in which they were started
@@ -28,8 +27,7 @@ type supervisor struct {
 
 // A nodeExit reports that a node's process has exited.
 type nodeExit struct {
-	name, status        string
-	otherProcessRunning bool // another process is running the same node
+	name, status string
 }
 
 type nodeProcess struct {
@@ -46,7 +44,7 @@ func newSupervisor(d *localCluster) (*supervisor, error) {
 	}
 	s := &supervisor{
 		executable: binary, dir: d.dir,
-		exits: make(chan nodeExit, maxNodes), handoverRequests: make(chan string, maxNodes),
+		exits: make(chan nodeExit, maxNodes),
 	}
 	for i := 1; i <= d.numNodes; i++ {
 		if pid, ok := s.runningPID(nodeID(i)); ok {
@@ -59,57 +57,29 @@ func newSupervisor(d *localCluster) (*supervisor, error) {
 // startNode starts a node in its own process group, so that Ctrl-C reaches only this process, which
 // then shuts the nodes down. If this process is killed, the nodes see EOF on standard input and
 // stop too.
-//
-// A node requests a handover by writing to a pipe. The supervisor then starts the successor as its
-// own child, and the successor takes over from the running process.
-func (s *supervisor) startNode(name string, extraArgs ...string) error {
+func (s *supervisor) startNode(name string) error {
 	log, err := os.OpenFile(filepath.Join(s.dir, name, "log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return fmt.Errorf("starting %s: %w", name, err)
 	}
 	defer log.Close()
-	readPipe, writePipe, err := os.Pipe()
-	if err != nil {
-		return fmt.Errorf("starting %s: %w", name, err)
-	}
-	defer writePipe.Close()
-	const firstExtraFD = "3" // the descriptor of ExtraFiles[0]
-	args := append([]string{"serve", "--ask-fd", firstExtraFD, "--config", filepath.Join(s.dir, name+".toml")}, extraArgs...)
+	args := []string{"serve", "--stop-on-eof", "--config", filepath.Join(s.dir, name+".toml")}
 	c := &nodeProcess{name: name, cmd: exec.Command(s.executable, args...), done: make(chan struct{})}
 	c.cmd.Stdout = log
 	c.cmd.Stderr = log
-	c.cmd.ExtraFiles = []*os.File{writePipe}
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	_, err = c.cmd.StdinPipe() // Wait closes it
 	if err == nil {
 		err = c.cmd.Start()
 	}
 	if err != nil {
-		readPipe.Close()
 		return fmt.Errorf("starting %s: %w", name, err)
 	}
 	s.mu.Lock()
 	s.children = append(s.children, c)
 	s.mu.Unlock()
-	go s.forwardHandoverRequests(name, readPipe)
 	go s.waitForExit(c)
 	return nil
-}
-
-// forwardHandoverRequests sends name to handoverRequests each time the node writes to the pipe. It
-// returns when the node's process exits.
-func (s *supervisor) forwardHandoverRequests(name string, readPipe *os.File) {
-	defer readPipe.Close()
-	buf := make([]byte, 1)
-	for {
-		if _, err := readPipe.Read(buf); err != nil {
-			return
-		}
-		select {
-		case s.handoverRequests <- name:
-		default: // the node will repeat its request
-		}
-	}
 }
 
 // waitForExit waits for a node's process to exit, and reports that on the exits channel.
@@ -118,12 +88,7 @@ func (s *supervisor) waitForExit(c *nodeProcess) {
 	_ = c.cmd.Wait()
 	c.exitStatus = c.cmd.ProcessState.String()
 	close(c.done)
-	s.mu.Lock()
-	s.children = slices.DeleteFunc(s.children, func(other *nodeProcess) bool {
-		return other != c && other.name == c.name && other.hasExited()
-	})
-	s.mu.Unlock()
-	s.exits <- nodeExit{c.name, c.exitStatus, s.countRunning(c.name) > 0}
+	s.exits <- nodeExit{c.name, c.exitStatus}
 }
 
 func (c *nodeProcess) hasExited() bool {
@@ -135,39 +100,18 @@ func (c *nodeProcess) hasExited() bool {
 	}
 }
 
-// countRunning returns the number of live child processes for the named node.
-func (s *supervisor) countRunning(name string) (n int) {
+// exitStatus reports whether the named node's child process has exited, and if so its status.
+func (s *supervisor) exitStatus(name string) (bool, string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, c := range s.children {
-		if c.name == name && !c.hasExited() {
-			n++
+		if c.name != name {
+			continue
 		}
-	}
-	return n
-}
-
-// startSuccessor starts a process that takes over from the named node, unless a handover is already
-// in progress or the node is not running.
-func (s *supervisor) startSuccessor(name string) error {
-	if s.countRunning(name) != 1 {
-		return nil
-	}
-	return s.startNode(name, "--take-over")
-}
-
-// exitStatus reports whether all child processes of the named node have exited, and if so returns
-// the status of the last one.
-func (s *supervisor) exitStatus(name string) (bool, string) {
-	if s.countRunning(name) > 0 {
-		return false, ""
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, c := range slices.Backward(s.children) {
-		if c.name == name {
-			return true, c.exitStatus
+		if !c.hasExited() {
+			return false, ""
 		}
+		return true, c.exitStatus
 	}
 	return true, "never started"
 }

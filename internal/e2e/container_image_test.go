@@ -23,27 +23,30 @@ type container struct {
 	process   *zonetest.Process
 }
 
-// TestContainerSurvivesHandoverFencingAndUpgrade checks that the node keeps running through every
-// event that replaces its process, although a container stops when its process 1 exits.
-func TestContainerSurvivesHandoverFencingAndUpgrade(t *testing.T) {
+// TestContainerSurvivesFencingAndUpgrade runs a node as process 1 of a container.
+func TestContainerSurvivesFencingAndUpgrade(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
 	c := newContainer(l)
 	c.start()
-	c.waitForReady(1)
+	c.waitForReady()
 	if out := c.mustExec("/usr/bin/authd", "tenant", "add", "acme"); !strings.Contains(out, "acme") {
 		t.Errorf("authd tenant add printed %q, want it to name acme", out)
 	}
 
-	c.mustExec("/bin/kill", "-HUP", "1")
-	c.waitForReady(2)
-	c.mustExec("/bin/kill", "-HUP", "1") // process 1 must now forward the signal to its successor
-	c.waitForReady(3)
-
+	// The engine restarts a container that has exited.
 	c.fenceByFillingDisk()
-	c.waitForReady(4)
+	c.eventually(labStartTimeout, "the container to exit", func() error {
+		if c.process.IsRunning() {
+			return errors.New("it is still running")
+		}
+		return nil
+	})
+	c.start()
+	c.waitForReady()
+	c.mustExec("/usr/bin/authd", "tenant", "add", "resumed")
 
 	// An upgrade starts a new container with the existing data.
 	c.mustExec("/bin/kill", "-TERM", "1")
@@ -52,7 +55,7 @@ func TestContainerSurvivesHandoverFencingAndUpgrade(t *testing.T) {
 		t.Errorf("container exited with %v, want success", c.process.Err)
 	}
 	c.start()
-	c.waitForReady(1)
+	c.waitForReady()
 	if out := c.mustExec("/usr/bin/authd", "tenant", "list"); !strings.Contains(out, "acme") {
 		t.Errorf("authd tenant list after the upgrade printed %q, want it to include acme", out)
 	}
@@ -82,7 +85,7 @@ func (c *container) fenceByFillingDisk() {
 		}
 		for i := 0; i < 100 && write() == nil; i++ {
 		}
-		logErr := c.checkLogContains("node is fenced", 1)
+		logErr := c.checkLogContains("node is fenced")
 		return errors.Join(logErr, os.Remove(filler))
 	})
 }
@@ -180,25 +183,23 @@ func (c *container) mustExec(command ...string) string {
 	return out
 }
 
-// checkLogContains returns an error unless the container is running and its log contains substr at
-// least minCount times.
-func (c *container) checkLogContains(substr string, minCount int) error {
+// checkLogContains returns an error unless the container is running and its log contains substr.
+func (c *container) checkLogContains(substr string) error {
 	if !c.process.IsRunning() {
 		return fmt.Errorf("container exited: %w", zonetest.ErrStopWaiting)
 	}
 	text, err := os.ReadFile(c.process.LogFile)
-	if err == nil && strings.Count(string(text), substr) < minCount {
+	if err == nil && !strings.Contains(string(text), substr) {
 		err = errors.New("expected message is not in the log yet")
 	}
 	return err
 }
 
-// waitForReady waits until generation successive node processes have logged that they are ready,
-// and the latest answers DNS queries.
-func (c *container) waitForReady(generation int) {
+// waitForReady waits until the node has logged that it is ready, and answers DNS queries.
+func (c *container) waitForReady() {
 	c.Helper()
-	c.eventually(labStartTimeout, fmt.Sprintf("process %d of the node", generation), func() error {
-		if err := c.checkLogContains("msg=ready", generation); err != nil {
+	c.eventually(labStartTimeout, "the node", func() error {
+		if err := c.checkLogContains("msg=ready"); err != nil {
 			return err
 		}
 		_, err := zonetest.Query("127.0.0.1:53", "x.test.", 6)

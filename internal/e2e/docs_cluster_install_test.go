@@ -131,7 +131,7 @@ func (env *installGuideEnv) runOnNode(address, command string, want ...string) s
 }
 
 // testPackageUpgrade installs a newer package. The old process must keep running until the operator
-// reloads the service, as the package instructs.
+// restarts the service, as the package instructs.
 func (env *installGuideEnv) testPackageUpgrade(address string) {
 	env.Helper()
 	if out, err := env.runOperatorShell(`dpkg-deb --raw-extract dist/authd-dns_*_amd64.deb newer
@@ -142,11 +142,11 @@ scp newer.deb root@` + address + ":/root/authd-dns.deb"); err != nil {
 	}
 	const printPID = "cat /var/lib/authd-dns/lock"
 	before := env.runOnNode(address, printPID)
-	env.runOnNode(address, "apt-get install -y /root/authd-dns.deb", "this node still runs the old one", "systemctl reload authd-dns")
+	env.runOnNode(address, "apt-get install -y /root/authd-dns.deb", "this node still runs the old one", "systemctl restart authd-dns")
 	if after := env.runOnNode(address, printPID); after != before {
 		env.Errorf("installing the package replaced process %s with %s, want it to keep running", before, after)
 	}
-	env.runOnNode(address, "systemctl reload authd-dns")
+	env.runOnNode(address, "systemctl restart authd-dns")
 	env.eventually(labSettleTimeout, "a new process", func() error {
 		after, err := env.runOperatorShell("ssh root@" + address + " " + printPID)
 		if err == nil && after == before {
@@ -286,7 +286,6 @@ disable*|stop*)
 daemon-reload*|*.timer|*nftables) exit ;;
 --quiet*authd-dns) active; exit ;;
 is-active*|--quiet*) exit 3 ;;
-reload*authd-dns) kill -HUP $(cat $lock); exit ;;
 *haproxy) exec haproxy -D -f /etc/haproxy/haproxy.cfg ;;
 *prometheus) exit ;;
 esac

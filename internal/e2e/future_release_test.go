@@ -23,7 +23,6 @@ var fastUpgradeSourceEdits = []sourceEdit{
 	{"cluster/snapshot_policy.go", "maxTrailingBytes = 512 << 20", "maxTrailingBytes = 1 << 10"},
 	{"cluster/storage_version.go", "storageVersionPollInterval = time.Minute", "storageVersionPollInterval = 100 * time.Millisecond"},
 	{"cluster/storage_version.go", "storageVersionRaiseDelay = 24 * time.Hour", "storageVersionRaiseDelay = time.Second"},
-	{"internal/node/successor.go", "outdatedReleaseGracePeriod = 30 * time.Second", "outdatedReleaseGracePeriod = time.Second"},
 }
 
 // nextStorageVersion is the storage version of the release that [nextReleaseSourceEdits] simulates.

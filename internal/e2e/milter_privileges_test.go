@@ -100,9 +100,7 @@ func TestMilterDropsPrivileges(t *testing.T) {
 	const signalNode = "kill -%s $(cat /var/lib/authd-dns/lock)"
 	p := start()
 
-	// The milter comes back after a crash, also once a reload has replaced the node's process. The
-	// script checks that the node still answers.
-	h.runShell("old=$(cat /var/lib/authd-dns/lock); " + fmt.Sprintf(signalNode, "HUP") + "; timeout 120 tail --pid $old -f /dev/null")
+	// The milter comes back after a crash. The script checks that the node still answers.
 	h.runShell(checkMilterIsolationScript + "kill -KILL ${pid#/proc/}")
 	waitLogged(p, `msg="signing mail"`, 2)
 	h.runShell(checkMilterIsolationScript + checkMilterDetachedScript)

@@ -124,10 +124,8 @@ func TestNodeServesDNSDespiteStartupFaults(t *testing.T) {
 	})
 }
 
-// TestInvalidConfigIsReportedBeforeHandover checks that a configuration that cannot be applied is
-// reported immediately, both by the check that systemd runs before a reload and by the node, which
-// keeps its old configuration.
-func TestInvalidConfigIsReportedBeforeHandover(t *testing.T) {
+// TestCheckFindsErrorsBeforeRestart runs "authd serve --check" beside a running node.
+func TestCheckFindsErrorsBeforeRestart(t *testing.T) {
 	markLongParallel(t)
 	const ip = "127.0.79.1"
 	f := newStartupFixture(t, ip)
@@ -142,47 +140,62 @@ func TestInvalidConfigIsReportedBeforeHandover(t *testing.T) {
 	for _, c := range []struct{ shell, wantMessage string }{
 		{`echo 'nonsense = 1' >>node/authd.toml`, "nonsense"},
 		{`sed -i 's/^id = .*/id = "n2"/' node/authd.toml`, "node \"n1\""},
-		{`sed -i 's#^data_dir.*#data_dir = "../other"#' node/authd.toml`, "data_dir: "},
 		{`sed -i 's/:28301/:28309/' node/authd.toml`, "api.listen: "},
 		{`sed -i "s/$IP:20025/192.0.2.1:20025/" node/authd.toml`, "dmarc_reports.listen: "},
 		{`sed -i "s/$IP:27301/192.0.2.1:27301/" node/authd.toml`, "peer.listen: "},
 		{`sed -i "s/$IP:20053/192.0.2.1/" node/authd.toml`, "dns.listen: "},
-		{`mv node/kek node/lost; echo >>node/authd.toml`, "keys.kek_file"},
+		{`mv node/kek node/lost`, "keys.kek_file"},
 		{`rm node/authd.toml`, "no such file"},
 	} {
 		f.runShell(f.dir, ip, c.shell)
 		check := exec.Command(f.binary, "serve", "--check", "--config", "node/authd.toml")
-		check.Dir, check.Env = f.dir, append(os.Environ(), fmt.Sprintf("MAINPID=%d", f.pid))
+		check.Dir = f.dir
 		if out, err := check.CombinedOutput(); err == nil || !strings.Contains(string(out), c.wantMessage) {
 			t.Errorf("after %s: serve --check = %v, want an error that contains %q\n%s", c.shell, err, c.wantMessage, out)
 		}
-		f.waitForHealth(f.dir, ip, func(h api.Health) error {
-			if text := joinIssueMessages(h); !strings.Contains(text, "previous configuration") || !strings.Contains(text, c.wantMessage) {
-				return fmt.Errorf("after %s: issues = %q, want one about the previous configuration that contains %q", c.shell, text, c.wantMessage)
-			}
-			return nil
-		})
 		f.runShell(f.dir, ip, "[ ! -e node/lost ] || mv node/lost node/kek")
 		f.writeConfig(f.dir, ip, "")
 	}
-	f.waitForHealth(f.dir, ip, checkNoIssues) // the file is restored, so no reload is needed
-	f.writeConfig(f.dir, ip, "[log]\nformat = \"json\"\n")
-	f.waitForHealth(f.dir, ip, func(h api.Health) error {
-		if text := joinIssueMessages(h); !strings.Contains(text, "has changed, but this node still uses its previous configuration") {
-			return fmt.Errorf("want an issue about a changed file that was not reloaded, got: %s", text)
-		}
-		return nil
-	})
-	f.runShell(f.dir, ip, `echo 'nonsense = 1' >>node/authd.toml`)
-	if err := syscall.Kill(f.pid, syscall.SIGHUP); err != nil {
+	f.runShell(f.dir, ip, f.binary+" serve --check --config node/authd.toml")
+	f.waitForHealth(f.dir, ip, checkNoIssues)
+}
+
+// Anycast routes and load balancers follow /ready, so it must speak for all addresses.
+func TestNodeWithoutAllDNSAddressesIsNotReady(t *testing.T) {
+	markLongParallel(t)
+	const ip, secondIP = "127.0.79.2", "127.0.79.3"
+	f := newStartupFixture(t, ip)
+	startWith := func(addresses string) (stop func()) {
+		f.writeConfig(f.dir, ip, "")
+		f.runShell(f.dir, ip, `sed -i '/:20053/c listen = [`+addresses+`]' node/authd.toml`)
+		return f.startNode(f.dir, "")
+	}
+	waitForReadiness := func(pattern string) {
+		t.Helper()
+		f.runShell(f.dir, ip, `until curl -s -w %{http_code} --unix-socket data/api.sock http://node/ready | tr -d '\n' | tee reply | grep -q '`+pattern+`'; do
+	[ $SECONDS -lt 120 ] || { cat reply log; exit 1; }
+	sleep 0.2
+done`)
+	}
+
+	busy, err := net.ListenPacket("udp", secondIP+":20053")
+	if err != nil {
 		t.Fatal(err)
 	}
-	f.waitForHealth(f.dir, ip, func(h api.Health) error { // the same process must reply; no successor has started
-		if text := joinIssueMessages(h); !strings.Contains(text, "nonsense") {
-			return fmt.Errorf("want an issue about the unknown key after a reload, got: %s", text)
-		}
-		return nil
-	})
+	defer busy.Close()
+	stop := startWith(`"` + ip + `:20053", "` + secondIP + `:20053"`)
+	waitForReadiness(secondIP + ":20053.*address already in use.*503$")
+	if f.checkAnswersDNS(ip) == nil {
+		t.Errorf("the node answers on %s, want no answer while %s is in use", ip, secondIP)
+	}
+	busy.Close()
+	waitForReadiness("200$")
+	f.waitForHealth(f.dir, ip, checkNoIssues)
+	f.waitForHealth(f.dir, secondIP, checkNoIssues)
+	stop()
+
+	startWith(`"192.0.2.1:20053"`)
+	waitForReadiness("none of the addresses in dns.listen.*503$")
 }
 
 // newStartupFixture bootstraps a single-node cluster at ip and stops it. Tests run in parallel, so
@@ -213,13 +226,6 @@ func checkNoIssues(h api.Health) error {
 		}
 	}
 	return nil
-}
-
-func joinIssueMessages(h api.Health) (messages string) {
-	for _, issue := range h.Issues {
-		messages += issue.Message + "; "
-	}
-	return messages
 }
 
 func (f *startupFixture) writeConfig(dir, ip, extra string) {
@@ -273,13 +279,7 @@ func (f *startupFixture) startNode(dir, mounts string) (stop func()) {
 			f.Errorf("node exited with %v, want success\n%s", err, text)
 		}
 	}
-	f.Cleanup(func() {
-		stop()
-		// A reload may have started another process.
-		if pid, err := readPID(filepath.Join(dir, "data", "lock")); err == nil && pid != c.Process.Pid && processExists(pid) {
-			syscall.Kill(pid, syscall.SIGTERM)
-		}
-	})
+	f.Cleanup(stop)
 	return stop
 }
 

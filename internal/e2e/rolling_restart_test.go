@@ -143,19 +143,64 @@ func (c *devCluster) requestWithToken(i int, token, key, method, path, body stri
 	return string(text), err
 }
 
-// waitForSuccessorProcess waits until the process pid has exited, and a new process runs node i and
-// is ready.
-func (c *devCluster) waitForSuccessorProcess(i, pid int) {
+// stopNode sends SIGTERM to node i and waits until it has exited.
+func (c *devCluster) stopNode(i int) {
 	c.Helper()
-	c.waitFor("successor of "+nodeName(i), func() error {
-		if c.nodePID(i) == pid {
-			return errors.New("the PID file still names the old process")
-		}
+	pid := c.nodePID(i)
+	if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
+		c.Fatal(err)
+	}
+	c.waitForExit(pid)
+}
+
+func (c *devCluster) waitForExit(pid int) {
+	c.Helper()
+	// A node may wait for a minute after its disk was full.
+	c.waitForWithin(time.Minute+scriptTimeout, fmt.Sprint("the exit of process ", pid), func() error {
 		if processExists(pid) {
-			return errors.New("the old process has not exited")
+			return errors.New("the process is still running")
 		}
-		return c.checkReady(i)
+		return nil
 	})
+}
+
+// startUnsupervisedNode runs "authd serve" outside of authd dev, and appends its output to the file
+// log.
+func (c *devCluster) startUnsupervisedNode(config, log string) *exec.Cmd {
+	c.Helper()
+	file, err := os.OpenFile(log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		c.Fatal(err)
+	}
+	defer file.Close()
+	serve := exec.Command(c.binary, "serve", "--config", config)
+	serve.Stdout, serve.Stderr = file, file
+	if err := serve.Start(); err != nil {
+		c.Fatal(err)
+	}
+	var exited sync.WaitGroup
+	exited.Go(func() { serve.Wait() })
+	c.Cleanup(func() {
+		serve.Process.Signal(syscall.SIGTERM)
+		exited.Wait()
+	})
+	return serve
+}
+
+// startNode starts node i, which must have exited, and waits until it is ready.
+func (c *devCluster) startNode(i int) {
+	c.Helper()
+	c.startUnsupervisedNode(filepath.Join(c.dir, nodeName(i)+".toml"), c.nodePath(i, "log"))
+	c.waitFor(nodeName(i)+" to be ready", func() error { return c.checkReady(i) })
+}
+
+// restartNode restarts node i, and checks that the other nodes answer every query meanwhile.
+func (c *devCluster) restartNode(i int) {
+	c.Helper()
+	l := c.startQueryLoad(slices.Delete([]int{1, 2, 3}, i-1, i)...)
+	c.stopNode(i)
+	c.startNode(i)
+	l.stopAndCount()
 }
 
 // A queryLoad queries nodes over UDP and TCP until it is stopped. It never retries, so a single
@@ -237,20 +282,16 @@ func validateSOAReply(reply []byte) error {
 	return nil
 }
 
-// TestRollingRestartLosesNoQuery reloads each node in turn. Every query must be answered by the
-// node that it was sent to, without a retry or a fallback.
-func TestRollingRestartLosesNoQuery(t *testing.T) {
+func TestOtherNodesAnswerDuringRestart(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
-	l := c.startQueryLoad()
 	for i := 1; i <= numDevNodes; i++ {
-		pid := c.nodePID(i)
-		if err := syscall.Kill(pid, syscall.SIGHUP); err != nil {
+		// The signal must not stop the next node.
+		if err := syscall.Kill(c.nodePID(i%numDevNodes+1), syscall.SIGHUP); err != nil {
 			t.Fatal(err)
 		}
-		c.waitForSuccessorProcess(i, pid)
+		c.restartNode(i)
 	}
-	t.Logf("%d queries", l.stopAndCount())
 }
 
 // TestLeaderShutdownTransfersLeadershipAndDrains sends SIGTERM to the leader, which must transfer
@@ -307,12 +348,7 @@ func TestLeaderShutdownTransfersLeadershipAndDrains(t *testing.T) {
 		t.Fatal(err)
 	}
 	wg.Wait()
-	c.waitFor("the process to exit", func() error {
-		if processExists(pid) {
-			return errors.New("the process is still running")
-		}
-		return nil
-	})
+	c.waitForExit(pid)
 	if newLeader := waitForLeader(i%numDevNodes + 1); newLeader == leader {
 		t.Errorf("leader after shutdown = %s, want another node", newLeader)
 	}
@@ -331,7 +367,7 @@ func TestLeaderShutdownTransfersLeadershipAndDrains(t *testing.T) {
 const fullDiskEnvVar = "AUTHD_TEST_FULL_DISK"
 
 // TestNodeSurvivesFullDisk fills a node's disk. The node must fence itself, keep answering DNS
-// queries, and rejoin once there is space. It must also answer if it is killed and restarted on a
+// queries, and exit once there is space. It must also answer if it is killed and restarted on a
 // full disk. The test re-executes itself in a mount namespace.
 func TestNodeSurvivesFullDisk(t *testing.T) {
 	markLongParallel(t)
@@ -398,8 +434,11 @@ func runFullDiskScenario(t *testing.T, dir string) {
 		}
 		return err
 	})
+	must(querySOA("udp", c.dnsAddr(2), 1))
+	l.stopAndCount()
 	must(os.Remove(filler))
-	c.waitForSuccessorProcess(2, pid)
+	c.waitForExit(pid)
+	c.startNode(2)
 	c.waitFor("a write", func() error { return addTenant("after") })
 	c.waitFor("node-2 to rejoin", func() error {
 		_, err := c.adminRequest(2, http.MethodGet, "/v1/tenants/after", "")
@@ -416,59 +455,11 @@ func runFullDiskScenario(t *testing.T, dir string) {
 	restarted.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	restarted.Stdout = t.Output()
 	restarted.Stderr = t.Output()
-	c.waitFor("the killed process to exit", func() error {
-		if processExists(pid) {
-			return errors.New("the process is still running")
-		}
-		return nil
-	})
+	c.waitForExit(pid)
 	must(restarted.Start())
 	defer restarted.Wait()
 	defer restarted.Process.Signal(syscall.SIGTERM)
 	c.waitFor("node-2 answering from a full disk", func() error { return querySOA("udp", c.dnsAddr(2), 1) })
-}
-
-func TestNodeKeepsServingIfSuccessorDiesInHandover(t *testing.T) {
-	markLongParallel(t)
-	c := startDevCluster(t)
-	l := c.startQueryLoad()
-	pid := c.nodePID(2)
-	// Act as a successor that receives the node's sockets and then dies without serving.
-	var conn net.Conn
-	c.waitFor("the takeover socket", func() (err error) {
-		conn, err = net.Dial("unixpacket", c.nodePath(2, "successor"))
-		return err
-	})
-	if _, err := conn.Write([]byte(`{"kind":"take-over","version":1}`)); err != nil {
-		t.Fatal(err)
-	}
-	var msg struct {
-		Kind string
-		PID  int
-	}
-	for sockets := 0; msg.Kind != "released"; {
-		packet := make([]byte, 4096)
-		n, err := conn.Read(packet)
-		if err := errors.Join(err, json.Unmarshal(packet[:n], &msg)); err != nil {
-			t.Fatalf("reading a takeover message after %d sockets: %v", sockets, err)
-		}
-		if msg.Kind == "socket" {
-			sockets++
-		} else if msg.Kind == "released" && sockets < 2 || msg.Kind == "refused" {
-			t.Fatalf("got takeover message %s after %d sockets, want released after at least 2", msg.Kind, sockets)
-		}
-	}
-	if msg.PID != pid {
-		t.Errorf("released message has PID %d, want %d", msg.PID, pid)
-	}
-	if c.checkReady(2) == nil {
-		t.Error("/ready succeeded after the node released its sockets, want an error")
-	}
-	if err := conn.Close(); err != nil {
-		t.Fatal(err)
-	}
-	c.waitForSuccessorProcess(2, pid)
-	t.Logf("%d queries", l.stopAndCount())
 }
 
 func TestDuplicateNodeProcessIsRejected(t *testing.T) {
@@ -482,21 +473,5 @@ func TestDuplicateNodeProcessIsRejected(t *testing.T) {
 	if c.nodePID(3) != pid {
 		t.Errorf("PID file = %d after the rejected start, want %d", c.nodePID(3), pid)
 	}
-	// A takeover with an invalid configuration must leave the running node alone.
-	broken := filepath.Join(c.dir, "broken.toml")
-	text, err := os.ReadFile(filepath.Join(c.dir, "node-3.toml"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	text = []byte(strings.Replace(string(text), `kek_file = "kek"`, `kek_file = "node-3.toml"`, 1))
-	if err := os.WriteFile(broken, text, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if out, err := exec.Command(c.binary, "serve", "--take-over", "--config", broken).CombinedOutput(); err == nil {
-		t.Errorf("takeover with an invalid configuration succeeded, want an error:\n%s", out)
-	}
 	c.waitFor("node-3 ready", func() error { return c.checkReady(3) })
-	if c.nodePID(3) != pid {
-		t.Errorf("PID file = %d after the failed takeover, want %d", c.nodePID(3), pid)
-	}
 }

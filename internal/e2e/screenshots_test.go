@@ -81,11 +81,8 @@ func (s *browserEnv) setDemoBrand(t *testing.T) {
 // replaceAllNodeProcesses replaces the process of each node with a new one.
 func (s *browserEnv) replaceAllNodeProcesses() {
 	for i := 1; i <= numDevNodes; i++ {
-		pid := s.nodePID(i)
-		if err := syscall.Kill(pid, syscall.SIGHUP); err != nil {
-			s.Fatal(err)
-		}
-		s.waitForSuccessorProcess(i, pid)
+		s.stopNode(i)
+		s.startNode(i)
 	}
 }
 

@@ -77,18 +77,12 @@ func (u *upgradeCluster) replaceBinary(binary string) {
 	}
 }
 
-// handOverToBinary switches the given nodes to binary, one at a time, and checks that no query is
-// lost.
-func (u *upgradeCluster) handOverToBinary(binary string, nodes ...int) {
+// restartWithBinary switches the given nodes to binary, one at a time.
+func (u *upgradeCluster) restartWithBinary(binary string, nodes ...int) {
 	u.Helper()
 	u.replaceBinary(binary)
 	for _, i := range nodes {
-		l, pid := u.startQueryLoad(i), u.nodePID(i)
-		if err := syscall.Kill(pid, syscall.SIGHUP); err != nil {
-			u.Fatal(err)
-		}
-		u.waitForSuccessorProcess(i, pid)
-		l.stopAndCount()
+		u.restartNode(i)
 	}
 	u.logStep("%s runs on %v", filepath.Base(binary), nodes)
 }
@@ -272,47 +266,12 @@ func (u *upgradeCluster) catchUpFromSnapshot(leader int, binary string) {
 	}
 	restoredBefore := u.countInLog(node, "state replaced by a snapshot")
 	u.replaceBinary(binary)
-	u.startUnsupervisedNode(filepath.Join(u.dir, "node-3.toml"), u.nodePath(node, "log"))
-	u.waitFor("node-3 back", func() error { return u.checkReady(node) })
+	u.startNode(node)
 	if u.countInLog(node, "state replaced by a snapshot") == restoredBefore {
 		u.Errorf("%s caught up without a snapshot, want the logs compacted", nodeName(node))
 	}
 	u.checkConsistency(leader)
 	u.logStep("%s caught up and runs %s", nodeName(node), filepath.Base(binary))
-}
-
-// stopNode sends SIGTERM to node i and waits until it has exited.
-func (u *upgradeCluster) stopNode(i int) {
-	u.Helper()
-	pid := u.nodePID(i)
-	if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
-		u.Fatal(err)
-	}
-	u.waitFor("the exit of "+nodeName(i), func() error {
-		if processExists(pid) {
-			return errors.New("the process is still running")
-		}
-		return nil
-	})
-}
-
-// startUnsupervisedNode runs "authd serve" outside of authd dev, and appends its output to the file
-// log.
-func (u *upgradeCluster) startUnsupervisedNode(config, log string) *exec.Cmd {
-	u.Helper()
-	file, err := os.OpenFile(log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-	if err != nil {
-		u.Fatal(err)
-	}
-	defer file.Close()
-	serve := exec.Command(u.binary, "serve", "--config", config)
-	serve.Stdout, serve.Stderr = file, file
-	if err := serve.Start(); err != nil {
-		u.Fatal(err)
-	}
-	go serve.Wait()
-	u.Cleanup(func() { serve.Process.Signal(syscall.SIGTERM) })
-	return serve
 }
 
 // checkNewFeatures uses the next release's new command and new field on each of the nodes. The
@@ -482,7 +441,7 @@ func (u *upgradeCluster) runRunbookBlock(i int, substr string) {
 		}
 		// Stub apt-get with a copy of the binary, the only part of the package that matters here.
 		// Retry "authd status", which on a busy machine may briefly report a node as unreachable.
-		c := exec.Command("bash", "-ec", "apt-get() { install -m 755 "+u.newBinary+" "+u.binary+"; }\nsystemctl() { kill -HUP $(cat "+u.nodePath(i, "pid")+"); }\n"+
+		c := exec.Command("bash", "-ec", "apt-get() { install -m 755 "+u.newBinary+" "+u.binary+"; }\nsystemctl() { kill $(cat "+u.nodePath(i, "pid")+"); }\n"+
 			"authd() { until "+u.oldBinary+" \"$@\"; do [ $1 = status ] && [ $SECONDS -lt 60 ] || return; sleep 0.2; done; }\n"+block)
 		c.Env, c.Dir = u.cliEnv(i), u.TempDir()
 		if out, err := c.CombinedOutput(); err != nil {
@@ -570,9 +529,9 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	markLongParallel(t)
 	u := startNextReleaseUpgrade(t)
 	u.storageVersionRequest(`{"storage_version_pinned":true}`)
-	l := u.startQueryLoad(1, 2)
 	stopWriter := u.startWriter()
-	u.handOverToBinary(u.newBinary, 1)
+	u.restartWithBinary(u.newBinary, 1)
+	l := u.startQueryLoad(1, 2)
 	u.checkConsistencyUnderEachLeader()
 	u.checkNewFeatures(false, 1)
 	u.checkClientsWork(u.oldBinary, 1)
@@ -589,7 +548,9 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	u.catchUpFromSnapshot(2, u.newBinary)
 	u.restoreBackup(2, backup)
 	u.checkConsistencyUnderEachLeader()
-	u.handOverToBinary(u.newBinary, 2)
+	l.stopAndCount()
+	u.restartWithBinary(u.newBinary, 2)
+	l = u.startQueryLoad()
 	u.checkNewFeatures(false, 1, 2, 3)
 	u.checkSPFRenderingVersion(nextStorageVersion - 1)
 	u.waitFor("a storage version that waits for node-4", func() error {
@@ -600,7 +561,9 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	})
 	u.removeNode(fourth)
 	u.checkNewerBackupRejected()
-	u.handOverToBinary(u.oldBinary, 1, 2, 3)
+	l.stopAndCount()
+	u.restartWithBinary(u.oldBinary, 1, 2, 3)
+	l = u.startQueryLoad()
 	u.checkConsistencyUnderEachLeader()
 	stopWriter()
 	u.logStep("%d queries, %d changes", l.stopAndCount(), u.numWrites)
@@ -623,8 +586,7 @@ func (u *upgradeCluster) unpinStorageVersionWithoutNode3() error {
 	if strings.Contains(text, raised) {
 		return nil
 	}
-	u.startUnsupervisedNode(filepath.Join(u.dir, "node-3.toml"), u.nodePath(3, "log"))
-	u.waitFor("node-3 back", func() error { return u.checkReady(3) })
+	u.startNode(3)
 	u.makeLeader(1)
 	u.checkConsistency(1)
 	return fmt.Errorf("storage version = %s, want %s", text, raised)
@@ -639,8 +601,9 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	u.runRunbookBlock(1, "backup save")
 	for i := 1; i <= numDevNodes; i++ {
 		pid := u.nodePID(i)
-		u.runRunbookBlock(i, "systemctl reload")
-		u.waitForSuccessorProcess(i, pid)
+		u.runRunbookBlock(i, "systemctl restart")
+		u.waitForExit(pid)
+		u.startNode(i)
 		u.waitFor(nodeName(i)+" to see a leader", func() error { // a new process briefly knows no leader
 			text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster", "")
 			if err == nil && !strings.Contains(text, `"leader_id":"node-`) {
@@ -663,8 +626,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	u.checkOutdatedNodeExits()
 
 	u.replaceBinary(u.newBinary)
-	u.startUnsupervisedNode(filepath.Join(u.dir, "node-3.toml"), u.nodePath(3, "log"))
-	u.waitFor("node-3 back", func() error { return u.checkReady(3) })
+	u.startNode(3)
 	u.checkConsistencyUnderEachLeader()
 	u.checkNewFeatures(true, 1, 2, 3)
 	u.checkSPFRenderingVersion(nextStorageVersion)
@@ -774,7 +736,7 @@ func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 	u.Helper()
 	for op, args := range map[string][]string{
 		"check":    {"serve", "--check", "--config", filepath.Join(u.dir, "node-2.toml")},
-		"start":    {"serve", "--take-over", "--config", filepath.Join(u.dir, "node-2.toml")},
+		"start":    {"serve", "--config", filepath.Join(u.dir, "node-2.toml")},
 		"recovery": {"node", "recover", "--yes", "--config", filepath.Join(u.dir, "node-2.toml")},
 		"backup":   {"backup", "verify", u.saveBackup(2)},
 	} {

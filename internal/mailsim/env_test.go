@@ -192,10 +192,9 @@ func (e *simEnv) start(task func(context.Context)) (stop func()) {
 func (e *simEnv) startNode() {
 	usage, err := keyusage.Open(keyusage.Config{
 		ID: "node-1", Dir: e.TempDir(), Context: e.Context(), State: e.State, WaitApplied: e.node.WaitApplied,
-		WaitSoleProcess: func(context.Context) error { return nil },
-		ServingNodes:    func() []string { return []string{"node-1"} },
-		CallNode:        func(context.Context, string, any, any) error { return errors.ErrUnsupported },
-		SaveInterval:    24 * time.Hour, Now: time.Now, Logger: e.logger,
+		ServingNodes: func() []string { return []string{"node-1"} },
+		CallNode:     func(context.Context, string, any, any) error { return errors.ErrUnsupported },
+		SaveInterval: 24 * time.Hour, Now: time.Now, Logger: e.logger,
 	})
 	e.must(err)
 	e.leader, err = leader.New(leader.Config{

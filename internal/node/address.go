@@ -1,10 +1,12 @@
 package node
 
 import (
+	"errors"
 	"net"
 	"net/netip"
 	"strconv"
 	"strings"
+	"syscall"
 )
 
 // Default ports for configured addresses that specify none.
@@ -29,6 +31,19 @@ func (a *configAddr) UnmarshalText(text []byte) error {
 		return nil
 	}
 	return a.AddrPort.UnmarshalText(text)
+}
+
+// isAssigned reports whether a is a wildcard or an address of this machine. It binds a socket,
+// because the service's sandbox does not let it list the interfaces.
+func (a configAddr) isAssigned() bool {
+	if a.Addr().IsUnspecified() {
+		return true
+	}
+	conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(a.Addr(), 0)))
+	if err == nil {
+		conn.Close()
+	}
+	return !errors.Is(err, syscall.EADDRNOTAVAIL) && !errors.Is(err, syscall.EAFNOSUPPORT)
 }
 
 type configAddrs []configAddr

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"syscall"
 
 	"authd/internal/apiserver"
@@ -73,8 +74,14 @@ func (p *process) notReadyReasons() []string {
 	if reason := p.removalReason.Load(); reason != nil {
 		return []string{"this node was removed from the cluster and does not serve DNS: " + *reason}
 	}
+	if !slices.ContainsFunc(p.config.DNS.Listen, configAddr.isAssigned) {
+		return []string{"this machine has none of the addresses in dns.listen"}
+	}
 	if p.dns.Load() != nil {
 		return nil
+	}
+	if reason := p.dnsListenFailure.Load(); reason != nil {
+		return []string{"DNS listeners are not open: " + *reason}
 	}
 	return []string{"DNS listeners are not open: the node has not caught up with the cluster yet"}
 }

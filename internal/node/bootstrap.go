@@ -80,7 +80,7 @@ func (p *process) bootstrap(ctx context.Context) {
 		}
 	}
 	if !b.VerificationDisabled {
-		_ = writeBootstrapMarker(p.handover.configPath) // a service may lack write permission
+		_ = writeBootstrapMarker(p.configPath) // a service may lack write permission
 	}
 }
 

@@ -28,11 +28,10 @@ func hasBootstrapMarker(configPath string) bool {
 
 // skipBootstrapIfDataLost discards the bootstrap settings if the node has the marker but no data.
 func (p *process) skipBootstrapIfDataLost() {
-	if p.hadDataAtStartup || p.config.Bootstrap.VerificationDisabled || !hasBootstrapMarker(p.handover.configPath) {
+	if p.hadDataAtStartup || p.config.Bootstrap.VerificationDisabled || !hasBootstrapMarker(p.configPath) {
 		return
 	}
 	p.config.Bootstrap = bootstrapConfig{}
-	p.skippedBootstrap = true
 	p.logger.Warn("this node has lost its data and is waiting for a copy from the other nodes; if all are lost, run: authd init --restore BACKUP")
 }
 

@@ -207,8 +207,7 @@ func TestConfigRejectsWorldReadableSecrets(t *testing.T) {
 	}
 }
 
-// Customers' mail depends on a node's DNS answers, which need no secret except the peer key. A
-// takeover is still rejected if secrets are missing, because the old process has them.
+// Customers' mail depends on a node's DNS answers, which need no secret except the peer key.
 func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
 	c, err := LoadConfig(writeTestConfig(t, `"kek"`, `"kek2"`, "[peer]", "cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[web.oidc]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[peer]"))
 	if err != nil {
@@ -228,9 +227,6 @@ func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
 	}
 	if versions := keks.Versions(); len(versions) != 1 {
 		t.Errorf("KEK versions after creating the file = %v, want one", versions)
-	}
-	if _, _, err := (&process{config: startConfig{nodeConfig: c}, now: time.Now, takeOver: true}).prepareWithoutDataDir(); err == nil || !strings.Contains(err.Error(), "api.cert_file") {
-		t.Errorf("prepareWithoutDataDir() for a takeover = %v, want an error about api.cert_file", err)
 	}
 }
 
@@ -356,8 +352,7 @@ func TestByteSizes(t *testing.T) {
 	}
 }
 
-// A node that lost its data ignores its bootstrap settings. That is not a change to the file.
-func TestConfigNotOutdatedAfterDataLoss(t *testing.T) {
+func TestBootstrapIsSkippedAfterDataLoss(t *testing.T) {
 	file := writeTestConfig(t)
 	if err := writeBootstrapMarker(file); err != nil {
 		t.Fatal(err)
@@ -366,18 +361,9 @@ func TestConfigNotOutdatedAfterDataLoss(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &process{config: config, logger: slog.New(slog.DiscardHandler), handover: &handoverState{configPath: file}}
+	p := &process{config: config, logger: slog.New(slog.DiscardHandler), configPath: file}
 	p.skipBootstrapIfDataLost()
 	if id := p.config.Bootstrap.ClusterID; id != "" {
 		t.Errorf("bootstrap cluster ID = %q, want none", id)
-	}
-	if p.configChangedOnDisk() {
-		t.Error("configChangedOnDisk() with an unchanged file = true, want false")
-	}
-	if err := os.WriteFile(file, []byte(strings.Replace(string(config.text), "8301", "8302", 1)), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	if !p.configChangedOnDisk() {
-		t.Error("configChangedOnDisk() with a changed file = false, want true")
 	}
 }

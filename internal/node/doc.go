@@ -6,14 +6,13 @@
 // node. It makes no decisions about DNS, keys or replication; packages zone, keys and cluster do.
 //
 // To see how a node runs, start with [ServeCmd] and the process type, whose start method opens the
-// components in order. nodeConfig describes the configuration file, and handoverMessage describes
-// reloads. To see how a machine becomes a node, start with [Installer], [WriteClusterFilesCmd] and
-// [JoinCmd].
+// components in order. nodeConfig describes the configuration file. To see how a machine becomes a
+// node, start with [Installer], [WriteClusterFilesCmd] and [JoinCmd].
 //
 // # Design
 //
-//   - An upgrade passes the open sockets to the new process, because closing and reopening them
-//     would lose queries. The old process answers until the new one is ready.
+//   - A restart applies a new release or configuration. The DNS sockets are closed meanwhile, so that
+//     resolvers ask another node at once instead of waiting for a queued query.
 //   - Root needs no token. Each node has a Unix socket for its own user and root, who can read its
 //     data and keys anyway. A lost admin token is therefore recoverable.
 package node

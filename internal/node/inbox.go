@@ -11,9 +11,13 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"authd/internal/apiserver"
 	"authd/internal/dmarc/inbox"
 )
+
+const inboxRetryInterval = 10 * time.Second
 
 // startDMARCInbox starts the SMTP server for DMARC reports, if it is configured. If it cannot
 // listen, it retries in the background until ctx is done.
@@ -29,7 +33,7 @@ func (p *process) startDMARCInbox(ctx context.Context, handler *apiserver.Handle
 	p.tasks.Go(func() {
 		for err != nil {
 			select {
-			case <-time.After(listenRetryInterval):
+			case <-time.After(inboxRetryInterval):
 			case <-ctx.Done():
 				return
 			}
@@ -137,4 +141,13 @@ func (s *dmarcReportStore) recomputeRemainingBytes() error {
 		}
 	}
 	return nil
+}
+
+// freeDiskSpace returns the bytes available on the file system of dir.
+func freeDiskSpace(dir string) (uint64, error) {
+	var fs unix.Statfs_t
+	if err := unix.Statfs(dir, &fs); err != nil {
+		return 0, err
+	}
+	return fs.Bavail * uint64(fs.Bsize), nil
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/netip"
 
 	"github.com/prometheus/procfs"
@@ -49,4 +50,19 @@ func describeUDPListener(port uint64) string {
 		}
 	}
 	return unknown
+}
+
+// canListen reports whether address can be bound for both UDP and TCP.
+func canListen(ctx context.Context, address netip.AddrPort) bool {
+	var config net.ListenConfig
+	udp, err := config.ListenPacket(ctx, "udp", address.String())
+	if err != nil {
+		return false
+	}
+	defer udp.Close()
+	tcp, err := config.Listen(ctx, "tcp", address.String())
+	if err != nil {
+		return false
+	}
+	return tcp.Close() == nil
 }

@@ -266,12 +266,12 @@ func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 }
 
 // StartService enables and starts the node's systemd service, and returns once the node answers
-// DNS. If the node already existed, it reloads the service instead. After Ctrl-C it returns
+// DNS. If the node already existed, it restarts the service instead. After Ctrl-C it returns
 // [context.Canceled], and the node continues to start.
 func (j JoinedNode) StartService(env *cmdenv.Env) error {
 	args := []string{"enable", "--quiet", "--now", "authd-dns"}
 	if j.CertificateRenewed {
-		args = []string{"reload-or-restart", "authd-dns"}
+		args = []string{"restart", "authd-dns"}
 	}
 	cmd := exec.CommandContext(env.Ctx, "systemctl", args...)
 	cmd.Stdout = cmdenv.RawWriter(env.Stderr)

@@ -326,20 +326,11 @@ func (k *commandKEKStore) MAC(version uint16, text []byte) ([32]byte, error) {
 // Versions implements [keys.KEKStore].
 func (k *commandKEKStore) Versions() []uint16 { return k.store().Versions() }
 
-// startKEKCommand runs keys.kek_command in the background, so that DNS does not wait for it. During
-// a reload it first waits for the keys, because the old process has them and answers DNS in the
-// meantime.
-func (p *process) startKEKCommand(ctx context.Context) error {
-	if p.kekCommandStore == nil {
-		return nil
+// startKEKCommand runs keys.kek_command in the background, so that DNS does not wait for it.
+func (p *process) startKEKCommand(ctx context.Context) {
+	if p.kekCommandStore != nil {
+		p.tasks.Go(func() { p.kekCommandStore.keepFresh(ctx, p.logger) })
 	}
-	if p.takeOver && IsDataDirLocked(p.config.DataDir) {
-		if err := p.kekCommandStore.refresh(ctx); err != nil {
-			return fmt.Errorf("keys.kek_command: %w", err)
-		}
-	}
-	p.tasks.Go(func() { p.kekCommandStore.keepFresh(ctx, p.logger) })
-	return nil
 }
 
 // kekFileForJoiningNode returns the contents of the KEK file for a joining node, which writes them

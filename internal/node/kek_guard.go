@@ -53,28 +53,3 @@ func kekFingerprint(store keys.KEKStore, version uint16) uint64 {
 	}
 	return binary.BigEndian.Uint64(mac[:])
 }
-
-// maxKEKFingerprints keeps a handoverMessage within maxHandoverMessageSize.
-const maxKEKFingerprints = 64
-
-// kekFingerprints returns a fingerprint of each of the newest versions in store.
-func kekFingerprints(store keys.KEKStore) map[uint16]uint64 {
-	fingerprints := make(map[uint16]uint64)
-	versions := store.Versions()
-	for _, v := range versions[max(0, len(versions)-maxKEKFingerprints):] {
-		fingerprints[v] = kekFingerprint(store, v)
-	}
-	return fingerprints
-}
-
-// checkSuccessorKEKs returns an error if a successor with the given fingerprints would drop or
-// change a KEK version with which store decrypts data in st.
-func checkSuccessorKEKs(st state.State, store keys.KEKStore, fingerprints map[uint16]uint64) error {
-	ours := kekFingerprints(store)
-	for _, v := range kekVersionsInUse(st) {
-		if ours[v] != 0 && ours[v] != fingerprints[v] && keyring.CanOpenKEKVersion(st, store, v) {
-			return fmt.Errorf("the new process has a wrong or missing version %d of the key-encryption key: correct keys.kek_file or keys.kek_command, and reload again", v)
-		}
-	}
-	return nil
-}

@@ -81,9 +81,5 @@ func TestKEKInUseCannotBeReplaced(t *testing.T) {
 		protectKEKsInUse(file, func() state.State { return st })
 		must(os.WriteFile(path, []byte(tt.next+"\n"), 0o600)) // changes the size, in case the mtime is the same
 		check("Fault()", file, file.(keys.FaultReporter).Fault())
-
-		if err := checkSuccessorKEKs(st, parse(tt.old), kekFingerprints(parse(tt.next))); (err != nil) != tt.rejected {
-			t.Errorf("%s: checkSuccessorKEKs() = %v, want rejected = %t", tt.name, err, tt.rejected)
-		}
 	}
 }

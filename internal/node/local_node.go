@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync"
 	"syscall"
-	"time"
 
 	"authd/internal/cmdenv"
 )
@@ -73,9 +72,6 @@ func StartLocalNode(env *cmdenv.Env) (*LocalNode, error) {
 	return n, nil
 }
 
-// successorPollInterval is how often runNode checks that the node's successor still runs.
-const successorPollInterval = time.Second
-
 // runNode runs the node until it ends or ctx is done.
 func runNode(ctx context.Context, program string, log io.Writer) error {
 	cmd := exec.CommandContext(ctx, program, "serve", "--config", defaultConfigPath)
@@ -84,18 +80,6 @@ func runNode(ctx context.Context, program string, log io.Writer) error {
 	cmd.Stderr = cmdenv.RawWriter(log)
 	if err := cmd.Run(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("authd %s ended: %w", strings.Join(cmd.Args[1:], " "), err)
-	}
-	// After a reload, the node continues in a successor, which holds the lock on the data
-	// directory.
-	dir := defaultDataDir
-	if config, err := LoadConfig(defaultConfigPath); err == nil {
-		dir = config.DataDir
-	}
-	for ctx.Err() == nil && IsDataDirLocked(dir) {
-		select {
-		case <-ctx.Done():
-		case <-time.After(successorPollInterval):
-		}
 	}
 	return nil
 }

@@ -48,7 +48,7 @@ func overwriteInPlace(path string, text []byte) error {
 	return err
 }
 
-// removePIDFile removes the PID file, unless a successor has replaced it.
+// removePIDFile removes the PID file, if this process has written it.
 func (p *process) removePIDFile() error {
 	if p.config.PIDFile == "" {
 		return nil

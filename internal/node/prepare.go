@@ -4,7 +4,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"time"
 
@@ -13,17 +12,14 @@ import (
 	"authd/keys"
 )
 
-// prepareWithoutDataDir opens everything that the node needs except its data directory, which an
-// old process may still have locked.
-func (p *process) prepareWithoutDataDir() (keks keys.KEKStore, source keys.PairSource, err error) {
+// prepare reads the configured files and starts the child processes. It does not modify the data
+// directory.
+func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err error) {
 	if err := cluster.CheckDataDir(p.config.DataDir); err != nil {
 		return nil, nil, err
 	}
 	if keks, err = p.readConfiguredFiles(); err != nil {
 		return nil, nil, err
-	}
-	if p.takeOver && len(p.nonFatalFileErrs) > 0 {
-		return nil, nil, errors.Join(p.nonFatalFileErrs...) // the old process still has these files in memory
 	}
 	if err := p.config.loadErr; err != nil {
 		p.nonFatalFileErrs = append(p.nonFatalFileErrs, invalidConfigError(err))
@@ -31,9 +27,6 @@ func (p *process) prepareWithoutDataDir() (keks keys.KEKStore, source keys.PairS
 	p.reportConfigProblem("file", errors.Join(p.nonFatalFileErrs...))
 	if source, err = p.startChildProcesses(); err != nil {
 		return nil, nil, fmt.Errorf("start key generator: %w", err)
-	}
-	if err := os.MkdirAll(p.config.DataDir, 0o700); err != nil {
-		return nil, nil, fmt.Errorf("create data directory: %w", err)
 	}
 	return keks, source, nil
 }
@@ -66,7 +59,6 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 	}
 	if err := p.config.Web.OIDC.validate(); err != nil {
 		p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
-		p.needsHandoverToRetry = true
 	}
 	if p.prober, err = dnsprobe.New(dnsprobe.Config{
 		Resolvers: p.config.DNSChecks.Resolvers.addrPorts(), Timeout: time.Duration(p.config.DNSChecks.Timeout), ServerPort: p.config.DNSChecks.NameServerPort, AllowedNetworks: p.config.dnsCheckAllowedNetworks(),

@@ -1,12 +1,10 @@
 package node
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"syscall"
 
@@ -64,41 +62,3 @@ func sdNotify(state string) error {
 
 // requireLinux returns nil on Linux and an error on other systems.
 func requireLinux() error { return nil }
-
-// handoverSocketAddr returns the address of the handover socket in dir. If the path is too long for
-// a socket address (108 bytes, see unix(7)), it goes through a descriptor of dir, which cleanup
-// closes.
-func handoverSocketAddr(dir string) (address *net.UnixAddr, cleanup func(), err error) {
-	const maxPathLen = 100
-	path := filepath.Join(dir, handoverSocketFile)
-	if len(path) <= maxPathLen {
-		return &net.UnixAddr{Name: path, Net: "unixpacket"}, func() {}, nil
-	}
-	fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return nil, nil, err
-	}
-	name := fmt.Sprintf("/proc/self/fd/%d/%s", fd, handoverSocketFile)
-	return &net.UnixAddr{Name: name, Net: "unixpacket"}, func() { unix.Close(fd) }, nil
-}
-
-// killPeerProcess kills the process at the other end of conn. It asks the kernel for the PID, because
-// the process may be in another PID namespace.
-func killPeerProcess(conn *net.UnixConn) error {
-	raw, err := conn.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var cred *unix.Ucred
-	var credErr error
-	if err := raw.Control(func(fd uintptr) { cred, credErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) }); err != nil {
-		return err
-	}
-	if credErr != nil {
-		return credErr
-	}
-	if cred.Pid <= 0 {
-		return errors.New("the process is in another PID namespace; stop it there")
-	}
-	return unix.Kill(int(cred.Pid), unix.SIGKILL)
-}

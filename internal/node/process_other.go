@@ -23,12 +23,3 @@ func sdNotify(string) error { return nil }
 func requireLinux() error {
 	return errors.New("a node requires Linux: to try authd on this machine, run authd dev")
 }
-
-// handoverSocketAddr returns [errors.ErrUnsupported]. The handover uses Linux's Unix packet
-// sockets, so on this system a node restarts instead.
-func handoverSocketAddr(string) (address *net.UnixAddr, cleanup func(), err error) {
-	return nil, nil, errors.ErrUnsupported
-}
-
-// killPeerProcess returns [errors.ErrUnsupported], because this system has no handover.
-func killPeerProcess(*net.UnixConn) error { return errors.ErrUnsupported }

@@ -8,16 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"time"
 
 	"authd/api"
 	"authd/cluster"
 	"authd/internal/cmdenv"
 )
-
-// rejoinStartTimeout is how long a running node may take to start the process that rejoins.
-const rejoinStartTimeout = time.Minute
 
 // rejoinStatusTimeout is how long a running node may take to report its role.
 const rejoinStatusTimeout = 10 * time.Second
@@ -30,19 +26,19 @@ type RejoinCmd struct {
 
 func (RejoinCmd) Help() string {
 	return `Run this command on a node whose data has diverged or is damaged, or whose disk was restored from a
-snapshot. The node moves its data to the set-aside subdirectory of data_dir, and fetches the
-cluster's data from the leader. Nothing is deleted. A running node keeps answering DNS queries in the
-meantime. A stopped node rejoins when it is started.
+snapshot. At its next start, the node moves its data to the set-aside subdirectory of data_dir, and
+fetches the cluster's data from the leader. It answers no DNS queries until it has that data. Nothing
+is deleted.
 
 Another node must be able to become the leader. If this node is the only voter and another has the
 good data, use "authd node recover" there instead. Never rejoin a clone of a running node.
 
     authd node rejoin
+    systemctl restart authd-dns
 `
 }
 
-// Run asks the node's next process to set its data aside, and starts that process if the node is
-// running.
+// Run asks the node's next process to set its data aside.
 func (c *RejoinCmd) Run(env *cmdenv.Env) error {
 	config, err := LoadConfig(c.Config)
 	if err != nil {
@@ -64,27 +60,7 @@ func (c *RejoinCmd) Run(env *cmdenv.Env) error {
 	if err = errors.Join(err, chownTreeToDirOwner(config.DataDir)); err != nil {
 		return err
 	}
-	lock, err := lockDataDir(config.DataDir)
-	if err == nil {
-		fmt.Fprintf(env.Stdout, "When %s is started, it moves its data to %s and rejoins the cluster.\n", config.ID, path)
-		return errors.Join(lock.Close(), chownTreeToDirOwner(config.DataDir))
-	}
-	if !errors.Is(err, errDataDirLocked) {
-		return err
-	}
-	pid, err := ReadPIDFile(filepath.Join(config.DataDir, lockFile))
-	if err == nil {
-		err = syscall.Kill(pid, syscall.SIGHUP)
-	}
-	if err != nil {
-		return fmt.Errorf("the rejoin is requested, but %s could not be reloaded: %w; restart it", config.ID, err)
-	}
-	for deadline := time.Now().Add(rejoinStartTimeout); cluster.IsRejoinRequested(config.DataDir); time.Sleep(100 * time.Millisecond) {
-		if time.Now().After(deadline) || env.Ctx.Err() != nil {
-			return fmt.Errorf("the rejoin is requested, but no new process of %s has started; restart the node to carry it out", config.ID)
-		}
-	}
-	_, err = fmt.Fprintf(env.Stdout, "%s has moved its data to %s and is rejoining the cluster. To follow its progress, run: authd status\n", config.ID, path)
+	_, err = fmt.Fprintf(env.Stdout, "At its next start, %s moves its data to %s and rejoins the cluster. If the other nodes have a leader, run: systemctl restart authd-dns\n", config.ID, path)
 	return err
 }
 

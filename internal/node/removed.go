@@ -29,16 +29,7 @@ func (p *process) markRemoved(reason string) {
 // watchRemoval closes the DNS listeners once the node learns that it was removed, and ends the
 // process when it is a member again.
 func (p *process) watchRemoval(ctx context.Context) {
-	tick := time.NewTicker(nodeRemovalPollInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-p.handover.completed:
-			return
-		case <-ctx.Done():
-			return
-		}
+	for sleep(ctx, nodeRemovalPollInterval) {
 		if p.removalReason.Load() != nil {
 			if p.node.Leader() != "" {
 				p.exitErr <- errRejoined
@@ -47,7 +38,7 @@ func (p *process) watchRemoval(ctx context.Context) {
 			continue
 		}
 		err := p.node.CheckMembership()
-		if err == nil || p.handover.nodeReleased.Load() {
+		if err == nil {
 			continue
 		}
 		p.markRemoved(err.Error())
@@ -71,9 +62,6 @@ func (p *process) queryCatchUpIndex(ctx context.Context) (uint64, error) {
 		if index != cluster.NeverReachedIndex {
 			p.removalReason.Store(nil)
 			return index, nil
-		}
-		if p.handover.predecessor != nil {
-			return 0, errors.New("this node was removed from the cluster, and the previous process has newer data: stop it permanently, or add it again")
 		}
 		if p.removalReason.Load() == nil {
 			p.markRemoved("the other nodes no longer list it as a member: add it again, or stop it permanently")

@@ -8,9 +8,11 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"os/signal"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"authd/cluster"
@@ -33,11 +35,8 @@ type ServeCmd struct {
 	Check  bool   `help:"Validate the configuration and the files that it references, check that this release can read the node's data, and exit."`
 	// StaleOK is meant for the last surviving node, if its disk is damaged.
 	StaleOK bool `name:"stale-ok" help:"Serve DNS even if the disk has lost changes. Use this only if no other node remains."`
-	// TakeOver is meant for supervisors. Operators send SIGHUP instead.
-	TakeOver bool `help:"Take over from the running process of this node without dropping queries."`
-	// SupervisorFD is used by authd dev, which starts successors itself to keep track of its
-	// children.
-	SupervisorFD int `name:"ask-fd" hidden:"" help:"File descriptor on which to request a successor process."`
+	// StopOnEOF is used by authd dev.
+	StopOnEOF bool `name:"stop-on-eof" hidden:"" help:"Stop when standard input is closed."`
 }
 
 func (ServeCmd) Help() string {
@@ -45,11 +44,9 @@ func (ServeCmd) Help() string {
 reachable. It does not need a leader. Only a new node, or one whose disk has lost changes, must wait
 for data from the others. Until it serves DNS, the API's /ready endpoint reports the reason.
 
-    SIGTERM, SIGINT    Transfer leadership, finish requests in progress, and stop.
-    SIGHUP             Start the installed binary and hand over to it without dropping
-                       queries. Memory use doubles while both processes run. If the
-                       configuration is invalid, the old process keeps running and
-                       /ready reports the error.
+On SIGTERM or SIGINT, the node transfers leadership, finishes requests in progress, and stops. It
+ignores SIGHUP: restart it to apply a new configuration or release. Run it under a supervisor that
+starts it again whenever it exits.
 
 Examples:
 
@@ -68,15 +65,16 @@ const (
 	leadershipTransferTimeout  = 2 * time.Second
 	drainTimeout               = 5 * time.Second  // for running requests and TCP exchanges
 	storeCloseTimeout          = 10 * time.Second // for closing the stores
+	dnsListenRetryInterval     = time.Second
 	bootstrapPollInterval      = 100 * time.Millisecond
 )
 
-// Run runs the node until it is stopped or replaced. With --check it only validates the
-// configuration.
+// Run runs the node until it is stopped. With --check it only validates the configuration.
 func (c *ServeCmd) Run(env *cmdenv.Env) error {
 	if c.Check {
 		return c.runCheck(env)
 	}
+	signal.Ignore(syscall.SIGHUP)
 	config, err := loadStartConfig(c.Config)
 	if err != nil {
 		return err
@@ -88,9 +86,6 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	if os.Getpid() == 1 {
-		return runAsInit(env, config.DataDir)
-	}
 	logger, err := config.Log.newLogger(env.Stderr)
 	if err != nil {
 		return err
@@ -100,12 +95,12 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 		return err
 	}
 	p := &process{
-		config: config, now: now, numCPUs: raiseGOMAXPROCS(), logger: logger, mayServeStaleData: c.StaleOK, takeOver: c.TakeOver,
-		handover: newHandoverState(c.Config, c.SupervisorFD), exitErr: make(chan error, 2), hadDataAtStartup: cluster.HasData(config.DataDir),
+		config: config, now: now, numCPUs: raiseGOMAXPROCS(), logger: logger, mayServeStaleData: c.StaleOK,
+		configPath: c.Config, exitErr: make(chan error, 2), hadDataAtStartup: cluster.HasData(config.DataDir),
 	}
 	p.skipBootstrapIfDataLost()
 	ctx := env.Ctx
-	if c.SupervisorFD > 0 {
+	if c.StopOnEOF {
 		ctx = cancelOnEOF(ctx, env.Stdin)
 	}
 	return p.run(ctx)
@@ -125,21 +120,17 @@ func cancelOnEOF(ctx context.Context, pipe io.Reader) context.Context {
 // A process is a running node. Its fields are in the order in which start opens them.
 type process struct {
 	config            startConfig
+	configPath        string           // the value of --config
 	now               func() time.Time // the wall clock; a lab build may scale it
 	numCPUs           int              // number of processors that the node may use
 	logger            *slog.Logger
 	mayServeStaleData bool
-	takeOver          bool
-	handover          *handoverState
 	cancelTasks       context.CancelFunc // stops the goroutines in tasks
 
 	// hadDataAtStartup is set if the node had data at startup. It then serves DNS even if other
 	// components fail.
-	hadDataAtStartup     bool
-	problems             configProblems
-	needsHandoverToRetry bool // a component failed at startup, and only a reload retries it
-	// skippedBootstrap is set if config.Bootstrap was cleared because the node had lost its data.
-	skippedBootstrap bool
+	hadDataAtStartup bool
+	problems         configProblems
 
 	nonFatalFileErrs []error          // errors in files that are not needed to serve DNS
 	kekCommandStore  *commandKEKStore // nil if the keys are in a file
@@ -149,6 +140,7 @@ type process struct {
 
 	keyGenerator       *keys.Generator // nil in a lab build
 	signingService     *keys.SigningService
+	dataDirLock        *os.File
 	node               *cluster.Node
 	leader             *leader.Leader
 	webhooks           *events.Webhooks
@@ -160,8 +152,9 @@ type process struct {
 	dns                atomic.Pointer[zone.Server] // nil until its listeners are open
 	tasks              sync.WaitGroup              // background goroutines, such as bootstrap and tuneGC
 
-	removalReason atomic.Pointer[string] // non-nil while the node is removed from the cluster
-	exitErr       chan error             // receives an error that requires a restart by the supervisor
+	dnsListenFailure atomic.Pointer[string] // why the last attempt to open the DNS listeners failed
+	removalReason    atomic.Pointer[string] // non-nil while the node is removed from the cluster
+	exitErr          chan error             // receives an error that requires a restart by the supervisor
 }
 
 // run starts the node, serves until ctx is done, and stops it.
@@ -169,19 +162,14 @@ func (p *process) run(ctx context.Context) error {
 	taskCtx, cancelTasks := context.WithCancel(ctx)
 	defer cancelTasks()
 	p.cancelTasks = cancelTasks
-	handoverCtx, cancelHandover := context.WithCancel(ctx)
-	defer cancelHandover()
 	err := p.start(taskCtx)
-	if err == nil {
-		err = p.enableHandover(handoverCtx)
-	}
 	if err == nil {
 		p.logger.Info("ready", "dns", p.config.DNS.Listen, "api", p.config.API.Listen)
 		if err := sdNotify("READY=1"); err != nil {
 			p.logger.Warn("cannot notify the service manager", "error", err)
 		}
 		p.tasks.Go(func() { p.watchRemoval(taskCtx) })
-		p.tasks.Go(func() { p.watchConfig(taskCtx) })
+		p.tasks.Go(func() { p.watchFence(taskCtx) })
 		if p.config.loadErr == nil {
 			p.reportConfigProblem("copy", p.config.saveAsLastGood())
 		}
@@ -190,17 +178,13 @@ func (p *process) run(ctx context.Context) error {
 		p.logger.Info("stopped before it was ready", "error", err)
 		err = nil
 	}
-	cancelHandover()
-	p.handover.wg.Wait()
 	return errors.Join(err, p.stop())
 }
 
-// waitForShutdown returns when the node should stop or a successor has taken over. An error means
-// that the supervisor should start a new process.
+// waitForShutdown returns when the node should stop. An error means that the supervisor should
+// start a new process.
 func (p *process) waitForShutdown(ctx context.Context) error {
 	select {
-	case <-p.handover.completed:
-		return nil // the service continues, so do not send STOPPING=1
 	case err := <-p.exitErr:
 		return err
 	case <-ctx.Done():
@@ -217,24 +201,22 @@ func (p *process) waitForShutdown(ctx context.Context) error {
 // for.
 func (p *process) start(ctx context.Context) error {
 	p.tasks.Go(func() { tuneGC(ctx, func() bool { return p.dns.Load() == nil }) })
-	keks, source, err := p.prepareWithoutDataDir()
+	keks, source, err := p.prepare()
 	if err != nil {
 		return err
 	}
 	p.keks = keks
-	if err := p.startKEKCommand(ctx); err != nil {
+	p.startKEKCommand(ctx)
+	if p.dataDirLock, err = lockDataDir(p.config.DataDir); err != nil {
 		return err
 	}
-	// The configuration is now known to work, so it is safe to make the old process give up the
-	// data directory.
-	if err := p.acquireDataDir(ctx); err != nil {
-		return err
+	if err := p.writePIDFile(); err != nil {
+		p.logger.Error("cannot record the node's PID", "error", err) // it must serve even on a full disk
 	}
 	if p.node, err = p.openNode(keks, source); err != nil {
 		return err // already names the node and the operation
 	}
 	protectKEKsInUse(keks, p.node.State)
-	p.problems.setPublisher(p.node.SetConfigurationProblem)
 	p.webhooks, p.zoneTransferSource = p.newWebhooks(), newZoneTransferSource(p.node, p.logger)
 	p.publicCert = &publicCertCache{node: p.node, logger: p.logger}
 	p.leader, err = leader.New(leader.Config{
@@ -284,44 +266,36 @@ func (p *process) checkDemoIsLocal() error {
 		addr, p.config.DataDir)
 }
 
-// startDNS opens the DNS listeners. During a handover it adopts the predecessor's sockets and then
-// lets the predecessor exit.
+// startDNS opens the DNS listeners. It retries until it has all of them, or ctx is done.
 func (p *process) startDNS(ctx context.Context) error {
-	if err := p.node.CheckReleaseCompatible(); err != nil {
-		return err
-	}
-	var inherited []zone.Socket
-	if p.handover.predecessor != nil {
-		select {
-		case <-p.node.Fenced():
-			if p.needsSuccessor() {
-				return errors.New("the new process is also fenced: the previous process has newer data and continues to serve DNS")
-			}
-		default:
-		}
-		if err := p.handover.predecessor.requestDNSPause(); err != nil {
-			p.logger.Warn("predecessor did not pause; both processes read the DNS sockets", "pid", p.handover.predecessor.pid, "error", err)
-		}
-		inherited = p.handover.predecessor.sockets
-	}
 	transfers, err := transfer.New(transfer.Config{Source: p.zoneTransferSource, OnReject: p.zoneTransferSource.logRefusal})
 	if err != nil {
 		return err
 	}
-	dns, err := zone.Listen(zone.ServerConfig{
-		Listen: p.config.DNS.Listen.addrPorts(), Inherited: inherited, Processors: p.numCPUs, Workers: p.config.DNS.Workers,
+	config := zone.ServerConfig{
+		Listen: p.config.DNS.Listen.addrPorts(), Processors: p.numCPUs, Workers: p.config.DNS.Workers,
 		Index: p.node.ZoneIndex(), NSID: p.nsid(), Logger: p.logger,
 		RateLimit: zone.RateLimit(p.config.DNS.RateLimit), TSIGHandler: transfers,
-	})
-	if err != nil {
-		return fmt.Errorf("opening DNS listeners: %w", err)
+	}
+	var dns *zone.Server
+	for {
+		if err := p.node.CheckReleaseCompatible(); err != nil {
+			return err
+		}
+		if dns, err = zone.Listen(config); err == nil {
+			break
+		}
+		if last := p.dnsListenFailure.Swap(new(err.Error())); last == nil || *last != err.Error() {
+			p.logger.Error("cannot open all DNS addresses, so this node answers on none; retrying", "error", err)
+		}
+		if !sleep(ctx, dnsListenRetryInterval) {
+			return err
+		}
 	}
 	p.syncDNSCookieSecrets(ctx, dns)
 	p.dns.Store(dns)
-	p.retryFailedListeners(ctx, dns.FailedAddresses())
 	p.node.ServingNodes.SetDNSAddress(p.config.DNS.propagationCheckAddress(dns.Addresses()[0]))
 	p.node.ServingNodes.SetListening(true)
-	p.finishTakeOver(ctx)
 	// Release the garbage from loading now, because tuneGC waits until the node is idle.
 	p.tasks.Go(debug.FreeOSMemory)
 	return nil
@@ -332,12 +306,8 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 	for _, m := range p.config.Bootstrap.Members {
 		members = append(members, cluster.Member{ID: m.ID, Address: m.Address, Voter: true})
 	}
-	var predecessorDone <-chan struct{}
-	if p.handover.predecessor != nil {
-		predecessorDone = p.handover.predecessor.exited
-	}
 	return cluster.Open(cluster.Config{
-		ID: p.config.ID, DataDir: p.config.DataDir, DiskReserveBytes: uint64(p.config.MinFreeDisk), PreviousProcessDone: predecessorDone,
+		ID: p.config.ID, DataDir: p.config.DataDir, DiskReserveBytes: uint64(p.config.MinFreeDisk), ConfigProblems: p.describeConfigProblems,
 		AuditRetention: auditlog.Retention{MaxAge: time.Duration(p.config.Audit.Retention), MaxBytes: int64(p.config.Audit.MaxSize)},
 		Bind:           p.config.Peer.Listen, Advertise: p.config.Peer.Advertise,
 		BootstrapMembers: members, Identity: p.peerIdentity,
@@ -407,11 +377,36 @@ func (p *process) catchUp(ctx context.Context) error {
 	}
 }
 
-// stop closes everything that start opened. It closes DNS last, because DNS depends on nothing
-// else.
+// stop closes everything that start opened. It first transfers leadership, so that the cluster can
+// keep accepting writes. It closes DNS last, because DNS depends on nothing else.
 func (p *process) stop() error {
-	released := p.handover.nodeReleased.Load() // a successor owns the data directory
-	errs := []error{p.stopAllButDNS()}
+	ctx := context.Background() // the process's own context may already be done
+	var errs []error
+	if p.node != nil && p.node.Leader() == p.config.ID {
+		transferCtx, cancel := context.WithTimeout(ctx, leadershipTransferTimeout)
+		if err := p.node.Members.TransferLeadership(transferCtx, ""); err != nil {
+			p.logger.Info("cannot transfer leadership", "error", err)
+		}
+		cancel()
+	}
+	p.cancelTasks()
+	p.tasks.Wait()
+	if p.dmarcInbox != nil {
+		errs = append(errs, p.dmarcInbox.Close())
+	}
+	for _, server := range []*listen.Server{p.pagesServer, p.api} {
+		if server != nil {
+			drainCtx, cancel := context.WithTimeout(ctx, drainTimeout)
+			errs = append(errs, server.Close(drainCtx))
+			cancel()
+		}
+	}
+	if p.node != nil {
+		p.node.ServingNodes.SetListening(false)
+		closeCtx, cancel := context.WithTimeout(ctx, storeCloseTimeout)
+		errs = append(errs, p.node.Close(closeCtx))
+		cancel()
+	}
 	if dns := p.dns.Load(); dns != nil {
 		drainCtx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 		errs = append(errs, dns.Close(drainCtx))
@@ -423,11 +418,9 @@ func (p *process) stop() error {
 	if p.signingService != nil {
 		errs = append(errs, p.signingService.Close())
 	}
-	errs = append(errs, p.removePIDFile())
-	if p.handover.dataDirLock != nil && !released {
+	if p.dataDirLock != nil {
 		// An operator may have started this process as root.
-		errs = append(errs, chownTreeToDirOwner(p.config.DataDir))
+		errs = append(errs, p.removePIDFile(), chownTreeToDirOwner(p.config.DataDir), p.dataDirLock.Close())
 	}
-	errs = append(errs, p.handover.Close())
 	return errors.Join(errs...)
 }

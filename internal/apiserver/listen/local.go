@@ -16,7 +16,6 @@ var errSocketPathTooLong = errors.New("path is too long")
 // listenUnixSocket opens the API's Unix socket, to which only the node's own user and root can
 // connect. Requests on it need no token, because those users can read the state and the
 // key-encryption key anyway. A socket that a previous process left at path is replaced atomically.
-// Closing the listener does not remove the file, which may by then belong to the next process.
 func listenUnixSocket(path string) (_ net.Listener, err error) {
 	// Create the socket in a private directory, so that it is unreachable until its mode is set.
 	tmpDir, err := os.MkdirTemp(filepath.Dir(path), ".api-")

@@ -46,7 +46,7 @@ func (h *API) rotateKEK(ctx context.Context, in *struct {
 				"%s is unreachable, so authd cannot confirm that it has KEK version %d; start the node, or delete it from the cluster", s.ID, in.Body.TargetVersion)
 		case !slices.Contains(s.KEKVersions, in.Body.TargetVersion):
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
-				"%s does not have KEK version %d; add that version to its KEK file, or add it to the output of its keys.kek_command and reload the node", s.ID, in.Body.TargetVersion)
+				"%s does not have KEK version %d; add that version to its KEK file, or add it to the output of its keys.kek_command and restart the node", s.ID, in.Body.TargetVersion)
 		}
 	}
 	if _, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.TargetVersion}); err != nil {

@@ -1,0 +1,175 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+
+	"authd/cluster"
+	"authd/internal/cmdenv"
+)
+
+// configProblems tracks the components of a running node that are not working as configured. None
+// of them is needed to answer DNS. The "config_not_applied" health check reports them.
+type configProblems struct {
+	mu          sync.Mutex // guards byComponent
+	byComponent map[string]string
+}
+
+// set records err as the problem of component, or clears the problem if err is nil.
+func (cp *configProblems) set(component string, err error) {
+	cp.mu.Lock()
+	defer cp.mu.Unlock()
+	if cp.byComponent == nil {
+		cp.byComponent = map[string]string{}
+	}
+	delete(cp.byComponent, component)
+	if err != nil {
+		cp.byComponent[component] = err.Error()
+	}
+}
+
+// describeConfigProblems returns all current problems in one line, or "" if there are none.
+func (p *process) describeConfigProblems() string {
+	p.problems.mu.Lock()
+	messages := slices.Sorted(maps.Values(p.problems.byComponent))
+	p.problems.mu.Unlock()
+	if err := p.checkResolvers(); err != nil {
+		messages = append(messages, err.Error())
+	}
+	for _, a := range p.config.DNS.Listen {
+		if !a.isAssigned() {
+			messages = append(messages, fmt.Sprintf("dns.listen: %s receives no queries until this machine has that address", a))
+		}
+	}
+	return strings.Join(messages, "; ")
+}
+
+// reportListenError records that the API or the pages cannot listen on an address yet. A nil err
+// clears the problem.
+func (p *process) reportListenError(component string, err error) {
+	if errors.Is(err, syscall.EADDRNOTAVAIL) {
+		err = errors.Join(err, errors.New(component+".listen must be an address of this machine"))
+	}
+	p.problems.set(component, err)
+}
+
+// reportConfigProblem logs err and records it as the problem of component. A nil err clears the
+// problem.
+func (p *process) reportConfigProblem(component string, err error) {
+	if err != nil {
+		p.logger.Error("node is degraded but still serves DNS", "error", err)
+	}
+	p.problems.set(component, err)
+}
+
+func invalidConfigError(err error) error {
+	return fmt.Errorf("the configuration file cannot be applied, so this node uses its previous configuration: %w. Fix the file, and restart the node", err)
+}
+
+// checkResolvers returns an error if the node has no resolvers with which to find customers' name
+// servers.
+func (p *process) checkResolvers() error {
+	if _, err := p.prober.Resolvers(); err != nil {
+		return fmt.Errorf("dns_checks.resolvers: %w: without resolvers, this node cannot check customers' DNS", err)
+	}
+	return nil
+}
+
+// runCheck implements "authd serve --check".
+func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
+	config, err := LoadConfig(c.Config)
+	if err != nil {
+		return err
+	}
+	now, err := newClock()
+	if err != nil {
+		return err
+	}
+	p := &process{config: startConfig{nodeConfig: config}, now: now}
+	_, err = p.readConfiguredFiles()
+	errs := append(p.nonFatalFileErrs, err)
+	if err == nil {
+		errs = append(errs, p.checkResolvers())
+	}
+	if command := config.Keys.KEKCommand; len(command) > 0 {
+		// The command does not run here: the caller may be root, and lacks the service's
+		// environment.
+		if _, err := exec.LookPath(command[0]); err != nil {
+			errs = append(errs, fmt.Errorf("keys.kek_command: %w", err))
+		}
+	}
+	_, catalogErr := p.loadTranslations()
+	if err := errors.Join(append(errs, catalogErr, config.checkNewAddresses(c.Config))...); err != nil {
+		return fmt.Errorf("%s: %w", c.Config, err)
+	}
+	if err := cluster.CheckDataDir(config.DataDir); err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(env.Stdout, "%s: OK\n", c.Config)
+	return err
+}
+
+// checkNewAddresses returns an error if an address that c has gained since the node's last start
+// cannot be opened. The node may be running.
+func (c *nodeConfig) checkNewAddresses(path string) error {
+	last := filepath.Join(c.DataDir, lastGoodConfigFile)
+	text, err := os.ReadFile(last)
+	if err != nil {
+		return nil //nolint:nilerr // the node has never started
+	}
+	running, err := decodeConfig(last, text, path)
+	if err != nil {
+		return nil //nolint:nilerr // another release wrote it
+	}
+	var errs []error
+	bound := running.listenSettings()
+	for _, l := range c.listenSettings() {
+		if !slices.Contains(bound, l) {
+			errs = append(errs, l.checkAvailable(bound))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// A listenSetting is a listen address together with the configuration key that sets it.
+type listenSetting struct{ configKey, address string }
+
+func (c *nodeConfig) listenSettings() []listenSetting {
+	list := []listenSetting{{"peer.listen", c.Peer.Listen}}
+	for _, l := range []struct {
+		key       string
+		addresses configAddrs
+	}{{"dns.listen", c.DNS.Listen}, {"api.listen", c.API.Listen}, {"web.listen", c.Web.Listen}, {"dmarc_reports.listen", c.DMARCReports.Listen}} {
+		for _, a := range l.addresses {
+			list = append(list, listenSetting{l.key, a.String()})
+		}
+	}
+	return list
+}
+
+// checkAvailable returns an error if l's address cannot be bound. It ignores a port that is in use
+// by the running node, whose addresses are in bound.
+func (l listenSetting) checkAvailable(bound []listenSetting) error {
+	socket, err := net.Listen("tcp", l.address)
+	if err == nil {
+		return socket.Close()
+	}
+	if errors.Is(err, syscall.EACCES) {
+		return nil // the service has a capability that the caller lacks
+	}
+	_, port, _ := net.SplitHostPort(l.address)
+	isOwnPort := slices.ContainsFunc(bound, func(b listenSetting) bool { return strings.HasSuffix(b.address, ":"+port) })
+	if isOwnPort && errors.Is(err, syscall.EADDRINUSE) {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", l.configKey, err)
+}

@@ -1,0 +1,72 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	lockFile     = "lock"
+	lockFileSize = 16
+)
+
+// errDataDirLocked means that another process holds the lock on the data directory.
+var errDataDirLocked = errors.New("stop it first")
+
+// lockDataDir creates dir if necessary and locks it against other processes. Closing the returned
+// file releases the lock.
+func lockDataDir(dir string) (*os.File, error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("create data directory: %w", err)
+	}
+	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE, 0o600)
+	if errors.Is(err, unix.EROFS) {
+		return nil, fmt.Errorf("the file system of data_dir %s is read-only, so the node cannot start. "+
+			"Linux remounts a disk read-only after errors: check dmesg. Remount it read-write, or replace the disk (see docs/how-to/runbook.md)", dir)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("lock data directory: %w", err)
+	}
+	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+	if err == nil {
+		_ = writeLockPID(f) // informational; a full disk must not prevent the start
+		return f, nil
+	}
+	defer f.Close()
+	if !errors.Is(err, unix.EWOULDBLOCK) {
+		return nil, fmt.Errorf("lock data directory: %w", err)
+	}
+	holder := "another process"
+	text := make([]byte, lockFileSize)
+	n, _ := f.ReadAt(text, 0) // only used in the error message
+	if pid, err := strconv.Atoi(strings.TrimSpace(string(text[:n]))); err == nil {
+		holder = "process " + strconv.Itoa(pid)
+	}
+	return nil, fmt.Errorf("%s is in use by %s: %w", dir, holder, errDataDirLocked)
+}
+
+// writeLockPID writes this process's PID to the lock file. It overwrites the same bytes each time,
+// because a truncated file could not be rewritten on a full disk.
+func writeLockPID(f *os.File) error {
+	if _, err := fmt.Fprintf(io.NewOffsetWriter(f, 0), "%-*d\n", lockFileSize-1, os.Getpid()); err != nil {
+		return fmt.Errorf("write PID to lock file: %w", err)
+	}
+	return nil
+}
+
+// IsDataDirLocked reports whether a process is running a node in dataDir. If none is, it
+// leaves this process's PID in the lock file.
+func IsDataDirLocked(dataDir string) bool {
+	lock, err := lockDataDir(dataDir)
+	if err == nil {
+		lock.Close()
+	}
+	return errors.Is(err, errDataDirLocked)
+}
