@@ -4,8 +4,9 @@
 # make test-rest  Runs only the tests that test-all adds. .ci/run uses it.
 # make test-race  Runs the quick tests of package cluster with the race detector. It needs gcc.
 # make test-long  Runs what takes too long for CI: all quick tests with the race detector, long
-#                 simulations, and large random samples. Unchanged packages are skipped, and -j2
-#                 runs its two halves at once.
+#                 simulations, large random samples, and the Debian package under systemd, which
+#                 needs root and writable cgroups. Unchanged packages are skipped, and -j2 runs
+#                 two parts at once.
 # make lint       Runs gofmt, go vet and staticcheck.
 # make fuzz-short Fuzzes the parsers of network input for FUZZTIME each. .ci/run uses it.
 # make fuzz       Runs every fuzz target for FUZZTIME.
@@ -66,7 +67,7 @@ PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnsse
 # mail server, and because the Postfix and Exim packages conflict.
 MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
 
-.PHONY: build release release-twice module-path licence notices lint test test-all test-rest test-race test-long test-long-race test-long-samples programs packages screenshots fuzz fuzz-short bench chaos gobench clean
+.PHONY: build release release-twice module-path licence notices lint test test-all test-rest test-race test-long test-long-race test-long-samples test-long-systemd programs packages screenshots fuzz fuzz-short bench chaos gobench clean
 
 # The values that "authd version" prints. The date is that of the commit, so that builds are
 # reproducible. All three are empty outside a git repository.
@@ -128,7 +129,7 @@ BUILT := '^TestScripts$$'
 # settings. The compiler is faster without debug information and with a larger initial heap, and
 # tests and the linker are faster with fewer garbage collections. Releases use no cgo, so neither do
 # the tests, except for the race detector.
-TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples programs fuzz-short
+TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples test-long-systemd programs fuzz-short
 $(TESTING): export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath '-gcflags=all=-dwarf=false -d=gcstart=128'
 $(TESTING): export GOGC ?= 300
 $(TESTING): export CGO_ENABLED := 0
@@ -154,7 +155,7 @@ test-race:
 # The variables select larger sizes than CI uses. testdata/README.md lists even longer runs.
 LONG = $(GO) test -vet=off -timeout 60m $(TESTFLAGS)
 
-test-long: test-long-race test-long-samples
+test-long: test-long-race test-long-samples test-long-systemd
 
 # The race detector can crash if two processors fire timers of one synctest bubble at once
 # (https://go.dev/issue/78156), so the longest simulations use one processor.
@@ -171,6 +172,9 @@ test-long-samples: packages
 	AUTHD_ZONES=2000 $(LONG) ./internal/dnscheck -run Differential
 	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary
 	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/mailsim
+
+test-long-systemd: programs $(TOOLS)/debian-systemd
+	$(LONG) -count=1 ./internal/e2e -run UnderSystemd -systemd
 
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy') && echo -skip $(BUILT)
@@ -227,11 +231,12 @@ $(TOOLS)/mailservers:
 	for package in $@.packages/*.deb; do dpkg --extract $$package $@.new || exit; done
 	rm -rf $@.packages && mv $@.new $@
 
-# A minimal Debian root file system, into which tests install the packages.
-$(TOOLS)/debian:
+# Minimal Debian root file systems, into which tests install the packages.
+$(TOOLS)/debian-systemd: EXTRA := ,systemd,dbus,postfix
+$(TOOLS)/debian $(TOOLS)/debian-systemd:
 	@mkdir -p $(TOOLS)
 	sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
-	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=curl,iproute2,nftables bookworm $@.new >$@.log && $$sudo mv $@.new $@
+	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=curl,iproute2,nftables$(EXTRA) bookworm $@.new >$@.log && $$sudo mv $@.new $@
 
 screenshots: PROGRAMS += /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/jetbrains-mono:fonts-jetbrains-mono \
                          /usr/share/fonts/opentype/ipafont-gothic:fonts-ipafont-gothic

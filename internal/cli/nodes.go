@@ -99,6 +99,7 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
+	s.updateLocalMilter()
 	return s.printLineOrJSON(reply, "%s deleted", c.ID)
 }
 
@@ -235,6 +236,7 @@ func (c *nodeAddCmd) Run(s *session) error {
 		}
 		secret = string(invitation.JoinToken)
 	}
+	s.updateLocalMilter(c.Address)
 	return s.printTableOrJSON(invitation, func(w io.Writer) { c.printJoinCommand(w, &invitation, secret) })
 }
 
@@ -246,6 +248,7 @@ func (c *nodeAddCmd) addPreparedNode(s *session) error {
 	if err != nil {
 		return err
 	}
+	s.updateLocalMilter()
 	return s.printLineOrJSON(reply, "%s added", c.ID)
 }
 
@@ -301,4 +304,15 @@ func (c *nodeSetAddressCmd) Run(s *session) error {
 		}
 	}
 	return fmt.Errorf("%s is not a cluster member. To see the members, run: authd node list", c.ID)
+}
+
+// updateLocalMilter calls [node.UpdateMilterNodes] if the session uses this machine's node. A failure
+// is only a warning, because the cluster has already changed.
+func (s *session) updateLocalMilter(joining ...string) {
+	if s.addr != node.LocalAPISocket {
+		return
+	}
+	if err := node.UpdateMilterNodes(s.Ctx, joining...); err != nil {
+		fmt.Fprintf(s.Stderr, "authd: warning: %v. Correct nodes in %s, and restart the milter\n", err, node.MilterConfigPath)
+	}
 }

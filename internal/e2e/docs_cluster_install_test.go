@@ -30,6 +30,8 @@ type installGuideEnv struct {
 	namespacePIDByAddress map[string]string // process that holds each machine's namespaces, by address
 	docPath               string            // the guide being followed
 	pendingCodeBlocks     []string          // code blocks of the guide that have not run yet
+	// systemdMachines holds the machines by address. It is nil if they use fakeSystemctlScript.
+	systemdMachines map[string]*systemdMachine
 }
 
 // TestClusterGuideCommands runs every command in docs/how-to/cluster.md, verbatim and in order, on
@@ -221,6 +223,9 @@ func (env *installGuideEnv) startMachine(address string) {
 	if err != nil {
 		env.Fatal(err)
 	}
+	if env.systemdMachines != nil {
+		lowerDir += systemdRootFSSuffix
+	}
 	flags := []string{"--net"}
 	if address == "192.0.2.1" {
 		lowerDir, flags = "/", nil
@@ -234,7 +239,7 @@ cd $layers/root
 for dir in proc dev; do mount --rbind /$dir $dir; done
 mkdir -p run/systemd/system
 rm -f etc/resolv.conf; echo nameserver 192.0.2.100 >etc/resolv.conf
-install -m 755 $lab/bin/systemctl usr/bin/
+[ ! -e $lab/bin/systemctl ] || install -m 755 $lab/bin/systemctl usr/bin/
 if [ $below = / ]; then
     mkdir -p .$lab; mount --bind $lab .$lab
     install -m 755 $lab/bin/{make,ssh,scp} usr/bin/
@@ -261,6 +266,9 @@ exec chroot . sleep infinity`
 		env.runProgram("nsenter", append([]string{"--net=/proc/" + env.namespacePIDByAddress[address] + "/ns/net", "ip"}, strings.Fields(command)...)...)
 	}
 	env.runProgram("ip", "link", "set", port, "master", "lan", "up")
+	if env.systemdMachines != nil {
+		env.bootSystemd(address)
+	}
 }
 
 // fakeSystemctlScript implements the systemctl commands that the guides and packages use, based on
@@ -272,6 +280,7 @@ verb=$1; unit=${@: -1}; unit=${unit%.service}; file=/usr/lib/systemd/system/$uni
 field() { sed -n "s/^$1=//p" "$file" | sed 's/%%/%/g'; }
 lock=/var/lib/authd-dns/lock
 active() { [ -e $lock ] && ! flock -n $lock true; }
+if [ $verb = try-restart ]; then [ -e /run/$unit.pid ] || exit 0; verb=restart; fi
 if [ $verb = restart ]; then "$0" stop $unit; fi
 case "$verb $unit" in
 "stop authd-dns-milter")

@@ -27,59 +27,8 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 		// Run the guide up to the first customer's records.
 		env.runTranscriptCommand(line)
 	}
-	first := env.address
-	env.docPath = growDocPath
-	for _, address := range []string{"192.0.2.12", "192.0.2.13"} {
-		env.startFreshMachine(address)
-		env.address = address
-		env.runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb")
-	}
-	for env.address = range env.namespacePIDByAddress {
-		env.runOnMachine("cp /usr/share/doc/authd-dns/deploy/authd.nft /etc/nftables.conf; nft -f /etc/nftables.conf")
-	}
-	added, join := "", ""
-	for _, line := range readRootShellTranscript(l, growDocPath) {
-		if address, ok := strings.CutPrefix(line.command, "authd node add "); ok {
-			env.address, added = first, address
-			printed, _ := env.runTranscriptCommand(line)
-			join = regexp.MustCompile("authd join .*").FindString(printed)
-		} else {
-			env.address, line.command = added, join
-			env.runTranscriptCommand(line)
-			env.runOnMachine(checkMilterIsolationScript)
-		}
-	}
-
-	env.address = first
-	backup := commandsInSection(l, growDocPath, "## Backups on a second machine")
-	key := regexp.MustCompile("age1.*").FindString(env.runOnMachine(backup[0]))
-	env.address = "192.0.2.12"
-	env.runOnMachine(strings.ReplaceAll(strings.Join(backup[1:], "\n"), "age1…", key))
-
-	env.startFreshMachine("192.0.2.14")
-	env.runProgram("cp", env.rootHomeDir(first)+"/authd-recovery.key", env.rootHomeDir("192.0.2.14"))
-	env.runProgram("sh", "-c", "cp "+env.rootHomeDir("192.0.2.12")+"/../var/lib/authd-dns-backup/*.snapshot "+env.rootHomeDir("192.0.2.14")+"/last.snapshot")
-	for _, env.address = range []string{first, "192.0.2.12", "192.0.2.13"} {
-		env.runOnMachine("systemctl stop authd-dns")
-	}
-	env.address = "192.0.2.14"
-	env.runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb")
-	printed := ""
-	for i, line := range commandsInSection(l, runbookPath, "### Restore on a new machine") {
-		printed, _ = env.runTranscriptCommand(transcriptCommand{line, "…"})
-		if i > 0 {
-			continue
-		}
-		if out := env.runOnMachine("authd record list p.acme.example; authd pool show default; authd status || true"); strings.Count(out, "192.0.2.14") < 3 || strings.Contains(out, "192.0.2.11") || strings.Contains(out, "reads:") {
-			t.Errorf("after %s, want only the new address 192.0.2.14 and no issue about the key access log:\n%s", line, out)
-		}
-	}
-	if !strings.Contains(printed, "is correct") {
-		t.Errorf("last restore command did not confirm the delegation:\n%s", printed)
-	}
-	if out := env.runOnMachine("authd check hello@news.acme.example"); !strings.Contains(out, "receivers can verify it") {
-		t.Errorf("authd check after the restore does not report verifiable mail:\n%s", out)
-	}
+	env.followGrowGuide()
+	env.restoreOnNewMachine("192.0.2.12", "192.0.2.11", "192.0.2.12", "192.0.2.13")
 
 	// The machine loses its data, and systemd restarts the node immediately. The node must not
 	// bootstrap an empty cluster, and it must be possible to restore the backup there too.
@@ -109,6 +58,68 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	restore()
 	if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "already has domains") {
 		t.Errorf("second restore does not report that the existing data is kept: %s", out)
+	}
+}
+
+// followGrowGuide adds two machines to the current one, and saves a backup on the second.
+func (env *freshHostEnv) followGrowGuide() {
+	first := env.address
+	env.docPath = growDocPath
+	for _, address := range []string{"192.0.2.12", "192.0.2.13"} {
+		env.startFreshMachine(address)
+		env.address = address
+		env.runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb")
+	}
+	for env.address = range env.namespacePIDByAddress {
+		env.runOnMachine("cp /usr/share/doc/authd-dns/deploy/authd.nft /etc/nftables.conf; nft -f /etc/nftables.conf")
+	}
+	added, join := "", ""
+	for _, line := range readRootShellTranscript(env.lab, growDocPath) {
+		if address, ok := strings.CutPrefix(line.command, "authd node add "); ok {
+			env.address, added = first, address
+			printed, _ := env.runTranscriptCommand(line)
+			join = regexp.MustCompile("authd join .*").FindString(printed)
+		} else {
+			env.address, line.command = added, join
+			env.runTranscriptCommand(line)
+			env.runOnMachine(checkMilterIsolationScript)
+		}
+	}
+
+	env.address = first
+	env.runOnMachine("grep '^nodes.*2.11:8301.*2.12:8301.*2.13:8301' /etc/authd-dns-milter/milter.toml")
+	backup := commandsInSection(env.lab, growDocPath, "## Backups on a second machine")
+	key := regexp.MustCompile("age1.*").FindString(env.runOnMachine(backup[0]))
+	env.address = "192.0.2.12"
+	env.runOnMachine(strings.ReplaceAll(strings.Join(backup[1:], "\n"), "age1…", key))
+}
+
+// restoreOnNewMachine stops the nodes, the first of which has the recovery file, and restores the
+// newest backup from backupHost on 192.0.2.14.
+func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string) {
+	env.startFreshMachine("192.0.2.14")
+	env.runProgram("cp", env.rootHomeDir(nodes[0])+"/authd-recovery.key", env.rootHomeDir("192.0.2.14"))
+	env.runProgram("sh", "-c", "cp $(ls "+env.rootHomeDir(backupHost)+"/../var/lib/authd-dns-backup/*.snapshot | tail -1) "+env.rootHomeDir("192.0.2.14")+"/last.snapshot")
+	for _, env.address = range nodes {
+		env.runOnMachine("systemctl stop authd-dns")
+	}
+	env.address = "192.0.2.14"
+	env.runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb")
+	printed := ""
+	for i, line := range commandsInSection(env.lab, runbookPath, "### Restore on a new machine") {
+		printed, _ = env.runTranscriptCommand(transcriptCommand{line, "…"})
+		if i > 0 {
+			continue
+		}
+		if out := env.runOnMachine("authd record list p.acme.example; authd pool show default; authd status || true"); strings.Count(out, "192.0.2.14") < 3 || strings.Contains(out, "192.0.2.11") || strings.Contains(out, "reads:") {
+			env.Errorf("after %s, want only the new address 192.0.2.14 and no issue about the key access log:\n%s", line, out)
+		}
+	}
+	if !strings.Contains(printed, "is correct") {
+		env.Errorf("last restore command did not confirm the delegation:\n%s", printed)
+	}
+	if out := env.runOnMachine("authd check hello@news.acme.example"); !strings.Contains(out, "receivers can verify it") {
+		env.Errorf("authd check after the restore does not report verifiable mail:\n%s", out)
 	}
 }
 

@@ -27,6 +27,7 @@ const maxInstallCommands = 8
 type freshHostEnv struct {
 	*installGuideEnv
 	address         string
+	resolver        *zonetest.Process
 	dnsProvider     *zonetest.Process
 	providerRecords string // added by the operator, in master file format
 }
@@ -113,11 +114,22 @@ func newFreshHostEnv(l *lab) *freshHostEnv {
 	env := &freshHostEnv{installGuideEnv: base, address: "192.0.2.11"}
 	env.startFreshMachine(env.address)
 	env.installPostfix()
-	base.startKnot("root", "192.0.2.10:53", map[string]string{".": soaRecord + "@ NS a.root.example.\na.root.example. A 192.0.2.10\nexample. NS a.nic.example.\na.nic.example. A 192.0.2.42\n"})
-	base.startKnot("registry", "192.0.2.42:53", map[string]string{"example.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.42\nacme NS ns.acme\nns.acme A 192.0.2.21\n"})
-	env.publishAtDNSProvider("")
-	base.startUnbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 0")
+	env.startPublicDNS()
 	return env
+}
+
+// startPublicDNS starts the root, the registry, the DNS provider and a resolver.
+func (env *freshHostEnv) startPublicDNS() {
+	env.Helper()
+	env.startKnot("root", "192.0.2.10:53", map[string]string{".": soaRecord + "@ NS a.root.example.\na.root.example. A 192.0.2.10\nexample. NS a.nic.example.\na.nic.example. A 192.0.2.42\n"})
+	env.startKnot("registry", "192.0.2.42:53", map[string]string{"example.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.42\nacme NS ns.acme\nns.acme A 192.0.2.21\n"})
+	env.publishAtDNSProvider("")
+	env.startResolver()
+}
+
+func (env *freshHostEnv) startResolver() {
+	env.Helper()
+	env.resolver = env.startUnbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 0")
 }
 
 // startFreshMachine starts a machine and copies authd's Debian package to it, without installing
@@ -169,7 +181,11 @@ chmod 700 active bounce corrupt defer deferred flush hold incoming private saved
 
 // machineCommand returns a command that runs on the current machine.
 func (env *freshHostEnv) machineCommand(args ...string) *exec.Cmd {
-	return exec.Command(env.requiredProgramPath("nsenter"), append([]string{"--target=" + env.namespacePIDByAddress[env.address], "--net", "--mount", "--root", "--wd"}, args...)...)
+	flags := []string{"--target=" + env.namespacePIDByAddress[env.address], "--net", "--mount", "--root", "--wd"}
+	if env.systemdMachines != nil {
+		flags = append(flags, "--pid", "--uts", "--ipc", "--cgroup")
+	}
+	return exec.Command(env.requiredProgramPath("nsenter"), append(flags, args...)...)
 }
 
 // runOnMachine runs shell commands on the current machine and returns their combined output. It

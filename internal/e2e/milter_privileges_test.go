@@ -23,7 +23,7 @@ done
 uid=$(awk '/^Uid:/ {print $3}' $pid/status) gid=$(awk '/^Gid:/ {print $3}' $pid/status)
 [ $uid != 0 ]
 [ $gid != 0 ]
-[ -z "$(awk '/^Groups:/ {print $2}' $pid/status)" ]
+grep -Eq "^Groups:\s*($gid)?\s*$" $pid/status
 milter="setpriv --reuid $uid --regid $gid --clear-groups"
 fails() { if "$@"; then exit 1; fi; }
 cd /etc/authd-dns-milter
@@ -37,7 +37,7 @@ fails $milter $ready
 fails $milter touch milter.toml
 fails setpriv --reuid 65534 --regid 65534 --clear-groups cat token
 
-api=$(sed -n 's/^nodes = \["\(.*\)"\]/\1/p' milter.toml)
+api=$(sed -n 's/^nodes = \["\([^"]*\)".*/\1/p' milter.toml)
 $milter sh -c 'curl -sf --cacert ca.pem -H "Authorization: Bearer $(cat token)" $0/v1/tokens/self' $api | grep '"scope": *"signer"'
 `
 

@@ -16,6 +16,8 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -45,13 +47,18 @@ const (
 	maxMilterRestartBackoff = 30 * time.Second
 )
 
+// milterNodesComment marks the line of the milter's configuration that [UpdateMilterNodes] replaces.
+const milterNodesComment = " # updated by authd"
+
+var milterNodesPattern = regexp.MustCompile(`(?m)^nodes = .*` + milterNodesComment + `$`)
+
 // milterConfigTemplate is the format of the milter's configuration. Its argument is the address of
 // the node's API.
 const milterConfigTemplate = `# Configuration of the milter, which signs mail for the mail server on this machine.
 # /usr/share/doc/authd-dns/deploy/agent.toml explains all keys.
 
-# Add the other nodes here, so that mail is signed while this one is down.
-nodes = ["https://%s"]
+# The milter asks the other nodes while the first is down. To edit the list, delete the comment after it.
+nodes = ["https://%s"]` + milterNodesComment + `
 ca_file = "ca.pem"
 token_file = "token"
 
@@ -115,6 +122,72 @@ func writeMilterFiles(c *nodeConfig) error {
 		if err := createFile(path, text, 0o644); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
+	}
+	return nil
+}
+
+// withMilterNodes returns the milter's configuration with a list of the local API and the APIs of the
+// nodes at the given peer addresses. It assumes that all nodes use the same API port.
+func withMilterNodes(config []byte, local netip.AddrPort, peers []string) []byte {
+	urls := []string{strconv.Quote("https://" + local.String())}
+	for _, peer := range peers {
+		ensurePort(&peer, peerPort)
+		host, _, _ := net.SplitHostPort(peer) // the cluster has validated it
+		url := strconv.Quote("https://" + net.JoinHostPort(host, strconv.Itoa(int(local.Port()))))
+		if !slices.Contains(urls, url) {
+			urls = append(urls, url)
+		}
+	}
+	return milterNodesPattern.ReplaceAllLiteral(config, []byte("nodes = ["+strings.Join(urls, ", ")+"]"+milterNodesComment))
+}
+
+// UpdateMilterNodes makes the milter on this machine, if there is one, use the cluster's members
+// and the nodes that are about to join at the given peer addresses. The node must be running.
+func UpdateMilterNodes(ctx context.Context, joining ...string) error {
+	old, err := os.ReadFile(MilterConfigPath)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	c, err := LoadConfig(defaultConfigPath)
+	if err != nil {
+		return err
+	}
+	local, err := localAPIAddr(c)
+	if err != nil {
+		return err
+	}
+	admin, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + filepath.Join(c.DataDir, "api.sock")}, UserAgent: "authd-cli"})
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	status, err := admin.GetCluster(ctx)
+	if err != nil {
+		return err
+	}
+	var peers []string
+	for _, m := range status.Nodes {
+		if m.ID != c.ID {
+			peers = append(peers, m.PeerAddress)
+		}
+	}
+	text := withMilterNodes(old, local, append(peers, joining...))
+	if bytes.Equal(text, old) {
+		return nil
+	}
+	const tmp = MilterConfigPath + ".new"
+	_ = os.Remove(tmp) // an interrupted attempt may have left it
+	if err := createFile(tmp, text, 0o644); err != nil {
+		return err
+	}
+	if err := os.Rename(tmp, MilterConfigPath); err != nil || !HasSystemdUnits() {
+		return err
+	}
+	if out, err := exec.CommandContext(ctx, "systemctl", "try-restart", milterSystemdUnit).CombinedOutput(); err != nil {
+		return fmt.Errorf("restart %s: %w\n%s", milterSystemdUnit, err, out)
 	}
 	return nil
 }
@@ -192,6 +265,9 @@ func setUpMilter(ctx context.Context, warnings io.Writer) (cred *syscall.Credent
 		return nil, false, err
 	}
 	if err := writeMilterFiles(c); err != nil {
+		return nil, false, err
+	}
+	if err := UpdateMilterNodes(ctx); err != nil {
 		return nil, false, err
 	}
 	if newToken, err = ensureMilterToken(ctx, c); err != nil {

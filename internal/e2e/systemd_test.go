@@ -1,0 +1,218 @@
+package e2e_test
+
+import (
+	"flag"
+	"fmt"
+	"regexp"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"authd/zone/zonetest"
+)
+
+var systemdFlag = flag.Bool("systemd", false, "run the tests that boot systemd, which need root and writable cgroups")
+
+// TestPackageUnderSystemd takes a cluster through its life, with the Debian package and the guides'
+// commands. The first machine also sends mail.
+func TestPackageUnderSystemd(t *testing.T) {
+	if !*systemdFlag {
+		t.Skip("make test-long runs it")
+	}
+	requireDKIMPy(t)
+	zonetest.RequirePrograms(t, debianRootFSDir+systemdRootFSSuffix)
+	l := enterLab(t)
+	if l == nil {
+		return
+	}
+	l.makeReleaseWithTags("packages", "")
+	env := &freshHostEnv{address: "192.0.2.11", installGuideEnv: &installGuideEnv{
+		lab:                   l,
+		docPath:               installDocPath,
+		namespacePIDByAddress: map[string]string{},
+		systemdMachines:       map[string]*systemdMachine{},
+	}}
+	env.createNetwork()
+	env.startPublicDNS()
+	env.startFreshMachine(env.address)
+	env.runOnMachine("postconf -e myhostname=mail.acme.example inet_protocols=ipv4 defer_transports=smtp; systemctl restart postfix postfix@-")
+	for _, line := range readRootShellTranscript(l, installDocPath) {
+		env.runTranscriptCommand(line)
+	}
+	env.runOnMachine(checkMilterIsolationScript)
+	env.checkMailIsSigned()
+	env.followGrowGuide()
+	env.address = "192.0.2.11"
+
+	env.checkUpgrade("192.0.2.11", "192.0.2.12", "192.0.2.13")
+	env.checkBootWithoutReadyNode()
+	env.checkReinstallation()
+
+	// The second node moves, and the third machine dies and is replaced.
+	move := commandsInSection(l, runbookPath, "## A node moves to another address")
+	env.joinNewMachine("192.0.2.15", move[0])
+	env.runOnMachine(move[1])
+	env.publishAtDNSProvider("ns2.p.acme.example. A 192.0.2.15\n")
+	env.runTranscriptCommand(transcriptCommand{move[2], "…node-2 deleted…"})
+	env.on("192.0.2.12").runOnMachine(move[3])
+	env.waitForThreeHealthyVoters()
+	env.cutPower("192.0.2.12")
+	env.cutPower("192.0.2.13")
+	env.joinNewMachine("192.0.2.16", "authd node add 192.0.2.16")
+	env.runTranscriptCommand(transcriptCommand{"authd node delete node-3", "…node-3 deleted…"})
+	env.waitForThreeHealthyVoters()
+	env.runOnMachine(`grep -F '["https://192.0.2.11:8301", "https://192.0.2.15:8301", "https://192.0.2.16:8301"]' /etc/authd-dns-milter/milter.toml`)
+	env.checkMailIsSigned()
+
+	env.runOnMachine("systemctl start authd-dns-backup")
+	env.restoreOnNewMachine("192.0.2.11", "192.0.2.11", "192.0.2.15", "192.0.2.16")
+}
+
+// on returns a copy of env whose current machine has the given address.
+func (env *freshHostEnv) on(address string) *freshHostEnv {
+	other := *env
+	other.address = address
+	return &other
+}
+
+// waitOnMachine repeats shell commands on the current machine until they succeed.
+func (env *freshHostEnv) waitOnMachine(commands string) {
+	env.Helper()
+	env.eventually(labSettleTimeout, commands, func() error {
+		if out, err := env.machineCommand("bash", "-ec", commands).CombinedOutput(); err != nil {
+			return fmt.Errorf("%w: %s", err, out)
+		}
+		return nil
+	})
+}
+
+func (env *freshHostEnv) waitForThreeHealthyVoters() {
+	env.Helper()
+	env.waitOnMachine(`authd node list; [ $(authd node list -o json | grep -cE '"(voter|healthy|serves_dns)": true') = 9 ]`)
+}
+
+const submitMailScript = `printf 'From: hello@news.acme.example\nSubject: Test\n\nHello\n' | sendmail -f hello@news.acme.example ` + recipientAddress
+
+func (env *freshHostEnv) checkMailIsSigned() {
+	env.Helper()
+	env.runOnMachine(submitMailScript)
+	env.verifyAndEmptyMailQueue(1)
+}
+
+// verifyAndEmptyMailQueue waits until Postfix has accepted n messages, and verifies each.
+func (env *freshHostEnv) verifyAndEmptyMailQueue(n int) {
+	env.Helper()
+	const listIDs = `find /var/spool/postfix/deferred -type f -printf '%f\n'`
+	// Postfix would wait for a minute before it picks up a message that the milter has deferred.
+	env.waitOnMachine(fmt.Sprintf("postkick public pickup W; postqueue -p; [ $(%s | wc -l) = %d ]", listIDs, n))
+	for id := range strings.FieldsSeq(env.runOnMachine(listIDs)) {
+		message := strings.ReplaceAll(env.runOnMachine("postcat -hb -q "+id), "\n", "\r\n")
+		if err := env.verifyDKIM("message "+id, []byte(message)); err != nil {
+			env.Errorf("%v\n%s", err, message)
+		}
+	}
+	env.runOnMachine("postsuper -d ALL")
+}
+
+// checkUpgrade upgrades the nodes as the runbook says, while the resolver asks for names that it has
+// not cached, and the current machine sends mail.
+func (env *freshHostEnv) checkUpgrade(nodes ...string) {
+	env.runProgram("sh", "-ec", `cd $0; dpkg-deb --raw-extract dist/authd-dns_*_amd64.deb newer
+sed -i "s/^Version: .*/Version: 0.0.0+2.g0/" newer/DEBIAN/control
+dpkg-deb --build -Znone newer authd-dns.deb`, env.dir)
+	env.runOnMachine("authd record set '*.load.p.acme.example' TXT up --wait")
+	// A new resolver simulates the expiry of the second name server's old address.
+	env.resolver.SignalAndWait(syscall.SIGKILL)
+	env.startResolver()
+
+	var (
+		stopped           atomic.Bool
+		wg                sync.WaitGroup
+		queries, messages int
+	)
+	stop := func() {
+		stopped.Store(true)
+		wg.Wait()
+	}
+	defer stop()
+	wg.Go(func() {
+		for ; !stopped.Load(); time.Sleep(20 * time.Millisecond) {
+			queries++
+			name := fmt.Sprintf("q%d.load.p.acme.example.", queries)
+			if r, err := zonetest.Query(resolverAddress, name, dns.TypeTXT); err != nil || len(r.Answer) != 1 {
+				env.Errorf("resolving %s during the upgrade = %v, %v; want one record", name, r, err)
+				return
+			}
+		}
+	})
+	wg.Go(func() {
+		for ; !stopped.Load(); time.Sleep(500 * time.Millisecond) {
+			if out, err := env.machineCommand("sh", "-c", submitMailScript).CombinedOutput(); err != nil {
+				env.Errorf("sendmail during the upgrade: %v: %s", err, out)
+				return
+			}
+			messages++
+		}
+	})
+	commands := commandsInSection(env.lab, runbookPath, "## Upgrade")
+	backup, install, restart := commands[0], commands[1], commands[2]
+	env.runOnMachine(backup)
+	const runsInstalledProgram = "test /proc/$(systemctl show --value -p MainPID %s)/exe -ef /usr/bin/authd"
+	for _, address := range nodes {
+		env.runProgram("cp", env.dir+"/authd-dns.deb", env.rootHomeDir(address))
+		m := env.on(address)
+		m.runOnMachine(install)
+		m.waitOnMachine(fmt.Sprintf(runsInstalledProgram, "authd-dns-milter"))
+		m.runOnMachine(fmt.Sprintf("systemctl is-active authd-dns; ! "+runsInstalledProgram, "authd-dns"))
+		m.runOnMachine(restart)
+		m.runOnMachine(fmt.Sprintf(runsInstalledProgram, "authd-dns"))
+		m.waitForThreeHealthyVoters()
+	}
+	stop()
+	env.Logf("%d queries and %d messages during the upgrade", queries, messages)
+	env.verifyAndEmptyMailQueue(messages)
+}
+
+// checkBootWithoutReadyNode reboots the current machine with a node that hangs. The boot must
+// finish, and the milter must get its keys from the other nodes.
+func (env *freshHostEnv) checkBootWithoutReadyNode() {
+	const dropIn = "/etc/systemd/system/authd-dns.service.d/hang.conf"
+	env.runOnMachine(`printf '[Service]\nExecStart=\nExecStart=/bin/sleep infinity\n' >` + dropIn)
+	env.cutPower(env.address)
+	env.bootSystemd(env.address)
+	env.waitOnMachine("[ $(systemctl is-active authd-dns) = activating ]")
+	env.checkMailIsSigned()
+	env.runOnMachine("rm " + dropIn + "; systemctl daemon-reload; systemctl restart authd-dns")
+	env.waitForThreeHealthyVoters()
+}
+
+// checkReinstallation removes the package from the current machine, and installs it again.
+func (env *freshHostEnv) checkReinstallation() {
+	const units = "authd-dns authd-dns-milter authd-dns-backup.timer"
+	env.runOnMachine("apt-get remove -y authd-dns; ! systemctl is-active " + units)
+	env.runOnMachine("apt-get install -y /root/authd-dns.deb")
+	// This machine has never saved backups.
+	env.on("192.0.2.13").runOnMachine("apt-get remove -y authd-dns; apt-get install -y /root/authd-dns.deb; ! systemctl is-enabled authd-dns-backup.timer")
+	env.waitOnMachine("for unit in " + units + "; do systemctl is-enabled $unit; systemctl is-active $unit; done")
+	env.waitForThreeHealthyVoters()
+	env.checkMailIsSigned()
+}
+
+// joinNewMachine starts a machine, admits it to the others' firewalls, and runs the join command
+// that addCommand prints on the current machine.
+func (env *freshHostEnv) joinNewMachine(address, addCommand string) {
+	env.Helper()
+	for other, m := range env.systemdMachines {
+		if m.cgroup != "" {
+			env.on(other).runOnMachine("sed -i 's/^define nodes = {/& " + address + ",/' /etc/nftables.conf; nft -f /etc/nftables.conf")
+		}
+	}
+	env.startFreshMachine(address)
+	join := regexp.MustCompile("authd join .*").FindString(env.runOnMachine(addCommand))
+	env.on(address).runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb; " + join)
+}
