@@ -25,12 +25,12 @@ func (c *Client) GetCluster(ctx context.Context) (Cluster, error) {
 	return doGet[Cluster](ctx, c, v1Path("cluster"))
 }
 
-// InviteNode creates a join token for a new node.
+// InviteNode creates a join token for a new node. It works only on a node's local socket.
 func (c *Client) InviteNode(ctx context.Context, n InviteNodeRequest, options ...RequestOption) (CreatedInvitation, error) {
 	return doControlRequest[CreatedInvitation](ctx, c, http.MethodPost, v1Path("cluster", "invitations"), n, options...)
 }
 
-// AddNode adds a node that already has a certificate to the cluster.
+// AddNode adds a node that already has its files to the cluster.
 func (c *Client) AddNode(ctx context.Context, n AddNodeRequest, options ...RequestOption) (Cluster, error) {
 	return doControlRequest[Cluster](ctx, c, http.MethodPost, v1Path("cluster", "nodes"), n, options...)
 }
@@ -59,12 +59,6 @@ func (c *Client) TransferLeadership(ctx context.Context, to LeadershipTransfer) 
 // CheckConsistency compares the state checksums of all nodes.
 func (c *Client) CheckConsistency(ctx context.Context) (ConsistencyCheck, error) {
 	return doControlRequest[ConsistencyCheck](ctx, c, http.MethodPost, v1Path("cluster", "consistency-check"), struct{}{})
-}
-
-// UpdateClusterCA replaces the CA that issues the nodes' certificates.
-func (c *Client) UpdateClusterCA(ctx context.Context, a ClusterCA, options ...RequestOption) error {
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodPut, v1Path("cluster", "ca"), a, options...)
-	return err
 }
 
 // ConfirmTime confirms that the nodes' clocks are correct, so that cluster time jumps to them.

@@ -83,33 +83,21 @@ type NodeChecksum struct {
 
 // InviteNodeRequest is the body of POST /v1/cluster/invitations.
 type InviteNodeRequest struct {
-	NodeID      string   `json:"id,omitempty" maxLength:"63" example:"node-4" doc:"ID of the node. Defaults to the ID of the member at this address, or to a generated ID if there is none."`
-	NodeAddress string   `json:"address" minLength:"1" maxLength:"300" example:"192.0.2.14" doc:"Address at which the other nodes reach the new node. Include a port if its peer port differs from the responding node's."`
-	NonVoter    bool     `json:"non_voter,omitempty" doc:"Whether the node remains a non-voter permanently. Otherwise, nodes are promoted to voters in pairs after they catch up."`
-	APIHosts    []string `json:"api_hosts,omitempty" maxItems:"16" example:"[\"10.0.0.14\"]" doc:"Additional IP addresses and host names of the node's API, besides the host in address. They are included in the node's certificate."`
-	TTL         string   `json:"ttl,omitempty" example:"1h" doc:"Lifetime of the join token, at most 168h. Defaults to 1h."`
+	NodeID      string `json:"id,omitempty" maxLength:"63" example:"node-4" doc:"ID of the node. Defaults to the next unused one, such as node-4."`
+	NodeAddress string `json:"address" minLength:"1" maxLength:"300" example:"192.0.2.14" doc:"Address at which the other nodes reach the new node. Include a port if its peer port differs from the responding node's."`
+	NonVoter    bool   `json:"non_voter,omitempty" doc:"Whether the node remains a non-voter permanently. Otherwise, nodes are promoted to voters in pairs after they catch up."`
 }
 
 // A CreatedInvitation is the response to POST /v1/cluster/invitations. It contains the join token.
 type CreatedInvitation struct {
-	NodeID        string       `json:"id" example:"node-4"`
-	AlreadyMember bool         `json:"already_member" doc:"Whether the node is already a member. If so, it only receives a new certificate."`
-	JoinAddress   string       `json:"join_address" example:"192.0.2.11:7301" doc:"Peer address of the responding node, at which the new node presents its token."`
-	JoinToken     SecretString `json:"join_token" example:"K7Q2…" doc:"Secret join token. Only its hash is stored, so it cannot be retrieved later."`
-	IncludesKEK   bool         `json:"includes_kek" doc:"Whether the new node also receives the key-encryption key. True for requests on a node's local socket. Otherwise, an operator must copy the kek file."`
-	ExpiresAt     string       `json:"expires_at" format:"date-time"`
+	JoinAddress string       `json:"join_address" example:"192.0.2.11:7301" doc:"Peer address of the responding node, at which the new node presents its token."`
+	JoinToken   SecretString `json:"join_token" example:"K7Q2…" doc:"Secret join token. It gives access to the key-encryption key."`
+	ExpiresAt   string       `json:"expires_at" format:"date-time"`
 }
 
 // A TimeConfirmation is the body of POST /v1/cluster/time-confirmation.
 type TimeConfirmation struct {
 	CurrentTime time.Time `json:"current_time" doc:"Current time according to a source other than the nodes. It must be within an hour of their clocks."`
-}
-
-// A ClusterCA is the certificate and key of the CA that issues the nodes' certificates. It is the
-// body of PUT /v1/cluster/ca.
-type ClusterCA struct {
-	Certificate string       `json:"certificate" maxLength:"8192" doc:"CA certificate in PEM format."`
-	PrivateKey  SecretString `json:"private_key" maxLength:"8192" doc:"ECDSA P-256 private key in PKCS #8 PEM format. It is encrypted before replication."`
 }
 
 // NodeDownMark records when and why an operator marked a node down. Changes do not wait for such a
@@ -146,7 +134,7 @@ type NodeStorageVersion struct {
 // progress of a rotation.
 type KEKStatus struct {
 	CurrentVersion    uint16            `json:"current_version" doc:"Selected version of the key-encryption key, or 0 if none has been selected yet."`
-	KeyCountByVersion map[string]int    `json:"key_count_by_version" doc:"Number of private keys encrypted with each version, including the cluster's CA key. Versions that are not listed can be removed from the nodes."`
+	KeyCountByVersion map[string]int    `json:"key_count_by_version" doc:"Number of private keys encrypted with each version, including the cluster's CA key. A version can be removed from the nodes if it is not listed, and all nodes report another ca_version."`
 	KeysToReencrypt   int               `json:"keys_to_reencrypt" doc:"Number of private keys not yet encrypted with the new version. Re-encryption continues automatically."`
 	Nodes             []NodeKEKVersions `json:"nodes" nullable:"false"`
 }
@@ -156,6 +144,7 @@ type NodeKEKVersions struct {
 	NodeID    string   `json:"id" example:"node-1"`
 	Reachable bool     `json:"reachable"`
 	Versions  []uint16 `json:"versions" nullable:"false"`
+	CAVersion uint16   `json:"ca_version" doc:"Version that encrypts the CA key on the node's disk, or 0 if unknown. The node needs it to connect after a restart."`
 }
 
 // A RotateKEKRequest is the body of POST /v1/cluster/kek.

@@ -65,11 +65,9 @@ type SetupLinkEvent struct {
 
 // NodeEvent is the data of node.* events.
 type NodeEvent struct {
-	ID                 string     `json:"id" example:"node-4"`
-	PeerAddress        string     `json:"peer_address,omitempty" example:"192.0.2.14:7301" doc:"Peer address of the node."`
-	IsVoter            bool       `json:"voter,omitempty"`
-	APIHosts           []string   `json:"api_hosts,omitempty" nullable:"false" doc:"IP addresses and host names of the node's API."`
-	JoinTokenExpiresAt *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the join token."`
+	ID          string `json:"id,omitempty" example:"node-4"`
+	PeerAddress string `json:"peer_address,omitempty" example:"192.0.2.14:7301" doc:"Peer address of the node."`
+	IsVoter     bool   `json:"voter,omitempty"`
 	CommonEventData
 }
 

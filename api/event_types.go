@@ -41,9 +41,9 @@ func EventTypes() []EventType {
 		{"cluster.recovered", "cluster recovered from node $node[, deleting nodes $removed_nodes]", "An operator rebuilt the cluster from a single node.", ClusterEvent{}},
 		{"cluster.time_confirmed", "jump of cluster time confirmed", "An operator confirmed that the nodes' clocks are correct, and cluster time jumped to them.", ClusterEvent{}},
 
-		{"node.invited", "node $id invited at $peer_address", "A join token was added for a node.", NodeEvent{}},
-		{"node.join_token_used", "node $id used its join token", "A node redeemed its join token and received its certificate.", NodeEvent{}},
-		{"node.invitation_closed", "invitation for node $id closed", "A node's invitation ended because the node joined or the token expired.", NodeEvent{}},
+		{"node.invited", "join token added for $peer_address", "A join token was added for a node.", NodeEvent{}},
+		{"node.join_token_used", "node $id used its join token", "A node redeemed its join token.", NodeEvent{}},
+		{"node.join_ended", "node $id is no longer joining", "A new node caught up, or was deleted before it did.", NodeEvent{}},
 		{"node.added", "node $id added at $peer_address", "A node became a member of the cluster.", NodeEvent{}},
 		{"node.deleted", "node $id deleted", "A node was deleted from the cluster.", NodeEvent{}},
 		{"node.marked_down", "node $id marked down", "An operator marked a node down, declaring that it receives no queries. Changes no longer wait for it.", NodeEvent{}},

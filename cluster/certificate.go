@@ -1,16 +1,17 @@
 package cluster
 
 import (
-	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"encoding/pem"
 	"errors"
 	"fmt"
-	"math/big"
 	"net"
+	"os"
 	"slices"
 	"time"
 
@@ -19,41 +20,27 @@ import (
 	"authd/keys"
 )
 
-// The CA's private key is part of the replicated state, sealed under the KEK. Certificates can
-// therefore be short-lived, nodes renew them on their own, and a node can join without any other
-// computer. In exchange, an attacker who has both the state and the KEK can issue certificates.
-// That attacker can also read every private key, so a break-in requires a new KEK anyway; it now
-// requires a new CA as well.
-
 const (
-	// CertificateLifetime is how long a node's certificate is valid. The node renews the
-	// certificate after two thirds of that time.
-	CertificateLifetime = 90 * 24 * time.Hour
-	// certificateBackdateDuration allows for nodes whose clocks are behind the issuer's.
-	certificateBackdateDuration = time.Hour
+	// caLifetime is meant to exceed the life of the cluster.
+	caLifetime = 20 * 365 * 24 * time.Hour
+	// certificateLifetime is how long a node's certificate is valid. The node renews it after two
+	// thirds of that time. It is backdated by as much, because each start issues a new one, and
+	// the clocks of peers and clients may be behind.
+	certificateLifetime = 90 * 24 * time.Hour
 )
 
-// NewCertificateKey generates the private key for a node's certificate.
-func NewCertificateKey() (*ecdsa.PrivateKey, error) {
-	return ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-}
-
-// IssueCertificate returns a DER-encoded node certificate signed by ca. Its common name and first
-// DNS name are the node's id, by which peers identify the node. hosts lists the addresses and names
-// at which the node's API is reached. The certificate is valid from an hour before notBefore until
-// notAfter, or until the CA expires if that is earlier.
-func IssueCertificate(ca *x509.Certificate, signer crypto.Signer, pub crypto.PublicKey, id string, hosts []string, notBefore, notAfter time.Time) ([]byte, error) {
-	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
+// issueCertificate generates a key and a certificate for a node. The first DNS name is the node's
+// id, by which peers identify it. hosts lists the addresses and names of its API. If ca is nil, the
+// certificate is self-signed.
+func issueCertificate(ca *x509.Certificate, caKey *ecdsa.PrivateKey, id string, hosts []string, notBefore, notAfter time.Time) (*tls.Certificate, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
 	}
-	if notAfter.After(ca.NotAfter) {
-		notAfter = ca.NotAfter
-	}
 	template := &x509.Certificate{
-		SerialNumber: serial,
-		Subject:      pkix.Name{CommonName: id},
-		NotBefore:    notBefore.Add(-certificateBackdateDuration), NotAfter: notAfter,
+		Subject:     pkix.Name{CommonName: id},
+		NotBefore:   notBefore,
+		NotAfter:    notAfter,
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		DNSNames:    []string{id},
@@ -67,34 +54,46 @@ func IssueCertificate(ca *x509.Certificate, signer crypto.Signer, pub crypto.Pub
 			template.DNSNames = append(template.DNSNames, host)
 		}
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, ca, pub, signer)
+	if ca == nil {
+		ca, caKey = template, key
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, ca, key.Public(), caKey)
 	if err != nil {
 		return nil, fmt.Errorf("issuing certificate of %s: %w", id, err)
 	}
-	return der, nil
+	leaf, err := x509.ParseCertificate(der)
+	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, err
 }
 
-// certificateHosts returns the DNS names and IP addresses in c, except for the node ID.
-func certificateHosts(c *x509.Certificate) []string {
-	var hosts []string
-	if len(c.DNSNames) > 1 {
-		hosts = append(hosts, c.DNSNames[1:]...)
-	}
-	for _, ip := range c.IPAddresses {
-		hosts = append(hosts, ip.String())
-	}
-	return hosts
+// isPlaceholder reports whether c looks like the certificate that node id presents while it cannot
+// unseal the CA. Anyone can create such a certificate.
+func isPlaceholder(c *x509.Certificate, id string) bool {
+	return c.Subject.CommonName == id && c.Issuer.CommonName == id
 }
 
-// SealCA returns a CA in the form that the replicated state stores: its certificate, and its
-// private key sealed under the given KEK version.
-func SealCA(keks keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa.PrivateKey) (nodes.CA, error) {
-	if !key.PublicKey.Equal(ca.PublicKey) {
-		return nodes.CA{}, errors.New("sealing CA key: key does not match the certificate")
+// NewCA generates a CA for a cluster, and seals its key under the newest version in keks.
+func NewCA(keks keys.KEKStore, clusterID string) (nodes.CA, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nodes.CA{}, err
 	}
-	if !ca.IsCA {
-		return nodes.CA{}, errors.New("sealing CA key: not a CA certificate")
+	template := &x509.Certificate{
+		Subject:               pkix.Name{CommonName: "authd cluster " + clusterID},
+		NotBefore:             time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC), // this clock may be far ahead
+		NotAfter:              time.Now().Add(caLifetime),
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		MaxPathLenZero:        true,
+		KeyUsage:              x509.KeyUsageCertSign,
 	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		return nodes.CA{}, fmt.Errorf("creating CA: %w", err)
+	}
+	return sealCA(keks, slices.Max(keks.Versions()), der, key)
+}
+
+func sealCA(keks keys.KEKStore, version uint16, certificate []byte, key *ecdsa.PrivateKey) (nodes.CA, error) {
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return nodes.CA{}, fmt.Errorf("sealing CA key: %w", err)
@@ -104,24 +103,21 @@ func SealCA(keks keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa
 	if err != nil {
 		return nodes.CA{}, fmt.Errorf("sealing CA key: %w", err)
 	}
-	return nodes.CA{Certificate: ca.Raw, SealedKey: sealed}, nil
+	return nodes.CA{Certificate: certificate, SealedKey: sealed}, nil
 }
-
-// errNoCA is returned when the cluster cannot issue certificates.
-var errNoCA = errors.New("the cluster has no CA for issuing node certificates; set one with: authd cluster rotate-ca")
 
 // unsealCA returns the certificate and the decrypted private key of the stored CA a.
 func unsealCA(keks keys.KEKStore, a nodes.CA) (*x509.Certificate, *ecdsa.PrivateKey, error) {
-	if len(a.Certificate) == 0 {
-		return nil, nil, errNoCA
-	}
 	ca, err := x509.ParseCertificate(a.Certificate)
+	if err == nil {
+		err = ca.CheckSignatureFrom(ca) // detects a damaged file
+	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("parsing CA certificate: %w", err)
 	}
 	keyDER, err := keks.Open(keyring.CASealBinding(), a.SealedKey)
 	if err != nil {
-		return nil, nil, fmt.Errorf("unsealing CA key: %w", err)
+		return nil, nil, fmt.Errorf("%w: cannot decrypt the CA's key with version %d", keyring.ErrWrongKEK, keys.SealingKEKVersion(a.SealedKey))
 	}
 	defer clear(keyDER)
 	parsed, err := x509.ParsePKCS8PrivateKey(keyDER)
@@ -133,4 +129,35 @@ func unsealCA(keks keys.KEKStore, a nodes.CA) (*x509.Certificate, *ecdsa.Private
 		return nil, nil, errors.New("unsealing CA key: key does not match the certificate")
 	}
 	return ca, key, nil
+}
+
+// sealedKeyPEMType is the PEM block type of the CA's private key, encrypted with the KEK.
+const sealedKeyPEMType = "AUTHD SEALED KEY"
+
+// EncodeCA returns the certificate and the sealed key of ca in PEM.
+func EncodeCA(ca nodes.CA) []byte {
+	return slices.Concat(
+		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Certificate}),
+		pem.EncodeToMemory(&pem.Block{Type: sealedKeyPEMType, Bytes: ca.SealedKey}),
+	)
+}
+
+// ReadCA reads a file that contains the output of [EncodeCA].
+func ReadCA(path string) (ca nodes.CA, err error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return ca, err
+	}
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		switch block.Type {
+		case "CERTIFICATE":
+			ca.Certificate = block.Bytes
+		case sealedKeyPEMType:
+			ca.SealedKey = block.Bytes
+		}
+	}
+	if len(ca.Certificate) == 0 || len(ca.SealedKey) == 0 {
+		return nodes.CA{}, fmt.Errorf("%s lacks the CA's certificate or its encrypted key", path)
+	}
+	return ca, nil
 }

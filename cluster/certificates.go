@@ -1,62 +1,188 @@
 package cluster
 
 import (
-	"context"
-	"crypto"
+	"bytes"
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"log/slog"
+	"io"
+	"os"
+	"path/filepath"
+	"sync/atomic"
 	"time"
 
-	"authd/cluster/keyring"
+	"authd/cluster/disk"
+	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/keys"
 )
 
-// Certificates issues node certificates and renews this node's own. It is safe for concurrent use.
+// CAFileName is the name of the file in which a node keeps a copy of the sealed CA, in its data
+// directory. A node whose data was set aside needs it to fetch the cluster's.
+const CAFileName = "authority.pem"
+
+// kekPollInterval is how often a node without a certificate checks whether its KEK has arrived.
+const kekPollInterval = time.Second
+
+// Certificates issues and renews this node's certificate. It is safe for concurrent use.
+//
+// The certificate's key exists only in memory, and the CA's key is sealed under the KEK, so a disk
+// without the KEK holds no credential. Until a node can unseal the CA, it trusts no peer, and
+// presents a self-signed placeholder.
 type Certificates struct {
-	nodeID               string
-	identity             *Identity // nil if this node does not renew its certificate
-	keks                 keys.KEKStore
-	keyring              *keyring.Keyring
-	replica              stateAccess
-	renewalCheckInterval time.Duration
-	nodeCtx              context.Context  // canceled when the node closes
-	now, wallClock       func() time.Time // cluster time, and the machine's own clock
-	logger               *slog.Logger
+	config *Config
+	state  func() state.State
+	now    func() time.Time // cluster time
+
+	current atomic.Pointer[credentials]
+}
+
+// credentials is the result of the last [Certificates.refresh].
+type credentials struct {
+	keyPair  *tls.Certificate
+	ca       *x509.Certificate // nil if keyPair is a placeholder
+	savedKey []byte            // the sealed key in [CAFileName], or nil if unknown
+	err      error
+}
+
+// Current returns the certificate and key in use. The caller must not modify them.
+func (c *Certificates) Current() *tls.Certificate { return c.current.Load().keyPair }
+
+// Expiry returns when this node's certificate expires.
+func (c *Certificates) Expiry() time.Time { return c.Current().Leaf.NotAfter }
+
+func (c *Certificates) roots() *x509.CertPool {
+	roots := x509.NewCertPool()
+	if ca := c.current.Load().ca; ca != nil {
+		roots.AddCert(ca)
+	}
+	return roots
+}
+
+// tlsConfig returns the configuration for both ends of a peer connection. The transport replaces
+// its empty pool with the result of roots.
+func (c *Certificates) tlsConfig() *tls.Config {
+	return &tls.Config{
+		GetCertificate:       func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.Current(), nil },
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return c.Current(), nil },
+		RootCAs:              x509.NewCertPool(),
+		Time:                 c.config.Now,
+	}
 }
 
 // caCertificate returns the cluster's CA certificate in DER. A joining node recognizes it by its
 // fingerprint.
 func (c *Certificates) caCertificate() ([]byte, error) {
-	if ca := c.replica.State().Nodes().CA().Certificate; len(ca) > 0 {
-		return ca, nil
+	if ca := c.state().Nodes().CA().Certificate; len(ca) > 0 {
+		return ca, c.checkIssued()
 	}
-	return nil, errNoCA
+	return nil, errors.New("this node has no CA, because it has not received the cluster's data yet")
 }
 
-// issueChain signs a node certificate with the cluster's CA. It returns the chain that the node
-// presents to peers: the new certificate, and the CA's, which a joining node pins.
-func (c *Certificates) issueChain(pub crypto.PublicKey, id string, hosts []string) ([][]byte, error) {
-	ca, key, err := unsealCA(c.keks, c.replica.State().Nodes().CA())
+// savedKEKVersion returns the KEK version that this node needs to connect after a restart, or 0 if
+// that is unknown.
+func (c *Certificates) savedKEKVersion() uint16 {
+	return keys.SealingKEKVersion(c.current.Load().savedKey)
+}
+
+// open issues the first certificate, or a placeholder.
+func (c *Certificates) open() error {
+	now := c.now()
+	placeholder, err := issueCertificate(nil, nil, c.config.ID, c.config.Hosts, now.Add(-certificateLifetime), now.Add(certificateLifetime))
 	if err != nil {
-		return nil, err
+		return err
+	}
+	c.current.Store(&credentials{keyPair: placeholder})
+	c.refresh()
+	return nil
+}
+
+// refresh issues a certificate if one is due, and updates the copy of the sealed CA. Calls must not
+// overlap.
+func (c *Certificates) refresh() {
+	old := c.current.Load()
+	next := *old
+	next.err = c.renewIfDue(&next)
+	if next.err == nil {
+		next.err = c.saveCA(&next)
+	}
+	c.current.Store(&next)
+	if next.err != nil && (old.err == nil || old.err.Error() != next.err.Error()) {
+		c.config.Logger.Error("updating this node's certificate", "error", next.err)
+	}
+}
+
+func (c *Certificates) renewIfDue(creds *credentials) error {
+	if creds.ca != nil && !c.needsRenewal(creds.keyPair.Leaf, creds.ca) {
+		return nil
+	}
+	ca, key, err := c.unseal()
+	if err != nil {
+		return err
 	}
 	from, to := c.possibleTimes(ca)
-	der, err := IssueCertificate(ca, key, pub, id, hosts, from, to.Add(CertificateLifetime))
+	pair, err := issueCertificate(ca, key, c.config.ID, c.config.Hosts, from.Add(-certificateLifetime), to.Add(certificateLifetime))
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return [][]byte{der, ca.Raw}, nil
+	creds.keyPair, creds.ca = pair, ca
+	c.config.Logger.Info("certificate issued", "until", pair.Leaf.NotAfter)
+	return nil
+}
+
+// unseal returns the cluster's CA and its key. The state of a node that is new or far behind has no
+// CA, or one under a retired KEK version, so unseal also tries the files.
+func (c *Certificates) unseal() (*x509.Certificate, *ecdsa.PrivateKey, error) {
+	c.config.KEKs.Versions() // reloads a KEK file that was corrected
+	stored := c.state().Nodes().CA()
+	saved, _ := ReadCA(filepath.Join(c.config.DataDir, CAFileName)) // a new node has none
+	configured, readErr := ReadCA(c.config.CAFile)
+	var firstErr error
+	for _, sealed := range []nodes.CA{stored, saved, configured} {
+		isReplaced := len(stored.Certificate) > 0 && !bytes.Equal(sealed.Certificate, stored.Certificate)
+		if len(sealed.Certificate) == 0 || isReplaced {
+			continue
+		}
+		ca, key, err := unsealCA(c.config.KEKs, sealed)
+		if err == nil {
+			return ca, key, nil
+		}
+		firstErr = cmp.Or(firstErr, err)
+	}
+	return nil, nil, cmp.Or(firstErr, readErr)
+}
+
+// saveCA copies the state's CA to [CAFileName] if it has changed and this node can unseal it.
+func (c *Certificates) saveCA(creds *credentials) error {
+	ca := c.state().Nodes().CA()
+	if bytes.Equal(ca.SealedKey, creds.savedKey) {
+		return nil
+	}
+	if _, _, err := unsealCA(c.config.KEKs, ca); err != nil {
+		return nil //nolint:nilerr // the keyring reports a wrong KEK
+	}
+	path := filepath.Join(c.config.DataDir, CAFileName)
+	text := EncodeCA(ca)
+	if old, err := os.ReadFile(path); err != nil || !bytes.Equal(old, text) {
+		err := disk.ReplaceFile(path, func(w io.Writer) error {
+			_, err := w.Write(text)
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("saving the cluster's CA: %w", err)
+		}
+	}
+	creds.savedKey = ca.SealedKey
+	return nil
 }
 
 // possibleTimes returns the earlier and the later of cluster time and the wall clock, limited to
 // the validity of ca. Either may be the true time, so a certificate must be valid at both.
 func (c *Certificates) possibleTimes(ca *x509.Certificate) (from, to time.Time) {
-	now, wall := c.now().Round(0), c.wallClock().Round(0)
+	now, wall := c.now().Round(0), c.config.Now().Round(0)
 	switch {
 	case wall.Before(ca.NotBefore) || wall.After(ca.NotAfter):
 		return now, now
@@ -69,161 +195,56 @@ func (c *Certificates) possibleTimes(ca *x509.Certificate) (from, to time.Time) 
 // needsRenewal reports whether leaf, this node's certificate, must be replaced with one from ca.
 func (c *Certificates) needsRenewal(leaf, ca *x509.Certificate) bool {
 	from, to := c.possibleTimes(ca)
-	issuedWithWrongClock := c.identity.current.Load().isRenewed && leaf.NotAfter.Sub(to) > CertificateLifetime+maxUnconfirmedDowntime
-	return leaf.CheckSignatureFrom(ca) != nil || from.Before(leaf.NotBefore) || !to.Before(renewalTime(leaf)) || issuedWithWrongClock
+	remaining := leaf.NotAfter.Sub(to)
+	issuedWithWrongClock := from.Before(leaf.NotBefore) || remaining > certificateLifetime+maxUnconfirmedDowntime
+	return remaining <= certificateLifetime/3 || issuedWithWrongClock
 }
 
-// SetCA replaces the CA that issues node certificates. The certificate and the key are in PEM
-// format. Nodes that do not trust the new CA keep their current certificates.
-func (c *Certificates) SetCA(ctx context.Context, actor Actor, certPEM, keyPEM []byte) error {
-	pair, err := tls.X509KeyPair(certPEM, keyPEM)
-	if err != nil {
-		return fmt.Errorf("setting the CA: %w", err)
+// checkIssued returns an error if this node has only a placeholder.
+func (c *Certificates) checkIssued() error {
+	if creds := c.current.Load(); creds.ca == nil {
+		return fmt.Errorf("this node has no certificate, so it receives no updates and does not vote: %w. If it has the other nodes' KEK, copy %s from the data directory of one of them to %s", creds.err, CAFileName, c.config.CAFile)
 	}
-	private, ok := pair.PrivateKey.(*ecdsa.PrivateKey)
-	if !ok {
-		return errors.New("setting the CA: its key is not an ECDSA key")
-	}
-	if c.identity != nil && !isSignedByRoots(pair.Leaf, c.identity.Roots()) {
-		return errors.New("setting the CA: this node does not trust it; first add its certificate to peer.ca_file on every node")
-	}
-	version, err := c.keyring.SealingKEKVersion()
-	if err != nil {
-		return fmt.Errorf("setting the CA: %w", err)
-	}
-	a, err := SealCA(c.keks, version, pair.Leaf, private)
-	if err != nil {
-		return fmt.Errorf("setting the CA: %w", err)
-	}
-	results, _, err := c.replica.Propose(ctx, actor, nodes.SetCA{CA: a})
-	if err == nil && results[0].Rejection != nil {
-		err = results[0].Rejection
-	}
-	return err
-}
-
-// Expiry returns when this node's certificate expires. It returns the zero time if the node has no
-// [Identity].
-func (c *Certificates) Expiry() time.Time {
-	if c.identity == nil {
-		return time.Time{}
-	}
-	return c.identity.Certificate().Leaf.NotAfter
-}
-
-// certificateWarningPeriod is the remaining validity at which an unrenewed certificate becomes an
-// issue. That is three weeks after its renewal was due.
-const certificateWarningPeriod = CertificateLifetime / 10
-
-// checkValidity returns an error if this node's certificate cannot be loaded, or if it or the CA
-// has expired or will soon.
-func (c *Certificates) checkValidity() error {
-	expiry := c.Expiry()
-	if expiry.IsZero() {
-		return nil
-	}
-	if loadErr := c.identity.loadErr.Load(); loadErr != nil {
-		return fmt.Errorf("%w; without these files, the other nodes will reject this node after its next restart. The node retries reading them every minute", *loadErr)
-	}
-	switch remaining := expiry.Sub(c.now()); {
-	case remaining <= 0:
-		return fmt.Errorf("this node's certificate expired on %s, so the other nodes reject it. To issue a new one, run on another node: authd node add ADDRESS", expiry.UTC().Format(time.DateOnly))
-	case remaining < certificateWarningPeriod:
-		return fmt.Errorf("this node's certificate expires in %s and could not be renewed", formatDays(int(remaining.Hours()/24)))
-	}
-	return c.checkCA()
-}
-
-// checkCA returns an error if the cluster's CA is missing from the trusted ones, or expires within
-// [CertificateLifetime].
-func (c *Certificates) checkCA() error {
-	ca, err := x509.ParseCertificate(c.replica.State().Nodes().CA().Certificate)
-	if err != nil {
-		return nil //nolint:nilerr // certificates are issued externally
-	}
-	if roots := c.identity.Roots(); !isSignedByRoots(ca, roots) && !isSignedByRoots(c.identity.Certificate().Leaf, roots) {
-		return fmt.Errorf("peer.ca_file lacks the cluster's CA or is damaged, so this node rejects the other nodes. Copy %s from another node", c.identity.config.CAFile)
-	}
-	if ca.NotAfter.Sub(c.now()) > CertificateLifetime {
-		return nil
-	}
-	return fmt.Errorf("the cluster's CA expires on %s, and all node certificates expire with it. Generate a new CA and switch to it with: authd cluster rotate-ca", ca.NotAfter.UTC().Format(time.DateOnly))
-}
-
-// renewalTime returns when leaf is due for renewal.
-func renewalTime(leaf *x509.Certificate) time.Time {
-	return leaf.NotAfter.Add(-min(leaf.NotAfter.Sub(leaf.NotBefore), CertificateLifetime) / 3)
-}
-
-// runRenewal periodically reloads the identity files, and renews this node's certificate when it is
-// due or was not issued by the cluster's current CA. The node signs the certificate itself. It
-// holds the KEK, so involving the leader would add no security, and a partitioned node can still
-// renew.
-func (c *Certificates) runRenewal() {
-	tick := time.NewTicker(c.renewalCheckInterval)
-	defer tick.Stop()
-	lastLogged := ""
-	for {
-		err := c.renewIfDue()
-		if err != nil && err.Error() != lastLogged {
-			c.logger.Error("renewing this node's certificate", "error", err)
-			lastLogged = err.Error()
-		} else if err == nil {
-			lastLogged = ""
-		}
-		select {
-		case <-tick.C:
-		case <-c.nodeCtx.Done():
-			return
-		}
-	}
-}
-
-func (c *Certificates) renewIfDue() error {
-	changed, err := c.identity.reload()
-	if err != nil {
-		return err
-	}
-	leaf := c.identity.Certificate().Leaf
-	if changed {
-		c.logger.Info("certificate or CA reloaded", "until", leaf.NotAfter)
-	}
-	authority := c.replica.State().Nodes().CA()
-	if len(authority.Certificate) == 0 {
-		if c.now().Before(renewalTime(leaf)) {
-			return nil
-		}
-		return errNoCA
-	}
-	ca, err := x509.ParseCertificate(authority.Certificate)
-	if err != nil {
-		return err
-	}
-	if !c.needsRenewal(leaf, ca) {
-		return nil
-	}
-	key, err := NewCertificateKey()
-	if err != nil {
-		return err
-	}
-	chain, err := c.issueChain(key.Public(), c.nodeID, certificateHosts(leaf))
-	if err != nil {
-		return err
-	}
-	if err := c.identity.installRenewed(chain, key); err != nil {
-		return err
-	}
-	c.logger.Info("certificate renewed", "until", c.Expiry())
 	return nil
 }
 
-// formatDays formats a number of whole days, such as "3 days".
-func formatDays(n int) string {
-	switch n {
-	case 0:
-		return "less than a day"
-	case 1:
-		return "1 day"
+// checkRenewal returns an error if this node's certificate cannot be renewed, or the CA expires
+// within certificateLifetime.
+func (c *Certificates) checkRenewal() error {
+	switch creds := c.current.Load(); {
+	case creds.ca == nil:
+		return nil // see checkIssued
+	case creds.err != nil:
+		return fmt.Errorf("%w; this node's certificate is valid until %s", creds.err, c.Expiry().UTC().Format(time.DateOnly))
+	case creds.ca.NotAfter.Sub(c.now()) <= certificateLifetime:
+		return fmt.Errorf("the cluster's CA expires on %s, and all node certificates expire with it. To replace it, see: authd node recover-compromised --help", creds.ca.NotAfter.UTC().Format(time.DateOnly))
 	}
-	return fmt.Sprintf("%d days", n)
+	return nil
+}
+
+// runCertificateRenewal refreshes this node's certificate periodically, and when the CA is
+// resealed.
+func (n *Node) runCertificateRenewal() {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	var sealedKey []byte // at the last refresh
+	for {
+		changed := n.fsm.nextChange()
+		if bytes.Equal(sealedKey, n.State().Nodes().CA().SealedKey) {
+			select {
+			case <-changed:
+				continue
+			case <-timer.C:
+			case <-n.ctx.Done():
+				return
+			}
+		}
+		sealedKey = n.State().Nodes().CA().SealedKey
+		n.Certificates.refresh()
+		if n.Certificates.checkIssued() != nil {
+			timer.Reset(kekPollInterval)
+		} else {
+			timer.Reset(n.tuning.certificateCheckInterval)
+		}
+	}
 }

@@ -89,15 +89,15 @@ func TestWrongClocksDoNotBlockEmergencies(t *testing.T) {
 			leader := sim.waitLeader()
 			mustCommit(t, leader, state.RotateKeys{Domain: id, To: state.RotateEmergency, KeyStoreCompromised: true, OldKeyAction: keys.ActionRetire})
 			sim.waitUntil("the emergency rotation", time.Hour, func() bool { return keyInStage(1, keys.Retired)(keyRing(t, leader, id)) })
-			_, _, err := leader.Invite(t.Context(), Actor{ID: "test"}, sim.member("node-4"), nil, time.Hour)
+			_, _, err := leader.Invite(t.Context(), Actor{ID: "test"}, sim.member("node-4"))
 			must(t, err)
 			sim.setAllClocks(0)
 			sim.waitClockIssues("")
 			time.Sleep(2 * sim.tuning.certificateCheckInterval)
 			sim.wantTrueTime()
 			for id, n := range sim.nodes {
-				leaf := n.config.Identity.Certificate().Leaf
-				if time.Now().Before(leaf.NotBefore) || time.Until(leaf.NotAfter) < 0 || time.Until(leaf.NotAfter) > CertificateLifetime+time.Minute {
+				leaf := n.Certificates.Current().Leaf
+				if time.Now().Before(leaf.NotBefore) || time.Until(leaf.NotAfter) < 0 || time.Until(leaf.NotAfter) > certificateLifetime+time.Minute {
 					t.Errorf("certificate of %s is valid from %s to %s, want from before %s for at most its lifetime", id, leaf.NotBefore, leaf.NotAfter, time.Now())
 				}
 			}

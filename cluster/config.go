@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"crypto/tls"
 	"fmt"
 	"io"
 	"log/slog"
@@ -15,7 +14,7 @@ import (
 
 // Config configures a [Node]. Fields are required unless their comment describes the zero value.
 type Config struct {
-	// ID is this node's name, such as "node-1". It must match the node's certificate.
+	// ID is this node's name, such as "node-1".
 	ID string
 	// DataDir holds the Raft log, the snapshots and the applied index. It is created with mode
 	// 0700.
@@ -28,15 +27,14 @@ type Config struct {
 	// effect only while the data directory is new, and is empty on a node that joins an existing
 	// cluster.
 	BootstrapMembers []Member
-	// TLS authenticates both ends of a peer connection. The name in its certificate is the node's
-	// ID, and its pools hold the cluster's CA.
-	TLS *tls.Config
-	// Identity, if not nil, is used instead of TLS, and the node renews its certificate.
-	Identity *Identity
+	// CAFile holds the cluster's sealed CA (see [EncodeCA]). The node needs it to connect until it
+	// has the cluster's data.
+	CAFile string
+	// Hosts lists further addresses and names for the node's certificate. It may be empty.
+	Hosts []string
 	// KEKs holds the key-encryption keys, which seal and unseal private keys.
 	KEKs keys.KEKStore
-	// ReadKEKFile returns the contents of the KEK file, to be sent to joining nodes. If it is nil,
-	// operators must copy the file by hand.
+	// ReadKEKFile returns the contents of the KEK file, to be sent to joining nodes.
 	ReadKEKFile func() ([]byte, error)
 	// KeySource supplies newly generated DKIM keys.
 	KeySource keys.PairSource
@@ -75,9 +73,6 @@ type Member struct {
 }
 
 func (c *Config) validate() error {
-	if c.Identity != nil {
-		c.TLS = c.Identity.TLSConfig()
-	}
 	missing := func(field string) error { return fmt.Errorf("opening node: %s is not set", field) }
 	switch {
 	case c.ID == "":
@@ -86,8 +81,10 @@ func (c *Config) validate() error {
 		return missing("DataDir")
 	case c.Bind == "":
 		return missing("Bind")
-	case c.TLS == nil:
-		return missing("TLS")
+	case c.CAFile == "":
+		return missing("CAFile")
+	case c.ReadKEKFile == nil:
+		return missing("ReadKEKFile")
 	case c.KEKs == nil:
 		return missing("KEKs")
 	case c.KeySource == nil:
@@ -168,8 +165,6 @@ type nodeTuning struct {
 	noSync bool
 	// network carries the peer connections. If it is nil, TCP is used.
 	network peer.Network
-	// certificateClock is the clock for verifying certificates. If it is nil, time.Now is used.
-	certificateClock func() time.Time
 	// clockJumpBetween replaces [wallClockJump] if it is not nil.
 	clockJumpBetween func(from, to time.Time) time.Duration
 

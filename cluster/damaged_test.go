@@ -118,7 +118,7 @@ func TestBootstrapNodeWithLostLogDoesNotStart(t *testing.T) {
 	}
 	r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	if len(r.LostMembers) == 0 || len(r.FindLiveMembers(timeoutContext(t, testTimeout), nil)) > 0 {
+	if len(r.LostMembers) == 0 || len(r.FindLiveMembers(timeoutContext(t, testTimeout))) > 0 {
 		t.Errorf("LostMembers = %v, want the known peers, with none found alive", r.LostMembers)
 	}
 }

@@ -13,8 +13,8 @@
 // down.
 //
 // The first nodes of a cluster are listed in [Config.BootstrapMembers]. To add one later, a member
-// creates a [JoinToken] with [Node.Invite], and the new node exchanges it for a certificate with
-// [Join].
+// creates a [JoinToken] with [Node.Invite], and the new node exchanges it for the sealed CA with
+// [Join]. A node is a member that holds the KEK: see [Certificates].
 //
 // # Reading and writing
 //

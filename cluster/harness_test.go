@@ -15,7 +15,9 @@ import (
 	"math/big"
 	"net"
 	"net/netip"
+	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -198,11 +200,23 @@ func (c *testCluster) member(id string) Member {
 
 func (c *testCluster) dataDir(id string) string { return filepath.Join(c.dir, id) }
 
+// writeCAFile gives a node the test's CA, sealed under c.keks, unless it already has that file.
+func (c *testCluster) writeCAFile(id string) (path string) {
+	path = filepath.Join(c.dir, id+".pem")
+	if _, err := os.Stat(path); err != nil {
+		ca, err := sealCA(c.keks, slices.Max(c.keks.Versions()), c.ca.cert.Raw, c.ca.key)
+		must(c.t, err)
+		must(c.t, os.WriteFile(path, EncodeCA(ca), 0o600))
+	}
+	return path
+}
+
 func (c *testCluster) nodeConfig(id string) Config {
 	config := Config{
 		Now: time.Now, Random: rand.Reader, ID: id, DataDir: c.dataDir(id), Bind: c.member(id).Address,
-		BootstrapMembers: c.members, TLS: c.ca.tlsConfig(id),
-		KEKs: c.keks, KeySource: c.keySource,
+		BootstrapMembers: c.members, CAFile: c.writeCAFile(id),
+		ReadKEKFile: func() ([]byte, error) { return []byte("1 secret\n"), nil },
+		KEKs:        c.keks, KeySource: c.keySource,
 		Logger: slog.New(uniqueLogKeysHandler{slog.NewTextHandler(testLogWriter{c.t, id}, &slog.HandlerOptions{Level: slog.LevelInfo}), c.t, nil}).With("node", id),
 	}
 	c.editConfig(&config)

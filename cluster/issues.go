@@ -54,7 +54,7 @@ func (n *Node) Issues() (list []Issue) {
 	}
 	addError("not_a_member", memberErr)
 	addError("node_marked_down", n.ServingNodes.checkNotMarkedDown())
-	if n.Leader() == "" && cause == nil && memberErr == nil {
+	if n.Leader() == "" && cause == nil && memberErr == nil && n.Certificates.checkIssued() == nil {
 		// Without a leader, the node does not reach such an entry, and is not fenced.
 		undecodable := messageIf(index < n.boot.undecodableIndex, ". %s cannot decode log entry %d. Install the release that wrote the entry, or skip it with: authd node recover", n.config.ID, n.boot.undecodableIndex)
 		add("no_leader", "the cluster has no leader, so no changes are possible. Running nodes still answer DNS queries"+undecodable)
@@ -84,7 +84,8 @@ func (n *Node) Issues() (list []Issue) {
 	if n.config.ConfigProblems != nil {
 		add("config_not_applied", n.config.ConfigProblems())
 	}
-	addError("node_certificate_problem", n.Certificates.checkValidity())
+	addError("node_certificate_missing", n.Certificates.checkIssued())
+	addError("node_certificate_problem", n.Certificates.checkRenewal())
 	addError("kek_unavailable", n.Keyring.CheckSealing())
 	addError("kek_file_invalid", n.Keyring.CheckKEKFile())
 	addError("kek_command_failed", n.Keyring.CheckKEKCommand())

@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"context"
+	"crypto/x509"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -55,6 +57,7 @@ type Members struct {
 	knownPeers          *knownPeers
 	heartbeats          heartbeatTracker
 	reportedByPeers     peerReportedMembers
+	withoutCertificate  sync.Map        // IDs of the members that last presented a placeholder
 	changeSem           chan struct{}   // allows one configuration change at a time
 	nodeCtx             context.Context // canceled when the node closes
 	now                 func() time.Time
@@ -125,7 +128,13 @@ func pollMembers[Reply any](ctx context.Context, ms *Members, members []Member, 
 	for _, m := range members {
 		wg.Go(func() {
 			var r Reply
-			if err := ms.peers.Call(ctx, m.ID, m.Address, kind, req, &r); err != nil {
+			err := ms.peers.Call(ctx, m.ID, m.Address, kind, req, &r)
+			if untrusted, ok := errors.AsType[x509.UnknownAuthorityError](err); ok && isPlaceholder(untrusted.Cert, m.ID) {
+				ms.withoutCertificate.Store(m.ID, nil)
+			} else {
+				ms.withoutCertificate.Delete(m.ID)
+			}
+			if err != nil {
 				ms.logger.Debug("status request failed", "peer", m.ID, "error", err)
 				return
 			}
@@ -149,6 +158,7 @@ type MemberStatus struct {
 	// KEKVersions lists the KEK versions that the member holds. It is nil if the member did not
 	// respond.
 	KEKVersions  []uint16
+	CAKEKVersion uint16    // version that seals the CA on its disk, or 0 if unknown
 	Issues       []Issue   // issues that the member reports
 	Release      string    // version of its program, or "" if it did not respond
 	LastBackupAt time.Time // when a backup was last saved through it, or zero if unknown
@@ -173,6 +183,7 @@ func (ms *Members) Status(ctx context.Context) []MemberStatus {
 		statuses[i] = MemberStatus{
 			Member: m, Leader: m.ID == leader, Joining: isJoiningMember(ms.replica.State(), m),
 			Healthy: ok && !r.Fenced, ServingDNS: r.ServingDNS, AppliedIndex: r.AppliedIndex, KEKVersions: r.KEKVersions, Issues: r.Issues, Release: r.Release,
+			CAKEKVersion: r.CAKEKVersion,
 		}
 		if r.LastBackupAt > 0 {
 			statuses[i].LastBackupAt = time.Unix(r.LastBackupAt, 0)

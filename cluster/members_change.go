@@ -223,10 +223,10 @@ func (ms *Members) ensureOddVotersAfterRemoval(ctx context.Context) {
 	}
 }
 
-// clearNodeRecords removes a former member's invitation and its marks as down or as a permanent
+// clearNodeRecords removes a former member's join and its marks as down or as a permanent
 // nonvoter from the state. An operator may later give its name to another node.
 func (ms *Members) clearNodeRecords(id string) {
-	commands := []state.Command{nodes.CloseInvitation{ID: id, NodeRemoved: true}}
+	commands := []state.Command{nodes.EndJoin{ID: id, NodeRemoved: true}}
 	if _, ok := ms.replica.State().Nodes().MarkedDown(id); ok {
 		commands = append(commands, nodes.MarkDown{Node: id})
 	}

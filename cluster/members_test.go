@@ -147,7 +147,7 @@ func TestOpenErrorNamesMissingConfigField(t *testing.T) {
 		"ID":        func(c *Config) { c.ID = "" },
 		"DataDir":   func(c *Config) { c.DataDir = "" },
 		"Bind":      func(c *Config) { c.Bind = "" },
-		"TLS":       func(c *Config) { c.TLS = nil },
+		"CAFile":    func(c *Config) { c.CAFile = "" },
 		"KEKs":      func(c *Config) { c.KEKs = nil },
 		"KeySource": func(c *Config) { c.KeySource = nil },
 		"Logger":    func(c *Config) { c.Logger = nil },

@@ -55,7 +55,7 @@ type Node struct {
 	// Keyring generates, encrypts and decrypts keys and secrets.
 	Keyring *keyring.Keyring
 	// KeyAccessLog records every private key before it leaves this node. Backups saves and restores
-	// the whole state, and Certificates issues node certificates.
+	// the whole state, and Certificates issues this node's certificate.
 	KeyAccessLog *auditlog.KeyAccessLog
 	Backups      *Backups
 	Certificates *Certificates
@@ -83,8 +83,8 @@ type Node struct {
 	wg              sync.WaitGroup
 	pendingFutures  atomic.Int64 // Raft futures that waitFuture is waiting for
 
-	kekSharingTokens   kekSharingTokens // join tokens whose nodes receive the KEK
-	knowsCatchUpIndex  atomic.Bool      // set once a joining node knows which index it must reach
+	invitations        invitations
+	knowsCatchUpIndex  atomic.Bool // set once a joining node knows which index it must reach
 	logTail            logTail
 	epochConflict      peerConflict
 	removalClaim       peerConflict // the last peer's claim that this node is not a member
@@ -122,6 +122,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	}
 	n = &Node{config: c, tuning: t, logger: c.Logger, processID: newProcessID(), fence: newFence(c.Logger)}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
+	n.Certificates = &Certificates{config: &n.config, state: n.State, now: n.Now}
 	if err := n.initPeers(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)
 	}
@@ -133,6 +134,9 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	n.fsm = newFSM(n.boot, zoneIndex, n.disk.Applied, n.fence, n.logger)
 	n.initClock()
 	n.initMembers(zoneIndex)
+	if err := n.Certificates.open(); err != nil {
+		return nil, fmt.Errorf("opening node %s: %w", c.ID, errors.Join(err, n.closeStores()))
+	}
 	if err := n.openKeyUsage(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, errors.Join(err, n.closeStores()))
 	}
@@ -152,17 +156,10 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 // listening.
 func (n *Node) initPeers() (err error) {
 	c := peer.Config{
-		TLS: n.config.TLS, ClusterTime: n.Now, Network: n.tuning.network, Logger: n.logger,
+		TLS: n.Certificates.tlsConfig(), RootCAs: n.Certificates.roots, ClusterTime: n.Now, Network: n.tuning.network, Logger: n.logger,
 		LocalHello: n.newHello, Authorize: n.authorizePeer, OnRaftConnection: n.recordKnownPeer, OnReject: n.logRejectedPeer,
 		Handler: n.handleRPC, EncodeError: errorToCode, DecodeError: codeToError,
-		HandleJoin: n.handleJoin, CACert: func() ([]byte, error) { return n.Certificates.caCertificate() },
-	}
-	if n.config.Identity != nil {
-		c.RootCAs = n.config.Identity.Roots
-	}
-	if n.tuning.certificateClock != nil {
-		c.TLS = c.TLS.Clone()
-		c.TLS.Time = n.tuning.certificateClock
+		HandleJoin: n.handleJoin, CACert: n.Certificates.caCertificate,
 	}
 	n.peerTransport, err = peer.New(c)
 	return err
@@ -259,10 +256,6 @@ func (n *Node) initComponents() {
 	n.Backups = &Backups{
 		node: n, replica: n, members: n.Members, keyring: n.Keyring, clock: n.clock, diskMonitor: n.diskMonitor, raftLog: n.disk.Log,
 		fence: n.fence, stagingDir: n.config.DataDir, chunkSize: n.tuning.restoreChunkSize, nodeCtx: n.ctx, logger: n.logger,
-	}
-	n.Certificates = &Certificates{
-		nodeID: n.config.ID, identity: n.config.Identity, keks: n.config.KEKs, keyring: n.Keyring, replica: n,
-		renewalCheckInterval: n.tuning.certificateCheckInterval, nodeCtx: n.ctx, now: n.Now, wallClock: n.config.Now, logger: n.logger,
 	}
 }
 

@@ -83,6 +83,8 @@ type statusResponse struct {
 	IsLeader              bool `cbor:"8,keyasint,omitempty"`
 	// KEKVersions lists the KEK versions that the node holds.
 	KEKVersions []uint16 `cbor:"43,keyasint"`
+	// CAKEKVersion is the KEK version that seals the CA on the node's disk.
+	CAKEKVersion uint16 `cbor:"44,keyasint"`
 	// DiskLow is set if the node is low on disk space and should not become the leader.
 	DiskLow bool `cbor:"60,keyasint,omitempty"`
 	// DiskBytesAboveReserve is the free space beyond the reserve, in bytes. It is 0 if there is
@@ -121,6 +123,7 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		Diverged:              n.divergence() != nil,
 		IsLeader:              n.isLeader(),
 		KEKVersions:           n.config.KEKs.Versions(),
+		CAKEKVersion:          n.Certificates.savedKEKVersion(),
 		DiskLow:               n.diskMonitor.isLow(),
 		DiskBytesAboveReserve: n.diskMonitor.bytesAboveReserve(),
 		Issues:                n.issuesForPeers(),

@@ -23,19 +23,19 @@ import (
 const livenessProbeTimeout = 5 * time.Second
 
 // FindLiveMembers probes the peer addresses of the lost members. It returns a description of each
-// process that presents a certificate signed by one of roots, or that accepts the connection
-// without identifying itself.
-func (r *Recovery) FindLiveMembers(ctx context.Context, roots *x509.CertPool) []string {
-	return r.findLiveMembers(ctx, nil, roots)
-}
+// node of this cluster, and of each process that accepts the connection without identifying itself.
+func (r *Recovery) FindLiveMembers(ctx context.Context) []string { return r.findLiveMembers(ctx, nil) }
 
-func (r *Recovery) findLiveMembers(ctx context.Context, network peer.Network, roots *x509.CertPool) []string {
+func (r *Recovery) findLiveMembers(ctx context.Context, network peer.Network) []string {
+	ca, err := x509.ParseCertificate(r.state.Nodes().CA().Certificate)
+	// If the state has lost the CA, any certificate may be a member's.
+	isForeign := func(c *x509.Certificate) bool { return err == nil && c.CheckSignatureFrom(ca) != nil }
 	return probeAll(ctx, r.LostMembers, func(ctx context.Context, m Member) string {
 		cert, unresponsive := peer.FetchCertificate(ctx, network, m.Address)
 		switch {
 		case unresponsive:
 			return fmt.Sprintf("an unidentified process accepts connections at %s, the address of node %s", m.Address, m.ID)
-		case cert == nil || !isSignedByRoots(cert, roots):
+		case cert == nil || isForeign(cert) && !isPlaceholder(cert, m.ID):
 			return ""
 		}
 		return fmt.Sprintf("node %s is still running at %s", peer.NodeIDFromCert(cert), m.Address)
@@ -107,7 +107,7 @@ func (r *Recovery) recoveredState(statement string, at time.Time) state.State {
 	entries := []state.Entry{newEntry(state.RecordClusterEvent{EventType: "cluster.recovered", Node: r.Survivor.ID, NodesRemovedByRecovery: lost})}
 	for _, m := range r.LostMembers {
 		entries = append(entries,
-			newEntry(nodes.CloseInvitation{ID: m.ID, NodeRemoved: true}),
+			newEntry(nodes.EndJoin{ID: m.ID, NodeRemoved: true}),
 			newEntry(nodes.MarkDown{Node: m.ID}))
 	}
 	// Raft's own entries do not advance the state's index, but the snapshot covers them too.

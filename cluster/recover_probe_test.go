@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/zone"
 )
@@ -44,9 +45,17 @@ func TestFindLiveMembers(t *testing.T) {
 	}
 	node := listenAsPeer(ca)
 	foreignNode := listenAsPeer(foreign)
+	placeholder, err := issueCertificate(nil, nil, "node-2", nil, time.Now(), time.Now())
+	must(t, err)
+	withoutKEK := listen(func(c net.Conn) {
+		tls.Server(c, &tls.Config{Certificates: []tls.Certificate{*placeholder}}).Handshake()
+		c.Close()
+	})
+	st, _, _ := state.Empty().Apply(1, []state.Entry{{Command: nodes.SetCA{CA: nodes.CA{Certificate: ca.cert.Raw, SealedKey: []byte{1}}}}})
 	for name, tc := range map[string]struct{ address, want string }{
 		"no listener":           {unused, ""},
 		"cluster node":          {node, "node node-2 is still running at " + node},
+		"node without its KEK":  {withoutKEK, "node node-2 is still running"},
 		"node of another CA":    {foreignNode, ""},
 		"another protocol":      {listen(func(c net.Conn) { io.WriteString(c, "220 mail.example ESMTP\r\n"); c.Close() }), ""},
 		"unresponsive listener": {listen(func(c net.Conn) { io.Copy(io.Discard, c) }), "an unidentified process"},
@@ -54,10 +63,10 @@ func TestFindLiveMembers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := &Recovery{LostMembers: []Member{{ID: "node-2", Address: tc.address, Voter: true}}}
+			r := &Recovery{state: st, LostMembers: []Member{{ID: "node-2", Address: tc.address, Voter: true}}}
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // the unresponsive case takes this long
 			defer cancel()
-			got := r.FindLiveMembers(ctx, ca.pool)
+			got := r.FindLiveMembers(ctx)
 			if tc.want == "" && len(got) > 0 || tc.want != "" && (len(got) != 1 || !strings.Contains(got[0], tc.want)) {
 				t.Errorf("FindLiveMembers() = %q, want %q", got, tc.want)
 			}

@@ -52,7 +52,7 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 			sim.wantMembershipSettled()
 		}
 		for _, id := range sim.memberIDs() {
-			if remaining := time.Until(sim.nodes[id].Certificates.Expiry()); remaining < CertificateLifetime/3-2*day {
+			if remaining := time.Until(sim.nodes[id].Certificates.Expiry()); remaining < certificateLifetime/3-2*day {
 				t.Errorf("certificate of %s expires in %s, want it renewed", id, remaining)
 			}
 		}
@@ -128,7 +128,7 @@ func (sim *simCluster) wantNoOverdueKeys(changed time.Time) {
 	}
 }
 
-// wantMembershipSettled fails the test if a node is not a voter, an invitation is open, or the
+// wantMembershipSettled fails the test if a node is not a voter, a join is open, or the
 // leader reports that it is waiting for something.
 func (sim *simCluster) wantMembershipSettled() {
 	sim.t.Helper()
@@ -138,8 +138,8 @@ func (sim *simCluster) wantMembershipSettled() {
 		sim.t.Errorf("%s: leader's issues with all nodes running = %q, want none", sim.elapsed(), issues)
 	}
 	for _, m := range leader.Members.list() {
-		if _, open := leader.State().Nodes().InvitationFor(m.ID); open || !slices.Contains(sim.memberIDs(), m.ID) {
-			sim.t.Errorf("%s: %s still has an invitation or should not be a member", sim.elapsed(), m.ID)
+		if _, open := leader.State().Nodes().JoinFor(m.ID); open || !slices.Contains(sim.memberIDs(), m.ID) {
+			sim.t.Errorf("%s: %s is still joining or should not be a member", sim.elapsed(), m.ID)
 		}
 	}
 }
@@ -222,18 +222,17 @@ func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 	sim.wipeDisk(id)
 	m := sim.member(id)
 	m.Voter = voter
-	token, _, err := leader.Invite(timeoutContext(sim.t, time.Minute), Actor{ID: "test"}, m, nil, time.Hour)
+	token, _, err := sim.nodes[via].Invite(timeoutContext(sim.t, time.Minute), Actor{ID: "test"}, m)
 	must(sim.t, err)
-	key, csr := newCSR(sim.t)
 	tryJoin := func() (JoinResult, error) {
-		return joinWithNetwork(timeoutContext(sim.t, time.Minute), sim.network.forHost(id), sim.member(via).Address, JoinRequest{Token: token, CSR: csr})
+		return joinWithNetwork(timeoutContext(sim.t, time.Minute), sim.network.forHost(id), sim.member(via).Address, JoinRequest{Token: token})
 	}
 	joined, err := tryJoin()
 	must(sim.t, err)
 	if _, err := tryJoin(); err == nil || !strings.Contains(err.Error(), "already used") {
 		sim.t.Errorf("%s: second use of a join token = %v, want an error that it was used before", sim.elapsed(), err)
 	}
-	sim.identityFiles[id] = writeIdentityFiles(sim.t, id, joined.Chain[1], joined.Chain, key)
+	must(sim.t, os.WriteFile(sim.writeCAFile(id), EncodeCA(joined.CA), 0o600))
 	sim.joinedByToken[id] = true
 	joinIndex := leader.State().Index()
 	sim.start(id)
@@ -391,13 +390,10 @@ func (sim *simCluster) addAndPromoteNonvoter(r *rand.Rand) {
 	sim.wipeDisk(removedID)
 }
 
-// allowPromotion makes a node eligible to become a voter, by committing a new invitation for it and
-// marking that as used.
+// allowPromotion makes a node eligible to become a voter, by admitting it again.
 func (sim *simCluster) allowPromotion(leader *Node, id string) {
 	sim.t.Helper()
-	i := nodes.Invitation{ID: id, Address: sim.member(id).Address, Voter: true, TokenSecretHash: [32]byte{1}, ExpiresAt: leader.config.Now().Add(time.Hour).Unix()}
-	sim.mustPropose(leader, nodes.InviteNode{Invitation: i})
-	sim.mustPropose(leader, nodes.AdmitNode{ID: id, TokenSecretHash: i.TokenSecretHash})
+	sim.mustPropose(leader, nodes.AdmitNode{ID: id, Address: sim.member(id).Address, Voter: true})
 }
 
 func (sim *simCluster) addUniqueTenant(leader *Node) (index uint64, err error) {

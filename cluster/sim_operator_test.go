@@ -88,7 +88,7 @@ func (sim *mistakeSim) handleIssues(leader *Node) (problems []string) {
 				sim.note("confirming the time: %v", n.ConfirmTime(ctx, Actor{ID: "test"}, time.Now()))
 			case "no_leader", "node_unreachable":
 				sim.setMovedAddresses(ctx, n)
-			case "node_fenced", "clock_skew", "catching_up", "voting_suspended", "not_a_member", "state_diverged", "split_brain", "node_certificate_problem":
+			case "node_fenced", "clock_skew", "catching_up", "voting_suspended", "not_a_member", "state_diverged", "split_brain", "node_certificate_problem", "node_certificate_missing":
 			default:
 				cancel()
 				continue // the damage is harmless, as in an audit log

@@ -25,7 +25,7 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		r, err := OpenRecovery(id, sim.dataDir(id), "", slog.New(slog.DiscardHandler))
 		must(t, err)
 		findLive := func() []string {
-			return r.findLiveMembers(timeoutContext(t, time.Minute), sim.network.forHost(id), sim.ca.pool)
+			return r.findLiveMembers(timeoutContext(t, time.Minute), sim.network.forHost(id))
 		}
 		if found := findLive(); len(found) != 2 {
 			t.Fatalf("findLiveMembers() = %q, want 2 live nodes", found)

@@ -35,7 +35,6 @@ type simCluster struct {
 	network             *simNetwork
 	clocks              map[string]*skewedClock
 	nodeByDNSAddress    map[netip.AddrPort]string
-	identityFiles       map[string]IdentityConfig
 	log                 *simLog
 	logViolationOnce    sync.Once // logs the context of the first key violation
 	startTime           time.Time
@@ -191,7 +190,7 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 			keks:  keys.NewMemoryKEKs([32]byte{1}), keySource: keystest.NewSource(),
 		},
 		network: newSimNetwork(time.Millisecond), clocks: make(map[string]*skewedClock),
-		nodeByDNSAddress: make(map[netip.AddrPort]string), identityFiles: make(map[string]IdentityConfig), log: &simLog{}, startTime: time.Now(),
+		nodeByDNSAddress: make(map[netip.AddrPort]string), log: &simLog{}, startTime: time.Now(),
 		numBootstrapMembers: size, joinedByToken: make(map[string]bool), lastSerials: make(map[nodeZone]uint32),
 		running: make(map[string]*Node), checksumsByIndexAndNode: make(map[uint64]map[string]apply.Checksum), highestIndexByNode: make(map[string]uint64),
 		keyHistories: make(map[keyRef]*keyHistory), ackedIndexByTenant: make(map[string]uint64), notCommittedTenants: make(map[string]bool),
@@ -202,7 +201,6 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 		sim.clocks[id] = &skewedClock{}
 		sim.nodeByDNSAddress[simDNSAddress(i)] = id
 		if i < size {
-			sim.identityFiles[id] = sim.issueInitialIdentity(t, id)
 			sim.expectedMembers = append(sim.expectedMembers, id)
 		}
 	}
@@ -212,9 +210,6 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 			c.BootstrapMembers = nil
 		}
 		c.Now = sim.clocks[c.ID].now
-		identity, err := OpenIdentity(sim.identityFiles[c.ID])
-		must(t, err)
-		c.Identity = identity
 		c.Logger = slog.New(slog.NewTextHandler(sim.log.writerFor(c.ID), nil))
 	}
 	sim.editLeaderConfig = func(c *LeaderConfig) {
@@ -232,18 +227,6 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 		}
 	})
 	return sim
-}
-
-// issueInitialIdentity issues a node's first certificate, backdated so that it is due for renewal
-// after 20 days.
-func (sim *simCluster) issueInitialIdentity(t *testing.T, id string) IdentityConfig {
-	t.Helper()
-	key, err := NewCertificateKey()
-	must(t, err)
-	now := sim.clocks[id].now()
-	der, err := IssueCertificate(sim.ca.cert, sim.ca.key, key.Public(), id, nil, now.Add(-40*day), now.Add(CertificateLifetime-40*day))
-	must(t, err)
-	return writeIdentityFiles(t, id, sim.ca.cert.Raw, [][]byte{der}, key)
 }
 
 // ramTempDir returns a temporary directory, in /dev/shm if that has enough space. Months of
@@ -283,7 +266,7 @@ func (sim *simCluster) openOnHost(host string, config Config) (*Node, error) {
 	tuning.network = sim.network.forHost(host)
 	clock := sim.clocks[host]
 	clock.jumpBetween(time.Time{}, time.Time{}) // a new process has not seen earlier jumps
-	tuning.certificateClock, tuning.clockJumpBetween = clock.now, clock.jumpBetween
+	tuning.clockJumpBetween = clock.jumpBetween
 	n, err := openWithTuning(config, tuning)
 	if err == nil {
 		sim.attachLeaderJobs(n)

@@ -50,9 +50,7 @@ func (n *Node) Start() error {
 	n.wg.Go(n.runVoterPromotion)
 	n.wg.Go(n.runStorageVersionRaiser)
 	n.wg.Go(n.runDialBackChecks)
-	if n.config.Identity != nil {
-		n.wg.Go(n.Certificates.runRenewal)
-	}
+	n.wg.Go(n.runCertificateRenewal)
 	n.wg.Go(n.consistencyChecker.run)
 	n.wg.Go(n.runDiskMonitor)
 	n.wg.Go(n.consistencyChecker.runCheckpointProposer)
@@ -68,15 +66,16 @@ func (n *Node) startWithoutRaft() error {
 	}
 	n.peerTransport.RaftStreamLayer(n.config.ID).Close()
 	n.peerTransport.Start()
-	if n.config.Identity != nil {
-		n.wg.Go(n.Certificates.runRenewal)
-	}
+	n.wg.Go(n.runCertificateRenewal)
 	n.wg.Go(n.KeyUsage.Run)
 	n.wg.Go(n.awaitConflictResolution)
 	return nil
 }
 
 func (n *Node) startRaft() error {
+	if err := n.Certificates.checkIssued(); err != nil && n.boot.hasNoRaftState {
+		return err // the node has nothing to serve, and cannot ask whether it may bootstrap
+	}
 	bootstrapping := n.boot.hasNoRaftState && len(n.config.BootstrapMembers) > 0
 	if bootstrapping {
 		if err := n.Members.checkNeverJoined(); err != nil {

@@ -11,7 +11,6 @@ import (
 
 	"authd/cluster/peer"
 	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 )
 
 // During a rolling upgrade, two releases run side by side, and either may be the leader. Commands
@@ -72,14 +71,14 @@ func (n *Node) StorageVersion(ctx context.Context) StorageVersionStatus {
 			s.RaiseAt = time.Unix(r.StorageVersionRaiseAt, 0).UTC()
 		}
 	}
-	s.evaluate(state.MaxStorageVersion, st, n.Now())
+	s.evaluate(state.MaxStorageVersion, st)
 	s.HighestCommon.Release = n.config.Release
 	return s
 }
 
 // evaluate sets s.Next.Number and s.BlockedReason from s.Nodes. localMax is the highest storage
 // version that this program supports.
-func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State, now time.Time) {
+func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State) {
 	highest := s.StorageVersion.Number
 	s.HighestCommon.Number = localMax
 	var unresponsive, outdated []string
@@ -95,9 +94,6 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State, now tim
 			outdated = append(outdated, node.ID)
 		}
 	}
-	joinPending := slices.ContainsFunc(st.Nodes().Invitations(), func(i nodes.Invitation) bool {
-		return i.AdmittedAt != 0 || i.ExpiresAt > now.Unix()
-	})
 	s.HighestCommon.Number = max(s.HighestCommon.Number, s.StorageVersion.Number)
 	switch {
 	case len(unresponsive) > 0:
@@ -105,8 +101,8 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State, now tim
 	case len(outdated) > 0 && s.HighestCommon.Number == s.StorageVersion.Number:
 		s.BlockedReason = "an older release is running on " + strings.Join(outdated, ", ") + "; upgrade all nodes"
 	case highest == s.StorageVersion.Number:
-	case joinPending:
-		s.BlockedReason = "an invited node has not caught up yet"
+	case len(st.Nodes().Joins()) > 0:
+		s.BlockedReason = "a new node has not caught up yet"
 	case s.Pinned:
 		s.BlockedReason = "it is pinned; to unpin it, run: authd settings set --unpin-storage-version"
 	}
@@ -173,7 +169,7 @@ func (t *storageVersionTracker) recordStatus(localMax uint16, s StorageVersionSt
 	}
 	t.byNode = byNode
 	s.BlockedReason = ""
-	s.evaluate(localMax, st, now)
+	s.evaluate(localMax, st)
 	if s.BlockedReason != "" || s.HighestCommon.Number <= s.StorageVersion.Number {
 		t.allSupportSince = time.Time{}
 		return s.HighestCommon, false

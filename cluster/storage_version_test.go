@@ -14,10 +14,7 @@ import (
 func TestStorageVersionBlockedReason(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	st := state.Empty()
-	ca := nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{2}}}
-	invited, _, _ := st.Apply(1, []state.Entry{{At: now.Unix(), Command: ca}, {At: now.Unix(), Command: nodes.InviteNode{Invitation: nodes.Invitation{
-		ID: "node-4", Address: "192.0.2.14:7301", TokenSecretHash: [32]byte{1}, ExpiresAt: now.Add(time.Hour).Unix(),
-	}}}})
+	joining, _, _ := st.Apply(1, []state.Entry{{At: now.Unix(), Command: nodes.AdmitNode{ID: "node-4", Address: "192.0.2.14:7301"}}})
 	pinned, _, _ := st.Apply(1, []state.Entry{{At: now.Unix(), Command: state.SetStorageVersion{Pin: new(true)}}})
 	for _, tc := range []struct {
 		name       string
@@ -28,14 +25,14 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 		{"all upgraded", st, [3]uint16{2, 2, 2}, ""},
 		{"one outdated", st, [3]uint16{2, 1, 2}, "an older release is running on node-2"},
 		{"one unresponsive", st, [3]uint16{2, 2, 0}, "storage version of node-3"},
-		{"join pending", invited, [3]uint16{2, 2, 2}, "an invited node"},
+		{"join pending", joining, [3]uint16{2, 2, 2}, "a new node"},
 		{"pinned", pinned, [3]uint16{2, 2, 2}, "it is pinned"},
 	} {
 		s := StorageVersionStatus{StorageVersion: tc.state.StorageVersion(), Pinned: tc.state.StorageVersionPinned()}
 		for i, supported := range tc.supported {
 			s.Nodes = append(s.Nodes, NodeStorageVersion{ID: []string{"node-1", "node-2", "node-3"}[i], MaxSupported: supported})
 		}
-		s.evaluate(2, tc.state, now)
+		s.evaluate(2, tc.state)
 		if tc.wantReason == "" && (s.BlockedReason != "" || s.HighestCommon.Number != 2) || !strings.Contains(s.BlockedReason, tc.wantReason) {
 			t.Errorf("%s: HighestCommon = %d, BlockedReason = %q, want reason %q, or version 2 if there is none", tc.name, s.HighestCommon.Number, s.BlockedReason, tc.wantReason)
 		}
@@ -79,10 +76,9 @@ func TestJoinByOutdatedReleaseDoesNotConsumeToken(t *testing.T) {
 	c.startAll()
 	c.installCA()
 	n := c.waitForLeader()
-	token, _, err := n.Invite(t.Context(), Actor{ID: "test"}, Member{ID: "node-4", Address: freeAddresses(t, 1)[0]}, nil, time.Hour)
+	token, _, err := n.Invite(t.Context(), Actor{ID: "test"}, Member{ID: "node-4", Address: freeAddresses(t, 1)[0]})
 	must(t, err)
-	_, csr := newCSR(t)
-	req := joinRPCRequest{Secret: token.Secret[:], CSR: csr, StorageVersion: state.FirstStorageVersion.Number - 1}
+	req := joinRPCRequest{Secret: token.Secret[:], StorageVersion: state.FirstStorageVersion.Number - 1}
 	if _, err := n.admitNode(t.Context(), req, "192.0.2.14:50000"); err == nil || !strings.Contains(err.Error(), "install authd") {
 		t.Errorf("admitNode(outdated release) = %v, want an error with the release to install", err)
 	}

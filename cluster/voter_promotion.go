@@ -25,8 +25,8 @@ const maxPromotionLag = 250
 // isJoiningMember reports whether member has used its join token but has not caught up yet. Usually
 // it has not been started.
 func isJoiningMember(st state.State, member Member) bool {
-	i, ok := st.Nodes().InvitationFor(member.ID)
-	return ok && i.AdmittedAt != 0 && !member.Voter
+	_, ok := st.Nodes().JoinFor(member.ID)
+	return ok && !member.Voter
 }
 
 // slowJoinWarningDelay is how long a new node may take to catch up before the leader reports an
@@ -42,7 +42,7 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 	}
 	st := ms.replica.State()
 	for _, m := range ms.listOthers() {
-		i, _ := st.Nodes().InvitationFor(m.ID)
+		i, _ := st.Nodes().JoinFor(m.ID)
 		if _, down := st.Nodes().MarkedDown(m.ID); !down && isJoiningMember(st, m) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= slowJoinWarningDelay {
 			message := fmt.Sprintf("the new node %s has not caught up or does not answer DNS queries yet. To cancel adding it, run: authd node delete %s", m.ID, m.ID)
 			list = append(list, Issue{Code: "task_stalled", Subject: m.ID, Since: i.AdmittedAt, Message: message})
@@ -51,8 +51,8 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 	return list
 }
 
-// runVoterPromotion promotes and demotes members while this node is the leader, and completes the
-// invitations of nodes that have caught up.
+// runVoterPromotion promotes and demotes members while this node is the leader, and ends the
+// joins of nodes that have caught up.
 func (n *Node) runVoterPromotion() {
 	tick := time.NewTicker(n.tuning.voterPromotionInterval)
 	defer tick.Stop()
@@ -70,8 +70,8 @@ func (n *Node) runVoterPromotion() {
 			continue
 		}
 		caughtUp := n.Members.caughtUpNonvoters(n.ctx)
-		if err := n.Members.completeInvitations(n.ctx, caughtUp); err != nil {
-			n.logger.Warn("completing the invitation of a node that has caught up", "error", err)
+		if err := n.Members.endJoins(n.ctx, caughtUp); err != nil {
+			n.logger.Warn("ending the join of a node that has caught up", "error", err)
 		}
 		ready := n.membersPastPromotionDelay(caughtUp, caughtUpSince)
 		unresponsive := n.membersPastPromotionDelay(n.Members.replaceableVoters(n.ctx, caughtUp), unresponsiveSince)
@@ -111,12 +111,13 @@ func (ms *Members) caughtUpNonvoters(ctx context.Context) []Member {
 	})
 }
 
-// completeInvitations closes the used invitations of nodes that have caught up or are voters.
-func (ms *Members) completeInvitations(ctx context.Context, caughtUp []Member) error {
+// endJoins ends the joins of nodes that have caught up, are voters, or could not be added.
+func (ms *Members) endJoins(ctx context.Context, caughtUp []Member) error {
 	var commands []state.Command
-	for _, i := range ms.replica.State().Nodes().Invitations() {
-		if i.AdmittedAt != 0 && (containsMember(caughtUp, i.ID) || ms.isVoter(i.ID)) {
-			commands = append(commands, nodes.CloseInvitation{ID: i.ID})
+	for _, i := range ms.replica.State().Nodes().Joins() {
+		failed := !containsMember(ms.list(), i.ID) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) > joinStartupTimeout
+		if failed || containsMember(caughtUp, i.ID) || ms.isVoter(i.ID) {
+			commands = append(commands, nodes.EndJoin{ID: i.ID, NodeRemoved: failed})
 		}
 	}
 	if len(commands) == 0 {

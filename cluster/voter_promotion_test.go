@@ -37,10 +37,10 @@ func (c *testCluster) waitVoters(count int) {
 	})
 }
 
-func (c *testCluster) waitInvitationClosed(id string) {
+func (c *testCluster) waitJoinEnded(id string) {
 	c.t.Helper()
-	eventually(c.t, "the completed invitation of "+id, func() bool {
-		_, open := c.waitForLeader().State().Nodes().InvitationFor(id)
+	eventually(c.t, "the end of the join of "+id, func() bool {
+		_, open := c.waitForLeader().State().Nodes().JoinFor(id)
 		return !open
 	})
 }
@@ -51,7 +51,7 @@ func TestVotersPromotedInPairs(t *testing.T) {
 	c.startAll()
 	c.installCA()
 	c.join(t, "node-2", true)
-	c.waitInvitationClosed("node-2")
+	c.waitJoinEnded("node-2")
 	time.Sleep(3 * c.tuning.voterPromotionDelay) // there is no event to wait for if no promotion happens
 	if got := c.voters(); got != "node-1" {
 		t.Fatalf("voters with two nodes = %q, want node-1", got)
@@ -107,8 +107,8 @@ func TestPermanentNonvoterIsNeverPromoted(t *testing.T) {
 	c.installCA()
 	c.join(t, "node-2", false)
 	c.join(t, "node-3", true)
-	c.waitInvitationClosed("node-2")
-	c.waitInvitationClosed("node-3")
+	c.waitJoinEnded("node-2")
+	c.waitJoinEnded("node-3")
 	time.Sleep(3 * c.tuning.voterPromotionDelay)
 	if got := c.voters(); got != "node-1" {
 		t.Fatalf("voters = %q, want node-1", got)

@@ -188,7 +188,7 @@ func (t *trial) applyRemedy(ctx context.Context, n *node, in inspection, hasStab
 
 // credentialFiles maps the files beside a node's configuration to the text by which issues refer to
 // them.
-var credentialFiles = map[string]string{"kek": "KEK", "ca.pem": "ca_file", "cert.pem": "cert_file", "key.pem": "key_file"}
+var credentialFiles = map[string]string{"kek": "KEK", "authority.pem": "encrypted_ca_file"}
 
 // restoreDamagedFile replaces the damaged file, if any, in a node's configuration directory.
 func (t *trial) restoreDamagedFile() error {

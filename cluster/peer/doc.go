@@ -11,7 +11,7 @@
 // decides what that means for a write.
 //
 // Read [Config] and [Transport] first, then [Transport.Call] and [Transport.ServeRaft]. [Join] lets
-// a new node request its first certificate, and [FetchCertificate] finds out which node is
+// a new node redeem its join token, and [FetchCertificate] finds out which node is
 // listening at an address. Read package cluster next. It defines the calls and decides who may
 // connect.
 package peer

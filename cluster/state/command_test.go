@@ -23,7 +23,7 @@ import (
 var pinnedCommandNames = map[apply.Code]string{
 	1: "SetSettings", 2: "Reschedule", 3: "CheckConsistency", 4: "SetCookieSecret", 5: "SetKEK",
 	6: "SetStorageVersion", 7: "SetAppearance", 8: "PutSecret", 9: "Reseal", 10: "RecordKeyAccessHead",
-	11: "RecordClusterEvent", 12: "SetCA", 13: "InviteNode", 14: "AdmitNode", 15: "CloseInvitation",
+	11: "RecordClusterEvent", 12: "SetCA", 14: "AdmitNode", 15: "EndJoin",
 	16: "MarkDown", 17: "PutZone", 18: "RemoveZone", 19: "RecordZoneStatus", 20: "PutNameServer",
 	21: "RemoveNameServer", 22: "PutSecondary", 23: "RemoveSecondary", 24: "RecordSecondaryStatus", 25: "RaiseSerial",
 	26: "PutPool", 27: "RemovePool", 28: "AddTenant", 29: "PatchTenant", 30: "AddAccessToken",
@@ -119,9 +119,8 @@ func exampleCommands() []Command {
 		CheckConsistency{},
 		AdvanceTime{To: 1},
 		nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{2}}},
-		nodes.InviteNode{Invitation: nodes.Invitation{ID: "node-4", Address: "192.0.2.14:7301", Voter: true, TokenSecretHash: [32]byte{1}, ExpiresAt: 5, AdmittedAt: 6, APIHosts: []string{"10.0.0.14"}}},
-		nodes.AdmitNode{ID: "node-4", TokenSecretHash: [32]byte{1}},
-		nodes.CloseInvitation{ID: "node-4", NodeRemoved: true},
+		nodes.AdmitNode{ID: "node-4", Address: "192.0.2.14:7301", Voter: true},
+		nodes.EndJoin{ID: "node-4", NodeRemoved: true},
 		nodes.MarkDown{Node: "node-4", Down: true},
 	}
 }

@@ -29,9 +29,8 @@ var commandsByCode = newCommandTable(
 	commandDef[RecordClusterEvent]{apply: adaptRule(clusterRules.recordClusterEvent)},
 
 	commandDef[nodes.SetCA]{apply: withClusterEvent("cluster.ca_updated", adaptNodesRule((*nodes.Nodes).SetCA))},
-	commandDef[nodes.InviteNode]{apply: adaptNodesRule((*nodes.Nodes).InviteNode)},
 	commandDef[nodes.AdmitNode]{apply: adaptNodesRule((*nodes.Nodes).AdmitNode)},
-	commandDef[nodes.CloseInvitation]{apply: adaptNodesRule((*nodes.Nodes).CloseInvitation)},
+	commandDef[nodes.EndJoin]{apply: adaptNodesRule((*nodes.Nodes).EndJoin)},
 	commandDef[nodes.MarkDown]{apply: adaptNodesRule((*nodes.Nodes).MarkDown)},
 
 	commandDef[platform.PutZone]{apply: adaptPlatformRule((*platform.Config).PutZone), createsObject: true, currentETag: func(t *tables, c platform.PutZone) apply.ETag { return t.zoneETag(c.Apex) }},

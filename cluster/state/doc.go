@@ -46,7 +46,7 @@
 //
 //   - [State.Accounts] returns the tenants, access tokens and webhooks.
 //   - [State.PlatformConfig] returns the platform zones, name servers, secondaries and pools.
-//   - [State.Nodes] returns the cluster's CA, invitations and secrets.
+//   - [State.Nodes] returns the cluster's CA, joining nodes and secrets.
 //   - [State.AuditLog] returns the recent events, which commands emit.
 //
 // Package [authd/cluster/state/apply] has their shared helpers, and [authd/cluster/state/cow] the

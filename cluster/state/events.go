@@ -11,7 +11,7 @@ import (
 )
 
 // clusterEventTypes lists the event types that RecordClusterEvent may emit.
-var clusterEventTypes = []string{"node.added", "node.deleted", "cluster.leadership_transferred", "cluster.restored", "cluster.recovered", "cluster.time_confirmed"}
+var clusterEventTypes = []string{"node.invited", "node.added", "node.deleted", "cluster.leadership_transferred", "cluster.restored", "cluster.recovered", "cluster.time_confirmed"}
 
 // recordClusterEvent emits an event for a change outside the state machine.
 func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
@@ -24,7 +24,7 @@ func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
 		}
 	}
 	data := apply.NewEventData()
-	if c.EventType == "node.added" || c.EventType == "node.deleted" {
+	if strings.HasPrefix(c.EventType, "node.") {
 		data.AddString("id", c.Node)
 		data.AddString("peer_address", c.Address)
 		data.AddBool("voter", c.Voter)

@@ -202,11 +202,11 @@ func (f *fixture) checkEventsMatchChange(c Command, r Result, next State) {
 	if r.FirstAppliedIndex != 0 {
 		r.Changed = false // the original command emitted the events
 	}
-	_, isReschedule := c.(Reschedule)                 // emits nothing unless it changes keys
-	_, isAdvance := c.(AdvanceRotation)               // emits nothing for skipped domains
-	_, isDMARCReport := c.(RecordDMARCReport)         // most reports emit nothing
-	_, isCloseInvitation := c.(nodes.CloseInvitation) // emits nothing when it reserves a removed node's name
-	if emitted > 0 && (emitsNoEvent || !r.Changed) || r.Changed && emitted == 0 && !emitsNoEvent && !isReschedule && !isAdvance && !isDMARCReport && !isCloseInvitation {
+	_, isReschedule := c.(Reschedule)         // emits nothing unless it changes keys
+	_, isAdvance := c.(AdvanceRotation)       // emits nothing for skipped domains
+	_, isDMARCReport := c.(RecordDMARCReport) // most reports emit nothing
+	_, isEndJoin := c.(nodes.EndJoin)         // emits nothing when it reserves a removed node's name
+	if emitted > 0 && (emitsNoEvent || !r.Changed) || r.Changed && emitted == 0 && !emitsNoEvent && !isReschedule && !isAdvance && !isDMARCReport && !isEndJoin {
 		f.t.Errorf("%T: Changed = %t with %d events; want events exactly for changes, unless emitsNoEvent is set", c, r.Changed, emitted)
 	}
 }

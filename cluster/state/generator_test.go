@@ -660,15 +660,11 @@ func (g *commandGenerator) stepKey(st State, id ID, s keys.Step) StepKey {
 // nodeCommand draws a command that changes the cluster's membership.
 func (g *commandGenerator) nodeCommand() Command {
 	id := g.pick("node", "node-1", "node-2", "Node 3")
-	hash := [32]byte{byte(rapid.IntRange(0, 2).Draw(g.t, "hash"))}
-	switch rapid.IntRange(0, 4).Draw(g.t, "member") {
-	case 0:
-		return nodes.AdmitNode{ID: id, TokenSecretHash: hash}
+	switch rapid.IntRange(0, 3).Draw(g.t, "member") {
 	case 1:
-		return nodes.CloseInvitation{ID: id, NodeRemoved: g.oneIn("removed", 2)}
+		return nodes.EndJoin{ID: id, NodeRemoved: g.oneIn("removed", 2)}
 	case 2:
 		return nodes.MarkDown{Node: id, Down: g.oneIn("off", 2)}
 	}
-	return nodes.InviteNode{Invitation: nodes.Invitation{ID: id, Address: "192.0.2.1:7301", Voter: g.oneIn("voter", 2), TokenSecretHash: hash, ExpiresAt: startTime + 3600,
-		APIHosts: []string{g.pick("api", "10.0.0.14", "api.example.com", "node-1")}}}
+	return nodes.AdmitNode{ID: id, Address: g.pick("address", "192.0.2.1:7301", "192.0.2.2:7301"), Voter: g.oneIn("voter", 2)}
 }

@@ -103,7 +103,6 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 	imported.Imported = true
 	cosigned := testPoolSpec()
 	cosigned.CosigningDomain = mustName("send.customer.test")
-	invite := func(id string, n byte) Command { return nodes.InviteNode{Invitation: newInvitation(id, n, f.now+3600)} }
 	return []Command{
 		PatchDomain{ID: testID(1), Labels: &map[string]string{"plan": "gold"}},
 		Reschedule{},
@@ -137,9 +136,10 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		AdvanceRotation{testID(90)},
 		ControlRotation{testID(90), RotationVerbPause},
 		nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: []byte("sealed")}},
-		invite("node-4", 1), invite("node-5", 2),
-		nodes.AdmitNode{ID: "node-4", TokenSecretHash: [32]byte{1}},
-		nodes.CloseInvitation{ID: "node-4"},
+		RecordClusterEvent{EventType: "node.invited", Address: "192.0.2.15:7301"},
+		nodes.AdmitNode{ID: "node-5", Address: "192.0.2.15:7301"},
+		nodes.AdmitNode{ID: "node-4", Address: "192.0.2.14:7301", Voter: true},
+		nodes.EndJoin{ID: "node-4"},
 		nodes.MarkDown{Node: "node-3", Down: true},
 		accounts.PatchTenant{ID: "acme", FrameAncestors: new("https://app.acme.example"), Language: new("pt-BR")},
 		accounts.SetAppearance{Appearance: accounts.Appearance{Name: "Initech", Help: "help@initech.example"}, Tenant: "acme"},
@@ -251,8 +251,4 @@ func writeHistory(t *testing.T, path string) {
 			t.Fatal(err)
 		}
 	}
-}
-
-func newInvitation(id string, secret byte, expires int64) nodes.Invitation {
-	return nodes.Invitation{ID: id, Address: "192.0.2.14:7301", Voter: true, TokenSecretHash: [32]byte{secret}, ExpiresAt: expires}
 }

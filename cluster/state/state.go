@@ -115,7 +115,7 @@ func (st State) IsTombstoned(id ID) bool { return st.tables().idTombstones.Has(i
 // Accounts returns the tenants, access tokens and webhooks. The caller must not modify them.
 func (st State) Accounts() *accounts.Accounts { return &st.tables().accounts }
 
-// Nodes returns the CA, node invitations, down nodes and platform secrets. The caller must not
+// Nodes returns the CA, joining nodes, down nodes and platform secrets. The caller must not
 // modify them.
 func (st State) Nodes() *nodes.Nodes { return &st.tables().nodes }
 

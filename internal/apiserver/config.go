@@ -36,8 +36,7 @@ type Replica interface {
 	Issues() []cluster.Issue
 	Stats() cluster.Stats
 
-	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member, apiHosts []string, ttl time.Duration) (cluster.JoinToken, time.Time, error)
-	ShareKEKOnJoin(t cluster.JoinToken, expiresAt time.Time)
+	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member) (cluster.JoinToken, time.Time, error)
 	CheckConsistency(ctx context.Context) (cluster.ConsistencyReport, error)
 	ConfirmTime(ctx context.Context, actor cluster.Actor, confirmed time.Time) error
 }
@@ -111,7 +110,7 @@ type Config struct {
 	// answer DNS. Both are required.
 	Members     nodes.Members
 	Propagation PropagationWaiter
-	// Certificates manages the node certificates, Snapshots saves and restores backups, and
+	// Certificates has the node's certificate, Snapshots saves and restores backups, and
 	// KeyAccessLog records who fetched which key. All three are required.
 	Certificates nodes.Certificates
 	Snapshots    nodes.Snapshots

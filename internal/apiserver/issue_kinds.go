@@ -54,6 +54,7 @@ var issueKinds = map[string]issueKind{
 	"clock_jump_unconfirmed":   {api.UrgencyNow, "Compare the clocks with an independent source, and correct them if they are wrong", "A clock is wrong", 0, true},
 	"peer_listen_failed":       {api.UrgencySoon, "Correct authd.toml, and restart the node", "The configuration is not applied", 0, false},
 	"config_not_applied":       {api.UrgencySoon, "Correct any errors in authd.toml, and restart the node: systemctl restart authd-dns", "The configuration is not applied", 0, false},
+	"node_certificate_missing": {api.UrgencyNow, "Give NODE the cluster's KEK. For the cause, run there: authd status", "A node has no certificate", blocksAPITraffic, false},
 	"node_certificate_problem": {api.UrgencySoon, "Check the node's log for the cause: journalctl -u authd-dns", "A certificate expires", 0, false},
 	"api_certificate_expiring": {api.UrgencySoon, replaceCertificateRemedy, "A certificate expires", 0, false},
 	"api_certificate_expired":  {api.UrgencySoon, replaceCertificateRemedy, "A certificate expires", blocksAPITraffic, false},

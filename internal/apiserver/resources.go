@@ -67,7 +67,7 @@ func (h *Handler) newOperatorRouteGroups(c *Config, w *request.Writer) []routeGr
 		&tokens.API{Writer: w, Now: c.Now, OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc},
 		h.health, h.issueTracker, h.metrics,
 		&nodes.API{
-			Writer: w, Node: c.Replica, Members: c.Members, Certificates: c.Certificates, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotDownloadSlots: h.snapshotDownloadSlots,
+			Writer: w, Node: c.Replica, Members: c.Members, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotDownloadSlots: h.snapshotDownloadSlots,
 			NodeID: c.NodeID, Now: c.Now,
 		},
 	}

@@ -155,7 +155,7 @@ func errorHint(err error) string {
 	}
 	if hostErr, ok := errors.AsType[x509.HostnameError](err); ok {
 		return "The node's certificate is not valid for " + hostErr.Host + ". Use a name or address that it lists, " +
-			"or issue a new certificate (authd node add ADDRESS --api-hosts " + hostErr.Host + ", then authd join)."
+			"or add this one to api.hosts in the node's authd.toml, and restart the node."
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return "Specify the cluster's CA certificate with --ca-file or AUTHD_CA_FILE"

@@ -29,16 +29,11 @@ func (joinClusterCmd) Help() string {
 	return `First run "authd node add" on an existing node, with the address of this machine. It prints the join
 command to run here.
 
-The command obtains a certificate, the key-encryption key and all data from the cluster, and starts
+The command obtains the key-encryption key and all data from the cluster, and starts
 the authd-dns service. If two name servers still share an address, one of them moves to this
 machine.
 
 The join token can be used only once. If the command fails, it reports whether you need a new one.
-The certificate covers only the addresses given to "authd node add", so that a stolen token cannot
-be used to obtain a certificate for another machine.
-
-On a machine that is already a node, the command only renews the certificate. Use it if the
-certificate has expired.
 
     authd join 192.0.2.11 K7Q2…
 `

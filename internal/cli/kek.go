@@ -63,7 +63,24 @@ func printKEKStatus(out io.Writer, status *api.KEKStatus) {
 	if status.KeysToReencrypt > 0 {
 		fmt.Fprintf(out, "%s still to be re-encrypted with KEK version %d\n", pluralize(status.KeysToReencrypt, "private key"), status.CurrentVersion)
 	}
+	if ids := nodesWithOldCA(status); len(ids) > 0 {
+		fmt.Fprintf(out, "Keep the old KEK version: %s may still need it to connect.\n", strings.Join(ids, ", "))
+	}
 }
+
+// nodesWithOldCA returns the nodes that have not confirmed that they have stored the CA under the
+// current KEK version.
+func nodesWithOldCA(status *api.KEKStatus) (ids []string) {
+	for _, n := range status.Nodes {
+		if status.CurrentVersion != 0 && n.CAVersion != status.CurrentVersion {
+			ids = append(ids, n.NodeID)
+		}
+	}
+	return ids
+}
+
+// caStorageTimeout is how long "authd kek rotate" waits for all nodes to store the re-encrypted CA.
+const caStorageTimeout = 30 * time.Second
 
 type kekRotateCmd struct {
 	clientFlags
@@ -76,8 +93,10 @@ func (kekRotateCmd) Help() string {
 	return `Re-encryption includes the cluster's CA key. Every node must already have the new version. The
 operation continues if you exit; rerun the command to see its progress.
 
-When it is complete, you can delete the old version from the nodes' key files. Keep a copy for as
-long as you keep backups that were made before the rotation.
+When it is complete and no node needs the old version, you can delete that from the nodes' key files.
+Keep a copy for as long as you keep backups that were made before the rotation.
+
+A rotation does not lock out a thief of the old version. See "authd node recover-compromised".
 
     authd kek add /etc/authd-dns/kek        # then copy the file to every node
     authd kek rotate --target-version 2 --reason "an operator left"
@@ -91,7 +110,8 @@ func (c *kekRotateCmd) Run(s *session) error {
 	}
 	bar := newProgressBar(s.Stderr, "re-encrypted", status.KeysToReencrypt)
 	total := status.KeysToReencrypt
-	for status.KeysToReencrypt > 0 {
+	deadline := time.Now().Add(caStorageTimeout)
+	for status.KeysToReencrypt > 0 || len(nodesWithOldCA(&status)) > 0 && time.Now().Before(deadline) {
 		select {
 		case <-s.Ctx.Done():
 			return s.Ctx.Err()

@@ -13,15 +13,16 @@ import (
 
 // nodeCmd implements "authd node".
 type nodeCmd struct {
-	Add                nodeAddCmd                `cmd:"" help:"Print a one-time command that joins another machine to the cluster."`
-	List               nodeListCmd               `cmd:"" help:"List nodes."`
-	Delete             nodeDeleteCmd             `cmd:"" help:"Delete a node permanently."`
-	MarkDown           nodeMarkDownCmd           `cmd:"" help:"Mark a node as down, so that new keys do not wait for it."`
-	MarkUp             nodeMarkUpCmd             `cmd:"" help:"Mark a node as up again."`
-	TransferLeadership nodeTransferLeadershipCmd `cmd:"" help:"Transfer leadership to another node."`
-	SetAddress         nodeSetAddressCmd         `cmd:"" help:"Set a node's new address. Works without a leader."`
-	Rejoin             node.RejoinCmd            `cmd:"" help:"Set this node's data aside, and fetch the cluster's."`
-	Recover            node.RecoverCmd           `cmd:"" help:"Rebuild the cluster from the only surviving node."`
+	Add                nodeAddCmd                 `cmd:"" help:"Print a one-time command that joins another machine to the cluster."`
+	List               nodeListCmd                `cmd:"" help:"List nodes."`
+	Delete             nodeDeleteCmd              `cmd:"" help:"Delete a node permanently."`
+	MarkDown           nodeMarkDownCmd            `cmd:"" help:"Mark a node as down, so that new keys do not wait for it."`
+	MarkUp             nodeMarkUpCmd              `cmd:"" help:"Mark a node as up again."`
+	TransferLeadership nodeTransferLeadershipCmd  `cmd:"" help:"Transfer leadership to another node."`
+	SetAddress         nodeSetAddressCmd          `cmd:"" help:"Set a node's new address. Works without a leader."`
+	Rejoin             node.RejoinCmd             `cmd:"" help:"Set this node's data aside, and fetch the cluster's."`
+	Recover            node.RecoverCmd            `cmd:"" help:"Rebuild the cluster from the only surviving node."`
+	RecoverCompromised node.RecoverCompromisedCmd `cmd:"" help:"Rebuild the cluster from a trusted node, with new credentials."`
 }
 
 func (nodeCmd) Help() string {
@@ -90,6 +91,9 @@ records for longer than their TTL. New keys no longer wait for a removed node. I
 running, it stops serving DNS 30 seconds after it learns of its removal. Shut it down permanently
 afterwards.
 
+Then erase its disk. A default installation keeps the key-encryption key there, with which a thief
+can read all private keys and act as any node. Deleting the node does not change that.
+
     authd node delete node-4
 `
 }
@@ -100,7 +104,7 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 		return err
 	}
 	s.updateLocalMilter()
-	return s.printLineOrJSON(reply, "%s deleted", c.ID)
+	return s.printLineOrJSON(reply, "%s deleted. Erase its disk: by default, it holds the key-encryption key.", c.ID)
 }
 
 type nodeMarkDownCmd struct {
@@ -183,19 +187,17 @@ const (
 type nodeAddCmd struct {
 	clientFlags
 
-	Address       string        `arg:"" help:"IP address or host name at which the other nodes reach the new machine."`
-	ID            string        `with:"preconfigured," name:"id" placeholder:"NAME" help:"ID of the new node (default: the next in sequence, such as node-2)."`
-	APIHosts      []string      `placeholder:"IP|NAME" help:"Comma-separated IP addresses or host names of the node's API, if they differ from ADDRESS."`
-	NonVoter      bool          `help:"Add the node as a permanent nonvoter that only serves DNS."`
-	TTL           time.Duration `default:"1h" help:"Lifetime of the join token (default: ${default})."`
-	Save          string        `placeholder:"FILE" help:"Write the join token to this new file, readable only by you, instead of printing it."`
-	Preconfigured bool          `alone:"" help:"Add a node that already has its files from \"authd init --output-dir\". Requires --id, and prints no join command."`
+	Address       string `arg:"" help:"IP address or host name at which the other nodes reach the new machine."`
+	ID            string `with:"preconfigured," name:"id" placeholder:"NAME" help:"ID of the new node (default: the next in sequence, such as node-2)."`
+	NonVoter      bool   `help:"Add the node as a permanent nonvoter that only serves DNS."`
+	Save          string `placeholder:"FILE" help:"Write the join token to this new file, readable only by you, instead of printing it."`
+	Preconfigured bool   `alone:"" help:"Add a node that already has its files from \"authd init --output-dir\". Requires --id, and prints no join command."`
 }
 
 func (nodeAddCmd) Help() string {
-	return `Run the printed command on the new machine to obtain a certificate, the key-encryption key and all
-data. Its join token can be used only once. If the nodes have firewalls, first allow the new machine
-through each of them.
+	return `Run this command as root on a node, and the printed command on the new machine, which then receives
+the key-encryption key and all data. The join token works once, for an hour or until this node
+restarts. If the nodes have firewalls, first allow the new machine through each of them.
 
 Nodes become voters in pairs. A second node replicates all data and serves DNS but does not vote,
 because the failure of either node would otherwise block all writes. When a third node joins, both
@@ -203,13 +205,7 @@ become voters.
 
     authd node add 192.0.2.12
 
-The key-encryption key is transferred only if you run this command as root on a node. Otherwise,
-copy the file kek from a node to the new machine yourself.
-
-To replace a lost node, remove it and add a new one. For an existing member, the join command renews
-its certificate. If clients reach the node's API at addresses other than ADDRESS, specify them:
-
-    authd node add 192.0.2.12 --api-hosts 10.0.0.12
+To replace a lost node, add a new one, and delete the old one.
 `
 }
 
@@ -218,7 +214,7 @@ func (c *nodeAddCmd) Run(s *session) error {
 		return c.addPreparedNode(s)
 	}
 	var invitation api.CreatedInvitation
-	body := api.InviteNodeRequest{NodeID: c.ID, NodeAddress: c.Address, NonVoter: c.NonVoter, APIHosts: c.APIHosts, TTL: c.TTL.String()}
+	body := api.InviteNodeRequest{NodeID: c.ID, NodeAddress: c.Address, NonVoter: c.NonVoter}
 	invite := func() (string, error) {
 		var err error
 		invitation, err = s.api.InviteNode(s.Ctx, body)
@@ -237,7 +233,10 @@ func (c *nodeAddCmd) Run(s *session) error {
 		secret = string(invitation.JoinToken)
 	}
 	s.updateLocalMilter(c.Address)
-	return s.printTableOrJSON(invitation, func(w io.Writer) { c.printJoinCommand(w, &invitation, secret) })
+	return s.printTableOrJSON(invitation, func(w io.Writer) {
+		fmt.Fprintln(w, "Run this on the new machine within 1 hour. Keep it secret: it gives access to all private keys.")
+		fmt.Fprintf(w, "  authd join %s %s\n", node.TrimDefaultPeerPort(invitation.JoinAddress), secret)
+	})
 }
 
 func (c *nodeAddCmd) addPreparedNode(s *session) error {
@@ -250,25 +249,6 @@ func (c *nodeAddCmd) addPreparedNode(s *session) error {
 	}
 	s.updateLocalMilter()
 	return s.printLineOrJSON(reply, "%s added", c.ID)
-}
-
-func (c *nodeAddCmd) printJoinCommand(w io.Writer, invitation *api.CreatedInvitation, secret string) {
-	if invitation.AlreadyMember {
-		fmt.Fprintf(w, "%s is already a member, so this command only renews its certificate. If it lost its disk, first run: authd node delete %[1]s\n", invitation.NodeID)
-	}
-	line := "authd join " + node.TrimDefaultPeerPort(invitation.JoinAddress) + " "
-	validity := pluralize(int(c.TTL.Minutes()), "minute")
-	switch {
-	case c.TTL == time.Hour:
-		validity = "1 hour"
-	case c.TTL < time.Minute:
-		validity = pluralize(int(c.TTL.Seconds()), "second")
-	}
-	if invitation.IncludesKEK {
-		fmt.Fprintf(w, "Run this on the new machine within %s. Keep it secret: it gives access to all private keys.\n  %s%s\n", validity, line, secret)
-		return
-	}
-	fmt.Fprintf(w, "Copy the file kek from an existing node to the new machine, and run this there within %s:\n  %s--kek-file kek %s\n", validity, line, secret)
 }
 
 type nodeSetAddressCmd struct {

@@ -1,18 +1,22 @@
 package cli
 
 import (
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
 )
 
 func TestNodeAddDoesNotPrintSavedToken(t *testing.T) {
-	run := startAPI(t, servertest.New(t))
+	env := servertest.New(t)
+	run := startHandler(t, env, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Del("Authorization")
+		env.Handler.ServeHTTP(w, servertest.OnLocalSocket(r))
+	}))
 	for _, format := range []string{"table", "json"} {
 		file := filepath.Join(t.TempDir(), "token")
 		out := run(ExitOK, "node", "add", "192.0.2.19", "--save", file, "-o", format)
@@ -26,16 +30,14 @@ func TestNodeAddDoesNotPrintSavedToken(t *testing.T) {
 	}
 }
 
-func TestJoinCommandStatesValidity(t *testing.T) {
-	for life, want := range map[time.Duration]string{
-		30 * time.Second: "within 30 seconds",
-		time.Minute:      "within 1 minute",
-		time.Hour:        "within 1 hour",
-	} {
-		var out strings.Builder
-		(&nodeAddCmd{TTL: life}).printJoinCommand(&out, &api.CreatedInvitation{}, "secret")
-		if !strings.Contains(out.String(), want) {
-			t.Errorf("printJoinCommand with --ttl %v printed %q, want %q in it", life, &out, want)
-		}
+func TestKEKStatusNamesNodesThatNeedOldVersion(t *testing.T) {
+	var out strings.Builder
+	printKEKStatus(&out, &api.KEKStatus{CurrentVersion: 2, Nodes: []api.NodeKEKVersions{
+		{NodeID: "current", Reachable: true, CAVersion: 2},
+		{NodeID: "lagging", Reachable: true, CAVersion: 1},
+		{NodeID: "stopped"},
+	}})
+	if want := "Keep the old KEK version: lagging, stopped may"; !strings.Contains(out.String(), want) {
+		t.Errorf("printKEKStatus printed %q, want %q in it", &out, want)
 	}
 }

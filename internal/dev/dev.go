@@ -192,7 +192,7 @@ func (d *localCluster) resolveOptions(c *Command) error {
 		d.numNodes = len(config.Bootstrap.Members)
 		d.dnsPort = config.DNS.Listen[0].Port()
 		d.apiPort = config.API.Listen[0].Port()
-		d.useTLS = config.API.CertFile != ""
+		d.useTLS = !config.API.PlainHTTP
 		d.simulateDNS = config.Bootstrap.DemoDNS.IsValid()
 		d.onlyDemoTenantDNS = config.Bootstrap.AlwaysVerifyTenant == demoTenant
 		conflict := ""
@@ -378,22 +378,18 @@ func (d *localCluster) writeClusterFiles() error {
 	if _, err := os.Stat(d.path("node-1.toml")); err == nil {
 		return nil
 	}
-	ca, err := node.OpenCA(d.dir, "authd dev")
-	if err != nil {
-		return err
-	}
 	keks, err := node.EnsureKEKFile(d.path("kek"))
 	if err != nil {
 		return err
 	}
-	if err := ca.WriteSealed(d.path("authority.pem"), keks); err != nil {
+	id := node.NewClusterID()
+	if _, err := node.EnsureCA(d.dir, id, keks); err != nil {
 		return err
 	}
 	var members []node.BootstrapMember
 	for i := 1; i <= d.numNodes; i++ {
 		members = append(members, node.BootstrapMember{ID: nodeID(i), Address: d.peerAddr(i)})
 	}
-	id := node.NewClusterID()
 	demoAddr := ""
 	tenant := ""
 	if d.simulateDNS {
@@ -404,9 +400,9 @@ func (d *localCluster) writeClusterFiles() error {
 		tenant = demoTenant
 	}
 	for i := d.numNodes; i >= 1; i-- {
-		if err := d.writeNodeFiles(i, ca, node.ConfigTemplateData{
+		if err := d.writeNodeFiles(i, node.ConfigTemplateData{
 			Comment: "A node of authd dev.", ClusterID: id, AdminTokenHash: node.TokenHash(token),
-			Members: members, SealedCAFile: "authority.pem", VerificationDisabled: true, DemoDNS: demoAddr, DemoTenant: tenant, Brand: seedBrand,
+			Members: members, VerificationDisabled: true, DemoDNS: demoAddr, DemoTenant: tenant, Brand: seedBrand,
 		}); err != nil {
 			return err
 		}
@@ -438,7 +434,7 @@ func (d *localCluster) writeEnvFile() error {
 	return os.WriteFile(d.path("env"), []byte(env), 0o600)
 }
 
-func (d *localCluster) writeNodeFiles(i int, ca *node.CA, file node.ConfigTemplateData) error {
+func (d *localCluster) writeNodeFiles(i int, file node.ConfigTemplateData) error {
 	name := nodeID(i)
 	if err := os.MkdirAll(d.path(name), 0o700); err != nil {
 		return err
@@ -448,21 +444,13 @@ func (d *localCluster) writeNodeFiles(i int, ca *node.CA, file node.ConfigTempla
 	if err := os.Symlink(filepath.Join("..", node.LoginCodeFile), d.path(name, node.LoginCodeFile)); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
-	if err := ca.IssueNodeCertificate(d.path(name, "cert.pem"), d.path(name, "key.pem"), name, []string{"127.0.0.1"}); err != nil {
-		return err
-	}
 	file.ID, file.DataDir, file.PIDFile = name, name, filepath.Join(name, "pid")
 	file.DNS = []string{d.dnsAddr(i)}
 	file.API = []string{d.apiAddr(i)}
 	file.Pages = []string{d.pagesAddr(i)}
 	file.PeerBind = d.peerAddr(i)
-	file.PeerCA, file.KEK = "ca.pem", "kek"
-	file.PeerCert = filepath.Join(name, "cert.pem")
-	file.PeerKey = filepath.Join(name, "key.pem")
-	if d.useTLS {
-		file.APICert = file.PeerCert
-		file.APIKey = file.PeerKey
-	}
+	file.KEK = "kek"
+	file.PlainHTTP = !d.useTLS
 	file.BufferedPairs = pregeneratedKeysPerNode
 	// Replace any existing file atomically. An interrupted first start may have left one with a
 	// different cluster ID.

@@ -45,10 +45,7 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 	env.bootstrap()
 	load := env.startQueryLoad(1)
 
-	joinArgs := env.createJoinArgs(2, "--ttl", "5s")
-	time.Sleep(6 * time.Second) // let the join token expire
-	env.checkJoinRejected(2, joinArgs, "expired")
-	joinArgs = env.createJoinArgs(2)
+	joinArgs := env.createJoinArgs(2)
 	env.checkJoinRejected(2, joinArgs[:len(joinArgs)-1], "copy the entire command")
 	env.mustJoin(2, joinArgs, "It becomes a voter when a third node joins.", "Name server ns2 now points to this machine.", "ns2.p-dns.test.  A  127.0.0.2     (was 127.0.0.1, which still works)")
 	env.checkJoinRejected(3, joinArgs, "was already used")
@@ -134,9 +131,9 @@ func (env *clusterGrowthEnv) killNode(n int) {
 
 // createJoinArgs runs "authd node add" for node n, and returns the arguments of the "authd join"
 // command that it prints.
-func (env *clusterGrowthEnv) createJoinArgs(n int, flags ...string) string {
+func (env *clusterGrowthEnv) createJoinArgs(n int) string {
 	env.Helper()
-	out := env.mustRunCLI(1, append([]string{"node", "add", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort+peerPortOffset+n-1)}, flags...)...)
+	out := env.mustRunCLI(1, "node", "add", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort+peerPortOffset+n-1))
 	match := regexp.MustCompile(`(?m)^  authd join (.*)$`).FindStringSubmatch(out)
 	if match == nil {
 		env.Fatalf("authd node add printed no join command:\n%s", out)

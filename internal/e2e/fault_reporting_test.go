@@ -85,7 +85,11 @@ func startFaultEnv(l *lab) *faultEnv {
 	env.startDNSRelay(&env.relayedQueries, "platform", newDNSRelayBackend(env.dnsAddr(1)), "192.0.2.31", "192.0.2.32")
 	env.startResolver()
 	// Give the API of node 3 its own certificate file.
-	env.runProgram("sh", "-ec", `cd "$0"; cp -p node-3/cert.pem node-3/api.pem; sed -i '/^\[api\]/,/^cert_file/ s#node-3/cert.pem#node-3/api.pem#' node-3.toml`, env.dir)
+	env.runProgram("sh", "-ec", `cd "$0"
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=api -addext subjectAltName=IP:127.0.0.1 -keyout node-3/api.key -out node-3/api.pem
+cat node-3/api.pem >>ca.pem
+sed -i '/^\[api\]/a cert_file = "node-3/api.pem"\nkey_file = "node-3/api.key"' node-3.toml`, env.dir)
+	env.client.Transport = &http.Transport{TLSClientConfig: env.clientTLSConfig(), ForceAttemptHTTP2: true}
 	env.restartWithLabResolver()
 	env.runCommandLine("nameserver set ns1 192.0.2.31 --force")
 	env.runCommandLine("nameserver set ns2 192.0.2.32 --force")

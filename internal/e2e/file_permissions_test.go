@@ -49,7 +49,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 			}
 		}
 	})
-	public := map[string]bool{"ca.pem": true, "cert.pem": true, "authd.toml": true}
+	public := map[string]bool{"ca.pem": true, "authd.toml": true}
 	seen := map[string]bool{}
 	err := filepath.WalkDir(outDir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {

@@ -74,7 +74,7 @@ var sampleFlagValues = map[string]string{
 	"MODE": "cname", "MECHANISM": "ip4:192.0.2.77", "ID,...": "acme", "WORD": "typed", "TYPE": "TXT", "SECONDS": "777", "PORT": "77",
 	"HOST": "typed.p-dns.test", "DATE": "2026-12-01", "ZONE": "typed.example", "TEXT": "typed", "SELECTOR": "typed",
 	"REASON": "typed", "PREFIX": "192.0.2.0/25", "PERCENT,…": "1,100", "PATTERN": "typed{n}", "ALL": "-all",
-	"NAME=DURATION": "activation_margin=25h", "'PREFERENCE HOST'": "10 typed.p-dns.test.", "#RRGGBB": "#112233", "CA": "ca.example", "STATE": "deleting", "ORIGINS": "https://typed.example", "1h": "3h", "active_key|all_keys": "all_keys", "retire|revoke|revoke_when_switched": "retire", "HOST:PORT": "127.0.0.1:77", "IP:PORT": "127.0.0.1:77", "IP|NAME": "192.0.2.77", "OUTCOME": "waiting", "POOL": "typed",
+	"NAME=DURATION": "activation_margin=25h", "'PREFERENCE HOST'": "10 typed.p-dns.test.", "#RRGGBB": "#112233", "CA": "ca.example", "STATE": "deleting", "ORIGINS": "https://typed.example", "1h": "3h", "active_key|all_keys": "all_keys", "retire|revoke|revoke_when_switched": "retire", "HOST:PORT": "127.0.0.1:77", "IP:PORT": "127.0.0.1:77", "OUTCOME": "waiting", "POOL": "typed",
 }
 
 // helpExampleFiles holds the contents of the files that the help examples refer to.

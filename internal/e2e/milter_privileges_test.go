@@ -30,7 +30,7 @@ cd /etc/authd-dns-milter
 
 test -s /etc/authd-dns/kek
 fails $milter cat /etc/authd-dns/kek
-fails $milter cat /etc/authd-dns/key.pem
+fails $milter cat /etc/authd-dns/authority.pem
 ready="curl -sf --unix-socket /var/lib/authd-dns/api.sock http://localhost/v1/tokens"
 $ready
 fails $milter $ready

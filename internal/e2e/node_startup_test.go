@@ -41,11 +41,10 @@ var startupFaults = []startupFault{
 	{name: "invalid TOML", injectScript: `echo '[[[' >>node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "authd.toml:"},
 	{name: "no configuration", injectScript: `rm node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "no such file"},
 	{name: "no resolv.conf", injectScript: `mount --bind /dev/null /etc/resolv.conf`, needsMount: true, wantIssueCode: "config_not_applied", wantIssueMessage: "resolv.conf"},
-	{name: "no certificate", injectScript: `rm node/cert.pem`, wantIssueCode: "node_certificate_problem", wantIssueMessage: "peer.cert_file"},
-	{name: "broken certificate", injectScript: `echo >node/cert.pem`, wantIssueCode: "node_certificate_problem", wantIssueMessage: "peer.cert_file"},
-	{name: "no certificate key", injectScript: `rm node/key.pem`, wantIssueCode: "node_certificate_problem", wantIssueMessage: "peer.key_file"},
 	{name: "world-readable key", injectScript: `chmod 644 node/key.pem`, wantIssueCode: "config_not_applied", wantIssueMessage: "chmod 600"},
-	{name: "no CA", injectScript: `rm node/ca.pem`, wantIssueCode: "node_certificate_problem", wantIssueMessage: "peer.ca_file"},
+	{name: "no CA", injectScript: `rm node/authority.pem`, wantIssueCode: "config_not_applied", wantIssueMessage: "peer.encrypted_ca_file"},
+	{name: "broken copy of the CA", injectScript: `echo >data/authority.pem`, wantIssueCode: ""},
+	{name: "wrong key-encryption key", injectScript: `echo "1 $(openssl rand -base64 32)" >node/kek`, wantIssueCode: "node_certificate_missing", wantIssueMessage: "KEK"},
 	{name: "no key-encryption key", injectScript: `rm node/kek`, wantIssueCode: "kek_file_invalid", wantIssueMessage: "kek"},
 	{name: "no pages certificate", injectScript: `rm node/pages.pem`, wantIssueCode: "config_not_applied", wantIssueMessage: "web.cert_file"},
 	{name: "no login secret", injectScript: `rm node/provider.secret`, wantIssueCode: "config_not_applied", wantIssueMessage: "web.oidc.client_secret_file"},
@@ -77,8 +76,6 @@ listen = ["IP:20053"]
 catch_up_timeout = "1s"
 [api]
 listen = ["IP:28301"]
-cert_file = "cert.pem"
-key_file = "key.pem"
 [web]
 listen = ["IP:28311"]
 cert_file = "pages.pem"
@@ -95,9 +92,7 @@ listen = ["IP:20025"]
 [peer]
 listen = "IP:27301"
 advertise = "127.0.0.1:27301"
-ca_file = "ca.pem"
-cert_file = "cert.pem"
-key_file = "key.pem"
+encrypted_ca_file = "authority.pem"
 [keys]
 kek_file = "kek"
 pregenerated_keys = 1
@@ -204,7 +199,8 @@ func newStartupFixture(t *testing.T, ip string) *startupFixture {
 	t.Helper()
 	f := &startupFixture{T: t, binary: buildAuthd(t), dir: t.TempDir()}
 	f.runShell(f.dir, ip, f.binary+` init --output-dir made --node n1=127.0.0.1:27301 >/dev/null
-mv made/n1 node; mkdir -m 700 data run node/words; cp node/cert.pem node/pages.pem; (umask 077; echo secret >node/provider.secret)
+mv made/n1 node; mkdir -m 700 data run node/words; (umask 077; echo secret >node/provider.secret)
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pages -keyout node/key.pem -out node/pages.pem
 sed -n '/^\[bootstrap\]/,$p' node/authd.toml >bootstrap`)
 	bootstrap, err := os.ReadFile(filepath.Join(f.dir, "bootstrap"))
 	if err != nil {

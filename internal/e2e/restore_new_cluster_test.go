@@ -97,7 +97,7 @@ func TestRestoreOnNewMachine(t *testing.T) {
 		}
 		return nil
 	})
-	if out, err := i.runOperatorShell("mkdir " + safeDir + "; cp mail-dns/{kek,backup.key,ca.key,ca.pem} " + safeDir); err != nil {
+	if out, err := i.runOperatorShell("mkdir " + safeDir + "; cp mail-dns/{kek,backup.key,authority.pem} " + safeDir); err != nil {
 		t.Fatalf("copying the keys: %v\n%s", err, out)
 	}
 	for _, domain := range []string{"send.customer.test", extraCNAMEDomain} {

@@ -372,7 +372,11 @@ func (u *upgradeCluster) inviteNode(id string) *joiningNode {
 		u.Fatal(err)
 	}
 	j.tokenFile = filepath.Join(u.dir, id+".token")
-	u.runCLI(u.oldBinary, 1, "node", "add", loopbackAddr(j.dnsPort+peerPortOffset), "--id", id, "--non-voter", "--save", j.tokenFile)
+	add := exec.Command(u.oldBinary, "node", "add", loopbackAddr(j.dnsPort+peerPortOffset), "--id", id, "--non-voter", "--save", j.tokenFile,
+		"--addr", "unix:"+filepath.Join(u.dir, nodeName(1), "api.sock"))
+	if out, err := add.CombinedOutput(); err != nil {
+		u.Fatalf("authd node add: %v\n%s", err, out)
+	}
 	return j
 }
 
@@ -393,8 +397,8 @@ func (u *upgradeCluster) joinNode(j *joiningNode, binary string) error {
 	serve := u.startUnsupervisedNode(filepath.Join(j.dir, "authd.toml"), filepath.Join(j.dir, "log"))
 	u.waitFor(j.id+" answering", func() error { return querySOA("udp", loopbackAddr(j.dnsPort), 1) })
 	u.checkConsistency(1)
-	u.waitFor(j.id+" to complete its invitation", func() error {
-		if text := u.storageVersionRequest(""); strings.Contains(text, "an invited node") {
+	u.waitFor(j.id+" to finish joining", func() error {
+		if text := u.storageVersionRequest(""); strings.Contains(text, "a new node") {
 			return errors.New(text)
 		}
 		return nil

@@ -1,7 +1,6 @@
 package leader
 
 import (
-	"bytes"
 	"time"
 
 	"authd/cluster/keyring"
@@ -14,7 +13,8 @@ import (
 // across leader changes until the count is zero.
 //
 // A sealed key is replaced only if it has not changed since it was opened. A KEK version may be
-// deleted from the nodes' files once nothing is sealed under it, including the CA's key.
+// deleted from the nodes' files once nothing is sealed under it, and every node has stored the
+// resealed CA.
 //
 // This is also how a revoked DKIM key is destroyed. Revocation removes the sealed key from the
 // state and from new snapshots, but it remains in the Raft log until compaction, in the last two
@@ -28,9 +28,6 @@ const (
 	maxDomainsPerResealScan = 5000
 	// resealRetryDelay is the delay after a batch that failed or was rejected.
 	resealRetryDelay = time.Second
-	// sealedKeyPrefixLen is the length of the prefix that identifies a sealed key: its version and
-	// nonce.
-	sealedKeyPrefixLen = 14
 )
 
 // runReseal reseals all keys that are not under the current KEK version, until the term ends.
@@ -77,7 +74,11 @@ func (r *rotator) resealBatch(st state.State, cursor state.ID) (next state.ID, o
 			break
 		}
 		scanned++
-		c.Keys = append(c.Keys, r.resealDomainKeys(st.KEKVersion(), d)...)
+		resealed, err := keyring.ResealDomainKeys(r.term.KEKs, r.term.Random, st.KEKVersion(), d)
+		if err != nil {
+			r.term.Logger.Error("resealing private key", "domain", d.Name.String(), "error", err)
+		}
+		c.Keys = append(c.Keys, resealed...)
 	}
 	if len(c.Keys) == 0 {
 		return next, next != (state.ID{})
@@ -89,43 +90,17 @@ func (r *rotator) resealBatch(st state.State, cursor state.ID) (next state.ID, o
 	return next, true
 }
 
-// resealDomainKeys reseals the private keys of d that are not under the given KEK version.
-func (r *rotator) resealDomainKeys(version uint16, d *state.Domain) (list []state.ResealedKey) {
-	for _, k := range d.Ring().Keys {
-		if len(k.SealedPrivateKey) <= sealedKeyPrefixLen || keys.SealingKEKVersion(k.SealedPrivateKey) == version {
-			continue
-		}
-		binding := keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}
-		sealed, err := r.reseal(version, binding, k.SealedPrivateKey)
-		if err != nil {
-			r.term.Logger.Error("resealing private key", "domain", d.Name.String(), "error", err)
-			continue
-		}
-		list = append(list, state.ResealedKey{Domain: d.ID, KeyID: k.ID, OldCiphertextPrefix: bytes.Clone(k.SealedPrivateKey[:sealedKeyPrefixLen]), Sealed: sealed})
-	}
-	return list
-}
-
 // resealCAKey reseals the key of the cluster CA, unless it is already under the current KEK
 // version.
 func (r *rotator) resealCAKey(st state.State) []state.ResealedKey {
 	a := st.Nodes().CA()
-	if len(a.SealedKey) <= sealedKeyPrefixLen || keys.SealingKEKVersion(a.SealedKey) == st.KEKVersion() {
+	if len(a.SealedKey) == 0 || keys.SealingKEKVersion(a.SealedKey) == st.KEKVersion() {
 		return nil
 	}
-	sealed, err := r.reseal(st.KEKVersion(), keyring.CASealBinding(), a.SealedKey)
+	resealed, err := keyring.Reseal(r.term.KEKs, r.term.Random, st.KEKVersion(), keyring.CASealBinding(), a.SealedKey)
 	if err != nil {
 		r.term.Logger.Error("resealing cluster CA key", "error", err)
 		return nil
 	}
-	return []state.ResealedKey{{OldCiphertextPrefix: bytes.Clone(a.SealedKey[:sealedKeyPrefixLen]), Sealed: sealed}}
-}
-
-func (r *rotator) reseal(version uint16, binding keys.SealBinding, sealed []byte) ([]byte, error) {
-	plaintext, err := r.term.KEKs.Open(binding, sealed)
-	if err != nil {
-		return nil, err
-	}
-	defer clear(plaintext)
-	return r.term.KEKs.SealWithVersion(r.term.Random, version, binding, plaintext)
+	return []state.ResealedKey{resealed}
 }

@@ -1,8 +1,6 @@
 package leader
 
 import (
-	"bytes"
-
 	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
@@ -30,12 +28,13 @@ func (r *rotator) resealSecrets(st state.State) (list []state.ResealedKey) {
 		if keys.SealingKEKVersion(s.Sealed) == st.KEKVersion() {
 			continue
 		}
-		sealed, err := r.reseal(st.KEKVersion(), keyring.SecretSealBinding(s.Name), s.Sealed)
+		resealed, err := keyring.Reseal(r.term.KEKs, r.term.Random, st.KEKVersion(), keyring.SecretSealBinding(s.Name), s.Sealed)
 		if err != nil {
 			r.term.Logger.Error("resealing platform secret", "name", s.Name, "error", err)
 			continue
 		}
-		list = append(list, state.ResealedKey{Secret: s.Name, OldCiphertextPrefix: bytes.Clone(s.Sealed[:sealedKeyPrefixLen]), Sealed: sealed})
+		resealed.Secret = s.Name
+		list = append(list, resealed)
 	}
 	return list
 }

@@ -35,11 +35,11 @@ func (p *process) startAPI(ctx context.Context) error {
 	listenConfig := listen.Config{
 		Addrs:    p.config.API.Listen.addrPorts(),
 		CertFile: p.config.API.CertFile, KeyFile: p.config.API.KeyFile,
-		GetPublicCertificate: p.publicCert.forHost, Handler: handler, Logger: p.logger, SocketPath: filepath.Join(p.config.DataDir, "api.sock"), GetFallbackCertificate: p.peerIdentity.Certificate,
+		GetPublicCertificate: p.publicCert.forHost, Handler: handler, Logger: p.logger, SocketPath: filepath.Join(p.config.DataDir, "api.sock"),
 		LoopbackHostOnly: p.config.Bootstrap.VerificationDisabled,
 	}
-	if p.config.API.CertFile == p.config.Peer.CertFile {
-		listenConfig.GetCertificate = p.peerIdentity.Certificate // a shared certificate is renewed for both uses
+	if !p.config.API.PlainHTTP {
+		listenConfig.GetCertificate = p.node.Certificates.Current
 	}
 	if p.hadDataAtStartup {
 		listenConfig.OnListenRetry = func(err error) { p.reportListenError("api", err) }

@@ -48,7 +48,7 @@ func ensureBackupRecipient(path string) (fmt.Stringer, error) {
 		if err != nil {
 			return nil, err
 		}
-		return identity.Recipient(), CreateSecretFile(path, fmt.Appendf(nil, "# public key: %s\n%s\n", identity.Recipient(), identity))
+		return identity.Recipient(), CreateSecretFile(path, encodeBackupKey(identity))
 	}
 	if err != nil {
 		return nil, err
@@ -57,6 +57,10 @@ func ensureBackupRecipient(path string) (fmt.Stringer, error) {
 		return identity.Recipient(), nil
 	}
 	return identities[0].(*age.X25519Identity).Recipient(), nil
+}
+
+func encodeBackupKey(identity *age.X25519Identity) []byte {
+	return fmt.Appendf(nil, "# public key: %s\n%s\n", identity.Recipient(), identity)
 }
 
 func readAgeIdentities(path string) ([]age.Identity, error) {

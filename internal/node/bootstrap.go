@@ -53,23 +53,16 @@ func (p *process) bootstrap(ctx context.Context) {
 		copy(token.Hash[:], hash)
 		commands = append(commands, accounts.AddAccessToken{Token: token})
 	}
-	if b.EncryptedCAFile != "" {
-		ca, err := readSealedCA(b.EncryptedCAFile)
-		if err != nil {
-			p.logger.Error("bootstrap: cannot read the CA, so certificates will not be renewed", "error", err)
-		} else {
-			commands = append(commands, nodes.SetCA{CA: ca})
-		}
+	if ca, err := cluster.ReadCA(p.config.Peer.EncryptedCAFile); err == nil {
+		commands = append(commands, nodes.SetCA{CA: ca})
+	} else if !p.node.State().Bootstrapped() {
+		p.logger.Error("bootstrap: cannot read the CA", "error", err)
+		return
 	}
 	tick := time.NewTicker(bootstrapPollInterval)
 	defer tick.Stop()
 	for !p.node.State().Bootstrapped() {
 		if p.node.Leader() == p.config.ID {
-			if p.kekCommandStore != nil {
-				// The root secret needs the KEK. Waiting is harmless, because the cluster has no
-				// names to serve yet.
-				p.kekCommandStore.awaitFirstRun(ctx)
-			}
 			p.proposeBootstrap(ctx, version)
 			p.proposeBootstrap(ctx, append(p.rootSecretCommands(), commands...)...)
 		}
@@ -97,7 +90,7 @@ func (p *process) rootSecretCommands() []state.Command {
 }
 
 // A bootstrapKeyring is a [keyring.Keyring] that also checks the KEK before the cluster is
-// bootstrapped, when the CA's key is only in bootstrap.encrypted_ca_file.
+// bootstrapped, when the CA's key is only in peer.encrypted_ca_file.
 type bootstrapKeyring struct {
 	*keyring.Keyring
 	currentState func() state.State
@@ -106,15 +99,14 @@ type bootstrapKeyring struct {
 }
 
 func (p *process) bootstrapKeyring() bootstrapKeyring {
-	return bootstrapKeyring{p.node.Keyring, p.node.State, p.keks, p.config.Bootstrap.EncryptedCAFile}
+	return bootstrapKeyring{p.node.Keyring, p.node.State, p.keks, p.config.Peer.EncryptedCAFile}
 }
 
 // NewRootSecret is like [keyring.Keyring.NewRootSecret], but fails if the node cannot decrypt the
 // CA's key. The leader retries later.
 func (k bootstrapKeyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
 	if !k.currentState().Bootstrapped() {
-		// If the file is not set or cannot be read, the cluster is bootstrapped without a CA.
-		if ca, err := readSealedCA(k.sealedCAFile); err == nil {
+		if ca, err := cluster.ReadCA(k.sealedCAFile); err == nil {
 			if _, err := keyring.CheckKEKOpensCA(ca, k.keks); err != nil {
 				return nodes.PutSecret{}, err
 			}

@@ -17,7 +17,9 @@ import (
 
 	"github.com/pelletier/go-toml/v2"
 
+	"authd/cluster"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/tokens"
 	"authd/internal/cmdenv"
 	"authd/keys"
@@ -85,11 +87,8 @@ func (c *WriteClusterFilesCmd) writeAll(ctx context.Context) (written map[string
 	if err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
-	ca, err := OpenCA(c.OutputDir, "authd cluster "+manifest.ClusterID)
+	ca, err := EnsureCA(c.OutputDir, manifest.ClusterID, keks)
 	if err != nil {
-		return nil, false, fmt.Errorf("preparing cluster: %w", err)
-	}
-	if err := ca.WriteSealed(filepath.Join(c.OutputDir, "authority.pem"), keks); err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
 	written = map[string]bool{}
@@ -291,7 +290,7 @@ func NewClusterID() string {
 }
 
 // writeNodeDir writes the directory of node id, and reports whether any file was missing.
-func (c *WriteClusterFilesCmd) writeNodeDir(ca *CA, manifest clusterManifest, id string) (bool, error) {
+func (c *WriteClusterFilesCmd) writeNodeDir(ca nodes.CA, manifest clusterManifest, id string) (bool, error) {
 	host, port, err := net.SplitHostPort(c.Node[id])
 	if err != nil {
 		return false, err
@@ -302,13 +301,6 @@ func (c *WriteClusterFilesCmd) writeNodeDir(ca *CA, manifest clusterManifest, id
 	}
 	api, err := c.apiAddr(id)
 	if err != nil {
-		return false, err
-	}
-	hosts := []string{host} // the names under which clients reach its API
-	if a := api.Addr(); a.String() != host && !a.IsUnspecified() {
-		hosts = append(hosts, a.String())
-	}
-	if err := ca.IssueNodeCertificate(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), id, hosts); err != nil {
 		return false, err
 	}
 	var kek []byte
@@ -322,9 +314,7 @@ func (c *WriteClusterFilesCmd) writeNodeDir(ca *CA, manifest clusterManifest, id
 		ID:      id, DataDir: c.DataDir,
 		DNS: c.DNSListen,
 		API: []string{api.String()}, Pages: pagesListenAddrs(api),
-		APICert: "cert.pem", APIKey: "key.pem",
 		PeerBind: "0.0.0.0:" + port, Advertise: c.Node[id],
-		PeerCA: "ca.pem", PeerCert: "cert.pem", PeerKey: "key.pem",
 		KEK: "kek", KEKCommand: strings.Fields(c.KEKCommand),
 	}
 	if strings.Contains(host, ":") {
@@ -335,23 +325,15 @@ func (c *WriteClusterFilesCmd) writeNodeDir(ca *CA, manifest clusterManifest, id
 			file.Members = manifest.Members
 			file.ClusterID = manifest.ClusterID
 			file.AdminTokenHash = manifest.AdminTokenHash
-			file.SealedCAFile = "authority.pem"
 			file.Brand = manifest.Brand
 		}
-	}
-	authority, err := os.ReadFile(filepath.Join(c.OutputDir, "authority.pem"))
-	if err != nil {
-		return false, err
 	}
 	changed := false
 	for _, f := range []struct {
 		name    string
 		content []byte
 		mode    os.FileMode
-	}{{"ca.pem", ca.pem, 0o644}, {"kek", kek, 0o600}, {"authority.pem", authority, 0o600}, {"authd.toml", file.Render(), 0o644}} {
-		if f.name == "authority.pem" && file.SealedCAFile == "" {
-			continue // only bootstrap members need it
-		}
+	}{{"ca.pem", certificatePEM(ca), 0o644}, {"kek", kek, 0o600}, {cluster.CAFileName, cluster.EncodeCA(ca), 0o600}, {"authd.toml", file.Render(), 0o644}} {
 		if f.name == "kek" && c.KEKCommand != "" {
 			continue
 		}

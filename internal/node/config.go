@@ -56,15 +56,18 @@ type rateLimitConfig struct {
 }
 
 type apiConfig struct {
-	Listen   configAddrs `toml:"listen"`
-	CertFile string      `toml:"cert_file"`
-	KeyFile  string      `toml:"key_file"`
+	Hosts     []string    `toml:"hosts"`
+	PlainHTTP bool        `toml:"plain_http"`
+	Listen    configAddrs `toml:"listen"`
+	CertFile  string      `toml:"cert_file"`
+	KeyFile   string      `toml:"key_file"`
 }
 
 type webConfig struct {
 	Listen          configAddrs    `toml:"listen"`
 	CertFile        string         `toml:"cert_file"`
 	KeyFile         string         `toml:"key_file"`
+	PlainHTTP       bool           `toml:"plain_http"`
 	TrustedProxies  []netip.Prefix `toml:"trusted_proxies"`
 	TranslationsDir string         `toml:"translations_dir"`
 	OIDC            oidcConfig     `toml:"oidc"`
@@ -86,11 +89,9 @@ type dmarcReportsConfig struct {
 }
 
 type peerConfig struct {
-	Listen    string `toml:"listen"`
-	Advertise string `toml:"advertise"`
-	CAFile    string `toml:"ca_file"`
-	CertFile  string `toml:"cert_file"`
-	KeyFile   string `toml:"key_file"`
+	Listen          string `toml:"listen"`
+	Advertise       string `toml:"advertise"`
+	EncryptedCAFile string `toml:"encrypted_ca_file"`
 }
 
 type keysConfig struct {
@@ -115,7 +116,6 @@ type bootstrapConfig struct {
 	Members              []BootstrapMember `toml:"members"` // if empty, the node waits for a leader to add it
 	ClusterID            string            `toml:"cluster_id"`
 	AdminTokenHash       string            `toml:"admin_token_hash"`
-	EncryptedCAFile      string            `toml:"encrypted_ca_file"`
 	Brand                string            `toml:"brand_label"`
 	VerificationDisabled bool              `toml:"verification_disabled"`
 	DemoDNS              netip.AddrPort    `toml:"demo_dns"`
@@ -196,7 +196,7 @@ func (c *nodeConfig) resolvePaths(dir string) error {
 	}
 	for _, p := range []*string{
 		&c.DataDir, &c.PIDFile, &c.API.CertFile, &c.API.KeyFile, &c.Web.CertFile, &c.Web.KeyFile, &c.Web.TranslationsDir, &c.Web.OIDC.ClientSecretFile,
-		&c.Peer.CAFile, &c.Peer.CertFile, &c.Peer.KeyFile, &c.Keys.KEKFile, &c.Bootstrap.EncryptedCAFile, &c.DMARCReports.SaveDir,
+		&c.Peer.EncryptedCAFile, &c.Keys.KEKFile, &c.DMARCReports.SaveDir,
 	} {
 		if *p != "" && !filepath.IsAbs(*p) {
 			*p = filepath.Join(dir, *p)

@@ -108,7 +108,7 @@ func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 		}
 	}
 	_, catalogErr := p.loadTranslations()
-	if err := errors.Join(append(errs, catalogErr, config.checkNewAddresses(c.Config))...); err != nil {
+	if err := errors.Join(append(errs, catalogErr, config.checkChanges(c.Config))...); err != nil {
 		return fmt.Errorf("%s: %w", c.Config, err)
 	}
 	if err := cluster.CheckDataDir(config.DataDir); err != nil {
@@ -118,9 +118,9 @@ func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 	return err
 }
 
-// checkNewAddresses returns an error if an address that c has gained since the node's last start
-// cannot be opened. The node may be running.
-func (c *nodeConfig) checkNewAddresses(path string) error {
+// checkChanges returns an error if the node's ID has changed since its last start, or a new
+// address cannot be opened. The node may be running.
+func (c *nodeConfig) checkChanges(path string) error {
 	last := filepath.Join(c.DataDir, lastGoodConfigFile)
 	text, err := os.ReadFile(last)
 	if err != nil {
@@ -129,6 +129,9 @@ func (c *nodeConfig) checkNewAddresses(path string) error {
 	running, err := decodeConfig(last, text, path)
 	if err != nil {
 		return nil //nolint:nilerr // another release wrote it
+	}
+	if running.ID != c.ID {
+		return fmt.Errorf("id: the data in %s belongs to node %q", c.DataDir, running.ID)
 	}
 	var errs []error
 	bound := running.listenSettings()

@@ -19,15 +19,14 @@ import (
 type ConfigTemplateData struct {
 	ID, DataDir, PIDFile               string
 	DNS, API, Pages                    []string
-	APICert, APIKey                    string // also used for the pages
+	PlainHTTP                          bool // for the API and the pages
 	PeerBind, Advertise                string
-	PeerCA, PeerCert, PeerKey          string
 	KEK                                string
 	KEKCommand                         []string // if set, KEK is ignored
 	BufferedPairs                      int
 	Members                            []BootstrapMember // empty for a node that joins later
 	ClusterID, AdminTokenHash, Comment string
-	SealedCAFile, Brand                string
+	Brand                              string
 	VerificationDisabled               bool
 	DemoDNS, DemoTenant                string // empty unless authd dev simulates customers' DNS
 }
@@ -77,17 +76,15 @@ listen = {{list .DNS}}
 
 [api]
 listen    = {{list .API}}
-{{- if .APICert}}
-cert_file = {{q .APICert}}
-key_file  = {{q .APIKey}}
+{{- if .PlainHTTP}}
+plain_http = true
 {{- end}}
 {{- if .Pages}}
 
 [web]
 listen    = {{list .Pages}}
-{{- if .APICert}}
-cert_file = {{q .APICert}}
-key_file  = {{q .APIKey}}
+{{- if .PlainHTTP}}
+plain_http = true
 {{- end}}
 {{- end}}
 
@@ -96,9 +93,7 @@ listen    = {{q .PeerBind}}
 {{- if .Advertise}}
 advertise = {{q .Advertise}}
 {{- end}}
-ca_file   = {{q .PeerCA}}
-cert_file = {{q .PeerCert}}
-key_file  = {{q .PeerKey}}
+encrypted_ca_file = "authority.pem"
 
 [keys]
 {{- if .KEKCommand}}
@@ -115,9 +110,6 @@ pregenerated_keys = {{.BufferedPairs}}
 [bootstrap]
 cluster_id       = {{q .ClusterID}}
 admin_token_hash = {{q .AdminTokenHash}}
-{{- if .SealedCAFile}}
-encrypted_ca_file = {{q .SealedCAFile}}
-{{- end}}
 {{- if .Brand}}
 brand_label      = {{q .Brand}}
 {{- end}}
@@ -157,6 +149,28 @@ func createFile(path string, content []byte, mode fs.FileMode) (err error) {
 		return err
 	}
 	return f.Sync()
+}
+
+// replaceFile is like createFile, but atomically replaces any existing file, and keeps its owner.
+func replaceFile(path string, content []byte, mode fs.FileMode) error {
+	tmp := path + ".new"
+	if err := os.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := createFile(tmp, content, mode); err != nil {
+		return err
+	}
+	if err := copyOwner(tmp, path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := os.Rename(tmp, path); err != nil {
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
 }
 
 // TokenHash returns the hex SHA-256 hash of a token's text, which is all that the cluster stores of

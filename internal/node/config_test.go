@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
 	"authd/keys"
 )
@@ -22,11 +23,7 @@ import (
 func writeTestConfig(t *testing.T, edits ...string) string {
 	t.Helper()
 	dir := t.TempDir()
-	ca, err := OpenCA(dir, "test")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := ca.IssueNodeCertificate(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), "node-1", nil); err != nil {
+	if _, err := EnsureCA(dir, "test", keys.NewMemoryKEKs([32]byte{1})); err != nil {
 		t.Fatal(err)
 	}
 	if err := CreateSecretFile(filepath.Join(dir, "kek"), []byte("not looked at")); err != nil {
@@ -35,7 +32,7 @@ func writeTestConfig(t *testing.T, edits ...string) string {
 	text := string(ConfigTemplateData{
 		Comment: "A test.", ID: "node-1", DataDir: "data",
 		DNS: []string{"127.0.0.1:5301"}, API: []string{"127.0.0.1:8301"}, PeerBind: "127.0.0.1:7301",
-		PeerCA: "ca.pem", PeerCert: "cert.pem", PeerKey: "key.pem", KEK: "kek",
+		KEK:       "kek",
 		Members:   []BootstrapMember{{ID: "node-1", Address: "127.0.0.1:7301"}},
 		ClusterID: "0123456789abcdef", AdminTokenHash: TokenHash("authd_test"),
 	}.Render())
@@ -86,14 +83,14 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 		"missing key":                        {[]string{`id       = "node-1"`, ""}, "id: missing"},
 		"missing list":                       {[]string{`listen = ["127.0.0.1:5301"]`, ""}, "dns.listen: missing"},
 		"bad id":                             {[]string{`id       = "node-1"`, `id = "Node 1"`}, `id: "Node 1" may contain only`},
-		"plain HTTP off loopback":            {[]string{`"127.0.0.1:8301"`, `"0.0.0.0:8301"`}, "api.listen[0]: 0.0.0.0:8301 is not a loopback address"},
+		"plain HTTP off loopback":            {[]string{`"127.0.0.1:8301"`, `"0.0.0.0:8301"`, "[api]", "[api]\nplain_http = true"}, "api.listen[0]: 0.0.0.0:8301 is not a loopback address"},
 		"API certificate without key":        {[]string{"[api]\n", "[api]\ncert_file = \"cert.pem\"\n"}, "api.cert_file and api.key_file: set both"},
 		"not among members":                  {[]string{`{ id = "node-1"`, `{ id = "node-9"`}, `bootstrap.members: this node, "node-1", is not listed`},
 		"bad token hash":                     {[]string{TokenHash("authd_test"), "abc"}, "bootstrap.admin_token_hash: must be a SHA-256 hash"},
 		"no cluster id":                      {[]string{`"0123456789abcdef"`, `""`}, "bootstrap.cluster_id: missing"},
 		"verification off with public DNS":   {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\n"}, "bootstrap.verification_disabled: not allowed with 192.0.2.1:53"},
 		"verification off with public pages": {[]string{"[peer]\n", "[web]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[peer]\n", "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\n"}, "bootstrap.verification_disabled: not allowed with 192.0.2.1:443"},
-		"pages without TLS":                  {[]string{"[peer]\n", "[web]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\n[peer]\n"}, "web.listen[1]: [::]:80 is not a loopback address, so it requires TLS: set web.cert_file"},
+		"pages without TLS":                  {[]string{"[peer]\n", "[web]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\nplain_http = true\n[peer]\n"}, "web.listen[1]: [::]:80 is not a loopback address, so it requires TLS: delete web.plain_http"},
 		"pages key without certificate":      {[]string{"[peer]\n", "[web]\nkey_file = \"key.pem\"\n[peer]\n"}, "web.cert_file and web.key_file: set both"},
 		"proxy without length":               {[]string{"[peer]\n", "[web]\ntrusted_proxies = [\"192.0.2.1\"]\n[peer]\n"}, "web.trusted_proxies: "},
 		"demo with public DNS":               {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\ndemo_dns = \"127.0.0.1:5310\"\ndemo_tenant = \"*\"\n"}, "bootstrap.verification_disabled: not allowed with 192.0.2.1:53"},
@@ -107,7 +104,8 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 		"prefix with host bits":              {[]string{"[dns]\n", "[dns.rate_limit]\nexempt = [\"192.0.2.1/24\"]\n[dns]\n"}, "dns.rate_limit.exempt[0]: 192.0.2.1/24 has host bits set: use 192.0.2.0/24"},
 		"unknown log level":                  {[]string{"[dns]\n", "[log]\nlevel = \"loud\"\n[dns]\n"}, `log.level: "loud" is not`},
 		"unknown log format":                 {[]string{"[dns]\n", "[log]\nformat = \"xml\"\n[dns]\n"}, `log.format: "xml" is not`},
-		"missing key file":                   {[]string{`"key.pem"`, `"key2.pem"`}, "peer.key_file: "},
+		"API host with a port":               {[]string{"[api]", "[api]\nhosts = ['192.0.2.1:8301']"}, "api.hosts[0]: "},
+		"plain HTTP with a certificate":      {[]string{"[api]", "[api]\nplain_http = true\ncert_file = 'c'\nkey_file = 'k'"}, "set only one"},
 		"negative catch-up":                  {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"-1s\"\n"}, "dns.catch_up_timeout: -1s is negative"},
 		"negative timeout":                   {[]string{"[dns]\n", "[dns_checks]\ntimeout = \"-1s\"\n[dns]\n"}, "dns_checks.timeout: -1s is negative"},
 		"signed name":                        {[]string{"[dns]\n", "[dns_checks]\ndnssec_test_name = \"a..test\"\n[dns]\n"}, "dns_checks.dnssec_test_name: parsing name \"a..test\""},
@@ -195,7 +193,8 @@ members = [{ id = "n1", address = "192.0.2.1" }, { id = "n2", address = "n2.p-dn
 
 func TestConfigRejectsWorldReadableSecrets(t *testing.T) {
 	for _, name := range []string{"kek", "key.pem"} {
-		file := writeTestConfig(t)
+		file := writeTestConfig(t, "[api]", "[api]\ncert_file = 'cert.pem'\nkey_file = 'key.pem'")
+		servertest.WriteCertificate(t, filepath.Join(filepath.Dir(file), "cert.pem"), filepath.Join(filepath.Dir(file), "key.pem"), "api")
 		secret := filepath.Join(filepath.Dir(file), name)
 		if err := os.Chmod(secret, 0o604); err != nil {
 			t.Fatal(err)
@@ -207,7 +206,7 @@ func TestConfigRejectsWorldReadableSecrets(t *testing.T) {
 	}
 }
 
-// Customers' mail depends on a node's DNS answers, which need no secret except the peer key.
+// Customers' mail depends on a node's DNS answers, which need no secret.
 func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
 	c, err := LoadConfig(writeTestConfig(t, `"kek"`, `"kek2"`, "[peer]", "cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[web.oidc]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[peer]"))
 	if err != nil {
@@ -253,10 +252,10 @@ func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
 	}
 }
 
-// A user who can write the CA file can admit nodes, and one who can write the data directory can
+// A user who can write the CA file can fool clients, and one who can write the data directory can
 // replace the state.
 func TestConfigRejectsWorldWritablePaths(t *testing.T) {
-	for name, key := range map[string]string{"ca.pem": "peer.ca_file", "data": "data_dir"} {
+	for name, key := range map[string]string{"authority.pem": "peer.encrypted_ca_file", "data": "data_dir"} {
 		file := writeTestConfig(t)
 		path := filepath.Join(filepath.Dir(file), name)
 		if name == "data" {

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"time"
 
+	"authd/cluster/state/nodes"
 	"authd/keys"
 	"authd/zone"
 )
@@ -27,9 +28,7 @@ func (c *nodeConfig) validate() error {
 		{"dns.listen", len(c.DNS.Listen) > 0},
 		{"api.listen", len(c.API.Listen) > 0},
 		{"peer.listen", c.Peer.Listen != ""},
-		{"peer.ca_file", c.Peer.CAFile != ""},
-		{"peer.cert_file", c.Peer.CertFile != ""},
-		{"peer.key_file", c.Peer.KeyFile != ""},
+		{"peer.encrypted_ca_file", c.Peer.EncryptedCAFile != ""},
 		{"keys.kek_file", c.Keys.KEKFile != "" || len(c.Keys.KEKCommand) > 0},
 	} {
 		if !required.isSet {
@@ -48,14 +47,15 @@ func (c *nodeConfig) validate() error {
 	if err := c.checkNumericRanges(); err != nil {
 		return err
 	}
-	for _, s := range []struct {
-		section, cert, key string
-		listen             []netip.AddrPort
-	}{
-		{"api", c.API.CertFile, c.API.KeyFile, c.API.Listen.addrPorts()}, {"web", c.Web.CertFile, c.Web.KeyFile, c.Web.Listen.addrPorts()},
-	} {
-		if err := requireTLSUnlessLoopback(s.section, s.cert, s.key, s.listen); err != nil {
-			return err
+	if err := checkTLSSettings("api", c.API.CertFile, c.API.KeyFile, c.API.PlainHTTP, c.API.Listen); err != nil {
+		return err
+	}
+	if err := checkTLSSettings("web", c.Web.CertFile, c.Web.KeyFile, c.Web.PlainHTTP, c.Web.Listen); err != nil {
+		return err
+	}
+	for i, host := range c.API.Hosts {
+		if _, err := nodes.ParseAPIHost(host); err != nil {
+			return fmt.Errorf("api.hosts[%d]: %w", i, err)
 		}
 	}
 	if err := checkHostPort("peer.listen", c.Peer.Listen); err != nil {
@@ -130,18 +130,18 @@ func (c *dnsConfig) propagationCheckAddress(firstListener netip.AddrPort) netip.
 	return firstListener
 }
 
-// requireTLSUnlessLoopback returns an error unless a listener has a certificate and key or is only
-// on loopback. Otherwise tokens could be read off the wire.
-func requireTLSUnlessLoopback(section, cert, key string, listen []netip.AddrPort) error {
+// checkTLSSettings returns an error if a listener's settings contradict each other, or would let
+// tokens be read off the wire.
+func checkTLSSettings(section, cert, key string, plainHTTP bool, listen configAddrs) error {
 	if (cert == "") != (key == "") {
 		return fmt.Errorf("%s.cert_file and %s.key_file: set both or neither", section, section)
 	}
-	if cert != "" {
-		return nil
+	if plainHTTP && cert != "" {
+		return fmt.Errorf("%s.plain_http and %[1]s.cert_file: set only one of them", section)
 	}
 	for i, a := range listen {
-		if !a.Addr().IsLoopback() {
-			return fmt.Errorf("%s.listen[%d]: %s is not a loopback address, so it requires TLS: set %s.cert_file and %s.key_file", section, i, a, section, section)
+		if plainHTTP && !a.Addr().IsLoopback() {
+			return fmt.Errorf("%s.listen[%d]: %s is not a loopback address, so it requires TLS: delete %[1]s.plain_http", section, i, a.AddrPort)
 		}
 	}
 	return nil
@@ -198,17 +198,16 @@ func (c *nodeConfig) firstNonLoopbackAddr() (addr netip.AddrPort, ok bool) {
 	return addr, false
 }
 
-// checkFilePermissions returns an error if other users can read the node's private key, or can
-// write its CA file or data directory. A user who can replace the CA file controls cluster
-// membership.
+// checkFilePermissions returns an error if other users can write the node's CA file, which its
+// milter trusts, or its data directory.
 func (c *nodeConfig) checkFilePermissions() error {
-	for _, f := range []struct{ key, path string }{{"peer.ca_file", c.Peer.CAFile}, {"data_dir", c.DataDir}} {
+	for _, f := range []struct{ key, path string }{{"peer.encrypted_ca_file", c.Peer.EncryptedCAFile}, {"data_dir", c.DataDir}} {
 		// A missing path is reported or created when it is opened.
 		if info, err := os.Stat(f.path); err == nil && info.Mode().Perm()&0o002 != 0 {
 			return fmt.Errorf("%s: %s is world-writable: run chmod o-w %s", f.key, f.path, f.path)
 		}
 	}
-	return checkSecretFile("peer.key_file", c.Peer.KeyFile)
+	return nil
 }
 
 // checkSecretFile returns an error if the file is missing or other users can read it.

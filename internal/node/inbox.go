@@ -45,7 +45,7 @@ func (p *process) startDMARCInbox(ctx context.Context, handler *apiserver.Handle
 
 func (p *process) openDMARCInbox(handler *apiserver.Handler) (err error) {
 	p.dmarcInbox, err = inbox.Listen(inbox.Config{
-		Listen: p.config.DMARCReports.Listen.addrPorts(), Certificate: p.peerIdentity.Certificate,
+		Listen: p.config.DMARCReports.Listen.addrPorts(), Certificate: p.node.Certificates.Current,
 		Host: func() string {
 			if name := p.node.State().Settings().DMARCReportHost; name != "" {
 				return name.Host()

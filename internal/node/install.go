@@ -190,7 +190,7 @@ func (inst *Installer) Install(ctx context.Context) error {
 // moveIntoPlace moves the node's files from stagingDir to the configuration directory. The
 // configuration file is moved last, so its presence implies that of the others.
 func (inst *Installer) moveIntoPlace(stagingDir string) error {
-	for _, name := range []string{"cert.pem", "key.pem", "ca.pem", "kek", "authority.pem", "../backup.env", "authd.toml"} {
+	for _, name := range []string{"ca.pem", "kek", "authority.pem", "../backup.env", "authd.toml"} {
 		if name == "kek" && inst.KEKCommand != "" {
 			continue
 		}

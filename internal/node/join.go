@@ -3,8 +3,6 @@ package node
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
-	"crypto/x509"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -28,7 +26,7 @@ type JoinCmd struct {
 	KEKFile    string   `type:"existingfile" placeholder:"FILE" help:"File with the cluster's key-encryption key, if you copied it to this machine yourself."`
 	KEKCommand string   `name:"kek-command" placeholder:"COMMAND" help:"Program that prints the key-encryption key, followed by its space-separated arguments. The key is then not written to a file. See docs/how-to/kek.md."`
 	DNSListen  []string `placeholder:"IP:PORT" help:"Addresses on which to serve DNS (default: port 53 on all addresses, or only on the public address if another program uses port 53)."`
-	APIIP      string   `name:"api-ip" placeholder:"IP" help:"IP address of the API (default: the first IP address given to \"authd node add --api-hosts\", otherwise the node's address)."`
+	APIIP      string   `name:"api-ip" placeholder:"IP" help:"IP address of the API (default: the node's address)."`
 	APIPort    uint16   `name:"api-port" default:"8301" help:"TLS port of the API (default: ${default})."`
 	ConfigDir  string   `default:"/etc/authd-dns" help:"Directory for the node's files (default: ${default})."`
 	DataDir    string   `default:"/var/lib/authd-dns" help:"Data directory (default: ${default})."`
@@ -44,9 +42,9 @@ func TrimDefaultPeerPort(address string) string {
 
 // A JoinedNode describes this machine's node after it has joined a cluster.
 type JoinedNode struct {
-	ID                 string
-	Address            string // its peer address
-	CertificateRenewed bool   // the node already existed and got a new certificate
+	ID            string
+	Address       string // its peer address
+	WasConfigured bool   // the machine already had this node's files
 
 	// WantsMilter reports whether the caller should call [JoinedNode.StartMilter].
 	WantsMilter bool
@@ -55,13 +53,13 @@ type JoinedNode struct {
 // ConfigPath returns the path of the node's configuration file.
 func (c *JoinCmd) ConfigPath() string { return filepath.Join(c.ConfigDir, "authd.toml") }
 
-// JoinCluster gets a certificate from the cluster and writes the node's files. It keeps existing
-// files, except for the certificate and its key.
+// JoinCluster redeems the join token and writes the node's files. It keeps existing files, except
+// for the sealed CA.
 func (c *JoinCmd) JoinCluster(env *cmdenv.Env) (JoinedNode, error) {
-	renewed := fileExists(c.ConfigPath())
+	wasConfigured := fileExists(c.ConfigPath())
 	joined, err := c.requestJoinAndWriteFiles(env)
 	wantsMilter := c.ConfigDir == defaultConfigDir && fileExists(MilterConfigPath)
-	return JoinedNode{ID: joined.ID, Address: joined.Address, CertificateRenewed: renewed, WantsMilter: wantsMilter}, err
+	return JoinedNode{ID: joined.ID, Address: joined.Address, WasConfigured: wasConfigured, WantsMilter: wantsMilter}, err
 }
 
 func (c *JoinCmd) requestJoinAndWriteFiles(env *cmdenv.Env) (joined cluster.JoinResult, err error) {
@@ -81,30 +79,15 @@ func (c *JoinCmd) requestJoinAndWriteFiles(env *cmdenv.Env) (joined cluster.Join
 	if err := c.checkPreconditions(token); err != nil {
 		return joined, err
 	}
-	key, err := cluster.NewCertificateKey()
-	if err != nil {
-		return joined, fmt.Errorf("joining: %w", err)
-	}
-	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
-	if err != nil {
-		return joined, fmt.Errorf("joining: %w", err)
-	}
-	request := cluster.JoinRequest{Token: token, CSR: csr, WantsKEK: c.KEKFile == "" && c.usesKEKFile() && !fileExists(filepath.Join(c.ConfigDir, "kek"))}
+	request := cluster.JoinRequest{Token: token, WantsKEK: c.KEKFile == "" && c.usesKEKFile() && !fileExists(filepath.Join(c.ConfigDir, "kek"))}
 	if config, err := LoadConfig(c.ConfigPath()); err == nil {
 		request.PreviousNodeID = config.ID
 	}
 	if joined, err = cluster.Join(env.Ctx, c.Peer, request); err != nil {
 		return joined, err
 	}
-	certPath := filepath.Join(c.ConfigDir, "cert.pem")
-	keyPath := filepath.Join(c.ConfigDir, "key.pem")
-	// Any existing files belong to the certificate that was just replaced.
-	for _, path := range []string{certPath, keyPath} {
-		if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return joined, fmt.Errorf("joining: %w", err)
-		}
-	}
-	if err := writeKeyPair(certPath, keyPath, joined.Chain[0], key); err != nil {
+	// An existing file may be sealed under a retired KEK version.
+	if err := replaceFile(filepath.Join(c.ConfigDir, cluster.CAFileName), cluster.EncodeCA(joined.CA), 0o600); err != nil {
 		return joined, fmt.Errorf("joining: %w", err)
 	}
 	if err := c.writeMissingFiles(joined); err != nil {
@@ -113,7 +96,6 @@ func (c *JoinCmd) requestJoinAndWriteFiles(env *cmdenv.Env) (joined cluster.Join
 	if config, err := LoadConfig(c.ConfigPath()); err == nil {
 		// If the configuration is invalid, authd serve will report that.
 		c.DataDir = config.DataDir
-		fmt.Fprint(env.Stderr, certificateMismatchWarning(joined, config))
 		if c.ConfigDir == defaultConfigDir && request.PreviousNodeID == "" {
 			if err := writeMilterFiles(config); err != nil {
 				return joined, fmt.Errorf("joining: %w", err)
@@ -179,25 +161,6 @@ func fileExists(path string) bool {
 	return err == nil
 }
 
-// certificateMismatchWarning returns a warning if the API listens on an address that the node's new
-// certificate does not name, which can happen with an older configuration file. It returns "" if
-// the certificate matches or the configuration is inconclusive.
-func certificateMismatchWarning(joined cluster.JoinResult, c *nodeConfig) string {
-	leaf, err := x509.ParseCertificate(joined.Chain[0])
-	if err != nil || c.API.CertFile != c.Peer.CertFile {
-		return "" // the API has a separate certificate
-	}
-	for _, addr := range c.API.Listen {
-		ip := addr.Addr()
-		if ip.IsUnspecified() || ip.IsLoopback() || leaf.VerifyHostname(ip.String()) == nil {
-			continue
-		}
-		return fmt.Sprintf("authd: warning: the API listens on %s, but the node's certificate does not include that address, so clients will reject it.\n"+
-			"To get a new join command that includes it, run: authd node add %s --api-hosts %s\n", ip, TrimDefaultPeerPort(joined.Address), ip)
-	}
-	return ""
-}
-
 func (c *JoinCmd) readToken(env *cmdenv.Env) (cluster.JoinToken, error) {
 	text := c.Token
 	if text == "-" {
@@ -207,16 +170,6 @@ func (c *JoinCmd) readToken(env *cmdenv.Env) (cluster.JoinToken, error) {
 		}
 	}
 	return cluster.ParseJoinToken(text)
-}
-
-// firstIP returns the first of hosts that is an IP address, or "" if none is.
-func firstIP(hosts []string) string {
-	for _, host := range hosts {
-		if _, err := netip.ParseAddr(host); err == nil {
-			return host
-		}
-	}
-	return ""
 }
 
 // writeMissingFiles writes the CA certificate, KEK and configuration, unless they exist.
@@ -231,7 +184,7 @@ func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 	if err != nil {
 		return err
 	}
-	api, err := parseAPIFlag(cmp.Or(c.APIIP, firstIP(joined.APIHosts), host), c.APIPort)
+	api, err := parseAPIFlag(cmp.Or(c.APIIP, host), c.APIPort)
 	if err != nil {
 		// The node was added by host name. The token is already spent, so fall back to loopback
 		// instead of failing.
@@ -240,20 +193,19 @@ func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 	file := ConfigTemplateData{
 		Comment: "Node " + joined.ID + " of cluster " + joined.ClusterID + ".",
 		ID:      joined.ID, DataDir: c.DataDir, DNS: c.DNSListen,
-		API: []string{api.String()}, Pages: pagesListenAddrs(api), APICert: "cert.pem", APIKey: "key.pem",
+		API: []string{api.String()}, Pages: pagesListenAddrs(api),
 		PeerBind: "0.0.0.0:" + port, Advertise: joined.Address,
-		PeerCA: "ca.pem", PeerCert: "cert.pem", PeerKey: "key.pem", KEK: "kek", KEKCommand: strings.Fields(c.KEKCommand),
+		KEK: "kek", KEKCommand: strings.Fields(c.KEKCommand),
 	}
 	if strings.Contains(host, ":") {
 		file.PeerBind = "[::]:" + port
 	}
-	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: joined.Chain[1]})
 	type content struct {
 		name string
 		text []byte
 		mode os.FileMode
 	}
-	files := []content{{"ca.pem", ca, 0o644}, {"kek", kek, 0o600}, {"authd.toml", file.Render(), 0o644}}
+	files := []content{{"ca.pem", certificatePEM(joined.CA), 0o644}, {"kek", kek, 0o600}, {"authd.toml", file.Render(), 0o644}}
 	for _, f := range files {
 		if f.name == "kek" && len(kek) == 0 {
 			continue
@@ -270,7 +222,7 @@ func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 // [context.Canceled], and the node continues to start.
 func (j JoinedNode) StartService(env *cmdenv.Env) error {
 	args := []string{"enable", "--quiet", "--now", "authd-dns"}
-	if j.CertificateRenewed {
+	if j.WasConfigured {
 		args = []string{"restart", "authd-dns"}
 	}
 	cmd := exec.CommandContext(env.Ctx, "systemctl", args...)

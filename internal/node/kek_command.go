@@ -25,6 +25,7 @@ import (
 
 const (
 	kekCommandTimeout        = 30 * time.Second
+	kekStartupTimeout        = 5 * time.Second // how long DNS waits for the command
 	kekPipeTimeout           = 5 * time.Second // for the command's children to close its output
 	maxKEKCommandOutputBytes = 64 << 10
 
@@ -331,6 +332,20 @@ func (p *process) startKEKCommand(ctx context.Context) {
 	if p.kekCommandStore != nil {
 		p.tasks.Go(func() { p.kekCommandStore.keepFresh(ctx, p.logger) })
 	}
+}
+
+// awaitKEKCommand waits for the first run of keys.kek_command, because the node cannot catch up
+// without the KEK. A node with data waits only briefly, and then answers DNS from its disk.
+func (p *process) awaitKEKCommand(ctx context.Context) {
+	if p.kekCommandStore == nil {
+		return
+	}
+	if p.hadDataAtStartup {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, kekStartupTimeout)
+		defer cancel()
+	}
+	p.kekCommandStore.awaitFirstRun(ctx)
 }
 
 // kekFileForJoiningNode returns the contents of the KEK file for a joining node, which writes them

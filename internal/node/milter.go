@@ -104,7 +104,7 @@ func writeMilterFiles(c *nodeConfig) error {
 	if err != nil {
 		return err
 	}
-	ca, err := os.ReadFile(c.Peer.CAFile)
+	ca, err := c.caCertificatePEM()
 	if err != nil {
 		return err
 	}
@@ -242,7 +242,7 @@ func checkMilterTLS(ctx context.Context, c *nodeConfig) error {
 	if err != nil {
 		return err
 	}
-	ca, err := os.ReadFile(c.Peer.CAFile)
+	ca, err := c.caCertificatePEM()
 	if err != nil {
 		return err
 	}
@@ -318,7 +318,7 @@ func (j JoinedNode) StartMilter(env *cmdenv.Env) error {
 	if err != nil {
 		return fmt.Errorf("set up the milter: %w", err)
 	}
-	if j.CertificateRenewed && !newToken {
+	if j.WasConfigured && !newToken {
 		return nil
 	}
 	return startMilterService(env.Ctx, newToken)

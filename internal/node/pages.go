@@ -60,10 +60,10 @@ func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handl
 	}
 	listenConfig := listen.Config{
 		Name: "the web pages", Addrs: c.Listen.addrPorts(), CertFile: c.CertFile, KeyFile: c.KeyFile, Handler: trustProxies(c.TrustedProxies, handler), Logger: p.logger,
-		GetPublicCertificate: p.publicCert.forHost, GetFallbackCertificate: p.peerIdentity.Certificate, LoopbackHostOnly: p.config.Bootstrap.VerificationDisabled,
+		GetPublicCertificate: p.publicCert.forHost, LoopbackHostOnly: p.config.Bootstrap.VerificationDisabled,
 	}
-	if c.CertFile == p.config.Peer.CertFile {
-		listenConfig.GetCertificate = p.peerIdentity.Certificate // a shared certificate is renewed for both uses
+	if !c.PlainHTTP {
+		listenConfig.GetCertificate = p.node.Certificates.Current
 	}
 	if p.hadDataAtStartup {
 		listenConfig.OnListenRetry = func(err error) { p.reportListenError("web", err) }

@@ -4,7 +4,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"time"
 
 	"authd/cluster"
@@ -39,11 +38,17 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 		p.kekCommandStore = newCommandKEKStore(p.config.runKEKCommand)
 		keks = p.kekCommandStore
 	} else if keks, err = keys.OpenKEKFile(p.config.Keys.KEKFile); err != nil {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, fmt.Errorf("opening keys.kek_file: %w; without it, this node cannot deliver keys to mail servers", err))
+		p.nonFatalFileErrs = append(p.nonFatalFileErrs, fmt.Errorf("opening keys.kek_file: %w; without it, this node cannot receive updates or deliver keys to mail servers", err))
 		keks = keys.DeferredKEKFile(p.config.Keys.KEKFile)
 	}
-	if err := p.readPeerIdentity(); err != nil {
-		return nil, err
+	if _, err = cluster.ReadCA(p.config.Peer.EncryptedCAFile); err != nil {
+		err = fmt.Errorf("reading peer.encrypted_ca_file: %w", err)
+	}
+	if err = errors.Join(err, p.config.checkFilePermissions()); err != nil {
+		if !p.hadDataAtStartup {
+			return nil, err
+		}
+		p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
 	}
 	for _, pair := range []struct{ section, cert, key string }{
 		{"api", p.config.API.CertFile, p.config.API.KeyFile}, {"web", p.config.Web.CertFile, p.config.Web.KeyFile},
@@ -67,24 +72,4 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 		return nil, fmt.Errorf("configure DNS checks: %w", err)
 	}
 	return keks, nil
-}
-
-// readPeerIdentity reads the TLS files for peer connections. If they are unusable, a node that has
-// data still serves it but receives no changes.
-func (p *process) readPeerIdentity() (err error) {
-	c := cluster.IdentityConfig{
-		ID: p.config.ID, CAFile: p.config.Peer.CAFile, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile,
-		RenewedCertFile: filepath.Join(p.config.DataDir, "certificate.pem"), Now: p.now,
-	}
-	permErr := p.config.checkFilePermissions()
-	if p.peerIdentity, err = cluster.OpenIdentity(c); err != nil && p.hadDataAtStartup {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
-		p.peerIdentity, err = cluster.NewPlaceholderIdentity(c)
-	} else if err == nil && permErr != nil {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, permErr)
-		if !p.hadDataAtStartup {
-			err = permErr
-		}
-	}
-	return err
 }

@@ -2,10 +2,8 @@ package node
 
 import (
 	"cmp"
-	"crypto/x509"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
@@ -44,8 +42,27 @@ Afterwards, add new nodes with "authd node add".
 }
 
 // Run rewrites the node's data directory as a single-node cluster, after the operator confirms.
-func (c *RecoverCmd) Run(env *cmdenv.Env) (err error) {
-	config, err := LoadConfig(c.Config)
+func (c *RecoverCmd) Run(env *cmdenv.Env) error {
+	return withRecovery(env, c.Config, func(_ *nodeConfig, r *cluster.Recovery) error {
+		if err := c.checkOldClusterIsGone(env, r); err != nil {
+			return err
+		}
+		if err := c.confirm(env, r); err != nil {
+			return err
+		}
+		setAside, err := r.Commit(c.Reason)
+		if err != nil {
+			return fmt.Errorf("recovering %s: %w", r.Survivor.ID, err)
+		}
+		_, err = fmt.Fprintf(env.Stdout, "The old data is in %s.\nRecovery is complete. Start %s, and then add new nodes with: authd node add\n", setAside, r.Survivor.ID)
+		return err
+	})
+}
+
+// withRecovery locks the data directory of a stopped node, prints what a recovery from it would
+// keep, and calls finish.
+func withRecovery(env *cmdenv.Env, configPath string, finish func(*nodeConfig, *cluster.Recovery) error) (err error) {
+	config, err := LoadConfig(configPath)
 	if err != nil {
 		return err
 	}
@@ -81,35 +98,16 @@ func (c *RecoverCmd) Run(env *cmdenv.Env) (err error) {
 	for _, m := range r.LostMembers {
 		fmt.Fprintf(env.Stdout, "Will be permanently deleted: %s at %s\n", m.ID, cmp.Or(m.Address, "an unknown address"))
 	}
-	if err := c.checkOldClusterIsGone(env, r, config.Peer.CAFile); err != nil {
-		return err
-	}
-	if err := c.confirm(env, r); err != nil {
-		return err
-	}
-	setAside, err := r.Commit(c.Reason)
-	if err != nil {
-		return fmt.Errorf("recovering %s: %w", config.ID, err)
-	}
-	_, err = fmt.Fprintf(env.Stdout, "The old data is in %s.\nRecovery is complete. Start %s, and then add new nodes with: authd node add\n", setAside, config.ID)
-	return err
+	return finish(config, r)
 }
 
 // checkOldClusterIsGone returns an error if any node or name server of the old cluster is
 // reachable.
-func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery, caFile string) error {
+func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery) error {
 	if len(r.LostMembers) == 0 {
 		return nil
 	}
-	ca, err := os.ReadFile(caFile)
-	if err != nil {
-		return fmt.Errorf("reading peer.ca_file: %w", err)
-	}
-	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(ca) {
-		return fmt.Errorf("reading peer.ca_file: %s contains no certificate", caFile)
-	}
-	if live := r.FindLiveMembers(env.Ctx, roots); len(live) > 0 {
+	if live := r.FindLiveMembers(env.Ctx); len(live) > 0 {
 		return fmt.Errorf("nothing was changed: %s. If a majority is running, no data is lost: restart this node, or replace it (authd node delete, authd node add). Otherwise, first stop those nodes and run on each: authd node rejoin", strings.Join(live, "; "))
 	}
 	if c.ConfirmDNSMoved {
@@ -141,6 +139,10 @@ func (c *RecoverCmd) confirm(env *cmdenv.Env, r *cluster.Recovery) error {
 	if c.Yes {
 		return nil
 	}
+	return confirmSurvivor(prompt, r)
+}
+
+func confirmSurvivor(prompt func(string) (string, error), r *cluster.Recovery) error {
 	if id, err := prompt("Type the ID of this node to continue: "); id != r.Survivor.ID {
 		return errors.Join(fmt.Errorf("nothing was changed: %q is not %s; type that ID, or use --yes", id, r.Survivor.ID), err)
 	}

@@ -2,19 +2,19 @@ package node
 
 import (
 	"bytes"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 
+	"authd/cluster"
 	"authd/keys"
 )
 
-// The recovery file holds the secrets that no backup contains: the backup decryption key, the KEKs
-// and the cluster's CA. Operators thus have only one file to keep safe. Commands that read one of
-// these keys from a file also accept the recovery file.
+// The recovery file holds all that a restore needs besides a backup: the sealed CA, the backup
+// decryption key and the KEKs. Operators thus have only one file to keep safe. Commands that read
+// one of these keys from a file also accept the recovery file.
 
 const recoveryFileHeader = `# Recovery file of your authd cluster. Store it securely and apart from your backups: anyone with both can send mail
 # as any of your customers. If all nodes are lost, copy it to %s on a new machine, and run:
@@ -22,12 +22,14 @@ const recoveryFileHeader = `# Recovery file of your authd cluster. Store it secu
 
 `
 
+const noKEKComment = "# The key-encryption key is not in this file. Add --kek-command to the command above.\n"
+
 // writeRecoveryFile combines the key files in dir into a recovery file at path, unless that exists.
 func writeRecoveryFile(dir, path string, withKEK bool) error {
 	text := fmt.Appendf(nil, recoveryFileHeader, path)
-	for _, name := range []string{"backup.key", "kek", "ca.pem", "ca.key"} {
+	for _, name := range []string{cluster.CAFileName, "backup.key", "kek"} {
 		if name == "kek" && !withKEK {
-			text = append(text, "# The key-encryption key is not in this file. Add --kek-command to the command above.\n"...)
+			text = append(text, noKEKComment...)
 			continue
 		}
 		part, err := os.ReadFile(filepath.Join(dir, name))
@@ -55,15 +57,10 @@ func extractRecoveryFile(path, dir string, withKEK bool) error {
 		return err
 	}
 	defer clear(text)
-	var certificate, private []byte
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if block.Type == "CERTIFICATE" {
-			certificate = pem.EncodeToMemory(block)
-		} else {
-			private = pem.EncodeToMemory(block)
-		}
+	parts := map[string][]byte{"backup.key": ageIdentityLines(text), "kek": keys.KEKsFromRecoveryFile(text)}
+	if ca, err := cluster.ReadCA(path); err == nil {
+		parts[cluster.CAFileName] = cluster.EncodeCA(ca) // without it, the cluster gets a new CA
 	}
-	parts := map[string][]byte{"backup.key": ageIdentityLines(text), "kek": keys.KEKsFromRecoveryFile(text), "ca.pem": certificate, "ca.key": private}
 	if !withKEK {
 		delete(parts, "kek")
 	}

@@ -27,7 +27,7 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 	if err := extractRecoveryFile(recovery, next, true); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"kek", "ca.pem", "ca.key"} {
+	for _, name := range []string{"kek", "authority.pem"} {
 		want, err := os.ReadFile(filepath.Join(old, name))
 		if err != nil {
 			t.Fatal(err)

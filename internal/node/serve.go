@@ -135,7 +135,6 @@ type process struct {
 	nonFatalFileErrs []error          // errors in files that are not needed to serve DNS
 	kekCommandStore  *commandKEKStore // nil if the keys are in a file
 	keks             keys.KEKStore
-	peerIdentity     *cluster.Identity
 	prober           *dnsprobe.Prober // queries customers' name servers
 
 	keyGenerator       *keys.Generator // nil in a lab build
@@ -213,6 +212,7 @@ func (p *process) start(ctx context.Context) error {
 	if err := p.writePIDFile(); err != nil {
 		p.logger.Error("cannot record the node's PID", "error", err) // it must serve even on a full disk
 	}
+	p.awaitKEKCommand(ctx)
 	if p.node, err = p.openNode(keks, source); err != nil {
 		return err // already names the node and the operation
 	}
@@ -310,7 +310,7 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 		ID: p.config.ID, DataDir: p.config.DataDir, DiskReserveBytes: uint64(p.config.MinFreeDisk), ConfigProblems: p.describeConfigProblems,
 		AuditRetention: auditlog.Retention{MaxAge: time.Duration(p.config.Audit.Retention), MaxBytes: int64(p.config.Audit.MaxSize)},
 		Bind:           p.config.Peer.Listen, Advertise: p.config.Peer.Advertise,
-		BootstrapMembers: members, Identity: p.peerIdentity,
+		BootstrapMembers: members, CAFile: p.config.Peer.EncryptedCAFile, Hosts: p.config.certificateHosts(),
 		KEKs: keks, ReadKEKFile: p.kekFileForJoiningNode, KeySource: source,
 		Logger: p.logger, Now: p.now, TrustWallClock: labSkipsTime() || p.config.Bootstrap.DemoDNS.IsValid(), Random: rand.Reader, Release: buildinfo.Release(),
 		LastBackup: (&lastBackupMarker{p.config.DataDir}).LastBackup,

@@ -95,7 +95,7 @@ func (p *process) serveHTTPS(ctx context.Context, pages http.Handler) {
 		addrs = append(addrs, netip.AddrPortFrom(dns.Addr(), httpsPort))
 	}
 	server, err := listen.Open(listen.Config{
-		Name: "the setup pages", Addrs: addrs, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile, GetCertificate: p.peerIdentity.Certificate, GetPublicCertificate: p.publicCert.forHost, Handler: pages, Logger: p.logger,
+		Name: "the setup pages", Addrs: addrs, GetCertificate: p.node.Certificates.Current, GetPublicCertificate: p.publicCert.forHost, Handler: pages, Logger: p.logger,
 	})
 	if err != nil {
 		p.logger.Info("not listening on port 443", "reason", err)

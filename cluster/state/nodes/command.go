@@ -44,30 +44,24 @@ type SetCA struct {
 
 func (SetCA) Code() apply.Code { return 12 }
 
-// InviteNode is the command that lets a node join the cluster with a single-use token.
-type InviteNode struct {
-	Invitation Invitation `cbor:"1,keyasint"`
-}
-
-func (InviteNode) Code() apply.Code { return 13 }
-
-// AdmitNode is the command that consumes an invitation. The proposing node then issues the
-// certificate. If two nodes present the same token, only one is admitted.
+// AdmitNode is the command that records the use of a join token. The proposing node then adds the
+// new node to the cluster.
 type AdmitNode struct {
-	ID              string   `cbor:"1,keyasint"`
-	TokenSecretHash [32]byte `cbor:"2,keyasint"`
+	ID      string `cbor:"1,keyasint"`
+	Address string `cbor:"2,keyasint"`
+	Voter   bool   `cbor:"3,keyasint"` // whether the node may be promoted to voter
 }
 
 func (AdmitNode) Code() apply.Code { return 14 }
 
-// CloseInvitation is the command that deletes a node's invitation. NodeRemoved means that the node
+// EndJoin is the command that deletes a node's [Join]. NodeRemoved means that the node
 // has left the cluster, and also clears its status as a permanent nonvoter.
-type CloseInvitation struct {
+type EndJoin struct {
 	ID          string `cbor:"1,keyasint"`
 	NodeRemoved bool   `cbor:"2,keyasint,omitempty"`
 }
 
-func (CloseInvitation) Code() apply.Code { return 15 }
+func (EndJoin) Code() apply.Code { return 15 }
 
 // MarkDown is the command by which an operator declares that a node receives no DNS queries, so
 // that propagation checks do not wait for it. The entry's reason documents how the operator knows.

@@ -26,7 +26,7 @@ func findDownNode(list []DownNode, id string) (int, bool) {
 // the limit.
 func validDownNodes(list []DownNode) bool {
 	for i, node := range list {
-		if checkIDAndAddress(node.ID, "any") != nil || len(node.Reason) > apply.MaxReasonLen || i > 0 && list[i-1].ID >= node.ID {
+		if CheckIDAndAddress(node.ID, "any") != nil || len(node.Reason) > apply.MaxReasonLen || i > 0 && list[i-1].ID >= node.ID {
 			return false
 		}
 	}
@@ -49,7 +49,7 @@ func (n *Nodes) MarkedDown(id string) (DownNode, bool) {
 // MarkDown marks a node down, or removes the mark. Marking it again keeps the first reason, which
 // explains why propagation checks have skipped the node since then.
 func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rejection) {
-	if r := checkIDAndAddress(c.Node, "any"); r != nil {
+	if r := CheckIDAndAddress(c.Node, "any"); r != nil {
 		return false, r
 	}
 	i, found := findDownNode(n.markedDown, c.Node)
@@ -58,7 +58,7 @@ func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rej
 			return false, nil
 		}
 		n.markedDown = slices.Delete(slices.Clone(n.markedDown), i, i+1)
-		emitNodeEvent(w, "node.marked_up", Invitation{ID: c.Node})
+		emitNodeEvent(w, "node.marked_up", c.Node, "", false)
 		return true, nil
 	}
 	if found {
@@ -68,6 +68,6 @@ func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rej
 		return false, apply.Invalid("id", "%d nodes are already marked down, and at most %d are allowed: mark a node up or delete one first", len(n.markedDown), maxDownNodes)
 	}
 	n.markedDown = slices.Insert(slices.Clone(n.markedDown), i, DownNode{c.Node, w.Time(), w.Reason()})
-	emitNodeEvent(w, "node.marked_down", Invitation{ID: c.Node})
+	emitNodeEvent(w, "node.marked_down", c.Node, "", false)
 	return true, nil
 }

@@ -27,12 +27,10 @@ func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejec
 	switch c := c.(type) {
 	case SetCA:
 		return f.nodes.SetCA(env, c)
-	case InviteNode:
-		return f.nodes.InviteNode(env, c)
 	case AdmitNode:
 		return f.nodes.AdmitNode(env, c)
-	case CloseInvitation:
-		return f.nodes.CloseInvitation(env, c)
+	case EndJoin:
+		return f.nodes.EndJoin(env, c)
 	case MarkDown:
 		return f.nodes.MarkDown(env, c)
 	case PutSecret:

@@ -1,4 +1,4 @@
-// Package nodes holds the replicated data about the cluster's own nodes: the CA, invitations, nodes
+// Package nodes holds the replicated data about the cluster's own nodes: the CA, joins, nodes
 // that are marked down, the platform's secrets, and the head of each node's key access log. Cluster
 // membership is not stored here but in Raft.
 //
@@ -10,11 +10,11 @@ package nodes
 // between versions, so they are never modified in place, and callers must not modify them.
 type Nodes struct {
 	ca                   CA
-	invitations          []Invitation // sorted by ID
-	permanentNonvoterIDs []string     // sorted IDs of the permanent nonvoters
-	highestNodeNumber    uint32       // highest number of any node that joined or was removed
-	markedDown           []DownNode   // sorted by ID
-	secrets              []Secret     // sorted by name
+	joins                []Join     // sorted by ID
+	permanentNonvoterIDs []string   // sorted IDs of the permanent nonvoters
+	highestNodeNumber    uint32     // highest number of any node that joined or was removed
+	markedDown           []DownNode // sorted by ID
+	secrets              []Secret   // sorted by name
 	dnsCookieSecrets     CookieSecrets
 	keyAccessHeads       []KeyAccessLogHead // sorted by node
 }
@@ -22,7 +22,7 @@ type Nodes struct {
 // A SnapshotHeader is the representation of [Nodes] in a snapshot.
 type SnapshotHeader struct {
 	CA                 *CA                `cbor:"1,keyasint,omitempty"` // nil if not set
-	Invitations        []Invitation       `cbor:"2,keyasint,omitempty"`
+	Joins              []Join             `cbor:"2,keyasint,omitempty"`
 	DownNodes          []DownNode         `cbor:"3,keyasint,omitempty"`
 	Secrets            []Secret           `cbor:"4,keyasint,omitempty"`
 	Cookies            *CookieSecrets     `cbor:"5,keyasint,omitempty"` // nil if not set
@@ -33,7 +33,7 @@ type SnapshotHeader struct {
 
 // SnapshotHeader returns the contents of n for a snapshot.
 func (n *Nodes) SnapshotHeader() SnapshotHeader {
-	h := SnapshotHeader{Invitations: n.invitations, PermanentNonvoters: n.permanentNonvoterIDs, HighestNodeNumber: n.highestNodeNumber, DownNodes: n.markedDown, Secrets: n.secrets, KeyAccessHeads: n.keyAccessHeads}
+	h := SnapshotHeader{Joins: n.joins, PermanentNonvoters: n.permanentNonvoterIDs, HighestNodeNumber: n.highestNodeNumber, DownNodes: n.markedDown, Secrets: n.secrets, KeyAccessHeads: n.keyAccessHeads}
 	if a := n.ca; len(a.Certificate) > 0 {
 		h.CA = &a
 	}
@@ -45,14 +45,14 @@ func (n *Nodes) SnapshotHeader() SnapshotHeader {
 
 // LoadHeader replaces n with the contents of a snapshot, and reports whether they are valid.
 func (n *Nodes) LoadHeader(h SnapshotHeader) bool {
-	*n = Nodes{invitations: h.Invitations, permanentNonvoterIDs: h.PermanentNonvoters, highestNodeNumber: h.HighestNodeNumber, markedDown: h.DownNodes, secrets: h.Secrets, keyAccessHeads: h.KeyAccessHeads}
+	*n = Nodes{joins: h.Joins, permanentNonvoterIDs: h.PermanentNonvoters, highestNodeNumber: h.HighestNodeNumber, markedDown: h.DownNodes, secrets: h.Secrets, keyAccessHeads: h.KeyAccessHeads}
 	if h.CA != nil {
 		n.ca = *h.CA
 	}
 	if h.Cookies != nil {
 		n.dnsCookieSecrets = *h.Cookies
 	}
-	return validInvitations(h.Invitations) && validNonvoters(h.PermanentNonvoters) && validDownNodes(h.DownNodes) && validSecrets(h.Secrets) && validKeyAccessHeads(h.KeyAccessHeads)
+	return validJoins(h.Joins) && validNonvoters(h.PermanentNonvoters) && validDownNodes(h.DownNodes) && validSecrets(h.Secrets) && validKeyAccessHeads(h.KeyAccessHeads)
 }
 
 // KeepLiveDataOnRestore copies into n, which was read from a backup, the data of the live cluster
@@ -61,7 +61,7 @@ func (n *Nodes) KeepLiveDataOnRestore(live *Nodes, sameCluster bool) {
 	// The nodes trust the live cluster's CA, not the backup's.
 	if len(live.ca.Certificate) > 0 {
 		n.ca = live.ca
-		n.invitations = live.invitations
+		n.joins = live.joins
 	}
 	// The backup does not know which current nodes are marked down or are nonvoters, or which IDs
 	// have been used since.

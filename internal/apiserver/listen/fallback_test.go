@@ -14,7 +14,7 @@ func TestFallbackCertificateIsRenewed(t *testing.T) {
 	s := &Server{}
 	err := s.configureTLS(Config{
 		CertFile: missing, KeyFile: missing, Logger: slog.New(slog.DiscardHandler),
-		GetFallbackCertificate: func() *tls.Certificate { return fallback },
+		GetCertificate: func() *tls.Certificate { return fallback },
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -143,7 +143,8 @@ func TestCertificateRenewalKeepsConnectionsOpen(t *testing.T) {
 		return &c
 	}
 	current := newCert("first")
-	_, url := startTLSServer(t, listen.Config{GetCertificate: func() *tls.Certificate { return current }})
+	_, addr := servertest.StartServer(t, listen.Config{GetCertificate: func() *tls.Certificate { return current }})
+	url := "https://" + addr
 	old := newClient(t, 2)
 	_, before := doRequest(t, old, "", "GET", url, http.NoBody)
 	current = newCert("second")

@@ -62,21 +62,18 @@ type Config struct {
 	// loopback addresses.
 	Addrs []netip.AddrPort
 	// CertFile and KeyFile name the PEM files with the certificate chain and its key, which are
-	// reloaded when they change. If both are empty, the server uses plain HTTP.
+	// reloaded when they change. Without them and GetCertificate, the server uses plain HTTP.
 	CertFile, KeyFile string
 	// SocketPath, if not empty, is the path of a Unix socket on which the server also listens. Only
 	// the node's own user can connect to it, and needs neither TLS nor a token. A failure to open
 	// the socket is logged and retried, because the disk may be full.
 	SocketPath string
-	// GetCertificate, if not nil, supplies the certificate instead of the files. CertFile or
-	// KeyFile must still be set to enable TLS.
+	// GetCertificate, if not nil, supplies the certificate if there are no files, or until they
+	// can be loaded. If it is nil, Open fails if they cannot be loaded.
 	GetCertificate func() *tls.Certificate
 	// GetPublicCertificate, if not nil, returns the certificate that all nodes share if it is valid
 	// for host, and nil otherwise.
 	GetPublicCertificate func(host string) *tls.Certificate
-	// GetFallbackCertificate returns the certificate to use until CertFile and KeyFile can be
-	// loaded. If it is nil, Open fails if they cannot be loaded.
-	GetFallbackCertificate func() *tls.Certificate
 	// OnListenRetry is called with the error when the server cannot listen on an address. The
 	// server retries until it listens on all addresses, and then calls OnListenRetry with nil. If
 	// OnListenRetry is nil, Open fails instead.
@@ -124,7 +121,7 @@ func Open(c Config) (*Server, error) {
 		conns.onReject = h.RecordRejection
 	}
 	s.configureHTTP(c, conns)
-	useTLS := c.CertFile != "" || c.KeyFile != ""
+	useTLS := c.CertFile != "" || c.KeyFile != "" || c.GetCertificate != nil
 	if useTLS {
 		if err := s.configureTLS(c); err != nil {
 			return nil, err
@@ -225,11 +222,11 @@ func (s *Server) configureHTTP(c Config, conns *connTracker) {
 // configureTLS sets up TLS with the certificate from the files or from c.GetCertificate.
 func (s *Server) configureTLS(c Config) error {
 	getOwnCert := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.GetCertificate(), nil }
-	if c.GetCertificate == nil {
+	if c.CertFile != "" || c.KeyFile != "" {
 		cert, err := newCertReloader(&c)
-		if err != nil && c.GetFallbackCertificate != nil {
+		if err != nil && c.GetCertificate != nil {
 			c.Logger.Error("cannot load certificate; using a fallback that clients may reject", "listener", c.Name, "error", err)
-			cert = &certReloader{certFile: c.CertFile, keyFile: c.KeyFile, interval: c.Limits.CertReloadInterval, logger: c.Logger, getFallback: c.GetFallbackCertificate, loadedFileStamps: [2]fileStamp{{size: -1}}}
+			cert = &certReloader{certFile: c.CertFile, keyFile: c.KeyFile, interval: c.Limits.CertReloadInterval, logger: c.Logger, getFallback: c.GetCertificate, loadedFileStamps: [2]fileStamp{{size: -1}}}
 		} else if err != nil {
 			return err
 		}

@@ -30,7 +30,7 @@ func viewKEK(st state.State, members []cluster.MemberStatus) api.KEKStatus {
 		out.KeyCountByVersion[strconv.Itoa(int(v))] = count
 	}
 	for _, s := range members {
-		out.Nodes = append(out.Nodes, api.NodeKEKVersions{NodeID: s.ID, Reachable: s.KEKVersions != nil, Versions: append([]uint16{}, s.KEKVersions...)})
+		out.Nodes = append(out.Nodes, api.NodeKEKVersions{NodeID: s.ID, Reachable: s.KEKVersions != nil, Versions: append([]uint16{}, s.KEKVersions...), CAVersion: s.CAKEKVersion})
 	}
 	return out
 }

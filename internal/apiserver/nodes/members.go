@@ -6,10 +6,8 @@
 package nodes
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/http"
 	"slices"
@@ -35,7 +33,6 @@ type API struct {
 	*request.Writer
 	Node                  Node // the local node
 	Members               Members
-	Certificates          Certificates
 	Snapshots             Snapshots
 	BackupHistory         BackupHistory        // may be nil
 	SnapshotDownloadSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
@@ -48,8 +45,7 @@ type Node interface {
 	Leader() string
 	Issues() []cluster.Issue
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
-	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member, apiHosts []string, ttl time.Duration) (cluster.JoinToken, time.Time, error)
-	ShareKEKOnJoin(t cluster.JoinToken, expiresAt time.Time)
+	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member) (cluster.JoinToken, time.Time, error)
 	CheckConsistency(ctx context.Context) (cluster.ConsistencyReport, error)
 	ConfirmTime(ctx context.Context, actor cluster.Actor, confirmed time.Time) error
 }
@@ -67,7 +63,6 @@ var _ Members = (*cluster.Members)(nil)
 // Certificates is the subset of [cluster.Certificates] that the API uses. The methods are
 // documented there.
 type Certificates interface {
-	SetCA(ctx context.Context, actor cluster.Actor, certificate, key []byte) error
 	Expiry() time.Time
 }
 
@@ -84,19 +79,14 @@ func (h *API) Register(routes *request.Routes) {
 		Summary: "Get the cluster's nodes, leader, storage version and key-encryption key versions",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*clusterResponse, error) { return h.viewCluster(ctx), nil })
 	request.Register(routes, huma.Operation{
-		OperationID: "add-node", Method: http.MethodPost, Path: "/v1/cluster/nodes", Tags: tags, Summary: "Add a node that already has a certificate, or update a node's address",
+		OperationID: "add-node", Method: http.MethodPost, Path: "/v1/cluster/nodes", Tags: tags, Summary: "Add a node that already has its files, or update a node's address",
 	}, request.AccessAdmin, h.addNode)
 	request.Register(routes, huma.Operation{
 		OperationID: "invite-node", Method: http.MethodPost, Path: "/v1/cluster/invitations", Tags: tags, DefaultStatus: http.StatusCreated,
-		Summary: "Create a join token for a new node, or for replacing a node's certificate",
-		Description: "The token can be used once, only by this node, and is shown only in this response. The node joins as a nonvoter when it uses " +
-			"the token. Nodes are promoted to voters in pairs, once they have caught up.",
+		Summary: "Create a join token for a new node",
+		Description: "Only root can call this operation, on a node's local socket and without an access token. The join token works once, " +
+			"at the responding node, for an hour or until that node restarts. Nodes are promoted to voters in pairs, once they have caught up.",
 	}, request.AccessAdmin, h.inviteNode)
-	request.Register(routes, huma.Operation{
-		OperationID: "update-cluster-ca", Method: http.MethodPut, Path: "/v1/cluster/ca", Tags: tags, DefaultStatus: http.StatusNoContent,
-		Summary:     "Set the CA that issues node certificates",
-		Description: "Every node must already trust the CA (`peer.ca_file`), because all nodes renew their certificates immediately.",
-	}, request.AccessAdmin, h.setCA)
 	request.Register(routes, huma.Operation{
 		OperationID: "delete-node", Method: http.MethodDelete, Path: "/v1/cluster/nodes/{id}", Tags: tags,
 		Summary:     "Delete a node from the cluster",
@@ -195,10 +185,6 @@ func (h *API) addNode(ctx context.Context, in *struct {
 	return h.viewCluster(ctx), nil
 }
 
-// defaultInvitationTTL is how long a join token is valid if the request does not specify a
-// lifetime.
-const defaultInvitationTTL = time.Hour
-
 func (h *API) actor(ctx context.Context, reason string) cluster.Actor {
 	return request.FromContext(ctx).Caller.Actor(reason)
 }
@@ -207,6 +193,10 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	request.ReasonParam
 	Body api.InviteNodeRequest
 }) (*struct{ Body api.CreatedInvitation }, error) {
+	// A join token gives access to the KEK, which only a caller on the local socket already has.
+	if caller := request.FromContext(ctx).Caller; caller.Token != nil || caller.ID != request.LocalActorID {
+		return nil, request.Errorf(http.StatusForbidden, api.CodeForbidden, "", "an access token cannot create a join token; run this as root on a node, without AUTHD_ADDR: authd node add ADDRESS")
+	}
 	members := h.Members.Status(ctx)
 	self := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == h.NodeID })
 	if self < 0 {
@@ -216,36 +206,18 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	ttl := defaultInvitationTTL
-	if in.Body.TTL != "" {
-		if ttl, err = time.ParseDuration(in.Body.TTL); err != nil || ttl < time.Second || ttl > nodes.MaxInvitationTTL*time.Second {
-			return nil, request.InvalidField("ttl", "invalid ttl %q: must be a duration from 1s to %dh, such as 1h", request.TruncateInput(in.Body.TTL), nodes.MaxInvitationTTL/3600)
-		}
-	}
-	var hosts []string
-	for i, text := range in.Body.APIHosts {
-		host, err := nodes.ParseAPIHost(text)
-		if err != nil {
-			return nil, request.InvalidField(fmt.Sprintf("api_hosts[%d]", i), "%v", err)
-		}
-		hosts = append(hosts, host)
-	}
-	m := cluster.Member{ID: cmp.Or(in.Body.NodeID, h.nodeIDForAddress(members, address)), Address: address, Voter: !in.Body.NonVoter}
-	token, expiresAt, err := h.Node.Invite(ctx, h.actor(ctx, in.ReasonParam.Reason), m, hosts, ttl)
+	m := cluster.Member{ID: in.Body.NodeID, Address: address, Voter: !in.Body.NonVoter}
+	token, expiresAt, err := h.Node.Invite(ctx, h.actor(ctx, in.ReasonParam.Reason), m)
 	if rejection, ok := errors.AsType[*apply.Rejection](err); ok {
 		return nil, request.FromRejection(rejection)
 	}
 	if err != nil {
 		return nil, toMembershipError(err)
 	}
-	isLocal := request.FromContext(ctx).Caller.ID == request.LocalActorID
-	if isLocal {
-		// A caller on the local socket can read the KEK file anyway.
-		h.Node.ShareKEKOnJoin(token, expiresAt)
-	}
 	return &struct{ Body api.CreatedInvitation }{api.CreatedInvitation{
-		NodeID: m.ID, AlreadyMember: slices.ContainsFunc(members, func(s cluster.MemberStatus) bool { return s.ID == m.ID }), JoinAddress: members[self].Address,
-		JoinToken: api.SecretString(token.SecretText()), IncludesKEK: isLocal, ExpiresAt: expiresAt.UTC().Format(time.RFC3339),
+		JoinAddress: members[self].Address,
+		JoinToken:   api.SecretString(token.SecretText()),
+		ExpiresAt:   expiresAt.UTC().Format(time.RFC3339),
 	}}, nil
 }
 
@@ -267,33 +239,6 @@ func withDefaultPort(text, ownAddress string) (string, error) {
 		return "", request.InvalidField("address", "%v", err)
 	}
 	return net.JoinHostPort(host, port), nil
-}
-
-// nodeIDForAddress returns the ID of the member or invited node at address. If there is none, it
-// returns an ID that no node has ever had.
-func (h *API) nodeIDForAddress(members []cluster.MemberStatus, address string) string {
-	var ids []string
-	for _, s := range members {
-		if s.Address == address {
-			return s.ID
-		}
-		ids = append(ids, s.ID)
-	}
-	nodeState := h.Replica.State().Nodes()
-	for _, inv := range nodeState.Invitations() {
-		if inv.Address == address {
-			return inv.ID
-		}
-	}
-	return nodeState.NextNodeID(ids)
-}
-
-func (h *API) setCA(ctx context.Context, in *struct {
-	request.ReasonParam
-	Body api.ClusterCA
-}) (*struct{}, error) {
-	err := h.Certificates.SetCA(ctx, h.actor(ctx, in.ReasonParam.Reason), []byte(in.Body.Certificate), []byte(in.Body.PrivateKey))
-	return nil, toMembershipError(err)
 }
 
 func (h *API) confirmTime(ctx context.Context, in *struct {

@@ -36,46 +36,41 @@ func TestListAddAndRemoveMembers(t *testing.T) {
 	}
 }
 
-func TestInvitationTTLIsAtMostOneWeek(t *testing.T) {
+func newInvitationRequest(body string) *http.Request {
+	r := servertest.NewRequest("POST", "/v1/cluster/invitations", body)
+	r.Header.Set("Content-Type", "application/json")
+	return r
+}
+
+func TestAccessTokenCannotCreateJoinToken(t *testing.T) {
 	env := servertest.New(t)
-	for ttl, want := range map[string]int{"": 201, "1s": 201, "168h": 201, "168h0m1s": 422, "999ms": 422, "-1h": 422, "soon": 422} {
-		resp := env.Do("POST", "/v1/cluster/invitations", `{"id":"node-4","address":"192.0.2.14:7301","ttl":"`+ttl+`"}`)
-		if resp.Code != want || want == 422 && resp.Problem.Field != "ttl" {
-			t.Errorf("invitation with lifetime %q = %d %s, want %d", ttl, resp.Code, resp.Body, want)
+	const body = `{"address":"192.0.2.12"}`
+	for via, r := range map[string]*http.Request{"network": newInvitationRequest(body), "socket": servertest.OnLocalSocket(newInvitationRequest(body))} {
+		r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+		if resp := env.Send(r); resp.Code != http.StatusForbidden || env.Invited != (cluster.Member{}) {
+			t.Errorf("invitation with an admin token on the %s = %d %s, want 403", via, resp.Code, resp.Body)
 		}
 	}
 }
 
-func TestInvitationDefaultsNodeIDAndPort(t *testing.T) {
+func TestInvitationDefaultsPort(t *testing.T) {
 	env := servertest.New(t)
-	for body, want := range map[string]string{
-		`{"address":"192.0.2.12"}`:                       "node-2",
-		`{"address":"127.0.0.1"}`:                        "node-1", // with the default port, this is node-1's address
-		`{"address":"2001:db8::12","id":"fra-2"}`:        "fra-2",
-		`{"address":"node-2.example.com:7302"}`:          "node-2",
-		`{"address":"192.0.2.12:7301","non_voter":true}`: "node-2",
+	invite := func(body string) servertest.Response {
+		return env.Send(servertest.OnLocalSocket(newInvitationRequest(body)))
+	}
+	for body, want := range map[string]cluster.Member{
+		`{"address":"192.0.2.12"}`:                      {Address: "192.0.2.12:7301", Voter: true},
+		`{"address":"2001:db8::12","id":"fra-2"}`:       {ID: "fra-2", Address: "[2001:db8::12]:7301", Voter: true},
+		`{"address":"b.example:7302","non_voter":true}`: {Address: "b.example:7302"},
 	} {
-		created := servertest.Decode[api.CreatedInvitation](env, env.MustDo(http.StatusCreated, "POST", "/v1/cluster/invitations", body))
-		if created.NodeID != want || created.AlreadyMember != (want == "node-1") || created.JoinAddress != "127.0.0.1:7301" || created.IncludesKEK || env.KEKShared {
-			t.Errorf("invitation for %s = %+v, want ID %s, peer 127.0.0.1:7301 and no KEK", body, created, want)
+		created := servertest.Decode[api.CreatedInvitation](env, invite(body))
+		if env.Invited != want || created.JoinAddress != "127.0.0.1:7301" {
+			t.Errorf("%s invited %+v through %q, want %+v through 127.0.0.1:7301", body, env.Invited, created.JoinAddress, want)
 		}
 	}
 	for _, address := range []string{"", "node-2", "https://192.0.2.12", "0.0.0.0"} {
-		if resp := env.Do("POST", "/v1/cluster/invitations", `{"address":"`+address+`"}`); resp.Code != 422 || resp.Problem.Field != "address" {
+		if resp := invite(`{"address":"` + address + `"}`); resp.Code != 422 || resp.Problem.Field != "address" {
 			t.Errorf("invitation for address %q = %d %s, want 422 for field address", address, resp.Code, resp.Body)
-		}
-	}
-}
-
-func TestInvitationValidatesAPIHosts(t *testing.T) {
-	env := servertest.New(t)
-	for host, want := range map[string]int{
-		"10.0.0.14": 201, "2001:DB8::14": 201, "API.example.com.": 201,
-		"node-1": 422, "10.0.0.14:8301": 422, "https://api.example.com": 422, "::": 422, "": 422,
-	} {
-		resp := env.Do("POST", "/v1/cluster/invitations", `{"id":"node-4","address":"192.0.2.14:7301","api_hosts":["10.0.0.15","`+host+`"]}`)
-		if resp.Code != want || want == 422 && resp.Problem.Field != "api_hosts[1]" {
-			t.Errorf("invitation with API host %q = %d %s, want %d", host, resp.Code, resp.Body, want)
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
@@ -290,6 +291,11 @@ func MustJSON(t *testing.T, v any) string {
 		t.Fatal(err)
 	}
 	return string(b)
+}
+
+// OnLocalSocket returns a copy of r that appears to have arrived on the node's Unix socket.
+func OnLocalSocket(r *http.Request) *http.Request {
+	return r.WithContext(context.WithValue(r.Context(), http.LocalAddrContextKey, &net.UnixAddr{Net: "unix"}))
 }
 
 // NewRequest returns a request without a token.

@@ -41,7 +41,7 @@ type Replica struct {
 	WaitedIndexes           []uint64        // the index of each WaitPropagated call
 	WaitedQuestions         []zone.Question // from the last WaitPropagated call
 
-	KEKShared bool // ShareKEKOnJoin was called
+	Invited cluster.Member // the argument of the last call to Invite
 
 	KEKs      keys.KEKStore
 	keySource keys.PairSource
@@ -381,20 +381,10 @@ func (r *Replica) RecordKeyRead(read auditlog.KeyRead) error {
 	return r.KeyReadErr
 }
 
-// Invite returns an empty join token that expires ttl after the Unix epoch.
-func (r *Replica) Invite(_ context.Context, _ cluster.Actor, m cluster.Member, _ []string, ttl time.Duration) (cluster.JoinToken, time.Time, error) {
-	return cluster.JoinToken{}, time.Unix(0, 0).Add(ttl), nil
-}
-
-// ShareKEKOnJoin sets r.KEKShared.
-func (r *Replica) ShareKEKOnJoin(cluster.JoinToken, time.Time) { r.KEKShared = true }
-
-// SetCA accepts any certificate that is not empty.
-func (r *Replica) SetCA(_ context.Context, _ cluster.Actor, certificate, _ []byte) error {
-	if len(certificate) == 0 {
-		return errors.New("setting the CA: no certificate")
-	}
-	return nil
+// Invite sets r.Invited, and returns an empty join token.
+func (r *Replica) Invite(_ context.Context, _ cluster.Actor, m cluster.Member) (cluster.JoinToken, time.Time, error) {
+	r.Invited = m
+	return cluster.JoinToken{}, time.Unix(0, 0), nil
 }
 
 // Expiry returns a time in the year 2100.

@@ -3,18 +3,14 @@ package signing_test
 import (
 	"bufio"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/pem"
 	"fmt"
 	"io"
 	"log/slog"
-	"math/big"
 	mathrand "math/rand/v2"
 	"net/http"
 	"net/http/httptest"
@@ -52,24 +48,20 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 			b.Fatal(err)
 		}
 	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	keks := keys.NewMemoryKEKs([32]byte{1})
+	ca, err := cluster.NewCA(keks, "bench")
 	must(err)
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "node-1"}, DNSNames: []string{"node-1"},
-		NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	must(err)
-	root, err := x509.ParseCertificate(der)
-	must(err)
-	pool := x509.NewCertPool()
-	pool.AddCert(root)
-	c = &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, RootCAs: pool, ClientCAs: pool,
-		ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13}
+	caFile := filepath.Join(b.TempDir(), cluster.CAFileName)
+	must(os.WriteFile(caFile, cluster.EncodeCA(ca), 0o600))
 	n, err = cluster.Open(cluster.Config{
 		ID: "node-1", DataDir: b.TempDir(), Bind: "127.0.0.1:0", BootstrapMembers: []cluster.Member{{ID: "node-1", Address: "127.0.0.1:1", Voter: true}},
-		TLS: c, KEKs: keys.NewMemoryKEKs([32]byte{1}), KeySource: keystest.NewSource(), Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader,
+		CAFile: caFile, KEKs: keks, ReadKEKFile: func() ([]byte, error) { return nil, os.ErrNotExist },
+		KeySource: keystest.NewSource(), Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader,
 	})
 	must(err)
 	must(n.Start())
+	c = &tls.Config{Certificates: []tls.Certificate{*n.Certificates.Current()}, RootCAs: x509.NewCertPool()}
+	c.RootCAs.AppendCertsFromPEM(cluster.EncodeCA(ca))
 	b.Cleanup(func() { n.Close(context.Background()) })
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()

@@ -55,7 +55,6 @@ func TestSecretsAreNeverPrintedOrLogged(t *testing.T) {
 		"a signing document":    {api.VaultSigningReply{Data: api.SigningDocument{PrivateKey: pem, Selectors: []api.SigningKey{{PrivateKey: pem}}}}, true},
 		"a key's document":      {api.KeyDocument{SigningKey: api.SigningKey{PrivateKey: pem}}, true},
 		"a decrypted key":       {decryptedKey{api.SigningKey{PrivateKey: pem}, pem}, true},
-		"a CA":                  {api.ClusterCA{PrivateKey: pem}, true},
 		"a token":               {api.CreatedToken{Secret: secret}, true},
 		"an invitation":         {api.CreatedInvitation{JoinToken: api.SecretString(join.SecretText())}, true},
 	} {

@@ -1,0 +1,154 @@
+package cluster
+
+import (
+	"bytes"
+	"crypto/x509"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/cluster/state"
+	"authd/keys"
+)
+
+// newTestCertificates returns the unopened Certificates of a node without data.
+func newTestCertificates(t *testing.T) *Certificates {
+	dir := t.TempDir()
+	config := &Config{
+		ID: "node-4", DataDir: dir, CAFile: filepath.Join(dir, "configured.pem"), Hosts: []string{"192.0.2.14", "api.acme.example"},
+		KEKs: keys.NewMemoryKEKs([32]byte{1}), Now: time.Now, Logger: slog.New(slog.DiscardHandler),
+	}
+	ca, err := NewCA(config.KEKs, "test")
+	must(t, err)
+	must(t, os.WriteFile(config.CAFile, EncodeCA(ca), 0o600))
+	return &Certificates{config: config, state: state.Empty, now: time.Now}
+}
+
+func TestCertificateRenewal(t *testing.T) {
+	c := newTestCertificates(t)
+	must(t, c.open())
+	start := time.Now()
+	for _, step := range []struct {
+		clusterTime, wallClock time.Duration
+		wantRenewal            bool
+		wantProblem            string
+	}{
+		{59 * day, 59 * day, false, ""},
+		{61 * day, 61 * day, true, ""},
+		{61 * day, 400 * day, true, ""}, // the clock jumps ahead
+		{61 * day, 61 * day, true, ""},  // and is corrected
+		{caLifetime - 91*day, caLifetime - 91*day, true, ""},
+		{caLifetime - 89*day, caLifetime - 89*day, false, "CA expires"},
+	} {
+		c.now = func() time.Time { return start.Add(step.clusterTime) }
+		c.config.Now = func() time.Time { return start.Add(step.wallClock) }
+		old := c.Current()
+		c.refresh()
+		renewed, problem := c.Current() != old, errorText(c.checkRenewal())
+		if renewed != step.wantRenewal || !strings.Contains(problem, step.wantProblem) || (problem == "") != (step.wantProblem == "") {
+			t.Errorf("%+v: renewed = %t with the problem %q", step, renewed, problem)
+		}
+		for _, at := range []time.Time{c.now(), c.config.Now()} {
+			for host, want := range map[string]bool{"node-4": true, "192.0.2.14": true, "api.acme.example": true, "node-1": false, "192.0.2.15": false} {
+				if _, err := c.Current().Leaf.Verify(x509.VerifyOptions{Roots: c.roots(), DNSName: host, CurrentTime: at}); (err == nil) != want {
+					t.Errorf("%+v: Verify(%s at %s) = %v, want success = %t", step, host, at, err, want)
+				}
+			}
+		}
+	}
+}
+
+func TestFailedRenewalIsReported(t *testing.T) {
+	n := newTestCluster(t, 1).openNode("node-1")
+	c := n.Certificates
+	old := c.Current()
+	must(t, os.Remove(n.config.CAFile))
+	c.now = func() time.Time { return time.Now().Add(61 * day) }
+	c.refresh()
+	if issue := issuesWithCode(n, "node_certificate_problem"); !strings.Contains(issue, "valid until") || c.Current() != old {
+		t.Errorf("issue after a failed renewal = %q, want the expiry of the old certificate", issue)
+	}
+}
+
+// A CA certificate with a damaged name still parses, but verifies no node's certificate.
+func TestDamagedCAFileIsReported(t *testing.T) {
+	c := newTestCertificates(t)
+	ca, err := ReadCA(c.config.CAFile)
+	must(t, err)
+	ca.Certificate[bytes.LastIndex(ca.Certificate, []byte("authd cluster"))]++
+	must(t, os.WriteFile(c.config.CAFile, EncodeCA(ca), 0o600))
+	must(t, c.open())
+	if err := c.checkIssued(); !strings.Contains(errorText(err), c.config.CAFile) {
+		t.Errorf("checkIssued() = %v, want an error that names the file", err)
+	}
+}
+
+// Without a certificate, a node cannot learn that it must not bootstrap again.
+func TestEmptyNodeDoesNotStartWithoutKEK(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.editConfig = func(config *Config) { config.KEKs = keys.EmptyKEKStore() }
+	if err := c.openNode("node-1").Start(); !strings.Contains(errorText(err), "KEK is wrong or missing") {
+		t.Errorf("Start() = %v, want an error about the KEK", err)
+	}
+}
+
+// These lines of a KEK file hold the KEK of test clusters, and a second version.
+const (
+	firstKEKLine  = "1 AQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=\n"
+	secondKEKLine = "2 AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=\n"
+)
+
+func TestNodeWithoutKEKWaitsForIt(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		leader := sim.waitLeader()
+		id := sim.memberIDsExcept(leader.config.ID)[0]
+		path := filepath.Join(t.TempDir(), "kek")
+		sim.stop(id)
+		sim.keks = keys.DeferredKEKFile(path)
+		sim.start(id)
+		n := sim.nodes[id]
+		addTenant(t, leader, "later")
+		sim.waitUntil("both nodes to report the issue", 2*time.Hour, func() bool {
+			return issuesWithCode(n, "node_certificate_missing") != "" && strings.Contains(issuesWithCode(leader, "node_certificate_missing"), id)
+		})
+		sim.waitUntil("its listeners", time.Hour, n.ServingNodes.listening.Load)
+		wantTenants(t, n, "acme")
+		if replies := n.Members.pollStatus(t.Context(), n.Members.listOthers()); len(replies) > 0 {
+			t.Errorf("%d members answered a node without the KEK, want none", len(replies))
+		}
+		must(t, os.WriteFile(path, []byte(firstKEKLine), 0o600))
+		sim.waitUntil("the node to catch up", time.Hour, func() bool {
+			return hasTenant(n, "later") && issuesWithCode(n, "node_certificate_missing")+issuesWithCode(leader, "node_certificate_missing") == ""
+		})
+	})
+}
+
+// The configured file and the start of the log have the CA only under the retired version.
+func TestNodeRejoinsAfterKEKRotation(t *testing.T) {
+	c := newTestCluster(t, 3)
+	path := filepath.Join(t.TempDir(), "kek")
+	must(t, os.WriteFile(path, []byte(firstKEKLine), 0o600))
+	c.keks = keys.DeferredKEKFile(path)
+	c.startAll()
+	c.installCA()
+	must(t, os.WriteFile(path, []byte(firstKEKLine+secondKEKLine), 0o600))
+	mustCommit(t, c.waitForLeader(), state.SetKEK{Version: 2})
+	eventually(t, "all members to store the resealed CA", func() bool {
+		for _, s := range c.waitForLeader().Members.Status(t.Context()) {
+			if s.CAKEKVersion != 2 {
+				return false
+			}
+		}
+		return true
+	})
+	id := c.follower().config.ID
+	c.stop(id)
+	must(t, os.WriteFile(path, []byte(secondKEKLine), 0o600))
+	_, err := RequestRejoin(c.dataDir(id), time.Now())
+	must(t, err)
+	c.start(id)
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "acme"))
+}

@@ -1,0 +1,75 @@
+package cluster
+
+import (
+	"crypto/rand"
+	"fmt"
+	"slices"
+
+	"authd/cluster/keyring"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/nodes"
+	"authd/cluster/state/platform"
+	"authd/keys"
+)
+
+// replacedSecretSize is the size in bytes of the root secret and of a TSIG key.
+const replacedSecretSize = 32
+
+// ReplaceCredentials makes the recovery lock out a thief of the cluster's data and KEK, and returns
+// the new CA. keks must hold the versions in use, and a higher one that the thief does not have.
+//
+// It seals the DKIM keys under that version, replaces the CA, the root secret and the TSIG keys,
+// deletes the other secrets, and revokes all access tokens. It does not rotate the DKIM keys, which
+// takes a running cluster.
+func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
+	st := r.state
+	if _, err := keyring.CheckKEK(st, keks); err != nil {
+		return nodes.CA{}, err
+	}
+	version := slices.Max(keks.Versions())
+	if version <= st.KEKVersion() || st.SealedCountByKEK()[version] > 0 {
+		return nodes.CA{}, fmt.Errorf("KEK version %d is not new; add a higher version (see docs/how-to/kek.md)", version)
+	}
+	ca, err := NewCA(keks, st.Settings().ClusterID)
+	if err != nil {
+		return nodes.CA{}, err
+	}
+	commands := []state.Command{state.SetKEK{Version: version}, nodes.SetCA{CA: ca}}
+	names := []string{nodes.RootSecretName}
+	for s := range st.PlatformConfig().Secondaries() {
+		names = append(names, platform.SecondarySecretName(s.Name))
+	}
+	for _, name := range names {
+		plain := make([]byte, replacedSecretSize)
+		rand.Read(plain)
+		sealed, err := keks.SealWithVersion(rand.Reader, version, keyring.SecretSealBinding(name), plain)
+		clear(plain)
+		if err != nil {
+			return nodes.CA{}, fmt.Errorf("sealing the secret %q: %w", name, err)
+		}
+		commands = append(commands, nodes.PutSecret{Secret: nodes.Secret{Name: name, Sealed: sealed}})
+	}
+	for t := range st.Accounts().Tokens() {
+		commands = append(commands, accounts.RevokeAccessToken{ID: t.ID})
+	}
+	for d := range st.Domains(state.ID{}) {
+		// A key that cannot be decrypted is of no use to the cluster, and the intruder may have
+		// added it to block the recovery. The key rotation replaces it.
+		resealed, err := keyring.ResealDomainKeys(keks, rand.Reader, version, d)
+		if err != nil {
+			r.storeConfig.Logger.Warn("resealing private key", "domain", d.Name.String(), "error", err)
+		}
+		commands = append(commands, state.Reseal{Keys: resealed})
+	}
+
+	a := st.WithoutSecrets().NewApplier()
+	for _, c := range commands {
+		results := a.Apply(r.LastIndex, []state.Entry{{Actor: "node-recover", Command: c}})
+		if rejection := results[0].Rejection; rejection != nil {
+			return nodes.CA{}, fmt.Errorf("replacing credentials: %w", rejection)
+		}
+	}
+	r.state, _ = a.Finish()
+	return ca, nil
+}

@@ -1,0 +1,389 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
+
+	"authd/api"
+	authdcluster "authd/cluster"
+	"authd/cluster/keyring"
+	"authd/cluster/peer"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/nodes"
+	"authd/keys"
+)
+
+// theftResults lists what a thief has achieved.
+type theftResults struct{ readKey, write, forgeWebhook, stopNode bool }
+
+// TestStolenItems checks the table of stolen items in SECURITY.md. The same thief attacks before
+// and after the clean-up, and keeps everything that the first attack has yielded.
+func TestStolenItems(t *testing.T) {
+	markLongParallel(t)
+	binary := buildAuthd(t)
+	everything := theftResults{true, true, true, true}
+	for _, tc := range []struct {
+		item    string
+		steal   func(*theftEnv)
+		want    theftResults
+		cleanUp func(*theftEnv)
+	}{
+		{"disk", func(e *theftEnv) { e.stealDisk("--kek-command", "/bin/cat "+e.path("kek")) }, theftResults{}, nil},
+		{"backup", (*theftEnv).stealBackup, theftResults{}, nil},
+		{"admin", (*theftEnv).stealAdminToken, everything, (*theftEnv).revokeAdminToken},
+		{"join", (*theftEnv).stealJoinToken, everything, (*theftEnv).recoverCluster},
+		{"disk+KEK", func(e *theftEnv) { e.stealDisk() }, everything, (*theftEnv).recoverCluster},
+		{"backup+KEK", func(e *theftEnv) { e.stealBackup(); e.stealFiles("kek") }, everything, (*theftEnv).recoverCluster},
+		{"deleted", func(e *theftEnv) { e.stealDisk(); e.run("node", "delete", "node-2") }, everything, (*theftEnv).recoverCluster},
+	} {
+		t.Run(tc.item, func(t *testing.T) {
+			t.Parallel()
+			e := newTheftEnv(t, binary)
+			tc.steal(e)
+			if got := e.attack("before.example"); got != tc.want {
+				t.Errorf("before the clean-up, the thief achieves %+v, want %+v", got, tc.want)
+			}
+			if tc.cleanUp == nil {
+				return
+			}
+			tc.cleanUp(e)
+			if got := e.attack("after.example"); got != (theftResults{}) {
+				t.Errorf("after the clean-up, the thief achieves %+v, want nothing", got)
+			}
+		})
+	}
+}
+
+// A theftEnv is a cluster in which only node-1 runs, and a thief who can reach all its ports.
+type theftEnv struct {
+	*testing.T
+	binary, dir      string
+	dnsPort, apiPort int
+	stopNode         func()
+	root             *api.Client
+	webhookID        string
+	deliveries       chan webhookDeliveryCheck
+	loot             loot
+}
+
+// A webhookDeliveryCheck reports whether secret has signed a message that the cluster has sent.
+type webhookDeliveryCheck func(secret string) bool
+
+// loot is what the thief has.
+type loot struct {
+	keks               keys.KEKStore
+	ca                 nodes.CA
+	state              state.State
+	tokens, joinTokens []string
+	webhookSecrets     []string
+}
+
+func newTheftEnv(t *testing.T, binary string) *theftEnv {
+	e := &theftEnv{T: t, binary: binary, dir: t.TempDir(), deliveries: make(chan webhookDeliveryCheck, 1)}
+	e.loot = loot{keks: keys.EmptyKEKStore(), state: state.Empty()}
+	var err error
+	e.dnsPort, e.apiPort, err = testPorts.allocate()
+	e.must(err)
+	e.root, err = api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + e.path("node-1/data/api.sock")}})
+	e.must(err)
+	e.install(1, "init", "--output-dir", e.dir, "--node", "node-1="+e.peerAddr(1))
+	e.stopNode = e.serve(1)
+	e.run("nameserver", "add", "ns1", "127.0.0.1", "--force")
+	e.run("zone", "add", "p-dns.test")
+	e.run("pool", "add", "default")
+	e.run("tenant", "add", "acme")
+	e.addWebhook()
+	return e
+}
+
+func (e *theftEnv) must(err error) {
+	e.Helper()
+	if err != nil {
+		e.Fatal(err)
+	}
+}
+
+func (e *theftEnv) path(name string) string { return filepath.Join(e.dir, name) }
+func (e *theftEnv) peerAddr(n int) string   { return loopbackAddr(e.dnsPort + peerPortOffset + n - 1) }
+
+// install runs "authd init" or "authd join" with the addresses and the data directory of node n.
+func (e *theftEnv) install(n int, args ...string) {
+	e.Helper()
+	e.run(append(args, "--dns-listen", loopbackAddr(e.dnsPort+n-1), "--api-port", fmt.Sprint(e.apiPort+n-1), "--data-dir", e.path(nodeName(n)+"/data"))...)
+	path := e.path(nodeName(n) + "/authd.toml")
+	text, err := os.ReadFile(path)
+	e.must(err)
+	edited := strings.NewReplacer("[bootstrap]", "[bootstrap]\nverification_disabled = true", "[keys]", "[keys]\npregenerated_keys = 1").Replace(string(text))
+	e.must(os.WriteFile(path, []byte(edited), 0o600))
+}
+
+// run runs a command as root on node-1.
+func (e *theftEnv) run(args ...string) {
+	e.Helper()
+	cmd := exec.Command(e.binary, args...)
+	cmd.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=unix:"+e.path("node-1/data/api.sock"))
+	if out, err := cmd.CombinedOutput(); err != nil {
+		e.Fatalf("authd %q: %v\n%s", args, err, out)
+	}
+}
+
+// serve starts node n, and waits until it is ready and knows the leader.
+func (e *theftEnv) serve(n int) (stop func()) {
+	cmd := exec.Command(e.binary, "serve", "--config", e.path(nodeName(n)+"/authd.toml"))
+	cmd.Stderr = e.Output()
+	e.must(cmd.Start())
+	stop = func() {
+		cmd.Process.Signal(syscall.SIGTERM)
+		cmd.Wait()
+	}
+	e.Cleanup(stop)
+	for deadline := time.Now().Add(scriptTimeout); !e.isReady(n); time.Sleep(100 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			e.Fatalf("%s is not ready", nodeName(n))
+		}
+	}
+	return stop
+}
+
+func (e *theftEnv) isReady(n int) bool {
+	dial := func(context.Context, string, string) (net.Conn, error) {
+		return net.Dial("unix", e.path(nodeName(n)+"/data/api.sock"))
+	}
+	client := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+	resp, err := client.Get("http://localhost/ready")
+	if err != nil {
+		return false
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	return err == nil && resp.StatusCode == http.StatusOK && !bytes.Contains(body, []byte("no_leader"))
+}
+
+// client returns a client of node-1 that connects over the network.
+func (e *theftEnv) client(token string) *api.Client {
+	ca, err := os.ReadFile(e.path("node-1/ca.pem"))
+	e.must(err)
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"https://" + loopbackAddr(e.apiPort)}, Token: token, RootCAsPEM: ca})
+	e.must(err)
+	return c
+}
+
+func (e *theftEnv) addWebhook() {
+	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if body, _ := io.ReadAll(r.Body); bytes.Contains(body, []byte(`"`+api.WebhookTest+`"`)) {
+			e.deliveries <- func(secret string) bool {
+				verifier, err := standardwebhooks.NewWebhook(secret)
+				return err == nil && verifier.Verify(body, r.Header) == nil
+			}
+		}
+	}))
+	e.Cleanup(receiver.Close)
+	created, err := e.root.AddWebhook(e.Context(), api.NewWebhook{URL: receiver.URL})
+	e.must(err)
+	e.webhookID = created.Webhook.ID
+}
+
+func (e *theftEnv) newJoinToken() string {
+	invitation, err := e.root.InviteNode(e.Context(), api.InviteNodeRequest{NodeAddress: e.peerAddr(2)})
+	e.must(err)
+	return string(invitation.JoinToken)
+}
+
+func (e *theftEnv) stealJoinToken() { e.loot.joinTokens = []string{e.newJoinToken()} }
+
+func (e *theftEnv) stealAdminToken() {
+	token, err := os.ReadFile(e.path("admin.token"))
+	e.must(err)
+	e.loot.tokens = []string{strings.TrimSpace(string(token))}
+}
+
+func (e *theftEnv) saveBackup() state.State {
+	path := filepath.Join(e.TempDir(), "backup")
+	e.run("backup", "save", path)
+	text, err := os.ReadFile(path)
+	e.must(err)
+	st, err := state.ReadUntrustedSnapshot(authdcluster.NewSealStrippingReader(bytes.NewReader(text)))
+	e.must(err)
+	return st
+}
+
+func (e *theftEnv) stealBackup() {
+	e.loot.state = e.saveBackup()
+	e.loot.ca = e.loot.state.Nodes().CA()
+}
+
+// stealDisk adds node-2, lets it catch up, and gives the thief its files.
+func (e *theftEnv) stealDisk(joinFlags ...string) {
+	e.install(2, append([]string{"join", e.peerAddr(1), e.newJoinToken(), "--no-start", "--config-dir", e.path("node-2")}, joinFlags...)...)
+	stop := e.serve(2)
+	e.loot.state = e.saveBackup() // the same as in the node's log
+	stop()
+	e.stealFiles("node-2")
+}
+
+// stealFiles searches all files at or below name for credentials.
+func (e *theftEnv) stealFiles(name string) {
+	e.must(filepath.WalkDir(e.path(name), func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() {
+			return err
+		}
+		if keks, err := keys.OpenKEKFile(path); err == nil {
+			e.loot.keks = keks
+		}
+		if ca, err := authdcluster.ReadCA(path); err == nil {
+			e.loot.ca = ca
+		}
+		text, err := os.ReadFile(path)
+		if bytes.Contains(text, []byte("PRIVATE KEY")) {
+			e.Errorf("%s contains a private key", path)
+		}
+		return err
+	}))
+}
+
+func (e *theftEnv) revokeAdminToken() {
+	token, err := e.client(e.loot.tokens[0]).GetCurrentToken(e.Context())
+	e.must(err)
+	e.run("token", "revoke", token.ID, "--compromised", "--reason", "stolen")
+	e.run("webhook", "delete", e.webhookID)
+	e.addWebhook()
+}
+
+func (e *theftEnv) recoverCluster() {
+	e.stopNode()
+	e.run("node", "recover-compromised", "--yes", "--config", e.path("node-1/authd.toml"), "--recovery-file", e.path("recovery.key"))
+	e.stopNode = e.serve(1)
+	e.run("webhook", "show", e.webhookID, "--rotate-secret")
+}
+
+// attack adds a domain, and then tries everything that the loot allows. The domain's key stands for
+// those from the emergency rotation, which ends the keys that the thief already has.
+func (e *theftEnv) attack(domain string) (got theftResults) {
+	ctx, l := e.Context(), &e.loot
+	e.run("add", domain, "--tenant", "acme", "--mode", "delegated")
+
+	// Turn join tokens into a node's credentials, and those into an admin token.
+	for _, text := range l.joinTokens {
+		token, err := authdcluster.ParseJoinToken(text)
+		e.must(err)
+		if joined, err := authdcluster.Join(ctx, e.peerAddr(1), authdcluster.JoinRequest{Token: token, WantsKEK: true}); err == nil {
+			l.ca = joined.CA
+			l.keks, err = keys.ParseKEKs(joined.KEK)
+			e.must(err)
+		}
+	}
+	secret := "authd_" + rand.Text()
+	l.tokens = append(l.tokens, secret)
+	token := accounts.AccessToken{ID: fmt.Sprint("thief-", len(l.tokens)), Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeAdmin}
+	e.proposeAsNode(state.MaxStorageVersion, accounts.AddAccessToken{Token: token})
+
+	for _, token := range l.tokens {
+		c := e.client(token)
+		_, err := c.AddToken(ctx, api.AddTokenRequest{Scope: "read"})
+		got.write = got.write || err == nil
+		fetch := exec.Command(e.binary, "key", "fetch", domain, "--addr", "https://"+loopbackAddr(e.apiPort), "--ca-file", e.path("node-1/ca.pem"))
+		fetch.Env = append(os.Environ(), "AUTHD_TOKEN="+token)
+		key, _ := fetch.Output()
+		got.readKey = got.readKey || bytes.Contains(key, []byte("BEGIN"))
+		if rotated, err := c.RotateWebhookSecret(ctx, e.webhookID); err == nil {
+			l.webhookSecrets = append(l.webhookSecrets, string(rotated.Secret))
+		}
+		if invitation, err := c.InviteNode(ctx, api.InviteNodeRequest{NodeAddress: e.peerAddr(3)}); err == nil {
+			l.joinTokens = append(l.joinTokens, string(invitation.JoinToken))
+		}
+		e.run("node", "add", e.peerAddr(4), "--preconfigured", "--id", "victim")
+		_, err = c.DeleteNode(ctx, "victim")
+		got.stopNode = got.stopNode || err == nil
+		c.Close()
+	}
+
+	// Use the KEK on a new backup, and derive past and future webhook secrets from the stolen data.
+	if found, err := keyring.TryOpenKey(e.saveBackup(), l.keks); found && err == nil {
+		got.readKey = true
+	}
+	var derived []string
+	for generation := range 10 {
+		if key, err := keyring.New(keyring.Config{KEKs: l.keks}).DerivedKeyFromState(l.state, fmt.Sprint("webhook ", e.webhookID, " ", generation)); err == nil {
+			derived = append(derived, "whsec_"+base64.StdEncoding.EncodeToString(key[:]))
+		}
+	}
+	if len(derived) > 0 && len(l.webhookSecrets) > 0 && !slices.Contains(derived, l.webhookSecrets[0]) {
+		e.Error("the thief derives webhook secrets incorrectly")
+	}
+	e.run("webhook", "test", e.webhookID)
+	got.forgeWebhook = slices.ContainsFunc(append(derived, l.webhookSecrets...), <-e.deliveries)
+
+	e.proposeAsNode(999, state.CheckConsistency{}) // tells the node that its release is too old
+	got.stopNode = got.stopNode || !e.isReady(1)
+	return got
+}
+
+// proposeAsNode connects to node-1 under a member's ID, claims a storage version, and proposes c.
+// If the thief cannot unseal the CA, the certificate is self-signed.
+func (e *theftEnv) proposeAsNode(storageVersion uint16, c state.Command) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	e.must(err)
+	template := &x509.Certificate{DNSNames: []string{"node-1"}, NotAfter: time.Now().Add(time.Hour)}
+	issuer, issuerKey := template, any(key)
+	if der, err := e.loot.keks.Open(keyring.CASealBinding(), e.loot.ca.SealedKey); err == nil {
+		issuer, err = x509.ParseCertificate(e.loot.ca.Certificate)
+		e.must(err)
+		issuerKey, err = x509.ParsePKCS8PrivateKey(der)
+		e.must(err)
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, issuer, key.Public(), issuerKey)
+	e.must(err)
+	pair := tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
+	ca, err := os.ReadFile(e.path("node-1/ca.pem"))
+	e.must(err)
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(ca)
+	status, err := e.root.GetCluster(e.Context())
+	e.must(err)
+	transport, err := peer.New(peer.Config{
+		TLS: &tls.Config{
+			RootCAs:              roots,
+			Certificates:         []tls.Certificate{pair},
+			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil },
+		},
+		Logger: slog.New(slog.DiscardHandler),
+		LocalHello: func(string, peer.Hello) peer.Hello {
+			return peer.Hello{HasState: true, Epoch: status.RecoveryEpoch, StorageVersion: storageVersion, MaxStorageVersion: storageVersion}
+		},
+		Authorize:   func(string, peer.Hello) error { return nil },
+		DecodeError: func(_ uint8, text string) error { return errors.New(text) },
+	})
+	e.must(err)
+	defer transport.Close()
+	batch, err := state.EncodeBatch([]state.Entry{{Actor: "thief", Command: c}})
+	e.must(err)
+	const rpcPropose = 1
+	err = transport.Call(e.Context(), "node-1", e.peerAddr(1), rpcPropose, map[int][]byte{1: batch}, nil)
+	e.Logf("the thief proposes %T: %v", c, err)
+}

@@ -1,0 +1,163 @@
+package node
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"time"
+
+	"filippo.io/age"
+
+	"authd/cluster"
+	"authd/cluster/state/nodes"
+	"authd/internal/cmdenv"
+	"authd/keys"
+)
+
+// RecoverCompromisedCmd implements "authd node recover-compromised".
+type RecoverCompromisedCmd struct {
+	Config       string `type:"path" default:"/etc/authd-dns/authd.toml" placeholder:"FILE" help:"Path of the node's configuration file (default: ${default}). The node must be stopped."`
+	RecoveryFile string `type:"path" default:"/root/authd-recovery.key" placeholder:"FILE" help:"Path of the new recovery file (default: ${default}). An existing file is renamed."`
+	KEKCommand   string `name:"kek-command" placeholder:"COMMAND" help:"Program that prints the key-encryption key, to which you have added a new version. Required unless the node keeps that key in a plain file."`
+	Yes          bool   `help:"Skip the confirmation prompt."`
+}
+
+func (RecoverCompromisedCmd) Help() string {
+	return `Use this command if an intruder had root access to a node, or has the key-encryption key and a copy
+of the data. Stop all nodes, and run it on a name server that you trust. That node becomes a
+single-node cluster. Customers' records stay the same.
+
+The command replaces the key-encryption key, the CA, the backup key, webhook secrets and TSIG keys.
+It ends all access tokens, sessions and setup links, and deletes the public certificate and the
+Domain Connect key. If it is interrupted, run it again.
+
+The intruder can sign mail until you have also rotated the DKIM keys. For all steps, see "A node was
+compromised" in docs/how-to/runbook.md.
+
+    systemctl stop authd-dns
+    authd node recover-compromised
+    systemctl start authd-dns
+`
+}
+
+// Run rewrites the node's data and files, after the operator confirms.
+func (c *RecoverCompromisedCmd) Run(env *cmdenv.Env) error {
+	return withRecovery(env, c.Config, func(config *nodeConfig, r *cluster.Recovery) error {
+		// Unlike "authd node recover", this only warns, so that the intruder cannot block it.
+		for _, live := range r.FindLiveMembers(env.Ctx) {
+			fmt.Fprintf(env.Stdout, "WARNING: %s. Stop it, or it will keep serving the stolen keys.\n", live)
+		}
+		keks, allLines, newLine, err := c.loadKEKs(env.Ctx, config)
+		if err != nil {
+			return fmt.Errorf("nothing was changed: %w", err)
+		}
+		ca, err := r.ReplaceCredentials(keks)
+		if err != nil {
+			return fmt.Errorf("nothing was changed: %w", err)
+		}
+		fmt.Fprintln(env.Stdout, "All access tokens, webhook secrets, TSIG keys, setup links and copies of ca.pem will stop working.")
+		if !c.Yes {
+			if err := confirmSurvivor(env.Prompter(), r); err != nil {
+				return err
+			}
+		}
+		if err := c.commit(env, config, r, ca, allLines, newLine); err != nil {
+			return fmt.Errorf("the recovery is incomplete, so run this command again: %w", err)
+		}
+		if c.KEKCommand != "" {
+			fmt.Fprintf(env.Stdout, "Move all KEK versions below %d from the node's source to your secure storage.\n", slices.Max(keks.Versions()))
+		}
+		_, err = fmt.Fprintf(env.Stdout, `Copy %s to a safe place. Keep the previous recovery file for older backups.
+The stolen DKIM keys still work. Start %s, and continue with "A node was compromised" in docs/how-to/runbook.md.
+`, c.RecoveryFile, config.ID)
+		return err
+	})
+}
+
+// loadKEKs returns the node's KEKs with a new version. Unless the operator has added that version,
+// it also returns the lines of a KEK file for all versions, and for the new one.
+func (c *RecoverCompromisedCmd) loadKEKs(ctx context.Context, config *nodeConfig) (keks keys.KEKStore, allLines, newLine []byte, err error) {
+	if c.KEKCommand != "" {
+		keks, err = runKEKCommandFlag(ctx, c.KEKCommand)
+		return keks, nil, nil, err
+	}
+	if config.Keys.KEKFile == "" {
+		return nil, nil, nil, errors.New("this node uses keys.kek_command: add a new version at its source, and pass the program as --kek-command")
+	}
+	old, err := os.ReadFile(config.Keys.KEKFile)
+	if err == nil {
+		keks, err = keys.ParseKEKs(old)
+	}
+	if err != nil {
+		return nil, nil, nil, fmt.Errorf("reading keys.kek_file: %w", err)
+	}
+	var key [32]byte
+	rand.Read(key[:])
+	newLine = fmt.Appendf(nil, "%d %s\n", slices.Max(keks.Versions())+1, base64.StdEncoding.EncodeToString(key[:]))
+	allLines = append(keys.KEKsFromRecoveryFile(old), newLine...)
+	keks, err = keys.ParseKEKs(allLines)
+	return keks, allLines, newLine, err
+}
+
+// commit writes the data and the files. After each step, the node's KEK file can decrypt its data.
+func (c *RecoverCompromisedCmd) commit(env *cmdenv.Env, config *nodeConfig, r *cluster.Recovery, ca nodes.CA, allLines, newLine []byte) error {
+	writeKEKFile := func(lines []byte) error {
+		if c.KEKCommand != "" {
+			return nil
+		}
+		return replaceFile(config.Keys.KEKFile, lines, 0o600)
+	}
+	backupKey, err := age.GenerateX25519Identity()
+	if err != nil {
+		return err
+	}
+	text := slices.Concat(fmt.Appendf(nil, recoveryFileHeader, RecoveryKeyFile), cluster.EncodeCA(ca), encodeBackupKey(backupKey), allLines)
+	if c.KEKCommand != "" {
+		text = append(text, noKEKComment...)
+	}
+	previous := c.RecoveryFile + time.Now().UTC().Format(".20060102T150405.000")
+	if err := os.Rename(c.RecoveryFile, previous); err == nil {
+		fmt.Fprintf(env.Stdout, "The previous recovery file is now %s.\n", previous)
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := replaceFile(c.RecoveryFile, text, 0o600); err != nil {
+		return err
+	}
+	if err := writeKEKFile(allLines); err != nil {
+		return err
+	}
+	setAside, err := r.Commit("the cluster's credentials were compromised")
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(env.Stdout, "The old data is in %s.\nEncrypt new backups to %s.\n", setAside, backupKey.Recipient())
+	dir := filepath.Dir(c.Config)
+	return errors.Join(
+		writeKEKFile(newLine), // the thief can forge backups under the old versions
+		replaceFile(config.Peer.EncryptedCAFile, cluster.EncodeCA(ca), 0o600),
+		replaceFile(filepath.Join(config.DataDir, cluster.CAFileName), cluster.EncodeCA(ca), 0o600),
+		replaceFile(filepath.Join(dir, "ca.pem"), certificatePEM(ca), 0o644),
+		setBackupRecipient(filepath.Join(dir, "backup.env"), backupKey.Recipient().String()),
+	)
+}
+
+// setBackupRecipient updates the environment file of the nightly backups, if it exists.
+func setBackupRecipient(path, recipient string) error {
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	text = regexp.MustCompile(`(?m)^AUTHD_BACKUP_RECIPIENT=.*`).ReplaceAllLiteral(text, []byte("AUTHD_BACKUP_RECIPIENT="+recipient))
+	return replaceFile(path, text, 0o600)
+}
