@@ -69,8 +69,30 @@ func TestPackageUnderSystemd(t *testing.T) {
 	env.runOnMachine(`grep -F '["https://192.0.2.11:8301", "https://192.0.2.15:8301", "https://192.0.2.16:8301"]' /etc/authd-dns-milter/milter.toml`)
 	env.checkMailIsSigned()
 
+	rotate := env.recoverFromCompromise("192.0.2.15", "192.0.2.16")
 	env.runOnMachine("systemctl start authd-dns-backup")
 	env.restoreOnNewMachine("192.0.2.11", "192.0.2.11", "192.0.2.15", "192.0.2.16")
+	env.runTranscriptCommand(transcriptCommand{rotate + " --yes", "…"})
+}
+
+// recoverFromCompromise follows the runbook on the current machine, and joins the others again. It
+// returns the last command instead of running it, because new DKIM keys wait for caches to expire.
+func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string) {
+	commands := commandsInSection(env.lab, runbookPath, "## A node was compromised")
+	stop, rebuild, start, rotate := commands[0], commands[1], commands[2], commands[3]
+	for _, address := range others {
+		env.on(address).runOnMachine(stop + "; rm -r /etc/authd-dns/* /var/lib/authd-dns/*")
+	}
+	env.runOnMachine(stop + "; echo node-1 | " + rebuild + "; " + start)
+	for _, address := range others {
+		env.on(address).runOnMachine(regexp.MustCompile("authd join .*").FindString(env.runOnMachine("authd node add " + address)))
+	}
+	env.waitForThreeHealthyVoters()
+	replaceToken := strings.Join(commandsInSection(env.lab, installDocPath, "## The milter"), "\n")
+	env.runOnMachine("cp /etc/authd-dns/ca.pem /etc/authd-dns-milter\n" + strings.ReplaceAll(replaceToken, "192.0.2.12", env.address))
+	env.runOnMachine("cd /etc/authd-dns; rm backup.token; authd token add --scope backup --save backup.token")
+	env.checkMailIsSigned()
+	return rotate
 }
 
 // on returns a copy of env whose current machine has the given address.
