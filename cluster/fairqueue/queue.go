@@ -6,7 +6,6 @@
 //
 //   - A [Queue] limits concurrency, and serves waiting flows in round-robin order.
 //   - A [Semaphore] limits a quantity, and keeps one bucket from using all of it.
-//   - A [RecentUsage] identifies the buckets that have recently exceeded their quota.
 //   - [ChooseEvictionVictim] picks an item of the largest bucket to evict when capacity has run
 //     out.
 package fairqueue
@@ -40,7 +39,7 @@ type Queue struct {
 	freeSlots   int         // unused slots; 0 while there are waiters
 	waiters     []*waiter   // in order of arrival
 	numGranted  uint64      // slots granted to waiters so far
-	urgentUsage RecentUsage // recent urgent requests, by bucket
+	urgentUsage recentUsage // recent urgent requests, by bucket
 }
 
 // A waiter is a caller that is blocked in [Queue.Acquire].
@@ -55,7 +54,7 @@ type waiter struct {
 }
 
 // New returns a Queue that admits up to slots callers at a time.
-func New(slots int) *Queue { return &Queue{freeSlots: slots, urgentUsage: RecentUsage{}} }
+func New(slots int) *Queue { return &Queue{freeSlots: slots, urgentUsage: recentUsage{}} }
 
 // Acquire blocks until a slot is available or ctx is done. If it returns nil, the caller must call
 // [Queue.Release] after use.
@@ -81,8 +80,8 @@ func (q *Queue) enqueue(flow Flow, urgent bool) *waiter {
 	defer q.mu.Unlock()
 	now := time.Now()
 	if urgent {
-		urgent = !q.urgentUsage.OverQuota(flow.Bucket, now)
-		q.urgentUsage.Record(flow.Bucket, now)
+		urgent = !q.urgentUsage.overQuota(flow.Bucket, now)
+		q.urgentUsage.record(flow.Bucket, now)
 	}
 	if q.freeSlots > 0 {
 		q.freeSlots--

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// RecentUsage counts the recent uses of a resource by each bucket, with exponential decay. Callers
+// recentUsage counts the recent uses of a resource by each bucket, with exponential decay. Callers
 // deny priority to a bucket that is over its quota, because any tenant can claim again and again
 // that all its keys were stolen. It is not safe for concurrent use.
-type RecentUsage map[string]decayingCount
+type recentUsage map[string]decayingCount
 
 type decayingCount struct {
 	count     float64
@@ -27,8 +27,8 @@ func (c decayingCount) valueAt(t time.Time) float64 {
 	return c.count * math.Exp2(-t.Sub(c.updatedAt).Seconds()/usageHalfLife.Seconds())
 }
 
-// Record counts one use by bucket.
-func (r RecentUsage) Record(bucket string, now time.Time) {
+// record counts one use by bucket.
+func (r recentUsage) record(bucket string, now time.Time) {
 	if len(r) >= maxTrackedBuckets {
 		for name, usage := range r {
 			if usage.valueAt(now) < 1 {
@@ -39,7 +39,7 @@ func (r RecentUsage) Record(bucket string, now time.Time) {
 	r[bucket] = decayingCount{r[bucket].valueAt(now) + 1, now}
 }
 
-// OverQuota reports whether bucket has recently had more than its quota of uses.
-func (r RecentUsage) OverQuota(bucket string, now time.Time) bool {
+// overQuota reports whether bucket has recently had more than its quota of uses.
+func (r recentUsage) overQuota(bucket string, now time.Time) bool {
 	return r[bucket].valueAt(now) > recentUsesQuota
 }
