@@ -29,7 +29,7 @@ func TestVendorGuide(t *testing.T) {
 	run := func(text string) {
 		t.Helper()
 		for _, command := range regexp.MustCompile(`(?m)^    .+`).FindAllString(text, -1) {
-			t.Log(s.mustRun(command + " --wait"))
+			s.mustRun(command + " --wait")
 		}
 	}
 	const domain = "mail.shop.example"
@@ -56,6 +56,10 @@ func TestVendorGuide(t *testing.T) {
 	setup, revocation, _ := strings.Cut(local.Replace(string(page)), "To revoke")
 	run(setup)
 	s.mustRun("curl -sSf -d domain=shop.example http://127.0.0.1:8310/all")
+	s.waitUntil("authd has found the delegation, and serves the zone", func() bool {
+		hosts, _ := s.resolver(dns.TypeMX)(domain)
+		return len(hosts) > 0
+	})
 	check("token1._domainkey.", dns.TypeCNAME, "token1.dkim.amazonses.example.")
 	check("bounce.", dns.TypeTXT, "v=spf1 include:amazonses.example ~all")
 	check("bounce.", dns.TypeMX, "feedback-smtp.eu-central-1.amazonses.example.")
