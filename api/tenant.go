@@ -31,9 +31,9 @@ type AddTenantRequest struct {
 
 // A TenantPatch is the body of PATCH /v1/tenants/{tenant}. Nil fields are left unchanged.
 type TenantPatch struct {
-	Name *string `json:"name,omitempty" minLength:"1" maxLength:"200" example:"Initech" doc:"Display name shown to the tenant's customers. If it equals the ID, no name is shown."`
-	Pool *string `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Pool of the tenant's new domains. Existing domains stay in their pools. An empty string selects the pool named default."`
-	Suspended *bool `json:"suspended,omitempty" doc:"Set to true to suspend the tenant: its keys are no longer delivered and its domains get no setup links. DNS is unchanged. Set to false to resume. Cannot be combined with other fields."`
+	Name      *string `json:"name,omitempty" minLength:"1" maxLength:"200" example:"Initech" doc:"Display name shown to the tenant's customers. If it equals the ID, no name is shown."`
+	Pool      *string `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Pool of the tenant's new domains. Existing domains stay in their pools. An empty string selects the pool named default."`
+	Suspended *bool   `json:"suspended,omitempty" doc:"Set to true to suspend the tenant: its keys are no longer delivered and its domains get no setup links. DNS is unchanged. Set to false to resume. Cannot be combined with other fields."`
 
 	FrameAncestors *[]string `json:"frame_ancestors,omitempty" maxItems:"10" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the setup pages of the tenant's customers. Replaces the existing list."`
 

@@ -2,7 +2,7 @@
 // its users. It does not know what the resource is. It does not limit queries to other name servers
 // (see package dnsprobe) or the rate of a tenant's changes (see package request).
 //
-// Read [Flow] first. The package has four mechanisms:
+// Read [Flow] first. The package has three mechanisms:
 //
 //   - A [Queue] limits concurrency, and serves waiting flows in round-robin order.
 //   - A [Semaphore] limits a quantity, and keeps one bucket from using all of it.

@@ -397,15 +397,15 @@ func TestStartRotationValidation(t *testing.T) {
 
 // Tenants can make the application start rotations, which must not block an admin's emergency.
 func TestAppCannotExhaustRotationTable(t *testing.T) {
-f := newFixtureWithDomains(t, 1)
-spec := RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRetire}
-f.withActor(f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp}), func() {
-for i := range uint64(maxNonAdminRotations) {
-f.mustApply(StartRotation{testID(300 + i), spec})
-}
-f.mustReject(StartRotation{testID(400), spec}, apply.KindConflict, "scope", "abort one")
-})
-f.mustApply(StartRotation{testID(400), spec})
+	f := newFixtureWithDomains(t, 1)
+	spec := RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRetire}
+	f.withActor(f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp}), func() {
+		for i := range uint64(maxNonAdminRotations) {
+			f.mustApply(StartRotation{testID(300 + i), spec})
+		}
+		f.mustReject(StartRotation{testID(400), spec}, apply.KindConflict, "scope", "abort one")
+	})
+	f.mustApply(StartRotation{testID(400), spec})
 }
 
 // A bulk rotation's OldKeysCachedUntil is the maximum over its domains.

@@ -231,7 +231,7 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 					target := attribute(form, "action")
 					isWrite := attribute(form, "method") == "post" && target != "/logout" && target != "/check-delegation"
 					isSupportTask := strings.HasSuffix(target, "/check") || strings.HasSuffix(target, "/setup-link")
-					if isWrite && (!isSupportTask || scope == "read"){
+					if isWrite && (!isSupportTask || scope == "read") {
 						t.Errorf("page %s has a form for %s, which the token may not use", path, target)
 					}
 				}

@@ -192,11 +192,11 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		return regexp.MustCompile(`"serial":\d+`).ReplaceAllString(b.String(), "")
 	}
 	limited := map[string]accounts.AccessToken{
-		"a tenant's mail servers": {Scope: accounts.ScopeSigner, Tenant: "acme"},
+		"a tenant's mail servers":         {Scope: accounts.ScopeSigner, Tenant: "acme"},
 		"a tenant's keyless mail servers": {Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true},
-		"mail servers of a pool": {Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true},
-		"mail servers of an empty pool": {Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true},
-		"web servers": {Scope: accounts.ScopeEdgeCertificates},
+		"mail servers of a pool":          {Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true},
+		"mail servers of an empty pool":   {Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true},
+		"web servers":                     {Scope: accounts.ScopeEdgeCertificates},
 	}
 	for caller, token := range limited {
 		env.TokensByScope[caller] = env.AddToken(token)

@@ -28,13 +28,13 @@ func TestSendingIsConsistentAcrossViews(t *testing.T) {
 		want            string // the action and the problem's code
 		message, advice string
 	}{
-		"own servers": {nil, "send", "", ""},
+		"own servers":    {nil, "send", "", ""},
 		"no mail server": {[]step{func(env *testEnv) { env.SignerStatuses = nil }}, "send", "", "no_mail_server"},
 		"only another tenant's mail server": {[]step{func(env *testEnv) {
 			env.AddTenantSigners()
 			env.SignerStatuses[0].Signer.TokenID = servertest.Decode[api.Token](env, env.DoAs("globex's signer", "GET", "/v1/tokens/self", "")).ID
 		}}, "send", "", "no_mail_server"},
-		"mail server stopped polling": {[]step{func(env *testEnv) { env.SignerStatuses[0].KeyChangesSyncedAt = env.ClusterTime }, anHourPasses}, "send", "", "mail_server_inactive"},
+		"mail server stopped polling":   {[]step{func(env *testEnv) { env.SignerStatuses[0].KeyChangesSyncedAt = env.ClusterTime }, anHourPasses}, "send", "", "mail_server_inactive"},
 		"mail server fetches on demand": {[]step{anHourPasses}, "send", "", ""},
 
 		"missing record, not confirmed": {[]step{deleteRecord("k1._domainkey")}, "send", "", "record_missing"},

@@ -198,7 +198,6 @@ func TestRetryAfterDoesNotStallFullWebhook(t *testing.T) {
 	}
 }
 
-
 // A receiver is down overnight, and no one retries by hand. The next event finds it working, and
 // all other events follow at once, even those with a long backoff.
 func TestNewEventTriggersEarlyWebhookRetry(t *testing.T) {

@@ -51,7 +51,6 @@ func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejec
 	panic(fmt.Sprintf("unknown command type %T", c))
 }
 
-
 func nthRegisteredDomain(t testing.TB, n int) zone.Name {
 	name, err := zone.ParseHost(fmt.Sprintf("customer%d.example", n))
 	if err != nil {
