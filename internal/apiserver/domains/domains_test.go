@@ -414,8 +414,8 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 		t.Errorf("zone = %+v, want its contact, the record mx1 and 2 name servers", z)
 	}
 	again := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "PUT", base, ""))
-	if again.Contact != "hostmaster@p-dns.test" {
-		t.Errorf("zone after PUT without a body = %+v, want contact hostmaster@p-dns.test", again)
+	if again.Contact != z.Contact {
+		t.Errorf("zone after PUT without a body = %+v, want the same contact", again)
 	}
 	if served := h.MustDo(http.StatusOK, "GET", base+"/records?include_generated=true", ""); !strings.Contains(served.Body.String(), `"name":"mx1.p-dns.test."`) {
 		t.Errorf("served records = %s, want them to include mx1", served.Body)
