@@ -118,8 +118,15 @@ func TestBootstrapNodeWithLostLogDoesNotStart(t *testing.T) {
 	}
 	r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	if len(r.LostMembers) == 0 || len(r.FindLiveMembers(timeoutContext(t, testTimeout))) > 0 {
-		t.Errorf("LostMembers = %v, want the known peers, with none found alive", r.LostMembers)
+	if len(r.LostMembers) != 2 {
+		t.Errorf("LostMembers = %v, want node-2 and node-3", r.LostMembers)
+	}
+	if live := r.FindLiveMembers(timeoutContext(t, testTimeout)); len(live) != 2 {
+		t.Errorf("FindLiveMembers() = %q, want node-2 and node-3", live)
+	}
+	c.stopAll()
+	if live := r.FindLiveMembers(timeoutContext(t, testTimeout)); len(live) > 0 {
+		t.Errorf("FindLiveMembers() = %q after all nodes have stopped, want none", live)
 	}
 }
 

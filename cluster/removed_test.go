@@ -114,7 +114,6 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 		others := v.memberIDsExcept(leader.config.ID)
 		readded := v.nodes[others[0]]
 		stalePeer := v.nodes[others[1]]
-		readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) // opens the connection that is used below
 		v.removeNode(leader, readded.config.ID)
 		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
 		v.waitUntil("the removal to be known", time.Minute, func() bool {
@@ -134,8 +133,10 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 		v.waitUntil("the node to hear from the leader", time.Minute, func() bool { return readded.Leader() != "" })
 		time.Sleep(10 * time.Second)                     // wait for the entries that follow the new membership
 		current := readded.fsm.currentState.Swap(before) // pretend that the node is still catching up
-		if r := readded.Members.pollStatus(readded.ctx, readded.Members.listOthers())[stalePeer.config.ID]; !r.CallerNotMember || r.AppliedIndex < readded.fsm.current().Index() {
-			t.Fatalf("stale peer's status = %+v, want CallerNotMember at an index no lower than the node's", r)
+		readded.removalClaim.record(nil)
+		readded.Members.pollStatus(readded.ctx, readded.Members.listOthers())
+		if got, want := errorText(readded.removalClaim.err()), notMemberError(stalePeer.config.ID).Error(); got != want {
+			t.Fatalf("removal claim = %q, want %q", got, want)
 		}
 		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) == NeverReachedIndex {
 			t.Error("QueryCatchUpIndex() = NeverReachedIndex for a member that hears from the leader")
