@@ -87,8 +87,8 @@ type backupRestoreCmd struct {
 	clientFlags
 	node.AgeIdentityFlag
 	File               string `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
-	WithoutKeys        bool   `help:"Restore only DNS data, if the key-encryption key is lost. Signers receive no keys."`
-	SkipIntegrityCheck bool   `help:"Restore a backup even if its cluster seal is missing or invalid."`
+	WithoutKeys        bool   `help:"Restore only DNS data, if the key-encryption key is lost. Signers receive no keys. Requires root on a node."`
+	SkipIntegrityCheck bool   `help:"Restore a backup even if its cluster seal is missing or invalid. Requires root on a node."`
 }
 
 func (backupRestoreCmd) Help() string {

@@ -455,6 +455,8 @@ func checkInvalidBackupsRejected(t *testing.T, node *singleNode, snapshot []byte
 	if leftovers, _ := filepath.Glob(filepath.Join(node.dir, "data", "restore-*")); len(leftovers) > 0 {
 		t.Errorf("temporary files after the rejected restores = %v, want none", leftovers)
 	}
+	defer func(env []string) { node.extraCLIEnv = env }(node.extraCLIEnv)
+	node.extraCLIEnv = []string{"AUTHD_ADDR=unix:" + filepath.Join(node.dir, "data", "api.sock"), "AUTHD_TOKEN="}
 	if out := node.mustRunCLI("backup", "restore", filepath.Join(files, "another-key-encryption-key"), "--without-keys"); !strings.Contains(out, "restored") {
 		t.Errorf("backup restore --without-keys printed %q, want it to contain %q", out, "restored")
 	}

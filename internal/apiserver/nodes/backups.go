@@ -77,7 +77,8 @@ func (h *API) registerBackups(routes *request.Routes) {
 		Summary: "Restore the cluster's state from a backup",
 		Description: "Replaces the entire state, with the same outcome on all nodes. The backup is rejected if this node cannot decrypt its " +
 			"private keys, so install its key-encryption key on every node first. Writes are accepted during the restore, but those " +
-			"acknowledged before the state is replaced are lost. After any error other than `outcome_unknown`, nothing has changed.",
+			"acknowledged before the state is replaced are lost. After any error other than `outcome_unknown`, nothing has changed. " +
+			"Only root can use the two parameters, on a node's local socket and without an access token.",
 		Parameters: []*huma.Param{{
 			Name: "without_keys", In: "query", Description: "Restore even if the private keys cannot be decrypted. Only DNS is restored: signers receive no key for a domain until it is " +
 				"rotated. Use this on a new cluster. A cluster that has lost its own key-encryption key keeps a root secret that it cannot " +
@@ -165,12 +166,19 @@ func (h *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, body)
 		h.writeError(w, toAPIError(err))
 	}
+	opts := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("skip_integrity_check") == "true"}
+	// Both options can skip the seal, and a forged backup can plant credentials that outlive the
+	// caller's token.
+	if (opts.AllowMissingKeys || opts.AllowUnsealed) && !isLocalRoot(r.Context()) {
+		io.Copy(io.Discard, body)
+		request.Errorf(http.StatusForbidden, api.CodeForbidden, "", "an access token cannot restore a backup without its keys or its integrity check; run the command as root on a node, without AUTHD_ADDR or a token").Write(w)
+		return
+	}
 	if err := h.acquireLeadership(r.Context()); err != nil {
 		fail(err, toNoLeaderError)
 		return
 	}
 	actor := cluster.Actor{ID: req.Caller.ID, ClientAddress: req.Caller.ClientAddr}
-	opts := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("skip_integrity_check") == "true"}
 	index, err := h.Snapshots.Restore(r.Context(), actor, body, opts)
 	if err != nil {
 		fail(err, toRestoreError)

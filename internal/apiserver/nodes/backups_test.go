@@ -1,6 +1,7 @@
 package nodes_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -121,4 +122,16 @@ type failingTransfer struct{ *servertest.Replica }
 
 func (failingTransfer) TransferLeadership(context.Context, string) error {
 	return errors.New("transfer timed out")
+}
+
+func TestOnlyLocalRootCanSkipSeal(t *testing.T) {
+	for _, option := range []string{"skip_integrity_check", "without_keys"} {
+		env := servertest.New(t)
+		path := "/v1/cluster/restore?" + option + "=true"
+		env.MustDo(http.StatusForbidden, "POST", path, string(env.EncodedState()))
+		r := httptest.NewRequest("POST", path, bytes.NewReader(env.EncodedState()))
+		if resp := env.Send(servertest.OnLocalSocket(r)); resp.Code != http.StatusOK {
+			t.Errorf("POST %s as root = %d %s, want 200", path, resp.Code, resp.Body)
+		}
+	}
 }
