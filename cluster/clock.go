@@ -36,6 +36,12 @@ const (
 	maxUnconfirmedDowntime = 24 * time.Hour
 )
 
+// isFarAhead reports whether the time of st is further ahead of now than a cluster would jump on
+// its own.
+func isFarAhead(st state.State, now time.Time) bool {
+	return st.Time() > now.Add(maxUnconfirmedDowntime).Unix()
+}
+
 // A clusterClock is a node's view of cluster time. It is safe for concurrent use.
 type clusterClock struct {
 	wallClock func() time.Time

@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"slices"
+	"time"
 
 	"authd/cluster/keyring"
 	"authd/cluster/state"
@@ -16,6 +17,9 @@ import (
 // replacedSecretSize is the size in bytes of the root secret and of a TSIG key.
 const replacedSecretSize = 32
 
+// restoreEarlierBackup is the remedy for a state that an intruder has damaged beyond repair.
+const restoreEarlierBackup = "restore an earlier backup on a new machine (authd init --restore), and run this command there"
+
 // ReplaceCredentials makes the recovery lock out a thief of the cluster's data and KEK, and returns
 // the new CA. keks must hold the versions in use, and a higher one that the thief does not have.
 //
@@ -24,6 +28,9 @@ const replacedSecretSize = 32
 // takes a running cluster.
 func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 	st := r.state
+	if isFarAhead(st, time.Now()) {
+		return nodes.CA{}, fmt.Errorf("cluster time, %s, is more than a day ahead, and never moves back. If this machine's clock is correct, %s", time.Unix(st.Time(), 0).UTC().Format(time.RFC3339), restoreEarlierBackup)
+	}
 	if _, err := keyring.CheckKEK(st, keks); err != nil {
 		return nodes.CA{}, err
 	}

@@ -8,6 +8,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"authd/cluster/state"
+	"authd/cluster/state/nodes"
+	"authd/keys"
 )
 
 func TestRecoverClusterFromOneNode(t *testing.T) {
@@ -85,4 +90,34 @@ func mustCommitRecovery(t testing.TB, r *Recovery, statement string) {
 	t.Helper()
 	_, err := r.Commit(statement)
 	must(t, err)
+}
+
+func TestReplaceCredentialsAfterSabotage(t *testing.T) {
+	ca, err := NewCA(keys.NewMemoryKEKs([32]byte{1}), "test")
+	must(t, err)
+	keks, err := keys.ParseKEKs([]byte(firstKEKLine + secondKEKLine))
+	must(t, err)
+	for _, tt := range []struct {
+		sabotage   state.Command
+		repairable bool
+	}{
+		{state.AdvanceTime{To: time.Now().Add(23 * time.Hour).Unix()}, true},
+		{state.AdvanceTime{To: time.Now().Add(25 * time.Hour).Unix()}, false},
+	} {
+		st, results, _ := state.Empty().Apply(1, []state.Entry{
+			{Actor: "test", Command: nodes.SetCA{CA: ca}},
+			{Actor: "intruder", Command: tt.sabotage},
+		})
+		if rejection := results[1].Rejection; rejection != nil {
+			t.Fatal(rejection)
+		}
+		r := &Recovery{state: st, LastIndex: 1}
+		_, err := r.ReplaceCredentials(keks)
+		if tt.repairable && (err != nil || r.state.KEKVersion() != 2) {
+			t.Errorf("ReplaceCredentials() after %T = %v with KEK version %d, want nil and 2", tt.sabotage, err, r.state.KEKVersion())
+		}
+		if !tt.repairable && !strings.Contains(errorText(err), "earlier backup") {
+			t.Errorf("ReplaceCredentials() after %T = %v, want an error that names a restore", tt.sabotage, err)
+		}
+	}
 }

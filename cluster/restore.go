@@ -128,6 +128,9 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 	if st.Settings().VerificationDisabled && !b.replica.State().Settings().VerificationDisabled {
 		return nil, errors.New("the backup comes from authd dev, which does not verify domains: restore it into authd dev, or add its domains to this cluster with authd domain import")
 	}
+	if wall, measured := b.clock.readings(); isFarAhead(st, wall) && isFarAhead(st, measured) {
+		return nil, fmt.Errorf("the backup's time, %s, is more than a day ahead, and cluster time never moves back; correct this machine's clock, or restore an earlier backup", time.Unix(st.Time(), 0).UTC().Format(time.RFC3339))
+	}
 	if err := b.keyring.CheckCanDecrypt(st); err != nil {
 		if !opts.AllowMissingKeys {
 			return nil, err

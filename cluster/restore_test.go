@@ -412,3 +412,23 @@ func TestRestoreRequiresKEKOnAllNodes(t *testing.T) {
 	outdated[other].Store(false)
 	c.restoreOnLeader(backup)
 }
+
+func TestRestoreRejectsBackupFromFuture(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.startAll()
+	n := c.waitForLeader()
+	seedPlatform(t, n)
+	backupAhead := func(lead time.Duration) []byte {
+		st := n.State()
+		st, _, _ = st.Apply(st.Index()+1, []state.Entry{{Actor: "test", Command: state.AdvanceTime{To: time.Now().Add(lead).Unix()}}})
+		var b bytes.Buffer
+		must(t, st.WriteSnapshot(&b))
+		return b.Bytes()
+	}
+	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(backupAhead(25*time.Hour)), RestoreOptions{AllowUnsealed: true})
+	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "a day ahead") {
+		t.Errorf("Restore(25 hours ahead) = %v, want ErrNotCommitted because of the time", err)
+	}
+	mustRestore(t, n, backupAhead(23*time.Hour))
+	mustRestore(t, n, backupAhead(25*time.Hour)) // now close to cluster time
+}
