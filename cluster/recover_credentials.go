@@ -31,11 +31,13 @@ func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 	if isFarAhead(st, time.Now()) {
 		return nodes.CA{}, fmt.Errorf("cluster time, %s, is more than a day ahead, and never moves back. If this machine's clock is correct, %s", time.Unix(st.Time(), 0).UTC().Format(time.RFC3339), restoreEarlierBackup)
 	}
-	if _, err := keyring.CheckKEK(st, keks); err != nil {
-		return nodes.CA{}, err
+	// The intruder can overwrite any secret and claim any version, so only decryption is proof.
+	isInUse := func(version uint16) bool { return keyring.CanOpenKEKVersion(st, keks, version) }
+	if !slices.ContainsFunc(keks.Versions(), isInUse) {
+		return nodes.CA{}, fmt.Errorf("%w: it decrypts nothing in this node's data. Supply all versions that were in use. If you did, %s", keyring.ErrWrongKEK, restoreEarlierBackup)
 	}
 	version := slices.Max(keks.Versions())
-	if version <= st.KEKVersion() || st.SealedCountByKEK()[version] > 0 {
+	if isInUse(version) {
 		return nodes.CA{}, fmt.Errorf("KEK version %d is not new; add a higher version (see docs/how-to/kek.md)", version)
 	}
 	ca, err := NewCA(keks, st.Settings().ClusterID)
@@ -74,7 +76,7 @@ func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 	for _, c := range commands {
 		results := a.Apply(r.LastIndex, []state.Entry{{Actor: "node-recover", Command: c}})
 		if rejection := results[0].Rejection; rejection != nil {
-			return nodes.CA{}, fmt.Errorf("replacing credentials: %w", rejection)
+			return nodes.CA{}, fmt.Errorf("replacing credentials: %w; %s", rejection, restoreEarlierBackup)
 		}
 	}
 	r.state, _ = a.Finish()

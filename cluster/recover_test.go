@@ -97,12 +97,19 @@ func TestReplaceCredentialsAfterSabotage(t *testing.T) {
 	must(t, err)
 	keks, err := keys.ParseKEKs([]byte(firstKEKLine + secondKEKLine))
 	must(t, err)
+	other, err := NewCA(keks, "test")
+	must(t, err)
+	garbage := other.SealedKey // claims the new version
+	garbage[len(garbage)-1]++
 	for _, tt := range []struct {
 		sabotage   state.Command
 		repairable bool
 	}{
 		{state.AdvanceTime{To: time.Now().Add(23 * time.Hour).Unix()}, true},
 		{state.AdvanceTime{To: time.Now().Add(25 * time.Hour).Unix()}, false},
+		{state.SetKEK{Version: 65535}, true},
+		{nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: garbage}}, true},
+		{nodes.SetCA{CA: nodes.CA{Certificate: ca.Certificate, SealedKey: garbage}}, false}, // nothing else is sealed
 	} {
 		st, results, _ := state.Empty().Apply(1, []state.Entry{
 			{Actor: "test", Command: nodes.SetCA{CA: ca}},
