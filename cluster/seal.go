@@ -73,7 +73,7 @@ func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err erro
 	if err := st.WriteSnapshot(contextWriter{ctx, io.MultiWriter(w, sum)}); err != nil {
 		return 0, fmt.Errorf("saving snapshot: %w", err)
 	}
-	seal, err := b.computeSeal(st, sum.Sum(nil))
+	seal, err := computeSeal(b.keyring, st, sum.Sum(nil))
 	if errors.Is(err, keyring.ErrNoSecret) {
 		return st.Index(), nil
 	}
@@ -88,8 +88,8 @@ func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err erro
 
 // computeSeal returns the seal for a snapshot of st whose SHA-256 hash is sum. The HMAC key is
 // derived from the root secret in st, which can be decrypted only with the KEK.
-func (b *Backups) computeSeal(st state.State, sum []byte) (string, error) {
-	key, err := b.keyring.DerivedKeyFromState(st, "backups")
+func computeSeal(kr *keyring.Keyring, st state.State, sum []byte) (string, error) {
+	key, err := kr.DerivedKeyFromState(st, "backups")
 	if err != nil {
 		return "", err
 	}
@@ -98,17 +98,17 @@ func (b *Backups) computeSeal(st state.State, sum []byte) (string, error) {
 	return backupSealPrefix + hex.EncodeToString(mac.Sum(nil)) + "\n", nil
 }
 
-// verifySeal returns an error if the seal that r found is missing or invalid, in which case an
-// attacker without the KEK may have written the backup.
-func (b *Backups) verifySeal(st state.State, r *SealStrippingReader) error {
-	if r.seal == "" {
-		return errors.New("the backup has no integrity seal, so an attacker may have added an access token to it. If you trust its source, run: authd backup restore FILE --skip-integrity-check")
+// VerifySeal returns an error if the seal is missing or invalid, in which case an attacker without
+// the KEK may have written the backup. st is the state that was read from s.
+func (s *SealStrippingReader) VerifySeal(kr *keyring.Keyring, st state.State) error {
+	if s.seal == "" {
+		return errors.New("the backup has no integrity seal, so an attacker may have added an access token to it. If you trust its source, run as root on a node: authd backup restore FILE --skip-integrity-check")
 	}
-	want, err := b.computeSeal(st, r.sum.Sum(nil))
+	want, err := computeSeal(kr, st, s.sum.Sum(nil))
 	if err != nil {
 		return fmt.Errorf("verifying the backup's integrity seal: %w", err)
 	}
-	if !hmac.Equal([]byte(want), []byte(r.seal)) {
+	if !hmac.Equal([]byte(want), []byte(s.seal)) {
 		return errors.New("the backup's integrity seal is invalid: the file was modified after it was saved. Use an older backup, and find out who can write to your backups")
 	}
 	return nil

@@ -217,23 +217,24 @@ func (b *Backup) decrypt(in io.Reader) (io.Reader, error) {
 	return plain, nil
 }
 
-// readState reads and verifies the whole snapshot.
-func (b *Backup) readState() (state.State, error) {
+// readState reads and verifies the whole snapshot. The returned reader can verify the seal.
+func (b *Backup) readState() (state.State, *cluster.SealStrippingReader, error) {
 	in, err := b.Open()
 	if err != nil {
-		return state.State{}, err
+		return state.State{}, nil, err
 	}
 	defer in.Close()
-	st, err := state.ReadUntrustedSnapshot(cluster.NewSealStrippingReader(in))
+	r := cluster.NewSealStrippingReader(in)
+	st, err := state.ReadUntrustedSnapshot(r)
 	if err != nil {
-		return state.State{}, fmt.Errorf("reading snapshot %s: %w", b.Path, err)
+		return state.State{}, nil, fmt.Errorf("reading snapshot %s: %w", b.Path, err)
 	}
-	return st, nil
+	return st, r, nil
 }
 
 // Summary reads the whole snapshot and returns a one-line description of it.
 func (b *Backup) Summary() (string, error) {
-	st, err := b.readState()
+	st, _, err := b.readState()
 	if err != nil {
 		return "", err
 	}

@@ -73,7 +73,8 @@ type VerifyBackupCmd struct {
 func (VerifyBackupCmd) Help() string {
 	return `Reads and verifies the entire file, without access to a node. The exit status is 1 if the backup
 cannot be decrypted, is corrupt or is too old, so you can monitor backups with a cron job on the
-machine that holds the private key:
+machine that holds the private key. Given the key-encryption key, it also verifies the integrity
+seal, which detects a forged backup:
 
     authd backup verify authd-2026-11-21.snapshot
     authd backup verify /srv/authd-backups --identity backup.key --kek-file kek --max-age 30h
@@ -87,25 +88,30 @@ func (c *VerifyBackupCmd) Run(env *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	st, err := backup.readState()
+	st, r, err := backup.readState()
 	if err != nil {
 		return err
 	}
 	needed := slices.Sorted(maps.Keys(st.SealedCountByKEK()))
-	age := time.Since(time.Unix(st.Time(), 0)).Round(time.Second)
-	fmt.Fprintf(env.Stdout, "%s: intact, %s\nsaved: %s ago\n%skey-encryption key: version %s\n",
-		backup.Path, summarizeSnapshot(st), age, describeSnapshot(st), strings.Trim(fmt.Sprint(needed), "[]"))
 	store, source, err := c.openKEKs(env.Ctx)
 	if err != nil {
 		return err
 	}
+	kekResult := "The integrity seal was not checked. To detect a forgery, add --kek-file."
 	if store != nil {
 		result, err := verifyKEKs(st, needed, store, source)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(env.Stdout, "%s %s\n", source, result)
+		if err := r.VerifySeal(keyring.New(keyring.Config{KEKs: store}), st); err != nil {
+			return fmt.Errorf("%s: %w", backup.Path, err)
+		}
+		kekResult = source + " " + result
 	}
+	age := time.Since(time.Unix(st.Time(), 0)).Round(time.Second)
+	fmt.Fprintf(env.Stdout, "%s: intact, %s\nsaved: %s ago\n%skey-encryption key: version %s\n",
+		backup.Path, summarizeSnapshot(st), age, describeSnapshot(st), strings.Trim(fmt.Sprint(needed), "[]"))
+	fmt.Fprintln(env.Stdout, kekResult)
 	if c.MaxAge > 0 && age > c.MaxAge {
 		return fmt.Errorf("%s is older than %s", backup.Path, c.MaxAge)
 	}
@@ -141,14 +147,12 @@ func verifyKEKs(st state.State, needed []uint16, store keys.KEKStore, source str
 	if err != nil {
 		return "", fmt.Errorf("%s is the key-encryption key of another cluster: %w", source, err)
 	}
-	version, err := keyring.CheckKEK(st, store)
+	_, err = keyring.CheckKEK(st, store)
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("%s is the key-encryption key of another cluster: it does not decrypt the backup's secrets", source)
 	case found:
 		return "decrypts the private keys", nil
-	case version != 0:
-		return "decrypts the backup's secrets; no domain has a private key yet", nil
 	}
-	return "was not tested: no domain has a private key yet", nil
+	return "decrypts the backup's secrets; no domain has a private key yet", nil
 }

@@ -34,7 +34,7 @@ func TestDescribeSnapshot(t *testing.T) {
 	if err := os.WriteFile(path, testSnapshot(t), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	st, err := (&Backup{Path: path}).readState()
+	st, _, err := (&Backup{Path: path}).readState()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,7 +56,7 @@ func TestDamagedSnapshotIsRejected(t *testing.T) {
 		if err := os.WriteFile(path, content, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		_, err := (&Backup{Path: path}).readState()
+		_, _, err := (&Backup{Path: path}).readState()
 		if err != nil && !strings.Contains(err.Error(), path) {
 			t.Errorf("readState() error = %v, want it to name the file", err)
 		}
