@@ -73,7 +73,7 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 	case !node.IsInstalled():
 		err = c.installNode(env)
 	case c.Restore != "":
-		if err = c.checkBackupRestorable(env); err == nil {
+		if _, err = c.checkBackupRestorable(env); err == nil {
 			err = node.AllowRebootstrap(env.Ctx)
 		}
 	case node.HasLostData():
@@ -103,17 +103,19 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 // installNode writes the files that make this machine the first node. It first has the user confirm
 // the zone name, or validates the backup if --restore is set.
 func (c *initClusterCmd) installNode(env *cmdenv.Env) error {
-	validate := c.confirmZone
-	if c.Restore != "" {
-		validate = c.checkBackupRestorable
-	} else if c.Zone == "" {
+	if c.Restore == "" && c.Zone == "" {
 		return cmdenv.Usagef("missing zone: specify a subdomain of a domain that you own, for example: authd init p.acme.example")
 	}
 	installer, err := node.NewInstaller(c.PublicIP, c.BrandLabel)
 	if err != nil {
 		return err
 	}
-	if err := validate(env); err != nil {
+	if c.Restore != "" {
+		installer.BackupKEKVersions, err = c.checkBackupRestorable(env)
+	} else {
+		err = c.confirmZone(env)
+	}
+	if err != nil {
 		return err
 	}
 	installer.KEKCommand = c.KEKCommand

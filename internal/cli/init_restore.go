@@ -16,14 +16,14 @@ import (
 
 // checkBackupRestorable verifies that the backup is readable and that its private keys can be
 // decrypted. A new node takes its keys from the recovery file, so that file is tested before the
-// node is installed.
-func (c *initClusterCmd) checkBackupRestorable(env *cmdenv.Env) error {
+// node is installed. It returns the KEK versions that the backup needs.
+func (c *initClusterCmd) checkBackupRestorable(env *cmdenv.Env) ([]uint16, error) {
 	if _, err := os.Stat(node.RecoveryKeyFile); err != nil {
-		return fmt.Errorf("the recovery file is required to decrypt the backup; copy it to %s and try again: %w", node.RecoveryKeyFile, err)
+		return nil, fmt.Errorf("the recovery file is required to decrypt the backup; copy it to %s and try again: %w", node.RecoveryKeyFile, err)
 	}
 	defer debug.FreeOSMemory() // reading the backup used as much memory as the node needs
 	check := node.VerifyBackupCmd{AgeIdentityFlag: node.AgeIdentityFlag{Identity: node.RecoveryKeyFile}, File: c.Restore, KEKFile: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
-	return check.Run(&cmdenv.Env{Ctx: env.Ctx, Stdout: io.Discard})
+	return check.Verify(&cmdenv.Env{Ctx: env.Ctx, Stdout: io.Discard})
 }
 
 // restoreBackup loads the backup of a lost cluster into a new node. It must run before the zone is

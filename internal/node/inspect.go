@@ -84,27 +84,33 @@ seal, which detects a forged backup:
 // Run prints a description of the backup. It fails if the backup is damaged, too old, or not
 // decrypted by the given KEK.
 func (c *VerifyBackupCmd) Run(env *cmdenv.Env) error {
+	_, err := c.Verify(env)
+	return err
+}
+
+// Verify is like [VerifyBackupCmd.Run], but also returns the KEK versions that the backup needs.
+func (c *VerifyBackupCmd) Verify(env *cmdenv.Env) (needed []uint16, err error) {
 	backup, err := c.FindBackup(c.File)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	st, r, err := backup.readState()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	needed := slices.Sorted(maps.Keys(st.SealedCountByKEK()))
+	needed = slices.Sorted(maps.Keys(st.SealedCountByKEK()))
 	store, source, err := c.openKEKs(env.Ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	kekResult := "The integrity seal was not checked. To detect a forgery, add --kek-file."
 	if store != nil {
 		result, err := verifyKEKs(st, needed, store, source)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if err := r.VerifySeal(keyring.New(keyring.Config{KEKs: store}), st); err != nil {
-			return fmt.Errorf("%s: %w", backup.Path, err)
+			return nil, fmt.Errorf("%s: %w", backup.Path, err)
 		}
 		kekResult = source + " " + result
 	}
@@ -113,9 +119,9 @@ func (c *VerifyBackupCmd) Run(env *cmdenv.Env) error {
 		backup.Path, summarizeSnapshot(st), age, describeSnapshot(st), strings.Trim(fmt.Sprint(needed), "[]"))
 	fmt.Fprintln(env.Stdout, kekResult)
 	if c.MaxAge > 0 && age > c.MaxAge {
-		return fmt.Errorf("%s is older than %s", backup.Path, c.MaxAge)
+		return nil, fmt.Errorf("%s is older than %s", backup.Path, c.MaxAge)
 	}
-	return nil
+	return needed, nil
 }
 
 // openKEKs returns the KEKs to try and a name for their source. It returns a nil store if the

@@ -37,6 +37,8 @@ type Installer struct {
 	Brand string
 	// KEKCommand is the value of --kek-command. If it is set, no file gets the key-encryption key.
 	KEKCommand string
+	// BackupKEKVersions lists the KEK versions that the backup needs, if one will be restored.
+	BackupKEKVersions []uint16
 	// LocalAddr is the interface address on which the API and the pages listen.
 	LocalAddr netip.Addr
 	// PublicAddr is the address at which resolvers and other nodes reach this machine. It differs
@@ -171,7 +173,7 @@ func (inst *Installer) Install(ctx context.Context) error {
 		Node: map[string]string{firstNodeID: netip.AddrPortFrom(inst.PublicAddr, peerPort).String()}, APIIP: map[string]string{firstNodeID: inst.LocalAddr.String()},
 	}
 	withKEK := inst.KEKCommand == ""
-	err := extractRecoveryFile(RecoveryKeyFile, stagingDir, withKEK)
+	err := extractRecoveryFile(RecoveryKeyFile, stagingDir, withKEK, inst.BackupKEKVersions)
 	if err == nil {
 		_, _, err = files.writeAll(ctx)
 	}

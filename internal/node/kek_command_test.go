@@ -183,7 +183,7 @@ func TestKEKCommandKeepsKeyOutOfFiles(t *testing.T) {
 			OutputDir: filepath.Join(root, name), Node: map[string]string{"node-1": "192.0.2.11:7301"},
 			DNSListen: []string{"192.0.2.11:53"}, APIPort: 8301, DataDir: "data", KEKCommand: "/bin/cat " + source,
 		}
-		if err := extractRecoveryFile(recovery, files.OutputDir, false); err != nil {
+		if err := extractRecoveryFile(recovery, files.OutputDir, false, nil); err != nil {
 			t.Fatal(err)
 		}
 		if _, _, err := files.writeAll(t.Context()); err != nil {
@@ -197,7 +197,7 @@ func TestKEKCommandKeepsKeyOutOfFiles(t *testing.T) {
 			t.Errorf("write without the command = %v, want an error that names --kek-command", err)
 		}
 	}
-	if err := extractRecoveryFile(recovery, filepath.Join(root, "third"), true); err == nil || !strings.Contains(err.Error(), "--kek-command") {
+	if err := extractRecoveryFile(recovery, filepath.Join(root, "third"), true, nil); err == nil || !strings.Contains(err.Error(), "--kek-command") {
 		t.Errorf("extractRecoveryFile without the command = %v, want an error that names --kek-command", err)
 	}
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"authd/cluster"
 	"authd/keys"
@@ -48,7 +49,11 @@ func writeRecoveryFile(dir, path string, withKEK bool) error {
 // extractRecoveryFile splits the recovery file at path into key files in dir. It first empties dir,
 // because an earlier attempt may have used a bad recovery file. It does nothing if path does not
 // exist.
-func extractRecoveryFile(path, dir string, withKEK bool) error {
+//
+// Given the KEK versions of a backup, it omits those that are older than the backup and the CA
+// need, because they may have been stolen. Without a backup, all versions are needed to prove who
+// owns each domain.
+func extractRecoveryFile(path, dir string, withKEK bool, backupVersions []uint16) error {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -58,9 +63,15 @@ func extractRecoveryFile(path, dir string, withKEK bool) error {
 	}
 	defer clear(text)
 	parts := map[string][]byte{"backup.key": ageIdentityLines(text), "kek": keys.KEKsFromRecoveryFile(text)}
+	var oldest uint16
+	if len(backupVersions) > 0 {
+		oldest = slices.Min(backupVersions)
+	}
 	if ca, err := cluster.ReadCA(path); err == nil {
 		parts[cluster.CAFileName] = cluster.EncodeCA(ca) // without it, the cluster gets a new CA
+		oldest = min(oldest, keys.SealingKEKVersion(ca.SealedKey))
 	}
+	parts["kek"] = dropKEKsBelow(parts["kek"], oldest)
 	if !withKEK {
 		delete(parts, "kek")
 	}
@@ -77,6 +88,17 @@ func extractRecoveryFile(path, dir string, withKEK bool) error {
 		}
 	}
 	return nil
+}
+
+// dropKEKsBelow returns a KEK file without the versions below oldest. It keeps invalid lines, which
+// are reported when the file is opened.
+func dropKEKsBelow(file []byte, oldest uint16) (lines []byte) {
+	for line := range bytes.Lines(file) {
+		if kek, err := keys.ParseKEKs(line); err != nil || kek.Versions()[0] >= oldest {
+			lines = append(lines, line...)
+		}
+	}
+	return lines
 }
 
 // ageIdentityLines returns the lines of text that hold age private keys, omitting the other keys in

@@ -4,8 +4,11 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 
+	"authd/cluster"
 	"authd/keys"
 )
 
@@ -18,13 +21,13 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 	if _, _, err := files.writeAll(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := extractRecoveryFile(recovery, next, true); err != nil {
+	if err := extractRecoveryFile(recovery, next, true, nil); err != nil {
 		t.Fatalf("extractRecoveryFile() without a recovery file = %v, want nil", err)
 	}
 	if err := writeRecoveryFile(old, recovery, true); err != nil {
 		t.Fatal(err)
 	}
-	if err := extractRecoveryFile(recovery, next, true); err != nil {
+	if err := extractRecoveryFile(recovery, next, true, nil); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"kek", "authority.pem"} {
@@ -57,13 +60,44 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 	if err := os.WriteFile(recovery, text[:len(text)/2], 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := extractRecoveryFile(recovery, next, true); err == nil {
+	if err := extractRecoveryFile(recovery, next, true, nil); err == nil {
 		t.Error("extractRecoveryFile() of a truncated file succeeded, want an error")
 	}
 	if err := os.WriteFile(recovery, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := extractRecoveryFile(recovery, next, true); err != nil {
+	if err := extractRecoveryFile(recovery, next, true, nil); err != nil {
 		t.Errorf("extractRecoveryFile() of the complete file after a failed attempt: %v", err)
+	}
+}
+
+func TestRestoreOmitsOldKEKs(t *testing.T) {
+	line := func(version string) string { return version + " " + strings.Repeat(version, 42) + "A=\n" }
+	second, err := keys.ParseKEKs([]byte(line("2")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	ca, err := cluster.NewCA(second, "test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	recovery := writeFile(t, "recovery.key", string(cluster.EncodeCA(ca))+"AGE-SECRET-KEY-1\n"+line("1")+line("2")+line("3"))
+	for _, tt := range []struct{ backup, want []uint16 }{
+		{nil, []uint16{1, 2, 3}},
+		{[]uint16{1, 2}, []uint16{1, 2, 3}},
+		{[]uint16{2}, []uint16{2, 3}},
+		{[]uint16{3}, []uint16{2, 3}},
+	} {
+		dir := t.TempDir()
+		if err := extractRecoveryFile(recovery, dir, true, tt.backup); err != nil {
+			t.Fatal(err)
+		}
+		keks, err := keys.OpenKEKFile(filepath.Join(dir, "kek"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := keks.Versions(); !slices.Equal(got, tt.want) {
+			t.Errorf("versions extracted for a backup with %v = %v, want %v", tt.backup, got, tt.want)
+		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
+	"authd/keys"
 )
 
 func (h *API) registerKEK(routes *request.Routes) {
@@ -39,6 +40,11 @@ func (h *API) rotateKEK(ctx context.Context, in *struct {
 	request.WaitParam
 	Body api.RotateKEKRequest
 }) (*struct{ Body api.KEKStatus }, error) {
+	st := h.Replica.State()
+	if current := max(st.KEKVersion(), keys.SealingKEKVersion(st.Nodes().CA().SealedKey)); in.Body.TargetVersion < current {
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
+			"the cluster already uses KEK version %d, and older versions may have been stolen; add a new one with: authd kek add", current)
+	}
 	for _, s := range h.Members.Status(ctx) {
 		switch {
 		case s.KEKVersions == nil:
