@@ -74,7 +74,8 @@ func (c *RecoverCompromisedCmd) Run(env *cmdenv.Env) error {
 		if c.KEKCommand != "" {
 			fmt.Fprintf(env.Stdout, "Move all KEK versions below %d from the node's source to your secure storage.\n", slices.Max(keks.Versions()))
 		}
-		_, err = fmt.Fprintf(env.Stdout, `Copy %s to a safe place. Keep the previous recovery file for older backups.
+		_, err = fmt.Fprintf(env.Stdout, `Copy %s to a safe place. Keep all previous recovery files permanently: only they may
+have the keys that decrypt older backups and prove who owns each domain.
 The stolen DKIM keys still work. Start %s, and continue with "A node was compromised" in docs/how-to/runbook.md.
 `, c.RecoveryFile, config.ID)
 		return err
