@@ -101,6 +101,9 @@ func (r *Recovery) readStore() (err error) {
 	if reached := max(r.AppliedIndex, store.Position.CatchUpIndex, store.LastIndex); reached > r.LastIndex {
 		r.IndexBeforeDataLoss = reached
 	}
+	if path := interruptedRecoveryData(r.storeConfig.Dir); r.term == 0 && path != "" {
+		return fmt.Errorf("an interrupted recovery left this node's data in %s. Move it back, and then repeat this command: mv %[1]s/* %s/", path, r.storeConfig.Dir)
+	}
 	if r.term == 0 && disk.HasSetAsideData(r.storeConfig.Dir) {
 		return fmt.Errorf("the data directory contains no state to recover; restore a backup on a new machine (authd init --restore) or, to use earlier data, move its files back from %s and repeat this command", filepath.Join(r.storeConfig.Dir, disk.SetAsideDir))
 	}
@@ -193,6 +196,19 @@ func (r *Recovery) findMembers(id, address string) error {
 // recoveryStagingDir is the subdirectory of the data directory in which a recovery writes the new
 // store.
 const recoveryStagingDir = "recovery.tmp"
+
+// interruptedRecoveryData returns the newest set-aside directory in dir if a recovery was
+// interrupted there, and "" otherwise.
+func interruptedRecoveryData(dir string) string {
+	if _, err := os.Stat(filepath.Join(dir, recoveryStagingDir)); err != nil {
+		return ""
+	}
+	entries, err := os.ReadDir(filepath.Join(dir, disk.SetAsideDir))
+	if err != nil || len(entries) == 0 {
+		return ""
+	}
+	return filepath.Join(dir, disk.SetAsideDir, entries[len(entries)-1].Name())
+}
 
 // Commit completes the recovery. It writes a new store with one snapshot, whose configuration
 // contains only this node, and moves the old store aside, to the returned path. The operator's

@@ -4,12 +4,14 @@ import (
 	"log/slog"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"authd/cluster/disk"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/keys"
@@ -127,4 +129,27 @@ func TestReplaceCredentialsAfterSabotage(t *testing.T) {
 			t.Errorf("ReplaceCredentials() after %T = %v, want an error that names a restore", tt.sabotage, err)
 		}
 	}
+}
+
+func TestInterruptedRecoveryNamesRemedy(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.startAll()
+	addTenant(t, c.waitForLeader(), "acme")
+	c.kill("node-1")
+	dir, logger := c.dataDir("node-1"), slog.New(slog.DiscardHandler)
+	must(t, os.MkdirAll(disk.NewSetAsidePath(dir, time.Now().Add(-day)), 0o700))
+	must(t, os.Mkdir(filepath.Join(dir, recoveryStagingDir), 0o700))
+	must(t, setDataAside(dir, disk.NewSetAsidePath(dir, time.Now())))
+
+	_, err := OpenRecovery("node-1", dir, "", logger)
+	_, remedy, ok := strings.Cut(errorText(err), "repeat this command: ")
+	if !ok {
+		t.Fatalf("OpenRecovery() = %v, want an error that ends with a command", err)
+	}
+	must(t, exec.Command("sh", "-c", remedy).Run())
+	r, err := OpenRecovery("node-1", dir, "", logger)
+	must(t, err)
+	mustCommitRecovery(t, r, "test")
+	c.start("node-1")
+	wantTenants(t, c.waitForLeader(), "acme")
 }
