@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// caLifetime is meant to exceed the life of the cluster.
-	caLifetime = 20 * 365 * 24 * time.Hour
+	// The CA is valid between fixed years, because the clock may be wrong when it is created.
+	caStartYear, caEndYear = 2000, 2200
 	// certificateLifetime is how long a node's certificate is valid. The node renews it after two
 	// thirds of that time. It is backdated by as much, because each start issues a new one, and
 	// the clocks of peers and clients may be behind.
@@ -79,8 +79,8 @@ func NewCA(keks keys.KEKStore, clusterID string) (nodes.CA, error) {
 	}
 	template := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: "authd cluster " + clusterID},
-		NotBefore:             time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC), // this clock may be far ahead
-		NotAfter:              time.Now().Add(caLifetime),
+		NotBefore:             time.Date(caStartYear, 1, 1, 0, 0, 0, 0, time.UTC),
+		NotAfter:              time.Date(caEndYear, 1, 1, 0, 0, 0, 0, time.UTC),
 		IsCA:                  true,
 		BasicConstraintsValid: true,
 		MaxPathLenZero:        true,

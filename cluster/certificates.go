@@ -208,16 +208,13 @@ func (c *Certificates) checkIssued() error {
 	return nil
 }
 
-// checkRenewal returns an error if this node's certificate cannot be renewed, or the CA expires
-// within certificateLifetime.
+// checkRenewal returns an error if this node's certificate cannot be renewed.
 func (c *Certificates) checkRenewal() error {
 	switch creds := c.current.Load(); {
 	case creds.ca == nil:
 		return nil // see checkIssued
 	case creds.err != nil:
 		return fmt.Errorf("%w; this node's certificate is valid until %s", creds.err, c.Expiry().UTC().Format(time.DateOnly))
-	case creds.ca.NotAfter.Sub(c.now()) <= certificateLifetime:
-		return fmt.Errorf("the cluster's CA expires on %s, and all node certificates expire with it. To replace it, see: authd node recover-compromised --help", creds.ca.NotAfter.UTC().Format(time.DateOnly))
 	}
 	return nil
 }

@@ -34,21 +34,19 @@ func TestCertificateRenewal(t *testing.T) {
 	for _, step := range []struct {
 		clusterTime, wallClock time.Duration
 		wantRenewal            bool
-		wantProblem            string
 	}{
-		{59 * day, 59 * day, false, ""},
-		{61 * day, 61 * day, true, ""},
-		{61 * day, 400 * day, true, ""}, // the clock jumps ahead
-		{61 * day, 61 * day, true, ""},  // and is corrected
-		{caLifetime - 91*day, caLifetime - 91*day, true, ""},
-		{caLifetime - 89*day, caLifetime - 89*day, false, "CA expires"},
+		{59 * day, 59 * day, false},
+		{61 * day, 61 * day, true},
+		{61 * day, 400 * day, true}, // the clock jumps ahead
+		{61 * day, 61 * day, true},  // and is corrected
+		{100 * 365 * day, 100 * 365 * day, true},
 	} {
 		c.now = func() time.Time { return start.Add(step.clusterTime) }
 		c.config.Now = func() time.Time { return start.Add(step.wallClock) }
 		old := c.Current()
 		c.refresh()
 		renewed, problem := c.Current() != old, errorText(c.checkRenewal())
-		if renewed != step.wantRenewal || !strings.Contains(problem, step.wantProblem) || (problem == "") != (step.wantProblem == "") {
+		if renewed != step.wantRenewal || problem != "" {
 			t.Errorf("%+v: renewed = %t with the problem %q", step, renewed, problem)
 		}
 		for _, at := range []time.Time{c.now(), c.config.Now()} {
