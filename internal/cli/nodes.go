@@ -94,6 +94,9 @@ afterwards.
 Then erase its disk. A default installation keeps the key-encryption key there, with which a thief
 can read all private keys and act as any node. Deleting the node does not change that.
 
+Its milter's token also stays valid, and can read keys from that machine's address. Unless the
+machine still sends mail, find "milter on ID" in "authd token list", and revoke it.
+
     authd node delete node-4
 `
 }
@@ -104,7 +107,8 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 		return err
 	}
 	s.updateLocalMilter()
-	return s.printLineOrJSON(reply, "%s deleted. Erase its disk: by default, it holds the key-encryption key.", c.ID)
+	return s.printLineOrJSON(reply, "%s deleted. Erase its disk: by default, it holds the key-encryption key. "+
+		"Unless it still sends mail, also revoke any token \"milter on %[1]s\" in: authd token list", c.ID)
 }
 
 type nodeMarkDownCmd struct {
