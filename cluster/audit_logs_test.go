@@ -42,6 +42,7 @@ func TestAuditLogRecordsRestoreOnEveryNode(t *testing.T) {
 func TestAuditLogCompleteOnEveryNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
+	c.waitForLeader()
 	add := func(id string) uint64 {
 		t.Helper()
 		ids := []string{"node-1", "node-2"}
@@ -49,6 +50,7 @@ func TestAuditLogCompleteOnEveryNode(t *testing.T) {
 	}
 	add("t1")
 	c.kill("node-3")
+	c.waitForLeader()
 	last := add("t22")
 	c.start("node-3")
 	must(t, c.nodes["node-3"].WaitApplied(timeoutContext(t, testTimeout), last))
@@ -69,6 +71,7 @@ func TestAuditLogCompleteOnEveryNode(t *testing.T) {
 func TestIdempotentRetryAppliesOnce(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
+	c.waitForLeader()
 	n := c.nodes["node-1"]
 	addTenant(t, n, "acme")
 	actor := Actor{ID: "a1", Idempotency: state.NewIdempotency("a1", "key", []byte("suspend"))}
@@ -101,6 +104,7 @@ func TestIdempotentRetryAppliesOnce(t *testing.T) {
 func TestConcurrentDuplicatesApplyOnce(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
+	c.waitForLeader()
 	actor := Actor{ID: "a1", Idempotency: state.NewIdempotency("a1", "key", []byte("x"))}
 	var wg sync.WaitGroup
 	var rejected atomic.Int64
@@ -154,6 +158,7 @@ func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 		t.Fatalf("key access log has %d entries and %d repeats, want 1 and 1", seq, repeats)
 	}
 	c.start("node-2", "node-3")
+	c.waitForLeader()
 	eventually(t, "all nodes to know the head", func() bool {
 		for _, other := range c.nodes {
 			if h, ok := other.State().Nodes().KeyAccessHead("node-1"); !ok || h.Seq != seq || h.LastEntryHash != hash || h.RepeatedFetches != repeats {

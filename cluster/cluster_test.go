@@ -24,6 +24,7 @@ func TestThreeNodesAgreeOnEveryWrite(t *testing.T) {
 
 func TestWritesContinueAfterLeaderCrash(t *testing.T) {
 	c := newTestCluster(t, 3)
+	c.tuning = fastTuning()
 	c.startAll()
 	first := c.waitForLeader()
 	addTenant(t, first, "before")

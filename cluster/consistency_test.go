@@ -72,6 +72,10 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 // rejoin.
 func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c *testCluster) *Node) {
 	c := newTestCluster(t, 3)
+	// The rejoining node would replay repeated checks, and wait for checksums that its peers have
+	// already dropped.
+	c.tuning.consistencyRetryInterval = time.Hour
+	c.tuning.checksumTimeout = steadyTimeout
 	c.startAll()
 	leader := c.waitForLeader()
 	seedPlatform(t, leader)

@@ -13,16 +13,17 @@ func slowElectionTuning() nodeTuning {
 	t := fastTuning()
 	t.heartbeatTimeout = 40 * time.Second
 	t.electionTimeout = 40 * time.Second
-	t.leaderLeaseTimeout = time.Second
+	t.dialBackInterval = testTimeout
 	return t
 }
 
 // newSlowElectionCluster returns a cluster of three whose heartbeat and election timeouts are 40
 // seconds. It forces the first election with TimeoutNow.
-func newSlowElectionCluster(t *testing.T) *testCluster {
+func newSlowElectionCluster(t *testing.T, lease time.Duration) *testCluster {
 	t.Helper()
 	c := newTestCluster(t, 3)
 	c.tuning = slowElectionTuning()
+	c.tuning.leaderLeaseTimeout = lease
 	c.startAll()
 	first := c.nodes["node-1"]
 	second := c.nodes["node-2"]
@@ -38,7 +39,8 @@ func sendTimeoutNow(from, to *Node) error {
 }
 
 func TestFollowerCannotDeposeLeader(t *testing.T) {
-	c := newSlowElectionCluster(t)
+	c := newTestCluster(t, 3)
+	c.startAll()
 	leader := c.waitForLeader()
 	c.waitAllApplied(addTenant(t, leader, "before"))
 	term := leader.raft().CurrentTerm()
@@ -60,7 +62,7 @@ func TestFollowerCannotDeposeLeader(t *testing.T) {
 
 // Without the failure detector, Raft would wait for the long heartbeat timeout after each crash.
 func TestCrashedLeaderIsReplacedQuickly(t *testing.T) {
-	c := newSlowElectionCluster(t)
+	c := newSlowElectionCluster(t, time.Second)
 	for i := range 3 {
 		leader := c.waitForLeader()
 		addTenant(t, leader, fmt.Sprintf("tenant-%d", i))

@@ -14,6 +14,7 @@ import (
 
 func TestDiskErrorFencesLeader(t *testing.T) {
 	c := newTestCluster(t, 3)
+	c.tuning.diskStallTimeout = fastTuning().diskStallTimeout
 	c.startAll()
 	leader := c.waitForLeader()
 	seedPlatform(t, leader)
@@ -118,6 +119,7 @@ func TestUnreadableEntryFencesNode(t *testing.T) {
 
 func TestStalledLeaderIsReplaced(t *testing.T) {
 	c := newTestCluster(t, 3)
+	c.tuning.diskStallTimeout = fastTuning().diskStallTimeout
 	c.startAll()
 	leader := c.waitForLeader()
 	addTenant(t, leader, "before")

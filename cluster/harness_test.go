@@ -18,10 +18,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
 	"authd/cluster/fairqueue"
@@ -105,7 +108,8 @@ func timeoutContext(t testing.TB, d time.Duration) context.Context {
 	return ctx
 }
 
-// fastTuning returns the production settings with short timers.
+// fastTuning returns the production settings with short timers, for tests in which the nodes must
+// detect a failure themselves. On a busy machine, the leader can then change at any time.
 func fastTuning() nodeTuning {
 	t := defaultTuning()
 	t.heartbeatTimeout = 600 * time.Millisecond
@@ -121,6 +125,22 @@ func fastTuning() nodeTuning {
 	t.consistencyRetryInterval = 200 * time.Millisecond
 	t.checksumTimeout = time.Second
 	t.restoreChunkSize = 1 << 10 // test snapshots are small
+	return t
+}
+
+// steadyTimeout is much longer than a busy machine delays a heartbeat. Raft sends heartbeats at a
+// tenth of it, so a larger value slows the tests that wait for one.
+const steadyTimeout = 10 * time.Second
+
+// steadyTuning is like fastTuning, but a slow machine does not depose the leader. Tests need not
+// wait for the long timers, because [testCluster.waitForLeader] starts the elections.
+func steadyTuning() nodeTuning {
+	t := fastTuning()
+	t.heartbeatTimeout = steadyTimeout
+	t.electionTimeout = steadyTimeout
+	t.leaderLeaseTimeout = steadyTimeout
+	t.diskStallTimeout = testTimeout
+	t.dialBackInterval = testTimeout
 	return t
 }
 
@@ -152,10 +172,13 @@ func newTestCluster(t testing.TB, size int) *testCluster {
 func newNonParallelCluster(t testing.TB, size int) *testCluster {
 	t.Helper()
 	c := &testCluster{
-		t: t, ca: newTestCA(t), dir: t.TempDir(), tuning: fastTuning(),
+		t: t, ca: newTestCA(t), dir: t.TempDir(), tuning: steadyTuning(),
 		nodes: make(map[string]*Node),
 		keks:  keys.NewMemoryKEKs([32]byte{1}), keySource: keystest.NewSource(),
 		editConfig: func(*Config) {}, editLeaderConfig: func(*LeaderConfig) {},
+	}
+	if t, ok := t.(*testing.T); ok {
+		c.dir = ramTempDir(t) // heartbeats queue behind syncs, which are slow on a busy disk
 	}
 	for i, address := range freeAddresses(t, size) {
 		c.members = append(c.members, Member{ID: fmt.Sprintf("node-%d", i+1), Address: address, Voter: true})
@@ -260,6 +283,12 @@ func (c *testCluster) start(ids ...string) {
 	c.t.Helper()
 	for _, id := range ids {
 		must(c.t, c.openNode(id).Start())
+		for _, n := range c.nodes {
+			if n.raft() != nil {
+				// Do not wait for a heartbeat. A real process's status request has this effect.
+				n.raftTransport.unreachablePeers.markReachable(raft.ServerID(id))
+			}
+		}
 	}
 }
 
@@ -329,6 +358,7 @@ func (c *testCluster) waitForLeader() *Node {
 			}
 		}
 		if leader == nil {
+			c.startElection()
 			return false
 		}
 		for _, n := range c.nodes {
@@ -339,6 +369,38 @@ func (c *testCluster) waitForLeader() *Node {
 		return true
 	})
 	return leader
+}
+
+// startElection makes the voter with the most recent log campaign now. It does nothing unless all
+// running nodes are followers with steadyTuning.
+func (c *testCluster) startElection() {
+	var best *Node
+	var bestRank []uint64 // term and index of its last entry, then its current term
+	for _, n := range c.nodes {
+		if n.raft() == nil || n.fence.err() != nil {
+			continue
+		}
+		if n.tuning.leaderLeaseTimeout != steadyTimeout || n.raft().State() != raft.Follower {
+			return
+		}
+		isVoter := slices.ContainsFunc(n.Members.list(), func(m Member) bool { return m.ID == n.config.ID && m.Voter })
+		term, err := strconv.ParseUint(n.raft().Stats()["last_log_term"], 10, 64)
+		must(c.t, err)
+		rank := []uint64{term, n.raft().LastIndex(), n.raft().CurrentTerm()}
+		if isVoter && !n.mustAbstainFromElections() && slices.Compare(rank, bestRank) > 0 {
+			best, bestRank = n, rank
+		}
+	}
+	if best == nil {
+		return
+	}
+	done := make(chan raft.RPCResponse, 1)
+	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+	best.raftTransport.deliverToRaft(raft.RPC{Command: req, RespChan: done})
+	select {
+	case <-done:
+	case <-best.raftTransport.stop:
+	}
 }
 
 func (c *testCluster) follower() *Node {

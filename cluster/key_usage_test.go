@@ -43,8 +43,9 @@ func queryTXT(t testing.TB, s *zone.Server, name zone.Name) []byte {
 
 // clusterWithRetiredKey returns a cluster of three with one domain, whose first key was retired at
 // the clock's current time.
-func clusterWithRetiredKey(t *testing.T) (c *testCluster, clock *testClock, id state.ID, old keys.Key) {
+func clusterWithRetiredKey(t *testing.T, tuning nodeTuning) (c *testCluster, clock *testClock, id state.ID, old keys.Key) {
 	c = newTestCluster(t, 3)
+	c.tuning = tuning
 	clock = c.useSharedClock()
 	c.useShortRejectionBackoff()
 	c.startAll()
@@ -80,7 +81,7 @@ func keyInStage(id uint32, want keys.Stage) func(keys.Ring) bool {
 }
 
 func TestUnreachableNodeBlocksOnlyKeyRevocation(t *testing.T) {
-	c, clock, id, old := clusterWithRetiredKey(t)
+	c, clock, id, old := clusterWithRetiredKey(t, steadyTuning())
 	leader := c.waitForLeader()
 	down := c.follower().config.ID
 	clock.advance(day)
@@ -111,7 +112,7 @@ func (c *testCluster) useShortRejectionBackoff() {
 }
 
 func TestRotationPausesWithoutQuorum(t *testing.T) {
-	c, clock, domainID, old := clusterWithRetiredKey(t)
+	c, clock, domainID, old := clusterWithRetiredKey(t, fastTuning())
 	leader := c.waitForLeader()
 	c.waitForKeyRing("the next standby", leader, domainID, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)

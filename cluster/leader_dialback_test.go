@@ -115,6 +115,7 @@ func TestMovedNodeAnnouncesItsAddress(t *testing.T) {
 	for name, role := range map[string]func(*testCluster) *Node{"the leader moves": (*testCluster).waitForLeader, "a follower moves": (*testCluster).follower} {
 		t.Run(name, func(t *testing.T) {
 			c := newTestCluster(t, 3)
+			c.tuning = fastTuning()
 			c.startAll()
 			c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
 			id := role(c).config.ID
@@ -131,6 +132,7 @@ func TestMovedNodeAnnouncesItsAddress(t *testing.T) {
 
 func TestClusterRecoversAfterNewAddressesAreSupplied(t *testing.T) {
 	c := newTestCluster(t, 3)
+	c.tuning = fastTuning()
 	c.startAll()
 	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
 	c.stopAll()
@@ -166,6 +168,7 @@ func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {
 // both addresses.
 func TestNodesSwapAddresses(t *testing.T) {
 	c := newTestCluster(t, 3)
+	c.tuning = fastTuning()
 	c.startAll()
 	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
 	var followers []string

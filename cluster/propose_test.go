@@ -125,6 +125,7 @@ func TestProposeWithoutLeader(t *testing.T) {
 
 func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 	c := newTestCluster(t, 3)
+	c.tuning = fastTuning()
 	c.startAll()
 	addTenant(t, c.waitForLeader(), "before")
 	// The write must reach the leader's log before the leader's lease ends. If it comes too late,
@@ -257,6 +258,7 @@ func TestProposeBeforeStart(t *testing.T) {
 // soon as the leader steps down or is replaced, not only when its context expires.
 func TestForwardedWriteFailsWhenLeaderStalls(t *testing.T) {
 	c := newTestCluster(t, 3)
+	c.tuning.diskStallTimeout = fastTuning().diskStallTimeout
 	for _, m := range c.members {
 		// If a job's write stalled first, the test's would stay queued, and its outcome be known.
 		n := c.openNode(m.ID)

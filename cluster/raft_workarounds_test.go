@@ -140,6 +140,7 @@ func TestStalledLeaderRejectsWrites(t *testing.T) {
 
 func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHook) {
 	c := newTestCluster(t, 3)
+	c.tuning.diskStallTimeout = fastTuning().diskStallTimeout
 	c.tuning.leaderWaitTimeout = 10 * time.Millisecond
 	c.startAll()
 	old := c.waitForLeader()
@@ -190,7 +191,7 @@ func TestStalledLeaderSendsTimeoutNow(t *testing.T) {
 }
 
 func testStalledLeaderSendsTimeoutNow(t *testing.T, fault func(*Node) *diskFaultHook) {
-	c := newSlowElectionCluster(t)
+	c := newSlowElectionCluster(t, 30*time.Second)
 	old := c.waitForLeader()
 	c.waitAllApplied(addTenant(t, old, "before"))
 	resume := stallDisk(t, fault(old))

@@ -34,10 +34,12 @@ func (jobs recordingLeaderJobs) wait(t *testing.T, desc string, c chan struct{})
 // Raft still considers a node the leader when its disk has stalled or it is fenced.
 func TestLeaderJobsStopOnStallAndFence(t *testing.T) {
 	c := newTestCluster(t, 1) // no other node can be elected
+	c.tuning.diskStallTimeout = fastTuning().diskStallTimeout
 	n := c.openNode("node-1")
 	jobs := recordingLeaderJobs{started: make(chan struct{}, 10), ended: make(chan struct{}, 10)}
 	n.SetLeaderJobs(jobs)
 	must(t, n.Start())
+	c.waitForLeader()
 	jobs.wait(t, "the jobs to start", jobs.started)
 	addTenant(t, n, "before") // ensures that the next log operation is an append
 	resume := stallDisk(t, &n.diskFaultHooks.log)

@@ -12,7 +12,6 @@ import (
 func TestFollowersLearnCommitImmediately(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.tuning.commitTimeout = time.Hour // so that Raft itself never notifies the followers
-	c.tuning.leaderLeaseTimeout = c.tuning.heartbeatTimeout
 	c.startAll()
 	leader := c.waitForLeader()
 	for range 3 {
