@@ -288,6 +288,7 @@ func (t *mailTrace) describeDelegationImpact(name string) string {
 func (a *mailAdvisor) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
 	name := t.signingDomain.Name.Host()
 	unproven := t.signingDomain.KeyRecordsLackOwnershipProof()
+	hasCopy := t.signingDomain.HasAnyTXTKey()
 	reason := "its records do not prove that tenant " + t.signingDomain.Tenant + " controls it"
 	if t.freshDNSReport != nil {
 		next, results, _ := t.st.Apply(t.st.Index()+1, []state.Entry{{At: a.now().Unix(), Command: t.freshDNSReport.Command()}})
@@ -297,9 +298,15 @@ func (a *mailAdvisor) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
 		}
 		d, ok := next.Domain(t.signingDomain.ID)
 		unproven = !ok || !next.CanSign(d)
+		hasCopy = ok && d.HasAnyTXTKey()
 		if len(t.freshDNSReport.Notes) > 0 {
 			reason = strings.TrimSuffix(t.freshDNSReport.Notes[0].Text, ".")
 		}
+	}
+	if unproven && hasCopy {
+		return request.Diagnosisf("not_verified", api.ResponsibleCustomer,
+			"Ask the customer to add the CNAME records on the setup page: authd show "+name+" --setup-link",
+			"%s has only a TXT copy of a key, which does not prove who controls the domain.", name)
 	}
 	if unproven {
 		return request.Diagnosisf("not_verified", api.ResponsibleOperator, "To see the status of each record, run: authd check "+name, "%s cannot be verified: %s.", name, reason)

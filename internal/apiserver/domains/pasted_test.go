@@ -78,16 +78,15 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	}
 }
 
-// If the customer's DNS has only keys that prove no ownership, the diagnosis must not advise
-// waiting.
+// If the customer's DNS has only keys that prove no ownership, only the customer can help.
 func TestPastedKeyWithoutProofIsNotVerified(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ObserveDKIMRecords("customer.example", state.ObservedRecord{Status: state.StatusFound, TXTKeyID: 1, TXTKeyChecksum: 1})
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
-	if d.Sending == nil || d.Sending.Problem == nil || d.Sending.Problem.Code != "not_verified" || d.Sending.Problem.Responsible != api.ResponsibleOperator {
-		t.Errorf("problem = %+v, want not_verified for the operator", d.Sending.Problem)
+	if d.Sending == nil || d.Sending.Problem == nil || d.Sending.Problem.Code != "not_verified" || d.Sending.Problem.Responsible != api.ResponsibleCustomer {
+		t.Errorf("problem = %+v, want not_verified for the customer", d.Sending.Problem)
 	}
 }
 
