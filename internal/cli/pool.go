@@ -132,23 +132,27 @@ func (c *poolArgs) savePool(s *session, write objectWrite) (pool api.Pool, befor
 			return nil
 		}
 	}
-	_, err = s.api.GetPool(s.Ctx, c.Pool)
+	current, err := s.api.GetPool(s.Ctx, c.Pool)
 	if err := write.check(err); err != nil {
 		return pool, before, err
 	}
 	condition := write.precondition()
-	hasVersion := write.mode == setExisting && file.ID == c.Pool && file.Version != ""
-	if hasVersion {
+	// A file replaces every setting, so a retry would erase the edit that it conflicted with.
+	replacesPool := write.mode == setExisting && c.File != ""
+	if replacesPool {
+		if file.ID != c.Pool || file.Version == "" {
+			file.Version = current.ETag
+		}
 		condition = api.IfUnchanged(file.Version)
 	}
 	pool, err = s.api.UpdatePool(s.Ctx, c.Pool, func(p *api.PoolSpec) error {
 		before = *p
 		return change(p)
 	}, condition)
-	if hasVersion && api.HasCode(err, api.CodePreconditionFailed) {
+	if replacesPool && api.HasCode(err, api.CodePreconditionFailed) {
 		return pool, before, hintError{
-			fmt.Errorf("pool %s has changed since the file was exported", c.Pool),
-			`To overwrite that change, remove "etag" from the file. To keep it, start again from: authd pool show ` + c.Pool + " -o json",
+			fmt.Errorf("pool %s has changed since it was read", c.Pool),
+			`To overwrite that change, repeat the command without "etag" in the file. To keep it, start again from: authd pool show ` + c.Pool + " -o json",
 		}
 	}
 	return pool, before, write.explain(err)

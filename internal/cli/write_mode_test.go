@@ -85,6 +85,24 @@ func TestPoolSetRejectsOutdatedFile(t *testing.T) {
 	run(ExitOK, "pool", "set", "other", "--file", second)
 }
 
+func TestPoolFileDoesNotEraseConcurrentEdit(t *testing.T) {
+	fixture := servertest.New(t)
+	fixture.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.1"]}`)
+	file := filepath.Join(t.TempDir(), "pool.json")
+	if err := os.WriteFile(file, []byte(`{"spf":["ip4:192.0.2.2"]}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	run := startHandler(t, fixture, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPatch {
+			fixture.Do("PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.3"]}`)
+		}
+		fixture.Handler.ServeHTTP(w, r)
+	}))
+	if out := run(ExitFailure, "pool", "set", "bulk", "--file", file); !strings.Contains(out, "has changed") {
+		t.Errorf("authd pool set printed %q, want it to report the other edit", out)
+	}
+}
+
 func TestStorageVersionFlagsExcludeOtherSettings(t *testing.T) {
 	run := startAPI(t, servertest.New(t))
 	for _, flag := range []string{"--raise-storage-version", "--pin-storage-version", "--unpin-storage-version"} {
