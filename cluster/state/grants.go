@@ -118,6 +118,7 @@ func (w *writer) storeEndedGrants(old *Domain, oldRing keys.Ring, e domainWithou
 	}
 	data := apply.NewEventData()
 	data.AddRRsets(empty)
+	data.AddChange(apply.RecordFields(e.removedRecords, nil), apply.Fields{})
 	w.emitDataForDomain("domain.records_updated", e.domain, data)
 }
 

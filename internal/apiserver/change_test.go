@@ -184,4 +184,9 @@ func TestAuditLogShowsOldValuesOfTenantsAndDomains(t *testing.T) {
 	if change, _ := env.lastChange(); change.OmittedFields != 1 {
 		t.Errorf("long labels logged %+v, want one omitted field", change)
 	}
+	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initrode"}`)
+	env.MustDo(http.StatusOK, "PATCH", domain, `{"tenant":"initrode"}`)
+	if change, _ := env.lastChange(); !strings.Contains(fmt.Sprint(change.Before), `"second"`) {
+		t.Errorf("a transfer logged %+v, want the record that it deleted", change)
+	}
 }

@@ -36,10 +36,14 @@ func (e *EventData) addChange(before, after Fields, limit int) {
 	all := Fields{}
 	maps.Copy(all, before)
 	maps.Copy(all, after)
+	sizeOf := func(name string) int { return 2*len(name) + len(before[name]) + len(after[name]) }
+	// Short fields come first, so that long labels cannot hide a change of the pool.
+	names := slices.Sorted(maps.Keys(all))
+	slices.SortStableFunc(names, func(a, b string) int { return sizeOf(a) - sizeOf(b) })
 	var changed []string
 	var size, omitted int
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		n := 2*len(name) + len(before[name]) + len(after[name])
+	for _, name := range names {
+		n := sizeOf(name)
 		switch {
 		case before[name] == after[name]:
 		case size+n > limit:
@@ -52,6 +56,7 @@ func (e *EventData) addChange(before, after Fields, limit int) {
 	if len(changed) == 0 && omitted == 0 {
 		return
 	}
+	slices.Sort(changed)
 	addValues := func(key string, values Fields) {
 		if values == nil {
 			return
