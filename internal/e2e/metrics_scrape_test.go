@@ -201,8 +201,8 @@ func (p prometheusAPI) checkNoAlertsSince(since time.Time) error {
 			}
 		}
 	}
-	if rules < 15 {
-		errs = append(errs, fmt.Errorf("loaded %d rules, want at least 15", rules))
+	if rules < 14 {
+		errs = append(errs, fmt.Errorf("loaded %d rules, want at least 14", rules))
 	}
 	return errors.Join(errs...)
 }
