@@ -107,7 +107,7 @@ func (c *poolArgs) save(s *session, mode writeMode) error {
 	if err != nil {
 		return err
 	}
-	return s.printTableOrJSON(pool, func(w io.Writer) {
+	return s.printTableOrJSON(poolFile{pool, pool.ETag}, func(w io.Writer) {
 		fmt.Fprintf(w, "pool %s %s\n", c.Pool, mode.pastTense())
 		printPoolWarnings(w, &pool)
 		if oldAlgs, newAlgs := before.DKIM.Algorithms, pool.DKIM.Algorithms; len(oldAlgs) > 0 && !slices.Equal(oldAlgs, newAlgs) {
