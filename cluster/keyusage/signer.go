@@ -9,6 +9,9 @@ const (
 	// maxSignersPerToken limits the signers that are distinguished for one access token. A platform
 	// with short-lived hosts uses many addresses within retentionPeriod.
 	maxSignersPerToken = 256
+	// maxSignersPerTenantToken replaces maxSignersPerToken for tenants' tokens. It is low because
+	// an attacker can create hundreds of accounts, and a signer chooses its own name.
+	maxSignersPerTenantToken = 8
 	// maxSigners limits the signers that a node distinguishes, which use about 150 bytes each.
 	maxSigners = 1 << 16
 	// ipv6SignerPrefixLen is the number of leading bits of an IPv6 address that identify a signer.
@@ -32,6 +35,9 @@ type Signer struct {
 	// Name is the self-assigned name of a signer that reports which keys it uses, and is empty for
 	// other signers. A named signer has no Address, because several may share one.
 	Name string `cbor:"4,keyasint,omitempty"`
+	// Tenant is the tenant to which the access token is limited, or "". The tenant may run such a
+	// signer itself, so it must affect no other tenant, and raises no cluster issue.
+	Tenant string `cbor:"5,keyasint,omitempty"`
 }
 
 // SignerFromAddr returns the unnamed signer that uses the given access token from the given client
@@ -127,8 +133,14 @@ func (t *signerTable) numberFor(s Signer) (uint32, bool) {
 	if n, ok := t.numberBySigner[s]; ok {
 		return n, true
 	}
-	if full := t.countByToken[s.TokenID] >= maxSignersPerToken || len(t.numberBySigner) >= maxSigners; full && !s.IsOverflowEntry {
-		return t.numberFor(Signer{TokenID: s.TokenID, IsOverflowEntry: true})
+	tokenLimit := maxSignersPerToken
+	totalLimit := maxSigners
+	if s.Tenant != "" {
+		tokenLimit = maxSignersPerTenantToken
+		totalLimit = maxSigners / 2
+	}
+	if full := t.countByToken[s.TokenID] >= tokenLimit || len(t.numberBySigner) >= totalLimit; full && !s.IsOverflowEntry {
+		return t.numberFor(Signer{TokenID: s.TokenID, IsOverflowEntry: true, Tenant: s.Tenant})
 	}
 	if len(t.numberBySigner) >= 2*maxSigners {
 		return 0, false

@@ -88,3 +88,23 @@ func TestSignersExpireWithTheirLastDelivery(t *testing.T) {
 		t.Errorf("Signers = %+v, want only the signer that reused the number", got.Signers)
 	}
 }
+
+// An attacker can create hundreds of accounts and register thousands of signers.
+func TestTenantSignersCannotDisplacePlatformSigners(t *testing.T) {
+	n := newTestTracker(t, 100_000)
+	for account := range maxSigners / maxSignersPerTenantToken {
+		for server := range maxSignersPerTenantToken {
+			n.RecordSignerRequest(Signer{TokenID: fmt.Sprint("free", account), Name: fmt.Sprint("mx", server), Tenant: fmt.Sprint("free", account)}, 0)
+		}
+	}
+	for server := range 3 * maxSignersPerTenantToken {
+		n.RecordDelivery(state.ID{1}, 1, Signer{TokenID: "one", Name: fmt.Sprint("mx", server), Tenant: "one"})
+	}
+	if n.numDeliveries != 1 {
+		t.Errorf("stored %d deliveries for the tenant's key, want 1", n.numDeliveries)
+	}
+	n.RecordDelivery(state.ID{2}, 1, signerAtHost(1))
+	if got := n.localKeyReport(keyQuery{Domain: state.ID{2}, KeyID: 1}, n.clock); len(got.Signers) != 1 || got.Signers[0].Signer != signerAtHost(1) {
+		t.Errorf("Signers = %+v, want only the platform's signer with its own entry", got.Signers)
+	}
+}

@@ -414,6 +414,9 @@ const maxInactiveMailServerIssues = 5
 func (tr *issueTracker) mailServerIssues(ctx context.Context, st state.State) (list []api.Issue) {
 	signers, unreachable := tr.listSigners(ctx)
 	for _, s := range signers {
+		if s.Signer.Tenant != "" {
+			continue
+		}
 		if idle := tr.now().Unix() - s.LastSeenAt; s.KeyChangesSyncedAt != 0 && idle > signing.SignerTimeoutSeconds && len(list) < maxInactiveMailServerIssues {
 			name := cmp.Or(s.Signer.Name, s.Signer.AddressString())
 			issue := newIssuef("mail_server_inactive", name, s.LastSeenAt, "mail server %s has not polled for key changes since %s", name, request.UnixTime(s.LastSeenAt).Format(time.RFC3339))

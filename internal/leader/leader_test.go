@@ -248,12 +248,13 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	tm, now := l.term.Load(), time.Now()
 	apex := parseName(t, "p-dns.test.")
 	mx := keyusage.Signer{Name: "mx-1"}
-	tm.revokedKeyMonitor.uses = []RevokedKeyUse{{Signer: mx, NumKeys: 1, Since: 1}}
+	ofTenant := keyusage.Signer{Name: "raises-no-issue", Tenant: "acme"}
+	tm.revokedKeyMonitor.uses = []RevokedKeyUse{{Signer: ofTenant, NumKeys: 1, Since: 1}, {Signer: mx, NumKeys: 1, Since: 1}}
 	tm.certRenewer.lastErr = errors.New("the CA does not answer")
 	tm.dnsChecker.counts.numHeldFailures = 5
 	tm.dnsChecker.entries = map[state.ID]*checkScheduleEntry{{1}: {overdueSince: now.Add(-time.Hour).Unix(), nextCheckAt: now.Unix()}}
 	want := "mass_dns_check_failure, mail_server_uses_revoked_keys mx-1, dns_checks_delayed, acme_renewal_failed, mail_server_uses_retired_keys mx-1"
-	if got := issueCodes(append(l.Issues(), laggingSignerIssues(map[keyusage.Signer]int{mx: 2})...)); got != want {
+	if got := issueCodes(append(l.Issues(), laggingSignerIssues(map[keyusage.Signer]int{mx: 2, ofTenant: 1})...)); got != want {
 		t.Errorf("issue codes = %s, want %s", got, want)
 	}
 

@@ -124,10 +124,13 @@ func (r *rotator) setLaggingSigners(k keyusage.KeyRef, fetches []keyusage.Signer
 	}
 }
 
-// laggingSignerIssues returns an issue for each mail server that keeps retired keys from being
-// revoked.
+// laggingSignerIssues returns an issue for each of the platform's mail servers that keeps retired
+// keys from being revoked.
 func laggingSignerIssues(signers map[keyusage.Signer]int) (list []cluster.Issue) {
 	for s, n := range signers {
+		if s.Tenant != "" {
+			continue
+		}
 		name := cmp.Or(s.Name, s.AddressString())
 		list = append(list, cluster.Issue{Code: "mail_server_uses_retired_keys", Subject: name, Message: fmt.Sprintf("mail server %s still signs with %s, which authd cannot revoke until it stops", name, i18n.FormatCount(n, "retired key"))})
 	}

@@ -179,9 +179,9 @@ func (m *revokedKeyMonitor) currentUses() []RevokedKeyUse {
 }
 
 // issues returns an issue for each of the first maxRevokedKeySignerIssues mail servers that may
-// sign with revoked keys.
+// sign with revoked keys. It omits those of tenants, who must not be able to page the operator.
 func (m *revokedKeyMonitor) issues() (list []cluster.Issue) {
-	uses := m.currentUses()
+	uses := slices.DeleteFunc(slices.Clone(m.currentUses()), func(u RevokedKeyUse) bool { return u.Signer.Tenant != "" })
 	for _, u := range uses[:min(len(uses), maxRevokedKeySignerIssues)] {
 		name := cmp.Or(u.Signer.Name, u.Signer.AddressString())
 		list = append(list, cluster.Issue{Code: "mail_server_uses_revoked_keys", Subject: name, Since: u.Since, Message: fmt.Sprintf("mail server %s (token %s) may be signing with revoked keys, so its mail can fail DKIM", name, u.Signer.TokenID)})

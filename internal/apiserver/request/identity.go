@@ -143,6 +143,7 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	if p != nil {
 		return Identity{}, p
 	}
+	caller.Signer.Tenant = token.Tenant
 	return caller, nil
 }
 

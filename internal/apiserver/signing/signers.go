@@ -107,7 +107,7 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 	if req.Caller.SignsRemotely() {
 		return nil, request.Forbidden("", "this token uses remote signing, so it cannot report key usage; the nodes count its signatures themselves")
 	}
-	signer := keyusage.Signer{TokenID: req.Caller.ID, Name: in.Name}
+	signer := keyusage.Signer{TokenID: req.Caller.ID, Name: in.Name, Tenant: req.Caller.Signer.Tenant}
 	access := newFeedPageBuilder(req.State, req.Caller, 0)
 	out := api.KeyUsageResponse{UnknownDomains: []string{}}
 	for i := range in.Body.Items {
@@ -144,12 +144,15 @@ func (h *signerHandler) recordKeyUsage(d *state.Domain, selectors []string, sign
 	}
 }
 
-// signerServesDomain reports whether s is a mail server whose token gets the keys of d. A deleted
-// token still counts, so that the mail server is shown as needing a new one.
+// signerServesDomain reports whether s is a mail server whose token gets the keys of d. A revoked
+// token still counts within its limits, so that the mail server is shown as needing a new one.
 func signerServesDomain(st state.State, s keyusage.Signer, d *state.Domain) bool {
 	token, ok := st.Accounts().Token(s.TokenID)
 	if !ok {
-		return true
+		token, ok = st.Accounts().RevokedToken(s.TokenID)
+	}
+	if !ok {
+		return s.Tenant == "" || s.Tenant == d.Tenant
 	}
 	caller := request.Identity{Scope: token.Scope, Token: token}
 	return state.TokenDomainFilter(token).Allows(d) && canUseAllSigningKeys(st, caller, d)
