@@ -99,11 +99,12 @@ func describeDomains(n int, seq iter.Seq[*state.Domain], match func(*state.Domai
 	return formatCountWithNames(n, "domain", names)
 }
 
-// checkUpToDate returns an error if this node may lack the newest domains.
+// checkUpToDate returns an error if this node may lack the newest domains. Tenants' mail servers
+// see the error, so it omits the issue's message, which can name nodes and addresses.
 func (tr *issueTracker) checkUpToDate() error {
 	for _, issue := range tr.replica.Issues() {
 		if issueKinds[issue.Code].blockedTraffic&blocksAPITraffic != 0 && issue.Subject == "" || issue.Code == "no_leader" {
-			return fmt.Errorf("%s: %s", issue.Code, issue.Message)
+			return fmt.Errorf("authd status reports %s", issue.Code)
 		}
 	}
 	return nil
