@@ -4,7 +4,6 @@ package node
 
 import (
 	"errors"
-	"net"
 	"os/exec"
 	"syscall"
 )
