@@ -305,7 +305,7 @@ func (a *mailAdvisor) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
 	}
 	if unproven && hasCopy {
 		return request.Diagnosisf("not_verified", api.ResponsibleCustomer,
-			"Ask the customer to add the CNAME records on the setup page: authd show "+name+" --setup-link",
+			"Ask the customer to add the CNAME records on the setup page: authd show --setup-link "+name,
 			"%s has only a TXT copy of a key, which does not prove who controls the domain.", name)
 	}
 	if unproven {
