@@ -103,10 +103,13 @@ func deleteRecords(purpose api.RecordPurpose) simStep {
 			return
 		}
 		domain := s.DomainByName(c.domain)
-		active, _ := domain.Ring().ActiveKey(keys.RSA2048)
+		activeName := ""
+		if k, ok := domain.Ring().ActiveKey(keys.RSA2048); ok {
+			activeName = domain.Selector(k) + "._domainkey." + c.domain
+		}
 		records := c.records
 		for _, r := range c.records {
-			if r.Purpose == purpose && (purpose != api.PurposeDKIM || r.Name == domain.Selector(active)+"._domainkey."+c.domain) {
+			if r.Purpose == purpose && (purpose != api.PurposeDKIM || r.Name == activeName) {
 				records = []api.Record{r}
 			}
 		}
