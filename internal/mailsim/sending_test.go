@@ -233,13 +233,19 @@ func (s *sendingSim) sample() {
 	}
 }
 
-// awaitsFreeSlot reports whether c has no key because its slots all held stolen keys within a day.
-// The next key then waits until no mail server can still have its predecessor, which takes longer
-// than recoveryBound.
+// awaitsFreeSlot reports whether c has no key because each slot has a retired key, or held a
+// stolen one within a day. The next key then waits until no mail server can still have its
+// predecessor, which takes longer than recoveryBound.
 func (s *sendingSim) awaitsFreeSlot(c *simCustomer) bool {
 	ring := s.DomainByName(c.domain).Ring()
+	numBlocked := len(ring.LastDeliveryBySlot)
+	for _, k := range ring.Keys {
+		if _, isCounted := ring.LastDeliveryBySlot[k.Selector]; k.Stage == keys.Retired && k.Slot != 0 && !isCounted {
+			numBlocked++
+		}
+	}
 	next, ok := ring.StandbyKey(keys.RSA2048)
-	return ok && len(ring.SigningKeys()) == 0 && len(ring.LastDeliveryBySlot) == 3 && ring.ActivatableAt(next) > time.Now().Unix()
+	return ok && len(ring.SigningKeys()) == 0 && numBlocked == 3 && ring.ActivatableAt(next) > time.Now().Unix()
 }
 
 // checkAction checks liveness, and that barred customers do not send.
