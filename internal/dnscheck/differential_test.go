@@ -361,7 +361,7 @@ func (w *differential) compareRecords(c *customer, messages []message) {
 
 // compareNotes checks the notes about problems that leave the required records intact.
 func (w *differential) compareNotes(c *customer, messages []message) {
-	if d := c.domain(0); !c.st.CanSign(d) || d.SigningScope().Host() != c.apex {
+	if d := c.domain(0); d.State != state.DomainVerified || d.SigningScope().Host() != c.apex {
 		return
 	}
 	expect := func(want bool, code, text string) {
