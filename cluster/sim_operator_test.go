@@ -13,6 +13,13 @@ import (
 func (sim *mistakeSim) followAdvice() {
 	sim.t.Helper()
 	const pollInterval = 10 * time.Second
+	// Cluster time that is ahead runs at half speed, and the runbook says to wait. A lead of more
+	// than a day needs a confirmation, which this operator never gives.
+	for _, n := range sim.nodes {
+		if lead := time.Until(n.Now()); n.isLeader() && lead > maxUnconfirmedJump {
+			time.Sleep(2 * min(lead, maxUnconfirmedDowntime))
+		}
+	}
 	start := time.Now()
 	lastProblem, lastLeader := start, start
 	for time.Since(lastProblem) <= sim.tuning.peerCheckInterval+pollInterval {
