@@ -43,24 +43,24 @@ type pair[K cmp.Ordered, V any] struct {
 }
 
 type leafBlock[K cmp.Ordered, V any] struct {
-	node[K, V]
+	node    node[K, V]
 	storage [maxLeafEntries]pair[K, V]
 }
 
 type innerBlock[K cmp.Ordered, V any] struct {
-	node[K, V]
+	node    node[K, V]
 	storage [maxInnerChildren]*node[K, V]
 }
 
 func newLeaf[K cmp.Ordered, V any](o *ForkID) *node[K, V] {
 	b := new(leafBlock[K, V])
-	b.owner, b.items = o, &b.storage
+	b.node.owner, b.node.items = o, &b.storage
 	return &b.node
 }
 
 func newInner[K cmp.Ordered, V any](o *ForkID) *node[K, V] {
 	b := new(innerBlock[K, V])
-	b.owner, b.children = o, &b.storage
+	b.node.owner, b.node.children = o, &b.storage
 	return &b.node
 }
 
