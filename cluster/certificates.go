@@ -21,7 +21,7 @@ import (
 )
 
 // CAFileName is the name of the file in which a node keeps a copy of the sealed CA, in its data
-// directory. A node whose data was set aside needs it to fetch the cluster's.
+// directory. A node whose state lacks the current one needs it to catch up.
 const CAFileName = "authority.pem"
 
 // kekPollInterval is how often a node without a certificate checks whether its KEK has arrived.

@@ -124,8 +124,8 @@ func TestNodeWithoutKEKWaitsForIt(t *testing.T) {
 	})
 }
 
-// The configured file and the start of the log have the CA only under the retired version.
-func TestNodeRejoinsAfterKEKRotation(t *testing.T) {
+// The start of the log has the CA only under the retired version.
+func TestNodeJoinsAfterKEKRotation(t *testing.T) {
 	c := newTestCluster(t, 3)
 	path := filepath.Join(t.TempDir(), "kek")
 	must(t, os.WriteFile(path, []byte(firstKEKLine), 0o600))
@@ -142,11 +142,7 @@ func TestNodeRejoinsAfterKEKRotation(t *testing.T) {
 		}
 		return true
 	})
-	id := c.follower().config.ID
-	c.stop(id)
 	must(t, os.WriteFile(path, []byte(secondKEKLine), 0o600))
-	_, err := RequestRejoin(c.dataDir(id), time.Now())
-	must(t, err)
-	c.start(id)
+	c.join(t, "node-4", true)
 	c.waitAllApplied(addTenant(t, c.waitForLeader(), "acme"))
 }

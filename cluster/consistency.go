@@ -37,11 +37,9 @@ type consistencyChecker struct {
 	mu          sync.Mutex
 	checksums   []indexedChecksum // this node's recent checksums, oldest first
 	reports     []ConsistencyReport
-	reportAdded chan struct{} // closed when the next report is added
-	lastCheckAt time.Time     // when the last checkpoint was applied
-	splitErr    error         // why writes are stopped, or nil
-	divergedErr error         // names the nodes that have diverged, or nil
-	memoryErr   error         // describes corruption of this node's memory, or nil
+	reportAdded chan struct{}     // closed when the next report is added
+	lastCheckAt time.Time         // when the last checkpoint was applied
+	conclusive  ConsistencyReport // the last report for which enough voters responded
 	counts      consistencyCounts
 }
 
@@ -139,7 +137,7 @@ func (c *consistencyChecker) runCheckpointProposer() {
 		c.mu.Lock()
 		elapsed := time.Since(c.lastCheckAt)
 		interval := c.node.tuning.consistencyCheckInterval
-		if c.splitErr != nil || c.divergedErr != nil {
+		if v := c.conclusive.Verdict; v == VerdictNoMajority || v == VerdictMinorityDiverged {
 			interval = c.node.tuning.consistencyRetryInterval
 		}
 		c.mu.Unlock()
@@ -338,17 +336,15 @@ func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if r.Verdict != VerdictTooFewResponses {
+		c.conclusive = r // a fenced node does not respond to later checks, but reports itself
+	}
 	switch r.Verdict {
-	case VerdictAgreed, VerdictIncomplete: // a fenced node does not respond, but reports itself
-		c.splitErr, c.divergedErr = nil, nil
 	case VerdictMinorityDiverged:
 		c.counts.Diverged++
-		c.splitErr = nil
-		c.divergedErr = fmt.Errorf("consistency check at index %d: the state of %s differs from the majority (%s). An affected node fences itself", r.Index, strings.Join(diverged, ", "), r)
 		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", diverged, "checksums", r.String())
 	case VerdictNoMajority:
 		c.counts.Split++
-		c.splitErr = fmt.Errorf("consistency check at index %d: the nodes' states differ and no majority agrees (%s). Writes are stopped, but DNS is still served. Start any nodes that are down", r.Index, r)
 		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped", "index", r.Index, "checksums", r.String())
 	}
 	c.reports = append(c.reports, r)
@@ -357,12 +353,40 @@ func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 	c.reportAdded = make(chan struct{})
 }
 
+func (c *consistencyChecker) lastConclusive() ConsistencyReport {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.conclusive
+}
+
+// checkMajority returns an error if the checksums differ, and none has a majority.
+func (r ConsistencyReport) checkMajority() error {
+	if r.Verdict != VerdictNoMajority {
+		return nil
+	}
+	return fmt.Errorf("consistency check at index %d: the nodes' states differ and no majority agrees (%s). "+
+		"Writes are stopped, but DNS is still served. Start any nodes that are down", r.Index, r)
+}
+
+// divergenceReasons describes the other members whose state differs, by [Issue.Subject].
+func (c *consistencyChecker) divergenceReasons() map[string]string {
+	r := c.lastConclusive()
+	reasons := make(map[string]string)
+	if err := r.checkMajority(); err != nil {
+		reasons["the node with the wrong data"] = err.Error()
+	}
+	for _, id := range r.divergedNodes() {
+		if containsMember(c.node.Members.listOthers(), id) {
+			reasons[id] = fmt.Sprintf("consistency check at index %d: the state of %s differs from the majority's (%s)",
+				r.Index, id, r)
+		}
+	}
+	return reasons
+}
+
 // checkWritable returns an error if this node would accept no writes as the leader.
 func (n *Node) checkWritable() error {
-	n.consistencyChecker.mu.Lock()
-	err := n.consistencyChecker.splitErr
-	n.consistencyChecker.mu.Unlock()
-	if err != nil {
+	if err := n.consistencyChecker.lastConclusive().checkMajority(); err != nil {
 		return err
 	}
 	return n.diskMonitor.checkWritable()

@@ -59,8 +59,8 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 		if r.Verdict != VerdictAgreed || len(r.Nodes) != 3 || r.Nodes[0].Checksum == "" || r.Nodes[0].Checksum != r.Nodes[2].Checksum {
 			t.Errorf("%s: CheckConsistency() = %+v, want 3 equal checksums", n.config.ID, r)
 		}
-		if issue := issuesWithCode(n, "state_diverged"); n.fence.err() != nil || issue != "" {
-			t.Errorf("%s: fence error = %v, state_diverged issue = %q, want neither", n.config.ID, n.fence.err(), issue)
+		if issue := issuesWithCode(n, "node_diverged"); n.fence.err() != nil || issue != "" {
+			t.Errorf("%s: fence error = %v, node_diverged issue = %q, want neither", n.config.ID, n.fence.err(), issue)
 		}
 	}
 	if head, _ := leader.State().AuditLog().Head(); head == 0 {
@@ -68,11 +68,10 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 	}
 }
 
-// testDivergedNode corrupts one node of three, and checks that it is fenced and can
-// rejoin.
+// testDivergedNode corrupts one node of three, and checks that it is fenced and can be replaced.
 func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c *testCluster) *Node) {
 	c := newTestCluster(t, 3)
-	// The rejoining node would replay repeated checks, and wait for checksums that its peers have
+	// The new node would replay repeated checks, and wait for checksums that its peers have
 	// already dropped.
 	c.tuning.consistencyRetryInterval = time.Hour
 	c.tuning.checksumTimeout = steadyTimeout
@@ -120,29 +119,16 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 		}
 	}
 	c.stop(id)
-	setAside, err := RequestRejoin(c.dataDir(id), time.Now())
-	must(t, err)
-	c.start(id)
-	eventually(t, "the rejoining node to hear from the leader", func() bool { return c.nodes[id].Leader() != "" })
-	c.stop(id) // before it has asked how far it must catch up
-	c.start(id)
-	restarted := c.nodes[id]
-	if !restarted.mustAbstainFromElections() {
-		t.Error("node that restarted while it was rejoining takes part in elections")
-	}
-	if r, err := OpenRecovery(id, setAside, "", restarted.logger); err != nil || r.NumDomains != 1 {
-		t.Errorf("OpenRecovery(%s) = %+v, %v; want the old data", setAside, r, err)
-	}
-	must(t, restarted.WaitApplied(timeoutContext(t, testTimeout), index))
-	if hasTenant(restarted, "ghost") {
-		t.Error("restarted node still has the corrupt tenant")
-	}
+	c.installCA()
+	c.admit(t, Member{ID: "node-4", Address: c.member(id).Address, Voter: true})
+	replacement := c.startJoinedNode(t, "node-4")
+	must(t, replacement.WaitApplied(timeoutContext(t, testTimeout), index))
 	r, err := next.CheckConsistency(timeoutContext(t, testTimeout))
 	must(t, err)
-	if r.Verdict != VerdictAgreed || r.nodeResult(id).Checksum == "" {
-		t.Errorf("CheckConsistency() after restart = %+v, want agreement that includes the restarted node", r)
+	if r.Verdict != VerdictAgreed || len(r.Nodes) != 3 || r.nodeResult("node-4").Checksum == "" {
+		t.Errorf("CheckConsistency() = %+v, want agreement of three nodes that include the replacement", r)
 	}
-	wantSameState(t, restarted, next)
+	wantSameState(t, replacement, next)
 }
 
 func TestDivergedFollowerFencesItself(t *testing.T) {
@@ -262,8 +248,6 @@ func TestCompareChecksums(t *testing.T) {
 	}
 }
 
-// A node reports memory corruption but is not fenced, because the checksum that it compares with
-// other nodes is unchanged.
 func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.tuning.memoryScrubInterval = 10 * time.Millisecond
@@ -272,7 +256,7 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	seedPlatform(t, n)
 	addDomain(t, n, "send.customer.test.")
 	eventually(t, "two scrubs", func() bool { return n.consistencyCounts().Scrubs > 1 })
-	if issue := issuesWithCode(n, "memory_corrupted"); issue != "" {
+	if issue := issuesWithCode(n, "node_fenced"); issue != "" {
 		t.Fatalf("memory issue before the corruption = %q, want none", issue)
 	}
 	c.waitInitialWritesApplied(n)
@@ -283,12 +267,9 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	tenant, _ := bad.Accounts().Tenant("acme")
 	tenant.Name = "Acne" // modifies immutable data
 	n.fsm.currentState.Store(&bad)
-	eventually(t, "the memory issue", func() bool { return issuesWithCode(n, "memory_corrupted") != "" })
-	if issue := issuesWithCode(n, "memory_corrupted"); !strings.Contains(issue, "test the machine's memory") {
+	eventually(t, "the memory issue", func() bool { return issuesWithCode(n, "node_fenced") != "" })
+	if issue := issuesWithCode(n, "node_fenced"); !strings.Contains(issue, "test the machine's memory") {
 		t.Errorf("memory issue = %q, want the remedy to test the memory", issue)
-	}
-	if n.fence.err() != nil {
-		t.Errorf("node with counts %+v was fenced: %v, want only an issue", n.consistencyCounts(), n.fence.err())
 	}
 }
 

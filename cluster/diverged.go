@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
+	"maps"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"authd/cluster/disk"
@@ -16,26 +18,15 @@ import (
 // This file implements the rule that a node never destroys data by itself.
 //
 // A node that finds that its data is not the cluster's may hold the only good copy. It fences
-// itself, also across restarts, and keeps answering DNS queries. An operator then decides. If the
-// node is to rejoin, its next process moves the old data aside and starts like a new member.
+// itself, also across restarts, and keeps answering DNS queries. An operator then either replaces
+// it with a new node, or recovers the cluster from it.
 
-const (
-	// divergedMarkerFile exists in the data directory of a diverged node. It holds the ID of the
-	// conflicting peer, which may be empty, and the reason, on one line each.
-	divergedMarkerFile = "diverged"
-	// rejoinMarkerFile makes the next process set the data aside. It holds the name of the
-	// directory to use, so that an interrupted move continues there.
-	rejoinMarkerFile = "rejoin"
-	// rejoiningMarkerFile exists from then until the node has caught up. The node is a new member
-	// for that long, even if it restarts with part of the log.
-	rejoiningMarkerFile = "rejoining"
-)
+// divergedMarkerFile exists in the data directory of a diverged node, and holds the reason.
+const divergedMarkerFile = "diverged"
 
 // A divergedError is the reason why a node's data cannot be trusted to be the cluster's.
 type divergedError struct {
 	reason string
-	// conflictingPeer is the node whose history contradicts this node's, if that is the reason.
-	conflictingPeer string
 }
 
 func (e *divergedError) Error() string { return e.reason }
@@ -51,7 +42,7 @@ func (n *Node) markDiverged(cause *divergedError) {
 	if n.fence.err() != nil {
 		return // the first cause counts, and the node may no longer own the directory
 	}
-	if err := disk.WriteCheckedFile(filepath.Join(n.config.DataDir, divergedMarkerFile), cause.conflictingPeer+"\n"+cause.reason+"\n"); err != nil {
+	if err := disk.WriteCheckedFile(filepath.Join(n.config.DataDir, divergedMarkerFile), cause.reason+"\n"); err != nil {
 		n.logger.Error("marking this node's data as diverged", "error", err)
 	}
 }
@@ -80,8 +71,7 @@ func readDivergedMarker(dir string) *divergedError {
 	if err != nil {
 		return &divergedError{reason: fmt.Sprintf("its data is marked as diverged, but the reason is unreadable (%v)", err)}
 	}
-	peerID, reason, _ := strings.Cut(text, "\n")
-	return &divergedError{reason: strings.TrimSpace(reason), conflictingPeer: peerID}
+	return &divergedError{reason: strings.TrimSpace(text)}
 }
 
 // waitAppliedUnlessDiverged is like [Node.WaitApplied], but fails on a diverged node, whose indexes
@@ -117,30 +107,6 @@ func (c *consistencyChecker) fenceSelfAsDiverged(r ConsistencyReport) {
 	n.fence.trip(cause)
 }
 
-// RequestRejoin makes the next process of the node with the data directory dir move its data aside
-// and fetch the cluster's. It returns the directory that will hold the old data. The node may be
-// running.
-func RequestRejoin(dir string, now time.Time) (setAsidePath string, err error) {
-	if path, ok := pendingRejoinPath(dir, now); ok {
-		return path, nil
-	}
-	path := disk.NewSetAsidePath(dir, now)
-	if err := disk.WriteCheckedFile(filepath.Join(dir, rejoinMarkerFile), filepath.Base(path)+"\n"); err != nil {
-		return "", fmt.Errorf("requesting a rejoin: %w", err)
-	}
-	return path, nil
-}
-
-// pendingRejoinPath returns where the data in dir is to be moved, and reports whether a rejoin has
-// been requested.
-func pendingRejoinPath(dir string, now time.Time) (string, bool) {
-	name, err := disk.ReadCheckedFile(filepath.Join(dir, rejoinMarkerFile))
-	if errors.Is(err, disk.ErrCorrupt) {
-		return disk.NewSetAsidePath(dir, now), true
-	}
-	return filepath.Join(dir, disk.SetAsideDir, strings.TrimSpace(name)), err == nil
-}
-
 // setDataAside moves everything that determines this node's view of the cluster from dir to path.
 func setDataAside(dir, path string) error {
 	if err := disk.MoveStore(dir, path, divergedMarkerFile, supersededMarkerFile, knownPeersFile); err != nil {
@@ -149,58 +115,52 @@ func setDataAside(dir, path string) error {
 	return nil
 }
 
-// isRejoinRequested reports whether the data in dir has yet to be set aside after [RequestRejoin].
-func isRejoinRequested(dir string) bool {
-	_, ok := pendingRejoinPath(dir, time.Time{})
-	return ok
+// divergenceReports holds the evidence from recent hellos that a machine has diverged. It is safe
+// for concurrent use.
+type divergenceReports struct {
+	mu        sync.Mutex
+	bySubject map[string]divergenceReport // keyed by [Issue.Subject]
 }
 
-// CancelRejoin withdraws a request to rejoin, and lets a node that is waiting for the cluster's data
-// start without it.
-func CancelRejoin(dir string) error {
-	return errors.Join(removeIfExists(filepath.Join(dir, rejoinMarkerFile)), removeIfExists(filepath.Join(dir, rejoiningMarkerFile)))
+type divergenceReport struct {
+	reason     string
+	recordedAt time.Time
 }
 
-func removeIfExists(path string) error {
-	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
-		return err
+func (d *divergenceReports) record(subject, format string, args ...any) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.bySubject == nil {
+		d.bySubject = make(map[string]divergenceReport)
 	}
-	return nil
+	d.bySubject[subject] = divergenceReport{fmt.Sprintf(format, args...), time.Now()}
 }
 
-// awaitsCurrentMembership reports whether this node is rejoining, and may so far have received only
-// an old configuration that lacks the leader. Like a node without any configuration, it then accepts
-// every peer with a valid certificate.
-func (n *Node) awaitsCurrentMembership() bool {
-	return n.isRejoining && !n.knowsCatchUpIndex.Load() && n.fence.err() == nil
-}
-
-// finishRejoin removes the rejoiningMarkerFile once this node has applied index.
-func (n *Node) finishRejoin(index uint64) {
-	if n.WaitApplied(n.ctx, index) != nil {
-		return
-	}
-	if err := errors.Join(n.disk.Applied.Sync(index), removeIfExists(filepath.Join(n.config.DataDir, rejoiningMarkerFile))); err != nil {
-		n.logger.Warn("recording that this node has rejoined", "error", err)
-	}
-}
-
-// carryOutRejoin sets this node's data aside if that has been requested, and sets n.isRejoining.
-func (n *Node) carryOutRejoin() error {
-	dir := n.config.DataDir
-	rejoining := filepath.Join(dir, rejoiningMarkerFile)
-	if path, ok := pendingRejoinPath(dir, n.config.Now()); ok {
-		n.logger.Warn("moving this node's data aside, and fetching the cluster's", "to", path)
-		if err := setDataAside(dir, path); err != nil {
-			return err
-		}
-		if err := os.Rename(filepath.Join(dir, rejoinMarkerFile), rejoining); err != nil {
-			return err
+// recent returns a new map of the reasons that were recorded within peerConflictTTL, by subject.
+func (d *divergenceReports) recent() map[string]string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	reasons := make(map[string]string)
+	for subject, r := range d.bySubject {
+		if time.Since(r.recordedAt) <= peerConflictTTL {
+			reasons[subject] = r.reason
 		}
 	}
-	if _, err := os.Stat(rejoining); err == nil {
-		n.isRejoining = true
-		n.config.BootstrapMembers = nil
+	return reasons
+}
+
+// divergenceIssues returns one issue for each machine, including this one, whose data this node
+// has found not to be the cluster's.
+func (n *Node) divergenceIssues() (list []Issue) {
+	reasons := n.divergenceReports.recent()
+	maps.Copy(reasons, n.consistencyChecker.divergenceReasons())
+	if cause := n.divergence(); cause != nil {
+		reasons[""] = cause.reason + ". The node receives no updates, and may still serve revoked keys"
+	} else if err := n.checkNotDeleted(); err != nil {
+		reasons[""] = err.Error()
 	}
-	return nil
+	for _, subject := range slices.Sorted(maps.Keys(reasons)) {
+		list = append(list, Issue{Code: "node_diverged", Subject: subject, Message: reasons[subject]})
+	}
+	return list
 }

@@ -41,8 +41,8 @@
 //   - [Node.StorageVersion] reports the progress of a rolling upgrade.
 //   - [Node.Issues] lists the problems that need an operator. A node whose disk or data has failed
 //     is fenced: it leaves Raft, but still answers DNS queries.
-//   - [RequestRejoin] makes a node set its data aside and fetch the cluster's. [OpenRecovery]
-//     rebuilds the cluster from one node, and [Node.ConfirmTime] accepts a large jump of the clocks.
+//   - [OpenRecovery] rebuilds the cluster from one node, and [Node.ConfirmTime] accepts a large
+//     jump of the clocks.
 //
 // # Subpackages
 //

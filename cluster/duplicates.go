@@ -6,10 +6,8 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
-	"time"
 
 	"authd/cluster/peer"
 )
@@ -40,7 +38,6 @@ type peerProcesses struct {
 	current    peerProcess
 	probed     uint64        // ID of the previous process while it is being dialed, or 0
 	duplicates []peerProcess // the most recently seen is last
-	lastSeenAt time.Time     // when a duplicate was last seen
 }
 
 // A duplicateDetector finds processes that share a peer's identity. It is safe for concurrent use.
@@ -50,8 +47,8 @@ type duplicateDetector struct {
 }
 
 // observe records a hello from process p of the given peer. It reports whether p is a known
-// duplicate. If p replaces another process, it also returns that one, and the caller must pass the
-// result of dialing it to finishProbe.
+// duplicate, and if so returns the legitimate process. If p replaces another process, it returns
+// that one, and the caller must pass the result of dialing it to finishProbe.
 func (d *duplicateDetector) observe(peerID string, p peerProcess) (isDuplicate bool, previous peerProcess) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -64,7 +61,7 @@ func (d *duplicateDetector) observe(peerID string, p peerProcess) (isDuplicate b
 		d.byPeer[peerID] = &peerProcesses{current: p}
 	case slices.Contains(known.duplicates, p):
 		known.addDuplicate(p)
-		return true, previous
+		return true, known.current
 	case p.id != known.current.id && p.id != known.probed:
 		previous, known.current = known.current, p
 		known.probed = previous.id
@@ -88,7 +85,6 @@ func (d *duplicateDetector) finishProbe(peerID string, winner, duplicate peerPro
 func (k *peerProcesses) addDuplicate(p peerProcess) {
 	k.duplicates = append(slices.DeleteFunc(k.duplicates, func(other peerProcess) bool { return other == p }), p)
 	k.duplicates = k.duplicates[max(0, len(k.duplicates)-maxDuplicatesPerPeer):]
-	k.lastSeenAt = time.Now()
 }
 
 // lastDuplicate returns the ID of the duplicate of the given peer that was seen last, or 0.
@@ -99,20 +95,6 @@ func (d *duplicateDetector) lastDuplicate(peerID string) uint64 {
 		return known.duplicates[len(known.duplicates)-1].id
 	}
 	return 0
-}
-
-// issues returns an issue for each peer of which a duplicate was seen recently.
-func (d *duplicateDetector) issues() (list []Issue) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, id := range slices.Sorted(maps.Keys(d.byPeer)) {
-		if known := d.byPeer[id]; len(known.duplicates) > 0 && time.Since(known.lastSeenAt) <= peerConflictTTL {
-			list = append(list, Issue{Code: "duplicate_node", Subject: id, Message: fmt.Sprintf(
-				"two machines run as %s. The cluster uses the one at %s. The other advertises %s, receives no updates, and may still serve revoked keys",
-				id, known.current.address, known.duplicates[len(known.duplicates)-1].address)})
-		}
-	}
-	return list
 }
 
 // checkProcessIdentity handles the process IDs in a member's hello. It returns an error if either
@@ -126,6 +108,7 @@ func (n *Node) checkProcessIdentity(peerID string, remote peer.Hello) error {
 	p := peerProcess{remote.ProcessID, remote.Address}
 	isDuplicate, previous := n.duplicates.observe(peerID, p)
 	if isDuplicate {
+		n.reportDuplicate(peerID, previous, p)
 		return fmt.Errorf("another machine already runs as %s", peerID)
 	}
 	if previous.id != 0 {
@@ -162,7 +145,14 @@ func (n *Node) probePreviousProcess(peerID string, previous, next peerProcess, n
 		winner, duplicate = next, previous
 	}
 	n.duplicates.finishProbe(peerID, winner, duplicate)
+	n.reportDuplicate(peerID, winner, duplicate)
 	n.logger.Error("two machines run as the same node", "peer", peerID, "address", winner.address, "duplicate", duplicate.address)
 	n.peerTransport.SetPeerAddress(peerID, winner.address)
 	n.peerTransport.Disconnect(peerID)
+}
+
+func (n *Node) reportDuplicate(peerID string, winner, duplicate peerProcess) {
+	n.divergenceReports.record("the duplicate of "+peerID, "two machines run as %s. The cluster uses the one at %s. "+
+		"The duplicate advertises %s, receives no updates, and may still serve revoked keys",
+		peerID, winner.address, duplicate.address)
 }

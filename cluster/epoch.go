@@ -28,34 +28,33 @@ import (
 // belongs to an abandoned epoch.
 const supersededMarkerFile = "superseded"
 
-// peerConflictTTL is how long a [peerConflict] is reported after it was last recorded.
+// peerConflictTTL is how long evidence from a peer's hello is reported after it was last recorded.
 const peerConflictTTL = time.Minute
 
 // authorizePeer returns an error if a peer with a valid certificate must not connect, given its
-// hello. A nonmember's hello can raise an issue. It has no other effect, unless it proves that this
-// node has forgotten a member.
+// hello. A nonmember's hello has no effect, unless it proves that this node has forgotten a member.
 func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 	local := n.newHello(peerID, remote)
 	if local.LacksRecipientHistory {
-		n.recordForgottenMember(n.config.ID, peerID)
-		n.fenceIfRolledBack(peerID, remote)
+		n.handleForgottenMember(peerID, remote)
 	}
-	finding, err := compareEpochs(peerID, local, remote)
-	if finding == findingPeerInOlderEpoch {
-		n.epochConflict.record(err)
-		return err
-	}
-	if !n.awaitsCurrentMembership() && !n.Members.mayConnect(peerID) {
+	if !n.awaitsOwnAdmission() && !n.Members.mayConnect(peerID) {
 		return fmt.Errorf("node %q is not a member of this cluster", peerID)
 	}
 	if remote.LacksRecipientHistory && !local.LacksRecipientHistory {
-		n.recordForgottenMember(peerID, n.config.ID)
+		n.divergenceReports.record(peerID, "%[1]s does not know %[2]s as a member, and lacks changes that %[2]s has "+
+			"applied. Its data was probably restored from a snapshot or a backup. If that was intended, "+
+			"replace %[2]s instead", peerID, n.config.ID)
 	}
+	finding, err := compareEpochs(peerID, local, remote)
 	switch finding {
 	case findingSelfRemoved:
 		n.recordRemovalClaim(notMemberError(peerID)) // keep the connection; the peer rejects it itself
+	case findingPeerInOlderEpoch:
+		n.divergenceReports.record(peerID, "%v", err)
+		return err
 	case findingSelfInOlderEpoch:
-		n.handleLaterEpoch(err)
+		n.handleLaterEpoch(peerID, err)
 		return err
 	}
 	if err := compareStorageVersions(peerID, local, remote); err != nil {
@@ -88,13 +87,12 @@ func compareEpochs(peerID string, local, remote peer.Hello) (helloFinding, error
 	case local.Epoch == remote.Epoch:
 		return findingNone, nil
 	case remote.Epoch < local.Epoch:
-		return findingPeerInOlderEpoch, fmt.Errorf("node %q has data from before the cluster was recovered (epoch %d, current epoch %d); set its data aside (authd node rejoin) and add it again", peerID, remote.Epoch, local.Epoch)
+		return findingPeerInOlderEpoch, fmt.Errorf("node %q has data from before the cluster was recovered (epoch %d, current epoch %d)", peerID, remote.Epoch, local.Epoch)
 	}
-	return findingSelfInOlderEpoch, fmt.Errorf("node %q belongs to a later epoch of the cluster (epoch %d, local epoch %d), because the cluster was recovered without this node; stop this node, set its data aside (authd node rejoin) and add it again", peerID, remote.Epoch, local.Epoch)
+	return findingSelfInOlderEpoch, fmt.Errorf("node %q belongs to a later epoch of the cluster (epoch %d, local epoch %d), because the cluster was recovered without this node", peerID, remote.Epoch, local.Epoch)
 }
 
-// A peerConflict records the most recent disagreement with a peer about the epoch or about this
-// node's membership.
+// A peerConflict records the most recent disagreement with a peer about this node's membership.
 type peerConflict struct {
 	mu         sync.Mutex // guards the fields below
 	cause      error
@@ -131,13 +129,14 @@ func (n *Node) newHello(peerID string, remote peer.Hello) peer.Hello {
 
 // handleLaterEpoch handles a peer from a later epoch. It fences this node permanently, unless the
 // node has seen a leader since it started.
-func (n *Node) handleLaterEpoch(reason error) {
-	n.epochConflict.record(reason)
+func (n *Node) handleLaterEpoch(peerID string, reason error) {
 	leader := n.Leader()
 	if tenure := n.leaderTenure.Load(); tenure != nil && leader == "" {
 		leader = tenure.leader // a quorum existed at some time since this process started
 	}
 	if leader != "" {
+		n.divergenceReports.record(peerID, "%s was recovered as a second cluster, which publishes different keys. "+
+			"To keep that cluster, replace all nodes of this one instead", peerID)
 		if suppressed, ok := n.logLimiter.Allow("two clusters"); ok {
 			n.logger.Error("two clusters have the same name; shut one of them down", "leader", leader, "error", reason, "suppressed", suppressed)
 		}
@@ -151,7 +150,7 @@ func (n *Node) handleLaterEpoch(reason error) {
 	if err != nil {
 		n.logger.Error("marking this node's data as superseded", "error", err)
 	}
-	n.fence.trip(reason)
+	n.fence.trip(&divergedError{reason: reason.Error()})
 }
 
 // recordRemovalClaim records that a peer with at least as much of the log does not know this node
@@ -167,9 +166,6 @@ func (n *Node) recordRemovalClaim(reason error) {
 // incompatible release wrote it ([state.ErrIncompatibleRelease]) or because its cluster was
 // recovered without it. It changes nothing and takes no lock, so the node may be running.
 func CheckDataDir(dir string) error {
-	if isRejoinRequested(dir) {
-		return nil // the data will be set aside
-	}
 	if err := disk.CheckStorageVersion(dir); err != nil {
 		return err
 	}
@@ -191,5 +187,7 @@ func CheckSuperseded(dir string) error {
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", path, err)
 	}
-	return fmt.Errorf("%s (if the recovery was a mistake, shut that cluster down first, then delete %s)", strings.TrimSpace(string(reason)), path)
+	return fmt.Errorf("%s; replace this node with: authd join --replace "+
+		"(if the recovery was a mistake, shut that cluster down first, then delete %s)",
+		strings.TrimSpace(string(reason)), path)
 }

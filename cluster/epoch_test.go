@@ -56,8 +56,8 @@ func TestOldEpochNodesCannotElectLeader(t *testing.T) {
 			n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)) // as a starting process does
 			return n.fence.err() != nil
 		})
-		if err := n.fence.err().Error(); !strings.Contains(err, "epoch 1, local epoch 0") || !strings.Contains(err, "authd node rejoin") {
-			t.Errorf("%s: fence error = %q, want both epochs and the remedy", id, err)
+		if issue := issuesWithCode(n, "node_diverged"); !strings.Contains(issue, "epoch 1, local epoch 0") {
+			t.Errorf("%s: issue = %q, want both epochs", id, issue)
 		}
 		if hasTenant(n, "after") {
 			t.Errorf("%s applied an entry from another epoch", id)
@@ -66,8 +66,8 @@ func TestOldEpochNodesCannotElectLeader(t *testing.T) {
 	if n := survivor; n.fence.err() != nil || !hasTenant(n, "after") || n.State().Index() < index {
 		t.Errorf("recovered node: fence error %v at index %d, want none and the write at index %d", n.fence.err(), n.State().Index(), index)
 	}
-	if issue := issuesWithCode(survivor, "split_brain"); !strings.Contains(issue, "before the cluster was recovered") {
-		t.Errorf("epoch issue = %q, want it to mention the recovery", issue)
+	if issue := issuesWithCode(survivor, "node_diverged"); issue != "" {
+		t.Errorf("nonmembers raised the issue %q, want none", issue)
 	}
 	if stats := survivor.Stats(); survivor.State().RecoveryEpoch() != 1 || stats.PeerRejections == 0 {
 		t.Errorf("epoch = %d, PeerRejections = %d, want epoch 1 and some rejections", survivor.State().RecoveryEpoch(), stats.PeerRejections)
@@ -75,7 +75,7 @@ func TestOldEpochNodesCannotElectLeader(t *testing.T) {
 	// The node stays superseded after a restart, even if no peer is running.
 	c.stop("node-1")
 	c.stop("node-3")
-	if _, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil || !strings.Contains(err.Error(), "add it again") {
+	if _, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil || !strings.Contains(err.Error(), "join --replace") {
 		t.Errorf("opening a superseded node = %v, want an error with the remedy", err)
 	}
 	must(t, os.Remove(filepath.Join(c.dataDir("node-1"), supersededMarkerFile)))
@@ -86,13 +86,14 @@ func TestOldEpochNodesCannotElectLeader(t *testing.T) {
 
 // A node that was added again under its old name is a member of the new cluster, so only the epoch
 // distinguishes its old disk from an empty one.
-func TestOldEpochDiskCannotRejoin(t *testing.T) {
+func TestOldEpochDiskIsRejected(t *testing.T) {
 	c := newRecoveredCluster(t)
 	survivor := c.nodes["node-3"]
 	must(t, survivor.Members.Add(timeoutContext(t, testTimeout), Member{ID: "node-1", Address: c.member("node-1").Address}))
 	c.start("node-1")
 	old := c.nodes["node-1"]
 	eventually(t, "node-1 to be fenced", func() bool { return old.fence.err() != nil })
+	eventually(t, "node-1 to be reported", func() bool { return reportsDiverged(survivor, "node-1") })
 	index := addTenant(t, survivor, "after")
 	if hasTenant(old, "after") {
 		t.Error("node applied a new entry on top of the old epoch's log")
@@ -108,7 +109,7 @@ func TestOldEpochDiskCannotRejoin(t *testing.T) {
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	wantTenants(t, n, "acme", "after")
 	if e := n.State().RecoveryEpoch(); e != 1 {
-		t.Errorf("epoch of the rejoined node = %d, want 1", e)
+		t.Errorf("epoch of the new node = %d, want 1", e)
 	}
 }
 
@@ -127,8 +128,8 @@ func TestMistakenRecoveryLeavesMajorityRunning(t *testing.T) {
 	majority := []*Node{c.nodes["node-1"], c.nodes["node-2"]}
 	delete(c.nodes, "node-3")
 	t.Cleanup(func() { recoveredNode.Close(timeoutContext(t, 10*time.Second)) })
-	eventually(t, "both sides to report the epoch conflict", func() bool {
-		return recoveredNode.epochConflict.err() != nil && (majority[0].epochConflict.err() != nil || majority[1].epochConflict.err() != nil)
+	eventually(t, "the majority to report the epoch conflict", func() bool {
+		return reportsDiverged(majority[0], "node-3") || reportsDiverged(majority[1], "node-3")
 	})
 	c.waitAllApplied(addTenant(t, c.waitForLeader(), "goes-on"))
 	for _, n := range majority {

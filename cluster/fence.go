@@ -15,7 +15,7 @@ var errFenced = errors.New("this node is fenced")
 // A fence isolates a node whose disk or state has failed. The node must keep answering DNS queries,
 // but Raft panics if a store returns an error. Tripping the fence closes the Raft transport, so
 // that the other nodes elect a new leader. Raft goroutines that run into the failure are parked,
-// and callers stop waiting for Raft. A fenced process never rejoins the cluster.
+// and callers stop waiting for Raft. A fenced process stays fenced.
 type fence struct {
 	logger *slog.Logger
 	// tripped is closed by the first call of trip, and released when the node is closed.
@@ -54,13 +54,6 @@ func (f *fence) trip(cause error) {
 		// Use a new goroutine, because the caller may hold Raft's locks.
 		go onTrip()
 	}
-}
-
-// replaceCause changes the reason why a fenced node is fenced.
-func (f *fence) replaceCause(cause error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.cause = cause
 }
 
 // setOnTrip sets the function that runs when the fence trips. If it has already tripped, fn is

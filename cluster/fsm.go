@@ -35,8 +35,8 @@ type fsm struct {
 	// saveStorageVersion records the storage version of the next state, before that state is marked
 	// as applied on disk.
 	saveStorageVersion func(state.StorageVersion) error
-	// requestRejoin makes the next process set this node's data aside.
-	requestRejoin func() error
+	// fenceAsDiverged fences the node, also across restarts.
+	fenceAsDiverged func(*divergedError)
 	// onCommit is called with the index of committed entries, before they are applied.
 	onCommit func(index uint64)
 	// onConfigCommitted receives the previous value of committedConfig after each change.
@@ -79,8 +79,9 @@ type fsm struct {
 func newFSM(boot bootState, zoneIndex *zone.Index, applied *disk.AppliedIndexFile, fence *fence, logger *slog.Logger) *fsm {
 	s := &fsm{
 		zoneIndex: zoneIndex, appliedFile: applied, fence: fence, logger: logger,
-		onSnapshotInstalled: func(*raft.SnapshotMeta) error { return nil }, requestRejoin: func() error { return nil },
-		saveStorageVersion: func(state.StorageVersion) error { return nil }, onBackupRestored: func() {}, onStateReplaced: func(audit.Log) {},
+		onSnapshotInstalled: func(*raft.SnapshotMeta) error { return nil },
+		fenceAsDiverged:     func(cause *divergedError) { fence.trip(cause) },
+		saveStorageVersion:  func(state.StorageVersion) error { return nil }, onBackupRestored: func() {}, onStateReplaced: func(audit.Log) {},
 		onCommit: func(uint64) {}, onConsistencyCheckpoint: func(state.State) {}, onApplyDuration: func(time.Duration) {},
 		bootIndex:    boot.state.Index(),
 		applier:      applier{restoreBuildsZoneIndex: true, pendingRestore: boot.pendingRestore},
@@ -256,7 +257,9 @@ func (s *fsm) Restore(r io.ReadCloser) error {
 	}
 	s.consecutiveSnapshotInstalls++
 	if s.consecutiveSnapshotInstalls > maxConsecutiveSnapshotInstalls {
-		s.fenceForRepeatedInstalls(meta)
+		s.fenceAsDiverged(&divergedError{reason: fmt.Sprintf(
+			"%d consecutive snapshots were installed without a log entry", maxConsecutiveSnapshotInstalls)})
+		s.fence.parkUntilClosed()
 	}
 	// Record the snapshot before any reader sees the new state. From here on, the log up to this
 	// index is obsolete, even if the process dies before Raft has deleted it.
@@ -284,16 +287,6 @@ func (s *fsm) Restore(r io.ReadCloser) error {
 // forever (hashicorp/raft issue 697). Package cluster/disk fixes the known causes, and this limit
 // catches the unknown ones.
 const maxConsecutiveSnapshotInstalls = 3
-
-// fenceForRepeatedInstalls marks this node's data to be set aside and fences the node. The next
-// process starts with an empty log, which cannot conflict with the leader's.
-func (s *fsm) fenceForRepeatedInstalls(meta *raft.SnapshotMeta) {
-	cause := fmt.Errorf("%d consecutive snapshots were installed without a log entry: rejecting snapshot %s", s.consecutiveSnapshotInstalls-1, meta.ID)
-	if err := s.requestRejoin(); err != nil {
-		s.logger.Error("requesting a rejoin", "error", err)
-	}
-	s.fence.tripAndPark("%w", cause)
-}
 
 // An fsmSnapshot implements [raft.FSMSnapshot] for an immutable state.
 type fsmSnapshot struct {

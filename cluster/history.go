@@ -9,9 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"os"
-	"path/filepath"
-	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -78,7 +75,7 @@ func (n *Node) verifyHistory(id string, r peerCheckResponse, term uint64) error 
 	if n.raft().CurrentTerm() != term {
 		return errNewerTerm
 	}
-	cause := &divergedError{conflictingPeer: id, reason: fmt.Sprintf(
+	cause := &divergedError{reason: fmt.Sprintf(
 		"%s has applied changes up to index %d that this node's log %s. The disk of one of the two was probably restored from a snapshot or copied", id, r.Position.Index, verb)}
 	n.fenceAsDiverged(cause)
 	return cause
@@ -117,7 +114,7 @@ func (n *Node) isForgottenMember(id string, remote peer.Hello) bool {
 	if remote.Diverged || remote.Epoch != st.RecoveryEpoch() {
 		return false
 	}
-	if cause := n.divergence(); cause != nil && cause.conflictingPeer != "" {
+	if n.divergence() != nil {
 		return joinedInUnknownHistory(st, id, remote) // keeps the peer's issue raised
 	}
 	if !n.isKnownNonMember(id) {
@@ -160,10 +157,16 @@ func joinedInUnknownHistory(st state.State, id string, remote peer.Hello) bool {
 	return remote.Epoch == st.RecoveryEpoch() && !st.Origin().IsZero() && remote.OriginProof == originProof(st, id) && !st.WasEverMember(id)
 }
 
-// fenceIfRolledBack fences this node if it is the leader, and a forgotten member proves that it has
-// lost committed entries.
-func (n *Node) fenceIfRolledBack(id string, remote peer.Hello) {
-	if !n.isLeader() || !joinedInUnknownHistory(n.State(), id, remote) {
+// handleForgottenMember acts on a nonmember's proof, if it has one, that this node has lost committed
+// entries. A leader fences itself, and a follower raises an issue.
+func (n *Node) handleForgottenMember(id string, remote peer.Hello) {
+	if !joinedInUnknownHistory(n.State(), id, remote) {
+		return
+	}
+	reason := id + " has joined the cluster, but this node's log has no record of that. " +
+		"This node's disk was probably restored from a snapshot"
+	if !n.isLeader() {
+		n.divergenceReports.record("", "%s", reason)
 		return
 	}
 	// The peer may have joined under a later leader, of which this node has yet to learn. In that
@@ -173,48 +176,5 @@ func (n *Node) fenceIfRolledBack(id string, remote peer.Hello) {
 	if n.waitFuture(ctx, n.raft().Barrier(raftEnqueueTimeout)) != nil || n.State().WasEverMember(id) {
 		return
 	}
-	n.fenceAsDiverged(&divergedError{conflictingPeer: id, reason: fmt.Sprintf(
-		"%s has joined the cluster, but this node's log has no record of that. This node's disk was probably restored from a snapshot", id)})
-}
-
-// recordForgottenMember raises the issue that the node restored has forgotten a member.
-func (n *Node) recordForgottenMember(restored, forgotten string) {
-	n.historyConflict.record(fmt.Errorf("%[1]s does not know %[2]s as a member, and lacks changes that %[2]s has applied. The data of %[1]s was probably restored from a snapshot or a backup. The two serve different records and keys", restored, forgotten))
-}
-
-// conflictPollInterval is how often a node that is fenced because of a peer's history checks
-// whether that peer has rejoined.
-const conflictPollInterval = 10 * time.Second
-
-// awaitConflictResolution runs until the node closes. If the node is fenced because of a peer's
-// history and an operator makes that peer rejoin, this node's data has been chosen. It then removes
-// the marker and asks for a restart.
-func (n *Node) awaitConflictResolution() {
-	select {
-	case <-n.fence.tripped:
-	case <-n.ctx.Done():
-		return
-	}
-	cause := n.divergence()
-	for cause != nil && cause.conflictingPeer != "" {
-		select {
-		case <-time.After(conflictPollInterval):
-		case <-n.ctx.Done():
-			return
-		}
-		ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
-		var r peerCheckResponse
-		err := n.Members.call(ctx, cause.conflictingPeer, rpcPeerCheck, peerCheckRequest{}, &r)
-		cancel()
-		if err != nil || r.Fenced || n.describeHistoryConflict(r.Position) != "" {
-			continue
-		}
-		if err := os.Remove(filepath.Join(n.config.DataDir, divergedMarkerFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
-			n.logger.Error("removing the marker of diverged data", "error", err)
-			continue
-		}
-		n.logger.Info("the conflicting node has rejoined, so this node resumes when it is restarted", "peer", cause.conflictingPeer)
-		n.fence.replaceCause(fmt.Errorf("its conflict with %s is resolved, and it needs only a restart", cause.conflictingPeer))
-		return
-	}
+	n.fenceAsDiverged(&divergedError{reason: reason})
 }

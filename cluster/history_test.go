@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
@@ -39,10 +40,11 @@ func TestLeaderRestoredToBeforeJoinIsFenced(t *testing.T) {
 			if err := sim.pollMembership(sim.nodes[forgotten], 3*peerConflictTTL); err != nil {
 				t.Errorf("after %d writes, CheckMembership() = %v, want nil", numWrites, err)
 			}
-			for id, n := range sim.nodes {
-				if issuesWithCode(n, "history_conflict") == "" || (n.divergence() != nil) != (id == restored) {
-					t.Errorf("after %d writes, %s has the issues %v, want a history conflict, and only %s fenced", numWrites, id, n.Issues(), restored)
-				}
+			if n := sim.nodes[restored]; n.divergence() == nil || !reportsDiverged(n, "") {
+				t.Errorf("after %d writes, %s has the issues %v, want it diverged", numWrites, restored, n.Issues())
+			}
+			if n := sim.nodes[forgotten]; !reportsDiverged(n, restored) || reportsDiverged(n, "") {
+				t.Errorf("after %d writes, %s reports %v, want only %s", numWrites, forgotten, n.Issues(), restored)
 			}
 			if sim.trackedWrite(sim.nodes[restored], "late", time.Minute) == nil {
 				t.Errorf("after %d writes, the restored node accepted another, want an error", numWrites)
@@ -107,6 +109,8 @@ func TestDeletedNodeCannotAffectMembers(t *testing.T) {
 		for id, n := range sim.nodes {
 			for claim, edit := range map[string]func(*peer.Hello){
 				"newer storage version":  func(h *peer.Hello) { h.StorageVersion, h.MaxStorageVersion = 999, 999 },
+				"longer history":         func(h *peer.Hello) { h.Position.Index += 1000 },
+				"other history":          func(h *peer.Hello) { h.Position.TermID++ },
 				"later epoch":            func(h *peer.Hello) { h.Epoch++ },
 				"recipient is deleted":   func(h *peer.Hello) { h.RecipientNotMember = true },
 				"recipient is forgotten": func(h *peer.Hello) { h.LacksRecipientHistory = true },
@@ -115,7 +119,10 @@ func TestDeletedNodeCannotAffectMembers(t *testing.T) {
 				hello := n.newHello(id, peer.Hello{})
 				edit(&hello)
 				err := n.authorizePeer(deleted, hello)
-				effect := errors.Join(n.fence.err(), n.removalClaim.err(), n.epochConflict.err(), n.historyConflict.err())
+				effect := errors.Join(n.fence.err(), n.removalClaim.err())
+				if issues := n.divergenceIssues(); len(issues) > 0 {
+					t.Fatalf("%s: authorizePeer(%s) raised %v, want no issue", id, claim, issues)
+				}
 				if err == nil || effect != nil {
 					t.Fatalf("%s: authorizePeer(%s) = %v with the effect %v, want an error and no effect", id, claim, err, effect)
 				}
@@ -140,4 +147,11 @@ func TestOriginIsRandomAndPermanent(t *testing.T) {
 	if got, want := originAfter(nil, first, second), originAfter(first); got != want {
 		t.Errorf("origin after a second origin entry = %x, want %x", got, want)
 	}
+}
+
+// reportsDiverged reports whether n names subject as diverged. An empty subject is n itself.
+func reportsDiverged(n *Node, subject string) bool {
+	return slices.ContainsFunc(n.Issues(), func(i Issue) bool {
+		return i.Code == "node_diverged" && i.Subject == subject
+	})
 }

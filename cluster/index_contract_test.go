@@ -199,7 +199,7 @@ func TestOpenFailsWithOnlyDamagedSnapshot(t *testing.T) {
 		if n, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil {
 			n.Close(t.Context())
 			t.Fatal("node opened with an empty state, want an error")
-		} else if !strings.Contains(err.Error(), "is unreadable") || !strings.Contains(err.Error(), "authd node rejoin") {
+		} else if !strings.Contains(err.Error(), "is unreadable") || !strings.Contains(err.Error(), "authd join --replace") {
 			t.Fatalf("open error = %v, want the unreadable snapshot and the remedy", err)
 		}
 	}

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"strings"
 )
@@ -37,24 +36,20 @@ func (n *Node) Issues() (list []Issue) {
 		return fmt.Sprintf(format, args...)
 	}
 	index := n.fsm.current().Index()
-	add("catching_up", messageIf(index < n.boot.minServingIndex, "this node is catching up and has applied only %d of %d log entries", index, n.boot.minServingIndex))
+	hasPartialLog := index > 0 && n.awaitsOwnAdmission()
+	if hasPartialLog {
+		add("catching_up", "this node is new, and has not received all of the cluster's data yet")
+	} else if required := n.boot.minServingIndex; index < required {
+		add("catching_up",
+			fmt.Sprintf("this node is catching up and has applied only %d of %d log entries", index, required))
+	}
 	cause := n.fence.err()
-	if n.divergence() != nil {
-		add("node_diverged", fmt.Sprintf("%v. The node is fenced: it receives no updates, and may still serve revoked keys", cause))
-	} else {
-		add("node_fenced", messageIf(cause != nil, "this node is fenced: %v. It still answers DNS queries, but receives no updates", cause))
-	}
-	members := n.Members.list()
-	var memberErr error
-	if len(members) > 0 && !containsMember(members, n.config.ID) {
-		memberErr = errors.New("this node is not a member of the cluster")
-	} else if n.Leader() == "" {
-		// A node that hears from a leader is a member, whatever other peers claim.
-		memberErr = n.removalClaim.err()
-	}
-	addError("not_a_member", memberErr)
+	add("node_fenced", messageIf(cause != nil && n.divergence() == nil,
+		"this node is fenced: %v. It still answers DNS queries, but receives no updates", cause))
+	list = append(list, n.divergenceIssues()...)
 	addError("node_marked_down", n.ServingNodes.checkNotMarkedDown())
-	if n.Leader() == "" && cause == nil && memberErr == nil && n.Certificates.checkIssued() == nil {
+	takesPart := cause == nil && !hasPartialLog && n.checkNotDeleted() == nil && n.Certificates.checkIssued() == nil
+	if takesPart && n.Leader() == "" {
 		// Without a leader, the node does not reach such an entry, and is not fenced.
 		undecodable := messageIf(index < n.boot.undecodableIndex, ". %s cannot decode log entry %d. Install the release that wrote the entry, or skip it with: authd node recover", n.config.ID, n.boot.undecodableIndex)
 		add("no_leader", "the cluster has no leader, so no changes are possible. Running nodes still answer DNS queries"+undecodable)
@@ -62,7 +57,6 @@ func (n *Node) Issues() (list []Issue) {
 	add("voting_suspended", messageIf(n.mustAbstainFromElections(), "this node has lost committed log entries and does not vote until it has caught up"))
 	addError("inbound_peers_blocked", n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
 	list = append(list, n.Members.unresponsiveNodeIssues()...)
-	list = append(list, n.duplicates.issues()...)
 	list = append(list, n.markedDownIssues()...)
 	list = append(list, n.Members.slowJoinIssues()...)
 	_, damagedIndex := n.disk.Log.CorruptReads()
@@ -73,12 +67,6 @@ func (n *Node) Issues() (list []Issue) {
 		add("disk_failing", fmt.Sprintf("Raft log entry %d in %s is corrupt. A snapshot contains its changes, so no data is lost", damagedIndex, n.config.DataDir))
 	}
 	add("disk_space_low", strings.Join(n.diskMonitor.problems(), "; "))
-	n.consistencyChecker.mu.Lock()
-	consistency := cmp.Or(n.consistencyChecker.splitErr, n.consistencyChecker.divergedErr)
-	memory := n.consistencyChecker.memoryErr
-	n.consistencyChecker.mu.Unlock()
-	addError("state_diverged", consistency)
-	addError("memory_corrupted", memory)
 	list = append(list, n.clockIssues()...)
 	addError("peer_listen_failed", n.peerTransport.ListenErr())
 	if n.config.ConfigProblems != nil {
@@ -90,8 +78,6 @@ func (n *Node) Issues() (list []Issue) {
 	addError("kek_file_invalid", n.Keyring.CheckKEKFile())
 	addError("kek_command_failed", n.Keyring.CheckKEKCommand())
 	addError("key_generation_failed", n.Keyring.CheckGenerator())
-	addError("split_brain", n.epochConflict.err())
-	addError("history_conflict", n.historyConflict.err())
 	list = append(list, n.leaderJobRunner.jobs.Issues()...)
 	addError("audit_log_write_failed", n.auditLogs.writeErr())
 	addError("key_usage_write_failed", n.KeyUsage.SaveError())

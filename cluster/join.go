@@ -17,14 +17,12 @@ import (
 	"net"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/fxamacker/cbor/v2"
 
 	"authd/cluster/peer"
 	"authd/cluster/state"
-	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
 )
 
@@ -114,19 +112,33 @@ type invitation struct {
 
 // invitations holds the unused join tokens that this process has created.
 type invitations struct {
-	mu     sync.Mutex              // guards byHash, and is held while a token is redeemed
+	// sem guards byHash, and is held while a token is redeemed, so that concurrent joins get
+	// different IDs. Unlike a mutex, it lets a waiter give up.
+	sem    chan struct{}
 	byHash map[[32]byte]invitation // keyed by the hash of the token's secret
 }
 
+func (i *invitations) acquire(ctx context.Context) error {
+	select {
+	case i.sem <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("waiting for another node to join: %w", ctx.Err())
+	}
+}
+
+func (i *invitations) release() { <-i.sem }
+
 // Invite creates a token with which m can join through this process, and returns it with its expiry
 // time. It replaces an earlier token for the same address. If m.ID is empty, the node gets an
-// unused ID when it joins. The token gives access to the KEK, so actor must already have that.
+// unused ID when it joins. A member that has the same address is deleted then. The token gives
+// access to the KEK, so actor must already have that.
 func (n *Node) Invite(ctx context.Context, actor Actor, m Member) (JoinToken, time.Time, error) {
 	ca, err := n.Certificates.caCertificate()
 	if err != nil {
 		return JoinToken{}, time.Time{}, err
 	}
-	if err := n.checkNewMember(n.withDefaultID(m)); err != nil {
+	if err := n.checkNewMember(n.withDefaultID(m, "")); err != nil {
 		return JoinToken{}, time.Time{}, err
 	}
 	results, _, err := n.Propose(ctx, actor, state.RecordClusterEvent{EventType: "node.invited", Node: m.ID, Address: m.Address, Voter: m.Voter})
@@ -140,11 +152,10 @@ func (n *Node) Invite(ctx context.Context, actor Actor, m Member) (JoinToken, ti
 	rand.Read(t.Secret[:])
 	now := n.Now()
 	expiry := now.Add(joinTokenLifetime)
-	n.invitations.mu.Lock()
-	defer n.invitations.mu.Unlock()
-	if n.invitations.byHash == nil {
-		n.invitations.byHash = make(map[[32]byte]invitation)
+	if err := n.invitations.acquire(ctx); err != nil {
+		return JoinToken{}, time.Time{}, err
 	}
+	defer n.invitations.release()
 	maps.DeleteFunc(n.invitations.byHash, func(_ [32]byte, old invitation) bool {
 		return old.Address == m.Address || old.expiry.Before(now)
 	})
@@ -152,27 +163,52 @@ func (n *Node) Invite(ctx context.Context, actor Actor, m Member) (JoinToken, ti
 	return t, expiry, nil
 }
 
-// withDefaultID gives m an ID that no node has ever had, unless it has one.
-func (n *Node) withDefaultID(m Member) Member {
-	var ids []string
+// withDefaultID gives m an ID that no node has ever had, unless it has one. The cluster may have
+// forgotten previousID, which the machine had before.
+func (n *Node) withDefaultID(m Member, previousID string) Member {
+	st := n.State()
+	used := []string{previousID}
 	for _, other := range n.Members.list() {
-		ids = append(ids, other.ID)
+		used = append(used, other.ID)
 	}
-	m.ID = cmp.Or(m.ID, n.State().Nodes().NextNodeID(ids))
+	id := st.Nodes().NextNodeID(used)
+	for st.WasEverMember(id) {
+		id = st.Nodes().NextNodeID([]string{id})
+	}
+	m.ID = cmp.Or(m.ID, id)
 	return m
 }
 
-// checkNewMember returns an error if the ID or the address of m is malformed or in use.
+// checkNewMember returns an error if m is malformed, has an ID that was used before, or would
+// replace this node.
 func (n *Node) checkNewMember(m Member) error {
 	if r := nodes.CheckIDAndAddress(m.ID, m.Address); r != nil {
 		return r
 	}
-	for _, other := range n.Members.list() {
-		if other.ID == m.ID || other.Address == m.Address {
-			return fmt.Errorf("%s at %s is already a member. To replace it, first run: authd node delete %[1]s", other.ID, other.Address)
-		}
+	if n.State().WasEverMember(m.ID) || containsMember(n.Members.list(), m.ID) {
+		return fmt.Errorf("%s is or was already a member, and a new node needs a new ID", m.ID)
+	}
+	if old, _ := n.Members.findByAddress(m.Address); old.ID == n.config.ID {
+		return fmt.Errorf("%s is the address of this node. To replace it, run the command on another node", m.Address)
 	}
 	return nil
+}
+
+// deleteReplacedMember deletes the member at address, if there is one.
+func (n *Node) deleteReplacedMember(ctx context.Context, actor Actor, address string) error {
+	old, ok := n.Members.findByAddress(address)
+	if !ok {
+		return nil
+	}
+	if len(n.Members.pollStatus(ctx, []Member{old})) > 0 {
+		return fmt.Errorf("%s has the address %s, and is still running. To replace it, stop it first", old.ID, address)
+	}
+	if err := n.Members.Remove(ctx, old.ID); err != nil {
+		return fmt.Errorf("deleting %s, which has the same address: %w", old.ID, err)
+	}
+	actor.Reason = "a new node joins at its address"
+	_, _, err := n.Propose(ctx, actor, state.RecordClusterEvent{EventType: "node.deleted", Node: old.ID})
+	return err
 }
 
 type joinRPCRequest struct {
@@ -206,8 +242,10 @@ func (n *Node) handleJoin(ctx context.Context, from string, body []byte) any {
 
 func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (JoinResult, error) {
 	hash := sha256.Sum256(req.Secret)
-	n.invitations.mu.Lock()
-	defer n.invitations.mu.Unlock()
+	if err := n.invitations.acquire(ctx); err != nil {
+		return JoinResult{}, err
+	}
+	defer n.invitations.release()
 	inv, ok := n.invitations.byHash[hash]
 	if !ok {
 		return JoinResult{}, errors.New("unknown join token: it was already used or replaced, another node created it, or this node has restarted. Get a new one with: authd node add")
@@ -216,11 +254,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 		return JoinResult{}, fmt.Errorf("the join token expired %s ago. Get a new one with: authd node add", late.Round(time.Second))
 	}
 	// Do everything that can fail before the token is used up.
-	m := n.withDefaultID(inv.Member)
-	if req.PreviousID != "" && req.PreviousID != m.ID {
-		return JoinResult{}, fmt.Errorf("the join token is for the new node %s, but this machine has the files of %s. If you no longer need them, run this and then join again: systemctl stop authd-dns; rm -r /etc/authd-dns/* /var/lib/authd-dns/*",
-			m.ID, apply.Quote(req.PreviousID))
-	}
+	m := n.withDefaultID(inv.Member, req.PreviousID)
 	st := n.State()
 	if version := st.StorageVersion(); req.StorageVersion < version.Number {
 		return JoinResult{}, fmt.Errorf("the cluster uses storage version %d, but the new node supports only versions up to %d; install authd %s or later on it", version.Number, req.StorageVersion, version.Release)
@@ -235,7 +269,11 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 			return JoinResult{}, fmt.Errorf("this node cannot send the KEK: %w", err)
 		}
 	}
-	results, index, err := n.Propose(ctx, Actor{ID: "node-join", ClientAddress: from}, nodes.AdmitNode{ID: m.ID, Address: m.Address, Voter: m.Voter})
+	actor := Actor{ID: "node-join", ClientAddress: from}
+	if err := n.deleteReplacedMember(ctx, actor, m.Address); err != nil {
+		return JoinResult{}, err
+	}
+	results, index, err := n.Propose(ctx, actor, nodes.AdmitNode{ID: m.ID, Address: m.Address, Voter: m.Voter})
 	if err == nil && results[0].Rejection != nil {
 		err = results[0].Rejection
 	}
@@ -269,7 +307,7 @@ type JoinResult struct {
 type JoinRequest struct {
 	Token          JoinToken
 	WantsKEK       bool   // set unless the operator copied the KEK by hand
-	PreviousNodeID string // node ID in files that already exist on the host, or ""
+	PreviousNodeID string // ID of the node that the machine was before, or ""
 }
 
 // Join asks the member at address to admit this node.

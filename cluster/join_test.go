@@ -5,6 +5,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -37,7 +38,12 @@ func (c *testCluster) join(t *testing.T, id string, voter bool) *Node {
 // but is not running.
 func (c *testCluster) admitWithToken(t *testing.T, id string, voter bool) {
 	t.Helper()
-	m := Member{ID: id, Address: freeAddresses(t, 1)[0], Voter: voter}
+	c.admit(t, Member{ID: id, Address: freeAddresses(t, 1)[0], Voter: voter})
+}
+
+func (c *testCluster) admit(t *testing.T, m Member) {
+	t.Helper()
+	id := m.ID
 	via := c.waitForLeader()
 	token, _, err := via.Invite(timeoutContext(t, testTimeout), Actor{ID: "test"}, m)
 	must(t, err)
@@ -134,7 +140,7 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 	}
 }
 
-func TestLostVoterIsReplacedUnderSameName(t *testing.T) {
+func TestLostVoterIsReplacedAtItsAddress(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	c.installCA()
@@ -142,24 +148,31 @@ func TestLostVoterIsReplacedUnderSameName(t *testing.T) {
 	for _, n := range c.nodes {
 		n.ServingNodes.SetListening(true) // only nodes that answer DNS queries are promoted
 	}
+	address, via := c.member("node-3").Address, c.nodes["node-1"]
+	token, _, err := via.Invite(t.Context(), Actor{ID: "test"}, Member{Address: address})
+	must(t, err)
+	_, err = Join(t.Context(), via.config.Bind, JoinRequest{Token: token})
+	if !strings.Contains(errorText(err), "still running") {
+		t.Fatalf("Join() at a running member's address = %v, want a refusal", err)
+	}
 	c.kill("node-3")
-	c.removeMember("node-3")
-	must(t, os.RemoveAll(c.dataDir("node-3")))
-	c.members = slices.DeleteFunc(slices.Clone(c.members), func(m Member) bool { return m.ID == "node-3" })
-	c.admitWithToken(t, "node-3", true) // same name, but a new address and an empty disk
-	leader := c.waitForLeader()
-	leader.Members.updateMemberAddresses(timeoutContext(t, testTimeout), c.member(leader.config.ID).Address) // must not restore the old node's address
-	c.startJoinedNode(t, "node-3")
-	eventually(t, "node-3 to become a voter", func() bool { return c.waitForLeader().Members.isVoter("node-3") })
+	c.admit(t, Member{ID: "node-4", Address: address, Voter: true})
+	if members := c.waitForLeader().Members.list(); containsMember(members, "node-3") {
+		t.Errorf("members = %v, want node-3 deleted", members)
+	}
+	c.startJoinedNode(t, "node-4")
+	eventually(t, "three voters", func() bool {
+		return !slices.ContainsFunc(c.waitForLeader().Members.list(), func(m Member) bool { return !m.Voter })
+	})
 	// The new voter counts toward the quorum, so writes continue without another node.
 	for id, n := range c.nodes {
-		if id != "node-3" && !n.isLeader() {
+		if id != "node-4" && !n.isLeader() {
 			c.kill(id)
 			break
 		}
 	}
-	must(t, c.nodes["node-3"].WaitApplied(timeoutContext(t, testTimeout), addTenant(t, c.waitForLeader(), "zeta")))
-	wantTenants(t, c.nodes["node-3"], "acme", "zeta")
+	must(t, c.nodes["node-4"].WaitApplied(timeoutContext(t, testTimeout), addTenant(t, c.waitForLeader(), "zeta")))
+	wantTenants(t, c.nodes["node-4"], "acme", "zeta")
 }
 
 func TestJoinRejectsInvalidAndReusedTokens(t *testing.T) {
@@ -267,13 +280,29 @@ func TestJoinTokenWorksOnlyAtItsProcess(t *testing.T) {
 		concurrent := invite(leader, "node-5:7300")
 		check("new token", inviter, token, "node-4")
 		check("concurrent token", leader, concurrent, "node-5")
-		for _, m := range []Member{{ID: "node-4", Address: "node-6:7300"}, {Address: "node-4:7300"}} {
-			if _, _, err := sim.nodes[leader].Invite(t.Context(), Actor{}, m); !strings.Contains(errorText(err), "already a member") {
-				t.Errorf("Invite(%v) = %v, want an error that node-4 is a member", m, err)
-			}
+		tokens := []JoinToken{invite(leader, "node-6:7300"), invite(leader, "node-7:7300")}
+		var joins sync.WaitGroup
+		for _, token := range tokens {
+			joins.Go(func() {
+				r := JoinRequest{Token: token, PreviousNodeID: "node-8"}
+				_, err := joinWithNetwork(t.Context(), sim.network.forHost("node-4"), sim.member(leader).Address, r)
+				if err != nil {
+					t.Errorf("simultaneous Join() = %v", err)
+				}
+			})
 		}
-		for _, id := range []string{"node-4", "node-5"} { // they were never started
+		joins.Wait()
+		for _, id := range []string{"node-4", "node-5", "node-9", "node-10"} { // they were never started
 			must(t, sim.nodes[leader].Members.Remove(t.Context(), id))
+		}
+		for m, want := range map[Member]string{
+			{ID: inviter, Address: "node-6:7300"}:  "needs a new ID",
+			{ID: "node-4", Address: "node-6:7300"}: "needs a new ID",
+			{Address: sim.member(leader).Address}:  "address of this node",
+		} {
+			if _, _, err := sim.nodes[leader].Invite(t.Context(), Actor{}, m); !strings.Contains(errorText(err), want) {
+				t.Errorf("Invite(%v) = %v, want an error containing %q", m, err, want)
+			}
 		}
 	})
 }

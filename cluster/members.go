@@ -87,6 +87,15 @@ func containsMember(members []Member, id string) bool {
 	return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id })
 }
 
+func (ms *Members) findByAddress(address string) (Member, bool) {
+	for _, m := range ms.list() {
+		if m.Address == address {
+			return m, true
+		}
+	}
+	return Member{}, false
+}
+
 func (ms *Members) isVoter(id string) bool {
 	return slices.ContainsFunc(ms.list(), func(m Member) bool { return m.ID == id && m.Voter })
 }

@@ -126,8 +126,6 @@ func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) er
 		if req.Member.ID == ms.nodeID {
 			go ms.clearNodeRecords(req.Member.ID) // forwarded to the next leader, once there is one
 		} else {
-			// Do this before returning, because the caller may then invite a new node with the same
-			// name.
 			ms.clearNodeRecords(req.Member.ID)
 		}
 		ms.ensureOddVotersAfterRemoval(ctx)
@@ -224,7 +222,7 @@ func (ms *Members) ensureOddVotersAfterRemoval(ctx context.Context) {
 }
 
 // clearNodeRecords removes a former member's join and its marks as down or as a permanent
-// nonvoter from the state. An operator may later give its name to another node.
+// nonvoter from the state.
 func (ms *Members) clearNodeRecords(id string) {
 	commands := []state.Command{nodes.EndJoin{ID: id, NodeRemoved: true}}
 	if _, ok := ms.replica.State().Nodes().MarkedDown(id); ok {

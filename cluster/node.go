@@ -69,7 +69,6 @@ type Node struct {
 	disk          *disk.Store
 	fsm           *fsm
 	boot          bootState
-	isRejoining   bool // see rejoiningMarkerFile
 	knownPeers    *knownPeers
 	peerTransport *peer.Transport
 
@@ -86,9 +85,8 @@ type Node struct {
 	invitations        invitations
 	knowsCatchUpIndex  atomic.Bool // set once a joining node knows which index it must reach
 	logTail            logTail
-	epochConflict      peerConflict
+	divergenceReports  divergenceReports
 	removalClaim       peerConflict // the last peer's claim that this node is not a member
-	historyConflict    peerConflict // see [Node.isForgottenMember]
 	removalTracker     removalTracker
 	duplicates         duplicateDetector
 	peerRejections     atomic.Uint64 // rejected connections and messages
@@ -121,6 +119,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 		return nil, err
 	}
 	n = &Node{config: c, tuning: t, logger: c.Logger, processID: newProcessID(), fence: newFence(c.Logger)}
+	n.invitations = invitations{sem: make(chan struct{}, 1), byHash: make(map[[32]byte]invitation)}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.Certificates = &Certificates{config: &n.config, state: n.State, now: n.Now}
 	if err := n.initPeers(); err != nil {
@@ -263,10 +262,7 @@ func (n *Node) initComponents() {
 func (n *Node) setFSMCallbacks() {
 	n.fsm.onApplyDuration = n.logTail.addReplayDuration
 	n.fsm.onConsistencyCheckpoint = n.consistencyChecker.addCheckpoint
-	n.fsm.requestRejoin = func() error {
-		_, err := RequestRejoin(n.config.DataDir, n.config.Now())
-		return err
-	}
+	n.fsm.fenceAsDiverged = n.fenceAsDiverged
 	n.fsm.onSnapshotInstalled = n.disk.MarkSnapshotInstalled
 	n.fsm.saveStorageVersion = n.disk.SetStorageVersion
 	n.fsm.onBackupRestored = n.logTail.forceSnapshot
@@ -277,9 +273,6 @@ func (n *Node) setFSMCallbacks() {
 // openStores opens the data directory and builds the state from it.
 func (n *Node) openStores() (err error) {
 	dir := n.config.DataDir
-	if err := n.carryOutRejoin(); err != nil {
-		return err
-	}
 	if err := CheckDataDir(dir); err != nil {
 		return err
 	}
@@ -353,7 +346,7 @@ func (n *Node) recordKnownPeer(id string) {
 }
 
 // Fenced returns a channel that is closed when the node is fenced. The process then takes no
-// further part in the cluster, and only a new process can rejoin it.
+// further part in the cluster.
 func (n *Node) Fenced() <-chan struct{} { return n.fence.tripped }
 
 // Leader returns the ID of the current leader, or "" if none is known.
@@ -401,7 +394,7 @@ func (n *Node) minVotingIndex() uint64 {
 // isJoining reports whether this process started without the cluster's data, and does not bootstrap
 // the cluster.
 func (n *Node) isJoining() bool {
-	return n.isRejoining || n.boot.hasNoRaftState && len(n.config.BootstrapMembers) == 0
+	return n.boot.hasNoRaftState && len(n.config.BootstrapMembers) == 0
 }
 
 // CatchUpProgress returns a counter that grows while this node receives log entries or snapshot

@@ -186,15 +186,12 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 			return NeverReachedIndex
 		}
 		n.knowsCatchUpIndex.Store(true)
-		if n.isRejoining {
-			go n.finishRejoin(required)
-		}
 	}
 	return required
 }
 
 // waitForMembership waits until the Raft configuration includes this node and the leader, and
-// reports whether it does. A node that rejoins may be in the very first configuration.
+// reports whether it does.
 func (n *Node) waitForMembership(ctx context.Context) bool {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()

@@ -273,8 +273,8 @@ func TestRepeatedSnapshotInstallsFenceNode(t *testing.T) {
 	if err := n.fence.err(); err == nil || !strings.Contains(err.Error(), "consecutive snapshots") {
 		t.Fatalf("fence error = %v, want one about consecutive snapshots", err)
 	}
-	if !isRejoinRequested(c.dataDir("node-1")) {
-		t.Error("isRejoinRequested() = false, want true")
+	if readDivergedMarker(c.dataDir("node-1")) == nil {
+		t.Error("the data is not marked as diverged")
 	}
 }
 

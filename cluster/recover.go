@@ -229,7 +229,7 @@ func (r *Recovery) Commit(statement string) (setAsidePath string, err error) {
 	if err := disk.MoveStore(staging, dir); err != nil {
 		return "", fmt.Errorf("moving the recovered data from %s: %w", staging, err)
 	}
-	return setAsidePath, errors.Join(CancelRejoin(dir), os.Remove(staging))
+	return setAsidePath, os.Remove(staging)
 }
 
 // writeStore creates a store in dir that holds st.

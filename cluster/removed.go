@@ -82,11 +82,30 @@ func (n *Node) CheckMembership() error {
 	return nil
 }
 
-var errRemovedInLog = errors.New("this node's log shows that it was deleted from the cluster; add it again, or stop it permanently")
+var errRemovedInLog = errors.New("this node's log shows that it was deleted from the cluster")
 
 // notMemberError returns the error for an up-to-date peer's claim that this node is not a member.
 func notMemberError(peerID string) error {
-	return fmt.Errorf("node %q, whose log is at least as recent, reports that this node is not a member of the cluster; add this node again, or stop it permanently", peerID)
+	return fmt.Errorf("node %q, whose log is at least as recent, reports that this node is not a member of the cluster", peerID)
+}
+
+// awaitsOwnAdmission reports whether this node is new, and has received only a part of the log from
+// before it joined. That configuration may lack the leader, so the node accepts every peer with a
+// valid certificate.
+func (n *Node) awaitsOwnAdmission() bool {
+	id := n.config.ID
+	return !n.State().WasEverMember(id) && !containsMember(n.Members.list(), id) && n.fence.err() == nil
+}
+
+// checkNotDeleted is like [Node.CheckMembership], but neither polls nor allows a grace period.
+func (n *Node) checkNotDeleted() error {
+	switch {
+	case n.State().WasEverMember(n.config.ID) && n.logShowsOwnRemoval():
+		return errRemovedInLog
+	case n.Leader() != "":
+		return nil // it is a member, whatever other peers claim
+	}
+	return n.removalClaim.err()
 }
 
 // logShowsOwnRemoval reports whether this node's own log shows that it is no longer a member.
@@ -94,10 +113,10 @@ func (n *Node) logShowsOwnRemoval() bool { return n.isKnownNonMember(n.config.ID
 
 // isKnownNonMember reports whether id is in neither the last committed configuration nor the latest
 // one. It returns false if no committed configuration is known, or if this node has diverged or is
-// rejoining.
+// joining.
 func (n *Node) isKnownNonMember(id string) bool {
 	committed := n.fsm.committedConfig.Load()
-	if n.divergence() != nil || n.awaitsCurrentMembership() || committed == nil || len(committed.Servers) == 0 {
+	if n.divergence() != nil || n.awaitsOwnAdmission() || committed == nil || len(committed.Servers) == 0 {
 		return false
 	}
 	inCommitted := slices.ContainsFunc(committed.Servers, func(s raft.Server) bool { return string(s.ID) == id })

@@ -7,8 +7,8 @@ import (
 
 // The checksums that nodes compare are updated with each change, so they reflect the data that was
 // written, not the current contents of memory. To detect memory corruption, each node slowly
-// recomputes the checksum of its whole state. A mismatch only raises an issue: if a bug in the
-// checksums caused it, fencing would stop all nodes at once.
+// recomputes the checksum of its whole state. A mismatch fences the node, and a restart reloads the
+// state from disk.
 const (
 	// memoryScrubInterval is the pause between two scrubs.
 	memoryScrubInterval = 10 * time.Minute
@@ -44,15 +44,11 @@ func (c *consistencyChecker) runMemoryScrubber() {
 		stored := st.Checksum()
 		c.mu.Lock()
 		c.counts.Scrubs++
-		before := c.memoryErr
-		c.memoryErr = nil
-		if computed != stored {
-			c.memoryErr = fmt.Errorf("the state in this node's memory is corrupt (stored checksum %016x, computed %016x, at index %d). Restart the node to reload it from disk, and test the machine's memory", uint64(stored), uint64(computed), st.Index())
-		}
-		after := c.memoryErr
 		c.mu.Unlock()
-		if after != nil && before == nil {
-			n.logger.Error("memory corruption detected", "problem", after)
+		if computed != stored {
+			n.fence.trip(fmt.Errorf("the state in its memory is corrupt (stored checksum %016x, computed %016x, "+
+				"at index %d), so test the machine's memory", uint64(stored), uint64(computed), st.Index()))
+			return
 		}
 	}
 }

@@ -131,17 +131,13 @@ func TestRestoredSoleVoterFencesItself(t *testing.T) {
 			t.Errorf("%s has lost an acknowledged write", other)
 		}
 
-		// The operator keeps the restored data, so the voter resumes.
+		// The operator keeps the restored data.
 		sim.stop(other)
-		_, err := RequestRejoin(sim.dataDir(other), time.Now())
-		must(t, err)
-		sim.mu.Lock()
-		sim.forgetNodeObservations(other)
-		sim.mu.Unlock()
-		sim.start(other)
-		sim.waitUntil("the voter to ask for a restart", time.Minute, func() bool { return issuesWithCode(n, "node_fenced") != "" })
 		sim.stop(voter)
+		r, err := OpenRecovery(voter, sim.dataDir(voter), "", n.logger)
+		must(t, err)
+		mustCommitRecovery(t, r, "diverged")
 		sim.start(voter)
-		must(t, sim.trackedWrite(sim.waitLeader(), "resumed", time.Minute))
+		must(t, sim.trackedWrite(sim.waitLeader(voter), "resumed", time.Minute))
 	})
 }

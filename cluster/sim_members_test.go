@@ -39,7 +39,7 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 			sim.healAndVerify()
 		}
 		for time.Since(sim.startTime) < duration {
-			for _, change := range []func(*rand.Rand){sim.replaceDeadNode, sim.joinBeforeRemovingDeadNode, sim.restartRemovedNode, sim.rejoinWipedNode, sim.removeLeader, sim.addAndPromoteNonvoter} {
+			for _, change := range []func(*rand.Rand){sim.replaceDeadNode, sim.joinBeforeRemovingDeadNode, sim.restartRemovedNode, sim.replaceWipedNode, sim.removeLeader, sim.addAndPromoteNonvoter} {
 				runPhase(2*day, withRestores)
 				change(r)
 			}
@@ -62,7 +62,7 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 
 func TestStuckJoinIsReported(t *testing.T) {
 	runSim(t, monthScaleTuning(), func(t *testing.T, sim *simCluster) {
-		leader, newID := sim.waitLeader(), sim.spareHost()
+		leader, newID := sim.waitLeader(), sim.newHost()
 		sim.allowPromotion(leader, newID)
 		must(t, leader.Members.Add(timeoutContext(t, sim.maxElectionDuration()), Member{ID: newID, Address: sim.member(newID).Address}))
 		for _, wantIssue := range []bool{false, true} {
@@ -178,18 +178,6 @@ func (sim *simCluster) setExpectedMember(id string, participates bool) {
 	}
 }
 
-// spareHost returns the ID of a host that is not a member.
-func (sim *simCluster) spareHost() string {
-	participants := sim.memberIDs()
-	for _, m := range sim.members {
-		if !slices.Contains(participants, m.ID) {
-			return m.ID
-		}
-	}
-	sim.t.Fatal("no host is left")
-	return ""
-}
-
 // randomFollower returns the ID of a random member other than the leader.
 func (sim *simCluster) randomFollower(r *rand.Rand) string {
 	others := sim.memberIDsExcept(sim.waitLeader().config.ID)
@@ -256,7 +244,7 @@ func (sim *simCluster) waitAllAreVoters() {
 // replaceDeadNode kills a node permanently, and replaces it with another host a day later.
 func (sim *simCluster) replaceDeadNode(r *rand.Rand) {
 	dead := sim.randomFollower(r)
-	newID := sim.spareHost()
+	newID := sim.newHost()
 	sim.kill(dead)
 	sim.counts.faults++
 	time.Sleep(day)
@@ -272,7 +260,7 @@ func (sim *simCluster) replaceDeadNode(r *rand.Rand) {
 // become a voter, although the dead one is removed only hours later.
 func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
 	dead := sim.randomFollower(r)
-	newID := sim.spareHost()
+	newID := sim.newHost()
 	sim.kill(dead)
 	sim.setExpectedMember(dead, false)
 	sim.counts.faults++
@@ -290,7 +278,7 @@ func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
 }
 
 // restartRemovedNode removes a running node and restarts it with its old disk. It must neither
-// serve nor disturb the cluster. It then rejoins with a token and an empty disk.
+// serve nor disturb the cluster. A new node then takes its address.
 func (sim *simCluster) restartRemovedNode(r *rand.Rand) {
 	id := sim.randomFollower(r)
 	sim.withRandomFault(r, []string{id}, func(leader *Node) { sim.removeNode(leader, id) })
@@ -313,13 +301,13 @@ func (sim *simCluster) restartRemovedNode(r *rand.Rand) {
 	}
 	sim.nodes[id] = removed
 	sim.stop(id)
-	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, id, true) })
+	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, sim.newHostAt(id), true) })
 	sim.waitAllAreVoters()
 }
 
-// rejoinWipedNode deletes a voter's disk. The node must fail to bootstrap again, but can rejoin
-// after it is removed and invited.
-func (sim *simCluster) rejoinWipedNode(r *rand.Rand) {
+// replaceWipedNode deletes a voter's disk. The node must fail to bootstrap again, but a new node
+// can join at its address.
+func (sim *simCluster) replaceWipedNode(r *rand.Rand) {
 	id := sim.randomFollower(r)
 	sim.kill(id)
 	sim.counts.faults++
@@ -333,16 +321,16 @@ func (sim *simCluster) rejoinWipedNode(r *rand.Rand) {
 		must(sim.t, n.Close(timeoutContext(sim.t, time.Minute)))
 	}
 	sim.withRandomFault(r, []string{id}, func(leader *Node) {
-		sim.removeNode(leader, id)
+		sim.setExpectedMember(id, false)
 		followers := sim.memberIDsExcept(leader.config.ID)
 		via := followers[slices.IndexFunc(followers, func(id string) bool { return sim.nodes[id] != nil && !sim.network.isCut(id, leader.config.ID) })]
-		sim.joinVia(leader, via, id, true)
+		sim.joinVia(leader, via, sim.newHostAt(id), true)
 	})
 	sim.waitAllAreVoters()
 }
 
 // removeLeader makes the leader remove itself. The others elect a new leader, and the old one
-// rejoins.
+// is replaced.
 func (sim *simCluster) removeLeader(r *rand.Rand) {
 	old := sim.waitLeader()
 	id := old.config.ID
@@ -350,14 +338,14 @@ func (sim *simCluster) removeLeader(r *rand.Rand) {
 	sim.waitLeader()
 	must(sim.t, sim.trackedWrite(sim.waitLeader(), "without-"+id+time.Now().Format("0102"), sim.maxElectionDuration()))
 	sim.stop(id)
-	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, id, true) })
+	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, sim.newHostAt(id), true) })
 	sim.waitAllAreVoters()
 }
 
 // addAndPromoteNonvoter adds a nonvoter. Changes wait for it like for any other node, until it is
 // marked down. It is then promoted in place of a voter that is removed.
 func (sim *simCluster) addAndPromoteNonvoter(r *rand.Rand) {
-	newID := sim.spareHost()
+	newID := sim.newHost()
 	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, newID, false) })
 	sim.isolate(newID)
 	sim.counts.faults++

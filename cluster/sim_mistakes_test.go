@@ -74,14 +74,15 @@ type mistakeSim struct {
 }
 
 // After a recovery, the cluster's snapshot lists the survivor as the only member. If the survivor
-// later rejoins and receives that snapshot, it must still accept the current leader.
-func TestRejoinFromSnapshotThatLacksLeader(t *testing.T) {
+// is later replaced, the new node receives that snapshot, and must still accept the current leader.
+func TestJoinFromSnapshotThatLacksLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sim := startMistakeSim(t, 3, nil)
 		sim.recoverFromBestNode()
 		survivor := sim.waitLeader().config.ID
 		sim.followAdvice()
-		sim.rejoin(survivor)
+		sim.stop(survivor)
+		sim.replace(survivor, sim.waitLeader(sim.memberIDsExcept(survivor)...))
 		sim.followAdvice()
 		sim.verify()
 		sim.shutdown()
@@ -330,7 +331,9 @@ func (sim *mistakeSim) waitCloneDetected() {
 	others := sim.memberIDsExcept(sim.clone.config.ID)
 	sim.waitUntil("the clone to be fenced and reported", time.Minute, func() bool {
 		must(sim.t, sim.clone.CheckMembership()) // as authd serve does every second
-		return sim.clone.divergence() != nil && slices.ContainsFunc(others, func(other string) bool { return issuesWithCode(sim.nodes[other], "duplicate_node") != "" })
+		return sim.clone.divergence() != nil && slices.ContainsFunc(others, func(other string) bool {
+			return reportsDiverged(sim.nodes[other], "the duplicate of "+sim.clone.config.ID)
+		})
 	})
 }
 
@@ -346,7 +349,10 @@ func (sim *mistakeSim) swapAddresses() {
 		return
 	}
 	order := sim.rand.Perm(len(sim.memberIDs()))
-	a, b := &sim.members[order[0]], &sim.members[order[1]]
+	member := func(i int) *Member {
+		return &sim.members[slices.Index(sim.members, sim.member(sim.memberIDs()[i]))]
+	}
+	a, b := member(order[0]), member(order[1])
 	sim.note("%s and %s swap addresses", a.ID, b.ID)
 	sim.stop(a.ID)
 	sim.stop(b.ID)

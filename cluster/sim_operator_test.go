@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"authd/cluster/disk"
 )
 
 // followAdvice plays an operator who does what the nodes' issues and errors say. It returns once the
@@ -34,11 +36,11 @@ func (sim *mistakeSim) followAdvice() {
 		problems := sim.handleIssues(leader)
 		for _, id := range slices.Sorted(maps.Keys(startErrs)) {
 			problems = append(problems, startErrs[id].Error())
-			if !strings.Contains(startErrs[id].Error(), "authd node rejoin") {
+			if !strings.Contains(startErrs[id].Error(), "authd join --replace") {
 				sim.t.Fatalf("%s: %s does not start, and gives no advice: %v", sim.elapsed(), id, startErrs[id])
 			}
 			if leader != nil {
-				sim.rejoin(id)
+				sim.replace(id, leader)
 			}
 		}
 		if leader == nil && time.Since(lastLeader) > 2*time.Minute {
@@ -86,16 +88,16 @@ func (sim *mistakeSim) handleIssues(leader *Node) (problems []string) {
 			ctx, cancel := context.WithTimeout(sim.t.Context(), 20*time.Second)
 			switch issue.Code {
 			case "node_diverged":
-				if leader != nil {
-					sim.rejoin(id)
+				if strings.HasPrefix(issue.Subject, "the duplicate") {
+					sim.stopClone()
+				} else if issue.Subject == "" && leader != nil {
+					sim.replace(id, leader)
 				}
-			case "duplicate_node":
-				sim.stopClone()
 			case "clock_jump_unconfirmed":
 				sim.note("confirming the time: %v", n.ConfirmTime(ctx, Actor{ID: "test"}, time.Now()))
 			case "no_leader", "node_unreachable":
 				sim.setMovedAddresses(ctx, n)
-			case "node_fenced", "clock_skew", "catching_up", "voting_suspended", "not_a_member", "state_diverged", "split_brain", "node_certificate_problem", "node_certificate_missing":
+			case "node_fenced", "clock_skew", "catching_up", "voting_suspended", "node_certificate_problem", "node_certificate_missing":
 			default:
 				cancel()
 				continue // the damage is harmless, as in an audit log
@@ -117,16 +119,29 @@ func (sim *mistakeSim) setMovedAddresses(ctx context.Context, n *Node) {
 	}
 }
 
-// rejoin does what authd node rejoin does.
-func (sim *mistakeSim) rejoin(id string) {
-	sim.note("%s rejoins", id)
-	_, err := RequestRejoin(sim.dataDir(id), time.Now())
-	must(sim.t, err)
-	sim.stopIfRunning(id, sim.stop)
+// replace does what authd node add does on the leader, and authd join --replace on the node old. If
+// the leader has lost its quorum meanwhile, it only stops the node.
+func (sim *mistakeSim) replace(old string, leader *Node) {
+	sim.stopIfRunning(old, sim.stop)
+	id := sim.newHostAt(old)
+	ctx := timeoutContext(sim.t, time.Minute)
+	token, _, err := leader.Invite(ctx, Actor{ID: "test"}, sim.member(id))
+	if err == nil {
+		_, err = joinWithNetwork(ctx, sim.network.forHost(id), leader.config.Bind, JoinRequest{Token: token})
+	}
+	sim.note("%s replaces %s: %v", id, old, err)
+	if err != nil {
+		return
+	}
+	must(sim.t, setDataAside(sim.dataDir(old), disk.NewSetAsidePath(sim.dataDir(old), time.Now())))
+	sim.joinedByToken[id] = true
+	sim.setExpectedMember(old, false)
+	sim.setExpectedMember(id, true)
+	must(sim.t, sim.tryStart(id))
 }
 
-// recoverFromBestNode rebuilds the cluster from the node that has the longest history, and adds the
-// other nodes again.
+// recoverFromBestNode rebuilds the cluster from the node that has the longest history, and replaces
+// the other nodes.
 func (sim *mistakeSim) recoverFromBestNode() {
 	var best *Recovery
 	for _, id := range sim.memberIDs() {
@@ -147,7 +162,6 @@ func (sim *mistakeSim) recoverFromBestNode() {
 	must(sim.t, sim.tryStart(survivor))
 	leader := sim.waitLeader(survivor)
 	for _, id := range sim.memberIDsExcept(survivor) {
-		sim.rejoin(id)
-		must(sim.t, leader.Members.Add(timeoutContext(sim.t, time.Minute), Member{ID: id, Address: sim.member(id).Address}))
+		sim.replace(id, leader)
 	}
 }

@@ -13,9 +13,8 @@ import (
 
 // Old members that cannot reach the recovered node do not know of the recovery and continue as a
 // cluster. They wait for the missing node, so they neither revoke a key nor confirm a new one,
-// while the recovered node rotates its keys on its own. When the partition heals, both sides report
-// the conflict. After the old cluster is shut down as the runbook describes, its nodes cannot
-// rejoin.
+// while the recovered node rotates its keys on its own. When the partition heals, the old cluster
+// reports the conflict. After it is shut down, its nodes cannot start again.
 func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
@@ -74,15 +73,7 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		}
 
 		sim.heal()
-		sim.waitUntil("both clusters to report the epoch conflict", time.Hour, func() bool {
-			reporting := 0
-			for _, n := range sim.nodes {
-				if n.epochConflict.err() != nil {
-					reporting++
-				}
-			}
-			return reporting >= 2 && recovered.epochConflict.err() != nil
-		})
+		sim.waitUntil("the old cluster to report the other", time.Hour, func() bool { return reportsDiverged(old, id) })
 		// A node that loses its leader is not fenced, because it has seen a quorum since it
 		// started.
 		last := sim.memberIDsExcept(id)[slices.IndexFunc(sim.memberIDsExcept(id), func(other string) bool { return sim.nodes[other] != old })]

@@ -34,7 +34,6 @@ type simCluster struct {
 	*testCluster
 	network             *simNetwork
 	clocks              map[string]*skewedClock
-	nodeByDNSAddress    map[netip.AddrPort]string
 	log                 *simLog
 	logViolationOnce    sync.Once // logs the context of the first key violation
 	startTime           time.Time
@@ -46,6 +45,7 @@ type simCluster struct {
 	splitBrain              bool          // there are two clusters, so states are no longer compared
 	maxTimeAhead            time.Duration // how far cluster time may be ahead, besides maxClockSkew
 	expectedMembers         []string      // the nodes that the operator regards as members
+	nodeByDNSAddress        map[netip.AddrPort]string
 	joinedByToken           map[string]bool
 	running                 map[string]*Node
 	lastSerials             map[nodeZone]uint32
@@ -196,16 +196,14 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 		keyHistories: make(map[keyRef]*keyHistory), ackedIndexByTenant: make(map[string]uint64), notCommittedTenants: make(map[string]bool),
 	}
 	for i := range size + numSpareHosts {
-		id := fmt.Sprintf("node-%d", i+1)
-		sim.members = append(sim.members, Member{ID: id, Address: id + ":7300", Voter: true})
-		sim.clocks[id] = &skewedClock{}
-		sim.nodeByDNSAddress[simDNSAddress(i)] = id
+		id := sim.newHost()
 		if i < size {
 			sim.expectedMembers = append(sim.expectedMembers, id)
 		}
 	}
+	bootstrapMembers := slices.Clone(sim.members[:size])
 	sim.editConfig = func(c *Config) {
-		c.BootstrapMembers = sim.members[:size]
+		c.BootstrapMembers = bootstrapMembers
 		if sim.joinedByToken[c.ID] {
 			c.BootstrapMembers = nil
 		}
@@ -227,6 +225,24 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 		}
 	})
 	return sim
+}
+
+// newHost adds a host that is not a member, and returns the unused ID of its node.
+func (sim *simCluster) newHost() string {
+	sim.mu.Lock()
+	defer sim.mu.Unlock()
+	id := fmt.Sprintf("node-%d", len(sim.members)+1)
+	sim.nodeByDNSAddress[simDNSAddress(len(sim.members))] = id
+	sim.members = append(sim.members, Member{ID: id, Address: id + ":7300", Voter: true})
+	sim.clocks[id] = &skewedClock{}
+	return id
+}
+
+// newHostAt is like newHost, but the host takes the peer address of the node old.
+func (sim *simCluster) newHostAt(old string) string {
+	id := sim.newHost()
+	sim.members[len(sim.members)-1].Address = sim.member(old).Address
+	return id
 }
 
 // ramTempDir returns a temporary directory, in /dev/shm if that has enough space. Months of
@@ -490,7 +506,9 @@ func (sim *simCluster) queryTXT(ctx context.Context, caller, server string, name
 	if err != nil {
 		return nil, err
 	}
+	sim.mu.Lock()
 	id := sim.nodeByDNSAddress[address]
+	sim.mu.Unlock()
 	for sim.network.isCut(caller, id) {
 		select {
 		case <-time.After(time.Second):

@@ -43,7 +43,6 @@ func (n *Node) Start() error {
 	n.wg.Go(n.raftTransport.detector.run)
 	n.wg.Go(n.proposalBatcher.run)
 	n.wg.Go(n.runPeerChecks)
-	n.wg.Go(n.awaitConflictResolution)
 	n.wg.Go(n.KeyUsage.Run)
 	n.wg.Go(n.runSnapshotter)
 	n.wg.Go(n.auditLogs.runAuditWriter)
@@ -68,7 +67,6 @@ func (n *Node) startWithoutRaft() error {
 	n.peerTransport.Start()
 	n.wg.Go(n.runCertificateRenewal)
 	n.wg.Go(n.KeyUsage.Run)
-	n.wg.Go(n.awaitConflictResolution)
 	return nil
 }
 
@@ -201,8 +199,8 @@ func (n *Node) runElectionWatcher() {
 		select {
 		case won := <-n.raft().LeaderCh():
 			if won && n.isJoining() && n.mustAbstainFromElections() {
-				// The first entries of the log can make a rejoining node the only voter, which
-				// needs no votes.
+				// The first entries of the log can make a node with an emptied disk the only voter,
+				// which needs no votes.
 				n.fenceAsDiverged(&divergedError{reason: "this node elected itself before it had received the cluster's log"})
 			} else if won {
 				n.logger.Info("this node is now the leader")

@@ -23,8 +23,8 @@ groups:
       # No single node can report how many nodes answer DNS.
       - alert: AuthdTooFewNodesServing
         expr: >-
-          absent(up{job="authd"} == 1 unless on (instance) authd_issue{code=~"dns_not_serving|catching_up|not_a_member"})
-          or count(up{job="authd"} == 1 unless on (instance) authd_issue{code=~"dns_not_serving|catching_up|not_a_member"}) == 1 and count(up{job="authd"}) > 2
+          absent(up{job="authd"} == 1 unless on (instance) authd_issue{code=~"dns_not_serving|catching_up"})
+          or count(up{job="authd"} == 1 unless on (instance) authd_issue{code=~"dns_not_serving|catching_up"}) == 1 and count(up{job="authd"}) > 2
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -59,7 +59,7 @@ const maxReplacedStateLogs = 4
 func (w *EventWriter) StateReplaced(events audit.Log) {
 	w.stateWasReplaced.Store(true)
 	if head, _ := events.Head(); head == 0 {
-		return // a rejoining node starts with an empty state
+		return // a new node starts with an empty state
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()

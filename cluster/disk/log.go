@@ -56,7 +56,8 @@ type Log struct {
 }
 
 // DamagedDataAdvice tells the operator what to do about an unreadable data directory.
-const DamagedDataAdvice = "if the other nodes have a leader, run: authd node rejoin; otherwise, run: authd node recover"
+const DamagedDataAdvice = "if the other nodes have a leader, replace this node with: authd join --replace; " +
+	"otherwise, run: authd node recover"
 
 // ErrApplied is passed to [Config.OnFailure] if Raft tries to delete entries that the node has
 // applied and that no snapshot covers. They were committed, so no leader can lack them.

@@ -34,22 +34,16 @@ const (
 var issueKinds = map[string]issueKind{
 	"dns_not_serving":  {api.UrgencySoon, "Check the node's log: journalctl -u authd-dns", "A node runs but does not answer DNS", blocksDNSTraffic, false},
 	"catching_up":      {api.UrgencySoon, "Wait for the node to catch up", "A node runs but does not answer DNS", blocksDNSTraffic | blocksAPITraffic, false},
-	"not_a_member":     {api.UrgencySoon, "Add the node again, or stop it permanently", "A node runs but does not answer DNS", blocksDNSTraffic | blocksAPITraffic, false},
 	"node_fenced":      {api.UrgencySoon, "Fix the cause, and restart the node: systemctl restart authd-dns", "A node is fenced", blocksDNSTraffic | blocksAPITraffic, false},
-	"node_diverged":    {api.UrgencyNow, "If this machine is a clone, stop it. If the other nodes have a leader, run on NODE: authd node rejoin && systemctl restart authd-dns. Otherwise, see the runbook before you choose which data to keep", "A node has diverged", blocksDNSTraffic | blocksAPITraffic, false},
-	"duplicate_node":   {api.UrgencyNow, "Stop authd on the machine that the cluster does not use, and disable it: systemctl stop authd-dns; systemctl disable authd-dns", "Two machines run as one node", 0, true},
+	"node_diverged":    {api.UrgencyNow, divergedRemedy, "A node has diverged", blocksDNSTraffic | blocksAPITraffic, false},
 	"node_marked_down": {api.UrgencySoon, "When the node is running again, run: authd node mark-up NODE. If it will not return, run: authd node delete NODE", "A node is lost", blocksDNSTraffic, false},
 	"node_unreachable": {api.UrgencySoon, "Start the node: systemctl start authd-dns. If it is running, check that the firewalls allow all nodes to connect to each other. For a long outage, run: authd node mark-down NODE --reason \"...\". If it will not return, run: authd node delete NODE. If its address has changed, run: authd node set-address NODE HOST:PORT", "A node is lost", 0, false},
 
 	"no_leader":                {api.UrgencySoon, "Start a majority of the voters. If they are running at new addresses, run: authd node set-address NODE HOST:PORT. If a majority is permanently lost, see: authd node recover --help", "Quorum is lost", 0, true},
 	"inbound_peers_blocked":    {api.UrgencySoon, "Allow all nodes to connect to this node. Check the firewall and peer.advertise", "Quorum is lost", 0, false},
 	"voting_suspended":         {api.UrgencySoon, "Wait for the node to catch up", "Quorum is lost", 0, false},
-	"history_conflict":         {api.UrgencyNow, "Make no more changes until you have chosen which data to keep", "A restored node has forgotten the others", 0, true},
-	"split_brain":              {api.UrgencyNow, "Stop the nodes of the old cluster", "Quorum is lost", 0, true},
 	"disk_failing":             {api.UrgencySoon, "Check the disk, and replace it if it is faulty", "A disk is stalled or corrupt", 0, false},
 	"disk_space_low":           {api.UrgencySoon, "Free up space, or enlarge the disk", "A disk is full", 0, false},
-	"state_diverged":           {api.UrgencyNow, "Find the node that differs: authd status --check-consistency", "Nodes have inconsistent data", 0, false},
-	"memory_corrupted":         {api.UrgencySoon, "Restart the node, and test the machine's memory", "Nodes have inconsistent data", 0, false},
 	"clock_skew":               {api.UrgencySoon, "Correct the clock of NODE, and check that it is synchronized: timedatectl", "A clock is wrong", 0, false},
 	"clock_jump_unconfirmed":   {api.UrgencyNow, "Compare the clocks with an independent source, and correct them if they are wrong", "A clock is wrong", 0, true},
 	"peer_listen_failed":       {api.UrgencySoon, "Correct authd.toml, and restart the node", "The configuration is not applied", 0, false},
@@ -93,6 +87,9 @@ var issueKinds = map[string]issueKind{
 	"webhook_failing":                 {api.UrgencySoon, "Show the endpoint's recent responses: authd webhook show NODE", "Issues and alerts", 0, true},
 	"mail_server_inactive":            {api.UrgencySoon, "Start the mail server or its agent, and run there: authd agent check. If it was decommissioned, this issue clears within a week", "A mail server has old keys", 0, true},
 }
+
+const divergedRemedy = "Stop authd on NODE. On a healthy node, run: authd node add ADDRESS. Then run the printed " +
+	"command on the stopped machine, as: authd join --replace. If no leader remains, first choose which data to keep"
 
 const replaceCertificateRemedy = "Replace the files at api.cert_file and api.key_file. The node reloads them automatically"
 

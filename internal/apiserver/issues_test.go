@@ -27,6 +27,7 @@ func TestUnreachableNodeIsReportedOnce(t *testing.T) {
 	node := func(id string, up bool, issues ...cluster.Issue) cluster.MemberStatus {
 		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, ServingDNS: up, Issues: issues}
 	}
+	diverged := cluster.Issue{Code: "node_diverged", Subject: "node-3", Message: "x"}
 	unreachable := func(id string) cluster.Issue {
 		return cluster.Issue{Code: "node_unreachable", Subject: id, Message: id + " does not answer"}
 	}
@@ -39,7 +40,7 @@ func TestUnreachableNodeIsReportedOnce(t *testing.T) {
 		"node unreachable only from the leader": {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_unreachable node-3"}},
 		"node down and disk full":               {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "disk_space_low", Message: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk_space_low node-1", "soon node_unreachable node-3"}},
 		"port 53 is closed":                     {[]cluster.MemberStatus{node("node-1", true), node("node-2", true, cluster.Issue{Code: "outbound_dns_blocked", Message: "x"}), node("node-3", true)}, []string{"soon outbound_dns_blocked node-2"}},
-		"two clusters":                          {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "split_brain", Message: "x"}), node("node-2", true, cluster.Issue{Code: "split_brain", Message: "x"})}, []string{"now split_brain"}},
+		"two clusters":                          {[]cluster.MemberStatus{node("node-1", true, diverged), node("node-2", true, diverged)}, []string{"now node_diverged node-3"}},
 	} {
 		env := newTestEnv(t)
 		env.Members = c.nodes
@@ -49,7 +50,7 @@ func TestUnreachableNodeIsReportedOnce(t *testing.T) {
 	}
 }
 
-// A node that joins or rejoins knows no members at first, and a deleted node is not among them.
+// A node that joins knows no members at first, and a deleted node is not among them.
 func TestNonMemberListsItsOwnIssues(t *testing.T) {
 	env := newTestEnv(t)
 	env.Configure(func(c *apiserver.Config) { c.NotReadyReasons = func() []string { return []string{"no data"} } })

@@ -20,7 +20,6 @@ type nodeCmd struct {
 	MarkUp             nodeMarkUpCmd              `cmd:"" help:"Mark a node as up again."`
 	TransferLeadership nodeTransferLeadershipCmd  `cmd:"" help:"Transfer leadership to another node."`
 	SetAddress         nodeSetAddressCmd          `cmd:"" help:"Set a node's new address. Works without a leader."`
-	Rejoin             node.RejoinCmd             `cmd:"" help:"Set this node's data aside, and fetch the cluster's."`
 	Recover            node.RecoverCmd            `cmd:"" help:"Rebuild the cluster from the only surviving node."`
 	RecoverCompromised node.RecoverCompromisedCmd `cmd:"" help:"Rebuild the cluster from a trusted node, with new credentials."`
 }

@@ -55,7 +55,7 @@ func AllowRebootstrap(ctx context.Context) error {
 	if err != nil || cluster.HasData(c.DataDir) || !hasBootstrapMarker(defaultConfigPath) {
 		return err
 	}
-	if err := errors.Join(cluster.CancelRejoin(c.DataDir), os.Remove(filepath.Join(defaultConfigDir, bootstrapMarkerFile))); err != nil {
+	if err := os.Remove(filepath.Join(defaultConfigDir, bootstrapMarkerFile)); err != nil {
 		return err
 	}
 	if !HasSystemdUnits() {

@@ -27,8 +27,8 @@ func (RecoverCmd) Help() string {
 new cluster from that node's disk. Committed changes that never reached this node are lost. The
 command asks for confirmation before it makes changes.
 
-First destroy the other nodes' disks, or stop each node and run "authd node rejoin" there, which
-sets its data aside. If a majority of those nodes runs again with the old data, they form a
+First destroy the other nodes' disks, or stop and disable each node until you replace it with
+"authd join --replace". If a majority of those nodes runs again with the old data, they form a
 second cluster with different keys, and customers' mail will fail. You must therefore confirm that
 this has been done. The command aborts if it can reach an old node, or if anything still
 answers at the name servers' addresses. If only the network has failed, repair it instead.
@@ -108,13 +108,13 @@ func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery)
 		return nil
 	}
 	if live := r.FindLiveMembers(env.Ctx); len(live) > 0 {
-		return fmt.Errorf("nothing was changed: %s. If a majority is running, no data is lost: restart this node, or replace it (authd node delete, authd node add). Otherwise, first stop those nodes and run on each: authd node rejoin", strings.Join(live, "; "))
+		return fmt.Errorf("nothing was changed: %s. If a majority is running, no data is lost: restart this node, or replace it (authd join --replace). Otherwise, first stop and disable those nodes", strings.Join(live, "; "))
 	}
 	if c.ConfirmDNSMoved {
 		return nil
 	}
 	if answering := r.FindLiveNameServers(env.Ctx); len(answering) > 0 {
-		return fmt.Errorf("nothing was changed: %s, so an old node is still running, although its peer address is unreachable from here: stop it, and set its data aside (authd node rejoin). If a different server now uses that address, add --confirm-dns-moved", strings.Join(answering, "; "))
+		return fmt.Errorf("nothing was changed: %s, so an old node is still running, although its peer address is unreachable from here: stop and disable it. If a different server now uses that address, add --confirm-dns-moved", strings.Join(answering, "; "))
 	}
 	return nil
 }

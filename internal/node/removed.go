@@ -11,14 +11,14 @@ import (
 
 // A node that was removed from the cluster stops answering DNS, because it no longer receives
 // changes. Its process keeps running, so that /ready can report the reason, until an operator stops
-// it or adds the node again.
+// it or replaces the node.
 
 // nodeRemovalPollInterval is how often a node checks whether it was removed.
 const nodeRemovalPollInterval = time.Second
 
-// errRejoined ends a process that closed its DNS listeners, so that its supervisor starts a new
+// errStillMember ends a process that closed its DNS listeners, so that its supervisor starts a new
 // one.
-var errRejoined = errors.New("this node is a member of the cluster again: restart it to resume serving DNS")
+var errStillMember = errors.New("this node is a member of the cluster again: restart it to resume serving DNS")
 
 // markRemoved logs that the node was removed, and makes /ready report reason.
 func (p *process) markRemoved(reason string) {
@@ -32,7 +32,7 @@ func (p *process) watchRemoval(ctx context.Context) {
 	for sleep(ctx, nodeRemovalPollInterval) {
 		if p.removalReason.Load() != nil {
 			if p.node.Leader() != "" {
-				p.exitErr <- errRejoined
+				p.exitErr <- errStillMember
 				return
 			}
 			continue
@@ -64,7 +64,7 @@ func (p *process) queryCatchUpIndex(ctx context.Context) (uint64, error) {
 			return index, nil
 		}
 		if p.removalReason.Load() == nil {
-			p.markRemoved("the other nodes no longer list it as a member: add it again, or stop it permanently")
+			p.markRemoved("the other nodes no longer list it as a member: stop it, or replace it with: authd join --replace")
 		}
 		for p.node.Leader() == "" {
 			select {

@@ -1,6 +1,7 @@
 package domains
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -33,11 +34,8 @@ func (f staleNodeFinder) describe(ctx context.Context) string {
 			names = append(names, m.ID)
 		}
 		for _, issue := range m.Issues {
-			switch issue.Code {
-			case "duplicate_node":
-				names = append(names, "the duplicate of "+issue.Subject)
-			case "history_conflict", "split_brain":
-				names = append(names, "a node with conflicting data")
+			if issue.Code == "node_diverged" {
+				names = append(names, cmp.Or(issue.Subject, m.ID))
 			}
 		}
 	}

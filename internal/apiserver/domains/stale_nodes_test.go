@@ -13,7 +13,7 @@ import (
 func TestEmergencyNamesStaleNodes(t *testing.T) {
 	env := servertest.New(t)
 	d := env.AddSigningDomain("send.customer.test", api.ModeDelegated)
-	env.Members[0].Issues = []cluster.Issue{{Code: "duplicate_node", Subject: "node-3"}}
+	env.Members[0].Issues = []cluster.Issue{{Code: "node_diverged", Subject: "the duplicate of node-3"}}
 	env.Members = append(env.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-2"}, ServingDNS: true})
 	single := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`)
 	bulk := env.Do("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"reason":"leaked"}`)
@@ -35,10 +35,10 @@ func TestBulkExposureHasNoEndWithStaleNodes(t *testing.T) {
 	if h.GetRotation(id).ExposureEndsAt == nil {
 		t.Fatal("exposure_ends_at = null in a healthy cluster, want a time")
 	}
-	for _, code := range []string{"duplicate_node", "history_conflict", "split_brain"} {
-		h.Members[0].Issues = []cluster.Issue{{Code: code, Subject: "node-3"}}
+	for _, subject := range []string{"", "node-3"} {
+		h.Members[0].Issues = []cluster.Issue{{Code: "node_diverged", Subject: subject}}
 		if r := h.GetRotation(id); r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "revoked keys") {
-			t.Errorf("%s: exposure ends at %v with mail at risk %q, want no end and a warning", code, r.ExposureEndsAt, r.MailAtRisk)
+			t.Errorf("%q: exposure ends at %v with mail at risk %q, want no end and a warning", subject, r.ExposureEndsAt, r.MailAtRisk)
 		}
 	}
 }

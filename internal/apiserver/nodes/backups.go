@@ -111,8 +111,11 @@ func (h *API) awaitElection(ctx context.Context) {
 // backups then do not count. It still delivers them, because it may hold the only good copy.
 func (h *API) checkDataIsCurrent() error {
 	for _, issue := range h.Node.Issues() {
+		if issue.Subject != "" {
+			continue // it concerns another machine
+		}
 		switch issue.Code {
-		case "node_diverged", "node_fenced", "history_conflict", "catching_up", "voting_suspended", "not_a_member", "no_leader":
+		case "node_diverged", "node_fenced", "catching_up", "voting_suspended", "no_leader":
 			return request.Errorf(http.StatusConflict, api.CodeConflict, "", "the backup may lack changes, because %s reports %s. Save another one from a healthy node", h.NodeID, issue.Code)
 		}
 	}
