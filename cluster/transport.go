@@ -19,6 +19,7 @@ import (
 //   - A leader whose disk has stalled stops sending heartbeats, so that the others elect a new
 //     leader. Raft sends heartbeats from separate goroutines, which would continue forever
 //     (hashicorp/raft issue 503).
+//   - Replication is not pipelined; see [raftTransport.AppendEntriesPipeline].
 //   - A node that lost entries that it had acknowledged takes no part in elections.
 //   - Followers are notified of a commit immediately. Raft notifies them only with the next entries
 //     or after CommitTimeout. A short timeout would use CPU time permanently, and an extra entry

@@ -222,7 +222,12 @@ func TestEitherEndCanRejectHello(t *testing.T) {
 		}
 	}
 	for _, h := range []Hello{{}, {Epoch: 1 << 31, HasState: true, AppliedIndex: 1 << 63, RecipientNotMember: true}, {HasState: true}, {Position: LogPosition{1, 2, 3, 4}, OriginProof: 5, LacksRecipientHistory: true}, {RecipientNotMember: true}, {StorageVersion: 1, MaxStorageVersion: 2, Release: "v1.1.0"}} {
-		if got, err := readHello(bytes.NewReader(append(h.encode(), "more"...))); err != nil || got != h {
+		var b bytes.Buffer
+		if err := writeHello(&b, h); err != nil {
+			t.Fatal(err)
+		}
+		b.WriteString("more")
+		if got, err := readHello(&b); err != nil || got != h || b.String() != "more" {
 			t.Errorf("round trip of %+v = %+v, want it unchanged", h, got)
 		}
 	}
@@ -249,8 +254,7 @@ func TestRejectsBadTLSParameters(t *testing.T) {
 			must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
 			// In TLS 1.3 a client only learns of a rejection when it reads. Send a Hello, which the
 			// server would answer if it had accepted the connection.
-			hello := Hello{}.encode()
-			_, _ = conn.Write(hello[:]) // fails if the connection is already closed
+			_ = writeHello(conn, Hello{}) // fails if the connection is already closed
 			if _, err := conn.Read(make([]byte, 1)); err == nil || isTimeout(err) {
 				t.Errorf("Read() error = %v, want connection closed", err)
 			}
