@@ -146,3 +146,18 @@ func TestNodeJoinsAfterKEKRotation(t *testing.T) {
 	c.join(t, "node-4", true)
 	c.waitAllApplied(addTenant(t, c.waitForLeader(), "acme"))
 }
+
+func TestSoleVoterWithoutKEKAcceptsNoWrites(t *testing.T) {
+	runSimOfSize(t, 1, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		sim.joinVia(sim.waitLeader(), "node-1", "node-2", true)
+		path := filepath.Join(t.TempDir(), "kek")
+		sim.stop("node-1")
+		sim.keks = keys.DeferredKEKFile(path)
+		sim.start("node-1")
+		err := sim.trackedWrite(sim.waitLeader("node-1"), "unreplicated", time.Minute)
+		if !strings.Contains(errorText(err), "no certificate") {
+			t.Errorf("Propose() = %v, want an error about the certificate", err)
+		}
+		must(t, os.WriteFile(path, []byte(firstKEKLine), 0o600))
+	})
+}

@@ -202,9 +202,13 @@ func (c *consistencyChecker) handleChecksum(ctx context.Context, req checksumReq
 		if i >= 0 {
 			sum = c.checksums[i].sum
 		}
+		isPast := len(c.checksums) > 0 && c.checksums[len(c.checksums)-1].index > req.Index
 		c.mu.Unlock()
 		if i >= 0 {
 			return checksumResponse{sum}, nil
+		}
+		if isPast {
+			return checksumResponse{}, fmt.Errorf("node %s is past index %d", c.node.config.ID, req.Index)
 		}
 		select {
 		case <-tick.C:
@@ -387,6 +391,11 @@ func (c *consistencyChecker) divergenceReasons() map[string]string {
 // checkWritable returns an error if this node would accept no writes as the leader.
 func (n *Node) checkWritable() error {
 	if err := n.consistencyChecker.lastConclusive().checkMajority(); err != nil {
+		return err
+	}
+	// A sole voter needs no votes, but without a certificate it can neither verify its history nor
+	// replicate.
+	if err := n.Certificates.checkIssued(); err != nil && len(n.Members.listOthers()) > 0 {
 		return err
 	}
 	return n.diskMonitor.checkWritable()

@@ -71,9 +71,6 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 // testDivergedNode corrupts one node of three, and checks that it is fenced and can be replaced.
 func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c *testCluster) *Node) {
 	c := newTestCluster(t, 3)
-	// The new node would replay repeated checks, and wait for checksums that its peers have
-	// already dropped.
-	c.tuning.consistencyRetryInterval = time.Hour
 	c.tuning.checksumTimeout = steadyTimeout
 	c.startAll()
 	leader := c.waitForLeader()
@@ -279,4 +276,13 @@ func (n *Node) consistencyCounts() consistencyCounts {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.counts
+}
+
+func TestDroppedChecksumIsNotAwaited(t *testing.T) {
+	c := newTestCluster(t, 1).openNode("node-1").consistencyChecker
+	c.checksums = []indexedChecksum{{index: 9}}
+	ctx := timeoutContext(t, testTimeout)
+	if _, err := c.handleChecksum(ctx, checksumRequest{Index: 5}); err == nil || ctx.Err() != nil {
+		t.Errorf("handleChecksum(5) = %v, want an error before the timeout", err)
+	}
 }

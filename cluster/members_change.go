@@ -247,12 +247,13 @@ func (ms *Members) transferOwnLeadership(ctx context.Context, to string) error {
 	replies := ms.pollStatus(ctx, ms.listOthers())
 	for _, m := range ms.listOthers() {
 		r, responded := replies[m.ID]
+		canLead := m.Voter && responded && !r.Fenced && !r.DiskLow && !r.Abstains
 		switch {
 		case m.ID == to && !m.Voter:
 			return fmt.Errorf("transferring leadership to %s: not a voter", to)
 		case m.ID == to:
 			target = m
-		case to == "" && m.Voter && responded && !r.Fenced && !r.DiskLow && (target.ID == "" || r.AppliedIndex > highestIndex):
+		case to == "" && canLead && (target.ID == "" || r.AppliedIndex > highestIndex):
 			target, highestIndex = m, r.AppliedIndex
 		}
 	}

@@ -81,6 +81,7 @@ type statusResponse struct {
 	Fenced                bool `cbor:"6,keyasint"`
 	Diverged              bool `cbor:"7,keyasint,omitempty"` // AppliedIndex may not refer to the cluster's log
 	IsLeader              bool `cbor:"8,keyasint,omitempty"`
+	Abstains              bool `cbor:"9,keyasint,omitempty"` // it takes no part in elections
 	// KEKVersions lists the KEK versions that the node holds.
 	KEKVersions []uint16 `cbor:"43,keyasint"`
 	// CAKEKVersion is the KEK version that seals the CA on the node's disk.
@@ -122,6 +123,7 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		Fenced:                n.fence.err() != nil,
 		Diverged:              n.divergence() != nil,
 		IsLeader:              n.isLeader(),
+		Abstains:              n.mustAbstainFromElections(),
 		KEKVersions:           n.config.KEKs.Versions(),
 		CAKEKVersion:          n.Certificates.savedKEKVersion(),
 		DiskLow:               n.diskMonitor.isLow(),

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"authd/cluster/disk"
 )
 
 // The test measures how long the protocol blocks writes after the leader's process exits. Simulated
@@ -139,5 +141,19 @@ func TestRestoredSoleVoterFencesItself(t *testing.T) {
 		mustCommitRecovery(t, r, "diverged")
 		sim.start(voter)
 		must(t, sim.trackedWrite(sim.waitLeader(voter), "resumed", time.Minute))
+	})
+}
+
+func TestLeadershipIsNotTransferredToAbstainingNode(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		time.Sleep(time.Minute)
+		leader := sim.waitLeader()
+		others := leader.Members.listOthers()
+		applied := sim.nodes[others[0].ID].disk.Applied
+		must(t, applied.Update(func(p *disk.Position) { p.CatchUpIndex = NeverReachedIndex }))
+		must(t, leader.Members.TransferLeadership(t.Context(), ""))
+		if got := sim.waitLeader().config.ID; got != others[1].ID {
+			t.Errorf("leader = %s, want %s", got, others[1].ID)
+		}
 	})
 }
