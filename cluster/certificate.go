@@ -13,6 +13,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strconv"
 	"time"
 
 	"authd/cluster/keyring"
@@ -73,12 +74,36 @@ func isPlaceholder(c *x509.Certificate, id string) bool {
 
 // NewCA generates a CA for a cluster, and seals its key under the newest version in keks.
 func NewCA(keks keys.KEKStore, clusterID string) (nodes.CA, error) {
+	return newCA(keks, pkix.Name{CommonName: "authd cluster " + clusterID})
+}
+
+// newCAAfterCompromise is like [NewCA], but records that the older versions in keks were stolen.
+// The certificate carries that fact, because it is in both the state and the recovery file, and
+// neither a restore nor a KEK rotation changes it.
+func newCAAfterCompromise(keks keys.KEKStore, clusterID string) (nodes.CA, error) {
+	version := strconv.Itoa(int(slices.Max(keks.Versions())))
+	return newCA(keks, pkix.Name{CommonName: "authd cluster " + clusterID, SerialNumber: version})
+}
+
+// oldestTrustedKEKVersion returns the version that [newCAAfterCompromise] recorded in ca, or 0.
+func oldestTrustedKEKVersion(ca nodes.CA) (int, error) {
+	if len(ca.Certificate) == 0 {
+		return 0, nil
+	}
+	c, err := x509.ParseCertificate(ca.Certificate)
+	if err != nil || c.Subject.SerialNumber == "" {
+		return 0, err
+	}
+	return strconv.Atoi(c.Subject.SerialNumber)
+}
+
+func newCA(keks keys.KEKStore, subject pkix.Name) (nodes.CA, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nodes.CA{}, err
 	}
 	template := &x509.Certificate{
-		Subject:               pkix.Name{CommonName: "authd cluster " + clusterID},
+		Subject:               subject,
 		NotBefore:             time.Date(caStartYear, 1, 1, 0, 0, 0, 0, time.UTC),
 		NotAfter:              time.Date(caEndYear, 1, 1, 0, 0, 0, 0, time.UTC),
 		IsCA:                  true,

@@ -40,7 +40,7 @@ func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 	if isInUse(version) {
 		return nodes.CA{}, fmt.Errorf("KEK version %d is not new; add a higher version (see docs/how-to/kek.md)", version)
 	}
-	ca, err := NewCA(keks, st.Settings().ClusterID)
+	ca, err := newCAAfterCompromise(keks, st.Settings().ClusterID)
 	if err != nil {
 		return nodes.CA{}, err
 	}

@@ -137,7 +137,7 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 		}
 		st = st.WithoutSecrets()
 	} else if !opts.AllowUnsealed {
-		if err := r.VerifySeal(b.keyring, st); err != nil {
+		if err := r.VerifySeal(b.keyring, st, b.replica.State().Nodes().CA()); err != nil {
 			return nil, err
 		}
 	}

@@ -14,6 +14,8 @@ import (
 
 	"authd/cluster/keyring"
 	"authd/cluster/state"
+	"authd/cluster/state/nodes"
+	"authd/keys"
 )
 
 // A backup ends with a seal, an HMAC of its snapshot that only a node with the KEK can compute.
@@ -100,9 +102,22 @@ func computeSeal(kr *keyring.Keyring, st state.State, sum []byte) (string, error
 
 // VerifySeal returns an error if the seal is missing or invalid, in which case an attacker without
 // the KEK may have written the backup. st is the state that was read from s.
-func (s *SealStrippingReader) VerifySeal(kr *keyring.Keyring, st state.State) error {
+//
+// It also rejects a seal under a KEK version that was stolen according to ca, which must come from
+// the running cluster or the recovery file, never from the backup. ca may be zero.
+func (s *SealStrippingReader) VerifySeal(kr *keyring.Keyring, st state.State, ca nodes.CA) error {
 	if s.seal == "" {
 		return errors.New("the backup has no integrity seal, so an attacker may have added an access token to it. If you trust its source, run as root on a node: authd backup restore FILE --skip-integrity-check")
+	}
+	oldest, err := oldestTrustedKEKVersion(ca)
+	if err != nil {
+		return fmt.Errorf("parsing CA certificate: %w", err)
+	}
+	root, _ := st.Nodes().Secret(nodes.RootSecretName)
+	if version := keys.SealingKEKVersion(root.Sealed); int(version) < oldest {
+		return fmt.Errorf("the backup is sealed under KEK version %d, which was stolen, so the thief may have "+
+			"forged it. Use a later backup. If you trust this one, restore it on a new machine with the previous "+
+			"recovery file, and then run: authd node recover-compromised", version)
 	}
 	want, err := computeSeal(kr, st, s.sum.Sum(nil))
 	if err != nil {

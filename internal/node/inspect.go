@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"authd/cluster"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/internal/cmdenv"
@@ -109,7 +110,11 @@ func (c *VerifyBackupCmd) Verify(env *cmdenv.Env) (needed []uint16, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := r.VerifySeal(keyring.New(keyring.Config{KEKs: store}), st); err != nil {
+		ca, err := cluster.ReadCA(c.Identity)
+		if err != nil {
+			ca, _ = cluster.ReadCA(c.KEKFile) // only a recovery file has a CA
+		}
+		if err := r.VerifySeal(keyring.New(keyring.Config{KEKs: store}), st, ca); err != nil {
 			return nil, fmt.Errorf("%s: %w", backup.Path, err)
 		}
 		kekResult = source + " " + result
