@@ -33,8 +33,8 @@
 // [ParsePrivate] reads key files in PEM or base64. Both parsers reject weak keys. Printing a Pair
 // shows only its public key.
 //
-// [Generator] and [SigningService] move RSA work to child processes, so that it does not delay DNS
-// answers.
+// [Generator] runs in a child process, and [SigningService] on half of the CPUs, so that RSA work
+// does not delay DNS answers.
 //
 // # Sealing
 //

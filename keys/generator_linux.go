@@ -13,16 +13,6 @@ import (
 // maxNice is the lowest priority that a nice value can express.
 const maxNice = 19
 
-// addNice raises the nice value of this process by n, as nice(1) does.
-func addNice(n int) error {
-	priority, err := unix.Getpriority(unix.PRIO_PROCESS, 0)
-	if err != nil {
-		return err
-	}
-	nice := min(20-priority+n, maxNice) // the system call returns 20 - nice
-	return forEachThread(func(tid int) error { return unix.Setpriority(unix.PRIO_PROCESS, tid, nice) })
-}
-
 // setIdlePriority makes this process run only on CPUs that no other process wants.
 func setIdlePriority() error {
 	return forEachThread(func(tid int) error {

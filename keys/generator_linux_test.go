@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
-	"encoding/gob"
 	"errors"
 	"io"
 	"log/slog"
@@ -41,13 +40,6 @@ func runTestChild(mode string, args []string) int {
 		if err := RunGeneratorProcess(context.Background()); err != nil {
 			return 1
 		}
-	case "generator-signs":
-		if err := RunSigningProcess(); err != nil {
-			return 1
-		}
-	case "generator-never-signs": // reports that it is ready, and ignores all tasks
-		_ = gob.NewEncoder(os.Stdout).Encode(signResult{})
-		_, _ = io.Copy(io.Discard, os.Stdin)
 	case "generator-dies": // prints an error and exits
 		os.Stderr.WriteString("no entropy today\n")
 		return 3

@@ -9,8 +9,6 @@ import (
 
 // On other systems, a child keeps the priority of its parent.
 
-func addNice(int) error { return nil }
-
 func setIdlePriority() error { return nil }
 
 func shrinkPipe(*os.File) error { return nil }

@@ -56,11 +56,10 @@ type rootCmd struct {
 	Completion completionCmd         `cmd:"" group:"service" help:"Print a shell completion script for bash, zsh or fish."`
 }
 
-// childProcessCmd defines the command line of a node's child processes. It is separate because a
-// parser for [rootCmd] would occupy several megabytes in each of them for as long as the node runs.
+// childProcessCmd defines the command line of a node's child process. It is separate because a
+// parser for [rootCmd] would occupy several megabytes in it for as long as the node runs.
 type childProcessCmd struct {
 	GenerateKeys node.KeyGeneratorProcessCmd `cmd:"" hidden:"" help:"Generate keys for the parent process."`
-	SignMail     node.SigningProcessCmd      `cmd:"" hidden:"" help:"Sign mail for the parent process."`
 }
 
 // newParser returns a parser that fills in cli. The parser calls exit after it has printed help.
@@ -99,7 +98,7 @@ func execute(env *cmdenv.Env, args []string) int {
 	case len(args) == 1 && args[0] == "--version":
 		// This is not a global flag, because some subcommands have their own --version.
 		args = []string{"version"}
-	case args[0] == "generate-keys" || args[0] == "sign-mail":
+	case args[0] == "generate-keys":
 		root = new(childProcessCmd)
 	}
 	printedHelp := false

@@ -11,7 +11,7 @@ import (
 	"authd/keys"
 )
 
-// prepare reads the configured files and starts the child processes. It does not modify the data
+// prepare reads the configured files and starts the key generator. It does not modify the data
 // directory.
 func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err error) {
 	if err := cluster.CheckDataDir(p.config.DataDir); err != nil {
@@ -24,7 +24,7 @@ func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err err
 		p.nonFatalFileErrs = append(p.nonFatalFileErrs, invalidConfigError(err))
 	}
 	p.reportConfigProblem("file", errors.Join(p.nonFatalFileErrs...))
-	if source, err = p.startChildProcesses(); err != nil {
+	if source, err = p.startKeyGenerator(); err != nil {
 		return nil, nil, fmt.Errorf("start key generator: %w", err)
 	}
 	return keks, source, nil

@@ -138,7 +138,6 @@ type process struct {
 	prober           *dnsprobe.Prober // queries customers' name servers
 
 	keyGenerator       *keys.Generator // nil in a lab build
-	signingService     *keys.SigningService
 	dataDirLock        *os.File
 	node               *cluster.Node
 	leader             *leader.Leader
@@ -414,9 +413,6 @@ func (p *process) stop() error {
 	}
 	if p.keyGenerator != nil {
 		errs = append(errs, p.keyGenerator.Close())
-	}
-	if p.signingService != nil {
-		errs = append(errs, p.signingService.Close())
 	}
 	if p.dataDirLock != nil {
 		// An operator may have started this process as root.

@@ -19,26 +19,13 @@ func (KeyGeneratorProcessCmd) Run(env *cmdenv.Env) error {
 	return keys.RunGeneratorProcess(env.Ctx)
 }
 
-// SigningProcessCmd is the hidden command that signs digests for mail servers that hold no keys.
-// Only "authd serve" starts it.
-type SigningProcessCmd struct{}
-
-// Run signs digests for the parent process.
-func (SigningProcessCmd) Run(*cmdenv.Env) error {
-	if err := HardenProcess(); err != nil {
-		return err
-	}
-	return keys.RunSigningProcess()
-}
-
-// startChildProcesses starts the signing process and the key generator, and returns the source of
-// new key pairs. A lab build uses a fast, insecure source instead of the generator.
-func (p *process) startChildProcesses() (keys.PairSource, error) {
+// startKeyGenerator returns the source of new key pairs. A lab build uses a fast, insecure source
+// instead of the generator.
+func (p *process) startKeyGenerator() (keys.PairSource, error) {
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	p.signingService = keys.StartSigningService([]string{program, "sign-mail"}, p.logger)
 	if source, err := newLabKeySource(p.logger); source != nil || err != nil {
 		return source, err
 	}
