@@ -23,9 +23,8 @@ type Config struct {
 	// peers dial. If Advertise is empty, Bind is used. Peer connections carry Raft RPCs and
 	// forwarded writes over mutual TLS.
 	Bind, Advertise string
-	// BootstrapMembers lists the initial members of a new cluster, including this node. It takes
-	// effect only while the data directory is new, and is empty on a node that joins an existing
-	// cluster.
+	// BootstrapMembers lists the initial members of a simulated cluster, including this node. It
+	// takes effect only while the data directory is new. Real clusters begin with [Create].
 	BootstrapMembers []Member
 	// CAFile holds the cluster's sealed CA (see [EncodeCA]). The node needs it to connect until it
 	// has the cluster's data.
@@ -61,6 +60,9 @@ type Config struct {
 	// TrustWallClock makes cluster time follow the wall clock without any check. It is meant for
 	// demos, and for tests that skip time.
 	TrustWallClock bool
+	// PromoteQuickly makes new nodes voters as soon as they have caught up. It is meant for demos
+	// and tests.
+	PromoteQuickly bool
 	// Random is the source of randomness for tokens and nonces.
 	Random io.Reader
 }

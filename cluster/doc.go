@@ -12,7 +12,7 @@
 // [Node.Start] then connects to the other nodes and starts Raft, and [Node.Close] shuts the node
 // down.
 //
-// The first nodes of a cluster are listed in [Config.BootstrapMembers]. To add one later, a member
+// [Create] writes the data of a cluster with a single node. To add another node later, a member
 // creates a [JoinToken] with [Node.Invite], and the new node exchanges it for the sealed CA with
 // [Join]. A node is a member that holds the KEK: see [Certificates].
 //

@@ -58,6 +58,12 @@ const (
 )
 
 func (d *failureDetector) run() {
+	if d.node.State().Bootstrapped() && d.node.raft().LastIndex() == initialIndex {
+		// A cluster that was just created has no leader to wait for.
+		d.mu.Lock()
+		d.triggerElectionTimeout()
+		d.mu.Unlock()
+	}
 	tick := time.NewTicker(d.node.tuning.heartbeatTimeout / detectorTickDivisor)
 	defer tick.Stop()
 	for {

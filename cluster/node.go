@@ -112,7 +112,14 @@ type Node struct {
 // Open builds the state and the zone index from this node's own disk, without using Raft or the
 // network. If the data directory is unreadable, the error includes the remedy. Call [Node.Start] to
 // take part in the cluster.
-func Open(c Config) (*Node, error) { return openWithTuning(c, defaultTuning()) }
+func Open(c Config) (*Node, error) {
+	t := defaultTuning()
+	if c.PromoteQuickly {
+		t.voterPromotionInterval = 100 * time.Millisecond
+		t.voterPromotionDelay = t.voterPromotionInterval
+	}
+	return openWithTuning(c, t)
+}
 
 func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	if err := c.validate(); err != nil {

@@ -61,10 +61,7 @@ type SkippedEntry struct {
 // node's new peer address, or "" to keep the old one. The caller must keep the node from starting
 // until [Recovery.Commit] has returned.
 func OpenRecovery(id, dir, address string, logger *slog.Logger) (*Recovery, error) {
-	r := &Recovery{state: state.Empty(), storeConfig: disk.Config{
-		Dir: dir, ID: id, Logger: logger, RaftLogger: newRaftLogger(logger),
-		OnFailure: func(error) {}, CheckSpace: func(int64) error { return nil },
-	}}
+	r := &Recovery{state: state.Empty(), storeConfig: offlineStoreConfig(id, dir, logger)}
 	err := r.readStore()
 	if err == nil {
 		err = r.findMembers(id, address)
@@ -74,6 +71,14 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (*Recovery, erro
 	}
 	r.NumDomains = r.state.DomainCount()
 	return r, nil
+}
+
+// offlineStoreConfig configures the store of a node that is not running.
+func offlineStoreConfig(id, dir string, logger *slog.Logger) disk.Config {
+	return disk.Config{
+		Dir: dir, ID: id, Logger: logger, RaftLogger: newRaftLogger(logger),
+		OnFailure: func(error) {}, CheckSpace: func(int64) error { return nil },
+	}
 }
 
 // readStore builds the state from the newest readable snapshot and the log.

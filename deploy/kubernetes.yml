@@ -21,7 +21,7 @@ metadata:
 spec:
   serviceName: authd
   replicas: 3
-  # The first node waits for a second one.
+  # A pod is not ready until "authd init" or "authd join" has run in it.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: authd}
@@ -50,9 +50,7 @@ spec:
       containers:
         - name: authd
           image: authd:1.1.0
-          args: [serve, --config, /etc/authd-dns/$(NODE)/authd.toml]
-          env:
-            - {name: NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+          args: [serve, --config, /etc/authd-dns/authd.toml]
           ports:
             - {name: dns, containerPort: 53, protocol: UDP}
             - {name: dns-tcp, containerPort: 53, protocol: TCP}
@@ -72,14 +70,15 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/authd-dns}
-            - {name: authd-0, mountPath: /etc/authd-dns/authd-0, readOnly: true}
-            - {name: authd-1, mountPath: /etc/authd-dns/authd-1, readOnly: true}
-            - {name: authd-2, mountPath: /etc/authd-dns/authd-2, readOnly: true}
+            - {name: config, mountPath: /etc/authd-dns}
+            - {name: kek, mountPath: /run/secrets, readOnly: true}
       volumes:
-        - {name: authd-0, secret: {secretName: authd-0, defaultMode: 0400}}
-        - {name: authd-1, secret: {secretName: authd-1, defaultMode: 0400}}
-        - {name: authd-2, secret: {secretName: authd-2, defaultMode: 0400}}
+        - {name: kek, secret: {secretName: authd-kek, defaultMode: 0400}}
   volumeClaimTemplates:
+    - metadata: {name: config}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: 1Gi}}
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]

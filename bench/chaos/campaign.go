@@ -383,7 +383,7 @@ func (c *campaign) saveLogs(name string) string {
 		}
 		text, err := os.ReadFile(n.logPath())
 		if err == nil {
-			err = os.WriteFile(filepath.Join(dir, n.id()+".log"), text, 0o644)
+			err = os.WriteFile(filepath.Join(dir, n.String()+".log"), text, 0o644)
 		}
 		if err != nil {
 			return err.Error()

@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"time"
@@ -52,27 +53,8 @@ type testCluster struct {
 // added to the nodes' environment.
 func startCluster(ctx context.Context, dir, binary string, size int, plainDirs bool, now func() time.Time, env ...string) (*testCluster, error) {
 	tc := &testCluster{dir: dir, binary: binary, extraNodeEnv: env, nodes: make([]*node, size)}
-	args := []string{"init", "--output-dir", filepath.Join(dir, "cluster"), "--dns-listen", "0.0.0.0:53"}
-	for i := 1; i <= size; i++ {
-		args = append(args, "--node", fmt.Sprintf("node-%d=%s:7301", i, clientFacingAddr(i)))
-		if i < tc.numVoters() {
-			continue // the first run defines the bootstrap members
-		}
-		if err := runCommand(binary, args...); err != nil {
-			return nil, err
-		}
-	}
-	token, err := os.ReadFile(filepath.Join(dir, "cluster", "admin.token"))
-	if err != nil {
-		return nil, err
-	}
-	tc.token = strings.TrimSpace(string(token))
-	ca, err := os.ReadFile(filepath.Join(dir, "cluster", "ca.pem"))
-	if err != nil {
-		return nil, err
-	}
+	var err error
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(ca)
 	for i := range tc.nodes {
 		n := &node{num: i + 1, cluster: tc}
 		tc.nodes[i] = n
@@ -82,7 +64,7 @@ func startCluster(ctx context.Context, dir, binary string, size int, plainDirs b
 		if err := n.resetNetwork(); err != nil {
 			return nil, err
 		}
-		if err := n.writeConfigs(); err != nil {
+		if err := n.writeConfig(); err != nil {
 			return nil, err
 		}
 		tc.httpClients[i] = &http.Client{Transport: &http.Transport{
@@ -96,33 +78,57 @@ func startCluster(ctx context.Context, dir, binary string, size int, plainDirs b
 			return nil, err
 		}
 	}
-	for _, n := range tc.nodes {
-		if err := n.start(); err != nil {
-			return nil, err
-		}
-	}
-	for _, n := range tc.nodes[tc.numVoters():] {
-		if err := tc.addMember(ctx, tc.nodes[0], n); err != nil {
-			return tc, err
-		}
-	}
-	if err := tc.waitHealthy(ctx, startTimeout); err != nil {
+	first := tc.nodes[0]
+	_, err = first.run(ctx, "init", "--no-start", "--config", first.configPath, "--recovery-file", "-")
+	if err != nil {
 		return tc, err
 	}
-	// The initial token expires, which can happen soon if the cluster's clock is accelerated.
-	var created struct{ Secret string }
-	err = tc.retryRequest(ctx, tc.nodes[0], http.MethodPost, "/v1/tokens?wait=propagated", map[string]any{"scope": "admin", "never_expires": true}, &created)
-	if err == nil {
-		tc.token = created.Secret
+	ca, err := os.ReadFile(filepath.Join(filepath.Dir(first.configPath), "ca.pem"))
+	if err != nil {
+		return tc, err
 	}
-	return tc, err
+	roots.AppendCertsFromPEM(ca)
+	if err := first.start(); err != nil {
+		return tc, err
+	}
+	err = waitFor(ctx, startTimeout, "an admin token", func() error {
+		// The cluster's clock may be accelerated.
+		out, err := first.run(ctx, "token", "add", "--scope", "admin", "--expires", "never")
+		tc.token = regexp.MustCompile(`authd_\S+`).FindString(out)
+		return err
+	})
+	if err != nil {
+		return tc, err
+	}
+	if err := forEach(tc.nodes[1:], func(n *node) error { return tc.joinNode(ctx, first, n) }); err != nil {
+		return tc, err
+	}
+	return tc, tc.waitHealthy(ctx, startTimeout)
+}
+
+// joinNode makes the stopped machine n a new node, with a token from via, and starts it. flags are
+// passed to "authd join".
+func (tc *testCluster) joinNode(ctx context.Context, via, n *node, flags ...string) error {
+	return waitFor(ctx, recoveryTimeout, n.String()+" to join", func() error {
+		out, err := via.run(ctx, "node", "add", n.peerAddr)
+		if err != nil {
+			return err
+		}
+		args := strings.Fields(regexp.MustCompile(`join .*`).FindString(out))
+		args = append(args, "--no-start", "--config", n.configPath)
+		if out, err = n.run(ctx, append(args, flags...)...); err != nil {
+			return err
+		}
+		n.memberID.Store(&regexp.MustCompile(`(\S+) is configured`).FindStringSubmatch(out)[1])
+		return n.start()
+	})
 }
 
 // numVoters returns the number of voters in a healthy cluster, which is odd.
 func (tc *testCluster) numVoters() int { return (len(tc.nodes) - 1) | 1 }
 
-// addMember asks via to add n to the cluster, or to update its peer address.
-func (tc *testCluster) addMember(ctx context.Context, via, n *node) error {
+// setAddress tells via the peer address of n.
+func (tc *testCluster) setAddress(ctx context.Context, via, n *node) error {
 	return tc.retryRequest(ctx, via, http.MethodPost, "/v1/cluster/nodes", api.AddNodeRequest{NodeID: n.id(), PeerAddress: n.peerAddr + ":7301"}, nil)
 }
 

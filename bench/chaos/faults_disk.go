@@ -198,11 +198,7 @@ func (t *trial) wipeAndRejoinNode(ctx context.Context, n *node) error {
 	if err := t.retryRequest(ctx, leader, http.MethodDelete, "/v1/cluster/nodes/"+n.id()+"?reason=chaos", nil, nil); err != nil {
 		return err
 	}
-	n.configPath = n.joinConfigPath // it is no longer a bootstrap member
-	if err := n.start(); err != nil {
-		return err
-	}
-	if err := t.addMember(ctx, leader, n); err != nil {
+	if err := t.joinNode(ctx, leader, n); err != nil {
 		return err
 	}
 	return t.waitRecovered(ctx, n)

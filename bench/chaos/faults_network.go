@@ -120,7 +120,7 @@ func changeAllPeerAddrs(ctx context.Context, t *trial) error {
 	}
 	chosen := t.nodes[t.random.IntN(numNodes)]
 	for _, n := range t.otherNodes(chosen) {
-		if err := t.addMember(ctx, chosen, n); err != nil {
+		if err := t.setAddress(ctx, chosen, n); err != nil {
 			return err
 		}
 	}

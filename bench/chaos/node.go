@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -18,12 +19,12 @@ import (
 
 // A node is one authd server, with its own disk and network namespace.
 type node struct {
-	num            int
-	peerAddr       string // the address at which other nodes reach it
-	cluster        *testCluster
-	disk           *disk
-	configPath     string // initially the file from "authd init --output-dir", later possibly joinConfigPath
-	joinConfigPath string // the same configuration without the bootstrap section
+	num        int
+	peerAddr   string // the address at which other nodes reach it
+	cluster    *testCluster
+	disk       *disk
+	configPath string
+	memberID   atomic.Pointer[string] // changes when the node is replaced; nil before it first joins
 
 	pgid   int           // process group of the process and its children
 	exited chan struct{} // closed when the whole process group has exited
@@ -33,10 +34,17 @@ type node struct {
 	faulty atomic.Bool
 }
 
-func (n *node) String() string  { return n.id() }
-func (n *node) id() string      { return fmt.Sprintf("node-%d", n.num) }
+// id returns the ID under which the machine is a member now.
+func (n *node) id() string {
+	if id := n.memberID.Load(); id != nil {
+		return *id
+	}
+	return n.String()
+}
+
+func (n *node) String() string  { return fmt.Sprintf("node-%d", n.num) }
 func (n *node) dataDir() string { return filepath.Join(n.disk.dir, "data") }
-func (n *node) logPath() string { return filepath.Join(n.cluster.dir, n.id()+".log") }
+func (n *node) logPath() string { return filepath.Join(n.cluster.dir, n.String()+".log") }
 func (n *node) apiURL() string  { return "https://" + clientFacingAddr(n.num) + ":8301" }
 
 // start starts the node's process without waiting for it to be ready.
@@ -161,7 +169,7 @@ func (n *node) waitExit(timeout time.Duration) error {
 }
 
 // clockOffsetFile returns the path of the file that holds the node's clock offset in seconds.
-func (n *node) clockOffsetFile() string { return filepath.Join(n.cluster.dir, n.id()+".clock") }
+func (n *node) clockOffsetFile() string { return filepath.Join(n.cluster.dir, n.String()+".clock") }
 
 func (n *node) setClockOffset(offset time.Duration) error {
 	return os.WriteFile(n.clockOffsetFile(), fmt.Appendf(nil, "%d\n", int64(offset.Seconds())), 0o600)
@@ -208,48 +216,53 @@ func (n *node) resetNetwork() error {
 	return errors.Join(n.setPeerAddr(peerAddress(0, n.num)), n.setIPv6(true), n.setPeerPortBlocked(false))
 }
 
-var (
-	bootstrapSectionRE = regexp.MustCompile(`(?ms)^\[bootstrap\]$.*?^\]$`)
-	dataDirLineRE      = regexp.MustCompile(`(?m)^data_dir *=.*$`)
-	advertiseLineRE    = regexp.MustCompile(`(?m)^advertise *=.*$`)
-	peerAddressRE      = regexp.MustCompile(`192\.0\.2\.1(\d):7301`)
-)
+var advertiseLineRE = regexp.MustCompile(`(?m)^advertise *=.*$`)
 
-// writeConfigs adapts the configuration from "authd init --output-dir" to the test environment, and
-// writes a copy without the bootstrap section for rejoining.
-func (n *node) writeConfigs() error {
-	dir := filepath.Join(n.cluster.dir, "cluster", n.id())
+const configTemplate = `id = "new"
+data_dir = %q
+[dns]
+listen = ["0.0.0.0:53", "[%s]:53"]
+[dns.rate_limit]
+exempt = ["192.0.2.0/24", %q]
+[api]
+listen = [%[4]q]
+[web]
+listen = [%[4]q]
+[peer]
+listen = "0.0.0.0:7301"
+advertise = "%s:7301"
+encrypted_ca_file = "authority.pem"
+[keys]
+kek_file = "kek"
+`
+
+// writeConfig writes a configuration for "authd init" or "authd join" to complete.
+func (n *node) writeConfig() error {
+	dir := filepath.Join(n.cluster.dir, "cluster", n.String())
 	n.configPath = filepath.Join(dir, "authd.toml")
-	n.joinConfigPath = filepath.Join(dir, "joiner.toml")
+	text := fmt.Sprintf(configTemplate,
+		n.dataDir(), clientFacingAddr6(n.num), peerNetwork, clientFacingAddr(n.num), n.peerAddr)
+	return errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(n.configPath, []byte(text+dnsCheckConfigSection), 0o600))
+}
+
+// updateAdvertisedAddr writes the node's current peer address to its configuration file.
+func (n *node) updateAdvertisedAddr() error {
 	text, err := os.ReadFile(n.configPath)
 	if err != nil {
 		return err
 	}
-	text = dataDirLineRE.ReplaceAll(text, fmt.Appendf(nil, "data_dir = %q", n.dataDir()))
-	text = peerAddressRE.ReplaceAll(text, []byte("10.0.0.1$1:7301"))
-	text = bytes.Replace(text, []byte(`"0.0.0.0:53"`), fmt.Appendf(nil, `"0.0.0.0:53", "[%s]:53"`, clientFacingAddr6(n.num)), 1)
-	if n.num <= n.cluster.numVoters() && !bootstrapSectionRE.Match(text) {
-		return fmt.Errorf("%s has no [bootstrap] section", n.configPath)
-	}
-	extraConfig := "\n[dns.rate_limit]\nexempt = [\"192.0.2.0/24\", \"" + peerNetwork + "\"]\n" + dnsCheckConfigSection
-	joinConfig := bootstrapSectionRE.ReplaceAll(text, nil)
-	if err := os.WriteFile(n.joinConfigPath, append(joinConfig, extraConfig...), 0o600); err != nil {
-		return err
-	}
-	return os.WriteFile(n.configPath, append(text, extraConfig...), 0o600)
+	text = advertiseLineRE.ReplaceAll(text, fmt.Appendf(nil, "advertise = %q", n.peerAddr+":7301"))
+	return os.WriteFile(n.configPath, text, 0o600)
 }
 
-// updateAdvertisedAddr writes the node's current peer address to both of its configuration files.
-func (n *node) updateAdvertisedAddr() error {
-	for _, path := range []string{n.configPath, n.joinConfigPath} {
-		text, err := os.ReadFile(path)
-		if err != nil {
-			return err
-		}
-		text = advertiseLineRE.ReplaceAll(text, fmt.Appendf(nil, "advertise = %q", n.peerAddr+":7301"))
-		if err := os.WriteFile(path, text, 0o600); err != nil {
-			return err
-		}
+// run runs an authd command on the node's machine, and returns its output.
+func (n *node) run(ctx context.Context, args ...string) (string, error) {
+	c := exec.CommandContext(ctx, "nsenter", "--net=/run/netns/"+netnsName(n.num), "--", n.cluster.binary)
+	c.Args = append(c.Args, args...)
+	c.Env = append(append(os.Environ(), "AUTHD_ADDR="+n.socketAddr()), n.cluster.extraNodeEnv...)
+	out, err := c.CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("%s: authd %s: %w: %s", n, strings.Join(args, " "), err, out)
 	}
-	return nil
+	return string(out), err
 }

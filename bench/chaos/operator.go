@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -69,14 +68,9 @@ func (n *node) checkHasIssue(ctx context.Context, code string) error {
 
 // runAuthd runs an authd command on n's machine, and returns its output.
 func (t *trial) runAuthd(ctx context.Context, n *node, args ...string) (string, error) {
-	c := exec.CommandContext(ctx, "nsenter", append([]string{"--net=/run/netns/" + netnsName(n.num), "--", t.binary}, args...)...)
-	c.Env = append(os.Environ(), "AUTHD_ADDR="+n.socketAddr())
-	out, err := c.CombinedOutput()
+	out, err := n.run(ctx, args...)
 	t.notef("%s: authd %s: %q", n, strings.Join(args, " "), out)
-	if err != nil {
-		err = fmt.Errorf("%s: authd %s: %w: %s", n, strings.Join(args, " "), err, out)
-	}
-	return string(out), err
+	return out, err
 }
 
 // An inspection is what the operator sees on all machines.
@@ -246,7 +240,6 @@ func (t *trial) recoverFromBestNode(ctx context.Context) error {
 		return err
 	}
 	return forEach(t.otherNodes(best), func(n *node) error {
-		_, err := t.runAuthd(ctx, best, "node", "add", "--preconfigured", "--id", n.id(), n.peerAddr+":7301")
-		return errors.Join(err, n.start())
+		return t.joinNode(ctx, best, n, "--replace")
 	})
 }

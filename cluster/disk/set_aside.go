@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 )
 
@@ -16,6 +17,14 @@ const SetAsideDir = "set-aside"
 
 // storeFiles lists the entries of a data directory that make up a [Store].
 var storeFiles = []string{snapshotDir, quarantineDir, storageVersionFile, appliedIndexFileName, raftFile}
+
+// HasStore reports whether dir may hold any file of a [Store].
+func HasStore(dir string) bool {
+	return slices.ContainsFunc(storeFiles, func(name string) bool {
+		_, err := os.Lstat(filepath.Join(dir, name))
+		return !errors.Is(err, fs.ErrNotExist)
+	})
+}
 
 // NewSetAsidePath returns an unused path below the SetAsideDir of dir, named after the given time.
 func NewSetAsidePath(dir string, now time.Time) string {

@@ -16,6 +16,7 @@ depends: [authd-dns, passwd]
 scripts:
   postinstall: deploy/package/authd-dns-agent.postinst
   preremove: deploy/package/authd-dns-agent.prerm
+  postremove: deploy/package/authd-dns-agent.postrm
 overrides:
   rpm:
     depends: [authd-dns, shadow-utils]

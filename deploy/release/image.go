@@ -98,12 +98,13 @@ func (r release) imageConfig(architecture, root string) map[string]any {
 		"architecture": architecture, "os": "linux", "created": r.time.Format(time.RFC3339),
 		"rootfs": map[string]any{"type": "layers", "diff_ids": []string{root}},
 		"config": map[string]any{
-			"User":       fmt.Sprintf("%d:%[1]d", imageUser),
-			"Env":        []string{"PATH=/usr/bin"},
-			"Entrypoint": []string{"/usr/bin/authd"},
-			"Cmd":        []string{"serve", "--config", "/etc/authd-dns/authd.toml"},
-			"Volumes":    map[string]any{"/var/lib/authd-dns": struct{}{}}, "ExposedPorts": ports,
-			"Labels": map[string]string{"org.opencontainers.image.title": "authd", "org.opencontainers.image.version": r.version},
+			"User":         fmt.Sprintf("%d:%[1]d", imageUser),
+			"Env":          []string{"PATH=/usr/bin", "STATE_DIRECTORY=/var/lib/authd-dns"},
+			"Entrypoint":   []string{"/usr/bin/authd"},
+			"Cmd":          []string{"serve", "--config", "/etc/authd-dns/authd.toml"},
+			"Volumes":      map[string]any{"/etc/authd-dns": struct{}{}, "/var/lib/authd-dns": struct{}{}},
+			"ExposedPorts": ports,
+			"Labels":       map[string]string{"org.opencontainers.image.title": "authd", "org.opencontainers.image.version": r.version},
 		},
 	}
 }
@@ -122,7 +123,7 @@ func (r release) imageRoot(architecture string) ([]byte, error) {
 	var root bytes.Buffer
 	err := writeTar(&root, []entry{
 		{name: "etc/", mode: 0o755},
-		{name: "etc/authd-dns/", mode: 0o755},
+		{name: "etc/authd-dns/", mode: 0o700, owner: imageUser},
 		{name: "etc/ssl/certs/ca-certificates.crt", mode: 0o644, content: certs.Bytes()},
 		{name: "usr/bin/authd", mode: 0o755, from: r.program(architecture)},
 		{name: "var/lib/authd-dns/", mode: 0o700, owner: imageUser},

@@ -33,16 +33,12 @@ func TestRunbookCommandsParse(t *testing.T) {
 		line, _, _ := strings.Cut(m[1], " >") // drop shell redirections
 		line = strings.TrimSuffix(line, " &&")
 		line = regexp.MustCompile(` <[^>]*$`).ReplaceAllString(line, "")
-		switch line {
-		// These are mentioned in prose without their required argument.
-		case "authd show":
-			line += " send.customer.example"
-		case "authd init --output-dir":
-			line += " new"
+		if line == "authd show" {
+			line += " send.customer.example" // prose omits the required argument
 		}
 		args := regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(line, -1)[1:]
 		for i, arg := range args {
-			if strings.HasSuffix(arg, ".snapshot") || strings.HasSuffix(arg, "/authd-recovery.key") {
+			if strings.HasSuffix(arg, ".snapshot") || strings.HasSuffix(arg, "authd-recovery.key") {
 				args[i] = file
 			}
 		}

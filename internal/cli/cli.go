@@ -66,7 +66,7 @@ type childProcessCmd struct {
 func newParser(env *cmdenv.Env, cli any, exit func(int)) *kong.Kong {
 	groups := []kong.Group{
 		{Key: "api", Title: "API:"},
-		{Key: "files", Title: "Multi-node provisioning (Kubernetes, Ansible):"},
+		{Key: "node", Title: "This node:"},
 		{Key: "look", Title: "Branding:"},
 		{Key: "one-click", Title: "One-click setup (Domain Connect):"},
 		{Key: "storage", Title: "Storage version:"},

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,104 +23,81 @@ import (
 // initClusterCmd implements "authd init".
 type initClusterCmd struct {
 	Zone         string       `arg:"" optional:"" help:"Platform zone to create: a subdomain of a domain that you own, such as p.acme.example. Customers' records will point to names in it."`
-	PublicIP     string       `placeholder:"IP" help:"Public IP address of this machine, if it is behind NAT (default: the address of its network interface)."`
 	MailServerIP []netip.Addr `placeholder:"IP" help:"IP addresses of the mail server that sends customers' mail and receives bounces (default: this machine)."`
-	Restore      string       `type:"existingfile" placeholder:"BACKUP" help:"Create the cluster from this backup after all nodes are lost. The recovery file decrypts it. Omit the zone."`
+	NoWait       bool         `help:"Print the records that delegate the zone, but do not wait for them. Repeat the command once they are published."`
 	Yes          bool         `env:"AUTHD_YES" help:"Skip confirmation prompts."`
 
-	node.WriteClusterFilesCmd `embed:""`
+	node.InitFlags
+	node.Installer
 }
 
 func (initClusterCmd) Help() string {
-	return `The node serves DNS, signs mail at ` + node.MilterAddress + `, and saves a backup every night. The command prints the
-records that delegate the zone, and waits until they are published. You can interrupt it and run
-"authd init" again.
+	return `The node serves DNS, signs mail at ` + node.MilterAddress + `, and saves a backup every night.
+The command prints the records that delegate the zone, and waits until they are published. You can
+interrupt it and run it again. Once it has finished, repeating it changes nothing.
 
-All keys needed to recover from the loss of the disk are stored in ` + node.RecoveryKeyFile + `.
+Without systemd, as in a container, run "authd serve" beside this command.
 
     authd init p.acme.example
-    authd init p.acme.example --mail-server-ip 192.0.2.25
+    authd init p.acme.example --mail-server-ip 192.0.2.25 --yes --no-wait
     authd init --restore last.snapshot
-
-To start several machines at once, or to run nodes in Kubernetes, generate their files first.
-Existing files are never overwritten, so you can rerun the command with an additional --node. Copy
-each DIR/<id>/ to /etc/authd-dns on its machine. DIR contains all of the cluster's keys, so store it
-securely and not on a node.
-
-    authd init --output-dir ./mail-dns --brand-label mailer \
-        --node node-1=192.0.2.11:7301,node-2=192.0.2.12:7301,node-3=192.0.2.13:7301
 `
 }
 
 func (c *initClusterCmd) Run(env *cmdenv.Env) error {
+	c.Zone = strings.ToLower(strings.TrimSuffix(c.Zone, "."))
+	if err := c.Open(); err != nil {
+		return addInstallHint(err)
+	}
 	switch {
-	case c.OutputDir != "" && c.Zone != "":
-		return cmdenv.Usagef("--output-dir only writes files and does not add a zone: omit %s", c.Zone)
-	case c.OutputDir != "":
-		return c.WriteClusterFilesCmd.Run(env)
 	case c.Restore != "" && c.Zone != "":
 		return cmdenv.Usagef("--restore takes the zone from the backup: omit %s", c.Zone)
-	case len(c.Node) > 0:
-		return cmdenv.Usagef("--node requires --output-dir; omit both to start a single node on this machine")
-	}
-	if err := node.CheckCanInstall(); err != nil {
-		return err
-	}
-	if err := node.CheckKEKCommand(c.KEKCommand); err != nil {
-		return err
-	}
-	var err error
-	switch {
-	case !node.IsInstalled():
-		err = c.installNode(env)
-	case c.Restore != "":
-		if _, err = c.checkBackupRestorable(env); err == nil {
-			err = node.AllowRebootstrap(env.Ctx)
+	case c.RecoveryFile == "-" && !c.NoStart:
+		return cmdenv.Usagef("printing the recovery file requires --no-start")
+	case c.IsFinished():
+		return c.reportFinished(env)
+	case c.Zone != "":
+		if err := c.confirmZone(env); err != nil {
+			return err
 		}
-	case node.HasLostData():
-		_, err = fmt.Fprintln(env.Stdout, "This node has lost its data and is waiting for a copy from the other nodes. If all nodes are lost, run: authd init --restore BACKUP")
+	case c.Restore == "" && !c.NoStart && !c.IsNode():
+		return cmdenv.Usagef(missingZone)
 	}
-	if err != nil {
-		return err
+	if err := c.Init(env, c.InitFlags); err != nil {
+		return addInstallHint(err)
 	}
-	running, err := node.StartLocalNode(env)
-	if err != nil {
-		return err
-	}
-	err = c.setUpUnlessNodeExits(env, running)
-	if err != nil && env.Ctx.Err() != nil {
-		next := `To resume, run "authd init" again`
-		if running.InForeground() {
-			next = "Stopping this node. " + next
-		}
-		_, err = fmt.Fprintf(env.Stdout, "\n%s.\n", next)
-	}
-	if err != nil {
-		running.Stop()
-	}
-	return errors.Join(err, running.Wait())
+	return finishInstallation(env, &c.Installer, c.setUpPlatform)
 }
 
-// installNode writes the files that make this machine the first node. It first has the user confirm
-// the zone name, or validates the backup if --restore is set.
-func (c *initClusterCmd) installNode(env *cmdenv.Env) error {
-	if c.Restore == "" && c.Zone == "" {
-		return cmdenv.Usagef("missing zone: specify a subdomain of a domain that you own, for example: authd init p.acme.example")
-	}
-	installer, err := node.NewInstaller(c.PublicIP, c.BrandLabel)
+const missingZone = "missing zone: specify a subdomain of a domain that you own, for example: " +
+	"authd init p.acme.example. To restore a lost cluster, run: authd init --restore BACKUP"
+
+// reportFinished tells the operator that this machine is a node already.
+func (c *initClusterCmd) reportFinished(env *cmdenv.Env) error {
+	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{c.Socket()}, RetryTimeout: -1})
 	if err != nil {
 		return err
 	}
+	defer client.Close()
+	zones, _ := collectAll(client.ListZones(env.Ctx)) // the node may be stopped
+	if err := checkInitialZone(zones, c.Zone); err != nil {
+		return err
+	}
+	fmt.Fprintf(env.Stdout, "This machine is already %s. Nothing was changed.\n", c.ID())
 	if c.Restore != "" {
-		installer.BackupKEKVersions, err = c.checkBackupRestorable(env)
-	} else {
-		err = c.confirmZone(env)
+		fmt.Fprintf(env.Stdout, restoreInPlaceAdvice, c.Restore, c.RecoveryFile)
 	}
-	if err != nil {
-		return err
+	return nil
+}
+
+// checkInitialZone returns an error if the cluster has zones, and name is set but not among them.
+func checkInitialZone(zones []api.Zone, name string) error {
+	exists := slices.ContainsFunc(zones, func(z api.Zone) bool { return z.Zone == name })
+	if exists || name == "" || len(zones) == 0 {
+		return nil
 	}
-	installer.KEKCommand = c.KEKCommand
-	return installer.Install(env.Ctx)
+	return fmt.Errorf("this cluster is already initialized with zone %s. To add another zone, run: authd zone add %s",
+		zones[0].Zone, name)
 }
 
 // confirmZone validates the zone name and, unless --yes is set, asks the user to confirm it.
@@ -151,80 +129,53 @@ func isRegistrableDomain(z zone.Name) bool {
 	return err != nil || registered == z.Host()
 }
 
-const (
-	nodeReadyPollInterval  = 100 * time.Millisecond
-	delegationPollInterval = 2 * time.Second
-)
+const delegationPollInterval = 2 * time.Second
 
-// setUpUnlessNodeExits calls setUpPlatform, and cancels it if a node that runs in the foreground
-// exits.
-func (c *initClusterCmd) setUpUnlessNodeExits(env *cmdenv.Env, running *node.LocalNode) error {
-	ctx, cancel := context.WithCancel(env.Ctx)
-	defer cancel()
-	go func() {
-		select {
-		case <-running.Done():
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
-	setupEnv := *env
-	setupEnv.Ctx = ctx
-	err := c.setUpPlatform(&setupEnv, running)
-	if err != nil && ctx.Err() != nil && env.Ctx.Err() == nil {
-		return errors.New("the node has stopped, so this machine is not serving DNS. To resume, run authd init again")
+// setUpPlatform creates or restores the platform zone, starts the milter and the backups, and waits
+// until the zone is delegated. Each step can be repeated.
+func (c *initClusterCmd) setUpPlatform(s *session) error {
+	ps := platformSetup{session: s, zoneName: c.Zone, publicAddr: c.PublicAddress(), mailAddrs: c.MailServerIP}
+	if !ps.publicAddr.IsValid() {
+		return cmdenv.Usagef("this node has a host name, so its name servers need an address: add --public-ip")
 	}
-	return err
-}
-
-// setUpPlatform waits for the node to be ready, creates or restores the platform zone, and waits
-// until its parent delegates it.
-func (c *initClusterCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode) error {
-	s, err := newSession(env, &clientFlags{Addr: node.LocalAPISocket, Yes: true})
-	if err != nil {
-		return err
-	}
-	for ready := false; !ready; {
-		_, err := s.api.GetReadiness(s.Ctx)
-		ready = err == nil
-		select {
-		case <-s.Ctx.Done():
-			return s.Ctx.Err()
-		case <-time.After(nodeReadyPollInterval):
-		}
-	}
-	publicAddr, err := node.PublicAddress()
-	if err != nil {
-		return err
-	}
-	ps := platformSetup{session: s, zoneName: strings.TrimSuffix(c.Zone, "."), publicAddr: publicAddr, mailAddrs: c.MailServerIP}
 	if c.Restore != "" {
-		if err := ps.restoreBackup(c.Restore); err != nil {
+		if err := ps.restoreBackup(c.Restore, c.RecoveryFile); err != nil {
 			return err
 		}
 	}
 	if err := ps.ensureZone(); err != nil {
 		return err
 	}
-	if err := node.MarkBootstrapped(); err != nil {
-		return err
+	fmt.Fprintf(s.Stdout, "This node is serving DNS at %s.\n", ps.publicAddr)
+	if err := c.SetUpMilter(s.Env, s.api); err != nil {
+		return fmt.Errorf("set up the milter: %w", err)
 	}
-	fmt.Fprintf(s.Stdout, "This node is serving DNS at %s.\n", publicAddr)
-	if err := running.StartMilter(env); err != nil {
-		return err
-	}
-	if node.HasSystemdUnits() {
-		if err := node.EnableBackups(s.Ctx, ps.createBackupToken); err != nil {
+	if c.UsesSystemd() {
+		if err := c.EnableBackups(s.Ctx, s.api); err != nil {
 			return err
 		}
 	}
-	if err := ps.waitForDelegation(); err != nil {
+	check, err := s.api.CheckZoneDelegation(s.Ctx, ps.zoneName)
+	if err != nil {
+		return err
+	}
+	if check.Status != "match" {
+		if err := ps.printDelegation(check); err != nil {
+			return err
+		}
+		if c.NoWait {
+			fmt.Fprintln(s.Stdout, `Then run "authd init" again, which enables the setup page.`)
+			return c.printNextSteps(&ps)
+		}
+		fmt.Fprintln(s.Stdout, `Waiting for the delegation. You can press Ctrl-C and resume later with "authd init".`)
+	}
+	if err := ps.waitForDelegation(check); err != nil {
 		return err
 	}
 	if err := ps.enableSetupPage(); err != nil {
 		return err
 	}
-	return ps.printNextSteps(running)
+	return errors.Join(c.Finish(), c.printNextSteps(&ps))
 }
 
 // A platformSetup holds the state of "authd init" while it configures the first platform zone of a
@@ -234,8 +185,6 @@ type platformSetup struct {
 	zoneName   string // if empty, the existing zone is used
 	publicAddr netip.Addr
 	mailAddrs  []netip.Addr // if empty, publicAddr is used
-
-	restoredFromBackup bool // the data came from a backup
 }
 
 // ensureZone creates the platform zone, its name servers and the default pool. It leaves those that
@@ -245,15 +194,14 @@ func (ps *platformSetup) ensureZone() error {
 	if err != nil {
 		return err
 	}
-	exists := slices.ContainsFunc(zones, func(z api.Zone) bool { return z.Zone == ps.zoneName })
-	switch {
-	case ps.zoneName == "" && len(zones) == 0:
-		return cmdenv.Usagef("this node has no zone yet. Specify one, for example: authd init p.acme.example. " +
-			"To restore a lost cluster, run: authd init --restore BACKUP")
-	case ps.zoneName == "":
+	if err := checkInitialZone(zones, ps.zoneName); err != nil {
+		return err
+	}
+	if ps.zoneName == "" {
+		if len(zones) == 0 {
+			return cmdenv.Usagef(missingZone)
+		}
 		ps.zoneName = zones[0].Zone
-	case !exists && len(zones) > 0:
-		return fmt.Errorf("this cluster is already initialized with zone %s. To add another zone, run: authd zone add %s", zones[0].Zone, ps.zoneName)
 	}
 	for _, label := range []string{"ns1", "ns2"} {
 		// Create both name servers now, because customers copy their names. The second can move to
@@ -343,36 +291,34 @@ func (ps *platformSetup) setAddressRecords(name string, addrs ...netip.Addr) err
 	return nil
 }
 
-func (ps *platformSetup) createBackupToken() (string, error) {
-	t, err := ps.api.AddToken(ps.Ctx, api.AddTokenRequest{Scope: "backup", Note: "nightly backup on the first node"})
-	return string(t.Secret), err
+// parentDomain returns the domain that contains the platform zone, or "" if the zone is registered
+// itself.
+func (ps *platformSetup) parentDomain() string {
+	if name, err := zone.ParseName(ps.zoneName); err != nil || isRegistrableDomain(name) {
+		return ""
+	}
+	_, parent, _ := strings.Cut(ps.zoneName, ".")
+	return parent
 }
 
-// waitForDelegation prints the records that the parent zone needs, and polls until they are
-// published.
-func (ps *platformSetup) waitForDelegation() error {
-	check, err := ps.api.CheckZoneDelegation(ps.Ctx, ps.zoneName)
-	if err != nil {
-		return err
+// printDelegation prints the records that the parent zone needs.
+func (ps *platformSetup) printDelegation(check api.ParentDelegationCheck) error {
+	instruction := "Enter these name servers and their addresses at the registrar of " + ps.zoneName
+	if parent := ps.parentDomain(); parent != "" {
+		instruction = "Add these records at the DNS provider of " + parent
 	}
-	if check.Status != "match" {
-		instruction := "Enter these name servers and their addresses at the registrar of " + ps.zoneName
-		if name, err := zone.ParseName(ps.zoneName); err == nil && !isRegistrableDomain(name) {
-			_, parent, _ := strings.Cut(ps.zoneName, ".")
-			instruction = "Add these records at the DNS provider of " + parent
-		}
-		if err := ps.printTableOrJSON(nil, func(w io.Writer) {
-			fmt.Fprintf(w, "\n%s:\n", instruction)
-			for _, r := range check.Expected.Records {
-				for _, value := range r.Values {
-					writeRow(w, "  "+r.Name, r.Type, value)
-				}
+	return ps.printTableOrJSON(nil, func(w io.Writer) {
+		fmt.Fprintf(w, "\n%s:\n", instruction)
+		for _, r := range check.Expected.Records {
+			for _, value := range r.Values {
+				writeRow(w, "  "+r.Name, r.Type, value)
 			}
-			fmt.Fprint(w, "Waiting for the delegation. You can press Ctrl-C and resume later with \"authd init\".\n")
-		}); err != nil {
-			return err
 		}
-	}
+	})
+}
+
+// waitForDelegation repeats check until the parent zone has the right records.
+func (ps *platformSetup) waitForDelegation(check api.ParentDelegationCheck) (err error) {
 	for previous, printed := "", ""; check.Status != "match"; {
 		current := formatDelegationProblems(check)
 		if current == previous && current != printed {
@@ -410,29 +356,24 @@ func formatDelegationProblems(c api.ParentDelegationCheck) (text string) {
 }
 
 // printNextSteps prints the steps that remain before the installation is ready for production.
-func (ps *platformSetup) printNextSteps(running *node.LocalNode) error {
+func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 	text := "\n"
-	if _, err := os.Stat(node.RecoveryKeyFile); err == nil {
-		text += "Copy " + node.RecoveryKeyFile + " to a safe place. You need it to restore a backup.\n"
+	if _, err := os.Stat(c.RecoveryFile); err == nil {
+		text += "Copy " + c.RecoveryFile + " to a safe place. You need it to restore a backup.\n"
 	}
 	if cluster, err := ps.api.GetCluster(ps.Ctx); err == nil && len(cluster.Nodes) == 1 {
 		text += "This cluster has only one node. While it is down, receivers cannot verify your customers' mail.\n" +
 			"Add two more nodes before production use. See: authd node add --help\n"
 	}
-	if running.InForeground() {
-		text += "No backups are scheduled, because systemd is not available. See: authd backup save --help\n" +
-			"This node runs until you press Ctrl-C.\n"
-	} else {
+	if c.UsesSystemd() {
 		text += "Nightly backups are saved in " + node.BackupDir + ". Copy them to another machine.\n"
+	} else {
+		text += "Without systemd, no backups are scheduled. See: authd backup save --help\n"
 	}
-	if ps.restoredFromBackup {
-		_, err := fmt.Fprint(ps.Stdout, text)
-		return err
+	if c.Restore == "" {
+		// The operator's own domain is the easiest one to try.
+		text += "\nAdd your first customer:  authd add news." + cmp.Or(ps.parentDomain(), "customer.example") + "\n"
 	}
-	customer := "customer.example"
-	if name, err := zone.ParseName(ps.zoneName); err == nil && !isRegistrableDomain(name) {
-		_, customer, _ = strings.Cut(ps.zoneName, ".") // the operator's own domain is the easiest one to try
-	}
-	_, err := fmt.Fprintf(ps.Stdout, "%s\nAdd your first customer:  authd add news.%s\n", text, customer)
+	_, err := fmt.Fprint(ps.Stdout, text)
 	return err
 }

@@ -2,10 +2,7 @@ package cli
 
 import (
 	"fmt"
-	"io"
 	"net/netip"
-	"os"
-	"runtime/debug"
 	"slices"
 	"strings"
 
@@ -14,22 +11,12 @@ import (
 	"authd/internal/node"
 )
 
-// checkBackupRestorable verifies that the backup is readable and that its private keys can be
-// decrypted. A new node takes its keys from the recovery file, so that file is tested before the
-// node is installed. It returns the KEK versions that the backup needs.
-func (c *initClusterCmd) checkBackupRestorable(env *cmdenv.Env) ([]uint16, error) {
-	if _, err := os.Stat(node.RecoveryKeyFile); err != nil {
-		return nil, fmt.Errorf("the recovery file is required to decrypt the backup; copy it to %s and try again: %w", node.RecoveryKeyFile, err)
-	}
-	defer debug.FreeOSMemory() // reading the backup used as much memory as the node needs
-	check := node.VerifyBackupCmd{AgeIdentityFlag: node.AgeIdentityFlag{Identity: node.RecoveryKeyFile}, File: c.Restore, KEKFile: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
-	return check.Verify(&cmdenv.Env{Ctx: env.Ctx, Stdout: io.Discard})
-}
+const restoreInPlaceAdvice = "To replace the cluster's data, run: authd backup restore %s --identity %s\n"
 
 // restoreBackup loads the backup of a lost cluster into a new node. It must run before the zone is
 // created: an empty zone would deny that the customers' keys exist, and receivers would reject mail
 // that they would otherwise retry.
-func (ps *platformSetup) restoreBackup(backup string) error {
+func (ps *platformSetup) restoreBackup(backup, recoveryFile string) error {
 	cluster, err := ps.api.GetCluster(ps.Ctx)
 	if err != nil {
 		return err
@@ -37,7 +24,6 @@ func (ps *platformSetup) restoreBackup(backup string) error {
 	if len(cluster.Nodes) > 1 {
 		return cmdenv.Usagef("--restore requires a single-node cluster, but this one has %d nodes. To replace its data, use: authd backup restore", len(cluster.Nodes))
 	}
-	ps.restoredFromBackup = true
 	hasDomains := false // an interrupted attempt may have restored them already
 	for _, err := range ps.api.ListDomains(ps.Ctx, api.DomainFilter{}) {
 		if err != nil {
@@ -47,9 +33,10 @@ func (ps *platformSetup) restoreBackup(backup string) error {
 		break
 	}
 	if hasDomains {
-		fmt.Fprintf(ps.Stdout, "The backup was not restored, because this cluster already has domains. To replace its data, run: authd backup restore %s --identity %s\n", backup, node.RecoveryKeyFile)
+		fmt.Fprintln(ps.Stdout, "The backup was not restored, because this cluster already has domains.")
+		fmt.Fprintf(ps.Stdout, restoreInPlaceAdvice, backup, recoveryFile)
 	} else {
-		c := backupRestoreCmd{clientFlags: clientFlags{Yes: true}, AgeIdentityFlag: node.AgeIdentityFlag{Identity: node.RecoveryKeyFile}, File: backup}
+		c := backupRestoreCmd{clientFlags: clientFlags{Yes: true}, AgeIdentityFlag: node.AgeIdentityFlag{Identity: recoveryFile}, File: backup}
 		if err := c.Run(ps.session); err != nil {
 			return err
 		}

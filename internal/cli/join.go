@@ -1,13 +1,9 @@
 package cli
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"net"
 	"net/netip"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,90 +16,90 @@ import (
 
 // joinClusterCmd implements "authd join".
 type joinClusterCmd struct {
-	node.JoinCmd
-	PublicIP string `placeholder:"IP" help:"Public IP address on which this machine serves DNS (default: the address given to \"authd node add\")."`
-	NoStart  bool   `help:"Write the node's files without starting it. Start it later with \"authd serve --config FILE\"."`
+	Peer    string `arg:"" placeholder:"ADDRESS" help:"Address of the node that printed the join command."`
+	Token   string `arg:"" placeholder:"TOKEN" help:"Join token, or - for standard input."`
+	Replace bool   `help:"Set the data of this machine's stopped node aside, and join as a new node."`
+
+	node.Installer
 }
 
 func (joinClusterCmd) Help() string {
 	return `First run "authd node add" on an existing node, with the address of this machine. It prints the join
 command to run here.
 
-The command obtains the key-encryption key and all data from the cluster, and starts
-the authd-dns service. If two name servers still share an address, one of them moves to this
-machine.
+The command obtains the key-encryption key and all data from the cluster, and starts the node.
+Without systemd, as in a container, run "authd serve" beside it. If two name servers still share an
+address, one of them moves to this machine.
 
-The join token can be used only once. If the command fails, it reports whether you need a new one.
+The join token admits only one node. You can interrupt the command and run it again. Once it has
+finished, repeating it changes nothing.
+
+With --replace, a machine whose data has diverged or is damaged becomes a new node, with a new ID. It
+keeps its configuration. The old data and logs move to set-aside in the data directory.
 
     authd join 192.0.2.11 K7Q2…
+    authd join 192.0.2.11 K7Q2… --replace
 `
 }
 
 const (
-	joinTimeout           = 10 * time.Minute // includes copying all data
 	voterPromotionTimeout = time.Minute      // promoting a pair of nodes takes ten seconds
 	slowJoinHintDelay     = 20 * time.Second // after this, suggest checking the firewall
-	joinPollInterval      = 200 * time.Millisecond
 )
 
-// remainingJoinSteps tells the operator how to do what [joinClusterCmd.finishJoin] would have done.
-const remainingJoinSteps = `  Once it serves DNS, check whether two name servers share an address: authd nameserver list
-  If so, move one to this machine: authd nameserver set NAME ADDRESS
-  If this machine sends mail, its milter also needs a token. See docs/how-to/install.md`
-
-func (c *joinClusterCmd) Run(env *cmdenv.Env) error {
-	joined, err := c.JoinCluster(env)
-	if err != nil {
-		return addJoinHint(err)
+func (c *joinClusterCmd) Run(env *cmdenv.Env) (err error) {
+	if c.Token == "-" {
+		if c.Token, err = env.ReadTokenFile("-"); err != nil {
+			return fmt.Errorf("reading the join token: %w", err)
+		}
 	}
-	if c.NoStart {
-		_, err := fmt.Fprintf(env.Stdout, "%s is configured. To start it, run: authd serve --config %s\n", joined.ID, c.ConfigPath())
+	if err := c.Open(); err != nil {
+		return addInstallHint(err)
+	}
+	if err := c.Join(env, c.Peer, c.Token, c.Replace); err != nil {
+		return addInstallHint(err)
+	}
+	if c.IsFinished() {
+		_, err := fmt.Fprintf(env.Stdout, "This machine is already %s. Nothing was changed. "+
+			"To set its data aside, stop it, and add --replace.\n", c.ID())
 		return err
 	}
-	hintTimer := time.AfterFunc(slowJoinHintDelay, func() {
-		fmt.Fprintf(env.Stderr, "Still waiting for the cluster's data. If this machine has a firewall, allow TCP connections from all other nodes to %s.\n", joined.Address)
+	hint := time.AfterFunc(slowJoinHintDelay, func() {
+		fmt.Fprintf(env.Stderr, "Still waiting for the cluster's data. If this machine has a firewall, "+
+			"allow TCP connections from all other nodes to %s.\n", c.PeerAddress())
 	})
-	defer hintTimer.Stop()
-	if err := joined.StartService(env); errors.Is(err, context.Canceled) {
-		return fmt.Errorf("interrupted while %s is still starting. To see its progress, run: journalctl -u authd-dns\n%s", joined.ID, remainingJoinSteps)
-	} else if err != nil {
-		return fmt.Errorf("%s is configured, but failed to start: %w\n%s", joined.ID, err, remainingJoinSteps)
-	}
-	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + filepath.Join(c.DataDir, "api.sock")}, UserAgent: "authd-cli"})
-	if err != nil {
-		return err
-	}
-	return c.finishJoin(&session{Env: env, api: client}, &joined)
-}
-
-// addJoinHint adds a hint about the firewall to a dial error. It returns other errors unchanged.
-func addJoinHint(err error) error {
-	if opErr, ok := errors.AsType[*net.OpError](err); ok && opErr.Op == "dial" {
-		return hintError{err, "Check that the node is running and that its firewall allows this machine on TCP port 7301. Then run the same command again."}
+	defer hint.Stop()
+	err = finishInstallation(env, &c.Installer, func(s *session) error {
+		hint.Stop()
+		return c.finishJoin(s)
+	})
+	if err != nil && c.Replace {
+		return hintError{err, "This machine has joined as " + c.ID() + ", so omit --replace from now on."}
 	}
 	return err
 }
 
-// finishJoin waits until the new node is serving, moves a name server to it and starts its milter.
-// It then prints how many node failures the cluster tolerates.
-func (c *joinClusterCmd) finishJoin(s *session, joined *node.JoinedNode) error {
-	cluster, err := c.waitForCluster(s, joined.ID, joinTimeout, func(_ *api.Cluster, self api.Member) bool { return self.Healthy && self.ServesDNS && !self.Joining })
+// finishJoin moves a name server to the new node, and starts its milter. It then prints how many
+// node failures the cluster tolerates.
+func (c *joinClusterCmd) finishJoin(s *session) error {
+	cluster, err := s.api.GetCluster(s.Ctx)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(s.Stdout, "%s has a full copy of the data and is serving DNS.%s\n", joined.ID, describeWhenNodeVotes(&cluster))
-	if err := c.moveNameServerToNewNode(s, joined); err != nil {
+	fmt.Fprintf(s.Stdout, "%s has a full copy of the data and is serving DNS.%s\n",
+		c.ID(), describeWhenNodeVotes(&cluster))
+	if err := moveNameServer(s, c.PublicAddress()); err != nil {
 		return err
 	}
-	if joined.WantsMilter {
-		if err := joined.StartMilter(s.Env); err != nil {
-			return fmt.Errorf("%s has joined, but cannot sign mail (see \"The milter\" in docs/how-to/install.md): %w", joined.ID, err)
-		}
+	if err := c.SetUpMilter(s.Env, s.api); err != nil {
+		return fmt.Errorf("%s has joined, but cannot sign mail until you repeat this command: %w", c.ID(), err)
 	}
-	if len(cluster.Nodes)%2 == 0 {
-		return nil
+	if err := c.Finish(); err != nil || len(cluster.Nodes)%2 == 0 {
+		return err
 	}
-	cluster, err = c.waitForCluster(s, joined.ID, voterPromotionTimeout, func(cluster *api.Cluster, _ api.Member) bool { return countVoters(cluster) == len(cluster.Nodes) })
+	cluster, err = waitForCluster(s, voterPromotionTimeout, func(cluster *api.Cluster) bool {
+		return countVoters(cluster) == len(cluster.Nodes)
+	})
 	if err != nil || len(cluster.Nodes) == 1 {
 		// A node is down or is a permanent non-voter. "authd status" has the details.
 		return nil
@@ -171,32 +167,10 @@ func countVoters(cluster *api.Cluster) (count int) {
 	return count
 }
 
-// waitForCluster polls the cluster status until cond returns true or the timeout expires. The self
-// argument of cond is the member with the given ID.
-func (c *joinClusterCmd) waitForCluster(s *session, id string, timeout time.Duration, cond func(cluster *api.Cluster, self api.Member) bool) (api.Cluster, error) {
-	for deadline := time.Now().Add(timeout); ; {
-		cluster, err := s.api.GetCluster(s.Ctx)
-		i := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.ID == id })
-		if err == nil && i >= 0 && cond(&cluster, cluster.Nodes[i]) {
-			return cluster, nil
-		}
-		if time.Now().After(deadline) {
-			return cluster, errors.Join(fmt.Errorf("%s has joined, but is not ready after %s. For details, run: authd status", id, timeout), err)
-		}
-		select {
-		case <-s.Ctx.Done():
-			return cluster, s.Ctx.Err()
-		case <-time.After(joinPollInterval):
-		}
-	}
-}
-
-// moveNameServerToNewNode assigns this machine's address to one of two name servers that share an
-// address. "authd init" points both ns1 and ns2 at the first machine.
-func (c *joinClusterCmd) moveNameServerToNewNode(s *session, joined *node.JoinedNode) error {
-	host, _, _ := net.SplitHostPort(joined.Address) // validated by "authd node add"
-	ip, err := netip.ParseAddr(cmp.Or(c.PublicIP, host))
-	if err != nil {
+// moveNameServer assigns ip to one of two name servers that share an address. "authd init" points
+// both ns1 and ns2 at the first machine.
+func moveNameServer(s *session, ip netip.Addr) error {
+	if !ip.IsValid() {
 		return nil // the node was added by host name, so its address is unknown
 	}
 	servers, err := collectAll(s.api.ListNameservers(s.Ctx))

@@ -190,11 +190,10 @@ const (
 type nodeAddCmd struct {
 	clientFlags
 
-	Address       string `arg:"" help:"IP address or host name at which the other nodes reach the new machine."`
-	ID            string `with:"preconfigured," name:"id" placeholder:"NAME" help:"ID of the new node (default: the next in sequence, such as node-2)."`
-	NonVoter      bool   `help:"Add the node as a permanent nonvoter that only serves DNS."`
-	Save          string `placeholder:"FILE" help:"Write the join token to this new file, readable only by you, instead of printing it."`
-	Preconfigured bool   `alone:"" help:"Add a node that already has its files from \"authd init --output-dir\". Requires --id, and prints no join command."`
+	Address  string `arg:"" help:"IP address or host name at which the other nodes reach the new machine."`
+	ID       string `name:"id" placeholder:"NAME" help:"ID of the new node (default: the next in sequence, such as node-2)."`
+	NonVoter bool   `help:"Add the node as a permanent nonvoter that only serves DNS."`
+	Save     string `placeholder:"FILE" help:"Write the join token to this new file, readable only by you, instead of printing it."`
 }
 
 func (nodeAddCmd) Help() string {
@@ -213,9 +212,6 @@ To replace a lost node, add a new one, and delete the old one.
 }
 
 func (c *nodeAddCmd) Run(s *session) error {
-	if c.Preconfigured {
-		return c.addPreparedNode(s)
-	}
 	var invitation api.CreatedInvitation
 	body := api.InviteNodeRequest{NodeID: c.ID, NodeAddress: c.Address, NonVoter: c.NonVoter}
 	invite := func() (string, error) {
@@ -240,18 +236,6 @@ func (c *nodeAddCmd) Run(s *session) error {
 		fmt.Fprintln(w, "Run this on the new machine within 1 hour. Keep it secret: it gives access to all private keys.")
 		fmt.Fprintf(w, "  authd join %s %s\n", node.TrimDefaultPeerPort(invitation.JoinAddress), secret)
 	})
-}
-
-func (c *nodeAddCmd) addPreparedNode(s *session) error {
-	if c.ID == "" {
-		return cmdenv.Usagef("--preconfigured requires --id, the node ID in the new node's configuration file")
-	}
-	reply, err := s.api.AddNode(s.Ctx, api.AddNodeRequest{NodeID: c.ID, PeerAddress: c.Address})
-	if err != nil {
-		return err
-	}
-	s.updateLocalMilter()
-	return s.printLineOrJSON(reply, "%s added", c.ID)
 }
 
 type nodeSetAddressCmd struct {
@@ -295,7 +279,7 @@ func (s *session) updateLocalMilter(joining ...string) {
 	if s.addr != node.LocalAPISocket {
 		return
 	}
-	if err := node.UpdateMilterNodes(s.Ctx, joining...); err != nil {
+	if err := node.UpdateMilterNodes(s.Ctx, s.api, joining...); err != nil {
 		fmt.Fprintf(s.Stderr, "authd: warning: %v. Correct nodes in %s, and restart the milter\n", err, node.MilterConfigPath)
 	}
 }

@@ -20,8 +20,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"authd/cluster/state"
 	"authd/internal/cmdenv"
+	"authd/internal/i18n"
 	"authd/internal/node"
 )
 
@@ -118,7 +118,7 @@ type localCluster struct {
 
 // Run starts the cluster, creating it if necessary, and runs it until the context of env is
 // canceled.
-func (c *Command) Run(env *cmdenv.Env) error {
+func (c *Command) Run(env *cmdenv.Env) (err error) {
 	if err := os.MkdirAll(c.DataDir, 0o700); err != nil {
 		return fmt.Errorf("starting cluster: %w", err)
 	}
@@ -138,7 +138,14 @@ func (c *Command) Run(env *cmdenv.Env) error {
 	if err := d.checkPortsFree(); err != nil {
 		return err
 	}
-	if err := d.writeClusterFiles(); err != nil {
+	defer func() {
+		if env.Ctx.Err() != nil {
+			err = nil
+		}
+		err = errors.Join(err, d.supervisor.stopAll(shutdownTimeout))
+	}()
+	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", i18n.FormatCount(d.numNodes, "node"), d.displayPath())
+	if err := d.openCluster(); err != nil {
 		return fmt.Errorf("preparing %s: %w", d.dir, err)
 	}
 	proxy, err := d.startPagesProxy()
@@ -153,14 +160,13 @@ func (c *Command) Run(env *cmdenv.Env) error {
 		}
 		defer panel.close()
 	}
-	if err = d.startCluster(); err == nil {
-		d.monitorNodes()
-		d.display.finish()
-		fmt.Fprintln(env.Stdout, "stopping")
-	} else if env.Ctx.Err() != nil {
-		err = nil
+	if err := d.startCluster(); err != nil {
+		return err
 	}
-	return errors.Join(err, d.supervisor.stopAll(shutdownTimeout))
+	d.monitorNodes()
+	d.display.finish()
+	fmt.Fprintln(env.Stdout, "stopping")
+	return nil
 }
 
 // lockDirectory takes an exclusive lock on dir, so that only one cluster uses it. The lock is
@@ -189,12 +195,15 @@ func (d *localCluster) resolveOptions(c *Command) error {
 		if err != nil {
 			return err
 		}
-		d.numNodes = len(config.Bootstrap.Members)
+		d.numNodes = 1
+		for d.exists(nodeID(d.numNodes+1) + ".toml") {
+			d.numNodes++
+		}
 		d.dnsPort = config.DNS.Listen[0].Port()
 		d.apiPort = config.API.Listen[0].Port()
 		d.useTLS = !config.API.PlainHTTP
-		d.simulateDNS = config.Bootstrap.DemoDNS.IsValid()
-		d.onlyDemoTenantDNS = config.Bootstrap.AlwaysVerifyTenant == demoTenant
+		d.simulateDNS = config.Demo.DNS.IsValid()
+		d.onlyDemoTenantDNS = config.Demo.Tenant == demoTenant
 		conflict := ""
 		switch {
 		case c.Nodes != nil && *c.Nodes != d.numNodes:
@@ -300,6 +309,11 @@ func (d *localCluster) path(elements ...string) string {
 	return filepath.Join(append([]string{d.dir}, elements...)...)
 }
 
+func (d *localCluster) exists(name string) bool {
+	_, err := os.Stat(d.path(name))
+	return err == nil
+}
+
 // displayPath returns a path in the cluster's directory for display. It is relative to the working
 // directory if it lies below it.
 func (d *localCluster) displayPath(elements ...string) string {
@@ -364,52 +378,6 @@ func loopbackAddr(port int) string {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(port)).String()
 }
 
-// writeClusterFiles creates any missing secrets and node configurations. It writes the
-// configuration of node 1 last, because that file marks the directory as complete.
-func (d *localCluster) writeClusterFiles() error {
-	token, err := node.EnsureAdminToken(d.dir)
-	if err != nil {
-		return err
-	}
-	d.adminToken = token
-	if err := d.writeEnvFile(); err != nil {
-		return err
-	}
-	if _, err := os.Stat(d.path("node-1.toml")); err == nil {
-		return nil
-	}
-	keks, err := node.EnsureKEKFile(d.path("kek"))
-	if err != nil {
-		return err
-	}
-	id := node.NewClusterID()
-	if _, err := node.EnsureCA(d.dir, id, keks); err != nil {
-		return err
-	}
-	var members []node.BootstrapMember
-	for i := 1; i <= d.numNodes; i++ {
-		members = append(members, node.BootstrapMember{ID: nodeID(i), Address: d.peerAddr(i)})
-	}
-	demoAddr := ""
-	tenant := ""
-	if d.simulateDNS {
-		demoAddr = d.exampleDNSAddr()
-		tenant = state.VerifyAllTenants
-	}
-	if d.onlyDemoTenantDNS {
-		tenant = demoTenant
-	}
-	for i := d.numNodes; i >= 1; i-- {
-		if err := d.writeNodeFiles(i, node.ConfigTemplateData{
-			Comment: "A node of authd dev.", ClusterID: id, AdminTokenHash: node.TokenHash(token),
-			Members: members, VerificationDisabled: true, DemoDNS: demoAddr, DemoTenant: tenant, Brand: seedBrand,
-		}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // writeEnvFile writes the shell script DIR/env, which sets the API addresses and the admin token,
 // and adds this executable to PATH as "authd".
 func (d *localCluster) writeEnvFile() error {
@@ -433,34 +401,3 @@ func (d *localCluster) writeEnvFile() error {
 	}
 	return os.WriteFile(d.path("env"), []byte(env), 0o600)
 }
-
-func (d *localCluster) writeNodeFiles(i int, file node.ConfigTemplateData) error {
-	name := nodeID(i)
-	if err := os.MkdirAll(d.path(name), 0o700); err != nil {
-		return err
-	}
-	// All nodes share one login file, so that a console login code works only once in the whole
-	// cluster.
-	if err := os.Symlink(filepath.Join("..", node.LoginCodeFile), d.path(name, node.LoginCodeFile)); err != nil && !errors.Is(err, os.ErrExist) {
-		return err
-	}
-	file.ID, file.DataDir, file.PIDFile = name, name, filepath.Join(name, "pid")
-	file.DNS = []string{d.dnsAddr(i)}
-	file.API = []string{d.apiAddr(i)}
-	file.Pages = []string{d.pagesAddr(i)}
-	file.PeerBind = d.peerAddr(i)
-	file.KEK = "kek"
-	file.PlainHTTP = !d.useTLS
-	file.BufferedPairs = pregeneratedKeysPerNode
-	// Replace any existing file atomically. An interrupted first start may have left one with a
-	// different cluster ID.
-	tmp := d.path(name + ".toml.new")
-	if err := os.WriteFile(tmp, file.Render(), 0o644); err != nil {
-		return err
-	}
-	return os.Rename(tmp, d.path(name+".toml"))
-}
-
-// pregeneratedKeysPerNode is the number of spare DKIM keys that each node keeps ready. It is enough
-// to add a few customers without waiting, and small enough not to load the machine.
-const pregeneratedKeysPerNode = 8

@@ -10,13 +10,11 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/i18n"
 )
 
 // startCluster starts the nodes and waits until all are ready. It then seeds a new cluster, prints
 // the guide and starts the mail server.
 func (d *localCluster) startCluster() error {
-	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", i18n.FormatCount(d.numNodes, "node"), d.displayPath())
 	for i := 1; i <= d.numNodes; i++ {
 		if err := d.supervisor.startNode(nodeID(i)); err != nil {
 			return err
@@ -58,8 +56,8 @@ func (d *localCluster) waitForNode(ctx context.Context, i int) error {
 	}
 	defer c.Close()
 	for {
-		if exited, status := d.supervisor.exitStatus(nodeID(i)); exited {
-			return fmt.Errorf("%s exited during startup: %s\n%s", nodeID(i), status, d.supervisor.logTail(nodeID(i)))
+		if err := d.checkRunning(i); err != nil {
+			return err
 		}
 		_, err := c.GetReadiness(ctx)
 		switch reply, clusterErr := c.GetCluster(ctx); {

@@ -56,8 +56,11 @@ func newSupervisor(d *localCluster) (*supervisor, error) {
 
 // startNode starts a node in its own process group, so that Ctrl-C reaches only this process, which
 // then shuts the nodes down. If this process is killed, the nodes see EOF on standard input and
-// stop too.
+// stop too. It does nothing if the node is running.
 func (s *supervisor) startNode(name string) error {
+	if exited, _ := s.exitStatus(name); !exited {
+		return nil
+	}
 	log, err := os.OpenFile(filepath.Join(s.dir, name, "log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return fmt.Errorf("starting %s: %w", name, err)
@@ -65,6 +68,7 @@ func (s *supervisor) startNode(name string) error {
 	defer log.Close()
 	args := []string{"serve", "--stop-on-eof", "--config", filepath.Join(s.dir, name+".toml")}
 	c := &nodeProcess{name: name, cmd: exec.Command(s.executable, args...), done: make(chan struct{})}
+	c.cmd.Dir = s.dir
 	c.cmd.Stdout = log
 	c.cmd.Stderr = log
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -21,40 +22,40 @@ type clusterGrowthEnv struct {
 	*testing.T
 	binary, dir      string
 	dnsPort, apiPort int
+	processes        map[int]*exec.Cmd
 }
 
-// systemctlStartNodeScript replaces systemctl. It allows the node to query name servers on
-// loopback, starts it, and waits until it is ready.
-const systemctlStartNodeScript = `#!/bin/bash
-grep -q '^\[dns_checks\]' "$NODE/authd.toml" ||
-    printf '\n[dns_checks]\nallowed_private_networks = ["127.0.0.0/8"]\nnameserver_port = %s\n' "$DNS_PORT" >>"$NODE/authd.toml"
-setsid "$AUTHD" serve --config "$NODE/authd.toml" >"$NODE/log" 2>&1 </dev/null &
-echo $! >"$NODE/pid"
-for i in {1..600}; do
-    curl -sf --unix-socket "$NODE/data/api.sock" http://localhost/ready >/dev/null && exit
-    sleep 0.1
-done
-exit 1
+// serveWithLoopbackChecksScript waits for the configuration $1, allows the node to query name
+// servers at port $2 on loopback, and runs it with the program $0.
+const serveWithLoopbackChecksScript = `
+until [ -e $1 ]; do sleep 0.1; done
+grep -q '^.dns_checks' $1 ||
+    printf '\n[dns_checks]\nallowed_private_networks = ["127.0.0.0/8"]\nnameserver_port = %s\n' $2 >>$1
+flock ${1%/*}/data/lock true 2>/dev/null
+exec $0 serve --config $1
 `
 
 // TestClusterGrowsToThreeNodes adds two nodes with "authd node add" and "authd join", and checks
 // that no DNS query is lost meanwhile.
 func TestClusterGrowsToThreeNodes(t *testing.T) {
 	markLongParallel(t)
-	env := &clusterGrowthEnv{T: t, binary: buildAuthd(t), dir: t.TempDir()}
-	env.bootstrap()
+	env := &clusterGrowthEnv{T: t, binary: buildAuthd(t), dir: t.TempDir(), processes: map[int]*exec.Cmd{}}
+	env.initCluster()
 	load := env.startQueryLoad(1)
 
-	joinArgs := env.createJoinArgs(2)
+	joinArgs := env.createJoinArgs(1, 2)
 	env.checkJoinRejected(2, joinArgs[:len(joinArgs)-1], "copy the entire command")
 	env.mustJoin(2, joinArgs, "It becomes a voter when a third node joins.", "Name server ns2 now points to this machine.", "ns2.p-dns.test.  A  127.0.0.2     (was 127.0.0.1, which still works)")
+	if out, err := env.tryJoin(2, joinArgs); err != nil || !strings.Contains(out, "Nothing was changed") {
+		t.Errorf("repeated authd join = %v, want success without a change:\n%s", err, out)
+	}
 	env.checkJoinRejected(3, joinArgs, "was already used")
 
 	env.killNode(2)
 	env.mustRunCLI(1, "tenant", "add", "without-the-second")
 	env.startNode(2)
 
-	env.mustJoin(3, env.createJoinArgs(3), "tolerates the failure of any one of its three nodes.")
+	env.mustJoin(3, env.createJoinArgs(1, 3), "tolerates the failure of any one of its three nodes.")
 	if sent, lost := load.finish(); lost > 0 || sent < 2000 {
 		t.Errorf("%d of %d queries were lost while the cluster grew, want none of at least 2000", lost, sent)
 	} else {
@@ -65,7 +66,8 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(env.nodeDir(1), "data")); err != nil {
 		t.Fatal(err)
 	}
-	env.startNode(1) // must rejoin instead of bootstrapping a new cluster
+	// The leader is not in the first snapshot's configuration, and that one's only member is gone.
+	env.mustJoin(1, env.createJoinArgs(2, 1), "node-4 has a full copy")
 	if out := env.mustRunCLI(1, "tenant", "list"); !strings.Contains(out, "without-the-first") {
 		t.Errorf("after losing its data, node 1 lacks the tenant without-the-first:\n%s", out)
 	}
@@ -76,8 +78,7 @@ func (env *clusterGrowthEnv) nodeDir(n int) string { return filepath.Join(env.di
 // command returns an authd command that runs in the environment of node n's machine.
 func (env *clusterGrowthEnv) command(n int, args ...string) *exec.Cmd {
 	cmd := exec.Command(env.binary, args...)
-	cmd.Env = append(os.Environ(), "PATH="+env.dir+":"+os.Getenv("PATH"), "AUTHD="+env.binary, "NODE="+env.nodeDir(n), "DNS_PORT="+strconv.Itoa(env.dnsPort),
-		"AUTHD_ADDR=unix:"+filepath.Join(env.nodeDir(n), "data", "api.sock"), "AUTHD_YES=true")
+	cmd.Env = append(os.Environ(), "AUTHD_ADDR=unix:"+filepath.Join(env.nodeDir(n), "data", "api.sock"), "AUTHD_YES=true")
 	return cmd
 }
 
@@ -90,50 +91,64 @@ func (env *clusterGrowthEnv) mustRunCLI(n int, args ...string) string {
 	return string(out)
 }
 
-// bootstrap starts a cluster of one node, with a platform zone and two name servers that both point
-// to that node.
-func (env *clusterGrowthEnv) bootstrap() {
+// initCluster starts a cluster of one node, with a platform zone and two name servers that both
+// point to that node.
+func (env *clusterGrowthEnv) initCluster() {
 	env.Helper()
 	var err error
 	if env.dnsPort, env.apiPort, err = testPorts.allocate(); err != nil {
 		env.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(env.dir, "systemctl"), []byte(systemctlStartNodeScript), 0o700); err != nil {
-		env.Fatal(err)
-	}
-	env.mustRunCLI(1, "init", "--output-dir", env.dir, "--node", "node-1="+loopbackAddr(env.dnsPort+peerPortOffset), "--dns-listen", loopbackAddr(env.dnsPort),
-		"--api-port", strconv.Itoa(env.apiPort), "--data-dir", filepath.Join(env.nodeDir(1), "data"))
+	args := []string{"init", "--no-start", "--address", loopbackAddr(env.dnsPort + peerPortOffset)}
+	env.mustRunCLI(1, slices.Concat(args, []string{"--recovery-file", "-"}, env.installFlags(1))...)
 	env.startNode(1)
-	for _, args := range [][]string{{"nameserver", "add", "ns1", "127.0.0.1"}, {"nameserver", "add", "ns2", "127.0.0.1"}, {"zone", "add", "p-dns.test"}} {
-		env.mustRunCLI(1, args...)
+	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
+		out, err := env.command(1, "nameserver", "add", "ns1", "127.0.0.1").CombinedOutput()
+		if err == nil {
+			break
+		}
+		if time.Now().After(deadline) {
+			env.Fatalf("authd nameserver add: %v\n%s", err, out)
+		}
+	}
+	env.mustRunCLI(1, "nameserver", "add", "ns2", "127.0.0.1")
+	env.mustRunCLI(1, "zone", "add", "p-dns.test")
+}
+
+// installFlags returns the flags that give node n its directories and addresses.
+func (env *clusterGrowthEnv) installFlags(n int) []string {
+	return []string{
+		"--config", filepath.Join(env.nodeDir(n), "authd.toml"),
+		"--data-dir", filepath.Join(env.nodeDir(n), "data"),
+		"--dns-listen", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort),
+		"--api-port", strconv.Itoa(env.apiPort),
 	}
 }
 
-// startNode starts node n, whose configuration must already exist.
+// startNode runs node n as soon as it is installed.
 func (env *clusterGrowthEnv) startNode(n int) {
 	env.Helper()
-	cmd := env.command(n)
-	cmd.Path = filepath.Join(env.dir, "systemctl")
-	cmd.Args = []string{"systemctl"}
-	if out, err := cmd.CombinedOutput(); err != nil {
-		text, _ := os.ReadFile(filepath.Join(env.nodeDir(n), "log"))
-		env.Fatalf("%s: %v\n%s%s", nodeName(n), err, out, text)
+	config := filepath.Join(env.nodeDir(n), "authd.toml")
+	cmd := exec.Command("bash", "-c", serveWithLoopbackChecksScript, env.binary, config, strconv.Itoa(env.dnsPort))
+	cmd.Stderr = env.Output()
+	if err := cmd.Start(); err != nil {
+		env.Fatal(err)
 	}
+	env.processes[n] = cmd
 	env.Cleanup(func() { env.killNode(n) })
 }
 
-// killNode sends SIGKILL to the process group of node n.
+// killNode kills node n, unless it has already exited.
 func (env *clusterGrowthEnv) killNode(n int) {
-	if pid, err := readPID(filepath.Join(env.nodeDir(n), "pid")); err == nil {
-		_ = syscall.Kill(-pid, syscall.SIGKILL) // fails if the node has already exited
-	}
+	env.processes[n].Process.Kill()
+	env.processes[n].Wait()
 }
 
 // createJoinArgs runs "authd node add" for node n, and returns the arguments of the "authd join"
 // command that it prints.
-func (env *clusterGrowthEnv) createJoinArgs(n int) string {
+func (env *clusterGrowthEnv) createJoinArgs(via, n int) string {
 	env.Helper()
-	out := env.mustRunCLI(1, "node", "add", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort+peerPortOffset+n-1))
+	out := env.mustRunCLI(via, "node", "add", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort+peerPortOffset+n-1))
 	match := regexp.MustCompile(`(?m)^  authd join (.*)$`).FindStringSubmatch(out)
 	if match == nil {
 		env.Fatalf("authd node add printed no join command:\n%s", out)
@@ -143,7 +158,7 @@ func (env *clusterGrowthEnv) createJoinArgs(n int) string {
 
 func (env *clusterGrowthEnv) tryJoin(n int, joinArgs string) (string, error) {
 	args := append([]string{"join"}, strings.Fields(joinArgs)...)
-	args = append(args, "--config-dir", env.nodeDir(n), "--data-dir", filepath.Join(env.nodeDir(n), "data"), "--dns-listen", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort), "--api-port", strconv.Itoa(env.apiPort))
+	args = append(args, env.installFlags(n)...)
 	out, err := env.command(n, args...).CombinedOutput()
 	return string(out), err
 }
@@ -151,7 +166,7 @@ func (env *clusterGrowthEnv) tryJoin(n int, joinArgs string) (string, error) {
 func (env *clusterGrowthEnv) mustJoin(n int, joinArgs string, want ...string) {
 	env.Helper()
 	start := time.Now()
-	env.Cleanup(func() { env.killNode(n) })
+	env.startNode(n)
 	out, err := env.tryJoin(n, joinArgs)
 	env.Logf("%s joined in %s:\n%s", nodeName(n), time.Since(start).Round(time.Millisecond), out)
 	if err != nil {

@@ -91,7 +91,7 @@ func TestConsoleLoginWithOIDCProvider(t *testing.T) {
 	o := startSingleNode(t, binary, "", func(o *singleNode) string {
 		// Ada's groups have a leading slash, as in Keycloak.
 		provider = startGlewlwyd(t, o.consoleURL()+"/login/return", map[string][]string{"ada": {"/staff", "/dns-admins"}, "ben": {"helpdesk"}, "eve": {"sales"}})
-		if err := os.WriteFile(filepath.Join(o.dir, "node-1", "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(o.dir, "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		return fmt.Sprintf(`
@@ -103,7 +103,6 @@ console_url = %q
 group_roles = { dns-admins = "admin", helpdesk = "support" }
 `, provider.baseURL, o.consoleURL())
 	})
-	o.waitReady()
 
 	for name, scope := range map[string]string{"ada": "admin", "ben": "support"} {
 		user := o.newConsoleUser()

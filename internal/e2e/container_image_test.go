@@ -31,6 +31,15 @@ func TestContainerSurvivesFencingAndUpgrade(t *testing.T) {
 	}
 	c := newContainer(l)
 	c.start()
+	c.eventually(labStartTimeout, "the container", func() error { return c.checkLogContains("Waiting for authd init") })
+	c.mustExec("/usr/bin/authd", "init", "--public-ip", "127.0.0.1", "--no-start", "--recovery-file", "-")
+	c.mustExec("/usr/bin/authd", "init", "p-dns.test", "--yes", "--no-wait")
+
+	// Without a reserve, the node notices a full disk only when a write fails.
+	l.runProgram("sed", "-i", `1i min_free_disk = "1B"`, filepath.Join(l.dir, "config/authd.toml"))
+	c.mustExec("/bin/kill", "-TERM", "1")
+	<-c.process.Done
+	c.start()
 	c.waitForReady()
 	if out := c.mustExec("/usr/bin/authd", "tenant", "add", "acme"); !strings.Contains(out, "acme") {
 		t.Errorf("authd tenant add printed %q, want it to name acme", out)
@@ -90,11 +99,10 @@ func (c *container) fenceByFillingDisk() {
 	})
 }
 
-// newContainer builds and unpacks the image, and creates the configuration of a one-node cluster
-// for it.
+// newContainer builds and unpacks the image, and creates its empty volumes.
 func newContainer(l *lab) *container {
 	l.Helper()
-	binary := l.makeRelease("images")
+	l.makeRelease("images")
 	images, err := filepath.Glob(filepath.Join(l.dir, "dist/*_image_amd64.tar"))
 	if err != nil || len(images) != 1 {
 		l.Fatalf("built images = %q, %v; want exactly one", images, err)
@@ -119,10 +127,7 @@ func newContainer(l *lab) *container {
 	c.user = imageConfig.Config.User
 	c.command = append(imageConfig.Config.Entrypoint, imageConfig.Config.Cmd...)
 
-	l.runProgram(binary, "init", "--output-dir", filepath.Join(l.dir, "cluster"), "--node", "node-1=127.0.0.1:7301", "--dns-listen", "127.0.0.1:53")
-	// Without a reserve, the node notices a full disk only when a write fails.
-	l.runProgram("sed", "-i", `1i min_free_disk = "1B"`, filepath.Join(l.dir, "cluster/node-1/authd.toml"))
-	l.runProgram("chown", "-R", c.user, filepath.Join(l.dir, "cluster/node-1"))
+	l.runProgram("cp", "-a", filepath.Join(c.rootFSDir, "etc/authd-dns"), filepath.Join(l.dir, "config"))
 	l.runProgram("mkdir", filepath.Join(l.dir, "data"))
 	l.runProgram("mount", "-t", "tmpfs", "-o", "size=64m,mode=0700,uid="+strings.Split(c.user, ":")[0], "data", filepath.Join(l.dir, "data"))
 	l.Cleanup(func() { l.runProgram("umount", "--lazy", filepath.Join(l.dir, "data")) })
@@ -152,7 +157,7 @@ read -r pid rest </proc/self/stat; echo $pid >$lab/container
 mount --bind $root $root; cd $root
 mkdir -p proc dev; mount -t proc proc proc; mount --rbind /dev dev
 echo nameserver 127.0.0.1 >etc/resolv.conf # engines write this file too
-mount --bind $lab/cluster/node-1 etc/authd-dns; mount --bind $lab/data var/lib/authd-dns
+mount --bind $lab/config etc/authd-dns; mount --bind $lab/data var/lib/authd-dns
 mount -o remount,bind,ro $root
 exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env -i PATH=/usr/bin:/usr/sbin chroot --userspec=$user $root "$@"`
 	args := append([]string{"--pid", "--fork", "--kill-child", "--mount", "--propagation", "private", "bash", "-c", setup, "container", c.dir, c.rootFSDir, c.user}, c.command...)

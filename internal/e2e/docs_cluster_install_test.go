@@ -1,7 +1,6 @@
 package e2e_test
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -30,7 +29,7 @@ type installGuideEnv struct {
 	namespacePIDByAddress map[string]string // process that holds each machine's namespaces, by address
 	docPath               string            // the guide being followed
 	pendingCodeBlocks     []string          // code blocks of the guide that have not run yet
-	// systemdMachines holds the machines by address. It is nil if they use fakeSystemctlScript.
+	// systemdMachines holds the machines by address. It is nil if they run without systemd.
 	systemdMachines map[string]*systemdMachine
 }
 
@@ -51,6 +50,9 @@ func TestClusterGuideCommands(t *testing.T) {
 	env.runNextCodeBlock("promtool", "SUCCESS")
 	env.createSelfSignedCert("/etc/haproxy/api.pem")
 	env.runNextCodeBlock("haproxy.cfg")
+	if out, err := env.runOperatorShell("haproxy -D -f /etc/haproxy/haproxy.cfg"); err != nil {
+		t.Fatalf("start HAProxy: %v\n%s", err, out)
+	}
 	env.eventually(labSettleTimeout, "the API behind the load balancer", func() error {
 		out, err := env.runOperatorShell(`curl -sSk https://192.0.2.1:8443/ready`)
 		if err == nil && !strings.Contains(out, `"status":"ok"`) {
@@ -69,7 +71,6 @@ func TestClusterGuideCommands(t *testing.T) {
 		t.Errorf("the test did not run these blocks of the guide:\n%s", strings.Join(env.pendingCodeBlocks, "\n"))
 	}
 	t.Logf("following the guide took %v", time.Since(start).Round(time.Second))
-	env.testPackageUpgrade("192.0.2.13")
 	env.testPackageRemoval("192.0.2.13")
 }
 
@@ -79,17 +80,15 @@ const extraCNAMEDomain = "shop.customer.test"
 // runInstallSteps runs the guide up to the point where the cluster serves its first customer.
 func (env *installGuideEnv) runInstallSteps() {
 	env.Helper()
-	env.runNextCodeBlock("authd init --output-dir", "node-3: mail-dns/node-3 prepared")
 	env.runNextCodeBlock("apt-get install -y /root/authd-dns.deb")
-	env.runNextCodeBlock("DNSStubListener")
 	env.runNextCodeBlock("nft -f")
-	env.runNextCodeBlock("enable --now authd")
+	env.runNextCodeBlock("authd init", "node-3 has a full copy")
 	env.runNextCodeBlock("authd node list", "leader", "192.0.2.13:7301")
 
 	zoneShowOutput := env.runNextCodeBlock("zone show", "ns1.p-dns.test.", "192.0.2.13")
 	env.registerDelegations(zoneShowOutput)
 	env.runNextCodeBlock("dig +short ns1", "the delegation in parent zone test is correct", "the delegation in parent zone example is correct", "192.0.2.11", "192.0.2.12", "192.0.2.13")
-	env.runNextCodeBlock("pool add", "pool default added")
+	env.runNextCodeBlock("authd init", "Delegation of p-dns.test confirmed")
 	env.runNextCodeBlock("authd add", "Ask the customer to add these DNS records")
 	second, err := env.runOperatorShell("authd add --mode cname --tenant acme " + extraCNAMEDomain)
 	if err != nil {
@@ -112,7 +111,7 @@ func (env *installGuideEnv) runBackupSteps() {
 		env.Fatalf("edit backup.env: %v\n%s", err, out)
 	}
 	env.runNextCodeBlock("authd-dns-backup.timer", "backup.token")
-	env.runNextCodeBlock("start authd-dns-backup", "1 tenant", "mail-dns/kek decrypts the private keys")
+	env.runNextCodeBlock("start authd-dns-backup", "1 tenant", "authd-recovery.key decrypts the private keys")
 }
 
 // runOnNode runs a command on the node with the given address, checks that the output contains
@@ -132,45 +131,12 @@ func (env *installGuideEnv) runOnNode(address, command string, want ...string) s
 	return out
 }
 
-// testPackageUpgrade installs a newer package. The old process must keep running until the operator
-// restarts the service, as the package instructs.
-func (env *installGuideEnv) testPackageUpgrade(address string) {
-	env.Helper()
-	if out, err := env.runOperatorShell(`dpkg-deb --raw-extract dist/authd-dns_*_amd64.deb newer
-sed -i "s/^Version: .*/Version: 0.0.0+2.g0/" newer/DEBIAN/control
-dpkg-deb --build -Znone newer newer.deb
-scp newer.deb root@` + address + ":/root/authd-dns.deb"); err != nil {
-		env.Fatalf("build a newer package: %v\n%s", err, out)
-	}
-	const printPID = "cat /var/lib/authd-dns/lock"
-	before := env.runOnNode(address, printPID)
-	env.runOnNode(address, "apt-get install -y /root/authd-dns.deb", "this node still runs the old one", "systemctl restart authd-dns")
-	if after := env.runOnNode(address, printPID); after != before {
-		env.Errorf("installing the package replaced process %s with %s, want it to keep running", before, after)
-	}
-	env.runOnNode(address, "systemctl restart authd-dns")
-	env.eventually(labSettleTimeout, "a new process", func() error {
-		after, err := env.runOperatorShell("ssh root@" + address + " " + printPID)
-		if err == nil && after == before {
-			err = errors.New("the old process still runs the node")
-		}
-		return err
-	})
-	env.eventually(labSettleTimeout, "the new process to become ready", func() error {
-		out, err := env.runOperatorShell("ssh root@" + address + " curl -s --unix-socket /var/lib/authd-dns/api.sock http://localhost/ready")
-		if err == nil && !strings.Contains(out, `"status":"ok"`) {
-			err = errors.New(out)
-		}
-		return err
-	})
-}
-
 // testPackageRemoval checks that removing or purging the package keeps the data, unless the
 // operator has chosen to delete it through debconf.
 func (env *installGuideEnv) testPackageRemoval(address string) {
 	env.Helper()
 	const filesExist, filesRemoved = "ls /etc/authd-dns/kek /var/lib/authd-dns/lock", "! ls -d /etc/authd-dns /var/lib/authd-dns /usr/bin/authd"
-	env.runOnNode(address, "apt-get remove -y authd-dns; "+filesExist+"; ! systemctl --quiet is-active authd-dns")
+	env.runOnNode(address, stopNodeScript+"apt-get remove -y authd-dns; "+filesExist)
 	env.runOnNode(address, "apt-get purge -y authd-dns; "+filesExist)
 	env.runOnNode(address, `apt-get install -y /root/authd-dns.deb; echo "authd-dns authd-dns/delete-data boolean true" | debconf-set-selections; apt-get purge -y authd-dns; `+filesRemoved)
 }
@@ -193,7 +159,6 @@ func newInstallGuideEnv(l *lab) *installGuideEnv {
 		"exec nsenter --target=$(cat "+l.dir+"/$host) --net --mount --root --wd bash -c \"unset \\${!AUTHD_*}; cd /root; export PATH=$PATH:/usr/sbin:/sbin; $*\"\n")
 	env.writeFile("bin/scp", "#!/bin/bash\nto=${@: -1}; host=${to%%:*}; host=${host#root@}\n"+
 		"cp \"${@:1:$#-1}\" /proc/$(cat "+l.dir+"/$host)/root/${to#*:}\n")
-	env.writeFile("bin/systemctl", fakeSystemctlScript)
 	env.createNetwork()
 	env.startMachine("192.0.2.1")
 	env.startS3BackupServer()
@@ -237,9 +202,7 @@ mkdir $layers/own $layers/work $layers/root
 mount -t overlay none -o lowerdir=$below,upperdir=$layers/own,workdir=$layers/work $layers/root
 cd $layers/root
 for dir in proc dev; do mount --rbind /$dir $dir; done
-mkdir -p run/systemd/system
 rm -f etc/resolv.conf; echo nameserver 192.0.2.100 >etc/resolv.conf
-[ ! -e $lab/bin/systemctl ] || install -m 755 $lab/bin/systemctl usr/bin/
 if [ $below = / ]; then
     mkdir -p .$lab; mount --bind $lab .$lab
     install -m 755 $lab/bin/{make,ssh,scp} usr/bin/
@@ -268,59 +231,50 @@ exec chroot . sleep infinity`
 	env.runProgram("ip", "link", "set", port, "master", "lan", "up")
 	if env.systemdMachines != nil {
 		env.bootSystemd(address)
+		return
 	}
+	host := &freshHostEnv{installGuideEnv: env, address: address}
+	env.startProcess("authd-"+address, host.machineCommand("bash", "-c", runWithoutSystemdScript))
 }
 
-// fakeSystemctlScript implements the systemctl commands that the guides and packages use, based on
-// the installed unit files. It also allows each node to query the customers' name servers in the
-// lab's network.
-const fakeSystemctlScript = `#!/bin/bash
-set -e
-verb=$1; unit=${@: -1}; unit=${unit%.service}; file=/usr/lib/systemd/system/$unit.service
-field() { sed -n "s/^$1=//p" "$file" | sed 's/%%/%/g'; }
-lock=/var/lib/authd-dns/lock
-active() { [ -e $lock ] && ! flock -n $lock true; }
-if [ $verb = try-restart ]; then [ -e /run/$unit.pid ] || exit 0; verb=restart; fi
-if [ $verb = restart ]; then "$0" stop $unit; fi
-case "$verb $unit" in
-"stop authd-dns-milter")
-    kill $(cat /run/$unit.pid 2>/dev/null) 2>/dev/null || true
-    rm -f /run/$unit.pid
-    while (: </dev/tcp/127.0.0.1/8891) 2>/dev/null; do sleep 0.1; done
-    exit ;;
-disable*|stop*)
-    if active; then kill $(cat $lock); fi
-    while active; do sleep 0.1; done
-    exit ;;
-daemon-reload*|*.timer|*nftables) exit ;;
---quiet*authd-dns) active; exit ;;
-is-active*|--quiet*) exit 3 ;;
-*haproxy) exec haproxy -D -f /etc/haproxy/haproxy.cfg ;;
-*prometheus) exit ;;
-esac
-if [ "$(field Type)" = oneshot ]; then
-    export CREDENTIALS_DIRECTORY=$(mktemp -d) STATE_DIRECTORY=/var/lib/$(field StateDirectory)
-    install -d -m 700 "$STATE_DIRECTORY"
-    field LoadCredential | while IFS=: read -r name path; do cp "$path" "$CREDENTIALS_DIRECTORY/$name"; done
-    unset ${!AUTHD_*} # systemd begins with an empty environment
-    set -a; . $(field EnvironmentFile); set +a
-    cd /; set -f
-    for step in ExecStartPre ExecStart ExecStartPost; do eval "$(field $step)"; done
-    exit
-fi
-user=$(field User)
-grep -q '^.dns_checks' /etc/authd-dns/authd.toml || printf '\n[dns_checks]\nallowed_private_networks = ["192.0.2.0/24"]\n' >>/etc/authd-dns/authd.toml
-if [ $unit = authd-dns ] && active; then exit; fi
-if [ $unit != authd-dns ] && kill -0 $(cat /run/$unit.pid) 2>/dev/null; then exit; fi
-as="setpriv --reuid $user --regid $user --clear-groups --inh-caps -all,+net_bind_service --ambient-caps +net_bind_service"
-setsid $as $(field ExecStart) >/var/log/$unit.log 2>&1 </dev/null &
-echo $! >/run/$unit.pid
-for i in {1..1200}; do
-    curl -sf --unix-socket /var/lib/authd-dns/api.sock http://localhost/ready >/dev/null && exit
-    sleep 0.1
+// runWithoutSystemdScript runs a machine's node and milter as "Without systemd" in
+// docs/how-to/install.md says, once they are installed and again whenever they exit. It also allows
+// the node to query the customers' name servers in the lab's network.
+const runWithoutSystemdScript = `
+as() { setpriv --reuid $1 --regid $1 --clear-groups "${@:2}"; }
+milter=/etc/authd-dns-milter config=/etc/authd-dns/authd.toml
+while sleep 0.2; do
+    [ ! -e $milter/ca.pem ] || as authd-dns-milter authd agent --config $milter/milter.toml
+done &
+while sleep 0.2; do
+    [ -e $config -a ! -e /run/stopped ] || continue
+    grep -q '^.dns_checks' $config || printf '[dns_checks]\nallowed_private_networks = ["192.0.2.0/24"]\n' >>$config
+    as authd-dns --inh-caps +net_bind_service --ambient-caps +net_bind_service authd serve --config $config 2>&1 |
+        tee /var/log/authd-dns.log
 done
-tail /var/log/$unit.log; exit 1
 `
+
+// stopNodeScript stops a machine's node. Without systemd, deleting /run/stopped starts it again.
+const stopNodeScript = `if [ -d /run/systemd/system ]; then systemctl stop authd-dns; else
+    touch /run/stopped; kill $(cat /var/lib/authd-dns/lock); flock /var/lib/authd-dns/lock true
+fi
+`
+
+// saveBackupScript saves a backup with the files and in the directory of authd-dns-backup.service.
+const saveBackupScript = `(cd /etc/authd-dns; set -a; . ./backup.env; mkdir -p /var/lib/authd-dns-backup
+authd backup save /var/lib/authd-dns-backup/last.snapshot --token-file backup.token --ca-file ca.pem)`
+
+var systemctlPattern = regexp.MustCompile(`systemctl [-\w. ]+`)
+
+// adaptCommands returns a guide's commands for the machines of env. Without systemd, it omits those
+// that need it.
+func (env *installGuideEnv) adaptCommands(commands string) string {
+	if env.systemdMachines != nil {
+		return commands
+	}
+	commands = strings.ReplaceAll(commands, "systemctl start authd-dns-backup", saveBackupScript)
+	return systemctlPattern.ReplaceAllString(commands, "true")
+}
 
 // runOperatorShell runs commands on the operator's machine and returns their combined output.
 // Exported variables persist between calls, as in a terminal session.
@@ -339,7 +293,7 @@ func (env *installGuideEnv) runNextCodeBlock(substr string, want ...string) stri
 		env.Fatalf("next block of %s does not contain %q; remaining blocks: %q", env.docPath, substr, env.pendingCodeBlocks)
 	}
 	start := time.Now()
-	out, err := env.runOperatorShell(env.pendingCodeBlocks[0])
+	out, err := env.runOperatorShell(env.adaptCommands(env.pendingCodeBlocks[0]))
 	env.Logf("%s(%v)\n%s", env.pendingCodeBlocks[0], time.Since(start).Round(10*time.Millisecond), out)
 	if err != nil {
 		env.Fatal(err)

@@ -30,15 +30,14 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	env.followGrowGuide()
 	env.restoreOnNewMachine("192.0.2.12", "192.0.2.11", "192.0.2.12", "192.0.2.13")
 
-	// The machine loses its data, and systemd restarts the node immediately. The node must not
-	// bootstrap an empty cluster, and it must be possible to restore the backup there too.
-	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /var/log/authd-dns.log; systemctl start authd-dns >/dev/null 2>&1 </dev/null &")
-	// The final sleep gives the node time to elect itself, which it must not do.
-	env.runOnMachine("until grep -qs 'authd init --restore' /var/log/authd-dns.log || [ $SECONDS -gt 120 ]; do sleep 0.1; done; sleep 3")
-	if out := env.runOnMachine("cat /var/log/authd-dns.log"); !strings.Contains(out, "authd init --restore") || strings.Contains(out, "this node is now the leader") {
-		t.Errorf("node without data must suggest a restore and not become leader; log: %s", out)
+	// The machine loses its data. Neither the restarted node nor configuration management may create
+	// an empty cluster, and it must be possible to restore the backup there too.
+	env.runOnMachine(stopNodeScript + "rm -r /var/lib/authd-dns/* /run/stopped")
+	env.waitOnMachine("grep 'has no data.*authd init --restore' /var/log/authd-dns.log")
+	if out := env.runOnMachine("! authd init p.acme.example --yes"); !strings.Contains(out, "has lost its data") {
+		t.Errorf("authd init on a node without data printed %q, want a refusal", out)
 	}
-	if out := env.runOnMachine("echo x >broken; ! authd init --restore broken 2>&1; ls /etc/authd-dns/founded"); !strings.Contains(out, "broken") {
+	if out := env.runOnMachine("echo x >broken; ! authd init --restore broken"); !strings.Contains(out, "broken") {
 		t.Errorf("restore from a corrupt backup does not name the file: %s", out)
 	}
 	restore := func() {
@@ -54,9 +53,10 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	restore()
 
 	// The operator sets up a new cluster and only then remembers the backup.
-	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /etc/authd-dns/founded; systemctl start authd-dns; authd nameserver add ns1 192.0.2.14; authd zone add p.acme.example")
+	env.runOnMachine(stopNodeScript + "rm -r /var/lib/authd-dns/* /etc/authd-dns/authd.toml /run/stopped")
+	env.runOnMachine("authd init other.acme.example --yes --no-wait")
 	restore()
-	if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "already has domains") {
+	if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "authd backup restore") {
 		t.Errorf("second restore does not report that the existing data is kept: %s", out)
 	}
 }
@@ -87,11 +87,11 @@ func (env *freshHostEnv) followGrowGuide() {
 	}
 
 	env.address = first
-	env.runOnMachine("grep '^nodes.*2.11:8301.*2.12:8301.*2.13:8301' /etc/authd-dns-milter/milter.toml")
+	env.runOnMachine("grep '^nodes.*127.0.0.1:8301.*2.12:8301.*2.13:8301' /etc/authd-dns-milter/milter.toml")
 	backup := commandsInSection(env.lab, growDocPath, "## Backups on a second machine")
 	key := regexp.MustCompile("age1.*").FindString(env.runOnMachine(backup[0]))
 	env.address = "192.0.2.12"
-	env.runOnMachine(strings.ReplaceAll(strings.Join(backup[1:], "\n"), "age1…", key))
+	env.runOnMachine(strings.ReplaceAll(env.adaptCommands(strings.Join(backup[1:], "\n")), "age1…", key))
 }
 
 // restoreOnNewMachine stops the nodes, the first of which has the recovery file, and restores the
@@ -101,7 +101,7 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 	env.runProgram("cp", env.rootHomeDir(nodes[0])+"/authd-recovery.key", env.rootHomeDir("192.0.2.14"))
 	env.runProgram("sh", "-c", "cp $(ls "+env.rootHomeDir(backupHost)+"/../var/lib/authd-dns-backup/*.snapshot | tail -1) "+env.rootHomeDir("192.0.2.14")+"/last.snapshot")
 	for _, env.address = range nodes {
-		env.runOnMachine("systemctl stop authd-dns")
+		env.runOnMachine(stopNodeScript)
 	}
 	env.address = "192.0.2.14"
 	env.runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb")

@@ -109,7 +109,6 @@ func newFreshHostEnv(l *lab) *freshHostEnv {
 	l.Helper()
 	base := &installGuideEnv{lab: l, sourceDir: filepath.Join(l.dir, "source"), namespacePIDByAddress: map[string]string{}, docPath: installDocPath}
 	l.makeReleaseWithTags("packages", "")
-	base.writeFile("bin/systemctl", fakeSystemctlScript)
 	base.createNetwork()
 	env := &freshHostEnv{installGuideEnv: base, address: "192.0.2.11"}
 	env.startFreshMachine(env.address)
@@ -254,11 +253,19 @@ func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, t
 		}
 	}
 	elapsed := time.Since(start) - providerTime
-	if printed := strings.Join(strings.Fields(out.String()), " "); !line.outputPattern().MatchString(printed) {
+	printed := out.String()
+	if env.systemdMachines == nil {
+		printed = systemdDifferencePattern.ReplaceAllString(printed, "")
+		line.wantOutput = systemdDifferencePattern.ReplaceAllString(line.wantOutput, "")
+	}
+	if printed = strings.Join(strings.Fields(printed), " "); !line.outputPattern().MatchString(printed) {
 		env.Errorf("%s shows for %q:\n%s\nbut the command printed:\n%s", env.docPath, line.command, line.wantOutput, out)
 	}
 	return out.String(), elapsed
 }
+
+// systemdDifferencePattern matches the output that depends on whether systemd runs.
+var systemdDifferencePattern = regexp.MustCompile(`(Without systemd,|Nightly backups) .*`)
 
 var printedRecordPattern = regexp.MustCompile(`(?m)^  (\S+\.) +(NS|A|AAAA|CNAME) +(\S+)(?: +\(was .*)?$`)
 
@@ -305,11 +312,15 @@ func (env *freshHostEnv) sendAndCaptureMail(from string) (message []byte) {
 // different zone.
 func (env *freshHostEnv) checkStartIsIdempotent() {
 	env.Helper()
-	if out := env.runOnMachine("authd init"); !strings.Contains(out, "Delegation of p.acme.example confirmed") || strings.Contains(out, "Waiting") {
-		env.Errorf("repeated authd init must confirm the delegation without waiting; got:\n%s", out)
+	const printState = "ls -lR --full-time /etc/authd-dns* /root; authd audit list --manual -o json"
+	env.runOnMachine("authd nameserver delete ns2 --yes")
+	before := env.runOnMachine(printState)
+	out := env.runOnMachine("authd init p.acme.example")
+	if after := env.runOnMachine(printState); after != before || !strings.Contains(out, "Nothing was changed") {
+		env.Errorf("repeated authd init printed %q, and changed\n%s\nto\n%s", out, before, after)
 	}
-	out, err := env.machineCommand("bash", "-c", "authd init other.example --yes").CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "already initialized with zone p.acme.example") {
-		env.Errorf("authd init with another zone: error = %v, want a rejection: %s", err, out)
+	out = env.runOnMachine("! authd init other.example --yes")
+	if !strings.Contains(out, "already initialized with zone p.acme.example") {
+		env.Errorf("authd init with another zone printed %q, want a rejection", out)
 	}
 }

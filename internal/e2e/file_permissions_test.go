@@ -35,7 +35,11 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 			{"backup", "save", filepath.Join(outDir, "state.snapshot")},
 			{"backup", "restore", "--yes", filepath.Join(outDir, "state.snapshot")}, // makes each node store a snapshot
 			{"token", "add", "--scope", "backup", "--save", filepath.Join(outDir, "backup.token")},
-			{"init", "--output-dir", filepath.Join(outDir, "prepared"), "--node", "node-1=192.0.2.11:7301"},
+			{
+				"init", "--no-start", "--address", "127.0.0.1", "--dns-listen", "127.0.0.1:53",
+				"--config", outDir + "/etc/authd.toml", "--data-dir", outDir + "/data",
+				"--recovery-file", outDir + "/recovery.key",
+			},
 		} {
 			command := exec.Command(zeroUmaskAuthd, args...)
 			command.Env = append(os.Environ(), "AUTHD_ADDR="+socket)
@@ -49,7 +53,6 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 			}
 		}
 	})
-	public := map[string]bool{"ca.pem": true, "authd.toml": true}
 	seen := map[string]bool{}
 	err := filepath.WalkDir(outDir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -64,7 +67,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 			return nil // only the target's mode matters
 		}
 		allowed := fs.FileMode(0)
-		if public[d.Name()] {
+		if d.Name() == "ca.pem" || filepath.Ext(path) == ".toml" {
 			allowed = 0o044
 		}
 		if others := info.Mode().Perm() & 0o077; others&^allowed != 0 {

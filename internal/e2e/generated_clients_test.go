@@ -140,7 +140,6 @@ func TestGeneratedClientsWork(t *testing.T) {
 func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	t.Helper()
 	o := startSingleNode(t, buildAuthd(t), "", func(*singleNode) string { return "[webhooks]\nallowed_private_networks = [\"127.0.0.0/8\"]\n" })
-	o.waitReady()
 	o.mustRunCLI("nameserver", "add", "ns1", "192.0.2.53", "--force")
 	o.mustRunCLI("zone", "add", "p-dns.test")
 	o.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")

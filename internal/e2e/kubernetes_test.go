@@ -53,12 +53,11 @@ type kubeManifest struct {
 	}
 }
 
-// A fakeKubelet runs nodes as the kubelet runs pods: with configuration files that belong to root,
-// a persistent data volume, and a new IP address at each start.
+// A fakeKubelet runs nodes as the kubelet runs pods: with secrets that belong to root,
+// persistent volumes, and a new IP address at each start.
 type fakeKubelet struct {
 	*lab
 	statefulSet        kubeManifest
-	clusterFilesDir    string // output of "authd init --output-dir"
 	ipByPod            map[string]string
 	processByPod       map[string]*zonetest.Process
 	lastAssignedIPByte int // last byte of the most recently assigned address
@@ -69,7 +68,7 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 	if l == nil {
 		return
 	}
-	k := &fakeKubelet{lab: l, clusterFilesDir: filepath.Join(l.dir, "mail-dns"), ipByPod: map[string]string{}, processByPod: map[string]*zonetest.Process{}, lastAssignedIPByte: 20}
+	k := &fakeKubelet{lab: l, ipByPod: map[string]string{}, processByPod: map[string]*zonetest.Process{}, lastAssignedIPByte: 20}
 	k.loadManifest("../../deploy/kubernetes.yml")
 	l.runProgram("ip", "link", "add", "lan", "type", "bridge")
 	l.runProgram("ip", "link", "set", "lan", "up")
@@ -80,15 +79,11 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("building authd: %v\n%s", err, out)
 	}
-	var nodes, apis []string
-	for i := range k.statefulSet.Spec.Replicas {
-		nodes = append(nodes, fmt.Sprintf("authd-%d=authd-%d.%s:7301", i, i, k.statefulSet.Spec.ServiceName))
-		apis = append(apis, fmt.Sprintf("authd-%d=0.0.0.0", i))
-	}
-	l.runProgram(binary, "init", "--output-dir", k.clusterFilesDir, "--node", strings.Join(nodes, ","), "--api-ip", strings.Join(apis, ","))
+	l.writeFile("secrets/authd-kek/kek", "1 "+strings.Repeat("1", 42)+"A=\n")
 	for i := range k.statefulSet.Spec.Replicas {
 		k.startPod(fmt.Sprintf("authd-%d", i))
 	}
+	k.followGuide()
 	k.waitPodsReady()
 	if _, err := k.execInPod("authd-1", "tenant", "add", "acme"); err != nil {
 		t.Fatal(err)
@@ -102,6 +97,33 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 	}
 	if out, err := k.execInPod("authd-0", "tenant", "list"); err != nil || !strings.Contains(out, "acme") {
 		t.Errorf("tenant list after recreating all pods = %q, %v, want acme", out, err)
+	}
+}
+
+// followGuide runs the commands with which docs/how-to/kubernetes.md creates the cluster.
+func (k *fakeKubelet) followGuide() {
+	k.Helper()
+	for name, p := range k.processByPod {
+		k.eventually(labStartTimeout, name, func() error {
+			if log := zonetest.TailFile(p.LogFile, 10); !strings.Contains(log, "Waiting for authd init") {
+				return errors.New(log)
+			}
+			return nil
+		})
+	}
+	token := ""
+	for _, line := range commandsInSection(k.lab, "../../docs/how-to/kubernetes.md", "## Create the cluster") {
+		line, _, _ = strings.Cut(strings.ReplaceAll(line, "K7Q2…", token), " >")
+		words := strings.Fields(line) // kubectl exec POD -- authd ARGUMENT...
+		var out string
+		// The first node may still be starting.
+		k.eventually(labStartTimeout, line, func() (err error) {
+			out, err = k.execInPod(words[2], words[5:]...)
+			return err
+		})
+		if strings.Contains(line, "node add") {
+			token = out[strings.LastIndex(out, " "):]
+		}
 	}
 }
 
@@ -132,24 +154,25 @@ func (k *fakeKubelet) startPod(name string) {
 	k.Helper()
 	spec := k.statefulSet.Spec.Template.Spec
 	root := filepath.Join(k.dir, "root-"+name)
-	k.runProgram("mkdir", "-p", root+"/usr/bin", root+"/etc", root+"/proc", root+"/dev", filepath.Join(k.dir, "volume-"+name))
+	k.runProgram("mkdir", "-p", root+"/usr/bin", root+"/etc", root+"/proc", root+"/dev")
 	k.runProgram("cp", filepath.Join(k.dir, "authd"), root+"/usr/bin/authd")
+	var volumes []string
 	for _, mount := range spec.Containers[0].VolumeMounts {
 		mountDir := root + mount.MountPath
 		k.runProgram("mkdir", "-p", mountDir)
+		k.runProgram("chown", fmt.Sprintf("0:%d", spec.SecurityContext.FSGroup), mountDir)
+		k.runProgram("chmod", "2775", mountDir)
+		volumes = append(volumes, mount.MountPath)
 		for _, v := range spec.Volumes {
 			if v.Name != mount.Name {
 				continue
 			}
 			// Secret files belong to root and are readable by fsGroup.
-			k.runProgram("cp", "-rT", filepath.Join(k.clusterFilesDir, v.Secret.SecretName), mountDir)
+			k.runProgram("cp", "-rT", filepath.Join(k.dir, "secrets", v.Secret.SecretName), mountDir)
 			k.runProgram("chown", "-R", fmt.Sprintf("0:%d", spec.SecurityContext.FSGroup), mountDir)
 			k.runProgram("bash", "-c", fmt.Sprintf("chmod %o %s/* && chmod 0755 %s", v.Secret.DefaultMode|0o440, mountDir, mountDir))
 		}
 	}
-	volume := filepath.Join(k.dir, "volume-"+name)
-	k.runProgram("chown", fmt.Sprintf("0:%d", spec.SecurityContext.FSGroup), volume)
-	k.runProgram("chmod", "2775", volume)
 	k.lastAssignedIPByte++
 	k.ipByPod[name] = fmt.Sprintf("10.0.0.%d", k.lastAssignedIPByte)
 	const setup = `set -e
@@ -160,7 +183,7 @@ ip link set lo up; ip link set eth0 up; ip addr add $address/24 dev eth0
 for sysctl in $SYSCTLS; do /sbin/sysctl -qw $sysctl; done
 mount --bind $root $root; cd $root
 mount -t proc proc proc; mount --rbind /dev dev
-mount --bind $lab/volume-$name var/lib/authd-dns
+for volume in $VOLUMES; do mount --bind .$volume .$volume; done
 echo nameserver 10.0.0.1 >etc/resolv.conf # kubelet writes this file too
 touch etc/hosts; mount --bind $lab/hosts etc/hosts
 mount -o remount,bind,ro $root
@@ -169,12 +192,10 @@ exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env 
 	port := fmt.Sprintf("pod%d", k.lastAssignedIPByte)
 	user := fmt.Sprintf("%d:%d", spec.SecurityContext.RunAsUser, spec.SecurityContext.RunAsGroup)
 	args := []string{"--net", "--mount", "--propagation", "private", "bash", "-c", setup, "pod", k.dir, name, root, user, k.ipByPod[name], port}
-	for _, arg := range spec.Containers[0].Args {
-		args = append(args, strings.ReplaceAll(arg, "$(NODE)", name))
-	}
+	args = append(args, spec.Containers[0].Args...)
 	_ = os.Remove(filepath.Join(k.dir, "pod-"+name))
 	c := exec.Command(k.requiredProgramPath("unshare"), args...)
-	c.Env = append(os.Environ(), "SYSCTLS=")
+	c.Env = append(os.Environ(), "VOLUMES="+strings.Join(volumes, " "), "SYSCTLS=")
 	for _, s := range spec.SecurityContext.Sysctls {
 		c.Env[len(c.Env)-1] += s.Name + "=" + s.Value + " "
 	}

@@ -20,7 +20,7 @@ func TestNodeSettingsTakeEffect(t *testing.T) {
 	markLongParallel(t)
 	binary := buildAuthd(t)
 	o := startSingleNode(t, binary, "", func(o *singleNode) string {
-		textDir := filepath.Join(o.dir, "node-1", "words")
+		textDir := filepath.Join(o.dir, "words")
 		if err := os.Mkdir(textDir, 0o700); err != nil {
 			o.Fatal(err)
 		}
@@ -32,7 +32,7 @@ func TestNodeSettingsTakeEffect(t *testing.T) {
 			// Microsoft Entra omits the claim like this for users who are in too many groups.
 			"eve": {"_claim_names": map[string]any{"roles": "src1"}, "_claim_sources": map[string]any{"src1": map[string]any{"endpoint": "https://graph.example/"}}},
 		})
-		if err := os.WriteFile(filepath.Join(o.dir, "node-1", "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(o.dir, "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
 			o.Fatal(err)
 		}
 		o.createOldAuditFiles()
@@ -56,7 +56,6 @@ level = "debug"
 format = "json"
 `
 	})
-	o.waitReady()
 	o.mustRunCLI("nameserver", "add", "ns1", "192.0.2.53", "--force")
 	o.mustRunCLI("zone", "add", "p-dns.test")
 	o.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")

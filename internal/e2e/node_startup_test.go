@@ -61,14 +61,14 @@ var startupFaults = []startupFault{
 	{name: "full disk", injectScript: `cp -a data full; mount -t tmpfs -o size=96m tmpfs data; cp -a full/. data; cat /dev/zero >data/fill || true`, needsMount: true, wantIssueCode: "disk_space_low", wantIssueMessage: "free"},
 }
 
-// A startupFixture is the directory of a bootstrapped single-node cluster, which subtests copy.
+// A startupFixture is the directory of a single-node cluster, which subtests copy.
 type startupFixture struct {
 	*testing.T
 	binary, dir string
 	pid         int
 }
 
-const startupNodeConfig = `id = "n1"
+const startupNodeConfig = `id = "node-1"
 data_dir = "../data"
 pid_file = "../run/pid"
 [dns]
@@ -124,7 +124,7 @@ func TestCheckFindsErrorsBeforeRestart(t *testing.T) {
 	markLongParallel(t)
 	const ip = "127.0.79.1"
 	f := newStartupFixture(t, ip)
-	f.writeConfig(f.dir, ip, "")
+	f.writeConfig(f.dir, ip)
 	f.startNode(f.dir, "")
 	f.waitForHealth(f.dir, ip, checkNoIssues)
 	busy, err := net.Listen("tcp", ip+":28309")
@@ -134,7 +134,8 @@ func TestCheckFindsErrorsBeforeRestart(t *testing.T) {
 	defer busy.Close()
 	for _, c := range []struct{ shell, wantMessage string }{
 		{`echo 'nonsense = 1' >>node/authd.toml`, "nonsense"},
-		{`sed -i 's/^id = .*/id = "n2"/' node/authd.toml`, "node \"n1\""},
+		{`sed -i 's/^id = .*/id = "n2"/' node/authd.toml`, "node \"node-1\""},
+		{`sed -i 's,\.\./data,../moved,' node/authd.toml`, "moved has no data"},
 		{`sed -i 's/:28301/:28309/' node/authd.toml`, "api.listen: "},
 		{`sed -i "s/$IP:20025/192.0.2.1:20025/" node/authd.toml`, "dmarc_reports.listen: "},
 		{`sed -i "s/$IP:27301/192.0.2.1:27301/" node/authd.toml`, "peer.listen: "},
@@ -149,7 +150,7 @@ func TestCheckFindsErrorsBeforeRestart(t *testing.T) {
 			t.Errorf("after %s: serve --check = %v, want an error that contains %q\n%s", c.shell, err, c.wantMessage, out)
 		}
 		f.runShell(f.dir, ip, "[ ! -e node/lost ] || mv node/lost node/kek")
-		f.writeConfig(f.dir, ip, "")
+		f.writeConfig(f.dir, ip)
 	}
 	f.runShell(f.dir, ip, f.binary+" serve --check --config node/authd.toml")
 	f.waitForHealth(f.dir, ip, checkNoIssues)
@@ -161,7 +162,7 @@ func TestNodeWithoutAllDNSAddressesIsNotReady(t *testing.T) {
 	const ip, secondIP = "127.0.79.2", "127.0.79.3"
 	f := newStartupFixture(t, ip)
 	startWith := func(addresses string) (stop func()) {
-		f.writeConfig(f.dir, ip, "")
+		f.writeConfig(f.dir, ip)
 		f.runShell(f.dir, ip, `sed -i '/:20053/c listen = [`+addresses+`]' node/authd.toml`)
 		return f.startNode(f.dir, "")
 	}
@@ -193,20 +194,15 @@ done`)
 	waitForReadiness("none of the addresses in dns.listen.*503$")
 }
 
-// newStartupFixture bootstraps a single-node cluster at ip and stops it. Tests run in parallel, so
+// newStartupFixture creates a single-node cluster at ip and stops it. Tests run in parallel, so
 // each needs its own IP address.
 func newStartupFixture(t *testing.T, ip string) *startupFixture {
 	t.Helper()
 	f := &startupFixture{T: t, binary: buildAuthd(t), dir: t.TempDir()}
-	f.runShell(f.dir, ip, f.binary+` init --output-dir made --node n1=127.0.0.1:27301 >/dev/null
-mv made/n1 node; mkdir -m 700 data run node/words; (umask 077; echo secret >node/provider.secret)
-openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pages -keyout node/key.pem -out node/pages.pem
-sed -n '/^\[bootstrap\]/,$p' node/authd.toml >bootstrap`)
-	bootstrap, err := os.ReadFile(filepath.Join(f.dir, "bootstrap"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.writeConfig(f.dir, ip, string(bootstrap))
+	f.runShell(f.dir, ip, `mkdir -m 700 node data run node/words; (umask 077; echo secret >node/provider.secret)
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pages -keyout node/key.pem -out node/pages.pem`)
+	f.writeConfig(f.dir, ip)
+	f.runShell(f.dir, ip, f.binary+" init --no-start --config node/authd.toml --recovery-file recovery.key")
 	stop := f.startNode(f.dir, "")
 	f.waitForHealth(f.dir, ip, checkNoIssues)
 	stop()
@@ -224,9 +220,9 @@ func checkNoIssues(h api.Health) error {
 	return nil
 }
 
-func (f *startupFixture) writeConfig(dir, ip, extra string) {
+func (f *startupFixture) writeConfig(dir, ip string) {
 	f.Helper()
-	if err := os.WriteFile(filepath.Join(dir, "node", "authd.toml"), []byte(strings.ReplaceAll(startupNodeConfig, "IP", ip)+extra), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "node", "authd.toml"), []byte(strings.ReplaceAll(startupNodeConfig, "IP", ip)), 0o600); err != nil {
 		f.Fatal(err)
 	}
 }
@@ -284,7 +280,7 @@ func (f *startupFixture) startNode(dir, mounts string) (stop func()) {
 func (f *startupFixture) checkStartWithFault(fault startupFault, ip string) {
 	dir := f.TempDir()
 	f.runShell(dir, ip, "cp -a "+f.dir+"/. .")
-	f.writeConfig(dir, ip, "")
+	f.writeConfig(dir, ip)
 	// Update the node's saved copy of its configuration, so that it has this subtest's paths and
 	// addresses.
 	f.runShell(dir, ip, "cp node/authd.toml data/authd.toml")

@@ -97,7 +97,7 @@ func TestRestoreOnNewMachine(t *testing.T) {
 		}
 		return nil
 	})
-	if out, err := i.runOperatorShell("mkdir " + safeDir + "; cp mail-dns/{kek,backup.key,authority.pem} " + safeDir); err != nil {
+	if out, err := i.runOperatorShell("mkdir " + safeDir + "; cp mail-dns/authd-recovery.key " + safeDir); err != nil {
 		t.Fatalf("copying the keys: %v\n%s", err, out)
 	}
 	for _, domain := range []string{"send.customer.test", extraCNAMEDomain} {
@@ -129,7 +129,7 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 		t.Fatalf("copying backup.env and the package: %v\n%s", err, out)
 	}
 	for _, address := range []string{"192.0.2.11", "192.0.2.12", "192.0.2.13"} {
-		i.runOnNode(address, "systemctl disable --now authd-dns; rm -rf /etc/authd-dns /var/lib/authd-dns")
+		i.runOnNode(address, stopNodeScript+"rm -rf /etc/authd-dns /var/lib/authd-dns")
 	}
 	if out, err := i.runOperatorShell("rm -rf /etc/authd-dns /var/lib/authd-dns-backup * .[a-z]*"); err != nil {
 		t.Fatalf("wiping the operator's machine: %v\n%s", err, out)
@@ -140,9 +140,13 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 
 	i.pendingCodeBlocks = runbookCommandBlocks(t, "**Verify your backups.**")[:1]
 	i.runNextCodeBlock("--max-age 30h", "2 domains, 1 tenant", "key-encryption key: version 1")
-	i.pendingCodeBlocks = runbookCommandBlocks(t, "\n### Restore into a new cluster\n")
-	i.runNextCodeBlock("backup restore", "restored cluster", "2 domains, 1 tenant", "after this backup are active again")
-	i.runOnNode("192.0.2.14", i.pendingCodeBlocks[0], "ns1.p-dns.test.", "192.0.2.14")
+	const upload = "cp backups/*.snapshot last.snapshot; scp *.deb *.key last.snapshot root@192.0.2.14:/root/"
+	if out, err := i.runOperatorShell(upload); err != nil {
+		t.Fatalf("%s: %v\n%s", upload, err, out)
+	}
+	i.runOnNode("192.0.2.14", "apt-get install -y /root/authd-dns.deb")
+	restore := commandsInSection(l, runbookPath, "### Restore on a new machine")[0]
+	i.runOnNode("192.0.2.14", restore+" --no-wait", "2 domains, 1 tenant", "are active again", "ns1.p-dns.test.")
 
 	if after := answers("192.0.2.14"); after != before {
 		t.Errorf("answers of the restored node:\n%s\nwant those of the old nodes:\n%s", after, before)

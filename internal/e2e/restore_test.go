@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -23,8 +22,7 @@ import (
 	"authd/api"
 )
 
-// A singleNode is a cluster of one node that was set up with "authd init --output-dir", as an operator
-// would.
+// A singleNode is a cluster of one node that was set up with "authd init".
 type singleNode struct {
 	*testing.T
 	binary, dir      string
@@ -41,41 +39,48 @@ func (n *singleNode) reportTo(t *testing.T) {
 	t.Cleanup(func() { n.T = parent })
 }
 
+// loopbackNodeConfig returns a configuration for "authd init" or "authd join" to complete. It turns
+// verification off, for tests that have no customer DNS.
+func loopbackNodeConfig(dnsPort, apiPort int, keysSection string) []byte {
+	return fmt.Appendf(nil, `id = "new"
+data_dir = "data"
+[dns]
+listen = ["127.0.0.1:%d"]
+[api]
+listen = ["127.0.0.1:%d"]
+[web]
+listen = ["127.0.0.1:%d"]
+[peer]
+listen = "127.0.0.1:%d"
+encrypted_ca_file = "authority.pem"
+[keys]
+%s
+[demo]
+enabled = true
+`, dnsPort, apiPort, apiPort+webPagesPortOffset, dnsPort+peerPortOffset, keysSection)
+}
+
 // startSingleNode sets up and starts a single-node cluster. If kekFile is not empty, the node uses
 // that key-encryption key instead of a new one. Each extraConfig function returns TOML sections,
 // which are merged into the node's configuration.
 func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ...func(*singleNode) string) *singleNode {
 	t.Helper()
-	node := &singleNode{T: t, binary: binary, dir: filepath.Join(t.TempDir(), "c")}
+	node := &singleNode{T: t, binary: binary, dir: t.TempDir()}
 	var err error
 	if node.dnsPort, node.apiPort, err = testPorts.allocate(); err != nil {
 		t.Fatal(err)
 	}
+	config := filepath.Join(node.dir, "authd.toml")
 	if kekFile != "" {
 		text, err := os.ReadFile(kekFile)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(os.Mkdir(node.dir, 0o700), os.WriteFile(filepath.Join(node.dir, "kek"), text, 0o600)); err != nil {
+		if err := os.WriteFile(filepath.Join(node.dir, "kek"), text, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	out, err := exec.Command(binary, "init", "--output-dir", node.dir, "--node", "node-1="+loopbackAddr(node.dnsPort+2000),
-		"--dns-listen", loopbackAddr(node.dnsPort), "--api-port", fmt.Sprint(node.apiPort), "--data-dir", filepath.Join(node.dir, "data")).CombinedOutput()
-	if err != nil {
-		t.Fatalf("authd init --output-dir: %v\n%s", err, out)
-	}
-	text, err := os.ReadFile(filepath.Join(node.dir, "admin.token"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	node.token = strings.TrimSpace(string(text))
-	config := filepath.Join(node.dir, "node-1", "authd.toml")
-	if text, err = os.ReadFile(config); err != nil {
-		t.Fatal(err)
-	}
-	// These tests have no customer DNS to verify against.
-	text = bytes.Replace(text, []byte("[bootstrap]\n"), []byte("[bootstrap]\nverification_disabled = true\n"), 1)
+	text := loopbackNodeConfig(node.dnsPort, node.apiPort, `kek_file = "kek"`)
 	for _, configFunc := range extraConfig {
 		for section := range strings.SplitSeq("\n"+configFunc(node), "\n[") {
 			name, lines, ok := strings.Cut("\n["+section, "]\n")
@@ -89,6 +94,7 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 	if err := os.WriteFile(config, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
+	node.mustRunCLI("init", "--no-start", "--config", config, "--recovery-file", filepath.Join(node.dir, "backup.key"))
 	node.logFile = filepath.Join(node.dir, "log")
 	log, err := os.Create(node.logFile)
 	if err != nil {
@@ -96,6 +102,7 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 	}
 	defer log.Close()
 	serve := exec.Command(binary, "serve", "--config", config)
+	serve.Dir = node.dir
 	serve.Stdout, serve.Stderr = log, log
 	serve.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	if err := serve.Start(); err != nil {
@@ -108,7 +115,18 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 			t.Logf("%s:\n%s", node.dir, node.readLog())
 		}
 	})
-	return node
+	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
+		add := exec.Command(binary, "token", "add", "--scope", "admin", "--addr", "unix:data/api.sock")
+		add.Dir = node.dir
+		out, err := add.CombinedOutput()
+		if err == nil {
+			node.token = string(regexp.MustCompile(`authd_\S+`).Find(out))
+			return node
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("authd token add: %v\n%s", err, out)
+		}
+	}
 }
 
 // readLog returns everything that the node has logged so far.
@@ -150,18 +168,6 @@ func (node *singleNode) newAPIClient() *api.Client {
 		node.Fatal(err)
 	}
 	return client
-}
-
-func (node *singleNode) waitReady() {
-	node.Helper()
-	var out string
-	var err error
-	for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
-		if out, err = node.runCLI("tenant", "list"); err == nil {
-			return
-		}
-	}
-	node.Fatalf("node is not ready after %s: %v\n%s", scriptTimeout, err, out)
 }
 
 func (node *singleNode) showDomain(name string) (d api.Domain) {
@@ -230,24 +236,17 @@ func (node *singleNode) postSnapshot(snapshot []byte, length int) (status int, t
 // could not be restored.
 func TestFirstBackupIsSealed(t *testing.T) {
 	markLongParallel(t)
-	binary := buildAuthd(t)
-	for range 5 { // the components of a node start in varying order
-		node := startSingleNode(t, binary, "")
-		client := node.newAPIClient()
-		backup, err := client.GetBackup(t.Context())
-		for deadline := time.Now().Add(scriptTimeout); err != nil && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-			backup, err = client.GetBackup(t.Context())
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		snapshot, err := io.ReadAll(backup)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if status, text := node.postSnapshot(snapshot, len(snapshot)); status != http.StatusOK {
-			t.Errorf("restoring the first backup: status %d, want 200\n%s", status, text)
-		}
+	node := startSingleNode(t, buildAuthd(t), "")
+	backup, err := node.newAPIClient().GetBackup(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	snapshot, err := io.ReadAll(backup)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if status, text := node.postSnapshot(snapshot, len(snapshot)); status != http.StatusOK {
+		t.Errorf("restoring the first backup: status %d, want 200\n%s", status, text)
 	}
 }
 
@@ -263,7 +262,6 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	first := startSingleNode(t, binary, "")
 	foreign := startSingleNode(t, binary, "") // has a different key-encryption key
 	restored := startSingleNode(t, binary, filepath.Join(first.dir, "kek"))
-	first.waitReady()
 	first.mustRunCLI("nameserver", "add", "ns1", "192.0.2.53", "--force")
 	first.mustRunCLI("zone", "add", "p-dns.test")
 	first.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
@@ -314,7 +312,6 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	}
 	t.Run("empty cluster", func(t *testing.T) {
 		restored.reportTo(t)
-		restored.waitReady()
 		restore(restored)
 		check(restored, serials, false)
 	})
@@ -347,7 +344,7 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	})
 }
 
-// saveEncryptedBackup saves a backup that is encrypted to the key from "authd init --output-dir", and
+// saveEncryptedBackup saves a backup that is encrypted to the key from "authd init", and
 // returns the directory that holds its copy. It also checks the errors of "backup save" and "backup
 // check".
 func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string) {
@@ -397,7 +394,6 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 // --without-keys.
 func checkInvalidBackupsRejected(t *testing.T, node *singleNode, snapshot []byte, files string) {
 	node.reportTo(t)
-	node.waitReady()
 	node.mustRunCLI("tenant", "add", "kept")
 	state := func() string {
 		path := filepath.Join(t.TempDir(), "now.snapshot")

@@ -22,7 +22,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -54,13 +53,13 @@ func TestStolenItems(t *testing.T) {
 		want    theftResults
 		cleanUp func(*theftEnv)
 	}{
-		{"disk", func(e *theftEnv) { e.stealDisk("--kek-command", "/bin/cat "+e.path("kek")) }, theftResults{}, nil},
+		{"disk", func(e *theftEnv) { e.stealDisk(e.kekCommand()) }, theftResults{}, nil},
 		{"backup", (*theftEnv).stealBackup, theftResults{}, nil},
 		{"admin", (*theftEnv).stealAdminToken, everything, (*theftEnv).revokeAdminToken},
 		{"join", (*theftEnv).stealJoinToken, everything, (*theftEnv).recoverCluster},
-		{"disk+KEK", func(e *theftEnv) { e.stealDisk() }, everything, (*theftEnv).recoverCluster},
-		{"backup+KEK", func(e *theftEnv) { e.stealBackup(); e.stealFiles("kek") }, everything, (*theftEnv).recoverCluster},
-		{"deleted", func(e *theftEnv) { e.stealDisk(); e.run("node", "delete", "node-2") }, everything, (*theftEnv).recoverCluster},
+		{"disk+KEK", func(e *theftEnv) { e.stealDisk(kekOnDisk) }, everything, (*theftEnv).recoverCluster},
+		{"backup+KEK", func(e *theftEnv) { e.stealBackup(); e.stealFiles("node-1/kek") }, everything, (*theftEnv).recoverCluster},
+		{"deleted", func(e *theftEnv) { e.stealDisk(kekOnDisk); e.run("node", "delete", "node-2") }, everything, (*theftEnv).recoverCluster},
 	} {
 		t.Run(tc.item, func(t *testing.T) {
 			t.Parallel()
@@ -112,7 +111,7 @@ func newTheftEnv(t *testing.T, binary string) *theftEnv {
 	e.must(err)
 	e.root, err = api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + e.path("node-1/data/api.sock")}})
 	e.must(err)
-	e.install(1, "init", "--output-dir", e.dir, "--node", "node-1="+e.peerAddr(1))
+	e.install(1, kekOnDisk, "init", "--recovery-file", e.path("recovery.key"))
 	e.stopNode = e.serve(1)
 	e.run("nameserver", "add", "ns1", "127.0.0.1", "--force")
 	e.run("zone", "add", "p-dns.test")
@@ -132,15 +131,21 @@ func (e *theftEnv) must(err error) {
 func (e *theftEnv) path(name string) string { return filepath.Join(e.dir, name) }
 func (e *theftEnv) peerAddr(n int) string   { return loopbackAddr(e.dnsPort + peerPortOffset + n - 1) }
 
+// kekOnDisk and kekCommand are the two settings by which a node finds the KEK.
+const kekOnDisk = `kek_file = "kek"`
+
+func (e *theftEnv) kekCommand() string {
+	return fmt.Sprintf(`kek_command = ["/bin/cat", %q]`, e.path("node-1/kek"))
+}
+
 // install runs "authd init" or "authd join" with the addresses and the data directory of node n.
-func (e *theftEnv) install(n int, args ...string) {
+func (e *theftEnv) install(n int, kekSetting string, args ...string) {
 	e.Helper()
-	e.run(append(args, "--dns-listen", loopbackAddr(e.dnsPort+n-1), "--api-port", fmt.Sprint(e.apiPort+n-1), "--data-dir", e.path(nodeName(n)+"/data"))...)
 	path := e.path(nodeName(n) + "/authd.toml")
-	text, err := os.ReadFile(path)
-	e.must(err)
-	edited := strings.NewReplacer("[bootstrap]", "[bootstrap]\nverification_disabled = true", "[keys]", "[keys]\npregenerated_keys = 1").Replace(string(text))
-	e.must(os.WriteFile(path, []byte(edited), 0o600))
+	text := loopbackNodeConfig(e.dnsPort+n-1, e.apiPort+n-1, kekSetting+"\npregenerated_keys = 1")
+	e.must(os.Mkdir(filepath.Dir(path), 0o700))
+	e.must(os.WriteFile(path, text, 0o600))
+	e.run(append(args, "--no-start", "--config", path)...)
 }
 
 // run runs a command as root on node-1.
@@ -215,12 +220,23 @@ func (e *theftEnv) newJoinToken() string {
 	return string(invitation.JoinToken)
 }
 
+// admitVictim adds a node that never starts, and returns its ID.
+func (e *theftEnv) admitVictim() string {
+	invitation, err := e.root.InviteNode(e.Context(), api.InviteNodeRequest{NodeAddress: e.peerAddr(4)})
+	e.must(err)
+	token, err := authdcluster.ParseJoinToken(string(invitation.JoinToken))
+	e.must(err)
+	joined, err := authdcluster.Join(e.Context(), e.peerAddr(1), authdcluster.JoinRequest{Token: token})
+	e.must(err)
+	return joined.ID
+}
+
 func (e *theftEnv) stealJoinToken() { e.loot.joinTokens = []string{e.newJoinToken()} }
 
 func (e *theftEnv) stealAdminToken() {
-	token, err := os.ReadFile(e.path("admin.token"))
+	token, err := e.root.AddToken(e.Context(), api.AddTokenRequest{Scope: "admin"})
 	e.must(err)
-	e.loot.tokens = []string{strings.TrimSpace(string(token))}
+	e.loot.tokens = []string{string(token.Secret)}
 }
 
 func (e *theftEnv) saveBackup() state.State {
@@ -239,8 +255,8 @@ func (e *theftEnv) stealBackup() {
 }
 
 // stealDisk adds node-2, lets it catch up, and gives the thief its files.
-func (e *theftEnv) stealDisk(joinFlags ...string) {
-	e.install(2, append([]string{"join", e.peerAddr(1), e.newJoinToken(), "--no-start", "--config-dir", e.path("node-2")}, joinFlags...)...)
+func (e *theftEnv) stealDisk(kekSetting string) {
+	e.install(2, kekSetting, "join", e.peerAddr(1), e.newJoinToken())
 	stop := e.serve(2)
 	e.loot.state = e.saveBackup() // the same as in the node's log
 	stop()
@@ -317,8 +333,7 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 		if invitation, err := c.InviteNode(ctx, api.InviteNodeRequest{NodeAddress: e.peerAddr(3)}); err == nil {
 			l.joinTokens = append(l.joinTokens, string(invitation.JoinToken))
 		}
-		e.run("node", "add", e.peerAddr(4), "--preconfigured", "--id", "victim")
-		_, err = c.DeleteNode(ctx, "victim")
+		_, err = c.DeleteNode(ctx, e.admitVictim())
 		got.stopNode = got.stopNode || err == nil
 		c.Close()
 	}

@@ -66,7 +66,7 @@ func TestPackageUnderSystemd(t *testing.T) {
 	env.joinNewMachine("192.0.2.16", "authd node add 192.0.2.16")
 	env.runTranscriptCommand(transcriptCommand{"authd node delete node-3", "…node-3 deleted…"})
 	env.waitForThreeHealthyVoters()
-	env.runOnMachine(`grep -F '["https://192.0.2.11:8301", "https://192.0.2.15:8301", "https://192.0.2.16:8301"]' /etc/authd-dns-milter/milter.toml`)
+	env.runOnMachine(`grep -F '["https://127.0.0.1:8301", "https://192.0.2.15:8301", "https://192.0.2.16:8301"]' /etc/authd-dns-milter/milter.toml`)
 	env.checkMailIsSigned()
 
 	rotate := env.recoverFromCompromise("192.0.2.15", "192.0.2.16")
@@ -81,11 +81,13 @@ func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string)
 	commands := commandsInSection(env.lab, runbookPath, "## A node was compromised")
 	stop, rebuild, start, rotate := commands[0], commands[1], commands[2], commands[3]
 	for _, address := range others {
-		env.on(address).runOnMachine(stop + "; rm -r /etc/authd-dns/* /var/lib/authd-dns/*")
+		env.on(address).runOnMachine(stop)
 	}
 	env.runOnMachine(stop + "; echo node-1 | " + rebuild + "; " + start)
 	for _, address := range others {
-		env.on(address).runOnMachine(regexp.MustCompile("authd join .*").FindString(env.runOnMachine("authd node add " + address)))
+		join := regexp.MustCompile("authd join .*").FindString(env.runOnMachine("authd node add " + address))
+		env.on(address).runOnMachine(join + " --replace")
+		env.on(address).runOnMachine(checkMilterIsolationScript)
 	}
 	env.waitForThreeHealthyVoters()
 	replaceToken := strings.Join(commandsInSection(env.lab, installDocPath, "## The milter"), "\n")
@@ -188,7 +190,9 @@ dpkg-deb --build -Znone newer authd-dns.deb`, env.dir)
 	for _, address := range nodes {
 		env.runProgram("cp", env.dir+"/authd-dns.deb", env.rootHomeDir(address))
 		m := env.on(address)
-		m.runOnMachine(install)
+		if out := m.runOnMachine(install); !strings.Contains(out, "this node still runs the old one") {
+			env.Errorf("%s does not ask for a restart:\n%s", install, out)
+		}
 		m.waitOnMachine(fmt.Sprintf(runsInstalledProgram, "authd-dns-milter"))
 		m.runOnMachine(fmt.Sprintf("systemctl is-active authd-dns; ! "+runsInstalledProgram, "authd-dns"))
 		m.runOnMachine(restart)
@@ -220,6 +224,11 @@ func (env *freshHostEnv) checkReinstallation() {
 	env.runOnMachine("apt-get install -y /root/authd-dns.deb")
 	// This machine has never saved backups.
 	env.on("192.0.2.13").runOnMachine("apt-get remove -y authd-dns; apt-get install -y /root/authd-dns.deb; ! systemctl is-enabled authd-dns-backup.timer")
+	env.runProgram("sh", "-c", "cp $0/dist/authd-dns-agent_*_amd64.deb $1/agent.deb",
+		env.dir, env.rootHomeDir("192.0.2.13"))
+	env.on("192.0.2.13").runOnMachine(`apt-get install -y /root/agent.deb; systemctl enable authd-dns-agent
+apt-get remove -y authd-dns-agent; apt-get install -y /root/agent.deb; systemctl is-enabled authd-dns-agent
+apt-get purge -y authd-dns-agent; apt-get install -y /root/agent.deb; ! systemctl is-enabled authd-dns-agent`)
 	env.waitOnMachine("for unit in " + units + "; do systemctl is-enabled $unit; systemctl is-active $unit; done")
 	env.waitForThreeHealthyVoters()
 	env.checkMailIsSigned()

@@ -97,7 +97,6 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 	f.singleNode = startSingleNode(t, binary, "", func(*singleNode) string {
 		return fmt.Sprintf("\n[dns_checks]\nresolvers = [%q]\nnameserver_port = %d\nallowed_private_networks = [\"127.0.0.0/8\"]\ndnssec_test_name = \"signed.example\"\n[dmarc_reports]\nlisten = [%q]\n", loopbackAddr(providerPort), providerPort, f.dmarcMailboxAddr)
 	})
-	f.waitReady()
 	ca, err := os.ReadFile(filepath.Join(f.dir, "ca.pem"))
 	if err != nil {
 		t.Fatal(err)

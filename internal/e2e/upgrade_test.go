@@ -389,7 +389,8 @@ func (u *upgradeCluster) joinNode(j *joiningNode, binary string) error {
 		return err
 	}
 	out, err := exec.Command(binary, "join", loopbackAddr(u.dnsPort+peerPortOffset), strings.TrimSpace(string(token)), "--kek-file", filepath.Join(u.dir, "kek"), "--no-start",
-		"--config-dir", j.dir, "--dns-listen", loopbackAddr(j.dnsPort), "--api-port", strconv.Itoa(j.apiPort), "--data-dir", filepath.Join(j.dir, "data")).CombinedOutput()
+		"--config", filepath.Join(j.dir, "authd.toml"),
+		"--dns-listen", loopbackAddr(j.dnsPort), "--api-port", strconv.Itoa(j.apiPort), "--data-dir", filepath.Join(j.dir, "data")).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, out)
 	}
@@ -655,7 +656,6 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 func (u *upgradeCluster) checkDowngradeFromBackup(backup string) {
 	u.Helper()
 	downgraded := startSingleNode(u.T, u.oldBinary, filepath.Join(u.dir, "kek"))
-	downgraded.waitReady()
 	downgraded.mustRunCLI("backup", "restore", backup)
 	if d := downgraded.showDomain(u.domainID); d.ID != u.domainID {
 		u.Errorf("domain restored by the old binary = %+v, want ID %s", d, u.domainID)
@@ -668,7 +668,6 @@ func (u *upgradeCluster) checkDowngradeFromBackup(backup string) {
 func (u *upgradeCluster) checkNewerBackupRejected() {
 	u.Helper()
 	newer := startSingleNode(u.T, u.newBinary, "")
-	newer.waitReady()
 	backup := filepath.Join(u.TempDir(), "later")
 	u.waitFor("a backup of the next storage version", func() error {
 		out := newer.mustRunCLI("settings", "show")

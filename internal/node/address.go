@@ -1,12 +1,16 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"net"
 	"net/netip"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
+
+	"authd/internal/cmdenv"
 )
 
 // Default ports for configured addresses that specify none.
@@ -16,6 +20,9 @@ const (
 	apiPort  = 8301
 	smtpPort = 25
 )
+
+// PagesPortOffset is added to a node's API port to get the default port of its pages.
+const PagesPortOffset = 10
 
 // A configAddr is an IP address in the configuration file, with an optional port.
 type configAddr struct {
@@ -74,9 +81,6 @@ func (c *nodeConfig) setDefaultPorts() {
 	ensurePort(&c.DNS.PropagationCheckAddress, dnsPort)
 	ensurePort(&c.Peer.Listen, peerPort)
 	ensurePort(&c.Peer.Advertise, peerPort)
-	for i := range c.Bootstrap.Members {
-		ensurePort(&c.Bootstrap.Members[i].Address, peerPort)
-	}
 }
 
 // ensurePort appends port to *host unless it is empty or already has one.
@@ -88,4 +92,75 @@ func ensurePort(host *string, port int) {
 	if _, err := netip.ParseAddr(unbracketed); err == nil || !strings.Contains(unbracketed, ":") {
 		*host = net.JoinHostPort(unbracketed, strconv.Itoa(port))
 	}
+}
+
+// parsePeerAddress returns the value of a command's argument as host:port.
+func parsePeerAddress(argument, address string) (string, error) {
+	ensurePort(&address, peerPort)
+	if err := checkHostPort(argument, address); err != nil {
+		return "", cmdenv.UsageError{Err: err}
+	}
+	return address, nil
+}
+
+// TrimDefaultPeerPort removes the port from a peer address if it is the default.
+func TrimDefaultPeerPort(address string) string {
+	if host, port, err := net.SplitHostPort(address); err == nil && port == strconv.Itoa(peerPort) {
+		return host
+	}
+	return address
+}
+
+// peerAddress returns the host and port at which the other nodes reach this one.
+func (c *nodeConfig) peerAddress() string { return cmp.Or(c.Peer.Advertise, c.Peer.Listen) }
+
+func (c *nodeConfig) socketPath() string { return filepath.Join(c.DataDir, "api.sock") }
+
+// localAPIAddr returns the address at which programs on this machine reach the node's API. It
+// prefers loopback, which still works after the machine has moved.
+func (c *nodeConfig) localAPIAddr() netip.AddrPort {
+	for _, a := range c.API.Listen {
+		if a.Addr() == loopback() || a.Addr() == netip.IPv4Unspecified() {
+			return netip.AddrPortFrom(loopback(), a.Port())
+		}
+	}
+	return c.API.Listen[0].AddrPort
+}
+
+func loopback() netip.Addr { return netip.MustParseAddr("127.0.0.1") }
+
+// hostIP returns the IP address in host:port, or the zero Addr if the host is a name.
+func hostIP(address string) netip.Addr {
+	a, _ := netip.ParseAddrPort(address)
+	return a.Addr()
+}
+
+// interfaceAddress returns the address at which this machine receives the traffic for public, which
+// may be the zero Addr if it is unknown. The two differ behind NAT.
+func interfaceAddress(public netip.Addr) netip.Addr {
+	if public.IsValid() && (configAddr{AddrPort: netip.AddrPortFrom(public, 0)}).isAssigned() {
+		return public
+	}
+	return primaryAddress()
+}
+
+// primaryAddress returns the source address of this machine's route to the Internet, or else its
+// first interface address, or else the zero Addr.
+func primaryAddress() netip.Addr {
+	// These are a.root-servers.net. Dialing UDP only selects a route and sends nothing.
+	for _, root := range []string{"198.41.0.4:53", "[2001:503:ba3e::2:30]:53"} {
+		if c, err := net.Dial("udp", root); err == nil {
+			c.Close()
+			if ip := hostIP(c.LocalAddr().String()); ip.IsGlobalUnicast() {
+				return ip
+			}
+		}
+	}
+	addrs, _ := net.InterfaceAddrs() // on error, the address stays unknown
+	for _, a := range addrs {
+		if prefix, err := netip.ParsePrefix(a.String()); err == nil && prefix.Addr().IsGlobalUnicast() {
+			return prefix.Addr()
+		}
+	}
+	return netip.Addr{}
 }

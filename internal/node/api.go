@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
+	"os"
 	"slices"
+	"strings"
 	"syscall"
 
 	"authd/internal/apiserver"
@@ -36,8 +37,12 @@ func (p *process) startAPI(ctx context.Context) error {
 	listenConfig := listen.Config{
 		Addrs:    p.config.API.Listen.addrPorts(),
 		CertFile: p.config.API.CertFile, KeyFile: p.config.API.KeyFile,
-		GetPublicCertificate: p.publicCert.forHost, Handler: handler, Logger: p.logger, SocketPath: filepath.Join(p.config.DataDir, "api.sock"),
-		LoopbackHostOnly: p.config.Bootstrap.VerificationDisabled,
+		GetPublicCertificate: p.publicCert.forHost, Handler: handler, Logger: p.logger, SocketPath: p.config.socketPath(),
+		LoopbackHostOnly: p.config.Demo.Enabled,
+	}
+	if cwd, err := os.Getwd(); err == nil && p.config.Demo.Enabled {
+		// The directory of authd dev may be too deep for a socket's address.
+		listenConfig.SocketPath = strings.TrimPrefix(listenConfig.SocketPath, cwd+"/")
 	}
 	if !p.config.API.PlainHTTP {
 		listenConfig.GetCertificate = p.node.Certificates.Current

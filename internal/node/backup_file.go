@@ -39,30 +39,6 @@ func ParseRecipients(texts []string) (list []age.Recipient, err error) {
 	return list, nil
 }
 
-// ensureBackupRecipient returns the public key of the first age private key in the file at path. If
-// the file does not exist, it creates one with a new key.
-func ensureBackupRecipient(path string) (fmt.Stringer, error) {
-	identities, err := readAgeIdentities(path)
-	if errors.Is(err, os.ErrNotExist) {
-		identity, err := age.GenerateX25519Identity()
-		if err != nil {
-			return nil, err
-		}
-		return identity.Recipient(), CreateSecretFile(path, encodeBackupKey(identity))
-	}
-	if err != nil {
-		return nil, err
-	}
-	if identity, ok := identities[0].(*age.HybridIdentity); ok {
-		return identity.Recipient(), nil
-	}
-	return identities[0].(*age.X25519Identity).Recipient(), nil
-}
-
-func encodeBackupKey(identity *age.X25519Identity) []byte {
-	return fmt.Appendf(nil, "# public key: %s\n%s\n", identity.Recipient(), identity)
-}
-
 func readAgeIdentities(path string) ([]age.Identity, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {

@@ -126,28 +126,6 @@ func encryptText(t *testing.T, public, text string) string {
 	return out.String()
 }
 
-// A new cluster reuses the old cluster's backup key if the operator provides it.
-func TestBackupKeyIsCreatedOnce(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "backup.key")
-	created, err := ensureBackupRecipient(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if again, err := ensureBackupRecipient(path); err != nil || again.String() != created.String() {
-		t.Errorf("ensureBackupRecipient() = %s, then %s, %v, want the same key", created, again, err)
-	}
-	hybrid, err := age.GenerateHybridIdentity()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if public, err := ensureBackupRecipient(writeFile(t, "backup.key", hybrid.String())); err != nil || public.String() != hybrid.Recipient().String() {
-		t.Errorf("ensureBackupRecipient(hybrid key) = %s, %v, want its public key", public, err)
-	}
-	if public, err := ensureBackupRecipient(writeFile(t, "backup.key", "")); err == nil {
-		t.Errorf("ensureBackupRecipient(empty file) = %s, want an error", public)
-	}
-}
-
 // A private key given by mistake must not appear in the error, and an empty value must not result
 // in an unencrypted backup.
 func TestParseRecipientsRejectsInvalidKeys(t *testing.T) {

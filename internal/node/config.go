@@ -31,7 +31,7 @@ type nodeConfig struct {
 	Keys         keysConfig         `toml:"keys"`
 	DNSChecks    dnsCheckConfig     `toml:"dns_checks"`
 	Webhooks     webhooksConfig     `toml:"webhooks"`
-	Bootstrap    bootstrapConfig    `toml:"bootstrap"`
+	Demo         demoConfig         `toml:"demo"`
 	Audit        auditConfig        `toml:"audit"`
 	Log          logConfig          `toml:"log"`
 }
@@ -112,20 +112,10 @@ type webhooksConfig struct {
 	AllowedPrivateNetworks []netip.Prefix `toml:"allowed_private_networks"`
 }
 
-type bootstrapConfig struct {
-	Members              []BootstrapMember `toml:"members"` // if empty, the node waits for a leader to add it
-	ClusterID            string            `toml:"cluster_id"`
-	AdminTokenHash       string            `toml:"admin_token_hash"`
-	Brand                string            `toml:"brand_label"`
-	VerificationDisabled bool              `toml:"verification_disabled"`
-	DemoDNS              netip.AddrPort    `toml:"demo_dns"`
-	AlwaysVerifyTenant   string            `toml:"demo_tenant"`
-}
-
-// A BootstrapMember names one of the nodes that bootstrap a cluster, with its peer address.
-type BootstrapMember struct {
-	ID      string `toml:"id"`
-	Address string `toml:"address"`
+type demoConfig struct {
+	Enabled bool           `toml:"enabled"`
+	DNS     netip.AddrPort `toml:"dns"`
+	Tenant  string         `toml:"tenant"`
 }
 
 type auditConfig struct {

@@ -114,6 +114,10 @@ func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 	if err := cluster.CheckDataDir(config.DataDir); err != nil {
 		return err
 	}
+	if !holdsNode(config.DataDir) {
+		return fmt.Errorf("%s: data_dir: %s has no data, so the node would not start. "+
+			"To change the directory, stop the node, and move its contents", c.Config, config.DataDir)
+	}
 	_, err = fmt.Fprintf(env.Stdout, "%s: OK\n", c.Config)
 	return err
 }

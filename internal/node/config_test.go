@@ -4,7 +4,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"io"
-	"log/slog"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -13,29 +12,51 @@ import (
 	"testing"
 	"time"
 
+	"authd/cluster"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
 	"authd/keys"
 )
+
+const testConfig = `# A test.
+# Errors name the lines
+# of this text.
+
+id       = "node-1"
+data_dir = "data"
+
+[dns]
+listen = ["127.0.0.1:5301"]
+
+[api]
+listen    = ["127.0.0.1:8301"]
+
+[peer]
+listen    = "127.0.0.1:7301"
+encrypted_ca_file = "authority.pem"
+
+[keys]
+kek_file = "kek"
+
+[demo]
+`
 
 // writeTestConfig writes a valid configuration and the files that it names to a new directory, and
 // returns the configuration's path. edits are pairs of old and new text to replace in it.
 func writeTestConfig(t *testing.T, edits ...string) string {
 	t.Helper()
 	dir := t.TempDir()
-	if _, err := EnsureCA(dir, "test", keys.NewMemoryKEKs([32]byte{1})); err != nil {
+	ca, err := cluster.NewCA(keys.NewMemoryKEKs([32]byte{1}), "test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := CreateSecretFile(filepath.Join(dir, cluster.CAFileName), cluster.EncodeCA(ca)); err != nil {
 		t.Fatal(err)
 	}
 	if err := CreateSecretFile(filepath.Join(dir, "kek"), []byte("not looked at")); err != nil {
 		t.Fatal(err)
 	}
-	text := string(ConfigTemplateData{
-		Comment: "A test.", ID: "node-1", DataDir: "data",
-		DNS: []string{"127.0.0.1:5301"}, API: []string{"127.0.0.1:8301"}, PeerBind: "127.0.0.1:7301",
-		KEK:       "kek",
-		Members:   []BootstrapMember{{ID: "node-1", Address: "127.0.0.1:7301"}},
-		ClusterID: "0123456789abcdef", AdminTokenHash: TokenHash("authd_test"),
-	}.Render())
+	text := testConfig
 	for i := 0; i < len(edits); i += 2 {
 		if !strings.Contains(text, edits[i]) {
 			t.Fatalf("the configuration has no %q:\n%s", edits[i], text)
@@ -85,17 +106,14 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 		"bad id":                             {[]string{`id       = "node-1"`, `id = "Node 1"`}, `id: "Node 1" may contain only`},
 		"plain HTTP off loopback":            {[]string{`"127.0.0.1:8301"`, `"0.0.0.0:8301"`, "[api]", "[api]\nplain_http = true"}, "api.listen[0]: 0.0.0.0:8301 is not a loopback address"},
 		"API certificate without key":        {[]string{"[api]\n", "[api]\ncert_file = \"cert.pem\"\n"}, "api.cert_file and api.key_file: set both"},
-		"not among members":                  {[]string{`{ id = "node-1"`, `{ id = "node-9"`}, `bootstrap.members: this node, "node-1", is not listed`},
-		"bad token hash":                     {[]string{TokenHash("authd_test"), "abc"}, "bootstrap.admin_token_hash: must be a SHA-256 hash"},
-		"no cluster id":                      {[]string{`"0123456789abcdef"`, `""`}, "bootstrap.cluster_id: missing"},
-		"verification off with public DNS":   {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\n"}, "bootstrap.verification_disabled: not allowed with 192.0.2.1:53"},
-		"verification off with public pages": {[]string{"[peer]\n", "[web]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[peer]\n", "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\n"}, "bootstrap.verification_disabled: not allowed with 192.0.2.1:443"},
+		"verification off with public DNS":   {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[demo]\n", "[demo]\nenabled = true\n"}, "demo.enabled: not allowed with 192.0.2.1:53"},
+		"verification off with public pages": {[]string{"[peer]\n", "[web]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[peer]\n", "[demo]\n", "[demo]\nenabled = true\n"}, "demo.enabled: not allowed with 192.0.2.1:443"},
 		"pages without TLS":                  {[]string{"[peer]\n", "[web]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\nplain_http = true\n[peer]\n"}, "web.listen[1]: [::]:80 is not a loopback address, so it requires TLS: delete web.plain_http"},
 		"pages key without certificate":      {[]string{"[peer]\n", "[web]\nkey_file = \"key.pem\"\n[peer]\n"}, "web.cert_file and web.key_file: set both"},
 		"proxy without length":               {[]string{"[peer]\n", "[web]\ntrusted_proxies = [\"192.0.2.1\"]\n[peer]\n"}, "web.trusted_proxies: "},
-		"demo with public DNS":               {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\ndemo_dns = \"127.0.0.1:5310\"\ndemo_tenant = \"*\"\n"}, "bootstrap.verification_disabled: not allowed with 192.0.2.1:53"},
-		"demo DNS with verification on":      {[]string{"[bootstrap]\n", "[bootstrap]\ndemo_dns = \"127.0.0.1:5310\"\n"}, "bootstrap.demo_dns: 127.0.0.1:5310 is not allowed"},
-		"demo DNS off loopback":              {[]string{"[bootstrap]\n", "[bootstrap]\nverification_disabled = true\ndemo_dns = \"192.0.2.1:53\"\n"}, "bootstrap.demo_dns: 192.0.2.1:53 is not allowed"},
+		"demo with public DNS":               {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[demo]\n", "[demo]\nenabled = true\ndns = \"127.0.0.1:5310\"\ntenant = \"*\"\n"}, "demo.enabled: not allowed with 192.0.2.1:53"},
+		"demo DNS with verification on":      {[]string{"[demo]\n", "[demo]\ndns = \"127.0.0.1:5310\"\n"}, "demo.dns: 127.0.0.1:5310 is not allowed"},
+		"demo DNS off loopback":              {[]string{"[demo]\n", "[demo]\nenabled = true\ndns = \"192.0.2.1:53\"\n"}, "demo.dns: 192.0.2.1:53 is not allowed"},
 		"link without a host":                {[]string{`listen    = "127.0.0.1:7301"`, `listen = ":7301"`}, `peer.listen: ":7301" is not host:port`},
 		"too much stock":                     {[]string{"[keys]\n", "[keys]\npregenerated_keys = 501\n"}, "keys.pregenerated_keys: 501 is not between 1 and 500"},
 		"no stock":                           {[]string{"[keys]\n", "[keys]\npregenerated_keys = 0\n"}, "keys.pregenerated_keys: 0 is not between 1 and 500"},
@@ -109,8 +127,6 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 		"negative catch-up":                  {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"-1s\"\n"}, "dns.catch_up_timeout: -1s is negative"},
 		"negative timeout":                   {[]string{"[dns]\n", "[dns_checks]\ntimeout = \"-1s\"\n[dns]\n"}, "dns_checks.timeout: -1s is negative"},
 		"signed name":                        {[]string{"[dns]\n", "[dns_checks]\ndnssec_test_name = \"a..test\"\n[dns]\n"}, "dns_checks.dnssec_test_name: parsing name \"a..test\""},
-		"duplicate member":                   {[]string{`{ id = "node-1"`, `{ id = "node-1", address = "127.0.0.1:7309" }, { id = "node-1"`}, `bootstrap.members[1].id: duplicate ID "node-1"`},
-		"short token hash":                   {[]string{TokenHash("authd_test"), TokenHash("authd_test")[:32]}, "bootstrap.admin_token_hash: must be a SHA-256 hash"},
 		"id that ends in a -":                {[]string{`id       = "node-1"`, `id = "node-"`}, `id: "node-" may contain only`},
 		"long id":                            {[]string{`id       = "node-1"`, `id = "` + strings.Repeat("n", 64) + `"`}, "must have 1 to 63 characters"},
 		"audit retention too short":          {[]string{"[dns]\n", "[audit]\nretention = \"1h\"\n[dns]\n"}, "audit.retention: 1h0m0s is less than a day"},
@@ -177,15 +193,13 @@ listen = "2001:db8::1"
 advertise = "n1.p-dns.test"
 [dns_checks]
 resolvers = ["9.9.9.9", "[2620:fe::fe]:5353"]
-[bootstrap]
-members = [{ id = "n1", address = "192.0.2.1" }, { id = "n2", address = "n2.p-dns.test:7302" }]
 `))
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PropagationCheckAddress, c.API.Listen, c.Web.Listen, c.DMARCReports.Listen, c.Peer.Listen, c.Peer.Advertise, c.DNSChecks.Resolvers, c.Bootstrap.Members)
+	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PropagationCheckAddress, c.API.Listen, c.Web.Listen, c.DMARCReports.Listen, c.Peer.Listen, c.Peer.Advertise, c.DNSChecks.Resolvers)
 	const want = "[192.0.2.1:53 [2001:db8::1]:53 [2001:db8::2]:53 192.0.2.1:5301 192.0.2.1:0] 192.0.2.1:53 [192.0.2.1:8301] [[::1]:8311] [192.0.2.1:25] " +
-		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353] [{n1 192.0.2.1:7301} {n2 n2.p-dns.test:7302}]"
+		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353]"
 	if strings.Join(strings.Fields(got), " ") != want {
 		t.Errorf("parsed addresses:\n%swant:\n%s", got, want)
 	}
@@ -348,21 +362,5 @@ func TestByteSizes(t *testing.T) {
 		if err := s.UnmarshalText([]byte(text)); err == nil {
 			t.Errorf("UnmarshalText(%q) = %d, want an error", text, s)
 		}
-	}
-}
-
-func TestBootstrapIsSkippedAfterDataLoss(t *testing.T) {
-	file := writeTestConfig(t)
-	if err := writeBootstrapMarker(file); err != nil {
-		t.Fatal(err)
-	}
-	config, err := loadStartConfig(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := &process{config: config, logger: slog.New(slog.DiscardHandler), configPath: file}
-	p.skipBootstrapIfDataLost()
-	if id := p.config.Bootstrap.ClusterID; id != "" {
-		t.Errorf("bootstrap cluster ID = %q, want none", id)
 	}
 }

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -72,7 +71,7 @@ func (c *nodeConfig) validate() error {
 	if _, err := zone.ParseName(c.DNSChecks.SignedZone); err != nil && c.DNSChecks.SignedZone != "" {
 		return fmt.Errorf("dns_checks.dnssec_test_name: %w", err)
 	}
-	if err := c.checkBootstrap(); err != nil {
+	if err := c.checkDemo(); err != nil {
 		return err
 	}
 	_, err := c.Log.newLogger(io.Discard)
@@ -109,7 +108,7 @@ func (c *nodeConfig) checkNumericRanges() error {
 
 // dnsCheckAllowedNetworks returns the non-public networks that DNS checks may query.
 func (c *nodeConfig) dnsCheckAllowedNetworks() []netip.Prefix {
-	if c.Bootstrap.VerificationDisabled {
+	if c.Demo.Enabled {
 		return slices.Concat(c.DNSChecks.AllowedPrivateNetworks, devNetworks)
 	}
 	return c.DNSChecks.AllowedPrivateNetworks
@@ -147,43 +146,14 @@ func checkTLSSettings(section, cert, key string, plainHTTP bool, listen configAd
 	return nil
 }
 
-func (c *nodeConfig) checkBootstrap() error {
-	b := &c.Bootstrap
-	includesSelf := len(b.Members) == 0
-	seen := map[string]bool{}
-	for i, m := range b.Members {
-		key := fmt.Sprintf("bootstrap.members[%d]", i)
-		if err := checkNodeID(key+".id", m.ID); err != nil {
-			return err
-		}
-		if err := checkHostPort(key+".address", m.Address); err != nil {
-			return err
-		}
-		if seen[m.ID] {
-			return fmt.Errorf("%s.id: duplicate ID %q", key, m.ID)
-		}
-		seen[m.ID] = true
-		includesSelf = includesSelf || m.ID == c.ID
+func (c *nodeConfig) checkDemo() error {
+	dns := c.Demo.DNS
+	isAllowed := c.Demo.Enabled && dns.Addr().IsLoopback() && dns.Port() != 0
+	if dns.IsValid() && !isAllowed {
+		return fmt.Errorf("demo.dns: %s is not allowed: it is only for authd dev, on loopback; delete it", dns)
 	}
-	if !includesSelf {
-		return fmt.Errorf("bootstrap.members: this node, %q, is not listed", c.ID)
-	}
-	if b.AdminTokenHash != "" {
-		if hash, err := hex.DecodeString(b.AdminTokenHash); err != nil || len(hash) != 32 {
-			return errors.New("bootstrap.admin_token_hash: must be a SHA-256 hash (64 hex digits)")
-		}
-	}
-	if b.ClusterID == "" && len(b.Members) > 0 {
-		return errors.New("bootstrap.cluster_id: missing, but required with bootstrap.members")
-	}
-	if b.DemoDNS.IsValid() && (!b.VerificationDisabled || !b.DemoDNS.Addr().IsLoopback() || b.DemoDNS.Port() == 0) {
-		return fmt.Errorf("bootstrap.demo_dns: %s is not allowed: this setting is only for authd dev, on loopback; delete it", b.DemoDNS)
-	}
-	if !b.VerificationDisabled {
-		return nil
-	}
-	if a, ok := c.firstNonLoopbackAddr(); ok {
-		return fmt.Errorf("bootstrap.verification_disabled: not allowed with %s: a cluster that other machines can reach must verify domains", a)
+	if a, isPublic := c.firstNonLoopbackAddr(); isPublic && c.Demo.Enabled {
+		return fmt.Errorf("demo.enabled: not allowed with %s: a cluster that others can reach must verify domains", a)
 	}
 	return nil
 }

@@ -7,7 +7,7 @@
 //
 // To see how a node runs, start with [ServeCmd] and the process type, whose start method opens the
 // components in order. nodeConfig describes the configuration file. To see how a machine becomes a
-// node, start with [Installer], [WriteClusterFilesCmd] and [JoinCmd].
+// node, start with [Installer].
 //
 // # Design
 //

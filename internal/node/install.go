@@ -1,8 +1,9 @@
 package node
 
 import (
+	"bytes"
 	"cmp"
-	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,204 +11,264 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"runtime"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
 
+	"authd/cluster"
+	"authd/cluster/state/nodes"
 	"authd/internal/cmdenv"
+	"authd/internal/tomlfile"
+	"authd/keys"
 )
 
-// Paths and addresses of a node that is installed from the packages.
+// Paths of a node that is installed from the packages.
 const (
-	defaultConfigDir  = "/etc/authd-dns"
-	defaultConfigPath = defaultConfigDir + "/authd.toml"
+	defaultConfigPath = "/etc/authd-dns/authd.toml"
 	defaultDataDir    = "/var/lib/authd-dns"
 
 	// LocalAPISocket is the API address of the node on this machine. It needs no token.
 	LocalAPISocket = "unix:" + defaultDataDir + "/api.sock"
-	// RecoveryKeyFile holds all keys that are needed to restore the cluster from a backup.
-	RecoveryKeyFile = "/root/authd-recovery.key"
-	// MilterAddress is where a node's milter accepts mail to sign from the local mail server.
-	MilterAddress = "127.0.0.1:8891"
-
-	firstNodeID = "node-1"
 )
 
-// An Installer sets up this machine as the first node of a cluster. Every step can be repeated
-// after an interruption.
+// unfinishedFile exists in the data directory from the moment that a node may start until
+// [Installer.Finish]. It tells a node that has just joined from one that has lost its data.
+const unfinishedFile = "installing"
+
+// An Installer makes this machine a node. Its fields are the flags that "authd init" and "authd
+// join" share.
+//
+// Call [Installer.Open] first. [Installer.Init] or [Installer.Join] then writes the files. The
+// remaining steps need the running node, and can be repeated until [Installer.Finish].
 type Installer struct {
-	Brand string
-	// KEKCommand is the value of --kek-command. If it is set, no file gets the key-encryption key.
-	KEKCommand string
-	// BackupKEKVersions lists the KEK versions that the backup needs, if one will be restored.
-	BackupKEKVersions []uint16
-	// LocalAddr is the interface address on which the API and the pages listen.
-	LocalAddr netip.Addr
-	// PublicAddr is the address at which resolvers and other nodes reach this machine. It differs
-	// from LocalAddr behind NAT.
-	PublicAddr netip.Addr
+	Config     string           `group:"node" type:"path" default:"/etc/authd-dns/authd.toml" placeholder:"FILE" help:"Configuration file to write (default: ${default}). If it exists, its paths and addresses take precedence over the flags."`
+	DataDir    string           `group:"node" type:"path" default:"/var/lib/authd-dns" placeholder:"DIR" help:"Data directory (default: ${default})."`
+	PublicIP   netip.Addr       `group:"node" placeholder:"IP" help:"Public IP address on which this machine serves DNS, if it is behind NAT (default: the node's address)."`
+	DNSListen  []netip.AddrPort `group:"node" placeholder:"IP:PORT" help:"Addresses on which to serve DNS (default: port 53 on all addresses, or only on the public address if another program uses port 53)."`
+	APIIP      netip.Addr       `group:"node" name:"api-ip" placeholder:"IP" help:"IP address of the API, besides loopback (default: the node's address, unless that is a host name)."`
+	APIPort    uint16           `group:"node" name:"api-port" default:"8301" help:"TLS port of the API (default: ${default}). The web pages use this port plus 10."`
+	KEKFile    string           `group:"node" xor:"kek-file" type:"existingfile" placeholder:"FILE" help:"File from which the node reads the key-encryption key, such as a mounted secret. It is not copied, so the node's user must be able to read it."`
+	KEKCommand string           `group:"node" xor:"kek-file" name:"kek-command" placeholder:"COMMAND" help:"Program that prints the key-encryption key, followed by its space-separated arguments. The key is then not written to a file. See docs/how-to/kek.md."`
+	NoStart    bool             `group:"node" help:"Only write the node's files. To finish, repeat the command without this flag."`
 
-	dnsListen []string
+	text   []byte      // of the configuration file
+	config *nodeConfig // nil until the machine has one
 }
 
-// IsInstalled reports whether this machine has a node's configuration file.
-func IsInstalled() bool {
-	_, err := os.Stat(defaultConfigPath)
-	return err == nil
-}
+// IsInstalled reports whether this machine has a node's configuration file at the default path.
+func IsInstalled() bool { return fileExists(defaultConfigPath) }
 
-// PublicAddress returns the address at which other machines reach the installed node.
-func PublicAddress() (netip.Addr, error) {
-	c, err := LoadConfig(defaultConfigPath)
+// Open checks the flags, and reads the configuration file if there is one. It changes nothing.
+func (in *Installer) Open() (err error) {
+	var command kekCommand
+	if in.KEKCommand != "" {
+		command, err = parseKEKCommandFlag(in.KEKCommand)
+	} else if in.KEKFile != "" {
+		if _, err = keys.OpenKEKFile(in.KEKFile); err != nil {
+			err = fmt.Errorf("reading --kek-file: %w", err)
+		}
+	}
 	if err != nil {
-		return netip.Addr{}, err
+		return err
 	}
-	addr, err := netip.ParseAddrPort(cmp.Or(c.Peer.Advertise, c.Peer.Listen))
+	in.text, err = tomlfile.Read(in.Config)
+	if errors.Is(err, fs.ErrNotExist) {
+		return requireLinux()
+	}
 	if err != nil {
-		return netip.Addr{}, fmt.Errorf("%s: peer.advertise is not an IP address: %w", defaultConfigPath, err)
+		return err
 	}
-	return addr.Addr(), nil
-}
-
-// InstalledKEKFile returns the path of the installed node's KEK file. It returns "" if there is no
-// node or it uses keys.kek_command.
-func InstalledKEKFile() string {
-	c, err := LoadConfig(defaultConfigPath)
-	if err != nil {
-		return ""
+	if in.config, err = decodeConfig(in.Config, in.text, in.Config); err != nil {
+		return err
 	}
-	return c.Keys.KEKFile
-}
-
-// CheckCanInstall returns an error unless this process runs as root on Linux.
-func CheckCanInstall() error {
-	if runtime.GOOS != "linux" {
-		return errors.New("a node requires Linux: to try authd on this machine, run authd dev")
-	}
-	if os.Geteuid() != 0 {
-		return errors.New("root is required to listen on port 53: run the command again with sudo")
+	in.DataDir = in.config.DataDir
+	otherCommand := command != nil && !slices.Equal(command, in.config.Keys.KEKCommand)
+	otherFile := in.KEKFile != "" && in.KEKFile != in.config.Keys.KEKFile
+	if otherCommand || otherFile {
+		return fmt.Errorf("%s names another source of the key-encryption key: change it, or omit the flag", in.Config)
 	}
 	return nil
 }
 
-// NewInstaller determines this machine's addresses and checks that port 53 is available. If
-// publicAddr is empty, it defaults to the address of the network interface, which must then not be
-// private.
-func NewInstaller(publicAddr, brand string) (*Installer, error) {
-	local, err := primaryAddress()
+// holdsNode reports whether a data directory belongs to a node, even a new or damaged one.
+func holdsNode(dataDir string) bool {
+	return cluster.HasStore(dataDir) || fileExists(filepath.Join(dataDir, unfinishedFile))
+}
+
+// IsNode reports whether this machine has a node's configuration and data.
+func (in *Installer) IsNode() bool { return in.config != nil && holdsNode(in.DataDir) }
+
+// IsFinished reports whether this machine is a node, and no step of its installation remains.
+func (in *Installer) IsFinished() bool {
+	return in.IsNode() && !fileExists(filepath.Join(in.DataDir, unfinishedFile))
+}
+
+// Finish records that the installation is complete. The node must have the cluster's data.
+func (in *Installer) Finish() error { return os.Remove(filepath.Join(in.DataDir, unfinishedFile)) }
+
+// ID returns the ID of the installed node.
+func (in *Installer) ID() string { return in.config.ID }
+
+// PeerAddress returns the host and port at which the other nodes reach the installed node.
+func (in *Installer) PeerAddress() string { return in.config.peerAddress() }
+
+// Socket returns the local API address of the installed node.
+func (in *Installer) Socket() string { return "unix:" + in.config.socketPath() }
+
+// PublicAddress returns the address at which resolvers reach the installed node. It is invalid if
+// the node has only a host name.
+func (in *Installer) PublicAddress() netip.Addr {
+	return cmp.Or(in.PublicIP, hostIP(in.PeerAddress()))
+}
+
+// path returns the path of a file beside the configuration.
+func (in *Installer) path(name string) string { return filepath.Join(filepath.Dir(in.Config), name) }
+
+// lock creates the directories, locks the data directory, and chooses the DNS addresses. It fails
+// if the directory has data, unless the caller will replace that.
+func (in *Installer) lock(replace bool) (*os.File, error) {
+	if err := os.MkdirAll(filepath.Dir(in.Config), 0o700); err != nil {
+		return nil, err
+	}
+	lock, err := lockDataDir(in.DataDir)
 	if err != nil {
 		return nil, err
 	}
-	inst := &Installer{LocalAddr: local, PublicAddr: local, Brand: brand}
-	switch {
-	case publicAddr != "":
-		if inst.PublicAddr, err = netip.ParseAddr(publicAddr); err != nil {
-			return nil, cmdenv.Usagef("--public-ip: %q is not an IP address", publicAddr)
-		}
-		if isLocalAddress(inst.PublicAddr) {
-			inst.LocalAddr = inst.PublicAddr
-		}
-	case local.IsPrivate():
-		return nil, fmt.Errorf("this machine has the private address %s, which is unreachable from the Internet: specify its public address with --public-ip", local)
-	}
-	inst.dnsListen, err = availableDNSAddrs(inst.LocalAddr)
-	return inst, err
-}
-
-// primaryAddress returns the source address of this machine's route to the Internet, or else its
-// first interface address.
-func primaryAddress() (netip.Addr, error) {
-	for _, root := range []string{"198.41.0.4:53", "[2001:503:ba3e::2:30]:53"} {
-		// These are a.root-servers.net. Dialing UDP only selects a route and sends nothing.
-		c, err := net.Dial("udp", root)
-		if err != nil {
-			continue
-		}
-		local := c.LocalAddr().(*net.UDPAddr).AddrPort().Addr()
-		if err := c.Close(); err != nil || local.IsLoopback() {
-			continue
-		}
-		return local.Unmap(), nil
-	}
-	addrs, err := interfaceAddresses()
-	if err == nil && len(addrs) == 0 {
-		err = errors.New("this machine has no network address: connect it to a network first")
+	switch err = copyOwner(lock.Name(), in.DataDir); {
+	case err != nil:
+	case holdsNode(in.DataDir) && !replace:
+		err = fmt.Errorf("nothing was changed: %s has a node's data, but %s is missing. "+
+			"Copy that file back from the data directory, or move the data away", in.DataDir, in.Config)
+	case in.config == nil && len(in.DNSListen) == 0:
+		in.DNSListen, err = availableDNSAddrs(interfaceAddress(in.PublicIP))
 	}
 	if err != nil {
-		return netip.Addr{}, err
+		return nil, errors.Join(err, lock.Close())
 	}
-	return addrs[0], nil
+	return lock, nil
 }
 
-// interfaceAddresses returns this machine's global unicast addresses.
-func interfaceAddresses() (addrs []netip.Addr, err error) {
-	list, err := net.InterfaceAddrs()
-	if err != nil {
-		return nil, fmt.Errorf("list interface addresses: %w", err)
+const configTemplate = `# Settings of this node only. Paths are relative to this file, and an
+# unknown key is an error. deploy/authd.toml documents every key.
+
+id = ""
+data_dir = %q
+
+[dns]
+listen = %s
+
+[api]
+listen = %s
+
+[web]
+listen = [%q]
+
+[peer]
+listen = %q
+advertise = ""
+encrypted_ca_file = "authority.pem"
+
+[keys]
+%s
+`
+
+// configure gives the configuration a new ID and peer address, in memory. If the machine has no
+// configuration, it builds one from the flags.
+func (in *Installer) configure(id, address string) (err error) {
+	if in.config == nil {
+		in.text = in.newConfig(address)
 	}
-	for _, a := range list {
-		if prefix, err := netip.ParsePrefix(a.String()); err == nil && prefix.Addr().IsGlobalUnicast() {
-			addrs = append(addrs, prefix.Addr())
-		}
+	for key, value := range map[string]string{"id": id, "advertise": address} {
+		line := regexp.MustCompile(`(?m)^[ \t]*` + key + `[ \t]*=.*`)
+		in.text = line.ReplaceAllLiteral(in.text, fmt.Appendf(nil, "%s = %q", key, value))
 	}
-	return addrs, nil
+	in.config, err = decodeConfig(in.Config, in.text, in.Config)
+	if err == nil && in.ID() != id {
+		return fmt.Errorf("%s: no line begins with \"id =\"", in.Config)
+	}
+	return err
 }
 
-func isLocalAddress(a netip.Addr) bool {
-	addrs, _ := interfaceAddresses() // on error, treat the address as not local
-	for _, local := range addrs {
-		if local == a {
-			return true
-		}
+func (in *Installer) newConfig(address string) []byte {
+	list := func(values any) []byte {
+		text, _ := json.Marshal(values) // a list of strings is also valid TOML
+		return text
 	}
-	return false
+	ip := hostIP(address)
+	wildcard := "0.0.0.0"
+	if ip.Is6() {
+		wildcard = "::"
+	}
+	_, port, _ := net.SplitHostPort(address)
+
+	// The API listens on no wildcard by default, because attackers may reach other addresses.
+	if ip.IsValid() {
+		ip = interfaceAddress(ip)
+	}
+	ip = cmp.Or(in.APIIP, ip, loopback())
+	api := []netip.AddrPort{netip.AddrPortFrom(ip, in.APIPort)}
+	if !ip.IsLoopback() && ip != netip.IPv4Unspecified() {
+		api = append(api, netip.AddrPortFrom(loopback(), in.APIPort))
+	}
+	pages := netip.AddrPortFrom(ip, in.APIPort+PagesPortOffset)
+
+	kek := fmt.Sprintf("kek_file = %q", cmp.Or(in.KEKFile, "kek"))
+	if in.KEKCommand != "" {
+		kek = fmt.Sprintf("kek_command = %s", list(strings.Fields(in.KEKCommand)))
+	}
+	peer := net.JoinHostPort(wildcard, port)
+	return fmt.Appendf(nil, configTemplate, in.DataDir, list(in.DNSListen), list(api), pages, peer, kek)
 }
 
-// Install writes the node's files and the recovery file. If a recovery file already exists, the new
-// cluster reuses its keys, so that old backups can be restored.
-func (inst *Installer) Install(ctx context.Context) error {
-	if err := os.MkdirAll(defaultConfigDir, 0o700); err != nil {
-		return fmt.Errorf("preparing this node: %w", err)
-	}
-	stagingDir := filepath.Join(defaultConfigDir, "new") // may remain from an interrupted attempt
-	files := WriteClusterFilesCmd{
-		OutputDir: stagingDir, BrandLabel: inst.Brand, DataDir: defaultDataDir, DNSListen: inst.dnsListen, APIPort: apiPort, noAdminToken: true, KEKCommand: inst.KEKCommand,
-		Node: map[string]string{firstNodeID: netip.AddrPortFrom(inst.PublicAddr, peerPort).String()}, APIIP: map[string]string{firstNodeID: inst.LocalAddr.String()},
-	}
-	withKEK := inst.KEKCommand == ""
-	err := extractRecoveryFile(RecoveryKeyFile, stagingDir, withKEK, inst.BackupKEKVersions)
-	if err == nil {
-		_, _, err = files.writeAll(ctx)
-	}
-	if err == nil {
-		err = writeRecoveryFile(stagingDir, RecoveryKeyFile, withKEK)
-	}
-	if err == nil {
-		err = inst.moveIntoPlace(stagingDir)
-	}
-	if err != nil {
-		return fmt.Errorf("preparing this node: %w", err)
-	}
-	return os.RemoveAll(stagingDir)
-}
-
-// moveIntoPlace moves the node's files from stagingDir to the configuration directory. The
-// configuration file is moved last, so its presence implies that of the others.
-func (inst *Installer) moveIntoPlace(stagingDir string) error {
-	for _, name := range []string{"ca.pem", "kek", "authority.pem", "../backup.env", "authd.toml"} {
-		if name == "kek" && inst.KEKCommand != "" {
-			continue
-		}
-		from := filepath.Join(stagingDir, firstNodeID, name)
-		to := filepath.Join(defaultConfigDir, filepath.Base(name))
-		err := os.Rename(from, to)
-		if errors.Is(err, fs.ErrNotExist) {
-			_, err = os.Stat(to) // an earlier attempt moved it
-		}
-		if err == nil {
-			err = copyOwner(to, defaultConfigDir)
-		}
-		if err != nil {
+// writeFiles writes the node's files, after which it can start. kek is the content of the KEK file,
+// or nil if the node has its own source.
+func (in *Installer) writeFiles(env *cmdenv.Env, ca nodes.CA, kek []byte) error {
+	kekFile := in.config.Keys.KEKFile
+	if old, _ := os.ReadFile(kekFile); kek != nil && !bytes.Equal(old, kek) {
+		// Data that was set aside may need the old keys.
+		if err := renewSecretFile(env, "KEK file", kekFile, kek); err != nil {
 			return err
 		}
 	}
-	return nil
+	if err := in.config.writeCA(in.Config, ca); err != nil {
+		return err
+	}
+	if err := replaceFile(in.Config, in.text, 0o644); err != nil {
+		return err
+	}
+	if err := replaceFile(filepath.Join(in.DataDir, unfinishedFile), nil, 0o600); err != nil {
+		return err
+	}
+	return chownTreeToDirOwner(in.DataDir)
+}
+
+// installPollInterval is how often "authd serve" checks whether the machine has become a node.
+const installPollInterval = 100 * time.Millisecond
+
+// awaitInstallation returns once the configuration at path and the node's data exist, or the
+// configuration is invalid. It reports false if the command is interrupted first.
+//
+// A node that has lost its data waits too, because it must not vote again under its old ID.
+func awaitInstallation(env *cmdenv.Env, path string) bool {
+	for waited := false; ; waited = true {
+		config, err := loadStartConfig(path)
+		reason := path + " does not exist. Waiting for authd init or authd join"
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+		case err != nil:
+			return true
+		case !holdsNode(config.DataDir):
+			reason = config.DataDir + " has no data. Waiting for authd join or, " +
+				"if all nodes are lost, for: authd init --restore BACKUP"
+		case !waited || !IsDataDirLocked(config.DataDir):
+			return true
+		}
+		if !waited {
+			fmt.Fprintln(env.Stderr, "authd:", reason)
+		}
+		if !sleep(env.Ctx, installPollInterval) {
+			return false
+		}
+	}
 }

@@ -1,10 +1,11 @@
 package node
 
 import (
-	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
+	"syscall"
 
 	"github.com/prometheus/procfs"
 )
@@ -12,17 +13,18 @@ import (
 // availableDNSAddrs returns the addresses on which a node can serve DNS: the wildcard addresses if
 // they are free, or else local. Another program, such as systemd-resolved, may hold port 53 on
 // loopback.
-func availableDNSAddrs(local netip.Addr) ([]string, error) {
-	ctx := context.Background()
-	wildcards := []string{"0.0.0.0:53", "[::]:53"}
-	if canListen(ctx, netip.MustParseAddrPort(wildcards[0])) && canListen(ctx, netip.MustParseAddrPort(wildcards[1])) {
-		return wildcards, nil
+func availableDNSAddrs(local netip.Addr) ([]netip.AddrPort, error) {
+	v4, v6 := netip.MustParseAddrPort("0.0.0.0:53"), netip.MustParseAddrPort("[::]:53")
+	if tryListen(v4) == nil && tryListen(v6) == nil {
+		return []netip.AddrPort{v4, v6}, nil
 	}
 	addr := netip.AddrPortFrom(local, dnsPort)
-	if !canListen(ctx, addr) {
-		return nil, fmt.Errorf("port 53 of %s is in use by %s: stop that program, or make it listen only on 127.0.0.1, and run the command again", local, describeUDPListener(dnsPort))
+	err := tryListen(addr)
+	if errors.Is(err, syscall.EADDRINUSE) {
+		err = fmt.Errorf("port 53 of %s is in use by %s: stop that program, or make it listen only on 127.0.0.1, "+
+			"and run the command again", local, describeUDPListener(dnsPort))
 	}
-	return []string{addr.String()}, nil
+	return []netip.AddrPort{addr}, err
 }
 
 // describeUDPListener returns the name and PID of a process that listens on a UDP port, or "another
@@ -52,17 +54,16 @@ func describeUDPListener(port uint64) string {
 	return unknown
 }
 
-// canListen reports whether address can be bound for both UDP and TCP.
-func canListen(ctx context.Context, address netip.AddrPort) bool {
-	var config net.ListenConfig
-	udp, err := config.ListenPacket(ctx, "udp", address.String())
+// tryListen returns an error unless address can be bound for both UDP and TCP.
+func tryListen(address netip.AddrPort) error {
+	udp, err := net.ListenPacket("udp", address.String())
 	if err != nil {
-		return false
+		return err
 	}
 	defer udp.Close()
-	tcp, err := config.Listen(ctx, "tcp", address.String())
+	tcp, err := net.Listen("tcp", address.String())
 	if err != nil {
-		return false
+		return err
 	}
-	return tcp.Close() == nil
+	return tcp.Close()
 }

@@ -4,4 +4,4 @@ package node
 
 import "net/netip"
 
-func availableDNSAddrs(netip.Addr) ([]string, error) { return nil, CheckCanInstall() }
+func availableDNSAddrs(netip.Addr) ([]netip.AddrPort, error) { return nil, requireLinux() }

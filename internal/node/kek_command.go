@@ -121,38 +121,6 @@ func runKEKCommandFlag(ctx context.Context, flag string) (keys.KEKStore, error) 
 	return store, nil
 }
 
-// CheckKEKCommand returns an error if flag, the value of --kek-command, is malformed or contradicts
-// the configuration of the node on this machine.
-func CheckKEKCommand(flag string) error { return checkKEKCommandFlag(flag, defaultConfigPath) }
-
-func checkKEKCommandFlag(flag, configPath string) error {
-	if flag == "" {
-		return nil
-	}
-	c, err := parseKEKCommandFlag(flag)
-	if err != nil || !fileExists(configPath) {
-		return err
-	}
-	config, err := loadConfigWithoutFileChecks(configPath)
-	if err != nil {
-		return err
-	}
-	if !slices.Equal(c, config.Keys.KEKCommand) {
-		return fmt.Errorf("--kek-command: this machine is already a node with a different setting: change keys.kek_command in %s, or omit the flag", configPath)
-	}
-	return nil
-}
-
-// loadConfigWithoutFileChecks is like [LoadConfig], but works even if the files that the
-// configuration names are missing.
-func loadConfigWithoutFileChecks(path string) (*nodeConfig, error) {
-	text, err := tomlfile.Read(path)
-	if err != nil {
-		return nil, err
-	}
-	return decodeConfig(path, text, path)
-}
-
 // runKEKCommand runs keys.kek_command. As root, it fails if another user could have chosen the
 // program, for example through the last good configuration in the data directory.
 func (c *startConfig) runKEKCommand(ctx context.Context) (keys.KEKStore, error) {

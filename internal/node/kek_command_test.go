@@ -178,27 +178,12 @@ func TestKEKCommandKeepsKeyOutOfFiles(t *testing.T) {
 	root := t.TempDir()
 	recovery := filepath.Join(root, "recovery.key")
 	for _, name := range []string{"first", "restored"} {
-		// These are the steps of Installer.Install.
-		files := WriteClusterFilesCmd{
-			OutputDir: filepath.Join(root, name), Node: map[string]string{"node-1": "192.0.2.11:7301"},
-			DNSListen: []string{"192.0.2.11:53"}, APIPort: 8301, DataDir: "data", KEKCommand: "/bin/cat " + source,
-		}
-		if err := extractRecoveryFile(recovery, files.OutputDir, false, nil); err != nil {
+		if err := initNode(t, filepath.Join(root, name), recovery, "/bin/cat "+source); err != nil {
 			t.Fatal(err)
-		}
-		if _, _, err := files.writeAll(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		if err := writeRecoveryFile(files.OutputDir, recovery, false); err != nil {
-			t.Fatal(err)
-		}
-		files.KEKCommand = ""
-		if _, _, err := files.writeAll(t.Context()); err == nil || !strings.Contains(err.Error(), "--kek-command") {
-			t.Errorf("write without the command = %v, want an error that names --kek-command", err)
 		}
 	}
-	if err := extractRecoveryFile(recovery, filepath.Join(root, "third"), true, nil); err == nil || !strings.Contains(err.Error(), "--kek-command") {
-		t.Errorf("extractRecoveryFile without the command = %v, want an error that names --kek-command", err)
+	if err := initNode(t, t.TempDir(), recovery, ""); err == nil || !strings.Contains(err.Error(), "--kek-command") {
+		t.Errorf("Init without the command = %v, want an error that names --kek-command", err)
 	}
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {

@@ -3,27 +3,20 @@ package node
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"net"
-	"net/http"
 	"net/netip"
 	"os"
-	"os/exec"
 	"os/user"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
-	"time"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/internal/cmdenv"
 )
 
@@ -31,20 +24,13 @@ import (
 // the key-encryption key and use the admin socket. It has its own user, directory and signer token,
 // and reaches the node through the API's TLS port.
 const (
-	milterUser       = "authd-dns-milter"
+	milterName       = "authd-dns-milter" // of its user, group and unit
 	milterDir        = "/etc/authd-dns-milter"
 	MilterConfigPath = milterDir + "/milter.toml" // configures the milter that runs on a node
 	milterTokenFile  = milterDir + "/token"
 
-	// fallbackMilterUID is the milter's user and group ID if no package has created milterUser.
-	// Debian and systemd do not allocate it. Unlike the user "nobody", it is not shared with other
-	// daemons.
-	fallbackMilterUID = 65533
-
-	milterDialTimeout       = 10 * time.Second
-	milterStopTimeout       = 5 * time.Second
-	minMilterRestartBackoff = time.Second
-	maxMilterRestartBackoff = 30 * time.Second
+	// MilterAddress is where a node's milter accepts mail to sign from the local mail server.
+	MilterAddress = "127.0.0.1:8891"
 )
 
 // milterNodesComment marks the line of the milter's configuration that [UpdateMilterNodes] replaces.
@@ -70,62 +56,6 @@ listen = ["` + MilterAddress + `"]
 # trusted_logins = ["billing"]
 `
 
-// milterUserAndGroup returns the user and group that the milter runs as.
-func milterUserAndGroup() (*syscall.Credential, error) {
-	u, err := user.Lookup(milterUser)
-	if _, unknown := errors.AsType[user.UnknownUserError](err); unknown {
-		return &syscall.Credential{Uid: fallbackMilterUID, Gid: fallbackMilterUID}, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	uid, uidErr := strconv.ParseUint(u.Uid, 10, 32)
-	gid, gidErr := strconv.ParseUint(u.Gid, 10, 32)
-	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, errors.Join(uidErr, gidErr)
-}
-
-// localAPIAddr returns the address at which programs on this machine reach the node's API.
-func localAPIAddr(c *nodeConfig) (netip.AddrPort, error) {
-	addrs := c.API.Listen.addrPorts()
-	if len(addrs) == 0 {
-		return netip.AddrPort{}, fmt.Errorf("%s has no address in api.listen", defaultConfigPath)
-	}
-	if addrs[0].Addr().IsUnspecified() {
-		public, err := PublicAddress()
-		return netip.AddrPortFrom(public, addrs[0].Port()), err
-	}
-	return addrs[0], nil
-}
-
-// writeMilterFiles creates the milter's directory with everything but the token. It keeps an
-// existing configuration, which the operator may have edited.
-func writeMilterFiles(c *nodeConfig) error {
-	address, err := localAPIAddr(c)
-	if err != nil {
-		return err
-	}
-	ca, err := c.caCertificatePEM()
-	if err != nil {
-		return err
-	}
-	if err := os.MkdirAll(milterDir, 0o700); err != nil {
-		return err
-	}
-	caFile := filepath.Join(milterDir, "ca.pem")
-	if old, err := os.ReadFile(caFile); err == nil && !bytes.Equal(old, ca) {
-		// The machine was a node of another cluster.
-		if err := os.Remove(caFile); err != nil {
-			return err
-		}
-	}
-	for path, text := range map[string][]byte{caFile: ca, MilterConfigPath: fmt.Appendf(nil, milterConfigTemplate, address)} {
-		if err := createFile(path, text, 0o644); err != nil && !errors.Is(err, fs.ErrExist) {
-			return err
-		}
-	}
-	return nil
-}
-
 // withMilterNodes returns the milter's configuration with a list of the local API and the APIs of the
 // nodes at the given peer addresses. It assumes that all nodes use the same API port.
 func withMilterNodes(config []byte, local netip.AddrPort, peers []string) []byte {
@@ -142,8 +72,9 @@ func withMilterNodes(config []byte, local netip.AddrPort, peers []string) []byte
 }
 
 // UpdateMilterNodes makes the milter on this machine, if there is one, use the cluster's members
-// and the nodes that are about to join at the given peer addresses. The node must be running.
-func UpdateMilterNodes(ctx context.Context, joining ...string) error {
+// and the nodes that are about to join at the given peer addresses. admin is a client of the local
+// node.
+func UpdateMilterNodes(ctx context.Context, admin *api.Client, joining ...string) error {
 	old, err := os.ReadFile(MilterConfigPath)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -155,15 +86,6 @@ func UpdateMilterNodes(ctx context.Context, joining ...string) error {
 	if err != nil {
 		return err
 	}
-	local, err := localAPIAddr(c)
-	if err != nil {
-		return err
-	}
-	admin, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + filepath.Join(c.DataDir, "api.sock")}, UserAgent: "authd-cli"})
-	if err != nil {
-		return err
-	}
-	defer admin.Close()
 	status, err := admin.GetCluster(ctx)
 	if err != nil {
 		return err
@@ -174,203 +96,86 @@ func UpdateMilterNodes(ctx context.Context, joining ...string) error {
 			peers = append(peers, m.PeerAddress)
 		}
 	}
-	text := withMilterNodes(old, local, append(peers, joining...))
+	text := withMilterNodes(old, c.localAPIAddr(), append(peers, joining...))
 	if bytes.Equal(text, old) {
 		return nil
 	}
-	const tmp = MilterConfigPath + ".new"
-	_ = os.Remove(tmp) // an interrupted attempt may have left it
-	if err := createFile(tmp, text, 0o644); err != nil {
+	if err := replaceFile(MilterConfigPath, text, 0o644); err != nil || !hasSystemdUnits() {
 		return err
 	}
-	if err := os.Rename(tmp, MilterConfigPath); err != nil || !HasSystemdUnits() {
+	return systemctl(ctx, milterName, "try-restart")
+}
+
+// SetUpMilter writes the milter's files, which only root can change and only the milter can read,
+// and starts it if systemd runs. It does nothing unless the node is installed from the package.
+func (in *Installer) SetUpMilter(env *cmdenv.Env, admin *api.Client) error {
+	group, err := user.LookupGroup(milterName)
+	if err != nil || in.Config != defaultConfigPath {
+		return nil //nolint:nilerr // the package creates the group
+	}
+	gid, _ := strconv.Atoi(group.Gid) // always a number on Linux
+	ca, err := cluster.ReadCA(in.config.Peer.EncryptedCAFile)
+	if err != nil {
 		return err
 	}
-	if out, err := exec.CommandContext(ctx, "systemctl", "try-restart", milterSystemdUnit).CombinedOutput(); err != nil {
-		return fmt.Errorf("restart %s: %w\n%s", milterSystemdUnit, err, out)
+	if err := os.MkdirAll(milterDir, 0o700); err != nil {
+		return err
 	}
+	// The operator may have edited an existing configuration.
+	err = createFile(MilterConfigPath, fmt.Appendf(nil, milterConfigTemplate, in.config.localAPIAddr()), 0o644)
+	if err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+
+	// The token works only from this machine. Other nodes may see any of its addresses.
+	token := api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, Note: "milter on " + in.ID()}
+	peer := hostIP(in.PeerAddress())
+	for _, ip := range []netip.Addr{in.config.localAPIAddr().Addr(), interfaceAddress(peer), peer, in.PublicIP} {
+		subnet := netip.PrefixFrom(ip, ip.BitLen()).String()
+		if ip.IsValid() && !slices.Contains(token.AllowedSubnets, subnet) {
+			token.AllowedSubnets = append(token.AllowedSubnets, subnet)
+		}
+	}
+	if err := in.ensureToken(env.Ctx, admin, milterTokenFile, token); err != nil {
+		return err
+	}
+	err = errors.Join(
+		os.Chown(milterDir, 0, gid), os.Chmod(milterDir, 0o750),
+		os.Chown(milterTokenFile, 0, gid), os.Chmod(milterTokenFile, 0o640),
+		replaceFile(milterDir+"/ca.pem", certificatePEM(ca), 0o644),
+		UpdateMilterNodes(env.Ctx, admin),
+	)
+	if err != nil {
+		return err
+	}
+	if in.config.API.CertFile != "" {
+		fmt.Fprintf(env.Stderr, "authd: warning: the milter defers mail unless nodes and ca_file in %s "+
+			"match the certificate in api.cert_file\n", MilterConfigPath)
+	}
+	if in.UsesSystemd() {
+		return systemctl(env.Ctx, milterName, "enable", "restart")
+	}
+	fmt.Fprintf(env.Stdout, "Without systemd, run the milter as %s: authd agent --config %s\n",
+		milterName, MilterConfigPath)
 	return nil
 }
 
-// ensureMilterToken creates a token for the milter unless the node accepts the saved one, and
-// reports whether it did. The saved token stops working after a revocation or the restore of an
-// older backup.
-func ensureMilterToken(ctx context.Context, c *nodeConfig) (created bool, err error) {
-	socket := []string{"unix:" + filepath.Join(c.DataDir, "api.sock")}
-	saved, err := os.ReadFile(milterTokenFile)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return false, err
-	}
+// ensureToken creates a token and saves it at path, unless the node accepts the one that is there.
+func (in *Installer) ensureToken(ctx context.Context, admin *api.Client, path string, r api.AddTokenRequest) error {
+	saved, _ := os.ReadFile(path) // a new machine has none
 	if token := strings.TrimSpace(string(saved)); token != "" {
-		milter, err := api.NewClient(api.ClientConfig{NodeAddresses: socket, Token: token, UserAgent: "authd-cli"})
+		client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{in.Socket()}, Token: token})
 		if err != nil {
-			return false, err
+			return err
 		}
-		defer milter.Close()
-		if _, err := milter.GetCurrentToken(ctx); !api.HasStatus(err, http.StatusUnauthorized) {
-			return false, err
+		defer client.Close()
+		if _, err := client.GetCurrentToken(ctx); err == nil {
+			return nil
 		}
 	}
-	if err := os.Remove(milterTokenFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return false, err
-	}
-
-	// The token works only from this machine. Other nodes may see its public address.
-	local, err := localAPIAddr(c)
-	if err != nil {
-		return false, err
-	}
-	subnet := func(a netip.Addr) string { return netip.PrefixFrom(a, a.BitLen()).String() }
-	token := api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, AllowedSubnets: []string{subnet(local.Addr())}, Note: "milter on " + c.ID}
-	if public, err := PublicAddress(); err == nil && public != local.Addr() {
-		token.AllowedSubnets = append(token.AllowedSubnets, subnet(public))
-	}
-	admin, err := api.NewClient(api.ClientConfig{NodeAddresses: socket, UserAgent: "authd-cli"})
-	if err != nil {
-		return false, err
-	}
-	defer admin.Close()
-	return true, cmdenv.SaveSecret(milterTokenFile, func() (string, error) {
-		createdToken, err := admin.AddToken(ctx, token)
-		return string(createdToken.Secret), err
-	})
-}
-
-// checkMilterTLS returns an error if the milter would reject the certificate of the node's API.
-func checkMilterTLS(ctx context.Context, c *nodeConfig) error {
-	address, err := localAPIAddr(c)
+	created, err := admin.AddToken(ctx, r)
 	if err != nil {
 		return err
 	}
-	ca, err := c.caCertificatePEM()
-	if err != nil {
-		return err
-	}
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(ca)
-	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: milterDialTimeout}, Config: &tls.Config{RootCAs: roots}}
-	conn, err := dialer.DialContext(ctx, "tcp", address.String())
-	if err != nil {
-		return err
-	}
-	return conn.Close()
-}
-
-// setUpMilter writes the milter's files, which only root can change and only the milter can read.
-// It returns the milter's credential, and reports whether the token is new. If this process cannot
-// act for another user, it writes a warning and returns a nil credential. The node must be running.
-func setUpMilter(ctx context.Context, warnings io.Writer) (cred *syscall.Credential, newToken bool, err error) {
-	c, err := LoadConfig(defaultConfigPath)
-	if err != nil {
-		return nil, false, err
-	}
-	if err := writeMilterFiles(c); err != nil {
-		return nil, false, err
-	}
-	if err := UpdateMilterNodes(ctx); err != nil {
-		return nil, false, err
-	}
-	if newToken, err = ensureMilterToken(ctx, c); err != nil {
-		return nil, false, err
-	}
-	if newToken {
-		if err := checkMilterTLS(ctx, c); err != nil {
-			fmt.Fprintf(warnings, "authd: warning: the milter cannot reach this node's API, so it will defer mail: %v. "+
-				"Set nodes in %s to an address that a node's certificate includes\n", err, MilterConfigPath)
-		}
-	}
-	if cred, err = milterUserAndGroup(); err != nil {
-		return nil, false, err
-	}
-	for path, mode := range map[string]fs.FileMode{milterDir: 0o750, milterTokenFile: 0o640} {
-		err := os.Chown(path, 0, int(cred.Gid))
-		// EINVAL means that a user namespace has no such ID.
-		if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EINVAL) {
-			fmt.Fprintf(warnings, "authd: warning: cannot switch to another user (%v). The milter runs as the node's user, and can read the key-encryption key. "+
-				"Run the agent on another machine or in another container (see docs/how-to/signing.md)\n", err)
-			return nil, newToken, nil
-		}
-		if err := errors.Join(err, os.Chmod(path, mode)); err != nil {
-			return nil, false, err
-		}
-	}
-	return cred, newToken, nil
-}
-
-// StartMilter writes the milter's files and token, and starts it. The node must be running.
-func (n *LocalNode) StartMilter(env *cmdenv.Env) error {
-	cred, newToken, err := setUpMilter(env.Ctx, env.Stderr)
-	if err != nil {
-		return fmt.Errorf("set up the milter: %w", err)
-	}
-	if n.InForeground() {
-		n.milterStartRequests <- cred
-		return nil
-	}
-	return startMilterService(env.Ctx, newToken)
-}
-
-// StartMilter is like [LocalNode.StartMilter] for a node that has joined. If the node only renewed
-// its certificate, a milter with a valid token is left alone, because the operator may have
-// disabled it.
-func (j JoinedNode) StartMilter(env *cmdenv.Env) error {
-	_, newToken, err := setUpMilter(env.Ctx, env.Stderr)
-	if err != nil {
-		return fmt.Errorf("set up the milter: %w", err)
-	}
-	if j.WasConfigured && !newToken {
-		return nil
-	}
-	return startMilterService(env.Ctx, newToken)
-}
-
-// runMilter runs the milter with the given credential until it ends or ctx is done.
-func runMilter(ctx context.Context, program string, cred *syscall.Credential, log io.Writer) error {
-	// The milter's user may be unable to enter the program's directory, such as /root.
-	cmd := exec.CommandContext(ctx, "/proc/self/exe", "agent", "--config", MilterConfigPath)
-	cmd.Args[0] = program
-	cmd.Dir = "/"
-	cmd.Env = []string{} // root's environment may hold an admin token
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
-	cmd.WaitDelay = milterStopTimeout
-	// A SanitizingWriter is not a file, so the milter gets a pipe instead of root's terminal. It
-	// also keeps escape sequences from reaching the terminal.
-	cmd.Stdout = cmdenv.SanitizingWriter{W: log}
-	cmd.Stderr = cmd.Stdout
-	return runConfined(cmd, cred)
-}
-
-// superviseMilter calls run again whenever it returns, until ctx is done. The delay doubles up to
-// maxMilterRestartBackoff, and starts over after a run that lasted at least that long.
-func superviseMilter(ctx context.Context, log io.Writer, run func() error) {
-	for backoff := minMilterRestartBackoff; ; backoff = min(2*backoff, maxMilterRestartBackoff) {
-		started := time.Now()
-		err := run()
-		if ctx.Err() != nil {
-			return
-		}
-		if time.Since(started) >= maxMilterRestartBackoff {
-			backoff = minMilterRestartBackoff
-		}
-		reason := "exit status 0"
-		if err != nil {
-			reason = err.Error()
-		}
-		fmt.Fprintf(log, "authd: warning: the milter exited (%s). Mail is deferred until it restarts in %v.\n", reason, backoff)
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(backoff):
-		}
-	}
-}
-
-// startMilterService enables the milter's unit. A running milter must restart to read a new token.
-func startMilterService(ctx context.Context, restart bool) error {
-	if restart {
-		if out, err := exec.CommandContext(ctx, "systemctl", "stop", milterSystemdUnit).CombinedOutput(); err != nil {
-			return fmt.Errorf("stop %s: %w\n%s", milterSystemdUnit, err, out)
-		}
-	}
-	return enableUnit(ctx, milterSystemdUnit)
+	return replaceFile(path, []byte(string(created.Secret)+"\n"), 0o600)
 }

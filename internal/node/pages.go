@@ -60,7 +60,7 @@ func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handl
 	}
 	listenConfig := listen.Config{
 		Name: "the web pages", Addrs: c.Listen.addrPorts(), CertFile: c.CertFile, KeyFile: c.KeyFile, Handler: trustProxies(c.TrustedProxies, handler), Logger: p.logger,
-		GetPublicCertificate: p.publicCert.forHost, LoopbackHostOnly: p.config.Bootstrap.VerificationDisabled,
+		GetPublicCertificate: p.publicCert.forHost, LoopbackHostOnly: p.config.Demo.Enabled,
 	}
 	if !c.PlainHTTP {
 		listenConfig.GetCertificate = p.node.Certificates.Current

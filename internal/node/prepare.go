@@ -67,7 +67,7 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 	}
 	if p.prober, err = dnsprobe.New(dnsprobe.Config{
 		Resolvers: p.config.DNSChecks.Resolvers.addrPorts(), Timeout: time.Duration(p.config.DNSChecks.Timeout), ServerPort: p.config.DNSChecks.NameServerPort, AllowedNetworks: p.config.dnsCheckAllowedNetworks(),
-		DNSSECTestName: p.config.DNSChecks.signedZone(), Stub: demoStubZone(p.config.Bootstrap.DemoDNS),
+		DNSSECTestName: p.config.DNSChecks.signedZone(), Stub: demoStubZone(p.config.Demo.DNS),
 	}); err != nil {
 		return nil, fmt.Errorf("configure DNS checks: %w", err)
 	}

@@ -4,9 +4,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
-	"runtime"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -21,25 +18,6 @@ func HardenProcess() error {
 		return fmt.Errorf("disable core dumps: %w", err)
 	}
 	return nil
-}
-
-// runConfined runs cmd with the given credential, or as this user if it is nil. The process cannot
-// gain privileges, and is killed when this one ends. It has its own session, because a process can
-// type commands into its controlling terminal (TIOCSTI).
-func runConfined(cmd *exec.Cmd, cred *syscall.Credential) error {
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: cred, Setsid: true, Pdeathsig: syscall.SIGKILL}
-	done := make(chan error)
-	go func() {
-		// Pdeathsig and no_new_privs belong to the thread that starts the child. The goroutine
-		// never unlocks it, so that no other goroutine inherits the restriction.
-		runtime.LockOSThread()
-		if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-			done <- fmt.Errorf("set no_new_privs: %w", err)
-			return
-		}
-		done <- cmd.Run()
-	}()
-	return <-done
 }
 
 // sdNotify sends a state change to the service manager, like sd_notify(3). It does nothing if there

@@ -12,9 +12,6 @@ import (
 // mail.
 func HardenProcess() error { return nil }
 
-// runConfined returns an error, because only Linux runs the milter beside a node.
-func runConfined(*exec.Cmd, *syscall.Credential) error { return requireLinux() }
-
 // sdNotify does nothing, because this system has no systemd.
 func sdNotify(string) error { return nil }
 

@@ -79,11 +79,7 @@ func withRecovery(env *cmdenv.Env, configPath string, finish func(*nodeConfig, *
 	if err != nil {
 		return err
 	}
-	address := config.Peer.Advertise
-	if address == "" {
-		address = config.Peer.Listen
-	}
-	r, err := cluster.OpenRecovery(config.ID, config.DataDir, address, logger)
+	r, err := cluster.OpenRecovery(config.ID, config.DataDir, config.peerAddress(), logger)
 	if err != nil {
 		return err
 	}

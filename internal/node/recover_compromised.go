@@ -2,8 +2,6 @@ package node
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -11,7 +9,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"time"
 
 	"filippo.io/age"
 
@@ -99,9 +96,7 @@ func (c *RecoverCompromisedCmd) loadKEKs(ctx context.Context, config *nodeConfig
 	if err != nil {
 		return nil, nil, nil, fmt.Errorf("reading keys.kek_file: %w", err)
 	}
-	var key [32]byte
-	rand.Read(key[:])
-	newLine = fmt.Appendf(nil, "%d %s\n", slices.Max(keks.Versions())+1, base64.StdEncoding.EncodeToString(key[:]))
+	newLine = newKEKLine(slices.Max(keks.Versions()) + 1)
 	allLines = append(keys.KEKsFromRecoveryFile(old), newLine...)
 	keks, err = keys.ParseKEKs(allLines)
 	return keks, allLines, newLine, err
@@ -119,17 +114,8 @@ func (c *RecoverCompromisedCmd) commit(env *cmdenv.Env, config *nodeConfig, r *c
 	if err != nil {
 		return err
 	}
-	text := slices.Concat(fmt.Appendf(nil, recoveryFileHeader, RecoveryKeyFile), cluster.EncodeCA(ca), encodeBackupKey(backupKey), allLines)
-	if c.KEKCommand != "" {
-		text = append(text, noKEKComment...)
-	}
-	previous := c.RecoveryFile + time.Now().UTC().Format(".20060102T150405.000")
-	if err := os.Rename(c.RecoveryFile, previous); err == nil {
-		fmt.Fprintf(env.Stdout, "The previous recovery file is now %s.\n", previous)
-	} else if !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if err := replaceFile(c.RecoveryFile, text, 0o600); err != nil {
+	text := recoveryFile{ca, backupKey, allLines}.encode()
+	if err := renewSecretFile(env, "recovery file", c.RecoveryFile, text); err != nil {
 		return err
 	}
 	if err := writeKEKFile(allLines); err != nil {
@@ -143,9 +129,8 @@ func (c *RecoverCompromisedCmd) commit(env *cmdenv.Env, config *nodeConfig, r *c
 	dir := filepath.Dir(c.Config)
 	return errors.Join(
 		writeKEKFile(newLine), // the thief can forge backups under the old versions
-		replaceFile(config.Peer.EncryptedCAFile, cluster.EncodeCA(ca), 0o600),
+		config.writeCA(c.Config, ca),
 		replaceFile(filepath.Join(config.DataDir, cluster.CAFileName), cluster.EncodeCA(ca), 0o600),
-		replaceFile(filepath.Join(dir, "ca.pem"), certificatePEM(ca), 0o644),
 		setBackupRecipient(filepath.Join(dir, "backup.env"), backupKey.Recipient().String()),
 	)
 }

@@ -2,103 +2,86 @@ package node
 
 import (
 	"bytes"
-	"errors"
+	"crypto/rand"
+	"encoding/base64"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
+	"strings"
+
+	"filippo.io/age"
 
 	"authd/cluster"
+	"authd/cluster/state/nodes"
 	"authd/keys"
 )
 
-// The recovery file holds all that a restore needs besides a backup: the sealed CA, the backup
-// decryption key and the KEKs. Operators thus have only one file to keep safe. Commands that read
-// one of these keys from a file also accept the recovery file.
+// A recoveryFile holds all that a restore needs besides a backup, so that operators have only one
+// file to keep safe. Commands that read one of these keys from a file also accept the recovery file.
+type recoveryFile struct {
+	ca        nodes.CA
+	backupKey *age.X25519Identity
+	kek       []byte // the lines of a KEK file, or nil if a program prints them
+}
 
 const recoveryFileHeader = `# Recovery file of your authd cluster. Store it securely and apart from your backups: anyone with both can send mail
-# as any of your customers. If all nodes are lost, copy it to %s on a new machine, and run:
+# as any of your customers. If all nodes are lost, copy it to /root/authd-recovery.key on a new machine, and run:
 #   authd init --restore BACKUP
 
 `
 
 const noKEKComment = "# The key-encryption key is not in this file. Add --kek-command to the command above.\n"
 
-// writeRecoveryFile combines the key files in dir into a recovery file at path, unless that exists.
-func writeRecoveryFile(dir, path string, withKEK bool) error {
-	text := fmt.Appendf(nil, recoveryFileHeader, path)
-	for _, name := range []string{cluster.CAFileName, "backup.key", "kek"} {
-		if name == "kek" && !withKEK {
-			text = append(text, noKEKComment...)
-			continue
-		}
-		part, err := os.ReadFile(filepath.Join(dir, name))
-		if err != nil {
-			return err
-		}
-		text = append(text, part...)
+func (r recoveryFile) encode() []byte {
+	text := fmt.Appendf(nil, "%s%s# public key: %s\n%s\n%s",
+		recoveryFileHeader, cluster.EncodeCA(r.ca), r.backupKey.Recipient(), r.backupKey, r.kek)
+	if r.kek == nil {
+		text = append(text, noKEKComment...)
 	}
-	defer clear(text)
-	if err := CreateSecretFile(path, text); err != nil && !errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("writing the recovery file: %w", err)
-	}
-	return nil
+	return text
 }
 
-// extractRecoveryFile splits the recovery file at path into key files in dir. It first empties dir,
-// because an earlier attempt may have used a bad recovery file. It does nothing if path does not
-// exist.
-//
-// Given the KEK versions of a backup, it omits those that are older than the backup and the CA
-// need, because they may have been stolen. Without a backup, all versions are needed to prove who
-// owns each domain.
-func extractRecoveryFile(path, dir string, withKEK bool, backupVersions []uint16) error {
+// readRecoveryFile reads the recovery file at path. Only the backup key is required.
+func readRecoveryFile(path string) (r recoveryFile, err error) {
 	text, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
 	if err != nil {
-		return err
+		return r, err
 	}
 	defer clear(text)
-	parts := map[string][]byte{"backup.key": ageIdentityLines(text), "kek": keys.KEKsFromRecoveryFile(text)}
-	var oldest uint16
-	if len(backupVersions) > 0 {
-		oldest = slices.Min(backupVersions)
+	first, _, _ := strings.Cut(string(ageIdentityLines(text)), "\n")
+	if r.backupKey, err = age.ParseX25519Identity(strings.TrimSpace(first)); err != nil {
+		return r, fmt.Errorf("%s is not a complete recovery file: copy it again, "+
+			"or move it away to start with new keys", path)
 	}
-	if ca, err := cluster.ReadCA(path); err == nil {
-		parts[cluster.CAFileName] = cluster.EncodeCA(ca) // without it, the cluster gets a new CA
-		oldest = min(oldest, keys.SealingKEKVersion(ca.SealedKey))
-	}
-	parts["kek"] = dropKEKsBelow(parts["kek"], oldest)
-	if !withKEK {
-		delete(parts, "kek")
-	}
-	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
-		return err
-	}
-	for name, part := range parts {
-		if len(part) == 0 {
-			return fmt.Errorf("%s is not a complete recovery file: copy it again, or move it away to start with new keys. "+
-				"If a program prints the cluster's key-encryption key, use --kek-command", path)
-		}
-		if err := CreateSecretFile(filepath.Join(dir, name), part); err != nil {
-			return err
-		}
-	}
-	return nil
+	r.ca, _ = cluster.ReadCA(path)
+	r.kek = keys.KEKsFromRecoveryFile(text)
+	return r, nil
 }
 
-// dropKEKsBelow returns a KEK file without the versions below oldest. It keeps invalid lines, which
-// are reported when the file is opened.
-func dropKEKsBelow(file []byte, oldest uint16) (lines []byte) {
-	for line := range bytes.Lines(file) {
+// dropOldKEKs drops the KEK versions that are older than a backup and the CA need, because they may
+// have been stolen. It keeps invalid lines, which are reported when the keys are parsed.
+func (r *recoveryFile) dropOldKEKs(needed []uint16) {
+	if len(needed) == 0 {
+		return
+	}
+	oldest := slices.Min(needed)
+	if r.ca.SealedKey != nil {
+		oldest = min(oldest, keys.SealingKEKVersion(r.ca.SealedKey))
+	}
+	var kept []byte
+	for line := range bytes.Lines(r.kek) {
 		if kek, err := keys.ParseKEKs(line); err != nil || kek.Versions()[0] >= oldest {
-			lines = append(lines, line...)
+			kept = append(kept, line...)
 		}
 	}
-	return lines
+	r.kek = kept
+}
+
+// newKEKLine returns the line of a KEK file for a new random key.
+func newKEKLine(version uint16) []byte {
+	var key [32]byte
+	rand.Read(key[:])
+	return fmt.Appendf(nil, "%d %s\n", version, base64.StdEncoding.EncodeToString(key[:]))
 }
 
 // ageIdentityLines returns the lines of text that hold age private keys, omitting the other keys in

@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -9,65 +10,55 @@ import (
 	"testing"
 
 	"authd/cluster"
+	"authd/internal/cmdenv"
 	"authd/keys"
 )
 
+// initNode creates a cluster whose files are in dir.
+func initNode(t *testing.T, dir, recoveryFile, kekCommand string) error {
+	in := Installer{
+		Config:     filepath.Join(dir, "authd.toml"),
+		DataDir:    filepath.Join(dir, "data"),
+		DNSListen:  []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:53")},
+		APIPort:    apiPort,
+		KEKCommand: kekCommand,
+	}
+	if err := in.Open(); err != nil {
+		return err
+	}
+	env := &cmdenv.Env{Ctx: t.Context(), Stdout: t.Output()}
+	return in.Init(env, InitFlags{Address: "127.0.0.1", RecoveryFile: recoveryFile})
+}
+
 // After a machine is lost, the recovery file is the only copy of the cluster's keys.
 func TestRecoveryFileHasAllKeys(t *testing.T) {
-	old := filepath.Join(t.TempDir(), "old")
-	next := filepath.Join(t.TempDir(), "next")
+	old, next := t.TempDir(), t.TempDir()
 	recovery := filepath.Join(t.TempDir(), "recovery.key")
-	files := WriteClusterFilesCmd{OutputDir: old, Node: map[string]string{"node-1": "192.0.2.11:7301"}, APIPort: apiPort, noAdminToken: true}
-	if _, _, err := files.writeAll(t.Context()); err != nil {
+	if err := initNode(t, old, recovery, ""); err != nil {
 		t.Fatal(err)
 	}
-	if err := extractRecoveryFile(recovery, next, true, nil); err != nil {
-		t.Fatalf("extractRecoveryFile() without a recovery file = %v, want nil", err)
-	}
-	if err := writeRecoveryFile(old, recovery, true); err != nil {
+	r, err := readRecoveryFile(recovery)
+	if err != nil {
 		t.Fatal(err)
 	}
-	if err := extractRecoveryFile(recovery, next, true, nil); err != nil {
+	r.kek = newKEKLine(1)
+	for want, text := range map[string][]byte{"not a complete": r.encode()[:500], "needs version 1": r.encode()} {
+		err := initNode(t, next, writeFile(t, "bad.key", string(text)), "")
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Init with a bad recovery file = %v, want an error with %q", err, want)
+		}
+	}
+	if err := initNode(t, next, recovery, ""); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"kek", "authority.pem"} {
+	for _, name := range []string{"kek", "authority.pem", "ca.pem", "backup.env"} {
 		want, err := os.ReadFile(filepath.Join(old, name))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got, err := os.ReadFile(filepath.Join(next, name)); err != nil || !bytes.Equal(want, got) {
-			t.Errorf("extracted %s differs from the original (error %v)", name, err)
+			t.Errorf("the second cluster's %s differs from the first one's (error %v)", name, err)
 		}
-	}
-	files.OutputDir = next
-	if _, _, err := files.writeAll(t.Context()); err != nil {
-		t.Errorf("writeAll() with the extracted keys: %v", err)
-	}
-	first, err := ensureBackupRecipient(filepath.Join(old, "backup.key"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if recipient, err := ensureBackupRecipient(recovery); err != nil || recipient.String() != first.String() {
-		t.Errorf("recovery file has a different backup key (error %v)", err)
-	}
-	if _, err := keys.OpenKEKFile(recovery); err != nil {
-		t.Errorf("OpenKEKFile(recovery file): %v", err)
-	}
-	text, err := os.ReadFile(recovery)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(recovery, text[:len(text)/2], 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := extractRecoveryFile(recovery, next, true, nil); err == nil {
-		t.Error("extractRecoveryFile() of a truncated file succeeded, want an error")
-	}
-	if err := os.WriteFile(recovery, text, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := extractRecoveryFile(recovery, next, true, nil); err != nil {
-		t.Errorf("extractRecoveryFile() of the complete file after a failed attempt: %v", err)
 	}
 }
 
@@ -81,18 +72,15 @@ func TestRestoreOmitsOldKEKs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	recovery := writeFile(t, "recovery.key", string(cluster.EncodeCA(ca))+"AGE-SECRET-KEY-1\n"+line("1")+line("2")+line("3"))
 	for _, tt := range []struct{ backup, want []uint16 }{
 		{nil, []uint16{1, 2, 3}},
 		{[]uint16{1, 2}, []uint16{1, 2, 3}},
 		{[]uint16{2}, []uint16{2, 3}},
 		{[]uint16{3}, []uint16{2, 3}},
 	} {
-		dir := t.TempDir()
-		if err := extractRecoveryFile(recovery, dir, true, tt.backup); err != nil {
-			t.Fatal(err)
-		}
-		keks, err := keys.OpenKEKFile(filepath.Join(dir, "kek"))
+		r := recoveryFile{ca: ca, kek: []byte(line("1") + line("2") + line("3"))}
+		r.dropOldKEKs(tt.backup)
+		keks, err := keys.ParseKEKs(r.kek)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -44,6 +44,8 @@ func (ServeCmd) Help() string {
 reachable. It does not need a leader. Only a new node, or one whose disk has lost changes, must wait
 for data from the others. Until it serves DNS, the API's /ready endpoint reports the reason.
 
+On a machine that is not a node yet, the command waits for "authd init" or "authd join".
+
 On SIGTERM or SIGINT, the node transfers leadership, finishes requests in progress, and stops. It
 ignores SIGHUP: restart it to apply a new configuration or release. Run it under a supervisor that
 starts it again whenever it exits.
@@ -66,7 +68,6 @@ const (
 	drainTimeout               = 5 * time.Second  // for running requests and TCP exchanges
 	storeCloseTimeout          = 10 * time.Second // for closing the stores
 	dnsListenRetryInterval     = time.Second
-	bootstrapPollInterval      = 100 * time.Millisecond
 )
 
 // Run runs the node until it is stopped. With --check it only validates the configuration.
@@ -75,11 +76,17 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 		return c.runCheck(env)
 	}
 	signal.Ignore(syscall.SIGHUP)
+	if c.StopOnEOF {
+		env.Ctx = cancelOnEOF(env.Ctx, env.Stdin)
+	}
+	if !awaitInstallation(env, c.Config) {
+		return nil
+	}
 	config, err := loadStartConfig(c.Config)
 	if err != nil {
 		return err
 	}
-	if err := requireLinux(); err != nil && !config.Bootstrap.VerificationDisabled {
+	if err := requireLinux(); err != nil && !config.Demo.Enabled {
 		return err
 	}
 	now, err := newClock()
@@ -96,14 +103,9 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 	}
 	p := &process{
 		config: config, now: now, numCPUs: raiseGOMAXPROCS(), logger: logger, mayServeStaleData: c.StaleOK,
-		configPath: c.Config, exitErr: make(chan error, 2), hadDataAtStartup: cluster.HasData(config.DataDir),
+		exitErr: make(chan error, 2), hadDataAtStartup: cluster.HasData(config.DataDir),
 	}
-	p.skipBootstrapIfDataLost()
-	ctx := env.Ctx
-	if c.StopOnEOF {
-		ctx = cancelOnEOF(ctx, env.Stdin)
-	}
-	return p.run(ctx)
+	return p.run(env.Ctx)
 }
 
 // cancelOnEOF returns a copy of ctx that is canceled when pipe is closed. authd dev holds the other
@@ -120,7 +122,6 @@ func cancelOnEOF(ctx context.Context, pipe io.Reader) context.Context {
 // A process is a running node. Its fields are in the order in which start opens them.
 type process struct {
 	config            startConfig
-	configPath        string           // the value of --config
 	now               func() time.Time // the wall clock; a lab build may scale it
 	numCPUs           int              // number of processors that the node may use
 	logger            *slog.Logger
@@ -148,7 +149,7 @@ type process struct {
 	dmarcInbox         *inbox.Server // nil if not configured
 	zoneTransferSource *zoneTransferSource
 	dns                atomic.Pointer[zone.Server] // nil until its listeners are open
-	tasks              sync.WaitGroup              // background goroutines, such as bootstrap and tuneGC
+	tasks              sync.WaitGroup              // background goroutines, such as tuneGC
 
 	dnsListenFailure atomic.Pointer[string] // why the last attempt to open the DNS listeners failed
 	removalReason    atomic.Pointer[string] // non-nil while the node is removed from the cluster
@@ -219,7 +220,7 @@ func (p *process) start(ctx context.Context) error {
 	p.webhooks, p.zoneTransferSource = p.newWebhooks(), newZoneTransferSource(p.node, p.logger)
 	p.publicCert = &publicCertCache{node: p.node, logger: p.logger}
 	p.leader, err = leader.New(leader.Config{
-		Node: p.node, Serving: p.node.ServingNodes, Keyring: p.bootstrapKeyring(), KeyUsage: p.node.KeyUsage, KEKs: keks, Logger: p.logger, Now: p.node.Now, Random: rand.Reader, DeliverWebhook: p.webhooks.Deliver,
+		Node: p.node, Serving: p.node.ServingNodes, Keyring: p.node.Keyring, KeyUsage: p.node.KeyUsage, KEKs: keks, Logger: p.logger, Now: p.node.Now, Random: rand.Reader, DeliverWebhook: p.webhooks.Deliver,
 		Prober: p.prober, ResolverValidatesDNSSEC: p.prober.HasValidatingResolver, QueryParentZone: p.prober.CheckDelegation, QueryZoneHost: p.prober.QueryZoneHost, QueryDS: p.prober.ValidDSRecords,
 		SendNotify: p.zoneTransferSource.sendNotify, QuerySerial: p.zoneTransferSource.querySerial, ObtainCertificate: p.obtainCertificate, WallClock: p.now,
 	})
@@ -229,22 +230,10 @@ func (p *process) start(ctx context.Context) error {
 	if err := p.node.Start(); err != nil {
 		return err
 	}
-	bootstrapped := make(chan struct{})
-	p.tasks.Go(func() { defer close(bootstrapped); p.bootstrap(ctx) })
 	if err := p.startAPI(ctx); err != nil {
 		return err
 	}
 	if err := p.catchUp(ctx); err != nil {
-		return err
-	}
-	// Until the cluster is bootstrapped, it has no names to serve and no valid token.
-	select {
-	case <-bootstrapped:
-	default:
-		p.logger.Info("waiting for a majority of the bootstrap members")
-		<-bootstrapped
-	}
-	if err := ctx.Err(); err != nil {
 		return err
 	}
 	if err := p.checkDemoIsLocal(); err != nil {
@@ -301,17 +290,14 @@ func (p *process) startDNS(ctx context.Context) error {
 }
 
 func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster.Node, error) {
-	members := make([]cluster.Member, 0, len(p.config.Bootstrap.Members))
-	for _, m := range p.config.Bootstrap.Members {
-		members = append(members, cluster.Member{ID: m.ID, Address: m.Address, Voter: true})
-	}
 	return cluster.Open(cluster.Config{
 		ID: p.config.ID, DataDir: p.config.DataDir, DiskReserveBytes: uint64(p.config.MinFreeDisk), ConfigProblems: p.describeConfigProblems,
 		AuditRetention: auditlog.Retention{MaxAge: time.Duration(p.config.Audit.Retention), MaxBytes: int64(p.config.Audit.MaxSize)},
 		Bind:           p.config.Peer.Listen, Advertise: p.config.Peer.Advertise,
-		BootstrapMembers: members, CAFile: p.config.Peer.EncryptedCAFile, Hosts: p.config.certificateHosts(),
+		PromoteQuickly: isLabBuild || p.config.Demo.Enabled,
+		CAFile:         p.config.Peer.EncryptedCAFile, Hosts: p.config.certificateHosts(),
 		KEKs: keks, ReadKEKFile: p.kekFileForJoiningNode, KeySource: source,
-		Logger: p.logger, Now: p.now, TrustWallClock: labSkipsTime() || p.config.Bootstrap.DemoDNS.IsValid(), Random: rand.Reader, Release: buildinfo.Release(),
+		Logger: p.logger, Now: p.now, TrustWallClock: labSkipsTime() || p.config.Demo.DNS.IsValid(), Random: rand.Reader, Release: buildinfo.Release(),
 		LastBackup: (&lastBackupMarker{p.config.DataDir}).LastBackup,
 	})
 }

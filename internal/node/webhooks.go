@@ -12,7 +12,7 @@ import (
 // delivers events.
 func (p *process) newWebhooks() *events.Webhooks {
 	allow := p.config.Webhooks.AllowedPrivateNetworks
-	if p.config.Bootstrap.VerificationDisabled {
+	if p.config.Demo.Enabled {
 		allow = slices.Concat(allow, devNetworks)
 	}
 	return apiserver.NewWebhooks(webhook.New(allow, p.now), p.node.Keyring.DerivedKey, p.now)

@@ -7,6 +7,9 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
+
+	"authd/internal/cmdenv"
 )
 
 // A node runs as its own user, while operators run commands as root. The node could not open files
@@ -77,4 +80,66 @@ func chownTreeToDirOwner(dir string) error {
 		return fmt.Errorf("change owner of files in %s: %w", dir, err)
 	}
 	return nil
+}
+
+// CreateSecretFile writes a new file that only its owner can read. If the file exists, it returns
+// an error that wraps [fs.ErrExist].
+func CreateSecretFile(path string, content []byte) error {
+	return createFile(path, content, 0o600)
+}
+
+// createFile writes and syncs a file that must not exist yet. The file gets exactly the given mode,
+// regardless of the umask, and belongs to the owner of its directory.
+func createFile(path string, content []byte, mode fs.FileMode) (err error) {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	if err := errors.Join(f.Chmod(mode), copyOwner(path, filepath.Dir(path))); err != nil {
+		return err
+	}
+	if _, err := f.Write(content); err != nil {
+		return err
+	}
+	return f.Sync()
+}
+
+// replaceFile is like createFile, but atomically replaces any existing file, and keeps its owner.
+func replaceFile(path string, content []byte, mode fs.FileMode) error {
+	tmp := path + ".new"
+	if err := os.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := createFile(tmp, content, mode); err != nil {
+		return err
+	}
+	if err := copyOwner(tmp, path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := os.Rename(tmp, path); err != nil {
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// renewSecretFile writes a secret file. It renames an existing one, and tells the operator, to whom
+// name describes the file.
+func renewSecretFile(env *cmdenv.Env, name, path string, content []byte) error {
+	previous := path + time.Now().UTC().Format(".20060102T150405.000")
+	if err := os.Rename(path, previous); err == nil {
+		fmt.Fprintf(env.Stdout, "The previous %s is now %s.\n", name, previous)
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return replaceFile(path, content, 0o600)
+}
+
+func fileExists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
 }

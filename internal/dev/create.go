@@ -1,0 +1,188 @@
+package dev
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/cmdenv"
+	"authd/internal/node"
+)
+
+// openCluster creates the cluster unless it exists, and loads its admin token.
+func (d *localCluster) openCluster() error {
+	if !d.exists("node-1.toml") {
+		// The configuration of node 1 is written last, because it fixes the options.
+		for i := d.numNodes; i >= 1; i-- {
+			if err := d.writeNodeConfig(i); err != nil {
+				return err
+			}
+		}
+	}
+	if !d.exists("admin.token") {
+		if err := d.createCluster(); err != nil {
+			return err
+		}
+	}
+	token, err := os.ReadFile(d.path("admin.token"))
+	if err != nil {
+		return err
+	}
+	if d.adminToken, err = cmdenv.ParseTokenFile(string(token)); err != nil {
+		return fmt.Errorf("%s: %w", d.path("admin.token"), err)
+	}
+	return d.writeEnvFile()
+}
+
+// nodeConfigTemplate is the format of a node's configuration. Eight spare keys are enough to add a
+// few customers without waiting, and too few to load the machine.
+const nodeConfigTemplate = `# A node of authd dev. deploy/authd.toml documents every key.
+
+id = %[1]q
+data_dir = %[1]q
+pid_file = "%[1]s/pid"
+
+[dns]
+listen = [%[2]q]
+
+[api]
+listen = [%[3]q]
+plain_http = %[5]t
+
+[web]
+listen = [%[4]q]
+plain_http = %[5]t
+
+[peer]
+listen = %[6]q
+encrypted_ca_file = "authority.pem"
+
+[keys]
+kek_file = "kek"
+pregenerated_keys = 8
+
+[demo]
+enabled = true
+dns = %[7]q
+tenant = %[8]q
+`
+
+func (d *localCluster) writeNodeConfig(i int) error {
+	name := nodeID(i)
+	if err := os.MkdirAll(d.path(name), 0o700); err != nil {
+		return err
+	}
+	// All nodes share one login file, so that a console login code works only once in the whole
+	// cluster.
+	err := os.Symlink(filepath.Join("..", node.LoginCodeFile), d.path(name, node.LoginCodeFile))
+	if err != nil && !errors.Is(err, os.ErrExist) {
+		return err
+	}
+	var demoDNS, tenant string
+	if d.simulateDNS {
+		demoDNS = d.exampleDNSAddr()
+		tenant = state.VerifyAllTenants
+	}
+	if d.onlyDemoTenantDNS {
+		tenant = demoTenant
+	}
+	text := fmt.Appendf(nil, nodeConfigTemplate,
+		name, d.dnsAddr(i), d.apiAddr(i), d.pagesAddr(i), !d.useTLS, d.peerAddr(i), demoDNS, tenant)
+	return os.WriteFile(d.path(name+".toml"), text, 0o600)
+}
+
+// createCluster initializes node 1 and joins the others, as an operator would, and leaves them
+// running. It saves the admin token last, and can be repeated until then.
+func (d *localCluster) createCluster() error {
+	ctx, cancel := context.WithTimeout(d.Ctx, startupTimeout)
+	defer cancel()
+	// The cluster's directory may be too deep for a socket's address.
+	shortDir, err := os.MkdirTemp("/tmp", "authd-dev")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(shortDir)
+	socket := filepath.Join(shortDir, "api.sock")
+	if err := os.Symlink(d.path(nodeID(1), "api.sock"), socket); err != nil {
+		return err
+	}
+	root, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + socket}})
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+
+	for i := 1; i <= d.numNodes; i++ {
+		if err := d.installNode(ctx, root, i); err != nil {
+			return err
+		}
+		if err := d.supervisor.startNode(nodeID(i)); err != nil {
+			return err
+		}
+	}
+	// The number of voters is always odd.
+	if err := d.waitForVoters(ctx, root, d.numNodes, (d.numNodes-1)|1); err != nil {
+		return err
+	}
+	// The token does not expire, because the cluster may be resumed months later.
+	token, err := root.AddToken(ctx, api.AddTokenRequest{Scope: "admin", Note: "first admin token", NeverExpires: true})
+	if err != nil {
+		return err
+	}
+	return node.CreateSecretFile(d.path("admin.token"), []byte(string(token.Secret)+"\n"))
+}
+
+// installNode writes the files of node i, unless it has them. root is a client of node 1.
+func (d *localCluster) installNode(ctx context.Context, root *api.Client, i int) error {
+	in := node.Installer{Config: d.path(nodeID(i) + ".toml")}
+	if err := in.Open(); err != nil || in.IsNode() {
+		return err
+	}
+	if i == 1 {
+		return in.Init(d.Env, node.InitFlags{BrandLabel: seedBrand, RecoveryFile: d.path("recovery.key")})
+	}
+	if err := d.waitForVoters(ctx, root, i-1, 1); err != nil {
+		return err
+	}
+	invitation, err := root.InviteNode(ctx, api.InviteNodeRequest{NodeID: nodeID(i), NodeAddress: d.peerAddr(i)})
+	if err != nil {
+		return err
+	}
+	return in.Join(d.Env, invitation.JoinAddress, string(invitation.JoinToken), false)
+}
+
+// waitForVoters waits until the cluster has a leader and at least want voters. It fails if one of
+// the first numStarted nodes exits.
+func (d *localCluster) waitForVoters(ctx context.Context, root *api.Client, numStarted, want int) error {
+	for {
+		for i := 1; i <= numStarted; i++ {
+			if err := d.checkRunning(i); err != nil {
+				return err
+			}
+		}
+		cluster, err := root.GetCluster(ctx)
+		voters := slices.DeleteFunc(cluster.Nodes, func(m api.Member) bool { return !m.IsVoter })
+		if err == nil && cluster.LeaderID != "" && len(voters) >= want {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("waiting for the voters: %w\n%s", ctx.Err(), d.supervisor.logTail(nodeID(1)))
+		case <-time.After(pollInterval):
+		}
+	}
+}
+
+// checkRunning returns an error with the log of node i if that node has exited.
+func (d *localCluster) checkRunning(i int) error {
+	if exited, status := d.supervisor.exitStatus(nodeID(i)); exited {
+		return fmt.Errorf("%s exited during startup: %s\n%s", nodeID(i), status, d.supervisor.logTail(nodeID(i)))
+	}
+	return nil
+}

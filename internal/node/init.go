@@ -1,0 +1,197 @@
+package node
+
+import (
+	"cmp"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"runtime/debug"
+
+	"filippo.io/age"
+
+	"authd/cluster"
+	"authd/cluster/keyring"
+	"authd/cluster/state"
+	"authd/internal/buildinfo"
+	"authd/internal/cmdenv"
+	"authd/keys"
+)
+
+// InitFlags holds the flags of "authd init" that describe the new cluster.
+type InitFlags struct {
+	Address      string `group:"node" placeholder:"HOST" help:"IP address or host name, with an optional port, at which other nodes will reach this one (default: its public address)."`
+	BrandLabel   string `placeholder:"WORD" help:"Prefix of the record names that customers add to their DNS, such as mailer (default: the first label of the first platform zone)."`
+	RecoveryFile string `default:"/root/authd-recovery.key" placeholder:"FILE" help:"File for the keys that a restore needs, or - for standard output (default: ${default}). If it exists, the new cluster uses its keys."`
+	Restore      string `type:"existingfile" placeholder:"BACKUP" help:"Create the cluster from this backup after all nodes are lost. The recovery file decrypts it. Omit the zone."`
+}
+
+// Init writes the files of a new cluster whose only node is this machine, unless it is a node
+// already. It verifies the backup in flags, if any, but leaves restoring it to the caller.
+func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
+	if in.IsNode() {
+		return nil
+	}
+	wasNode := in.config != nil && fileExists(in.config.Peer.EncryptedCAFile)
+	if wasNode && flags.Restore == "" {
+		// An empty cluster would deny that the customers' records exist.
+		return fmt.Errorf("nothing was changed: %s has lost its data. If other nodes remain, add it again "+
+			"with authd node add. If not, run authd init --restore BACKUP, or delete %s to start over",
+			in.ID(), in.Config)
+	}
+	address, err := in.firstAddress(flags.Address)
+	if err != nil {
+		return err
+	}
+	lock, err := in.lock(false)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if err := in.configure("node-1", address); err != nil {
+		return err
+	}
+	var id [8]byte
+	rand.Read(id[:])
+	settings := state.Settings{
+		ClusterID:            hex.EncodeToString(id[:]),
+		Brand:                flags.BrandLabel,
+		VerificationDisabled: in.config.Demo.Enabled,
+		AlwaysVerifyTenant:   in.config.Demo.Tenant,
+	}
+	secrets, keks, err := in.ensureRecoveryFile(env, flags, settings.ClusterID)
+	if err != nil {
+		return err
+	}
+	backupEnv := fmt.Appendf(nil, backupEnvTemplate, in.config.localAPIAddr(), secrets.backupKey.Recipient())
+	err = CreateSecretFile(in.path("backup.env"), backupEnv)
+	if errors.Is(err, fs.ErrExist) {
+		err = setBackupRecipient(in.path("backup.env"), secrets.backupKey.Recipient().String())
+	}
+	if err != nil {
+		return err
+	}
+	now, err := newClock()
+	if err != nil {
+		return err
+	}
+	config := cluster.Config{
+		ID:        in.ID(),
+		DataDir:   in.DataDir,
+		Advertise: address,
+		KEKs:      keks,
+		Release:   buildinfo.Release(),
+		Now:       now,
+	}
+	if err := cluster.Create(config, settings, secrets.ca); err != nil {
+		return err
+	}
+	return in.writeFiles(env, secrets.ca, secrets.kek)
+}
+
+// firstAddress returns the peer address of a cluster's first node, given the value of --address.
+func (in *Installer) firstAddress(address string) (string, error) {
+	if in.config != nil {
+		return in.PeerAddress(), nil
+	}
+	if address == "" {
+		ip := cmp.Or(in.PublicIP, primaryAddress())
+		if !ip.IsValid() {
+			return "", errors.New("this machine has no network address: connect it to a network first")
+		}
+		if ip.IsPrivate() && ip != in.PublicIP {
+			return "", fmt.Errorf("this machine has the private address %s, which is unreachable from the Internet: "+
+				"specify its public address with --public-ip", ip)
+		}
+		address = ip.String()
+	}
+	return parsePeerAddress("--address", address)
+}
+
+// ensureRecoveryFile returns the keys of a new cluster. If the recovery file exists, they come from
+// there, so that old backups can be restored. Otherwise it creates the file. A KEK that the machine
+// already has takes precedence.
+func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, flags InitFlags, clusterID string) (
+	r recoveryFile, keks keys.KEKStore, err error,
+) {
+	path := flags.RecoveryFile
+	r, err = readRecoveryFile(path)
+	isNew := errors.Is(err, fs.ErrNotExist)
+	if isNew && flags.Restore != "" {
+		return r, nil, fmt.Errorf("the recovery file is required to decrypt the backup: copy it to %s", path)
+	}
+	if isNew {
+		r.kek = newKEKLine(1)
+		r.backupKey, err = age.GenerateX25519Identity()
+	}
+	if err != nil {
+		return r, nil, err
+	}
+	kekFile := in.config.Keys.KEKFile
+	if !fileExists(kekFile) {
+		kekFile = ""
+	}
+	if flags.Restore != "" {
+		check := VerifyBackupCmd{File: flags.Restore, KEKFile: kekFile, KEKCommand: in.KEKCommand}
+		check.Identity = path
+		needed, err := check.Verify(&cmdenv.Env{Ctx: env.Ctx, Stdout: io.Discard})
+		if err != nil {
+			return r, nil, err
+		}
+		debug.FreeOSMemory() // reading the backup used as much memory as the node needs
+		r.dropOldKEKs(needed)
+	}
+
+	switch {
+	case in.KEKCommand != "":
+		r.kek = nil
+		keks, err = runKEKCommandFlag(env.Ctx, in.KEKCommand)
+	case kekFile != "":
+		if r.kek, err = os.ReadFile(kekFile); err == nil {
+			keks, err = keys.OpenKEKFile(kekFile)
+		}
+	case in.config.Keys.KEKFile == "":
+		err = errors.New("this node uses keys.kek_command: pass the program as --kek-command")
+	case r.kek == nil:
+		err = fmt.Errorf("%s has no key-encryption key: copy the file again, or use --kek-command", path)
+	default:
+		keks, err = keys.ParseKEKs(r.kek)
+	}
+	if err == nil && r.ca.Certificate == nil {
+		r.ca, err = cluster.NewCA(keks, clusterID)
+	}
+	if err != nil {
+		return r, nil, err
+	}
+	if _, err := keyring.CheckKEKOpensCA(r.ca, keks); err != nil {
+		return r, nil, fmt.Errorf("the CA in %s needs version %d of its cluster's key-encryption key. "+
+			"Supply that version, or delete the file's PEM blocks to get a new CA",
+			path, keys.SealingKEKVersion(r.ca.SealedKey))
+	}
+
+	if path == "-" {
+		_, err = env.Stdout.Write(r.encode())
+	} else if isNew {
+		err = CreateSecretFile(path, r.encode())
+	}
+	return r, keks, err
+}
+
+// backupEnvTemplate is the environment file of authd-dns-backup.service. It also configures rclone.
+const backupEnvTemplate = `AUTHD_ADDR=https://%s
+AUTHD_BACKUP_RECIPIENT=%s
+# To copy each backup to the bucket authd-backups of an S3-compatible store, set the last three variables to the store's
+# endpoint and your access key, and uncomment the next line. The access key needs no delete permission: use the
+# store's lifecycle rules to expire old files.
+#AUTHD_BACKUP_COPY_COMMAND='rclone copy "$FILE" store:authd-backups'
+RCLONE_CONFIG=/dev/null
+RCLONE_CONFIG_STORE_TYPE=s3
+RCLONE_CONFIG_STORE_PROVIDER=Other
+RCLONE_CONFIG_STORE_NO_CHECK_BUCKET=true
+RCLONE_CONFIG_STORE_ENDPOINT=
+RCLONE_CONFIG_STORE_ACCESS_KEY_ID=
+RCLONE_CONFIG_STORE_SECRET_ACCESS_KEY=
+`

@@ -1,0 +1,50 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"strings"
+
+	"authd/api"
+)
+
+// BackupDir is the directory of the nightly backups.
+const BackupDir = defaultDataDir + "-backup"
+
+// hasSystemdUnits reports whether this machine runs systemd and has the package's units.
+func hasSystemdUnits() bool {
+	return fileExists("/run/systemd/system") && fileExists("/usr/lib/systemd/system/authd-dns.service")
+}
+
+// UsesSystemd reports whether the package's units run the node. If not, the operator runs "authd
+// serve".
+func (in *Installer) UsesSystemd() bool { return in.Config == defaultConfigPath && hasSystemdUnits() }
+
+// systemctl applies the commands, such as "enable --now", to a unit in order.
+func systemctl(ctx context.Context, unit string, commands ...string) error {
+	for _, command := range commands {
+		out, err := exec.CommandContext(ctx, "systemctl", append(strings.Fields(command), unit)...).CombinedOutput()
+		if err != nil {
+			return fmt.Errorf("systemctl %s %s: %w\n%s\nFor details, run: journalctl -u %[2]s", command, unit, err, out)
+		}
+	}
+	return nil
+}
+
+// StartService enables and starts the node's unit, and returns once the node answers DNS.
+func (in *Installer) StartService(ctx context.Context) error {
+	return systemctl(ctx, "authd-dns", "enable --now")
+}
+
+// EnableBackups enables the nightly backups on this machine, and saves the first one.
+func (in *Installer) EnableBackups(ctx context.Context, admin *api.Client) error {
+	token := api.AddTokenRequest{Scope: "backup", Note: "nightly backup on the first node"}
+	if err := in.ensureToken(ctx, admin, in.path("backup.token"), token); err != nil {
+		return err
+	}
+	if err := systemctl(ctx, "authd-dns-backup.timer", "enable --now"); err != nil {
+		return err
+	}
+	return systemctl(ctx, "authd-dns-backup", "start")
+}
