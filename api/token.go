@@ -35,6 +35,8 @@ type AddTokenRequest struct {
 	EnforcesFrom           bool     `json:"enforces_from,omitempty" doc:"Set to true to declare that the mail servers using this signer token restrict each tenant to the From domains that authd lists for it. Otherwise, each request must name the sending tenant."`
 	KeyLocation            string   `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes to keep private keys on the nodes, which then sign on behalf of the mail servers using this signer token. A compromised mail server then exposes no keys."`
 	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" example:"1000" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
+
+	ForLocalMilter bool `json:"for_local_milter,omitempty" doc:"Only for root on a node. Returns the token of that machine's milter with its secret, and adds it only if there is none. Deleting the node revokes it."`
 }
 
 // A CreatedToken is a new access token with its secret.

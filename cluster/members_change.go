@@ -11,6 +11,7 @@ import (
 
 	"authd/cluster/peer"
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
 )
 
@@ -222,9 +223,10 @@ func (ms *Members) ensureOddVotersAfterRemoval(ctx context.Context) {
 }
 
 // clearNodeRecords removes a former member's join and its marks as down or as a permanent
-// nonvoter from the state.
+// nonvoter from the state, and revokes its milter's token.
 func (ms *Members) clearNodeRecords(id string) {
 	commands := []state.Command{nodes.EndJoin{ID: id, NodeRemoved: true}}
+	commands = append(commands, milterTokenRevocations(ms.replica.State(), id)...)
 	if _, ok := ms.replica.State().Nodes().MarkedDown(id); ok {
 		commands = append(commands, nodes.MarkDown{Node: id})
 	}
@@ -233,6 +235,19 @@ func (ms *Members) clearNodeRecords(id string) {
 	if _, _, err := ms.replica.Propose(ctx, Actor{ID: "membership"}, commands...); err != nil {
 		ms.logger.Warn("clearing the records of a removed node", "peer", id, "error", err)
 	}
+}
+
+// MilterTokenNote returns the note of the access token that the milter on the given node uses.
+// Deleting the node revokes every token with that note.
+func MilterTokenNote(nodeID string) string { return "milter on " + nodeID }
+
+func milterTokenRevocations(st state.State, nodeID string) (commands []state.Command) {
+	for t := range st.Accounts().Tokens() {
+		if t.Note == MilterTokenNote(nodeID) {
+			commands = append(commands, accounts.RevokeAccessToken{ID: t.ID})
+		}
+	}
+	return commands
 }
 
 // transferOwnLeadership transfers leadership from this node to the voter to. If to is empty, it

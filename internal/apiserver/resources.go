@@ -64,7 +64,11 @@ func (h *Handler) newOperatorRouteGroups(c *Config, w *request.Writer) []routeGr
 		&events.API{
 			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
 		},
-		&tokens.API{Writer: w, Now: c.Now, OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc},
+		&tokens.API{
+			Writer: w, Now: c.Now, NodeID: c.NodeID,
+			DerivedKey:          func(purpose string) ([32]byte, error) { return c.Keyring.DerivedKey(purpose) },
+			OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc,
+		},
 		h.health, h.issueTracker, h.metrics,
 		&nodes.API{
 			Writer: w, Node: c.Replica, Members: c.Members, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotDownloadSlots: h.snapshotDownloadSlots,

@@ -20,6 +20,7 @@ type nodeCmd struct {
 	MarkUp             nodeMarkUpCmd              `cmd:"" help:"Mark a node as up again."`
 	TransferLeadership nodeTransferLeadershipCmd  `cmd:"" help:"Transfer leadership to another node."`
 	SetAddress         nodeSetAddressCmd          `cmd:"" help:"Set a node's new address. Works without a leader."`
+	MilterToken        node.MilterTokenCmd        `cmd:"" help:"Provide the token of this machine's milter."`
 	Recover            node.RecoverCmd            `cmd:"" help:"Rebuild the cluster from the only surviving node."`
 	RecoverCompromised node.RecoverCompromisedCmd `cmd:"" help:"Rebuild the cluster from a trusted node, with new credentials."`
 }
@@ -93,8 +94,7 @@ afterwards.
 Then erase its disk. A default installation keeps the key-encryption key there, with which a thief
 can read all private keys and act as any node. Deleting the node does not change that.
 
-Its milter's token also stays valid, and can read keys from that machine's address. Unless the
-machine still sends mail, find "milter on ID" in "authd token list", and revoke it.
+Its milter's token is revoked, so first move its mail to another machine.
 
     authd node delete node-4
 `
@@ -107,7 +107,7 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 	}
 	s.updateLocalMilter()
 	return s.printLineOrJSON(reply, "%s deleted. Erase its disk: by default, it holds the key-encryption key. "+
-		"Unless it still sends mail, also revoke any token \"milter on %[1]s\" in: authd token list", c.ID)
+		"Its milter no longer receives keys.", c.ID)
 }
 
 type nodeMarkDownCmd struct {

@@ -244,7 +244,7 @@ const runWithoutSystemdScript = `
 as() { setpriv --reuid $1 --regid $1 --clear-groups "${@:2}"; }
 milter=/etc/authd-dns-milter config=/etc/authd-dns/authd.toml
 while sleep 0.2; do
-    [ ! -e $milter/ca.pem ] || as authd-dns-milter authd agent --config $milter/milter.toml
+    [ ! -e $milter/ca.pem ] || { authd node milter-token; as authd-dns-milter authd agent --config $milter/milter.toml; }
 done &
 while sleep 0.2; do
     [ -e $config -a ! -e /run/stopped ] || continue

@@ -26,9 +26,11 @@ fails $milter cat /etc/authd-dns/authority.pem
 ready="curl -sf --unix-socket /var/lib/authd-dns/api.sock http://localhost/v1/tokens"
 $ready
 fails $milter $ready
+fails grep -rqFf /run/authd-dns-milter/token /etc/authd-dns* /var/lib/authd-dns
 fails $milter touch milter.toml
-fails setpriv --reuid 65534 --regid 65534 --clear-groups cat token
+fails setpriv --reuid 65534 --regid 65534 --clear-groups cat /run/authd-dns-milter/token
 
 api=$(sed -n 's/^nodes = \["\([^"]*\)".*/\1/p' milter.toml)
-$milter sh -c 'curl -sf --cacert ca.pem -H "Authorization: Bearer $(cat token)" $0/v1/tokens/self' $api | grep '"scope": *"signer"'
+$milter sh -c 'curl -sf --cacert ca.pem -H "Authorization: Bearer $(cat /run/authd-dns-milter/token)" $0/v1/tokens/self' \
+    $api | grep '"scope": *"signer"'
 `

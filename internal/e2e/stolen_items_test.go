@@ -21,6 +21,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"syscall"
 	"testing"
@@ -55,11 +56,13 @@ func TestStolenItems(t *testing.T) {
 	}{
 		{"disk", func(e *theftEnv) { e.stealDisk(e.kekCommand()) }, theftResults{}, nil},
 		{"backup", (*theftEnv).stealBackup, theftResults{}, nil},
+		{"milter", (*theftEnv).stealMilterToken, theftResults{readKey: true}, (*theftEnv).deleteSecondNode},
+		{"forgery", (*theftEnv).forgeBackup, theftResults{write: true}, (*theftEnv).recoverCluster},
 		{"admin", (*theftEnv).stealAdminToken, everything, (*theftEnv).revokeAdminToken},
 		{"join", (*theftEnv).stealJoinToken, everything, (*theftEnv).recoverCluster},
 		{"disk+KEK", func(e *theftEnv) { e.stealDisk(kekOnDisk) }, everything, (*theftEnv).recoverCluster},
 		{"backup+KEK", func(e *theftEnv) { e.stealBackup(); e.stealFiles("node-1/kek") }, everything, (*theftEnv).recoverCluster},
-		{"deleted", func(e *theftEnv) { e.stealDisk(kekOnDisk); e.run("node", "delete", "node-2") }, everything, (*theftEnv).recoverCluster},
+		{"deleted", func(e *theftEnv) { e.stealDisk(kekOnDisk); e.deleteSecondNode() }, everything, (*theftEnv).recoverCluster},
 	} {
 		t.Run(tc.item, func(t *testing.T) {
 			t.Parallel()
@@ -101,6 +104,7 @@ type loot struct {
 	state              state.State
 	tokens, joinTokens []string
 	webhookSecrets     []string
+	forgedBackup       string // a path
 }
 
 func newTheftEnv(t *testing.T, binary string) *theftEnv {
@@ -259,8 +263,67 @@ func (e *theftEnv) stealDisk(kekSetting string) {
 	e.install(2, kekSetting, "join", e.peerAddr(1), e.newJoinToken())
 	stop := e.serve(2)
 	e.loot.state = e.saveBackup() // the same as in the node's log
+	token := e.milterToken()
+	if e.milterToken() != token {
+		e.Error("a restart of the milter has changed its token")
+	}
 	stop()
+	if kekSetting == kekOnDisk && e.milterToken() != token {
+		e.Error("the milter gets another token while its node is down")
+	}
 	e.stealFiles("node-2")
+}
+
+// milterToken returns the token that the milter of node-2 gets after a reboot.
+func (e *theftEnv) milterToken() string {
+	run := e.path("run")
+	e.must(os.RemoveAll(run))
+	e.run("node", "milter-token", "--config", e.path("node-2/authd.toml"),
+		"--milter-dir", e.path("node-2"), "--run-dir", run)
+	token, err := os.ReadFile(filepath.Join(run, "token"))
+	e.must(err)
+	return string(token)
+}
+
+func (e *theftEnv) stealMilterToken() {
+	e.stealDisk(e.kekCommand())
+	e.stealFiles("run")
+}
+
+func (e *theftEnv) deleteSecondNode() { e.run("node", "delete", "node-2") }
+
+// forgeBackup saves a backup under the current KEK, as the thief of that KEK can for any data.
+func (e *theftEnv) forgeBackup() {
+	e.loot.forgedBackup = e.path("forged.snapshot")
+	e.run("backup", "save", e.loot.forgedBackup)
+}
+
+// restoresForgery reports whether the operator can restore the forged backup on a new machine, or in
+// a cluster that still has all KEK versions.
+func (e *theftEnv) restoresForgery() bool {
+	recovery, err := os.ReadFile(e.path("recovery.key"))
+	e.must(err)
+	e.must(os.WriteFile(e.path("node-1/kek"), keys.KEKsFromRecoveryFile(recovery), 0o600))
+	initArgs := func(flags ...string) []string {
+		return append([]string{
+			"init", "--restore", e.loot.forgedBackup, "--recovery-file", e.path("recovery.key"), "--no-start",
+			"--config", filepath.Join(e.TempDir(), "authd.toml"), "--data-dir", e.TempDir(),
+			"--address", "127.0.0.1", "--dns-listen", "127.0.0.1:53",
+		}, flags...)
+	}
+	accepted := false
+	for _, args := range [][]string{
+		initArgs(),
+		initArgs("--kek-command", "/bin/cat "+e.path("node-1/kek")),
+		{"backup", "restore", e.loot.forgedBackup, "--addr", "unix:" + e.path("node-1/data/api.sock")},
+	} {
+		out, err := exec.Command(e.binary, append(args, "--yes")...).CombinedOutput()
+		if err != nil && !bytes.Contains(out, []byte("which was stolen")) {
+			e.Errorf("authd %q: %v\n%s", args, err, out)
+		}
+		accepted = accepted || err == nil
+	}
+	return accepted
 }
 
 // stealFiles searches all files at or below name for credentials.
@@ -269,13 +332,14 @@ func (e *theftEnv) stealFiles(name string) {
 		if err != nil || !entry.Type().IsRegular() {
 			return err
 		}
-		if keks, err := keys.OpenKEKFile(path); err == nil {
+		text, err := os.ReadFile(path)
+		if keks, err := keys.ParseKEKs(text); err == nil {
 			e.loot.keks = keks
 		}
 		if ca, err := authdcluster.ReadCA(path); err == nil {
 			e.loot.ca = ca
 		}
-		text, err := os.ReadFile(path)
+		e.loot.tokens = append(e.loot.tokens, regexp.MustCompile(`authd_[\w-]{43}`).FindAllString(string(text), -1)...)
 		if bytes.Contains(text, []byte("PRIVATE KEY")) {
 			e.Errorf("%s contains a private key", path)
 		}
@@ -302,6 +366,7 @@ func (e *theftEnv) recoverCluster() {
 // those from the emergency rotation, which ends the keys that the thief already has.
 func (e *theftEnv) attack(domain string) (got theftResults) {
 	ctx, l := e.Context(), &e.loot
+	got.write = l.forgedBackup != "" && e.restoresForgery()
 	e.run("add", domain, "--tenant", "acme", "--mode", "delegated")
 
 	// Turn join tokens into a node's credentials, and those into an admin token.
@@ -323,6 +388,9 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 		c := e.client(token)
 		_, err := c.AddToken(ctx, api.AddTokenRequest{Scope: "read"})
 		got.write = got.write || err == nil
+		if _, err := c.AddToken(ctx, api.AddTokenRequest{Scope: "signer", ForLocalMilter: true}); err == nil {
+			e.Error("an access token has read the milter's token")
+		}
 		fetch := exec.Command(e.binary, "key", "fetch", domain, "--addr", "https://"+loopbackAddr(e.apiPort), "--ca-file", e.path("node-1/ca.pem"))
 		fetch.Env = append(os.Environ(), "AUTHD_TOKEN="+token)
 		key, _ := fetch.Output()

@@ -91,7 +91,7 @@ func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string)
 	}
 	env.waitForThreeHealthyVoters()
 	replaceToken := strings.Join(commandsInSection(env.lab, installDocPath, "## The milter"), "\n")
-	env.runOnMachine("cp /etc/authd-dns/ca.pem /etc/authd-dns-milter\n" + strings.ReplaceAll(replaceToken, "192.0.2.12", env.address))
+	env.runOnMachine("cp /etc/authd-dns/ca.pem /etc/authd-dns-milter\n" + replaceToken)
 	env.runOnMachine("cd /etc/authd-dns; rm backup.token; authd token add --scope backup --save backup.token")
 	env.checkMailIsSigned()
 	return rotate

@@ -27,7 +27,6 @@ const (
 	milterName       = "authd-dns-milter" // of its user, group and unit
 	milterDir        = "/etc/authd-dns-milter"
 	MilterConfigPath = milterDir + "/milter.toml" // configures the milter that runs on a node
-	milterTokenFile  = milterDir + "/token"
 
 	// MilterAddress is where a node's milter accepts mail to sign from the local mail server.
 	MilterAddress = "127.0.0.1:8891"
@@ -46,7 +45,7 @@ const milterConfigTemplate = `# Configuration of the milter, which signs mail fo
 # The milter asks the other nodes while the first is down. To edit the list, delete the comment after it.
 nodes = ["https://%s"]` + milterNodesComment + `
 ca_file = "ca.pem"
-token_file = "token"
+token_file = "/run/authd-dns-milter/token"
 
 [milter]
 listen = ["` + MilterAddress + `"]
@@ -127,21 +126,12 @@ func (in *Installer) SetUpMilter(env *cmdenv.Env, admin *api.Client) error {
 		return err
 	}
 
-	// The token works only from this machine. Other nodes may see any of its addresses.
-	token := api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, Note: "milter on " + in.ID()}
-	peer := hostIP(in.PeerAddress())
-	for _, ip := range []netip.Addr{in.config.localAPIAddr().Addr(), interfaceAddress(peer), peer, in.PublicIP} {
-		subnet := netip.PrefixFrom(ip, ip.BitLen()).String()
-		if ip.IsValid() && !slices.Contains(token.AllowedSubnets, subnet) {
-			token.AllowedSubnets = append(token.AllowedSubnets, subnet)
-		}
-	}
-	if err := in.ensureToken(env.Ctx, admin, milterTokenFile, token); err != nil {
+	// Unlike the milter's unit, this waits for a leader, and reports a failure to the operator.
+	if _, err := admin.AddToken(env.Ctx, milterTokenRequest(in.config, in.PublicIP)); err != nil {
 		return err
 	}
 	err = errors.Join(
 		os.Chown(milterDir, 0, gid), os.Chmod(milterDir, 0o750),
-		os.Chown(milterTokenFile, 0, gid), os.Chmod(milterTokenFile, 0o640),
 		replaceFile(milterDir+"/ca.pem", certificatePEM(ca), 0o644),
 		UpdateMilterNodes(env.Ctx, admin),
 	)
@@ -155,8 +145,8 @@ func (in *Installer) SetUpMilter(env *cmdenv.Env, admin *api.Client) error {
 	if in.UsesSystemd() {
 		return systemctl(env.Ctx, milterName, "enable", "restart")
 	}
-	fmt.Fprintf(env.Stdout, "Without systemd, run the milter as %s: authd agent --config %s\n",
-		milterName, MilterConfigPath)
+	fmt.Fprintf(env.Stdout, "Without systemd, run as root: authd node milter-token\n"+
+		"Then run the milter as %s: authd agent --config %s\n", milterName, MilterConfigPath)
 	return nil
 }
 

@@ -172,7 +172,7 @@ func (h *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
 	opts := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("skip_integrity_check") == "true"}
 	// Both options can skip the seal, and a forged backup can plant credentials that outlive the
 	// caller's token.
-	if (opts.AllowMissingKeys || opts.AllowUnsealed) && !isLocalRoot(r.Context()) {
+	if (opts.AllowMissingKeys || opts.AllowUnsealed) && !request.FromContext(r.Context()).Caller.IsLocalRoot() {
 		io.Copy(io.Discard, body)
 		request.Errorf(http.StatusForbidden, api.CodeForbidden, "", "an access token cannot restore a backup without its keys or its integrity check; run the command as root on a node, without AUTHD_ADDR or a token").Write(w)
 		return

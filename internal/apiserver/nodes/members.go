@@ -194,7 +194,7 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	Body api.InviteNodeRequest
 }) (*struct{ Body api.CreatedInvitation }, error) {
 	// A join token gives access to the KEK, which only a caller on the local socket already has.
-	if !isLocalRoot(ctx) {
+	if !request.FromContext(ctx).Caller.IsLocalRoot() {
 		return nil, request.Errorf(http.StatusForbidden, api.CodeForbidden, "", "an access token cannot create a join token; run this as root on a node, without AUTHD_ADDR: authd node add ADDRESS")
 	}
 	members := h.Members.Status(ctx)
@@ -219,12 +219,6 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 		JoinToken:   api.SecretString(token.SecretText()),
 		ExpiresAt:   expiresAt.UTC().Format(time.RFC3339),
 	}}, nil
-}
-
-// isLocalRoot reports whether the request arrived on the local socket without an access token.
-func isLocalRoot(ctx context.Context) bool {
-	caller := request.FromContext(ctx).Caller
-	return caller.Token == nil && caller.ID == request.LocalActorID
 }
 
 // withDefaultPort returns the address of a new node as host:port. If text has no port, it uses the

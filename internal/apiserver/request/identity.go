@@ -95,6 +95,9 @@ func (i Identity) IsAdmin() bool { return i.Scope == accounts.ScopeAdmin }
 // instead of private keys.
 func (i Identity) SignsRemotely() bool { return i.Token != nil && i.Token.RemoteSigningOnly }
 
+// IsLocalRoot reports whether the request arrived on the local socket without an access token.
+func (i Identity) IsLocalRoot() bool { return i.Token == nil && i.ID == LocalActorID }
+
 // IsStaff reports whether the caller belongs to the platform's staff, who may see details of its
 // network.
 func (i Identity) IsStaff() bool {

@@ -34,7 +34,10 @@ const secretPrefix = "authd_"
 // An API serves the operations for access tokens. Its fields are its dependencies.
 type API struct {
 	*request.Writer
-	Now func() time.Time
+	Now    func() time.Time
+	NodeID string // the ID of the local node
+	// DerivedKey derives a key from the cluster's root secret.
+	DerivedKey func(purpose string) ([32]byte, error)
 	// OnAdminTokenCreated is called for each new admin token, except for those issued for a console
 	// login.
 	OnAdminTokenCreated func()
@@ -78,21 +81,30 @@ func (h *API) Register(routes *request.Routes) {
 	})
 }
 
+type createdResponse struct {
+	request.LocationHeader
+	Body api.CreatedToken
+}
+
 func (h *API) addToken(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.AddTokenRequest
-}) (*struct {
-	request.LocationHeader
-	Body api.CreatedToken
-}, error) {
+}) (*createdResponse, error) {
 	req := request.FromContext(ctx)
-	if req.PreviousResult != nil {
+	if req.PreviousResult != nil && !in.Body.ForLocalMilter {
 		return nil, secretUnavailableError(req.NewObjectID())
 	}
 	access, err := h.parseNewToken(req.State, in.Body)
 	if err != nil {
 		return nil, err
+	}
+	if in.Body.ForLocalMilter {
+		if access.Scope != accounts.ScopeSigner {
+			return nil, request.InvalidField("for_local_milter", "a milter's token must have scope signer")
+		}
+		created, err := h.ensureMilterToken(ctx, access)
+		return &createdResponse{request.LocationHeader{Location: "/v1/tokens/" + created.Details.ID}, created}, err
 	}
 	secret := GenerateSecret(&access)
 	access.ID = req.NewObjectID()
@@ -110,10 +122,7 @@ func (h *API) addToken(ctx context.Context, in *struct {
 		// Tokens for staff logins are not counted, because they are created every day.
 		h.OnAdminTokenCreated()
 	}
-	return &struct {
-		request.LocationHeader
-		Body api.CreatedToken
-	}{request.LocationHeader{Location: "/v1/tokens/" + access.ID}, created}, nil
+	return &createdResponse{request.LocationHeader{Location: "/v1/tokens/" + access.ID}, created}, nil
 }
 
 // secretUnavailableError returns the error for a repeated request that has already created the
