@@ -185,17 +185,13 @@ func failFsync(ctx context.Context, t *trial) error {
 	return t.killAndRestart(ctx, n)
 }
 
-// wipeAndRejoinNode deletes the data of a stopped node, removes it from the cluster and adds it
-// again.
-func (t *trial) wipeAndRejoinNode(ctx context.Context, n *node) error {
+// wipeAndReplaceNode deletes the data of a stopped node, and joins at its address.
+func (t *trial) wipeAndReplaceNode(ctx context.Context, n *node) error {
 	if err := os.RemoveAll(n.dataDir()); err != nil {
 		return err
 	}
 	leader, err := t.findLeader(ctx)
 	if err != nil {
-		return err
-	}
-	if err := t.retryRequest(ctx, leader, http.MethodDelete, "/v1/cluster/nodes/"+n.id()+"?reason=chaos", nil, nil); err != nil {
 		return err
 	}
 	if err := t.joinNode(ctx, leader, n); err != nil {
@@ -245,7 +241,7 @@ func wipeFollower(ctx context.Context, t *trial) error {
 	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return err
 	}
-	return t.wipeAndRejoinNode(ctx, n)
+	return t.wipeAndReplaceNode(ctx, n)
 }
 
 // downloadSnapshot syncs all nodes and returns the leader and its snapshot. The caller must have

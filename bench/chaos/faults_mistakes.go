@@ -195,7 +195,7 @@ func (t *trial) cloneNode(ctx context.Context) error {
 		return err
 	}
 	err = waitFor(ctx, recoveryTimeout, "the clone to be fenced and reported", func() error {
-		return errors.Join(clone.checkHasIssue(ctx, "node_diverged"), t.otherNodes(n)[0].checkHasIssue(ctx, "duplicate_node"))
+		return errors.Join(clone.checkHasIssue(ctx, "node_diverged"), t.otherNodes(n)[0].checkHasIssue(ctx, "node_diverged"))
 	})
 	if err != nil {
 		return err

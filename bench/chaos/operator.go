@@ -150,7 +150,7 @@ func (s *streak) update(holds bool) {
 func (t *trial) applyRemedy(ctx context.Context, n *node, in inspection, hasStableLeader bool) error {
 	advises := func(text string) bool { return strings.Contains(in.advice[n], text) }
 	switch {
-	case advises("Stop authd on the machine that the cluster does not use") && t.clone != nil && t.clone.isRunning():
+	case advises("Stop authd on the duplicate of ") && t.clone != nil && t.clone.isRunning():
 		if advises("uses the one at " + t.clone.peerAddr) {
 			return fmt.Errorf("%s prefers the fenced clone: %s", n, in.advice[n])
 		}
@@ -159,11 +159,11 @@ func (t *trial) applyRemedy(ctx context.Context, n *node, in inspection, hasStab
 	case filepath.Dir(t.damagedPath) == filepath.Dir(n.configPath) && advises(credentialFiles[filepath.Base(t.damagedPath)]):
 		t.notef("%s is restored, and %s restarted", t.damagedPath, n)
 		return errors.Join(t.restoreDamagedFile(), n.stop(), n.start())
-	case advises("run on " + n.id() + ": authd node rejoin"), advises("stopped: ") && advises("authd node rejoin"):
+	case advises("Stop authd on " + n.id() + "."), advises("stopped: ") && advises("authd join --replace"):
 		if !hasStableLeader {
 			return nil
 		}
-		return errors.Join(t.rejoin(ctx, n), n.stop(), n.start())
+		return t.replaceNode(ctx, n)
 	case advises("node_fenced (" + n.id() + ")"):
 		t.notef("%s is restarted", n)
 		return errors.Join(n.stop(), n.start())
@@ -194,9 +194,17 @@ func (t *trial) restoreDamagedFile() error {
 	return os.WriteFile(path, t.undamagedContent, 0o600)
 }
 
-func (t *trial) rejoin(ctx context.Context, n *node) error {
-	_, err := t.runAuthd(ctx, n, "node", "rejoin", "--yes", "--config", n.configPath)
-	return err
+// replaceNode makes n's machine join as a new node.
+func (t *trial) replaceNode(ctx context.Context, n *node) error {
+	t.notef("%s is replaced", n)
+	if err := n.stop(); err != nil {
+		return err
+	}
+	leader, err := t.findLeader(ctx)
+	if err != nil {
+		return err
+	}
+	return t.joinNode(ctx, leader, n, "--replace")
 }
 
 var (
@@ -230,10 +238,7 @@ func (t *trial) recoverFromBestNode(ctx context.Context) error {
 	if best == nil {
 		return errors.New("no node can be recovered")
 	}
-	if err := forEach(t.otherNodes(best), func(n *node) error { return t.rejoin(ctx, n) }); err != nil {
-		return err
-	}
-	if _, err := t.runAuthd(ctx, best, "node", "recover", "--yes", "--reason", "the other nodes set their data aside", "--config", best.configPath); err != nil {
+	if _, err := t.runAuthd(ctx, best, "node", "recover", "--yes", "--reason", "the other nodes are stopped", "--config", best.configPath); err != nil {
 		return err
 	}
 	if err := errors.Join(best.start(), t.waitRecovered(ctx, best)); err != nil {

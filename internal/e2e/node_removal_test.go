@@ -56,17 +56,4 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 			c.waitFor(nodeName(i)+" ready", func() error { return c.checkReady(i) })
 		}
 	}
-
-	// When the node is added again, it exits so that its supervisor starts a fresh process.
-	pid := c.nodePID(removed)
-	body := fmt.Sprintf(`{"id":%q,"peer_address":%q}`, nodeName(removed), loopbackAddr(c.dnsPort+removed-1+peerPortOffset))
-	if _, err := c.adminRequest(1, http.MethodPost, "/v1/cluster/nodes", body); err != nil {
-		t.Fatal(err)
-	}
-	c.waitFor("the process to end", func() error {
-		if processExists(pid) {
-			return errors.New("the process is still running")
-		}
-		return nil
-	})
 }
