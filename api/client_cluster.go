@@ -30,9 +30,10 @@ func (c *Client) InviteNode(ctx context.Context, n InviteNodeRequest, options ..
 	return doControlRequest[CreatedInvitation](ctx, c, http.MethodPost, v1Path("cluster", "invitations"), n, options...)
 }
 
-// AddNode adds a node that already has its files to the cluster.
-func (c *Client) AddNode(ctx context.Context, n AddNodeRequest, options ...RequestOption) (Cluster, error) {
-	return doControlRequest[Cluster](ctx, c, http.MethodPost, v1Path("cluster", "nodes"), n, options...)
+// SetNodeAddress sets the peer address of a member, as host:port. It works without a leader.
+func (c *Client) SetNodeAddress(ctx context.Context, id, address string, options ...RequestOption) (Cluster, error) {
+	path := v1Path("cluster", "nodes", id, "address")
+	return doControlRequest[Cluster](ctx, c, http.MethodPost, path, NodeAddress{PeerAddress: address}, options...)
 }
 
 // DeleteNode removes a node from the cluster.

@@ -56,9 +56,8 @@ type SettingsChange struct {
 	RaiseStorageVersion  bool  `json:"raise_storage_version,omitempty" doc:"Set to true to raise the storage version immediately to the highest that all nodes support. You cannot downgrade afterward."`
 }
 
-// AddNodeRequest is the body of POST /v1/cluster/nodes.
-type AddNodeRequest struct {
-	NodeID      string `json:"id" minLength:"1" maxLength:"63" example:"node-4"`
+// A NodeAddress is the body of POST /v1/cluster/nodes/{id}/address.
+type NodeAddress struct {
 	PeerAddress string `json:"peer_address" maxLength:"300" example:"192.0.2.14:7301" doc:"Peer address of the node, as host:port."`
 }
 

@@ -44,7 +44,7 @@ func EventTypes() []EventType {
 		{"node.invited", "join token added for $peer_address", "A join token was added for a node.", NodeEvent{}},
 		{"node.join_token_used", "node $id used its join token", "A node redeemed its join token.", NodeEvent{}},
 		{"node.join_ended", "node $id is no longer joining", "A new node caught up, or was deleted before it did.", NodeEvent{}},
-		{"node.added", "node $id added at $peer_address", "A node became a member of the cluster.", NodeEvent{}},
+		{"node.updated", "node $id moved to $peer_address", "An operator set the address of a node.", NodeEvent{}},
 		{"node.deleted", "node $id deleted", "A node was deleted from the cluster.", NodeEvent{}},
 		{"node.marked_down", "node $id marked down", "An operator marked a node down, declaring that it receives no queries. Changes no longer wait for it.", NodeEvent{}},
 		{"node.marked_up", "node $id marked up", "A node is no longer marked down. Changes wait for it again.", NodeEvent{}},

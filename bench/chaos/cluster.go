@@ -129,7 +129,8 @@ func (tc *testCluster) numVoters() int { return (len(tc.nodes) - 1) | 1 }
 
 // setAddress tells via the peer address of n.
 func (tc *testCluster) setAddress(ctx context.Context, via, n *node) error {
-	return tc.retryRequest(ctx, via, http.MethodPost, "/v1/cluster/nodes", api.AddNodeRequest{NodeID: n.id(), PeerAddress: n.peerAddr + ":7301"}, nil)
+	body := api.NodeAddress{PeerAddress: n.peerAddr + ":7301"}
+	return tc.retryRequest(ctx, via, http.MethodPost, "/v1/cluster/nodes/"+n.id()+"/address", body, nil)
 }
 
 // allNodes returns the members and the clone, which may be nil.

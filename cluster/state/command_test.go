@@ -82,7 +82,7 @@ func exampleCommands() []Command {
 		RestoreDomain{testID(1), []keys.Material{m}},
 		ExpireDomain{testID(1)},
 		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{{testID(1), []DMARCReportKey{{1, 2, 3, 4, VerdictPassing}}, 4, []DMARCFailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
-		RecordClusterEvent{"node.added", "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
+		RecordClusterEvent{"node.updated", "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
 		SetRecords{mustName("p-dns.test"), testID(1), []zone.RRset{mustRRset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
 		StepKey{testID(1), keys.Step{Kind: keys.StepPublish, Algorithm: keys.Ed25519, KeyID: 3, Usage: &keys.RetiredKeyUsage{AllNodesReported: true, LastDeliveryAt: 2, SignersSwitched: true}, KeyCreatedAt: 4}, &m},
 		RevokeKey{testID(1), "2601-aaaaaa", true},

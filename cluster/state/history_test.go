@@ -116,7 +116,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.3")}},
 		SetRecords{PlatformApex: mustName("p-dns.test"), Replace: EditListedValues, RRsets: []zone.RRset{mustRRset("proof.p-dns.test", zone.TypeTXT, 300, "a", "b")}, RemoveValues: [][]byte{{1, 'b'}}},
 		SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeCNAME, 300, "cdn.example.")}},
-		RecordClusterEvent{EventType: "node.added", Node: "node-3", Address: "192.0.2.13:7301", Voter: true},
+		RecordClusterEvent{EventType: "node.updated", Node: "node-3", Address: "192.0.2.13:7301", Voter: true},
 		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
 		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{5}, RepeatedFetches: 9},
 		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}},

@@ -145,7 +145,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"immediate revocation without emergency": {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"old_key_action":"revoke"}`}, 422, "old_key_action", "emergency"},
 		"compromised store without emergency":    {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"compromise_scope":"all_keys"}`}, 422, "compromise_scope", "set emergency"},
 		"revoke unknown key":                     {[3]string{"POST", "/v1/domains/" + d.ID + "/keys/nope/revoke", `{"reason":"x"}`}, 404, "selector", "no key"},
-		"a node without a port":                  {[3]string{"POST", "/v1/cluster/nodes", `{"id":"node-2","peer_address":"192.0.2.1"}`}, 422, "peer_address", "host:port"},
+		"a node without a port":                  {[3]string{"POST", "/v1/cluster/nodes/node-1/address", `{"peer_address":"192.0.2.1"}`}, 422, "peer_address", "host:port"},
 		"remove unknown node":                    {[3]string{"DELETE", "/v1/cluster/nodes/node-9", ""}, 404, "id", `node "node-9" not found`},
 		"empty import":                           {[3]string{"POST", "/v1/import", `{"items":[]}`}, 422, "items", "items is empty"},
 		"import with unknown field":              {[3]string{"POST", "/v1/import", `{"items":[{"tenant":"acme","owner":"x"}]}`}, 422, "items[0].owner", "not a field"},

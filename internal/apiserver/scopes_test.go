@@ -43,7 +43,7 @@ func routeScopeCases() map[string]routeScopeCase {
 		"POST /v1/cluster/consistency-check":      {},
 		"POST /v1/cluster/invitations":            {},
 		"POST /v1/cluster/leader":                 {},
-		"POST /v1/cluster/nodes":                  {},
+		"POST /v1/cluster/nodes/{id}/address":     {},
 		"DELETE /v1/cluster/nodes/{id}":           {},
 		"PATCH /v1/cluster/nodes/{id}":            {},
 		"GET /v1/cluster/settings":                {permittedScopes: "read"},

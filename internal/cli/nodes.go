@@ -257,20 +257,14 @@ The nodes continue to serve DNS in the meantime.
 }
 
 func (c *nodeSetAddressCmd) Run(s *session) error {
-	cluster, err := s.api.GetCluster(s.Ctx)
+	reply, err := s.api.SetNodeAddress(s.Ctx, c.ID, c.Address)
+	if api.HasCode(err, api.CodeNotFound) {
+		return hintError{err, "To see the members, run: authd node list"}
+	}
 	if err != nil {
 		return err
 	}
-	for _, n := range cluster.Nodes {
-		if n.ID == c.ID {
-			reply, err := s.api.AddNode(s.Ctx, api.AddNodeRequest{NodeID: n.ID, PeerAddress: c.Address})
-			if err != nil {
-				return err
-			}
-			return s.printLineOrJSON(reply, "address of %s set to %s", c.ID, c.Address)
-		}
-	}
-	return fmt.Errorf("%s is not a cluster member. To see the members, run: authd node list", c.ID)
+	return s.printLineOrJSON(reply, "address of %s set to %s", c.ID, c.Address)
 }
 
 // updateLocalMilter calls [node.UpdateMilterNodes] if the session uses this machine's node. A failure

@@ -220,7 +220,7 @@ func TestAppTokenGetsOnlyCustomerEvents(t *testing.T) {
 	if !slices.Equal(own.EventTypes, events.CustomerEventTypes) {
 		t.Errorf("default event types = %v, want %v", own.EventTypes, events.CustomerEventTypes)
 	}
-	for _, types := range []string{`["*"]`, `["domain.*","token.*"]`, `["node.added"]`} {
+	for _, types := range []string{`["*"]`, `["domain.*","token.*"]`, `["node.updated"]`} {
 		if resp := env.DoAs("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/","event_types":`+types+`}`); resp.Code != http.StatusForbidden || resp.Problem.Field != "event_types" {
 			t.Errorf("add webhook with types %s = %d %s, want 403 for field types", types, resp.Code, resp.Body)
 		}

@@ -79,8 +79,9 @@ func (h *API) Register(routes *request.Routes) {
 		Summary: "Get the cluster's nodes, leader, storage version and key-encryption key versions",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*clusterResponse, error) { return h.viewCluster(ctx), nil })
 	request.Register(routes, huma.Operation{
-		OperationID: "add-node", Method: http.MethodPost, Path: "/v1/cluster/nodes", Tags: tags, Summary: "Add a node that already has its files, or update a node's address",
-	}, request.AccessAdmin, h.addNode)
+		OperationID: "set-node-address", Method: http.MethodPost, Path: "/v1/cluster/nodes/{id}/address", Tags: tags,
+		Summary: "Set the peer address of a node that has moved",
+	}, request.AccessAdmin, h.setNodeAddress)
 	request.Register(routes, huma.Operation{
 		OperationID: "invite-node", Method: http.MethodPost, Path: "/v1/cluster/invitations", Tags: tags, DefaultStatus: http.StatusCreated,
 		Summary: "Create a join token for a new node",
@@ -167,21 +168,25 @@ func (h *API) viewCluster(ctx context.Context) *clusterResponse {
 	return &clusterResponse{out}
 }
 
-func (h *API) addNode(ctx context.Context, in *struct {
+func (h *API) setNodeAddress(ctx context.Context, in *struct {
 	request.ReasonParam
-	Body api.AddNodeRequest
+	ID   string `path:"id" maxLength:"63"`
+	Body api.NodeAddress
 }) (*clusterResponse, error) {
 	if name, port, err := net.SplitHostPort(in.Body.PeerAddress); err != nil || name == "" || port == "" {
 		return nil, request.InvalidField("peer_address", "invalid peer address %q: must be host:port", request.TruncateInput(in.Body.PeerAddress))
 	}
-	m := cluster.Member{ID: in.Body.NodeID, Address: in.Body.PeerAddress}
-	for _, s := range h.Members.Status(ctx) {
-		m.Voter = m.Voter || s.ID == m.ID && s.Voter
+	members := h.Members.Status(ctx)
+	i := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == in.ID })
+	if i < 0 {
+		return nil, request.NotFound("id", "node %q not found", request.TruncateInput(in.ID))
 	}
+	m := members[i].Member
+	m.Address = in.Body.PeerAddress
 	if err := toMembershipError(h.Members.Add(ctx, m)); err != nil {
 		return nil, err
 	}
-	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{EventType: "node.added", Node: m.ID, Address: m.Address, Voter: m.Voter})
+	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{EventType: "node.updated", Node: m.ID, Address: m.Address, Voter: m.Voter})
 	return h.viewCluster(ctx), nil
 }
 

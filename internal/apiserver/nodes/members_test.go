@@ -14,15 +14,18 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-func TestListAddAndRemoveMembers(t *testing.T) {
+func TestListMoveAndRemoveMembers(t *testing.T) {
 	env := servertest.New(t)
 	c := servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "GET", "/v1/cluster", ""))
 	if c.LeaderID != "node-1" || len(c.Nodes) != 1 || !reflect.DeepEqual(c.Nodes[0], api.Member{ID: "node-1", PeerAddress: "127.0.0.1:7301", IsVoter: true, IsLeader: true, ServesDNS: true, AppliedIndex: 7, Healthy: true, Joining: false, MarkedDown: nil}) || !c.Settings.VerificationDisabled || c.Settings.BrandLabel != "k" {
 		t.Errorf("cluster = %+v, want node-1 as its only member and leader, and the initial settings", c)
 	}
-	c = servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "POST", "/v1/cluster/nodes", `{"id":"node-2","peer_address":"192.0.2.12:7301"}`))
-	if len(c.Nodes) != 2 || c.Nodes[1].ID != "node-2" || c.Nodes[1].IsVoter {
-		t.Errorf("cluster after adding node-2 = %+v, want node-2 as a nonvoter", c)
+	const path, body = "/v1/cluster/nodes/node-2/address", `{"peer_address":"192.0.2.12:7301"}`
+	env.MustDo(http.StatusNotFound, "POST", path, body) // only a join adds a node
+	env.Members = append(env.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-2"}})
+	c = servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "POST", path, body))
+	if len(c.Nodes) != 2 || c.Nodes[1].PeerAddress != "192.0.2.12:7301" || c.Nodes[1].IsVoter {
+		t.Errorf("cluster after moving node-2 = %+v, want a nonvoter at the new address", c)
 	}
 	c = servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "DELETE", "/v1/cluster/nodes/node-2", ""))
 	if len(c.Nodes) != 1 {
@@ -110,14 +113,15 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 func TestMembershipChangesAreAudited(t *testing.T) {
 	env := servertest.New(t)
 	head, _ := env.State().AuditLog().Head()
-	env.MustDo(http.StatusOK, "POST", "/v1/cluster/nodes?reason=growth", `{"id":"node-2","peer_address":"192.0.2.2:7300"}`)
+	env.Members = append(env.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-2"}})
+	env.MustDo(http.StatusOK, "POST", "/v1/cluster/nodes/node-2/address?reason=moved", `{"peer_address":"192.0.2.2:7300"}`)
 	env.MustDo(http.StatusOK, "DELETE", "/v1/cluster/nodes/node-2?reason=broken", "")
 	var got []string
 	for e := range env.State().AuditLog().EventsAfter(head) {
 		got = append(got, e.Type+" "+string(e.Data)+" "+e.Reason)
 	}
-	if len(got) != 2 || got[0] != `node.added {"id":"node-2","peer_address":"192.0.2.2:7300"} growth` || got[1] != `node.deleted {"id":"node-2"} broken` {
-		t.Errorf("audit events = %q, want node.added and node.deleted with their reasons", got)
+	if len(got) != 2 || got[0] != `node.updated {"id":"node-2","peer_address":"192.0.2.2:7300"} moved` || got[1] != `node.deleted {"id":"node-2"} broken` {
+		t.Errorf("audit events = %q, want node.updated and node.deleted with their reasons", got)
 	}
 }
 

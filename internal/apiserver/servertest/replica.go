@@ -390,9 +390,13 @@ func (r *Replica) Invite(_ context.Context, _ cluster.Actor, m cluster.Member) (
 // Expiry returns a time in the year 2100.
 func (r *Replica) Expiry() time.Time { return time.Unix(4102444800, 0) }
 
-// Add appends m to r.Members.
+// Add updates the member that has the ID of m.
 func (r *Replica) Add(_ context.Context, m cluster.Member) error {
-	r.Members = append(r.Members, cluster.MemberStatus{Member: m})
+	for i := range r.Members {
+		if r.Members[i].ID == m.ID {
+			r.Members[i].Member = m
+		}
+	}
 	return nil
 }
 
