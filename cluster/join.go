@@ -262,7 +262,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 	if err := n.checkNewMember(m); err != nil {
 		return JoinResult{}, err
 	}
-	joined := JoinResult{ID: m.ID, Address: m.Address, ClusterID: st.Settings().ClusterID, CA: st.Nodes().CA()}
+	joined := JoinResult{ID: m.ID, Address: m.Address, CA: st.Nodes().CA()}
 	if req.WantsKEK {
 		var err error
 		if joined.KEK, err = n.config.ReadKEKFile(); err != nil {
@@ -296,11 +296,10 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 
 // A JoinResult is the cluster's response to a successful [Join].
 type JoinResult struct {
-	ID        string   `cbor:"1,keyasint"`
-	Address   string   `cbor:"2,keyasint"` // the node's address for peer connections
-	ClusterID string   `cbor:"3,keyasint"`
-	CA        nodes.CA `cbor:"4,keyasint"`
-	KEK       []byte   `cbor:"5,keyasint"` // contents of the KEK file, or nil if not requested
+	ID      string   `cbor:"1,keyasint"`
+	Address string   `cbor:"2,keyasint"` // the node's address for peer connections
+	CA      nodes.CA `cbor:"3,keyasint"`
+	KEK     []byte   `cbor:"4,keyasint"` // contents of the KEK file, or nil if not requested
 }
 
 // A JoinRequest holds the arguments of [Join].

@@ -217,7 +217,8 @@ func (kr *Keyring) CheckCanDecrypt(st state.State) error {
 		return err
 	}
 	if _, err := TryOpenKey(st, k); err != nil {
-		return fmt.Errorf("%w: the backup is encrypted with a different key-encryption key; copy that key to DIR/kek before you run authd init --output-dir DIR", err)
+		return fmt.Errorf("%w: the backup is encrypted with a different key-encryption key; "+
+			"copy its recovery file to a new machine, and run: authd init --restore BACKUP", err)
 	}
 	_, err := CheckKEK(st, k)
 	return err

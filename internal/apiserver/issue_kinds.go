@@ -88,8 +88,8 @@ var issueKinds = map[string]issueKind{
 	"mail_server_inactive":            {api.UrgencySoon, "Start the mail server or its agent, and run there: authd agent check. If it was decommissioned, this issue clears within a week", "A mail server has old keys", 0, true},
 }
 
-const divergedRemedy = "Stop authd on NODE. On a healthy node, run: authd node add ADDRESS. Then run the printed " +
-	"command on the stopped machine, as: authd join --replace. If no leader remains, first choose which data to keep"
+const divergedRemedy = "Stop authd on NODE. On a healthy node, run: authd node add ADDRESS; then, with the printed " +
+	"token, run on the stopped machine: authd join --replace. If no leader remains, first choose which data to keep"
 
 const replaceCertificateRemedy = "Replace the files at api.cert_file and api.key_file. The node reloads them automatically"
 

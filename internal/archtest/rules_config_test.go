@@ -21,6 +21,7 @@ var testOnlyConfigFields = map[string]string{
 	"internal/apiserver/listen.Config.Limits":         "DefaultLimits",
 	"internal/leader.Config.MaxRotatorRoundInterval":  "a default",
 	"internal/leader.Config.RejectionBackoff":         "a default",
+	"cluster.Config.BootstrapMembers":                 "simulations start all their nodes at once",
 	"cluster.Config.TLS":                              "the configuration from Identity, which reads files",
 	"internal/dnsprobe.Config.Exchange":               "the real network; tests use a fake",
 }

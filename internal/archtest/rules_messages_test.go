@@ -252,9 +252,13 @@ func (g callGraph) reachableFrom(from types.Object) map[types.Object]bool {
 }
 
 // exemptFlagMentionsByCommand lists, by command, flags in messages that the call graph reaches but
-// that need no check. "authd dev" and "authd init" choose the addresses of their own nodes, and
-// --cacert is a flag of curl.
-var exemptFlagMentionsByCommand = map[string][]string{"authd dev": {"addr", "ca-file", "cacert"}, "authd init": {"addr", "ca-file"}}
+// that need no check. These commands choose the addresses of their own nodes, join never asks for
+// confirmation, and --cacert is a flag of curl.
+var exemptFlagMentionsByCommand = map[string][]string{
+	"authd dev":  {"addr", "ca-file", "cacert"},
+	"authd init": {"addr", "ca-file"},
+	"authd join": {"addr", "ca-file", "yes"},
+}
 
 func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 	k, g := authdParser(t), buildCommandCallGraph(t)

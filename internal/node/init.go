@@ -38,8 +38,8 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 	wasNode := in.config != nil && fileExists(in.config.Peer.EncryptedCAFile)
 	if wasNode && flags.Restore == "" {
 		// An empty cluster would deny that the customers' records exist.
-		return fmt.Errorf("nothing was changed: %s has lost its data. If other nodes remain, add it again "+
-			"with authd node add. If not, run authd init --restore BACKUP, or delete %s to start over",
+		return fmt.Errorf("nothing was changed: %s has lost its data. If other nodes remain, join them again. "+
+			"If not, run authd init --restore BACKUP, or delete %s to start over",
 			in.ID(), in.Config)
 	}
 	address, err := in.firstAddress(flags.Address)

@@ -2,11 +2,7 @@
 
 package node
 
-import (
-	"errors"
-	"os/exec"
-	"syscall"
-)
+import "errors"
 
 // HardenProcess does nothing on this system, where only authd dev runs nodes and keys sign no real
 // mail.

@@ -135,7 +135,6 @@ type process struct {
 
 	nonFatalFileErrs []error          // errors in files that are not needed to serve DNS
 	kekCommandStore  *commandKEKStore // nil if the keys are in a file
-	keks             keys.KEKStore
 	prober           *dnsprobe.Prober // queries customers' name servers
 
 	keyGenerator       *keys.Generator // nil in a lab build
@@ -204,7 +203,6 @@ func (p *process) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.keks = keks
 	p.startKEKCommand(ctx)
 	if p.dataDirLock, err = lockDataDir(p.config.DataDir); err != nil {
 		return err
