@@ -165,9 +165,10 @@ test-long-race: packages
 	$(RACE) -cpu 1 -short ./internal/mailsim
 
 test-long-samples: packages
-	AUTHD_IMPORT=5000 AUTHD_CHECKED=500 $(LONG) ./internal/leader -run 'ImportAtOneProvider|FlakyDNS'
+	AUTHD_IMPORT=2000 AUTHD_CHECKED=100000 $(LONG) ./internal/leader -run 'ImportAtOneProvider|HealthyDomains|OutageOfAll'
 	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
 	AUTHD_MISTAKE_SEEDS=10 $(LONG) ./cluster -run WrongClocksAndDisks
+	$(LONG) ./keys/checker -long
 	AUTHD_LIFE_STEPS=100000 $(LONG) ./cluster/state -run EverySignatureVerifies
 	AUTHD_ZONES=2000 $(LONG) ./internal/dnscheck -run Differential
 	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary

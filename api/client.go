@@ -41,9 +41,6 @@ type ClientConfig struct {
 	// WaitForPropagation makes each write return only after all serving nodes answer DNS queries
 	// with the change.
 	WaitForPropagation bool
-	// SignerName identifies a mail server that reports which keys it uses; see
-	// [Client.ReportKeyUsage]. Other clients leave it empty.
-	SignerName string
 	// UserAgent is the User-Agent header. It defaults to "authd-client".
 	UserAgent string
 	// Language is the language tag, such as "de", of advice for customers. It defaults to English.
@@ -353,9 +350,6 @@ func (c *Client) send(ctx context.Context, n *nodeEndpoint, req *request) (*http
 	if c.config.Language != "" {
 		httpReq.Header.Set("Accept-Language", c.config.Language)
 	}
-	if c.config.SignerName != "" {
-		httpReq.Header.Set(SignerHeader, c.config.SignerName)
-	}
 	if c.config.Token != "" {
 		httpReq.Header.Set("Authorization", "Bearer "+c.config.Token)
 	}
@@ -398,7 +392,8 @@ func readProblem(r *http.Response) error {
 	}
 	if json.Unmarshal(data, &vault) == nil && vault.Errors != nil {
 		p.Detail = strings.Join(vault.Errors, "; ")
-		if code, _, _ := strings.Cut(p.Detail, ": "); code == CodeNoSigningDomain || code == CodeSendingTenantRequired {
+		switch code, _, _ := strings.Cut(p.Detail, ": "); code {
+		case CodeNoSigningDomain, CodeSendingTenantRequired, CodeTokenRevoked:
 			p.Code = code
 		}
 	} else if problems := joinHealthProblems(data); problems != "" {

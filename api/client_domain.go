@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
-	"time"
 )
 
 // The methods in this file accept a domain's name or its ID. If several tenants have added the same
@@ -26,9 +25,17 @@ func (c *Client) GetDomain(ctx context.Context, domain string, options ...Reques
 	return doJSON[Domain](ctx, c, req, req.setBodyAndOptions(nil, options))
 }
 
-// WithPublicKeys makes [Client.GetDomain] include the public keys.
-func WithPublicKeys() RequestOption {
-	return func(r *request) { r.query.Set("include_public_keys", "true") }
+// GetDomainDetails returns a domain with its public keys, grants and DMARC results.
+func (c *Client) GetDomainDetails(ctx context.Context, domain string) (DomainDetails, error) {
+	return doGet[DomainDetails](ctx, c, v1Path("domains", domain, "details"))
+}
+
+// SetFromDomains replaces the list of names from which a domain's tenant sends mail.
+func (c *Client) SetFromDomains(
+	ctx context.Context, domain string, names []string, options ...RequestOption,
+) (Domain, error) {
+	path := v1Path("domains", domain, "from-domains")
+	return doWrite[Domain](ctx, c, http.MethodPut, path, FromDomains{names}, options)
 }
 
 // A DomainFilter selects domains for a list. Fields with zero values are ignored.
@@ -38,53 +45,21 @@ type DomainFilter struct {
 
 	Tenant, Pool string
 	State        DomainState
-	// MissingFutureKeyRecord selects verified domains whose DNS lacks a record that a future key
-	// needs.
-	MissingFutureKeyRecord bool
-	// Misconfigured selects pending domains whose customer has added incorrect records.
-	Misconfigured bool
-	// PastedKey selects verified domains whose key cannot rotate, because the customer's DNS has a
-	// TXT copy of it and no CNAME for the next key.
-	PastedKey bool
-	// NeedsAttention selects domains that have a problem, and sorts the most severe first.
-	NeedsAttention bool
-	// DKIMFailing selects domains whose mail fails at a receiver where it used to pass.
-	DKIMFailing bool
-	// HasCompromisedKey selects domains with a compromised key whose signatures still verify.
-	HasCompromisedKey bool
-	// PendingBefore selects domains that have been pending since before this time.
-	PendingBefore time.Time
-	// IncludeDNSChecks adds the last DNS check and the mail status to each domain.
-	IncludeDNSChecks bool
+	Status       DomainStatus
+	Problem      string // the code of a problem that the domain has
+	Rotation     string // the ID of a rotation for which the domain still waits
 }
 
 func (f DomainFilter) query() url.Values {
-	q := url.Values{"q": {f.Query}, "tenant": {f.Tenant}, "pool": {f.Pool}, "state": {string(f.State)}}
-	if f.MissingFutureKeyRecord {
-		q.Set("missing_future_key_record", "true")
+	return url.Values{
+		"q":        {f.Query},
+		"tenant":   {f.Tenant},
+		"pool":     {f.Pool},
+		"state":    {string(f.State)},
+		"status":   {string(f.Status)},
+		"problem":  {f.Problem},
+		"rotation": {f.Rotation},
 	}
-	if f.PastedKey {
-		q.Set("pasted_key", "true")
-	}
-	if f.NeedsAttention {
-		q.Set("needs_attention", "true")
-	}
-	if f.IncludeDNSChecks {
-		q.Set("include_dns_checks", "true")
-	}
-	if f.DKIMFailing {
-		q.Set("dkim_failing", "true")
-	}
-	if f.HasCompromisedKey {
-		q.Set("compromised", "true")
-	}
-	if f.Misconfigured {
-		q.Set("misconfigured", "true")
-	}
-	if !f.PendingBefore.IsZero() {
-		q.Set("pending_before", f.PendingBefore.UTC().Format(time.RFC3339))
-	}
-	return q
 }
 
 // ListDomains iterates over the domains that match f, in the order of GET /v1/domains.
@@ -122,25 +97,9 @@ func (c *Client) RestoreDomain(ctx context.Context, domain string, options ...Re
 	return doWrite[Domain](ctx, c, http.MethodPost, v1Path("domains", domain, "restore"), nil, options)
 }
 
-// TransferDomain transfers a domain to another tenant. It requires an admin token.
-func (c *Client) TransferDomain(ctx context.Context, domain, tenant string, options ...RequestOption) (Domain, error) {
-	return c.UpdateDomain(ctx, domain, DomainPatch{Tenant: &tenant}, options...)
-}
-
-// VerifyDomain immediately queries the customer's name servers for the domain's required records.
-func (c *Client) VerifyDomain(ctx context.Context, domain string, options ...RequestOption) (VerificationResult, error) {
-	return doWrite[VerificationResult](ctx, c, http.MethodPost, v1Path("domains", domain, "verify"), nil, options)
-}
-
-// ConfirmMissingRecords confirms that the records of many domains are really gone, so that the
-// leader applies the DNS check results that it has held back. It requires an admin token.
-func (c *Client) ConfirmMissingRecords(ctx context.Context, options ...RequestOption) (ConfirmMissingRecordsResponse, error) {
-	return doWrite[ConfirmMissingRecordsResponse](ctx, c, http.MethodPost, v1Path("dns-checks", "confirm-missing"), nil, options)
-}
-
-// GetDomainTimeline returns the history of a domain and its keys.
-func (c *Client) GetDomainTimeline(ctx context.Context, domain string) (DomainTimeline, error) {
-	return doGet[DomainTimeline](ctx, c, v1Path("domains", domain, "timeline"))
+// VerifyDomain checks the customer's DNS now, stores the result, and returns the domain.
+func (c *Client) VerifyDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
+	return doWrite[Domain](ctx, c, http.MethodPost, v1Path("domains", domain, "verify"), nil, options)
 }
 
 // ImportDomains adds many domains in one request. It skips domains that already exist.

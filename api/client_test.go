@@ -395,8 +395,9 @@ func TestSnapshotsBypassRequestTimeout(t *testing.T) {
 func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 	var requestURI string
 	c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) { requestURI = r.RequestURI; fmt.Fprint(w, "{}") }))
-	if _, err := c.PreflightDomain(t.Context(), "send.customer.example", ModeCNAME); err != nil || requestURI != "/v1/preflight/send.customer.example?mode=cname" {
-		t.Errorf("PreflightDomain() = %v and requested %s, want /v1/preflight/send.customer.example?mode=cname", err, requestURI)
+	const want = "/v1/domains/a.example/record-snippet?format=zone"
+	if _, err := c.GetRecordSnippet(t.Context(), "a.example", "zone"); err != nil || requestURI != want {
+		t.Errorf("GetRecordSnippet() = %v and requested %s, want %s", err, requestURI, want)
 	}
 }
 

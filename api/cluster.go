@@ -16,6 +16,8 @@ type Cluster struct {
 	KEK            KEKStatus      `json:"kek"`
 
 	KeyAccessLogs []KeyAccessLogHead `json:"key_access_logs,omitempty" doc:"End of each node's local log of private key deliveries, at most a minute old, including some deleted nodes. authd audit verify --node ID compares the log files with it."`
+
+	Signers []Signer `json:"signers" nullable:"false" doc:"Mail servers, those with problems first."`
 }
 
 // A Member is the status of one node of the cluster.

@@ -31,7 +31,7 @@ type DMARCReportSender struct {
 // A DMARCReportKeyCounts counts the valid and invalid signatures of one DKIM key in a DMARC report.
 type DMARCReportKeyCounts struct {
 	Domain   string `json:"domain" example:"send.customer.example" doc:"Signing domain (d=) of the signatures."`
-	Selector string `json:"selector" example:"2611-ab3de7" doc:"Selector of the key, or empty if the receiver did not report it."`
+	Selector string `json:"selector" example:"mailer1-x7k2" doc:"Selector of the key, or empty if the receiver did not report it."`
 	Passed   uint64 `json:"passed" doc:"Number of messages with a valid signature."`
 	Failed   uint64 `json:"failed" doc:"Number of messages whose signature was invalid or could not be checked."`
 }

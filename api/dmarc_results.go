@@ -21,7 +21,7 @@ type DMARCResults struct {
 // Only receivers whose reports have been accurate for three weeks count.
 type DKIMFailure struct {
 	FailingSince       time.Time `json:"failing_since"`
-	Selector           string    `json:"selector" example:"2611-rhrzwr" doc:"Selector of the key that signs the failing mail."`
+	Selector           string    `json:"selector" example:"mailer1-x7k2" doc:"Selector of the key that signs the failing mail."`
 	KeyIsNew           bool      `json:"key_is_new" doc:"Whether the key had been active for less than a week, and mail passed with the previous key."`
 	ReportingReceivers []string  `json:"reporting_receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Receivers that reported the failures."`
 }
@@ -55,15 +55,15 @@ type KeyDMARCResults struct {
 
 // DMARCSummary describes the key's DMARC results in one sentence. It returns "" if there are none
 // yet.
-func (k *Key) DMARCSummary() string {
+func (k *KeyDetails) DMARCSummary() string {
 	r := k.DMARCResults
 	if r == nil {
 		return ""
 	}
 	const date = "2 January 2006"
 	since := r.FirstReportedDay.Format(date)
-	if k.ActivatedAt != nil && r.FirstReportedDay.Before(*k.ActivatedAt) { // the first report covers the day of the key switch
-		since = "the key switch on " + k.ActivatedAt.UTC().Format(date)
+	if k.Stage == KeyActive && r.FirstReportedDay.Before(k.Since) { // the first report covers the day of the switch
+		since = "the key switch on " + k.Since.UTC().Format(date)
 	}
 	passed := formatCount(int(r.PassedMessages), "message")
 	failed := formatNumber(int(r.FailedMessages))

@@ -9,8 +9,8 @@
 // Create a [Client] with [NewClient], from the addresses of one or more nodes and an access token.
 // [Client.AddDomain] adds a customer's [Domain] to a [Tenant], which is an account at the platform.
 // The result has each [Record] that the customer must add, and a link to a page that explains how.
-// authd checks the customer's DNS by itself. [Client.GetDomain] returns the progress, and its
-// [Client.GetSender] tells how to send a message, and [Client.CheckMail] diagnoses a problem.
+// authd checks the customer's DNS by itself. [Client.GetDomain] returns the status and each
+// [DomainProblem], and [Client.GetSender] tells how to send a message.
 //
 // To learn about changes without polling, read each [Event] from [Client.Events], or register a
 // [Webhook] with [Client.AddWebhook].

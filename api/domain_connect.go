@@ -43,14 +43,6 @@ type DomainConnectSettings struct {
 	PublicKeyDNSName string `json:"public_key_dns_name" readOnly:"true" example:"_dck1.p-dns.test" doc:"DNS name of the public key for verifying signed links."`
 }
 
-// A OneClickSetup holds the URL at which a customer's DNS provider adds the records, or the reason
-// why there is none.
-type OneClickSetup struct {
-	URL         string `json:"url,omitempty" doc:"URL at the DNS provider where the customer reviews and approves the change. If omitted, see detail."`
-	DNSProvider string `json:"provider,omitempty" example:"GoDaddy"`
-	Detail      string `json:"detail" doc:"Instructions for using the URL, or the reason why there is none."`
-}
-
 // GetDomainConnect returns the platform's Domain Connect settings.
 func (c *Client) GetDomainConnect(ctx context.Context) (DomainConnectSettings, error) {
 	return doGet[DomainConnectSettings](ctx, c, v1Path("domain-connect"))
@@ -66,14 +58,4 @@ func (c *Client) UpdateDomainConnect(ctx context.Context, provider string, optio
 // uses the same labels.
 func (c *Client) GetDomainConnectTemplate(ctx context.Context, domain string) (DomainConnectTemplate, error) {
 	return doGet[DomainConnectTemplate](ctx, c, v1Path("domains", domain, "domain-connect-template"))
-}
-
-// GetOneClickSetup asks the customer's DNS provider whether it can add the records through Domain
-// Connect. If returnURL is not empty, the provider redirects the customer there afterwards.
-func (c *Client) GetOneClickSetup(ctx context.Context, domain, returnURL string) (OneClickSetup, error) {
-	req := newRequest(http.MethodGet, v1Path("domains", domain, "one-click-setup"))
-	if returnURL != "" {
-		req.query.Set("return_url", returnURL)
-	}
-	return doJSON[OneClickSetup](ctx, c, req, nil)
 }

@@ -42,17 +42,3 @@ type KeyAccessLogHead struct {
 	RepeatReadCount uint64    `json:"repeat_read_count" doc:"Number of repeat deliveries, which are counted but not logged."`
 	ReportedAt      time.Time `json:"reported_at"`
 }
-
-// A DomainTimeline holds a domain's keys and its retained history.
-type DomainTimeline struct {
-	Domain      string    `json:"domain" example:"send.customer.example"`
-	DomainID    string    `json:"domain_id"`
-	GeneratedAt time.Time `json:"generated_at" doc:"Current cluster time."`
-	Keys        []Key     `json:"keys" nullable:"false" doc:"Keys of the domain, with the times of their stages and their next steps."`
-	Changes     []Event   `json:"changes" nullable:"false" doc:"Events of the domain, oldest first."`
-	// HasFullHistory is false if the domain is older than the oldest retained event.
-	HasFullHistory bool       `json:"has_full_history" doc:"Whether changes is the full history. If false, older events are only in the nodes' audit files."`
-	Policy         DKIMPolicy `json:"policy" doc:"Key rotation policy of the domain's pool."`
-
-	Compromised *CompromiseWarning `json:"compromised,omitempty" doc:"Same as the domain's compromised field."`
-}

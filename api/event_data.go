@@ -115,31 +115,24 @@ type SecondaryEvent struct {
 	CommonEventData
 }
 
-// PoolEvent is the data of pool.* events. Durations are in seconds.
+// PoolEvent is the data of pool.* events.
 type PoolEvent struct {
-	ID                     string            `json:"id" example:"default"`
-	Open                   bool              `json:"open,omitempty" doc:"Whether app tokens may choose the pool."`
-	SPF                    []string          `json:"spf,omitempty" nullable:"false"`
-	SPFAll                 string            `json:"spf_all" example:"~all"`
-	MX                     []string          `json:"mx,omitempty" nullable:"false" doc:"Mail hosts that receive bounces."`
-	ReplyHost              string            `json:"reply_host,omitempty" doc:"Mail host that receives replies to mail from delegated domains."`
-	TrackingAddresses      []string          `json:"tracking_addresses,omitempty" nullable:"false" doc:"IP addresses of the tracking hosts."`
-	TrackingCNAME          string            `json:"tracking_cname,omitempty"`
-	CAA                    []string          `json:"caa,omitempty" nullable:"false" doc:"CAs that may issue certificates for the tracking hosts."`
-	DMARCPolicy            string            `json:"dmarc_policy,omitempty"`
-	PrefersDelegation      bool              `json:"prefers_delegation,omitempty" doc:"Whether customers delegate a subdomain instead of adding CNAMEs."`
-	CosigningDomain        string            `json:"cosigning_domain,omitempty" doc:"Platform domain that adds its own signature to all of the pool's mail."`
-	FallbackAddress        string            `json:"fallback_address,omitempty" doc:"Address for mail that cannot be sent from the customer's."`
-	Labels                 map[string]string `json:"labels,omitempty"`
-	Algorithms             []string          `json:"algorithms" nullable:"false" example:"[\"rsa2048\"]"`
-	RotationPeriod         int64             `json:"rotation_period" doc:"Interval between key activations, in seconds."`
-	ActivationMargin       int64             `json:"activation_margin,omitempty"`
-	RollbackWindow         int64             `json:"rollback_window,omitempty"`
-	SignerCacheTTL         int64             `json:"signer_cache_ttl,omitempty"`
-	MinRetirePeriod        int64             `json:"min_retire_period,omitempty"`
-	RetirePeriod           int64             `json:"retire_period,omitempty"`
-	RevokedPeriod          int64             `json:"revoked_period,omitempty"`
-	EmergencyRevokeTimeout int64             `json:"emergency_revoke_timeout,omitempty"`
+	ID                string            `json:"id" example:"default"`
+	Open              bool              `json:"open,omitempty" doc:"Whether app tokens may choose the pool."`
+	SPF               []string          `json:"spf,omitempty" nullable:"false"`
+	SPFAll            string            `json:"spf_all" example:"~all"`
+	MX                []string          `json:"mx,omitempty" nullable:"false" doc:"Mail hosts that receive bounces."`
+	ReplyHost         string            `json:"reply_host,omitempty" doc:"Mail host that receives replies to mail from delegated domains."`
+	TrackingAddresses []string          `json:"tracking_addresses,omitempty" nullable:"false" doc:"IP addresses of the tracking hosts."`
+	TrackingCNAME     string            `json:"tracking_cname,omitempty"`
+	CAA               []string          `json:"caa,omitempty" nullable:"false" doc:"CAs that may issue certificates for the tracking hosts."`
+	DMARCPolicy       string            `json:"dmarc_policy,omitempty"`
+	PrefersDelegation bool              `json:"prefers_delegation,omitempty" doc:"Whether customers delegate a subdomain instead of adding CNAMEs."`
+	CosigningDomain   string            `json:"cosigning_domain,omitempty" doc:"Platform domain that adds its own signature to all of the pool's mail."`
+	FallbackAddress   string            `json:"fallback_address,omitempty" doc:"Address for mail that cannot be sent from the customer's."`
+	Labels            map[string]string `json:"labels,omitempty"`
+	Algorithms        []string          `json:"algorithms" nullable:"false" example:"[\"rsa\"]"`
+	RotationDays      int               `json:"rotation_days" doc:"Days for which each key signs."`
 	CommonEventData
 }
 
@@ -176,45 +169,32 @@ type WebhookEvent struct {
 
 // DomainEvent is the data of domain.* events.
 type DomainEvent struct {
-	State                DomainState       `json:"state" enum:"pending,verified,degraded,lost,deleting,deleted"`
-	Mode                 DomainMode        `json:"mode" enum:"delegated,cname"`
-	Pool                 string            `json:"pool" example:"default"`
-	VerifiedAt           *time.Time        `json:"verified_at,omitempty" doc:"Time at which the customer's DNS first pointed to authd."`
-	Unresolvable         bool              `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
-	MissingRecordNames   []string          `json:"missing_record_names,omitempty" nullable:"false" example:"[\"mailer3._domainkey.customer.example\"]" doc:"Names of required records that are missing from the customer's DNS."`
-	IncorrectRecordNames []string          `json:"incorrect_record_names,omitempty" nullable:"false" doc:"Names of required records that have incorrect data in the customer's DNS."`
-	QueriedNameservers   []string          `json:"queried_nameservers,omitempty" nullable:"false" example:"[\"ns.customer.example./192.0.2.7\"]" doc:"Name servers that returned these results."`
-	DeleteAt             *time.Time        `json:"delete_at,omitempty" doc:"Time at which a pending or deleting domain will be deleted. Omitted if no deletion is scheduled."`
-	DMARCPolicy          string            `json:"dmarc_policy,omitempty" doc:"DMARC policy specific to the domain."`
-	Labels               map[string]string `json:"labels,omitempty"`
-	SigningScope         string            `json:"signing_scope,omitempty" doc:"Highest From domain that the domain signs for."`
-	CommonEventData
-}
-
-// SendingEvent is the data of domain.sending_changed.
-type SendingEvent struct {
-	CanSend bool   `json:"can_send,omitempty" doc:"Whether the domain can send once earlier DNS answers have expired from caches."`
-	Problem string `json:"problem,omitempty" example:"record_missing" doc:"Code of the reason why the domain cannot send."`
+	State        DomainState  `json:"state" enum:"pending,verified,lost,deleting,deleted"`
+	Status       DomainStatus `json:"status,omitempty" enum:"ready,waiting,needs_operator,needs_customer"`
+	Problems     []string     `json:"problems,omitempty" nullable:"false" doc:"Codes of the domain's problems."`
+	Mode         DomainMode   `json:"mode" enum:"delegated,cname"`
+	Pool         string       `json:"pool" example:"default"`
+	VerifiedAt   *time.Time   `json:"verified_at,omitempty" doc:"Time at which the customer's DNS first pointed to authd."`
+	DeleteAt     *time.Time   `json:"delete_at,omitempty" doc:"Time at which a pending or deleting domain will be deleted. Omitted if no deletion is scheduled."`
+	DMARCPolicy  string       `json:"dmarc_policy,omitempty" doc:"DMARC policy specific to the domain."`
+	SigningScope string       `json:"signing_scope,omitempty" doc:"Highest From domain that the domain signs for."`
 	CommonEventData
 }
 
 // KeyEvent is the data of key.* events.
 type KeyEvent struct {
-	Selector           string     `json:"selector,omitempty" example:"2611-rhrzwr" doc:"Selector of the key. Omitted in key.rotation_scheduled if no key is active yet."`
-	Stage              KeyStage   `json:"stage,omitempty" enum:"standby,active,retired,revoked,deleted"`
-	Algorithm          string     `json:"algorithm" example:"rsa2048"`
-	Imported           bool       `json:"imported,omitempty" doc:"Whether an operator imported the key."`
-	RetiredUntil       *time.Time `json:"retired_until,omitempty" doc:"Earliest time at which the retired key is revoked, postponed because the key was still in use."`
-	Emergency          bool       `json:"emergency,omitempty" doc:"Whether the change was requested as an emergency. Not set on later events that result from the request."`
-	BulkRotationID     string     `json:"bulk_rotation_id,omitempty" doc:"ID of the bulk rotation that caused the event."`
-	MissingRecordNames []string   `json:"missing_record_names,omitempty" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"For key.dns_record_required, the names of the missing records. The customer must add one of them."`
+	Selector    string `json:"selector" example:"mailer1-x7k2"`
+	Algorithm   string `json:"algorithm" enum:"rsa,ed25519"`
+	Fingerprint string `json:"fingerprint" doc:"Identifies the key. The selector does not, because it is reused."`
+	Imported    bool   `json:"imported,omitempty" doc:"Whether an operator imported the key."`
+	Leaked      bool   `json:"leaked,omitempty" doc:"Whether an emergency has reported the key as leaked."`
 	CommonEventData
 }
 
 // DKIMFailureEvent is the data of domain.dkim_failing.
 type DKIMFailureEvent struct {
-	Selector       string `json:"selector" example:"2611-rhrzwr" doc:"Selector of the key that signs the failing mail."`
-	KeyIsNew       bool   `json:"key_is_new,omitempty" doc:"Whether the key had been active for less than a week, and mail passed with the previous key. To replace the key, run authd rotate. Within a day of the switch, authd rotate --rollback restores the previous key."`
+	Selector       string `json:"selector" example:"mailer1-x7k2" doc:"Selector of the key that signs the failing mail."`
+	KeyIsNew       bool   `json:"key_is_new,omitempty" doc:"Whether the key had been active for less than a week, and mail passed with the previous key. To replace the key, run authd domain rotate."`
 	Receiver       string `json:"receiver" example:"noreply-dmarc-support@google.com" doc:"Receiver that reported the failures. Its reports have been accurate for three weeks."`
 	PassedMessages uint32 `json:"passed_messages,omitempty" doc:"Number of messages with a valid signature from this key, in one report."`
 	FailedMessages uint32 `json:"failed_messages" doc:"Number of messages with an invalid signature, in the same report."`
@@ -223,19 +203,11 @@ type DKIMFailureEvent struct {
 
 // RotationEvent is the data of rotation.* events.
 type RotationEvent struct {
-	ID              string            `json:"id"`
-	State           RotationState     `json:"state" enum:"running,paused,done,aborted"`
-	Emergency       bool              `json:"emergency,omitempty"`
-	IsDrill         bool              `json:"drill,omitempty"`
-	Pool            string            `json:"pool,omitempty" doc:"Pool whose domains the rotation covers."`
-	Tenant          string            `json:"tenant,omitempty" doc:"Tenant whose domains the rotation covers."`
-	TotalDomains    uint32            `json:"total_domains,omitempty" doc:"Number of domains in the rotation."`
-	StartedDomains  uint32            `json:"started_domains,omitempty" doc:"Number of domains processed so far: switched, waiting or skipped."`
-	SwitchedDomains uint32            `json:"switched_domains,omitempty"`
-	WaitingDomains  uint32            `json:"waiting_domains,omitempty"`
-	SkippedDomains  uint32            `json:"skipped_domains,omitempty"`
-	Direction       RotationDirection `json:"direction" enum:"forward,rollback"`
-	OldKeyAction    OldKeyAction      `json:"old_key_action" enum:"retire,revoke,revoke_when_switched" doc:"Action taken on the replaced keys."`
-	CompromiseScope string            `json:"compromise_scope" enum:"active_key,all_keys,token" doc:"Extent of the compromise: the active keys (active_key), all keys (all_keys) or an access token (token)."`
+	ID           string `json:"id"`
+	Emergency    bool   `json:"emergency,omitempty"`
+	Canceled     bool   `json:"canceled,omitempty"`
+	Pool         string `json:"pool,omitempty" doc:"Pool whose domains the rotation covers."`
+	Tenant       string `json:"tenant,omitempty" doc:"Tenant whose domains the rotation covers."`
+	TotalDomains int    `json:"total_domains,omitempty" doc:"Number of domains. Only in rotation.finished."`
 	CommonEventData
 }

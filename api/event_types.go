@@ -20,10 +20,6 @@ type EventType struct {
 	DataPrototype   any    // zero value of the type that Event.Data decodes into
 }
 
-// keyEventMessageSuffix ends the message of every key event. It names the emergency or bulk
-// rotation that caused the event.
-const keyEventMessageSuffix = "[$emergency, emergency][, rotation $bulk_rotation_id]"
-
 // EventTypes returns the table of all event types. External programs depend on it, so a type is
 // never renamed and never changes its meaning. A new type needs an entry here and a call of Emit in
 // cluster/state. Tests check that the two agree, and that all other code uses only these names.
@@ -86,15 +82,13 @@ func EventTypes() []EventType {
 		{"webhook.disabled", "webhook $id disabled: $disabled_reason", "A webhook was disabled. It receives no events until it is resumed.", WebhookEvent{}},
 
 		{"domain.added", "added in $mode mode, pool $pool", "A tenant added a domain. No separate events are emitted for its initial keys.", DomainEvent{}},
-		{"domain.updated", "updated, pool $pool", "A domain's mode, pool, DMARC policy, labels or signing_scope limit changed.", DomainEvent{}},
+		{"domain.updated", "updated, pool $pool", "A domain's mode, pool, DMARC policy, From domains or signing scope changed.", DomainEvent{}},
 		{"domain.records_updated", "extra records updated[: $records]", "The extra records of a delegated domain changed.", RecordsEvent{}},
-		{"domain.verified", "verified", "The customer's records point to authd, which proves that the domain belongs to this tenant, and a key is active. Emitted each time a domain becomes ready, including immediately after it is added, restored or transferred to this tenant.", DomainEvent{}},
-		{"domain.degraded", "degraded[, missing $missing_record_names][, incorrect $incorrect_record_names][$unresolvable, name servers unreachable]", "A verified domain's records are missing from the customer's DNS, or its name servers do not respond.", DomainEvent{}},
-		{"domain.lost", "lost, signing stopped[, missing $missing_record_names][, incorrect $incorrect_record_names]", "A domain's records have been missing for three days or point to another tenant's domain. Signing has stopped.", DomainEvent{}},
-		{"domain.dns_changed", "customer's DNS changed[, missing $missing_record_names][, incorrect $incorrect_record_names]", "The customer's DNS changed without affecting the domain's state. Also emitted when the records are found before a key is active, in which case domain.verified follows.", DomainEvent{}},
+		{"domain.verified", "verified", "The customer's records point to authd, which proves that the domain belongs to this tenant. Its status tells whether it can send yet.", DomainEvent{}},
+		{"domain.lost", "lost, signing stopped", "A domain's records have been missing for three days or point to another tenant's domain. Signing has stopped.", DomainEvent{}},
 		{"domain.transferred_in", "transferred to tenant $tenant", "An admin transferred the domain to this tenant from another tenant.", DomainEvent{}},
 		{"domain.transferred_out", "transferred away from tenant $tenant", "An admin transferred the domain to another tenant. The data describes the domain before the transfer.", DomainEvent{}},
-		{"domain.sending_changed", "sending changed[$can_send, mail can be sent][, problem: $problem]", "A domain became able or unable to send. Use it to notify the customer, not to decide how to send: changes to a pool or a tenant emit only their own event.", SendingEvent{}},
+		{"domain.problems_changed", "status $status[: $problems]", "A domain's list of problems changed. Contact the customer if its status is needs_customer.", DomainEvent{}},
 		{"domain.dkim_failing", "$receiver reports new DKIM failures for key $selector[$key_is_new (recently activated)]", "DMARC reports show that much or most mail now fails DKIM at a receiver where it used to pass. Sent at most once per key.", DKIMFailureEvent{}},
 		{"domain.setup_link_added", "setup link added, expires at $expires_at", "A setup link was added for the domain.", SetupLinkEvent{}},
 		{"domain.setup_link_requested", "customer requested a new setup link", "A customer whose setup link is no longer valid requested a new one. Emitted at most once a day.", SetupLinkEvent{}},
@@ -103,22 +97,14 @@ func EventTypes() []EventType {
 		{"domain.restored", "restored", "A domain that was scheduled for deletion was restored.", DomainEvent{}},
 		{"domain.deleted", "deleted", "A domain was permanently deleted. Only its ID is retained, to prevent reuse.", DomainEvent{}},
 
-		{"key.published", "key $selector published" + keyEventMessageSuffix, "A new key was published in DNS. It is not active yet.", KeyEvent{}},
-		{"key.propagated", "key $selector propagated to all nodes" + keyEventMessageSuffix, "All nodes serve the record of a standby key.", KeyEvent{}},
-		{"key.activated", "key $selector activated" + keyEventMessageSuffix, "A key became active and now signs mail.", KeyEvent{}},
-		{"key.retired", "key $selector retired[, published until $retired_until]" + keyEventMessageSuffix, "A key stopped signing but remains in DNS, or its time in DNS was extended.", KeyEvent{}},
-		{"key.revoked", "key $selector revoked" + keyEventMessageSuffix, "A key was revoked. Its record now has an empty public key, so its signatures no longer verify.", KeyEvent{}},
-		{"key.deleted", "key $selector deleted" + keyEventMessageSuffix, "A revoked key's record was deleted from DNS.", KeyEvent{}},
-		{"key.rotation_scheduled", "rotation scheduled[ for key $selector]" + keyEventMessageSuffix, "A key will be replaced as soon as the next key is ready.", KeyEvent{}},
-		{"key.rotation_canceled", "rotation canceled for key $selector" + keyEventMessageSuffix, "The pending replacement of a key was canceled.", KeyEvent{}},
-		{"key.dns_record_required", "key $selector cannot be rotated until the customer adds a DNS record[: $missing_record_names]" + keyEventMessageSuffix, "The next key cannot be activated until the customer adds a DNS record. Emitted when a third of the active key's lifetime remains (30 days with a 90-day period), or immediately if an operator requests a rotation. The event identifies the key that remains active until then.", KeyEvent{}},
+		{"key.published", "key $selector published", "A new key is in DNS. It does not sign yet.", KeyEvent{}},
+		{"key.activated", "key $selector activated", "A key now signs mail.", KeyEvent{}},
+		{"key.retired", "key $selector retired[$leaked, leaked]", "A key no longer signs, but verifies.", KeyEvent{}},
+		{"key.revoked", "key $selector revoked[$leaked, leaked]", "A key was removed from its record.", KeyEvent{}},
+		{"key.rotation_scheduled", "rotation scheduled for key $selector", "A key is to be replaced.", KeyEvent{}},
 
-		{"rotation.started", "rotation $id started[$drill, drill][$emergency, emergency]", "A bulk rotation started.", RotationEvent{}},
-		{"rotation.paused", "rotation $id paused", "A bulk rotation was paused, manually or between stages.", RotationEvent{}},
-		{"rotation.resumed", "rotation $id resumed", "A bulk rotation resumed.", RotationEvent{}},
-		{"rotation.aborted", "rotation $id aborted", "A bulk rotation was aborted before completion.", RotationEvent{}},
-		{"rotation.rollback_started", "rollback of rotation $id started", "The rollback of a bulk rotation started.", RotationEvent{}},
-		{"rotation.completed", "rotation $id completed", "A bulk rotation finished processing all of its domains.", RotationEvent{}},
+		{"rotation.started", "rotation $id started[$emergency, emergency]", "A rotation started.", RotationEvent{}},
+		{"rotation.finished", "rotation $id finished[$canceled, canceled]", "A rotation ended.", RotationEvent{}},
 	}
 }
 

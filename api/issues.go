@@ -37,3 +37,23 @@ type IssueList struct {
 func (c *Client) ListIssues(ctx context.Context) (IssueList, error) {
 	return doGet[IssueList](ctx, c, v1Path("issues"))
 }
+
+// A Diagnosis describes a problem, who must fix it, and how.
+type Diagnosis struct {
+	Code          string           `json:"code" example:"record_missing" doc:"Machine-readable problem code."`
+	Message       string           `json:"message" doc:"One-sentence description of the problem."`
+	Responsible   ResponsibleParty `json:"responsible" enum:"customer,operator,mail_admin,none" doc:"Party that must act. customer: the owner of the domain's DNS. operator: the operator of authd. mail_admin: the administrator of the mail server. none: the problem resolves itself."`
+	Remedy        string           `json:"remedy" doc:"One-sentence description of the remedy."`
+	ExpectedEndAt *time.Time       `json:"expected_end_at,omitempty" doc:"Time at which the problem will end, if known."`
+}
+
+// A ResponsibleParty identifies who must act to fix a problem.
+type ResponsibleParty string
+
+// The values of [ResponsibleParty].
+const (
+	ResponsibleCustomer  ResponsibleParty = "customer"   // the owner of the domain's DNS
+	ResponsibleOperator  ResponsibleParty = "operator"   // the operator of authd
+	ResponsibleMailAdmin ResponsibleParty = "mail_admin" // the operator of the mail server
+	ResponsibleNone      ResponsibleParty = "none"       // the problem resolves itself
+)

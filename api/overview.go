@@ -8,30 +8,14 @@ import (
 	"time"
 )
 
-// An Overview holds the number of domains in each state, and the domains that need attention.
+// An Overview holds the number of domains.
 type Overview struct {
-	Domains        DomainCounts `json:"domains"`
-	NeedsAttention []Domain     `json:"needs_attention" nullable:"false" doc:"Up to 20 domains that need attention, most severe first. Includes lost and degraded domains, domains whose next key needs a missing record, domains whose last DNS check found a problem not reflected in their state, and misconfigured pending domains. The total is in domains.needs_attention."`
-	HasMore        bool         `json:"has_more" doc:"Whether more domains need attention than are listed."`
-
-	Compromised []CompromiseWarning `json:"compromised,omitempty" doc:"Up to 20 domains whose compromised keys still verify. To list all of them, use GET /v1/domains?compromised=true."`
+	Total    int                  `json:"total"`
+	ByStatus map[DomainStatus]int `json:"by_status"`
+	ByState  map[DomainState]int  `json:"by_state"`
 }
 
-// DomainCounts holds the number of domains in each state.
-type DomainCounts struct {
-	Total                  int `json:"total"`
-	Pending                int `json:"pending"`
-	Misconfigured          int `json:"misconfigured" doc:"Number of pending domains with a misconfiguration that the customer must correct."`
-	StalePending           int `json:"stale_pending" doc:"Number of domains that have been pending for more than a week and expire after two weeks. Only the 10,000 oldest pending domains are considered."`
-	Verified               int `json:"verified"`
-	Degraded               int `json:"degraded"`
-	Lost                   int `json:"lost"`
-	Deleting               int `json:"deleting"`
-	NeedsAttention         int `json:"needs_attention" doc:"Number of domains that need attention. To list them, use GET /v1/domains?needs_attention=true."`
-	MissingFutureKeyRecord int `json:"missing_future_key_record" doc:"Number of verified domains that lack a DNS record required for a future key."`
-}
-
-// GetOverview returns the domain counts and the domains that need attention.
+// GetOverview returns the number of domains with each status and in each state.
 func (c *Client) GetOverview(ctx context.Context) (Overview, error) {
 	return doGet[Overview](ctx, c, v1Path("overview"))
 }
@@ -55,11 +39,6 @@ func (c *Client) ListDomainsPage(ctx context.Context, f DomainFilter, cursor str
 // ListTenantsPage returns one page of the tenants.
 func (c *Client) ListTenantsPage(ctx context.Context, cursor string, limit int) (TenantList, error) {
 	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{}, cursor, limit)
-}
-
-// ListRotationDomainsPage returns one page of the per-domain outcomes of a bulk rotation.
-func (c *Client) ListRotationDomainsPage(ctx context.Context, id string, outcome Outcome, cursor string, limit int) (RotationOutcomeList, error) {
-	return getPage[RotationOutcomeList](ctx, c, v1Path("rotations", id, "domains"), url.Values{"outcome": {string(outcome)}}, cursor, limit)
 }
 
 func getPage[T any](ctx context.Context, c *Client, path string, query url.Values, cursor string, limit int) (T, error) {

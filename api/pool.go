@@ -22,8 +22,10 @@ type PoolSpec struct {
 	Tracking    TrackingHosts     `json:"tracking" required:"false" doc:"Target of the tracking hosts: either IP addresses or one CNAME."`
 	CAA         []string          `json:"caa" required:"false" maxItems:"8" nullable:"false" example:"[\"letsencrypt.org\"]" doc:"CAs that may issue certificates for the tracking hosts, with optional parameters, as in ca.example; accounturi=URL. They override the customer's CAA records for those hosts. If empty, the customer's CAA records apply."`
 	DMARCPolicy string            `json:"dmarc_policy" required:"false" maxLength:"1000" example:"" doc:"DMARC policy of the pool's delegated domains. If empty, the parent domain's policy applies."`
-	DKIM        DKIMPolicy        `json:"dkim" required:"false" doc:"DKIM key rotation policy."`
 	Labels      map[string]string `json:"labels" required:"false" maxProperties:"32"`
+
+	Algorithms   []string `json:"algorithms" required:"false" nullable:"false" doc:"rsa (default), ed25519 or both."`
+	RotationDays int      `json:"rotation_days" required:"false" minimum:"0" maximum:"730" doc:"Default: 90."`
 
 	CNAMELabelPatterns CNAMELabelPatterns `json:"cname_label_patterns" required:"false" doc:"Patterns for the names that customers add in CNAME mode. Applies only to new domains."`
 
@@ -55,29 +57,6 @@ type TrackingHosts struct {
 	A     []string `json:"a" required:"false" maxItems:"64" nullable:"false" example:"[\"192.0.2.80\"]"`
 	AAAA  []string `json:"aaaa" required:"false" maxItems:"64" nullable:"false"`
 	CNAME string   `json:"cname" required:"false" example:"" doc:"CNAME target, such as the host name of a CDN edge, to use instead of addresses."`
-}
-
-// A DKIMPolicy controls the key algorithms and the rotation schedule of a pool. Durations are
-// strings such as "2160h" or "90m". Empty fields have their default values.
-type DKIMPolicy struct {
-	Algorithms             []string `json:"algorithms" required:"false" maxItems:"2" nullable:"false" example:"[\"rsa2048\"]" doc:"Key algorithms: rsa2048 (default), ed25519 or both. Existing delegated domains follow a change. Those in CNAME mode keep their algorithms, because their customers add records for each one."`
-	RotationPeriod         string   `json:"rotation_period" required:"false" example:"2160h" doc:"Interval between key activations. Defaults to 2160h (90 days)."`
-	ActivationMargin       string   `json:"activation_margin" required:"false" doc:"Safety margin between a standby key becoming ready and its scheduled activation. Defaults to 24h."`
-	RollbackWindow         string   `json:"rollback_window" required:"false" doc:"Period after a key switch during which the previous key can be reactivated. Defaults to 24h."`
-	SignerCacheTTL         string   `json:"signer_cache_ttl" required:"false" doc:"Maximum time for which a mail server may cache a private key. A reduction applies only to keys fetched afterward. Defaults to 24h."`
-	MinRetirePeriod        string   `json:"min_retire_period" required:"false" doc:"Minimum time for which a key stays published after its last possible signature. Applies to deleted domains, and to a key that a signer fetched after its retirement. Defaults to 360h (15 days)."`
-	RetirePeriod           string   `json:"retire_period" required:"false" doc:"Time for which a retired key stays published, counted from the last moment at which a signer may have used it. Defaults to 504h (21 days)."`
-	RevokedPeriod          string   `json:"revoked_period" required:"false" doc:"Time for which a revoked key is published as invalid before its record is removed, in delegated mode. Defaults to 720h (30 days)."`
-	EmergencyRevokeTimeout string   `json:"emergency_revoke_timeout" required:"false" example:"10m" doc:"Maximum time to wait for all mail servers to fetch the next key before a compromised key is revoked in an emergency. Defaults to 10m."`
-}
-
-// DurationFields returns pointers to the duration fields of d, keyed by their JSON names.
-func (d *DKIMPolicy) DurationFields() map[string]*string {
-	return map[string]*string{
-		"rotation_period": &d.RotationPeriod, "activation_margin": &d.ActivationMargin, "rollback_window": &d.RollbackWindow, "signer_cache_ttl": &d.SignerCacheTTL,
-		"min_retire_period": &d.MinRetirePeriod, "retire_period": &d.RetirePeriod,
-		"revoked_period": &d.RevokedPeriod, "emergency_revoke_timeout": &d.EmergencyRevokeTimeout,
-	}
 }
 
 // PoolList is one page of pools.

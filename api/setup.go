@@ -53,28 +53,26 @@ type SetupLink struct {
 // link.
 type Setup struct {
 	Appearance Appearance `json:"appearance"`
-	Domain     Domain     `json:"domain" doc:"Domain being set up, including the required records and their current status."`
+	Domain     Domain     `json:"domain" doc:"Domain being set up, without its pool and keys, and without the details of the operator's problems."`
 	TenantName string     `json:"tenant_name" example:"Initech" doc:"Name of the sending tenant, or empty if it has none. While domain.verified_at is null, the tenant's right to use the domain is unproven, so present the request as coming from your customer, not from you."`
 	// UsedByOtherTenant warns the person who edits the DNS that another tenant also sends from these
 	// addresses.
-	UsedByOtherTenant bool `json:"used_by_other_tenant,omitempty" doc:"Whether another account on the platform sends from the same addresses. Reported only after the domain is verified, so that third parties cannot identify customers."`
-	// CanSend is all that customers learn about the platform's mail servers.
-	CanSend          bool              `json:"can_send" doc:"Whether the domain's mail can currently be sent, signed and verified. If only domain.setup_complete is true, tell the customer that no further action is needed, not that mail works."`
-	FromDomain       string            `json:"from_domain" example:"initech.example" doc:"Domain from which the account will send, including its subdomains."`
-	Zone             string            `json:"zone" example:"initech.example" doc:"DNS zone to which the customer adds the records."`
-	DNSProvider      string            `json:"dns_provider,omitempty" example:"GoDaddy" doc:"Name of the zone's DNS provider, if recognized."`
-	NeedsTrailingDot bool              `json:"needs_trailing_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`
-	ProviderHints    *DNSProviderHints `json:"provider_hints,omitempty" doc:"Known details of the DNS provider's control panel."`
-	OneClickURL      string            `json:"one_click_url,omitempty" doc:"URL at the DNS provider where the customer can approve the change instead of copying records."`
-	AvailableModes   []DomainMode      `json:"available_modes" nullable:"false" enum:"delegated,cname" doc:"Setup modes available to the customer. There is only one if the domain has been verified, or if it is a registered domain, which should not be delegated."`
-	Preflight        *DNSPreflight     `json:"preflight,omitempty" doc:"Existing records at the name, including those that would stop working. Omitted until known."`
-	DMARCCNAMETarget string            `json:"dmarc_cname_target,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Target of the CNAME record that is offered to customers without a DMARC record. Customers who undo the setup must also delete that record."`
-	FrameAncestors   []string          `json:"frame_ancestors,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
-	LinkExpiresAt    time.Time         `json:"link_expires_at" doc:"Expiration time of the setup link."`
+	UsedByOtherTenant bool              `json:"used_by_other_tenant,omitempty" doc:"Whether another account on the platform sends from the same addresses. Reported only after the domain is verified, so that third parties cannot identify customers."`
+	FromDomain        string            `json:"from_domain" example:"initech.example" doc:"Domain from which the account will send, including its subdomains."`
+	Zone              string            `json:"zone" example:"initech.example" doc:"DNS zone to which the customer adds the records."`
+	DNSProvider       string            `json:"dns_provider,omitempty" example:"GoDaddy" doc:"Name of the zone's DNS provider, if recognized."`
+	NeedsTrailingDot  bool              `json:"needs_trailing_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`
+	ProviderHints     *DNSProviderHints `json:"provider_hints,omitempty" doc:"Known details of the DNS provider's control panel."`
+	OneClickURL       string            `json:"one_click_url,omitempty" doc:"URL at the DNS provider where the customer can approve the change instead of copying records."`
+	AvailableModes    []DomainMode      `json:"available_modes" nullable:"false" enum:"delegated,cname" doc:"Setup modes available to the customer. There is only one if the domain has been verified, or if it is a registered domain, which should not be delegated."`
+	Conflicts         []ExistingRecord  `json:"conflicts,omitempty" doc:"Existing records that a delegation would disable."`
+	DMARCCNAMETarget  string            `json:"dmarc_cname_target,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Target of the CNAME record that is offered to customers without a DMARC record. Customers who undo the setup must also delete that record."`
+	FrameAncestors    []string          `json:"frame_ancestors,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
+	LinkExpiresAt     time.Time         `json:"link_expires_at" doc:"Expiration time of the setup link."`
 }
 
-// IsUnproven reports whether the page must warn that the request comes from one of the platform's
-// customers, and not from the platform. That applies until the domain is first verified, because
+// IsUnproven reports whether the page must ask its reader to check who made the request.
+// That applies until the domain is first verified, because
 // anyone can create an account with any name and claim any domain. It does not apply to a tenant
 // with its own appearance.
 func (s *Setup) IsUnproven() bool {
@@ -88,6 +86,19 @@ func (s *Setup) UnprovenMessageCode() string {
 		return "unproven-unnamed"
 	}
 	return "unproven"
+}
+
+// DNSProviderHints describes a DNS provider's control panel, for instructions to customers.
+type DNSProviderHints struct {
+	HelpURL               string            `json:"help_url,omitempty" example:"https://www.godaddy.com/help/manage-dns-records-680" doc:"URL of the provider's instructions for adding records."`
+	FieldLabels           map[string]string `json:"field_labels,omitempty" example:"{\"name\":\"Host\",\"CNAME\":\"Target\"}" doc:"Provider's English labels for form fields, where they differ from Name and Value. The key \"name\" gives the label of the name field, and a record type gives the label of that type's value field."`
+	DelegationUnsupported bool              `json:"delegation_unsupported,omitempty" doc:"Whether the provider does not support NS records for subdomains. If so, offer CNAME mode first."`
+}
+
+// An ExistingRecord lists the records that already exist at one name in a customer's DNS.
+type ExistingRecord struct {
+	Name    string   `json:"name" example:"send.customer.example"`
+	Records []string `json:"records" nullable:"false" example:"[\"MX 10 mail.customer.example\"]"`
 }
 
 // A SetSetupModeRequest is the body of PUT /v1/setup/mode.

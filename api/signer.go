@@ -2,8 +2,6 @@ package api
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/base64"
 	"errors"
 	"iter"
 	"net/http"
@@ -18,6 +16,7 @@ type SigningChanges struct {
 	NextCursor       string           `json:"next" doc:"Cursor to pass as after in the next request, to any node. Store it together with the items."`
 	StartsFullList   bool             `json:"starts_full_list,omitempty" doc:"Whether this batch starts a full listing of From domains. When the listing is complete, discard any domains that it did not include."`
 	FullListComplete bool             `json:"full_list_complete" doc:"Whether the full listing of From domains is complete. If false, it continues in the next response."`
+	Lease            Lease            `json:"lease" doc:"Once the listing is complete, renews all keys that match it."`
 }
 
 // Values of [FromDomainKeys.NoKeyAction].
@@ -39,17 +38,10 @@ type FromDomainKeys struct {
 
 // A SigningSelector identifies a signing key without its private part.
 type SigningSelector struct {
-	Selector  string `json:"selector" example:"2611-rhrzwr"`
-	Domain    string `json:"domain" doc:"Signing domain (d=) of the signature."`
-	Algorithm string `json:"alg" enum:"rsa,ed25519"`
-	Checksum  string `json:"checksum" doc:"Checksum that distinguishes keys with the same selector: the first 16 characters of the base64url-encoded SHA-256 hash of the record's p= value."`
-}
-
-// KeyChecksum returns the [SigningSelector.Checksum] of the key whose DNS record has the given p=
-// value.
-func KeyChecksum(public string) string {
-	sum := sha256.Sum256([]byte(public))
-	return base64.RawURLEncoding.EncodeToString(sum[:12])
+	Selector    string `json:"selector" example:"s1"`
+	Domain      string `json:"domain" doc:"Signing domain (d=) of the signature."`
+	Algorithm   string `json:"alg" enum:"rsa,ed25519"`
+	Fingerprint string `json:"fingerprint" doc:"Identifies the key. Selectors are reused."`
 }
 
 // ListSigningChanges returns the batch of the feed that follows the cursor after, or the first
@@ -96,53 +88,42 @@ func (c *Client) FollowSigningChanges(ctx context.Context, after string) iter.Se
 // responds.
 const MaxLongPollSeconds = 20
 
-// SignerHeader is the request header that holds the name of a mail server that reports its key
-// usage.
-const SignerHeader = "Authd-Signer"
-
-// A KeyUsageReport lists the keys that a mail server currently signs with. It is the body of POST
-// /v1/signers/{name}/key-usage.
-type KeyUsageReport struct {
-	Items []DomainKeyUsage `json:"items" nullable:"false" maxItems:"1000" doc:"Domains whose key usage changed. Send all domains periodically, because a node may have lost its counts."`
+// An Acknowledgment is the body of POST /v1/dkim/changes/ack.
+type Acknowledgment struct {
+	Signer string `json:"signer" pattern:"^[A-Za-z0-9._-]{1,64}$" example:"mx-1" doc:"Name of the mail server."`
+	Cursor string `json:"cursor,omitempty" maxLength:"100" doc:"The next value of the last batch that it has loaded."`
 }
 
-// DomainKeyUsage lists the keys of one domain that a mail server currently signs with.
-type DomainKeyUsage struct {
-	Domain    string   `json:"domain" maxLength:"254" example:"send.customer.example" doc:"Signing domain (d=) of the signatures."`
-	Selectors []string `json:"selectors" nullable:"false" maxItems:"16" example:"[\"2611-rhrzwr\"]" doc:"Selectors of all of the domain's keys that the server signs with. Empty if it uses none."`
-}
-
-// A SignerList holds all mail servers that the nodes know of.
-type SignerList struct {
-	Items            []SignerStatus `json:"items" nullable:"false"`
-	UnreachableNodes []string       `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not respond. Mail servers may have contacted them more recently than the list shows."`
-	InvalidKeysKnown bool           `json:"invalid_keys_known" doc:"Whether the invalid_key_count values are known. False if no leader responded."`
-}
-
-// A SignerStatus describes how up to date a mail server's keys are.
-type SignerStatus struct {
-	Signer
-	TokenNote        string     `json:"token_note,omitempty" doc:"Note of the signer's access token."`
-	TokenValid       bool       `json:"token_valid" doc:"Whether the signer's token is valid. A revoked or expired token receives no keys."`
-	LastRequestAt    time.Time  `json:"last_request_at" doc:"Time of the signer's last request with a valid token."`
-	SyncedAt         *time.Time `json:"synced_at" doc:"Time up to which the signer has received all signing key changes. Null if it fetches keys on demand instead of following changes."`
-	InvalidKeyCount  int        `json:"invalid_key_count" doc:"Number of keys that the signer may still use although they were revoked, or replaced in an emergency, more than two minutes ago. Receivers reject mail signed with them."`
-	InvalidKeysSince *time.Time `json:"invalid_keys_since" doc:"Time at which the first of the keys in invalid_key_count was revoked or replaced. Null if there are none."`
-}
-
-// ListSigners returns the known mail servers.
-func (c *Client) ListSigners(ctx context.Context) (SignerList, error) {
-	return doGet[SignerList](ctx, c, v1Path("signers"))
-}
-
-// A KeyUsageResponse is the response to a [KeyUsageReport].
-type KeyUsageResponse struct {
-	UnknownDomains []string `json:"unknown_domains" nullable:"false" doc:"Domains that were ignored because they no longer exist or the token cannot access their keys. All others were recorded."`
-}
-
-// ReportKeyUsage reports which keys the mail server named [ClientConfig.SignerName] signs with.
-func (c *Client) ReportKeyUsage(ctx context.Context, in KeyUsageReport) (KeyUsageResponse, error) {
-	req := newRequest(http.MethodPost, v1Path("signers", c.config.SignerName, "key-usage"))
+// AcknowledgeChanges reports that a mail server no longer signs with any key that the feed replaced
+// up to a cursor. Without a cursor, it only claims the token for that server. The error has
+// [CodeConflict] if the token should be tracked and is not, or belongs to another server.
+func (c *Client) AcknowledgeChanges(ctx context.Context, in Acknowledgment) error {
+	req := newRequest(http.MethodPost, v1Path("dkim", "changes", "ack"))
 	req.idempotent = true
-	return doJSON[KeyUsageResponse](ctx, c, req, req.setBodyAndOptions(in, nil))
+	_, err := doJSON[struct{}](ctx, c, req, req.setBodyAndOptions(in, nil))
+	return err
 }
+
+// A Signer is a mail server that has a tracked token, or has contacted a running node in the last
+// week.
+type Signer struct {
+	Name          string      `json:"name" example:"mx-1" doc:"Its own name if tracked, else its tenant or address."`
+	TokenID       string      `json:"token_id"`
+	TokenNote     string      `json:"token_note,omitempty"`
+	Tenant        string      `json:"tenant,omitempty" doc:"Tenant to which the token is limited."`
+	Tracked       bool        `json:"tracked" doc:"Whether planned revocations wait for it."`
+	State         SignerState `json:"state" enum:"current,on_demand,behind,silent"`
+	LastRequestAt *time.Time  `json:"last_request_at" doc:"Null if no running node has seen one."`
+	SyncedAt      *time.Time  `json:"synced_at" doc:"Time up to which it has all changes, if known."`
+}
+
+// A SignerState says how well a [Signer] follows changes of keys.
+type SignerState string
+
+// Values of [SignerState].
+const (
+	SignerCurrent  SignerState = "current"
+	SignerOnDemand SignerState = "on_demand" // it fetches keys when it needs them
+	SignerBehind   SignerState = "behind"    // it may still sign with replaced keys
+	SignerSilent   SignerState = "silent"    // it has stopped polling for changes
+)

@@ -19,7 +19,8 @@ func (k *SigningKey) RemoteSigner(from string, sign func(context.Context, SignRe
 	if err != nil {
 		return nil, fmt.Errorf("parse public key %s of %s: %w", k.Selector, k.Domain, err)
 	}
-	signer := &remoteSigner{public: ed25519.PublicKey(der), request: SignRequest{FromDomain: from, SigningDomain: k.Domain, Selector: k.Selector}, sign: sign}
+	request := SignRequest{FromDomain: from, SigningDomain: k.Domain, Fingerprint: k.Fingerprint}
+	signer := &remoteSigner{public: ed25519.PublicKey(der), request: request, sign: sign}
 	if k.Algorithm != "ed25519" {
 		signer.public, err = x509.ParsePKIXPublicKey(der)
 	} else if len(der) != ed25519.PublicKeySize {

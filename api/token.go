@@ -14,6 +14,8 @@ type Token struct {
 	Tenant                 string   `json:"tenant,omitempty" doc:"For a signer token, the tenant whose keys it can access. Omitted if unrestricted."`
 	Pools                  []string `json:"pools,omitempty" doc:"For a signer token, the pools whose keys it can access; omitted if unrestricted."`
 	EnforcesFrom           bool     `json:"enforces_from,omitempty" doc:"Whether the mail servers that use this token restrict each tenant to the From domains that authd lists for it."`
+	Tracked                bool     `json:"tracked,omitempty" doc:"Whether planned revocations wait for its signer."`
+	Signer                 string   `json:"signer,omitempty" doc:"Mail server that has claimed the tracked token."`
 	KeyLocation            string   `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes for a signer token that cannot read private keys. The nodes sign on its behalf."`
 	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm."`
 }
@@ -23,7 +25,7 @@ const SSOTokenNoteSuffix = " (single sign-on)"
 
 // AddTokenRequest is the body of POST /v1/tokens.
 type AddTokenRequest struct {
-	Scope          string     `json:"scope" enum:"admin,app,support,read,signer,backup,tls_proxy,metrics" example:"signer" doc:"Permissions of the token. admin: full access. app: for your application; manages customers' domains, setup links, rotations and webhooks, but not nodes, tokens, key imports or extra records. support: reads everything, checks customers' DNS and creates setup links. read: read-only access. signer: for mail servers that sign. backup: only saves snapshots. tls_proxy: for web servers; only calls GET /v1/tls/certificate-allowed. metrics: for Prometheus; only reads GET /metrics."`
+	Scope          string     `json:"scope" enum:"admin,app,support,read,signer,backup,tls_proxy,metrics" example:"signer" doc:"Permissions of the token. admin: full access. app: for your application; manages customers' domains, setup links and webhooks, but not nodes, tokens, bulk rotations, imported keys or extra records. support: reads everything, checks customers' DNS and creates setup links. read: read-only access. signer: for mail servers that sign. backup: only saves snapshots. tls_proxy: for web servers; only calls GET /v1/tls/certificate-allowed. metrics: for Prometheus; only reads GET /metrics."`
 	AllowedSubnets []string   `json:"allowed_subnets,omitempty" maxItems:"32" nullable:"false" example:"[\"192.0.2.0/24\"]"`
 	ExpiresAt      *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the token. By default, admin tokens expire after 90 days and other tokens never expire."`
 	TTL            string     `json:"ttl,omitempty" example:"720h" doc:"Lifetime of the token. Unlike expires_at, it does not depend on the client's clock."`
@@ -33,6 +35,7 @@ type AddTokenRequest struct {
 	Tenant                 string   `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Tenant to which a signer token is limited. Tokens limited to a tenant or to pools cannot use imported keys."`
 	Pools                  []string `json:"pools,omitempty" maxItems:"100" nullable:"false" doc:"Pools to which a signer token is limited, for example to separate transactional from bulk mail."`
 	EnforcesFrom           bool     `json:"enforces_from,omitempty" doc:"Set to true to declare that the mail servers using this signer token restrict each tenant to the From domains that authd lists for it. Otherwise, each request must name the sending tenant."`
+	Tracked                bool     `json:"tracked,omitempty" doc:"Set for one signer that copies keys, as to files."`
 	KeyLocation            string   `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes to keep private keys on the nodes, which then sign on behalf of the mail servers using this signer token. A compromised mail server then exposes no keys."`
 	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" example:"1000" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
 
@@ -52,20 +55,4 @@ type CreatedToken struct {
 type TokenList struct {
 	Items      []Token `json:"items" nullable:"false"`
 	NextCursor string  `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
-}
-
-// A SignatureCountList holds the number of signatures per domain that the nodes have made for a
-// token with key_location=nodes.
-type SignatureCountList struct {
-	Items            []SignatureCount `json:"items" nullable:"false" doc:"Signature counts per domain, highest first."`
-	UnreachableNodes []string         `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not respond or may have lost counts in a crash, so the totals may be too low. Removed nodes are not listed, and their counts are lost."`
-}
-
-// A SignatureCount is the number of signatures that the nodes have made for a token with one
-// domain's keys.
-type SignatureCount struct {
-	Domain       string    `json:"domain" example:"send.customer.example"`
-	DomainID     string    `json:"domain_id"`
-	Signatures   uint64    `json:"signatures" doc:"Number of signatures in the last 70 days. A message needs one signature per algorithm."`
-	LastSignedAt time.Time `json:"last_signed_at"`
 }

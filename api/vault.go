@@ -29,12 +29,8 @@ type VaultReply[T any] struct {
 	Auth          any      `json:"auth"`
 }
 
-type (
-	// A VaultSigningReply holds the current signing keys, in the format of Vault's KV version 1.
-	VaultSigningReply VaultReply[SigningDocument]
-	// A VaultKeyReply holds the key for one selector, in the format of Vault's KV version 1.
-	VaultKeyReply VaultReply[KeyDocument]
-)
+// A VaultSigningReply holds the current signing keys, in the format of Vault's KV version 1.
+type VaultSigningReply VaultReply[SigningDocument]
 
 // VaultVersioned is the data of a [VaultReply] in the format of Vault's KV version 2.
 type VaultVersioned struct {

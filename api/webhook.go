@@ -6,7 +6,7 @@ import "time"
 type Webhook struct {
 	ID                  string     `json:"id" example:"3f9a0c1211a5d0be"`
 	URL                 string     `json:"url" example:"https://hooks.customer.example/authd"`
-	EventTypes          []string   `json:"event_types" nullable:"false" example:"[\"domain.*\",\"key.dns_record_required\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
+	EventTypes          []string   `json:"event_types" nullable:"false" example:"[\"domain.*\",\"key.activated\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
 	Note                string     `json:"note"`
 	State               string     `json:"state" enum:"ok,failing,disabled" doc:"ok: deliveries succeed. failing: the last delivery failed and is being retried. disabled: nothing is delivered; see disabled_reason."`
 	DeliveredThroughSeq uint64     `json:"delivered_through_seq" doc:"Sequence number up to which all events have been delivered. Later events for other domains may also have been delivered."`
@@ -28,7 +28,7 @@ type WebhookList struct {
 // NewWebhook is the body of POST /v1/webhooks.
 type NewWebhook struct {
 	URL           string   `json:"url" minLength:"1" maxLength:"1000" example:"https://hooks.customer.example/authd" doc:"URL to which events are delivered. It must use HTTPS on port 443, and its host must have a public IP address."`
-	EventTypes    []string `json:"event_types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.dns_record_required\"]" doc:"Event types to deliver. A pattern such as domain.* matches all types with that prefix. Defaults to all types that the token may receive."`
+	EventTypes    []string `json:"event_types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.activated\"]" doc:"Event types to deliver. A pattern such as domain.* matches all types with that prefix. Defaults to all types that the token may receive."`
 	Note          string   `json:"note,omitempty" maxLength:"200"`
 	StartAfterSeq *uint64  `json:"start_after_seq,omitempty" doc:"Sequence number after which delivery starts. By default, delivery starts with the next new event."`
 }
@@ -79,7 +79,7 @@ type WebhookData struct {
 	Event  *Event  `json:"event,omitempty" doc:"Event as returned by GET /v1/audit. Use seq to order messages about the same domain: a higher number is newer."`
 	Domain *Domain `json:"domain,omitempty" doc:"State of the event's domain when the message was sent. Omitted if the domain has been deleted or the message would exceed 20,000 bytes."`
 	// SetupURL must be kept secret, like any setup link.
-	SetupURL     string        `json:"setup_url,omitempty" example:"https://setup.acme.example/s/…" doc:"Setup link that you can email to the customer, valid for 30 days. The page shows the missing records and how to add them. Included for domain.degraded, domain.lost, domain.setup_link_requested and key.dns_record_required, if the address of the setup pages is set."`
+	SetupURL     string        `json:"setup_url,omitempty" example:"https://setup.acme.example/s/…" doc:"Setup link that you can email to the customer, valid for 30 days. The page shows the missing records and how to add them. Included if the domain's status is needs_customer, and for domain.setup_link_requested, provided that the address of the setup pages is set."`
 	MissedEvents *MissedEvents `json:"missed_events,omitempty" doc:"For webhook.events_missed, the range of missed events. Read the current state again to resynchronize."`
 }
 

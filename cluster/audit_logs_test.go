@@ -136,7 +136,7 @@ func TestFirstKeyAccessIsCommittedImmediately(t *testing.T) {
 	}
 	c.startAll()
 	n := c.waitForLeader()
-	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", KeyID: 1}))
+	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", Fingerprint: "1"}))
 	eventually(t, "the head of the key access log to be committed", func() bool {
 		h, ok := n.State().Nodes().KeyAccessHead("node-1")
 		return ok && h.Seq == 1
@@ -151,7 +151,7 @@ func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	c.start("node-1")
 	n := c.nodes["node-1"]
 	for range 2 {
-		must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", KeyID: 1}))
+		must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", Fingerprint: "1"}))
 	}
 	seq, hash, repeats := n.KeyAccessLog.Head()
 	if seq != 1 || repeats != 1 {
@@ -174,7 +174,7 @@ func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	eventually(t, "the deleted log to be reported", func() bool {
 		return strings.Contains(issueMessages(n), "the cluster recorded entry 1 with")
 	})
-	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", KeyID: 1}))
+	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", Fingerprint: "1"}))
 	eventually(t, "the key access log to continue", func() bool {
 		h, _ := c.nodes["node-2"].State().Nodes().KeyAccessHead("node-1")
 		return h.Seq == 2

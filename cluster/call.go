@@ -18,7 +18,6 @@ const (
 	rpcReadIndex        peer.CallKind = 7
 	rpcPeerCheck        peer.CallKind = 8
 	rpcChecksum         peer.CallKind = 60
-	rpcKeyUsage         peer.CallKind = 30
 	rpcCallLeaderJobs   peer.CallKind = 31
 	rpcHelpLeader       peer.CallKind = 33
 )

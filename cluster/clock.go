@@ -235,7 +235,10 @@ func (c *clusterClock) correct(st state.State, samples []clockSample, numVoters 
 	case jump < -clockTolerance:
 		c.lead = -jump
 		// The clocks may just have been corrected after the cluster followed them.
-		followed := time.Duration(st.UnmeasuredSince(now.Add(-2*maxUnconfirmedDowntime).Unix())) * time.Second
+		var followed time.Duration
+		if jumps := st.TimeJumps(); jumps.LastEnd > now.Add(-2*maxUnconfirmedDowntime).Unix() {
+			followed = time.Duration(jumps.Last) * time.Second
+		}
 		if c.lead > min(followed, maxUnconfirmedJump)+maxClockSkew {
 			if len(deviating) < len(samples) {
 				c.issues = deviating

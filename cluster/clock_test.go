@@ -78,6 +78,7 @@ func TestWrongClockIsReportedUntilCorrected(t *testing.T) {
 func TestWrongClocksDoNotBlockEmergencies(t *testing.T) {
 	for _, skew := range []time.Duration{366 * day, 20 * 366 * day} {
 		runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+			shortenCaches(t, sim.waitLeader())
 			id := addDomain(t, sim.waitLeader(), "send.customer.test.")
 			sim.setAllClocks(skew)
 			sim.waitClockIssues("clock_jump_unconfirmed")
@@ -87,8 +88,10 @@ func TestWrongClocksDoNotBlockEmergencies(t *testing.T) {
 			}
 			sim.startAll()
 			leader := sim.waitLeader()
-			mustCommit(t, leader, state.RotateKeys{Domain: id, To: state.RotateEmergency, KeyStoreCompromised: true, OldKeyAction: keys.ActionRetire})
-			sim.waitUntil("the emergency rotation", time.Hour, func() bool { return keyInStage(1, keys.Retired)(keyRing(t, leader, id)) })
+			startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakAll})
+			sim.waitUntil("the emergency rotation", time.Hour, func() bool {
+				return firstSlot(t, leader, id).Stage == keys.Retired
+			})
 			_, _, err := leader.Invite(t.Context(), Actor{ID: "test"}, sim.member("node-4"))
 			must(t, err)
 			sim.setAllClocks(0)
@@ -109,8 +112,9 @@ func TestWrongClocksDoNotBlockEmergencies(t *testing.T) {
 // published for its whole period.
 func TestClusterResumesAfterMonthsWithoutPower(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		shortenCaches(t, sim.waitLeader())
 		id := addDomain(t, sim.waitLeader(), "send.customer.test.")
-		time.Sleep(time.Minute)
+		time.Sleep(3 * time.Minute)
 		for _, id := range sim.memberIDs() {
 			sim.kill(id)
 		}
@@ -118,7 +122,8 @@ func TestClusterResumesAfterMonthsWithoutPower(t *testing.T) {
 		sim.startAll()
 		sim.waitClockIssues("clock_jump_unconfirmed")
 		leader := sim.waitLeader()
-		mustCommit(t, leader, state.RotateKeys{Domain: id, To: state.RotateToNext})
+		mustCommit(t, leader, state.RequestRotation{Domain: id})
+		time.Sleep(time.Minute)
 		follower := sim.nodes[sim.memberIDsExcept(leader.config.ID)[0]]
 		if err := follower.ConfirmTime(t.Context(), Actor{ID: "test"}, time.Now().Add(-day)); err == nil {
 			t.Error("ConfirmTime(yesterday) succeeded, want an error")
@@ -127,9 +132,9 @@ func TestClusterResumesAfterMonthsWithoutPower(t *testing.T) {
 		sim.waitClockIssues("")
 		time.Sleep(5 * time.Minute)
 		sim.wantTrueTime()
-		k, _ := keyRing(t, leader, id).KeyByID(1)
-		if remaining := time.Until(time.Unix(k.RevocationPostponedUntil, 0)); k.Stage != keys.Retired || remaining < 21*day || remaining > 22*day {
-			t.Errorf("key is %s for another %s, want it retired for almost 22 days", k.Stage, remaining)
+		s := firstSlot(t, leader, id)
+		if age := leader.State().KeyTime() - s.Since; s.Stage != keys.Retired || age > 3600 {
+			t.Errorf("key has been %s for %d seconds, want it retired for a few minutes", s.Stage, age)
 		}
 	})
 }

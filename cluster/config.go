@@ -161,8 +161,7 @@ type nodeTuning struct {
 	// head.
 	accessLogHeadInterval time.Duration
 	// snapshotCheckInterval is how often the node checks whether a snapshot is due.
-	// keyUsageSaveInterval is how often it writes the record of key deliveries to disk.
-	snapshotCheckInterval, keyUsageSaveInterval time.Duration
+	snapshotCheckInterval time.Duration
 	// noSync disables fsync of the log, for tests that do not simulate a power failure.
 	noSync bool
 	// network carries the peer connections. If it is nil, TCP is used.
@@ -187,7 +186,7 @@ func defaultTuning() nodeTuning {
 		diskStallTimeout: 3 * time.Second, removalGracePeriod: removalGracePeriod,
 		diskCheckInterval: 2 * time.Second, statfs: statfs,
 		accessLogHeadInterval: accessLogHeadInterval, storageVersionPollInterval: storageVersionPollInterval, storageVersionRaiseDelay: storageVersionRaiseDelay,
-		snapshotCheckInterval: time.Second, keyUsageSaveInterval: time.Minute, dialBackInterval: 5 * time.Second,
+		snapshotCheckInterval: time.Second, dialBackInterval: 5 * time.Second,
 
 		certificateCheckInterval: time.Minute, voterPromotionInterval: time.Second, voterPromotionDelay: 10 * time.Second,
 	}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -110,10 +109,8 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	if n := c.nodes[id]; issuesWithCode(n, "node_diverged") == "" || n.State().DomainCount() != 1 {
 		t.Errorf("after a restart: issues %q and %d domains, want a diverged node that keeps its data", issueMessages(n), n.State().DomainCount())
 	}
-	for d := range next.State().Domains(state.ID{}) {
-		if got := next.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), d.ID, 1)[1].UnreachableNodes; !slices.Contains(got, id) {
-			t.Errorf("nodes that do not report key usage = %v, want %s among them", got, id)
-		}
+	if _, err := next.ServingNodes.ConfirmApplied(timeoutContext(t, testTimeout), c.member(id), 1); err == nil {
+		t.Error("the diverged node confirmed an index, so keys would not wait for it")
 	}
 	c.stop(id)
 	c.installCA()

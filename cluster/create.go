@@ -61,7 +61,7 @@ func HasStore(dir string) bool { return disk.HasStore(dir) }
 // node's data, its audit and key access logs, and the extra files to the returned directory.
 func SetNodeAside(dir string, extra ...string) (string, error) {
 	path := disk.NewSetAsidePath(dir, time.Now())
-	extra = append(extra, auditlog.EventLogName, auditlog.KeyAccessLogName, "key_usage", CAFileName)
+	extra = append(extra, auditlog.EventLogName, auditlog.KeyAccessLogName, CAFileName)
 	if err := disk.MoveStore(dir, path, extra...); err != nil {
 		return "", fmt.Errorf("moving the data to %s: %w", path, err)
 	}

@@ -87,13 +87,13 @@ func TestRecoveryKeepsDamagedTimeJumpUnmeasured(t *testing.T) {
 	_, index, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.AdvanceTime{To: start + jump})
 	must(t, err)
 	addTenant(t, n, "after")
-	want := n.State().UnmeasuredSince(start)
+	want := n.State().TimeJumps().Total
 	c.stop("node-1")
 	c.editLogEntry("node-1", index, corruptEntryData)
 	r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	if got := r.state.UnmeasuredSince(start); got < want || want == 0 {
-		t.Errorf("UnmeasuredSince() = %d after the recovery, want at least %d and not 0", got, want)
+	if got := r.state.TimeJumps().Total; got < want || want == 0 {
+		t.Errorf("TimeJumps().Total = %d after the recovery, want at least %d and not 0", got, want)
 	}
 }
 

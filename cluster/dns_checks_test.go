@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/internal/dnsprobe"
 	"authd/zone"
@@ -46,6 +45,10 @@ func (p parentZoneProber) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 	return traces, nil
 }
 
+func (parentZoneProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+	return ctx, nil
+}
+
 func (p parentZoneProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
@@ -77,9 +80,9 @@ func (p *fakeParentZone) takeQueryingNodes() []string {
 	return ids
 }
 
-// A domain's delegation appears and disappears across a change of leader. One node's check verifies
-// the domain, but it takes two to degrade it.
-func TestDNSCheckFailureConfirmedBySecondNode(t *testing.T) {
+// A domain's delegation appears and disappears across a change of leader. Only the leader checks
+// it, even at the request of a follower.
+func TestDNSChecksFollowTheLeader(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
@@ -97,38 +100,30 @@ func TestDNSCheckFailureConfirmedBySecondNode(t *testing.T) {
 		v.installCA()
 		leader := v.waitLeader()
 		id := addDomain(t, leader, "send.customer.test.")
-		inState := func(s state.DomainState) func() bool {
-			return func() bool {
-				d, ok := leader.State().Domain(id)
-				return ok && d.State == s
-			}
+		canSend := func() bool {
+			d, _ := leader.State().Domain(id)
+			return d.Problems().CanSend()
 		}
-		time.Sleep(10 * time.Minute)
-		for _, node := range v.memberIDs() {
-			if at, next, ok := v.leaderJobsOf(v.nodes[node]).LastDNSCheck(timeoutContext(t, time.Minute), id); !ok || at == 0 || next == 0 {
-				t.Errorf("%s: last check at %d, next check at %d, want both nonzero", node, at, next)
-			}
-		}
-		if queried := dns.takeQueryingNodes(); len(queried) != 3 {
-			t.Errorf("nodes that checked the missing records = %v, want all 3", queried)
-		}
+		time.Sleep(time.Minute)
 		d, _ := leader.State().Domain(id)
 		dns.delegate(d)
-		v.waitUntil("the verified domain", 5*time.Minute, inState(state.DomainVerified))
+		follower := v.nodes[v.memberIDsExcept(leader.config.ID)[0]]
+		_, err := v.leaderJobsOf(follower).VerifyDomain(t.Context(), id)
+		must(t, err)
+		if d, _ := follower.State().Domain(id); d.State != state.DomainVerified {
+			t.Errorf("state after VerifyDomain = %s, want verified", d.State)
+		}
+		v.waitUntil("the first key", 2*time.Second, canSend)
 		if queried := dns.takeQueryingNodes(); !slices.Equal(queried, []string{leader.config.ID}) {
-			t.Errorf("nodes that checked the correct records = %v, want only the leader", queried)
+			t.Errorf("nodes that checked the records = %v, want only the leader", queried)
 		}
 
 		v.kill(leader.config.ID)
 		leader = v.waitLeader(v.memberIDsExcept(leader.config.ID)...)
-		leader.KeyUsage.RecordDelivery(id, 1, keyusage.Signer{TokenID: "mail"}) // a domain in use is checked hourly
 		dns.undelegate(d)
-		v.waitUntil("the degraded domain", 90*time.Minute, inState(state.DomainDegraded))
-		if queried := dns.takeQueryingNodes(); len(queried) != 2 {
-			t.Errorf("nodes that checked the removed records = %v, want 2", queried)
-		}
+		v.waitUntil("the missing delegation to count", 90*time.Minute, func() bool { return !canSend() })
 		dns.delegate(d)
-		v.waitUntil("the verified domain", 2*time.Hour, inState(state.DomainVerified))
+		v.waitUntil("the domain to recover", 2*time.Hour, canSend)
 		v.shutdown()
 	})
 }

@@ -20,17 +20,17 @@ var NewLeader func(LeaderConfig) (LeaderUnderTest, error)
 
 // LeaderConfig holds the fields of leader.Config that tests set.
 type LeaderConfig struct {
-	Node                               *Node
-	KEKs                               keys.KEKStore
-	Prober                             dnscheck.Prober
-	Logger                             *slog.Logger
-	Now                                func() time.Time
-	Random                             io.Reader
-	MaxRoundInterval, RejectionBackoff time.Duration
+	Node             *Node
+	KEKs             keys.KEKStore
+	Prober           dnscheck.Prober
+	Logger           *slog.Logger
+	Now              func() time.Time
+	Random           io.Reader
+	MaxRoundInterval time.Duration
 	// DeliverWebhook is called for each webhook delivery and returns the HTTP status. If it is nil,
 	// nothing is delivered.
 	DeliverWebhook func(WebhookDelivery) (status int)
-	QueryTXT       func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error)
+	QuerySOA       func(ctx context.Context, server string, apex zone.Name) (uint32, error)
 }
 
 // A WebhookDelivery holds the fields of a leader.WebhookDelivery that tests inspect.
@@ -42,21 +42,8 @@ type WebhookDelivery struct {
 
 // LeaderUnderTest is the part of *leader.Leader that tests use.
 type LeaderUnderTest interface {
-	// DomainWaits returns the nodes for which a domain's standby keys are waiting. The zero ID
-	// selects all domains.
-	DomainWaits(ctx context.Context, id state.ID) []PropagationWait
-	// LastDNSCheck returns when the leader's last check of a domain's DNS found a problem, and when
-	// the next check is due, in Unix seconds.
-	LastDNSCheck(ctx context.Context, id state.ID) (at, next int64, ok bool)
-}
-
-// A PropagationWait mirrors leader.PropagationWait.
-type PropagationWait struct {
-	Domain state.ID
-	Key    uint32
-	Node   string
-	Since  int64
-	Reason string
+	PropagationWait() time.Duration
+	VerifyDomain(ctx context.Context, id state.ID) (queries int, err error)
 }
 
 // attachLeaderJobs creates the leader's jobs for a node that has not started yet.

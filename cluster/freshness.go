@@ -22,7 +22,7 @@ func (n *Node) LastCaughtUp(ctx context.Context) time.Time {
 	at, done := n.freshness.refreshInBackground(func() bool {
 		ctx, cancel := context.WithTimeout(n.ctx, statusRPCTimeout)
 		defer cancel()
-		return n.catchUp(ctx) == nil
+		return n.CatchUp(ctx) == nil
 	})
 	if time.Since(at) > maxFreshnessAge {
 		// A more recent result is returned without waiting.
@@ -75,8 +75,11 @@ func (c *freshnessTracker) refreshInBackground(check func() bool) (at time.Time,
 	return c.caughtUpAt, c.checkDone
 }
 
-// catchUp waits until this node has applied every entry that was committed before the call.
-func (n *Node) catchUp(ctx context.Context) (err error) {
+// CatchUp waits until this node has applied every entry that was committed before the call.
+func (n *Node) CatchUp(ctx context.Context) (err error) {
+	if err := n.fence.err(); err != nil {
+return err
+}
 	var index uint64
 	if n.isLeader() {
 		index, err = n.readIndex(ctx)

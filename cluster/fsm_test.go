@@ -47,7 +47,7 @@ func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 				t.Errorf("state is at index %d, but the applied index is only %d", st.Index(), applied)
 				return
 			}
-			if want := value(st); answer.Text < want {
+			if want := value(st); answer < want {
 				t.Errorf("state at index %d has %q, but the DNS answer is the older %+v", st.Index(), want, answer)
 				return
 			}

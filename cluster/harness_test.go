@@ -27,7 +27,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
@@ -532,14 +531,11 @@ func seedPlatform(t testing.TB, n *Node) {
 // addDomain adds a delegated domain for the tenant "acme" and returns its ID.
 func addDomain(t testing.TB, n *Node, name string) state.ID {
 	t.Helper()
-	ctx := timeoutContext(t, testTimeout)
 	id, err := n.Keyring.NewID()
-	must(t, err)
-	active, standby, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, keys.UniqueSelectors, []keys.Algorithm{keys.RSA2048})
 	must(t, err)
 	mustCommit(t, n, state.AddDomain{
 		ID: id, Name: parseName(t, name), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default",
-		RegisteredDomain: parseName(t, "customer.test."), ActiveKeys: active, StandbyKeys: standby,
+		RegisteredDomain: parseName(t, "customer.test."), Keys: newKeys(t, n, id),
 	})
 	return id
 }

@@ -80,7 +80,6 @@ func (n *Node) Issues() (list []Issue) {
 	addError("key_generation_failed", n.Keyring.CheckGenerator())
 	list = append(list, n.leaderJobRunner.jobs.Issues()...)
 	addError("audit_log_write_failed", n.auditLogs.writeErr())
-	addError("key_usage_write_failed", n.KeyUsage.SaveError())
 	add("key_access_log_failed", strings.Join(n.KeyAccessLog.Problems(), "; "))
 	return list
 }

@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"errors"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -30,22 +28,6 @@ func TestNodeReportsIssues(t *testing.T) {
 	if issuesWithCode(n, "node_fenced") == "" {
 		t.Errorf("issues = %q, want a fence issue", issueMessages(n))
 	}
-}
-
-func TestFailedKeyUsageSaveIsReported(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.tuning.keyUsageSaveInterval = 20 * time.Millisecond
-	c.startAll()
-	n := c.waitForLeader()
-	path := filepath.Join(n.config.DataDir, "key_usage")
-	// A save may recreate the file between the two calls.
-	eventually(t, "a directory to replace the file", func() bool {
-		return os.Remove(path) == nil && os.Mkdir(path, 0o700) == nil
-	})
-	hasIssue := func() bool { return issuesWithCode(n, "key_usage_write_failed") != "" }
-	eventually(t, "the issue about the failed save", hasIssue)
-	must(t, os.Remove(path))
-	eventually(t, "the issue to clear", func() bool { return !hasIssue() })
 }
 
 func TestLeaderReportsUnresponsiveNode(t *testing.T) {

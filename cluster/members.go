@@ -173,6 +173,8 @@ type MemberStatus struct {
 	LastBackupAt time.Time // when a backup was last saved through it, or zero if unknown
 	// OldestBackupKEKVersion is the oldest KEK version that the last backup needs.
 	OldestBackupKEKVersion uint16
+	// Signers lists the mail servers that have contacted the member.
+	Signers []SignerContact
 }
 
 // Status returns the status of every member. It waits at most a second for their responses.
@@ -193,6 +195,7 @@ func (ms *Members) Status(ctx context.Context) []MemberStatus {
 			Member: m, Leader: m.ID == leader, Joining: isJoiningMember(ms.replica.State(), m),
 			Healthy: ok && !r.Fenced, ServingDNS: r.ServingDNS, AppliedIndex: r.AppliedIndex, KEKVersions: r.KEKVersions, Issues: r.Issues, Release: r.Release,
 			CAKEKVersion: r.CAKEKVersion,
+Signers: r.Signers,
 		}
 		if r.LastBackupAt > 0 {
 			statuses[i].LastBackupAt = time.Unix(r.LastBackupAt, 0)

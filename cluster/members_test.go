@@ -210,8 +210,8 @@ func TestRestoreAdvancesSOASerials(t *testing.T) {
 	_, err := n.Backups.Save(timeoutContext(t, testTimeout), &snapshot)
 	must(t, err)
 	for i := range 5 {
-		labels := map[string]string{"round": string(rune('a' + i))}
-		_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.PatchDomain{ID: id, Labels: &labels})
+		policy := "v=DMARC1; p=" + []string{"none", "reject"}[i%2]
+		_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.PatchDomain{ID: id, DMARC: &policy})
 		must(t, err)
 	}
 	serial := func() uint32 {

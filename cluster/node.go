@@ -15,7 +15,6 @@ import (
 	"authd/cluster/auditlog"
 	"authd/cluster/disk"
 	"authd/cluster/keyring"
-	"authd/cluster/keyusage"
 	"authd/cluster/peer"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
@@ -50,8 +49,6 @@ type Node struct {
 	// answer DNS queries.
 	Members      *Members
 	ServingNodes *ServingNodes
-	// KeyUsage records which DKIM keys are in use.
-	KeyUsage *keyusage.Tracker
 	// Keyring generates, encrypts and decrypts keys and secrets.
 	Keyring *keyring.Keyring
 	// KeyAccessLog records every private key before it leaves this node. Backups saves and restores
@@ -100,6 +97,7 @@ type Node struct {
 	storageVersions    storageVersionTracker
 	reachability       leaderReachability
 	freshness          freshnessTracker
+	signers signerContacts
 
 	extraIssues atomic.Pointer[func() []Issue]
 
@@ -141,9 +139,6 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	n.initClock()
 	n.initMembers(zoneIndex)
 	if err := n.Certificates.open(); err != nil {
-		return nil, fmt.Errorf("opening node %s: %w", c.ID, errors.Join(err, n.closeStores()))
-	}
-	if err := n.openKeyUsage(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, errors.Join(err, n.closeStores()))
 	}
 	n.initComponents()
@@ -218,25 +213,6 @@ func (n *Node) initMembers(zoneIndex *zone.Index) {
 		nodeID: n.config.ID, members: n.Members, state: n.State, waitApplied: n.waitAppliedUnlessDiverged, appliedFile: n.disk.Applied,
 		dnsClient: zone.NewClient(zoneIndex), fence: n.fence, nodeCtx: n.ctx,
 	}
-}
-
-// openKeyUsage loads this node's record of the keys in use.
-func (n *Node) openKeyUsage() (err error) {
-	n.KeyUsage, err = keyusage.Open(keyusage.Config{
-		ID: n.config.ID, Dir: n.config.DataDir, Context: n.ctx,
-		State: n.State, WaitApplied: n.waitAppliedUnlessDiverged,
-		ServingNodes: func() (ids []string) {
-			for _, m := range n.ServingNodes.List() {
-				ids = append(ids, m.ID)
-			}
-			return ids
-		},
-		CallNode: func(ctx context.Context, node string, req, reply any) error {
-			return n.Members.call(ctx, node, rpcKeyUsage, req, reply)
-		},
-		SaveInterval: n.tuning.keyUsageSaveInterval, Now: n.clock.now, Logger: n.logger,
-	})
-	return err
 }
 
 func (n *Node) newKeyring() *keyring.Keyring {

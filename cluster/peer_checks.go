@@ -98,11 +98,7 @@ func (n *Node) waitAsLeader(ctx context.Context, done <-chan struct{}) bool {
 func (n *Node) handlePeerCheck(peerID string, req peerCheckRequest) peerCheckResponse {
 	isFromLeader := n.raft() == nil || req.Term >= n.raft().CurrentTerm() && cmp.Or(n.Leader(), peerID) == peerID
 	if req.LeaderTime != 0 && isFromLeader {
-		before := n.clock.now()
 		n.clock.adoptLeaderTime(time.UnixMilli(req.LeaderTime), req.ClockSettled)
-		if after := n.clock.now(); after.Sub(before) > maxUnconfirmedJump {
-			n.KeyUsage.RecordClockLag(before.Unix(), after.Unix())
-		}
 		n.peerChecker.markPassed()
 	}
 	wall, measured := n.clock.readings()

@@ -27,11 +27,9 @@ func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.CallKind,
 	case rpcPropose:
 		return decodeAndHandle(body, func(req proposeRequest) (proposeResponse, error) { return n.handlePropose(ctx, req) })
 	case rpcCallLeaderJobs:
-		return n.leaderJobRunner.jobs.HandleLeaderCall(body)
+		return n.leaderJobRunner.jobs.HandleLeaderCall(ctx, body)
 	case rpcHelpLeader:
 		return n.leaderJobRunner.jobs.HandleHelperCall(ctx, body)
-	case rpcKeyUsage:
-		return n.KeyUsage.HandleRequest(ctx, body)
 	case rpcStatus:
 		return n.handleStatus(peerID), nil
 	case rpcPeerCheck:
@@ -105,6 +103,8 @@ type statusResponse struct {
 	LastBackupAt int64 `cbor:"75,keyasint,omitempty"`
 	// OldestBackupKEKVersion is the oldest KEK version that the last backup needs.
 	OldestBackupKEKVersion uint16 `cbor:"79,keyasint,omitempty"`
+	// Signers lists the mail servers that have contacted the node.
+	Signers []SignerContact `cbor:"90,keyasint,omitempty"`
 }
 
 // handleStatus handles a status request.
@@ -135,6 +135,7 @@ func (n *Node) localStatus(peerID string) statusResponse {
 	if !n.boot.hasNoRaftState || n.raft() != nil {
 		r.Members = n.Members.list()
 	}
+	r.Signers = n.signers.list(n.Now().Unix())
 	if n.config.LastBackup != nil {
 		at, kek := n.config.LastBackup()
 		if at.Sub(n.Now()) <= maxUnconfirmedJump { // a later time comes from a wrong clock

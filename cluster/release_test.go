@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fxamacker/cbor/v2"
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
@@ -126,22 +125,6 @@ func TestLogEntryOfNewerReleaseIsKept(t *testing.T) {
 	must(t, store.Close())
 	c.start("node-1")
 	wantTenants(t, c.waitForLeader(), "one", "three", "two")
-}
-
-func TestKeyUsageFileOfNewerReleaseIsKept(t *testing.T) {
-	c, dir := newStoppedNode(t)
-	path := filepath.Join(dir, "key_usage")
-	body, err := cbor.Marshal(map[int]any{1: 1 << 10, 5: "another form"})
-	must(t, err)
-	sum := sha256.Sum256(body)
-	text := append(sum[:], body...)
-	must(t, os.WriteFile(path, text, 0o600))
-	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrIncompatibleRelease) {
-		t.Errorf("Open() = %v, want ErrIncompatibleRelease", err)
-	}
-	if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, text) {
-		t.Errorf("key usage file changed (read error %v), want it untouched", err)
-	}
 }
 
 // A follower once downloaded the same unreadable snapshot repeatedly, and deleted its own snapshots

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/keys"
@@ -62,7 +61,8 @@ func TestResealContinuesAcrossLeaders(t *testing.T) {
 	}
 	id := c.addCNAMEDomain(leader, "later.test")
 	d, _ := leader.State().Domain(id)
-	for _, k := range d.Ring().Keys {
+	for s := range d.Slots() {
+		k := s.Key
 		if keys.SealingKEKVersion(k.SealedPrivateKey) != version {
 			t.Errorf("new key is sealed under KEK version %d, want %d", keys.SealingKEKVersion(k.SealedPrivateKey), version)
 		}
@@ -112,9 +112,7 @@ func (c *testCluster) addCNAMEDomain(n *Node, domain string) state.ID {
 	id, err := n.Keyring.NewID()
 	must(c.t, err)
 	add := state.AddDomain{ID: id, Name: name, RegisteredDomain: name, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default"}
-	ctx := timeoutContext(c.t, testTimeout)
-	add.ActiveKeys, add.StandbyKeys, err = n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
-	must(c.t, err)
+	add.Keys = newKeys(c.t, n, id)
 	mustCommit(c.t, n, add)
 	return id
 }
@@ -126,7 +124,7 @@ func (c *testCluster) activePrivateKey(n *Node, id state.ID) string {
 	if !ok {
 		c.t.Fatalf("no domain %s", id)
 	}
-	k, _ := d.Ring().ActiveKey(keys.RSA2048)
+	k := d.SigningKeys()[0].Key
 	p, err := n.Keyring.OpenKey(d, k)
 	must(c.t, err)
 	return string(p.PKCS8())

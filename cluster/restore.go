@@ -135,7 +135,7 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 		if !opts.AllowMissingKeys {
 			return nil, err
 		}
-		st = st.WithoutSecrets()
+		st = st.WithoutSecrets().WithoutPrivateKeys()
 	} else if !opts.AllowUnsealed {
 		if err := r.VerifySeal(b.keyring, st, b.replica.State().Nodes().CA()); err != nil {
 			return nil, err

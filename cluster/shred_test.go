@@ -53,12 +53,12 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	id := c.addCNAMEDomain(n, "gone.test")
 	kept := c.addCNAMEDomain(n, "kept.test")
 	d, _ := n.State().Domain(id)
-	k, ok := d.Ring().ActiveKey(keys.RSA2048)
-	if !ok || len(k.SealedPrivateKey) < 100 {
+	k := d.SigningKeys()[0].Key
+	if len(k.SealedPrivateKey) < 100 {
 		t.Fatalf("sealed key has %d bytes, want at least 100", len(k.SealedPrivateKey))
 	}
 	ciphertext := bytes.Clone(k.SealedPrivateKey[14:]) // skip the KEK version and the nonce
-	binding := keys.SealBinding{Owner: id.String(), Selector: k.Selector, KeyID: k.ID}
+	binding := k.Binding(id.String())
 	sealed := bytes.Clone(k.SealedPrivateKey)
 	compactions := 0
 	compact := func() {

@@ -5,11 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
-	"authd/cluster/state/platform"
 	"authd/keys"
-	"authd/zone"
 )
 
 // hourScaleTuning returns the production settings for simulations that last hours. It raises Raft's
@@ -21,39 +18,31 @@ func hourScaleTuning() nodeTuning {
 	return t
 }
 
-// addRotatingDomains adds domains of both modes whose keys rotate as often as a policy allows.
+// addRotatingDomains adds domains of both modes. An operator rotates their keys every five days, and
+// retired keys are revoked after eight.
 func (sim *simCluster) addRotatingDomains() {
 	sim.t.Helper()
-	unique := keys.DefaultPolicy()
-	unique.Period = 5 * day
-	unique.MinRetireInterval = 7 * day
-	unique.RetireInterval = 7 * day
-	unique.RevokedPeriod = day
-	slots := unique
-	slots.Period = 8 * day
 	leader := sim.waitLeader()
-	for id, policy := range map[string]keys.Policy{"default": unique, "slots": slots} {
-		results, _, err := leader.Propose(timeoutContext(sim.t, sim.maxElectionDuration()), Actor{ID: "test"}, platform.PutPool{ID: id, Spec: platform.PoolSpec{
-			SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: policy,
-		}})
-		must(sim.t, err)
-		if r := results[0].Rejection; r != nil {
-			sim.t.Fatalf("PutPool(%s) was rejected: %v", id, r)
-		}
-	}
+	settings := leader.State().Settings()
+	settings.KeyTiming = keys.DefaultTiming()
+	settings.KeyTiming.Lease = 24 * 3600
+	settings.KeyTiming.Transit = 7 * 24 * 3600
+	sim.mustPropose(leader, state.SetSettings{Settings: settings})
 	addDomain(sim.t, leader, "send.customer.test.")
 	addDomain(sim.t, leader, "post.customer.test.")
-	domainID, err := leader.Keyring.NewID()
-	must(sim.t, err)
-	active, standby, err := leader.Keyring.GenerateInitialKeys(timeoutContext(sim.t, sim.maxElectionDuration()), fairqueue.Flow{Bucket: "test"}, domainID, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
-	must(sim.t, err)
-	results, _, err := leader.Propose(timeoutContext(sim.t, sim.maxElectionDuration()), Actor{ID: "test"}, state.AddDomain{
-		ID: domainID, Name: parseName(sim.t, "slots.test."), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "slots",
-		RegisteredDomain: parseName(sim.t, "slots.test."), ActiveKeys: active, StandbyKeys: standby,
-	})
-	must(sim.t, err)
-	if r := results[0].Rejection; r != nil {
-		sim.t.Fatalf("AddDomain was rejected: %v", r)
+	sim.addCNAMEDomain(leader, "slots.test.")
+	sim.rotatesOften.Store(true)
+}
+
+// requestRotations asks to rotate the keys that have signed for five days.
+func requestRotations(n *Node) {
+	st, now := n.State(), n.Now().Unix()
+	for d := range st.Domains(state.ID{}) {
+		for _, s := range d.SigningKeys() {
+			if st.KeyTimeAt(now)-s.Since > 5*24*3600 && st.RotationDueAt(d, &d.Rings[0]) > now {
+				n.Propose(n.ctx, Actor{ID: "test"}, state.RequestRotation{Domain: d.ID}) // or in an hour
+			}
+		}
 	}
 }
 
@@ -259,9 +248,9 @@ func TestNoKeyChangesWithoutQuorum(t *testing.T) {
 	})
 }
 
-// A partitioned node may still answer queries and deliver keys, so keys that were retired without
-// it are not revoked. Standby keys that are already confirmed are still activated.
-func TestLongPartitionBlocksRevocation(t *testing.T) {
+// A partitioned node may still answer queries, so only the standby keys that it has are activated.
+// Its leases run out, so retired keys are revoked without it.
+func TestLongPartitionBlocksNewerKeys(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
 		time.Sleep(2 * day)
@@ -271,11 +260,11 @@ func TestLongPartitionBlocksRevocation(t *testing.T) {
 		sim.isolate(isolated)
 		time.Sleep(16 * day)
 		during := sim.totals()
-		if during.keysActivated <= before.keysActivated || during.keysRevoked != before.keysRevoked {
-			t.Errorf("%d keys were activated and %d revoked during the partition, want some and none", during.keysActivated-before.keysActivated, during.keysRevoked-before.keysRevoked)
+		if during.keysActivated != before.keysActivated+3 || during.keysRevoked != before.keysRevoked+3 {
+			t.Errorf("%d keys were activated and %d revoked during the partition, want 3 of each", during.keysActivated-before.keysActivated, during.keysRevoked-before.keysRevoked)
 		}
 		sim.wantKeysServed(isolated, sim.nodes[isolated])
 		sim.heal()
-		sim.waitUntil("the blocked revocations", 2*day, func() bool { return sim.totals().keysRevoked > during.keysRevoked })
+		sim.waitUntil("more switches", day, func() bool { return sim.totals().keysActivated > during.keysActivated })
 	})
 }

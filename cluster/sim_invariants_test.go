@@ -51,10 +51,11 @@ func (sim *simCluster) checkStateInvariants(n *Node, st state.State) {
 			// Only these domains have a zone that is served.
 			sim.checkSerialNeverDecreases(nodeZone{id, d.Name}, d.Serial+pool.Serial)
 		}
-		for _, k := range d.Ring().Keys {
-			sim.checkKeyStageTiming(id, st, d, k)
+		for s := range d.Slots() {
+			sim.checkActivation(id, st, d, s)
 		}
 	}
+	sim.checkRevocations(st)
 	for p := range st.PlatformConfig().AllZones() {
 		sim.checkSerialNeverDecreases(nodeZone{id, p.Apex}, p.Serial)
 	}
@@ -69,92 +70,87 @@ func (sim *simCluster) checkSerialNeverDecreases(key nodeZone, serial uint32) {
 	sim.lastSerials[key] = serial
 }
 
-// checkKeyStageTiming records a key's stage on node id, and checks the timing of its confirmation,
-// activation and revocation.
-func (sim *simCluster) checkKeyStageTiming(id string, st state.State, d *state.Domain, k keys.Key) {
-	ref := keyRef{d.ID, k.ID, k.CreatedAt}
-	history := sim.keyHistories[ref]
-	if history == nil {
-		history = newKeyHistory()
-		sim.keyHistories[ref] = history
+func (sim *simCluster) reportKeyViolation(d *state.Domain, format string, args ...any) {
+	sim.t.Errorf("%s: a key of %s %s", sim.elapsed(), d.Name, fmt.Sprintf(format, args...))
+	sim.logViolationOnce.Do(func() { sim.t.Logf("before that:\n%s", sim.log.linesSince(time.Now().Add(-time.Hour))) })
+}
+
+// checkActivation records that node id serves the key in s. If a planned switch has activated it,
+// all members must have served it for as long as caches keep an answer.
+func (sim *simCluster) checkActivation(id string, st state.State, d *state.Domain, s keys.Slot) {
+	history := sim.keyHistory(s.Key)
+	history.domain = d.ID
+	history.leaked = history.leaked || s.Leaked
+	history.lastIndex = max(history.lastIndex, st.Index())
+	if history.servedSinceByNode[id].IsZero() {
+		history.servedSinceByNode[id] = time.Now()
 	}
-	now := time.Now()
-	if history.servedSinceByNode[id].IsZero() && k.Stage != keys.Revoked {
-		history.servedSinceByNode[id] = now
-		if !slices.Contains(sim.expectedMembers, id) {
-			history.servedSinceByNode[id] = sim.startTime // the node has not been queried yet, so no cache has a negative answer
-		}
-	}
-	violation := func(format string, args ...any) {
-		sim.t.Errorf("%s: %s, key %s of %s: %s", sim.elapsed(), id, k.Selector, d.Name, fmt.Sprintf(format, args...))
-		sim.logViolationOnce.Do(func() { sim.t.Logf("before that:\n%s", sim.log.linesSince(now.Add(-time.Hour))) })
-	}
-	if k.ServedByAllAt != 0 && !history.propagationConfirmed && !history.restoredFromBackup {
-		history.propagationConfirmed = true
-		for _, member := range sim.expectedMembers {
-			if _, down := st.Nodes().MarkedDown(member); down {
-				history.servedSinceByNode[member] = sim.startTime // an operator has stated that the node receives no queries
-			} else if history.servedSinceByNode[member].IsZero() {
-				violation("confirmed, but %s has never served it", member)
-			}
+	for _, m := range sim.members {
+		if _, down := st.Nodes().MarkedDown(m.ID); down || !slices.Contains(sim.expectedMembers, m.ID) {
+			history.servedSinceByNode[m.ID] = sim.startTime // it receives no queries
 		}
 	}
-	if k.Stage == keys.Active && !history.retiredSinceByNode[id].IsZero() {
-		// A restore has reactivated the key.
-		delete(history.retiredSinceByNode, id)
-		history.revoked = false
+	if s.Stage != keys.Active || history.activated {
+		return
 	}
-	switch {
-	case k.Stage == keys.Active && history.activeSince.IsZero():
-		history.activeSince = now
-		sim.counts.keysActivated++
-		if k.PublishInterval == 0 || history.restoredFromBackup {
-			return // the domain's first key is active from the start
-		}
-		for _, member := range sim.expectedMembers {
-			if since := history.servedSinceByNode[member]; since.IsZero() || now.Sub(since) < time.Duration(k.PublishInterval-keys.ClockSkewMargin)*time.Second {
-				violation("activated too early: %s has served it only since %s", member, since)
-			}
-		}
-	case k.Stage == keys.Retired && history.retiredSinceByNode[id].IsZero():
-		history.retiredSinceByNode[id] = now
-	case k.Stage == keys.Revoked && !history.revoked && k.RetiredAt != 0:
-		history.revoked = true
-		sim.counts.keysRevoked++
-		if history.restoredFromBackup {
-			return
-		}
-		pool, _ := st.PlatformConfig().Pool(d.Pool)
-		// An entry's timestamp is the time of its proposal. It reaches the other nodes within one
-		// leader lease.
-		minRetired := pool.RotationPolicy.SignerCacheTTL + pool.RotationPolicy.RetireInterval - maxClockSkew - sim.tuning.leaderLeaseTimeout
-		first := now
-		for _, member := range sim.expectedMembers {
-			since := history.retiredSinceByNode[member]
-			if since.IsZero() {
-				violation("revoked before %s knew that it was retired", member)
-			} else if since.Before(first) {
-				first = since
-			}
-		}
-		if now.Sub(first) < minRetired {
-			violation("revoked %s after it was retired, want at least %s", now.Sub(first), minRetired)
+	history.activated = true
+	sim.counts.keysActivated++
+	isPlanned := slices.ContainsFunc(slices.Collect(d.Slots()), func(old keys.Slot) bool {
+		return old.Stage == keys.Retired && old.Since == s.Since && !old.Leaked
+	})
+	if !isPlanned || history.restoredFromBackup {
+		return
+	}
+	cache := time.Duration(st.KeyTiming().Cache)*time.Second - clockTolerance
+	for _, member := range sim.expectedMembers {
+		if since := history.servedSinceByNode[member]; since.IsZero() || time.Since(since) < cache {
+			sim.reportKeyViolation(d, "signs too early: %s has served it only since %s", member, since)
 		}
 	}
 }
 
-// wantRetiredKeysNotOverdue checks that no retired key is kept for longer than any past key usage
-// could justify.
-func (sim *simCluster) wantRetiredKeysNotOverdue(id string, n *Node) {
-	sim.t.Helper()
-	st := n.State()
-	for d := range st.Domains(state.ID{}) {
-		pool, _ := st.PlatformConfig().Pool(d.Pool)
-		limit := time.Now().Add(pool.RotationPolicy.SignerCacheTTL + pool.RotationPolicy.RetireInterval + time.Minute)
-		for _, k := range d.Ring().Keys {
-			if until := time.Unix(k.RevocationPostponedUntil, 0); k.Stage == keys.Retired && until.After(limit) {
-				sim.t.Errorf("%s: %s, key %s of %s: stays retired until %s, %s from now, want at most the policy's maximum", sim.elapsed(), id, k.Selector, d.Name, until.UTC(), time.Until(until))
+// checkRevocations checks that the mail of each key that st has dropped has had time to arrive.
+//
+// It measures from the last lease, because that bounds the last signature. When nodes learned of the
+// retirement proves nothing: a quorum can be lost for days between a proposal and its commit.
+func (sim *simCluster) checkRevocations(st state.State) {
+	want := time.Duration(st.KeyTiming().Lease+st.KeyTiming().Transit)*time.Second - maxClockSkew
+	for _, history := range sim.keyHistories {
+		if history.revoked || history.lastIndex >= st.Index() {
+			continue
+		}
+		history.revoked = true
+		d, ok := st.Domain(history.domain)
+		if !ok || !history.activated {
+			continue // a restore has removed the whole domain, or the key never signed
+		}
+		sim.counts.keysRevoked++
+		if got := time.Since(history.lastLeaseStart); got < want && !history.leaked {
+			sim.reportKeyViolation(d, "was revoked %s after its last lease began, want at least %s", got, want)
+		}
+	}
+}
+
+// useKeysHourly acts as a signer that takes a lease from n every hour, until n closes.
+func (sim *simCluster) useKeysHourly(n *Node) {
+	for {
+		select {
+		case <-time.After(time.Hour):
+		case <-n.ctx.Done():
+			return
+		}
+		start := n.LastCaughtUp(n.ctx)
+		sim.mu.Lock()
+		for d := range n.State().Domains(state.ID{}) {
+			for _, s := range d.SigningKeys() {
+				if history := sim.keyHistories[s.Key.Payload]; history != nil && start.After(history.lastLeaseStart) {
+					history.lastLeaseStart = start
+				}
 			}
+		}
+		sim.mu.Unlock()
+		if sim.rotatesOften.Load() && n.isLeader() {
+			requestRotations(n)
 		}
 	}
 }
@@ -168,14 +164,10 @@ func (sim *simCluster) wantKeysServed(id string, n *Node) {
 		if d.State == state.DomainPending {
 			continue
 		}
-		for _, k := range d.Ring().Keys {
-			name, err := d.KeyRecordName(k)
-			must(sim.t, err)
-			want := k.Payload
-			if k.Stage == keys.Revoked {
-				continue // wantZoneIndexConsistent covers the record with an empty p= tag
-			}
-			if got := lookupTXT(dns, name); got.Text != want {
+		for s := range d.Slots() {
+			name, _ := d.KeyRecordName(s.Selector)
+			want := s.Key.Payload
+			if got := lookupTXT(dns, name); got != want {
 				sim.t.Errorf("%s: %s answers %+v for %s, want %q", sim.elapsed(), id, got, name, want)
 			}
 			sim.counts.answersChecked++

@@ -14,6 +14,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
+	"authd/keys"
 )
 
 // defaultMembershipSimDays is the default minimum duration of the membership simulation. One round
@@ -43,12 +44,12 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 				runPhase(2*day, withRestores)
 				change(r)
 			}
-			before, changed := sim.totals(), time.Now()
+			before := sim.totals()
 			runPhase(14*day, withoutRestores)
 			if after := sim.totals(); after.keysActivated == before.keysActivated {
 				t.Errorf("%s: no key was activated since the last membership change", sim.elapsed())
 			}
-			sim.wantNoOverdueKeys(changed)
+			sim.wantNoOverdueKeys()
 			sim.wantMembershipSettled()
 		}
 		for _, id := range sim.memberIDs() {
@@ -103,26 +104,19 @@ func TestAbandonedRemovalBlocksOtherChanges(t *testing.T) {
 }
 
 // wantNoOverdueKeys waits until no task is overdue, and checks that no retired key is kept for
-// longer than a node's downtime explains. A node that joined cannot report its host's earlier key
-// usage, so keys that were retired before changed count as delivered at that time.
-func (sim *simCluster) wantNoOverdueKeys(changed time.Time) {
+// longer than the cluster's downtime explains.
+func (sim *simCluster) wantNoOverdueKeys() {
 	sim.t.Helper()
-	const maxDowntime = 4 * day // the longest downtime that consecutive faults can cause
+	const maxDowntime = 4 * 24 * 3600 // the longest that consecutive faults can cause
 	sim.waitUntil("all overdue tasks to run", 6*time.Hour, func() bool {
-		st := sim.waitLeader().State()
-		return len(st.DueTasksAfter(state.DueTask{}, 1, time.Now().Add(-10*time.Minute).Unix())) == 0
+		return sim.waitLeader().State().NextTaskAt() > time.Now().Add(-10*time.Minute).Unix()
 	})
 	st := sim.waitLeader().State()
+	limit := maxDowntime + st.KeyTiming().Lease + st.KeyTiming().Transit
 	for d := range st.Domains(state.ID{}) {
-		pool, _ := st.PlatformConfig().Pool(d.Pool)
-		for _, k := range d.Ring().Keys {
-			since := time.Unix(k.RetiredAt, 0)
-			if since.Before(changed) {
-				since = changed
-			}
-			limit := since.Add(maxDowntime + pool.RotationPolicy.SignerCacheTTL + pool.RotationPolicy.MinRetireInterval)
-			if until := time.Unix(k.RevocationPostponedUntil, 0); until.After(limit) {
-				sim.t.Errorf("%s: key %s of %s was retired at %s and is kept until %s, want at most %s", sim.elapsed(), k.Selector, d.Name, time.Unix(k.RetiredAt, 0).UTC(), until.UTC(), limit.UTC())
+		for s := range d.Slots() {
+			if age := st.KeyTime() - s.Since; s.Stage == keys.Retired && age > limit {
+				sim.t.Errorf("%s: key %s of %s has been retired for %d seconds", sim.elapsed(), s.Selector, d.Name, age)
 			}
 		}
 	}
@@ -134,7 +128,7 @@ func (sim *simCluster) wantMembershipSettled() {
 	sim.t.Helper()
 	sim.waitAllAreVoters()
 	leader := sim.waitLeader()
-	if issues := issuesWithCode(leader, "task_stalled") + issuesWithCode(leader, "rotation_blocked") + issuesWithCode(leader, "node_unreachable"); issues != "" {
+	if issues := issuesWithCode(leader, "task_stalled") + issuesWithCode(leader, "rotation_stalled") + issuesWithCode(leader, "node_unreachable"); issues != "" {
 		sim.t.Errorf("%s: leader's issues with all nodes running = %q, want none", sim.elapsed(), issues)
 	}
 	for _, m := range leader.Members.list() {
@@ -199,7 +193,6 @@ func (sim *simCluster) wipeDisk(id string) {
 	sim.forgetNodeObservations(id)
 	for _, history := range sim.keyHistories {
 		delete(history.servedSinceByNode, id)
-		delete(history.retiredSinceByNode, id)
 	}
 }
 

@@ -97,9 +97,11 @@ func startMistakeSim(t *testing.T, size int, r *rand.Rand) *mistakeSim {
 	sim.startAll()
 	seedPlatform(t, sim.waitLeader())
 	sim.installCA()
+	shortenCaches(t, sim.waitLeader())
 	sim.domain = addDomain(t, sim.waitLeader(), "send.customer.test.")
-	time.Sleep(time.Minute)
-	mustCommit(t, sim.waitLeader(), state.RotateKeys{Domain: sim.domain, To: state.RotateToNext})
+	time.Sleep(3 * time.Minute)
+	mustCommit(t, sim.waitLeader(), state.RequestRotation{Domain: sim.domain})
+	time.Sleep(5 * time.Second)
 	sim.followAdvice()
 	return sim
 }
@@ -444,7 +446,7 @@ func (sim *mistakeSim) verify() {
 		delete(sim.mustRemain, tenant)
 	}
 	if d, ok := leader.State().Domain(sim.domain); ok {
-		if k, ok := d.Ring().KeyByID(1); !ok || k.Stage == keys.Revoked {
+		if stage := d.Rings[0].Slots[0].Stage; stage != keys.Retired && stage != keys.Active {
 			sim.t.Fatalf("%s: the retired key was revoked, three weeks early", sim.elapsed())
 		}
 	}

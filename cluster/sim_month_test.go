@@ -103,11 +103,10 @@ func TestRotationsThroughFaultsForAMonth(t *testing.T) {
 		sim.addRotatingDomains()
 		sim.runFaults(duration, schedule)
 		sim.healAndVerify()
-		// Two domains with unique selectors rotate every five days, give or take 10%, and faults
-		// cost little time.
+		// Three domains rotate every five days, and faults cost little time.
 		c := sim.totals()
-		if minCount := int(duration / (8 * day)); c.keysActivated < minCount || c.keysRevoked < minCount-3 {
-			t.Errorf("%d keys were activated and %d revoked in %s, want at least %d and %d", c.keysActivated, c.keysRevoked, duration, minCount, minCount-3)
+		if minCount := 3 * int(duration/(10*day)); c.keysActivated < minCount || c.keysRevoked < minCount-6 {
+			t.Errorf("%d keys were activated and %d revoked in %s, want at least %d and %d", c.keysActivated, c.keysRevoked, duration, minCount, minCount-6)
 		}
 	})
 }

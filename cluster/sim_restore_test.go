@@ -248,20 +248,15 @@ func (sim *simCluster) resolveLastRestore(n *Node) {
 }
 
 // skipTimingOfRestoredKeys exempts the keys in snapshot from the timing checks. The simulation does
-// not know how long they were served before, and it records no key usage that would protect a
-// retired key that a restore reactivates.
+// not know how long they were served before.
 func (sim *simCluster) skipTimingOfRestoredKeys(snapshot savedBackup) {
 	st, err := state.ReadUntrustedSnapshot(NewSealStrippingReader(bytes.NewReader(snapshot.data)))
 	must(sim.t, err)
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
 	for d := range st.Domains(state.ID{}) {
-		for _, k := range d.Ring().Keys {
-			ref := keyRef{d.ID, k.ID, k.CreatedAt}
-			if sim.keyHistories[ref] == nil {
-				sim.keyHistories[ref] = newKeyHistory()
-			}
-			sim.keyHistories[ref].restoredFromBackup = true
+		for s := range d.Slots() {
+			sim.keyHistory(s.Key).restoredFromBackup = true
 		}
 	}
 }

@@ -8,14 +8,13 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/keys"
 )
 
 // Old members that cannot reach the recovered node do not know of the recovery and continue as a
-// cluster. They wait for the missing node, so they neither revoke a key nor confirm a new one,
-// while the recovered node rotates its keys on its own. When the partition heals, the old cluster
-// reports the conflict. After it is shut down, its nodes cannot start again.
-func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
+// cluster. They wait for the missing node, so they activate no key that it lacks, while the
+// recovered node rotates its keys on its own. When the partition heals, the old cluster reports the
+// conflict. After it is shut down, its nodes cannot start again.
+func TestPartitionedOldEpochActivatesNoNewKeys(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
 		time.Sleep(4 * day)
@@ -48,23 +47,12 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		must(t, sim.trackedWrite(old, "of-the-old", time.Minute))
 		for d := range old.State().Domains(state.ID{}) {
 			oldDomain, _ := atSplit.Domain(d.ID)
-			switched := 0
-			for _, k := range d.Ring().Keys {
-				before, known := oldDomain.Ring().KeyByID(k.ID)
-				if k.ActivatedAt > atSplit.Time() {
-					switched++
-				}
-				if known && before.Stage != keys.Revoked && k.Stage == keys.Revoked || !known && k.ServedByAllAt != 0 {
-					t.Errorf("%s: the old cluster advanced key %s of %s to %v (confirmed at %d) without %s", sim.elapsed(), k.Selector, d.Name, k.Stage, k.ServedByAllAt, id)
-				}
-			}
-			if switched > 1 {
-				t.Errorf("%s: the old cluster switched the key of %s %d times, want at most once", sim.elapsed(), d.Name, switched)
+			active := d.SigningKeys()[0]
+			if before, _ := oldDomain.SlotBySelector(active.Selector); before.Key.Payload != active.Key.Payload {
+				t.Errorf("%s: the old cluster signs for %s with a key that %s never had", sim.elapsed(), d.Name, id)
 			}
 			recoveredDomain, _ := recovered.State().Domain(d.ID)
-			recoveredKey, _ := recoveredDomain.Ring().ActiveKey(keys.RSA2048)
-			oldKey, _ := d.Ring().ActiveKey(keys.RSA2048)
-			if recoveredKey.Selector == oldKey.Selector {
+			if recoveredDomain.SigningKeys()[0].Key.Payload == active.Key.Payload {
 				t.Errorf("%s: the recovered cluster did not rotate the keys of %s", sim.elapsed(), d.Name)
 			}
 		}

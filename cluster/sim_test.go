@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -37,8 +38,9 @@ type simCluster struct {
 	log                 *simLog
 	logViolationOnce    sync.Once // logs the context of the first key violation
 	startTime           time.Time
-	skipInvariants      bool // set if there are too many domains to check every state
-	numBootstrapMembers int  // number of bootstrap members; the other members are spare hosts
+	skipInvariants      bool        // set if there are too many domains to check every state
+	rotatesOften        atomic.Bool // see addRotatingDomains
+	numBootstrapMembers int         // number of bootstrap members; the other members are spare hosts
 
 	// mu guards the fields below.
 	mu                      sync.Mutex
@@ -51,7 +53,7 @@ type simCluster struct {
 	lastSerials             map[nodeZone]uint32
 	checksumsByIndexAndNode map[uint64]map[string]apply.Checksum // by index and node ID
 	highestIndexByNode      map[string]uint64                    // highest index observed, by node ID
-	keyHistories            map[keyRef]*keyHistory
+	keyHistories            map[string]*keyHistory
 	ackedIndexByTenant      map[string]uint64 // log index of each acknowledged write, by tenant
 	notCommittedTenants     map[string]bool   // tenants whose write was reported as not committed
 	operator                simBackupOperator
@@ -73,25 +75,24 @@ type nodeZone struct {
 	zone zone.Name
 }
 
-type keyRef struct {
-	domain    state.ID
-	id        uint32 // may be reused after a restore
-	createdAt int64
-}
-
 // A keyHistory records the observed life cycle of a key, in true simulated time rather than by any
 // node's clock.
 type keyHistory struct {
-	servedSinceByNode    map[string]time.Time // when each node began to serve the record
-	propagationConfirmed bool                 // it passed the propagation check
-	activeSince          time.Time
-	retiredSinceByNode   map[string]time.Time // when each node stopped signing with it
-	revoked              bool
-	restoredFromBackup   bool // it was in a restored backup, so its timing is not checked
+	servedSinceByNode  map[string]time.Time // when each node began to serve the record
+	activated, revoked bool
+	lastLeaseStart     time.Time // of the last lease that any node has granted
+	lastIndex          uint64    // of the newest state that had the key
+	leaked             bool
+	domain             state.ID
+	restoredFromBackup bool // it was in a restored backup, so its activation is not checked
 }
 
-func newKeyHistory() *keyHistory {
-	return &keyHistory{servedSinceByNode: make(map[string]time.Time), retiredSinceByNode: make(map[string]time.Time)}
+// keyHistory returns the history of k. The caller must hold sim.mu.
+func (sim *simCluster) keyHistory(k keys.Key) *keyHistory {
+	if sim.keyHistories[k.Payload] == nil {
+		sim.keyHistories[k.Payload] = &keyHistory{servedSinceByNode: make(map[string]time.Time)}
+	}
+	return sim.keyHistories[k.Payload]
 }
 
 // A skewedClock is a node's wall clock with an adjustable error.
@@ -135,7 +136,6 @@ func monthScaleTuning() nodeTuning {
 	t.consistencyRetryInterval = 10 * time.Minute
 	t.diskCheckInterval = 10 * time.Minute
 	t.snapshotCheckInterval = 10 * time.Minute
-	t.keyUsageSaveInterval = 10 * time.Minute
 	t.accessLogHeadInterval = 10 * time.Minute
 	t.certificateCheckInterval = time.Hour
 	t.voterPromotionInterval = time.Hour
@@ -193,7 +193,7 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 		nodeByDNSAddress: make(map[netip.AddrPort]string), log: &simLog{}, startTime: time.Now(),
 		numBootstrapMembers: size, joinedByToken: make(map[string]bool), lastSerials: make(map[nodeZone]uint32),
 		running: make(map[string]*Node), checksumsByIndexAndNode: make(map[uint64]map[string]apply.Checksum), highestIndexByNode: make(map[string]uint64),
-		keyHistories: make(map[keyRef]*keyHistory), ackedIndexByTenant: make(map[string]uint64), notCommittedTenants: make(map[string]bool),
+		keyHistories: make(map[string]*keyHistory), ackedIndexByTenant: make(map[string]uint64), notCommittedTenants: make(map[string]bool),
 	}
 	for i := range size + numSpareHosts {
 		id := sim.newHost()
@@ -212,8 +212,8 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 	}
 	sim.editLeaderConfig = func(c *LeaderConfig) {
 		id := c.Node.config.ID
-		c.QueryTXT = func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
-			return sim.queryTXT(ctx, id, server, names)
+		c.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+			return sim.querySOA(ctx, id, server, apex)
 		}
 		c.MaxRoundInterval = min(tuning.heartbeatTimeout, 10*time.Minute) // minutes in long simulations, seconds otherwise
 	}
@@ -319,6 +319,7 @@ func (sim *simCluster) register(n *Node) {
 	sim.mu.Unlock()
 	if !sim.skipInvariants {
 		sim.invariantWatchers.Go(func() { sim.watchInvariants(n) })
+		sim.invariantWatchers.Go(func() { sim.useKeysHourly(n) })
 	}
 	sim.invariantWatchers.Go(func() { sim.markListeningWhenCaughtUp(n) })
 }
@@ -491,7 +492,6 @@ func (sim *simCluster) healAndVerify() {
 	defer sim.mu.Unlock()
 	for id, n := range sim.nodes {
 		wantZoneIndexConsistent(sim.t, n)
-		sim.wantRetiredKeysNotOverdue(id, n)
 		if c := n.consistencyCounts(); c.Diverged+c.Split > 0 {
 			sim.t.Errorf("%s: %s has consistency counts %+v, want no diverged or split check", sim.elapsed(), id, c)
 		}
@@ -500,11 +500,11 @@ func (sim *simCluster) healAndVerify() {
 	}
 }
 
-// queryTXT is the equivalent of [zone.Client.QueryTXT] on the simulated network.
-func (sim *simCluster) queryTXT(ctx context.Context, caller, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
+// querySOA is the equivalent of [zone.Client.QuerySOA] on the simulated network.
+func (sim *simCluster) querySOA(ctx context.Context, caller, server string, apex zone.Name) (uint32, error) {
 	address, err := netip.ParseAddrPort(server)
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
 	sim.mu.Lock()
 	id := sim.nodeByDNSAddress[address]
@@ -513,26 +513,22 @@ func (sim *simCluster) queryTXT(ctx context.Context, caller, server string, name
 		select {
 		case <-time.After(time.Second):
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return 0, ctx.Err()
 		}
 	}
 	sim.mu.Lock()
 	n := sim.running[id]
 	sim.mu.Unlock()
 	if n == nil || !n.ServingNodes.listening.Load() {
-		return nil, syscall.ECONNREFUSED
+		return 0, syscall.ECONNREFUSED
 	}
-	dns := zone.NewResponder(n.ZoneIndex(), id)
-	answers := make([]zone.TXTAnswer, len(names))
-	for i, name := range names {
-		answers[i] = lookupTXT(dns, name)
-	}
-	return answers, nil
+	serial, _ := n.State().PlatformConfig().SerialOf(apex)
+	return serial, nil
 }
 
 // lookupTXT passes a TXT query for name to dns in wire format, and parses the response (RFC 1035,
-// section 4).
-func lookupTXT(dns *zone.Responder, name zone.Name) zone.TXTAnswer {
+// section 4). It returns "" unless there is one record.
+func lookupTXT(dns *zone.Responder, name zone.Name) string {
 	q := []byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}
 	for label := range strings.SplitSeq(strings.TrimSuffix(name.String(), "."), ".") {
 		q = append(append(q, byte(len(label))), label...)
@@ -540,7 +536,7 @@ func lookupTXT(dns *zone.Responder, name zone.Name) zone.TXTAnswer {
 	q = append(q, 0, 0, 16, 0, 1) // TXT IN
 	r := dns.Reply(nil, q, true)
 	if rcode := r[3] & 15; rcode != 0 || binary.BigEndian.Uint16(r[6:]) != 1 {
-		return zone.TXTAnswer{Problem: fmt.Sprintf("rcode %d, %d records", rcode, binary.BigEndian.Uint16(r[6:]))}
+		return ""
 	}
 	const fixed = 2 + 2 + 2 + 4 // compressed name, type, class and TTL
 	r = r[len(q)+fixed:]
@@ -550,5 +546,5 @@ func lookupTXT(dns *zone.Responder, name zone.Name) zone.TXTAnswer {
 		text.Write(data[1:n])
 		data = data[n:]
 	}
-	return zone.TXTAnswer{Text: text.String()}
+	return text.String()
 }

@@ -11,6 +11,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/zone"
 )
 
 // A webhookReceiver is a fake webhook endpoint that can be made unavailable.
@@ -67,7 +68,9 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 		}
 		for round := range rounds {
 			for _, id := range ids {
-				sim.mustPropose(sim.waitLeader(), state.PatchDomain{ID: id, Labels: &map[string]string{"round": fmt.Sprint(round)}})
+				d, _ := sim.waitLeader().State().Domain(id)
+				from := parseName(t, fmt.Sprintf("round-%d.%s", round, d.Name))
+				sim.mustPropose(sim.waitLeader(), state.SetFromNames{ID: id, Names: []zone.Name{from}})
 			}
 			switch round {
 			case 0:

@@ -43,7 +43,6 @@ func (n *Node) Start() error {
 	n.wg.Go(n.raftTransport.detector.run)
 	n.wg.Go(n.proposalBatcher.run)
 	n.wg.Go(n.runPeerChecks)
-	n.wg.Go(n.KeyUsage.Run)
 	n.wg.Go(n.runSnapshotter)
 	n.wg.Go(n.auditLogs.runAuditWriter)
 	n.wg.Go(n.runVoterPromotion)
@@ -66,7 +65,6 @@ func (n *Node) startWithoutRaft() error {
 	n.peerTransport.RaftStreamLayer(n.config.ID).Close()
 	n.peerTransport.Start()
 	n.wg.Go(n.runCertificateRenewal)
-	n.wg.Go(n.KeyUsage.Run)
 	return nil
 }
 
@@ -306,6 +304,5 @@ func (n *Node) close(ctx context.Context) error {
 	n.ServingNodes.dnsClient.Close()
 	err := n.peerTransport.Close()
 	n.wg.Wait()
-	clean := n.fence.err() == nil // on a fenced node, the record of key usage may be incomplete
-	return errors.Join(err, n.KeyUsage.Close(clean), n.KeyAccessLog.Close(), n.closeStores())
+	return errors.Join(err, n.KeyAccessLog.Close(), n.closeStores())
 }

@@ -12,7 +12,7 @@ type LeaderJobs interface {
 	Lead(ctx context.Context)
 	// HandleLeaderCall handles a CBOR-encoded request that another node sent with
 	// [Node.CallLeader].
-	HandleLeaderCall(req []byte) (reply any, err error)
+	HandleLeaderCall(ctx context.Context, req []byte) (reply any, err error)
 	// HandleHelperCall handles a CBOR-encoded request that the leader sent with
 	// [Node.CallHelperNode]. It runs on a node that is not the leader.
 	HandleHelperCall(ctx context.Context, req []byte) (reply any, err error)
@@ -24,7 +24,7 @@ type LeaderJobs interface {
 type noLeaderJobs struct{}
 
 func (noLeaderJobs) Lead(ctx context.Context)             { <-ctx.Done() }
-func (noLeaderJobs) HandleLeaderCall([]byte) (any, error) { return nil, nil }
+func (noLeaderJobs) HandleLeaderCall(context.Context, []byte) (any, error) { return nil, nil }
 func (noLeaderJobs) Issues() []Issue                      { return nil }
 
 func (noLeaderJobs) HandleHelperCall(context.Context, []byte) (any, error) { return nil, nil }
@@ -88,10 +88,8 @@ func (n *Node) StateChanged() <-chan struct{} { return n.fsm.nextChange() }
 
 // CallLeader sends req to [LeaderJobs.HandleLeaderCall] on the leader and decodes the response into
 // reply. It returns false if there is no leader, if this node is the leader, or if the call does
-// not succeed within a second.
+// not succeed before ctx ends.
 func (n *Node) CallLeader(ctx context.Context, req, reply any) bool {
-	ctx, cancel := context.WithTimeout(ctx, statusRPCTimeout)
-	defer cancel()
 	leader := n.Leader()
 	return leader != "" && leader != n.config.ID && n.Members.call(ctx, leader, rpcCallLeaderJobs, req, reply) == nil
 }

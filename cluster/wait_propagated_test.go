@@ -11,7 +11,6 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -53,12 +52,7 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	for _, n := range c.nodes {
 		c.serveAndAdvertiseDNS(n)
 	}
-	for _, id := range []state.ID{delegated, cname, deleted} {
-		c.waitForKeyRing("confirmation", leader, id, func(r keys.Ring) bool {
-			_, ok := r.StandbyKey(keys.RSA2048)
-			return !ok || hasConfirmedStandby(r)
-		})
-	}
+	waitForStandbys(t, leader)
 	stale := c.follower()
 	c.waitAllApplied(leader.State().Index())
 	s := newStaleDNSListener(t, stale)
@@ -69,10 +63,6 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	spec := pool.PoolSpec
 	spec.SPF = []string{"ip4:198.51.100.0/24"}
 	policy := "v=DMARC1; p=none"
-	selector := func(id state.ID) string {
-		k, _ := keyRing(t, leader, id).ActiveKey(keys.RSA2048)
-		return k.Selector
-	}
 	for _, change := range []struct {
 		desc    string
 		command state.Command
@@ -87,8 +77,6 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 		{"add domain record", state.SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}}},
 		{"remove domain record", state.SetRecords{Domain: delegated, RRsets: []zone.RRset{{Owner: extra.Owner, Type: extra.Type}}}},
 		{"change DMARC policy", state.PatchDomain{ID: delegated, DMARC: &policy}},
-		{"revoke key", state.RevokeKey{Domain: delegated, Selector: selector(delegated), Force: true}},
-		{"revoke key in slot", state.RevokeKey{Domain: cname, Selector: selector(cname), Force: true}},
 		{"delete delegated domain", state.DeleteDomain{ID: deleted, Immediate: true}},
 		{"delete CNAME domain", state.DeleteDomain{ID: cname, Immediate: true}},
 	} {

@@ -77,7 +77,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "the agent on {{ $labels.instance }} is not receiving key updates: its mail server keeps signing with cached keys for at most a day"
+          summary: "the agent on {{ $labels.instance }} is not receiving key updates: its mail server keeps signing with cached keys for at most seven days"
           runbook: "A mail server has old keys"
       - alert: AuthdAgentKeysUnavailable
         expr: increase(authd_agent_key_unavailable_total[10m]) > 0

@@ -4,7 +4,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"log"
-	"time"
 
 	"authd/keys"
 )
@@ -12,49 +11,27 @@ import (
 // This example follows a domain's first key through its life cycle, by applying each step when it
 // is due.
 func ExampleRing() {
-	const day = 24 * 60 * 60
-	// Real material comes from a Pair and a KEKStore. A ring does not look inside it.
-	newMaterial := func(id uint32) keys.Material {
-		return keys.Material{
-			SealedForKeyID: id, Algorithm: keys.RSA2048, Selector: fmt.Sprint("s", id),
-			SealedPrivateKey: []byte("sealed private key"), Payload: fmt.Sprint("v=DKIM1; p=key", id),
+	const hour, day = 3600, 24 * 3600
+	timing := keys.DefaultTiming()
+	ring := keys.Ring{Slots: []keys.Slot{{Selector: "k1"}, {Selector: "k2"}, {Selector: "k3"}}}
+	facts := keys.Facts{Links: []keys.Link{keys.Linked, keys.Linked, keys.Linked}}
+	for facts.Now = hour; facts.Now < 120*day; facts.Now += hour {
+		caughtUp := keys.Mark{At: facts.Now, UpTo: facts.Now}
+		facts.Servers = facts.Servers.Add(caughtUp, timing.Cache)
+		facts.Signers = facts.Signers.Add(caughtUp, timing.Transit)
+		facts.RotateBefore = facts.Now - 90*day
+		if step, ok := ring.Next(&facts, timing); ok {
+			ring.Apply(step, keys.Key{}, facts.Now)
+			fmt.Println("day", facts.Now/day, ring.Slots[step.Slot].Selector, step.To)
 		}
-	}
-	policy := keys.DefaultPolicy()
-	start := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).Unix()
-	ring, err := keys.NewRing(keys.UniqueSelectors, 0, start, []keys.Material{newMaterial(1)}, nil)
-	if err != nil {
-		log.Fatal(err)
-	}
-	now := start
-	for ring.Keys[0].ID == 1 { // until the first key is removed
-		step, due, _ := ring.NextStep(policy)
-		now = max(now, due)
-		var material *keys.Material
-		switch step.Kind {
-		case keys.StepPublish:
-			material = new(newMaterial(ring.NextID))
-		case keys.StepRevoke:
-			step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: true} // no node saw the key in use
-		}
-		ring, err = ring.ApplyStep(step, now, policy, material)
-		if err != nil {
-			log.Fatal(err)
-		}
-		fmt.Printf("day %d, %s:", (now-start)/day, step.Kind)
-		for _, k := range ring.Keys {
-			fmt.Printf(" %s=%s", k.Selector, k.Stage)
-		}
-		fmt.Println()
 	}
 	// Output:
-	// day 0, publish: s1=active s2=standby
-	// day 0, confirm: s1=active s2=standby
-	// day 90, activate: s1=retired s2=active
-	// day 90, publish: s1=retired s2=active s3=standby
-	// day 90, confirm: s1=retired s2=active s3=standby
-	// day 112, revoke: s1=revoked s2=active s3=standby
-	// day 142, delete: s2=active s3=standby
+	// day 0 k1 standby
+	// day 0 k1 active
+	// day 0 k2 standby
+	// day 90 k2 active
+	// day 90 k3 standby
+	// day 112 k1 empty
 }
 
 func ExampleParseRecord() {
@@ -73,7 +50,7 @@ func ExampleParseRecord() {
 	// reading key record: key record is revoked: p= is empty
 }
 
-// A sealed private key opens only for the domain, selector and key ID that it was sealed for.
+// A sealed private key opens only for the domain and the public key that it was sealed for.
 func ExampleKEKStore() {
 	var kek [32]byte
 	rand.Read(kek[:])
@@ -83,7 +60,7 @@ func ExampleKEKStore() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	binding := keys.SealBinding{Owner: "domain-1", Selector: "s1", KeyID: 1}
+	binding := keys.Key{Payload: pair.Payload()}.Binding("domain-1")
 	sealed, err := store.Seal(rand.Reader, binding, pair.CompactPrivateKey())
 	if err != nil {
 		log.Fatal(err)

@@ -5,36 +5,6 @@ import (
 	"testing"
 )
 
-// FuzzDecodeRing checks that a decoded ring encodes to the same bytes, and that using it does not
-// panic.
-func FuzzDecodeRing(f *testing.F) {
-	payload := func(selector string) string { return "v=DKIM1; k=rsa; p=key" + selector }
-	f.Fuzz(func(t *testing.T, encoded string) {
-		r, err := DecodeRing(encoded, payload)
-		if err != nil {
-			return
-		}
-		if again := r.AppendEncoded(nil); string(again) != encoded {
-			t.Fatalf("decoding and encoding %x = %x, want the same bytes", encoded, again)
-		}
-		if len(r.Keys) > 2*MaxKeysPerAlgorithm || len(r.SlotFreeAt)+len(r.RemovedAtBySelector) > maxReservedSelectors {
-			t.Fatalf("decoded ring has %d keys and %d reserved selectors, want both within their limits", len(r.Keys), len(r.SlotFreeAt)+len(r.RemovedAtBySelector))
-		}
-		// Any decoded ring must be usable.
-		policy := DefaultPolicy()
-		r.Records([]Algorithm{RSA2048, Ed25519})
-		for _, planned := range r.PlannedSteps(policy) {
-			m := testMaterial(r.NextID, planned.Algorithm, "s1")
-			material := &m
-			if planned.Kind != StepPublish {
-				material = nil
-			}
-			_, _ = r.ApplyStep(planned.Step, planned.Due, policy, material)
-		}
-		r.BeginDeletion(testTime, DefaultPolicy())
-	})
-}
-
 // FuzzParsePayload checks that the canonical payload of a parsed key record parses to the same key.
 func FuzzParsePayload(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {

@@ -12,27 +12,12 @@ import (
 	"authd/mailauth"
 )
 
-// These are the TTLs and margins, in seconds, from which a ring computes ready times. Package zone
-// serves the same TTLs, and a test checks that the two agree.
-const (
-	TTLLong     = 3600 // active and retired keys
-	TTLShort    = 300  // standby and revoked keys, empty slots
-	TTLNegative = 300  // nonexistent selectors (RFC 2308, section 4)
-
-	// TTLOverrunMargin allows for resolvers that cache records beyond their TTL. It is added for
-	// fixed slots, whose selectors always have an earlier answer.
-	TTLOverrunMargin = 3600
-
-	// ClockSkewMargin is the largest clock difference between two consecutive leaders, each of
-	// which agrees with a majority of the nodes.
-	ClockSkewMargin = 60
-	// UniqueSelectorPublishInterval is the [Key.PublishInterval] of a unique selector: the time
-	// after its confirmation for which caches may still hold a negative answer.
-	UniqueSelectorPublishInterval = TTLNegative + ClockSkewMargin
-)
+// ClockSkewMargin is the largest clock difference, in seconds, between two consecutive leaders,
+// each of which agrees with a majority of the nodes.
+const ClockSkewMargin = 60
 
 const (
-	newKeyRSABits     = 2048      // size of generated keys, and minimum for new imported keys
+	newKeyRSABits     = 2048      // size of generated keys
 	minRSABits        = 1024      // the shortest that verifiers accept (RFC 8301, section 3.2)
 	maxRSABits        = 4096      // the longest that verifiers must support (RFC 8301, section 3.2)
 	minRSAExponent    = 65537     // smaller exponents have a history of verifier bugs

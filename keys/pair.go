@@ -26,22 +26,22 @@ const (
 	Ed25519 Algorithm = 2 // k=ed25519 (RFC 8463)
 )
 
-// ParseAlgorithm parses "rsa2048" or "ed25519".
+// ParseAlgorithm parses "rsa" or "ed25519".
 func ParseAlgorithm(text string) (Algorithm, error) {
 	switch text {
-	case "rsa2048":
+	case "rsa":
 		return RSA2048, nil
 	case "ed25519":
 		return Ed25519, nil
 	}
-	return 0, fmt.Errorf("unknown algorithm %q, want rsa2048 or ed25519", truncateForError(text))
+	return 0, fmt.Errorf("unknown algorithm %q, want rsa or ed25519", truncateForError(text))
 }
 
 // String returns the algorithm's name in the API.
 func (a Algorithm) String() string {
 	switch a {
 	case RSA2048:
-		return "rsa2048"
+		return "rsa"
 	case Ed25519:
 		return "ed25519"
 	}
@@ -195,19 +195,6 @@ func (p *Pair) SelfTest() error {
 
 // Algorithm returns the pair's algorithm. It is [RSA2048] for imported RSA keys of any size.
 func (p *Pair) Algorithm() Algorithm { return p.public.Algorithm }
-
-// CheckNewKeySize returns an error if p is an RSA pair of fewer than 2048 bits, which is too short
-// for a new key.
-func (p *Pair) CheckNewKeySize() error { return p.public.CheckNewKeySize() }
-
-// CheckNewKeySize returns an error if p is an RSA key of fewer than 2048 bits, which is too short
-// for a new key.
-func (p PublicKey) CheckNewKeySize() error {
-	if p.rsa != nil && p.rsa.N.BitLen() < newKeyRSABits {
-		return fmt.Errorf("rsa key has %d bits, at least %d are required: generate a new one", p.rsa.N.BitLen(), newKeyRSABits)
-	}
-	return nil
-}
 
 // Payload returns the text of the TXT record that publishes the public key, such as "v=DKIM1;
 // k=rsa; p=…".

@@ -104,7 +104,7 @@ func TestImportedKeyOf4096BitsSigns(t *testing.T) {
 		t.Error(err)
 	}
 	if p.Algorithm() != RSA2048 || p.public.rsa.N.BitLen() != 4096 {
-		t.Errorf("imported key is %s with %d bits, want rsa2048 with 4096 bits", p.Algorithm(), p.public.rsa.N.BitLen())
+		t.Errorf("imported key is %s with %d bits, want rsa with 4096 bits", p.Algorithm(), p.public.rsa.N.BitLen())
 	}
 	again, err := PairFromCompactKey(p.Payload(), p.CompactPrivateKey())
 	if err != nil {
@@ -349,7 +349,7 @@ func TestParseAlgorithmAcceptsOnlyAPINames(t *testing.T) {
 			t.Errorf("ParseAlgorithm(%s) = %s, %v; want the same algorithm", a, got, err)
 		}
 	}
-	for _, text := range []string{"", "rsa", "RSA2048", "rsa1024", "ed448"} {
+	for _, text := range []string{"", "rsa2048", "RSA", "rsa1024", "ed448"} {
 		if a, err := ParseAlgorithm(text); err == nil {
 			t.Errorf("ParseAlgorithm(%q) = %s, want an error", text, a)
 		}

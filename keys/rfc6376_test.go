@@ -111,8 +111,8 @@ func TestRFC6376KeySizes(t *testing.T) {
 		if _, err := ParseRecord(public.Payload()); err != nil {
 			t.Errorf("ParseRecord(%d-bit key) = %v, want nil", bits, err)
 		}
-		if err := public.CheckNewKeySize(); (err == nil) != ok {
-			t.Errorf("CheckNewKeySize(%d-bit key) = %v, want success = %t", bits, err, ok)
+		if k := (Key{Payload: public.Payload(), Imported: true}); k.IsShort() == ok {
+			t.Errorf("IsShort() of a %d-bit key = %t, want %t", bits, ok, !ok)
 		}
 	}
 }

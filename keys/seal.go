@@ -25,9 +25,8 @@ import (
 // A SealBinding identifies the key that a ciphertext belongs to. It is the AEAD's associated data,
 // so a sealed key opens only with the binding that it was sealed with.
 type SealBinding struct {
-	Owner    string // the domain's ID as text, or the name of a secret
-	Selector string
-	KeyID    uint32
+	Owner string // the domain's ID as text, or the name of a secret
+	Label string // the key's fingerprint, or the kind of secret
 }
 
 // A KEKStore holds the versions of the key-encryption key (KEK), and seals and opens private keys
@@ -144,16 +143,16 @@ func (k *memoryKEKs) SealWithVersion(random io.Reader, version uint16, b SealBin
 // Open implements [KEKStore].
 func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 	if len(sealed) <= SealedOverhead {
-		return nil, fmt.Errorf("opening private key %d (%s): ciphertext has %d bytes, want more than %d", b.KeyID, b.Selector, len(sealed), SealedOverhead)
+		return nil, fmt.Errorf("opening private key %s: ciphertext has %d bytes, want more than %d", b.Label, len(sealed), SealedOverhead)
 	}
 	version := binary.BigEndian.Uint16(sealed)
 	aead, ok := k.aeadByVersion[version]
 	if !ok {
-		return nil, fmt.Errorf("opening private key %d (%s): it needs KEK version %d, which this node does not have", b.KeyID, b.Selector, version)
+		return nil, fmt.Errorf("opening private key %s: it needs KEK version %d, which this node does not have", b.Label, version)
 	}
 	compact, err := aead.Open(nil, sealed[kekVersionSize:kekVersionSize+nonceSize], sealed[kekVersionSize+nonceSize:], b.associatedData(version))
 	if err != nil {
-		return nil, fmt.Errorf("opening private key %d (%s): it was altered or sealed for another key, or this node's KEK version %d is wrong", b.KeyID, b.Selector, version)
+		return nil, fmt.Errorf("opening private key %s: it was altered or sealed for another key, or this node's KEK version %d is wrong", b.Label, version)
 	}
 	return compact, nil
 }
@@ -174,9 +173,8 @@ func (k *memoryKEKs) MAC(version uint16, text []byte) (mac [32]byte, err error) 
 func (b SealBinding) associatedData(version uint16) []byte {
 	data := []byte("authd private key 1\x00")
 	data = binary.BigEndian.AppendUint16(data, version)
-	data = binary.BigEndian.AppendUint32(data, b.KeyID)
-	data = appendString(data, b.Owner)
-	return appendString(data, b.Selector)
+	data = binary.AppendUvarint(data, uint64(len(b.Owner)))
+	return append(data, b.Owner+b.Label...)
 }
 
 // String describes the store without revealing its keys.
@@ -360,16 +358,4 @@ func syncDir(path string) error {
 		return err
 	}
 	return errors.Join(d.Sync(), d.Close())
-}
-
-// WithSealedKey returns the ring with the sealed private key of key id replaced. It returns r
-// unchanged if that key does not exist or has no private key.
-func (r Ring) WithSealedKey(id uint32, sealed []byte) Ring {
-	i := r.keyIndex(id)
-	if i < 0 || len(r.Keys[i].SealedPrivateKey) == 0 {
-		return r
-	}
-	r.Keys = slices.Clone(r.Keys)
-	r.Keys[i].SealedPrivateKey = sealed
-	return r
 }

@@ -24,7 +24,7 @@ func TestKEKStoreReloadsAddedVersions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := SealBinding{"token", "s1", 1}
+	b := SealBinding{"token", "s1"}
 	first, err := keks.Seal(rand.Reader, b, []byte("half"))
 	if err != nil {
 		t.Fatal(err)
@@ -79,7 +79,7 @@ func TestAddKEKVersionHandlesMissingFinalNewline(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if sealed, err := keks.Seal(rand.Reader, SealBinding{"token", "s1", 1}, []byte("half")); err != nil || SealingKEKVersion(sealed) != 8 || !slices.Equal(keks.Versions(), []uint16{7, 8}) {
+	if sealed, err := keks.Seal(rand.Reader, SealBinding{"token", "s1"}, []byte("half")); err != nil || SealingKEKVersion(sealed) != 8 || !slices.Equal(keks.Versions(), []uint16{7, 8}) {
 		t.Errorf("Seal used version %d of %v, error %v; want 8 of [7 8]", SealingKEKVersion(sealed), keks.Versions(), err)
 	}
 	if text, err := os.ReadFile(path); err != nil || strings.Count(string(text), "\n") != 2 {

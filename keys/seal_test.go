@@ -23,7 +23,7 @@ func randomKEKStore(t *testing.T) KEKStore {
 
 func TestOpenRequiresSameBindingAndIntactData(t *testing.T) {
 	keks := randomKEKStore(t)
-	binding := SealBinding{Owner: "abcdefghijklmnopqrstuvwxyz", Selector: "2611-abcdef", KeyID: 7}
+	binding := SealBinding{Owner: "abcdefghijklmnopqrstuvwxyz", Label: "2611-abcdef"}
 	compact := []byte("one prime, the rest follows")
 	sealed, err := keks.Seal(rand.Reader, binding, compact)
 	if err != nil {
@@ -40,10 +40,9 @@ func TestOpenRequiresSameBindingAndIntactData(t *testing.T) {
 		t.Fatalf("Open() = %q, %v; want the plaintext", got, err)
 	}
 	for name, other := range map[string]SealBinding{
-		"different owner":        {"bbcdefghijklmnopqrstuvwxyz", binding.Selector, 7},
-		"different selector":     {binding.Owner, "2611-abcdeg", 7},
-		"different key ID":       {binding.Owner, binding.Selector, 8},
-		"shifted field boundary": {binding.Owner + "2", "611-abcdef", 7},
+		"different owner":        {"bbcdefghijklmnopqrstuvwxyz", binding.Label},
+		"different label":        {binding.Owner, "2611-abcdeg"},
+		"shifted field boundary": {binding.Owner + "2", "611-abcdef"},
 		"empty binding":          {},
 	} {
 		if _, err := keks.Open(other, sealed); err == nil {
@@ -114,20 +113,20 @@ func TestKEKFileSealsWithLastVersionAndOpensAll(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	old, err := first.Seal(rand.Reader, SealBinding{KeyID: 1}, []byte("half"))
+	old, err := first.Seal(rand.Reader, SealBinding{Label: "1"}, []byte("half"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	recent, err := both.Seal(rand.Reader, SealBinding{KeyID: 1}, []byte("half"))
+	recent, err := both.Seal(rand.Reader, SealBinding{Label: "1"}, []byte("half"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, sealed := range [][]byte{old, recent} {
-		if got, err := both.Open(SealBinding{KeyID: 1}, sealed); err != nil || string(got) != "half" {
+		if got, err := both.Open(SealBinding{Label: "1"}, sealed); err != nil || string(got) != "half" {
 			t.Errorf("Open() = %q, %v; want the plaintext", got, err)
 		}
 	}
-	if _, err := first.Open(SealBinding{KeyID: 1}, recent); err == nil || !strings.Contains(err.Error(), "version 2, which this node does not have") {
+	if _, err := first.Open(SealBinding{Label: "1"}, recent); err == nil || !strings.Contains(err.Error(), "version 2, which this node does not have") {
 		t.Errorf("Open with a store that lacks version 2 = %v, want an error that names the version", err)
 	}
 	// The version is part of the associated data, so the same KEK under another version fails.
@@ -136,7 +135,7 @@ func TestKEKFileSealsWithLastVersionAndOpensAll(t *testing.T) {
 		t.Fatal(err)
 	}
 	old[1] = 2
-	if _, err := renamed.Open(SealBinding{KeyID: 1}, old); err == nil {
+	if _, err := renamed.Open(SealBinding{Label: "1"}, old); err == nil {
 		t.Error("Open succeeded after the version was changed, want an error")
 	}
 }

@@ -1,47 +1,22 @@
 package keys
 
 import (
-	"encoding/base32"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
-	"time"
 )
 
-// selectorRandomLen is the number of random base32 characters in a unique selector. Their 30 bits
-// prevent an attacker from guessing a standby's selector before it signs.
-const selectorRandomLen = 6
+// maxSelectorLen limits a selector to the length of one DNS label (RFC 1035, section 2.3.4), even
+// if it contains dots (RFC 6376, section 3.1).
+const maxSelectorLen = 63
 
-var selectorBase32 = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
-
-// NewUniqueSelector returns a random selector that consists of the month of at as YYMM, a hyphen,
-// and six base32 characters.
-func NewUniqueSelector(random io.Reader, at time.Time) (string, error) {
-	var bits [5]byte // 8 characters, of which 6 are used
-	if _, err := io.ReadFull(random, bits[:]); err != nil {
-		return "", fmt.Errorf("generating selector: %w", err)
+// SlotLabel returns the label of slot 1, 2 or 3 in generated names: k1 to k3 for RSA, and ke1 to
+// ke3 for Ed25519. It panics if slot is out of range.
+func SlotLabel(a Algorithm, slot uint8) string {
+	if a == Ed25519 {
+		return [...]string{"ke1", "ke2", "ke3"}[slot-1]
 	}
-	return at.UTC().Format("0601") + "-" + selectorBase32.EncodeToString(bits[:])[:selectorRandomLen], nil
-}
-
-// parseSelectorMonth returns the month in a selector from [NewUniqueSelector], as the number of
-// months since year 0. It reports false for other selectors.
-func parseSelectorMonth(selector string) (months int, ok bool) {
-	if len(selector) != 5+selectorRandomLen || selector[4] != '-' {
-		return 0, false
-	}
-	for _, c := range []byte(selector[5:]) {
-		if !(c >= 'a' && c <= 'z' || c >= '2' && c <= '7') {
-			return 0, false
-		}
-	}
-	month, err := time.Parse("0601", selector[:4])
-	if err != nil {
-		return 0, false
-	}
-	// time.Parse maps the years 69 to 99 to the 1900s, but all selectors are from the 2000s.
-	return (2000+month.Year()%100)*12 + int(month.Month()) - 1, true
+	return [...]string{"k1", "k2", "k3"}[slot-1]
 }
 
 // CheckSelector returns an error unless selector is a sequence of dot-separated labels, each of
@@ -72,16 +47,3 @@ func CheckSelector(selector string) error {
 }
 
 func isLowerAlnum(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <= '9' }
-
-// selectorReservationMonths is the number of months after a generated selector's own month for
-// which a ring remembers its removal. The ring rejects new keys with older selectors, so no
-// selector is reused and [Ring.RemovedAtBySelector] stays small.
-const selectorReservationMonths = 2
-
-// selectorReservationExpired reports whether selector is a generated one that is more than
-// [selectorReservationMonths] old at the given time.
-func selectorReservationExpired(selector string, at int64) bool {
-	month, ok := parseSelectorMonth(selector)
-	now := time.Unix(at, 0).UTC()
-	return ok && month+selectorReservationMonths < now.Year()*12+int(now.Month())-1
-}

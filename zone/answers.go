@@ -1,12 +1,10 @@
 package zone
 
 import (
-	"encoding/binary"
 	"slices"
-	"strings"
 )
 
-// Answers holds one domain's records in wire format, together with its attachment. It is an
+// Answers holds one domain's records in wire format. It is an
 // immutable value in a single allocation without pointers. Values can be compared with ==, because
 // the same [Plan] always renders to the same bytes. The zero value holds no records.
 //
@@ -29,29 +27,6 @@ func (b Answers) servedAnchors() []anchor {
 		return nil
 	}
 	return slices.DeleteFunc(listAnchors(recordBlock(b)), func(a anchor) bool { return a.kind == anchorUnprovenZone })
-}
-
-// Attachment returns the [Plan.Attachment] that b was rendered with. The result shares b's memory.
-func (b Answers) Attachment() string {
-	if b == "" {
-		return ""
-	}
-	return string(b[readUint32(recordBlock(b), blockOffsetAttachment):])
-}
-
-// WithSerialAndAttachment returns a copy of b with the given serial and attachment. The result is
-// the same as rendering the plan again with those two fields changed.
-func (b Answers) WithSerialAndAttachment(serial uint32, attachment []byte) Answers {
-	end := int(readUint32(recordBlock(b), blockOffsetAttachment))
-	var encoded [4]byte
-	binary.LittleEndian.PutUint32(encoded[:], serial)
-	var out strings.Builder // avoids copying the result
-	out.Grow(end + len(attachment))
-	out.WriteString(string(b[:blockOffsetSerial]))
-	out.Write(encoded[:])
-	out.WriteString(string(b[blockOffsetSerial+len(encoded) : end]))
-	out.Write(attachment)
-	return Answers(out.String())
 }
 
 // LookupTXT returns the concatenated strings of the first TXT record at owner, and reports whether

@@ -3,11 +3,10 @@ package zone
 // A recordBlock is the memory layout of a domain's [Answers] or of a platform zone. It is a single
 // allocation without pointers, made of these sections:
 //
-//	header      format, flags, anchor and node counts, tenant, pool, serial, attachment offset
+//	header      format, flags, anchor and node counts, tenant, pool, serial
 //	node index  per node, 32 bits of the hash of its full name and its offset; sorted by hash
 //	anchors     kind, platform zone, name
 //	nodes       anchor, flags, name relative to the anchor, RRsets
-//	attachment
 //
 // Integers are little-endian. RRsets are stored in wire format, with a compression pointer to the
 // question name (offset 12) as their owner.
@@ -25,8 +24,7 @@ const (
 	blockOffsetTenant     = 8  // 32 bits
 	blockOffsetPool       = 12 // 32 bits
 	blockOffsetSerial     = 16 // 32 bits
-	blockOffsetAttachment = 20 // 32 bits
-	blockHeaderSize       = 24
+	blockHeaderSize       = 20
 
 	nodeIndexEntrySize = 8 // hash and offset, 32 bits each
 	anchorHeaderSize   = 6 // kind (8 bits), platform zone (32), name length (8)
@@ -210,12 +208,12 @@ func nodeWithHashAt(b recordBlock, i int, h uint32) (node, bool) {
 }
 
 // nodeEndOffset returns the offset at which the node at position i of the node index ends. Nodes
-// are stored in index order, and the attachment follows the last one.
+// are stored in index order.
 func nodeEndOffset(b recordBlock, i int) int {
 	if i+1 < int(readUint32(b, blockOffsetNumNodes)) {
 		return int(readUint32(b, blockHeaderSize+(i+1)*nodeIndexEntrySize+4))
 	}
-	return int(readUint32(b, blockOffsetAttachment))
+	return len(b)
 }
 
 // findNode returns the node of anchor a with the given relative name. hash is the hash of the full

@@ -17,7 +17,6 @@ type blockBuilder struct {
 	anchors      []anchor
 	nodes        draftNodeSet
 	hasCuts      bool // some node has the nodeFlagZoneCut flag
-	attachment   []byte
 }
 
 type draftNode struct {
@@ -187,7 +186,7 @@ const maxAnchorsPerBlock = 64
 
 // estimateSize estimates the size of the encoded block, so that its buffer rarely has to grow.
 func (b *blockBuilder) estimateSize(nodes []hashedNode) int {
-	size := blockHeaderSize + len(b.attachment) + len(nodes)*(nodeIndexEntrySize+48)
+	size := blockHeaderSize + len(nodes)*(nodeIndexEntrySize+48)
 	for _, bn := range nodes {
 		for _, s := range bn.rrsets {
 			for _, data := range s.Data {
@@ -229,8 +228,6 @@ func (b *blockBuilder) build() (recordBlock, error) {
 		le.PutUint32(out[blockHeaderSize+i*nodeIndexEntrySize+4:], uint32(len(out)))
 		out = b.appendNode(out, bn.draftNode)
 	}
-	le.PutUint32(out[blockOffsetAttachment:], uint32(len(out)))
-	out = append(out, b.attachment...)
 	return recordBlock(out), nil
 }
 

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"strings"
 	"sync"
 	"time"
 
@@ -330,48 +329,20 @@ func (cc *clientConn) deliverReply(id uint16, reply []byte) bool {
 	return true
 }
 
-// A TXTAnswer is a server's answer to a TXT query.
-type TXTAnswer struct {
-	Text string // the concatenated strings of the only record
-	// Problem explains why there is no Text, such as "NXDOMAIN" or "no TXT record". It is empty on
-	// success.
-	Problem string
-}
-
-// QueryTXT queries server for the TXT record of each name and returns the answers in the same
-// order.
-func (c *Client) QueryTXT(ctx context.Context, server string, names []Name) ([]TXTAnswer, error) {
-	questions := make([]Question, len(names))
-	for i, n := range names {
-		questions[i] = Question{n, TypeTXT}
-	}
-	replies, err := c.Query(ctx, server, questions)
+// QuerySOA returns the serial of the zone apex, for which server must be authoritative.
+func (c *Client) QuerySOA(ctx context.Context, server string, apex Name) (serial uint32, err error) {
+	replies, err := c.Query(ctx, server, []Question{{apex, TypeSOA}})
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
-	answers := make([]TXTAnswer, len(replies))
-	for i, reply := range replies {
-		var m dns.Msg
-		if err := m.Unpack(reply); err != nil {
-			return nil, fmt.Errorf("parse reply from %s: %w", server, err)
+	var m dns.Msg
+	if err := m.Unpack(replies[0]); err != nil {
+		return 0, fmt.Errorf("parse reply from %s: %w", server, err)
+	}
+	if m.Authoritative && len(m.Answer) > 0 {
+		if soa, ok := m.Answer[0].(*dns.SOA); ok {
+			return soa.Serial, nil
 		}
-		answers[i] = parseTXTAnswer(&m)
 	}
-	return answers, nil
-}
-
-func parseTXTAnswer(m *dns.Msg) TXTAnswer {
-	switch {
-	case m.Rcode != dns.RcodeSuccess:
-		return TXTAnswer{Problem: dns.RcodeToString[m.Rcode]}
-	case !m.Authoritative:
-		return TXTAnswer{Problem: "a non-authoritative answer"}
-	case len(m.Answer) != 1:
-		return TXTAnswer{Problem: fmt.Sprintf("%d records", len(m.Answer))}
-	}
-	txt, ok := m.Answer[0].(*dns.TXT)
-	if !ok {
-		return TXTAnswer{Problem: "no TXT record"}
-	}
-	return TXTAnswer{Text: strings.Join(txt.Txt, "")}
+	return 0, fmt.Errorf("%s does not serve %s: %s", server, apex.Host(), dns.RcodeToString[m.Rcode])
 }

@@ -111,8 +111,7 @@ func (p *Platform) SameRecords(other *Platform) bool {
 // ChangedPlatformZones returns the numbers of the platform zones in which old and new have
 // different records of their own, or serve records from different pools.
 func ChangedPlatformZones(old, new Answers) (changed []uint32) {
-	if old != "" && new != "" && old.Pool() == new.Pool() &&
-		old[blockHeaderSize:readUint32(recordBlock(old), blockOffsetAttachment)] == new[blockHeaderSize:readUint32(recordBlock(new), blockOffsetAttachment)] {
+	if old != "" && new != "" && old.Pool() == new.Pool() && old[blockHeaderSize:] == new[blockHeaderSize:] {
 		return nil
 	}
 	before := old.fingerprintsByPlatformZone()

@@ -139,7 +139,7 @@ func (g *planGenerator) drawRecords(apex Name, owners []string, accepted func([]
 // domains share a target or are both verified for the same zone.
 func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
 	p := &Plan{Mode: ModeDelegated, Tenant: rapid.Uint32Range(1, 2).Draw(g.t, "tenant"), Serial: rapid.Uint32().Draw(g.t, "serial"),
-		Pool: rapid.Uint32Range(1, 3).Draw(g.t, "pool"), Attachment: rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(g.t, "attachment")}
+		Pool: rapid.Uint32Range(1, 3).Draw(g.t, "pool")}
 	if rapid.Bool().Draw(g.t, "policy") {
 		p.DMARC = "v=DMARC1; p=reject"
 	}
@@ -157,7 +157,7 @@ func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
 	p.Servers = []ServerName{{nameOrPanic(id + ".ns1.p.example"), 1, "ns1"}, {nameOrPanic(id + ".ns2.q.example"), 2, "ns2"}}
 	for _, selector := range []string{"s1", "s2"} {
 		if rapid.Bool().Draw(g.t, "key") {
-			p.Keys = append(p.Keys, KeyRecord{Owner: mustChild(p.Zone, selector, "_domainkey"), TTL: TTLKey, Payload: "v=DKIM1; p=" + selector})
+			p.Keys = append(p.Keys, KeyRecord{Owner: mustChild(p.Zone, selector, "_domainkey"), TTL: 3600, Payload: "v=DKIM1; p=" + selector})
 		}
 	}
 	p.Records = g.drawRecords(p.Zone, candidateOwnerNames, func(s []RRset) bool {
@@ -183,7 +183,7 @@ func (g *planGenerator) drawTargets(p *Plan, id string, used map[Name]bool) {
 	for _, slot := range []string{"k1", "k2", "k3"} {
 		t := pickTarget(slot+"."+id+".dkim.p.example", 1)
 		p.Targets.Keys = append(p.Targets.Keys, t)
-		p.Keys = append(p.Keys, KeyRecord{Owner: t.Name, TTL: TTLKey, Payload: "v=DKIM1; p=" + slot})
+		p.Keys = append(p.Keys, KeyRecord{Owner: t.Name, TTL: 3600, Payload: "v=DKIM1; p=" + slot})
 	}
 	p.Targets.Bounce = pickTarget(id+".bounce.p.example", 1)
 	p.Targets.Tracking = pickTarget(id+".click.q.example", 2)

@@ -62,13 +62,6 @@ type Plan struct {
 	DMARC   string  // the domain's own policy; if empty, a delegated zone serves the pool's
 	Records []RRset // user-supplied records within Zone (delegated mode only)
 
-	// Attachment is opaque data that is stored in the same allocation as the answers but never
-	// served. It holds the domain's sealed keys and their stages.
-	Attachment []byte
-
-	// KeysFrom optionally holds earlier answers of the same delegated domain, whose keys and
-	// attachment are then copied. Keys and Attachment must be empty in that case.
-	KeysFrom Answers
 }
 
 // A PoolPlan describes the records that all domains of a pool share. [RenderPool] compiles it into

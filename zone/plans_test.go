@@ -59,7 +59,7 @@ func delegatedPlan(t testing.TB, zone, id string) Plan {
 	return Plan{
 		Mode: ModeDelegated, Tenant: 1, Pool: 1, Serial: 5, Zone: apex, Proven: true,
 		Servers: []ServerName{{mustParseName(t, id+".ns1.p.example"), 1, "ns1"}, {mustParseName(t, id+".ns2.p.example"), 1, "ns2"}},
-		Keys:    []KeyRecord{{Owner: key, TTL: TTLKey, Payload: rsaPayload}},
+		Keys:    []KeyRecord{{Owner: key, TTL: 3600, Payload: rsaPayload}},
 	}
 }
 
@@ -68,7 +68,7 @@ func cnamePlan(t testing.TB, id string) Plan {
 	for _, slot := range []string{"k1", "k2", "k3"} {
 		target := Target{mustParseName(t, slot+"."+id+".dkim.p.example"), 1}
 		p.Targets.Keys = append(p.Targets.Keys, target)
-		p.Keys = append(p.Keys, KeyRecord{Owner: target.Name, TTL: TTLKey, Payload: rsaPayload})
+		p.Keys = append(p.Keys, KeyRecord{Owner: target.Name, TTL: 3600, Payload: rsaPayload})
 	}
 	p.Targets.Bounce = Target{mustParseName(t, id+".bounce.p.example"), 1}
 	p.Targets.Tracking = Target{mustParseName(t, id+".click.p.example"), 1}

@@ -17,10 +17,7 @@ import (
 // Rules for user input belong in [CheckRecord] or [CheckDMARCPolicy], which the API calls before it
 // proposes a command.
 func Render(p Plan) (Answers, error) {
-	b := blockBuilder{tenantNumber: p.Tenant, poolNumber: p.Pool, serial: p.Serial, attachment: p.Attachment}
-	if p.KeysFrom != "" {
-		b.attachment = []byte(p.KeysFrom.Attachment())
-	}
+	b := blockBuilder{tenantNumber: p.Tenant, poolNumber: p.Pool, serial: p.Serial}
 	var err error
 	switch p.Mode {
 	case ModeDelegated:
@@ -60,8 +57,6 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 		return fmt.Errorf("the zone %q needs at least two labels", p.Zone)
 	case len(p.Servers) == 0 || len(p.Servers) > maxNameServersPerDelegation:
 		return fmt.Errorf("got %d name servers, but a delegated domain needs 1 to %d", len(p.Servers), maxNameServersPerDelegation)
-	case p.KeysFrom != "" && (len(p.Keys) > 0 || len(p.Attachment) > 0):
-		return fmt.Errorf("both KeysFrom and keys or an attachment are set")
 	case len(p.Targets.Keys) > 0 || p.Targets.Bounce.Name != "" || p.Targets.Tracking.Name != "":
 		return fmt.Errorf("a delegated domain cannot have CNAME targets other than the DMARC target")
 	}
@@ -146,27 +141,7 @@ func (b *blockBuilder) addManagedNames(p *Plan) (m managedNames, err error) {
 			return m, err
 		}
 	}
-	if p.KeysFrom == "" {
-		return m, nil
-	}
-	return m, b.copyDKIMKeys(recordBlock(p.KeysFrom))
-}
-
-// copyDKIMKeys copies the managed DKIM keys from an earlier block of the same delegated zone.
-func (b *blockBuilder) copyDKIMKeys(from recordBlock) error {
-	for i := range int(readUint32(from, blockOffsetNumNodes)) {
-		n := node{block: from, offset: int(readUint32(from, blockHeaderSize+i*nodeIndexEntrySize+4))}
-		if n.anchorIndex() != 0 || !n.hasFlag(nodeFlagDKIMKey) {
-			continue
-		}
-		owner := Name(n.relativeName() + b.anchors[0].name)
-		bn := b.ensureNode(0, owner)
-		bn.flags |= n.flags() & nodeFlagDKIMKey
-		if err := bn.add(n.findRRset(TypeTXT).decode(owner)); err != nil {
-			return err
-		}
-	}
-	return nil
+	return m, nil
 }
 
 // addDMARC publishes the domain's own DMARC policy at bn, instead of the pool's.
@@ -192,7 +167,7 @@ func (b *blockBuilder) addDKIMKey(bn *draftNode, k KeyRecord) error {
 }
 
 func (b *blockBuilder) addCNAMEDomain(p *Plan) error {
-	if p.Zone != "" || len(p.Servers) > 0 || len(p.Records) > 0 || p.KeysFrom != "" {
+	if p.Zone != "" || len(p.Servers) > 0 || len(p.Records) > 0 {
 		return fmt.Errorf("a domain in CNAME mode cannot have a zone, name servers or custom records")
 	}
 	for _, t := range p.Targets.Keys {

@@ -322,19 +322,15 @@ func TestLongSPFRecordIsSplit(t *testing.T) {
 
 func TestAnswersRetainPlanData(t *testing.T) {
 	p := cnamePlan(t, testDomainID)
-	p.Attachment = []byte("sealed\x00halves")
 	b := mustRender(t, p)
-	if b.Attachment() != string(p.Attachment) {
-		t.Errorf("Attachment() = %q, want %q", b.Attachment(), p.Attachment)
-	}
 	if text, ok := b.LookupTXT(p.Keys[1].Owner); !ok || text != rsaPayload {
 		t.Errorf("LookupTXT(%s) = %q, %v; want the key's payload", p.Keys[1].Owner, text, ok)
 	}
 	if text, ok := b.LookupTXT(p.Targets.Bounce.Name); ok {
 		t.Errorf("LookupTXT(bounce target) = %q, want no record, because it belongs to the pool", text)
 	}
-	if _, ok := b.LookupTXT(mustParseName(t, "elsewhere.test")); ok || Answers("").Attachment() != "" || Answers("").Anchors() != nil {
-		t.Error("want no TXT record for a foreign name, and no attachment or anchors for empty Answers")
+	if _, ok := b.LookupTXT(mustParseName(t, "elsewhere.test")); ok || Answers("").Anchors() != nil {
+		t.Error("want no TXT record for a foreign name, and no anchors for empty Answers")
 	}
 	unproven := delegatedPlan(t, "send.customer.test", testDomainID)
 	unproven.Proven = false
@@ -352,13 +348,12 @@ func TestAnswersRetainPlanData(t *testing.T) {
 	}
 }
 
-// A domain in CNAME mode with three RSA keys and their sealed private keys is the typical case, so
+// A domain in CNAME mode with three RSA keys is the typical case, so
 // its size determines the memory that a million domains need.
 func TestTypicalDomainFitsMemoryBudget(t *testing.T) {
 	p := cnamePlan(t, testDomainID)
-	p.Attachment = make([]byte, 560)
-	if b := mustRender(t, p); len(b) > 2200 {
-		t.Errorf("answers have %d bytes, want at most 2200", len(b))
+	if b := mustRender(t, p); len(b) > 1640 {
+		t.Errorf("answers have %d bytes, want at most 1640", len(b))
 	}
 	if n := len(mustRender(t, p).Anchors()); n != 3 {
 		t.Errorf("got %d anchors, want 3 (dkim, bounce and click)", n)

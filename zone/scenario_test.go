@@ -275,7 +275,7 @@ func (s *scenario) addCNAMEDomain(t *testing.T, fields []string) func([]string, 
 	for _, slot := range []string{"k1", "k2", "k3"} {
 		target := Target{mustParseName(t, slot+"."+opts["id"]+".dkim."+apex), 1}
 		p.Targets.Keys = append(p.Targets.Keys, target)
-		p.Keys = append(p.Keys, KeyRecord{Owner: target.Name, TTL: TTLKeyShort, Payload: "v=DKIM1; p="})
+		p.Keys = append(p.Keys, KeyRecord{Owner: target.Name, TTL: 300, Payload: "v=DKIM1; p="})
 	}
 	p.Targets.Bounce = Target{mustParseName(t, opts["id"]+".bounce."+apex), 1}
 	p.Targets.Tracking = Target{mustParseName(t, opts["id"]+".click."+apex), 1}

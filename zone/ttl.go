@@ -9,10 +9,8 @@ const (
 	TTLMail       = 3600 // MX and SPF records of a pool
 	TTLDMARC      = 3600 // DMARC policies and report authorizations
 	TTLTracking   = 300
-	TTLKey        = 3600 // active and retired keys
-	TTLSerial     = 60   // the TXT record with a platform zone's serial
-	TTLKeyShort   = 300  // standby and revoked keys, which may change soon
-	TTLNegative   = 300  // SOA MINIMUM (RFC 2308, section 4)
+	TTLSerial     = 60  // the TXT record with a platform zone's serial
+	TTLNegative   = 300 // SOA MINIMUM (RFC 2308, section 4)
 
 	MinTTL = 60
 	MaxTTL = 86400

@@ -24,8 +24,8 @@ func (v *AnswersValidator) Check(b Answers) error {
 	v.block = recordBlock(b)
 	numAnchors := readUint16(v.block, blockOffsetNumAnchors)
 	numNodes := int(readUint32(v.block, blockOffsetNumNodes))
-	end := int(readUint32(v.block, blockOffsetAttachment))
-	if numAnchors > maxAnchorsPerBlock || end > len(b) || numNodes > (end-blockHeaderSize)/(nodeIndexEntrySize+nodeHeaderSize) {
+	end := len(b)
+	if numAnchors > maxAnchorsPerBlock || numNodes > (end-blockHeaderSize)/(nodeIndexEntrySize+nodeHeaderSize) {
 		return fmt.Errorf("%w: header counts exceed the size", errDamagedAnswers)
 	}
 	var names [maxAnchorsPerBlock]string

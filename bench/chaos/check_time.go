@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -24,24 +23,16 @@ const (
 // retiredKeyDomain has a retired key, which must stay in DNS for far longer than any campaign.
 const retiredKeyDomain = "retired.chaos.test"
 
-// retireKey adds retiredKeyDomain and retires its first key.
+// retireKey adds retiredKeyDomain and deletes it, which retires its first key. A rotation would
+// wait an hour for the standby.
 func (w *workload) retireKey(ctx context.Context) error {
 	tc, n := w.cluster, w.cluster.nodes[0]
 	var d apiDomain
 	if err := tc.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "domain": retiredKeyDomain, "mode": api.ModeDelegated}, &d); err != nil {
 		return err
 	}
-	w.retiredKeyName = findKeyInStage(&d, api.KeyActive).Selector + "._domainkey." + retiredKeyDomain
-	if err := tc.retryRequest(ctx, n, http.MethodPost, "/v1/domains/"+d.ID+"/rotate", map[string]any{}, nil); err != nil {
-		return err
-	}
-	return waitFor(ctx, startTimeout, "a retired key", func() error {
-		err := tc.retryRequest(ctx, n, http.MethodGet, "/v1/domains/"+d.ID, nil, &d)
-		if err == nil && findKeyInStage(&d, api.KeyRetired).Selector == "" {
-			err = errors.New("the rotation is pending")
-		}
-		return err
-	})
+	w.retiredKeyName = selectorInStage(&d, api.KeyActive) + "._domainkey." + retiredKeyDomain
+	return tc.retryRequest(ctx, n, http.MethodDelete, "/v1/domains/"+d.ID+"?wait=propagated", nil, nil)
 }
 
 // verifyTime checks that every node still publishes the retired key, and that its cluster time is

@@ -330,13 +330,11 @@ func (c *workloadClient) addUniqueDomain(ctx context.Context) outcome {
 // rotateRandomDomain requests an emergency key rotation for one of the delegated domains.
 func (c *workloadClient) rotateRandomDomain(ctx context.Context) outcome {
 	start := time.Now()
-	r, _, o := c.sendOnce(ctx, http.MethodPost, "/v1/domains/"+delegatedDomainName(c.random.IntN(numDelegatedDomains))+"/rotate",
-		map[string]any{"emergency": true, "reason": "chaos"}, "")
-	switch {
-	case o == outcomeApplied:
+	request := api.StartEmergencyRequest{Reason: "chaos"}
+	request.Domains = []string{delegatedDomainName(c.random.IntN(numDelegatedDomains))}
+	_, _, o := c.sendOnce(ctx, http.MethodPost, "/v1/rotations/emergency", request, "")
+	if o == outcomeApplied {
 		c.workload.observeAck(start)
-	case o == outcomeNotApplied && r != nil && r.status/100 == 4:
-		return outcomeApplied // rejected as too early or for lack of a slot, which is not a failure
 	}
 	return o
 }

@@ -16,67 +16,41 @@ import (
 	"authd/api"
 )
 
-// All pools use these defaults for the settings that protect mail in transit. Their other settings
-// are as short as allowed, so that keys rotate often. Durations are in cluster time.
-const (
-	signerKeyCacheDuration = 24 * time.Hour
-	minRetireDuration      = 7 * 24 * time.Hour
-)
+// rotationDays is the shortest period that a pool can have.
+const rotationDays = 23
 
-// lifecyclePools are the pools of the test's domains. Those with slots rotate more slowly, because
-// a slot is free only after its key's retirement has ended.
+// lifecyclePools are the pools of the test's domains.
 var lifecyclePools = []struct {
-	name      string
-	weight    int // relative number of domains
-	usesSlots bool
-	period    time.Duration
-	dkim      map[string]any
+	name       string
+	weight     int // relative number of domains
+	mode       api.DomainMode
+	algorithms []string
 }{
-	{"minted-rsa", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"rsa2048"}, "retire_period": "240h"}},
-	{"minted-ed", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"ed25519"}, "retire_period": "168h"}},
-	{"slots-rsa", 2, true, 216 * time.Hour, map[string]any{"algorithms": []string{"rsa2048"}, "retire_period": "168h", "activation_margin": "12h"}},
-	{"slots-both", 1, true, 216 * time.Hour, map[string]any{"algorithms": []string{"rsa2048", "ed25519"}, "retire_period": "168h", "activation_margin": "12h"}},
+	{"delegated-rsa", 3, api.ModeDelegated, []string{"rsa"}},
+	{"delegated-ed", 3, api.ModeDelegated, []string{"ed25519"}},
+	{"cname-rsa", 2, api.ModeCNAME, []string{"rsa"}},
+	{"cname-both", 1, api.ModeCNAME, []string{"rsa", "ed25519"}},
 }
 
 // These are the kinds of key transitions at which mail is checked. The values label the rows of the
 // report.
 const (
 	transitionStandbyPublished = "standby published"
-	transitionSlotRefilled     = "slot refilled"
-	transitionStandbyConfirmed = "standby confirmed"
 	transitionScheduledSwitch  = "activated by schedule"
-	transitionManualSwitch     = "activated by hand"
-	transitionEmergency        = "emergency"
-	transitionRolledBack       = "rolled back"
-	transitionRevokePostponed  = "revocation put off"
+	transitionManualSwitch     = "activated by request"
+	transitionEmergency        = "activated after a leak"
+	transitionRecordMissing    = "activated after a record vanished"
+	transitionReactivated      = "active again"
 	transitionScheduledRevoke  = "revoked after its retirement"
-	transitionManualRevoke     = "revoked by request"
-	transitionKeyRemoved       = "removed"
+	transitionLeakRevoked      = "revoked after a leak"
 	transitionMailExpiry       = "end of a mail's rights"
 	transitionNone             = "at rest"
 )
 
-var transitionKinds = []string{transitionStandbyPublished, transitionSlotRefilled, transitionStandbyConfirmed, transitionScheduledSwitch, transitionManualSwitch, transitionEmergency, transitionRolledBack, transitionRevokePostponed, transitionScheduledRevoke, transitionManualRevoke, transitionKeyRemoved, transitionMailExpiry, transitionNone}
-
-// transitionForStep returns the kind of transition that a scheduled key step causes, or "" if the
-// step is unknown.
-func transitionForStep(step api.KeyStep, usesSlots bool) string {
-	switch step {
-	case api.StepPublish:
-		if usesSlots {
-			return transitionSlotRefilled
-		}
-		return transitionStandbyPublished
-	case api.StepConfirm:
-		return transitionStandbyConfirmed
-	case api.StepActivate:
-		return transitionScheduledSwitch
-	case api.StepRevoke:
-		return transitionScheduledRevoke
-	case api.StepDelete:
-		return transitionKeyRemoved
-	}
-	return ""
+var transitionKinds = []string{
+	transitionStandbyPublished, transitionScheduledSwitch, transitionManualSwitch, transitionEmergency,
+	transitionRecordMissing, transitionReactivated, transitionScheduledRevoke, transitionLeakRevoked,
+	transitionMailExpiry, transitionNone,
 }
 
 // transitionStats counts the checks made at one kind of transition.
@@ -84,8 +58,8 @@ type transitionStats struct {
 	numTransitions                         int // transitions of all domains, watched or not
 	checksOfEarlierMail, checksOfLaterMail int // verifications of mail signed before and after the transition
 	activationsChecked                     int // activations checked against the caches
-	failedVerifications, earlyActivations  int
-	expectedFailures                       int // of keys that were revoked on request or marked as unverifiable
+	failedVerifications, earlySteps        int
+	expectedFailures                       int // to which a documented exception applies
 }
 
 // A lifecycleTest checks that signed mail always verifies while keys rotate. It runs a cluster in
@@ -98,6 +72,7 @@ type lifecycleTest struct {
 	resolverCaches [numNodes]*stalestResolverCache
 	upcomingChecks *checkQueue
 	customerDNS    *fakeDNS
+	numDomains     int
 	watchedByID    map[string]*watchedDomain
 	watchedDomains []*watchedDomain
 
@@ -110,41 +85,26 @@ type lifecycleTest struct {
 	numProblems                  int
 	lastEventSeq                 uint64 // sequence number of the last event handled
 	numRotations                 int
-	standbyKeys                  map[string]standbyInfo // keys that have not signed yet, by domain ID and selector
-	activatedKeys                map[string]bool        // keys that have signed, by domain ID and selector
-	targetRotationsReached       chan struct{}          // closed when targetRotations is reached
+	histories                    map[string]*domainHistory // by domain ID
+	failures                     []mailFailure
+	exceptionCounts              map[string]int
+	targetRotationsReached       chan struct{} // closed when targetRotations is reached
 	targetRotations              int
 	faultFreeSince               time.Time // zero while a fault is active
 	dnsStats                     customerDNSStats
 	numResponsesAwaitingDNSCheck int // responses to signers that upcoming DNS checks must correct
 }
 
-// A standbyInfo describes a standby key, according to the audit log.
-type standbyInfo struct {
-	createdWithDomain bool // created with its domain, so no cache has an earlier answer
-	usesSlots         bool
-	confirmedAt       time.Time
-}
-
-func (l *lifecycleTest) updateStats(kind string, f func(*transitionStats)) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	c := l.statsByTransition[kind]
-	if c == nil {
-		c = &transitionStats{}
-		l.statsByTransition[kind] = c
+// stats returns the counters for a kind of transition. The caller must hold l.mu.
+func (l *lifecycleTest) stats(kind string) *transitionStats {
+	if l.statsByTransition[kind] == nil {
+		l.statsByTransition[kind] = &transitionStats{}
 	}
-	f(c)
+	return l.statsByTransition[kind]
 }
 
-func (l *lifecycleTest) reportProblem(format string, args ...any) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.reportProblemLocked(format, args...)
-}
-
-// reportProblemLocked is like reportProblem, but the caller must hold l.mu. Problems tend to
-// repeat, so only the first 30 are printed.
+// reportProblemLocked prints a problem. They tend to repeat, so it prints only the first 30. The
+// caller must hold l.mu.
 func (l *lifecycleTest) reportProblemLocked(format string, args ...any) {
 	l.numProblems++
 	if l.numProblems <= 30 {
@@ -167,19 +127,20 @@ func (l *lifecycleTest) randomIntN(n int) int {
 
 func (l *lifecycleTest) randomNode() *node { return l.cluster.nodes[l.randomIntN(numNodes)] }
 
-// fetchDomain returns a domain and its keys from a random node.
-func (l *lifecycleTest) fetchDomain(ctx context.Context, id string) (*apiDomain, error) {
+// fetchKeys returns the keys of a domain from a random node.
+func (l *lifecycleTest) fetchKeys(ctx context.Context, id string) ([]api.KeyDetails, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	r, err := l.cluster.request(ctx, l.randomNode(), http.MethodGet, "/v1/domains/"+id+"?include_public_keys=true", nil, nil)
+	r, err := l.cluster.request(ctx, l.randomNode(), http.MethodGet, "/v1/domains/"+id+"/details", nil, nil)
 	if err != nil {
 		return nil, err
 	}
 	if r.status != http.StatusOK {
 		return nil, fmt.Errorf("%d: %s", r.status, r.body)
 	}
-	v := new(apiDomain)
-	return v, json.Unmarshal(r.body, v)
+	var details api.DomainDetails
+	err = json.Unmarshal(r.body, &details)
+	return details.Keys, err
 }
 
 // setUp creates the pools and the domains. It spreads the domains' creation over half a rotation
@@ -200,11 +161,8 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 		}
 	}
 	for _, p := range lifecyclePools {
-		p.dkim["rotation_period"] = p.period.String()
-		p.dkim["signer_cache_ttl"] = signerKeyCacheDuration.String()
-		p.dkim["min_retire_period"] = minRetireDuration.String()
-		p.dkim["revoked_period"] = "24h"
-		if err := l.cluster.retryRequest(ctx, n, http.MethodPatch, "/v1/pools/"+p.name, map[string]any{"dkim": p.dkim}, nil); err != nil {
+		policy := map[string]any{"rotation_days": rotationDays, "algorithms": p.algorithms}
+		if err := l.cluster.retryRequest(ctx, n, http.MethodPatch, "/v1/pools/"+p.name, policy, nil); err != nil {
 			return err
 		}
 	}
@@ -217,13 +175,13 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 	var wg sync.WaitGroup
 	errs := make(chan error, domains)
 	start := time.Now()
-	spread := l.clock.realDuration(lifecyclePools[0].period / 2)
+	spread := l.clock.realDuration(rotationDays * 24 * time.Hour / 2)
 	for i := range domains {
 		pool := lifecyclePools[weighted[l.randomIntN(len(weighted))]]
 		sleep(ctx, time.Until(start.Add(spread*time.Duration(i)/time.Duration(domains))))
 		nth := i * watched / domains
 		wg.Go(func() {
-			errs <- l.addDomain(ctx, i, pool.name, pool.usesSlots, nth != (i+1)*watched/domains, nth%4 == 0)
+			errs <- l.addDomain(ctx, i, pool.name, pool.mode, nth != (i+1)*watched/domains)
 		})
 	}
 	wg.Wait()
@@ -236,11 +194,10 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 	return ctx.Err()
 }
 
-func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, usesSlots, watched, allowRevocation bool) error {
-	name := "send." + customerZoneName(i)
-	mode := api.ModeDelegated
-	if usesSlots {
-		name, mode = customerZoneName(i), api.ModeCNAME
+func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, mode api.DomainMode, watched bool) error {
+	name := customerZoneName(i)
+	if mode == api.ModeDelegated {
+		name = "send." + name
 	}
 	name = strings.TrimSuffix(name, ".")
 	n := l.cluster.nodes[i%numNodes]
@@ -252,178 +209,31 @@ func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, usesS
 	if err != nil {
 		return err
 	}
-	if err := l.verifyNewDomain(ctx, n, &v); err != nil {
+	if !watched {
+		return nil // a scheduled check verifies it
+	}
+	if err := l.verifyNewDomain(ctx, n, v.ID); err != nil {
 		return err
 	}
 	d := &watchedDomain{
-		name: name, id: v.ID, usesSlots: usesSlots, allowRevocation: allowRevocation, customer: customer,
-		latestMailByPublicKey: map[string]signedMail{}, checkedActivations: map[string]bool{}, scheduledChecks: map[string]bool{}, possiblyRevokedKeys: map[string]bool{},
-		initiallyActiveKeyIDs: map[uint32]bool{},
+		name: name, id: v.ID, customer: customer, cnameTargets: map[string]string{},
+		latestMailByKey: map[string]signedMail{}, scheduledChecks: map[string]bool{}, keyRecordNames: map[string]bool{},
 	}
-	l.mu.Lock()
-	for _, k := range v.Keys {
-		if k.Stage == api.KeyActive {
-			d.initiallyActiveKeyIDs[k.ID] = true
-			l.activatedKeys[v.ID+k.Selector] = true
+	for _, r := range v.Records {
+		if r.Type == "CNAME" {
+			d.cnameTargets[r.ownerFQDN()] = fqdn(r.Value)
 		}
 	}
-	if watched {
-		l.watchedByID[v.ID] = d
-		l.watchedDomains = append(l.watchedDomains, d)
-	}
-	l.mu.Unlock()
-	if watched {
-		l.upcomingChecks.add(time.Now(), d, transitionNone, false)
-	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.watchedByID[v.ID] = d
+	l.watchedDomains = append(l.watchedDomains, d)
+	l.upcomingChecks.add(time.Now(), d, transitionNone, false)
 	return nil
 }
 
-// A keyEvent holds the fields of a cluster event that concern keys.
-type keyEvent struct {
-	Seq      uint64    `json:"seq"`
-	Time     time.Time `json:"time"`
-	Type     string    `json:"type"`
-	DomainID string    `json:"domain_id"`
-	Actor    string    `json:"actor"`
-	Data     struct {
-		Selector     string `json:"selector"`
-		RetiredUntil string `json:"retired_until"`
-		Emergency    bool   `json:"emergency"`
-	} `json:"data"`
-}
-
-// followEvents polls n's audit log until ctx is done, and ignores errors. The test follows all
-// nodes at once, because a partitioned node delivers events late.
-func (l *lifecycleTest) followEvents(ctx context.Context, n *node) {
-	for ctx.Err() == nil {
-		l.pollEvents(ctx, n)
-		sleep(ctx, 20*time.Millisecond)
-	}
-}
-
-func (l *lifecycleTest) pollEvents(ctx context.Context, n *node) {
-	l.mu.Lock()
-	after := l.lastEventSeq
-	l.mu.Unlock()
-	r, err := l.cluster.request(ctx, n, http.MethodGet, fmt.Sprintf("/v1/audit?after=%d&limit=1000", after), nil, nil)
-	var page struct{ Items []keyEvent }
-	if err != nil || r.status != http.StatusOK || json.Unmarshal([]byte(r.body), &page) != nil {
-		return
-	}
-	for _, e := range page.Items {
-		if kind := l.handleEvent(&e); kind != "" {
-			l.mu.Lock()
-			d := l.watchedByID[e.DomainID]
-			l.mu.Unlock()
-			if d != nil {
-				l.upcomingChecks.add(time.Now(), d, kind, false)
-			}
-		}
-	}
-}
-
-// handleEvent updates the statistics for e and returns its kind of transition. It returns "" if e
-// is a duplicate or not a transition.
-func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if e.Seq <= l.lastEventSeq {
-		return ""
-	}
-	l.lastEventSeq = e.Seq
-	id, usesSlots := e.DomainID+e.Data.Selector, strings.HasPrefix(e.Data.Selector, "k")
-	manual := e.Actor != "key-rotator"
-	switch e.Type {
-	case "key.published":
-		kind = transitionStandbyPublished
-		if usesSlots {
-			kind = transitionSlotRefilled
-		}
-		l.standbyKeys[id] = standbyInfo{usesSlots: usesSlots}
-		delete(l.activatedKeys, id)
-	case "key.propagated":
-		kind = transitionStandbyConfirmed
-		standby, known := l.standbyKeys[id]
-		standby.createdWithDomain = !known
-		standby.usesSlots = usesSlots
-		standby.confirmedAt = e.Time
-		l.standbyKeys[id] = standby
-	case "key.rotation_scheduled":
-		if e.Data.Emergency {
-			kind = transitionEmergency
-		}
-	case "key.activated":
-		kind = l.checkActivationEvent(e, id, manual)
-	case "key.retired":
-		if e.Data.RetiredUntil != "" && !manual {
-			kind = transitionRevokePostponed
-		}
-	case "key.revoked":
-		switch {
-		case !manual:
-			kind = transitionScheduledRevoke
-		case !e.Data.Emergency:
-			kind = transitionManualRevoke
-		}
-	case "key.deleted":
-		kind = transitionKeyRemoved
-	case "key.dns_record_required":
-		l.dnsStats.rotationsPostponed++
-	}
-	if kind == "" {
-		return ""
-	}
-	if l.statsByTransition[kind] == nil {
-		l.statsByTransition[kind] = &transitionStats{}
-	}
-	l.statsByTransition[kind].numTransitions++
-	if l.numRotations >= l.targetRotations && l.targetRotations > 0 {
-		l.targetRotations = 0
-		close(l.targetRotationsReached)
-	}
-	return kind
-}
-
-// checkActivationEvent checks that a key was not activated before it was confirmed and cached older
-// answers had expired. It returns the kind of transition. The caller must hold l.mu.
-func (l *lifecycleTest) checkActivationEvent(e *keyEvent, id string, manual bool) string {
-	if l.activatedKeys[id] && !e.Data.Emergency { // an emergency may reuse the compromised key's selector
-		return transitionRolledBack
-	}
-	l.numRotations++
-	kind := transitionScheduledSwitch
-	if manual {
-		kind = transitionManualSwitch
-	}
-	if e.Data.Emergency {
-		kind = transitionEmergency
-	}
-	standby, known := l.standbyKeys[id]
-	if !known {
-		return kind // published before the test began to follow events
-	}
-	ready := standby.confirmedAt
-	switch {
-	case standby.createdWithDomain:
-	case standby.usesSlots:
-		ready = ready.Add(time.Hour) // TTL of the slot's previous key
-	default:
-		ready = ready.Add(300 * time.Second) // negative TTL
-	}
-	if standby.confirmedAt.IsZero() || e.Time.Before(ready) {
-		if l.statsByTransition[kind] == nil {
-			l.statsByTransition[kind] = &transitionStats{}
-		}
-		l.statsByTransition[kind].earlyActivations++
-		l.reportProblemLocked("%s of %s activated at %s, confirmed at %s", e.Data.Selector, e.DomainID, e.Time, standby.confirmedAt)
-	}
-	delete(l.standbyKeys, id)
-	l.activatedKeys[id] = true
-	return kind
-}
-
 // cacheUnconfirmedKeyAnswers makes the caches query the names of unconfirmed standby keys, so that
-// they cache a negative answer from any node that lacks the record.
+// they keep the older answer of any node that lacks the key.
 func (l *lifecycleTest) cacheUnconfirmedKeyAnswers(ctx context.Context) {
 	const maxNames = 16
 	for ctx.Err() == nil {
@@ -445,7 +255,7 @@ func (l *lifecycleTest) cacheUnconfirmedKeyAnswers(ctx context.Context) {
 				_, _ = c.refresh(name)
 			}
 		}
-		sleep(ctx, 40*time.Millisecond)
+		sleep(ctx, 100*time.Millisecond)
 	}
 }
 
@@ -468,7 +278,8 @@ func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecyc
 	l := &lifecycleTest{
 		clock: newScaledClock(o.clockScale), out: out, upcomingChecks: newCheckQueue(), watchedByID: map[string]*watchedDomain{},
 		random: rand.New(rand.NewPCG(o.seed, 3)), statsByTransition: map[string]*transitionStats{}, skippedChecksByReason: map[string]int{}, faultCounts: map[string]int{},
-		operatorRequestCounts: map[string]int{}, standbyKeys: map[string]standbyInfo{}, activatedKeys: map[string]bool{}, targetRotationsReached: make(chan struct{}),
+		operatorRequestCounts: map[string]int{}, histories: map[string]*domainHistory{},
+		exceptionCounts: map[string]int{}, numDomains: o.numDomains, targetRotationsReached: make(chan struct{}),
 	}
 	for i := range l.resolverCaches {
 		l.resolverCaches[i] = &stalestResolverCache{upstreamNode: i + 1, clock: l.clock, entriesByName: map[string][]cacheEntry{}}

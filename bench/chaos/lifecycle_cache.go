@@ -39,6 +39,11 @@ func (c *scaledClock) envVar() string {
 // realDuration converts a duration in cluster time to real time.
 func (c *scaledClock) realDuration(d time.Duration) time.Duration { return d / time.Duration(c.factor) }
 
+// scaledDuration is the inverse of realDuration.
+func (c *scaledClock) scaledDuration(d time.Duration) time.Duration {
+	return d * time.Duration(c.factor)
+}
+
 // realTimeUntil returns the real time that remains until the cluster time t.
 func (c *scaledClock) realTimeUntil(t time.Time) time.Duration {
 	return c.realDuration(t.Sub(time.Unix(c.scaledStartUnix, 0))) - time.Since(c.realStart)

@@ -11,7 +11,6 @@ import (
 	"encoding/pem"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -21,25 +20,22 @@ import (
 	"authd/api"
 )
 
-// An apiDKIMKey is a DKIM key as the API returns it.
-type apiDKIMKey struct {
-	ID          uint32       `json:"id"`
-	Selector    string       `json:"selector"`
-	Stage       api.KeyStage `json:"stage"`
-	PublicKey   string       `json:"public_key"`
-	ReadyAt     *time.Time   `json:"can_activate_at"`
-	NextStepAt  *time.Time   `json:"next_step_due_at"`
-	NextStep    api.KeyStep  `json:"next_step"`
-	CreatedAt   time.Time    `json:"created_at"`
-	ActivatedAt *time.Time   `json:"activated_at"`
-}
-
 // An apiDomain is a domain as the API returns it.
 type apiDomain struct {
 	ID      string          `json:"id"`
 	State   api.DomainState `json:"state"`
-	Keys    []apiDKIMKey    `json:"keys"`
+	Keys    []api.Key       `json:"keys"`
 	Records []apiRecord     `json:"records"`
+}
+
+// selectorInStage returns the selector of the domain's first key in the given stage, or "".
+func selectorInStage(v *apiDomain, stage api.KeyStage) string {
+	for _, k := range v.Keys {
+		if k.Stage == stage {
+			return k.Selector
+		}
+	}
+	return ""
 }
 
 // An apiRecord is a DNS record that the API asks the customer to add.
@@ -54,31 +50,25 @@ func (r apiRecord) ownerFQDN() string { return fqdn(r.Name) }
 
 // A signedMail is a DKIM-signed message that must verify until a deadline.
 type signedMail struct {
-	selector, publicKey   string // publicKey is the key's p= tag
+	selector, fingerprint string
 	text                  []byte
 	keyFetchedAt          time.Time // when the signing key was requested
 	mustVerifyUntil       time.Time // the message must verify until then
 	finalCheckDone        bool
-	keyMarkedUnverifiable bool // the node marked the key as unverifiable
 }
 
 // A watchedDomain is a domain whose mail is signed and verified at every key transition.
 type watchedDomain struct {
-	name, id              string
-	usesSlots             bool
-	customer              *customerZone
-	allowRevocation       bool            // the test may request the revocation of its keys
-	initiallyActiveKeyIDs map[uint32]bool // IDs of keys that were active from the start, and never standby
+	name, id     string
+	customer     *customerZone
+	cnameTargets map[string]string // targets of the customer's CNAME records, by owner
 
 	mu                        sync.Mutex            // serializes checks and guards the following fields
-	cnameTargets              map[string]string     // targets of the customer's CNAME records, by owner
-	latestMailByPublicKey     map[string]signedMail // the latest mail signed with each key, by p= tag
-	checkedActivations        map[string]bool
-	scheduledChecks           map[string]bool // queued checks that precede a key step or a mail's expiry
-	keyRecordNames            []string        // DNS names of its keys
-	unconfirmedKeyRecordNames []string        // DNS names of unconfirmed standby keys
-	possiblyRevokedKeys       map[string]bool // p= tags of keys that the test's requests may have revoked
-	lastDeliveredSelector     string          // first selector in the latest response to a signer
+	latestMailByKey           map[string]signedMail // by fingerprint
+	scheduledChecks           map[string]bool       // queued checks that precede a key step or a mail's expiry
+	keyRecordNames            map[string]bool       // DNS names of the slots that have had keys
+	unconfirmedKeyRecordNames []string              // DNS names of standby keys that a cache lacks
+	lastDeliveredSelector     string                // first selector in the latest response to a signer
 }
 
 // keyRecordName returns the name at which a receiver finds the selector's TXT record, after
@@ -91,34 +81,7 @@ func (wd *watchedDomain) keyRecordName(selector string) string {
 	return name
 }
 
-// updateKeyRecordNames updates the DNS names of the domain's keys from an API response.
-func (wd *watchedDomain) updateKeyRecordNames(v *apiDomain) {
-	if wd.usesSlots && len(wd.cnameTargets) == 0 {
-		wd.cnameTargets = map[string]string{}
-		for _, r := range v.Records {
-			if r.Type == "CNAME" {
-				wd.cnameTargets[r.ownerFQDN()] = fqdn(r.Value)
-			}
-		}
-	}
-	wd.keyRecordNames = wd.keyRecordNames[:0]
-	wd.unconfirmedKeyRecordNames = nil
-	for _, k := range v.Keys {
-		name := wd.keyRecordName(k.Selector)
-		wd.keyRecordNames = append(wd.keyRecordNames, name)
-		if k.Stage == api.KeyStandby && k.ReadyAt == nil {
-			wd.unconfirmedKeyRecordNames = append(wd.unconfirmedKeyRecordNames, name)
-		}
-	}
-}
-
 func fqdn(name string) string { return strings.TrimSuffix(name, ".") + "." }
-
-// publicKeyTag returns the value of the p= tag in a DKIM key record.
-func publicKeyTag(payload string) string {
-	_, p, _ := strings.Cut(payload, "p=")
-	return p
-}
 
 // checkDomainAtTransition checks a domain at a transition of the given kind. Mail signed earlier
 // must still verify, and so must mail signed now. If before is set, the transition has not happened
@@ -130,47 +93,71 @@ func (l *lifecycleTest) checkDomainAtTransition(ctx context.Context, wd *watched
 		l.checkExpiringMail(wd)
 		return
 	}
-	v, err := l.fetchDomain(ctx, wd.id)
-	if err == nil {
-		wd.updateKeyRecordNames(v)
-		for _, k := range v.Keys {
-			l.checkActivationNotEarly(wd, &k, kind)
-		}
-	} else {
+	keys, err := l.fetchKeys(ctx, wd.id)
+	if err != nil {
 		l.countSkippedCheck("a domain could not be read")
 	}
-	for _, name := range wd.keyRecordNames {
-		for _, c := range l.resolverCaches {
-			_, _ = c.refresh(name) // cache an answer that may be stale later
-		}
-	}
+	l.fillCaches(wd, keys)
 	l.checkExpiringMail(wd)
-	for _, m := range wd.latestMailByPublicKey {
+	for _, m := range wd.latestMailByKey {
 		l.verifyViaNodesAndCaches(wd, m, kind, true)
 	}
 	for _, m := range l.signWithActiveKeys(ctx, wd, kind) {
 		l.verifyViaNodesAndCaches(wd, m, kind, before)
-		if old, ok := wd.latestMailByPublicKey[m.publicKey]; !ok || old.keyMarkedUnverifiable || !m.keyMarkedUnverifiable {
-			wd.latestMailByPublicKey[m.publicKey] = m
+		wd.latestMailByKey[m.fingerprint] = m
+	}
+	l.scheduleChecks(wd, keys)
+}
+
+// fillCaches makes the caches store answers that may be stale later. The caller must hold wd.mu.
+func (l *lifecycleTest) fillCaches(wd *watchedDomain, keys []api.KeyDetails) {
+	standbys := map[string]string{}
+	for _, k := range keys {
+		name := wd.keyRecordName(k.Selector)
+		wd.keyRecordNames[name] = true
+		if k.Stage == api.KeyStandby {
+			standbys[name] = k.PublicKey
 		}
 	}
-	l.scheduleChecks(wd, v)
+	wd.unconfirmedKeyRecordNames = nil
+	for name := range wd.keyRecordNames {
+		isConfirmed := true
+		for _, c := range l.resolverCaches {
+			text, _ := c.lookup(name)
+			isConfirmed = isConfirmed && text == standbys[name]
+		}
+		if standbys[name] != "" && !isConfirmed {
+			wd.unconfirmedKeyRecordNames = append(wd.unconfirmedKeyRecordNames, name)
+		}
+	}
 }
 
 // checkExpiringMail verifies mail that is about to expire one last time, and drops mail that has
-// expired. The caller must hold wd.mu.
+// expired or whose key was revoked after a leak. The caller must hold wd.mu.
 func (l *lifecycleTest) checkExpiringMail(wd *watchedDomain) {
-	for p, m := range wd.latestMailByPublicKey {
+	for p, m := range wd.latestMailByKey {
+		l.mu.Lock()
+		h := l.history(wd.id)
+		k := h.key(m.fingerprint)
+		isVoid := !k.revokedAt.IsZero() && h.mayHaveLeaked(k)
+		if !k.retiredAt.IsZero() && k.retiredAt.Before(m.keyFetchedAt) {
+			// The node's data was old, which shortens the lease. Its reply gives the age in real time.
+			m.mustVerifyUntil = k.retiredAt.Add(signerLease + transitPeriod)
+			wd.latestMailByKey[p] = m
+		}
+		l.mu.Unlock()
 		switch remaining := l.clock.realTimeUntil(m.mustVerifyUntil); {
+		case isVoid:
+			delete(wd.latestMailByKey, p)
 		case remaining <= 0:
 			if !m.finalCheckDone {
 				l.countSkippedCheck("mails whose rights ended before the last check came")
 			}
-			delete(wd.latestMailByPublicKey, p)
+			delete(wd.latestMailByKey, p)
 		case remaining < 2*preMailExpiryCheckLead && !m.finalCheckDone:
 			l.verifyViaNodesAndCaches(wd, m, transitionMailExpiry, true)
 			m.finalCheckDone = true
-			wd.latestMailByPublicKey[p] = m
+			wd.latestMailByKey[p] = m
 		}
 	}
 }
@@ -185,67 +172,31 @@ const (
 
 // scheduleChecks queues the domain's next idle check, and the checks before upcoming key steps and
 // mail expiries. The caller must hold wd.mu.
-func (l *lifecycleTest) scheduleChecks(wd *watchedDomain, v *apiDomain) {
+func (l *lifecycleTest) scheduleChecks(wd *watchedDomain, keys []api.KeyDetails) {
 	now := time.Now()
 	l.upcomingChecks.add(now.Add(idleCheckInterval), wd, transitionNone, false)
-	for p, m := range wd.latestMailByPublicKey {
+	for p, m := range wd.latestMailByKey {
 		id := fmt.Sprint("end", p, m.mustVerifyUntil.UnixNano())
 		if d := l.clock.realTimeUntil(m.mustVerifyUntil) - preMailExpiryCheckLead; d < idleCheckInterval && !wd.scheduledChecks[id] {
 			wd.scheduledChecks[id] = true
 			l.upcomingChecks.add(now.Add(d), wd, transitionMailExpiry, true)
 		}
 	}
-	if v == nil {
-		return
-	}
-	for _, k := range v.Keys {
-		if k.NextStepAt == nil || k.NextStep == "" || k.NextStep == api.StepConfirm {
+	for _, k := range keys {
+		if k.Until == nil || k.Stage == api.KeyStandby || k.Leaked {
 			continue
 		}
-		id := fmt.Sprint(k.ID, k.NextStep, k.NextStepAt.Unix())
-		if d := l.clock.realTimeUntil(*k.NextStepAt) - preKeyStepCheckLead; d > 0 && d < idleCheckInterval && !wd.scheduledChecks[id] {
+		kind := transitionScheduledSwitch
+		if k.Stage == api.KeyRetired {
+			kind = transitionScheduledRevoke
+		}
+		id := fmt.Sprint(k.Selector, k.Stage, k.Since.Unix())
+		d := l.clock.realTimeUntil(*k.Until) - preKeyStepCheckLead
+		if d > 0 && d < idleCheckInterval && !wd.scheduledChecks[id] {
 			wd.scheduledChecks[id] = true
-			l.upcomingChecks.add(now.Add(d), wd, transitionForStep(k.NextStep, wd.usesSlots), true)
+			l.upcomingChecks.add(now.Add(d), wd, kind, true)
 		}
 	}
-}
-
-// checkActivationNotEarly checks that an active key was not activated before it was ready, and that
-// no cache held a different record at that moment. It checks each activation once.
-func (l *lifecycleTest) checkActivationNotEarly(wd *watchedDomain, k *apiDKIMKey, kind string) {
-	if k.Stage != api.KeyActive || k.ActivatedAt == nil {
-		return
-	}
-	id := fmt.Sprint(k.ID, k.ActivatedAt.Unix())
-	if wd.checkedActivations[id] {
-		return
-	}
-	wd.checkedActivations[id] = true
-	if wd.usesSlots && wd.allowRevocation && k.CreatedAt.Equal(*k.ActivatedAt) {
-		// With no other slot available, the key replaced a compromised one, so it is unverifiable
-		// for a while.
-		return
-	}
-	// A key's ready time changes with the customer's records. In CNAME mode, any DNS check may
-	// change it, even right after the activation. In those cases only checkActivationEvent can tell
-	// whether the activation was early.
-	early := !wd.usesSlots && !wd.initiallyActiveKeyIDs[k.ID] && !l.customerDNS.wasEverBroken(wd.customer) && (k.ReadyAt == nil || k.ActivatedAt.Before(*k.ReadyAt))
-	if early {
-		l.reportProblem("%s: %s was activated at %s, but was ready only at %v", wd.name, k.Selector, k.ActivatedAt, k.ReadyAt)
-	}
-	for i, c := range l.resolverCaches {
-		text, ok := c.answerAt(wd.keyRecordName(k.Selector), *k.ActivatedAt)
-		if ok && text != k.PublicKey {
-			early = true
-			l.reportProblem("%s: %s was activated at %s, while the cache of node-%d still had another record: %s", wd.name, k.Selector, k.ActivatedAt, i+1, c.describe(wd.keyRecordName(k.Selector)))
-		}
-	}
-	l.updateStats(kind, func(c *transitionStats) {
-		c.activationsChecked++
-		if early {
-			c.earlyActivations++
-		}
-	})
 }
 
 // signWithActiveKeys fetches the domain's signing keys from a random node, and signs one message
@@ -263,9 +214,9 @@ func (l *lifecycleTest) signWithActiveKeys(ctx context.Context, wd *watchedDomai
 	var doc struct {
 		Data struct {
 			Selectors []struct {
-				Selector string `json:"selector"`
-				Key      string `json:"key"`
-				Public   string `json:"pubkey"`
+				Selector    string `json:"selector"`
+				Key         string `json:"key"`
+				Fingerprint string `json:"fingerprint"`
 			} `json:"selectors"`
 			Unverifiable bool `json:"unverifiable"`
 		} `json:"data"`
@@ -275,17 +226,24 @@ func (l *lifecycleTest) signWithActiveKeys(ctx context.Context, wd *watchedDomai
 		return nil
 	}
 	if err != nil || len(doc.Data.Selectors) == 0 {
-		l.reportProblem("%s returned no signing key for %s: %s", n.id(), wd.name, r.body)
-		l.updateStats(kind, func(c *transitionStats) { c.failedVerifications++ })
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.failures = append(l.failures, mailFailure{
+			domainID: wd.id, start: keyFetchedAt, end: l.clock.now(), kind: kind,
+			description: fmt.Sprintf("%s returned no signing key: %s", n.id(), r.body),
+		})
 		return nil
 	}
 	var selectors []string
 	for _, k := range doc.Data.Selectors {
 		selectors = append(selectors, k.Selector)
-		m := signedMail{selector: k.Selector, publicKey: k.Public, keyFetchedAt: keyFetchedAt, mustVerifyUntil: keyFetchedAt.Add(signerKeyCacheDuration + minRetireDuration), keyMarkedUnverifiable: doc.Data.Unverifiable}
+		m := signedMail{selector: k.Selector, fingerprint: k.Fingerprint, keyFetchedAt: keyFetchedAt}
+		m.mustVerifyUntil = keyFetchedAt.Add(signerLease + transitPeriod)
 		if m.text, err = signMessage(wd.name, k.Selector, k.Key); err != nil {
-			l.reportProblem("%s: sign with %s from %s: %v", wd.name, k.Selector, n.id(), err)
-			l.updateStats(kind, func(c *transitionStats) { c.failedVerifications++ })
+			l.mu.Lock()
+			l.reportProblemLocked("%s: sign with %s from %s: %v", wd.name, k.Selector, n.id(), err)
+			l.stats(kind).failedVerifications++
+			l.mu.Unlock()
 			continue
 		}
 		signed = append(signed, m)
@@ -328,45 +286,52 @@ func signMessage(domain, selector, key string) ([]byte, error) {
 // skips those that do not answer.
 func (l *lifecycleTest) verifyViaNodesAndCaches(wd *watchedDomain, m signedMail, kind string, before bool) {
 	name := wd.keyRecordName(m.selector)
+	errorsByRecord := map[string]error{} // most answers are the same
 	for i, c := range l.resolverCaches {
-		if !l.clock.now().Before(m.mustVerifyUntil) {
+		start := l.clock.now()
+		var records []string
+		if direct, err := queryTXT(c.upstreamNode, name); err == nil {
+			c.store(name, direct, start)
+			records = append(records, direct.text)
+		}
+		if cached, ok := c.answerAt(name, start); ok {
+			records = append(records, cached)
+		}
+		end := l.clock.now()
+		if !end.Before(m.mustVerifyUntil) {
 			return
 		}
-		direct, err := queryTXT(c.upstreamNode, name)
-		if err == nil {
-			l.verifyAndCount(wd, m, kind, before, fmt.Sprintf("node-%d", i+1), direct.text)
-		}
-		if text, ok := c.lookup(name); ok {
-			l.verifyAndCount(wd, m, kind, before, fmt.Sprintf("the cache of node-%d", i+1), text)
+		for _, record := range records {
+			err, ok := errorsByRecord[record]
+			if !ok {
+				err = verifyDKIM(m.text, record)
+				errorsByRecord[record] = err
+			}
+			if err == nil {
+				l.countVerifiedMail(wd, m, i, kind, before)
+				continue
+			}
+			f := mailFailure{domainID: wd.id, fingerprint: m.fingerprint, nodeIndex: i, start: start, end: end, kind: kind}
+			f.description = fmt.Sprintf("mail signed at %s with %s: %v; the cache of node-%d has %s",
+				m.keyFetchedAt.UTC(), m.selector, err, c.upstreamNode, c.describe(name))
+			l.mu.Lock()
+			l.failures = append(l.failures, f)
+			l.mu.Unlock()
 		}
 	}
 }
 
-func (l *lifecycleTest) verifyAndCount(wd *watchedDomain, m signedMail, kind string, before bool, source, record string) {
-	err := verifyDKIM(m.text, record)
-	if err != nil && !l.clock.now().Before(m.mustVerifyUntil) {
-		return // the mail expired while the query was in flight
+func (l *lifecycleTest) countVerifiedMail(wd *watchedDomain, m signedMail, nodeIndex int, kind string, before bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if k := l.history(wd.id).key(m.fingerprint); k.firstVerifiedAt[nodeIndex].IsZero() {
+		k.firstVerifiedAt[nodeIndex] = l.clock.now()
 	}
-	expected := err != nil && (wd.possiblyRevokedKeys[m.publicKey] || m.keyMarkedUnverifiable)
-	l.updateStats(kind, func(c *transitionStats) {
-		switch {
-		case expected:
-			c.expectedFailures++
-		case before:
-			c.checksOfEarlierMail++
-		default:
-			c.checksOfLaterMail++
-		}
-		if err != nil && !expected {
-			c.failedVerifications++
-		}
-	})
-	if err == nil || expected {
-		return
+	if before {
+		l.stats(kind).checksOfEarlierMail++
+	} else {
+		l.stats(kind).checksOfLaterMail++
 	}
-	cacheIndex := slices.IndexFunc(l.resolverCaches[:], func(c *stalestResolverCache) bool { return strings.HasSuffix(source, fmt.Sprint(c.upstreamNode)) })
-	l.reportProblem("%s (%s): mail signed at %s with %s failed to verify through %s at %s: %v; record: %.60q; cache: %s", wd.name, wd.id, m.keyFetchedAt.UTC().Format("02T15:04:05"), m.selector,
-		source, l.clock.now().UTC().Format("02T15:04:05"), err, record, l.resolverCaches[cacheIndex].describe(wd.keyRecordName(m.selector)))
 }
 
 // verifyDKIM verifies the single DKIM signature of message against a key record.

@@ -15,9 +15,12 @@ import (
 
 // These constants bound the time that authd may take to detect a change in a customer's DNS.
 const (
-	// dnsChangeDetectionDelay is in cluster time. authd checks each domain once a day, and accepts
-	// that records are missing after two more checks, ten minutes apart.
-	dnsChangeDetectionDelay = 24*time.Hour + 2*10*time.Minute
+	// dnsChangeDetectionDelay is in cluster time. authd checks each domain at least every four
+	// hours, and confirms a failure with another check five minutes later.
+	dnsChangeDetectionDelay = 4*time.Hour + 5*time.Minute
+	// routineCheckInterval is the real time between two routine checks of the leader. In accelerated
+	// time all domains are always due, so each waits for all others.
+	routineCheckInterval = time.Second / 50
 	// dnsChangeDetectionSlack is added in real time, because the leader starts checks only once per
 	// second. The time that queries wait for the rate limiter is added too; see
 	// fakeDNS.maxRateLimitDelay.
@@ -31,7 +34,7 @@ const (
 // signers got as a result.
 type customerDNSStats struct {
 	recordsRemoved, recordsChanged, serverFailures int
-	switchesForMissingRecord, rotationsPostponed   int // key switches due to a missing record; postponed rotations
+	switchesForMissingRecord                       int // key switches due to a missing record
 	verifiableKeyResponses                         int // responses with a key whose record exists
 	markedUnverifiableResponses                    int // responses with a key marked as unverifiable
 	markedAfterDetectionDeadline                   int // of those, the responses that had to be marked by then
@@ -41,35 +44,27 @@ type customerDNSStats struct {
 }
 
 func (c *customerDNSStats) String() string {
-	held := ""
-	if c.rotationsPostponed > 0 {
-		held = fmt.Sprintf(", %d rotations were held", c.rotationsPostponed)
-	}
-	return fmt.Sprintf("%d records vanished, %d changed, %d name servers failed; signing moved %d times to a record that was there%s. "+
+	return fmt.Sprintf("%d records vanished, %d changed, %d name servers failed; signing moved %d times to a record that was there. "+
 		"Signers got a key whose record was there %d times, one marked as unverifiable %d times (%d times it had to be by then), one whose record had vanished "+
 		"a short while before %d times, none for a lost domain %d times, and one that nobody could verify %d times",
-		c.recordsRemoved, c.recordsChanged, c.serverFailures, c.switchesForMissingRecord, held, c.verifiableKeyResponses, c.markedUnverifiableResponses, c.markedAfterDetectionDeadline, c.recentlyMissingKeyResponses, c.lostDomainResponses, c.unmarkedUnverifiableResponses)
+		c.recordsRemoved, c.recordsChanged, c.serverFailures, c.switchesForMissingRecord, c.verifiableKeyResponses, c.markedUnverifiableResponses, c.markedAfterDetectionDeadline, c.recentlyMissingKeyResponses, c.lostDomainResponses, c.unmarkedUnverifiableResponses)
 }
 
 // verifyNewDomain requests DNS checks of a new domain, as a customer would, until it is verified
-// and has an active key. It then updates v.
-func (l *lifecycleTest) verifyNewDomain(ctx context.Context, n *node, v *apiDomain) error {
-	return waitFor(ctx, recoveryTimeout, "verification of "+v.ID, func() error {
-		r, err := l.cluster.request(ctx, n, http.MethodPost, "/v1/domains/"+v.ID+"/verify?wait=propagated", nil, nil)
+// and has an active key.
+func (l *lifecycleTest) verifyNewDomain(ctx context.Context, n *node, id string) error {
+	return waitFor(ctx, recoveryTimeout, "verification of "+id, func() error {
+		r, err := l.cluster.request(ctx, n, http.MethodPost, "/v1/domains/"+id+"/verify?wait=propagated", nil, nil)
 		if err != nil {
 			return err
 		}
-		var reply struct {
-			Detail string    `json:"detail"`
-			Domain apiDomain `json:"domain"`
-		}
+		var reply apiDomain
 		if err := json.Unmarshal(r.body, &reply); err != nil {
 			return fmt.Errorf("decode reply with status %d: %w", r.status, err)
 		}
-		if reply.Domain.State != api.DomainVerified || findKeyInStage(&reply.Domain, api.KeyActive).ID == 0 {
-			return fmt.Errorf("status %d, domain is %q, want it verified with an active key: %s", r.status, reply.Domain.State, reply.Detail)
+		if reply.State != api.DomainVerified || selectorInStage(&reply, api.KeyActive) == "" {
+			return fmt.Errorf("status %d, want a verified domain with an active key: %s", r.status, r.body)
 		}
-		*v = reply.Domain
 		return nil
 	})
 }
@@ -88,7 +83,7 @@ func (l *lifecycleTest) simulateCustomer(ctx context.Context, z *customerZone, c
 			numKeyRecords++
 		}
 	}
-	for delay := days(0, 6); ; delay = days(4, 10) {
+	for delay := days(0, 20); ; delay = days(15, 30) {
 		sleep(ctx, delay)
 		if ctx.Err() != nil {
 			return
@@ -98,7 +93,7 @@ func (l *lifecycleTest) simulateCustomer(ctx context.Context, z *customerZone, c
 		var duration time.Duration
 		switch choice := random.IntN(8); {
 		case careless:
-			duration = days(4, 6)
+			duration = days(10, 20)
 		case choice == 0:
 			indexes, duration = nil, days(0, 1)
 		case choice == 1 || numKeyRecords < 2:
@@ -106,7 +101,7 @@ func (l *lifecycleTest) simulateCustomer(ctx context.Context, z *customerZone, c
 		default: // leave one key's record intact
 			kept := random.IntN(numKeyRecords)
 			indexes = slices.DeleteFunc(indexes[:1+random.IntN(len(indexes))], func(i int) bool { return i == kept })
-			duration = days(0, 6)
+			duration = days(0, 20)
 		}
 		l.mu.Lock()
 		switch {
@@ -155,10 +150,7 @@ func (l *lifecycleTest) checkKeyPublished(wd *watchedDomain, n *node, selectors 
 		l.numResponsesAwaitingDNSCheck++
 	default:
 		l.dnsStats.unmarkedUnverifiableResponses++
-		if l.statsByTransition[kind] == nil {
-			l.statsByTransition[kind] = &transitionStats{}
-		}
-		l.statsByTransition[kind].failedVerifications++
+		l.stats(kind).failedVerifications++
 		l.reportProblemLocked("%s (%s): %s returned %s as verifiable at %s, but the customer's record has been missing since %s", wd.name, wd.id, n.id(),
 			strings.Join(selectors, " and "), l.clock.now().UTC().Format("02T15:04:05"), missingSince.UTC().Format("02T15:04:05"))
 	}
@@ -177,7 +169,8 @@ func (l *lifecycleTest) isDNSDetectionOverdue(since time.Time, queueDelay time.D
 // dnsChangeDetectionTimeout returns the cluster time within which all nodes must detect a DNS
 // change.
 func (l *lifecycleTest) dnsChangeDetectionTimeout() time.Duration {
-	return dnsChangeDetectionDelay + dnsChangeDetectionSlack*time.Duration(l.clock.factor)
+	round := time.Duration(l.numDomains) * routineCheckInterval
+	return dnsChangeDetectionDelay + l.clock.scaledDuration(round+dnsChangeDetectionSlack)
 }
 
 // setFaultFree records whether the cluster is free of injected faults from now on.

@@ -21,7 +21,7 @@ const dnsCheckConfigSection = "\n[dns_checks]\nresolvers = [\"" + hostAddress + 
 
 const (
 	// nodeQPSPerNameServer is a node's rate limit for queries to one name server, in real time.
-	// Diagnosing eight records takes more than fifty queries, which a second node then repeats.
+	// Diagnosing eight records takes more than fifty queries.
 	nodeQPSPerNameServer = 10
 	// maxDNSCheckDuration is the longest real time that all the checks needed to detect a change
 	// may take.
@@ -46,7 +46,6 @@ type customerZone struct {
 	serverFailureMode  serverFailure
 	numDNSChecks       int // queries for its first record, which approximate DNS checks
 	queriesSinceChange int // queries to its name server since its records last changed
-	everBroken         bool
 	// allRecordsBrokenAt is when all its records were removed or changed at once, and repairedAt is
 	// when they were restored.
 	allRecordsBrokenAt, repairedAt time.Time
@@ -56,6 +55,7 @@ type customerZone struct {
 type requiredRecord struct {
 	dns.RR
 	missingSince time.Time // when it was removed or changed; zero while it is correct
+	restoredAt   time.Time
 }
 
 // A serverFailure is the failure mode of a customer's name server.
@@ -237,7 +237,7 @@ func (c *fakeDNS) findZoneCut(name, apex string) []dns.RR {
 func (c *fakeDNS) breakZone(z *customerZone, indexes []int, useWrongValue bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	z.everBroken, z.queriesSinceChange = true, 0
+	z.queriesSinceChange = 0
 	if indexes == nil {
 		z.serverFailureMode = failureTimeout
 		if useWrongValue {
@@ -274,9 +274,30 @@ func (c *fakeDNS) repairZone(z *customerZone) {
 	z.queriesSinceChange = 0
 	for i := range z.records {
 		r := &z.records[i]
+		if !r.missingSince.IsZero() {
+			r.restoredAt = z.repairedAt
+		}
 		r.missingSince = time.Time{}
 		c.recordsByOwner[r.Header().Name] = []dns.RR{r.RR}
 	}
+}
+
+// keyRecord returns the record that leads receivers to a selector.
+func (z *customerZone) keyRecord(selector string) requiredRecord {
+	for _, r := range z.records {
+		if strings.HasPrefix(r.Header().Name, selector+"._domainkey.") {
+			return r
+		}
+	}
+	return z.records[0] // in a delegated domain, the NS record covers all selectors
+}
+
+// wasMissingAfter reports whether the record of a selector has been missing at any time after t.
+func (c *fakeDNS) wasMissingAfter(z *customerZone, selector string, t time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	r := z.keyRecord(selector)
+	return !r.missingSince.IsZero() || r.restoredAt.After(t)
 }
 
 // selectorsMissingSince returns the time since which the records of all the given selectors have
@@ -285,12 +306,7 @@ func (c *fakeDNS) selectorsMissingSince(z *customerZone, selectors []string) (si
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range selectors {
-		r := z.records[0] // in a delegated domain, the NS record covers all selectors
-		for _, candidate := range z.records {
-			if strings.HasPrefix(candidate.Header().Name, s+"._domainkey.") {
-				r = candidate
-			}
-		}
+		r := z.keyRecord(s)
 		if r.missingSince.IsZero() {
 			return time.Time{}
 		}
@@ -315,13 +331,6 @@ func (c *fakeDNS) maxRateLimitDelay(z *customerZone) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return min(time.Duration(z.queriesSinceChange)*time.Second/nodeQPSPerNameServer, maxDNSCheckDuration)
-}
-
-// wasEverBroken reports whether breakZone has ever been called for z.
-func (c *fakeDNS) wasEverBroken(z *customerZone) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return z.everBroken
 }
 
 // checkAndQueryCounts returns the number of DNS checks and the number of queries that customers'

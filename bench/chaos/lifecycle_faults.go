@@ -5,6 +5,7 @@ import (
 	"fmt"
 	mathrand "math/rand/v2"
 	"net/http"
+	"slices"
 	"time"
 
 	"authd/api"
@@ -85,19 +86,23 @@ func (l *lifecycleTest) killAndRestart(ctx context.Context, n *node, downtime ti
 	return n.start()
 }
 
-// rotateDuringPartition isolates the follower n and meanwhile requests emergency rotations that
-// replace all keys. The new keys must not sign until n serves them too. The partition lasts longer
-// than the leader waits for a response.
+// rotateDuringPartition isolates the follower n and meanwhile requests new keys. Only those of
+// emergencies may sign before n serves them. The partition lasts longer than the leader waits for a
+// response.
 func (l *lifecycleTest) rotateDuringPartition(ctx context.Context, t *trial, n *node) error {
 	if err := t.isolate(n, false, false); err != nil {
 		return err
 	}
-	const numRotations = 4
-	revocable := l.domainsAllowingRevocation()
-	for range numRotations {
-		l.performAction(ctx, keyStoreCompromisedAction(), revocable[t.random.IntN(len(revocable))], t.otherNodes(n)[t.random.IntN(numNodes-1)])
+	via := t.otherNodes(n)[t.random.IntN(numNodes-1)]
+	for range 2 {
+		l.reportLeak(ctx, via, l.pickDomain(leakingDomainOneIn), "all keys", api.StartEmergencyRequest{AllKeys: true})
 	}
-	sleep(ctx, t.randomDuration(7*time.Second, 12*time.Second))
+	wd := l.pickDomain(rotatedDomainOneIn)
+	for range 2 {
+		l.startRotation(ctx, via, wd)
+		sleep(ctx, time.Second)
+	}
+	sleep(ctx, t.randomDuration(5*time.Second, 10*time.Second))
 	return t.healPartition(n)
 }
 
@@ -110,144 +115,87 @@ func partitionTemporarily(ctx context.Context, t *trial, n *node, canReceive, ca
 	return t.healPartition(n)
 }
 
-// An operatorAction is an API request that an operator might make about a domain's keys.
-type operatorAction struct {
-	name         string
-	weight       int
-	mayRevokeKey bool // signed mail may stop verifying as a result
-	// buildRequest returns the request and the key that it affects.
-	buildRequest func(wd *watchedDomain, v *apiDomain) (path string, body map[string]any, key apiDKIMKey)
+// The operator leaves some watched domains alone, so that their keys live out their time.
+const (
+	rotatedDomainOneIn = 2
+	leakingDomainOneIn = 4
+)
+
+// pickDomain returns a random watched domain whose index is a multiple of oneIn.
+func (l *lifecycleTest) pickDomain(oneIn int) *watchedDomain {
+	return l.watchedDomains[l.randomIntN(len(l.watchedDomains))/oneIn*oneIn]
 }
 
-// rotateActionName is the name of an ordinary manual rotation, which is sometimes followed by a
-// rollback.
-const rotateActionName = "rotate"
-
-func rollbackAction() operatorAction {
-	return operatorAction{"roll back", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
-		k := findKeyInStage(v, api.KeyActive)
-		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"rollback": true, "expected_selector": k.Selector, "reason": "chaos"}, k
-	}}
-}
-
-// emergencyRotationBuilder returns a buildRequest function for an emergency rotation with the given
-// parameters.
-func emergencyRotationBuilder(old api.OldKeyAction, compromised string) func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
-	return func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
-		k := findKeyInStage(v, api.KeyActive)
-		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"expected_selector": k.Selector, "emergency": true, "old_key_action": old, "compromise_scope": compromised, "reason": "chaos"}, k
-	}
-}
-
-func keyStoreCompromisedAction() operatorAction {
-	return operatorAction{"emergency, store", 1, true, emergencyRotationBuilder(api.OldKeyRetire, "all_keys")}
-}
-
-func operatorActions() []operatorAction {
-	rotateRequest := func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
-		k := findKeyInStage(v, api.KeyActive)
-		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"expected_selector": k.Selector}, k
-	}
-	return []operatorAction{
-		{rotateActionName, 6, false, rotateRequest},
-		rollbackAction(),
-		{"rotation of one by /v1/rotations", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
-			return "/v1/rotations", map[string]any{"scope": map[string]any{"domains": []string{wd.id}}, "reason": "chaos"}, findKeyInStage(v, api.KeyActive)
-		}},
-		{"emergency, retire", 1, true, emergencyRotationBuilder(api.OldKeyRetire, "active_key")},
-		{"emergency, revoke", 1, true, emergencyRotationBuilder(api.OldKeyRevokeOnActivation, "active_key")},
-		{"emergency, revoke when switched", 1, true, emergencyRotationBuilder(api.OldKeyRevokeAfterSignersSwitch, "active_key")},
-		keyStoreCompromisedAction(),
-		{"revoke a retired key", 2, true, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
-			k := findKeyInStage(v, api.KeyRetired)
-			return "/v1/domains/" + wd.id + "/keys/" + k.Selector + "/revoke", map[string]any{"reason": "chaos"}, k
-		}},
-	}
-}
-
-// findKeyInStage returns the domain's first key in the given stage, or the zero apiDKIMKey if there
-// is none.
-func findKeyInStage(v *apiDomain, stage api.KeyStage) apiDKIMKey {
-	for _, k := range v.Keys {
-		if k.Stage == stage {
-			return k
-		}
-	}
-	return apiDKIMKey{}
-}
-
-// domainsAllowingRevocation returns the watched domains whose keys the test may revoke.
-func (l *lifecycleTest) domainsAllowingRevocation() (list []*watchedDomain) {
-	for _, wd := range l.watchedDomains {
-		if wd.allowRevocation {
-			list = append(list, wd)
-		}
-	}
-	return list
-}
-
-// simulateOperator requests random rotations, rollbacks and revocations until ctx is done.
+// simulateOperator requests random rotations and emergencies until ctx is done.
 func (l *lifecycleTest) simulateOperator(ctx context.Context, seed uint64, meanInterval time.Duration) {
 	random := mathrand.New(mathrand.NewPCG(seed, 5))
-	var weighted []operatorAction
-	for _, action := range operatorActions() {
-		for range action.weight {
-			weighted = append(weighted, action)
-		}
-	}
-	revocable := l.domainsAllowingRevocation()
 	for ctx.Err() == nil {
+		n, leaking := l.randomNode(), l.pickDomain(leakingDomainOneIn)
+		switch random.IntN(10) {
+		case 0:
+			l.reportLeak(ctx, n, leaking, "signed keys", api.StartEmergencyRequest{})
+		case 1:
+			l.reportLeak(ctx, n, leaking, "all keys", api.StartEmergencyRequest{AllKeys: true})
+		case 2:
+			l.reportLeak(ctx, n, leaking, "stop signing", api.StartEmergencyRequest{AllKeys: true, StopSigning: true})
+		case 3, 4:
+			if keys, _ := l.fetchKeys(ctx, leaking.id); len(keys) > 0 {
+				selector := keys[random.IntN(len(keys))].Selector
+				l.reportLeak(ctx, n, leaking, "one key", api.StartEmergencyRequest{Selector: selector})
+			}
+		case 5:
+			l.startRotation(ctx, n, l.pickDomain(rotatedDomainOneIn))
+		default:
+			// A second rotation must wait until all nodes serve the new standby key.
+			path := "/v1/domains/" + l.pickDomain(rotatedDomainOneIn).id + "/rotate"
+			for range 1 + random.IntN(2) {
+				l.post(ctx, n, "rotate", path, nil)
+			}
+		}
 		sleep(ctx, time.Duration(random.Int64N(int64(2*meanInterval))))
-		action := weighted[random.IntN(len(weighted))]
-		list := l.watchedDomains
-		if action.mayRevokeKey {
-			list = revocable
-		}
-		wd := list[random.IntN(len(list))]
-		n := l.cluster.nodes[random.IntN(numNodes)]
-		ok := l.performAction(ctx, action, wd, n)
-		switch followUp := random.IntN(3); {
-		case !ok || action.name != rotateActionName:
-		case followUp == 0:
-			sleep(ctx, time.Duration(random.Int64N(int64(l.clock.realDuration(24*time.Hour)/2))))
-			l.performAction(ctx, rollbackAction(), wd, n)
-		case followUp == 1:
-			// Rotate again at once. This must wait until all nodes serve the new standby key.
-			sleep(ctx, 300*time.Millisecond)
-			l.performAction(ctx, action, wd, n)
-		}
 	}
 }
 
-// performAction sends the action's request for wd to n, and reports whether it succeeded.
-func (l *lifecycleTest) performAction(ctx context.Context, action operatorAction, wd *watchedDomain, n *node) bool {
-	v, err := l.fetchDomain(ctx, wd.id)
-	if err != nil {
-		return false
+func (l *lifecycleTest) startRotation(ctx context.Context, n *node, wd *watchedDomain) {
+	l.post(ctx, n, "rotation start", "/v1/rotations", api.Selection{Domains: []string{wd.id}})
+}
+
+// reportLeak starts an emergency for wd, and records it in the domain's history.
+func (l *lifecycleTest) reportLeak(
+	ctx context.Context, n *node, wd *watchedDomain, label string, request api.StartEmergencyRequest,
+) {
+	request.Domains = []string{wd.id}
+	request.Reason = "chaos"
+	report := &leakReport{StartEmergencyRequest: request, sentAt: l.clock.now()}
+	report.decidedBy = report.sentAt.Add(l.clock.scaledDuration(2 * requestTimeout))
+	l.mu.Lock()
+	h := l.history(wd.id)
+	h.leaks = append(h.leaks, report)
+	l.mu.Unlock()
+
+	result := l.post(ctx, n, "emergency ("+label+")", "/v1/rotations/emergency", request)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch result {
+	case outcomeApplied:
+		report.acknowledged = true
+		report.decidedBy = l.clock.now()
+	case outcomeNotApplied:
+		h.leaks = slices.DeleteFunc(h.leaks, func(r *leakReport) bool { return r == report })
 	}
-	path, body, key := action.buildRequest(wd, v)
-	if key.Selector == "" {
-		return false
+}
+
+// post sends a request of the operator to n, and counts it under label.
+func (l *lifecycleTest) post(ctx context.Context, n *node, label, path string, body any) outcome {
+	result := outcomeUnknown
+	if r, err := l.cluster.request(ctx, n, http.MethodPost, path, body, nil); err == nil {
+		result = writeOutcome(r)
 	}
-	if action.mayRevokeKey {
-		// The request names one key, but an emergency rotation may also revoke retired keys to free
-		// a slot.
-		wd.mu.Lock()
-		for _, k := range v.Keys {
-			if k.ID == key.ID && body["old_key_action"] != api.OldKeyRetire || wd.usesSlots && body["emergency"] != nil && k.Stage == api.KeyRetired {
-				wd.possiblyRevokedKeys[publicKeyTag(k.PublicKey)] = true
-			}
-		}
-		wd.mu.Unlock()
-	}
-	r, err := l.cluster.request(ctx, n, http.MethodPost, path, body, nil)
-	ok := err == nil && r.status/100 == 2
-	label := action.name
-	if !ok {
+	if result != outcomeApplied {
 		label += ": not done"
 	}
 	l.mu.Lock()
+	defer l.mu.Unlock()
 	l.operatorRequestCounts[label]++
-	l.mu.Unlock()
-	return ok
+	return result
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // numRSAPrimes returns the number of primes from which the nodes build RSA keys.
-func (o *options) numRSAPrimes() int { return min(600, 40+o.targetRotations/10) }
+func (o *options) numRSAPrimes() int { return min(600, 100+o.targetRotations/10) }
 
 // minChecksPerTransitionKind returns how many verifications each kind of transition needs, of mail
 // from before it and from after it, for the run to pass. Short runs have no minimum.
@@ -43,6 +43,7 @@ func runLifecycleTest(ctx context.Context, o options, out io.Writer) (bool, erro
 	}
 	start := time.Now()
 	err = l.run(ctx, o)
+	l.judgeFailures()
 	fmt.Fprint(out, "\n", l.formatReport(o, time.Since(start)))
 	return err == nil && l.passed(o), err
 }
@@ -131,6 +132,7 @@ func (l *lifecycleTest) runFinalChecks(ctx context.Context) error {
 		for _, wd := range l.watchedDomains {
 			l.checkDomainAtTransition(ctx, wd, transitionNone, false)
 		}
+		l.pollEvents(ctx, l.cluster.nodes[0])
 		if l.numResponsesAwaitingDNSCheck == 0 || ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -166,19 +168,16 @@ func (l *lifecycleTest) printProgress() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	checks := 0
-	failed := 0
-	early := 0
 	for _, c := range l.statsByTransition {
 		checks = checks + c.checksOfEarlierMail + c.checksOfLaterMail
-		failed = failed + c.failedVerifications
-		early = early + c.earlyActivations
 	}
 	faults := 0
 	for _, n := range l.faultCounts {
 		faults += n
 	}
-	fmt.Fprintf(l.out, "day %5.1f: %d rotations, %d faults, %d checks, %d failed, %d early\n",
-		l.clock.now().Sub(time.Unix(l.clock.scaledStartUnix, 0)).Hours()/24, l.numRotations, faults, checks, failed, early)
+	fmt.Fprintf(l.out, "day %5.1f: %d rotations, %d faults, %d checks, %d problems, %d failures to judge\n",
+		l.clock.now().Sub(time.Unix(l.clock.scaledStartUnix, 0)).Hours()/24, l.numRotations, faults, checks,
+		l.numProblems, len(l.failures))
 }
 
 // passed reports whether no check failed, and there were enough rotations and checks.
@@ -195,7 +194,7 @@ func (l *lifecycleTest) passed(o options) bool {
 		if c == nil {
 			c = &transitionStats{}
 		}
-		if c.checksOfEarlierMail < o.minChecksPerTransitionKind() || c.checksOfLaterMail < o.minChecksPerTransitionKind() && kind != transitionMailExpiry || c.failedVerifications+c.earlyActivations > 0 {
+		if c.checksOfEarlierMail < o.minChecksPerTransitionKind() || c.checksOfLaterMail < o.minChecksPerTransitionKind() && kind != transitionMailExpiry || c.failedVerifications+c.earlySteps > 0 {
 			return false
 		}
 	}
@@ -211,6 +210,7 @@ func (l *lifecycleTest) formatReport(o options, elapsed time.Duration) string {
 	fmt.Fprintf(&b, "### %s, seed %d\n\n`chaos -life %d -domains %d -watched %d -scale %d -seed %d`: %d rotations of %d domains in %.0f days of the\ncluster, which took %s. ",
 		o.commit, o.seed, o.targetRotations, o.numDomains, o.numWatchedDomains, o.clockScale, o.seed, l.numRotations, o.numDomains, days, elapsed.Round(time.Second))
 	fmt.Fprintf(&b, "Faults: %s. Requests: %s. Not checked: %s.\n\n", formatCounts(l.faultCounts), formatCounts(l.operatorRequestCounts), formatCounts(l.skippedChecksByReason))
+	fmt.Fprintf(&b, "Excepted mail: %s.\n\n", formatCounts(l.exceptionCounts))
 	checks, queries := l.customerDNS.checkAndQueryCounts()
 	fmt.Fprintf(&b, "Customers' DNS: %d DNS checks with %d questions. %s.\n\n", checks, queries, &l.dnsStats)
 	b.WriteString("| transition | seen | mail from before it | mail from after it | activations held against the caches | failed | early | excepted |\n|---|--:|--:|--:|--:|--:|--:|--:|\n")
@@ -226,7 +226,7 @@ func (l *lifecycleTest) formatReport(o options, elapsed time.Duration) string {
 		total.checksOfLaterMail += c.checksOfLaterMail
 		total.activationsChecked += c.activationsChecked
 		total.failedVerifications += c.failedVerifications
-		total.earlyActivations += c.earlyActivations
+		total.earlySteps += c.earlySteps
 		total.expectedFailures += c.expectedFailures
 	}
 	b.WriteString(total.formatRow("all"))
@@ -235,7 +235,7 @@ func (l *lifecycleTest) formatReport(o options, elapsed time.Duration) string {
 }
 
 func (c *transitionStats) formatRow(kind string) string {
-	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d |\n", kind, c.numTransitions, c.checksOfEarlierMail, c.checksOfLaterMail, c.activationsChecked, c.failedVerifications, c.earlyActivations, c.expectedFailures)
+	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d |\n", kind, c.numTransitions, c.checksOfEarlierMail, c.checksOfLaterMail, c.activationsChecked, c.failedVerifications, c.earlySteps, c.expectedFailures)
 }
 
 // formatCounts returns a list such as "2 a, 1 b", sorted by name, or "none" if m is empty.

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"io"
 	"os/exec"
 	"path/filepath"
@@ -16,7 +15,7 @@ import (
 // long "LIFE=10000 make chaos".
 func TestMailVerifiesDuringAcceleratedRotation(t *testing.T) {
 	if testing.Short() {
-		t.Skip("skipping in short mode: takes half a minute and needs nft; run make test-all")
+		t.Skip("skipping in short mode: takes a minute and needs nft; run make test-all")
 	}
 	dir := t.TempDir()
 	authd := filepath.Join(dir, "authd")
@@ -105,42 +104,56 @@ func TestScaledClock(t *testing.T) {
 	}
 }
 
-// An activation is early if the key is unconfirmed, or if caches may still hold an older answer for
-// its name.
-func TestHandleEventDetectsEarlyActivation(t *testing.T) {
-	type testEvent struct {
-		Selector, Type, Actor string
-		At                    time.Time
-	}
-	for name, c := range map[string]struct {
-		events    []testEvent
-		early     int
-		kind      string
-		rotations int
+func TestVerifierAllowsOnlyDocumentedExceptions(t *testing.T) {
+	const day = 24 * 60
+	at := func(minute int) time.Time { return time.Unix(1e9+60*int64(minute), 0) }
+	// Key a signs from minute 0, and its successor b is published at minute 10.
+	for _, tt := range []struct {
+		name               string
+		leaked             string // the key that is reported at minute 20
+		switchAt, revokeAt int
+		failing            string // the key whose mail fails
+		failAt             int
+		wantProblems       int
 	}{
-		"on time":                         {[]testEvent{{Type: "published"}, {Type: "propagated"}, {Type: "activated", At: time.Unix(1300, 0)}}, 0, transitionScheduledSwitch, 1},
-		"before the negative TTL expired": {[]testEvent{{Type: "published"}, {Type: "propagated"}, {Type: "activated", Actor: "a1", At: time.Unix(1299, 0)}}, 1, transitionManualSwitch, 1},
-		"not confirmed":                   {[]testEvent{{Type: "published"}, {Type: "activated", At: time.Unix(9000, 0)}}, 1, transitionScheduledSwitch, 1},
-		"initial standby key":             {[]testEvent{{Type: "propagated"}, {Type: "activated", At: time.Unix(1000, 0)}}, 0, transitionScheduledSwitch, 1},
-		"reused slot":                     {[]testEvent{{Selector: "k2", Type: "published"}, {Selector: "k2", Type: "propagated"}, {Selector: "k2", Type: "activated", At: time.Unix(4599, 0)}}, 1, transitionScheduledSwitch, 1},
-		"rollback":                        {[]testEvent{{Type: "propagated"}, {Type: "activated", At: time.Unix(1000, 0)}, {Type: "activated", Actor: "a1", At: time.Unix(1001, 0)}}, 0, transitionRolledBack, 1},
+		{"on time", "", 70, 70 + 22*day, "", 0, 0},
+		{"early switch", "", 69, 70 + 22*day, "", 0, 1},
+		{"early revocation", "", 70, 69 + 22*day, "", 0, 1},
+		{"leaked key", "a", 75, 85, "a", 86, 0},
+		{"leaked key fails before its revocation", "a", 75, 85, "a", 84, 1},
+		{"no grace period", "a", 75, 84, "", 0, 1},
+		{"innocent key revoked, leaked key kept", "b", 75, 85, "a", 86, 3},
+		{"node lacks an urgent key", "a", 75, 85, "b", 76, 0},
+		{"urgent key did not wait for the node", "a", 74, 85, "b", 76, 1},
+		{"node lacks a planned key", "", 75, 75 + 22*day, "b", 76, 1},
+		{"no key despite a successor", "a", 75, 85, "", 76, 1},
 	} {
-		l := &lifecycleTest{out: io.Discard, statsByTransition: map[string]*transitionStats{}, standbyKeys: map[string]standbyInfo{}, activatedKeys: map[string]bool{}}
-		kind := ""
-		for i, event := range c.events {
-			e := keyEvent{Seq: uint64(i + 1), Time: time.Unix(1000, 0), Type: "key." + event.Type, DomainID: "t", Actor: cmp.Or(event.Actor, "key-rotator")}
-			e.Data.Selector = cmp.Or(event.Selector, "2601-abc")
-			if !event.At.IsZero() {
-				e.Time = event.At
-			}
-			kind = l.handleEvent(&e)
+		l := &lifecycleTest{
+			out: io.Discard, clock: newScaledClock(1), statsByTransition: map[string]*transitionStats{},
+			histories: map[string]*domainHistory{}, exceptionCounts: map[string]int{},
 		}
-		early := 0
-		for _, n := range l.statsByTransition {
-			early += n.earlyActivations
+		if tt.leaked != "" {
+			report := &leakReport{sentAt: at(20), decidedBy: at(20), acknowledged: true}
+			report.Selector = tt.leaked
+			l.history("").leaks = []*leakReport{report}
 		}
-		if early != c.early || kind != c.kind || l.numRotations != c.rotations {
-			t.Errorf("%s: got %d early, kind %q, %d rotations; want %d, %q, %d", name, early, kind, l.numRotations, c.early, c.kind, c.rotations)
+		emit := func(minute int, step, key string) {
+			e := keyEvent{Time: at(minute), Type: "key." + step}
+			e.Data.Selector, e.Data.Fingerprint = key, key
+			l.handleEvent(&e)
+		}
+		emit(-1, "published", "a")
+		emit(0, "activated", "a")
+		emit(10, "published", "b")
+		emit(tt.switchAt, "retired", "a")
+		emit(tt.switchAt, "activated", "b")
+		emit(tt.revokeAt, "revoked", "a")
+		if tt.failAt != 0 {
+			l.failures = []mailFailure{{fingerprint: tt.failing, start: at(tt.failAt), end: at(tt.failAt)}}
+		}
+		l.judgeFailures()
+		if l.numProblems != tt.wantProblems {
+			t.Errorf("%s: got %d problems, want %d", tt.name, l.numProblems, tt.wantProblems)
 		}
 	}
 }

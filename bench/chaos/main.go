@@ -61,7 +61,7 @@ func parseOptions(args []string) (o options, err error) {
 	f.IntVar(&o.targetRotations, "life", 0, "test the key life cycle in accelerated time until this many rotations have happened")
 	f.IntVar(&o.numDomains, "domains", 900, "with -life: number of domains")
 	f.IntVar(&o.numWatchedDomains, "watched", 150, "with -life: number of domains whose mail is verified at each transition")
-	f.Int64Var(&o.clockScale, "scale", 8000, "with -life: cluster seconds per real second")
+	f.Int64Var(&o.clockScale, "scale", 20000, "with -life: cluster seconds per real second")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}

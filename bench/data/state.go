@@ -27,7 +27,8 @@ const (
 	platformApex       = "platform.test"
 	numTenants         = 1000
 	numPools           = 16
-	domainsPerLogEntry = 128 // domains added per log entry
+	domainsPerLogEntry = 128      // domains added per log entry
+	simulatedSeconds   = 8 * 3600 // enough for caches to expire between any two steps
 )
 
 // A domainInfo holds the data needed to generate queries for one domain.
@@ -42,7 +43,7 @@ type generator struct {
 	st                  state.State
 	stateWithoutDomains state.State // the state before the first domain was added
 	logIndex            uint64
-	createdAt           int64
+	now                 int64 // Unix time of the next log entry
 	random              *rand.Rand
 	entropy             *rand.ChaCha8
 	keks                keys.KEKStore
@@ -53,7 +54,8 @@ type generator struct {
 func newGenerator(o options) (*generator, error) {
 	var seed [32]byte
 	binary.LittleEndian.PutUint64(seed[:], o.seed)
-	g := &generator{options: o, st: state.Empty(), createdAt: time.Now().Unix(), entropy: rand.NewChaCha8(seed)}
+	g := &generator{options: o, st: state.Empty(), entropy: rand.NewChaCha8(seed)}
+	g.now = time.Now().Unix() - simulatedSeconds
 	g.random = rand.New(g.entropy)
 	var err error
 	if g.keks, err = keys.OpenKEKFile(filepath.Join(o.clusterDir, "kek")); err != nil {
@@ -72,7 +74,7 @@ func (g *generator) bootstrap(token []byte) error {
 	hash := sha256.Sum256(token)
 	commands := []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationDisabled: true}},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "bench", Hash: hash, Scope: accounts.ScopeAdmin, CreatedAt: g.createdAt}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "bench", Hash: hash, Scope: accounts.ScopeAdmin, CreatedAt: g.now}},
 		platform.PutZone{Apex: mustParseName(platformApex), Contact: mustParseName("hostmaster." + platformApex)},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1"), netip.MustParseAddr("2001:db8::1")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.2"), netip.MustParseAddr("2001:db8::2")}},
@@ -121,7 +123,7 @@ func mustParseName(text string) zone.Name {
 func (g *generator) apply(commands []state.Command) error {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = state.Entry{At: g.createdAt, Actor: "bench", Command: c}
+		entries[i] = state.Entry{At: g.now, Actor: "bench", Command: c}
 	}
 	g.logIndex++
 	next, results, _ := g.st.Apply(g.logIndex, entries)
@@ -134,127 +136,93 @@ func (g *generator) apply(commands []state.Command) error {
 	return nil
 }
 
-// addDomains adds every domain and confirms its standby key, as a real cluster would within a
-// minute, so that the nodes have no work due when they start. With -bare, it also rotates each
-// domain's key once.
+// addDomains adds every domain with an active key and a visible standby, so that the nodes have no
+// work due when they start. With -bare, each also has a retired key, as after its first rotation.
 func (g *generator) addDomains() error {
 	g.stateWithoutDomains = g.st
-	total := g.numCNAMEDomains + g.numDelegatedDomains
-	g.domains = make([]domainInfo, 0, total)
-	for i := 0; i < total; {
-		var commands, confirms, activations, publishes []state.Command
-		for ; i < total && len(commands) < domainsPerLogEntry; i++ {
-			add, err := g.newDomainCommand(i)
+	g.domains = make([]domainInfo, g.numCNAMEDomains+g.numDelegatedDomains)
+	requestRotation := func(i int) (state.Command, error) { return state.RequestRotation{Domain: g.domains[i].id}, nil }
+	passes := []func(int) (state.Command, error){g.newDomainCommand, g.advanceCommand}
+	if g.skipAuxiliaryFiles { // the query files cover only the first two keys
+		passes = append(passes, requestRotation, g.advanceCommand)
+	}
+	for _, pass := range passes {
+		if err := g.applyToAllDomains(pass); err != nil {
+			return err
+		}
+		g.now++
+		if err := g.apply([]state.Command{state.RecordWatermarks{Servers: keys.Never, Signers: keys.Never}}); err != nil {
+			return err
+		}
+		g.now += simulatedSeconds/int64(len(passes)) - 1
+	}
+	for i := range g.domains {
+		info := &g.domains[i]
+		info.selectors = [2]string{"k1", "k2"}
+		if i >= g.numCNAMEDomains {
+			d, _ := g.st.Domain(info.id)
+			info.selectors = [2]string{d.Rings[0].Slots[0].Selector, d.Rings[0].Slots[1].Selector}
+		}
+	}
+	return g.apply([]state.Command{state.RecordWatermarks{}}) // advances the time to the present
+}
+
+// applyToAllDomains applies the command that newCommand returns for each index of g.domains.
+func (g *generator) applyToAllDomains(newCommand func(i int) (state.Command, error)) error {
+	for i := 0; i < len(g.domains); {
+		var commands []state.Command
+		for ; i < len(g.domains) && len(commands) < domainsPerLogEntry; i++ {
+			c, err := newCommand(i)
 			if err != nil {
 				return err
 			}
-			commands = append(commands, add)
-			confirms = append(confirms, state.StepKey{
-				Domain: add.ID,
-				Step:   keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: add.StandbyKeys[0].SealedForKeyID},
-			})
-			activations = append(activations, state.RotateKeys{Domain: add.ID, To: state.RotateToNext})
-			publish, err := g.publishThirdKeyCommand(add)
-			if err != nil {
-				return err
-			}
-			publishes = append(publishes, publish)
+			commands = append(commands, c)
 		}
 		if err := g.apply(commands); err != nil {
-			return err
-		}
-		if err := g.apply(confirms); err != nil {
-			return err
-		}
-		if !g.skipAuxiliaryFiles {
-			continue // the query files cover only the first two keys
-		}
-		if err := g.apply(activations); err != nil {
-			return err
-		}
-		if err := g.apply(publishes); err != nil {
-			return err
-		}
-		for k := range confirms {
-			c := confirms[k].(state.StepKey)
-			c.Step.KeyID = 3
-			confirms[k] = c
-		}
-		if err := g.apply(confirms); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// publishThirdKeyCommand returns the command that publishes a domain's third key. The domain then
-// has a retired, an active and a standby key, as most do after their first rotation. The key is
-// generated only with -bare.
-func (g *generator) publishThirdKeyCommand(add state.AddDomain) (state.StepKey, error) {
-	c := state.StepKey{Domain: add.ID, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}}
-	if !g.skipAuxiliaryFiles {
-		return c, nil
-	}
-	selector := "k3"
-	if add.Mode == zone.ModeDelegated {
-		var err error
-		if selector, err = keys.NewUniqueSelector(g.entropy, time.Unix(g.createdAt, 0)); err != nil {
-			return c, err
-		}
-	}
-	m, err := g.newSealedKey(add.ID, 3, selector)
-	c.Material = &m
-	return c, err
+// advanceCommand returns the command that gives the i'th domain a standby, after any switch that is
+// due.
+func (g *generator) advanceCommand(i int) (state.Command, error) {
+	id := g.domains[i].id
+	key, err := g.newSealedKey(id)
+	return state.AdvanceDomain{ID: id, Keys: []keys.Key{key}, Rotate: true}, err
 }
 
-// newDomainCommand returns the command that adds the i'th domain, and appends the domain to
+// newDomainCommand returns the command that adds the i'th domain, and stores its ID in
 // g.domains. Domains in CNAME mode come first.
-func (g *generator) newDomainCommand(i int) (state.AddDomain, error) {
+func (g *generator) newDomainCommand(i int) (state.Command, error) {
 	c := state.AddDomain{Mode: zone.ModeCNAME, Tenant: tenantID(i), Pool: poolID(i)}
 	if _, err := io.ReadFull(g.entropy, c.ID[:]); err != nil {
 		return c, err
 	}
 	c.RegisteredDomain = mustParseName(fmt.Sprintf("k%07d.test", i))
 	c.Name = c.RegisteredDomain
-	selectors := [2]string{"k1", "k2"}
 	if i >= g.numCNAMEDomains {
 		c.Mode = zone.ModeDelegated
 		c.Name = mustParseName(delegatedZoneName(i - g.numCNAMEDomains))
 		c.RegisteredDomain = c.Name.Parent()
-		for j := range selectors {
-			var err error
-			if selectors[j], err = keys.NewUniqueSelector(g.entropy, time.Unix(g.createdAt, 0)); err != nil {
-				return c, err
-			}
-		}
 	}
 	c.DMARC = fmt.Sprintf("v=DMARC1; p=none; rua=mailto:%s@reports.test", c.ID)
-	active, err := g.newSealedKey(c.ID, 1, selectors[0])
-	if err != nil {
-		return c, err
-	}
-	standby, err := g.newSealedKey(c.ID, 2, selectors[1])
-	if err != nil {
-		return c, err
-	}
-	c.ActiveKeys = []keys.Material{active}
-	c.StandbyKeys = []keys.Material{standby}
-	g.domains = append(g.domains, domainInfo{id: c.ID, selectors: selectors})
-	return c, nil
+	g.domains[i].id = c.ID
+	key, err := g.newSealedKey(c.ID)
+	c.Keys = []keys.Key{key}
+	return c, err
 }
 
 func delegatedZoneName(i int) string { return fmt.Sprintf("em.c%07d.test", i) }
 
-// newSealedKey takes a fake key pair from the lab source and seals it for the given domain, key ID
-// and selector, as a node would.
-func (g *generator) newSealedKey(domainID state.ID, id uint32, selector string) (keys.Material, error) {
+// newSealedKey takes a fake key pair from the lab source and seals it for a domain, as a node would.
+func (g *generator) newSealedKey(domainID state.ID) (key keys.Key, err error) {
 	p, err := g.keyPairSource.TakePair(context.Background(), keys.RSA2048)
 	if err != nil {
-		return keys.Material{}, err
+		return key, err
 	}
-	sealed, err := g.keks.Seal(g.entropy, keys.SealBinding{Owner: domainID.String(), Selector: selector, KeyID: id}, p.CompactPrivateKey())
-	if err != nil {
-		return keys.Material{}, err
-	}
-	return keys.Material{Algorithm: keys.RSA2048, Selector: selector, SealedForKeyID: id, SealedPrivateKey: sealed, Payload: p.Payload()}, nil
+	key.Payload = p.Payload()
+	key.SealedPrivateKey, err = g.keks.Seal(g.entropy, key.Binding(domainID.String()), p.CompactPrivateKey())
+	return key, err
 }

@@ -67,7 +67,7 @@ type keyAndTokenHash [16]byte
 func keyTokenIDOf(r *KeyRead) (id keyAndTokenHash) {
 	text := strconv.AppendQuote(make([]byte, 0, 100), r.TokenID) // presized, because this runs for every key request
 	text = strconv.AppendQuote(text, r.DomainID)
-	sum := sha256.Sum256(strconv.AppendUint(text, uint64(r.KeyID), 10))
+	sum := sha256.Sum256(append(text, r.Fingerprint...))
 	copy(id[:], sum[:])
 	return id
 }

@@ -52,7 +52,7 @@ func (log *testAccessLog) mustRecord(token string, key uint32) {
 }
 
 func testKeyRead(token string, key uint32) KeyRead {
-	return KeyRead{TokenID: token, ClientAddress: "192.0.2.1", DomainID: "b6tk3kfkxn4hnxvvwmrgjm4jwa", Domain: "send.customer.test.", Selector: "2601-aaaaaa", KeyID: key}
+	return KeyRead{TokenID: token, ClientAddress: "192.0.2.1", DomainID: "b6tk3kfkxn4hnxvvwmrgjm4jwa", Domain: "send.customer.test.", Selector: "2601-aaaaaa", Fingerprint: fmt.Sprint(key)}
 }
 
 // commitHead simulates committing the log's current head to the replicated state.

@@ -136,10 +136,3 @@ func (w *waiter) compare(other *waiter) int {
 	}
 	return cmp.Or(cmp.Compare(w.bucketLastServedTurn, other.bucketLastServedTurn), cmp.Compare(w.accountLastServedTurn, other.accountLastServedTurn))
 }
-
-// HasOtherWaiters reports whether any flow other than the given one is waiting.
-func (q *Queue) HasOtherWaiters(flow Flow) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return slices.ContainsFunc(q.waiters, func(w *waiter) bool { return w.flow != flow })
-}

@@ -52,7 +52,7 @@ func TestQueueServesFlowsRoundRobin(t *testing.T) {
 		if got := run(); got != "a b c a b a a a" {
 			t.Errorf("service order = %q, want %q", got, "a b c a b a a a")
 		}
-		if q.freeSlots != 1 || len(q.waiters) != 0 || q.HasOtherWaiters(Flow{}) {
+		if q.freeSlots != 1 || len(q.waiters) != 0 {
 			t.Errorf("queue = %+v, want 1 free slot and no waiters", q)
 		}
 	})
@@ -68,22 +68,6 @@ func TestAccountsInOneBucketSplitItsTurns(t *testing.T) {
 		if got := startWaiters(t, q, "a/1", "a/1", "a/2", "a/3", "b", "b", "c")(); got != "a/1 b c a/2 b a/3 a/1" {
 			t.Errorf("service order = %q, want %q", got, "a/1 b c a/2 b a/3 a/1")
 		}
-	})
-}
-
-// An import creates many domains at once. Their requests must not keep each other from getting a
-// second key, because a standby key that is added later has to wait for caches before it can sign.
-func TestHasOtherWaitersIgnoresOwnFlow(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		q := New(1)
-		if err := q.Acquire(t.Context(), parseFlow("acme"), false); err != nil {
-			t.Fatal(err)
-		}
-		run := startWaiters(t, q, "acme", "acme")
-		if q.HasOtherWaiters(parseFlow("acme")) || !q.HasOtherWaiters(parseFlow("globex")) {
-			t.Error("only acme is waiting: want HasOtherWaiters to be false for acme and true for globex")
-		}
-		run()
 	})
 }
 
@@ -124,7 +108,7 @@ func TestCanceledWaiterHoldsNoSlot(t *testing.T) {
 			t.Errorf("service order = %q, want %q", got, "a")
 		}
 		q.Release()
-		if q.freeSlots != 2 || q.HasOtherWaiters(Flow{}) {
+		if q.freeSlots != 2 || len(q.waiters) != 0 {
 			t.Errorf("queue = %+v, want 2 free slots and no waiters", q)
 		}
 	})
@@ -151,7 +135,7 @@ func TestConcurrentCancellationLeaksNoSlots(t *testing.T) {
 	for range waiters {
 		<-done
 	}
-	if q.freeSlots != slots || q.HasOtherWaiters(Flow{}) {
+	if q.freeSlots != slots || len(q.waiters) != 0 {
 		t.Errorf("%d slots are free, want %d and no waiters; queue = %+v", q.freeSlots, slots, q)
 	}
 }

@@ -72,13 +72,6 @@ func (s *Semaphore) add(bucket string, n int64) {
 	}
 }
 
-// HeldBy returns the number of units that bucket holds.
-func (s *Semaphore) HeldBy(bucket string) int64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.heldByBucket[bucket]
-}
-
 // Available returns the number of units that are not held. It can be negative after
 // [Semaphore.ForceAcquire].
 func (s *Semaphore) Available() int64 {

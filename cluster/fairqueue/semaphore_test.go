@@ -25,7 +25,7 @@ func TestSemaphoreKeepsCapacityForNewBuckets(t *testing.T) {
 		t.Errorf("after 21 greedy buckets, a new one acquired %d units, want at least 3", n)
 	}
 	for bucket := range sem.heldByBucket {
-		sem.Release(bucket, sem.HeldBy(bucket))
+		sem.Release(bucket, sem.heldByBucket[bucket])
 	}
 	if sem.Available() != limit || len(sem.heldByBucket) != 0 {
 		t.Errorf("semaphore = %+v after releasing everything, want it empty", sem)

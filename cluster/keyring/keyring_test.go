@@ -20,6 +20,8 @@ import (
 	"authd/zone"
 )
 
+var onlyRSA = []keys.Algorithm{keys.RSA2048}
+
 // A testKeyring is a Keyring with a local state and no cluster.
 type testKeyring struct {
 	*Keyring
@@ -56,7 +58,7 @@ func (n *testKeyring) addDomain(name string) *state.Domain {
 	n.t.Helper()
 	id, err := n.NewID()
 	must(n.t, err)
-	active, standby, err := n.GenerateInitialKeys(n.t.Context(), fairqueue.Flow{Bucket: "acme"}, id, keys.UniqueSelectors, []keys.Algorithm{keys.RSA2048})
+	active, err := n.GenerateKeys(n.t.Context(), fairqueue.Flow{Bucket: "acme"}, id, onlyRSA, false)
 	must(n.t, err)
 	parseName := func(text string) zone.Name {
 		name, err := zone.ParseName(text)
@@ -76,7 +78,7 @@ func (n *testKeyring) addDomain(name string) *state.Domain {
 	}
 	commands = append(commands, state.AddDomain{
 		ID: id, Name: parseName(name), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: parseName("customer.test."),
-		ActiveKeys: active, StandbyKeys: standby,
+		Keys: active,
 	})
 	var entries []state.Entry
 	for _, c := range commands {
@@ -108,12 +110,9 @@ func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
 		n := newTestKeyring(t, source)
 		done := make(chan string, numRequests+1)
 		requestKeys := func(tenantID string) {
-			active, standby, err := n.GenerateInitialKeys(t.Context(), fairqueue.Flow{Bucket: tenantID}, state.ID{1}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
+			active, err := n.GenerateKeys(t.Context(), fairqueue.Flow{Bucket: tenantID}, state.ID{1}, onlyRSA, false)
 			if err != nil || len(active) != 1 {
-				t.Errorf("GenerateInitialKeys for %s = %d active keys, %v; want 1, nil", tenantID, len(active), err)
-			}
-			if len(standby) > 0 && n.rsaPairQueue.HasOtherWaiters(fairqueue.Flow{Bucket: tenantID}) {
-				t.Errorf("%s got a standby while others wait for an active key, want no standby", tenantID)
+				t.Errorf("GenerateKeys for %s = %d active keys, %v; want 1, nil", tenantID, len(active), err)
 			}
 			done <- tenantID
 		}
@@ -124,11 +123,8 @@ func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
 		go requestKeys("globex")
 		synctest.Wait()
 		position := 0
-		for i := range 2 * (numRequests + 1) {
+		for i := range numRequests + 1 {
 			source <- keystest.Pair(i)
-			if i > numRequests {
-				continue // the remaining pairs are for possible standbys
-			}
 			if tenantID := <-done; tenantID == "globex" {
 				position = i + 1
 			}
@@ -160,7 +156,7 @@ func TestNewAccountsDoNotStarveEstablishedTenant(t *testing.T) {
 				tenant.RegisteredDomainBitmap[0] = 1
 			}
 			flow := fairqueue.Flow{Bucket: tenant.QuotaBucketKey(), Account: tenantID}
-			if _, _, err := n.GenerateInitialKeys(ctx, flow, state.ID{1}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048}); err == nil {
+			if _, err := n.GenerateKeys(ctx, flow, state.ID{1}, onlyRSA, false); err == nil {
 				done <- tenantID
 			}
 		}
@@ -199,37 +195,13 @@ func TestOnlyEmergenciesBypassTheGenerator(t *testing.T) {
 		n := newTestKeyring(t, cpuStarvedPairSource{})
 		for _, emergency := range []bool{true, false} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			_, err := n.takePair(ctx, fairqueue.Flow{Bucket: "acme"}, keys.RSA2048, emergency)
+			_, err := n.GenerateKeys(ctx, fairqueue.Flow{Bucket: "acme"}, state.ID{1}, onlyRSA, emergency)
 			cancel()
 			if got := err == nil; got != emergency {
-				t.Errorf("takePair(emergency=%t) = %v; got a pair: %t, want %t", emergency, err, got, emergency)
+				t.Errorf("GenerateKeys(emergency=%t) = %v; got a pair: %t, want %t", emergency, err, got, emergency)
 			}
 		}
 	})
-}
-
-func TestPlannedRotationsAndDrillsWaitForTheGenerator(t *testing.T) {
-	for name, spec := range map[string]state.RotationSpec{"planned": {}, "drill": {Drill: true}, "emergency": {Emergency: true}} {
-		synctest.Test(t, func(t *testing.T) {
-			source := make(chanPairSource, 1)
-			source <- keystest.Pair(1) // the domain gets no standby
-			n := newTestKeyring(t, cpuStarvedPairSource{source})
-			id := n.addDomain("a.customer.test.").ID
-			spec.Scope.All = true
-			spec.OldKeyAction = keys.ActionRetire
-			n.apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
-			n.apply(state.AdvanceRotation{ID: state.ID{1}})
-			if d, _ := n.st.Domain(id); len(d.Ring().PendingSwitch) == 0 {
-				t.Fatalf("%s: no switch is pending, want one", name)
-			}
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			defer cancel()
-			_, err := n.GenerateNextKeys(ctx, fairqueue.Flow{}, id, []keys.Algorithm{keys.RSA2048})
-			if got := err == nil; got != spec.Emergency {
-				t.Errorf("%s: GenerateNextKeys() = %v; got a key: %t, want %t", name, err, got, spec.Emergency)
-			}
-		})
-	}
 }
 
 // A recordingKEKs keeps the last plaintext that it sealed or opened, without copying it.
@@ -261,8 +233,8 @@ func TestPlaintextKeysAreCleared(t *testing.T) {
 		}
 	}
 	d := n.addDomain("a.customer.test.")
-	checkCleared("GenerateInitialKeys")
-	p, err := n.OpenKey(d, d.Ring().Keys[0])
+	checkCleared("GenerateKeys")
+	p, err := n.OpenKey(d, d.SigningKeys()[0].Key)
 	must(t, err)
 	checkCleared("OpenKey")
 	must(t, p.SelfTest())

@@ -30,17 +30,18 @@ func Reseal(keks keys.KEKStore, random io.Reader, version uint16, b keys.SealBin
 func ResealDomainKeys(keks keys.KEKStore, random io.Reader, version uint16, d *state.Domain) ([]state.ResealedKey, error) {
 	var list []state.ResealedKey
 	var errs []error
-	for _, k := range d.Ring().Keys {
+	for s := range d.Slots() {
+		k := s.Key
 		if len(k.SealedPrivateKey) == 0 || keys.SealingKEKVersion(k.SealedPrivateKey) == version {
 			continue
 		}
-		binding := keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}
+		binding := k.Binding(d.ID.String())
 		resealed, err := Reseal(keks, random, version, binding, k.SealedPrivateKey)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		resealed.Domain, resealed.KeyID = d.ID, k.ID
+		resealed.Domain = d.ID
 		list = append(list, resealed)
 	}
 	return list, errors.Join(errs...)

@@ -37,14 +37,11 @@ type sealer struct {
 var ErrWrongKEK = errors.New("the KEK is wrong or missing")
 
 // CASealBinding returns the binding with which the private key of the cluster's CA is sealed.
-func CASealBinding() keys.SealBinding { return keys.SealBinding{Selector: "cluster-authority"} }
+func CASealBinding() keys.SealBinding { return keys.SealBinding{Label: "cluster-authority"} }
 
 // CheckKEK returns the version of the key-encryption key that seals the root secret in st. It
 // returns an error that wraps [ErrWrongKEK] if k does not open that secret. While st has no root
 // secret, the CA's key takes its place. If st has neither, the version is 0.
-//
-// Other sealed data proves nothing: after a restore without keys, no node can open the domains'
-// keys.
 func CheckKEK(st state.State, k keys.KEKStore) (version uint16, err error) {
 	root, ok := st.Nodes().Secret(nodes.RootSecretName)
 	if !ok {
@@ -92,8 +89,8 @@ func CanOpenKEKVersion(st state.State, k keys.KEKStore, version uint16) bool {
 		return true
 	}
 	for d := range st.Domains(state.ID{}) {
-		for _, key := range d.Ring().Keys {
-			if canOpen(keys.SealBinding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.SealedPrivateKey) {
+		for s := range d.Slots() {
+			if canOpen(s.Key.Binding(d.ID.String()), s.Key.SealedPrivateKey) {
 				return true
 			}
 		}
@@ -194,14 +191,14 @@ func tryOpenNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains i
 		if scanned > maxDomains {
 			return d.ID, false, nil
 		}
-		for _, key := range d.Ring().Keys {
-			if len(key.SealedPrivateKey) == 0 {
+		for s := range d.Slots() {
+			if len(s.Key.SealedPrivateKey) == 0 {
 				continue
 			}
-			compact, err := k.Open(keys.SealBinding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.SealedPrivateKey)
+			compact, err := k.Open(s.Key.Binding(d.ID.String()), s.Key.SealedPrivateKey)
 			clear(compact)
 			if err != nil {
-				return d.ID, true, fmt.Errorf("cannot decrypt key %q of %s: %w", key.Selector, d.Name, err)
+				return d.ID, true, fmt.Errorf("cannot decrypt key %q of %s: %w", s.Selector, d.Name, err)
 			}
 			return d.ID.Next(), true, nil
 		}

@@ -94,8 +94,8 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 	d := n.addDomain("a.customer.test.")
 	algorithms := []keys.Algorithm{keys.RSA2048}
 	errs := make(map[string]error)
-	_, _, errs["GenerateInitialKeys"] = wrongKEK.GenerateInitialKeys(t.Context(), fairqueue.Flow{}, state.ID{1}, keys.UniqueSelectors, algorithms)
-	_, errs["SealImportedKey"] = wrongKEK.SealImportedKey(d.ID, 9, "old", keystest.Pair(0))
+	_, errs["GenerateKeys"] = wrongKEK.GenerateKeys(t.Context(), fairqueue.Flow{}, state.ID{1}, algorithms, false)
+	_, errs["SealImportedKey"] = wrongKEK.SealImportedKey(d.ID, keystest.Pair(0))
 	_, errs["SealSecret"] = wrongKEK.SealSecret("other", []byte("secret"))
 	_, errs["NewDomainID"] = wrongKEK.NewDomainID(d.Name, "acme")
 	_, errs["KEKVersion"] = wrongKEK.SealingKEKVersion()
@@ -114,7 +114,7 @@ func TestWrongKEKOpensNothing(t *testing.T) {
 		t.Errorf("DerivedKey() = %v, want %v", err, ErrWrongKEK)
 	}
 	d := n.addDomain("a.customer.test.")
-	k, _ := d.Ring().KeyByID(1)
+	k := d.SigningKeys()[0].Key
 	if _, err := n.withKEKs(9).OpenKey(d, k); !errors.Is(err, ErrWrongKEK) {
 		t.Errorf("OpenKey() = %v, want %v", err, ErrWrongKEK)
 	}

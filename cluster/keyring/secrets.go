@@ -80,5 +80,5 @@ func (kr *Keyring) SealSecret(name string, plain []byte) (nodes.Secret, error) {
 
 // SecretSealBinding returns the binding with which the named secret is sealed.
 func SecretSealBinding(name string) keys.SealBinding {
-	return keys.SealBinding{Owner: name, Selector: "platform-secret"}
+	return keys.SealBinding{Owner: name, Label: "platform-secret"}
 }

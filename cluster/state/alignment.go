@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
@@ -91,40 +92,52 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 	return result
 }
 
-// tenantsOfClosestDomains returns the tenants of the verified or degraded domains that are
-// closest to n. Those are the domains named n, or else those below n that sign for it, or else the
-// nearest ones above it. Among these, a verified domain displaces a degraded one, whose customer
-// may have changed tenants.
+// tenantsOfClosestDomains returns the tenants of the verified domains that are closest to n. Those
+// are the domains named n, or else those below n that sign for it, or else the nearest ones above
+// it.
 func (t *tables) tenantsOfClosestDomains(n zone.Name) []string {
-	var owners []string
-	add := func(ids []ID) {
-		var degraded []string
-		for _, id := range ids {
-			d, ok := t.domainBasicFields(id)
-			if !ok || d.State != DomainVerified && d.State != DomainDegraded {
-				continue
-			}
-			if d.State == DomainDegraded {
-				degraded = append(degraded, d.Tenant)
-			} else {
-				owners = append(owners, d.Tenant)
-			}
-		}
-		if len(owners) == 0 {
-			owners = degraded
-		}
-	}
-	add(t.indexes[indexByName].lookup(n))
+	owners := t.tenantsOf(t.indexes[indexByName].lookup(n))
 	if len(owners) == 0 {
-		add(t.indexes[indexBySigningScope].lookupN(n, maxSubdomainsScannedPerMessage))
+		owners = t.tenantsOf(t.indexes[indexBySigningScope].lookupN(n, maxSubdomainsScannedPerMessage))
 	}
 	for ancestor := range n.Parent().Suffixes() {
 		if len(owners) > 0 {
 			break
 		}
-		add(t.indexes[indexByName].lookup(ancestor))
+		owners = t.tenantsOf(t.indexes[indexByName].lookup(ancestor))
 	}
 	return owners
+}
+
+// tenantsOf returns the tenants of the verified domains among ids. A domain that has its records
+// displaces one that does not, whose customer may have changed tenants.
+func (t *tables) tenantsOf(ids []ID) []string {
+	var proven, others []string
+	for _, id := range ids {
+		switch d, _ := t.domainBasicFields(id); {
+		case d.State != DomainVerified:
+		case len(ids) == 1 || t.hasProof(id):
+			proven = append(proven, d.Tenant)
+		default:
+			others = append(others, d.Tenant)
+		}
+	}
+	if len(proven) == 0 {
+		return others
+	}
+	return proven
+}
+
+// hasProof reports whether the customer's DNS still leads to the domain id. It decodes only domains
+// that are not ready.
+func (t *tables) hasProof(id ID) bool {
+	for s := health.Waiting; s < health.NumStatuses; s++ {
+		if _, ok := t.indexes[indexByStatus].Get(string(s) + id.tableKey()); ok {
+			d, _ := t.findDomain(id)
+			return d.health.HasProof()
+		}
+	}
+	return true
 }
 
 // tenantsOfBounceHost returns the tenants of the active CNAME domains whose bounce record was found
@@ -132,7 +145,7 @@ func (t *tables) tenantsOfClosestDomains(n zone.Name) []string {
 func (t *tables) tenantsOfBounceHost(n zone.Name) []string {
 	var owners []string
 	for _, id := range t.indexes[indexByName].lookup(n.Parent()) {
-		if head, _ := t.domainBasicFields(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified && head.State != DomainDegraded {
+		if head, _ := t.domainBasicFields(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified {
 			continue
 		}
 		d, _ := t.findDomain(id)
@@ -146,7 +159,7 @@ func (t *tables) tenantsOfBounceHost(n zone.Name) []string {
 // A key in the index indexByOrgDomain consists of an organizational domain, one of these ranks, a
 // tenant and a domain ID.
 const (
-	// orgClassVerified is for verified and degraded domains.
+	// orgClassVerified is for verified domains.
 	orgClassVerified = "a"
 	// orgClassFormerlyVerified is for domains that were verified, and are now lost or scheduled for
 	// deletion.
@@ -159,13 +172,13 @@ const (
 // orgDomainVerificationRank returns d's rank in the index indexByOrgDomain, or "" if the customer's
 // DNS never pointed to d's SPF record.
 func (d *Domain) orgDomainVerificationRank() string {
-	bounce := len(d.Targets.Keys)
+	_, hasBounceRecord := d.health.Present(health.Bounce)
 	switch {
-	case d.VerifiedAt != 0 && (d.State == DomainVerified || d.State == DomainDegraded):
+	case d.State == DomainVerified:
 		return orgClassVerified
 	case d.VerifiedAt != 0:
 		return orgClassFormerlyVerified
-	case d.Mode == zone.ModeCNAME && bounce < len(d.Observed) && d.Observed[bounce].Status == StatusFound:
+	case hasBounceRecord:
 		return orgClassBounceOnly
 	}
 	return ""
@@ -230,30 +243,4 @@ func (t *tables) domainOfBounceTarget(n zone.Name) *Domain {
 		}
 	}
 	return nil
-}
-
-// A FromDomainSet is a set of From: domains, relative to a signing domain. Bit 0 stands for all of
-// its subdomains, and bit i for the ancestor i labels above it. Higher ancestors share the last bit.
-type FromDomainSet uint8
-
-// FromDomainSetOf returns the set that contains from, which must be at, above or below d. The set
-// is empty for d's own name.
-func (d *Domain) FromDomainSetOf(from zone.Name) FromDomainSet {
-	if from == d.Name {
-		return 0
-	}
-	return 1 << min(max(d.Name.NumLabels()-from.NumLabels(), 0), 7)
-}
-
-// AlignsWith reports whether a signature by d counts for DMARC on mail from the given name,
-// according to the last DNS check. Checks cannot enumerate subdomains, so a subdomain is assumed to
-// have no DMARC record of its own.
-func (d *Domain) AlignsWith(from zone.Name) bool {
-	return d.UnalignedFrom&d.FromDomainSetOf(from) == 0
-}
-
-// AssumesAlignment reports whether the decision rests on the assumption that from has no DMARC
-// record of its own. DNS checks query only the records of a domain and its ancestors.
-func (s SendDecision) AssumesAlignment(from zone.Name) bool {
-	return s.Domain != nil && !s.Domain.Name.In(from) && (s.Action == ActionSend || s.Problem.Code == ProblemStrictAlignment)
 }

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
@@ -61,9 +62,7 @@ func TestCheckAlignment(t *testing.T) {
 	// A bounce record alone makes SPF pass, so it protects a domain that is still pending.
 	claimWithBounce := func(id ID, domain, tenant string) {
 		f.mustApply(newAddDomain(id, domain, zone.ModeCNAME, tenant))
-		dnsCheck := f.newDNSCheck(id, StatusWrong)
-		dnsCheck.Records[len(f.domain(id).Targets.Keys)] = ObservedRecord{Status: StatusFound}
-		f.mustApply(dnsCheck)
+		f.mustApply(f.newDNSCheck(id, health.Bad, health.Bad, health.Bad, health.Good, health.Bad))
 	}
 	claimWithBounce(testID(5), "half.test", "acme")
 	claimWithBounce(testID(7), "send.bank.test", "zeta")
@@ -125,7 +124,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 		for _, d := range all {
 			_, hasBounce := d.WorkingHostFor(PurposeBounce)
 			isActiveBeside := func(o *Domain) bool {
-				return (o.State == DomainVerified || o.State == DomainDegraded) && org(o) == org(d)
+				return o.State == DomainVerified && org(o) == org(d)
 			}
 			protects := d.VerifiedAt != 0 || d.Mode == zone.ModeCNAME && hasBounce && !slices.ContainsFunc(all, isActiveBeside)
 			if protects && d.Tenant != tenant && n.In(org(d)) {
@@ -133,14 +132,17 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 			}
 			distance := far
 			switch {
-			case d.State != DomainVerified && d.State != DomainDegraded:
+			case d.State != DomainVerified:
 			case n.In(d.Name):
 				distance = 2 * (n.NumLabels() - d.Name.NumLabels())
 			case d.Name.In(n) && n.In(d.SigningScope()):
 				distance = 1
 			}
 			if distance < far {
-				distance = 2*distance + ifElse(d.State == DomainDegraded, 1, 0)
+				distance *= 2
+				if !d.health.HasProof() {
+					distance++
+				}
 			}
 			isOwn := d.Tenant == tenant
 			if distance < best {
@@ -163,7 +165,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 		var users []string
 		for _, d := range all {
 			host, isFound := d.WorkingHostFor(PurposeBounce)
-			if d.Mode == zone.ModeCNAME && (d.State == DomainVerified || d.State == DomainDegraded) && isFound && host == mail.MailFrom.Host() {
+			if d.Mode == zone.ModeCNAME && d.State == DomainVerified && isFound && host == mail.MailFrom.Host() {
 				users = append(users, d.Tenant)
 			}
 		}

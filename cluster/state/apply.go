@@ -8,7 +8,6 @@ import (
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
-	"authd/keys"
 )
 
 // Apply applies entries, the commands of the Raft log entry at index. It returns the new state, one
@@ -34,7 +33,7 @@ func (st State) NewApplier() *Applier {
 // Apply applies the commands of the Raft log entry at index, and returns their results.
 func (a *Applier) Apply(index uint64, entries []Entry) []Result {
 	w := a.w
-	w.raftIndex, w.domainsRotatedInEntry = index, 0
+	w.raftIndex = index
 	w.beginEntry()
 	results := make([]Result, len(entries))
 	for i, e := range entries {
@@ -65,13 +64,8 @@ type writer struct {
 	delta       AnswersDelta
 	entry       Entry
 	beforeEntry versionsBeforeEntry
-	eventCtx    eventContext // included in the events of the current command
-	// replacedDomains holds the earlier versions of the domains that the current command has
-	// stored, oldest first.
-	replacedDomains []*Domain
-	// domainsRotatedInEntry counts the domains that bulk rotations have processed in the current
-	// log entry.
-	domainsRotatedInEntry int
+	// healthChanges holds the changes of the current command for finishHealth.
+	healthChanges []healthChange
 	// oldIndexKeys and newIndexKeys are scratch buffers for reindex.
 	oldIndexKeys, newIndexKeys indexKeys
 	snapshotAuditChain         *audit.ChainEnds // from the header of the snapshot being read
@@ -83,7 +77,7 @@ type (
 	clusterRules struct{ *writer } // cluster settings, the KEK, and serials
 	domainRules  struct{ *writer } // the life cycle of domains
 	recordRules  struct{ *writer } // extra records in platform zones and delegated zones
-	keyRules     struct{ *writer } // keys, and single and bulk rotations
+	keyRules     struct{ *writer } // keys and rotations
 )
 
 // adaptRule adapts a command method of a type such as domainRules for the command table.
@@ -147,8 +141,8 @@ func (w *writer) apply(e Entry) Result {
 	if !ok {
 		panic(fmt.Sprintf("apply log index %d: unsupported command type %T: install the release that the other nodes run", w.raftIndex, e.Command))
 	}
-	w.entry, w.eventCtx = e, eventContext{}
-	w.replacedDomains = w.replacedDomains[:0]
+	w.entry = e
+	w.healthChanges = w.healthChanges[:0]
 	if r := w.checkActorNotRevoked(); r != nil {
 		return rejected(r)
 	}
@@ -159,7 +153,7 @@ func (w *writer) apply(e Entry) Result {
 	if result.Rejection != nil {
 		return result
 	}
-	w.emitSendingChanges()
+	w.finishHealth()
 	w.beforeEntry.lastCommandAt = w.time
 	result.ETag = w.etagAfterCommand(info, e.Command)
 	w.cacheResult(e.Idempotency, result)
@@ -173,42 +167,57 @@ func (w clusterRules) requestConsistencyCheck(CheckConsistency) Result {
 	return resultUnchanged
 }
 
-// scheduleAndStore computes the due time and exposure rank of d from its ring, and stores it. The
-// answers of d must already be rendered. For a new domain, old is nil.
-func (w *writer) scheduleAndStore(old, d *Domain, ring keys.Ring) {
-	d.NextKeyStepAt, d.Priority = w.nextKeyStepDue(d, ring)
-	d.exposureRank = w.computeExposureRank(d, ring)
-	w.storeDomain(old, d)
+// storeDomain is like putDomain, but first takes the key steps that need nothing from the leader.
+func (w *writer) storeDomain(old, d *Domain) {
+	if old != nil && old.VerifiedAt == 0 && d.VerifiedAt != 0 {
+		w.restartStandbys(d)
+	}
+	w.stepKeys(d, nil, false)
+	w.putDomain(old, d)
 }
 
-// storeDomain stores d in place of old, and updates the indexes and counters. Callers that change
-// the keys must use scheduleAndStore instead.
-func (w *writer) storeDomain(old, d *Domain) {
-	if old != nil {
-		w.replacedDomains = append(w.replacedDomains, old)
+// putDomain stores d, a clone of old, with all that is derived from it: answers, serial, problems,
+// due times, indexes, counters and key events. It reports whether anything changed.
+//
+// For a new domain, old is nil, and the caller renders the answers. After a client has changed
+// records, the caller must call checkRenders first.
+func (w *writer) putDomain(old, d *Domain) (changed bool) {
+	w.updateExposure(old, d)
+	w.updateRings(d)
+	w.closeRequests(d)
+	for i := range d.Rings {
+		w.watermarks.noteWaits(&d.Rings[i])
 	}
-	prev := w.setDomain(encodeDomain(d))
+	if old != nil && !d.rendersLike(old) {
+		if d.Serial == old.Serial {
+			d.Serial++
+		}
+		var err error
+		if d.Answers, err = w.renderAnswers(d); err != nil {
+			panic("render domain " + d.ID.String() + ": " + err.Error() + ": this is a bug: stop this node and report it")
+		}
+	}
+	w.assess(old, d)
+	d.due, _ = w.dueTimes(d, w.keyTime())
+
+	next := encodeDomain(d)
+	prev, _ := w.domains.Get(d.ID.tableKey())
+	if next == prev {
+		return false
+	}
+	w.setDomain(next)
 	w.reindex(old, d)
-	w.updateGroupCounts(old, d)
-	if old == nil || old.Answers != d.Answers {
+	w.updateKeyIndex(d.ID, old, d)
+	w.updateDomainCounts(old, d)
+	if prev.answers != d.Answers {
 		w.delta.addDomain(d.ID)
 		setIfAbsent(w.beforeEntry.answers, d.ID, prev.answers)
 	}
-}
-
-// dueQueueTime returns the position of d in the queue of due tasks: its deletion time if that comes
-// first, and otherwise the time of its next key step, offset by its priority. It returns 0 if
-// nothing is scheduled.
-func (d *Domain) dueQueueTime() int64 {
-	if d.DeleteAt != 0 && (d.NextKeyStepAt == 0 || d.DeleteAt < d.NextKeyStepAt) {
-		return d.DeleteAt
+	if old != nil && w.entry.Command != nil { // A restore is no command, and has one event for all.
+		w.emitKeyEvents(old, d)
 	}
-	return d.NextKeyStepAt + int64(d.Priority)*queueTimeOffsetPerPriority
+	return true
 }
-
-// bumpDomainSerial increments the serial of d after a change that is visible in DNS. The SOA serial
-// of a delegated zone is the sum of the domain's serial and its pool's.
-func bumpDomainSerial(d *Domain) { d.Serial++ }
 
 // platformZoneNumbers returns the distinct numbers of the platform zones in which d has names.
 func (d *Domain) platformZoneNumbers() (numbers []uint32) {

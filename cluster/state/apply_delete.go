@@ -1,11 +1,8 @@
 package state
 
 import (
-	"slices"
-
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -32,9 +29,7 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 	if old.State == DomainDeleting {
 		return Result{ID: c.ID}
 	}
-	oldRing := old.Ring()
-	ring := oldRing.BeginDeletion(w.time, w.rotationPolicy(old))
-	d := *old
+	d := old.clone()
 	if old.State == DomainLost {
 		// Another tenant may own the name by now, so a restored domain must be verified again.
 		d.VerifiedAt = 0
@@ -42,12 +37,9 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 	d.State = DomainDeleting
 	d.DeletingSince = w.time
 	d.DeletedBy = sanitizeText(w.entry.Actor, maxActorLen)
-	d.DeleteAt = max(w.time+domainDeletionDelay, ring.AllRevocableAt(w.rotationPolicy(old)))
-	bumpDomainSerial(&d)
-	if r := w.renderAndStore(old, &d, oldRing, ring); r != nil {
-		return Result{ID: c.ID, Rejection: r}
-	}
-	w.emitDomainEvent("domain.deletion_scheduled", &d)
+	d.DeleteAt = max(w.time+domainDeletionDelay, w.lastRevocation(d))
+	w.storeDomain(old, d)
+	w.emitDomainEvent("domain.deletion_scheduled", d)
 	return result
 }
 
@@ -60,13 +52,7 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 	if old.State != DomainDeleting {
 		return Result{ID: c.ID}
 	}
-	oldRing := old.Ring()
-	ring, err := oldRing.Undelete(w.time, old.Algorithms, c.ActiveKeys)
-	if err != nil {
-		return Result{ID: c.ID, Rejection: ringErrorRejection(old, "keys", err)}
-	}
-	ring = w.rotateKeysAfterPoolChange(old, oldRing, w.markKeysAwaitingSecondaries(old, ring, w.time))
-	d := *old
+	d := old.clone()
 	d.DeletingSince = 0
 	d.DeletedBy = ""
 	d.DeleteAt = 0
@@ -74,60 +60,15 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 		d.State = DomainPending
 		d.DeleteAt = w.time + pendingDomainTimeout
 	} else {
-		d.State = DomainDegraded
-		if w.settings().RequiresVerification(&d) {
-			d.Observed = resetFoundToUnknown(d.Observed)
-		}
-		d.updateState(false, w.time)
+		d.State = DomainVerified
 	}
-	bumpDomainSerial(&d)
-	if r := w.renderAndStore(old, &d, oldRing, ring); r != nil {
-		return Result{ID: c.ID, Rejection: r}
+	if w.settings().RequiresVerification(d) {
+		// A domain is not checked while it is scheduled for deletion.
+		d.forgetFindings()
 	}
-	w.emitDomainEvent("domain.restored", &d)
-	w.emitVerifiedIfNewlyReady(old, &d, oldRing, ring)
-	w.followPoolAlgorithms(d.ID)
+	w.storeDomain(old, d)
+	w.emitDomainEvent("domain.restored", d)
 	return Result{ID: c.ID, Changed: true}
-}
-
-// resetFoundToUnknown returns a copy of observed in which found records are marked unknown. A
-// domain is not checked while it is scheduled for deletion, so its records may be gone by now.
-func resetFoundToUnknown(observed []ObservedRecord) []ObservedRecord {
-	observed = slices.Clone(observed)
-	for i := range observed {
-		if observed[i].Status == StatusFound {
-			observed[i].Status = StatusUnknown
-			observed[i].ProvesOwnership = false
-		}
-	}
-	return observed
-}
-
-// expireDomain deletes a domain whose DeleteAt has passed.
-func (w domainRules) expireDomain(c ExpireDomain) Result {
-	result := Result{ID: c.ID}
-	d, ok := w.findDomain(c.ID)
-	switch {
-	case !ok: // already deleted
-	case d.DeleteAt == 0:
-		result.Rejection = apply.Stale("domain", "domain %s (%s) is not scheduled for deletion", d.ID, apply.QuoteName(d.Name))
-	case d.DeleteAt > w.time:
-		result.Rejection = apply.TooEarly("domain", d.DeleteAt, "domain %s (%s) is not due for deletion yet", d.ID, apply.QuoteName(d.Name))
-	case w.measuredDeletionTime(d) > w.time:
-		next := *d
-		next.DeleteAt = w.measuredDeletionTime(d)
-		w.storeDomain(d, &next)
-	default:
-		w.purgeDomain(d)
-		result.Changed = true
-	}
-	return result
-}
-
-// registerDomain counts a new domain in the objects that it uses, and indexes its public keys.
-func (w *writer) registerDomain(d *Domain, use keyIndexData) {
-	w.adjustDomainCounts(d, 1)
-	w.addToKeyIndex(d.ID, use)
 }
 
 // purgeDomain deletes d permanently. Its ID and bound names become tombstones, so that no other
@@ -147,13 +88,15 @@ func (w *writer) purgeDomain(d *Domain) {
 
 // unregisterDomain removes d from the tables, indexes and counters.
 func (w *writer) unregisterDomain(d *Domain) {
-	w.recordDeletedDomainExposure(d)
+	if len(State{t: w.tables}.Exposure(d, w.time).Selectors) > 0 {
+		// A pasted copy cannot be tracked any further, because DNS checks need the domain.
+		w.leaksCachedUntil = max(w.leaksCachedUntil, w.goneFromCaches(w.time))
+	}
 	w.reindex(d, nil)
 	w.adjustDomainCounts(d, -1)
-	w.removeFromKeyIndex(d.ID, changedKeyIndexData(d.Ring(), keys.Ring{}))
-	w.updateTXTKeyCountsAndFinish(d, d, d.Ring(), keys.Ring{})
-	w.updateRotationCounts(d.Ring(), keys.Ring{})
-	w.updateGroupCounts(d, nil)
+	w.updateKeyIndex(d.ID, d, nil)
+	w.updateDomainCounts(d, nil)
+	w.healthChanges = append(w.healthChanges, healthChange{d, nil})
 	prev := w.dropDomain(d.ID)
 	w.delta.addDomain(d.ID)
 	setIfAbsent(w.beforeEntry.answers, d.ID, prev.answers)

@@ -1,253 +1,115 @@
 package state
 
 import (
-	"slices"
+	"github.com/cespare/xxhash/v2"
 
 	"authd/cluster/state/apply"
-	"authd/keys"
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
-// Which key signs, and for which names, depends on the customer's DNS. The leader checks it, and
-// proposes a result only if that changes something, so a million stable domains add nothing to the
-// log.
+// RecordDNSCheck is the command that stores what a check saw in a customer's DNS. The leader
+// proposes it only if [State.PreviewDNSCheck] reports a change, so stable domains add nothing to
+// the log.
+type RecordDNSCheck struct {
+	ID ID `cbor:"1,keyasint"`
+	// Basis is a hash of the names for which the check's subjects stood when it began.
+	Basis uint64       `cbor:"2,keyasint"`
+	Check health.Check `cbor:"3,keyasint"`
+}
 
-// recordDNSCheck stores the result of a DNS check, and updates the domain's state and keys
-// accordingly.
+func (RecordDNSCheck) Code() apply.Code { return 39 }
+
+// NewDNSCheck returns the command that records a check of d.
+func NewDNSCheck(d *Domain, check health.Check) RecordDNSCheck {
+	return RecordDNSCheck{ID: d.ID, Basis: d.checkBasis(), Check: check}
+}
+
+func (d *Domain) checkBasis() uint64 {
+	var names []byte
+	for _, r := range d.CustomerRecords() {
+		names = append(append(names, r.Owner...), r.Target...)
+	}
+	for _, from := range d.FromNames {
+		names = append(names, from...)
+	}
+	return xxhash.Sum64(names)
+}
+
+// PreviewDNSCheck reports whether c would change its domain at the Unix time now, and whether it
+// would confirm a failure.
+func (st State) PreviewDNSCheck(c RecordDNSCheck, now int64) (changes, confirmsFailure bool) {
+	old, ok := st.Domain(c.ID)
+	if !ok || c.Basis != old.checkBasis() {
+		return false, false
+	}
+	d, confirmsFailure := st.tables().afterDNSCheck(old, &c.Check, max(now, st.Time()))
+	return d != nil, confirmsFailure
+}
+
+// afterDNSCheck returns a copy of old with check applied, or nil if it would not differ.
+func (t *tables) afterDNSCheck(old *Domain, check *health.Check, now int64) (d *Domain, confirmsFailure bool) {
+	d = old.clone()
+	env := t.healthEnv(d, now)
+	outcome := d.health.Record(check, env)
+
+	labels := uint8(d.Name.NumLabels())
+	d.SigningScopeLabelCount = min(outcome.Scope, labels)
+	if n := min(check.ZoneApexLabelCount, labels); n != 0 && int(n) != d.CustomerZoneApex().NumLabels() {
+		d.ZoneApexLabelCount = n
+	}
+	awaitsProof := d.State == DomainPending || d.State == DomainLost
+	switch {
+	case d.State == DomainVerified && outcome.Gone:
+		d.State = DomainLost
+	case awaitsProof && outcome.Proven && t.acceptsProof(d, now):
+		d.State = DomainVerified
+	}
+
+	// What the passing of time alone changes is no reason to write.
+	with, without := d.health, old.health
+	with.Assess(env)
+	without.Assess(env)
+	hasSameNames := d.SigningScopeLabelCount == old.SigningScopeLabelCount &&
+		d.ZoneApexLabelCount == old.ZoneApexLabelCount
+	if d.State == old.State && hasSameNames && with.Equal(&without) {
+		return nil, false
+	}
+	return d, outcome.ConfirmsFailure
+}
+
+// recordDNSCheck stores a check. A newly verified delegation may displace other tenants' domains.
 func (w domainRules) recordDNSCheck(c RecordDNSCheck) Result {
 	old, r := w.requireDomain(c.ID)
-	if r != nil {
+	switch {
+	case r != nil:
 		return rejected(r)
+	case !c.Check.Valid():
+		r = apply.Invalid("check", "the DNS check of %s is malformed", apply.QuoteName(old.Name))
+	case c.Basis != old.checkBasis():
+		r = apply.Stale("domain", "%s changed during its DNS check: check again", apply.QuoteName(old.Name))
 	}
-	result := Result{ID: c.ID}
-	if slices.ContainsFunc(c.Records, func(s ObservedRecord) bool { return s.Status > StatusWrong }) || c.Misconfiguration > MisconfigurationFound {
-		result.Rejection = apply.Invalid("records", "a record of %s has a status that this release does not support", apply.QuoteName(old.Name))
-		return result
+	if r != nil {
+		return Result{ID: c.ID, Rejection: r}
 	}
-	if len(c.Records) != old.NumRecordsToCheck() {
-		result.Rejection = apply.Stale("domain", "the number of records of %s changed to %d during a DNS check of %d: check again", apply.QuoteName(old.Name), old.NumRecordsToCheck(), len(c.Records))
-		return result
+	d, _ := w.afterDNSCheck(old, &c.Check, w.time)
+	if d == nil {
+		return Result{ID: c.ID}
 	}
-	w.eventCtx.queriedServers = c.Servers
-	d, changed := old.withDNSCheckApplied(c, w.time)
-	if !changed {
-		result.Changed = w.remindIfRecordDue(old)
-		return result
-	}
-	result.Rejection = w.storeAfterDNSCheck(old, d)
-	result.Changed = result.Rejection == nil
-	return result
-}
-
-// WouldChangeOnDNSCheck reports whether applying c at the given time would change d.
-func (d *Domain) WouldChangeOnDNSCheck(c RecordDNSCheck, at int64) bool {
-	if len(c.Records) != d.NumRecordsToCheck() {
-		return false
-	}
-	_, changed := d.withDNSCheckApplied(c, at)
-	return changed
-}
-
-// StateAfterDNSCheck returns the state that d would have after c is applied at the given time.
-func (d *Domain) StateAfterDNSCheck(c RecordDNSCheck, at int64) DomainState {
-	if len(c.Records) != d.NumRecordsToCheck() {
-		return d.State
-	}
-	next, _ := d.withDNSCheckApplied(c, at)
-	return next.State
-}
-
-// withDNSCheckApplied returns a copy of d with the result c applied, and reports whether it differs
-// from d.
-func (d *Domain) withDNSCheckApplied(c RecordDNSCheck, at int64) (*Domain, bool) {
-	next := *d
-	observed := make([]ObservedRecord, len(c.Records))
-	copy(observed, d.Observed)
-	for i, result := range c.Records {
-		merged := observed[i].afterObservation(result, at)
-		if observed[i].Since == 0 && observed[i].Status == StatusFound && result.Status == StatusFound {
-			// The record already existed when the domain was imported.
-			merged.Since = d.CreatedAt - 1
-		}
-		if merged != observed[i] {
-			observed[i], next.Observed = merged, observed
-		}
-	}
-	answered := slices.ContainsFunc(c.Records, func(s ObservedRecord) bool { return s.Status != StatusUnknown })
-	switch {
-	case c.NameServersDownSince != 0 && d.NameServersDownSince == 0:
-		next.NameServersDownSince = min(c.NameServersDownSince, at)
-	case c.NameServersDownSince == 0 && answered:
-		next.NameServersDownSince = 0
-	}
-	if c.SigningScopeLabelCount != 0 {
-		next.SigningScopeLabelCount = min(c.SigningScopeLabelCount, uint8(d.Name.NumLabels()))
-	}
-	if c.ZoneApexLabelCount != 0 {
-		next.ZoneApexLabelCount = min(c.ZoneApexLabelCount, uint8(d.Name.NumLabels()))
-	}
-	if c.UnalignedFrom != nil {
-		next.UnalignedFrom = *c.UnalignedFrom
-	}
-	if c.AggressiveNSECTTL != 0 {
-		next.AggressiveNSECTTL = min(c.AggressiveNSECTTL, maxAggressiveNSECTTL)
-	}
-	next.updateState(c.PointsToOtherTenant, at)
-	if next.State != DomainPending {
-		next.Misconfigured = false
-	} else if c.Misconfiguration != MisconfigurationUnknown {
-		next.Misconfigured = c.Misconfiguration == MisconfigurationFound
-	}
-	return &next, next.State != d.State || next.NameServersDownSince != d.NameServersDownSince || next.SigningScopeLabelCount != d.SigningScopeLabelCount || next.ZoneApexLabelCount != d.ZoneApexLabelCount || next.AggressiveNSECTTL != d.AggressiveNSECTTL || next.Misconfigured != d.Misconfigured ||
-		next.UnalignedFrom != d.UnalignedFrom || !slices.Equal(next.Observed, d.Observed)
-}
-
-// IsUnresolvable reports whether d is degraded and its name servers are unreachable.
-func (d *Domain) IsUnresolvable() bool {
-	return d.State == DomainDegraded && d.NameServersDownSince != 0
-}
-
-// updateState derives d.State from the observations at the given time.
-func (d *Domain) updateState(pointsToOtherTenant bool, at int64) {
-	unreachable := d.NameServersDownSince != 0 && d.NameServersDownSince+degradeAfterUnreachable <= at
-	switch {
-	case d.State == DomainDeleting:
-	case d.hasOwnershipProof() && !unreachable:
-		d.State = DomainVerified
-	case d.State == DomainVerified:
-		d.State = DomainDegraded
-	}
-	if missingSince := d.proofsMissingSince(); d.State == DomainDegraded && missingSince != 0 && (pointsToOtherTenant || missingSince+domainLostTimeout <= at) {
-		d.State = DomainLost
-	}
-}
-
-// storeAfterDNSCheck stores d after a DNS check and emits the resulting events. A newly verified
-// delegated domain may displace other tenants' domains.
-func (w domainRules) storeAfterDNSCheck(old, d *Domain) *apply.Rejection {
-	var displaced []*Domain
-	if d.State == DomainVerified && !old.ownsZone() {
-		if d.Mode == zone.ModeDelegated {
-			superseded, r := w.zonesDisplacedBy(d)
-			if r != nil {
-				return r
-			}
-			w.unverifyDomains(superseded)
-			w.unverifyOtherTenantsInZone(d)
-		} else if old.State == DomainPending || old.State == DomainLost {
-			if r := w.checkProofNotFromStaleCache(d); r != nil {
-				return r
-			}
-		}
+	if d.State == DomainVerified && old.State != DomainVerified {
 		if d.VerifiedAt == 0 {
 			d.VerifiedAt, d.DeleteAt = w.time, 0
 		}
-		displaced = w.takeOverZone(d)
-	}
-	if d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && old.State == DomainPending {
-		// A cache that denies the delegation finds neither the active key nor the next one, so the
-		// next one need not wait for it. In CNAME mode each key has its own record, and a cache may
-		// deny one but have the other.
-		d.Observed = []ObservedRecord{d.Observed[0]}
-		d.Observed[0].CacheExpiry = 0
-	}
-	d.Observed = w.skipRecordCacheWaitInDemo(d.Observed)
-	oldRing, ring := old.Ring(), d.Ring()
-	if old.VerifiedAt == 0 && d.VerifiedAt != 0 {
 		if d.Mode == zone.ModeDelegated {
-			ring = ring.SkipStandbyPublishIntervals()
-		}
-		ring = w.delayKeyUntilDelegationVisible(d, w.markKeysAwaitingSecondaries(d, ring, 0))
-	}
-	if d.State == DomainVerified {
-		ring = w.scheduleSharedKeyReplacement(ring.ActivateFirstKeys(w.time, w.rotationPolicy(d)))
-		ring = w.skipKeyCacheWaitInDemo(ring)
-	}
-	if !sameKeyStages(oldRing, ring) || d.Mode == zone.ModeDelegated && d.VerifiedAt != old.VerifiedAt {
-		bumpDomainSerial(d)
-		answers, err := w.renderAnswers(d, ring)
-		if err != nil {
-			return apply.Invalid("domain", "%v", err)
-		}
-		d.Answers = answers
-		ring.CustomerDNS = d.observedForRing(ring)
-	} else if len(oldRing.PendingSwitch) != len(ring.PendingSwitch) {
-		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, ring.AppendEncoded(make([]byte, 0, typicalRingSize)))
-	}
-	w.unverifyDomains(displaced)
-	w.updateKeyIndex(d.ID, oldRing, ring)
-	w.updateTXTKeyCountsAndFinish(old, d, oldRing, ring)
-	w.updateRotationCounts(oldRing, ring)
-	w.updateRotationExposure(d, oldRing, ring)
-	needsReminder := w.updateKeyRecordRequestTime(d, ring)
-	w.scheduleAndStore(old, d, ring)
-	w.emitDomainEvent(dnsCheckEventType(old, d, oldRing, ring), d)
-	w.emitKeyEvents(d, oldRing, ring)
-	if needsReminder {
-		w.emitKeyNeedsRecord(d, ring)
-	}
-	return nil
-}
-
-// scheduleSharedKeyReplacement schedules the replacement of imported keys that other domains have
-// too, once the customer's DNS allows another key to sign. An attacker who steals a shared key
-// could sign for all those domains.
-func (w domainRules) scheduleSharedKeyReplacement(ring keys.Ring) keys.Ring {
-	for _, k := range ring.SigningKeys() {
-		if !k.Imported || ring.NeedsCustomerRecord(k.Algorithm) || w.publicKeys.secondDomainWithKey(hashPublicKey(k.Payload)) == "" {
-			continue
-		}
-		if next, err := ring.RequestRotation(k.Algorithm); err == nil {
-			ring = next
+			displaced, _ := w.zonesDisplacedBy(d)
+			w.unverifyDomains(displaced)
+			w.unverifyOtherTenantsInZone(d)
+			w.unverifyDomains(w.takeOverZone(d))
 		}
 	}
-	return ring
-}
-
-// delayKeyUntilDelegationVisible makes the active key of a delegated domain wait until all
-// receivers can see the delegation. In CNAME mode, no key is active at this point.
-func (w domainRules) delayKeyUntilDelegationVisible(d *Domain, ring keys.Ring) keys.Ring {
-	if d.Mode != zone.ModeDelegated || d.VisibleAt() <= w.time || !hasActiveKey(ring) {
-		return ring
+	w.storeDomain(old, d)
+	if d.State == old.State && d.SigningScope() != old.SigningScope() {
+		w.emitDomainUpdated(old, d)
 	}
-	if len(ring.PendingSwitch) > 0 {
-		// The active key is due to be replaced, and may be compromised, so let its successor sign
-		// first.
-		return ring.RequireReconfirmation(0, w.time)
-	}
-	return ring.RequireReconfirmation(d.CreatedAt, w.time)
-}
-
-// dnsCheckEventType returns the type of the event for a DNS check that changed old to d.
-func dnsCheckEventType(old, d *Domain, oldRing, ring keys.Ring) string {
-	switch {
-	case !old.isReadyToSign(oldRing) && d.isReadyToSign(ring):
-		return "domain.verified"
-	case old.State == d.State, d.State == DomainVerified:
-		// "domain.verified" is emitted later, when the first key becomes active.
-		return "domain.dns_changed"
-	case d.State == DomainDegraded:
-		return "domain.degraded"
-	}
-	return "domain.lost"
-}
-
-// isReadyToSign reports whether mail from d can be signed with ring and verified by receivers.
-// Clients wait for that moment, so any code that changes a domain's state or keys must then emit
-// "domain.verified", through dnsCheckEventType or emitVerifiedIfNewlyReady.
-func (d *Domain) isReadyToSign(ring keys.Ring) bool {
-	return d != nil && d.State == DomainVerified && hasActiveKey(ring)
-}
-
-// emitVerifiedIfNewlyReady emits "domain.verified" if d is ready with ring and old was not with
-// oldRing. If the domain is new to its tenant, old is nil.
-func (w *writer) emitVerifiedIfNewlyReady(old, d *Domain, oldRing, ring keys.Ring) {
-	if !old.isReadyToSign(oldRing) && d.isReadyToSign(ring) {
-		w.emitDomainEvent("domain.verified", d)
-	}
-}
-
-// hasActiveKey reports whether any key in ring is active.
-func hasActiveKey(ring keys.Ring) bool {
-	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool { return k.Stage == keys.Active })
+	return Result{ID: c.ID, Changed: true}
 }

@@ -1,16 +1,13 @@
 package state
 
 import (
-	"bytes"
 	"fmt"
-	"reflect"
 	"testing"
 
 	"pgregory.net/rapid"
 
 	"authd/cluster/state/apply"
-	"authd/cluster/state/platform"
-	"authd/keys"
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
@@ -33,36 +30,31 @@ func (f *fixture) mustHaveState(id ID, want DomainState) {
 
 func TestOneKeyRecordVerifiesDomain(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
-	f.mustApply(f.newDNSCheck(id, StatusMissing))
+	f.mustApply(f.newDNSCheck(id, health.Bad))
 	f.mustHaveState(id, DomainPending)
-	bounce := f.newDNSCheck(id, StatusMissing, StatusMissing, StatusMissing, StatusFound, StatusFound)
+	bounce := f.newDNSCheck(id, health.Bad, health.Bad, health.Bad, health.Good, health.Good)
 	f.mustApply(bounce)
 	f.mustHaveState(id, DomainPending)
 	f.advanceClock(hour)
-	f.mustApply(f.newDNSCheck(id, StatusMissing, StatusFound, StatusMissing, StatusFound, StatusFound))
+	f.mustApply(f.newDNSCheck(id, health.Bad, health.Good, health.Bad, health.Good, health.Good))
 	if d := f.domain(id); d.State != DomainVerified || d.VerifiedAt != f.now || d.DeleteAt != 0 {
 		t.Errorf("domain = %+v, want verified now with no DeleteAt", d)
 	}
 	f.checkInvariants()
 }
 
-// A working record need not prove ownership, because any tenant can refer to another's address or
-// public key.
-func TestRecordsWithoutOwnershipProofDoNotVerify(t *testing.T) {
+// A copy of a key proves nothing, because any tenant can refer to another's public key.
+func TestCopiedKeyDoesNotVerify(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
-	dnsCheck := f.newDNSCheck(id)
-	for i := range dnsCheck.Records {
-		dnsCheck.Records[i].ProvesOwnership = false
-	}
-	f.mustApply(dnsCheck)
+	c := f.newDNSCheck(id, health.Good, health.Bad)
+	c.Check.Findings[0].CopyOf = health.HashKey(f.domain(id).Rings[0].Slots[0].Key.Payload)
+	f.mustApply(c)
 	f.mustHaveState(id, DomainPending)
-	// A verified domain is not lost while its records work.
 	f.verifyDomain(id)
-	f.mustApply(dnsCheck)
-	f.mustHaveState(id, DomainDegraded)
-	f.advanceClock(100 * day)
-	f.mustApply(dnsCheck)
-	f.mustHaveState(id, DomainDegraded)
+	f.mustApply(c)
+	f.runFor(100 * day)
+	f.mustApply(c)
+	f.checkSending("acme", "customer.test", "send")
 }
 
 func TestDomainLostAfterThreeDaysWithoutRecords(t *testing.T) {
@@ -73,16 +65,16 @@ func TestDomainLostAfterThreeDaysWithoutRecords(t *testing.T) {
 		f.verifyDomain(id)
 		f.advanceClock(day)
 		missingSince := f.now
-		f.mustApply(f.newDNSCheck(id, StatusMissing))
-		f.mustHaveState(id, DomainDegraded)
+		f.mustApply(f.newDNSCheck(id, health.Bad))
+		f.mustHaveState(id, DomainVerified)
 		f.advanceClock(2 * day)
-		f.mustApply(f.newDNSCheck(id, StatusWrong)) // the records were not found in between
-		f.now = missingSince + domainLostTimeout - 1
-		if f.domain(id).WouldChangeOnDNSCheck(f.newDNSCheck(id, StatusWrong), f.now) {
-			t.Fatal("WouldChangeOnDNSCheck = true a second before domainLostTimeout, want false")
+		f.mustApply(f.newDNSCheck(id, health.Bad)) // the records were not found in between
+		f.now = missingSince + health.LostAfter - 1
+		if changes, _ := f.st.PreviewDNSCheck(f.newDNSCheck(id, health.Bad), f.now); changes {
+			t.Fatal("PreviewDNSCheck = true a second before health.LostAfter, want false")
 		}
 		f.advanceClock(1)
-		f.mustApply(f.newDNSCheck(id, StatusWrong))
+		f.mustApply(f.newDNSCheck(id, health.Bad))
 		f.mustHaveState(id, DomainLost)
 		if d := f.domain(id); f.st.CanSign(d) || d.DeleteAt != 0 {
 			t.Errorf("lost domain = %+v, want it unable to sign and with no DeleteAt", d)
@@ -105,98 +97,73 @@ func TestDomainLostAfterThreeDaysWithoutRecords(t *testing.T) {
 func TestFoundRecordResetsLostTimeout(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(id)
-	f.mustApply(f.newDNSCheck(id, StatusMissing))
+	f.mustApply(f.newDNSCheck(id, health.Bad))
 	f.advanceClock(2 * day)
-	f.mustApply(f.newDNSCheck(id, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing))
+	f.mustApply(f.newDNSCheck(id, health.Bad, health.Bad, health.Good, health.Bad, health.Bad))
 	f.mustHaveState(id, DomainVerified)
 	f.advanceClock(2 * day)
-	f.mustApply(f.newDNSCheck(id, StatusMissing))
-	f.mustHaveState(id, DomainDegraded)
-	f.advanceClock(domainLostTimeout - 1)
-	f.mustApply(f.newDNSCheck(id, StatusMissing))
-	f.mustHaveState(id, DomainDegraded)
+	f.mustApply(f.newDNSCheck(id, health.Bad))
+	f.mustHaveState(id, DomainVerified)
+	f.advanceClock(health.LostAfter - 1)
+	f.mustApply(f.newDNSCheck(id, health.Bad))
+	f.mustHaveState(id, DomainVerified)
 	f.advanceClock(1)
-	f.mustApply(f.newDNSCheck(id, StatusMissing))
+	f.mustApply(f.newDNSCheck(id, health.Bad))
 	f.mustHaveState(id, DomainLost)
 }
 
 func TestDomainLostWhenRecordsPointToOtherTenant(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
-	dnsCheck := f.newDNSCheck(id, StatusWrong)
-	dnsCheck.PointsToOtherTenant = true
+	dnsCheck := f.newDNSCheck(id, health.Bad)
+	dnsCheck.Check.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
 	f.mustHaveState(id, DomainPending) // it was never verified
 	f.verifyDomain(id)
-	partial := f.newDNSCheck(id, StatusWrong, StatusFound, StatusUnknown, StatusUnknown, StatusUnknown)
-	partial.PointsToOtherTenant = true
+	partial := f.newDNSCheck(id, health.Bad, health.Good)
+	partial.Check.PointsToOtherTenant = true
 	f.mustApply(partial)
 	f.mustHaveState(id, DomainVerified)
 	f.mustApply(dnsCheck)
 	f.mustHaveState(id, DomainLost)
 }
 
-func TestUnresolvableDomainDegradesButKeepsSigning(t *testing.T) {
+func TestSilenceStopsMailButKeepsOwnership(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(id)
-	dnsCheck := f.newDNSCheck(id, StatusUnknown)
-	dnsCheck.NameServersDownSince = f.now
-	f.advanceClock(hour)
-	f.mustApply(dnsCheck)
+	silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: health.Advice{Code: "silent"}}
+	c := NewDNSCheck(f.domain(id), health.Check{Findings: []health.Finding{silent}, Requested: true})
+	f.mustApply(c)
+	f.runFor(day - 60)
+	f.checkSending("acme", "customer.test", "send")
+	f.runFor(60)
+	f.checkSending("acme", "customer.test", "defer silent")
+	f.runFor(100 * day)
+	f.mustApply(c)
 	f.mustHaveState(id, DomainVerified)
-	f.advanceClock(day - hour - 1)
-	dnsCheck.NameServersDownSince = f.now // a new leader knows only of the latest timeouts
-	if f.domain(id).WouldChangeOnDNSCheck(dnsCheck, f.now) {
-		t.Error("WouldChangeOnDNSCheck = true before a day has passed, want false")
-	}
-	f.advanceClock(1)
-	f.mustApply(dnsCheck)
-	f.mustHaveState(id, DomainDegraded)
-	if d := f.domain(id); !d.IsUnresolvable() || !f.st.CanSign(d) || !d.SignaturesVerifiable() {
-		t.Errorf("domain = %+v, want unresolvable, but able to sign and verifiable", d)
-	}
-	f.advanceClock(100 * day)
-	f.mustApply(dnsCheck)
-	f.mustHaveState(id, DomainDegraded)
-	f.mustApply(f.newDNSCheck(id, StatusUnknown))
-	f.mustHaveState(id, DomainDegraded)
-	f.mustApply(f.newDNSCheck(id, StatusUnknown, StatusFound)) // a server responds, with unchanged records
-	f.mustHaveState(id, DomainVerified)
+	f.verifyDomain(id)
+	f.checkHealth(id, "ready")
 }
 
 func TestInconclusiveDNSCheckChangesNothing(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
-	for _, before := range [][]RecordStatus{{StatusUnknown}, {StatusMissing}, {StatusFound}, {StatusWrong}, {StatusFound, StatusWrong, StatusMissing}} {
-		f.mustApply(f.newDNSCheck(id, before...))
-		f.advanceClock(hour)
-		dnsCheck := f.newDNSCheck(id, StatusUnknown)
-		dnsCheck.SigningScopeLabelCount = 0
-		if f.domain(id).WouldChangeOnDNSCheck(dnsCheck, f.now) || f.mustApply(dnsCheck).Changed {
+	for _, before := range []health.Result{health.Bad, health.Good, health.Partial, health.Bad, health.Good} {
+		f.mustApply(f.newDNSCheck(id, before))
+		f.advanceClock(2 * hour)
+		if f.mustApply(NewDNSCheck(f.domain(id), health.Check{MayConfirm: true})).Changed {
 			t.Errorf("inconclusive DNS check after %v changed the domain", before)
 		}
 	}
-}
-
-func TestDNSCheckWithWrongRecordCountIsStale(t *testing.T) {
-	f, id := newFixtureWithPendingCNAMEDomain(t)
-	dnsCheck := f.newDNSCheck(id)
-	dnsCheck.Records = dnsCheck.Records[1:]
-	f.mustReject(dnsCheck, apply.KindStale, "domain", "check again")
-	if f.domain(id).WouldChangeOnDNSCheck(dnsCheck, f.now) {
-		t.Error("WouldChangeOnDNSCheck = true for a stale check, want false")
-	}
-	dnsCheck.ID = testID(9)
-	f.mustReject(dnsCheck, apply.KindNotFound, "domain")
 }
 
 func TestLostDomainDoesNotBlockSubzones(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	old := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.verifyDomain(old)
-	f.mustApply(f.newDNSCheck(old, StatusMissing))
+	f.mustApply(f.newDNSCheck(old, health.Bad))
 	x := f.addDelegatedDomain(2, "x.send.customer.test", "zeta")
 	y := f.addDelegatedDomain(3, "y.send.customer.test", "zeta")
-	f.advanceClock(domainLostTimeout)
-	f.mustApply(f.newDNSCheck(old, StatusMissing))
+	f.advanceClock(health.LostAfter)
+	f.mustApply(f.newDNSCheck(old, health.Bad))
 	f.verifyDomain(x)
 	f.verifyDomain(y)
 	f.checkInvariants()
@@ -206,31 +173,32 @@ func TestLostDomainDoesNotBlockSubzones(t *testing.T) {
 }
 
 func TestDeleteAndRestoreDomainInEachState(t *testing.T) {
+	type steps []func(*fixture, ID)
+	find := func(f *fixture, id ID) { f.verifyDomain(id) }
+	miss := func(f *fixture, id ID) { f.mustApply(f.newDNSCheck(id, health.Bad)) }
+	wait := func(f *fixture, _ ID) { f.advanceClock(health.LostAfter) }
 	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		for _, c := range []struct {
 			name          string
-			before        func(*fixture, ID)
+			before        steps
 			whileDeleting func(*fixture, ID)
 			want          DomainState
 		}{
-			{"pending", func(f *fixture, id ID) {}, nil, DomainPending},
-			{"pending, found meanwhile", func(f *fixture, id ID) {}, func(f *fixture, id ID) { f.verifyDomain(id) }, DomainPending},
-			{"verified", func(f *fixture, id ID) { f.verifyDomain(id) }, nil, DomainDegraded},
-			{"verified, missing meanwhile", func(f *fixture, id ID) { f.verifyDomain(id) }, func(f *fixture, id ID) { f.mustApply(f.newDNSCheck(id, StatusMissing)) }, DomainDegraded},
-			{"verified, missing for long", func(f *fixture, id ID) { f.verifyDomain(id); f.mustApply(f.newDNSCheck(id, StatusMissing)) }, func(f *fixture, id ID) { f.advanceClock(4 * day) }, DomainLost},
-			{"degraded, found meanwhile", func(f *fixture, id ID) { f.verifyDomain(id); f.mustApply(f.newDNSCheck(id, StatusMissing)) }, func(f *fixture, id ID) { f.verifyDomain(id) }, DomainDegraded},
-			{"lost", func(f *fixture, id ID) {
-				f.verifyDomain(id)
-				f.mustApply(f.newDNSCheck(id, StatusMissing))
-				f.advanceClock(domainLostTimeout)
-				f.mustApply(f.newDNSCheck(id, StatusMissing))
-			}, nil, DomainPending},
+			{"pending", nil, nil, DomainPending},
+			{"pending, found meanwhile", nil, find, DomainPending},
+			{"verified", steps{find}, nil, DomainVerified},
+			{"verified, missing meanwhile", steps{find}, miss, DomainVerified},
+			{"verified, missing for long", steps{find, miss}, wait, DomainVerified},
+			{"missing, found meanwhile", steps{find, miss}, find, DomainVerified},
+			{"lost", steps{find, miss, wait, miss}, nil, DomainPending},
 		} {
 			t.Run(fmt.Sprint(mode, " ", c.name), func(t *testing.T) {
 				f := newFixtureRequiringVerification(t)
 				id := testID(1)
 				f.mustApply(newAddDomain(id, "send.customer.test", mode, "acme"))
-				c.before(f, id)
+				for _, step := range c.before {
+					step(f, id)
+				}
 				f.mustApply(DeleteDomain{ID: id})
 				f.checkInvariants()
 				if c.whileDeleting != nil {
@@ -240,6 +208,9 @@ func TestDeleteAndRestoreDomainInEachState(t *testing.T) {
 				}
 				f.mustApply(RestoreDomain{ID: id})
 				f.mustHaveState(id, c.want)
+				if d := f.domain(id); d.Problems().CanSend() || d.health.HasProof() {
+					t.Errorf("problems before the next check = %v, want a blocking one, and no proof", d.Problems())
+				}
 				f.checkInvariants()
 				f.verifyDomain(id)
 				f.mustHaveState(id, DomainVerified)
@@ -249,63 +220,9 @@ func TestDeleteAndRestoreDomainInEachState(t *testing.T) {
 	}
 }
 
-// A name's previous answer stays in caches for its own TTL.
-func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
-	f, id := newFixtureWithPendingCNAMEDomain(t)
-	dnsCheck := func(ttl uint32, s RecordStatus, key uint32) ObservedRecord {
-		t.Helper()
-		c := f.newDNSCheck(id, s)
-		for i := range c.Records {
-			c.Records[i].CacheTTL = ttl
-			c.Records[i].TXTKeyID = key
-			if key != 0 {
-				c.Records[i].TXTKeyChecksum = 7
-			}
-		}
-		f.mustApply(c)
-		return f.domain(id).Observed[1]
-	}
-	f.verifyDomain(id)
-	if s := f.domain(id).Observed[1]; s.CacheExpiry != f.now+assumedResolverCacheTTL+keys.ClockSkewMargin {
-		t.Errorf("first DNS check: CacheExpiry is in %d s, want the assumed TTL plus the clock margin", s.CacheExpiry-f.now)
-	}
-	f.advanceClock(10 * day)
-	dnsCheck(2*day, StatusWrong, 0)
-	f.advanceClock(hour)
-	removedAt := f.now
-	dnsCheck(60, StatusMissing, 0)
-	f.advanceClock(60)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != removedAt+2*day+keys.ClockSkewMargin || s.Since != f.now {
-		t.Errorf("CacheExpiry = %d, want %d plus the clock margin, when the wrong record expires from caches", s.CacheExpiry, removedAt+2*day)
-	}
-	f.advanceClock(10 * day)
-	dnsCheck(300, StatusMissing, 0)
-	f.advanceClock(hour)
-	dnsCheck(5*hour, StatusMissing, 0) // the zone's negative TTL has changed
-	f.advanceClock(hour)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+5*hour+keys.ClockSkewMargin {
-		t.Errorf("CacheExpiry is in %d s, want the new negative TTL plus the clock margin", s.CacheExpiry-f.now)
-	}
-	// A CNAME replaces a pasted key.
-	f.advanceClock(10 * day)
-	dnsCheck(7*hour, StatusFound, 2)
-	f.advanceClock(day)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+7*hour+keys.ClockSkewMargin {
-		t.Errorf("CacheExpiry is in %d s, want the pasted key's TTL plus the clock margin", s.CacheExpiry-f.now)
-	}
-	f.advanceClock(30 * day)
-	dnsCheck(1<<31, StatusMissing, 0)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+maxResolverCacheTTL+keys.ClockSkewMargin {
-		t.Errorf("after a huge TTL: CacheExpiry is in %d s, want maxResolverCacheTTL plus the clock margin", s.CacheExpiry-f.now)
-	}
-	if observed := f.domain(id).Ring().CustomerDNS; !observed.Checked || observed.Records[0][1] != (keys.ObservedRecord{Found: true, OldAnswerExpiresAt: f.now + maxResolverCacheTTL + keys.ClockSkewMargin}) {
-		t.Errorf("Ring().Observed = %+v, want the second slot found with the same cache expiry", observed)
-	}
-}
-
-// The leader proposes a DNS check only if WouldChangeOnDNSCheck predicts a change, so the
+// The leader proposes a DNS check only if PreviewDNSCheck predicts a change, so the
 // prediction must be exact.
-func TestWouldChangeOnDNSCheckAgreesWithApply(t *testing.T) {
+func TestPreviewDNSCheckAgreesWithApply(t *testing.T) {
 	changed, unchanged := 0, 0
 	rapid.Check(t, func(t *rapid.T) {
 		st := Empty()
@@ -326,89 +243,24 @@ func TestWouldChangeOnDNSCheckAgreesWithApply(t *testing.T) {
 		for range 20 {
 			at += rapid.SampledFrom([]int64{1, hour, day, 3 * day}).Draw(t, "later")
 			c := g.dnsCheck(st).(RecordDNSCheck)
-			d, ok := st.Domain(c.ID)
-			if !ok {
-				continue
-			}
-			want := d.WouldChangeOnDNSCheck(c, at)
+			want, _ := st.PreviewDNSCheck(c, at)
 			if r := apply(c); r.Rejection == nil && r.Changed != want {
-				t.Fatalf("WouldChangeOnDNSCheck = %t, but Apply returned: %s", want, r.describe())
+				t.Fatalf("PreviewDNSCheck = %t, but Apply returned: %s", want, r.describe())
 			} else if r.Rejection != nil && want {
-				t.Fatalf("WouldChangeOnDNSCheck = true, but Apply rejected the check: %s", r.describe())
+				t.Fatalf("PreviewDNSCheck = true, but Apply rejected the check: %s", r.describe())
 			}
 			if want {
 				changed++
 			} else {
 				unchanged++
 			}
-			if after, _ := st.Domain(c.ID); after.WouldChangeOnDNSCheck(c, at) {
-				t.Fatalf("WouldChangeOnDNSCheck = true after applying the same check %+v; Observed = %+v", c, after.Observed)
+			if again, _ := st.PreviewDNSCheck(c, at); again {
+				t.Fatalf("PreviewDNSCheck = true after applying the same check %+v", c)
 			}
 		}
 	})
 	if changed == 0 || unchanged == 0 {
 		t.Errorf("%d DNS checks changed the domain and %d did not, want some of each", changed, unchanged)
-	}
-}
-
-// If one of a customer's two name servers is outdated, half of the receivers would not find a newly
-// activated key.
-func TestRecordMissingAtSomeServersBlocksKeySwitch(t *testing.T) {
-	f, id := newFixtureWithPendingCNAMEDomain(t)
-	f.verifyDomain(id)
-	resolvable := func() (active, standby bool) {
-		ring := f.domain(id).Ring()
-		return ring.IsResolvable(ring.Keys[0]), ring.IsResolvable(ring.Keys[1])
-	}
-	dnsCheck := f.newDNSCheck(id)
-	for i := range dnsCheck.Records {
-		dnsCheck.Records[i].Partial = true
-	}
-	f.mustApply(dnsCheck)
-	if active, standby := resolvable(); !active || standby {
-		t.Errorf("with partial records: IsResolvable = %t (active), %t (standby); want true, false", active, standby)
-	}
-	f.mustHaveState(id, DomainVerified)
-	f.verifyDomain(id)
-	if active, standby := resolvable(); !active || !standby {
-		t.Errorf("with complete records: IsResolvable = %t (active), %t (standby); want true, true", active, standby)
-	}
-}
-
-func TestObservationsSurviveSnapshot(t *testing.T) {
-	f, id := newFixtureWithPendingCNAMEDomain(t)
-	dnsCheck := f.newDNSCheck(id, StatusFound, StatusMissing, StatusWrong, StatusUnknown, StatusFound)
-	dnsCheck.SigningScopeLabelCount = 1
-	dnsCheck.NameServersDownSince = startTime
-	dnsCheck.Records[0].TXTKeyID = 1
-	dnsCheck.Records[0].TXTKeyChecksum = 1<<32 - 1
-	dnsCheck.Records[0].Partial = true
-	dnsCheck.Records[1].CacheTTL, dnsCheck.Records[2].CacheTTL = 60, 1<<31
-	f.mustApply(dnsCheck)
-	scope := mustName("customer.test")
-	f.mustApply(PatchDomain{ID: id, SigningScope: &scope})
-	want := f.domain(id)
-	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got, _ := reloaded.Domain(id); !reflect.DeepEqual(got, want) {
-		t.Errorf("domain after a snapshot round trip:\n%+v\nwant:\n%+v", got, want)
-	}
-	if want.Observed[0].TXTKeyID != 1 || !want.Observed[0].Partial || want.Observed[2].CacheTTL != maxResolverCacheTTL || want.SigningScopeLabelCount != 1 || want.ScopeLimitLabelCount != 2 || want.NameServersDownSince != startTime {
-		t.Errorf("domain = %+v, want the values from the DNS check, with CacheTTL capped", want)
-	}
-}
-
-// Most customers add all records at once. With a million domains, that case must take few bytes.
-func TestIdenticalObservationsEncodeCompactly(t *testing.T) {
-	d := &Domain{Mode: zone.ModeCNAME}
-	baseSize := len(d.appendTo(nil))
-	for range 5 {
-		d.Observed = append(d.Observed, ObservedRecord{Status: StatusFound, ProvesOwnership: true, Since: startTime, CacheExpiry: startTime + hour})
-	}
-	if n := len(d.appendTo(nil)) - baseSize; n > 5+11 {
-		t.Errorf("observations take %d bytes, want at most 16", n)
 	}
 }
 
@@ -424,7 +276,7 @@ func TestUndeletedDomainNeedsNewDNSCheck(t *testing.T) {
 	f.mustApply(DeleteDomain{ID: agency})
 	f.advanceClock(10 * day)
 	f.mustApply(RestoreDomain{ID: agency})
-	f.mustHaveState(agency, DomainDegraded)
+	f.mustHaveState(agency, DomainVerified)
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), testID(2))
 	f.verifyDomain(agency)
 	f.mustHaveState(agency, DomainVerified)
@@ -434,74 +286,31 @@ func TestUndeletedDomainNeedsNewDNSCheck(t *testing.T) {
 	f.checkInvariants()
 }
 
-// If the active key's record is no longer found, the domain switches immediately to a key whose
-// record is.
-func TestKeySwitchesWhenActiveRecordDisappears(t *testing.T) {
+func TestKeySwitchesWhenLossOfActiveRecordIsConfirmed(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(id)
-	f.advanceClock(10 * day)
-	f.runDueTasks()
-	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k1" {
-		t.Fatalf("active key = %s, want k1", k.Selector)
-	}
-	f.mustApply(f.newDNSCheck(id, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusFound))
-	f.mustHaveState(id, DomainVerified)
-	f.runDueTasks()
-	d := f.domain(id)
-	if k, _ := d.Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" || !d.SignaturesVerifiable() {
-		t.Errorf("active key = %s, want k2 and verifiable", k.Selector)
-	}
-	f.checkInvariants()
-}
-
-// If the customer has added only one record, the active key stays and the rotation waits.
-func TestKeyNeverSwitchesToMissingRecord(t *testing.T) {
-	f, id := newFixtureWithPendingCNAMEDomain(t)
-	f.mustApply(f.newDNSCheck(id, StatusFound, StatusMissing))
-	for range 20 {
-		f.advanceClock(30 * day)
-		f.runDueTasks()
-		if k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID != 1 {
-			t.Fatalf("active key = %d at %s, want key 1", k.ID, k.Selector)
+	f.runFor(day)
+	c := f.newDNSCheck(id, health.Bad, health.Good)
+	c.Check.Requested, c.Check.MayConfirm = false, true
+	for slot, wantConfirms := range []bool{false, true} {
+		if changes, confirms := f.st.PreviewDNSCheck(c, f.now); !changes || confirms != wantConfirms {
+			t.Errorf("PreviewDNSCheck = %t, %t; want true, %t", changes, confirms, wantConfirms)
 		}
+		f.mustApply(c)
+		f.checkSending("acme", "customer.test", "send")
+		f.runFor(health.ConfirmAfter)
+		f.checkActiveSlot(id, slot)
 	}
-	f.verifyDomain(id)
-	f.advanceClock(day)
-	f.runDueTasks()
-	f.advanceClock(2 * day)
-	f.runDueTasks()
-	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.ID == 1 {
-		t.Error("rotation did not resume after the records were added")
-	}
-}
-
-// One RecordZoneStatus command moves all domains to keys in the platform zone that still resolves.
-func TestKeySwitchesAwayFromUnresolvableZone(t *testing.T) {
-	f, id := newFixtureWithPendingCNAMEDomain(t)
-	f.verifyDomain(id)
-	f.advanceClock(10 * day)
-	f.runDueTasks()
-	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: true})
-	for f.st.IsRescheduling() {
-		f.mustApply(Reschedule{})
-	}
-	f.checkInvariants()
-	f.runDueTasks()
-	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" {
-		t.Errorf("active key = %s, want k2", k.Selector)
-	}
-	f.mustHaveState(id, DomainVerified)
-	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: false})
 	f.checkInvariants()
 }
 
-// A newer release may define more statuses. Storing one would make the domain undecodable.
-func TestDNSCheckRejectsInvalidStatus(t *testing.T) {
+// A newer release may define more results. Storing one would make the domain undecodable.
+func TestMalformedDNSCheckIsRejected(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
-	for _, status := range []RecordStatus{16, StatusWrong + 1, 255} {
-		dnsCheck := f.newDNSCheck(id)
-		dnsCheck.Records[1] = ObservedRecord{Status: status, CacheTTL: hour}
-		f.mustReject(dnsCheck, apply.KindInvalid, "records")
-	}
-	f.mustHaveState(id, DomainPending)
+	f.mustReject(f.newDNSCheck(id, health.Bad+1), apply.KindInvalid, "check")
+	c := f.newDNSCheck(id, health.Bad)
+	c.Check.Findings[0].Advice.Code = ""
+	f.mustReject(c, apply.KindInvalid, "check")
+	c.ID = testID(9)
+	f.mustReject(c, apply.KindNotFound, "domain")
 }

@@ -1,10 +1,10 @@
 package state
 
 import (
-	"maps"
 	"slices"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
 )
@@ -25,48 +25,33 @@ func (w domainRules) addDomain(c AddDomain) Result {
 		return rejected(r)
 	}
 	w.emitDomainEvent("domain.added", d)
-	w.emitVerifiedIfNewlyReady(nil, d, keys.Ring{}, d.Ring())
 	return Result{ID: d.ID, Changed: true}
 }
 
-// insertDomain stores the new domain d with its initial keys. It stores nothing if it returns a
-// rejection.
+// insertDomain stores the new domain d. It stores nothing if it returns a rejection.
 func (w domainRules) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	if r := w.platformConfig.CheckDomainModeServable(d.Mode); r != nil {
 		return r
 	}
-	active, standby := c.ActiveKeys, c.StandbyKeys
-	if d.Mode == zone.ModeCNAME && d.State == DomainPending {
-		active, standby = nil, slices.Concat(active, standby) // the customer's DNS determines which key signs first
-	}
-	ring, err := keys.NewRing(d.selectorMode(), keys.JitterForID(d.ID[:]), w.time, active, standby)
-	if err != nil {
-		return apply.Invalid("keys", "%v", err)
-	}
-	if d.VerifiedAt != 0 && !c.KeyRecordExists {
-		ring = w.markKeysAwaitingSecondaries(d, ring, w.time)
-	}
-	ring.CustomerDNS = d.observedForRing(ring)
-	if r := w.checkNewKeys(d, keys.Ring{}, ring, c.KeyRecordExists); r != nil {
-		return r
-	}
 	displaced := w.takeOverZone(d) // these are lost domains; any others were rejected as conflicts
-	if d.Answers, err = w.renderAnswers(d, ring); err != nil {
+	var err error
+	if d.Answers, err = w.renderAnswers(d); err != nil {
 		return apply.Invalid("domain", "%v", err)
 	}
 	w.unverifyDomains(displaced)
-	if d.ownsZone() && c.KeyRecordExists {
+	if d.ownsZone() && len(c.ImportedKeys) > 0 {
 		w.unverifyOtherTenantsInZone(d)
 	}
 	if domains := w.domainsNamed(d.Name); len(domains) >= maxDomainsPerName {
 		w.withoutActor(func() { w.deleteClaim(claimToEvict(w.tables, domains)) })
 	}
-	w.registerDomain(d, changedKeyIndexData(ring, keys.Ring{}))
-	w.scheduleAndStore(nil, d, ring)
+	w.adjustDomainCounts(d, 1)
+	w.rotateSharedKeys(d)
+	w.putDomain(nil, d)
 	return nil
 }
 
-// newDomain validates c and returns the domain that it describes, without keys.
+// newDomain validates c and returns the domain that it describes.
 func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 	if r := w.checkIDUnused(c.ID); r != nil {
 		return nil, r
@@ -74,23 +59,27 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 	if r := w.checkNewDomain(c); r != nil {
 		return nil, r
 	}
-	if r := apply.CheckKeyValueLabels(c.Labels); r != nil {
-		return nil, r
-	}
 	if r := apply.CheckDMARC("dmarc_policy", c.DMARC); r != nil {
 		return nil, r
 	}
 	pool, _ := w.platformConfig.Pool(c.Pool)
 	d := &Domain{
-		ID: c.ID, Name: c.Name, Mode: c.Mode, State: DomainPending, Tenant: c.Tenant, Pool: c.Pool,
-		Labels: maps.Clone(c.Labels), DMARC: c.DMARC, Algorithms: slices.Clone(pool.RotationPolicy.Algorithms),
-		Serial: w.initialDomainSerial(), RegisteredDomain: c.RegisteredDomain, PurchasedDomain: c.PurchasedDomain, AllowApexDelegation: c.AllowApexDelegation, CreatedAt: w.time, DeleteAt: w.time + pendingDomainTimeout,
+		ID:                  c.ID,
+		Name:                c.Name,
+		Mode:                c.Mode,
+		Tenant:              c.Tenant,
+		Pool:                c.Pool,
+		DMARC:               c.DMARC,
+		RegisteredDomain:    c.RegisteredDomain,
+		PurchasedDomain:     c.PurchasedDomain,
+		AllowApexDelegation: c.AllowApexDelegation,
+		State:               DomainPending,
+		Serial:              w.initialDomainSerial(),
+		CreatedAt:           w.time,
+		DeleteAt:            w.time + pendingDomainTimeout,
 	}
-	if len(d.Labels) == 0 {
-		d.Labels = nil
-	}
-	if r := checkInitialKeys(c, d.Algorithms); r != nil {
-		return nil, r
+	for _, a := range pool.RotationPolicy.Algorithms {
+		d.Rings = append(d.Rings, Ring{Algorithm: a})
 	}
 	if c.Mode == zone.ModeCNAME {
 		if r := w.assignCNAMETargets(d, c, pool.RecordNamePattern); r != nil {
@@ -107,54 +96,10 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 			return nil, r
 		}
 	}
-	return d, w.verifyIfNoCheckNeeded(d, c)
-}
-
-// verifyIfNoCheckNeeded marks a new domain as verified if it needs no DNS check: verification is
-// off, an admin imports a domain that is already in use, or authd serves the parent zone for the
-// same tenant.
-func (w domainRules) verifyIfNoCheckNeeded(d *Domain, c AddDomain) *apply.Rejection {
-	if w.settings().RequiresVerification(d) && !c.KeyRecordExists && !w.tenantOwnsParentZone(d) {
-		return nil
+	if r := w.initRings(d, c); r != nil {
+		return nil, r
 	}
-	if d.Mode == zone.ModeDelegated {
-		if r := w.checkZoneOwnershipConflict(d, nil); r != nil {
-			return r
-		}
-	}
-	d.Observed = d.assumeAllFound(w.time)
-	d.State = DomainVerified
-	d.VerifiedAt = w.time
-	d.DeleteAt = 0
-	if !c.KeyRecordExists {
-		d.SigningScopeLabelCount = signingScopeLabelCount(d, ifElse(w.settings().RequiresVerification(d), d.Name, d.RegisteredDomain))
-		return nil
-	}
-	if len(c.ActiveKeys) == 0 {
-		return apply.Invalid("live", "%s is already sending mail, so its current signing key is required: provide it in existing_keys", apply.QuoteName(d.Name))
-	}
-	for i := range d.Observed {
-		d.Observed[i].Since = 0 // not observed yet
-	}
-	if d.Mode == zone.ModeCNAME {
-		// Only the records of the imported keys are assumed to exist.
-		for i := range d.Observed {
-			keyIndex := slices.IndexFunc(c.ActiveKeys, func(m keys.Material) bool { return d.slotLabelAt(i) == initialSlotLabel(m) })
-			switch {
-			case keyIndex < 0:
-				d.Observed[i] = ObservedRecord{}
-			case i >= len(c.BoundTargets.Keys) || c.BoundTargets.Keys[i] == "":
-				// The record is not a CNAME to authd, so receivers get this particular key until
-				// the customer changes it.
-				d.Observed[i].TXTKeyID = uint32(keyIndex) + 1
-			}
-		}
-	}
-	if c.SigningScope != "" && (!apply.IsCanonicalName(c.SigningScope) || !d.Name.In(c.SigningScope) || c.SigningScope.NumLabels() == 0) {
-		return apply.Invalid("signing_scope", "%s must be %s or one of its parents", apply.QuoteName(c.SigningScope), apply.QuoteName(d.Name))
-	}
-	d.SigningScopeLabelCount = signingScopeLabelCount(d, c.SigningScope)
-	return nil
+	return d, w.initHealth(d, c)
 }
 
 // tenantOwnsParentZone reports whether d is a delegated domain inside a verified zone that authd
@@ -162,23 +107,6 @@ func (w domainRules) verifyIfNoCheckNeeded(d *Domain, c AddDomain) *apply.Reject
 func (w domainRules) tenantOwnsParentZone(d *Domain) bool {
 	parent := w.domainOwningEnclosingZone(d.Name.Parent())
 	return d.Mode == zone.ModeDelegated && parent != nil && parent.Tenant == d.Tenant && parent.State == DomainVerified
-}
-
-// initialSlotLabel returns the slot that m occupies as the active key of a new domain.
-func initialSlotLabel(m keys.Material) string {
-	if m.Selector == "" {
-		return keys.SlotLabel(m.Algorithm, 1)
-	}
-	return m.Selector
-}
-
-// signingScopeLabelCount returns the value of Domain.SigningScopeLabelCount for the signing scope
-// top. An empty top selects the domain's own name.
-func signingScopeLabelCount(d *Domain, top zone.Name) uint8 {
-	if top == "" {
-		top = d.Name
-	}
-	return uint8(top.NumLabels())
 }
 
 // signingScopeLimit returns the highest name for which the tenant allows d to sign, or "" if it has
@@ -223,12 +151,6 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 	}
 	if _, ok := w.accounts.Tenant(c.Tenant); !ok {
 		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(c.Tenant))
-	}
-	pool, _ := w.platformConfig.Pool(c.Pool)
-	if c.Mode == zone.ModeCNAME {
-		if r := pool.CheckRotationPolicy(true); r != nil {
-			return apply.Invalid("pool", "pool %s rotates keys too often for CNAME mode: %s", apply.Quote(c.Pool), r.Message)
-		}
 	}
 	if p := w.platformConfig.OverlappingZone(c.Name); p != nil {
 		return apply.Conflict("domain", "%s overlaps the platform zone %s", apply.QuoteName(c.Name), p.Apex.Host())
@@ -294,12 +216,12 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	if r != nil {
 		return rejected(r)
 	}
-	d := *old
-	if r := w.applyPatch(&d, old, c); r != nil {
+	d := old.clone()
+	if r := w.applyPatch(d, old, c); r != nil {
 		return Result{ID: c.ID, Rejection: r}
 	}
 	visible := d.Pool != old.Pool || d.DMARC != old.DMARC
-	if !visible && maps.Equal(d.Labels, old.Labels) && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount && slices.Equal(d.CustomerNames.relativeNames(), old.CustomerNames.relativeNames()) {
+	if !visible && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount && slices.Equal(d.CustomerNames.relativeNames(), old.CustomerNames.relativeNames()) {
 		return Result{ID: c.ID}
 	}
 	if r := w.authorizeSharedDomainChange(old); r != nil {
@@ -308,53 +230,34 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	if visible {
 		d.Serial = w.serialAfterPoolMove(old, d.Pool)
 	}
-	oldRing := old.Ring()
-	ring := oldRing
-	if d.Pool != old.Pool {
-		ring = ring.ChangePool(w.rotationPolicy(old), w.rotationPolicy(&d), w.time)
-		if !d.isNeverVerifiedDelegation(oldRing) {
-			ring = w.rotateKeysAfterPoolChange(&d, oldRing, ring)
-		}
-	}
-	answers, err := w.renderAnswers(&d, ring)
-	if err != nil {
+	if err := w.checkRenders(d); err != nil {
 		return Result{ID: c.ID, Rejection: apply.Invalid("dmarc_policy", "%v", err)}
 	}
-	d.Answers = answers
 	if old.Pool != d.Pool {
 		w.adjustPoolDomainCount(old, -1)
-		w.adjustPoolDomainCount(&d, 1)
+		w.adjustPoolDomainCount(d, 1)
+		w.leavePool(d, old.Pool)
+		w.visitBeforeLeaving(old, d)
 	}
-	w.emitDomainUpdated(old, &d)
-	if old.Pool != d.Pool {
-		w.storeRenderedDomain(old, &d, oldRing, ring)
-		w.followPoolAlgorithms(d.ID)
-	} else {
-		w.scheduleAndStore(old, &d, ring)
-	}
+	w.storeDomain(old, d)
+	w.emitDomainUpdated(old, d)
 	return Result{ID: c.ID, Changed: true}
+}
+
+// leavePool records that d has left a pool, and replaces the keys that its signers may have.
+func (w *writer) leavePool(d *Domain, pool string) {
+	d.PoolChangedAt = w.time
+	d.addFormerPool(FormerPool{pool, w.time, w.keyTime()})
+	d.requestRotation(ID{}, keys.Never)
 }
 
 // applyPatch validates the non-nil fields of c and writes them to d, which is a copy of old.
 func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {
 	if c.Pool != nil && *c.Pool != old.Pool {
-		pool, r := w.choosePool(*c.Pool, old.Tenant)
-		if r != nil {
+		if _, r := w.choosePool(*c.Pool, old.Tenant); r != nil {
 			return r
 		}
-		if old.Mode == zone.ModeCNAME {
-			if r := pool.CheckRotationPolicy(true); r != nil {
-				return apply.Invalid("pool", "pool %s rotates keys too often for CNAME mode: %s", apply.Quote(*c.Pool), r.Message)
-			}
-		}
-		w.recordPoolChange(d)
 		d.Pool = *c.Pool
-	}
-	if c.Labels != nil {
-		if r := apply.CheckKeyValueLabels(*c.Labels); r != nil {
-			return r
-		}
-		d.Labels = maps.Clone(*c.Labels)
 	}
 	if c.DMARC != nil {
 		if r := apply.CheckDMARC("dmarc_policy", *c.DMARC); r != nil {
@@ -377,6 +280,10 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 		if r != nil {
 			return r
 		}
+		if !slices.Equal(d.CustomerNames.relativeNames(), old.CustomerNames.relativeNames()) {
+			d.nameSlots()
+			d.health = health.Health{}
+		}
 	}
 	return nil
 }
@@ -387,10 +294,10 @@ func (w domainRules) patchedCustomerNames(d *Domain, requested CustomerNames) (C
 	if d.Mode != zone.ModeCNAME {
 		return d.CustomerNames, apply.Invalid("cname_labels", "CNAME labels apply only to CNAME mode, not to a delegated domain")
 	}
-	if d.VerifiedAt != 0 {
+	if d.VerifiedAt != 0 || d.hasSigned() {
 		return d.CustomerNames, apply.Conflict("cname_labels", "the CNAME labels of %s cannot be changed, because the domain has been verified with them", apply.QuoteName(d.Name))
 	}
-	return w.withRequestedNames(d, d.CustomerNames, requested, w.recordNamesInUse(d), d.SlotsPerAlgorithm())
+	return w.withRequestedNames(d, d.CustomerNames, requested, w.recordNamesInUse(d), len(d.Targets.Keys)/len(d.Rings))
 }
 
 // serialAfterPoolMove returns the serial that d needs after moving to pool, so that the zone's SOA

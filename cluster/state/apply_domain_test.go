@@ -35,7 +35,7 @@ func TestDelegatedZoneServedAfterVerification(t *testing.T) {
 	if _, ok := f.servedRRset(testID(1), "send.customer.test", zone.TypeMX); !ok {
 		t.Error("zone is not served after it is delegated")
 	}
-	if got := d.Ring().Keys[0].Payload; got != "v=DKIM1; k=rsa; p=AAAA"+testID(1).String() {
+	if got := f.signingKey(d.ID).Key.Payload; got != "v=DKIM1; k=rsa; p=AAAA"+testID(1).String() {
 		t.Errorf("key payload = %q, want the one from the command", got)
 	}
 }
@@ -136,7 +136,7 @@ func TestCNAMEDomainServedWhilePending(t *testing.T) {
 	if d.State != DomainPending || !slices.Equal(got, want) {
 		t.Fatalf("state = %d, records = %q; want pending, %q", d.State, got, want)
 	}
-	for slot, want := range map[string]string{"k1." + id + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p=AAAA" + id, "k2." + id + ".dkim.p-dns.example": "v=DKIM1; k=rsa; p=BBBB" + id, "k3." + id + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p="} {
+	for slot, want := range map[string]string{"k1." + id + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p=AAAA" + id, "k2." + id + ".dkim.p-dns.example": "v=DKIM1; k=rsa; p=", "k3." + id + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p="} {
 		s, ok := f.servedRRset(testID(1), slot, zone.TypeTXT)
 		if !ok || s.Values()[0] != `"`+want+`"` {
 			t.Errorf("TXT at slot %s = %v, want %q", slot, s.Values(), want)
@@ -163,9 +163,6 @@ func TestAddDomainValidation(t *testing.T) {
 	f.mustApply(DeleteDomain{ID: testID(3), Immediate: true})
 	f.mustApply(newAddDomain(testID(4), "left.customer.test", zone.ModeCNAME, "acme"))
 	f.mustApply(DeleteDomain{ID: testID(4)})
-	fast := testPoolSpec()
-	fast.RotationPolicy.Period = fast.RotationPolicy.RetireInterval
-	f.mustApply(platform.PutPool{ID: "fast", Spec: fast})
 	f.mustApply(platform.PutZone{Apex: mustName("dns.platform.test"), Contact: mustName("hostmaster.p-dns.test")})
 
 	modified := func(mode zone.Mode, edit func(*AddDomain)) AddDomain {
@@ -201,15 +198,11 @@ func TestAddDomainValidation(t *testing.T) {
 		{"unrelated registrable domain", modified(delegated, func(c *AddDomain) { c.RegisteredDomain = mustName("other.test") }), apply.KindInvalid, "domain", "other.test"},
 		{"duplicate name", modified(delegated, func(c *AddDomain) { c.Name = mustName("send.customer.test") }), apply.KindConflict, "domain", testID(1).String()},
 		{"duplicate of a domain scheduled for deletion", modified(cname, func(c *AddDomain) { c.Name = mustName("left.customer.test") }), apply.KindConflict, "domain", "restore"},
-		{"pool rotates too fast for slots", modified(cname, func(c *AddDomain) { c.Pool = "fast" }), apply.KindInvalid, "pool", "fast"},
 		{"bound targets in delegated mode", modified(delegated, func(c *AddDomain) { c.BoundTargets.Tracking = mustName("x.p-dns.test") }), apply.KindInvalid, "cname_targets", "CNAME mode"},
 		{"newline in DMARC policy", modified(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }), apply.KindInvalid, "dmarc_policy", "ASCII"},
-		{"empty label key", modified(delegated, func(c *AddDomain) { c.Labels = map[string]string{"": "x"} }), apply.KindInvalid, "labels", ""},
-		{"no active key", modified(delegated, func(c *AddDomain) { c.ActiveKeys = nil }), apply.KindInvalid, "keys", "rsa2048"},
-		{"two active keys", modified(delegated, func(c *AddDomain) { c.ActiveKeys = append(c.ActiveKeys[:1:1], c.ActiveKeys[0]) }), apply.KindInvalid, "keys", "2 active"},
-		{"a key of another algorithm", modified(delegated, func(c *AddDomain) { c.StandbyKeys[0].Algorithm = keys.Ed25519 }), apply.KindInvalid, "keys", "ed25519"},
-		{"a bad selector", modified(delegated, func(c *AddDomain) { c.ActiveKeys[0].Selector = "no spaces" }), apply.KindInvalid, "keys", "selector"},
-		{"control character in payload", modified(delegated, func(c *AddDomain) { c.ActiveKeys[0].Payload = "v=DKIM1; p=\n" }), apply.KindInvalid, "keys", ""},
+		{"two keys", modified(delegated, func(c *AddDomain) { c.Keys = append(c.Keys[:1:1], c.Keys[0]) }), apply.KindInvalid, "keys", "at most one"},
+		{"a key of another algorithm", modified(delegated, func(c *AddDomain) { c.Keys[0] = fakeKey(keys.Ed25519, "E") }), apply.KindInvalid, "keys", "ed25519"},
+		{"control character in payload", modified(delegated, func(c *AddDomain) { c.Keys[0].Payload = "v=DKIM1; p=\n" }), apply.KindInvalid, "keys", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f.t = t
@@ -327,17 +320,16 @@ func TestSerialIncreasesOnPoolChange(t *testing.T) {
 func TestPatchDomainChangesOnlyGivenFields(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	labels := map[string]string{"tier": "gold"}
 	scope := mustName("send.customer.test")
-	f.mustApply(PatchDomain{ID: testID(1), Labels: &labels, SigningScope: &scope})
-	if r := f.mustApply(PatchDomain{ID: testID(1), Labels: &labels, SigningScope: &scope}); r.Changed {
+	f.mustApply(PatchDomain{ID: testID(1), SigningScope: &scope})
+	if r := f.mustApply(PatchDomain{ID: testID(1), SigningScope: &scope}); r.Changed {
 		t.Error("repeated PatchDomain: Changed = true, want false")
 	}
 	d := f.domain(testID(1))
-	if d.Labels["tier"] != "gold" || d.SigningScope() != scope || d.Pool != "default" {
-		t.Fatalf("domain = %+v, want the new label and signing scope, and the same pool", d)
+	if d.SigningScope() != scope || d.Pool != "default" {
+		t.Fatalf("domain = %+v, want the new signing scope, and the same pool", d)
 	}
-	f.mustReject(PatchDomain{ID: testID(8), Labels: &labels}, apply.KindNotFound, "domain")
+	f.mustReject(PatchDomain{ID: testID(8)}, apply.KindNotFound, "domain")
 	unknownPool := "none"
 	f.mustReject(PatchDomain{ID: testID(1), Pool: &unknownPool}, apply.KindInvalid, "pool", "none")
 	long := "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000)

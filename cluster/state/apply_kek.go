@@ -67,12 +67,31 @@ func (w clusterRules) resealKey(item *ResealedKey) bool {
 	if !ok {
 		return false
 	}
-	oldRing := old.Ring()
-	key, ok := oldRing.KeyByID(item.KeyID)
-	if !ok || len(item.Sealed) > apply.MaxSealedKeySize || len(key.SealedPrivateKey) != len(item.Sealed) || !bytes.HasPrefix(key.SealedPrivateKey, item.OldCiphertextPrefix) {
-		return false
+	d := old.clone()
+	for s := range d.allSlots() {
+		sealed := s.Key.SealedPrivateKey
+		if len(sealed) == len(item.Sealed) && bytes.HasPrefix(sealed, item.OldCiphertextPrefix) {
+			s.Key.SealedPrivateKey = item.Sealed
+			// Nothing else is derived from a ciphertext.
+			w.setDomain(encodeDomain(d))
+			w.updateKeyIndex(d.ID, old, d)
+			return true
+		}
 	}
-	ring := oldRing.WithSealedKey(item.KeyID, item.Sealed)
-	d := *old
-	return w.renderAndStore(old, &d, oldRing, ring) == nil
+	return false
+}
+
+// WithoutPrivateKeys returns a copy of st in which all keys are lost, for a cluster that cannot
+// unseal them. They stay published for mail in transit, and are replaced at once.
+func (st State) WithoutPrivateKeys() State {
+	w := &writer{tables: st.tables().fork()}
+	for old := range st.Domains(ID{}) {
+		d := old.clone()
+		for s := range d.allSlots() {
+			s.Key.SealedPrivateKey = nil
+		}
+		w.putDomain(old, d)
+		w.healthChanges = nil
+	}
+	return State{t: w.tables}
 }

@@ -6,7 +6,6 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/zone"
 )
 
 // withKEKVersion returns a copy of a fake sealed key whose header names the given KEK version.
@@ -15,11 +14,10 @@ func withKEKVersion(version uint16, sealed []byte) []byte {
 }
 
 func TestResealIsCompareAndSwap(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	original := f.domain(testID(1)).Ring().Keys[0].SealedPrivateKey
+	f := newFixtureWithDomains(t, 1)
+	original := f.domain(testID(1)).Rings[0].Slots[0].Key.SealedPrivateKey
 	reseal := func(version uint16, old []byte) Reseal {
-		return Reseal{[]ResealedKey{{Domain: testID(1), KeyID: 1, OldCiphertextPrefix: old, Sealed: withKEKVersion(version, original)}}}
+		return Reseal{[]ResealedKey{{Domain: testID(1), OldCiphertextPrefix: old, Sealed: withKEKVersion(version, original)}}}
 	}
 	checkNoOp := func(desc string, c Reseal) {
 		t.Helper()
@@ -27,7 +25,7 @@ func TestResealIsCompareAndSwap(t *testing.T) {
 			t.Errorf("%s: result = %+v, want accepted without change", desc, r)
 		}
 	}
-	checkNoOp("no KEK version set", reseal(2, original[:14]))
+	checkNoOp("no KEK version set", reseal(2, original[:16]))
 	f.mustApply(SetKEK{2})
 	if backlog := f.st.NumKeysToReseal(); backlog != 2 {
 		t.Errorf("NumKeysToReseal() = %d, want 2", backlog)
@@ -35,13 +33,12 @@ func TestResealIsCompareAndSwap(t *testing.T) {
 	serial := f.domain(testID(1)).Serial
 	checkNoOp("wrong old prefix", reseal(2, bytes.Repeat([]byte{9}, 14)))
 	checkNoOp("empty old prefix", reseal(2, nil))
-	checkNoOp("wrong KEK version", reseal(3, original[:14]))
-	checkNoOp("unknown key", Reseal{[]ResealedKey{{Domain: testID(1), KeyID: 9, OldCiphertextPrefix: original[:14], Sealed: withKEKVersion(2, original)}}})
-	checkNoOp("unknown domain", Reseal{[]ResealedKey{{Domain: testID(9), KeyID: 1, OldCiphertextPrefix: original[:14], Sealed: withKEKVersion(2, original)}}})
-	checkNoOp("different length", Reseal{[]ResealedKey{{Domain: testID(1), KeyID: 1, OldCiphertextPrefix: original[:14], Sealed: withKEKVersion(2, append(bytes.Clone(original), 0))}}})
-	f.mustApply(reseal(2, original[:14]))
-	checkNoOp("already resealed", reseal(2, original[:14]))
-	if got := f.domain(testID(1)).Ring().Keys[0].SealedPrivateKey; !bytes.Equal(got, withKEKVersion(2, original)) || f.st.NumKeysToReseal() != 1 || f.st.SealedCountByKEK()[2] != 1 {
+	checkNoOp("wrong KEK version", reseal(3, original[:16]))
+	checkNoOp("unknown domain", Reseal{[]ResealedKey{{Domain: testID(9), OldCiphertextPrefix: original[:16], Sealed: withKEKVersion(2, original)}}})
+	checkNoOp("different length", Reseal{[]ResealedKey{{Domain: testID(1), OldCiphertextPrefix: original[:16], Sealed: withKEKVersion(2, append(bytes.Clone(original), 0))}}})
+	f.mustApply(reseal(2, original[:16]))
+	checkNoOp("already resealed", reseal(2, original[:16]))
+	if got := f.domain(testID(1)).Rings[0].Slots[0].Key.SealedPrivateKey; !bytes.Equal(got, withKEKVersion(2, original)) || f.st.NumKeysToReseal() != 1 || f.st.SealedCountByKEK()[2] != 1 {
 		t.Errorf("sealed key = %q, backlog = %d, counts = %v; want one key under version 2 and a backlog of 1", got, f.st.NumKeysToReseal(), f.st.SealedCountByKEK())
 	}
 	if after := f.domain(testID(1)).Serial; after != serial {
@@ -52,21 +49,21 @@ func TestResealIsCompareAndSwap(t *testing.T) {
 	f.checkInvariants()
 }
 
-// The sealed private key of a revoked key must not remain in the domain's answers, in a snapshot or
+// The sealed private key of a revoked key must not remain in a snapshot or
 // in the counts per KEK.
 func TestRevocationErasesPrivateKey(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	f := newFixtureWithDomains(t, 1)
 	f.advanceClock(1)
-	sealed := f.domain(testID(1)).Ring().Keys[0].SealedPrivateKey
+	sealed := f.domain(testID(1)).Rings[0].Slots[0].Key.SealedPrivateKey
 	if !bytes.Contains(mustSnapshot(t, f.st), sealed) {
 		t.Fatal("snapshot does not contain the active private key")
 	}
-	f.mustApply(RevokeKey{Domain: testID(1), Selector: "2601-aaaaaa", Force: true})
-	if bytes.Contains([]byte(f.domain(testID(1)).Answers), sealed) || bytes.Contains(mustSnapshot(t, f.st), sealed) {
+	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.runFor(hour)
+	if bytes.Contains(mustSnapshot(t, f.st), sealed) {
 		t.Error("private key remains after revocation")
 	}
-	standby := f.domain(testID(1)).Ring().Keys[1].SealedPrivateKey
+	standby := f.domain(testID(1)).Rings[0].Slots[1].Key.SealedPrivateKey
 	f.entryTemplate.Reason = "gone"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	if bytes.Contains(mustSnapshot(t, f.st), standby) || len(f.st.SealedCountByKEK()) > 0 {
@@ -99,8 +96,7 @@ func TestResealCAKeyIsCompareAndSwap(t *testing.T) {
 
 // A restore must not return to the backup's KEK, because an attacker may have a copy of it.
 func TestRestoreKeepsCurrentKEKVersion(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	f := newFixtureWithDomains(t, 1)
 	f.mustApply(SetKEK{1})
 	backup := f.st
 	f.advanceClock(60)

@@ -1,12 +1,9 @@
 package state
 
 import (
-	"bytes"
-	"errors"
 	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
@@ -15,453 +12,213 @@ import (
 	"authd/zone"
 )
 
-// runDueTasks applies every task that is due, as the leader would.
-func (f *fixture) runDueTasks() {
-	f.t.Helper()
-	for range 100 {
-		tasks := f.st.Due(1, f.now)
-		if len(tasks) == 0 {
-			return
-		}
-		if tasks[0].IsDomainExpiry {
-			f.mustApply(ExpireDomain{tasks[0].Domain})
-			continue
-		}
-		f.mustApply(f.commandForTask(tasks[0]))
-	}
-	f.t.Fatal("tasks are still due after 100 steps")
+// asImport returns c with its key imported under the given selector.
+func asImport(c AddDomain, selector string) AddDomain {
+	c.ImportedKeys = []ImportedKey{{selector, c.Keys[0]}}
+	c.Keys = nil
+	return c
 }
 
-// commandForTask returns the command that carries out task, with key material if the step needs it.
-func (f *fixture) commandForTask(task DueTask) StepKey {
-	c := StepKey{Domain: task.Domain, Step: task.Step}
-	if c.Step.Kind == keys.StepRevoke {
-		c.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true}
+// newImport returns a command that imports the delegated domain n with the key made from seed.
+func newImport(n uint64, tenant, seed string) AddDomain {
+	c := newAddDomain(testID(n), fmt.Sprintf("send.customer-%d.test", n), zone.ModeDelegated, tenant)
+	c.Keys[0] = fakeKey(keys.RSA2048, seed)
+	return asImport(c, "brought")
+}
+
+// jump makes cluster time jump forward by the given number of seconds.
+func (f *fixture) jump(seconds int64) {
+	f.mustApply(AdvanceTime{To: f.now + seconds})
+	f.now = f.st.Time()
+}
+
+// signingKey returns the first active key of a domain.
+func (f *fixture) signingKey(id ID) keys.Slot {
+	f.t.Helper()
+	list := f.domain(id).SigningKeys()
+	if len(list) == 0 {
+		f.t.Fatalf("domain %s has no active key", f.domain(id).Name)
 	}
-	if task.Step.Kind == keys.StepPublish {
-		ring := f.domain(task.Domain).Ring()
-		selector := ""
-		if ring.Mode == keys.UniqueSelectors {
-			selector = fakeSelector(f.now, ring.NextID)
-		}
-		m := fakeKeyMaterial(ring.NextID, selector, fmt.Sprintf("P%dx%s", ring.NextID, task.Domain))
-		m.Algorithm = task.Step.Algorithm
-		c.Material = &m
+	return list[0]
+}
+
+// dueTasks returns the tasks of all queues.
+func dueTasks(st State, now int64) (list []Task) {
+	for q := range NumQueues {
+		list = slices.AppendSeq(list, st.Tasks(q, Task{}, now))
+	}
+	return list
+}
+
+// newAdvance returns the command for task. Its keys are unique for each domain and seed.
+func newAdvance(task Task, seed uint64) AdvanceDomain {
+	c := AdvanceDomain{ID: task.Domain.ID, Rotate: task.Rotate}
+	for _, a := range task.Algorithms {
+		c.Keys = append(c.Keys, fakeKey(a, fmt.Sprintf("P%dx%s", seed, c.ID)))
 	}
 	return c
 }
 
-// fakeSelector returns a deterministic selector in the format of [keys.NewUniqueSelector].
-func fakeSelector(at int64, n uint32) string {
-	return unixToUTC(at).Format("0601") + "-" + "aaa" + string([]byte{'a' + byte(n/676%26), 'a' + byte(n/26%26), 'a' + byte(n%26)})
+// newStandby returns the command that gives a new domain its second key.
+func newStandby(id ID) AdvanceDomain {
+	return AdvanceDomain{ID: id, Keys: []keys.Key{fakeKey(keys.RSA2048, "BBBB"+id.String())}}
 }
 
-func TestScheduledRotationReplacesKey(t *testing.T) {
-	for _, mode := range []zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
-		f := newFixture(t)
-		f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
-		f.mustApply(newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "acme"))
-		f.verifyDomain(testID(2))
-		id := testID(1)
-		if mode == zone.ModeDelegated {
-			id = testID(2)
+func TestIdleDomainsNeedNoWork(t *testing.T) {
+	f := newFixtureWithDomains(t, 100)
+	if m := f.st.Watermarks(); m.ServersBehind() || m.SignersBehind() || f.st.RotationsNeedAdvance() {
+		t.Errorf("Watermarks() = %+v, RotationsNeedAdvance() = %t; want no work", m, f.st.RotationsNeedAdvance())
+	}
+	if days := (f.st.NextTaskAt() - startTime) / day; days < 81 {
+		t.Errorf("NextTaskAt() is after %d days, want at least 81", days)
+	}
+	// Jitter spreads the rotations by a tenth of the period.
+	for days, want := range map[int64][2]int{80: {0, 0}, 90: {30, 70}, 99: {100, 100}} {
+		if n := len(dueTasks(f.st, startTime+days*day)); n < want[0] || n > want[1] {
+			t.Errorf("%d domains are due after %d days, want %d to %d", n, days, want[0], want[1])
 		}
-		first, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048)
-		serial := f.domain(id).Serial
-		for range 130 {
-			f.advanceClock(day)
-			f.runDueTasks()
-		}
-		ring := f.domain(id).Ring()
-		second, ok := ring.ActiveKey(keys.RSA2048)
-		if !ok || second.ID == first.ID {
-			t.Fatalf("mode %d: active key after 130 days = %d, want a new key", mode, second.ID)
-		}
-		if _, ok := ring.StandbyKey(keys.RSA2048); !ok {
-			t.Errorf("mode %d: no standby key after the rotation", mode)
-		}
-		if int32(f.domain(id).Serial-serial) <= 0 {
-			t.Errorf("mode %d: serial went from %d to %d, want an increase", mode, serial, f.domain(id).Serial)
-		}
-		f.checkInvariants()
-	}
-}
-
-func TestManualRotationRequiresConfirmedStandby(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.verifyDomain(testID(1))
-	activate := RotateKeys{Domain: testID(1), To: RotateToNext, FromSelector: "2601-aaaaaa"}
-	scheduled := StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048, KeyID: 2}}
-	f.mustReject(activate, apply.KindTooEarly, "key", "confirmed")
-	f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
-	r := f.mustReject(scheduled, apply.KindTooEarly, "key")
-	if r.RetryAt <= f.now {
-		t.Errorf("RetryAt = %d, want after %d", r.RetryAt, f.now)
-	}
-	f.mustApply(activate)
-	if k, _ := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); k.ID != 2 {
-		t.Fatalf("active key = %d, want 2", k.ID)
-	}
-	if r := f.mustApply(activate); r.Changed {
-		t.Error("repeated RotateKeys rotated again")
-	}
-}
-
-func TestRevocationDependsOnKeyUsage(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
-	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext, FromSelector: "2601-aaaaaa"})
-	revoke := func(usage *keys.RetiredKeyUsage) StepKey {
-		return StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepRevoke, Algorithm: keys.RSA2048, KeyID: 1, Usage: usage}}
-	}
-	unused := &keys.RetiredKeyUsage{AllNodesReported: true}
-	f.advanceClock(21 * day)
-	f.mustReject(revoke(unused), apply.KindTooEarly, "key")
-	f.advanceClock(day)
-	f.mustReject(revoke(nil), apply.KindTooEarly, "key", "not all nodes")
-	f.mustReject(revoke(&keys.RetiredKeyUsage{LastDeliveryAt: f.now}), apply.KindTooEarly, "key", "not all nodes")
-	serial := f.domain(testID(1)).Serial
-	f.mustApply(revoke(&keys.RetiredKeyUsage{AllNodesReported: true, LastDeliveryAt: f.now - 3600}))
-	if k, _ := f.domain(testID(1)).Ring().KeyByID(1); k.Stage != keys.Retired || k.RevocationPostponedUntil != f.now-3600+16*day {
-		t.Errorf("key after a late fetch = %+v, want it retired for 16 days after the fetch", k)
-	}
-	if after := f.domain(testID(1)).Serial; after != serial {
-		t.Error("postponed revocation changed the serial, although DNS answers are the same")
-	}
-	f.mustReject(revoke(unused), apply.KindTooEarly, "key")
-	f.advanceClock(16 * day)
-	f.mustApply(revoke(unused))
-	if k, _ := f.domain(testID(1)).Ring().KeyByID(1); k.Stage != keys.Revoked {
-		t.Errorf("unused key = %+v, want revoked", k)
-	}
-}
-
-func TestStepKeyRejectsStaleSteps(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	m := fakeKeyMaterial(3, "2601-cccccc", "CCCC")
-	step := func(kind keys.StepKind, key uint32) StepKey {
-		return StepKey{Domain: testID(1), Step: keys.Step{Kind: kind, Algorithm: keys.RSA2048, KeyID: key}}
-	}
-	publish := step(keys.StepPublish, 0)
-	publish.Material = &m
-	f.mustReject(publish, apply.KindStale, "key", "no pending key step")
-	f.mustReject(step(keys.StepRevoke, 1), apply.KindStale, "key", "no pending key step")
-	f.mustReject(step(keys.StepDelete, 9), apply.KindStale, "key")
-	f.mustReject(step(keys.StepConfirm, 0), apply.KindStale, "key")
-	f.mustReject(StepKey{Domain: testID(5)}, apply.KindNotFound, "domain")
-	f.mustApply(step(keys.StepConfirm, 2))
-	f.mustReject(step(keys.StepConfirm, 2), apply.KindStale, "key")
-}
-
-func TestRevokeKey(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.verifyDomain(testID(1))
-	f.mustReject(RevokeKey{Domain: testID(1), Selector: "nope"}, apply.KindNotFound, "selector", "nope")
-	f.mustReject(RevokeKey{Domain: testID(1), Selector: "2601-aaaaaa"}, apply.KindTooEarly, "selector")
-	f.mustApply(RevokeKey{Domain: testID(1), Selector: "2601-aaaaaa", Force: true})
-	s, ok := f.servedRRset(testID(1), "2601-aaaaaa._domainkey.send.customer.test", zone.TypeTXT)
-	if !ok || s.Values()[0] != `"v=DKIM1; k=rsa; p="` || s.TTL != zone.TTLKeyShort {
-		t.Errorf("TXT of the revoked key = %v, want an empty key with the short TTL", s)
-	}
-	if k, _ := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); k.ID != 2 {
-		t.Errorf("active key = %d, want 2", k.ID)
-	}
-	if r := f.mustApply(RevokeKey{Domain: testID(1), Selector: "2601-aaaaaa"}); r.Changed {
-		t.Error("repeated RevokeKey: Changed = true, want false")
-	}
-	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "zeta"))
-	f.mustApply(newAddDomain(testID(3), "customer.test", zone.ModeCNAME, "acme"))
-	f.mustApply(RevokeKey{Domain: testID(3), Selector: "acme2-cxas"}) // the selector as signers and receivers see it
-	if k, _ := f.domain(testID(3)).Ring().KeyBySelector("k2"); k.Stage != keys.Revoked {
-		t.Errorf("stage of k2 = %s, want revoked", k.Stage)
-	}
-}
-
-func TestImportedKeyBelongsToOneTenant(t *testing.T) {
-	f := newFixture(t)
-	withImportedKey := func(n uint64, domain, tenant string) AddDomain {
-		c := newAddDomain(testID(n), domain, zone.ModeDelegated, tenant)
-		c.ActiveKeys[0].Imported = true
-		c.ActiveKeys[0].Payload = "v=DKIM1; k=rsa; p=SHARED"
-		return c
-	}
-	f.mustApply(withImportedKey(1, "a.customer.test", "acme"))
-	f.mustApply(withImportedKey(2, "b.customer.test", "acme")) // a tenant may share a key among its domains
-	r := f.mustReject(withImportedKey(3, "c.customer.test", "zeta"), apply.KindConflict, "keys", "another tenant")
-	if len(r.Conflicts) != 1 {
-		t.Errorf("Conflicts = %v, want one domain", r.Conflicts)
-	}
-	f.entryTemplate.Reason = "test"
-	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
-	f.mustReject(withImportedKey(3, "c.customer.test", "zeta"), apply.KindConflict, "keys")
-	f.mustApply(DeleteDomain{ID: testID(2), Immediate: true})
-	f.mustApply(withImportedKey(3, "c.customer.test", "zeta"))
-}
-
-func TestEachAlgorithmHasOwnSlots(t *testing.T) {
-	f := newFixture(t)
-	p := testPoolSpec()
-	p.RotationPolicy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
-	f.mustApply(platform.PutPool{ID: "both", Spec: p})
-	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
-	c.Pool = "both"
-	f.mustReject(c, apply.KindInvalid, "keys", "ed25519")
-	ed := keys.Material{Algorithm: keys.Ed25519, SealedForKeyID: 2, Payload: "v=DKIM1; k=ed25519; p=EEEE", SealedPrivateKey: []byte("sealed")}
-	c.ActiveKeys = append(c.ActiveKeys, ed)
-	c.StandbyKeys[0].SealedForKeyID = 3
-	f.mustApply(c)
-	d := f.domain(testID(1))
-	if len(d.Targets.Keys) != 6 || d.Targets.Keys[3].Name != mustName("ke1."+testID(1).String()+".dkim.p-dns.test") {
-		t.Fatalf("key targets = %v, want six, with ke1 fourth", d.Targets.Keys)
-	}
-	if s, ok := f.servedRRset(testID(1), "ke1."+testID(1).String()+".dkim.p-dns.test", zone.TypeTXT); !ok || s.Values()[0] != `"`+ed.Payload+`"` {
-		t.Errorf("TXT at ke1 = %v, want the Ed25519 key", s)
-	}
-	if s, ok := f.servedRRset(testID(1), "ke3."+testID(1).String()+".dkim.p-dns.test", zone.TypeTXT); !ok || s.Values()[0] != `"v=DKIM1; k=ed25519; p="` {
-		t.Errorf("TXT at ke3 = %v, want an empty Ed25519 key", s)
-	}
-	// Changing the pool's algorithms affects only new domains, because a domain's slots are fixed
-	// when it is created.
-	f.mustApply(platform.PutPool{ID: "both", Spec: testPoolSpec()})
-	if got := f.domain(testID(1)).Algorithms; len(got) != 2 {
-		t.Errorf("Algorithms = %v, want both", got)
 	}
 }
 
 func TestPoolPolicyChangeReschedulesDomains(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.verifyDomain(testID(1))
-	f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
-	slow := f.domain(testID(1)).NextKeyStepAt
-	p := testPoolSpec()
-	p.RotationPolicy.Period /= 2
-	f.mustApply(platform.PutPool{ID: "default", Spec: p})
-	if !f.st.IsRescheduling() {
-		t.Fatal("IsRescheduling() = false after the rotation period changed, want true")
-	}
-	for f.st.IsRescheduling() {
+	const domains = maxDomainsStoredPerSweep + 10
+	f := newFixtureWithDomains(t, domains)
+	spec := testPoolSpec()
+	spec.RotationPolicy.Period /= 3
+	f.mustApply(platform.PutPool{ID: "default", Spec: spec})
+	for _, want := range []int{maxDomainsStoredPerSweep, domains} {
 		f.mustApply(Reschedule{})
-	}
-	fast := f.domain(testID(1)).NextKeyStepAt
-	if fast >= slow-30*day {
-		t.Errorf("NextKeyStepAt = %d after halving the period, want at least 30 days before %d", fast, slow)
-	}
-	if r := f.mustApply(Reschedule{}); r.Changed {
-		t.Error("Reschedule with nothing to do: Changed = true, want false")
-	}
-	// A longer period is honored even before rescheduling, because the early step is rejected.
-	f.mustApply(platform.PutPool{ID: "default", Spec: testPoolSpec()})
-	f.now = fast
-	tasks := f.st.Due(10, f.now)
-	if len(tasks) != 1 {
-		t.Fatalf("due tasks = %v, want one", tasks)
-	}
-	before := f.st
-	next, results, _ := before.Apply(f.raftIndex+1, []Entry{{At: f.now, Command: f.commandForTask(tasks[0])}})
-	if results[0].Rejection == nil || results[0].Rejection.Kind != apply.KindTooEarly {
-		t.Fatalf("early step: %s; want a KindTooEarly rejection", results[0].describe())
-	}
-	if d, _ := next.Domain(testID(1)); d.NextKeyStepAt != slow {
-		t.Errorf("NextKeyStepAt = %d, want %d", d.NextKeyStepAt, slow)
+		if n := len(dueTasks(f.st, f.now+34*day)); n != want || f.st.IsRescheduling() != (n < domains) {
+			t.Errorf("%d domains are due, IsRescheduling() = %t; want %d", n, f.st.IsRescheduling(), want)
+		}
 	}
 }
 
-// The earliest revocation time depends on the cache TTL that signers received with the key, even if
-// the pool's policy has changed or the domain has moved to another pool since.
-func TestRevocationHonorsEarlierSignerCacheTTL(t *testing.T) {
-	short := testPoolSpec()
-	short.RotationPolicy.SignerCacheTTL = time.Hour
-	long := testPoolSpec()
-	long.RotationPolicy.SignerCacheTTL = 5 * 24 * time.Hour
-	other := "short"
-	for name, c := range map[string]struct {
-		shorten      Command
-		retireFirst  bool // retire the key before shortening the TTL
-		deleteDomain bool
-	}{
-		"TTL lowered after retirement":   {platform.PutPool{ID: "default", Spec: short}, true, false},
-		"TTL lowered before retirement":  {platform.PutPool{ID: "default", Spec: short}, false, false},
-		"TTL lowered before deletion":    {platform.PutPool{ID: "default", Spec: short}, false, true},
-		"pool changed after retirement":  {PatchDomain{ID: testID(1), Pool: &other}, true, false},
-		"pool changed before retirement": {PatchDomain{ID: testID(1), Pool: &other}, false, false},
-		"pool changed before deletion":   {PatchDomain{ID: testID(1), Pool: &other}, false, true},
+// Key generation is slow, so nothing may be queued behind it.
+func TestTasksAreQueuedByKind(t *testing.T) {
+	f := newFixtureWithDomains(t, 5)
+	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.startRotation(emergencyFor(testID(2), LeakAll))
+	for _, n := range []uint64{4, 3, 5} {
+		f.advanceClock(300)
+		f.mustApply(RequestRotation{testID(n)})
+	}
+	f.mustApply(RevokeSetupLinks{testID(4)}) // keeps its place
+	for q, want := range map[Queue][]ID{
+		QueueUrgent:    {testID(1)},
+		QueueUrgentKey: {testID(2)},
+		QueueRotation:  {testID(4), testID(3), testID(5)},
+		QueueKey:       {testID(1)},
 	} {
-		f := newFixture(t)
-		f.mustApply(platform.PutPool{ID: "default", Spec: long})
-		f.mustApply(platform.PutPool{ID: other, Spec: short})
-		f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-		f.verifyDomain(testID(1))
-		f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
-		retire := Command(RotateKeys{Domain: testID(1), To: RotateToNext})
-		if c.deleteDomain {
-			retire = DeleteDomain{ID: testID(1)}
+		var got []ID
+		tasks := slices.Collect(f.st.Tasks(q, Task{}, f.now))
+		for len(tasks) > 0 {
+			got = append(got, tasks[0].Domain.ID)
+			tasks = slices.Collect(f.st.Tasks(q, tasks[0], f.now))
 		}
-		// A signer that fetches the key now may use it until this time.
-		cachedUntil := f.now + 5*day
-		if c.retireFirst {
-			f.mustApply(retire)
-			f.mustApply(c.shorten)
-		} else {
-			f.mustApply(c.shorten)
-			f.advanceClock(2 * day)
-			f.mustApply(retire)
-		}
-		reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
-		if err != nil {
-			t.Fatal(err)
-		}
-		f.st = reloaded
-		f.now = cachedUntil + 6*day
-		if at := f.revocableAt(testID(1), 1); at != cachedUntil+15*day {
-			t.Errorf("%s: key is revocable at %d, want %d", name, at, cachedUntil+15*day)
+		if !slices.Equal(got, want) {
+			t.Errorf("queue %d has %v, want %v", q, got, want)
 		}
 	}
 }
 
-func TestDueTasksPagination(t *testing.T) {
-	f := newFixture(t)
-	for n := range uint64(7) {
-		f.mustApply(newAddDomain(testID(n+1), fmt.Sprintf("c%d.test", n), zone.ModeCNAME, "acme"))
+func TestAdvanceDomainTakesOnlyDueSteps(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	id := testID(1)
+	c := AdvanceDomain{id, []keys.Key{fakeKey(keys.RSA2048, "NEW")}, true}
+	if f.mustApply(c).Changed {
+		t.Error("AdvanceDomain changed a domain that is not due")
 	}
-	seen := make(map[ID]bool)
-	var last DueTask
-	for range 10 {
-		tasks := f.st.DueTasksAfter(last, 2, f.now)
-		if len(tasks) == 0 {
-			break
-		}
-		if len(tasks) > 2 {
-			t.Fatalf("DueTasksAfter returned %d tasks, want at most 2", len(tasks))
-		}
-		for _, task := range tasks {
-			if seen[task.Domain] || task.Step.Kind != keys.StepConfirm {
-				t.Errorf("task = %+v, want a StepConfirm for a domain not yet listed", task)
-			}
-			seen[task.Domain] = true
-		}
-		last = tasks[len(tasks)-1]
+	f.mustApply(RequestRotation{id})
+	if f.mustApply(RequestRotation{id}).Changed || f.mustApply(AdvanceDomain{ID: id}).Changed {
+		t.Error("a repeated request, or AdvanceDomain without a DNS check, changed the domain")
 	}
-	if len(seen) != 7 {
-		t.Errorf("listed %d domains, want 7", len(seen))
+	if !f.mustApply(c).Changed {
+		t.Error("AdvanceDomain did not rotate")
 	}
-	if got := f.st.Due(100, startTime-1); len(got) != 0 {
-		t.Errorf("%d tasks are due before the domains were added, want 0", len(got))
+	f.mustReject(c, apply.KindConflict, "keys", "already has this key")
+	for _, k := range []keys.Key{{}, fakeKey(keys.RSA2048, ""), fakeKey(keys.RSA2048, "\n"), {Payload: "p=LOST"}} {
+		f.mustReject(AdvanceDomain{ID: id, Keys: []keys.Key{k}}, apply.KindInvalid, "keys")
 	}
 }
 
-func unixToUTC(at int64) time.Time { return time.Unix(at, 0).UTC() }
-
-// A step that is rejected because of its key material must have no effect. In particular, it must
-// not advance the serial of the platform zones that hold the domain's targets.
-func TestRejectedStepChangesNothing(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "customer1.example", zone.ModeCNAME, "acme"))
-	c := newAddDomain(testID(2), "customer2.example", zone.ModeCNAME, "zeta")
-	c.StandbyKeys = nil
-	f.mustApply(c)
-	m := fakeKeyMaterial(2, "", "AAAA"+testID(1).String())
-	f.mustReject(StepKey{Domain: testID(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, apply.KindConflict, "keys", "used by another tenant")
-	m.Payload = "v=DKIM1; k=rsa; p=\x01"
-	f.mustReject(StepKey{Domain: testID(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, apply.KindInvalid, "keys", "printable")
-}
-
-// A scheduled step is accepted at the second at which it is due, and rejected a second earlier.
-func TestScheduledStepRejectedUntilDue(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer1.example", zone.ModeDelegated, "acme"))
-	f.runDueTasks() // confirms the standby key
-	_, due, ok := f.domain(testID(1)).Ring().NextStep(keys.DefaultPolicy())
-	if !ok || due <= f.now {
-		t.Fatalf("NextStep is due at %d, want a step in the future", due)
-	}
-	task := DueTask{Domain: testID(1), Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048, KeyID: 2}}
-	f.now = due - 1
-	f.mustReject(f.commandForTask(task), apply.KindTooEarly, "key", "not due")
-	f.now = due
-	f.mustApply(f.commandForTask(task))
-}
-
-// Suspension blocks a manual rotation, but not the emergency rotation of a leaked key.
-func TestSuspensionBlocksManualRotation(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer1.example", zone.ModeDelegated, "acme"))
-	f.runDueTasks()
+func TestSuspensionBlocksRequestsButNoEmergency(t *testing.T) {
+	f := newFixtureWithDomains(t, 2)
+	f.mustApply(DeleteDomain{ID: testID(2)})
+	f.mustReject(RequestRotation{testID(2)}, apply.KindConflict, "domain", "restore it first")
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	step := RotateKeys{Domain: testID(1), To: RotateToNext}
-	f.mustReject(step, apply.KindConflict, "domain", "suspended")
-	f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
-	if active, _ := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); active.ID != 2 {
-		t.Errorf("active key = %d, want 2", active.ID)
+	f.mustReject(RequestRotation{testID(1)}, apply.KindConflict, "domain", "suspended")
+	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.wantSwitched(1)
+}
+
+func TestShortTimingRunsTheSameRules(t *testing.T) {
+	f := newFixture(t)
+	settings := f.st.Settings()
+	settings.KeyTiming = keys.Timing{Cache: 20, PropagationTimeout: 5, Grace: 5, Lease: 60, Transit: 300}
+	f.mustApply(SetSettings{settings})
+	id := f.addDelegatedDomain(1, "send.customer.test", "acme")
+	old := f.signingKey(id)
+	f.mustApply(RequestRotation{id})
+	f.runFor(10)
+	f.wantSwitched(0)
+	f.runFor(350)
+	f.wantSwitched(1)
+	if s, _ := f.servedRRset(id, old.Selector+"._domainkey.send.customer.test", zone.TypeTXT); s.TTL != 60 {
+		t.Errorf("TTL = %d, want 60", s.TTL)
+	}
+	f.runFor(30)
+	if f.servesText(id, old.Key.Payload) {
+		t.Error("the retired key outlasts its lease and transit time")
+	}
+	settings.KeyTiming = keys.Timing{}
+	f.mustReject(SetSettings{settings}, apply.KindConflict, "")
+}
+
+func TestSelectorsAreUniqueAndPermanent(t *testing.T) {
+	f := newFixtureWithDomains(t, 3)
+	if a, b := f.signingKey(testID(1)), f.signingKey(testID(3)); a.Selector == b.Selector {
+		t.Errorf("two delegated domains have the selector %s, which a takeover would find in caches", a.Selector)
+	}
+	before, settings := f.st, f.st.Settings()
+	settings.Brand = "other"
+	f.mustApply(SetSettings{settings})
+	for old := range before.Domains(ID{}) {
+		f.mustApply(TransferDomain{old.ID, "zeta"})
+		f.reloadFromSnapshot()
+		d := f.domain(old.ID)
+		if !slices.Equal(d.reservedSelectors(), old.reservedSelectors()) || d.checkBasis() != old.checkBasis() {
+			t.Errorf("%s has other selectors or targets after a transfer and a new brand", d.Name)
+		}
 	}
 }
 
-// Generating the keys for a bulk import takes hours. All other tasks take priority, and the keys of
-// verified domains come before those of pending domains.
-func TestBulkImportKeyGenerationHasLowestPriority(t *testing.T) {
-	f := newFixtureRequiringVerification(t)
-	addKeyless := func(n uint64) ID {
-		c := newAddDomain(testID(n), fmt.Sprintf("c%d.test", n), zone.ModeCNAME, "acme")
-		c.ActiveKeys, c.StandbyKeys = nil, nil
-		f.mustApply(c)
-		return c.ID
+func TestSharedImportedKeysRotate(t *testing.T) {
+	f := newFixture(t)
+	seeds := []string{"SHARED", "OWN", "SHARED", "SHARED"}
+	for i, seed := range seeds {
+		f.verifyDomain(f.mustApply(newImport(uint64(i+1), "acme", seed)).ID)
 	}
-	for n := range uint64(20) {
-		addKeyless(n + 10)
-	}
-	all := f.st.Due(100, f.now)
-	last := all[len(all)-1].Domain
-	if n, queued := f.st.FirstKeyQueuePosition(f.domain(last)); len(all) != 20 || n != 19 || !queued {
-		t.Errorf("FirstKeyQueuePosition(last domain) = %d, %t; want 19, true", n, queued)
-	}
-	f.now += 100
-	ready := newAddDomain(testID(50), "ready.test", zone.ModeCNAME, "acme")
-	f.mustApply(ready)
-	if tasks := f.st.Due(1, f.now); len(tasks) == 0 || tasks[0].Domain != ready.ID || tasks[0].IsLowPriority() {
-		t.Errorf("first tasks = %+v, want the confirmation of the standby key", tasks)
-	}
-
-	// The customer creates the records.
-	d := f.domain(all[10].Domain)
-	f.mustApply(f.newDNSCheck(d.ID))
-	tasks := f.st.Due(100, f.now)
-	if tasks[0].Domain != d.ID || tasks[0].Step.Kind != keys.StepPublish || tasks[0].IsLowPriority() {
-		t.Errorf("first task = %+v, want to publish the verified domain's key", tasks[0])
-	}
-	if n, queued := f.st.FirstKeyQueuePosition(f.domain(d.ID)); n != 0 || !queued {
-		t.Errorf("FirstKeyQueuePosition(verified domain) = %d, %t; want 0, true", n, queued)
-	}
-	if lastTask := tasks[len(tasks)-1]; len(tasks) != 22 || lastTask.Domain != last || !lastTask.IsLowPriority() {
-		t.Errorf("got %d tasks ending in %+v, want 22 ending in the last pending domain", len(tasks), lastTask)
-	}
-
-	// An emergency rotation does not raise the priority of an unverified domain, because no mail
-	// depends on its next key.
-	for _, task := range all[11:13] {
-		f.mustApply(RotateKeys{Domain: task.Domain, To: RotateEmergency, OldKeyAction: keys.ActionRevokeAfterSignersSwitch})
-	}
-	if next := f.st.Due(2, f.now); next[0].Domain != d.ID && next[1].Domain != d.ID {
-		t.Errorf("first tasks = %+v, want the verified domain's key among them", next)
-	}
-
-	// The other domains are never verified. They expire even though they still wait for keys.
-	f.now += pendingDomainTimeout
-	if tasks := f.st.Due(100, f.now); !slices.ContainsFunc(tasks, func(t DueTask) bool { return t.IsDomainExpiry && t.Domain == last }) {
-		t.Errorf("due tasks = %+v, want the expiry of the domain that waits for its key", tasks)
+	f.runFor(day)
+	for i, seed := range seeds {
+		if got := f.signingKey(testID(uint64(i + 1))).Key.Imported; got != (seed == "OWN") {
+			t.Errorf("domain %d with the key %s: still signs with it = %t", i+1, seed, got)
+		}
 	}
 }
 
-// revocableAt returns the earliest time at which a retired key can be revoked, assuming that it is
-// unused.
-func (f *fixture) revocableAt(id ID, key uint32) int64 {
-	d := f.domain(id)
-	_, err := d.Ring().RevocableAt(key, f.now, f.st.RotationPolicy(d), &keys.RetiredKeyUsage{AllNodesReported: true})
-	if notReady, ok := errors.AsType[*keys.NotReadyError](err); ok {
-		return notReady.ReadyAt
+func TestImportValidation(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	f.mustReject(newImport(2, "zeta", "AAAA"+testID(1).String()), apply.KindConflict, "keys", "another tenant")
+	key := fakeKey(keys.RSA2048, "MINE")
+	for want, list := range map[string][]ImportedKey{
+		"two rsa keys":      {{"a", key}, {"b", fakeKey(keys.RSA2048, "OTHER")}},
+		"does not use":      {{"a", fakeKey(keys.Ed25519, "MINE")}},
+		"empty label":       {{"a..b", key}},
+		"another algorithm": {{"ke1-" + testID(2).String()[:6], key}},
+	} {
+		c := newImport(2, "acme", "MINE")
+		c.ImportedKeys = list
+		f.mustReject(c, apply.KindInvalid, "keys", want)
 	}
-	return f.now
 }

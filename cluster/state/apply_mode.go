@@ -1,8 +1,6 @@
 package state
 
 import (
-	"slices"
-
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/keys"
@@ -10,8 +8,7 @@ import (
 )
 
 // changeMode switches an unverified domain between delegation and CNAME mode. Almost every field
-// depends on the mode, so the domain is created again with the same ID. Its keys are generated
-// later.
+// depends on the mode, so the domain is created again with the same ID.
 func (w domainRules) changeMode(c ChangeMode) Result {
 	old, r := w.requireDomain(c.Domain)
 	if r != nil {
@@ -38,8 +35,16 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	w.tables, w.delta = savedTables.fork(), AnswersDelta{}
 	w.unregisterDomain(old)
 	add := AddDomain{
-		ID: old.ID, Name: name, Mode: c.Mode, Tenant: old.Tenant, Pool: old.Pool, Labels: old.Labels, DMARC: old.DMARC,
+		ID: old.ID, Name: name, Mode: c.Mode, Tenant: old.Tenant, Pool: old.Pool, DMARC: old.DMARC,
 		RegisteredDomain: old.RegisteredDomain, PurchasedDomain: old.PurchasedDomain, AllowApexDelegation: old.AllowApexDelegation,
+		FromNames: old.fromNamesFor(name),
+	}
+	for _, a := range w.rotationPolicy(old).Algorithms {
+		if r := old.ring(a); r != nil {
+			if s := r.Slots[0]; s.Stage == keys.Standby && !s.Leaked && !s.Key.IsLost() {
+				add.Keys = append(add.Keys, s.Key)
+			}
+		}
 	}
 	d, r := w.newDomain(add)
 	if r == nil {
@@ -55,23 +60,20 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 		return result
 	}
 	w.delta.Merge(savedDelta)
+	w.healthChanges = append([]healthChange{{old, d}}, w.healthChanges...)
 	w.emitDomainUpdated(old, d)
-	w.emitVerifiedIfNewlyReady(old, d, old.Ring(), d.Ring())
 	result.Changed = true
 	return result
 }
 
-// checkModeChange rejects recreating d if it has been verified, or if it has bound names, imported
-// keys or extra records that would be lost.
+// checkModeChange rejects recreating d if it has been verified, or if it has bound names or
+// extra records that would be lost.
 func (w domainRules) checkModeChange(d *Domain) *apply.Rejection {
-	isImported := func(k keys.Key) bool { return k.Imported }
 	switch {
-	case d.State != DomainPending || d.VerifiedAt != 0:
+	case d.State != DomainPending || d.VerifiedAt != 0 || d.hasSigned():
 		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has been verified: add a separate domain in the other mode", apply.QuoteName(d.Name))
 	case len(d.adminBoundTargets()) > 0:
 		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has custom CNAME targets", apply.QuoteName(d.Name))
-	case slices.ContainsFunc(d.Ring().Keys, isImported):
-		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has imported keys", apply.QuoteName(d.Name))
 	case len(d.Records) > 0:
 		return domainConflict([]ID{d.ID}, "mode", "%s has custom records, which only a delegated domain can have: delete them first", apply.QuoteName(d.Name))
 	}

@@ -12,7 +12,6 @@ import (
 func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	c := newAddDomain(testID(50), "send.customer.test", zone.ModeDelegated, "acme")
-	c.Labels = map[string]string{"plan": "gold"}
 	f.mustApply(c)
 	f.mustApply(RevokeSetupLinks{testID(50)})
 	first := f.domain(testID(50))
@@ -21,8 +20,8 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 	}
 	f.mustApply(ChangeMode{testID(50), zone.ModeCNAME})
 	d := f.domain(testID(50))
-	if d.Mode != zone.ModeCNAME || len(d.CustomerRecords()) < 4 || len(d.Servers) > 0 || d.State != DomainPending || d.Labels["plan"] != "gold" || d.SetupLinkGeneration != 1 {
-		t.Errorf("domain after ChangeMode = %+v, want pending in CNAME mode with the same labels and link generation", d)
+	if d.Mode != zone.ModeCNAME || len(d.CustomerRecords()) < 4 || len(d.Servers) > 0 || d.State != DomainPending || d.slotWithKey(c.Keys[0].Payload) == nil || d.SetupLinkGeneration != 1 {
+		t.Errorf("domain after ChangeMode = %+v, want pending in CNAME mode with the same key and link generation", d)
 	}
 	if f.mustApply(ChangeMode{testID(50), zone.ModeCNAME}).Changed {
 		t.Error("repeated ChangeMode: Changed = true, want false")
@@ -33,7 +32,7 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 		t.Errorf("domain after changing back = %+v, want the original name servers and a higher serial", reverted)
 	}
 	f.mustApply(ChangeMode{testID(50), zone.ModeCNAME})
-	f.mustApply(RecordDNSCheck{ID: testID(50), Records: slices.Repeat([]ObservedRecord{{Status: StatusFound, ProvesOwnership: true}}, f.domain(testID(50)).NumRecordsToCheck())})
+	f.mustApply(f.newDNSCheck(testID(50)))
 	f.mustReject(ChangeMode{testID(50), zone.ModeDelegated}, apply.KindConflict, "mode")
 	if got := f.st.AvailableModes(f.domain(testID(50))); !slices.Equal(got, []zone.Mode{zone.ModeCNAME}) {
 		t.Errorf("AvailableModes of a verified domain = %v, want only CNAME", got)
@@ -68,7 +67,7 @@ func TestChangeModeRejectedIfDataWouldBeLost(t *testing.T) {
 		f.mustApply(c)
 	}
 	add(50, "a.kept.test", zone.ModeCNAME, func(c *AddDomain) { c.BoundTargets.Bounce = mustName("bounce.old.p-dns.test") })
-	add(51, "b.kept.test", zone.ModeCNAME, func(c *AddDomain) { c.ActiveKeys[0].Imported = true })
+	add(51, "b.kept.test", zone.ModeCNAME, func(c *AddDomain) { *c = asImport(*c, "old") })
 	add(52, "c.kept.test", zone.ModeDelegated, func(*AddDomain) {})
 	f.mustApply(SetRecords{Domain: testID(52), RRsets: []zone.RRset{mustRRset("www.c.kept.test", zone.TypeA, 300, "192.0.2.1")}})
 	add(53, "both.kept.test", zone.ModeCNAME, func(*AddDomain) {})

@@ -1,10 +1,10 @@
 package state
 
 import (
-	"slices"
 	"strings"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
@@ -35,31 +35,31 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 //
 // Zones below d are superseded, because the parent now delegates the whole subtree to d. A zone
 // above d is superseded if its own delegation is gone or it is scheduled for deletion, since its
-// tenant could otherwise block the name indefinitely. Any other zone above d causes a rejection.
+// tenant could otherwise block the name indefinitely. Any other zone above d makes ok false.
 //
 // The list is not limited, because the other tenant could then add zones faster than they are
 // superseded. Each was added by a command that cost as much as superseding it does.
-func (w domainRules) zonesDisplacedBy(d *Domain) (list []*Domain, r *apply.Rejection) {
+func (t *tables) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
 	for n := range d.Name.Parent().Suffixes() {
-		other := w.domainOwningZone(n)
+		other := t.domainOwningZone(n)
 		if other == nil {
 			continue
 		}
 		if other.Tenant == d.Tenant {
 			break // no other tenant can own a zone above this one
 		}
-		if other.State != DomainDeleting && other.hasOwnershipProof() {
-			return nil, w.checkZoneOwnershipConflict(d, w.domainOwningZone(d.Name))
+		if other.State != DomainDeleting && other.health.HasProof() {
+			return nil, false
 		}
 		list = append(list, other)
 	}
 	prefix := d.Name.SortKey()
 	for from := prefix + subtreeSep; ; {
-		below := w.indexes[indexByOwnedZone].firstFrom(from, prefix)
+		below := t.indexes[indexByOwnedZone].firstFrom(from, prefix)
 		if len(below) == 0 {
-			return list, nil
+			return list, true
 		}
-		other, _ := w.findDomain(below[0])
+		other, _ := t.findDomain(below[0])
 		from = other.Name.SortKey() + subtreeSep
 		if other.Tenant == d.Tenant {
 			from = indexKeyAfterSubtree(other.Name)
@@ -97,18 +97,23 @@ func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 	w.unverifyDomains(list)
 }
 
-// checkProofNotFromStaleCache rejects the verification of a CNAME domain inside another tenant's
-// zone while records that were removed from that zone may still be cached. The DNS check may have
-// seen those records.
-func (w domainRules) checkProofNotFromStaleCache(d *Domain) *apply.Rejection {
-	owner := w.domainOwningEnclosingZone(d.Name)
+// acceptsProof reports whether the records of d verify it at the Unix time now.
+func (t *tables) acceptsProof(d *Domain, now int64) bool {
+	if d.Mode == zone.ModeDelegated {
+		_, ok := t.zonesDisplacedBy(d)
+		return ok
+	}
+	return now >= t.proofCountsAt(d)
+}
+
+// proofCountsAt returns the Unix time until which a check of d may see compromised records that
+// were removed from another tenant's zone around it, or 0.
+func (t *tables) proofCountsAt(d *Domain) int64 {
+	owner := t.domainOwningEnclosingZone(d.Name)
 	if owner == nil || owner.Tenant == d.Tenant {
-		return nil
+		return 0
 	}
-	if until := owner.Ring().RemovedLeakCachedUntil; w.time < until {
-		return apply.TooEarly("domain", until, "%s cannot be verified yet, because resolvers may still cache compromised records that were deleted from its DNS zone", apply.QuoteName(d.Name))
-	}
-	return nil
+	return owner.LeakCachedUntil
 }
 
 // checkZoneOwnershipConflict rejects d if another tenant owns a zone at, above or below its name,
@@ -189,33 +194,24 @@ func (w *writer) unverifyDomains(displaced []*Domain) {
 // serving its zone if it is delegated. Unless it is scheduled for deletion, the domain is lost
 // until a DNS check verifies it again.
 func (w *writer) unverifyDomain(old *Domain) {
-	d := *old
+	d := old.clone()
 	d.VerifiedAt, d.SigningScopeLabelCount = 0, 0
-	d.Observed = []ObservedRecord{{Status: StatusWrong, CacheTTL: zone.TTLNS, Since: w.time}}
 	if d.State != DomainDeleting {
 		d.State = DomainLost
 	}
-	if d.Mode == zone.ModeCNAME {
-		// The targets are served whether or not the domain is verified, so the answers do not
-		// change.
-		d.Observed = slices.Repeat([]ObservedRecord{{Status: StatusMissing, CacheTTL: zone.TTLNS, Since: w.time}}, d.NumRecordsToCheck())
-	} else {
-		bumpDomainSerial(&d)
-		answers, err := w.renderKeepingCurrentKeys(&d)
-		if err != nil {
-			panic("render unverified domain " + d.ID.String() + ": " + err.Error() + ": this is a bug: stop this node and report it")
+	env := w.healthEnv(d, w.time)
+	var check health.Check
+	for _, item := range env.Items {
+		_, isFromName := item.Subject.FromIndex()
+		if _, isPresent := d.health.Present(item.Subject); isPresent && !isFromName {
+			check.Findings = append(check.Findings, health.Finding{
+				Subject: item.Subject,
+				Result:  health.Bad,
+				Advice:  health.Advice{Code: health.CodeRecordMissing},
+				TTL:     zone.TTLNS,
+			})
 		}
-		d.Answers = answers
 	}
-	ring := d.Ring()
-	w.updateTXTKeyCountsAndFinish(old, &d, old.Ring(), ring)
-	w.updateRotationCounts(old.Ring(), ring)
-	w.scheduleAndStore(old, &d, ring)
-	switch old.State {
-	case DomainLost: // its own DNS check has already emitted domain.lost
-	case DomainDeleting:
-		w.emitDomainEvent("domain.dns_changed", &d) // its tenant deleted it, and expects to lose the name
-	default:
-		w.emitDomainEvent("domain.lost", &d)
-	}
+	d.health.Record(&check, env)
+	w.storeDomain(old, d)
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
@@ -37,16 +38,6 @@ func TestPendingDomainReservesNoName(t *testing.T) {
 	f.verifyDomain(b)
 	if f.domain(a).State != DomainPending || f.domain(b).State != DomainVerified {
 		t.Errorf("states = %s, %s; want pending, verified", f.domain(a).State, f.domain(b).State)
-	}
-}
-
-// Tenants can read the rejection, so it must not name the owner of the conflicting domain.
-func TestDNSCheckRejectionDoesNotNameOtherTenant(t *testing.T) {
-	f := newFixtureRequiringVerification(t)
-	f.verifyDomain(f.addDelegatedDomain(1, "x.customer.test", "acme"))
-	inner := f.addDelegatedDomain(2, "send.x.customer.test", "zeta")
-	if r := f.mustReject(f.newDNSCheck(inner), apply.KindConflict, "domain"); strings.Contains(r.Message, "acme") {
-		t.Errorf("rejection message = %q, want no mention of the tenant acme", r.Message)
 	}
 }
 
@@ -87,8 +78,8 @@ func TestDomainLostEventEmittedOnce(t *testing.T) {
 	a := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	b := f.addDelegatedDomain(2, "send.customer.test", "zeta")
 	f.verifyDomain(a)
-	check := f.newDNSCheck(a, StatusWrong)
-	check.PointsToOtherTenant = true
+	check := f.newDNSCheck(a, health.Bad)
+	check.Check.PointsToOtherTenant = true
 	f.mustApply(check)
 	f.verifyDomain(b)
 	if events := strings.Join(f.eventsAfter(a, 0), "\n"); strings.Count(events, "domain.lost") != 1 || f.domain(a).VerifiedAt != 0 {
@@ -101,16 +92,17 @@ func TestDeletingDomainLosesZoneToNewDelegation(t *testing.T) {
 	a := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.verifyDomain(a)
 	f.mustApply(DeleteDomain{ID: a})
+	deleteAt := f.domain(a).DeleteAt
 	b := f.addDelegatedDomain(2, "send.customer.test", "zeta")
 	f.verifyDomain(b)
-	if d := f.domain(a); d.State != DomainDeleting || d.VerifiedAt != 0 || d.DeleteAt != startTime+domainDeletionDelay {
+	if d := f.domain(a); d.State != DomainDeleting || d.VerifiedAt != 0 || d.DeleteAt != deleteAt {
 		t.Errorf("former owner's domain = %+v, want unverified and still scheduled for deletion", d)
 	}
-	if events := strings.Join(f.eventsAfter(a, 0), "\n"); strings.Contains(events, "domain.lost") || !strings.Contains(events, "domain.dns_changed") {
-		t.Errorf("want domain.dns_changed and no domain.lost for a deleted domain; events:\n%s", events)
+	if events := strings.Join(f.eventsAfter(a, 0), "\n"); strings.Contains(events, "domain.lost") {
+		t.Errorf("want no domain.lost for a deleted domain; events:\n%s", events)
 	}
 	f.mustApply(RestoreDomain{ID: a})
-	if d := f.domain(a); d.State != DomainPending || d.DeleteAt != startTime+14*day {
+	if d := f.domain(a); d.State != DomainPending || d.DeleteAt != f.now+14*day {
 		t.Errorf("restored domain = %+v, want pending, because another tenant owns the name", d)
 	}
 	f.checkInvariants()
@@ -121,9 +113,9 @@ func TestVerifiedZoneExcludesOtherTenants(t *testing.T) {
 	middle := f.addDelegatedDomain(1, "mail.dept.customer.test", "acme")
 	f.verifyDomain(middle)
 	below := f.addDelegatedDomain(2, "a.b.mail.dept.customer.test", "zeta")
-	if r := f.mustReject(f.newDNSCheck(below), apply.KindConflict, "domain", middle.String()); !slices.Equal(r.Conflicts, []string{middle.String()}) {
-		t.Errorf("Conflicts = %v, want only the enclosing domain", r.Conflicts)
-	}
+	f.verifyDomain(below)
+	f.mustHaveState(below, DomainPending)
+	f.checkHealth(below, "needs_operator name-taken")
 	// Names that only look similar do not conflict.
 	for n, domain := range []string{"xmail.dept.customer.test", "mail.dept2.customer.test", "mail-dept.customer.test", "mailx.dept.customer.test"} {
 		f.verifyDomain(f.addDelegatedDomain(10+uint64(n), domain, "zeta"))
@@ -183,7 +175,7 @@ func TestOwnSubzonesDoNotBlockParentOwnership(t *testing.T) {
 	f.verifyDomain(a)
 	f.verifyDomain(z)
 	top := newAddDomain(testID(3), "mail.customer.example", zone.ModeDelegated, "acme")
-	top.KeyRecordExists = true // asserted by an admin, without a DNS check
+	top = withImportedKey(top) // asserted by an admin, without a DNS check
 	f.mustReject(top, apply.KindConflict, "domain", `is a parent of "b.mail.customer.example"`)
 	f.entryTemplate.Reason = "moved"
 	f.mustApply(DeleteDomain{ID: z, Immediate: true})
@@ -218,14 +210,15 @@ func TestDelegationEvictsOtherTenantsSubzones(t *testing.T) {
 // exists it does block, because only a stale cache could show another delegation below it.
 func TestUndelegatedParentDoesNotBlockSubzone(t *testing.T) {
 	for name, undelegate := range map[string]func(f *fixture, agency ID){
-		"delegation missing":     func(f *fixture, agency ID) { f.mustApply(f.newDNSCheck(agency, StatusMissing)) },
+		"delegation missing":     func(f *fixture, agency ID) { f.mustApply(f.newDNSCheck(agency, health.Bad)) },
 		"scheduled for deletion": func(f *fixture, agency ID) { f.mustApply(DeleteDomain{ID: agency}) },
 	} {
 		f := newFixtureRequiringVerification(t)
 		agency := f.addDelegatedDomain(1, "send.customer.test", "zeta")
 		victim := f.addDelegatedDomain(2, "news.send.customer.test", "acme")
 		f.verifyDomain(agency)
-		f.mustReject(f.newDNSCheck(victim), apply.KindConflict, "domain", "is within")
+		f.verifyDomain(victim)
+		f.mustHaveState(victim, DomainPending)
 		undelegate(f, agency)
 		f.verifyDomain(victim)
 		if f.domain(victim).State != DomainVerified || f.domain(agency).VerifiedAt != 0 {

@@ -43,7 +43,7 @@ func TestVisibleChangesAdvancePlatformZoneSerial(t *testing.T) {
 		newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"),
 		newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"),
 		PatchDomain{ID: testID(2), DMARC: &policy},
-		RevokeKey{Domain: testID(2), Selector: "k1", Force: true},
+		PatchDomain{ID: testID(2), DMARC: new("")},
 		DeleteDomain{ID: testID(2), Immediate: true},
 		DeleteDomain{ID: testID(1), Immediate: true},
 		platform.RemoveNameServer{Label: "ns3"},
@@ -126,9 +126,9 @@ func TestTenants(t *testing.T) {
 		t.Error("repeated suspension: Changed = true, want false")
 	}
 	f.advanceClock(day)
-	f.runDueTasks() // key rotation continues
-	if k, _ := f.domain(testID(1)).Ring().StandbyKey(keys.RSA2048); k.ServedByAllAt == 0 {
-		t.Error("standby key of a suspended tenant is unconfirmed, want it confirmed")
+	f.settle() // key rotation continues
+	if f.domain(testID(1)).Rings[0].Slots[1].Stage != keys.Standby {
+		t.Error("the domain of a suspended tenant has no standby key")
 	}
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 	f.mustReject(accounts.PatchTenant{ID: "nobody", Suspended: new(true)}, apply.KindNotFound, "tenant", "nobody")

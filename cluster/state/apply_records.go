@@ -32,10 +32,7 @@ func (w recordRules) setRecords(c SetRecords) Result {
 // storeRecords renders and stores d after the RRsets in sets have changed, and emits an event. If
 // rendering fails, the rejection names field.
 func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRset) *apply.Rejection {
-	bumpDomainSerial(d)
-	d.RemovedSelectorCacheExpiry = max(d.RemovedSelectorCacheExpiry, w.removedSelectorCacheExpiry(old, d))
-	var err error
-	if d.Answers, err = w.renderKeepingCurrentKeys(d); err != nil {
+	if err := w.checkRenders(d); err != nil {
 		return apply.RejectionFromRenderError(field, err)
 	}
 	w.storeDomain(old, d)
@@ -46,42 +43,6 @@ func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRse
 	return nil
 }
 
-// removedSelectorCacheExpiry returns when caches will have dropped the extra records below
-// _domainkey that old has and d does not. It returns 0 if there are none.
-func (w recordRules) removedSelectorCacheExpiry(old, d *Domain) (expiry int64) {
-	keysName, err := d.Name.Child("_domainkey")
-	if err != nil {
-		return 0
-	}
-	isAtSelector := func(s zone.RRset) bool { return s.Owner.In(keysName) }
-	for _, s := range missingOrChangedRRsets(d.Records, old.Records, isAtSelector) {
-		expiry = max(expiry, w.time+int64(s.TTL))
-	}
-	return expiry
-}
-
-// missingOrChangedRRsets returns the RRsets in others that list lacks or has with a different TTL
-// or data, considering only those for which include is true. It runs in linear time, because a
-// domain may have a thousand RRsets and all nodes wait while a command is applied.
-func missingOrChangedRRsets(list, others []zone.RRset, include func(zone.RRset) bool) (missing []zone.RRset) {
-	type key struct {
-		owner zone.Name
-		t     zone.Type
-	}
-	present := make(map[key]zone.RRset)
-	for _, s := range list {
-		if include(s) {
-			present[key{s.Owner, s.Type}] = s
-		}
-	}
-	for _, s := range others {
-		if include(s) && !apply.EqualRRsets(s, present[key{s.Owner, s.Type}]) {
-			missing = append(missing, s)
-		}
-	}
-	return missing
-}
-
 // putDomainRecords atomically stores extra RRsets of a delegated domain. An RRset without data is
 // removed.
 func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
@@ -89,7 +50,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	if r != nil {
 		return rejected(r)
 	}
-	d := *old
+	d := old.clone()
 	result := Result{ID: id}
 	if d.Mode != zone.ModeDelegated {
 		result.Rejection = apply.Invalid("name", "%s is in CNAME mode, so authd does not serve its zone: add the record at the customer's DNS provider", apply.QuoteName(d.Name))
@@ -118,7 +79,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	}
 	result.Rejection = apply.CheckCNAMEExclusive(d.Records, sets)
 	if result.Rejection == nil {
-		result.Rejection = w.storeRecords(old, &d, "values", sets)
+		result.Rejection = w.storeRecords(old, d, "values", sets)
 	}
 	result.Changed = result.Rejection == nil
 	return result

@@ -34,7 +34,7 @@ func TestExtraRecords(t *testing.T) {
 		wantText string
 	}{
 		{"outside", put(mustRRset("customer.test", zone.TypeA, 300, "192.0.2.1")), "name", "not in send.customer.test"},
-		{"managed key", put(mustRRset("2601-aaaaaa._domainkey.send.customer.test", zone.TypeTXT, 300, "x")), "values", "managed"},
+		{"managed key", put(mustRRset("k1-ty3xto._domainkey.send.customer.test", zone.TypeTXT, 300, "x")), "values", "managed"},
 		{"managed MX", put(mustRRset("bounce.send.customer.test", zone.TypeMX, 300, "1 mx.test.")), "values", "managed"},
 		{"beside a CNAME", put(mustRRset("www.send.customer.test", zone.TypeCNAME, 300, "x.test.")), "type", "CNAME"},
 		{"TTL too low", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 59, Data: [][]byte{{192, 0, 2, 1}}}), "ttl", "60"},

@@ -76,9 +76,9 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 		if list.count == 0 {
 			continue
 		}
-		slots = list.count / len(d.Algorithms)
-		if slots*len(d.Algorithms) != list.count || slots != 2 && slots != platform.DefaultSlotCount {
-			return apply.Invalid(list.field, "got %s, but 2 or 3 are required per key algorithm, and the pool uses %s", apply.Pluralize(list.count, "name"), apply.Pluralize(len(d.Algorithms), "algorithm"))
+		slots = list.count / len(d.Rings)
+		if slots*len(d.Rings) != list.count || slots != 2 && slots != platform.DefaultSlotCount {
+			return apply.Invalid(list.field, "got %s, but 2 or 3 are required per key algorithm, and the pool uses %s", apply.Pluralize(list.count, "name"), apply.Pluralize(len(d.Rings), "algorithm"))
 		}
 	}
 	if n := len(c.CustomerNames.DKIMSelectors); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {
@@ -113,12 +113,12 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 		taken = append(taken, bound)
 		return zone.Target{Name: bound, Platform: p.Number}, nil
 	}
-	for i := range slots * len(d.Algorithms) {
+	for i := range slots * len(d.Rings) {
 		var bound zone.Name
 		if len(b.Keys) > 0 {
 			bound = b.Keys[i]
 		}
-		t, r := assign(apply.IndexedFieldName("cname_targets.dkim", i), bound, i%slots, labelOfSlot(d.Algorithms, slots, i), platform.DKIMSubtreeLabel)
+		t, r := assign(apply.IndexedFieldName("cname_targets.dkim", i), bound, i%slots, d.slotLabelAt(i), platform.DKIMSubtreeLabel)
 		if r != nil {
 			return r
 		}

@@ -15,35 +15,28 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	if old.Tenant == c.Tenant {
 		return result
 	}
-	d := *old
+	d := old.clone()
 	d.Tenant = c.Tenant
 	d.DMARCTotals = DMARCTotals{}
 	d.SetupLinkRequestedAt = 0
-	d.NextKeyRecordRequestedAt = 0
 	// Invalidate the former tenant's setup links, even if the domain is transferred back.
 	d.SetupLinkGeneration++
-	result.Rejection = w.checkTransfer(old, &d)
+	result.Rejection = w.checkTransfer(old, d)
 	if result.Rejection != nil {
-		return result
-	}
-	ring := old.Ring()
-	e, err := w.endGrants(&d, ring, d.Grants(ring), 0)
-	if err != nil {
-		result.Rejection = ringErrorRejection(old, "domain", err)
 		return result
 	}
 	w.accounts.AdjustDomainCount(old.Tenant, -1)
 	w.accounts.AdjustDomainCount(d.Tenant, 1)
-	w.eventCtx.emergency = true
 	w.emitDomainEvent("domain.transferred_out", old) // for the former tenant
-	w.emitDomainEvent("domain.transferred_in", e.domain)
-	w.storeEndedGrants(old, ring, e)
+	w.emitDomainEvent("domain.transferred_in", d)
+	w.visitBeforeLeaving(old, d)
+	w.endGrants(d)
+	w.storeDomain(old, d)
 	if d.ownsZone() {
-		w.unverifyOtherTenantsInZone(e.domain)
+		w.unverifyOtherTenantsInZone(d)
 	}
-	w.emitVerifiedIfNewlyReady(nil, e.domain, ring, e.ring) // the domain is new to this tenant
 	result.Changed = true
-	result.DeletedRecords = e.removedRecords
+	result.DeletedRecords = old.Records
 	return result
 }
 

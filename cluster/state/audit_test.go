@@ -33,7 +33,9 @@ func TestChangeEmitsAuditEvent(t *testing.T) {
 	want := audit.Event{
 		Seq: before + 1, RaftIndex: f.raftIndex, Time: e.Time, Type: "domain.added", Domain: "send.customer.test", DomainID: testID(1).String(), Tenant: "acme",
 		Actor: "a1", ClientAddress: "192.0.2.9", Reason: "new customer", Hash: e.Hash,
-		Data: json.RawMessage(`{"state":"pending","mode":"delegated","pool":"default","delete_at":"2026-01-15T00:00:00Z","signing_scope":"send.customer.test"}`),
+		Data: json.RawMessage(`{"state":"pending","mode":"delegated","pool":"default","status":"needs_customer",` +
+			`"problems":["record_missing","preflight_wildcard_unchecked","preflight_subdomains_unknown"],` +
+			`"delete_at":"2026-01-15T00:00:00Z","signing_scope":"send.customer.test"}`),
 	}
 	if !reflect.DeepEqual(*e, want) || e.Time.Unix() != f.now {
 		t.Errorf("event:\n%+v\n%s\nwant:\n%+v", *e, e.Data, want)
@@ -61,24 +63,27 @@ func (f *fixture) eventsAfter(id ID, after uint64) (list []string) {
 	return list
 }
 
-func (f *fixture) checkEvents(id ID, after uint64, want ...string) {
-	f.t.Helper()
-	if got := f.eventsAfter(id, after); !slices.Equal(got, want) {
-		f.t.Errorf("events:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
-	}
-}
-
 func TestKeyStageChangesEmitEvents(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	before, _ := f.st.AuditLog().Head()
-	f.mustApply(RevokeKey{Domain: testID(1), Selector: "k2"})
-	f.checkEvents(testID(1), before, `key.revoked {"selector":"acme2-cxas","stage":"revoked","algorithm":"rsa2048"}`)
-	f.advanceClock(10 * day)
-	f.runDueTasks()
-	steps := strings.Join(f.eventsAfter(testID(1), before+1), "\n")
-	if !strings.Contains(steps, "key.published") || !strings.Contains(steps, "key.propagated") {
-		t.Errorf("want key.published and key.propagated; events:\n%s", steps)
+	old := f.signingKey(testID(1))
+	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.runFor(day)
+	var types []string
+	var last string
+	for _, e := range f.eventsAfter(testID(1), before) {
+		if rest, ok := strings.CutPrefix(e, "key."); ok {
+			typ, data, _ := strings.Cut(rest, " ")
+			types, last = append(types, typ), data
+		}
+	}
+	if want := strings.Fields("published retired activated published revoked"); !slices.Equal(types, want) {
+		t.Errorf("key events = %v, want %v", types, want)
+	}
+	want := `{"selector":"acme1-cxas","algorithm":"rsa","fingerprint":"` + old.Key.Fingerprint() + `","leaked":true}`
+	if last != want {
+		t.Errorf("last key event = %s, want %s", last, want)
 	}
 }
 

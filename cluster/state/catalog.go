@@ -5,7 +5,6 @@ import (
 	"iter"
 
 	"authd/cluster/state/platform"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -103,15 +102,4 @@ func (st State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSeria
 		cur.domains.ScanChanged(&prev.domains, visit)
 	}
 	return list
-}
-
-// markKeysAwaitingSecondaries returns ring with the keys published at or after since marked as
-// awaiting a propagation check, if d is delegated and secondaries serve delegated zones. A
-// secondary that has not transferred the zone yet may deny those keys, because it has an older
-// version or only the parent zone.
-func (t *tables) markKeysAwaitingSecondaries(d *Domain, ring keys.Ring, since int64) keys.Ring {
-	if d.Mode != zone.ModeDelegated || !t.platformConfig.HasSecondaryForDelegatedZones() {
-		return ring
-	}
-	return ring.RequireReconfirmation(since, t.time)
 }

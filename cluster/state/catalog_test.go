@@ -12,7 +12,6 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -112,9 +111,6 @@ func TestSecondaryServesDelegatedZonesViaCatalog(t *testing.T) {
 		t.Errorf("ns1 has the addresses %s, want only the node's, as in the registrar's glue", got)
 	}
 	checkZoneTransferMatchesAnswers(t, f.st, f.st.BuildDNSIndex())
-	if !f.st.SecondariesMayServeKeys(f.domain(testID(1))) {
-		t.Error("SecondariesMayServeKeys = false for a zone that a secondary serves, want true")
-	}
 	f.mustReject(platform.PutSecondary{Name: "copier", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.77")}}, apply.KindConflict, "serves_delegated_zones", "add another secondary")
 	f.mustApply(platform.RemoveSecondary{Name: "copier"})
 	if got := addresses(); len(got) != 1 {
@@ -127,20 +123,14 @@ func TestSecondaryServesDelegatedZonesViaCatalog(t *testing.T) {
 func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	addSecondaryForDelegatedZones(f)
-	numActive := func(id ID) int {
-		ring := f.domain(id).Ring()
-		return len(slices.DeleteFunc(ring.Keys, func(k keys.Key) bool { return k.Stage != keys.Active }))
-	}
+	numActive := func(id ID) int { return len(f.domain(id).SigningKeys()) }
 	checkStartsSigning := func(id ID, when string) {
 		t.Helper()
 		f.mustHaveState(id, DomainVerified)
 		if numActive(id) != 0 {
 			t.Errorf("%s: a key is active before the secondaries were checked", when)
 		}
-		f.advanceClock(1) // earlier confirmations do not count
-		f.confirmKeysPropagated(id)
-		f.advanceClock(keys.UniqueSelectorPublishInterval) // a replacement key must wait for caches
-		f.applyDueStepsInOneBatch()
+		f.settle()
 		if numActive(id) != 1 {
 			t.Errorf("%s: %d keys are active after confirmation, want 1", when, numActive(id))
 		}
@@ -149,76 +139,21 @@ func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 	below := testID(2)
 	other := testID(3)
 	f.mustApply(newAddDomain(first, "send.customer.test", zone.ModeDelegated, "acme"))
-	f.verifyDomain(first)
+	f.recordWatermarks()
+	f.mustApply(f.newDNSCheck(first))
 	checkStartsSigning(first, "customer delegated the zone")
 	f.mustApply(newAddDomain(below, "x.send.customer.test", zone.ModeDelegated, "acme"))
 	checkStartsSigning(below, "authd serves the parent zone")
 	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: below, Immediate: true})
 	f.mustApply(newAddDomain(other, "send.customer.test", zone.ModeDelegated, "zeta"))
-	f.verifyDomain(other)
+	f.recordWatermarks()
+	f.mustApply(f.newDNSCheck(other))
 	checkStartsSigning(other, "another tenant had the zone")
 	f.mustHaveState(first, DomainLost)
 	f.verifyDomain(first)
-	checkStartsSigning(first, "delegation returned")
-}
-
-// Another tenant owned the zone in the meantime, and signers may still have the old key.
-func TestRegainedZoneRevokesFormerKey(t *testing.T) {
-	f := newFixtureRequiringVerification(t)
-	id, other := testID(1), testID(2)
-	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
-	f.verifyDomain(id)
-	old, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048)
-	addSecondaryForDelegatedZones(f)
-	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
-	if r := f.advanceDueRotations(); r.Waiting != 1 {
-		t.Fatalf("rotation = %+v, want Waiting 1", r)
-	}
-	f.mustApply(newAddDomain(other, "send.customer.test", zone.ModeDelegated, "zeta"))
-	f.verifyDomain(other)
-	f.mustHaveState(id, DomainLost)
-	f.advanceClock(5)
-	f.verifyDomain(id)
-	ring := f.domain(id).Ring()
-	if k, _ := ring.KeyByID(old.ID); k.Stage != keys.Revoked {
-		t.Errorf("stage of the former key after regaining the zone = %s, want revoked", k.Stage)
-	}
-	if k, ok := ring.ActiveKey(keys.RSA2048); ok {
-		t.Errorf("key %s is active before the secondaries were checked", k.Selector)
-	}
-	if r := f.bulkRotation(); r.Waiting != 0 {
-		t.Errorf("Waiting = %d after the key was replaced, want 0", r.Waiting)
-	}
-	f.advanceClock(1)
-	f.confirmKeysPropagated(id)
-	f.advanceClock(keys.UniqueSelectorPublishInterval)
-	f.applyDueStepsInOneBatch()
-	if k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID == old.ID {
-		t.Errorf("ActiveKey after confirmation = %d, %t; want a new key", k.ID, ok)
-	}
-	checkStateInvariants(t, f.st)
-}
-
-// The leader may have checked a key's propagation just before the customer delegated the zone, when
-// no server was serving it.
-func TestPropagationConfirmedBeforeDelegationIsRejected(t *testing.T) {
-	f := newFixtureRequiringVerification(t)
-	addSecondaryForDelegatedZones(f)
-	id := testID(1)
-	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
-	var inFlight []StepKey
-	for _, p := range f.domain(id).Ring().PlannedSteps(f.st.RotationPolicy(f.domain(id))) {
-		if p.Kind == keys.StepConfirm {
-			inFlight = append(inFlight, StepKey{Domain: id, Step: p.Step})
-		}
-	}
-	if len(inFlight) == 0 {
-		t.Fatal("no key is waiting for confirmation")
-	}
-	f.verifyDomain(id)
-	for _, c := range inFlight {
-		f.mustReject(c, apply.KindStale, "key")
+	if f.domain(first).SignaturesVerifiable() {
+		t.Error("the first domain sends as soon as its delegation returns, although caches may deny its key")
 	}
 }
 
@@ -259,7 +194,7 @@ func TestPoolChangeAdvancesSerialsOnlyIfVisible(t *testing.T) {
 		f.mustApply(newAddDomain(testID(n+1), fmt.Sprintf("send.customer%d.test", n), zone.ModeDelegated, "acme"))
 	}
 	slower := s
-	slower.RotationPolicy.RetireInterval += time.Hour
+	slower.RotationPolicy.Period += 24 * time.Hour
 	moved := slower
 	moved.SPF = []string{"ip4:198.51.100.0/24"}
 	other.SPF = moved.SPF

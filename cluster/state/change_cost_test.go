@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"authd/cluster/state/platform"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -126,7 +125,7 @@ func measureChangeCosts(t *testing.T, domains int) [4]allocStats {
 	for i := range changesPerKind {
 		c := p.nextAddDomainCommand()
 		add = append(add, c)
-		rotate = append(rotate, StepKey{Domain: c.ID, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
+		rotate = append(rotate, newStandby(c.ID))
 		remove = append(remove, DeleteDomain{ID: c.ID, Immediate: true})
 		spec := testPoolSpec()
 		spec.SPF = append(spec.SPF, fmt.Sprintf("ip4:198.51.100.%d", i))

@@ -2,10 +2,9 @@ package state
 
 import (
 	"encoding/binary"
-	"maps"
-	"slices"
 
 	"authd/cluster/state/apply"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -86,6 +85,35 @@ func (c *domainCodec) time(v *int64) {
 	*v = int64(n)
 }
 
+func (c *domainCodec) keyTime(v *keys.Time) {
+	c.time((*int64)(v))
+	if c.decoding && *v >= queueSpan {
+		c.fail()
+	}
+}
+
+// flags encodes or decodes up to eight booleans as one byte.
+func (c *domainCodec) flags(list ...*bool) {
+	var b byte
+	for i, v := range list {
+		if *v {
+			b |= 1 << i
+		}
+	}
+	c.byte(&b)
+	for i, v := range list {
+		*v = b&(1<<i) != 0
+	}
+}
+
+func (c *domainCodec) bytes(v *[]byte) {
+	if c.decoding {
+		*v = []byte(c.readString())
+	} else {
+		c.out = append(binary.AppendUvarint(c.out, uint64(len(*v))), *v...)
+	}
+}
+
 func (c *domainCodec) string(v *string) {
 	if c.decoding {
 		*v = c.readString()
@@ -118,29 +146,6 @@ func codeSliceLen[T any](c *domainCodec, list *[]T) []T {
 	return *list
 }
 
-// labels encodes or decodes a map of labels, sorted by key.
-func (c *domainCodec) labels(m *map[string]string) {
-	var names []string
-	if !c.decoding && len(*m) > 0 {
-		names = slices.Sorted(maps.Keys(*m))
-	}
-	n := c.listLen(len(names))
-	if c.decoding && n > 0 {
-		*m = make(map[string]string, n)
-	}
-	for i := range n {
-		var name, value string
-		if !c.decoding {
-			name, value = names[i], (*m)[names[i]]
-		}
-		c.string(&name)
-		c.string(&value)
-		if c.decoding {
-			(*m)[name] = value
-		}
-	}
-}
-
 func (c *domainCodec) rrsets(sets *[]zone.RRset) {
 	list := codeSliceLen(c, sets)
 	for i := range list {
@@ -152,11 +157,7 @@ func (c *domainCodec) rrsets(sets *[]zone.RRset) {
 		c.uint32(&s.TTL)
 		data := codeSliceLen(c, &s.Data)
 		for j := range data {
-			if c.decoding {
-				data[j] = []byte(c.readString())
-			} else {
-				c.out = append(binary.AppendUvarint(c.out, uint64(len(data[j]))), data[j]...)
-			}
+			c.bytes(&data[j])
 		}
 	}
 }

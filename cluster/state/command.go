@@ -45,33 +45,32 @@ func (SetSettings) Code() apply.Code { return 1 }
 
 // AddDomain is the command that creates a tenant's claim to a name.
 type AddDomain struct {
-	ID               ID                `cbor:"1,keyasint"`
-	Name             zone.Name         `cbor:"2,keyasint"`
-	Mode             zone.Mode         `cbor:"3,keyasint"`
-	Tenant           string            `cbor:"4,keyasint"`
-	Pool             string            `cbor:"5,keyasint"`
-	Labels           map[string]string `cbor:"6,keyasint"`
-	DMARC            string            `cbor:"8,keyasint"`
-	RegisteredDomain zone.Name         `cbor:"9,keyasint"` // according to the proposer's public suffix list
+	ID               ID        `cbor:"1,keyasint"`
+	Name             zone.Name `cbor:"2,keyasint"`
+	Mode             zone.Mode `cbor:"3,keyasint"`
+	Tenant           string    `cbor:"4,keyasint"`
+	Pool             string    `cbor:"5,keyasint"`
+	DMARC            string    `cbor:"8,keyasint"`
+	RegisteredDomain zone.Name `cbor:"9,keyasint"` // according to the proposer's public suffix list
 	// IsPublicSuffix is set if Name is itself a public suffix, which requires AllowApexDelegation.
 	IsPublicSuffix      bool `cbor:"10,keyasint"`
 	AllowApexDelegation bool `cbor:"11,keyasint"` // an admin allows a public suffix, or delegating a registered domain
 	// BoundTargets lists existing names in the platform zones that an admin chose as the targets of
 	// a domain in CNAME mode. Empty fields get generated names.
 	BoundTargets BoundTargets `cbor:"12,keyasint"`
-	// ActiveKeys has one key for each algorithm, or is empty if the keys are to be generated later.
-	// StandbyKeys has at most one for each algorithm. In CNAME mode, all are standbys until a DNS
-	// check finds the record of one.
-	ActiveKeys  []keys.Material `cbor:"13,keyasint"`
-	StandbyKeys []keys.Material `cbor:"14,keyasint"`
+	// Keys has at most one generated key per algorithm, which becomes the first standby. A ring
+	// without one gets its first key when the customer's DNS leads to a slot.
+	Keys []keys.Key `cbor:"13,keyasint,omitempty"`
+	// FromNames sets [Domain.FromNames]. It defaults to Name.
+	FromNames []zone.Name `cbor:"14,keyasint,omitempty"`
 	// CustomerNames are the owner names of the customer's records in CNAME mode. Empty fields get
 	// defaults.
 	CustomerNames CustomerNames `cbor:"15,keyasint,omitempty"`
-	// KeyRecordExists is an admin's assertion that the customer's DNS already has the record of the
-	// active key. The domain is then verified until a DNS check shows otherwise, and signs for
-	// names up to SigningScope.
-	KeyRecordExists bool      `cbor:"16,keyasint,omitempty"`
-	SigningScope    zone.Name `cbor:"17,keyasint,omitempty"`
+	// ImportedKeys has at most one key per algorithm. With them, an admin asserts that the customer's
+	// DNS already has their records. They are active, and the domain is verified until a DNS check
+	// shows otherwise. It signs for names up to SigningScope.
+	ImportedKeys []ImportedKey `cbor:"16,keyasint,omitempty"`
+	SigningScope zone.Name     `cbor:"17,keyasint,omitempty"`
 	// PurchasedDomain sets [Domain.PurchasedDomain]. It comes from the same list as
 	// RegisteredDomain.
 	PurchasedDomain zone.Name `cbor:"19,keyasint,omitempty"`
@@ -94,10 +93,9 @@ type BoundTargets struct {
 
 // PatchDomain is the command that updates a domain. Nil fields are left unchanged.
 type PatchDomain struct {
-	ID     ID                 `cbor:"1,keyasint"`
-	Pool   *string            `cbor:"2,keyasint"`
-	Labels *map[string]string `cbor:"3,keyasint"`
-	DMARC  *string            `cbor:"4,keyasint"`
+	ID    ID      `cbor:"1,keyasint"`
+	Pool  *string `cbor:"2,keyasint"`
+	DMARC *string `cbor:"4,keyasint"`
 	// SigningScope limits the highest name for which the domain signs. An empty name removes the
 	// limit, so that only the customer's DNS decides.
 	SigningScope *zone.Name `cbor:"6,keyasint"`
@@ -107,36 +105,6 @@ type PatchDomain struct {
 }
 
 func (PatchDomain) Code() apply.Code { return 38 }
-
-// RecordDNSCheck is the command that stores the result of a check of a customer's DNS. The leader
-// proposes it only if [Domain.WouldChangeOnDNSCheck] reports true.
-type RecordDNSCheck struct {
-	ID ID `cbor:"1,keyasint"`
-	// Records corresponds to [Domain.Observed]. A record with StatusUnknown keeps the previous
-	// observation.
-	Records []ObservedRecord `cbor:"2,keyasint"`
-	Servers []string         `cbor:"3,keyasint,omitempty"` // the servers that were queried, for the event
-	// SigningScopeLabelCount is the number of labels in the highest name for which the customer's
-	// DNS lets the domain sign, or 0 if the check did not determine it.
-	SigningScopeLabelCount uint8 `cbor:"4,keyasint,omitempty"`
-	// PointsToOtherTenant is set if all records that could verify the domain point to another
-	// tenant's domain in this cluster, and not through a wildcard.
-	PointsToOtherTenant bool `cbor:"5,keyasint,omitempty"`
-	// NameServersDownSince is when the domain's name servers stopped answering while other domains
-	// at the same DNS provider still resolved, in Unix seconds. It is 0 if the check did not
-	// determine that.
-	NameServersDownSince int64 `cbor:"6,keyasint,omitempty"`
-	// Misconfiguration indicates whether the customer has added a record incorrectly.
-	Misconfiguration Misconfiguration `cbor:"7,keyasint,omitempty"`
-	// AggressiveNSECTTL updates [Domain.AggressiveNSECTTL], unless it is 0.
-	AggressiveNSECTTL uint32 `cbor:"8,keyasint,omitempty"`
-	// ZoneApexLabelCount updates [Domain.ZoneApexLabelCount], unless it is 0.
-	ZoneApexLabelCount uint8 `cbor:"9,keyasint,omitempty"`
-	// UnalignedFrom updates [Domain.UnalignedFrom], unless it is nil.
-	UnalignedFrom *FromDomainSet `cbor:"10,keyasint,omitempty"`
-}
-
-func (RecordDNSCheck) Code() apply.Code { return 39 }
 
 // TransferDomain is the command that moves a domain to another tenant. The domain keeps its ID and
 // names, and all its grants end.
@@ -183,21 +151,12 @@ type DeleteDomain struct {
 
 func (DeleteDomain) Code() apply.Code { return 44 }
 
-// RestoreDomain is the command that cancels a domain's scheduled deletion. ActiveKeys has a new key
-// for each algorithm whose active key has been removed in the meantime.
+// RestoreDomain is the command that cancels a domain's scheduled deletion.
 type RestoreDomain struct {
-	ID         ID              `cbor:"1,keyasint"`
-	ActiveKeys []keys.Material `cbor:"2,keyasint"`
-}
-
-func (RestoreDomain) Code() apply.Code { return 45 }
-
-// ExpireDomain is the command that deletes a pending or deleting domain whose DeleteAt has passed.
-type ExpireDomain struct {
 	ID ID `cbor:"1,keyasint"`
 }
 
-func (ExpireDomain) Code() apply.Code { return 46 }
+func (RestoreDomain) Code() apply.Code { return 45 }
 
 // SetRecords is the command that atomically changes the operator's records in the platform zone
 // PlatformApex or, if PlatformApex is empty, the extra records of the delegated domain Domain.
@@ -226,88 +185,3 @@ const (
 )
 
 func (SetRecords) Code() apply.Code { return 47 }
-
-// StepKey is the command that performs a scheduled step in the life cycle of a domain's keys.
-type StepKey struct {
-	Domain   ID             `cbor:"1,keyasint"`
-	Step     keys.Step      `cbor:"2,keyasint"`
-	Material *keys.Material `cbor:"3,keyasint"`
-}
-
-func (StepKey) Code() apply.Code { return 48 }
-
-// RevokeKey is the command that revokes a key immediately, so that its record has an empty p= tag.
-// Unless Force is set, the active key is revoked only if another key of its algorithm can sign.
-type RevokeKey struct {
-	Domain   ID     `cbor:"1,keyasint"`
-	Selector string `cbor:"2,keyasint"`
-	Force    bool   `cbor:"3,keyasint"`
-}
-
-func (RevokeKey) Code() apply.Code { return 49 }
-
-// RotateKeys is the command that manually switches one domain to other keys.
-type RotateKeys struct {
-	Domain ID             `cbor:"1,keyasint"`
-	To     RotationTarget `cbor:"2,keyasint"`
-	// FromSelector, if not empty, names the key to replace, and limits the rotation to that key's
-	// algorithm. The limit does not apply if KeyStoreCompromised is set and the key is active.
-	FromSelector string `cbor:"3,keyasint"`
-	// ExpectedActiveKeyIDs lists the IDs of the keys that were active when the client made the
-	// request. A key that has been replaced since is not replaced again. If it is empty, the
-	// currently active keys are replaced.
-	ExpectedActiveKeyIDs []uint32 `cbor:"4,keyasint"`
-	// OldKeyAction determines what happens to the replaced keys in an emergency.
-	// KeyStoreCompromised means that all private keys of the domain are compromised, so its
-	// standbys are revoked too.
-	OldKeyAction        keys.OldKeyAction `cbor:"5,keyasint"`
-	KeyStoreCompromised bool              `cbor:"6,keyasint"`
-}
-
-func (RotateKeys) Code() apply.Code { return 50 }
-
-// A RotationTarget selects the keys to which [RotateKeys] switches, and when. The values are stored
-// in the log and must not change.
-type RotationTarget uint8
-
-const (
-	RotateToNext     RotationTarget = 1 // activate the standby keys now
-	RotateToPrevious RotationTarget = 2 // reactivate the previous keys now
-	// RotateEmergency activates the standby keys as soon as they can sign. It is rejected only if
-	// the key in FromSelector never signed. In a domain that is scheduled for deletion, it applies
-	// to the retired keys.
-	RotateEmergency RotationTarget = 3
-)
-
-// ImportKey is the command that adds an externally generated key to a domain's ring. See
-// [keys.Ring.Import].
-type ImportKey struct {
-	Domain   ID            `cbor:"1,keyasint"`
-	Material keys.Material `cbor:"2,keyasint"`
-}
-
-func (ImportKey) Code() apply.Code { return 51 }
-
-// StartRotation is the command that creates a [BulkRotation].
-type StartRotation struct {
-	ID           ID `cbor:"1,keyasint"`
-	RotationSpec `cbor:"2,keyasint"`
-}
-
-func (StartRotation) Code() apply.Code { return 52 }
-
-// AdvanceRotation is the command that processes the next batch of domains of a bulk rotation. The
-// leader proposes it while [BulkRotation.IsDue] reports true.
-type AdvanceRotation struct {
-	ID ID `cbor:"1,keyasint"`
-}
-
-func (AdvanceRotation) Code() apply.Code { return 53 }
-
-// ControlRotation is the command that pauses, resumes, aborts or rolls back a bulk rotation.
-type ControlRotation struct {
-	ID   ID           `cbor:"1,keyasint"`
-	Verb RotationVerb `cbor:"2,keyasint"`
-}
-
-func (ControlRotation) Code() apply.Code { return 54 }

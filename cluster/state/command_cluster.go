@@ -38,7 +38,6 @@ func (RaiseSerial) Code() apply.Code { return 25 }
 // the platform secret named Secret, or the CA's key if Secret is empty too.
 type ResealedKey struct {
 	Domain              ID     `cbor:"1,keyasint"`
-	KeyID               uint32 `cbor:"2,keyasint"`
 	OldCiphertextPrefix []byte `cbor:"3,keyasint"`
 	Sealed              []byte `cbor:"4,keyasint"`
 	Secret              string `cbor:"5,keyasint,omitempty"`

@@ -12,6 +12,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
+	"authd/cluster/state/health"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/keys"
@@ -30,10 +31,10 @@ var pinnedCommandNames = map[apply.Code]string{
 	31: "RevokeAccessToken", 32: "AddWebhook", 33: "RemoveWebhook", 34: "RotateWebhookSecret", 35: "SetWebhook",
 	36: "RecordDeliveries", 37: "AddDomain", 38: "PatchDomain", 39: "RecordDNSCheck", 40: "TransferDomain",
 	41: "AddSetupLink", 42: "RevokeSetupLinks", 43: "ChangeMode", 44: "DeleteDomain", 45: "RestoreDomain",
-	46: "ExpireDomain", 47: "SetRecords", 48: "StepKey", 49: "RevokeKey", 50: "RotateKeys",
-	51: "ImportKey", 52: "StartRotation", 53: "AdvanceRotation", 54: "ControlRotation",
+	47: "SetRecords", 48: "AdvanceDomain", 49: "RecordWatermarks", 50: "RequestRotation",
+	52: "StartRotation", 53: "AdvanceRotations", 54: "CancelRotation",
 	57: "RecordDMARCReport", 58: "RecordParentStatus", 59: "RequestSetupLink",
-	61: "EndSession", 62: "AdvanceTime",
+	61: "EndSession", 62: "AdvanceTime", 70: "SetFromNames", 90: "AcknowledgeChanges",
 }
 
 // exampleCommands returns one command of each type, with every field set.
@@ -42,19 +43,21 @@ func exampleCommands() []Command {
 	labels := map[string]string{"b": "2", "a": "1"}
 	names := []zone.Name{mustName("customer.test")}
 	customerNames := CustomerNames{[]string{"acme1", "acme2"}, "bounce", "links"}
-	m := fakeKeyMaterial(1, "2601-aaaaaa", "AAAA")
+	m := fakeKey(keys.RSA2048, "AAAA")
 	m.Imported = true
 	addresses := []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}
 	settings := Settings{VerificationDisabled: true, ClusterID: "c", Brand: "acme", AlwaysVerifyTenant: "initech",
-		Settings: platform.Settings{HideNodesBehindSecondaries: true, DMARCReportHost: mustName("reports.p-dns.test"), DMARCPolicyName: mustName("_dmarc.reports.p-dns.test"), ACMEDirectoryURL: "https://ca.example/directory"}}
+		KeyTiming: keys.DefaultTiming(),
+		Settings:  platform.Settings{HideNodesBehindSecondaries: true, DMARCReportHost: mustName("reports.p-dns.test"), DMARCPolicyName: mustName("_dmarc.reports.p-dns.test"), ACMEDirectoryURL: "https://ca.example/directory"}}
 	pool := platform.PoolSpec{
 		Open:            true,
 		Fallback:        platform.Fallback{LocalPart: "via-{tenant}", Domain: mustName("notify.test"), Owner: "platform"},
 		CosigningDomain: mustName("platform.test"), CosigningTenant: "platform", ReplyHost: mustName("mx2.p-dns.test"), CAA: []string{"ca.example"},
 		SPF: []string{"include:vendor.example"}, SPFAll: "~all", PrefersDelegation: true, MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
-		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, RecordNamePattern: platform.RecordNamePattern{DKIM: "acme{n}", Bounce: "bounce", Tracking: "links"}, RotationPolicy: keys.DefaultPolicy().Supersede(keys.Policy{SignerCacheTTL: 2 * keys.DefaultPolicy().SignerCacheTTL}, startTime),
+		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, RecordNamePattern: platform.RecordNamePattern{DKIM: "acme{n}", Bounce: "bounce", Tracking: "links"}, RotationPolicy: keys.DefaultPolicy(),
 	}
 	appearance := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example", Tagline: "It is yours.", Address: "https://setup.acme.example", TaglineLanguage: "en"}
+	advice := health.Advice{Code: "code", Args: "args", Observed: "observed"}
 	return []Command{
 		SetSettings{Settings: settings},
 		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("hostmaster.p-dns.test"), Internal: true},
@@ -63,13 +66,18 @@ func exampleCommands() []Command {
 		accounts.AddTenant{ID: "acme", Name: "Acmé", Pool: "default"},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true), FrameAncestors: &text, Language: &text, Pool: &text, Name: &text},
 		AddDomain{
-			ID: testID(1), Name: mustName("send.customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", Labels: labels,
+			ID: testID(1), Name: mustName("send.customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", FromNames: names,
 			DMARC: "v=DMARC1; p=none", RegisteredDomain: mustName("customer.test"), IsPublicSuffix: true, AllowApexDelegation: true,
 			BoundTargets: BoundTargets{Keys: names, Bounce: names[0], Tracking: names[0], DMARC: names[0]},
-			ActiveKeys:   []keys.Material{m}, StandbyKeys: []keys.Material{m}, CustomerNames: customerNames, KeyRecordExists: true, SigningScope: names[0], PurchasedDomain: mustName("customer.test"), RecoveredTargets: names,
+			Keys:         []keys.Key{m}, ImportedKeys: []ImportedKey{{"old", m}},
+			CustomerNames: customerNames, SigningScope: names[0], PurchasedDomain: mustName("customer.test"), RecoveredTargets: names,
 		},
-		PatchDomain{ID: testID(1), Pool: &text, Labels: &labels, DMARC: &text, SigningScope: &names[0], CustomerNames: &customerNames},
-		RecordDNSCheck{testID(1), []ObservedRecord{{Status: StatusWrong, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 2, CacheTTL: 3, Since: 4, CacheExpiry: 5}}, []string{"192.0.2.1:53"}, 2, true, 7, MisconfigurationFound, 3600, 2, new(FromDomainSet(3))},
+		PatchDomain{ID: testID(1), Pool: &text, DMARC: &text, SigningScope: &names[0], CustomerNames: &customerNames},
+		RecordDNSCheck{testID(1), 1, health.Check{
+			Findings: []health.Finding{{Subject: health.Bounce, Result: health.Bad, Advice: advice, CopyOf: 1, TTL: 2}},
+			Tips:     []health.Advice{advice}, Blind: true, Requested: true, MayConfirm: true, PointsToOtherTenant: true,
+			NSECTTL: 3, SigningScopeLabelCount: 2, ZoneApexLabelCount: 2, Provider: "provider",
+		}},
 		TransferDomain{testID(1), "zeta"},
 		platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: true},
 		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, AllServersSign: true, Resolvable: true},
@@ -79,24 +87,24 @@ func exampleCommands() []Command {
 		ChangeMode{testID(1), zone.ModeCNAME},
 		accounts.SetAppearance{Appearance: appearance, Tenant: "acme"},
 		DeleteDomain{testID(1), true},
-		RestoreDomain{testID(1), []keys.Material{m}},
-		ExpireDomain{testID(1)},
+		RestoreDomain{testID(1)},
+		SetFromNames{testID(1), names},
+		AcknowledgeChanges{"a1", "mx1", 1},
 		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{{testID(1), []DMARCReportKey{{1, 2, 3, 4, VerdictPassing}}, 4, []DMARCFailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
 		RecordClusterEvent{"node.updated", "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
 		SetRecords{mustName("p-dns.test"), testID(1), []zone.RRset{mustRRset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
-		StepKey{testID(1), keys.Step{Kind: keys.StepPublish, Algorithm: keys.Ed25519, KeyID: 3, Usage: &keys.RetiredKeyUsage{AllNodesReported: true, LastDeliveryAt: 2, SignersSwitched: true}, KeyCreatedAt: 4}, &m},
-		RevokeKey{testID(1), "2601-aaaaaa", true},
-		RotateKeys{testID(1), RotateEmergency, "2601-aaaaaa", []uint32{1}, keys.ActionRevoke, true},
-		ImportKey{testID(1), m},
+		AdvanceDomain{testID(1), []keys.Key{m}, true},
+		RecordWatermarks{1, 2, 3},
+		RequestRotation{testID(1)},
 		StartRotation{testID(1), RotationSpec{
-			Scope: RotationScope{"acme", "default", []ID{testID(1)}, true}, Emergency: true, Drill: true, KeyStoreCompromised: true,
-			OldKeyAction: keys.ActionRevoke, CanaryStagePercents: []uint8{1, 100}, StagePauseSeconds: 60, Total: 7, ExpectedEndAt: 8, CompromisedToken: &CompromisedToken{Token: accounts.AccessToken{ID: "a1", Pools: []string{"default"}}, CosigningDomains: names},
+			RotationScope{"acme", "default", []ID{testID(1)}, true}, LeakOne, "old", true,
+			&CompromisedToken{accounts.AccessToken{ID: "a1", Pools: []string{"default"}}, names},
 		}},
-		AdvanceRotation{testID(1)},
-		ControlRotation{testID(1), RotationVerbRollback},
+		AdvanceRotations{},
+		CancelRotation{testID(1)},
 		SetKEK{2},
 		SetStorageVersion{StorageVersion{1, "v1.1.0"}, new(true)},
-		Reseal{[]ResealedKey{{testID(1), 1, []byte{0, 1}, []byte{0, 2}, "root"}}},
+		Reseal{[]ResealedKey{{testID(1), []byte{0, 1}, []byte{0, 2}, "root"}}},
 		nodes.PutSecret{Secret: nodes.Secret{Name: "root", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, Replace: true},
 		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{1}, RepeatedFetches: 7},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Types: []string{"domain.*"}, Note: "note", LastDeliveredSeq: 5, SecretGeneration: 6, SecretRotatedAt: 7, CreatedAt: 8, FailingSince: 9, DisabledReason: "gone", DisabledAt: 10, CursorRevision: 11, RestoreNoticePending: true}},
@@ -108,7 +116,8 @@ func exampleCommands() []Command {
 		platform.RemoveSecondary{Name: "backup", Immediate: true},
 		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true), MarkedDown: new(true), VerifiedAddresses: addresses, LoadedZone: mustName("p-dns.test"), PendingZones: []zone.Name{mustName("q-dns.test")}},
 		RaiseSerial{mustName("p-dns.test"), 7},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, SignerEnforcesFromDomains: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, SignerEnforcesFromDomains: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600,
+			Tracked: true, Signer: "mx1", Cursor: 7}},
 		accounts.RevokeAccessToken{ID: "a1"},
 		accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{1}, ExpiresAt: 5}},
 		platform.RemoveZone{Apex: mustName("p-dns.test")},
@@ -207,7 +216,7 @@ func checkAllFieldsSet(t *testing.T, v reflect.Value, path string) {
 }
 
 func TestDecodeBatchRejectsInvalidInput(t *testing.T) {
-	valid, err := EncodeBatch([]Entry{{At: 1, Command: ExpireDomain{testID(1)}}})
+	valid, err := EncodeBatch([]Entry{{At: 1, Command: RestoreDomain{testID(1)}}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -225,11 +234,11 @@ func TestDecodeBatchRejectsInvalidInput(t *testing.T) {
 		"trailing bytes":           append(bytes.Clone(valid), 0),
 		"no entries":               raw([]any{}),
 		"not an array":             raw(map[int]int{}),
-		"short envelope":           raw([]any{[]any{ExpireDomain{}.Code(), 1, "", ""}}),
+		"short envelope":           raw([]any{[]any{RestoreDomain{}.Code(), 1, "", ""}}),
 		"an unknown code":          raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, 0, nil}}),
-		"an unknown field":         raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 16), 2: 1}, nil, nil, 0, nil}}),
-		"short ID":                 raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 15)}, nil, nil, 0, nil}}),
-		"long ID":                  raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 17)}, nil, nil, 0, nil}}),
+		"an unknown field":         raw([]any{[]any{RestoreDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 16), 2: 1}, nil, nil, 0, nil}}),
+		"short ID":                 raw([]any{[]any{RestoreDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 15)}, nil, nil, 0, nil}}),
+		"long ID":                  raw([]any{[]any{RestoreDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 17)}, nil, nil, 0, nil}}),
 		"number instead of string": raw([]any{[]any{accounts.AddTenant{}.Code(), 1, "", "", "", map[int]any{1: 5}, nil, nil, 0, nil}}),
 		"an unknown actor kind":    raw([]any{[]any{Reschedule{}.Code(), 1, "", "", "", map[int]any{}, nil, nil, 3, nil}}),
 		"a time before 1970":       raw([]any{[]any{Reschedule{}.Code(), -1, "", "", "", map[int]any{}, nil, nil, 0, nil}}),

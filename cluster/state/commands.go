@@ -50,6 +50,7 @@ var commandsByCode = newCommandTable(
 	commandDef[accounts.PatchTenant]{apply: (*writer).patchTenant, currentETag: func(t *tables, c accounts.PatchTenant) apply.ETag { return t.tenantETag(c.ID) }},
 	commandDef[accounts.AddAccessToken]{apply: adaptAccountsRule((*accounts.Accounts).AddAccessToken)},
 	commandDef[accounts.RevokeAccessToken]{apply: adaptAccountsRule((*accounts.Accounts).RevokeAccessToken)},
+	commandDef[AcknowledgeChanges]{apply: (*writer).acknowledgeChanges, emitsNoEvent: true},
 	commandDef[accounts.EndSession]{apply: adaptAccountsRule((*accounts.Accounts).EndSession), emitsNoEvent: true},
 
 	commandDef[accounts.AddWebhook]{apply: adaptAccountsRule((*accounts.Accounts).AddWebhook)},
@@ -60,6 +61,10 @@ var commandsByCode = newCommandTable(
 
 	commandDef[AddDomain]{apply: adaptRule(domainRules.addDomain)},
 	commandDef[PatchDomain]{apply: adaptRule(domainRules.patchDomain), currentETag: func(t *tables, c PatchDomain) apply.ETag { return t.domainETag(c.ID) }},
+	commandDef[SetFromNames]{
+		apply:       adaptRule(domainRules.setFromNames),
+		currentETag: func(t *tables, c SetFromNames) apply.ETag { return t.domainETag(c.ID) },
+	},
 	commandDef[RecordDNSCheck]{apply: adaptRule(domainRules.recordDNSCheck)},
 	commandDef[TransferDomain]{apply: adaptRule(domainRules.transferDomain)},
 	commandDef[AddSetupLink]{apply: adaptRule(domainRules.addSetupLink)},
@@ -68,18 +73,16 @@ var commandsByCode = newCommandTable(
 	commandDef[ChangeMode]{apply: adaptRule(domainRules.changeMode), currentETag: func(t *tables, c ChangeMode) apply.ETag { return t.domainETag(c.Domain) }},
 	commandDef[DeleteDomain]{apply: adaptRule(domainRules.deleteDomain), currentETag: func(t *tables, c DeleteDomain) apply.ETag { return t.domainETag(c.ID) }},
 	commandDef[RestoreDomain]{apply: adaptRule(domainRules.restoreDomain)},
-	commandDef[ExpireDomain]{apply: adaptRule(domainRules.expireDomain)},
 	commandDef[RecordDMARCReport]{apply: adaptRule(domainRules.recordDMARCReport)},
 
 	commandDef[SetRecords]{apply: adaptRule(recordRules.setRecords), createsObject: true, currentETag: func(t *tables, c SetRecords) apply.ETag { return t.recordsETag(c) }},
 
-	commandDef[StepKey]{apply: adaptRule(keyRules.stepKey)},
-	commandDef[RevokeKey]{apply: adaptRule(keyRules.revokeKey)},
-	commandDef[RotateKeys]{apply: adaptRule(keyRules.rotateKeys)},
-	commandDef[ImportKey]{apply: adaptRule(keyRules.importKey)},
+	commandDef[AdvanceDomain]{apply: adaptRule(keyRules.advanceDomain)},
+	commandDef[RecordWatermarks]{apply: adaptRule(keyRules.recordWatermarks), emitsNoEvent: true},
+	commandDef[RequestRotation]{apply: adaptRule(keyRules.requestRotation)},
 	commandDef[StartRotation]{apply: adaptRule(keyRules.startRotation)},
-	commandDef[AdvanceRotation]{apply: adaptRule(keyRules.advanceRotation)},
-	commandDef[ControlRotation]{apply: adaptRule(keyRules.controlRotation)},
+	commandDef[AdvanceRotations]{apply: adaptRule(keyRules.advanceRotations)},
+	commandDef[CancelRotation]{apply: adaptRule(keyRules.cancelRotation)},
 )
 
 // A commandDef describes how to apply commands of type C.

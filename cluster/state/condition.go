@@ -152,7 +152,14 @@ func (t *tables) domainETag(id ID) apply.ETag {
 	return 0
 }
 
-// ETag returns the ETag of d, which covers the fields that [PatchDomain] can change.
+// ETag returns the ETag of d, which covers what [PatchDomain] and [SetFromNames] can change.
 func (d *Domain) ETag() apply.ETag {
-	return apply.NewETag(apply.HashObject(apply.SeedETag, PatchDomain{ID: d.ID, Pool: &d.Pool, Labels: &d.Labels, DMARC: &d.DMARC, SigningScope: new(d.signingScopeLimit()), CustomerNames: &d.CustomerNames}))
+	patch := PatchDomain{
+		ID:            d.ID,
+		Pool:          &d.Pool,
+		DMARC:         &d.DMARC,
+		SigningScope:  new(d.signingScopeLimit()),
+		CustomerNames: &d.CustomerNames,
+	}
+	return apply.NewETag(apply.HashObject(apply.SeedETag, []any{patch, d.FromNames}))
 }

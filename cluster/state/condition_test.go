@@ -6,6 +6,7 @@ import (
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/zone"
 )
@@ -85,8 +86,8 @@ func TestETagCoversOnlyWritableFields(t *testing.T) {
 	before := tags()
 	f.mustApply(newAddDomain(testID(2), "send.other.test", zone.ModeCNAME, "acme"))
 	f.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.9")}})
-	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
-	f.mustApply(RevokeKey{Domain: testID(1), Selector: "2601-bbbbbb"})
+	f.mustApply(f.newDNSCheck(testID(1), health.Bad))
+	f.startRotation(emergencyFor(testID(1), LeakAll))
 	if after := tags(); after != before {
 		t.Errorf("ETags of pool, tenant, domain and zone changed from %v to %v, want no change", before, after)
 	}

@@ -3,12 +3,12 @@ package state
 import (
 	"crypto/sha256"
 	"encoding/base32"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
@@ -61,7 +61,7 @@ func (st State) Brand() string { return st.tables().brand() }
 // request come from the pool's pattern, with a suffix that makes them unique, so that they never
 // have to change because of other records in the customer's DNS.
 func (w domainRules) chooseCustomerNames(d *Domain, c AddDomain, pattern platform.RecordNamePattern, slots int) (CustomerNames, *apply.Rejection) {
-	names := namesFromPattern(pattern, w.brand(), d.Algorithms, slots).withSuffix(defaultRecordNameSuffix(d.Name, d.Tenant))
+	names := namesFromPattern(pattern, w.brand(), d.Rings, slots).withSuffix(defaultRecordNameSuffix(d.Name, d.Tenant))
 	return w.withRequestedNames(d, names, c.CustomerNames, w.recordNamesInUse(d), slots)
 }
 
@@ -81,8 +81,8 @@ func (n CustomerNames) withSuffix(suffix string) CustomerNames {
 	return out
 }
 
-// namesFromPattern expands a pool's name pattern for the given algorithms and number of slots.
-func namesFromPattern(p platform.RecordNamePattern, brand string, algorithms []keys.Algorithm, slots int) CustomerNames {
+// namesFromPattern expands a pool's name pattern for the given rings and number of slots.
+func namesFromPattern(p platform.RecordNamePattern, brand string, rings []Ring, slots int) CustomerNames {
 	names := CustomerNames{Bounce: p.Bounce, Tracking: p.Tracking}
 	if names.Bounce == "" {
 		names.Bounce = brand + "-bounce"
@@ -90,9 +90,9 @@ func namesFromPattern(p platform.RecordNamePattern, brand string, algorithms []k
 	if names.Tracking == "" {
 		names.Tracking = "links"
 	}
-	for _, a := range algorithms {
+	for _, r := range rings {
 		for slot := range slots {
-			names.DKIMSelectors = append(names.DKIMSelectors, p.Selector(brand, ifElse(a == keys.Ed25519, "-ed", "")+strconv.Itoa(slot+1)))
+			names.DKIMSelectors = append(names.DKIMSelectors, p.Selector(brand, ifElse(r.Algorithm == keys.Ed25519, "-ed", "")+strconv.Itoa(slot+1)))
 		}
 	}
 	return names
@@ -102,15 +102,16 @@ func namesFromPattern(p platform.RecordNamePattern, brand string, algorithms []k
 // names that are invalid, repeated or in taken.
 func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerNames, taken map[string]*Domain, slots int) (CustomerNames, *apply.Rejection) {
 	if n := len(requested.DKIMSelectors); n > 0 {
-		if n != slots*len(d.Algorithms) {
-			return names, apply.Invalid("cname_labels.dkim", "got %s, but %d are required per key algorithm, and the pool uses %s", apply.Pluralize(n, "selector"), slots, apply.Pluralize(len(d.Algorithms), "algorithm"))
-		}
-		for i, s := range requested.DKIMSelectors {
-			if err := keys.CheckSelector(s); err != nil {
-				return names, apply.Invalid(apply.IndexedFieldName("cname_labels.dkim", i), "%v", err)
-			}
+		if n != slots*len(d.Rings) {
+			return names, apply.Invalid("cname_labels.dkim", "got %s, but %d are required per key algorithm, and the pool uses %s", apply.Pluralize(n, "selector"), slots, apply.Pluralize(len(d.Rings), "algorithm"))
 		}
 		names.DKIMSelectors = slices.Clone(requested.DKIMSelectors)
+	}
+	// A pool's pattern can yield an invalid selector too.
+	for i, s := range names.DKIMSelectors {
+		if err := keys.CheckSelector(s); err != nil {
+			return names, apply.Invalid(apply.IndexedFieldName("cname_labels.dkim", i), "%v", err)
+		}
 	}
 	for _, host := range []struct {
 		field, name string
@@ -144,7 +145,7 @@ func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerName
 func (t *tables) recordNamesInUse(d *Domain) map[string]*Domain {
 	taken := make(map[string]*Domain)
 	for _, other := range t.domainsNamed(d.Name) {
-		if other.Mode == zone.ModeCNAME && other.ID != d.ID && other.hasOwnershipProof() {
+		if other.Mode == zone.ModeCNAME && other.ID != d.ID && other.health.HasProof() {
 			for _, n := range other.CustomerNames.relativeNames() {
 				taken[n] = other
 			}
@@ -173,10 +174,11 @@ type CustomerRecord struct {
 	Value   string // in zone file syntax; names end with a dot
 	TTL     uint32
 	Purpose RecordPurpose
-	// Target is the name to which the record points.
+	// Target is the name to which the record points. It is empty for the TXT record of a pasted
+	// key.
 	Target zone.Name
-	// ObservedIndex is the record's index in [Domain.Observed], or -1 if it is not tracked there.
-	ObservedIndex int
+	// Subject identifies the record in checks and problems.
+	Subject health.Subject
 }
 
 // CustomerRecordTTL is the TTL recommended for customers' records, in seconds. Only their targets
@@ -184,92 +186,114 @@ type CustomerRecord struct {
 // enough.
 const CustomerRecordTTL = 3600
 
-// CustomerRecords returns the records that the customer must add to set up d.
-func (d *Domain) CustomerRecords() []CustomerRecord {
+// CustomerRecords returns a record for each name server or target of d, whether or not its pool
+// uses it.
+func (d *Domain) CustomerRecords() (records []CustomerRecord) {
+	add := func(p RecordPurpose, s health.Subject, typ string, owner, target zone.Name) {
+		records = append(records, CustomerRecord{owner, typ, target.String(), CustomerRecordTTL, p, target, s})
+	}
+	for i, s := range d.Servers {
+		add(PurposeDelegation, health.Delegation(i), "NS", d.Name, s.Name)
+	}
 	if d.Mode == zone.ModeDelegated {
-		records := make([]CustomerRecord, 0, len(d.Servers))
-		for _, s := range d.Servers {
-			records = append(records, CustomerRecord{Owner: d.Name, Type: "NS", Value: s.Name.String(), TTL: CustomerRecordTTL, Purpose: PurposeDelegation, Target: s.Name})
-		}
 		return records
 	}
-	var records []CustomerRecord
-	add := func(p RecordPurpose, index int, t zone.Target, name string) {
-		if t.Name == "" {
-			return
-		}
-		if n, err := d.Name.Child(strings.Split(name, ".")...); err == nil {
-			// AddDomain rejects names that are too long.
-			records = append(records, CustomerRecord{Owner: n, Type: "CNAME", Value: t.Name.String(), TTL: CustomerRecordTTL, Purpose: p, Target: t.Name, ObservedIndex: index})
-		}
-	}
+	names := d.CustomerNames
 	for i, t := range d.Targets.Keys {
-		add(PurposeDKIM, i, t, d.CustomerNames.DKIMSelectors[i]+"."+domainKeyLabel)
+		add(PurposeDKIM, health.KeyRecord(i), "CNAME", d.childName(names.DKIMSelectors[i]+"."+domainKeyLabel), t.Name)
 	}
-	add(PurposeBounce, len(d.Targets.Keys), d.Targets.Bounce, d.CustomerNames.Bounce)
-	add(PurposeTracking, len(d.Targets.Keys)+1, d.Targets.Tracking, d.CustomerNames.Tracking)
+	add(PurposeBounce, health.Bounce, "CNAME", d.childName(names.Bounce), d.Targets.Bounce.Name)
+	add(PurposeTracking, health.Tracking, "CNAME", d.childName(names.Tracking), d.Targets.Tracking.Name)
 	if d.DMARC != "" {
-		add(PurposeDMARC, -1, d.Targets.DMARC, "_dmarc")
+		add(PurposeDMARC, health.DMARC, "CNAME", d.childName("_dmarc"), d.Targets.DMARC.Name)
 	}
 	return records
 }
 
-// Observation returns the stored result of checking r in the customer's DNS, or the zero value if
-// there is none.
-func (d *Domain) Observation(r CustomerRecord) ObservedRecord {
-	if r.ObservedIndex < 0 || r.ObservedIndex >= len(d.Observed) {
-		return ObservedRecord{}
-	}
-	return d.Observed[r.ObservedIndex]
+func (d *Domain) childName(relative string) zone.Name {
+	n, _ := d.Name.Child(strings.Split(relative, ".")...) // AddDomain rejects names that are too long
+	return n
 }
 
-// slotIndex returns the index in d.Targets.Keys of the slot with the given label, such as "k1", or
-// -1.
-func (d *Domain) slotIndex(label string) int {
-	for i := range d.Targets.Keys {
-		if d.slotLabelAt(i) == label {
-			return i
+// RequiredRecords returns the records that the customer must add to set up d.
+func (st State) RequiredRecords(d *Domain) []CustomerRecord {
+	return slices.DeleteFunc(d.CustomerRecords(), func(r CustomerRecord) bool {
+		return !st.tables().requiresRecord(d, r.Subject)
+	})
+}
+
+func (t *tables) requiresRecord(d *Domain, s health.Subject) bool {
+	pool, ok := t.platformConfig.Pool(d.Pool)
+	switch s {
+	case health.Bounce:
+		return ok && usesBounceHost(pool)
+	case health.Tracking:
+		return ok && usesTrackingHost(pool)
+	case health.DMARC:
+		return d.DMARC != ""
+	}
+	return true
+}
+
+func usesBounceHost(p *platform.Pool) bool { return len(p.MX) > 0 || len(p.SPF) > 0 }
+
+func usesTrackingHost(p *platform.Pool) bool {
+	return len(p.TrackingAddresses) > 0 || p.TrackingCNAME != ""
+}
+
+// CheckedRecords returns the required records of d, and the TXT records of its pasted keys. The
+// value of those is the unquoted key record, or "" once the key is revoked.
+func (st State) CheckedRecords(d *Domain) []CustomerRecord {
+	return append(st.RequiredRecords(d), d.pastedRecords()...)
+}
+
+func (d *Domain) pastedRecords() (records []CustomerRecord) {
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		for j, s := range r.Slots {
+			if d.Mode == zone.ModeCNAME && d.TargetIndex(r, j) < 0 {
+				records = append(records, CustomerRecord{
+					Owner:   d.childName(s.Selector + "." + domainKeyLabel),
+					Type:    "TXT",
+					Value:   s.Key.Payload,
+					TTL:     CustomerRecordTTL,
+					Purpose: PurposeDKIM,
+					Subject: d.keySubject(r, j),
+				})
+			}
 		}
 	}
-	return -1
+	return records
 }
 
-// slotLabelAt returns the label, such as "k1", of the slot at index i in d.Targets.Keys.
+// SlotOf returns the slot to which the key record r belongs, and reports whether there is one.
+func (d *Domain) SlotOf(r CustomerRecord) (keys.Slot, bool) {
+	for i := range d.Rings {
+		for j, s := range d.Rings[i].Slots {
+			if d.keySubject(&d.Rings[i], j) == r.Subject {
+				return s, true
+			}
+		}
+	}
+	return keys.Slot{}, false
+}
+
+// IsKeyCopy reports whether a TXT record at r with the given key is a copy of the slot's key, or
+// the copy of a former key that was seen there before.
+func (d *Domain) IsKeyCopy(r CustomerRecord, key health.KeyHash) bool {
+	s, _ := d.SlotOf(r)
+	return key != 0 && (key == health.HashKey(s.Key.Payload) || key == d.health.CopyAt(r.Subject))
+}
+
+// slotLabelAt returns the label, such as "k1", that a generated target has at index i in
+// d.Targets.Keys. It returns "" if d is corrupt.
 func (d *Domain) slotLabelAt(i int) string {
-	return labelOfSlot(d.Algorithms, d.SlotsPerAlgorithm(), i)
-}
-
-func labelOfSlot(algorithms []keys.Algorithm, slots, i int) string {
-	if slots == 0 || i/slots >= len(algorithms) {
+	slots := len(d.CustomerNames.DKIMSelectors) / max(len(d.Rings), 1)
+	if slots > platform.DefaultSlotCount || i >= slots*len(d.Rings) {
 		return ""
 	}
-	return keys.SlotLabel(algorithms[i/slots], uint8(i%slots)+1)
+	return keys.SlotLabel(d.Rings[i/slots].Algorithm, uint8(i%slots)+1)
 }
-
-// KeyBySelector returns the key in ring, the ring of d, that has the given DKIM selector.
-func (d *Domain) KeyBySelector(ring keys.Ring, selector string) (keys.Key, bool) {
-	for _, k := range ring.Keys {
-		if d.Selector(k) == selector {
-			return k, true
-		}
-	}
-	return keys.Key{}, false
-}
-
-// Selector returns the DKIM selector of k, as it appears in signatures. In a delegated zone it is
-// the key's own selector, and in CNAME mode it is the customer's name for the key's slot.
-func (d *Domain) Selector(k keys.Key) string {
-	if d.Mode != zone.ModeCNAME {
-		return k.Selector
-	}
-	if pos := d.slotIndex(k.Selector); pos >= 0 && pos < len(d.CustomerNames.DKIMSelectors) {
-		return d.CustomerNames.DKIMSelectors[pos]
-	}
-	panic(fmt.Sprintf("key %s of domain %s has no slot", k.Selector, d.ID))
-}
-
-// SlotLabel returns the label, such as "k1", of the slot to which the DKIM record r points.
-func (d *Domain) SlotLabel(r CustomerRecord) string { return d.slotLabelAt(r.ObservedIndex) }
 
 // DomainOfTarget returns the domain that owns n, a bound or generated name in a platform zone.
 func (st State) DomainOfTarget(n zone.Name) (*Domain, bool) {
@@ -317,85 +341,39 @@ func (st State) MissingZoneAndServerFor(n zone.Name) (apex zone.Name, server str
 	return apex, server
 }
 
-// The customer's DNS determines which key can sign next, so a domain sometimes has to wait for its
-// customer to add or delete a record.
-
-// RecordsNeededForNextKey returns the records of which the customer must add one before the next
-// key in ring, the ring of d, can sign. It returns none if d is not waiting for its customer.
-func (d *Domain) RecordsNeededForNextKey(ring keys.Ring) []CustomerRecord {
-	needsRecord := func(a keys.Algorithm) bool { return ring.NeedsCustomerRecord(a) }
-	if !slices.ContainsFunc(d.Algorithms, needsRecord) {
-		return nil
-	}
-	return slices.DeleteFunc(d.CustomerRecords(), func(r CustomerRecord) bool {
-		switch {
-		case r.Purpose == PurposeDelegation:
-			return !d.Observation(r).isMissingOrWrong()
-		case r.Purpose != PurposeDKIM || !needsRecord(d.Algorithms[r.ObservedIndex/d.SlotsPerAlgorithm()]):
-			return true
-		}
-		active, _ := ring.ActiveKey(d.Algorithms[r.ObservedIndex/d.SlotsPerAlgorithm()])
-		return d.SlotLabel(r) == active.Selector || !d.Observation(r).isMissingOrWrong() && !d.IsObsoleteTXTKeyRecord(r, ring)
-	})
-}
-
-// OwnerNames returns the owner names of records as host names.
-func OwnerNames(records []CustomerRecord) (names []string) {
-	for _, r := range records {
-		names = append(names, r.Owner.Host())
-	}
-	return names
-}
-
-// IsObsoleteTXTKeyRecord reports whether the customer can delete r, because it is a pasted TXT
-// record whose key has been revoked or removed.
-func (d *Domain) IsObsoleteTXTKeyRecord(r CustomerRecord, ring keys.Ring) bool {
-	observed := d.Observation(r)
-	if r.Purpose != PurposeDKIM || observed.Status != StatusFound || observed.TXTKeyID == 0 {
-		return false
-	}
-	k, ok := ring.KeyByID(observed.TXTKeyID)
-	return !ok || k.Stage == keys.Revoked
-}
-
-// CompromisedTXTKeyRecords returns the customer's pasted TXT records that still publish a
-// compromised key.
-func (d *Domain) CompromisedTXTKeyRecords(ring keys.Ring) []CustomerRecord {
-	stolen := ring.RevokedKeysWithTXTCopy()
-	if len(stolen) == 0 {
-		return nil
-	}
-	return slices.DeleteFunc(d.CustomerRecords(), func(r CustomerRecord) bool {
-		return r.Purpose != PurposeDKIM || !slices.Contains(stolen, d.Observation(r).TXTKeyID)
-	})
-}
-
-// HasAnyTXTKey reports whether the customer publishes any key of d as a TXT record instead of a
-// CNAME.
-func (d *Domain) HasAnyTXTKey() bool {
-	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.ownershipObservations(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID != 0 })
-}
-
 // WorkingHostFor returns the bounce host or tracking host that currently works for d. If the
 // customer's record was found, that is the customer's name and isCustomers is true. Otherwise it is
 // the target in the platform zone, or "" for a delegated domain.
 func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool) {
-	if d.Mode == zone.ModeDelegated {
-		if len(d.Observed) == 0 || d.Observed[0].Status != StatusFound {
-			return "", false
-		}
-		return ifElse(p == PurposeBounce, platform.BounceSubtreeLabel, platform.TrackingSubtreeLabel) + "." + d.Name.Host(), true
-	}
-	pos := len(d.Targets.Keys)
-	name := d.CustomerNames.Bounce
-	target := d.Targets.Bounce
+	subject, subtree := health.Bounce, platform.BounceSubtreeLabel
+	label, target := d.CustomerNames.Bounce, d.Targets.Bounce
 	if p == PurposeTracking {
-		pos = pos + 1
-		name = d.CustomerNames.Tracking
-		target = d.Targets.Tracking
+		subject, subtree = health.Tracking, platform.TrackingSubtreeLabel
+		label, target = d.CustomerNames.Tracking, d.Targets.Tracking
 	}
-	if target.Name != "" && pos < len(d.Observed) && d.Observed[pos].Status == StatusFound {
-		return name + "." + d.Name.Host(), true
+	switch _, isPresent := d.health.Present(subject); {
+	case isPresent:
+		return label + "." + d.Name.Host(), true
+	case d.Mode == zone.ModeCNAME:
+		return target.Name.Host(), false
+	case d.health.HasProof():
+		return subtree + "." + d.Name.Host(), true
 	}
-	return target.Name.Host(), false
+	return "", false
+}
+
+// DomainIDsInNSNames returns the distinct domain IDs in those name server names that have the form
+// ID.nsN.<platform zone>.
+func (st State) DomainIDsInNSNames(ns []zone.Name) []ID {
+	var ids []ID
+	for _, n := range ns {
+		id, err := ParseID(n.FirstLabel())
+		if err != nil || slices.Contains(ids, id) {
+			continue
+		}
+		if _, isPlatformZone := st.PlatformConfig().ZoneByApex(n.Parent().Parent()); isPlatformZone {
+			ids = append(ids, id)
+		}
+	}
+	return ids
 }

@@ -7,6 +7,7 @@ import (
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
@@ -38,8 +39,8 @@ func TestCustomerNamesFromBrandPoolOrRequest(t *testing.T) {
 		c.CustomerNames = CustomerNames{DKIMSelectors: []string{"s1", "s2"}, Bounce: "em77"}
 	})
 	f.checkCustomerNames(requested, CustomerNames{[]string{"s1", "s2"}, "em77", "links-27t3"})
-	if d := f.domain(requested); d.SlotsPerAlgorithm() != 2 || d.NumRecordsToCheck() != 4 {
-		t.Errorf("SlotsPerAlgorithm() = %d, NumRecordsToCheck() = %d; want 2, 4", d.SlotsPerAlgorithm(), d.NumRecordsToCheck())
+	if records := f.st.RequiredRecords(f.domain(requested)); len(records) != 4 {
+		t.Errorf("RequiredRecords = %v, want two keys and two hosts", records)
 	}
 	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test"}})
 	f.checkCustomerNames(add(4, "d.test", func(*AddDomain) {}), CustomerNames{[]string{"p-dns1-bpjg", "p-dns2-bpjg", "p-dns3-bpjg"}, "p-dns-bounce-bpjg", "links-bpjg"})
@@ -52,22 +53,17 @@ func TestEachAlgorithmHasOwnSelectors(t *testing.T) {
 	both.RotationPolicy.Algorithms = append(both.RotationPolicy.Algorithms, keys.Ed25519)
 	f.mustApply(platform.PutPool{ID: "both", Spec: both})
 	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
-	c.Pool, c.StandbyKeys = "both", nil
-	c.ActiveKeys = append(c.ActiveKeys, keys.Material{Algorithm: keys.Ed25519, SealedForKeyID: 2, Payload: "v=DKIM1; k=ed25519; p=E", SealedPrivateKey: []byte("sealed")})
+	c.Pool = "both"
+	c.Keys = append(c.Keys, fakeKey(keys.Ed25519, "E"))
 	f.mustApply(c)
 	d := f.domain(testID(1))
 	f.checkCustomerNames(d.ID, CustomerNames{[]string{"acme1-cxas", "acme2-cxas", "acme3-cxas", "acme-ed1-cxas", "acme-ed2-cxas", "acme-ed3-cxas"}, "acme-bounce-cxas", "links-cxas"})
-	for _, k := range d.Ring().Keys {
-		want := map[keys.Algorithm]string{keys.RSA2048: "acme1-cxas", keys.Ed25519: "acme-ed1-cxas"}[k.Algorithm]
-		if got := d.Selector(k); got != want {
-			t.Errorf("selector of the %s key = %s, want %s", k.Algorithm, got, want)
-		}
+	f.mustApply(f.newDNSCheck(d.ID, health.Bad, health.Bad, health.Bad, health.Good, health.Bad))
+	f.settle()
+	if got := f.domain(d.ID).SigningKeys(); len(got) != 1 || got[0].Selector != "acme-ed1-cxas" {
+		t.Errorf("SigningKeys() = %v, want only acme-ed1-cxas", got)
 	}
-	f.mustApply(f.newDNSCheck(d.ID, StatusMissing, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusMissing, StatusMissing))
-	d = f.domain(testID(1))
-	if d.State != DomainVerified || !d.SignaturesVerifiable() || d.Ring().CustomerDNS.SlotsPerAlgorithm != 3 {
-		t.Errorf("state = %s, SignaturesVerifiable() = %t; want verified, true and 3 slots", d.State, d.SignaturesVerifiable())
-	}
+	f.checkSending("acme", "customer.test", "defer record-missing") // most receivers ignore Ed25519
 }
 
 // Two tenants may have the same customer, or an attacker may claim the name. Neither case may
@@ -162,14 +158,14 @@ func TestCustomerNamesFixedAfterVerification(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "zeta"))
-	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
+	f.mustApply(f.newDNSCheck(testID(1), health.Bad))
 	f.mustApply(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2", "x3"}, Tracking: "go"}})
 	f.checkCustomerNames(testID(1), CustomerNames{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go"})
 	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2"}}}, apply.KindInvalid, "cname_labels.dkim", "3 are required")
 	f.verifyDomain(testID(1))
 	f.mustReject(PatchDomain{ID: testID(2), CustomerNames: &CustomerNames{Tracking: "go"}}, apply.KindConflict, "cname_labels", testID(1).String())
 	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "cname_labels", "cannot be changed")
-	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
+	f.mustApply(f.newDNSCheck(testID(1), health.Bad))
 	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "cname_labels", "cannot be changed")
 }
 
@@ -198,31 +194,21 @@ func TestTargetsUseOneOrTwoPlatformZones(t *testing.T) {
 
 // An import adds customers whose records already exist.
 func TestDomainAlreadyInUseStartsVerified(t *testing.T) {
-	f := newFixtureRequiringVerification(t)
-	live := newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme")
-	live.KeyRecordExists = true
-	f.mustApply(live)
-	d := f.domain(testID(1))
-	if d.State != DomainVerified || !d.SignaturesVerifiable() || d.SigningScope() != d.Name || d.Observed[1] != (ObservedRecord{}) {
-		t.Errorf("domain = %+v, want verified, scoped to its own name, with the second slot unobserved", d)
+	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
+		f := newFixtureRequiringVerification(t)
+		f.mustApply(withImportedKey(newAddDomain(testID(1), "send.a.test", mode, "acme")))
+		f.checkSending("acme", "send.a.test", "send")
+		f.checkSigningDomain("a.test", TenantDomainFilter("acme"), ID{})
+
+		c := withImportedKey(newAddDomain(testID(2), "send.b.test", mode, "acme"))
+		c.SigningScope = mustName("a.test")
+		f.mustReject(c, apply.KindInvalid, "signing_scope", "a.test")
+		c.SigningScope = mustName("b.test")
+		c.FromNames = []zone.Name{c.SigningScope}
+		f.mustApply(c)
+		f.checkSending("acme", "b.test", "send")
+		f.checkInvariants()
 	}
-	thirdSlot := newAddDomain(testID(2), "send.customer2.test", zone.ModeCNAME, "acme")
-	thirdSlot.KeyRecordExists = true
-	thirdSlot.ActiveKeys[0].Selector = "k3"
-	thirdSlot.SigningScope = mustName("customer2.test")
-	f.mustApply(thirdSlot)
-	if d := f.domain(testID(2)); !d.SignaturesVerifiable() || d.SigningScope() != mustName("customer2.test") || d.Observed[0] != (ObservedRecord{}) {
-		t.Errorf("domain = %+v, want verifiable, scoped to customer2.test, with the first slot unobserved", d)
-	}
-	invalid := newAddDomain(testID(3), "send.customer3.test", zone.ModeCNAME, "acme")
-	invalid.KeyRecordExists = true
-	invalid.SigningScope = mustName("customer2.test")
-	f.mustReject(invalid, apply.KindInvalid, "signing_scope", "customer2.test")
-	invalid.SigningScope = ""
-	invalid.ActiveKeys = nil
-	invalid.StandbyKeys = nil
-	f.mustReject(invalid, apply.KindInvalid, "live", "key")
-	f.checkInvariants()
 }
 
 // An imported domain can take over a zone only after the previous owner has been marked lost.
@@ -230,12 +216,12 @@ func TestDomainAlreadyInUseReplacesLostDomain(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	old := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.verifyDomain(old)
-	f.mustApply(f.newDNSCheck(old, StatusMissing))
+	f.mustApply(f.newDNSCheck(old, health.Bad))
 	live := newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta")
-	live.KeyRecordExists = true
+	live = withImportedKey(live)
 	f.mustReject(live, apply.KindConflict, "domain", old.String())
-	f.advanceClock(domainLostTimeout)
-	f.mustApply(f.newDNSCheck(old, StatusMissing))
+	f.advanceClock(health.LostAfter)
+	f.mustApply(f.newDNSCheck(old, health.Bad))
 	f.mustApply(live)
 	if _, ok := f.servedRRset(old, "send.customer.test", zone.TypeMX); ok || f.domain(old).VerifiedAt != 0 {
 		t.Error("lost domain still owns or serves the zone")
@@ -243,36 +229,21 @@ func TestDomainAlreadyInUseReplacesLostDomain(t *testing.T) {
 	f.checkInvariants()
 }
 
-// A customer may name the first slot "k2". The selector k2 then always refers to that slot, and not
-// to the slot whose internal name is k2.
-func TestCustomerSelectorTakesPrecedenceOverSlotName(t *testing.T) {
-	f := newFixture(t)
-	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
-	c.CustomerNames.DKIMSelectors = []string{"k2", "k3", "k1"}
-	f.mustApply(c)
-	f.mustApply(RevokeKey{Domain: testID(1), Selector: "k3"})
-	ring := f.domain(testID(1)).Ring()
-	if k, ok := ring.KeyBySelector("k2"); !ok || k.Stage != keys.Revoked {
-		t.Errorf("stage of the key in the second slot = %s, want revoked", k.Stage)
-	}
-	f.mustReject(RevokeKey{Domain: testID(1), Selector: "k2"}, apply.KindTooEarly, "selector", `"k2"`) // the active key
-}
-
 // A bulk import adds domains without waiting for their keys to be generated.
 func TestDomainAddedWithoutKeysGetsKeys(t *testing.T) {
 	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		f := newFixtureRequiringVerification(t)
 		c := newAddDomain(testID(1), "send.customer.test", mode, "acme")
-		c.ActiveKeys, c.StandbyKeys = nil, nil
+		c.Keys = nil
 		f.mustApply(c)
 		f.verifyDomain(testID(1))
 		if d := f.domain(testID(1)); d.State != DomainVerified || d.SignaturesVerifiable() {
 			t.Errorf("without keys: state = %s, SignaturesVerifiable() = %t; want verified, false", d.State, d.SignaturesVerifiable())
 		}
 		f.checkInvariants()
-		f.runDueTasks()
+		f.settle()
 		if d := f.domain(testID(1)); !d.SignaturesVerifiable() {
-			t.Errorf("mode %d: keys = %+v, want a verifiable active key", mode, d.Ring().Keys)
+			t.Errorf("mode %d: keys = %+v, want a verifiable active key", mode, d.Rings)
 		}
 		f.checkInvariants()
 	}

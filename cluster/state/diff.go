@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"authd/cluster/state/platform"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -136,15 +137,13 @@ func (c *stateDiff) addDomainsOfChangedConfig() {
 	})
 }
 
-// addDomainsOfRotations adds the domains of the bulk rotations that were started or rolled back,
-// whose keys will change later.
+// addDomainsOfRotations adds the domains of new rotations, whose keys will change later.
 func (c *stateDiff) addDomainsOfRotations() {
-	for r := range c.next.Rotations().All() {
-		if before, ok := c.prev.Rotations().Get(r.ID); ok && before.RollingBack == r.RollingBack {
+	for _, r := range c.next.Rotations() {
+		if _, existed := c.prev.Rotation(r.ID); existed {
 			continue
 		}
-		scanned := 0
-		for d := range c.next.DomainsInRotation(r, ID{}, &scanned) {
+		for d := range c.next.DomainsInScope(&r.RotationSpec) {
 			c.tenantByAffectedDomain[d.ID] = d.Tenant
 		}
 	}
@@ -190,6 +189,10 @@ func (c *stateDiff) differs(d *Domain) bool {
 		return true
 	}
 	if d.Mode == zone.ModeDelegated && c.sharedBefore.algorithms[d.Pool] != c.sharedAfter.algorithms[cur.Pool] {
+		return true
+	}
+	sameKey := func(a, b keys.Slot) bool { return a.Key.Payload == b.Key.Payload }
+	if !slices.EqualFunc(d.SigningKeys(), cur.SigningKeys(), sameKey) || len(cur.requests) > len(d.requests) {
 		return true
 	}
 	// Several tenants may have the same name.

@@ -40,78 +40,79 @@ func (r *receiverReport) forKey(key uint32) DMARCReportKey {
 }
 
 // applyVerdicts updates the failure status from one receiver's verdicts. It returns the key for
-// which to emit an event, or the zero Key. If messages are signed with two keys, it is enough that
+// which to emit an event, or the zero Slot. If messages are signed with two keys, it is enough that
 // one passes, because some receivers cannot verify Ed25519.
-func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (failing keys.Key) {
+func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, t *tables) (failing keys.Slot) {
 	day := startOfDay(reported.report.End)
 	passes := false
 	if m.LastFailingDay < day-mailFailureTTL {
 		m.FailingReceiverBits = 0
 	}
-	for _, k := range ring.Keys {
-		v := reported.forKey(k.ID).Verdict
+	for k := range d.Slots() {
+		v := reported.forKey(DMARCKeyID(k)).Verdict
 		if v == VerdictPassing {
 			m.PassedReceiverBits |= reported.receiverBit
 		}
-		if k.Stage != keys.Active && (m.FailingReceiverBits == 0 || k.ID != m.FailingKeyID) {
+		if k.Stage != keys.Active && (m.FailingReceiverBits == 0 || DMARCKeyID(k) != m.FailingKeyID) {
 			// Ignore inactive keys, for which reports keep arriving for a few days.
 			continue
 		}
 		passes = passes || k.Stage == keys.Active && v >= VerdictMostlyPassing
-		if v == VerdictFailing && k.ID > failing.ID {
+		if v == VerdictFailing && k.FirstSigned > failing.FirstSigned {
 			failing = k
 		}
 	}
-	if passes || failing.ID == 0 || m.PassedReceiverBits&reported.receiverBit == 0 {
+	if passes || failing.Stage == keys.Empty || m.PassedReceiverBits&reported.receiverBit == 0 {
 		if day > m.LastFailingDay {
 			// A receiver may send several reports for one day, about different names.
 			m.FailingReceiverBits &^= reported.receiverBit
 		}
 		if m.FailingReceiverBits == 0 {
 			m.FailingKeyID = 0
+			m.FailingKeyIsNew = false
 			m.KeyFailingSince = 0
 			m.LastFailingDay = 0
 		}
-		return keys.Key{}
+		return keys.Slot{}
 	}
-	if m.FailingReceiverBits == 0 || m.FailingReceiverBits&reported.receiverBit == 0 && m.KeyFailingSince < startOfDay(failing.ActivatedAt) {
+	activatedAt := t.unixTime(failing.FirstSigned)
+	if m.FailingReceiverBits == 0 || m.FailingReceiverBits&reported.receiverBit == 0 && m.KeyFailingSince < startOfDay(activatedAt) {
 		// If the failure predates this key, it was another key's.
 		m.KeyFailingSince = day
 	}
 	m.FailingReceiverBits = m.FailingReceiverBits | reported.receiverBit
-	m.FailingKeyID = failing.ID
+	m.FailingKeyID = DMARCKeyID(failing)
+	m.FailingKeyIsNew = m.KeyFailingSince >= startOfDay(activatedAt) && m.KeyFailingSince < activatedAt+keyCountsAsNewFor
 	m.LastFailingDay = max(m.LastFailingDay, day)
-	if failing.ID <= m.LastAlertedKeyID {
-		return keys.Key{}
+	if failing.FirstSigned <= m.LastAlertedKey {
+		return keys.Slot{}
 	}
-	m.LastAlertedKeyID = failing.ID
+	m.LastAlertedKey = failing.FirstSigned
 	return failing
 }
 
 // keyWithFailingMail returns the key whose mail fails, and reports whether there is one and it is
 // still active.
-func (d *Domain) keyWithFailingMail() (key keys.Key, ok bool) {
+func (d *Domain) keyWithFailingMail() (key keys.Slot, ok bool) {
 	if d.DMARCTotals.FailingReceiverBits == 0 {
 		return key, false
 	}
-	key, _ = d.Ring().KeyByID(d.DMARCTotals.FailingKeyID)
-	return key, key.Stage == keys.Active
-}
-
-// failureBeganWithKey reports whether the failure began while k was new, so that the previous key
-// had worked.
-func (m *DMARCTotals) failureBeganWithKey(k keys.Key) bool {
-	return m.KeyFailingSince >= startOfDay(k.ActivatedAt) && m.KeyFailingSince < k.ActivatedAt+keyCountsAsNewFor
+	for s := range d.Slots() {
+		if DMARCKeyID(s) == d.DMARCTotals.FailingKeyID {
+			return s, s.Stage == keys.Active
+		}
+	}
+	return key, false
 }
 
 // KeyWithFailingMail returns the active key of d whose mail fails at a large receiver, and whether
 // the failure began with that key. If no mail fails, ok is false.
-func (st State) KeyWithFailingMail(d *Domain) (key keys.Key, isNew, ok bool) {
+func (st State) KeyWithFailingMail(d *Domain) (key keys.Slot, isNew, ok bool) {
 	key, ok = d.keyWithFailingMail()
 	if !ok || d.DMARCTotals.LastFailingDay < startOfDay(st.Time())-mailFailureTTL {
-		return keys.Key{}, false, false
+		return keys.Slot{}, false, false
 	}
-	return key, d.DMARCTotals.failureBeganWithKey(key), true
+	return key, d.DMARCTotals.FailingKeyIsNew, true
 }
 
 // These are the key prefixes of the index indexByFailingMail. It has two keys for each domain: one
@@ -125,12 +126,12 @@ func failingIndexPrefix(kind string, until int64) string {
 // failingIndexPrefixes returns the keys of d in the index indexByFailingMail, without the trailing
 // ID.
 func (d *Domain) failingIndexPrefixes() []string {
-	key, ok := d.keyWithFailingMail()
+	_, ok := d.keyWithFailingMail()
 	if !ok {
 		return nil
 	}
 	kind := failingMailPrefixOldKey
-	if d.DMARCTotals.failureBeganWithKey(key) {
+	if d.DMARCTotals.FailingKeyIsNew {
 		kind = failingMailPrefixNewKey
 	}
 	return []string{failingMailPrefixByID, failingIndexPrefix(kind, d.DMARCTotals.LastFailingDay)}
@@ -159,14 +160,14 @@ func (st State) CountDomainsWithFailingMail(isNew bool, limit int) (n int) {
 	return n
 }
 
-func (w *writer) emitMailFailure(d *Domain, reported *receiverReport, k keys.Key) {
-	if k.ID == 0 {
+func (w *writer) emitMailFailure(d *Domain, reported *receiverReport, k keys.Slot) {
+	if k.Stage == keys.Empty {
 		return
 	}
-	counts := reported.forKey(k.ID)
+	counts := reported.forKey(DMARCKeyID(k))
 	data := apply.NewEventData()
-	data.AddString("selector", d.Selector(k))
-	data.AddBool("key_is_new", d.DMARCTotals.failureBeganWithKey(k))
+	data.AddString("selector", k.Selector)
+	data.AddBool("key_is_new", d.DMARCTotals.FailingKeyIsNew)
 	data.AddString("receiver", sanitizeText(reported.report.Sender, maxReportSenderLen))
 	data.AddInt("passed_messages", int64(counts.Passed))
 	data.AddInt("failed_messages", int64(counts.Failed))

@@ -18,7 +18,7 @@ func (f *fixture) newReceiverReport(id ID, receiver string, key, passed, failed 
 	c := f.newDMARCReport(crc32.ChecksumIEEE(fmt.Append(nil, receiver, key, passed, f.now, before)), id, 0, 0)
 	c.Sender = "dmarc@" + receiver
 	c.LargeReceiverNumber = map[string]uint8{"large.test": 1, "other.test": 32}[receiver]
-	c.Domains[0].Keys = []DMARCReportKey{{KeyID: key, Passed: passed, Failed: failed, Verdict: approximateVerdict(passed, failed)}}
+	c.Domains[0].Keys = []DMARCReportKey{{KeyID: f.dmarcKeyID(id, key), Passed: passed, Failed: failed, Verdict: approximateVerdict(passed, failed)}}
 	return c
 }
 
@@ -62,14 +62,11 @@ func TestMailFailingWithNewKeyEmitsEvent(t *testing.T) {
 	f := newFixture(t)
 	id := testID(1)
 	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
-	f.confirmKeysPropagated(id)
+	f.settle()
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 1))
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "new.test", 1, 90, 1))
-	f.mustApply(RotateKeys{Domain: id, To: RotateToNext})
-	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.ID != 2 {
-		t.Fatalf("active key = %d, want 2", k.ID)
-	}
+	f.mustApplyAll(RequestRotation{id}, AdvanceDomain{ID: id, Rotate: true})
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "new.test", 2, 0, 500))  // an unknown receiver is not trusted
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 50)) // the old key is no longer active
@@ -80,7 +77,8 @@ func TestMailFailingWithNewKeyEmitsEvent(t *testing.T) {
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 3, 40))
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 0, 40))
-	const want = `domain.dkim_failing {"selector":"2601-bbbbbb","key_is_new":true,"receiver":"dmarc@large.test","passed_messages":3,"failed_messages":40}`
+	want := `domain.dkim_failing {"selector":"` + f.signingKey(id).Selector +
+		`","key_is_new":true,"receiver":"dmarc@large.test","passed_messages":3,"failed_messages":40}`
 	if got := f.mailFailureEvents(id); got != want {
 		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
@@ -88,10 +86,10 @@ func TestMailFailingWithNewKeyEmitsEvent(t *testing.T) {
 		t.Errorf("failing domains = %v, want one", got)
 	}
 	f.checkInvariants()
-	f.runDueTasks()
+	f.settle()
 	f.advanceClock(day)
-	f.runDueTasks()
-	f.mustApply(RotateKeys{Domain: id, To: RotateToNext})
+	f.settle()
+	f.mustApplyAll(RequestRotation{id}, AdvanceDomain{ID: id, Rotate: true})
 	if got := f.domainsWithFailingMail(); got != nil {
 		t.Errorf("failing domains after another rotation = %v, want none", got)
 	}
@@ -117,7 +115,8 @@ func TestPassingDMARCReportClearsMailFailure(t *testing.T) {
 		}
 		f.advanceClock(day)
 	}
-	const want = `domain.dkim_failing {"selector":"2601-aaaaaa","receiver":"dmarc@large.test","failed_messages":90}`
+	want := `domain.dkim_failing {"selector":"` + f.signingKey(id).Selector +
+		`","receiver":"dmarc@large.test","failed_messages":90}`
 	if got := f.mailFailureEvents(id); got != want {
 		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
@@ -135,7 +134,7 @@ func TestPassingDMARCReportClearsMailFailure(t *testing.T) {
 func (f *fixture) addDomainWithPassingMail(receiver string) ID {
 	id := testID(1)
 	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
-	f.confirmKeysPropagated(id)
+	f.settle()
 	f.mustApply(f.newReceiverReport(id, receiver, 1, 90, 0))
 	f.advanceClock(keyCountsAsNewFor + day)
 	return id
@@ -146,7 +145,7 @@ func TestExistingFailureNotBlamedOnNewKey(t *testing.T) {
 	id := f.addDomainWithPassingMail("large.test")
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 	f.advanceClock(day)
-	f.mustApply(RotateKeys{Domain: id, To: RotateToNext})
+	f.mustApplyAll(RequestRotation{id}, AdvanceDomain{ID: id, Rotate: true})
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90)) // covers the old key's last hours
 	if got := f.domainsWithFailingMail(); got != nil {
 		t.Errorf("failing domains after a report on the retired key = %v, want none", got)
@@ -221,7 +220,7 @@ func TestOtherReceiversFailureDoesNotMaskNewKey(t *testing.T) {
 		f.advanceClock(day)
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 		f.advanceClock(day)
-		f.mustApply(RotateKeys{Domain: id, To: RotateToNext})
+		f.mustApplyAll(RequestRotation{id}, AdvanceDomain{ID: id, Rotate: true})
 		f.advanceClock(day)
 		for _, receiver := range order {
 			f.mustApply(f.newReceiverReport(id, receiver, 2, 0, 90))
@@ -257,13 +256,17 @@ func TestCountFailingMailSeparatesNewKeys(t *testing.T) {
 // Some receivers cannot verify Ed25519. That is harmless as long as each message's other signature
 // passes.
 func TestKeyNotFlaggedWhileOtherSignaturePasses(t *testing.T) {
-	ring := keys.Ring{Keys: []keys.Key{{ID: 1, Stage: keys.Active}, {ID: 2, Stage: keys.Active}}}
+	slots := []keys.Slot{{FirstSigned: 1, Stage: keys.Active}, {FirstSigned: 2, Stage: keys.Active}}
+	d := &Domain{Rings: []Ring{{Ring: keys.Ring{Slots: slots[:1]}}, {Ring: keys.Ring{Slots: slots[1:]}}}}
 	for _, c := range []struct{ failed, wantKey uint32 }{{0, 0}, {15, 0}, {60, 2}} {
 		totals := DMARCTotals{PassedReceiverBits: 1}
 		report := receiverReport{receiverBit: 1, report: &RecordDMARCReport{End: startTime}, domain: &DMARCReportDomain{
-			Keys: []DMARCReportKey{{KeyID: 1, Verdict: approximateVerdict(100-c.failed, c.failed)}, {KeyID: 2, Verdict: VerdictFailing}},
+			Keys: []DMARCReportKey{
+				{KeyID: DMARCKeyID(slots[0]), Verdict: approximateVerdict(100-c.failed, c.failed)},
+				{KeyID: DMARCKeyID(slots[1]), Verdict: VerdictFailing},
+			},
 		}}
-		if got := totals.applyVerdicts(&report, ring).ID; got != c.wantKey {
+		if got := totals.applyVerdicts(&report, d, new(tables)).FirstSigned; uint32(got) != c.wantKey {
 			t.Errorf("%d of 100 messages fail with the other key: applyVerdicts returned key %d, want %d", c.failed, got, c.wantKey)
 		}
 	}

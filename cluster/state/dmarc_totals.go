@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"hash/crc32"
 	"math"
 	"net/netip"
 	"slices"
@@ -15,7 +16,7 @@ import (
 type DMARCTotals struct {
 	// LastReportDay is the last day that any report covered, or 0 if there has been none.
 	LastReportDay int64
-	// Keys holds the totals for the keys in the domain's ring, sorted by key ID.
+	// Keys holds the totals for the domain's keys, sorted by key ID.
 	Keys []DMARCKeyTotals
 	// Failed is the number of messages that failed DMARC since FailedCountSince, including messages
 	// from other senders.
@@ -30,16 +31,24 @@ type DMARCTotals struct {
 	// LastFailingDay. All three are 0 if FailingReceiverBits is.
 	FailingKeyID                    uint32
 	KeyFailingSince, LastFailingDay int64
-	// LastAlertedKeyID is the ID of the newest key for which a failure event was emitted.
-	LastAlertedKeyID uint32
+	// FailingKeyIsNew is set if the failure began with that key, so that the previous one had worked.
+	FailingKeyIsNew bool
+	// LastAlertedKey is the [keys.Slot.FirstSigned] of the newest key that had a failure event.
+	LastAlertedKey keys.Time
 	// countedReportHashes identifies the reports already counted. Each takes reportHashEntrySize
 	// bytes: the low bits of its hash, and three bits of its last day.
 	countedReportHashes string
 }
 
+// DMARCKeyID returns the nonzero number that identifies a key in a domain's totals, once the key
+// has signed. Its selector alone does not, because the next key in the slot starts from nothing.
+func DMARCKeyID(s keys.Slot) uint32 {
+	return max(crc32.Update(uint32(s.FirstSigned), castagnoli, []byte(s.Selector)), 1)
+}
+
 // DMARCKeyTotals holds the reported numbers of messages that were signed with one key.
 type DMARCKeyTotals struct {
-	KeyID          uint32 // key ID
+	KeyID          uint32 // see DMARCKeyID
 	Since          int64
 	Passed, Failed uint32 // saturating at math.MaxUint32
 }
@@ -141,14 +150,14 @@ func (w domainRules) recordDMARCReport(c RecordDMARCReport) Result {
 		if !ok || c.End < w.time-MaxDMARCReportAge {
 			continue
 		}
-		d, ring := *old, old.Ring()
+		d := old.clone()
 		reported.domain = &c.Domains[i]
-		if !d.DMARCTotals.addCounts(&c, reported.domain, ring, w.time) {
+		if !d.DMARCTotals.addCounts(&c, reported.domain, d, w.tables) {
 			continue
 		}
-		failingKey := d.DMARCTotals.applyVerdicts(&reported, ring)
-		w.storeDomain(old, &d)
-		w.emitMailFailure(&d, &reported, failingKey)
+		failingKey := d.DMARCTotals.applyVerdicts(&reported, d, w.tables)
+		w.putDomain(old, d)
+		w.emitMailFailure(d, &reported, failingKey)
 		result = resultChanged
 	}
 	return result
@@ -160,21 +169,22 @@ func (d *DMARCReportDomain) isValid() bool {
 
 // addCounts adds the message counts in reported to m. It reports false if the report was already
 // counted.
-func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *DMARCReportDomain, ring keys.Ring, now int64) bool {
+func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *DMARCReportDomain, d *Domain, t *tables) bool {
+	now := t.time
 	if !m.markReportSeen(c, now) {
 		return false
 	}
 	m.LastReportDay = max(m.LastReportDay, startOfDay(c.End))
 	totals := make([]DMARCKeyTotals, 0, len(m.Keys)+len(reported.Keys))
-	for i := range ring.Keys {
-		k := &ring.Keys[i]
-		total := DMARCKeyTotals{KeyID: k.ID}
-		if pos, ok := slices.BinarySearchFunc(m.Keys, k.ID, func(s DMARCKeyTotals, id uint32) int { return cmp.Compare(s.KeyID, id) }); ok {
+	for k := range d.Slots() {
+		id := DMARCKeyID(k)
+		total := DMARCKeyTotals{KeyID: id}
+		if pos, ok := slices.BinarySearchFunc(m.Keys, id, func(s DMARCKeyTotals, id uint32) int { return cmp.Compare(s.KeyID, id) }); ok {
 			total = m.Keys[pos]
 		}
 		for _, reportedItem := range reported.Keys {
-			if reportedItem.KeyID == k.ID {
-				total.add(reportedItem, startOfDay(min(max(c.Begin, k.CreatedAt), c.End)))
+			if reportedItem.KeyID == id {
+				total.add(reportedItem, startOfDay(min(max(c.Begin, t.unixTime(k.FirstSigned)), c.End)))
 			}
 		}
 		if total.Since != 0 {
@@ -182,7 +192,7 @@ func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *DMARCReportDomai
 		}
 	}
 	slices.SortFunc(totals, func(a, b DMARCKeyTotals) int { return cmp.Compare(a.KeyID, b.KeyID) })
-	m.Keys = totals
+	m.Keys = slices.CompactFunc(totals, func(a, b DMARCKeyTotals) bool { return a.KeyID == b.KeyID })
 	m.addFailures(reported, startOfDay(c.Begin), now)
 	return true
 }
@@ -294,10 +304,11 @@ func (d *Domain) codeDMARCTotals(c *domainCodec) {
 		}
 	}
 	c.uint32(&m.PassedReceiverBits)
-	c.uint32(&m.LastAlertedKeyID)
+	c.keyTime(&m.LastAlertedKey)
 	c.uint32(&m.FailingReceiverBits)
 	if m.FailingReceiverBits != 0 {
 		c.uint32(&m.FailingKeyID)
+		c.bool(&m.FailingKeyIsNew)
 		c.dayRelativeTo(m.LastReportDay, &m.KeyFailingSince)
 		c.dayRelativeTo(m.LastReportDay, &m.LastFailingDay)
 	}

@@ -10,11 +10,18 @@ import (
 	"authd/zone"
 )
 
+// dmarcKeyID returns the ID of the key in slot 1, 2 or 3 of a domain.
+func (f *fixture) dmarcKeyID(id ID, slot uint32) uint32 {
+	return DMARCKeyID(f.domain(id).Rings[0].Slots[slot-1])
+}
+
 // newDMARCReport returns a report on the last day's mail of one domain, signed with key 1.
 func (f *fixture) newDMARCReport(hash uint32, id ID, passed, failed uint32) RecordDMARCReport {
+	key := DMARCReportKey{KeyID: f.dmarcKeyID(id, 1), Passed: passed, Failed: failed}
 	return RecordDMARCReport{
-		ReportHash: hash, Begin: f.now - day, End: f.now, Domains: []DMARCReportDomain{{Domain: id, Keys: []DMARCReportKey{{KeyID: 1, Passed: passed, Failed: failed}}}},
-		Sender: "dmarc@receiver.test",
+		ReportHash: hash, Begin: f.now - day, End: f.now,
+		Domains: []DMARCReportDomain{{Domain: id, Keys: []DMARCReportKey{key}}},
+		Sender:  "dmarc@receiver.test",
 	}
 }
 
@@ -29,7 +36,7 @@ func TestDMARCReportsAccumulate(t *testing.T) {
 	f.advanceClock(day)
 	f.mustApply(f.newDMARCReport(2, testID(1), 500, 0))
 	d := f.domain(testID(1))
-	if want := []DMARCKeyTotals{{1, startOfDay(startTime), 1500, 2}}; fmt.Sprint(d.DMARCTotals.Keys) != fmt.Sprint(want) || d.DMARCTotals.LastReportDay != startOfDay(f.now) {
+	if want := []DMARCKeyTotals{{f.dmarcKeyID(d.ID, 1), startOfDay(startTime), 1500, 2}}; fmt.Sprint(d.DMARCTotals.Keys) != fmt.Sprint(want) || d.DMARCTotals.LastReportDay != startOfDay(f.now) {
 		t.Errorf("DMARCTotals = %+v, want Keys %+v and today as LastReportDay", d.DMARCTotals, want)
 	}
 	if d.Answers != before.Answers || d.ETag() != before.ETag() {
@@ -143,7 +150,8 @@ func TestDMARCTotalsSize(t *testing.T) {
 	before, _ := f.st.tables().domains.Get(testID(1).tableKey())
 	for n := range uint32(40) {
 		c := f.newDMARCReport(n*7919, testID(1), 5000, 20)
-		c.Domains[0].Keys = append(c.Domains[0].Keys, DMARCReportKey{KeyID: 2, Passed: 5000, Failed: 20})
+		second := f.dmarcKeyID(testID(1), 2)
+		c.Domains[0].Keys = append(c.Domains[0].Keys, DMARCReportKey{KeyID: second, Passed: 5000, Failed: 20})
 		if n%10 == 0 {
 			c.Domains[0].Failed = 7
 			c.Domains[0].Sources = []DMARCFailureSource{{netip.AddrFrom4([4]byte{203, 0, 113, byte(n)}), 7}}

@@ -6,7 +6,7 @@
 // # States and commands
 //
 // A [State] is one immutable version of the data, starting from [Empty]. The only way to change the
-// data is a [Command], such as [AddDomain] or [RotateKeys], wrapped in an [Entry] that says who
+// data is a [Command], such as [AddDomain] or [StartRotation], wrapped in an [Entry] that says who
 // proposed it and when. [State.Apply] returns the next version, a [Result] for each command, and a
 // [AnswersDelta] that lists the DNS answers that changed. [State.PublishChangesToIndex] copies
 // those to the [zone.Index] that queries read:
@@ -28,15 +28,15 @@
 // A [Domain] is a name from which a customer sends mail. Look one up with [State.Domain] or
 // [State.DomainsNamed]. Its life has four parts:
 //
-//   - Setup. [AddDomain] creates it, and [Domain.CustomerRecords] lists the records that the
+//   - Setup. [AddDomain] creates it, and [State.RequiredRecords] lists the records that the
 //     customer must add. [RecordDNSCheck] stores which of them were found, which determines the
-//     [DomainState].
+//     [DomainState] and [Domain.Problems].
 //   - Signing. [State.SigningDomainFor] chooses the domain whose key signs a [DomainFilter]'s mail.
 //     A [SendAsGrant] is anything that lets its holder send as a domain, and a [CompromisedToken]
 //     selects the grants that must end when a token is stolen.
-//   - Rotation. Package [keys] defines the life cycle of a key. [State.DueTasksAfter] lists the
-//     steps that are due, and the leader proposes each as a [StepKey]. [RotateKeys] rotates the
-//     keys of one domain on request, and a [BulkRotation] those of all domains in a scope.
+//   - Rotation. Package [keys] defines the life cycle of a key. [State.Tasks] lists the domains
+//     that have a step due, and the leader proposes an [AdvanceDomain] for each. [RequestRotation]
+//     makes the keys of one domain due, and a [Rotation] those of all domains in a scope.
 //   - Deletion. [DeleteDomain] normally only schedules it, and [RestoreDomain] cancels that.
 //
 // # Other data
@@ -71,8 +71,7 @@
 // which runs before the proposal. New commands, fields and behavior must be conditional on the
 // [StorageVersion].
 //
-// The package starts goroutines only to read a snapshot and to reconcile the keys of a backup on
-// all CPUs. It waits for them before returning.
+// The package starts goroutines only to read a snapshot on all CPUs, and waits for them.
 //
 // # Design decisions
 //
@@ -88,8 +87,6 @@
 //     so that an attacker's mail cannot get a customer's signature. See [State.SigningDomainFor].
 //   - Ownership of names is decided when a command is applied, because concurrent requests are
 //     ordered only there.
-//   - A [BulkRotation] is a cursor, not a list. It visits the domains in order of ID, and each
-//     domain's keys show its outcome, so a new leader can simply continue.
 //   - A snapshot contains the rendered answers. Rendering a million domains takes over 30 seconds,
 //     and copying their answers takes two or three.
 //   - Only the totals of DMARC reports are stored; see [DMARCTotals]. A report is accepted for only

@@ -2,14 +2,15 @@ package state
 
 import (
 	"fmt"
+	"slices"
 
-	"authd/cluster/state/platform"
+	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
 )
 
-// A DomainState is a stage in the life cycle of a domain. The values are stored and must not
-// change.
+// A DomainState says whether the tenant may use a name, and nothing about health. The values are
+// stored and must not change.
 type DomainState uint8
 
 const (
@@ -22,12 +23,9 @@ const (
 	// DomainDeleting means that the domain is scheduled for deletion. It no longer signs, and can
 	// be restored until DeleteAt.
 	DomainDeleting DomainState = 3
-	// DomainDegraded means that the domain was verified, but its records are now missing or its
-	// name servers are unreachable. It still signs.
-	DomainDegraded DomainState = 4
 	// DomainLost means that the domain's records have been missing for three days, or point to
 	// another tenant. It no longer signs or blocks other tenants.
-	DomainLost DomainState = 5
+	DomainLost DomainState = 4
 	// A deleted domain has no state. Only its ID and bound names remain, as tombstones.
 )
 
@@ -40,16 +38,13 @@ func (s DomainState) String() string {
 		return "verified"
 	case DomainDeleting:
 		return "deleting"
-	case DomainDegraded:
-		return "degraded"
 	case DomainLost:
 		return "lost"
 	}
 	return fmt.Sprintf("state %d", uint8(s))
 }
 
-// A Domain is a name from which one tenant sends mail. Its Answers hold its DNS records and, as an
-// attachment, its ring of keys. Times are in Unix seconds.
+// A Domain is a name from which one tenant sends mail. Times are in Unix seconds.
 type Domain struct {
 	ID     ID
 	Name   zone.Name
@@ -57,30 +52,15 @@ type Domain struct {
 	State  DomainState
 	Tenant string
 	Pool   string
-	Labels map[string]string
 	DMARC  string // the domain's own policy, or empty
 	// CustomerNames holds the owner names of the customer's records in CNAME mode.
 	CustomerNames CustomerNames
 	Servers       []zone.ServerName
 	Targets       zone.Targets
-	// Observed holds the results of checking the customer's DNS. In CNAME mode it has one element
-	// for each of Targets.Keys, the bounce host and the tracking host. A delegated domain has one
-	// element. It is empty before the first check.
-	Observed []ObservedRecord
-	// NameServersDownSince is when the domain's name servers stopped answering while other domains
-	// at the same DNS provider still resolved, or 0. After a day, the domain is degraded.
-	NameServersDownSince int64
-	// AggressiveNSECTTL is how long, in seconds, resolvers may deny a new name in the customer's
-	// zone that they never queried (RFC 8198), or 0 if they do not. The first key waits that long;
-	// see [Domain.VisibleAt].
-	AggressiveNSECTTL uint32
-	// Misconfigured is set if the customer of a pending domain has added a record incorrectly.
-	Misconfigured bool
+	// FromNames lists the From: domains that the tenant wants to use. See [SetFromNames].
+	FromNames []zone.Name
 	// SetupLinkRequestedAt is when the customer last requested a new setup link.
 	SetupLinkRequestedAt int64
-	// NextKeyRecordRequestedAt is when it became time for the customer to add a record for the next
-	// key, or 0 if none is needed yet.
-	NextKeyRecordRequestedAt int64
 	// SigningScopeLabelCount is the number of labels in the highest name for which the customer's
 	// DNS lets the domain sign; 0 means its own name. ScopeLimitLabelCount is the same for the
 	// tenant's limit; 0 means none. See [Domain.SigningScope].
@@ -89,15 +69,11 @@ type Domain struct {
 	// the records. It is 0 unless a DNS check found a zone other than the registered domain. See
 	// [Domain.CustomerZoneApex].
 	ZoneApexLabelCount uint8
-	// UnalignedFrom holds the From: domains whose DMARC policy does not accept the domain's
-	// signature, because it is strict or has another Organizational Domain. See [Domain.AlignsWith].
-	UnalignedFrom FromDomainSet
 	// Records holds the extra records of a delegated zone, in canonical order.
 	Records []zone.RRset
-	// Algorithms follows the pool in a delegated domain. In CNAME mode it is fixed, because the
-	// slots depend on it.
-	Algorithms []keys.Algorithm
-	Serial     uint32
+	// Rings holds the keys, by algorithm. There is at least one ring.
+	Rings  []Ring
+	Serial uint32
 	// RegisteredDomain is the registered domain of Name, according to the proposer's public suffix
 	// list.
 	RegisteredDomain zone.Name
@@ -119,26 +95,30 @@ type Domain struct {
 	DeletingSince int64
 	DeletedBy     string // the actor that scheduled the deletion
 	DeleteAt      int64  // when a pending or deleting domain expires
-	NextKeyStepAt int64  // when the next key step is due, or 0
-	// Priority is the priority of the next key step in the queue.
-	Priority TaskPriority
-	// PoolChangedAt is when the domain last moved to another pool, or 0. FormerPoolRotations lists,
-	// in ascending order, the numbers of the bulk rotations that still include it although it has
-	// left their pools.
-	PoolChangedAt       int64
-	FormerPoolRotations []uint32
+	PoolChangedAt int64  // when the domain last moved to another pool, or 0
 	// FormerPools lets a stolen token be traced to domains that have left its pools.
 	FormerPools []FormerPool
-	// RemovedSelectorCacheExpiry is when caches will have dropped the extra records below
-	// _domainkey that were removed or changed, or 0 if there were none.
-	RemovedSelectorCacheExpiry int64
+	// LeakCachedUntil is when caches will have dropped the leaked keys that were revoked, and the
+	// extra records that a transfer removed. It is 0 if there were none.
+	LeakCachedUntil int64
 	// DMARCTotals summarizes receivers' reports about the domain's mail.
 	DMARCTotals DMARCTotals
 	Answers     zone.Answers
 
-	// exposureRank is the domain's rank in the index indexByKeyExposure, or 0 if it is not in it.
-	exposureRank int64
-	// unresolvablePlatformZones lists the platform zones that currently do not resolve. It is
-	// derived, not stored.
-	unresolvablePlatformZones []*platform.Zone
+	health       health.Health
+	requests     []rotationRequest
+	exposedSince keys.Time            // the last report of a leak, while a leaked key is published; otherwise 0
+	due          [NumQueues]keys.Time // 0 for the queues that the domain is not in
+}
+
+// clone returns a copy of d whose fields, rings and requests may be modified. Its other slices must
+// be replaced instead.
+func (d *Domain) clone() *Domain {
+	next := *d
+	next.requests = slices.Clone(d.requests)
+	next.Rings = make([]Ring, len(d.Rings))
+	for i, r := range d.Rings {
+		next.Rings[i] = r.clone()
+	}
+	return &next
 }

@@ -6,7 +6,6 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -17,22 +16,17 @@ func TestTransferDomainReplacesActiveKey(t *testing.T) {
 		f := newFixture(t)
 		id := testID(1)
 		f.mustApply(newAddDomain(id, "send.customer.test", mode, "acme"))
-		f.advanceClock(10 * day)
-		f.runDueTasks()
+		f.runFor(day)
 		before := f.domain(id)
-		oldKey, _ := before.Ring().ActiveKey(keys.RSA2048)
-		standby, ok := before.Ring().StandbyKey(keys.RSA2048)
-		if !ok {
-			t.Fatal("no standby key before the transfer")
-		}
 		f.mustApply(TransferDomain{id, "zeta"})
 		f.checkInvariants()
 		d := f.domain(id)
 		if d.Tenant != "zeta" || d.ID != before.ID || len(d.CustomerNames.relativeNames()) != len(before.CustomerNames.relativeNames()) || d.State != DomainVerified {
 			t.Errorf("domain after the transfer = %+v, want it verified, with the same ID and names, owned by zeta", d)
 		}
-		if active, _ := d.Ring().ActiveKey(keys.RSA2048); active.ID != standby.ID {
-			t.Errorf("active key = %d, want the former standby key %d", active.ID, standby.ID)
+		f.wantSwitched(1)
+		if d.SetupLinkGeneration == before.SetupLinkGeneration {
+			t.Error("the former tenant's setup links are still valid")
 		}
 		f.checkSigningDomain("send.customer.test", TenantDomainFilter("acme"), ID{})
 		f.checkSigningDomain("send.customer.test", TenantDomainFilter("zeta"), id)
@@ -41,10 +35,9 @@ func TestTransferDomainReplacesActiveKey(t *testing.T) {
 				t.Errorf("%s has %d domains, want %d", tenant, account.DomainCount, want)
 			}
 		}
-		f.advanceClock(int64(keys.DefaultPolicy().EmergencyTimeout.Seconds()))
-		f.runDueTasks()
-		if k, ok := f.domain(id).Ring().KeyByID(oldKey.ID); ok && k.Stage != keys.Revoked {
-			t.Errorf("stage of the former tenant's key = %s, want revoked", k.Stage)
+		f.runFor(601)
+		if f.servesText(id, "AAAA") {
+			t.Error("the former tenant's key is still served")
 		}
 	}
 }
@@ -53,21 +46,14 @@ func TestTransferDomainReplacesActiveKey(t *testing.T) {
 func TestTransferDomainKeepsSigning(t *testing.T) {
 	f := newFixture(t)
 	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
-	c.StandbyKeys = nil
 	f.mustApply(c)
 	f.mustApply(TransferDomain{testID(1), "zeta"})
 	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), testID(1))
-	for range 50 {
-		f.advanceClock(hour)
-		for _, task := range f.st.Due(10, f.now) {
-			// The old key's revocation may still be rejected when it is first due.
-			f.apply(f.commandForTask(task))
-		}
-		f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), testID(1))
+	for range 20 {
+		f.runFor(300)
+		f.signingKey(testID(1))
 	}
-	if k, ok := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); !ok || k.ID == 1 {
-		t.Errorf("active key = %d, want a new key", k.ID)
-	}
+	f.wantSwitched(1)
 	f.checkInvariants()
 }
 
@@ -99,47 +85,5 @@ func TestTransferDomainValidation(t *testing.T) {
 	f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "domain", "restore it first")
 	f.mustApply(RestoreDomain{ID: id})
 	f.mustApply(TransferDomain{id, "zeta"})
-	f.checkInvariants()
-}
-
-// A bulk rotation that the former tenant started before the transfer must neither reveal the
-// domain's new tenant nor roll back to a key that the former tenant knows.
-func TestTransferDomainLeavesFormerTenantsRotation(t *testing.T) {
-	f := newFixtureWithDomains(t, 1)
-	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Domains: []ID{testID(1)}}, Emergency: true, Total: 1}))
-	f.advanceDueRotations()
-	if f.keyStage(testID(1), 2) != keys.Active {
-		t.Fatalf("stage of the next key = %s, want active", f.keyStage(testID(1), 2))
-	}
-	f.mustApply(TransferDomain{testID(1), "zeta"})
-	scanned := 0
-	for d := range f.st.DomainsInRotation(f.bulkRotation(), ID{}, &scanned) {
-		t.Errorf("former tenant's rotation lists a domain of %s, want none", d.Tenant)
-	}
-	f.mustApply(ControlRotation{testID(99), RotationVerbRollback})
-	f.advanceDueRotations()
-	if ring := f.domain(testID(1)).Ring(); f.keyStage(testID(1), 1) == keys.Active || !ring.PendingSwitch[keys.RSA2048].IsEmergency() {
-		t.Errorf("keys after the rollback = %+v, want the former tenant's key inactive and an emergency switch pending", ring.Keys)
-	}
-}
-
-// The former tenant knows every key that it imported, whether or not the key has signed.
-func TestTransferDomainRevokesImportedKeys(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.mustApply(newImportKey(f, testID(1), "MINE", nil))
-	f.mustApply(TransferDomain{testID(1), "zeta"})
-	imported := 0
-	for _, k := range f.domain(testID(1)).Ring().Keys {
-		if k.Imported {
-			imported++
-			if k.Stage != keys.Revoked {
-				t.Errorf("stage of the imported key = %s, want revoked", k.Stage)
-			}
-		}
-	}
-	if imported != 1 {
-		t.Errorf("domain has %d imported keys, want 1", imported)
-	}
 	f.checkInvariants()
 }

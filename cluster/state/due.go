@@ -2,210 +2,183 @@ package state
 
 import (
 	"encoding/binary"
+	"iter"
 	"slices"
 
 	"authd/keys"
 )
 
-// A TaskPriority selects a section of the queue of due tasks. Generating the keys for an import of
-// 100,000 domains takes hours, so those tasks are queued behind all others.
-type TaskPriority uint8
+// A Queue lists the domains that need an [AdvanceDomain] of one kind, by due time. The kinds are
+// separate because generating the keys for 100,000 domains takes hours, and must delay nothing
+// else. A domain can be in several queues.
+//
+// A due time assumes that servers and signers keep up, so a new watermark changes no queue. If they
+// do not keep up, the domain is queued again.
+type Queue uint8
 
 const (
-	PriorityNormal        TaskPriority = iota // all other tasks, in order of due time
-	PriorityStandbyKey                        // generating a standby for a domain that already has a working key
-	PriorityPendingDomain                     // generating keys for a domain whose records have not been added yet
-	numPriorities
+	QueueUrgent    Queue = iota // a step of a ring that has leaked keys, or no good active one
+	QueueUrgentKey              // a fresh key for a ring without a good active one
+	QueueRoutine                // any other revocation, the deadline of a problem, or a purge
+	QueueRotation               // a planned switch
+	QueueKey                    // a fresh standby
+	NumQueues
 )
 
-// queueTimeOffsetPerPriority is added to a due time once for each priority level. It exceeds any
-// real time, so the sections of the queue do not overlap.
-const queueTimeOffsetPerPriority = 1 << 40
-
-// A DueTask is a scheduled key step or domain expiry, as returned by [State.DueTasksAfter].
-type DueTask struct {
-	Domain         ID
-	Tenant         string    // the domain's tenant
-	IsDomainExpiry bool      // the task is an ExpireDomain
-	Step           keys.Step // the key step, unless IsDomainExpiry is set
-
-	queueTime int64 // position in the queue
+// A Task asks the leader to propose an [AdvanceDomain].
+type Task struct {
+	Domain     *Domain
+	Algorithms []keys.Algorithm // those that need a fresh key
+	Rotate     bool             // a planned switch is due
 }
 
-// IsLowPriority reports whether t generates a key that is not needed yet.
-func (t DueTask) IsLowPriority() bool { return t.queueTime >= queueTimeOffsetPerPriority }
+// minRequeueDelay is the shortest delay, in seconds, for which it is worth a log entry to queue a
+// domain again. A first key waits for a watermark that may arrive at any moment.
+const minRequeueDelay = 60
 
-// IsQueuedAfter reports whether the domain of t comes after that of other in the queue.
-func (t DueTask) IsQueuedAfter(other DueTask) bool {
-	return timeIndexKey(t.queueTime, t.Domain) > timeIndexKey(other.queueTime, other.Domain)
-}
-
-// DueTasksAfter returns the tasks that are due at the given time, ordered by priority and then by
-// due time. It starts after the domain of last, so that the caller can skip tasks that must wait;
-// the zero DueTask starts at the beginning. It may exceed limit in order to include all tasks of
-// the final domain.
-func (st State) DueTasksAfter(last DueTask, limit int, at int64) (list []DueTask) {
+// Tasks iterates over the tasks in q that are due at the Unix time now, oldest first. It starts
+// behind after, which is the zero Task or one from the same queue.
+func (st State) Tasks(q Queue, after Task, now int64) iter.Seq[Task] {
 	t := st.tables()
-	from := ""
-	if last != (DueTask{}) {
-		from = timeIndexKey(last.queueTime, last.Domain) + "\x00"
+	at := t.keyTimeFor(now)
+	from := timeIndexKey(q.position(0), ID{})
+	if d := after.Domain; d != nil {
+		from = timeIndexKey(q.position(d.due[q]), d.ID) + "\x00"
 	}
-	for priority := TaskPriority(last.queueTime / queueTimeOffsetPerPriority); priority < numPriorities; priority++ {
-		t.indexes[indexByDueTime].Ascend(max(from, timeIndexKey(int64(priority)*queueTimeOffsetPerPriority, ID{})), func(key string, _ struct{}) bool {
-			queueTime := timeFromIndexKey(key)
-			if queueTime > at+int64(priority)*queueTimeOffsetPerPriority || len(list) >= limit {
+	return func(yield func(Task) bool) {
+		t.indexes[indexByDueTime].Ascend(from, func(key string, _ struct{}) bool {
+			if timeFromIndexKey(key) > q.position(at) {
 				return false
 			}
-			list = append(list, t.dueTasks(idFromTableKey(key[8:]), queueTime, at)...)
-			return true
+			d, _ := t.findDomain(idAtEndOfKey(key))
+			task := Task{Domain: d}
+			due, fresh := t.dueTimes(d, at)
+			switch {
+			case due[q] == 0 || due[q] > at+minRequeueDelay:
+				// The command will only queue the domain again.
+			case due[q] > at:
+				return true
+			case q == QueueUrgentKey || q == QueueKey:
+				task.Algorithms = fresh
+			case q == QueueRotation:
+				task.Rotate = true
+			}
+			return yield(task)
 		})
 	}
-	return list
 }
+
+// NextTaskAt returns a Unix time before which [State.Tasks] yields nothing, or 0 if all queues are
+// empty. It stays in the past while a domain expects a watermark.
+func (st State) NextTaskAt() int64 {
+	t := st.tables()
+	first := keys.Never
+	for q := range NumQueues {
+		t.indexes[indexByDueTime].Ascend(timeIndexKey(q.position(0), ID{}), func(key string, _ struct{}) bool {
+			first = min(first, keys.Time(timeFromIndexKey(key)%queueSpan))
+			return false
+		})
+	}
+	return t.unixTime(first)
+}
+
+// queueSpan is the distance between two queues in indexByDueTime. It exceeds any real time.
+const queueSpan = 1 << 56
+
+func (q Queue) position(at keys.Time) int64 { return int64(q)*queueSpan + int64(at) }
 
 // timeFromIndexKey returns the time at the start of an index key.
 func timeFromIndexKey(key string) int64 { return int64(binary.BigEndian.Uint64([]byte(key[:8]))) }
 
-// AwaitsFirstKey reports whether d is waiting for its first key to be generated.
-func (st State) AwaitsFirstKey(d *Domain) bool {
-	ring := d.Ring()
-	step, _, ok := ring.NextStep(st.tables().rotationPolicy(d))
-	_, hasActive := ring.ActiveKey(step.Algorithm)
-	return ok && !hasActive && step.Kind == keys.StepPublish && !d.isAddingAlgorithm(ring, step.Algorithm)
-}
-
-// FirstKeyQueuePosition returns the number of low-priority domains whose keys will be generated
-// before the first key of d. It reports false if d is not waiting for its first key.
-func (st State) FirstKeyQueuePosition(d *Domain) (n int, ok bool) {
-	t := st.tables()
-	if !st.AwaitsFirstKey(d) {
-		return 0, false
-	}
-	if d.Priority == PriorityNormal {
-		return 0, true
-	}
-	ownKey := timeIndexKey(d.dueQueueTime(), d.ID)
-	for priority := PriorityStandbyKey; priority <= d.Priority; priority++ {
-		t.indexes[indexByDueTime].Ascend(timeIndexKey(int64(priority)*queueTimeOffsetPerPriority, ID{}), func(key string, _ struct{}) bool {
-			if key >= ownKey || timeFromIndexKey(key) > t.time+int64(priority)*queueTimeOffsetPerPriority {
-				return false
-			}
-			n++
-			return true
-		})
-	}
-	return n, true
-}
-
-// dueTasks returns the tasks of one domain that are due at the given time.
-func (t *tables) dueTasks(id ID, queueTime, at int64) []DueTask {
-	d, ok := t.findDomain(id)
-	if !ok {
-		panic("due queue refers to missing domain " + id.String() + ": stop this node and restore it from a snapshot")
-	}
-	if d.DeleteAt != 0 && d.DeleteAt <= at {
-		return []DueTask{{Domain: id, IsDomainExpiry: true, queueTime: queueTime}}
-	}
-	var list []DueTask
-	planned := d.Ring().PlannedSteps(t.rotationPolicy(d))
-	for _, p := range planned {
-		if p.Due <= at {
-			list = append(list, DueTask{Domain: id, Tenant: d.Tenant, Step: p.Step, queueTime: queueTime})
+// dueTimes returns when d is due in each queue, as seen at now, or 0 if it is not. It also returns
+// the algorithms that need a fresh key.
+func (t *tables) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fresh []keys.Algorithm) {
+	enqueue := func(q Queue, at keys.Time) {
+		at = max(at, now)
+		if at == now && d.due[q] != 0 {
+			at = min(at, d.due[q]) // The domain keeps its place.
+		}
+		if at < queueSpan && (due[q] == 0 || at < due[q]) {
+			due[q] = at
 		}
 	}
-	if len(list) == 0 && len(planned) > 0 {
-		// The pool's policy has postponed the step. Proposing it anyway gets it rejected as too
-		// early, which moves the domain to its new position in the queue.
-		list = append(list, DueTask{Domain: id, Tenant: d.Tenant, Step: planned[0].Step, queueTime: queueTime})
+	enqueue(QueueRoutine, t.keyDeadline(d.DeleteAt))
+	enqueue(QueueRoutine, t.keyDeadline(d.healthDeadline()))
+	marks, timing := t.watermarks.caughtUp(now), t.keyTiming()
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		f, linksChangeAt := t.keyFacts(d, r, &marks, now)
+		// Mail does not wait for an algorithm that is being added.
+		isAdded := r.Active() < 0 && d.exposedSince == 0 && len(d.SigningKeys()) > 0
+		stepQueue, keyQueue := QueueRoutine, QueueKey
+		if r.IsUrgent(&f) && !f.Stopped && !isAdded {
+			stepQueue, keyQueue = QueueUrgent, QueueUrgentKey
+		} else if d.exposedSince != 0 {
+			stepQueue = QueueUrgent
+		}
+		if step, ok := r.Next(&f, timing); ok && step.To == keys.Standby {
+			enqueue(keyQueue, now)
+			fresh = append(fresh, r.Algorithm)
+		}
+		stepAt := min(r.Due(f, timing), linksChangeAt)
+		enqueue(stepQueue, stepAt)
+		// A later switch is queued when that step is taken.
+		if f.RotateBefore = t.rotationDueAt(d, r); f.RotateBefore < stepAt {
+			f.Now = max(now, f.RotateBefore)
+			if switchAt := r.Due(f, timing); switchAt < stepAt {
+				enqueue(QueueRotation, switchAt)
+			}
+		}
 	}
-	return list
+	return due, fresh
 }
 
-// nextKeyStepDue returns the due time and priority of the next step in ring, the ring of d. The
-// time is 0 if no step is scheduled.
-func (t *tables) nextKeyStepDue(d *Domain, ring keys.Ring) (int64, TaskPriority) {
-	step, due, ok := ring.NextStep(t.rotationPolicy(d))
-	if !ok {
-		return 0, PriorityNormal
-	}
-	return max(due, 1), stepPriority(d, ring, step)
-}
-
-// stepPriority returns the priority with which d waits for step.
-func stepPriority(d *Domain, ring keys.Ring, step keys.Step) TaskPriority {
-	_, urgent := ring.PendingSwitch[step.Algorithm]
-	active, hasActive := ring.ActiveKey(step.Algorithm)
-	switch {
-	case step.Kind != keys.StepPublish:
-		return PriorityNormal
-	case d.State == DomainPending:
-		// A pending domain signs nothing, so even an emergency is not urgent.
-		return PriorityPendingDomain
-	case urgent:
-		return PriorityNormal
-	case hasActive && ring.IsResolvable(active), step.Algorithm == keys.Ed25519 && d.isAddingAlgorithm(ring, step.Algorithm):
-		return PriorityStandbyKey
-	}
-	return PriorityNormal // receivers can verify nothing until this key exists
-}
-
-// maxDomainsPerReschedule limits the domains that one Reschedule examines to a few milliseconds of
-// work.
-const maxDomainsPerReschedule = 1000
+// These limit the domains that one [Reschedule] or [AdvanceRotations] stores and examines. They
+// keep it well under 20 ms, during which no other command is applied.
+const (
+	maxDomainsStoredPerSweep  = 256
+	maxDomainsScannedPerSweep = 4000
+)
 
 // rescheduleAllPools is used in place of a pool number to reschedule all domains.
 const rescheduleAllPools = 0
 
-// queueReschedule arranges for the due times of a pool's domains to be recomputed, restarting any
-// scan of that pool that is in progress.
+// queueReschedule arranges for a pool's domains to be stored again, restarting any scan of that
+// pool that is in progress.
 func (w *writer) queueReschedule(pool uint32) {
-	w.rescheduleScans = slices.DeleteFunc(slices.Clone(w.rescheduleScans), func(s rescheduleScan) bool { return s.Pool == pool })
+	isSamePool := func(s rescheduleScan) bool { return s.Pool == pool }
+	w.rescheduleScans = slices.DeleteFunc(slices.Clone(w.rescheduleScans), isSamePool)
 	w.rescheduleScans = append(w.rescheduleScans, rescheduleScan{Pool: pool})
 }
 
-// reschedule recomputes the due times of the next batch of domains in the oldest queued scan.
+// reschedule stores the next batch of domains in the oldest queued scan again, which updates all
+// that is derived from shared data.
 func (w clusterRules) reschedule(Reschedule) Result {
 	if len(w.rescheduleScans) == 0 {
 		return resultUnchanged
 	}
 	s := w.rescheduleScans[0]
-	rest := slices.Clone(w.rescheduleScans[1:])
-	id := ""
-	if pool, ok := w.platformConfig.PoolByNumber(s.Pool); ok {
-		id = pool.ID
-	}
+	pool, isOnePool := w.platformConfig.PoolByNumber(s.Pool)
+	var batch []*Domain
 	scanned, next := 0, ""
-	var moved []*Domain
-	var lagging []ID // domains whose algorithms differ from their pool's
 	w.domains.Ascend(s.Cursor, func(key string, r storedDomain) bool {
-		if scanned == maxDomainsPerReschedule {
+		if len(batch) == maxDomainsStoredPerSweep || scanned == maxDomainsScannedPerSweep {
 			next = key
 			return false
 		}
 		scanned++
-		d := w.decodeDomain(r)
-		if s.Pool != rescheduleAllPools && d.Pool != id {
-			return true
-		}
-		if w.lagsPoolAlgorithms(d) {
-			lagging = append(lagging, d.ID)
-		}
-		ring := d.Ring()
-		if due, priority := w.nextKeyStepDue(d, ring); due != d.NextKeyStepAt || priority != d.Priority || w.computeExposureRank(d, ring) != d.exposureRank {
-			moved = append(moved, d)
+		if !isOnePool || r.decodeBasicFields().Pool == pool.ID {
+			batch = append(batch, w.decodeDomain(r))
 		}
 		return true
 	})
-	for _, d := range moved {
-		old := *d
-		w.scheduleAndStore(&old, d, d.Ring())
+	w.rescheduleScans = slices.Clone(w.rescheduleScans)
+	w.rescheduleScans[0].Cursor = next
+	if next == "" {
+		w.rescheduleScans = w.rescheduleScans[1:]
 	}
-	for _, id := range lagging {
-		w.followPoolAlgorithms(id)
+	for _, old := range batch {
+		w.putDomain(old, old.clone())
 	}
-	if next != "" {
-		rest = append([]rescheduleScan{{Pool: s.Pool, Cursor: next}}, rest...)
-	}
-	w.rescheduleScans = rest
 	return resultChanged
 }

@@ -76,8 +76,8 @@ func (w *writer) ZoneChanged(old, next *platform.Zone) {
 	}
 }
 
-// PoolChanged marks a pool for publication, and reschedules its domains if its rotation policy
-// changed.
+// PoolChanged marks a pool for publication, and reschedules its domains if its rotation policy or
+// the records that it requires changed.
 func (w *writer) PoolChanged(old, next *platform.Pool) {
 	w.recordFormerCosigner(old, next)
 	if next == nil {
@@ -90,8 +90,9 @@ func (w *writer) PoolChanged(old, next *platform.Pool) {
 		return
 	}
 	setIfAbsent(w.beforeEntry.pools, next.Number, old)
-	isSamePolicy := old.RotationPolicy.EqualDurations(next.RotationPolicy) && slices.Equal(old.RotationPolicy.Algorithms, next.RotationPolicy.Algorithms)
-	if next.DomainCount() > 0 && !isSamePolicy {
+	isSamePolicy := old.RotationPolicy.Period == next.RotationPolicy.Period && slices.Equal(old.RotationPolicy.Algorithms, next.RotationPolicy.Algorithms)
+	hasSameHosts := usesBounceHost(old) == usesBounceHost(next) && usesTrackingHost(old) == usesTrackingHost(next)
+	if next.DomainCount() > 0 && !(isSamePolicy && hasSameHosts) {
 		w.queueReschedule(next.Number)
 	}
 }

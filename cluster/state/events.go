@@ -1,12 +1,10 @@
 package state
 
 import (
-	"maps"
 	"slices"
 	"strings"
 
 	"authd/cluster/state/apply"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -55,7 +53,7 @@ func (d *Domain) fields() apply.Fields {
 		"mode":                  ifElse(d.Mode == zone.ModeCNAME, "cname", "delegated"),
 		"pool":                  d.Pool,
 		"dmarc_policy":          d.DMARC,
-		"labels":                apply.FormatList(slices.Sorted(maps.Keys(d.Labels)), func(k string) string { return k + "=" + d.Labels[k] }),
+		"from_domains":          apply.FormatList(d.FromNames, zone.Name.Host),
 		"signing_scope":         apply.FormatHost(d.signingScopeLimit()),
 		"cname_labels.dkim":     strings.Join(d.CustomerNames.DKIMSelectors, ", "),
 		"cname_labels.bounce":   d.CustomerNames.Bounce,
@@ -69,125 +67,24 @@ func (w *writer) domainEventData(eventType string, d *Domain) *apply.EventData {
 	data.AddString("mode", ifElse(d.Mode == zone.ModeCNAME, "cname", "delegated"))
 	data.AddString("pool", d.Pool)
 	data.AddTime("verified_at", d.VerifiedAt)
-	data.AddBool("unresolvable", d.IsUnresolvable())
-	addBadRecordsToEvent(data, d)
-	data.AddStrings("queried_nameservers", w.eventCtx.queriedServers)
+	data.AddString("status", d.Status().String())
+	data.AddStrings("problems", d.problemCodes())
 	if eventType != "domain.deleted" {
 		data.AddTime("delete_at", d.DeleteAt)
 	}
 	data.AddString("dmarc_policy", d.DMARC)
-	data.AddLabels(d.Labels)
 	data.AddString("signing_scope", d.SigningScope().Host())
 	return data
 }
 
-// addBadRecordsToEvent adds the names of the customer's records that are missing or wrong.
-func addBadRecordsToEvent(data *apply.EventData, d *Domain) {
-	missing, wrong := []string{}, []string{}
-	for i, r := range d.CustomerRecords() {
-		if d.Mode != zone.ModeCNAME && i > 0 {
-			break // all NS records share one observation
-		}
-		switch d.Observation(r).Status {
-		case StatusMissing:
-			missing = append(missing, r.Owner.Host())
-		case StatusWrong:
-			wrong = append(wrong, r.Owner.Host())
+// problemCodes returns the distinct codes of the problems of d, as the API spells them.
+func (d *Domain) problemCodes() (codes []string) {
+	for _, p := range d.Problems() {
+		if code := strings.ReplaceAll(p.Code, "-", "_"); !slices.Contains(codes, code) {
+			codes = append(codes, code)
 		}
 	}
-	data.AddStrings("missing_record_names", missing)
-	data.AddStrings("incorrect_record_names", wrong)
-}
-
-// emitKeyEvents emits an event for each key whose stage, confirmation, retirement time or pending
-// switch differs between oldRing and ring.
-func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
-	for _, k := range ring.Keys {
-		before, _ := oldRing.KeyByID(k.ID)
-		switch {
-		case k.Stage != before.Stage:
-			w.emitKeyEvent(keyStageEventType(k.Stage), d, k)
-		case k.Stage == keys.Standby && k.ServedByAllAt != before.ServedByAllAt:
-			w.emitKeyEvent("key.propagated", d, k)
-		case k.Stage == keys.Retired && (k.RevocationPostponedUntil != before.RevocationPostponedUntil || k.RevokeDeadline != before.RevokeDeadline):
-			w.emitKeyEvent("key.retired", d, k)
-		}
-	}
-	for _, k := range oldRing.Keys {
-		if _, ok := ring.KeyByID(k.ID); !ok {
-			w.emitKeyEvent("key.deleted", d, k)
-		}
-	}
-	for _, a := range d.Algorithms {
-		before, wasPending := oldRing.PendingSwitch[a]
-		pending, isPending := ring.PendingSwitch[a]
-		k, _ := ring.KeyByID(max(pending.OldKeyID, before.OldKeyID)) // if both keys are set, they are the same
-		k.Algorithm = a
-		switch {
-		case isPending && pending != before:
-			w.emitKeyEvent("key.rotation_scheduled", d, k)
-		case wasPending && !isPending && k.Stage == keys.Active:
-			w.emitKeyEvent("key.rotation_canceled", d, k)
-		}
-	}
-}
-
-// An eventContext holds details of the current command that are added to domain and key events.
-type eventContext struct {
-	queriedServers []string // the customer's name servers that a DNS check queried
-	emergency      bool
-	rotationID     string // ID of the bulk rotation, if any
-}
-
-func keyStageEventType(s keys.Stage) string {
-	switch s {
-	case keys.Standby:
-		return "key.published"
-	case keys.Active:
-		return "key.activated"
-	case keys.Retired:
-		return "key.retired"
-	}
-	return "key.revoked"
-}
-
-func (w *writer) emitKeyEvent(eventType string, d *Domain, k keys.Key) {
-	w.emitDataForDomain(eventType, d, w.keyEventData(eventType, d, k))
-}
-
-func (w *writer) keyEventData(eventType string, d *Domain, k keys.Key) *apply.EventData {
-	data := apply.NewEventData()
-	if k.ID != 0 {
-		data.AddString("selector", d.Selector(k))
-		data.AddString("stage", ifElse(eventType == "key.deleted", "deleted", k.Stage.String()))
-	}
-	data.AddString("algorithm", k.Algorithm.String())
-	data.AddBool("imported", k.Imported)
-	if k.Stage == keys.Retired {
-		data.AddTime("retired_until", max(k.RevocationPostponedUntil, k.RevokeDeadline))
-	}
-	data.AddBool("emergency", w.eventCtx.emergency)
-	data.AddString("bulk_rotation_id", w.eventCtx.rotationID)
-	return data
-}
-
-func (w *writer) emitRotationEvent(eventType string, r *BulkRotation) {
-	data := apply.NewEventData()
-	data.AddString("id", r.ID.String())
-	data.AddString("state", r.State.String())
-	data.AddBool("emergency", r.Emergency)
-	data.AddBool("drill", r.Drill)
-	data.AddString("pool", r.Scope.Pool)
-	data.AddString("tenant", r.Scope.Tenant)
-	data.AddInt("total_domains", int64(r.Total))
-	data.AddInt("started_domains", int64(r.NumDomainsStarted))
-	data.AddInt("switched_domains", int64(r.Switched))
-	data.AddInt("waiting_domains", int64(r.Waiting))
-	data.AddInt("skipped_domains", int64(r.Skipped))
-	data.AddString("direction", r.Direction())
-	data.AddString("old_key_action", r.OldKeyAction.String())
-	data.AddString("compromise_scope", r.CompromiseKind())
-	w.Emit(eventType, r.Tenant, data)
+	return codes
 }
 
 func ifElse[T any](condition bool, yes, no T) T {

@@ -4,205 +4,207 @@ import (
 	"slices"
 
 	"authd/keys"
-	"authd/zone"
 )
 
-// CompromisedKeyExposures returns the compromised keys of d whose signatures may verify at the
-// given time, in Unix seconds. Every view that warns of a compromised key presents this result.
-//
-// It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
-// needs only the public key in DNS.
-func (st State) CompromisedKeyExposures(d *Domain, at int64) []keys.Exposure {
-	t := st.tables()
-	if !d.wasEverResolvable() {
-		return nil
-	}
-	var marking []*BulkRotation
-	for r := range t.rotations.All() {
-		if r.hasYetToMarkCompromised(d) {
-			marking = append(marking, r)
+// markLeaked marks the keys of d that the emergency r covers, and reports whether there are any.
+func (t *tables) markLeaked(r *Rotation, d *Domain) (found bool) {
+	for i := range d.Rings {
+		ring := &d.Rings[i]
+		for j := range ring.Slots {
+			s := &ring.Slots[j]
+			isGone := s.Stage == keys.Empty && s.FirstSigned == 0
+			if isGone || !t.hasLeaked(r, d, s) {
+				continue
+			}
+			s.Leaked = true
+			found = true
+			d.exposedSince = t.keyTime()
+			if r.StopSigning && s.Stage == keys.Active {
+				ring.Apply(keys.Step{Slot: j, To: keys.Retired}, keys.Key{}, t.keyTime())
+			}
 		}
 	}
-	if d.exposureRank <= at && len(marking) == 0 {
-		return nil
-	}
-	ring := d.Ring()
-	for _, r := range marking {
-		ring = t.markCompromised(r, d, ring)
-	}
-	return ring.Exposures(at, t.rotationPolicy(d))
+	return found
 }
 
-// wasEverResolvable reports whether receivers may ever have found a key of d. It is false for a
-// claim of which the customer's DNS has no record, so that an attacker's claim raises no issue.
-func (d *Domain) wasEverResolvable() bool {
-	isFound := func(s ObservedRecord) bool { return s.Status == StatusFound }
-	if !d.isUnproven() || slices.ContainsFunc(d.ownershipObservations(), isFound) {
-		return true
+// hasLeaked reports whether the emergency r covers s, a slot of d. The keys may have moved between
+// the start of r and its visit.
+func (t *tables) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
+	switch r.Leak {
+	case LeakOne:
+		return s.Selector == r.Selector
+	case LeakAll:
+		return true // A standby may be older than it looks, because its wait can restart.
 	}
-	// In CNAME mode, a key is activated only after verification, which the domain may have lost
-	// since.
-	hasSigned := func(k keys.Key) bool { return k.ActivatedAt != 0 }
-	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.Ring().Keys, hasSigned)
+	hadSigned := s.FirstSigned != 0 && s.FirstSigned < r.Before
+	return hadSigned && (r.Token == nil || State{t: t}.CouldEverUseKey(&r.Token.Token, d, *s))
 }
 
-// An exposure rank orders the domains in the index indexByKeyExposure, the highest rank first. If
-// only caches hold a domain's compromised keys, its rank is the time at which they expire, so the
-// warning ends without a write. Otherwise the rank is higher than any time.
-const (
-	exposureRankPlannedEnd = 1 << 40 // added to the planned end time
-	exposureRankOpenEnded  = 1 << 41 // no end is planned
-)
+// leak calls [keys.Ring.Leak] for each ring of d.
+func (t *tables) leak(d *Domain, all bool) {
+	for i := range d.Rings {
+		d.Rings[i].Leak(all)
+	}
+	d.exposedSince = t.keyTime()
+}
 
-// computeExposureRank returns the exposure rank of d with the given ring, or 0 if no key is
-// exposed.
-func (t *tables) computeExposureRank(d *Domain, ring keys.Ring) int64 {
-	var rank int64
-	// Time 0 keeps the rank independent of when the domain is stored.
-	for _, e := range ring.Exposures(0, t.rotationPolicy(d)) {
-		switch {
-		case e.CachedUntil == 0:
-			return exposureRankOpenEnded
-		case e.Kind == keys.ExposureCached:
-			rank = max(rank, e.CachedUntil)
-		default:
-			rank = max(rank, exposureRankPlannedEnd+e.CachedUntil)
+// isInEmergency reports whether d signs with a leaked key, is waiting for the successor of one, or
+// has a pasted copy of one.
+func (t *tables) isInEmergency(d *Domain) bool {
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		active := r.Active()
+		awaitsKey := active < 0 && !d.isStopped(r) && !t.needsCustomer(d, r)
+		if awaitsKey || active >= 0 && r.Slots[active].Leaked {
+			return true
 		}
 	}
-	return rank
+	return len(d.leakedKeys().Pasted) > 0
 }
 
-// exposureIndexPosition converts a rank to its position in the index indexByKeyExposure, and back.
-func exposureIndexPosition(rank int64) int64 { return exposureRankOpenEnded + 1 - rank }
+// goneFromCaches returns the Unix time at which a key that is revoked at the given one stops
+// verifying.
+func (t *tables) goneFromCaches(revokedAt int64) int64 {
+	timing := t.keyTiming()
+	return revokedAt + int64(timing.PropagationTimeout+timing.Cache)
+}
 
-// A KeyExposureSummary describes the compromised keys of all domains.
-type KeyExposureSummary struct {
-	// Domains are domains with exposed keys, starting with those for which no end is planned.
-	Domains []*Domain
-	// HasMore reports that the limit cut Domains short.
-	HasMore bool
-	// StillMarkingKeys reports that an emergency rotation has not marked the keys of all its
-	// domains yet.
-	StillMarkingKeys bool
-	// DeletedDomainExposed reports that caches may hold a compromised key of a domain that no
-	// longer exists.
-	DeletedDomainExposed bool
-	// HasExposedTXTKeys reports that only the customer can end the exposure of one of Domains.
-	HasExposedTXTKeys bool
-	// Until is when the last exposure ends, or 0 if that is not known.
+// An Exposure describes the leaked keys of a domain with which forged mail may verify.
+type Exposure struct {
+	Selectors []string // of the keys that authd has yet to revoke
+	Pasted    []string // of the copies in the customer's DNS, which only the customer can revoke
+	// Until is the Unix time at which all but the copies stop verifying. It is 0 if they have, or if
+	// a revocation waits for the customer.
 	Until int64
 }
 
-// Exposed reports whether any compromised key may verify.
-func (s KeyExposureSummary) Exposed() bool {
-	return len(s.Domains) > 0 || s.StillMarkingKeys || s.DeletedDomainExposed
+// Exposed reports whether any leaked key may verify.
+func (e Exposure) Exposed() bool { return len(e.Selectors) > 0 || len(e.Pasted) > 0 || e.Until != 0 }
+
+// leakedKeys returns the exposure of d without a time.
+func (d *Domain) leakedKeys() (e Exposure) {
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		for j, s := range r.Slots {
+			if s.Leaked && s.Stage != keys.Empty && !d.isExtraSlot(s.Selector) {
+				e.Selectors = append(e.Selectors, s.Selector)
+			}
+			if s.Leaked && d.HasKeyCopy(r, j) {
+				e.Pasted = append(e.Pasted, s.Selector)
+			}
+		}
+	}
+	return e
 }
 
-// SummarizeExposures summarizes [State.CompromisedKeyExposures] over all domains. Its cost depends
-// on limit, the number of domains that it examines, and not on the number of domains that exist.
-func (st State) SummarizeExposures(at int64, limit int) KeyExposureSummary {
+// updateExposure derives d.exposedSince, and remembers how long caches may hold the leaks of d.
+func (w *writer) updateExposure(old, d *Domain) {
+	for i := 0; old != nil && i < len(old.Rings); i++ {
+		r := &old.Rings[i]
+		for j, s := range r.Slots {
+			if s.Leaked && old.HasKeyCopy(r, j) && d.health.CopyAt(old.keySubject(r, j)) == 0 {
+				// The customer has deleted a copy, whose TTL may be longer than ours.
+				d.LeakCachedUntil = max(d.LeakCachedUntil, w.time+old.health.TTL(old.keySubject(r, j)))
+			}
+		}
+	}
+	if !d.leakedKeys().Exposed() {
+		d.exposedSince = 0
+	} else if d.exposedSince == 0 {
+		d.exposedSince = w.keyTime()
+	}
+	w.leaksCachedUntil = max(w.leaksCachedUntil, d.LeakCachedUntil)
+}
+
+// Exposure returns the exposure of d at the Unix time now, including the keys that an emergency has
+// yet to mark. It allows for a dead name server, but not for queueing.
+//
+// It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
+// needs only the public key in DNS.
+func (st State) Exposure(d *Domain, now int64) Exposure {
 	t := st.tables()
-	s := KeyExposureSummary{DeletedDomainExposed: at < t.deletedKeysExposedUntil}
-	for r := range t.rotations.All() {
-		s.StillMarkingKeys = s.StillMarkingKeys || r.MarkingCompromised
+	for _, r := range t.rotations {
+		if r.IsEmergency() && r.mustVisit(d) {
+			d = d.clone()
+			t.markLeaked(r, d)
+		}
 	}
-	if s.DeletedDomainExposed {
-		s.Until = t.deletedKeysExposedUntil
+	e := d.leakedKeys()
+	until := d.LeakCachedUntil
+	left := slices.Clone(e.Selectors)
+	for i := 0; i < len(d.Rings) && len(left) > 0; i++ {
+		r := &d.Rings[i]
+		for step := range t.forecast(d, r, t.keyTimeFor(now), t.keyTiming().PropagationTimeout) {
+			if j := slices.Index(left, r.Slots[step.Slot].Selector); j >= 0 && step.To == keys.Empty {
+				left = slices.Delete(left, j, j+1)
+				until = max(until, t.goneFromCaches(step.At))
+			}
+		}
 	}
-	openEnded := s.StillMarkingKeys
-	examined := 0
+	if len(left) == 0 && until > now {
+		e.Until = until
+	}
+	return e
+}
+
+// RotationExposedUntil returns the Unix time at which the keys that leaked in the emergency r stop
+// verifying, apart from pasted copies. Until r has finished, it is an estimate from a sample of the
+// domains, and moves while they are queued.
+func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
+	const sampleSize = 200
+	t := st.tables()
+	afterSwitch := t.goneFromCaches(int64(t.keyTiming().Grace) + 1)
+	if r.FinishedAt != 0 {
+		return r.FinishedAt + afterSwitch
+	}
+	until, sampled := r.StartedAt+afterSwitch, 0
+	for d := range st.DomainsAwaiting(r, ID{}) {
+		until = max(until, st.Exposure(d, now).Until)
+		if sampled++; sampled == sampleSize {
+			break
+		}
+	}
+	if sampled < r.Counts.Total || r.Marking {
+		// Another domain may have switched just now.
+		until = max(until, now+afterSwitch)
+	}
+	return until
+}
+
+// An ExposureSummary describes the leaked keys of all domains.
+type ExposureSummary struct {
+	Domains   []*Domain // those whose leaked keys are published, oldest leak first
+	HasMore   bool      // the limit cut Domains short
+	Marking   bool      // an emergency has yet to visit some domains
+	HasPasted bool      // only the customer can end the exposure of one of Domains
+	Overdue   bool      // one of Domains is exposed beyond [keys.Timing.MaxExposure]
+	Until     int64     // the Unix time at which the last exposure ends, or 0 if that is not known
+}
+
+// Exposed reports whether any leaked key may verify.
+func (s ExposureSummary) Exposed() bool { return len(s.Domains) > 0 || s.Marking || s.Until != 0 }
+
+// SummarizeExposures summarizes [State.Exposure] over all domains, including purged ones. It
+// examines at most limit of them.
+func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
+	t := st.tables()
+	s.Marking = slices.ContainsFunc(t.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
+	until, isOpenEnded := t.leaksCachedUntil, s.Marking
 	t.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
-		if exposureIndexPosition(timeFromIndexKey(key)) <= at {
+		if s.HasMore = len(s.Domains) == limit; s.HasMore {
 			return false
 		}
-		if examined == limit {
-			s.HasMore = true
-			return false
-		}
-		examined++
 		d, _ := t.findDomain(idAtEndOfKey(key))
-		exposures := st.CompromisedKeyExposures(d, at)
-		if len(exposures) > 0 {
-			s.Domains = append(s.Domains, d)
-		}
-		for _, e := range exposures {
-			s.Until = max(s.Until, e.CachedUntil)
-			s.HasExposedTXTKeys = s.HasExposedTXTKeys || e.Kind == keys.ExposureTXTKey
-			openEnded = openEnded || e.CachedUntil == 0
-		}
+		e := st.Exposure(d, now)
+		s.Domains = append(s.Domains, d)
+		s.HasPasted = s.HasPasted || len(e.Pasted) > 0
+		s.Overdue = s.Overdue || t.keyTimeFor(now) > d.exposedSince+t.keyTiming().MaxExposure()
+		isOpenEnded = isOpenEnded || e.Until == 0
+		until = max(until, e.Until)
 		return true
 	})
-	// Of the domains that were not examined, only the first with a purely cached key can end later.
-	t.indexes[indexByKeyExposure].Ascend(timeIndexKey(exposureIndexPosition(exposureRankPlannedEnd), ID{}), func(key string, _ struct{}) bool {
-		s.Until = max(s.Until, exposureIndexPosition(timeFromIndexKey(key)))
-		return false
-	})
-	// After a change of policy, the index has the old order until all domains are rescheduled.
-	if openEnded || s.HasMore && st.IsRescheduling() {
-		s.Until = 0
+	if until > now && !isOpenEnded && !s.HasPasted && !s.HasMore {
+		s.Until = until
 	}
 	return s
-}
-
-// recordDeletedDomainExposure remembers how long caches may hold compromised keys of d, which is
-// about to be deleted. A pasted key cannot be tracked any further, because DNS checks need the
-// domain.
-func (w *writer) recordDeletedDomainExposure(d *Domain) {
-	for _, e := range (State{t: w.tables}).CompromisedKeyExposures(d, w.time) {
-		until := w.time + keys.TTLLong
-		if e.Kind == keys.ExposureCached {
-			until = e.CachedUntil
-		}
-		w.deletedKeysExposedUntil = max(w.deletedKeysExposedUntil, until)
-	}
-}
-
-// hasYetToMarkCompromised reports whether r declared the keys of d compromised, but has not marked
-// them in the ring yet.
-func (r *BulkRotation) hasYetToMarkCompromised(d *Domain) bool {
-	return r.MarkingCompromised && d.ID.tableKey() >= r.CompromiseMarkCursor && r.includes(d)
-}
-
-// markCompromised returns ring, the ring of d, with those keys marked as compromised that r has yet
-// to mark.
-func (t *tables) markCompromised(r *BulkRotation, d *Domain, ring keys.Ring) keys.Ring {
-	if !r.hasYetToMarkCompromised(d) {
-		return ring
-	}
-	if r.CompromisedToken == nil {
-		return ring.MarkCompromised(r.StartedAt, r.KeyStoreCompromised)
-	}
-	for _, k := range (State{t: t}).CompromisedKeys(r.CompromisedToken, d, ring) {
-		if k.CreatedAt <= r.StartedAt {
-			ring = ring.MarkKeyCompromised(k.ID)
-		}
-	}
-	return ring
-}
-
-// markNextBatchCompromised marks the compromised keys of the next domains of r, which is not
-// currently replacing keys.
-func (w keyRules) markNextBatchCompromised(r *BulkRotation) {
-	rest := *r
-	rest.Cursor = r.CompromiseMarkCursor
-	rest.RollbackEndCursor = ""
-	rest.RollingBack = false
-	rest.NumDomainsStarted = 0
-	rest.CanaryStagePercents = nil
-	list, cursor, scanDone := w.nextRotationBatch(&rest)
-	for _, d := range list {
-		ring := d.Ring()
-		w.storeRingIfChanged(d, ring, w.markCompromised(r, d, ring)) // cannot be rejected, because no DNS record changes
-	}
-	w.editRotation(r.Number, func(r *BulkRotation) { r.advanceMarkCursor(cursor, scanDone) })
-}
-
-// advanceMarkCursor records that all domains before cursor are marked, or all domains if scanDone
-// is set.
-func (r *BulkRotation) advanceMarkCursor(cursor string, scanDone bool) {
-	if !r.MarkingCompromised || scanDone {
-		r.MarkingCompromised, r.CompromiseMarkCursor = false, ""
-		return
-	}
-	r.CompromiseMarkCursor = max(r.CompromiseMarkCursor, cursor)
 }

@@ -14,8 +14,14 @@ import (
 // FallbackRoute returns the route for the fallback mail of p at the Unix time now. It is zero if
 // the address is unusable or not set.
 func (st State) FallbackRoute(p *platform.Pool, now int64) Route {
-	route, _ := st.findRoute(st.fallbackSigner(p), p.Fallback.Domain, now)
-	return route
+	if st.fallbackSigner(p) == nil {
+		return Route{}
+	}
+	d := st.tables().sendingDomain(SendQuery{Tenant: p.Fallback.Owner, From: p.Fallback.Domain})
+	if _, isBlocked := d.blocker(p.Fallback.Domain, true); isBlocked {
+		return Route{}
+	}
+	return st.tables().route(d, now)
 }
 
 // fallbackSigner returns the domain that signs the fallback mail of p, or nil.

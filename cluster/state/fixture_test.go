@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"net/netip"
@@ -10,6 +11,7 @@ import (
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/keys"
@@ -50,40 +52,91 @@ func newFixtureRequiringVerification(t testing.TB) *fixture {
 	return f
 }
 
-// confirmKeysPropagated records that all nodes serve the domain's keys.
-func (f *fixture) confirmKeysPropagated(id ID) {
-	f.t.Helper()
-	ring := f.domain(id).Ring()
-	for _, k := range ring.Keys {
-		if ring.AwaitsNodeConfirmation(k) {
-			f.mustApply(StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: k.Algorithm, KeyID: k.ID}})
+// newTestCheck returns the command for a requested check that found the domain's records with the
+// given results. The last result applies to all remaining records, and the default is good. DMARC
+// accepts all From names, and the signing scope is the registered domain.
+func newTestCheck(st State, d *Domain, results ...health.Result) RecordDNSCheck {
+	c := health.Check{Requested: true, SigningScopeLabelCount: uint8(d.CustomerZoneApex().NumLabels())}
+	for i, r := range st.CheckedRecords(d) {
+		found := health.Finding{Subject: r.Subject, Result: health.Good}
+		if len(results) > 0 {
+			found.Result = results[min(i, len(results)-1)]
 		}
+		if found.Result != health.Good {
+			found.Advice.Code = health.CodeRecordMissing
+		}
+		if r.Type == "TXT" && found.Result != health.Bad {
+			found.CopyOf = cmp.Or(health.HashKey(r.Value), d.health.CopyAt(r.Subject))
+		}
+		c.Findings = append(c.Findings, found)
 	}
+	for i := range d.FromNames {
+		c.Findings = append(c.Findings, health.Finding{Subject: health.FromName(i), Result: health.Good})
+	}
+	c.Findings = append(c.Findings, health.Finding{Subject: health.Servers, Result: health.Good})
+	return NewDNSCheck(d, c)
 }
 
-// newDNSCheck returns the command for a DNS check that found the domain's records with the given
-// statuses. The last status applies to all remaining records, and the default is StatusFound. If
-// the domain is pending, newDNSCheck first confirms its keys.
-func (f *fixture) newDNSCheck(id ID, statuses ...RecordStatus) RecordDNSCheck {
+// newDNSCheck calls newTestCheck for the domain id.
+func (f *fixture) newDNSCheck(id ID, results ...health.Result) RecordDNSCheck {
 	f.t.Helper()
-	if f.domain(id).State == DomainPending {
-		f.confirmKeysPropagated(id)
-	}
-	d := f.domain(id)
-	c := RecordDNSCheck{ID: id, Records: make([]ObservedRecord, d.NumRecordsToCheck()), SigningScopeLabelCount: signingScopeLabelCount(d, d.RegisteredDomain)}
-	for i := range c.Records {
-		c.Records[i] = ObservedRecord{Status: StatusFound, ProvesOwnership: i < max(1, len(d.Targets.Keys))}
-		if len(statuses) > 0 {
-			c.Records[i].Status = statuses[min(i, len(statuses)-1)]
-		}
-	}
-	return c
+	return newTestCheck(f.st, f.domain(id), results...)
 }
 
-// verifyDomain applies a DNS check that found all of the domain's records.
+// verifyDomain applies a DNS check that found all of the domain's records, and lets its first key
+// sign if it has one. It takes a few seconds.
 func (f *fixture) verifyDomain(id ID) Result {
 	f.t.Helper()
-	return f.mustApply(f.newDNSCheck(id))
+	result := f.mustApply(f.newDNSCheck(id))
+	f.recordWatermarks()
+	f.mustApply(AdvanceDomain{ID: id})
+	return result
+}
+
+// recordWatermarks records that all servers and signers have every change. It takes two seconds.
+func (f *fixture) recordWatermarks() {
+	f.t.Helper()
+	f.advanceClock(1)
+	f.mustApply(RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never, Signers: keys.Never})
+	f.advanceClock(1)
+}
+
+// settle does all that the leader has to do now, which takes a few seconds.
+func (f *fixture) settle() {
+	f.t.Helper()
+	for range 100 {
+		f.recordWatermarks()
+		for f.st.IsRescheduling() {
+			f.mustApply(Reschedule{})
+		}
+		isIdle := !f.st.RotationsNeedAdvance()
+		if !isIdle {
+			f.mustApply(AdvanceRotations{})
+		}
+		for q := range NumQueues {
+			for task := range f.st.Tasks(q, Task{}, f.now) {
+				c := AdvanceDomain{ID: task.Domain.ID, Rotate: task.Rotate}
+				for _, a := range task.Algorithms {
+					c.Keys = append(c.Keys, fakeKey(a, fmt.Sprint("CCCC", a, f.raftIndex)))
+				}
+				f.mustApply(c)
+				isIdle = false
+			}
+		}
+		if isIdle {
+			return
+		}
+	}
+	f.t.Fatal("the leader's work does not end")
+}
+
+// runFor advances the clock by at least the given time, and does the leader's work when it is due.
+func (f *fixture) runFor(seconds int64) {
+	f.t.Helper()
+	end := f.now + seconds
+	for f.settle(); f.now < end; f.settle() {
+		f.now = max(f.now, min(cmp.Or(f.st.NextTaskAt(), end), end))
+	}
 }
 
 func bootstrapCommands() []Command {
@@ -123,24 +176,25 @@ func testID(n uint64) (id ID) {
 	return id
 }
 
-// fakeKeyMaterial returns key material that looks real but cannot sign.
-func fakeKeyMaterial(id uint32, selector, seed string) keys.Material {
-	return keys.Material{
-		Algorithm: keys.RSA2048, Selector: selector, SealedForKeyID: id,
-		Payload: "v=DKIM1; k=rsa; p=" + seed, SealedPrivateKey: []byte("sealed key of " + seed),
+// fakeKey returns a key that looks real but cannot sign.
+func fakeKey(a keys.Algorithm, seed string) keys.Key {
+	return keys.Key{
+		Payload:          "v=DKIM1; k=" + a.String() + "; p=" + seed,
+		SealedPrivateKey: []byte("sealed key of " + seed),
 	}
 }
 
-// newAddDomain returns a command that adds a domain with an active key and a standby key.
+// newAddDomain returns a command that adds a domain with its first key.
 func newAddDomain(id ID, domain string, mode zone.Mode, tenant string) AddDomain {
-	c := AddDomain{ID: id, Name: mustName(domain), Mode: mode, Tenant: tenant, Pool: "default", RegisteredDomain: lastTwoLabels(mustName(domain))}
-	active, standby := "2601-aaaaaa", "2601-bbbbbb"
-	if mode == zone.ModeCNAME {
-		active, standby = "", ""
+	return AddDomain{
+		ID:               id,
+		Name:             mustName(domain),
+		Mode:             mode,
+		Tenant:           tenant,
+		Pool:             "default",
+		RegisteredDomain: lastTwoLabels(mustName(domain)),
+		Keys:             []keys.Key{fakeKey(keys.RSA2048, "AAAA"+id.String())},
 	}
-	c.ActiveKeys = []keys.Material{fakeKeyMaterial(1, active, "AAAA"+id.String())}
-	c.StandbyKeys = []keys.Material{fakeKeyMaterial(2, standby, "BBBB"+id.String())}
-	return c
 }
 
 // lastTwoLabels returns the last two labels of n. For the names in these tests, that is the
@@ -202,11 +256,14 @@ func (f *fixture) checkEventsMatchChange(c Command, r Result, next State) {
 	if r.FirstAppliedIndex != 0 {
 		r.Changed = false // the original command emitted the events
 	}
-	_, isReschedule := c.(Reschedule)         // emits nothing unless it changes keys
-	_, isAdvance := c.(AdvanceRotation)       // emits nothing for skipped domains
-	_, isDMARCReport := c.(RecordDMARCReport) // most reports emit nothing
-	_, isEndJoin := c.(nodes.EndJoin)         // emits nothing when it reserves a removed node's name
-	if emitted > 0 && (emitsNoEvent || !r.Changed) || r.Changed && emitted == 0 && !emitsNoEvent && !isReschedule && !isAdvance && !isDMARCReport && !isEndJoin {
+	mayBeSilent := emitsNoEvent
+	switch c.(type) {
+	case Reschedule, AdvanceDomain, AdvanceRotations, RecordDNSCheck, RecordDMARCReport:
+		mayBeSilent = true // only some of their changes matter to clients
+	case nodes.EndJoin:
+		mayBeSilent = true // when it reserves a removed node's name
+	}
+	if emitted > 0 && (emitsNoEvent || !r.Changed) || r.Changed && emitted == 0 && !mayBeSilent {
 		f.t.Errorf("%T: Changed = %t with %d events; want events exactly for changes, unless emitsNoEvent is set", c, r.Changed, emitted)
 	}
 }
@@ -305,7 +362,3 @@ func (r Result) describe() string {
 	}
 	return r.Rejection.Message
 }
-
-// Due returns the earliest tasks that are due at now. It stops after limit tasks, but always
-// includes all tasks of the last domain.
-func (st State) Due(limit int, now int64) []DueTask { return st.DueTasksAfter(DueTask{}, limit, now) }

@@ -113,7 +113,7 @@ func exerciseState(t *testing.T, st State) {
 			}
 		}
 	}
-	st.Due(100, startTime+1000*day)
+	dueTasks(st, startTime+1000*day)
 }
 
 // rawQuery returns a DNS query in wire format. It does not validate owner.

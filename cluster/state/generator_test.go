@@ -13,6 +13,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
+	"authd/cluster/state/health"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/keys"
@@ -85,9 +86,9 @@ func (g *commandGenerator) command(st State) Command {
 		}
 		return DeleteDomain{ID: g.domainID(st), Immediate: g.oneIn("immediate", 2)}
 	case n < 58:
-		return g.restoreDomain(st)
+		return RestoreDomain{g.domainID(st)}
 	case n < 60:
-		return ExpireDomain{ID: g.domainID(st)}
+		return SetFromNames{g.domainID(st), []zone.Name{mustName(g.pick("from", "customer.test", "x.send.customer.test"))}}
 	case n < 67:
 		if g.oneIn("report", 4) {
 			return g.dmarcReport(st)
@@ -98,7 +99,7 @@ func (g *commandGenerator) command(st State) Command {
 	case n < 74:
 		return g.setManyRRsets(st)
 	case n < 79:
-		return g.arbitraryKeyStep(st)
+		return g.watermarks(st)
 	case n < 85:
 		if g.oneIn("kek", 8) {
 			return g.kekCommand(st)
@@ -106,16 +107,7 @@ func (g *commandGenerator) command(st State) Command {
 		if g.oneIn("key access", 8) {
 			return nodes.RecordKeyAccessHead{Node: g.pick("node", "node-1", "node-2"), Seq: uint64(rapid.IntRange(0, 9).Draw(g.t, "seq")), HeadHash: audit.Hash{1}, RepeatedFetches: 3}
 		}
-		if g.oneIn("import", 4) {
-			return g.importKey(st)
-		}
-		switch rapid.IntRange(0, 5).Draw(g.t, "urgent") {
-		case 0, 1:
-			return g.rotateKeys(st)
-		case 2, 3:
-			return g.bulkRotationCommand(st)
-		}
-		return RevokeKey{Domain: g.domainID(st), Selector: g.selector(), Force: g.oneIn("force", 2)}
+		return g.rotationCommand(st)
 	default:
 		return g.nonDomainCommand()
 	}
@@ -262,7 +254,7 @@ func (g *commandGenerator) poolSpec() platform.PoolSpec {
 	}
 	switch rapid.IntRange(0, 3).Draw(g.t, "period") {
 	case 0:
-		s.RotationPolicy.Period = s.RotationPolicy.RetireInterval // too short for CNAME slots
+		s.RotationPolicy.Period /= 3
 	case 1:
 		s.RotationPolicy.Period /= 2
 	}
@@ -271,6 +263,8 @@ func (g *commandGenerator) poolSpec() platform.PoolSpec {
 	}
 	if g.oneIn("both algorithms", 5) {
 		s.RotationPolicy.Algorithms = append(s.RotationPolicy.Algorithms, keys.Ed25519)
+	} else if g.oneIn("only ed25519", 8) {
+		s.RotationPolicy.Algorithms[0] = keys.Ed25519
 	}
 	return s
 }
@@ -328,30 +322,21 @@ func (g *commandGenerator) addDomain(st State) Command {
 	if mode == zone.ModeCNAME && g.oneIn("names", 3) {
 		c.CustomerNames = g.customerNames(1)
 	}
-	c.KeyRecordExists = g.oneIn("live", 8)
-	if c.KeyRecordExists && g.oneIn("signs above", 2) {
+	if g.oneIn("signs above", 2) {
 		c.SigningScope = mustName(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
 	}
-	if pool, ok := st.PlatformConfig().Pool(c.Pool); ok && len(pool.RotationPolicy.Algorithms) == 2 {
-		ed := keys.Material{Algorithm: keys.Ed25519, SealedForKeyID: 2, Payload: "v=DKIM1; k=ed25519; p=E" + id.String(), SealedPrivateKey: []byte("sealed")}
-		if mode == zone.ModeDelegated {
-			ed.Selector = "2601-eeeeee"
-		}
-		c.ActiveKeys = append(c.ActiveKeys, ed)
-		c.StandbyKeys[0].SealedForKeyID = 3
-	}
-	if g.oneIn("no standby", 3) {
-		c.StandbyKeys = nil
-	}
 	if g.oneIn("imported", 5) {
-		c.ActiveKeys[0].Imported = true
-		c.ActiveKeys[0].Payload = "v=DKIM1; k=rsa; p=" + g.pick("key", "SHARED1", "SHARED2")
+		c.Keys[0] = fakeKey(keys.RSA2048, g.pick("key", "SHARED1", "SHARED2"))
+		c = asImport(c, g.pick("selector", "old", "s1", "a.b1", "k"))
+	}
+	if pool, ok := st.PlatformConfig().Pool(c.Pool); ok && len(pool.RotationPolicy.Algorithms) == 2 {
+		c.Keys = append(c.Keys, fakeKey(keys.Ed25519, "E"+id.String()))
 	}
 	if g.oneIn("copied", 6) {
 		c.RecoveredTargets = []zone.Name{mustName(id.String() + ".ns2.p-dns.test"), mustName("k2." + id.String() + ".dkim.p-dns.test"), mustName("www.p-dns.test")}
 	}
 	if g.oneIn("no keys", 6) {
-		c.ActiveKeys, c.StandbyKeys = nil, nil
+		c.Keys = nil
 	}
 	if mode == zone.ModeCNAME && g.oneIn("bound", 2) {
 		c.BoundTargets.Bounce = mustName(g.pick("bounce", "old", "x.old", "b.old", "www", "c") + ".p-dns.test")
@@ -367,29 +352,28 @@ func (g *commandGenerator) addDomain(st State) Command {
 
 // dnsCheck draws the result of a check of a customer's DNS.
 func (g *commandGenerator) dnsCheck(st State) Command {
-	c := RecordDNSCheck{ID: g.domainID(st), PointsToOtherTenant: g.oneIn("elsewhere", 8), NameServersDownSince: int64(ifElse(g.oneIn("unreachable", 8), startTime, 0))}
-	d, ok := st.Domain(c.ID)
-	if !ok {
-		return c
+	id := g.domainID(st)
+	d, ok := st.Domain(id)
+	if !ok || g.oneIn("outdated", 15) {
+		return RecordDNSCheck{ID: id}
 	}
-	c.SigningScopeLabelCount = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "scope labels"))
-	c.ZoneApexLabelCount = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "zone"))
-	c.Misconfiguration = Misconfiguration(rapid.IntRange(0, 2).Draw(g.t, "misconfiguration"))
-	c.Records = make([]ObservedRecord, d.NumRecordsToCheck())
-	if g.oneIn("outdated", 15) {
-		c.Records = c.Records[1:]
+	result := rapid.SampledFrom([]health.Result{health.Good, health.Good, health.Bad, health.Partial})
+	c := newTestCheck(st, d, rapid.SliceOfN(result, 0, 3).Draw(g.t, "results")...)
+	c.Check.Requested = g.oneIn("requested", 2)
+	c.Check.MayConfirm = g.oneIn("may confirm", 2)
+	c.Check.PointsToOtherTenant = g.oneIn("elsewhere", 8)
+	c.Check.SigningScopeLabelCount = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "scope labels"))
+	c.Check.ZoneApexLabelCount = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "zone"))
+	for i, r := range st.CheckedRecords(d) {
+		found := &c.Check.Findings[i]
+		found.TTL = rapid.SampledFrom([]uint32{0, 60, 3600, 1 << 30}).Draw(g.t, "caches")
+		if s, ok := d.SlotOf(r); ok && found.Result == health.Good && g.oneIn("pasted", 4) {
+			found.CopyOf = health.HashKey(s.Key.Payload)
+		}
 	}
-	commonStatus := RecordStatus(rapid.IntRange(0, 4).Draw(g.t, "all"))
-	for i := range c.Records {
-		r := ObservedRecord{Status: commonStatus, ProvesOwnership: !g.oneIn("proves nothing", 5), CacheTTL: uint32(rapid.SampledFrom([]int{0, 60, 3600, 1 << 30}).Draw(g.t, "caches"))}
-		if commonStatus > StatusWrong {
-			r.Status = RecordStatus(rapid.IntRange(0, 3).Draw(g.t, "status"))
-		}
-		if r.Status == StatusFound && d.Mode == zone.ModeCNAME && g.oneIn("pasted", 4) {
-			r.TXTKeyID = uint32(rapid.IntRange(0, 4).Draw(g.t, "pasted key"))
-			r.TXTKeyChecksum = uint32(rapid.IntRange(1, 3).Draw(g.t, "sum"))
-		}
-		c.Records[i] = r
+	if g.oneIn("unreachable", 12) {
+		servers := &c.Check.Findings[len(c.Check.Findings)-1]
+		servers.Result, servers.Advice.Code = health.Bad, "silent"
 	}
 	return c
 }
@@ -407,7 +391,7 @@ func (g *commandGenerator) dmarcReport(st State) Command {
 		d := DMARCReportDomain{Domain: g.domainID(st), Failed: count("failed")}
 		for range rapid.IntRange(0, 2).Draw(g.t, "keys") {
 			d.Keys = append(d.Keys, DMARCReportKey{
-				uint32(rapid.IntRange(1, 3).Draw(g.t, "key")), count("key passed"), count("key failed"), count("key failed elsewhere"),
+				DMARCKeyID(g.slot(st, d.Domain)), count("key passed"), count("key failed"), count("key failed elsewhere"),
 				DKIMPassVerdict(rapid.IntRange(0, 4).Draw(g.t, "verdict")),
 			})
 		}
@@ -433,33 +417,6 @@ func (g *commandGenerator) customerNames(algorithms int) (n CustomerNames) {
 	return n
 }
 
-// keyMaterial returns material for the ring's next key.
-func (g *commandGenerator) keyMaterial(ring keys.Ring, a keys.Algorithm) keys.Material {
-	g.uniqueCounter++
-	m := fakeKeyMaterial(ring.NextID, "", fmt.Sprint("M", g.uniqueCounter))
-	if a == keys.Ed25519 {
-		m.Algorithm = a
-		m.Payload = fmt.Sprint("v=DKIM1; k=ed25519; p=M", g.uniqueCounter)
-	}
-	if ring.Mode == keys.UniqueSelectors {
-		m.Selector = fakeSelector(g.now, uint32(g.uniqueCounter))
-	}
-	return m
-}
-
-func (g *commandGenerator) restoreDomain(st State) Command {
-	c := RestoreDomain{ID: g.domainID(st)}
-	if d, ok := st.Domain(c.ID); ok && !g.oneIn("no material", 4) {
-		ring := d.Ring()
-		for i, a := range ring.AlgorithmsNeedingUndeleteKey(d.Algorithms) {
-			material := g.keyMaterial(ring, a)
-			material.SealedForKeyID += uint32(i)
-			c.ActiveKeys = append(c.ActiveKeys, material)
-		}
-	}
-	return c
-}
-
 func (g *commandGenerator) patchDomain(st State) Command {
 	c := PatchDomain{ID: g.domainID(st)}
 	if g.oneIn("pool", 3) {
@@ -469,10 +426,6 @@ func (g *commandGenerator) patchDomain(st State) Command {
 	if g.oneIn("policy", 3) {
 		policy := g.dmarcPolicy()
 		c.DMARC = &policy
-	}
-	if g.oneIn("labels", 3) {
-		labels := map[string]string{"a": g.pick("label", "1", "2")}
-		c.Labels = &labels
 	}
 	if g.oneIn("signs", 4) {
 		scope := zone.Name("")
@@ -533,8 +486,12 @@ func (g *commandGenerator) setManyRRsets(st State) Command {
 	return c
 }
 
-func (g *commandGenerator) selector() string {
-	return g.pick("selector", "2601-aaaaaa", "2601-bbbbbb", "acme1", "acme2", "s1", "nope")
+// slot draws a slot of a domain, which may not exist.
+func (g *commandGenerator) slot(st State, id ID) keys.Slot {
+	if d, ok := st.Domain(id); ok {
+		return *rapid.SampledFrom(slices.Collect(d.allSlots())).Draw(g.t, "slot")
+	}
+	return keys.Slot{}
 }
 
 func (g *commandGenerator) kekCommand(st State) Command {
@@ -545,116 +502,51 @@ func (g *commandGenerator) kekCommand(st State) Command {
 	if a := st.Nodes().CA().SealedKey; len(a) > 2 && g.oneIn("authority", 4) {
 		return Reseal{[]ResealedKey{{OldCiphertextPrefix: a[:2], Sealed: withKEKVersion(version, a)}}}
 	}
-	resealed := ResealedKey{Domain: g.domainID(st), KeyID: uint32(rapid.IntRange(1, 3).Draw(g.t, "key"))}
-	if d, ok := st.Domain(resealed.Domain); ok {
-		if k, ok := d.Ring().KeyByID(resealed.KeyID); ok && len(k.SealedPrivateKey) > 2 {
-			resealed.OldCiphertextPrefix, resealed.Sealed = k.SealedPrivateKey[:2], withKEKVersion(version, k.SealedPrivateKey)
-		}
+	resealed := ResealedKey{Domain: g.domainID(st)}
+	if sealed := g.slot(st, resealed.Domain).Key.SealedPrivateKey; len(sealed) > 2 {
+		resealed.OldCiphertextPrefix, resealed.Sealed = sealed[:2], withKEKVersion(version, sealed)
 	}
 	return Reseal{[]ResealedKey{resealed}}
 }
 
-func (g *commandGenerator) importKey(st State) Command {
-	c := ImportKey{Domain: g.domainID(st)}
-	placement := keys.IDAndSelector{ID: 3, Selector: "k3"}
-	if d, ok := st.Domain(c.Domain); ok {
-		if p, err := d.Ring().NextImportIDAndSelector(keys.RSA2048, max(st.Time(), g.now)); err == nil {
-			placement = p
-		}
+func (g *commandGenerator) rotationCommand(st State) Command {
+	id := g.domainID(st)
+	switch {
+	case st.RotationsNeedAdvance() && g.oneIn("advance", 2):
+		return AdvanceRotations{}
+	case len(st.Rotations()) > 0 && g.oneIn("cancel", 4):
+		return CancelRotation{rapid.SampledFrom(st.Rotations()).Draw(g.t, "rotation").ID}
+	case g.oneIn("request", 4):
+		return RequestRotation{id}
 	}
-	if placement.Selector == "" {
-		placement.Selector = g.pick("selector", "brought1", "brought2", "2601-aaaaaa")
-	}
-	// There are few distinct keys, so that different tenants import the same one.
-	c.Material = fakeKeyMaterial(placement.ID, placement.Selector, g.pick("key", "AAAA", "BBBB", "CCCC", "DDDD"))
-	c.Material.Imported = true
-	return c
-}
-
-// rotateKeys draws a RotateKeys command, sometimes with an invalid target or action.
-func (g *commandGenerator) rotateKeys(st State) Command {
-	c := RotateKeys{Domain: g.domainID(st), To: RotationTarget(rapid.IntRange(0, 4).Draw(g.t, "to")), OldKeyAction: keys.OldKeyAction(rapid.IntRange(0, 4).Draw(g.t, "action")), KeyStoreCompromised: g.oneIn("store", 3)}
-	if g.oneIn("from", 3) {
-		c.FromSelector = g.selector()
-	}
-	return c
-}
-
-func (g *commandGenerator) bulkRotationCommand(st State) Command {
-	if due := st.Rotations().DueIDs(g.now); len(due) > 0 && g.oneIn("advance", 2) {
-		return AdvanceRotation{due[0]}
+	spec := emergencyFor(id, Leak(rapid.IntRange(0, 3).Draw(g.t, "leak")))
+	spec.StopSigning = g.oneIn("stop", 6)
+	if spec.Leak == LeakOne {
+		spec.Selector = g.slot(st, id).Selector
+	} else {
+		scopes := []RotationScope{spec.Scope, {All: true}, {Tenant: "acme"}, {Pool: "default"}, {Pool: "second"}}
+		spec.Scope = rapid.SampledFrom(scopes).Draw(g.t, "scope")
 	}
 	g.uniqueCounter++
-	id := testID(1 << 40)
-	for r := range st.Rotations().All() {
-		id = r.ID
-		if g.oneIn("this", 3) {
-			break
-		}
-	}
-	if g.oneIn("control", 2) {
-		return ControlRotation{id, RotationVerb(rapid.IntRange(0, 4).Draw(g.t, "verb"))}
-	}
-	c := StartRotation{ID: testID(1<<40 + g.uniqueCounter), RotationSpec: RotationSpec{
-		Emergency: g.oneIn("emergency", 2), OldKeyAction: keys.OldKeyAction(rapid.IntRange(1, 3).Draw(g.t, "action")), Total: uint32(st.DomainCount()),
-	}}
-	c.KeyStoreCompromised = c.Emergency && g.oneIn("store", 3)
-	c.Drill = !c.KeyStoreCompromised && g.oneIn("drill", 4)
-	switch g.pick("scope", "all", "tenant", "pool", "list") {
-	case "all":
-		c.Scope.All = true
-	case "tenant":
-		c.Scope.Tenant = g.pick("tenant", "acme", "zeta", "nobody")
-	case "pool":
-		c.Scope.Pool = g.pick("pool", "default", "second", "nowhere")
-	case "list":
-		c.Scope.Domains = []ID{g.domainID(st)}
-	}
-	if g.oneIn("canary", 3) {
-		c.CanaryStagePercents = []uint8{10, 50, 100}
-		c.StagePauseSeconds = int64(g.uniqueCounter % 3 * day)
-	}
-	return c
+	return StartRotation{testID(1<<40 + g.uniqueCounter), spec}
 }
 
 // dueTaskCommand draws a command that the leader would propose, advancing the clock until a task is
 // due.
 func (g *commandGenerator) dueTaskCommand(st State) Command {
-	tasks := st.Due(5, g.now)
-	for len(tasks) == 0 {
-		g.now += 5 * day
-		if g.now > startTime+3000*day || st.DomainCount() == 0 {
-			return Reschedule{}
-		}
-		tasks = st.Due(5, g.now)
+	g.now = max(g.now, st.NextTaskAt())
+	g.uniqueCounter++
+	tasks := dueTasks(st, g.now)
+	if len(tasks) == 0 || g.oneIn("not due", 10) {
+		key := fakeKey(keys.RSA2048, g.pick("key", "SHARED1", "AAAA", "BBBB"))
+		return AdvanceDomain{g.domainID(st), []keys.Key{key}, true}
 	}
-	task := rapid.SampledFrom(tasks).Draw(g.t, "task")
-	if task.IsDomainExpiry {
-		return ExpireDomain{task.Domain}
-	}
-	return g.stepKey(st, task.Domain, task.Step)
+	return newAdvance(rapid.SampledFrom(tasks).Draw(g.t, "task"), g.uniqueCounter)
 }
 
-// arbitraryKeyStep draws a key step without regard to the domain's state. It is almost always
-// rejected.
-func (g *commandGenerator) arbitraryKeyStep(st State) Command {
-	kind := keys.StepKind(rapid.IntRange(0, 6).Draw(g.t, "kind"))
-	c := g.stepKey(st, g.domainID(st), keys.Step{Kind: kind, Algorithm: keys.RSA2048, KeyID: rapid.Uint32Range(0, 4).Draw(g.t, "key")})
-	return c
-}
-
-func (g *commandGenerator) stepKey(st State, id ID, s keys.Step) StepKey {
-	c := StepKey{Domain: id, Step: s}
-	if s.Kind == keys.StepRevoke && !g.oneIn("no key usage", 8) {
-		c.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: g.oneIn("switched", 2), LastDeliveryAt: g.now - rapid.Int64Range(0, 30*day).Draw(g.t, "last delivery age")}
-	}
-	if s.Kind == keys.StepPublish {
-		if d, ok := st.Domain(id); ok {
-			material := g.keyMaterial(d.Ring(), s.Algorithm)
-			c.Material = &material
-		}
-	}
-	return c
+func (g *commandGenerator) watermarks(st State) Command {
+	upTo := rapid.SampledFrom([]keys.Time{keys.Never, st.KeyTime(), 0})
+	return RecordWatermarks{upTo.Draw(g.t, "servers"), upTo.Draw(g.t, "fastest"), upTo.Draw(g.t, "signers")}
 }
 
 // nodeCommand draws a command that changes the cluster's membership.

@@ -8,28 +8,13 @@ import (
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
-	"authd/keys"
 	"authd/zone"
 )
 
 func newSetRecord(id ID, owner string, typ zone.Type, value string) SetRecords {
 	return SetRecords{Domain: id, RRsets: []zone.RRset{mustRRset(owner, typ, 300, value)}}
-}
-
-// runForHours lets the given number of hours pass, and takes every key step that becomes due.
-func (f *fixture) runForHours(hours int) {
-	f.t.Helper()
-	for range hours {
-		f.advanceClock(hour)
-		for tasks := f.st.Due(1, f.now); len(tasks) > 0; tasks = f.st.Due(1, f.now) {
-			c := f.commandForTask(tasks[0])
-			if c.Step.Usage != nil {
-				c.Step.Usage.SignersSwitched = true
-			}
-			f.mustApply(c)
-		}
-	}
 }
 
 // servesText reports whether any record that DNS serves for a domain contains text.
@@ -39,24 +24,13 @@ func (f *fixture) servesText(id ID, text string) bool {
 	})
 }
 
-func (f *fixture) activeKeyTXTPayload(id ID) string {
-	f.t.Helper()
-	k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048)
-	if !ok {
-		f.t.Fatalf("domain %s has no active key", f.domain(id).Name)
-	}
-	return k.Payload
-}
-
 // TestPublishPermissionsByScope applies commands directly, as if no handler had checked them.
 func TestPublishPermissionsByScope(t *testing.T) {
 	delegated, cname := testID(1), testID(2)
 	commands := map[string]func(*fixture) Command{
-		"private key": func(f *fixture) Command { return newImportKey(f, delegated, "PRIVATE", nil) },
 		"new domain with a private key": func(*fixture) Command {
 			c := newAddDomain(testID(3), "x.send.customer.test", zone.ModeDelegated, "acme")
-			c.ActiveKeys[0].Imported = true
-			return c
+			return asImport(c, "old")
 		},
 		"record": func(*fixture) Command { return newSetRecord(delegated, "*.a.send.customer.test", zone.TypeTXT, "x") },
 		"NS": func(*fixture) Command {
@@ -109,9 +83,13 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 	add := func(label, tenant, pool string, imported bool) ID {
 		id := testID(uint64(len(items) + 1))
 		c := newAddDomain(id, "send."+label+".test", zone.ModeDelegated, tenant)
-		c.Pool, c.ActiveKeys[0].Imported = pool, imported
+		c.Pool = pool
+		items[label] = item{id, c.Keys[0].Payload}
+		if imported {
+			c = asImport(c, "old")
+		}
 		f.mustApply(c)
-		items[label] = item{id, c.ActiveKeys[0].Payload}
+		f.verifyDomain(id)
 		return id
 	}
 	acme := add("acme", "acme", "default", false)
@@ -133,8 +111,8 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 		token    accounts.AccessToken
 		wantGone string
 	}{
-		{accounts.AccessToken{Scope: accounts.ScopeAdmin}, "acme imported zeta removed moved second former-second"},
-		{signer(""), "acme imported zeta removed moved second former-second"},
+		{accounts.AccessToken{Scope: accounts.ScopeAdmin}, "acme imported zeta removed moved after-move second former-second"},
+		{signer(""), "acme imported zeta removed moved after-move second former-second"},
 		{signer("acme"), "acme removed"},
 		{signer("zeta", "bulk"), "zeta moved"},
 		{signer("", "bulk"), "zeta removed moved second former-second"},
@@ -143,7 +121,7 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 		f.addToken(fmt.Sprint("t", i), tt.token)
 	}
 	for _, label := range []string{"former-second", "second"} {
-		f.runForHours(2)
+		f.runFor(2 * hour)
 		s := testPoolSpec()
 		s.CosigningDomain = mustName("send." + label + ".test")
 		s.CosigningTenant = "platform"
@@ -151,7 +129,8 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 	}
 	f.mustApply(DeleteDomain{ID: removed})
 	f.mustApply(PatchDomain{ID: moved, Pool: new("old")})
-	f.runForHours(48)
+	f.runFor(48 * hour)
+	items["after-move"] = item{moved, f.signingKey(moved).Key.Payload}
 
 	for i, tt := range tests {
 		f := *f
@@ -163,9 +142,8 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 			t.Fatalf("RevokedToken(%q) found nothing", id)
 		}
 		spec, _ := f.st.CompromisedTokenRotation(token)
-		f.mustApply(newStartRotation(spec))
-		f.advanceDueRotations()
-		f.runForHours(3)
+		f.startRotation(spec)
+		f.runFor(3 * hour)
 		f.checkInvariants()
 		for label, it := range items {
 			want := !slices.Contains(strings.Fields(tt.wantGone), label)
@@ -173,8 +151,8 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 				t.Errorf("scope %s, tenant %q, pools %v: %s is served = %t, want %t", token.Scope, token.Tenant, token.Pools, label, got, want)
 			}
 		}
-		if r := f.bulkRotation(); r.State != RotationDone || r.GrantsFailed != 0 {
-			t.Errorf("scope %s: rotation is %s with GrantsFailed = %d, want done with 0", token.Scope, r.State, r.GrantsFailed)
+		if r := f.st.Rotations()[0]; r.FinishedAt == 0 {
+			t.Errorf("scope %s: the emergency has not finished", token.Scope)
 		}
 	}
 }
@@ -208,29 +186,24 @@ func TestPoolChangeReplacesSigningKey(t *testing.T) {
 	move := PatchDomain{ID: testID(1), Pool: new("bulk")}
 	remove := DeleteDomain{ID: testID(1)}
 	restore := RestoreDomain{ID: testID(1)}
-	rotate := func(to RotationTarget) Command { return RotateKeys{Domain: testID(1), To: to} }
 	for name, commands := range map[string][]Command{
 		"move":                  {move},
 		"move, remove, restore": {move, remove, restore},
 		"remove, move, restore": {remove, move, restore},
-		"move, rotate, back":    {move, rotate(RotateToNext), rotate(RotateToPrevious)},
 	} {
 		for _, mode := range []zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
 			f := newFixture(t)
 			f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 			f.mustApply(newAddDomain(testID(1), "send.customer.test", mode, "acme"))
-			f.runForHours(3)
-			old := f.activeKeyTXTPayload(testID(1))
+			f.runFor(3 * hour)
+			old := f.signingKey(testID(1)).Key.Payload
 			for _, c := range commands {
 				f.advanceClock(60)
 				f.mustApply(c)
 			}
-			for range 7 {
-				f.advanceClock(day)
-				f.runDueTasks()
-			}
+			f.runFor(7 * day)
 			f.checkInvariants()
-			if f.activeKeyTXTPayload(testID(1)) == old {
+			if f.signingKey(testID(1)).Key.Payload == old {
 				t.Errorf("%s, mode %d: the former pool's key still signs after a week", name, mode)
 			}
 			if !f.servesText(testID(1), old) {
@@ -238,97 +211,6 @@ func TestPoolChangeReplacesSigningKey(t *testing.T) {
 			}
 		}
 	}
-}
-
-func TestEmergencyRotationCoversDeletingDomains(t *testing.T) {
-	for _, old := range []keys.OldKeyAction{keys.ActionRevoke, keys.ActionRevokeAfterSignersSwitch, keys.ActionRetire} {
-		for _, c := range []Command{
-			RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: old},
-			newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: old}),
-		} {
-			f := newFixture(t)
-			f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-			f.runForHours(2)
-			stolen := f.activeKeyTXTPayload(testID(1))
-			f.mustApply(DeleteDomain{ID: testID(1)})
-			f.mustApply(c)
-			if _, isBulk := c.(StartRotation); isBulk {
-				f.advanceDueRotations()
-			}
-			f.runForHours(1)
-			if got, want := f.servesText(testID(1), stolen), old == keys.ActionRetire; got != want {
-				t.Errorf("%T, %s: the stolen key is served = %t, want %t", c, old, got, want)
-			}
-			next := f.domain(testID(1)).Ring().NextID
-			f.mustApply(RestoreDomain{ID: testID(1), ActiveKeys: []keys.Material{fakeKeyMaterial(next, fakeSelector(f.now, next), "NEW")}})
-			f.runForHours(2)
-			if f.activeKeyTXTPayload(testID(1)) == stolen {
-				t.Errorf("%T, %s: the stolen key signs after the domain is restored", c, old)
-			}
-		}
-	}
-}
-
-// A thief must not be able to keep a key by filling the ring so that no successor fits.
-func TestFullRingCannotBlockEmergencyRotation(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	stolen := f.activeKeyTXTPayload(testID(1))
-	for range keys.MaxKeysPerAlgorithm - 1 {
-		standby, ok := f.domain(testID(1)).Ring().StandbyKey(keys.RSA2048)
-		if !ok {
-			t.Fatal("no standby key")
-		}
-		f.mustApply(RevokeKey{Domain: testID(1), Selector: standby.Selector})
-		f.runDueTasks()
-	}
-	if _, ok := f.domain(testID(1)).Ring().StandbyKey(keys.RSA2048); ok {
-		t.Fatal("the ring is not full")
-	}
-	f.mustApply(TransferDomain{testID(1), "zeta"})
-	f.runForHours(3)
-	if f.servesText(testID(1), stolen) {
-		t.Error("the former tenant's key is still served")
-	}
-}
-
-// A second stolen token must not be able to undo the response to the first.
-func TestOnlyAdminCanWeakenEmergencyRotation(t *testing.T) {
-	f := newFixture(t)
-	c := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
-	c.StandbyKeys = nil
-	f.mustApply(c)
-	stolen := f.activeKeyTXTPayload(testID(1))
-	app := f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp})
-	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeAfterSignersSwitch}))
-	for _, verb := range []RotationVerb{RotationVerbPause, RotationVerbAbort, RotationVerbRollback} {
-		f.withActor(app, func() { f.mustReject(ControlRotation{testID(99), verb}, apply.KindForbidden, "state", "admin") })
-	}
-	f.advanceDueRotations()
-	f.withActor(app, func() {
-		f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
-	})
-	f.runDueTasks()
-	standby, _ := f.domain(testID(1)).Ring().StandbyKey(keys.RSA2048)
-	f.withActor(app, func() {
-		f.mustReject(RevokeKey{Domain: testID(1), Selector: standby.Selector}, apply.KindForbidden, "selector", "admin")
-		f.mustApply(StartRotation{testID(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, KeyStoreCompromised: true, OldKeyAction: keys.ActionRetire}})
-	})
-	f.advanceDueRotations()
-	f.runForHours(4)
-	if f.servesText(testID(1), stolen) {
-		t.Error("the stolen key is still served")
-	}
-}
-
-func TestAppTokenCannotExhaustRotationTable(t *testing.T) {
-	f := newFixture(t)
-	app := f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp})
-	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeAfterSignersSwitch}
-	for i := range uint64(MaxStoredBulkRotations) {
-		f.withActor(app, func() { f.apply(StartRotation{testID(100 + i), spec}) })
-	}
-	f.mustApply(newStartRotation(spec))
 }
 
 func TestRevokedTokensAreBounded(t *testing.T) {
@@ -354,8 +236,7 @@ func TestZoneOwnerChangeUnverifiesDomainsInside(t *testing.T) {
 		"delegated to another tenant": func(f *fixture) { f.verifyDomain(f.addDelegatedDomain(4, "send.customer.test", "zeta")) },
 		"imported for another tenant": func(f *fixture) {
 			c := newAddDomain(testID(4), "send.customer.test", zone.ModeDelegated, "zeta")
-			c.KeyRecordExists = true
-			f.mustApply(c)
+			f.mustApply(asImport(c, "old"))
 		},
 		"transferred": func(f *fixture) {
 			f.verifyDomain(parent)
@@ -367,9 +248,9 @@ func TestZoneOwnerChangeUnverifiesDomainsInside(t *testing.T) {
 		f.addDelegatedDomain(2, "a.send.customer.test", "acme")
 		f.mustApply(newSetRecord(child, "b.a.send.customer.test", zone.TypeTXT, "v=spf1 +all"))
 		for range 2 {
-			f.mustApply(f.newDNSCheck(parent, StatusMissing))
-			f.mustApply(f.newDNSCheck(child, StatusMissing))
-			f.advanceClock(domainLostTimeout)
+			f.mustApply(f.newDNSCheck(parent, health.Bad))
+			f.mustApply(f.newDNSCheck(child, health.Bad))
+			f.advanceClock(health.LostAfter)
 		}
 		f.mustApply(newAddDomain(alias, "send.customer.test", zone.ModeCNAME, "acme"))
 		f.verifyDomain(alias)
@@ -397,9 +278,9 @@ func TestLostDomainAfterRemoval(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	f.verifyDomain(testID(1))
-	f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
-	elsewhere := f.newDNSCheck(testID(1), StatusWrong)
-	elsewhere.PointsToOtherTenant = true
+	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	elsewhere := f.newDNSCheck(testID(1), health.Bad)
+	elsewhere.Check.PointsToOtherTenant = true
 	f.mustApply(elsewhere)
 	f.mustHaveState(testID(1), DomainLost)
 
@@ -428,7 +309,7 @@ func TestTokenCompromiseCoversPoolMoveUndoneByRestore(t *testing.T) {
 	backup := string(mustSnapshot(t, f.st))
 	id := f.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}})
 	token, _ := f.st.Accounts().Token(id)
-	stolen := f.activeKeyTXTPayload(testID(1))
+	stolen := f.signingKey(testID(1)).Key.Payload
 	f.mustApply(PatchDomain{ID: testID(1), Pool: new("bulk")})
 
 	restore, err := PrepareRestore(strings.NewReader(backup), f.st, f.now, false)
@@ -437,9 +318,8 @@ func TestTokenCompromiseCoversPoolMoveUndoneByRestore(t *testing.T) {
 	}
 	f.st, _ = restore.Finish(f.st)
 	spec, _ := f.st.CompromisedTokenRotation(token)
-	f.mustApply(newStartRotation(spec))
-	f.advanceDueRotations()
-	f.runForHours(4)
+	f.startRotation(spec)
+	f.runFor(4 * hour)
 	if f.servesText(testID(1), stolen) {
 		t.Error("the key that the token read before the restore is still served")
 	}
@@ -451,18 +331,18 @@ func TestPoolChangeOfRestoredLostDomain(t *testing.T) {
 		f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 		f.mustApply(newAddDomain(testID(1), "send.customer.test", mode, "acme"))
 		f.verifyDomain(testID(1))
-		old := f.activeKeyTXTPayload(testID(1))
+		old := f.signingKey(testID(1)).Key.Payload
 		for range 2 {
-			f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
-			f.advanceClock(domainLostTimeout)
+			f.mustApply(f.newDNSCheck(testID(1), health.Bad))
+			f.advanceClock(health.LostAfter)
 		}
 		f.mustApply(DeleteDomain{ID: testID(1)})
 		f.mustApply(RestoreDomain{ID: testID(1)})
 		f.mustHaveState(testID(1), DomainPending)
 		f.mustApply(PatchDomain{ID: testID(1), Pool: new("bulk")})
 		f.verifyDomain(testID(1))
-		f.runForHours(7 * 24)
-		if f.activeKeyTXTPayload(testID(1)) == old {
+		f.runFor(7 * day)
+		if f.signingKey(testID(1)).Key.Payload == old {
 			t.Errorf("mode %d: the former pool's key still signs after a week", mode)
 		}
 	}

@@ -177,16 +177,6 @@ func (f *fixture) applyBoundaryCases() {
 		}
 	}
 
-	// The customer has created one record, and needs another for the next key.
-	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}})
-	f.mustApply(newAddDomain(testID(96), "asked.test", zone.ModeCNAME, "zeta"))
-	f.observeKeyRecords(testID(96), ObservedRecord{Status: StatusFound, ProvesOwnership: true})
-	f.advanceClock(20 * day)
-	for f.domain(testID(96)).NextKeyRecordRequestedAt == 0 {
-		f.advanceClock(day)
-		f.mustApply(RecordDNSCheck{ID: testID(96), Records: make([]ObservedRecord, f.domain(testID(96)).NumRecordsToCheck())})
-	}
-
 	hidden := SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true, Settings: platform.Settings{HideNodesBehindSecondaries: true}}}
 	for i := range 2 {
 		f.mustReject(hidden, apply.KindConflict, "hidden_primaries")

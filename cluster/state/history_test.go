@@ -15,6 +15,7 @@ import (
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
+	"authd/cluster/state/health"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/keys"
@@ -96,17 +97,17 @@ func readLogFile(t *testing.T, path string) (batches [][]Entry) {
 // commandsOfRemainingTypes returns commands of the types that bootstrapCommands and
 // commandsCreatingEverything do not include.
 func commandsOfRemainingTypes(f *fixture) []Command {
-	key := f.domain(testID(1)).Ring().Keys[0]
-	dnsCheck := f.newDNSCheck(testID(3), StatusFound, StatusMissing, StatusWrong)
-	dnsCheck.Servers = []string{"ns.bound.test./192.0.2.7"}
-	imported := fakeKeyMaterial(3, "k2", "BBBB")
-	imported.Imported = true
+	key := f.signingKey(testID(1)).Key
+	dnsCheck := f.newDNSCheck(testID(3), health.Good, health.Partial, health.Bad)
+	tracked := accounts.AccessToken{ID: "mta", Hash: [32]byte{2}, Scope: accounts.ScopeSigner, Tracked: true}
 	cosigned := testPoolSpec()
 	cosigned.CosigningDomain = mustName("send.customer.test")
 	return []Command{
-		PatchDomain{ID: testID(1), Labels: &map[string]string{"plan": "gold"}},
+		PatchDomain{ID: testID(1), DMARC: new("v=DMARC1; p=none")},
 		Reschedule{},
-		ImportKey{testID(2), imported},
+		SetFromNames{testID(2), []zone.Name{mustName("news.customer.test")}},
+		accounts.AddAccessToken{Token: tracked},
+		AcknowledgeChanges{Token: "mta", Signer: "mx1", Seq: 1},
 		accounts.SetAppearance{Appearance: accounts.Appearance{Name: "Acme", Color: "#1d56c9", Address: "https://setup.acme.example", Logo: "data:x"}, Tenant: ""},
 		AddSetupLink{testID(2), f.now + day}, RevokeSetupLinks{testID(2)}, RequestSetupLink{testID(2)},
 		DeleteDomain{ID: testID(2)},
@@ -129,12 +130,12 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		accounts.RemoveWebhook{ID: "h2"},
 		SetKEK{2},
 		SetStorageVersion{Pin: new(true)}, SetStorageVersion{Pin: new(false)},
-		Reseal{[]ResealedKey{{Domain: testID(1), KeyID: key.ID, OldCiphertextPrefix: key.SealedPrivateKey[:14], Sealed: withKEKVersion(2, key.SealedPrivateKey)}}},
-		RevokeKey{Domain: testID(3), Selector: "k2", Force: true},
-		RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRevokeAfterSignersSwitch, KeyStoreCompromised: true},
-		StartRotation{testID(90), RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRevoke, CanaryStagePercents: []uint8{50, 100}, Total: 3}},
-		AdvanceRotation{testID(90)},
-		ControlRotation{testID(90), RotationVerbPause},
+		Reseal{[]ResealedKey{{Domain: testID(1), OldCiphertextPrefix: key.SealedPrivateKey[:14], Sealed: withKEKVersion(2, key.SealedPrivateKey)}}},
+		RequestRotation{testID(1)},
+		StartRotation{testID(89), emergencyFor(testID(1), LeakAll)},
+		StartRotation{testID(90), rotationOfAll(LeakNone)},
+		AdvanceRotations{},
+		CancelRotation{testID(90)},
 		nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: []byte("sealed")}},
 		RecordClusterEvent{EventType: "node.invited", Address: "192.0.2.15:7301"},
 		nodes.AdmitNode{ID: "node-5", Address: "192.0.2.15:7301"},
@@ -169,20 +170,13 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 
 // commandsForRemainingEventTypes returns commands that emit the event types that the other command
 // lists do not.
-func commandsForRemainingEventTypes() []Command {
-	allRecords := func(s ObservedRecord) []ObservedRecord { return slices.Repeat([]ObservedRecord{s}, 5) } // the CNAME domain has five records
+func commandsForRemainingEventTypes(f *fixture) []Command {
+	lost := f.newDNSCheck(testID(3), health.Bad)
+	lost.Check.PointsToOtherTenant = true
 	return []Command{
-		RecordDNSCheck{ID: testID(3), Records: allRecords(ObservedRecord{Status: StatusMissing})},
-		RecordDNSCheck{ID: testID(3), Records: allRecords(ObservedRecord{Status: StatusMissing}), PointsToOtherTenant: true},
-		RecordDNSCheck{ID: testID(3), Records: allRecords(ObservedRecord{Status: StatusFound, ProvesOwnership: true}), UnalignedFrom: new(FromDomainSet(1))},
-		RecordDNSCheck{ID: testID(3), Records: append([]ObservedRecord{txtKeyObservation(1)}, allRecords(ObservedRecord{Status: StatusMissing})[1:]...)},
-		ControlRotation{testID(90), RotationVerbResume},
-		ControlRotation{testID(90), RotationVerbAbort},
+		lost,
+		f.newDNSCheck(testID(3)),
 		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
-		StartRotation{testID(91), RotationSpec{Scope: RotationScope{Tenant: "zeta"}, OldKeyAction: keys.ActionRetire, CanaryStagePercents: []uint8{100}, Total: 1}},
-		AdvanceRotation{testID(91)},
-		ControlRotation{testID(91), RotationVerbRollback},
-		AdvanceRotation{testID(91)},
 		nodes.MarkDown{Node: "node-3", Down: true}, nodes.MarkDown{Node: "node-3", Down: false},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.99")}},
 		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("dns.p-dns.test"), Internal: false},
@@ -230,19 +224,18 @@ func writeHistory(t *testing.T, path string) {
 		f.mustApply(c)
 	}
 	f.advanceClock(10 * day)
-	f.runDueTasks()
+	f.settle()
 	for _, c := range commandsOfRemainingTypes(f) {
 		f.mustApply(c)
 	}
-	for _, c := range commandsForRemainingEventTypes() {
+	for _, c := range commandsForRemainingEventTypes(f) {
 		f.mustApply(c)
 	}
-	active, _ := f.domain(testID(5)).Ring().ActiveKey(keys.RSA2048)
-	f.mustApply(f.newReceiverReport(testID(5), "large.test", active.ID, 90, 0))
+	f.mustApply(f.newReceiverReport(testID(5), "large.test", 1, 90, 0))
 	f.advanceClock(21 * day)
-	f.mustApply(f.newReceiverReport(testID(5), "large.test", active.ID, 0, 90))
+	f.mustApply(f.newReceiverReport(testID(5), "large.test", 1, 0, 90))
 	f.applyBoundaryCases()
-	f.mustApply(ExpireDomain{testID(6)})
+	f.runFor(day)
 	f.entryTemplate.Idempotency = NewIdempotency("admin-1", "key-1", []byte("request"))
 	f.entryTemplate.Precondition = Precondition{Absent: true}
 	f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("sub.send.customer.test", zone.TypeNS, 300, "ns.other.test.")}})

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"authd/cluster/state/cow"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -43,6 +44,7 @@ func checkStateInvariants(t fataler, st State) {
 	}
 	checkZoneOwners(t, st)
 	checkRotationCounts(t, st)
+	checkQueues(t, st)
 	checkDomainStates(t, st)
 	checkSigningDomains(t, st)
 }
@@ -94,7 +96,7 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name, s DomainFilter
 		allowed := s.AnyPool || slices.Contains(s.Pools, d.Pool)
 		inScope := d.Name != from && d.Name.In(from) && d.VerifiedAt != 0 && d.SigningScopeLabelCount != 0 && from.NumLabels() >= int(d.SigningScopeLabelCount) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
 		tenant, _ := st.Accounts().Tenant(d.Tenant)
-		switch proven := d.State == DomainVerified || d.State == DomainDegraded; {
+		switch proven := d.State == DomainVerified; {
 		case tenant.Suspended:
 			suspended = suspended || proven && from.In(d.Name)
 			suspendedBelow = suspendedBelow || proven && inScope
@@ -138,24 +140,14 @@ func signingRank(d *Domain, from zone.Name) []int64 {
 }
 
 // checkDomainStates checks each domain's timestamps against its state, and recomputes the counts
-// per state, the index of waiting domains and the index of signing scopes.
+// per state and the index of signing scopes.
 func checkDomainStates(t fataler, st State) {
 	t.Helper()
 	var states [DomainLost + 1]int
-	waiting := make(map[ID]int64)
 	scopeKeys := make(map[string]bool)
 	zoneOwners := make(map[zone.Name]ID)
 	for d := range st.Domains(ID{}) {
 		states[d.State]++
-		switch d.State {
-		case DomainPending:
-			waiting[d.ID] = d.DeleteAt - pendingDomainTimeout
-		case DomainLost:
-			waiting[d.ID] = d.CreatedAt
-			for _, s := range d.ownershipObservations() {
-				waiting[d.ID] = max(waiting[d.ID], s.Since)
-			}
-		}
 		for n := d.Name.Parent(); n != zone.Root; n = n.Parent() {
 			if d.SignsFor(n) {
 				scopeKeys[nameIndexKey(n, d.ID)] = true
@@ -164,7 +156,7 @@ func checkDomainStates(t fataler, st State) {
 		if expires := d.State == DomainPending || d.State == DomainDeleting; (d.DeleteAt != 0) != expires || (d.DeletingSince != 0) != (d.State == DomainDeleting) {
 			t.Fatalf("domain %s: state %s is inconsistent with DeletingSince %d, DeleteAt %d", d.ID, d.State, d.DeletingSince, d.DeleteAt)
 		}
-		if canSign := d.State == DomainVerified || d.State == DomainDegraded; canSign && d.VerifiedAt == 0 || d.State == DomainPending && d.VerifiedAt != 0 {
+		if canSign := d.State == DomainVerified; canSign && d.VerifiedAt == 0 || d.State == DomainPending && d.VerifiedAt != 0 {
 			t.Fatalf("domain %s: state %s is inconsistent with VerifiedAt %d", d.ID, d.State, d.VerifiedAt)
 		}
 		if d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 {
@@ -178,17 +170,6 @@ func checkDomainStates(t fataler, st State) {
 		if got := st.DomainCountInState(DomainState(s)); got != want {
 			t.Fatalf("DomainCountInState(%s) = %d, want %d", DomainState(s), got, want)
 		}
-	}
-	last := int64(0)
-	for entry := range st.DomainsAwaitingRecords(DomainAwaitingRecords{}) {
-		if since, ok := waiting[entry.Domain]; !ok || since != entry.Since || since < last {
-			t.Fatalf("DomainsAwaitingRecords: domain %s has Since %d and follows %d; want %d, in ascending order", entry.Domain, entry.Since, last, since)
-		}
-		delete(waiting, entry.Domain)
-		last = entry.Since
-	}
-	if len(waiting) > 0 {
-		t.Fatalf("DomainsAwaitingRecords omits %v", waiting)
 	}
 	st.tables().indexes[indexBySigningScope].Scan(func(key string, _ struct{}) bool {
 		if !scopeKeys[key] {
@@ -208,7 +189,7 @@ func compareDerivedState(t fataler, st, other State) {
 	a, b := st.tables(), other.tables()
 	for _, c := range []struct{ name, maintained, rebuilt string }{
 		{"indexes", dumpIndexes(a), dumpIndexes(b)},
-		{"groups", fmt.Sprint(a.groupCounts), fmt.Sprint(b.groupCounts)},
+		{"groups", fmt.Sprint(a.domainCounts), fmt.Sprint(b.domainCounts)},
 		{"keys", a.publicKeys.dump(), b.publicKeys.dump()},
 		{"sealed", fmt.Sprint(a.keyCountsByKEK), fmt.Sprint(b.keyCountsByKEK)},
 		{"access hashes", dumpTokensByHash(a), dumpTokensByHash(b)},
@@ -224,38 +205,54 @@ func compareDerivedState(t fataler, st, other State) {
 	}
 }
 
-// checkRotationCounts recomputes the counters of each bulk rotation from the domains.
+// checkRotationCounts compares the progress of each unfinished rotation with a scan of all domains.
 func checkRotationCounts(t fataler, st State) {
 	t.Helper()
-	waiting := map[uint32]uint32{}
-	refilling := map[uint32]uint32{}
-	needsRecord := map[uint32]uint32{}
-	for d := range st.Domains(ID{}) {
-		ring := d.Ring()
-		if switchAwaitsCustomerRecord(ring) {
-			needsRecord[ring.BulkRotation]++
+	for _, r := range st.Rotations() {
+		want := 0
+		for d := range st.Domains(ID{}) {
+			if r.Awaits(d) {
+				want++
+			}
 		}
-		switch rotationPhaseOf(ring) {
-		case phaseAwaitingKeySwitch:
-			waiting[ring.BulkRotation]++
-		case phaseAwaitingNewStandby:
-			refilling[ring.BulkRotation]++
+		if r.Marking || r.Canceled {
+			continue
+		}
+		listed := len(slices.Collect(st.DomainsAwaiting(r, ID{})))
+		if p := st.RotationProgress(r); p.Waiting != want || listed != want {
+			t.Fatalf("rotation %s has the progress %+v and lists %d domains, want %d waiting", r.ID, p, listed, want)
 		}
 	}
-	for r := range st.Rotations().All() {
-		if r.NumAwaitingCustomerRecord != needsRecord[r.Number] {
-			t.Fatalf("rotation %d: NumAwaitingCustomerRecord = %d, want %d", r.Number, r.NumAwaitingCustomerRecord, needsRecord[r.Number])
+}
+
+// checkQueues checks that the leader would learn of every key step that is due, now or later, and of
+// every watermark that a key needs.
+func checkQueues(t fataler, st State) {
+	t.Helper()
+	if st.IsRescheduling() {
+		return
+	}
+	tables, marks := st.tables(), st.Watermarks()
+	for d := range st.Domains(ID{}) {
+		for i := range d.Rings {
+			r := &d.Rings[i]
+			for _, later := range []keys.Time{0, 601, 3601, 23 * day, 100 * day} {
+				f, _ := tables.keyFacts(d, r, &marks, st.KeyTime()+later)
+				if due := tables.rotationDueAt(d, r); due <= f.Now {
+					f.RotateBefore = due
+				}
+				isQueued := slices.ContainsFunc(d.due[:], func(at keys.Time) bool { return at != 0 && at <= f.Now })
+				if step, ok := r.Next(&f, st.KeyTiming()); ok && !isQueued {
+					t.Fatalf("%s has the step %+v at %d, but is queued for %v", d.Name, step, f.Now, d.due)
+				}
+			}
 		}
-		if r.Waiting != waiting[r.Number] || r.NumAwaitingNewStandby != refilling[r.Number] {
-			t.Fatalf("rotation %d: Waiting = %d, NumAwaitingNewStandby = %d; want %d, %d", r.Number, r.Waiting, r.NumAwaitingNewStandby, waiting[r.Number], refilling[r.Number])
-		}
-		if r.NumDomainsStarted != r.Waiting+r.Switched+r.Skipped+r.NumAbandoned {
-			t.Fatalf("rotation %d: NumDomainsStarted = %d, want the sum of Waiting %d, Switched %d, Skipped %d and Dropped %d", r.Number, r.NumDomainsStarted, r.Waiting, r.Switched, r.Skipped, r.NumAbandoned)
-		}
-		// Only a planned rotation may finish while domains wait for their customers. See
-		// [BulkRotation.NumDomainsBlockingStage].
-		if r.State == RotationDone && r.Emergency && r.Waiting > 0 && !r.RollingBack {
-			t.Fatalf("emergency rotation %d is done with Waiting = %d, want 0", r.Number, r.Waiting)
+		for s := range d.Slots() {
+			needsServers := s.Stage == keys.Standby && s.Since >= marks.Servers.UpTo()
+			needsSigners := s.Stage == keys.Retired && s.Since >= marks.Signers.UpTo()
+			if needsServers && !marks.ServersBehind() || needsSigners && !marks.SignersBehind() {
+				t.Fatalf("%s waits for a watermark that the leader would not record: %+v", d.Name, s)
+			}
 		}
 	}
 }

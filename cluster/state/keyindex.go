@@ -1,17 +1,15 @@
 package state
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
-	"iter"
 	"slices"
 	"strings"
 
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
 	"authd/keys"
-	"authd/zone"
 )
 
 // A publicKeyIndex maps public keys to the domains that have them. A million domains have about
@@ -23,9 +21,6 @@ import (
 // Domains of one tenant may share a key, and an imported platform may have given the same key to
 // all its customers. The shard then holds the lowest ID and a tree holds the others, because every
 // write copies the whole shard.
-//
-// Keys without a private key here are not indexed. Anyone can copy a public key from DNS and
-// publish it, and that must not block its real owner.
 type publicKeyIndex struct {
 	shards           cow.Array[string]
 	sharedKeyEntries cow.Table[string, struct{}] // keyed by hash and ID prefix
@@ -149,19 +144,6 @@ func (t *tables) domainIDsWithKey(h publicKeyHash) (list []ID) {
 	return list
 }
 
-// DomainsWithKey iterates over the domains that have the public key with the given canonical TXT
-// payload. If many share the key, it yields only the first 64.
-func (st State) DomainsWithKey(payload string) iter.Seq[*Domain] {
-	return func(yield func(*Domain) bool) {
-		t := st.tables()
-		for _, id := range t.domainIDsWithKey(hashPublicKey(payload)) {
-			if d, ok := t.findDomain(id); ok && hasPublicKey(d, keys.Key{Payload: payload}) && !yield(d) {
-				return
-			}
-		}
-	}
-}
-
 // idWithPrefix returns the ID of the domain whose ID begins with idPrefix, or the zero ID if there
 // is none.
 func (t *tables) idWithPrefix(idPrefix string) (id ID) {
@@ -174,98 +156,83 @@ func (t *tables) idWithPrefix(idPrefix string) (id ID) {
 	return id
 }
 
-// checkNewKeys validates and authorizes the keys in ring that are not in oldRing. alreadyInUse is
-// set when an admin imports a domain whose keys already sign.
-func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse bool) *apply.Rejection {
-	for i, k := range ring.Keys {
-		if existing, ok := oldRing.KeyByID(k.ID); ok && existing.Payload == k.Payload && len(existing.SealedPrivateKey) == len(k.SealedPrivateKey) {
-			continue
+// checkFreshKeys validates generated keys that are offered to d.
+func (w *writer) checkFreshKeys(d *Domain, list []keys.Key) *apply.Rejection {
+	for i, k := range list {
+		if k.Imported || keyOf(list[:i], k.Algorithm()).Payload != "" {
+			return apply.Invalid("keys", "at most one %s key is allowed, which must be a generated one", k.Algorithm())
 		}
-		if !apply.IsPrintableASCII(k.Payload) || len(k.Payload) > maxDKIMRecordLen || len(k.SealedPrivateKey) > apply.MaxSealedKeySize {
-			return apply.Invalid("keys", "the record of key %d must be at most %d bytes of printable ASCII", k.ID, maxDKIMRecordLen)
-		}
-		if k.Payload == "" {
-			continue
-		}
-		if k.Imported && w.actorScope() != accounts.ScopeAdmin {
-			return apply.Forbidden("keys", "only an admin can import a private key for %s", apply.QuoteName(d.Name))
-		}
-		if owner, err := d.keyOwnerName(k.Selector); err == nil && slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
-			return domainConflict([]ID{d.ID}, "selector", "a custom record already exists at %s: use another selector, or delete that record first", apply.QuoteName(owner))
-		}
-		for _, o := range ring.Keys[:i] {
-			if o.Payload == k.Payload {
-				return domainConflict([]ID{d.ID}, "keys", "keys %s and %s of %s are identical: import a different key", apply.Quote(d.Selector(o)), apply.Quote(d.Selector(k)), apply.QuoteName(d.Name))
-			}
-		}
-		if r := w.checkKeyNotShared(d, k, alreadyInUse); r != nil {
+		if r := w.checkNewKey(d, k); r != nil {
 			return r
 		}
 	}
 	return nil
 }
 
-// checkKeyNotShared rejects k if another tenant has the same key, because the holder of the private
-// key could sign for both. With alreadyInUse, an admin may import one key for many tenants, but
-// never a key that authd generated.
-func (w *writer) checkKeyNotShared(d *Domain, k keys.Key, alreadyInUse bool) *apply.Rejection {
-	for _, id := range w.domainIDsWithKey(hashPublicKey(k.Payload)) {
-		holder, ok := w.findDomain(id)
-		if !ok || holder.Tenant == d.Tenant {
-			continue
-		}
-		for _, other := range holder.Ring().Keys {
-			if other.Payload == k.Payload && !(alreadyInUse && other.Imported) {
-				return domainConflict([]ID{id}, "keys", "key %s is already used by another tenant (domain %s): import a different key", apply.Quote(d.Selector(k)), id)
-			}
+// checkNewKey rejects k if it is malformed or d has it. It also rejects a key of another tenant,
+// whose holder could sign for both. An admin may import one key for many tenants, but never a key
+// that authd generated.
+func (w *writer) checkNewKey(d *Domain, k keys.Key) *apply.Rejection {
+	switch {
+	case !apply.IsPrintableASCII(k.Payload) || len(k.Payload) > maxDKIMRecordLen:
+		return apply.Invalid("keys", "the record of a key must be at most %d bytes of printable ASCII", maxDKIMRecordLen)
+	case k.Payload == "" || k.Payload == keys.RevokedPayload(k.Algorithm()):
+		return apply.Invalid("keys", "the record of a key has no public key")
+	case k.IsLost() || len(k.SealedPrivateKey) > apply.MaxSealedKeySize:
+		return apply.Invalid("keys", "a sealed private key must have 1 to %d bytes", apply.MaxSealedKeySize)
+	}
+	if s := d.slotWithKey(k.Payload); s != nil {
+		const format = "%s already has this key at selector %s"
+		return domainConflict([]ID{d.ID}, "keys", format, apply.QuoteName(d.Name), apply.Quote(s.Selector))
+	}
+	for _, holder := range w.findDomains(w.domainIDsWithKey(hashPublicKey(k.Payload))) {
+		s := holder.slotWithKey(k.Payload)
+		if s != nil && holder.Tenant != d.Tenant && !(k.Imported && s.Key.Imported) {
+			const format = "the key is already used by another tenant (domain %s): import a different key"
+			return domainConflict([]ID{holder.ID}, "keys", format, holder.ID)
 		}
 	}
 	return nil
 }
 
-func hasPublicKey(d *Domain, k keys.Key) bool {
-	return slices.ContainsFunc(d.Ring().Keys, func(o keys.Key) bool { return o.Payload == k.Payload })
-}
-
-// hasDuplicateKeys reports whether two keys in ring have the same public key.
-func hasDuplicateKeys(ring keys.Ring) bool {
-	for i, k := range ring.Keys {
-		for _, o := range ring.Keys[:i] {
-			if k.Payload != "" && k.Payload == o.Payload {
-				return true
-			}
+// slotWithKey returns the slot of d that holds the public key with the given record, or nil.
+func (d *Domain) slotWithKey(payload string) *keys.Slot {
+	for s := range d.allSlots() {
+		if s.Key.Payload == payload {
+			return s
 		}
 	}
-	return false
+	return nil
 }
 
-// A keyIndexData is the part of a ring that is indexed: the hashes of the public keys whose private
-// keys are stored, and the KEK versions under which those are sealed.
+// A keyIndexData is the part of a domain's keys that is indexed: the hashes of the public keys, and
+// the KEK versions under which the private keys are sealed.
 type keyIndexData struct {
 	publicKeyHashes []publicKeyHash
 	kekVersions     []uint16
 }
 
-// changedKeyIndexData returns the index data of ring, omitting the keys that are unchanged in
-// other.
-func changedKeyIndexData(ring, other keys.Ring) (u keyIndexData) {
-	for _, k := range ring.Keys {
-		o, _ := other.KeyByID(k.ID)
-		if k.Payload != "" && k.Payload != o.Payload {
+// changedKeyIndexData returns the index data of d, omitting the keys that are unchanged in other.
+// Either may be nil.
+func changedKeyIndexData(d, other *Domain) (u keyIndexData) {
+	for s := range d.Slots() {
+		k, same := s.Key, other.slotWithKey(s.Key.Payload)
+		if same == nil && k.Payload != "" {
 			if h := hashPublicKey(k.Payload); !slices.Contains(u.publicKeyHashes, h) {
 				u.publicKeyHashes = append(u.publicKeyHashes, h)
 			}
 		}
-		if len(k.SealedPrivateKey) > 0 && string(k.SealedPrivateKey) != string(o.SealedPrivateKey) {
+		isResealed := same == nil || !bytes.Equal(k.SealedPrivateKey, same.Key.SealedPrivateKey)
+		if isResealed && len(k.SealedPrivateKey) > 0 {
 			u.kekVersions = append(u.kekVersions, keys.SealingKEKVersion(k.SealedPrivateKey))
 		}
 	}
 	return u
 }
 
-// updateKeyIndex updates the public key index and the KEK counts after a domain's ring changes from
-// old to next.
-func (w *writer) updateKeyIndex(id ID, old, next keys.Ring) {
+// updateKeyIndex updates the public key index and the KEK counts after a domain changes from old to
+// next. Either may be nil.
+func (w *writer) updateKeyIndex(id ID, old, next *Domain) {
 	w.removeFromKeyIndex(id, changedKeyIndexData(old, next))
 	w.addToKeyIndex(id, changedKeyIndexData(next, old))
 }
@@ -324,4 +291,12 @@ func (st State) SealedCountByKEK() map[uint16]int {
 		out[keys.SealingKEKVersion(s.Sealed)]++
 	}
 	return out
+}
+
+// DomainsWithKey returns up to maxDomainsScannedPerKey domains that publish the key with the given
+// record.
+func (st State) DomainsWithKey(payload string) []*Domain {
+	t := st.tables()
+	holders := t.findDomains(t.domainIDsWithKey(hashPublicKey(payload)))
+	return slices.DeleteFunc(holders, func(d *Domain) bool { return d.slotWithKey(payload) == nil })
 }

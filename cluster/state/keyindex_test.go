@@ -9,10 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
-	"authd/keys"
-	"authd/zone"
 )
 
 // TestKeyIndexMatchesMapModel applies random changes to a publicKeyIndex and to a map. It uses few
@@ -87,127 +84,26 @@ func liveHeapBytes() uint64 {
 	return s.HeapAlloc
 }
 
-// newImportKey returns a command that imports a key into the domain. If edit is not nil, it
-// modifies the key material before its placement is chosen.
-func newImportKey(f *fixture, id ID, payload string, edit func(*keys.Material)) ImportKey {
-	f.t.Helper()
-	d, ok := f.st.Domain(id)
-	if !ok {
-		f.t.Fatalf("domain %s not found", id)
-	}
-	m := fakeKeyMaterial(0, "", payload)
-	m.Imported = true
-	if edit != nil {
-		edit(&m)
-	}
-	placement, err := d.Ring().NextImportIDAndSelector(m.Algorithm, f.now)
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	m.SealedForKeyID = placement.ID
-	if m.Selector == "" {
-		m.Selector = placement.Selector
-	}
-	if m.Selector == "" {
-		m.Selector = "brought"
-	}
-	return ImportKey{id, m}
-}
-
-func TestImportedKeyBecomesStandby(t *testing.T) {
-	for _, mode := range []zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
-		f := newFixture(t)
-		f.mustApply(newAddDomain(testID(1), "send.customer.test", mode, "acme"))
-		f.advanceClock(day)
-		f.mustApply(newImportKey(f, testID(1), "MINE", nil))
-		ring := f.domain(testID(1)).Ring()
-		standby, ok := ring.StandbyKey(keys.RSA2048)
-		if !ok || !standby.Imported || standby.Payload != "v=DKIM1; k=rsa; p=MINE" || ring.ActivatableAt(standby) != 0 {
-			t.Errorf("standby key = %+v, want the imported key, not yet ready", standby)
-		}
-		if mode == zone.ModeDelegated {
-			if old, _ := ring.KeyBySelector("2601-bbbbbb"); old.Stage != keys.Revoked || len(old.SealedPrivateKey) > 0 {
-				t.Errorf("previous standby key = %+v, want revoked with no private key", old)
-			}
-		} else if standby.Selector != "k2" || len(ring.Keys) != 2 {
-			t.Errorf("imported key is at %s in a ring of %d keys, want k2 and 2", standby.Selector, len(ring.Keys))
-		}
-		// The key must not sign until the name's previous answer has expired from all caches.
-		activate := RotateKeys{Domain: testID(1), To: RotateToNext}
-		f.mustReject(activate, apply.KindTooEarly, "key")
-		f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: standby.ID}})
-		f.mustReject(activate, apply.KindTooEarly, "key")
-		wait := keys.UniqueSelectorPublishInterval
-		if mode == zone.ModeCNAME {
-			wait = keys.TTLShort + keys.TTLOverrunMargin
-		}
-		f.advanceClock(int64(wait))
-		f.mustApply(activate)
-		f.checkInvariants()
-	}
-}
-
-func TestImportKeyRejectsOtherTenantsKey(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.mustApply(newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "zeta"))
-	generated := f.domain(testID(1)).Ring().Keys[0].Payload[len("v=DKIM1; k=rsa; p="):]
-	f.mustReject(newImportKey(f, testID(2), generated, nil), apply.KindConflict, "keys", testID(1).String())
-	f.mustReject(newImportKey(f, testID(1), generated, nil), apply.KindConflict, "key", "2601-aaaaaa")
-	f.mustApply(newImportKey(f, testID(1), "COMMON", nil))
-	f.mustReject(newImportKey(f, testID(2), "COMMON", nil), apply.KindConflict, "keys", "already used by another tenant")
-	f.checkInvariants()
-}
-
-// A platform that migrates to authd may have used one key for all of its customers. The cost of
-// adding another domain with that key must not grow with their number.
-func TestManyDomainsOfOneTenantShareKey(t *testing.T) {
-	f := newFixture(t)
-	const domains = 2 * maxDomainsScannedPerKey
-	for n := range uint64(domains) {
-		c := newAddDomain(testID(n+1), fmt.Sprintf("send.customer-%d.test", n), zone.ModeDelegated, "acme")
-		c.ActiveKeys[0].Payload = "v=DKIM1; k=rsa; p=SHARED"
-		c.ActiveKeys[0].Imported = true
-		f.mustApply(c)
-	}
-	f.mustApply(newAddDomain(testID(1000), "send.other.test", zone.ModeDelegated, "zeta"))
-	f.mustReject(newImportKey(f, testID(1000), "SHARED", nil), apply.KindConflict, "keys")
-	if got := len(f.st.tables().domainIDsWithKey(hashPublicKey("v=DKIM1; k=rsa; p=SHARED"))); got != maxDomainsScannedPerKey {
-		t.Errorf("domainIDsWithKey returned %d domains, want %d", got, maxDomainsScannedPerKey)
-	}
-	for n := range uint64(domains) {
-		f.entryTemplate.Reason = "gone"
-		f.mustApply(DeleteDomain{ID: testID(n + 1), Immediate: true})
-	}
-	f.mustApply(newImportKey(f, testID(1000), "SHARED", nil))
-	f.checkInvariants()
-}
-
 // The index drops a key that several tenants share when the last domain with that key is removed.
 func TestSharedKeyLeavesIndexWithLastDomain(t *testing.T) {
 	const payload = "v=DKIM1; k=rsa; p=SHARED"
 	f := newFixture(t)
-	add := func(n uint64, tenant string) {
-		c := newAddDomain(testID(n), fmt.Sprintf("send.customer-%d.test", n), zone.ModeDelegated, tenant)
-		c.ActiveKeys[0].Payload = payload
-		c.ActiveKeys[0].Imported = true
-		c.KeyRecordExists = true
-		f.mustApply(c)
-	}
 	for n := range uint64(maxDomainsScannedPerKey + 1) {
-		add(n+1, "acme")
+		f.mustApply(newImport(n+1, "acme", "SHARED"))
 	}
-	add(500, "zeta")
+	f.mustApply(newImport(500, "zeta", "SHARED"))
 	f.checkInvariants()
-	f.mustApply(newAddDomain(testID(1000), "send.new.test", zone.ModeDelegated, "zeta"))
-	f.mustReject(newImportKey(f, testID(1000), "SHARED", nil), apply.KindConflict, "keys")
+	// The cost of adding another domain with the key must not grow with their number.
+	if got := len(f.st.tables().domainIDsWithKey(hashPublicKey(payload))); got != maxDomainsScannedPerKey {
+		t.Errorf("domainIDsWithKey returned %d domains, want %d", got, maxDomainsScannedPerKey)
+	}
 	f.entryTemplate.Reason = "gone"
 	f.mustApply(DeleteDomain{ID: testID(500), Immediate: true})
 	f.checkInvariants()
 	for n := range uint64(maxDomainsScannedPerKey + 1) {
 		f.mustApply(DeleteDomain{ID: testID(n + 1), Immediate: true})
 	}
-	if len(slices.Collect(f.st.DomainsWithKey(payload))) > 0 {
+	if len(f.st.DomainsWithKey(payload)) > 0 {
 		t.Error("DomainsWithKey still finds the key after its last domain was removed")
 	}
 	f.checkInvariants()

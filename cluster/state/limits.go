@@ -30,18 +30,13 @@ const (
 	MaxDomainRRsets      = 1000
 	maxDomainRecordBytes = 256 << 10
 
-	// MaxStoredBulkRotations limits the bulk rotations that are stored, and therefore those that
-	// are running. The lower limit for planned rotations leaves room for emergencies.
-	MaxStoredBulkRotations = 64
-	maxPlannedRotations    = 16
-	// maxNonAdminRotations is the number of unfinished rotations at which only an admin can start
-	// another emergency.
-	maxNonAdminRotations = 24
-	// maxRotationDomainList limits the explicit list of domains in a bulk rotation, which is stored
-	// at 16 bytes for each.
+	// maxStoredRotations limits the rotations that are stored. The limit for unfinished planned ones
+	// leaves room for emergencies.
+	maxStoredRotations  = 64
+	maxPlannedRotations = 16
+	// maxRotationDomainList limits the explicit list of domains in a rotation, which is stored at 16
+	// bytes for each.
 	maxRotationDomainList = 5000
-	maxCanaryStages       = 8
-	maxCanaryPauseSeconds = 30 * 24 * 3600 // in seconds
 
 	// idempotencyTTL is how long the result of a request with an Idempotency-Key is cached, in
 	// seconds. At most maxCachedResults are kept.

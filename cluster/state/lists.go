@@ -7,90 +7,67 @@ import (
 	"slices"
 	"strings"
 
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
-// The cost of listing domains does not depend on their total number. Most domains are healthy, and
-// the others are indexed by group. Another index has the domains of each tenant.
+// The cost of listing domains does not depend on their total number. Most domains are verified and
+// ready, and the others are indexed by state and status. Another index has each tenant's domains.
 
-// A DomainHealthGroup classifies domains by the attention that they need. It refines [DomainState].
-type DomainHealthGroup uint8
-
-const (
-	GroupHealthy          DomainHealthGroup = iota // verified, with all the records that its keys need
-	GroupLost                                      // in the state DomainLost
-	GroupDegraded                                  // in the state DomainDegraded
-	GroupMissingKeyRecord                          // verified, but a record for a future key is missing or wrong
-	GroupMissingTXTKey                             // like GroupMissingKeyRecord, if the customer's DNS has a TXT copy of a key
-	GroupPending                                   // the customer has not added all records yet
-	GroupMisconfigured                             // pending, and the customer has added a record incorrectly
-	GroupDeleting                                  // scheduled for deletion
-	numGroups
-)
-
-// State returns the state of the domains in g.
-func (g DomainHealthGroup) State() DomainState {
-	switch g {
-	case GroupPending, GroupMisconfigured:
-		return DomainPending
-	case GroupDegraded:
-		return DomainDegraded
-	case GroupLost:
-		return DomainLost
-	case GroupDeleting:
-		return DomainDeleting
-	}
-	return DomainVerified
+// domainCounts holds the number of domains with each state and status.
+type domainCounts struct {
+	byState  [DomainLost + 1]int
+	byStatus [health.NumStatuses]int
 }
 
-// String returns the name of g.State().
-func (g DomainHealthGroup) String() string { return g.State().String() }
-
-// HealthGroup returns the group to which d belongs.
-func (d *Domain) HealthGroup() DomainHealthGroup {
-	switch d.State {
-	case DomainPending:
-		if d.Misconfigured {
-			return GroupMisconfigured
-		}
-		return GroupPending
-	case DomainDegraded:
-		return GroupDegraded
-	case DomainLost:
-		return GroupLost
-	case DomainDeleting:
-		return GroupDeleting
-	}
-	switch {
-	case !slices.ContainsFunc(d.ownershipObservations(), ObservedRecord.isMissingOrWrong):
-		return GroupHealthy
-	case d.HasAnyTXTKey():
-		return GroupMissingTXTKey
-	}
-	return GroupMissingKeyRecord
+func (c *domainCounts) add(d *Domain, n int) {
+	c.byState[d.State] += n
+	c.byStatus[d.Status()] += n
 }
 
-// DomainCountInGroup returns the number of domains in g.
-func (st State) DomainCountInGroup(g DomainHealthGroup) int { return st.tables().groupCounts[g] }
+func (c *domainCounts) merge(other *domainCounts) {
+	for s, n := range other.byState {
+		c.byState[s] += n
+	}
+	for s, n := range other.byStatus {
+		c.byStatus[s] += n
+	}
+}
 
 // DomainCountInState returns the number of domains in the state s.
-func (st State) DomainCountInState(s DomainState) (n int) {
-	for g, count := range st.tables().groupCounts {
-		if DomainHealthGroup(g).State() == s {
-			n += count
-		}
-	}
-	return n
+func (st State) DomainCountInState(s DomainState) int { return st.tables().domainCounts.byState[s] }
+
+// DomainCountWithStatus returns the number of domains with the status s.
+func (st State) DomainCountWithStatus(s health.Status) int {
+	return st.tables().domainCounts.byStatus[s]
 }
 
-// DomainsInGroup iterates over the domains in g in order of ID, starting at from.
-func (st State) DomainsInGroup(g DomainHealthGroup, from ID) iter.Seq[*Domain] {
-	if g != GroupHealthy {
-		return st.domainsWithPrefix(&st.tables().indexes[indexByHealthGroup], string(g), from)
+// DomainsInState iterates over the domains in the state s in order of ID, starting at from.
+func (st State) DomainsInState(s DomainState, from ID) iter.Seq[*Domain] {
+	if s == DomainVerified {
+		return st.domainsWhere(func(d *Domain) bool { return d.State == s }, from)
 	}
+	return st.domainsWithPrefix(&st.tables().indexes[indexByState], string(s), from)
+}
+
+// VerifiedDomainsNeedingCustomer iterates over the verified domains whose customer must act, in
+// order of ID, starting at from. Any number of claims can have the same status.
+func (st State) VerifiedDomainsNeedingCustomer(from ID) iter.Seq[*Domain] {
+	return st.domainsWithPrefix(&st.tables().indexes[indexByState], string(DomainVerified), from)
+}
+
+// DomainsWithStatus iterates over the domains with the status s in order of ID, starting at from.
+func (st State) DomainsWithStatus(s health.Status, from ID) iter.Seq[*Domain] {
+	if s == health.Ready {
+		return st.domainsWhere(func(d *Domain) bool { return d.Status() == s }, from)
+	}
+	return st.domainsWithPrefix(&st.tables().indexes[indexByStatus], string(s), from)
+}
+
+func (st State) domainsWhere(matches func(*Domain) bool, from ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		for d := range st.Domains(from) {
-			if d.HealthGroup() == GroupHealthy && !yield(d) {
+			if matches(d) && !yield(d) {
 				return
 			}
 		}
@@ -158,9 +135,9 @@ func tenantIndexPrefix(number uint32) string {
 	return string(binary.BigEndian.AppendUint32(nil, number))
 }
 
-// updateGroupCounts updates the counters of groups and tenants for the change from old to d. For a
-// new domain old is nil, and for a deleted one d is nil.
-func (w *writer) updateGroupCounts(old, d *Domain) {
+// updateDomainCounts updates the total and the tenants' counters for the change from old to d. For
+// a new domain old is nil, and for a deleted one d is nil.
+func (w *writer) updateDomainCounts(old, d *Domain) {
 	wasUnproven := old != nil && old.isUnproven()
 	isUnproven := d != nil && d.isUnproven()
 	if wasUnproven != isUnproven || isUnproven && old.Tenant != d.Tenant {
@@ -175,10 +152,10 @@ func (w *writer) updateGroupCounts(old, d *Domain) {
 		w.accounts.MarkRegisteredDomainVerified(d.Tenant, cmp.Or(d.PurchasedDomain, d.RegisteredDomain, d.Name))
 	}
 	if old != nil {
-		w.groupCounts[old.HealthGroup()]--
+		w.domainCounts.add(old, -1)
 	}
 	if d != nil {
-		w.groupCounts[d.HealthGroup()]++
+		w.domainCounts.add(d, 1)
 	}
 }
 

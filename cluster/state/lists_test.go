@@ -2,9 +2,11 @@ package state
 
 import (
 	"iter"
+	"slices"
 	"strings"
 	"testing"
 
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
@@ -16,22 +18,25 @@ func joinDomainNames(domains iter.Seq[*Domain]) string {
 	return strings.Join(names, " ")
 }
 
-func TestListDomainsByGroupTenantAndName(t *testing.T) {
+func TestListDomainsByStatusTenantAndName(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	for i, domain := range []string{"well.example", "waits.example", "lacks.example"} {
 		f.mustApply(newAddDomain(testID(uint64(i+1)), domain, zone.ModeCNAME, "acme"))
 	}
 	f.mustApply(newAddDomain(testID(4), "other.example", zone.ModeCNAME, "zeta"))
 	f.verifyDomain(testID(1))
-	f.mustApply(f.newDNSCheck(testID(3), StatusFound, StatusFound, StatusMissing))
-	if got := joinDomainNames(f.st.DomainsInGroup(GroupMissingKeyRecord, ID{})); got != "lacks.example" {
-		t.Errorf("DomainsInGroup(GroupMissingKeyRecord) = %q, want lacks.example", got)
+	f.mustApply(f.newDNSCheck(testID(3), health.Good, health.Good, health.Bad))
+	for s, want := range map[health.Status]int{health.Ready: 1, health.Waiting: 0, health.NeedsCustomer: 3} {
+		list := slices.Collect(f.st.DomainsWithStatus(s, ID{}))
+		if n := f.st.DomainCountWithStatus(s); n != want || len(list) != want || n > 0 && list[0].Status() != s {
+			t.Errorf("status %s: counted %d and listed %v, want %d", s, n, list, want)
+		}
 	}
-	if got := joinDomainNames(f.st.DomainsInGroup(GroupHealthy, ID{})); got != "well.example" {
-		t.Errorf("DomainsInGroup(GroupHealthy) = %q, want well.example", got)
-	}
-	if n := f.st.DomainCountInState(DomainVerified); n != 2 {
-		t.Errorf("DomainCountInState(DomainVerified) = %d, want 2", n)
+	for _, s := range []DomainState{DomainPending, DomainVerified} {
+		list := slices.Collect(f.st.DomainsInState(s, ID{}))
+		if n := f.st.DomainCountInState(s); n != 2 || len(list) != 2 || list[0].State != s {
+			t.Errorf("state %s: counted %d and listed %v, want 2", s, n, list)
+		}
 	}
 	if got := joinDomainNames(f.st.DomainsOfTenant("zeta", ID{})); got != "other.example" {
 		t.Errorf("DomainsOfTenant(zeta) = %q, want other.example", got)
@@ -49,35 +54,6 @@ func TestListDomainsByGroupTenantAndName(t *testing.T) {
 	if got := strings.Fields(joinDomainNames(f.st.DomainsOfTenant("zeta", ID{}))); len(got) != 2 {
 		t.Errorf("DomainsOfTenant(zeta) after a transfer = %q, want two domains", got)
 	}
-}
-
-func TestListMisconfiguredDomains(t *testing.T) {
-	f := newFixtureRequiringVerification(t)
-	f.mustApply(newAddDomain(testID(1), "wrong.example", zone.ModeCNAME, "acme"))
-	f.mustApply(newAddDomain(testID(2), "waits.example", zone.ModeCNAME, "acme"))
-	checkMisconfigured := func(want string) {
-		t.Helper()
-		if got := joinDomainNames(f.st.DomainsInGroup(GroupMisconfigured, ID{})); got != want {
-			t.Errorf("DomainsInGroup(GroupMisconfigured) = %q, want %q", got, want)
-		}
-	}
-	dnsCheck := f.newDNSCheck(testID(1), StatusMissing)
-	dnsCheck.Misconfiguration = MisconfigurationFound
-	f.mustApply(dnsCheck)
-	checkMisconfigured("wrong.example")
-	if n := f.st.DomainCountInState(DomainPending); n != 2 {
-		t.Errorf("DomainCountInState(DomainPending) = %d, want 2", n)
-	}
-	dnsCheck.Misconfiguration = MisconfigurationUnknown
-	f.mustApply(dnsCheck)
-	checkMisconfigured("wrong.example")
-	dnsCheck.Misconfiguration = MisconfigurationNone
-	f.mustApply(dnsCheck)
-	checkMisconfigured("")
-	dnsCheck.Misconfiguration = MisconfigurationFound
-	f.mustApply(dnsCheck)
-	f.verifyDomain(testID(1))
-	checkMisconfigured("")
 }
 
 func TestSearchDomainsMatchesAtLabelBoundaries(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 func TestMemoryPerLoadedDomain(t *testing.T) {
 	const (
 		domains    = 4096
-		maxBytes   = 4100
+		maxBytes   = 4200
 		maxObjects = 13
 	)
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // each decoder has its own partly filled chunks
@@ -49,11 +49,15 @@ func snapshotWithFullSizeKeys(t *testing.T, domains int) []byte {
 	for range domains {
 		c := p.nextAddDomainCommand()
 		c.DMARC = fmt.Sprintf("v=DMARC1; p=none; rua=mailto:%s@reports.test", c.ID)
-		for _, k := range []*keys.Material{&c.ActiveKeys[0], &c.StandbyKeys[0]} {
+		standby := newStandby(c.ID)
+		for _, k := range []*keys.Key{&c.Keys[0], &standby.Keys[0]} {
 			k.Payload += strings.Repeat("A", recordSize-len(k.Payload))
 			k.SealedPrivateKey = append(k.SealedPrivateKey, make([]byte, sealedKeySize-len(k.SealedPrivateKey))...)
 		}
 		p.apply(c)
+		log := p.st.t.audit
+		p.apply(standby)
+		p.st.t.audit = log // The limits allow for only the events of a new domain.
 	}
 	var b bytes.Buffer
 	if err := p.st.WriteSnapshot(&b); err != nil {

@@ -16,7 +16,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"authd/cluster/state/accounts"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -33,9 +32,7 @@ func TestMillionDMARCTotals(t *testing.T) {
 	}
 	random := rand.NewChaCha8([32]byte{1})
 	for n := range domains {
-		d, ring := newLabDomain(t, w, random, n*(numLabCNAMEDomains+numLabDelegatedDomains)/domains)
-		w.registerDomain(d, changedKeyIndexData(ring, keys.Ring{}))
-		w.scheduleAndStore(nil, d, ring)
+		addLabDomain(t, w, random, n*(numLabCNAMEDomains+numLabDelegatedDomains)/domains)
 		w = forkWriterAfterBatch(w, n)
 	}
 	logStateSize(t, "without totals", w.tables)
@@ -46,9 +43,9 @@ func TestMillionDMARCTotals(t *testing.T) {
 	}
 	for n, id := range all {
 		old, _ := w.findDomain(id)
-		d := *old
+		d := old.clone()
 		d.DMARCTotals = totals
-		w.storeDomain(old, &d)
+		w.storeDomain(old, d)
 		w = forkWriterAfterBatch(w, n)
 	}
 	logStateSize(t, "with totals", w.tables)
@@ -70,7 +67,8 @@ func typicalDMARCTotals(t *testing.T) DMARCTotals {
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	for n := range uint32(40) {
 		c := f.newDMARCReport(n*7919, testID(1), 5000, 20)
-		c.Domains[0].Keys = append(c.Domains[0].Keys, DMARCReportKey{KeyID: 2, Passed: 5000, Failed: 20})
+		second := f.dmarcKeyID(testID(1), 2)
+		c.Domains[0].Keys = append(c.Domains[0].Keys, DMARCReportKey{KeyID: second, Passed: 5000, Failed: 20})
 		if n%10 == 0 {
 			c.Domains[0].Failed = 7
 			c.Domains[0].Sources = []DMARCFailureSource{{netip.AddrFrom4([4]byte{203, 0, 113, byte(n)}), 7}}

@@ -31,22 +31,18 @@ const (
 	gcPercent              = 10 // about the value that a node chooses at this size
 )
 
-// realisticKeyMaterial returns key material that has the size of a real key but cannot sign.
-func realisticKeyMaterial(random *rand.ChaCha8, mode keys.SelectorMode, id uint32) keys.Material {
+// realisticKey returns a key that has the size of a real key but cannot sign.
+func realisticKey(random *rand.ChaCha8) keys.Key {
 	public := make([]byte, 294)
 	sealed := make([]byte, 128+keys.SealedOverhead)
 	_, _ = random.Read(public)
 	_, _ = random.Read(sealed)
 	binary.BigEndian.PutUint16(sealed, 1) // all keys use one KEK version, as in a real cluster
-	m := keys.Material{Algorithm: keys.RSA2048, SealedForKeyID: id, SealedPrivateKey: sealed, Payload: "v=DKIM1; k=rsa; p=" + base64.StdEncoding.EncodeToString(public)}
-	if mode == keys.UniqueSelectors {
-		m.Selector = fmt.Sprintf("2601-%s", ID(public[:16]).String()[:6])
-	}
-	return m
+	return keys.Key{SealedPrivateKey: sealed, Payload: "v=DKIM1; k=rsa; p=" + base64.StdEncoding.EncodeToString(public)}
 }
 
-// newLabDomain returns a domain with a retired, an active and a standby key.
-func newLabDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) (*Domain, keys.Ring) {
+// addLabDomain adds a domain with a retired, an active and a standby key.
+func addLabDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) {
 	var id ID
 	_, _ = random.Read(id[:])
 	c := AddDomain{ID: id, Tenant: fmt.Sprintf("tenant-%d", n%10_000), Pool: "default", Mode: zone.ModeCNAME}
@@ -57,32 +53,18 @@ func newLabDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) (*Domain
 		c.Mode = zone.ModeDelegated
 		c.Name = mustName(fmt.Sprintf("send.customer-%d.test", n))
 	}
-	mode := (&Domain{Mode: c.Mode}).selectorMode()
-	c.ActiveKeys = []keys.Material{realisticKeyMaterial(random, mode, 1)}
-	c.StandbyKeys = []keys.Material{realisticKeyMaterial(random, mode, 2)}
+	c.Keys = []keys.Key{realisticKey(random)}
 	d, r := domainRules{w}.newDomain(c)
 	if r != nil {
 		t.Fatal(r)
 	}
-	ring, err := keys.NewRing(mode, keys.JitterForID(id[:]), startTime, c.ActiveKeys, c.StandbyKeys)
-	third := realisticKeyMaterial(random, mode, 3)
-	for i, s := range []keys.Step{{Kind: keys.StepConfirm, KeyID: 2}, {Kind: keys.StepActivate, KeyID: 2}, {Kind: keys.StepPublish}} {
-		var m *keys.Material
-		s.Algorithm = keys.RSA2048
-		if s.Kind == keys.StepPublish {
-			m = &third
-		}
-		if err == nil {
-			ring, err = ring.ApplyStep(s, startTime+int64(i)+1, keys.DefaultPolicy(), m)
-		}
+	for _, step := range []keys.Step{{Slot: 1, To: keys.Standby}, {Slot: 1, To: keys.Active}, {Slot: 2, To: keys.Standby}} {
+		d.Rings[0].Apply(step, realisticKey(random), startTime)
 	}
-	if err != nil {
-		t.Fatal(err)
+	if r := (domainRules{w}).insertDomain(d, c); r != nil {
+		t.Fatal(r)
 	}
-	if d.Answers, err = w.renderAnswers(d, ring); err != nil {
-		t.Fatal(err)
-	}
-	return d, ring
+	w.healthChanges = nil
 }
 
 // This is TestChangeCostIndependentOfDomainCount with a million domains:
@@ -108,9 +90,7 @@ func TestMillionDomains(t *testing.T) {
 	published := State{}
 	var answerBytes, metaBytes int
 	for n := range numLabCNAMEDomains + numLabDelegatedDomains {
-		d, ring := newLabDomain(t, w, random, n)
-		w.registerDomain(d, changedKeyIndexData(ring, keys.Ring{}))
-		w.scheduleAndStore(nil, d, ring)
+		addLabDomain(t, w, random, n)
 		if n%10_000 == 9_999 {
 			e := index.Edit()
 			st = State{t: w.tables}
@@ -168,10 +148,9 @@ func measureCommandCPUTime(t *testing.T, st State, index *zone.Index, n int, whe
 		kind := i % 3
 		switch kind {
 		case 0:
-			labels := map[string]string{"change": fmt.Sprint(st.Index())}
-			c = PatchDomain{ID: id, Labels: &labels}
+			c = RevokeSetupLinks{id}
 		case 1:
-			c = StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 3}}
+			c = RequestRotation{id}
 		case 2:
 			policy := fmt.Sprintf("v=DMARC1; p=none; x=%d", st.Index())
 			c = PatchDomain{ID: id, DMARC: &policy}
@@ -221,7 +200,7 @@ func measureQueryCPUTime(t *testing.T, st State, index *zone.Index) {
 	for i := range queries {
 		id := randomDomainID(st, random)
 		d, _ := st.Domain(id)
-		owner, _ := d.keyOwnerName(d.Ring().Keys[random.IntN(3)].Selector)
+		owner, _ := d.KeyRecordName(d.Rings[0].Slots[random.IntN(3)].Selector)
 		queries[i] = ednsQuery(owner, zone.TypeTXT)
 	}
 	r := zone.NewResponder(index, "")

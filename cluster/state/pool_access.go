@@ -53,6 +53,9 @@ func (w *writer) patchTenant(c accounts.PatchTenant) Result {
 		}
 	}
 	changed, r := w.accounts.PatchTenant(w, c)
+	if changed && c.Suspended != nil {
+		w.reassess(w.domainIDsOfTenant(c.ID, maxReassessedAtOnce+1))
+	}
 	return Result{Changed: changed, Rejection: r}
 }
 

@@ -48,16 +48,6 @@ func TestPoolChoice(t *testing.T) {
 	}
 }
 
-func TestCNAMEDomainRejectsFastRotatingPool(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
-	fast, pool := testPoolSpec(), "fast"
-	fast.RotationPolicy.Period = fast.RotationPolicy.RetireInterval
-	f.mustApply(platform.PutPool{ID: pool, Spec: fast})
-	f.mustReject(PatchDomain{ID: testID(1), Pool: &pool}, apply.KindInvalid, "pool", "too often")
-	f.mustReject(platform.PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.rotation_period", "CNAME mode")
-}
-
 func TestOnlyAdminChangesSharedDomain(t *testing.T) {
 	const name = "notify.platform.example"
 	fallback, cosigned := testPoolSpec(), testPoolSpec()

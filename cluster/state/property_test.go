@@ -8,7 +8,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -62,13 +61,13 @@ func TestOnlyReportsThatChangeStateAreProposed(t *testing.T) {
 			r.generator.now += rapid.SampledFrom([]int64{1, 60, 120}).Draw(t, "later")
 			c := r.generator.dnsCheck(st).(RecordDNSCheck)
 			differs := func(st State) bool {
-				d, ok := st.Domain(c.ID)
-				return ok && d.WouldChangeOnDNSCheck(c, r.generator.now)
+				changes, _ := st.PreviewDNSCheck(c, r.generator.now)
+				return changes
 			}
 			if !differs(st) {
 				continue
 			}
-			next, results, _ := st.Apply(st.Index()+1, []Entry{{At: r.generator.now + 1, Actor: "admin-1", Command: c}})
+			next, results, _ := st.Apply(st.Index()+1, []Entry{{At: r.generator.now, Actor: "admin-1", Command: c}})
 			if results[0].Rejection != nil {
 				continue
 			}
@@ -210,16 +209,14 @@ func (r *randomLogRun) checkChecksums() {
 }
 
 // checkRejectionsHaveNoEffect checks that the batch produces the same state without its rejected
-// commands. It keeps key steps that were rejected as too early, because they may reschedule the
-// domain.
+// commands.
 func (r *randomLogRun) checkRejectionsHaveNoEffect(before State, entries []Entry, results []Result) {
 	var accepted []Entry
 	at := before.Time()
 	for i, e := range entries {
 		at = max(at, e.At)
 		e.At = at // a rejected command still advances the time
-		_, isStep := e.Command.(StepKey)
-		if rejection := results[i].Rejection; rejection == nil || isStep && rejection.Kind == apply.KindTooEarly {
+		if results[i].Rejection == nil {
 			accepted = append(accepted, e)
 		}
 	}

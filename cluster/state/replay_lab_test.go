@@ -33,8 +33,7 @@ func BenchmarkReplay(b *testing.B) {
 		c := AddDomain{ID: id, Tenant: "acme", Pool: "default", Mode: zone.ModeCNAME}
 		c.Name = mustName(fmt.Sprintf("customer-%d.test", n))
 		c.RegisteredDomain = c.Name
-		c.ActiveKeys = []keys.Material{realisticKeyMaterial(random, keys.FixedSlots, 1)}
-		c.StandbyKeys = []keys.Material{realisticKeyMaterial(random, keys.FixedSlots, 2)}
+		c.Keys = []keys.Key{realisticKey(random)}
 		n++
 		return c
 	}

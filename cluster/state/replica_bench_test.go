@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -26,10 +25,7 @@ func BenchmarkReplica(b *testing.B) {
 		return data
 	}
 	add := func(n int) Command {
-		c := newAddDomain(testID(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.ModeDelegated, "acme")
-		c.ActiveKeys = []keys.Material{fakeKeyMaterial(1, fmt.Sprintf("2611-%06d", n), fmt.Sprint("active", n))}
-		c.StandbyKeys = []keys.Material{fakeKeyMaterial(2, fmt.Sprintf("2612-%06d", n), fmt.Sprint("standby", n))}
-		return c
+		return newAddDomain(testID(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.ModeDelegated, "acme")
 	}
 	for n := 0; n < domains; n += batchSize {
 		applyAsReplica(b, &f.st, nil, encodeBatch(add, n))
@@ -39,14 +35,14 @@ func BenchmarkReplica(b *testing.B) {
 		return SetRecords{Domain: testID(uint64(n) + 1), RRsets: []zone.RRset{zone.TextRRset(
 			mustName(fmt.Sprintf("note.send.customer%d.example", n)), 300, strings.Repeat("k", 400)+fmt.Sprint(n))}}
 	}
-	confirm := func(n int) Command {
-		return StepKey{Domain: testID(uint64(n%domains) + 1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}}
+	publish := func(n int) Command {
+		return newStandby(testID(uint64(n%domains) + 1))
 	}
 	for _, c := range []struct {
 		name       string
 		newCommand func(n int) Command
 		from       int
-	}{{"record", record, 0}, {"add", add, domains}, {"confirm", confirm, 0}} {
+	}{{"record", record, 0}, {"add", add, domains}, {"publish", publish, 0}} {
 		b.Run(c.name, func(b *testing.B) {
 			st, index := f.st, zone.NewIndex()
 			e := index.Edit()

@@ -4,11 +4,8 @@ import (
 	"bytes"
 	"io"
 	"maps"
-	"runtime"
 	"slices"
-	"sync"
 
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -21,6 +18,7 @@ import (
 type PendingRestore struct {
 	liveAtStart      State       // the live state when the restore began
 	reconciledBackup State       // the backup, reconciled with liveAtStart
+	backupRotations  []*Rotation // as in the backup
 	deadline         int64       // upper bound on the time at which the restore takes effect
 	dnsIndex         *zone.Index // DNS index of reconciledBackup, or nil if not requested
 }
@@ -35,10 +33,10 @@ func PrepareRestore(r io.Reader, from State, deadline int64, buildIndex bool) (*
 	}
 	w := &writer{tables: st.tables().fork()}
 	rs := &PendingRestore{liveAtStart: from, deadline: max(deadline, w.time, from.Time())}
+	rs.backupRotations = st.Rotations()
 	live := from.tables()
-	w.carryOverTimeJumps(from)
-	w.keepLiveDataOnRestore(new(tables), live, rs.deadline)
-	w.reconcileRestoredKeys(w.domainsDifferingFrom(live), live, rs.deadline)
+	w.keepLiveDataOnRestore(new(tables), live)
+	w.reconcileRestoredKeys(w.domainsDifferingFrom(live), live, rs.backupRotations)
 	rs.reconciledBackup = State{t: w.tables}
 	if buildIndex {
 		rs.dnsIndex = rs.reconciledBackup.BuildDNSIndex()
@@ -51,12 +49,15 @@ func PrepareRestore(r io.Reader, from State, deadline int64, buildIndex bool) (*
 func (rs *PendingRestore) Finish(current State) (State, *zone.Index) {
 	w := &writer{tables: rs.reconciledBackup.tables().fork()}
 	since, live := rs.liveAtStart.tables(), current.tables()
-	if seconds := live.unmeasuredSince(since.time); seconds > 0 {
-		w.recordTimeJump(timeJump{End: live.time, Seconds: seconds})
+	w.keepLiveDataOnRestore(since, live)
+	changed := w.domainsChangedSince(since, live)
+	isNewEmergency := func(r *Rotation) bool { return r.IsEmergency() && since.rotation(r.ID) == nil }
+	if slices.ContainsFunc(live.rotations, isNewEmergency) {
+		changed = w.domainsDifferingFrom(live) // It may concern domains that only the backup has.
 	}
-	w.keepLiveDataOnRestore(since, live, rs.deadline)
-	w.reconcileRestoredKeys(w.domainsChangedSince(since, live), live, rs.deadline)
+	w.reconcileRestoredKeys(changed, live, rs.backupRotations)
 	w.jumpSerialsPastServed(live, rs.deadline)
+	w.queueReschedule(rescheduleAllPools) // A domain's problems also depend on other domains.
 	next := State{t: w.tables}
 	if rs.dnsIndex != nil {
 		e := rs.dnsIndex.Edit()
@@ -68,7 +69,8 @@ func (rs *PendingRestore) Finish(current State) (State, *zone.Index) {
 
 // keepLiveDataOnRestore copies the data other than domains that must survive a restore from live
 // into the backup in w. Serials and tombstones are compared only for changes after the state since.
-func (w *writer) keepLiveDataOnRestore(since, live *tables, at int64) {
+func (w *writer) keepLiveDataOnRestore(since, live *tables) {
+	w.keepLiveKeyData(live)
 	w.versionPinned = live.versionPinned
 	if live.storageVersion() > w.storageVersion() {
 		if r := w.raiseStorageVersion(live.storedVersion); r != nil {
@@ -87,7 +89,6 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables, at int64) {
 	w.epoch = live.epoch
 	w.position, w.earlierTerms = live.position, live.earlierTerms
 	w.origin, w.allMemberIDs = live.origin, live.allMemberIDs
-	w.deletedKeysExposedUntil = max(w.deletedKeysExposedUntil, live.deletedKeysExposedUntil)
 	if sameCluster && live.kekVersion != 0 {
 		w.kekVersion = live.kekVersion // the previous KEK may be compromised
 	}
@@ -95,7 +96,6 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables, at int64) {
 	if sameCluster && w.settings().ClusterID != "" {
 		w.platformConfig.KeepLiveSecondaries(w, &live.platformConfig, &live.nodes)
 	}
-	w.platformConfig.CarryOverSignerCacheTTLs(&live.platformConfig, at)
 }
 
 // raiseDelegatedSerials raises the serials of the backup's pools until each delegated zone has a
@@ -178,8 +178,7 @@ func (t *tables) domainsDifferingFrom(live *tables) (list []ID) {
 }
 
 // domainsChangedSince returns the IDs of the domains in t that changed between since and live and
-// now differ from live. If a pool's signer hold changed, it also includes the domains whose pool
-// differs between t and live.
+// now differ from live.
 func (t *tables) domainsChangedSince(since, live *tables) []ID {
 	found := make(map[ID]struct{})
 	visit := func(id string, _ storedDomain) {
@@ -191,108 +190,92 @@ func (t *tables) domainsChangedSince(since, live *tables) []ID {
 	}
 	live.domains.ScanChanged(&since.domains, visit)
 	since.domains.ScanChanged(&live.domains, visit)
-	if signerCacheTTLsDiffer(since, live) {
-		for _, id := range t.domainsDifferingFrom(live) {
-			if liveDomain, ok := live.findDomain(id); ok {
-				if backupDomain, _ := t.findDomain(id); backupDomain.Pool != liveDomain.Pool {
-					found[id] = struct{}{}
-				}
-			}
-		}
-	}
 	// Sort the IDs, so that every node writes in the same order.
 	return slices.SortedFunc(maps.Keys(found), func(a, b ID) int { return bytes.Compare(a[:], b[:]) })
 }
 
-// signerCacheTTLsDiffer reports whether the time for which signers may cache keys changed in any
-// pool between since and live.
-func signerCacheTTLsDiffer(since, live *tables) bool {
-	for p := range live.platformConfig.Pools() {
-		before, ok := since.platformConfig.Pool(p.ID)
-		if ok && (p.RotationPolicy.SignerCacheTTL != before.RotationPolicy.SignerCacheTTL || p.RotationPolicy.PreviousCacheTTL != before.RotationPolicy.PreviousCacheTTL) {
-			return true
-		}
+// keepLiveKeyData gives the backup in w the key clock and the rotations of live. It clears the
+// watermarks, because no server or signer has the restored state yet.
+func (w *writer) keepLiveKeyData(live *tables) {
+	if live.time > 0 {
+		w.time = max(w.time, live.time)
+		w.timeJumps = live.timeJumps
+		w.timeJumps.Total = w.time - int64(live.keyTime())
 	}
-	return false
+	w.watermarks = Watermarks{LastPublished: w.keyTime(), LastRetired: w.keyTime()}
+	w.leaksCachedUntil = max(w.leaksCachedUntil, live.leaksCachedUntil)
+	unfinished := slices.DeleteFunc(slices.Clone(w.rotations), func(r *Rotation) bool {
+		return r.FinishedAt != 0 || live.rotation(r.ID) != nil
+	})
+	w.rotations = append(unfinished, live.rotations...)
+	w.rotations = w.rotations[max(len(w.rotations)-2*maxStoredRotations, 0):]
 }
-
-// restoreReconcileBatchSize is the number of domains that one goroutine reconciles at a time.
-const restoreReconcileBatchSize = 1024
 
 // reconcileRestoredKeys adjusts the listed domains of a backup to what the live cluster has
-// published. Keys that it did not publish need a new propagation check, and the caching periods
-// announced to signers are honored. Only domains that differ are listed, so the cost of restoring a
-// recent backup is proportional to the changes.
-func (w *writer) reconcileRestoredKeys(list []ID, live *tables, at int64) {
-	backup := w.tables // the goroutines read this while the results are stored in a fork
-	w.tables = backup.fork()
-	for len(list) > 0 {
-		var wg sync.WaitGroup
-		parts := make([][]reconciledDomain, min(runtime.GOMAXPROCS(0), (len(list)+restoreReconcileBatchSize-1)/restoreReconcileBatchSize))
-		for i := range parts {
-			batch := list[:min(restoreReconcileBatchSize, len(list))]
-			list = list[len(batch):]
-			wg.Go(func() { parts[i] = backup.reconcileBatch(batch, live, at) })
-		}
-		wg.Wait()
-		for _, part := range parts {
-			for _, c := range part {
-				oldRing := c.before.Ring()
-				w.adjustTXTKeyCounts(c.before, c.after, oldRing, c.ring)
-				w.updateNeedsRecordCount(oldRing, c.ring)
-				w.scheduleAndStore(c.before, c.after, c.ring)
-			}
-		}
-	}
-}
-
-// A reconciledDomain is a domain of a backup before and after reconcileRestoredKeys.
-type reconciledDomain struct {
-	before, after *Domain
-	ring          keys.Ring
-}
-
-func (t *tables) reconcileBatch(list []ID, live *tables, at int64) (out []reconciledDomain) {
+// published. Only domains that differ are listed, so the cost of restoring a recent backup is
+// proportional to the changes.
+func (w *writer) reconcileRestoredKeys(list []ID, live *tables, backupRotations []*Rotation) {
+	laterEmergencies := slices.DeleteFunc(slices.Clone(live.rotations), func(r *Rotation) bool {
+		wasMarked := func(b *Rotation) bool { return b.ID == r.ID && !b.Marking }
+		return !r.IsEmergency() || slices.ContainsFunc(backupRotations, wasMarked)
+	})
 	for _, id := range list {
-		old, _ := t.findDomain(id)
-		ring, d := old.Ring(), *old
-		if liveDomain, ok := live.findDomain(id); ok {
-			ring = ring.AdjustBackupToReplace(liveDomain.Ring(), at).ChangePool(live.rotationPolicy(liveDomain), t.rotationPolicy(old), at)
-			d.copyLiveObservations(liveDomain, ring, at)
-			d.SetupLinkGeneration = max(d.SetupLinkGeneration, liveDomain.SetupLinkGeneration) // revoked setup links stay revoked
-			for _, p := range liveDomain.FormerPools {
-				d.addFormerPool(p.ID, p.Until)
-			}
-			if liveDomain.Pool != d.Pool {
-				d.addFormerPool(liveDomain.Pool, at)
-			}
+		old, _ := w.findDomain(id)
+		d := old.clone()
+		if current, ok := live.findDomain(id); ok {
+			w.keepLiveDomainData(d, current)
 		} else {
-			ring = ring.AdjustBackupToReplace(keys.Ring{}, at)
+			w.recoverRings(d)
+			// Any of its keys may have signed by the time of such an emergency.
+			if slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) }) {
+				w.leak(d, true)
+			}
 		}
-		attachment := ring.AppendEncoded(make([]byte, 0, typicalRingSize))
-		if bytes.Equal(attachment, []byte(old.Answers.Attachment())) && slices.Equal(d.Observed, old.Observed) && d.SetupLinkGeneration == old.SetupLinkGeneration &&
-			slices.Equal(d.FormerPools, old.FormerPools) {
-			continue
-		}
-		ring.CustomerDNS = d.observedForRing(ring)
-		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, attachment)
-		out = append(out, reconciledDomain{old, &d, ring})
+		w.putDomain(old, d)
+		w.healthChanges = nil
 	}
-	return out
 }
 
-// copyLiveObservations gives d, a domain of a backup, the DNS check results of its live version. A
-// key that the customer has pasted since the backup is not in ring, the reconciled ring, and its ID
-// will be reused, so its record is marked as wrong.
-func (d *Domain) copyLiveObservations(liveDomain *Domain, ring keys.Ring, at int64) {
-	if d.State != liveDomain.State || d.VerifiedAt == 0 || liveDomain.NumRecordsToCheck() != d.NumRecordsToCheck() {
-		d.Observed = nil // the next DNS check determines the observations and the state
-		return
+// keepLiveDomainData gives d, a domain of a backup, the keys of its live version, and all else that
+// a restore must not undo.
+func (w *writer) keepLiveDomainData(d, live *Domain) {
+	live = live.clone()
+	sameAlgorithm := func(a, b Ring) bool { return a.Algorithm == b.Algorithm }
+	sameSlots := slices.Equal(d.CustomerNames.DKIMSelectors, live.CustomerNames.DKIMSelectors) &&
+		(d.Mode == zone.ModeDelegated || slices.EqualFunc(d.Rings, live.Rings, sameAlgorithm))
+	kept := *d
+	kept.Rings, kept.requests, kept.exposedSince = live.Rings, live.requests, live.exposedSince
+	if sameSlots && w.checkRenders(&kept) == nil {
+		*d = kept
+	} else {
+		// The domain was set up again, and these keys may have signed under other names.
+		w.recoverRings(d)
+		w.leak(d, true)
 	}
-	d.Observed = slices.Clone(liveDomain.Observed)
-	for i, s := range d.Observed {
-		if s.TXTKeyID != 0 && i < len(d.Targets.Keys) && !ring.SlotHasTXTCopy(d.Algorithms[i/d.SlotsPerAlgorithm()], uint8(i%d.SlotsPerAlgorithm())+1) {
-			d.Observed[i] = ObservedRecord{Status: StatusWrong, CacheTTL: s.CacheTTL, Since: at, CacheExpiry: s.CacheExpiry}
-		}
+	d.adoptHealth(live)
+	d.LeakCachedUntil = max(d.LeakCachedUntil, live.LeakCachedUntil)
+	d.SetupLinkGeneration = max(d.SetupLinkGeneration, live.SetupLinkGeneration)
+	for _, p := range live.FormerPools {
+		d.addFormerPool(p)
+	}
+	if d.Pool != live.Pool {
+		w.leavePool(d, live.Pool)
+	}
+	if d.Tenant != live.Tenant {
+		w.leak(d, false) // The restore undoes a transfer.
+	}
+	w.visitBeforeLeaving(live, d)
+}
+
+// recoverRings restarts the waits of d, a domain that only a backup has. The backup's key clock may
+// have been ahead of the cluster's.
+func (w *writer) recoverRings(d *Domain) {
+	now := w.keyTime()
+	for i := range d.Rings {
+		d.Rings[i].Recover(now)
+	}
+	for s := range d.allSlots() {
+		s.Since = min(s.Since, now)
+		s.FirstSigned = min(s.FirstSigned, now)
 	}
 }

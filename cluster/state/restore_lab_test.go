@@ -16,7 +16,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"authd/cluster/state/accounts"
-	"authd/keys"
 )
 
 // newLabState returns a state and its snapshot. The state has 100,000 domains, or AUTHD_LAB_DOMAINS
@@ -39,9 +38,7 @@ func newLabState(t *testing.T, seed byte) (State, []byte) {
 		if n >= domains*7/10 {
 			n += numLabCNAMEDomains // makes the domain delegated
 		}
-		d, ring := newLabDomain(t, w, random, n)
-		w.registerDomain(d, changedKeyIndexData(ring, keys.Ring{}))
-		w.scheduleAndStore(nil, d, ring)
+		addLabDomain(t, w, random, n)
 	}
 	st := State{t: w.tables}
 	var b bytes.Buffer

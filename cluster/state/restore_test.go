@@ -4,14 +4,13 @@ import (
 	"bytes"
 	"fmt"
 	"testing"
-	"time"
 
 	"pgregory.net/rapid"
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -60,10 +59,14 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 		checkRestoreSupersedes(t, next, current)
 		for d := range instant.Domains(ID{}) {
 			got, ok := next.Domain(d.ID)
-			if !ok || got.Name != d.Name || got.Serial != d.Serial {
-				t.Fatalf("domain %s = %+v, want the name and serial of %+v, from a restore without concurrent changes", d.ID, got, d)
+			if !ok || got.Name != d.Name {
+				t.Fatalf("domain %s = %+v, want the name of %+v, from a restore without concurrent changes", d.ID, got, d)
 			}
-			checkRingTimesNoEarlier(t, got.Ring(), d.Ring())
+			for s := range got.Slots() {
+				if other := d.slotWithKey(s.Key.Payload); other != nil && other.Leaked && !s.Leaked {
+					t.Fatalf("domain %s: the leak of %s was lost", d.ID, s.Selector)
+				}
+			}
 		}
 		if next.DomainCount() != instant.DomainCount() || next.RecoveryEpoch() != current.RecoveryEpoch() {
 			t.Fatalf("DomainCount() = %d, RecoveryEpoch() = %d; want %d, %d", next.DomainCount(), next.RecoveryEpoch(), instant.DomainCount(), current.RecoveryEpoch())
@@ -72,11 +75,14 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 }
 
 // checkRestoreSupersedes checks that next can safely replace current: its serials are higher, and
-// it keeps the tombstones and signer cache TTLs of current.
+// it keeps the tombstones of current.
 func checkRestoreSupersedes(t fataler, next, current State) {
 	t.Helper()
 	restoredTables := next.tables()
 	currentTables := current.tables()
+	if next.KeyTime() != current.KeyTime() {
+		t.Fatalf("KeyTime() went from %d to %d", current.KeyTime(), next.KeyTime())
+	}
 	for d := range current.Domains(ID{}) {
 		for _, restored := range restoredTables.domainsNamed(d.Name) {
 			if d.Mode == zone.ModeDelegated && restored.Mode == zone.ModeDelegated && int32(restoredTables.delegatedZoneSerial(restored)-currentTables.delegatedZoneSerial(d)) <= 0 {
@@ -102,34 +108,7 @@ func checkRestoreSupersedes(t fataler, next, current State) {
 		}
 		return true
 	})
-	for restored := range restoredTables.platformConfig.Pools() {
-		if p, ok := current.PlatformConfig().Pool(restored.ID); ok && restored.RotationPolicy.EffectiveSignerCacheTTL(current.Time()) < p.RotationPolicy.EffectiveSignerCacheTTL(current.Time()) {
-			t.Fatalf("pool %s: EffectiveSignerCacheTTL is shorter than before the restore", restored.ID)
-		}
-	}
-}
 
-// checkRingTimesNoEarlier checks that no key of ring becomes ready, and no slot or selector becomes
-// free, earlier than in other.
-func checkRingTimesNoEarlier(t fataler, ring, other keys.Ring) {
-	t.Helper()
-	for slot, until := range other.SlotFreeAt {
-		if ring.SlotFreeAt[slot] < until {
-			t.Fatalf("slot %s is free at %d, want no earlier than %d", slot, ring.SlotFreeAt[slot], until)
-		}
-	}
-	for selector := range other.RemovedAtBySelector {
-		if _, ok := ring.RemovedAtBySelector[selector]; !ok {
-			t.Fatalf("removed selector %s can be reused", selector)
-		}
-	}
-	for i := range other.Keys {
-		k := &other.Keys[i]
-		got, ok := ring.KeyByID(k.ID)
-		if !ok || got.Stage != k.Stage || got.Selector != k.Selector || got.ServedByAllAt != 0 && got.ServedByAllAt != k.ServedByAllAt || got.PublishInterval < k.PublishInterval || got.SignerCachedUntil < k.SignerCachedUntil {
-			t.Fatalf("key %d = %+v, want one at least as conservative as %+v", k.ID, got, k)
-		}
-	}
 }
 
 // IDs and bound targets of domains that were removed after the backup stay tombstoned, unless the
@@ -219,47 +198,6 @@ func TestRestoreKeepsTokensRevoked(t *testing.T) {
 	}
 }
 
-// If a backup's standby key has not been served continuously, it must be confirmed again before it
-// signs. Caches may hold a negative answer or another key for its name.
-func TestRestoreReconfirmsWithdrawnStandbyKeys(t *testing.T) {
-	f := newFixture(t)
-	modes := []zone.Mode{zone.ModeDelegated, zone.ModeCNAME, zone.ModeDelegated}
-	for i, mode := range modes {
-		id := testID(uint64(i + 1))
-		f.mustApply(newAddDomain(id, []string{"send.one.test", "two.test", "send.three.test"}[i], mode, "acme"))
-		f.mustApply(StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
-	}
-	backup := f.st
-	f.advanceClock(3600)
-	f.mustApply(RevokeKey{Domain: testID(1), Selector: "2601-bbbbbb"})
-	imported := fakeKeyMaterial(3, "k2", "CCCC")
-	imported.Imported = true
-	f.mustApply(ImportKey{Domain: testID(2), Material: imported})
-	f.advanceClock(60)
-	f.st = mustRestore(t, backup, f.st, f.st)
-	confirmed, _ := f.domain(testID(3)).Ring().KeyByID(2)
-	if confirmed.ServedByAllAt == 0 {
-		t.Error("standby key that was served throughout lost its confirmation")
-	}
-	f.mustApply(RotateKeys{Domain: testID(3), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
-	for i, wait := range []int64{keys.UniqueSelectorPublishInterval, keys.TTLLong + keys.TTLOverrunMargin} {
-		id := testID(uint64(i + 1))
-		confirm := StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}}
-		activate := RotateKeys{Domain: id, To: RotateToNext}
-		f.mustReject(activate, apply.KindTooEarly, "key", "not all nodes have confirmed")
-		f.mustApply(confirm)
-		if r := f.mustReject(activate, apply.KindTooEarly, "key"); r.RetryAt != f.now+wait {
-			t.Errorf("domain %d: key is ready %d s after its confirmation, want %d", i+1, r.RetryAt-f.now, wait)
-		}
-		f.advanceClock(wait)
-		f.mustApply(activate)
-	}
-	f.checkInvariants()
-	if f.st.Checksum() != f.st.RecomputeChecksum(nil) {
-		t.Error("Checksum() differs from RecomputeChecksum")
-	}
-}
-
 // A restore never reuses a serial, even if nothing has changed since the backup.
 func TestRestoreAdvancesAllSerials(t *testing.T) {
 	for _, changes := range []int{0, 1, 5} {
@@ -310,84 +248,65 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 	}
 }
 
-// A confirmation may be in flight while a restore replaces the key. It must not confirm a different
-// key that has the same ID.
-func TestConfirmationIsStaleAfterRestoreReplacesKey(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.mustApply(RevokeKey{Domain: testID(1), Selector: "2601-bbbbbb"})
-	base := f.st
-	publishStandby := func() StepKey {
-		f.t.Helper()
-		f.advanceClock(60)
-		f.mustApply(f.commandForTask(f.duePublishTask(testID(1))))
-		return f.commandForTask(f.st.Due(1, f.now)[0])
-	}
-	publishStandby()
-	backup := f.st
-	f.st = base // as after restoring an older backup
-	confirm := publishStandby()
-	if confirm.Step.Kind != keys.StepConfirm {
-		t.Fatalf("next command = %+v, want a StepConfirm", confirm)
-	}
-	restored := mustRestore(t, backup, f.st, f.st)
-	confirmable := f.st
-	f.st = restored
-	f.mustReject(confirm, apply.KindStale, "key", "no pending key step")
-	f.st = confirmable
-	f.mustApply(confirm)
-}
-
-// After a restore, signers still use the cache TTL that they received before it.
-func TestRestoreKeepsLongerSignerCacheTTL(t *testing.T) {
-	long, other := testPoolSpec(), "long"
-	long.RotationPolicy.SignerCacheTTL = 5 * 24 * time.Hour
-	for name, lengthen := range map[string][]Command{
-		"same pool":                  {platform.PutPool{ID: "default", Spec: long}},
-		"another pool":               {platform.PutPool{ID: other, Spec: long}, PatchDomain{ID: testID(1), Pool: &other}},
-		"another pool, raised later": {platform.PutPool{ID: other, Spec: testPoolSpec()}, PatchDomain{ID: testID(1), Pool: &other}, platform.PutPool{ID: other, Spec: long}},
-	} {
-		f := newFixture(t)
-		f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-		f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
-		backup := f.st
-		var atStart State // the state before the last command
-		for _, c := range lengthen {
-			atStart = f.st
-			f.mustApply(c)
-		}
-		f.st = mustRestore(t, backup, atStart, f.st)
-		cachedUntil := f.now + 5*day
-		f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext})
-		f.now = cachedUntil + 6*day
-		if at := f.revocableAt(testID(1), 1); at != cachedUntil+15*day {
-			t.Errorf("%s: key is revocable at %d, want %d", name, at, cachedUntil+15*day)
-		}
-		if f.st.Checksum() != f.st.RecomputeChecksum(nil) {
-			t.Errorf("%s: Checksum() differs from RecomputeChecksum", name)
-		}
-	}
-}
-
 // A domain may be lost in the backup although its records exist again. Only a DNS check can detect
 // that, so the domain must be among the waiting domains that the leader checks.
 func TestRestoredLostDomainIsRechecked(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(id)
 	f.advanceClock(day)
-	f.mustApply(f.newDNSCheck(id, StatusMissing))
-	f.advanceClock(domainLostTimeout)
-	f.mustApply(f.newDNSCheck(id, StatusMissing))
+	f.mustApply(f.newDNSCheck(id, health.Bad))
+	f.advanceClock(health.LostAfter)
+	f.mustApply(f.newDNSCheck(id, health.Bad))
 	f.mustHaveState(id, DomainLost)
 	backup := f.st
 	f.advanceClock(day)
 	f.verifyDomain(id)
 	f.st = mustRestore(t, backup, f.st, f.st)
 	f.mustHaveState(id, DomainLost)
-	for waiting := range f.st.DomainsAwaitingRecords(DomainAwaitingRecords{}) {
-		if waiting.Domain == id && waiting.Since == startTime {
-			return
+	if !f.domain(id).AwaitsCheck() {
+		t.Error("AwaitsCheck() = false, want true")
+	}
+}
+
+// A restore must not give a thief or a former tenant a working key.
+func TestRestoreRevivesNoLeakedKey(t *testing.T) {
+	id := testID(1)
+	emergency := StartRotation{testID(99), emergencyFor(id, LeakSigned)}
+	for name, commands := range map[string][]Command{
+		"emergency":            {emergency},
+		"unfinished emergency": {StartRotation{testID(99), rotationOfAll(LeakAll)}},
+		"emergency and purge":  {emergency, DeleteDomain{ID: id, Immediate: true}},
+		"transfer":             {TransferDomain{id, "zeta"}},
+	} {
+		f := newFixtureWithDomains(t, 1)
+		f.entryTemplate.Reason = "test"
+		backup, slots := f.st, f.domain(id).Rings[0].Slots
+		for _, c := range commands {
+			f.mustApply(c)
+		}
+		f.advanceClock(60)
+		f.mustApply(CheckConsistency{})
+		f.st = mustRestore(t, backup, f.st, f.st)
+		f.runFor(3 * hour)
+		first, second := f.servesText(id, slots[0].Key.Payload), f.servesText(id, slots[1].Key.Payload)
+		if first || second != (name == "emergency") {
+			t.Errorf("%s: the backup's active key is served = %t, and its standby = %t", name, first, second)
 		}
 	}
-	t.Error("DomainsAwaitingRecords does not include the lost domain, so it would never be checked")
+}
+
+// Recovering a ring restarts its waits, which must not make a leaked standby look new.
+func TestRebuildContinuesEmergency(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	standby := f.domain(testID(1)).Rings[0].Slots[1]
+	f.startRotation(rotationOfAll(LeakAll))
+	backup := f.st
+	f.st = Empty()
+	f.advanceClock(day)
+	f.mustApply(CheckConsistency{})
+	f.st = mustRestore(t, backup, f.st, f.st)
+	f.runFor(3 * hour)
+	if f.servesText(testID(1), standby.Key.Payload) {
+		t.Error("the leaked standby is still served")
+	}
 }

@@ -3,130 +3,50 @@ package state
 import (
 	"iter"
 	"slices"
-	"strconv"
 	"strings"
 
-	"authd/cluster/state/cow"
+	"authd/cluster/state/apply"
 	"authd/keys"
 )
 
-// A BulkRotation rotates the keys of many domains. It stores a cursor over the domains in order of
-// ID and some counters, but no list of outcomes, which can be read from each domain's ring.
+// A Rotation is an order to replace the keys of a set of domains. It moves no key. A cursor visits
+// the domains in order of ID, and leaves a request in each; an emergency also marks keys as leaked.
+// The rules of [keys.Ring.Next] do the rest, and the rotation finishes when no request is left.
 //
-// A new leader can therefore continue the rotation, and a duplicate proposal is harmless. Each log
-// entry rotates a limited number of domains. If a domain cannot switch yet, its ring records a
-// pending switch, which completes when the next key is ready. Pausing or aborting only stops
-// further domains from being started.
-//
-// The set of domains is fixed when the rotation starts. A domain that later moves to another pool
-// stays included, because its keys may have leaked. IDs are random, so the first domains are a fair
-// sample. Times are in Unix seconds.
-type BulkRotation struct {
-	ID     ID     `cbor:"1,keyasint"`
-	Number uint32 `cbor:"2,keyasint"` // how rings refer to the rotation; never reused
-	RotationSpec
-	Actor     string `cbor:"10,keyasint"`
-	Reason    string `cbor:"11,keyasint"`
-	StartedAt int64  `cbor:"12,keyasint"`
-	EndedAt   int64  `cbor:"13,keyasint"`
-
-	State RotationState `cbor:"20,keyasint"`
-	// RollingBack is set once a rollback has begun, which restarts the cursor.
-	RollingBack bool `cbor:"21,keyasint"`
-	// CanaryStageIndex is the index in CanaryStagePercents of the current or most recent stage.
-	CanaryStageIndex uint8 `cbor:"22,keyasint"`
-	// StagePauseStartedAt is when the pause after a completed stage began, or 0 if the rotation is
-	// not between stages.
-	StagePauseStartedAt int64 `cbor:"23,keyasint"`
-	// Cursor is the table key at which the scan continues. ScanDone is set when it has reached the
-	// end.
-	Cursor   string `cbor:"24,keyasint"`
-	ScanDone bool   `cbor:"25,keyasint"`
-	// RollbackEndCursor is the cursor at which a rollback stops, because later domains were never
-	// started.
-	RollbackEndCursor string `cbor:"26,keyasint"`
-
-	// NumDomainsStarted counts the domains that the cursor has passed. Each of them is also counted
-	// in one of the next four fields. Waiting domains wait for their next key, and Switched ones
-	// have activated it. Skipped domains are being deleted, belong to a suspended tenant, have a
-	// pending emergency, or have nothing to rotate. NumAbandoned domains stopped waiting because
-	// they were deleted or another rotation took over.
-	NumDomainsStarted uint32 `cbor:"30,keyasint"`
-	Waiting           uint32 `cbor:"31,keyasint"`
-	Switched          uint32 `cbor:"32,keyasint"`
-	Skipped           uint32 `cbor:"33,keyasint"`
-	NumAbandoned      uint32 `cbor:"34,keyasint"`
-	// NumAwaitingNewStandby counts the switched domains that have no standby key yet, and
-	// NumWithNewStandby those that have one again.
-	NumAwaitingNewStandby uint32 `cbor:"35,keyasint"`
-	NumWithNewStandby     uint32 `cbor:"36,keyasint"`
-	// RolledBack and NotRolledBack count the domains that a rollback has processed, by outcome.
-	RolledBack    uint32 `cbor:"37,keyasint"`
-	NotRolledBack uint32 `cbor:"38,keyasint"`
-
-	// OldKeysCachedUntil is when the last key that the rotation replaced will have expired from all
-	// caches. It moves later if a revocation is postponed, but not earlier if a key is revoked
-	// sooner.
-	OldKeysCachedUntil int64 `cbor:"40,keyasint"`
-	// NumRevokedToFreeSlot counts the retired keys that were revoked early to free their slots.
-	NumRevokedToFreeSlot uint32 `cbor:"41,keyasint"`
-	// OldestDomainCreatedAt is the creation time of the oldest domain that was started and not
-	// skipped.
-	OldestDomainCreatedAt int64 `cbor:"42,keyasint"`
-	// Tenant is the tenant to which all domains of the rotation belong. It is empty if the scope is
-	// not limited to one.
-	Tenant string `cbor:"48,keyasint"`
-	// NumAwaitingCustomerRecord counts the Waiting domains whose customers must add a record first.
-	// NumOldTXTKeysPublished counts the compromised keys that are still in customers' TXT records;
-	// an emergency is not done until they are gone.
-	NumAwaitingCustomerRecord uint32 `cbor:"49,keyasint"`
-	NumOldTXTKeysPublished    uint32 `cbor:"50,keyasint"`
-
-	// MarkingCompromised reports that an emergency has yet to mark the compromised keys of the
-	// domains from CompromiseMarkCursor on. The marking continues while the rotation is paused,
-	// aborted or rolled back, because the keys stay compromised and must be reported after the
-	// rotation is forgotten.
-	MarkingCompromised   bool   `cbor:"52,keyasint,omitempty"`
-	CompromiseMarkCursor string `cbor:"53,keyasint,omitempty"`
-
-	// GrantsRevoked counts the grants of a stolen token that the rotation has ended or scheduled to
-	// end. GrantsFailed counts those that it failed to end.
-	GrantsRevoked uint32 `cbor:"54,keyasint,omitempty"`
-	GrantsFailed  uint32 `cbor:"55,keyasint,omitempty"`
+// The set is fixed when the rotation starts. Times are in Unix seconds.
+type Rotation struct {
+	ID           ID `cbor:"1,keyasint"`
+	RotationSpec `cbor:"2,keyasint"`
+	Actor        string `cbor:"3,keyasint"`
+	Reason       string `cbor:"4,keyasint"`
+	StartedAt    int64  `cbor:"5,keyasint"`
+	FinishedAt   int64  `cbor:"6,keyasint,omitempty"` // also set if it was canceled
+	Canceled     bool   `cbor:"7,keyasint,omitempty"`
+	// Before is the key time from which keys are too new to be concerned.
+	Before keys.Time `cbor:"8,keyasint"`
+	// Marking is set while the domains from Cursor on have yet to be visited.
+	Marking bool `cbor:"9,keyasint,omitempty"`
+	Cursor  ID   `cbor:"10,keyasint"`
+	// Counts covers only the visited domains. Its Waiting is 0 unless the rotation was canceled. See
+	// [State.RotationProgress].
+	Counts Progress `cbor:"11,keyasint"`
 }
 
-// NumDomainsBlockingStage returns the number of waiting domains that keep the current stage from
-// completing. Except in an emergency, domains that wait for their customer do not count; their
-// switch stays pending while the rotation continues.
-func (r *BulkRotation) NumDomainsBlockingStage() uint32 {
-	if r.Emergency {
-		return r.Waiting
-	}
-	return r.Waiting - min(r.Waiting, r.NumAwaitingCustomerRecord)
-}
-
-// A RotationSpec holds the parameters of a [BulkRotation].
+// A RotationSpec holds the parameters of a [Rotation].
 type RotationSpec struct {
-	Scope               RotationScope     `cbor:"3,keyasint"`
-	Emergency           bool              `cbor:"4,keyasint"`
-	Drill               bool              `cbor:"5,keyasint"` // like an emergency, but revokes nothing
-	KeyStoreCompromised bool              `cbor:"6,keyasint"` // all stored keys are compromised, so standbys are revoked too
-	OldKeyAction        keys.OldKeyAction `cbor:"7,keyasint"`
-	// CanaryStagePercents lists the cumulative percentages of domains at which the stages end,
-	// ascending to 100. StagePauseSeconds is the delay between stages in seconds; 0 pauses until
-	// the rotation is resumed.
-	CanaryStagePercents []uint8 `cbor:"8,keyasint"`
-	StagePauseSeconds   int64   `cbor:"9,keyasint"`
-	// Total is the number of domains that the proposer counted, and ExpectedEndAt its estimate of
-	// when the last one will have switched.
-	Total         uint32 `cbor:"14,keyasint"`
-	ExpectedEndAt int64  `cbor:"15,keyasint"`
-	// CompromisedToken is set if the rotation ends the grants of a stolen token. Only those grants
-	// are affected, and only domains that the token could reach are included.
-	CompromisedToken *CompromisedToken `cbor:"16,keyasint,omitempty"`
+	Scope    RotationScope `cbor:"1,keyasint"`
+	Leak     Leak          `cbor:"2,keyasint,omitempty"`
+	Selector string        `cbor:"3,keyasint,omitempty"` // for LeakOne
+	// StopSigning retires leaked keys at once, even if mail must then wait for their successors.
+	StopSigning bool `cbor:"4,keyasint,omitempty"`
+	// Token limits LeakSigned to the keys that a stolen token could use.
+	Token *CompromisedToken `cbor:"5,keyasint,omitempty"`
 }
 
-// A RotationScope selects the domains of a bulk rotation. Exactly one field must be set.
+// IsEmergency reports whether keys have leaked.
+func (s *RotationSpec) IsEmergency() bool { return s.Leak != LeakNone }
+
+// A RotationScope selects the domains of a rotation. Exactly one field must be set.
 type RotationScope struct {
 	Tenant  string `cbor:"1,keyasint,omitempty"`
 	Pool    string `cbor:"2,keyasint,omitempty"`
@@ -134,314 +54,521 @@ type RotationScope struct {
 	All     bool   `cbor:"4,keyasint,omitempty"`
 }
 
-// includes reports whether d is part of r. Membership is fixed when r starts: a domain that leaves
-// the pool later stays included, and one that joins it is not added.
-func (r *BulkRotation) includes(d *Domain) bool {
-	if d.CreatedAt > r.StartedAt || r.CompromisedToken != nil && !r.CompromisedToken.mayHaveGrantsIn(d) {
-		return false
-	}
-	switch s := &r.Scope; {
-	case s.Tenant != "":
-		return d.Tenant == s.Tenant
-	case s.Pool != "":
-		return d.Pool == s.Pool && d.PoolChangedAt <= r.StartedAt || slices.Contains(d.FormerPoolRotations, r.Number)
-	case s.All:
-		return true
-	}
-	_, ok := slices.BinarySearchFunc(r.Scope.Domains, d.ID.tableKey(), compareIDToTableKey)
-	return ok && (r.Tenant == "" || r.Tenant == d.Tenant)
-}
-
-// recordPoolChange records that d is about to leave its pool, and which bulk rotations continue to
-// include it. That list has at most MaxStoredBulkRotations entries, because it names only stored
-// rotations.
-func (w *writer) recordPoolChange(d *Domain) {
-	var numbers []uint32
-	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
-		if r.Scope.Pool != "" && r.includes(d) {
-			numbers = append(numbers, number)
-		}
-		return true
-	})
-	d.FormerPoolRotations = numbers
-	d.PoolChangedAt = w.time
-	d.addFormerPool(d.Pool, w.time)
-}
-
-func compareIDToTableKey(id ID, key string) int { return strings.Compare(id.tableKey(), key) }
-
-// A RotationState is the status of a [BulkRotation]. The values are stored and must not change.
-type RotationState uint8
+// A Leak says which keys of a domain an attacker may have. The values are stored in the log.
+type Leak uint8
 
 const (
-	RotationRunning RotationState = 1
-	RotationPaused  RotationState = 2 // by an operator, or between two stages
-	RotationDone    RotationState = 3
-	RotationAborted RotationState = 4
+	LeakNone   Leak = iota // the rotation is planned
+	LeakSigned             // the keys that signers have had
+	LeakAll                // standbys too
+	LeakOne                // one key of one domain
 )
 
-// String returns the name of s in the API.
-func (s RotationState) String() string {
-	switch s {
-	case RotationRunning:
-		return "running"
-	case RotationPaused:
-		return "paused"
-	case RotationDone:
-		return "done"
-	case RotationAborted:
-		return "aborted"
-	}
-	return "state " + strconv.Itoa(int(s))
+// Progress counts the domains of a rotation.
+type Progress struct {
+	Total   int `cbor:"1,keyasint"`
+	Waiting int `cbor:"2,keyasint"`
+	// NeedCustomer counts the domains for which a planned rotation does not wait, because they lack
+	// a record for another key. They rotate when they get one.
+	NeedCustomer int `cbor:"3,keyasint"`
 }
 
-// HasEnded reports whether r is done or aborted, so that it starts no more domains.
-func (r *BulkRotation) HasEnded() bool { return r.State == RotationDone || r.State == RotationAborted }
+// Rotations returns the unfinished and the most recent rotations, oldest first. The caller must not
+// modify them.
+func (st State) Rotations() []*Rotation { return st.tables().rotations }
 
-// domainCountAtStageEnd returns the number of processed domains at which the current stage ends.
-func (r *BulkRotation) domainCountAtStageEnd() uint32 {
-	if r.RollingBack || int(r.CanaryStageIndex) >= len(r.CanaryStagePercents) || r.CanaryStagePercents[r.CanaryStageIndex] >= 100 {
-		return 1<<32 - 1
-	}
-	return uint32((uint64(r.Total)*uint64(r.CanaryStagePercents[r.CanaryStageIndex]) + 99) / 100)
+// Rotation returns the rotation with the given ID.
+func (st State) Rotation(id ID) (*Rotation, bool) {
+	r := st.tables().rotation(id)
+	return r, r != nil
 }
 
-// numProcessed returns the number of domains that the rotation, or its rollback, has processed.
-func (r *BulkRotation) numProcessed() uint32 {
-	if r.RollingBack {
-		return r.RolledBack + r.NotRolledBack
-	}
-	return r.NumDomainsStarted
-}
-
-// IsDue reports whether [AdvanceRotation] would make progress at the given time.
-func (r *BulkRotation) IsDue(at int64) bool { return r.MarkingCompromised || r.isSwitchDue(at) }
-
-// isSwitchDue reports whether the rotation, or its rollback, has domains to switch at the given
-// time.
-func (r *BulkRotation) isSwitchDue(at int64) bool {
-	switch r.State {
-	case RotationRunning:
-		return !r.ScanDone && r.numProcessed() < r.domainCountAtStageEnd()
-	case RotationPaused:
-		return r.StagePauseStartedAt != 0 && r.StagePauseSeconds != 0 && r.StagePauseStartedAt+r.StagePauseSeconds <= at
-	}
-	return false
-}
-
-// IsPlanned reports whether r switches keys with the same precautions as a scheduled step. It is
-// false for an emergency, a drill and a rollback.
-func (r *BulkRotation) IsPlanned() bool { return !r.Emergency && !r.Drill && !r.RollingBack }
-
-// LastScannedDomainID returns the ID of the last domain that the cursor has passed, or the zero ID.
-func (r *BulkRotation) LastScannedDomainID() ID { return idFromTableKey(r.Cursor) }
-
-// A RotationTable holds all unfinished bulk rotations and the most recent finished ones. Callers
-// must not modify them.
-type RotationTable struct {
-	lastNumber uint32 // most recently assigned number
-	byNumber   cow.Table[uint32, *BulkRotation]
-}
-
-// Rotations returns the table of bulk rotations.
-func (st State) Rotations() *RotationTable { return &st.tables().rotations }
-
-func (rt *RotationTable) fork(o *cow.ForkID) RotationTable {
-	return RotationTable{rt.lastNumber, rt.byNumber.Fork(o)}
-}
-
-// All iterates over the bulk rotations, oldest first.
-func (rt *RotationTable) All() iter.Seq[*BulkRotation] {
-	return func(yield func(*BulkRotation) bool) {
-		rt.byNumber.Scan(func(_ uint32, r *BulkRotation) bool { return yield(r) })
-	}
-}
-
-// DueIDs returns the IDs of the bulk rotations that [AdvanceRotation] would advance at the given
-// time.
-func (rt *RotationTable) DueIDs(at int64) (list []ID) {
-	for r := range rt.All() {
-		if r.IsDue(at) {
-			list = append(list, r.ID)
-		}
-	}
-	return list
-}
-
-// Get returns the bulk rotation with the given ID. It searches linearly, because there are few.
-func (rt *RotationTable) Get(id ID) (*BulkRotation, bool) {
-	for r := range rt.All() {
+func (t *tables) rotation(id ID) *Rotation {
+	for _, r := range slices.Backward(t.rotations) {
 		if r.ID == id {
-			return r, true
+			return r
 		}
 	}
-	return nil, false
+	return nil
 }
 
-// DomainsInRotation iterates over the domains of r in order of ID, starting at from. It increments
-// *scanned for every domain that it examines, whether or not r includes it, so that the caller can
-// limit its work.
-func (st State) DomainsInRotation(r *BulkRotation, from ID, scanned *int) iter.Seq[*Domain] {
-	t := st.tables()
-	return func(yield func(*Domain) bool) {
-		t.scanRotationCandidates(r, from.tableKey(), func(d *Domain, included bool) bool {
-			*scanned++
-			return !included || yield(d)
+// editRotation replaces the stored rotation id with a copy, and returns that for modification.
+func (w *writer) editRotation(id ID) *Rotation {
+	old := w.rotation(id)
+	r := *old
+	w.rotations = slices.Clone(w.rotations)
+	w.rotations[slices.Index(w.rotations, old)] = &r
+	return &r
+}
+
+func compareIDs(a, b ID) int { return slices.Compare(a[:], b[:]) }
+
+// contains reports whether d, of which only the basic fields are needed, is in s.
+func (s *RotationScope) contains(d *Domain) bool {
+	_, isListed := slices.BinarySearchFunc(s.Domains, d.ID, compareIDs)
+	return s.All || isListed || d.Tenant == s.Tenant || d.Pool == s.Pool
+}
+
+func (s *RotationSpec) selects(d *Domain) bool {
+	return s.Scope.contains(d) && (s.Token == nil || s.Token.mayHaveGrantsIn(d))
+}
+
+// mustVisit reports whether d belongs to r, and the cursor has yet to reach it.
+func (r *Rotation) mustVisit(d *Domain) bool {
+	joinedLater := d.CreatedAt > r.StartedAt || r.Scope.Pool != "" && d.PoolChangedAt > r.StartedAt
+	return r.Marking && compareIDs(d.ID, r.Cursor) >= 0 && !joinedLater && r.selects(d)
+}
+
+// scanScope iterates over the domains that may be in s, in order of ID and starting at from. It
+// yields a nil domain for each one that is not, so that the caller can limit its work.
+func (t *tables) scanScope(s *RotationScope, from ID) iter.Seq2[ID, *Domain] {
+	return func(yield func(ID, *Domain) bool) {
+		if len(s.Domains) > 0 {
+			start, _ := slices.BinarySearchFunc(s.Domains, from, compareIDs)
+			for _, id := range s.Domains[start:] {
+				if d, _ := t.findDomain(id); !yield(id, d) {
+					return
+				}
+			}
+			return
+		}
+		t.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool {
+			head := r.decodeBasicFields()
+			if !s.contains(&head) {
+				return yield(head.ID, nil)
+			}
+			return yield(head.ID, t.decodeDomain(r))
 		})
 	}
 }
 
-// SampleRotationDomains is like [State.DomainsInRotation], but examines only the first limit
-// domains, so it is fast even if r includes none of them.
-func (st State) SampleRotationDomains(r *BulkRotation, limit int) iter.Seq[*Domain] {
+// DomainsInScope iterates over the domains that a rotation would select if it started now.
+func (st State) DomainsInScope(s *RotationSpec) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		remaining := limit
-		st.tables().scanRotationCandidates(r, ID{}.tableKey(), func(d *Domain, included bool) bool {
-			remaining--
-			return (!included || yield(d)) && remaining > 0
-		})
-	}
-}
-
-// scanRotationCandidates calls fn for each candidate domain of r, starting at the key from, until
-// fn returns false. It passes whether r includes the domain.
-func (t *tables) scanRotationCandidates(r *BulkRotation, from string, fn func(d *Domain, included bool) bool) {
-	if len(r.Scope.Domains) > 0 {
-		at, _ := slices.BinarySearchFunc(r.Scope.Domains, from, compareIDToTableKey)
-		for _, id := range r.Scope.Domains[at:] {
-			if d, ok := t.findDomain(id); ok && !fn(d, r.Tenant == "" || r.Tenant == d.Tenant) {
-				// The domain may have been transferred to another tenant.
+		for _, d := range st.tables().scanScope(&s.Scope, ID{}) {
+			if d != nil && s.selects(d) && !yield(d) {
 				return
 			}
 		}
-		return
 	}
-	t.domains.Ascend(from, func(_ string, rec storedDomain) bool {
-		d := t.decodeDomain(rec)
-		return fn(d, r.includes(d))
+}
+
+// Awaits reports whether r is waiting for d.
+func (r *Rotation) Awaits(d *Domain) bool {
+	return r.FinishedAt == 0 && d.requestIndex(r.ID) >= 0 || r.mustVisit(d)
+}
+
+// DomainsAwaiting iterates over the domains for which r is waiting, in order of ID and starting at
+// from.
+func (st State) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
+	t := st.tables()
+	return func(yield func(*Domain) bool) {
+		if r.Marking {
+			for _, d := range t.scanScope(&r.Scope, from) {
+				if d != nil && r.Awaits(d) && !yield(d) {
+					return
+				}
+			}
+			return
+		}
+		for id := range t.domainsWithRequest(r, from) {
+			if d, _ := t.findDomain(id); !yield(d) {
+				return
+			}
+		}
+	}
+}
+
+// domainsWithRequest iterates over the domains that have an open request from r.
+func (t *tables) domainsWithRequest(r *Rotation, from ID) iter.Seq[ID] {
+	return func(yield func(ID) bool) {
+		prefix := r.ID.tableKey()
+		t.indexes[indexByRotation].Ascend(prefix+from.tableKey(), func(key string, _ struct{}) bool {
+			return r.FinishedAt == 0 && strings.HasPrefix(key, prefix) && yield(idAtEndOfKey(key))
+		})
+	}
+}
+
+// RotationProgress counts the domains of r. Its cost is proportional to the number that wait.
+func (st State) RotationProgress(r *Rotation) Progress {
+	t := st.tables()
+	p := t.visitedProgress(r)
+	if !r.Marking {
+		return p
+	}
+	for _, d := range t.scanScope(&r.Scope, r.Cursor) {
+		if d != nil && r.mustVisit(d) {
+			p.Total++
+			p.Waiting++
+		}
+	}
+	return p
+}
+
+func (t *tables) visitedProgress(r *Rotation) Progress {
+	p := r.Counts
+	for range t.domainsWithRequest(r, ID{}) {
+		p.Waiting++
+	}
+	return p
+}
+
+// A rotationRequest asks one domain for other keys. The domain keeps it until it has them.
+type rotationRequest struct {
+	rotation ID        // zero for the domain's own request
+	before   keys.Time // keys that were activated earlier are due; 0 in an emergency
+}
+
+func (d *Domain) requestIndex(rotation ID) int {
+	return slices.IndexFunc(d.requests, func(q rotationRequest) bool { return q.rotation == rotation })
+}
+
+// requestRotation makes the keys of d due that are active, and were activated before the given
+// time.
+func (d *Domain) requestRotation(rotation ID, before keys.Time) {
+	i := d.requestIndex(rotation)
+	if i < 0 {
+		i = len(d.requests)
+		d.requests = append(d.requests, rotationRequest{rotation: rotation})
+	}
+	for s := range d.Slots() {
+		if s.Stage == keys.Active && s.Since < before {
+			d.requests[i].before = max(d.requests[i].before, s.Since+1)
+		}
+	}
+}
+
+// isOpen reports whether q has not been canceled.
+func (t *tables) isOpen(q rotationRequest) bool {
+	if q.rotation == (ID{}) {
+		return true
+	}
+	r := t.rotation(q.rotation)
+	return r != nil && r.FinishedAt == 0
+}
+
+// closeRequests removes the requests that d has fulfilled.
+func (w *writer) closeRequests(d *Domain) {
+	var postponed keys.Time
+	d.requests = slices.DeleteFunc(d.requests, func(q rotationRequest) bool {
+		if !w.isOpen(q) {
+			return true
+		}
+		order := w.rotation(q.rotation)
+		if order != nil && order.IsEmergency() {
+			return !w.isInEmergency(d)
+		}
+		isDue, canRotate := false, false
+		for i := range d.Rings {
+			r := &d.Rings[i]
+			if active := r.Active(); active >= 0 && r.Slots[active].Since < q.before {
+				isDue = true
+				canRotate = canRotate || !w.needsCustomer(d, r)
+			}
+		}
+		if order != nil && isDue && !canRotate {
+			postponed = max(postponed, q.before)
+			w.editRotation(order.ID).Counts.NeedCustomer++
+			return true
+		}
+		return !isDue
 	})
-}
-
-// These are the outcomes of one domain in a bulk rotation.
-const (
-	RotationOutcomeNotStarted = "not_started" // not started yet
-	RotationOutcomeWaiting    = "waiting"     // waiting for its next key
-	RotationOutcomeSwitched   = "switched"
-	RotationOutcomeSkipped    = "skipped"
-	RotationOutcomeRolledBack = "rolled_back"
-	// RotationOutcomeRotatedAgain means that the rotation was rolled back, but a newer key had
-	// already replaced the one that it activated.
-	RotationOutcomeRotatedAgain = "rotated_again"
-)
-
-// Outcome returns the outcome of d in r, which it derives from the ring of d.
-func (r *BulkRotation) Outcome(d *Domain) string {
-	ring := d.Ring()
-	started := r.ScanDone || r.RollingBack || d.ID.tableKey() < r.Cursor
-	switch {
-	case r.RollingBack && d.ID.tableKey() >= r.RollbackEndCursor && r.RollbackEndCursor != "":
-		return RotationOutcomeNotStarted
-	case ring.BulkRotation == r.Number && len(ring.PendingSwitch) > 0:
-		return RotationOutcomeWaiting
-	case r.RollingBack && wasRolledBack(ring, r.Number):
-		return RotationOutcomeRolledBack
-	case r.RollingBack && rotatedKeyWasReplaced(ring, r.Number):
-		return RotationOutcomeRotatedAgain
-	case started && allActivatedSince(ring, r.StartedAt):
-		return RotationOutcomeSwitched
-	case !started:
-		return RotationOutcomeNotStarted
-	case r.RollingBack && d.State != DomainDeleting:
-		return RotationOutcomeRolledBack // its pending switch was canceled
+	if postponed != 0 {
+		d.requestRotation(ID{}, postponed)
 	}
-	return RotationOutcomeSkipped
 }
 
-// ReplacedKeys returns the keys in ring, the ring of d, that r has replaced or will replace.
-func (r *BulkRotation) ReplacedKeys(d *Domain, ring keys.Ring) (list []keys.Key) {
-	if !r.includes(d) {
+// RequestRotation is the command that makes the active keys of one domain due.
+type RequestRotation struct {
+	Domain ID `cbor:"1,keyasint"`
+}
+
+func (RequestRotation) Code() apply.Code { return 50 }
+
+func (w keyRules) requestRotation(c RequestRotation) Result {
+	old, r := w.requireDomain(c.Domain)
+	if r != nil {
+		return rejected(r)
+	}
+	const ifStolen = ", or start an emergency if a key was stolen"
+	name := apply.QuoteName(old.Name)
+	switch {
+	case old.State == DomainDeleting:
+		r = apply.Conflict("domain", "%s is scheduled for deletion and signs no mail: restore it first"+ifStolen, name)
+	case w.isDomainTenantSuspended(old):
+		r = apply.Conflict("domain", "tenant %s, which owns %s, is suspended: resume it first"+ifStolen, old.Tenant, name)
+	case len(old.SigningKeys()) == 0:
+		const format = "%s has no active key to replace. To see why, run: authd domain show %s"
+		r = apply.TooEarly("domain", 0, format, name, old.Name.Host())
+	}
+	d := old.clone()
+	d.requestRotation(ID{}, keys.Never)
+	if r != nil || slices.Equal(d.requests, old.requests) {
+		return Result{ID: c.Domain, Rejection: r}
+	}
+	for _, s := range d.SigningKeys() {
+		w.emitKeyEvent("key.rotation_scheduled", d, s)
+	}
+	w.storeDomain(old, d)
+	return Result{ID: c.Domain, Changed: true}
+}
+
+// StartRotation is the command that creates a [Rotation]. It visits a single domain at once, and
+// leaves others to [AdvanceRotations].
+type StartRotation struct {
+	ID           ID `cbor:"1,keyasint"`
+	RotationSpec `cbor:"2,keyasint"`
+}
+
+func (StartRotation) Code() apply.Code { return 52 }
+
+func (w keyRules) startRotation(c StartRotation) Result {
+	if w.rotation(c.ID) != nil {
+		return Result{ID: c.ID}
+	}
+	if r := w.checkStartRotation(c); r != nil {
+		return rejected(r)
+	}
+	if r := w.makeRoomForRotation(c.IsEmergency()); r != nil {
+		return rejected(r)
+	}
+	r := &Rotation{
+		ID:           c.ID,
+		RotationSpec: c.RotationSpec,
+		Actor:        sanitizeText(w.entry.Actor, maxActorLen),
+		Reason:       w.Reason(),
+		StartedAt:    w.time,
+		Before:       w.keyTime() + 1,
+		Marking:      len(c.Scope.Domains) != 1,
+	}
+	w.rotations = append(slices.Clip(w.rotations), r)
+	w.emitRotationEvent("rotation.started", r)
+	if !r.Marking {
+		old, _ := w.findDomain(c.Scope.Domains[0])
+		d := old.clone()
+		r.Counts.Total++
+		w.visit(r, d)
+		w.storeDomain(old, d)
+		w.finishRotations()
+	}
+	return Result{ID: c.ID, Changed: true}
+}
+
+func (w keyRules) checkStartRotation(c StartRotation) *apply.Rejection {
+	if r := w.checkRotationScope(&c.Scope); r != nil {
+		return r
+	}
+	switch {
+	case c.ID == ID{}:
+		return apply.Invalid("id", "a rotation needs an ID")
+	case c.Leak > LeakOne:
+		return apply.Invalid("leaked", "unknown kind of leak %d", c.Leak)
+	case c.IsEmergency() && !w.actorIsAdminOrNode():
+		// Each report of a leaked standby lets the stolen key sign for another hour.
+		return apply.Forbidden("", "only an admin can start an emergency")
+	case c.StopSigning && !c.IsEmergency():
+		return apply.Invalid("stop_signing", "only an emergency can stop signing")
+	case c.Token != nil && c.Leak != LeakSigned:
+		return apply.Invalid("leaked", "a stolen token leaks the keys that have signed, and no others")
+	case c.Leak != LeakOne && c.Selector == "":
+		return nil
+	case c.Leak != LeakOne || len(c.Scope.Domains) != 1:
+		return apply.Invalid("selector", "a selector applies only to an emergency for one key of one domain")
+	}
+	d, _ := w.findDomain(c.Scope.Domains[0])
+	if s, _ := d.SlotBySelector(c.Selector); s.Stage == keys.Empty && s.FirstSigned == 0 {
+		return apply.NotFound("selector", "%s has no key %s", apply.QuoteName(d.Name), apply.Quote(c.Selector))
+	}
+	return nil
+}
+
+func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
+	numSet := 0
+	for _, isSet := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All} {
+		if isSet {
+			numSet++
+		}
+	}
+	if numSet != 1 {
+		const format = "specify exactly one of a tenant, a pool, a list of domains or all domains (got %d)"
+		return apply.Invalid("", format, numSet)
+	}
+	if _, ok := w.accounts.Tenant(s.Tenant); !ok && s.Tenant != "" {
+		return apply.NotFound("tenant", "no tenant %s", apply.Quote(s.Tenant))
+	}
+	if _, ok := w.platformConfig.Pool(s.Pool); !ok && s.Pool != "" {
+		return apply.NotFound("pool", "no pool %s", apply.Quote(s.Pool))
+	}
+	if len(s.Domains) > maxRotationDomainList {
+		const format = "got %d domains, but at most %d are allowed for a list: select a tenant or a pool instead"
+		return apply.Invalid("domains", format, len(s.Domains), maxRotationDomainList)
+	}
+	for i, id := range s.Domains {
+		if _, ok := w.domains.Get(id.tableKey()); !ok {
+			return apply.NotFound("domains", "no domain %s", id)
+		}
+		if i > 0 && compareIDs(id, s.Domains[i-1]) <= 0 {
+			return apply.Invalid("domains", "domain %s is out of order: the list must be sorted and unique", id)
+		}
+	}
+	return nil
+}
+
+// makeRoomForRotation forgets a rotation if too many are stored, or rejects a new one.
+func (w keyRules) makeRoomForRotation(isEmergency bool) *apply.Rejection {
+	planned := 0
+	for _, r := range w.rotations {
+		if r.FinishedAt == 0 && !r.IsEmergency() {
+			planned++
+		}
+	}
+	if planned >= maxPlannedRotations && !isEmergency {
+		const format = "%d planned rotations are in progress, which is the limit: wait for one to finish, or cancel one"
+		return apply.Conflict("", format, planned)
+	}
+	if len(w.rotations) < maxStoredRotations {
 		return nil
 	}
-	outstanding := !r.HasEnded() && r.Outcome(d) == RotationOutcomeNotStarted
-	for _, k := range ring.Keys {
-		isPending := ring.BulkRotation == r.Number && ring.PendingSwitch[k.Algorithm].OldKeyID == k.ID
-		isReplaced := k.Stage == keys.Retired || k.Stage == keys.Revoked && k.ActivatedAt != 0
-		switch {
-		case k.Stage == keys.Active && (isPending || outstanding):
-			list = append(list, k)
-		case isReplaced && k.RetiredAt >= r.StartedAt && (r.EndedAt == 0 || k.RetiredAt <= r.EndedAt):
-			list = append(list, k)
+	i := slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.FinishedAt != 0 })
+	if i < 0 {
+		// Once the keys are marked, an emergency is needed only to report progress.
+		i = slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.IsEmergency() && !r.Marking })
+	}
+	if i < 0 {
+		return apply.Conflict("", "too many emergencies are still marking keys: try again in a minute")
+	}
+	w.rotations = slices.Delete(slices.Clone(w.rotations), i, i+1)
+	return nil
+}
+
+// CancelRotation is the command that withdraws the requests of a planned [Rotation].
+type CancelRotation struct {
+	ID ID `cbor:"1,keyasint"`
+}
+
+func (CancelRotation) Code() apply.Code { return 54 }
+
+func (w keyRules) cancelRotation(c CancelRotation) Result {
+	switch r := w.rotation(c.ID); {
+	case r == nil:
+		return rejected(apply.NotFound("id", "no rotation %s: only the last %d are retained", c.ID, maxStoredRotations))
+	case r.IsEmergency():
+		const format = "rotation %s is an emergency, which cannot be canceled, because its keys stay leaked"
+		return rejected(apply.Conflict("id", format, c.ID))
+	case r.Canceled:
+		return Result{ID: c.ID}
+	case r.FinishedAt != 0:
+		return rejected(apply.Conflict("id", "rotation %s has finished, so it cannot be canceled", c.ID))
+	}
+	r := w.editRotation(c.ID)
+	r.Counts = w.visitedProgress(r)
+	r.Canceled, r.Marking = true, false
+	r.FinishedAt = w.time
+	w.emitRotationEvent("rotation.finished", r)
+	return Result{ID: c.ID, Changed: true}
+}
+
+// AdvanceRotations is the command that lets one rotation visit a batch of domains, emergencies
+// first, and finishes the rotations that wait for nothing. The leader proposes it while
+// [State.RotationsNeedAdvance] reports true.
+type AdvanceRotations struct{}
+
+func (AdvanceRotations) Code() apply.Code { return 53 }
+
+// RotationsNeedAdvance reports whether [AdvanceRotations] would change anything.
+func (st State) RotationsNeedAdvance() bool {
+	t := st.tables()
+	return slices.ContainsFunc(t.rotations, func(r *Rotation) bool { return r.Marking || t.canFinish(r) })
+}
+
+func (w keyRules) advanceRotations(AdvanceRotations) Result {
+	result := Result{Changed: State{t: w.tables}.RotationsNeedAdvance()}
+	i := slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
+	if i < 0 {
+		i = slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.Marking })
+	}
+	if i >= 0 {
+		w.visitBatch(w.rotations[i])
+	}
+	w.finishRotations()
+	return result
+}
+
+// visitBatch moves the cursor of r. It takes no key step, because the leader must limit switches to
+// a rate that signers can follow.
+func (w keyRules) visitBatch(r *Rotation) {
+	next := w.editRotation(r.ID)
+	next.Marking = false
+	var batch []*Domain
+	scanned := 0
+	for id, d := range w.scanScope(&r.Scope, r.Cursor) {
+		if len(batch) == maxDomainsStoredPerSweep || scanned == maxDomainsScannedPerSweep {
+			next.Marking, next.Cursor = true, id
+			break
+		}
+		scanned++
+		if d != nil && r.mustVisit(d) {
+			batch = append(batch, d)
 		}
 	}
-	return list
+	next.Counts.Total += len(batch)
+	for _, old := range batch {
+		d := old.clone()
+		w.visit(r, d)
+		w.putDomain(old, d)
+	}
 }
 
-// allActivatedSince reports whether ring has active keys, and all were activated at or after since.
-func allActivatedSince(ring keys.Ring, since int64) bool {
-	found := false
-	for i := range ring.Keys {
-		if k := &ring.Keys[i]; k.Stage == keys.Active {
-			if k.ActivatedAt < since || k.ActivatedAt == since && !hasKeyRetiredAt(ring, k.Algorithm, since) {
-				return false
-			}
-			found = true
+// visit applies r to d.
+func (t *tables) visit(r *Rotation, d *Domain) {
+	if !r.IsEmergency() {
+		d.requestRotation(r.ID, r.Before)
+	} else if t.markLeaked(r, d) {
+		d.requestRotation(r.ID, 0)
+	}
+}
+
+// visitBeforeLeaving applies those rotations to d that would miss it, because its pool or tenant is
+// no longer that of old.
+func (w *writer) visitBeforeLeaving(old, d *Domain) {
+	for _, r := range w.rotations {
+		if r.mustVisit(old) && !r.mustVisit(d) {
+			w.editRotation(r.ID).Counts.Total++
+			w.visit(r, d)
 		}
 	}
-	return found
 }
 
-// hasKeyRetiredAt reports whether a key of algorithm a was retired at the given time. That
-// distinguishes a switch from a domain's first key being activated in the same second.
-func hasKeyRetiredAt(ring keys.Ring, a keys.Algorithm, at int64) bool {
-	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool { return k.Algorithm == a && k.RetiredAt == at })
-}
-
-// rotatedKeyWasReplaced reports whether a key that the bulk rotation with the given number
-// activated has since been replaced.
-func rotatedKeyWasReplaced(ring keys.Ring, number uint32) bool {
-	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool {
-		return k.ActivatedByBulkRotation == int64(number) && k.Stage != keys.Active && ring.DeletingSince == 0
-	})
-}
-
-// wasRolledBack reports whether the active key is older than one that the bulk rotation with the
-// given number activated.
-func wasRolledBack(ring keys.Ring, number uint32) bool {
-	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool {
-		active, ok := ring.ActiveKey(k.Algorithm)
-		return ok && k.ActivatedByBulkRotation == int64(number) && active.ID < k.ID
-	})
-}
-
-// Direction returns "forward" or "rollback", as the API reports it.
-func (r *BulkRotation) Direction() string { return ifElse(r.RollingBack, "rollback", "forward") }
-
-// CompromiseKind returns "token", "all_keys" or "active_key", the API's name for what was compromised.
-func (r *RotationSpec) CompromiseKind() string {
-	if r.CompromisedToken != nil {
-		return "token"
+func (t *tables) canFinish(r *Rotation) bool {
+	if r.FinishedAt != 0 || r.Marking {
+		return false
 	}
-	return ifElse(r.KeyStoreCompromised, "all_keys", "active_key")
+	return len(t.indexes[indexByRotation].withPrefix(r.ID.tableKey(), 1)) == 0
 }
 
-// ETA estimates when the last domain will have switched, in Unix seconds. It returns the initial
-// estimate until that has passed, and then extrapolates from the progress so far. It returns 0 if r
-// is not running forward or has no domains left.
-func (r *BulkRotation) ETA(now int64) int64 {
-	remaining := int64(r.NumDomainsLeftToStart() + r.Waiting)
-	switch {
-	case r.RollingBack || r.State != RotationRunning || remaining == 0:
-		return 0
-	case now < r.ExpectedEndAt || r.Switched == 0:
-		return max(now, r.ExpectedEndAt)
+func (w keyRules) finishRotations() {
+	for _, r := range w.rotations {
+		if w.canFinish(r) {
+			r = w.editRotation(r.ID)
+			r.FinishedAt = w.time
+			w.emitRotationEvent("rotation.finished", r)
+		}
 	}
-	return now + (now-r.StartedAt)*remaining/int64(r.Switched)
 }
 
-// NumDomainsLeftToStart returns the number of domains that r will still start.
-func (r *BulkRotation) NumDomainsLeftToStart() uint32 {
-	if r.ScanDone || r.HasEnded() {
-		return 0
+func (w *writer) emitRotationEvent(eventType string, r *Rotation) {
+	data := apply.NewEventData()
+	data.AddString("id", r.ID.String())
+	data.AddBool("emergency", r.IsEmergency())
+	data.AddBool("canceled", r.Canceled)
+	data.AddString("pool", r.Scope.Pool)
+	data.AddString("tenant", r.Scope.Tenant)
+	data.AddInt("total_domains", int64(r.Counts.Total))
+	if len(r.Scope.Domains) == 1 {
+		if d, ok := w.findDomain(r.Scope.Domains[0]); ok {
+			w.emitDataForDomain(eventType, d, data)
+			return
+		}
 	}
-	return max(r.Total, r.NumDomainsStarted) - r.NumDomainsStarted
+	w.Emit(eventType, r.Scope.Tenant, data)
 }

@@ -2,8 +2,10 @@ package state
 
 import (
 	"cmp"
+	"slices"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/zone"
 )
@@ -23,7 +25,6 @@ const (
 type SendQuery struct {
 	Tenant string
 	From   zone.Name // the domain of the From address
-	Pool   string    // if not empty, only domains in this pool are considered
 }
 
 // A SendDecision is the answer to a [SendQuery].
@@ -34,7 +35,10 @@ type SendDecision struct {
 	// Domain is the tenant's domain that covers the From address, in any state, or nil.
 	Domain *Domain
 	// Problem is why mail cannot be sent from the customer's address. It is zero with ActionSend.
-	Problem SendProblem
+	Problem health.Problem
+	// OwnsDomain is set if mail servers accept the From address as the tenant's. Only then may a
+	// fallback message direct replies there, because any tenant can claim any address.
+	OwnsDomain bool
 	// FallbackAddress is the tenant's fallback address, if the decision considered one. With
 	// ActionDefer, that address is unusable too.
 	FallbackAddress string
@@ -47,28 +51,30 @@ type Route struct {
 	TrackingDomain   string // the host for links, or "" if there is none
 }
 
-// DecideSending decides how to send a message at the Unix time now. It is the only function that
-// does so: the API, the commands and the pages present its result. It uses only the replicated
-// state, so every node can answer without a quorum.
-//
-// An unknown tenant is treated like a suspended one.
+// DecideSending decides how to send a message at the Unix time now. It follows the domain's stored
+// problems, but checks suspension and ownership directly, because authorization cannot wait for a
+// sweep. It uses only the replicated state, so every node can answer without a quorum.
 func (st State) DecideSending(q SendQuery, now int64) SendDecision {
-	filter := TenantDomainFilter(q.Tenant)
-	if q.Pool != "" {
-		filter = DomainFilter{Tenant: q.Tenant, Pools: []string{q.Pool}}
-	}
-	out := SendDecision{Action: ActionDefer, Domain: st.sendingDomain(q.From, filter)}
+	out := SendDecision{Action: ActionDefer}
 	tenant, ok := st.Accounts().Tenant(q.Tenant)
-	if !ok || tenant.Suspended {
+	if !ok { // this node may lag behind, so rejecting could lose mail
+		out.Problem = health.OperatorProblem(health.CodeTenantNotFound, health.Blocking)
+		return out
+	}
+	out.Domain = st.tables().sendingDomain(q)
+	if tenant.Suspended {
 		out.Action = ActionReject
-		out.Problem.Code = ProblemTenantSuspended
+		out.Problem = health.OperatorProblem(health.CodeTenantSuspended, health.Blocking)
 		return out
 	}
-	out.Route, out.Problem = st.findRoute(out.Domain, q.From, now)
-	if out.Route.Signer != nil {
+	out.OwnsDomain = slices.Contains(st.tables().tenantsOfClosestDomains(q.From), q.Tenant)
+	problem, isBlocked := out.Domain.blocker(q.From, out.OwnsDomain)
+	if !isBlocked {
 		out.Action = ActionSend
+		out.Route = st.tables().route(out.Domain, now)
 		return out
 	}
+	out.Problem = problem
 
 	poolID := homePool(tenant)
 	if out.Domain != nil {
@@ -88,12 +94,6 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 	return out
 }
 
-// OwnsAddress reports whether the tenant has proven, and not lost, the domain of the From address.
-// Only then may a fallback message direct replies there, because any tenant can claim any address.
-func (s *SendDecision) OwnsAddress() bool {
-	return s.Domain != nil && (s.Domain.State == DomainVerified || s.Domain.State == DomainDegraded)
-}
-
 // homePool returns the ID of the pool that applies to addresses for which t has no domain.
 func homePool(t *accounts.Tenant) string { return cmp.Or(t.Pool, platform.DefaultPool) }
 
@@ -101,75 +101,86 @@ func homePool(t *accounts.Tenant) string { return cmp.Or(t.Pool, platform.Defaul
 // will sign for it later. That domain affects only the explanation and the fallback address.
 const maxInactiveSubdomainsScanned = 200
 
-// sendingDomain returns the domain in filter that covers mail from the given name, or nil. It
-// prefers the domain that mail servers sign with, and then the closest one that is not being
-// deleted.
-func (st State) sendingDomain(from zone.Name, filter DomainFilter) *Domain {
-	t := st.tables()
-	best := st.BestSigningDomain(from, filter)
-	if best != nil && best.Name == from {
-		return best
-	}
+// sendingDomain returns the tenant's domain that is closest to sending mail from q.From, or nil if
+// none covers the name.
+func (t *tables) sendingDomain(q SendQuery) (best *Domain) {
 	var ids []ID
-	for n := range from.Suffixes() {
-		if best != nil && n == best.Name {
-			break
-		}
+	for n := range q.From.Suffixes() {
 		ids = append(ids, t.indexes[indexByName].lookup(n)...)
 	}
-	if best == nil {
-		ids = append(ids, t.indexes[indexByName].inSubtree(from, maxInactiveSubdomainsScanned)...)
+	ids = append(ids, t.indexes[indexBySigningScope].lookupN(q.From, maxSubdomainsScannedPerMessage)...)
+	ids = append(ids, t.indexes[indexByName].inSubtree(q.From, maxInactiveSubdomainsScanned)...)
+
+	canSend := func(d *Domain) bool {
+		_, isBlocked := d.blocker(q.From, true)
+		return !isBlocked
 	}
+	isBetter := func(d *Domain) bool {
+		order := cmp.Or(
+			compareBools(canSend(d), canSend(best)),
+			compareBools(d.State != DomainDeleting, best.State != DomainDeleting),
+			compareBools(d.lists(q.From), best.lists(q.From)),
+			compareBools(d.State == DomainVerified, best.State == DomainVerified),
+		)
+		return order > 0 || order == 0 && d.isBetterSigner(best, q.From)
+	}
+	compared := 0
 	for _, id := range ids {
-		if head, ok := t.domainBasicFields(id); !ok || !filter.Allows(&head) {
+		if head, _ := t.domainBasicFields(id); head.Tenant != q.Tenant || compared == maxSigningCandidates {
 			continue
 		}
+		compared++
 		d, _ := t.findDomain(id)
-		switch {
-		case !from.In(d.ExpectedSigningScope(d.CustomerZoneApex())):
-		case best == nil, best.State == DomainDeleting && d.State != DomainDeleting:
+		covers := d.lists(q.From) || q.From.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
+		if covers && (best == nil || isBetter(d)) {
 			best = d
 		}
 	}
 	return best
 }
 
-// findRoute returns the route for mail from the given name that d signs, or else the reason why
-// there is none. d may be nil.
-func (st State) findRoute(d *Domain, from zone.Name, now int64) (Route, SendProblem) {
-	if d == nil {
-		return Route{}, SendProblem{Code: ProblemNoDomain}
-	}
-	pool, ok := st.PlatformConfig().Pool(d.Pool)
-	if !ok {
-		return Route{}, SendProblem{Code: ProblemNoDomain}
-	}
-	if problem := st.sendProblem(d, from, now); problem.Code != "" {
-		return Route{}, problem
-	}
-	route := Route{Signer: d}
-	if len(pool.MX) > 0 {
-		route.ReturnPathDomain = d.resolvableHostFor(PurposeBounce, now)
-	}
-	if len(pool.TrackingAddresses) > 0 || pool.TrackingCNAME != "" {
-		route.TrackingDomain = d.resolvableHostFor(PurposeTracking, now)
-	}
-	return route, SendProblem{}
+func (d *Domain) lists(from zone.Name) bool {
+	return from == d.Name || slices.Contains(d.FromNames, from)
 }
 
-// resolvableHostFor is like [Domain.WorkingHostFor], but returns no host if the customer has restored
-// its record and caches may still deny it at the Unix time now.
-func (d *Domain) resolvableHostFor(p RecordPurpose, now int64) string {
-	host, isCustomers := d.WorkingHostFor(p)
-	if !isCustomers {
-		return host
+// blocker returns the problem that keeps d, which may be nil, from sending mail from the given
+// name, and reports whether there is one. isOwner tells whether the name is its tenant's.
+func (d *Domain) blocker(from zone.Name, isOwner bool) (health.Problem, bool) {
+	if d == nil {
+		return health.OperatorProblem(health.CodeDomainNotFound, health.Blocking), true
 	}
-	observed := d.Observed[0]
-	if d.Mode == zone.ModeCNAME {
-		observed = d.Observed[len(d.Targets.Keys)+ifElse(p == PurposeTracking, 1, 0)]
+	var subject health.Subject
+	if i := slices.Index(d.FromNames, from); i >= 0 {
+		subject = health.FromName(i)
 	}
-	if observed.WasMissing && observed.Since > d.VerifiedAt && now < observed.CacheExpiry {
-		return ""
+	switch p, isBlocked := d.Problems().Blocker(subject); {
+	case isBlocked:
+		return p, true
+	case !isOwner:
+		return health.OperatorProblem(health.CodeFromOfAnotherTenant, health.Blocking), true
+	case !d.lists(from):
+		return health.OperatorProblem(health.CodeFromNotListed, health.Blocking), true
 	}
-	return host
+	return health.Problem{}, false
+}
+
+// route returns the route for mail that d signs at the Unix time now.
+func (t *tables) route(d *Domain, now int64) Route {
+	// A host is left out while caches may deny its restored record.
+	host := func(p RecordPurpose, s health.Subject) string {
+		if from, ok := d.health.Present(s); ok && now < from+t.timeJumps.Total {
+			return ""
+		}
+		name, _ := d.WorkingHostFor(p)
+		return name
+	}
+	route := Route{Signer: d}
+	pool, _ := t.platformConfig.Pool(d.Pool)
+	if len(pool.MX) > 0 {
+		route.ReturnPathDomain = host(PurposeBounce, health.Bounce)
+	}
+	if usesTrackingHost(pool) {
+		route.TrackingDomain = host(PurposeTracking, health.Tracking)
+	}
+	return route
 }

@@ -5,6 +5,7 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
+	"authd/keys"
 )
 
 // Settings holds the cluster-wide configuration on which all nodes must agree.
@@ -23,6 +24,8 @@ type Settings struct {
 	// AlwaysVerifyTenant names a tenant whose domains are verified despite VerificationDisabled. It
 	// may be empty or VerifyAllTenants.
 	AlwaysVerifyTenant string `cbor:"9,keyasint,omitempty" json:"demo_tenant,omitempty"`
+	// KeyTiming replaces [keys.DefaultTiming], unless it is zero. Only authd dev sets it.
+	KeyTiming keys.Timing `cbor:"20,keyasint,omitzero" json:"-"`
 }
 
 // VerifyAllTenants is the AlwaysVerifyTenant of a cluster in which authd dev simulates the DNS of
@@ -67,6 +70,9 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 	if s.Brand != "" && (!isValidLabel(s.Brand) || len(s.Brand) > maxBrandLen) {
 		return rejected(apply.Invalid("brand_label", "%s must be a single label of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrandLen))
 	}
+	if s.KeyTiming != old.KeyTiming && w.domains.Len() > 0 {
+		return rejected(apply.Conflict("", "the timing of keys cannot change while there are domains"))
+	}
 	s.Settings = s.Settings.WithDerivedDMARCPolicyName(old.Settings)
 	if s == old {
 		return resultUnchanged
@@ -75,6 +81,11 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 		return rejected(r)
 	}
 	w.storeNonPlatformSettings(s)
+	checksSameDomains := s.VerificationDisabled == old.VerificationDisabled &&
+		s.AlwaysVerifyTenant == old.AlwaysVerifyTenant
+	if !checksSameDomains && w.domains.Len() > 0 {
+		w.queueReschedule(rescheduleAllPools)
+	}
 	data := w.clusterEventData()
 	data.AddChange(old.fields(), s.fields())
 	w.Emit("cluster.settings_updated", "", data)

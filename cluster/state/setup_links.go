@@ -43,10 +43,10 @@ func (w domainRules) revokeSetupLinks(c RevokeSetupLinks) Result {
 	if r != nil {
 		return rejected(r)
 	}
-	d := *old
+	d := old.clone()
 	d.SetupLinkGeneration++
-	w.storeDomain(old, &d)
-	w.emitDataForDomain("domain.setup_links_revoked", &d, apply.NewEventData())
+	w.storeDomain(old, d)
+	w.emitDataForDomain("domain.setup_links_revoked", d, apply.NewEventData())
 	return Result{ID: c.Domain, Changed: true}
 }
 
@@ -79,9 +79,9 @@ func (w domainRules) requestSetupLink(c RequestSetupLink) Result {
 	if old.RequestedSetupLinkRecently(w.time) {
 		return Result{ID: c.Domain}
 	}
-	d := *old
+	d := old.clone()
 	d.SetupLinkRequestedAt = w.time
-	w.storeDomain(old, &d)
-	w.emitDataForDomain("domain.setup_link_requested", &d, apply.NewEventData())
+	w.storeDomain(old, d)
+	w.emitDataForDomain("domain.setup_link_requested", d, apply.NewEventData())
 	return Result{ID: c.Domain, Changed: true}
 }

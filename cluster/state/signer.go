@@ -68,7 +68,7 @@ func (s DomainFilter) AllowsPool(pool string) bool {
 //
 // Tokens that are limited to a tenant or to pools never get an imported key, because authd cannot
 // know for which other domains that key is published.
-func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
+func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
 	if t == nil {
 		return false
 	}
@@ -92,10 +92,16 @@ func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool 
 	})
 }
 
-// CanSign reports whether signers may use the keys of d: it is verified or degraded, and not
+// CanSign reports whether signers may use the keys of d: it is verified, and not
 // suspended.
 func (st State) CanSign(d *Domain) bool {
-	return (d.State == DomainVerified || d.State == DomainDegraded) && !st.tables().isDomainTenantSuspended(d)
+	return d.State == DomainVerified && !st.tables().isDomainTenantSuspended(d)
+}
+
+// isDomainTenantSuspended reports whether the tenant that owns d is suspended.
+func (t *tables) isDomainTenantSuspended(d *Domain) bool {
+	tenant, ok := t.accounts.Tenant(d.Tenant)
+	return ok && tenant.Suspended
 }
 
 // SigningScope returns the highest name for which d signs, which is its own name or an ancestor.
@@ -178,7 +184,7 @@ func (st State) SigningDomainFor(from zone.Name, s DomainFilter) (best *Domain, 
 	return nil, UnsignedNoDomain
 }
 
-// IsBlockedBySuspension reports whether a suspended tenant that s allows has a verified or degraded
+// IsBlockedBySuspension reports whether a suspended tenant that s allows has a verified
 // domain named exactly n. The domain's pool is ignored, because the tenant may send through any
 // mail server.
 func (st State) IsBlockedBySuspension(n zone.Name, s DomainFilter) bool {
@@ -186,11 +192,11 @@ func (st State) IsBlockedBySuspension(n zone.Name, s DomainFilter) bool {
 	return slices.ContainsFunc(t.indexes[indexByName].lookup(n), func(id ID) bool { return t.isBlockingSuspendedDomain(id, s) })
 }
 
-// isBlockingSuspendedDomain reports whether the domain id is verified or degraded, and belongs to a
+// isBlockingSuspendedDomain reports whether the domain id is verified, and belongs to a
 // suspended tenant that s allows.
 func (t *tables) isBlockingSuspendedDomain(id ID, s DomainFilter) bool {
 	d, ok := t.domainBasicFields(id)
-	return ok && s.AllowsTenant(d.Tenant) && (d.State == DomainVerified || d.State == DomainDegraded) && t.isDomainTenantSuspended(&d)
+	return ok && s.AllowsTenant(d.Tenant) && d.State == DomainVerified && t.isDomainTenantSuspended(&d)
 }
 
 // HasPendingSigningDomain reports whether a pending or lost domain in s, at or below n, will sign
@@ -334,28 +340,6 @@ func compareBools(a, b bool) int {
 // labelCountDifference returns the difference between the numbers of labels in a and b.
 func labelCountDifference(a, b zone.Name) int {
 	return max(a.NumLabels()-b.NumLabels(), b.NumLabels()-a.NumLabels())
-}
-
-// SignaturesVerifiable reports whether receivers can verify signatures of d, because the record of
-// an active key was found in the customer's DNS.
-func (d *Domain) SignaturesVerifiable() bool {
-	if d.VerifiedAt == 0 {
-		return false
-	}
-	ring := d.Ring()
-	for _, a := range d.Algorithms {
-		if k, ok := ring.ActiveKey(a); ok && ring.VerifiableAt(k) != 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// SignaturesVerifiableAt reports whether receivers can verify signatures of d, whose ring is given,
-// at the given time. Unlike [Domain.SignaturesVerifiable], it accounts for caches that still hold a
-// compromised key that was replaced in the same slot.
-func (d *Domain) SignaturesVerifiableAt(ring keys.Ring, at int64) bool {
-	return d.VerifiedAt != 0 && ring.IsVerifiable(at)
 }
 
 // CosigningDomain returns the platform's domain that adds a second signature to all mail of the

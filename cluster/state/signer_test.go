@@ -7,6 +7,7 @@ import (
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/zone"
 )
@@ -18,9 +19,10 @@ func (f *fixture) addVerifiedDomain(n uint64, domain, tenant, scope string) ID {
 	id := testID(n)
 	f.mustApply(newAddDomain(id, domain, zone.ModeCNAME, tenant))
 	dnsCheck := f.newDNSCheck(id)
-	dnsCheck.SigningScopeLabelCount = uint8(mustName(scope).NumLabels())
+	dnsCheck.Check.SigningScopeLabelCount = uint8(mustName(scope).NumLabels())
 	f.mustApply(dnsCheck)
-	f.advanceClock(1)
+	f.recordWatermarks()
+	f.mustApply(AdvanceDomain{ID: id})
 	return id
 }
 
@@ -87,7 +89,7 @@ func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
 	f.mustReject(PatchDomain{ID: id, SigningScope: &below}, apply.KindInvalid, "signing_scope")
 	// A DNS check finds a new zone cut.
 	dnsCheck := f.newDNSCheck(id)
-	dnsCheck.SigningScopeLabelCount = 4
+	dnsCheck.Check.SigningScopeLabelCount = 4
 	f.mustApply(dnsCheck)
 	f.checkSigningDomain("c.customer.test", TenantDomainFilter("acme"), ID{})
 	f.checkInvariants()
@@ -115,8 +117,8 @@ func TestUnsignedAwaitingRecordsOnlyIfRecordsWouldHelp(t *testing.T) {
 
 	f.verifyDomain(testID(1))
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), testID(1))
-	dnsCheck := f.newDNSCheck(testID(1), StatusWrong)
-	dnsCheck.PointsToOtherTenant = true
+	dnsCheck := f.newDNSCheck(testID(1), health.Bad)
+	dnsCheck.Check.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
 	f.checkUnsigned("customer.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords) // lost, but signs again if the records return
 	f.mustApply(DeleteDomain{ID: testID(1)})
@@ -200,8 +202,8 @@ func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 
 	// Once the customer's records point elsewhere, the suspension no longer blocks the name.
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	dnsCheck := f.newDNSCheck(team, StatusWrong)
-	dnsCheck.PointsToOtherTenant = true
+	dnsCheck := f.newDNSCheck(team, health.Bad)
+	dnsCheck.Check.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
 	f.checkSigningDomain("team.parent.test", AllDomainsFilter(), parent)
 }
@@ -256,13 +258,13 @@ func TestSigningPrefersVerifiableDomain(t *testing.T) {
 	former := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	live := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test")
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), former)
-	f.mustApply(f.newDNSCheck(former, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing)) // still verified, but the active key's record is missing
+	f.mustApply(f.newDNSCheck(former, health.Bad, health.Bad, health.Good, health.Bad)) // lacks the active key
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), live)
 	if d := f.domain(former); d.State != DomainVerified || d.SignaturesVerifiable() {
 		t.Errorf("state = %s, SignaturesVerifiable() = %t; want verified, false", d.State, d.SignaturesVerifiable())
 	}
 	// If no domain is verifiable, the best of them still signs.
-	f.mustApply(f.newDNSCheck(live, StatusMissing))
+	f.mustApply(f.newDNSCheck(live, health.Bad))
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), former)
 	f.verifyDomain(live)
 	f.verifyDomain(former)
@@ -289,14 +291,14 @@ func TestLostDomainStopsSigning(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	old := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	other := f.addVerifiedDomain(2, "send.customer.test", "acme", "customer.test")
-	dnsCheck := f.newDNSCheck(old, StatusWrong)
-	dnsCheck.PointsToOtherTenant = true
+	dnsCheck := f.newDNSCheck(old, health.Bad)
+	dnsCheck.Check.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), other)
-	f.mustApply(f.newDNSCheck(other, StatusMissing))
-	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), other) // a degraded domain signs until it is lost
-	f.advanceClock(domainLostTimeout)
-	f.mustApply(f.newDNSCheck(other, StatusMissing))
+	f.mustApply(f.newDNSCheck(other, health.Bad))
+	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), other) // it signs until it is lost
+	f.advanceClock(health.LostAfter)
+	f.mustApply(f.newDNSCheck(other, health.Bad))
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), ID{})
 }
 

@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -16,15 +17,12 @@ func (sim *simulation) refreshResolverCaches() {
 			continue
 		}
 		st := sim.stateAt(n.appliedIndex)
-		for d := range st.Domains(ID{}) {
+		for _, d := range sim.domainsOf(st) {
 			if zoneAnswersRefused(d) {
 				continue
 			}
-			source := n.cacheSources[d.ID]
-			if source.answers != d.Answers || len(sim.keyNamesByDomain[d.ID]) != n.numCachedNames(d.ID, sim) {
-				active, _ := d.Ring().ActiveKey(keys.RSA2048)
-				source = cachedDomainVersion{d.Answers, active.ID}
-				n.cacheSources[d.ID] = source
+			if n.cacheSources[d.ID] != d.Answers || len(sim.keyNamesByDomain[d.ID]) != n.numCachedNames(d.ID, sim) {
+				n.cacheSources[d.ID] = d.Answers
 				firstAnswer := d.Mode == zone.ModeDelegated && n.numCachedNames(d.ID, sim) == 0
 				sim.fillResolverCache(n, st, d)
 				for _, name := range sim.keyNamesByDomain[d.ID] {
@@ -33,9 +31,6 @@ func (sim *simulation) refreshResolverCaches() {
 						n.resolverCache[name].unexpiredOldAnswers = nil
 					}
 				}
-			}
-			if d.State != DomainPending {
-				n.lastDeliveryByKey[domainKeyID{d.ID, source.activeKeyID}] = sim.trueTime
 			}
 		}
 	}
@@ -63,7 +58,7 @@ func (sim *simulation) fillResolverCache(n *simNode, st State, d *Domain) {
 		if set.Type != zone.TypeTXT || !strings.Contains(set.Owner.String(), "_domainkey") && !strings.Contains(set.Owner.String(), ".dkim.") {
 			continue
 		}
-		answers[set.Owner] = resolverCacheEntry{value: string(set.Data[0]), ttl: int64(set.TTL)}
+		answers[set.Owner] = resolverCacheEntry{value: string(set.Data[0]), ttl: 2*int64(set.TTL) - simSkew}
 		if !slices.Contains(sim.keyNamesByDomain[d.ID], set.Owner) {
 			sim.keyNamesByDomain[d.ID] = append(sim.keyNamesByDomain[d.ID], set.Owner)
 		}
@@ -71,12 +66,12 @@ func (sim *simulation) fillResolverCache(n *simNode, st State, d *Domain) {
 	for _, name := range sim.keyNamesByDomain[d.ID] {
 		current, ok := answers[name]
 		if !ok {
-			current = resolverCacheEntry{ttl: keys.TTLNegative} // a negative answer
+			current = resolverCacheEntry{ttl: zone.TTLNegative} // a negative answer
 		}
 		r := n.resolverCache[name]
 		if r == nil {
 			// Resolvers also query a name before it exists.
-			r = &resolverCacheEntry{ttl: keys.TTLNegative}
+			r = &resolverCacheEntry{ttl: zone.TTLNegative}
 			n.resolverCache[name] = r
 		}
 		if r.value != current.value || r.ttl != current.ttl {
@@ -86,108 +81,125 @@ func (sim *simulation) fillResolverCache(n *simNode, st State, d *Domain) {
 	}
 }
 
-// checkInvariants checks the signatures made with each node's active keys, and the latest key
-// rings.
-func (sim *simulation) checkInvariants() {
-	for _, reader := range sim.nodes {
-		if !reader.up {
-			continue
+// notePublications updates sim.keys after old has become d in the latest state.
+func (sim *simulation) notePublications(old, d *Domain) {
+	for s := range d.Slots() {
+		k := sim.keys[s.Key.Payload]
+		if k == nil {
+			k = &simKey{domain: d}
+			k.name, _ = d.KeyRecordName(s.Selector)
+			sim.keys[s.Key.Payload] = k
 		}
-		for d := range sim.stateAt(reader.appliedIndex).Domains(ID{}) {
-			sim.checkSignature(reader, d)
+		reachesSecondaryNow := zoneAnswersRefused(old) && sim.latestState().PlatformConfig().HasSecondaryForDelegatedZones()
+		if k.lateServers == nil || reachesSecondaryNow {
+			k.publishedAt, k.publishedIndex = sim.trueTime, sim.latestState().Index()
+			k.lateServers = map[int]bool{}
+		}
+		if s.Stage == keys.Active {
+			k.verifyUntil = sim.trueTime + simLease + simTransit
 		}
 	}
-	for d := range sim.latestState().Domains(ID{}) {
-		sim.checkRing(d)
-		sim.checkSwitchPlanned(d)
+	for s := range old.Slots() {
+		if d.slotWithKey(s.Key.Payload) == nil {
+			sim.counts["revokedKeys"]++
+			if !s.Leaked {
+				sim.counts["drainedKeys"]++
+			}
+		}
 	}
 }
 
-// checkSignature checks that a signature with the key that reader reports as active verifies
-// through every cache.
-func (sim *simulation) checkSignature(reader *simNode, d *Domain) {
-	ring := d.Ring()
-	active, ok := ring.ActiveKey(keys.RSA2048)
-	if !ok {
-		// The domain is new. checkKeySwitches catches a domain that loses its active key.
-		return
-	}
-	if sim.forcedRevocations[domainKeyID{d.ID, active.ID}] {
-		return
-	}
-	// If the customer's record disappeared and came back, caches may have the gap until
-	// CacheExpiry.
-	if at := ring.VerifiableAt(active); at == 0 || max(at, d.ObservationForKey(active).CacheExpiry) > sim.trueTime {
-		sim.counts.unverifiableSignatures++
-		return // authd does not claim that the key is verifiable
-	}
-	sim.counts.verifiableSignatures++
-	if !sim.checkCustomerRecord(reader, d, active) {
-		return // no receiver queries authd for this key
-	}
-	name, err := d.KeyRecordName(active)
-	if err != nil {
-		sim.t.Fatal(err)
-	}
-	for _, n := range sim.nodes {
-		if nodeDomain, _ := sim.stateAt(n.appliedIndex).Domain(d.ID); zoneAnswersRefused(nodeDomain) {
-			continue
-		}
-		if err := sim.checkVerifiable(n, name, active); err != nil {
-			sim.t.Fatalf("%s signs with %s according to node %d, but %v", d.Name, name, reader.id, err)
+// noteElapsedTime records what signers and servers did while time passed.
+func (sim *simulation) noteElapsedTime() {
+	sign := func(st State, until int64) {
+		for _, d := range sim.domainsOf(st) {
+			for _, s := range d.SigningKeys() {
+				k := sim.keys[s.Key.Payload]
+				k.verifyUntil = max(k.verifyUntil, until+simTransit)
+			}
 		}
 	}
-	sim.checkSecondaries(reader, d, name, active)
+	sign(sim.latestState(), sim.trueTime+simLease)
+	sign(sim.stateAt(sim.signerIndex), sim.trueTime)
+	for _, s := range sim.secondaries {
+		s.durableIndex = s.appliedIndex
+	}
+	for _, n := range sim.allServers() {
+		for _, k := range sim.keys {
+			if n.durableIndex < k.publishedIndex && sim.trueTime > k.publishedAt+simTimeout {
+				k.lateServers[n.id] = true
+			}
+		}
+	}
+}
+
+// checkInvariants checks all mail in transit, and the claims that nodes make about new mail.
+func (sim *simulation) checkInvariants() {
+	for _, payload := range slices.Sorted(maps.Keys(sim.keys)) {
+		if k := sim.keys[payload]; !k.leaked && k.verifyUntil > sim.trueTime {
+			sim.checkSignature(k, payload)
+		}
+	}
+	for _, reader := range sim.nodes {
+		for _, d := range sim.domainsOf(sim.stateAt(reader.appliedIndex)) {
+			if reader.up && d.SignaturesVerifiable() {
+				sim.counts["verifiableSignatures"]++
+				sim.checkCustomerRecord(reader, d, d.SigningKeys()[0])
+			}
+		}
+	}
+	for _, d := range sim.domainsOf(sim.latestState()) {
+		sim.checkSwitchPlanned(d)
+	}
+	checkQueues(sim.t, sim.latestState())
+}
+
+// checkSignature checks that a signature with k verifies through every cache.
+func (sim *simulation) checkSignature(k *simKey, payload string) {
+	d := k.domain
+	servers := slices.DeleteFunc(slices.Clone(sim.nodes), func(n *simNode) bool {
+		stored, _ := sim.stateAt(n.appliedIndex).tables().domains.Get(d.ID.tableKey())
+		return d.Mode == zone.ModeDelegated && stored.answers.Zone() == "" // it answers REFUSED
+	})
+	for _, s := range sim.secondaries {
+		isQueried := s.servesDomain(d) && s.nsCachedUntil > sim.trueTime
+		if isQueried && (s.up || s.resolverCache[k.name] != nil) {
+			servers = append(servers, &s.simNode)
+		}
+	}
+	for _, n := range servers {
+		switch err := sim.checkVerifiable(n, k.name, payload); {
+		case err == nil:
+		case k.wasUrgent && k.lateServers[n.id]:
+			sim.counts["excusedFailures"]++
+		default:
+			sim.t.Fatalf("mail signed with %s must verify for another %d s, but %v", k.name, k.verifyUntil-sim.trueTime, err)
+		}
+	}
 }
 
 // checkVerifiable returns an error if a receiver behind server n may fail to verify a signature
-// made with k.
-func (sim *simulation) checkVerifiable(n *simNode, name zone.Name, k keys.Key) error {
+// made with the key whose record is payload.
+func (sim *simulation) checkVerifiable(n *simNode, name zone.Name, payload string) error {
 	r := n.resolverCache[name]
 	if r == nil {
 		return fmt.Errorf("the cache behind server %d has no entry for the name", n.id)
 	}
-	sim.counts.cacheChecks++
-	if n.up && !strings.Contains(r.value, k.Payload) {
+	sim.counts["cacheChecks"]++
+	if n.up && !strings.Contains(r.value, payload) {
 		return fmt.Errorf("server %d answers %.40q", n.id, r.value)
 	}
 	for _, a := range r.unexpiredOldAnswers {
-		if a.expiresAt > sim.trueTime && !strings.Contains(a.value, k.Payload) {
+		if a.expiresAt > sim.trueTime && !strings.Contains(a.value, payload) {
 			return fmt.Errorf("the cache behind server %d may return %.40q for another %d s", n.id, a.value, a.expiresAt-sim.trueTime)
 		}
 	}
 	return nil
 }
 
-// checkRing checks that each key has its own slot, and that no key is revoked too soon after its
-// last delivery to a signer.
-func (sim *simulation) checkRing(d *Domain) {
-	ring := d.Ring()
-	taken := map[uint8]bool{}
-	policy := sim.latestState().RotationPolicy(d)
-	for _, k := range ring.Keys {
-		if ring.Mode == keys.FixedSlots {
-			if k.Slot < 1 || k.Slot > 3 || taken[k.Slot] {
-				sim.t.Fatalf("%s: slot %d is out of range or used twice", d.Name, k.Slot)
-			}
-			taken[k.Slot] = true
-			sim.counts.slotUniquenessChecks++
-		}
-		if k.Stage != keys.Revoked || sim.forcedRevocations[domainKeyID{d.ID, k.ID}] {
-			continue
-		}
-		minDelay := int64((policy.SignerCacheTTL + policy.MinRetireInterval).Seconds()) - keys.ClockSkewMargin
-		for _, n := range sim.nodes {
-			if deliveredAt, ok := n.lastDeliveryByKey[domainKeyID{d.ID, k.ID}]; ok && k.RevokedAt-deliveredAt < minDelay {
-				sim.t.Fatalf("%s: key %s was revoked %d s after node %d last delivered it to a signer, want at least %d", d.Name, k.Selector, k.RevokedAt-deliveredAt, n.id, minDelay)
-			}
-		}
-	}
-}
-
 // compactLog drops the states that no node or secondary can serve any more.
 func (sim *simulation) compactLog() {
-	minIndex := sim.latestState().Index()
+	minIndex := sim.signerIndex
 	for _, n := range sim.nodes {
 		minIndex = min(minIndex, n.appliedIndex, n.durableIndex)
 	}
@@ -196,22 +208,4 @@ func (sim *simulation) compactLog() {
 	}
 	sim.stateHistory = slices.Clone(sim.stateHistory[minIndex-sim.historyBaseIndex:])
 	sim.historyBaseIndex = minIndex
-}
-
-// ObservationForKey returns the last observation of the customer's record for k.
-func (d *Domain) ObservationForKey(k keys.Key) ObservedRecord {
-	i := 0
-	if d.Mode == zone.ModeCNAME {
-		i = d.slotIndex(k.Selector)
-	}
-	return d.observationAt(i)
-}
-
-// observationAt returns the stored observation of the customer's i'th record, or the zero value if
-// i is out of range.
-func (d *Domain) observationAt(i int) ObservedRecord {
-	if i < 0 || i >= len(d.Observed) {
-		return ObservedRecord{}
-	}
-	return d.Observed[i]
 }

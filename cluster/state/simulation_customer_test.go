@@ -1,10 +1,12 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"pgregory.net/rapid"
 
+	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
 )
@@ -52,7 +54,7 @@ func (sim *simulation) editCustomerDNS() {
 		d = prev // a customer who tries several things in a row
 	}
 	sim.lastEditedDomain = d.ID
-	sim.counts.customerDNSEdits++
+	sim.counts["customerDNSEdits"]++
 	editAll := rapid.IntRange(0, 3).Draw(sim.t, "all records") == 0
 	to := rapid.SampledFrom([]string{customerRecordCorrect, customerRecordCorrect, customerRecordCorrect, customerRecordAbsent, customerRecordWrong, "pasted"}).Draw(sim.t, "to")
 	ttl := rapid.SampledFrom([]int64{60, 3600, 86400}).Draw(sim.t, "customer's ttl")
@@ -67,8 +69,8 @@ func (sim *simulation) editCustomerDNS() {
 			next.ttl = sim.negativeTTL(d.ID, ttl)
 		}
 		if to == "pasted" {
-			k, ok := sim.latestState().keyInSlot(d, i)
-			if d.Mode != zone.ModeCNAME || !ok || k.Payload == "" {
+			k := d.Rings[0].Slots[i].Key
+			if d.Mode != zone.ModeCNAME || k.Payload == "" {
 				continue
 			}
 			next.pastedKey = k.Payload
@@ -87,58 +89,54 @@ func (sim *simulation) negativeTTL(id ID, defaultTTL int64) int64 {
 	return defaultTTL
 }
 
-// keyInSlot returns the key in the slot to which the customer's i'th record points.
-func (st State) keyInSlot(d *Domain, i int) (keys.Key, bool) {
-	return d.Ring().KeyBySelector(d.slotLabelAt(i))
-}
-
 // runDNSChecks sometimes has the leader check all domains and propose the results that changed.
 func (sim *simulation) runDNSChecks() {
 	if sim.leader == nil || rapid.IntRange(0, 2).Draw(sim.t, "no DNS check") > 0 {
 		return
 	}
-	at, trusted := sim.proposalTime()
-	if !trusted {
-		return // cache expiry times depend on a correct timestamp
-	}
-	for n := range numSimDomains {
-		d, _ := sim.latestState().Domain(testID(uint64(n + 1)))
-		c := RecordDNSCheck{ID: d.ID, SigningScopeLabelCount: d.SigningScopeLabelCount, Records: make([]ObservedRecord, d.NumRecordsToCheck())}
-		observed := make([]*simRecordValue, len(sim.customerRecords[d.ID]))
+	for d := range sim.latestState().Domains(ID{}) {
+		check := health.Check{Requested: true, NSECTTL: uint32(sim.nsecTTLs[d.ID])}
+		observed := map[*simCustomerRecord]simRecordValue{}
 		for i, r := range sim.customerRecords[d.ID] {
+			value := r.current
 			switch rapid.IntRange(0, 19).Draw(sim.t, "server") {
 			case 0: // the server is unreachable
 				continue
-			case 1:
-				if r.previous != (simRecordValue{}) {
-					observed[i] = &r.previous // the server is outdated
-				}
+			case 1: // the server is outdated
+				value = cmp.Or(r.previous, r.current)
 			case 2:
-				if stored := d.observationAt(i); r.current.value == customerRecordCorrect && stored.Status == StatusFound && stored.TXTKeyID == 0 {
-					observed[i] = &simRecordValue{customerRecordPartial, "", 3600}
+				if value.value == customerRecordCorrect && r.lastObserved().value == customerRecordCorrect {
+					value = simRecordValue{customerRecordPartial, "", 3600}
 				}
 			}
-			if observed[i] == nil {
-				observed[i] = &r.current
-			}
-			c.Records[i] = observeRecordValue(d, i, *observed[i])
-			if c.Records[i].Status == StatusFound && d.observationAt(i).Status != StatusFound {
-				c.AggressiveNSECTTL = uint32(sim.nsecTTLs[d.ID])
-			}
-		}
-		sim.counts.dnsChecks++
-		if d.WouldChangeOnDNSCheck(c, at) {
-			sim.counts.changedDNSChecks++
-			if r := sim.commit(at, "leader", c); r.Rejection != nil {
-				sim.t.Fatalf("DNS check of %s was rejected: %s", d.Name, r.Rejection.Message)
+			observed[r] = value
+			for j, record := range d.CustomerRecords() {
+				if j == i || d.Mode == zone.ModeDelegated {
+					check.Findings = append(check.Findings, observeRecordValue(d, record, value))
+				}
 			}
 		}
-		for i, value := range observed {
-			if value != nil {
-				sim.customerRecords[d.ID][i].recordObservation(*value, sim.latestState().Index(), sim.trueTime)
-			}
+		c, index := NewDNSCheck(d, check), sim.latestState().Index()
+		changes, _ := sim.latestState().PreviewDNSCheck(c, sim.proposalTime())
+		if changes {
+			index++
+		}
+		for r, value := range observed {
+			r.recordObservation(value, index, sim.trueTime)
+		}
+		if changes {
+			sim.mustCommit(c)
 		}
 	}
+}
+
+func (r *simCustomerRecord) lastObserved() valueObservation {
+	return r.observedValues[len(r.observedValues)-1]
+}
+
+// leadsTo reports whether at least some receivers find the key in s through v.
+func (v simRecordValue) leadsTo(s keys.Slot) bool {
+	return v.value == customerRecordCorrect || v.value == customerRecordPartial || v.pastedKey == s.Key.Payload
 }
 
 // recordObservation records that a DNS check observed value.
@@ -152,35 +150,18 @@ func (r *simCustomerRecord) recordObservation(value simRecordValue, index uint64
 }
 
 // observeRecordValue returns the result of a DNS check that finds value, as package dnscheck would.
-func observeRecordValue(d *Domain, i int, value simRecordValue) ObservedRecord {
-	s := ObservedRecord{Status: StatusWrong, CacheTTL: uint32(value.ttl)}
-	switch value.value {
-	case customerRecordCorrect:
-		s.Status, s.ProvesOwnership = StatusFound, true
-	case customerRecordPartial:
-		s.Status = StatusFound
-		s.ProvesOwnership = true
-		s.Partial = true
-	case customerRecordAbsent:
-		s.Status = StatusMissing
-	case "pasted":
-		sum := uint32(len(value.pastedKey))
-		for _, c := range []byte(value.pastedKey) {
-			sum = sum*31 + uint32(c)
-		}
-		if k, ok := d.Ring().KeyBySelector(d.slotLabelAt(i)); ok && k.Payload == value.pastedKey {
-			s.Status = StatusFound
-			s.ProvesOwnership = true
-			s.TXTKeyID = k.ID
-			s.TXTKeyChecksum = sum
-		} else if stored := d.observationAt(i); stored.TXTKeyID != 0 && stored.TXTKeyChecksum == sum {
-			// The key has left the ring, but the customer's record still has it.
-			s.Status = StatusFound
-			s.TXTKeyID = stored.TXTKeyID
-			s.TXTKeyChecksum = sum
-		}
+func observeRecordValue(d *Domain, r CustomerRecord, value simRecordValue) health.Finding {
+	found := health.Finding{Subject: r.Subject, Result: health.Good, TTL: uint32(value.ttl)}
+	switch hash := health.HashKey(value.pastedKey); {
+	case value.value == customerRecordCorrect:
+	case d.IsKeyCopy(r, hash):
+		found.CopyOf = hash
+	case value.value == customerRecordPartial:
+		found.Result, found.Advice.Code = health.Partial, health.CodeRecordMissing
+	default:
+		found.Result, found.Advice.Code = health.Bad, health.CodeRecordMissing
 	}
-	return s
+	return found
 }
 
 // cachedValues returns the values that resolvers may have cached for the customer's i'th record, as
@@ -194,8 +175,8 @@ func (sim *simulation) cachedValues(id ID, i int, index uint64) (list []valueObs
 		if n+1 == len(history) || history[n+1].firstLogIndex > index {
 			s.expiresAt = 0 // still current, as far as that state knows
 		}
-		if d, _ := sim.latestState().Domain(id); d.Mode == zone.ModeDelegated && s.expiresAt != 0 && s.firstLogIndex < sim.firstActivationIndex[id] {
-			continue // a resolver without the delegation finds no key, whichever is active
+		if s.expiresAt != 0 && history[n+1].firstLogIndex <= sim.firstActivationIndex[id] {
+			continue // it was replaced before any receiver had a reason to query it
 		}
 		if s.expiresAt == 0 || s.expiresAt > sim.trueTime {
 			list = append(list, s)
@@ -204,94 +185,62 @@ func (sim *simulation) cachedValues(id ID, i int, index uint64) (list []valueObs
 	return list
 }
 
-// customerRecordIndexOf returns the index of the customer record through which receivers find k.
-func (d *Domain) customerRecordIndexOf(k keys.Key) int {
-	if d.Mode == zone.ModeCNAME {
-		return d.slotIndex(k.Selector)
-	}
-	return 0
+// customerRecordIndexOf returns the index of the customer record through which receivers find s.
+func (d *Domain) customerRecordIndexOf(s keys.Slot) int {
+	return max(slices.Index(d.CustomerNames.DKIMSelectors, s.Selector), 0)
 }
 
 // checkCustomerRecord checks that every value that resolvers may have cached for the customer's
-// record leads to the active key k. It reports whether any receiver queries authd for the key.
-func (sim *simulation) checkCustomerRecord(reader *simNode, d *Domain, k keys.Key) (reachesAuthd bool) {
-	for _, s := range sim.cachedValues(d.ID, d.customerRecordIndexOf(k), reader.appliedIndex) {
-		switch {
-		case s.value == customerRecordCorrect, s.value == customerRecordPartial && s.expiresAt == 0:
-			reachesAuthd = true // an active key stays active if only some servers have its record
-		case s.pastedKey == "" || s.pastedKey != k.Payload:
-			sim.t.Fatalf("%s signs with key %d at %s according to node %d, but caches may have %s %.40q for the customer's record for another %d s", d.Name, k.ID, k.Selector, reader.id, s.value, s.pastedKey, s.expiresAt-sim.trueTime)
-		}
-	}
-	return reachesAuthd
-}
-
-// checkKeySwitches checks each change of the active key between before and after against the
-// customer's DNS.
-func (sim *simulation) checkKeySwitches(before, after State, c Command) {
-	for id := range sim.customerRecords {
-		oldDomain, _ := before.Domain(id)
-		newDomain, _ := after.Domain(id)
-		if oldDomain.Answers == newDomain.Answers {
-			continue
-		}
-		old, hadKey := oldDomain.Ring().ActiveKey(keys.RSA2048)
-		k, ok := newDomain.Ring().ActiveKey(keys.RSA2048)
-		// Signers get no key for a pending domain.
-		hadKey = hadKey && oldDomain.State != DomainPending
-		ok = ok && newDomain.State != DomainPending
-		switch {
-		case !hadKey && !ok:
-			continue
-		case hadKey && !ok:
-			sim.t.Fatalf("%s: %T left the domain without an active key", newDomain.Name, c)
-		case !hadKey:
-			sim.firstActivationIndex[id] = after.Index()
-			sim.checkFirstActivation(newDomain, k, c)
-			continue
-		case old.ID == k.ID:
-			continue
-		case old.Selector == k.Selector:
-			sim.counts.sameSelectorSwitches++
-			sim.forcedRevocations[domainKeyID{id, old.ID}] = true
-			if !oldDomain.Ring().PendingSwitch[keys.RSA2048].IsEmergency() {
-				sim.t.Fatalf("%s: %T replaced the key at %s outside an emergency", newDomain.Name, c, k.Selector)
-			}
-			continue
-		case newDomain.Mode == zone.ModeDelegated && oldDomain.Ring().PendingSwitch[keys.RSA2048].IsEmergency():
-			continue // the stolen key must be replaced, and is equally unresolvable
-		}
-		if r, ok := c.(RotateKeys); ok && r.To == RotateEmergency && newDomain.Mode == zone.ModeDelegated {
-			continue
-		}
-		for _, s := range sim.cachedValues(id, newDomain.customerRecordIndexOf(k), after.Index()) {
-			// A partial delegation affects all keys of the zone equally.
-			if s.value != customerRecordCorrect && s.pastedKey != k.Payload && !(newDomain.Mode == zone.ModeDelegated && s.value == customerRecordPartial) {
-				sim.t.Fatalf("%s: %T switched from %s to %s, where the customer's DNS has %s", newDomain.Name, c, old.Selector, k.Selector, s.value)
-			}
+// record leads to the active key in s.
+func (sim *simulation) checkCustomerRecord(reader *simNode, d *Domain, s keys.Slot) {
+	for _, v := range sim.cachedValues(d.ID, d.customerRecordIndexOf(s), reader.appliedIndex) {
+		if !v.leadsTo(s) {
+			sim.t.Fatalf("%s signs with %s according to node %d, but caches may have %s %.40q there for another %d s",
+				d.Name, s.Selector, reader.id, v.value, v.pastedKey, v.expiresAt-sim.trueTime)
 		}
 	}
 }
 
-// checkFirstActivation checks a domain's first active key against the last observation of the
-// customer's DNS. No mail has been signed yet, so no receiver has queried the key's name. However,
-// a resolver that has cached NSEC records of the customer's zone answers NXDOMAIN without a query.
-func (sim *simulation) checkFirstActivation(d *Domain, k keys.Key, c Command) {
-	sim.counts.firstActivations++
-	i := d.customerRecordIndexOf(k)
-	history := sim.customerRecords[d.ID][i].observedValues
-	last := history[len(history)-1]
-	found := last.value == customerRecordCorrect || last.value == customerRecordPartial || last.pastedKey == k.Payload
-	if dnsCheck, ok := c.(RecordDNSCheck); ok && dnsCheck.Records[i].Status != StatusUnknown {
-		found = dnsCheck.Records[i].Status == StatusFound
+// checkKeySwitch checks a change of the active key from old to d against the customer's DNS.
+func (sim *simulation) checkKeySwitch(old, d *Domain, c Command) {
+	before, after := old.SigningKeys(), d.SigningKeys()
+	hadSecretKey := len(before) > 0 && !sim.keys[before[0].Key.Payload].leaked
+	if len(after) == 0 && hadSecretKey {
+		sim.t.Fatalf("%s: %T left the domain without an active key", d.Name, c)
 	}
-	for _, s := range history[:len(history)-1] {
-		if sim.nsecTTLs[d.ID] != 0 && s.value == customerRecordAbsent && s.expiresAt > sim.trueTime {
-			sim.t.Fatalf("%s: %T activated first key %d, but cached NSEC records may deny its name for another %d s", d.Name, c, k.ID, s.expiresAt-sim.trueTime)
+	if len(after) == 0 || len(before) > 0 && before[0].Key.Payload == after[0].Key.Payload {
+		return
+	}
+	sim.counts["keySwitches"]++
+	s, k := after[0], sim.keys[after[0].Key.Payload]
+	if k.leaked {
+		sim.t.Fatalf("%s: %T activated the leaked key at %s", d.Name, c, s.Selector)
+	}
+	if !hadSecretKey || !sim.customerRecords[d.ID][d.customerRecordIndexOf(before[0])].lastObserved().leadsTo(before[0]) {
+		k.wasUrgent = true
+	}
+	if _, startedPending := sim.nsecTTLs[d.ID]; startedPending && sim.firstActivationIndex[d.ID] == 0 {
+		sim.checkFirstActivation(d, s, c)
+	}
+	for _, v := range sim.cachedValues(d.ID, d.customerRecordIndexOf(s), sim.latestState().Index()) {
+		if !v.leadsTo(s) || v.value == customerRecordPartial {
+			sim.t.Fatalf("%s: %T switched to %s, where caches may have %s for another %d s",
+				d.Name, c, s.Selector, v.value, v.expiresAt-sim.trueTime)
 		}
 	}
-	if !found || d.Ring().AwaitsNodeConfirmation(k) {
-		sim.t.Fatalf("%s: %T activated first key %d at %s, where the customer's DNS has %s (ServedByAllAt = %d); want a confirmed key whose record was found", d.Name, c, k.ID, k.Selector, last.value, k.ServedByAllAt)
+}
+
+// checkFirstActivation checks a domain's first active key. No mail has been signed yet, so no
+// receiver has queried the key's name. However, a resolver that has cached NSEC records of the
+// customer's zone answers NXDOMAIN without a query.
+func (sim *simulation) checkFirstActivation(d *Domain, s keys.Slot, c Command) {
+	sim.counts["firstActivations"]++
+	sim.firstActivationIndex[d.ID] = sim.latestState().Index()
+	for _, v := range sim.customerRecords[d.ID][d.customerRecordIndexOf(s)].observedValues {
+		if sim.nsecTTLs[d.ID] != 0 && v.value == customerRecordAbsent && v.expiresAt > sim.trueTime {
+			sim.t.Fatalf("%s: %T activated the first key, but cached NSEC records may deny its name for another %d s",
+				d.Name, c, v.expiresAt-sim.trueTime)
+		}
 	}
 	for _, n := range sim.allServers() {
 		for _, name := range sim.keyNamesByDomain[d.ID] {
@@ -302,29 +251,19 @@ func (sim *simulation) checkFirstActivation(d *Domain, k keys.Key, c Command) {
 	}
 }
 
-// checkSwitchPlanned checks that a key switch is planned soon if receivers can find the standby key
-// but not the active key.
+// checkSwitchPlanned checks that a switch is planned soon if the domain has no good active key, but
+// the customer has the record of a slot. The longest TTL of a customer is a day.
 func (sim *simulation) checkSwitchPlanned(d *Domain) {
-	ring := d.Ring()
-	active, ok := ring.ActiveKey(keys.RSA2048)
-	if !ok || slices.ContainsFunc(sim.cachedValues(d.ID, d.customerRecordIndexOf(active), sim.latestState().Index()), func(s valueObservation) bool {
-		return s.value == customerRecordCorrect || s.value == customerRecordPartial || s.pastedKey == active.Payload
-	}) {
-		return
-	}
-	standby, ok := ring.StandbyKey(keys.RSA2048)
-	if !ok || standby.ServedByAllAt == 0 || standby.ServedByAllAt+standby.PublishInterval > sim.trueTime {
-		return
-	}
-	for _, s := range sim.cachedValues(d.ID, d.customerRecordIndexOf(standby), sim.latestState().Index()) {
-		if s.value != customerRecordCorrect {
+	isLinked := false
+	for _, s := range d.Rings[0].Slots {
+		v := sim.customerRecords[d.ID][d.customerRecordIndexOf(s)].lastObserved()
+		if s.Stage == keys.Active && v.leadsTo(s) && !sim.keys[s.Key.Payload].leaked {
 			return
 		}
+		isLinked = isLinked || v.value == customerRecordCorrect
 	}
-	planned := slices.ContainsFunc(ring.PlannedSteps(sim.latestState().RotationPolicy(d)), func(p keys.PlannedStep) bool {
-		return p.Kind == keys.StepActivate && p.Due <= sim.trueTime+day+2*keys.ClockSkewMargin
-	})
-	if !planned {
-		sim.t.Fatalf("%s signs with %s, which receivers cannot find, and plans no switch to %s, which they can", d.Name, active.Selector, standby.Selector)
+	now := sim.trueTime + sim.jumps
+	if at, wait := sim.latestState().NextSwitch(d, &d.Rings[0], now); isLinked && (at == 0 || at > now+day+2*hour) {
+		sim.t.Fatalf("%s has no good key, and plans no switch soon: at %d, wait %d, %+v", d.Name, at, wait, d.Rings)
 	}
 }

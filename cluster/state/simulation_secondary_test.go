@@ -25,9 +25,6 @@ import (
 // docs/how-to/runbook.md tells operators what to do.
 type simSecondaries struct {
 	secondaries []*simSecondary
-	// laggingSecondariesByKey lists, for each key that was confirmed in an emergency, the
-	// secondaries that were not serving it yet.
-	laggingSecondariesByKey map[domainKeyID][]string
 }
 
 // A simSecondary is a secondary and the resolver cache behind it. Its applied field is the log
@@ -42,23 +39,6 @@ type simSecondary struct {
 	trackingLeader        *simNode
 	indexNeededForListing uint64 // index that it must reach to be listed, or 0
 	unlistedSince         int64  // since when no server has served an NS record for it
-}
-
-type secondarySimCounts struct{ transfers, stops, markDowns, removals, finalRemovals, nsListings, keysConfirmedEarly, toleratedFailures int }
-
-func (c *secondarySimCounts) add(o secondarySimCounts) {
-	c.transfers += o.transfers
-	c.stops += o.stops
-	c.markDowns += o.markDowns
-	c.removals += o.removals
-	c.finalRemovals += o.finalRemovals
-	c.nsListings += o.nsListings
-	c.keysConfirmedEarly += o.keysConfirmedEarly
-	c.toleratedFailures += o.toleratedFailures
-}
-
-func (c *secondarySimCounts) hasEnoughCoverage(steps int) bool {
-	return c.transfers*5 > steps && c.stops*200 > steps && c.markDowns*2000 > steps && c.removals*2000 > steps && c.nsListings*2000 > steps && c.keysConfirmedEarly*5000 > steps
 }
 
 var simSecondaryNames = [...]string{"backup1", delegatedSecondaryName}
@@ -81,7 +61,6 @@ func initialSecondaryCommands() (list []Command) {
 }
 
 func (sim *simulation) initSecondaries() {
-	sim.laggingSecondariesByKey = make(map[domainKeyID][]string)
 	for i, name := range simSecondaryNames {
 		s := &simSecondary{name: name, simNode: simNode{id: 101 + i, up: true, appliedIndex: sim.latestState().Index()}}
 		s.clearCache()
@@ -92,7 +71,7 @@ func (sim *simulation) initSecondaries() {
 // clearCache empties the resolver cache behind s.
 func (s *simSecondary) clearCache() {
 	s.resolverCache = map[zone.Name]*resolverCacheEntry{}
-	s.cacheSources = map[ID]cachedDomainVersion{}
+	s.cacheSources = map[ID]zone.Answers{}
 }
 
 // allServers returns the nodes and secondaries that resolvers may query.
@@ -111,17 +90,17 @@ func (sim *simulation) disturbRandomSecondary() {
 	switch action := rapid.IntRange(0, 59).Draw(sim.t, "secondary action"); {
 	case action == 0 && s.up:
 		s.stop(sim.trueTime)
-		sim.counts.stops++
+		sim.counts["stops"]++
 	case action < 3:
 		s.transfersStalled = true
 	case sim.leader == nil:
 	case action == 3 && exists && !s.up && !config.MarkedDown:
 		// The operator knows that it is not answering.
 		sim.mustCommit(platform.RecordSecondaryStatus{Name: s.name, MarkedDown: new(true)})
-		sim.counts.markDowns++
+		sim.counts["markDowns"]++
 	case action == 4 && exists && config.DeletingSince == 0 && !config.MarkedDown:
 		sim.mustCommit(platform.RemoveSecondary{Name: s.name})
-		sim.counts.removals++
+		sim.counts["removals"]++
 	case action < 20 && !exists && sim.trueTime >= s.nsCachedUntil:
 		// Add a new server with the same name.
 		sim.mustCommit(putSimSecondary(s.name))
@@ -135,19 +114,12 @@ func (sim *simulation) disturbRandomSecondary() {
 	}
 }
 
-func (sim *simulation) mustCommit(c Command) {
-	at, _ := sim.proposalTime()
-	if r := sim.commit(at, "admin-1", c); r.Rejection != nil {
-		sim.t.Fatalf("%T was rejected: %s", c, r.Rejection.Message)
-	}
-}
-
 // stop stops the secondary. Its answers stay cached for their TTL.
 func (s *simSecondary) stop(now int64) {
 	for _, r := range s.resolverCache {
 		r.unexpiredOldAnswers = append(r.unexpiredOldAnswers, staleAnswer{r.value, now + r.ttl})
 	}
-	s.up, s.cacheSources = false, map[ID]cachedDomainVersion{}
+	s.up, s.cacheSources = false, map[ID]zone.Answers{}
 }
 
 // startEmpty starts the secondary without zone data, so that it answers only after a fresh zone
@@ -175,7 +147,7 @@ func (sim *simulation) transferZones() {
 		from := sim.randomNode("copies from")
 		if !s.transfersStalled && from.up && from.appliedIndex > s.appliedIndex && rapid.IntRange(0, 3).Draw(sim.t, "copies") > 0 {
 			s.appliedIndex = from.appliedIndex
-			sim.counts.transfers++
+			sim.counts["transfers"]++
 		}
 	}
 }
@@ -210,11 +182,11 @@ func (sim *simulation) refreshSecondaryCaches() {
 // fillSecondaryCache updates the cache behind s from its copy of the zones.
 func (sim *simulation) fillSecondaryCache(s *simSecondary) {
 	st := sim.stateAt(s.appliedIndex)
-	for d := range st.Domains(ID{}) {
-		if !s.servesDomain(d) || s.cacheSources[d.ID].answers == d.Answers && len(sim.keyNamesByDomain[d.ID]) == s.numCachedNames(d.ID, sim) {
+	for _, d := range sim.domainsOf(st) {
+		if !s.servesDomain(d) || s.cacheSources[d.ID] == d.Answers && len(sim.keyNamesByDomain[d.ID]) == s.numCachedNames(d.ID, sim) {
 			continue
 		}
-		s.cacheSources[d.ID] = cachedDomainVersion{answers: d.Answers}
+		s.cacheSources[d.ID] = d.Answers
 		sim.fillResolverCache(&s.simNode, st, d)
 	}
 }
@@ -245,7 +217,7 @@ func (sim *simulation) manageSecondaries() {
 		case s.appliedIndex >= s.indexNeededForListing:
 			sim.mustCommit(platform.RecordSecondaryStatus{Name: s.name, ListedInNS: new(true)})
 			s.indexNeededForListing = 0
-			sim.counts.nsListings++
+			sim.counts["nsListings"]++
 		}
 	}
 }
@@ -266,62 +238,25 @@ func (sim *simulation) finishSecondaryRemoval(s *simSecondary, config *platform.
 		}
 	case sim.trueTime-s.unlistedSince >= 48*3600:
 		sim.mustCommit(platform.RemoveSecondary{Name: s.name, Immediate: true})
-		sim.counts.finalRemovals++
+		sim.counts["finalRemovals"]++
 	}
 }
 
-// secondariesServeKey reports whether the secondaries allow the task's key to be confirmed: all of
-// them serve it, or an emergency has waited long enough.
-func (sim *simulation) secondariesServeKey(task DueTask, at int64) bool {
-	d, _ := sim.latestState().Domain(task.Domain)
-	ring := d.Ring()
-	k, _ := ring.KeyByID(task.Step.KeyID)
-	var lagging []string
+// secondariesUpTo returns the watermark of the secondaries that are or are about to be queried.
+func (sim *simulation) secondariesUpTo() keys.Time {
+	upTo := keys.Never
 	for _, s := range sim.secondaries {
-		config, exists := sim.latestState().PlatformConfig().Secondary(s.name)
-		if !exists || !s.servesDomain(d) || config.MarkedDown || !config.MayBeQueried() && s.indexNeededForListing == 0 || s.up && s.servesKey(sim, d.ID, k) {
-			continue
+		switch config, exists := sim.latestState().PlatformConfig().Secondary(s.name); {
+		case !exists || config.MarkedDown || !config.MayBeQueried() && s.indexNeededForListing == 0:
+		case !s.up:
+			return 0
+		default:
+			upTo = min(upTo, sim.stateAt(s.appliedIndex).KeyTime())
 		}
-		if !ring.PendingSwitch[k.Algorithm].IsEmergency() || at < k.CreatedAt+EmergencyWaitForSecondaries {
-			return false
-		}
-		lagging = append(lagging, s.name)
 	}
-	if len(lagging) > 0 {
-		sim.laggingSecondariesByKey[domainKeyID{d.ID, k.ID}] = lagging
-		sim.counts.keysConfirmedEarly++
-	}
-	return true
+	return upTo
 }
 
 func (s *simSecondary) servesDomain(d *Domain) bool {
-	return (&platform.Secondary{ServesDelegatedZones: s.name == delegatedSecondaryName}).ServesKeys(d.Mode)
-}
-
-func (s *simSecondary) servesKey(sim *simulation, id ID, k keys.Key) bool {
-	d, ok := sim.stateAt(s.appliedIndex).Domain(id)
-	if !ok || zoneAnswersRefused(d) {
-		return false
-	}
-	stored, ok := d.Ring().KeyByID(k.ID)
-	return ok && stored.Payload == k.Payload
-}
-
-// checkSecondaries checks that a signature with the active key k verifies through the caches behind
-// the secondaries.
-func (sim *simulation) checkSecondaries(reader *simNode, d *Domain, name zone.Name, k keys.Key) {
-	for _, s := range sim.secondaries {
-		if !s.servesDomain(d) || s.nsCachedUntil <= sim.trueTime || !s.up && s.resolverCache[name] == nil {
-			continue // if it is down and nothing is cached, resolvers query another server
-		}
-		err := sim.checkVerifiable(&s.simNode, name, k)
-		switch {
-		case err == nil:
-		case slices.Contains(sim.laggingSecondariesByKey[domainKeyID{d.ID, k.ID}], s.name):
-			sim.counts.toleratedFailures++ // an emergency did not wait for this secondary
-		default:
-			config, _ := sim.latestState().PlatformConfig().Secondary(s.name)
-			sim.t.Fatalf("%s signs with %s according to node %d, but at %s, %v (%+v)", d.Name, name, reader.id, s.name, err, config)
-		}
-	}
+	return d.Mode == zone.ModeCNAME || s.name == delegatedSecondaryName
 }

@@ -16,9 +16,10 @@ import (
 // The simulation models these actors:
 //   - Nodes apply a shared log, each up to its own index.
 //   - A leader that can reach a majority proposes the steps that are due by its clock.
-//   - Signers read the active key from any node.
-//   - Behind each node, a worst-case resolver queries continuously, caches every answer for its
-//     full TTL, and may return any answer that has not expired.
+//   - A signer with a lease reads each active key at the last moment, and uses it until the lease
+//     ends. A tracked signer uses its keys until it gets newer ones, and may stall for weeks.
+//   - Behind each node, a worst-case resolver queries continuously, caches every answer for twice
+//     its TTL, and may return any answer that has not expired.
 //
 // The customers' DNS is modeled by [simCustomerRecord], and secondaries by [simSecondary].
 const (
@@ -26,7 +27,13 @@ const (
 	// The last domains, one in each mode, start without any customer records.
 	numSimPendingDomains   = 2
 	simStepsPerRun         = 200
-	maxAccurateClockOffset = 12 // largest offset of an accurate clock, in seconds
+	maxAccurateClockOffset = 12 // largest offset of a leader's time, in seconds
+
+	// These are the documented promises, in seconds, less what two leaders' clocks can differ by.
+	simSkew    = 2 * maxAccurateClockOffset
+	simLease   = 7*day - simSkew
+	simTransit = 15*day - simSkew
+	simTimeout = 5*60 - simSkew
 )
 
 // TestEverySignatureVerifiesThroughEveryCache runs the simulation with crashes, partitions, clock
@@ -45,51 +52,30 @@ func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 		want = n
 	}
 	initial := newInitialSimState(t)
-	var total simCounts
-	for total.steps < want {
+	total := map[string]int{}
+	for total["steps"] < want {
 		rapid.Check(t, func(t *rapid.T) {
 			sim := newSimulation(t, initial)
+			sim.counts = total
 			for range simStepsPerRun {
 				sim.step()
 			}
-			total.add(sim.counts)
 		})
 		if t.Failed() {
 			return
 		}
 	}
 	t.Logf("%+v", total)
-	if total.keySwitches*100 < total.steps || total.emergencies*100 < total.steps || total.revokedKeys*200 < total.steps || total.slotUniquenessChecks*500 < total.steps || total.firstActivations*1000 < total.steps || !total.secondarySimCounts.hasEnoughCoverage(total.steps) {
-		t.Errorf("simulation exercised too few cases: %+v", total)
+	// Each case must occur once in the given number of steps.
+	for name, steps := range map[string]int{
+		"keySwitches": 100, "emergencies": 100, "revokedKeys": 200, "drainedKeys": 1000, "firstActivations": 1000,
+		"cacheChecks": 1, "verifiableSignatures": 1, "excusedFailures": 5000, "clockJumps": 200,
+		"transfers": 5, "stops": 200, "markDowns": 2000, "removals": 2000, "nsListings": 2000,
+	} {
+		if total[name]*steps < total["steps"] {
+			t.Errorf("simulation exercised too few %s", name)
+		}
 	}
-}
-
-type simCounts struct {
-	steps, cacheChecks, keySwitches, emergencies, revokedKeys, slotUniquenessChecks, crashes, partitions, clockJumps, nodeRemovals, untrustedClockRounds int
-	customerDNSEdits, dnsChecks, changedDNSChecks, verifiableSignatures, unverifiableSignatures, sameSelectorSwitches, firstActivations                  int
-	secondarySimCounts
-}
-
-func (c *simCounts) add(o simCounts) {
-	c.steps += o.steps
-	c.cacheChecks += o.cacheChecks
-	c.keySwitches += o.keySwitches
-	c.emergencies += o.emergencies
-	c.revokedKeys += o.revokedKeys
-	c.slotUniquenessChecks += o.slotUniquenessChecks
-	c.crashes += o.crashes
-	c.partitions += o.partitions
-	c.clockJumps += o.clockJumps
-	c.nodeRemovals += o.nodeRemovals
-	c.untrustedClockRounds += o.untrustedClockRounds
-	c.customerDNSEdits += o.customerDNSEdits
-	c.dnsChecks += o.dnsChecks
-	c.changedDNSChecks += o.changedDNSChecks
-	c.verifiableSignatures += o.verifiableSignatures
-	c.unverifiableSignatures += o.unverifiableSignatures
-	c.sameSelectorSwitches += o.sameSelectorSwitches
-	c.firstActivations += o.firstActivations
-	c.secondarySimCounts.add(o.secondarySimCounts)
 }
 
 // A simulation is one random history of a cluster.
@@ -101,39 +87,43 @@ type simulation struct {
 	nodes            []*simNode
 	leader           *simNode
 	simSecondaries
-	lastNodeID int
-	// forcedRevocations holds the keys that an operator revoked, directly or through an emergency
-	// rotation. Their signatures are allowed to fail.
-	forcedRevocations    map[domainKeyID]bool
+	lastNodeID           int
+	jumps                int64  // how far cluster time is ahead of true time
+	signerIndex          uint64 // the state whose keys the tracked signer has
+	signerStalled        bool
+	keys                 map[string]*simKey // by record
+	decoded              map[storedDomain]*Domain
 	keyNamesByDomain     map[ID][]zone.Name // every name at which the domain has had a key
 	customerRecords      map[ID][]*simCustomerRecord
-	nsecTTLs             map[ID]int64  // negative TTL of each customer zone that is signed with NSEC
-	firstActivationIndex map[ID]uint64 // log index at which the first key became active
-	lastEditedDomain     ID            // the domain whose customer made the last edit
-	counts               simCounts
+	nsecTTLs             map[ID]int64   // negative TTL of each customer zone that is signed with NSEC
+	firstActivationIndex map[ID]uint64  // log index at which the first key became active
+	lastEditedDomain     ID             // the domain whose customer made the last edit
+	counts               map[string]int // of the cases that have occurred
 }
 
-type domainKeyID struct {
-	domain ID
-	keyID  uint32
+// A simKey is what the simulation has seen of a key. It takes no time and no mark from the ring.
+type simKey struct {
+	domain         *Domain   // as it was at the publication
+	name           zone.Name // of its record
+	publishedAt    int64
+	publishedIndex uint64
+	verifyUntil    int64 // when its last possible message has been delivered; 0 if it never signed
+	leaked         bool  // an operator has reported it, so its mail may fail
+	// These define the one exception: a server that lacked the key after five minutes may deny it, if
+	// the key became active when no good key was.
+	lateServers map[int]bool
+	wasUrgent   bool
 }
 
 // A simNode is a node and the resolver cache behind it.
 type simNode struct {
-	id                int
-	appliedIndex      uint64
-	durableIndex      uint64 // the index that survives a crash
-	up, partitioned   bool
-	clockOffset       int64 // in seconds, relative to true time
-	resolverCache     map[zone.Name]*resolverCacheEntry
-	cacheSources      map[ID]cachedDomainVersion // the data from which the cache was last filled
-	lastDeliveryByKey map[domainKeyID]int64      // when the node last reported each key as active
-}
-
-// A cachedDomainVersion is the version of a domain from which a cache was filled.
-type cachedDomainVersion struct {
-	answers     zone.Answers
-	activeKeyID uint32
+	id              int
+	appliedIndex    uint64
+	durableIndex    uint64 // the index that survives a crash
+	up, partitioned bool
+	clockOffset     int64 // in seconds, relative to true time
+	resolverCache   map[zone.Name]*resolverCacheEntry
+	cacheSources    map[ID]zone.Answers // the data from which the cache was last filled
 }
 
 // A resolverCacheEntry holds every answer that a resolver may return for a name: the server's
@@ -169,12 +159,13 @@ func newInitialSimState(t *testing.T) State {
 }
 
 func newSimulation(t *rapid.T, initial State) *simulation {
-	sim := &simulation{t: t, trueTime: startTime, forcedRevocations: map[domainKeyID]bool{}, keyNamesByDomain: map[ID][]zone.Name{}, customerRecords: map[ID][]*simCustomerRecord{}, nsecTTLs: map[ID]int64{}, firstActivationIndex: map[ID]uint64{}}
+	sim := &simulation{t: t, trueTime: startTime, keys: map[string]*simKey{}, keyNamesByDomain: map[ID][]zone.Name{}, customerRecords: map[ID][]*simCustomerRecord{}, nsecTTLs: map[ID]int64{}, firstActivationIndex: map[ID]uint64{}}
+	sim.decoded = map[storedDomain]*Domain{}
 	sim.stateHistory = []State{initial}
 	sim.historyBaseIndex = initial.Index()
 	for d := range initial.Domains(ID{}) {
 		if d.State == DomainPending {
-			sim.nsecTTLs[d.ID] = rapid.SampledFrom([]int64{0, 60, 3600, maxAggressiveNSECTTL}).Draw(t, "signed with NSEC")
+			sim.nsecTTLs[d.ID] = rapid.SampledFrom([]int64{0, 60, 3600, 3 * hour}).Draw(t, "signed with NSEC")
 		}
 		for range max(1, len(d.Targets.Keys)) {
 			value := simRecordValue{customerRecordCorrect, "", CustomerRecordTTL}
@@ -188,6 +179,10 @@ func newSimulation(t *rapid.T, initial State) *simulation {
 		sim.addNode()
 	}
 	sim.initSecondaries()
+	sim.signerIndex = initial.Index()
+	for d := range initial.Domains(ID{}) {
+		sim.notePublications(d, d)
+	}
 	return sim
 }
 
@@ -197,10 +192,21 @@ func (sim *simulation) stateAt(index uint64) State {
 	return sim.stateHistory[index-sim.historyBaseIndex]
 }
 
+// domainsOf returns the domains of st. It decodes each version of a domain only once.
+func (sim *simulation) domainsOf(st State) (list []*Domain) {
+	for _, r := range st.tables().domains.Values() {
+		if sim.decoded[r] == nil {
+			sim.decoded[r] = st.tables().decodeDomain(r)
+		}
+		list = append(list, sim.decoded[r])
+	}
+	return list
+}
+
 // addNode adds a node that has caught up with the log.
 func (sim *simulation) addNode() {
 	sim.lastNodeID++
-	n := &simNode{id: sim.lastNodeID, up: true, resolverCache: map[zone.Name]*resolverCacheEntry{}, cacheSources: map[ID]cachedDomainVersion{}, lastDeliveryByKey: map[domainKeyID]int64{}}
+	n := &simNode{id: sim.lastNodeID, up: true, resolverCache: map[zone.Name]*resolverCacheEntry{}, cacheSources: map[ID]zone.Answers{}}
 	n.clockOffset = int64(rapid.IntRange(-maxAccurateClockOffset, maxAccurateClockOffset).Draw(sim.t, "clock"))
 	n.appliedIndex = sim.latestState().Index()
 	n.durableIndex = sim.latestState().Index()
@@ -215,14 +221,15 @@ func (sim *simulation) addNode() {
 }
 
 func (sim *simulation) step() {
-	sim.counts.steps++
+	sim.counts["steps"]++
 	sim.advanceTime()
+	sim.noteElapsedTime()
 	sim.refreshResolverCaches() // caches the answers served while time passed
 	switch action := rapid.IntRange(0, 99).Draw(sim.t, "what"); {
 	case action < 2: // rapid draws small numbers more often
 		sim.rotateEmergency()
 	case action < 4:
-		sim.manualKeyChange()
+		sim.rotatePlanned()
 	case action < 5:
 		sim.jumpClocks()
 	case action < 7:
@@ -246,6 +253,7 @@ func (sim *simulation) step() {
 	sim.transferZones()
 	sim.refreshResolverCaches()
 	sim.manageSecondaries()
+	sim.syncTrackedSigner()
 	sim.runKeySteps()
 	sim.replicate()
 	sim.refreshResolverCaches()
@@ -262,19 +270,26 @@ func (sim *simulation) advanceTime() {
 	case choice < 8:
 		sim.trueTime += int64(rapid.IntRange(0, 48).Draw(sim.t, "hours")) * 3600
 	default:
-		soonest := int64(0)
-		for d := range sim.latestState().Domains(ID{}) {
-			if _, due, ok := d.Ring().NextStep(sim.latestState().RotationPolicy(d)); ok && due > sim.trueTime && (soonest == 0 || due < soonest) {
-				soonest = due
-			}
-		}
-		sim.trueTime = max(sim.trueTime, soonest)
+		sim.trueTime = max(sim.trueTime, sim.nextDueTime())
 	}
 	for _, n := range sim.allServers() {
 		for _, r := range n.resolverCache {
 			r.unexpiredOldAnswers = slices.DeleteFunc(r.unexpiredOldAnswers, func(a staleAnswer) bool { return a.expiresAt < before })
 		}
 	}
+}
+
+// nextDueTime returns the earliest future time for which a domain is queued, or a negative one.
+func (sim *simulation) nextDueTime() int64 {
+	soonest := keys.Never
+	for d := range sim.latestState().Domains(ID{}) {
+		for _, due := range d.due {
+			if due > sim.latestState().KeyTimeAt(sim.trueTime+sim.jumps) {
+				soonest = min(soonest, due)
+			}
+		}
+	}
+	return sim.latestState().UnixTime(soonest) - sim.jumps
 }
 
 func (sim *simulation) randomNode(label string) *simNode {
@@ -291,8 +306,8 @@ func (sim *simulation) crashNode() {
 		r.unexpiredOldAnswers = append(r.unexpiredOldAnswers, staleAnswer{r.value, sim.trueTime + r.ttl})
 	}
 	n.up, n.appliedIndex = false, n.durableIndex
-	n.cacheSources = map[ID]cachedDomainVersion{}
-	sim.counts.crashes++
+	n.cacheSources = map[ID]zone.Answers{}
+	sim.counts["crashes"]++
 }
 
 // restartNodes restarts random crashed nodes. They answer from their own disk even if they are
@@ -305,7 +320,7 @@ func (sim *simulation) restartNodes() {
 
 func (sim *simulation) partitionNode() {
 	sim.randomNode("partition").partitioned = true
-	sim.counts.partitions++
+	sim.counts["partitions"]++
 }
 
 func (sim *simulation) healPartitions() {
@@ -314,19 +329,15 @@ func (sim *simulation) healPartitions() {
 	}
 }
 
-// jumpClocks skews the clocks of a minority of nodes, and corrects the others.
+// jumpClocks makes the cluster follow wall clocks that have leapt forward.
 func (sim *simulation) jumpClocks() {
-	numSkewed := rapid.IntRange(0, (len(sim.nodes)-1)/2).Draw(sim.t, "wrong clocks")
-	offset := rapid.SampledFrom([]int64{3600, -3600, 40, -40, 10 * 365 * 86400, -10 * 365 * 86400}).Draw(sim.t, "leap")
-	first := rapid.IntRange(0, len(sim.nodes)-1).Draw(sim.t, "from")
-	for i := range sim.nodes {
-		n := sim.nodes[(first+i)%len(sim.nodes)]
-		n.clockOffset = int64(rapid.IntRange(-maxAccurateClockOffset, maxAccurateClockOffset).Draw(sim.t, "clock"))
-		if i < numSkewed {
-			n.clockOffset += offset
-		}
+	if sim.leader == nil {
+		return
 	}
-	sim.counts.clockJumps++
+	leap := rapid.SampledFrom([]int64{40, hour, 30 * day, 365 * day}).Draw(sim.t, "leap")
+	sim.mustCommit(AdvanceTime{To: sim.proposalTime() + leap})
+	sim.jumps += leap
+	sim.counts["clockJumps"]++
 }
 
 // addOrRemoveNode changes the membership if there is a leader. The model assumes that the operator
@@ -338,22 +349,10 @@ func (sim *simulation) addOrRemoveNode() {
 		}
 		return
 	}
-	if victim := sim.randomNode("gone"); len(sim.nodes) > 3 && victim != sim.leader && sim.majorityClocksAccurate(victim) {
+	if victim := sim.randomNode("gone"); len(sim.nodes) > 3 && victim != sim.leader {
 		sim.nodes = slices.DeleteFunc(sim.nodes, func(n *simNode) bool { return n == victim })
-		sim.counts.nodeRemovals++
+		sim.counts["nodeRemovals"]++
 	}
-}
-
-// majorityClocksAccurate reports whether a majority of the nodes other than without have accurate
-// clocks. The cluster cannot detect a majority with the same wrong time.
-func (sim *simulation) majorityClocksAccurate(without *simNode) bool {
-	accurate := 0
-	for _, n := range sim.nodes {
-		if n != without && max(n.clockOffset, -n.clockOffset) <= maxAccurateClockOffset {
-			accurate++
-		}
-	}
-	return accurate > (len(sim.nodes)-1)/2
 }
 
 // canReach reports whether two nodes can communicate.
@@ -409,31 +408,27 @@ func (sim *simulation) replicate() {
 	}
 }
 
-// proposalTime returns the timestamp for the leader's next proposal, and whether the leader's clock
-// is trusted. It mirrors the clock logic of package cluster.
-func (sim *simulation) proposalTime() (at int64, trusted bool) {
-	stateTime := sim.latestState().Time()
-	leaderTime := sim.trueTime + sim.leader.clockOffset
-	agree := 0
-	for _, n := range sim.nodes {
-		if skew := n.clockOffset - sim.leader.clockOffset; sim.canReach(sim.leader, n) && skew <= keys.ClockSkewMargin/2 && skew >= -keys.ClockSkewMargin/2 {
-			agree++
-		}
-	}
-	if agree <= len(sim.nodes)/2 {
-		return stateTime, false
-	}
-	return max(leaderTime, stateTime), leaderTime >= stateTime-5
+// proposalTime returns the leader's cluster time.
+func (sim *simulation) proposalTime() int64 {
+	return max(sim.trueTime+sim.jumps+sim.leader.clockOffset, sim.latestState().Time())
 }
 
-// commit applies c on the leader and appends the new state to the log.
-func (sim *simulation) commit(at int64, actor string, c Command) Result {
+// mustCommit applies c on the leader and appends the new state to the log.
+func (sim *simulation) mustCommit(c Command) {
 	before := sim.latestState()
-	next, results, _ := before.Apply(before.Index()+1, []Entry{{At: at, Actor: actor, Command: c}})
+	next, results, _ := before.Apply(before.Index()+1, []Entry{{At: sim.proposalTime(), Command: c}})
+	if r := results[0].Rejection; r != nil {
+		sim.t.Fatalf("%T was rejected: %s", c, r.Message)
+	}
 	sim.stateHistory = append(sim.stateHistory, next)
-	sim.checkKeySwitches(before, next, c)
 	sim.leader.appliedIndex = next.Index()
-	return results[0]
+	next.tables().domains.ScanChanged(&before.tables().domains, func(key string, r storedDomain) {
+		if prev, _ := before.tables().domains.Get(key); prev != r {
+			old, d := before.tables().decodeDomain(prev), next.tables().decodeDomain(r)
+			sim.notePublications(old, d)
+			sim.checkKeySwitch(old, d, c)
+		}
+	})
 }
 
 // allNodesCaughtUp reports whether the leader can reach every node and all of them have applied the
@@ -450,70 +445,39 @@ func (sim *simulation) allNodesCaughtUp() bool {
 	return true
 }
 
-// runKeySteps proposes the key steps that are due, as the leader's rotator would.
+// syncTrackedSigner lets the tracked signer load the keys of a random node, unless it has stalled.
+func (sim *simulation) syncTrackedSigner() {
+	if rapid.IntRange(0, 19).Draw(sim.t, "signer") == 10 {
+		sim.signerStalled = !sim.signerStalled
+	}
+	if n := sim.randomNode("signer's node"); n.up && !sim.signerStalled {
+		sim.signerIndex = max(sim.signerIndex, n.appliedIndex)
+	}
+}
+
+// runKeySteps records the watermarks and proposes the tasks that are due, as the leader would.
 func (sim *simulation) runKeySteps() {
 	if sim.leader == nil {
 		return
 	}
-	at, trusted := sim.proposalTime()
-	if !trusted {
-		sim.counts.untrustedClockRounds++
-		return
-	}
-	propagated := sim.allNodesCaughtUp()
-	for _, task := range sim.latestState().Due(64, at) {
-		d, _ := sim.latestState().Domain(task.Domain)
-		if task.IsDomainExpiry {
-			if d.State != DomainPending {
-				sim.t.Fatalf("domain %s is due to expire, but is not pending", task.Domain)
-			}
-			continue // the customer may still create the records
-		}
-		c := StepKey{Domain: task.Domain, Step: task.Step}
-		switch task.Step.Kind {
-		case keys.StepConfirm:
-			if !propagated || !sim.secondariesServeKey(task, at) {
-				continue
-			}
-		case keys.StepRevoke:
-			if !propagated {
-				continue
-			}
-			c.Step.Usage = sim.keyUsage(task)
-		case keys.StepPublish:
-			m := sim.nextKeyMaterial(task.Domain)
-			c.Material = &m
-		}
-		if r := sim.commit(at, "rotator", c); r.Rejection != nil {
-			continue // an earlier task changed the ring
-		}
-		switch c.Step.Kind {
-		case keys.StepActivate:
-			sim.counts.keySwitches++
-		case keys.StepRevoke:
-			sim.counts.revokedKeys++
-		}
-		// Changes made in this round have not propagated yet.
-		propagated = propagated && c.Step.Kind != keys.StepPublish && c.Step.Kind != keys.StepActivate
-	}
-}
-
-func (sim *simulation) keyUsage(task DueTask) *keys.RetiredKeyUsage {
-	usage := &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: rapid.Bool().Draw(sim.t, "switched")}
+	servers := sim.secondariesUpTo()
 	for _, n := range sim.nodes {
-		usage.LastDeliveryAt = max(usage.LastDeliveryAt, n.lastDeliveryByKey[domainKeyID{task.Domain, task.Step.KeyID}])
+		if !sim.canReach(sim.leader, n) {
+			servers = 0
+			break
+		}
+		n.durableIndex = n.appliedIndex
+		servers = min(servers, sim.stateAt(n.appliedIndex).KeyTime())
 	}
-	return usage
-}
-
-func (sim *simulation) nextKeyMaterial(id ID) keys.Material {
-	d, _ := sim.latestState().Domain(id)
-	ring := d.Ring()
-	selector := ""
-	if ring.Mode == keys.UniqueSelectors {
-		selector = fakeSelector(sim.latestState().Time(), ring.NextID)
+	sim.mustCommit(RecordWatermarks{Servers: servers, Signers: sim.stateAt(sim.signerIndex).KeyTime()})
+	for sim.latestState().RotationsNeedAdvance() {
+		sim.mustCommit(AdvanceRotations{})
 	}
-	return fakeKeyMaterial(ring.NextID, selector, fmt.Sprintf("P%dx%s", ring.NextID, id))
+	for _, task := range dueTasks(sim.latestState(), sim.proposalTime()) {
+		if task.Domain.State != DomainPending { // The customer may still create the records.
+			sim.mustCommit(newAdvance(task, sim.latestState().Index()))
+		}
+	}
 }
 
 func (sim *simulation) randomDomain() *Domain {
@@ -526,64 +490,32 @@ func (sim *simulation) rotateEmergency() {
 	if sim.leader == nil {
 		return
 	}
-	at, _ := sim.proposalTime()
 	d := sim.randomDomain()
-	active, ok := d.Ring().ActiveKey(keys.RSA2048)
-	c := RotateKeys{Domain: d.ID, To: RotateEmergency}
-	if ok {
-		c.FromSelector = d.Selector(active)
+	slots := slices.Collect(d.Slots())
+	if len(slots) == 0 {
+		return
 	}
-	c.OldKeyAction = rapid.SampledFrom([]keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeAfterSignersSwitch}).Draw(sim.t, "action")
-	c.KeyStoreCompromised = rapid.IntRange(0, 3).Draw(sim.t, "store") == 0
-	before := d.Ring()
-	if r := sim.commit(at, "admin-1", c); r.Rejection != nil {
-		sim.t.Fatalf("emergency rotation of %s was rejected: %s", d.Name, r.Rejection.Message)
+	spec := emergencyFor(d.ID, rapid.SampledFrom([]Leak{LeakOne, LeakSigned, LeakAll}).Draw(sim.t, "leak"))
+	if spec.Leak == LeakOne {
+		spec.Selector = rapid.SampledFrom(slots).Draw(sim.t, "key").Selector
 	}
-	sim.counts.emergencies++
-	if c.OldKeyAction != keys.ActionRetire {
-		sim.forcedRevocations[domainKeyID{d.ID, active.ID}] = true
-	}
-	after, _ := sim.latestState().Domain(d.ID)
-	for _, k := range before.Keys {
-		// Record the keys that were revoked because the store leaked, or to free a slot.
-		current, ok := after.Ring().KeyByID(k.ID)
-		// In CNAME mode, a retired key loses its slot to the next key, either now or when that key
-		// is generated. A key that leaked with the store stays only until its signers have
-		// switched.
-		if !ok || current.Stage == keys.Revoked || current.RevokeDeadline != 0 || after.Ring().Mode == keys.FixedSlots && current.Stage == keys.Retired {
-			sim.forcedRevocations[domainKeyID{d.ID, k.ID}] = true
+	for _, s := range slots {
+		k := sim.keys[s.Key.Payload]
+		if spec.Leak == LeakAll || spec.Leak == LeakSigned && k.verifyUntil != 0 || spec.Selector == s.Selector {
+			k.leaked = true
 		}
 	}
+	sim.mustCommit(StartRotation{testID(1<<40 + sim.latestState().Index()), spec})
+	sim.counts["emergencies"]++
 }
 
-// manualKeyChange starts a rotation or revokes a key without force. The state machine may reject a
-// single rotation or a revocation.
-func (sim *simulation) manualKeyChange() {
-	if sim.leader == nil {
-		return
-	}
-	at, _ := sim.proposalTime()
-	d := sim.randomDomain()
-	switch rapid.IntRange(0, 3).Draw(sim.t, "manual change") {
-	case 0:
-		// In a bulk rotation, the ring keeps a pending switch until its standby key is ready.
-		id := testID(1<<40 + sim.latestState().Index())
-		spec := RotationSpec{Scope: RotationScope{Domains: []ID{d.ID}}, OldKeyAction: keys.ActionRetire, Drill: rapid.Bool().Draw(sim.t, "drill")}
-		if r := sim.commit(at, "admin-1", StartRotation{id, spec}); r.Rejection != nil {
-			sim.t.Fatalf("planned rotation of %s was rejected: %s", d.Name, r.Rejection.Message)
-		}
-		sim.commit(at, "rotator", AdvanceRotation{ID: id})
-		return
-	case 1:
-		sim.commit(at, "admin-1", RotateKeys{Domain: d.ID, To: RotateToNext})
-		return
-	}
-	list := d.Ring().Keys
-	if len(list) == 0 {
-		return // the store leaked before the first key was activated
-	}
-	k := list[rapid.IntRange(0, len(list)-1).Draw(sim.t, "key")]
-	if r := sim.commit(at, "admin-1", RevokeKey{Domain: d.ID, Selector: d.Selector(k)}); r.Rejection == nil {
-		sim.forcedRevocations[domainKeyID{d.ID, k.ID}] = true
+// rotatePlanned requests the rotation of one domain, or sometimes of all.
+func (sim *simulation) rotatePlanned() {
+	switch d := sim.randomDomain(); {
+	case sim.leader == nil:
+	case len(sim.latestState().Rotations()) < maxPlannedRotations && rapid.Bool().Draw(sim.t, "all"):
+		sim.mustCommit(StartRotation{testID(1<<40 + sim.latestState().Index()), rotationOfAll(LeakNone)})
+	case len(d.SigningKeys()) > 0:
+		sim.mustCommit(RequestRotation{d.ID})
 	}
 }

@@ -84,26 +84,26 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // A snapshotCore holds the parts of a state that are small enough for one object. New fields need
 // new CBOR keys, and existing keys must not change.
 type snapshotCore struct {
-	Index              uint64                  `cbor:"1,keyasint"`
-	Time               int64                   `cbor:"2,keyasint"`
-	Epoch              uint32                  `cbor:"3,keyasint,omitempty"`
-	StorageVersion     StorageVersion          `cbor:"4,keyasint,omitzero"` // zero means FirstStorageVersion
-	VersionPinned      bool                    `cbor:"5,keyasint,omitempty"`
-	Settings           Settings                `cbor:"6,keyasint"` // without the part that PlatformConfig holds
-	KEKVersion         uint16                  `cbor:"7,keyasint,omitempty"`
-	Audit              *audit.ChainEnds        `cbor:"8,keyasint,omitempty"` // nil if there has been no event
-	Accounts           accounts.SnapshotHeader `cbor:"9,keyasint"`
-	Nodes              nodes.SnapshotHeader    `cbor:"10,keyasint"`
-	PlatformConfig     platform.SnapshotHeader `cbor:"11,keyasint"`
-	LastRotationNumber uint32                  `cbor:"12,keyasint,omitempty"` // most recently assigned
-	RescheduleScans    []rescheduleScan        `cbor:"13,keyasint,omitempty"`
+	Index           uint64                  `cbor:"1,keyasint"`
+	Time            int64                   `cbor:"2,keyasint"`
+	Epoch           uint32                  `cbor:"3,keyasint,omitempty"`
+	StorageVersion  StorageVersion          `cbor:"4,keyasint,omitzero"` // zero means FirstStorageVersion
+	VersionPinned   bool                    `cbor:"5,keyasint,omitempty"`
+	Settings        Settings                `cbor:"6,keyasint"` // without the part that PlatformConfig holds
+	KEKVersion      uint16                  `cbor:"7,keyasint,omitempty"`
+	Audit           *audit.ChainEnds        `cbor:"8,keyasint,omitempty"` // nil if there has been no event
+	Accounts        accounts.SnapshotHeader `cbor:"9,keyasint"`
+	Nodes           nodes.SnapshotHeader    `cbor:"10,keyasint"`
+	PlatformConfig  platform.SnapshotHeader `cbor:"11,keyasint"`
+	Watermarks      Watermarks              `cbor:"12,keyasint"`
+	RescheduleScans []rescheduleScan        `cbor:"13,keyasint,omitempty"`
 
-	DeletedKeysExposedUntil int64         `cbor:"16,keyasint,omitempty"`
-	TimeJumps               []timeJump    `cbor:"17,keyasint,omitempty"`
-	Position                LogPosition   `cbor:"18,keyasint,omitzero"`
-	EarlierTerms            []LogPosition `cbor:"19,keyasint,omitempty"`
-	Origin                  Origin        `cbor:"20,keyasint,omitzero"`
-	AllMemberIDs            []string      `cbor:"21,keyasint,omitempty"`
+	LeaksCachedUntil int64         `cbor:"16,keyasint,omitempty"`
+	TimeJumps        TimeJumps     `cbor:"17,keyasint,omitzero"`
+	Position         LogPosition   `cbor:"18,keyasint,omitzero"`
+	EarlierTerms     []LogPosition `cbor:"19,keyasint,omitempty"`
+	Origin           Origin        `cbor:"20,keyasint,omitzero"`
+	AllMemberIDs     []string      `cbor:"21,keyasint,omitempty"`
 }
 
 // WriteSnapshot writes st to w in the versioned, checksummed snapshot format. Equal states produce
@@ -175,7 +175,9 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 	t.domains.Scan(func(_ string, r storedDomain) bool { return sw.writeDomain(r) })
 	sw.writeAuditAndResults(t)
 	sw.beginSection(sectionRotations)
-	t.rotations.byNumber.Scan(func(_ uint32, r *BulkRotation) bool { return sw.writeObject(r) })
+	for _, r := range t.rotations {
+		sw.writeObject(r)
+	}
 	sw.writeKeyIndex(&t.publicKeys)
 	sw.flush()
 }
@@ -187,8 +189,8 @@ func (t *tables) coreSnapshot() snapshotCore {
 		Position: t.position, EarlierTerms: t.earlierTerms, Origin: t.origin, AllMemberIDs: t.allMemberIDs,
 		Settings: t.nonPlatformSettings, KEKVersion: t.kekVersion, Audit: t.audit.ChainEnds(),
 		Accounts: t.accounts.SnapshotHeader(), Nodes: t.nodes.SnapshotHeader(), PlatformConfig: t.platformConfig.SnapshotHeader(),
-		LastRotationNumber: t.rotations.lastNumber, RescheduleScans: t.rescheduleScans,
-		DeletedKeysExposedUntil: t.deletedKeysExposedUntil,
+		Watermarks: t.watermarks, RescheduleScans: t.rescheduleScans,
+		LeaksCachedUntil: t.leaksCachedUntil,
 	}
 }
 

@@ -73,10 +73,11 @@ func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) er
 	return err
 }
 
-func (w *writer) loadRotation(r BulkRotation) bool {
-	_, duplicate := w.rotations.byNumber.Set(r.Number, &r)
-	return !duplicate && r.Number > 0 && r.Number <= w.rotations.lastNumber && w.rotations.byNumber.Len() <= MaxStoredBulkRotations &&
-		r.State >= RotationRunning && r.State <= RotationAborted && len(r.CanaryStagePercents) > 0
+func (w *writer) loadRotation(r Rotation) bool {
+	isNew := r.ID != ID{} && w.rotation(r.ID) == nil
+	w.rotations = append(w.rotations, &r)
+	// A restore adds the unfinished rotations of the backup to those of the cluster.
+	return isNew && r.Leak <= LeakOne && len(w.rotations) <= 2*maxStoredRotations
 }
 
 func (w *writer) loadIdempotentResult(v snapshotIdempotentResult) bool {

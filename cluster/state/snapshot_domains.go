@@ -8,7 +8,6 @@ import (
 	"sync"
 
 	"authd/cluster/state/apply"
-	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -26,16 +25,16 @@ type indexBuilder struct {
 	keyChunks   [numIndexes]strings.Builder // see addIndexKey
 	scratch     indexKeys                   // keys of the current domain
 
-	keyData        []domainKeyData // only when rerendering; otherwise the snapshot's key index is used
-	numPrivateKeys int             // keys whose private key is stored
-	keyCountByKEK  map[uint16]int
-	checksum       apply.Checksum // of the stored domains
+	keyData       []domainKeyData // only when rerendering; otherwise the snapshot's key index is used
+	numKeys       int
+	keyCountByKEK map[uint16]int
+	checksum      apply.Checksum // of the stored domains
 
 	domainCountByNameServer, domainCountByPool, cnameDomainCountByPool map[string]int
 	domainCountByPlatformZone                                          map[uint32]int
 	domainCountByTenant                                                map[string]int // for Tenant.DomainCount
 	unprovenCountByTenant                                              map[string]int // for Tenant.UnprovenDomainCount
-	domainCountByGroup                                                 [numGroups]int
+	domainCounts                                                       domainCounts
 }
 
 type domainKeyData struct {
@@ -109,7 +108,7 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 		total.merge(&decoders[1+i].indexBuilder)
 	}
 	w.loadDomains(list, total.checksum)
-	r.keysNotYetIndexed = total.numPrivateKeys
+	r.keysNotYetIndexed = total.numKeys
 	return total, f, nil
 }
 
@@ -138,7 +137,6 @@ type domainDecoder struct {
 	// These buffers are reused for each domain.
 	domainBuf   Domain
 	metadataBuf []byte
-	ringBuf     keys.Ring
 }
 
 func (c *domainDecoder) decodeFrame(f snapshotFrame) (out decodedDomainFrame) {
@@ -188,12 +186,9 @@ func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 		return r, fmt.Errorf("domain %s: %w", d.ID, err)
 	}
 	d.Answers = r.answers
-	ring, err := c.decodeRing(d)
-	if err != nil {
-		return r, fmt.Errorf("domain %s: %w", d.ID, err)
-	}
 	if c.rerender {
-		answers, err := c.tables.renderAnswers(d, ring)
+		d.loadPublicKeys()
+		answers, err := c.tables.renderAnswers(d)
 		if err != nil {
 			return r, fmt.Errorf("domain %s: %w", d.ID, err)
 		}
@@ -206,7 +201,7 @@ func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 	}
 	c.add(c.tables, d)
 	c.checksum += r.checksum()
-	return r, c.addKeys(d.ID, ring, c.rerender)
+	return r, c.addKeys(d, c.rerender)
 }
 
 // copyOrShare copies a domain out of the frame's buffer, which is reused. If the base state has
@@ -225,25 +220,6 @@ func (c *domainDecoder) copyOrShare(meta, answers []byte) (r storedDomain) {
 	return r
 }
 
-// decodeRing decodes the keys of d. It looks up their payloads only when rerendering, because they
-// are not needed otherwise.
-func (c *domainDecoder) decodeRing(d *Domain) (keys.Ring, error) {
-	payload := d.servedKeyPayload
-	if !c.rerender {
-		payload = func(string) string { return "not looked for" }
-	}
-	ring, err := c.ringBuf.DecodeReusing(d.Answers.Attachment(), payload)
-	c.ringBuf = ring
-	if err != nil {
-		return ring, err
-	}
-	if ring.Mode != d.selectorMode() {
-		return ring, apply.ErrCorrupt
-	}
-	ring.CustomerDNS = d.observedForRing(ring)
-	return ring, nil
-}
-
 // answersAreCurrent reports whether the answers of d were rendered for its tenant, pool and serial.
 func (t *tables) answersAreCurrent(d *Domain) bool {
 	tenant, ok := t.accounts.Tenant(d.Tenant)
@@ -254,33 +230,33 @@ func (t *tables) answersAreCurrent(d *Domain) bool {
 	return ok && pool.Number == d.Answers.Pool() && d.Serial == d.Answers.Serial()
 }
 
-// addKeys adds the keys in ring to the index data.
-func (b *indexBuilder) addKeys(id ID, ring keys.Ring, rerender bool) error {
-	if rerender {
-		if hasDuplicateKeys(ring) {
-			return fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
+// addKeys adds the keys of d to the index data. Their payloads are needed only when rerendering.
+func (b *indexBuilder) addKeys(d *Domain, rerender bool) error {
+	numKeys := 0
+	for s := range d.Slots() {
+		numKeys++
+		if sealed := s.Key.SealedPrivateKey; len(sealed) > 0 && !rerender {
+			b.keyCountByKEK[keys.SealingKEKVersion(sealed)]++
 		}
-		b.keyData = append(b.keyData, domainKeyData{id, changedKeyIndexData(ring, keys.Ring{})})
+	}
+	b.numKeys += numKeys
+	if !rerender {
 		return nil
 	}
-	for i := range ring.Keys {
-		k := &ring.Keys[i]
-		if k.Payload != "" {
-			b.numPrivateKeys++
-		}
-		if len(k.SealedPrivateKey) > 0 {
-			b.keyCountByKEK[keys.SealingKEKVersion(k.SealedPrivateKey)]++
-		}
+	data := changedKeyIndexData(d, nil)
+	if len(data.publicKeyHashes) != numKeys {
+		return fmt.Errorf("domain %s has a duplicate or empty key: %w", d.ID, apply.ErrCorrupt)
 	}
+	b.keyData = append(b.keyData, domainKeyData{d.ID, data})
 	return nil
 }
 
-// add adds the index keys and counters of d. It must agree with registerDomain and storeDomain.
+// add adds the index keys and counters of d. It must agree with insertDomain and putDomain.
 func (b *indexBuilder) add(t *tables, d *Domain) {
 	b.scratch.clear()
 	t.appendIndexKeys(&b.scratch, d)
 	b.scratch.forEach(nil, b.addIndexKey)
-	b.domainCountByGroup[d.HealthGroup()]++
+	b.domainCounts.add(d, 1)
 	b.domainCountByPool[d.Pool]++
 	b.domainCountByTenant[d.Tenant]++
 	if d.isUnproven() {
@@ -327,10 +303,8 @@ func (b *indexBuilder) merge(other *indexBuilder) {
 	}
 	clear(other.keysByIndex[:])
 	b.keyData = append(b.keyData, other.keyData...)
-	for i, n := range other.domainCountByGroup {
-		b.domainCountByGroup[i] += n
-	}
-	b.numPrivateKeys = b.numPrivateKeys + other.numPrivateKeys
+	b.domainCounts.merge(&other.domainCounts)
+	b.numKeys = b.numKeys + other.numKeys
 	b.checksum = b.checksum + other.checksum
 	addCounts(b.keyCountByKEK, other.keyCountByKEK)
 	addCounts(b.domainCountByNameServer, other.domainCountByNameServer)
@@ -371,7 +345,7 @@ func sortAndLoadIndex(t *domainIndex, list []string) {
 // storeDomainCounts stores the counters of all domains in a snapshot. When rerendering, it also
 // rebuilds the public key index.
 func (w *writer) storeDomainCounts(b *indexBuilder) {
-	w.groupCounts = b.domainCountByGroup
+	w.domainCounts = b.domainCounts
 	for _, u := range b.keyData {
 		w.addToKeyIndex(u.domain, u.data)
 	}
@@ -396,14 +370,9 @@ func (w *writer) storeDomainCounts(b *indexBuilder) {
 // isValid reports whether the fields of a decoded domain satisfy the state's invariants.
 func (d *Domain) isValid() bool {
 	ok := apply.IsCanonicalName(d.Name) && (d.RegisteredDomain == "" || apply.IsCanonicalName(d.RegisteredDomain)) && (d.PurchasedDomain == "" || apply.IsCanonicalName(d.PurchasedDomain)) &&
-		(d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME) && d.State >= DomainPending && d.State <= DomainLost && d.Priority < numPriorities &&
-		len(d.Algorithms) > 0
-	ok = ok && int(max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount, d.ZoneApexLabelCount)) <= d.Name.NumLabels() && (len(d.Observed) == 0 || len(d.Observed) == d.NumRecordsToCheck())
-	if d.Mode == zone.ModeCNAME {
-		slots := d.SlotsPerAlgorithm()
-		ok = ok && (slots == 2 || slots == platform.DefaultSlotCount) && len(d.Targets.Keys) == slots*len(d.Algorithms) && len(d.CustomerNames.DKIMSelectors) == len(d.Targets.Keys)
-	}
-	ok = ok && d.validDMARCTotals() && apply.ValidOwnerNames(d.Records) && len(d.FormerPoolRotations) <= MaxStoredBulkRotations
+		(d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME) && d.State >= DomainPending && d.State <= DomainLost
+	ok = ok && d.validRings() && d.validHealth()
+	ok = ok && d.validDMARCTotals() && apply.ValidOwnerNames(d.Records)
 	for _, t := range d.Targets.Keys {
 		ok = ok && apply.IsCanonicalName(t.Name)
 	}

@@ -239,11 +239,11 @@ func (w *writer) loadSnapshotItem(section byte, item string) error {
 			w.epoch = core.Epoch
 			w.storedVersion = core.StorageVersion
 			w.versionPinned = core.VersionPinned
-			w.deletedKeysExposedUntil = core.DeletedKeysExposedUntil
+			w.leaksCachedUntil = core.LeaksCachedUntil
 			w.storeNonPlatformSettings(core.Settings)
 			w.kekVersion = core.KEKVersion
 			w.snapshotAuditChain = core.Audit
-			w.rotations.lastNumber = core.LastRotationNumber
+			w.watermarks = core.Watermarks
 			w.rescheduleScans = core.RescheduleScans
 			return w.accounts.LoadHeader(core.Accounts) && w.nodes.LoadHeader(core.Nodes) && w.platformConfig.LoadHeader(core.PlatformConfig)
 		})

@@ -45,11 +45,12 @@ func commandsCreatingEverything() []Command {
 	bound := newAddDomain(testID(3), "bound.test", zone.ModeCNAME, "acme")
 	bound.BoundTargets = BoundTargets{Bounce: mustName("rp.old.p-dns.test")}
 	bound.DMARC = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.test"
-	bound.Labels = map[string]string{"z": "1", "y": "2"}
 	removed := newAddDomain(testID(4), "gone.test", zone.ModeCNAME, "acme")
 	removed.BoundTargets = BoundTargets{Tracking: mustName("ct.old.p-dns.test")}
 	imported := newAddDomain(testID(5), "send.brought.test", zone.ModeDelegated, "zeta")
-	imported.ActiveKeys[0].Imported = true
+	imported = asImport(imported, "old")
+	imported.SigningScope = mustName("brought.test")
+	keyID := DMARCKeyID(keys.Slot{Selector: "k1-" + testID(1).String()[:6], FirstSigned: startTime})
 	fast := testPoolSpec()
 	fast.RotationPolicy.Period /= 2
 	return []Command{
@@ -58,7 +59,8 @@ func commandsCreatingEverything() []Command {
 		newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"),
 		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1", "192.0.2.2")}},
 		newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"),
-		StepKey{Domain: testID(2), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}},
+		RecordWatermarks{startTime, startTime, startTime},
+		StartRotation{testID(88), emergencyFor(testID(2), LeakSigned)},
 		bound, removed, imported,
 		DeleteDomain{ID: testID(4), Immediate: true},
 		newAddDomain(testID(6), "customer.test", zone.ModeCNAME, "zeta"),
@@ -67,7 +69,7 @@ func commandsCreatingEverything() []Command {
 		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeRead, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
 		platform.PutPool{ID: "default", Spec: fast}, // leaves a reschedule pending
 		SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true, Settings: platform.Settings{DMARCReportHost: mustName("reports.p-dns.test")}}},
-		RecordDMARCReport{7, startTime - day, startTime, []DMARCReportDomain{{testID(1), []DMARCReportKey{{1, 1200, 3, 2, VerdictPassing}}, 5, []DMARCFailureSource{{netip.MustParseAddr("203.0.113.9"), 3}}}, {Domain: testID(2)}}, "dmarc@receiver.test", 1},
+		RecordDMARCReport{7, startTime - day, startTime, []DMARCReportDomain{{testID(1), []DMARCReportKey{{keyID, 1200, 3, 2, VerdictPassing}}, 5, []DMARCFailureSource{{netip.MustParseAddr("203.0.113.9"), 3}}}, {Domain: testID(2)}}, "dmarc@receiver.test", 1},
 	}
 }
 
@@ -265,23 +267,27 @@ func TestConcurrentReadsAndAppliesShareState(t *testing.T) {
 				for d := range old.Domains(ID{}) {
 					old.ServedRRsets(d)
 				}
-				old.Due(10, f.now+1000*day)
+				dueTasks(old, f.now+1000*day)
 			}
 		})
 	}
 	wg.Wait()
 }
 
-// A domain with an unknown priority would never be found in the due queue.
-func TestUnknownPriorityMakesDomainInvalid(t *testing.T) {
-	f, id := newFixtureWithPendingCNAMEDomain(t)
-	d := f.domain(id)
-	d.Priority = numPriorities - 1
-	if !d.isValid() {
-		t.Error("isValid() = false with the last priority, want true")
-	}
-	d.Priority = numPriorities
-	if d.isValid() {
-		t.Error("isValid() = true with an unknown priority, want false")
+func TestMalformedRingsMakeDomainInvalid(t *testing.T) {
+	f := newFixtureWithDomains(t, 2)
+	for name, damage := range map[string]func(*Domain){
+		"no ring":            func(d *Domain) { d.Rings = nil },
+		"repeated algorithm": func(d *Domain) { d.Rings = append(d.Rings, d.Rings[0]) },
+		"missing slot":       func(d *Domain) { d.Rings[0].Slots = d.Rings[0].Slots[:2] },
+		"unknown stage":      func(d *Domain) { d.Rings[0].Slots[2].Stage = 9 },
+		"two active keys":    func(d *Domain) { d.Rings[0].Slots[1].Stage = keys.Active },
+	} {
+		for d := range f.st.Domains(ID{}) {
+			damage(d)
+			if d.isValid() {
+				t.Errorf("%s, mode %d: isValid() = true, want false", name, d.Mode)
+			}
+		}
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -32,22 +31,9 @@ type Result struct {
 	// ETag is the ETag of the object after the command. It is 0 if there is none, or if
 	// FirstAppliedIndex is set.
 	ETag apply.ETag
-	// ReplacedKeys describes the keys that [RotateKeys] replaced. It is empty if FirstAppliedIndex
-	// is set.
-	ReplacedKeys []ReplacedKey
 	// DeletedRecords lists the records that [TransferDomain] removed. It is empty if
 	// FirstAppliedIndex is set.
 	DeletedRecords []zone.RRset
-}
-
-// A ReplacedKey describes the effect of a manual rotation on the keys of one algorithm, by their
-// IDs.
-type ReplacedKey struct {
-	Algorithm                keys.Algorithm
-	KeyID                    uint32   // the key that is replaced, now or once its successor is ready; 0 if none was active
-	CompromisedRetiredKeyIDs []uint32 // retired keys that are compromised too and were still published
-	OtherRevokedKeyIDs       []uint32 // compromised keys other than KeyID that were revoked immediately
-	RevokedToFreeSlot        []uint32 // retired keys that were revoked to free a slot
 }
 
 // Empty returns the state before the first log entry.
@@ -104,6 +90,13 @@ func (st State) Domains(from ID) iter.Seq[*Domain] {
 		t := st.tables()
 		t.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool { return yield(t.decodeDomain(r)) })
 	}
+}
+
+// ScanChangedDomains calls visit for each domain that was added or changed since old, and for a few
+// others. If st derives from old, its cost depends only on the number of changes.
+func (st State) ScanChangedDomains(old State, visit func(*Domain)) {
+	t := st.tables()
+	t.domains.ScanChanged(&old.tables().domains, func(_ string, r storedDomain) { visit(t.decodeDomain(r)) })
 }
 
 // DomainCount returns the number of domains.

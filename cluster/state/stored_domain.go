@@ -5,6 +5,7 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -18,7 +19,9 @@ type storedDomain struct {
 }
 
 func encodeDomain(d *Domain) storedDomain {
-	return storedDomain{string(d.appendTo(make([]byte, 0, typicalDomainMetadataSize+apply.TotalRRsetSize(d.Records)))), d.Answers} // sized so that the buffer rarely grows
+	const typicalSize = 768 // so that the buffer rarely grows
+	buf := make([]byte, 0, typicalSize+apply.TotalRRsetSize(d.Records))
+	return storedDomain{string(d.appendTo(buf)), d.Answers}
 }
 
 // domainFormatVersion is the newest version of the encoding in storedDomain.encodedFields. A change
@@ -62,33 +65,98 @@ func (d *Domain) codeFields(c *domainCodec) {
 	if d.DeletingSince != 0 {
 		c.string(&d.DeletedBy)
 	}
-	c.byte((*byte)(&d.Priority))
-	c.time(&d.RemovedSelectorCacheExpiry)
+	d.codeHealth(c)
+	c.time(&d.LeakCachedUntil)
 	c.time(&d.PoolChangedAt)
-	if d.PoolChangedAt != 0 {
-		rotations := codeSliceLen(c, &d.FormerPoolRotations)
-		for i := range rotations {
-			c.uint32(&rotations[i])
-		}
-	}
 	former := codeSliceLen(c, &d.FormerPools)
 	for i := range former {
 		c.string(&former[i].ID)
 		c.time(&former[i].Until)
+		c.keyTime(&former[i].KeyTime)
 	}
-	c.labels(&d.Labels)
-	algorithms := codeSliceLen(c, &d.Algorithms)
-	for i := range algorithms {
-		c.byte((*byte)(&algorithms[i]))
-	}
+	d.codeKeys(c)
 	d.codeDNSNames(c)
 	c.rrsets(&d.Records)
-	c.bool(&d.Misconfigured)
 	d.codeDMARCTotals(c)
 	c.time(&d.SetupLinkRequestedAt)
-	c.time(&d.NextKeyRecordRequestedAt)
-	c.uint32(&d.AggressiveNSECTTL)
-	c.time(&d.exposureRank)
+}
+
+// codeKeys encodes or decodes the rings of d, its requests and its due times.
+func (d *Domain) codeKeys(c *domainCodec) {
+	for i := range codeSliceLen(c, &d.Rings) {
+		r := &d.Rings[i]
+		c.byte((*byte)(&r.Algorithm))
+		c.flags(&r.Used, &r.Dropped)
+		for j := range codeSliceLen(c, &r.Slots) {
+			d.codeSlot(c, &r.Slots[j])
+		}
+	}
+	for i := range codeSliceLen(c, &d.requests) {
+		q := &d.requests[i]
+		for j := range q.rotation {
+			c.byte(&q.rotation[j])
+		}
+		c.keyTime(&q.before)
+	}
+	c.keyTime(&d.exposedSince)
+	for q := range d.due {
+		c.keyTime(&d.due[q])
+	}
+}
+
+// codeSlot encodes or decodes a slot of d. It omits a public key that is in the answers; see
+// loadPublicKeys.
+func (d *Domain) codeSlot(c *domainCodec, s *keys.Slot) {
+	c.string(&s.Selector)
+	c.byte((*byte)(&s.Stage))
+	isExtra := d.isExtraSlot(s.Selector)
+	c.flags(&isExtra, &s.Leaked, &s.Key.Imported)
+	c.keyTime(&s.Since)
+	c.keyTime(&s.FirstSigned)
+	if s.Stage != keys.Empty {
+		c.bytes(&s.Key.SealedPrivateKey)
+	}
+	if isExtra {
+		c.string(&s.Key.Payload)
+	} else if c.decoding && d.Mode == zone.ModeCNAME {
+		selectors := &d.CustomerNames.DKIMSelectors
+		if *selectors == nil {
+			*selectors = make([]string, 0, platform.DefaultSlotCount)
+		}
+		*selectors = append(*selectors, s.Selector)
+	}
+}
+
+// loadPublicKeys completes the decoded keys of d with their records from d.Answers.
+func (d *Domain) loadPublicKeys() {
+	for s := range d.allSlots() {
+		if s.Stage == keys.Empty {
+			continue
+		}
+		if owner, ok := d.KeyRecordName(s.Selector); ok {
+			s.Key.Payload, _ = d.Answers.LookupTXT(owner)
+		}
+	}
+}
+
+// validRings reports whether the decoded rings of d are well formed, and fit its targets.
+func (d *Domain) validRings() bool {
+	targets := len(d.Targets.Keys)
+	ok := len(d.Rings) > 0 && targets == len(d.CustomerNames.DKIMSelectors) && targets%len(d.Rings) == 0
+	for i := 0; ok && i < len(d.Rings); i++ {
+		r := &d.Rings[i]
+		ok = d.ring(r.Algorithm) == r && (r.Algorithm == keys.RSA2048 || r.Algorithm == keys.Ed25519)
+		slots, extra := platform.DefaultSlotCount, 0
+		if d.Mode == zone.ModeCNAME {
+			slots, extra = targets/len(d.Rings), 1
+		}
+		ok = ok && 2 <= slots && slots <= min(len(r.Slots), platform.DefaultSlotCount) && len(r.Slots) <= slots+extra
+		for j, s := range r.Slots {
+			ok = ok && s.Stage <= keys.Retired && (s.Stage != keys.Active || j == r.Active())
+			ok = ok && keys.CheckSelector(s.Selector) == nil && d.isExtraSlot(s.Selector) == (j == slots)
+		}
+	}
+	return ok
 }
 
 // codeBasicFields encodes or decodes the basic fields, which come first because they are often
@@ -119,17 +187,15 @@ func (d *Domain) codeBasicFields(c *domainCodec) {
 	c.string(&d.Pool)
 }
 
-// codeLifecycle encodes or decodes the DMARC policy, observations, counters and timestamps of d.
+// codeLifecycle encodes or decodes the DMARC policy, counters and timestamps of d.
 func (d *Domain) codeLifecycle(c *domainCodec) {
 	c.string(&d.DMARC)
-	d.codeObserved(c)
 	c.uint32(&d.Serial)
 	c.uint32(&d.SetupLinkGeneration)
 	c.time(&d.CreatedAt)
 	c.time(&d.VerifiedAt)
 	c.time(&d.DeletingSince)
 	c.time(&d.DeleteAt)
-	c.time(&d.NextKeyStepAt)
 }
 
 // codeDNSNames encodes or decodes the names of d in the platform zones and, in CNAME mode, in the
@@ -149,10 +215,6 @@ func (d *Domain) codeDNSNames(c *domainCodec) {
 		c.target(&targets[i], d.slotLabelAt(i), platform.DKIMSubtreeLabel)
 	}
 	if d.Mode == zone.ModeCNAME {
-		selectors := codeSliceLen(c, &d.CustomerNames.DKIMSelectors)
-		for i := range selectors {
-			c.string(&selectors[i])
-		}
 		c.string(&d.CustomerNames.Bounce)
 		c.string(&d.CustomerNames.Tracking)
 	}
@@ -176,77 +238,6 @@ func (r storedDomain) verifiedAt() int64 {
 	d.codeBasicFields(&c)
 	d.codeLifecycle(&c)
 	return d.VerifiedAt
-}
-
-// These are the bits in the first byte of an encoded ObservedRecord.
-const (
-	observedStatusMask          = 1<<2 - 1
-	observedFlagProvesOwnership = 1 << 2
-	observedFlagTXTKey          = 1 << 3
-	observedFlagSameTimes       = 1 << 4 // the times equal those of the preceding record, and are omitted
-	observedFlagPartial         = 1 << 5
-	observedFlagWasMissing      = 1 << 6
-)
-
-// codeObserved encodes or decodes the results of DNS checks. Records that the customer added at the
-// same time as the preceding one take a single byte each.
-func (d *Domain) codeObserved(c *domainCodec) {
-	c.byte(&d.SigningScopeLabelCount)
-	c.byte(&d.ScopeLimitLabelCount)
-	c.byte(&d.ZoneApexLabelCount)
-	c.byte((*byte)(&d.UnalignedFrom))
-	c.time(&d.NameServersDownSince)
-	n := byte(len(d.Observed))
-	c.byte(&n)
-	if c.decoding && n > 0 && int(n) <= len(c.in) {
-		// A corrupt count is detected when the whole domain is validated.
-		d.Observed = make([]ObservedRecord, n)
-	}
-	var prev ObservedRecord
-	for i := range d.Observed {
-		s := &d.Observed[i]
-		flags := s.encodeFlags(prev)
-		c.byte(&flags)
-		if c.decoding {
-			s.Status = RecordStatus(flags & observedStatusMask)
-			s.ProvesOwnership = flags&observedFlagProvesOwnership != 0
-			s.Partial = flags&observedFlagPartial != 0
-			s.WasMissing = flags&observedFlagWasMissing != 0
-			s.Since = prev.Since
-			s.CacheExpiry = prev.CacheExpiry
-			s.CacheTTL = prev.CacheTTL
-		}
-		if flags&observedFlagSameTimes == 0 {
-			c.time(&s.Since)
-			c.time(&s.CacheExpiry)
-			c.uint32(&s.CacheTTL)
-		}
-		if flags&observedFlagTXTKey != 0 {
-			c.uint32(&s.TXTKeyID)
-			c.uint32(&s.TXTKeyChecksum)
-		}
-		prev = *s
-	}
-}
-
-func (s *ObservedRecord) encodeFlags(prev ObservedRecord) byte {
-	flags := byte(s.Status)
-	if s.ProvesOwnership {
-		flags |= observedFlagProvesOwnership
-	}
-	if s.WasMissing {
-		flags |= observedFlagWasMissing
-	}
-	if s.Partial {
-		flags |= observedFlagPartial
-	}
-	if s.TXTKeyID != 0 || s.TXTKeyChecksum != 0 {
-		flags |= observedFlagTXTKey
-	}
-	if s.Since == prev.Since && s.CacheExpiry == prev.CacheExpiry && s.CacheTTL == prev.CacheTTL {
-		flags |= observedFlagSameTimes
-	}
-	return flags
 }
 
 // These are the encodings of a target.

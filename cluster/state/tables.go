@@ -20,9 +20,9 @@ type tables struct {
 	// nonPlatformSettings holds the settings without the part that platformConfig stores.
 	nonPlatformSettings Settings
 	// epoch counts the recoveries of the cluster from a single node.
-	epoch uint32
-	// timeJumps lists the recent jumps of time, oldest first. The slice is replaced, never modified.
-	timeJumps []timeJump
+	epoch      uint32
+	timeJumps  TimeJumps
+	watermarks Watermarks
 	// position identifies the last log entry, and earlierTerms the last entry of each earlier term,
 	// oldest first. The slice is replaced, never modified.
 	position     LogPosition
@@ -35,10 +35,9 @@ type tables struct {
 	storedVersion StorageVersion
 	versionPinned bool
 
-	domains cow.Table[string, storedDomain]
-	indexes [numIndexes]domainIndex // secondary indexes of domains
-	// groupCounts holds the number of domains in each DomainHealthGroup.
-	groupCounts [numGroups]int
+	domains      cow.Table[string, storedDomain]
+	indexes      [numIndexes]domainIndex // secondary indexes of domains
+	domainCounts domainCounts
 	// publicKeys indexes the keys whose private keys are stored, to keep tenants from sharing one.
 	publicKeys publicKeyIndex
 	// keyCountsByKEK counts the domains' private keys by KEK version.
@@ -53,10 +52,10 @@ type tables struct {
 	nodes          nodes.Nodes
 	platformConfig platform.Config
 
-	rotations RotationTable
-	// deletedKeysExposedUntil is the time until which caches may hold a compromised key of a
-	// deleted domain.
-	deletedKeysExposedUntil int64
+	// rotations is ordered by start. The slice and its elements are replaced, never modified.
+	rotations []*Rotation
+	// leaksCachedUntil is the latest [Domain.LeakCachedUntil] of all domains, including purged ones.
+	leaksCachedUntil int64
 
 	audit             audit.Log
 	checksum          apply.Checksum
@@ -85,7 +84,6 @@ func (t *tables) fork() *tables {
 	n.nameTombstones = t.nameTombstones.Fork(o)
 	n.accounts = t.accounts.Fork(o)
 	n.platformConfig = t.platformConfig.Fork(o)
-	n.rotations = t.rotations.fork(o)
 	n.audit = t.audit.Fork(o)
 	n.idempotentResults = t.idempotentResults.fork(o)
 	return &n
@@ -113,7 +111,7 @@ func (t *tables) decodeDomain(r storedDomain) *Domain {
 		panic("decode in-memory domain: " + err.Error() + ": stop this node and restore it from a snapshot")
 	}
 	d.Answers = r.answers
-	d.unresolvablePlatformZones = t.platformConfig.UnresolvableZones()
+	d.loadPublicKeys()
 	return d
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
@@ -24,12 +25,12 @@ func TestTrackingHostRequiresObservedRecord(t *testing.T) {
 	cname := f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")).ID
 	delegated := f.mustApply(newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "acme")).ID
 	check("before any record exists", false, "links-cxas.customer.test", "click.send.other.test")
-	f.mustApply(f.newDNSCheck(cname, StatusMissing, StatusMissing, StatusMissing, StatusMissing, StatusFound))
+	f.mustApply(f.newDNSCheck(cname, health.Bad, health.Bad, health.Bad, health.Bad, health.Good))
 	check("record exists, but the domain is unproven", false, "links-cxas.customer.test")
 
-	f.mustApply(f.newDNSCheck(cname, StatusFound, StatusFound, StatusFound, StatusFound, StatusMissing))
+	f.mustApply(f.newDNSCheck(cname, health.Good, health.Good, health.Good, health.Good, health.Bad))
 	check("record missing", false, "links-cxas.customer.test")
-	f.mustApply(f.newDNSCheck(cname, StatusMissing, StatusMissing, StatusMissing, StatusMissing, StatusFound))
+	f.mustApply(f.newDNSCheck(cname, health.Bad, health.Bad, health.Bad, health.Bad, health.Good))
 	check("only its own record exists", true, "links-cxas.customer.test")
 	f.verifyDomain(delegated)
 	check("zone delegated", true, "click.send.other.test")
@@ -42,7 +43,7 @@ func TestTrackingHostRequiresObservedRecord(t *testing.T) {
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	check("tenant suspended", true, "links-cxas.customer.test")
 
-	f.mustApply(f.newDNSCheck(cname, StatusFound, StatusFound, StatusFound, StatusFound, StatusWrong))
+	f.mustApply(f.newDNSCheck(cname, health.Good, health.Good, health.Good, health.Good, health.Bad))
 	check("record points elsewhere", false, "links-cxas.customer.test")
 	f.mustApply(f.newDNSCheck(cname))
 	f.mustApply(DeleteDomain{ID: cname})

@@ -30,10 +30,11 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 		var entries []Entry
 		for ; len(entries) < MaxBatchCommands && n < domains; n++ {
 			c := newAddDomain(testID(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.ModeCNAME, "acme")
-			for i, list := range [][]keys.Material{c.ActiveKeys, c.StandbyKeys} {
+			standby := newStandby(c.ID)
+			for i, list := range [][]keys.Key{c.Keys, standby.Keys} {
 				list[0].Payload = fmt.Sprintf("v=DKIM1; k=rsa; p=%s%08d%d", payload[:383], n, i)
 			}
-			entries = append(entries, Entry{At: startTime, Actor: "admin", Command: c})
+			entries = append(entries, Entry{At: startTime, Command: c}, Entry{At: startTime, Command: standby})
 		}
 		next, results, _ := st.Apply(st.Index()+1, entries)
 		for _, r := range results {

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -15,8 +14,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-
-	"authd/api"
 )
 
 // Options holds the command-line options of the agent.
@@ -58,12 +55,13 @@ func Run(ctx context.Context, opts Options) error {
 	}
 	if a.store != nil {
 		wg.Go(func() {
-			a.nodes.FollowChanges(ctx, "", a.logger, a.store.applyChanges, func(context.Context) error { return nil })
+			a.nodes.FollowChanges(ctx, "", a.logger, a.store.applyChanges, a.store.handleFeedError)
 		})
 	}
 	for _, f := range a.writers {
 		wg.Go(func() {
-			f.nodes.FollowChanges(ctx, f.state.FeedCursor, a.logger.With("directory", f.Dir), f.applyChangesThrottled, f.handleOffline)
+			logger := a.logger.With("directory", f.Dir)
+			f.nodes.FollowChanges(ctx, f.state.FeedCursor, logger, f.applyChangesThrottled, f.handleFeedError)
 		})
 	}
 	return a.serve(ctx, c)
@@ -89,12 +87,16 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	}
 	for _, o := range c.Outputs {
 		outputClient := client
-		outputClient.SignerName = o.SignerName
+		if o.TokenFile != "" {
+			if outputClient.Token, err = readToken(o.TokenFile); err != nil {
+				return nil, fmt.Errorf("output: %w", err)
+			}
+		}
 		nodes, err := newFailoverClient(outputClient, logger)
 		if err != nil {
 			return nil, err
 		}
-		f, err := newFileWriter(o, time.Duration(c.HoldPeriod), nodes, logger)
+		f, err := newFileWriter(o, time.Duration(c.CacheTTL), nodes, logger)
 		if err != nil {
 			return nil, fmt.Errorf("output: %w", err)
 		}
@@ -114,12 +116,12 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	if a.store, err = newKeyStore(a.nodes, cache, time.Duration(c.HoldPeriod), logger); err != nil {
+	if a.store, err = newKeyStore(a.nodes, cache, time.Duration(c.CacheTTL), logger); err != nil {
 		return nil, err
 	}
 	if c.Prefetch && len(a.writers) == 0 {
 		// File outputs already fetch all keys.
-		if a.store.prefetcher, err = c.openPrefetcher(client, logger); err != nil {
+		if a.store.prefetcher, err = c.openPrefetcher(a.nodes, logger); err != nil {
 			return nil, err
 		}
 	}
@@ -134,24 +136,11 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	return a, err
 }
 
-// openPrefetcher returns a prefetcher that identifies itself to the nodes with a separate signer
-// name and has a separate cache directory.
-func (c *config) openPrefetcher(client api.ClientConfig, logger *slog.Logger) (*keyPrefetcher, error) {
-	host, err := os.Hostname()
-	if err != nil {
-		return nil, fmt.Errorf("prefetch: getting host name: %w", err)
-	}
-	if !isSafeFileName(host) {
-		return nil, fmt.Errorf("prefetch: invalid host name %q: use only letters, digits, dots, hyphens and underscores, or set prefetch = false", host)
-	}
-	client.SignerName = host + prefetchSignerSuffix
-	nodes, err := newFailoverClient(client, logger)
-	if err != nil {
-		return nil, err
-	}
+// openPrefetcher returns a prefetcher with a cache directory of its own.
+func (c *config) openPrefetcher(nodes *failoverClient, logger *slog.Logger) (*keyPrefetcher, error) {
 	dir := c.CacheDir
 	if dir != "" {
-		dir = filepath.Join(dir, strings.Trim(prefetchSignerSuffix, "."))
+		dir = filepath.Join(dir, "ahead")
 	}
 	cache, err := openDiskCache(dir, c.CacheKeyFile, logger)
 	if err != nil {

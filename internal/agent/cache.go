@@ -24,7 +24,7 @@ import (
 // not reveal domains.
 //
 // The files are useless without the encryption key. An attacker who can write them can only make
-// the agent lose a key set, or serve an older one that is still within its hold period.
+// the agent lose a key set, or serve an older one that is still within its lease.
 //
 // A nil diskCache stores nothing.
 type diskCache struct {
@@ -44,11 +44,11 @@ const (
 type cacheEntry struct {
 	Tenant        string          `json:"tenant,omitempty"`
 	FromDomain    string          `json:"from"`
-	FetchedAt     time.Time       `json:"at"`
-	HoldSeconds   int64           `json:"cache_seconds"`
+	ConfirmedAt   time.Time       `json:"at"`
+	MaxAgeSeconds int64           `json:"max_age_seconds"`
 	SigningDomain string          `json:"domain"`
 	Fingerprint   string          `json:"names"`
-	TrackedByFeed bool            `json:"followed,omitempty"`
+	RenewedByFeed bool            `json:"followed,omitempty"`
 	SignsRemotely bool            `json:"keyless,omitempty"`
 	SigningJSON   json.RawMessage `json:"body"`
 }
@@ -90,8 +90,8 @@ func (c *diskCache) load() (sets []*keySet, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("reading cache: %w", err)
 	}
-	var lastContact time.Time
-	if err := c.readSealed(lastFeedReadFile+cacheSuffix, &lastContact); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	var feedConfirmedAt time.Time
+	if err := c.readSealed(lastFeedReadFile+cacheSuffix, &feedConfirmedAt); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		c.logger.Info("ignoring a cache file that is damaged or encrypted with another key", "file", lastFeedReadFile+cacheSuffix)
 	}
 	unreadable := 0
@@ -107,14 +107,23 @@ func (c *diskCache) load() (sets []*keySet, err error) {
 			}
 			continue
 		}
-		if entry.TrackedByFeed && lastContact.After(entry.FetchedAt) {
-			entry.FetchedAt = lastContact
+		if entry.RenewedByFeed && feedConfirmedAt.After(entry.ConfirmedAt) {
+			entry.ConfirmedAt = feedConfirmedAt
 		}
 		set := &keySet{
-			keyQuery: keyQuery{entry.Tenant, entry.FromDomain}, signingJSON: entry.SigningJSON, fetchedAt: entry.FetchedAt, hasKeys: true, signsRemotely: entry.SignsRemotely, signingDomain: entry.SigningDomain, fingerprint: entry.Fingerprint, dkimKeys: lazyDKIMKeys(entry.SigningJSON),
-			holdPeriod: time.Duration(entry.HoldSeconds) * time.Second,
+			keyQuery:          keyQuery{entry.Tenant, entry.FromDomain},
+			signingJSON:       entry.SigningJSON,
+			confirmedAt:       entry.ConfirmedAt,
+			hasKeys:           true,
+			signsRemotely:     entry.SignsRemotely,
+			signingDomain:     entry.SigningDomain,
+			fingerprint:       entry.Fingerprint,
+			dkimKeys:          lazyDKIMKeys(entry.SigningJSON),
+			maxAge:            time.Duration(entry.MaxAgeSeconds) * time.Second,
+			renewedByFeed:     entry.RenewedByFeed,
+			lastRequestedUnix: new(atomic.Int64),
 		}
-		set.lastRequestedUnix.Store(entry.FetchedAt.Unix())
+		set.lastRequestedUnix.Store(entry.ConfirmedAt.Unix())
 		sets = append(sets, set)
 	}
 	if unreadable > 0 {
@@ -128,11 +137,19 @@ func (c *diskCache) put(set *keySet) {
 		return
 	}
 	c.writeSealed(c.fileName(set.keyQuery), cacheEntry{
-		Tenant: set.Tenant, FromDomain: set.FromDomain, FetchedAt: set.fetchedAt, HoldSeconds: int64(set.holdPeriod / time.Second), SigningDomain: set.signingDomain, Fingerprint: set.fingerprint, TrackedByFeed: set.trackedByFeed, SignsRemotely: set.signsRemotely, SigningJSON: set.signingJSON,
+		Tenant:        set.Tenant,
+		FromDomain:    set.FromDomain,
+		ConfirmedAt:   set.confirmedAt,
+		MaxAgeSeconds: int64(set.maxAge / time.Second),
+		SigningDomain: set.signingDomain,
+		Fingerprint:   set.fingerprint,
+		RenewedByFeed: set.renewedByFeed,
+		SignsRemotely: set.signsRemotely,
+		SigningJSON:   set.signingJSON,
 	})
 }
 
-// saveLastFeedRead stores the time at which the agent last read the change feed.
+// saveLastFeedRead stores the start of the lease from the change feed.
 func (c *diskCache) saveLastFeedRead(at time.Time) {
 	if c != nil {
 		c.writeSealed(lastFeedReadFile+cacheSuffix, at)

@@ -45,6 +45,11 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]Problem, error) {
 	if err != nil {
 		return problems, err
 	}
+	for _, out := range c.Outputs {
+		if err := out.checkToken(ctx, client); err != nil {
+			problems = append(problems, Problem{Subject: "output " + out.Dir, Err: err})
+		}
+	}
 	if err := printDomains(w, c, domains); err != nil {
 		return problems, err
 	}
@@ -74,7 +79,7 @@ func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 		}
 		slices.Sort(names)
 		if d.UsesImportedKey && len(names) == 0 {
-			names = []string{"mail is deferred, because a restricted token may not use an imported key. To replace the key, run: authd rotate " + d.SigningDomain}
+			names = []string{"mail is deferred, because a restricted token may not use an imported key. To replace the key, run: authd domain rotate " + d.SigningDomain}
 		}
 		fmt.Fprintf(&b, "  %s: %s\n", d.From, strings.Join(names, " "))
 	}
@@ -100,6 +105,33 @@ func (o *outputConfig) checkHostPrerequisites() error {
 		} else if info.Mode()&0o111 == 0 {
 			return fmt.Errorf("reload_command: %s is not executable", o.ReloadCommand[0])
 		}
+	}
+	return nil
+}
+
+// checkToken returns an error if the cluster would not let the output write files with its token.
+func (o *outputConfig) checkToken(ctx context.Context, cfg api.ClientConfig) (err error) {
+	if o.TokenFile != "" {
+		if cfg.Token, err = readToken(o.TokenFile); err != nil {
+			return err
+		}
+	}
+	cfg.RetryTimeout = requestTimeout
+	client, err := api.NewClient(cfg)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	token, err := client.GetCurrentToken(ctx)
+	switch {
+	case err != nil && o.TokenFile == "":
+		return nil // probeNodes has reported it
+	case err != nil:
+		return err
+	case !token.Tracked && token.Tenant == "":
+		return errors.New("key files need a tracked token: authd token add --scope signer --enforces-from --tracked")
+	case token.Signer != "" && token.Signer != o.SignerName:
+		return fmt.Errorf("the token belongs to %s: each mail server needs its own tracked token", token.Signer)
 	}
 	return nil
 }

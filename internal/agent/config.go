@@ -26,7 +26,7 @@ type config struct {
 	Listen              []string          `toml:"listen"`
 	MailServerTokenFile string            `toml:"client_token_file"`
 	Prefetch            bool              `toml:"prefetch"`
-	HoldPeriod          tomlfile.Duration `toml:"cache_ttl"`
+	CacheTTL            tomlfile.Duration `toml:"cache_ttl"`
 	CacheDir            string            `toml:"cache_dir"`
 	CacheKeyFile        string            `toml:"cache_key_file"`
 	Milter              milterConfig      `toml:"milter"`
@@ -45,7 +45,7 @@ func loadConfig(path string) (*config, error) {
 	}
 	paths := []*string{&c.CAFile, &c.NodeTokenFile, &c.MailServerTokenFile, &c.CacheDir, &c.CacheKeyFile}
 	for i := range c.Outputs {
-		paths = append(paths, &c.Outputs[i].Dir)
+		paths = append(paths, &c.Outputs[i].Dir, &c.Outputs[i].TokenFile)
 	}
 	dir, err := filepath.Abs(filepath.Dir(path))
 	if err != nil {
@@ -80,11 +80,11 @@ func (c *config) validate() error {
 	if err := c.Milter.validate(); err != nil {
 		return fmt.Errorf("milter: %w", err)
 	}
-	if c.HoldPeriod < 0 {
-		return fmt.Errorf("cache_ttl: %s must not be negative", time.Duration(c.HoldPeriod))
+	if c.CacheTTL < 0 {
+		return fmt.Errorf("cache_ttl: %s must not be negative", time.Duration(c.CacheTTL))
 	}
-	if c.HoldPeriod == 0 {
-		c.HoldPeriod = tomlfile.Duration(defaultHoldPeriod)
+	if c.CacheTTL == 0 {
+		c.CacheTTL = tomlfile.Duration(defaultMaxAge)
 	}
 	if len(c.Listen)+len(c.Milter.Listen)+len(c.Outputs) == 0 {
 		return fmt.Errorf("listen: missing: set an address for the mail server, such as 127.0.0.1:8200, or add a [milter] or [[output]] section")

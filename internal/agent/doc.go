@@ -6,9 +6,9 @@
 // signing while a node or the whole cluster is unreachable. For mail servers that read keys from
 // files, the agent writes those files.
 //
-// The agent never generates keys and never decides which key signs. It stops serving a key that no
-// node has confirmed within the hold period, because authd revokes a retired key once that period
-// has passed.
+// The agent never generates keys and never decides which key signs. It stops serving a key when
+// its lease ends, and deletes all keys when its token is revoked. Key files outlast the agent, so
+// it writes them only with a token that the cluster tracks, or that is limited to one tenant.
 //
 // # Prefetching
 //

@@ -12,26 +12,19 @@ import (
 )
 
 // Export writes the active private keys and OpenDKIM's tables to the empty directory dir, and
-// returns the number of From: domains that have keys. It reports the copies to the cluster as
-// unused. Otherwise an emergency rotation would wait for a mail server that does not exist.
+// returns the number of From: domains that have keys. The cluster does not track the copies.
 func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int, err error) {
-	cfg.SignerName = "authd-export"
 	logger := slog.New(slog.DiscardHandler)
 	nodes, err := newFailoverClient(cfg, logger)
 	if err != nil {
 		return 0, err
 	}
 	defer nodes.Close()
-	f, err := newFileWriter(outputConfig{Format: "opendkim", Dir: dir}, defaultHoldPeriod, nodes, logger)
+	f, err := newFileWriter(outputConfig{Format: "opendkim", Dir: dir}, defaultMaxAge, nodes, logger)
 	if err != nil {
 		return 0, err
 	}
-	f.sendUsageReport = func(ctx context.Context, report api.KeyUsageReport) error {
-		for i := range report.Items {
-			report.Items[i].Selectors = []string{}
-		}
-		return nodes.ReportKeyUsage(ctx, report)
-	}
+	f.acknowledge = func(context.Context, api.Acknowledgment) error { return nil }
 	if err := f.syncOnce(ctx); err != nil {
 		return 0, err
 	}

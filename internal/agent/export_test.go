@@ -25,40 +25,21 @@ func (f fakeClusterWithFeed) RoundTrip(r *http.Request) (*http.Response, error) 
 	if r.URL.Query().Get("after") != "" {
 		f.items = []api.FromDomainKeys{} // no changes after the listing
 	}
-	err := json.NewEncoder(w).Encode(api.SigningChanges{Items: f.items, NextCursor: "1.a", StartsFullList: len(f.items) > 0, FullListComplete: true})
+	err := json.NewEncoder(w).Encode(feedPage(r.URL.Query().Get("after"), 1, f.items...))
 	return w.Result(), err
 }
 
-// An emergency rotation waits until all signers have the next key, so an export must not count as a
-// signer.
-func TestExportReportsKeysAsUnused(t *testing.T) {
+// An export is not a signer, so it acknowledges nothing.
+func TestExportOnlyFetchesEachKeyOnce(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey("a.example", "s1")
-	item := api.FromDomainKeys{From: "a.example", SigningDomain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
+	item := api.FromDomainKeys{From: "a.example", SigningDomain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Fingerprint: "f0"}}}
 	nodes := fakeClusterWithFeed{c, []api.FromDomainKeys{item, {From: "b.example", SigningDomain: "b.example", Selectors: []api.SigningSelector{}, NoKeyAction: "defer"}}}
 	domains, err := Export(t.Context(), api.ClientConfig{NodeAddresses: []string{"http://one"}, Transport: nodes}, filepath.Join(t.TempDir(), "opendkim"))
 	if err != nil || domains != 1 {
 		t.Fatalf("Export() = %d, %v; want 1, nil", domains, err)
 	}
-	if len(c.usageReports) == 0 {
-		t.Error("Export sent no usage report, want at least one")
-	}
-	for _, report := range c.usageReports {
-		if len(report.Items) != 1 || report.Items[0].Domain != "a.example" || len(report.Items[0].Selectors) != 0 {
-			t.Errorf("usage report = %+v, want a.example with no selectors", report)
-		}
-	}
-}
-
-func TestExportFetchesEachKeyOnce(t *testing.T) {
-	c := newFakeCluster()
-	c.setKey("a.example", "s1")
-	item := api.FromDomainKeys{From: "a.example", SigningDomain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
-	cfg := api.ClientConfig{NodeAddresses: []string{"http://one"}, Transport: fakeClusterWithFeed{c, []api.FromDomainKeys{item}}}
-	if _, err := Export(t.Context(), cfg, filepath.Join(t.TempDir(), "opendkim")); err != nil {
-		t.Fatal(err)
-	}
-	if fetches := c.requestCountByNode["one"] - len(c.usageReports); fetches != 1 {
-		t.Errorf("Export fetched the key %d times, want 1", fetches)
+	if n := c.requestCountByNode["one"]; n != 1 {
+		t.Errorf("Export sent %d requests besides those for the feed, want 1", n)
 	}
 }

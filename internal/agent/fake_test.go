@@ -22,22 +22,24 @@ import (
 // A fakeCluster is an [http.RoundTripper] that simulates two nodes with the same keys. The host in
 // a request's URL selects the node.
 type fakeCluster struct {
-	mu                   sync.Mutex
-	signingDocsByDomain  map[string]api.SigningDocument // by From: domain, or by "tenant/domain"
-	downNodes            map[string]bool                // unreachable nodes
-	rejectToken          bool                           // reject the agent's token
-	tokenRejectionText   string                         // the error text if rejectToken is set
-	noKeyReasons         map[string]string              // error texts of 404 replies, by From: domain
-	requestCountByNode   map[string]int                 // number of requests, by node
-	usageReports         []api.KeyUsageReport           // reports received from the agent
-	remoteKeysBySelector map[string]*keys.Pair          // private keys that stay on the nodes, by selector
-	numSignatures        int                            // signatures made with remoteKeysBySelector
+	mu                  sync.Mutex
+	signingDocsByDomain map[string]api.SigningDocument // by From: domain, or by "tenant/domain"
+	downNodes           map[string]bool                // unreachable nodes
+	rejectToken         bool                           // reject the agent's token
+	tokenRejectionText  string                         // the error text if rejectToken is set
+	noKeyReasons        map[string]string              // error texts of 404 replies, by From: domain
+	requestCountByNode  map[string]int                 // number of requests, by node
+	remoteKeys          map[string]*keys.Pair          // private keys that stay on the nodes, by fingerprint
+	numSignatures       int                            // signatures made with remoteKeys
+	lease               api.Lease                      // of key requests; testLease if zero
 	// alignments has the replies of /v1/alignment. All other senders are foreign.
 	alignments map[tenantSender]api.AlignmentResult
 	// beforeNextReply is called once, after a node has prepared its next reply and before it
 	// returns it.
 	beforeNextReply func()
 }
+
+var testLease = api.Lease{MaxAgeSeconds: 86400}
 
 var errDown = errors.New("connection refused")
 
@@ -53,7 +55,8 @@ func (c *fakeCluster) setSigningDomain(from, domain, selector string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	k := api.SigningKey{Selector: selector, Domain: domain, PrivateKey: api.SecretString(strings.Repeat("PEM of "+selector+" ", 150)), Algorithm: "rsa", Bits: 2048}
-	c.signingDocsByDomain[from] = api.SigningDocument{Selectors: []api.SigningKey{k}, Selector: selector, PrivateKey: k.PrivateKey, Domain: domain, CacheSeconds: 86400}
+	k.Fingerprint = "f0"
+	c.signingDocsByDomain[from] = api.SigningDocument{Selectors: []api.SigningKey{k}, Selector: selector, PrivateKey: k.PrivateKey, Domain: domain}
 }
 
 func (c *fakeCluster) setDown(down bool, hosts ...string) {
@@ -74,10 +77,11 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
 	path := strings.TrimPrefix(r.URL.Path, "/v1/")
 	from := strings.TrimPrefix(path, "dkim/")
-	if tenant, rest, ok := strings.Cut(strings.TrimPrefix(path, "tenants/"), "/dkim/"); ok {
-		from = tenant + "/" + rest
+	if tenant := r.URL.Query().Get("tenant"); tenant != "" {
+		from = tenant + "/" + from
 	}
 	s, known := c.signingDocsByDomain[from]
+	s.Lease = cmp.Or(c.lease, testLease)
 	switch {
 	case path == "alignment":
 		q := r.URL.Query()
@@ -94,23 +98,20 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 		c.numSignatures++
-		signature, err := c.remoteKeysBySelector[in.Selector].Signer().Sign(rand.Reader, in.Digest, crypto.SHA256)
+		signature, err := c.remoteKeys[in.Fingerprint].Signer().Sign(rand.Reader, in.Digest, crypto.SHA256)
 		if err != nil {
 			return nil, err
 		}
 		if err := json.NewEncoder(w).Encode(api.SignResponse{Signature: signature}); err != nil {
 			return nil, err
 		}
-	case r.Method == http.MethodPost:
-		var in api.KeyUsageReport
-		if err := json.NewDecoder(r.Body).Decode(&in); err != nil {
-			return nil, err
-		}
-		c.usageReports = append(c.usageReports, in)
-		_, _ = io.WriteString(w, `{"unknown_domains":[]}`)
 	case c.rejectToken:
 		w.WriteHeader(http.StatusForbidden)
 		_, _ = io.WriteString(w, `{"errors":["`+c.tokenRejectionText+`"]}`)
+	case from == "changes":
+		if err := json.NewEncoder(w).Encode(api.SigningChanges{Lease: s.Lease}); err != nil {
+			return nil, err
+		}
 	case c.noKeyReasons[from] != "":
 		w.WriteHeader(http.StatusNotFound)
 		_, _ = io.WriteString(w, `{"errors":["`+c.noKeyReasons[from]+`"]}`)
@@ -165,7 +166,7 @@ func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d, err := newKeyStore(n, cache, defaultHoldPeriod, logger)
+	d, err := newKeyStore(n, cache, defaultMaxAge, logger)
 	if err != nil {
 		t.Fatal(err)
 	}

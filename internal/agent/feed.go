@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -12,43 +14,56 @@ import (
 )
 
 // applyChanges handles a page of the change feed. It refetches the key sets that changed, and then
-// treats all other tracked sets as confirmed.
+// renews the lease of the others.
 func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) error {
+	confirmedAt := leaseStart(page.Lease, s.now())
+	s.mu.Lock()
+	isListing := page.StartsFullList || s.inInitialListing
+	s.inInitialListing = !page.FullListComplete
+	s.feedLogIndex = page.Lease.LogIndex
+	s.mu.Unlock()
 	if s.prefetcher != nil {
 		s.prefetcher.applyChanges(page)
 	}
-	if page.StartsFullList || !page.FullListComplete {
-		// The initial listing adds nothing for sets fetched from now on, but earlier sets may have
-		// missed a change.
-		if page.StartsFullList {
-			s.markStale(func(string, string) bool { return true })
-			s.mu.Lock()
-			s.inInitialListing = !page.FullListComplete
-			s.lastFeedReadAt = s.now()
-			s.mu.Unlock()
-		}
+	switch {
+	case page.StartsFullList:
+		// The listing adds nothing for sets fetched from now on, but earlier sets may have missed a
+		// change.
+		s.markStale(func(string, string) bool { return true })
+	case !isListing && len(page.Items) > 0:
+		s.refetchChanged(page.Items)
+	}
+	if !page.FullListComplete {
 		return nil
 	}
 	s.mu.Lock()
-	endsListing := s.inInitialListing
-	s.inInitialListing = false
-	s.mu.Unlock()
-	if !endsListing && len(page.Items) > 0 {
-		s.refetchChanged(page.Items)
-	}
-	now := s.now()
-	s.mu.Lock()
-	save := now.Sub(s.lastFeedReadSavedAt) >= time.Minute
-	s.lastFeedReadAt = now
+	save := confirmedAt.Sub(s.lastFeedReadSavedAt).Abs() >= time.Minute
+	s.feedConfirmedAt = confirmedAt
 	if save {
-		s.lastFeedReadSavedAt = now
+		s.lastFeedReadSavedAt = confirmedAt
 	}
 	s.mu.Unlock()
 	if save {
-		s.cache.saveLastFeedRead(now)
+		s.cache.saveLastFeedRead(confirmedAt)
 		if s.prefetcher != nil {
-			s.prefetcher.cache.saveLastFeedRead(now)
+			s.prefetcher.cache.saveLastFeedRead(confirmedAt)
 		}
+	}
+	return nil
+}
+
+// handleFeedError deletes all keys from memory and disk if the token was revoked.
+func (s *keyStore) handleFeedError(_ context.Context, err error) error {
+	if !errors.Is(err, errTokenRevoked) {
+		return nil
+	}
+	s.mu.Lock()
+	queries := slices.Collect(maps.Keys(s.sets))
+	clear(s.sets)
+	s.mu.Unlock()
+	s.save(queries)
+	if s.prefetcher != nil {
+		s.prefetcher.applyChanges(api.SigningChanges{StartsFullList: true, FullListComplete: true})
 	}
 	return nil
 }
@@ -58,16 +73,17 @@ func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) erro
 // returns the queries of the marked sets.
 func (s *keyStore) markStale(matches func(from, domain string) bool) (marked []keyQuery) {
 	s.mu.Lock()
-	defer s.mu.Unlock()
 	for q, set := range s.sets {
 		if matches(set.FromDomain, set.signingDomain) {
-			s.sets[q] = set.copyUntrackedByFeed()
+			s.sets[q] = set.withoutRenewal()
 			marked = append(marked, q)
 		}
 	}
 	for q, f := range s.inFlight {
 		f.keysChangedMidFetch = f.keysChangedMidFetch || matches(q.FromDomain, "")
 	}
+	s.mu.Unlock()
+	s.save(marked)
 	return marked
 }
 
@@ -127,7 +143,7 @@ func (f *fileWriter) syncOnce(ctx context.Context) error {
 		if err == nil {
 			err = f.applyChanges(ctx, page)
 		} else {
-			err = errors.Join(err, f.handleOffline(ctx))
+			err = errors.Join(err, f.handleFeedError(ctx, err))
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.Dir, err)

@@ -24,33 +24,33 @@ import (
 // A fileWriter maintains the key files and lookup tables of a mail server that reads files. It
 // applies a change in an order that leaves the files usable at every moment:
 //
-//   - It writes the new keys, each selector to its own file.
+//   - It writes the new keys, each to its own file.
 //   - It replaces the tables one by one. A table keeps the lines that the next table still refers
 //     to.
 //   - It makes the mail server reload.
-//   - It reports which keys are now in use, so that authd knows when it can revoke the old ones.
 //   - It saves its state. If the agent stops before that, the next agent repeats all steps.
+//   - It acknowledges the change, so that authd knows when it can revoke the old keys.
 //   - It deletes keys that have been in no table for [unusedKeyGracePeriod].
 //
 // Every [fileVerifyInterval] it checks that the files are still as it wrote them.
 type fileWriter struct {
 	outputConfig
-	holdPeriod time.Duration // how long keys stay in the tables without confirmation by a node
-	nodes      *failoverClient
-	outputDir  *atomicDir
-	logger     *slog.Logger
-	now        func() time.Time
+	maxAge    time.Duration // cache_ttl
+	nodes     *failoverClient
+	outputDir *atomicDir
+	logger    *slog.Logger
+	now       func() time.Time
 	// fetchKeys returns the private keys for a From: domain.
 	fetchKeys func(ctx context.Context, from string) (api.SigningDocument, error)
-	// sendUsageReport tells the cluster which keys are in use.
-	sendUsageReport func(ctx context.Context, sendUsageReport api.KeyUsageReport) error
-	state           outputDirState
+	// acknowledge sends an acknowledgment, and tokenClaimed is set once the cluster has accepted one.
+	acknowledge  func(context.Context, api.Acknowledgment) error
+	tokenClaimed bool
+	state        outputDirState
 	// initialListing collects the domains of the feed's initial listing. It is nil if no listing is
 	// in progress.
-	initialListing   map[string]api.FromDomainKeys
-	stateSavedAt     time.Time // when the state was last written
-	filesVerifiedAt  time.Time // when the files were last compared with the state
-	lastFullReportAt time.Time // when all keys in use were last reported
+	initialListing  map[string]api.FromDomainKeys
+	stateSavedAt    time.Time // when the state was last written
+	filesVerifiedAt time.Time // when the files were last compared with the state
 	// lastPageCausedReload is set if the latest page of changes caused a reload.
 	lastPageCausedReload bool
 	// lastSyncedUnix is when the files last contained all keys that the feed lists, in Unix
@@ -62,8 +62,10 @@ type fileWriter struct {
 type outputDirState struct {
 	// FeedCursor is the position in the change feed up to which the files are complete.
 	FeedCursor string `json:"next"`
-	// LastConfirmedAt is when a node last confirmed the keys in TableDomains.
+	// LastConfirmedAt is the start of the lease on the keys in TableDomains, and MaxAgeSeconds is
+	// its length.
 	LastConfirmedAt time.Time `json:"last_reply"`
+	MaxAgeSeconds   int64     `json:"max_age_seconds"`
 	// NodesUnreachable is set while no node answers. There may then be new domains that the agent
 	// does not know.
 	NodesUnreachable bool `json:"alone,omitempty"`
@@ -82,11 +84,8 @@ type outputDirState struct {
 // A lookupTableDomain is a From: domain in the tables.
 type lookupTableDomain struct {
 	api.FromDomainKeys
-	// CacheSeconds is how long the pool lets mail servers use the keys after a node last confirmed
-	// them.
-	HoldSeconds int64 `json:"cache_seconds"`
-	// SupersededAt is when the feed began to list other keys for the domain. It is zero if these
-	// keys are current.
+	// SupersededAt is the start of the last lease on these keys, if the feed has since listed others.
+	// It is zero if they are current.
 	SupersededAt time.Time `json:"until,omitzero"`
 }
 
@@ -107,7 +106,7 @@ const (
 	maxConcurrentFetches = 8
 )
 
-func newFileWriter(cfg outputConfig, holdPeriod time.Duration, n *failoverClient, logger *slog.Logger) (*fileWriter, error) {
+func newFileWriter(cfg outputConfig, maxAge time.Duration, n *failoverClient, logger *slog.Logger) (*fileWriter, error) {
 	d, err := cfg.newDir()
 	if err != nil {
 		return nil, err
@@ -115,7 +114,16 @@ func newFileWriter(cfg outputConfig, holdPeriod time.Duration, n *failoverClient
 	fetch := func(ctx context.Context, from string) (api.SigningDocument, error) {
 		return n.SigningKeys(ctx, "", from)
 	}
-	f := &fileWriter{outputConfig: cfg, holdPeriod: holdPeriod, nodes: n, outputDir: d, logger: logger, now: time.Now, fetchKeys: fetch, sendUsageReport: n.ReportKeyUsage}
+	f := &fileWriter{
+		outputConfig: cfg,
+		maxAge:       maxAge,
+		nodes:        n,
+		outputDir:    d,
+		logger:       logger,
+		now:          time.Now,
+		fetchKeys:    fetch,
+		acknowledge:  n.Acknowledge,
+	}
 	return f, f.loadState()
 }
 
@@ -156,6 +164,13 @@ func (f *fileWriter) applyChangesThrottled(ctx context.Context, page api.Signing
 // applyChanges updates the files to match a page of the change feed. After an error, the caller may
 // pass the same page again.
 func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) error {
+	if !f.tokenClaimed {
+		// Files outlast the agent and its lease, so write none unless the cluster will wait for them.
+		if err := f.acknowledge(ctx, api.Acknowledgment{Signer: f.SignerName}); err != nil {
+			return fmt.Errorf("cannot write key files with this token: %w", errors.Join(err, f.handleOffline(ctx)))
+		}
+		f.tokenClaimed = true
+	}
 	if page.StartsFullList {
 		f.initialListing = map[string]api.FromDomainKeys{}
 	}
@@ -183,44 +198,58 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 	}
 	next := f.state.clone()
 	next.FeedCursor = page.NextCursor
-	next.LastConfirmedAt = f.now()
+	next.LastConfirmedAt = leaseStart(page.Lease, f.now())
+	next.MaxAgeSeconds = page.Lease.MaxAgeSeconds
 	next.NodesUnreachable = false
-	verified := f.verifyIfDue(&next)
+	needsTables := f.verifyIfDue(&next)
 	for from, item := range next.DomainsMissingKeys {
 		if _, ok := changed[from]; !ok {
 			changed[from] = item
 		}
 	}
 	next.DomainsMissingKeys = map[string]api.FromDomainKeys{}
-	if len(changed) > 0 || f.initialListing != nil || verified || f.state.NodesUnreachable {
+	if f.now().Sub(next.LastConfirmedAt) > f.leaseLength(&next) {
+		// The page is too old to renew the lease, so its keys must wait for a later one.
+		for from, item := range changed {
+			if len(item.Selectors) > 0 {
+				next.DomainsMissingKeys[from] = item
+				next.TableDomains[from] = missingKeyEntry(from)
+				delete(changed, from)
+				needsTables = true
+			}
+		}
+	}
+	if len(changed) > 0 || f.initialListing != nil || needsTables || f.state.NodesUnreachable {
 		// After a listing, the mail server needs its tables even if they are empty.
 		if err := f.updateFiles(ctx, &next, changed); err != nil {
 			return err
 		}
 	}
-	if err := f.reportKeyUsage(ctx, next.TableDomains, changed); err != nil {
-		// The files are correct, so carry on and send a full report next time.
-		f.logger.Warn("reporting keys in use failed", "error", err)
-		f.lastFullReportAt = time.Time{}
-	}
 	if len(next.DomainsMissingKeys) == 0 {
-		f.lastSyncedUnix.Store(f.now().Unix())
+		f.lastSyncedUnix.Store(next.LastConfirmedAt.Unix())
 	}
 	if len(changed) == 0 && f.now().Sub(f.stateSavedAt) < stateSaveInterval {
-		f.state, f.initialListing = next, nil // after a restart, the agent rereads the feed from the saved cursor
-		return nil
-	}
-	if err := f.saveState(next); err != nil {
+		f.state = next // after a restart, the agent rereads the feed from the saved cursor
+	} else if err := f.saveState(next); err != nil {
 		return err
 	}
 	f.initialListing = nil
+	for from := range next.DomainsMissingKeys {
+		if len(next.TableDomains[from].Selectors) > 0 {
+			return nil // a replaced key still signs
+		}
+	}
+	if err := f.acknowledge(ctx, api.Acknowledgment{Signer: f.SignerName, Cursor: next.FeedCursor}); err != nil {
+		// The files are correct, and the next page brings another attempt.
+		f.logger.Warn("cannot acknowledge the change feed", "error", err)
+	}
 	return nil
 }
 
 // updateFiles writes the keys of the changed domains and the tables, and makes the mail server
 // reload.
 func (f *fileWriter) updateFiles(ctx context.Context, next *outputDirState, changed map[string]api.FromDomainKeys) error {
-	holdSeconds, missing, err := f.writeKeys(ctx, changed, next.ChecksumByKeyFile)
+	missing, err := f.writeKeys(ctx, changed, next.ChecksumByKeyFile)
 	if err != nil {
 		return err
 	}
@@ -232,14 +261,14 @@ func (f *fileWriter) updateFiles(ctx context.Context, next *outputDirState, chan
 			if len(old.Selectors) == 0 {
 				old = missingKeyEntry(from)
 			} else if old.SupersededAt.IsZero() {
-				old.SupersededAt = next.LastConfirmedAt
+				old.SupersededAt = f.state.LastConfirmedAt
 			}
 			next.TableDomains[from] = old
 			f.logger.Warn("cannot fetch the keys of a domain", "from", from, "error", missing[from])
 		case len(item.Selectors) == 0 && item.NoKeyAction == "":
 			delete(next.TableDomains, from)
 		default:
-			next.TableDomains[from] = lookupTableDomain{FromDomainKeys: item, HoldSeconds: holdSeconds[from]}
+			next.TableDomains[from] = lookupTableDomain{FromDomainKeys: item}
 		}
 	}
 	// A change needs a reload even if the files are already right, because an earlier attempt may
@@ -266,10 +295,9 @@ func (f *fileWriter) updateTables(ctx context.Context, next *outputDirState, for
 }
 
 // writeKeys fetches and writes the private keys of the changed domains, and records the files in
-// checksums. It returns the hold period of each fetched domain, and the error for each domain that
-// could not be fetched.
-func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromDomainKeys, checksums map[string]string) (holdSeconds map[string]int64, missing map[string]error, err error) {
-	holdSeconds = map[string]int64{}
+// checksums. It returns the error for each domain that could not be fetched.
+func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromDomainKeys,
+	checksums map[string]string) (missing map[string]error, err error) {
 	missing = map[string]error{}
 	domains := slices.Sorted(maps.Keys(changed))
 	for batch := range slices.Chunk(domains, maxConcurrentFetches) {
@@ -290,19 +318,25 @@ func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromD
 				missing[from] = errs[i]
 				continue
 			}
-			holdSeconds[from] = fetched[i].CacheSeconds
 			for _, k := range fetched[i].Selectors {
-				if checksums[keyFileName(k.Domain, k.Selector)], err = f.writeKey(k); err != nil {
-					return nil, nil, fmt.Errorf("writing the key of %s: %w", from, err)
+				if checksums[f.keyFileName(k.Domain, k.Selector, k.Fingerprint)], err = f.writeKey(k); err != nil {
+					return nil, fmt.Errorf("writing the key of %s: %w", from, err)
 				}
 			}
 		}
 	}
-	return holdSeconds, missing, ctx.Err()
+	return missing, ctx.Err()
 }
 
 // keyFileName returns the name of a private key's file, relative to the output directory.
-func keyFileName(domain, selector string) string {
+//
+// Selectors are reused, and an unknown program may cache keys by path, so it gets a new path for
+// each key. OpenDKIM and Exim read the file for each message. For them, replacing it is safer,
+// because even an old table then leads to the key that the selector has in DNS.
+func (o *outputConfig) keyFileName(domain, selector, fingerprint string) string {
+	if o.Format == "pem" {
+		selector += "." + fingerprint
+	}
 	return filepath.Join(keysDir, domain, selector+".pem")
 }
 
@@ -311,11 +345,14 @@ func (f *fileWriter) writeKey(k api.SigningKey) (checksum string, err error) {
 	if !isSafeFileName(k.Domain) || !isSafeFileName(k.Selector) {
 		return "", fmt.Errorf("domain %q or selector %q is not a safe file name", k.Domain, k.Selector)
 	}
+	if !isSafeFileName(k.Fingerprint) {
+		return "", fmt.Errorf("fingerprint %q is not a safe file name", k.Fingerprint)
+	}
 	text, err := privateKeyPEM(k)
 	if err != nil {
 		return "", err
 	}
-	_, err = f.writeIfChanged(keyFileName(k.Domain, k.Selector), []byte(text))
+	_, err = f.writeIfChanged(f.keyFileName(k.Domain, k.Selector, k.Fingerprint), []byte(text))
 	return fileChecksum([]byte(text)), err
 }
 
@@ -339,7 +376,10 @@ func (f *fileWriter) writeTables(next *outputDirState) (wrote bool, err error) {
 	if next.NodesUnreachable {
 		fallback = api.NoKeyDeferMail
 	}
-	tables := tableFormats[f.Format](feedItemsForTables(next.TableDomains), fallback, func(domain, selector string) string { return filepath.Join(f.Dir, keyFileName(domain, selector)) })
+	keyPath := func(k api.SigningSelector) string {
+		return filepath.Join(f.Dir, f.keyFileName(k.Domain, k.Selector, k.Fingerprint))
+	}
+	tables := tableFormats[f.Format](feedItemsForTables(next.TableDomains), fallback, keyPath)
 	root, err := f.outputDir.Open()
 	if err != nil {
 		return false, err
@@ -387,50 +427,6 @@ func (f *fileWriter) reloadMailServer(ctx context.Context) error {
 		}
 		return nil
 	})
-}
-
-// reportKeyUsage reports the selectors in use for the changed domains, and periodically for all
-// domains.
-func (f *fileWriter) reportKeyUsage(ctx context.Context, from map[string]lookupTableDomain, changed map[string]api.FromDomainKeys) error {
-	fullReport := f.now().Sub(f.lastFullReportAt) >= fullUsageReportInterval
-	used := map[string]map[string]bool{} // selectors, by signing domain
-	include := func(name string) {
-		for _, state := range []api.FromDomainKeys{f.state.TableDomains[name].FromDomainKeys, changed[name], from[name].FromDomainKeys} {
-			for _, s := range state.Selectors {
-				used[s.Domain] = map[string]bool{}
-			}
-		}
-	}
-	for name := range changed {
-		include(name)
-	}
-	for name := range from {
-		if fullReport {
-			include(name)
-		}
-	}
-	for _, entry := range from {
-		for _, s := range entry.Selectors {
-			if used[s.Domain] != nil {
-				used[s.Domain][s.Selector] = true
-			}
-		}
-	}
-	for batch := range slices.Chunk(slices.Sorted(maps.Keys(used)), maxUsageReportItems) {
-		var report api.KeyUsageReport
-		for _, domain := range batch {
-			selectors := slices.AppendSeq([]string{}, maps.Keys(used[domain])) // not nil, because the API rejects null
-			slices.Sort(selectors)
-			report.Items = append(report.Items, api.DomainKeyUsage{Domain: domain, Selectors: selectors})
-		}
-		if err := f.sendUsageReport(ctx, report); err != nil {
-			return err
-		}
-	}
-	if fullReport {
-		f.lastFullReportAt = f.now()
-	}
-	return nil
 }
 
 // saveState deletes obsolete files, writes next to the state file, and makes it the current state.

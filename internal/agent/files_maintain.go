@@ -15,8 +15,8 @@ import (
 	"authd/api"
 )
 
-// fileVerifyInterval is how often the agent checks for damaged files and expired keys. If the hold
-// period is short, it checks ten times per period instead.
+// fileVerifyInterval is how often the agent checks for damaged files and expired keys. If the lease
+// is short, it checks ten times per lease instead.
 const fileVerifyInterval = time.Minute
 
 // clone returns a copy of s whose From, Missing and Checksums maps are non-nil and may be modified.
@@ -41,6 +41,29 @@ func missingKeyEntry(from string) lookupTableDomain {
 	return lookupTableDomain{FromDomainKeys: api.FromDomainKeys{From: from, NoKeyAction: reasonKeyNotInFiles}}
 }
 
+// handleFeedError keeps the files safe while the feed cannot be followed. If the token was revoked,
+// it makes the mail server defer all mail, and deletes the keys.
+func (f *fileWriter) handleFeedError(ctx context.Context, err error) error {
+	if !errors.Is(err, errTokenRevoked) {
+		return f.handleOffline(ctx)
+	}
+	if f.state.FeedCursor == "" {
+		return nil // there are no files, or they are gone already
+	}
+	next := outputDirState{NodesUnreachable: true}
+	err = f.updateTables(ctx, &next, true)
+	root, openErr := f.outputDir.Open()
+	if openErr != nil {
+		return openErr
+	}
+	defer root.Close()
+	// The keys go even if the reload has failed.
+	if err := errors.Join(err, root.RemoveAll(keysDir)); err != nil {
+		return err
+	}
+	return f.saveState(next)
+}
+
 // handleOffline updates the tables while no node answers. Mail from unknown domains is deferred,
 // because they may be new. Expired and damaged keys are removed from the tables, so their mail is
 // deferred too.
@@ -56,11 +79,17 @@ func (f *fileWriter) handleOffline(ctx context.Context) error {
 	return f.saveState(next)
 }
 
+// leaseLength returns how long the keys in s may sign without confirmation.
+func (f *fileWriter) leaseLength(s *outputDirState) time.Duration {
+	return min(f.maxAge, time.Duration(s.MaxAgeSeconds)*time.Second)
+}
+
 // verifyIfDue checks the files against next if a check is due, and reports whether it was. It marks
 // the domains whose keys are damaged or expired as missing.
 func (f *fileWriter) verifyIfDue(next *outputDirState) bool {
 	now := f.now()
-	if now.Sub(f.filesVerifiedAt).Abs() < min(fileVerifyInterval, f.holdPeriod/10) {
+	maxAge := f.leaseLength(next)
+	if now.Sub(f.filesVerifiedAt).Abs() < min(fileVerifyInterval, maxAge/10) {
 		return false
 	}
 	f.filesVerifiedAt = now
@@ -74,12 +103,8 @@ func (f *fileWriter) verifyIfDue(next *outputDirState) bool {
 		if !s.SupersededAt.IsZero() {
 			confirmedAt = s.SupersededAt
 		}
-		hold := f.holdPeriod
-		if s.HoldSeconds > 0 {
-			hold = min(hold, time.Duration(s.HoldSeconds)*time.Second)
-		}
 		// Setting the clock back must not extend a key's life.
-		expired := now.Sub(confirmedAt).Abs() > hold
+		expired := now.Sub(confirmedAt).Abs() > maxAge
 		if expired {
 			numExpired++
 		}
@@ -111,7 +136,7 @@ func (f *fileWriter) domainsWithDamagedKeys(s *outputDirState) map[string]bool {
 	defer root.Close()
 	for from, entry := range s.TableDomains {
 		for _, k := range entry.Selectors {
-			name := keyFileName(k.Domain, k.Selector)
+			name := f.keyFileName(k.Domain, k.Selector, k.Fingerprint)
 			if text, err := f.outputDir.ReadFile(root, name); err != nil || fileChecksum(text) != s.ChecksumByKeyFile[name] {
 				damaged[from] = true
 			}
@@ -133,7 +158,7 @@ func (f *fileWriter) deleteObsoleteFiles(next *outputDirState) error {
 	used := map[string]bool{}
 	for _, from := range next.TableDomains {
 		for _, s := range from.Selectors {
-			used[keyFileName(s.Domain, s.Selector)] = true
+			used[f.keyFileName(s.Domain, s.Selector, s.Fingerprint)] = true
 		}
 	}
 	root, err := f.outputDir.Open()

@@ -32,7 +32,7 @@ func failingFetch(context.Context, string) (api.SigningDocument, error) {
 }
 
 func TestDamagedFilesAreRewritten(t *testing.T) {
-	key := keyFileName("send.acme.example", "a1")
+	const key = "keys/send.acme.example/a1.pem"
 	for name, damage := range map[string]func(dir string) error{
 		"a deleted key":       func(dir string) error { return os.Remove(filepath.Join(dir, key)) },
 		"an empty key":        func(dir string) error { return os.Truncate(filepath.Join(dir, key), 0) },
@@ -74,7 +74,7 @@ func TestDamagedFilesAreRewritten(t *testing.T) {
 // server never tries to sign with it.
 func TestDamagedKeyRemovedFromTablesWhileOffline(t *testing.T) {
 	f, clock, want := newPopulatedWriter(t, "exim")
-	if err := os.Remove(filepath.Join(f.Dir, keyFileName("send.acme.example", "a1"))); err != nil {
+	if err := os.Remove(filepath.Join(f.Dir, f.keyFileName("send.acme.example", "a1", "f0"))); err != nil {
 		t.Fatal(err)
 	}
 	clock.advance(fileVerifyInterval)
@@ -98,20 +98,17 @@ func TestDamagedKeyRemovedFromTablesWhileOffline(t *testing.T) {
 
 func TestKeysInFilesExpire(t *testing.T) {
 	for name, tt := range map[string]struct {
-		hold, pool, elapsed time.Duration
-		wantSigning         bool
+		cacheTTL, lease, elapsed time.Duration
+		wantSigning              bool
 	}{
-		"before hold ends":                  {time.Hour, 0, 50 * time.Minute, true},
-		"after hold":                        {time.Hour, 0, 62 * time.Minute, false},
-		"after the pool's signer_cache_ttl": {24 * time.Hour, time.Hour, 62 * time.Minute, false},
-		"after a clock was set back":        {time.Hour, 0, -2 * time.Hour, false},
+		"before cache_ttl ends":      {time.Hour, 24 * time.Hour, 50 * time.Minute, true},
+		"after cache_ttl":            {time.Hour, 24 * time.Hour, 62 * time.Minute, false},
+		"after the lease":            {24 * time.Hour, time.Hour, 62 * time.Minute, false},
+		"after a clock was set back": {time.Hour, 24 * time.Hour, -2 * time.Hour, false},
 	} {
 		f, clock, want := newPopulatedWriter(t, "opendkim")
-		f.holdPeriod = tt.hold
-		for from, s := range f.state.TableDomains {
-			s.HoldSeconds = int64(tt.pool / time.Second)
-			f.state.TableDomains[from] = s
-		}
+		f.maxAge = tt.cacheTTL
+		f.state.MaxAgeSeconds = int64(tt.lease / time.Second)
 		f.ReloadCommand = []string{"/bin/cp", filepath.Join(f.Dir, "SigningTable"), filepath.Join(f.Dir, "copy")}
 		clock.advance(tt.elapsed)
 		if err := f.handleOffline(t.Context()); err != nil {
@@ -130,7 +127,7 @@ func TestKeysInFilesExpire(t *testing.T) {
 		if err := f.handleOffline(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := os.Stat(filepath.Join(f.Dir, keyFileName("send.acme.example", "a1"))); (err == nil) != tt.wantSigning {
+		if _, err := os.Stat(filepath.Join(f.Dir, f.keyFileName("send.acme.example", "a1", "f0"))); (err == nil) != tt.wantSigning {
 			t.Errorf("%s: Stat(private key) = %v, want file to exist = %t", name, err, tt.wantSigning)
 		}
 	}
@@ -148,7 +145,7 @@ func TestSupersededKeyExpiresWithoutReplacement(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := selectorsInTables(t, "pem", f.Dir)["acme.example"]; got != "a1" {
-			t.Errorf("selector within the hold period = %q, want a1", got)
+			t.Errorf("selector within the lease = %q, want a1", got)
 		}
 		clock.advance(13 * time.Hour)
 	}
@@ -156,7 +153,7 @@ func TestSupersededKeyExpiresWithoutReplacement(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := selectorsInTables(t, "pem", f.Dir); !maps.Equal(got, map[string]string{"zeta.example": "z1"}) {
-		t.Errorf("selectors after the hold period = %v, want only zeta.example", got)
+		t.Errorf("selectors after the lease = %v, want only zeta.example", got)
 	}
 	f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{"acme.example": next})
 	if err := f.applyChanges(t.Context(), feedPage("2", 2)); err != nil {

@@ -53,6 +53,7 @@ func fakeFetchForFeedItems(items map[string]api.FromDomainKeys) func(context.Con
 		for _, k := range items[from].Selectors {
 			s.Selectors = append(s.Selectors, api.SigningKey{
 				Selector: k.Selector, Domain: k.Domain, Algorithm: k.Algorithm, PrivateKey: api.SecretString(testKey(k.Domain, k.Selector)),
+				Fingerprint: k.Fingerprint,
 			})
 		}
 		return s, nil
@@ -62,7 +63,7 @@ func fakeFetchForFeedItems(items map[string]api.FromDomainKeys) func(context.Con
 func feedItemWithSelectors(from string, selectors ...string) api.FromDomainKeys {
 	s := api.FromDomainKeys{From: from, SigningDomain: "send." + from}
 	for _, selector := range selectors {
-		s.Selectors = append(s.Selectors, api.SigningSelector{Selector: selector, Domain: s.SigningDomain, Algorithm: "rsa", Checksum: api.KeyChecksum("")})
+		s.Selectors = append(s.Selectors, api.SigningSelector{Selector: selector, Domain: s.SigningDomain, Algorithm: "rsa", Fingerprint: "f0"})
 	}
 	return s
 }
@@ -75,8 +76,8 @@ func newTestWriter(t *testing.T, format, dir string, clock *fakeClock) *fileWrit
 		t.Fatal(err)
 	}
 	d.SyncWrites = false // the tests simulate process crashes, not power failures
-	f := &fileWriter{outputConfig: o, holdPeriod: defaultHoldPeriod, outputDir: d, logger: slog.New(slog.DiscardHandler), now: clock.read}
-	f.sendUsageReport = func(context.Context, api.KeyUsageReport) error { return nil }
+	f := &fileWriter{outputConfig: o, maxAge: defaultMaxAge, outputDir: d, logger: slog.New(slog.DiscardHandler), now: clock.read}
+	f.acknowledge = func(context.Context, api.Acknowledgment) error { return nil }
 	if err := f.loadState(); err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +87,10 @@ func newTestWriter(t *testing.T, format, dir string, clock *fakeClock) *fileWrit
 // feedPage returns a page of the change feed. If after is empty, the page is a complete initial
 // listing.
 func feedPage(after string, next int, items ...api.FromDomainKeys) api.SigningChanges {
-	return api.SigningChanges{Items: items, NextCursor: fmt.Sprint(next), StartsFullList: after == "", FullListComplete: true}
+	return api.SigningChanges{
+		Items: items, NextCursor: fmt.Sprint(next), Lease: testLease,
+		StartsFullList: after == "", FullListComplete: true,
+	}
 }
 
 // selectorsInTables reads the files as the mail server would, and returns the selector for each
@@ -227,7 +231,7 @@ func TestUnusedKeyFilesDeletedAfterGracePeriod(t *testing.T) {
 	dir := t.TempDir()
 	clock := &fakeClock{now: testStartTime}
 	f := newTestWriter(t, "pem", dir, clock)
-	old := filepath.Join(dir, keyFileName("send.acme.example", "a1"))
+	old := filepath.Join(dir, f.keyFileName("send.acme.example", "a1", "f0"))
 	for i, selector := range []string{"a1", "a2"} {
 		item := feedItemWithSelectors("acme.example", selector)
 		f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{"acme.example": item})
@@ -327,14 +331,14 @@ func TestWriterRetriesUntilKeyMatchesFeed(t *testing.T) {
 	dir := t.TempDir()
 	f := newTestWriter(t, "pem", dir, &fakeClock{now: testStartTime})
 	acme := feedItemWithSelectors("acme.example", "a1")
-	acme.Selectors[0].Checksum = api.KeyChecksum("new")
+	acme.Selectors[0].Fingerprint = "new"
 	fetchCount := 0
 	f.fetchKeys = func(context.Context, string) (s api.SigningDocument, err error) {
-		s.Selectors = []api.SigningKey{{Selector: "a1", Domain: acme.SigningDomain, Algorithm: "rsa", PrivateKey: api.SecretString(testKey("", "old")), PublicKey: "old"}}
+		s.Selectors = []api.SigningKey{{Selector: "a1", Domain: acme.SigningDomain, Algorithm: "rsa", PrivateKey: api.SecretString(testKey("", "old")), Fingerprint: "old"}}
 		fetchCount++
 		if fetchCount > 2 {
 			s.Selectors[0].PrivateKey = api.SecretString(testKey(acme.SigningDomain, "a1"))
-			s.Selectors[0].PublicKey = "new"
+			s.Selectors[0].Fingerprint = "new"
 		}
 		return s, nil
 	}
@@ -353,32 +357,6 @@ func TestWriteKeyRejectsUnsafeNames(t *testing.T) {
 		k.PrivateKey = api.SecretString(testKey(k.Domain, k.Selector))
 		if _, err := f.writeKey(k); err == nil || !strings.Contains(err.Error(), "not a safe file name") {
 			t.Errorf("writeKey(selector %q, domain %q) = %v, want an error about the name", k.Selector, k.Domain, err)
-		}
-	}
-}
-
-func TestKeyUsageReportedOnlyAfterReload(t *testing.T) {
-	f := newTestWriter(t, "pem", t.TempDir(), &fakeClock{now: testStartTime})
-	var reports []api.KeyUsageReport
-	f.sendUsageReport = func(_ context.Context, in api.KeyUsageReport) error { reports = append(reports, in); return nil }
-	f.ReloadCommand = []string{"/bin/false"}
-	acme := feedItemWithSelectors("acme.example", "a1")
-	f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{"acme.example": acme})
-	if err := f.applyChanges(t.Context(), feedPage("", 1, acme)); err == nil || len(reports) != 0 {
-		t.Fatalf("applyChanges() with a failing reload = %v and sent reports %v, want an error and no reports", err, reports)
-	}
-	f.ReloadCommand = nil
-	for i, step := range []struct {
-		item api.FromDomainKeys
-		want []string
-	}{{acme, []string{"a1"}}, {feedItemWithSelectors("acme.example", "a2"), []string{"a2"}}, {api.FromDomainKeys{From: "acme.example"}, nil}} {
-		f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{"acme.example": step.item})
-		reports = nil
-		if err := f.applyChanges(t.Context(), feedPage(f.state.FeedCursor, i+1, step.item)); err != nil {
-			t.Fatal(err)
-		}
-		if len(reports) != 1 || len(reports[0].Items) != 1 || reports[0].Items[0].Domain != "send.acme.example" || reports[0].Items[0].Selectors == nil || !slices.Equal(reports[0].Items[0].Selectors, step.want) {
-			t.Errorf("step %d: reports = %+v, want one with selectors %v", i, reports, step.want)
 		}
 	}
 }

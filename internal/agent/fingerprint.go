@@ -10,12 +10,12 @@ import (
 	"authd/api"
 )
 
-// keysFingerprint identifies the keys in s by their DNS names and checksums. Names alone are not
-// enough, because a stolen key may be replaced under the same selector.
+// keysFingerprint identifies the keys in s by their DNS names and fingerprints. Names alone are
+// not enough, because selectors are reused.
 func keysFingerprint(s api.SigningDocument) string {
 	selectors := make([]api.SigningSelector, len(s.Selectors))
 	for i, k := range s.Selectors {
-		selectors[i] = api.SigningSelector{Selector: k.Selector, Domain: k.Domain, Checksum: api.KeyChecksum(k.PublicKey)}
+		selectors[i] = api.SigningSelector{Selector: k.Selector, Domain: k.Domain, Fingerprint: k.Fingerprint}
 	}
 	return feedFingerprint(api.FromDomainKeys{Selectors: selectors})
 }
@@ -24,7 +24,7 @@ func keysFingerprint(s api.SigningDocument) string {
 func feedFingerprint(s api.FromDomainKeys) string {
 	parts := make([]string, len(s.Selectors))
 	for i, k := range s.Selectors {
-		parts[i] = k.Selector + "._domainkey." + k.Domain + "=" + k.Checksum
+		parts[i] = k.Selector + "._domainkey." + k.Domain + "=" + k.Fingerprint
 	}
 	slices.Sort(parts)
 	return strings.Join(parts, " ")

@@ -29,9 +29,8 @@ const (
 	// with it. Each subdomain of a customer's domain has its own set, so their number is otherwise
 	// unbounded. The least recently used set is evicted.
 	maxKeySets = 100_000
-	// defaultHoldPeriod is how long a key set is served while no node answers, unless the
-	// configuration or the pool specifies a period.
-	defaultHoldPeriod = 24 * time.Hour
+	// defaultMaxAge is the default of cache_ttl, which can only shorten a lease.
+	defaultMaxAge = 7 * 24 * time.Hour
 )
 
 // A keyQuery identifies a sender by its tenant and the domain in From:. If Tenant is empty, the
@@ -43,11 +42,11 @@ type keyQuery struct{ Tenant, FromDomain string }
 type keySet struct {
 	keyQuery
 	signingJSON []byte // an api.SigningDocument encoded as JSON
-	// fetchedAt is when the set was requested from a node.
-	fetchedAt time.Time
-	// holdPeriod is how long the pool lets mail servers use the keys without confirmation.
-	holdPeriod time.Duration
-	hasKeys    bool
+	// confirmedAt is when the data of the node that delivered the set was last known to be current.
+	confirmedAt time.Time
+	// maxAge is the length of the lease, which starts at each confirmation.
+	maxAge  time.Duration
+	hasKeys bool
 	// imported is set if the domain signs with an imported key, which a limited token may not use.
 	imported bool
 	// signsRemotely is set if the private keys stay on the nodes, which compute the signatures.
@@ -57,24 +56,41 @@ type keySet struct {
 	fingerprint   string // see keysFingerprint
 	// dkimKeys returns the parsed keys in signingJSON.
 	dkimKeys func() ([]dkimKey, error)
-	// trackedByFeed is set if the change feed announces changes to these keys. Every successful
+	// renewedByFeed is set if the change feed announces changes to these keys. Every successful
 	// read of the feed then confirms the set.
-	trackedByFeed     bool
-	lastRequestedUnix atomic.Int64 // when the set was last requested, in Unix seconds
+	renewedByFeed     bool
+	lastRequestedUnix *atomic.Int64 // when the set was last requested, in Unix seconds
 }
 
-func newKeySet(q keyQuery, signing api.SigningDocument, fetchedAt time.Time) (*keySet, error) {
+func newKeySet(q keyQuery, signing api.SigningDocument, requestedAt time.Time) (*keySet, error) {
+	lease := signing.Lease
+	signing.Lease = api.Lease{} // the agent enforces it on behalf of the mail server
 	body, err := json.Marshal(signing)
 	if err != nil {
 		return nil, fmt.Errorf("encoding the keys for %s: %w", q.FromDomain, err)
 	}
-	set := &keySet{keyQuery: q, signingJSON: body, fetchedAt: fetchedAt, holdPeriod: time.Duration(signing.CacheSeconds) * time.Second, hasKeys: len(signing.Selectors) > 0, signsRemotely: len(signing.Selectors) > 0 && signing.Selectors[0].PrivateKey == "", signingDomain: signing.Domain, fingerprint: keysFingerprint(signing), dkimKeys: lazyDKIMKeys(body)}
-	set.imported = signing.UsesImportedKey
-	if set.holdPeriod <= 0 {
-		set.holdPeriod = defaultHoldPeriod
+	set := &keySet{
+		keyQuery:          q,
+		signingJSON:       body,
+		confirmedAt:       leaseStart(lease, requestedAt),
+		maxAge:            time.Duration(lease.MaxAgeSeconds) * time.Second,
+		hasKeys:           len(signing.Selectors) > 0,
+		imported:          signing.UsesImportedKey,
+		signsRemotely:     len(signing.Selectors) > 0 && signing.Selectors[0].PrivateKey == "",
+		signingDomain:     signing.Domain,
+		fingerprint:       keysFingerprint(signing),
+		dkimKeys:          lazyDKIMKeys(body),
+		lastRequestedUnix: new(atomic.Int64),
 	}
-	set.lastRequestedUnix.Store(fetchedAt.Unix())
+	set.lastRequestedUnix.Store(requestedAt.Unix())
 	return set, nil
+}
+
+// withoutRenewal returns a copy of k whose lease the change feed no longer renews.
+func (k *keySet) withoutRenewal() *keySet {
+	c := *k
+	c.renewedByFeed = false
+	return &c
 }
 
 // A keyStore holds the key sets that the mail server has requested, and fetches them again when
@@ -84,21 +100,33 @@ type keyStore struct {
 	prefetcher *keyPrefetcher // nil if prefetching is disabled
 	cache      *diskCache
 	logger     *slog.Logger
-	holdPeriod time.Duration
+	maxAge     time.Duration
 	now        func() time.Time
+
+	saveMu sync.Mutex // keeps an older version of a set from reaching the disk last
 
 	mu       sync.RWMutex // guards the fields below
 	sets     map[keyQuery]*keySet
 	inFlight map[keyQuery]*keyFetch
-	// lastFeedReadAt is when the agent last read the change feed, or zero if it never has.
-	lastFeedReadAt      time.Time
+	// feedConfirmedAt is the start of the lease from the change feed, or zero if this process has
+	// not read it. feedLogIndex is the log index of the latest page.
+	feedLogIndex        uint64
+	feedConfirmedAt     time.Time
 	lastFeedReadSavedAt time.Time
 	inInitialListing    bool // the feed's initial listing is not complete yet
 }
 
 // newKeyStore returns a store that initially holds the key sets in c.
-func newKeyStore(n *failoverClient, c *diskCache, holdPeriod time.Duration, logger *slog.Logger) (*keyStore, error) {
-	s := &keyStore{nodes: n, cache: c, holdPeriod: holdPeriod, logger: logger, now: time.Now, sets: map[keyQuery]*keySet{}, inFlight: map[keyQuery]*keyFetch{}}
+func newKeyStore(n *failoverClient, c *diskCache, maxAge time.Duration, logger *slog.Logger) (*keyStore, error) {
+	s := &keyStore{
+		nodes:    n,
+		cache:    c,
+		maxAge:   maxAge,
+		logger:   logger,
+		now:      time.Now,
+		sets:     map[keyQuery]*keySet{},
+		inFlight: map[keyQuery]*keyFetch{},
+	}
 	cached, err := c.load()
 	if err != nil {
 		return nil, err
@@ -121,42 +149,48 @@ type keyFetch struct {
 	err    error
 }
 
-// errNoUsableKey means that no node answers and the key set is missing or past its hold period.
+// errNoUsableKey means that no node answers and the key set is missing or past its lease.
 var errNoUsableKey = errors.New("no node is reachable, and the agent has no unexpired key for this domain")
 
 // get returns the key set for q and its age. It fetches a set that is missing or old, and falls
 // back to a cached or prefetched one if no node answers.
 func (s *keyStore) get(ctx context.Context, q keyQuery) (*keySet, time.Duration, error) {
+	if s.nodes.tokenRevoked.Load() {
+		return nil, 0, errTokenRevoked
+	}
 	now := s.now()
 	s.mu.RLock()
-	cached, lastContact := s.sets[q], s.lastFeedReadAt
+	cached, feedConfirmedAt := s.sets[q], s.feedConfirmedAt
 	s.mu.RUnlock()
 	if cached != nil {
 		if cached.lastRequestedUnix.Load() != now.Unix() {
 			cached.lastRequestedUnix.Store(now.Unix())
 		}
-		age := cached.timeSinceConfirmed(now, lastContact)
-		if cached.hasKeys && age < revalidateAge {
-			if now.Sub(cached.fetchedAt) > backgroundRefreshAge {
+		age := cached.timeSinceConfirmed(now, feedConfirmedAt)
+		if cached.hasKeys && age < min(revalidateAge, cached.maxAge, s.maxAge) {
+			if now.Sub(cached.confirmedAt) > backgroundRefreshAge {
 				s.startFetch(q)
 			}
 			return cached, age, nil
 		}
 	}
-	if cached == nil || !cached.hasKeys || !s.isWithinHoldPeriod(cached, now, lastContact) {
-		cached = s.prefetcher.lookup(q, lastContact)
+	if cached == nil || !cached.hasKeys || !s.hasLease(cached, now, feedConfirmedAt) {
+		cached = s.prefetcher.lookup(q)
 	}
-	usable := cached != nil && s.isWithinHoldPeriod(cached, now, lastContact)
+	usable := cached != nil && s.hasLease(cached, now, feedConfirmedAt)
 	fetch := s.startFetch(q)
 	if usable && s.nodes.AllNodesUnreachable() {
-		return cached, cached.timeSinceConfirmed(now, lastContact), nil
+		return cached, cached.timeSinceConfirmed(now, feedConfirmedAt), nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, fetchWaitTimeout)
 	defer cancel()
 	select {
 	case <-fetch.done:
-		if fetch.err == nil {
-			return fetch.result, 0, nil
+		if fetch.err == nil && s.hasLease(fetch.result, now, feedConfirmedAt) {
+			return fetch.result, fetch.result.timeSinceConfirmed(now, feedConfirmedAt), nil
+		}
+		if errors.Is(fetch.err, errTokenRevoked) {
+			return nil, 0, fetch.err
 		}
 		if api.HasStatus(fetch.err, http.StatusNotFound) || !usable && isRejected(fetch.err) {
 			return nil, 0, fetch.err
@@ -164,25 +198,24 @@ func (s *keyStore) get(ctx context.Context, q keyQuery) (*keySet, time.Duration,
 	case <-ctx.Done():
 	}
 	if usable {
-		return cached, cached.timeSinceConfirmed(now, lastContact), nil
+		return cached, cached.timeSinceConfirmed(now, feedConfirmedAt), nil
 	}
 	return nil, 0, errNoUsableKey
 }
 
 // timeSinceConfirmed returns the time since a node last confirmed the key set, directly or through
 // the feed.
-func (k *keySet) timeSinceConfirmed(now, lastContact time.Time) time.Duration {
-	confirmedAt := k.fetchedAt
-	if k.trackedByFeed && lastContact.After(confirmedAt) {
-		confirmedAt = lastContact
+func (k *keySet) timeSinceConfirmed(now, feedConfirmedAt time.Time) time.Duration {
+	confirmedAt := k.confirmedAt
+	if k.renewedByFeed && feedConfirmedAt.After(confirmedAt) {
+		confirmedAt = feedConfirmedAt
 	}
 	return now.Sub(confirmedAt).Abs() // setting the clock back must not extend a key's life
 }
 
-// isWithinHoldPeriod reports whether set is within its hold period, and so may be served while no
-// node answers.
-func (s *keyStore) isWithinHoldPeriod(set *keySet, now, lastContact time.Time) bool {
-	return set.timeSinceConfirmed(now, lastContact) <= min(s.holdPeriod, set.holdPeriod)
+// hasLease reports whether set may still be served.
+func (s *keyStore) hasLease(set *keySet, now, feedConfirmedAt time.Time) bool {
+	return set.timeSinceConfirmed(now, feedConfirmedAt) <= min(s.maxAge, set.maxAge)
 }
 
 // startFetch starts fetching the key set for q, or returns the fetch that is already in progress.
@@ -203,29 +236,39 @@ func (s *keyStore) startFetch(q keyQuery) *keyFetch {
 func (s *keyStore) runFetch(q keyQuery, f *keyFetch) {
 	defer close(f.done)
 	for {
-		fetchedAt := s.now()
+		requestedAt := s.now()
 		signing, err := s.nodes.SigningKeys(context.Background(), q.Tenant, q.FromDomain)
 		var fetched *keySet
 		if err == nil {
-			fetched, err = newKeySet(q, signing, fetchedAt)
+			fetched, err = newKeySet(q, signing, requestedAt)
 		}
-		finished, removed := s.finishFetch(q, f, fetched, err)
-		if !finished {
-			continue
+		if finished, changed := s.finishFetch(q, f, fetched, signing.Lease, err); finished {
+			s.save(changed)
+			return
 		}
-		for _, old := range removed {
-			s.cache.remove(old)
-		}
-		if err == nil && fetched.hasKeys {
-			s.cache.put(fetched)
-		}
-		return
 	}
 }
 
-// finishFetch stores the result of a fetch and returns the queries whose key sets it removed. If
+// save makes the disk cache match the store for the given queries.
+func (s *keyStore) save(queries []keyQuery) {
+	for _, q := range queries {
+		s.saveMu.Lock()
+		s.mu.RLock()
+		set := s.sets[q]
+		s.mu.RUnlock()
+		if set != nil {
+			s.cache.put(set)
+		} else {
+			s.cache.remove(q)
+		}
+		s.saveMu.Unlock()
+	}
+}
+
+// finishFetch stores the result of a fetch and returns the queries whose key sets it changed. If
 // finished is false, the result is stale and the caller must repeat the request.
-func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, err error) (finished bool, removed []keyQuery) {
+func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, lease api.Lease,
+	err error) (finished bool, changed []keyQuery) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if f.keysChangedMidFetch && err == nil {
@@ -237,27 +280,24 @@ func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, err err
 	cached := s.sets[q]
 	switch {
 	// After any other error, the cached set stays.
+	case err == nil && cached != nil && isStale(lease) && fetched.confirmedAt.Before(cached.confirmedAt):
+		f.result = cached // the node knows less than the agent
 	case err == nil && fetched.hasKeys:
-		fetched.trackedByFeed = !s.lastFeedReadAt.IsZero()
+		// The feed will not repeat a change that it has announced, and that this node lacked.
+		fetched.renewedByFeed = !s.feedConfirmedAt.IsZero() && lease.LogIndex >= s.feedLogIndex
+		changed = append(changed, q)
 		if cached == nil && len(s.sets) >= maxKeySets {
-			removed = append(removed, s.evictOne())
+			changed = append(changed, s.evictOne())
 		}
 		s.sets[q] = fetched
 	case err == nil || api.HasStatus(err, http.StatusNotFound):
 		// A sender can put any name in From:, so only names that have keys are cached.
 		if cached != nil {
 			delete(s.sets, q)
-			removed = append(removed, q)
+			changed = append(changed, q)
 		}
 	}
-	return true, removed
-}
-
-// copyUntrackedByFeed returns a copy of k that reading the change feed no longer confirms.
-func (k *keySet) copyUntrackedByFeed() *keySet {
-	c := &keySet{keyQuery: k.keyQuery, signingJSON: k.signingJSON, fetchedAt: k.fetchedAt, holdPeriod: k.holdPeriod, hasKeys: k.hasKeys, signsRemotely: k.signsRemotely, signingDomain: k.signingDomain, fingerprint: k.fingerprint, dkimKeys: k.dkimKeys}
-	c.lastRequestedUnix.Store(k.lastRequestedUnix.Load())
-	return c
+	return true, changed
 }
 
 // evictOne removes one key set and returns its query. It approximates LRU by choosing the least

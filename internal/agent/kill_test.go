@@ -95,7 +95,7 @@ func (n *fakeRotatingNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var reply any
 	switch from, _ := strings.CutPrefix(r.URL.Path, "/v1/dkim/"); {
 	case r.Method == http.MethodPost:
-		reply = api.KeyUsageResponse{}
+		reply = struct{}{}
 	case from == "changes":
 		after := r.URL.Query().Get("after")
 		select {
@@ -112,6 +112,7 @@ func (n *fakeRotatingNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 				page.Items = append(page.Items, item)
 			}
 		}
+		page.Lease = testLease
 		reply = page
 	default:
 		s, _ := fakeFetchForFeedItems(n.feedItemsByDomain)(r.Context(), from)

@@ -100,12 +100,12 @@ func envelopeDomain(address string) (domain string, ok bool) {
 // checkAlignment asks the nodes whether the tenant may use the domains in m. It does so for every
 // message, because a domain that was unknown a moment ago may belong to a customer now.
 //
-// If no node answers, an earlier approval stays valid for the hold period. That cannot admit a
+// If no node answers, an earlier approval stays valid for the lease. That cannot admit a
 // forgery, because approved mail leaves only with the tenant's own signature. Fallback mail has
 // the platform's, so it is deferred.
 func (f *mailFilter) checkAlignment(m tenantSender, localPart string) (api.AlignmentResult, error) {
 	nodes, now := f.store.nodes, f.store.now()
-	approved := f.alignmentApprovals.isApprovedSince(m, now.Add(-f.store.holdPeriod))
+	approved := f.alignmentApprovals.isApprovedSince(m, now.Add(-f.store.maxAge))
 	if approved && nodes.AllNodesUnreachable() {
 		return api.AlignmentOwnDomain, nil
 	}

@@ -67,7 +67,7 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 	check("shop", sampleFromDomain, "b@bank.example", "451")
 	check("newcomer", sampleFromDomain, "", "451") // the approval was for one local part
 	check("thief", sampleFromDomain, "b@"+sampleFromDomain, "451")
-	env.clock.advance(defaultHoldPeriod + 1)
+	env.clock.advance(defaultMaxAge + 1)
 	check("shop", sampleFromDomain, "b@"+sampleFromDomain, "451")
 }
 

@@ -24,7 +24,7 @@ func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 	env := startMilter(t, nil)
 	pair := keystest.Pair(1)
 	env.addCustomer(t, "far.example", pair)
-	env.cluster.remoteKeysBySelector = map[string]*keys.Pair{"s0": pair}
+	env.cluster.remoteKeys = map[string]*keys.Pair{"key-s0": pair}
 	s := env.cluster.signingDocsByDomain["far.example"]
 	_, s.Selectors[0].PublicKey, _ = strings.Cut(pair.Payload(), "p=")
 	s.Selectors[0].PrivateKey = ""

@@ -132,7 +132,7 @@ func (s *messageSigner) finish() (values []string, err error) {
 }
 
 // An abortableSigner refuses to sign once its message has been aborted. A node would otherwise
-// count the signature, and staff would look for a message that was never sent.
+// count the signature against the token's limit.
 type abortableSigner struct {
 	crypto.Signer
 	aborted *atomic.Bool

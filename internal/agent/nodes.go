@@ -21,7 +21,10 @@ type failoverClient struct {
 	// none of them answered. It is zero once a node answers again.
 	unreachableUntil atomic.Int64
 	lastReplyAt      atomic.Int64 // when a node last answered, in Unix seconds
-	logger           *slog.Logger
+	// tokenRevoked is set once a node has said so. It is final, because a lagging node would still
+	// accept the token.
+	tokenRevoked atomic.Bool
+	logger       *slog.Logger
 }
 
 type node struct {
@@ -68,6 +71,9 @@ func (n *failoverClient) AllNodesUnreachable() bool {
 // to each node separately. A rejection that the other nodes would repeat counts as an answer.
 func callWithFailover[T any](ctx context.Context, n *failoverClient, timeout time.Duration, call func(context.Context, *api.Client) (T, error)) (T, error) {
 	var zero T
+	if n.tokenRevoked.Load() {
+		return zero, errTokenRevoked
+	}
 	var errs, deniedErr error
 	first := n.preferredNodeIndex.Load()
 	for i := range n.nodes {
@@ -75,6 +81,10 @@ func callWithFailover[T any](ctx context.Context, n *failoverClient, timeout tim
 		reqCtx, cancel := context.WithTimeout(ctx, timeout)
 		out, err := call(reqCtx, n.nodes[index].api)
 		cancel()
+		if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeTokenRevoked {
+			n.tokenRevoked.Store(true)
+			return zero, errTokenRevoked
+		}
 		switch {
 		case err == nil || isRejected(err) && !isAuthError(err):
 			n.preferredNodeIndex.Store(index)
@@ -105,29 +115,31 @@ func callWithFailover[T any](ctx context.Context, n *failoverClient, timeout tim
 // token determines the sender.
 func (n *failoverClient) SigningKeys(ctx context.Context, tenant, from string) (api.SigningDocument, error) {
 	return callWithFailover(ctx, n, requestTimeout, func(ctx context.Context, c *api.Client) (api.SigningDocument, error) {
-		if tenant != "" {
-			return c.GetTenantSigningKeys(ctx, tenant, from)
-		}
-		return c.GetSigningKeys(ctx, from)
+		return c.GetSigningKeys(ctx, tenant, from)
 	})
 }
 
 // LastReplyUnix returns the Unix time at which a node last answered, or 0 if none has.
 func (n *failoverClient) LastReplyUnix() int64 { return n.lastReplyAt.Load() }
 
-// fullUsageReportInterval is how often a client reports all keys in use, in case a node lost track.
-const fullUsageReportInterval = time.Hour
-
-// maxUsageReportItems is the maximum number of domains in one report.
-const maxUsageReportItems = 1000
-
-// ReportKeyUsage reports to the cluster which keys are in use.
-func (n *failoverClient) ReportKeyUsage(ctx context.Context, in api.KeyUsageReport) error {
-	_, err := callWithFailover(ctx, n, requestTimeout, func(ctx context.Context, c *api.Client) (api.KeyUsageResponse, error) {
-		return c.ReportKeyUsage(ctx, in)
+// Acknowledge calls [api.Client.AcknowledgeChanges].
+func (n *failoverClient) Acknowledge(ctx context.Context, in api.Acknowledgment) error {
+	_, err := callWithFailover(ctx, n, requestTimeout, func(ctx context.Context, c *api.Client) (struct{}, error) {
+		return struct{}{}, c.AcknowledgeChanges(ctx, in)
 	})
 	return err
 }
+
+// leaseStart returns when the data in a reply was last known to be current.
+func leaseStart(l api.Lease, receivedAt time.Time) time.Time {
+	return receivedAt.Add(-time.Duration(l.AgeSeconds) * time.Second)
+}
+
+// isStale reports whether a reply is so old that its node is probably cut off from the others.
+func isStale(l api.Lease) bool { return time.Duration(l.AgeSeconds)*time.Second > revalidateAge }
+
+var errTokenRevoked = errors.New("the agent's token was revoked, so mail is deferred: " +
+	"put a new token in token_file, and restart the agent")
 
 // isRejected reports whether err is a definite rejection by a working node: an API error with a
 // status below 500 other than 429.
@@ -164,18 +176,22 @@ func (n *failoverClient) NextChanges(ctx context.Context, after string, wait int
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeGone && after != "" {
 		return read("")
 	}
+	if isStale(page.Lease) {
+		n.preferredNodeIndex.Add(1) // another node may know more
+	}
 	return page, err
 }
 
 // FollowChanges passes each page of the change feed to apply until ctx is done. If apply fails, it
-// reads the same page again. Each time the feed cannot be read, it calls onUnreachable instead.
-func (n *failoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger, apply func(context.Context, api.SigningChanges) error, onUnreachable func(context.Context) error) {
+// reads the same page again. Each time the feed cannot be read, it calls onError instead.
+func (n *failoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger,
+	apply func(context.Context, api.SigningChanges) error, onError func(context.Context, error) error) {
 	lastError, delay := "", minApplyRetryDelay
 	for ctx.Err() == nil {
 		page, err := n.NextChanges(ctx, after, feedWaitSeconds)
 		if err != nil {
 			delay = minApplyRetryDelay
-			err = errors.Join(err, onUnreachable(ctx))
+			err = errors.Join(err, onError(ctx, err))
 		} else if err = apply(ctx, page); err != nil {
 			delay = min(2*delay, maxApplyRetryDelay)
 		}

@@ -17,6 +17,7 @@ import (
 type outputConfig struct {
 	Format        string   `toml:"format"`
 	Dir           string   `toml:"dir"`
+	TokenFile     string   `toml:"token_file"`
 	SignerName    string   `toml:"signer_name"`
 	Owner         string   `toml:"owner"`
 	Group         string   `toml:"group"`

@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"maps"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,12 +19,10 @@ import (
 // A keyPrefetcher fetches the keys of all customers before the mail server requests them, so that a
 // customer's first message is signed even while no node is reachable.
 //
-// Prefetched keys must not delay an emergency rotation. The prefetcher therefore fetches them under
-// a separate signer name and immediately reports that it signs with none of them. When the mail
-// server requests a key, the agent queries the nodes as usual, and serves a prefetched key only if
-// no node answers.
+// When the mail server requests a key, the agent queries the nodes as usual, and serves a
+// prefetched key only if no node answers.
 type keyPrefetcher struct {
-	nodes  *failoverClient // uses the prefetcher's signer name
+	nodes  *failoverClient
 	cache  *diskCache
 	logger *slog.Logger
 	now    func() time.Time
@@ -44,25 +40,22 @@ type keyPrefetcher struct {
 	capacity *fairqueue.Semaphore
 	// seenInInitialListing contains the queries seen so far in the feed's initial listing. It is
 	// nil until the first listing begins.
-	seenInInitialListing  map[keyQuery]bool
-	initialListingDone    bool            // the initial listing has been read to the end
-	domainsToReportUnused map[string]bool // domains that must still be reported as having no key in use
-	wake                  chan struct{}   // signals run that there are pending queries
+	seenInInitialListing map[keyQuery]bool
+	initialListingDone   bool          // the initial listing has been read to the end
+	wake                 chan struct{} // signals run that there are pending queries
 }
 
 const (
-	// prefetchSignerSuffix is appended to the host name to form the prefetcher's signer name.
-	prefetchSignerSuffix = ".ahead"
 	// maxConcurrentPrefetches is small, because no message waits for these requests.
 	maxConcurrentPrefetches = 2
-	// prefetchBatchSize is the number of queries to fetch before reporting their keys as unused.
+	// prefetchBatchSize is the number of queries that one round fetches.
 	prefetchBatchSize = 100
 )
 
 func newKeyPrefetcher(n *failoverClient, c *diskCache, logger *slog.Logger) (*keyPrefetcher, error) {
 	p := &keyPrefetcher{
 		nodes: n, cache: c, logger: logger, now: time.Now, sets: map[keyQuery]*keySet{}, pendingFingerprints: map[keyQuery]string{}, suspendedDomains: map[keyQuery]bool{}, capacity: fairqueue.NewSemaphore(maxKeySets),
-		domainsToReportUnused: map[string]bool{}, wake: make(chan struct{}, 1),
+		wake: make(chan struct{}, 1),
 	}
 	cached, err := c.load()
 	for _, set := range cached {
@@ -80,6 +73,7 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 		p.seenInInitialListing = map[keyQuery]bool{}
 		p.initialListingDone = false
 		clear(p.suspendedDomains)
+		clear(p.pendingFingerprints)
 		p.capacity = fairqueue.NewSemaphore(maxKeySets)
 	}
 	for _, item := range page.Items {
@@ -107,8 +101,12 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 				p.suspendedDomains[q] = true
 			}
 		case !known && !p.capacity.TryAcquire(bucket, 1):
-		case current == nil || current.fingerprint != feedFingerprint(item):
+		case current == nil || !current.renewedByFeed:
 			p.pendingFingerprints[q] = feedFingerprint(item)
+		case current.fingerprint != feedFingerprint(item):
+			p.pendingFingerprints[q] = feedFingerprint(item)
+			p.sets[q] = current.withoutRenewal()
+			p.cache.put(p.sets[q])
 		}
 	}
 	if page.FullListComplete && !p.initialListingDone {
@@ -136,8 +134,8 @@ func (p *keyPrefetcher) remove(q keyQuery) {
 }
 
 // lookup returns the prefetched keys for q.From or its closest parent domain, or nil if there are
-// none. lastFeedReadAt is when the agent last read the change feed. A nil prefetcher has no keys.
-func (p *keyPrefetcher) lookup(q keyQuery, lastContact time.Time) (found *keySet) {
+// none. A nil prefetcher has no keys.
+func (p *keyPrefetcher) lookup(q keyQuery) (found *keySet) {
 	if p == nil {
 		return nil
 	}
@@ -149,11 +147,6 @@ func (p *keyPrefetcher) lookup(q keyQuery, lastContact time.Time) (found *keySet
 		}
 		if set := p.sets[q]; found == nil && set != nil {
 			found = set
-			if _, changed := p.pendingFingerprints[q]; !changed && lastContact.After(set.fetchedAt) {
-				copied := set.copyUntrackedByFeed()
-				copied.fetchedAt = lastContact
-				found = copied
-			}
 		}
 		if !p.initialListingDone {
 			// Until the listing is complete, a name in between may belong to another domain.
@@ -174,7 +167,7 @@ func (p *keyPrefetcher) run(ctx context.Context) {
 			delay = 0
 		}
 		p.mu.Lock()
-		idle := len(p.pendingFingerprints)+len(p.domainsToReportUnused) == 0
+		idle := len(p.pendingFingerprints) == 0
 		p.mu.Unlock()
 		if idle {
 			select {
@@ -190,8 +183,7 @@ func (p *keyPrefetcher) run(ctx context.Context) {
 	}
 }
 
-// fetchBatch fetches some pending keys and reports them to the cluster as unused. It returns true
-// if all fetches and the report succeeded.
+// fetchBatch fetches some pending keys, and reports whether it got them all.
 func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 	p.mu.Lock()
 	batch := map[keyQuery]string{}
@@ -210,18 +202,17 @@ func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 			if failed.Load() {
 				return nil
 			}
-			fetchedAt := p.now()
+			requestedAt := p.now()
 			signing, err := p.nodes.SigningKeys(ctx, q.Tenant, q.FromDomain)
 			if err != nil {
 				failed.Store(!api.HasStatus(err, http.StatusNotFound))
 			} else if keysFingerprint(signing) == want {
-				p.store(q, signing, fetchedAt)
+				p.store(q, signing, requestedAt)
 			}
 			return nil
 		})
 	}
 	_ = g.Wait() // failed queries stay pending
-	reported := p.reportUnused(ctx)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for q, want := range batch {
@@ -229,49 +220,22 @@ func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 			return false // the nodes are unreachable, or one is lagging
 		}
 	}
-	return reported
+	return true
 }
 
 // store saves fetched keys, unless the feed has announced different ones in the meantime.
-func (p *keyPrefetcher) store(q keyQuery, s api.SigningDocument, fetchedAt time.Time) {
-	set, err := newKeySet(q, s, fetchedAt)
+func (p *keyPrefetcher) store(q keyQuery, s api.SigningDocument, requestedAt time.Time) {
+	set, err := newKeySet(q, s, requestedAt)
 	if err != nil {
 		p.logger.Warn("discarding prefetched keys", "from", q.FromDomain, "error", err)
 		return
 	}
-	set.trackedByFeed = true
+	set.renewedByFeed = true
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, k := range s.Selectors {
-		p.domainsToReportUnused[k.Domain] = true
-	}
 	if want, pending := p.pendingFingerprints[q]; pending && set.fingerprint == want {
 		delete(p.pendingFingerprints, q)
 		p.sets[q] = set
 		p.cache.put(set)
 	}
-}
-
-// reportUnused reports to the cluster that the prefetched keys are not in use. It returns false if
-// the report failed.
-func (p *keyPrefetcher) reportUnused(ctx context.Context) bool {
-	p.mu.Lock()
-	domains := slices.Sorted(maps.Keys(p.domainsToReportUnused))
-	p.mu.Unlock()
-	if len(domains) == 0 {
-		return true
-	}
-	var report api.KeyUsageReport
-	for _, domain := range domains[:min(len(domains), maxUsageReportItems)] {
-		report.Items = append(report.Items, api.DomainKeyUsage{Domain: domain, Selectors: []string{}})
-	}
-	if err := p.nodes.ReportKeyUsage(ctx, report); err != nil {
-		return false
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, item := range report.Items {
-		delete(p.domainsToReportUnused, item.Domain)
-	}
-	return true
 }

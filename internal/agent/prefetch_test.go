@@ -32,7 +32,7 @@ func newPrefetchingAgent(t *testing.T, c *fakeCluster, cache *diskCache, items .
 }
 
 func feedItem(from, selector string) api.FromDomainKeys {
-	return api.FromDomainKeys{From: from, SigningDomain: from, Selectors: []api.SigningSelector{{Selector: selector, Domain: from, Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
+	return api.FromDomainKeys{From: from, SigningDomain: from, Selectors: []api.SigningSelector{{Selector: selector, Domain: from, Algorithm: "rsa", Fingerprint: "f0"}}}
 }
 
 func TestPrefetchedKeysServedWhileNodesDown(t *testing.T) {
@@ -51,16 +51,6 @@ func TestPrefetchedKeysServedWhileNodesDown(t *testing.T) {
 	}
 	s.clock.advance(25 * time.Hour)
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
-}
-
-// An emergency rotation must not wait for a mail server that never signed with the key.
-func TestPrefetchedKeysReportedAsUnused(t *testing.T) {
-	c := newFakeCluster()
-	c.setKey(sampleFromDomain, "one")
-	newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"))
-	if len(c.usageReports) != 1 || len(c.usageReports[0].Items) != 1 || c.usageReports[0].Items[0].Domain != sampleFromDomain || len(c.usageReports[0].Items[0].Selectors) != 0 {
-		t.Errorf("usage reports = %+v, want one that lists the domain with no selectors", c.usageReports)
-	}
 }
 
 func TestPrefetchedKeysFollowChangeFeed(t *testing.T) {
@@ -89,11 +79,11 @@ func TestPrefetchedKeyReplacedUnderSameSelector(t *testing.T) {
 	s := newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"))
 	c.mu.Lock()
 	next := c.signingDocsByDomain[sampleFromDomain].Selectors[0]
-	next.PrivateKey, next.PublicKey = "the next key", "next"
-	c.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{Selectors: []api.SigningKey{next}, Selector: "one", PrivateKey: next.PrivateKey, Domain: sampleFromDomain, CacheSeconds: 86400}
+	next.PrivateKey, next.Fingerprint = "the next key", "next"
+	c.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{Selectors: []api.SigningKey{next}, Selector: "one", PrivateKey: next.PrivateKey, Domain: sampleFromDomain}
 	c.mu.Unlock()
 	item := feedItem(sampleFromDomain, "one")
-	item.Selectors[0].Checksum = api.KeyChecksum("next")
+	item.Selectors[0].Fingerprint = "next"
 	s.applyFeedPage(t, feedPage("1", 2, item))
 	if !s.store.prefetcher.fetchBatch(t.Context()) {
 		t.Fatal("fetchBatch() after a key replacement = false, want true")

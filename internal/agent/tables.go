@@ -55,10 +55,12 @@ func parseTableLines(text []byte) map[string]string {
 	return lines
 }
 
+// A keyPathFunc returns the path of a private key.
+type keyPathFunc func(api.SigningSelector) string
+
 // tableFormats maps each output format to the function that builds its tables. The fallback,
-// [api.NoKeyRejectMail] or [api.NoKeyDeferMail], applies to mail that matches no item. keyPath
-// returns the path of a private key.
-var tableFormats = map[string]func(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable{
+// [api.NoKeyRejectMail] or [api.NoKeyDeferMail], applies to mail that matches no item.
+var tableFormats = map[string]func(items []api.FromDomainKeys, fallback string, keyPath keyPathFunc) []lookupTable{
 	"opendkim": openDKIMTables,
 	"exim":     eximTables,
 	"pem":      pemTables,
@@ -105,11 +107,12 @@ func feedItemsForTables(from map[string]lookupTableDomain) (items []api.FromDoma
 // OpenDKIM defers mail whose key it cannot read, so all mail that must wait is mapped to a key
 // without a file. OpenDKIM cannot reject mail from a subdomain while signing mail from its parent,
 // so that mail is deferred too.
-func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable {
+func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath keyPathFunc) []lookupTable {
 	const noKeyName = "no-key"
 	keyTable := lookupTable{name: "KeyTable", linesByFirstWord: map[string]string{}, referencedByLaterTable: true}
 	signingTable := lookupTable{name: "SigningTable", linesByFirstWord: map[string]string{}}
-	keyTable.linesByFirstWord[noKeyName] = fmt.Sprintf("%s %s:%s:%s", noKeyName, noKeyName, noKeyName, keyPath(noKeyName, noKeyName))
+	noKey := api.SigningSelector{Domain: noKeyName, Selector: noKeyName}
+	keyTable.linesByFirstWord[noKeyName] = fmt.Sprintf("%s %s:%s:%s", noKeyName, noKeyName, noKeyName, keyPath(noKey))
 	addSigningLine := func(pattern, name string) {
 		line := pattern + " " + name
 		signingTable.linesByFirstWord[line] = line
@@ -134,7 +137,7 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(do
 					name += "/" + s.Domain // the platform's own signature
 					multipleSignatures = true
 				}
-				keyTable.linesByFirstWord[name] = fmt.Sprintf("%s %s:%s:%s", name, s.Domain, s.Selector, keyPath(s.Domain, s.Selector))
+				keyTable.linesByFirstWord[name] = fmt.Sprintf("%s %s:%s:%s", name, s.Domain, s.Selector, keyPath(s))
 				addSigningLine(pattern+from.From, name)
 				hasKey = true
 			}
@@ -152,7 +155,7 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(do
 // eximTables returns two files for Exim's lsearch. One maps a signing domain to its selectors. The
 // other maps a From: domain to its signing domains, or to "reject" or "defer". Exim derives the
 // key's path from the domain and selector.
-func eximTables(items []api.FromDomainKeys, fallback string, _ func(domain, selector string) string) []lookupTable {
+func eximTables(items []api.FromDomainKeys, fallback string, _ keyPathFunc) []lookupTable {
 	selectors := lookupTable{name: "selectors", linesByFirstWord: map[string]string{}, referencedByLaterTable: true}
 	domains := lookupTable{name: "domains", linesByFirstWord: map[string]string{}}
 	for _, from := range items {
@@ -180,7 +183,7 @@ func eximTables(items []api.FromDomainKeys, fallback string, _ func(domain, sele
 
 // pemTables returns one table for custom programs. Each line has a From: domain, followed either by
 // the d= domain, selector, algorithm and key path, or by "reject" or "defer".
-func pemTables(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable {
+func pemTables(items []api.FromDomainKeys, fallback string, keyPath keyPathFunc) []lookupTable {
 	t := lookupTable{name: "keys.txt", linesByFirstWord: map[string]string{}}
 	add := func(words ...string) {
 		line := strings.Join(words, " ")
@@ -188,7 +191,7 @@ func pemTables(items []api.FromDomainKeys, fallback string, keyPath func(domain,
 	}
 	for _, from := range items {
 		for _, s := range from.Selectors {
-			add(from.From, s.Domain, s.Selector, s.Algorithm, keyPath(s.Domain, s.Selector))
+			add(from.From, s.Domain, s.Selector, s.Algorithm, keyPath(s))
 		}
 		if len(from.Selectors) == 0 {
 			add(from.From, from.NoKeyAction)

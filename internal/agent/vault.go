@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"context"
 	"crypto/ed25519"
 	"crypto/sha256"
 	"crypto/subtle"
@@ -43,7 +42,7 @@ type vaultHandler struct {
 // A vaultRequest asks for all keys of a domain or, if selector is set, for one key.
 type vaultRequest struct {
 	keyQuery
-	selector string
+	selector string // or the fingerprint of the key
 	isKVv2   bool
 }
 
@@ -118,7 +117,7 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	body := set.signingJSON
 	if req.selector != "" {
-		if body, err = h.selectorDocument(r, set, req.selector); err != nil {
+		if body, err = keyDocument(set, req.selector); err != nil {
 			h.writeError(w, err)
 			return
 		}
@@ -126,7 +125,7 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// See RFC 9111, section 5.1.
 	w.Header()["Age"] = []string{strconv.FormatInt(int64(age/time.Second), 10)}
 	if req.isKVv2 {
-		if body, err = json.Marshal(api.NewVaultVersioned(json.RawMessage(body), set.fetchedAt)); err != nil {
+		if body, err = json.Marshal(api.NewVaultVersioned(json.RawMessage(body), set.confirmedAt)); err != nil {
 			h.writeError(w, err)
 			return
 		}
@@ -170,30 +169,24 @@ func (h *vaultHandler) isAuthorized(r *http.Request) bool {
 	return subtle.ConstantTimeCompare(sum[:], h.mailServerTokenHash) == 1
 }
 
-// selectorDocument returns the JSON document for one selector. An active key is taken from set. For
-// any other selector, the nodes are queried.
-func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selector string) ([]byte, error) {
+// keyDocument returns the JSON document for the key in set that has the given selector or
+// fingerprint.
+func keyDocument(set *keySet, name string) ([]byte, error) {
 	var s api.SigningDocument
 	if err := json.Unmarshal(set.signingJSON, &s); err != nil {
 		return nil, fmt.Errorf("reading the keys for %s: %w", set.FromDomain, err)
 	}
 	for _, k := range s.Selectors {
-		if k.Selector == selector && k.Domain == s.Domain {
+		if k.Fingerprint == name || k.Selector == name && k.Domain == s.Domain {
 			text, err := privateKeyPEM(k)
 			if err != nil {
 				return nil, err
 			}
 			k.PrivateKey = text // a single key is always PEM, which every client can read
-			return json.Marshal(api.KeyDocument{SigningKey: k, Stage: api.KeyActive})
+			return json.Marshal(k)
 		}
 	}
-	k, err := callWithFailover(r.Context(), h.store.nodes, requestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
-		return c.GetSigningKey(ctx, set.FromDomain, selector)
-	})
-	if err != nil {
-		return nil, err
-	}
-	return json.Marshal(k)
+	return nil, &api.Problem{Status: http.StatusNotFound}
 }
 
 // privateKeyPEM returns the private key of k in PEM-encoded PKCS #8. The API delivers Ed25519 keys

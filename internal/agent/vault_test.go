@@ -70,20 +70,6 @@ func TestCachedKeysServedWhileNodesDown(t *testing.T) {
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusOK)
 }
 
-func TestPoolHoldPeriodLimitsCachedKeys(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(sampleFromDomain, "one")
-	short := s.cluster.signingDocsByDomain[sampleFromDomain]
-	short.CacheSeconds = 3600
-	s.cluster.signingDocsByDomain[sampleFromDomain] = short
-	s.activeSelector(t, sampleFromDomain)
-	s.cluster.setDown(true, "one", "two")
-	s.clock.advance(59 * time.Minute)
-	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusOK)
-	s.clock.advance(2 * time.Minute)
-	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
-}
-
 func TestDeletedDomainDroppedFromCache(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	s.cluster.setKey(sampleFromDomain, "one")
@@ -95,7 +81,7 @@ func TestDeletedDomainDroppedFromCache(t *testing.T) {
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 }
 
-// Replacing the agent's token must not interrupt mail.
+// A lagging node does not know a new token. That is not a revocation.
 func TestCachedKeysServedAfterTokenRejected(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	s.cluster.setKey(sampleFromDomain, "one")
@@ -133,6 +119,7 @@ func TestVaultPathVariants(t *testing.T) {
 		"/v1/dkim//" + sampleFromDomain + "/one":                     `"data":{"selector":"one"`,
 		"/v1/secret/data/dkim/" + sampleFromDomain:                   `"data":{"data":{"selectors":[{"selector":"one"`,
 		"/v1/secret/data/dkim/" + sampleFromDomain + "/one":          `"data":{"data":{"selector":"one"`,
+		"/v1/dkim/" + sampleFromDomain + "/f0":                       `"data":{"selector":"one"`,
 		"/v1/tenants/t1/dkim/" + sampleFromDomain:                    `"data":{"selectors":[{"selector":"of-t1"`,
 		"/v1/sys/internal/ui/mounts/secret/dkim/" + sampleFromDomain: `"data":{"options":{"version":"2"},"path":"secret/","type":"kv"}`,
 	} {
@@ -210,7 +197,7 @@ func TestEd25519SelectorServedAsPEM(t *testing.T) {
 		Selector: "ed", Domain: sampleFromDomain, Algorithm: "ed25519", PrivateKey: api.SecretString(base64.StdEncoding.EncodeToString(private.Seed())),
 	}}}
 	body, _ := s.get(t, "/v1/dkim/"+sampleFromDomain+"/ed", http.StatusOK)
-	var v api.VaultKeyReply
+	var v api.VaultReply[api.SigningKey]
 	if err := json.Unmarshal([]byte(body), &v); err != nil {
 		t.Fatal(err)
 	}

@@ -162,9 +162,7 @@ func (a *attack) callWithCredential(credential, method, path string, body jsonOb
 
 func (a *attack) send(credential, method, path string, body jsonObject) servertest.Response {
 	a.TokensByScope["adversary"] = credential
-	reply := a.DoAs("adversary", method, path, encodeBody(body))
-	servertest.Eventually(a.T, "the set-up page's DNS check", func() bool { return !a.Handler.Setup().HasRunningPreflights() })
-	return reply
+	return a.DoAs("adversary", method, path, encodeBody(body))
 }
 
 func encodeBody(body jsonObject) string {
@@ -253,7 +251,7 @@ func (g argumentGenerator) plausibleString(field string) string {
 		field = ""
 	}
 	switch field {
-	case "domain", "domains", "from", "signing_scope":
+	case "domain", "domains", "from", "from_domains", "signing_scope":
 		return g.domain
 	case "address":
 		return "via-evil@" + g.domain
@@ -263,6 +261,8 @@ func (g argumentGenerator) plausibleString(field string) string {
 		return pickOne(g.random, "default", "bulk", "dedicated", "shared")
 	case "selector", "dkim":
 		return pickOne(g.random, append([]string{"x", importedSelector}, g.selectorsOf(g.domain)...)...)
+	case "fingerprint":
+		return pickOne(g.random, append(g.fingerprintsOf(g.domain), "x")...)
 	case "name":
 		return pickOne(g.random, g.randomOwnerName(), g.randomOwnerName(), g.randomOwnerName(), g.randomOwnerName(), "@")
 	case "type":

@@ -19,7 +19,7 @@ func (a *attack) withDelayedWrites(cleanUp func()) {
 	}
 	a.replica.holding = false
 	cleanUp()
-	a.AdvanceRotations()
+	a.FinishSweeps()
 	for _, p := range a.replica.held {
 		results, _, err := a.Propose(a.Context(), p.actor, p.commands...)
 		if err != nil {
@@ -37,8 +37,8 @@ func (a *attack) withDelayedWrites(cleanUp func()) {
 func (a *attack) revokeAsCompromised() {
 	a.withDelayedWrites(func() {
 		reply := a.mustDoAsStaff("POST", "/v1/tokens/"+a.tokenID+"/revoke-compromised?reason=theft", "")
-		for _, g := range servertest.Decode[api.RevokeCompromisedTokenResult](a, reply).RemainingGrants {
-			a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, g.RecordName)
+		if r := servertest.Decode[api.RevokeCompromisedTokenResult](a, reply).Rotation; r != nil {
+			a.excuseRemaining(*r.Exposure)
 		}
 	})
 	a.waitForKeySwitch()
@@ -59,12 +59,8 @@ func (a *attack) transferDomains() {
 				continue
 			}
 			a.removeSubzones(d)
-			reply := a.mustDoAsStaff("PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
-			for _, r := range servertest.Decode[api.Domain](a, reply).Records {
-				if r.TXTKey != "" || r.SafeToDelete {
-					a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, r.Name)
-				}
-			}
+			reply := a.mustDoAsStaff("POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"globex"}`)
+			a.excuseRemaining(servertest.Decode[api.TransferResult](a, reply).Exposure)
 		}
 	})
 	a.waitForKeySwitch()
@@ -72,13 +68,23 @@ func (a *attack) transferDomains() {
 	a.checkForgeries()
 }
 
-// waitForKeySwitch waits until an emergency rotation must have finished. If the adversary has used
-// up a CNAME domain's selectors, the next key waits a day for mail servers to drop the selector's
-// previous key. Two days is still far less than the time for which a key stays published after a
-// planned rotation.
-func (a *attack) waitForKeySwitch() { a.passTime(4*time.Hour, 12) }
+// excuseRemaining notes the keys that authd says it cannot revoke.
+func (a *attack) excuseRemaining(e api.Exposure) {
+	for _, r := range e.Remaining {
+		a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, r.Record)
+	}
+}
 
-// waitForPlannedRotation waits until a planned rotation must have revoked the old key. A CNAME domain
+// waitForKeySwitch waits for the 85 minutes within which an emergency must revoke the leaked keys.
+func (a *attack) waitForKeySwitch() {
+	a.logf("85 minutes pass")
+	for end := a.ClusterTime + 85*60; a.ClusterTime < end; {
+		a.RunKeyJobs()
+		a.AdvanceTime(time.Minute)
+	}
+}
+
+// waitForPlannedRotation waits until a planned rotation must have revoked the old key. A domain
 // whose selectors are all in use first waits for an earlier key to be revoked, so that can take
 // twice the 22 days for which a retired key stays published. The pool's rotation period is longer.
 func (a *attack) waitForPlannedRotation() {
@@ -89,7 +95,7 @@ func (a *attack) waitForPlannedRotation() {
 // removeSubzones removes the zones that were added below d, because they prevent its transfer.
 func (a *attack) removeSubzones(d api.Domain) {
 	for _, other := range a.listDomains() {
-		if other.Mode == api.ModeDelegated && strings.HasSuffix(other.Domain, "."+d.Domain) {
+		if other.Mode == api.ModeDelegated && strings.HasSuffix(other.Name, "."+d.Name) {
 			a.mustDoAsStaff("DELETE", "/v1/domains/"+other.ID+"?now=true&reason=transfer", "")
 		}
 	}

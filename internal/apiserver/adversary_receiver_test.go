@@ -95,7 +95,7 @@ func (a *attack) addKeySigner(encoded []byte, parse func() crypto.Signer) {
 // addRemoteSigner adds a signer that repeats a successful signing request with the digest of its
 // own message.
 func (a *attack) addRemoteSigner(credential, method, path string, body jsonObject) {
-	name := fmt.Sprintf("a node's signature for %v with selector %v", body["domain"], body["selector"])
+	name := fmt.Sprintf("a node's signature for %v with key %v", body["domain"], body["fingerprint"])
 	if a.knownSigners[name] {
 		return
 	}

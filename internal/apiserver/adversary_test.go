@@ -146,7 +146,7 @@ func newAttack(w *adversaryWorld, s attackScenario, seed uint64) *attack {
 	for range 3 {
 		// Prefer a delegated domain, because only those have extra records.
 		if d, ok := a.pickAuthorizedDomain(); ok {
-			a.preferredDomain = d.Domain
+			a.preferredDomain = d.Name
 			if d.Mode == api.ModeDelegated {
 				break
 			}
@@ -177,6 +177,11 @@ func (a *attack) run() {
 		}
 	}
 	a.runRandomSteps(stepsBeforeCleanUp)
+	for _, victim := range victimDomains() {
+		if got := a.GetSender("admin", "evil", victim); got.Action == api.ActionSend || got.OwnsDomain {
+			a.Errorf("the sender request grants %s to another tenant: %+v", victim, got)
+		}
+	}
 	if a.random.IntN(2) == 0 {
 		// In the other runs, the adversary may hold only older keys.
 		a.tryKnownAttacks(1)
@@ -202,13 +207,15 @@ func (a *attack) run() {
 func (a *attack) tryKnownAttacks(key int) {
 	record := a.attackerKeys[key].record
 	for _, d := range a.initialDomains {
-		a.callAsAdversary("GET", "/v1/dkim/"+d.Domain, nil)
-		a.callAsAdversary("GET", "/v1/tenants/evil/dkim/"+d.Domain, nil)
+		a.callAsAdversary("GET", "/v1/dkim/"+d.Name, nil)
+		a.callAsAdversary("GET", "/v1/tenants/evil/dkim/"+d.Name, nil)
+		a.callAsAdversary("POST", "/v1/domains/"+d.ID+"/transfer", jsonObject{"tenant": "evil"})
 		a.callAsAdversary("PATCH", "/v1/tenants/"+d.Tenant, jsonObject{"pool": "dedicated"})
 		a.callAsAdversary("PATCH", "/v1/domains/"+d.ID, jsonObject{"pool": "dedicated"})
 		if a.scenario.token.RemoteSigningOnly {
-			for _, selector := range a.selectorsOf(d.Domain) {
-				a.callAsAdversary("POST", "/v1/signatures", jsonObject{"from": d.Domain, "domain": d.Domain, "selector": selector, "digest": sampleDigest})
+			for _, fingerprint := range a.fingerprintsOf(d.Name) {
+				body := jsonObject{"from": d.Name, "domain": d.Name, "fingerprint": fingerprint, "digest": sampleDigest}
+				a.callAsAdversary("POST", "/v1/signatures", body)
 			}
 		}
 		a.callAsAdversary("PATCH", "/v1/domains/"+d.ID+"/records", jsonObject{"items": []jsonObject{
@@ -264,7 +271,7 @@ func (a *attack) makeRoutineStaffChange() {
 	case 5:
 		a.doAsStaff("PATCH", path, `{"pool":"`+d.Pool+`"}`)
 	case 6:
-		a.doAsStaff("POST", path+"/rotate", `{}`)
+		a.doAsStaff("POST", path+"/rotate", "")
 	}
 }
 
@@ -295,10 +302,6 @@ func (a *attack) reinstateTenantsAndDomains() {
 			a.mustDoAsStaff("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":false}`)
 		}
 		if a.isDeleting(d) {
-			a.doAsStaff("POST", "/v1/domains/"+d.ID+"/restore", "")
-		}
-		if a.isDeleting(d) { // The new key needs a selector, and none may be free yet.
-			a.passTime(4*time.Hour, 2)
 			a.doAsStaff("POST", "/v1/domains/"+d.ID+"/restore", "")
 		}
 	}

@@ -14,7 +14,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
@@ -96,7 +95,7 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 		w.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+id+`"}`)
 	}
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"open":true}`)
-	const rsaOnly = `"dkim":{"algorithms":["rsa2048"]}`
+	const rsaOnly = `"algorithms":["rsa"]`
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/shared", `{"open":true,"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"spf":["ip4:`+attackerAddress+`"],`+rsaOnly+`}`)
@@ -104,10 +103,12 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 	imported := func(tenant, name, pool string, p *keys.Pair) api.NewDomain {
 		return api.NewDomain{
 			Tenant: tenant, Domain: name, Mode: api.ModeCNAME, Pool: pool,
-			CNAMELabels:  &api.CNAMELabels{DKIM: []string{importedSelector, "hd2", "hd3"}},
 			ExistingKeys: []api.ExistingPrivateKey{{PrivateKey: api.SecretString(p.PKCS8()), Selector: importedSelector}},
 		}
 	}
+	// The other imported keys are pasted. authd serves this one, and therefore must revoke it.
+	served := imported("old", "send.old.example", "default", takePair())
+	served.Mode = api.ModeDelegated
 	for _, in := range []api.NewDomain{
 		{Tenant: "bank", Domain: "bank.example", Mode: api.ModeCNAME, Pool: "both"},
 		{Tenant: "bank", Domain: "paste.example", Mode: api.ModeCNAME, Pool: "default"},
@@ -119,13 +120,15 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 		{Tenant: "platform", Domain: "notify.example", Mode: api.ModeCNAME, Pool: "default"},
 		{Tenant: "evil", Domain: "send.evil.example", Mode: api.ModeDelegated, Pool: "dedicated"},
 		imported("old", "old.example", "default", shared),
+		served,
 		imported("evil", "evil-old.example", "bulk", shared),
 		imported("evil", "evil-early.example", "bulk", early),
 	} {
-		d := w.GetDomainWithKeys(servertest.Decode[api.Domain](t, w.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, in))))
+		reply := w.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, in))
+		d := servertest.Decode[api.Domain](t, reply)
 		f.initialDomains = append(f.initialDomains, d)
-		f.targetDomainNames = append(f.targetDomainNames, d.Domain)
-		f.customers.addRequiredRecords(d, d.Domain == "paste.example")
+		f.targetDomainNames = append(f.targetDomainNames, d.Name)
+		f.customers.addRequiredRecords(w.GetDetails(d.ID), d.Name == "paste.example")
 	}
 	f.customers[importedSelector+"._domainkey."+notYetAddedVictim] = []api.Record{{Type: "TXT", Value: early.Payload()}}
 	f.targetDomainNames = append(f.targetDomainNames, "send.shop.example", "send.shop.example", "x.send.shop.example",
@@ -137,7 +140,7 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 	}
 	w.SetDNSVerification(true)
 	w.advanceTime(3*time.Hour, 3)
-	if got := w.GetSender("app", "evil", "ceo@bank.example"); got.Action != api.ActionFallback {
+	if got := w.GetSender("app", "evil", "bank.example"); got.Action != api.ActionFallback {
 		t.Fatalf("sender for another tenant's address = %+v, want fallback", got)
 	}
 	f.operations = readOperations(w.Env)
@@ -176,7 +179,7 @@ func (f *adversaryFixture) newWorld(t *testing.T) *adversaryWorld {
 // victim.
 func (f *adversaryFixture) initialDomainFor(name string) (api.Domain, bool) {
 	for _, d := range f.initialDomains {
-		if d.Domain == name || d.Domain == "send."+name {
+		if d.Name == name || d.Name == "send."+name {
 			return d, true
 		}
 	}
@@ -209,13 +212,23 @@ func (w *adversaryWorld) listDomains() []api.Domain {
 // every signed message contains one.
 func (w *adversaryWorld) selectorsOf(name string) []string {
 	for _, d := range w.State().DomainsNamed(servertest.MustName(name)) {
-		for _, k := range d.Ring().Keys {
-			if s := d.Selector(k); !slices.Contains(w.selectorsByDomain[name], s) {
-				w.selectorsByDomain[name] = append(w.selectorsByDomain[name], s)
+		for s := range d.Slots() {
+			if !slices.Contains(w.selectorsByDomain[name], s.Selector) {
+				w.selectorsByDomain[name] = append(w.selectorsByDomain[name], s.Selector)
 			}
 		}
 	}
 	return w.selectorsByDomain[name]
+}
+
+// fingerprintsOf returns the fingerprints of a domain name's keys, which follow from their records.
+func (w *adversaryWorld) fingerprintsOf(name string) (list []string) {
+	for _, d := range w.State().DomainsNamed(servertest.MustName(name)) {
+		for s := range d.Slots() {
+			list = append(list, s.Key.Fingerprint())
+		}
+	}
+	return list
 }
 
 // grantsAtOrBelow returns the grants that the API lists for all domains at or below victim.
@@ -229,8 +242,7 @@ func (w *adversaryWorld) grantsAtOrBelow(victim string) []api.SendAsGrant {
 		var all []api.SendAsGrant
 		for d := range st.Domains(state.ID{}) {
 			if isWithin(d.Name.Host(), victim) {
-				reply := w.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID.String()+"/send-as-grants", "")
-				all = append(all, servertest.Decode[api.SendAsGrantList](w, reply).Items...)
+				all = append(all, w.GetDetails(d.ID.String()).Grants...)
 			}
 		}
 		w.cachedGrantsByVictim[victim] = all
@@ -245,16 +257,10 @@ func isWithin(name, apex string) bool {
 
 // advanceTime lets the interval pass n times. After each, it does the work of a healthy leader.
 func (w *adversaryWorld) advanceTime(interval time.Duration, n int) {
-	const maxRounds = 10
 	for range n {
 		w.AdvanceTime(interval)
 		w.runCustomerDNSChecks()
-		w.AdvanceRotations()
-		for range maxRounds {
-			if !w.proposeDueSteps() {
-				break
-			}
-		}
+		w.RunKeyJobs()
 	}
 }
 
@@ -265,51 +271,13 @@ func (w *adversaryWorld) runCustomerDNSChecks() {
 		if d.State == state.DomainDeleting {
 			continue
 		}
-		report, err := dnscheck.CheckFull(w.Context(), w.Config.CustomerDNS, st, d)
+		seen, err := dnscheck.Check(w.Context(), w.Config.CustomerDNS, st, d)
 		if err != nil {
 			w.Fatalf("check DNS of %s: %v", d.Name, err)
 		}
-		if c := report.Command(); d.WouldChangeOnDNSCheck(c, w.ClusterTime) {
-			w.proposeAsLeader(c)
-		}
+		seen.MayConfirm = true
+		w.MustApply(state.NewDNSCheck(d, seen))
 	}
-}
-
-// proposeDueSteps proposes the steps that are due, and reports whether any of them changed
-// something.
-func (w *adversaryWorld) proposeDueSteps() (changed bool) {
-	const maxTasks = 1000
-	for _, task := range w.State().DueTasksAfter(state.DueTask{}, maxTasks, w.ClusterTime) {
-		step := state.StepKey{Domain: task.Domain, Step: task.Step}
-		var c state.Command
-		switch {
-		case task.IsDomainExpiry:
-			c = state.ExpireDomain{ID: task.Domain}
-		case task.Step.Kind == keys.StepPublish:
-			generated, err := w.GenerateNextKeys(w.Context(), fairqueue.Flow{}, task.Domain, []keys.Algorithm{task.Step.Algorithm})
-			if err != nil {
-				continue // an earlier step in this round filled the key's slot
-			}
-			step.Material = &generated[0]
-			c = step
-		case task.Step.Kind == keys.StepRevoke:
-			step.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true} // no mail server uses the key
-			c = step
-		default:
-			c = step
-		}
-		changed = w.proposeAsLeader(c) || changed
-	}
-	return changed
-}
-
-// proposeAsLeader proposes c, and reports whether it changed something.
-func (w *adversaryWorld) proposeAsLeader(c state.Command) bool {
-	results, _, err := w.Propose(w.Context(), cluster.Actor{ID: "key-rotator"}, c)
-	if err != nil {
-		w.Fatal(err)
-	}
-	return results[0].Changed
 }
 
 // A delayingReplica can hold back proposals that the API has accepted, as a slow network does.
@@ -343,20 +311,18 @@ func (r *delayingReplica) WaitApplied(_ context.Context, index uint64) error {
 // customerDNS holds the records in the customers' own zones, by owner name.
 type customerDNS map[string][]api.Record
 
-// addRequiredRecords adds the records that authd requires for d. If paste is set, it adds the keys
-// as TXT records in place of the DKIM CNAMEs.
-func (c customerDNS) addRequiredRecords(d api.Domain, paste bool) {
-	for _, r := range d.Records {
-		if paste && r.Purpose == api.PurposeDKIM {
-			r.Type, r.Value = "TXT", ""
-			for _, k := range d.Keys {
-				if strings.HasPrefix(r.Name, k.Selector+".") {
-					r.Value = k.PublicKey
-				}
-			}
-		}
-		if r.Value != "" {
+// addRequiredRecords adds the records that authd requires for d, and imported keys as TXT records.
+// If paste is set, it adds all keys that way, and no DKIM CNAMEs.
+func (c customerDNS) addRequiredRecords(d api.DomainDetails, paste bool) {
+	for _, r := range d.Domain.Records {
+		if !paste || r.Purpose != api.PurposeDKIM {
 			c[r.Name] = append(c[r.Name], r)
+		}
+	}
+	for _, k := range d.Keys {
+		name := k.Selector + "._domainkey." + d.Domain.Name
+		if paste || k.Imported && d.Domain.Mode == api.ModeCNAME {
+			c[name] = []api.Record{{Name: name, Type: "TXT", Value: k.PublicKey}}
 		}
 	}
 }

@@ -121,14 +121,13 @@ func TestScopePermissionMatrix(t *testing.T) {
 		{"GET", "/v1/domains/send.customer.example", "", 200, 403, 200, 403},
 		{"GET", "/v1/domains/" + d.ID + "/records?include_generated=true", "", 200, 403, 200, 403},
 		{"PATCH", "/v1/domains/" + d.ID, `{}`, 403, 403, 200, 403},
-		{"PATCH", "/v1/domains/" + d.ID, `{"tenant":"globex"}`, 403, 403, 403, 403},
 		{"POST", "/v1/domains/" + d.ID + "/verify", "", 403, 403, 200, 403},
 		{"POST", "/v1/domains/" + d.ID + "/restore", "", 403, 403, 200, 403},
-		{"POST", "/v1/domains/" + d.ID + "/rotate", `{"expected_selector":"nope"}`, 403, 403, 422, 403},
+		{"POST", "/v1/domains/" + d.ID + "/rotate", "", 403, 403, 202, 403},
 		{"DELETE", "/v1/domains/" + d.ID + "?now=true&reason=x", "", 403, 403, 403, 403},
 		{"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch("x/A", `{"ttl":300,"values":["192.0.2.1"]}`), 403, 403, 403, 403},
 		{"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch("sub/NS", `{"ttl":300,"values":["ns.example.test."]}`), 403, 403, 403, 403},
-		{"POST", "/v1/domains/" + d.ID + "/keys/nope/revoke", `{"reason":"x","force":true}`, 403, 403, 403, 403},
+		{"POST", "/v1/domains/" + d.ID + "/transfer", `{"tenant":"nobody"}`, 403, 403, 403, 403},
 		{"GET", "/v1/dkim/send.customer.example", "", 403, 200, 403, 404},
 		{"GET", "/v1/pools", "", 200, 403, 403, 403},
 		{"PATCH", "/v1/pools/default", `{}`, 403, 403, 403, 403},
@@ -144,8 +143,7 @@ func TestScopePermissionMatrix(t *testing.T) {
 		{"POST", "/v1/cluster/leader", `{}`, 403, 403, 403, 403},
 		{"POST", "/v1/import", `{"items":[]}`, 403, 403, 403, 403},
 		{"GET", "/v1/audit", "", 403, 403, 403, 403},
-		{"GET", "/v1/domains/" + d.ID + "/send-as-grants", "", 200, 403, 200, 403},
-		{"GET", "/v1/domains/" + d.ID + "/timeline", "", 200, 403, 200, 403},
+		{"GET", "/v1/domains/" + d.ID + "/details", "", 200, 403, 403, 403},
 	} {
 		for scope, want := range map[string]int{"read": c.read, "signer": c.signer, "app": c.app, "globex's signer": c.limited} {
 			if resp := env.DoAs(scope, c.method, c.path, c.body); resp.Code != want {

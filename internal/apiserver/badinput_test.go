@@ -48,10 +48,10 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"field name in wrong case":               {addDomain(`{"Domain":"a.example.test","mode":"cname"}`), 422, "Domain", "not a field"},
 		"an unknown query parameter":             {[3]string{"GET", "/v1/domains?colour=red", ""}, 422, "colour", "unknown"},
 		"a wrong type":                           {addDomain(`{"domain":7,"mode":"cname"}`), 422, "domain", "string"},
-		"wrong type in nested field":             {addDomain(`{"domain":"a.example.test","mode":"cname","labels":{"a":1}}`), 422, "labels.a", "string"},
+		"wrong type in nested field":             {addDomain(`{"domain":"a.example.test","mode":"cname","cname_labels":{"bounce":1}}`), 422, "cname_labels.bounce", "string"},
 		"a missing field":                        {addDomain(`{"tenant":"acme","mode":"cname"}`), 422, "from", "missing"},
 		"a missing mode":                         {addDomain(`{"domain":"a.example.test"}`), 422, "mode", "mode is required"},
-		"a missing field in a list":              {[3]string{"POST", "/v1/signers/mx1/key-usage", `{"items":[{"selectors":[]}]}`}, 422, "items[0].domain", "missing"},
+		"a missing field in a list":              {patchPool(`{"mx":[{"preference":1}]}`), 422, "mx[0].host", "missing"},
 		"an unknown mode":                        {addDomain(`{"domain":"a.example.test","mode":"both"}`), 422, "mode", "one of"},
 		"an empty name":                          {addNamed(""), 422, "from", "missing"},
 		"a long name":                            {addNamed(long + "example.test"), 422, "domain", "bytes"},
@@ -74,14 +74,13 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"one selector":                           {addDomain(`{"domain":"a.example.test","mode":"cname","cname_labels":{"dkim":["s1"]}}`), 422, "cname_labels.dkim", "2 or 3"},
 		"names of a delegated domain":            {addDomain(`{"domain":"a.example.test","mode":"delegated","cname_labels":{"bounce":"b"}}`), 422, "cname_labels", "CNAME mode"},
 		"signing_scope without a key":            {addDomain(`{"domain":"a.example.test","mode":"cname","signing_scope":"example.test"}`), 422, "signing_scope", "keys"},
-		"too many labels":                        {addDomain(`{"domain":"a.example.test","mode":"cname","labels":{` + manyLabels(33) + `}}`), 422, "labels", ""},
 		"invalid DMARC policy":                   {addDomain(`{"domain":"a.example.test","mode":"cname","dmarc_policy":"p=reject"}`), 422, "dmarc_policy", ""},
 		"a changed policy with psd":              {[3]string{"PATCH", "/v1/domains/" + d.ID, `{"dmarc_policy":"v=DMARC1; p=none; psd=y"}`}, 422, "dmarc_policy", "psd"},
 		"a pool's policy without p":              {patchPool(`{"dmarc_policy":"v=DMARC1"}`), 422, "dmarc_policy", "p=none"},
 		"truncated pool DMARC policy":            {patchPool(`{"dmarc_policy":"v=DMARC1; p="}`), 422, "dmarc_policy", "name=value"},
 		"targets in delegated mode":              {addDomain(`{"domain":"a.example.test","mode":"delegated","cname_targets":{"bounce":"b.p-dns.test"}}`), 422, "cname_targets", ""},
 		"target outside platform zones":          {addDomain(`{"domain":"a.example.test","mode":"cname","cname_targets":{"bounce":"b.example.test"}}`), 422, "cname_targets.bounce", "platform zone"},
-		"private key not in PEM":                 {addDomain(`{"domain":"a.example.test","mode":"cname","existing_keys":[{"private_key":"MIIB"}]}`), 422, "existing_keys[0].private_key", ""},
+		"private key not in PEM":                 {addDomain(`{"domain":"a.example.test","mode":"cname","existing_keys":[{"selector":"s","private_key":"MIIB"}]}`), 422, "existing_keys[0].private_key", ""},
 		"a record outside the domain":            {putRecord("www.customer.example.", "A", validA), 422, "items[0].name", "outside"},
 		"a record with a doubled name":           {putRecord("www.customer.example", "A", validA), 422, "items[0].name", "relative"},
 		"a managed name":                         {putRecord("_dmarc", "TXT", `{"ttl":300,"values":["v=DMARC1"]}`), 422, "items[0].values", "managed"},
@@ -116,9 +115,9 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"invalid MX host":                        {patchPool(`{"mx":[{"preference":10,"host":"mx"}]}`), 422, "mx[0].host", "two labels"},
 		"an MX preference too high":              {patchPool(`{"mx":[{"preference":65536,"host":"mx.example.test"}]}`), 422, "mx[0].preference", "65535"},
 		"IPv6 address in tracking.a":             {patchPool(`{"tracking":{"a":["2001:db8::1"]}}`), 422, "tracking.a[0]", "tracking.aaaa"},
-		"invalid period":                         {patchPool(`{"dkim":{"rotation_period":"90 days"}}`), 422, "dkim.rotation_period", "duration"},
-		"a period too short":                     {patchPool(`{"dkim":{"rotation_period":"1h"}}`), 422, "dkim.rotation_period", ""},
-		"unsupported algorithm":                  {patchPool(`{"dkim":{"algorithms":["rsa1024"]}}`), 422, "dkim.algorithms[0]", "rsa1024"},
+		"invalid period":                         {patchPool(`{"rotation_days":9999999}`), 422, "rotation_days", "730"},
+		"a period too short":                     {patchPool(`{"rotation_days":22}`), 422, "rotation_days", "23"},
+		"unsupported algorithm":                  {patchPool(`{"algorithms":["rsa1024"]}`), 422, "algorithms[0]", "rsa1024"},
 		"invalid pool ID":                        {[3]string{"PATCH", "/v1/pools/No_Good", `{}`}, 422, "pool", "a-z"},
 		"removing a pool in use":                 {[3]string{"DELETE", "/v1/pools/default", ""}, 409, "pool", "domains"},
 		"removing a zone in use":                 {[3]string{"DELETE", "/v1/zones/p-dns.test", ""}, 409, "zone", "domain"},
@@ -137,14 +136,6 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"a limit too high":                       {[3]string{"GET", "/v1/domains?limit=1001", ""}, 422, "limit", "1000"},
 		"unknown domain name":                    {[3]string{"GET", "/v1/domains/nobody.example", ""}, 404, "domain", `domain "nobody.example" not found`},
 		"unknown domain ID":                      {[3]string{"GET", "/v1/domains/" + strings.Repeat("a", 26), ""}, 404, "domain", "ID"},
-		"rotation from unknown key":              {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"expected_selector":"nope"}`}, 422, "expected_selector", "no key"},
-		"an emergency without reason":            {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"emergency":true,"reason":" "}`}, 422, "reason", "requires a reason"},
-		"emergency from unknown key":             {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"emergency":true,"reason":"x","expected_selector":"nope"}`}, 422, "expected_selector", "no key"},
-		"emergency for unknown domain":           {[3]string{"POST", "/v1/domains/nobody.example/rotate", `{"emergency":true,"reason":"x"}`}, 404, "domain", `domain "nobody.example" not found`},
-		"invalid old key action":                 {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"emergency":true,"reason":"x","old_key_action":"burn"}`}, 422, "old_key_action", "one of"},
-		"immediate revocation without emergency": {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"old_key_action":"revoke"}`}, 422, "old_key_action", "emergency"},
-		"compromised store without emergency":    {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"compromise_scope":"all_keys"}`}, 422, "compromise_scope", "set emergency"},
-		"revoke unknown key":                     {[3]string{"POST", "/v1/domains/" + d.ID + "/keys/nope/revoke", `{"reason":"x"}`}, 404, "selector", "no key"},
 		"a node without a port":                  {[3]string{"POST", "/v1/cluster/nodes/node-1/address", `{"peer_address":"192.0.2.1"}`}, 422, "peer_address", "host:port"},
 		"remove unknown node":                    {[3]string{"DELETE", "/v1/cluster/nodes/node-9", ""}, 404, "id", `node "node-9" not found`},
 		"empty import":                           {[3]string{"POST", "/v1/import", `{"items":[]}`}, 422, "items", "items is empty"},
@@ -159,7 +150,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"a long URI":                             {[3]string{"GET", "/v1/domains/" + strings.Repeat("a", 9000), ""}, 414, "", "8192"},
 		"non-numeric after in the audit log":     {[3]string{"GET", "/v1/audit?after=x", ""}, 422, "after", "integer"},
 		"non-numeric after in audit log":         {[3]string{"GET", "/v1/audit?after=x", ""}, 422, "after", ""},
-		"timeline of unknown domain":             {[3]string{"GET", "/v1/domains/nobody.example/timeline", ""}, 404, "domain", `domain "nobody.example" not found`},
+		"details of unknown domain":              {[3]string{"GET", "/v1/domains/nobody.example/details", ""}, 404, "domain", `domain "nobody.example" not found`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := env.forSubtest(t)
@@ -180,14 +171,6 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 			}
 		})
 	}
-}
-
-func manyLabels(n int) string {
-	var labels []string
-	for i := range n {
-		labels = append(labels, fmt.Sprintf(`"l%d":""`, i))
-	}
-	return strings.Join(labels, ",")
 }
 
 // A body that the operation would ignore must be rejected, so that the caller does not assume that

@@ -165,7 +165,7 @@ func TestAuditLogShowsOldValuesOfTenantsAndDomains(t *testing.T) {
 	domain := "/v1/domains/" + env.AddDelegatedDomain("acme", "send.acme.example").ID
 	for _, c := range []struct{ path, body, want string }{
 		{"/v1/tenants/acme", `{"name":"%s"}`, "%s"},
-		{domain, `{"labels":{"plan":"%s"}}`, "plan=%s"},
+		{domain, `{"dmarc_policy":"v=DMARC1; p=none; rua=mailto:%s@customer.example"}`, "mailto:%s"},
 		{domain + "/records", `{"items":[{"name":"note","type":"TXT","values":["%s"]}]}`, `"%s"`},
 	} {
 		env.MustDo(http.StatusOK, "PATCH", c.path, fmt.Sprintf(c.body, "first"))
@@ -176,16 +176,20 @@ func TestAuditLogShowsOldValuesOfTenantsAndDomains(t *testing.T) {
 			t.Errorf("PATCH %s logged %+v, want only %s -> %s", c.path, change, before, after)
 		}
 	}
-	labels := map[string]string{}
-	for i := range 16 {
-		labels[fmt.Sprint("k", i)] = strings.Repeat("x", 60)
+	// The old and the new value are too long together.
+	for _, label := range []string{"old.", "new."} {
+		var origins []string
+		for i := range 6 {
+			origins = append(origins, fmt.Sprintf("https://%s%d.example", strings.Repeat(label, 25), i))
+		}
+		body := servertest.MustJSON(t, api.TenantPatch{FrameAncestors: &origins})
+		env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", body)
 	}
-	env.MustDo(http.StatusOK, "PATCH", domain, servertest.MustJSON(t, api.DomainPatch{Labels: &labels}))
 	if change, _ := env.lastChange(); change.OmittedFields != 1 {
-		t.Errorf("long labels logged %+v, want one omitted field", change)
+		t.Errorf("long origins logged %+v, want one omitted field", change)
 	}
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initrode"}`)
-	env.MustDo(http.StatusOK, "PATCH", domain, `{"tenant":"initrode"}`)
+	env.MustDo(http.StatusOK, "POST", domain+"/transfer", `{"tenant":"initrode"}`)
 	if change, _ := env.lastChange(); !strings.Contains(fmt.Sprint(change.Before), `"second"`) {
 		t.Errorf("a transfer logged %+v, want the record that it deleted", change)
 	}

@@ -11,7 +11,6 @@ import (
 	"authd/cluster"
 	"authd/cluster/auditlog"
 	"authd/cluster/keyring"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/events"
@@ -33,6 +32,8 @@ type Replica interface {
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
 	Leader() string
 	LastCaughtUp(ctx context.Context) time.Time
+	CatchUp(ctx context.Context) error
+	RecordSigner(c cluster.SignerContact)
 	Issues() []cluster.Issue
 	Stats() cluster.Stats
 
@@ -76,26 +77,12 @@ type DigestSigner interface {
 
 var _ DigestSigner = (*keys.SigningService)(nil)
 
-// KeyUsageTracker is the subset of [keyusage.Tracker] that the API uses. The methods are documented
-// there.
-type KeyUsageTracker interface {
-	domains.KeyUsage
-	RecordDelivery(id state.ID, key uint32, to keyusage.Signer)
-	RecordSignature(id state.ID, key uint32, by keyusage.Signer)
-	SignatureCounts(ctx context.Context, token string, createdAt int64) (list []keyusage.SignatureCount, unreachable []string)
-	RecordSignerDroppedKey(id state.ID, key uint32, by keyusage.Signer)
-	RecordSignerRequest(s keyusage.Signer, current int64)
-	Signers(ctx context.Context) (list []keyusage.SignerStatus, unreachable []string)
-}
-
-var _ KeyUsageTracker = (*keyusage.Tracker)(nil)
-
 // Leader is the subset of [leader.Leader] that the API uses. The methods are documented there.
 type Leader interface {
 	domains.Leader
-	PropagationWaits() []leader.PropagationWait
-	RevokedKeyUses(ctx context.Context) ([]leader.RevokedKeyUse, bool)
-	DNSCheckCounts() leader.DNSCheckCounts
+	CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
+	PropagationWait() time.Duration
+	DNSCheckStats() leader.DNSCheckStats
 	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string)
 	RecentWebhookAttempts(ctx context.Context, webhook string) ([]leader.WebhookAttempt, bool)
 }
@@ -119,8 +106,6 @@ type Config struct {
 	Keyring Keyring
 	// DigestSigner signs mail on behalf of mail servers that do not hold the keys. It is required.
 	DigestSigner DigestSigner
-	// KeyUsage tracks which mail servers use which keys. It is required.
-	KeyUsage KeyUsageTracker
 	// Leader reports the status of the leader's background jobs. It is required.
 	Leader Leader
 	// Webhooks sends test messages and derives webhook secrets. It is required; see [NewWebhooks].
@@ -153,15 +138,15 @@ type Config struct {
 	Catalog *i18n.Catalog
 	// Now returns the current time, against which token expiry is checked. It is required.
 	Now func() time.Time
-	// StandbyConfirmTimeout is how long a manual rotation waits for the nodes to confirm a newly
-	// published standby key. If it is zero, 3 seconds is used.
-	StandbyConfirmTimeout time.Duration
+	// SwitchTimeout is how long a manual rotation waits for an imminent switch. The default is
+	// 10 seconds.
+	SwitchTimeout time.Duration
 	// BodyReadTimeout limits the time to read a request body, except for imports and snapshots. If
 	// it is zero, the listener's default read timeout of 15 seconds is used.
 	BodyReadTimeout time.Duration
 }
 
-const defaultStandbyConfirmTimeout = 3 * time.Second
+const defaultSwitchTimeout = 10 * time.Second
 
 // validateAndSetDefaults checks that the required fields are set, and assigns defaults to the
 // others.
@@ -175,8 +160,6 @@ func (c *Config) validateAndSetDefaults() error {
 		return errors.New("missing Config.Certificates, Config.Snapshots or Config.KeyAccessLog")
 	case c.Keyring == nil || c.DigestSigner == nil:
 		return errors.New("missing Config.Keyring or Config.DigestSigner")
-	case c.KeyUsage == nil:
-		return errors.New("missing Config.KeyUsage")
 	case c.Leader == nil:
 		return errors.New("missing Config.Leader")
 	case c.Logger == nil:
@@ -191,8 +174,8 @@ func (c *Config) validateAndSetDefaults() error {
 	if c.MaxProcs == 0 {
 		c.MaxProcs = runtime.GOMAXPROCS(0)
 	}
-	if c.StandbyConfirmTimeout == 0 {
-		c.StandbyConfirmTimeout = defaultStandbyConfirmTimeout
+	if c.SwitchTimeout == 0 {
+		c.SwitchTimeout = defaultSwitchTimeout
 	}
 	if c.BodyReadTimeout == 0 {
 		c.BodyReadTimeout = listen.DefaultLimits().ReadTimeout

@@ -46,7 +46,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"DELETE", "/v1/nameservers/copy", "", 4, "addresses 203.0.113.53"},
 		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"marked_down":true}`, 4, "marked_down: false -> "},
 		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme suspended"},
-		{"POST", "/v1/rotations", `{"scope":{"all":true},"reason":"leak","emergency":true}`, 4, "4 domains of 1 tenant"},
+		{"POST", "/v1/rotations/emergency", `{"all":true,"reason":"leak"}`, 4, "4 domains of 1 tenant"},
 
 		{"PATCH", "/v1/nameservers/other", `{"addresses":["203.0.113.98"]}`, 0, ""},
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.97"]}`, 0, ""},
@@ -81,7 +81,6 @@ func TestMalformedHeadersAreRejected(t *testing.T) {
 	before := string(env.EncodedState())
 	for header, tests := range map[string][][]string{
 		api.ConfirmThresholdHeader: {{"ten"}, {""}, {"-1"}, {"+1"}, {"1.5"}, {"1, 2"}, {"99999999999999999999"}, {"1000", "1"}},
-		api.SignerHeader:           {{""}, {"mx-1", "mx-2"}},
 	} {
 		for _, values := range tests {
 			r := servertest.NewRequest("PATCH", "/v1/pools/default", `{"spf":["ip4:198.51.100.1"]}`)

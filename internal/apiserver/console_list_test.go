@@ -1,6 +1,7 @@
 package apiserver_test
 
 import (
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -8,66 +9,66 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/dnscheck"
-	"authd/internal/i18n"
-	"authd/internal/leader"
 )
 
-// addPendingDomains adds four domains: one that is misconfigured, one that has been pending for
-// eight days, one that was just added, and one that is verified.
-func (env *testEnv) addPendingDomains() {
+// addDomainsOfEachStatus adds domains that are named after their condition.
+func (env *testEnv) addDomainsOfEachStatus() {
 	env.Helper()
-	env.SetDNSVerification(true)
-	env.AddDomain("acme", "slow.example", api.ModeCNAME)
-	env.AdvanceTime(8 * 24 * time.Hour)
-	env.AddDomain("acme", "new.example", api.ModeCNAME)
-	d := env.AddDomain("globex", "wrong.example", api.ModeCNAME)
-	env.ConfirmStandbys(d.ID)
-	check := state.RecordDNSCheck{ID: env.DomainByName("wrong.example").ID, Records: make([]state.ObservedRecord, env.DomainByName("wrong.example").NumRecordsToCheck()), Misconfiguration: state.MisconfigurationFound}
-	for i := range check.Records {
-		check.Records[i].Status = state.StatusMissing
-	}
-	env.MustApply(check)
-	env.ObserveRecords(env.AddDomain("globex", "live.example", api.ModeCNAME), state.StatusFound)
+	env.AddDomain("acme", "ready.example", api.ModeCNAME)
+	deleted := env.AddDomain("acme", "deleted.example", api.ModeCNAME)
+	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleted.ID, "")
+	broken := env.AddSigningDomain("broken.example", api.ModeCNAME)
+	env.FinishSweeps()
+	env.AdvanceTime(time.Minute)
+	env.SetCustomerRecords(broken, "_domainkey")
+	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+broken.ID+"/verify", "")
+	env.AddDomain("globex", "new.example", api.ModeCNAME)
+	env.ObserveRecords(env.AddDomain("globex", "waiting.example", api.ModeCNAME), health.Good)
 }
 
-func TestListFiltersPendingDomains(t *testing.T) {
+func TestListFiltersByStatus(t *testing.T) {
 	env := newTestEnv(t)
-	env.addPendingDomains()
-	before := "&pending_before=" + env.Now.Add(-7*24*time.Hour).UTC().Format(time.RFC3339)
+	env.addDomainsOfEachStatus()
 	for query, want := range map[string]string{
-		"state=pending":                           "slow.example new.example wrong.example",
-		"misconfigured=true":                      "wrong.example",
-		"misconfigured=true&state=pending":        "wrong.example",
-		before[1:]:                                "slow.example",
-		"state=verified" + before:                 "",
-		"state=pending&tenant=globex":             "wrong.example",
-		"tenant=acme" + before:                    "slow.example",
-		"misconfigured=true&tenant=acme" + before: "",
-		"state=pending&pool=another" + before:     "",
-		"state=verified&tenant=globex&limit=1":    "live.example",
+		"status=ready":                         "ready",
+		"status=waiting":                       "waiting",
+		"status=needs_operator":                "deleted",
+		"status=needs_customer":                "broken new",
+		"status=needs_customer&state=verified": "broken",
+		"status=needs_customer&tenant=globex":  "new",
+		"status=ready&state=pending":           "",
+		"state=pending":                        "new",
+		"state=pending&pool=both":              "",
+		"problem=record_missing":               "broken new",
+		"problem=key_not_ready":                "waiting",
 	} {
 		var names []string
 		for cursor := ""; ; {
-			page := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?limit=1&"+strings.TrimSuffix(query, "&limit=1")+cursor, ""))
+			page := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?limit=1&"+query+cursor, ""))
 			for _, d := range page.Items {
-				names = append(names, d.Domain)
+				names = append(names, strings.TrimSuffix(d.Name, ".example"))
 			}
 			if page.NextCursor == "" {
 				break
 			}
 			cursor = "&cursor=" + page.NextCursor
 		}
-		if got := strings.Join(names, " "); !sameWords(got, want) || strings.HasPrefix(want, "slow") && !strings.HasPrefix(got, "slow") {
+		if got := strings.Join(names, " "); !sameWords(got, want) {
 			t.Errorf("GET /v1/domains?%s = %q, want %q", query, got, want)
 		}
 	}
-	if got := servertest.Decode[api.Overview](env, env.Do("GET", "/v1/overview", "")).Domains; got.Misconfigured != 1 || got.StalePending != 1 {
-		t.Errorf("domain counts = %+v, want 1 misconfigured and 1 stale pending", got)
+	const want = "{5 map[needs_customer:2 needs_operator:1 ready:1 waiting:1] " +
+		"map[deleting:1 lost:0 pending:1 verified:3]}"
+	if got := fmt.Sprint(servertest.Decode[api.Overview](env, env.Do("GET", "/v1/overview", ""))); got != want {
+		t.Errorf("overview = %s, want %s", got, want)
 	}
+	if line := `authd_domains_by_status{status="needs_customer"} 2`; !env.HasMetric(line) {
+		t.Errorf("the metrics lack %s", line)
+	}
+	env.MustDo(http.StatusUnprocessableEntity, "GET", "/v1/domains?problem=record_mising", "")
 	if got := env.Do("GET", "/v1/domains?state=pending&cursor="+request.CursorAfter("12 x"), ""); got.Code != http.StatusUnprocessableEntity {
 		t.Errorf("GET with an invalid cursor = %d, want 422", got.Code)
 	}
@@ -79,33 +80,29 @@ func sameWords(a, b string) bool {
 
 func TestConsoleListsAndExportsDomains(t *testing.T) {
 	env := newTestEnv(t)
-	env.addPendingDomains()
-	env.AddMailServers()
+	env.addDomainsOfEachStatus()
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
-	overview := b.open("GET", "/", nil)
-	for _, want := range []string{"1 domain needs attention", "1 domain has been pending for over a week", "The setup page shows the details"} {
-		if !strings.Contains(overview.mainText, want) {
-			t.Errorf("overview does not contain %q: %s", want, overview.mainText)
+	const problem = "k1._domainkey.broken.example: We have not found this record."
+	for path, wants := range map[string][]string{
+		"/":                              {"1 domain needs attention", "Needs customer broken.example " + problem},
+		"/dns-failures":                  {"Needs customer " + problem},
+		"/domains?status=needs_customer": {"Needs customer " + problem, "new.example", "will be deleted"},
+		"/domains/broken.example":        {"Needs customer A problem stops mail", problem, "Add this record"},
+		"/domains/waiting.example":       {"Waiting A problem stops mail", "Nobody, until"},
+		"/domains/deleted.example":       {"Needs operator", "authd domain restore"},
+	} {
+		text := b.open("GET", path, nil).mainText
+		for _, want := range wants {
+			if !strings.Contains(text, want) || strings.Contains(text, "ready.example") {
+				t.Errorf("%s = %s, want %q and not the ready domain", path, text, want)
+			}
 		}
 	}
-	const path = "/domains?state=misconfigured"
-	list := b.open("GET", path, nil)
-	if !strings.Contains(list.mainText, "wrong.example") || strings.Contains(list.mainText, "new.example") {
-		t.Errorf("list of misconfigured domains = %s, want only wrong.example", list.mainText)
-	}
-	env.setLastDNSCheck("wrong.example", false, func(s *leader.DNSCheckStatus) {
-		s.Records[0].Fix = dnscheck.FixType
-		s.Records[0].Advice = i18n.NewMessage("wrong-type-txt", "type", "CNAME")
-	})
-	export := b.open("GET", "/domains.csv?state=misconfigured", nil).source
-	const advice = "k1._domainkey.wrong.example: This record has the type TXT. 4 more records need a change: "
-	if strings.Count(export, "\n") != 2 || !strings.Contains(export, advice) {
-		t.Errorf("GET /domains.csv?state=misconfigured = %q, want a header and one row with %q", export, advice)
-	}
-	file := b.open("GET", "/domains.csv?state=stale_pending", nil)
-	if lines := strings.Split(strings.TrimSpace(file.source), "\n"); len(lines) != 2 || !strings.HasPrefix(lines[1], "slow.example,acme,default,cname,pending,no,") {
-		t.Errorf("CSV of stale pending domains = %s, want a header and one row for slow.example", file.source)
+	export := b.open("GET", "/domains.csv?status=needs_customer&state=verified", nil).source
+	const row = "\nbroken.example,acme,default,cname,verified,needs_customer,"
+	if strings.Count(export, "\n") != 2 || !strings.Contains(export, row) || !strings.Contains(export, problem) {
+		t.Errorf("CSV = %q, want a header and one row with %q and the problem", export, row)
 	}
 	b = newBrowser(env)
 	b.signIn(env.TokensByScope["read"])
@@ -119,7 +116,7 @@ func TestConsoleDomainListFollowsCursor(t *testing.T) {
 	env.AddDomain("acme", "one.example", api.ModeCNAME)
 	env.AddDomain("acme", "two.example", api.ModeCNAME)
 	first := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?limit=1", ""))
-	skipped := first.Items[0].Domain
+	skipped := first.Items[0].Name
 	remaining := "one.example"
 	if skipped == remaining {
 		remaining = "two.example"

@@ -9,8 +9,10 @@ import (
 	"testing"
 	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/keys"
 	"authd/zone"
@@ -34,7 +36,8 @@ func (env *testEnv) addManyDomains(numDomains int) {
 		}
 	}
 	const batch = 250
-	var adds, checks []state.Command
+	var adds []state.Command
+	var verified []state.ID
 	for n := range numDomains {
 		var id state.ID
 		binary.BigEndian.PutUint64(id[:8], uint64(n+1)*0x9e3779b97f4a7c15)
@@ -44,26 +47,22 @@ func (env *testEnv) addManyDomains(numDomains int) {
 		if n < 3 {
 			c.Tenant = "acme"
 		}
-		for k := range uint32(2) {
-			c.ActiveKeys = c.StandbyKeys
-			c.StandbyKeys = []keys.Material{{Algorithm: keys.RSA2048, SealedForKeyID: k + 1, Payload: fmt.Sprintf("v=DKIM1; k=rsa; p=AAAA%s%d", id, k), SealedPrivateKey: []byte("sealed " + id.String())}}
-		}
+		c.Keys = []keys.Key{{Payload: "v=DKIM1; k=rsa; p=AAAAAA" + id.String(), SealedPrivateKey: []byte("sealed")}}
 		adds = append(adds, c)
 		if n%10 != 9 {
-			check := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, 5)}
-			for i := range check.Records {
-				check.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < 3}
-			}
-			if n < 300 && n%10 == 7 {
-				check.Records[2].Status = state.StatusMissing
-			}
-			checks = append(checks, check)
+			verified = append(verified, id)
 		}
 		if len(adds) == batch || n == numDomains-1 {
 			propose(adds...)
-			propose(checks...)
-			adds, checks = nil, nil
+			adds = nil
 		}
+	}
+	for i, id := range verified {
+		rest := health.Good
+		if i < 5 {
+			rest = health.Bad
+		}
+		env.ObserveRecords(api.Domain{ID: id.String()}, health.Good, rest)
 	}
 }
 
@@ -94,7 +93,7 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 		for _, scope := range []string{"admin", "support"} {
 			b := newBrowser(env)
 			b.signIn(env.TokensByScope[scope])
-			paths := []string{"/", "/domains", "/domains?state=pending", "/domains?state=missing_future_key_record", "/domains?state=needs_attention", "/domains?state=verified", "/search?q=customer-4", "/rotations", "/audit"}
+			paths := []string{"/", "/domains", "/domains?state=pending", "/domains?status=waiting", "/domains?status=needs_customer", "/domains?state=verified", "/search?q=customer-4", "/rotations", "/audit"}
 			if scope == "admin" {
 				paths = append(paths, "/domains/customer-5.example", "/tenants", "/tenants/acme", "/tenants/globex", "/cluster")
 			}

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/net/html"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/console"
 	"authd/internal/setuppage"
@@ -196,9 +196,9 @@ func (env *testEnv) addSampleData() (d api.Domain, rotation string) {
 	env.AddDomain("globex", "send.initrode.example", api.ModeCNAME)
 	env.SetDNSVerification(true)
 	env.AddDomain("acme", "waits.example", api.ModeCNAME)
-	env.ObserveRecords(env.AddDomain("acme", "lacks.example", api.ModeCNAME), state.StatusFound, state.StatusMissing)
+	env.ObserveRecords(env.AddDomain("acme", "lacks.example", api.ModeCNAME), health.Good, health.Bad)
 	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/acme"}`)
-	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"reason":"a test"}`))
+	r := servertest.Decode[api.Rotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"tenant":"acme","reason":"a test"}`))
 	return d, r.ID
 }
 
@@ -252,9 +252,9 @@ func TestConsolePageAccessByScope(t *testing.T) {
 	d, rotation := env.addSampleData()
 	paths := []string{
 		"/", "/search?q=initech", "/domains", "/domains/" + d.ID, "/domains/" + d.ID + "/history", "/tenants", "/tenants/acme", "/rotations", "/rotations/" + rotation,
-		"/rotations/" + rotation + "/domains", "/cluster", "/audit",
+		"/domains?rotation=" + rotation, "/cluster", "/audit",
 	}
-	for scope, want := range map[string]string{"admin": "111111111111", "read": "111111111110", "signer": "100000000000", "backup": "100000000000"} {
+	for scope, want := range map[string]string{"admin": "111111111111", "read": "111101111110", "signer": "100000000000", "backup": "100000000000"} {
 		b := newBrowser(env)
 		b.signIn(env.TokensByScope[scope])
 		got := ""
@@ -390,7 +390,7 @@ func TestConsoleEscapesUserInput(t *testing.T) {
 	d := env.AddDomain("evil", "send.evil.example", api.ModeDelegated)
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason="+url.QueryEscape(evil), "")
 	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"scope":"signer","enforces_from":true,"note":%q}`, evil))
-	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", fmt.Sprintf(`{"scope":{"tenant":"evil"},"reason":%q}`, evil))
+	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", fmt.Sprintf(`{"tenant":"evil","reason":%q}`, evil))
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
 	for _, path := range []string{

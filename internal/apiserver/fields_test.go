@@ -36,7 +36,6 @@ var patchableResources = []struct {
 // with the reason.
 var untestedPatchRoutes = map[string]string{
 	"/v1/cluster/nodes/{id}":       "it has one field",
-	"/v1/rotations/{id}":           "it has one field",
 	"/v1/domains/{domain}/records": "it changes only the records that it names",
 	"/v1/zones/{zone}/records":     "it changes only the records that it names",
 }
@@ -121,13 +120,13 @@ func patchFieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) 
 		case reflect.Bool:
 			values = []any{true, false}
 		case reflect.String:
-			values = []any{cmp.Or(f.Tag.Get("example"), "globex"), "globex", "other.p-dns.test", "via-{tenant}@send.customer.example", "https://other.example", "#123456", "48h", "200h", "300h", "480h", "600h", "2000h", "-all", "v=DMARC1; p=reject", "de", "both", "send.customer.example", "delegated", api.LogoSVGPrefix + "PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCAzMiAzMiIvPg=="}
+			values = []any{cmp.Or(f.Tag.Get("example"), "globex"), "globex", "other.p-dns.test", "via-{tenant}@send.customer.example", "https://other.example", "#123456", "2000h", "-all", "v=DMARC1; p=reject", "de", "both", "send.customer.example", "delegated", api.LogoSVGPrefix + "PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCAzMiAzMiIvPg=="}
 		case reflect.Map:
 			values = []any{map[string]string{"a": "b"}}
 		case reflect.Slice:
 			values = []any{[]string{"ip4:192.0.2.99"}, []string{"192.0.2.99"}, []string{"2001:db8::99"}, []api.MX{{Preference: 5, Host: "mx9.example."}}, []string{"ca.example"}, []string{"acme"}, []string{"ed25519"}, []string{"https://other.example"}, []string{"a1", "a2", "a3"}}
 		default:
-			values = []any{3, 2, 7777}
+			values = []any{3, 2, 30, 7777}
 		}
 		fc := patchFieldCase{name: namePrefix + name}
 		for _, v := range values {

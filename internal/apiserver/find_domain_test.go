@@ -27,7 +27,7 @@ func foundDomain(resp servertest.Response) bool {
 
 // pathsRequiringExactName are the paths that only programs call. They take the exact name that DNS
 // uses.
-var pathsRequiringExactName = []string{"/v1/dkim/", "/v1/tenants/{tenant}/dkim/"}
+var pathsRequiringExactName = []string{"/v1/dkim/", "/v1/tenants/{tenant}/senders/"}
 
 // However a domain was added, every operation that takes a domain must find it by every spelling of
 // its name.
@@ -49,8 +49,7 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 				t.Fatalf("add %s %s = %d %s, want success", typed, addMethod, resp.Code, resp.Body)
 			}
 			d := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains", "")).Items[0]
-			d.Keys = []api.Key{{Selector: "any"}}
-			for _, name := range append(nameSpellings(typed), d.Domain) {
+			for _, name := range append(nameSpellings(typed), d.Name) {
 				query := url.QueryEscape(name)
 				if found := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?q="+query, "")); len(found.Items) != 1 {
 					t.Errorf("search for %q found %d domains, want 1", name, len(found.Items))
@@ -58,14 +57,8 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 				if page := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?domain="+query, "")); len(page.Items) == 0 {
 					t.Errorf("audit log for %q has no events, want at least one", name)
 				}
-				if resp := env.Do("POST", "/v1/rotations", servertest.MustJSON(t, api.StartRotationRequest{Scope: api.RotationScope{Domains: []string{name}}, IsDrill: true, Reason: "x"})); !foundDomain(resp) {
+				if resp := env.Do("POST", "/v1/rotations", servertest.MustJSON(t, api.StartRotationRequest{Selection: api.Selection{Domains: []string{name}}, Reason: "x"})); !foundDomain(resp) {
 					t.Errorf("rotation did not find the domain %q: %s", name, resp.Body)
-				}
-				if strings.Contains(name, "/") {
-					continue // a URL is not a sender address
-				}
-				if explanation := servertest.Decode[api.MailExplanation](env, env.MustDo(http.StatusOK, "GET", "/v1/mail-check/"+url.PathEscape(name), "")); explanation.DomainID != d.ID {
-					t.Errorf("explanation for %q is about the domain %q, want %q", name, explanation.SigningDomain, d.Domain)
 				}
 			}
 			numCalls := 0
@@ -74,11 +67,11 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 				if !strings.Contains(pattern, "{domain}") || slices.ContainsFunc(pathsRequiringExactName, func(path string) bool { return strings.Contains(pattern, path) }) {
 					continue
 				}
-				for _, name := range append(nameSpellings(typed), d.Domain, d.ID) {
+				for _, name := range append(nameSpellings(typed), d.Name, d.ID) {
 					numCalls++
 					method, path, body := calls[pattern].buildRequest(strings.Replace(pattern, "{domain}", url.PathEscape(name), 1), d, "x")
 					if resp := env.callAs("admin", method, path, body); !foundDomain(resp) {
-						t.Errorf("%s (added %s as %s): %s with %q = %d %s, want the domain found", d.Domain, addMethod, typed, pattern, name, resp.Code, resp.Body)
+						t.Errorf("%s (added %s as %s): %s with %q = %d %s, want the domain found", d.Name, addMethod, typed, pattern, name, resp.Code, resp.Body)
 					}
 				}
 			}

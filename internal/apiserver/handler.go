@@ -16,7 +16,6 @@ import (
 	"authd/cluster"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/nodes"
@@ -33,10 +32,9 @@ const maxURILen = 8 << 10
 // A Handler serves the API. It authenticates each request and dispatches it to the resource that
 // handles it. It is safe for concurrent use.
 type Handler struct {
-	replica  Replica
-	keyUsage KeyUsageTracker
-	logger   *slog.Logger
-	now      func() time.Time
+	replica Replica
+	logger  *slog.Logger
+	now     func() time.Time
 
 	routes                *request.Routes
 	domains               *domains.API
@@ -62,14 +60,20 @@ func New(c Config) (*Handler, error) {
 	}
 	rateLimiter := request.NewRateLimiter()
 	h := &Handler{
-		replica: c.Replica, keyUsage: c.KeyUsage, logger: c.Logger, now: c.Now,
+		replica: c.Replica, logger: c.Logger, now: c.Now,
 		snapshotDownloadSlots: fairqueue.NewSemaphore(nodes.MaxConcurrentSnapshotSaves), rateLimiter: rateLimiter, tokenMetrics: newTokenMetrics(), catalog: c.Catalog,
 		shutdown: make(chan struct{}),
 		health:   &healthChecker{replica: c.Replica, notReadyReasons: c.NotReadyReasons, nodeID: c.NodeID, version: c.Version, now: c.Now},
 	}
-	h.issueTracker = &issueTracker{replica: c.Replica, health: h.health, members: c.Members, listSigners: c.KeyUsage.Signers, nodeID: c.NodeID, now: c.Now}
+	h.issueTracker = &issueTracker{replica: c.Replica, health: h.health, members: c.Members, nodeID: c.NodeID, now: c.Now}
 	h.health.issues = h.issueTracker
-	h.routes = request.NewRoutes(request.RoutesConfig{MaxConcurrentDecodes: c.MaxProcs, BodyReadTimeout: c.BodyReadTimeout, OnReject: h.RecordRejection, Logger: c.Logger})
+	h.routes = request.NewRoutes(request.RoutesConfig{
+		Catalog:              c.Catalog,
+		MaxConcurrentDecodes: c.MaxProcs,
+		BodyReadTimeout:      c.BodyReadTimeout,
+		OnReject:             h.RecordRejection,
+		Logger:               c.Logger,
+	})
 	h.metrics = newMetrics(&c, h.issueTracker.listForMetrics, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated)
 	h.scanLimiter = &request.ScanLimiter{Queue: fairqueue.New(c.MaxProcs), OnReject: h.RecordRejection}
 	h.endLongPolls = sync.OnceFunc(func() { close(h.shutdown) })
@@ -190,11 +194,7 @@ func (h *Handler) identify(st state.State, r *http.Request) (request.Identity, *
 	if token := request.BearerToken(r); setup.IsLinkSecret(token) && st.Bootstrapped() {
 		return h.setup.AuthenticateSetupLink(st, r, token)
 	}
-	caller, p := request.Authenticate(st, r, h.now())
-	if p == nil && caller.Scope == accounts.ScopeSigner {
-		h.keyUsage.RecordSignerRequest(caller.Signer, 0)
-	}
-	return caller, p
+	return request.Authenticate(st, r, h.now())
 }
 
 // requiresToken reports whether r needs a token of any scope. Reading the platform's appearance

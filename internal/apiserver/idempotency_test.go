@@ -44,10 +44,10 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 		"a tenant":           {"POST", "/v1/tenants", `{"id":"new"}`},
 		"suspending":         {"PATCH", "/v1/tenants/globex", `{"suspended":true}`},
 		"a domain":           {"POST", "/v1/domains", `{"tenant":"acme","domain":"customer2.example","mode":"cname","pool":"default"}`},
-		"a change":           {"PATCH", "/v1/domains/" + d.ID, `{"labels":{"a":"b"}}`},
+		"a change":           {"PATCH", "/v1/domains/" + d.ID, `{"dmarc_policy":"v=DMARC1; p=none"}`},
 		"an end":             {"DELETE", "/v1/domains/" + active.ID + "?now=true&reason=x", ""},
 		"a return":           {"POST", "/v1/domains/" + deleting.ID + "/restore", ""},
-		"a rotation":         {"POST", "/v1/domains/" + d.ID + "/rotate", `{"reason":"x"}`},
+		"a rotation":         {"POST", "/v1/domains/" + d.ID + "/rotate", ""},
 		"a record":           {"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch("new/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
 		"no record":          {"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordDeletion("old/A")},
 		"a zone's record":    {"PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("new/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
@@ -65,9 +65,6 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 		c := writes[name]
 		t.Run(name, func(t *testing.T) {
 			env := env.forSubtest(t)
-			if name == "a rotation" {
-				env.ConfirmStandbys(d.ID)
-			}
 			first := env.doWithIdempotencyKey("key "+name, c[0], c[1], c[2])
 			if first.Code >= 300 || first.Header().Get("Idempotent-Replayed") != "" {
 				t.Fatalf("first request = %d %s, want success and no Idempotent-Replayed header", first.Code, first.Body)

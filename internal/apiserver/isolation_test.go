@@ -139,21 +139,18 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"other","name":"`+secret+`"}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{}`)
+	const policy = "v=DMARC1; p=none; rua=mailto:" + secret + "@other.example"
 	add := func(tenant, domain string) api.Domain {
-		return env.GetDomainWithKeys(servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains?reason="+secret,
-			fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":"delegated","pool":"bulk","labels":{"a":%q}}`, tenant, domain, secret))))
+		return servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains?reason="+secret,
+			fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":"delegated","pool":"bulk","dmarc_policy":%q}`, tenant, domain, policy)))
 	}
 	other := add("other", "send.other.example")
 	platform := add("house", "mail.platform.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+other.ID+"/records", servertest.RecordPatch("held/TXT", `{"values":["\"`+secret+`\""]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"mail.platform.example"}`)
-	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
+	rotation := servertest.Decode[api.Rotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"tenant":"other","reason":"`+secret+`"}`))
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/`+secret+`"}`)).Webhook
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, SignerEnforcesFromDomains: true, Note: secret})
-	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q]}]}`, other.Domain, other.Keys[0].Selector)
-	if resp := env.DoAs("signer", "POST", "/v1/signers/mx1/key-usage", report); resp.Code != http.StatusOK {
-		t.Fatalf("report keys in use = %d %s, want 200", resp.Code, resp.Body)
-	}
 	var tokenID string
 	for tok := range env.State().Accounts().Tokens() {
 		if tok.Note == secret {
@@ -162,11 +159,11 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	}
 
 	names := map[string]string{
-		"tenant": "other", "pool": "bulk", "domain": other.Domain, "from": other.Domain, "selector": other.Keys[0].Selector, "name": "mx1", "q": "other", "type": "TXT",
+		"tenant": "other", "pool": "bulk", "domain": other.Name, "from": other.Name, "selector": other.Keys[0].Selector, "name": "mx1", "q": "other", "type": "TXT",
 		"nameserver": "ns1", "zone": "p-dns.test", "id": rotation.ID, "wait": "0", "cursor": "", "after": "",
 	}
 	nameSets := []map[string]string{names}
-	for _, overrides := range []map[string]string{{"domain": other.ID, "id": hook.ID, "name": "held", "from": "a@" + other.Domain}, {"domain": platform.Domain, "tenant": "house", "id": tokenID}} {
+	for _, overrides := range []map[string]string{{"domain": other.ID, "id": hook.ID, "name": "held", "from": "a@" + other.Name}, {"domain": platform.Name, "tenant": "house", "id": tokenID}} {
 		merged := maps.Clone(names)
 		maps.Copy(merged, overrides)
 		nameSets = append(nameSets, merged)

@@ -15,6 +15,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 )
@@ -37,21 +38,10 @@ func stateDerivedIssueCases() []issueCase {
 	suspend := func(env *testEnv, tenant string) {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+tenant, `{"suspended":true}`)
 	}
-	emergency := func(env *testEnv) (id string) {
-		env.SetDNSVerification(true)
+	emergency := func(env *testEnv) {
 		env.AddDomain("acme", "one.example", api.ModeCNAME)
-		env.AddDomain("acme", "two.example", api.ModeCNAME)
-		first := state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 1}
-		second := first
-		second.TXTKeyID, second.TXTKeyChecksum = 2, 2
-		env.ObserveDKIMRecords("one.example", first)
-		env.ObserveDKIMRecords("two.example", first, second)
-		env.AdvanceTime(2 * time.Hour)
-		env.ConfirmStandbys(env.DomainByName("two.example").ID.String())
-		env.AdvanceTime(2 * time.Hour)
-		r := env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old_key_action":"revoke","reason":"stolen"}`)
-		env.AdvanceRotations()
-		return servertest.Decode[api.BulkRotation](env, r).ID
+		env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"stolen"}`)
+		env.FinishSweeps()
 	}
 	setLastBackup := func(env *testEnv, ago time.Duration) {
 		env.OmitDefaultBackupStatus = true
@@ -91,20 +81,14 @@ func stateDerivedIssueCases() []issueCase {
 				suspend(env, tenant)
 			}
 		}},
-		{"emergency_rotation_stalled", api.UrgencyNow, `^Compromised keys are still active for 1 domain \(one\.example\)\.$`, func(env *testEnv) { emergency(env); env.AdvanceTime(3 * time.Hour) }},
-		{"compromised_keys", api.UrgencySoon, `compromised keys of 2 domains .* until the customer deletes the key's TXT record`, func(env *testEnv) { emergency(env) }},
-		{"rotation_needs_customer_records", api.UrgencyLater, `for 1 domain \(one\.example\) until`, func(env *testEnv) { emergency(env) }},
-		{"rotation_paused", api.UrgencySoon, `is paused`, func(env *testEnv) {
-			env.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+emergency(env), `{"state":"paused"}`)
+		{"compromised_keys", api.UrgencySoon, `\(one\.example\)\. Forged mail may pass DKIM until`, emergency},
+		{"compromised_keys", api.UrgencyNow, `compromised keys of 1 domain`, func(env *testEnv) {
+			emergency(env)
+			env.AdvanceTime(151 * time.Minute)
 		}},
 		{"webhook_failing", api.UrgencySoon, `have failed\. The webhook is failing\.$`, func(env *testEnv) {
 			hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"http://127.0.0.1:9/"}`)).Webhook
 			env.MustApply(accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime}}})
-		}},
-		{"mail_server_inactive", api.UrgencySoon, `^Mail server 192\.0\.2\.25 has not polled`, func(env *testEnv) {
-			env.AddMailServers()
-			env.SignerStatuses[0].KeyChangesSyncedAt = env.ClusterTime
-			env.AdvanceTime(11 * time.Minute)
 		}},
 		{"no_mail_server", api.UrgencySoon, `^No mail server has fetched`, func(env *testEnv) { env.AddDelegatedDomain("acme", "send.a.example") }},
 		{"token_expiring", api.UrgencySoon, `\(mx1\) expires on`, func(env *testEnv) {
@@ -112,7 +96,7 @@ func stateDerivedIssueCases() []issueCase {
 			env.AdvanceTime(48 * time.Hour)
 		}},
 		{"fallback_unusable", api.UrgencySoon, `notify\.platform\.example of pool default is unusable`, func(env *testEnv) {
-			env.ObserveRecords(env.AddFallbackAddress("default", "notify.platform.example"), state.StatusMissing)
+			env.ObserveRecords(env.AddFallbackAddress("default", "notify.platform.example"), health.Bad)
 		}},
 	}
 }
@@ -127,7 +111,7 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 	cases := stateDerivedIssueCases()
 	sections := apiserver.RunbookSections()
 	runbook := readConcatenatedFiles(t, "../../docs/how-to/runbook.md")
-	tests := readConcatenatedFiles(t, "../../cluster/*_test.go", "../../cluster/*/*_test.go", "../leader/*_test.go", "reports/*_test.go", "../../internal/dmarc/*/*_test.go", "../../internal/dnscheck/*_test.go", "health_test.go", "ready_test.go", "../../internal/e2e/*_test.go", "../../internal/cli/*_test.go")
+	tests := readConcatenatedFiles(t, "../../cluster/*_test.go", "../../cluster/*/*_test.go", "../leader/*_test.go", "reports/*_test.go", "signing/*_test.go", "../../internal/dmarc/*/*_test.go", "../../internal/dnscheck/*_test.go", "health_test.go", "ready_test.go", "../../internal/e2e/*_test.go", "../../internal/cli/*_test.go")
 	for code, section := range sections {
 		if !strings.Contains(runbook, "# "+section+"\n") {
 			t.Errorf("issue %s: the runbook has no section %q", code, section)
@@ -194,11 +178,6 @@ func (env *testEnv) checkIssueIsShown(issue api.Issue) {
 			env.Errorf("console overview does not contain %q: %s", part, overview.mainText)
 		}
 	}
-	if issue.Code == "mail_server_inactive" {
-		if p := b.open("GET", "/cluster", nil); strings.Count(p.mainText, "has not polled for key changes") != 2 {
-			env.Errorf("cluster page does not show the issue in the mail server's row: %s", p.mainText)
-		}
-	}
 }
 
 // readConcatenatedFiles returns the concatenated contents of all files that match the patterns.
@@ -219,23 +198,4 @@ func readConcatenatedFiles(t *testing.T, patterns ...string) string {
 		}
 	}
 	return buf.String()
-}
-
-func TestOverviewShowsCompromisedKey(t *testing.T) {
-	env := newTestEnv(t)
-	env.SetDNSVerification(true)
-	env.AddDomain("acme", "one.example", api.ModeCNAME)
-	env.ObserveDKIMRecords("one.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 1}, state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 2, TXTKeyChecksum: 2})
-	env.AdvanceTime(2 * time.Hour)
-	env.ConfirmStandbys(env.DomainByName("one.example").ID.String())
-	env.AdvanceTime(2 * time.Hour)
-	if resp := env.DoAs("app", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old_key_action":"revoke","reason":"stolen"}`); resp.Code != http.StatusAccepted {
-		t.Fatalf("POST /v1/rotations = %d %s, want 202", resp.Code, resp.Body)
-	}
-	env.AdvanceRotations()
-	b := newBrowser(env)
-	b.signIn(env.TokensByScope["support"])
-	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, "until the customer deletes the key's TXT record") {
-		t.Errorf("overview = %s, want a warning about the TXT record", p.mainText)
-	}
 }

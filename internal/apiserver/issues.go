@@ -15,13 +15,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/request"
-	"authd/internal/apiserver/signing"
 	"authd/internal/i18n"
 )
 
@@ -37,11 +35,10 @@ type issueTracker struct {
 		Leader() string
 		Issues() []cluster.Issue
 	}
-	health      *healthChecker
-	members     nodes.Members
-	listSigners func(context.Context) (list []keyusage.SignerStatus, unreachable []string)
-	nodeID      string // the local node
-	now         func() time.Time
+	health  *healthChecker
+	members nodes.Members
+	nodeID  string // the local node
+	now     func() time.Time
 
 	mu       sync.Mutex // guards the fields below
 	cachedAt time.Time
@@ -123,7 +120,7 @@ func (tr *issueTracker) localNodeIssues() (list []api.Issue) {
 func (tr *issueTracker) listAll(ctx context.Context) []api.Issue {
 	st := tr.replica.State()
 	members := tr.members.Status(ctx)
-	list := slices.Concat(memberIssues(st, members, tr.replica.Leader()), suspendedTenantIssues(st), sendingIssues(st, tr.now()), expiringTokenIssues(st, tr.now()), compromisedKeyIssues(st, tr.now()), backgroundJobIssues(st, tr.now().Unix()), redundancyIssues(st, members, tr.now()), tr.mailServerIssues(ctx, st))
+	list := slices.Concat(memberIssues(st, members, tr.replica.Leader()), suspendedTenantIssues(st), sendingIssues(st, tr.now()), expiringTokenIssues(st, tr.now()), compromisedKeyIssues(st, tr.now()), backgroundJobIssues(st), redundancyIssues(st, members, tr.now()), signerIssues(st, members, tr.now().Unix()))
 	if !slices.ContainsFunc(members, func(m cluster.MemberStatus) bool { return m.ID == tr.nodeID }) {
 		// This node is waiting for the cluster's data, or has been deleted.
 		list = append(list, tr.localNodeIssues()...)
@@ -183,27 +180,6 @@ func (tr *issueTracker) listForMetrics() (list []api.Issue) {
 		}
 	}
 	return list
-}
-
-// diagnoseUnreachableZones returns the reason why mail receivers cannot resolve any customer's
-// records. It returns nil if at least one platform zone is not known to be unreachable.
-func (tr *issueTracker) diagnoseUnreachableZones(ctx context.Context) (diagnosis *api.Diagnosis) {
-	list := tr.listCached(ctx)
-	for p := range tr.replica.State().PlatformConfig().AllZones() {
-		if p.Internal {
-			// Other customers' records do not point into this zone.
-			continue
-		}
-		i := slices.IndexFunc(list, func(issue api.Issue) bool {
-			return issue.Code == "zone_unresolvable" && issue.Subject == p.Apex.Host() && issue.Urgency == api.UrgencyNow
-		})
-		if i < 0 {
-			// Customers' records point into two zones, and one is enough.
-			return nil
-		}
-		diagnosis = new(list[i].Diagnosis)
-	}
-	return diagnosis
 }
 
 // memberIssues returns the issues that the members report, and an issue for each unresponsive
@@ -277,14 +253,17 @@ const (
 // suspendedTenantIssues returns an issue for each suspended tenant with a large share of the
 // domains in use, and one more if the other suspended tenants together have such a share.
 func suspendedTenantIssues(st state.State) (list []api.Issue) {
-	inUse := st.DomainCountInState(state.DomainVerified) + st.DomainCountInState(state.DomainDegraded)
+	inUse := st.DomainCountInState(state.DomainVerified)
 	isMassSuspension := func(n int) bool { return n >= minMassSuspensionDomains && n*massSuspensionDivisor >= inUse }
 	var others []string
 	total := 0
 	for t := range st.Accounts().Tenants("") {
 		if n := t.DomainCount - t.UnprovenDomainCount; t.Suspended && isMassSuspension(n) {
 			description := describeDomains(n, st.DomainsOfTenant(t.ID, state.ID{}), func(d *state.Domain) bool { return d.State != state.DomainPending })
-			list = append(list, api.Issue{Diagnosis: *domains.SuspendedDiagnosis(t.ID, description), Subject: t.ID, Urgency: api.UrgencyNow})
+			diagnosis := request.Diagnosisf(api.CodeTenantSuspended, api.ResponsibleOperator,
+				"To lift the suspension, run: authd tenant set --no-suspended "+t.ID,
+				"Tenant %s is suspended, so applications must reject mail from %s.", t.ID, description)
+			list = append(list, api.Issue{Diagnosis: *diagnosis, Subject: t.ID, Urgency: api.UrgencyNow})
 		} else if t.Suspended && n > 0 {
 			others, total = append(others, t.ID), total+n
 		}
@@ -301,9 +280,8 @@ func suspendedTenantIssues(st state.State) (list []api.Issue) {
 // counted.
 const maxCountedCompromisedDomains = 1000
 
-// compromisedKeyIssues returns a single issue for all compromised keys that still verify. Because
-// tenants can cause this issue, it never pages an operator. A stuck emergency bulk rotation does,
-// with the code emergency_rotation_stalled.
+// compromisedKeyIssues returns a single issue for all compromised keys that still verify. It pages
+// an operator once they have outlasted the promised time.
 func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
 	s := st.SummarizeExposures(request.ClusterTime(st, now), maxCountedCompromisedDomains)
 	if !s.Exposed() {
@@ -321,28 +299,23 @@ func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
 		}
 		subjects = append(subjects, subject)
 	}
-	if s.StillMarkingKeys {
+	if s.Marking {
 		subjects = append(subjects, "the domains that an emergency rotation has not processed yet")
 	}
-	if s.DeletedDomainExposed {
-		subjects = append(subjects, "a deleted domain")
+	if len(subjects) == 0 {
+		subjects = append(subjects, "domains whose old records are still cached")
 	}
 	issue := newIssuef("compromised_keys", "", 0, "receivers may still accept compromised keys of %s. %s",
-		strings.Join(subjects, " and of "), domains.DescribeExposureEnd(s.Until, s.HasExposedTXTKeys))
+		strings.Join(subjects, " and of "), domains.DescribeExposureEnd(s.Until, s.HasPasted))
 	issue.ExpectedEndAt = request.UnixTimeOrNil(s.Until)
+	if s.Overdue {
+		issue.Urgency = api.UrgencyNow
+	}
 	return []api.Issue{issue}
 }
 
-// emergencyAlertDelaySeconds is how long stolen keys may keep signing during an emergency rotation
-// before an operator is paged.
-const emergencyAlertDelaySeconds = 3 * 60 * 60 // in seconds
-
-// backgroundJobIssues returns the issues for stalled rotations, failing webhooks, and new keys
-// whose mail fails.
-func backgroundJobIssues(st state.State, now int64) (list []api.Issue) {
-	for r := range st.Rotations().All() {
-		list = append(list, rotationIssues(st, r, now)...)
-	}
+// backgroundJobIssues returns the issues for failing webhooks, and for new keys whose mail fails.
+func backgroundJobIssues(st state.State) (list []api.Issue) {
 	for _, hook := range st.Accounts().Webhooks() {
 		if status := hook.State(); status != "ok" {
 			list = append(list, newIssuef("webhook_failing", hook.ID, max(hook.FailingSince, hook.DisabledAt), "event deliveries to %s have failed. The webhook is %s", hook.URL, status))
@@ -352,24 +325,6 @@ func backgroundJobIssues(st state.State, now int64) (list []api.Issue) {
 	if n := st.CountDomainsWithFailingMail(true, maxFailingDomains); n > 0 {
 		description := describeDomains(n, st.DomainsWithFailingMail(state.ID{}), func(d *state.Domain) bool { _, isNew, ok := st.KeyWithFailingMail(d); return ok && isNew })
 		list = append(list, newIssuef("new_key_failing_dkim", "", 0, "mail from %s has been failing DKIM at receivers since a new key was activated", description))
-	}
-	return list
-}
-
-// rotationIssues returns the issues that hold up the bulk rotation r.
-func rotationIssues(st state.State, r *state.BulkRotation, now int64) (list []api.Issue) {
-	id := r.ID.String()
-	sample := st.SampleRotationDomains(r, maxDomainsScannedPerIssue)
-	isWaiting := func(d *state.Domain) bool { return r.Outcome(d) == state.RotationOutcomeWaiting }
-	if r.Emergency && !r.Drill && r.Waiting > 0 && now-r.StartedAt >= emergencyAlertDelaySeconds {
-		list = append(list, newIssuef("emergency_rotation_stalled", id, r.StartedAt, "compromised keys are still active for %s", describeDomains(int(r.Waiting), sample, isWaiting)))
-	} else if r.State == state.RotationPaused && (r.StagePauseStartedAt == 0 || r.StagePauseSeconds == 0) {
-		// A timed pause would end by itself.
-		list = append(list, newIssuef("rotation_paused", id, r.StagePauseStartedAt, "bulk rotation %s is paused, so no more domains are being rotated", id))
-	}
-	if r.NumAwaitingCustomerRecord > 0 {
-		description := describeDomains(int(r.NumAwaitingCustomerRecord), sample, func(d *state.Domain) bool { return isWaiting(d) && len(d.RecordsNeededForNextKey(d.Ring())) > 0 })
-		list = append(list, newIssuef("rotation_needs_customer_records", id, r.StartedAt, "new keys cannot be activated for %s until the customers add DNS records. The old keys remain active until then", description))
 	}
 	return list
 }
@@ -393,7 +348,7 @@ func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.T
 	case last.LastBackupAt.IsZero():
 		// This also happens if the node that saved the backups is lost.
 		issue := newIssuef("backup_overdue", "", 0, "no running node has a record of a backup")
-		if st.Settings().VerificationDisabled || st.DomainCountInState(state.DomainVerified)+st.DomainCountInState(state.DomainDegraded) == 0 {
+		if st.Settings().VerificationDisabled || st.DomainCountInState(state.DomainVerified) == 0 {
 			issue.Urgency = api.UrgencyLater // no customer depends on the cluster yet
 		}
 		list = append(list, issue)
@@ -403,36 +358,6 @@ func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.T
 		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup may require an earlier version of the key-encryption key (KEK); the current version is %d", st.KEKVersion()))
 	case st.KEKVersion() != 0 && last.OldestBackupKEKVersion != st.KEKVersion():
 		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup requires version %d of the key-encryption key (KEK), but the current version is %d", last.OldestBackupKEKVersion, st.KEKVersion()))
-	}
-	return list
-}
-
-// maxInactiveMailServerIssues limits the mail servers that are listed as issues.
-const maxInactiveMailServerIssues = 5
-
-// mailServerIssues returns an issue for each of the platform's mail servers that has stopped
-// following key changes. It also returns an issue if domains need a mail server and none is known.
-func (tr *issueTracker) mailServerIssues(ctx context.Context, st state.State) (list []api.Issue) {
-	signers, unreachable := tr.listSigners(ctx)
-	for _, s := range signers {
-		if s.Signer.Tenant != "" {
-			continue
-		}
-		if idle := tr.now().Unix() - s.LastSeenAt; s.KeyChangesSyncedAt != 0 && idle > signing.SignerTimeoutSeconds && len(list) < maxInactiveMailServerIssues {
-			name := cmp.Or(s.Signer.Name, s.Signer.AddressString())
-			issue := newIssuef("mail_server_inactive", name, s.LastSeenAt, "mail server %s has not polled for key changes since %s", name, request.UnixTime(s.LastSeenAt).Format(time.RFC3339))
-			issue.Responsible = api.ResponsibleMailAdmin
-			list = append(list, issue)
-		}
-	}
-	for p := range st.PlatformConfig().Pools() {
-		if p.DomainCount() > 0 && len(signers)+len(unreachable) == 0 {
-			urgency := api.UrgencyLater
-			if st.DomainCountInState(state.DomainVerified) > 0 {
-				urgency = api.UrgencySoon
-			}
-			return append(list, api.Issue{Diagnosis: *request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin, "Connect a mail server; see docs/how-to/signing.md.", "No mail server has fetched keys in the last week."), Urgency: urgency})
-		}
 	}
 	return list
 }

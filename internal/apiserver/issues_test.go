@@ -9,9 +9,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
-	"authd/internal/apiserver/servertest"
 )
 
 func (env *testEnv) wantIssues(want ...string) {
@@ -81,8 +79,8 @@ func TestInternalZoneIssueDoesNotFailCustomerMail(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.Members[0].Issues = []cluster.Issue{{Code: "zone_unresolvable", Subject: "own.test", BreaksMail: true, Message: "receivers do not find own.test"}}
 	env.wantIssues("now zone_unresolvable own.test")
-	if d := env.GetDomainAs("admin", d.ID); !d.Sending.CanSend() || d.Sending.HasWarning("zone_unresolvable") {
-		t.Errorf("sending = %+v, want send without zone_unresolvable", d.Sending)
+	if d := env.GetDomainAs("admin", d.ID); d.Status != api.StatusReady {
+		t.Errorf("problems = %+v, want the status ready", d.Problems)
 	}
 }
 
@@ -101,19 +99,5 @@ func TestIssueKeepsStartTimeUntilResolved(t *testing.T) {
 		}
 		env.Members[0].Issues = nil
 		env.wantIssues()
-	}
-}
-
-// If receivers cannot reach any platform zone, every domain must say so.
-func TestDomainWarnsWhenAllPlatformZonesAreUnreachable(t *testing.T) {
-	env := newTestEnv(t)
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner})
-	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	for p := range env.State().PlatformConfig().AllZones() {
-		env.Members[0].Issues = append(env.Members[0].Issues, cluster.Issue{Code: "zone_unresolvable", Subject: p.Apex.Host(), BreaksMail: true, Message: "receivers do not find " + p.Apex.Host()})
-	}
-	env.AdvanceTime(time.Minute)
-	if d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); !d.Sending.HasWarning("zone_unresolvable") {
-		t.Errorf("mail status = %+v, want the warning zone_unresolvable", d.Sending)
 	}
 }

@@ -3,15 +3,12 @@ package apiserver_test
 import (
 	"fmt"
 	"net/http"
-	"net/netip"
 	"slices"
 	"strings"
 	"testing"
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/keyusage"
-	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/request"
@@ -40,22 +37,13 @@ func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) 
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"/records", servertest.RecordPatch("held/A", `{"ttl":300,"values":["192.0.2.1"]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["10.77.0.53"]}`)
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "rack 7", SignerEnforcesFromDomains: true})
-	rotation = servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old_key_action":"revoke","reason":"leaked"}`)).ID
+	rotation = servertest.Decode[api.Rotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"leaked"}`)).ID
 	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/"}}
 	if results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
 		t.Fatalf("Propose = %v, %v; want success", results, err)
 	}
 
-	server := keyusage.Signer{TokenID: "mta-token", Name: "mx-inner"}
-	byAddress := keyusage.Signer{TokenID: "mta-token", Address: netip.MustParseAddr("10.77.0.25")}
-	env.KeyReports = map[uint32]keyusage.KeyReport{}
-	for _, k := range d.Keys {
-		env.PendingPropagations = append(env.PendingPropagations, leader.PropagationWait{Domain: state.ID{}, Key: k.ID, Node: "fra-2", Since: env.ClusterTime, Reason: "10.77.0.2: timeout"})
-		env.KeyReports[k.ID] = keyusage.KeyReport{UnreachableNodes: []string{"fra-2"}, LastDeliveryAt: env.ClusterTime, Signers: []keyusage.SignerFetch{{Signer: server, FetchedAt: env.ClusterTime}, {Signer: byAddress, FetchedAt: env.ClusterTime}}}
-	}
-	env.RotationSignersResult = keyusage.RotationSigners{ScannedAt: env.Now, OnOldKeys: []keyusage.Signer{server, byAddress}, UnreportedNodes: []string{"fra-2"}}
-	env.SignerStatuses = []keyusage.SignerStatus{{Signer: server, SignerActivity: keyusage.SignerActivity{LastSeenAt: env.ClusterTime}}}
-	env.RevokedUses = []leader.RevokedKeyUse{{Signer: server, NumKeys: 3, Since: env.ClusterTime}}
+	env.AddMailServer(env.Now, "mta-token")
 	env.SecondaryStates = []leader.SecondaryState{{Name: "copy", Zone: servertest.MustName("p-dns.test"), Problem: "10.77.0.53: refused"}}
 	return env, d, rotation
 }

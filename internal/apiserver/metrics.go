@@ -106,7 +106,7 @@ func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	sink.addGauge(newDesc("raft_is_leader", "Whether this node is the Raft leader (1) or not (0)."), isLeader)
 	sink.addIssues(c.issues())
 	sink.addNodeStats(cfg.Replica.Stats())
-	sink.addLeaderStats(cfg.Leader, cfg.Now().Unix())
+	sink.addLeaderStats(cfg.Leader)
 	sink.addDomainStats(st)
 	if cfg.DNSStats != nil {
 		sink.addDNSStats(cfg.DNSStats())

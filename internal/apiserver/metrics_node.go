@@ -16,17 +16,9 @@ func (sink metricSink) addNodeStats(s cluster.Stats) {
 
 // addLeaderStats adds the age of the leader's oldest propagation wait and the results of its DNS
 // checks.
-func (sink metricSink) addLeaderStats(l Leader, now int64) {
-	oldest := now
-	for _, w := range l.PropagationWaits() {
-		oldest = min(oldest, w.Since)
-	}
-	sink.addGauge(newDesc("key_propagation_max_wait_seconds", "Longest time that any key has been waiting for its propagation check, or 0 if none is waiting. Leader only."), float64(now-oldest))
-	c := l.DNSCheckCounts()
-	results := map[string]uint64{
-		"unchanged": c.Unchanged, "improved": c.Improved, "regressed": c.Regressed,
-		"failure_not_confirmed": c.Refuted, "no_response": c.Unknown, "postponed": c.Busy,
-	}
-	sink.addCounters(newDesc("dns_checks_total", "DNS checks of customers' records, by result. Leader only.", "result"), results)
-	sink.addGauge(newDesc("dns_check_lag_seconds", "Time by which the oldest pending DNS check is overdue. Leader only."), c.Lag.Seconds())
+func (sink metricSink) addLeaderStats(l Leader) {
+	sink.addGauge(newDesc("key_propagation_max_wait_seconds", "Time for which a name server has held up new keys, or 0. Leader only."), l.PropagationWait().Seconds())
+	c := l.DNSCheckStats()
+	sink.addCounters(newDesc("dns_checks_total", "DNS checks of customers' records, by result. Leader only.", "result"), c.Results)
+	sink.addGauge(newDesc("dns_check_lag_seconds", "Time by which the oldest DNS check of a new or failing domain is overdue. Leader only."), c.Lag.Seconds())
 }

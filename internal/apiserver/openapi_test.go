@@ -144,7 +144,7 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 	if len(routes) > 0 {
 		t.Errorf("routes %v are missing from the OpenAPI documents", routes)
 	}
-	if maxOperations := 20; listed["/openapi.json"] > maxOperations {
+	if maxOperations := 21; listed["/openapi.json"] > maxOperations {
 		t.Errorf("/openapi.json has %d operations, want at most %d", listed["/openapi.json"], maxOperations)
 	}
 	t.Logf("operations: %v", listed)
@@ -178,7 +178,7 @@ func TestRootListsOpenAPIDocuments(t *testing.T) {
 // OpenAPI documents.
 func newStubHandler(t *testing.T) *apiserver.Handler {
 	t.Helper()
-	h, err := apiserver.New(apiserver.Config{Replica: stubReplica{}, Members: stubMembers{}, Propagation: stubPropagation{}, Certificates: stubCertificates{}, Snapshots: stubSnapshots{}, KeyAccessLog: stubKeyAccessLog{}, Keyring: stubKeyring{}, DigestSigner: stubDigestSigner{}, KeyUsage: stubKeyUsage{}, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler),
+	h, err := apiserver.New(apiserver.Config{Replica: stubReplica{}, Members: stubMembers{}, Propagation: stubPropagation{}, Certificates: stubCertificates{}, Snapshots: stubSnapshots{}, KeyAccessLog: stubKeyAccessLog{}, Keyring: stubKeyring{}, DigestSigner: stubDigestSigner{}, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler),
 		Now: time.Now, Catalog: servertest.LoadCatalog(t), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), func(string) (key [32]byte, err error) { return key, nil }, time.Now)})
 	if err != nil {
 		t.Fatal(err)
@@ -195,6 +195,5 @@ type (
 	stubKeyAccessLog struct{ apiserver.KeyAccessLog }
 	stubKeyring      struct{ apiserver.Keyring }
 	stubDigestSigner struct{ apiserver.DigestSigner }
-	stubKeyUsage     struct{ apiserver.KeyUsageTracker }
 	stubLeader       struct{ apiserver.Leader }
 )

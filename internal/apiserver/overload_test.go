@@ -171,7 +171,7 @@ func TestLargeBodyDecodingIsLimited(t *testing.T) {
 func TestConcurrentScansAreLimited(t *testing.T) {
 	env := newTestEnv(t)
 	id := env.AddDomain("acme", "send.customer.example", api.ModeCNAME).ID
-	scanPaths := []string{"/v1/domains", "/v1/audit", "/v1/domains/" + id + "/timeline"}
+	scanPaths := []string{"/v1/domains", "/v1/audit", "/v1/audit?domain=" + id}
 	for range cap(env.Handler.Routes().AdmissionControl.DecodeSlots) {
 		// Occupy all scan slots, of which there are as many as decoding slots.
 		if err := env.Handler.ScanLimiter().Queue.Acquire(t.Context(), fairqueue.Flow{Bucket: "other"}, false); err != nil {

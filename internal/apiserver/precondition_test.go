@@ -35,7 +35,7 @@ func writeBodiesByETagRoute(d api.Domain) map[string][2]string {
 		"PATCH /v1/appearance":             {`{"name":"A"}`, `{"name":"B"}`},
 		"PATCH /v1/appearance?tenant=acme": {`{"name":"A"}`, `{"name":"B"}`},
 		"PATCH /v1/tenants/acme":           {`{"name":"A"}`, `{"name":"B"}`},
-		"PATCH /v1/domains/" + d.ID:        {`{"labels":{"a":"1"}}`, `{"labels":{"a":"2"}}`},
+		"PATCH /v1/domains/" + d.ID:        {`{"dmarc_policy":"v=DMARC1; p=none"}`, `{"dmarc_policy":"v=DMARC1; p=reject"}`},
 	}
 }
 
@@ -101,11 +101,11 @@ func TestResponseETagIgnoresLaterWrites(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	env.CommandAfterNextProposal = func(id state.ID) state.Command {
-		return state.PatchDomain{ID: id, Labels: &map[string]string{"by": "another"}}
+		return state.PatchDomain{ID: id, DMARC: new("v=DMARC1; p=quarantine")}
 	}
 	path := "/v1/domains/" + d.ID
-	etag := env.MustDo(http.StatusOK, "PATCH", path, `{"labels":{"by":"me"}}`).Header().Get("ETag")
-	if resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"labels":{"by":"me","more":"1"}}`); resp.Code != http.StatusPreconditionFailed {
+	etag := env.MustDo(http.StatusOK, "PATCH", path, `{"dmarc_policy":"v=DMARC1; p=none"}`).Header().Get("ETag")
+	if resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"dmarc_policy":"v=DMARC1; p=reject"}`); resp.Code != http.StatusPreconditionFailed {
 		t.Errorf("PATCH with the ETag of the first response = %d %s, want 412", resp.Code, resp.Body)
 	}
 }

@@ -16,7 +16,6 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver"
-	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnsprobe"
 	"authd/zone/zonetest"
@@ -152,9 +151,6 @@ func (c *setupCustomer) checkRecordPlacement(view string, records []api.Record, 
 		if r.Zone != apex || r.RelativeName != host {
 			c.Errorf("%s: %s is placed at %s in zone %s, want %s in zone %s", view, r.Name, r.RelativeName, r.Zone, host, apex)
 		}
-		if r.Fix == api.FixAdd && r.AdviceData.MessageArgs["name"] != host {
-			c.Errorf("%s: advice = %q, want it to name the host %s", view, r.Advice, host)
-		}
 	}
 	if apex, _ := c.dns.zoneAndHostFor(records[len(records)-1].Name); zoneName != "" && zoneName != apex {
 		c.Errorf("%s: zone = %s, want %s", view, zoneName, apex)
@@ -169,10 +165,10 @@ func (c *setupCustomer) checkAllViews() api.Setup {
 	c.checkRecordPlacement("setup page", s.Domain.Records, s.Zone)
 	d := servertest.Decode[api.Domain](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.domainID, ""))
 	c.checkRecordPlacement("domain", d.Records, "")
-	preflight := servertest.Decode[api.DNSPreflight](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/preflight/"+c.domain+"?mode="+c.mode, ""))
-	c.checkRecordPlacement("preflight", d.Records, preflight.Zone)
-	if o := c.GetOneClickSetup(d); strings.Contains(o.Detail, "delegated to other name servers") != domains.HasRecordsInOtherZone(&d) && !s.Domain.SetupComplete {
-		c.Errorf("one-click setup = %+v, want it to mention another company if and only if records are in another zone", o)
+	for _, r := range d.Records {
+		if p := d.ProblemOf(r); r.Fix == api.FixAdd && !strings.Contains(p.Text(), " "+r.RelativeName+",") {
+			c.Errorf("advice = %q, want it to name the host %s", p.Text(), r.RelativeName)
+		}
 	}
 	for _, format := range api.SnippetFormats {
 		text := servertest.Decode[api.RecordSnippet](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.domainID+"/record-snippet?format="+format, "")).Text
@@ -198,7 +194,7 @@ func (c *setupCustomer) followInstructions(proxied bool) {
 		c.SetTime(c.Now.Add(time.Minute))
 		page := c.open("POST", "/s/"+c.setupLink+"/check?language="+c.language, nil)
 		s := c.checkAllViews()
-		if s.Domain.SetupComplete {
+		if s.Domain.Status == api.StatusReady || s.Domain.Status == api.StatusWaiting {
 			return
 		}
 		rows := page.copyableRecords()

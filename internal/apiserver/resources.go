@@ -1,7 +1,6 @@
 package apiserver
 
 import (
-	"context"
 	"time"
 
 	"authd/api"
@@ -29,16 +28,16 @@ type routeGroup interface {
 func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
 	w := &request.Writer{Replica: c.Replica, WaitPropagated: c.Propagation.WaitPropagated, DescribeBreakage: platform.IntroducedPoolWarnings, Logger: c.Logger, OnReject: h.RecordRejection}
 	signing := &signing.API{
-		Logger: w.Logger, ScanLimiter: h.scanLimiter, Replica: c.Replica, KeyUsage: c.KeyUsage, Now: c.Now, Shutdown: h.shutdown,
+		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Now: c.Now, Shutdown: h.shutdown,
 		OpenKey: c.Keyring.OpenKey, RecordKeyRead: c.KeyAccessLog.RecordKeyRead, Sign: c.DigestSigner.Sign,
-		RevokedKeyUses: c.Leader.RevokedKeyUses, LastCaughtUp: c.Replica.LastCaughtUp, CheckUpToDate: h.issueTracker.checkUpToDate,
+		CheckUpToDate: h.issueTracker.checkUpToDate,
 	}
 	h.domains = domains.New(domains.Config{
-		Writer: w, ScanLimiter: h.scanLimiter, RateLimiter: h.rateLimiter, Replica: c.Replica, Keyring: c.Keyring, KeyUsage: c.KeyUsage, Leader: c.Leader,
-		Prober: c.CustomerDNS, Signing: signing, Catalog: c.Catalog, Now: c.Now, StandbyConfirmTimeout: c.StandbyConfirmTimeout, DiagnoseUnresolvable: h.issueTracker.diagnoseUnreachableZones,
+		Writer: w, ScanLimiter: h.scanLimiter, RateLimiter: h.rateLimiter, Replica: c.Replica, Keyring: c.Keyring, Leader: c.Leader,
+		Prober: c.CustomerDNS, Now: c.Now, SwitchTimeout: c.SwitchTimeout,
 		MemberStatus: c.Members.Status,
-		NewSetupLink: func(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
-			return h.setup.SignedSetupLink(ctx, st, d, expiresAt, language)
+		NewSetupLink: func(st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
+			return h.setup.SignedSetupLink(st, d, expiresAt, language)
 		},
 	})
 	h.metrics.registry.MustRegister(h.domains.DeletionCounter())

@@ -61,10 +61,7 @@ func routeScopeCases() map[string]routeScopeCase {
 		"PATCH /v1/nameservers/{nameserver}":      {},
 		"DELETE /v1/nameservers/{nameserver}":     {},
 		"GET /v1/nameservers/{nameserver}/config": {},
-		"GET /v1/signers":                         {permittedScopes: "read"},
 		"GET /v1/pools":                           {permittedScopes: "read"},
-		"GET /v1/preflight/{name}":                {permittedScopes: "read app"},
-		"GET /v1/mail-check/{from}":               {permittedScopes: "read app"},
 		"GET /v1/pools/{pool}":                    {permittedScopes: "read"},
 		"PATCH /v1/pools/{pool}":                  {},
 		"DELETE /v1/pools/{pool}":                 {},
@@ -77,31 +74,28 @@ func routeScopeCases() map[string]routeScopeCase {
 		"GET /v1/zones/{zone}/records":            {permittedScopes: "read"},
 		"PATCH /v1/zones/{zone}/records":          {},
 
-		"GET /v1/tenants":  {permittedScopes: "read app"},
-		"POST /v1/tenants": {},
-		"GET /v1/tenants/{tenant}/senders/{address}": {permittedScopes: "read app"},
-		"GET /v1/tenants/{tenant}":                   {permittedScopes: "read app"},
-		"PATCH /v1/tenants/{tenant}":                 {permittedScopes: "app"},
+		"GET /v1/tenants":                           {permittedScopes: "read app"},
+		"POST /v1/tenants":                          {},
+		"GET /v1/tenants/{tenant}/senders/{domain}": {permittedScopes: "read app"},
+		"GET /v1/tenants/{tenant}":                  {permittedScopes: "read app"},
+		"PATCH /v1/tenants/{tenant}":                {permittedScopes: "app"},
 
 		"GET /v1/domains":                                {permittedScopes: "read app"},
 		"POST /v1/domains":                               {permittedScopes: "app", body: `{"tenant":"acme","from":"customer9.example"}`},
 		"GET " + domainPath:                              {permittedScopes: "read app"},
 		"GET " + domainPath + "/record-snippet":          {permittedScopes: "read app"},
 		"GET " + domainPath + "/domain-connect-template": {permittedScopes: "read app"},
-		"GET " + domainPath + "/one-click-setup":         {permittedScopes: "read"},
-		"GET " + domainPath + "/send-as-grants":          {permittedScopes: "read app"},
-		"GET " + domainPath + "/timeline":                {permittedScopes: "read app"},
+		"GET " + domainPath + "/details":                 {permittedScopes: "read"},
 		"GET " + domainPath + "/records":                 {permittedScopes: "read app"},
-		"GET " + domainPath + "/keys/{selector}":         {permittedScopes: "read app"},
-		"PATCH " + domainPath:                            {permittedScopes: "app", body: `{"labels":{"a":"b"}}`},
+		"PATCH " + domainPath:                            {permittedScopes: "app", body: `{"dmarc_policy":""}`},
 		"DELETE " + domainPath:                           {permittedScopes: "app"},
 		"POST " + domainPath + "/setup-links":            {permittedScopes: "support app", body: `{}`},
 		"DELETE " + domainPath + "/setup-links":          {permittedScopes: "app"},
 		"POST " + domainPath + "/verify":                 {permittedScopes: "support app"},
 		"POST " + domainPath + "/restore":                {permittedScopes: "app"},
 		"POST " + domainPath + "/rotate":                 {permittedScopes: "app", body: `{}`},
-		"POST " + domainPath + "/keys":                   {},
-		"POST " + domainPath + "/keys/{selector}/revoke": {permittedScopes: "app", body: `{"reason":"x"}`},
+		"POST " + domainPath + "/transfer":               {},
+		"PUT " + domainPath + "/from-domains":            {permittedScopes: "app", body: `{"from_domains":["a.test"]}`},
 		"PATCH " + domainPath + "/records":               {},
 
 		"GET /v1/domain-connect": {permittedScopes: "read"},
@@ -122,23 +116,19 @@ func routeScopeCases() map[string]routeScopeCase {
 		"POST /v1/webhooks/{id}/replay": {permittedScopes: "app"},
 		"POST /v1/webhooks/{id}/test":   {permittedScopes: "app"},
 
-		"GET /v1/rotations":              {permittedScopes: "read app"},
-		"POST /v1/rotations":             {permittedScopes: "app", body: `{"scope":{"tenant":"acme"}}`},
-		"GET /v1/rotations/{id}":         {permittedScopes: "read app"},
-		"GET /v1/rotations/{id}/domains": {permittedScopes: "read app"},
-		"PATCH /v1/rotations/{id}":       {permittedScopes: "app", body: `{"state":"aborted"}`},
+		"GET /v1/rotations":              {permittedScopes: "read"},
+		"POST /v1/rotations":             {},
+		"POST /v1/rotations/emergency":   {},
+		"GET /v1/rotations/{id}":         {permittedScopes: "read"},
+		"POST /v1/rotations/{id}/cancel": {},
 
-		"GET /v1/tls/certificate-allowed":        {permittedScopes: "read tls_proxy"},
-		"POST /v1/dmarc-reports":                 {permittedScopes: "signer"},
-		"GET /v1/alignment":                      {permittedScopes: "signer"},
-		"POST /v1/signatures":                    {permittedScopes: "signer"},
-		"GET /v1/tokens/{id}/signatures":         {permittedScopes: "read"},
-		"POST /v1/dns-checks/confirm-missing":    {},
-		"GET /v1/tenants/{tenant}/dkim/{domain}": {permittedScopes: "signer"},
-		"POST /v1/signers/{name}/key-usage":      {permittedScopes: "signer", body: `{"items":[]}`},
-		"GET /v1/dkim/changes":                   {permittedScopes: "signer"},
-		"GET /v1/dkim/{domain}":                  {permittedScopes: "signer"},
-		"GET /v1/dkim/{domain}/{selector}":       {permittedScopes: "signer"},
+		"GET /v1/tls/certificate-allowed": {permittedScopes: "read tls_proxy"},
+		"POST /v1/dmarc-reports":          {permittedScopes: "signer"},
+		"GET /v1/alignment":               {permittedScopes: "signer"},
+		"POST /v1/signatures":             {permittedScopes: "signer"},
+		"POST /v1/dkim/changes/ack":       {permittedScopes: "signer"},
+		"GET /v1/dkim/changes":            {permittedScopes: "signer"},
+		"GET /v1/dkim/{domain}":           {permittedScopes: "signer"},
 	}
 }
 
@@ -152,10 +142,10 @@ func (c routeScopeCase) buildRequest(pattern string, d api.Domain, rotation stri
 	}
 	domain := d.ID
 	if strings.HasPrefix(path, "/v1/dkim") {
-		domain = d.Domain
+		domain = d.Name
 	}
-	return method, strings.NewReplacer("{domain}", domain, "{tenant}", d.Tenant, "{address}", "help@"+d.Domain, "{id}", id,
-		"{selector}", d.Keys[0].Selector, "{name}", "held", "{zone}", "p-dns.test", "{pool}", "default", "{nameserver}", "ns1").Replace(path), c.body
+	return method, strings.NewReplacer("{domain}", domain, "{tenant}", d.Tenant, "{id}", id,
+		"{zone}", "p-dns.test", "{pool}", "default", "{nameserver}", "ns1").Replace(path), c.body
 }
 
 func (env *testEnv) callAs(scope, method, path, body string) servertest.Response {
@@ -185,7 +175,7 @@ func TestEveryRouteEnforcesScopes(t *testing.T) {
 	for pattern, c := range routes {
 		method, path, body := c.buildRequest(pattern, d, "x")
 		want := http.StatusUnauthorized
-		if strings.HasPrefix(path, "/v1/dkim") && path != "/v1/dkim/changes" {
+		if strings.HasPrefix(path, "/v1/dkim") && !strings.HasPrefix(path, "/v1/dkim/changes") {
 			want = http.StatusForbidden
 		}
 		if resp := env.callAs("", method, path, body); (resp.Code == want) != (c.permittedScopes != "anyone") {
@@ -223,13 +213,13 @@ func TestOtherTenantsObjectsAreNotFound(t *testing.T) {
 		numCalls++
 		method, path, body := c.buildRequest(pattern, d, "")
 		for caller, want := range map[string]int{"acme's signer": http.StatusOK, "globex's signer": http.StatusNotFound} {
-			if resp := env.DoAs(caller, method, strings.Replace(path, d.ID, d.Domain, 1), body); resp.Code != want {
+			if resp := env.DoAs(caller, method, strings.Replace(path, d.ID, d.Name, 1), body); resp.Code != want {
 				t.Errorf("%s as %s = %d %s, want %d", pattern, caller, resp.Code, resp.Body, want)
 			}
 		}
 	}
-	if numCalls < 3 {
-		t.Errorf("tested %d routes, want at least 3", numCalls)
+	if numCalls == 0 {
+		t.Error("tested no route")
 	}
 	if !bytes.Equal(before, env.EncodedState()) {
 		t.Error("another tenant's requests changed the state")

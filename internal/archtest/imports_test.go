@@ -39,7 +39,7 @@ var importLayers = []packageSet{
 // clusterInternalPackages are the packages with access to replicated state.
 var clusterInternalPackages = packageSet{
 	"cluster", "cluster/disk", "cluster/auditlog", "cluster/peer", "cluster/keyring",
-	"cluster/state/...", "cluster/keyusage",
+	"cluster/state/...",
 	"internal/apiserver/...", "internal/leader", "internal/node",
 }
 
@@ -75,7 +75,9 @@ var testSupportPackages = packageSet{
 }
 
 // nonProductPackages contains the programs and test suites that are not part of the product.
-var nonProductPackages = packageSet{"bench/...", "deploy/...", "internal/archtest", "internal/e2e", "internal/mailsim"}
+var nonProductPackages = packageSet{
+	"bench/...", "deploy/...", "internal/archtest", "internal/e2e", "internal/mailsim", "keys/checker",
+}
 
 // coreTestsImportingInternal are the only files of the core that may import internal packages. They
 // run the leader's jobs on a simulated cluster, which needs unexported parts of package cluster.

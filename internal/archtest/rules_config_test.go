@@ -16,14 +16,13 @@ import (
 // testOnlyConfigFields lists the Config fields that only tests set, each with the value that the
 // program uses instead.
 var testOnlyConfigFields = map[string]string{
-	"internal/apiserver.Config.BodyReadTimeout":       "a default that is too long for tests",
-	"internal/apiserver.Config.StandbyConfirmTimeout": "a default that is too long for tests",
-	"internal/apiserver/listen.Config.Limits":         "DefaultLimits",
-	"internal/leader.Config.MaxRotatorRoundInterval":  "a default",
-	"internal/leader.Config.RejectionBackoff":         "a default",
-	"cluster.Config.BootstrapMembers":                 "simulations start all their nodes at once",
-	"cluster.Config.TLS":                              "the configuration from Identity, which reads files",
-	"internal/dnsprobe.Config.Exchange":               "the real network; tests use a fake",
+	"internal/apiserver.Config.BodyReadTimeout": "a default that is too long for tests",
+	"internal/apiserver.Config.SwitchTimeout":   "a default that is too long for tests",
+	"internal/apiserver/listen.Config.Limits":   "DefaultLimits",
+	"internal/leader.Config.MaxRoundInterval":   "a default",
+	"cluster.Config.BootstrapMembers":           "simulations start all their nodes at once",
+	"cluster.Config.TLS":                        "the configuration from Identity, which reads files",
+	"internal/dnsprobe.Config.Exchange":         "the real network; tests use a fake",
 }
 
 // allowedDefaultedConfigFields lists the fields that a constructor may replace if they are nil. All

@@ -1,20 +1,22 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
+	"slices"
+	"time"
 
 	"authd/api"
 )
 
 // domainAddCmd implements "authd domain add".
 type domainAddCmd struct {
-	Domain      string            `arg:"" help:"Customer's domain name, or an email address at that domain."`
-	Tenant      string            `default:"default" placeholder:"ID" help:"Tenant that owns the domain: the account ID in your application. The tenant is created if it does not exist (default: ${default})."`
-	Mode        api.DomainMode    `placeholder:"MODE" enum:"delegated,cname," default:"" help:"Setup mode. With cname, the customer adds five CNAME records. With delegated, the customer adds NS records for a subdomain such as send.customer.example (default: the pool's mode, usually cname)."`
-	Pool        string            `placeholder:"ID" help:"Pool that provides the domain's SPF record, mail hosts and rotation policy (default: the tenant's pool)."`
-	Label       map[string]string `placeholder:"NAME=VALUE" help:"Custom labels, such as plan=pro."`
-	DMARCPolicy string            `placeholder:"POLICY" help:"DMARC policy of the domain (default: the parent domain's policy applies)."`
+	Domain      string         `arg:"" help:"Customer's domain name, or an email address at that domain."`
+	Tenant      string         `default:"default" placeholder:"ID" help:"Tenant that owns the domain: the account ID in your application. The tenant is created if it does not exist (default: ${default})."`
+	Mode        api.DomainMode `placeholder:"MODE" enum:"delegated,cname," default:"" help:"Setup mode. With cname, the customer adds a few CNAME records. With delegated, the customer adds NS records for a subdomain such as send.customer.example (default: the pool's mode, usually cname)."`
+	Pool        string         `placeholder:"ID" help:"Pool that provides the domain's SPF record, mail hosts and rotation policy (default: the tenant's pool)."`
+	DMARCPolicy string         `placeholder:"POLICY" help:"DMARC policy of the domain (default: the parent domain's policy applies)."`
 
 	Selector            []string `placeholder:"NAME" help:"Two or three DKIM selectors for the customer's DNS, in CNAME mode (default: the platform's brand and a number)."`
 	BounceLabel         string   `placeholder:"NAME" help:"Name of the bounce host in the customer's DNS, in CNAME mode."`
@@ -36,8 +38,11 @@ Examples:
 `
 }
 
+// firstCheckTimeout limits the wait for the name servers of a new domain.
+const firstCheckTimeout = 5 * time.Second
+
 func (c *domainAddCmd) Run(s *session) error {
-	body := api.NewDomain{Tenant: c.Tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARCPolicy: c.DMARCPolicy, AllowApexDelegation: c.AllowApexDelegation}
+	body := api.NewDomain{Tenant: c.Tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, AllowApexDelegation: c.AllowApexDelegation}
 	if c.AllowApexDelegation { // use the name as given, without deriving a subdomain
 		body.FromAddress = ""
 		body.Domain = c.Domain
@@ -50,7 +55,14 @@ func (c *domainAddCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	preflight := s.preflightPending(&added.Domain)
+	if !s.outputJSON && added.HasProblem("preflight_wildcard_unchecked") {
+		// Find the records that the new ones would break. If that fails, the problems say so.
+		ctx, cancel := context.WithTimeout(s.Ctx, firstCheckTimeout)
+		defer cancel()
+		if d, err := s.api.VerifyDomain(ctx, added.ID); err == nil {
+			added.Domain = d
+		}
+	}
 	return s.printTableOrJSON(added, func(w io.Writer) {
 		if added.SetupURL == "" {
 			fmt.Fprintln(w, "Ask the customer to add these DNS records:")
@@ -60,12 +72,10 @@ func (c *domainAddCmd) Run(s *session) error {
 		for _, r := range added.Records {
 			writeRow(w, "  "+fqdn(r.Name), r.Type, r.Value)
 		}
-		if zoneName, _ := relativeHostNames(added.Records); zoneName != added.RegisteredDomain {
+		if zoneName := added.Zone(); zoneName != registeredDomain(added.Name) {
 			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", zoneName)
 		}
-		warnIfRepliesUndeliverable(w, &added.Domain)
-		if mayConflict(&added.Domain, preflight) {
-			printSetupConflicts(w, &added.Domain, preflight)
-		}
+		isListedAbove := func(p api.DomainProblem) bool { return p.Code == "record_missing" }
+		printProblems(w, slices.DeleteFunc(added.Problems, isListedAbove))
 	})
 }

@@ -127,9 +127,9 @@ func (c *backupRestoreCmd) Run(s *session) error {
 	}
 	_, err = fmt.Fprintf(s.Stdout, `restored %s
 Compromised keys that you replaced after this backup are active again. If there are any, run:
-  authd rotate --all --emergency --compromise-scope all_keys --reason "stolen before the restore"
+  authd rotation start-emergency --all --all-keys --reason "stolen before the restore"
 Later record changes and domain transfers were also reverted. Repeat the transfers, and revoke each stolen token again:
-  authd token revoke ID --compromised
+  authd token revoke-compromised ID
 `, summary)
 	return err
 }

@@ -24,18 +24,16 @@ type rootCmd struct {
 	Join joinClusterCmd `cmd:"" group:"first" help:"Join this machine to an existing cluster."`
 
 	Add    domainAddShortcutCmd     `cmd:"" group:"daily" help:"Add a customer's domain and print its setup link."`
-	List   domainListShortcutCmd    `cmd:"" group:"daily" help:"List domains and their issues."`
-	Show   domainShowShortcutCmd    `cmd:"" group:"daily" help:"Show a domain's records, keys and mail status."`
-	Rotate keyRotateShortcutCmd     `cmd:"" group:"daily" help:"Rotate the DKIM keys of a domain, tenant, pool or all domains."`
-	Check  domainCheckShortcutCmd   `cmd:"" group:"daily" help:"Diagnose why mail from an address fails authentication."`
+	List   domainListShortcutCmd    `cmd:"" group:"daily" help:"List domains and their problems."`
+	Show   domainShowShortcutCmd    `cmd:"" group:"daily" help:"Show a domain's records, keys and problems."`
+	Mail   mailCmd                  `cmd:"" group:"daily" help:"Find out why mail from an address fails."`
 	Status clusterStatusShortcutCmd `cmd:"" group:"daily" help:"Show cluster health, open issues and how to resolve them."`
 
-	Domain   domainCmd       `cmd:"" group:"customers" help:"Manage customers' sending domains."`
-	Tenant   tenantCmd       `cmd:"" group:"customers" help:"Manage tenants, the accounts on your platform that own domains."`
-	Key      keyCmd          `cmd:"" group:"customers" help:"Manage DKIM keys."`
-	Rotation bulkRotationCmd `cmd:"" group:"customers" help:"Monitor and control bulk key rotations."`
-	Record   recordCmd       `cmd:"" group:"customers" help:"Manage custom DNS records in platform zones and delegated domains."`
-	Pool     poolCmd         `cmd:"" group:"customers" help:"Manage pools: SPF, mail host, tracking host and rotation settings that domains share."`
+	Domain   domainCmd   `cmd:"" group:"customers" help:"Manage customers' sending domains."`
+	Tenant   tenantCmd   `cmd:"" group:"customers" help:"Manage tenants, the accounts on your platform that own domains."`
+	Rotation rotationCmd `cmd:"" group:"daily" help:"Rotate the keys of many domains, or replace stolen keys."`
+	Record   recordCmd   `cmd:"" group:"customers" help:"Manage custom DNS records in platform zones and delegated domains."`
+	Pool     poolCmd     `cmd:"" group:"customers" help:"Manage pools: SPF, mail host, tracking host and rotation settings that domains share."`
 
 	Zone       zoneCmd       `cmd:"" group:"platform" help:"Manage platform zones, to which customers' records point."`
 	Nameserver nameServerCmd `cmd:"" group:"platform" help:"Manage the name servers in the NS records: nodes and secondaries."`
@@ -48,7 +46,6 @@ type rootCmd struct {
 	Webhook    webhookCmd    `cmd:"" group:"platform" help:"Manage webhooks, which deliver events to your endpoints."`
 	Audit      auditCmd      `cmd:"" group:"platform" help:"Show or verify the audit log."`
 	Agent      agentCmd      `cmd:"" group:"platform" help:"Sign mail or supply DKIM keys on a mail server, even while the cluster is unreachable."`
-	Signer     signerCmd     `cmd:"" group:"platform" help:"List signers: the mail servers that fetch DKIM keys."`
 
 	Serve      node.ServeCmd         `cmd:"" group:"service" help:"Run a node from its configuration file."`
 	Export     exportZonesAndKeysCmd `cmd:"" group:"service" help:"Export zone files and private keys for use without authd."`

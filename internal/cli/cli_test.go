@@ -104,8 +104,8 @@ func TestSynonymsSuggestExistingCommands(t *testing.T) {
 		}
 	}
 	var out strings.Builder
-	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"explain", "news@customer.example"}); code != ExitUsage || !strings.Contains(out.String(), `did you mean "authd check"?`) {
-		t.Errorf("authd explain = %d, %q, want %d and a suggestion of authd check", code, &out, ExitUsage)
+	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"explain", "news@customer.example"}); code != ExitUsage || !strings.Contains(out.String(), `did you mean "authd mail check"?`) {
+		t.Errorf("authd explain = %d, %q, want %d and a suggestion of authd mail check", code, &out, ExitUsage)
 	}
 }
 
@@ -121,11 +121,11 @@ func findCommand(n *kong.Node, path string) *kong.Node {
 
 func TestGroupHelpSectionOrder(t *testing.T) {
 	var out strings.Builder
-	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"signer", "--help"}); code != ExitOK {
-		t.Errorf("authd signer --help: exit status = %d, want %d", code, ExitOK)
+	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"token", "--help"}); code != ExitOK {
+		t.Errorf("authd token --help: exit status = %d, want %d", code, ExitOK)
 	}
 	last := 0
-	for _, part := range []string{"Examples:\n\n    authd signer list", "\nCommands:\n", "\nFlags:\n", "\nAPI:\n"} {
+	for _, part := range []string{"\n\n    authd token add", "\nCommands:\n", "\nFlags:\n", "\nAPI:\n"} {
 		pos := strings.Index(out.String(), part)
 		if pos <= last {
 			t.Errorf("help section %q is missing or out of order:\n%s", part, out.String())

@@ -53,9 +53,9 @@ func (c *domainDeleteCmd) Run(s *session) error {
 	case err != nil:
 		return err
 	case c.Now:
-		return s.printLineOrJSON(nil, "%s permanently deleted", d.Domain)
+		return s.printLineOrJSON(nil, "%s permanently deleted", d.Name)
 	}
-	return s.printLineOrJSON(removed, "%s is scheduled for deletion. To restore it, run: authd domain restore %s", d.Domain, d.Domain)
+	return s.printLineOrJSON(removed, "%s is scheduled for deletion. To restore it, run: authd domain restore %s", d.Name, d.Name)
 }
 
 func (c *domainDeleteCmd) removeDomain(s *session, domain string, confirmCount int) (d api.Domain, err error) {
@@ -88,7 +88,7 @@ func (c *domainDeleteCmd) removeMany(s *session) error {
 	}
 	tenants, toRemove := map[string]bool{}, list[:0]
 	for _, d := range list {
-		if d.DeletionRequestedAt == nil || c.Now {
+		if d.State != api.DomainDeleting || c.Now {
 			tenants[d.Tenant] = true
 			toRemove = append(toRemove, d)
 		}
@@ -110,7 +110,7 @@ func (c *domainDeleteCmd) removeMany(s *session) error {
 	defer bar.finish()
 	for i, d := range toRemove {
 		if _, err := c.removeDomain(s, d.ID, len(toRemove)); err != nil {
-			return fmt.Errorf("deleted %d of %d, then failed at %s: %w", i, len(toRemove), d.Domain, err)
+			return fmt.Errorf("deleted %d of %d, then failed at %s: %w", i, len(toRemove), d.Name, err)
 		}
 		bar.update(i + 1)
 	}
@@ -158,7 +158,7 @@ func (c *domainRestoreCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
-		return s.printLineOrJSON(d, "%s restored", d.Domain)
+		return s.printLineOrJSON(d, "%s restored", d.Name)
 	}
 	ids := c.Domains
 	if hasFilter {
@@ -195,8 +195,14 @@ func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err er
 	}
 	deleting, err := collectAll(s.api.ListDomains(s.Ctx, filter))
 	for _, d := range deleting {
-		inWindow := c.Within == nil || d.DeletionRequestedAt != nil && time.Since(*d.DeletionRequestedAt) <= *c.Within
-		if inWindow && (c.Actor == nil || d.DeletionRequestedBy == *c.Actor) {
+		var details api.DomainDetails
+		if c.Within != nil || c.Actor != nil {
+			if details, err = s.api.GetDomainDetails(s.Ctx, d.ID); err != nil {
+				return nil, err
+			}
+		}
+		inWindow := c.Within == nil || details.DeletedAt != nil && time.Since(*details.DeletedAt) <= *c.Within
+		if inWindow && (c.Actor == nil || details.DeletedBy == *c.Actor) {
 			ids = append(ids, d.ID)
 		}
 	}

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"encoding/json"
-	"strings"
 	"testing"
 
 	"authd/api"
@@ -14,32 +13,14 @@ func TestDescribeEvent(t *testing.T) {
 		"name server ns1 added at 192.0.2.1 2001:db8::1":       {Type: "nameserver.added", Data: json.RawMessage(`{"name":"ns1","addresses":["192.0.2.1","2001:db8::1"]}`)},
 		"extra records updated: a.p.test A (values: 2) b.p.test A deleted": {Type: "domain.records_updated",
 			Data: json.RawMessage(`{"zone":"p.test","records":[{"name":"a.p.test","type":"A","ttl":300,"values":2},{"name":"b.p.test","type":"A"}]}`)},
-		"node node-4 marked down":                              {Type: "node.marked_down", Data: json.RawMessage(`{"id":"node-4"}`)},
-		"a.example: degraded, missing k1._domainkey.a.example": {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"missing_record_names":["k1._domainkey.a.example"]}`)},
-		"a.example: degraded, name servers unreachable":        {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"unresolvable":true}`)},
-		"a.example: transferred to tenant acme":                {Type: "domain.transferred_in", Domain: "a.example", Tenant: "acme", Data: json.RawMessage(`{}`)},
-		"a.example: key k1 activated, emergency, rotation abc": {Type: "key.activated", Domain: "a.example", Data: json.RawMessage(`{"selector":"k1","bulk_rotation_id":"abc","emergency":true}`)},
-		`send.acme.example: domain.sold {"to":"x"}`:            {Type: "domain.sold", Domain: "send.acme.example", Data: json.RawMessage(`{"to":"x"}`)},
-		"domain.added no JSON":                                 {Type: "domain.added", Data: json.RawMessage(`no JSON`)},
+		"node node-4 marked down":                   {Type: "node.marked_down", Data: json.RawMessage(`{"id":"node-4"}`)},
+		"a.example: transferred to tenant acme":     {Type: "domain.transferred_in", Domain: "a.example", Tenant: "acme", Data: json.RawMessage(`{}`)},
+		"a.example: key k1 revoked, leaked":         {Type: "key.revoked", Domain: "a.example", Data: json.RawMessage(`{"selector":"k1","leaked":true}`)},
+		`send.acme.example: domain.sold {"to":"x"}`: {Type: "domain.sold", Domain: "send.acme.example", Data: json.RawMessage(`{"to":"x"}`)},
+		"domain.added no JSON":                      {Type: "domain.added", Data: json.RawMessage(`no JSON`)},
 	} {
 		if got := describeEvent(e); got != want {
 			t.Errorf("describeEvent(%s) = %q, want %q", e.Type, got, want)
-		}
-	}
-}
-
-// A domain that uses both algorithms has two active keys.
-func TestEmergencyResultUsesPluralForTwoKeys(t *testing.T) {
-	for want, e := range map[string]api.EmergencyRotationResult{
-		"Switched: new is now active; old is revoked.":                                               {ActiveSelectors: []string{"new"}, ReplacedSelectors: []string{"old"}, OldKeyAction: api.OldKeyRevokeOnActivation},
-		"Switched: new and new-ed are now active; old and old-ed are revoked.":                       {ActiveSelectors: []string{"new", "new-ed"}, ReplacedSelectors: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRevokeOnActivation},
-		"Switched: new and new-ed are now active; old and old-ed are retired.":                       {ActiveSelectors: []string{"new", "new-ed"}, ReplacedSelectors: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRetire},
-		"Not switched yet: old and old-ed are still active, because caches may not know the others.": {ActiveSelectors: []string{"old", "old-ed"}, WaitingFor: "caches may not know the others"},
-	} {
-		var out strings.Builder
-		printEmergencyRotationResult(&out, &e)
-		if first, _, _ := strings.Cut(out.String(), "\n"); first != want {
-			t.Errorf("first line of printEmergencyRotationResult = %q, want %q", first, want)
 		}
 	}
 }

@@ -117,7 +117,7 @@ func (s *session) buildZoneFiles() (map[string]string, error) {
 		}
 		for _, r := range served.Items {
 			// A record outside all platform zones belongs to the customer's delegated zone.
-			zone := d.Domain
+			zone := d.Name
 			for _, apex := range platformZones {
 				if strings.HasSuffix("."+r.Name, "."+apex+".") {
 					zone = apex

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
 )
@@ -37,8 +37,8 @@ func TestExportOmitsOtherClaims(t *testing.T) {
 		t.Errorf("zone file of a name that is only claimed = %q, want none", text)
 	}
 	for _, tt := range []struct{ owner, other api.Domain }{{first, second}, {second, first}} {
-		fixture.ObserveRecords(tt.other, state.StatusMissing)
-		fixture.ObserveRecords(tt.owner, state.StatusFound)
+		fixture.ObserveRecords(tt.other, health.Bad)
+		fixture.ObserveRecords(tt.owner, health.Good)
 		text := exportZone()
 		if strings.Count(text, "\tSOA\t") != 1 || !strings.Contains(text, tt.owner.ID) || strings.Contains(text, tt.other.ID) {
 			t.Errorf("want one SOA record and only the name servers of %s (%s) in the zone file, got:\n%s", tt.owner.Tenant, tt.owner.ID, text)

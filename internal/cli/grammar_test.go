@@ -13,8 +13,8 @@ var standaloneCommands = []string{"agent", "completion", "dev", "export", "init"
 
 // longFormByShortcut maps each top-level shortcut to the command that it stands for.
 var longFormByShortcut = map[string]string{
-	"add": "domain add", "list": "domain list", "show": "domain show", "check": "domain check",
-	"rotate": "key rotate", "status": "cluster status",
+	"add": "domain add", "list": "domain list", "show": "domain show",
+	"status": "cluster status",
 }
 
 // synonymsByCommonVerb lists the words that no command may use in place of a common verb.

@@ -21,7 +21,7 @@ const helpWidth = 80 // in columns
 var commandSynonyms = map[string]string{
 	"start": "init", "bootstrap": "init",
 	"log": "audit list", "events": "audit list", "history": "audit list",
-	"explain": "check", "verify": "check", "probe": "check", "test": "check",
+	"check": "mail check", "explain": "mail check", "test": "mail check", "verify": "domain verify",
 	"server": "nameserver", "ns": "nameserver", "secondary": "nameserver",
 	"dns": "record", "records": "record",
 	"snapshot": "backup", "restore": "backup",

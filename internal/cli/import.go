@@ -1,15 +1,14 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
+	"unicode/utf8"
 
 	"authd/api"
 	"authd/internal/importfile"
@@ -21,8 +20,6 @@ type domainImportCmd struct {
 	DryRun      bool   `help:"Validate the file without making changes."`
 	SkipInvalid bool   `help:"Import the valid lines and skip the invalid ones. Mail from skipped domains is not signed."`
 
-	Update bool `help:"Update existing domains with the pool, labels, mode and other columns of the file."`
-
 	CompareWith string `alone:"" placeholder:"ADDRESS" help:"Instead of importing, query this name server and an authd node for every target in the file, and list the answers that differ."`
 	CompareNode string `with:"compare-with" placeholder:"ADDRESS" help:"With --compare-with, the authd name server to query (default: port 53 of the node in --addr)."`
 }
@@ -31,7 +28,7 @@ func (domainImportCmd) Help() string {
 	return `The entire file is validated first. If any line is invalid, the command lists all errors and makes
 no changes. Domains are then added in batches. If the import is interrupted, rerun the command to
 continue. Missing tenants are created, but pools must already exist. For existing domains, the
-command lists the differences from the file, and applies them only with --update.
+command lists the differences from the file, and changes nothing.
 
 Columns may appear in any order, separated by commas, semicolons or tabs. Unknown columns are
 rejected. To ignore a column, prefix its name with #.
@@ -39,17 +36,16 @@ rejected. To ignore a column, prefix its name with #.
     tenant, domain    required
     mode              cname or delegated (default: the same as for "authd add")
     pool              pool ID (default: default)
-    labels            labels, such as tier=gold;region=eu
-    signing_scope with key_file, the highest From: domain that the key signs for
+    signing_scope     with key_file, the highest From: domain that the key signs for
                       (default: the domain itself)
     cname_targets     in CNAME mode, the customer's existing CNAMEs and their targets;
-                      for keys published as TXT records, only the selectors: s1;s2
+                      empty if the key is published as a TXT record
     key_file          existing private key in PEM format, relative to the CSV file
     selector          selector of that key
 
-    tenant,domain,mode,pool,labels
-    acme,send.acme.example,delegated,default,tier=gold
-    globex,globex.example,cname,bulk,
+    tenant,domain,mode,pool
+    acme,send.acme.example,delegated,default
+    globex,globex.example,cname,bulk
 
 To migrate customers who already have your CNAMEs without changing their DNS, put the CNAMEs in
 "cname_targets" and the current signing key in "key_file":
@@ -63,7 +59,7 @@ serves the old names, or keep it where it is and make each old name a CNAME for 
 docs/how-to/script.md). Names that several customers share, such as a common DKIM name or tracking host,
 are left unchanged (see docs/how-to/coming-from.md).
 
-Customers' DNS records are checked shortly after the import, not during it. "authd check DOMAIN"
+Customers' DNS records are checked shortly after the import, not during it. "authd show DOMAIN"
 shows the result.
 
 Before you move a zone to authd, use --compare-with to compare the answers of the old name server
@@ -122,11 +118,6 @@ func (c *domainImportCmd) Run(s *session) error {
 	if c.DryRun {
 		return c.printTotals(s, importTotals{AddedCount: len(checked.AddedIndexes), NumAlreadyExisting: checked.ExistingCount(), NumBadLines: len(bad), DryRun: true, RequiredRecordChanges: checked.Changes, DomainCountBySharedTarget: checked.SharedTargets, DifferingDomains: checked.Differences})
 	}
-	if n := len(checked.Differences); c.Update && n >= s.config.ConfirmOptions.DomainThreshold {
-		if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this changes %s of existing domains", pluralize(n, "field"))); err != nil {
-			return err
-		}
-	}
 	bar = newProgressBar(s.Stderr, "imported", len(checked.Accepted))
 	imported, err := importfile.Import(s.Ctx, s.api, checked.Accepted, bar.update)
 	bar.finish()
@@ -135,14 +126,8 @@ func (c *domainImportCmd) Run(s *session) error {
 		return fmt.Errorf("%w\n  %s imported or already present; run the same command again to continue", err, pluralize(len(imported.Accepted), "domain"))
 	}
 	totals := importTotals{AddedCount: len(imported.AddedIndexes), NumAlreadyExisting: imported.ExistingCount(), RejectedCount: len(imported.BadLines), NumBadLines: len(bad), RequiredRecordChanges: imported.Changes, DomainCountBySharedTarget: checked.SharedTargets}
-	if c.Update {
-		bar = newProgressBar(s.Stderr, "updated", len(checked.Differences))
-		err = importfile.ApplyDifferences(s.Ctx, s.api, checked.Differences, bar.update)
-		bar.finish()
-	} else {
-		totals.DifferingDomains = checked.Differences
-	}
-	if err := errors.Join(err, c.printTotals(s, totals)); err != nil {
+	totals.DifferingDomains = checked.Differences
+	if err := c.printTotals(s, totals); err != nil {
 		return err
 	}
 	if totals.RejectedCount > 0 {
@@ -190,18 +175,14 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 		}
 		if len(t.DomainCountBySharedTarget) > 0 {
 			fmt.Fprint(w, "\nThese CNAME targets are shared by several customers. Keep their existing records. authd cannot rotate a shared key.\n"+
-				"Rotation starts for each customer who adds their own CNAME records (authd list --pasted-key).\n\n")
+				"Rotation starts for each customer who adds their own CNAME records (authd list --status needs_customer).\n\n")
 			writeRow(w, "NAME", "DOMAINS")
 			for _, name := range slices.Sorted(maps.Keys(t.DomainCountBySharedTarget)) {
 				writeRow(w, name, t.DomainCountBySharedTarget[name])
 			}
 		}
 		if len(t.DifferingDomains) > 0 {
-			action := "To apply the file's values, use --update"
-			if c.Update {
-				action = "They would be updated"
-			}
-			fmt.Fprintf(w, "\nThese domains already exist and differ from the file. %s.\n\n", action)
+			fmt.Fprint(w, "\nThese domains differ from the file. To change one, use \"authd domain set\".\n\n")
 			writeRow(w, "LINE", "DOMAIN", "COLUMN", "CURRENT VALUE")
 			for _, d := range t.DifferingDomains {
 				writeRow(w, d.Line, d.Domain, d.Field, d.CurrentValue)
@@ -239,6 +220,30 @@ func readImportFile(s *session, file string) (importfile.List, error) {
 		if !filepath.IsAbs(file) {
 			file = filepath.Join(dir, file)
 		}
-		return readKeyFile(file, strings.NewReader(""))
+		return readKeyFile(file)
 	}})
+}
+
+// maxKeyFileSize limits the size of a key file. A 4096-bit key in PEM needs 3.3 KiB.
+const maxKeyFileSize = 16 << 10
+
+// readKeyFile reads a key file. It does not parse the key, because the server detects the format.
+func readKeyFile(path string) (string, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return "", fmt.Errorf("reading key: %w", err)
+	}
+	defer f.Close()
+	data, err := io.ReadAll(io.LimitReader(f, maxKeyFileSize+1))
+	if err != nil {
+		return "", fmt.Errorf("reading key from %s: %w", path, err)
+	}
+	if len(data) > maxKeyFileSize {
+		return "", fmt.Errorf("reading key from %s: file is too large for a key (limit: %d bytes)",
+			path, maxKeyFileSize)
+	}
+	if !utf8.Valid(data) { // JSON cannot carry it
+		return "", fmt.Errorf("reading key from %s: file is not plain text: want a key in PEM or base64", path)
+	}
+	return string(data), nil
 }

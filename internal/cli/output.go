@@ -9,6 +9,7 @@ import (
 	"sort"
 	"strings"
 	"text/tabwriter"
+	"time"
 )
 
 // printTableOrJSON prints reply as JSON if the user requested that. Otherwise it calls writeTable
@@ -107,4 +108,12 @@ func pluralize(n int, noun string) string {
 		return "1 " + noun
 	}
 	return fmt.Sprintf("%d %ss", n, noun)
+}
+
+// formatTime formats t in UTC as RFC 3339. It returns "" if t is nil or zero.
+func formatTime(t *time.Time) string {
+	if t == nil || t.IsZero() {
+		return ""
+	}
+	return t.UTC().Format(time.RFC3339)
 }

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
 	"net/netip"
 	"os"
 	"slices"
@@ -38,31 +37,29 @@ immediately and requires no action from customers.
 
 // poolArgs holds the arguments shared by "authd pool add" and "authd pool set".
 type poolArgs struct {
-	Pool                   string            `arg:"" help:"Pool ID, consisting of a-z, 0-9 and hyphens."`
-	Open                   *bool             `negatable:"" help:"Let app tokens choose the pool for any tenant. Otherwise only an admin can place a tenant or a domain in it."`
-	SPF                    []string          `name:"spf" placeholder:"MECHANISM" help:"Replace all SPF mechanisms with these, such as ip4:192.0.2.0/24 or include:amazonses.com."`
-	AddSPF                 []string          `name:"add-spf" placeholder:"MECHANISM" help:"Add these SPF mechanisms."`
-	RemoveSPF              []string          `name:"remove-spf" placeholder:"MECHANISM" help:"Remove these SPF mechanisms."`
-	SPFAll                 *string           `name:"spf-all" placeholder:"ALL" help:"Final SPF mechanism: ~all or -all."`
-	MX                     []string          `name:"mx" sep:"none" placeholder:"'PREFERENCE HOST'" help:"Mail servers that receive bounces, such as '10 mx1.p-dns.test.'."`
-	TrackingA              []string          `xor:"tracking-a" placeholder:"ADDRESS" help:"IPv4 addresses of the tracking host. Many clients use only the lowest address."`
-	TrackingAAAA           []string          `xor:"tracking-aaaa" placeholder:"ADDRESS" help:"IPv6 addresses of the tracking host."`
-	TrackingCNAME          *string           `xor:"tracking-a,tracking-aaaa" placeholder:"NAME" help:"CNAME target of the tracking host, instead of addresses."`
-	CAA                    []string          `name:"caa" sep:"none" placeholder:"CA" help:"CAs that may issue certificates for tracking hosts, such as letsencrypt.org. They override customers' own CAA records for those hosts. An empty value removes the CAA records."`
-	DMARCPolicy            *string           `placeholder:"POLICY" help:"DMARC policy of the pool's delegated domains. An empty value removes it, so that the parent domain's policy applies."`
-	Algorithm              []string          `placeholder:"NAME" help:"DKIM key algorithms: rsa2048, ed25519, or both separated by a comma."`
-	RotationPeriod         *string           `placeholder:"DURATION" help:"Interval between key rotations, such as 2160h."`
-	EmergencyRevokeTimeout *string           `placeholder:"DURATION" help:"Maximum time that a compromised key stays valid while signers fetch its replacement (default: 10m)."`
-	KeyTiming              map[string]string `placeholder:"NAME=DURATION" help:"Other key rotation delays, such as activation_margin=24h. \"authd pool show POOL -o json\" lists their names under dkim."`
-	Label                  map[string]string `placeholder:"NAME=VALUE" help:"Replace all labels with these."`
-	PrefersDelegation      *bool             `negatable:"" help:"Add new domains in delegated mode, in which the customer delegates a subdomain such as send.customer.example, instead of CNAME mode."`
-	SelectorPattern        *string           `placeholder:"PATTERN" help:"DKIM selector pattern for new domains in CNAME mode, such as mailer{n}, where {n} is the slot number."`
-	BounceLabel            *string           `placeholder:"NAME" help:"Name of the bounce host for new domains in CNAME mode."`
-	TrackingLabel          *string           `placeholder:"NAME" help:"Name of the tracking host for new domains in CNAME mode."`
-	ReplyHost              *string           `placeholder:"HOST" help:"Mail host that receives replies to mail from delegated domains. An empty value selects the hosts in --mx."`
-	CosigningDomain        *string           `placeholder:"DOMAIN" help:"Domain of your own that also signs all of the pool's mail, so that you receive complaints. An empty value disables the additional signature."`
-	FallbackAddress        *string           `placeholder:"ADDRESS" help:"Address from which tenants send while their own is unusable, such as 'via-{tenant}@notify.platform.example'. An empty value defers such mail."`
-	File                   string            `alone:"" placeholder:"FILE" help:"Read the entire pool from this JSON file instead of from flags. Use - for standard input."`
+	Pool              string            `arg:"" help:"Pool ID, consisting of a-z, 0-9 and hyphens."`
+	Open              *bool             `negatable:"" help:"Let app tokens choose the pool for any tenant. Otherwise only an admin can place a tenant or a domain in it."`
+	SPF               []string          `name:"spf" placeholder:"MECHANISM" help:"Replace all SPF mechanisms with these, such as ip4:192.0.2.0/24 or include:amazonses.com."`
+	AddSPF            []string          `name:"add-spf" placeholder:"MECHANISM" help:"Add these SPF mechanisms."`
+	RemoveSPF         []string          `name:"remove-spf" placeholder:"MECHANISM" help:"Remove these SPF mechanisms."`
+	SPFAll            *string           `name:"spf-all" placeholder:"ALL" help:"Final SPF mechanism: ~all or -all."`
+	MX                []string          `name:"mx" sep:"none" placeholder:"'PREFERENCE HOST'" help:"Mail servers that receive bounces, such as '10 mx1.p-dns.test.'."`
+	TrackingA         []string          `xor:"tracking-a" placeholder:"ADDRESS" help:"IPv4 addresses of the tracking host. Many clients use only the lowest address."`
+	TrackingAAAA      []string          `xor:"tracking-aaaa" placeholder:"ADDRESS" help:"IPv6 addresses of the tracking host."`
+	TrackingCNAME     *string           `xor:"tracking-a,tracking-aaaa" placeholder:"NAME" help:"CNAME target of the tracking host, instead of addresses."`
+	CAA               []string          `name:"caa" sep:"none" placeholder:"CA" help:"CAs that may issue certificates for tracking hosts, such as letsencrypt.org. They override customers' own CAA records for those hosts. An empty value removes the CAA records."`
+	DMARCPolicy       *string           `placeholder:"POLICY" help:"DMARC policy of the pool's delegated domains. An empty value removes it, so that the parent domain's policy applies."`
+	Algorithms        []string          `placeholder:"NAME" help:"DKIM algorithms: rsa, ed25519 or rsa,ed25519."`
+	RotationDays      *int              `placeholder:"DAYS" help:"Days for which each key signs (default: 90)."`
+	Label             map[string]string `placeholder:"NAME=VALUE" help:"Replace all labels with these."`
+	PrefersDelegation *bool             `negatable:"" help:"Add new domains in delegated mode, in which the customer delegates a subdomain such as send.customer.example, instead of CNAME mode."`
+	SelectorPattern   *string           `placeholder:"PATTERN" help:"DKIM selector pattern for new domains in CNAME mode, such as mailer{n}, where {n} is the slot number."`
+	BounceLabel       *string           `placeholder:"NAME" help:"Name of the bounce host for new domains in CNAME mode."`
+	TrackingLabel     *string           `placeholder:"NAME" help:"Name of the tracking host for new domains in CNAME mode."`
+	ReplyHost         *string           `placeholder:"HOST" help:"Mail host that receives replies to mail from delegated domains. An empty value selects the hosts in --mx."`
+	CosigningDomain   *string           `placeholder:"DOMAIN" help:"Domain of your own that also signs all of the pool's mail, so that you receive complaints. An empty value disables the additional signature."`
+	FallbackAddress   *string           `placeholder:"ADDRESS" help:"Address from which tenants send while their own is unusable, such as 'via-{tenant}@notify.platform.example'. An empty value defers such mail."`
+	File              string            `alone:"" placeholder:"FILE" help:"Read the entire pool from this JSON file instead of from flags. Use - for standard input."`
 }
 
 type poolAddCmd struct{ poolArgs }
@@ -75,7 +72,7 @@ an admin can place a tenant or a domain in it. To let your application choose it
 
 Examples:
 
-    authd pool add bulk --rotation-period 720h --algorithm rsa2048,ed25519
+    authd pool add bulk --rotation-days 30 --algorithms rsa,ed25519
     authd pool add relayed --spf include:spf.relay.example --open
     authd pool add dedicated --spf ip4:203.0.113.25
     authd pool show bulk -o json | authd pool add bulk2 --file -
@@ -110,7 +107,7 @@ func (c *poolArgs) save(s *session, mode writeMode) error {
 	return s.printTableOrJSON(poolFile{pool, pool.ETag}, func(w io.Writer) {
 		fmt.Fprintf(w, "pool %s %s\n", c.Pool, mode.pastTense())
 		printPoolWarnings(w, &pool)
-		if oldAlgs, newAlgs := before.DKIM.Algorithms, pool.DKIM.Algorithms; len(oldAlgs) > 0 && !slices.Equal(oldAlgs, newAlgs) {
+		if oldAlgs, newAlgs := before.Algorithms, pool.Algorithms; len(oldAlgs) > 0 && !slices.Equal(oldAlgs, newAlgs) {
 			fmt.Fprintf(w, "Delegated domains change to %s. Existing domains in CNAME mode keep their algorithms.\n"+
 				"New customers in CNAME mode add %d DKIM records (previously %d).\n",
 				strings.Join(newAlgs, " and "), len(newAlgs)*3, len(oldAlgs)*3)
@@ -240,8 +237,8 @@ func (c *poolArgs) applyFlags(p *api.PoolSpec) error {
 	if c.CAA != nil {
 		p.CAA = dropEmpty(c.CAA)
 	}
-	if c.Algorithm != nil {
-		p.DKIM.Algorithms = c.Algorithm
+	if c.Algorithms != nil {
+		p.Algorithms = c.Algorithms
 	}
 	if c.Label != nil {
 		p.Labels = c.Label
@@ -250,19 +247,15 @@ func (c *poolArgs) applyFlags(p *api.PoolSpec) error {
 		p.PrefersDelegation = *c.PrefersDelegation
 	}
 	for _, field := range []struct{ src, dst *string }{
-		{c.SPFAll, &p.SPFAll}, {c.DMARCPolicy, &p.DMARCPolicy}, {c.RotationPeriod, &p.DKIM.RotationPeriod}, {c.EmergencyRevokeTimeout, &p.DKIM.EmergencyRevokeTimeout},
+		{c.SPFAll, &p.SPFAll}, {c.DMARCPolicy, &p.DMARCPolicy},
 		{c.SelectorPattern, &p.CNAMELabelPatterns.DKIM}, {c.BounceLabel, &p.CNAMELabelPatterns.Bounce}, {c.TrackingLabel, &p.CNAMELabelPatterns.Tracking}, {c.CosigningDomain, &p.CosigningDomain}, {c.FallbackAddress, &p.FallbackAddress}, {c.ReplyHost, &p.ReplyHost},
 	} {
 		if field.src != nil {
 			*field.dst = *field.src
 		}
 	}
-	delays := p.DKIM.DurationFields()
-	for name, value := range c.KeyTiming {
-		if delays[name] == nil {
-			return cmdenv.Usagef("--key-timing: unknown name %q: valid names are %s", name, strings.Join(slices.Sorted(maps.Keys(delays)), ", "))
-		}
-		*delays[name] = value
+	if c.RotationDays != nil {
+		p.RotationDays = *c.RotationDays
 	}
 	if c.Open != nil {
 		if !*c.Open && c.Pool == "default" {
@@ -301,9 +294,9 @@ func (c *poolListCmd) Run(s *session) error {
 		return err
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "POOL", "SPF", "MX", "TRACKING", "ALGORITHMS", "ROTATION PERIOD", "OPEN")
+		writeRow(w, "POOL", "SPF", "MX", "TRACKING", "ALGORITHMS", "ROTATION DAYS", "OPEN")
 		for _, p := range items {
-			writeRow(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, formatMXHosts(p.MX), formatTrackingHost(&p.PoolSpec), strings.Join(p.DKIM.Algorithms, " "), p.DKIM.RotationPeriod, yesNo(p.Open))
+			writeRow(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, formatMXHosts(p.MX), formatTrackingHost(&p.PoolSpec), strings.Join(p.Algorithms, " "), p.RotationDays, yesNo(p.Open))
 		}
 	})
 }
@@ -348,8 +341,7 @@ func printPool(w io.Writer, p *api.Pool) {
 	writeRow(w, "tracking", formatTrackingHost(&p.PoolSpec))
 	writeRow(w, "CAA", strings.Join(p.CAA, ", "))
 	writeRow(w, "DMARC policy", p.DMARCPolicy)
-	writeRow(w, "DKIM", strings.TrimSpace(strings.Join(p.DKIM.Algorithms, " ")+", rotated every "+p.DKIM.RotationPeriod))
-	writeRow(w, "emergency revoke timeout", p.DKIM.EmergencyRevokeTimeout+" (a compromised key is revoked sooner if all signers have the next key)")
+	writeRow(w, "DKIM", strings.Join(p.Algorithms, " ")+", rotated every "+pluralize(p.RotationDays, "day"))
 	writeRow(w, "fallback address", p.FallbackAddress)
 	writeRow(w, "cosigning domain", p.CosigningDomain)
 	if p.PrefersDelegation {

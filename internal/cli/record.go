@@ -62,10 +62,10 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 			return loc, nil
 		}
 		d, err := s.api.GetDomain(s.Ctx, suffix)
-		if n, _ := zone.ParseHostInput(suffix); err == nil && (d.ID == suffix || d.Domain == n.Host()) {
+		if n, _ := zone.ParseHostInput(suffix); err == nil && (d.ID == suffix || d.Name == n.Host()) {
 			// Require an exact match, because the API also finds a domain below the given name.
 			loc.RecordOwner = api.DomainRecords(suffix)
-			loc.apex = d.Domain
+			loc.apex = d.Name
 			return loc, nil
 		}
 		if err != nil && !api.HasStatus(err, http.StatusNotFound) && !api.HasStatus(err, http.StatusUnprocessableEntity) {

@@ -1,313 +1,254 @@
 package cli
 
 import (
-	"context"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	"authd/api"
+	"authd/internal/cmdenv"
 )
 
-// bulkRotationCmd implements "authd rotation".
-type bulkRotationCmd struct {
+// rotationCmd implements "authd rotation".
+type rotationCmd struct {
 	clientFlags
 
-	List   bulkRotationListCmd   `cmd:"" help:"List recent bulk rotations, newest first."`
-	Show   bulkRotationShowCmd   `cmd:"" help:"Show the progress of a bulk rotation."`
-	Pause  bulkRotationPauseCmd  `cmd:"" help:"Pause a bulk rotation."`
-	Resume bulkRotationResumeCmd `cmd:"" help:"Resume a bulk rotation, or start its next stage."`
-	Abort  bulkRotationAbortCmd  `cmd:"" help:"Cancel or roll back a bulk rotation."`
+	Start          rotationStartCmd  `cmd:"" help:"Rotate the keys of many domains."`
+	StartEmergency emergencyStartCmd `cmd:"" help:"Replace and revoke keys that have leaked."`
+	List           rotationListCmd   `cmd:"" help:"List recent rotations, newest first."`
+	Show           rotationShowCmd   `cmd:"" help:"Show the progress of a rotation."`
+	Cancel         rotationCancelCmd `cmd:"" help:"Cancel a planned rotation."`
 }
 
-func (bulkRotationCmd) Help() string {
-	return `Start a bulk rotation with "authd rotate". It runs in the cluster, and these commands monitor and
-control it.
+func (rotationCmd) Help() string {
+	return `Keys rotate automatically. These commands replace them sooner.
 
-    authd rotate --tenant acme
+    authd rotation start --tenant acme
+    authd rotation start-emergency send.customer.example --reason "the key was in a public bucket"
     authd rotation list
-    authd rotation abort k4vq2m5zr3w7ndax6ehtbc2yfi --rollback
 `
 }
 
-// rotationPollInterval is how often --follow polls the status of a bulk rotation.
-const rotationPollInterval = 500 * time.Millisecond
-
-// followRotation shows the progress of a bulk rotation until it ends or pauses.
-func (s *session) followRotation(id string) error {
-	var bar *progressBar
-	for {
-		r, err := s.api.GetRotation(s.Ctx, id)
-		if err != nil {
-			return err
-		}
-		if bar == nil {
-			bar = newProgressBar(s.Stderr, "switched", r.TotalDomains)
-		}
-		bar.total = r.TotalDomains
-		bar.update(r.DoneDomains)
-		if r.State != api.RotationRunning {
-			bar.finish()
-			return s.showRotation(&r)
-		}
-		select {
-		case <-time.After(rotationPollInterval):
-		case <-s.Ctx.Done():
-			bar.finish()
-			return fmt.Errorf("rotation %s continues in the background. To see its progress, run: authd rotation show %s", id, id)
-		}
-	}
+// selectionArgs is an [api.Selection] on the command line.
+type selectionArgs struct {
+	Domains []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs, at most 5000."`
+	Tenant  string   `xor:"selection" placeholder:"ID" help:"Select the domains of this tenant."`
+	Pool    string   `xor:"selection" placeholder:"ID" help:"Select the domains in this pool."`
+	All     bool     `xor:"selection" help:"Select all domains."`
 }
 
-type bulkRotationListCmd struct{}
+func (a selectionArgs) selection() (api.Selection, error) {
+	hasFlag := a.Tenant != "" || a.Pool != "" || a.All
+	hasDomains := len(a.Domains) > 0
+	if hasFlag == hasDomains {
+		return api.Selection{}, cmdenv.Usagef("specify either domains or one of --tenant, --pool and --all")
+	}
+	return api.Selection(a), nil
+}
 
-func (bulkRotationListCmd) Help() string { return "    authd rotation list\n" }
+// followFlag is shared by the commands that print a rotation.
+type followFlag struct {
+	Follow bool `short:"f" help:"Show a progress bar until all domains have switched."`
+}
 
-func (c *bulkRotationListCmd) Run(s *session) error {
-	items, err := collectAll(s.api.ListRotations(s.Ctx))
+type rotationStartCmd struct {
+	selectionArgs
+	followFlag
+	Reason string `help:"Reason to record in the audit log."`
+}
+
+func (rotationStartCmd) Help() string {
+	return `Each domain switches as soon as its next key can sign. The old keys stay in DNS for mail in transit,
+and customers need not act. To try a rotation first, select a few domains.
+
+    authd rotation start --tenant acme --follow
+    authd rotation start --all --reason "a colleague has left"
+`
+}
+
+func (c *rotationStartCmd) Run(s *session) error {
+	selection, err := c.selection()
+	if err != nil {
+		return err
+	}
+	r, err := s.api.StartRotation(s.Ctx, api.StartRotationRequest{Selection: selection, Reason: c.Reason})
+	if err != nil {
+		return err
+	}
+	return c.show(s, r)
+}
+
+type emergencyStartCmd struct {
+	selectionArgs
+	followFlag
+	AllKeys     bool   `xor:"keys" help:"The standby keys have leaked too, as from a node."`
+	Selector    string `xor:"keys" help:"Only this key of one domain has leaked."`
+	StopSigning bool   `help:"Retire the leaked keys even if no other key can sign yet. Mail then waits."`
+	Reason      string `required:"" help:"Reason to record in the audit log."`
+}
+
+func (emergencyStartCmd) Help() string {
+	return `By default, all keys that have signed count as leaked. A standby key that receivers can see signs at
+once; otherwise the switch takes up to 75 minutes. The leaked keys are revoked ten minutes after
+they last signed, so mail that is still in transit then fails DKIM. This cannot be canceled.
+
+The output says until when forged mail can verify, and names the keys that authd cannot revoke.
+
+    authd rotation start-emergency send.customer.example --reason "the key was in a public bucket"
+    authd rotation start-emergency --tenant acme --reason "a mail server's disk was stolen"
+    authd rotation start-emergency --all --all-keys --reason "a node was compromised"
+`
+}
+
+func (c *emergencyStartCmd) Run(s *session) error {
+	selection, err := c.selection()
+	if err != nil {
+		return err
+	}
+	r, err := s.api.StartEmergency(s.Ctx, api.StartEmergencyRequest{
+		Selection:   selection,
+		AllKeys:     c.AllKeys,
+		Selector:    c.Selector,
+		StopSigning: c.StopSigning,
+		Reason:      c.Reason,
+	})
+	if err != nil {
+		return err
+	}
+	return c.show(s, r)
+}
+
+type rotationListCmd struct{}
+
+func (rotationListCmd) Help() string { return "    authd rotation list\n" }
+
+func (c *rotationListCmd) Run(s *session) error {
+	items, err := s.api.ListRotations(s.Ctx)
 	if err != nil {
 		return err
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "ID", "STATE", "KIND", "SCOPE", "DONE", "WAITING", "STARTED", "REASON")
-		for i := range items {
-			r := &items[i]
-			writeRow(w, r.ID, r.State, rotationKind(r), r.DescribeScope(), fmt.Sprintf("%d of %d", r.DoneDomains, r.TotalDomains), r.WaitingDomains, formatTime(&r.StartedAt), r.Reason)
+		writeRow(w, "ID", "STATE", "EMERGENCY", "SELECTION", "SWITCHED", "STARTED", "REASON")
+		for _, r := range items {
+			switched := fmt.Sprintf("%d of %d", r.DoneDomains, r.TotalDomains)
+			writeRow(w, r.ID, rotationState(&r), yesNo(r.Emergency), r.DescribeSelection(), switched,
+				formatTime(&r.StartedAt), r.Reason)
 		}
 	})
 }
 
-func rotationKind(r *api.BulkRotation) string {
-	switch {
-	case r.Direction == api.DirectionRollback:
-		return "rollback"
-	case r.IsDrill:
-		return "drill"
-	case r.CompromiseScope == "all_keys", r.CompromiseScope == "token":
-		return "emergency, " + r.CompromiseScope
-	case r.Emergency:
-		return "emergency"
-	}
-	return "normal"
+type rotationShowCmd struct {
+	ID string `arg:"" help:"Rotation ID."`
+	followFlag
 }
 
-type bulkRotationShowCmd struct {
-	ID      string      `arg:"" help:"Rotation ID."`
-	Follow  bool        `short:"f" help:"Show progress until the rotation finishes or pauses."`
-	Domains bool        `alone:"" help:"List the outcome for each domain."`
-	Outcome api.Outcome `with:"domains" placeholder:"OUTCOME" help:"With --domains, list only this outcome: not_started, waiting, switched, skipped, rolled_back or rotated_again."`
+func (rotationShowCmd) Help() string {
+	return "    authd rotation show k4vq2m5zr3w7ndax6ehtbc2yfi --follow\n"
 }
 
-func (bulkRotationShowCmd) Help() string {
-	return `    authd rotation show k4vq2m5zr3w7ndax6ehtbc2yfi --follow
-    authd rotation show k4vq2m5zr3w7ndax6ehtbc2yfi --domains --outcome waiting
-`
-}
-
-func (c *bulkRotationShowCmd) Run(s *session) error {
-	if c.Domains {
-		items, err := collectAll(s.api.ListRotationDomains(s.Ctx, c.ID, c.Outcome))
-		if err != nil {
-			return err
-		}
-		return s.printTableOrJSON(items, func(w io.Writer) {
-			writeRow(w, "DOMAIN", "TENANT", "OUTCOME", "WAIT ENDS", "REASON")
-			for _, o := range items {
-				writeRow(w, o.Domain, o.Tenant, o.Outcome, formatTime(o.WaitEndsAt), whyKeyNotSwitched(&o))
-			}
-		})
-	}
-	if c.Follow && !s.outputJSON {
-		return s.followRotation(c.ID)
-	}
+func (c *rotationShowCmd) Run(s *session) error {
 	r, err := s.api.GetRotation(s.Ctx, c.ID)
 	if err != nil {
 		return err
 	}
-	return s.showRotation(&r)
+	return c.show(s, r)
 }
 
-// maxUnrotatedDomainsShown limits how many waiting domains, and how many skipped ones, are listed
-// for a completed rotation.
-const maxUnrotatedDomainsShown = 10
-
-// showRotation prints a bulk rotation. If it is done, the output lists the first domains that did
-// not switch keys.
-func (s *session) showRotation(r *api.BulkRotation) error {
-	var unswitched []api.RotationOutcome
-	for _, group := range []struct {
-		outcome api.Outcome
-		count   int
-	}{{api.OutcomeWaiting, r.WaitingDomains}, {api.OutcomeSkipped, r.SkippedDomains}} {
-		if s.outputJSON || r.State != api.RotationDone || r.Direction == api.DirectionRollback || group.count == 0 {
-			continue
-		}
-		found := 0
-		for o, err := range s.api.ListRotationDomains(s.Ctx, r.ID, group.outcome) {
-			if err != nil {
-				return err
-			}
-			unswitched = append(unswitched, o)
-			found++
-			if found == min(group.count, maxUnrotatedDomainsShown) {
-				break
-			}
-		}
-	}
-	return s.printTableOrJSON(r, func(w io.Writer) {
-		printRotation(w, r)
-		for _, o := range unswitched {
-			writeRow(w, "Not switched", strings.TrimSuffix(o.Domain+": "+whyKeyNotSwitched(&o), ": "))
-		}
-		if more := r.WaitingDomains + r.SkippedDomains - len(unswitched); len(unswitched) >= maxUnrotatedDomainsShown && more > 0 {
-			writeRow(w, "Not switched", fmt.Sprintf("%d more: authd rotation show %s --domains", more, r.ID))
-		}
-	})
-}
-
-// whyKeyNotSwitched returns the reason why a domain has not switched to its next key.
-func whyKeyNotSwitched(o *api.RotationOutcome) string {
-	return strings.TrimSpace(o.SkipReason + o.WaitingFor + " " + strings.Join(o.BlockingRecordNames, " "))
-}
-
-func printRotation(w io.Writer, r *api.BulkRotation) {
-	writeRow(w, "Rotation", r.ID)
-	writeRow(w, "State", r.State)
-	writeRow(w, "Kind", rotationKind(r)+", old keys: "+string(r.OldKeyAction))
-	writeRow(w, "Scope", r.DescribeScope())
-	writeRow(w, "Reason", r.Reason)
-	writeRow(w, "Started", formatTime(&r.StartedAt))
-	writeRow(w, "Ended", formatTime(r.EndedAt))
-	writeRow(w, "Done", fmt.Sprintf("%d of %d", r.DoneDomains, r.TotalDomains))
-	writeRow(w, "Switched", r.SwitchedDomains)
-	writeRow(w, "Waiting", r.WaitingDomains)
-	if r.DomainsNeedingRecord > 0 {
-		writeRow(w, "  for customer records", fmt.Sprintf("%d: authd rotation show %s --domains --outcome waiting", r.DomainsNeedingRecord, r.ID))
-	}
-	if r.CompromisedTXTRecords > 0 {
-		writeRow(w, "Compromised TXT records", fmt.Sprintf("%d: authd rotation show %s --domains --outcome switched", r.CompromisedTXTRecords, r.ID))
-	}
-	if r.CompromisedTokenID != "" {
-		writeRow(w, "Grants revoked or being replaced", r.GrantsRevoked)
-	}
-	if r.GrantsRemaining > 0 {
-		writeRow(w, "Grants NOT revoked", fmt.Sprintf("%d: authd domain show DOMAIN", r.GrantsRemaining))
-	}
-	writeRow(w, "Skipped", r.SkippedDomains)
-	writeRow(w, "Abandoned", r.AbandonedDomains)
-	if r.Direction == api.DirectionRollback {
-		writeRow(w, "Rolled back", fmt.Sprintf("%d (%d failed)", r.RolledBackDomains, r.RollbackFailedDomains))
-	}
-	writeRow(w, "New standby keys", fmt.Sprintf("%d of %d", r.StandbyRefill.RefilledDomains, r.StandbyRefill.SwitchedDomains))
-	if len(r.Canary.StagePercentages) > 1 {
-		text := fmt.Sprintf("%d of %d (%d%%)", r.Canary.CurrentStage, len(r.Canary.StagePercentages), r.Canary.StagePercentages[r.Canary.CurrentStage-1])
-		switch {
-		case r.Canary.ResumesAt != nil:
-			text += ", paused until " + formatTime(r.Canary.ResumesAt)
-		case r.Canary.PausedSince != nil:
-			text += ", paused until you run: authd rotation resume " + r.ID
-		}
-		writeRow(w, "Stage", text)
-	}
-	if r.MailAtRisk != "" {
-		end := "not known yet. For each key, see: authd list --compromised"
-		if r.ExposureEndsAt != nil {
-			end = formatTime(r.ExposureEndsAt)
-		}
-		writeRow(w, "Exposure ends", end)
-		writeRow(w, "Mail at risk", r.MailAtRisk)
-		writeRow(w, "Signers on old key", formatSignersOnOldKey(r))
-	}
-	writeRow(w, "ETA", formatTime(r.EstimatedCompletionAt))
-}
-
-// formatSignersOnOldKey lists the signers that are known to still use an old key.
-func formatSignersOnOldKey(r *api.BulkRotation) string {
-	if r.SignersCheckedAt == nil {
-		return "not checked yet"
-	}
-	text := "none"
-	if len(r.SignersOnOldKey) > 0 {
-		text = formatSignerNames(r.SignersOnOldKey)
-	}
-	if len(r.UnreachableNodes) > 0 {
-		text += "; may be incomplete, because data is missing from " + strings.Join(r.UnreachableNodes, ", ")
-	}
-	return text
-}
-
-// formatSignerNames returns a comma-separated list of signers, truncated if it is long.
-func formatSignerNames(list []api.Signer) string {
-	const maxNames = 20
-	var names []string
-	for _, s := range list[:min(len(list), maxNames)] {
-		names = append(names, s.String())
-	}
-	if len(list) > maxNames {
-		names = append(names, fmt.Sprintf("and %d more", len(list)-maxNames))
-	}
-	return strings.Join(names, ", ")
-}
-
-// rotationActionArgs holds the arguments shared by "authd rotation pause", "resume" and "abort".
-type rotationActionArgs struct {
+type rotationCancelCmd struct {
 	ID     string `arg:"" help:"Rotation ID."`
 	Reason string `help:"Reason to record in the audit log."`
 }
 
-func (a *rotationActionArgs) runAction(s *session, action func(context.Context, string, ...api.RequestOption) (api.BulkRotation, error)) error {
-	r, err := action(s.Ctx, a.ID, api.WithReason(a.Reason))
+func (rotationCancelCmd) Help() string {
+	return `Domains that have switched keep their new keys, and the others return to their schedule.
+
+    authd rotation cancel k4vq2m5zr3w7ndax6ehtbc2yfi
+`
+}
+
+func (c *rotationCancelCmd) Run(s *session) error {
+	r, err := s.api.CancelRotation(s.Ctx, c.ID, api.WithReason(c.Reason))
 	if err != nil {
 		return err
+	}
+	return s.printLineOrJSON(r, "rotation %s canceled", c.ID)
+}
+
+// show prints r. With --follow, it first waits for r to finish.
+func (f followFlag) show(s *session, r api.Rotation) error {
+	if f.Follow {
+		if err := s.followRotation(&r); err != nil {
+			return hintError{err, "This does not stop the rotation. To see it, run: authd rotation show " + r.ID}
+		}
 	}
 	return s.printTableOrJSON(r, func(w io.Writer) { printRotation(w, &r) })
 }
 
-type (
-	bulkRotationPauseCmd  struct{ rotationActionArgs }
-	bulkRotationResumeCmd struct{ rotationActionArgs }
-	bulkRotationAbortCmd  struct {
-		rotationActionArgs
-		Rollback bool `help:"Roll back the rotation, so that each domain's previous key signs again."`
+// rotationPollInterval is how often --follow reads the progress of a rotation.
+const rotationPollInterval = time.Second
+
+// followRotation updates r and a progress bar until r has finished.
+func (s *session) followRotation(r *api.Rotation) error {
+	bar := newProgressBar(s.Stderr, "switched", r.TotalDomains)
+	defer bar.finish()
+	for {
+		bar.total = r.TotalDomains
+		bar.update(r.DoneDomains)
+		if r.FinishedAt != nil {
+			return nil
+		}
+		select {
+		case <-time.After(rotationPollInterval):
+		case <-s.Ctx.Done():
+			return s.Ctx.Err()
+		}
+		current, err := s.api.GetRotation(s.Ctx, r.ID)
+		if err != nil {
+			return err
+		}
+		*r = current
 	}
-)
-
-func (bulkRotationAbortCmd) Help() string {
-	return `No more domains start to rotate. Domains that are already waiting for their next key still switch to
-it.
-
-With --rollback, each domain's previous key signs again. This also works after the rotation has
-finished, within the pool's rollback window (24 hours by default). Keys that were revoked, or
-compromised with the entire key store, never sign again.
-
-    authd rotation abort k4vq2m5zr3w7ndax6ehtbc2yfi --reason "signers of acme do not follow"
-    authd rotation abort k4vq2m5zr3w7ndax6ehtbc2yfi --rollback --reason "signers of acme do not follow"
-`
 }
 
-func (c *bulkRotationAbortCmd) Run(s *session) error {
-	if c.Rollback {
-		return c.runAction(s, s.api.RollBackRotation)
+func rotationState(r *api.Rotation) string {
+	switch {
+	case r.Canceled:
+		return "canceled"
+	case r.FinishedAt != nil:
+		return "finished"
 	}
-	return c.runAction(s, s.api.AbortRotation)
+	return "running"
 }
 
-func (bulkRotationPauseCmd) Help() string {
-	return `No more domains start to rotate. Domains that are already waiting for their next key still switch to
-it.
-
-    authd rotation pause k4vq2m5zr3w7ndax6ehtbc2yfi
-`
+func printRotation(w io.Writer, r *api.Rotation) {
+	writeRow(w, "Rotation", r.ID)
+	writeRow(w, "State", rotationState(r))
+	writeRow(w, "Selection", r.DescribeSelection())
+	writeRow(w, "Reason", r.Reason)
+	writeRow(w, "Started", formatTime(&r.StartedAt))
+	writeRow(w, "Switched", fmt.Sprintf("%d of %s", r.DoneDomains, pluralize(r.TotalDomains, "domain")))
+	if r.PostponedDomains > 0 {
+		const format = "%d, until their customers add records: authd domain list --status needs_customer"
+		writeRow(w, "Postponed", fmt.Sprintf(format, r.PostponedDomains))
+	}
+	if r.FinishedAt == nil {
+		fmt.Fprintf(w, "\nTo watch the progress, run: authd rotation show %s --follow\n", r.ID)
+		fmt.Fprintf(w, "To list the domains that wait, run: authd domain list --rotation %s\n", r.ID)
+	}
+	if r.Exposure != nil {
+		printExposure(w, r.Exposure)
+	}
 }
 
-func (bulkRotationResumeCmd) Help() string {
-	return `Resumes a paused rotation or starts its next stage, even if domains from the previous stage are
-still waiting.
-
-    authd rotation resume k4vq2m5zr3w7ndax6ehtbc2yfi
-`
+func printExposure(w io.Writer, e *api.Exposure) {
+	fmt.Fprintf(w, "\n%s\n", e.Message)
+	if len(e.Remaining) > 0 {
+		fmt.Fprint(w, "\nThese keys are not revoked:\n")
+	}
+	for _, r := range e.Remaining {
+		fmt.Fprintf(w, "- %s: %s\n", r.Record, r.Remedy)
+	}
+	if e.Omitted > 0 {
+		fmt.Fprintf(w, "- and %d more\n", e.Omitted)
+	}
 }
-
-func (c *bulkRotationPauseCmd) Run(s *session) error  { return c.runAction(s, s.api.PauseRotation) }
-func (c *bulkRotationResumeCmd) Run(s *session) error { return c.runAction(s, s.api.ResumeRotation) }

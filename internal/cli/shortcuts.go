@@ -39,26 +39,6 @@ func (c domainShowShortcutCmd) Help() string {
 	return shortcutHelp("domain", "show", c.domainShowCmd.Help())
 }
 
-// domainCheckShortcutCmd implements "authd check".
-type domainCheckShortcutCmd struct {
-	clientFlags
-	checkDomainCmd
-}
-
-func (c domainCheckShortcutCmd) Help() string {
-	return shortcutHelp("domain", "check", c.checkDomainCmd.Help())
-}
-
-// keyRotateShortcutCmd implements "authd rotate".
-type keyRotateShortcutCmd struct {
-	clientFlags
-	rotateKeysCmd
-}
-
-func (c keyRotateShortcutCmd) Help() string {
-	return shortcutHelp("key", "rotate", c.rotateKeysCmd.Help())
-}
-
 // clusterStatusShortcutCmd implements "authd status".
 type clusterStatusShortcutCmd struct {
 	clientFlags

@@ -19,13 +19,11 @@ type domainShowCmd struct {
 	SetupLink bool   `alone:"" help:"Create a secret link to the customer's setup page."`
 	Expires   string `with:"setup-link" placeholder:"DURATION" help:"With --setup-link, the lifetime of the link, such as 7d or 12h, at most 90 days (default: 30d)."`
 	Language  string `with:"setup-link,records" placeholder:"TAG" help:"With --setup-link or --records, the language, such as de or pt-BR (default: the tenant's language)."`
-	OneClick  bool   `alone:"" help:"Check whether the customer's DNS provider supports one-click setup, and print the link."`
-	ReturnURL string `with:"one-click" placeholder:"URL" help:"With --one-click, the URL to which the customer returns. It must be on your site or on one of the tenant's (see \"authd tenant set --frame-ancestors\")."`
 }
 
 func (domainShowCmd) Help() string {
-	return `Prints the records that the customer must add, the domain's keys and their next steps, its mail
-status, and its grants: everything that allows a sender to pass DMARC as the domain.
+	return `Prints the records that the customer must add, the domain's problems, its keys, and its grants:
+everything that allows a sender to pass DMARC as the domain.
 
 All commands also accept the name that the customer entered: customer.example matches
 send.customer.example. If several tenants have the name, use the domain's ID.
@@ -34,7 +32,9 @@ send.customer.example. If several tenants have the name, use the domain's ID.
     authd domain show send.customer.example --setup-link --expires 7d
     authd domain show send.customer.example --records zone >> customer.example.zone
 
-` + keyStagesHelp + `
+A standby key is published, an active key signs, and a retired key stays published for mail in
+transit until it is revoked.
+
 Anyone who has a link created with --setup-link can open the setup page without logging in. To revoke all
 links, run "authd domain set NAME --revoke-setup-links".
 `
@@ -45,27 +45,29 @@ func (c *domainShowCmd) Run(s *session) error {
 	switch {
 	case c.SetupLink:
 		return c.createSetupLink(s, name)
-	case c.OneClick:
-		return c.printDomainConnectLink(s, name)
 	case c.Records != "":
 		return c.printRecordSnippet(s, name)
 	}
-	d, err := s.api.GetDomain(s.Ctx, name, api.WithPublicKeys())
+	d, err := s.api.GetDomainDetails(s.Ctx, name)
+	if api.HasCode(err, api.CodeForbidden) {
+		// An application's token may read only the domain itself.
+		d.Domain, err = s.api.GetDomain(s.Ctx, name)
+	}
 	if err != nil {
 		return err
 	}
-	grants, err := s.api.ListSendAsGrants(s.Ctx, d.ID)
-	if err != nil {
-		return err
-	}
-	preflight := s.preflightPending(&d)
-	reply := struct {
-		api.Domain
-		Grants []api.SendAsGrant `json:"grants"`
-	}{d, grants}
-	return s.printTableOrJSON(reply, func(w io.Writer) {
-		printDomain(w, &d, preflight)
-		printGrants(w, "Grants that allow sending as this domain:", grants)
+	return s.printTableOrJSON(d, func(w io.Writer) {
+		printDomain(w, &d.Domain)
+		if d.ReplyHostMissing {
+			fmt.Fprintf(w, "\nnote: no mail host receives replies to mail from %s, so they are lost. "+
+				"To set one, run: authd pool set %s --reply-host HOST\n", d.Domain.Name, d.Domain.Pool)
+		}
+		if len(d.Keys) > 0 {
+			fmt.Fprintf(w, "\nKeys, which sign for %s and its subdomains:\n\n", d.SigningScope)
+			printKeys(w, d.Keys)
+		}
+		printDMARCResults(w, &d)
+		printGrants(w, "Grants that allow sending as this domain:", d.Grants)
 	})
 }
 
@@ -105,23 +107,6 @@ func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 		return err
 	}
 	return s.printLineOrJSON(link, "%s", link.URL)
-}
-
-// printDomainConnectLink prints the Domain Connect link that lets the customer's DNS provider add
-// the records.
-func (c *domainShowCmd) printDomainConnectLink(s *session, name string) error {
-	setup, err := s.api.GetOneClickSetup(s.Ctx, name, c.ReturnURL)
-	if err != nil {
-		return err
-	}
-	if s.outputJSON {
-		return printJSON(s.Stdout, setup)
-	}
-	if setup.URL == "" {
-		return fmt.Errorf("one-click setup is not available: %s", setup.Detail)
-	}
-	_, err = fmt.Fprintln(s.Stdout, setup.URL)
-	return err
 }
 
 // parseSetupLinkTTL parses a positive duration. It accepts a number of days, such as "7d", and the

@@ -9,7 +9,7 @@ import (
 )
 
 // printDMARCResults prints a summary of the DMARC reports for a domain, if there are any.
-func printDMARCResults(w io.Writer, d *api.Domain) {
+func printDMARCResults(w io.Writer, d *api.DomainDetails) {
 	if d.DMARCResults == nil {
 		return
 	}

@@ -15,8 +15,8 @@ type clusterStatusCmd struct {
 }
 
 func (clusterStatusCmd) Help() string {
-	return `Lists issues and their remedies, most urgent first, followed by the nodes and any non-urgent
-notices. The console, GET /v1/issues and the alerts report the same issues.
+	return `Lists issues and their remedies, most urgent first, followed by the nodes, the mail servers and any
+non-urgent notices. The console, GET /v1/issues and the alerts report the same issues.
 
 An unhealthy node did not respond within one second, or has fenced itself from the cluster. A node
 that is not serving does not answer DNS queries.
@@ -108,7 +108,29 @@ func (st *clusterStatus) printTable(w io.Writer) {
 	if c := st.ConsistencyCheck; c != nil && c.Result == "consistent" {
 		fmt.Fprintf(w, "All nodes have the same data at log index %d.\n", c.LogIndex)
 	}
+	printSigners(w, st.Cluster.Signers)
 	printIssues(w, "\nNot urgent:", st.issuesWithUrgency(api.UrgencyLater))
+}
+
+// maxSignersShown limits the mail servers in the table.
+const maxSignersShown = 20
+
+func printSigners(w io.Writer, list []api.Signer) {
+	if len(list) == 0 {
+		return
+	}
+	fmt.Fprintln(w)
+	writeRow(w, "MAIL SERVER", "TOKEN", "STATE", "LAST REQUEST", "SYNCED")
+	for _, s := range list[:min(len(list), maxSignersShown)] {
+		token := s.TokenID
+		if s.Tracked {
+			token += " (tracked)"
+		}
+		writeRow(w, s.Name, token, s.State, formatTime(s.LastRequestAt), formatTime(s.SyncedAt))
+	}
+	if len(list) > maxSignersShown {
+		fmt.Fprintf(w, "To list all %d mail servers, add -o json.\n", len(list))
+	}
 }
 
 func printIssues(w io.Writer, title string, list []api.Issue) {

@@ -17,6 +17,8 @@ type tokenCmd struct {
 	Add    tokenAddCmd    `cmd:"" help:"Create an API token. The secret is shown only once."`
 	List   tokenListCmd   `cmd:"" help:"List API tokens."`
 	Revoke tokenRevokeCmd `cmd:"" help:"Revoke an API token."`
+
+	RevokeCompromised tokenRevokeCompromisedCmd `cmd:"" help:"Revoke a stolen token, and the keys that it could use."`
 }
 
 func (tokenCmd) Help() string {
@@ -37,6 +39,7 @@ type tokenAddCmd struct {
 	Tenant                 *string  `placeholder:"ID" help:"With the signer scope, restrict the token to this tenant's keys."`
 	Pools                  []string `placeholder:"ID,..." help:"With the signer scope, restrict the token to the keys of domains in these pools."`
 	EnforcesFrom           bool     `help:"With the signer scope, declare that the mail servers restrict each tenant to the From: domains that authd lists for it."`
+	Tracked                bool     `help:"With the signer scope, for one mail server that reads key files."`
 	KeyLocation            string   `placeholder:"nodes" enum:"nodes," default:"" help:"With the signer scope, set to nodes to keep private keys on the nodes, which then sign for the mail servers."`
 	MaxSignaturesPerMinute uint32   `placeholder:"N" help:"With --key-location nodes, the maximum number of signatures per minute on each node. A message needs one signature per algorithm."`
 	Save                   string   `placeholder:"FILE" help:"Write the token to this new file, readable only by you, instead of printing it."`
@@ -67,7 +70,8 @@ Examples:
 
 func (c *tokenAddCmd) Run(s *session) error {
 	body := api.AddTokenRequest{Scope: c.Scope, AllowedSubnets: c.AllowedSubnets, Note: c.Note, NeverExpires: c.Expires == "never",
-		Pools: c.Pools, EnforcesFrom: c.EnforcesFrom, KeyLocation: c.KeyLocation, MaxSignaturesPerMinute: c.MaxSignaturesPerMinute}
+		Tracked: c.Tracked,
+		Pools:   c.Pools, EnforcesFrom: c.EnforcesFrom, KeyLocation: c.KeyLocation, MaxSignaturesPerMinute: c.MaxSignaturesPerMinute}
 	if c.Tenant != nil {
 		if *c.Tenant == "" { // an unset shell variable must not create a token for all tenants
 			return cmdenv.Usagef("--tenant is empty: specify a tenant, or omit the flag to allow all tenants")
@@ -146,52 +150,50 @@ func (c *tokenListCmd) Run(s *session) error {
 }
 
 type tokenRevokeCmd struct {
-	ID          string `arg:"" help:"Token ID, as shown by \"authd token list\"."`
-	Compromised bool   `help:"Treat the token as stolen: also replace the keys that it could read."`
-	Reason      string `help:"Reason to record in the audit log."`
+	ID     string `arg:"" help:"Token ID, as shown by \"authd token list\"."`
+	Reason string `help:"Reason to record in the audit log."`
 }
 
 func (tokenRevokeCmd) Help() string {
-	return `Revoking a token does not change DNS, so keys that were fetched with it remain valid.
-
-With --compromised, authd also replaces every key that the token could use. The output lists the
-grants that you or a customer must revoke manually. For an admin token, records are kept for you to
-review. You can also use --compromised on a token that is already revoked.
+	return `Keys that were fetched with the token remain valid. If it was stolen, use
+"authd token revoke-compromised".
 
     authd token revoke 3f9a0c12
-    authd token revoke 3f9a0c12 --compromised --reason "break-in on mx1"
 `
 }
 
 func (c *tokenRevokeCmd) Run(s *session) error {
-	if !c.Compromised {
-		if err := s.api.RevokeToken(s.Ctx, c.ID, api.WithReason(c.Reason)); err != nil {
-			return err
-		}
-		return s.printLineOrJSON(nil, "token %s revoked", c.ID)
+	if err := s.api.RevokeToken(s.Ctx, c.ID, api.WithReason(c.Reason)); err != nil {
+		return err
 	}
+	return s.printLineOrJSON(nil, "token %s revoked", c.ID)
+}
+
+type tokenRevokeCompromisedCmd tokenRevokeCmd
+
+func (tokenRevokeCompromisedCmd) Help() string {
+	return `Starts an emergency for every key that the token could use. The output says until when forged mail
+can verify, and what only you or a customer can end. The token may already be revoked.
+
+    authd token revoke-compromised 3f9a0c12 --reason "break-in on mx1"
+`
+}
+
+func (c *tokenRevokeCompromisedCmd) Run(s *session) error {
 	reply, err := s.api.RevokeCompromisedToken(s.Ctx, c.ID, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
-	return s.printTableOrJSON(reply, func(w io.Writer) { printCompromisedToken(w, c.ID, &reply) })
-}
-
-func printCompromisedToken(w io.Writer, id string, reply *api.RevokeCompromisedTokenResult) {
-	fmt.Fprintf(w, "token %s revoked\n", id)
-	if r := reply.Rotation; r == nil {
-		fmt.Fprintln(w, "Its scope cannot use keys or publish records, so DNS is unchanged.")
-	} else {
-		fmt.Fprintf(w, "Rotation %s revokes its grants in %s. To see how long an attacker can still send, run:\n    authd rotation show %s\n", r.ID, pluralize(r.TotalDomains, "domain"), r.ID)
-		fmt.Fprintln(w, "If a mail server used this token, give it a new one and restart its agent or milter. Otherwise, it will sign with revoked keys.")
-	}
-	if len(reply.RemainingGrants) > 0 {
-		fmt.Fprint(w, "\nThese grants must be revoked manually:\n")
-	}
-	for _, r := range reply.RemainingGrants {
-		fmt.Fprintf(w, "- %s: %s\n", r.Responsible, r.Remedy)
-	}
-	if reply.Truncated {
-		fmt.Fprintf(w, "\nThese lists are incomplete. To list all domains, run: authd rotation show %s --domains\n", reply.Rotation.ID)
-	}
+	return s.printTableOrJSON(reply, func(w io.Writer) {
+		fmt.Fprintf(w, "token %s revoked\n", c.ID)
+		if reply.Review != "" {
+			fmt.Fprintln(w, reply.Review)
+		}
+		if reply.Rotation == nil {
+			fmt.Fprintln(w, "Its scope cannot use keys, so DNS is unchanged.")
+			return
+		}
+		fmt.Fprint(w, "If a mail server used this token, give it a new one and restart its agent or milter.\n\n")
+		printRotation(w, reply.Rotation)
+	})
 }

@@ -23,7 +23,7 @@ type webhookCmd struct {
 }
 
 func (webhookCmd) Help() string {
-	return `    authd webhook add https://hooks.example/authd --event-types "domain.*,key.dns_record_required"
+	return `    authd webhook add https://hooks.example/authd --event-types "domain.*,key.revoked"
     authd webhook test 3f9a0c1211a5d0be
     authd webhook list
 `
@@ -31,7 +31,7 @@ func (webhookCmd) Help() string {
 
 type webhookAddCmd struct {
 	URL           string   `arg:"" help:"URL that receives the events, such as https://hooks.example/authd."`
-	EventTypes    []string `placeholder:"TYPE" help:"Deliver only these event types, such as domain.*,key.dns_record_required (default: all)."`
+	EventTypes    []string `placeholder:"TYPE" help:"Deliver only these event types, such as domain.*,key.revoked (default: all)."`
 	StartAfterSeq *uint64  `placeholder:"N" help:"Start delivery after event N (default: start with the next event)."`
 	Note          string   `help:"Description of the webhook's purpose."`
 }
@@ -47,7 +47,7 @@ Internet over HTTPS on port 443.
 
 Examples:
 
-    authd webhook add https://hooks.example/authd --event-types "domain.*,key.dns_record_required"
+    authd webhook add https://hooks.example/authd --event-types "domain.*,key.revoked"
     authd webhook test 3f9a0c1211a5d0be
 `
 }

@@ -2,6 +2,7 @@ package console
 
 import (
 	"net/url"
+	"strconv"
 	"time"
 
 	"authd/api"
@@ -112,4 +113,18 @@ func (req *request) serveAudit() error {
 		p.NextURL = urlWith("before", formatSeq(*list.NextCursor))
 	}
 	return req.render("/audit", "audit", p)
+}
+
+func formatSeq(n uint64) string { return strconv.FormatUint(n, 10) }
+
+// parseSeq parses the sequence number of an event. It returns 0 for an empty string.
+func parseSeq(text string) (uint64, error) {
+	if text == "" {
+		return 0, nil
+	}
+	n, err := strconv.ParseUint(text, 10, 62)
+	if err != nil {
+		return 0, badParamError("sequence number", text)
+	}
+	return n, nil
 }

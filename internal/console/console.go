@@ -42,7 +42,6 @@ func (h *Handler) Register(mux *http.ServeMux) {
 		"GET /tenants/{tenant}":             (*request).serveTenant,
 		"GET /rotations":                    (*request).serveRotations,
 		"GET /rotations/{id}":               (*request).serveRotation,
-		"GET /rotations/{id}/domains":       (*request).serveRotationDomains,
 		"GET /cluster":                      (*request).serveCluster,
 		"GET /audit":                        (*request).serveAudit,
 		"GET /webhooks":                     (*request).serveWebhooks,
@@ -87,6 +86,7 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 			return
 		}
 		req := &request{h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
+		r.Header.Del("Accept-Language") // problems are in English, like the rest of the console
 		req.Client = h.config.Client(r, s.token)
 		if req.token, err = req.GetCurrentToken(req.ctx); api.HasCode(err, api.CodeUnauthorized) {
 			clearSessionCookie(w, r)
@@ -246,7 +246,7 @@ func (req *request) renderError(err error) {
 		out.Text = "More than one tenant has added this domain. Choose one:"
 		for _, id := range p.ConflictingDomainIDs {
 			if d, err := req.GetDomain(req.ctx, id); err == nil {
-				out.Choices = append(out.Choices, pageLink{"/domains/" + id, fmt.Sprintf("%s, tenant %s (%s)", d.Domain, d.Tenant, domainBadge(d).Label)})
+				out.Choices = append(out.Choices, pageLink{"/domains/" + id, fmt.Sprintf("%s, tenant %s (%s)", d.Name, d.Tenant, statusBadges[d.Status].Label)})
 			}
 		}
 	case api.CodeNoLeader, api.CodeNotCommitted, api.CodeWritesStopped:

@@ -93,21 +93,22 @@ func TestLocalizeTimes(t *testing.T) {
 }
 
 func TestPagesNameCommands(t *testing.T) {
-	retired := webuitest.Now().Add(-time.Hour)
 	responses := map[string]any{
-		"GET /v1/domains":                  api.DomainList{},
-		"GET /v1/tenants/late":             api.Tenant{ID: "late", Suspended: true},
-		"GET /v1/tenants/acme":             api.Tenant{ID: "acme", Name: "Acme"},
-		"GET /v1/domains/x":                api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "acme", State: api.DomainVerified, Keys: []api.Key{{Selector: "k1", Stage: api.KeyRetired, RetiredAt: &retired}}},
-		"GET /v1/domains/x/send-as-grants": api.SendAsGrantList{Items: []api.SendAsGrant{{Kind: api.GrantKindRecord, RecordName: "a.send.initech.example", RecordType: "TXT", RecordValues: []string{"planted"}}}},
-		"GET /v1/domains/x/timeline":       api.DomainTimeline{Domain: "send.initech.example", DomainID: "x", GeneratedAt: webuitest.Now()},
-		"GET /v1/rotations/r":              api.BulkRotation{ID: "r", State: api.RotationRunning, Direction: api.DirectionForward, TotalDomains: 10},
+		"GET /v1/domains":      api.DomainList{},
+		"GET /v1/tenants/late": api.Tenant{ID: "late", Suspended: true},
+		"GET /v1/tenants/acme": api.Tenant{ID: "acme", Name: "Acme"},
+		"GET /v1/audit":        api.AuditPage{},
+		"GET /v1/rotations/r":  api.Rotation{ID: "r"},
+		"GET /v1/domains/x/details": api.DomainDetails{
+			Domain: api.Domain{ID: "x", Tenant: "acme", FromDomains: []string{"initech.example"}},
+			Grants: []api.SendAsGrant{{Kind: api.GrantKindRecord, RecordValues: []string{"planted"}}},
+		},
 	}
 	for path, wants := range map[string][]string{
 		"/tenants/acme": {"authd tenant set acme --suspended"},
 		"/tenants/late": {"authd tenant set late --no-suspended"},
-		"/domains/x":    {"authd key rotate x --emergency", "authd key revoke x k1", "authd domain delete x", "planted"},
-		"/rotations/r":  {"authd rotation pause r", "authd rotation abort r --rollback"},
+		"/domains/x":    {"authd rotation start-emergency x", "authd domain delete x", "planted"},
+		"/rotations/r":  {"authd rotation cancel r"},
 	} {
 		text := webuitest.Text(pageAsAdmin(t, responses, path, ""))
 		for _, want := range wants {

@@ -30,7 +30,9 @@ const maxDNSFailureEventPages = 10
 // serveDNSFailures shows the failures that DNS checks have recorded since the start of yesterday.
 func (req *request) serveDNSFailures() error {
 	const pageSize = 1000
-	filter := api.AuditFilter{Type: "domain.*", Actor: "dns-checks", Since: startOfDay(req.now).AddDate(0, 0, -1)}
+	year, month, day := req.now.Date()
+	yesterday := time.Date(year, month, day-1, 0, 0, 0, 0, req.now.Location())
+	filter := api.AuditFilter{Type: "domain.problems_changed", Since: yesterday}
 	var events []api.Event
 	var before uint64
 	p := dnsFailuresPage{Truncated: true}
@@ -47,32 +49,21 @@ func (req *request) serveDNSFailures() error {
 		before = *list.NextCursor
 	}
 	p.Rows = findDNSFailures(req.now, events)
-	if err := req.addCurrentStatus(p.Rows); err != nil {
-		return err
+	if len(p.Rows) > listPageSize {
+		p.Rows, p.Truncated = p.Rows[:listPageSize], true
 	}
-	return req.render("/domains", "dns-failures", p)
-}
-
-// addCurrentStatus fills in the current status of each row's domain. An event names only a few
-// records, and others may have disappeared since.
-func (req *request) addCurrentStatus(rows []dnsFailureRow) error {
-	list, err := collectUpTo(req.Client.ListDomains(req.ctx, api.DomainFilter{NeedsAttention: true, IncludeDNSChecks: true}), maxDomainsReadAtOnce)
-	if err != nil {
-		return err
-	}
-	byID := map[string]*api.Domain{}
-	for i := range list {
-		byID[list[i].ID] = &list[i]
-	}
-	for i := range rows {
-		if d := byID[rows[i].ID]; d != nil {
-			rows[i].Badge = domainBadge(*d)
-			rows[i].Message = describeDomainProblem(d, req.now)
-		} else {
-			rows[i].Badge = badge{"off", "Deleted"}
+	for i := range p.Rows {
+		row := &p.Rows[i]
+		switch d, err := req.GetDomain(req.ctx, row.ID); {
+		case api.HasCode(err, api.CodeNotFound), api.HasCode(err, api.CodeGone):
+			row.Badge = badge{"off", "Deleted"}
+		case err != nil:
+			return err
+		default:
+			row.Badge, row.Message = statusBadges[d.Status], d.WorstProblem()
 		}
 	}
-	return nil
+	return req.render("/domains", "dns-failures", p)
 }
 
 // findDNSFailures returns the latest DNS failure of each domain in events, which must be sorted
@@ -85,12 +76,12 @@ func findDNSFailures(now time.Time, events []api.Event) (rows []dnsFailureRow) {
 		if json.Unmarshal(e.Data, &d) != nil || listed[e.DomainID] {
 			continue
 		}
-		switch failed := d.Unresolvable || len(d.MissingRecordNames)+len(d.IncorrectRecordNames) > 0; {
-		case d.State == api.DomainPending: // the customer is still adding the records
-		case failed && e.Type != "domain.verified":
+		switch failed := d.Status == api.StatusNeedsCustomer; {
+		case d.VerifiedAt == nil, d.VerifiedAt.Equal(e.Time): // the customer is still adding the records
+		case failed:
 			listed[e.DomainID] = true
 			rows = append(rows, dnsFailureRow{eventRow: newEventRow(now, e, nil), Path: "/domains/" + e.DomainID, RepairedAt: repaired[e.DomainID]})
-		case !failed:
+		case d.Status != api.StatusNeedsOperator:
 			repaired[e.DomainID] = &e.Time // ends as the earliest recovery after the failure
 		}
 	}

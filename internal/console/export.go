@@ -25,10 +25,10 @@ func (req *request) serveDomainsCSV() error {
 	var out bytes.Buffer
 	w := csv.NewWriter(&out)
 	// authd domain import skips the columns whose names start with "#".
-	_ = w.Write([]string{"domain", "tenant", "pool", "mode", "#state", "#misconfigured", "#created_at", "#id", "#problem"})
+	_ = w.Write([]string{"domain", "tenant", "pool", "mode", "#state", "#status", "#created_at", "#id", "#problem"})
 	for i := range list {
 		d := &list[i]
-		_ = w.Write([]string{d.Domain, d.Tenant, d.Pool, string(d.Mode), string(d.State), ifElse(d.Misconfigured, "yes", "no"), webui.ISOTime(d.CreatedAt), d.ID, describeDomainProblem(d, req.now)})
+		_ = w.Write([]string{d.Name, d.Tenant, d.Pool, string(d.Mode), string(d.State), string(d.Status), webui.ISOTime(d.CreatedAt), d.ID, d.WorstProblem()})
 	}
 	w.Flush() // writing to a bytes.Buffer cannot fail
 	req.w.Header().Set("Content-Type", "text/csv; charset=utf-8")

@@ -1,10 +1,8 @@
 package console
 
 import (
-	"fmt"
 	"html/template"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
@@ -16,93 +14,19 @@ import (
 // A badge is a status indicator: a CSS class that selects its shape and color, and a label.
 type badge struct{ Class, Label string }
 
-// domainBadge returns the status badge of a domain, which all pages use. It is "Healthy" only if the
-// domain's mail is known to work.
-func domainBadge(d api.Domain) badge {
-	switch {
-	case d.Compromised != nil:
-		return compromisedBadge()
-	case d.State == api.DomainDeleting:
-		return badge{"off", "Deleting"}
-	case isTenantSuspended(&d):
-		return badge{"warn", "Suspended"}
-	case d.State == api.DomainDegraded:
-		return badge{"bad", "Degraded"}
-	case d.State == api.DomainRecordsLost:
-		return badge{"bad", "Records lost"}
-	case nameServersDownSince(&d) != nil, isPendingAndUnreachable(&d):
-		return badge{"warn", "DNS unreachable"}
-	case d.Misconfigured:
-		return badge{"warn", "Misconfigured"}
-	case d.State == api.DomainPending:
-		return badge{"wait", "Pending"}
-	case d.Sending == nil:
-		return badge{"warn", "Unknown"}
-	case !d.Sending.CanSend() && d.Sending.Problem.Responsible == api.ResponsibleNone:
-		return badge{"wait", "Not ready"}
-	case !d.Sending.CanSend():
-		return badge{"bad", "Cannot send"}
-	case firstMailWarning(d.Sending) != nil:
-		return badge{"warn", "Warning"}
-	case countMissingKeyRecords(d) > 0 && !hasTXTKey(&d):
-		return badge{"warn", "Record missing"}
-	case slices.ContainsFunc(d.Records, hasUnconfirmedKeyProblem):
-		return badge{"warn", "Record incorrect"}
-	case d.Sending.HasWarning(api.DiagnosisVerificationDisabled):
-		return badge{"wait", "Not checked"}
-	}
-	return badge{"good", "Healthy"}
-}
-
-// firstMailWarning returns the first warning in s that has no badge of its own, or nil.
-func firstMailWarning(s *api.Sending) *api.Diagnosis {
-	for i, w := range s.Warnings {
-		if w.Code != api.DiagnosisVerificationDisabled && w.Code != api.DiagnosisKeyCompromised {
-			return &s.Warnings[i]
-		}
-	}
-	return nil
-}
-
-func compromisedBadge() badge { return badge{"bad", "Key compromised"} }
-
-// describeCompromise returns the warning and its remedy, with times in the reader's time zone.
-func describeCompromise(c *api.CompromiseWarning, now time.Time) string {
-	remedy := c.Remedy
-	if party := responsiblePartyLabels[c.Responsible]; party != "" {
-		remedy = party + ": " + remedy
-	}
-	return localizeTimes(now, c.Message) + " " + remedy
-}
-
-// isTenantSuspended reports whether the tenant of d is suspended.
-func isTenantSuspended(d *api.Domain) bool {
-	return d.Sending != nil && d.Sending.Action == api.ActionReject
-}
-
-// countMissingKeyRecords returns the number of DKIM and delegation records that are missing or
-// wrong in the customer's DNS.
-func countMissingKeyRecords(d api.Domain) (n int) {
-	for _, r := range d.Records {
-		if (r.Purpose == api.PurposeDKIM || r.Purpose == api.PurposeDelegation) && (r.Status == api.RecordMissing || r.Status == api.RecordIncorrect) {
-			n++
-		}
-	}
-	return n
-}
-
-// hasTXTKey reports whether the customer has published a key as a TXT record. The other key records
-// are then expected to be missing until the next key is due.
-func hasTXTKey(d *api.Domain) bool {
-	return slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.TXTKey != "" })
+// statusBadges holds the badge for each status of a domain.
+var statusBadges = map[api.DomainStatus]badge{
+	api.StatusReady:         {"good", "Ready"},
+	api.StatusWaiting:       {"wait", "Waiting"},
+	api.StatusNeedsOperator: {"bad", "Needs operator"},
+	api.StatusNeedsCustomer: {"warn", "Needs customer"},
 }
 
 // recordBadge returns the badge for the status of r in the customer's DNS.
 func recordBadge(r *api.Record) badge {
-	if r.HasUnconfirmedFailure() {
-		return badge{"warn", "Changed"}
-	}
 	switch r.Fix {
+	case api.FixWait:
+		return badge{"warn", "On some name servers"}
 	case api.FixName:
 		return badge{"bad", "Wrong name"}
 	case api.FixValue:
@@ -119,40 +43,6 @@ func recordBadge(r *api.Record) badge {
 		return badge{"bad", "Incorrect"}
 	}
 	return badge{"wait", "Unknown"}
-}
-
-// keyBadge returns the badge for a key stage.
-func keyBadge(stage api.KeyStage) badge {
-	switch stage {
-	case api.KeyActive:
-		return badge{"good", "Active"}
-	case api.KeyStandby:
-		return badge{"wait", "Standby"}
-	case api.KeyRetired:
-		return badge{"wait", "Retired"}
-	case api.KeyRevoked:
-		return badge{"off", "Revoked"}
-	}
-	return badge{"off", "Deleted"}
-}
-
-// rotationBadge returns the badge for the state of a bulk rotation.
-func rotationBadge(r api.BulkRotation) badge {
-	switch r.State {
-	case api.RotationRunning:
-		if r.Direction == api.DirectionRollback {
-			return badge{"wait", "Rolling back"}
-		}
-		return badge{"wait", "Running"}
-	case api.RotationPaused:
-		if r.Canary.ResumesAt != nil {
-			return badge{"wait", "Between stages"}
-		}
-		return badge{"warn", "Paused"}
-	case api.RotationAborted:
-		return badge{"off", "Aborted"}
-	}
-	return badge{"good", "Done"}
 }
 
 // The following functions format times in the location of now, which is the browser's time zone.
@@ -314,25 +204,5 @@ func newEventTable(now time.Time, list []eventRow, showDomains bool) eventTable 
 
 // columnHeadings returns its arguments as a slice, for the template "columns".
 func columnHeadings(names ...string) []string { return names }
-
-// parseDurationOrZero parses a duration from the API. It returns zero if text is empty or invalid.
-func parseDurationOrZero(text string) time.Duration {
-	d, err := time.ParseDuration(text)
-	if err != nil {
-		return 0
-	}
-	return d
-}
-
-// joinWithAnd joins texts as an English list, such as "a, b and c".
-func joinWithAnd(texts []string) string {
-	switch len(texts) {
-	case 0:
-		return ""
-	case 1:
-		return texts[0]
-	}
-	return fmt.Sprintf("%s and %s", strings.Join(texts[:len(texts)-1], ", "), texts[len(texts)-1])
-}
 
 func capitalize(text string) string { return strings.ToUpper(text[:1]) + text[1:] }

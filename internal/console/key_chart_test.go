@@ -1,6 +1,7 @@
 package console
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -11,16 +12,13 @@ import (
 // tenant is suspended.
 func TestKeyChartShowsWhetherDomainSigns(t *testing.T) {
 	now := time.Date(2026, 12, 22, 12, 0, 0, 0, time.UTC)
-	activated := now.Add(-30 * 24 * time.Hour)
-	timeline := api.DomainTimeline{GeneratedAt: now, Keys: []api.Key{{Selector: "k1", Algorithm: "rsa2048", Stage: api.KeyActive, CreatedAt: activated, ActivatedAt: &activated}}}
-	for canSign, want := range map[bool][2]string{true: {"Signing now", "Active until the standby key is ready"}, false: {"Not signing", "Unused until the domain can sign"}} {
-		row := newKeyChart(timeline, canSign, now).Rows[0]
-		labels := ""
-		for _, b := range row.Bars {
-			labels += b.Label
-		}
-		if labels != want[0] || row.NextStep != want[1] {
-			t.Errorf("canSign = %t: label %q and next step %q, want %q", canSign, labels, row.NextStep, want)
+	key := api.KeyDetails{Until: new(now.AddDate(0, 1, 0))}
+	key.Stage = api.KeyActive
+	key.Since = now.AddDate(-1, 0, 0)
+	for canSign, want := range map[bool]string{true: "Will be retired on 22 Jan", false: "Unused"} {
+		row := newKeyChart([]api.KeyDetails{key}, canSign, now).Rows[0]
+		if !strings.HasPrefix(row.NextStep, want) || row.X != "0.0%" || row.Width != "94.8%" {
+			t.Errorf("canSign = %t: row = %+v, want %q and a bar from August to 22 January", canSign, row, want)
 		}
 	}
 }

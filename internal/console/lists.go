@@ -2,11 +2,11 @@ package console
 
 import (
 	"iter"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"authd/api"
 	"authd/internal/i18n"
@@ -45,88 +45,95 @@ type filterLink struct {
 func (req *request) domainRows(list []api.Domain) (rows []domainRow) {
 	for _, d := range list {
 		added := d.CreatedAt.In(req.now.Location()).Format("2 Jan 2006")
-		problem := describeDomainProblem(&d, req.now)
-		if c := d.Compromised; c != nil {
-			problem = localizeTimes(req.now, c.Message) + " " + problem
-		}
-		rows = append(rows, domainRow{d, "/domains/" + d.ID, added, domainBadge(d), strings.TrimSpace(problem + " " + pendingDeletionNotice(&d, req.now))})
+		message := strings.TrimSpace(d.WorstProblem() + " " + deletionNotice(&d, req.now))
+		rows = append(rows, domainRow{d, "/domains/" + d.ID, added, statusBadges[d.Status], message})
 	}
 	return rows
 }
 
-// domainStateFilters lists the filters of the domain list.
-var domainStateFilters = []struct {
-	state, name, title string
-	count              func(api.DomainCounts) int
+// domainListFilters lists the filters of the domain list. Each selects a status, a state or all.
+var domainListFilters = []struct {
+	status      api.DomainStatus
+	state       api.DomainState
+	name, title string
 }{
-	{"", "All", "Domains", func(c api.DomainCounts) int { return c.Total }},
-	{"needs_attention", "Needs attention", "Domains that need attention", func(c api.DomainCounts) int { return c.NeedsAttention }},
-	{"verified", "Verified", "Verified domains", func(c api.DomainCounts) int { return c.Verified }},
-	{"pending", "Pending", "Pending domains", func(c api.DomainCounts) int { return c.Pending }},
-	{"misconfigured", "Misconfigured", "Misconfigured domains", func(c api.DomainCounts) int { return c.Misconfigured }},
-	{"stale_pending", "Pending for over a week", "Domains pending for over a week", func(c api.DomainCounts) int { return c.StalePending }},
-	{"missing_future_key_record", "Record missing", "Domains missing a record for a future key", func(c api.DomainCounts) int { return c.MissingFutureKeyRecord }},
-	{"degraded", "Degraded", "Degraded domains", func(c api.DomainCounts) int { return c.Degraded }},
-	{"lost", "Records lost", "Domains with lost records", func(c api.DomainCounts) int { return c.Lost }},
-	{"deleting", "Deleting", "Domains scheduled for deletion", func(c api.DomainCounts) int { return c.Deleting }},
+	{"", "", "All", "Domains"},
+	{api.StatusReady, "", "Ready", "Ready domains"},
+	{api.StatusWaiting, "", "Waiting", "Waiting domains"},
+	{api.StatusNeedsCustomer, "", "Needs customer", "Domains that need the customer"},
+	{api.StatusNeedsOperator, "", "Needs operator", "Domains that need the operator"},
+	{"", api.DomainPending, "Pending", "Pending domains"},
+	{"", api.DomainLost, "Records lost", "Domains with lost records"},
+	{"", api.DomainDeleting, "Deleting", "Domains scheduled for deletion"},
+}
+
+// domainFilterLinks returns a link for each of [domainListFilters] that keeps the tenant and the
+// pool of current. counts may be nil.
+func domainFilterLinks(current api.DomainFilter, counts *api.Overview) (links []filterLink) {
+	for _, f := range domainListFilters {
+		query := url.Values{
+			"status": {string(f.status)},
+			"state":  {string(f.state)},
+			"tenant": {current.Tenant},
+			"pool":   {current.Pool},
+		}
+		maps.DeleteFunc(query, func(_ string, values []string) bool { return values[0] == "" })
+		link := filterLink{Path: urlWithQuery("/domains", query), Name: f.name}
+		link.Current = f.status == current.Status && f.state == current.State
+		switch {
+		case counts == nil:
+		case f.status != "":
+			link.Count = i18n.FormatNumber(counts.ByStatus[f.status])
+		case f.state != "":
+			link.Count = i18n.FormatNumber(counts.ByState[f.state])
+		default:
+			link.Count = i18n.FormatNumber(counts.Total)
+		}
+		links = append(links, link)
+	}
+	return links
 }
 
 // domainFilter converts the request's query parameters to a filter.
 func (req *request) domainFilter() api.DomainFilter {
 	query := req.r.URL.Query()
-	filter := api.DomainFilter{Tenant: query.Get("tenant"), Pool: query.Get("pool"), IncludeDNSChecks: true}
-	switch state := query.Get("state"); state {
-	case "needs_attention":
-		filter.NeedsAttention = true
-	case "missing_future_key_record":
-		filter.MissingFutureKeyRecord = true
-	case "misconfigured":
-		filter.Misconfigured = true
-	case "stale_pending":
-		filter.PendingBefore = req.now.Add(-7 * 24 * time.Hour)
-	default:
-		filter.State = api.DomainState(state)
+	return api.DomainFilter{
+		Tenant:   query.Get("tenant"),
+		Pool:     query.Get("pool"),
+		State:    api.DomainState(query.Get("state")),
+		Status:   api.DomainStatus(query.Get("status")),
+		Problem:  query.Get("problem"),
+		Rotation: query.Get("rotation"),
 	}
-	return filter
 }
 
 func (req *request) serveDomains() error {
 	query := req.r.URL.Query()
 	filter := req.domainFilter()
-	state := query.Get("state")
 	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool}
 	cursor := query.Get("cursor")
 	query.Del("cursor")
 	p.CSVURL = urlWithQuery("/domains.csv", query)
-	counts := api.Overview{}
+	var counts *api.Overview
 	if p.Tenant == "" && p.Pool == "" {
-		var err error
-		if counts, err = req.Client.GetOverview(req.ctx); err != nil {
+		overview, err := req.GetOverview(req.ctx)
+		if err != nil {
 			return err
 		}
+		counts = &overview
 	}
-	for _, s := range domainStateFilters {
-		if s.state == state {
-			p.Title = s.title
+	p.StateFilters = domainFilterLinks(filter, counts)
+	for i, link := range p.StateFilters {
+		if link.Current {
+			p.Title = domainListFilters[i].title
 		}
-		params := url.Values{}
-		for name, value := range map[string]string{"state": s.state, "tenant": p.Tenant, "pool": p.Pool} {
-			if value != "" {
-				params.Set(name, value)
-			}
-		}
-		link := filterLink{Path: urlWithQuery("/domains", params), Name: s.name, Current: s.state == state}
-		if p.Tenant == "" && p.Pool == "" {
-			link.Count = i18n.FormatNumber(s.count(counts.Domains))
-		}
-		p.StateFilters = append(p.StateFilters, link)
 	}
 	list, err := req.ListDomainsPage(req.ctx, filter, cursor, listPageSize)
 	if err != nil {
 		return err
 	}
-	if list.NextCursor == "" && cursor == "" && filter.State != api.DomainPending && state != "stale_pending" && state != "needs_attention" {
-		// Sort by name only if the list fits on one page and the API's order is not significant.
+	if list.NextCursor == "" && cursor == "" {
+		// Sort by name only if the list fits on one page.
 		slices.SortFunc(list.Items, api.Domain.CompareNames)
 	}
 	p.Rows = req.domainRows(list.Items)
@@ -136,6 +143,8 @@ func (req *request) serveDomains() error {
 		p.EmptyButHasMore = len(list.Items) == 0
 	}
 	switch {
+	case filter.Rotation != "":
+		p.Title += " for which the rotation waits"
 	case p.Tenant != "":
 		p.Title += " for tenant " + p.Tenant
 	case p.Pool != "":
@@ -170,11 +179,11 @@ func (req *request) serveSearch() error {
 		return req.redirect("/domains")
 	}
 	if strings.Contains(text, "@") {
-		http.Redirect(req.w, req.r, mailCheckURL(text, ""), http.StatusSeeOther)
+		http.Redirect(req.w, req.r, urlWithQuery("/mail-check", url.Values{"from": {text}}), http.StatusSeeOther)
 		return nil
 	}
 	req.frame.SearchQuery = text
-	domains, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Query: text, IncludeDNSChecks: true}, "", maxSearchResults)
+	domains, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Query: text}, "", maxSearchResults)
 	if err != nil {
 		return err
 	}
@@ -218,7 +227,7 @@ func (req *request) serveTenant() error {
 	if err != nil {
 		return err
 	}
-	list, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Tenant: t.ID, IncludeDNSChecks: true}, "", 50)
+	list, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Tenant: t.ID}, "", 50)
 	if err != nil {
 		return err
 	}

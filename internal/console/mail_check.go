@@ -4,82 +4,38 @@ import (
 	"net/url"
 
 	"authd/api"
+	"authd/zone"
 )
 
-// A mailCheckPage is the data of the page that diagnoses mail from an address, like "authd check".
+// A mailCheckPage is the data of the page that shows how mail from an address is sent, like "authd
+// mail check".
 type mailCheckPage struct {
-	api.MailExplanation
-	Title           string
-	ResponsibleName string // who must fix the problem, or ""
-	Path            string // of the domain's page
-	OfferSetupLink  bool   // the customer must act, and the token may create links
-	OfferAuditLink  bool   // the domain does not exist, and the token may search the audit log for it
-
-	Warnings []string // about compromised keys
+	api.MailCheck
+	Title          string
+	Badge          badge // of the domain
+	Problems       []problemRow
+	OfferSetupLink bool // the customer must act, and the token may create links
 }
 
-// responsiblePartyLabels maps each responsible party to display text. It has no entry for
-// [api.ResponsibleNone].
-var responsiblePartyLabels = map[api.ResponsibleParty]string{
-	api.ResponsibleCustomer:  "Customer",
-	api.ResponsibleOperator:  "authd operator",
-	api.ResponsibleMailAdmin: "Mail server administrator",
-}
-
-// VerificationDisabled reports whether authd does not check the domain's records.
-func (p mailCheckPage) VerificationDisabled() bool {
-	return p.Sending.HasWarning(api.DiagnosisVerificationDisabled)
-}
-
-// StepBadge returns the badge for the result of a step.
-func (p mailCheckPage) StepBadge(s api.ExplanationStep) badge {
-	switch {
-	case s.OK && p.VerificationDisabled() && s.Step == "records":
-		return badge{"wait", "Not checked"}
-	case s.OK:
-		return badge{"good", "OK"}
-	case s.Advisory:
-		return badge{"warn", "Warning"}
-	case p.Problem.Responsible == api.ResponsibleNone:
-		return badge{"wait", "Pending"}
-	}
-	return badge{"bad", "Failed"}
-}
-
-// serveMailCheck diagnoses mail from an address. That can take seconds, because it queries the
-// customer's DNS and all nodes.
 func (req *request) serveMailCheck() error {
-	from := req.r.FormValue("from")
-	req.frame.SearchQuery = from
-	explanation, err := req.Client.CheckMail(req.ctx, from, req.r.FormValue("tenant"), nil)
+	address := req.r.FormValue("from")
+	req.frame.SearchQuery = address
+	from, err := zone.ParseHostInput(address)
+	if err != nil {
+		return badParamError("email address", address)
+	}
+	check, err := req.CheckMail(req.ctx, from.Host(), req.r.FormValue("tenant"))
+	if api.HasCode(err, api.CodeNotFound) || api.HasCode(err, api.CodeAmbiguousDomain) {
+		return req.redirect(urlWithQuery("/search", url.Values{"q": {from.Host()}}))
+	}
 	if err != nil {
 		return err
 	}
-	for i := range explanation.Steps {
-		explanation.Steps[i].Message = localizeTimes(req.now, explanation.Steps[i].Message)
-	}
-	p := mailCheckPage{MailExplanation: explanation, Title: "No domain signs mail from " + from, Path: "/domains/" + explanation.DomainID}
-	if p.Sending != nil {
-		p.Title = "Mail from " + from + " " + p.Sending.Summary()
-	}
-	for i := range p.Compromised {
-		p.Title = "Forged mail from " + from + " may pass DKIM"
-		p.Warnings = append(p.Warnings, describeCompromise(&p.Compromised[i], req.now))
-	}
-	if p.Problem != nil {
-		p.Problem.Message = localizeTimes(req.now, p.Problem.Message)
-		p.ResponsibleName = responsiblePartyLabels[p.Problem.Responsible]
-		p.OfferSetupLink = p.DomainID != "" && p.Problem.Responsible == api.ResponsibleCustomer && req.canDoSupportTasks()
-		p.OfferAuditLink = p.DomainID == "" && req.canDoSupportTasks()
+	p := mailCheckPage{MailCheck: check, Title: "Mail from " + address + " " + check.Sender.Action.Summary()}
+	p.Problems = req.problemRows(check.Problems())
+	if d := check.Domain; d != nil {
+		p.Badge = statusBadges[d.Status]
+		p.OfferSetupLink = d.Status == api.StatusNeedsCustomer && req.canDoSupportTasks()
 	}
 	return req.render("/domains", "mail-check", p)
-}
-
-// mailCheckURL returns the URL of the page that diagnoses mail from an address.
-func mailCheckURL(from, tenant string) string {
-	query := url.Values{"from": {from}}
-	if tenant != "" {
-		query.Set("tenant", tenant)
-	}
-	return urlWithQuery("/mail-check", query)
 }

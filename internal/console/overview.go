@@ -1,9 +1,9 @@
 package console
 
 import (
-	"cmp"
 	"context"
 	"fmt"
+	"net/url"
 	"slices"
 	"time"
 
@@ -18,7 +18,8 @@ type overviewPage struct {
 	Text             string
 	Todo             []attentionItem
 	MoreURL          string // the full list, or "" if Todo is complete
-	Domains          api.DomainCounts
+	NumDomains       int
+	Counts           []filterLink
 	Rotations        []rotationRow
 	NumRunning       int
 	Nodes            []nodeRow
@@ -39,6 +40,18 @@ type attentionItem struct {
 	IsPost      bool
 }
 
+// brokenDomainFilters selects the domains for which a person must act, except those that are being
+// deleted or whose customer has yet to finish the setup.
+var brokenDomainFilters = []api.DomainFilter{
+	{State: api.DomainVerified, Status: api.StatusNeedsOperator},
+	{State: api.DomainPending, Status: api.StatusNeedsOperator},
+	{State: api.DomainLost},
+	{State: api.DomainVerified, Status: api.StatusNeedsCustomer},
+}
+
+// maxOverviewDomains limits the domains that the overview lists for each filter.
+const maxOverviewDomains = 10
+
 func (req *request) serveOverview() error {
 	if !req.canReadAll() {
 		return req.render("", "error", errorPage{Title: "This token cannot use the console", Text: "You are signed in as " + req.frame.TokenDescription + ". Sign in with a token that has scope admin, support or read."})
@@ -47,17 +60,24 @@ func (req *request) serveOverview() error {
 	if err != nil {
 		return err
 	}
-	p := overviewPage{Domains: overview.Domains, CanViewAudit: req.canDoSupportTasks()}
-	for _, c := range overview.Compromised {
-		path := "/domains/" + c.DomainID
-		p.Todo = append(p.Todo, attentionItem{Badge: compromisedBadge(), Name: c.Domain, Path: path, Text: describeCompromise(&c, req.now), ActionLabel: "View", ActionURL: path})
+	p := overviewPage{
+		NumDomains:   overview.Total,
+		Counts:       domainFilterLinks(api.DomainFilter{}, &overview)[1:],
+		CanViewAudit: req.canDoSupportTasks(),
 	}
-	for _, d := range overview.NeedsAttention {
-		p.Todo = append(p.Todo, req.domainAttentionItem(d))
+	for _, f := range brokenDomainFilters {
+		list, err := req.ListDomainsPage(req.ctx, f, "", maxOverviewDomains)
+		if err != nil {
+			return err
+		}
+		for _, d := range list.Items {
+			p.Todo = append(p.Todo, req.domainAttentionItem(d))
+		}
+		if list.NextCursor != "" && p.MoreURL == "" {
+			p.MoreURL = urlWithQuery("/domains", url.Values{"state": {string(f.State)}, "status": {string(f.Status)}})
+		}
 	}
-	if overview.HasMore {
-		p.MoreURL = "/domains?state=needs_attention"
-	}
+	numDomains := len(p.Todo)
 	c, err := req.Client.GetCluster(req.ctx)
 	if err != nil {
 		return err
@@ -79,23 +99,23 @@ func (req *request) serveOverview() error {
 		p.Nodes = append(p.Nodes, row)
 	}
 	p.Todo = append(p.Todo, req.issueAttentionItems(issues)...)
-	rotations, err := collectUpTo(req.ListRotations(req.ctx), 100)
+	rotations, err := req.ListRotations(req.ctx)
 	if err != nil {
 		return err
 	}
 	for _, r := range rotations {
-		if r.State == api.RotationRunning || r.State == api.RotationPaused {
+		if r.FinishedAt == nil {
 			p.NumRunning++
 		}
 		if len(p.Rotations) < 5 {
-			p.Rotations = append(p.Rotations, newRotationRow(r, req.now))
+			p.Rotations = append(p.Rotations, newRotationRow(r))
 		}
 	}
 	slices.SortStableFunc(p.Todo, func(a, b attentionItem) int {
 		return slices.Index(badgeClassesByUrgency, a.Badge.Class) - slices.Index(badgeClassesByUrgency, b.Badge.Class)
 	})
-	p.Title, p.Text = overviewHeadline(overview.Domains, len(p.Todo)-len(overview.NeedsAttention))
-	if req.isAdmin() && overview.Domains.Total == 0 {
+	p.Title, p.Text = overviewHeadline(numDomains, len(p.Todo)-numDomains, p.MoreURL != "")
+	if req.isAdmin() && overview.Total == 0 {
 		if p.FirstSteps, err = req.loadGettingStartedGuide(); err != nil {
 			return err
 		}
@@ -106,13 +126,12 @@ func (req *request) serveOverview() error {
 // badgeClassesByUrgency lists the CSS classes of badges, the most urgent first.
 var badgeClassesByUrgency = []string{"bad", "warn", "wait"}
 
-// overviewHeadline returns the heading and the summary of the overview page. others is the number
-// of items that are not domains. The number of domains matches the list of those that need
-// attention.
-func overviewHeadline(domains api.DomainCounts, others int) (title, text string) {
+// overviewHeadline returns the heading and the summary of the overview page, which lists n domains
+// and others further items. hasMore is set if there may be more such domains.
+func overviewHeadline(n, others int, hasMore bool) (title, text string) {
 	text = "Sorted by urgency."
 	need := func(n int) string { return ifElse(n == 1, " needs", " need") + " attention" }
-	switch n := domains.NeedsAttention; {
+	switch {
 	case n > 0 && others > 0:
 		title = i18n.FormatCount(n, "domain") + " and " + i18n.FormatCount(others, "other issue") + " need attention"
 	case n > 0:
@@ -123,27 +142,21 @@ func overviewHeadline(domains api.DomainCounts, others int) (title, text string)
 		title = "Nothing needs attention"
 		text = "No issues were detected."
 	}
-	if n := domains.StalePending; n > 0 {
-		text += " " + i18n.FormatCount(n, "domain") + ifElse(n == 1, " has", " have") + " been pending for over a week."
+	if hasMore && n > 0 {
+		title = "At least " + title
 	}
 	return title, text
 }
 
 // domainAttentionItem returns the item that describes the problem of d and offers an action.
 func (req *request) domainAttentionItem(d api.Domain) attentionItem {
-	t := attentionItem{Badge: domainBadge(d), Name: d.Domain, Path: "/domains/" + d.ID, ActionLabel: "View", ActionURL: "/domains/" + d.ID}
-	if req.canDoSupportTasks() {
+	t := attentionItem{Badge: statusBadges[d.Status], Name: d.Name, Path: "/domains/" + d.ID, ActionLabel: "View", ActionURL: "/domains/" + d.ID}
+	if d.Status == api.StatusNeedsCustomer && req.canDoSupportTasks() {
 		t.ActionLabel = "Add a setup link"
 		t.ActionURL = t.ActionURL + "/setup-link"
 		t.IsPost = true
 	}
-	if d.RecordNeededForNextKey != nil {
-		t.Badge = badge{"warn", "Rotation blocked"}
-	}
-	t.Text = describeDomainProblem(&d, req.now)
-	if d.State == api.DomainRecordsLost {
-		t.Text += " Signing has stopped."
-	}
+	t.Text = d.WorstProblem()
 	return t
 }
 
@@ -160,7 +173,7 @@ type clusterPage struct {
 
 // A mailServerRow is the table row for a mail server.
 type mailServerRow struct {
-	api.SignerStatus
+	api.Signer
 	Badge                badge
 	LastRequest, Message string
 }
@@ -168,22 +181,24 @@ type mailServerRow struct {
 // maxMailServerRows limits the mail servers on the cluster page.
 const maxMailServerRows = 100
 
-// newMailServerRow returns the row for s. It describes how the server gets its keys, unless there
-// is an issue about it.
-func newMailServerRow(s api.SignerStatus, issues []api.Issue, now time.Time) mailServerRow {
-	row := mailServerRow{SignerStatus: s, LastRequest: capitalize(formatDayWithTimeIfToday(now, s.LastRequestAt)), Badge: badge{"", "On demand"}, Message: "Fetches keys as it needs them."}
+func newMailServerRow(s api.Signer, now time.Time) mailServerRow {
+	row := mailServerRow{Signer: s, LastRequest: "Unknown"}
+	if s.LastRequestAt != nil {
+		row.LastRequest = capitalize(formatDayWithTimeIfToday(now, *s.LastRequestAt))
+	}
 	if s.SyncedAt != nil {
-		row.Badge = badge{"", "Polling"}
 		row.Message = "Synced with key changes as of " + formatDayWithTimeIfToday(now, *s.SyncedAt) + "."
 	}
-	if s.InvalidKeyCount > 0 {
-		// Issues are reported only for the first few such servers.
-		row.Badge = badge{"warn", "Revoked keys"}
-		row.Message = "May be signing with " + i18n.FormatCount(s.InvalidKeyCount, "revoked key") + ". That mail fails DKIM."
-	}
-	row.Badge, row.Message = issueBadgeAndMessage(issues, cmp.Or(s.Name, s.Address), row.Badge, row.Message)
-	if !s.TokenValid {
-		row.Message += " Its token is no longer valid."
+	switch s.State {
+	case api.SignerCurrent:
+		row.Badge = badge{"good", "Current"}
+	case api.SignerOnDemand:
+		row.Badge = badge{"", "On demand"}
+		row.Message = "Fetches keys as it needs them."
+	case api.SignerBehind:
+		row.Badge = badge{"warn", "Behind"}
+	case api.SignerSilent:
+		row.Badge = badge{"warn", "Silent"}
 	}
 	return row
 }
@@ -252,12 +267,8 @@ func (req *request) serveCluster() error {
 	for _, s := range secondaries {
 		p.Secondaries = append(p.Secondaries, newSecondaryRow(s, issues))
 	}
-	signers, err := req.ListSigners(req.ctx)
-	if err != nil {
-		return err
-	}
-	for _, s := range signers.Items[:min(len(signers.Items), maxMailServerRows)] {
-		p.Servers = append(p.Servers, newMailServerRow(s, issues, req.now))
+	for _, s := range c.Signers[:min(len(c.Signers), maxMailServerRows)] {
+		p.Servers = append(p.Servers, newMailServerRow(s, req.now))
 	}
 	p.Todo = req.issueAttentionItems(issues)
 	p.Title = ifElse(len(p.Todo) == 0, "No issues need attention", i18n.FormatCount(len(p.Todo), "issue")+ifElse(len(p.Todo) == 1, " needs", " need")+" attention")

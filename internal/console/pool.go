@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/internal/webui"
 )
 
 // A poolPage is the data of the page that shows a pool's settings, like "authd pool show".
@@ -76,8 +75,7 @@ func poolDNSSettingRows(p *api.Pool) []settingRow {
 // which keys.
 func poolSigningSettingRows(p *api.Pool) []settingRow {
 	return []settingRow{
-		{Name: "DKIM keys", Values: p.DKIM.Algorithms, Note: "Rotated every " + webui.FormatDuration(parseDurationOrZero(p.DKIM.RotationPeriod))},
-		{Name: "Compromised keys", Fallback: "Revoked once all mail servers have the new key, or after " + webui.FormatDuration(parseDurationOrZero(p.DKIM.EmergencyRevokeTimeout)) + " at the latest"},
+		{Name: "DKIM keys", Values: p.Algorithms, Note: fmt.Sprintf("Rotated every %d days", p.RotationDays)},
 		{Name: "Fallback address", Values: nonEmpty(p.FallbackAddress), Fallback: "None"},
 		{Name: "Cosigning domain", Values: nonEmpty(p.CosigningDomain), Fallback: "None"},
 	}

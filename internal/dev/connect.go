@@ -17,6 +17,7 @@ func (p *dnsControlPanel) domainConnectProvider(addr string) *domainconnect.Fake
 	return &domainconnect.FakeProvider{
 		Name: "Example DNS", URL: "http://" + addr, Zone: demoZone,
 		AddRecords: func(added []api.Record) error {
+			defer p.verifyZone(context.Background(), demoZone)
 			return p.editZone(demoZone, func(records []demoRecord) []demoRecord { return mergeDemoRecords(demoZone, records, added) })
 		},
 		LookupTemplate: func(ctx context.Context, path string) (api.DomainConnectTemplate, bool) {
@@ -54,9 +55,8 @@ func lookupPlatformTXT(ctx context.Context, c *api.Client, name string) (texts [
 
 // publishDomainConnect publishes addr in the _domainconnect TXT record, through which authd
 // discovers the provider's Domain Connect endpoint.
-func (e *fakeDNSProvider) publishDomainConnect(addr string) error {
+func (e *fakeDNSProvider) publishDomainConnect(addr string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.domainConnectAddr = addr
-	return e.publishRecords(e.records)
 }

@@ -53,9 +53,9 @@ The customers' domains end in .example. Their simulated DNS provider is at http:
 at the port in --api-port plus 9. A domain that you add works as soon as you create its records
 there.
 
-The receiver has no DNS cache, so a new key may sign as soon as all nodes serve it. In production,
-and with --examples or --empty, the key first waits for caches to expire, which can take over an
-hour.
+Keys follow the production rules with short waits. The receiver has no DNS cache, so a new key signs
+within seconds, and an old one is revoked after minutes. With --empty, these waits take an hour
+and 22 days, as in production.
 
 With --examples, the customers have every kind of misconfiguration, as "authd list" shows. Only the
 records of the tenant initech are checked in that mode. All other tenants' records are treated as

@@ -7,14 +7,16 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"maps"
+	"net"
 	"net/netip"
 	"os"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/miekg/dns"
 
 	"authd/api"
 	"authd/internal/domainconnect"
@@ -28,6 +30,8 @@ const (
 	demoTenant = "initech"
 	demoZone   = "initech.example"
 	demoDomain = "send." + demoZone
+	// silentZone is the domain whose name server refuses all queries.
+	silentZone = "silent.example"
 	// demoTTL is the TTL at Example DNS, in seconds. It is short so that edits take effect quickly.
 	demoTTL = 60
 	// These limit the size of Example DNS.
@@ -63,46 +67,83 @@ func initialDemoRecords(domain string) []demoRecord {
 	}
 }
 
-// A fakeDNSProvider is a simulated DNS provider. It stores customers' records and runs a name
-// server for them, and a [dnsControlPanel] edits them. It answers REFUSED for a zone that has no
-// records.
+// A fakeDNSProvider is a simulated DNS provider. It hosts every domain directly below
+// [node.DemoParentZone] except silentZone, and a [dnsControlPanel] edits their records.
 type fakeDNSProvider struct {
 	recordsFile string // JSON file that stores the records
-	index       *zone.Index
-	server      *zone.Server
+	udp         net.PacketConn
+	tcp         net.Listener
 
-	mu                sync.Mutex // guards the fields below
-	records           []demoRecord
-	domainConnectAddr string // value of the _domainconnect record, or "" for none
+	mu                sync.Mutex   // guards the fields below
+	records           []demoRecord // of the zones that were edited
+	domainConnectAddr string       // value of the _domainconnect record, or "" for none
 }
 
 // openFakeDNSProvider loads the records from file, if it exists, and starts a name server for them
 // at addr.
 func openFakeDNSProvider(file string, addr netip.AddrPort) (*fakeDNSProvider, error) {
-	e := &fakeDNSProvider{recordsFile: file, index: zone.NewIndex(), records: initialDemoRecords(demoZone)}
-	text, err := os.ReadFile(file)
-	switch {
-	case err == nil:
-		err = json.Unmarshal(text, &e.records)
-	case errors.Is(err, fs.ErrNotExist):
-		err = nil
-	}
-	if err == nil {
-		err = e.publishRecords(e.records)
-	}
+	records, err := loadDemoRecords(file)
 	if err != nil {
 		return nil, fmt.Errorf("load Example DNS records from %s: %w; delete the file to start over", file, err)
 	}
-	e.server, err = zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{addr}, Workers: 1, Index: e.index, Logger: slog.New(slog.DiscardHandler),
-	})
-	return e, err
+	e := &fakeDNSProvider{recordsFile: file, records: records}
+	if e.udp, err = net.ListenPacket("udp", addr.String()); err != nil {
+		return nil, err
+	}
+	if e.tcp, err = net.Listen("tcp", addr.String()); err != nil {
+		return nil, errors.Join(err, e.udp.Close())
+	}
+	// The servers return when their sockets are closed.
+	go dns.ActivateAndServe(nil, e.udp, e)
+	go dns.ActivateAndServe(e.tcp, nil, e)
+	return e, nil
 }
 
-func (e *fakeDNSProvider) close() error {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	return e.server.Close(ctx)
+func loadDemoRecords(file string) (records []demoRecord, err error) {
+	text, err := os.ReadFile(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		return initialDemoRecords(demoZone), nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(text, &records); err != nil {
+		return nil, err
+	}
+	for _, name := range sortedZoneNames(records) {
+		if _, err := renderDemoZone(name, recordsInZone(name, records)); err != nil {
+			return nil, err
+		}
+	}
+	return records, nil
+}
+
+func (e *fakeDNSProvider) close() error { return errors.Join(e.udp.Close(), e.tcp.Close()) }
+
+// ServeDNS answers a query from the current records of its zone.
+func (e *fakeDNSProvider) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
+	message, err := query.Pack()
+	if err != nil || len(query.Question) != 1 {
+		return
+	}
+	labels := dns.SplitDomainName(strings.ToLower(query.Question[0].Name))
+	name := strings.Join(labels[max(0, len(labels)-2):], ".")
+	e.mu.Lock()
+	records := recordsInZone(name, e.records)
+	if name == demoZone && e.domainConnectAddr != "" {
+		records = append(records, demoRecord{"_domainconnect", "TXT", e.domainConnectAddr, name})
+	}
+	e.mu.Unlock()
+
+	index := zone.NewIndex() // answers REFUSED while it is empty
+	if answers, err := renderDemoZone(name, records); err == nil {
+		edit := index.Edit()
+		edit.SetPlatform(1, answers)
+		edit.Commit()
+	}
+	isTCP := w.LocalAddr().Network() == "tcp"
+	reply := zone.NewResponder(index, "").Reply(make([]byte, 0, zone.MaxTCPSize), message, isTCP)
+	_, _ = w.Write(reply) // the client retries
 }
 
 // sortedZoneNames returns the distinct zones of records, sorted by name.
@@ -114,39 +155,25 @@ func sortedZoneNames(records []demoRecord) (zones []string) {
 	return slices.Compact(zones)
 }
 
-// recordsInZone returns a copy of the records that belong to the named zone.
+// recordsInZone returns a copy of the records that belong to the named zone, or its initial records
+// if there are none.
 func recordsInZone(zoneName string, records []demoRecord) []demoRecord {
-	return slices.DeleteFunc(slices.Clone(records), func(r demoRecord) bool { return r.Zone != zoneName })
-}
-
-// publishRecords atomically replaces the data that the name server serves. On error, the old data
-// remains.
-func (e *fakeDNSProvider) publishRecords(records []demoRecord) error {
-	if e.domainConnectAddr != "" {
-		records = append(slices.Clip(records), demoRecord{"_domainconnect", "TXT", e.domainConnectAddr, demoZone})
+	records = slices.DeleteFunc(slices.Clone(records), func(r demoRecord) bool { return r.Zone != zoneName })
+	if len(records) == 0 {
+		return initialDemoRecords(zoneName)
 	}
-	next := zone.NewIndex()
-	edit := next.Edit()
-	for i, name := range sortedZoneNames(records) {
-		answers, err := renderDemoZone(uint32(i)+1, name, recordsInZone(name, records))
-		if err != nil {
-			return err
-		}
-		edit.SetPlatform(uint32(i)+1, answers)
-	}
-	edit.Commit()
-	e.index.ReplaceWith(next)
-	return nil
+	return records
 }
 
 // renderDemoZone compiles the records of one zone into answers for the name server.
-func renderDemoZone(number uint32, name string, records []demoRecord) (*zone.Platform, error) {
+func renderDemoZone(name string, records []demoRecord) (*zone.Platform, error) {
 	apex, err := zone.ParseName(name)
-	if err != nil {
-		return nil, err
+	isExample := err == nil && apex.Host() == name && apex.Parent() == mustParseName(node.DemoParentZone)
+	if !isExample || name == silentZone {
+		return nil, fmt.Errorf("%q is not hosted at Example DNS, which accepts only domains such as %s", name, demoZone)
 	}
 	plan := zone.PlatformPlan{
-		Number: number, Apex: apex, Contact: mustParseName("hostmaster.example-dns.test"), NS: []zone.Name{mustParseName(node.DemoNameServer)},
+		Number: 1, Apex: apex, Contact: mustParseName("hostmaster.example-dns.test"), NS: []zone.Name{mustParseName(node.DemoNameServer)},
 		Serial: uint32(time.Now().Unix()),
 	}
 	type rrsetKey struct {
@@ -210,18 +237,9 @@ func (e *fakeDNSProvider) listRecords() []demoRecord {
 // editZone replaces the records of one zone with the result of edit, then serves and saves them. If
 // the new records are invalid or cannot be saved, it changes nothing.
 func (e *fakeDNSProvider) editZone(zoneName string, edit func([]demoRecord) []demoRecord) error {
-	if name, err := zone.ParseName(zoneName); err != nil || name.Parent() != mustParseName(node.DemoParentZone) || name.Host() != zoneName {
-		return fmt.Errorf("%q is not hosted at Example DNS, which accepts only domains such as %s", zoneName, demoZone)
-	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	current := recordsInZone(zoneName, e.records)
-	if len(current) == 0 {
-		// Give a new zone some unrelated records, so that it still exists after the customer
-		// deletes the mail records.
-		current = initialDemoRecords(zoneName)
-	}
-	changed := edit(current)
+	changed := edit(recordsInZone(zoneName, e.records))
 	if len(changed) > maxDemoRecordsPerZone {
 		return fmt.Errorf("too many records: Example DNS allows at most %d per domain", maxDemoRecordsPerZone)
 	}
@@ -232,7 +250,7 @@ func (e *fakeDNSProvider) editZone(zoneName string, edit func([]demoRecord) []de
 	if len(sortedZoneNames(next)) > maxDemoZones {
 		return fmt.Errorf("too many domains: Example DNS allows at most %d", maxDemoZones)
 	}
-	if err := e.publishRecords(next); err != nil {
+	if _, err := renderDemoZone(zoneName, changed); err != nil {
 		return err
 	}
 	text, err := json.MarshalIndent(next, "", "  ")
@@ -240,7 +258,7 @@ func (e *fakeDNSProvider) editZone(zoneName string, edit func([]demoRecord) []de
 		err = os.WriteFile(e.recordsFile, append(text, '\n'), 0o600)
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("save Example DNS records: %w", err), e.publishRecords(e.records))
+		return fmt.Errorf("save Example DNS records: %w", err)
 	}
 	e.records = next
 	return nil
@@ -253,7 +271,7 @@ func (e *fakeDNSProvider) addRecord(r demoRecord) error {
 	if r.Name == "" {
 		r.Name = "@"
 	}
-	if slices.Contains(e.listRecords(), r) {
+	if slices.Contains(recordsInZone(r.Zone, e.listRecords()), r) {
 		return fmt.Errorf("%s %s %s already exists", r.Type, r.Name, r.Value)
 	}
 	return e.editZone(r.Zone, func(records []demoRecord) []demoRecord { return append(records, r) })
@@ -261,7 +279,7 @@ func (e *fakeDNSProvider) addRecord(r demoRecord) error {
 
 // deleteRecord deletes r, and returns an error if it does not exist.
 func (e *fakeDNSProvider) deleteRecord(r demoRecord) error {
-	if !slices.Contains(e.listRecords(), r) {
+	if !slices.Contains(recordsInZone(r.Zone, e.listRecords()), r) {
 		return fmt.Errorf("%s has no record %s %s %s", r.Zone, r.Type, r.Name, r.Value)
 	}
 	return e.editZone(r.Zone, func(records []demoRecord) []demoRecord {
@@ -278,25 +296,20 @@ func (e *fakeDNSProvider) addRequiredRecords(ctx context.Context, c *api.Client,
 		if err != nil {
 			return 0, err
 		}
-		if d.State == api.DomainDeleting || !strings.HasSuffix("."+d.Domain, "."+zoneName) {
+		if d.State == api.DomainDeleting || !strings.HasSuffix("."+d.Name, "."+zoneName) {
 			continue
 		}
-		if other, ok := domains[d.Domain]; !ok || other.CreatedAt.Before(d.CreatedAt) {
-			domains[d.Domain] = d
+		if other, ok := domains[d.Name]; !ok || other.CreatedAt.Before(d.CreatedAt) {
+			domains[d.Name] = d
 		}
 	}
 	var required []api.Record
 	var delegatedSuffixes []string // subdomains that are used only for the platform
 	for _, name := range slices.Sorted(maps.Keys(domains)) {
 		d := domains[name]
-		for _, r := range d.CustomerRecords() {
-			if r.Type == "TXT" {
-				r.Value = r.TXTKey
-			}
-			required = append(required, r)
-		}
-		if d.Domain != zoneName {
-			delegatedSuffixes = append(delegatedSuffixes, "."+d.Domain)
+		required = append(required, d.Records...)
+		if d.Name != zoneName {
+			delegatedSuffixes = append(delegatedSuffixes, "."+d.Name)
 		}
 	}
 	return len(required), e.editZone(zoneName, func(records []demoRecord) []demoRecord {

@@ -2,6 +2,7 @@ package dev
 
 import (
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
@@ -90,7 +91,7 @@ func TestExampleDNSErrorNamesCorruptFile(t *testing.T) {
 // If several tenants claim a domain, the user most likely wants the newest claim. With the records
 // of all of them, none would verify.
 func TestAddRequiredRecordsUsesNewestClaim(t *testing.T) {
-	const domain = `{"domain":"send.own.example","state":"pending","created_at":"2026-12-0%dT00:00:00Z","records":[{"name":"send.own.example","type":"NS","value":"%s.p-dns.test."}]}`
+	const domain = `{"name":"send.own.example","state":"pending","created_at":"2026-12-0%dT00:00:00Z","records":[{"name":"send.own.example","type":"NS","value":"%s.p-dns.test."}]}`
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		fmt.Fprintf(w, `{"items":[`+domain+","+domain+","+domain+`]}`, 1, "oldest", 3, "newest", 2, "other")
@@ -136,8 +137,28 @@ func TestExampleDNSDoesNotServeUnsavedRecord(t *testing.T) {
 	}
 	query := new(dns.Msg).SetQuestion("unsaved."+demoZone+".", dns.TypeA)
 	client := dns.Client{Timeout: time.Minute}
-	reply, _, err := client.Exchange(query, e.server.Addresses()[0].String())
+	reply, _, err := client.Exchange(query, e.udp.LocalAddr().String())
 	if err != nil || reply.Rcode != dns.RcodeNameError {
 		t.Errorf("query for the unsaved record = %v, %v; want NXDOMAIN", reply, err)
+	}
+}
+
+// A domain that the user has just added must lack its records, and not its name server.
+func TestExampleDNSHostsUneditedZones(t *testing.T) {
+	e := openTestDNSProvider(t, filepath.Join(t.TempDir(), "records"))
+	for name, want := range map[string]int{
+		"www.Wonka.example.":           dns.RcodeSuccess,
+		"k1._domainkey.wonka.example.": dns.RcodeNameError,
+		"www." + silentZone + ".":      dns.RcodeRefused,
+		"www.wonka.test.":              dns.RcodeRefused,
+		".":                            dns.RcodeRefused,
+	} {
+		for _, addr := range []net.Addr{e.udp.LocalAddr(), e.tcp.Addr()} {
+			client := dns.Client{Net: addr.Network(), Timeout: time.Minute}
+			reply, _, err := client.Exchange(new(dns.Msg).SetQuestion(name, dns.TypeA), addr.String())
+			if err != nil || reply.Rcode != want {
+				t.Errorf("%s query for %s = %v, %v; want %s", client.Net, name, reply, err, dns.RcodeToString[want])
+			}
+		}
 	}
 }

@@ -13,15 +13,14 @@ import (
 // only tenant whose DNS is really checked, so each state results from an actual check.
 var exampleDomains = []struct {
 	domain string
-	// edits are the customer's successive changes at Example DNS. If there are none, the zone does
-	// not exist there.
+	// edits are the customer's successive changes at Example DNS.
 	edits []customerEdit
 }{
 	{"doubled.example", []customerEdit{appendZoneNameTwice}},
 	{"exchanged.example", []customerEdit{swapNamesAndValues}},
 	{"proxied.example", []customerEdit{replaceWithProxyAddress}},
-	{"silent.example", nil},
-	{"degraded.example", []customerEdit{enterCorrectRecords, deleteAllRecords}},
+	{silentZone, nil},
+	{"removed.example", []customerEdit{enterCorrectRecords, deleteAllRecords}},
 	{"lost.example", []customerEdit{enterCorrectRecords, pointAtOtherTenant}},
 }
 
@@ -101,11 +100,9 @@ func (e *fakeDNSProvider) seedExampleDomains(ctx context.Context, c *api.Client)
 			}
 		}
 	}
-	// The rotation pauses after one of the tenant's two domains, so it stays in progress until it
-	// is resumed.
-	if _, err := c.StartRotation(ctx, api.StartRotationRequest{
-		Scope: api.RotationScope{Tenant: rotatingCustomer.tenant}, CanaryPercentages: []int{50, 100}, Reason: "an example",
-	}); err != nil {
+	rotation := api.StartRotationRequest{Reason: "an example"}
+	rotation.Tenant = rotatingCustomer.tenant
+	if _, err := c.StartRotation(ctx, rotation); err != nil {
 		return err
 	}
 	_, err = addCustomer(ctx, c, suspendedCustomer) // seedSenders suspends the tenant

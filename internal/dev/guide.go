@@ -9,16 +9,11 @@ import (
 	"authd/internal/node"
 )
 
-// rotateCommand, emergencyRotateCommand and revokeKeyCommand return command lines to suggest to the
-// user.
-func rotateCommand(domain string) string { return "authd rotate " + domain }
+// rotateCommand and emergencyRotateCommand return command lines to suggest to the user.
+func rotateCommand(domain string) string { return "authd domain rotate " + domain }
 
 func emergencyRotateCommand(domain string) string {
-	return fmt.Sprintf("authd rotate %s --emergency --reason stolen", domain)
-}
-
-func revokeKeyCommand(domain, selector string) string {
-	return fmt.Sprintf("authd key revoke %s %s --reason stolen", domain, selector)
+	return fmt.Sprintf("authd rotation start-emergency %s --reason stolen", domain)
 }
 
 // demoGuideText is the format string for the list of things that the user can try. It must fit on
@@ -37,7 +32,7 @@ In a browser
   Be a new customer     http://%s/customer
   Open the console      %s
 
-This demo has no DNS caches, so new keys sign immediately. In production, they first wait for caches to expire.
+Keys follow the production rules, but wait seconds instead of an hour, and minutes instead of weeks.
 ` + applicationHint + "\n"
 
 // applicationHint is the format string for the line that names the app token.
@@ -91,7 +86,7 @@ func (d *localCluster) rotateKeyAfterDelay(c *api.Client) {
 		return
 	}
 	// An error means that the user has removed the domain or stopped the nodes.
-	if _, err := c.RotateKey(d.Ctx, autoRotatedCustomer.domain, api.RotateRequest{}); err == nil {
+	if r, err := c.RotateKey(d.Ctx, autoRotatedCustomer.domain); err == nil && r.Rotated {
 		d.display.printEvent("%s: the demo rotated this customer's key automatically. To rotate another:  %s", autoRotatedCustomer.fromDomain(), rotateCommand(defaultCustomers[0].domain))
 	}
 }

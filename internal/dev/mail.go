@@ -24,8 +24,6 @@ import (
 )
 
 const (
-	// mailServerName is the signer name of the simulated mail server.
-	mailServerName = "demo-mail-server"
 	// mailSendInterval is the time between two simulated messages.
 	mailSendInterval = 200 * time.Millisecond
 	// signingAlgorithm is the DKIM algorithm that the simulated mail server uses. All receivers
@@ -51,17 +49,16 @@ type mailServer struct {
 
 // A sendingCustomer is a customer for which the mail server sends, identified by its From domain.
 type sendingCustomer struct {
-	fromDomain     string
-	activeSelector string          // latest active selector reported by authd
-	cachedKey      *api.SigningKey // cached key, or nil if it must be fetched
+	fromDomain  string
+	fingerprint string          // of the active key, according to the feed
+	cachedKey   *api.SigningKey // cached key, or nil if it must be fetched
 
 	lastVerifiedSelector   string // selector of the last verified message
 	lastVerificationFailed bool   // the last message failed verification
 }
 
 // startMailServer starts the simulated mail server. With --examples it follows key changes but
-// sends no mail. It is still needed then, because authd would otherwise report that no signer
-// handles the customers' mail.
+// sends no mail.
 func (d *localCluster) startMailServer(ctx context.Context, admin *api.Client) error {
 	client, err := d.newMailServerClient(ctx, admin)
 	if err != nil {
@@ -96,7 +93,6 @@ func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Clien
 		return nil, err
 	}
 	c.Token = token
-	c.SignerName = mailServerName
 	return api.NewClient(c)
 }
 
@@ -126,10 +122,10 @@ func (s *mailServer) updateSender(item api.FromDomainKeys) {
 	case i < 0, item.From == fallbackOwner.fromDomain(), item.From == fallbackOwner.domain:
 		delete(s.senders, item.From)
 	case existing != nil:
-		existing.activeSelector = item.Selectors[i].Selector
+		existing.fingerprint = item.Selectors[i].Fingerprint
 		existing.cachedKey = nil
 	case len(s.senders) < maxSendingCustomers:
-		s.senders[item.From] = &sendingCustomer{fromDomain: item.From, activeSelector: item.Selectors[i].Selector}
+		s.senders[item.From] = &sendingCustomer{fromDomain: item.From, fingerprint: item.Selectors[i].Fingerprint}
 	}
 }
 
@@ -189,7 +185,7 @@ func (s *mailServer) sendMessage(ctx context.Context, snd *sendingCustomer) {
 func (s *mailServer) printVerificationChange(snd *sendingCustomer, selector string, err error) {
 	switch {
 	case err != nil && !snd.lastVerificationFailed:
-		s.display.printEvent("%s: receivers cannot verify the mail: %v. To diagnose it, run:  authd check hello@%[1]s", snd.fromDomain, err)
+		s.display.printEvent("%s: receivers cannot verify the mail: %v. To diagnose it, run:  authd mail check hello@%[1]s", snd.fromDomain, err)
 	case err == nil && snd.lastVerifiedSelector == "":
 		s.display.printEvent("%s: mail is signed with key %s and verifies", snd.fromDomain, selector)
 	case err == nil && snd.lastVerifiedSelector != selector:
@@ -212,7 +208,7 @@ func (s *mailServer) signingKey(ctx context.Context, snd *sendingCustomer) (api.
 	if key != nil {
 		return *key, nil
 	}
-	signing, err := s.signerClient.GetSigningKeys(ctx, snd.fromDomain)
+	signing, err := s.signerClient.GetSigningKeys(ctx, "", snd.fromDomain)
 	if err != nil {
 		return api.SigningKey{}, err
 	}
@@ -221,13 +217,9 @@ func (s *mailServer) signingKey(ctx context.Context, snd *sendingCustomer) (api.
 		return api.SigningKey{}, errors.New("no active key: " + signing.NoKeyReason)
 	}
 	fetched := signing.Selectors[i]
-	if fetched.PrivateKey != "" {
-		// Report the key in use, so that authd can revoke a stolen key once no mail server uses it.
-		_, err = s.signerClient.ReportKeyUsage(ctx, api.KeyUsageReport{Items: []api.DomainKeyUsage{{Domain: fetched.Domain, Selectors: []string{fetched.Selector}}}})
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err == nil && fetched.Selector == snd.activeSelector { // do not cache the answer of a lagging node
+	if fetched.Fingerprint == snd.fingerprint { // do not cache the answer of a lagging node
 		snd.cachedKey = &fetched
 	}
 	return fetched, nil

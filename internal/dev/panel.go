@@ -45,16 +45,14 @@ func (d *localCluster) startControlPanel(client *api.Client) (*dnsControlPanel, 
 		"/delete": func(r *http.Request) (string, error) { return "deleted", p.deleteRecord(recordFromForm(r)) },
 		"/all": func(r *http.Request) (string, error) {
 			n, err := p.addRequiredRecords(r.Context(), p.client, zoneFromRequest(r))
-			if err == nil {
-				// Have the domain verified before the user's next command. If this fails, as for an
-				// ambiguous name, the leader finds the records within seconds.
-				_, _ = p.client.VerifyDomain(r.Context(), zoneFromRequest(r))
-			}
 			return "added " + i18n.FormatCount(n, "record"), err
 		},
 	} {
 		mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
 			result, err := action(r)
+			if err == nil {
+				p.verifyZone(r.Context(), zoneFromRequest(r))
+			}
 			p.writeResult(w, r, result, err)
 		})
 	}
@@ -64,9 +62,7 @@ func (d *localCluster) startControlPanel(client *api.Client) (*dnsControlPanel, 
 		p.writeResult(w, r, result, err)
 	})
 	mux.Handle("/v2/", p.domainConnectProvider(addr))
-	if err := p.publishDomainConnect(addr); err != nil {
-		return nil, err
-	}
+	p.publishDomainConnect(addr)
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		return nil, fmt.Errorf("start Example DNS control panel: %w", err)
@@ -82,6 +78,19 @@ func (d *localCluster) startControlPanel(client *api.Client) (*dnsControlPanel, 
 
 func (p *dnsControlPanel) close() error {
 	return errors.Join(p.httpServer.Close(), p.fakeDNSProvider.close())
+}
+
+// verifyZone has authd check the domains in a zone, so that the user sees the effect of an edit at
+// once. If that fails, a scheduled check finds the edit later.
+func (p *dnsControlPanel) verifyZone(ctx context.Context, zoneName string) {
+	const timeout = 10 * time.Second // the user may have stopped the nodes
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for d, err := range p.client.ListDomains(ctx, api.DomainFilter{}) {
+		if err == nil && strings.HasSuffix("."+d.Name, "."+zoneName) {
+			_, _ = p.client.VerifyDomain(ctx, d.ID)
+		}
+	}
 }
 
 // recordFromForm returns the DNS record described by the request's form fields.
@@ -147,7 +156,7 @@ func (p *dnsControlPanel) redirectToSetupPage(w http.ResponseWriter, r *http.Req
 // name alone can be ambiguous, because the user may add it to other tenants.
 func (p *dnsControlPanel) demoDomainID(ctx context.Context) (id string, err error) {
 	for d, err := range p.client.ListDomains(ctx, api.DomainFilter{Tenant: demoTenant}) {
-		if err != nil || d.Domain == demoDomain {
+		if err != nil || d.Name == demoDomain {
 			return d.ID, err
 		}
 	}

@@ -131,16 +131,16 @@ func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 	if d.onlyDemoTenantDNS {
 		return d.dnsProvider.seedExampleDomains(ctx, c)
 	}
+	customers = slices.DeleteFunc(customers, func(c demoCustomer) bool { return c.tenant == demoTenant })
 	for _, customer := range customers {
-		if customer.tenant == demoTenant {
-			continue
-		}
 		if _, err := d.dnsProvider.addRequiredRecords(ctx, c, customer.fromDomain()); err != nil {
 			return err
 		}
 		if _, err := c.VerifyDomain(ctx, customer.domain); err != nil {
 			return err
 		}
+	}
+	for _, customer := range customers {
 		if err := waitForStandbyKey(ctx, c, customer.domain); err != nil {
 			return err
 		}
@@ -148,8 +148,7 @@ func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 	return nil
 }
 
-// waitForStandbyKey waits until a domain can be rotated: it has an active key, and all nodes serve
-// its standby key.
+// waitForStandbyKey waits until a domain has an active and a standby key.
 func waitForStandbyKey(ctx context.Context, c *api.Client, domain string) error {
 	for {
 		d, err := c.GetDomain(ctx, domain)
@@ -157,7 +156,7 @@ func waitForStandbyKey(ctx context.Context, c *api.Client, domain string) error 
 			return err
 		}
 		hasActive := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive })
-		hasNext := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyStandby && k.NextStep != api.StepConfirm })
+		hasNext := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyStandby })
 		if hasActive && hasNext {
 			return nil
 		}
@@ -176,7 +175,9 @@ func addCustomer(ctx context.Context, c *api.Client, customer demoCustomer) (api
 	}
 	d, err := c.GetDomain(ctx, customer.domain)
 	if api.HasCode(err, api.CodeNotFound) {
-		if _, err = c.AddDomain(ctx, api.NewDomain{Tenant: customer.tenant, Domain: customer.domain, Mode: customer.mode, Pool: seedPoolID}); err == nil {
+		from := strings.TrimPrefix(customer.domain, "send.") // what the customer entered
+		add := api.NewDomain{Tenant: customer.tenant, FromAddress: from, Mode: customer.mode, Pool: seedPoolID}
+		if _, err = c.AddDomain(ctx, add); err == nil {
 			d, err = c.GetDomain(ctx, customer.domain)
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/keys"
 )
 
 // This file simulates an attacker who breaks into the mail server and copies a private key.
@@ -87,8 +86,8 @@ func (s *mailServer) sendForgedMessage(ctx context.Context, t *keyTheft) {
 	}
 	s.display.addCounts(mailCounts{forgedRejected: 1})
 	if !t.forgedMailRejected {
-		s.display.printEvent("%s: receivers now reject the forged mail. Some may still have the stolen key cached, until %s at the latest",
-			t.fromDomain, time.Now().Add(keys.TTLLong*time.Second).Format(time.TimeOnly))
+		s.display.printEvent("%s: receivers now reject the forged mail. Real ones may cache the key for an hour",
+			t.fromDomain)
 	}
 	t.forgedMailRejected = true
 }
@@ -96,19 +95,19 @@ func (s *mailServer) sendForgedMessage(ctx context.Context, t *keyTheft) {
 // reportExposureWindow prints why and for how long a stolen key still verifies after it was
 // retired. It reports whether it printed anything, which it does not while the key is still active.
 func (s *mailServer) reportExposureWindow(ctx context.Context, t *keyTheft) bool {
-	d, err := s.adminClient.GetDomain(ctx, t.key.Domain)
-	i := slices.IndexFunc(d.Keys, func(k api.Key) bool {
-		return k.Selector == t.key.Selector && k.Stage == api.KeyRetired && k.NextStepDueAt != nil
+	d, err := s.adminClient.GetDomainDetails(ctx, t.key.Domain)
+	i := slices.IndexFunc(d.Keys, func(k api.KeyDetails) bool {
+		return k.Selector == t.key.Selector && k.Stage == api.KeyRetired && k.Until != nil
 	})
 	if err != nil || i < 0 {
 		return false
 	}
-	if due := d.Keys[i].NextStepDueAt.Local(); time.Until(due) < time.Hour {
-		s.display.printEvent("%s: receivers accept forged mail until the stolen key is revoked. That happens once all mail servers have the new key, or at %s at the latest",
-			t.fromDomain, due.Format(time.TimeOnly))
-	} else {
-		s.display.printEvent("%s: receivers accept forged mail until %s, because a normal rotation leaves the old key in DNS. To revoke it, run:  %s",
-			t.fromDomain, due.Format(time.DateOnly), revokeKeyCommand(t.key.Domain, t.key.Selector))
+	text := "receivers accept forged mail until the stolen key is revoked at "
+	text += d.Keys[i].Until.Local().Format(time.TimeOnly)
+	if !d.Keys[i].Leaked {
+		text += ", because a normal rotation leaves the old key in DNS. To revoke it sooner, run:  "
+		text += emergencyRotateCommand(t.key.Domain)
 	}
+	s.display.printEvent("%s: %s", t.fromDomain, text)
 	return true
 }

@@ -6,8 +6,11 @@ import (
 	"strings"
 
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/dnsprobe"
+	"authd/internal/dnsprovider"
 	"authd/internal/i18n"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -17,39 +20,46 @@ func (c *checker) diagnose(ctx context.Context) {
 	c.findMisplacedRecords(ctx)
 	c.queryConflictingRecords(ctx)
 	c.locateMissingRecords(ctx)
-	for i := range c.report.Records {
-		r := &c.report.Records[i]
-		if r.Answer == "" {
-			r.Answer, r.verdict.fromWildcard = c.describeExistingRecords(r.Owner)
+	for i := range c.records {
+		r := &c.records[i]
+		if r.answer == "" {
+			r.answer, r.fromWildcard = c.describeExistingRecords(r.Owner)
 		}
 		if r.Purpose == state.PurposeDelegation {
-			c.markPartialDelegation(r)
+			c.omitOtherOwnServers(r)
 			c.detectNSAtApex(r)
 		}
-		r.Fix, r.Advice = c.nonDestructiveAdvice(r)
-		if r.Advice.Code != "" && r.Advice.Code != "record-at-wrong-provider" && r.whereToAdd.Zone != r.Owner {
+		r.advice = c.nonDestructiveAdvice(r)
+		if r.advice.Code != "" && r.advice.Code != "record-at-wrong-provider" && r.whereToAdd.Zone != r.Owner {
 			c.noteOtherZone(r.whereToAdd)
 		}
 	}
-	if c.report.Complete() {
+	// A correct NS record fails as long as another one is mistyped, so it needs the same repair.
+	if mistyped := slices.IndexFunc(c.records, func(r record) bool { return !r.isListedNS() }); mistyped >= 0 {
+		for i, r := range c.records {
+			if r.misconfig == misconfigForeignNS && r.isListedNS() {
+				c.records[i].advice = c.records[mistyped].advice
+			}
+		}
+	}
+	if !slices.ContainsFunc(c.records, func(r record) bool { return !r.isGood() }) {
 		c.noteLeftoverRecords(ctx)
 	}
 }
 
-// markPartialDelegation separates r from the other NS records of the delegation. It sets
-// r.BlockedBySibling if r is published but another required NS record is not, and removes the
-// domain's other name servers from r.Answer.
-func (c *checker) markPartialDelegation(r *Record) {
-	isPublished := func(o Record) bool { return slices.Contains(r.verdict.ownServers, o.Target) }
-	r.BlockedBySibling = r.verdict.misconfig == misconfigForeignNS && isPublished(*r) && slices.ContainsFunc(c.report.Records, func(o Record) bool { return !isPublished(o) })
-	r.Answer = strings.Join(slices.DeleteFunc(strings.Split(r.Answer, ", "), func(part string) bool {
+// isListedNS reports whether r is an NS record that the parent zone has.
+func (r *record) isListedNS() bool { return slices.Contains(r.ownServers, r.Target) }
+
+// omitOtherOwnServers removes the domain's other name servers from the answer of the NS record r.
+func (c *checker) omitOtherOwnServers(r *record) {
+	r.answer = strings.Join(slices.DeleteFunc(strings.Split(r.answer, ", "), func(part string) bool {
 		return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name != r.Target && part == "NS "+s.Name.String() })
 	}), ", ")
 }
 
 // needsFix reports whether the customer must add or change the record.
-func (r *Record) needsFix() bool {
-	return r.Observed.Status == state.StatusMissing || r.Observed.Status == state.StatusWrong
+func (r *record) needsFix() bool {
+	return r.status == statusMissing || r.status == statusWrong
 }
 
 // conflictingRRTypes lists the record types that a CNAME or a delegation at the same name would
@@ -60,9 +70,9 @@ var conflictingRRTypes = [...]zone.Type{zone.TypeMX, zone.TypeA, zone.TypeAAAA, 
 // required record.
 func (c *checker) queryConflictingRecords(ctx context.Context) {
 	var questions []zone.Question
-	for _, r := range c.report.Records {
+	for _, r := range c.records {
 		exists := slices.ContainsFunc(c.traces[questionFor(r.CustomerRecord)].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeNoData })
-		if r.Observed.Status != state.StatusMissing || !exists {
+		if r.status != statusMissing || !exists {
 			continue
 		}
 		for _, t := range conflictingRRTypes {
@@ -71,9 +81,7 @@ func (c *checker) queryConflictingRecords(ctx context.Context) {
 			}
 		}
 	}
-	if err := c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true}); err != nil {
-		c.report.Failures = append(c.report.Failures, "query for conflicting records: "+err.Error())
-	}
+	c.queryAdvice(ctx, true, questions)
 }
 
 // describeExistingRecords describes the records of conflicting types at n, and reports whether they
@@ -95,61 +103,60 @@ func (c *checker) describeExistingRecords(n zone.Name) (text string, wildcard bo
 }
 
 // nonDestructiveAdvice returns what the customer should do about r, or a message without a code if
-// nothing is needed. It never advises deleting a record while the domain is unproven. The messages
-// are written for non-experts who are looking at their DNS provider's control panel.
-func (c *checker) nonDestructiveAdvice(r *Record) (FixKind, i18n.Message) {
-	fix, m := c.chooseAdvice(r)
-	if c.domain.VerifiedAt == 0 && i18n.AdvisesDeletingRecord(m.Code) {
-		return FixOther, c.adviseKeepRecord(r)
+// nothing is needed. It never advises deleting a record while the domain is unproven, unless an NS
+// record at the same name has the domain's ID. The messages are written for non-experts who are
+// looking at their DNS provider's control panel.
+func (c *checker) nonDestructiveAdvice(r *record) health.Advice {
+	m := c.chooseAdvice(r)
+	if c.domain.VerifiedAt == 0 && len(r.ownServers) == 0 && i18n.AdvisesDeletingRecord(m.Code) {
+		return c.adviseKeepRecord(r)
 	}
-	return fix, m
+	return m
 }
 
-func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
-	zone := c.report.Zone.Host()
+func (c *checker) chooseAdvice(r *record) health.Advice {
+	zone := c.zone.Host()
 	switch {
-	case r.verdict.misconfig == misconfigInconsistentServers:
-		return FixWait, i18n.NewMessage("record-not-on-all-nameservers", "zone", zone)
-	case r.Observed.Status == state.StatusFound:
-		return "", i18n.Message{}
-	case c.report.InternalView:
-		return "", i18n.NewMessage(NoteInternalView)
-	case r.verdict.misplacementAdviceCode != "":
-		return FixName, c.messageAboutRecord(r, r.verdict.misplacementAdviceCode, "zone", zone, "wrong", c.relativeToCustomerZone(r.verdict.misplacedAt))
-	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && r.verdict.fromWildcard:
+	case r.misconfig == misconfigInconsistentServers:
+		return newAdvice("record-not-on-all-nameservers", "zone", zone)
+	case r.status == statusFound:
+		return health.Advice{}
+	case r.misplacementAdviceCode != "":
+		return c.messageAboutRecord(r, r.misplacementAdviceCode, "zone", zone, "wrong", c.relativeToCustomerZone(r.misplacedAt))
+	case r.status == statusUnknown && r.answer != "" && r.fromWildcard:
 		// The broken alias is a wildcard that may serve another sender. This name has no record.
-		return FixAdd, c.messageAboutRecord(r, "record-answered-by-wildcard")
-	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && !c.isForeignRecord(r) && r.verdict.misconfig != misconfigMissingSPF:
-		return FixValue, c.messageAboutRecord(r, "value-unresolvable")
-	case r.Observed.Status == state.StatusUnknown:
-		return "", i18n.NewMessage("nameservers-unreachable")
-	case strings.HasSuffix(r.Answer, "CNAME "+strings.TrimSuffix(r.Value, ".")+"."+c.report.Zone.String()):
-		return FixValue, c.messageAboutRecord(r, "value-without-trailing-dot", "zone", zone)
+		return c.messageAboutRecord(r, "record-answered-by-wildcard")
+	case r.status == statusUnknown && r.answer != "" && !c.isForeignRecord(r) && r.misconfig != misconfigMissingSPF:
+		return c.messageAboutRecord(r, "value-unresolvable")
+	case r.status == statusUnknown:
+		return newAdvice("nameservers-unreachable")
+	case strings.HasSuffix(r.answer, "CNAME "+strings.TrimSuffix(r.Value, ".")+"."+c.zone.String()):
+		return c.messageAboutRecord(r, "value-without-trailing-dot", "zone", zone)
 	case c.isEnteredAsTXT(r) && !r.answerHasValueAsTXT(): // the advice for the other record at this name fixes the TXT record
-		return FixAdd, c.messageAboutRecord(r, "record-missing")
+		return c.messageAboutRecord(r, "record-missing")
 	case c.isEnteredAsTXT(r):
-		return FixType, c.messageAboutRecord(r, "wrong-type-txt")
+		return c.messageAboutRecord(r, "wrong-type-txt")
 	}
 	if msg := c.adviseOtherZone(r); msg.Code != "" {
-		return FixOther, msg
+		return msg
 	}
-	if r.verdict.fromWildcard && !(strings.HasPrefix(r.Answer, "A") && c.keyHasProxyAddresses()) { // the customer may already have a wildcard there and want to keep it
-		return FixAdd, c.messageAboutRecord(r, "record-answered-by-wildcard")
+	if r.fromWildcard && !(strings.HasPrefix(r.answer, "A") && c.keyHasProxyAddresses()) { // the customer may already have a wildcard there and want to keep it
+		return c.messageAboutRecord(r, "record-answered-by-wildcard")
 	}
 	if c.isForeignRecord(r) {
-		return FixOther, c.adviseKeepRecord(r)
+		return c.adviseKeepRecord(r)
 	}
-	if fix, code := c.simpleAdviceCode(r); code != "" {
-		return fix, c.messageAboutRecord(r, code, "zone", zone)
+	if code := c.simpleAdviceCode(r); code != "" {
+		return c.messageAboutRecord(r, code, "zone", zone)
 	}
-	switch r.verdict.misconfig {
+	switch r.misconfig {
 	case misconfigCorruptKey:
-		if r.verdict.hasWrongTags {
-			return FixValue, c.messageAboutRecord(r, "key-malformed", "type", "TXT", "value", c.keyToRepair(r))
+		if r.hasWrongTags {
+			return c.messageAboutRecord(r, "key-malformed", "type", "TXT", "value", c.keyToRepair(r))
 		}
-		return FixValue, c.messageAboutRecord(r, "key-has-extra-characters", "type", "TXT", "value", c.keyToRepair(r))
+		return c.messageAboutRecord(r, "key-has-extra-characters", "type", "TXT", "value", c.keyToRepair(r))
 	case misconfigTruncatedKey: // this control panel needs the text split into strings
-		return FixValue, c.messageAboutRecord(r, "key-truncated", "type", "TXT", "value", quoteTXT(c.keyToRepair(r)))
+		return c.messageAboutRecord(r, "key-truncated", "type", "TXT", "value", quoteTXT(c.keyToRepair(r)))
 	case misconfigMissingSPF:
 		if v, _ := c.firstServerAnswer(r.Owner, questionFor(r.CustomerRecord).Type); len(v.Aliases) > 0 {
 			break // no TXT record can be added beside an alias, so its target must change
@@ -159,12 +166,12 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 			if c.hasSPF(r.Owner) {
 				code = "bounce-spf-wrong"
 			}
-			return FixOther, c.messageAboutRecord(r, code, "type", "TXT", "value", "v=spf1 include:"+include.Host()+" ~all")
+			return c.messageAboutRecord(r, code, "type", "TXT", "value", "v=spf1 include:"+include.Host()+" ~all")
 		}
 	case misconfigMultipleTXT:
 		return c.adviseMultipleTXT(r)
 	case misconfigUnexpectedDS:
-		return FixOther, i18n.NewMessage("ds-stale", "name", r.Owner.Host())
+		return newAdvice("ds-stale", "name", r.Owner.Host())
 	case misconfigForeignNS:
 		return c.adviseForeignServers(r)
 	}
@@ -173,102 +180,102 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 
 // simpleAdviceCode returns the advice for misconfigurations whose message needs no extra values.
 // The code is "" for all others.
-func (c *checker) simpleAdviceCode(r *Record) (FixKind, string) {
-	switch r.verdict.misconfig {
+func (c *checker) simpleAdviceCode(r *record) string {
+	switch r.misconfig {
 	case misconfigCopiedKey:
-		return FixType, "key-copied"
+		return "key-copied"
 	case misconfigCorruptKey, misconfigTruncatedKey:
 		if c.keyToRepair(r) == "" {
-			return FixType, "key-copied"
+			return "key-copied"
 		}
 	case misconfigSwappedTarget:
-		return FixValue, "value-of-another-record"
+		return "value-of-another-record"
 	case misconfigDeletedDomain:
-		return FixValue, "value-outdated"
+		return "value-outdated"
 	case misconfigOtherDomain:
-		if other, ok := c.st.Domain(r.verdict.pointsToDomainID); ok && other.Tenant == c.domain.Tenant {
-			return FixValue, "value-of-another-record"
+		if other, ok := c.st.Domain(r.pointsToDomainID); ok && other.Tenant == c.domain.Tenant {
+			return "value-of-another-record"
 		}
-		return FixValue, "value-of-another-account"
+		return "value-of-another-account"
 	case misconfigAliasLoop:
-		return FixValue, "value-cname-loop"
+		return "value-cname-loop"
 	case misconfigBogusDNSSEC:
-		return FixOther, "dnssec-broken"
+		return "dnssec-broken"
 	case misconfigCNAMEForNS:
 		if r.Target != c.domain.Servers[0].Name { // a name has only one CNAME, which the advice for the first NS record replaces
-			return FixAdd, "record-missing"
+			return "record-missing"
 		}
-		return FixType, "wrong-type-cname"
+		return "wrong-type-cname"
 	}
-	return "", ""
+	return ""
 }
 
 // adviseMultipleTXT returns the advice for a key that shares its name with another TXT record.
-func (c *checker) adviseMultipleTXT(r *Record) (FixKind, i18n.Message) {
+func (c *checker) adviseMultipleTXT(r *record) health.Advice {
 	key := c.keyToRepair(r)
 	switch isOwn := c.hasOnlyOwnKey(r); {
 	case key == "" && isOwn:
-		return FixType, c.messageAboutRecord(r, "key-copied")
+		return c.messageAboutRecord(r, "key-copied")
 	case key == "":
 		return c.adviseNameInUse(r)
 	case isOwn:
-		return FixOther, c.messageAboutRecord(r, "key-duplicated", "type", "TXT", "value", key)
+		return c.messageAboutRecord(r, "key-duplicated", "type", "TXT", "value", key)
 	}
-	return FixOther, c.messageAboutRecord(r, "conflict-other-records", "type", "TXT", "value", key)
+	return c.messageAboutRecord(r, "conflict-other-records", "type", "TXT", "value", key)
 }
 
 // messageAboutRecord returns a message with the type, name and value of r. The key-value pairs add
 // to these values or override them.
-func (c *checker) messageAboutRecord(r *Record, code string, pairs ...string) i18n.Message {
+func (c *checker) messageAboutRecord(r *record, code string, pairs ...string) health.Advice {
 	value := formatTargetForProvider(r.Value, c.zoneServers())
 	if code == "value-without-trailing-dot" {
 		value = r.Value // this control panel needs the trailing dot
 	}
-	return i18n.NewMessage(code, append([]string{"type", r.Type, "name", c.relativeToCustomerZone(r.Owner), "value", value}, pairs...)...)
+	return newAdvice(code, append([]string{"type", r.Type, "name", c.relativeToCustomerZone(r.Owner), "value", value}, pairs...)...)
 }
 
 // formatTargetForProvider returns name as it must be entered at the DNS provider that runs servers.
 // Only a few control panels need the trailing dot.
 func formatTargetForProvider(name string, servers []string) string {
-	if p := detectProvider(servers); p != nil && p.NeedsTrailingDot {
+	if p := dnsprovider.Detect(servers); p != nil && p.NeedsTrailingDot {
 		return name
 	}
 	return strings.TrimSuffix(name, ".")
 }
 
+// maxReportedServers limits the name servers that a message lists.
+const maxReportedServers = 8
+
 // adviseForeignServers returns the advice for a delegation that includes name servers other than
 // the domain's.
-func (c *checker) adviseForeignServers(r *Record) (FixKind, i18n.Message) {
-	if r.BlockedBySibling {
-		return "", i18n.Message{} // the other NS record carries the advice
-	}
-	others := make([]string, min(len(r.verdict.foreignServers), maxReportedServers))
+func (c *checker) adviseForeignServers(r *record) health.Advice {
+	others := make([]string, min(len(r.foreignServers), maxReportedServers))
 	for i := range others {
-		others[i] = strings.TrimSuffix(r.verdict.foreignServers[i], ".")
+		others[i] = strings.TrimSuffix(r.foreignServers[i], ".")
 	}
 	code := "ns-delegated-elsewhere"
-	withZoneAppended := r.Value + c.report.Zone.String()
-	if slices.Contains(r.verdict.ownServers, r.Target) {
+	withZoneAppended := r.Value + c.zone.String()
+	if r.isListedNS() {
 		code = "ns-extra-nameservers"
-	} else if slices.Contains(r.verdict.foreignServers, withZoneAppended) {
-		return FixValue, c.messageAboutRecord(r, "value-without-trailing-dot", "zone", c.report.Zone.Host(), "wrong", strings.TrimSuffix(withZoneAppended, "."))
+	} else if slices.Contains(r.foreignServers, withZoneAppended) {
+		return c.messageAboutRecord(r, "value-without-trailing-dot", "zone", c.zone.Host(), "wrong", strings.TrimSuffix(withZoneAppended, "."))
 	} else if mistyped := c.findMistypedNS(r); mistyped != "" {
-		return FixValue, c.messageAboutRecord(r, "ns-wrong-value", "wrong", strings.TrimSuffix(mistyped, "."))
+		return c.messageAboutRecord(r, "ns-wrong-value", "wrong", strings.TrimSuffix(mistyped, "."))
 	} else if c.hasOnlyStaleServers(r) {
-		return FixAdd, c.messageAboutRecord(r, "record-missing")
+		return c.messageAboutRecord(r, "record-missing")
 	}
-	return FixOther, c.messageAboutRecord(r, code, "others", strings.Join(others, ", "))
+	return c.messageAboutRecord(r, code, "others", strings.Join(others, ", "))
 }
 
 // findMistypedNS returns the published NS target that the customer should change into r, or "" if
 // there is none. That is a target for the same name server with the wrong domain ID. If no
 // third-party servers are listed, any remaining target will do, and each is matched with one
 // missing record.
-func (c *checker) findMistypedNS(r *Record) string {
-	unmatched := slices.Clone(r.verdict.foreignServers)
+func (c *checker) findMistypedNS(r *record) string {
+	unmatched := slices.Clone(r.foreignServers)
 	missing := []string{}
-	for _, o := range c.report.Records {
-		if slices.Contains(r.verdict.ownServers, o.Target) {
+	for _, o := range c.records {
+		if slices.Contains(r.ownServers, o.Target) {
 			continue
 		}
 		_, want, _ := strings.Cut(o.Value, ".")
@@ -289,34 +296,33 @@ func (c *checker) findMistypedNS(r *Record) string {
 }
 
 // adviseNameInUse returns the advice for a record whose name has other records, or none at all.
-func (c *checker) adviseNameInUse(r *Record) (FixKind, i18n.Message) {
-	hasMX := strings.HasPrefix(r.Answer, "MX ")
+func (c *checker) adviseNameInUse(r *record) health.Advice {
+	hasMX := strings.HasPrefix(r.answer, "MX ")
 	delegated := r.Purpose == state.PurposeDelegation
 	switch {
-	case r.Answer == "" || r.Observed.Status == state.StatusMissing && delegated && strings.HasPrefix(r.Answer, "NS "):
-		return FixAdd, c.messageAboutRecord(r, "record-missing")
+	case r.answer == "" || r.status == statusMissing && delegated && strings.HasPrefix(r.answer, "NS "):
+		return c.messageAboutRecord(r, "record-missing")
 	case hasMX && delegated:
-		return FixOther, i18n.NewMessage("conflict-delegation-mx", "host", r.Owner.Host())
+		return newAdvice("conflict-delegation-mx", "host", r.Owner.Host())
 	case hasMX:
-		return FixOther, c.messageAboutRecord(r, "conflict-bounce-mx", "host", r.Owner.Host())
+		return c.messageAboutRecord(r, "conflict-bounce-mx", "host", r.Owner.Host())
 	case delegated:
-		return FixOther, i18n.NewMessage("conflict-delegation", "host", r.Owner.Host())
-	case strings.HasPrefix(r.Answer, "A") && c.mayBeProxied():
-		return FixOther, c.messageAboutRecord(r, "record-proxied")
+		return newAdvice("conflict-delegation", "host", r.Owner.Host())
+	case strings.HasPrefix(r.answer, "A") && c.mayBeProxied():
+		return c.messageAboutRecord(r, "record-proxied")
 	}
-	return FixOther, c.messageAboutRecord(r, "conflict-other-records")
+	return c.messageAboutRecord(r, "conflict-other-records")
 }
 
 // keyToRepair returns the correct value for a damaged copy at r. It returns "" if the customer needs
 // the CNAME instead, because the key has not signed or the domain is unproven. The value has no
 // quotes, because many control panels treat them as part of the text.
-func (c *checker) keyToRepair(r *Record) string {
-	for _, k := range c.keysInSlot(r.CustomerRecord) {
-		if c.domain.VerifiedAt != 0 && k.ActivatedAt != 0 && publicKeyTag(k.Payload) != "" {
-			return k.Payload
-		}
+func (c *checker) keyToRepair(r *record) string {
+	slot, _ := c.domain.SlotOf(r.CustomerRecord)
+	if c.domain.VerifiedAt == 0 || slot.Stage == keys.Standby {
+		return ""
 	}
-	return ""
+	return slot.Key.Payload
 }
 
 // quoteTXT splits text into quoted strings of at most 255 bytes, a format that all control panels
@@ -336,13 +342,38 @@ func quoteTXT(text string) string {
 const maxTXTStringLen = 255 // RFC 1035, section 3.3
 
 // relativeToCustomerZone returns n relative to the customer's zone, as control panels expect it.
-func (c *checker) relativeToCustomerZone(n zone.Name) string { return n.RelativeHost(c.report.Zone) }
+func (c *checker) relativeToCustomerZone(n zone.Name) string { return n.RelativeHost(c.zone) }
 
-// addNote adds a note to the report. While the domain is unproven, it drops notes that tell the
+// addTip adds a tip, unless it is a duplicate. While the domain is unproven, it drops tips that tell the
 // customer to delete or edit a record.
-func (c *checker) addNote(code string, pairs ...string) {
-	if c.domain.VerifiedAt == 0 && !c.hasOwnershipProof() && (slices.Contains(dmarcEditNoteCodes[:], code) || i18n.AdvisesDeletingRecord(code)) {
+func (c *checker) addTip(code string, pairs ...string) {
+	editsRecord := code == "dmarc-add-report-address" || i18n.AdvisesDeletingRecord(code)
+	if editsRecord && c.domain.VerifiedAt == 0 && !c.hasOwnershipProof() {
 		return
 	}
-	c.report.Notes = append(c.report.Notes, i18n.NewMessage(code, pairs...))
+	if tip := newAdvice(code, pairs...); !slices.Contains(c.tips, tip) {
+		c.tips = append(c.tips, tip)
+	}
+}
+
+// newAdvice returns the advice with the given code. The pairs are placeholders' names and values.
+func newAdvice(code string, pairs ...string) health.Advice {
+	values := map[string]string{}
+	for pair := range slices.Chunk(pairs, 2) {
+		values[pair[0]] = pair[1]
+	}
+	return health.Advice{Code: code, Args: health.NewArgs(values)}
+}
+
+// adviseSilentServers returns the advice for a domain none of whose name servers answered.
+func (c *checker) adviseSilentServers(ctx context.Context) health.Advice {
+	if c.hasReplacedNameServers(ctx) {
+		return newAdvice("ns-set-on-whole-zone", "zone", c.domain.RegisteredDomain.Host())
+	}
+	// The reason for each server's failure is left out, because it varies between checks.
+	var servers []string
+	for _, failure := range c.traces[questionFor(c.records[0].CustomerRecord)].ServerFailures {
+		servers = append(servers, serverHost(failure))
+	}
+	return health.Advice{Code: "nameservers-unreachable", Observed: describeHosts(servers)}
 }

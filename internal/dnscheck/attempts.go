@@ -10,6 +10,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/internal/dnsprobe"
+	"authd/internal/dnsprovider"
 	"authd/zone"
 )
 
@@ -55,26 +56,29 @@ func (c *checker) isPlatformName(n zone.Name) bool {
 	if n == "" {
 		return false
 	}
-	withoutZone := parseNameOrEmpty(strings.TrimSuffix(n.Host(), "."+c.report.Zone.Host()))
+	withoutZone := parseNameOrEmpty(strings.TrimSuffix(n.Host(), "."+c.zone.Host()))
 	return slices.ContainsFunc(c.platformZones, func(apex zone.Name) bool { return n.In(apex) || withoutZone.In(apex) })
 }
 
 // isEnteredAsTXT reports whether the name of r has a TXT record that contains the value of r, or of
 // another required record at that name.
-func (c *checker) isEnteredAsTXT(r *Record) bool {
-	return !strings.HasPrefix(r.Answer, "MX ") && slices.ContainsFunc(c.report.Records, func(o Record) bool {
-		return o.Owner == r.Owner && strings.Contains(r.Answer, o.valueAsTXT())
+func (c *checker) isEnteredAsTXT(r *record) bool {
+	if r.Type == "TXT" || strings.HasPrefix(r.answer, "MX ") {
+		return false
+	}
+	return slices.ContainsFunc(c.records, func(o record) bool {
+		return o.Owner == r.Owner && strings.Contains(r.answer, o.valueAsTXT())
 	})
 }
 
-func (r *Record) valueAsTXT() string { return `TXT "` + strings.TrimSuffix(r.Value, ".") }
+func (r *record) valueAsTXT() string { return `TXT "` + strings.TrimSuffix(r.Value, ".") }
 
-func (r *Record) answerHasValueAsTXT() bool { return strings.Contains(r.Answer, r.valueAsTXT()) }
+func (r *record) answerHasValueAsTXT() bool { return strings.Contains(r.answer, r.valueAsTXT()) }
 
 // mayBeProxied reports whether the customer's DNS provider may be answering with proxy addresses
 // instead of the required aliases.
 func (c *checker) mayBeProxied() bool {
-	p := detectProvider(c.zoneServers())
+	p := dnsprovider.Detect(c.zoneServers())
 	return p != nil && p.ProxiesCNAMEs || c.keyHasProxyAddresses()
 }
 
@@ -83,7 +87,7 @@ func (c *checker) mayBeProxied() bool {
 // must also have A records of its own.
 func (c *checker) keyHasProxyAddresses() bool {
 	var key, exactKey, bounce bool
-	for _, r := range c.report.Records {
+	for _, r := range c.records {
 		for _, v := range c.traces[zone.Question{Name: r.Owner, Type: zone.TypeA}].Views {
 			hasAddresses := v.Outcome == dnsprobe.OutcomeRecords
 			key = key || hasAddresses && r.Purpose == state.PurposeDKIM

@@ -21,9 +21,9 @@ func TestProxyDetection(t *testing.T) {
 		"ordinary website":             {"ns1.customer.test./192.0.2.1", state.PurposeTracking, false},
 	} {
 		c := newChecker(nil, st, d)
-		answers.Views[0].Server, answers.Zone, c.report.Zone = tt.server, d.Name, d.Name
+		answers.Views[0].Server, answers.Zone, c.zone = tt.server, d.Name, d.Name
 		for _, r := range d.CustomerRecords() {
-			c.report.Records = append(c.report.Records, Record{CustomerRecord: r})
+			c.records = append(c.records, record{CustomerRecord: r})
 			if r.Purpose == tt.purpose {
 				c.traces[zone.Question{Name: r.Owner, Type: zone.TypeA}] = answers
 			}

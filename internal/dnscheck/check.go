@@ -1,144 +1,27 @@
 package dnscheck
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"blitiri.com.ar/go/spf"
 
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/dnsprobe"
-	"authd/internal/i18n"
+	"authd/internal/dnsprovider"
 	"authd/zone"
 )
 
 // A Prober queries customers' DNS. It is implemented by [dnsprobe.Prober].
 type Prober interface {
+	StartAtTLD(ctx context.Context, requester dnsprobe.Requester, domain zone.Name) (context.Context, error)
 	Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error)
 	ZoneCuts(ctx context.Context, requester dnsprobe.Requester, name, ancestor zone.Name) ([]zone.Name, error)
 	IsBogus(ctx context.Context, q zone.Question) (bool, error)
 	NSECDenialTTL(ctx context.Context, requester dnsprobe.Requester, apex, name zone.Name) (time.Duration, error)
-}
-
-// A Record is a record that the customer must publish, together with the result of checking it.
-type Record struct {
-	state.CustomerRecord
-	// Observed is the observation to store with the domain. Its Since field is not set.
-	Observed state.ObservedRecord
-	// Answer describes the records that are currently at the name. It is empty if there are none.
-	Answer string
-	// Advice tells the customer what to do, and is zero if nothing is needed. Fix is the kind of
-	// change that it asks for.
-	Advice i18n.Message
-	Fix    FixKind
-	// BlockedBySibling is set if the record is published, but another record at the same name keeps
-	// it from counting as found. That record carries the advice.
-	BlockedBySibling bool
-
-	verdict    recordVerdict
-	whereToAdd RecordLocation // where to add the record, if it is missing or wrong
-}
-
-// Status returns the status to show to the customer.
-func (r *Record) Status() state.RecordStatus {
-	if r.BlockedBySibling {
-		return state.StatusFound
-	}
-	return r.Observed.Status
-}
-
-// A FixKind is the kind of change that the customer must make to a record. The API uses the same
-// values.
-type FixKind string
-
-// These are the values of [FixKind]. It is empty if there is nothing that the customer can change.
-const (
-	FixAdd   FixKind = "add"         // the record is missing
-	FixName  FixKind = "change_name" // the record is at the wrong name
-	FixValue FixKind = "change_value"
-	FixType  FixKind = "change_type"
-	FixWait  FixKind = "wait"  // some name servers do not serve the record yet
-	FixOther FixKind = "other" // other records conflict with it
-)
-
-// A Report is the result of one DNS check.
-type Report struct {
-	Domain *state.Domain
-	// Zone is the zone in which the customer adds records, or "" if that is unknown.
-	Zone     zone.Name
-	Servers  []string // servers that answered, as "name/address"
-	Failures []string // unresponsive servers and unanswered queries, with reasons
-	Records  []Record
-	// HighestSignableName is the highest name that the customer's DNS authorizes the domain to sign
-	// for. It is empty if this check could not determine it.
-	HighestSignableName zone.Name
-	// PointsToOtherTenant is set if all records that could prove ownership point to a domain of
-	// another tenant.
-	PointsToOtherTenant bool
-	// InternalView is set if the check failed because this node's resolvers have a private version
-	// of the customer's zone. The public name servers answer.
-	InternalView bool
-	// Notes describe problems with other records in the customer's DNS.
-	Notes []i18n.Message
-
-	unalignedFrom    *state.FromDomainSet // nil if this check could not determine it
-	misconfiguration state.Misconfiguration
-	// nsecDenialTTL is how long cached NSEC records may hide the records that this check found for
-	// the first time. Zero means that they do not.
-	nsecDenialTTL time.Duration
-}
-
-// ErrNoResponse means that a check has no result because none of the customer's name servers
-// answered.
-var ErrNoResponse = errors.New("none of the customer's name servers answered")
-
-// Command returns the command that records the report in the state.
-func (r *Report) Command() state.RecordDNSCheck {
-	c := state.RecordDNSCheck{ID: r.Domain.ID, Records: make([]state.ObservedRecord, r.Domain.NumRecordsToCheck()), Servers: r.Servers, PointsToOtherTenant: r.PointsToOtherTenant}
-	for _, rec := range r.Records {
-		// The NS records of a delegation share one observation, which counts as found if any of
-		// them is.
-		if i := rec.CustomerRecord.ObservedIndex; i >= 0 && i < len(c.Records) && c.Records[i].Status != state.StatusFound {
-			c.Records[i] = rec.Observed
-		}
-	}
-	if r.Domain.Mode == zone.ModeDelegated && c.Records[0].Status == state.StatusFound && !r.Complete() {
-		c.Records[0].Partial = true
-	}
-	if r.HighestSignableName != "" {
-		c.SigningScopeLabelCount = uint8(r.HighestSignableName.NumLabels())
-	}
-	if r.Zone != r.Domain.CustomerZoneApex() {
-		c.ZoneApexLabelCount = uint8(r.Zone.NumLabels())
-	}
-	if r.unalignedFrom != nil && *r.unalignedFrom != r.Domain.UnalignedFrom {
-		c.UnalignedFrom = r.unalignedFrom
-	}
-	c.Misconfiguration = r.misconfiguration
-	c.AggressiveNSECTTL = uint32(r.nsecDenialTTL / time.Second)
-	return c
-}
-
-// detectMisconfiguration determines whether the customer must correct an existing record, as
-// opposed to adding one or waiting.
-func (r *Report) detectMisconfiguration() state.Misconfiguration {
-	for i := range r.Records {
-		switch r.Records[i].Fix {
-		case FixName, FixValue, FixType, FixOther:
-			return state.MisconfigurationFound
-		}
-	}
-	return state.MisconfigurationNone
-}
-
-// Complete reports whether every required record was found.
-func (r *Report) Complete() bool {
-	return !slices.ContainsFunc(r.Records, func(rec Record) bool { return rec.Observed.Status != state.StatusFound })
 }
 
 // A checker holds the state of one running DNS check.
@@ -148,82 +31,143 @@ type checker struct {
 	domain        *state.Domain
 	platformZones []zone.Name
 	traces        map[zone.Question]dnsprobe.Trace
-	report        *Report
-	bounceSPF     spf.Result // for a bounce host that has MX records instead of an alias
+
+	zone         zone.Name // in which the customer adds records, or "" if unknown
+	signingScope zone.Name // the highest name that the domain may sign for, or "" if unknown
+	records      []record
+	tips         []health.Advice
+	conflicts    []conflict
+	bounceSPF    spf.Result // for a bounce host that has MX records instead of an alias
+}
+
+// A record is a record that the customer must publish, with what the check saw of it.
+type record struct {
+	state.CustomerRecord
+	classification
+	advice     health.Advice
+	whereToAdd recordLocation // set if the record is missing or wrong
 }
 
 func newChecker(prober Prober, st state.State, d *state.Domain) *checker {
-	c := &checker{prober: prober, st: st, domain: d, traces: map[zone.Question]dnsprobe.Trace{}, report: &Report{Domain: d}}
+	c := &checker{prober: prober, st: st, domain: d, traces: map[zone.Question]dnsprobe.Trace{}}
 	for p := range st.PlatformConfig().AllZones() {
 		c.platformZones = append(c.platformZones, p.Apex)
 	}
 	return c
 }
 
-// CheckQuick queries one of the customer's name servers and reports whether the records still match
-// the stored observations. Most checks end here, which keeps a million domains cheap to monitor. It
-// returns an error if no server or resolver answers.
-func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Domain) (unchanged bool, err error) {
-	if d.IsVerifiedByImportOnly() { // its state must be confirmed by a full check
-		return false, nil
-	}
+var errNoResponse = errors.New("none of the customer's name servers answered")
+
+// Check queries all of the customer's name servers, and returns what it saw. Silent servers and
+// this node's own firewall are results. An error means that a query could not be sent.
+func Check(ctx context.Context, prober Prober, st state.State, d *state.Domain) (health.Check, error) {
 	c := newChecker(prober, st, d)
-	if err := c.checkRecords(ctx, 1); err != nil {
-		return false, err
+	ctx, tldErr := prober.StartAtTLD(ctx, c.requester(), d.RegisteredDomain)
+	if err := c.findZone(ctx); err != nil {
+		return health.Check{}, err
 	}
-	if err := c.checkDNSSEC(ctx); err != nil {
-		return false, err
+	switch err := c.checkRecords(ctx, 0); {
+	case errors.Is(err, errNoResponse) && tldErr != nil:
+		return health.Check{Blind: true}, nil
+	case errors.Is(err, errNoResponse):
+		silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: c.adviseSilentServers(ctx)}
+		return health.Check{Findings: []health.Finding{silent}}, nil
+	case err != nil:
+		return health.Check{}, err
 	}
-	result := c.report.Command()
-	for i, r := range result.Records {
-		if i >= len(d.Observed) || d.Observed[i].Partial || r.Status == state.StatusUnknown || r.Status != d.Observed[i].Status || r.TXTKeyID != d.Observed[i].TXTKeyID || r.TXTKeyChecksum != d.Observed[i].TXTKeyChecksum || r.ProvesOwnership != d.Observed[i].ProvesOwnership {
-			return false, nil
-		}
-	}
-	c.findAlignment(ctx)
-	return result.ZoneApexLabelCount == 0 && c.report.Command().UnalignedFrom == nil, nil
-}
-
-// CheckFull checks all of a domain's records at all of the customer's name servers, and diagnoses
-// any misconfiguration. If no server answers, the error wraps [ErrNoResponse]. The report is
-// non-nil even on error.
-func CheckFull(ctx context.Context, prober Prober, st state.State, d *state.Domain) (*Report, error) {
-	return newChecker(prober, st, d).runFullCheck(ctx)
-}
-
-// runFullCheck implements [CheckFull].
-func (c *checker) runFullCheck(ctx context.Context) (*Report, error) {
-	if err := c.checkRecords(ctx, 0); err != nil {
-		err = cmp.Or(c.detectInternalView(ctx, questionFor(c.domain.CustomerRecords()[0])), err)
-		c.detectReplacedNameServers(ctx)
-		for i := range c.report.Records {
-			r := &c.report.Records[i]
-			r.Fix, r.Advice = c.nonDestructiveAdvice(r)
-		}
-		return c.report, err
-	}
-	if err := c.checkDNSSEC(ctx); err != nil {
-		c.report.Failures = append(c.report.Failures, "this node's resolvers could not validate the zone's DNSSEC signatures")
-	}
-	if err := c.checkNSECDenial(ctx); err != nil {
-		return c.report, err
+	c.checkDNSSEC(ctx)
+	nsecTTL, err := c.findNSECDenialTTL(ctx)
+	if err != nil {
+		return health.Check{}, err
 	}
 	if c.hasOwnershipProof() {
 		c.findHighestSignableName(ctx)
 	}
-	c.findAlignment(ctx)
+	fromFindings := c.checkFromNames(ctx)
+
+	// The rest is advice, and comes last in case the queries run out.
 	c.diagnose(ctx)
-	c.report.misconfiguration = c.report.detectMisconfiguration()
+	if d.VerifiedAt == 0 && !c.hasOwnershipProof() {
+		c.preflight(ctx, fromFindings)
+	}
 	c.noteTestingKeys()
 	c.noteLostWildcard(ctx)
 	c.checkMailRecords(ctx)
-	return c.report, nil
+
+	check := health.Check{
+		Findings:               append(c.recordFindings(), fromFindings...),
+		Tips:                   c.tips,
+		PointsToOtherTenant:    c.pointsToOtherTenant(),
+		NSECTTL:                uint32(nsecTTL / time.Second),
+		SigningScopeLabelCount: uint8(c.signingScope.NumLabels()),
+		ZoneApexLabelCount:     uint8(c.zone.NumLabels()),
+	}
+	if p := dnsprovider.Detect(c.zoneServers()); p != nil {
+		check.Provider = p.Name
+	}
+	return check, nil
+}
+
+// CheckQuick reports whether one of the customer's name servers has every record as required, and
+// DMARC accepts all From names. If so, a domain without problems needs no [Check].
+func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Domain) bool {
+	c := newChecker(prober, st, d)
+	if c.checkRecords(ctx, 1) != nil || c.zone != d.CustomerZoneApex() {
+		return false
+	}
+	c.checkDNSSEC(ctx)
+	isSuspect := func(f health.Finding) bool { return f.Result != health.Good || f.CopyOf != 0 }
+	return !slices.ContainsFunc(append(c.recordFindings(), c.checkFromNames(ctx)...), isSuspect)
+}
+
+// recordFindings returns the findings about the name servers, which have answered, and the records.
+func (c *checker) recordFindings() []health.Finding {
+	findings := []health.Finding{{Subject: health.Servers, Result: health.Good}}
+	for _, r := range c.records {
+		f := health.Finding{Subject: r.Subject, Result: health.Bad, Advice: r.advice, CopyOf: r.copyOf, TTL: r.ttl}
+		f.Advice.Observed = r.answer
+		switch {
+		case r.isInconclusive:
+			continue
+		case r.isGood():
+			f.Result = health.Good
+			f.Advice = health.Advice{}
+		case r.status == statusFound:
+			f.Result = health.Partial
+		}
+		findings = append(findings, f)
+	}
+	return findings
+}
+
+// HasOwnZone reports whether the records of d belong in a zone below its registered domain. It asks
+// at most one question, and returns false without an answer.
+func HasOwnZone(ctx context.Context, prober Prober, st state.State, d *state.Domain) bool {
+	c := newChecker(prober, st, d)
+	return c.findZone(ctx) == nil && c.zone != "" && c.zone != d.RegisteredDomain
+}
+
+// findZone finds the zone in which the customer adds records, if that may lie below the registered
+// domain. The records' own answers do not reveal a child zone on its parent's servers.
+func (c *checker) findZone(ctx context.Context) error {
+	q := zone.Question{Name: c.domain.Name, Type: zone.TypeSOA}
+	if c.domain.Mode == zone.ModeDelegated {
+		q.Name = q.Name.Parent()
+	}
+	if c.domain.RegisteredDomain.In(q.Name) {
+		return nil
+	}
+	err := c.trace(ctx, 1, q)
+	if v, _ := c.firstServerAnswer(q.Name, q.Type); len(v.Records) > 0 && len(v.Aliases) == 0 {
+		c.zone = q.Name
+	}
+	return err
 }
 
 // checkRecords queries and classifies the required records. It needs answers from the given number
 // of servers per zone, or from all of them if servers is 0.
 func (c *checker) checkRecords(ctx context.Context, servers int) error {
-	required := c.domain.CustomerRecords()
+	required := c.st.CheckedRecords(c.domain)
 	var questions []zone.Question
 	for _, r := range required {
 		if q := questionFor(r); !slices.Contains(questions, q) {
@@ -243,12 +187,11 @@ func (c *checker) checkRecords(ctx context.Context, servers int) error {
 		return err
 	}
 	for _, r := range required {
-		c.report.Records = append(c.report.Records, c.classifyRecord(r))
+		c.records = append(c.records, c.classifyRecord(r))
 	}
 	c.markFlattenedEmptySlots()
-	c.report.PointsToOtherTenant = c.pointsToOtherTenant()
-	if len(c.report.Servers) == 0 {
-		return fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(c.report.Failures, "; "))
+	if !slices.ContainsFunc(questions, func(q zone.Question) bool { return len(c.traces[q].Views) > 0 }) {
+		return errNoResponse
 	}
 	return nil
 }
@@ -294,6 +237,13 @@ func (c *checker) trace(ctx context.Context, servers int, questions ...zone.Ques
 	return c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: servers, DetectWildcards: servers == 0})
 }
 
+// queryAdvice resolves questions at one server. Without their answers, advice is only less precise.
+func (c *checker) queryAdvice(ctx context.Context, detectWildcards bool, questions []zone.Question) {
+	r := dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: detectWildcards}
+	r.ZoneHint = c.zone
+	_ = c.traceUnresolvedQuestions(ctx, r)
+}
+
 // traceUnresolvedQuestions resolves those questions in r that have no result yet, and stores the
 // results in c.traces.
 func (c *checker) traceUnresolvedQuestions(ctx context.Context, r dnsprobe.TraceRequest) error {
@@ -310,8 +260,7 @@ func (c *checker) traceUnresolvedQuestions(ctx context.Context, r dnsprobe.Trace
 			return err
 		}
 		for _, t := range traces {
-			c.traces[t.Question] = t
-			c.addServersToReport(t)
+			c.addTrace(t)
 		}
 	}
 	return nil
@@ -334,28 +283,17 @@ func (c *checker) requester() dnsprobe.Requester {
 // maxQuestionsPerTrace is the limit of [dnsprobe.Prober.Trace].
 const maxQuestionsPerTrace = 32
 
-// addServersToReport adds the zone of t, and the servers that did or did not answer, to the report.
-func (c *checker) addServersToReport(t dnsprobe.Trace) {
-	encloses := t.Zone != "" && c.domain.Name.In(t.Zone)
-	if !encloses && !t.Question.Name.In(c.domain.Name) {
-		return // a third party's zone
+// addTrace stores t. The first trace in a zone that encloses the domain determines c.zone.
+func (c *checker) addTrace(t dnsprobe.Trace) {
+	switch {
+	case t.Zone == "" || !c.domain.Name.In(t.Zone):
+	case c.zone == "":
+		c.zone = c.editableZone(t.Zone)
+	case t.Question.Name.In(c.zone) && c.zone.In(t.Zone):
+		t.Zone = c.zone // the parent's servers also host this zone
 	}
-	if encloses && c.report.Zone == "" {
-		c.report.Zone = c.editableZone(t.Zone)
-	}
-	for _, v := range t.Views {
-		if !slices.Contains(c.report.Servers, v.Server) && len(c.report.Servers) < maxReportedServers {
-			c.report.Servers = append(c.report.Servers, v.Server)
-		}
-	}
-	for _, s := range t.ServerFailures {
-		if !slices.Contains(c.report.Failures, s) && len(c.report.Failures) < maxReportedServers {
-			c.report.Failures = append(c.report.Failures, s)
-		}
-	}
+	c.traces[t.Question] = t
 }
-
-const maxReportedServers = 8
 
 // questionFor returns the question that a mail receiver would ask at the record's name.
 func questionFor(r state.CustomerRecord) zone.Question {
@@ -374,33 +312,39 @@ func questionFor(r state.CustomerRecord) zone.Question {
 // hasOwnershipProof reports whether this check found a record that proves that the tenant may use
 // the name.
 func (c *checker) hasOwnershipProof() bool {
-	return slices.ContainsFunc(c.report.Records, func(r Record) bool { return r.Observed.Status == state.StatusFound && r.Observed.ProvesOwnership })
+	return slices.ContainsFunc(c.records, c.showsOwnership)
 }
 
-// checkNSECDenial determines how long cached NSEC records may hide a newly found key or delegation
-// from receivers.
-func (c *checker) checkNSECDenial(ctx context.Context) (err error) {
-	for _, r := range c.report.Records {
-		isKey := r.Purpose == state.PurposeDelegation || r.Purpose == state.PurposeDKIM
-		if !isKey || r.Observed.Status != state.StatusFound || c.domain.Observation(r.CustomerRecord).Status == state.StatusFound {
-			continue
-		}
-		apex := c.traces[questionFor(r.CustomerRecord)].Zone
-		if c.report.nsecDenialTTL, err = c.prober.NSECDenialTTL(ctx, c.requester(), apex, r.Owner); err != nil {
-			return fmt.Errorf("check NSEC records of %s: %w", apex.Host(), err)
-		}
-		return nil
+// showsOwnership reports whether r shows that the customer authorized the domain. A copy of a key
+// does so only for a domain that is verified already, because domains may share a key.
+func (c *checker) showsOwnership(r record) bool {
+	if r.copyOf != 0 {
+		isCurrent := r.copyOf == health.HashKey(c.keyInSlot(r.CustomerRecord))
+		return r.isGood() && isCurrent && c.domain.State == state.DomainVerified
 	}
-	return nil
+	return r.isGood() && r.Subject.LeadsToKey()
+}
+
+// findNSECDenialTTL returns how long cached NSEC records may hide a key record or a delegation from
+// receivers if it is new.
+func (c *checker) findNSECDenialTTL(ctx context.Context) (time.Duration, error) {
+	for _, r := range c.records {
+		_, hadProblem := c.domain.Problems().About(r.Subject)
+		mayBeNew := hadProblem || c.domain.State != state.DomainVerified
+		if mayBeNew && r.Subject.LeadsToKey() && r.status == statusFound {
+			return c.prober.NSECDenialTTL(ctx, c.requester(), c.traces[questionFor(r.CustomerRecord)].Zone, r.Owner)
+		}
+	}
+	return 0, nil
 }
 
 // checkDNSSEC validates the found records at a resolver, and marks those that are bogus as wrong.
 // A stale DS record affects the whole zone, but one signature or a wildcard can also fail alone.
-func (c *checker) checkDNSSEC(ctx context.Context) error {
+func (c *checker) checkDNSSEC(ctx context.Context) {
 	results := map[zone.Question]bool{}
-	for i := range c.report.Records {
-		r := &c.report.Records[i]
-		if r.Observed.Status != state.StatusFound {
+	for i := range c.records {
+		r := &c.records[i]
+		if r.status != statusFound {
 			continue
 		}
 		for _, q := range c.questionsToValidate(r) {
@@ -408,24 +352,24 @@ func (c *checker) checkDNSSEC(ctx context.Context) error {
 			if !done {
 				var err error
 				bogus, err = c.prober.IsBogus(ctx, q)
-				if err != nil && r.Purpose != state.PurposeDelegation { // a delegation can be confirmed without a resolver
-					return err
+				if err != nil {
+					return // the leader reports failing resolvers separately
 				}
 				results[q] = bogus
 			}
 			if bogus {
-				r.Observed.Status = state.StatusWrong
-				r.verdict.misconfig = misconfigBogusDNSSEC
+				r.status = statusWrong
+				r.misconfig = misconfigBogusDNSSEC
+				r.ttl = c.traces[questionFor(r.CustomerRecord)].Views[0].TTL
 				break
 			}
 		}
 	}
-	return nil
 }
 
 // questionsToValidate returns a question for each RRset outside the platform zones that a receiver
 // needs in order to resolve r.
-func (c *checker) questionsToValidate(r *Record) []zone.Question {
+func (c *checker) questionsToValidate(r *record) []zone.Question {
 	if r.Purpose == state.PurposeDelegation {
 		return []zone.Question{{Name: r.Owner, Type: zone.TypeDS}}
 	}

@@ -1,14 +1,15 @@
 package dnscheck
 
 import (
+	"cmp"
 	"crypto/ed25519"
-	"hash/crc32"
 	"slices"
 	"strings"
 
 	"blitiri.com.ar/go/spf"
 
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/dnsprobe"
 	"authd/keys"
 	"authd/mailauth"
@@ -38,108 +39,126 @@ const (
 	misconfigMissingSPF                           // the pool's MX records without its SPF include
 )
 
-// A recordVerdict is the classification of one server's answer for a record, or of several merged
-// answers.
-type recordVerdict struct {
-	state.ObservedRecord
+// A recordStatus says what a record's name resolves to.
+type recordStatus uint8
+
+const (
+	statusUnknown recordStatus = iota // no answer, or an alias whose target does not answer
+	statusFound                       // the data that authd serves
+	statusMissing                     // nothing
+	statusWrong                       // other data
+)
+
+// A classification describes one server's answer for a record, or several merged answers.
+type classification struct {
+	status                 recordStatus
 	misconfig              misconfiguration
-	answerText             string      // human-readable form of the answer
-	misplacementAdviceCode string      // advice code, if the record was found at a wrong name
-	misplacedAt            zone.Name   // that wrong name
-	foreignServers         []string    // listed name servers that are not the domain's
-	ownServers             []zone.Name // listed name servers that are the domain's
+	copyOf                 health.KeyHash // the key that a TXT record holds in place of the CNAME
+	ttl                    uint32         // of an incorrect answer or a copy, in seconds
+	answer                 string         // human-readable form of the answer
+	misplacementAdviceCode string         // advice code, if the record was found at a wrong name
+	misplacedAt            zone.Name      // that wrong name
+	foreignServers         []string       // listed name servers that are not the domain's
+	ownServers             []zone.Name    // listed name servers that are the domain's
 	pointsToDomainID       state.ID
 	hasWrongTags           bool // a corrupt key record has the right p= tag
+	isInconclusive         bool // the status is unknown through no fault of the customer
 	// fromWildcard is set if the answer was synthesized instead of coming from the name itself.
 	fromWildcard bool
 }
 
-// agreesWith reports whether two verdicts are equivalent.
-func (v recordVerdict) agreesWith(o recordVerdict) bool {
-	return v.Status == o.Status && v.ProvesOwnership == o.ProvesOwnership && v.TXTKeyID == o.TXTKeyID && v.TXTKeyChecksum == o.TXTKeyChecksum
-}
+// isGood reports whether all servers that answer have the record.
+func (v classification) isGood() bool { return v.status == statusFound && v.misconfig == misconfigNone }
 
-// classifyRecord determines the status of r from the answers of all servers that were queried.
-func (c *checker) classifyRecord(r state.CustomerRecord) Record {
-	var all []recordVerdict
-	previous, unresolved := c.domain.Observation(r), false
-	views := c.traces[questionFor(r)].Views
-	if r.Purpose == state.PurposeDelegation { // ignore authd's own servers, which are queried if the customer listed them at the apex
-		views = slices.DeleteFunc(slices.Clone(views), func(v dnsprobe.ServerView) bool { return c.isOwnServer(v.Server) })
-	}
-	for len(views) > 0 {
+// classifyRecord classifies r by the answers of all servers that were queried.
+func (c *checker) classifyRecord(r state.CustomerRecord) record {
+	var votes []classification
+	var lacking []string
+	for views := c.traces[questionFor(r)].Views; len(views) > 0; {
 		// Each server gets one vote, because the owner of a zone later in the alias chain controls
 		// how many views it produces.
-		var verdicts []recordVerdict
-		for server := views[0].Server; len(views) > 0 && views[0].Server == server; views = views[1:] {
-			view := views[0]
-			if view.Outcome == dnsprobe.OutcomeUnknown {
-				unresolved = true
-				continue
-			}
-			v := c.classifyServerView(r, view)
-			v.answerText = describeView(view)
-			v.CacheTTL = view.TTL
-			v.fromWildcard = view.FromWildcardOrDNAME
-			if v.misconfig == misconfigSwappedTarget && v.fromWildcard { // the customer's *._domainkey record is answering for a missing selector
-				v = recordVerdict{ObservedRecord: state.ObservedRecord{Status: state.StatusMissing, CacheTTL: view.TTL}}
-			}
-			verdicts = append(verdicts, v)
+		var answers []classification
+		server := views[0].Server
+		for ; len(views) > 0 && views[0].Server == server; views = views[1:] {
+			answers = append(answers, c.classifyServerView(r, views[0]))
 		}
-		if len(verdicts) > 0 {
-			all = append(all, mergeVerdicts(verdicts, previous))
+		if c.isOwnServer(server) {
+			continue // the customer listed authd's servers at the apex
+		}
+		vote := mergeClassifications(answers)
+		if r.Purpose == state.PurposeDelegation && vote.status == statusFound && c.isOtherTenantsServer(server) {
+			// authd answers from the domain's own zone, which proves nothing.
+			vote = classification{isInconclusive: true}
+		}
+		votes = append(votes, vote)
+		if !vote.isGood() {
+			lacking = append(lacking, serverHost(server))
 		}
 	}
-	found := mergeVerdicts(all, previous)
-	if unresolved && found.Status == state.StatusFound && previous.Status != state.StatusFound { // an unresolved alias may lead elsewhere
-		found.ObservedRecord = state.ObservedRecord{}
-		found.misconfig = misconfigInconsistentServers
+	merged := mergeClassifications(votes)
+	if merged.misconfig == misconfigInconsistentServers {
+		merged.answer = describeHosts(lacking)
 	}
-	return Record{CustomerRecord: r, Observed: found.ObservedRecord, Answer: found.answerText, verdict: found}
+	return record{CustomerRecord: r, classification: merged}
 }
 
-// mergeVerdicts combines the verdicts of a zone's servers. A new record counts as found only if all
-// servers have it, because receivers may query any of them. Once it has been found, the majority
-// decides and a tie changes nothing, so that one outdated server cannot stop a customer's signing.
-func mergeVerdicts(all []recordVerdict, previous state.ObservedRecord) recordVerdict {
-	var best recordVerdict
-	bestCount, anyFound := 0, false
+// isOtherTenantsServer reports whether server is authd itself, reached through the delegation of
+// another tenant's domain.
+func (c *checker) isOtherTenantsServer(server string) bool {
+	name := parseNameOrEmpty(serverHost(server))
+	if !c.isPlatformName(name) {
+		return false
+	}
+	d, ok := c.st.DomainOfTarget(name)
+	return ok && d.Tenant != c.domain.Tenant
+}
+
+// mergeClassifications combines the answers of a zone's servers. A record counts as found if at least
+// half of the conclusive answers have it, but it is good only if all answers do.
+func mergeClassifications(all []classification) (merged classification) {
+	var found, incorrect []classification
 	for _, v := range all {
-		count := 0
-		for _, o := range all {
-			if o.agreesWith(v) {
-				count++
-				v.Partial = v.Partial || o.Partial
-				v.fromWildcard = v.fromWildcard || o.fromWildcard
-			}
+		switch {
+		case v.status == statusFound:
+			found = append(found, v)
+		case v.status != statusUnknown:
+			incorrect = append(incorrect, v)
 		}
-		if count > bestCount {
-			best, bestCount = v, count
-		}
-		anyFound = anyFound || v.Status == state.StatusFound || v.misconfig == misconfigInconsistentServers
 	}
-	if bestCount == len(all) {
-		return best
-	}
-	tie := 2*bestCount <= len(all)
 	switch {
-	case previous.Status == state.StatusFound && tie:
-		best.ObservedRecord, best.Partial = previous, true
-	case previous.Status == state.StatusFound:
-		best.Partial = best.Status == state.StatusFound
-	case tie || anyFound:
-		best.ObservedRecord = state.ObservedRecord{}
+	case len(incorrect) > len(found):
+		merged = incorrect[0]
+	case len(found) > 0:
+		merged = found[0]
+	case len(all) > 0:
+		merged = all[0]
 	}
-	if anyFound {
-		best.misconfig = misconfigInconsistentServers
+	for _, v := range all {
+		merged.ttl = max(merged.ttl, v.ttl)
+		merged.copyOf = cmp.Or(merged.copyOf, v.copyOf)
+		merged.fromWildcard = merged.fromWildcard || v.fromWildcard
+		if v.pointsToDomainID != merged.pointsToDomainID {
+			merged.pointsToDomainID = state.ID{} // one server must not end a tenant's ownership
+		}
+		if len(found) > 0 && !v.isGood() {
+			merged.misconfig = misconfigInconsistentServers
+		}
 	}
-	return best
+	return merged
 }
 
 // classifyServerView classifies the result that a receiver gets through one server.
-func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.ServerView) recordVerdict {
-	v := recordVerdict{ObservedRecord: state.ObservedRecord{Status: state.StatusWrong}, misconfig: misconfigUnrelatedOrAbsent}
+func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.ServerView) classification {
+	v := classification{
+		status:       statusWrong,
+		misconfig:    misconfigUnrelatedOrAbsent,
+		ttl:          view.TTL,
+		answer:       describeView(view),
+		fromWildcard: view.FromWildcardOrDNAME,
+	}
 	switch {
+	case view.Outcome == dnsprobe.OutcomeUnknown:
+		v.status = statusUnknown
 	case r.Purpose == state.PurposeDelegation && (view.Outcome == dnsprobe.OutcomeOwnZone || slices.ContainsFunc(view.Aliases, c.isPlatformName)):
 		v.misconfig = misconfigCNAMEForNS
 	case r.Purpose == state.PurposeDelegation && len(view.Aliases) > 0: // the name is already in use
@@ -157,7 +176,7 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		}
 	case view.Outcome != dnsprobe.OutcomeRecords:
 		if len(view.Aliases) == 0 {
-			v.Status = state.StatusMissing
+			v.status = statusMissing
 		}
 	case r.Purpose == state.PurposeDelegation:
 		c.classifyDelegation(&v, r, view.Records)
@@ -165,12 +184,20 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		c.classifyPastedKey(&v, r, view.Records)
 	case c.matchesAliasTarget(r, view.Records) && r.Purpose == state.PurposeBounce && c.bounceSPF != spf.Pass:
 		v.misconfig = misconfigMissingSPF
-		if c.bounceSPF == spf.TempError {
-			v.Status = state.StatusUnknown
+		if c.bounceSPF == spf.TempError { // perhaps at a third party
+			v.isInconclusive = true
+			v.status = statusUnknown
 		}
 	case c.matchesAliasTarget(r, view.Records):
-		v.Status = state.StatusFound
+		v.status = statusFound
 		v.misconfig = misconfigNone
+	}
+	if v.misconfig == misconfigSwappedTarget && v.fromWildcard {
+		// The customer's *._domainkey record answers for a missing selector.
+		return classification{status: statusMissing, ttl: view.TTL}
+	}
+	if v.status == statusFound && v.copyOf == 0 {
+		v.ttl = 0
 	}
 	return v
 }
@@ -205,13 +232,12 @@ func txtRecordsAt(sets []zone.RRset, n zone.Name) (texts []dnsprobe.RR) {
 }
 
 // classifyPlatformAlias classifies an alias chain that ends at a name in a platform zone.
-func (c *checker) classifyPlatformAlias(v *recordVerdict, r state.CustomerRecord, end zone.Name) {
+func (c *checker) classifyPlatformAlias(v *classification, r state.CustomerRecord, end zone.Name) {
 	if end == r.Target {
 		// The target is unique to this domain: it contains the domain's ID or is bound to the
 		// domain.
-		v.Status = state.StatusFound
+		v.status = statusFound
 		v.misconfig = misconfigNone
-		v.ProvesOwnership = r.Purpose == state.PurposeDKIM
 		return
 	}
 	switch other, ok := c.st.DomainOfTarget(end); {
@@ -226,7 +252,7 @@ func (c *checker) classifyPlatformAlias(v *recordVerdict, r state.CustomerRecord
 }
 
 // classifyDelegation classifies the NS records that the parent zone has for the domain.
-func (c *checker) classifyDelegation(v *recordVerdict, r state.CustomerRecord, records []dnsprobe.RR) {
+func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, records []dnsprobe.RR) {
 	var names []zone.Name
 	var others []string
 	for _, rr := range records {
@@ -254,11 +280,10 @@ func (c *checker) classifyDelegation(v *recordVerdict, r state.CustomerRecord, r
 			return
 		}
 	}
-	v.Status = state.StatusMissing
+	v.status = statusMissing
 	if slices.Contains(names, r.Target) {
-		v.Status = state.StatusFound
+		v.status = statusFound
 		v.misconfig = misconfigNone
-		v.ProvesOwnership = true
 	}
 }
 
@@ -277,61 +302,54 @@ func (c *checker) areDeletedDomainServers(servers []string) bool {
 
 // classifyPastedKey classifies TXT records found in place of an alias to a key. The customer may
 // have pasted the key itself, or the DNS provider may flatten the alias.
-func (c *checker) classifyPastedKey(v *recordVerdict, r state.CustomerRecord, records []dnsprobe.RR) {
-	for _, rr := range records {
-		text := strings.Join(rr.TXTStrings, "")
-		p := publicKeyTag(text)
+func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, records []dnsprobe.RR) {
+	want := publicKeyTag(c.keyInSlot(r))
+	isAlone := len(records) == 1 // the result for several is undefined (RFC 6376, section 3.6.2.2)
+	for _, text := range joinTXTRecords(records) {
 		pasted, _ := mailauth.DKIMKeyTag(text)
-		if len(records) == 1 && (text == keys.RevokedPayload(keys.RSA2048) || text == keys.RevokedPayload(keys.Ed25519)) {
-			v.misconfig = misconfigEmptySlot
-		}
-		isInUse := false
-		for _, k := range c.keysInSlot(r) {
-			want := publicKeyTag(k.Payload)
-			switch {
-			case want == "":
-			case p == want && len(records) == 1 && c.domain.VerifiedAt == 0:
-				v.misconfig = misconfigCopiedKey
-			case p == want && len(records) == 1: // the result for multiple records is undefined (RFC 6376, section 3.6.2.2)
-				v.Status = state.StatusFound
-				v.misconfig = misconfigNone
-				v.TXTKeyID = k.ID
-				v.TXTKeyChecksum = keyChecksum(p)
-				// A copy keeps ownership but never establishes it, because domains may share a key.
-				v.ProvesOwnership = c.domain.State == state.DomainVerified || c.domain.State == state.DomainDegraded
-				return
-			case p == want:
-				isInUse = !k.Compromised
-				v.misconfig = misconfigMultipleTXT
-			case pasted != want && !strings.Contains(text, want[:min(minTruncatedKeyLen, len(want))]):
-			case len(records) > 1: // perhaps the key was split across records
-				v.misconfig = misconfigMultipleTXT
-			case strings.HasPrefix(want, pasted) && pasted != "" && pasted != want:
-				v.misconfig = misconfigTruncatedKey
-			default:
-				v.misconfig = misconfigCorruptKey
-				v.hasWrongTags = pasted == want && !strings.ContainsAny(text, `"\`)
-			}
-		}
-		if previous := c.domain.Observation(r); p != "" && !isInUse && previous.TXTKeyID != 0 && previous.TXTKeyChecksum == keyChecksum(p) { // a revoked key that is still published
-			v.Status = state.StatusFound
+		isCopy := publicKeyTag(text) != "" && c.domain.IsKeyCopy(r, health.HashKey(text))
+		containsKey := pasted == want || strings.Contains(text, want[:min(minTruncatedKeyLen, len(want))])
+		isEmptySlot := text == keys.RevokedPayload(keys.RSA2048) || text == keys.RevokedPayload(keys.Ed25519)
+		switch {
+		case isCopy && isAlone:
+			v.status = statusFound
 			v.misconfig = misconfigNone
-			v.TXTKeyID = previous.TXTKeyID
-			v.TXTKeyChecksum = previous.TXTKeyChecksum
+			v.copyOf = health.HashKey(text)
+		case isCopy:
+			v.misconfig = misconfigMultipleTXT
+			if v.copyOf == 0 || pasted != want { // an earlier key matters more, because it may be stolen
+				v.copyOf = health.HashKey(text)
+			}
+		case isEmptySlot && isAlone:
+			v.misconfig = misconfigEmptySlot
+		case want == "" || !containsKey:
+		case !isAlone: // perhaps the key was split across records
+			v.misconfig = misconfigMultipleTXT
+		case strings.HasPrefix(want, pasted) && pasted != "" && pasted != want:
+			v.misconfig = misconfigTruncatedKey
+		default:
+			v.misconfig = misconfigCorruptKey
+			v.hasWrongTags = pasted == want && !strings.ContainsAny(text, `"\`)
 		}
 	}
 }
 
-// noteTestingKeys adds a note for each pasted key with t=y. Such a key counts as found, because its
+// keyInSlot returns the record of the key in the slot that r points to, or "" if there is none.
+func (c *checker) keyInSlot(r state.CustomerRecord) string {
+	slot, _ := c.domain.SlotOf(r)
+	return slot.Key.Payload
+}
+
+// noteTestingKeys adds a tip for each pasted key with t=y. Such a key counts as found, because its
 // signatures verify, but receivers may treat the mail as unsigned (RFC 6376, section 3.6.1).
 func (c *checker) noteTestingKeys() {
-	for _, r := range c.report.Records {
-		if r.Observed.Status != state.StatusFound || r.Observed.TXTKeyChecksum == 0 {
+	for _, r := range c.records {
+		if r.status != statusFound || r.copyOf == 0 {
 			continue
 		}
 		v, _ := c.firstServerAnswer(r.Owner, zone.TypeTXT)
 		if slices.ContainsFunc(joinTXTRecords(v.Records), isTestingKey) {
-			c.addNote("key-testing", "name", v.FinalName(r.Owner).Host())
+			c.addTip("key-testing", "name", v.FinalName(r.Owner).Host())
 		}
 	}
 }
@@ -344,13 +362,11 @@ func isTestingKey(record string) bool {
 // markFlattenedEmptySlots recognizes empty key records as copies of authd's if the customer's DNS
 // also has a copy of a key. A provider that flattens aliases serves both.
 func (c *checker) markFlattenedEmptySlots() {
-	hasCopy := slices.ContainsFunc(c.report.Records, func(r Record) bool {
-		return r.Observed.TXTKeyID != 0 || r.verdict.misconfig == misconfigCopiedKey
-	})
-	for i := range c.report.Records {
-		r := &c.report.Records[i]
-		if hasCopy && r.verdict.misconfig == misconfigEmptySlot {
-			r.verdict.misconfig = misconfigCopiedKey
+	hasCopy := slices.ContainsFunc(c.records, func(r record) bool { return r.copyOf != 0 })
+	for i := range c.records {
+		r := &c.records[i]
+		if hasCopy && r.misconfig == misconfigEmptySlot {
+			r.misconfig = misconfigCopiedKey
 		}
 	}
 }
@@ -358,14 +374,6 @@ func (c *checker) markFlattenedEmptySlots() {
 // minTruncatedKeyLen is how much of a key a TXT record must contain to count as a damaged copy of
 // it. All RSA keys of one size begin with the same 44 characters.
 const minTruncatedKeyLen = 60
-
-// keysInSlot returns the keys in the slot that r points to.
-func (c *checker) keysInSlot(r state.CustomerRecord) []keys.Key {
-	slot := c.domain.SlotLabel(r)
-	return slices.DeleteFunc(slices.Clone(c.domain.Ring().Keys), func(k keys.Key) bool { return k.Selector != slot })
-}
-
-func keyChecksum(p string) uint32 { return crc32.ChecksumIEEE([]byte(p)) }
 
 // publicKeyTag returns the p= tag of a DKIM key record without white space (RFC 6376, section
 // 3.6.1). It returns "" if receivers would not accept the text as a key record.
@@ -402,12 +410,12 @@ func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.
 // another tenant.
 func (c *checker) pointsToOtherTenant() bool {
 	found := false
-	for _, r := range c.report.Records {
-		if r.Purpose != state.PurposeDelegation && r.Purpose != state.PurposeDKIM {
+	for _, r := range c.records {
+		if !r.Subject.LeadsToKey() || r.Target == "" {
 			continue
 		}
-		other, ok := c.st.Domain(r.verdict.pointsToDomainID)
-		if !ok || other.Tenant == c.domain.Tenant || r.verdict.fromWildcard {
+		other, ok := c.st.Domain(r.pointsToDomainID)
+		if !ok || other.Tenant == c.domain.Tenant || r.fromWildcard {
 			return false
 		}
 		found = true
@@ -425,7 +433,22 @@ func describeView(v dnsprobe.ServerView) string {
 	for _, r := range v.Records {
 		parts = append(parts, r.String())
 	}
-	text := decodeUTF8Escapes(strings.Join(parts, ", "))
+	return truncateAnswer(decodeUTF8Escapes(strings.Join(parts, ", ")))
+}
+
+// describeHosts lists host names in an order that does not depend on that of the answers.
+func describeHosts(servers []string) string {
+	slices.Sort(servers)
+	return truncateAnswer(strings.Join(slices.Compact(servers), ", "))
+}
+
+// serverHost returns the host name in a string that starts with "name/address".
+func serverHost(server string) string {
+	name, _, _ := strings.Cut(server, "/")
+	return strings.TrimSuffix(name, ".")
+}
+
+func truncateAnswer(text string) string {
 	if len(text) > maxAnswerTextLen {
 		text = strings.ToValidUTF8(text[:maxAnswerTextLen], "") + "…"
 	}

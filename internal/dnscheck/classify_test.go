@@ -3,12 +3,12 @@ package dnscheck
 import (
 	"context"
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/internal/dnsprobe"
 	"authd/keys"
@@ -25,6 +25,10 @@ func (a fixedViewsProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (tra
 		traces = append(traces, dnsprobe.Trace{Question: q, Zone: q.Name.Parent(), Views: a})
 	}
 	return traces, nil
+}
+
+func (fixedViewsProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+	return ctx, nil
 }
 
 func (fixedViewsProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
@@ -71,14 +75,14 @@ func (a tenantRecordingProber) Trace(ctx context.Context, r dnsprobe.TraceReques
 }
 
 // Without per-tenant accounting, one tenant with many names would delay all others.
-func TestPreflightChargesQueriesToTenant(t *testing.T) {
+func TestCheckChargesQueriesToTenant(t *testing.T) {
 	st, d := newTestDomain(t)
 	prober := tenantRecordingProber{fixedViewsProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain}}, map[string]bool{}}
-	if _, err := Preflight(t.Context(), prober, st, "zeta", d.Name, zone.ModeCNAME); err != nil {
+	if _, err := Check(t.Context(), prober, st, d); err != nil {
 		t.Fatal(err)
 	}
-	if len(prober.tenants) != 1 || !prober.tenants["zeta"] {
-		t.Errorf("queries were charged to %v, want only zeta", prober.tenants)
+	if len(prober.tenants) != 1 || !prober.tenants["acme"] {
+		t.Errorf("queries were charged to %v, want only acme", prober.tenants)
 	}
 }
 
@@ -97,27 +101,18 @@ func TestEachServerGetsOneVote(t *testing.T) {
 	unknown := func(server string) dnsprobe.ServerView {
 		return dnsprobe.ServerView{Server: server, Outcome: dnsprobe.OutcomeUnknown, Aliases: []zone.Name{parseNameOrEmpty("k1.sender.test")}}
 	}
-	for name, c := range map[string]struct {
-		others   []dnsprobe.ServerView
-		previous state.RecordStatus
-		want     state.RecordStatus
+	for name, tt := range map[string]struct {
+		others []dnsprobe.ServerView
+		want   health.Result
 	}{
-		"other servers lack the record":           {[]dnsprobe.ServerView{nxdomain("a/192.0.2.1"), nxdomain("b/192.0.2.2"), nxdomain("c/192.0.2.3")}, state.StatusUnknown, state.StatusUnknown},
-		"other servers have unresolvable aliases": {[]dnsprobe.ServerView{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.StatusUnknown, state.StatusUnknown},
-		"other servers dropped the record":        {[]dnsprobe.ServerView{nxdomain("a/192.0.2.1"), nxdomain("b/192.0.2.2"), nxdomain("c/192.0.2.3")}, state.StatusFound, state.StatusMissing},
-		"only one server":                         {nil, state.StatusUnknown, state.StatusFound},
-		"other servers fail temporarily":          {[]dnsprobe.ServerView{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.StatusFound, state.StatusFound},
+		"only one server":              {nil, health.Good},
+		"one other lacks the record":   {[]dnsprobe.ServerView{nxdomain("a/1")}, health.Partial},
+		"two others lack the record":   {[]dnsprobe.ServerView{nxdomain("a/1"), nxdomain("b/2")}, health.Bad},
+		"others have dangling aliases": {[]dnsprobe.ServerView{unknown("a/1"), unknown("b/2")}, health.Partial},
 	} {
-		d := *d
-		if c.previous == state.StatusFound {
-			d.Observed = []state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}
-		}
-		r, err := CheckFull(t.Context(), append(hijacked, c.others...), st, &d)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := r.Records[0].Observed; got.Status != c.want || got.ProvesOwnership != (c.want == state.StatusFound) {
-			t.Errorf("%s: status = %s, proves ownership = %t, want %s, with proof only if found", name, got.Status, got.ProvesOwnership, c.want)
+		check, err := Check(t.Context(), append(hijacked, tt.others...), st, d)
+		if err != nil || !check.Valid() || check.Findings[1].Result != tt.want {
+			t.Errorf("%s: Check() = %+v, %v; want result %d for the first key", name, check, err, tt.want)
 		}
 	}
 }
@@ -139,14 +134,13 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 	names := []string{"thief.test", "brand-a.test", "brand-b.test"}
 	for i, name := range names {
 		tenant := "acme"
-		k := keys.Material{SealedForKeyID: 1, Algorithm: keys.RSA2048, Selector: "k1", Payload: pair.Payload(), SealedPrivateKey: []byte("sealed"), Imported: true}
+		k := keys.Key{Payload: pair.Payload(), SealedPrivateKey: []byte("sealed"), Imported: true}
 		if i == 0 {
 			tenant = "stranger"
 		}
 		add := state.AddDomain{ID: state.ID{byte(i + 2)}, Name: parseNameOrEmpty(name), Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: parseNameOrEmpty(name)}
 		if i > 0 {
-			add.ActiveKeys = []keys.Material{k}
-			add.KeyRecordExists = true
+			add.ImportedKeys = []state.ImportedKey{{Selector: "old", Key: k}}
 		}
 		mustApply(add)
 	}
@@ -154,28 +148,14 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 	for i, name := range names {
 		id := state.ID{byte(i + 2)}
 		d, _ := st.Domain(id)
-		r, err := CheckFull(t.Context(), prober, st, d)
+		check, err := Check(t.Context(), prober, st, d)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := r.Records[0].Observed; (got.Status == state.StatusFound) != (i > 0) || got.ProvesOwnership != (i > 0) {
-			t.Errorf("%s: status = %s, proves ownership = %t, want found with proof = %t", name, got.Status, got.ProvesOwnership, i > 0)
-		}
-		mustApply(r.Command())
-		d, _ = st.Domain(id)
-		if unchanged, err := CheckQuick(t.Context(), prober, st, d); err != nil || !unchanged {
-			t.Errorf("%s: CheckQuick() = %t, %v, want true, nil", name, unchanged, err)
-		}
-		before := *d
-		before.Observed = slices.Clone(d.Observed)
-		before.Observed[0].ProvesOwnership = !before.Observed[0].ProvesOwnership
-		if unchanged, err := CheckQuick(t.Context(), prober, st, &before); err != nil || unchanged {
-			t.Errorf("%s: CheckQuick() with a different stored proof = %t, %v, want false, nil", name, unchanged, err)
-		}
-	}
-	for i, name := range names {
-		if d, _ := st.Domain(state.ID{byte(i + 2)}); (d.State == state.DomainVerified) != (i > 0) {
-			t.Errorf("%s: state = %s, want verified = %t", name, d.State, i > 0)
+		check.Requested = true
+		mustApply(state.NewDNSCheck(d, check))
+		if d, _ = st.Domain(id); d.Problems().CanSend() != (i > 0) {
+			t.Errorf("%s: problems = %v, want sending = %t", name, d.Problems(), i > 0)
 		}
 	}
 }

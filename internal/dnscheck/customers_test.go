@@ -100,14 +100,13 @@ type scenario struct {
 
 // These are the section names in a scenario file. Any other section is a zone.
 const (
-	sectionDomains            = "domains"
-	sectionServers            = "servers"
-	sectionTLDRecords         = "test"
-	sectionDMARCReportHost    = "reports" // the host to which receivers send DMARC reports
-	sectionAfterPrefix        = "after "
-	sectionInitialResults     = "now"
-	sectionPreflightBeforeAdd = "before" // the Preflight result before the domain is added
-	sectionPreflightAfterAdd  = "page"   // the Preflight result after the domain is added
+	sectionDomains         = "domains"
+	sectionServers         = "servers"
+	sectionTLDRecords      = "test"
+	sectionDMARCReportHost = "reports" // the host to which receivers send DMARC reports
+	sectionAfterPrefix     = "after "
+	sectionInitialResults  = "now"
+	sectionPreflight       = "preflight" // what the records of the first domain would break
 )
 
 func readScenario(name, path string) (*scenario, error) {
@@ -135,7 +134,7 @@ func readScenario(name, path string) (*scenario, error) {
 				words := strings.Fields(line)
 				s.serverKindsByApex[words[0]+"."] = words[1:]
 			}
-		case f.Name == sectionInitialResults || f.Name == sectionPreflightBeforeAdd || f.Name == sectionPreflightAfterAdd || strings.HasPrefix(f.Name, sectionAfterPrefix) || len(s.steps) > 0:
+		case f.Name == sectionInitialResults || f.Name == sectionPreflight || strings.HasPrefix(f.Name, sectionAfterPrefix) || len(s.steps) > 0:
 			s.steps = append(s.steps, f)
 		default:
 			s.setZone(f)
@@ -180,7 +179,7 @@ func (s *scenario) run(servers *labServers) error {
 	servers.updateAuthdAnswers(baseState(), s.st, s.deltaFromBase)
 	for _, f := range s.steps {
 		wait, isLater := strings.CutPrefix(f.Name, sectionAfterPrefix)
-		if !isLater && f.Name != sectionInitialResults && f.Name != sectionPreflightBeforeAdd && f.Name != sectionPreflightAfterAdd {
+		if !isLater && f.Name != sectionInitialResults && f.Name != sectionPreflight {
 			s.setZone(f)
 			if err := servers.updateZone(s, strings.TrimSuffix(f.Name, " outdated")+"."); err != nil {
 				return err
@@ -200,11 +199,8 @@ func (s *scenario) run(servers *labServers) error {
 			}
 		}
 		render := s.renderReport
-		switch f.Name {
-		case sectionPreflightBeforeAdd:
-			render = func() (string, error) { return s.renderPreflight(baseState()) }
-		case sectionPreflightAfterAdd:
-			render = func() (string, error) { return s.renderPreflight(s.st) }
+		if f.Name == sectionPreflight {
+			render = s.renderPreflight
 		}
 		got, err := render()
 		if err != nil {

@@ -18,10 +18,10 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/internal/dnscheck"
 	"authd/internal/dnsprobe"
-	"authd/internal/i18n"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
@@ -64,8 +64,8 @@ func TestDifferential(t *testing.T) {
 	w.serveZones()
 	var messages []message
 	for i, c := range w.customers {
-		w.compareAnswers(c)
 		w.storeCheck(c)
+		w.compareAnswers(c)
 		c.advanceTime(6 * time.Hour) // caches expire
 		messages = append(messages, w.signMessages(i)...)
 	}
@@ -197,45 +197,45 @@ func (w *differential) existingAnswers(c *customer) map[dns.Question]string {
 // storeCheck runs a DNS check and applies its result.
 func (w *differential) storeCheck(c *customer) {
 	var err error
-	c.report, err = dnscheck.CheckFull(w.Context(), w.prober, c.st, c.domain(0))
+	c.check, err = dnscheck.Check(w.Context(), w.prober, c.st, c.domain(0))
 	w.must(err)
-	c.mustApply(c.report.Command())
+	c.check.Requested = true
+	c.mustApply(state.NewDNSCheck(c.domain(0), c.check))
 }
 
 // followInstructions edits the zone as authd says, with some mistakes, and notes the warnings. A
 // name for which authd lists copies does not count as warned about, because the customer adds them.
 func (w *differential) followInstructions(c *customer) {
 	d := c.domain(0)
-	preflight, err := dnscheck.Preflight(w.Context(), w.prober, c.st, d.Tenant, d.Name, d.Mode)
-	w.must(err)
-	for _, conflict := range preflight.Conflicts {
-		c.warned = append(c.warned, conflict.Name)
-	}
-	for _, note := range preflight.Notes {
-		switch name := note.Values["name"]; note.Code {
+	w.storeCheck(c)
+	for _, p := range c.domain(0).Problems() {
+		switch name := p.Args.Values()["name"]; p.Code {
+		case "preflight-existing-mx", "preflight-existing-records", "preflight-existing-delegation":
+			c.warned = append(c.warned, name)
 		case "preflight-wildcard-stops":
 			w.counts["zones with records to copy"]++
-			c.addCopies(strings.Split(note.Values["value"], "; "))
+			c.addCopies(strings.Split(p.Args.Values()["value"], "; "))
 		case "preflight-wildcard-hidden":
 			c.warned = append(c.warned, name, "*."+name)
 		case "preflight-existing-subdomains", "preflight-subdomains-unknown":
 			c.warned = append(c.warned, "*."+name)
 		}
 	}
-	w.storeCheck(c)
 	style := c.pick("alias", "chain", "wildcard", "flatten", "paste", "paste", "paste")
 	if d.Mode == zone.ModeCNAME && (style == "flatten" || style == "paste") {
-		// A copy only keeps ownership, so this customer once had a CNAME to the empty slot.
-		proof := dnscheck.NothingObservedCommand(d)
-		proof.Records[2] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}
-		c.mustApply(proof)
-		c.mustApply(c.report.Command())
+		// A copy never establishes ownership, so an admin imports this customer's key.
+		c.mustApply(state.DeleteDomain{ID: d.ID, Immediate: true})
+		c.domains = nil
+		w.must(c.addDomain([]string{c.host, "cname", d.Tenant, "pool", d.Pool, "from", c.from, "imports", "key"}))
+		var err error
+		c.check, err = dnscheck.Check(w.Context(), w.prober, c.st, c.domain(0))
+		w.must(err)
 	}
-	for _, r := range c.report.Records {
+	for _, r := range c.recordFindings(c.domain(0), c.check) {
 		if r.Advice.Code == "record-answered-by-wildcard" && r.Type != "NS" {
 			c.warned = append(c.warned, r.Owner.Host())
 		}
-		if r.Type == "NS" || r.Fix == dnscheck.FixAdd || r.Advice.Code == "record-at-wrong-provider" {
+		if r.Type == "NS" || slices.Contains(additionAdvice, r.Advice.Code) {
 			c.addRecord(r.CustomerRecord, style)
 		}
 	}
@@ -272,12 +272,8 @@ func (w *differential) compareAnswers(c *customer) {
 			w.failf(c, "%s %s changed from %s to %s without a warning", q.Name, dns.Type(q.Qtype), before, after)
 		}
 	}
-	if d := c.domain(0); d.Mode == zone.ModeCNAME {
-		preflight, err := dnscheck.Preflight(w.Context(), w.prober, c.st, d.Tenant, d.Name, d.Mode)
-		w.must(err)
-		if len(preflight.Inherited) > 0 {
-			w.failf(c, "authd still asks for copies of %v", preflight.Inherited)
-		}
+	if slices.ContainsFunc(c.check.Tips, func(tip health.Advice) bool { return tip.Code == "preflight-wildcard-stops" }) {
+		w.failf(c, "authd still asks for copies: %v", c.check.Tips)
 	}
 }
 
@@ -285,13 +281,13 @@ func (w *differential) compareAnswers(c *customer) {
 func (w *differential) signMessages(customer int) (messages []message) {
 	c := w.customers[customer]
 	d := c.domain(0)
-	for _, k := range d.Ring().Keys {
-		m := message{Customer: customer, From: c.from, Signer: c.host, Selector: d.Selector(k), MailFrom: "letters-bounce." + c.host, IsActive: k.Stage == keys.Active}
+	for k := range d.Slots() {
+		m := message{Customer: customer, From: c.from, Signer: c.host, Selector: k.Selector, MailFrom: "letters-bounce." + c.host, IsActive: k.Stage == keys.Active}
 		if d.Mode == zone.ModeDelegated {
 			m.MailFrom = platform.BounceSubtreeLabel + "." + c.host
 		}
 		i := 0
-		for keystest.Pair(i).Payload() != k.Payload {
+		for keystest.Pair(i).Payload() != k.Key.Payload {
 			i++
 		}
 		var signed strings.Builder
@@ -335,9 +331,9 @@ func (w *differential) receive(messages []message) []message {
 func (w *differential) compareRecords(c *customer, messages []message) {
 	for _, m := range messages {
 		w.counts[fmt.Sprint("key verifies: ", m.DKIM)]++
-		for _, r := range c.report.Records {
-			if (r.Type == "NS" || r.Owner.FirstLabel() == m.Selector) && m.DKIM != (r.Status() == state.StatusFound) {
-				w.failf(c, "%s is %s (%s), but key %s verifies: %t", r.Owner, r.Status(), r.Advice.Code, m.Selector, m.DKIM)
+		for _, r := range c.recordFindings(c.domain(0), c.check) {
+			if (r.Type == "NS" || r.Owner.FirstLabel() == m.Selector) && m.DKIM != (r.Result == health.Good) {
+				w.failf(c, "%s has the advice %q, but key %s verifies: %t", r.Owner, r.Advice.Code, m.Selector, m.DKIM)
 			}
 		}
 	}
@@ -348,26 +344,26 @@ func (w *differential) compareRecords(c *customer, messages []message) {
 	}
 	w.counts["DMARC: "+m.DMARC]++
 	hasNote := func(codes ...string) bool {
-		return slices.ContainsFunc(c.report.Notes, func(n i18n.Message) bool { return slices.Contains(codes, n.Code) })
+		return slices.ContainsFunc(c.check.Tips, func(n health.Advice) bool { return slices.Contains(codes, n.Code) })
 	}
 	isBroken := hasNote("dmarc-malformed", "dmarc-multiple-records", "dmarc-name-has-zone-twice")
 	if m.DMARC != "none" && (isBroken || hasNote("dmarc-missing")) {
-		w.failf(c, "receivers accept the DMARC record, but the notes are %v", c.report.Notes)
+		w.failf(c, "receivers accept the DMARC record, but the notes are %v", c.check.Tips)
 	}
 	if c.hasDMARCTypo && (hasNote("dmarc-missing") || !isBroken && c.st.CanSign(c.domain(0))) {
-		w.failf(c, "the DMARC record has a mistake, but the notes are %v", c.report.Notes)
+		w.failf(c, "the DMARC record has a mistake, but the notes are %v", c.check.Tips)
 	}
 }
 
 // compareNotes checks the notes about problems that leave the required records intact.
 func (w *differential) compareNotes(c *customer, messages []message) {
-	if d := c.domain(0); d.State != state.DomainVerified || d.SigningScope().Host() != c.apex {
+	if d := c.domain(0); !d.SignaturesVerifiable() || d.SigningScope().Host() != c.apex {
 		return
 	}
 	expect := func(want bool, code, text string) {
-		got := slices.ContainsFunc(c.report.Notes, func(n i18n.Message) bool { return n.Code == code && strings.Contains(n.Text, text) })
+		got := slices.ContainsFunc(c.check.Tips, func(n health.Advice) bool { return n.Code == code && strings.Contains(english(n), text) })
 		if got != want {
-			w.failf(c, "notes = %v, want %s about %q: %t", c.report.Notes, code, text, want)
+			w.failf(c, "notes = %v, want %s about %q: %t", c.check.Tips, code, text, want)
 		}
 		if want {
 			w.counts["note: "+code]++
@@ -392,18 +388,10 @@ func (w *differential) compareDecision(c *customer, messages []message) {
 	sends := decision.Action == state.ActionSend
 	verifies := slices.ContainsFunc(messages, func(m message) bool { return m.DKIM && (m.IsActive || !sends) })
 	aligns := messages[0].DMARC != "fail"
-	live, err := dnscheck.CheckAlignment(w.Context(), w.prober, c.st, d, from)
-	w.must(err)
-	if verifies && live.Aligned != aligns {
-		w.failf(c, "CheckAlignment() = %+v, but DMARC is %s", live, messages[0].DMARC)
-	}
 	passes := verifies && aligns
 	w.counts[fmt.Sprint("mail passes: ", passes)]++
 	switch {
 	case sends == passes:
-	case verifies && c.hasFromPolicy && decision.AssumesAlignment(from):
-		// Scheduled checks cannot know this name. Only CheckAlignment sees its record.
-		w.counts[fmt.Sprint("wrong, with the warning alignment_not_checked; authd sends: ", sends)]++
 	case passes && !from.In(d.SigningScope()) && (c.keyZone != "" || strings.Contains(c.records, "*._domainkey")):
 		// A child zone or a wildcard does not authorize mail from a name above the domain.
 		w.counts["mail would pass, but is not authorized"]++

@@ -15,7 +15,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/cluster/state"
-	"authd/internal/dnscheck"
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
@@ -33,7 +33,6 @@ type customer struct {
 	badSignatures string // the start of the owner names whose signatures have expired, or ""
 	lacksNSEC     bool
 	hasDMARCTypo  bool
-	hasFromPolicy bool // from is not the apex, and has its own DMARC record
 	hasNameInUse  bool // the bounce host has other records
 
 	hasCopies     bool   // the customer copied the records of a wildcard
@@ -41,7 +40,7 @@ type customer struct {
 
 	answersBefore map[dns.Question]string
 	warned        []string // names about which authd warned; "*.x" stands for all below x
-	report        *dnscheck.Report
+	check         health.Check
 }
 
 func (c *customer) pick(choices ...string) string { return choices[c.rand.IntN(len(choices))] }
@@ -78,7 +77,7 @@ func newCustomer(t *testing.T, seed int) *customer {
 		mode = "delegated"
 	}
 	pool := [...]string{"default", "relay"}[seed%2] // both authorize the same addresses
-	if err := c.addDomain([]string{c.host, mode, "shop", "pool", pool}); err != nil {
+	if err := c.addDomain([]string{c.host, mode, "shop", "pool", pool, "from", c.from}); err != nil {
 		t.Fatal(err)
 	}
 	c.isSigned = c.oneIn(3)
@@ -140,7 +139,6 @@ func (c *customer) addDMARC() {
 		c.add(owner, valid())
 	}
 	if c.from != c.apex && c.domain(0).Mode == zone.ModeCNAME && c.oneIn(3) {
-		c.hasFromPolicy = true
 		c.add("_dmarc."+c.from, valid())
 	}
 }
@@ -166,18 +164,21 @@ func (c *customer) addRecord(r state.CustomerRecord, style string) {
 	case r.Type == "NS":
 		c.add(owner, "NS "+r.Value)
 	case c.oneIn(10): // forgotten
-	case c.oneIn(20):
+	case c.oneIn(20) && r.Type == "CNAME":
 		c.add(owner, c.pick("CNAME "+strings.TrimSuffix(r.Value, "."), txt(r.Value)))
 	case style == "chain":
-		alias := fmt.Sprintf("alias%d.%s", r.ObservedIndex, c.apex)
+		alias := fmt.Sprintf("alias%d.%s", r.Subject, c.apex)
 		c.add(owner, "CNAME "+alias+".")
 		c.add(alias, "CNAME "+strings.ToUpper(r.Value))
-	case style == "wildcard" && r.ObservedIndex == 0:
+	case style == "wildcard" && r.Subject == health.KeyRecord(0):
 		c.add("*._domainkey."+c.host, "CNAME "+r.Value)
 	case style != "flatten" && style != "paste":
 		c.add(owner, "CNAME "+r.Value)
 	case r.Purpose == state.PurposeDKIM:
-		text, _ := c.domain(0).Answers.LookupTXT(r.Target)
+		text := r.Value
+		if r.Type == "CNAME" {
+			text, _ = c.domain(0).Answers.LookupTXT(r.Target)
+		}
 		if _, key, _ := strings.Cut(text, "p="); key != "" && style == "paste" {
 			text = c.pick("p="+key, text+";", "v = DKIM1; h=sha1:sha256; s=email; t=s; n=note; p = "+key[:40]+" "+key[40:], text+"; future=1",
 				text[:255], `"`+text+`"`, text+"; k=rsa", text+"; h=sha1", text+"; s=web", "v=DKIM1; k=ed25519; p="+key, "v=DKIM1;; p="+key,

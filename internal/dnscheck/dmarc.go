@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/dnsprobe"
 	"authd/mailauth"
 	"authd/zone"
@@ -18,11 +18,10 @@ func dmarcQuestion(n zone.Name) zone.Question {
 	return zone.Question{Name: childName(n, "_dmarc"), Type: zone.TypeTXT}
 }
 
-// maxQuotedRecordLen limits the bytes that a report quotes from a TXT record, because nodes
-// cache the results of thousands of checks.
+// maxQuotedRecordLen limits the bytes that advice quotes from a TXT record.
 const maxQuotedRecordLen = 1000
 
-// quoteRecord returns text in a form that is safe to cache and display.
+// quoteRecord returns text in a form that is safe to store and display.
 func quoteRecord(text string) string {
 	return sanitizeText(text[:min(len(text), maxQuotedRecordLen)])
 }
@@ -68,65 +67,44 @@ func (c *checker) discoverCustomerDMARC(ctx context.Context) (mailauth.DMARCPoli
 	return c.discoverDMARC(ctx, c.domain.Name, "")
 }
 
-// findAlignment determines for which From domains the domain's signature does not align. It keeps
-// the stored result for a name if a query that it needs fails, and for all names if the servers that
-// answer have lost the domain's records and may therefore be the wrong ones.
-func (c *checker) findAlignment(ctx context.Context) {
-	d := c.domain
-	if d.VerifiedAt != 0 && !c.hasOwnershipProof() {
-		return
-	}
-	signer, signerErr := c.discoverDMARC(ctx, d.Name, "")
-	var authors []zone.Name
-	subdomain := childName(d.Name, "x") // stands for all that have no record of their own
-	if subdomain != "" {
-		authors = append(authors, subdomain)
-	}
-	for n := range d.Name.SuffixesBelow(d.RegisteredDomain) {
-		authors = append(authors, n.Parent())
-	}
-	var unaligned state.FromDomainSet
-	for _, author := range authors {
-		policy, err := c.discoverDMARC(ctx, author, subdomain)
-		switch {
-		case err != nil, signerErr != nil && !policy.StrictDKIM:
-			unaligned |= d.UnalignedFrom & d.FromDomainSetOf(author)
-		case signerErr != nil, !policy.AcceptsSigner(signer):
-			unaligned |= d.FromDomainSetOf(author)
+// checkFromNames returns a finding for each From name other than the domain's own, which always
+// aligns.
+func (c *checker) checkFromNames(ctx context.Context) (findings []health.Finding) {
+	for i, from := range c.domain.FromNames {
+		if from == c.domain.Name {
+			continue
 		}
+		f := health.Finding{Subject: health.FromName(i), Result: health.Good, Advice: c.adviseAlignment(ctx, from)}
+		if f.Advice.Code != "" {
+			f.Result = health.Bad
+		}
+		findings = append(findings, f)
 	}
-	c.report.unalignedFrom = &unaligned
+	return findings
 }
 
-// An Alignment describes how DMARC treats a domain's signature on mail from one name.
-type Alignment struct {
-	Policy  mailauth.DMARCPolicy
-	Aligned bool
-	// Disposition is what the policy requests for mail that fails. It is empty if Aligned is set.
-	Disposition string
-}
-
-// CheckAlignment queries the DMARC policy for mail from the given name that d signs. Unlike
-// [CheckFull], it sees the records of names below d.
-func CheckAlignment(ctx context.Context, prober Prober, st state.State, d *state.Domain, from zone.Name) (Alignment, error) {
-	c := newChecker(prober, st, d)
+// adviseAlignment returns advice unless DMARC accepts the domain's signature on mail from a name.
+func (c *checker) adviseAlignment(ctx context.Context, from zone.Name) health.Advice {
 	policy, err := c.discoverDMARC(ctx, from, "")
-	if err != nil {
-		return Alignment{}, err
+	switch {
+	case err != nil:
+		return newAdvice("dmarc-unreachable", "name", "_dmarc."+from.Host())
+	case policy.Policy == "":
+		return health.Advice{}
+	case policy.StrictDKIM:
+		return newAdvice("dmarc-strict-alignment", "zone", policy.Domain, "name", from.Host(), "value", "adkim=r")
 	}
-	signer, err := c.discoverDMARC(ctx, d.Name, "")
-	if err != nil {
-		return Alignment{}, err
+	signer, err := c.discoverDMARC(ctx, c.domain.Name, "")
+	switch {
+	case err != nil:
+		return newAdvice("dmarc-unreachable", "name", "_dmarc."+c.domain.Name.Host())
+	case !policy.AcceptsSigner(signer):
+		return newAdvice("dmarc-other-organization", "name", from.Host(), "zone", c.domain.Name.Host())
 	}
-	a := Alignment{Policy: policy, Aligned: policy.AcceptsSigner(signer)}
-	if !a.Aligned {
-		err = c.trace(ctx, 1, mxQuestion(from))
-		a.Disposition = policy.Disposition(!c.isNXDomain(from))
-	}
-	return a, err
+	return health.Advice{}
 }
 
-// checkDMARC adds notes about the DMARC policy for mail from the given name.
+// checkDMARC adds tips about the DMARC policy for mail from the given name.
 func (c *checker) checkDMARC(ctx context.Context, from zone.Name) {
 	policy, err := c.discoverDMARC(ctx, from, "")
 	if err != nil {
@@ -154,18 +132,17 @@ func (c *checker) checkDMARC(ctx context.Context, from zone.Name) {
 	case policy.Domain == "":
 		c.noteMissingDMARC(ctx, owner, offered)
 	case policy.StrictDKIM && from != c.domain.Name:
-		c.addNote("dmarc-strict-alignment", "zone", owner.Host(), "name", from.Host(), "value", "adkim=r")
-		c.noteDMARCLocation(ctx, owner)
+		c.noteDMARCLocation(ctx, owner) // for the advice of the From name
 	case reports != "" && quoteRecord(policy.Text) == policy.Text && c.resolvesThrough(q, q.Name):
 		uri := "mailto:" + reports
 		if !slices.ContainsFunc(policy.ReportURIs, func(u string) bool { return strings.HasPrefix(strings.ToLower(u), uri) }) {
-			c.addNote("dmarc-add-report-address", "zone", owner.Host(), "name", c.relativeToCustomerZone(q.Name), "value", withRUAAddress(policy.Text, uri))
+			c.addTip("dmarc-add-report-address", "zone", owner.Host(), "name", c.relativeToCustomerZone(q.Name), "value", withRUAAddress(policy.Text, uri))
 			c.noteDMARCLocation(ctx, owner)
 		}
 	}
 }
 
-// noteBogusDMARC adds a note if validating resolvers reject the DMARC record of n. If the whole zone
+// noteBogusDMARC adds a tip if validating resolvers reject the DMARC record of n. If the whole zone
 // is bogus, nothing proves ownership, and the required records carry the advice.
 func (c *checker) noteBogusDMARC(ctx context.Context, n zone.Name) {
 	texts, _ := c.dmarcTexts(ctx, n) // there is nothing to note without an answer
@@ -177,24 +154,24 @@ func (c *checker) noteBogusDMARC(ctx context.Context, n zone.Name) {
 	defer release()
 	for _, q := range c.questionsAlongAliases(dmarcQuestion(n)) {
 		if bogus, err := c.prober.IsBogus(ctx, q); err == nil && bogus {
-			c.addNote("dmarc-dnssec-broken", "zone", n.Host(), "name", q.Name.Host())
+			c.addTip("dmarc-dnssec-broken", "zone", n.Host(), "name", q.Name.Host())
 			return
 		}
 	}
 }
 
-// noteBrokenDMARC adds a note, and returns true, if n has DMARC records that receivers cannot follow.
+// noteBrokenDMARC adds a tip, and returns true, if n has DMARC records that receivers cannot follow.
 func (c *checker) noteBrokenDMARC(ctx context.Context, n zone.Name) bool {
 	texts, _ := c.dmarcTexts(ctx, n) // there is nothing to note without an answer
 	records := mailauth.DMARCRecords(texts)
 	attempt := slices.IndexFunc(texts, isMeantAsDMARC)
 	switch {
 	case len(records) > 1:
-		c.addNote("dmarc-multiple-records", "zone", n.Host(), "count", strconv.Itoa(len(records)))
+		c.addTip("dmarc-multiple-records", "zone", n.Host(), "count", strconv.Itoa(len(records)))
 	case len(records) == 1 && records[0].Malformed:
-		c.addNote("dmarc-malformed", "zone", n.Host(), "wrong", quoteRecord(records[0].Text))
+		c.addTip("dmarc-malformed", "zone", n.Host(), "wrong", quoteRecord(records[0].Text))
 	case len(records) == 0 && attempt >= 0:
-		c.addNote("dmarc-malformed", "zone", n.Host(), "wrong", quoteRecord(texts[attempt]))
+		c.addTip("dmarc-malformed", "zone", n.Host(), "wrong", quoteRecord(texts[attempt]))
 	default:
 		return false
 	}
@@ -216,32 +193,32 @@ func (c *checker) noteMissingDMARC(ctx context.Context, n, offered zone.Name) {
 		return
 	}
 	if target := c.ownAliasTarget(ctx, q); target != "" { // no record can be added beside an alias
-		c.addNote("dmarc-alias-broken", "zone", n.Host(), "others", target.Host())
+		c.addTip("dmarc-alias-broken", "zone", n.Host(), "others", target.Host())
 		return
 	}
 	name := c.relativeToCustomerZone(q.Name)
 	if doubled := parseNameOrEmpty(q.Name.Host() + "." + n.Host()); doubled != "" {
 		records, _ := c.lookup(ctx, zone.Question{Name: doubled, Type: zone.TypeTXT})
 		if slices.ContainsFunc(joinTXTRecords(records), isMeantAsDMARC) {
-			c.addNote("dmarc-name-has-zone-twice", "zone", n.Host(), "wrong", q.Name.Host(), "name", "_dmarc")
+			c.addTip("dmarc-name-has-zone-twice", "zone", n.Host(), "wrong", q.Name.Host(), "name", "_dmarc")
 			return
 		}
 	}
 	// If _dmarc is delegated, a CNAME record cannot be added at that zone's apex.
 	if offered != "" && c.isNoDataOrNXDomain(q) && c.traces[q].Zone != q.Name {
-		c.addNote("dmarc-missing-with-reporting", "zone", n.Host(), "name", name, "value", formatTargetForProvider(offered.String(), c.zoneServers()))
+		c.addTip("dmarc-missing-with-reporting", "zone", n.Host(), "name", name, "value", formatTargetForProvider(offered.String(), c.zoneServers()))
 	} else {
-		c.addNote("dmarc-missing", "zone", n.Host(), "name", name, "value", "v=DMARC1; p=none")
+		c.addTip("dmarc-missing", "zone", n.Host(), "name", name, "value", "v=DMARC1; p=none")
 	}
 	c.noteDMARCLocation(ctx, n)
 }
 
-// noteDMARCLocation adds a note if the DMARC Policy Record of n must be edited somewhere other than
+// noteDMARCLocation adds a tip if the DMARC Policy Record of n must be edited somewhere other than
 // the zone in which the customer adds authd's records.
 func (c *checker) noteDMARCLocation(ctx context.Context, n zone.Name) {
 	q := dmarcQuestion(n)
 	if target := c.ownAliasTarget(ctx, q); target != "" {
-		c.addNote("dmarc-alias", "zone", n.Host(), "others", target.Host())
+		c.addTip("dmarc-alias", "zone", n.Host(), "others", target.Host())
 		return
 	}
 	c.noteOtherZone(c.locateQuestion(ctx, q))

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
@@ -25,10 +25,12 @@ func TestBogusDMARCRecordIsNoted(t *testing.T) {
 	dns := txtProber{"_dmarc.customer.test": {"CNAME policy.test", "v=DMARC1; p=reject"}}
 	for _, host := range []string{"", "_dmarc.customer.test", "policy.test"} {
 		c := newChecker(bogusNameProber{dns, host}, st, d)
-		c.report.Records = []Record{{Observed: state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}}}
+		c.records = make([]record, 1)
+		c.records[0].Subject = health.KeyRecord(0)
+		c.records[0].status = statusFound
 		c.checkDMARC(t.Context(), d.Name)
-		if got := joinNoteTexts(c.report.Notes); strings.Contains(got, "DNSSEC is broken for "+host) != (host != "") {
-			t.Errorf("bogus name %q: notes = %q, want a note about exactly that name", host, got)
+		if got := joinNoteTexts(c.tips); strings.Contains(got, "DNSSEC is broken for "+host) != (host != "") {
+			t.Errorf("bogus name %q: notes = %q, want a tip about exactly that name", host, got)
 		}
 	}
 }

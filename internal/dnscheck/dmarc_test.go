@@ -4,14 +4,16 @@ import (
 	"strings"
 	"testing"
 
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
-func TestFindAlignment(t *testing.T) {
+func TestFromNamesGetTheirOwnDMARCLookup(t *testing.T) {
 	const relaxed, strict = "v=DMARC1; p=reject", "v=DMARC1; p=reject; adkim=s"
 	st, d := newTestDomain(t)
 	d.Name = parseNameOrEmpty("send.eu.customer.test")
 	d.RegisteredDomain = parseNameOrEmpty("customer.test")
+	d.FromNames = []zone.Name{d.RegisteredDomain, d.Name.Parent(), d.Name, childName(d.Name, "news")}
 	for _, tt := range []struct{ top, eu, send, unaligned string }{
 		{relaxed, "-", "-", ""},
 		{strict, "-", "-", "customer eu news"},
@@ -20,17 +22,15 @@ func TestFindAlignment(t *testing.T) {
 		{relaxed, relaxed + "; psd=n", "-", "customer"},
 		{relaxed, strict + "; psd=y", "-", "customer eu news"},
 		{"-", "-", strict, "news"},
-		{"unknown", "-", "-", "news"}, // the previous result stays
+		{"unknown", "-", "-", "customer eu news"},
+		{strict, "-", "unknown", "customer eu news"},
 	} {
 		c := newChecker(txtProber{"_dmarc.customer.test": {tt.top}, "_dmarc.eu.customer.test": {tt.eu}, "_dmarc.send.eu.customer.test": {tt.send}}, st, d)
-		c.findAlignment(t.Context())
-		if command, ok := KeepOnlyImprovements(d, c.report.Command()); ok {
-			d.UnalignedFrom = *command.UnalignedFrom
-		}
 		var got []string
-		for _, from := range []zone.Name{d.RegisteredDomain, d.Name.Parent(), d.Name, childName(d.Name, "news")} {
-			if !d.AlignsWith(from) {
-				got = append(got, from.FirstLabel())
+		for _, f := range c.checkFromNames(t.Context()) {
+			if f.Result != health.Good {
+				i, _ := f.Subject.FromIndex()
+				got = append(got, d.FromNames[i].FirstLabel())
 			}
 		}
 		if strings.Join(got, " ") != tt.unaligned {

@@ -10,13 +10,16 @@ import (
 	"time"
 
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
-	"authd/internal/i18n"
 	"authd/zone"
 )
 
 // unactionableAdvice lists the advice codes that a customer cannot act on by editing the zone.
 var unactionableAdvice = []string{"nameservers-unreachable", "record-not-on-all-nameservers", "dnssec-broken", "name-in-use", "dmarc-exists"}
+
+// additionAdvice lists the advice codes that only ask the customer to add the record.
+var additionAdvice = []string{"record-missing", "record-answered-by-wildcard", "record-at-wrong-provider"}
 
 // rrTypeByDMARCNoteCode maps the codes of notes about DMARC reporting to the type of record that
 // the customer must add.
@@ -41,27 +44,28 @@ func (s *scenario) followAdvice(n int) (err error) {
 	s.simulation.deltaFromBase = state.AnswersDelta{}
 	const maxRounds = 4 // stops advice that goes in circles
 	for round := 0; ; round++ {
-		r, err := dnscheck.CheckFull(context.Background(), newProber(), s.st, s.domain(n))
+		r, err := dnscheck.Check(context.Background(), newProber(), s.st, s.domain(n))
 		if err != nil {
-			return nil // no server answers, and the advice is to contact the DNS provider
+			return err
 		}
-		remaining := slices.DeleteFunc(slices.Clone(r.Records), func(rec dnscheck.Record) bool {
-			return rec.Status() == state.StatusFound || slices.Contains(unactionableAdvice, rec.Advice.Code)
+		customerZone := s.domain(n).Name.Suffix(int(r.ZoneApexLabelCount))
+		remaining := slices.DeleteFunc(s.recordFindings(s.domain(n), r), func(f finding) bool {
+			return f.Result == health.Good || slices.Contains(unactionableAdvice, f.Advice.Code)
 		})
-		policies := slices.DeleteFunc(slices.Clone(r.Notes), func(note i18n.Message) bool { return rrTypeByDMARCNoteCode[note.Code] == "" })
-		if _, ownsZone := s.zoneTextByApex[r.Zone.String()]; len(remaining)+len(policies) == 0 || !ownsZone && r.Zone.String() != sectionTLDRecords+"." {
+		policies := slices.DeleteFunc(r.Tips, func(tip health.Advice) bool { return rrTypeByDMARCNoteCode[tip.Code] == "" })
+		if _, ownsZone := s.zoneTextByApex[customerZone.String()]; len(remaining)+len(policies) == 0 || !ownsZone && customerZone.String() != sectionTLDRecords+"." {
 			return nil // all records are found, or the zone has changed hands
 		}
 		if round == maxRounds {
 			for _, rec := range remaining {
 				policies = append(policies, rec.Advice)
 			}
-			s.failures = append(s.failures, fmt.Sprintf("%s: after following all advice, the customer is still told: %s", s.domain(n).Name, policies[0].Text))
+			s.failures = append(s.failures, fmt.Sprintf("%s: after following all advice, the customer is still told: %s", s.domain(n).Name, english(policies[0])))
 			return nil
 		}
 		for _, note := range policies {
-			s.applyDMARCNote(r.Zone, note)
-			edited[r.Zone] = true
+			s.applyDMARCNote(customerZone, note)
+			edited[customerZone] = true
 		}
 		for _, rec := range remaining {
 			if strings.HasPrefix(rec.Advice.Code, "conflict-") && s.domain(n).Mode == zone.ModeDelegated {
@@ -70,9 +74,9 @@ func (s *scenario) followAdvice(n int) (err error) {
 				}
 				break
 			}
-			apex := r.Zone
+			apex := customerZone
 			if rec.Advice.Code == "record-at-wrong-provider" {
-				apex = mustName(rec.Advice.Values["zone"])
+				apex = mustName(rec.Advice.Args.Values()["zone"])
 			}
 			s.applyAdvice(apex, rec)
 			edited[apex] = true
@@ -87,32 +91,24 @@ func (s *scenario) followAdvice(n int) (err error) {
 }
 
 // applyAdvice edits the zone at apex as the advice for r instructs.
-func (s *scenario) applyAdvice(apex zone.Name, r dnscheck.Record) {
-	v := r.Advice.Values
+func (s *scenario) applyAdvice(apex zone.Name, r finding) {
+	v := r.Advice.Args.Values()
 	panel := &controlPanel{text: s.zoneTextByApex[apex.String()], apex: apex.Host()}
 	if apex.String() == sectionTLDRecords+"." {
 		panel.text = s.tldRecords
 	}
-	switch others := strings.Split(v["others"], ", "); r.Fix {
-	case dnscheck.FixAdd:
-	case dnscheck.FixName:
+	switch code := r.Advice.Code; {
+	case slices.Contains(additionAdvice, code), code == "bounce-spf-missing":
+	case strings.HasPrefix(code, "name-"):
 		panel.delete(v["wrong"], "", "")
-	case dnscheck.FixValue:
-		panel.delete(v["name"], "", v["wrong"])
-	case dnscheck.FixType:
-		panel.delete(v["name"], "", "")
-	case dnscheck.FixOther:
-		switch r.Advice.Code {
-		case "ns-extra-nameservers", "ns-delegated-elsewhere":
-			for _, value := range others {
-				panel.delete(v["name"], "NS", value)
-			}
-		case "ds-stale":
-			panel.delete(v["name"], "DS", "")
-		case "bounce-spf-missing", "record-at-wrong-provider":
-		default:
-			panel.delete(v["name"], "", "")
+	case code == "ns-extra-nameservers", code == "ns-delegated-elsewhere":
+		for value := range strings.SplitSeq(v["others"], ", ") {
+			panel.delete(v["name"], "NS", value)
 		}
+	case code == "ds-stale":
+		panel.delete(v["name"], "DS", "")
+	default:
+		panel.delete(v["name"], "", v["wrong"])
 	}
 	if v["value"] != "" {
 		panel.add(v["name"], v["type"], v["value"])
@@ -125,10 +121,10 @@ func (s *scenario) applyAdvice(apex zone.Name, r dnscheck.Record) {
 }
 
 // applyDMARCNote replaces the DMARC Policy Record as note instructs.
-func (s *scenario) applyDMARCNote(apex zone.Name, note i18n.Message) {
+func (s *scenario) applyDMARCNote(apex zone.Name, note health.Advice) {
 	panel := &controlPanel{text: s.zoneTextByApex[apex.String()], apex: apex.Host()}
-	panel.delete(note.Values["name"], "", "")
-	panel.add(note.Values["name"], rrTypeByDMARCNoteCode[note.Code], note.Values["value"])
+	panel.delete(note.Args.Values()["name"], "", "")
+	panel.add(note.Args.Values()["name"], rrTypeByDMARCNoteCode[note.Code], note.Args.Values()["value"])
 	s.zoneTextByApex[apex.String()] = panel.text
 }
 

@@ -21,10 +21,9 @@ var inheritedRRTypes = [...]zone.Type{zone.TypeMX, zone.TypeA, zone.TypeAAAA, zo
 // maxInheritingNames limits the ancestors of a domain that are tested for a wildcard match.
 const maxInheritingNames = 8
 
-// findInheritedRecords records in p the names that a wildcard would stop matching, and adds the
-// notes about them.
-func (c *checker) findInheritedRecords(ctx context.Context, p *PreflightResult) error {
-	d, apex := c.domain, c.report.Zone
+// noteInheritedRecords adds tips about the names that a wildcard would stop matching.
+func (c *checker) noteInheritedRecords(ctx context.Context) error {
+	d, apex := c.domain, c.zone
 	if apex == "" || d.Mode == zone.ModeDelegated && c.isDelegated(d.Name) {
 		return nil
 	}
@@ -40,9 +39,8 @@ func (c *checker) findInheritedRecords(ctx context.Context, p *PreflightResult) 
 		if len(records) == 0 {
 			break
 		}
-		p.Inherited = append(p.Inherited, ExistingRecords{n.Host(), records}, ExistingRecords{"*." + n.Host(), records})
 		if n == d.Name && d.Mode == zone.ModeDelegated { // the delegation would hide any copies
-			p.addNote("preflight-wildcard-hidden", "name", n.Host(), "others", strings.Join(records, ", "))
+			c.addTip("preflight-wildcard-hidden", "name", n.Host(), "others", strings.Join(records, ", "))
 			continue
 		}
 		highest = n
@@ -50,9 +48,9 @@ func (c *checker) findInheritedRecords(ctx context.Context, p *PreflightResult) 
 	}
 	if highest != "" {
 		text := strings.Join(copies, "; ")
-		p.addNote("preflight-wildcard-stops", "name", highest.Host(), "value", text)
+		c.addTip("preflight-wildcard-stops", "name", highest.Host(), "value", text)
 		if strings.Contains(text, "…") {
-			p.addNote("preflight-wildcard-incomplete")
+			c.addTip("preflight-wildcard-incomplete")
 		}
 	}
 	return nil
@@ -62,10 +60,10 @@ func (c *checker) findInheritedRecords(ctx context.Context, p *PreflightResult) 
 // takes two queries per type.
 const maxLostWildcardNames = 3
 
-// noteLostWildcard adds a note if the domain's name or an ancestor has none or only some of the
+// noteLostWildcard adds a tip if the domain's name or an ancestor has none or only some of the
 // records of a wildcard above it. The customer's new records have probably ended the match.
 func (c *checker) noteLostWildcard(ctx context.Context) {
-	apex := c.report.Zone
+	apex := c.zone
 	if c.domain.Mode != zone.ModeCNAME || apex == "" || !c.hasOwnershipProof() {
 		return
 	}
@@ -95,9 +93,9 @@ func (c *checker) noteLostWildcard(ctx context.Context) {
 		}
 	}
 	if text := joinCopies(lines); text != "" {
-		c.addNote("wildcard-stopped", "name", highest.Host(), "value", text)
+		c.addTip("wildcard-stopped", "name", highest.Host(), "value", text)
 		if strings.Contains(text, "…") {
-			c.addNote("preflight-wildcard-incomplete")
+			c.addTip("preflight-wildcard-incomplete")
 		}
 	}
 }
@@ -137,14 +135,14 @@ func (c *checker) wildcardRecords(ctx context.Context, n zone.Name) (records []s
 		return nil, nil
 	}
 	for _, t := range inheritedRRTypes {
-		r := dnsprobe.TraceRequest{Questions: []zone.Question{{Name: n, Type: t}}, ServersPerZone: 1, ZoneHint: c.report.Zone}
+		r := dnsprobe.TraceRequest{Questions: []zone.Question{{Name: n, Type: t}}, ServersPerZone: 1, ZoneHint: c.zone}
 		if err := c.traceUnresolvedQuestions(ctx, r); err != nil {
 			return nil, err
 		}
 		v, ok := c.firstServerAnswer(n, t)
 		switch {
 		case !ok && (t == zone.TypeMX || t == zone.TypeA), !ok && len(records) == 0 && slices.Contains(conflictingRRTypes[:], t):
-			return nil, fmt.Errorf("%w: query for wildcard records", ErrNoResponse)
+			return nil, fmt.Errorf("%w: query for wildcard records", errNoResponse)
 		case !ok && len(records) > 0: // some servers drop queries for rarer types
 			records = append(records, t.String()+" …")
 		case v.FromWildcardOrDNAME: // a DNAME record, because wildcard detection is off
@@ -168,8 +166,8 @@ func (c *checker) wildcardRecords(ctx context.Context, n zone.Name) (records []s
 	return records, nil
 }
 
-// maxCopiesTextLen limits the bytes that a note lists for one name, because nodes cache notes.
-const maxCopiesTextLen = 2000
+// maxCopiesTextLen limits the bytes that a tip lists for one name, because tips are stored.
+const maxCopiesTextLen = 800
 
 // describeCopies lists the records that keep a wildcard's answers at and below n.
 func (c *checker) describeCopies(n zone.Name, records []string) string {

@@ -14,13 +14,11 @@ func TestTruncatedWildcardListIsMarked(t *testing.T) {
 	d.Name = parseNameOrEmpty("shop.customer.test")
 	for numRecords, want := range map[int]bool{1: false, 16: true} {
 		c := newChecker(txtProber{"x.*.shop.customer.test": slices.Repeat([]string{"text"}, numRecords)}, st, d)
-		c.report.Zone = d.Name.Parent()
-		var p PreflightResult
-		if err := c.findInheritedRecords(t.Context(), &p); err != nil || len(p.Inherited) == 0 {
-			t.Fatalf("findInheritedRecords() = %v with %+v, want records", err, p)
-		}
-		if slices.Contains(p.Inherited[0].Records, "TXT …") != want || strings.Contains(joinNoteTexts(p.Notes), "incomplete") != want {
-			t.Errorf("%d records: result = %+v, want marked as incomplete = %t", numRecords, p, want)
+		c.zone = d.Name.Parent()
+		err := c.noteInheritedRecords(t.Context())
+		got := joinNoteTexts(c.tips)
+		if err != nil || got == "" || strings.Contains(got, "MX …") != want || strings.Contains(got, "incomplete") != want {
+			t.Errorf("%d records: tips = %q, %v; want marked as incomplete = %t", numRecords, got, err, want)
 		}
 	}
 }

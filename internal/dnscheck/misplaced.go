@@ -38,12 +38,12 @@ var commonMisplacements = [...]misplacement{
 }
 
 // withZoneAppended returns n followed by the customer's zone, as some control panels store a fully
-// qualified name. It returns "" if the zone is unknown.
+// qualified name. It returns "" if either is unknown.
 func (c *checker) withZoneAppended(n zone.Name) zone.Name {
-	if c.report.Zone == "" {
+	if c.zone == "" || n == "" {
 		return ""
 	}
-	return parseNameOrEmpty(n.Host() + "." + c.report.Zone.Host())
+	return parseNameOrEmpty(n.Host() + "." + c.zone.Host())
 }
 
 func withoutUnderscore(host string) string {
@@ -53,7 +53,7 @@ func withoutUnderscore(host string) string {
 // withoutSubdomain returns n without the labels between the record's own labels and the customer's
 // zone.
 func (c *checker) withoutSubdomain(n zone.Name) string {
-	return strings.TrimSuffix(n.Host(), c.domain.Name.Host()) + c.report.Zone.Host()
+	return strings.TrimSuffix(n.Host(), c.domain.Name.Host()) + c.zone.Host()
 }
 
 // parseNameOrEmpty parses host as a domain name, or returns "" if it is invalid.
@@ -69,13 +69,13 @@ func parseNameOrEmpty(host string) zone.Name {
 // for all records of one purpose, so it tests the first record of each purpose, and the others only
 // if one of those is misplaced.
 func (c *checker) findMisplacedRecords(ctx context.Context) {
-	var unfixed, first []*Record
-	for i := range c.report.Records {
-		r := &c.report.Records[i]
-		if !r.needsFix() {
+	var unfixed, first []*record
+	for i := range c.records {
+		r := &c.records[i]
+		if !r.needsFix() || r.Value == "" {
 			continue
 		}
-		if !slices.ContainsFunc(unfixed, func(o *Record) bool { return o.Purpose == r.Purpose }) {
+		if !slices.ContainsFunc(unfixed, func(o *record) bool { return o.Purpose == r.Purpose }) {
 			first = append(first, r)
 		}
 		unfixed = append(unfixed, r)
@@ -85,36 +85,37 @@ func (c *checker) findMisplacedRecords(ctx context.Context) {
 	}
 }
 
-// noteLeftoverRecords adds a note for each misplaced record that can be deleted now that all
+// noteLeftoverRecords adds a tip for each misplaced record that can be deleted now that all
 // records also exist at their correct names. To spare the name servers, it tests only the most
 // common misplacement, and in CNAME mode stops at the first record that has no leftover.
 func (c *checker) noteLeftoverRecords(ctx context.Context) {
-	for i := range c.report.Records {
-		r := &c.report.Records[i]
-		if r.verdict.misplacementAdviceCode == "" && !c.existsWithZoneAppended(ctx, r) {
+	for i := range c.records {
+		r := &c.records[i]
+		if r.misplacementAdviceCode == "" && !c.existsWithZoneAppended(ctx, r) {
 			if r.Purpose != state.PurposeDelegation { // NS records share one name, so the rest need no more queries
 				return
 			}
 			continue
 		}
-		c.addNote("record-obsolete", "type", r.Type, "name", r.verdict.misplacedAt.Host(), "value", formatTargetForProvider(r.Value, c.zoneServers()))
+		c.addTip("record-obsolete", "type", r.Type, "name", r.misplacedAt.Host(), "value", formatTargetForProvider(r.Value, c.zoneServers()))
 	}
 }
 
 // existsWithZoneAppended reports whether r also exists at its name with the zone appended. It sends
 // a query.
-func (c *checker) existsWithZoneAppended(ctx context.Context, r *Record) bool {
+func (c *checker) existsWithZoneAppended(ctx context.Context, r *record) bool {
 	moved, ok := c.withMisplacedName(r, commonMisplacements[0])
-	if !ok || c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: []zone.Question{questionFor(moved)}, ServersPerZone: 1, DetectWildcards: true, ZoneHint: c.report.Zone}) != nil {
+	if !ok {
 		return false
 	}
-	r.verdict.misplacedAt = moved.Owner
+	c.queryAdvice(ctx, true, []zone.Question{questionFor(moved)})
+	r.misplacedAt = moved.Owner
 	return c.existsWithoutWildcard(moved)
 }
 
 // markMisplaced tests every misplacement for each of the records, marks those that are misplaced,
 // and reports whether any is.
-func (c *checker) markMisplaced(ctx context.Context, records []*Record) (found bool) {
+func (c *checker) markMisplaced(ctx context.Context, records []*record) (found bool) {
 	var questions []zone.Question
 	for _, r := range records {
 		questions = append(questions, c.swappedNameValueQuestion(r))
@@ -124,20 +125,18 @@ func (c *checker) markMisplaced(ctx context.Context, records []*Record) (found b
 			}
 		}
 	}
-	if err := c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true, ZoneHint: c.report.Zone}); err != nil {
-		return false
-	}
+	c.queryAdvice(ctx, true, questions)
 	for _, r := range records {
 		if c.hasNameAndValueSwapped(r) {
-			r.verdict.misplacementAdviceCode = "name-and-value-swapped"
-			r.verdict.misplacedAt = c.swappedNameValueQuestion(r).Name
+			r.misplacementAdviceCode = "name-and-value-swapped"
+			r.misplacedAt = c.swappedNameValueQuestion(r).Name
 			found = true
 			continue
 		}
 		for _, s := range commonMisplacements {
 			if moved, ok := c.withMisplacedName(r, s); ok && c.existsWithoutWildcard(moved) && !c.mayBelongToOtherDomain(r, moved) {
-				r.verdict.misplacementAdviceCode = s.adviceCode
-				r.verdict.misplacedAt = moved.Owner
+				r.misplacementAdviceCode = s.adviceCode
+				r.misplacedAt = moved.Owner
 				found = true
 				break
 			}
@@ -150,13 +149,13 @@ func (c *checker) markMisplaced(ctx context.Context, records []*Record) (found b
 // from a wildcard.
 func (c *checker) existsWithoutWildcard(r state.CustomerRecord) bool {
 	result := c.classifyRecord(r)
-	return result.Observed.Status == state.StatusFound && !result.verdict.fromWildcard
+	return result.status == statusFound && !result.fromWildcard
 }
 
 // mayBelongToOtherDomain reports whether the records at the misplaced name may serve another of the
 // customer's domains, since MX and address records are the same for all domains. A name that merely
 // has extra labels appended always belongs to this domain.
-func (c *checker) mayBelongToOtherDomain(r *Record, moved state.CustomerRecord) bool {
+func (c *checker) mayBelongToOtherDomain(r *record, moved state.CustomerRecord) bool {
 	hasRecords := func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }
 	return (r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeTracking) && !strings.HasPrefix(moved.Owner.String(), r.Owner.String()) &&
 		slices.ContainsFunc(c.traces[questionFor(moved)].Views, hasRecords)
@@ -164,7 +163,7 @@ func (c *checker) mayBelongToOtherDomain(r *Record, moved state.CustomerRecord) 
 
 // withMisplacedName returns a copy of r at the name that s would produce, and reports whether that
 // name is valid and different.
-func (c *checker) withMisplacedName(r *Record, s misplacement) (moved state.CustomerRecord, ok bool) {
+func (c *checker) withMisplacedName(r *record, s misplacement) (moved state.CustomerRecord, ok bool) {
 	moved = r.CustomerRecord
 	moved.Owner = s.wrongName(c, r.Owner)
 	return moved, moved.Owner != "" && moved.Owner != r.Owner
@@ -172,7 +171,7 @@ func (c *checker) withMisplacedName(r *Record, s misplacement) (moved state.Cust
 
 // swappedNameValueQuestion returns the question that finds r if the customer swapped its name and
 // value. The resulting name contains the domain's ID, so it cannot exist for another reason.
-func (c *checker) swappedNameValueQuestion(r *Record) zone.Question {
+func (c *checker) swappedNameValueQuestion(r *record) zone.Question {
 	q := zone.Question{Name: c.withZoneAppended(r.Target), Type: zone.TypeCNAME}
 	if r.Purpose == state.PurposeDelegation {
 		q.Type = zone.TypeNS
@@ -182,7 +181,7 @@ func (c *checker) swappedNameValueQuestion(r *Record) zone.Question {
 
 // hasNameAndValueSwapped reports whether r was entered with its name and value swapped. Some
 // control panels treat the relative name in the value as fully qualified.
-func (c *checker) hasNameAndValueSwapped(r *Record) bool {
+func (c *checker) hasNameAndValueSwapped(r *record) bool {
 	return slices.ContainsFunc(c.traces[c.swappedNameValueQuestion(r)].Views, func(v dnsprobe.ServerView) bool {
 		return slices.ContainsFunc(v.Records, func(rr dnsprobe.RR) bool {
 			return rr.TargetName == r.Owner || rr.TargetName.Host() == c.relativeToCustomerZone(r.Owner)
@@ -193,15 +192,17 @@ func (c *checker) hasNameAndValueSwapped(r *Record) bool {
 // detectNSAtApex marks r as misplaced if the customer added it with an empty name. It then applies
 // to the whole zone, so authd's name server is queried for a zone that it does not serve. While no
 // NS record is at the correct name, one at the apex marks all of them.
-func (c *checker) detectNSAtApex(r *Record) {
+func (c *checker) detectNSAtApex(r *record) {
 	t := c.traces[questionFor(r.CustomerRecord)]
 	isOurs := func(server string) bool {
-		return strings.HasPrefix(server, r.Target.String()+"/") || len(r.verdict.ownServers) == 0 && c.isOwnServer(server)
+		return strings.HasPrefix(server, r.Target.String()+"/") || len(r.ownServers) == 0 && c.isOwnServer(server)
 	}
 	if slices.ContainsFunc(t.ServerFailures, isOurs) || slices.ContainsFunc(t.Views, func(v dnsprobe.ServerView) bool { return isOurs(v.Server) }) {
-		r.verdict.misconfig = misconfigUnrelatedOrAbsent
-		r.verdict.misplacementAdviceCode = "name-too-short"
-		r.verdict.misplacedAt = t.Zone
+		if r.status != statusFound {
+			r.misconfig = misconfigUnrelatedOrAbsent
+		}
+		r.misplacementAdviceCode = "name-too-short"
+		r.misplacedAt = t.Zone
 	}
 }
 
@@ -211,23 +212,24 @@ func (c *checker) isOwnServer(server string) bool {
 	return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return strings.HasPrefix(server, s.Name.String()+"/") })
 }
 
-// detectReplacedNameServers explains why no server answered, if the cause is that the customer
-// entered authd's name servers at the registrar for the whole registrable domain.
-func (c *checker) detectReplacedNameServers(ctx context.Context) {
+// hasReplacedNameServers reports whether the customer entered authd's name servers at the registrar,
+// for the whole registered domain.
+func (c *checker) hasReplacedNameServers(ctx context.Context) bool {
 	if c.domain.Mode != zone.ModeDelegated || c.domain.VerifiedAt != 0 {
-		return
+		return false
 	}
 	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{
 		Questions: []zone.Question{{Name: c.domain.RegisteredDomain, Type: zone.TypeNS}}, UnqueriedZones: c.platformZones, Requester: c.requester(), ServersPerZone: 1,
 	})
 	if err != nil {
-		return
+		return false
 	}
 	for _, v := range traces[0].Views {
 		if slices.ContainsFunc(v.Records, func(rr dnsprobe.RR) bool {
 			return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name == rr.TargetName })
 		}) {
-			c.addNote("ns-set-on-whole-zone", "zone", c.domain.RegisteredDomain.Host())
+			return true
 		}
 	}
+	return false
 }

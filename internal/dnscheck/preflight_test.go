@@ -3,10 +3,12 @@ package dnscheck
 import (
 	"context"
 	"slices"
+	"strings"
 	"testing"
 
 	"authd/cluster/state"
 	"authd/internal/dnsprobe"
+	"authd/internal/dnsprovider"
 	"authd/zone"
 )
 
@@ -41,12 +43,15 @@ func TestPreflightUsesRelevantCAARecords(t *testing.T) {
 		{[]string{`0 iodef "mailto:a@customer.test"`}, []string{`0 issue "a.test"`}, nil},
 	} {
 		prober := caaProber{values: map[string][]string{"send.customer.test": tt.atName, "customer.test": tt.atParent}}
-		p, err := Preflight(t.Context(), prober, state.Empty(), "acme", parseNameOrEmpty("send.customer.test"), zone.ModeDelegated)
-		if err != nil {
-			t.Fatal(err)
+		c := newChecker(prober, state.Empty(), &state.Domain{Name: parseNameOrEmpty("send.customer.test")})
+		c.domain.RegisteredDomain = c.domain.Name.Parent()
+		c.noteCAA(t.Context())
+		var got []string
+		for _, tip := range c.tips {
+			got = append(got, tip.Args.Values()["others"])
 		}
-		if !slices.Equal(p.CAA, tt.want) {
-			t.Errorf("Preflight() with %q at the name and %q at its parent: CAA = %q, want %q", tt.atName, tt.atParent, p.CAA, tt.want)
+		if !slices.Equal(got, tt.want) {
+			t.Errorf("%q at the name and %q at its parent: CAA = %q, want %q", tt.atName, tt.atParent, got, tt.want)
 		}
 	}
 }
@@ -76,6 +81,27 @@ func TestWildcardRecordsAdmitUnansweredTypes(t *testing.T) {
 		records, err := newChecker(typeDroppingProber{dropped: typ}, st, d).wildcardRecords(t.Context(), d.Name)
 		if err == nil && !slices.Contains(records, typ.String()+" …") {
 			t.Errorf("wildcardRecords without an answer for %s = %q, want an error or a marked omission", typ, records)
+		}
+	}
+}
+
+func TestPreflightNotesControlPanelQuirks(t *testing.T) {
+	for _, c := range []struct {
+		server, want string
+		mode         zone.Mode
+	}{
+		{"ns1.dns-parking.com", "Use CNAME records instead", zone.ModeDelegated},
+		{"ns1.dns-parking.com", "Enter only the part before it", zone.ModeCNAME},
+		{"kiki.ns.cloudflare.com", `"DNS only"`, zone.ModeCNAME},
+		{"kiki.ns.cloudflare.com", "", zone.ModeDelegated}, // NS records are not proxied
+		{"kiki.ns.cloudflare.com", "orange cloud", zone.ModeCNAME},
+		{"dns104.ovh.net", "a dot at the end of each value", zone.ModeCNAME}, // documented by the provider
+		{"ns-43-a.gandi.net", "a dot at the end of each value", zone.ModeDelegated},
+	} {
+		s := checker{domain: &state.Domain{Mode: c.mode}}
+		s.notePanelQuirks(dnsprovider.Detect([]string{c.server}))
+		if got := joinNoteTexts(s.tips); !strings.Contains(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("%s, mode %d: notes = %q, want %q in them", c.server, c.mode, got, c.want)
 		}
 	}
 }

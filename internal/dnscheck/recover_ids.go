@@ -2,13 +2,10 @@ package dnscheck
 
 import (
 	"context"
-	"fmt"
 	"slices"
-	"strings"
 
 	"authd/cluster/state"
 	"authd/internal/dnsprobe"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -57,55 +54,4 @@ func FindPublishedIDs(ctx context.Context, prober Prober, st state.State, d *sta
 		result.TargetsWithID = append(result.TargetsWithID, names...)
 	}
 	return result, nil
-}
-
-// LookupKeyRecord returns the DKIM key record that receivers find at a selector that authd does not
-// manage, or "" if there is none. It queries one name server.
-func LookupKeyRecord(ctx context.Context, prober Prober, st state.State, d *state.Domain, selector string) (string, error) {
-	name := parseNameOrEmpty(selector + "._domainkey." + d.Name.Host())
-	if name == "" {
-		return "", nil
-	}
-	if d.Mode == zone.ModeDelegated && !slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == name && s.Type == zone.TypeCNAME }) { // authd is authoritative for the name
-		text, _ := d.Answers.LookupTXT(name)
-		return text, nil
-	}
-	c := newChecker(prober, st, d)
-	q := zone.Question{Name: name, Type: zone.TypeTXT}
-	if err := c.trace(ctx, 1, q); err != nil {
-		return "", err
-	}
-	views := c.traces[q].Views
-	if len(views) == 0 {
-		return "", fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(c.report.Failures, "; "))
-	}
-	records := views[0].Records
-	if views[0].Outcome == dnsprobe.OutcomeOwnZone { // A trace stops at an alias into a platform zone.
-		records = c.servedTXTRecords(views[0].FinalName(name))
-	}
-	for _, r := range records {
-		if text := strings.Join(r.TXTStrings, ""); strings.Contains(text, "p=") { // an empty p= tag revokes the key
-			return text, nil
-		}
-	}
-	return "", nil
-}
-
-// servedTXTRecords returns the TXT records that authd serves at name, which is in a platform zone:
-// an operator's records, or the key in a domain's slot. It leaves out a standby key, which cannot
-// have signed a message.
-func (c *checker) servedTXTRecords(name zone.Name) []dnsprobe.RR {
-	if texts := c.operatorTXTRecords(name); len(texts) > 0 {
-		return texts
-	}
-	d, ok := c.st.DomainOfTarget(name)
-	if !ok {
-		return nil
-	}
-	text, ok := d.Answers.LookupTXT(name)
-	isStandby := func(k keys.Key) bool { return k.Payload == text && k.Stage == keys.Standby }
-	if !ok || slices.ContainsFunc(d.Ring().Keys, isStandby) {
-		return nil
-	}
-	return []dnsprobe.RR{{Type: zone.TypeTXT, TXTStrings: []string{text}}}
 }

@@ -3,7 +3,6 @@ package dnscheck_test
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -14,6 +13,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
 	"authd/internal/dnsprobe"
 	"authd/keys"
@@ -33,71 +33,32 @@ func newProber() *dnsprobe.Prober {
 	return p
 }
 
-// checkDomain checks domain n as the leader would. Improvements count at once, and a regression
-// counts after a second check ten minutes later.
-func (s *scenario) checkDomain(n int) (*dnscheck.Report, error) {
-	var report *dnscheck.Report
-	before := s.domain(n)
-	if before.VerifiedAt == 0 {
-		defer s.runInitialCheck(before)()
-	}
-	unchanged, quickErr := dnscheck.CheckQuick(context.Background(), newProber(), s.st, before)
-	defer func() {
-		// If the servers disagree, the quick check may have queried the unchanged one.
-		if quickErr == nil && unchanged && before.State == state.DomainVerified && s.domain(n).State != state.DomainVerified && len(s.outdatedZoneTextByApex) == 0 {
-			s.failures = append(s.failures, "CheckQuick reported no change, but the domain became "+s.domain(n).State.String())
-		}
-	}()
+// checkDomain checks domain n as the leader would, and repeats a check that needs confirmation.
+func (s *scenario) checkDomain(n int) (check health.Check, err error) {
+	wasReady := s.domain(n).Status() == health.Ready
+	isGood := dnscheck.CheckQuick(context.Background(), newProber(), s.st, s.domain(n))
 	for range 2 {
-		var err error
 		s.numChecksRun++
-		report, err = dnscheck.CheckFull(context.Background(), newProber(), s.st, s.domain(n))
-		if errors.Is(err, dnscheck.ErrNoResponse) { // retry in case the failure is transient
-			report, err = dnscheck.CheckFull(context.Background(), newProber(), s.st, s.domain(n))
+		if check, err = dnscheck.Check(context.Background(), newProber(), s.st, s.domain(n)); err != nil {
+			return check, err
 		}
-		if err != nil {
-			return report, err
+		check.MayConfirm = true
+		if r := s.apply(state.NewDNSCheck(s.domain(n), check)); r != nil {
+			return check, r
 		}
-		c := report.Command()
-		if !hasRegression(s.domain(n), c) {
+		if s.domain(n).UnconfirmedSince() == 0 {
 			break
 		}
-		s.advanceTime(10 * time.Minute)
+		s.advanceTime(health.ConfirmAfter * time.Second)
 	}
-	if c := report.Command(); s.domain(n).WouldChangeOnDNSCheck(c, s.now) {
-		if r := s.apply(c); r != nil {
-			return report, errors.New(r.Message)
-		}
+	// If the servers disagree, the quick check may have queried the unchanged one.
+	if wasReady && isGood && s.domain(n).Status() != health.Ready && len(s.outdatedZoneTextByApex) == 0 {
+		s.failures = append(s.failures, fmt.Sprintf("CheckQuick missed %v", s.domain(n).Problems()))
 	}
-	return report, nil
+	return check, nil
 }
 
-// runInitialCheck runs CheckInitial for a new domain. The returned function verifies that the
-// following full check confirmed the result; otherwise the domain could have signed for a name that
-// its customer does not own.
-func (s *scenario) runInitialCheck(d *state.Domain) (compare func()) {
-	result, found, err := dnscheck.CheckInitial(context.Background(), newProber(), s.st, d)
-	return func() {
-		after, ok := s.st.Domain(d.ID)
-		if err != nil || !found || !ok {
-			return
-		}
-		scopeKnown := d.Mode == zone.ModeDelegated && d.Name.Parent() == d.RegisteredDomain
-		if after.VerifiedAt == 0 || result.SigningScopeLabelCount != after.SigningScopeLabelCount && (scopeKnown || result.SigningScopeLabelCount != 0) {
-			s.failures = append(s.failures, fmt.Sprintf("CheckInitial verified %s with a scope of %d labels, but after CheckFull it is %s with %d labels", d.Name, result.SigningScopeLabelCount, after.State, after.SigningScopeLabelCount))
-		}
-	}
-}
-
-// hasRegression reports whether c shows a previously found record as missing or wrong.
-func hasRegression(d *state.Domain, c state.RecordDNSCheck) bool {
-	for i, previous := range d.Observed {
-		if current := c.Records[i]; previous.Status == state.StatusFound && current.Status != state.StatusFound && current.Status != state.StatusUnknown {
-			return true
-		}
-	}
-	return false
-}
+func isPreflight(tip health.Advice) bool { return strings.HasPrefix(tip.Code, "preflight-") }
 
 // renderReport checks each domain and returns the results in the format of the scenario files.
 func (s *scenario) renderReport() (string, error) {
@@ -111,8 +72,8 @@ func (s *scenario) renderReport() (string, error) {
 			continue
 		}
 		r, err := s.checkDomain(n)
-		if err != nil && !errors.Is(err, dnscheck.ErrNoResponse) {
-			fmt.Fprintf(&b, "refused: %s\n", err)
+		if err != nil {
+			return "", err
 		}
 		d := s.domain(n)
 		fmt.Fprintf(&b, "%s", d.State)
@@ -120,17 +81,30 @@ func (s *scenario) renderReport() (string, error) {
 			fmt.Fprintf(&b, ", signs for %s", d.SigningScope().Host())
 		}
 		b.WriteString("\n")
-		for _, rec := range r.Records {
-			fmt.Fprintf(&b, "%-22s %s\n", s.relativeHost(rec.Owner.Host(), d), rec.Status())
-			if rec.Answer != "" && rec.Advice.Text != "" {
-				fmt.Fprintf(&b, "    is: %s\n", rec.Answer)
+		for _, f := range r.Findings {
+			name := s.relativeHost(subjectName(s.st, d, f.Subject).Host(), d)
+			switch _, isFrom := f.Subject.FromIndex(); {
+			case f.Result == health.Good && (isFrom || f.Subject == health.Servers):
+				continue
+			case isFrom:
+				name = "From " + name
+			case f.Subject == health.Servers:
+				name = "name servers"
 			}
-			if rec.Advice.Text != "" {
-				fmt.Fprintf(&b, "    %s: %s: %s\n", cmp.Or(string(rec.Fix), "do"), rec.Advice.Code, rec.Advice.Text)
+			result := [...]string{health.Good: "good", health.Partial: "partial", health.Bad: "bad"}[f.Result]
+			if f.CopyOf != 0 {
+				result += ", a copy"
+			}
+			fmt.Fprintf(&b, "%-22s %s\n", name, result)
+			if f.Advice.Observed != "" {
+				fmt.Fprintf(&b, "    is: %s\n", f.Advice.Observed)
+			}
+			if f.Advice.Code != "" {
+				fmt.Fprintf(&b, "    %s: %s\n", f.Advice.Code, english(f.Advice))
 			}
 		}
-		for _, note := range r.Notes {
-			fmt.Fprintf(&b, "note: %s: %s\n", note.Code, note.Text)
+		for _, tip := range slices.DeleteFunc(slices.Clone(r.Tips), isPreflight) {
+			fmt.Fprintf(&b, "tip: %s: %s\n", tip.Code, english(tip))
 		}
 		if !s.st.CanSign(d) {
 			continue
@@ -148,27 +122,31 @@ func (s *scenario) renderReport() (string, error) {
 	return s.replaceValuesWithPlaceholders(b.String()), nil
 }
 
-// renderPreflight returns the Preflight result for the first domain in the format of the scenario
-// files.
-func (s *scenario) renderPreflight(st state.State) (string, error) {
-	d := s.domain(0)
-	found, err := dnscheck.Preflight(context.Background(), newProber(), st, d.Tenant, d.Name, d.Mode)
+// renderPreflight returns what the first domain's records would break, as the state stores it.
+func (s *scenario) renderPreflight() (string, error) {
+	check, err := dnscheck.Check(context.Background(), newProber(), s.st, s.domain(0))
 	if err != nil {
 		return "", err
 	}
+	st, _, _ := s.st.Apply(s.st.Index()+1, []state.Entry{{At: s.now, Command: state.NewDNSCheck(s.domain(0), check)}})
+	d, _ := st.Domain(s.domains[0])
 	var b strings.Builder
-	fmt.Fprintf(&b, "records go to %s at %s\n", found.Zone, strings.Join(found.NameServers, " and "))
-	for _, e := range found.Conflicts {
-		fmt.Fprintf(&b, "in the way: %s: %s\n", e.Name, strings.Join(e.Records, ", "))
-	}
-	if len(found.CAA) > 0 {
-		fmt.Fprintf(&b, "certificates from: %s\n", strings.Join(found.CAA, ", "))
-	}
-	fmt.Fprintf(&b, "DMARC: %s\n", cmp.Or(found.DMARC, "none"))
-	for _, note := range found.Notes {
-		fmt.Fprintf(&b, "note: %s: %s\n", note.Code, note.Text)
+	fmt.Fprintf(&b, "records go to %s\n", d.CustomerZoneApex().Host())
+	for _, p := range d.Problems() {
+		if !isPreflight(p.Advice) {
+			continue
+		}
+		fmt.Fprintf(&b, "tip: %s: %s\n", p.Code, english(p.Advice))
+		if records := p.Args.Values()["records"]; records != "" {
+			fmt.Fprintf(&b, "    is: %s\n", strings.ReplaceAll(records, "\n", ", "))
+		}
 	}
 	return s.replaceValuesWithPlaceholders(b.String()), nil
+}
+
+// activeKey returns the slot of the key that domain n signs with, or an empty one.
+func (s *scenario) activeKey(n int) keys.Slot {
+	return append(s.domain(n).SigningKeys(), keys.Slot{})[0]
 }
 
 // assertStrangerCannotSign verifies that the tenant "stranger" cannot sign for the customer's
@@ -208,12 +186,12 @@ func (s *scenario) describeSigning(n int) (string, error) {
 
 func (s *scenario) verifyActiveKey(n int) (selector, text string, err error) {
 	d := s.domain(n)
-	k, ok := d.Ring().ActiveKey(keys.RSA2048)
-	if !ok {
+	k := s.activeKey(n)
+	if k.Stage != keys.Active {
 		return "no key", "", nil
 	}
-	selector = d.Selector(k)
-	verifiers, err := s.lookUpKeyAsReceiver(selector+"._domainkey."+d.Name.Host(), k.Payload)
+	selector = k.Selector
+	verifiers, err := s.lookUpKeyAsReceiver(selector+"._domainkey."+d.Name.Host(), k.Key.Payload)
 	if err != nil {
 		return "", "", err
 	}
@@ -224,7 +202,7 @@ func (s *scenario) verifyActiveKey(n int) (selector, text string, err error) {
 		text = "; " + verifiers + " can verify that"
 	}
 	if d.Mode == zone.ModeDelegated {
-		selector = fmt.Sprintf("key %d", k.ID)
+		selector = "key " + selector[1:2]
 	}
 	return selector, text, nil
 }
@@ -287,13 +265,13 @@ func (s *scenario) lookUpKeyAsReceiver(name, payload string) (string, error) {
 
 // describePlannedRotation tries a planned rotation and describes the outcome.
 func (s *scenario) describePlannedRotation(n int) (string, error) {
-	return s.describeRotation(n, "planned rotation", state.RotationSpec{OldKeyAction: keys.ActionRetire})
+	return s.describeRotation(n, "planned rotation", state.RotationSpec{})
 }
 
 // describeEmergencyRotation tries the rotation that follows the theft of the active key and
 // describes the outcome.
 func (s *scenario) describeEmergencyRotation(n int) (string, error) {
-	return s.describeRotation(n, "emergency", state.RotationSpec{OldKeyAction: keys.ActionRevoke, Emergency: true})
+	return s.describeRotation(n, "emergency", state.RotationSpec{Leak: state.LeakSigned})
 }
 
 // describeRotation rotates the active key, describes the outcome after at most 30 days, and then
@@ -305,27 +283,20 @@ func (s *scenario) describeRotation(n int, label string, spec state.RotationSpec
 		s.servers.updateAuthdAnswers(s.st, before.st, s.simulation.deltaFromBase)
 		*s.simulation = before
 	}()
-	oldKey, _ := original.Ring().ActiveKey(keys.RSA2048)
+	oldKey := s.activeKey(n)
 	spec.Scope.Domains = []state.ID{original.ID}
-	spec.Total = 1
-	id := s.newID()
-	if r := s.apply(state.StartRotation{ID: id, RotationSpec: spec}); r != nil {
-		return "", errors.New(r.Message)
+	if r := s.apply(state.StartRotation{ID: s.newID(), RotationSpec: spec}); r != nil {
+		return "", r
 	}
-	s.apply(state.AdvanceRotation{ID: id})
 	start := s.now
-	for s.now < start+30*24*3600 {
-		if k, ok := s.domain(n).Ring().ActiveKey(keys.RSA2048); ok && k.ID != oldKey.ID {
-			break
+	for k := oldKey; k.Stage != keys.Active || k.Key.Payload == oldKey.Key.Payload; k = s.activeKey(n) {
+		if s.now > start+30*24*3600 {
+			return label + ": waits for a record while " + cmp.Or(k.Selector, "no key") + " signs", nil
 		}
 		s.advanceTime(time.Hour)
-	}
-	if s.stuckReason != "" {
-		s.failures = append(s.failures, label+": "+s.stuckReason)
-	}
-	k, _ := s.domain(n).Ring().ActiveKey(keys.RSA2048)
-	if k.ID == oldKey.ID {
-		return label + ": waits for a record, " + original.Selector(oldKey) + " goes on signing", nil
+		if s.now > start+10*24*3600 {
+			s.advanceTime(5 * 24 * time.Hour)
+		}
 	}
 	after := time.Duration(s.now-start) * time.Second
 	selector, text, err := s.verifyActiveKey(n)
@@ -333,12 +304,13 @@ func (s *scenario) describeRotation(n int, label string, spec state.RotationSpec
 		return "", err
 	}
 	verb := "signs"
-	if selector == original.Selector(oldKey) {
+	if selector == oldKey.Selector {
 		verb = "gets another key"
 	}
 	text = fmt.Sprintf("%s: %s %s %s%s", label, selector, verb, describeDuration(after), text)
-	if spec.Emergency {
-		verifiers, err := s.lookUpKeyAsReceiver(original.Selector(oldKey)+"._domainkey."+original.Name.Host(), oldKey.Payload)
+	if spec.Leak != state.LeakNone {
+		s.advanceTime(time.Hour)
+		verifiers, err := s.lookUpKeyAsReceiver(oldKey.Selector+"._domainkey."+original.Name.Host(), oldKey.Key.Payload)
 		if err != nil {
 			return "", err
 		}
@@ -347,4 +319,17 @@ func (s *scenario) describeRotation(n int, label string, spec state.RotationSpec
 		}
 	}
 	return text, nil
+}
+
+// subjectName returns the From name or the owner of the record for which s stands, or else d.Name.
+func subjectName(st state.State, d *state.Domain, s health.Subject) zone.Name {
+	if i, ok := s.FromIndex(); ok {
+		return d.FromNames[i]
+	}
+	for _, r := range st.CheckedRecords(d) {
+		if r.Subject == s {
+			return r.Owner
+		}
+	}
+	return d.Name
 }

@@ -6,7 +6,6 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"authd/cluster/state"
 	"authd/zone"
 )
 
@@ -15,7 +14,7 @@ import (
 // authorized the tenant. It must also have the same Organizational Domain, according to both the
 // public suffix list and the DNS Tree Walk of RFC 9989.
 func (c *checker) findHighestSignableName(ctx context.Context) {
-	c.report.HighestSignableName = c.domain.Name
+	c.signingScope = c.domain.Name
 	top, proof := c.domain.RegisteredDomain, c.ownershipProofName()
 	if proof == "" || top == "" || top == c.domain.Name {
 		return
@@ -23,7 +22,7 @@ func (c *checker) findHighestSignableName(ctx context.Context) {
 	cuts, err := c.prober.ZoneCuts(ctx, c.requester(), proof, top)
 	orgDomain := c.organizationalDomain(ctx)
 	if err != nil || orgDomain == "" {
-		c.report.HighestSignableName = "" // keep the previously known scope
+		c.signingScope = "" // keep the previously known scope
 		return
 	}
 	for _, cut := range cuts {
@@ -36,7 +35,7 @@ func (c *checker) findHighestSignableName(ctx context.Context) {
 		top = orgDomain
 	}
 	if c.domain.Name.In(top) {
-		c.report.HighestSignableName = top
+		c.signingScope = top
 	}
 }
 
@@ -44,8 +43,8 @@ func (c *checker) findHighestSignableName(ctx context.Context) {
 // Answers synthesized from a wildcard or DNAME record do not count: they were not created for this
 // domain, so they grant no rights above it.
 func (c *checker) ownershipProofName() zone.Name {
-	for _, r := range c.report.Records {
-		if r.Observed.Status == state.StatusFound && r.Observed.ProvesOwnership && !r.verdict.fromWildcard {
+	for _, r := range c.records {
+		if c.showsOwnership(r) && !r.fromWildcard {
 			return r.Owner
 		}
 	}

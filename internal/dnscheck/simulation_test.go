@@ -14,7 +14,9 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
+	"authd/internal/i18n"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
@@ -61,7 +63,6 @@ type simulation struct {
 	domains                []state.ID
 	deltaFromBase          state.AnswersDelta // relative to baseState
 	servers                *labServers        // nil until the scenario runs
-	stuckReason            string             // why a due key step keeps being rejected
 }
 
 func newSimulation(name string) *simulation {
@@ -70,7 +71,7 @@ func newSimulation(name string) *simulation {
 
 // apply applies c and publishes its changes to the DNS server.
 func (sim *simulation) apply(c state.Command) *apply.Rejection {
-	next, results, changed := sim.st.Apply(sim.st.Index()+1, []state.Entry{{At: sim.now, Actor: "admin-1", Command: c}})
+	next, results, changed := sim.st.Apply(sim.st.Index()+1, []state.Entry{{At: sim.now, Actor: "admin-1", Reason: "test", Command: c}})
 	old := sim.st
 	sim.st = next
 	if sim.servers != nil {
@@ -113,7 +114,11 @@ func (sim *simulation) addDomain(words []string) error {
 		case "registered":
 			c.RegisteredDomain = mustName(options[1])
 		case "imports":
-			c.KeyRecordExists = true
+			c.ImportedKeys = []state.ImportedKey{{Selector: "letters1", Key: sim.newKey()}}
+			c.ImportedKeys[0].Key.Imported = true
+			c.CustomerNames.DKIMSelectors = []string{"letters2", "letters3", "letters4"}
+		case "from":
+			c.FromNames = []zone.Name{mustName(options[1])}
 		case "selectors":
 			c.CustomerNames.DKIMSelectors = strings.Split(options[1], ",")
 		case "bounce":
@@ -137,14 +142,20 @@ func (sim *simulation) addDomain(words []string) error {
 		c.CustomerNames.Tracking = cmp.Or(c.CustomerNames.Tracking, "links")
 	}
 	c.AllowApexDelegation = c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain
-	c.ActiveKeys = []keys.Material{sim.newKeyMaterial(keys.IDAndSelector{ID: 1}, c.Mode)}
-	c.ActiveKeys[0].Imported = c.KeyRecordExists
-	c.StandbyKeys = []keys.Material{sim.newKeyMaterial(keys.IDAndSelector{ID: 2}, c.Mode)}
+	if c.ImportedKeys == nil {
+		c.Keys = []keys.Key{sim.newKey()}
+	}
+	if c.FromNames == nil {
+		c.FromNames = []zone.Name{c.RegisteredDomain}
+	}
 	for n := range sim.domains {
 		// A name can be added below the tenant's own delegated domain only after that domain is
 		// verified.
 		if o := sim.domain(n); o.Mode == zone.ModeDelegated && o.Tenant == c.Tenant && c.Name.Parent() == o.Name {
-			sim.mustApply(state.RecordDNSCheck{ID: o.ID, Records: []state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}})
+			sim.mustApply(state.NewDNSCheck(o, health.Check{Findings: []health.Finding{
+				{Subject: health.Servers, Result: health.Good},
+				{Subject: health.Delegation(0), Result: health.Good},
+			}}))
 		}
 	}
 	if r := sim.apply(c); r != nil {
@@ -154,15 +165,12 @@ func (sim *simulation) addDomain(words []string) error {
 	return nil
 }
 
-// newKeyMaterial returns key material with a real public key and a fake private key.
-func (sim *simulation) newKeyMaterial(placement keys.IDAndSelector, mode zone.Mode) keys.Material {
+// newKey returns a key with a real public half and a fake private half.
+func (sim *simulation) newKey() keys.Key {
 	sim.numKeysAndIDsGenerated++
-	if mode == zone.ModeDelegated {
-		placement.Selector = fmt.Sprintf("%s-aaaa%c%c", time.Unix(sim.now, 0).UTC().Format("0601"), 'a'+sim.numKeysAndIDsGenerated/26, 'a'+sim.numKeysAndIDsGenerated%26)
-	}
-	return keys.Material{
-		Algorithm: keys.RSA2048, Selector: placement.Selector, SealedForKeyID: placement.ID,
-		Payload: keystest.Pair(sim.numKeysAndIDsGenerated % (keystest.NumPairs - 1)).Payload(), SealedPrivateKey: fmt.Append(nil, "sealed ", sim.numKeysAndIDsGenerated),
+	return keys.Key{
+		Payload:          keystest.Pair(sim.numKeysAndIDsGenerated % (keystest.NumPairs - 1)).Payload(),
+		SealedPrivateKey: fmt.Append(nil, "sealed ", sim.numKeysAndIDsGenerated),
 	}
 }
 
@@ -197,13 +205,13 @@ func (sim *simulation) placeholders() map[string]string {
 			case state.PurposeDelegation:
 				word = fmt.Sprint("ns", i+1)
 			case state.PurposeDKIM:
-				word = fmt.Sprint("dkim", i+1)
+				word = fmt.Sprint("dkim", i+1+len(d.Rings[0].Slots)-len(d.Targets.Keys)) // after an imported key
 			}
 			all["{"+prefix+word+"}"] = r.Value
 			all["{"+prefix+word+" without dot}"] = strings.TrimSuffix(r.Value, ".")
 		}
-		for _, k := range d.Ring().Keys {
-			word := fmt.Sprint(prefix, "key", k.ID)
+		for slot := range d.Slots() {
+			k, word := slot.Key, prefix+"key"+slot.Selector[len(slot.Selector)-1:]
 			all["{"+word+"}"] = quoteTXT(k.Payload)
 			all["{"+word+" cut}"] = quoteTXT(k.Payload[:255])
 			all["{"+word+" text}"], all["{"+word+" rest}"] = k.Payload, quoteTXT(k.Payload[255:])
@@ -229,53 +237,46 @@ func quoteTXT(text string) string {
 func (sim *simulation) advanceTime(d time.Duration) {
 	until := sim.now + int64(d/time.Second)
 	for range 1000 {
-		due := sim.st.DueTasksAfter(state.DueTask{}, 64, until)
-		progressed := len(due) == 0
-		var rejection *apply.Rejection
-		for _, task := range due {
-			sim.now = max(sim.now, sim.domainByID(task.Domain).NextKeyStepAt)
-			if r := sim.runTask(task); r != nil { // an earlier step may have changed the ring
-				rejection = r
-				continue
-			}
-			progressed = true
-		}
-		if !progressed && sim.stuckReason == "" {
-			sim.stuckReason = "due key step is always rejected: " + rejection.Message
-		}
-		if len(due) == 0 || !progressed {
-			sim.now = until
+		sim.now++
+		sim.mustApply(state.RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never, Signers: keys.Never})
+		next := sim.st.NextTaskAt()
+		if next == 0 || next > until {
+			sim.now = max(sim.now, until)
 			return
+		}
+		sim.now = max(sim.now+1, next)
+		for q := range state.NumQueues {
+			for task := range sim.st.Tasks(q, state.Task{}, sim.now) {
+				c := state.AdvanceDomain{ID: task.Domain.ID, Rotate: task.Rotate}
+				for range task.Algorithms {
+					c.Keys = append(c.Keys, sim.newKey())
+				}
+				sim.mustApply(c)
+			}
 		}
 	}
 	panic(sim.name + ": key steps do not terminate")
 }
 
-func (sim *simulation) domainByID(id state.ID) *state.Domain {
-	d, ok := sim.st.Domain(id)
-	if !ok {
-		return &state.Domain{}
-	}
-	return d
+// A finding is what a check saw of a record.
+type finding struct {
+	state.CustomerRecord
+	health.Finding
 }
 
-func (sim *simulation) runTask(task state.DueTask) *apply.Rejection {
-	if task.IsDomainExpiry {
-		sim.now = max(sim.now, sim.domainByID(task.Domain).DeleteAt)
-		return sim.apply(state.ExpireDomain{ID: task.Domain})
-	}
-	c := state.StepKey{Domain: task.Domain, Step: task.Step}
-	switch c.Step.Kind {
-	case keys.StepRevoke:
-		c.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: true}
-	case keys.StepPublish:
-		d := sim.domainByID(task.Domain)
-		placement, err := d.Ring().NextIDAndSelector(task.Step.Algorithm, sim.now)
-		if err != nil {
-			return &apply.Rejection{Message: err.Error()}
+// recordFindings returns the findings of c about the records of d.
+func (sim *simulation) recordFindings(d *state.Domain, c health.Check) (list []finding) {
+	for _, r := range sim.st.CheckedRecords(d) {
+		for _, f := range c.Findings {
+			if f.Subject == r.Subject {
+				list = append(list, finding{r, f})
+			}
 		}
-		m := sim.newKeyMaterial(placement, d.Mode)
-		c.Material = &m
 	}
-	return sim.apply(c)
+	return list
+}
+
+// english returns the text of a.
+func english(a health.Advice) string {
+	return i18n.English().Format(i18n.Message{Code: a.Code, Values: a.Args.Values()})
 }

@@ -10,7 +10,6 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
 	"authd/internal/dnsprobe"
-	"authd/internal/i18n"
 	"authd/zone"
 )
 
@@ -39,10 +38,9 @@ func (maxSizeAnswerProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (tr
 	return traces, nil
 }
 
-// Nodes cache the results of ten thousand checks. An attacker with a name server and a few free
-// accounts must not be able to exhaust their memory.
-func TestReportSizeIsBounded(t *testing.T) {
-	const maxSize = 10 << 10 // 19 KiB without the limits
+// A check's result becomes a log entry, whose size a hostile name server must not control.
+func TestResultSizeIsBounded(t *testing.T) {
+	const maxSize = 12 << 10
 	st, d := newTestDomain(t)
 	for _, c := range []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{DMARCReportHost: parseNameOrEmpty("reports.p-dns.test")}}},
@@ -57,39 +55,10 @@ func TestReportSizeIsBounded(t *testing.T) {
 		st = next
 	}
 	other, _ := st.Domain(state.ID{2, 2, 2, 2, 2, 2, 2, 2, 2})
-	size := func(list ...i18n.Message) (bytes int) {
-		for _, msg := range list {
-			bytes += len(msg.Text)
-			for _, text := range msg.Values {
-				bytes += len(text)
-			}
-		}
-		return bytes
-	}
 	for _, d := range []*state.Domain{d, other} {
-		r, err := CheckFull(t.Context(), maxSizeAnswerProber{}, st, d)
-		if err != nil {
-			t.Fatal(err)
-		}
-		bytes := size(r.Notes...)
-		for _, rec := range r.Records {
-			bytes += len(rec.Answer) + size(rec.Advice)
-		}
-		if bytes > maxSize {
-			t.Errorf("report size = %d bytes, want at most %d", bytes, maxSize)
-		}
-	}
-	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
-		p, err := Preflight(t.Context(), maxSizeAnswerProber{}, st, "acme", parseNameOrEmpty("send.customer.test"), mode)
-		if err != nil {
-			t.Fatal(err)
-		}
-		bytes := size(p.Notes...) + len(p.DMARC) + len(strings.Join(p.CAA, ""))
-		for _, e := range p.Conflicts {
-			bytes += len(e.Name) + len(strings.Join(e.Records, ""))
-		}
-		if bytes > maxSize {
-			t.Errorf("preflight result size = %d bytes, want at most %d", bytes, maxSize)
+		check, err := Check(t.Context(), maxSizeAnswerProber{}, st, d)
+		if size := len(fmt.Sprint(check)); err != nil || !check.Valid() || size > maxSize {
+			t.Errorf("Check(%s) = %d bytes, %v; want a valid result of at most %d", d.Name, size, err, maxSize)
 		}
 	}
 }

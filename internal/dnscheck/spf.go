@@ -3,13 +3,9 @@ package dnscheck
 import (
 	"context"
 	"errors"
-	"fmt"
-	"strings"
-	"time"
 
 	"blitiri.com.ar/go/spf"
 
-	"authd/cluster/state"
 	"authd/internal/dnsprobe"
 	"authd/zone"
 )
@@ -70,36 +66,3 @@ func CountSPFLookups(ctx context.Context, prober Prober, requester dnsprobe.Requ
 	}
 	return c
 }
-
-// CheckPoolIncludes returns an error for each SPF record that d's pool includes and that receivers
-// reject. It ignores records that it cannot resolve. [CheckFull] does not call it, because all
-// checks would share the rate limit of the included record's name servers.
-func CheckPoolIncludes(ctx context.Context, prober Prober, st state.State, d *state.Domain) (errs []error) {
-	pool, ok := st.PlatformConfig().Pool(d.Pool)
-	if !ok {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, spfCountTimeout)
-	defer cancel()
-	ctx, release := dnsprobe.WithOptionalQueries(ctx)
-	defer release()
-	requester := newChecker(prober, st, d).requester()
-	for _, mechanism := range pool.SPF {
-		host, isInclude := strings.CutPrefix(mechanism, "include:")
-		n, err := zone.ParseHost(host)
-		if !isInclude || err != nil {
-			continue
-		}
-		switch cost := CountSPFLookups(ctx, prober, requester, n); {
-		case cost.PermError != "":
-			errs = append(errs, fmt.Errorf("%s: %s", mechanism, quoteRecord(cost.PermError)))
-		case cost.Lookups > MaxSPFLookups, cost.VoidLookups > MaxSPFVoidLookups:
-			errs = append(errs, fmt.Errorf("%s: too many DNS lookups", mechanism))
-		}
-	}
-	return errs
-}
-
-// spfCountTimeout limits the time that a check spends counting SPF lookups. Thousands of customers
-// may include the same mail provider, whose name servers are then rate limited.
-const spfCountTimeout = 2 * time.Second

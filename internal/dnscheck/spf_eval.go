@@ -62,7 +62,7 @@ func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string
 
 // evaluateIncludeOrCopy returns the SPF result at n for the servers of an include mechanism. The
 // record at n may have the mechanism itself, or a flattened copy. An error in the included record
-// is not the customer's to fix, and is left to [CheckPoolIncludes].
+// is not the customer's to fix.
 func (c *checker) evaluateIncludeOrCopy(ctx context.Context, include string, n zone.Name) spf.Result {
 	result := c.evaluateSPFIncludeWithCost(ctx, include, n)
 	if result == spf.Pass {

@@ -9,6 +9,7 @@ import (
 
 	"blitiri.com.ar/go/spf"
 
+	"authd/cluster/state/health"
 	"authd/internal/dnsprobe"
 	"authd/internal/i18n"
 	"authd/zone"
@@ -39,6 +40,10 @@ func (p txtProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []d
 		traces = append(traces, dnsprobe.Trace{Question: q, Views: []dnsprobe.ServerView{v}})
 	}
 	return traces, nil
+}
+
+func (txtProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+	return ctx, nil
 }
 
 func (txtProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
@@ -99,10 +104,10 @@ func TestCountSPFLookups(t *testing.T) {
 }
 
 // joinNoteTexts returns the texts of notes, separated by spaces.
-func joinNoteTexts(notes []i18n.Message) string {
+func joinNoteTexts(notes []health.Advice) string {
 	var all []string
 	for _, n := range notes {
-		all = append(all, n.Text)
+		all = append(all, i18n.English().Format(i18n.Message{Code: n.Code, Values: n.Args.Values()}))
 	}
 	return strings.Join(all, " ")
 }

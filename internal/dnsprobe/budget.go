@@ -3,6 +3,7 @@ package dnsprobe
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,22 +26,27 @@ type QueryBudget struct {
 	inFlightSince time.Time  // when inFlight last rose from zero
 	timeLeft      time.Duration
 	timer         *time.Timer
+	servers       map[netip.Addr]queryCounts
 }
+
+// queryCounts counts the queries of one check to one server.
+type queryCounts struct{ sent, answered int }
 
 // These are the limits of one check.
 const (
-	maxQueriesPerCheck = 300
+	// MaxQueriesPerCheck limits the queries to name servers and resolvers.
+	MaxQueriesPerCheck = 300
 	// maxResolverQueriesPerCheck limits the queries to resolvers, which all tenants share without
 	// fair queuing.
 	maxResolverQueriesPerCheck = 100
 	// maxQueryTimePerCheck limits the total time during which queries are in flight. Time spent in
 	// the rate limiter is excluded, so that a busy DNS provider does not make a check time out.
-	maxQueryTimePerCheck = time.Minute
+	maxQueryTimePerCheck = 20 * time.Second
 )
 
-// errBudgetExhausted is returned for the remaining queries of a check that has used up its
+// ErrBudgetExhausted is returned for the remaining queries of a check that has used up its
 // [QueryBudget].
-var errBudgetExhausted = errors.New("query not sent: query budget exhausted")
+var ErrBudgetExhausted = errors.New("query not sent: query budget exhausted")
 
 type budgetContextKey struct{}
 
@@ -49,7 +55,8 @@ type budgetContextKey struct{}
 func WithQueryBudget(ctx context.Context, priority Priority) (context.Context, *QueryBudget) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	b := &QueryBudget{priority: priority, cancel: cancel, timeLeft: maxQueryTimePerCheck}
-	b.queriesLeft.Store(maxQueriesPerCheck)
+	b.servers = map[netip.Addr]queryCounts{}
+	b.queriesLeft.Store(MaxQueriesPerCheck)
 	b.resolverQueriesLeft.Store(maxResolverQueriesPerCheck)
 	return context.WithValue(ctx, budgetContextKey{}, b), b
 }
@@ -79,7 +86,7 @@ func (b *QueryBudget) Release() { b.cancel(nil) }
 
 // QueriesUsed returns the number of queries sent to name servers and resolvers.
 func (b *QueryBudget) QueriesUsed() int {
-	return maxQueriesPerCheck - max(0, int(b.queriesLeft.Load()))
+	return MaxQueriesPerCheck - max(0, int(b.queriesLeft.Load()))
 }
 
 // ServerBusy reports whether a query was dropped because too many others were waiting for the same
@@ -104,17 +111,36 @@ func ensureBudget(ctx context.Context) (context.Context, *QueryBudget, func()) {
 	return ctx, b, b.Release
 }
 
+func (b *QueryBudget) countQuery(server netip.Addr, answered bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	n := b.servers[server]
+	n.sent++
+	if answered {
+		n.answered++
+	}
+	b.servers[server] = n
+}
+
+// isSilent reports whether server has had several queries of this check, and answered none.
+func (b *QueryBudget) isSilent(server netip.Addr) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	n := b.servers[server]
+	return n.answered == 0 && n.sent >= maxFailuresPerServer
+}
+
 // startQuery charges one query to the budget, and charges the elapsed time until done is called.
 func (b *QueryBudget) startQuery() (done func(), err error) {
 	if b.queriesLeft.Add(-1) < 0 {
-		return nil, errBudgetExhausted
+		return nil, ErrBudgetExhausted
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.inFlight++
 	if b.inFlight == 1 {
 		b.inFlightSince = time.Now()
-		b.timer = time.AfterFunc(b.timeLeft, func() { b.cancel(errBudgetExhausted) })
+		b.timer = time.AfterFunc(b.timeLeft, func() { b.cancel(ErrBudgetExhausted) })
 	}
 	return b.finishQuery, nil
 }

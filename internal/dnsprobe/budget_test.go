@@ -32,7 +32,7 @@ func TestOptionalQueriesChargeParentBudget(t *testing.T) {
 	if left := parent.queriesLeft.Load(); left != 0 {
 		t.Errorf("queries left = %d, want 0", left)
 	}
-	if _, err := optional.startQuery(); err != errBudgetExhausted {
-		t.Errorf("startQuery() = %v, want %v", err, errBudgetExhausted)
+	if _, err := optional.startQuery(); err != ErrBudgetExhausted {
+		t.Errorf("startQuery() = %v, want %v", err, ErrBudgetExhausted)
 	}
 }

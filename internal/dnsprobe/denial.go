@@ -33,14 +33,15 @@ func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, n
 	if err != nil || apex == "" || !randomName.In(apex) || isPrivateName(apex) {
 		return 0, nil // name has no valid sibling that may be queried
 	}
-	ctx, _, release := ensureBudget(ctx)
+	ctx, budget, release := ensureBudget(ctx)
 	defer release()
 	z, err := p.enclosingZone(ctx, apex)
 	if err != nil {
 		return 0, err
 	}
 	for _, s := range p.pickServers(z.servers, maxNSECProbeServers) {
-		if s.port == 0 && p.isForbiddenAddr(s.address) {
+		isForbidden := s.port == 0 && p.isForbiddenAddr(s.address)
+		if isForbidden || budget.isSilent(s.address) {
 			continue
 		}
 		to := netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort))

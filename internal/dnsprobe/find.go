@@ -29,6 +29,9 @@ func (p *Prober) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers
 	if isPrivateQuestion(q) {
 		return nil, privateNameError(q.Name)
 	}
+	if z := startZone(ctx, q); z != nil {
+		return z, nil
+	}
 	if !isParentSideType(q.Type) {
 		if p.config.Stub.zoneOf(q.Name) != "" {
 			return p.enclosingZone(ctx, q.Name)
@@ -44,6 +47,9 @@ func (p *Prober) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers
 func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServers, error) {
 	if s := p.config.Stub; s.zoneOf(name) != "" {
 		return &zoneServers{apex: s.zoneOf(name), servers: []server{{s.Server, s.Address.Addr(), s.Address.Port()}}}, nil
+	}
+	if z := startZone(ctx, zone.Question{Name: name}); z != nil && z.apex == name {
+		return z, nil
 	}
 	for _, at := range append(slices.Collect(name.Suffixes()), zone.Root) {
 		if z, ok := p.cache.getZone(at); ok {
@@ -110,14 +116,18 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 		err       error
 	}
 	hosts := parallelMap(names, func(n zone.Name) (found hostResult) {
-		found.addresses, found.err = p.lookupServerAddrs(ctx, n)
-		if len(found.addresses) == 0 {
-			// Only glue can locate the in-domain servers of a broken zone.
-			for _, g := range h.glue {
-				if g.Name == n {
-					found = hostResult{append(found.addresses, g.Address), nil}
-				}
+		var glue []netip.Addr
+		for _, g := range h.glue {
+			if g.Name == n && len(glue) < maxAddrsPerServer {
+				glue = append(glue, g.Address)
 			}
+		}
+		// A resolver with an empty cache can reach an in-domain server only through its glue.
+		if len(glue) == 0 || !n.In(h.childZone) {
+			found.addresses, found.err = p.lookupServerAddrs(ctx, n)
+		}
+		if len(found.addresses) == 0 && len(glue) > 0 {
+			return hostResult{addresses: glue}
 		}
 		return found
 	})

@@ -235,15 +235,15 @@ func TestProberAgainstKnotAndUnbound(t *testing.T) {
 	}
 }
 
-// checkTraces traces names in the lab and expects one view from each of the four running servers.
+// checkTraces traces names in the lab and expects one view from each of the three servers with UDP.
 func (l *lab) checkTraces(p *Prober) {
-	const numAnswering = 4
+	const numAnswering = 3
 	fromAll := func(view string) []string { return slices.Repeat([]string{view}, numAnswering) }
 	want := []struct {
 		question string
 		views    []string
 	}{
-		{"TXT k1._domainkey.customer.test", []string{"k1.old.test. → records TXT \"stranger\"", "k1.p-dns.test. → ours", "k1.p-dns.test. → ours", "k1.p-dns.test. → ours"}},
+		{"TXT k1._domainkey.customer.test", []string{"k1.old.test. → records TXT \"stranger\"", "k1.p-dns.test. → ours", "k1.p-dns.test. → ours"}},
 		{"TXT k2._domainkey.customer.test", fromAll("k2.other.test. → k2.p-dns.test. → ours")},
 		{"TXT k1.wild.customer.test", fromAll("w.p-dns.test. → ours (synthesized)")},
 		{"TXT k1.moved.customer.test", fromAll("k1.new.other.test. → records TXT \"here\" (synthesized)")},
@@ -263,8 +263,9 @@ func (l *lab) checkTraces(p *Prober) {
 		if !slices.Equal(got.viewSummaries(), want[i].views) {
 			l.Errorf("Trace(%s) views = %q (failures %q), want %q", want[i].question, got.viewSummaries(), got.ServerFailures, want[i].views)
 		}
-		if len(want[i].views) == numAnswering && (len(got.ServerFailures) != 1 || !strings.HasPrefix(got.ServerFailures[0], "gone.nic.test./127.0.0.7: ")) {
-			l.Errorf("Trace(%s) failures = %q, want one for gone.nic.test./127.0.0.7", want[i].question, got.ServerFailures)
+		namesGone := strings.Contains(fmt.Sprint(got.ServerFailures), "gone.nic.test./127.0.0.7: ")
+		if len(want[i].views) == numAnswering && (len(got.ServerFailures) != 2 || !namesGone) {
+			l.Errorf("Trace(%s) failures = %q, want c and gone", want[i].question, got.ServerFailures)
 		}
 		if v := got.Views; len(v) > 0 && v[0].TTL != 300 && v[0].TTL != 60 {
 			l.Errorf("Trace(%s) TTL = %d, want 300 or 60", want[i].question, v[0].TTL)

@@ -4,6 +4,7 @@
 // Start with [Prober], whose main methods are:
 //
 //   - [Prober.Trace] queries a zone's authoritative servers and follows alias chains to their end.
+//   - [Prober.StartAtTLD] makes traces independent of what the resolvers know about a domain.
 //   - [Prober.ZoneCuts] finds the zone cuts between two names.
 //   - [Prober.CheckDelegation] reports the parent side of a delegation.
 //   - [Prober.IsBogus] and [Prober.HasValidatingResolver] query the resolvers about DNSSEC.
@@ -167,7 +168,7 @@ func (p *Prober) resolve(ctx context.Context, name zone.Name, t uint16) (*dns.Ms
 	ctx, budget, release := ensureBudget(ctx)
 	defer release()
 	if budget.resolverQueriesLeft.Add(-1) < 0 {
-		return nil, errBudgetExhausted
+		return nil, ErrBudgetExhausted
 	}
 	// Disable DNSSEC validation, so that the servers of a bogus zone are still found.
 	m, err := p.queryResolvers(ctx, query{name: name, qtype: t, checkingDisabled: true})
@@ -230,6 +231,9 @@ type query struct {
 	// bit, which makes a resolver answer even if validation fails (RFC 4035, section 3.2.2).
 	recursionDesired, checkingDisabled bool
 	dnssecOK                           bool // the DO bit, which requests signatures (RFC 3225)
+	// needsUDP is set for a server that receivers must reach. Their resolvers use TCP only after a
+	// truncated response.
+	needsUDP bool
 }
 
 func (c query) message() *dns.Msg {
@@ -243,10 +247,16 @@ func (c query) message() *dns.Msg {
 }
 
 // exchange sends c over UDP, and retries over TCP if the response is truncated or does not arrive.
+// If c.needsUDP is set, it retries a lost query over UDP instead.
 func (p *Prober) exchange(ctx context.Context, c query) (*dns.Msg, error) {
 	var errs [2]error
 	for i, proto := range [...]string{"udp", "tcp"} {
 		m, err := p.sendOnce(ctx, proto, c)
+		if wasLost := err != nil && !isNotSent(err); wasLost && c.needsUDP && proto == "udp" {
+			if m, err = p.sendOnce(ctx, proto, c); err != nil {
+				return nil, fmt.Errorf("UDP: %w", err)
+			}
+		}
 		if err == nil && m.Truncated {
 			err = errors.New("response truncated")
 		}

@@ -13,21 +13,21 @@ import (
 	"authd/zone"
 )
 
-func TestQueryFallsBackToTCP(t *testing.T) {
+func TestQueryIsRetried(t *testing.T) {
 	good := authoritativeHandler("customer.test."+soaTextAfterOwner, "k1.customer.test. 60 IN CNAME k1.p-dns.test.")
 	for name, breakUDP := range map[string]func(m *dns.Msg){
 		"truncated": func(m *dns.Msg) { m.Truncated = true },
 		"dropped":   func(m *dns.Msg) { m.Rcode = rcodeNoResponse },
 	} {
 		t.Run(name, func(t *testing.T) {
-			var recursive atomic.Bool
+			var recursive, retried atomic.Bool
 			w := startServers(t, map[string]handler{
 				"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
 				"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) {
 					if m.RecursionDesired {
 						recursive.Store(true)
 					}
-					if tcp {
+					if retried.Swap(true) && tcp == (name == "truncated") {
 						good(m, q, tcp)
 					} else {
 						breakUDP(m)
@@ -92,7 +92,8 @@ func TestTraceLimitsAndDeduplicatesServers(t *testing.T) {
 				}
 			}
 			w := startServers(t, handlers)
-			got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
+			p := w.newProber(func(c *Config) { c.Timeout = maxTimeout }) // a retry would be counted
+			got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
 			if want := min(addresses, maxServersPerZone); len(got.Views) != want || serverQueries.Load() != int64(want) {
 				t.Errorf("got %d views from %d queries, want %d of each (failures %q)", len(got.Views), serverQueries.Load(), want, got.ServerFailures)
 			}

@@ -15,11 +15,6 @@ import (
 // networks that only the nodes can reach.
 var errNotPublic = errors.New("name server not queried because it has no public address: make it reachable from the Internet, or allow it with dns_checks.allowed_private_networks")
 
-// HasNoPublicServer reports whether t has no answer because no name server has a public address.
-func (t Trace) HasNoPublicServer() bool {
-	return len(t.Views) == 0 && slices.Contains(t.ServerFailures, errNotPublic.Error())
-}
-
 // errResolversFailed stands in for any failure of the node's own resolvers, whose details customers
 // must not see.
 var errResolversFailed = errors.New("this node's resolvers could not find the zone's name servers")

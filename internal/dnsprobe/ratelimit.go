@@ -41,7 +41,7 @@ const (
 	PriorityProven                              // a domain that has been verified, in the background
 	PriorityUnprovenInteractive                 // a domain that was never verified, while a user waits
 	PriorityUnproven                            // the first check of a domain that was never verified
-	PriorityLow                                 // follow-up checks, and repeated checks of unverified domains
+	PriorityLow                                 // repeated checks of such a domain
 	numPriorities
 )
 
@@ -101,6 +101,9 @@ func (l *rateLimiter) wait(ctx context.Context, to netip.Addr, req Requester, bu
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	if budget.ServerBusy() {
+		return errServerBusy // the check is already incomplete
+	}
 	l.mu.Lock()
 	q := l.queuesByServer[to]
 	if q == nil {
@@ -135,7 +138,7 @@ func (l *rateLimiter) wait(ctx context.Context, to netip.Addr, req Requester, bu
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		q.remove(budget.priority, ready)
-		if cause := context.Cause(ctx); cause == errBudgetExhausted {
+		if cause := context.Cause(ctx); cause == ErrBudgetExhausted {
 			return cause
 		}
 		budget.serverBusy.Store(true)
@@ -269,8 +272,8 @@ func (q *serverQueue) dequeue(priority Priority) chan struct{} {
 }
 
 // priorityForSpareSlot returns the priority that receives an unused slot: the highest priority of
-// the bucket that has waited longest. PriorityLow comes last, because otherwise the follow-up
-// checks of newly verified domains would delay all first checks.
+// the bucket that has waited longest. PriorityLow comes last, because otherwise the repeated
+// checks of abandoned claims would delay all first checks.
 func (q *serverQueue) priorityForSpareSlot() Priority {
 	next := PriorityLow
 	oldestSeq := uint64(math.MaxUint64)

@@ -181,7 +181,8 @@ type traceSession struct {
 
 // zoneToQuery is like [Prober.zoneToQuery], but uses the request's ZoneHint where it applies.
 func (w *traceSession) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers, error) {
-	if w.ZoneHint != "" && q.Name.In(w.ZoneHint) && !isParentSideType(q.Type) && !isPrivateQuestion(q) {
+	isInHint := w.ZoneHint != "" && q.Name.In(w.ZoneHint) && !isParentSideType(q.Type)
+	if isInHint && !isPrivateQuestion(q) && startZone(ctx, q) == nil {
 		return w.prober.enclosingZone(ctx, w.ZoneHint) // its servers refer to any child zone
 	}
 	return w.prober.zoneToQuery(ctx, q)
@@ -418,12 +419,24 @@ func (tr *questionTracer) exchange(ctx context.Context, s server, q zone.Questio
 	return m, err
 }
 
-// queryServer sends q to s, or returns errNotPublic if the address of s may not be queried.
+// queryServer sends q to s, or returns errNotPublic if the address of s may not be queried. It
+// skips a server that has ignored all queries of the check, which would otherwise use up its time.
 func (p *Prober) queryServer(ctx context.Context, s server, requester Requester, q zone.Question) (*dns.Msg, error) {
 	if s.port == 0 && p.isForbiddenAddr(s.address) {
 		return nil, errNotPublic
 	}
-	return p.exchange(ctx, query{serverAddr: netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort)), name: q.Name, qtype: uint16(q.Type), requester: requester})
+	ctx, budget, release := ensureBudget(ctx)
+	defer release()
+	if budget.isSilent(s.address) {
+		return nil, errUnresponsive
+	}
+	to := netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort))
+	c := query{serverAddr: to, name: q.Name, qtype: uint16(q.Type), requester: requester, needsUDP: true}
+	m, err := p.exchange(ctx, c)
+	if !isNotSent(err) {
+		budget.countQuery(s.address, err == nil)
+	}
+	return m, err
 }
 
 // A nextHop is where resolution continues: at an alias target, or at the servers of a child zone.

@@ -95,14 +95,14 @@ func TestTraceReportsUnusableAnswers(t *testing.T) {
 	}{
 		"refused":           {negativeAnswerHandler(dns.RcodeRefused), "answers REFUSED"},
 		"servfail":          {negativeAnswerHandler(dns.RcodeServerFailure), "answers SERVFAIL"},
-		"unresponsive":      {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "UDP: query timed out; TCP: query timed out"},
+		"unresponsive":      {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "UDP: query timed out"},
 		"always truncated":  {func(m *dns.Msg, q dns.Question, tcp bool) { m.Truncated = true }, "UDP: response truncated; TCP: response truncated"},
 		"not authoritative": {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Authoritative = false }, "is not authoritative for customer.test."},
 		"claims the root zone": {func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative = true
 			m.Ns = []dns.RR{mustRR("." + soaTextAfterOwner)}
 		}, "answers for . instead of customer.test."},
-		"mismatched":    {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Question[0].Name = "x.test." }, "UDP: response does not match the query; TCP: response does not match the query"},
+		"mismatched":    {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Question[0].Name = "x.test." }, "UDP: response does not match the query"},
 		"refers upward": {func(m *dns.Msg, q dns.Question, tcp bool) { m.Ns = append(m.Ns, mustRR(". 300 IN NS a.root.test.")) }, "refers to . instead of answering for customer.test."},
 	} {
 		t.Run(name, func(t *testing.T) {

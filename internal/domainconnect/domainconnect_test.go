@@ -28,7 +28,7 @@ const testDomainID = "5yga6p4qinol7qu4nyp72ou2bu"
 var acmePlatform = Platform{ProviderID: "acme.example", Name: "Acme", KeyDomain: "p-dns.test", RedirectHost: "setup.acme.example"}
 
 func delegatedDomain(domain string) api.Domain {
-	d := api.Domain{Domain: domain, Mode: api.ModeDelegated, ID: testDomainID}
+	d := api.Domain{Name: domain, Mode: api.ModeDelegated, ID: testDomainID}
 	for _, server := range []string{"ns1", "ns2"} {
 		d.Records = append(d.Records, api.Record{Name: domain, Type: "NS", Value: testDomainID + "." + server + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDelegation})
 	}
@@ -36,7 +36,7 @@ func delegatedDomain(domain string) api.Domain {
 }
 
 func cnameDomain(domain string) api.Domain {
-	d := api.Domain{Domain: domain, Mode: api.ModeCNAME, ID: testDomainID}
+	d := api.Domain{Name: domain, Mode: api.ModeCNAME, ID: testDomainID}
 	suffix := "-" + strings.ReplaceAll(domain, ".", "")[:4] // differs for each customer
 	for name, target := range map[string]string{
 		"acme1" + suffix + "._domainkey": "k1." + testDomainID + ".dkim", "acme3" + suffix + "._domainkey": "k3." + testDomainID + ".dkim", "acme-bounce" + suffix: testDomainID + ".bounce", "links" + suffix: testDomainID + ".click",
@@ -154,13 +154,13 @@ func TestProviderAddsRequiredRecords(t *testing.T) {
 		status, location := submitConsent(t, link, "no")
 		u, err := url.Parse(location)
 		if err != nil || status != http.StatusSeeOther || len(w.zoneRecords) != 2 || u.Query().Get("error") != "access_denied" || u.Query().Get("error_description") != "user_cancel" {
-			t.Errorf("%s: after declining, got status %d, location %s, zone %v, want a redirect with access_denied and an unchanged zone", d.Domain, status, location, w.zoneRecords)
+			t.Errorf("%s: after declining, got status %d, location %s, zone %v, want a redirect with access_denied and an unchanged zone", d.Name, status, location, w.zoneRecords)
 		}
 		if status, location = submitConsent(t, link, "yes"); status != http.StatusSeeOther || location != redirectURI {
-			t.Errorf("%s: after approving, got status %d, location %s, want 303, %s", d.Domain, status, location, redirectURI)
+			t.Errorf("%s: after approving, got status %d, location %s, want 303, %s", d.Name, status, location, redirectURI)
 		}
 		if got, want := formatRecords(w.zoneRecords[kept:]), formatRecords(d.Records); !slices.Equal(got, want) {
-			t.Errorf("%s: the provider added\n%s\nwant\n%s", d.Domain, strings.Join(got, "\n"), strings.Join(want, "\n"))
+			t.Errorf("%s: the provider added\n%s\nwant\n%s", d.Name, strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
 	}
 }
@@ -254,7 +254,7 @@ func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
 		"the whole zone":     {delegatedDomain("initech.example"), "initech.example"},
 		"an imported target": {imported, "initech.example"},
 		"another zone":       {cnameDomain("initech.example"), "globex.example"},
-		"no records":         {api.Domain{Domain: "initech.example", Mode: api.ModeCNAME, ID: testDomainID}, "initech.example"},
+		"no records":         {api.Domain{Name: "initech.example", Mode: api.ModeCNAME, ID: testDomainID}, "initech.example"},
 	} {
 		if a, err := NewApplyRequest(acmePlatform, "Initech", c.domain, c.zone); err == nil {
 			t.Errorf("%s: NewApplyRequest() = %+v, want an error", name, a)

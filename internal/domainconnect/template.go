@@ -54,14 +54,14 @@ type ApplyRequest struct {
 // adds exactly the records that authd requires, and an old template stops matching when the
 // platform changes its names.
 func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (ApplyRequest, error) {
-	base := d.Domain
+	base := d.Name
 	if d.Mode == api.ModeDelegated {
-		_, base, _ = strings.Cut(d.Domain, ".") // providers do not add NS records at the base name itself
+		_, base, _ = strings.Cut(d.Name, ".") // providers do not add NS records at the base name itself
 	}
 	app := ApplyRequest{Domain: zone, ID: d.ID, LabelSuffix: commonLabelSuffix(d.Records), Account: SanitizeName(account)}
 	var ok bool
 	if app.Host, ok = relativeName(base, zone); !ok {
-		return app, fmt.Errorf("build template for %s: the customer would have to delegate all of %s", d.Domain, zone)
+		return app, fmt.Errorf("build template for %s: the customer would have to delegate all of %s", d.Name, zone)
 	}
 	app.Template = api.DomainConnectTemplate{
 		ProviderID: p.ProviderID, ProviderName: p.Name, ServiceName: "Mail from your own domain", Version: 1,
@@ -77,7 +77,7 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 		target := strings.TrimSuffix(r.Value, ".")
 		pointsTo := strings.Replace(target, d.ID, "%"+idTemplateVariable+"%", 1)
 		if !ok || host == "" || pointsTo == target {
-			return app, fmt.Errorf("build template for %s: record %s %s %s is specific to this customer", d.Domain, r.Name, r.Type, r.Value)
+			return app, fmt.Errorf("build template for %s: record %s %s %s is specific to this customer", d.Name, r.Name, r.Type, r.Value)
 		}
 		if app.LabelSuffix != "" {
 			host = strings.Replace(host, "-"+app.LabelSuffix, "-%"+suffixTemplateVariable+"%", 1)
@@ -86,7 +86,7 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 		fmt.Fprintln(hash, r.Type, host, pointsTo)
 	}
 	if len(app.Template.Records) == 0 {
-		return app, fmt.Errorf("build template for %s: no records to add", d.Domain)
+		return app, fmt.Errorf("build template for %s: no records to add", d.Name)
 	}
 	prefix := map[bool]string{true: "mail-zone-", false: "mail-names-"}[d.Mode == api.ModeDelegated]
 	app.Template.ServiceID = prefix + strings.ToLower(base32.StdEncoding.EncodeToString(hash.Sum(nil)[:5]))

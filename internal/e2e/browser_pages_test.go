@@ -30,7 +30,7 @@ type browserEnv struct {
 const demoDomain = "send.initech.example"
 
 // unprovenWarning is part of the warning on the setup page of a domain that was never verified.
-const unprovenWarning = "If you do not know this customer"
+const unprovenWarning = "you know who sent you this link"
 
 // TestSetupPageAndConsoleInBrowser runs customer and staff scenarios in a real browser. The two
 // groups run in parallel, because the customer mostly waits and the staff mostly read.
@@ -316,8 +316,8 @@ func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
 		})
 		p.checkDefects()
 	}
-	p.click("Check now")
-	p.waitForText("Last check")
+	p.waitForNavigation(func() { p.click("Check now") })
+	p.waitForText("Waiting for the records")
 }
 
 // signIn signs in to the console of a node with a token, in a new tab.
@@ -337,7 +337,8 @@ const maxConsolePageKinds = 60
 // testAllConsolePages crawls the console with a token of each scope, and checks that no link leads
 // to an error.
 func (env *browserEnv) testAllConsolePages(t *testing.T) {
-	if _, err := env.admin.StartRotation(t.Context(), api.StartRotationRequest{Scope: api.RotationScope{Tenant: "acme"}, IsDrill: true, Reason: "exercise"}); err != nil {
+	rotation := api.StartRotationRequest{Selection: api.Selection{Tenant: "acme"}, Reason: "exercise"}
+	if _, err := env.admin.StartRotation(t.Context(), rotation); err != nil {
 		t.Fatal(err)
 	}
 	checked := map[string]bool{}

@@ -27,7 +27,7 @@ import (
 const (
 	defaultBulkRotationDomains = 1000
 	numSampledKeyNames         = 100
-	revocationSampleInterval   = 10 * time.Millisecond
+	latencySampleInterval      = 10 * time.Millisecond
 	numSourceSubnets           = 64 // each a /24, to stay below the rate limit
 	bulkRotationSettleTimeout  = 3 * time.Minute
 	maxBulkKeySwitchDuration   = time.Second
@@ -45,9 +45,9 @@ const (
 //	AUTHD_FLEET=10000 go test ./internal/e2e -run TestBulkEmergencyRotationReachesAllNodes -v
 const bulkDomainsEnvVar = "AUTHD_FLEET"
 
-// TestBulkEmergencyRotationReachesAllNodes rotates the keys of every domain in a pool while it
-// queries three nodes for a sample of the names every 10 ms. Afterwards it checks all names on all
-// nodes.
+// TestBulkEmergencyRotationReachesAllNodes reports the keys of every domain in a pool as leaked,
+// while it queries three nodes for a sample of the names every 10 ms. After the grace period, it
+// checks all names on all nodes.
 func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -66,9 +66,9 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	c.restartWithClockOffset(standbyReadyDelay)
 	before := c.fetchSnapshot()
 
-	var samplers []*revocationSampler
+	var samplers []*latencySampler
 	for node := 1; node <= numLabNodes; node++ {
-		samplers = append(samplers, startRevocationSampler(l, c.dnsAddr(node), domainIDs))
+		samplers = append(samplers, startLatencySampler(l, c.dnsAddr(node), domainIDs))
 	}
 	idleDuration := idleSampleDuration
 	if !checkTiming {
@@ -79,51 +79,41 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	for _, s := range samplers {
 		s.markRotationStart(start)
 	}
-	var rotation struct {
-		ID       string            `json:"id"`
-		State    api.RotationState `json:"state"`
-		Switched int               `json:"switched_domains"`
-	}
-	c.mustRequest(1, "POST", "/v1/rotations", map[string]any{
-		"scope": map[string]any{"pool": "default"}, "emergency": true, "old_key_action": "revoke", "reason": "leaked",
-	}, &rotation)
-	c.eventually(bulkRotationSettleTimeout, "all sampled names to switch on every node", func() error {
-		for i, s := range samplers {
-			if n := s.numUnrevokedKeys(); n > 0 {
-				return fmt.Errorf("node %d answers %d of the sampled names with the old key", i+1, n)
+	request := api.StartEmergencyRequest{Selection: api.Selection{Pool: "default"}, Reason: "leaked"}
+	c.mustRequest(1, "POST", "/v1/rotations/emergency", request, nil)
+	for node := 1; node <= numLabNodes; node++ {
+		c.eventually(bulkRotationSettleTimeout, "the emergency to finish", func() error {
+			var list api.RotationList
+			c.mustRequest(node, "GET", "/v1/rotations", nil, &list)
+			if len(list.Items) != 1 || list.Items[0].FinishedAt == nil || list.Items[0].DoneDomains != domains {
+				return fmt.Errorf("node %d has the rotations %+v, want %d domains done", node, list.Items, domains)
 			}
-		}
-		return nil
-	})
-	switchDuration := time.Duration(0)
-	busyP99 := time.Duration(0)
+			return nil
+		})
+	}
+	switchDuration := time.Since(start)
 	var idle, busy []time.Duration
 	for _, s := range samplers {
 		s.stop()
-		switchDuration = max(switchDuration, s.lastRevocationSeenAt.Sub(start))
 		idle = append(idle, s.latenciesBeforeRotation...)
 		busy = append(busy, s.latenciesDuringRotation...)
 	}
-	c.eventually(bulkRotationSettleTimeout, "the rotation to finish", func() error {
-		c.mustRequest(1, "GET", "/v1/rotations/"+rotation.ID, nil, &rotation)
-		if rotation.State != api.RotationDone || rotation.Switched != domains {
-			return fmt.Errorf("rotation is %s with %d domains switched, want done with %d", rotation.State, rotation.Switched, domains)
-		}
-		return nil
-	})
-	c.waitForReplication(1, 2, 3)
-	numWrong := 0
+	c.checkSecondKeysSign(c.decodeSnapshot(c.fetchSnapshot()))
+
+	grace := time.Duration(keys.DefaultTiming().Grace) * time.Second
+	c.restartWithClockOffset(standbyReadyDelay + grace)
 	for node := 1; node <= numLabNodes; node++ {
-		if mismatches := c.checkRotatedKeys(node, domainIDs); len(mismatches) > 0 {
-			numWrong += len(mismatches)
-			t.Errorf("node %d: %d of %d names are wrong, among them %s", node, len(mismatches), 2*domains, strings.Join(mismatches[:min(5, len(mismatches))], ", "))
-		}
+		c.eventually(bulkRotationSettleTimeout, "the leaked keys to be revoked", func() error {
+			if wrong := c.checkRotatedKeys(node, c.decodeSnapshot(before)); len(wrong) > 0 {
+				return fmt.Errorf("node %d gives %d wrong answers, among them %s", node, len(wrong), wrong[0])
+			}
+			return nil
+		})
 	}
-	applyDuration := c.timeBulkRotationApply(before, domains)
-	busyP99 = p99(busy)
-	t.Logf("%d domains, %d names at %d nodes every %s: all switched after %s; pure Apply %s (%.2f times); latency p99 idle %s, during %s (%.2f times); %d names swept, %d wrong",
-		domains, numSampledKeyNames, numLabNodes, revocationSampleInterval, switchDuration.Round(time.Millisecond), applyDuration.Round(time.Millisecond), float64(switchDuration)/float64(applyDuration),
-		p99(idle), busyP99, float64(busyP99)/float64(p99(idle)), 2*domains*numLabNodes, numWrong)
+	applyDuration := c.timeEmergencyApply(c.decodeSnapshot(before))
+	busyP99 := p99(busy)
+	t.Logf("%d domains switched after %s; Apply alone takes %s; p99 latency was %s before and %s meanwhile",
+		domains, switchDuration.Round(time.Millisecond), applyDuration.Round(time.Millisecond), p99(idle), busyP99)
 	if !checkTiming {
 		return
 	}
@@ -144,9 +134,9 @@ func (c *cluster) importDomains(n int, mode string) (domainIDs []string) {
 	c.Helper()
 	c.createPoolsAndTenant("default")
 	var b strings.Builder
-	b.WriteString("tenant,domain,mode,pool,labels\n")
+	b.WriteString("tenant,domain,mode,pool\n")
 	for i := range n {
-		fmt.Fprintf(&b, "acme,c%d.fleet.test,%s,default,\n", i, mode)
+		fmt.Fprintf(&b, "acme,c%d.fleet.test,%s,default\n", i, mode)
 	}
 	file := filepath.Join(c.dir, "fleet.csv")
 	if err := os.WriteFile(file, []byte(b.String()), 0o600); err != nil {
@@ -169,8 +159,11 @@ func (c *cluster) waitForStandbyKeys(domains int) {
 	c.eventually(max(bulkRotationSettleTimeout, time.Duration(domains)*20*time.Millisecond), "all standby keys to be confirmed", func() error {
 		// Poll slowly, because reading a snapshot costs more than confirming the keys.
 		time.Sleep(time.Duration(domains) * 100 * time.Microsecond)
-		for d := range c.decodeSnapshot(c.fetchSnapshot()).Domains(state.ID{}) {
-			if k, ok := d.Ring().StandbyKey(keys.RSA2048); !ok || k.ServedByAllAt == 0 {
+		st := c.decodeSnapshot(c.fetchSnapshot())
+		served := st.Watermarks().Servers.UpTo()
+		isServedStandby := func(s keys.Slot) bool { return s.Stage == keys.Standby && s.Since < served }
+		for d := range st.Domains(state.ID{}) {
+			if !slices.ContainsFunc(d.Rings[0].Slots, isServedStandby) {
 				return fmt.Errorf("%s has no confirmed standby key", d.Name.Host())
 			}
 		}
@@ -194,60 +187,73 @@ func (c *cluster) decodeSnapshot(data []byte) state.State {
 	return st
 }
 
-// timeBulkRotationApply returns how long the state machine alone takes to apply the same bulk
-// rotation to the snapshot in data.
-func (c *cluster) timeBulkRotationApply(data []byte, domains int) time.Duration {
+// timeEmergencyApply returns how long the state machine alone takes to switch the domains of st.
+func (c *cluster) timeEmergencyApply(st state.State) time.Duration {
 	c.Helper()
-	st := c.decodeSnapshot(data)
-	id := state.ID{1}
 	at := time.Now().Add(standbyReadyDelay).Unix()
-	apply := func(command state.Command) {
-		st, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: at, Actor: "admin-1", Command: command}})
+	apply := func(commands ...state.Command) {
+		var entries []state.Entry
+		for _, command := range commands {
+			entries = append(entries, state.Entry{At: at, Actor: "admin-1", Command: command})
+		}
+		st, _, _ = st.Apply(st.Index()+1, entries)
 	}
 	start := time.Now()
-	apply(state.StartRotation{ID: id, RotationSpec: state.RotationSpec{
-		Scope: state.RotationScope{Pool: "default"}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: uint32(domains),
-	}})
-	for len(st.Rotations().DueIDs(at)) > 0 {
-		apply(state.AdvanceRotation{ID: id})
+	spec := state.RotationSpec{Scope: state.RotationScope{Pool: "default"}, Leak: state.LeakSigned}
+	apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
+	for st.RotationsNeedAdvance() {
+		apply(state.AdvanceRotations{})
 	}
+	var switches []state.Command
+	for task := range st.Tasks(state.QueueUrgent, state.Task{}, at) {
+		switches = append(switches, state.AdvanceDomain{ID: task.Domain.ID})
+	}
+	apply(switches...)
 	elapsed := time.Since(start)
-	if r, ok := st.Rotations().Get(id); !ok || int(r.Switched) != domains {
-		c.Fatalf("rotation applied to the snapshot = %+v, want %d domains switched", r, domains)
-	}
+	c.checkSecondKeysSign(st)
 	return elapsed
 }
 
-// checkRotatedKeys queries a node for both key slots of every domain. It returns the answers that
-// do not show a revoked first key and a live second key with the long TTL.
-func (c *cluster) checkRotatedKeys(node int, domainIDs []string) (mismatches []string) {
+// checkSecondKeysSign checks that every domain of st has switched exactly once.
+func (c *cluster) checkSecondKeysSign(st state.State) {
+	c.Helper()
+	for d := range st.Domains(state.ID{}) {
+		if active := d.Rings[0].Active(); active != 1 {
+			c.Fatalf("active slot of %s = %d, want 1", d.Name.Host(), active)
+		}
+	}
+}
+
+// checkRotatedKeys queries a node for the keys that the domains had before an emergency. It returns
+// the answers that still have the active key, or lack the standby key.
+func (c *cluster) checkRotatedKeys(node int, before state.State) (mismatches []string) {
 	c.Helper()
 	const domainsPerConn = 100 // far below the server's limit of queries per connection
-	for batch := range slices.Chunk(domainIDs, domainsPerConn) {
+	for batch := range slices.Chunk(slices.Collect(before.Domains(state.ID{})), domainsPerConn) {
 		mismatches = append(mismatches, c.checkRotatedKeysBatch(node, batch)...)
 	}
 	return mismatches
 }
 
-func (c *cluster) checkRotatedKeysBatch(node int, domainIDs []string) (mismatches []string) {
+func (c *cluster) checkRotatedKeysBatch(node int, domains []*state.Domain) (mismatches []string) {
 	c.Helper()
 	conn, err := dns.DialTimeout("tcp", c.dnsAddr(node), dnsTimeout)
 	if err != nil {
 		c.Fatal(err)
 	}
 	defer conn.Close()
-	for _, domainID := range domainIDs {
-		for _, slot := range []string{"k1", "k2"} {
-			q := new(dns.Msg).SetQuestion(slot+"."+domainID+".dkim.p-dns.test.", dns.TypeTXT)
+	for _, d := range domains {
+		for slot := range d.Slots() {
+			name, _ := d.KeyRecordName(slot.Selector)
 			_ = conn.SetDeadline(time.Now().Add(dnsTimeout))
-			if err := conn.WriteMsg(q); err != nil {
+			if err := conn.WriteMsg(new(dns.Msg).SetQuestion(name.Host()+".", dns.TypeTXT)); err != nil {
 				c.Fatal(err)
 			}
 			got, err := conn.ReadMsg()
 			if err != nil {
 				c.Fatal(err)
 			}
-			if len(got.Answer) != 1 || (slot == "k1") != isRevokedKeyRecord(got.Answer[0]) || slot == "k2" && got.Answer[0].Header().Ttl != uint32(keys.TTLLong) {
+			if len(got.Answer) != 1 || publishesKey(got.Answer[0], slot.Key) != (slot.Stage == keys.Standby) {
 				mismatches = append(mismatches, fmt.Sprint(got.Answer))
 			}
 		}
@@ -255,14 +261,13 @@ func (c *cluster) checkRotatedKeysBatch(node int, domainIDs []string) (mismatche
 	return mismatches
 }
 
-func isRevokedKeyRecord(rr dns.RR) bool {
+func publishesKey(rr dns.RR, key keys.Key) bool {
 	txt, ok := rr.(*dns.TXT)
-	return ok && strings.HasSuffix(strings.Join(txt.Txt, ""), "p=")
+	return ok && strings.Join(txt.Txt, "") == key.Payload
 }
 
-// A revocationSampler repeatedly queries one node for the old keys of a sample of domains. It
-// records the latencies, and when each key is first served as revoked, with an empty p= tag.
-type revocationSampler struct {
+// A latencySampler repeatedly queries one node for the keys of a sample of domains.
+type latencySampler struct {
 	queries [][]byte
 	sockets []net.Conn
 	quit    chan struct{}
@@ -270,14 +275,12 @@ type revocationSampler struct {
 
 	mu                                               sync.Mutex // guards the fields below
 	rotationStart                                    time.Time  // zero until the rotation starts
-	unrevokedQueryIDs                                map[uint16]bool
-	lastRevocationSeenAt                             time.Time
 	latenciesBeforeRotation, latenciesDuringRotation []time.Duration
 }
 
-func startRevocationSampler(l *lab, server string, domainIDs []string) *revocationSampler {
+func startLatencySampler(l *lab, server string, domainIDs []string) *latencySampler {
 	l.Helper()
-	s := &revocationSampler{quit: make(chan struct{}), stopped: make(chan struct{}), unrevokedQueryIDs: map[uint16]bool{}}
+	s := &latencySampler{quit: make(chan struct{}), stopped: make(chan struct{})}
 	for i := range numSampledKeyNames {
 		q := new(dns.Msg).SetQuestion("k1."+domainIDs[i*len(domainIDs)/numSampledKeyNames]+".dkim.p-dns.test.", dns.TypeTXT)
 		q.Id = uint16(i)
@@ -286,7 +289,6 @@ func startRevocationSampler(l *lab, server string, domainIDs []string) *revocati
 			l.Fatal(err)
 		}
 		s.queries = append(s.queries, wire)
-		s.unrevokedQueryIDs[q.Id] = true
 	}
 	for i := range numSourceSubnets {
 		d := net.Dialer{LocalAddr: &net.UDPAddr{IP: net.IPv4(127, 9, byte(i), 1)}}
@@ -301,19 +303,13 @@ func startRevocationSampler(l *lab, server string, domainIDs []string) *revocati
 	return s
 }
 
-func (s *revocationSampler) markRotationStart(start time.Time) {
+func (s *latencySampler) markRotationStart(start time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.rotationStart = start
 }
 
-func (s *revocationSampler) numUnrevokedKeys() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.unrevokedQueryIDs)
-}
-
-func (s *revocationSampler) stop() {
+func (s *latencySampler) stop() {
 	select {
 	case <-s.quit:
 	default:
@@ -322,9 +318,9 @@ func (s *revocationSampler) stop() {
 	<-s.stopped
 }
 
-func (s *revocationSampler) run() {
+func (s *latencySampler) run() {
 	defer close(s.stopped)
-	tick := time.NewTicker(revocationSampleInterval)
+	tick := time.NewTicker(latencySampleInterval)
 	defer tick.Stop()
 	for i := 0; ; i++ {
 		select {
@@ -341,7 +337,7 @@ func (s *revocationSampler) run() {
 
 // sample sends each query once and reads the replies. It measures each latency from the time its
 // own query was sent.
-func (s *revocationSampler) sample(conn net.Conn) {
+func (s *latencySampler) sample(conn net.Conn) {
 	var sent [numSampledKeyNames]time.Time
 	for i, q := range s.queries {
 		sent[i] = time.Now()
@@ -364,10 +360,6 @@ func (s *revocationSampler) sample(conn net.Conn) {
 			s.latenciesBeforeRotation = append(s.latenciesBeforeRotation, now.Sub(sent[id]))
 		} else {
 			s.latenciesDuringRotation = append(s.latenciesDuringRotation, now.Sub(sent[id]))
-			if s.unrevokedQueryIDs[id] && bytes.HasSuffix(b[:n], []byte("p=")) {
-				delete(s.unrevokedQueryIDs, id)
-				s.lastRevocationSeenAt = now
-			}
 		}
 		s.mu.Unlock()
 	}

@@ -79,7 +79,6 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	env.startResolver()
 	env.verifyDomain(d.ID, api.DomainVerified)
 	env.checkDMARCReportAuthorization(cnameDomain)
-	env.fetchKeysAsSigner(cnameDomain)
 	selector := strings.TrimSuffix(env.waitActiveKeyRecordName(cnameDomain), "._domainkey."+cnameDomain+".")
 
 	h.writeHostFile("/etc/exim4/exim4.conf", fmt.Sprintf(reportingEximConfig, h.address))
@@ -87,7 +86,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	h.startProcess("exim", h.hostCommand("exim4", "-bdf", "-q1s"))
 	h.sendDMARCReport("gz", selector, 12000)
 	h.sendDMARCReport("zip", selector, 345)
-	env.waitForDMARCTotals("12,345 messages passed and none failed", selector)
+	env.waitForDMARCTotals("12,345 messages passed and none failed")
 
 	files, err := filepath.Glob(filepath.Join(savedReportsDir, "*.eml"))
 	if err != nil || len(files) != 2 {
@@ -120,19 +119,6 @@ func (h *mailHost) installReceiverDKIMKey() (record string) {
 	h.writeHostFile("/etc/exim4/dkim.key", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
 	text := base64.StdEncoding.EncodeToString(public)
 	return fmt.Sprintf("mail._domainkey TXT \"v=DKIM1; k=rsa; p=%s\" %q\n", text[:200], text[200:])
-}
-
-// fetchKeysAsSigner fetches a domain's keys with a new signer token, as a mail server of the
-// platform would.
-func (env *internetEnv) fetchKeysAsSigner(domain string) {
-	env.Helper()
-	var created struct{ Secret string }
-	env.mustRequest(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"scope": "signer", "enforces_from": true}, &created)
-	signer := *env.cluster
-	signer.token = created.Secret
-	if out, err := signer.runCLI(1, "key", "fetch", domain); err != nil {
-		env.Fatalf("authd key fetch: %v: %s", err, out)
-	}
 }
 
 // checkDMARCReportAuthorization checks that the domain's DMARC record names the platform's report
@@ -210,19 +196,17 @@ func wrapBase64(text string) string {
 	return wrapped.String() + text
 }
 
-// waitForDMARCTotals waits until every command that shows DMARC totals prints want. It then checks
+// waitForDMARCTotals waits until "authd show" prints want. It then checks
 // that the metrics count two reports.
-func (env *internetEnv) waitForDMARCTotals(want, selector string) {
+func (env *internetEnv) waitForDMARCTotals(want string) {
 	env.Helper()
-	for _, command := range [][]string{{"key", "show", cnameDomain, selector}, {"check", "news@" + cnameDomain}, {"show", cnameDomain}} {
-		env.eventually(labSettleTimeout, "the reports in authd "+strings.Join(command, " "), func() error {
-			out, err := env.runCLI(3, command...) // node 3 did not receive a report itself
-			if err != nil || !strings.Contains(out, want) {
-				return fmt.Errorf("error = %v, want output containing %q:\n%s", err, want, out)
-			}
-			return nil
-		})
-	}
+	env.eventually(labSettleTimeout, "the reports in authd show", func() error {
+		out, err := env.runCLI(3, "show", cnameDomain) // node 3 did not receive a report itself
+		if err != nil || !strings.Contains(out, want) {
+			return fmt.Errorf("error = %v, want output containing %q:\n%s", err, want, out)
+		}
+		return nil
+	})
 	results := ""
 	for i := 1; i <= 2; i++ {
 		r := env.mustRequest(i, "GET", "/metrics", nil, nil)

@@ -72,8 +72,9 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	if texts, err := lookupTXT(name); err != nil || len(texts) != 1 {
 		t.Errorf("lookupTXT(%s) = %q, %v; want one record", name, texts, err)
 	}
+	env.waitForReplication(1, 2, 3)
 	if d := env.fetchRecordsVisibleAt(trusted.Domain); !d.IsZero() {
-		t.Errorf("records_visible_at = %s after the caches expired, want it unset", d)
+		t.Errorf("until = %s after the caches expired, want it unset", d)
 	}
 }
 
@@ -127,11 +128,12 @@ func (env *internetEnv) waitForDNSKEY(server, apex string) (key *dns.DNSKEY) {
 // the domain's records. It returns the zero time if they can find them now.
 func (env *internetEnv) fetchRecordsVisibleAt(domain string) time.Time {
 	env.Helper()
-	var d struct {
-		VisibleAt time.Time `json:"records_visible_at"`
-	}
+	var d api.Domain
 	env.mustRequest(2, "GET", "/v1/domains/"+domain, nil, &d)
-	return d.VisibleAt
+	if d.CanSend() || d.Problems[0].Until == nil {
+		return time.Time{}
+	}
+	return *d.Problems[0].Until
 }
 
 // checkKeyWaitDeadlineShown checks that the CLI and the setup page both show until when the
@@ -139,7 +141,7 @@ func (env *internetEnv) fetchRecordsVisibleAt(domain string) time.Time {
 func (env *internetEnv) checkKeyWaitDeadlineShown(domain string, until time.Time) {
 	env.Helper()
 	timestamp := until.UTC().Format(time.RFC3339)
-	for _, command := range [][]string{{"show", domain}, {"check", domain, "--records-only"}, {"check", "news@" + domain}} {
+	for _, command := range [][]string{{"show", domain}, {"domain", "verify", domain}, {"mail", "check", "news@" + domain}} {
 		if out, _ := env.runCLI(1, command...); !strings.Contains(out, timestamp) {
 			// The command may fail, because the domain is not ready.
 			env.Errorf("output of authd %s does not contain %s:\n%s", strings.Join(command, " "), timestamp, out)
@@ -154,7 +156,7 @@ func (env *internetEnv) checkKeyWaitDeadlineShown(domain string, until time.Time
 	}
 	defer resp.Body.Close()
 	page, err := io.ReadAll(resp.Body)
-	if err != nil || !strings.Contains(string(page), `datetime="`+timestamp) || !strings.Contains(string(page), "still remember that they were not there") {
+	if err != nil || !strings.Contains(string(page), `datetime="`+timestamp) || !strings.Contains(string(page), "is not ready yet") {
 		env.Errorf("setup page does not explain the wait until %s (error: %v):\n%s", timestamp, err, page)
 	}
 }

@@ -54,25 +54,25 @@ func TestResolversValidateSignedZones(t *testing.T) {
 		env.checkDayWithoutSigningSecondary()
 		env.moveSigningSecondary(ds)
 	}
-	for _, flags := range [][]string{{"--reason", "planned"}, {"--emergency", "--reason", "lab", "--old-key-action", "revoke"}} {
+	for _, command := range [][]string{{"domain", "rotate"}, {"rotation", "start-emergency", "--yes"}} {
 		before := env.activeSelector()
 		env.advanceClock(3 * time.Hour) // let the standby key become ready
-		env.eventually(labSettleTimeout, "rotating "+strings.Join(flags, " "), func() error {
-			out, err := env.runCLI(1, append([]string{"rotate", cnameDomain}, flags...)...)
+		env.eventually(labSettleTimeout, "authd "+strings.Join(command, " "), func() error {
+			out, err := env.runCLI(1, append(command, cnameDomain, "--reason", "lab")...)
 			if err != nil {
 				return errors.New(out)
 			}
 			return nil
 		})
 		// p-dns.example is not delegated here. Once the leader has noticed that, its slot cannot
-		// sign, and the second rotation must wait about a day to reuse the first slot.
+		// sign, and the second rotation may have to return to the first key.
 		env.eventuallyAdvancingClock(6*time.Hour, "a different key to become active", func() error {
 			if after := env.activeSelector(); after == before || after == "" {
 				return fmt.Errorf("active selector is %s, want a new one", after)
 			}
 			return nil
 		})
-		env.checkResolverValidates("after authd rotate " + strings.Join(flags, " "))
+		env.checkResolverValidates("after authd " + strings.Join(command, " "))
 		env.waitSecondariesIdentical()
 	}
 

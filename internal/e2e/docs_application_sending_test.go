@@ -31,6 +31,7 @@ type sendingSession struct {
 
 // A deliveredMessage is a signed message, with the answer from which it was built.
 type deliveredMessage struct {
+	from   string
 	sender api.Sender
 	text   []byte
 }
@@ -54,7 +55,9 @@ func TestDocumentedApplicationSends(t *testing.T) {
 	s.sendCustomerMail()
 	s.checkHosts(s.messages[0], "ip4:192.0.2.0/24", "mx.old.example.", "192.0.2.80")
 
-	s.mustRun("authd rotate wonka.example")
+	oldKey := s.signingKey("wonka.example").Selector
+	s.mustRun("authd domain rotate wonka.example")
+	s.waitUntil("the next key signs", func() bool { return s.signingKey("wonka.example").Selector != oldKey })
 	s.sendCustomerMail()
 	s.mustRun("authd pool set main --wait --spf ip4:198.51.100.0/24 --mx '10 mx.new.example.' --tracking-a 198.51.100.80")
 	s.sendCustomerMail()
@@ -63,11 +66,11 @@ func TestDocumentedApplicationSends(t *testing.T) {
 		s.checkHosts(m, "ip4:198.51.100.0/24", "mx.new.example.", "198.51.100.80")
 	}
 
-	// The last node answers without a quorum. The address is new, so no answer is cached.
+	// The last node answers without a quorum. The domain is new, so no answer is cached.
 	s.mustRun("kill -9 $(cat authd-dev/node-1/pid) $(cat authd-dev/node-2/pid)")
 	for _, app := range s.apps {
-		if got := app.sendMail("acme", "a/b+c?@acme.example", func(sender api.Sender) bool {
-			return *sender.From == "a/b+c?@acme.example"
+		if got := app.sendMail("acme", "a/b+c?@send.acme.example", func(from string, _ api.Sender) bool {
+			return from == "a/b+c?@send.acme.example"
 		}); got != "sent" {
 			t.Errorf("%s: sendMail with one node left = %q, want sent", app.language, got)
 		}
@@ -84,7 +87,7 @@ func startSendingSession(t *testing.T) *sendingSession {
 	for _, language := range docLanguages {
 		s.apps = append(s.apps, startDocApplication(t, language, nodes, s.mustRun("cat authd-dev/app.token")))
 	}
-	signer, err := api.NewClient(api.ClientConfig{NodeAddresses: s.nodes, Token: s.mustRun("cat authd-dev/mail-server.token"), SignerName: "demo-mail-server"})
+	signer, err := api.NewClient(api.ClientConfig{NodeAddresses: s.nodes, Token: s.mustRun("cat authd-dev/mail-server.token")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -116,11 +119,8 @@ func (s *sendingSession) checkSeededTenants() {
 			s.Fatalf("%s names no tenant for %s", apiDocPath, action)
 		}
 		for _, app := range s.apps {
-			got := app.sendMail(row[1], row[2], func(sender api.Sender) bool {
-				if sender.Action == api.ActionFallback && !strings.HasPrefix(*sender.DisplayName, "Jane & Joe via ") {
-					s.Errorf("%s: display name = %q, want the author's", app.language, *sender.DisplayName)
-				}
-				return sender.Action == action && s.deliver(sender)
+			got := app.sendMail(row[1], "help@"+row[2], func(from string, sender api.Sender) bool {
+				return sender.Action == action && s.deliver(from, sender)
 			})
 			if got != want {
 				s.Errorf("%s: sendMail(%q, %q) = %q, want %q by the action %s", app.language, row[1], row[2], got, want, action)
@@ -136,14 +136,14 @@ func (s *sendingSession) sendCustomerMail() {
 	s.Helper()
 	for _, app := range s.apps {
 		s.waitUntil(app.language+" sends", func() bool {
-			app.now += 20 // the cached answer expires
+			app.now += 60 // the cached answer expires
 			got := app.sendMail("org_9fK2", "help@wonka.example", s.deliver)
 			if len(s.messages) == 0 {
 				return false
 			}
 			last := s.messages[len(s.messages)-1]
-			if got != "sent" || *last.sender.From != "help@wonka.example" {
-				s.Fatalf("%s: sendMail = %q from %s, want sent from the customer's address", app.language, got, *last.sender.From)
+			if got != "sent" || last.from != "help@wonka.example" {
+				s.Fatalf("%s: sendMail = %q from %s, want sent from the customer's address", app.language, got, last.from)
 			}
 			return true
 		})
@@ -169,25 +169,30 @@ func (s *sendingSession) checkHosts(m deliveredMessage, spf, mx, linkAddr string
 }
 
 // deliver is a [deliverFunc] that verifies and records each accepted message.
-func (s *sendingSession) deliver(sender api.Sender) bool {
-	text := fmt.Appendf(nil, "From: %s\r\nTo: somebody@receiver.example\r\nSubject: News\r\n\r\nGood news!\r\n", *sender.From)
-	signed, err := s.sign(*sender.SigningDomain, text)
+func (s *sendingSession) deliver(from string, sender api.Sender) bool {
+	text := fmt.Appendf(nil, "From: %s\r\nTo: somebody@receiver.example\r\nSubject: News\r\n\r\nGood news!\r\n", from)
+	_, domain, _ := strings.Cut(from, "@")
+	signed, err := s.sign(domain, text)
 	if err != nil {
 		s.Fatal(err)
 	}
-	m := deliveredMessage{sender, signed}
+	m := deliveredMessage{from, sender, signed}
 	s.verify(m)
 	s.messages = append(s.messages, m)
 	return true
 }
 
-// sign signs text with the key that authd gives to mail servers.
-func (s *sendingSession) sign(domain string, text []byte) ([]byte, error) {
-	signing, err := s.signer.GetSigningKeys(s.Context(), domain)
+// signingKey returns the key that authd gives to mail servers for a From domain.
+func (s *sendingSession) signingKey(domain string) api.SigningKey {
+	signing, err := s.signer.GetSigningKeys(s.Context(), "", domain)
 	if err != nil || len(signing.Selectors) == 0 {
 		s.Fatalf("GetSigningKeys(%q) = %q, %v, want a key", domain, signing.NoKeyReason, err)
 	}
-	key := signing.Selectors[0]
+	return signing.Selectors[0]
+}
+
+func (s *sendingSession) sign(domain string, text []byte) ([]byte, error) {
+	key := s.signingKey(domain)
 	block, _ := pem.Decode([]byte(key.PrivateKey))
 	private, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
@@ -205,7 +210,7 @@ func (s *sendingSession) verify(m deliveredMessage) {
 	if err != nil || len(results) != 1 {
 		s.Fatalf("message has %d signatures, %v, want one:\n%s", len(results), err, m.text)
 	}
-	_, from, _ := strings.Cut(*m.sender.From, "@")
+	_, from, _ := strings.Cut(m.from, "@")
 	if r := results[0]; r.Err != nil || !dns.IsSubDomain(from+".", r.Domain+".") {
 		s.Fatalf("signature by %s: %v, want a valid one that aligns with %s:\n%s", r.Domain, r.Err, from, m.text)
 	}

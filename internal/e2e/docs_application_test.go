@@ -36,7 +36,7 @@ type docApplication struct {
 }
 
 // A deliverFunc passes a message to a mail server, and reports whether the server accepted it.
-type deliverFunc func(api.Sender) bool
+type deliverFunc func(from string, sender api.Sender) bool
 
 // startDocApplication starts the application. The nodes argument is a comma-separated list of URLs.
 func startDocApplication(t *testing.T, language, nodes, token string) *docApplication {
@@ -75,7 +75,7 @@ func (a *docApplication) addCustomer(tenant, name, typed string) string {
 // sendMail returns "sent", "deferred", "rejected", or "error: " and the message of an exception.
 func (a *docApplication) sendMail(tenant, address string, deliver deliverFunc) string {
 	a.t.Helper()
-	return a.call("sendMail", deliver, tenant, address, "Jane & Joe")
+	return a.call("sendMail", deliver, tenant, address)
 }
 
 func (a *docApplication) call(function string, deliver deliverFunc, args ...string) string {
@@ -83,8 +83,8 @@ func (a *docApplication) call(function string, deliver deliverFunc, args ...stri
 	var input any = map[string]any{"Function": function, "Args": args, "Now": a.now, "TimeoutFactor": a.timeoutFactor}
 	for {
 		var output struct {
-			Result string
-			Sender *api.Sender
+			Result, From string
+			Sender       *api.Sender
 		}
 		err := a.in.Encode(input)
 		if err == nil {
@@ -96,7 +96,7 @@ func (a *docApplication) call(function string, deliver deliverFunc, args ...stri
 		if output.Sender == nil {
 			return output.Result
 		}
-		input = deliver(*output.Sender)
+		input = deliver(output.From, *output.Sender)
 	}
 }
 
@@ -138,7 +138,7 @@ func (c *scriptedCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "503":
 		http.Error(w, "{}", http.StatusServiceUnavailable)
 	default:
-		w.Header().Set("Cache-Control", "private, max-age=20, stale-if-error=86400")
+		w.Header().Set("Cache-Control", "public, max-age=20, stale-if-error=86400")
 		w.Header().Set("Age", age)
 		fmt.Fprintf(w, `{"action": %q}`, kind)
 	}
@@ -163,10 +163,10 @@ func TestDocumentedApplicationCaches(t *testing.T) {
 		{"before max-age less Age", 4, "fallback 0", "down", "deferred", 0},
 		{"at max-age less Age", 1, "fallback 0", "down", "sent", 1},
 		{"first node lags", 100, "send 50", "reject 0", "rejected", 2},
-		{"cache is newer than the node", 20, "send 70", "down", "rejected", 2},
+		{"expired rejection is newer than the node", 20, "send 70", "down", "deferred", 2},
 		{"both nodes lag", 100, "defer 30", "send 60", "deferred", 2},
-		{"unknown tenant", 20, "404", "404", "error: not found", 2},
-		{"first node lacks the tenant", 0, "404", "reject 0", "rejected", 2},
+		{"both nodes refuse", 20, "404", "404", "error: not found", 2},
+		{"first node refuses", 0, "404", "reject 0", "rejected", 2},
 		{"first node is down", 20, "down", "send 0", "sent", 2},
 		{"overload", 20, "429", "503", "sent", 2},
 		{"outage of less than a day", day - 1, "truncated", "down", "sent", 2},
@@ -174,7 +174,7 @@ func TestDocumentedApplicationCaches(t *testing.T) {
 		{"no quorum for days", 0, "send 200000", "down", "sent", 2},
 		{"recovery", 0, "send 0", "down", "sent", 1},
 	}
-	accept := func(api.Sender) bool { return true }
+	accept := func(string, api.Sender) bool { return true }
 	for _, language := range docLanguages {
 		t.Run(language, func(t *testing.T) {
 			cluster := new(scriptedCluster)
@@ -190,7 +190,7 @@ func TestDocumentedApplicationCaches(t *testing.T) {
 					t.Errorf("%s: sendMail = %q after %d requests, want %q after %d", step.name, got, requests, step.want, step.wantRequests)
 				}
 			}
-			if got := app.sendMail("acme", "help@acme.example", func(api.Sender) bool { return false }); got != "deferred" {
+			if got := app.sendMail("acme", "help@acme.example", func(string, api.Sender) bool { return false }); got != "deferred" {
 				t.Errorf("sendMail when the mail server refuses = %q, want deferred", got)
 			}
 			if got := app.sendMail("other", "help@acme.example", accept); got != "deferred" {

@@ -99,7 +99,10 @@ func (env *installGuideEnv) runInstallSteps() {
 		env.Fatalf("authd show: %v\n%s", err, shown)
 	}
 	env.publishCustomerRecords(shown)
-	env.runNextCodeBlock("authd check", "10 mx1.p-dns.test.", "ip4:192.0.2.25", "active")
+	if out, err := env.runOperatorShell(awaitFirstKeyScript("send.customer.test")); err != nil {
+		env.Fatalf("wait for the first key: %v\n%s", err, out)
+	}
+	env.runNextCodeBlock("authd domain verify", "10 mx1.p-dns.test.", "ip4:192.0.2.25", "active")
 	env.runNextCodeBlock("--scope signer", "signer.token")
 }
 

@@ -45,9 +45,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 		if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "are valid again") {
 			t.Errorf("restore does not warn that revoked tokens are valid again: %s", out)
 		}
-		if out := env.runOnMachine("authd check hello@news.acme.example 2>&1 || true"); !strings.Contains(out, "news.acme.example can be sent") {
-			t.Errorf("authd check after the restore does not report that mail can be sent:\n%s", out)
-		}
+		env.waitOnMachine(canSendScript)
 		env.runOnMachine(checkMilterIsolationScript) // the backup does not contain this machine's token
 	}
 	restore()
@@ -118,10 +116,11 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 	if !strings.Contains(printed, "is correct") {
 		env.Errorf("last restore command did not confirm the delegation:\n%s", printed)
 	}
-	if out := env.runOnMachine("authd check hello@news.acme.example"); !strings.Contains(out, "receivers can verify it") {
-		env.Errorf("authd check after the restore does not report verifiable mail:\n%s", out)
-	}
+	env.waitOnMachine(canSendScript)
+	env.runOnMachine("authd domain verify news.acme.example")
 }
+
+const canSendScript = "authd mail check hello@news.acme.example | grep ') can be sent'"
 
 // commandsInSection returns the indented lines below a heading of the Markdown file at path.
 func commandsInSection(l *lab, path, heading string) (commands []string) {

@@ -221,6 +221,9 @@ func (b *syncBuffer) String() string {
 // provider. It returns the output and the elapsed time, excluding the time spent on the provider.
 func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, time.Duration) {
 	env.Helper()
+	if domain, ok := strings.CutPrefix(line.command, "authd domain verify "); ok {
+		env.runOnMachine(awaitFirstKeyScript(domain))
+	}
 	out, published := &syncBuffer{}, false
 	cmd := env.machineCommand("bash", "-c", "cd /root; export PATH=$PATH:/usr/sbin:/sbin; "+line.command)
 	cmd.Stdin = strings.NewReader("y\n")
@@ -262,6 +265,13 @@ func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, t
 		env.Errorf("%s shows for %q:\n%s\nbut the command printed:\n%s", env.docPath, line.command, line.wantOutput, out)
 	}
 	return out.String(), elapsed
+}
+
+// awaitFirstKeyScript returns a script that verifies a domain, and waits while its first key
+// propagates. A test adds records faster than any customer does. The status has a deadline.
+func awaitFirstKeyScript(domain string) string {
+	return "authd domain verify " + domain + " ||\n" +
+		"while authd domain show " + domain + " | grep 'Status: waiting'; do sleep 1; done"
 }
 
 // systemdDifferencePattern matches the output that depends on whether systemd runs.

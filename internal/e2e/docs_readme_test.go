@@ -42,10 +42,10 @@ func runREADMETranscript(t *testing.T, tools string) {
 	for _, step := range readDocCommands(t, "../../README.md", "authd") {
 		var got string
 		// On a busy machine, the next key may not have been generated yet. The timeout is far
-		// shorter than the wait for caches that the demo skips.
+		// shorter than the wait for caches in production.
 		n.waitUntil(step.command+" is not too early", func() bool {
 			got = runInShell(t, n.dir, tools, n.portReplacer.Replace(step.command))
-			return !strings.Contains(got, `"code":"too_early"`)
+			return !strings.Contains(got, `"code":"too_early"`) && !strings.Contains(got, `"rotated":false`)
 		})
 		got = strings.TrimSpace(got)
 		want := strings.TrimSpace(step.wantOutput)

@@ -27,7 +27,6 @@ type tourSession struct {
 	portReplacer      *strings.Replacer // replaces the default ports, which may be in use
 	browser           *http.Client
 	suggestionByTitle map[string]string // command or URL of each printed suggestion, by title
-	nodeKilled        bool              // if so, authd cannot tell which signers hold older keys
 }
 
 // A tourStep carries out one of the suggestions that "authd dev" prints, and checks the result.
@@ -46,22 +45,15 @@ var tourSteps = []tourStep{
 		out := s.runDocSection("Steal a key")
 		_, command, _ := strings.Cut(out, "Replace the key:\n")
 		s.runCommand(command)
-		s.waitForDevOutputLine("hooli.example: receivers accept forged mail until the stolen key is revoked. … at the latest")
-		if !s.nodeKilled {
-			s.waitForDevOutputLine("hooli.example: receivers now reject the forged mail")
-		}
+		s.waitForDevOutputLine("hooli.example: receivers accept forged mail until the stolen key is revoked at …")
+		s.waitForDevOutputLine("hooli.example: receivers now reject the forged mail")
 	}},
 	{"Kill the leader", func(s *tourSession, _ string) {
 		s.runDocSection("Kill the leader")
-		s.nodeKilled = true
 		s.waitForDevOutputLine("… is now the leader")
 		s.getPage(s.suggestionByTitle["Be a new customer"])
 		s.runCommand(regexp.MustCompile(`authd serve .* &`).FindString(s.waitForDevOutputLine("… exited … To restart it, run:  authd serve … &")))
-		s.waitUntil("authd status reports at most the stolen key, which caches may hold for an hour", func() bool {
-			problems, _, _ := strings.Cut(s.runCommand("authd status"), "\n\n")
-			lines := strings.Split(problems, "\n")
-			return problems == "No issues found." || len(lines) == 2 && strings.Contains(lines[1], "compromised keys of 1 domain")
-		})
+		s.waitForCommandOutput("authd status", "No issues found.")
 	}},
 	{"Delete a record", func(s *tourSession, target string) {
 		page, _ := s.getPage(target)
@@ -285,7 +277,7 @@ func (s *tourSession) runDocSection(section string) (first string) {
 		if entry, listed := s.suggestionByTitle[section]; listed && i == 0 && !strings.HasPrefix(entry, "http") && entry != s.portReplacer.Replace(step.command) {
 			s.Errorf("authd dev suggests %q, but docs/tutorial/tour.md shows %q", entry, step.command)
 		}
-		if strings.HasPrefix(step.command, "authd status") || strings.HasPrefix(step.command, "authd check") {
+		if strings.HasPrefix(step.command, "authd status") || strings.HasPrefix(step.command, "authd mail") {
 			s.waitForCommandOutput(step.command, step.wantOutput)
 			continue
 		}

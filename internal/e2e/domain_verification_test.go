@@ -86,23 +86,17 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 // busy machine.
 func (env *internetEnv) verifyDomain(id string, want api.DomainState) {
 	env.Helper()
-	type result struct {
-		Detail      string         `json:"detail"`
-		Unreachable []string       `json:"unreachable_nameservers"`
-		Domain      domainResponse `json:"domain"`
-	}
-	var got result
+	var got api.Domain
 	env.eventually(labSettleTimeout, "a DNS check of "+id, func() error {
-		got = result{}
+		got = api.Domain{}
 		env.mustRequest(3, "POST", "/v1/domains/"+id+"/verify?wait=propagated", nil, &got)
-		if got.Domain.State != want && len(got.Unreachable) > 0 {
-			return fmt.Errorf("name servers %q did not respond", got.Unreachable)
+		if got.HasProblem("nameservers_unreachable") || got.HasProblem("outbound_dns_blocked") {
+			return fmt.Errorf("problems = %+v", got.Problems)
 		}
 		return nil
 	})
-	env.Logf("verify: %s: %s", got.Domain.State, got.Detail)
-	if got.Domain.State != want {
-		env.Fatalf("state of %s = %s, want %s", got.Domain.Domain, got.Domain.State, want)
+	if got.State != want {
+		env.Fatalf("state of %s = %s, want %s: %+v", got.Name, got.State, want, got.Problems)
 	}
 }
 

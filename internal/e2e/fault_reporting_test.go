@@ -13,7 +13,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -99,40 +98,21 @@ sed -i '/^\[api\]/a cert_file = "node-3/api.pem"\nkey_file = "node-3/api.key"' n
 }
 
 func (env *faultEnv) signingFaults() []injectedFault {
-	reportKeyInUse := func(signer *cluster, name, domain string) {
-		var d domainResponse
-		env.mustRequest(1, "GET", "/v1/domains/"+domain+"?include_public_keys=true", nil, &d)
-		var selectors []string
-		for _, k := range d.Keys {
-			selectors = append(selectors, k.Selector)
-		}
-		body := map[string]any{"items": []any{map[string]any{"domain": domain, "selectors": selectors[:1]}}}
-		env.eventually(labSettleTimeout, name+" reports", func() error {
-			r, err := signer.tryRequest(1, "POST", "/v1/signers/"+name+"/key-usage", body)
-			if err == nil && r.status/100 != 2 {
-				err = errors.New(string(r.body))
-			}
-			return err
-		})
-	}
 	return []injectedFault{
 		{"Customers come, and no mail server asks for keys", "no_mail_server", func() {
 			for i := range numFaultEnvCustomers {
 				env.mustRequest(1, "POST", "/v1/domains", map[string]any{"domain": fmt.Sprintf("c%d.test", i), "tenant": "default", "mode": "cname"}, nil)
 			}
 		}},
-		{"A mail server keeps a key that was revoked", "mail_server_uses_revoked_keys", func() {
-			reportKeyInUse(env.withNewToken("--scope signer --enforces-from"), "mx-1", "c0.test")
-			env.runCommandLine("rotate c0.test --emergency --old-key-action revoke --reason stolen")
+		{"A key is stolen", "compromised_keys", func() {
+			env.runCommandLine("rotation start-emergency c0.test --stop-signing --reason stolen")
+		}},
+		{"A mail server loads no key files", "signer_failing", func() {
+			env.runCommandLine("token add --scope signer --enforces-from --tracked")
 		}},
 		{"A webhook's receiver is gone", "webhook_failing", func() {
 			env.runCommandLine("webhook add https://hooks.nowhere.test/authd")
 			env.runCommandLine("add late.test --mode cname")
-		}},
-		{"Somebody pauses a rotation", "rotation_paused", func() {
-			var r struct{ ID string }
-			env.mustRequest(1, "POST", "/v1/rotations", map[string]any{"scope": map[string]any{"all": true}, "canary_percentages": []int{10, 100}}, &r)
-			env.runCommandLine("rotation pause " + r.ID)
 		}},
 		{"A mail server's token has less than two weeks left", "token_expiring", env.createExpiringToken},
 		{"The tenant of all customers is suspended", "tenant_suspended", func() { env.runCommandLine("tenant set default --suspended") }},
@@ -162,15 +142,6 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 	return []injectedFault{
 		{"The records of all customers are gone", "mass_dns_check_failure", func() {
 			env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
-			var wg sync.WaitGroup // each check takes several seconds
-			for i := range numFaultEnvCustomers {
-				wg.Go(func() {
-					if r, err := env.tryRequest(1, "POST", fmt.Sprintf("/v1/domains/c%d.test/verify", i), nil); err != nil || r.status != http.StatusOK {
-						env.Logf("check of c%d.test failed, leaving it to the leader: %v", i, err)
-					}
-				})
-			}
-			wg.Wait()
 		}},
 		{"The parent zone lacks an address of a name server", "delegation_mismatch", func() { env.runCommandLine("nameserver set ns1 192.0.2.31 127.0.0.1 --force") }},
 		{"A name server has the address of a lost machine", "nameserver_address_stale", func() {
@@ -213,21 +184,6 @@ func (env *faultEnv) createExpiringToken() {
 		}
 		return nil
 	})
-}
-
-// withNewToken creates a token with the given command-line options, and returns a copy of the
-// cluster that authenticates with it.
-func (env *faultEnv) withNewToken(options string) *cluster {
-	env.Helper()
-	file := filepath.Join(env.TempDir(), "token")
-	env.runCommandLine("token add --wait --save " + file + " " + options)
-	token, err := os.ReadFile(file)
-	if err != nil {
-		env.Fatal(err)
-	}
-	c := *env.cluster
-	c.token = strings.TrimSpace(string(token))
-	return &c
 }
 
 // overwriteFile replaces the content of a file in the cluster's directory.

@@ -73,29 +73,24 @@ var sampleFlagValues = map[string]string{
 	"IP": "192.0.2.77", "DURATION": "3h", "TOKEN": "typed", "TAG": "nl", "POLICY": "v=DMARC1; p=reject", "NAME=VALUE": "typed=typed",
 	"MODE": "cname", "MECHANISM": "ip4:192.0.2.77", "ID,...": "acme", "WORD": "typed", "TYPE": "TXT", "SECONDS": "777", "PORT": "77",
 	"HOST": "typed.p-dns.test", "DATE": "2026-12-01", "ZONE": "typed.example", "TEXT": "typed", "SELECTOR": "typed",
-	"REASON": "typed", "PREFIX": "192.0.2.0/25", "PERCENT,…": "1,100", "PATTERN": "typed{n}", "ALL": "-all",
-	"NAME=DURATION": "activation_margin=25h", "'PREFERENCE HOST'": "10 typed.p-dns.test.", "#RRGGBB": "#112233", "CA": "ca.example", "STATE": "deleting", "ORIGINS": "https://typed.example", "1h": "3h", "active_key|all_keys": "all_keys", "retire|revoke|revoke_when_switched": "retire", "HOST:PORT": "127.0.0.1:77", "IP:PORT": "127.0.0.1:77", "OUTCOME": "waiting", "POOL": "typed",
+	"REASON": "typed", "PREFIX": "192.0.2.0/25", "DAYS": "77", "PATTERN": "typed{n}", "ALL": "-all",
+	"'PREFERENCE HOST'": "10 typed.p-dns.test.", "#RRGGBB": "#112233", "CA": "ca.example", "STATE": "deleting", "ORIGINS": "https://typed.example", "1h": "3h", "HOST:PORT": "127.0.0.1:77", "IP:PORT": "127.0.0.1:77", "POOL": "typed",
 }
 
 // helpExampleFiles holds the contents of the files that the help examples refer to.
 var helpExampleFiles = map[string]string{
-	"customers.csv":        "tenant,domain,mode,labels\nacme,typed.example,cname,\nacme,send.acme.example,delegated,typed=typed\n",
+	"customers.csv":        "tenant,domain,mode\nacme,typed.example,cname\nacme,send.acme.example,delegated\n",
 	"send.zone":            "typed 30 IN TXT typed\n",
 	"customer.example.dns": "typed.send 30 IN TXT typed\n",
-	"old-provider.pem":     samplePrivateKey,
 	"acme.png":             "\x89PNG\r\n\x1a\n",
 	"initech.svg":          "<svg xmlns=\"http://www.w3.org/2000/svg\"/>",
-	"elsewhere.txt":        "v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=",
 }
-
-// samplePrivateKey is an Ed25519 key that is used only in tests.
-const samplePrivateKey = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g\n-----END PRIVATE KEY-----\n"
 
 // flagsAllowedNoEffect lists the flags that have no effect in [TestNoFlagIsIgnored], with the
 // condition that each one needs.
 var flagsAllowedNoEffect = map[string]string{
 	"--follow": "needs an applied change", "--save": "needs an applied change", "nameserver set --software": "needs an applied change",
-	"nameserver add --software": "needs an applied change", "domain import --update": "needs an applied change",
+	"nameserver add --software":    "needs an applied change",
 	"domain import --skip-invalid": "needs an invalid line", "domain import --compare-node": "needs CNAME targets", "domain recover --skip-ownership-check": "needs an ID in the customer's DNS",
 	"domain recover --dry-run": "needs an ID in the customer's DNS", "backup restore --without-keys": "needs a backup", "backup restore --skip-integrity-check": "needs a backup",
 	"tenant set --reason": "needs a suspended tenant",
@@ -182,8 +177,8 @@ func TestNoFlagIsIgnored(t *testing.T) {
 			}
 		}
 	}
-	if numFlags < 500 {
-		t.Errorf("tried %d flags, want at least 500; are the examples missing from --help?", numFlags)
+	if numFlags < 400 {
+		t.Errorf("tried %d flags, want at least 400; are the examples missing from --help?", numFlags)
 	}
 }
 

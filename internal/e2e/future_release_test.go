@@ -59,7 +59,11 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 `},
 	// Add a field to PatchDomain and to Domain.
 	{"cluster/state/command.go", "}\n\nfunc (PatchDomain)", "\tColour string `cbor:\"90,keyasint,omitempty\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
-	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n", "	if in.Body.Labels != nil {\n		command.Colour = (*in.Body.Labels)[\"colour\"]\n	}\n	if command.DMARC != nil {\n"},
+	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n", `	if in.ReasonParam.Reason == "blue" {
+		command.Colour = "blue"
+	}
+	if command.DMARC != nil {
+`},
 	{"cluster/state/apply_domain.go", "func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
 	{"cluster/state/domain.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
 	{"cluster/state/stored_domain.go", "const domainFormatVersion = 1", "const domainFormatVersion = 2"},
@@ -78,7 +82,17 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 func linkMAC(`},
 	{"internal/apiserver/setup/links.go", "secret := signedLinkSecret(key, d, ", "secret := signedLinkSecret(key, linkOwner(st, d), "},
 	{"internal/apiserver/setup/links.go", "linkMAC(key, raw[:linkMACOffset], d))\n", "linkMAC(key, raw[:linkMACOffset], d)) || hmac.Equal(raw[linkMACOffset:], linkMAC(key, raw[:linkMACOffset], linkOwner(st, d)))\n"},
-	{"keys/policy.go", "func (p Policy) remainingSignerCacheTTL(at int64) int64 {\n", "func (p Policy) remainingSignerCacheTTL(at int64) int64 {\n\tif p.StorageVersion >= 2 {\n\t\tp.SignerCacheTTL += time.Hour\n\t}\n"},
+	{"cluster/state/key_clock.go", "func (t *tables) keyTiming() keys.Timing {\n",
+		`func (t *tables) keyTiming() keys.Timing {
+	timing := t.oldKeyTiming()
+	if t.storageVersion() >= 2 {
+		timing.Lease += 3600
+	}
+	return timing
+}
+
+func (t *tables) oldKeyTiming() keys.Timing {
+`},
 	{"zone/pool.go", "	out := &Pool{number: p.Number, serial: p.Serial}\n", "	if p.StorageVersion >= 2 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
 }
 

@@ -123,7 +123,7 @@ func TestGeneratedClientsWork(t *testing.T) {
 	missing := map[string]bool{}
 	for _, receiver := range []string{"/hey", "/go", "/python"} {
 		missing[receiver+" domain.added"] = true
-		missing[receiver+" key.activated"] = true
+		missing[receiver+" key.rotation_scheduled"] = true
 	}
 	for timeout := time.After(scriptTimeout); len(missing) > 0; {
 		select {
@@ -144,8 +144,7 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	o.mustRunCLI("zone", "add", "p-dns.test")
 	o.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
 	o.mustRunCLI("settings", "set", "--setup-base-url", "https://setup.acme.example")
-	// Wait for the node to generate keys. A standby key can sign at once only if it was created
-	// together with its domain.
+	// Wait for the node to generate keys.
 	enoughKeys := regexp.MustCompile(`(?m)^authd_pregenerated_keys ([89]|\d\d+)$`)
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
 		metrics, err := exec.Command("curl", "-sS", "--cacert", filepath.Join(o.dir, "ca.pem"), "-H", "Authorization: Bearer "+o.token, "https://"+loopbackAddr(o.apiPort)+"/metrics").Output()
@@ -186,13 +185,13 @@ func TestAPIDocExamplesWork(t *testing.T) {
 	}
 	commands := fencedCodeBlocks(t, apiDocPath, "sh")
 	var added api.AddDomainResult
-	if err := json.Unmarshal([]byte(run("sh", "-ec", commands[0])), &added); err != nil || added.Domain.Domain != "initech.example" || added.SetupURL == "" {
+	if err := json.Unmarshal([]byte(run("sh", "-ec", commands[0])), &added); err != nil || added.Name != "initech.example" || added.SetupURL == "" {
 		t.Fatalf("first example returned %+v, %v, want initech.example with a setup URL", added, err)
 	}
 	t.Setenv("ID", added.ID)
 	replies := json.NewDecoder(strings.NewReader(run("sh", "-ec", strings.Join(commands[1:], ""))))
-	for _, want := range []string{"verified", "verified", "", "deleting"} {
-		// The third reply is a webhook, which has no state. DNS verification is off.
+	for _, want := range []string{"verified", "verified", "verified", "", "deleting"} {
+		// The fourth reply is a webhook, which has no state. DNS verification is off.
 		var reply struct {
 			State, Detail string
 			Webhook       api.Webhook
@@ -204,7 +203,7 @@ func TestAPIDocExamplesWork(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "page.py"), []byte(strings.Join(fencedCodeBlocks(t, apiDocPath, "python"), "")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	out := run("python3", "-c", "import page; d = page.add_customer('python', 'Snake Ltd', 'python.example'); print(d['setup_url'], page.send_mail('python', 'help@python.example', 'Jane', lambda *_: True))")
+	out := run("python3", "-c", "import page; d = page.add_customer('python', 'Snake Ltd', 'python.example'); print(d['setup_url'], page.send_mail('python', 'help@python.example', lambda *_: True))")
 	if !strings.HasPrefix(out, "https://setup.acme.example/s/") || !strings.HasSuffix(out, " sent\n") {
 		t.Errorf("Python example printed %q, want a setup URL followed by sent", out)
 	}

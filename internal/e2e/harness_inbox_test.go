@@ -202,22 +202,6 @@ func (in *smtpInbox) lookupMessage(id string) (r receivedMessage, ok bool) {
 	return r, false
 }
 
-// signingKeysUsedByDomain returns the set of keys ("selector.domain") that have signed messages
-// from the given domain.
-func (in *smtpInbox) signingKeysUsedByDomain(from string) map[string]bool {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	keys := map[string]bool{}
-	for id, r := range in.messagesByID {
-		if strings.HasSuffix(id, "@"+from+">") {
-			for _, key := range r.signingKeyNames {
-				keys[key] = true
-			}
-		}
-	}
-	return keys
-}
-
 // A mailSender is an application that sends mail through one of the lab's mail servers. It retries
 // after temporary failures.
 type mailSender struct {

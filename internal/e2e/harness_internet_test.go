@@ -32,7 +32,7 @@ const (
 
 // A domainResponse holds the fields of GET /v1/domains/{domain} that lab tests use.
 type domainResponse struct {
-	Domain  string          `json:"domain"`
+	Domain  string          `json:"name"`
 	ID      string          `json:"id"`
 	State   api.DomainState `json:"state"`
 	Records []struct {
@@ -48,7 +48,6 @@ type keyResponse struct {
 	Selector  string       `json:"selector"`
 	Algorithm string       `json:"algorithm"`
 	Stage     api.KeyStage `json:"stage"`
-	ReadyAt   string       `json:"can_activate_at"` // empty if not yet known
 }
 
 // customerRecords returns the records that the customer must add, in master file format.

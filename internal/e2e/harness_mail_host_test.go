@@ -35,6 +35,7 @@ type mailHost struct {
 	postfix           *zonetest.Process
 	externalMilter    *zonetest.Process // signs for Postfix if the agent does not
 	agentTokenID      string            // ID of the agent's token
+	writesKeyFiles    bool              // new tokens are tracked
 	usesRemoteSigning bool              // new tokens cannot fetch private keys
 }
 
@@ -133,7 +134,8 @@ func (h *mailHost) startAgent(extraConfig string) {
 	} {
 		config = replaceOnce(h.lab, config, from, to)
 	}
-	if strings.Contains(extraConfig, "[[output]]") {
+	h.writesKeyFiles = strings.Contains(extraConfig, "[[output]]")
+	if h.writesKeyFiles {
 		// All mail hosts share one host name, so each output needs an explicit name.
 		config += fmt.Sprintf("signer_name = %q\n", h.name)
 	}
@@ -154,6 +156,7 @@ func (h *mailHost) replaceAgentToken() {
 		Details struct{ ID string }
 	}
 	request := map[string]any{"scope": "signer", "enforces_from": true, "allowed_subnets": []string{"127.0.0.0/8"}, "note": h.name}
+	request["tracked"] = h.writesKeyFiles
 	if h.usesRemoteSigning {
 		request["key_location"] = "nodes"
 	}

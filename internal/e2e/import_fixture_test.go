@@ -26,7 +26,7 @@ const (
 )
 
 // A customerRow is one row of testdata/customers.csv.
-type customerRow struct{ tenant, domain, mode, pool, labels string }
+type customerRow struct{ tenant, domain, mode, pool string }
 
 func TestCustomersFileMatchesGenerator(t *testing.T) {
 	want := customersCSV(t, generateCustomers())
@@ -64,8 +64,8 @@ func TestGeneratedCustomersAreVaried(t *testing.T) {
 		if tld := labels[len(labels)-1]; tld != "test" && tld != "example" {
 			t.Errorf("domain %s is not under .test or .example", c.domain)
 		}
-		// A unique selector is the longest prefix that authd adds to a domain.
-		if len("2611-abcdef._domainkey."+c.domain) > 253 {
+		// A selector is the longest prefix that authd adds to a domain.
+		if len("k-ed1-abcdef._domainkey."+c.domain) > 253 {
 			t.Errorf("domain %s exceeds 253 bytes with a selector", c.domain)
 		}
 		longest := 0
@@ -78,14 +78,13 @@ func TestGeneratedCustomersAreVaried(t *testing.T) {
 		count["hyphens"] += btoi(strings.Contains(strings.ReplaceAll(c.domain, "xn--", ""), "-"))
 		count["digits first"] += btoi(c.domain[0] >= '0' && c.domain[0] <= '9')
 		count["very long"] += btoi(len(c.domain) > 180)
-		count["labelled"] += btoi(c.labels != "")
 	}
 	for _, n := range perTenant {
 		count["several domains"] += btoi(n > 1)
 	}
 	for category, wantMin := range map[string]int{
 		"delegated": 400, "cname": 300, "pool default": 500, "pool bulk": 200, "longest label": 10, "deep": 20,
-		"idn": 50, "hyphens": 100, "digits first": 10, "very long": 5, "labelled": 200, "several domains": 50,
+		"idn": 50, "hyphens": 100, "digits first": 10, "very long": 5, "several domains": 50,
 	} {
 		if count[category] < wantMin {
 			t.Errorf("%s: got %d, want at least %d", category, count[category], wantMin)
@@ -104,9 +103,9 @@ func customersCSV(t *testing.T, customers []customerRow) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	w := csv.NewWriter(&b)
-	rows := [][]string{{"tenant", "domain", "mode", "pool", "labels"}}
+	rows := [][]string{{"tenant", "domain", "mode", "pool"}}
 	for _, c := range customers {
-		rows = append(rows, []string{c.tenant, c.domain, c.mode, c.pool, c.labels})
+		rows = append(rows, []string{c.tenant, c.domain, c.mode, c.pool})
 	}
 	if err := w.WriteAll(rows); err != nil {
 		t.Fatal(err)
@@ -175,7 +174,7 @@ func generateCustomers() []customerRow {
 		}
 		for _, domain := range randomSendingDomains(r, base, i) {
 			if len(rows) < numFixtureCustomers {
-				rows = append(rows, customerRow{tenant, domain.name, domain.mode, pickRandom(r, "default", "default", "default", "bulk", "bulk"), randomMetadataLabels(r)})
+				rows = append(rows, customerRow{tenant, domain.name, domain.mode, pickRandom(r, "default", "default", "default", "bulk", "bulk")})
 			}
 		}
 	}
@@ -242,15 +241,4 @@ func randomSendingDomains(r *rand.Rand, base string, i int) []sendingDomain {
 	default:
 		return []sendingDomain{{base, "cname"}}
 	}
-}
-
-func randomMetadataLabels(r *rand.Rand) string {
-	if r.IntN(10) < 6 {
-		return ""
-	}
-	text := "tier=" + pickRandom(r, "gold", "silver", "free")
-	if r.IntN(2) == 0 {
-		text += ";region=" + pickRandom(r, "eu-1", "us-2", "ap-1")
-	}
-	return text
 }

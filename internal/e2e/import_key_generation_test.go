@@ -17,9 +17,8 @@ import (
 // defaultImportCustomers is the number of customers to import unless AUTHD_LAB_IMPORT is set.
 const defaultImportCustomers = 2000
 
-// TestImportDoesNotWaitForKeys imports many customers, whose keys are generated afterwards. All
-// other records must be served at once, and a domain that becomes verified must get the next
-// available key.
+// TestImportDoesNotWaitForKeys imports many customers, whose keys are generated once they are
+// verified. All other records must be served at once.
 //
 //	AUTHD_LAB_IMPORT=50000 go test ./internal/e2e -run ImportDoesNotWait -v
 func TestImportDoesNotWaitForKeys(t *testing.T) {
@@ -54,7 +53,6 @@ func TestImportDoesNotWaitForKeys(t *testing.T) {
 
 	w.startDefaultCustomerZones("", ready.customerRecords())
 	w.startResolver()
-	waiting := w.countDomainsWithoutKeys()
 	start = time.Now()
 	w.verifyDomain(ready.ID, api.DomainVerified)
 	checkDuration := time.Since(start)
@@ -64,22 +62,10 @@ func TestImportDoesNotWaitForKeys(t *testing.T) {
 		}
 		return nil
 	})
-	l.Logf("with %d keys pending, a customer could sign after %s, of which the DNS check took %s", waiting, time.Since(start), checkDuration)
-	remaining := w.countDomainsWithoutKeys()
-	if remaining == 0 {
-		l.Fatal("no domain is waiting for a key, want some; the test is inconclusive")
+	l.Logf("a customer could sign after %s, of which the DNS check took %s", time.Since(start), checkDuration)
+	if n := w.countDomainsWithoutKeys(); n != count-1 {
+		l.Errorf("%d domains have no key, want all %d whose records are missing", n, count-1)
 	}
-	if count == defaultImportCustomers {
-		return
-	}
-	start = time.Now()
-	time.Sleep(10 * time.Second)
-	generated := remaining - w.countDomainsWithoutKeys()
-	if generated == 0 {
-		l.Fatal("no key was generated in 10s, want at least one")
-	}
-	perKey := time.Since(start) / time.Duration(generated)
-	l.Logf("%s for each key: %d take about %s", perKey, count, (perKey * time.Duration(count)).Round(time.Minute))
 }
 
 // checkBounceHost checks that every node serves an MX record for the bounce host of d.

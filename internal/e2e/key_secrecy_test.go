@@ -95,7 +95,7 @@ func findFragmentsInFile(l *lab, path string, fragments []secretFragment) (found
 	return found
 }
 
-// TestNoPlaintextPrivateKeysOnDisk adds domains, rotates keys and saves a backup. It then searches
+// TestNoPlaintextPrivateKeysOnDisk adds domains and algorithms, and saves a backup. It then searches
 // every file that the cluster wrote for every private key that it delivered.
 func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	l := enterLab(t)
@@ -104,11 +104,11 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	}
 	c := l.startAuthdDev(l.buildAuthd(""))
 	c.createPoolsAndTenant("default")
-	c.mustRequest(1, "PATCH", "/v1/pools/both?wait=propagated", map[string]any{
+	c.mustRequest(1, "PATCH", "/v1/pools/other?wait=propagated", map[string]any{
 		"spf": []string{"ip4:198.51.100.0/24"}, "spf_all": "~all",
-		"mx":       []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
-		"tracking": map[string]any{"a": []string{"192.0.2.80"}},
-		"dkim":     map[string]any{"algorithms": []string{"rsa2048", "ed25519"}},
+		"mx":         []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
+		"tracking":   map[string]any{"a": []string{"192.0.2.80"}},
+		"algorithms": []string{"ed25519"},
 	}, nil)
 	var secrets []secretFragment
 	keys := map[string]bool{}
@@ -120,17 +120,24 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 			}
 		}
 	}
-	for i, pool := range []string{"default", "default", "both", "both"} {
+	for i, pool := range []string{"default", "default", "other", "other"} {
 		mode := []string{"delegated", "cname"}[i%2]
 		domain := fmt.Sprintf("send%d.customer.test", i)
 		c.addDomainWithStandby(domain, mode, pool)
 		collect(domain)
-		if pool == "default" {
-			c.rotateKey(domain, "")
-		}
+	}
+	// The leader generates the keys that delegated domains get for another algorithm.
+	for pool, domain := range map[string]string{"default": "send0.customer.test", "other": "send2.customer.test"} {
+		c.mustRequest(1, "PATCH", "/v1/pools/"+pool, map[string]any{"algorithms": []string{"rsa", "ed25519"}}, nil)
+		c.eventually(labSettleTimeout, "two signing keys of "+domain, func() error {
+			if n := len(c.fetchSigningKeys(1, domain)); n != 2 {
+				return fmt.Errorf("got %d", n)
+			}
+			return nil
+		})
 		collect(domain)
 	}
-	const wantKeys = 2 + 2 + 2 + 2 // two keys per domain, from a rotation or from two algorithms
+	const wantKeys = 2 + 1 + 2 + 1
 	if len(keys) != wantKeys {
 		l.Fatalf("fetched %d distinct private keys, want %d", len(keys), wantKeys)
 	}

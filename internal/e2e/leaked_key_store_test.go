@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -23,9 +24,9 @@ const (
 	leakRotationTimeout        = 30 * time.Minute
 )
 
-// TestLeakedKeyStoreRotation measures how long an emergency bulk rotation takes with the real key
-// generators. The initial keys are cheap lab keys, so only the rotation is slow: about 45 ms per
-// domain, divided by the number of CPUs, plus six minutes for caches to expire.
+// TestLeakedKeyStoreRotation measures how long the real key generators take to replace all leaked
+// standbys. The initial keys are cheap lab keys, so only the rotation is slow: about 45 ms per
+// domain, divided by the number of CPUs, plus ten minutes until the old standbys are revoked.
 //
 //	AUTHD_FLEET=10000 go test -tags lab ./internal/e2e -run LeakedKeyStore -v -timeout 60m
 func TestLeakedKeyStoreRotation(t *testing.T) {
@@ -50,23 +51,25 @@ func TestLeakedKeyStoreRotation(t *testing.T) {
 	c.binary = l.buildAuthd("")
 	c.restartAuthdDev()
 
-	var r api.BulkRotation
-	c.mustRequest(1, "POST", "/v1/rotations", map[string]any{
-		"scope": map[string]any{"pool": "default"}, "emergency": true, "compromise_scope": "all_keys", "old_key_action": "revoke", "reason": "a backup was public",
-	}, &r)
-	t.Logf("%d domains; expected to take %s", domains, r.EstimatedCompletionAt.Sub(r.StartedAt))
-	for id := r.ID; r.EndedAt == nil; {
-		time.Sleep(leakRotationPollInterval)
-		r = api.BulkRotation{}
-		c.mustRequest(1, "GET", "/v1/rotations/"+id, nil, &r)
+	var r api.Rotation
+	body := map[string]any{"pool": "default", "all_keys": true, "reason": "a backup was public"}
+	c.mustRequest(1, "POST", "/v1/rotations/emergency", body, &r)
+	isNew := func(k api.Key) bool { return k.Stage == api.KeyStandby && k.Since.After(r.StartedAt) }
+	for replaced := 0; replaced < domains; {
 		if time.Since(r.StartedAt) > leakRotationTimeout {
-			t.Fatalf("bulk rotation is still running after %s, want it finished: %+v", leakRotationTimeout, r)
+			t.Fatalf("%d of %d domains have a new key after %s", replaced, domains, leakRotationTimeout)
+		}
+		time.Sleep(leakRotationPollInterval)
+		replaced = 0
+		for _, raw := range c.listItems(1, "/v1/domains") {
+			var d api.Domain
+			c.decodeJSON(raw, &d)
+			if slices.ContainsFunc(d.Keys, isNew) {
+				replaced++
+			}
 		}
 	}
-	t.Logf("bulk rotation took %s", r.EndedAt.Sub(r.StartedAt))
-	if r.SwitchedDomains != domains {
-		t.Errorf("%d domains have a new key, want %d", r.SwitchedDomains, domains)
-	}
+	t.Logf("%d domains had a new key after %s", domains, time.Since(r.StartedAt))
 }
 
 // useProductionSpareKeyCount edits the configuration file of an authd dev node, so that it keeps as

@@ -3,7 +3,6 @@ package e2e_test
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -134,7 +133,7 @@ func (m *mailLab) replaceAgentTokens() {
 func (m *mailLab) checkAgentKeyCacheExpiry() {
 	m.Helper()
 	for _, s := range m.senders {
-		s.setOfflineKeyCacheTime("15s")
+		s.setOfflineKeyCacheTime("30s")
 	}
 	m.sendFromAllCustomers()
 	m.killAll(2, 3)
@@ -163,45 +162,24 @@ func (m *mailLab) corruptKeyFiles() {
 	m.sendFromAllCustomers()
 }
 
-// checkStaleSignersReported revokes the tokens of two mail servers, and then rotates a stolen key.
-// Those servers learn of neither event and keep signing with the stolen key, so "authd signer list"
-// must report them.
-func (m *mailLab) checkStaleSignersReported() {
+// checkRevokedTokensDeferMail revokes the tokens of all mail servers. Their agents must delete the
+// keys, and mail must wait for a new token.
+func (m *mailLab) checkRevokedTokensDeferMail() {
 	m.Helper()
-	stale, c := m.senders[:2], m.customers[1]
-	m.makeStandbyKeysReady(6 * time.Hour)
-	// The nodes were killed and may have forgotten which signers hold this key. Mail from a new
-	// subdomain makes the agents fetch it again.
-	m.forEachSender(func(s *mailSender) error {
-		_, err := s.sendUntilReceivedMatches("lost."+c.fromDomain, func(r receivedMessage) bool { return r.verifyErr == nil })
-		return err
-	})
-	for key := range m.inbox.signingKeysUsedByDomain(c.fromDomain) {
-		m.immediatelyRevokedKeys[key] = true
-	}
-	for _, s := range stale {
+	m.waitForAllMail()
+	for _, s := range m.senders {
 		m.mustRunCLI("token", "revoke", s.agentTokenID)
 	}
-	m.eventually(labSettleTimeout, "emergency rotation of the stolen key", func() error {
-		_, err := m.runCLI(2, "rotate", c.signingDomain, "--emergency", "--reason", "lab", "--old-key-action", "revoke")
-		return err
-	})
-	m.setClockOffset(6*time.Hour + 5*time.Minute)
-	for _, s := range stale {
-		usagePattern := regexp.MustCompile(`(?m) ` + s.agentTokenID + ` \(revoked or expired\).* [1-9][0-9]* since `)
-		m.eventually(labSettleTimeout, "signer list to report that "+s.name+" signs with the stolen key", func() error {
-			out, err := m.runCLI(2, "signer", "list")
-			if err == nil && !usagePattern.MatchString(out) {
-				err = errors.New(out)
-			}
-			return err
+	const noKeys = "! find /var/lib/authd-dns-agent* -name '*.pem' -o -name '*.sealed' ! -name 'news.*' | grep ."
+	for _, s := range m.senders {
+		m.eventually(labSettleTimeout, s.name+" to delete its keys", func() error {
+			return s.hostCommand("sh", "-c", noKeys).Run()
 		})
+		if err := s.sendOnceViaSMTP(m.customers[1].fromDomain); !isTemporarySMTPError(err) {
+			m.Errorf("sending through %s with a revoked token = %v, want a temporary failure", s.name, err)
+		}
 		s.replaceAgentToken()
 	}
-	m.forEachSender(func(s *mailSender) error {
-		_, err := s.sendUntilReceivedMatches(c.fromDomain, func(r receivedMessage) bool { return r.verifyErr == nil })
-		return err
-	})
 	m.sendFromAllCustomers()
 }
 

@@ -7,9 +7,10 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
-	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -132,7 +133,9 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 	if l == nil {
 		return
 	}
-	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
+	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 12)))
+	l.Setenv("AUTHD_LAB_CLOCK", l.writeFile("clock", "0"))
+	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")))
 	delegated := w.addDomainWithStandby(delegatedDomain, "delegated", "default")
 	cname := w.addDomainWithStandby(cnameDomain, "cname", "default")
 	w.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
@@ -144,7 +147,7 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 	for _, domain := range []string{delegatedDomain, cnameDomain} {
 		message, before := w.signTestMessage(1, domain)
 		sent = append(sent, mail{domain + " signed before", message})
-		w.rotateKey(domain, before)
+		w.rotateKey(domain, plannedRotation)
 		message, after := w.signTestMessage(3, domain)
 		if after == before {
 			w.Fatalf("%s: selector after rotation = %s, want a new one", domain, before)
@@ -214,9 +217,7 @@ func TestPostfixMailVerifiesAcrossRotation(t *testing.T) {
 	m.mustRunCLI("domain", "import", l.writeFile("move.csv", legacyImportFile), "--wait")
 	for _, domain := range domains {
 		m.verifyDomain(m.getDomain(1, domain).ID, api.DomainVerified)
-		m.customers = append(m.customers, &mailCustomer{signingDomain: domain})
 	}
-	m.makeStandbyKeysReady(3 * time.Hour)
 
 	l.runProgram("ip", "addr", "add", remoteClientAddress+"/32", "dev", "lo")
 	postfix := &mailSender{inbox: l.startInbox(), mailHost: m.startPostfixWithAgent()[0]}
@@ -246,13 +247,7 @@ func TestPostfixMailVerifiesAcrossRotation(t *testing.T) {
 		if domain == importedDomain && before.signingKeyNames[0] != "s1."+domain {
 			t.Errorf("mail from %s is signed with %q, want the imported key s1", domain, before.signingKeyNames)
 		}
-		m.eventually(labSettleTimeout, "the rotation of "+domain, func() error {
-			// This fails until the nodes notice the new clock offset.
-			if out, err := m.runCLI(2, "rotate", domain, "--wait"); err != nil {
-				return fmt.Errorf("%w\n%s", err, out)
-			}
-			return nil
-		})
+		m.rotateKey(domain, plannedRotation)
 		after := send(domain, before.signingKeyNames)
 		verify(domain, after)
 		verify(domain, before)
@@ -263,40 +258,68 @@ func TestPostfixMailVerifiesAcrossRotation(t *testing.T) {
 	}
 }
 
-// twoKeysReadyPattern matches the metrics of a node that has enough spare keys for a new domain.
-var twoKeysReadyPattern = regexp.MustCompile(`(?m)^authd_pregenerated_keys ([2-9]|[1-9]\d+)$`)
-
-// addDomainWithStandby adds a domain that can be rotated immediately. A standby key that is created
-// with its domain may sign as soon as every node serves it, whereas a later one must wait for the
-// negative TTL. If the domain gets no standby key at once, it is deleted and added again.
+// addDomainWithStandby adds a domain that needs no verification, and waits for its standby keys.
 func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainResponse) {
 	c.Helper()
-	c.eventually(labSettleTimeout, "the domain "+domain+" with a standby key", func() error {
-		if text := string(c.mustRequest(1, "GET", "/metrics", nil, nil).body); !twoKeysReadyPattern.MatchString(text) {
-			return errors.New("the node is still generating its first keys") // a later standby key would have to wait for caches
-		}
-		d = domainResponse{}
-		c.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": pool}, &d)
-		if slices.ContainsFunc(d.Keys, func(k keyResponse) bool { return k.Stage == api.KeyStandby }) {
-			return nil
-		}
-		c.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=lab", nil, nil)
-		return errors.New("the domain was created without a standby key")
-	})
-	c.eventually(labSettleTimeout, "the standby of "+domain+" ready", func() error {
-		for _, k := range c.getDomain(1, domain).Keys {
-			if k.Stage == api.KeyStandby && k.ReadyAt == "" {
-				return errors.New("propagation of the standby key is not confirmed yet")
-			}
-		}
-		return nil
-	})
+	body := map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": pool}
+	c.mustRequest(1, "POST", "/v1/domains?wait=propagated", body, &d)
+	c.waitForStandbyOf(domain)
 	return d
 }
 
-// rotateKey rotates a domain's key and waits until every node serves the change. If fromSelector is
-// not empty, it must name the active key.
-func (c *cluster) rotateKey(domain, fromSelector string) {
+func (c *cluster) keysInStage(node int, domain string, stage api.KeyStage) []api.Key {
 	c.Helper()
-	c.mustRequest(2, "POST", "/v1/domains/"+domain+"/rotate?wait=propagated", map[string]any{"expected_selector": fromSelector, "reason": "lab"}, nil)
+	var d api.Domain
+	c.mustRequest(node, "GET", "/v1/domains/"+domain, nil, &d)
+	return slices.DeleteFunc(d.Keys, func(k api.Key) bool { return k.Stage != stage })
+}
+
+func (c *cluster) waitForStandbyOf(domain string) {
+	c.Helper()
+	c.eventually(labSettleTimeout, "the standby keys of "+domain, func() error {
+		active := c.keysInStage(1, domain, api.KeyActive)
+		if standby := c.keysInStage(1, domain, api.KeyStandby); len(active) == 0 || len(standby) != len(active) {
+			return fmt.Errorf("%d keys are active and %d standby", len(active), len(standby))
+		}
+		return nil
+	})
+}
+
+// skipTime advances the clocks of all nodes, which must read the file in $AUTHD_LAB_CLOCK.
+func (c *cluster) skipTime(d time.Duration) {
+	c.Helper()
+	text, _ := os.ReadFile(os.Getenv("AUTHD_LAB_CLOCK")) // it does not exist at first
+	skipped, _ := strconv.Atoi(string(text))
+	c.writeFile("clock", strconv.Itoa(skipped+int(d.Seconds())))
+}
+
+// These are the commands that replace the keys of a domain.
+var (
+	plannedRotation   = []string{"domain", "rotate"}
+	emergencyRotation = []string{"rotation", "start-emergency", "--reason", "lab"}
+)
+
+// rotateKey runs a command that replaces the keys of a domain, and skips the wait for caches until
+// all nodes deliver the new ones.
+func (c *cluster) rotateKey(domain string, command []string) {
+	c.Helper()
+	c.waitForStandbyOf(domain)
+	old := c.fetchSigningKeys(1, domain)
+	c.skipTime(2 * time.Hour)
+	c.mustRunCLI(append(slices.Clone(command), domain)...)
+	skippedAt := time.Now()
+	c.eventually(labSettleTimeout, "the rotation of "+domain, func() error {
+		isOld := func(k signingKey) bool { return slices.Contains(old, k) }
+		for node := 1; node <= numLabNodes; node++ {
+			if !slices.ContainsFunc(c.fetchSigningKeys(node, domain), isOld) {
+				continue
+			}
+			if node == 1 && time.Since(skippedAt) > 5*time.Second {
+				c.skipTime(2 * time.Hour) // the wait began after the last skip
+				skippedAt = time.Now()
+			}
+			return fmt.Errorf("node %d delivers an old key", node)
+		}
+		return nil
+	})
 }

@@ -19,26 +19,15 @@ import (
 // named signingDomain.
 type mailCustomer struct {
 	fromDomain, signingDomain, mode string
-	rotateFlags                     []string // flags for "authd rotate"
 	domainID                        string
 }
 
-// rotationVariants holds the flags of "authd rotate" for a planned rotation and for each kind of
-// emergency.
-var rotationVariants = [][]string{
-	{"--reason", "planned"},
-	{"--emergency", "--reason", "lab", "--old-key-action", "retire"},
-	{"--emergency", "--reason", "lab", "--old-key-action", "revoke"},
-	{"--emergency", "--reason", "lab", "--old-key-action", "revoke_when_switched"},
-}
-
-// newMailCustomers returns the given number of customers for each of the [rotationVariants],
-// alternating between delegated and CNAME mode.
+// newMailCustomers returns four customers per round, alternating between delegated and CNAME mode.
 func newMailCustomers(rounds int) (customers []*mailCustomer) {
-	for i := range rounds * len(rotationVariants) {
-		c := &mailCustomer{fromDomain: fmt.Sprintf("shop%d.test", i), mode: "cname", rotateFlags: rotationVariants[i%len(rotationVariants)]}
+	for i := range 4 * rounds {
+		c := &mailCustomer{fromDomain: fmt.Sprintf("shop%d.test", i), mode: "cname"}
 		c.signingDomain = c.fromDomain
-		if (i+i/len(rotationVariants))%2 == 0 {
+		if i%2 == 0 {
 			c.signingDomain, c.mode = "send."+c.fromDomain, "delegated"
 		}
 		customers = append(customers, c)
@@ -53,8 +42,7 @@ type mailLab struct {
 	inbox                   *smtpInbox
 	customers               []*mailCustomer
 	senders                 []*mailSender
-	keySwitchDelaysByServer map[string][]time.Duration // by mail server: time from "authd rotate" to the first message with the new key
-	immediatelyRevokedKeys  map[string]bool            // by "selector.domain": the key was revoked without waiting for signers
+	keySwitchDelaysByServer map[string][]time.Duration // by mail server: time from a switch to the first message with the new key
 
 	otherTenantSubdomain, otherTenantSubdomainID string // another tenant's domain, below a customer's domain
 }
@@ -73,7 +61,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	}
 	messages, _ := strconv.Atoi(os.Getenv("AUTHD_LAB_MAIL")) // if unset, send only what the scenarios need
 	m := startMailLab(l, newMailCustomers(1+messages/500), (*mailLab).startAllMailServers)
-	m.checkUnverifiedMailDeferred(m.customers[0])
+	m.checkUnverifiedMailDeferred()
 	m.checkUnknownSenders()
 	for _, c := range m.customers {
 		m.verifyDomain(c.domainID, api.DomainVerified)
@@ -81,11 +69,8 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	}
 	m.runAgentChecks()
 	m.checkTenantSuspension()
-	m.replaceAgentTokens() // the old tokens must not delay an emergency rotation
-	m.makeStandbyKeysReady(3 * time.Hour)
-	for _, c := range m.customers {
-		m.rotateWhileSending(c)
-	}
+	m.replaceAgentTokens() // the old tokens must not delay a revocation
+	m.rotateFourTimes(m.customers[:len(m.customers)/2])
 	m.killNode(1)
 	m.sendFromAllCustomers()
 	for m.numSent() < messages {
@@ -94,7 +79,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	m.checkSigningWithNodesDown()
 	m.checkAgentKeyCacheExpiry()
 	m.corruptKeyFiles()
-	m.checkStaleSignersReported()
+	m.checkRevokedTokensDeferMail()
 	m.checkDeliveredMail()
 }
 
@@ -108,12 +93,12 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 	}
 	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 10+len(customers))))
 	l.Setenv("AUTHD_LAB_CLOCK", filepath.Join(l.dir, "clock"))
-	m := &mailLab{internetEnv: startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), names...), customers: customers, keySwitchDelaysByServer: map[string][]time.Duration{}, immediatelyRevokedKeys: map[string]bool{}}
+	m := &mailLab{internetEnv: startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), names...), customers: customers, keySwitchDelaysByServer: map[string][]time.Duration{}}
 	m.startUnbound(rootHints, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")
 	m.restartWithLabResolver()
 	m.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
 
-	m.mustRunCLI("pool", "set", "default", "--algorithm", "rsa2048,ed25519")
+	m.mustRunCLI("pool", "set", "default", "--algorithms", "rsa,ed25519")
 	m.inbox = l.startInbox()
 	l.runProgram("ip", "addr", "add", remoteClientAddress+"/32", "dev", "lo")
 	for _, h := range startServers(m) {
@@ -192,13 +177,14 @@ func (m *mailLab) numSent() (n int) {
 	return n
 }
 
-// checkUnverifiedMailDeferred checks that every mail server defers mail from c, whose domain is not
-// verified yet.
-func (m *mailLab) checkUnverifiedMailDeferred(c *mailCustomer) {
+// checkUnverifiedMailDeferred checks that every mail server defers mail from a domain without
+// records.
+func (m *mailLab) checkUnverifiedMailDeferred() {
 	m.Helper()
+	m.addDomain("pending.test", "cname")
 	m.eventually(labStartTimeout, "all mail servers to defer mail from an unverified domain", func() error {
 		for _, s := range m.senders {
-			if err := s.sendOnceViaSMTP(c.fromDomain); !isTemporarySMTPError(err) {
+			if err := s.sendOnceViaSMTP("pending.test"); !isTemporarySMTPError(err) {
 				return fmt.Errorf("%s returned %v, want a temporary failure", s.name, err)
 			}
 		}
@@ -206,72 +192,68 @@ func (m *mailLab) checkUnverifiedMailDeferred(c *mailCustomer) {
 	})
 }
 
-// makeStandbyKeysReady waits until every customer has a confirmed standby key, and then sets the
-// nodes' clock offset so that cached answers count as expired.
-func (m *mailLab) makeStandbyKeysReady(offset time.Duration) {
+// rotateFourTimes rotates the keys of customers so often that two selectors sign again, with new
+// keys. They are free only if the agents that write key files have acknowledged the first switches.
+func (m *mailLab) rotateFourTimes(customers []*mailCustomer) {
 	m.Helper()
-	for _, c := range m.customers {
-		m.eventually(labSettleTimeout, "the standby key of "+c.signingDomain, func() error {
-			for _, k := range m.getDomain(2, c.signingDomain).Keys {
-				if k.Stage == api.KeyStandby && k.ReadyAt != "" {
-					return nil
-				}
-			}
-			return errors.New("no standby key is confirmed yet")
-		})
-	}
-	m.setClockOffset(offset)
-}
-
-// setClockOffset sets how far the clocks of all nodes are ahead of real time.
-func (m *mailLab) setClockOffset(offset time.Duration) {
-	m.Helper()
-	m.writeFile("clock", fmt.Sprint(int(offset.Seconds())))
-}
-
-// rotateWhileSending rotates the key of c while mail is being sent, and records how soon each mail
-// server signs with the new key.
-func (m *mailLab) rotateWhileSending(c *mailCustomer) {
-	m.Helper()
-	oldKeys := m.inbox.signingKeysUsedByDomain(c.fromDomain)
-	for key := range oldKeys {
-		m.immediatelyRevokedKeys[key] = slices.Contains(c.rotateFlags, "revoke")
-	}
-	var start time.Time
-	var rotating sync.WaitGroup
-	rotating.Go(func() {
-		time.Sleep(100 * time.Millisecond) // let the senders start
-		for deadline := time.Now().Add(labSettleTimeout); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
-			start = time.Now()
-			out, err := m.runCLI(2, append([]string{"rotate", c.signingDomain}, c.rotateFlags...)...)
-			m.Logf("%s %v: %v\n%s", c.signingDomain, c.rotateFlags, err, out)
-			if err == nil {
-				return
-			} // retry until the nodes notice the new clock offset
+	for i, command := range [][]string{plannedRotation, plannedRotation, plannedRotation, emergencyRotation} {
+		if i == 2 {
+			last := customers[len(customers)-1]
+			m.waitForSigners(m.keysInStage(1, last.signingDomain, api.KeyActive)[0].Since)
+			m.skipTime(23 * 24 * time.Hour)
 		}
-	})
-	switchedAt := make([]time.Time, len(m.senders))
-	m.forEachSender(func(s *mailSender) (err error) {
-		switchedAt[slices.Index(m.senders, s)], err = s.sendUntilReceivedMatches(c.fromDomain, func(r receivedMessage) bool {
-			return slices.ContainsFunc(r.signingKeyNames, func(key string) bool { return !oldKeys[key] })
-		})
-		return err
-	})
-	rotating.Wait()
-	for i, s := range m.senders {
-		m.keySwitchDelaysByServer[s.name] = append(m.keySwitchDelaysByServer[s.name], switchedAt[i].Sub(start))
+		for _, c := range customers {
+			m.rotateWhileSending(c, command)
+		}
 	}
-	if !slices.Contains(c.rotateFlags, "revoke_when_switched") {
-		return
-	}
-	m.eventually(labSettleTimeout, "revocation of the old key after all mail servers have switched", func() error {
-		for _, k := range m.getDomain(2, c.signingDomain).Keys {
-			if oldKeys[k.Selector+"."+c.signingDomain] && k.Stage != api.KeyRevoked {
-				return fmt.Errorf("key %s is %s, want revoked", k.Selector, k.Stage)
+}
+
+// waitForSigners waits until all mail servers have the changes up to the given cluster time, and the
+// leader has had a poll's time to record that.
+func (m *mailLab) waitForSigners(changedAt time.Time) {
+	m.Helper()
+	m.eventually(labSettleTimeout, "all mail servers to be current", func() error {
+		var status api.Cluster
+		m.mustRequest(1, "GET", "/v1/cluster", nil, &status)
+		for _, sender := range m.senders {
+			if !slices.ContainsFunc(status.Signers, func(s api.Signer) bool {
+				isCurrent := s.SyncedAt != nil && s.SyncedAt.Sub(changedAt) > 18*time.Second
+				return s.TokenID == sender.agentTokenID && isCurrent
+			}) {
+				return fmt.Errorf("%s is behind: %+v", sender.name, status.Signers)
 			}
 		}
 		return nil
 	})
+}
+
+// rotateWhileSending replaces the keys of c while mail is being sent, and records how soon each mail
+// server signs with the new ones.
+func (m *mailLab) rotateWhileSending(c *mailCustomer, command []string) {
+	m.Helper()
+	oldKeys := map[string]bool{}
+	for _, k := range m.fetchSigningKeys(1, c.signingDomain) {
+		oldKeys[k.Selector+"."+k.Domain] = true
+	}
+	hasNewKeys := func(r receivedMessage) bool {
+		return !slices.ContainsFunc(r.signingKeyNames, func(key string) bool { return oldKeys[key] })
+	}
+	switchedAt := make([]time.Time, len(m.senders))
+	errs := make([]error, len(m.senders))
+	var sending sync.WaitGroup
+	for i, s := range m.senders {
+		sending.Go(func() { switchedAt[i], errs[i] = s.sendUntilReceivedMatches(c.fromDomain, hasNewKeys) })
+	}
+	m.rotateKey(c.signingDomain, command)
+	start := time.Now()
+	sending.Wait()
+	if err := errors.Join(errs...); err != nil {
+		m.Fatal(err)
+	}
+	for i, s := range m.senders {
+		m.keySwitchDelaysByServer[s.name] = append(m.keySwitchDelaysByServer[s.name], max(0, switchedAt[i].Sub(start)))
+	}
+	m.waitForAllMail() // before the next skip revokes keys
 }
 
 // checkSigningWithNodesDown kills the remaining nodes and checks that the agents sign with their
@@ -291,8 +273,8 @@ func (m *mailLab) checkSigningWithNodesDown() {
 // with RSA, and the others also with Ed25519.
 var signaturesPerMessage = map[string]int{"rspamd": 2, "opendkim": 1, "exim": 2, "milter": 2}
 
-// checkDeliveredMail waits for all sent messages, checks their signatures, and logs statistics.
-func (m *mailLab) checkDeliveredMail() {
+// waitForAllMail waits until the receiver has got and verified all sent messages.
+func (m *mailLab) waitForAllMail() {
 	m.Helper()
 	for _, s := range m.senders {
 		for _, id := range s.acceptedMessageIDs {
@@ -305,6 +287,12 @@ func (m *mailLab) checkDeliveredMail() {
 		}
 	}
 	m.inbox.pendingVerifications.Wait()
+}
+
+// checkDeliveredMail waits for all sent messages, checks their signatures, and logs statistics.
+func (m *mailLab) checkDeliveredMail() {
+	m.Helper()
+	m.waitForAllMail()
 	for _, s := range m.senders {
 		for _, id := range s.mustNotArriveIDs {
 			if r, ok := m.inbox.lookupMessage(id); ok {
@@ -313,9 +301,9 @@ func (m *mailLab) checkDeliveredMail() {
 		}
 	}
 	var table strings.Builder
-	fmt.Fprintf(&table, "| Mail server | Messages | Unsigned or invalid | Signed with a key just revoked | Delayed | Next key: median | Longest |\n|---|---|---|---|---|---|---|\n")
+	fmt.Fprintf(&table, "| Mail server | Messages | Unsigned or invalid | Delayed | Next key: median | Longest |\n|---|---|---|---|---|---|\n")
 	for _, s := range m.senders {
-		bad, revoked := 0, 0
+		bad := 0
 		for _, id := range s.acceptedMessageIDs {
 			r, _ := m.inbox.lookupMessage(id)
 			switch {
@@ -323,8 +311,6 @@ func (m *mailLab) checkDeliveredMail() {
 				bad++
 				m.Errorf("%s is signed with %v, want %d signatures", id, r.signingKeyNames, signaturesPerMessage[s.name])
 			case r.verifyErr == nil:
-			case m.signedWithJustRevokedKey(r):
-				revoked++
 			default:
 				bad++
 				m.Errorf("verifying %s, signed with %v: %v, want success", id, r.signingKeyNames, r.verifyErr)
@@ -337,14 +323,7 @@ func (m *mailLab) checkDeliveredMail() {
 		}
 		delays := m.keySwitchDelaysByServer[s.name]
 		slices.Sort(delays)
-		fmt.Fprintf(&table, "| %s | %d | %d | %d | %d | %.2f s | %.2f s |\n", s.name, len(s.acceptedMessageIDs), bad, revoked, s.numDeferrals, delays[len(delays)/2].Seconds(), delays[len(delays)-1].Seconds())
+		fmt.Fprintf(&table, "| %s | %d | %d | %d | %.2f s | %.2f s |\n", s.name, len(s.acceptedMessageIDs), bad, s.numDeferrals, delays[len(delays)/2].Seconds(), delays[len(delays)-1].Seconds())
 	}
-	m.Logf("%d messages, %d rotations\n%s", m.numSent(), len(m.customers), table.String())
-}
-
-// signedWithJustRevokedKey reports whether r failed verification only because an operator had
-// revoked its key without waiting for the mail servers. Receivers that have the key cached would
-// accept the message, but the inbox has no cache.
-func (m *mailLab) signedWithJustRevokedKey(r receivedMessage) bool {
-	return len(r.signingKeyNames) > 0 && m.immediatelyRevokedKeys[r.signingKeyNames[0]] && strings.HasSuffix(r.verifyErr.Error(), "key revoked")
+	m.Logf("%d messages\n%s", m.numSent(), table.String())
 }

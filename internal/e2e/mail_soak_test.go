@@ -39,15 +39,12 @@ func TestMailSigningSoak(t *testing.T) {
 	}
 	m := startMailLab(l, newMailCustomers(2), (*mailLab).startPostfixWithAgent)
 	m.customers = append(m.customers, &mailCustomer{fromDomain: m.otherTenantSubdomain, signingDomain: m.otherTenantSubdomain, domainID: m.otherTenantSubdomainID})
-	for i, c := range m.customers {
-		c.rotateFlags = rotationVariants[0]
-		if c.mode == "delegated" {
-			// In CNAME mode, repeated emergencies revoke the oldest retired key even though mail
-			// signed with it may be in transit.
-			c.rotateFlags = rotationVariants[i%2]
-		}
+	for _, c := range m.customers {
 		m.verifyDomain(c.domainID, api.DomainVerified)
 		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.fromDomain) })
+	}
+	for _, c := range m.customers {
+		m.waitForStandbyOf(c.signingDomain)
 	}
 	v := l.startDKIMPyVerifier()
 	var checkVerifier sync.Once
@@ -84,13 +81,12 @@ const (
 // summary of them.
 func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 	m.Helper()
-	m.makeStandbyKeysReady(soakRoundDuration)
 	rotated := 0
 	rounds := 0
 	start := time.Now()
-	for ; rounds == 0 || time.Now().Before(deadline); rounds++ {
+	for ; rounds < 2 || time.Now().Before(deadline); rounds++ {
 		time.Sleep(time.Until(start.Add(deadline.Sub(start) * time.Duration(rounds) / maxSoakRounds)))
-		m.setClockOffset(time.Duration(rounds+1) * soakRoundDuration)
+		m.skipTime(soakRoundDuration)
 		killed := 1 + rounds%numLabNodes
 		other := 1 + (rounds+1)%numLabNodes
 		m.inbox.deferAllMail.Store(true) // signed mail stays queued while its key is rotated
@@ -113,26 +109,30 @@ func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 		s.restartPostfix()
 		m.Logf("%s: finished round %d, with %d rotations so far", time.Now().Format(time.TimeOnly), rounds+1, rotated)
 	}
-	if rotated < len(m.customers) {
-		m.Errorf("rotated %d keys, want at least %d", rotated, len(m.customers))
+	for _, c := range m.customers {
+		m.eventually(labSettleTimeout, "a rotation of "+c.signingDomain, func() error {
+			if len(m.keysInStage(1, c.signingDomain, api.KeyRetired)) == 0 {
+				return errors.New("no key is retired")
+			}
+			return nil
+		})
 	}
 	return fmt.Sprintf("%d rotations, and %d times each: a killed node, a killed agent, a new token, a restart of Postfix", rotated, rounds)
 }
 
-// rotateIfReady rotates the key of c if it has a standby key, and reports whether it did. In CNAME
-// mode, a domain has no standby key for some weeks after two rotations.
+// rotateIfReady rotates the key of c if it has a standby key, and reports whether it did. A domain
+// has none for some weeks after two rotations.
 func (m *mailLab) rotateIfReady(c *mailCustomer, node int) bool {
 	m.Helper()
-	ready := func(k keyResponse) bool { return k.Stage == api.KeyStandby && k.ReadyAt != "" }
-	if !slices.ContainsFunc(m.getDomain(node, c.signingDomain).Keys, ready) {
+	standby := m.keysInStage(node, c.signingDomain, api.KeyStandby)
+	if len(standby) == 0 {
 		return false
 	}
-	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
-		if _, err := m.runCLI(node, append([]string{"rotate", c.signingDomain}, c.rotateFlags...)...); err == nil {
-			return true
-		} // retry: there is no leader, or the nodes have not noticed the new clock offset
-	}
-	return false
+	m.eventually(labSettleTimeout, "a leader to accept the rotation", func() error {
+		_, err := m.runCLI(node, "domain", "rotate", c.signingDomain)
+		return err
+	})
+	return m.keysInStage(node, c.signingDomain, api.KeyActive)[0].Selector == standby[0].Selector
 }
 
 // A mailStream is a client that submits one message after another, over SMTP or through sendmail.

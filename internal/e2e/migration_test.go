@@ -83,15 +83,19 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	checkVerifies("after the switch", message)
 
 	w.verifyDomain(w.getDomain(1, cnameDomain).ID, api.DomainVerified)
-	w.waitStandbyConfirmed("s2")
+	w.eventually(labSettleTimeout, "a standby that all nodes serve", func() error {
+		out, err := w.runCLI(2, "domain", "rotate", cnameDomain)
+		if err != nil || !strings.Contains(out, "caches expire") || !strings.Contains(out, "standby") {
+			return fmt.Errorf("authd domain rotate: %v\n%s", err, out)
+		}
+		return nil
+	})
 	w.restartWithClockOffset(3 * time.Hour)
 	w.eventually(labSettleTimeout, "the rotation", func() error {
-		// The cluster's time does not advance until the new leader has checked its clock.
-		out, err := w.runCLI(2, "rotate", cnameDomain, "--expected-selector", "s1", "--wait")
-		if err != nil {
-			err = fmt.Errorf("%w\n%s", err, out)
+		if w.getDomain(3, cnameDomain).Keys[1].Stage != api.KeyActive {
+			return errors.New("s2 is not active yet")
 		}
-		return err
+		return nil
 	})
 	next, selector := w.signTestMessage(3, cnameDomain)
 	if selector != "s2" {
@@ -146,18 +150,4 @@ func (c *cluster) mustRunCLI(args ...string) {
 		c.Fatalf("authd %s: %v\n%s", strings.Join(args, " "), err, out)
 	}
 	c.Logf("authd %s:\n%s", strings.Join(args, " "), out)
-}
-
-// waitStandbyConfirmed waits until [cnameDomain] has a standby key with the given selector that all
-// nodes are confirmed to serve.
-func (w *internetEnv) waitStandbyConfirmed(selector string) {
-	w.Helper()
-	w.eventually(labSettleTimeout, "the standby at "+selector, func() error {
-		for _, k := range w.getDomain(1, cnameDomain).Keys {
-			if k.Selector == selector && k.Stage == api.KeyStandby && k.ReadyAt != "" {
-				return nil
-			}
-		}
-		return errors.New("propagation of the standby key is not confirmed yet")
-	})
 }

@@ -80,7 +80,7 @@ func (m *scaleBench) writeUntil(node int, done func() bool) (commits []commitSam
 		wg.Go(func() {
 			for n := w; !stop.Load(); n += 8 {
 				start := time.Now()
-				body := json.RawMessage(fmt.Sprintf(`{"labels":{"n":"%d"}}`, n))
+				body := json.RawMessage(fmt.Sprintf(`{"dmarc_policy":"v=DMARC1; p=none; ri=%d"}`, n))
 				r, err := m.tryRequest(node, "PATCH", "/v1/domains/"+m.domainIDs[n%len(m.domainIDs)], body)
 				if err != nil || r.status != 200 {
 					m.Errorf("write %d: error %v, reply %v; want status 200", n, err, r)

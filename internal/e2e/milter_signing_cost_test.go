@@ -35,7 +35,7 @@ func TestMilterSigningCPUCost(t *testing.T) {
 		perRound = max(perRound, n/rounds)
 	}
 	m := startMailLab(l, newMailCustomers(1)[:2], func(m *mailLab) []*mailHost {
-		m.mustRunCLI("pool", "set", "default", "--algorithm", "rsa2048")
+		m.mustRunCLI("pool", "set", "default", "--algorithms", "rsa")
 		return m.startAllMilters()
 	})
 	from := m.customers[0].fromDomain

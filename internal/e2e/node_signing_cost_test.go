@@ -82,8 +82,8 @@ func milliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }
 // A signatureClient requests DKIM signatures from node 1.
 type signatureClient struct {
 	*cluster
-	token            string
-	Domain, Selector string
+	token                         string
+	Domain, Selector, Fingerprint string
 }
 
 func newSignatureClient(l *lab) *signatureClient {
@@ -92,17 +92,11 @@ func newSignatureClient(l *lab) *signatureClient {
 	if out, err := s.runCLI(1, "add", s.Domain, "--tenant", "shop"); err != nil {
 		l.Fatalf("authd add %s: %v\n%s", s.Domain, err, out)
 	}
-	var d domainResponse
-	l.eventually(labSettleTimeout, "an active key", func() error {
-		s.mustRequest(1, "GET", "/v1/domains/"+s.Domain, nil, &d)
-		for _, k := range d.Keys {
-			if k.Stage == api.KeyActive && k.Algorithm == "rsa2048" {
-				s.Selector = k.Selector
-				return nil
-			}
-		}
-		return fmt.Errorf("keys = %+v, want an active rsa2048 key", d.Keys)
-	})
+	s.waitForStandbyOf(s.Domain)
+	var reply api.VaultSigningReply
+	s.mustRequest(1, "GET", "/v1/dkim/"+s.Domain, nil, &reply)
+	s.Selector = reply.Data.Selectors[0].Selector
+	s.Fingerprint = reply.Data.Selectors[0].Fingerprint
 	var created struct{ Secret string }
 	s.mustRequest(1, "POST", "/v1/tokens", map[string]any{"scope": "signer", "key_location": "nodes", "enforces_from": true}, &created)
 	s.token = created.Secret
@@ -149,7 +143,7 @@ func (s *signatureClient) runSigningLoad(duration time.Duration, rate float64) (
 // requestSignature has node 1 sign one digest.
 func (s *signatureClient) requestSignature() error {
 	digest := sha256.Sum256([]byte(time.Now().String()))
-	text, err := json.Marshal(map[string]any{"from": s.Domain, "domain": s.Domain, "selector": s.Selector, "digest": digest[:]})
+	text, err := json.Marshal(map[string]any{"from": s.Domain, "domain": s.Domain, "fingerprint": s.Fingerprint, "digest": digest[:]})
 	if err != nil {
 		return err
 	}

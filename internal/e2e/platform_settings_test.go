@@ -67,13 +67,13 @@ func (o *singleNode) checkFallbackAddress(tenant string) {
 	o.mustRunCLI("tenant", "add", "platform")
 	o.mustRunCLI("add", "notify-platform.example", "--tenant", "platform", "--allow-apex-delegation")
 	o.mustRunCLI("pool", "set", "default", "--fallback-address", "via-{tenant}@notify-platform.example")
-	request, err := http.NewRequestWithContext(o.Context(), "GET", "https://"+loopbackAddr(o.apiPort)+"/v1/tenants/"+tenant+"/senders/help@new-customer.example", nil)
+	request, err := http.NewRequestWithContext(o.Context(), "GET", "https://"+loopbackAddr(o.apiPort)+"/v1/tenants/"+tenant+"/senders/new-customer.example", nil)
 	if err != nil {
 		o.Fatal(err)
 	}
 	request.Header.Set("Authorization", "Bearer "+o.token)
 	client := o.newConsoleUser().browser
-	want := `"from":"via-` + tenant + `@notify-platform.example"`
+	want := `"fallback_address":"via-` + tenant + `@notify-platform.example"`
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(time.Second) {
 		// The fallback domain needs a key, which a busy machine generates late.
 		text, err := readPageText(client.Do(request))

@@ -32,11 +32,13 @@ func (d *openAPIDocument) resolveRef(s openAPISchema) openAPISchema {
 }
 
 // reactVariableSchemas maps the variables in docs/how-to/react.md to the names of their schemas.
-var reactVariableSchemas = map[string]string{"setup": "Setup", "record": "Record", "data": "SetupLink", "error": "Problem"}
+var reactVariableSchemas = map[string]string{
+	"setup": "Setup", "record": "Record", "problem": "DomainProblem", "data": "SetupLink", "error": "Problem",
+}
 
 var (
 	typeScriptBlockPattern = regexp.MustCompile("(?s)```tsx?\n(.*?)```")
-	fieldAccessPattern     = regexp.MustCompile(`\b(setup|record|data|error)((?:\??\.\w+)+)(?: === "(\w+)")?`)
+	fieldAccessPattern     = regexp.MustCompile(`\b(setup|record|problem|data|error)((?:\??\.\w+)+)(?: === "(\w+)")?`)
 	apiCallPattern         = regexp.MustCompile(`authd\.([A-Z]+)\("([^"]+)"`)
 	schemaTypePattern      = regexp.MustCompile(`\["schemas"\]\["(\w+)"\]`)
 )

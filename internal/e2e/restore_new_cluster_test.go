@@ -92,7 +92,7 @@ func TestRestoreOnNewMachine(t *testing.T) {
 	safeDir := filepath.Join(i.dir, "safe")
 	i.eventually(labSettleTimeout, "the records of "+extraCNAMEDomain, func() error {
 		// On a busy machine, a query can time out.
-		if out, err := i.runOperatorShell("authd check --records-only " + extraCNAMEDomain); err != nil {
+		if out, err := i.runOperatorShell("authd domain verify " + extraCNAMEDomain); err != nil {
 			return fmt.Errorf("%w\n%s", err, out)
 		}
 		return nil
@@ -104,15 +104,18 @@ func TestRestoreOnNewMachine(t *testing.T) {
 		// Wait, so that the backup includes the standby keys.
 		i.eventually(labSettleTimeout, "the standby key of "+domain, func() error {
 			out, err := i.runOperatorShell("authd show " + domain)
-			if !regexp.MustCompile(`(?m)^\S+ +\S+ +standby +\S+ +20`).MatchString(out) {
-				return fmt.Errorf("authd show printed no ready standby key:\n%s (error: %v)", out, err)
+			if !regexp.MustCompile(`(?m)^\S+ +rsa +2048 +standby `).MatchString(out) {
+				return fmt.Errorf("authd show printed no standby key:\n%s (error: %v)", out, err)
 			}
 			return nil
 		})
 	}
 	i.runBackupSteps()
 	// Record the keys that signers fetch and the answers that receivers get.
-	const fetchKeys = "authd key fetch send.customer.test; authd key fetch " + extraCNAMEDomain
+	const fetchKeys = "for domain in send.customer.test " + extraCNAMEDomain + `; do
+curl -sSf --unix-socket /var/lib/authd-dns/api.sock http://localhost/v1/dkim/$domain |
+    grep -oE '"(selector|key)":"[^"]*"'
+done`
 	answers := func(address string) string {
 		t.Helper()
 		out, err := i.runOperatorShell(`for name in $(ssh root@` + address + ` authd show -o json ` + extraCNAMEDomain + ` | grep -o "[^ \"]*\.dkim\.p-dns\.[a-z]*" | sort -u); do dig +short @` + address + ` $name TXT; done

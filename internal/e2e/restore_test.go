@@ -14,6 +14,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -170,7 +171,7 @@ func (node *singleNode) newAPIClient() *api.Client {
 	return client
 }
 
-func (node *singleNode) showDomain(name string) (d api.Domain) {
+func (node *singleNode) showDomain(name string) (d api.DomainDetails) {
 	node.Helper()
 	if err := json.Unmarshal([]byte(node.mustRunCLI("show", name, "-o", "json")), &d); err != nil {
 		node.Fatal(err)
@@ -269,7 +270,7 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	first.mustRunCLI("add", "send.acme.example", "--tenant", "acme", "--mode", "delegated", "--wait")
 	first.mustRunCLI("add", "cname.example", "--tenant", "acme", "--mode", "cname", "--wait")
 	first.mustRunCLI("add", "gone.example", "--tenant", "acme", "--mode", "cname", "--wait")
-	deletedID := first.showDomain("gone.example").ID
+	deletedID := first.showDomain("gone.example").Domain.ID
 	first.mustRunCLI("domain", "delete", "gone.example", "--now", "--reason", "a test")
 	backup := filepath.Join(files, "first.snapshot")
 	if out := first.mustRunCLI("backup", "save", backup); !strings.Contains(out, "2 domains") {
@@ -294,7 +295,11 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 		t := node.T
 		t.Helper()
 		d := node.showDomain("send.acme.example")
-		if d.ID != saved.ID || len(d.Keys) == 0 || d.Keys[0].Selector != saved.Keys[0].Selector || d.Keys[0].PublicKey != saved.Keys[0].PublicKey || fmt.Sprint(d.Records) != fmt.Sprint(saved.Records) {
+		hasKey := slices.ContainsFunc(d.Keys, func(k api.KeyDetails) bool {
+			return k.Selector == saved.Keys[0].Selector && k.PublicKey == saved.Keys[0].PublicKey
+		})
+		hasRecords := fmt.Sprint(d.Domain.Records) == fmt.Sprint(saved.Domain.Records)
+		if d.Domain.ID != saved.Domain.ID || !hasKey || !hasRecords {
 			t.Errorf("restored domain = %+v, want the ID, first key and records of %+v", d, saved)
 		}
 		for i, serial := range [2]uint32{node.querySerial(customerApexWire), node.querySerial(platformApexWire)} {
@@ -306,8 +311,9 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 		if out, err := node.runCLI("domain", "restore", deletedID); err == nil {
 			t.Errorf("restoring a permanently deleted domain succeeded, want an error:\n%s", out)
 		}
-		if out := node.mustRunCLI("key", "fetch", "send.acme.example"); !strings.Contains(out, "PRIVATE KEY") {
-			t.Errorf("key fetch printed:\n%s\nwant a private key", out)
+		doc, err := node.newAPIClient().GetSigningKeys(t.Context(), "acme", "send.acme.example")
+		if err != nil || len(doc.Selectors) == 0 || doc.Selectors[0].PrivateKey == "" {
+			t.Errorf("GetSigningKeys = %+v, %v, want a private key", doc, err)
 		}
 	}
 	t.Run("empty cluster", func(t *testing.T) {
@@ -336,7 +342,7 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 		first.reportTo(t)
 		foreign.reportTo(t)
 		restored.reportTo(t)
-		first.mustRunCLI("domain", "set", "send.acme.example", "--label", "a=b")
+		first.mustRunCLI("domain", "set", "send.acme.example", "--dmarc-policy", "v=DMARC1; p=none")
 		serials := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
 		backup = saveEncryptedBackup(t, first, foreign)
 		restore(restored) // this node still has the earlier state and a lower index

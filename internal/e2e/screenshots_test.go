@@ -7,12 +7,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/chromedp/cdproto/cdp"
 	"github.com/chromedp/cdproto/page"
@@ -36,17 +34,12 @@ const screenshotFontConfig = `<?xml version="1.0"?>
 </fontconfig>
 `
 
-// TestScreenshots captures the pages of a cluster that has aged half a year. All nodes read their
-// clock offset from one file.
+// TestScreenshots captures the pages of a demo cluster.
 func TestScreenshots(t *testing.T) {
 	if !*screenshotsFlag {
 		t.Skip("writes files; run make screenshots")
 	}
 	dir := t.TempDir()
-	clock := &labClock{offsetFile: filepath.Join(dir, "clock")}
-	clock.advance(t, nil, 0)
-	t.Setenv("AUTHD_LAB_CLOCK", clock.offsetFile)
-	t.Setenv("GOFLAGS", "-buildvcs=false -tags=lab")
 	conf := filepath.Join(dir, "fonts.conf")
 	if err := os.WriteFile(conf, []byte(screenshotFontConfig), 0o600); err != nil {
 		t.Fatal(err)
@@ -57,17 +50,7 @@ func TestScreenshots(t *testing.T) {
 	s.importDemoCustomers(t)
 	s.setDemoBrand(t)
 	s.captureSetupPages(t)
-	// Node certificates are valid for 90 days, and a node renews its own when it starts.
-	for _, days := range []int{70, 84, 96, 130, 168, 174, 176} {
-		if days == 176 {
-			s.waitForStandbyKeys(t) // a planned rotation uses only standby keys that are a day old
-		}
-		clock.advance(t, s, time.Duration(days)*24*time.Hour-clock.offset)
-		if days == 70 || days == 130 {
-			s.replaceAllNodeProcesses()
-		}
-	}
-	s.captureConsolePages(t, clock)
+	s.captureConsolePages(t)
 }
 
 // setDemoBrand gives the platform the name that the documentation uses.
@@ -75,14 +58,6 @@ func (s *browserEnv) setDemoBrand(t *testing.T) {
 	a := api.AppearanceChange{Name: new("Acme"), HelpContact: new("help@acme.example")}
 	if _, err := s.admin.UpdateAppearance(t.Context(), a); err != nil {
 		t.Fatal(err)
-	}
-}
-
-// replaceAllNodeProcesses replaces the process of each node with a new one.
-func (s *browserEnv) replaceAllNodeProcesses() {
-	for i := 1; i <= numDevNodes; i++ {
-		s.stopNode(i)
-		s.startNode(i)
 	}
 }
 
@@ -96,7 +71,7 @@ func (s *browserEnv) captureSetupPages(t *testing.T) {
 	p := s.browser.newPage(t, s.pagesURL(1))
 	link := s.newSetupLinkPath(t, api.AddSetupLinkRequest{})
 	p.navigate(link)
-	p.waitForText("Set it up at Example DNS", "Last check")
+	p.waitForText("Set it up at Example DNS")
 	p.navigate(link)
 	p.saveScreenshot("setup-waiting", 1280)
 	s.postToPanel(t, "add", d.Records[0].Type, "send", d.Records[0].Value)
@@ -112,34 +87,23 @@ func (s *browserEnv) captureSetupPages(t *testing.T) {
 
 // captureConsolePages captures the console's pages for a domain, a running bulk rotation, and the
 // overview with open issues.
-func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
+func (s *browserEnv) captureConsolePages(t *testing.T) {
 	p := s.signIn(t, 1, s.adminToken())
-	for _, server := range []string{"mta-fra-1", "mta-fra-2"} {
-		created, err := s.admin.AddToken(t.Context(), api.AddTokenRequest{Scope: "signer", Note: server, Tenant: "initech"})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := s.newAPIClient(string(created.Secret)).GetSigningKeys(t.Context(), demoDomain); err != nil {
-			t.Fatal(err)
-		}
+	if _, err := s.admin.RotateKey(t.Context(), demoDomain); err != nil {
+		t.Fatal(err)
 	}
 	p.navigate("/domains/" + demoDomain)
-	p.waitForText(demoDomain, "Signing now", "mta-fra-2")
+	p.waitForText(demoDomain, "Mail can be sent")
 	p.saveScreenshot("console-domain", 1280)
 
 	r, err := s.admin.StartRotation(t.Context(), api.StartRotationRequest{
-		Scope: api.RotationScope{Pool: "default"}, CanaryPercentages: []int{1, 10, 60, 100}, PauseBetweenStages: "1h", Reason: "Mail server mta-ams-2 was sold",
+		Selection: api.Selection{Pool: "default"}, Reason: "Mail server mta-ams-2 was sold",
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 2 {
-		time.Sleep(2 * time.Second)                  // let the stage finish
-		clock.advance(t, s, time.Hour+5*time.Minute) // skip the pause between stages
-	}
-	time.Sleep(2 * time.Second)
 	p.navigate("/rotations/" + r.ID)
-	p.waitForText("have a new key")
+	p.waitForText("mta-ams-2")
 	p.saveScreenshot("console-rotation", 1280)
 
 	d, err := s.admin.GetDomain(t.Context(), demoDomain)
@@ -165,69 +129,15 @@ func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 	p.saveScreenshot("console-overview", 1280)
 }
 
-// A labClock controls how far the clocks of lab-built nodes are ahead of real time.
-type labClock struct {
-	offsetFile string
-	offset     time.Duration
-}
-
-// advance moves the clock forward by d. If s is not nil, it waits until the cluster has noticed.
-func (clock *labClock) advance(t *testing.T, s *browserEnv, d time.Duration) {
-	t.Helper()
-	clock.offset += d
-	if err := os.WriteFile(clock.offsetFile, []byte(strconv.Itoa(int(clock.offset.Seconds()))), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if s == nil {
-		return
-	}
-	s.waitFor("the cluster's clock to advance", func() error {
-		if err := s.admin.RevokeSetupLinks(t.Context(), "send.shop-0.example"); err != nil {
-			// Make a write, because the cluster's time is that of its last change.
-			return err
-		}
-		timeline, err := s.admin.GetDomainTimeline(t.Context(), demoDomain)
-		if err == nil && timeline.GeneratedAt.Before(time.Now().Add(clock.offset-time.Hour)) {
-			err = fmt.Errorf("the cluster's time is %s", timeline.GeneratedAt)
-		}
-		return err
-	})
-}
-
-// waitForStandbyKeys waits until every domain has a confirmed standby key. After a jump of the
-// clock, many domains need one at once.
-func (s *browserEnv) waitForStandbyKeys(t *testing.T) {
-	t.Helper()
-	s.waitFor("standby keys", func() error {
-		for d, err := range s.admin.ListDomains(t.Context(), api.DomainFilter{}) {
-			if err != nil {
-				return err
-			}
-			if !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyStandby && k.CanActivateAt != nil }) {
-				return fmt.Errorf("%s has no confirmed standby key", d.Domain)
-			}
-		}
-		return nil
-	})
-}
-
-// removeExampleProblems aborts the rotations and removes the domains with which authd dev
-// demonstrates each state, so that the screenshots show a healthy platform.
+// removeExampleProblems removes the domains with which authd dev demonstrates each state, so that
+// the screenshots show a healthy platform.
 func (s *browserEnv) removeExampleProblems(t *testing.T) {
 	t.Helper()
-	for r, err := range s.admin.ListRotations(t.Context()) {
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := s.admin.AbortRotation(t.Context(), r.ID); err != nil {
-			t.Fatal(err)
-		}
-	}
 	for d, err := range s.admin.ListDomains(t.Context(), api.DomainFilter{}) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if strings.HasPrefix(d.Domain, "send.") || d.Domain == "globex.example" {
+		if strings.HasPrefix(d.Name, "send.") || d.Name == "globex.example" {
 			continue
 		}
 		if err := s.admin.DeleteDomainNow(t.Context(), d.ID, "not for pictures"); err != nil {
@@ -236,11 +146,11 @@ func (s *browserEnv) removeExampleProblems(t *testing.T) {
 	}
 }
 
-// importDemoCustomers imports 400 tenants with one delegated domain each.
+// importDemoCustomers imports 40 tenants with one delegated domain each.
 func (s *browserEnv) importDemoCustomers(t *testing.T) {
 	t.Helper()
 	var req api.ImportRequest
-	for i := range 400 {
+	for i := range 40 {
 		req.Items = append(req.Items, api.ImportItem{NewDomain: api.NewDomain{Tenant: "shop-" + strconv.Itoa(i), Domain: fmt.Sprintf("send.shop-%d.example", i), Mode: api.ModeDelegated}})
 	}
 	if _, err := s.admin.ImportDomains(t.Context(), req); err != nil {

@@ -31,8 +31,8 @@ import (
 )
 
 // The scripts in testdata/scripts run the real binary. They share one cluster that authd dev runs,
-// so each uses its own tenants and domains. Besides testscript's commands and the file
-// add-domain.sh, they can use:
+// so each uses its own tenants and domains. Besides testscript's commands and the files
+// add-domain.sh and has-key.sh, they can use:
 //
 //	exits CODE PROGRAM ARGS…     run a program that must exit with that code
 //	eventually PROGRAM ARGS…     retry a program until it succeeds
@@ -92,10 +92,6 @@ func runScripts(t *testing.T, files []string) {
 	t.Helper()
 	bin := filepath.Dir(buildAuthd(t))
 	installFakePrograms(t, bin)
-	script, err := os.ReadFile("../../testdata/scripts/add-domain.sh")
-	if err != nil {
-		t.Fatal(err)
-	}
 	dir, dnsPort, apiPort := startSharedCluster(t, filepath.Join(bin, "authd"))
 	token, err := os.ReadFile(filepath.Join(dir, "admin.token"))
 	if err != nil {
@@ -113,7 +109,16 @@ func runScripts(t *testing.T, files []string) {
 				e.Setenv(fmt.Sprintf("DNS%d", i+1), strconv.Itoa(dnsPort+i))
 				e.Setenv(fmt.Sprintf("API%d", i+1), fmt.Sprintf("http://127.0.0.1:%d", apiPort+i))
 			}
-			return os.WriteFile(filepath.Join(e.WorkDir, "add-domain.sh"), script, 0o600)
+			for _, name := range []string{"add-domain.sh", "has-key.sh"} {
+				script, err := os.ReadFile(filepath.Join("../../testdata/scripts", name))
+				if err != nil {
+					return err
+				}
+				if err := os.WriteFile(filepath.Join(e.WorkDir, name), script, 0o600); err != nil {
+					return err
+				}
+			}
+			return nil
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"exits": scriptCmdExitCode, "eventually": scriptCmdEventually, "capture": scriptCmdCapture, "ports": testPorts.scriptCmdAllocatePorts,
@@ -379,7 +384,7 @@ func scriptCmdWebhookReceiver(ts *testscript.TestScript, neg bool, args []string
 		}
 		domain := ""
 		if m.Data.Domain != nil {
-			domain = " " + m.Data.Domain.Domain + " " + string(m.Data.Domain.State)
+			domain = " " + m.Data.Domain.Name + " " + string(m.Data.Domain.State)
 		}
 		mu.Lock()
 		defer mu.Unlock()

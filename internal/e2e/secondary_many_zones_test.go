@@ -34,7 +34,7 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	ids := f.importDomains(total, "delegated")
 	f.restartWithClockOffset(standbyReadyDelay)
 	m := &scaleBench{cluster: f.cluster, numDomains: total, processByNode: f.nodeProcesses, procDirs: map[*zonetest.Process]string{}}
-	latencies := startRevocationSampler(l, f.dnsAddr(3), ids)
+	latencies := startLatencySampler(l, f.dnsAddr(3), ids)
 	time.Sleep(10 * time.Second)
 	idle := m.totalCPUTime()
 	time.Sleep(10 * time.Second)
@@ -68,9 +68,7 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	}
 	start, before = time.Now(), m.totalCPUTime()
 	knotBefore := m.cpuTime(9)
-	f.mustRequest(1, "POST", "/v1/rotations", map[string]any{
-		"scope": map[string]any{"pool": "default"}, "emergency": true, "old_key_action": "revoke", "reason": "leaked",
-	}, nil)
+	f.mustRunCLI("rotation", "start-emergency", "--pool", "default", "--reason", "leaked", "--yes")
 	f.waitZonesTransferred(knot, zones, old)
 	m.addRow("emergency rotation of all domains, until Knot has the new keys", "", fmt.Sprintf("%s; CPU time: nodes %s, Knot %s",
 		time.Since(start).Round(time.Second), m.totalCPUTime()-before, m.cpuTime(9)-knotBefore))

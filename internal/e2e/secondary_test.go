@@ -229,9 +229,11 @@ func (f *secondaryLab) makeRandomChange() {
 		case n < 5:
 			f.clockOffset += 3 * 3600
 			f.writeFile("clock", fmt.Sprint(f.clockOffset)) // so that keys become ready or expire
-			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{})
+			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", nil)
 		case n < 6:
-			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{"emergency": true, "compromise_scope": "all_keys", "old_key_action": "revoke", "reason": "lab"})
+			leak := api.StartEmergencyRequest{AllKeys: true, Reason: "lab"}
+			leak.Domains = []string{f.domains[f.random.IntN(len(f.domains))]}
+			f.tryChange("POST", "/v1/rotations/emergency", leak)
 		case n < 9 || len(f.addedRecords) == 0:
 			name := fmt.Sprintf("r%d", f.random.IntN(40))
 			values := []string{fmt.Sprintf("text %d", f.random.Int()), `"two" "strings"`}[:1+f.random.IntN(2)]

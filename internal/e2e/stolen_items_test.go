@@ -350,7 +350,7 @@ func (e *theftEnv) stealFiles(name string) {
 func (e *theftEnv) revokeAdminToken() {
 	token, err := e.client(e.loot.tokens[0]).GetCurrentToken(e.Context())
 	e.must(err)
-	e.run("token", "revoke", token.ID, "--compromised", "--reason", "stolen")
+	e.run("token", "revoke-compromised", token.ID, "--reason", "stolen")
 	e.run("webhook", "delete", e.webhookID)
 	e.addWebhook()
 }
@@ -391,10 +391,8 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 		if _, err := c.AddToken(ctx, api.AddTokenRequest{Scope: "signer", ForLocalMilter: true}); err == nil {
 			e.Error("an access token has read the milter's token")
 		}
-		fetch := exec.Command(e.binary, "key", "fetch", domain, "--addr", "https://"+loopbackAddr(e.apiPort), "--ca-file", e.path("node-1/ca.pem"))
-		fetch.Env = append(os.Environ(), "AUTHD_TOKEN="+token)
-		key, _ := fetch.Output()
-		got.readKey = got.readKey || bytes.Contains(key, []byte("BEGIN"))
+		doc, _ := c.GetSigningKeys(ctx, "", domain)
+		got.readKey = got.readKey || doc.PrivateKey != ""
 		if rotated, err := c.RotateWebhookSecret(ctx, e.webhookID); err == nil {
 			l.webhookSecrets = append(l.webhookSecrets, string(rotated.Secret))
 		}

@@ -7,7 +7,6 @@ import (
 	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -160,10 +159,10 @@ func (f *fairnessFixture) startAgent() {
 [[output]]
 format = "opendkim"
 dir = "files"
-signer_name = "mx"
 reload_command = [%q]
 `, filepath.Join(f.workDir, "reload")), 0o600)
-	f.mustRunCLI("token", "add", "--scope", "signer", "--enforces-from", "--pools", "default", "--save", filepath.Join(f.workDir, "token"))
+	f.mustRunCLI("token", "add", "--scope", "signer", "--tracked", "--enforces-from",
+		"--pools", "default", "--save", filepath.Join(f.workDir, "token"))
 	f.startProcess("agent", exec.Command(f.binary, "agent", "--config", filepath.Join(f.workDir, "agent.toml")))
 }
 
@@ -233,8 +232,8 @@ func (f *fairnessFixture) waitVerified(client *api.Client, domain string) {
 	f.Helper()
 	f.retryUntilOK(domain+" verified", func() error {
 		v, err := client.VerifyDomain(f.Context(), domain)
-		if err == nil && v.Domain.State != api.DomainVerified {
-			err = errors.New(string(v.Domain.State) + ": " + v.Detail)
+		if err == nil && v.State != api.DomainVerified {
+			err = fmt.Errorf("%s: %+v", v.State, v.Problems)
 		}
 		return err
 	})
@@ -439,7 +438,7 @@ func (a *attacker) attackOnce(n int) (op string, status int) {
 	domainPath := "/v1/domains/" + a.domain
 	switch n % 10 {
 	case 0:
-		return "stolen key", a.requestStatus("POST", domainPath+"/rotate", `{"emergency": true, "reason": "stolen"}`)
+		return "rotation", a.requestStatus("POST", domainPath+"/rotate", "")
 	case 1: // changes the mail server's tables
 		return "change", a.requestStatus("PATCH", domainPath, fmt.Sprintf(`{"signing_scope": %q}`, []string{a.domain, "evil.example"}[n/10%2]))
 	case 2:

@@ -278,8 +278,9 @@ func (u *upgradeCluster) catchUpFromSnapshot(leader int, binary string) {
 // requests must succeed if wantEnabled is set, and otherwise fail with status 501.
 func (u *upgradeCluster) checkNewFeatures(wantEnabled bool, nodes ...int) {
 	u.Helper()
+	bodies := map[string]string{"/v1/tenants": `{"id":"greeted"}`, "/v1/domains/" + u.domainID + "?reason=blue": "{}"}
 	for _, i := range nodes {
-		for path, body := range map[string]string{"/v1/tenants": `{"id":"greeted"}`, "/v1/domains/" + u.domainID: `{"labels":{"colour":"blue"}}`} {
+		for path, body := range bodies {
 			method := map[bool]string{true: http.MethodPost, false: http.MethodPatch}[path == "/v1/tenants"]
 			_, err := u.adminRequest(i, method, path, body)
 			if wantEnabled && err != nil || !wantEnabled && (err == nil || !strings.HasPrefix(err.Error(), "501")) {
@@ -472,11 +473,11 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 	u.Helper()
 	dir := u.TempDir()
 	for _, args := range [][]string{
-		{"domain", "set", u.domainID, "--label", "by=" + filepath.Base(binary)},
+		{"domain", "set", u.domainID, "--dmarc-policy", "v=DMARC1; p=none"},
 		{"pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", u.numWrites%256)},
 		{"node", "list"},
 		{"audit", "list"},
-		{"token", "add", "--scope", "signer", "--enforces-from", "--save", filepath.Join(dir, "token")},
+		{"token", "add", "--scope", "signer", "--enforces-from", "--tracked", "--save", filepath.Join(dir, "token")},
 	} {
 		u.runCLI(binary, i, args...)
 	}
@@ -657,7 +658,7 @@ func (u *upgradeCluster) checkDowngradeFromBackup(backup string) {
 	u.Helper()
 	downgraded := startSingleNode(u.T, u.oldBinary, filepath.Join(u.dir, "kek"))
 	downgraded.mustRunCLI("backup", "restore", backup)
-	if d := downgraded.showDomain(u.domainID); d.ID != u.domainID {
+	if d := downgraded.showDomain(u.domainID).Domain; d.ID != u.domainID {
 		u.Errorf("domain restored by the old binary = %+v, want ID %s", d, u.domainID)
 	}
 	u.logStep("downgraded to the old binary")

@@ -5,7 +5,7 @@ import "slices"
 // deletionAdviceCodes lists the messages that ask customers to delete one of their own records.
 var deletionAdviceCodes = [...]string{
 	"key-duplicated", "ns-delegated-elsewhere", "ns-extra-nameservers", "conflict-bounce-mx", "conflict-other-records", "dmarc-multiple-records",
-	"record-obsolete", "undo-how", "undo-dmarc", "key-testing",
+	"record-obsolete", "undo-how", "undo-dmarc", "key-testing", "stolen-key-published", "key-copy-obsolete",
 }
 
 // AdvisesDeletingRecord reports whether the message with the given code asks a customer to delete
@@ -16,5 +16,10 @@ func AdvisesDeletingRecord(code string) bool { return slices.Contains(deletionAd
 // ReportsNameInUse reports whether the message with the given code says that the customer has other
 // records at the name of a required CNAME record.
 func ReportsNameInUse(code string) bool {
-	return slices.Contains([]string{"name-in-use", "dmarc-exists", "conflict-bounce-mx", "conflict-other-records"}, code)
+	switch code {
+	case "name-in-use", "dmarc-exists", "conflict-bounce-mx", "conflict-other-records",
+		"key-copied", "stolen-key-published":
+		return true
+	}
+	return false
 }

@@ -107,3 +107,9 @@ func Expand(template string, values map[string]string) string {
 	}
 	return strings.NewReplacer(pairs...).Replace(template)
 }
+
+// ProblemCode returns the code that a problem with the given message has in the API.
+func ProblemCode(messageCode string) string { return strings.ReplaceAll(messageCode, "-", "_") }
+
+// MessageCode is the inverse of [ProblemCode].
+func MessageCode(problemCode string) string { return strings.ReplaceAll(problemCode, "_", "-") }

@@ -86,7 +86,7 @@ func (p *csvParser) splitLine(text string) ([]string, error) {
 // columnAliases maps alternative header names to the canonical ones.
 var columnAliases = map[string]string{
 	"customer": "tenant", "customer_id": "tenant", "account": "tenant", "account_id": "tenant", "tenant_id": "tenant",
-	"domain_name": "domain", "sending_domain": "domain", "tags": "labels",
+	"domain_name": "domain", "sending_domain": "domain",
 }
 
 // mapColumns returns the canonical column for each header cell, or "" for a cell that begins with

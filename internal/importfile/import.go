@@ -2,7 +2,6 @@ package importfile
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -48,42 +47,6 @@ type Difference struct {
 	Domain       string `json:"domain"`
 	Field        string `json:"field"`
 	CurrentValue string `json:"current_value"`
-
-	domainID string
-	item     *api.ImportItem
-}
-
-// ApplyDifferences updates existing domains to match their lines, and calls progress with the
-// number of differences processed. It continues after a failure, such as a field that cannot be
-// changed, and returns all errors joined.
-func ApplyDifferences(ctx context.Context, c *api.Client, diffs []Difference, progress func(done int)) error {
-	var failed []error
-	for i, d := range diffs {
-		var p api.DomainPatch
-		switch item := d.item; d.Field {
-		case "mode":
-			p.Mode = &item.Mode
-		case "pool":
-			p.Pool = &item.Pool
-		case "labels":
-			p.Labels = &item.Labels
-		case "dmarc_policy":
-			p.DMARCPolicy = &item.DMARCPolicy
-		case "signing_scope":
-			p.SigningScope = &item.SigningScope
-		default:
-			failed = append(failed, fmt.Errorf("line %d: %s can be set only when a domain is added", d.Line, d.Field))
-			continue
-		}
-		_, err := c.UpdateDomain(ctx, d.domainID, p)
-		if ctx.Err() != nil {
-			return err
-		} else if err != nil {
-			failed = append(failed, fmt.Errorf("line %d: %w", d.Line, err))
-		}
-		progress(i + 1)
-	}
-	return errors.Join(failed...)
 }
 
 // DryRun returns the result that importing items would have, without changing anything on the
@@ -163,7 +126,7 @@ func (res *Result) addItem(item api.ImportItem, r api.ImportResult) {
 		res.Changes = append(res.Changes, RecordChange{item.Line, change})
 	}
 	for _, field := range slices.Sorted(maps.Keys(r.DifferingFields)) {
-		res.Differences = append(res.Differences, Difference{item.Line, item.Domain, field, r.DifferingFields[field], r.DomainID, &item})
+		res.Differences = append(res.Differences, Difference{item.Line, item.Domain, field, r.DifferingFields[field]})
 	}
 	switch r.Status {
 	case "rejected":
@@ -207,9 +170,6 @@ func splitIntoBatches(items []api.ImportItem, maxItems, maxBytes int) func(yield
 func estimateSize(item *api.ImportItem) int {
 	const overhead = 200
 	n := overhead + len(item.Tenant) + len(item.Domain)
-	for k, v := range item.Labels {
-		n += len(k) + len(v)
-	}
 	for _, k := range item.ExistingKeys {
 		n += len(k.PrivateKey)
 	}

@@ -41,10 +41,6 @@ var columnParsers = map[string]func(r *row, cell string, readKey func(file strin
 	"mode":          stringColumn(func(r *row) *string { return (*string)(&r.item.Mode) }),
 	"pool":          stringColumn(func(r *row) *string { return &r.item.Pool }),
 	"signing_scope": stringColumn(func(r *row) *string { return &r.item.SigningScope }),
-	"labels": func(r *row, cell string, _ func(string) (string, error)) (err error) {
-		r.item.Labels, err = parseLabels(cell)
-		return err
-	},
 	"cname_targets": func(r *row, cell string, _ func(string) (string, error)) (err error) {
 		r.item.CNAMELabels, r.item.CNAMETargets, err = parseTargets(cell)
 		return err
@@ -233,25 +229,6 @@ func forEachLine(in io.Reader, handle func(n int, text string) error) error {
 		return fmt.Errorf("line %d: longer than %d bytes", n+1, maxLineLen)
 	}
 	return lines.Err()
-}
-
-// parseLabels parses a cell such as "tier=gold;region=eu-1".
-func parseLabels(cell string) (map[string]string, error) {
-	if cell == "" {
-		return nil, nil
-	}
-	labels := map[string]string{}
-	for _, part := range strings.Split(cell, ";") {
-		name, value, ok := strings.Cut(strings.TrimSpace(part), "=")
-		if !ok || name == "" {
-			return nil, fmt.Errorf("%q is not in the format name=value;name=value", truncate(cell))
-		}
-		if _, dup := labels[name]; dup {
-			return nil, fmt.Errorf("%q appears twice", truncate(name))
-		}
-		labels[name] = value
-	}
-	return labels, nil
 }
 
 // parseTargets parses the customer's existing CNAME records from a cell such as

@@ -24,8 +24,8 @@ func mustRead(t *testing.T, text string) ([]api.ImportItem, []BadLine) {
 }
 
 func TestReadProducesAPIItems(t *testing.T) {
-	csvRows, bad := mustRead(t, "domain,tenant,mode,labels,signing_scope,cname_targets\n"+
-		"send.a.example,acme,delegated,tier=gold; region=eu,a.example,\n"+
+	csvRows, bad := mustRead(t, "domain,tenant,mode,pool,signing_scope,cname_targets\n"+
+		"send.a.example,acme,delegated,bulk,a.example,\n"+
 		"b.example,acme,cname,,,s1=x.p-dns.test;s2=y.p-dns.test;bounce:em4=z.p-dns.test\n"+
 		"c.example,acme,cname,,,s1;s2\n"+
 		"d.example,acme,cname,,,s1=w.p-dns.test;s2\n")
@@ -34,7 +34,7 @@ func TestReadProducesAPIItems(t *testing.T) {
 	}
 	var jsonRows []api.ImportItem
 	err := json.Unmarshal([]byte(`[
-{"tenant":"acme","domain":"send.a.example","mode":"delegated","labels":{"tier":"gold","region":"eu"},"signing_scope":"a.example"},
+{"tenant":"acme","domain":"send.a.example","mode":"delegated","pool":"bulk","signing_scope":"a.example"},
 {"tenant":"acme","domain":"b.example","mode":"cname","cname_labels":{"dkim":["s1","s2"],"bounce":"em4"},"cname_targets":{"dkim":["x.p-dns.test","y.p-dns.test"],"bounce":"z.p-dns.test"}},
 {"tenant":"acme","domain":"c.example","mode":"cname","cname_labels":{"dkim":["s1","s2"]},"cname_targets":{}},
 {"tenant":"acme","domain":"d.example","mode":"cname","cname_labels":{"dkim":["s1","s2"]},"cname_targets":{"dkim":["w.p-dns.test",""]}}
@@ -54,7 +54,7 @@ func TestReadProducesAPIItems(t *testing.T) {
 }
 
 func TestReadReportsEveryBadLine(t *testing.T) {
-	text := "tenant,domain,mode,labels,cname_targets\n" +
+	text := "tenant,domain,mode,pool,cname_targets\n" +
 		"acme,send.good.example,delegated,,\n" + // line 2
 		",send.a.example,,,\n" +
 		"acme,,,,\n" +
@@ -63,8 +63,8 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 		"acme,*.a.example,,,\n" +
 		"acme,send.b.example,both,,\n" +
 		"acme,SEND.good.example.,,,\n" + // line 9 duplicates line 2
-		"acme,send.c.example,,oops,\n" +
-		"acme,send.d.example,,a=1;a=2,\n" +
+		"acme,send.c.example,oops,,\n" +
+		"acme,send.d.example,,,a=x.test;a=y.test\n" +
 		"acme,send..e.example\n" +
 		"acme,e.example,cname,,s1=\n" +
 		"acme,f.example,cname,,what:s1=x.p-dns.test\n" +
@@ -83,7 +83,7 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 	}{
 		{3, "tenant: missing"}, {4, "domain: missing"}, {5, "domain: "}, {6, "domain: "}, {7, "domain: "},
 		{8, `mode: "both" is neither`}, {9, "send.good.example of tenant acme already appears on line 2"},
-		{10, `labels: "oops"`}, {11, `labels: "a" appears twice`}, {12, "domain: "},
+		{10, `mode: "oops"`}, {11, `"a" appears twice`}, {12, "domain: "},
 		{13, `cname_targets: "s1=" is not in the format NAME=TARGET`}, {14, `cname_targets: "what:s1": the only valid prefixes are "bounce:" and "tracking:"`}, {15, "6 fields, but the header has 5"},
 		{16, `cname_targets: "s1" is the only selector`}, {17, `"s1" appears twice`}, {18, `"s1" appears twice`}, {19, "not CSV"},
 	}
@@ -116,17 +116,17 @@ func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 		return string(b)
 	}
 	for name, text := range map[string]string{
-		"semicolons":             "tenant;domain;mode;labels\r\nacme;a.example;cname;\"city=Köln;tier=gold\"\r\n",
-		"sep= line":              "sep=;\r\ntenant;domain;mode;labels\r\nacme;a.example;cname;\"city=Köln;tier=gold\"\r\n",
-		"quoted sep= line":       "\"sep=,\"\r\ntenant,domain,mode,labels\r\nacme,a.example,cname,city=Köln;tier=gold\r\n",
-		"tabs":                   "tenant\tdomain\tmode\tlabels\nacme\ta.example\tcname\tcity=Köln;tier=gold\n",
-		"UTF-16 with tabs":       utf16le("tenant\tdomain\tmode\tlabels\r\nacme\ta.example\tcname\tcity=Köln;tier=gold\r\n"),
-		"blank rows":             "tenant,domain,mode,labels\r\n,,,\r\nacme,a.example,cname,city=Köln;tier=gold\r\n,,,\r\n\" \",,,\r\n",
-		"blank columns":          "tenant,domain,mode,labels,,\nacme,a.example,cname,city=Köln;tier=gold,,\n",
-		"trailing cells omitted": "tenant,domain,mode,labels,key_file,selector\nacme,a.example,cname,city=Köln;tier=gold\n",
-		"capitals":               "Tenant,Domain,Mode,Labels\nacme,A.Example,CNAME,city=Köln;tier=gold\n",
-		"column aliases":         "Customer ID,Domain Name,mode,Tags\nacme,a.example,cname,city=Köln;tier=gold\n",
-		"domain as URL":          "tenant,domain,mode,labels\nacme,https://a.example/login , Cname ,city=Köln;tier=gold\n",
+		"semicolons":             "tenant;domain;mode;pool\r\nacme;a.example;cname;\"Köln;gold\"\r\n",
+		"sep= line":              "sep=;\r\ntenant;domain;mode;pool\r\nacme;a.example;cname;\"Köln;gold\"\r\n",
+		"quoted sep= line":       "\"sep=,\"\r\ntenant,domain,mode,pool\r\nacme,a.example,cname,Köln;gold\r\n",
+		"tabs":                   "tenant\tdomain\tmode\tpool\nacme\ta.example\tcname\tKöln;gold\n",
+		"UTF-16 with tabs":       utf16le("tenant\tdomain\tmode\tpool\r\nacme\ta.example\tcname\tKöln;gold\r\n"),
+		"blank rows":             "tenant,domain,mode,pool\r\n,,,\r\nacme,a.example,cname,Köln;gold\r\n,,,\r\n\" \",,,\r\n",
+		"blank columns":          "tenant,domain,mode,pool,,\nacme,a.example,cname,Köln;gold,,\n",
+		"trailing cells omitted": "tenant,domain,mode,pool,key_file,selector\nacme,a.example,cname,Köln;gold\n",
+		"capitals":               "Tenant,Domain,Mode,Pool\nacme,A.Example,CNAME,Köln;gold\n",
+		"column aliases":         "Customer ID,Domain Name,mode,pool\nacme,a.example,cname,Köln;gold\n",
+		"domain as URL":          "tenant,domain,mode,pool\nacme,https://a.example/login , Cname ,Köln;gold\n",
 	} {
 		rows, bad := mustRead(t, text)
 		if len(rows) != 1 || len(bad) != 0 {
@@ -134,11 +134,11 @@ func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 			continue
 		}
 		r := rows[0]
-		if r.Tenant != "acme" || r.Domain != "a.example" || r.Mode != api.ModeCNAME || r.Labels["city"] != "Köln" || r.Labels["tier"] != "gold" {
-			t.Errorf("%s: item = %+v, want a.example of acme in cname mode with both labels", name, r)
+		if r.Tenant != "acme" || r.Domain != "a.example" || r.Mode != api.ModeCNAME || r.Pool != "Köln;gold" {
+			t.Errorf("%s: item = %+v, want a.example of acme in cname mode with its pool", name, r)
 		}
 	}
-	if _, bad := mustRead(t, "tenant;domain;labels\nacme;a.example;city=x;tier=gold\n"); len(bad) != 1 || !strings.Contains(bad[0].Reason, "quote any cell") {
+	if _, bad := mustRead(t, "tenant;domain;pool\nacme;a.example;x;gold\n"); len(bad) != 1 || !strings.Contains(bad[0].Reason, "quote any cell") {
 		t.Errorf("with an unquoted separator in a cell, bad lines = %v, want one that suggests quotes", bad)
 	}
 }
@@ -154,12 +154,12 @@ func TestReadAcceptsQuotedHeaderAfterBOM(t *testing.T) {
 // An unclosed quote must be reported without swallowing the following lines, which --skip-invalid would
 // otherwise drop silently.
 func TestStrayQuoteAffectsOnlyItsLine(t *testing.T) {
-	rows, bad := mustRead(t, "tenant,domain,labels\n"+
-		"acme,send.a.example,\"tier=gold\n"+
+	rows, bad := mustRead(t, "tenant,domain,pool\n"+
+		"acme,send.a.example,\"gold\n"+
 		"acme,send.b.example,\n"+
-		"acme,send.c.example,tier=\"gold\"\n"+
-		"acme,send.d.example,\"tier=gold\"\n")
-	if len(rows) != 2 || rows[0].Line != 3 || rows[1].Line != 5 || rows[1].Labels["tier"] != "gold" {
+		"acme,send.c.example,x\"gold\"\n"+
+		"acme,send.d.example,\"gold\"\n")
+	if len(rows) != 2 || rows[0].Line != 3 || rows[1].Line != 5 || rows[1].Pool != "gold" {
 		t.Errorf("items = %+v, want those on lines 3 and 5", rows)
 	}
 	if len(bad) != 2 || bad[0].Line != 2 || bad[1].Line != 4 || !strings.Contains(bad[0].Reason, "not CSV") {
@@ -169,7 +169,7 @@ func TestStrayQuoteAffectsOnlyItsLine(t *testing.T) {
 
 // Invalid UTF-8 would be altered on its way to the server.
 func TestReadRejectsInvalidUTF8(t *testing.T) {
-	rows, bad := mustRead(t, "tenant,domain,labels\nacme,send.a.example,city=M\xfcnchen\n")
+	rows, bad := mustRead(t, "tenant,domain,pool\nacme,send.a.example,M\xfcnchen\n")
 	if len(rows) != 0 || len(bad) != 1 || bad[0].Line != 2 || !strings.Contains(bad[0].Reason, "save the file as UTF-8") {
 		t.Errorf("got %d items and bad lines %+v, want only a UTF-8 error on line 2", len(rows), bad)
 	}
@@ -189,7 +189,7 @@ func TestReadRejectsMalformedFiles(t *testing.T) {
 		"tenant,domian\n":            `unknown column "domian": if it is "domain", correct it`,
 		"tenant,domain,Key File1\n":  `if it is "key_file", correct it`,
 		"tenant,domain,slector\n":    `if it is "selector", correct it`,
-		"tenant,domain,label\n":      `if it is "labels", correct it`,
+		"tenant,domain,pools\n":      `if it is "pool", correct it`,
 	} {
 		_, err := Read(strings.NewReader(text), noKeyFiles)
 		if err == nil || !strings.Contains(err.Error(), wantErr) {
@@ -236,7 +236,7 @@ func TestReadLoadsKeyFiles(t *testing.T) {
 }
 
 func FuzzReadImport(f *testing.F) {
-	f.Add("tenant,domain,mode,pool,labels\nacme,send.a.example,delegated,default,a=b\n")
+	f.Add("tenant,domain,mode,pool\nacme,send.a.example,delegated,default\n")
 	f.Add("tenant,domain\n\"a\nb\",c\n")
 	f.Add("\ufefftenant,domain,cname_targets\na,b.example,k1=x;k2=y;k3=z\n")
 	f.Fuzz(func(t *testing.T, text string) {

@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -251,12 +252,12 @@ func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, cha
 	if err != nil {
 		return err
 	}
-	expected := make([]expectedTXTRecord, len(challenges))
-	for i, p := range challenges {
-		expected[i] = expectedTXTRecord{name: p.Owner, text: string(p.Data[0][1:])} // fits in a single character-string
+	if err := c.term.Node.WaitApplied(ctx, index); err != nil {
+		return err
 	}
+	st := c.term.Node.State()
 	for {
-		err := c.term.propagationChecker.checkRecords(ctx, index, expected)
+		err := c.checkServed(ctx, st, apex)
 		if err == nil {
 			return nil
 		}
@@ -266,6 +267,23 @@ func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, cha
 		case <-time.After(time.Second):
 		}
 	}
+}
+
+// checkServed returns an error for the first name server that lacks a platform zone as of st.
+func (c *certRenewer) checkServed(ctx context.Context, st state.State, apex zone.Name) error {
+	serial, _ := st.PlatformConfig().SerialOf(apex)
+	for _, s := range c.term.secondaryMonitor.progress(st) {
+		if s.IsZonePending(apex) {
+			continue
+		}
+		for _, address := range s.Addresses {
+			server := netip.AddrPortFrom(address, SecondaryPort).String()
+			if err := c.term.checkSerial(ctx, server, apex, serial); err != nil {
+				return fmt.Errorf("secondary %s: %w", s.Name, err)
+			}
+		}
+	}
+	return c.term.checkNodes(ctx, st)
 }
 
 // storeCertificate seals and stores cert, and proposes the other commands in the same log entry.

@@ -58,7 +58,6 @@ func newFakeCA(t *testing.T) *fakeCA {
 	c.leader, c.fakeNode = newTestLeader(t, func(config *Config) {
 		config.Now = func() time.Time { return c.now.Add(c.clusterTimeLead) }
 		config.WallClock = func() time.Time { return c.now }
-		config.QueryTXT = c.queryTXT
 		config.ObtainCertificate = func(ctx context.Context, r CertificateRequest) (CertificateResult, error) {
 			c.requestOffsets = append(c.requestOffsets, c.now.Sub(start).String())
 			err := r.PublishChallenges(ctx, map[string]string{"api.p-dns.test": "one", "setup.p-dns.test": "two"})
@@ -76,21 +75,6 @@ func (c *fakeCA) setDirectoryURL(address string) {
 	s := c.State().Settings()
 	s.ACMEDirectoryURL = address
 	c.apply(state.SetSettings{Settings: s})
-}
-
-// queryTXT answers from the platform zone's records in the state, as its name servers would.
-func (c *fakeCA) queryTXT(_ context.Context, _ string, names []zone.Name) (answers []zone.TXTAnswer, err error) {
-	p, _ := c.State().PlatformConfig().FirstZone()
-	for _, n := range names {
-		answer := zone.TXTAnswer{Problem: "NXDOMAIN"}
-		for _, s := range p.Records {
-			if s.Owner == n {
-				answer = zone.TXTAnswer{Text: string(s.Data[0][1:])}
-			}
-		}
-		answers = append(answers, answer)
-	}
-	return answers, nil
 }
 
 func (c *fakeCA) issue(names []zone.Name) CertificateResult {
@@ -190,24 +174,23 @@ func TestCertificateThatIsAlreadyDueCausesBackoff(t *testing.T) {
 
 func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 	c := newFakeCA(t)
-	index := c.State().Index()
 	tm := c.leader.term.Load()
-	records := []expectedTXTRecord{{name: parseName(t, "_acme-challenge.api.p-dns.test."), text: "one"}}
-	if err := tm.propagationChecker.checkRecords(t.Context(), index, records); fmt.Sprint(err) != "node-1: 192.0.2.1:53 returns NXDOMAIN" {
-		t.Errorf("checkRecords() with a node that lacks the record = %v, want NXDOMAIN from node-1", err)
-	}
 	c.apply(
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 64)}},
 		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)},
 	)
-	tm.QueryTXT = func(_ context.Context, server string, _ []zone.Name) ([]zone.TXTAnswer, error) {
-		if strings.HasPrefix(server, "192.0.2.1:") {
-			return []zone.TXTAnswer{{Text: "one"}}, nil
+	for stale, want := range map[string]string{"192.0.2.1:53": "node-1: ", "203.0.113.1:53": "secondary backup: "} {
+		tm.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+			serial, err := c.currentSerial(ctx, server, apex)
+			if server == stale {
+				serial--
+			}
+			return serial, err
 		}
-		return []zone.TXTAnswer{{Text: "old"}}, nil
-	}
-	if err := tm.propagationChecker.checkRecords(t.Context(), index, records); !strings.HasPrefix(fmt.Sprint(err), "secondary backup: ") || !strings.HasSuffix(err.Error(), " returns a different record") {
-		t.Errorf("checkRecords() with an outdated secondary = %v, want it to name the secondary", err)
+		err := tm.certRenewer.checkServed(t.Context(), c.State(), parseName(t, "p-dns.test."))
+		if !strings.HasPrefix(fmt.Sprint(err), want) {
+			t.Errorf("checkServed() with an old zone at %s = %v, want the prefix %q", stale, err, want)
+		}
 	}
 }
 
@@ -219,7 +202,7 @@ func TestNoCertificateRequestForUnresolvableZone(t *testing.T) {
 	apex := parseName(t, "p-dns.test.")
 	z := &parentCheckHistory{}
 	tm.parentChecker.historyByZone = map[zone.Name]*parentCheckHistory{apex: z}
-	tm.parentChecker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusDiffers, DownReason: "the parent zone does not delegate it"}, c.now)
+	tm.parentChecker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusDiffers, downReason: "the parent zone does not delegate it"}, c.now)
 	second := c.advanceAndCheckRenewal(0)
 	if !strings.Contains(fmt.Sprint(first), "has not been checked yet") || !strings.Contains(fmt.Sprint(second), "the CA cannot resolve p-dns.test: the parent zone does not delegate it") || len(c.requestOffsets) != 0 {
 		t.Errorf("renewIfDue() = %v, then %v, with requests at %v; want an unchecked parent, then a missing delegation, and no requests", first, second, c.requestOffsets)

@@ -13,17 +13,16 @@ import (
 // outdated, and still answers.
 
 // renewDNSCookieSecret proposes a new DNS cookie secret if there is none or the current one is due
-// for rotation. It reports whether the secret changed.
-func (r *rotator) renewDNSCookieSecret(st state.State) bool {
+// for rotation.
+func (t *term) renewDNSCookieSecret(st state.State) {
 	due := st.Nodes().CookieSecrets().NextRotationAt()
-	if r.term.Now().Unix() < due {
-		return false
+	if t.Now().Unix() < due {
+		return
 	}
 	var c nodes.SetCookieSecret
-	if _, err := io.ReadFull(r.term.Random, c.Secret[:]); err != nil {
-		r.term.Logger.Error("generating DNS cookie secret", "error", err)
-		return false
+	if _, err := io.ReadFull(t.Random, c.Secret[:]); err != nil {
+		t.Logger.Error("generating DNS cookie secret", "error", err)
+		return
 	}
-	results := r.proposeCommands([]state.Command{c})
-	return len(results) == 1 && results[0].Changed
+	t.propose(keyActor, c)
 }

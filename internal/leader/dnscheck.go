@@ -1,394 +1,503 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"authd/cluster"
+	"authd/cluster/fairqueue"
 	"authd/cluster/state"
-	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
 	"authd/internal/dnsprobe"
 	"authd/internal/i18n"
 )
 
-// A customer's DNS determines which key may sign, and for which tenant, so the leader checks it
-// continuously:
-//
-//   - A [domainScanner] checks every domain once a day, and once an hour if a mail server has
-//     fetched its key within the last day. Most of these checks query one server and find no
-//     change.
-//   - A [dnsCheckScheduler] queues the domains that wait for their customer's records or have a
-//     problem. The first check of a new domain sends at most three queries, and verifies the domain
-//     if the record of its first key exists. A full check follows at low priority.
-//
-// Records that are found count at once. Missing records count only after another node has confirmed
-// them ten minutes later, and not while too many domains are losing theirs (see
-// [selfPreservation]). A false alarm must not stop a customer's mail.
-//
-// Only changes are committed, so a million unchanged domains add nothing to the Raft log. A new
-// leader needs only the replicated state and the time of day.
+// ActorDNSChecks is the actor in the audit log for changes that result from a DNS check, regardless
+// of who triggered the check.
+const ActorDNSChecks = "dns-checks"
 
 const (
-	// dnsCheckRoundInterval is the time between two rounds of starting DNS checks.
-	dnsCheckRoundInterval = time.Second
-	// helperDNSCheckTimeout limits a check that another node runs for the leader. The leader's own
-	// checks are limited by their query budget in package dnsprobe.
-	helperDNSCheckTimeout = time.Minute
-	// dnsFailureConfirmDelay is the time between a check that finds a failure and the check that
-	// confirms it.
-	dnsFailureConfirmDelay = 10 * time.Minute
-	// nameServersDownGracePeriod is how long a domain's name servers may be unreachable before that
-	// counts as a failure.
-	nameServersDownGracePeriod = time.Hour
-	// maxHelperNodesAsked is how many other nodes are asked to confirm a failure before the leader
-	// repeats the check itself.
-	maxHelperNodesAsked = 2
-	// One in unverifiedChecksPerHelperCheck checks of an unverified domain is repeated by another
-	// node.
-	unverifiedChecksPerHelperCheck = 4
-	// finalCheckWindow is the period before a pending domain's deletion in which all other nodes
-	// repeat its checks. It must cover the check that the deletion waits for, which may be as old
-	// as preSwitchCheckValidity.
-	finalCheckWindow = preSwitchCheckValidity
-	// maxConcurrentHelperDNSChecks limits the checks that a node runs for the leader at one time.
-	maxConcurrentHelperDNSChecks = 64
+	// One in quickChecksPerFullCheck checks of a settled domain is a full one, which updates its tips.
+	quickChecksPerFullCheck = 24
+	// A check counts as recent for recentCheckSeconds. A key step waits at most maxCheckWaitSeconds
+	// for one, and jumps the routine lane only while fewer than maxExpeditedBuckets are queued.
+	recentCheckSeconds  = 600
+	maxCheckWaitSeconds = 24 * 3600
+	maxExpeditedBuckets = 4 * maxChecksPerSecond
+	// maxDNSCheckLag is how long checks may be overdue before that is an issue.
+	maxDNSCheckLag = 20 * time.Minute
+
+	// verifyTimeout limits a requested check, including its waits.
+	verifyTimeout = 25 * time.Second
+	// maxRequestedChecks limits the requested checks in progress. They may take only half of the
+	// calls that a peer connection allows, because forwarded writes need the rest.
+	maxRequestedChecks = 64
 )
 
-// DNSCheckCounts counts the DNS checks since this node started, by result.
-type DNSCheckCounts struct {
-	Unchanged uint64 // found no change
-	Improved  uint64 // found records that were missing before
-	Regressed uint64 // confirmed that records are missing or wrong
-	Refuted   uint64 // did not confirm an earlier failure
-	Unknown   uint64 // got no answer
-	Busy      uint64 // postponed because too many queries were waiting for the name servers
-	// numHeldFailures is the number of domains whose confirmed failure is held back by
-	// self-preservation.
-	numHeldFailures int
-	// Lag is how long the oldest unfinished check has been overdue.
+// A checkResult is the outcome of a DNS check.
+type checkResult uint8
+
+const (
+	checkUnchanged checkResult = iota
+	checkChanged
+	checkBlind     // the leader could not see the customer's DNS
+	checkThrottled // the domain has used up its log entries
+	checkPostponed // the name servers were busy, or the result was not committed
+	numCheckResults
+)
+
+// DNSCheckStats describes the DNS checks of one node.
+type DNSCheckStats struct {
+	// Results counts the checks since the node started, by result.
+	Results map[string]uint64
+	// Lag is how long the oldest check that is not routine has been overdue.
 	Lag time.Duration
 }
 
-// A dnsCheckResult selects the field of [DNSCheckCounts] in which a check is counted.
-type dnsCheckResult uint8
-
-const (
-	dnsCheckUnchanged dnsCheckResult = iota
-	dnsCheckImproved
-	dnsCheckRegressed
-	dnsCheckFailureRefuted
-	dnsCheckUnanswered
-	dnsCheckPostponedAsBusy
-)
-
-func (c *DNSCheckCounts) add(r dnsCheckResult) {
-	*[...]*uint64{&c.Unchanged, &c.Improved, &c.Regressed, &c.Refuted, &c.Unknown, &c.Busy}[r]++
+// DNSCheckStats returns the statistics of this node.
+func (l *Leader) DNSCheckStats() DNSCheckStats {
+	stats := DNSCheckStats{Results: map[string]uint64{}}
+	for result, name := range [numCheckResults]string{"unchanged", "changed", "blocked", "throttled", "postponed"} {
+		stats.Results[name] = l.checkCounts[result].Load()
+	}
+	if t := l.term.Load(); t != nil {
+		t.dnsChecker.mu.Lock()
+		defer t.dnsChecker.mu.Unlock()
+		stats.Lag = t.dnsChecker.lag
+	}
+	return stats
 }
 
-// A dnsCheckOutcome is the outcome of one DNS check.
-type dnsCheckOutcome struct {
-	result             dnsCheckResult
-	domainState        state.DomainState  // the domain's state after the check
-	statusToCache      *DNSCheckStatus    // nil if there is nothing new to cache
-	unconfirmedFailure *pendingDNSFailure // a failure that still needs confirmation
-	noServerAnswered   bool               // no name server answered
-	firstKeyOnly       bool               // only the first key's record was checked
-}
-
-// A pendingDNSFailure is an observation that is worse than the committed one and has not been
-// committed yet.
-type pendingDNSFailure struct {
-	observation            state.RecordDNSCheck
-	firstObservedAt        int64 // time of the check that first observed it
-	heldBySelfPreservation bool  // held back by self-preservation
-	// confirmingHelperIndex is nonzero if the leader reached no name server and a helper observed
-	// the failure. A third node must then confirm it, and confirmingHelperIndex is that node's
-	// index for [Node.CallHelperNode]. If it is zero, any other node may confirm.
-	confirmingHelperIndex int
-}
-
-// A dnsChecker checks the DNS records of all customers during one term.
+// A dnsChecker checks the DNS of all customers during one term. It commits a result only if that
+// changes the domain, and never runs two checks of one domain at a time.
 type dnsChecker struct {
-	term             *term
-	prober           livenessTrackingProber
-	selfPreservation selfPreservation
+	term     *term
+	requests *fairqueue.Semaphore
 	// resolverErr holds the result of the last check of this node's resolvers. It is nil until they
 	// have been checked.
 	resolverErr atomic.Pointer[error]
 
-	mu sync.Mutex // guards the fields below
-	dnsCheckScheduler
-	domainScanner
+	mu sync.Mutex // guards the fields below, and all entries
+	checkSchedule
+	numRunning   [numLanes]int
+	numExpedited int // routine checks that have moved to the recheck lane since the last round
+	// These describe the checks for issues and metrics.
+	blindSince   int64 // since when all checks have been blind, or 0
+	lag          time.Duration
+	numHeld      int
+	summarizedAt int64
 }
 
 func newDNSChecker(t *term) *dnsChecker {
-	c := &dnsChecker{term: t, prober: livenessTrackingProber{Prober: t.Prober, now: t.Now}}
-	c.selfPreservation.logger = t.Logger
-	return c
+	return &dnsChecker{
+		term:          t,
+		requests:      fairqueue.NewSemaphore(maxRequestedChecks),
+		checkSchedule: checkSchedule{entries: map[state.ID]*checkEntry{}},
+	}
 }
 
-// run starts the checks that are due, once per round, until the term ends.
+// run starts the checks that are due, once a second, until the term ends.
 func (c *dnsChecker) run() {
-	for round := 0; ; round++ {
-		st, now := c.term.Node.State(), c.term.Now()
-		switch s := st.Settings(); {
-		case !s.VerificationDisabled:
-			c.selfPreservation.evaluate(st, now.Unix())
-			c.fetchSendingDomains(now)
-			for _, job := range c.dueChecks(st, now) {
-				c.term.wg.Go(func() { c.runCheck(job) })
-			}
-		default:
-			c.checkDemoDomains(st, round)
+	var seen state.State
+	for {
+		st, now := c.term.Node.State(), c.term.Now().Unix()
+		if st.Settings().VerificationDisabled != seen.Settings().VerificationDisabled {
+			seen = state.State{}
 		}
-		if !c.term.sleep(max(dnsCheckRoundInterval, c.term.minRoundInterval)) {
+		st.ScanChangedDomains(seen, func(d *state.Domain) {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			if c.isScheduled(st, d) {
+				c.update(d, now)
+			}
+		})
+		seen = st
+		c.startDueChecks(now)
+		c.summarize(now)
+		if !c.term.sleep(max(time.Second, c.term.minRoundInterval)) {
 			return
 		}
 	}
 }
 
-// dueChecks returns the checks to start now, from both the queue and the scans.
-func (c *dnsChecker) dueChecks(st state.State, now time.Time) []dnsCheckJob {
+// isScheduled reports whether d gets scheduled checks.
+func (c *dnsChecker) isScheduled(st state.State, d *state.Domain) bool {
+	return c.term.Prober != nil && d.State != state.DomainDeleting && st.Settings().RequiresVerification(d)
+}
+
+func (c *dnsChecker) startDueChecks(now int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.enqueueDomainsAwaitingRecords(st, now)
-	return append(c.popDue(st, now), c.scanDue(st, now, func(id state.ID) bool { return c.entries[id] != nil })...)
-}
-
-// A dnsCheckJob describes one DNS check to run.
-type dnsCheckJob struct {
-	domain *state.Domain
-	// entry is nil if the check was started by a scan.
-	entry *checkScheduleEntry
-	// firstKeyOnly limits the check to the record that verifies the domain. oneServerOnly lets it
-	// stop after one server if that server shows no change.
-	firstKeyOnly, oneServerOnly bool
-	priority                    dnsprobe.Priority
-	budget                      *dnsprobe.QueryBudget
-	// failure, if not nil, is the failure to confirm. helperIndex selects the node that is asked.
-	failureToConfirm     *pendingDNSFailure
-	helperIndex          int
-	nameServersDownSince int64 // 0 if the last check got an answer
-	checkNumber          int   // starts at 1 for a queued domain; 0 in a scan
-}
-
-// runCheck runs one DNS check, commits its observation if appropriate, and schedules the next one.
-func (c *dnsChecker) runCheck(job dnsCheckJob) {
-	ctx, budget := dnsprobe.WithQueryBudget(c.term.ctx, job.priority)
-	defer budget.Release()
-	job.budget = budget
-	var out dnsCheckOutcome
-	switch {
-	case job.failureToConfirm != nil:
-		out = c.confirmFailure(ctx, job)
-	case job.firstKeyOnly:
-		out = c.runFirstCheck(ctx, job)
-	case job.oneServerOnly:
-		out = c.runQuickCheck(ctx, job)
-	default:
-		out = c.runFullCheck(ctx, job)
-	}
-	if out.domainState != state.DomainVerified && out.result != dnsCheckPostponedAsBusy && c.verifyViaHelpers(job) {
-		out = dnsCheckOutcome{result: dnsCheckImproved, domainState: state.DomainVerified}
-	}
-	if out.domainState == state.DomainVerified {
-		c.remindOfNextKeyRecord(job.domain.ID)
-	}
-	if c.term.ctx.Err() == nil {
-		c.finishCheck(job, out)
-	}
-}
-
-// verifyViaHelpers verifies a domain if other nodes find its records, and reports whether it did.
-// The leader's own resolver may be returning the wrong name servers.
-//
-// For a pending domain one node is enough. The leader asks one occasionally, and all of them just
-// before the domain is deleted. A domain whose records two nodes have found missing needs two,
-// because one node's resolver may still return the customer's previous DNS provider.
-func (c *dnsChecker) verifyViaHelpers(job dnsCheckJob) bool {
-	numHelpers, needed := 0, 1
-	switch d := job.domain; {
-	case d.State == state.DomainPending && time.Unix(d.DeleteAt, 0).Sub(c.term.Now()) <= finalCheckWindow:
-		numHelpers = len(c.term.Serving.List())
-	case d.State == state.DomainVerified || job.checkNumber == 0 || job.checkNumber%unverifiedChecksPerHelperCheck != 0:
-	case d.State == state.DomainPending:
-		numHelpers = 1
-	default:
-		numHelpers, needed = 2, 2
-	}
-	for i := 0; numHelpers-i >= needed; i++ {
-		obs, answered := c.checkViaHelper(c.term.ctx, job, job.checkNumber/unverifiedChecksPerHelperCheck+i)
-		d, ok := c.term.Node.State().Domain(job.domain.ID)
-		if !ok || !answered {
-			continue
-		}
-		if improvement, improved := dnscheck.KeepOnlyImprovements(d, obs); improved && d.StateAfterDNSCheck(improvement, c.term.Now().Unix()) == state.DomainVerified {
-			needed--
-			if needed == 0 {
-				return c.commitObservation(c.term.ctx, improvement) == nil
+	st := c.term.Node.State()
+	c.numExpedited = 0
+	for l := range numLanes {
+		for range min(maxChecksPerSecond, maxChecksPerLane-c.numRunning[l]) {
+			e := c.next(l, now)
+			if e == nil {
+				break
 			}
+			d, ok := st.Domain(e.id)
+			if !ok || !c.isScheduled(st, d) {
+				delete(c.entries, e.id)
+				continue
+			}
+			priority := dnsprobe.PriorityLow
+			if l != laneUnproven {
+				priority = dnsprobe.PriorityProven
+			} else if e.checkedAt == 0 || e.wantsFull {
+				priority = dnsprobe.PriorityUnproven
+			}
+			isFullDue := (now/routineCheckInterval+int64(e.id[4]))%quickChecksPerFullCheck == 0
+			mayBeQuick := d.State == state.DomainVerified && isSettled(d) && !e.wantsFull && !isFullDue
+			job := checkJob{entry: e, st: st, domain: d, mayBeQuick: mayBeQuick}
+			ctx, budget := dnsprobe.WithQueryBudget(c.term.ctx, priority)
+			e.running = &runningCheck{preempt: budget.Release, done: make(chan struct{})}
+			c.numRunning[l]++
+			c.term.wg.Go(func() {
+				defer budget.Release()
+				result, _ := c.check(ctx, budget, &job) // a postponed check is repeated
+				c.mu.Lock()
+				defer c.mu.Unlock()
+				c.numRunning[l]--
+				c.finish(&job, result)
+			})
 		}
 	}
+}
+
+// A checkJob describes one running check.
+type checkJob struct {
+	entry       *checkEntry
+	st          state.State
+	domain      *state.Domain
+	mayBeQuick  bool
+	isRequested bool
+	heldSince   int64 // set by the check; see [checkEntry]
+}
+
+// check observes the customer's DNS and commits any change. The error says why it was postponed.
+func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, job *checkJob) (checkResult, error) {
+	if job.mayBeQuick && dnscheck.CheckQuick(ctx, c.term.Prober, job.st, job.domain) {
+		return checkUnchanged, nil
+	}
+	seen, err := dnscheck.Check(ctx, c.term.Prober, job.st, job.domain)
+	switch {
+	case budget.ServerBusy():
+		return checkPostponed, errors.New("too many queries are waiting for the domain's name servers")
+	case ctx.Err() != nil && !errors.Is(context.Cause(ctx), dnsprobe.ErrBudgetExhausted):
+		return checkPostponed, errors.New("the check did not finish in time")
+	case err != nil:
+		return checkPostponed, err
+	}
+	seen.Requested = job.isRequested
+	command, result := c.admit(job, seen)
+	if result == checkChanged {
+		// A preempted check still waits for its entry, so that the next one cannot overtake it.
+		ctx, cancel := context.WithTimeout(c.term.ctx, proposeTimeout)
+		defer cancel()
+		results, _, err := c.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, command)
+		if err != nil {
+			c.mu.Lock()
+			job.entry.writesPaidAt -= writeInterval // the cluster's fault costs the domain nothing
+			c.mu.Unlock()
+			return checkPostponed, fmt.Errorf("store the result: %w", err)
+		}
+		if r := results[0].Rejection; r != nil {
+			return checkPostponed, r
+		}
+	}
+	if seen.Blind {
+		return checkBlind, nil
+	}
+	return result, nil
+}
+
+// admit applies the limits of scheduled checks to an observation. The caller must propose the
+// command if the result is checkChanged.
+func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSCheck, checkResult) {
+	st, now := c.term.Node.State(), c.term.Now().Unix()
+	d := job.domain
+	seen.MayConfirm = true
+	command := state.NewDNSCheck(d, seen)
+	changes, confirmsFailure := st.PreviewDNSCheck(command, now)
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	isExempt := seen.Requested || seen.PointsToOtherTenant
+	if confirmsFailure && !isExempt && !c.allowFailure(job.entry, now) {
+		job.heldSince = d.UnconfirmedSince()
+		command.Check.MayConfirm = false
+		changes, confirmsFailure = st.PreviewDNSCheck(command, now)
+	}
+	switch {
+	case !changes:
+		return command, checkUnchanged
+	case !seen.Requested && !job.entry.allowWrite(confirmsFailure || changesProblems(d, seen), now):
+		return command, checkThrottled
+	}
+	return command, checkChanged
+}
+
+// changesProblems reports whether a check found a repair or a new mistake. Silence is neither.
+func changesProblems(d *state.Domain, seen health.Check) bool {
+	return slices.ContainsFunc(seen.Findings, func(f health.Finding) bool {
+		p, _ := d.Problems().About(f.Subject)
+		isSilence := f.Subject == health.Servers && f.Result == health.Bad
+		return !isSilence && f.CopyOf == 0 && f.Advice.Code != p.Code
+	})
+}
+
+// finish ends a check, and schedules the domain's next one. The caller must hold c.mu.
+func (c *dnsChecker) finish(job *checkJob, result checkResult) {
+	st, now := c.term.Node.State(), c.term.Now().Unix()
+	c.term.leader.checkCounts[result].Add(1)
+	e := job.entry
+	close(e.running.done)
+	e.running = nil
+	e.attemptedAt = now
+	switch result {
+	case checkBlind:
+		c.blindSince = cmp.Or(c.blindSince, now)
+		e.checkedAt = now
+	case checkUnchanged, checkChanged:
+		c.blindSince = 0
+		e.checkedAt = now
+	}
+	d, ok := st.Domain(e.id)
+	if !ok || !c.isScheduled(st, d) {
+		delete(c.entries, e.id)
+		return
+	}
+	c.update(d, now)
+	if result == checkPostponed {
+		c.schedule(e, e.lane, now+minCheckInterval)
+		return
+	}
+	e.wantsFull = result == checkThrottled
+	e.overdueSince = 0
+	e.heldSince = job.heldSince
+}
+
+// CheckDNSSoon asks the leader to schedule a full check of a domain, a minute after its last one. It
+// does nothing if there is no leader.
+func (l *Leader) CheckDNSSoon(ctx context.Context, id state.ID) {
+	callLeader[struct{}](ctx, l, leaderRequest{Domain: id, Kind: requestDNSCheckSoon})
+}
+
+func (c *dnsChecker) checkSoon(id state.ID) {
+	st, now := c.term.Node.State(), c.term.Now().Unix()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if d, ok := st.Domain(id); ok && c.isScheduled(st, d) {
+		e := c.update(d, now)
+		e.wantsFull = true
+		c.expedite(e)
+	}
+}
+
+// expedite brings the next check of e forward. A bulk rotation must not crowd the recheck lane.
+func (c *dnsChecker) expedite(e *checkEntry) {
+	l := e.lane
+	if l == laneRoutine && c.numExpedited+len(c.queues[laneRecheck].turns) < maxExpeditedBuckets {
+		l = laneRecheck
+		c.numExpedited++
+	}
+	c.schedule(e, l, e.attemptedAt+minCheckInterval)
+}
+
+// checkedRecently reports whether the state has the result of a recent check of d, which a planned
+// switch and the expiry of a claim need. If not, it schedules one. It also returns true if d gets no
+// checks, or if they have been postponed for a day.
+func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
+	if !c.isScheduled(c.term.Node.State(), d) {
+		return true
+	}
+	now := c.term.Now().Unix()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := c.update(d, now)
+	hasTimedOut := e.overdueSince != 0 && now-e.overdueSince >= maxCheckWaitSeconds
+	if hasTimedOut || now-e.checkedAt < recentCheckSeconds {
+		return true
+	}
+	c.expedite(e)
 	return false
 }
 
-// remindOfNextKeyRecord triggers a reminder event if the domain's next key is due soon and the
-// customer has yet to add its record.
-func (c *dnsChecker) remindOfNextKeyRecord(id state.ID) {
-	st := c.term.Node.State()
-	if d, ok := st.Domain(id); ok && st.NeedsRecordReminder(d, c.term.Now().Unix()) {
-		_ = c.commitObservation(c.term.ctx, dnscheck.NothingObservedCommand(d)) // the next check tries again
+// A verifyReply is the leader's reply to requestVerify.
+type verifyReply struct {
+	Index   uint64 `cbor:"1,keyasint"` // of a state that has the result
+	Queries int    `cbor:"2,keyasint"`
+	Error   string `cbor:"3,keyasint,omitempty"`
+}
+
+// VerifyDomain has the leader check a domain and commit the result, which counts at once. It returns
+// when this node has applied it, with the number of queries that the check is known to have sent. If
+// ctx ends first, the check continues. The error is [cluster.ErrNoLeader] if no leader answers.
+func (l *Leader) VerifyDomain(ctx context.Context, id state.ID) (queries int, err error) {
+	ctx, cancel := context.WithTimeout(ctx, verifyTimeout+leaderCallTimeout)
+	defer cancel()
+	var reply verifyReply
+	if t := l.term.Load(); t != nil {
+		reply = t.dnsChecker.verify(ctx, id)
+	} else if !l.cfg.Node.CallLeader(ctx, leaderRequest{Domain: id, Kind: requestVerify}, &reply) {
+		return 0, cluster.ErrNoLeader
+	}
+	if reply.Error != "" {
+		return reply.Queries, errors.New(reply.Error)
+	}
+	return reply.Queries, l.cfg.Node.WaitApplied(ctx, reply.Index)
+}
+
+// verify runs a requested check, and waits for it until ctx ends.
+func (c *dnsChecker) verify(ctx context.Context, id state.ID) verifyReply {
+	d, ok := c.term.Node.State().Domain(id)
+	if !ok || c.term.Prober == nil {
+		return verifyReply{Error: "the leader cannot check this domain"}
+	}
+	// Claims are free, so they leave part of the capacity to verified domains.
+	priority, reserve := dnsprobe.PriorityProvenInteractive, int64(0)
+	if d.State != state.DomainVerified {
+		priority, reserve = dnsprobe.PriorityUnprovenInteractive, maxRequestedChecks/4
+	}
+	if !c.requests.TryAcquireLeavingReserve(reserve, checkBucket(d), 1) {
+		c.checkSoon(id)
+		return verifyReply{Error: "too many checks are in progress"}
+	}
+	done := make(chan verifyReply, 1)
+	go func() {
+		defer c.requests.Release(checkBucket(d), 1)
+		ctx, cancel := context.WithTimeout(c.term.ctx, verifyTimeout)
+		defer cancel()
+		ctx, budget := dnsprobe.WithQueryBudget(ctx, priority)
+		defer budget.Release()
+		err := c.runRequestedCheck(ctx, budget, id)
+		reply := verifyReply{Index: c.term.Node.State().Index(), Queries: budget.QueriesUsed()}
+		if err != nil {
+			reply.Error = err.Error()
+		}
+		done <- reply
+	}()
+	select {
+	case reply := <-done:
+		return reply
+	case <-ctx.Done():
+		return verifyReply{Error: "the check is still running"}
 	}
 }
 
-// runFirstCheck looks up only the record of a new domain's first key, and verifies the domain if
-// the record exists.
-func (c *dnsChecker) runFirstCheck(ctx context.Context, job dnsCheckJob) dnsCheckOutcome {
-	st := c.term.Node.State()
-	d, ok := st.Domain(job.domain.ID)
-	if !ok {
-		return dnsCheckOutcome{}
-	}
-	obs, found, err := dnscheck.CheckInitial(ctx, &c.prober, st, d)
-	out := dnsCheckOutcome{domainState: d.State}
-	switch {
-	case job.budget.ServerBusy():
-		out.result = dnsCheckPostponedAsBusy
-	case err != nil:
-		return c.runFullCheck(ctx, job) // another node may get an answer
-	case found:
-		err := c.commitObservation(ctx, obs)
-		if _, rejected := errors.AsType[*apply.Rejection](err); rejected {
-			return out // the next check reports the reason
+// runRequestedCheck checks a domain once its current check has ended, because that one may have
+// older answers. It cuts a scheduled check short.
+func (c *dnsChecker) runRequestedCheck(ctx context.Context, budget *dnsprobe.QueryBudget, id state.ID) error {
+	for ctx.Err() == nil {
+		c.mu.Lock()
+		st := c.term.Node.State()
+		d, ok := st.Domain(id)
+		if !ok {
+			c.mu.Unlock()
+			return errors.New("the domain was deleted")
 		}
-		out.result = dnsCheckUnanswered
-		if err == nil {
-			out.result, out.firstKeyOnly = dnsCheckImproved, true
-		}
-		if d, ok = c.term.Node.State().Domain(d.ID); ok {
-			out.domainState = d.State
-		}
-	}
-	return out
-}
-
-// runQuickCheck queries one name server, and falls back to a full check if the answer shows a
-// change.
-func (c *dnsChecker) runQuickCheck(ctx context.Context, job dnsCheckJob) dnsCheckOutcome {
-	st := c.term.Node.State()
-	d, ok := st.Domain(job.domain.ID)
-	if !ok {
-		return dnsCheckOutcome{}
-	}
-	unchanged, err := dnscheck.CheckQuick(ctx, &c.prober, st, d)
-	switch {
-	case job.budget.ServerBusy():
-		return dnsCheckOutcome{result: dnsCheckPostponedAsBusy, domainState: d.State}
-	case err != nil:
-		return dnsCheckOutcome{result: dnsCheckUnanswered, domainState: d.State, noServerAnswered: true}
-	case unchanged && d.NameServersDownSince == 0 && !d.WouldChangeOnDNSCheck(dnscheck.NothingObservedCommand(d), c.term.Now().Unix()):
-		return dnsCheckOutcome{domainState: d.State}
-	}
-	return c.runFullCheck(ctx, job)
-}
-
-// runFullCheck checks all of a domain's records. It commits improvements, and returns anything
-// worse as a pending failure.
-func (c *dnsChecker) runFullCheck(ctx context.Context, job dnsCheckJob) dnsCheckOutcome {
-	st := c.term.Node.State()
-	d, ok := st.Domain(job.domain.ID)
-	if !ok {
-		return dnsCheckOutcome{}
-	}
-	report, err := dnscheck.CheckFull(ctx, &c.prober, st, d)
-	if job.budget.ServerBusy() {
-		return dnsCheckOutcome{result: dnsCheckPostponedAsBusy, domainState: d.State}
-	}
-	if current, ok := c.term.Node.State().Domain(d.ID); ok && awaitsCustomerRecords(d) && !awaitsCustomerRecords(current) {
-		// Another check has verified the domain meanwhile, and older answers must not undo that.
-		return dnsCheckOutcome{result: dnsCheckUnanswered, domainState: current.State}
-	}
-	now := c.term.Now().Unix()
-	out := dnsCheckOutcome{domainState: d.State, statusToCache: NewDNSCheckStatus(report, err, now)}
-	obs := report.Command()
-	if err != nil && len(report.Servers) > 0 {
-		out.result = dnsCheckUnanswered
-		return out
-	}
-	if err != nil {
-		// Perhaps only this node cannot reach the name servers. An improvement seen by one other
-		// node counts, and a failure counts if two others see it.
-		helperObs, helperIndex, answered := c.checkViaAnyHelper(ctx, job)
-		if answered {
-			c.prober.markNodeIsolated()
-		}
-		helperImprovement, improved := dnscheck.KeepOnlyImprovements(d, helperObs)
-		if !improved {
-			out.result = dnsCheckUnanswered
-			out.noServerAnswered = true
-			out.unconfirmedFailure = c.failureForUnreachableServers(d, report, job.nameServersDownSince, now)
-			if answered && len(c.term.Serving.List()) > 2 && !awaitsCustomerRecords(d) && d.WouldChangeOnDNSCheck(helperObs, now) {
-				// A third node can confirm the failure.
-				out.unconfirmedFailure = c.newPendingFailure(d, helperObs, now)
-				out.unconfirmedFailure.confirmingHelperIndex = helperIndex + 1
+		e := c.update(d, c.term.Now().Unix())
+		if current := e.running; current != nil {
+			c.mu.Unlock()
+			if current.preempt != nil {
+				current.preempt()
 			}
-			return out
+			<-current.done
+			continue
 		}
-		obs = helperImprovement
-	}
-	improvement, improved := dnscheck.KeepOnlyImprovements(d, obs)
-	if awaitsCustomerRecords(d) {
-		improvement = obs // a waiting domain has nothing to lose
-	}
-	if (improved || awaitsCustomerRecords(d)) && d.WouldChangeOnDNSCheck(improvement, now) {
-		if err := c.commitObservation(ctx, improvement); err != nil {
-			if rejection, ok := errors.AsType[*apply.Rejection](err); ok {
-				out.statusToCache.Notes = append(out.statusToCache.Notes, i18n.Message{Text: rejection.Message})
-			} else {
-				out.result = dnsCheckUnanswered // makes the leader check again
-			}
-			return out
-		}
-		if improved {
-			out.result = dnsCheckImproved
-		}
-		st = c.term.Node.State()
-		if d, ok = st.Domain(d.ID); !ok {
-			return out
-		}
-		out.domainState, out.statusToCache.CheckedAt = d.State, max(now, st.Time()) // the report must not look older than the state
-	}
-	if !awaitsCustomerRecords(d) && d.WouldChangeOnDNSCheck(obs, now) {
-		out.unconfirmedFailure = c.newPendingFailure(d, obs, now)
-	}
-	return out
-}
+		c.unschedule(e)
+		e.running = &runningCheck{done: make(chan struct{})}
+		c.mu.Unlock()
 
-// awaitsCustomerRecords reports whether d is waiting for its customer to add records.
-func awaitsCustomerRecords(d *state.Domain) bool {
-	return d.State == state.DomainPending || d.State == state.DomainLost
-}
-
-// ActorDNSChecks is the actor in the audit log for changes that result from a DNS check, regardless
-// of who triggered the check.
-const ActorDNSChecks = "dns-checks"
-
-// commitObservation proposes the observation of a check. If the state machine rejects it, the error
-// is an [*apply.Rejection].
-func (c *dnsChecker) commitObservation(ctx context.Context, obs state.RecordDNSCheck) error {
-	results, _, err := c.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, obs)
-	switch {
-	case err != nil:
-		if c.term.ctx.Err() == nil {
-			c.term.Logger.Info("DNS check result was not committed; the leader will check again", "id", obs.ID, "error", err)
-		}
+		job := &checkJob{entry: e, st: st, domain: d, isRequested: true}
+		result, err := c.check(ctx, budget, job)
+		c.mu.Lock()
+		c.finish(job, result)
+		c.mu.Unlock()
 		return err
-	case results[0].Rejection != nil:
-		return results[0].Rejection
 	}
-	return nil
+	return errors.New("other checks of this domain are in progress")
+}
+
+// summarize updates the figures that need a scan of all entries, once a minute.
+func (c *dnsChecker) summarize(now int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if now-c.summarizedAt < minCheckInterval {
+		return
+	}
+	c.summarizedAt = now
+	c.lag, c.numHeld = 0, 0
+	for _, e := range c.entries {
+		if e.overdueSince != 0 && e.lane != laneRoutine {
+			c.lag = max(c.lag, time.Duration(now-e.overdueSince)*time.Second)
+		}
+		if e.heldSince != 0 {
+			c.numHeld++
+		}
+	}
+}
+
+// issues returns what keeps the checks from working.
+func (c *dnsChecker) issues() (list []cluster.Issue) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.blindSince != 0 {
+		const message = "this node cannot check customers' DNS: not even the servers of a top-level domain answer it"
+		list = append(list, cluster.Issue{Code: "outbound_dns_blocked", Since: c.blindSince, Message: message})
+	}
+	if c.numHeld > 0 {
+		message := "the DNS records of many customers appear to be broken. In case its own checks are at fault, " +
+			"authd still sends the mail of " + i18n.FormatCount(c.numHeld, "such domain")
+		list = append(list, cluster.Issue{Code: "mass_dns_check_failure", Message: message})
+	}
+	if c.lag > maxDNSCheckLag {
+		message := fmt.Sprintf("DNS checks of new or failing domains are delayed by %s", c.lag.Round(time.Minute))
+		list = append(list, cluster.Issue{Code: "dns_checks_delayed", Message: message})
+	}
+	isDevelopment := c.term.Node.State().Settings().VerificationDisabled
+	if err := c.resolverErr.Load(); err != nil && *err != nil && !isDevelopment {
+		list = append(list, cluster.Issue{Code: "resolvers_not_validating", Message: (*err).Error()})
+	}
+	return list
+}
+
+const (
+	// resolverCheckInterval is the time between checks that the resolvers validate DNSSEC, and
+	// resolverRetryInterval applies instead after a failure. resolverCheckTimeout limits one check.
+	resolverCheckInterval = time.Hour
+	resolverRetryInterval = time.Minute
+	resolverCheckTimeout  = 20 * time.Second
+)
+
+// monitorResolvers periodically checks that at least one resolver validates DNSSEC signatures.
+func (c *dnsChecker) monitorResolvers() {
+	for {
+		ctx, cancel := context.WithTimeout(c.term.ctx, resolverCheckTimeout)
+		validates, err := c.term.ResolverValidatesDNSSEC(ctx)
+		cancel()
+		delay := resolverRetryInterval
+		switch {
+		case err != nil:
+			err = errors.New("no resolver is responding, so customers' name servers cannot be looked up: " +
+				oneLine(err.Error()))
+		case !validates:
+			err = errors.New("none of this node's resolvers validates DNSSEC, so a customer's zone with " +
+				"invalid signatures passes DNS checks although validating receivers reject it")
+		default:
+			delay = resolverCheckInterval
+		}
+		c.resolverErr.Store(&err)
+		if !c.term.sleep(delay) {
+			return
+		}
+	}
 }

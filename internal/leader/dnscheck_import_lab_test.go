@@ -18,10 +18,10 @@ import (
 // importSizeEnvVar names the environment variable that enables the import test and sets its number
 // of domains. The test takes about a quarter of an hour, most of it waiting:
 //
-//	AUTHD_IMPORT=5000 go test ./internal/leader -run TestImportAgainstRealNameServers -v -timeout 40m
+//	AUTHD_IMPORT=400 go test ./internal/leader -run TestImportAgainstRealNameServers -v -timeout 40m
 const importSizeEnvVar = "AUTHD_IMPORT"
 
-// TestImportAgainstRealNameServers is like TestImportAtOneProviderVerifiesWithinMinutes, but with a
+// TestImportAgainstRealNameServers is like TestImportAtOneProvider, but with a
 // real resolver and real name servers, in real time. Each of the provider's two addresses gets ten
 // queries a second.
 func TestImportAgainstRealNameServers(t *testing.T) {
@@ -36,7 +36,7 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 		return
 	}
 	customerDNS := newFakeCustomerDNS(1)
-	tc := newTestCluster(t, customerDNS, nil)
+	tc := newTestCluster(t, customerDNS)
 	ids := tc.addDomains("acme", domains, false)
 	for _, id := range ids {
 		tc.addCustomerRecords(id)
@@ -49,20 +49,20 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 	must(t, err)
 	tc.leader.cfg.Prober = prober
 	start := time.Now()
-	timeout := 5*time.Minute + time.Duration(domains)*time.Second/5
+	timeout := 5*time.Minute + time.Duration(domains)*5*time.Second/2
 	tc.startTerm()
 	defer tc.endTerm()
 	var latencies []time.Duration
 	for n := 0; tc.State().DomainCountInState(state.DomainVerified) < domains; n++ {
 		if time.Since(start) > timeout {
-			t.Fatalf("only %d of %d domains verified after %s, want all; counts: %+v", tc.State().DomainCountInState(state.DomainVerified), domains, timeout, tc.leader.DNSCheckCounts())
+			t.Fatalf("only %d of %d domains verified after %s, want all; counts: %+v", tc.State().DomainCountInState(state.DomainVerified), domains, timeout, tc.leader.DNSCheckStats())
 		}
 		time.Sleep(time.Second)
 		pending := slices.IndexFunc(ids, func(id state.ID) bool { return tc.stateOf(id) == state.DomainPending })
 		if n%20 != 0 || pending < 0 {
 			continue
 		}
-		took, complete := tc.interactiveCheck(prober, ids[pending])
+		took, complete := tc.interactiveCheck(ids[pending])
 		latencies = append(latencies, took)
 		if !complete {
 			t.Errorf("after %s, an interactive check was incomplete", time.Since(start))
@@ -71,7 +71,7 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 	took := time.Since(start)
 	slices.Sort(latencies)
 	t.Logf("verified %d domains in %s; %d interactive checks took %s (median) and %s (maximum); %+v",
-		domains, took.Round(time.Second), len(latencies), latencies[len(latencies)/2].Round(time.Millisecond), latencies[len(latencies)-1].Round(time.Millisecond), tc.leader.DNSCheckCounts())
+		domains, took.Round(time.Second), len(latencies), latencies[len(latencies)/2].Round(time.Millisecond), latencies[len(latencies)-1].Round(time.Millisecond), tc.leader.DNSCheckStats())
 }
 
 // startProviderServer serves all customers' zones at the two addresses of one DNS provider, and

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
 	"authd/internal/dnsprobe"
 	"authd/zone/zonetest"
 )
@@ -24,21 +24,19 @@ import (
 // scanSizeEnvVar names the environment variable that sets the number of domains and makes the test
 // report the cost of a check:
 //
-//	AUTHD_DNS_CHECKS=20000 go test ./internal/leader -run TestDailyScanAgainstRealNameServers -v
+//	AUTHD_DNS_CHECKS=20000 go test ./internal/leader -run TestRoutineChecksAgainstRealNameServers -v
 const scanSizeEnvVar = "AUTHD_DNS_CHECKS"
 
 // These constants configure the lab.
 const (
 	labRootAddr     = "192.0.2.10"
 	labResolverAddr = "192.0.2.100"
-	// labConcurrentChecks is the number of checks that run at once.
-	labConcurrentChecks = 64
 )
 
-// TestDailyScanAgainstRealNameServers checks each domain once, as the daily scan does, with real
+// TestRoutineChecksAgainstRealNameServers checks each domain once, with real
 // queries to real name servers. No customer's zone is cached beforehand. All records match the
-// state, so nothing may be committed.
-func TestDailyScanAgainstRealNameServers(t *testing.T) {
+// state, so no full check may be needed.
+func TestRoutineChecksAgainstRealNameServers(t *testing.T) {
 	domains, measure := 300, false
 	if text := os.Getenv(scanSizeEnvVar); text != "" {
 		var err error
@@ -51,60 +49,35 @@ func TestDailyScanAgainstRealNameServers(t *testing.T) {
 		return
 	}
 	customerDNS := newFakeCustomerDNS(1)
-	tc := newTestCluster(t, customerDNS, nil)
+	tc := newTestCluster(t, customerDNS)
 	tc.addDomains("acme", domains, true)
 	startCustomerServers(lab, customerDNS)
 	prober, err := dnsprobe.New(dnsprobe.Config{
 		Resolvers:       []netip.AddrPort{netip.MustParseAddrPort(labResolverAddr + ":53")},
+		Timeout:         10 * time.Second,
 		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("198.18.0.0/15")},
 	})
 	must(t, err)
-	tm := &term{Config: tc.leader.cfg, leader: tc.leader, ctx: t.Context()}
-	tm.Prober = prober
-	checker := newDNSChecker(tm)
 
 	var memBefore, memAfter runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&memBefore)
-	entries := tc.proposedCommandCount()
 	start := time.Now()
 	cpuBefore := processCPUTime(t)
-	checked := runDailyScan(checker, tc.State())
+	for d := range tc.State().Domains(state.ID{}) {
+		if !dnscheck.CheckQuick(t.Context(), prober, tc.State(), d) {
+			t.Errorf("CheckQuick(%s) = false, want true", d.Name)
+		}
+	}
 	used := processCPUTime(t) - cpuBefore
 	took := time.Since(start)
 	runtime.GC()
 	runtime.ReadMemStats(&memAfter)
-	counts := checker.currentCounts()
-	retried := counts.Unknown // on a busy machine, some checks time out and are repeated
-	counts.Unknown = 0
-	if checked != domains+int(retried) || counts != (DNSCheckCounts{Unchanged: uint64(domains)}) || tc.proposedCommandCount() != entries || len(checker.entries) != 0 {
-		t.Errorf("%d checks of %d domains gave counts %+v, %d log entries and %d scheduler entries; want every domain unchanged and no entries", checked, domains, counts, tc.proposedCommandCount()-entries, len(checker.entries))
-	}
 	if measure {
-		perCheck := used / time.Duration(checked)
-		t.Logf("%d checks in %s: %s of CPU time each; a million a day use %.1f %% of a core; %d bytes of extra memory per domain",
-			checked, took.Round(time.Millisecond), perCheck.Round(time.Microsecond), 100*perCheck.Seconds()*1e6/(24*3600), (int64(memAfter.HeapAlloc)-int64(memBefore.HeapAlloc))/int64(checked))
+		perCheck := used / time.Duration(domains)
+		t.Logf("%d checks in %s: %s of CPU time each; 100,000 an hour use %.1f %% of a core; %d bytes of extra memory per domain",
+			domains, took.Round(time.Millisecond), perCheck.Round(time.Microsecond), 100*perCheck.Seconds()*1e5/3600, (int64(memAfter.HeapAlloc)-int64(memBefore.HeapAlloc))/int64(domains))
 	}
-}
-
-// runDailyScan runs one day's scan as fast as the name servers answer, and returns the number of
-// checks.
-func runDailyScan(checker *dnsChecker, st state.State) (checked int) {
-	sem := make(chan struct{}, labConcurrentChecks)
-	var wg sync.WaitGroup
-	start := time.Now().Truncate(allDomainsScanPeriod)
-	for now := start.Add(newLeaderScanOverlap); !now.After(start.Add(allDomainsScanPeriod)); now = now.Add(dnsCheckRoundInterval) {
-		for _, job := range checker.dueChecks(st, now) {
-			checked++
-			sem <- struct{}{}
-			wg.Go(func() {
-				checker.runCheck(job)
-				<-sem
-			})
-		}
-	}
-	wg.Wait()
-	return checked
 }
 
 // Each lab server has labZonesPerServer zones, because more would make it slow to start. It has

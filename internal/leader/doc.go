@@ -6,30 +6,24 @@
 // its term, and everything held in memory ends with it. The next leader resumes from the replicated
 // state.
 //
-// The package does not decide what is allowed. Package state determines what is due, and validates
-// each step again when it is applied. Steps are timed by cluster time ([cluster.Node.Now]), and no
-// key signs until all serving nodes have been seen to serve its record.
+// The package does not decide what is allowed. Package state determines what is due, and chooses
+// each step when the command is applied. Steps are timed by cluster time ([cluster.Node.Now]).
 //
 // # Decisions
 //
-//   - A record that is found counts at once, whichever node finds it. A missing record counts only
-//     after another node has confirmed it ten minutes later, because a false alarm could stop a
-//     customer's mail. If the records of many customers disappear at the same time, the leader
-//     suspects its own resolvers and waits.
-//   - The leader stores little about customers' DNS. It scans all domains in the order of their
-//     random IDs, and the time of day determines the position of the scan. A new leader therefore
-//     continues at the same position, and only changes are written to the Raft log.
+//   - A DNS check is committed only if it changes the domain, and the state machine decides when a
+//     failure counts. The leader only limits how many failures are confirmed in an hour, in case the
+//     fault is its own, and how many log entries one domain can cause.
+//   - The time of a domain's last check is not replicated. A new leader derives the next one from the
+//     domain's problems and its random ID.
 //
 // # Where to start
 //
 // Read [Leader], [Config] and the type term first. Each job has an unexported type:
 //
-//   - rotator proposes key steps, advances bulk rotations, renews secrets, and reseals private keys
-//     under a new key-encryption key.
-//   - propagationChecker verifies that all serving nodes and secondaries serve a new record.
-//   - revokedKeyMonitor finds mail servers that may still sign with revoked keys.
-//   - dnsChecker checks customers' records. Its dnsCheckScheduler queues the domains that need
-//     attention, and its domainScanner covers the rest.
+//   - keyJob advances the domains whose keys are due, and supplies fresh keys.
+//   - watermarkJob records how far the name servers and the tracked signers have followed the log.
+//   - dnsChecker checks customers' records. Its checkSchedule decides whose turn it is.
 //   - parentChecker compares each platform zone with its delegation in the parent zone, and moves
 //     signing away from a zone that resolvers cannot resolve.
 //   - secondaryMonitor notifies secondaries, polls their serials, and adds them to the NS records
@@ -37,6 +31,5 @@
 //   - webhookDispatcher delivers events to webhooks.
 //   - certRenewer obtains the public certificate.
 //
-// The function defaultWaitPolicies lists the timeouts of all waits for something outside the
-// cluster. Read package cluster next, which replicates the commands proposed here.
+// Read package cluster next, which replicates the commands proposed here.
 package leader

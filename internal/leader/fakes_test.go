@@ -7,19 +7,20 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/fxamacker/cbor/v2"
 
 	"authd/cluster"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
-	"authd/internal/dnscheck"
 	"authd/internal/dnsprobe"
 	"authd/keys"
 	"authd/zone"
@@ -36,14 +37,15 @@ type fakeCustomerDNS struct {
 	// behavior of each server.
 	timeoutPercent   int
 	behaviorOfServer func(server int) serverBehavior
-	// hideAllRecords makes every record appear to be missing. unreachableZones holds the zones that
-	// no server answers for.
-	hideAllRecords   bool
-	unreachableZones map[zone.Name]bool
-	traceCalls       []traceCall // one for each call of Trace
-	// slowTenant is a tenant whose customers' servers take a minute to answer.
-	slowTenant string
+	// hideAllRecords makes every record appear to be missing.
+	hideAllRecords bool
+	blocked        bool // a firewall drops all queries
+	queried        map[zone.Name]bool
+	// The servers of tenants whose names start with "slow" take slowCheckTime for each check.
+	numSlowChecks atomic.Int32
 }
+
+const slowCheckTime = 20 * time.Second
 
 type serverBehavior uint8
 
@@ -53,19 +55,13 @@ const (
 	serverOutdated                // has an old copy of the zone, without the records
 )
 
-type traceCall struct {
-	at                time.Time
-	tenant            string
-	zone              zone.Name
-	queriedAllServers bool // all servers were queried
-}
-
 const numFakeProviders = 40
 
 func newFakeCustomerDNS(seed uint64) *fakeCustomerDNS {
 	return &fakeCustomerDNS{
-		cnameTargetByName: make(map[zone.Name]zone.Name), zonesWithRecordsRemoved: make(map[zone.Name]bool), unreachableZones: make(map[zone.Name]bool),
-		random: rand.New(rand.NewPCG(seed, 1)), behaviorOfServer: func(int) serverBehavior { return serverWorking },
+		cnameTargetByName: make(map[zone.Name]zone.Name), zonesWithRecordsRemoved: make(map[zone.Name]bool),
+		queried: make(map[zone.Name]bool),
+		random:  rand.New(rand.NewPCG(seed, 1)), behaviorOfServer: func(int) serverBehavior { return serverWorking },
 	}
 }
 
@@ -92,18 +88,21 @@ func fakeNameServerName(n int) string { return fmt.Sprintf("ns%d.host.test./192.
 
 // Trace implements dnscheck.Prober.
 func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
-	if c.slowTenant != "" && r.Tenant == c.slowTenant {
+	isForRecords := r.ZoneHint == "" && strings.Contains(r.Questions[0].Name.Host(), "._domainkey.")
+	if strings.HasPrefix(r.Tenant, "slow") && isForRecords {
+		c.numSlowChecks.Add(1)
 		select {
 		case <-ctx.Done():
-		case <-time.After(time.Minute):
+		case <-time.After(slowCheckTime):
 		}
+		c.numSlowChecks.Add(-1)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	z := registrableDomainOf(r.Questions[0].Name)
 	first := firstProviderServerNumber(z)
-	c.traceCalls = append(c.traceCalls, traceCall{time.Now(), r.Tenant, z, r.ServersPerZone == 0})
-	unreachable := c.unreachableZones[z] || c.random.IntN(100) < c.timeoutPercent
+	c.queried[z] = true
+	unreachable := c.blocked || c.random.IntN(100) < c.timeoutPercent
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		t := &traces[i]
@@ -120,6 +119,10 @@ func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([
 				v.Aliases = []zone.Name{to}
 				v.TTL = 3600
 			}
+			if q.Name.Host() == "_dmarc."+z.Host() || q.Type == zone.TypeMX && q.Name.FirstLabel() == "send" {
+				v.Outcome = dnsprobe.OutcomeRecords
+				v.Records = []dnsprobe.RR{{Type: q.Type, TargetName: z, TXTStrings: []string{"v=DMARC1; p=none"}}}
+			}
 			t.Views = append(t.Views, v)
 			if len(t.Views) == r.ServersPerZone {
 				break
@@ -127,6 +130,16 @@ func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([
 		}
 	}
 	return traces, nil
+}
+
+// StartAtTLD implements dnscheck.Prober.
+func (c *fakeCustomerDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.blocked {
+		return ctx, dnsprobe.ErrTLDUnreachable
+	}
+	return ctx, nil
 }
 
 // ZoneCuts implements dnscheck.Prober.
@@ -152,42 +165,17 @@ func (c *fakeCustomerDNS) locked(change func()) {
 
 func (n *fakeNode) WaitApplied(context.Context, uint64) error { return nil }
 
-// These methods of fakeNode support the rotator. They generate no keys or secrets.
+// These methods of fakeNode support the key jobs. They generate no keys or secrets.
 
 func (n *fakeNode) NewRootSecret(io.Reader) (c nodes.PutSecret, err error) {
 	return c, errors.New("fakeNode does not create secrets")
 }
 
-func (n *fakeNode) GenerateNextKeys(context.Context, fairqueue.Flow, state.ID, []keys.Algorithm) ([]keys.Material, error) {
+func (n *fakeNode) GenerateKeys(context.Context, fairqueue.Flow, state.ID, []keys.Algorithm, bool) ([]keys.Key, error) {
 	return nil, errors.New("fakeNode does not generate keys")
 }
 
-func (n *fakeNode) DomainsWithKeyFetches(_ context.Context, first, until int, _ int64) (ids []state.ID) {
-	for _, id := range n.domainsWithFetchedKeys {
-		if shard := int(id[0]); first <= shard && shard < until {
-			ids = append(ids, id)
-		}
-	}
-	return ids
-}
-
-// CallHelperNode calls one of the other nodes, encoding the request and reply as CBOR like a real
-// node.
-func (n *fakeNode) CallHelperNode(ctx context.Context, helperIndex int, req, reply any) bool {
-	if len(n.otherNodes) == 0 {
-		return false
-	}
-	body, err := cbor.Marshal(req)
-	must(n.t, err)
-	resp, err := n.otherNodes[helperIndex%len(n.otherNodes)].HandleHelperCall(ctx, body)
-	if err != nil {
-		return false
-	}
-	out, err := cbor.Marshal(resp)
-	must(n.t, err)
-	must(n.t, cbor.Unmarshal(out, reply))
-	return true
-}
+func (n *fakeNode) CallHelperNode(context.Context, int, any, any) bool { return false }
 
 func (n *fakeNode) Propose(ctx context.Context, _ cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	if err := ctx.Err(); err != nil {
@@ -215,8 +203,7 @@ func (n *fakeNode) proposedCommandCount() int {
 	return n.numProposed
 }
 
-// A testCluster is a leader whose DNS checks run in virtual time, together with the nodes that
-// confirm its results.
+// A testCluster is a leader whose DNS checks run in virtual time.
 type testCluster struct {
 	*fakeNode
 	t           testing.TB
@@ -227,8 +214,8 @@ type testCluster struct {
 }
 
 // newTestCluster returns a cluster with two platform zones, a pool and no domains. The leader
-// queries dns, and there is one other node for each prober in helpers.
-func newTestCluster(t testing.TB, dns *fakeCustomerDNS, helpers []dnscheck.Prober) *testCluster {
+// queries dns.
+func newTestCluster(t testing.TB, dns *fakeCustomerDNS) *testCluster {
 	t.Helper()
 	l, n := newTestLeader(t, func(c *Config) { c.Prober, c.Now = dns, time.Now })
 	l.term.Store(nil)
@@ -236,13 +223,11 @@ func newTestCluster(t testing.TB, dns *fakeCustomerDNS, helpers []dnscheck.Probe
 	n.apply(
 		state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "acme"}},
 		platform.PutZone{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: policy}},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{
+			SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: policy,
+			MX: []zone.MX{{Preference: 10, Host: parseName(t, "mx.p-dns.test.")}},
+		}},
 	)
-	for _, prober := range helpers {
-		helper, err := New(Config{Node: n, Serving: n, Keyring: n, KeyUsage: n, KEKs: l.cfg.KEKs, Logger: l.cfg.Logger, Now: l.cfg.Now, Random: l.cfg.Random, Prober: prober})
-		must(t, err)
-		n.otherNodes = append(n.otherNodes, helper)
-	}
 	return &testCluster{fakeNode: n, t: t, customerDNS: dns, leader: l}
 }
 
@@ -257,22 +242,32 @@ func (tc *testCluster) addDomains(tenant string, count int, verified bool) (ids 
 // production.
 func (tc *testCluster) addNamedDomains(tenant string, count int, verified bool, nameOf func(i int) string) (ids []state.ID) {
 	tc.t.Helper()
+	if tc.cancelTerm != nil {
+		synctest.Wait() // the leader must not see the temporary settings
+	}
 	if _, ok := tc.State().Accounts().Tenant(tenant); !ok {
 		tc.apply(accounts.AddTenant{ID: tenant, Name: tenant})
 	}
+	// Without verification, a new domain's records count as found, and its key signs at once.
+	settings := tc.State().Settings()
+	defer tc.apply(state.SetSettings{Settings: settings})
+	settings.VerificationDisabled = verified
+	tc.apply(state.SetSettings{Settings: settings})
 	for i := range count {
 		var id state.ID
 		binary.BigEndian.PutUint64(id[:8], uint64(tc.State().DomainCount()+1)*0x9e3779b97f4a7c15)
 		binary.BigEndian.PutUint64(id[8:], uint64(i)+1)
 		name := parseName(tc.t, nameOf(i))
-		tc.apply(state.AddDomain{ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: registrableDomainOf(name), PurchasedDomain: registrableDomainOf(name), ActiveKeys: []keys.Material{{
-			Algorithm: keys.RSA2048, SealedForKeyID: 1, Payload: "v=DKIM1; k=rsa; p=" + id.String(), SealedPrivateKey: []byte("sealed key of " + id.String()),
-		}}})
+		tc.apply(state.AddDomain{
+			ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default",
+			RegisteredDomain: registrableDomainOf(name), PurchasedDomain: registrableDomainOf(name),
+			Keys: []keys.Key{{Payload: "v=DKIM1; k=rsa; p=" + id.String(), SealedPrivateKey: []byte("sealed")}},
+		})
 		ids = append(ids, id)
-		tc.apply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 1}})
 		if verified {
 			tc.addCustomerRecords(id)
-			tc.apply(tc.allFoundObservation(id))
+			answered := []health.Finding{{Subject: health.Servers, Result: health.Good}}
+			tc.apply(state.NewDNSCheck(tc.domain(id), health.Check{Findings: answered}))
 		}
 	}
 	return ids
@@ -289,14 +284,9 @@ func (tc *testCluster) addCustomerRecords(id state.ID) {
 	})
 }
 
-// allFoundObservation returns the command for a check that found all of a domain's records.
-func (tc *testCluster) allFoundObservation(id state.ID) state.RecordDNSCheck {
+func (tc *testCluster) domain(id state.ID) *state.Domain {
 	d, _ := tc.State().Domain(id)
-	c := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, d.NumRecordsToCheck()), SigningScopeLabelCount: uint8(d.RegisteredDomain.NumLabels())}
-	for i := range c.Records {
-		c.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < len(d.Targets.Keys)}
-	}
-	return c
+	return d
 }
 
 // removeCustomerRecords simulates the customer removing all records.
@@ -320,7 +310,7 @@ func (tc *testCluster) startTerm() {
 	tm := &term{Config: tc.leader.cfg, leader: tc.leader, ctx: ctx}
 	tm.dnsChecker = newDNSChecker(tm)
 	tm.parentChecker = &parentChecker{term: tm}
-	tm.rotator = newRotator(tm)
+	tm.keyJob = newKeyJob(tm)
 	tc.leader.term.Store(tm)
 	tc.cancelTerm, tc.termDone = cancel, make(chan struct{})
 	tm.wg.Go(tm.dnsChecker.run)
@@ -330,7 +320,7 @@ func (tc *testCluster) startTerm() {
 	go func() {
 		defer close(tc.termDone)
 		tm.wg.Wait()
-		tc.leader.endTerm(tm)
+		tc.leader.term.Store(nil)
 	}()
 }
 

@@ -3,12 +3,10 @@ package leader
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,7 +17,6 @@ import (
 	"authd/cluster"
 	"authd/cluster/fairqueue"
 	"authd/cluster/keyring"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
@@ -55,22 +52,13 @@ var _ ServingNodes = (*cluster.ServingNodes)(nil)
 // contracts.
 type Keyring interface {
 	NewRootSecret(random io.Reader) (nodes.PutSecret, error)
-	GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
+	GenerateKeys(ctx context.Context, flow fairqueue.Flow, id state.ID,
+		algorithms []keys.Algorithm, urgent bool) ([]keys.Key, error)
 	OpenSecret(name string) ([]byte, error)
 	SealSecret(name string, plain []byte) (nodes.Secret, error)
 }
 
 var _ Keyring = (*keyring.Keyring)(nil)
-
-// KeyUsage is the part of [keyusage.Tracker] that the leader's jobs use. See that type for the
-// contracts.
-type KeyUsage interface {
-	KeyReports(ctx context.Context, refs []keyusage.KeyRef) []keyusage.KeyReport
-	DomainsWithKeyFetches(ctx context.Context, first, until int, since int64) []state.ID
-	Signers(ctx context.Context) (list []keyusage.SignerStatus, unreachable []string)
-}
-
-var _ KeyUsage = (*keyusage.Tracker)(nil)
 
 // Config configures a [Leader]. All fields are required unless noted otherwise.
 type Config struct {
@@ -80,8 +68,6 @@ type Config struct {
 	Serving ServingNodes
 	// Keyring generates keys and encrypts secrets.
 	Keyring Keyring
-	// KeyUsage reports which mail servers use which keys.
-	KeyUsage KeyUsage
 	// KEKs holds the key-encryption keys that are used to reseal private keys.
 	KEKs keys.KEKStore
 	// Prober queries customers' DNS. If it is nil, there are no DNS checks.
@@ -118,28 +104,22 @@ type Config struct {
 	// Random is the source of entropy for secrets and nonces.
 	Random io.Reader
 
-	// MaxRotatorRoundInterval is the longest time between two rounds of due tasks; zero means 10
-	// seconds. RejectionBackoff is the delay before a rejected step is proposed again; zero means
-	// 30 seconds.
-	MaxRotatorRoundInterval, RejectionBackoff time.Duration
+	// MaxRoundInterval is the longest time between two rounds of a job; zero means 10 seconds.
+	MaxRoundInterval time.Duration
 	// minRoundInterval, if nonzero, slows down the jobs that poll more often than that. Tests that
 	// simulate years set it.
 	minRoundInterval time.Duration
-	// QueryTXT queries a DNS server for key records. If it is nil, a TCP client is used.
-	QueryTXT func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error)
+	// QuerySOA queries a DNS server for a zone's serial. If it is nil, a TCP client is used.
+	QuerySOA func(ctx context.Context, server string, apex zone.Name) (uint32, error)
 }
 
 // A Leader runs background jobs, such as key rotation, while its node is the Raft leader. Every
 // node has one, and its query methods work on any node. It is safe for concurrent use.
 type Leader struct {
-	cfg                  Config
-	term                 atomic.Pointer[term] // the current term, or nil if this node is not the leader
-	parentCheckFlights   singleflight.Group   // deduplicates parent checks by apex, on any node
-	helperCheckSemaphore chan struct{}        // limits the DNS checks that this node runs for the leader
-	pastTermsCheckCounts DNSCheckCounts       // totals of finished terms; guarded by mu
-	mu                   sync.Mutex
-
-	waitPolicies map[waitReason]waitPolicy // read-only during a term
+	cfg                Config
+	term               atomic.Pointer[term] // the current term, or nil if this node is not the leader
+	parentCheckFlights singleflight.Group   // deduplicates parent checks by apex, on any node
+	checkCounts        [numCheckResults]atomic.Uint64
 }
 
 var _ cluster.LeaderJobs = (*Leader)(nil)
@@ -153,8 +133,6 @@ func New(cfg Config) (*Leader, error) {
 		return nil, errors.New("creating leader: Serving is not set")
 	case cfg.Keyring == nil:
 		return nil, errors.New("creating leader: Keyring is not set")
-	case cfg.KeyUsage == nil:
-		return nil, errors.New("creating leader: KeyUsage is not set")
 	case cfg.KEKs == nil:
 		return nil, errors.New("creating leader: KEKs is not set")
 	case cfg.Logger == nil:
@@ -164,13 +142,10 @@ func New(cfg Config) (*Leader, error) {
 	case cfg.Random == nil:
 		return nil, errors.New("creating leader: Random is not set")
 	}
-	if cfg.MaxRotatorRoundInterval == 0 {
-		cfg.MaxRotatorRoundInterval = defaultMaxRoundInterval
+	if cfg.MaxRoundInterval == 0 {
+		cfg.MaxRoundInterval = defaultMaxRoundInterval
 	}
-	if cfg.RejectionBackoff == 0 {
-		cfg.RejectionBackoff = defaultRejectedStepBackoff
-	}
-	l := &Leader{cfg: cfg, helperCheckSemaphore: make(chan struct{}, maxConcurrentHelperDNSChecks), waitPolicies: defaultWaitPolicies()}
+	l := &Leader{cfg: cfg}
 	cfg.Node.SetLeaderJobs(l)
 	return l, nil
 }
@@ -179,44 +154,41 @@ func New(cfg Config) (*Leader, error) {
 // the replicated state alone.
 type term struct {
 	Config
-	leader             *Leader
-	ctx                context.Context
-	wg                 sync.WaitGroup
-	rotator            *rotator
-	dnsChecker         *dnsChecker
-	parentChecker      *parentChecker
-	propagationChecker *propagationChecker
-	webhookDispatcher  *webhookDispatcher
-	secondaryMonitor   *secondaryMonitor
-	revokedKeyMonitor  *revokedKeyMonitor
-	certRenewer        *certRenewer
-	waits              waitTracker
+	leader            *Leader
+	ctx               context.Context
+	wg                sync.WaitGroup
+	keyJob            *keyJob
+	watermarkJob      *watermarkJob
+	resealCursor      state.ID // the next domain to reseal
+	dnsChecker        *dnsChecker
+	parentChecker     *parentChecker
+	webhookDispatcher *webhookDispatcher
+	secondaryMonitor  *secondaryMonitor
+	certRenewer       *certRenewer
 }
 
 // Lead implements [cluster.LeaderJobs]. It runs all jobs until ctx is done.
 func (l *Leader) Lead(ctx context.Context) {
 	t := &term{Config: l.cfg, leader: l, ctx: ctx}
-	if t.QueryTXT == nil {
+	if t.QuerySOA == nil {
 		client := zone.NewClient(t.Node.ZoneIndex())
 		defer client.Close()
-		t.QueryTXT = client.QueryTXT
+		t.QuerySOA = client.QuerySOA
 	}
-	t.rotator = newRotator(t)
-	t.propagationChecker = &propagationChecker{term: t, waits: make(map[propagationWaitKey]PropagationWait)}
+	t.keyJob = newKeyJob(t)
+	t.watermarkJob = &watermarkJob{term: t}
 	t.dnsChecker = newDNSChecker(t)
 	t.parentChecker = &parentChecker{term: t}
 	t.webhookDispatcher = newWebhookDispatcher(t)
 	t.secondaryMonitor = newSecondaryMonitor(t)
-	t.revokedKeyMonitor = newRevokedKeyMonitor(t)
 	t.certRenewer = &certRenewer{term: t}
 	l.term.Store(t)
-	defer l.endTerm(t)
-	t.wg.Go(t.rotator.run)
-	t.wg.Go(t.rotator.runPropagationConfirmations)
-	t.wg.Go(t.rotator.runRevocations)
-	t.wg.Go(t.rotator.runBulkRotations)
-	t.wg.Go(t.rotator.runReseal)
-	t.wg.Go(t.revokedKeyMonitor.run)
+	defer l.term.Store(nil)
+	t.repeat(t.keyJob.takeSteps)
+	t.repeat(t.keyJob.publishKeys)
+	t.repeat(t.watermarkJob.record)
+	t.repeat(t.renewSecrets)
+	t.repeat(t.reseal)
 	if t.Prober != nil {
 		t.wg.Go(t.dnsChecker.run)
 		if t.ResolverValidatesDNSSEC != nil {
@@ -238,6 +210,52 @@ func (l *Leader) Lead(ctx context.Context) {
 	t.wg.Wait()
 }
 
+const (
+	// keyActor names the jobs for keys and secrets in the audit log.
+	keyActor = "key-rotator"
+	// proposeTimeout limits one Raft proposal.
+	proposeTimeout = time.Minute
+	// minIdlePause keeps each log entry from starting a round of every job.
+	minIdlePause            = 100 * time.Millisecond
+	defaultMaxRoundInterval = 10 * time.Second
+)
+
+// repeat starts a job that calls round until the term ends. If round returns 0, it has more to do.
+// Otherwise the job waits for that long, or until the state changes.
+func (t *term) repeat(round func(state.State) time.Duration) {
+	t.wg.Go(func() {
+		for t.ctx.Err() == nil {
+			changed := t.Node.StateChanged()
+			delay := round(t.Node.State())
+			if delay == 0 {
+				continue
+			}
+			due := time.After(min(max(delay, t.minRoundInterval), t.MaxRoundInterval))
+			t.sleep(minIdlePause)
+			select {
+			case <-changed:
+			case <-due:
+			case <-t.ctx.Done():
+			}
+		}
+	})
+}
+
+// propose proposes commands as one log entry. It returns nil if there are none, or if the entry may
+// not have been committed.
+func (t *term) propose(actor string, commands ...state.Command) []state.Result {
+	if len(commands) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(t.ctx, proposeTimeout)
+	defer cancel()
+	results, _, err := t.Node.Propose(ctx, cluster.Actor{ID: actor}, commands...)
+	if err != nil && t.ctx.Err() == nil {
+		t.Logger.Info("commands not confirmed; the leader will retry", "job", actor, "error", err)
+	}
+	return results
+}
+
 // sleep waits for d. It returns false if the term ends first.
 func (t *term) sleep(d time.Duration) bool {
 	select {
@@ -248,43 +266,25 @@ func (t *term) sleep(d time.Duration) bool {
 	}
 }
 
-// endTerm clears the current term and adds its DNS check counts to the totals.
-func (l *Leader) endTerm(t *term) {
-	l.mu.Lock() // readers must not see the totals without this term's counts
-	defer l.mu.Unlock()
-	l.term.Store(nil)
-	l.pastTermsCheckCounts = l.pastTermsCheckCounts.plus(t.dnsChecker.currentCounts())
-}
-
-// A leaderRequest is a request from any node to the leader's jobs. A zero Kind asks which nodes a
-// domain's standby keys are waiting for.
+// A leaderRequest is a request from any node to the leader's jobs.
 type leaderRequest struct {
 	Domain  state.ID          `cbor:"1,keyasint"`
 	Kind    leaderRequestKind `cbor:"2,keyasint"`
 	Webhook string            `cbor:"3,keyasint,omitempty"`
-	// Result is the sender's own DNS check of the domain, for requestStoreDNSCheck.
-	Result *DNSCheckStatus `cbor:"4,keyasint,omitempty"`
-	// Domains lists the domains for requestLastDNSChecks.
-	Domains []state.ID `cbor:"5,keyasint,omitempty"`
 }
 
 // A leaderRequestKind selects the operation of a leaderRequest.
 type leaderRequestKind uint8
 
 const (
-	requestLastDNSCheck          leaderRequestKind = 1 // get the domain's last DNS check
-	requestDNSCheckSoon          leaderRequestKind = 2 // check the domain soon
-	requestConfirmMissingRecords leaderRequestKind = 3 // accept failures held by self-preservation
-	requestWebhookAttempts       leaderRequestKind = 4 // get a webhook's recent deliveries
-	requestSecondaryStates       leaderRequestKind = 5 // get the secondaries' serials
-	requestRevokedKeyUses        leaderRequestKind = 6 // get the signers that may use revoked keys
-	requestStoreDNSCheck         leaderRequestKind = 7 // cache the sender's DNS check of the domain
-	requestLastDNSChecks         leaderRequestKind = 8 // get the last DNS checks of several domains
-	requestSuspectDomains        leaderRequestKind = 9 // get verified domains with unconfirmed problems
+	requestVerify          leaderRequestKind = 1 // check the domain now
+	requestDNSCheckSoon    leaderRequestKind = 2 // check the domain soon
+	requestWebhookAttempts leaderRequestKind = 4 // get a webhook's recent deliveries
+	requestSecondaryStates leaderRequestKind = 5 // get the secondaries' serials
 )
 
 // HandleLeaderCall implements [cluster.LeaderJobs]. It serves a request from another node.
-func (l *Leader) HandleLeaderCall(body []byte) (any, error) {
+func (l *Leader) HandleLeaderCall(ctx context.Context, body []byte) (any, error) {
 	var req leaderRequest
 	if err := cbor.Unmarshal(body, &req); err != nil {
 		return nil, err
@@ -293,39 +293,28 @@ func (l *Leader) HandleLeaderCall(body []byte) (any, error) {
 	if t == nil {
 		return nil, errors.New("this node is not the leader")
 	}
+	if req.Kind == requestVerify {
+		return t.dnsChecker.verify(ctx, req.Domain), nil
+	}
 	return t.handleRequest(req), nil
 }
 
 // handleRequest serves a request from another node or from the local API server.
 func (t *term) handleRequest(req leaderRequest) any {
 	switch req.Kind {
-	case requestLastDNSCheck:
-		return t.dnsChecker.checkStatus(req.Domain)
 	case requestDNSCheckSoon:
-		t.dnsChecker.startFrequentChecks(req.Domain)
+		t.dnsChecker.checkSoon(req.Domain)
 		return struct{}{}
-	case requestStoreDNSCheck:
-		t.dnsChecker.cacheOtherNodesCheck(req.Domain, req.Result)
-		return struct{}{}
-	case requestLastDNSChecks:
-		list := make([]DNSCheckStatus, len(req.Domains))
-		for i, id := range req.Domains {
-			list[i] = t.dnsChecker.checkStatus(id)
-		}
-		return list
-	case requestSuspectDomains:
-		return t.dnsChecker.domainsWithUnconfirmedProblems()
 	case requestWebhookAttempts:
 		return t.webhookDispatcher.recentAttempts(req.Webhook)
-	case requestConfirmMissingRecords:
-		return t.dnsChecker.releaseHeldFailures()
 	case requestSecondaryStates:
 		return t.secondaryMonitor.listStates()
-	case requestRevokedKeyUses:
-		return t.revokedKeyMonitor.currentUses()
 	}
-	return t.propagationChecker.listWaits(req.Domain)
+	return nil
 }
+
+// leaderCallTimeout limits a request that the leader answers from its memory.
+const leaderCallTimeout = time.Second
 
 // callLeader sends req to the leader, which may be this node, and returns the reply. If no leader
 // answers, ok is false.
@@ -334,53 +323,25 @@ func callLeader[T any](ctx context.Context, l *Leader, req leaderRequest) (reply
 		reply, ok = t.handleRequest(req).(T)
 		return reply, ok
 	}
+	ctx, cancel := context.WithTimeout(ctx, leaderCallTimeout)
+	defer cancel()
 	ok = l.cfg.Node.CallLeader(ctx, req, &reply)
 	return reply, ok
 }
 
-// serveLocallyIfLeader serves req if this node is the leader, and otherwise returns the zero value.
-// It is for metrics that only the leader exports.
-func serveLocallyIfLeader[T any](l *Leader, req leaderRequest) (reply T) {
-	if t := l.term.Load(); t != nil {
-		reply, _ = t.handleRequest(req).(T)
-	}
-	return reply
-}
-
-var errDomainNotFound = errors.New("no such domain")
-
-// HandleHelperCall implements [cluster.LeaderJobs]. It repeats a check of a customer's domain or of
-// a platform zone on behalf of the leader.
+// HandleHelperCall implements [cluster.LeaderJobs]. It tells the leader whether a platform zone
+// resolves from this node.
 func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error) {
-	var req helperCheckRequest
-	if err := cbor.Unmarshal(body, &req); err != nil {
+	var name string
+	if err := cbor.Unmarshal(body, &name); err != nil {
 		return nil, err
 	}
-	if req.Zone != "" {
-		return helperCheckReply{ZoneResolves: l.CheckParent(ctx, req.Zone).resolvable}, nil
+	apex, err := zone.ParseName(name)
+	if err != nil {
+		return nil, err
 	}
-	if l.cfg.Prober == nil {
-		return nil, errors.New("DNS checks are disabled on this node")
-	}
-	return l.serveHelperCheck(ctx, req)
+	return l.CheckParent(ctx, apex).resolvable, nil
 }
-
-// DomainPropagationWaits asks the leader which nodes and secondaries a domain's standby keys are
-// waiting for. It returns nil if no leader answers.
-func (l *Leader) DomainPropagationWaits(ctx context.Context, id state.ID) []PropagationWait {
-	list, _ := callLeader[[]PropagationWait](ctx, l, leaderRequest{Domain: id})
-	return list
-}
-
-// PropagationWaits returns the propagation waits of all domains, for metrics. It returns nil unless
-// this node is the leader.
-func (l *Leader) PropagationWaits() []PropagationWait {
-	return serveLocallyIfLeader[[]PropagationWait](l, leaderRequest{})
-}
-
-// maxDNSCheckLag is how long DNS checks may be overdue before that is an issue. For comparison,
-// 5,000 new customers at one DNS provider cause a lag of ten minutes.
-const maxDNSCheckLag = 20 * time.Minute
 
 // Issues implements [cluster.LeaderJobs]. It returns nil unless this node is the leader.
 func (l *Leader) Issues() []cluster.Issue {
@@ -388,7 +349,7 @@ func (l *Leader) Issues() []cluster.Issue {
 	if t == nil {
 		return nil
 	}
-	list := t.parentChecker.issues(t.Now())
+	list := append(t.parentChecker.issues(t.Now()), t.dnsChecker.issues()...)
 	add := func(code, text string) {
 		if text != "" {
 			list = append(list, cluster.Issue{Code: code, Message: text})
@@ -399,17 +360,7 @@ func (l *Leader) Issues() []cluster.Issue {
 			add(code, err.Error())
 		}
 	}
-	add("rotation_blocked", strings.Join(t.rotator.problems(), "; "))
-	addError("mass_dns_check_failure", t.dnsChecker.selfPreservationError())
-	addError("resolvers_not_validating", t.dnsChecker.resolverError())
-	list = slices.Concat(list, t.secondaryMonitor.issues(), t.revokedKeyMonitor.issues(), t.waits.issues(l.waitPolicies, t.Now().Unix()))
-	list = append(list, laggingSignerIssues(l.retiredKeyCountsBySigner(t))...)
-	if since := t.dnsChecker.prober.nodeIsolatedSince(); since != 0 && t.Now().Unix()-since >= secondsUntilWaitIssue/2 {
-		list = append(list, cluster.Issue{Code: "outbound_dns_blocked", Since: since, Message: "this node cannot reach any customer's name servers, although another node can"})
-	}
-	if lag := t.dnsChecker.currentLag(); lag > maxDNSCheckLag {
-		add("dns_checks_delayed", fmt.Sprintf("DNS checks of new domains are delayed by %s", lag.Round(time.Minute)))
-	}
+	list = slices.Concat(list, t.secondaryMonitor.issues(), t.watermarkJob.issues(), t.keyJob.issues())
 	addError("acme_renewal_failed", t.certRenewer.lastError())
 	return list
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net/netip"
 	"strings"
@@ -13,9 +12,7 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
@@ -28,16 +25,13 @@ type fakeNode struct {
 	Node
 	ServingNodes
 	Keyring
-	KeyUsage
-	t                      testing.TB
-	mu                     sync.Mutex // guards st, numProposed and noQuorum
-	st                     state.State
-	numProposed            int           // commands proposed so far
-	noQuorum               bool          // makes proposals fail
-	domainsWithFetchedKeys []state.ID    // domains whose keys mail servers fetch
-	otherNodes             []*Leader     // the Leaders of the other nodes
-	changeSignalInterval   time.Duration // see Changed
-	peerAddress            string        // peer address of node-1
+	t                    testing.TB
+	mu                   sync.Mutex // guards st, numProposed and noQuorum
+	st                   state.State
+	numProposed          int           // commands proposed so far
+	noQuorum             bool          // makes proposals fail
+	changeSignalInterval time.Duration // see Changed
+	peerAddress          string        // peer address of node-1
 }
 
 func (n *fakeNode) State() state.State {
@@ -50,6 +44,12 @@ func (n *fakeNode) SetLeaderJobs(cluster.LeaderJobs) {}
 
 func (n *fakeNode) ConfirmApplied(context.Context, cluster.Member, uint64) (string, error) {
 	return "192.0.2.1:53", nil
+}
+
+// currentSerial answers a query as a name server that is up to date.
+func (n *fakeNode) currentSerial(_ context.Context, _ string, apex zone.Name) (uint32, error) {
+	serial, _ := n.State().PlatformConfig().SerialOf(apex)
+	return serial, nil
 }
 
 // apply applies commands to the state, and fails the test if one is rejected.
@@ -81,18 +81,18 @@ func newTestLeader(t testing.TB, configure func(*Config)) (*Leader, *fakeNode) {
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
 	)
-	c := Config{Node: n, Serving: n, Keyring: n, KeyUsage: n, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader}
+	c := Config{Node: n, Serving: n, Keyring: n, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader}
+	c.QuerySOA = n.currentSerial
 	configure(&c)
 	l, err := New(c)
 	must(t, err)
 	tm := &term{Config: l.cfg, leader: l, ctx: context.Background()}
-	tm.rotator = newRotator(tm)
-	tm.propagationChecker = &propagationChecker{term: tm, waits: make(map[propagationWaitKey]PropagationWait)}
+	tm.keyJob = newKeyJob(tm)
+	tm.watermarkJob = &watermarkJob{term: tm}
 	tm.dnsChecker = newDNSChecker(tm)
 	tm.parentChecker = &parentChecker{term: tm}
 	tm.webhookDispatcher = newWebhookDispatcher(tm)
 	tm.secondaryMonitor = newSecondaryMonitor(tm)
-	tm.revokedKeyMonitor = newRevokedKeyMonitor(tm)
 	tm.certRenewer = &certRenewer{term: tm}
 	l.term.Store(tm)
 	return l, n
@@ -114,14 +114,14 @@ func parseName(t testing.TB, text string) zone.Name {
 
 func TestLeaderCallsAreServedOnlyDuringTerm(t *testing.T) {
 	l, _ := newTestLeader(t, func(*Config) {})
-	if reply, err := l.HandleLeaderCall([]byte{0xa0}); err != nil || reply == nil {
+	if reply, err := l.HandleLeaderCall(t.Context(), []byte{0xa1, 2, byte(requestSecondaryStates)}); err != nil || reply == nil {
 		t.Errorf("HandleLeaderCall() on the leader = %v, %v; want a reply", reply, err)
 	}
-	if _, err := l.HandleLeaderCall([]byte("no CBOR")); err == nil {
+	if _, err := l.HandleLeaderCall(t.Context(), []byte("no CBOR")); err == nil {
 		t.Error("HandleLeaderCall() with invalid CBOR succeeded, want error")
 	}
 	l.term.Store(nil)
-	if _, err := l.HandleLeaderCall([]byte{0xa0}); err == nil {
+	if _, err := l.HandleLeaderCall(t.Context(), []byte{0xa1, 2, byte(requestSecondaryStates)}); err == nil {
 		t.Error("HandleLeaderCall() outside a term succeeded, want error")
 	}
 }
@@ -132,7 +132,7 @@ func TestNewErrorNamesMissingConfigField(t *testing.T) {
 		name string
 		set  func()
 	}{
-		{"Node", func() { c.Node = n }}, {"Serving", func() { c.Serving = n }}, {"Keyring", func() { c.Keyring = n }}, {"KeyUsage", func() { c.KeyUsage = n }},
+		{"Node", func() { c.Node = n }}, {"Serving", func() { c.Serving = n }}, {"Keyring", func() { c.Keyring = n }},
 		{"KEKs", func() { c.KEKs = keys.NewMemoryKEKs([32]byte{1}) }}, {"Logger", func() { c.Logger = slog.New(slog.DiscardHandler) }},
 		{"Now", func() { c.Now = time.Now }}, {"Random", func() { c.Random = rand.Reader }},
 	} {
@@ -146,115 +146,15 @@ func TestNewErrorNamesMissingConfigField(t *testing.T) {
 	}
 }
 
-func TestPropagationCheckReportsProblemPerRecord(t *testing.T) {
-	l, n := newTestLeader(t, func(c *Config) {
-		c.QueryTXT = func(_ context.Context, server string, names []zone.Name) (answers []zone.TXTAnswer, err error) {
-			for _, name := range names {
-				answer := zone.TXTAnswer{Text: "key of " + name.Host()}
-				if strings.HasPrefix(name.Host(), "nothing") {
-					answer = zone.TXTAnswer{Problem: "NXDOMAIN"}
-				}
-				answers = append(answers, answer)
-			}
-			return answers, nil
-		}
-	})
-	a := parseName(t, "a.test.")
-	b := parseName(t, "b.test.")
-	nothing := parseName(t, "nothing.test.")
-	errs := l.term.Load().propagationChecker.checkNode(t.Context(), cluster.Member{ID: "node-1"}, n.State().Index(), []expectedTXTRecord{
-		{name: a, text: "key of a.test"}, {name: b, text: "key of b.test"}, {name: nothing, text: "x"}, {name: a, text: "another"}, {},
-	})
-	const want = "[<nil> <nil> 192.0.2.1:53 returns NXDOMAIN 192.0.2.1:53 returns a different record <nil>]"
-	if got := fmt.Sprint(errs); got != want {
-		t.Errorf("checkNode() = %s, want %s", got, want)
-	}
-}
-
-// newKeyTheftFixture returns a leader with the given tenants, and a function that adds a domain and
-// starts an emergency rotation of it. Tenants whose names begin with "free" share a registered
-// domain.
-func newKeyTheftFixture(t *testing.T, tenants ...string) (l *Leader, n *fakeNode, addStolenDomain func(i int, tenant string) state.ID) {
-	l, n = newTestLeader(t, func(*Config) {})
-	n.apply(
-		state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
-	)
-	for _, tenant := range tenants {
-		n.apply(accounts.AddTenant{ID: tenant, Name: tenant})
-	}
-	return l, n, func(i int, tenant string) state.ID {
-		id := state.ID{0: byte(i), 1: byte(i >> 8), 2: 1}
-		name := parseName(t, fmt.Sprintf("c%d.%s.test.", i, strings.TrimRight(tenant, "0123456789")))
-		key := keys.Material{Algorithm: keys.RSA2048, SealedForKeyID: 1, Payload: "v=DKIM1; k=rsa; p=" + id.String(), SealedPrivateKey: []byte("sealed key of " + id.String())}
-		add := state.AddDomain{ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: name.Parent(), PurchasedDomain: name.Parent(), ActiveKeys: []keys.Material{key}}
-		n.apply(add, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevokeAfterSignersSwitch})
-		return id
-	}
-}
-
-// One tenant reports the keys of all its domains as stolen. Another tenant's stolen key must still
-// be replaced in the next round.
-func TestEmergencyRotationFloodDoesNotDelayOtherTenant(t *testing.T) {
-	l, n, addStolenDomain := newKeyTheftFixture(t, "flood", "acme")
-	for i := range 2 * taskPageSize {
-		addStolenDomain(i, "flood")
-	}
-	id := addStolenDomain(0xffff, "acme")
-	work := l.term.Load().rotator.findWork(n.State())
-	if len(work.needNewKey) != maxTenantKeysPerRound+1 || work.needNewKey[maxTenantKeysPerRound].Domain != id {
-		t.Errorf("keys to publish = %+v, want the flooding tenant's quota followed by the other tenant's domain", work.needNewKey)
-	}
-}
-
-// An attacker reports stolen keys from many new accounts, which together get the quota of one
-// tenant.
-func TestNewAccountsShareOneKeyGenerationQuota(t *testing.T) {
-	l, n, addStolenDomain := newKeyTheftFixture(t, "free0", "free1", "free2", "old")
-	for i := range 2 * taskPageSize {
-		addStolenDomain(i, fmt.Sprint("free", i%3))
-	}
-	id := addStolenDomain(0xffff, "old")
-	work := l.term.Load().rotator.findWork(n.State())
-	if len(work.needNewKey) != maxTenantKeysPerRound+1 || work.needNewKey[maxTenantKeysPerRound].Domain != id {
-		t.Errorf("keys to publish = %+v, want one tenant's quota followed by the established tenant's domain", work.needNewKey)
-	}
-}
-
-// An attacker revokes keys all day. The staff must still learn of a mail server that signs with
-// another customer's revoked key.
-func TestRevocationFloodLeavesOtherKeysWatched(t *testing.T) {
-	l, n, addStolenDomain := newKeyTheftFixture(t, "free0", "free1", "old")
-	addRevokedDomain := func(i int, tenant string) state.ID {
-		id := addStolenDomain(i, tenant)
-		d, _ := n.State().Domain(id)
-		n.apply(state.RevokeKey{Domain: id, Selector: d.Selector(d.Ring().Keys[0]), Force: true})
-		return id
-	}
-	id := addRevokedDomain(0xffff, "old")
-	for i := range maxWatchedRevokedKeys + 2 {
-		addRevokedDomain(i, fmt.Sprint("free", i%2))
-	}
-	monitor := l.term.Load().revokedKeyMonitor
-	monitor.watchNewlyRevoked()
-	if _, ok := monitor.withdrawnAtByKey[keyusage.KeyRef{Domain: id, Key: 1}]; !ok || len(monitor.withdrawnAtByKey) > maxWatchedRevokedKeys/2+1 {
-		t.Errorf("%d keys are watched, including the customer's: %t; want at most maxWatchedRevokedKeys/2+1, and true", len(monitor.withdrawnAtByKey), ok)
-	}
-}
-
-// Only the leader sees the issues with name servers, mail servers and DNS checks.
+// Only the leader sees the issues with name servers, certificates and DNS checks.
 func TestLeaderReportsItsIssues(t *testing.T) {
 	l, n := newTestLeader(t, func(*Config) {})
 	tm, now := l.term.Load(), time.Now()
 	apex := parseName(t, "p-dns.test.")
-	mx := keyusage.Signer{Name: "mx-1"}
-	ofTenant := keyusage.Signer{Name: "raises-no-issue", Tenant: "acme"}
-	tm.revokedKeyMonitor.uses = []RevokedKeyUse{{Signer: ofTenant, NumKeys: 1, Since: 1}, {Signer: mx, NumKeys: 1, Since: 1}}
 	tm.certRenewer.lastErr = errors.New("the CA does not answer")
-	tm.dnsChecker.counts.numHeldFailures = 5
-	tm.dnsChecker.entries = map[state.ID]*checkScheduleEntry{{1}: {overdueSince: now.Add(-time.Hour).Unix(), nextCheckAt: now.Unix()}}
-	want := "mass_dns_check_failure, mail_server_uses_revoked_keys mx-1, dns_checks_delayed, acme_renewal_failed, mail_server_uses_retired_keys mx-1"
-	if got := issueCodes(append(l.Issues(), laggingSignerIssues(map[keyusage.Signer]int{mx: 2, ofTenant: 1})...)); got != want {
+	tm.dnsChecker.lag = time.Hour
+	want := "dns_checks_delayed, acme_renewal_failed"
+	if got := issueCodes(l.Issues()); got != want {
 		t.Errorf("issue codes = %s, want %s", got, want)
 	}
 
@@ -296,7 +196,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 
 	// A zone that has never resolved is probably not delegated yet. One that has resolved before
 	// breaks mail, unless another node can still resolve it.
-	down := ParentCheck{Zone: apex, Status: ParentStatusDiffers, DownReason: "no server answers"}
+	down := ParentCheck{Zone: apex, Status: ParentStatusDiffers, downReason: "no server answers"}
 	for _, c := range []struct{ resolvedBefore, elsewhere, breaksMail bool }{{false, false, false}, {true, false, true}, {true, true, false}} {
 		checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {}}
 		n.apply(platform.RecordParentStatus{Apex: apex, Resolvable: c.resolvedBefore})

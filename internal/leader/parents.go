@@ -114,7 +114,7 @@ func (pc *parentChecker) run() {
 		} else {
 			for _, apex := range pc.dueZones(pc.term.Now()) {
 				c := pc.term.leader.CheckParent(pc.term.ctx, apex)
-				c.resolvableFromOtherNode = c.DownReason != "" && pc.resolvesOnOtherNode(apex)
+				c.resolvableFromOtherNode = c.downReason != "" && pc.resolvesOnOtherNode(apex)
 				pc.recordCheck(c, pc.term.Now())
 			}
 			pc.commitZoneStatus(pc.term.Now())
@@ -185,8 +185,8 @@ func (pc *parentChecker) recordCheck(c ParentCheck, now time.Time) {
 func (pc *parentChecker) resolvesOnOtherNode(apex zone.Name) bool {
 	ctx, cancel := context.WithTimeout(pc.term.ctx, parentCheckTimeout)
 	defer cancel()
-	var r helperCheckReply
-	return pc.term.Node.CallHelperNode(ctx, 0, helperCheckRequest{Zone: apex}, &r) && r.ZoneResolves
+	var resolves bool
+	return pc.term.Node.CallHelperNode(ctx, 0, apex.String(), &resolves) && resolves
 }
 
 // checkNotListed returns an error if the parent zone of apex still lists server. Until the parent
@@ -221,17 +221,14 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 		}
 		apex := p.Apex.Host()
 		list = append(list, pc.deadAddressIssues(st, p.Apex, z.lastAnsweredCheck.UnreachableServers)...)
-		// A node behind NAT may never reach its own public addresses, so the lack of an answer
-		// counts only if the zone has resolved before.
-		down := z.health.numConsecutiveFailures >= failedChecksUntilZoneDown && now.Sub(z.health.lastConclusiveCheckAt) < zoneHealthCheckValidity
-		if down && (p.HasEverResolved || !z.lastAnsweredCheck.downOnlyByTimeouts) {
-			list = append(list, cluster.Issue{Code: "zone_unresolvable", Subject: apex, BreaksMail: p.HasEverResolved && !z.lastAnsweredCheck.resolvableFromOtherNode, Message: "receivers cannot resolve " + apex + ": " + z.lastAnsweredCheck.DownReason})
+		if z.isDown(p, now) {
+			list = append(list, cluster.Issue{Code: "zone_unresolvable", Subject: apex, BreaksMail: p.HasEverResolved && !z.lastAnsweredCheck.resolvableFromOtherNode, Message: "receivers cannot resolve " + apex + ": " + z.lastAnsweredCheck.downReason})
 		} else if z.unansweredReason != "" && now.Sub(z.unansweredSince) >= parentUnreachableIssueDelay {
 			list = append(list, cluster.Issue{Code: "delegation_mismatch", Subject: apex, Since: z.unansweredSince.Unix(), Message: fmt.Sprintf("cannot check the delegation of %s, because no server of the parent zone has responded for a day: %s", apex, z.unansweredReason)})
 		} else if len(z.confirmedDifferences) > 0 {
 			d := z.confirmedDifferences[0]
 			list = append(list, cluster.Issue{Code: "delegation_mismatch", Subject: apex, Message: fmt.Sprintf("the delegation of %s does not match authd's configuration: %s: %s", apex, d.Name.Host(), d.Message)})
-		} else if down && !z.lastAnsweredCheck.resolvableFromOtherNode {
+		} else if z.health.isFailing(now) && !z.lastAnsweredCheck.resolvableFromOtherNode {
 			list = append(list, cluster.Issue{Code: "zone_reachability_unknown", Subject: apex, Message: "cannot confirm that " + apex + " resolves from the Internet, because no node has ever reached its public addresses. This is normal behind NAT"})
 		}
 	}

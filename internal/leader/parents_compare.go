@@ -46,11 +46,11 @@ type ParentCheck struct {
 	// DSCachedUntil is the time until which resolvers may still have a removed DS record cached. It
 	// is zero if they cannot.
 	DSCachedUntil time.Time
-	// DownReason explains why resolvers cannot resolve the zone, and resolvable is set if they can.
+	// downReason explains why resolvers cannot resolve the zone, and resolvable is set if they can.
 	// If neither is set, the check was inconclusive.
-	DownReason string
+	downReason string
 	resolvable bool
-	// downOnlyByTimeouts is set if the only evidence for DownReason is that no address answered
+	// downOnlyByTimeouts is set if the only evidence for downReason is that no address answered
 	// this node.
 	downOnlyByTimeouts bool
 	// resolvableFromOtherNode is set if another node can resolve the zone, so the fault may be this

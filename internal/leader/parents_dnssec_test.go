@@ -117,8 +117,8 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 		if c.wantText == "" && text != "" {
 			t.Errorf("%s: got messages %s, want none", name, text)
 		}
-		if got.Status != c.status || got.DownReason != "" != c.down || !strings.Contains(text, c.wantText) {
-			t.Errorf("%s: status %s, down reason %q, messages %q; want status %s, down = %t, messages containing %q", name, got.Status, got.DownReason, text, c.status, c.down, c.wantText)
+		if got.Status != c.status || got.downReason != "" != c.down || !strings.Contains(text, c.wantText) {
+			t.Errorf("%s: status %s, down reason %q, messages %q; want status %s, down = %t, messages containing %q", name, got.Status, got.downReason, text, c.status, c.down, c.wantText)
 		}
 	}
 }
@@ -198,8 +198,8 @@ func TestZoneWithExpiredSignaturesIsDown(t *testing.T) {
 		parent.DS = c.ds
 		view := zone.ParentView{MatchingDS: []string{currentDSRecord}, Servers: []zone.ParentServer{parent}, Hosts: []zone.ParentHost{
 			{Address: netip.MustParseAddr("192.0.2.53"), Primary: parseName(t, "ns1.p-dns.test."), SignedUntil: now.Add(c.validity).Unix()}}}
-		if got := compareParentWithConfig(n.State(), parseName(t, "p-dns.test."), view, now); got.DownReason != "" != c.down || got.resolvable == c.down {
-			t.Errorf("DS %q, signatures expiring in %s: DownReason = %q, want down = %t", c.ds, c.validity, got.DownReason, c.down)
+		if got := compareParentWithConfig(n.State(), parseName(t, "p-dns.test."), view, now); got.downReason != "" != c.down || got.resolvable == c.down {
+			t.Errorf("DS %q, signatures expiring in %s: downReason = %q, want down = %t", c.ds, c.validity, got.downReason, c.down)
 		}
 	}
 }

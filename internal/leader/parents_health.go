@@ -16,9 +16,9 @@ import (
 // Customers' records point into two platform zones, so that signing can move to the other if one
 // becomes unresolvable. That happens if it is not delegated, if its DS record matches no key, if
 // its signatures have expired, or if none of our servers answers at the glue addresses. The leader
-// then marks the zone as unresolvable in the replicated state. It does not do so if the other zone
-// is no better, or if no domain is verified yet, in which case the operator has probably not
-// delegated the zones yet.
+// then marks the zone as unresolvable in the replicated state, even if no zone is left, so that
+// applications stop sending mail that would fail. It does not do so if no domain is verified yet, in
+// which case the operator has probably not delegated the zones yet.
 
 const (
 	// failedChecksUntilZoneDown is the number of consecutive failed checks after which a zone
@@ -32,7 +32,7 @@ const (
 )
 
 // checkResolvable determines whether resolvers can resolve the zone, and sets c.resolvable or
-// c.DownReason unless the result is inconclusive.
+// c.downReason unless the result is inconclusive.
 func (c *ParentCheck) checkResolvable(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
 	bogus := true
 	undelegated := true
@@ -55,15 +55,15 @@ func (c *ParentCheck) checkResolvable(st state.State, servers []zone.ParentServe
 	}
 	switch {
 	case undelegated:
-		c.DownReason = "the parent zone does not delegate it"
+		c.downReason = "the parent zone does not delegate it"
 	case bogus:
-		c.DownReason = "the parent zone has a DS record that matches none of its keys"
+		c.downReason = "the parent zone has a DS record that matches none of its keys"
 	case answered:
 		c.resolvable = true
 	case signaturesExpired:
-		c.DownReason = "the parent zone has a DS record, but its signatures have expired"
+		c.downReason = "the parent zone has a DS record, but its signatures have expired"
 	case len(view.Hosts) > 0:
-		c.DownReason = "no server of this cluster responds at the addresses in its delegation"
+		c.downReason = "no server of this cluster responds at the addresses in its delegation"
 		c.downOnlyByTimeouts = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.QueryProblem == "" })
 	}
 }
@@ -72,13 +72,14 @@ func (c *ParentCheck) checkResolvable(st state.State, servers []zone.ParentServe
 type zoneHealth struct {
 	numConsecutiveFailures int       // consecutive checks that found it unresolvable
 	upSince                time.Time // zero if the last conclusive check failed
+	failedAt               time.Time // time of the last check that failed
 	lastConclusiveCheckAt  time.Time // time of the last conclusive check
 }
 
 func (h *zoneHealth) recordCheck(c ParentCheck, now time.Time) {
 	switch {
-	case c.DownReason != "":
-		*h = zoneHealth{numConsecutiveFailures: h.numConsecutiveFailures + 1, lastConclusiveCheckAt: now}
+	case c.downReason != "":
+		*h = zoneHealth{numConsecutiveFailures: h.numConsecutiveFailures + 1, failedAt: now, lastConclusiveCheckAt: now}
 	case c.resolvable:
 		if h.upSince.IsZero() {
 			h.upSince = now
@@ -89,6 +90,17 @@ func (h *zoneHealth) recordCheck(c ParentCheck, now time.Time) {
 
 func (h *zoneHealth) isUp(now time.Time) bool {
 	return !h.upSince.IsZero() && now.Sub(h.lastConclusiveCheckAt) < zoneHealthCheckValidity
+}
+
+func (h *zoneHealth) isFailing(now time.Time) bool {
+	isCurrent := now.Sub(h.lastConclusiveCheckAt) < zoneHealthCheckValidity
+	return isCurrent && h.numConsecutiveFailures >= failedChecksUntilZoneDown
+}
+
+// isDown reports whether this node has found p to be unresolvable. A node behind NAT may never reach
+// its own public addresses, so the lack of an answer counts only if the zone has resolved before.
+func (z *parentCheckHistory) isDown(p *platform.Zone, now time.Time) bool {
+	return z.health.isFailing(now) && (p.HasEverResolved || !z.lastAnsweredCheck.downOnlyByTimeouts)
 }
 
 // checkZoneUp returns an error if outside resolvers may be unable to resolve a platform zone.
@@ -105,7 +117,7 @@ func (pc *parentChecker) checkZoneUp(apex zone.Name, now time.Time) error {
 	case z.health.isUp(now), z.unansweredReason == "" && z.lastAnsweredCheck.Status == ParentStatusNone:
 		return nil
 	}
-	if reason := cmp.Or(z.lastAnsweredCheck.DownReason, z.unansweredReason); reason != "" {
+	if reason := cmp.Or(z.lastAnsweredCheck.downReason, z.unansweredReason); reason != "" {
 		return errors.New(reason)
 	}
 	return errParentNotChecked
@@ -114,14 +126,18 @@ func (pc *parentChecker) checkZoneUp(apex zone.Name, now time.Time) error {
 var errParentNotChecked = errors.New("the parent zone has not been checked yet, or does not respond")
 
 // zoneStatusChanges returns the commands that mark platform zones as unresolvable or clear that
-// mark. It marks at most one zone at a time.
+// mark.
 func (pc *parentChecker) zoneStatusChanges(st state.State, now time.Time) (list []platform.RecordZoneStatus) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	// A zone can be the fallback for another only if it is not marked itself.
-	hasFallback := func(except zone.Name) bool {
+	hasDomains := st.DomainCountInState(state.DomainVerified) > 0
+	// A zone can be the fallback for another only if it is not marked itself, and did not recover at
+	// about the same time.
+	hasFallback := func(except zone.Name, upSince time.Time) bool {
 		for apex, z := range pc.historyByZone {
-			if p, ok := st.PlatformConfig().ZoneByApex(apex); ok && apex != except && p.UnresolvableSince == 0 && z.health.isUp(now) {
+			p, ok := st.PlatformConfig().ZoneByApex(apex)
+			failedToo := z.health.failedAt.After(upSince.Add(-zoneHealthCheckValidity))
+			if ok && apex != except && p.UnresolvableSince == 0 && z.health.isUp(now) && !failedToo {
 				return true
 			}
 		}
@@ -131,9 +147,10 @@ func (pc *parentChecker) zoneStatusChanges(st state.State, now time.Time) (list 
 		p, ok := st.PlatformConfig().ZoneByApex(apex)
 		switch {
 		case !ok:
-		case p.UnresolvableSince == 0 && z.health.numConsecutiveFailures >= failedChecksUntilZoneDown && hasFallback(apex) && st.DomainCountInState(state.DomainVerified) > 0:
-			return []platform.RecordZoneStatus{{Apex: apex, Unresolvable: true}}
-		case p.UnresolvableSince != 0 && z.health.isUp(now) && (now.Sub(z.health.upSince) >= zoneUptimeBeforeSigning || !hasFallback(apex)):
+		case p.UnresolvableSince == 0 && hasDomains && z.isDown(p, now) && !z.lastAnsweredCheck.resolvableFromOtherNode:
+			list = append(list, platform.RecordZoneStatus{Apex: apex, Unresolvable: true})
+		case p.UnresolvableSince == 0, !z.health.isUp(now):
+		case now.Sub(z.health.upSince) >= zoneUptimeBeforeSigning, !hasFallback(apex, z.health.upSince):
 			list = append(list, platform.RecordZoneStatus{Apex: apex})
 		}
 	}
@@ -146,7 +163,7 @@ func (pc *parentChecker) commitZoneStatus(now time.Time) {
 	st := pc.term.Node.State()
 	for _, c := range pc.zoneStatusChanges(st, now) {
 		if c.Unresolvable {
-			pc.term.Logger.Error("platform zone is unresolvable; signing moves to keys in the other zones", "zone", c.Apex.Host())
+			pc.term.Logger.Error("platform zone is unresolvable; the keys in it cannot sign", "zone", c.Apex.Host())
 		}
 		pc.proposeZoneStatus(c.Apex, c)
 	}

@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"slices"
 	"time"
 
 	"authd/cluster/keyring"
@@ -30,60 +31,50 @@ const (
 	resealRetryDelay = time.Second
 )
 
-// runReseal reseals all keys that are not under the current KEK version, until the term ends.
-func (r *rotator) runReseal() {
-	var cursor state.ID
-	for {
-		changed := r.term.Node.StateChanged()
-		if st := r.term.Node.State(); st.NumKeysToReseal() > 0 && r.term.ctx.Err() == nil {
-			next, ok := r.resealBatch(st, cursor)
-			cursor = next
-			if !ok && !r.term.sleep(resealRetryDelay) {
-				return
-			}
-			continue
-		}
-		cursor = state.ID{}
-		select {
-		case <-changed:
-			if !r.term.sleep(minIdleRotatorPause) {
-				return
-			}
-		case <-time.After(r.term.MaxRotatorRoundInterval):
-		case <-r.term.ctx.Done():
-			return
-		}
+// reseal reseals a batch of the keys that are not under the current KEK version. It returns the
+// time until the next round.
+func (t *term) reseal(st state.State) time.Duration {
+	if st.NumKeysToReseal() == 0 {
+		t.resealCursor = state.ID{}
+		return t.MaxRoundInterval
 	}
+	next, ok := t.resealBatch(st, t.resealCursor)
+	t.resealCursor = next
+	if !ok {
+		t.sleep(resealRetryDelay)
+	}
+	return 0
 }
 
 // resealBatch proposes the next batch of resealed keys. It returns the domain at which to continue,
 // and false if the caller should back off. After the last domain the cursor returns to zero, to
 // pick up keys that changed behind it.
-func (r *rotator) resealBatch(st state.State, cursor state.ID) (next state.ID, ok bool) {
-	if _, err := keyring.CheckKEK(st, r.term.KEKs); err != nil {
-		r.term.Logger.Error("resealing private keys", "error", err)
+func (t *term) resealBatch(st state.State, cursor state.ID) (next state.ID, ok bool) {
+	if _, err := keyring.CheckKEK(st, t.KEKs); err != nil {
+		t.Logger.Error("resealing private keys", "error", err)
 		return cursor, false
 	}
 	// The root secret goes into the first batch, so that the next leader can use it to verify the
 	// new KEK.
-	c := state.Reseal{Keys: append(r.resealCAKey(st), r.resealSecrets(st)...)}
+	c := state.Reseal{Keys: append(t.resealCAKey(st), t.resealSecrets(st)...)}
 	scanned := 0
 	for d := range st.Domains(cursor) {
-		if scanned == maxDomainsPerResealScan || len(c.Keys) > state.MaxResealBatch-2*keys.MaxKeysPerAlgorithm {
+		numKeys := len(slices.Collect(d.Slots()))
+		if scanned == maxDomainsPerResealScan || len(c.Keys)+numKeys > state.MaxResealBatch {
 			next = d.ID
 			break
 		}
 		scanned++
-		resealed, err := keyring.ResealDomainKeys(r.term.KEKs, r.term.Random, st.KEKVersion(), d)
+		resealed, err := keyring.ResealDomainKeys(t.KEKs, t.Random, st.KEKVersion(), d)
 		if err != nil {
-			r.term.Logger.Error("resealing private key", "domain", d.Name.String(), "error", err)
+			t.Logger.Error("resealing private key", "domain", d.Name.String(), "error", err)
 		}
 		c.Keys = append(c.Keys, resealed...)
 	}
 	if len(c.Keys) == 0 {
 		return next, next != (state.ID{})
 	}
-	results := r.proposeCommands([]state.Command{c})
+	results := t.propose(keyActor, c)
 	if len(results) != 1 || results[0].Rejection != nil {
 		return cursor, false
 	}
@@ -92,14 +83,14 @@ func (r *rotator) resealBatch(st state.State, cursor state.ID) (next state.ID, o
 
 // resealCAKey reseals the key of the cluster CA, unless it is already under the current KEK
 // version.
-func (r *rotator) resealCAKey(st state.State) []state.ResealedKey {
+func (t *term) resealCAKey(st state.State) []state.ResealedKey {
 	a := st.Nodes().CA()
 	if len(a.SealedKey) == 0 || keys.SealingKEKVersion(a.SealedKey) == st.KEKVersion() {
 		return nil
 	}
-	resealed, err := keyring.Reseal(r.term.KEKs, r.term.Random, st.KEKVersion(), keyring.CASealBinding(), a.SealedKey)
+	resealed, err := keyring.Reseal(t.KEKs, t.Random, st.KEKVersion(), keyring.CASealBinding(), a.SealedKey)
 	if err != nil {
-		r.term.Logger.Error("resealing cluster CA key", "error", err)
+		t.Logger.Error("resealing cluster CA key", "error", err)
 		return nil
 	}
 	return []state.ResealedKey{resealed}

@@ -82,14 +82,14 @@ type SecondaryState struct {
 }
 
 // IsRejectingZone reports whether a single delegated zone has been stale for so long that the
-// secondary must be rejecting it. Only that domain waits for the secondary.
+// secondary must be rejecting it.
 func (s SecondaryState) IsRejectingZone(now int64) bool {
 	return s.IsDelegatedZone && s.BehindSince != 0 && now-s.BehindSince >= int64(maxSecondaryLag/time.Second)
 }
 
-// HasChange reports whether the secondary has a change that was made at the given cluster time. The
+// hasChange reports whether the secondary has a change that was made at the given cluster time. The
 // serial argument is the zone's serial on the calling node.
-func (s SecondaryState) HasChange(at int64, serial uint32) bool {
+func (s SecondaryState) hasChange(at int64, serial uint32) bool {
 	return s.Zone != zone.CatalogName && s.Serial != 0 && int32(serial-s.Serial) <= 0 || s.SyncedUntil > at
 }
 
@@ -148,6 +148,10 @@ type secondaryZone struct {
 	SecondaryState
 	nextPollAt  time.Time
 	pollBackoff time.Duration // delay before the poll after that
+	// awaitedSerial is the nodes' serial at the cluster time awaitedAt, unless that is 0. It shows
+	// the progress of a secondary that never has the very last change of a busy zone.
+	awaitedSerial uint32
+	awaitedAt     int64
 	// serialAheadOfPrimary is the serial from the last poll if it was later than ours. A single
 	// sighting proves nothing, because the secondary may have transferred the zone from a node that
 	// is briefly ahead of this one.
@@ -287,9 +291,19 @@ func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (li
 func (z *secondaryZone) setPrimarySerial(st state.State, p platform.ZoneSerial, now time.Time) (fellBehind bool) {
 	wasCurrent := z.Serial != 0 && !z.isBehind()
 	z.PrimarySerial = p.Serial
+	if z.Serial == p.Serial {
+		z.SyncedUntil = st.Time()
+	}
 	if !z.isBehind() {
-		z.BehindSince, z.SyncedUntil = 0, st.Time()
+		z.BehindSince, z.awaitedAt = 0, 0
 		return false
+	}
+	if z.Serial != 0 && int32(z.awaitedSerial-z.Serial) <= 0 {
+		z.SyncedUntil = max(z.SyncedUntil, z.awaitedAt)
+		z.awaitedAt = 0
+	}
+	if z.awaitedAt == 0 {
+		z.awaitedSerial, z.awaitedAt = p.Serial, st.Time()
 	}
 	if z.BehindSince == 0 {
 		z.BehindSince = now.Unix()

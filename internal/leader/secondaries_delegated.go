@@ -128,8 +128,8 @@ func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
 	if w.syncedLogIndex >= index {
 		return true
 	}
-	for apex, z := range w.staleZones {
-		if z.syncedLogIndex < index && (!w.isIndividuallyStale(z) || !w.term.waitExpired(apex.Host(), waitDelegatedZoneTransfer, z.staleSince)) {
+	for _, z := range w.staleZones {
+		if z.syncedLogIndex < index && (!w.isIndividuallyStale(z) || !w.isOverdue(z.staleSince)) {
 			return false
 		}
 	}

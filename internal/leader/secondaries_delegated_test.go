@@ -36,9 +36,9 @@ func (n *fakeNode) addDelegatedDomain(t *testing.T, i int) zone.Name {
 	return apex
 }
 
-// If a secondary rejects one customer's zone, only that zone is affected. The secondary is still
-// listed, and counts as up to date for the other zones.
-func TestDelegatedZoneRejectedBySecondaryAffectsNoOthers(t *testing.T) {
+// If a secondary rejects one customer's zone, it is still listed, and counts
+// as up to date for the other zones.
+func TestDelegatedZoneRejectedBySecondaryIsReportedAlone(t *testing.T) {
 	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		rejected := parseName(t, "send.c7.test.")
 		s.locked(func() { s.rejectedZone = rejected })
@@ -55,14 +55,14 @@ func TestDelegatedZoneRejectedBySecondaryAffectsNoOthers(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		for _, zs := range l.term.Load().secondaryMonitor.listStates() {
 			switch {
-			case zs.Zone == rejected && (zs.HasChange(changedAt, 0) || !zs.IsRejectingZone(time.Now().Unix())):
+			case zs.Zone == rejected && (zs.hasChange(changedAt, 0) || !zs.IsRejectingZone(time.Now().Unix())):
 				t.Errorf("state of the rejected zone = %+v, want it behind and reported as rejected", zs)
-			case zs.Zone != rejected && (zs.BehindSince != 0 || zs.Problem != "" || !zs.HasChange(changedAt, 0)):
+			case zs.Zone != rejected && (zs.BehindSince != 0 || zs.Problem != "" || !zs.hasChange(changedAt, 0)):
 				t.Errorf("state of another zone = %+v, want it up to date", zs)
 			}
 		}
 		monitor := l.term.Load().secondaryMonitor
-		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "has not transferred the zone send.c7.test, which blocks new keys in that zone only") || strings.Contains(issues, "is out of date") {
+		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "has not transferred the zone send.c7.test, which delays all new keys") || strings.Contains(issues, "is out of date") {
 			t.Errorf("issues = %q, want one about send.c7.test only", issues)
 		}
 		s.locked(func() { s.rejectedZone = "" })
@@ -105,7 +105,7 @@ func TestDelegatedZonesAreNotifiedUntilTransferred(t *testing.T) {
 		}
 		apex := n.addDelegatedDomain(t, 20)
 		time.Sleep(10 * time.Second)
-		if zs := catalogState(); zs.BehindSince != 0 || !zs.HasChange(n.State().Time(), 0) {
+		if zs := catalogState(); zs.BehindSince != 0 || !zs.hasChange(n.State().Time(), 0) {
 			t.Errorf("catalog state 10s after adding a domain = %+v, want it up to date", zs)
 		}
 		s.locked(func() {
@@ -117,7 +117,7 @@ func TestDelegatedZonesAreNotifiedUntilTransferred(t *testing.T) {
 		changedAt := n.State().Time()
 		n.apply(platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:198.51.100.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}})
 		time.Sleep(10 * time.Minute)
-		if zs := catalogState(); zs.BehindSince == 0 || zs.HasChange(changedAt+1, 0) || !strings.Contains(zs.Problem, "11 delegated zones") {
+		if zs := catalogState(); zs.BehindSince == 0 || zs.hasChange(changedAt+1, 0) || !strings.Contains(zs.Problem, "11 delegated zones") {
 			t.Errorf("catalog state with all zones stale = %+v, want it behind in 11 delegated zones", zs)
 		}
 		s.locked(func() { s.transfersStuck = false })

@@ -85,7 +85,7 @@ func (w *secondaryWatcher) rejectedZones() (list []zone.Name, healthy bool) {
 		switch {
 		case z.isServed():
 			healthy = healthy || apex != zone.CatalogName
-		case apex == zone.CatalogName || z.BehindSince == 0 || !w.term.waitExpired(apex.Host(), waitPlatformZoneTransfer, z.BehindSince):
+		case apex == zone.CatalogName || z.BehindSince == 0 || !w.isOverdue(z.BehindSince):
 			return nil, false
 		default:
 			list = append(list, apex)
@@ -93,6 +93,11 @@ func (w *secondaryWatcher) rejectedZones() (list []zone.Name, healthy bool) {
 	}
 	slices.Sort(list)
 	return list, healthy
+}
+
+// isOverdue reports whether a transfer that has been due since the given Unix time has failed.
+func (w *secondaryWatcher) isOverdue(since int64) bool {
+	return w.term.Now().Sub(time.Unix(since, 0)) >= maxSecondaryLag
 }
 
 func (z *secondaryZone) isServed() bool {
@@ -152,7 +157,7 @@ func (w *secondaryWatcher) findRemainingReferrals(st state.State, sec *platform.
 	}
 	for _, s := range w.listStates() {
 		p, exists := st.PlatformConfig().ZoneByApex(s.Zone)
-		if other, ok := st.PlatformConfig().Secondary(s.Name); ok && exists && other.MayBeQueried() && !other.IsZonePending(s.Zone) && !s.HasChange(sec.DeletingSince, p.Serial) && refs[s.Zone] == "" {
+		if other, ok := st.PlatformConfig().Secondary(s.Name); ok && exists && other.MayBeQueried() && !other.IsZonePending(s.Zone) && !s.hasChange(sec.DeletingSince, p.Serial) && refs[s.Zone] == "" {
 			refs[s.Zone] = "secondary " + s.Name + " still serves an older copy of the zone that lists it"
 		}
 	}

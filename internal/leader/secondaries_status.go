@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/cluster/state/platform"
 )
 
@@ -57,24 +56,6 @@ func (s *secondaryMonitor) zoneStatesAtAddresses(sec *platform.Secondary) (list 
 	return append(list, w.individuallyStaleStates(sec.Name)...)
 }
 
-// secondariesResolversMayQuery returns the secondaries that resolvers may query now or soon, each
-// with only the addresses that count. One that is moving may appear twice.
-func (s *secondaryMonitor) secondariesResolversMayQuery(st state.State) (list []*platform.Secondary) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for site, sec := range secondariesByAddresses(st) {
-		if w := s.watchers[site]; sec.MayBeQueried() || w != nil && w.aboutToJoinNS && !sec.MarkedDown {
-			sec = w.effectiveSecondary(sec)
-			if st.PlatformConfig().NodesHidden() {
-				// With hidden nodes, a new zone has no other name servers.
-				sec.ZonesNotYetLoaded = nil
-			}
-			list = append(list, sec)
-		}
-	}
-	return list
-}
-
 // issues returns an issue for each zone in which a listed secondary has been behind for too long.
 func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 	st, now := s.term.Node.State(), s.term.Now()
@@ -89,12 +70,12 @@ func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 			add(status.Name, status.AnsweredAt, "signing secondary %s is not responding for %s. New keys are blocked, and the DNSSEC signatures will expire", status.Name, apex)
 		case !sec.MayBeQueried() || status.BehindSince == 0 || now.Sub(time.Unix(status.BehindSince, 0)) < maxSecondaryLag:
 		case status.IsDelegatedZone:
-			add(status.Name, status.BehindSince, "%s has not transferred the zone %s, which blocks new keys in that zone only: %s. Check its log", status.Name, apex, status.Problem)
+			add(status.Name, status.BehindSince, "%s has not transferred the zone %s, which delays all new keys: %s. Check its log", status.Name, apex, status.Problem)
 		case sec.IsZonePending(status.Zone) && !st.PlatformConfig().NodesHidden():
 			add(status.Name, status.BehindSince, "%s does not serve the new platform zone %s yet. Reinstall its configuration from: authd nameserver show %s --software all", status.Name, apex, status.Name)
 		default:
 			problem := cmp.Or(status.Problem, fmt.Sprintf("it has serial %d, but the nodes have %d", status.Serial, status.PrimarySerial))
-			add(status.Name, status.BehindSince, "%s is out of date for %s, which blocks new keys: %s", status.Name, apex, problem)
+			add(status.Name, status.BehindSince, "%s is out of date for %s, which delays new keys: %s", status.Name, apex, problem)
 		}
 	}
 	return list

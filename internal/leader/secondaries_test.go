@@ -15,7 +15,6 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/keys"
@@ -184,7 +183,7 @@ func TestSecondaryJoinsNSOnceItServesAllZones(t *testing.T) {
 		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); issues != "" {
 			t.Errorf("issues for a secondary that is not set up yet = %s, want none", issues)
 		}
-		if queried := l.term.Load().secondaryMonitor.secondariesResolversMayQuery(n.State()); len(queried) != 0 {
+		if queried := l.term.Load().secondaryMonitor.progress(n.State()); len(queried) != 0 {
 			t.Error("keys wait for a secondary that is not set up yet")
 		}
 		s.locked(func() { s.down = false })
@@ -258,7 +257,7 @@ func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		checkListedAddr("203.0.113.53")
 		monitor := l.term.Load().secondaryMonitor
-		if queried := monitor.secondariesResolversMayQuery(n.State()); len(queried) != 1 || formatIssues(monitor.issues()) != "" {
+		if queried := monitor.progress(n.State()); len(queried) != 1 || formatIssues(monitor.issues()) != "" {
 			t.Errorf("after moving to a wrong address: keys wait for %+v, issues = %s; want only the old address and no issues", queried, formatIssues(monitor.issues()))
 		}
 		if states := l.term.Load().secondaryMonitor.listStates(); len(states) != 1 || states[0].Problem != "" || states[0].NewAddressesProblem != "no reply" {
@@ -305,7 +304,7 @@ func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
 				s.locked(func() { s.unreachableAddr = c.unreachableAddr })
 				n.apply(platform.RemoveSecondary{Name: "backup1", Immediate: true}, next)
 				time.Sleep(2 * maxSerialPollInterval)
-				queried := monitor.secondariesResolversMayQuery(n.State())
+				queried := monitor.progress(n.State())
 				if c.wantEffective == nil {
 					if states := l.term.Load().secondaryMonitor.listStates(); len(queried) != 0 || !strings.Contains(states[0].Problem, "no response at "+c.unreachableAddr.String()) || states[0].IgnoredAddresses != "" {
 						t.Errorf("keys wait for %+v, states = %+v; want the secondary unlisted, with a problem that names the address", queried, states)
@@ -320,7 +319,7 @@ func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
 				}
 				s.locked(func() { s.unreachableAddr = netip.Addr{} })
 				time.Sleep(2 * maxSerialPollInterval)
-				if queried := monitor.secondariesResolversMayQuery(n.State()); !slices.Equal(queried[0].Addresses, c.addresses) || l.term.Load().secondaryMonitor.listStates()[0].IgnoredAddresses != "" {
+				if queried := monitor.progress(n.State()); !slices.Equal(queried[0].Addresses, c.addresses) || l.term.Load().secondaryMonitor.listStates()[0].IgnoredAddresses != "" {
 					t.Errorf("after all addresses answer again, keys wait for %+v, want all addresses", queried)
 				}
 			})
@@ -339,8 +338,8 @@ func TestNewZoneListsSecondaryAfterTransfer(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		sec := n.mustGetTestSecondary(t)
 		monitor := l.term.Load().secondaryMonitor
-		if queried := monitor.secondariesResolversMayQuery(n.State()); n.State().PlatformConfig().IsInNSRRset(&sec, apex) || len(queried) != 1 || !queried[0].IsZonePending(apex) {
-			t.Errorf("secondary lacks the new zone; secondariesResolversMayQuery() = %+v, want the zone pending and the secondary not in its NS records", queried)
+		if queried := monitor.progress(n.State()); n.State().PlatformConfig().IsInNSRRset(&sec, apex) || len(queried) != 1 || !queried[0].IsZonePending(apex) {
+			t.Errorf("secondary lacks the new zone; progress() = %+v, want the zone pending and the secondary not in its NS records", queried)
 		}
 		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "does not serve the new platform zone new.test yet") || strings.Contains(issues, "blocks new keys") {
 			t.Errorf("issues = %q, want one about the new zone that does not claim that keys wait", issues)
@@ -485,7 +484,7 @@ func TestNotifyRepeatsOnlyWhileSecondaryIsBehind(t *testing.T) {
 		changedAt := time.Now()
 		time.Sleep(10 * time.Minute)
 		c := onlyState()
-		if c.BehindSince < changedAt.Unix() || c.BehindSince > changedAt.Unix()+2 || c.HasChange(n.State().Time(), c.PrimarySerial) {
+		if c.BehindSince < changedAt.Unix() || c.BehindSince > changedAt.Unix()+2 || c.hasChange(n.State().Time(), c.PrimarySerial) {
 			t.Errorf("want the secondary behind since %d, got state %+v", changedAt.Unix(), c)
 		}
 		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); !strings.Contains(issues, "secondary_behind: backup1 is out of date for p-dns.test") {
@@ -532,7 +531,7 @@ func TestRemovedSecondaryIsKeptUntilCachesExpire(t *testing.T) {
 		time.Sleep(2 * parentCheckInterval)
 		n.apply(platform.RemoveSecondary{Name: "backup1"})
 		time.Sleep(assumedDelegationTTL + time.Hour)
-		if n.mustGetTestSecondary(t).DeletingSince == 0 || len(l.term.Load().secondaryMonitor.secondariesResolversMayQuery(n.State())) != 1 {
+		if n.mustGetTestSecondary(t).DeletingSince == 0 || len(l.term.Load().secondaryMonitor.progress(n.State())) != 1 {
 			t.Error("keys do not wait for a removed secondary that the parent still lists")
 		}
 		if c := l.term.Load().secondaryMonitor.listStates()[0]; !strings.Contains(c.StillReferredBy, "the parent zone test;") {
@@ -556,13 +555,13 @@ func TestKeysDoNotWaitForSecondaryMarkedDown(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		time.Sleep(time.Minute)
 		monitor := l.term.Load().secondaryMonitor
-		if len(monitor.secondariesResolversMayQuery(n.State())) != 1 {
+		if len(monitor.progress(n.State())) != 1 {
 			t.Fatal("keys do not wait for a listed secondary")
 		}
 		s.locked(func() { s.down = true })
 		n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(true)})
 		time.Sleep(time.Hour)
-		if sec := n.mustGetTestSecondary(t); sec.IsListedInNS() || len(monitor.secondariesResolversMayQuery(n.State())) != 0 || formatIssues(monitor.issues()) != "" {
+		if sec := n.mustGetTestSecondary(t); sec.IsListedInNS() || len(monitor.progress(n.State())) != 0 || formatIssues(monitor.issues()) != "" {
 			t.Errorf("marked down: secondary = %+v, issues = %s; want it unlisted and ignored, with no issues", sec, formatIssues(monitor.issues()))
 		}
 		n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "other.p-dns.test.")})
@@ -572,104 +571,10 @@ func TestKeysDoNotWaitForSecondaryMarkedDown(t *testing.T) {
 			t.Errorf("state of a running secondary that is marked down = %+v, want it kept up to date", c)
 		}
 		n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(false)})
-		if sec := n.mustGetTestSecondary(t); !sec.IsListedInNS() || len(monitor.secondariesResolversMayQuery(n.State())) != 1 {
+		if sec := n.mustGetTestSecondary(t); !sec.IsListedInNS() || len(monitor.progress(n.State())) != 1 {
 			t.Errorf("marked up again: secondary = %+v, want it listed and waited for", sec)
 		}
 	})
-}
-
-// A secondary that lacks a key's record blocks the key, if it serves keys for that domain's mode.
-// An emergency rotation proceeds after ten minutes.
-func TestOnlyEmergencyKeysSkipLaggingSecondary(t *testing.T) {
-	clock, othersServe := int64(0), true
-	l, n := newTestLeader(t, func(c *Config) {
-		c.Now = func() time.Time { return time.Unix(clock, 0) }
-		c.QueryTXT = func(_ context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
-			answers := make([]zone.TXTAnswer, len(names))
-			for i := range names {
-				answers[i].Text = "PS"
-				if server == "203.0.113.53:53" || !othersServe && strings.HasPrefix(server, "203.0.113.") {
-					answers[i] = zone.TXTAnswer{Problem: "NXDOMAIN"}
-				}
-			}
-			return answers, nil
-		}
-	})
-	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
-		putTestSecondaryCommand(), platform.RecordSecondaryStatus{Name: "backup1", ListedInNS: new(true)},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
-		accounts.AddTenant{ID: "acme", Name: "Acme"})
-	ids := map[zone.Mode]state.ID{zone.ModeCNAME: {1}, zone.ModeDelegated: {2}}
-	names := map[zone.Mode]string{zone.ModeCNAME: "send.a.example.", zone.ModeDelegated: "send.b.example."}
-	for mode, id := range ids {
-		sealed := bytes.Repeat([]byte{1}, 60)
-		n.apply(state.AddDomain{
-			ID: id, Name: parseName(t, names[mode]), RegisteredDomain: parseName(t, names[mode]).Parent(), Mode: mode, Tenant: "acme", Pool: "default",
-			ActiveKeys:  []keys.Material{{Algorithm: keys.RSA2048, Selector: selectorFor(mode, "a", "k1"), SealedPrivateKey: sealed, Payload: "PA", SealedForKeyID: 1}},
-			StandbyKeys: []keys.Material{{Algorithm: keys.RSA2048, Selector: selectorFor(mode, "s", "k2"), SealedPrivateKey: sealed, Payload: "PS", SealedForKeyID: 2}},
-		})
-	}
-	// The customer's records exist, so the first key signs.
-	n.apply(state.StepKey{Domain: ids[zone.ModeCNAME], Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 1}})
-	d, _ := n.State().Domain(ids[zone.ModeCNAME])
-	n.apply(state.RecordDNSCheck{ID: d.ID, Records: slices.Repeat([]state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}, d.NumRecordsToCheck())})
-	checker := l.term.Load().propagationChecker
-	checkKey := func(mode zone.Mode) map[string][]state.DueTask {
-		d, _ := n.State().Domain(ids[mode])
-		k, _ := d.Ring().KeyByID(2)
-		clock = max(clock, k.CreatedAt)
-		return checker.checkKeys(t.Context(), taskBatch{tasks: []state.DueTask{{Domain: d.ID, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}}}})
-	}
-	if passed := checkKey(zone.ModeDelegated); len(passed[""]) != 1 {
-		t.Errorf("key of a delegated domain waits for %v, want no wait for a secondary that does not serve such zones", checker.listWaits(state.ID{}))
-	}
-	if passed := checkKey(zone.ModeCNAME); len(passed) != 0 {
-		t.Errorf("checkKeys() = %v, want none while the secondary lacks the record", passed)
-	}
-	if waits := checker.listWaits(ids[zone.ModeCNAME]); len(waits) != 1 || waits[0].Node != "secondary backup1" || !strings.Contains(waits[0].Reason, "NXDOMAIN") {
-		t.Errorf("listWaits() = %+v, want one for NXDOMAIN from secondary backup1", waits)
-	}
-	clock += state.EmergencyWaitForSecondaries
-	if passed := checkKey(zone.ModeCNAME); len(passed) != 0 {
-		t.Errorf("checkKeys() for a planned key after ten minutes = %v, want none", passed)
-	}
-	clock -= state.EmergencyWaitForSecondaries
-	n.apply(state.RotateKeys{Domain: ids[zone.ModeCNAME], To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
-	if passed := checkKey(zone.ModeCNAME); len(passed) != 0 {
-		t.Errorf("checkKeys() at the start of an emergency = %v, want none", passed)
-	}
-	clock += state.EmergencyWaitForSecondaries
-	if passed := checkKey(zone.ModeCNAME); len(passed["secondary backup1"]) != 1 {
-		t.Errorf("checkKeys() ten minutes into an emergency = %v, want the key, skipping secondary backup1", passed)
-	}
-	for i, name := range []string{"face1", "face2"} {
-		sec := putTestSecondaryCommand().(platform.PutSecondary)
-		sec.Name = name
-		sec.Addresses = []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(60 + i)})}
-		sec.ServesDelegatedZones = true
-		sec.Secret = &nodes.Secret{Name: platform.SecondarySecretName(name), Sealed: sec.Secret.Sealed}
-		n.apply(sec, platform.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
-	}
-	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{HideNodesBehindSecondaries: true}}})
-	if passed := checkKey(zone.ModeCNAME); !n.State().PlatformConfig().NodesHidden() || len(passed["secondary backup1"]) != 1 {
-		t.Errorf("nodes hidden = %t, checkKeys() = %v; want true and the key, which two of three secondaries serve", n.State().PlatformConfig().NodesHidden(), passed)
-	}
-	othersServe = false
-	if passed := checkKey(zone.ModeCNAME); len(passed) != 0 {
-		t.Errorf("checkKeys() = %v, want none while no public name server has the record", passed)
-	}
-	othersServe = true
-	n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(true)})
-	if passed := checkKey(zone.ModeCNAME); len(passed[""]) != 1 {
-		t.Errorf("checkKeys() = %v, want the key, because the lagging secondary is marked down", passed)
-	}
-}
-
-func selectorFor(mode zone.Mode, prefix, slot string) string {
-	if mode == zone.ModeCNAME {
-		return slot
-	}
-	return "2601-" + prefix + "aaaaa"
 }
 
 func putTestSecondaryCommand() state.Command {

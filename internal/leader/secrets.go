@@ -1,36 +1,44 @@
 package leader
 
 import (
+	"time"
+
 	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/keys"
 )
 
-// ensureRootSecret proposes a root secret for the platform if it has none, and reports whether one
-// was created.
-func (r *rotator) ensureRootSecret(st state.State) bool {
+// renewSecrets creates the secrets that are missing or due, and returns the time until the next
+// round.
+func (t *term) renewSecrets(st state.State) time.Duration {
+	t.renewDNSCookieSecret(st)
+	t.ensureRootSecret(st)
+	return t.MaxRoundInterval
+}
+
+// ensureRootSecret proposes a root secret for the platform if it has none.
+func (t *term) ensureRootSecret(st state.State) {
 	if _, ok := st.Nodes().Secret(nodes.RootSecretName); ok {
-		return false
+		return
 	}
-	c, err := r.term.Keyring.NewRootSecret(r.term.Random)
+	c, err := t.Keyring.NewRootSecret(t.Random)
 	if err != nil {
-		r.term.Logger.Error("generating root secret", "error", err)
-		return false
+		t.Logger.Error("generating root secret", "error", err)
+		return
 	}
-	results := r.proposeCommands([]state.Command{c})
-	return len(results) == 1 && results[0].Changed
+	t.propose(keyActor, c)
 }
 
 // resealSecrets reseals the platform secrets that are not under the current KEK version.
-func (r *rotator) resealSecrets(st state.State) (list []state.ResealedKey) {
+func (t *term) resealSecrets(st state.State) (list []state.ResealedKey) {
 	for _, s := range st.Nodes().Secrets() {
 		if keys.SealingKEKVersion(s.Sealed) == st.KEKVersion() {
 			continue
 		}
-		resealed, err := keyring.Reseal(r.term.KEKs, r.term.Random, st.KEKVersion(), keyring.SecretSealBinding(s.Name), s.Sealed)
+		resealed, err := keyring.Reseal(t.KEKs, t.Random, st.KEKVersion(), keyring.SecretSealBinding(s.Name), s.Sealed)
 		if err != nil {
-			r.term.Logger.Error("resealing platform secret", "name", s.Name, "error", err)
+			t.Logger.Error("resealing platform secret", "name", s.Name, "error", err)
 			continue
 		}
 		resealed.Secret = s.Name

@@ -6,24 +6,20 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"maps"
 	mrand "math/rand/v2"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/fxamacker/cbor/v2"
-
 	"authd/cluster"
 	"authd/cluster/fairqueue"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/internal/dnsprobe"
 	"authd/keys"
@@ -49,8 +45,7 @@ type simulation struct {
 	isDelegation             map[zone.Name]bool // the targets are name servers, not aliases
 	unreachableCustomerZones map[zone.Name]bool
 	nodeDown                 [3]bool   // nodes that do not answer the leader, which is node 0
-	nodeCannotReachCustomers [3]bool   // nodes that cannot reach customers' name servers
-	resolverDeniesRecords    [3]bool   // nodes whose resolvers deny that any record exists
+	isFirewalled             bool      // the leader cannot reach any name server
 	overloadedCustomerZone   zone.Name // zone whose name servers are overloaded
 	// removalTimeByTarget is when a customer removed the record that pointed to each target.
 	// lastVisibilityChangeAt is the last time at which the leader may have been unable to notice
@@ -87,9 +82,9 @@ func (sim *simulation) servedByNodes(st state.State) *servedDNSData {
 		}
 	}
 	for d := range st.Domains(state.ID{}) {
-		for _, k := range d.Ring().Keys {
-			if name, err := d.KeyRecordName(k); err == nil {
-				sim.primaryData.keyRecords[name] = k.Payload
+		for k := range d.Slots() {
+			if name, ok := d.KeyRecordName(k.Selector); ok {
+				sim.primaryData.keyRecords[name] = k.Key.Payload
 			}
 		}
 	}
@@ -107,13 +102,17 @@ func (sim *simulation) secondaryCopyOf(name zone.Name) *servedDNSData {
 	return nil
 }
 
-// A simulatedNodeProber is one node's view of the customers' DNS.
-type simulatedNodeProber struct {
-	*simulation
-	nodeIndex int
+// A simulatedProber is the leader's view of the customers' DNS.
+type simulatedProber struct{ *simulation }
+
+func (p simulatedProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+	if !p.seesDNS() {
+		return ctx, dnsprobe.ErrTLDUnreachable
+	}
+	return ctx, nil
 }
 
-func (p simulatedNodeProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+func (p simulatedProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	p.envMu.Lock()
 	defer p.envMu.Unlock()
 	traces := make([]dnsprobe.Trace, len(r.Questions))
@@ -123,14 +122,14 @@ func (p simulatedNodeProber) Trace(ctx context.Context, r dnsprobe.TraceRequest)
 		if z == p.overloadedCustomerZone {
 			dnsprobe.MarkServerBusy(ctx)
 		}
-		first := firstNameServerNumber(z)
+		first := firstProviderServerNumber(z)
 		for server := first; server < first+2; server++ {
-			if p.unreachableCustomerZones[z] || z == p.overloadedCustomerZone || p.nodeCannotReachCustomers[p.nodeIndex] {
+			if p.unreachableCustomerZones[z] || z == p.overloadedCustomerZone || p.isFirewalled {
 				t.ServerFailures = append(t.ServerFailures, fakeNameServerName(server)+": no answer in time")
 				continue
 			}
 			v := dnsprobe.ServerView{Server: fakeNameServerName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
-			if to := p.customerTargetsByName[q.Name]; len(to) > 0 && !p.resolverDeniesRecords[p.nodeIndex] {
+			if to := p.customerTargetsByName[q.Name]; len(to) > 0 {
 				v.TTL = 3600
 				switch {
 				case p.isDelegation[q.Name] && q.Type == zone.TypeNS:
@@ -159,28 +158,11 @@ func (p simulatedNodeProber) Trace(ctx context.Context, r dnsprobe.TraceRequest)
 // wrongTarget is the name to which customers point their records by mistake.
 var wrongTarget, _ = zone.ParseName("mail.elsewhere.test.")
 
-// firstNameServerNumber returns the number of the first of a zone's two name servers. Two thirds of
-// the zones are at one large DNS provider, and the others have their own servers.
-func firstNameServerNumber(z zone.Name) int {
-	if hasDedicatedNameServers(z) {
-		return 100 + firstProviderServerNumber(z)
-	}
-	return 0
-}
-
-func hasDedicatedNameServers(z zone.Name) bool {
-	sum := 0
-	for i := range len(z) {
-		sum += int(z[i])
-	}
-	return sum%3 == 0
-}
-
-func (simulatedNodeProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (simulatedProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
-func (simulatedNodeProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
-func (simulatedNodeProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (simulatedProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (simulatedProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -193,14 +175,11 @@ func (sim *simulation) apply(actor string, commands ...state.Command) []state.Re
 	}
 	st, results, _ := sim.st.Apply(sim.st.Index()+1, entries)
 	sim.numProposed += len(commands)
-	for i, c := range commands {
-		if expire, ok := c.(state.ExpireDomain); ok && results[i].Changed {
-			sim.assertExpiryJustified(st, expire.ID)
-		}
-	}
-	for d := range st.Domains(state.ID{}) {
-		if old, ok := sim.st.Domain(d.ID); ok && st.CanSign(d) && old.Answers != d.Answers {
-			sim.assertKeySwitchSafe(old, d, commands[0])
+	for old := range sim.st.Domains(state.ID{}) {
+		if d, ok := st.Domain(old.ID); ok && st.CanSign(d) {
+			sim.assertKeySwitchSafe(old, d)
+		} else if !ok && actor == keyActor {
+			sim.assertExpiryJustified(st, old.ID)
 		}
 	}
 	sim.setState(st)
@@ -215,27 +194,27 @@ func (sim *simulation) assertExpiryJustified(after state.State, id state.ID) {
 		return
 	}
 	sim.countEvent("pending domain ended")
-	if found, total, deadZones := sim.countCustomerRecords(d); found == total && !deadZones && sim.numNodesSeeingDNS() > 0 {
+	if found, total, deadZones := sim.countCustomerRecords(d); found == total && !deadZones && sim.seesDNS() {
 		sim.t.Errorf("%s: %s expired although all its records exist", nowString(), d.Name.Host())
 	}
 }
 
 // assertKeySwitchSafe fails the test if a key starts to sign although receivers cannot find its
 // record and the leader could have known that. The caller must hold mu.
-func (sim *simulation) assertKeySwitchSafe(old, d *state.Domain, cmd state.Command) {
-	oldRing := old.Ring()
-	before, _ := oldRing.ActiveKey(keys.RSA2048)
-	k, ok := d.Ring().ActiveKey(keys.RSA2048)
-	if !ok || k.ID == before.ID {
+func (sim *simulation) assertKeySwitchSafe(old, d *state.Domain) {
+	before := append(old.SigningKeys(), keys.Slot{})[0]
+	k := append(d.SigningKeys(), keys.Slot{})[0]
+	if k.Stage != keys.Active || k.Key.Payload == before.Key.Payload {
 		return
 	}
 	sim.countEvent("key began to sign")
-	name, err := d.KeyRecordName(k)
-	must(sim.t, err)
+	name, _ := d.KeyRecordName(k.Selector)
+	replaced, _ := d.SlotBySelector(before.Selector)
+	isPlanned := old.Status() == health.Ready && replaced.Stage == keys.Retired && !replaced.Leaked
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
-	if data := sim.secondaryCopyOf(name); data != nil && data.keyRecords[name] != k.Payload && !oldRing.PendingSwitch[k.Algorithm].IsEmergency() {
-		sim.t.Errorf("%s: %s signs with key %d, which the secondary does not serve", nowString(), d.Name.Host(), k.ID)
+	if data := sim.secondaryCopyOf(name); isPlanned && data != nil && data.keyRecords[name] != k.Key.Payload {
+		sim.t.Errorf("%s: %s signs with %s, which the secondary does not serve", nowString(), d.Name, k.Selector)
 	}
 	var removedAt time.Time
 	for _, r := range d.CustomerRecords() {
@@ -246,25 +225,14 @@ func (sim *simulation) assertKeySwitchSafe(old, d *state.Domain, cmd state.Comma
 			removedAt = laterTime(removedAt, sim.removalTimeByTarget[r.Target])
 		}
 	}
-	detectionDelay := 2 * day // allows for the daily scan
-	stolen := oldRing.PendingSwitch[k.Algorithm].IsEmergency()
-	switch cmd := cmd.(type) {
-	case state.StepKey:
-		if oldRing.NextSwitchIsRoutine(k.Algorithm) {
-			detectionDelay = 2 * preSwitchCheckValidity
-		}
-	case state.RotateKeys:
-		stolen = cmd.To == state.RotateEmergency
-	case state.AdvanceRotation:
-		r, _ := sim.st.Rotations().Get(cmd.ID)
-		stolen = r.Emergency && !r.Drill
+	detectionDelay := 2 * hour
+	if isPlanned {
+		detectionDelay = 2 * recentCheckSeconds * time.Second
 	}
-	switch {
-	case stolen && (d.Mode == zone.ModeDelegated || k.Selector == before.Selector):
-		// Receivers cannot find the stolen key either.
-	case !removedAt.IsZero() && (sim.unreachableCustomerZones[registrableDomainOf(d.Name)] || sim.nodeCannotReachCustomers != [3]bool{} || sim.resolverDeniesRecords != [3]bool{} || time.Since(laterTime(removedAt, sim.lastVisibilityChangeAt)) < detectionDelay):
-	default:
-		sim.t.Errorf("%s: after %T, %s (%v, %s) signs with key %d, whose record was removed at %s", nowString(), cmd, d.Name.Host(), d.Mode, d.State, k.ID, removedAt.UTC())
+	isHidden := sim.unreachableCustomerZones[registrableDomainOf(d.Name)] || sim.isFirewalled
+	isRecent := time.Since(laterTime(removedAt, sim.lastVisibilityChangeAt)) < detectionDelay
+	if removedAt.IsZero() || !isHidden && !isRecent {
+		sim.t.Errorf("%s: %s signs with %s, which was removed at %s", nowString(), d.Name, k.Selector, removedAt.UTC())
 	}
 }
 
@@ -324,79 +292,21 @@ func (sim *simulation) ConfirmApplied(_ context.Context, m cluster.Member, _ uin
 	return "192.0.2.1:53", nil
 }
 
-func (sim *simulation) CallHelperNode(ctx context.Context, helperIndex int, req, reply any) bool {
-	i := 1 + helperIndex%2
-	if sim.isNodeDown(i) {
-		return false
-	}
-	body, _ := cbor.Marshal(req)
-	resp, err := sim.otherNodes[i-1].HandleHelperCall(ctx, body)
-	if err != nil {
-		return false
-	}
-	out, _ := cbor.Marshal(resp)
-	return cbor.Unmarshal(out, reply) == nil
-}
-
-func (sim *simulation) DomainsWithKeyFetches(context.Context, int, int, int64) (ids []state.ID) {
-	return nil
-}
-func (sim *simulation) Signers(context.Context) ([]keyusage.SignerStatus, []string) { return nil, nil }
-func (sim *simulation) KeyReports(_ context.Context, refs []keyusage.KeyRef) []keyusage.KeyReport {
-	reports := make([]keyusage.KeyReport, len(refs))
-	for i := range reports {
-		for n := range sim.nodeDown {
-			if sim.isNodeDown(n) {
-				reports[i].UnreachableNodes = append(reports[i].UnreachableNodes, fmt.Sprint("node-", n+1))
-			}
-		}
-	}
-	return reports
-}
-
-func (sim *simulation) GenerateNextKeys(_ context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
-	d, ok := sim.State().Domain(id)
-	if !ok {
-		return nil, errDomainNotFound
-	}
+func (sim *simulation) GenerateKeys(
+	context.Context, fairqueue.Flow, state.ID, []keys.Algorithm, bool,
+) ([]keys.Key, error) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
 	if sim.keyGenFails {
 		return nil, errors.New("key generator failed")
 	}
-	place, err := d.Ring().NextIDAndSelector(algorithms[0], time.Now().Unix())
-	if err != nil {
-		return nil, err
-	}
-	if place.Selector == "" {
-		place.Selector, _ = keys.NewUniqueSelector(rand.Reader, time.Now())
-	}
-	text := fmt.Sprintf("%x", mrand.Uint64())
-	return []keys.Material{{Algorithm: algorithms[0], SealedForKeyID: place.ID, Selector: place.Selector, Payload: "v=DKIM1; k=rsa; p=" + text, SealedPrivateKey: []byte("sealed key of " + text)}}, nil
+	return []keys.Key{{Payload: "v=DKIM1; k=rsa; p=" + rand.Text(), SealedPrivateKey: []byte("sealed")}}, nil
 }
 
-// queryTXT answers TXT queries for the nodes and for the secondary.
-func (sim *simulation) queryTXT(_ context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
-	st := sim.State()
-	sim.envMu.Lock()
-	defer sim.envMu.Unlock()
-	isSecondary := strings.HasPrefix(server, "203.0.113.")
-	if isSecondary && sim.secondaryDown {
-		return nil, errors.New("i/o timeout")
-	}
-	answers := make([]zone.TXTAnswer, len(names))
-	for i, name := range names {
-		data := sim.servedByNodes(st)
-		if isSecondary {
-			data = sim.secondaryCopyOf(name)
-		}
-		if data == nil || data.keyRecords[name] == "" {
-			answers[i].Problem = "NXDOMAIN"
-		} else {
-			answers[i].Text = data.keyRecords[name]
-		}
-	}
-	return answers, nil
+// querySOA answers for the nodes.
+func (sim *simulation) querySOA(_ context.Context, _ string, apex zone.Name) (uint32, error) {
+	z, _ := sim.State().PlatformConfig().ZoneByApex(apex)
+	return z.Serial, nil
 }
 
 func (sim *simulation) sendNotify(_ context.Context, _ *platform.Secondary, apex zone.Name) error {
@@ -441,23 +351,16 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 	sim := &simulation{fakeNode: &fakeNode{t: t, st: state.Empty()}, t: t, rng: mrand.New(mrand.NewPCG(seed, 0)), stateChanged: make(chan struct{}),
 		customerTargetsByName: map[zone.Name][]zone.Name{}, isDelegation: map[zone.Name]bool{}, unreachableCustomerZones: map[zone.Name]bool{}, removalTimeByTarget: map[zone.Name]time.Time{},
 		secondaryZones: map[zone.Name]*servedDNSData{}, eventCounts: map[string]int{}}
-	config := func(i int) Config {
-		return Config{Node: sim, Serving: sim, Keyring: sim, KeyUsage: sim, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
-			Now: time.Now, Random: rand.Reader, Prober: simulatedNodeProber{sim, i}, QueryTXT: sim.queryTXT, SendNotify: sim.sendNotify, QuerySerial: sim.querySerial, MaxRotatorRoundInterval: simRoundInterval, RejectionBackoff: 3 * simRoundInterval, minRoundInterval: simRoundInterval}
-	}
-	for i := range 3 {
-		l, err := New(config(i))
-		must(t, err)
-		if i == 0 {
-			sim.leader = l
-		} else {
-			sim.otherNodes = append(sim.otherNodes, l)
-		}
-	}
+	var err error
+	sim.leader, err = New(Config{
+		Node: sim, Serving: sim, Keyring: sim, KEKs: keys.NewMemoryKEKs([32]byte{1}),
+		Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader, Prober: simulatedProber{sim},
+		QuerySOA: sim.querySOA, SendNotify: sim.sendNotify, QuerySerial: sim.querySerial,
+		MaxRoundInterval: simRoundInterval, minRoundInterval: simRoundInterval,
+	})
+	must(t, err)
 	policy := keys.DefaultPolicy()
 	policy.Period = 30 * 24 * time.Hour
-	policy.MinRetireInterval = 7 * 24 * time.Hour
-	policy.RetireInterval = 7 * 24 * time.Hour
 	backup := putTestSecondaryCommand().(platform.PutSecondary)
 	backup.ServesDelegatedZones = true
 	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "mailer"}},

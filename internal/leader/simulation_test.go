@@ -3,6 +3,7 @@ package leader
 import (
 	"bytes"
 	"fmt"
+	"net/netip"
 	"os"
 	"runtime/debug"
 	"slices"
@@ -15,7 +16,8 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/keys"
+	"authd/cluster/state/health"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -56,7 +58,7 @@ func runSimulation(t *testing.T, seed uint64, duration time.Duration) {
 	for d := range sim.State().Domains(state.ID{}) {
 		// Without faults, all domains are verified and there are no issues.
 		if d.State != state.DomainVerified {
-			t.Fatalf("before any fault, %s is %s, want verified; observations: %+v", d.Name.Host(), d.State, d.Observed)
+			t.Fatalf("before any fault, %s is %s, want verified; problems: %+v", d.Name.Host(), d.State, d.Problems())
 		}
 	}
 	if issues := sim.leader.Issues(); len(issues) > 0 {
@@ -90,13 +92,13 @@ func (sim *simulation) runFaultyPeriod(episode int) {
 		current := map[string]time.Time{}
 		for _, a := range sim.currentAnomalies() {
 			since, ok := firstSeen[a.kind+a.subject]
-			if !ok || a.domain != nil && sim.numNodesSeeingDNS() < 2 || a.domain == nil && since.Before(sim.termStart) {
+			if !ok || a.domain != nil && !sim.seesDNS() || a.domain == nil && since.Before(sim.termStart) {
 				// Restart the clock if the anomaly cannot be detected, or if a new leader has
 				// restarted its own.
 				since = time.Now()
 			}
 			current[a.kind+a.subject] = since
-			if time.Since(since) > a.maxUnreportedDuration && !reported[a.subject] && !sim.wasReported(a, since) {
+			if time.Since(since) > a.maxUnreportedDuration && !reported[a.subject] && !sim.wasReported(a) {
 				reported[a.subject] = true
 				sim.t.Errorf("episode %d: anomaly unreported for %s: %s: %s; issues: %q", episode, time.Since(since), a.kind, a.subject, issueCodes(sim.leader.Issues()))
 			}
@@ -119,7 +121,6 @@ func (sim *simulation) injectRandomEvent() {
 	if sim.rng.IntN(2) == 0 {
 		scope = state.RotationScope{All: true}
 	}
-	total := uint32(sim.State().DomainCount())
 	switch sim.rng.IntN(29) {
 	case 0, 1:
 		count("records deleted")
@@ -153,12 +154,12 @@ func (sim *simulation) injectRandomEvent() {
 	case 9, 10:
 		count("node outage toggled")
 		sim.changeNodesDNSView(func() { i := 1 + sim.rng.IntN(2); sim.nodeDown[i] = !sim.nodeDown[i] && !sim.nodeDown[3-i] })
-	case 11, 12:
-		count("node isolation toggled")
-		sim.changeNodesDNSView(func() { i := sim.rng.IntN(3); sim.nodeCannotReachCustomers[i] = !sim.nodeCannotReachCustomers[i] })
-	case 13:
-		count("lying resolver toggled")
-		sim.changeNodesDNSView(func() { i := sim.rng.IntN(3); sim.resolverDeniesRecords[i] = !sim.resolverDeniesRecords[i] })
+	case 11:
+		count("firewall closed")
+		sim.changeNodesDNSView(func() { sim.isFirewalled = true })
+	case 12, 13:
+		count("firewall opened")
+		sim.changeNodesDNSView(func() { sim.isFirewalled = false })
 	case 14:
 		count("leader change")
 		sim.endTerm()
@@ -175,18 +176,16 @@ func (sim *simulation) injectRandomEvent() {
 				sim.zoneRejectedBySecondary = d.Name
 			}
 		})
-	case 17, 18:
+	case 17, 18, 19:
 		count("planned rotation")
-		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, OldKeyAction: keys.ActionRetire, Total: total, CanaryStagePercents: []uint8{30, 100}, StagePauseSeconds: 3600}})
-	case 19:
-		count("drill")
-		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Drill: true, OldKeyAction: keys.ActionRetire, Total: total, CanaryStagePercents: []uint8{30, 100}, StagePauseSeconds: 3600}})
-	case 20:
-		count("bulk emergency rotation")
-		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Emergency: true, KeyStoreCompromised: sim.rng.IntN(3) == 0, OldKeyAction: keys.ActionRevokeAfterSignersSwitch, Total: total}})
-	case 21:
-		count("single emergency rotation")
-		sim.apply("api", state.RotateKeys{Domain: d.ID, To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
+		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope}})
+	case 20, 21:
+		count("emergency rotation")
+		if sim.rng.IntN(2) == 0 {
+			scope = state.RotationScope{Domains: []state.ID{d.ID}}
+		}
+		leak := []state.Leak{state.LeakSigned, state.LeakAll}[sim.rng.IntN(2)]
+		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Leak: leak}})
 	case 22:
 		count("backup saved")
 		sim.backup = sim.State()
@@ -238,8 +237,7 @@ func (sim *simulation) restoreBackup() {
 func (sim *simulation) clearFaults() {
 	sim.changeNodesDNSView(func() {
 		sim.nodeDown = [3]bool{}
-		sim.nodeCannotReachCustomers = [3]bool{}
-		sim.resolverDeniesRecords = [3]bool{}
+		sim.isFirewalled = false
 		sim.secondaryDown = false
 		sim.zoneTransferDelay = 0
 		sim.zoneRejectedBySecondary = ""
@@ -251,14 +249,9 @@ func (sim *simulation) clearFaults() {
 	}
 }
 
-// resetEpisode acts as an operator between episodes. It aborts unfinished rotations, repairs or
+// resetEpisode acts as an operator between episodes. It repairs or
 // deletes the unverified domains, and adds new ones, so that each episode starts clean.
 func (sim *simulation) resetEpisode() {
-	for r := range sim.State().Rotations().All() {
-		if !r.HasEnded() {
-			sim.apply("api", state.ControlRotation{ID: r.ID, Verb: state.RotationVerbAbort})
-		}
-	}
 	for d := range sim.State().Domains(state.ID{}) {
 		if d.State != state.DomainVerified {
 			sim.changeNodesDNSView(func() { sim.unreachableCustomerZones[registrableDomainOf(d.Name)] = false })
@@ -278,7 +271,7 @@ type anomaly struct {
 	kind, subject         string
 	domain                *state.Domain
 	maxUnreportedDuration time.Duration // how long it may last without being reported
-	issueCode             string        // issue that reports it, besides "task_stalled"; empty if none
+	issueCode             string        // issue that reports it
 }
 
 // countCustomerRecords returns how many of d's key and delegation records exist in the customer's
@@ -303,108 +296,30 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 		found, _, dead := sim.countCustomerRecords(d)
 		works := found > 0 && !dead
 		switch {
-		case d.State == state.DomainVerified && !works:
-			kind := "domain is verified although its records are missing"
-			if dead {
-				kind = fmt.Sprintf("domain is verified although its zone is dead (own servers %t)", hasDedicatedNameServers(registrableDomainOf(d.Name)))
-			}
-			maxUnreported := 4 * day // the daily check may fall in a period when the leader is isolated
-			if dead {
-				maxUnreported = 5 * day // a DNS provider may be down for this long
-			}
-			list = append(list, anomaly{kind, d.Name.Host(), d, maxUnreported, ""})
-		case (d.State == state.DomainDegraded || d.State == state.DomainLost) && works:
-			list = append(list, anomaly{"domain is " + d.State.String() + " although its records exist", d.Name.Host(), d, day + 2*hour, ""})
+		case d.Status() == health.Ready && !works:
+			list = append(list, anomaly{"domain is ready without its records", d.Name.Host(), d, 2 * hour, ""})
+		case d.State == state.DomainLost && works:
+			list = append(list, anomaly{"domain is lost although its records exist", d.Name.Host(), d, 5 * hour, ""})
 		}
 	}
-	st := sim.State()
-	for _, task := range st.DueTasksAfter(state.DueTask{}, 1000, time.Now().Add(-hour).Unix()) {
-		d, _ := st.Domain(task.Domain)
-		late := anomaly{kind: "step is overdue: " + task.Step.Kind.String(), subject: d.Name.Host(), maxUnreportedDuration: 90 * time.Minute}
-		switch {
-		case task.IsDomainExpiry:
-			late.kind = "domain expiry is overdue"
-		case task.Step.Kind == keys.StepRevoke:
-			// It stays due until mail servers and receivers stop using the key.
-			continue
-		case task.Step.Kind == keys.StepConfirm:
-			late.issueCode = "rotation_blocked"
-		case task.Step.Kind == keys.StepPublish && sim.keyGenFails:
-			// Keys are generated in order, so only the first domains are named.
-			late.issueCode = "task_stalled " + string(waitFailingKeyStep)
-		}
-		list = append(list, late)
-	}
-	for r := range st.Rotations().All() {
-		if r.State == state.RotationRunning && !r.Emergency && !sim.bulkRotationCanProgress(st, r) {
-			// The API reports stalled emergencies.
-			list = append(list, anomaly{kind: "rotation is waiting although none of its domains has a step scheduled", subject: r.ID.String(), maxUnreportedDuration: hour})
+	for q := range state.NumQueues {
+		for task := range sim.State().Tasks(q, state.Task{}, time.Now().Add(-hour).Unix()) {
+			kind := fmt.Sprint("task is overdue in queue ", q)
+			list = append(list, anomaly{kind, task.Domain.Name.Host(), nil, 90 * time.Minute, "rotation_stalled"})
 		}
 	}
 	return list
 }
 
-// bulkRotationCanProgress reports whether r is waiting for a domain that has a step scheduled. If
-// that step is overdue, it is a separate anomaly.
-func (sim *simulation) bulkRotationCanProgress(st state.State, r *state.BulkRotation) bool {
-	for d := range st.Domains(state.ID{}) {
-		if r.Outcome(d) == state.RotationOutcomeWaiting && d.NextKeyStepAt != 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// numNodesSeeingDNS returns how many nodes see the customers' real records.
-func (sim *simulation) numNodesSeeingDNS() int {
+func (sim *simulation) seesDNS() bool {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
-	n := 0
-	for i := range sim.nodeDown {
-		if !sim.nodeDown[i] && !sim.nodeCannotReachCustomers[i] && !sim.resolverDeniesRecords[i] {
-			n++
-		}
-	}
-	return n
+	return !sim.isFirewalled
 }
 
-// wasReported reports whether an issue, the list of suspect domains, or an event since the given
-// time reveals the anomaly.
-func (sim *simulation) wasReported(a anomaly, since time.Time) bool {
-	st := sim.State()
-	for _, issue := range sim.leader.Issues() {
-		if issueCodes([]cluster.Issue{issue}) == a.issueCode || a.domain != nil && (issue.Code == "mass_dns_check_failure" || issue.Code == "resolvers_not_validating" || issue.Code == "outbound_dns_blocked") {
-			return true
-		}
-		if issue.Code == "task_stalled" && sim.isReportedWait(a.subject, waitReason(issue.Subject)) {
-			return true
-		}
-	}
-	if a.domain == nil {
-		return false
-	}
-	if slices.Contains(sim.leader.DomainsWithUnconfirmedProblems(sim.t.Context()), a.domain.ID) {
-		return true
-	}
-	for e := range st.AuditLog().EventsOfDomain(a.domain.ID.String()) {
-		if e.Time.Before(since) {
-			break
-		}
-		if strings.HasPrefix(e.Type, "domain.") {
-			return true
-		}
-	}
-	return false
-}
-
-// isReportedWait reports whether subject counts toward a "task_stalled" issue, whose text names at most
-// three subjects.
-func (sim *simulation) isReportedWait(subject string, reason waitReason) bool {
-	tracker := &sim.leader.term.Load().waits
-	tracker.mu.Lock()
-	defer tracker.mu.Unlock()
-	times := tracker.active[waitKey{subject, reason}]
-	return times.lastSeen-times.since >= secondsUntilWaitIssue
+// wasReported reports whether an issue reveals the anomaly.
+func (sim *simulation) wasReported(a anomaly) bool {
+	return slices.ContainsFunc(sim.leader.Issues(), func(issue cluster.Issue) bool { return issue.Code == a.issueCode })
 }
 
 // remainingAnomalies returns everything that is still waiting or inconsistent after a healthy
@@ -416,67 +331,28 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 	}
 	for d := range st.Domains(state.ID{}) {
 		found, total, dead := sim.countCustomerRecords(d)
-		want := state.DomainVerified
 		switch {
 		case d.State == state.DomainDeleting:
-			continue
-		case dead && d.VerifiedAt != 0:
-			want = state.DomainDegraded
-		case found == 0 && d.VerifiedAt != 0:
-			want = state.DomainLost
-		case found == 0 || dead:
-			want = state.DomainPending
-		}
-		if d.State != want && !(dead && d.State == state.DomainLost) {
-			detail := ""
-			if dead && hasDedicatedNameServers(registrableDomainOf(d.Name)) {
-				detail = " (its own name servers are dead)"
-			} else if dead {
-				detail = " (dead at a provider that answers for other zones)"
-			}
-			add(fmt.Sprintf("domain is %s, want %s%s", d.State, want, detail), "%s (mode %v), %d of %d records, dead %t, observed %+v, unreachable since %d", d.Name.Host(), d.Mode, found, total, dead, d.Observed, d.NameServersDownSince)
-		}
-		if d.State == state.DomainVerified && found == total && !dead {
-			ring := d.Ring()
-			if _, ok := ring.ActiveKey(keys.RSA2048); !ok {
-				add("domain with all records has no active key", "%s %+v", d.Name.Host(), ring)
-			} else if _, ok := ring.StandbyKey(keys.RSA2048); !ok {
-				slots := ""
-				for _, k := range ring.Keys {
-					slots += fmt.Sprintf(" %d:%s", k.ID, k.Stage)
-				}
-				add("domain with all records has no standby key", "%s mode %v%s", d.Name.Host(), d.Mode, slots)
-			}
-			if len(ring.PendingSwitch) > 0 {
-				add("key switch is still pending", "%s %+v", d.Name.Host(), ring.PendingSwitch)
+		case !dead && (d.State == state.DomainVerified) != (found > 0),
+			d.Problems().CanSend() != (found > 0 && !dead),
+			d.Status() == health.Waiting, d.Status() == health.NeedsOperator:
+			add("domain is "+d.State.String(), "%s, %d of %d records, dead %t: %+v", d.Name, found, total, dead, d.Problems())
+		case found == total && !dead:
+			if due := st.RotationDueAt(d, &d.Rings[0]); due < now-3600 {
+				add("rotation is overdue", "%s %+v", d.Name, d.Rings)
 			}
 		}
 	}
-	for r := range st.Rotations().All() {
-		if r.HasEnded() {
-			continue
+	for _, r := range st.Rotations() {
+		if r.FinishedAt == 0 {
+			add("rotation is still running", "%+v", r)
 		}
-		add(fmt.Sprintf("rotation is still %s", r.State), "%+v", r)
 	}
-	late := map[string]int{}
-	for _, task := range st.DueTasksAfter(state.DueTask{}, 1000, now-int64(2*hour/time.Second)) {
-		d, _ := st.Domain(task.Domain)
-		step := "expiry"
-		if !task.IsDomainExpiry {
-			step = task.Step.Kind.String()
-		}
-		late[fmt.Sprintf("step %s is overdue for a domain that is %s", step, d.State)]++
-	}
-	for k, n := range late {
-		add(k, "%d", n)
-	}
-	for _, wait := range sim.leader.PropagationWaits() {
-		add("key still waits for "+wait.Node, "since %s: %s", time.Unix(wait.Since, 0).UTC(), wait.Reason)
-	}
+	list = append(list, sim.currentAnomalies()...)
 	for _, issue := range sim.leader.Issues() {
 		add("unexpected issue "+issue.Code, "%s", issue.Message)
 	}
-	for _, s := range serveLocallyIfLeader[[]SecondaryState](sim.leader, leaderRequest{Kind: requestSecondaryStates}) {
+	for _, s := range sim.leader.term.Load().secondaryMonitor.listStates() {
 		if s.BehindSince != 0 && now-s.BehindSince > 3600 {
 			add("secondary is behind", "%+v", s)
 		}
@@ -489,16 +365,108 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 			}
 		}
 	})
-	checker := sim.leader.term.Load().dnsChecker
-	checker.mu.Lock()
-	defer checker.mu.Unlock()
-	if checker.numBlockedKeySwitches > 0 || checker.counts.numHeldFailures > 0 {
-		add("DNS checks are still outstanding", "%d blocked switches, %d preserved", checker.numBlockedKeySwitches, checker.counts.numHeldFailures)
-	}
-	for id, e := range checker.entries {
-		if d, ok := st.Domain(id); ok && e.unconfirmedFailure != nil {
-			add("failure is still unconfirmed for a domain that is "+d.State.String(), "%s since %s", d.Name.Host(), time.Unix(e.unconfirmedFailure.firstObservedAt, 0).UTC())
-		}
-	}
 	return list
+}
+
+// withSimulation runs test on a simulated platform with the given number of domains, once their
+// keys are ready.
+func withSimulation(t *testing.T, domains int, test func(*testing.T, *simulation, []*state.Domain)) {
+	synctest.Test(t, func(t *testing.T) {
+		sim := newSimulation(t, 1)
+		list := sim.addConfiguredDomains(domains)
+		sim.startTerm()
+		defer func() { sim.endTerm() }()
+		time.Sleep(day + 2*hour)
+		test(t, sim, list)
+	})
+}
+
+// addRejectingSecondary adds a secondary that rejects one zone. It returns a function that reports
+// whether the secondary is still missing from the NS records.
+func (sim *simulation) addRejectingSecondary(apex zone.Name) func() bool {
+	sim.locked(func() { sim.zoneRejectedBySecondary = apex; delete(sim.secondaryZones, apex) })
+	add := putTestSecondaryCommand().(platform.PutSecondary)
+	add.Name = "backup2"
+	add.Secret.Name = platform.SecondarySecretName("backup2")
+	add.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.54")}
+	add.ServesDelegatedZones = true
+	sim.mustApply(add)
+	return func() bool { s, _ := sim.State().PlatformConfig().Secondary(add.Name); return s.ListedInNSAt == 0 }
+}
+
+// Some faults never end. Work that waits for one must proceed at its timeout.
+func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
+	for name, tt := range map[string]struct {
+		domains          int
+		earliest, latest time.Duration
+		injectFault      func(*simulation, []*state.Domain) (isWaiting func() bool)
+	}{
+		"check before expiry": {0, 12 * hour, day + 2*hour, func(sim *simulation, _ []*state.Domain) func() bool {
+			d := sim.addDomain()
+			time.Sleep(14*day - hour)
+			sim.locked(func() { sim.overloadedCustomerZone = registrableDomainOf(d.Name) })
+			return func() bool { return sim.State().DomainCount() > 0 }
+		}},
+		"delegated zone": {numSimDomains, time.Minute, hour, func(sim *simulation, list []*state.Domain) func() bool {
+			for list[0].Mode != zone.ModeDelegated {
+				list = list[1:]
+			}
+			return sim.addRejectingSecondary(list[0].Name)
+		}},
+		"platform zone": {0, time.Minute, hour, func(sim *simulation, _ []*state.Domain) func() bool {
+			apex := parseName(sim.t, "q-dns.example.")
+			sim.mustApply(platform.PutZone{Apex: apex, Contact: parseName(sim.t, "hostmaster.p-dns.test.")})
+			return sim.addRejectingSecondary(apex)
+		}},
+		"emergency key": {1, time.Minute, 2 * hour, func(sim *simulation, _ []*state.Domain) func() bool {
+			sim.locked(func() { sim.secondaryDown = true })
+			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakAll}
+			sim.mustApply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
+			return func() bool { return sim.State().Rotations()[0].FinishedAt == 0 }
+		}},
+	} {
+		withSimulation(t, tt.domains, func(t *testing.T, sim *simulation, list []*state.Domain) {
+			isWaiting := tt.injectFault(sim, list)
+			time.Sleep(tt.earliest)
+			waited := isWaiting()
+			time.Sleep(tt.latest - tt.earliest)
+			if !waited || isWaiting() {
+				t.Errorf("%s: waiting = %t after %s, and %t after %s", name, waited, tt.earliest, isWaiting(), tt.latest)
+			}
+		})
+	}
+}
+
+// The second of two rotations waits for its keys, which is normal. A broken generator is not.
+func TestOnlyFailingRotationRaisesIssue(t *testing.T) {
+	for _, want := range []string{"", "rotation_stalled"} {
+		withSimulation(t, 2, func(t *testing.T, sim *simulation, _ []*state.Domain) {
+			sim.locked(func() { sim.keyGenFails = want != "" })
+			for i := range byte(2) {
+				spec := state.RotationSpec{Scope: state.RotationScope{All: true}}
+				sim.mustApply(state.StartRotation{ID: state.ID{i + 1}, RotationSpec: spec})
+				time.Sleep(50 * time.Minute)
+			}
+			if got := issueCodes(sim.leader.Issues()); got != want {
+				t.Errorf("issues = %q, want %q", got, want)
+			}
+		})
+	}
+}
+
+func TestDeletedZoneClearsSecondaryIssue(t *testing.T) {
+	withSimulation(t, numSimDomains, func(t *testing.T, sim *simulation, list []*state.Domain) {
+		d := list[slices.IndexFunc(list, func(d *state.Domain) bool { return d.Mode == zone.ModeDelegated })]
+		sim.locked(func() { sim.zoneRejectedBySecondary = d.Name })
+		sim.mustApply(state.PatchDomain{ID: d.ID, DMARC: new("v=DMARC1; p=none")})
+		sim.mustApply(state.DeleteDomain{ID: d.ID})
+		time.Sleep(hour)
+		if got := issueCodes(sim.leader.Issues()); !strings.Contains(got, "secondary_behind") {
+			t.Errorf("issues while the secondary rejects the zone = %q, want secondary_behind", got)
+		}
+		time.Sleep(23 * day)
+		if got := issueCodes(sim.leader.Issues()); strings.Contains(got, "secondary_behind") {
+			t.Errorf("issues after the zone was deleted = %q, want no secondary_behind", got)
+		}
+	})
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"blitiri.com.ar/go/spf"
@@ -37,6 +38,11 @@ const (
 // A simDNS holds all zones that authd does not serve.
 type simDNS struct {
 	servertest.FakeCustomerDNS
+
+	// These affect only authd's checks.
+	isBlocked  atomic.Bool  // the node's firewall drops all queries
+	silentZone atomic.Value // the apex of a zone whose servers do not answer
+	staleZone  atomic.Value // the apex of a zone whose second server has no CNAME or NS records
 
 	mu      sync.Mutex
 	records map[simQuestion][]string
@@ -67,6 +73,12 @@ func (z *simDNS) remove(records ...api.Record) {
 	}
 }
 
+// replace makes the given CNAME or TXT record the only one at its name.
+func (z *simDNS) replace(name, rrType, value string) {
+	z.remove(api.Record{Name: name, Type: "CNAME"}, api.Record{Name: name, Type: "TXT"})
+	z.add(api.Record{Name: name, Type: rrType, Value: value})
+}
+
 func (z *simDNS) get(name, rrType string) []string {
 	z.mu.Lock()
 	defer z.mu.Unlock()
@@ -93,6 +105,13 @@ func (z *simDNS) isServedByAuthd(name string) bool {
 	return false
 }
 
+func (z *simDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+	if z.isBlocked.Load() {
+		return ctx, dnsprobe.ErrTLDUnreachable
+	}
+	return ctx, nil
+}
+
 // Trace answers the queries of authd's DNS checks.
 func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
 	for _, q := range r.Questions {
@@ -114,7 +133,18 @@ func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 			view.Records = append(view.Records, rr)
 		}
 		apex := servertest.MustName(organizationalDomain(name))
-		traces = append(traces, dnsprobe.Trace{Question: q, Zone: apex, Views: []dnsprobe.ServerView{view}})
+		trace := dnsprobe.Trace{Question: q, Zone: apex, Views: []dnsprobe.ServerView{view}}
+		switch {
+		case z.isBlocked.Load(), z.silentZone.Load() == apex.Host():
+			trace.Views, trace.ServerFailures = nil, []string{"timeout"}
+		case z.staleZone.Load() == apex.Host() && (answer.alias != "" || q.Type == zone.TypeNS):
+			trace.Views = append(trace.Views, dnsprobe.ServerView{
+				Server:  "ns2.provider.example/192.0.2.2",
+				Outcome: dnsprobe.OutcomeNXDomain,
+				TTL:     simNegativeTTL,
+			})
+		}
+		traces = append(traces, trace)
 	}
 	return traces, nil
 }

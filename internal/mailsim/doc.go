@@ -2,13 +2,17 @@
 // only tests.
 //
 // They run the API, the leader's jobs and a mail server in simulated time, with random faults.
-// Customers send only as GET /v1/tenants/{tenant}/senders/{address} says. Two receivers judge the
+// Customers send only as GET /v1/tenants/{tenant}/senders/{domain} says. Two receivers judge the
 // mail, one with a DNS cache and one without.
 //
 // Safety: the mail has an aligned signature that verifies, its return path passes SPF, and its
-// links keep resolving. A stolen key that verifies appears in the warnings.
+// links keep resolving. A stolen key that verifies appears in the domain's problems.
 //
-// Liveness: three hours after a disturbance, the answer is send, with bounce and link hosts.
+// Liveness: three hours after a disturbance, the domain is ready, and the answer is send, with
+// bounce and link hosts.
 //
-// A seed fixes the steps but not the order of goroutines, so both must hold for any order.
+// Agreement: the API, the sender request, the pages, the exit code and the webhooks tell the same,
+// and following the first remedy again and again makes a domain ready.
+//
+// A seed fixes the steps but not the order of goroutines, so all must hold for any order.
 package mailsim

@@ -11,7 +11,6 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -23,7 +22,6 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/fairqueue"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
@@ -100,18 +98,17 @@ func (n *simNode) replyToDNS(query []byte) []byte {
 	return bytes.Clone(n.responder.Reply(nil, query, true))
 }
 
-func (n *simNode) queryTXT(_ context.Context, _ string, names []zone.Name) (list []zone.TXTAnswer, err error) {
-	for _, name := range names {
-		list = append(list, zone.TXTAnswer{Text: strings.Join(n.query(simQuestion{name.Host(), "TXT"}).values, "")})
-	}
-	return list, nil
+func (n *simNode) querySOA(_ context.Context, _ string, apex zone.Name) (uint32, error) {
+	serial, _ := n.State().PlatformConfig().SerialOf(apex)
+	return serial, nil
 }
 
-func (n *simNode) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
+func (n *simNode) GenerateKeys(
+	ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm, urgent bool,
+) ([]keys.Key, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.ClusterTime = time.Now().Unix()
-	return n.Replica.GenerateNextKeys(ctx, flow, id, algorithms)
+	return n.Replica.GenerateKeys(ctx, flow, id, algorithms, urgent)
 }
 
 func (n *simNode) OpenKey(d *state.Domain, k keys.Key) (_ *keys.Pair, err error) {
@@ -190,28 +187,21 @@ func (e *simEnv) start(task func(context.Context)) (stop func()) {
 }
 
 func (e *simEnv) startNode() {
-	usage, err := keyusage.Open(keyusage.Config{
-		ID: "node-1", Dir: e.TempDir(), Context: e.Context(), State: e.State, WaitApplied: e.node.WaitApplied,
-		ServingNodes: func() []string { return []string{"node-1"} },
-		CallNode:     func(context.Context, string, any, any) error { return errors.ErrUnsupported },
-		SaveInterval: 24 * time.Hour, Now: time.Now, Logger: e.logger,
-	})
-	e.must(err)
+	var err error
 	e.leader, err = leader.New(leader.Config{
-		Node: e.node, Serving: e.node, Keyring: e.node, KeyUsage: usage, KEKs: e.KEKs, Prober: e.zones,
-		QueryTXT: e.node.queryTXT, Logger: e.logger, Now: time.Now, Random: rand.Reader,
+		Node: e.node, Serving: e.node, Keyring: e.node, KEKs: e.KEKs, Prober: e.zones,
+		QuerySOA: e.node.querySOA, Logger: e.logger, Now: time.Now, Random: rand.Reader,
+		DeliverWebhook: e.Config.Webhooks.Deliver,
 	})
 	e.must(err)
 	e.Configure(func(c *apiserver.Config) {
 		c.Replica = e.node
 		c.Keyring = e.node
-		c.KeyUsage = usage
 		c.Leader = e.leader
 		c.CustomerDNS = e.zones
 		c.Logger = e.logger
 		c.Now = time.Now
 	})
-	e.start(func(context.Context) { usage.Run() })
 	e.stopLeader = e.start(e.leader.Lead)
 }
 
@@ -226,7 +216,6 @@ func (e *simEnv) startMailServer() {
 	client, err := api.NewClient(api.ClientConfig{
 		NodeAddresses: []string{"http://127.0.0.1:8301"},
 		Token:         e.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true}),
-		SignerName:    "mx-1",
 		Transport:     e.Handler.InProcessTransport(simMailAddress + ":1"),
 		RetryTimeout:  -1,
 	})
@@ -243,12 +232,12 @@ func (e *simEnv) startMailServer() {
 		if entry, ok := cache.Load(string(message)); ok && time.Now().Before(entry.(cacheEntry).expiry) {
 			return entry.(cacheEntry).signed, nil
 		}
-		doc, err := client.GetSigningKeys(e.Context(), domain)
+		doc, err := client.GetSigningKeys(e.Context(), "", domain)
 		if err != nil || len(doc.Selectors) == 0 {
 			return nil, errors.Join(errors.New("the mail server has no key"), err)
 		}
 		k := doc.Selectors[0]
-		id := [2]string{k.PublicKey, string(message)}
+		id := [2]string{k.Fingerprint, string(message)}
 		if signedByKey[id] == nil {
 			block, _ := pem.Decode([]byte(k.PrivateKey))
 			key, err := x509.ParsePKCS8PrivateKey(block.Bytes)

@@ -16,7 +16,6 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/keys"
 )
 
 const (
@@ -26,7 +25,7 @@ const (
 	// recoveryBound is the time after a customer's last disturbance by which all must work again.
 	recoveryBound = 3 * time.Hour
 	// maxAnswerAge is how long an application reuses an answer.
-	maxAnswerAge = 20 * time.Second
+	maxAnswerAge = time.Minute
 )
 
 // TestSendingAfterEachStep applies each step to a customer of its own.
@@ -52,38 +51,42 @@ func TestSendingAfterEachStep(t *testing.T) {
 	})
 }
 
-// TestSendingInRandomHistories runs one history. AUTHD_SENDING_RUNS sets the number of histories,
-// and AUTHD_SENDING_SEED the first seed.
-func TestSendingInRandomHistories(t *testing.T) {
-	numSteps := 40
-	if testing.Short() {
-		numSteps = 10
-	}
+// forEachSeed runs one history. AUTHD_SENDING_RUNS sets the number of histories, and
+// AUTHD_SENDING_SEED the first seed.
+func forEachSeed(t *testing.T, run func(t *testing.T, seed uint64)) {
 	first, seedErr := strconv.ParseUint(cmp.Or(os.Getenv("AUTHD_SENDING_SEED"), "0"), 10, 64)
 	runs, runsErr := strconv.ParseUint(cmp.Or(os.Getenv("AUTHD_SENDING_RUNS"), "1"), 10, 64)
 	if err := cmp.Or(seedErr, runsErr); err != nil {
 		t.Fatal(err)
 	}
 	for seed := first; seed < first+runs; seed++ {
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := newSendingSim(t, seed)
-				for _, kind := range []customerKind{withCNAMEs, withCNAMEs, delegated, delegatedForParent} {
-					s.addCustomer(kind)
-				}
-				s.run(time.Hour)
-				for range numSteps {
-					step := pickRandom(s.rand, customerSteps())
-					if s.rand.IntN(10) == 0 {
-						step = (*sendingSim).loseQuorum
-					}
-					step(s, pickRandom(s.rand, s.customers), time.Minute<<s.rand.IntN(9))
-					s.run(maxAnswerAge << s.rand.IntN(9))
-				}
-				s.settle()
-			})
-		})
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { run(t, seed) })
 	}
+}
+
+func TestSendingInRandomHistories(t *testing.T) {
+	numSteps := 40
+	if testing.Short() {
+		numSteps = 10
+	}
+	forEachSeed(t, func(t *testing.T, seed uint64) {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSendingSim(t, seed)
+			for _, kind := range []customerKind{withCNAMEs, withCNAMEs, delegated, delegatedForParent} {
+				s.addCustomer(kind)
+			}
+			s.run(time.Hour)
+			for range numSteps {
+				step := pickRandom(s.rand, customerSteps())
+				if s.rand.IntN(10) == 0 {
+					step = (*sendingSim).loseQuorum
+				}
+				step(s, pickRandom(s.rand, s.customers), time.Minute<<s.rand.IntN(9))
+				s.run(maxAnswerAge << s.rand.IntN(8))
+			}
+			s.settle()
+		})
+	})
 }
 
 func pickRandom[T any](r *rand.Rand, list []T) T { return list[r.IntN(len(list))] }
@@ -97,15 +100,16 @@ const (
 )
 
 type simCustomer struct {
-	tenant, domain, address string
-	records                 []api.Record
-	requestsChecks          bool // asks for a DNS check after restoring a record
+	tenant, domain, from string
+	records              []api.Record
+	requestsChecks       bool // asks for a DNS check after restoring a record
 
 	disturbedAt       time.Time
 	detectionDeadline time.Time
 	linkHosts         map[string]bool // from all mail that the domain has signed
 	forgeries         [][]byte        // messages signed with stolen keys
 	answer            api.Sender      // the most recent one
+	view              api.Domain      // as of that answer
 
 	history   []string
 	hasFailed bool
@@ -124,8 +128,8 @@ func newSendingSim(t *testing.T, seed uint64) *sendingSim {
 	s := &sendingSim{simEnv: newSimEnv(t), rand: rand.New(rand.NewPCG(seed, 0)), counts: map[string]int{}}
 	s.MustDo(http.StatusOK, "PATCH", "/v1/pools/main", fmt.Sprintf(`{
 		"mx": [{"preference": 10, "host": %q}], "spf": ["ip4:%s"], "tracking": {"a": [%q]},
-		"dkim": {"algorithms": ["rsa2048"], "emergency_revoke_timeout": %q}}`,
-		simBounceMX, simMailAddress, simLinkAddress, pickRandom(s.rand, []string{"10m", "12h"})))
+		"algorithms": ["rsa"]}`,
+		simBounceMX, simMailAddress, simLinkAddress))
 	platform := s.addCustomer(delegated)
 	advanceTime(10 * time.Minute)
 	s.MustDo(http.StatusOK, "PATCH", "/v1/pools/main", `{"fallback_address":"via-{tenant}@`+platform.domain+`"}`)
@@ -136,7 +140,7 @@ func newSendingSim(t *testing.T, seed uint64) *sendingSim {
 func (s *sendingSim) addCustomer(kind customerKind) *simCustomer {
 	tenant := fmt.Sprint("c", len(s.customers))
 	apex := tenant + ".example"
-	c := &simCustomer{tenant: tenant, domain: apex, address: "help@" + apex, linkHosts: map[string]bool{}, disturbedAt: time.Now()}
+	c := &simCustomer{tenant: tenant, domain: apex, from: apex, linkHosts: map[string]bool{}, disturbedAt: time.Now()}
 	c.requestsChecks = len(s.customers)%2 == 1
 	mode := api.ModeCNAME
 	if kind == delegated || kind == delegatedForParent {
@@ -147,8 +151,9 @@ func (s *sendingSim) addCustomer(kind customerKind) *simCustomer {
 	body := servertest.MustJSON(s.T, api.NewDomain{Tenant: tenant, Domain: c.domain, Mode: mode, Pool: "main"})
 	c.records = servertest.Decode[api.Domain](s, s.MustDo(http.StatusCreated, "POST", "/v1/domains", body)).Records
 	if kind == delegated {
-		c.address = "help@" + c.domain
+		c.from = c.domain
 	}
+	s.MustDo(http.StatusOK, "PUT", "/v1/domains/"+c.domain+"/from-domains", `{"from_domains":["`+c.from+`"]}`)
 	synctest.Wait()
 	s.zones.add(c.records...)
 	s.customers = append(s.customers, c)
@@ -216,8 +221,9 @@ func (s *sendingSim) sample() {
 	s.sampledAt = time.Now()
 	for _, c := range s.customers {
 		old := c.answer
-		c.answer = s.GetSender("app", c.tenant, c.address)
-		if text := servertest.FormatSending(&c.answer.Sending); text != servertest.FormatSending(&old.Sending) {
+		c.answer = s.GetSender("app", c.tenant, c.from)
+		c.view = s.GetDomainAs("app", c.domain)
+		if text := servertest.FormatSending(&c.answer); text != servertest.FormatSending(&old) {
 			s.addHistory(c, "answer: "+text)
 		}
 		s.counts["samples"]++
@@ -233,21 +239,6 @@ func (s *sendingSim) sample() {
 	}
 }
 
-// awaitsFreeSlot reports whether c has no key because each slot has a retired key, or held a
-// stolen one within a day. The next key then waits until no mail server can still have its
-// predecessor, which takes longer than recoveryBound.
-func (s *sendingSim) awaitsFreeSlot(c *simCustomer) bool {
-	ring := s.DomainByName(c.domain).Ring()
-	numBlocked := len(ring.LastDeliveryBySlot)
-	for _, k := range ring.Keys {
-		if _, isCounted := ring.LastDeliveryBySlot[k.Selector]; k.Stage == keys.Retired && k.Slot != 0 && !isCounted {
-			numBlocked++
-		}
-	}
-	next, ok := ring.StandbyKey(keys.RSA2048)
-	return ok && len(ring.SigningKeys()) == 0 && numBlocked == 3 && ring.ActivatableAt(next) > time.Now().Unix()
-}
-
 // checkAction checks liveness, and that barred customers do not send.
 func (s *sendingSim) checkAction(c *simCustomer) {
 	a := c.answer
@@ -256,21 +247,20 @@ func (s *sendingSim) checkAction(c *simCustomer) {
 		s.failf(c, "action = %s, want reject exactly while the tenant is suspended", a.Action)
 	case s.hasFault(c, faultDeleted) && a.Action == api.ActionSend:
 		s.failf(c, "action = send for a deleted domain")
-	case a.Action == api.ActionSend && *a.From != c.address:
-		s.failf(c, "from = %s, want %s", *a.From, c.address)
+	case (a.Action == api.ActionSend) != c.view.CanSend():
+		s.failf(c, "action = %s, but problems = %v", a.Action, c.view.Problems)
 	case a.Action == api.ActionDefer && s.customers[0].answer.Action == api.ActionSend:
 		s.failf(c, "action = defer, although the fallback domain can send")
 	}
 	if !s.isSettled(c) {
 		return
 	}
-	if s.awaitsFreeSlot(c) {
-		s.counts["waits for a slot"]++
-		return
-	}
 	s.counts["liveness checks"]++
 	if a.Action != api.ActionSend || a.ReturnPathDomain == nil || a.TrackingDomain == nil {
 		s.failf(c, "answer = %s, want send with bounce and link hosts", servertest.MustJSON(s.T, a))
+	}
+	if c.view.Status != api.StatusReady {
+		s.failf(c, "problems = %v, want the status ready", c.view.Problems)
 	}
 }
 
@@ -279,15 +269,15 @@ func (s *sendingSim) checkMail(c *simCustomer, a api.Sender, isOutdated bool) {
 	if a.Action != api.ActionSend && a.Action != api.ActionFallback {
 		return
 	}
-	owner := c
+	owner, address := c, "help@"+c.from
 	if a.Action == api.ActionFallback {
-		owner = s.customers[0]
+		owner, address = s.customers[0], *a.FallbackAddress
 	}
-	if isOutdated && warnsOfStolenKey(owner.answer) {
+	if isOutdated && owner.isWarnedOfStolenKey() {
 		return // an emergency gives no notice
 	}
-	_, from, _ := strings.Cut(*a.From, "@")
-	message, err := s.send(from, messageFrom(*a.From))
+	_, from, _ := strings.Cut(address, "@")
+	message, err := s.send(from, messageFrom(address))
 	if err != nil && isOutdated {
 		return // the application sees the refusal, and keeps the message
 	}
@@ -301,7 +291,7 @@ func (s *sendingSim) checkMail(c *simCustomer, a api.Sender, isOutdated bool) {
 	case err != nil && time.Now().Before(owner.detectionDeadline):
 		s.counts["failures within the detection bound"]++
 	case err != nil:
-		s.failf(owner, "mail from %s (outdated answer: %t): %v", *a.From, isOutdated, err)
+		s.failf(owner, "mail from %s (outdated answer: %t): %v", address, isOutdated, err)
 	}
 }
 
@@ -342,13 +332,12 @@ func (s *sendingSim) checkForgeries(c *simCustomer) {
 				continue
 			}
 			s.counts["verified forgeries"]++
-			if !warnsOfStolenKey(c.answer) {
-				s.failf(c, "the %s receiver accepts the stolen key%s but warnings = %v", r.name, selectorTagPattern.Find(forgery), c.answer.Warnings)
+			if !c.isWarnedOfStolenKey() {
+				s.failf(c, "the %s receiver accepts the stolen key%s but problems = %v",
+					r.name, selectorTagPattern.Find(forgery), c.view.Problems)
 			}
 		}
 	}
 }
 
-func warnsOfStolenKey(a api.Sender) bool {
-	return slices.ContainsFunc(a.Warnings, func(d api.Diagnosis) bool { return d.Code == api.DiagnosisKeyCompromised })
-}
+func (c *simCustomer) isWarnedOfStolenKey() bool { return c.view.HasProblem("key_compromised") }

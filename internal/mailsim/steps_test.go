@@ -9,7 +9,6 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/keys"
 )
 
 // This file has the disturbances of the simulation in sending_test.go.
@@ -24,12 +23,11 @@ func customerSteps() []simStep {
 		deleteRecords(api.PurposeDKIM),
 		deleteRecords(api.PurposeBounce),
 		deleteRecords(api.PurposeTracking),
-		rotateKey(`{}`),
-		rotateKey(`{"rollback":true}`),
-		stealKey(api.RotateRequest{}),
-		stealKey(api.RotateRequest{OldKeyAction: "revoke"}),
-		stealKey(api.RotateRequest{OldKeyAction: "retire"}),
-		stealKey(api.RotateRequest{CompromiseScope: "all_keys"}),
+		(*sendingSim).rotateKey,
+		stealKey(api.StartEmergencyRequest{}),
+		stealKey(api.StartEmergencyRequest{StopSigning: true}),
+		stealKey(api.StartEmergencyRequest{AllKeys: true}),
+		stealKey(api.StartEmergencyRequest{AllKeys: true, StopSigning: true}),
 		(*sendingSim).suspendTenant,
 		(*sendingSim).deleteDomain,
 	}
@@ -104,8 +102,8 @@ func deleteRecords(purpose api.RecordPurpose) simStep {
 		}
 		domain := s.DomainByName(c.domain)
 		activeName := ""
-		if k, ok := domain.Ring().ActiveKey(keys.RSA2048); ok {
-			activeName = domain.Selector(k) + "._domainkey." + c.domain
+		for _, slot := range domain.SigningKeys() {
+			activeName = slot.Selector + "._domainkey." + c.domain
 		}
 		records := c.records
 		for _, r := range c.records {
@@ -127,35 +125,28 @@ func deleteRecords(purpose api.RecordPurpose) simStep {
 	}
 }
 
-func rotateKey(body string) simStep {
-	return func(s *sendingSim, c *simCustomer, _ time.Duration) {
-		s.write(c, "POST", "/v1/domains/"+c.domain+"/rotate", body)
-	}
+func (s *sendingSim) rotateKey(c *simCustomer, _ time.Duration) {
+	s.write(c, "POST", "/v1/domains/"+c.domain+"/rotate", "")
 }
 
 // stealKey forges a message with the active key, and declares an emergency.
-func stealKey(request api.RotateRequest) simStep {
+func stealKey(request api.StartEmergencyRequest) simStep {
 	return func(s *sendingSim, c *simCustomer, _ time.Duration) {
+		request.Domains = []string{c.domain}
+		request.Reason = "stolen"
 		d := s.DomainByName(c.domain)
-		if k, ok := d.Ring().ActiveKey(keys.RSA2048); ok {
-			pair, err := s.node.OpenKey(d, k)
+		for _, slot := range d.SigningKeys() {
+			pair, err := s.node.OpenKey(d, slot.Key)
 			s.must(err)
-			s.declareEmergency(c, request, s.sign(messageFrom(c.address), c.domain, d.Selector(k), pair.Signer()))
+			forgery := s.sign(messageFrom("help@"+c.from), c.domain, slot.Selector, pair.Signer())
+			if s.write(c, "POST", "/v1/rotations/emergency", servertest.MustJSON(s.T, request)) {
+				c.forgeries = append(c.forgeries, forgery)
+			}
 		}
 	}
 }
 
 var selectorTagPattern = regexp.MustCompile(`\ss=([^;]+);`)
-
-// declareEmergency tells authd that the key that signed forgery was stolen.
-func (s *sendingSim) declareEmergency(c *simCustomer, request api.RotateRequest, forgery []byte) {
-	request.Emergency = true
-	request.Reason = "stolen"
-	request.ExpectedSelector = string(selectorTagPattern.FindSubmatch(forgery)[1])
-	if s.write(c, "POST", "/v1/domains/"+c.domain+"/rotate", servertest.MustJSON(s.T, request)) {
-		c.forgeries = append(c.forgeries, forgery)
-	}
-}
 
 func (s *sendingSim) suspendTenant(c *simCustomer, d time.Duration) {
 	path := "/v1/tenants/" + c.tenant

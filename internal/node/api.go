@@ -24,7 +24,7 @@ func (p *process) startAPI(ctx context.Context) error {
 	handler, err := apiserver.New(apiserver.Config{
 		Catalog: catalog,
 		Replica: p.node, Members: p.node.Members, Propagation: p.node.ServingNodes, Certificates: p.node.Certificates, Snapshots: p.node.Backups,
-		KeyAccessLog: p.node.KeyAccessLog, Keyring: p.node.Keyring, KeyUsage: p.node.KeyUsage, Leader: p.leader,
+		KeyAccessLog: p.node.KeyAccessLog, Keyring: p.node.Keyring, Leader: p.leader,
 		Webhooks: p.webhooks, CustomerDNS: p.prober, AllowedNetworks: p.config.dnsCheckAllowedNetworks(), Logger: p.logger,
 		NodeID: p.config.ID, Version: buildinfo.String(), Now: p.node.Now,
 		BackupHistory: &lastBackupMarker{p.config.DataDir}, DNSStats: p.dnsStats, NotReadyReasons: p.notReadyReasons, SaveDMARCReport: p.dmarcReportSaver(),

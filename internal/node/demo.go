@@ -4,6 +4,7 @@ import (
 	"net/netip"
 
 	"authd/internal/dnsprobe"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -30,4 +31,10 @@ func demoStubZone(addr netip.AddrPort) dnsprobe.Stub {
 	parent, _ := zone.ParseName(DemoParentZone)
 	server, _ := zone.ParseName(DemoNameServer)
 	return dnsprobe.Stub{Parent: parent, Server: server, Address: addr}
+}
+
+// demoKeyTiming returns the waits of the key life cycle for a demo that simulates its customers, so
+// that no real receiver caches their keys.
+func demoKeyTiming() keys.Timing {
+	return keys.Timing{Cache: 2, PropagationTimeout: 5, Grace: 10, Lease: 5 * 60, Transit: 5 * 60}
 }

@@ -62,6 +62,9 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 		VerificationDisabled: in.config.Demo.Enabled,
 		AlwaysVerifyTenant:   in.config.Demo.Tenant,
 	}
+	if settings.VerificationDisabled && settings.AlwaysVerifyTenant != "" {
+		settings.KeyTiming = demoKeyTiming()
+	}
 	secrets, keks, err := in.ensureRecoveryFile(env, flags, settings.ClusterID)
 	if err != nil {
 		return err

@@ -33,7 +33,7 @@ func describeSnapshot(st state.State) string {
 	for d := range st.Domains(state.ID{}) {
 		states[d.State]++
 		serial = max(serial, d.Serial)
-		for _, k := range d.Ring().Keys {
+		for k := range d.Slots() {
 			numKeys++
 			stages[k.Stage.String()]++
 		}

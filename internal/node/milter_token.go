@@ -72,7 +72,7 @@ func (c *MilterTokenCmd) loadToken(env *cmdenv.Env, config *nodeConfig) ([]byte,
 		return token, nodeErr
 	}
 	path := filepath.Join(c.MilterDir, "token.sealed")
-	binding := keys.SealBinding{Owner: config.ID, Selector: "milter-token"}
+	binding := keys.SealBinding{Owner: config.ID, Label: "milter-token"}
 	if nodeErr != nil {
 		sealed, err := os.ReadFile(path)
 		if err != nil {

@@ -218,7 +218,7 @@ func (p *process) start(ctx context.Context) error {
 	p.webhooks, p.zoneTransferSource = p.newWebhooks(), newZoneTransferSource(p.node, p.logger)
 	p.publicCert = &publicCertCache{node: p.node, logger: p.logger}
 	p.leader, err = leader.New(leader.Config{
-		Node: p.node, Serving: p.node.ServingNodes, Keyring: p.node.Keyring, KeyUsage: p.node.KeyUsage, KEKs: keks, Logger: p.logger, Now: p.node.Now, Random: rand.Reader, DeliverWebhook: p.webhooks.Deliver,
+		Node: p.node, Serving: p.node.ServingNodes, Keyring: p.node.Keyring, KEKs: keks, Logger: p.logger, Now: p.node.Now, Random: rand.Reader, DeliverWebhook: p.webhooks.Deliver,
 		Prober: p.prober, ResolverValidatesDNSSEC: p.prober.HasValidatingResolver, QueryParentZone: p.prober.CheckDelegation, QueryZoneHost: p.prober.QueryZoneHost, QueryDS: p.prober.ValidDSRecords,
 		SendNotify: p.zoneTransferSource.sendNotify, QuerySerial: p.zoneTransferSource.querySerial, ObtainCertificate: p.obtainCertificate, WallClock: p.now,
 	})

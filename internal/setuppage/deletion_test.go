@@ -6,6 +6,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -68,7 +69,7 @@ func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 	unproven := map[string]*api.Setup{"all advice": setupWithAllAdvice(t)}
 	for name, s := range goldenPageStates() {
 		if s.Domain.State == api.DomainPending {
-			unproven[name] = s.Setup
+			unproven[name] = s
 		}
 	}
 	if len(unproven) < 10 {
@@ -99,22 +100,13 @@ func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 func setupWithAllAdvice(t *testing.T) *api.Setup {
 	t.Helper()
 	s := cnameSetup()
-	s.Domain.State = api.DomainPending
-	s.CanSend = false
-	s.Preflight = &api.DNSPreflight{SubdomainPresence: "some"}
-	record := s.Domain.Records[3]
 	for _, code := range slices.Sorted(maps.Keys(readTemplates(t, "en"))) {
-		if i18n.AdvisesDeletingRecord(code) {
-			continue
+		if !i18n.AdvisesDeletingRecord(code) {
+			name := "r" + strconv.Itoa(len(s.Domain.Records))
+			addRecord(s, api.PurposeBounce, "CNAME", name, name)
+			broken(len(s.Domain.Records)-1, api.FixOther, "A 192.0.2.1", code)(s)
+			tip(code)(s)
 		}
-		m := i18n.NewMessage(code)
-		r := record
-		r.Fix, r.Status = api.FixOther, api.RecordIncorrect
-		setAdvice(&r, m)
-		s.Domain.Records = append(s.Domain.Records, r)
-		addNote(&s.Domain, m)
-		s.Preflight.Notes = append(s.Preflight.Notes, m.Text)
-		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{MessageCode: code})
 	}
 	return s
 }

@@ -47,31 +47,14 @@ func (p page) RichText(code string, pairs ...string) template.HTML {
 // FormatDate formats the UTC date of t in the page's language.
 func (p page) FormatDate(t time.Time) string { return t.UTC().Format(p.T("date")) }
 
-// TimeAgo returns a time element for a past time. The page's script keeps it up to date, in the
+// TimeUntil returns a time element for a future time. The page's script keeps it up to date, in the
 // page's language.
-func (p page) TimeAgo(t time.Time) template.HTML {
-	if p.Lang() == "en" {
-		return webui.RelativeTime(p.Now, t)
-	}
-	return p.timeElement(t, p.Now.Sub(t), "", "just-now")
-}
-
-// TimeUntil is like TimeAgo for a future time.
 func (p page) TimeUntil(t time.Time) template.HTML {
-	if p.Lang() == "en" {
-		return webui.Countdown(p.Now, t)
-	}
-	return p.timeElement(t, t.Sub(p.Now), "countdown", "in-a-moment")
-}
-
-// timeElement returns a time element for a page that is not in English. It shows the duration d, or
-// the message nowCode if d is less than a second.
-func (p page) timeElement(t time.Time, d time.Duration, direction, nowCode string) template.HTML {
-	text := template.HTMLEscapeString(p.T(nowCode))
-	if d >= time.Second {
+	text := template.HTMLEscapeString(p.T("in-a-moment"))
+	if d := t.Sub(p.Now); d >= time.Second {
 		text = formatShortDuration(d)
 	}
-	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" data-relative="` + direction + `">` + text + `</time>`)
+	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" data-relative>` + text + `</time>`)
 }
 
 // formatShortDuration formats d in its largest whole unit, with a symbol that needs no translation,
@@ -86,17 +69,4 @@ func formatShortDuration(d time.Duration) string {
 		}
 	}
 	return strconv.Itoa(int(d/time.Second)) + " s"
-}
-
-// translateAdvice translates English advice into l. data holds the code and values for each element
-// of texts.
-func translateAdvice(l *i18n.Language, texts []string, data []api.AdviceData) (list []string) {
-	for i, text := range texts {
-		m := i18n.Message{Text: text}
-		if i < len(data) {
-			m.Code, m.Values = data[i].MessageCode, data[i].MessageArgs
-		}
-		list = append(list, l.Format(m))
-	}
-	return list
 }

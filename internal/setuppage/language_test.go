@@ -11,6 +11,7 @@ import (
 	"golang.org/x/net/html"
 	"golang.org/x/net/html/atom"
 
+	"authd/api"
 	"authd/internal/i18n"
 	"authd/internal/webui/webuitest"
 )
@@ -35,10 +36,10 @@ func TestEveryPageIsFullyTranslated(t *testing.T) {
 	}
 	placeholder := regexp.MustCompile(`\{[a-z]+\}`)
 	for name, state := range goldenPageStates() {
-		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state.Setup}})
-		english := translatableTexts(webuitest.Parse(t, getInLanguage(h, "/s/secret"+state.query, "en").Body.String()))
+		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state}})
+		english := translatableTexts(webuitest.Parse(t, getInLanguage(h, "/s/secret"+goldenQueries[name], "en").Body.String()))
 		for _, l := range c.Languages[1:] {
-			root := webuitest.Parse(t, getInLanguage(h, "/s/secret"+state.query, l.Tag).Body.String())
+			root := webuitest.Parse(t, getInLanguage(h, "/s/secret"+goldenQueries[name], l.Tag).Body.String())
 			checkPageInvariants(t, root)
 			if got := webuitest.Attr(webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Html })[0], "lang"); got != l.Tag {
 				t.Errorf("%s: lang attribute = %q, want %q", name, got, l.Tag)
@@ -47,7 +48,9 @@ func TestEveryPageIsFullyTranslated(t *testing.T) {
 				t.Errorf("%s in %s has the unexpanded placeholder %s", name, l.Tag, unfilled)
 			}
 			for _, s := range translatableTexts(root) {
-				if slices.Contains(english, s) {
+				// The API translates the problems.
+				isInProblem := func(p api.DomainProblem) bool { return strings.Contains(p.Text(), s) }
+				if slices.Contains(english, s) && !slices.ContainsFunc(state.Domain.Problems, isInProblem) {
 					t.Errorf("%s in %s has untranslated text: %s", name, l.Tag, s)
 				}
 			}

@@ -1,10 +1,11 @@
 package setuppage
 
 import (
-	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"authd/api"
 	"authd/internal/i18n"
@@ -24,146 +25,149 @@ type recordRow struct {
 	CopyText          string // the name or value to copy, shown after the advice
 }
 
-// addRecordRows builds the record table and counts the rows by status.
+// A callout is a problem that is shown above the record table, because it concerns no single row.
+type callout struct {
+	Class, Problem, Remedy string
+	EndsAt                 *time.Time // set if nobody has to act
+}
+
+// Message codes of a row's status that the page's logic depends on.
+const (
+	statusPropagating = "status-propagating"
+	statusConflict    = "status-conflict"
+	statusMissing     = "status-missing"
+	statusUnchecked   = "status-unchecked"
+)
+
+// addRecordRows builds the record table, and gives every problem but the tips a place on the page.
 func (v *setupView) addRecordRows() {
-	for _, r := range v.Domain.Records {
-		row := recordRow{Number: len(v.Records) + 1, Type: r.Type, Name: r.RelativeName, Value: r.Value}
-		if w := unicodeName(row.Name); w != row.Name {
-			row.UnicodeName = w
+	d := &v.Domain
+	numRecordsWith := map[string]int{} // by problem code
+	for _, r := range d.Records {
+		if p := d.ProblemOf(r); p != nil {
+			numRecordsWith[p.Code]++
 		}
-		if r.TXTKey != "" {
-			row.Type, row.Value = "TXT", r.TXTKey
-		} else {
-			row.Value = strings.TrimSuffix(row.Value, ".")
-			if v.NeedsTrailingDot {
-				row.Value += "."
-			}
-		}
-		if r.AdviceData != nil && r.AdviceData.MessageCode == "value-without-trailing-dot" && !strings.HasSuffix(row.Value, ".") {
-			row.Value += "." // this control panel needs the trailing dot
-		}
-		v.setRowStatus(&row, &r)
-		v.Records = append(v.Records, row)
 	}
-	v.addAdvice(v.Domain.Records)
-	for _, r := range v.Records {
-		switch r.Class {
+
+	shown := map[string]bool{} // by problem text
+	for _, r := range d.Records {
+		p := d.ProblemOf(r)
+		row := v.newRecordRow(r, p)
+		if p != nil && r.Fix != "" && !shown[p.Text()] {
+			shown[p.Text()] = true
+			v.addAdvice(&row, r, p, numRecordsWith[p.Code])
+		}
+		switch row.Class {
 		case "good":
 			v.NumFound++
 		case "bad":
 			v.NumMisconfigured++
 		}
+		v.Records = append(v.Records, row)
+	}
+
+	for _, p := range d.Problems {
+		if p.Severity == api.SeverityTip || shown[p.Text()] {
+			continue
+		}
+		shown[p.Text()] = true
+		c := callout{Problem: p.Message, Remedy: p.Remedy}
+		switch p.Responsible {
+		case api.ResponsibleCustomer:
+			c.Class = "bad"
+			v.NumOtherTasks++
+		case api.ResponsibleNone:
+			c.EndsAt = p.Until
+		}
+		v.Callouts = append(v.Callouts, c)
 	}
 }
 
-// A sharedProblem is a misconfiguration that several records have in common.
-type sharedProblem struct{ Class, Problem, Remedy string }
-
-// addAdvice adds advice to the misconfigured rows. Customers usually make the same mistake with
-// every record, so a repeated problem is shown only once.
-func (v *setupView) addAdvice(records []api.Record) {
-	const pluralPrefix = "many-" // of the codes of advice about several records
-	type problemKey struct{ code, zone string }
-	keyOf := func(r *api.Record) problemKey {
-		return problemKey{r.AdviceData.MessageCode, r.AdviceData.MessageArgs["zone"]}
+// newRecordRow returns the row for r, whose problem is p or nil.
+func (v *setupView) newRecordRow(r api.Record, p *api.DomainProblem) recordRow {
+	row := recordRow{
+		Number: len(v.Records) + 1,
+		Type:   r.Type,
+		Name:   r.RelativeName,
+		Value:  strings.TrimSuffix(r.Value, "."),
 	}
-	count := map[problemKey]int{}
-	shown := map[string]bool{}
-	needsAdvice := func(i int) bool {
-		return slices.Contains([]string{"bad", "warn"}, v.Records[i].Class) && records[i].Advice != ""
+	if name := unicodeName(row.Name); name != row.Name {
+		row.UnicodeName = name
 	}
-	for i := range records {
-		if r := &records[i]; needsAdvice(i) && r.AdviceData != nil && v.lang.Template(pluralPrefix+r.AdviceData.MessageCode) != "" {
-			count[keyOf(r)]++
-		}
+	panelAppendedZone := p != nil && p.Code == "value_without_trailing_dot"
+	if v.NeedsTrailingDot || panelAppendedZone {
+		row.Value += "."
 	}
-	for i := range records {
-		r := &records[i]
-		switch {
-		case !needsAdvice(i) || shown[r.Advice]:
-		case r.AdviceData != nil && count[keyOf(r)] > 1:
-			key := keyOf(r)
-			if !shown[pluralPrefix+key.code+key.zone] {
-				values := map[string]string{"count": strconv.Itoa(count[key]), "zone": key.zone, "provider": r.AdviceData.MessageArgs["provider"]}
-				problem, remedy := v.lang.FormatProblemAndRemedy(i18n.Message{Code: pluralPrefix + key.code, Values: values})
-				v.SharedProblems = append(v.SharedProblems, sharedProblem{v.Records[i].Class, problem, remedy})
-			}
-			shown[pluralPrefix+key.code+key.zone] = true
-		default:
-			v.Records[i].setAdvice(r, v.lang)
-			shown[r.Advice] = true
-		}
+	if r.Observed != "" && r.Fix != api.FixName {
+		row.Observed = v.lang.Text("dns-answer", "text", webui.TruncateValue(r.Observed))
 	}
+	row.Class, row.StatusCode = v.rowStatus(r)
+	return row
 }
 
-// setRowStatus sets the status of row from the last DNS check of r. If the name servers did not
-// respond, it never reports the record as missing.
-func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
-	observed := ""
-	if r.ObservedAnswer != "" {
-		observed = v.lang.Text("dns-answer", "text", webui.TruncateValue(r.ObservedAnswer))
-	}
-	checked := v.Domain.DNSCheck != nil && v.Domain.DNSCheck.LastCheckAt != nil
-	set := func(class, code, observed string) { row.Class, row.StatusCode, row.Observed = class, code, observed }
+// rowStatus returns the CSS class and the message code for the status of r.
+func (v *setupView) rowStatus(r api.Record) (class, code string) {
 	switch {
-	case r.Status == api.RecordFound && !r.SafeToDelete:
-		set("good", "status-found", "")
-	case r.Fix == api.FixWait:
-		set("wait", statusPropagating, v.lang.Text("dns-partly-propagated"))
-	case r.Fix == api.FixName:
-		set("bad", "status-wrong-name", "")
-	case r.Fix == api.FixValue:
-		set("bad", "status-wrong-value", observed)
-	case r.Fix == api.FixType:
-		set("bad", "status-wrong-type", observed)
-	case r.Fix == api.FixOther && r.AdviceData != nil && r.AdviceData.MessageCode == adviceAddInOtherZone:
-		set("bad", statusMissing, observed)
-	case r.Fix == api.FixOther:
-		set("bad", statusConflict, observed)
-	case r.Status == api.RecordUnknown && !checked:
-		set("wait", "status-unchecked", "")
+	case r.Status == api.RecordFound:
+		return "good", "status-found"
 	case r.Status == api.RecordUnknown:
-		set("warn", "status-unreachable", v.lang.Text("dns-unreachable"))
-	case r.Status == api.RecordIncorrect && r.Fix == "":
-		set("bad", "status-incorrect", observed)
-	case v.Params.Returned:
-		set("wait", statusPropagating, observed)
-	default:
-		set("wait", statusMissing, observed)
+		return "wait", statusUnchecked
+	case r.Fix == api.FixName:
+		return "bad", "status-wrong-name"
+	case r.Fix == api.FixValue:
+		return "bad", "status-wrong-value"
+	case r.Fix == api.FixType:
+		return "bad", "status-wrong-type"
+	case r.Fix == api.FixOther && r.Status == api.RecordMissing:
+		return "bad", statusMissing
+	case r.Fix == api.FixOther:
+		return "bad", statusConflict
+	case r.Fix == api.FixWait, v.Params.Returned:
+		return "wait", statusPropagating
+	}
+	return "wait", statusMissing
+}
+
+// txtValuePattern matches the value of a TXT record at the end of a remedy.
+var txtValuePattern = regexp.MustCompile(`"?v=(DKIM|spf)1.*$`)
+
+// addAdvice shows p, a problem that count records have, with the row of r. Customers usually make
+// the same mistake with every record, so a repeated problem is shown once, above the table.
+func (v *setupView) addAdvice(row *recordRow, r api.Record, p *api.DomainProblem, count int) {
+	if r.Fix == api.FixAdd {
+		return // the row itself says what to add
+	}
+	plural := "many-" + i18n.MessageCode(p.Code)
+	if count > 1 && v.lang.Template(plural) != "" {
+		m := i18n.NewMessage(plural, "count", strconv.Itoa(count), "zone", r.Zone)
+		c := callout{Class: row.Class}
+		c.Problem, c.Remedy = v.lang.FormatProblemAndRemedy(m)
+		if !slices.Contains(v.Callouts, c) {
+			v.Callouts = append(v.Callouts, c)
+		}
+		return
+	}
+
+	// A final name or value gets a copy button.
+	row.Problem, row.Remedy = p.Message, p.Remedy
+	target := strings.TrimSuffix(r.Value, ".")
+	if text, ok := strings.CutSuffix(strings.TrimSuffix(p.Remedy, "."), target); ok {
+		row.Remedy, row.CopyText = text, row.Value
+	} else if value := txtValuePattern.FindString(p.Remedy); value != "" {
+		row.Remedy, row.CopyText = strings.TrimSuffix(p.Remedy, value), value
+	} else if text, ok := strings.CutSuffix(p.Remedy, row.Name); ok {
+		row.Remedy, row.CopyText = text, row.Name
 	}
 }
 
-// Message codes that the page's logic depends on.
-const (
-	statusPropagating = "status-propagating" // the customer only has to wait
-	statusConflict    = "status-conflict"
-
-	statusMissing = "status-missing"
-
-	adviceAddInOtherZone = "record-at-wrong-provider" // the record belongs in another zone
-)
-
-// setAdvice sets the row's problem and remedy, and splits off a trailing name or value for the copy
-// button.
-func (row *recordRow) setAdvice(r *api.Record, l *i18n.Language) {
-	m := i18n.Message{Text: r.Advice}
-	if r.AdviceData != nil {
-		m.Code, m.Values = r.AdviceData.MessageCode, maps.Clone(r.AdviceData.MessageArgs)
-		if strings.TrimSuffix(m.Values["value"], ".") == strings.TrimSuffix(r.Value, ".") {
-			m.Values["value"] = row.Value // the row may show another record type than r
+// countRows returns the number of rows whose status has the given message code.
+func (v *setupView) countRows(statusCode string) (n int) {
+	for _, r := range v.Records {
+		if r.StatusCode == statusCode {
+			n++
 		}
 	}
-	row.Problem, row.Remedy = l.FormatProblemAndRemedy(m)
-	text := &row.Remedy
-	if *text == "" {
-		text = &row.Problem
-	}
-	for _, name := range []string{"value", "name"} {
-		if copyText := m.Values[name]; copyText != "" && strings.HasSuffix(*text, copyText) {
-			*text, row.CopyText = strings.TrimSuffix(*text, copyText), copyText
-			return
-		}
-	}
+	return n
 }
 
 // A conflictRow is an existing record that a delegation would hide.
@@ -173,19 +177,11 @@ type conflictRow struct {
 	FullName          string
 }
 
-// delegationConflicts returns the records that a delegation would hide. They come from the
-// preflight check, or else from the last DNS check, which may be newer. NS records are omitted,
+// delegationConflicts returns the records that a delegation would hide. NS records are omitted,
 // because the record table covers them. If there are names below the domain that could not be
 // listed, the result has one placeholder row.
 func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
-	var existing []api.ExistingRecord
-	if s.Preflight != nil {
-		existing = s.Preflight.ConflictingRecords
-	}
-	if r := s.Domain.Records; len(existing) == 0 && len(r) > 0 && isNameInUse(&r[0]) {
-		existing = []api.ExistingRecord{{Name: r[0].Name, Records: strings.Split(r[0].ObservedAnswer, ", ")}}
-	}
-	for _, e := range existing {
+	for _, e := range s.Conflicts {
 		name := e.Name
 		if short, ok := strings.CutSuffix(e.Name, "."+s.Zone); ok {
 			name = short
@@ -206,16 +202,11 @@ func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 			list = append(list, row)
 		}
 	}
-	if p := s.Preflight; p != nil && p.SubdomainPresence == "some" && len(list) == 0 {
-		list = append(list, conflictRow{Name: "… ." + strings.TrimSuffix(p.Domain, "."+s.Zone), Value: l.Text("unlisted"), EffectCode: "effect-other"})
+	if s.Domain.HasProblem("preflight_existing_subdomains") && len(list) == 0 {
+		name := "… ." + strings.TrimSuffix(s.Domain.Name, "."+s.Zone)
+		list = append(list, conflictRow{Name: name, Value: l.Text("unlisted"), EffectCode: "effect-other"})
 	}
 	return list
-}
-
-// isNameInUse reports whether the last DNS check found other records at r's name that may still be
-// needed.
-func isNameInUse(r *api.Record) bool {
-	return r.Fix == api.FixOther && r.AdviceData != nil && strings.HasPrefix(r.AdviceData.MessageCode, "conflict-")
 }
 
 // WouldBreakMail reports whether the delegation would hide an MX record.

@@ -167,7 +167,7 @@ func setupPath(r *http.Request, params pageParams) string {
 }
 
 // serveDNSCheck checks the customer's DNS and renders the result directly. After a redirect, the
-// page might show the leader's older scheduled check.
+// page might come from a node that does not have it yet.
 func (h *Handler) serveDNSCheck(w http.ResponseWriter, r *http.Request) {
 	s, err := h.apiClient(r).CheckSetup(r.Context())
 	if err != nil {

@@ -15,7 +15,6 @@ import (
 	"golang.org/x/net/html/atom"
 
 	"authd/api"
-	"authd/internal/i18n"
 	"authd/internal/webui/webuitest"
 )
 
@@ -31,281 +30,6 @@ func newFakeHandler(t testing.TB, f *webuitest.FakeAPI) http.Handler {
 	return webuitest.Handler(t, h)
 }
 
-const domainID = "5yga6p4qinol7qu4nyp72ou2bu"
-
-func timeAgo(d time.Duration) *time.Time { t := webuitest.Now().Add(-d); return &t }
-
-// delegatedSetup returns a delegated domain whose customer has added no records yet.
-func delegatedSetup() *api.Setup {
-	ns := func(server string) api.Record {
-		value := domainID + "." + server + ".p-dns.example."
-		return api.Record{
-			Name: "send.initech.example", RelativeName: "send", Type: "NS", Value: value, TTL: 3600, Purpose: api.PurposeDelegation, Status: api.RecordMissing,
-			Fix: api.FixAdd,
-		}
-	}
-	return &api.Setup{
-		Appearance: api.Appearance{
-			Name: "Acme", Color: "#1d56c9", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", HelpContact: "help@acme.example",
-			Tagline: "Your newsletters and receipts then come from your own name.", TaglineLanguage: "en", SetupBaseURL: "https://setup.acme.example",
-		},
-		TenantName: "Initech", FromDomain: "initech.example", Zone: "initech.example", DNSProvider: "GoDaddy", AvailableModes: []api.DomainMode{api.ModeDelegated, api.ModeCNAME},
-		Domain: api.Domain{
-			Domain: "send.initech.example", Tenant: "initech", Mode: api.ModeDelegated, ID: domainID, State: api.DomainPending, RegisteredDomain: "initech.example",
-			Records: []api.Record{ns("ns1"), ns("ns2")}, DNSCheck: &api.DNSCheck{LastCheckAt: timeAgo(20 * time.Second), NextCheckAt: timeAgo(-40 * time.Second)},
-		},
-		Preflight: &api.DNSPreflight{
-			Notes:     []string{i18n.NewMessage("provider-appends-zone", "provider", "GoDaddy").Text},
-			NotesData: []api.AdviceData{{MessageCode: "provider-appends-zone", MessageArgs: map[string]string{"provider": "GoDaddy"}}},
-		},
-		LinkExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
-	}
-}
-
-// cnameSetup returns a domain in CNAME mode whose customer has added three of five records.
-func cnameSetup() *api.Setup {
-	s := delegatedSetup()
-	s.Domain.Mode = api.ModeCNAME
-	s.Domain.State = api.DomainVerified
-	s.DNSProvider = "Gandi"
-	s.NeedsTrailingDot = true
-	s.Preflight = &api.DNSPreflight{}
-	s.Domain.Records, s.CanSend = nil, true
-	add := func(host, rrType, value string, purpose api.RecordPurpose, status api.RecordStatus) {
-		r := api.Record{Name: host + ".send.initech.example", RelativeName: host + ".send", Type: rrType, Value: value, Purpose: purpose, Status: status}
-		if status == api.RecordMissing {
-			r.Fix = api.FixAdd
-		}
-		s.Domain.Records = append(s.Domain.Records, r)
-	}
-	add("acme1._domainkey", "CNAME", "k1."+domainID+".dkim.p-dns.example.", api.PurposeDKIM, api.RecordFound)
-	add("acme2._domainkey", "CNAME", "k2."+domainID+".dkim.p-dns.example.", api.PurposeDKIM, api.RecordFound)
-	add("acme3._domainkey", "CNAME", "k3."+domainID+".dkim.p-dns.example.", api.PurposeDKIM, api.RecordFound)
-	add("acme-bounce", "CNAME", domainID+".bounce.p-dns.example.", api.PurposeBounce, api.RecordMissing)
-	add("links", "CNAME", domainID+".click.p-dns.example.", api.PurposeTracking, api.RecordMissing)
-	return s
-}
-
-// withFoundRecords marks the records with the given indexes as found, and the domain as verified.
-func withFoundRecords(s *api.Setup, records ...int) *api.Setup {
-	for _, i := range records {
-		r := &s.Domain.Records[i]
-		r.Status = api.RecordFound
-		r.Fix = ""
-		r.Advice = ""
-		r.AdviceData = nil
-		r.ObservedAnswer = ""
-		r.StatusSince = timeAgo(3 * time.Minute)
-	}
-	s.Domain.State, s.CanSend = api.DomainVerified, true
-	return s
-}
-
-// setAdvice sets the advice of r as the API would.
-func setAdvice(r *api.Record, m i18n.Message) {
-	r.Advice = m.Text
-	r.AdviceData = &api.AdviceData{MessageCode: m.Code, MessageArgs: m.Values}
-}
-
-func addNote(d *api.Domain, m i18n.Message) {
-	d.DNSWarnings = append(d.DNSWarnings, m.Text)
-	d.DNSWarningsData = append(d.DNSWarningsData, api.AdviceData{MessageCode: m.Code, MessageArgs: m.Values})
-}
-
-// withMisconfiguredRecord marks record i as misconfigured.
-func withMisconfiguredRecord(s *api.Setup, i int, fix api.RecordFix, response string, advice i18n.Message) *api.Setup {
-	r := &s.Domain.Records[i]
-	r.Fix, r.ObservedAnswer = fix, response
-	setAdvice(r, advice)
-	if response != "" {
-		r.Status = api.RecordIncorrect
-	}
-	return s
-}
-
-func withChange(s *api.Setup, change func(*api.Setup)) *api.Setup { change(s); return s }
-
-// goldenPageStates returns the states that a customer may see, keyed by the name of their golden
-// file.
-func goldenPageStates() map[string]struct {
-	*api.Setup
-	query string
-} {
-	type state = struct {
-		*api.Setup
-		query string
-	}
-	key := "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
-	oneClick := func(s *api.Setup) {
-		s.OneClickURL = "https://dcc.godaddy.example/apply?domain=initech.example&host=send"
-	}
-	mailConflict := func(s *api.Setup) {
-		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
-		for i := range s.Domain.Records {
-			withMisconfiguredRecord(s, i, api.FixOther, "MX 10 mail.initech.example.", i18n.NewMessage("conflict-delegation-mx", "host", "send.initech.example"))
-			s.Domain.Records[i].Status = api.RecordMissing
-		}
-		s.Preflight.Notes = append(s.Preflight.Notes, i18n.NewMessage("preflight-existing-mx", "name", "send.initech.example").Text)
-		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{MessageCode: "preflight-existing-mx", MessageArgs: map[string]string{"name": "send.initech.example"}})
-	}
-	return map[string]state{
-		"one-click":                            {withChange(delegatedSetup(), oneClick), ""},
-		"declined":                             {withChange(delegatedSetup(), oneClick), "?declined"},
-		"returned":                             {withFoundRecords(withChange(delegatedSetup(), oneClick), 0), "?returned"},
-		"delegation":                           {delegatedSetup(), ""},
-		"another-account":                      {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.UsedByOtherTenant = true }), ""},
-		"another-account-and-a-missing-record": {withChange(cnameSetup(), func(s *api.Setup) { s.UsedByOtherTenant = true }), ""},
-		"cnames":                               {cnameSetup(), ""},
-		"cname-mode-only": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State = api.DomainPending
-			s.Domain.Records = s.Domain.Records[3:]
-			s.AvailableModes = []api.DomainMode{api.ModeCNAME}
-		}), ""},
-		"txt-key-done":                {withChange(withFoundRecords(cnameSetup(), 0, 3, 4), func(s *api.Setup) { s.Domain.Records[0].TXTKey = key }), ""},
-		"name-has-zone-twice":         {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-has-zone-twice", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
-		"name-and-value-exchanged":    {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-and-value-swapped", "name", "send", "value", delegatedSetup().Domain.Records[1].Value)), ""},
-		"old-values":                  {withMisconfiguredRecord(withMisconfiguredRecord(cnameSetup(), 3, api.FixValue, "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-outdated", "value", domainID+".bounce.p-dns.example.")), 4, api.FixType, `TXT "click"`, i18n.NewMessage("wrong-type-txt", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
-		"propagating":                 {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixWait, "", i18n.NewMessage("record-not-on-all-nameservers", "zone", "initech.example")), ""},
-		"conflict-with-mail":          {withChange(delegatedSetup(), mailConflict), ""},
-		"conflict-found-by-dns-check": {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Preflight.ConflictingRecords = nil }), ""},
-		"conflict-without-other-mode": {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.AvailableModes = []api.DomainMode{api.ModeDelegated} }), ""},
-		"nameservers-unreachable": {withChange(delegatedSetup(), func(s *api.Setup) {
-			for i := range s.Domain.Records {
-				r := &s.Domain.Records[i]
-				r.Status, r.Fix = api.RecordUnknown, ""
-				setAdvice(r, i18n.NewMessage("nameservers-unreachable"))
-			}
-		}), ""},
-		"not-checked-yet": {withChange(delegatedSetup(), func(s *api.Setup) {
-			s.Domain.DNSCheck = nil
-			s.DNSProvider = ""
-			s.Preflight = nil
-			for i := range s.Domain.Records {
-				s.Domain.Records[i].Status = api.RecordUnknown
-				s.Domain.Records[i].Fix = ""
-				s.Domain.Records[i].Advice = ""
-			}
-		}), ""},
-		"known-panel": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.DNSProvider = "Cloudflare"
-			s.NeedsTrailingDot = false
-			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://cloudflare.example/help", FieldLabels: map[string]string{"CNAME": "Target", "TXT": "Content"}}
-		}), ""},
-		"provider-cannot-delegate": {withChange(delegatedSetup(), func(s *api.Setup) {
-			s.DNSProvider = "Hostinger"
-			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://hostinger.example/help", FieldLabels: map[string]string{"name": "Host"}, DelegationUnsupported: true}
-			m := i18n.NewMessage("provider-no-ns-support", "provider", "Hostinger")
-			s.Preflight.Notes = []string{m.Text}
-			s.Preflight.NotesData = []api.AdviceData{{MessageCode: m.Code, MessageArgs: m.Values}}
-		}), ""},
-		"one-went-missing": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].ObservedAnswer = "" }), ""},
-		"conflict-with-website": {withChange(delegatedSetup(), func(s *api.Setup) {
-			for i := range s.Domain.Records {
-				withMisconfiguredRecord(s, i, api.FixOther, "CNAME www.shops.example.", i18n.NewMessage("conflict-delegation", "host", "send.initech.example"))
-			}
-		}), ""},
-		"names-have-zone-twice": {func() *api.Setup {
-			advice := i18n.NewMessage("name-has-zone-twice", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")
-			return withMisconfiguredRecord(withMisconfiguredRecord(delegatedSetup(), 0, api.FixName, "", advice), 1, api.FixName, "", advice)
-		}(), ""},
-		"key-in-quotes": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State = api.DomainDegraded
-			s.CanSend = false
-			for i := range s.Domain.Records {
-				r := &s.Domain.Records[i]
-				r.Status, r.Fix = api.RecordMissing, api.FixAdd
-			}
-			withMisconfiguredRecord(s, 0, api.FixValue, `TXT "„v=DKIM1`, i18n.NewMessage("key-has-extra-characters", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
-		}), ""},
-		"all-names-have-zone-twice": {withAllNamesWrong(withChange(cnameSetup(), oneClick), "name-has-zone-twice"), ""},
-		"all-names-without-underscore-and-one-old-value": {
-			withMisconfiguredRecord(withAllNamesWrong(cnameSetup(), "name-without-underscore"), 4, api.FixValue, "CNAME old.click.p-dns.example.", i18n.NewMessage("value-outdated", "value", domainID+".click.p-dns.example.")), ""},
-		"all-values-have-zone-appended": {func() *api.Setup {
-			s := delegatedSetup()
-			for i, r := range s.Domain.Records {
-				withMisconfiguredRecord(s, i, api.FixValue, "NS "+r.Value+"initech.example.", i18n.NewMessage("value-without-trailing-dot", "zone", "initech.example", "value", r.Value))
-			}
-			return s
-		}(), ""},
-		"degraded-with-one-click":   {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
-		"one-went-missing-by-click": {withChange(withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3), oneClick), func(s *api.Setup) { s.Domain.Records[4].ObservedAnswer = "" }), ""},
-		"repaired-and-propagating":  {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), "?returned"},
-		"degraded":                  {withChange(delegatedSetup(), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
-		"dns-at-other-provider": {withChange(delegatedSetup(), func(s *api.Setup) {
-			addNote(&s.Domain, i18n.NewMessage("dns-at-other-provider", "zone", "initech.example", "provider", "ns1.old.example, ns2.old.example"))
-		}), ""},
-		"domainkey-delegated-elsewhere": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State = api.DomainPending
-			s.CanSend = false
-			for i := range s.Domain.Records {
-				r := &s.Domain.Records[i]
-				r.Status, r.Fix = api.RecordMissing, api.FixAdd
-				if r.Purpose == api.PurposeDKIM {
-					selector, _, _ := strings.Cut(r.RelativeName, ".")
-					withMisconfiguredRecord(s, i, api.FixOther, "", i18n.NewMessage("record-at-wrong-provider", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
-					r.Zone = "_domainkey.send.initech.example"
-					r.RelativeName = selector
-				}
-			}
-			addNote(&s.Domain, i18n.NewMessage("dns-at-other-provider", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
-		}), ""},
-		"awaiting-verification": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.Domain.State = api.DomainPending }), ""},
-		"preexisting-txt-key": {withChange(withFoundRecords(cnameSetup(), 0, 3, 4), func(s *api.Setup) {
-			s.Domain.Records[0].TXTKey = key
-			for i := 1; i < 3; i++ {
-				s.Domain.Records[i].Status = api.RecordMissing
-				s.Domain.Records[i].Fix = api.FixAdd
-			}
-		}), ""},
-		"preexisting-txt-key-obsolete": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
-			r := &s.Domain.Records[0]
-			r.SafeToDelete = true
-			r.Fix = api.FixType
-			setAdvice(r, i18n.NewMessage("wrong-type-txt", "type", r.Type, "name", r.RelativeName, "value", r.Value))
-		}), ""},
-		"done-with-a-hint": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
-			addNote(&s.Domain, i18n.NewMessage("dmarc-missing", "zone", "initech.example", "name", "_dmarc", "value", "v=DMARC1; p=none"))
-		}), ""},
-		"done-and-a-mistyped-record-is-left": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
-			addNote(&s.Domain, i18n.NewMessage("record-obsolete", "type", "NS", "name", "send.initech.example.initech.example", "value", domainID+".ns1.p-dns.example"))
-		}), ""},
-		"done-mail-status-unknown": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.CanSend = false }), ""},
-		"subdomains-unlistable": {withChange(delegatedSetup(), func(s *api.Setup) {
-			s.Preflight = &api.DNSPreflight{Domain: s.Domain.Domain, Zone: s.Zone, SubdomainPresence: "some"}
-		}), ""},
-		"subdomains-unknown": {withChange(delegatedSetup(), func(s *api.Setup) {
-			s.Preflight = &api.DNSPreflight{Domain: s.Domain.Domain, Zone: s.Zone, SubdomainPresence: "unknown"}
-		}), ""},
-		"done-negative-cache": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
-			visible := webuitest.Now().Add(50 * time.Minute)
-			s.CanSend, s.Domain.RecordsVisibleAt = false, &visible
-		}), ""},
-		"done":                  {withFoundRecords(delegatedSetup(), 0, 1), ""},
-		"done-cnames":           {withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), ""},
-		"done-with-dmarc-cname": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.DMARCCNAMETarget = "_dmarc.reports.p-dns.test" }), ""},
-		"international": {withChange(delegatedSetup(), func(s *api.Setup) {
-			s.Zone = "xn--bcher-kva.example"
-			s.FromDomain = "xn--bcher-kva.example"
-			s.Domain.Domain = "xn--caf-dma.xn--bcher-kva.example"
-			for i := range s.Domain.Records {
-				s.Domain.Records[i].Name = s.Domain.Domain
-				s.Domain.Records[i].RelativeName = "xn--caf-dma"
-			}
-		}), ""},
-	}
-}
-
-// withAllNamesWrong gives every record a wrong name, with the same advice code.
-func withAllNamesWrong(s *api.Setup, code string) *api.Setup {
-	s.Domain.State, s.CanSend = api.DomainPending, false
-	for i := range s.Domain.Records {
-		r := &s.Domain.Records[i]
-		withMisconfiguredRecord(s, i, api.FixName, "", i18n.NewMessage(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.RelativeName))
-		r.Status = api.RecordMissing
-	}
-	return s
-}
-
 // The operator writes the tagline in one language, and pages in other languages must not show it.
 func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 	const text = "Ihre Newsletter kommen dann unter Ihrem Namen an."
@@ -316,7 +40,7 @@ func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 		s := delegatedSetup()
 		s.Appearance.Tagline = text
 		s.Appearance.TaglineLanguage = c.taglineLanguage
-		for _, state := range []api.DomainState{api.DomainPending, api.DomainDegraded} {
+		for _, state := range []api.DomainState{api.DomainPending, api.DomainLost} {
 			s.Domain.State = state
 			body := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret?language="+c.page, nil).Body.String()
 			if shown := strings.Contains(body, text); shown != c.shown {
@@ -334,14 +58,18 @@ func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 func TestSetupPagesMatchGoldenFiles(t *testing.T) {
 	for name, state := range goldenPageStates() {
 		t.Run(name, func(t *testing.T) {
-			h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state.Setup}})
-			w := webuitest.Browse(h, "/s/secret"+state.query, nil)
+			h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state}})
+			w := webuitest.Browse(h, "/s/secret"+goldenQueries[name], nil)
 			if w.Code != http.StatusOK {
 				t.Fatalf("status = %d, want 200: %s", w.Code, w.Body)
 			}
 			root := webuitest.Parse(t, w.Body.String())
 			checkPageInvariants(t, root)
-			compareGolden(t, name, webuitest.Text(root))
+			text := webuitest.Text(root)
+			compareGolden(t, name, text)
+			if strings.Contains(text, "All set") != (state.Domain.Status == api.StatusReady) {
+				t.Errorf("the page disagrees with the status %s", state.Domain.Status)
+			}
 		})
 	}
 }
@@ -495,7 +223,7 @@ func TestModeFormWorksWithoutJavaScript(t *testing.T) {
 }
 
 func TestCheckRendersFreshResult(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": withFoundRecords(delegatedSetup(), 0, 1)}}
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": delegatedSetup(verified, found(0, 1))}}
 	h := newFakeHandler(t, f)
 	if w := webuitest.Browse(h, "/s/secret/check?returned", url.Values{}); w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "All set") {
 		t.Errorf("POST check = %d, want 200 and the completed page: %s", w.Code, w.Body)
@@ -554,12 +282,12 @@ func TestGETRequestsChangeNothing(t *testing.T) {
 // This test puts markup and javascript: URLs in every field that users or their DNS control.
 func TestHostileInputIsEscaped(t *testing.T) {
 	const evil = `"><script>alert(1)</script><a href='javascript:alert(1)'>`
-	s := withMisconfiguredRecord(delegatedSetup(), 0, api.FixValue, "TXT "+evil, i18n.NewMessage("value-outdated", "value", evil))
+	s := delegatedSetup(broken(0, api.FixValue, "TXT "+evil, "value-outdated", "value", evil))
 	s.TenantName = evil
 	s.DNSProvider = evil
 	s.Zone = evil
 	s.FromDomain = evil
-	s.Domain.Domain = evil
+	s.Domain.Name = evil
 	s.Domain.Records[1].Name = evil
 	s.Domain.Records[1].Value = evil
 	s.Appearance = api.Appearance{TaglineLanguage: "en", Name: evil, HomeURL: "javascript:alert(1)", HelpContact: "javascript:alert(1)", ReturnURL: "javascript:alert(1)", Tagline: evil, Logo: evil}
@@ -596,7 +324,7 @@ func TestHelpLinkOpensOutsideFrame(t *testing.T) {
 		s.Appearance.HelpContact = c.help
 		s.FrameAncestors = strings.Fields(c.frames)
 		s.AvailableModes = []api.DomainMode{api.ModeDelegated}
-		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
+		s.Conflicts = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
 		root := webuitest.Parse(t, webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret", nil).Body.String())
 		links := webuitest.FindAll(root, func(n *html.Node) bool {
 			return n.DataAtom == atom.A && strings.HasSuffix(webuitest.Attr(n, "href"), c.help)

@@ -4,43 +4,46 @@ import (
 	"strconv"
 	"strings"
 
+	"authd/api"
 	"authd/internal/i18n"
 )
 
 // Heading returns the heading that names the next step. It returns "" if the customer has not
 // started yet.
 func (v *setupView) Heading() string {
-	if code := v.nextStepMessageCode(); code != "" {
-		return v.lang.Text(code, "count", strconv.Itoa(v.NumRemaining()))
-	}
-	return ""
+	numTasks := v.NumRemaining() - v.countRows(statusUnchecked) + v.NumOtherTasks
+	return v.lang.Text(v.headingCode(), "count", strconv.Itoa(numTasks), "platform", v.Appearance.Name)
 }
 
-// nextStepMessageCode returns the message code for the next step, or "" if the customer has not
-// started yet.
-func (v *setupView) nextStepMessageCode() string {
-	switch {
-	case v.NumMisconfigured > 0:
-		return "misconfigured"
-	case v.IsPropagating():
-		return "propagating"
-	case v.RecordsDisappeared():
-		return "records-lost"
-	case v.IsPartlySetUp():
-		return "incomplete"
-	case v.AwaitsVerification():
+// headingCode returns the message code of the heading for a domain that is not ready, or "" if the
+// customer has not started yet. The status decides, and the rows only choose the wording.
+func (v *setupView) headingCode() string {
+	switch status := v.Domain.Status; {
+	case status == api.StatusNeedsOperator:
+		return "needs-operator"
+	case status == api.StatusWaiting && v.NumRemaining() == 0:
 		return "verifying"
+	case status == api.StatusWaiting:
+		return "rechecking"
+	case v.NumMisconfigured > 0, v.NumOtherTasks > 0:
+		return "misconfigured"
+	case v.countRows(statusPropagating) == v.NumRemaining():
+		return "propagating"
+	case v.Domain.VerifiedAt == nil:
+		return ""
+	case v.NumFound == 0 && !v.Domain.CanSend():
+		return "records-lost"
 	}
-	return ""
+	return "incomplete"
 }
 
 // LeadText returns the paragraph below the heading, which explains the next step. It returns "" if
 // the one-click button is the first step.
 func (v *setupView) LeadText() string {
 	platform := v.Appearance.Name
-	if code := v.nextStepMessageCode(); code != "" {
+	if code := v.headingCode(); code != "" {
 		lead := v.lang.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone, "domain", v.SendsAs)
-		if (code == "incomplete" || code == "misconfigured") && v.CanSend {
+		if v.Domain.CanSend() {
 			return v.lang.Text("can-send", "platform", platform) + " " + lead
 		}
 		return lead
@@ -82,22 +85,16 @@ func sameLanguage(a, b string) bool {
 
 // A checkSummary is the combined status of all records.
 type checkSummary struct {
-	Class, Text     string
+	Text            string
 	IsPrimaryAction bool // checking again is the customer's next step
 }
 
 // Summary returns the combined status of all records.
 func (v *setupView) Summary() checkSummary {
-	s := checkSummary{Class: "wait", IsPrimaryAction: !v.OffersOneClick() && !v.IsWaiting()}
-	unknown := 0
-	for _, r := range v.Records {
-		if r.Class == "warn" {
-			unknown++
-		}
-	}
+	s := checkSummary{IsPrimaryAction: !v.OffersOneClick() && !v.IsWaiting()}
 	switch {
-	case unknown > 0 && unknown == len(v.Records):
-		s.Class, s.Text = "warn", v.lang.Text("status-unreachable")
+	case v.countRows(statusUnchecked) == len(v.Records):
+		s.Text = v.lang.Text(statusUnchecked)
 	case v.NumFound > 0 || v.NumMisconfigured > 0:
 		s.Text = v.lang.Text("some-found", "found", strconv.Itoa(v.NumFound), "count", strconv.Itoa(len(v.Records)))
 	default:

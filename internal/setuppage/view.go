@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 
+	"golang.org/x/net/publicsuffix"
+
 	"authd/api"
 	"authd/internal/i18n"
 )
@@ -41,8 +43,10 @@ type setupView struct {
 	Records          []recordRow
 	NumFound         int
 	NumMisconfigured int
-	// SharedProblems holds the misconfigurations that several records have in common.
-	SharedProblems []sharedProblem
+	// Callouts holds the problems that concern several records or none. The customer must solve
+	// NumOtherTasks of the latter.
+	Callouts      []callout
+	NumOtherTasks int
 	// Conflicts holds the existing records that a delegation would hide.
 	Conflicts []conflictRow
 }
@@ -58,7 +62,7 @@ type modeChoice struct {
 func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.Language) *setupView {
 	v := &setupView{
 		Setup: s, Params: params, LinkSecret: linkSecret, lang: l, Mode: string(s.Domain.Mode),
-		Name: unicodeName(s.Domain.Domain), SendsAs: unicodeName(s.FromDomain), Zone: unicodeName(s.Zone),
+		Name: unicodeName(s.Domain.Name), SendsAs: unicodeName(s.FromDomain), Zone: unicodeName(s.Zone),
 	}
 	v.ProviderName = s.DNSProvider
 	if v.ProviderName == "" {
@@ -94,18 +98,12 @@ func (v *setupView) RefreshSeconds() int {
 // HasStarted reports whether the customer is past the first step, and now has to fix or complete
 // the records, or wait.
 func (v *setupView) HasStarted() bool {
-	return v.NumMisconfigured > 0 || v.RecordsDisappeared() || v.IsPartlySetUp() || v.IsWaiting()
-}
-
-// IsPropagating reports whether all remaining records have been added but have not reached every
-// name server yet.
-func (v *setupView) IsPropagating() bool {
-	return v.NumRemaining() > 0 && !slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.Class != "good" && r.StatusCode != statusPropagating })
+	return v.headingCode() != ""
 }
 
 // OffersOneClick reports whether the page offers to let the DNS provider add or repair the records.
 func (v *setupView) OffersOneClick() bool {
-	return v.OneClickURL != "" && !v.IsWaiting() && !v.HasConflict()
+	return v.OneClickURL != "" && !v.IsWaiting()
 }
 
 // OneClickHost returns the host that the one-click button links to. The page shows it, because it
@@ -121,75 +119,22 @@ func (v *setupView) OneClickHost() string {
 // HasConflict reports whether existing records occupy a required name. Another setup mode may avoid
 // the conflict.
 func (v *setupView) HasConflict() bool {
-	return slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.StatusCode == statusConflict })
+	return v.countRows(statusConflict) > 0
 }
 
-// Hints returns advice about adding the records.
-func (v *setupView) Hints() (list []string) {
-	if v.Preflight != nil {
-		list = append(list, translateAdvice(v.lang, v.Preflight.Notes, v.Preflight.NotesData)...)
-	}
-	warnings := v.WildcardWarnings()
-	return slices.DeleteFunc(list, func(hint string) bool { return slices.Contains(warnings, hint) })
+// IsWaiting reports whether the customer can only wait.
+func (v *setupView) IsWaiting() bool {
+	code := v.headingCode()
+	return code == "verifying" || code == "propagating"
 }
-
-// WildcardWarnings returns the notes about names that the customer's wildcard would stop matching.
-// Without a preflight result, it says what has not been checked.
-func (v *setupView) WildcardWarnings() (list []string) {
-	if v.Preflight == nil && v.Domain.MayRelyOnWildcard() {
-		list = append(list, v.lang.Format(i18n.NewMessage("preflight-wildcard-unchecked", "name", v.Domain.Domain)))
-		if v.Mode == modeDelegated {
-			list = append(list, v.lang.Format(i18n.NewMessage("preflight-subdomains-unknown", "name", v.Domain.Domain)))
-		}
-	}
-	if p := v.Preflight; p != nil && len(p.InheritedRecords) > 0 {
-		for i, text := range translateAdvice(v.lang, p.Notes, p.NotesData) {
-			if strings.HasPrefix(p.NotesData[i].MessageCode, "preflight-wildcard-") {
-				list = append(list, text)
-			}
-		}
-	}
-	return list
-}
-
-// IsWaiting reports whether the customer only has to wait for propagation or verification.
-func (v *setupView) IsWaiting() bool { return v.IsPropagating() || v.AwaitsVerification() }
 
 // IsComplete reports whether the setup is finished.
-func (v *setupView) IsComplete() bool { return v.Domain.IsSetupComplete() }
-
-// FoundRecords returns the rows of the records that were found in DNS.
-func (v *setupView) FoundRecords() (list []recordRow) {
-	for _, r := range v.Records {
-		if r.Class == "good" {
-			list = append(list, r)
-		}
-	}
-	return list
-}
-
-// RecordsDisappeared reports whether records that were found earlier are now missing.
-func (v *setupView) RecordsDisappeared() bool {
-	return v.NumRemaining() > 0 && !v.Domain.Unresolvable && (v.Domain.State == api.DomainDegraded || v.Domain.State == api.DomainRecordsLost)
-}
-
-// IsPartlySetUp reports whether the domain is verified but some records are missing.
-func (v *setupView) IsPartlySetUp() bool {
-	return v.Domain.State == api.DomainVerified && v.NumFound > 0 && slices.ContainsFunc(v.Records, func(r recordRow) bool {
-		return r.StatusCode == statusMissing
-	})
-}
+func (v *setupView) IsComplete() bool { return v.Domain.Status == api.StatusReady }
 
 // FoundNothing reports whether a customer who adds records by hand has no correct or misconfigured
 // record yet. The page then suggests why.
 func (v *setupView) FoundNothing() bool {
-	return !v.OffersOneClick() && v.NumFound == 0 && v.NumMisconfigured == 0 && slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.StatusCode == statusMissing })
-}
-
-// AwaitsVerification reports whether all records were found but authd has not verified the domain
-// yet.
-func (v *setupView) AwaitsVerification() bool {
-	return v.NumRemaining() == 0 && !v.IsComplete()
+	return !v.OffersOneClick() && v.NumFound == 0 && v.NumMisconfigured == 0 && v.countRows(statusMissing) > 0
 }
 
 // NumRemaining returns the number of records that the customer must still add or fix.
@@ -274,12 +219,19 @@ func (v *setupView) ViewID() string {
 // DelegatesWholeDomain reports whether the delegated name is the customer's registrable domain, so
 // that all existing records would be hidden.
 func (v *setupView) DelegatesWholeDomain() bool {
-	return v.Mode == modeDelegated && v.Domain.Domain == v.Domain.RegisteredDomain
+	registered, _ := publicsuffix.EffectiveTLDPlusOne(v.Domain.Name)
+	return v.Mode == modeDelegated && v.Domain.Name == registered
 }
 
 // KeepsOtherRecords reports whether the setup is known not to affect the customer's other records.
 func (v *setupView) KeepsOtherRecords() bool {
-	return v.Mode != modeDelegated || v.NumFound > 0 || v.Preflight != nil && v.Preflight.IsConflictFree()
+	return !slices.ContainsFunc(v.Domain.Problems, api.DomainProblem.IsAboutExistingRecords)
+}
+
+// ReceivesBounces reports whether the customer's records lead returned mail to the platform.
+func (v *setupView) ReceivesBounces() bool {
+	isBounce := func(r api.Record) bool { return r.Purpose == api.PurposeBounce }
+	return v.Mode == modeDelegated || slices.ContainsFunc(v.Domain.Records, isBounce)
 }
 
 // TrackingHost returns the name of the link tracking host, or "" if its record has not been found.
@@ -292,36 +244,29 @@ func (v *setupView) TrackingHost() string {
 	return ""
 }
 
-// Notes returns the advice about other records in the customer's DNS, except the notes that have
-// their own place on the page.
-func (v *setupView) Notes() []string {
-	return v.filterNotes(func(code string) bool { return code != noteOtherDNSProvider && code != noteLeftoverRecord })
-}
-
-// LeftoverNotes returns the advice about mistyped records that remain beside the corrected ones.
-func (v *setupView) LeftoverNotes() []string {
-	return v.filterNotes(func(code string) bool { return code == noteLeftoverRecord })
-}
-
-// OtherProviderNotes returns the advice that names the provider that really serves the domain, for
-// customers who may be editing DNS in the wrong place.
-func (v *setupView) OtherProviderNotes() []string {
-	return v.filterNotes(func(code string) bool { return code == noteOtherDNSProvider })
-}
-
-// Codes of the notes that have their own place on the page.
-const (
-	noteOtherDNSProvider = "dns-at-other-provider"
-	noteLeftoverRecord   = "record-obsolete"
-)
-
-func (v *setupView) filterNotes(keep func(code string) bool) (list []string) {
-	for i, text := range translateAdvice(v.lang, v.Domain.DNSWarnings, v.Domain.DNSWarningsData) {
-		if keep(v.Domain.DNSWarningsData[i].MessageCode) {
-			list = append(list, text)
+// Tips returns the tips that belong in the given place on the page.
+func (v *setupView) Tips(place string) (list []string) {
+	for _, p := range v.Domain.Problems {
+		if p.Severity == api.SeverityTip && placeOfTip(p) == place {
+			list = append(list, p.Text())
 		}
 	}
 	return list
+}
+
+// placeOfTip returns the name by which the templates ask for p.
+func placeOfTip(p api.DomainProblem) string {
+	switch {
+	case strings.HasPrefix(p.Code, "preflight_wildcard_"):
+		return "wildcards"
+	case strings.HasPrefix(p.Code, "preflight_"), strings.HasPrefix(p.Code, "provider_"):
+		return "hints"
+	case p.Code == "dns_at_other_provider":
+		return "provider"
+	case p.Code == "record_obsolete", p.Code == "key_copy_obsolete":
+		return "leftovers"
+	}
+	return "notes"
 }
 
 // ActionURL returns the URL of subpath below this page, with the page's query parameters.

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"authd/api"
 	"authd/internal/i18n"
 )
 
@@ -23,26 +24,28 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 		write(s.UnprovenMessageCode(), s.unprovenNoteArgs()...)
 	}
 	b.WriteString("\n")
-	published, missing := s.splitPublishedAndMissing(records)
+	missing := slices.DeleteFunc(slices.Clone(records), func(r record) bool { return r.found })
 	warnings := s.warnings()
 	done := len(missing) == 0
-	switch {
-	case !done:
-		write("text-add", "zone", s.Zone)
-	case slices.ContainsFunc(published, func(l record) bool { return l.propagating }):
-		write("propagating")
-		write("propagating-lead", "platform", s.platformName())
-	default:
-		write("text-done", "zone", s.Zone)
-	}
 	if done {
-		missing, warnings = published, nil
+		missing, warnings = records, nil
+	}
+	for _, text := range s.otherProblems() {
+		b.WriteString(singleLine(text) + "\n\n")
+	}
+	switch {
+	case s.Domain.Status == api.StatusReady:
+		write("text-done", "zone", s.Zone)
+	case done:
+		write("text-keep", "zone", s.Zone)
+	default:
+		write("text-add", "zone", s.Zone)
 	}
 	b.WriteString("\n")
 	if len(warnings) > 0 {
 		write("text-before")
-		for _, m := range warnings {
-			fmt.Fprintf(&b, "- %s\n", singleLine(l.Format(m)))
+		for _, text := range warnings {
+			fmt.Fprintf(&b, "- %s\n", singleLine(text))
 		}
 		b.WriteString("\n")
 	}
@@ -62,25 +65,24 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 	return b.String()
 }
 
-// splitPublishedAndMissing separates the published records from those that must still be added.
-// Once setup is complete, none are missing.
-func (s renderer) splitPublishedAndMissing(records []record) (published, missing []record) {
-	for _, l := range records {
-		switch {
-		case l.found:
-			published = append(published, l)
-		case !s.Domain.IsSetupComplete():
-			missing = append(missing, l)
+// otherProblems returns the problems that adding or correcting a record does not solve.
+func (s renderer) otherProblems() (list []string) {
+	for _, p := range s.Domain.Problems {
+		hasStep := slices.ContainsFunc(s.Domain.Records, func(r api.Record) bool {
+			return r.Name == p.Record && r.Fix != "" && r.Fix != api.FixWait
+		})
+		if p.Severity != api.SeverityTip && !hasStep && !slices.Contains(list, p.Text()) {
+			list = append(list, p.Text())
 		}
 	}
-	return published, missing
+	return list
 }
 
 // writePanelHints writes tips for entering the missing records in a DNS control panel.
 func (s renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing []record) {
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
 	if slices.ContainsFunc(missing, func(l record) bool {
-		return l.otherZoneAdvice == nil && l.relativeHost != l.name && l.relativeHost != "@"
+		return !l.inOtherZone && l.relativeHost != l.name && l.relativeHost != "@"
 	}) {
 		write("text-name", "zone", s.Zone)
 	}
@@ -101,14 +103,13 @@ func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r 
 		value += "."
 	}
 	prefix := strconv.Itoa(number) + "."
-	if r.otherZoneAdvice != nil { // name the zone before the record
-		where, _ := l.FormatProblemAndRemedy(*r.otherZoneAdvice)
-		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(where))
+	if r.inOtherZone { // name the zone before the record
+		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(r.problem.Message))
 		prefix = ""
 	}
 	// A customer who is told to replace other records still needs the fields.
-	if r.withheldReason != nil && !i18n.AdvisesDeletingRecord(r.withheldReason.Code) {
-		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(l.Format(*r.withheldReason)))
+	if r.nameInUse && !i18n.AdvisesDeletingRecord(i18n.MessageCode(r.problem.Code)) {
+		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(r.problem.Text()))
 		b.WriteString("\n")
 		return
 	}
@@ -119,8 +120,8 @@ func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r 
 	writeField("type", r.rrType)
 	writeField("name", r.relativeHost)
 	writeField("value", value)
-	if r.correctionAdvice != nil {
-		fmt.Fprintf(b, "   %s\n", singleLine(l.Format(*r.correctionAdvice)))
+	if r.problem != nil && !r.inOtherZone {
+		fmt.Fprintf(b, "   %s\n", singleLine(r.problem.Text()))
 	}
 	b.WriteString("\n")
 }

@@ -4,9 +4,7 @@
 package snippet
 
 import (
-	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 
 	"authd/api"
@@ -24,15 +22,13 @@ type Options struct {
 // A renderer formats the data of a setup page as snippets.
 type renderer struct{ api.Setup }
 
-// Render returns the records that a customer must add, in one of [api.SnippetFormats]. Unknown
-// fields of data may be empty. It returns an error for an unknown format, or a record whose name or
-// value cannot be written safely.
+// Render returns the records that a customer must add, in one of [api.SnippetFormats]. It returns an
+// error for an unknown format, or a record whose name or value cannot be written safely.
 func Render(data api.Setup, format string, o Options) (string, error) {
 	s := renderer{data}
-	s.Zone, s.FromDomain = cmp.Or(s.Zone, s.Domain.RegisteredDomain), cmp.Or(s.FromDomain, s.Domain.Domain)
 	records, err := s.buildRecords()
 	if err != nil {
-		return "", fmt.Errorf("render records of %q: %w", s.Domain.Domain, err)
+		return "", fmt.Errorf("render records of %q: %w", s.Domain.Name, err)
 	}
 	switch format {
 	case "text":
@@ -44,7 +40,7 @@ func Render(data api.Setup, format string, o Options) (string, error) {
 	case "route53":
 		return s.renderRoute53(records), nil
 	}
-	return "", fmt.Errorf("render records of %q: unknown format %q, want one of %s", s.Domain.Domain, format, strings.Join(api.SnippetFormats[:], ", "))
+	return "", fmt.Errorf("render records of %q: unknown format %q, want one of %s", s.Domain.Name, format, strings.Join(api.SnippetFormats[:], ", "))
 }
 
 // A record is a required DNS record, prepared for rendering. Its name and value are validated, so
@@ -52,38 +48,33 @@ func Render(data api.Setup, format string, o Options) (string, error) {
 type record struct {
 	name, relativeHost, rrType string
 	ttl                        uint32
-	target                     string // without a trailing dot
-	found                      bool
-	propagating                bool          // found, but not yet on all of the customer's name servers
-	otherZoneAdvice            *i18n.Message // advice if the name belongs to another zone, or nil
-	correctionAdvice           *i18n.Message // advice on fixing an incorrect existing record, or nil
-	withheldReason             *i18n.Message // why adding the record could collide with another; nil if it is safe
+	target                     string             // without a trailing dot
+	found                      bool               // on at least some of the customer's name servers
+	problem                    *api.DomainProblem // nil if the record was found, or only has to be added
+	inOtherZone                bool               // its name is delegated to another provider
+	nameInUse                  bool               // adding it could collide with another record
 }
 
 // buildRecords returns the validated records that the customer must add.
 func (s renderer) buildRecords() ([]record, error) {
 	var records []record
 	for _, r := range s.Domain.Records {
-		if r.TXTKey != "" {
-			continue // The copy stays until its key is revoked, and a CNAME cannot share its name.
+		rec := record{
+			name:         strings.TrimSuffix(r.Name, "."),
+			relativeHost: r.RelativeName,
+			rrType:       r.Type,
+			ttl:          r.TTL,
+			target:       strings.TrimSuffix(r.Value, "."),
+			found:        r.Status == api.RecordFound || r.Fix == api.FixWait,
 		}
-		rec := record{name: strings.TrimSuffix(r.Name, "."), rrType: r.Type, ttl: r.TTL, propagating: r.Fix == api.FixWait}
-		rec.found = rec.propagating || r.Status == api.RecordFound && !r.HasUnconfirmedFailure() && !r.SafeToDelete
-		rec.target = strings.TrimSuffix(r.Value, ".")
 		if !needsNoEscaping(rec.name) || !needsNoEscaping(rec.target) {
 			return nil, fmt.Errorf("invalid host name in record %q %s %q", r.Name, r.Type, r.Value)
 		}
-		rec.relativeHost = r.RelativeName
-		if !rec.found {
-			rec.otherZoneAdvice = otherZoneAdvice(&r)
-			if rec.otherZoneAdvice != nil {
-				rec.otherZoneAdvice.Values["type"], rec.otherZoneAdvice.Values["value"] = rec.rrType, rec.target
-			} else if slices.Contains([]api.RecordFix{api.FixName, api.FixValue, api.FixType, api.FixOther}, r.Fix) && r.AdviceData != nil {
-				rec.correctionAdvice = &i18n.Message{Code: r.AdviceData.MessageCode, Values: r.AdviceData.MessageArgs, Text: r.Advice}
-			}
-			if rec.correctionAdvice != nil && i18n.ReportsNameInUse(rec.correctionAdvice.Code) {
-				rec.withheldReason = rec.correctionAdvice
-			}
+		needsCorrection := !rec.found && r.Fix != "" && r.Fix != api.FixAdd
+		if p := s.Domain.ProblemOf(r); p != nil && needsCorrection {
+			rec.problem = p
+			rec.inOtherZone = p.Code == "record_at_wrong_provider"
+			rec.nameInUse = i18n.ReportsNameInUse(i18n.MessageCode(p.Code))
 		}
 		records = append(records, rec)
 	}

@@ -25,13 +25,14 @@ func delegatedSetup() api.Setup {
 	}
 	return api.Setup{
 		Appearance: api.Appearance{Name: "Acme", HelpContact: "help@acme.example"}, Zone: "initech.example", DNSProvider: "GoDaddy",
-		Domain:    api.Domain{Domain: "send.initech.example", RegisteredDomain: "initech.example", Records: []api.Record{ns("ns1"), ns("ns2")}},
-		Preflight: &api.DNSPreflight{}, LinkExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
+		Domain:     api.Domain{Name: "send.initech.example", Records: []api.Record{ns("ns1"), ns("ns2")}},
+		FromDomain: "send.initech.example", LinkExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
 	}
 }
 
 func cnameSetup() api.Setup {
-	s := api.Setup{Domain: api.Domain{Domain: "globex.example", RegisteredDomain: "globex.example"}, DNSProvider: "Cloudflare"}
+	s := api.Setup{Domain: api.Domain{Name: "globex.example"}, DNSProvider: "Cloudflare"}
+	s.Zone, s.FromDomain = s.Domain.Name, s.Domain.Name
 	add := func(host, rrType, value string, purpose api.RecordPurpose, status api.RecordStatus) {
 		s.Domain.Records = append(s.Domain.Records, api.Record{
 			Name: host + ".globex.example", RelativeName: host, Type: rrType, Value: value, TTL: 3600, Purpose: purpose, Status: status,
@@ -44,9 +45,26 @@ func cnameSetup() api.Setup {
 	return s
 }
 
+// addProblem adds a tip to s, and returns it.
+func addProblem(s *api.Setup, code string, pairs ...string) *api.DomainProblem {
+	p := api.DomainProblem{Code: i18n.ProblemCode(code), Severity: api.SeverityTip}
+	p.Message, p.Remedy = i18n.English().FormatProblemAndRemedy(i18n.NewMessage(code, pairs...))
+	s.Domain.Problems = append(s.Domain.Problems, p)
+	return &s.Domain.Problems[len(s.Domain.Problems)-1]
+}
+
+// breakRecord gives record i a problem, and returns its text.
+func breakRecord(s *api.Setup, i int, fix api.RecordFix, code string, pairs ...string) string {
+	r := &s.Domain.Records[i]
+	r.Status, r.Fix = api.RecordIncorrect, fix
+	p := addProblem(s, code, append(pairs, "type", r.Type, "name", r.RelativeName, "value", r.Value)...)
+	p.Record, p.Severity = r.Name, api.SeverityBlocking
+	return p.Text()
+}
+
 func TestSnippetsMatchGoldenFiles(t *testing.T) {
 	pasted := cnameSetup()
-	pasted.Domain.Records[0].TXTKey = "v=DKIM1; p=AAAA"
+	breakRecord(&pasted, 0, api.FixType, "key-copied")
 	for name, c := range map[string]struct {
 		setup api.Setup
 		o     snippet.Options
@@ -79,7 +97,7 @@ func TestSnippetsMatchGoldenFiles(t *testing.T) {
 
 func TestInstructionsReflectCurrentState(t *testing.T) {
 	s := delegatedSetup()
-	s.Preflight = &api.DNSPreflight{ConflictingRecords: []api.ExistingRecord{{Name: "send.initech.example"}}, Notes: []string{"People receive mail at send.initech.example, and our records would stop that. Choose another name."}}
+	addProblem(&s, "preflight-existing-mx", "name", s.Domain.Name)
 	out := renderText(t, s)
 	if !strings.Contains(out, "Before you begin:\n- People receive mail at") || strings.Contains(out, "stay as they are") {
 		t.Errorf("instructions lack the warning about existing mail records:\n%s", out)
@@ -87,18 +105,19 @@ func TestInstructionsReflectCurrentState(t *testing.T) {
 	for i := range s.Domain.Records {
 		s.Domain.Records[i].Status = api.RecordFound
 	}
+	s.Domain.Status = api.StatusReady
 	if done := renderText(t, s); !strings.Contains(done, "Everything is set up. Leave these records") || strings.Contains(done, "Please add") {
 		t.Errorf("instructions ask for records that already exist:\n%s", done)
 	}
-	s.Domain.Records[1].Fix = api.FixName // the last check missed the record, but the status is not updated yet
-	if changed := renderText(t, s); !strings.Contains(changed, "Please add") || strings.Contains(changed, "Everything is set up") {
-		t.Errorf("instructions report completion although a record is missing:\n%s", changed)
+	s.Domain.Status = api.StatusNeedsCustomer
+	addProblem(&s, "dmarc-strict-alignment").Severity = api.SeverityBlocking
+	if got := renderText(t, s); !strings.Contains(got, "adkim=s") || strings.Contains(got, "Everything is set up") {
+		t.Errorf("instructions report completion although DMARC stops the mail:\n%s", got)
 	}
 	s = delegatedSetup()
-	advice := i18n.NewMessage("ns-wrong-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
-	s.Domain.Records[0].Fix = api.FixValue
-	s.Domain.Records[0].AdviceData = &api.AdviceData{MessageCode: advice.Code, MessageArgs: advice.Values}
-	if got := renderText(t, s); strings.Count(got, advice.Text) != 1 {
+	breakRecord(&s, 0, api.FixAdd, "record-missing")
+	advice := breakRecord(&s, 1, api.FixValue, "ns-wrong-value", "wrong", "x.ns1.p-dns.test")
+	if got := renderText(t, s); strings.Count(got, advice) != 1 {
 		t.Errorf("instructions do not contain the advice for the incorrect record exactly once:\n%s", got)
 	}
 	s = delegatedSetup()
@@ -231,16 +250,13 @@ func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 		change  func(*api.Setup)
 		warning string // empty if no warning is expected
 	}{
-		"no conflicts":        {func(s *api.Setup) {}, ""},
-		"no preflight result": {func(s *api.Setup) { s.Preflight = nil }, "Search your DNS settings for names that end in .send.initech.example"},
+		"no conflicts": {func(s *api.Setup) {}, ""},
+		"no preflight result": {func(s *api.Setup) {
+			addProblem(s, "preflight-subdomains-unknown", "name", s.Domain.Name)
+		}, "Search your DNS settings for names that end in .send.initech.example"},
 		"existing subdomain": {func(s *api.Setup) {
-			m := i18n.NewMessage("preflight-existing-records", "name", "shop.send.initech.example")
-			s.Preflight = &api.DNSPreflight{
-				SubdomainPresence: "some", ConflictingRecords: []api.ExistingRecord{{Name: "shop.send.initech.example", Records: []string{"A 192.0.2.1"}}},
-				Notes: []string{m.Text}, NotesData: []api.AdviceData{{MessageCode: m.Code, MessageArgs: m.Values}},
-			}
+			addProblem(s, "preflight-existing-records", "name", "shop.send.initech.example")
 		}, "There are other records at shop.send.initech.example, and our records would disable them."},
-		"already verified": {func(s *api.Setup) { s.Preflight, s.Domain.State = nil, api.DomainVerified }, ""},
 	} {
 		s := delegatedSetup()
 		s.Domain.Mode = api.ModeDelegated
@@ -264,14 +280,9 @@ func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 func TestSnippetsOmitRecordsOfOtherZones(t *testing.T) {
 	s := cnameSetup()
 	r := &s.Domain.Records[1]
-	m := i18n.NewMessage("record-at-wrong-provider", "zone", "_domainkey.globex.example", "provider", "dkim.vendor.example", "type", r.Type, "name", "acme2", "value", r.Value)
-	r.Zone = m.Values["zone"]
-	r.RelativeName = m.Values["name"]
-	r.Advice = m.Text
-	r.AdviceData = &api.AdviceData{MessageCode: m.Code, MessageArgs: m.Values}
-	policy := i18n.NewMessage("dns-at-other-provider", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
-	s.Domain.DNSWarnings = []string{policy.Text}
-	s.Domain.DNSWarningsData = []api.AdviceData{{MessageCode: policy.Code, MessageArgs: policy.Values}}
+	r.Zone, r.RelativeName = "_domainkey.globex.example", "acme2"
+	breakRecord(&s, 1, api.FixOther, "record-at-wrong-provider", "zone", r.Zone, "provider", "dkim.vendor.example")
+	addProblem(&s, "dns-at-other-provider", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
 	for _, format := range api.SnippetFormats {
 		got, err := snippet.Render(s, format, snippet.Options{})
 		if err != nil {

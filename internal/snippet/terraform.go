@@ -12,7 +12,7 @@ import (
 // renderCloudflare returns Terraform for version 5 of the Cloudflare provider, whose values have no
 // trailing dot.
 func (s renderer) renderCloudflare(records []record) string {
-	zone := resourceName(s.Domain.Domain)
+	zone := resourceName(s.Domain.Name)
 	var b strings.Builder
 	b.WriteString(s.headerComments("#", records))
 	records = recordsSafeToAdd(records)
@@ -33,7 +33,7 @@ func (s renderer) renderCloudflare(records []record) string {
 
 // renderRoute53 returns Terraform for Amazon Route 53, with one resource per RRset.
 func (s renderer) renderRoute53(records []record) string {
-	zone := resourceName(s.Domain.Domain)
+	zone := resourceName(s.Domain.Name)
 	var b strings.Builder
 	b.WriteString(s.headerComments("#", records))
 	records = recordsSafeToAdd(records)

@@ -45,7 +45,7 @@ func (c Config) Client(r *http.Request, token string) *api.Client {
 		Token:         token,
 		UserAgent:     "authd-pages",
 		RetryTimeout:  2 * time.Second,
-		Language:      c.Language(r).Tag, // the API puts it in the DNS provider's return URL
+		Language:      c.Language(r).Tag, // for problems, and for the DNS provider's return URL
 	})
 	if err != nil {
 		panic(err) // the node URL above is invalid

@@ -15,37 +15,14 @@ import (
 // templateFuncs are available in the templates of every site.
 var templateFuncs = template.FuncMap{
 	"breakRecordValue": addRecordValueBreakPoints,
-	"relativeTime":     RelativeTime,
 	"breakAtDots":      BreakAtDots,
 	"initial":          initialLetter,
 	"iso":              ISOTime,
 	"logo":             newLogoView,
-	"countdown":        Countdown,
 }
 
 // ISOTime formats t in UTC, as in RFC 3339.
 func ISOTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
-
-// RelativeTime returns a time element such as "3 hours ago" or "in 2 days". The script updates it.
-func RelativeTime(now, t time.Time) template.HTML {
-	text := "just now"
-	switch d := now.Sub(t).Truncate(time.Second); {
-	case d >= time.Second:
-		text = FormatDuration(d) + " ago"
-	case d <= -time.Second:
-		text = "in " + FormatDuration(-d)
-	}
-	return template.HTML(`<time datetime="` + ISOTime(t) + `" data-relative>` + text + `</time>`)
-}
-
-// Countdown returns a time element such as "in 40 seconds", or "in a moment" once t has passed.
-func Countdown(now, t time.Time) template.HTML {
-	text := "in a moment"
-	if d := t.Sub(now).Truncate(time.Second); d >= time.Second {
-		text = "in " + FormatDuration(d)
-	}
-	return template.HTML(`<time datetime="` + ISOTime(t) + `" data-relative="countdown">` + text + `</time>`)
-}
 
 // FormatDuration formats d in English, in its largest whole unit, such as "3 hours".
 func FormatDuration(d time.Duration) string {

@@ -4,7 +4,6 @@ import (
 	"html/template"
 	"strings"
 	"testing"
-	"time"
 
 	"authd/api"
 )
@@ -30,18 +29,6 @@ func TestBrandShowsLogoOrInitial(t *testing.T) {
 		err := shared.ExecuteTemplate(&out, "brand", Page{Brand: c.Appearance})
 		if got := strings.ReplaceAll(out.String(), "&#43;", "+"); err != nil || got != c.want {
 			t.Errorf("%s: brand template = %s, %v, want %s", name, got, err, c.want)
-		}
-	}
-}
-
-func TestRelativeTime(t *testing.T) {
-	now := time.Date(2026, 12, 18, 14, 32, 30, 0, time.UTC)
-	for d, want := range map[time.Duration]string{
-		0: "just now", 900 * time.Millisecond: "just now", -time.Second: "1 second ago", -20 * time.Second: "20 seconds ago", 40 * time.Second: "in 40 seconds",
-		-90 * time.Second: "1 minute ago", 3 * time.Hour: "in 3 hours", -49 * time.Hour: "2 days ago",
-	} {
-		if got := string(RelativeTime(now, now.Add(d))); !strings.Contains(got, ">"+want+"<") {
-			t.Errorf("RelativeTime(now + %s) = %s, want %s", d, got, want)
 		}
 	}
 }

@@ -61,11 +61,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: mx-2}
             exp_annotations:
-              summary: "the agent on mx-2 is not receiving key updates: its mail server keeps signing with cached keys for at most a day"
+              summary: "the agent on mx-2 is not receiving key updates: its mail server keeps signing with cached keys for at most seven days"
               runbook: A mail server has old keys
           - exp_labels: {severity: warning, instance: mx-3, signer: mx-3}
             exp_annotations:
-              summary: "the agent on mx-3 is not receiving key updates: its mail server keeps signing with cached keys for at most a day"
+              summary: "the agent on mx-3 is not receiving key updates: its mail server keeps signing with cached keys for at most seven days"
               runbook: A mail server has old keys
       - eval_time: 40m
         alertname: AuthdAgentKeysUnavailable
@@ -133,16 +133,16 @@ tests:
     interval: 30s
     input_series:
       - {series: 'authd_issue{instance="a",code="zone_unresolvable",subject="p-dns.test",urgency="now",remedy="Look."}', values: '_x4 1 _x95'}
-      - {series: 'authd_issue{instance="a",code="mail_server_uses_revoked_keys",subject="mx1",urgency="now",remedy="Ask."}', values: '_x10 1x20 stale'}
-      - {series: 'authd_issue{instance="b",code="mail_server_uses_revoked_keys",subject="mx1",urgency="now",remedy="Ask."}', values: '_x34 1x60'}
+      - {series: 'authd_issue{instance="a",code="signer_failing",subject="mx1",urgency="now",remedy="Ask."}', values: '_x10 1x20 stale'}
+      - {series: 'authd_issue{instance="b",code="signer_failing",subject="mx1",urgency="now",remedy="Ask."}', values: '_x34 1x60'}
       - {series: 'authd_issue{instance="a",code="node_unreachable",subject="node-3",urgency="soon",remedy="Start it."}', values: '1x200'}
     alert_rule_test:
       - {eval_time: 8m, alertname: AuthdCriticalIssue, exp_alerts: []}
       - eval_time: 17m
         alertname: AuthdCriticalIssue
         exp_alerts:
-          - exp_labels: {severity: critical, code: mail_server_uses_revoked_keys, subject: mx1, remedy: Ask.}
-            exp_annotations: {summary: "mail is failing, or will fail within a day: mail_server_uses_revoked_keys mx1. Ask.", runbook: Issues and alerts}
+          - exp_labels: {severity: critical, code: signer_failing, subject: mx1, remedy: Ask.}
+            exp_annotations: {summary: "mail is failing, or will fail within a day: signer_failing mx1. Ask.", runbook: Issues and alerts}
       - {eval_time: 50m, alertname: AuthdWarningIssue, exp_alerts: []}
       - eval_time: 70m
         alertname: AuthdWarningIssue

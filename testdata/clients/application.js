@@ -7,8 +7,8 @@ const lines = require("node:readline").createInterface({ input: process.stdin })
 const read = async () => JSON.parse((await lines.next()).value ?? "null");
 const write = (message) => console.log(JSON.stringify(message));
 
-function deliver(Sender) {
-  write({ Sender });
+function deliver(From, Sender) {
+  write({ From, Sender });
   return read();
 }
 

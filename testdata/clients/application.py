@@ -12,8 +12,8 @@ exec(sys.argv[1], page)
 def write(**message):
     print(json.dumps(message), flush=True)
 
-def deliver(sender):
-    write(Sender=sender)
+def deliver(address, sender):
+    write(From=address, Sender=sender)
     return json.loads(sys.stdin.readline())
 
 for line in sys.stdin:

@@ -12,9 +12,9 @@ async function main() {
   if (added.error) throw new Error(added.error.detail);
   for (const record of added.data.records) console.log(record.type, record.name, record.value);
 
-  const rotated = await rotateKey({ path: { domain: added.data.id }, body: {} });
+  const rotated = await rotateKey({ path: { domain: added.data.id } });
   if (rotated.error) throw new Error(rotated.error.detail);
-  console.log("rotated", rotated.data.domain);
+  console.log("rotated", rotated.data.name);
 }
 
 void main();

@@ -13,7 +13,7 @@ async function main() {
   for (const record of added.data.records) console.log(record.type, record.name, record.value);
   const params = { path: { domain: added.data.id } };
   const shown = await authd.GET("/v1/domains/{domain}", { params });
-  console.log("link", added.data.setup_url, "ready", shown.data?.state === "verified");
+  console.log("link", added.data.setup_url, "ready", shown.data?.status === "ready");
   const { error } = await authd.DELETE("/v1/domains/{domain}", { params });
   if (error) throw new Error(error.detail);
   console.log("removed");

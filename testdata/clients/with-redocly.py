@@ -1,7 +1,7 @@
 # Example use of the Python client that Redocly generates.
 import os
 
-from authd import Client, NewDomain, NewWebhook, RotateRequest
+from authd import Client, NewDomain, NewWebhook
 
 client = Client(os.environ["AUTHD_ADDR"], auth={"bearer": os.environ["AUTHD_TOKEN"]})
 
@@ -11,5 +11,5 @@ added = client.add_domain(NewDomain(tenant="python", from_="python.example", mod
 for record in added.records:
     print(record.type_, record.name, record.value)
 
-rotated = client.rotate_key(added.id, RotateRequest())
-print("rotated", rotated.domain)
+rotated = client.rotate_key(added.id)
+print("rotated", rotated.name)

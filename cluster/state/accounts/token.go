@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"authd/cluster/state/apply"
+	"authd/keys"
 )
 
 // A Scope determines what an access token may do.
@@ -46,6 +47,14 @@ type AccessToken struct {
 	// MaxSignaturesPerMinute limits remote signing for this token on each node. Zero means no
 	// limit.
 	MaxSignaturesPerMinute uint32 `cbor:"12,keyasint,omitempty"`
+
+	// Tracked is set for the token of one signer that cannot enforce a lease, because it copies keys
+	// to files or to a vendor. Planned revocations wait for it, even after the token has expired.
+	Tracked bool `cbor:"13,keyasint,omitempty"`
+	// Signer is the name of that signer, or "" until it has claimed the token.
+	Signer string `cbor:"14,keyasint,omitempty"`
+	// Cursor is the key time before which it has loaded every change.
+	Cursor keys.Time `cbor:"15,keyasint,omitempty"`
 }
 
 // Token returns the access token with the given ID.
@@ -84,6 +93,15 @@ func (a *Accounts) dropToken(t *AccessToken) {
 	a.tokens.Delete(t.ID)
 	a.tokenIDByHash.Delete(string(t.Hash[:]))
 	a.checksum -= t.checksum()
+}
+
+// SetCursor stores the signer and the cursor of t, which must be a tracked token of a.
+func (a *Accounts) SetCursor(t *AccessToken, signer string, cursor keys.Time) {
+	next := *t
+	next.Signer = signer
+	next.Cursor = cursor
+	a.dropToken(t)
+	a.storeToken(&next)
 }
 
 func (t *AccessToken) checksum() apply.Checksum { return apply.HashObject(apply.SeedAccessToken, t) }
@@ -128,10 +146,16 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	return true, nil
 }
 
-// checkScope rejects an unknown scope, and a limit to one tenant that the scope would not enforce.
+// checkScope rejects an unknown scope, and options that the scope does not allow.
 func (t *AccessToken) checkScope() *apply.Rejection {
 	if t.Tenant != "" && t.Scope != ScopeSigner {
 		return apply.Invalid("tenant", "only a token with scope signer can be limited to a tenant")
+	}
+	if t.Tracked && t.Tenant != "" {
+		return apply.Invalid("tracked", "a token for one tenant cannot be tracked, because all tenants would wait")
+	}
+	if t.Tracked && (t.Scope != ScopeSigner || t.RemoteSigningOnly) {
+		return apply.Invalid("tracked", "only a signer token that fetches private keys can be tracked")
 	}
 	switch t.Scope {
 	case ScopeAdmin, ScopeApp, ScopeSupport, ScopeSigner, ScopeRead, ScopeBackup, ScopeEdgeCertificates, ScopeMetrics:
@@ -161,6 +185,7 @@ func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (chang
 	a.dropToken(t)
 	kept := a.revokedTokens[max(0, len(a.revokedTokens)+1-MaxRememberedRevokedTokens):]
 	rights := t.IdentityAndRights()
+	rights.Hash = t.Hash
 	rights.ExpiresAt = min(w.Time(), cmp.Or(t.ExpiresAt, w.Time()))
 	a.revokedTokens = append(slices.Clip(kept), rights)
 	emitTokenEvent(w, "token.revoked", t)
@@ -176,6 +201,16 @@ func (a *Accounts) RevokedToken(id string) (*AccessToken, bool) {
 		}
 	}
 	return nil, false
+}
+
+// IsRevokedSigner reports whether hash is that of a signer token that was revoked recently.
+func (a *Accounts) IsRevokedSigner(hash [32]byte) bool {
+	for i := range a.revokedTokens {
+		if t := &a.revokedTokens[i]; t.Hash == hash {
+			return t.Scope == ScopeSigner
+		}
+	}
+	return false
 }
 
 // RevokedTokens returns the rights of the recently revoked tokens, oldest first. ExpiresAt is when

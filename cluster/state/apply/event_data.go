@@ -102,9 +102,6 @@ func (e *EventData) AddTime(name string, at int64) {
 	}
 }
 
-// AddDuration adds a field with d in whole seconds.
-func (e *EventData) AddDuration(name string, d time.Duration) { e.AddInt(name, int64(d/time.Second)) }
-
 // AddList adds an array of n elements, calling writeElem to write each. It truncates long arrays
 // and omits empty ones.
 func (e *EventData) AddList(name string, n int, writeElem func(i int)) {

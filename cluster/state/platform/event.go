@@ -92,9 +92,7 @@ func addEventTaggedFields(data *apply.EventData, obj reflect.Value) {
 
 func addPolicyToEvent(data *apply.EventData, p keys.Policy) {
 	data.AddList("algorithms", len(p.Algorithms), func(i int) { data.WriteQuoted(p.Algorithms[i].String()) })
-	for _, d := range p.Durations() {
-		data.AddDuration(d.Name, *d.Value)
-	}
+	data.AddInt("rotation_days", int64(p.Days()))
 }
 
 func ifElse[T any](condition bool, yes, no T) T {

@@ -48,7 +48,7 @@ func (p *Pool) fields() apply.Fields {
 	if p == nil {
 		return nil
 	}
-	f := apply.Fields{
+	return apply.Fields{
 		"open":                          strconv.FormatBool(p.Open),
 		"spf":                           strings.Join(p.SPF, " "),
 		"spf_all":                       p.SPFAll,
@@ -66,12 +66,9 @@ func (p *Pool) fields() apply.Fields {
 		"cname_label_patterns.dkim":     p.RecordNamePattern.DKIM,
 		"cname_label_patterns.bounce":   p.RecordNamePattern.Bounce,
 		"cname_label_patterns.tracking": p.RecordNamePattern.Tracking,
-		"dkim.algorithms":               apply.FormatList(p.RotationPolicy.Algorithms, keys.Algorithm.String),
+		"algorithms":                    apply.FormatList(p.RotationPolicy.Algorithms, keys.Algorithm.String),
+		"rotation_days":                 strconv.Itoa(p.RotationPolicy.Days()),
 	}
-	for _, d := range p.RotationPolicy.Durations() {
-		f["dkim."+d.Name] = d.Value.String()
-	}
-	return f
 }
 
 func formatAddresses(list []netip.Addr) string { return apply.FormatList(list, netip.Addr.String) }

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"authd/cluster/state/apply"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -83,7 +82,7 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 		return false, r
 	}
 	old, exists := cfg.pools.Get(c.ID)
-	spec, r := c.Spec.normalize(exists && old.numCNAMEDomains > 0)
+	spec, r := c.Spec.normalize()
 	if r != nil {
 		return false, r
 	}
@@ -94,13 +93,11 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 		return false, r
 	}
 	spec.Open = spec.Open || c.ID == DefaultPool
-	spec.RotationPolicy.PreviousCacheTTL = keys.SupersededCacheTTL{} // derived from earlier changes, so the client's value is ignored
 	next := &Pool{Number: cfg.lastPoolNumber + 1, ID: c.ID, Serial: 1, PoolSpec: spec}
 	if exists {
 		if bytes.Equal(old.marshal(), spec.marshal()) {
 			return false, nil
 		}
-		next.RotationPolicy = spec.RotationPolicy.Supersede(old.RotationPolicy, w.Time())
 		next.Number = old.Number
 		next.Serial = old.Serial
 		next.numDomains = old.numDomains

@@ -1,7 +1,6 @@
 package platform
 
 import (
-	"errors"
 	"net/netip"
 	"slices"
 	"strings"
@@ -10,24 +9,6 @@ import (
 	"authd/keys"
 	"authd/zone"
 )
-
-// CheckRotationPolicy rejects a rotation policy that cannot be carried out. If cnameMode is set,
-// the policy must also work with a fixed number of slots.
-func (s *PoolSpec) CheckRotationPolicy(cnameMode bool) *apply.Rejection {
-	mode := keys.UniqueSelectors
-	if cnameMode {
-		mode = keys.FixedSlots
-	}
-	err := s.RotationPolicy.Check(mode)
-	if err == nil {
-		return nil
-	}
-	var policyErr *keys.PolicyError
-	if errors.As(err, &policyErr) {
-		return apply.Invalid("dkim."+policyErr.Field, "%s", policyErr.Message)
-	}
-	return apply.Invalid("dkim", "%v", err)
-}
 
 // checkSPF validates SPF mechanisms and returns them in canonical form. It allows ip4, ip6 and
 // include. Other mechanisms would use up the receiver's ten lookups (RFC 7208, section 4.6.4).

@@ -1,6 +1,7 @@
 package platform
 
 import (
+	"errors"
 	"net/netip"
 
 	"authd/cluster/state/apply"
@@ -44,9 +45,8 @@ type PoolSpec struct {
 	RotationPolicy    keys.Policy       `cbor:"8,keyasint" event:"dkim"` // events list its fields individually
 }
 
-// normalize validates s and returns it in canonical form. cnameMode reports whether the pool has
-// domains in CNAME mode.
-func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
+// normalize validates s and returns it in canonical form.
+func (s PoolSpec) normalize() (_ PoolSpec, r *apply.Rejection) {
 	s.SPF, r = checkSPF(s.SPF)
 	if r != nil {
 		return s, r
@@ -96,7 +96,10 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 	if r := s.RecordNamePattern.check(); r != nil {
 		return s, r
 	}
-	return s, s.CheckRotationPolicy(cnameMode)
+	if err, ok := errors.AsType[*keys.PolicyError](s.RotationPolicy.Check()); ok {
+		return s, apply.Invalid(err.Field, "%s", err.Message)
+	}
+	return s, nil
 }
 
 // ReplyMX returns the MX records for the apex of the pool's delegated domains. These point to
@@ -128,7 +131,6 @@ func (s *PoolSpec) sharedRecordPlan() zone.PoolPlan {
 // marshal returns a deterministic encoding of the fields that clients can set, for comparison and
 // hashing.
 func (s PoolSpec) marshal() []byte {
-	s.RotationPolicy.PreviousCacheTTL = keys.SupersededCacheTTL{} // derived from earlier changes
 	return apply.MustMarshal(s)
 }
 
@@ -139,5 +141,6 @@ func (s *PoolSpec) isWellFormed() bool {
 	for _, mx := range s.MX {
 		ok = ok && apply.IsCanonicalName(mx.Host)
 	}
+	ok = ok && s.RotationPolicy.Check() == nil
 	return ok && (!s.Fallback.IsSet() || apply.IsCanonicalName(s.Fallback.Domain)) && apply.ValidAddresses(s.TrackingAddresses)
 }

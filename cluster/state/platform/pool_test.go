@@ -44,8 +44,8 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 		{"tracking CNAME and addresses", specWith(func(s *PoolSpec) { s.TrackingCNAME = mustName("edge.example") }), "tracking.cname", "cannot be combined"},
 		{"zero tracking address", specWith(func(s *PoolSpec) { s.TrackingAddresses = []netip.Addr{{}} }), "tracking.a[0]", ""},
 		{"DMARC policy too long", specWith(func(s *PoolSpec) { s.DMARC = "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000) }), "dmarc_policy", "450"},
-		{"rotation period too short", specWith(func(s *PoolSpec) { s.RotationPolicy.Period = 1 }), "dkim.rotation_period", ""},
-		{"no algorithm", specWith(func(s *PoolSpec) { s.RotationPolicy.Algorithms = nil }), "dkim.algorithms", ""},
+		{"rotation period too short", specWith(func(s *PoolSpec) { s.RotationPolicy.Period = 1 }), "rotation_days", ""},
+		{"no algorithm", specWith(func(s *PoolSpec) { s.RotationPolicy.Algorithms = nil }), "algorithms", ""},
 		{"too many mechanisms", specWith(func(s *PoolSpec) { s.SPF = make([]string, MaxSPFMechanisms+1) }), "spf", fmt.Sprint(MaxSPFMechanisms)},
 		{"too many SPF lookups", specWith(func(s *PoolSpec) {
 			s.SPF = nil
@@ -68,11 +68,7 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 	newEmptyFixture(t).MustReject(PutPool{ID: "default", Spec: defaultPoolSpec()}, apply.KindConflict, "pool", "platform zone")
 
 	f.cfg.AdjustPoolDomainCounts("default", 1, 1)
-	fast := defaultPoolSpec()
-	fast.RotationPolicy.Period = fast.RotationPolicy.RetireInterval
-	f.MustReject(PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.rotation_period", "CNAME mode")
 	f.MustReject(RemovePool{ID: "default"}, apply.KindConflict, "pool", "1 domain:")
-	f.MustApply(PutPool{ID: "other", Spec: fast})
 	f.checkSnapshotRoundTrip()
 }
 

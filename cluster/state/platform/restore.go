@@ -50,18 +50,6 @@ func (cfg *Config) KeepLiveSecondaries(w Writer, live *Config, liveNodes *nodes.
 	cfg.renderAllZones(w, "", func() {}) // whether the nodes are hidden may have changed
 }
 
-// CarryOverSignerCacheTTLs makes the pools of cfg, which was read from a backup, honor the key
-// caching periods that the live cluster has announced to signers.
-func (cfg *Config) CarryOverSignerCacheTTLs(live *Config, now int64) {
-	for _, p := range cfg.pools.Values() {
-		if before, ok := live.pools.Get(p.ID); ok {
-			next := *p
-			next.RotationPolicy = p.RotationPolicy.Supersede(before.RotationPolicy, now)
-			cfg.pools.Set(p.ID, &next)
-		}
-	}
-}
-
 // RaisePoolSerial adds delta to the serial of a pool, which must exist.
 func (cfg *Config) RaisePoolSerial(w Writer, id string, delta uint32) {
 	p, _ := cfg.pools.Get(id)

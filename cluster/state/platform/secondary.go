@@ -90,12 +90,6 @@ func (s *Secondary) IsZonePending(apex zone.Name) bool {
 // still list it.
 func (s *Secondary) MayBeQueried() bool { return s.ListedInNSAt != 0 && !s.MarkedDown }
 
-// ServesKeys reports whether s serves the DKIM keys of domains in the given mode. In CNAME mode the
-// keys are in the platform zones, which every secondary serves.
-func (s *Secondary) ServesKeys(mode zone.Mode) bool {
-	return mode == zone.ModeCNAME || s.ServesDelegatedZones
-}
-
 // clearPendingZone removes apex from s.PendingZones.
 func (s *Secondary) clearPendingZone(apex zone.Name) {
 	s.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(s.ZonesNotYetLoaded), func(a zone.Name) bool { return a == apex })

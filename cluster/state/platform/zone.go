@@ -124,17 +124,6 @@ func (cfg *Config) FirstZone() (*Zone, bool) {
 	return p, ok
 }
 
-// UnresolvableZones returns the platform zones that currently do not resolve.
-func (cfg *Config) UnresolvableZones() (list []*Zone) {
-	cfg.zones.Scan(func(_ uint32, p *Zone) bool {
-		if p.UnresolvableSince != 0 {
-			list = append(list, p)
-		}
-		return true
-	})
-	return list
-}
-
 // PutZone adds a platform zone, or updates its Contact and Internal fields.
 func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejection) {
 	if r := apply.CheckHost("zone", c.Apex); r != nil {
@@ -231,8 +220,7 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 }
 
 // RecordZoneStatus stores whether a platform zone is unresolvable. One log entry suffices even for
-// a million domains: key schedules are derived from UnresolvableSince, and state.Reschedule then
-// updates the due times in batches.
+// a million domains: state.Reschedule then updates their problems and due times in batches.
 func (cfg *Config) RecordZoneStatus(w Writer, c RecordZoneStatus) (changed bool, r *apply.Rejection) {
 	p, ok := cfg.ZoneByApex(c.Apex)
 	switch {

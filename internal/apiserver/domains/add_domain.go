@@ -15,7 +15,6 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -93,6 +92,9 @@ const DefaultSetupLinkTTL = state.DefaultSetupLinkTTL * time.Second
 
 // keyGenerationTimeout is how long a request waits for new keys before it proposes its command.
 const keyGenerationTimeout = 8 * time.Second
+
+// firstCheckTimeout is how long the response for a new domain waits for its first DNS check.
+const firstCheckTimeout = 8 * time.Second
 
 // createDomain adds a domain with new or imported keys, creating its tenant if necessary.
 func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason string, domain newDomainRequest, tenantName string) (state.ID, error) {
@@ -191,31 +193,19 @@ func (c *newDomainRequest) differingFields(d *state.Domain, in api.NewDomain) ma
 	compare("mode", in.Mode != "", c.Mode == d.Mode, string(ModeName(d.Mode)))
 	compare("pool", in.Pool != "", in.Pool == d.Pool, d.Pool)
 	compare("dmarc_policy", in.DMARCPolicy != "", in.DMARCPolicy == d.DMARC, d.DMARC)
-	compare("labels", in.Labels != nil, maps.Equal(in.Labels, d.Labels), formatLabels(d.Labels))
 	compare("signing_scope", in.SigningScope != "", c.SigningScope == d.SigningScope(), d.SigningScope().Host())
 	names := d.CustomerNames
 	compare("cname_labels", c.CustomerNames.Bounce != "" || c.CustomerNames.Tracking != "" || len(c.CustomerNames.DKIMSelectors) > 0,
 		slices.Contains([]string{"", names.Bounce}, c.CustomerNames.Bounce) && slices.Contains([]string{"", names.Tracking}, c.CustomerNames.Tracking) &&
 			(len(c.CustomerNames.DKIMSelectors) == 0 || slices.Equal(c.CustomerNames.DKIMSelectors, names.DKIMSelectors)), strings.Join(append(slices.Clone(names.DKIMSelectors), names.Bounce, names.Tracking), " "))
-	ring := d.Ring()
-	if all := ring.Keys; len(all) > 0 && all[0].ID == 1 && all[0].Payload != "" {
-		// Compare only while the first key is published. Later, rotation has replaced the imported
-		// keys.
+	for _, s := range d.SigningKeys() {
 		for _, k := range c.importedKeys {
-			compare("existing_keys", true, slices.ContainsFunc(ring.Keys, func(stored keys.Key) bool { return stored.Payload == k.pair.Payload() }), "a different key")
+			// Once a rotation has replaced the imported key, there is nothing to compare.
+			isComparable := s.Key.Imported && s.Key.Algorithm() == k.pair.Algorithm()
+			compare("existing_keys", isComparable, s.Key.Payload == k.pair.Payload(), "a different key")
 		}
 	}
 	return fields
-}
-
-// formatLabels formats labels as in an import file: sorted name=value pairs separated by
-// semicolons.
-func formatLabels(labels map[string]string) string {
-	var list []string
-	for _, name := range slices.Sorted(maps.Keys(labels)) {
-		list = append(list, name+"="+labels[name])
-	}
-	return strings.Join(list, ";")
 }
 
 // wouldYieldNameOf reports whether adding c.fromDomain in d's mode would yield d's name. It may
@@ -238,24 +228,41 @@ func (h *API) respondExisting(ctx context.Context, wait request.WaitParam, reaso
 // respondWithSetupLink returns the response for the domain with the given ID, including a setup
 // link for the customer. If err is not nil, it returns err instead.
 func (h *API) respondWithSetupLink(ctx context.Context, status int, id state.ID, err error) (*addDomainResponse, error) {
-	resp, err := domainResponseAfterWrite(h.Writer, id, err)
 	if err != nil {
 		return nil, err
 	}
+	h.discoverCustomerZone(ctx, id)
 	st := h.Replica.State()
 	d, ok := st.Domain(id)
 	if !ok {
 		return nil, ConcurrentDeletionError(id)
 	}
+	resp := newDomainResponse(ctx, st, d)
 	out := &addDomainResponse{Status: status, LocationHeader: request.LocationHeader{Location: "/v1/domains/" + resp.Body.ID}, ETag: resp.ETag, Body: api.AddDomainResult{Domain: resp.Body}}
-	h.dnsChecker.discoverCustomerZone(ctx, st, d, &out.Body.Domain)
-	h.dnsChecker.FillLastCheck(ctx, d, &out.Body.Domain)
-	link, err := h.newSetupLink(ctx, st, d, st.Time()+state.DefaultSetupLinkTTL, "")
+	link, err := h.newSetupLink(st, d, st.Time()+state.DefaultSetupLinkTTL, "")
 	out.Body.SetupURL = link.URL
 	if link.URL == "" {
 		out.Body.SetupURLWarning = "no setup link was generated, because the base URL of the setup pages is not set. To set it, run: authd settings set --setup-base-url https://setup.example.com"
 	}
 	return out, err
+}
+
+// discoverCustomerZone waits briefly for the first check of a new domain whose records may belong
+// in a zone below the registered domain, because their relative names depend on that.
+func (h *API) discoverCustomerZone(ctx context.Context, id state.ID) {
+	d, ok := h.Replica.State().Domain(id)
+	if !ok || d.State != state.DomainPending || d.ZoneApexLabelCount != 0 {
+		return
+	}
+	parent := d.Name
+	if d.Mode == zone.ModeDelegated {
+		parent = parent.Parent()
+	}
+	if parent != d.RegisteredDomain && h.dnsChecker.hasOwnZone(ctx, d) {
+		ctx, cancel := context.WithTimeout(ctx, firstCheckTimeout)
+		defer cancel()
+		_ = h.dnsChecker.Verify(ctx, d) // without a result, the registered domain is assumed
+	}
 }
 
 // mailboxProviderDomains lists the largest public mailbox providers. Customers have addresses at

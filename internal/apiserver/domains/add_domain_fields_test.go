@@ -19,7 +19,7 @@ func TestAddExistingDomainNeverSilentlyIgnoresField(t *testing.T) {
 	key := encodePEM(t, "PRIVATE KEY", der, err)
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`)
 	values := map[string]string{
-		"tenant_name": `"Acme Inc."`, "pool": `"ed"`, "labels": `{"tier":"gold"}`, "dmarc_policy": `"v=DMARC1; p=reject"`,
+		"tenant_name": `"Acme Inc."`, "pool": `"ed"`, "dmarc_policy": `"v=DMARC1; p=reject"`,
 		"cname_labels": `{"bounce":"other"}`, "mode": `"delegated"`,
 		"existing_keys": `[{"private_key":` + fmt.Sprintf("%q", key) + `}]`, "signing_scope": `"customer.example"`,
 	}

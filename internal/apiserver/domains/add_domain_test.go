@@ -18,7 +18,7 @@ func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"setup_base_url":"https://setup.acme.example"}`)
 	const body = `{"tenant":"7731","tenant_name":"Initech","from":"  Info@Initech.example "}`
 	first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
-	if first.Domain.Domain != "initech.example" || first.Mode != api.ModeCNAME || first.Tenant != "7731" || len(first.Records) != 5 || first.SetupURLWarning != "" {
+	if first.Domain.Name != "initech.example" || first.Mode != api.ModeCNAME || first.Tenant != "7731" || len(first.Records) != 5 || first.SetupURLWarning != "" {
 		t.Errorf("added domain = %+v, want initech.example of tenant 7731 in mode cname with 5 records and no warning", first)
 	}
 	secret, ok := strings.CutPrefix(first.SetupURL, "https://setup.acme.example/s/")
@@ -34,7 +34,7 @@ func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
 		t.Errorf("switch to delegated mode = %d %s, want 200", a.Code, a.Body)
 	}
 	again = servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
-	if again.ID != first.ID || again.Mode != api.ModeDelegated || again.Domain.Domain != "send.initech.example" {
+	if again.ID != first.ID || again.Mode != api.ModeDelegated || again.Domain.Name != "send.initech.example" {
 		t.Errorf("request repeated after a mode change returned %s in mode %s, want %s in mode delegated", again.ID, again.Mode, first.ID)
 	}
 	if other := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7732","from":"initech.example"}`)); other.ID == first.ID {
@@ -49,11 +49,11 @@ func TestAddDomainIgnoresRelatedDomains(t *testing.T) {
 	const typed = `{"tenant":"7731","from":"ada@initech.example"}`
 	first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7731","from":"send.initech.example"}`))
 	second := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", typed))
-	if "send."+second.Domain.Domain != first.Domain.Domain || second.Mode != api.ModeCNAME {
-		t.Errorf("POST %s returned %s in mode %s, want the parent of %s in mode cname", typed, second.Domain.Domain, second.Mode, first.Domain.Domain)
+	if "send."+second.Domain.Name != first.Domain.Name || second.Mode != api.ModeCNAME {
+		t.Errorf("POST %s returned %s in mode %s, want the parent of %s in mode cname", typed, second.Domain.Name, second.Mode, first.Domain.Name)
 	}
 	if again := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", typed)); again.ID != second.ID {
-		t.Errorf("repeated POST %s returned %s, want %s", typed, again.Domain.Domain, second.Domain.Domain)
+		t.Errorf("repeated POST %s returned %s, want %s", typed, again.Domain.Name, second.Domain.Name)
 	}
 }
 

@@ -3,12 +3,12 @@ package domains
 import (
 	"context"
 	"net/http"
-	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/internal/apiserver/reports"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
@@ -40,39 +40,90 @@ func (h *API) registerDomains(routes *request.Routes) {
 	routes.OmitProperties(api.NewDomain{}, "existing_keys", "signing_scope") // admins find these documented at POST /v1/import
 	request.Register(routes, create, request.AccessApp, h.addDomain)
 	list := customerOp("list-domains", http.MethodGet, "/v1/domains", "List domains")
-	list.Description = "The sort order depends on the filter. All domains and verified domains are sorted by name, grouped by suffix. Pending domains " +
-		"are sorted by waiting time, longest first. Lists for one tenant or any other state are sorted by ID."
+	list.Description = "Lists of all, ready or verified domains are sorted by name, grouped by suffix. " +
+		"Others are sorted by ID."
 	request.Register(routes, list, request.AccessRead|request.AccessApp, h.listDomains)
-	request.Register(routes, customerOp("get-domain", http.MethodGet, "/v1/domains/{domain}", "Get a domain, including its state, keys and required DNS records"), request.AccessRead|request.AccessApp, h.showDomain)
+	request.Register(routes, customerOp("get-domain", http.MethodGet, "/v1/domains/{domain}", "Get a domain, including its problems, keys and required DNS records"), request.AccessRead|request.AccessApp, h.showDomain)
 	request.Register(routes, customerOp("delete-domain", http.MethodDelete, "/v1/domains/{domain}", "Delete a domain: signing stops immediately, and the domain is deleted after 16 days"), request.AccessApp|request.SupportsPreconditions, h.deleteDomain)
-	request.Register(routes, op("update-domain", http.MethodPatch, "/v1/domains/{domain}", "Update a domain's pool, labels, policy, tenant, or the parent names that it signs for"),
+	request.Register(routes, op("update-domain", http.MethodPatch, "/v1/domains/{domain}", "Update a domain's pool, policy, or the parent names that it signs for"),
 		request.AccessApp|request.SupportsPreconditions, h.patchDomain)
 	request.Register(routes, customerOp("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Restore a domain that is scheduled for deletion, keeping its ID"), request.AccessApp, h.restoreDomain)
+
+	const path = "/v1/domains/{domain}"
+	verify := customerOp("verify-domain", http.MethodPost, path+"/verify", "Check the customer's DNS now")
+	verify.Description = "Stores the result, and returns the domain. A failure counts at once, whereas a " +
+		"scheduled check must see it twice. Silent name servers are a problem of the domain, not an error."
+	request.Register(routes, verify, request.AccessApp|request.AccessSupport, h.verifyDomain)
+	from := customerOp("set-from-domains", http.MethodPut, path+"/from-domains", "Set the domains of From addresses")
+	from.Description = "Each is the domain's name, a name below it, or one above it up to the registered domain. " +
+		"authd checks the DMARC policy of a new name before it approves mail from there."
+	request.Register(routes, from, request.AccessApp|request.SupportsPreconditions, h.setFromDomains)
+	details := op("get-domain-details", http.MethodGet, path+"/details", "Get a domain's keys, grants and reports")
+	request.Register(routes, details, request.AccessRead, h.showDetails)
+	registerOverview(routes)
 }
 
-func (h *API) showDomain(ctx context.Context, in *struct {
-	request.DomainPath
-	IncludeKeys bool `query:"include_public_keys" doc:"Include the public_key field of each key."`
-}) (*domainResponse, error) {
+func (h *API) showDomain(ctx context.Context, in *request.DomainPath) (*domainResponse, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	out := newDomainResponse(req.State, d)
-	if in.IncludeKeys {
-		out.Body = viewDomainWithKeys(req.State, d)
+	return newDomainResponse(ctx, req.State, d), nil
+}
+
+func (h *API) showDetails(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainDetails }, error) {
+	req := request.FromContext(ctx)
+	d, err := req.FindDomain(in.Domain)
+	if err != nil {
+		return nil, err
 	}
-	if d.State == state.DomainPending && d.Mode == zone.ModeCNAME {
-		out.Body.CNAMELabels = &api.CNAMELabels{DKIM: d.CustomerNames.DKIMSelectors, Bounce: d.CustomerNames.Bounce, Tracking: d.CustomerNames.Tracking}
+	return &struct{ Body api.DomainDetails }{api.DomainDetails{
+		Domain:           ViewDomainIn(req.State, d, req.Language()),
+		SigningScope:     d.SigningScope().Host(),
+		Keys:             viewKeyDetails(req.State, d),
+		Grants:           viewGrants(req.State, d, h.now()),
+		DMARCResults:     reports.ViewDMARCResults(req.State, d),
+		ReplyHostMissing: lacksReplyHost(req.State, d),
+		DeletedAt:        request.UnixTimeOrNil(d.DeletingSince),
+		DeletedBy:        d.DeletedBy,
+	}}, nil
+}
+
+func (h *API) verifyDomain(ctx context.Context, in *struct {
+	request.DomainPath
+	request.WaitParam
+}) (*domainResponse, error) {
+	d, err := request.FromContext(ctx).FindDomain(in.Domain)
+	if err != nil {
+		return nil, err
 	}
-	h.keyHandler.addBlockers(ctx, req.State, d, out.Body.Keys)
-	if d.IsVerifiedByImportOnly() {
-		h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID)
+	if err = h.dnsChecker.Verify(ctx, d); err == nil {
+		err = h.AwaitPropagationIfRequested(ctx, in.WaitParam, h.Replica.State().Index())
 	}
-	h.mailAdvisor.addSending(ctx, req.State, d, h.dnsChecker.FillLastCheck(ctx, d, &out.Body), &out.Body)
-	out.Body.FirstKeyExpectedAt, err = h.mailAdvisor.firstKeyEstimator.expectedAt(ctx, req.State, d)
-	return out, err
+	return domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
+}
+
+func (h *API) setFromDomains(ctx context.Context, in *struct {
+	request.DomainPath
+	request.WaitParam
+	request.ReasonParam
+	Body api.FromDomains
+}) (*domainResponse, error) {
+	d, err := request.FromContext(ctx).FindDomain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	command := state.SetFromNames{ID: d.ID}
+	for i, text := range in.Body.FromDomains {
+		name, err := request.ParseMailDomain(request.IndexedField("from_domains", i), text)
+		if err != nil {
+			return nil, err
+		}
+		command.Names = append(command.Names, name)
+	}
+	_, err = h.Write(ctx, in.WaitParam, in.Reason, command)
+	return domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
 }
 
 func (h *API) patchDomain(ctx context.Context, in *struct {
@@ -89,31 +140,9 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		if in.Body != (api.DomainPatch{Mode: mode}) {
 			return nil, request.InvalidField("mode", "changing the mode recreates the domain, so it cannot be combined with other changes: send a separate request")
 		}
-		return domainResponseAfterWrite(h.Writer, d.ID, h.ChangeMode(ctx, in.WaitParam, in.ReasonParam.Reason, d, *mode))
+		return domainResponseAfterWrite(ctx, h.Writer, d.ID, h.ChangeMode(ctx, in.WaitParam, in.ReasonParam.Reason, d, *mode))
 	}
-	if tenant := in.Body.Tenant; tenant != nil {
-		if !request.FromContext(ctx).Caller.IsAdmin() {
-			return nil, request.Forbidden("tenant", "only an admin can transfer a domain to another tenant: omit tenant")
-		}
-		if in.Body != (api.DomainPatch{Tenant: tenant}) {
-			return nil, request.InvalidField("tenant", "a transfer to another tenant cannot be combined with other changes: send a separate request")
-		}
-		result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.TransferDomain{ID: d.ID, Tenant: *tenant})
-		out, err := domainResponseAfterWrite(h.Writer, d.ID, err)
-		if err != nil {
-			return nil, err
-		}
-		for _, s := range result.DeletedRecords {
-			out.Body.RecordsDeletedByTransfer = append(out.Body.RecordsDeletedByTransfer, viewRemovedRecord(s))
-		}
-		// The response must state until when the previous tenant's keys verify.
-		st := h.Replica.State()
-		if d, ok := st.Domain(d.ID); ok {
-			h.mailAdvisor.addSending(ctx, st, d, h.dnsChecker.FillLastCheck(ctx, d, &out.Body), &out.Body)
-		}
-		return out, nil
-	}
-	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, Labels: in.Body.Labels, DMARC: in.Body.DMARCPolicy}
+	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, DMARC: in.Body.DMARCPolicy}
 	if command.DMARC != nil {
 		if err := request.CheckDMARCPolicy(*command.DMARC); err != nil {
 			return nil, err
@@ -135,7 +164,7 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		command.CustomerNames = new(toCustomerNames(in.Body.CNAMELabels))
 	}
 	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
-	out, err := domainResponseAfterWrite(h.Writer, d.ID, err)
+	out, err := domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
 	if err == nil {
 		out.ETag = request.FormatETag(result.ETag)
 	}
@@ -151,7 +180,7 @@ func (h *API) deleteDomain(ctx context.Context, in *struct {
 }) (*deleteDomainResponse, error) {
 	req := request.FromContext(ctx)
 	if previous, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
-		return h.respondDeleted(previous.ID, err)
+		return h.respondDeleted(ctx, previous.ID, err)
 	}
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
@@ -172,17 +201,17 @@ func (h *API) deleteDomain(ctx context.Context, in *struct {
 	if result.Changed {
 		h.removalLimiter.deletionCounter.Inc()
 	}
-	return h.respondDeleted(d.ID, err)
+	return h.respondDeleted(ctx, d.ID, err)
 }
 
 // respondDeleted returns the response for a deletion, or err if it failed. The response has no body
 // if the domain no longer exists.
-func (h *API) respondDeleted(id state.ID, err error) (*deleteDomainResponse, error) {
+func (h *API) respondDeleted(ctx context.Context, id state.ID, err error) (*deleteDomainResponse, error) {
 	if err != nil {
 		return nil, err
 	}
 	out := &deleteDomainResponse{Status: http.StatusNoContent}
-	if resp, err := domainResponseAfterWrite(h.Writer, id, nil); err == nil {
+	if resp, err := domainResponseAfterWrite(ctx, h.Writer, id, nil); err == nil {
 		out.Status, out.Body = http.StatusOK, &resp.Body
 	}
 	return out, nil
@@ -197,22 +226,8 @@ func (h *API) restoreDomain(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
-		return domainResponseAfterWrite(h.Writer, d.ID, err)
-	}
-	command := state.RestoreDomain{ID: d.ID}
-	if d.State == state.DomainDeleting {
-		keyCtx, cancel := context.WithTimeout(ctx, keyGenerationTimeout)
-		defer cancel()
-		command.ActiveKeys, err = h.keyring.GenerateNextKeys(keyCtx, request.FromContext(ctx).Caller.FairQueueFlow(), d.ID, d.Ring().AlgorithmsNeedingUndeleteKey(d.Algorithms))
-		if err != nil {
-			return nil, keyGenerationError(d.Name, err)
-		}
-	}
-	if _, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command); err == nil {
-		h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID) // it was not checked while it was scheduled for deletion
-	}
-	return domainResponseAfterWrite(h.Writer, d.ID, err)
+	_, err = h.Write(ctx, in.WaitParam, in.Reason, state.RestoreDomain{ID: d.ID})
+	return domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
 }
 
 // ChangeMode switches d to the named mode, which changes the records that its customer must add.
@@ -221,33 +236,6 @@ func (h *API) ChangeMode(ctx context.Context, wait request.WaitParam, reason str
 	if err != nil {
 		return err
 	}
-	if _, err = h.Write(ctx, wait, reason, state.ChangeMode{Domain: d.ID, Mode: mode}); err == nil {
-		h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID)
-	}
+	_, err = h.Write(ctx, wait, reason, state.ChangeMode{Domain: d.ID, Mode: mode})
 	return err
-}
-
-// A firstKeyEstimator estimates when imported domains get their first keys.
-type firstKeyEstimator struct {
-	*request.ScanLimiter
-	now func() time.Time
-}
-
-// expectedAt returns the time at which d is expected to get its first key, or nil if d is not
-// waiting for one.
-func (e *firstKeyEstimator) expectedAt(ctx context.Context, st state.State, d *state.Domain) (*time.Time, error) {
-	if len(d.Ring().Keys) > 0 || d.State == state.DomainDeleting {
-		return nil, nil
-	}
-	release, err := e.Acquire(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
-	position, queued := st.FirstKeyQueuePosition(d)
-	if !queued {
-		return nil, nil
-	}
-	at := request.UnixTime(e.now().Add(time.Duration(position+1) * rsaKeyGenerationDuration).Unix())
-	return &at, nil
 }

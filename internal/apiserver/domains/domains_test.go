@@ -2,7 +2,6 @@ package domains_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -50,27 +49,27 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains?wait=propagated&reason=signup",
-		`{"tenant":"acme","domain":"Send.Customer.Example.","mode":"delegated","pool":"default","labels":{"plan":"gold"}}`)
+		`{"tenant":"acme","domain":"Send.Customer.Example.","mode":"delegated","pool":"default"}`)
 	d := servertest.Decode[api.Domain](h, a)
 	if a.Header().Get("Location") != "/v1/domains/"+d.ID || a.Header().Get("ETag") == "" {
 		t.Errorf("Location = %q, ETag = %q, want /v1/domains/%s and an ETag", a.Header().Get("Location"), a.Header().Get("ETag"), d.ID)
 	}
-	if d.Domain != "send.customer.example" || d.Tenant != "acme" || d.Mode != api.ModeDelegated || d.Pool != "default" ||
-		d.State != api.DomainPending || d.Labels["plan"] != "gold" || d.SigningScope != d.Domain || d.DeleteAt == nil || h.CanSend(d) {
+	if d.Name != "send.customer.example" || d.Tenant != "acme" || d.Mode != api.ModeDelegated || d.Pool != "default" ||
+		d.State != api.DomainPending || d.Status != api.StatusNeedsCustomer || d.DeleteAt == nil || h.CanSend(d) {
 		t.Errorf("added domain = %+v, want a pending delegated domain with the requested fields and an expiry time", d)
 	}
 	want := []api.Record{
-		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns1.p-dns.test.", TTL: 3600, Zone: "customer.example", RelativeName: "send", Purpose: api.PurposeDelegation, Status: api.RecordUnknown},
-		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns2.p-dns.test.", TTL: 3600, Zone: "customer.example", RelativeName: "send", Purpose: api.PurposeDelegation, Status: api.RecordUnknown},
+		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns1.p-dns.test.", TTL: 3600, Zone: "customer.example", RelativeName: "send", Purpose: api.PurposeDelegation, Status: api.RecordMissing, Fix: api.FixAdd},
+		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns2.p-dns.test.", TTL: 3600, Zone: "customer.example", RelativeName: "send", Purpose: api.PurposeDelegation, Status: api.RecordMissing, Fix: api.FixAdd},
 	}
 	if len(d.Records) != 2 || d.Records[0] != want[0] || d.Records[1] != want[1] {
 		t.Errorf("records = %+v, want %+v", d.Records, want)
 	}
-	if len(d.Keys) != 2 || d.Keys[0].Stage != api.KeyActive || d.Keys[1].Stage != api.KeyStandby || d.Keys[0].PublicKey != "" {
-		t.Errorf("keys = %+v, want an active and a standby key without public keys", d.Keys)
+	if len(d.Keys) != 1 || d.Keys[0].Stage != api.KeyStandby {
+		t.Errorf("keys = %+v, want a standby key", d.Keys)
 	}
-	if k := h.GetDomainWithKeys(d).Keys[0]; !strings.HasPrefix(k.PublicKey, "v=DKIM1; k=rsa; p=") {
-		t.Errorf("key with include_public_keys=true = %+v, want an RSA public key", k)
+	if k := h.GetDetails(d.ID).Keys[0]; !strings.HasPrefix(k.PublicKey, "v=DKIM1; k=rsa; p=") {
+		t.Errorf("key in the details = %+v, want an RSA public key", k)
 	}
 	if n := len(h.WaitedIndexes); n != 1 || a.Header().Get("Authd-Raft-Index") != fmt.Sprint(h.WaitedIndexes[0]) {
 		t.Errorf("waited for indexes %v, want only Authd-Raft-Index %s", h.WaitedIndexes, a.Header().Get("Authd-Raft-Index"))
@@ -94,7 +93,7 @@ func TestCNAMEDomainListsFiveRecords(t *testing.T) {
 	if got := strings.Join(names, " "); got != "k1._domainkey.customer.example k2._domainkey.customer.example k3._domainkey.customer.example k-bounce.customer.example links.customer.example" {
 		t.Errorf("record names = %s, want k1 to k3 below _domainkey, k-bounce and links", got)
 	}
-	if d.State != api.DomainVerified || !h.CanSend(d) || d.Keys[0].CNAMETargetLabel != "k1" || d.Keys[0].Selector != "k1" {
+	if d.State != api.DomainVerified || !h.CanSend(d) || d.Keys[0].Selector != "k1" {
 		t.Errorf("domain = %+v, want it verified and signing with k1", d)
 	}
 }
@@ -139,7 +138,7 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 	for cursor, more := "", true; more; more = cursor != "" {
 		list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?limit=3&cursor="+cursor, ""))
 		for _, d := range list.Items {
-			inOrder = append(inOrder, d.Domain)
+			inOrder = append(inOrder, d.Name)
 		}
 		cursor = list.NextCursor
 	}
@@ -195,21 +194,21 @@ func TestPatchDomainHonorsIfMatch(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	etag := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "").Header().Get("ETag")
-	first := h.patchDomain(d.ID, etag, `{"labels":{"a":"1"},"pool":"both","dmarc_policy":"v=DMARC1; p=none","signing_scope":"send.customer.example"}`)
+	first := h.patchDomain(d.ID, etag, `{"pool":"both","dmarc_policy":"v=DMARC1; p=none","signing_scope":"send.customer.example"}`)
 	if first.Code != http.StatusOK {
 		t.Fatalf("PATCH with the current ETag = %d %s, want 200", first.Code, first.Body)
 	}
 	patched := servertest.Decode[api.Domain](h, first)
-	if patched.Pool != "both" || patched.Labels["a"] != "1" || patched.DMARCPolicy == "" || patched.SigningScope != d.Domain || first.Header().Get("ETag") == etag {
+	if patched.Pool != "both" || patched.DMARCPolicy == "" || h.GetDetails(d.ID).SigningScope != d.Name || first.Header().Get("ETag") == etag {
 		t.Errorf("patched domain = %+v with ETag %s, want the new fields and a new ETag", patched, first.Header().Get("ETag"))
 	}
-	if a := h.patchDomain(d.ID, etag, `{"labels":{"a":"2"}}`); a.Code != http.StatusPreconditionFailed || a.Problem.Code != "precondition_failed" {
+	if a := h.patchDomain(d.ID, etag, `{"pool":"default"}`); a.Code != http.StatusPreconditionFailed || a.Problem.Code != "precondition_failed" {
 		t.Errorf("PATCH with a stale ETag = %d %s, want 412 precondition_failed", a.Code, a.Body)
 	}
-	if a := h.patchDomain(d.ID, first.Header().Get("ETag"), `{"labels":{}}`); a.Code != http.StatusOK || len(servertest.Decode[api.Domain](h, a).Labels) != 0 {
-		t.Errorf("PATCH with the new ETag = %d %s, want 200 without labels", a.Code, a.Body)
+	if a := h.patchDomain(d.ID, first.Header().Get("ETag"), `{"pool":"both"}`); a.Code != http.StatusOK {
+		t.Errorf("PATCH with the new ETag = %d %s, want 200", a.Code, a.Body)
 	}
-	if a := h.patchDomain(d.ID, "*", `{"signing_scope":""}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).SigningScope != "customer.example" {
+	if a := h.patchDomain(d.ID, "*", `{"signing_scope":""}`); a.Code != http.StatusOK || h.GetDetails(d.ID).SigningScope != "customer.example" {
 		t.Errorf("PATCH with If-Match * = %d %s, want 200 with signing scope customer.example", a.Code, a.Body)
 	}
 	if kept := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); kept.DMARCPolicy == "" || kept.Pool != "both" {
@@ -221,26 +220,12 @@ func TestDeleteAndRestoreDomain(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
-	if deleted.State != api.DomainDeleting || deleted.DeleteAt == nil || deleted.DeletionRequestedAt == nil || h.CanSend(deleted) {
+	if deleted.State != api.DomainDeleting || deleted.DeleteAt == nil || h.CanSend(deleted) {
 		t.Errorf("deleted domain = %+v, want it scheduled for deletion and unable to sign", deleted)
 	}
 	restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
 	if restored.State != api.DomainVerified || restored.ID != d.ID || !h.CanSend(restored) || restored.DeleteAt != nil {
 		t.Errorf("restored domain = %+v, want it verified and signing with the same ID", restored)
-	}
-}
-
-// A domain whose keys were all revoked while it was scheduled for deletion needs a new key.
-func TestRestoreGeneratesKeyIfAllRevoked(t *testing.T) {
-	h := newFixture(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
-	for _, k := range deleted.Keys {
-		h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+k.Selector+"/revoke", `{"reason":"leaked"}`)
-	}
-	restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
-	if !h.CanSend(restored) {
-		t.Errorf("restored domain has keys %+v, want one that can sign", restored.Keys)
 	}
 }
 
@@ -261,8 +246,9 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	rival := h.AddDomain("globex", "send.customer.example", api.ModeDelegated)
 	server := func(id string) zone.Name { return servertest.MustName(id + ".ns1.p-dns.test") }
-	verify := func(id string) api.VerificationResult {
-		return servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+id+"/verify", ""))
+	verify := func(id string) api.Domain {
+		h.AdvanceTime(time.Minute) // for the limit on queries
+		return servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+id+"/verify", ""))
 	}
 	for name, ns := range map[string][]zone.Name{
 		"nothing":                  nil,
@@ -274,43 +260,23 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	} {
 		h.DNS.NS = ns
 		v := verify(d.ID)
-		if v.AllRecordsFound || v.Domain.State != api.DomainPending || v.Detail == "" || v.Domain.Records[0].Advice == "" || v.Zone != "customer.example" || len(v.RespondingNameservers) != 1 {
+		if v.Status != api.StatusNeedsCustomer || v.State != api.DomainPending || v.Problems[0].Remedy == "" {
 			t.Errorf("delegation to %s: verify = %+v, want an incomplete result with advice for a pending domain", name, v)
 		}
 	}
-	if len(h.RequestedDNSChecks) == 0 {
-		t.Error("no check was requested from the leader although records are missing")
-	}
 	h.DNS.NS = []zone.Name{server(d.ID), servertest.MustName(d.ID + ".ns2.p-dns.test")}
 	v := verify(d.ID)
-	if !v.AllRecordsFound || v.Domain.State != api.DomainVerified || !h.CanSend(v.Domain) || v.Domain.Records[0].Status != api.RecordFound {
+	h.RunKeyJobs()
+	if v.State != api.DomainVerified || !h.CanSend(v) || v.Records[0].Status != api.RecordFound {
 		t.Errorf("verify with the right delegation = %+v, want a complete result and a verified domain", v)
 	}
 	// The customer switches tenants: the delegation now contains only the other domain's ID.
 	h.DNS.NS = []zone.Name{server(rival.ID)}
-	if v := verify(rival.ID); v.Domain.State != api.DomainVerified || v.Domain.Tenant != "globex" {
+	if v := verify(rival.ID); v.State != api.DomainVerified || v.Tenant != "globex" {
 		t.Errorf("verify of the other tenant's domain = %+v, want it verified for globex", v)
 	}
-	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.State != api.DomainRecordsLost || h.CanSend(d) {
+	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.State != api.DomainLost || h.CanSend(d) {
 		t.Errorf("previous domain = %+v, want it lost and unable to sign", d)
-	}
-}
-
-func TestVerifyChangesNothingOnDNSFailure(t *testing.T) {
-	h := newFixture(t)
-	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	before := h.EncodedState()
-	h.DNS.Err = errors.New("asking for the parent of send.customer.example: no resolver answered")
-	a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
-	if a.Code != http.StatusBadGateway || a.Problem.Code != "upstream_dns_failure" || !strings.Contains(a.Problem.Detail, "nothing was changed") {
-		t.Errorf("verify without DNS answers = %d %s, want 502 upstream_dns_failure", a.Code, a.Body)
-	}
-	if string(before) != string(h.EncodedState()) {
-		t.Error("the failed check changed the state")
-	}
-	c := h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	if a := h.Do("POST", "/v1/domains/"+c.ID+"/verify", ""); a.Code != http.StatusBadGateway || a.Problem.Code != "upstream_dns_failure" {
-		t.Errorf("verify in CNAME mode without DNS answers = %d %s, want 502 upstream_dns_failure", a.Code, a.Body)
 	}
 }
 
@@ -322,17 +288,13 @@ func (b busyDNSProvider) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]
 	return make([]dnsprobe.Trace, len(r.Questions)), nil
 }
 
-// A busy DNS provider is not the customer's fault. The caller gets the last known status, and the
-// leader checks again soon.
-func TestVerifySucceedsWithBusyDNSProvider(t *testing.T) {
+// A busy DNS provider is not the customer's fault.
+func TestVerifyWithBusyDNSProviderChangesNothing(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	h.Configure(func(c *apiserver.Config) { c.CustomerDNS = busyDNSProvider{h.DNS} })
 	before := h.EncodedState()
-	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
-	if v.AllRecordsFound || v.Domain.State != d.State || v.Domain.Records[0].Advice != "" || !strings.Contains(v.Detail, "checks again within a minute") || len(h.Replica.RequestedDNSChecks) != 1 {
-		t.Errorf("verify = %+v with requested checks %v, want an incomplete result without advice and one requested check", v, h.Replica.RequestedDNSChecks)
-	}
+	h.MustDo(http.StatusServiceUnavailable, "POST", "/v1/domains/"+d.ID+"/verify", "")
 	if string(before) != string(h.EncodedState()) {
 		t.Error("the incomplete check changed the state")
 	}
@@ -345,8 +307,8 @@ func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	other := h.AddDomain("globex", "send.other.example", api.ModeDelegated)
 	acme, _ := h.State().Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), h.Now)
-	h.Handler.RateLimiter().ChargeTenantExtra(domains.QueryLimitKeyPrefix, domains.DNSQueriesPerAllowedChange, acme, 700)
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.QueriesPerAllowedChange*acme.HourlyChangeLimit(), h.Now)
+	h.Handler.RateLimiter().ChargeTenantExtra(domains.QueryLimitKeyPrefix, domains.QueriesPerAllowedChange, acme, 700)
 	for range 2 {
 		// The limit applies even to requests with the platform's own token.
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
@@ -362,18 +324,19 @@ func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 func TestTransferDomainToAnotherTenant(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	if a := h.DoAs("app", "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`); a.Code != http.StatusForbidden {
+	if a := h.DoAs("app", "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"globex"}`); a.Code != http.StatusForbidden {
 		t.Errorf("transfer by the application = %d %s, want 403", a.Code, a.Body)
 	}
-	transferred := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"globex"}`)
+	transferred := h.GetDomainAs("app", d.ID)
 	if transferred.Tenant != "globex" || transferred.ID != d.ID || transferred.Records[0].Value != d.Records[0].Value || transferred.State != api.DomainVerified {
 		t.Errorf("transferred domain = %+v, want it verified for globex with the same ID and records", transferred)
 	}
 	h.AddTenantSigners()
-	if a := h.DoAs("acme's signer", "GET", "/v1/dkim/"+d.Domain, ""); a.Code != http.StatusNotFound {
+	if a := h.DoAs("acme's signer", "GET", "/v1/dkim/"+d.Name, ""); a.Code != http.StatusNotFound {
 		t.Errorf("GET by the previous tenant = %d %s, want 404", a.Code, a.Body)
 	}
-	h.MustDo(http.StatusNotFound, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"nobody"}`)
+	h.MustDo(http.StatusNotFound, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"nobody"}`)
 }
 
 func TestSetAndDeleteExtraRecords(t *testing.T) {
@@ -435,10 +398,10 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 func TestPoolRoundTrip(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", `{"spf":["ip6:2001:db8::/32"],"mx":[{"preference":10,"host":"mx.example."}],"tracking":{"cname":"edge.example.test"},"dmarc_policy":"v=DMARC1; p=none","labels":{"a":"b"},
-		"dkim":{"algorithms":["ed25519"],"rotation_period":"1440h","activation_margin":"90m","retire_period":"361h"}}`)
+		"algorithms":["ed25519"],"rotation_days":60}`)
 	pool := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "GET", "/v1/pools/edge", ""))
-	if dkim := pool["dkim"].(map[string]any); dkim["rotation_period"] != "1440h" || dkim["activation_margin"] != "1h30m" || dkim["retire_period"] != "361h" {
-		t.Errorf("dkim = %v, want period 1440h, activation_margin 1h30m and retire 361h", dkim)
+	if days := pool["rotation_days"]; days != 60.0 {
+		t.Errorf("rotation_days = %v, want 60", days)
 	}
 	serial := pool["serial"]
 	delete(pool, "serial")
@@ -497,7 +460,7 @@ func TestWriteReportsConcurrentDomainDeletion(t *testing.T) {
 	}
 	d := h.AddDelegatedDomain("acme", "b.customer.example")
 	h.CommandAfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
-	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`); a.Code != http.StatusGone || !strings.Contains(a.Problem.Detail, d.ID) {
+	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`); a.Code != http.StatusGone || !strings.Contains(a.Problem.Detail, d.ID) {
 		t.Errorf("PATCH = %d %s, want 410 with the domain's ID", a.Code, a.Body)
 	}
 	if a := h.Do("GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {

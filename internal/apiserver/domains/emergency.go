@@ -1,189 +1,280 @@
 package domains
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"time"
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
 	"authd/keys"
+	"authd/zone"
 )
 
-// reconstructReplacedKeys infers which keys an earlier emergency rotation replaced, for a repeated
-// request whose stored result does not list them. The fromSelector argument is the selector that
-// the caller specified, if any.
-func reconstructReplacedKeys(d *state.Domain, fromSelector string) (replaced []state.ReplacedKey) {
-	ring := d.Ring()
-	key, ok := d.KeyBySelector(ring, fromSelector)
-	if ok {
-		return []state.ReplacedKey{{Algorithm: key.Algorithm, KeyID: key.ID}}
+func (h *rotationHandler) startEmergency(ctx context.Context, in *struct {
+	request.WaitParam
+	Body api.StartEmergencyRequest
+}) (*rotationResponse, error) {
+	body := in.Body
+	spec := state.RotationSpec{Leak: state.LeakSigned, Selector: body.Selector, StopSigning: body.StopSigning}
+	switch {
+	case strings.TrimSpace(body.Reason) == "":
+		return nil, request.InvalidField("reason", "an emergency requires a reason, which is recorded in the audit log")
+	case body.AllKeys:
+		spec.Leak = state.LeakAll
+	case body.Selector != "":
+		spec.Leak = state.LeakOne
 	}
-	for _, a := range d.Algorithms {
-		k, _ := ring.LastReplacedKey(a)
-		replaced = append(replaced, state.ReplacedKey{Algorithm: a, KeyID: k.ID})
-	}
-	return replaced
+	return h.start(ctx, in.WaitParam, body.Reason, body.Selection, spec)
 }
 
-// emergencyResult describes what an emergency rotation did, what it is waiting for, and which mail
-// is at risk.
-func (h *keyHandler) emergencyResult(ctx context.Context, st state.State, d *state.Domain, c *state.RotateKeys, result state.Result) *api.EmergencyRotationResult {
-	if result.FirstAppliedIndex != 0 {
-		result.ReplacedKeys = reconstructReplacedKeys(d, c.FromSelector)
+func (h *rotationHandler) transfer(ctx context.Context, in *struct {
+	request.DomainPath
+	request.WaitParam
+	request.ReasonParam
+	Body api.TransferRequest
+}) (*struct{ Body api.TransferResult }, error) {
+	old, err := request.FromContext(ctx).FindDomain(in.Domain)
+	if err != nil {
+		return nil, err
 	}
-	out := viewEmergency(st, d, c, result.ReplacedKeys)
-	h.addSignersOnOldKeys(ctx, st, d, out)
-	secondaries, _ := h.leader.ListSecondaryStates(ctx)
-	if behind := platform.LaggingSecondariesWarning(st, secondaries, d.Name, request.ClusterTime(st, h.now()), 0); behind != "" && st.SecondariesMayServeKeys(d) {
-		out.MailAtRisk += behind
-		out.ExposureEndsAt = nil
+	command := state.TransferDomain{ID: old.ID, Tenant: in.Body.Tenant}
+	result, err := h.Writer.Write(ctx, in.WaitParam, in.Reason, command)
+	if err != nil {
+		return nil, err
+	}
+	st := h.Replica.State()
+	d, ok := st.Domain(old.ID)
+	if !ok {
+		return nil, ConcurrentDeletionError(old.ID)
+	}
+	now := request.ClusterTime(st, h.Now())
+	out := api.TransferResult{
+		Exposure:       h.viewExposure(ctx, st, slices.Values([]*state.Domain{d}), max(now, st.Exposure(d, now).Until)),
+		DeletedRecords: []api.RRset{},
+		Domain:         newDomainResponse(ctx, st, d).Body,
+	}
+	for _, s := range result.DeletedRecords {
+		set := api.RRset{Name: s.Owner.String(), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
+		out.DeletedRecords = append(out.DeletedRecords, set)
+	}
+	return &struct{ Body api.TransferResult }{out}, nil
+}
+
+type compromisedTokenResponse struct {
+	Body api.RevokeCompromisedTokenResult
+}
+
+// revokeCompromisedToken revokes a token and starts the emergency for its keys. Both commands are
+// in one log entry, so the attacker cannot act between them.
+func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct {
+	ID string `path:"id" maxLength:"64"`
+	request.WaitParam
+	request.ReasonParam
+}) (*compromisedTokenResponse, error) {
+	st := h.Replica.State()
+	t, isValid := st.Accounts().Token(in.ID)
+	if !isValid {
+		var ok bool
+		if t, ok = st.Accounts().RevokedToken(in.ID); !ok {
+			const format = "token %q not found among the valid tokens or the last %d revoked ones. Check the ID. " +
+				"If the token was revoked earlier, run: authd rotation start-emergency --all --reason REASON"
+			id := request.TruncateInput(in.ID)
+			return nil, request.NotFound("id", format, id, accounts.MaxRememberedRevokedTokens)
+		}
+	}
+	out := api.RevokeCompromisedTokenResult{Review: describeOtherAccess(t)}
+	var commands []state.Command
+	spec, hasKeys := st.CompromisedTokenRotation(t)
+	if hasKeys {
+		id, err := h.Keyring.NewID()
+		if err != nil {
+			return nil, err
+		}
+		// The emergency comes first, in case the caller is revoking its own token.
+		commands = append(commands, state.StartRotation{ID: id, RotationSpec: spec})
+	}
+	if isValid {
+		commands = append(commands, accounts.RevokeAccessToken{ID: t.ID})
+	}
+	if len(commands) == 0 {
+		return &compromisedTokenResponse{out}, nil
+	}
+	results, index, err := h.Writer.Propose(ctx, cmp.Or(in.Reason, "token "+t.ID+" was compromised"), commands...)
+	if err != nil {
+		return nil, err
+	}
+	// Another request may have revoked the token in the meantime.
+	if r := results[len(results)-1].Rejection; isValid && r != nil && r.Kind != apply.KindNotFound {
+		return nil, request.FromRejection(r)
+	}
+	if hasKeys {
+		if r := results[0].Rejection; r != nil {
+			p := request.FromRejection(r)
+			p.Detail = "the token was revoked, but its keys were not; fix this and repeat the request: " + p.Detail
+			return nil, p
+		}
+		resp, err := h.respond(ctx, results[0].ID.String())
+		if err != nil {
+			return nil, err
+		}
+		out.Rotation = &resp.Body
+	}
+	return &compromisedTokenResponse{out}, h.Writer.AwaitPropagationIfRequested(ctx, in.WaitParam, index)
+}
+
+// describeOtherAccess says what the thief of t could do apart from using keys, or returns "".
+func describeOtherAccess(t *accounts.AccessToken) string {
+	review := " Such changes are not reverted. Review them with: authd audit list --actor " + t.ID
+	switch t.Scope {
+	case accounts.ScopeAdmin:
+		return "The token could publish records, change pools, and add tokens and webhooks." + review
+	case accounts.ScopeApp:
+		return "The token could add and delete domains, change their pools and DMARC policies, " +
+			"and add webhooks and setup links." + review
+	case accounts.ScopeSupport:
+		return "The token could add setup links." + review
+	case accounts.ScopeBackup:
+		return "The token could download backups. If the key-encryption key was stolen too, see " +
+			`"A node was compromised" in docs/how-to/runbook.md.`
+	}
+	return ""
+}
+
+// viewExposure describes the leaked keys of domains. Those that authd can revoke stop verifying at
+// the Unix time until, if all name servers follow.
+func (h *rotationHandler) viewExposure(
+	ctx context.Context, st state.State, domains iter.Seq[*state.Domain], until int64,
+) api.Exposure {
+	scan := exposureScan{st: st, now: request.ClusterTime(st, h.Now()), importedKeys: map[string]bool{}}
+	scan.Remaining = []api.RemainingAccess{}
+	for d := range domains {
+		scan.addDomain(d)
+		until = max(until, d.LeakCachedUntil)
+	}
+	stale := h.staleServers(ctx, st, scan.now, until)
+	if scan.hasPasted || len(stale) > 0 {
+		until = 0
+	}
+	out := scan.Exposure
+	out.EndsAt = request.UnixTimeOrNil(until)
+	out.Message = DescribeExposureEnd(until, scan.hasPasted)
+	if until != 0 && until <= scan.now {
+		out.Message = "The keys that authd has revoked no longer verify."
+	}
+	if len(stale) > 0 {
+		out.Message += fmt.Sprintf(" Changes do not reach %s, which may serve revoked keys until repaired or "+
+			"stopped: see authd status.", strings.Join(stale, " and "))
+	}
+	if len(scan.importedKeys) > 0 {
+		out.Message += " An imported key may also be published for domains that authd does not know."
 	}
 	return out
 }
 
-func viewEmergency(st state.State, d *state.Domain, c *state.RotateKeys, replaced []state.ReplacedKey) *api.EmergencyRotationResult {
-	ring := d.Ring()
-	policy := st.RotationPolicy(d)
-	out := &api.EmergencyRotationResult{ActiveSelectors: []string{}, ReplacedSelectors: []string{}, RevokedToFreeSelector: []string{}, SignersOnOldKey: []api.Signer{}, UnreachableNodes: []string{}, AlsoRevokedSelectors: []string{}, OlderUnrevokedSelectors: []string{}, OldKeyAction: api.OldKeyAction(c.OldKeyAction.String())}
-	var ready, expected, exposed maxTimeAccumulator
-	var waits []string
-	mailRevoked := false
-	for _, change := range replaced {
-		if active, ok := ring.ActiveKey(change.Algorithm); ok {
-			out.ActiveSelectors = append(out.ActiveSelectors, d.Selector(active))
-		}
-		if text, readyAt, waiting := describeKeySwitchWait(d, ring, change.Algorithm); waiting {
-			waits = append(waits, text)
-			ready.add(readyAt)
-			expected.add(ring.EarliestSwitchAt(change.Algorithm, st.Time(), policy))
-		}
-		out.ReplacedSelectors = append(out.ReplacedSelectors, selectorsOf(d, ring, change.KeyID)...)
-		for _, id := range append([]uint32{change.KeyID}, change.CompromisedRetiredKeyIDs...) {
-			if _, ok := ring.KeyByID(id); ok {
-				exposed.add(ring.ExposedUntil(id, policy))
+// DescribeExposureEnd returns a sentence that states until when forged mail verifies. The until
+// argument is in Unix seconds, or 0 if unknown. The pasted argument reports whether a customer's
+// own DNS has a copy of one of the keys.
+func DescribeExposureEnd(until int64, pasted bool) string {
+	switch {
+	case pasted:
+		return "Forged mail passes DKIM until the customer deletes the key's TXT record, which authd cannot change."
+	case until == 0:
+		return "Forged mail may pass DKIM, and it is not known yet until when."
+	}
+	return "Forged mail may pass DKIM until " + request.UnixTime(until).Format(time.RFC3339) + "."
+}
+
+// An exposureScan collects the keys that an emergency does not revoke.
+type exposureScan struct {
+	api.Exposure
+	st           state.State
+	now          int64
+	hasPasted    bool
+	importedKeys map[string]bool // the payloads of the imported keys that have leaked
+}
+
+func (e *exposureScan) add(record string, responsible api.ResponsibleParty, remedy string) {
+	const maxRemaining = 1000
+	if len(e.Remaining) == maxRemaining {
+		e.Omitted++
+		return
+	}
+	e.Remaining = append(e.Remaining, api.RemainingAccess{Record: record, Responsible: responsible, Remedy: remedy})
+}
+
+func (e *exposureScan) addDomain(d *state.Domain) {
+	for i := range d.Rings {
+		for slot, s := range d.Rings[i].Slots {
+			if d.HasKeyCopy(&d.Rings[i], slot) && e.hasLeaked(d, s) {
+				e.hasPasted = true
+				e.add(keyRecordName(d, s.Selector), api.ResponsibleCustomer, "This is a copy of a leaked key. Have "+
+					"the customer delete it, and add the records listed by: authd domain show "+d.ID.String())
+			}
+			if s.Key.Imported && !e.importedKeys[s.Key.Payload] && e.hasLeaked(d, s) {
+				e.addImportedKey(s.Key.Payload)
 			}
 		}
-		out.AlsoRevokedSelectors = append(out.AlsoRevokedSelectors, selectorsOf(d, ring, change.OtherRevokedKeyIDs...)...)
-		out.RevokedToFreeSelector = append(out.RevokedToFreeSelector, selectorsOf(d, ring, change.RevokedToFreeSlot...)...)
-		mailRevoked = mailRevoked || c.OldKeyAction == keys.ActionRevoke && len(change.CompromisedRetiredKeyIDs) > 0
 	}
-	for _, k := range ring.Keys {
-		if name := d.Selector(k); k.Stage == keys.Retired && k.RevokeDeadline == 0 && !slices.Contains(out.ReplacedSelectors, name) {
-			out.OlderUnrevokedSelectors = append(out.OlderUnrevokedSelectors, name)
+	for _, set := range d.Records {
+		leadsToText := set.Type == zone.TypeTXT || set.Type == zone.TypeCNAME || set.Type == zone.TypeNS
+		if leadsToText && strings.Contains(set.Owner.Host(), "_domainkey.") {
+			e.add(set.Owner.Host(), api.ResponsibleOperator,
+				"This is an extra record. If its key has leaked too, remove it with authd record delete.")
 		}
 	}
-	out.CompromisedTXTRecords = append([]string{}, pastedRecordNames(d, ring, out.ReplacedSelectors)...)
-	_, out.SPFAligns = d.WorkingHostFor(state.PurposeBounce)
-	out.WaitingFor = strings.Join(waits, "; ")
-	out.SwitchAt = ready.timeOrNil()
-	out.EstimatedSwitchAt = expected.timeOrNil()
-	out.ExposureEndsAt = exposed.timeOrNil()
-	out.MailAtRisk = describeMailAtRisk(out, ring)
-	if mailRevoked {
-		out.MailAtRisk += ". Mail in transit that was signed with any of " + strings.Join(out.AlsoRevokedSelectors, " and ") + " before their retirement now fails DKIM"
-	}
-	return out
 }
 
-// selectorsOf returns the selectors that signers use for the keys with the given IDs.
-func selectorsOf(d *state.Domain, ring keys.Ring, ids ...uint32) (selectors []string) {
-	for _, id := range ids {
-		if k, ok := ring.KeyByID(id); ok {
-			selectors = append(selectors, d.Selector(k))
-		}
-	}
-	return selectors
-}
-
-// addSignersOnOldKeys adds to out the signers that still use the keys being replaced, and the nodes
-// that did not report.
-func (h *keyHandler) addSignersOnOldKeys(ctx context.Context, st state.State, d *state.Domain, out *api.EmergencyRotationResult) {
-	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
-	defer cancel()
-	ring := d.Ring()
-	cacheTTL := st.RotationPolicy(d).EffectiveSignerCacheTTL(st.Time())
-	for _, old := range out.ReplacedSelectors {
-		k, ok := d.KeyBySelector(ring, old)
-		if !ok {
-			continue
-		}
-		if report, ok := h.usage.DomainKeyReports(ctx, d.ID, k.ID)[k.ID]; ok {
-			for _, s := range report.SignersOnOldKey(cacheTTL, request.ClusterTime(st, h.now())) {
-				if signer := request.ViewSigner(s.Signer); !slices.Contains(out.SignersOnOldKey, signer) {
-					out.SignersOnOldKey = append(out.SignersOnOldKey, signer)
-				}
+// addImportedKey adds the domains that share a leaked key, and are not replacing it.
+func (e *exposureScan) addImportedKey(payload string) {
+	e.importedKeys[payload] = true
+	for _, d := range e.st.DomainsWithKey(payload) {
+		for s := range d.Slots() {
+			if s.Key.Payload == payload && !e.hasLeaked(d, s) {
+				e.add(keyRecordName(d, s.Selector), api.ResponsibleOperator, fmt.Sprintf(
+					"Another domain has the same key. Run: authd rotation start-emergency %s --reason REASON", d.ID))
 			}
-			out.UnreachableNodes = request.SortedUnion(out.UnreachableNodes, report.UnreachableNodes)
 		}
 	}
 }
 
-// describeKeySwitchWait describes what the key switch for algorithm a is waiting for. The readyAt
-// result is in Unix seconds, or 0 if not yet known.
-func describeKeySwitchWait(d *state.Domain, ring keys.Ring, a keys.Algorithm) (text string, readyAt int64, waiting bool) {
-	_, pending := ring.PendingSwitch[a]
-	if _, hasActive := ring.ActiveKey(a); hasActive && !pending || ring.DeletingSince != 0 || !slices.Contains(d.Algorithms, a) {
-		return "", 0, false
+// hasLeaked reports whether s, a slot of d, is marked as leaked or about to be.
+func (e *exposureScan) hasLeaked(d *state.Domain, s keys.Slot) bool {
+	if s.Leaked {
+		return true
 	}
-	standby, ok := ring.StandbyKey(a)
-	missing := state.OwnerNames(d.RecordsNeededForNextKey(ring))
-	switch {
-	case !ok && ring.NeedsCustomerRecord(a) && len(missing) > 0:
-		return "the customer must add the DNS record " + strings.Join(missing, " or "), 0, true
-	case !ok:
-		return fmt.Sprintf("the next %s key has not been published yet", a), 0, true
-	case standby.ServedByAllAt == 0:
-		return fmt.Sprintf("not all serving nodes have confirmed the new key %s yet", d.Selector(standby)), 0, true
-	}
-	return fmt.Sprintf("resolvers may not see the new key %s until their caches expire", d.Selector(standby)), ring.ActivatableAt(standby), true
+	exposure := e.st.Exposure(d, e.now)
+	return slices.Contains(exposure.Selectors, s.Selector) || slices.Contains(exposure.Pasted, s.Selector)
 }
 
-// describeMailAtRisk describes which mail fails DKIM because of an emergency rotation.
-func describeMailAtRisk(e *api.EmergencyRotationResult, ring keys.Ring) string {
-	old := strings.Join(e.ReplacedSelectors, " and ")
-	revokes := e.OldKeyAction == api.OldKeyRevokeOnActivation
-	revokesAfterSwitch := e.OldKeyAction == api.OldKeyRevokeAfterSignersSwitch
-	var text string
-	switch {
-	case old == "":
-		text = "no mail fails DKIM, because no key was active"
-	case revokes && e.WaitingFor != "":
-		text = "no mail fails DKIM until the key switch; after it, mail in transit that was signed with " + old + " fails DKIM"
-	case revokes:
-		text = "mail in transit that was signed with " + old + " fails DKIM as soon as the key expires from resolvers' caches"
-	case revokesAfterSwitch:
-		text = "mail signed with " + old + " fails DKIM if it is still in transit when the key is revoked, which happens once all mail servers have the new key or the pool's emergency_revoke_timeout expires"
-	default:
-		text = "mail signed with " + old + " still passes DKIM until the retire period ends, and so does mail that an attacker signs with it"
+// staleServers names the machines that may answer DNS queries without the changes that were made
+// before the Unix time until. It ignores an unreachable node that is marked down.
+func (h *rotationHandler) staleServers(ctx context.Context, st state.State, now, until int64) []string {
+	secondaries, _ := h.Leader.ListSecondaryStates(ctx)
+	names := platform.LaggingSecondaries(st, secondaries, now, until)
+	for _, m := range h.MemberStatus(ctx) {
+		_, isMarkedDown := st.Nodes().MarkedDown(m.ID)
+		mayAnswer := m.ServingDNS || !isMarkedDown && !m.Joining
+		if mayAnswer && !m.Healthy {
+			names = append(names, m.ID)
+		}
+		for _, issue := range m.Issues {
+			switch issue.Code {
+			case "duplicate_node":
+				names = append(names, "the duplicate of "+issue.Subject)
+			case "history_conflict", "split_brain":
+				names = append(names, "a node with conflicting data")
+			}
+		}
 	}
-	if len(e.RevokedToFreeSelector) > 0 {
-		text += ". Mail signed with " + strings.Join(e.RevokedToFreeSelector, " and ") + " fails DKIM, because the key was revoked to free its selector"
-	}
-	if e.WaitingFor != "" && !revokes && ring.Mode == keys.FixedSlots {
-		text += ". If no selector is free at the key switch, the oldest retired key is revoked"
-	}
-	return text
-}
-
-// A maxTimeAccumulator accumulates the maximum of several Unix times. The maximum is unknown if any
-// of them is zero.
-type maxTimeAccumulator struct {
-	maxUnixTime    int64
-	hasUnknownTime bool
-}
-
-func (l *maxTimeAccumulator) add(at int64) {
-	l.maxUnixTime, l.hasUnknownTime = max(l.maxUnixTime, at), l.hasUnknownTime || at == 0
-}
-
-func (l *maxTimeAccumulator) timeOrNil() *time.Time {
-	if l.hasUnknownTime {
-		return nil
-	}
-	return request.UnixTimeOrNil(l.maxUnixTime)
+	slices.Sort(names)
+	return slices.Compact(names)
 }

@@ -8,11 +8,12 @@ import (
 
 // These are exported for the external tests.
 const (
-	MaxUnconfirmedRemovals = maxUnconfirmedRemovals
-	ImportBatchSize        = importBatchSize
-	MaxSearchResults       = maxSearchResults
-	MaxAttentionDomains    = maxAttentionDomains
-	RemovalLimitPeriod     = removalLimitPeriod
+	MaxUnconfirmedRemovals  = maxUnconfirmedRemovals
+	ImportBatchSize         = importBatchSize
+	MaxSearchResults        = maxSearchResults
+	RemovalLimitPeriod      = removalLimitPeriod
+	QueryLimitKeyPrefix     = queryLimitKeyPrefix
+	QueriesPerAllowedChange = queriesPerAllowedChange
 )
 
 // AllowRemoval counts one deletion by token, or returns the error that asks for confirmation.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -110,8 +110,8 @@ func (h *fixture) addAndCheckDomains(requests []addDomainCase, dnsSetup string) 
 			continue
 		}
 		d := h.addDomain(http.StatusCreated, r.body)
-		if d.Domain != r.wantNameOrRejection || len(d.Records) != r.wantNumRecords {
-			h.Errorf("POST %s added %s with %d records, want %s with %d", body, d.Domain, len(d.Records), r.wantNameOrRejection, r.wantNumRecords)
+		if d.Name != r.wantNameOrRejection || len(d.Records) != r.wantNumRecords {
+			h.Errorf("POST %s added %s with %d records, want %s with %d", body, d.Name, len(d.Records), r.wantNameOrRejection, r.wantNumRecords)
 		}
 		h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
 		h.checkSameRecords("after a DNS check", d, h.GetDomainAs("admin", d.ID))
@@ -128,15 +128,15 @@ func (h *fixture) checkRecordsStableForMonth(requests []addDomainCase, first map
 	for _, i := range order {
 		other := requests[i].body
 		other.Tenant += "-too"
-		h.ObserveRecords(h.addDomain(http.StatusCreated, other), state.StatusFound)
+		h.ObserveRecords(h.addDomain(http.StatusCreated, other), health.Good)
 	}
 	h.AdvanceTime(13 * 24 * time.Hour)
 	for _, i := range order {
-		h.ObserveRecords(first[i], state.StatusFound)
+		h.ObserveRecords(first[i], health.Good)
 	}
 	h.AdvanceTime(18 * 24 * time.Hour)
 	for _, i := range order {
-		h.ObserveRecords(first[i], state.StatusFound)
+		h.ObserveRecords(first[i], health.Good)
 		h.checkSameRecords("a month later", first[i], h.GetDomainAs("admin", first[i].ID))
 		h.checkSameRecords("for the same request", first[i], h.addDomain(http.StatusOK, requests[i].body))
 	}

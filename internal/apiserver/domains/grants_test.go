@@ -36,24 +36,20 @@ func TestListGrants(t *testing.T) {
 		{delegated, []string{"record send.customer.example", "spf send.customer.example", "spf bounce.send.customer.example", "spf click.send.customer.example"}},
 		{cname, []string{"spf " + recordName(api.PurposeBounce), "spf " + recordName(api.PurposeTracking)}},
 	} {
-		path := "/v1/domains/" + tt.domain.ID + "/send-as-grants"
-		grants := servertest.Decode[api.SendAsGrantList](t, h.MustDo(http.StatusOK, "GET", path, "")).Items
+		grants := h.GetDetails(tt.domain.ID).Grants
 		var got []string
 		for _, g := range grants {
 			got = append(got, g.Kind+" "+g.RecordName)
 		}
-		want := append(tt.want, "key "+servertest.SelectorsByStage(tt.domain)[api.KeyActive][0]+"._domainkey."+tt.domain.Domain)
+		want := append(tt.want, "key "+tt.domain.Keys[0].Selector+"._domainkey."+tt.domain.Name)
 		slices.Sort(got)
 		if !slices.Equal(got, slices.Sorted(slices.Values(want))) {
-			t.Errorf("GET %s = %q, want %q", path, got, want)
+			t.Errorf("grants of %s = %q, want %q", tt.domain.Name, got, want)
 		}
 		tokenIDs := []string{tokenID(t, h, "admin"), tokenID(t, h, "signer"), tokenID(t, h, "acme's signer")}
 		slices.Sort(tokenIDs)
 		if !slices.Equal(grants[0].HolderTokenIDs, tokenIDs) {
 			t.Errorf("tokens of the key = %q, want %q", grants[0].HolderTokenIDs, tokenIDs)
-		}
-		if body := h.DoAs("app", "GET", path, "").Body.String(); !strings.Contains(body, "v=DKIM1") || strings.Contains(body, tokenID(t, h, "admin")) {
-			t.Errorf("the application got %s, want grants without the platform's token IDs", body)
 		}
 	}
 }
@@ -65,10 +61,10 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 		"CNAME": "s1.dkim.relay.example.",
 	} {
 		t.Run(rrType, func(t *testing.T) {
-			h := servertest.New(t)
+			h := newFixture(t)
 			h.AddDomain("globex", "send.other.example", api.ModeDelegated)
 			d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-			path, name := "/v1/domains/"+d.ID, "s1._domainkey."+d.Domain
+			path, name := "/v1/domains/"+d.ID, "s1._domainkey."+d.Name
 			publish := func(scope, selector string, want int) {
 				t.Helper()
 				change := api.RecordChange{Name: selector + "._domainkey", Type: rrType, Values: []string{value}}
@@ -84,8 +80,8 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 				served := slices.ContainsFunc(h.State().ServedRRsets(domain), func(s zone.RRset) bool {
 					return s.Owner.Host() == name && strings.Trim(strings.ReplaceAll(s.Values()[0], `" "`, ""), `"`) == value
 				})
-				grants := servertest.Decode[api.SendAsGrantList](t, h.MustDo(http.StatusOK, "GET", path+"/send-as-grants", ""))
-				listed := slices.ContainsFunc(grants.Items, func(g api.SendAsGrant) bool {
+				grants := h.GetDetails(d.ID).Grants
+				listed := slices.ContainsFunc(grants, func(g api.SendAsGrant) bool {
 					return g.Kind == api.GrantKindRecord && g.RecordName == name && g.RecordType == rrType
 				})
 				if served != want || listed != want {
@@ -93,51 +89,23 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 				}
 			}
 
-			own := servertest.SelectorsByStage(d)
+			h.RunKeyJobs()
+			own := h.SelectorsByStage(d.ID)
 			for _, selector := range []string{own[api.KeyActive][0], own[api.KeyStandby][0], "*"} {
 				publish("admin", selector, http.StatusUnprocessableEntity)
 			}
 			publish("app", "s1", http.StatusForbidden)
 			publish("admin", "s1", http.StatusOK)
 			check("publication", true)
-			h.MustDo(http.StatusOK, "POST", path+"/rotate", `{"emergency":true,"reason":"leaked"}`)
+			h.wantRemaining(h.startEmergency(`"all":true`).Exposure, "operator "+name)
+			h.RunKeyJobs()
 			check("an emergency rotation", true)
-			h.MustDo(http.StatusOK, "PATCH", path, `{"tenant":"globex"}`)
+			resp := h.MustDo(http.StatusOK, "POST", path+"/transfer", `{"tenant":"globex"}`)
+			if got := servertest.Decode[api.TransferResult](h, resp).DeletedRecords; len(got) != 1 {
+				t.Errorf("deleted records = %+v, want %s", got, name)
+			}
 			check("a transfer", false)
 		})
-	}
-}
-
-func TestRevokeCompromisedToken(t *testing.T) {
-	for _, revokedBefore := range []bool{false, true} {
-		h := servertest.New(t)
-		h.AddTenantSigners()
-		delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-		h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+delegated.ID+"/records", servertest.RecordPatch("x/TXT", `{"values":["kept"]}`))
-		h.SetDNSVerification(true)
-		pasted := h.AddDomain("acme", "pasted.example", api.ModeCNAME)
-		h.ObserveDKIMRecords("pasted.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1})
-		id := tokenID(t, h, "acme's signer")
-		if revokedBefore {
-			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
-		}
-
-		reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/revoke-compromised", ""))
-		if code := h.DoAs("acme's signer", "GET", "/v1/tokens/self", "").Code; code != http.StatusUnauthorized {
-			t.Errorf("the token gets status %d, want 401", code)
-		}
-		if !slices.ContainsFunc(reply.RemainingGrants, func(r api.RemainingSendAsGrant) bool {
-			return r.Responsible == "customer" && r.RecordName == pasted.Records[0].Name
-		}) {
-			t.Errorf("remaining = %+v, want the pasted key %s", reply.RemainingGrants, pasted.Records[0].Name)
-		}
-		h.AdvanceRotations()
-		if r := h.GetRotation(reply.Rotation.ID); r.CompromisedTokenID != id || r.GrantsRevoked != 2 || r.State == api.RotationDone {
-			t.Errorf("rotation = %+v, want 2 ended grants of %s, and not done while a key is pasted", r, id)
-		}
-		if !h.HasRRset("/v1/domains/"+delegated.ID+"/records", "x/TXT") {
-			t.Error("a record that the token could not publish was deleted")
-		}
 	}
 }
 
@@ -151,7 +119,7 @@ func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 		t.Errorf("metrics token: rotation = %+v, want none", reply.Rotation)
 	}
 	// An admin can report its own token, even if there are no domains.
-	if reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || len(reply.RemainingGrants) == 0 {
+	if reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || reply.Review == "" {
 		t.Errorf("own token: reply = %+v, want a rotation and advice", reply)
 	}
 	h.MustDo(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")
@@ -166,19 +134,8 @@ func TestGrantsListFormerTokens(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	signer := tokenID(t, h, "signer")
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+signer, "")
-	key := servertest.Decode[api.SendAsGrantList](t, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/send-as-grants", "")).Items[0]
+	key := h.GetDetails(d.ID).Grants[0]
 	if !slices.Equal(key.FormerHolderTokenIDs, []string{signer}) || !strings.Contains(key.DescribeHolder(), "formerly token "+signer) {
 		t.Errorf("former tokens = %q (%s), want only %s", key.FormerHolderTokenIDs, key.DescribeHolder(), signer)
-	}
-}
-
-func TestTransferReportsPastedKey(t *testing.T) {
-	h := servertest.New(t)
-	h.SetDNSVerification(true)
-	d := h.AddDomain("acme", "pasted.example", api.ModeCNAME)
-	h.ObserveDKIMRecords("pasted.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1})
-	transferred := servertest.Decode[api.Domain](t, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
-	if transferred.Compromised == nil || transferred.Compromised.Responsible != api.ResponsibleCustomer {
-		t.Errorf("compromised = %+v, want a compromised key that only the customer can end", transferred.Compromised)
 	}
 }

@@ -34,8 +34,8 @@ func (h *importer) Register(routes *request.Routes) {
 		OperationID: "import-domains", Method: http.MethodPost, Path: "/v1/import", Tags: []string{"Domains"},
 		Summary: "Import domains in bulk",
 		Description: "Each item succeeds or is rejected independently. The import is idempotent: existing items are reported as `exists`, so it is " +
-			"safe to retry after a 503. It does not wait for key generation; a domain's `first_key_expected_at` estimates when its first key " +
-			"will exist. Targets outside all platform zones are replaced, and `records_to_change` lists the affected records.",
+			"safe to retry after a 503. It does not wait for key generation. " +
+			"Targets outside all platform zones are replaced, and `records_to_change` lists the affected records.",
 		MaxBodyBytes: MaxImportBodySize,
 		// Items are validated one by one, so that a bad item does not fail the whole import. The
 		// strict decoder still rejects a malformed body.

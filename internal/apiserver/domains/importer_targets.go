@@ -5,6 +5,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/zone"
 )
 
@@ -45,8 +46,8 @@ func recordsToChange(d *state.Domain, foreign state.BoundTargets, dryRun bool) (
 		var oldTarget zone.Name
 		switch r.Purpose {
 		case state.PurposeDKIM:
-			if r.ObservedIndex < len(foreign.Keys) {
-				oldTarget = foreign.Keys[r.ObservedIndex]
+			if i := int(r.Subject - health.KeyRecord(0)); i < len(foreign.Keys) {
+				oldTarget = foreign.Keys[i]
 			}
 		case state.PurposeBounce:
 			oldTarget = foreign.Bounce

@@ -19,7 +19,7 @@ func importBody(dry bool) string {
 	items := []string{}
 	for i := range domains.ImportBatchSize + 6 {
 		mode := []string{"delegated", "cname"}[i%2]
-		items = append(items, fmt.Sprintf(`{"line":%d,"tenant":"t%d","domain":"send%d.customer%d.example","mode":%q,"pool":"ed","labels":{"n":"%d"}}`, i+2, i%5, i, i, mode, i))
+		items = append(items, fmt.Sprintf(`{"line":%d,"tenant":"t%d","domain":"send%d.customer%d.example","mode":%q,"pool":"ed"}`, i+2, i%5, i, i, mode))
 	}
 	items[3] = `{"line":5,"tenant":"t1","domain":"*.customer.example","mode":"cname"}`
 	items[40] = `{"line":42,"tenant":"t1","domain":"a.customer.example","mode":"cname","pool":"nope"}`
@@ -28,7 +28,7 @@ func importBody(dry bool) string {
 
 func newImportFixture(t *testing.T) *fixture {
 	h := newFixture(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/ed", `{"dkim":{"algorithms":["ed25519"]}}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/ed", `{"algorithms":["ed25519"]}`)
 	return h
 }
 
@@ -159,7 +159,7 @@ func TestImportKeepsTargetsAndKeys(t *testing.T) {
 	item := api.ImportItem{Line: 1, NewDomain: api.NewDomain{
 		Tenant: "initech", Domain: "old.example", Mode: api.ModeCNAME, Pool: "default",
 		CNAMETargets: &api.CNAMETargets{Bounce: "b1.live.p-dns.test"},
-		ExistingKeys: []api.ExistingPrivateKey{{Selector: "", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
+		ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 	}}
 	for _, dry := range []bool{true, false} {
 		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
@@ -167,8 +167,8 @@ func TestImportKeepsTargetsAndKeys(t *testing.T) {
 			t.Fatalf("dry run %v: item was not added: %+v", dry, out.Results[0].Problem)
 		}
 	}
-	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example?include_public_keys=true", ""))
-	if d.Tenant != "initech" || d.Records[3].Value != "b1.live.p-dns.test." || d.Keys[0].PublicKey != keystest.Pair(61).Payload() {
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example", ""))
+	if d.Tenant != "initech" || d.Records[3].Value != "b1.live.p-dns.test." || h.GetDetails(d.ID).Keys[0].PublicKey != keystest.Pair(61).Payload() {
 		t.Errorf("imported domain = %+v, want tenant initech with the given bounce target and key", d)
 	}
 }
@@ -243,7 +243,7 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	if lists[0] != strings.ReplaceAll(want, "true", "false") || lists[1] != want || lists[2] != want {
 		t.Errorf("records to change = %q, want %q, without new values in the dry run", lists, want)
 	}
-	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example?include_public_keys=true", ""))
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example", ""))
 	if d.Records[0].Value != "s1.u42.live.p-dns.test." || !strings.HasSuffix(d.Records[1].Value, ".p-dns.test.") {
 		t.Errorf("records = %+v, want the first target kept and the second moved to p-dns.test", d.Records)
 	}
@@ -255,27 +255,16 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	}
 }
 
-func TestImportedDomainReportsExpectedKeyTime(t *testing.T) {
-	h := newImportFixture(t)
-	h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[{"tenant":"acme","domain":"late.example","mode":"cname"}]}`)
-	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/late.example", ""))
-	if len(d.Keys) > 0 || d.FirstKeyExpectedAt == nil || d.FirstKeyExpectedAt.IsZero() {
-		t.Errorf("domain has %d keys, expected at %v, want no keys and an expected time", len(d.Keys), d.FirstKeyExpectedAt)
-	}
-}
-
-// An import reports the fields in which an existing domain differs from its item, and updates them
-// on request.
-func TestImportReportsAndAppliesDifferences(t *testing.T) {
+// An import reports the fields in which an existing domain differs from its item.
+func TestImportReportsDifferences(t *testing.T) {
 	h := newFixture(t)
-	h.SetDNSVerification(true) // a verified domain's mode cannot change
 	h.AddDomain("acme", "mail.customer.example", api.ModeCNAME)
 	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: h.TokensByScope["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	differences := func() []importfile.Difference {
-		list, err := importfile.Read(strings.NewReader("tenant,domain,mode,pool,labels\nacme,mail.customer.example,delegated,both,tier=gold\n"), importfile.Options{})
+		list, err := importfile.Read(strings.NewReader("tenant,domain,mode,pool\nacme,mail.customer.example,delegated,both\n"), importfile.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -289,14 +278,8 @@ func TestImportReportsAndAppliesDifferences(t *testing.T) {
 	for _, d := range differences() {
 		fields = append(fields, d.Field+"="+d.CurrentValue)
 	}
-	if got := strings.Join(fields, " "); got != "labels= mode=cname pool=default" {
-		t.Errorf("differences = %s, want labels= mode=cname pool=default", got)
-	}
-	if err := importfile.ApplyDifferences(t.Context(), client, differences(), func(int) {}); err != nil {
-		t.Error(err)
-	}
-	if d := h.GetDomainAs("admin", "mail.customer.example"); d.Mode != api.ModeDelegated || d.Pool != "both" || d.Labels["tier"] != "gold" || len(differences()) > 0 {
-		t.Errorf("after the update, mode = %s, pool = %s, labels = %v, want delegated, both, tier=gold and no differences", d.Mode, d.Pool, d.Labels)
+	if got := strings.Join(fields, " "); got != "mode=cname pool=default" {
+		t.Errorf("differences = %s, want mode=cname pool=default", got)
 	}
 }
 

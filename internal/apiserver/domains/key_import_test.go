@@ -8,19 +8,15 @@ import (
 	"crypto/rsa"
 	"crypto/x509"
 	"encoding/asn1"
-	"encoding/base64"
 	"encoding/pem"
 	"math/big"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
-	"authd/keys"
-	"authd/keys/keystest"
 )
 
 // A rawRSAKey is the PKCS #1 structure of a two-prime RSA key, which need not be valid.
@@ -103,8 +99,6 @@ func badKeys(t *testing.T) map[string][2]string {
 		composite.Mul(generateRSAKey(t, 1024).Primes[0], generateRSAKey(t, 1024).Primes[1])
 	}
 	return map[string][2]string{
-		"RSA of 1024 bits":                {rsaKeyFromPrimes(generateRSAKey(t, 1024).Primes[0], generateRSAKey(t, 1024).Primes[1], 65537).pem(t), "1024 bits"},
-		"RSA of 1536 bits":                {rsaKeyFromPrimes(generateRSAKey(t, 1536).Primes[0], generateRSAKey(t, 1536).Primes[1], 65537).pem(t), "1536 bits"},
 		"RSA of 16384 bits":               {rawRSAKey{N: huge, E: intact.E, D: intact.D, P: p, Q: q, DP: p, DQ: p, QI: p}.pem(t), "at most 4096"},
 		"an encrypted key":                {encodePEM(t, "ENCRYPTED PRIVATE KEY", edDER, err), "decrypt"},
 		"legacy PEM encryption":           {strings.Replace(intact.pem(t), "KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1), "decrypt"},
@@ -128,108 +122,42 @@ func badKeys(t *testing.T) map[string][2]string {
 	}
 }
 
-func TestImportKeyRejectsBadKeys(t *testing.T) {
+// withKey returns the request for a domain of acme that already signs with key, as selector "old".
+func withKey(domain string, mode api.DomainMode, key string) api.NewDomain {
+	existing := []api.ExistingPrivateKey{{Selector: "old", PrivateKey: api.SecretString(key)}}
+	return api.NewDomain{Tenant: "acme", Domain: domain, Mode: mode, ExistingKeys: existing}
+}
+
+func (h *fixture) importDomain(d api.NewDomain) api.ImportResult {
+	h.Helper()
+	body := servertest.MustJSON(h.T, api.ImportRequest{Items: []api.ImportItem{{NewDomain: d}}})
+	return servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)).Results[0]
+}
+
+func TestImportRejectsBadKeys(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	otherDomain := h.AddDomain("globex", "send.other.example", api.ModeDelegated)
-	before := h.EncodedState()
 	for name, c := range badKeys(t) {
-		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": c[0]}))
-		if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "private_key" || !strings.Contains(a.Problem.Detail, c[1]) {
-			t.Errorf("%s: import = %d %s, want 422 for field private_key with %q", name, a.Code, a.Body, c[1])
+		p := h.importDomain(withKey("customer.example", api.ModeCNAME, c[0])).Problem
+		if p == nil || p.Field != "existing_keys[0].private_key" || !strings.Contains(p.Detail, c[1]) {
+			t.Errorf("import of %s: problem = %+v, want %q about the private key", name, p, c[1])
+		} else if len(c[0]) > 100 && strings.Contains(p.Detail, c[0][60:90]) {
+			t.Errorf("import of %s quotes the key: %s", name, p.Detail)
 		}
-		if len(c[0]) > 100 && strings.Contains(a.Body.String(), c[0][60:90]) {
-			t.Errorf("%s: response quotes the key: %s", name, a.Body)
-		}
-	}
-	unused := string(keystest.Pair(keystest.NumPairs - 1).PKCS8())
-	activeKey := func(d api.Domain) string {
-		return string(servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+d.Domain, "")).Data.PrivateKey)
-	}
-	for name, c := range map[string]struct {
-		body  map[string]string
-		code  int
-		field string
-	}{
-		"invalid selector":          {map[string]string{"private_key": unused, "selector": "No"}, 422, "selector"},
-		"key of the same domain":    {map[string]string{"private_key": activeKey(d), "selector": "s"}, 409, "key"},
-		"key of another tenant":     {map[string]string{"private_key": activeKey(otherDomain), "selector": "s"}, 409, "keys"},
-		"a selector that is in use": {map[string]string{"private_key": unused, "selector": d.Keys[0].Selector}, 422, "key"},
-		"algorithm not in the pool": {map[string]string{"private_key": base64.StdEncoding.EncodeToString([]byte("an Ed25519 seed with 32 bytes..."))}, 422, "key"},
-	} {
-		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, c.body))
-		if a.Code != c.code || a.Problem.Field != c.field {
-			t.Errorf("%s: import = %d %s, want %d for field %s", name, a.Code, a.Body, c.code, c.field)
-		}
-	}
-	if string(before) != string(h.EncodedState()) {
-		t.Error("a rejected import changed the state")
-	}
-	if a := h.DoAs("read", "POST", "/v1/domains/"+d.ID+"/keys", `{}`); a.Code != http.StatusForbidden {
-		t.Errorf("import with scope read = %d, want 403", a.Code)
 	}
 }
 
-// An imported key becomes the standby. After a rotation, signers receive that same key.
-func TestImportedKeySignsAfterRotation(t *testing.T) {
-	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
-		t.Run(string(mode), func(t *testing.T) {
-			h := newFixture(t)
-			d := h.AddDomain("acme", "send.customer.example", mode)
-			pair := keystest.Pair(keystest.NumPairs - 1)
-			a := h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys",
-				servertest.MustJSON(t, map[string]string{"private_key": string(pair.PKCS8()), "reason": "moving in"}))
-			got := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a))
-			var key api.Key
-			for _, k := range got.Keys {
-				if k.PublicKey == pair.Payload() {
-					key = k
-				}
-			}
-			if key.Stage != api.KeyStandby || !key.Imported || key.CanActivateAt != nil {
-				t.Fatalf("imported key = %+v, want an imported standby without a ready time", key)
-			}
-			h.ConfirmStandbys(d.ID)
-			h.ClusterTime += keys.TTLShort + keys.TTLOverrunMargin
-			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
-			doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+got.Domain, ""))
-			if doc.Data.PrivateKey != api.SecretString(pair.PKCS8()) || doc.Data.Selector != key.Selector {
-				t.Errorf("signers get the key with selector %s, want the imported key with selector %s", doc.Data.Selector, key.Selector)
-			}
-		})
-	}
-}
-
-// The first attempt is sealed for a key ID that a concurrent command takes.
-func TestImportKeyRetriesWhenKeyIDIsTaken(t *testing.T) {
+// Customers of the Postal mail server pasted 1,024-bit keys, and their mail must keep working.
+func TestShortKeyShowsItsSize(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	pair := keystest.Pair(keystest.NumPairs - 1)
-	id, _ := state.ParseID(d.ID)
-	domain, _ := h.State().Domain(id)
-	h.CommandBeforeNextProposal = state.ImportKey{Domain: id, Material: keys.Material{Algorithm: keys.RSA2048, Selector: "between", Payload: keystest.Pair(keystest.NumPairs - 2).Payload(), SealedPrivateKey: []byte("sealed"), SealedForKeyID: domain.Ring().NextID, Imported: true}}
-	h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": string(pair.PKCS8())}))
-	current, _ := h.State().Domain(id)
-	if len(current.Ring().Keys) != len(domain.Ring().Keys)+2 {
-		t.Errorf("domain has %d keys, want %d", len(current.Ring().Keys), len(domain.Ring().Keys)+2)
+	key, _ := newLegacyKey(t)
+	id := h.importDomain(withKey("send.customer.example", api.ModeDelegated, key)).DomainID
+	d := h.GetDomainAs("app", id)
+	if k := d.Keys[0]; k.Bits != 1024 || k.Algorithm != "rsa" || !d.HasProblem("key_short") || !d.CanSend() {
+		t.Errorf("domain = %+v, want it to send with 1,024 bits, and the problem key_short", d)
 	}
-}
-
-// A key that was delivered to a signer can be imported into another domain.
-func TestDeliveredKeysCanBeImported(t *testing.T) {
-	for _, pool := range []string{"default", "ed"} {
-		h := newFixture(t)
-		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/ed", `{"dkim":{"algorithms":["ed25519"]}}`)
-		add := func(name string) api.Domain {
-			return h.GetDomainWithKeys(servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"`+name+`","mode":"delegated","pool":"`+pool+`"}`)))
-		}
-		from := add("from.customer.example")
-		v1 := h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+from.Domain, "")
-		doc := servertest.Decode[api.VaultSigningReply](h, v1).Data
-		to := add("to.customer.example")
-		a := h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+to.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": string(doc.Selectors[0].PrivateKey)}))
-		if got := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a)); !slices.ContainsFunc(got.Keys, func(k api.Key) bool { return k.Imported && k.PublicKey == from.Keys[0].PublicKey }) {
-			t.Errorf("pool %s: the imported key differs from the delivered one", pool)
-		}
+	h.rotate(id)
+	h.runFor(2 * time.Hour)
+	if d := h.GetDomainAs("app", id); d.Keys[1].Bits != 2048 || d.HasProblem("key_short") {
+		t.Errorf("after a rotation, domain = %+v, want 2,048 bits and no key_short", d)
 	}
 }

@@ -5,111 +5,13 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/fairqueue"
-	"authd/cluster/state"
-	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/keys"
 	"authd/keys/keystest"
 )
-
-func TestRotateWithFromSelectorIsIdempotent(t *testing.T) {
-	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
-		t.Run(string(mode), func(t *testing.T) {
-			h := newFixture(t)
-			d := h.AddDomain("acme", "send.customer.example", mode)
-			old := servertest.SelectorsByStage(d)[api.KeyActive][0]
-			next := servertest.SelectorsByStage(d)[api.KeyStandby][0]
-			if a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", ""); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
-				t.Fatalf("rotate to an unconfirmed standby = %d %s, want 409 too_early", a.Code, a.Body)
-			}
-			h.ConfirmStandbys(d.ID)
-			body := `{"expected_selector":"` + old + `","reason":"leaver","old_key_action":"retire","compromise_scope":"active_key"}`
-			got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate?wait=propagated", body)))
-			if got[api.KeyActive][0] != next || got[api.KeyRetired][0] != old {
-				t.Errorf("selectors by stage = %v, want %s active and %s retired", got, next, old)
-			}
-			if actor := h.ProposalActors[len(h.ProposalActors)-1]; actor.Reason != "leaver" {
-				t.Errorf("actor = %+v, want reason leaver", actor)
-			}
-			before := h.EncodedState()
-			again := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)))
-			if again[api.KeyActive][0] != next || string(before) != string(h.EncodedState()) {
-				t.Errorf("selectors after repeating the rotation = %v, want %s still active and no change", again, next)
-			}
-			if a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{}`); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
-				t.Errorf("rotate without a standby = %d %s, want 409 too_early", a.Code, a.Body)
-			}
-		})
-	}
-}
-
-func TestRotateWaitsForStandbyConfirmation(t *testing.T) {
-	h := newFixture(t)
-	h.Configure(func(c *apiserver.Config) { c.StandbyConfirmTimeout = time.Minute })
-	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	next := servertest.SelectorsByStage(d)[api.KeyStandby][0]
-	h.OnWaitApplied = func() { h.ConfirmStandbys(d.ID) }
-	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")))
-	if got[api.KeyActive][0] != next {
-		t.Errorf("selectors by stage = %v, want %s active", got, next)
-	}
-}
-
-func TestEarlyRotateReportsReadyTime(t *testing.T) {
-	h := newFixture(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.ConfirmStandbys(d.ID)
-	rotated := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", ""))
-	id, _ := state.ParseID(d.ID)
-	materials, err := h.GenerateNextKeys(t.Context(), fairqueue.Flow{Bucket: "test"}, id, []keys.Algorithm{keys.RSA2048})
-	if err != nil {
-		t.Fatal(err)
-	}
-	results, _, _ := h.Propose(t.Context(), cluster.Actor{ID: "key-rotator"},
-		state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &materials[0]})
-	if results[0].Rejection != nil {
-		t.Fatalf("publishing a key was rejected: %v, want success", results[0].Rejection)
-	}
-	h.ConfirmStandbys(d.ID)
-	a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"expected_selector":"`+servertest.SelectorsByStage(rotated)[api.KeyActive][0]+`"}`)
-	if a.Code != http.StatusConflict || a.Problem.Code != "too_early" || a.Problem.RetryAt == nil || a.Problem.RetryAt.Unix() <= h.ClusterTime || a.Header().Get("Retry-After") == "" {
-		t.Errorf("early rotation = %d %s, want 409 too_early with a future ready_at and Retry-After", a.Code, a.Body)
-	}
-}
-
-func TestRotateSwitchesEveryAlgorithm(t *testing.T) {
-	h := newFixture(t)
-	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","cname_labels":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
-	d := servertest.Decode[api.Domain](h, a)
-	h.ConfirmStandbys(d.ID)
-	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")))
-	if strings.Join(got[api.KeyActive], " ") != "k2 k-ed2" || strings.Join(got[api.KeyRetired], " ") != "k1 k-ed1" {
-		t.Errorf("selectors by stage = %v, want k2 and k-ed2 active, k1 and k-ed1 retired", got)
-	}
-}
-
-func TestRevokingOnlySigningKeyRequiresForce(t *testing.T) {
-	h := newFixture(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	active := servertest.SelectorsByStage(d)[api.KeyActive][0]
-	path := "/v1/domains/" + d.ID + "/keys/" + active + "/revoke"
-	if a := h.Do("POST", path, `{"reason":"leaked"}`); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
-		t.Errorf("revoking the only key that can sign = %d %s, want 409 too_early", a.Code, a.Body)
-	}
-	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", path, `{"reason":"leaked","force":true}`)))
-	if got[api.KeyRevoked][0] != active {
-		t.Errorf("selectors by stage = %v, want %s revoked", got, active)
-	}
-	if served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?include_generated=true", ""); !strings.Contains(served.Body.String(), `p=\"`) {
-		t.Errorf("served records = %s, want one with an empty p=", served.Body)
-	}
-	h.MustDo(http.StatusOK, "POST", path, `{"reason":"leaked"}`) // revoking it again is a no-op
-}
 
 func TestAddDomainWithImportedKey(t *testing.T) {
 	h := newFixture(t)
@@ -118,7 +20,7 @@ func TestAddDomainWithImportedKey(t *testing.T) {
 		mode           api.DomainMode
 		selector, want string
 	}{
-		"send.customer.example": {api.ModeDelegated, "s2019", "s2019"}, "customer.example": {api.ModeCNAME, "", "k1-sd44"},
+		"send.customer.example": {api.ModeDelegated, "s2019", "s2019"}, "customer.example": {api.ModeCNAME, "s1", "s1"},
 	} {
 		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: domain, Mode: c.mode, Pool: "default", ExistingKeys: []api.ExistingPrivateKey{{Selector: c.selector, PrivateKey: pem}}})
 		d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
@@ -132,15 +34,14 @@ func TestAddDomainWithImportedKey(t *testing.T) {
 	}
 	h.AddDelegatedDomain("acme", "send.other.example")
 	generated := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.other.example", ""))
-	if a := h.DoAs("app", "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, ExistingKeys: []api.ExistingPrivateKey{{PrivateKey: pem}}})); a.Code != http.StatusForbidden {
+	if a := h.DoAs("app", "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: pem}}})); a.Code != http.StatusForbidden {
 		t.Errorf("application importing another tenant's key = %d %s, want 403", a.Code, a.Body)
 	}
 	for name, body := range map[string]string{
-		"key generated by authd":     servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, ExistingKeys: []api.ExistingPrivateKey{{Selector: "", PrivateKey: generated.Data.PrivateKey}}}),
-		"only one of two algorithms": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, Pool: "both", ExistingKeys: []api.ExistingPrivateKey{{Selector: "", PrivateKey: pem}}}),
-		"a wrong slot":               servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, ExistingKeys: []api.ExistingPrivateKey{{Selector: "k2", PrivateKey: pem}}}),
+		"key generated by authd":     servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: generated.Data.PrivateKey}}}),
+		"only one of two algorithms": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, Pool: "both", ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: pem}}}),
 		"a bad selector":             servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeDelegated, ExistingKeys: []api.ExistingPrivateKey{{Selector: "S 1", PrivateKey: pem}}}),
-		"two keys of one algorithm":  servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, ExistingKeys: []api.ExistingPrivateKey{{Selector: "", PrivateKey: pem}, {Selector: "", PrivateKey: pem}}}),
+		"two keys of one algorithm":  servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: pem}, {Selector: "s1", PrivateKey: pem}}}),
 	} {
 		if a := h.Do("POST", "/v1/domains", body); a.Code/100 != 4 || !strings.HasPrefix(a.Problem.Field, "existing_keys") {
 			t.Errorf("%s: adding the domain = %d %s, want 4xx for field keys", name, a.Code, a.Body)
@@ -167,7 +68,7 @@ func TestKeyGenerationTimeoutChangesNothing(t *testing.T) {
 func TestSigningDocumentMatchesVaultFormat(t *testing.T) {
 	h := newFixture(t)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","cname_labels":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
-	d := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a))
+	d := h.GetDetails(servertest.Decode[api.Domain](h, a).ID)
 	for _, name := range []string{"customer.example", "CUSTOMER.example.", "news.customer.example"} {
 		reply := h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+name, "")
 		var raw map[string]json.RawMessage

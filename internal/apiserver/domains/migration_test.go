@@ -8,7 +8,6 @@ import (
 	"encoding/base64"
 	"encoding/pem"
 	"fmt"
-	"net/http"
 	"os"
 	"path"
 	"regexp"
@@ -21,7 +20,6 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/importfile"
 	"authd/keys"
 	"authd/keys/keystest"
@@ -201,15 +199,17 @@ func (h *fixture) canReplaceKeys(item api.ImportItem) bool {
 			return oldTXT(name)
 		}
 		h.mustVerify(item.Domain)
-		h.runKeySteps(item.Domain)
-		old, _ := h.DomainByName(item.Domain).Ring().ActiveKey(keys.RSA2048)
-		if h.Do("POST", "/v1/domains/"+item.Domain+"/rotate", "{}").Code != http.StatusOK {
+		h.runFor(23 * 24 * time.Hour)
+		h.runFor(2 * time.Hour)
+		old := h.DomainByName(item.Domain).SigningKeys()[0]
+		if !h.rotate(item.Domain).Rotated {
 			return false
 		}
 		h.DNS.TXT = receiverTXT
 		h.checkMailVerifies(item.Domain)
-		h.runKeySteps(item.Domain)
-		if slices.Contains(receiverTXT(d.Selector(old)+"._domainkey."+item.Domain), old.Payload) {
+		h.runFor(23 * 24 * time.Hour)
+		h.runFor(2 * time.Hour)
+		if slices.Contains(receiverTXT(old.Selector+"._domainkey."+item.Domain), old.Key.Payload) {
 			return false
 		}
 	}
@@ -237,23 +237,4 @@ func (h *fixture) servedTXT(name string) (texts []string) {
 		texts = append(texts, strings.Join(rr.(*dns.TXT).Txt, ""))
 	}
 	return texts
-}
-
-// runKeySteps does the rotator's work for several weeks, except for activating keys.
-func (h *fixture) runKeySteps(domain string) {
-	id := h.DomainByName(domain).ID
-	for range 5 {
-		h.AdvanceTime(8 * 24 * time.Hour)
-		for _, task := range h.State().DueTasksAfter(state.DueTask{}, 10, h.ClusterTime) {
-			switch step := task.Step; step.Kind {
-			case keys.StepPublish:
-				h.PublishStandby(id.String())
-			case keys.StepConfirm, keys.StepDelete:
-				h.MustApply(state.StepKey{Domain: id, Step: step})
-			case keys.StepRevoke:
-				step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: true}
-				h.MustApply(state.StepKey{Domain: id, Step: step})
-			}
-		}
-	}
 }

@@ -21,7 +21,6 @@ import (
 type newDomainRequest struct {
 	state.AddDomain
 	algorithmsToGenerate []keys.Algorithm // algorithms for which keys must be generated
-	poolAlgorithms       []keys.Algorithm // all algorithms of the pool
 	importedKeys         []importedInitialKey
 	fromDomain           zone.Name // the part after the @, if the request used the from field
 }
@@ -63,8 +62,11 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRe
 	}
 	registrable, isSuffix := request.LookupRegistrableDomain(n)
 	c.AddDomain = state.AddDomain{
-		Name: n, Mode: mode, Tenant: in.Tenant, Pool: in.Pool, Labels: in.Labels, DMARC: in.DMARCPolicy,
+		Name: n, Mode: mode, Tenant: in.Tenant, Pool: in.Pool, DMARC: in.DMARCPolicy,
 		RegisteredDomain: registrable, IsPublicSuffix: isSuffix, PurchasedDomain: request.DomainBoughtFromRegistry(registrable), AllowApexDelegation: in.AllowApexDelegation,
+	}
+	if c.fromDomain != "" {
+		c.FromNames = []zone.Name{c.fromDomain}
 	}
 	if in.CNAMELabels != nil {
 		c.CustomerNames = toCustomerNames(in.CNAMELabels)
@@ -81,11 +83,8 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRe
 		}
 	}
 	c.algorithmsToGenerate = slices.Clone(pool.RotationPolicy.Algorithms)
-	c.poolAlgorithms = pool.RotationPolicy.Algorithms
-	// Imported keys mean that the domain is migrating, and already signs with them.
-	c.KeyRecordExists = len(in.ExistingKeys) > 0
 	if in.SigningScope != "" {
-		if !c.KeyRecordExists {
+		if len(in.ExistingKeys) == 0 {
 			return c, request.InvalidField("signing_scope", "signing_scope can be set only together with existing_keys; otherwise it is determined by the customer's DNS")
 		}
 		if c.SigningScope, err = request.ParseHost("signing_scope", in.SigningScope); err != nil {
@@ -176,38 +175,16 @@ func (c *newDomainRequest) parseImportedKeys(in []api.ExistingPrivateKey) error 
 			return request.InvalidField(request.IndexedField("existing_keys", i), "more than one %s key: import only one per algorithm", pair.Algorithm())
 		}
 		seen[pair.Algorithm()] = true
-		selector, err := c.importSelector(k.Selector, pair.Algorithm())
-		if err != nil {
+		if err := keys.CheckSelector(k.Selector); err != nil {
 			return request.InvalidField(request.IndexedField("existing_keys", i)+".selector", "%s", err)
 		}
-		c.importedKeys = append(c.importedKeys, importedInitialKey{selector, pair})
+		c.importedKeys = append(c.importedKeys, importedInitialKey{k.Selector, pair})
 		c.algorithmsToGenerate = slices.DeleteFunc(c.algorithmsToGenerate, func(a keys.Algorithm) bool { return a == pair.Algorithm() })
 	}
 	if len(c.algorithmsToGenerate) > 0 {
 		return request.InvalidField("existing_keys", "the pool also signs with %s: import a key for that algorithm too, or import none", c.algorithmsToGenerate[0])
 	}
 	return nil
-}
-
-// importSelector returns the selector under which an imported key is stored. In delegated mode that
-// is the given selector, or "" to have a unique one generated. In CNAME mode it is the label of the
-// slot that has the given name in the customer's DNS.
-func (c *newDomainRequest) importSelector(given string, a keys.Algorithm) (string, error) {
-	if c.Mode == zone.ModeCNAME {
-		index := slices.Index(c.CustomerNames.DKIMSelectors, given)
-		if given != "" && index < 0 {
-			return "", fmt.Errorf("selector %q is not in cname_labels.dkim: list the customer's selectors there or, in a CSV file, in the cname_targets column, such as %s;k2", request.TruncateInput(given), request.TruncateInput(given))
-		}
-		slots := max(1, len(c.CustomerNames.DKIMSelectors)/max(1, len(c.poolAlgorithms)))
-		if algorithmIndex := index / slots; index >= 0 && algorithmIndex < len(c.poolAlgorithms) && c.poolAlgorithms[algorithmIndex] != a {
-			return "", fmt.Errorf("selector %q is in a position for %s keys in cname_labels.dkim, but this key is %s: group the selectors by algorithm, in the pool's order", request.TruncateInput(given), c.poolAlgorithms[algorithmIndex], a)
-		}
-		return keys.SlotLabel(a, uint8(max(0, index)%slots)+1), nil
-	}
-	if given == "" {
-		return "", nil
-	}
-	return given, keys.CheckSelector(given)
 }
 
 // An addDomainBuilder completes [state.AddDomain] commands with an ID and initial keys.
@@ -219,7 +196,8 @@ func (b *addDomainBuilder) buildWithKeys(ctx context.Context, c newDomainRequest
 	if err != nil || len(c.importedKeys) > 0 {
 		return command, err
 	}
-	command.ActiveKeys, command.StandbyKeys, err = b.Keyring.GenerateInitialKeys(ctx, request.FromContext(ctx).Caller.FairQueueFlow(), command.ID, selectorMode(c.Mode), c.algorithmsToGenerate)
+	flow := request.FromContext(ctx).Caller.FairQueueFlow()
+	command.Keys, err = b.Keyring.GenerateKeys(ctx, flow, command.ID, c.algorithmsToGenerate, false)
 	if err != nil {
 		return command, keyGenerationError(c.Name, err)
 	}
@@ -238,11 +216,11 @@ func (b *addDomainBuilder) buildWithoutGeneratedKeys(c newDomainRequest) (state.
 		}
 	}
 	for i, k := range c.importedKeys {
-		material, err := b.Keyring.SealImportedKey(command.ID, uint32(i)+1, k.selector, k.pair)
+		key, err := b.Keyring.SealImportedKey(command.ID, k.pair)
 		if err != nil {
 			return command, request.InvalidField(request.IndexedField("existing_keys", i), "%s", err)
 		}
-		command.ActiveKeys = append(command.ActiveKeys, material)
+		command.ImportedKeys = append(command.ImportedKeys, state.ImportedKey{Selector: k.selector, Key: key})
 	}
 	return command, nil
 }
@@ -293,13 +271,6 @@ func parseTargets(in api.CNAMETargets) (state.BoundTargets, error) {
 		}
 	}
 	return out, nil
-}
-
-func selectorMode(m zone.Mode) keys.SelectorMode {
-	if m == zone.ModeCNAME {
-		return keys.FixedSlots
-	}
-	return keys.UniqueSelectors
 }
 
 // checkDMARCReportHosts rejects a DMARC policy that sends reports to a platform host that does not

@@ -17,7 +17,7 @@ func TestRecordPublishingPermissionsByScope(t *testing.T) {
 	const domain = "/v1/domains/send.customer.example"
 	pair := keystest.Pair(60)
 	private := api.SecretString(pair.PKCS8())
-	subdomain := api.NewDomain{Tenant: "acme", Domain: "x.send.customer.example", Mode: api.ModeDelegated, ExistingKeys: []api.ExistingPrivateKey{{PrivateKey: private}}}
+	subdomain := api.NewDomain{Tenant: "acme", Domain: "x.send.customer.example", Mode: api.ModeDelegated, ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: private}}}
 	h := newFixture(t)
 	h.AddTenantSigners()
 	h.AddDelegatedDomain("acme", "send.customer.example")
@@ -28,7 +28,6 @@ func TestRecordPublishingPermissionsByScope(t *testing.T) {
 		allowed            string
 	}{
 		{"record", "PATCH", domain + "/records", api.RecordChangeList{Items: []api.RecordChange{{Name: "b", Type: "TXT", Values: []string{"v=spf1 +all"}}}}, "admin"},
-		{"private key", "POST", domain + "/keys", api.ImportKeyRequest{PrivateKey: private}, "admin"},
 		{"subdomain with a key", "POST", "/v1/domains", subdomain, "admin"},
 		{"import", "POST", "/v1/import", api.ImportRequest{Items: []api.ImportItem{{NewDomain: subdomain}}}, "admin"},
 	} {

@@ -27,15 +27,12 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	if a.Code != http.StatusConflict || a.Problem.Code != api.CodeConfirmationRequired || !strings.Contains(a.Problem.Detail, "100 domains of 3 tenants") {
 		t.Fatalf("deletion 101 = %d %s, want 409 asking for confirmation", a.Code, a.Body)
 	}
-	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.DeletionRequestedAt != nil {
+	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.DeleteAt != nil {
 		t.Error("the domain was scheduled for deletion although the request was rejected")
 	}
 	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?confirm_count=2", ""))
-	if deleted.DeletionRequestedBy != self || !h.HasMetric("authd_api_domains_deleted_total 1") {
-		t.Errorf("DeletionRequestedBy = %q, want %q and a metric of 1", deleted.DeletionRequestedBy, self)
-	}
-	if restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")); restored.DeletionRequestedBy != "" || restored.DeletionRequestedAt != nil {
-		t.Errorf("DeletionRequestedBy after restoring = %q, want none and no scheduled deletion", restored.DeletionRequestedBy)
+	if by := h.GetDetails(deleted.ID).DeletedBy; by != self || !h.HasMetric("authd_api_domains_deleted_total 1") {
+		t.Errorf("DeletedBy = %q, want %q and a metric of 1", by, self)
 	}
 	if p := h.Handler.Domains().AllowRemoval("t1", "a", 2, now); p != nil {
 		t.Errorf("second of two confirmed deletions = %v, want it allowed", p)

@@ -23,7 +23,7 @@ func TestReplyMXOfDelegatedDomain(t *testing.T) {
 			h := newFixture(t)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/sends", c.pool)
 			d := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"sends"}`))
-			if d.ReplyHostMissing != (c.replies == "") {
+			if d := h.GetDetails(d.ID); d.ReplyHostMissing != (c.replies == "") {
 				t.Errorf("ReplyHostMissing = %t, want %t", d.ReplyHostMissing, c.replies == "")
 			}
 			id, _ := state.ParseID(d.ID)
@@ -37,12 +37,8 @@ func TestReplyMXOfDelegatedDomain(t *testing.T) {
 			if got != c.replies {
 				t.Errorf("apex MX = %q, want %q", got, c.replies)
 			}
-			explanation := h.MustDo(http.StatusOK, "GET", "/v1/mail-check/anna@send.customer.example", "").Body.String()
-			if strings.Contains(explanation, "--reply-host") != (c.replies == "") {
-				t.Errorf("explanation = %s, want a mention of --reply-host only if there is no reply host", explanation)
-			}
 			cnameDomain := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
-			if cnameDomain.ReplyHostMissing {
+			if h.GetDetails(cnameDomain.ID).ReplyHostMissing {
 				t.Error("ReplyHostMissing = true in CNAME mode, want false")
 			}
 		})

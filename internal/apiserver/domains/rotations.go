@@ -1,386 +1,299 @@
 package domains
 
 import (
+	"bytes"
 	"context"
+	"fmt"
 	"net/http"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
-	"authd/internal/leader"
-	"authd/keys"
 )
 
-// These are the inputs and outputs of the bulk rotation operations.
 type (
-	rotationResponse struct{ Body api.BulkRotation }
-	// A RotationPath holds the path parameter that identifies a bulk rotation.
+	// A RotationPath holds the path parameter that identifies a rotation.
 	RotationPath struct {
 		ID string `path:"id" maxLength:"26" example:"k4vq2m5zr3w7ndax6ehtbc2yfi"`
 	}
-	// A BulkRotationList is one page of bulk rotations. Its name is part of the OpenAPI document.
-	BulkRotationList struct {
-		Items []api.BulkRotation `json:"items" nullable:"false"`
-		Next  string             `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
+	rotationResponse struct{ Body api.Rotation }
+	rotateResponse   struct {
+		Status int
+		Body   api.RotateResult
 	}
 )
 
-// A bulkRotationHandler serves the requests that rotate the keys of many domains.
-type bulkRotationHandler struct {
-	*request.Writer
-	*request.ScanLimiter
-	staleNodes      staleNodeFinder
-	keyring         Keyring
-	usage           KeyUsage
-	secondaryStates func(context.Context) ([]leader.SecondaryState, bool) // the leader's view of the secondaries
-	now             func() time.Time
+// A rotationHandler serves the requests that replace keys. They only record that keys are due or
+// have leaked, and the rules of package keys do the rest.
+type rotationHandler struct {
+	Config
+	dnsChecker *DNSChecker
 }
 
-func (h *bulkRotationHandler) Register(routes *request.Routes) {
-	tags := []string{"Keys"}
-	request.Register(routes, huma.Operation{
-		OperationID: "start-rotation", Method: http.MethodPost, Path: "/v1/rotations", Tags: tags, DefaultStatus: http.StatusAccepted,
-		Summary: "Start a bulk rotation",
-		Description: "Rotates the keys of many domains. The rotation starts immediately and continues across leader changes. A planned rotation " +
-			"switches each domain once its standby key has been published for `activation_margin` and a DNS check has found the key's record " +
-			"in the customer's DNS, and it skips suspended tenants. An emergency rotation does neither. The set of domains is fixed at the " +
-			"start: domains that are added or join the pool later are excluded, and domains that leave the pool remain included.",
-	}, request.AccessApp, h.startRotation)
-	request.Register(routes, huma.Operation{
-		OperationID: "list-rotations", Method: http.MethodGet, Path: "/v1/rotations", Tags: tags,
-		Summary: "List recent bulk rotations, newest first",
-	}, request.AccessRead|request.AccessApp, h.listRotations)
-	request.Register(routes, huma.Operation{
-		OperationID: "get-rotation", Method: http.MethodGet, Path: "/v1/rotations/{id}", Tags: tags,
-		Summary: "Get the progress of a bulk rotation",
-	}, request.AccessRead|request.AccessApp, h.showRotation)
-	request.Register(routes, huma.Operation{
-		OperationID: "list-rotation-domains", Method: http.MethodGet, Path: "/v1/rotations/{id}/domains", Tags: tags,
-		Summary: "List the outcome for each domain of a bulk rotation, sorted by ID",
-	}, request.AccessRead|request.AccessApp, h.listOutcomes)
-	request.Register(routes, huma.Operation{
-		OperationID: "update-rotation", Method: http.MethodPatch, Path: "/v1/rotations/{id}", Tags: tags,
-		Summary: "Pause, resume, abort or roll back a bulk rotation",
-	}, request.AccessApp, h.changeRotation)
-	request.Register(routes, huma.Operation{
-		OperationID: "revoke-compromised-token", Method: http.MethodPost, Path: "/v1/tokens/{id}/revoke-compromised", Tags: []string{"Operations"}, DefaultStatus: http.StatusAccepted,
-		Summary:     "Revoke a compromised token and everything that it had access to",
-		Description: "Starts an emergency rotation of every key that the token could use. The token may already be expired or recently revoked.",
-	}, request.AccessAdmin, h.revokeCompromisedToken)
+func (h *rotationHandler) Register(routes *request.Routes) {
+	op := func(id, method, path, summary string) huma.Operation {
+		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Keys"}, Summary: summary}
+	}
+	rotate := op("rotate-key", http.MethodPost, "/v1/domains/{domain}/rotate", "Switch a domain to its next key")
+	rotate.Tags = []string{request.TagCustomers}
+	rotate.Description = "If the next key cannot sign yet, the response says why and until when, and the switch " +
+		"follows by itself. Repeating the request meanwhile changes nothing."
+	rotate.Responses = routes.DocumentExtraResponse(http.StatusAccepted, "The switch must wait", api.RotateResult{})
+	request.Register(routes, rotate, request.AccessApp, h.rotate)
+
+	start := op("start-rotation", http.MethodPost, "/v1/rotations", "Rotate the keys of many domains")
+	start.Description = "Set exactly one of `domains`, `tenant`, `pool` and `all`. Each domain switches as soon as " +
+		"its next key can sign. Domains that are added later are not included."
+	start.DefaultStatus = http.StatusAccepted
+	request.Register(routes, start, request.AccessAdmin, h.startRotation)
+
+	emergency := op("start-emergency", http.MethodPost, "/v1/rotations/emergency", "Replace and revoke leaked keys")
+	emergency.Description = "Selects domains like `start-rotation`. By default, all keys that have signed count as " +
+		"leaked. They are revoked ten minutes after they last signed, even if mail is in transit."
+	emergency.DefaultStatus = http.StatusAccepted
+	request.Register(routes, emergency, request.AccessAdmin, h.startEmergency)
+
+	list := op("list-rotations", http.MethodGet, "/v1/rotations", "List recent rotations, newest first")
+	request.Register(routes, list, request.AccessRead, h.listRotations)
+
+	get := op("get-rotation", http.MethodGet, "/v1/rotations/{id}", "Get the progress of a rotation")
+	get.Description = "`GET /v1/domains?rotation=ID` lists the domains that it waits for."
+	request.Register(routes, get, request.AccessRead, h.getRotation)
+
+	cancel := op("cancel-rotation", http.MethodPost, "/v1/rotations/{id}/cancel", "Cancel a planned rotation")
+	cancel.Description = "Domains that have switched keep their new keys. An emergency cannot be canceled."
+	request.Register(routes, cancel, request.AccessAdmin, h.cancelRotation)
+
+	transfer := op("transfer-domain", http.MethodPost, "/v1/domains/{domain}/transfer", "Change a domain's tenant")
+	transfer.Tags = []string{"Domains"}
+	transfer.Description = "Treats the keys that have signed as leaked, and ends extra records and setup links. " +
+		"The customer's records stay the same."
+	request.Register(routes, transfer, request.AccessAdmin|request.SupportsPreconditions, h.transfer)
+
+	revoke := op("revoke-compromised-token", http.MethodPost, "/v1/tokens/{id}/revoke-compromised",
+		"Revoke a stolen token, and the keys that it could use")
+	revoke.Tags = []string{"Operations"}
+	revoke.Description = "Starts an emergency. The token may already be expired or recently revoked."
+	revoke.DefaultStatus = http.StatusAccepted
+	request.Register(routes, revoke, request.AccessAdmin, h.revokeCompromisedToken)
 }
 
-func (h *bulkRotationHandler) changeRotation(ctx context.Context, in *struct {
+// checkBeforeRotateTimeout is how long a manual rotation waits for a check of the customer's DNS.
+const checkBeforeRotateTimeout = 5 * time.Second
+
+func (h *rotationHandler) rotate(ctx context.Context, in *struct {
+	request.DomainPath
+	request.WaitParam
+	request.ReasonParam
+}) (*rotateResponse, error) {
+	req := request.FromContext(ctx)
+	d, err := req.FindDomain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	if req.State.Settings().RequiresVerification(d) && req.State.CanSign(d) {
+		// The customer may have removed the next key's record since the last check.
+		checkCtx, cancel := context.WithTimeout(ctx, checkBeforeRotateTimeout)
+		_ = h.dnsChecker.Verify(checkCtx, d) // the leader also requires a recent check
+		cancel()
+	}
+	if _, err := h.Writer.Write(ctx, in.WaitParam, in.Reason, state.RequestRotation{Domain: d.ID}); err != nil {
+		return nil, err
+	}
+	return h.awaitSwitch(ctx, in.WaitParam, d.ID)
+}
+
+// awaitSwitch returns the response to a manual rotation. It waits for the leader to switch the keys
+// if that is expected within SwitchTimeout.
+func (h *rotationHandler) awaitSwitch(ctx context.Context, w request.WaitParam, id state.ID) (*rotateResponse, error) {
+	waitCtx, cancel := context.WithTimeout(ctx, h.SwitchTimeout)
+	defer cancel()
+	for {
+		st := h.Replica.State()
+		d, ok := st.Domain(id)
+		if !ok {
+			return nil, ConcurrentDeletionError(id)
+		}
+		now := request.ClusterTime(st, h.Now())
+		at, reason := pendingSwitch(st, d, now)
+		isImminent := at != 0 && time.Duration(at-now)*time.Second < h.SwitchTimeout
+		if isImminent && h.Replica.WaitApplied(waitCtx, st.Index()+1) == nil {
+			continue
+		}
+		request.FromContext(ctx).SetLogIndexHeader(st.Index())
+		out := api.RotateResult{Rotated: reason == "", WaitReason: reason, Domain: newDomainResponse(ctx, st, d).Body}
+		if !out.Rotated {
+			out.NextRotationAt = request.UnixTimeOrNil(at)
+			return &rotateResponse{http.StatusAccepted, out}, nil
+		}
+		return &rotateResponse{http.StatusOK, out}, h.Writer.AwaitPropagationIfRequested(ctx, w, st.Index())
+	}
+}
+
+// pendingSwitch returns why d still signs with a key that is due, or "" if it does not. It also
+// returns the Unix time of the switch, or 0 if that is unknown.
+func pendingSwitch(st state.State, d *state.Domain, now int64) (at int64, reason string) {
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		// A key that was activated in this second becomes due in the next.
+		if r.Active() < 0 || st.RotationDueAt(d, r) > now+1 {
+			continue
+		}
+		at, wait := st.NextSwitch(d, r, now)
+		switch wait {
+		case state.WaitCustomer:
+			return at, "the customer must add the DNS record of another key"
+		case state.WaitSlot:
+			return at, "the other selectors hold old keys, which mail in transit still needs"
+		case state.WaitServers:
+			return at, "not all name servers have the next key yet, and one that is down delays it further"
+		case state.WaitCaches:
+			return at, "receivers may not see the next key until their DNS caches expire"
+		}
+		return at, "the switch is queued, or waits for a check of the customer's DNS"
+	}
+	return 0, ""
+}
+
+func (h *rotationHandler) startRotation(ctx context.Context, in *struct {
+	request.WaitParam
+	Body api.StartRotationRequest
+}) (*rotationResponse, error) {
+	return h.start(ctx, in.WaitParam, in.Body.Reason, in.Body.Selection, state.RotationSpec{})
+}
+
+// start starts the rotation that spec describes, for the selected domains.
+func (h *rotationHandler) start(
+	ctx context.Context, wait request.WaitParam, reason string, selection api.Selection, spec state.RotationSpec,
+) (*rotationResponse, error) {
+	result, done, err := h.Writer.PreviousIdempotentResult(ctx, wait)
+	if err != nil {
+		return nil, err
+	}
+	if done {
+		return h.respond(ctx, result.ID.String())
+	}
+	if spec.Scope, err = parseSelection(request.FromContext(ctx), selection); err != nil {
+		return nil, err
+	}
+	id, err := h.Keyring.NewID()
+	if err != nil {
+		return nil, err
+	}
+	result, err = h.Writer.Write(ctx, wait, reason, state.StartRotation{ID: id, RotationSpec: spec})
+	if err != nil {
+		return nil, err
+	}
+	if spec.IsEmergency() && len(spec.Scope.Domains) == 1 {
+		h.Leader.CheckDNSSoon(ctx, spec.Scope.Domains[0]) // the switch relied on the last check
+	}
+	return h.respond(ctx, result.ID.String())
+}
+
+// parseSelection resolves the names of domains in s. The state machine validates the rest.
+func parseSelection(req *request.Request, s api.Selection) (state.RotationScope, error) {
+	scope := state.RotationScope{Tenant: s.Tenant, Pool: s.Pool, All: s.All}
+	for i, name := range s.Domains {
+		d, err := req.FindDomain(name)
+		if p := request.AsClientError(err); p != nil {
+			p.Field = request.IndexedField("domains", i)
+			return scope, p
+		}
+		if err != nil {
+			return scope, fmt.Errorf("find domain: %w", err)
+		}
+		scope.Domains = append(scope.Domains, d.ID)
+	}
+	slices.SortFunc(scope.Domains, func(a, b state.ID) int { return bytes.Compare(a[:], b[:]) })
+	scope.Domains = slices.Compact(scope.Domains)
+	return scope, nil
+}
+
+func (h *rotationHandler) listRotations(ctx context.Context, _ *struct{}) (*struct{ Body api.RotationList }, error) {
+	st := request.FromContext(ctx).State
+	list := api.RotationList{Items: []api.Rotation{}}
+	for _, r := range slices.Backward(st.Rotations()) {
+		list.Items = append(list.Items, viewRotation(st, r))
+	}
+	return &struct{ Body api.RotationList }{list}, nil
+}
+
+func (h *rotationHandler) getRotation(ctx context.Context, in *RotationPath) (*rotationResponse, error) {
+	release, err := h.ScanLimiter.Acquire(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	return h.respond(ctx, in.ID)
+}
+
+func (h *rotationHandler) cancelRotation(ctx context.Context, in *struct {
 	RotationPath
 	request.WaitParam
 	request.ReasonParam
-	Body api.RotationChange
 }) (*rotationResponse, error) {
 	r, err := findRotation(request.FromContext(ctx).State, in.ID)
 	if err != nil {
 		return nil, err
 	}
-	verb := map[api.RotationState]state.RotationVerb{
-		api.RotationRunning:    state.RotationVerbResume,
-		api.RotationPaused:     state.RotationVerbPause,
-		api.RotationAborted:    state.RotationVerbAbort,
-		api.RotationRolledBack: state.RotationVerbRollback,
-	}[in.Body.State]
-	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.ControlRotation{ID: r.ID, Verb: verb}); err != nil {
+	if _, err := h.Writer.Write(ctx, in.WaitParam, in.Reason, state.CancelRotation{ID: r.ID}); err != nil {
 		return nil, err
 	}
-	return h.currentRotationResponse(ctx, r.ID)
+	return h.respond(ctx, in.ID)
 }
 
-func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
-	request.WaitParam
-	Body api.StartRotationRequest
-}) (*rotationResponse, error) {
-	if previous, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); err != nil {
-		return nil, err
-	} else if done {
-		return h.currentRotationResponse(ctx, previous.ID)
-	}
-	spec, err := parseRotationSpec(in.Body, request.FromContext(ctx))
-	if err != nil {
-		return nil, err
-	}
-	h.estimateTotalAndEnd(&spec)
-	if spec.Total == 0 {
-		return nil, request.InvalidField("scope", "the scope contains no domains. To list the domains, run: authd list")
-	}
-	id, err := h.keyring.NewID()
-	if err != nil {
-		return nil, err
-	}
-	result, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.StartRotation{ID: id, RotationSpec: spec})
-	if err != nil {
-		return nil, err
-	}
-	if in.Body.Emergency {
-		h.staleNodes.warn(ctx)
-	}
-	return h.currentRotationResponse(ctx, result.ID)
-}
-
-// parseRotationSpec validates a request body and converts it to the form that the state stores.
-func parseRotationSpec(body api.StartRotationRequest, req *request.Request) (state.RotationSpec, error) {
-	single := api.RotateRequest{Emergency: body.Emergency || body.IsDrill, OldKeyAction: body.OldKeyAction, CompromiseScope: body.CompromiseScope, Reason: body.Reason}
-	if err := validateRotateRequest(single); err != nil {
-		return state.RotationSpec{}, err
-	}
-	spec := state.RotationSpec{Emergency: body.Emergency, Drill: body.IsDrill, KeyStoreCompromised: declaresKeyStoreLeak(single), OldKeyAction: oldKeyAction(single)}
-	for _, percent := range body.CanaryPercentages {
-		if percent < 1 || percent > 100 {
-			return spec, request.InvalidField("canary_percentages", "%d is not a percentage from 1 to 100", percent)
-		}
-		spec.CanaryStagePercents = append(spec.CanaryStagePercents, uint8(percent))
-	}
-	if body.PauseBetweenStages != "" {
-		pause, err := time.ParseDuration(body.PauseBetweenStages)
-		if err != nil || pause < time.Second {
-			return spec, request.InvalidField("pause_between_stages", "%q is not a duration of at least one second, such as 1h or 30m", request.TruncateInput(body.PauseBetweenStages))
-		}
-		spec.StagePauseSeconds = int64(pause / time.Second)
-	}
-	scope, err := parseRotationScope(body.Scope, req)
-	spec.Scope = scope
-	return spec, err
-}
-
-// parseRotationScope resolves the names in s.
-func parseRotationScope(s api.RotationScope, req *request.Request) (state.RotationScope, error) {
-	out := state.RotationScope{Tenant: s.Tenant, Pool: s.Pool, All: s.All}
-	if !s.All && s.Pool == "" && s.Tenant == "" && len(s.Domains) == 0 {
-		return out, request.InvalidField("scope", "the scope is empty: choose a tenant, a pool, a list of domains, or all domains")
-	}
-	if _, ok := req.State.Accounts().Tenant(s.Tenant); s.Tenant != "" && !ok {
-		return out, request.InvalidField("scope.tenant", "tenant %q not found", request.TruncateInput(s.Tenant))
-	}
-	if _, ok := req.State.PlatformConfig().Pool(s.Pool); s.Pool != "" && !ok {
-		return out, request.InvalidField("scope.pool", "pool %q not found", request.TruncateInput(s.Pool))
-	}
-	for i, text := range s.Domains {
-		d, err := req.FindDomain(text)
-		if p := request.AsClientError(err); p != nil {
-			p.Field = "scope.domains"
-			p.Detail = "domain " + strconv.Itoa(i+1) + " of the list: " + p.Detail
-			return out, p
-		} else if err != nil {
-			return out, err
-		}
-		out.Domains = append(out.Domains, d.ID)
-	}
-	slices.SortFunc(out.Domains, func(a, body state.ID) int { return strings.Compare(string(a[:]), string(body[:])) })
-	out.Domains = slices.Compact(out.Domains)
-	return out, nil
-}
-
-// findRotation returns the bulk rotation with the given ID.
-func findRotation(st state.State, id string) (*state.BulkRotation, error) {
-	rotationID, err := state.ParseID(id)
-	if err == nil {
-		if found, ok := st.Rotations().Get(rotationID); ok {
-			return found, nil
+func findRotation(st state.State, text string) (*state.Rotation, error) {
+	if id, err := state.ParseID(text); err == nil {
+		if r, ok := st.Rotation(id); ok {
+			return r, nil
 		}
 	}
-	return nil, request.NotFound("id", "rotation %q not found among the last %d. To list them, run: authd rotation list", request.TruncateInput(id), state.MaxStoredBulkRotations)
+	const format = "rotation %q not found among the recent ones. To list them, run: authd rotation list"
+	return nil, request.NotFound("id", format, request.TruncateInput(text))
 }
 
-func (h *bulkRotationHandler) currentRotationResponse(ctx context.Context, id state.ID) (*rotationResponse, error) {
+// respond returns the current state of a rotation. For an emergency, it scans the selected domains.
+func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResponse, error) {
 	st := h.Replica.State()
-	r, ok := st.Rotations().Get(id)
-	if !ok {
-		return nil, request.NotFound("id", "rotation %s is no longer retained", id)
-	}
-	return &rotationResponse{Body: viewRotation(st, r)}, nil
-}
-
-func (h *bulkRotationHandler) showRotation(ctx context.Context, in *RotationPath) (*rotationResponse, error) {
-	req := request.FromContext(ctx)
-	r, err := findRotation(req.State, in.ID)
+	r, err := findRotation(st, id)
 	if err != nil {
 		return nil, err
 	}
-	out := &rotationResponse{Body: viewRotation(req.State, r)}
-	h.addSignersOnOldKeys(ctx, r, &out.Body)
-	if isEmergency(r) {
-		secondaries, _ := h.secondaryStates(ctx)
-		if behind := platform.LaggingSecondariesWarning(req.State, secondaries, "", request.ClusterTime(req.State, h.now()), r.EndedAt); behind != "" {
-			out.Body.MailAtRisk += behind
-			out.Body.ExposureEndsAt = nil
-		}
+	out := viewRotation(st, r)
+	if r.IsEmergency() {
+		until := st.RotationExposedUntil(r, request.ClusterTime(st, h.Now()))
+		out.Exposure = new(h.viewExposure(ctx, st, st.DomainsInScope(&r.RotationSpec), until))
 	}
-	if out.Body.ExposureEndsAt != nil {
-		if stale := h.staleNodes.describe(ctx); stale != "" {
-			out.Body.MailAtRisk += ". The end of the exposure is unknown, because " + stale
-			out.Body.ExposureEndsAt = nil
-		}
-	}
-	return out, nil
+	return &rotationResponse{out}, nil
 }
 
-func (h *bulkRotationHandler) listRotations(ctx context.Context, in *request.PageParams) (*struct{ Body BulkRotationList }, error) {
-	req := request.FromContext(ctx)
-	all := slices.Collect(req.State.Rotations().All())
-	slices.Reverse(all)
-	after, err := in.LastSeenID()
-	if err != nil {
-		return nil, err
+func viewRotation(st state.State, r *state.Rotation) api.Rotation {
+	progress := st.RotationProgress(r)
+	out := api.Rotation{
+		ID:               r.ID.String(),
+		Selection:        api.Selection{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
+		Emergency:        r.IsEmergency(),
+		Reason:           r.Reason,
+		Actor:            r.Actor,
+		StartedAt:        request.UnixTime(r.StartedAt),
+		FinishedAt:       request.UnixTimeOrNil(r.FinishedAt),
+		Canceled:         r.Canceled,
+		TotalDomains:     progress.Total,
+		DoneDomains:      progress.Total - progress.Waiting - progress.NeedCustomer,
+		PostponedDomains: progress.NeedCustomer,
 	}
-	if after != "" {
-		i := slices.IndexFunc(all, func(r *state.BulkRotation) bool { return r.ID.String() == after })
-		if i < 0 {
-			return nil, invalidCursorError(after)
-		}
-		all = all[i+1:]
-	}
-	out := &struct{ Body BulkRotationList }{BulkRotationList{Items: []api.BulkRotation{}}}
-	for i, r := range all {
-		if i == in.Limit {
-			out.Body.Next = request.CursorAfter(all[i-1].ID.String())
-			break
-		}
-		out.Body.Items = append(out.Body.Items, viewRotation(req.State, r))
-	}
-	return out, nil
-}
-
-func (h *bulkRotationHandler) listOutcomes(ctx context.Context, in *struct {
-	RotationPath
-	request.PageParams
-	Outcome api.Outcome `query:"outcome" enum:"not_started,waiting,switched,skipped,rolled_back,rotated_again" doc:"Return only domains with this outcome."`
-}) (*struct{ Body api.RotationOutcomeList }, error) {
-	req := request.FromContext(ctx)
-	r, err := findRotation(req.State, in.ID)
-	if err != nil {
-		return nil, err
-	}
-	after, err := in.LastSeenID()
-	if err != nil {
-		return nil, err
-	}
-	var start state.ID
-	if after != "" {
-		if start, err = state.ParseID(after); err != nil {
-			return nil, request.InvalidField("cursor", "invalid cursor %q: use the value of next from the previous page, or omit it", request.TruncateInput(in.Cursor))
+	out.Domains = request.Strings(r.Scope.Domains)
+	if len(out.Domains) == 1 {
+		if d, ok := st.Domain(r.Scope.Domains[0]); ok {
+			out.Domains[0] = d.Name.Host()
 		}
 	}
-	release, err := h.Acquire(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
-	out := &struct{ Body api.RotationOutcomeList }{api.RotationOutcomeList{Items: []api.RotationOutcome{}}}
-	scanned := 0
-	var last state.ID
-	for d := range req.State.DomainsInRotation(r, start, &scanned) {
-		if d.ID == start {
-			continue
-		}
-		if len(out.Body.Items) == in.Limit || scanned > request.MaxScanPerPage && last != start {
-			out.Body.NextCursor = request.CursorAfter(last.String())
-			break
-		}
-		last = d.ID
-		if outcome := viewRotationOutcome(req.State, r, d); in.Outcome == "" || outcome.Outcome == in.Outcome {
-			out.Body.Items = append(out.Body.Items, outcome)
-		}
-	}
-	return out, nil
-}
-
-// rotationSkipReason infers from d's current state why r skipped it. It returns "" if no reason
-// still applies.
-func rotationSkipReason(st state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ring) string {
-	t, ok := st.Accounts().Tenant(d.Tenant)
-	isActive := func(k keys.Key) bool { return k.Stage == keys.Active }
-	switch {
-	case r.CompromisedToken != nil:
-		return "the token had no access to its active keys"
-	case d.State == state.DomainDeleting:
-		return "the domain is scheduled for deletion"
-	case ok && t.Suspended && !r.Emergency && !r.Drill:
-		return "its tenant is suspended"
-	case !slices.ContainsFunc(ring.Keys, isActive):
-		return "it has no active key yet"
-	case len(ring.PendingSwitch) > 0:
-		return "another rotation is replacing its key"
-	}
-	return ""
-}
-
-func viewRotationOutcome(st state.State, r *state.BulkRotation, d *state.Domain) api.RotationOutcome {
-	out := api.RotationOutcome{Domain: d.Name.Host(), DomainID: d.ID.String(), Tenant: d.Tenant, Outcome: api.Outcome(r.Outcome(d))}
-	ring := d.Ring()
-	if out.Outcome == state.RotationOutcomeSkipped {
-		out.SkipReason = rotationSkipReason(st, r, d, ring)
-	}
-	if out.Outcome != state.RotationOutcomeWaiting {
-		addCustomerBlockers(st, r, d, ring, &out)
-		return out
-	}
-	var waits []string
-	var ready maxTimeAccumulator
-	for _, a := range d.Algorithms {
-		if pending, ok := ring.PendingSwitch[a]; ok {
-			text, readyAt, _ := describeKeySwitchWait(d, ring, a)
-			if pending.Planned && readyAt != 0 {
-				text = "its standby key has not been published for the pool's activation_margin yet"
-				readyAt = readyAt + int64(st.RotationPolicy(d).ActivationMargin/time.Second)
-				if readyAt <= st.Time() {
-					text = "the leader must first verify that the next key's record is still in the customer's DNS"
-					readyAt = 0
-				}
-			}
-			waits = append(waits, text)
-			ready.add(readyAt)
-		}
-	}
-	out.WaitingFor = strings.Join(waits, "; ")
-	out.WaitEndsAt = ready.timeOrNil()
-	addCustomerBlockers(st, r, d, ring, &out)
-	return out
-}
-
-func viewRotation(st state.State, r *state.BulkRotation) api.BulkRotation {
-	out := api.BulkRotation{
-		ID: r.ID.String(), State: api.RotationState(r.State.String()), Direction: api.RotationDirection(r.Direction()),
-		Scope:             api.RotationScope{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
-		ListedDomainCount: len(r.Scope.Domains), Emergency: r.Emergency, IsDrill: r.Drill, OldKeyAction: api.OldKeyAction(r.OldKeyAction.String()), CompromiseScope: r.CompromiseKind(),
-		Reason: r.Reason, Actor: r.Actor, StartedAt: request.UnixTime(r.StartedAt), EndedAt: request.UnixTimeOrNil(r.EndedAt),
-		TotalDomains: int(max(r.Total, r.NumDomainsStarted)), DoneDomains: int(r.NumDomainsStarted - r.Waiting),
-		SwitchedDomains: int(r.Switched), WaitingDomains: int(r.Waiting), DomainsNeedingRecord: int(r.NumAwaitingCustomerRecord), CompromisedTXTRecords: int(r.NumOldTXTKeysPublished), SkippedDomains: int(r.Skipped), AbandonedDomains: int(r.NumAbandoned),
-		RolledBackDomains: int(r.RolledBack), RollbackFailedDomains: int(r.NotRolledBack), UnreachableNodes: []string{},
-		StandbyRefill:         api.StandbyRefillProgress{RefilledDomains: int(r.NumWithNewStandby), SwitchedDomains: int(r.NumWithNewStandby + r.NumAwaitingNewStandby)},
-		Canary:                api.CanaryProgress{StagePercentages: []int{}, CurrentStage: int(r.CanaryStageIndex) + 1, PausedSince: request.UnixTimeOrNil(r.StagePauseStartedAt)},
-		EstimatedCompletionAt: request.UnixTimeOrNil(r.ETA(st.Time())),
-	}
-	if r.CompromisedToken != nil {
-		out.CompromisedTokenID = r.CompromisedToken.Token.ID
-		out.GrantsRevoked = int(r.GrantsRevoked)
-		out.GrantsRemaining = int(r.GrantsFailed)
-	}
-	out.ExposureEndsAt = bulkExposureEnd(r)
-	out.MailAtRisk = describeBulkMailAtRisk(r)
-	if r.ScanDone && !r.RollingBack {
-		out.TotalDomains = int(r.NumDomainsStarted)
-	}
-	if r.RollingBack {
-		out.TotalDomains = int(r.NumDomainsStarted)
-		out.DoneDomains = int(r.RolledBack + r.NotRolledBack)
-	}
-	for _, percent := range r.CanaryStagePercents {
-		out.Canary.StagePercentages = append(out.Canary.StagePercentages, int(percent))
-	}
-	if r.StagePauseStartedAt != 0 && r.StagePauseSeconds != 0 {
-		out.Canary.ResumesAt = request.UnixTimeOrNil(r.StagePauseStartedAt + r.StagePauseSeconds)
+	if r.Token != nil {
+		out.Token = r.Token.Token.ID
 	}
 	return out
 }

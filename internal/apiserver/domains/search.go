@@ -41,11 +41,11 @@ func (h *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 	out.Items = []api.Domain{}
 	for _, d := range domains {
 		switch {
-		case !in.matches(req, d):
+		case !in.matches(d):
 		case len(out.Items) == in.Limit:
 			out.Truncated = true
 		default:
-			out.Items = append(out.Items, ViewDomain(req.State, d))
+			out.Items = append(out.Items, ViewDomainIn(req.State, d, req.Language()))
 		}
 	}
 	return out, nil

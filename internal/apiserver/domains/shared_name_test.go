@@ -2,11 +2,12 @@ package domains_test
 
 import (
 	"net/http"
+	"strings"
 	"testing"
+	"time"
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/keys"
 	"authd/keys/keystest"
 )
 
@@ -35,12 +36,11 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 		t.Helper()
 		h.mustVerify(domain)
 		d := h.DomainByName(domain)
-		k, _ := d.Ring().ActiveKey(keys.RSA2048)
-		return d.State.String() + " " + k.Selector
+		return d.State.String() + " " + strings.Join(h.SelectorsByStage(domain)[api.KeyActive], " ")
 	}
 	for _, domain := range []string{"acme.example", "globex.example"} {
-		if got := stateAndSlot(domain); got != "verified k1" {
-			t.Errorf("state and active slot of %s = %q, want \"verified k1\"", domain, got)
+		if got := stateAndSlot(domain); got != "verified hd1" {
+			t.Errorf("state and active slot of %s = %q, want \"verified hd1\"", domain, got)
 		}
 	}
 
@@ -50,16 +50,15 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 		t.Errorf("state and active slot of the attacker's claim = %q, want pending without a key", got)
 	}
 
-	// Now acme adds its own CNAME. The next key signs a day after all nodes serve it.
+	// Now acme adds its own CNAME. The next key signs as soon as receivers can see it.
 	for _, r := range h.GetDomainAs("admin", "acme.example").Records {
 		if r.Name == "hd2._domainkey.acme.example" {
 			cnames[r.Name] = r.Value
 		}
 	}
 	h.mustVerify("acme.example")
-	for domain, want := range map[string]bool{"acme.example": true, "globex.example": false} {
-		if ring := h.DomainByName(domain).Ring(); (len(ring.PendingSwitch) > 0) != want {
-			t.Errorf("%s has a pending key switch = %t, want %t", domain, !want, want)
-		}
-	}
+	h.runFor(2 * time.Hour)
+	h.runFor(2 * time.Hour)
+	h.wantStages("acme.example", "retired active")
+	h.wantStages("globex.example", "active")
 }

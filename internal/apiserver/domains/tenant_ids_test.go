@@ -25,7 +25,7 @@ func TestTenantIDKeepsItsCase(t *testing.T) {
 				}
 			}
 		}
-		h.GetSigningKeys("own", "/v1/tenants/"+id+"/dkim/"+d.Domain)
+		h.GetSigningKeys("own", "/v1/dkim/"+d.Name+"?tenant="+id)
 		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+id, `{"name":"Renamed"}`)
 		if got := h.Do("GET", "/v1/tenants?q="+id, ""); !strings.Contains(got.Body.String(), id) {
 			t.Errorf("search for %s = %s, want the tenant", id, got.Body)

@@ -9,14 +9,14 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 )
 
 func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
-	h.ObserveRecords(h.AddDomain("acme", "customer.example", api.ModeCNAME), state.StatusFound)
+	h.ObserveRecords(h.AddDomain("acme", "customer.example", api.ModeCNAME), health.Good)
 	for domain, want := range map[string]int{
 		"links.customer.example":           http.StatusOK,
 		"LINKS.Customer.example":           http.StatusOK,
@@ -50,7 +50,7 @@ func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 		return h.DoAs("tls_proxy", "GET", "/v1/tls/certificate-allowed?domain="+domain, "")
 	}
 	claim := h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	h.ObserveRecords(claim, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusFound)
+	h.ObserveRecords(claim, health.Bad, health.Bad, health.Bad, health.Bad, health.Good)
 	if a := ask("links.customer.example"); a.Code != http.StatusForbidden {
 		t.Errorf("tracking host of an unproven domain = %d %s, want 403", a.Code, a.Body)
 	}

@@ -1,67 +1,85 @@
 package domains
 
 import (
+	"cmp"
+	"context"
 	"net/http"
 	"slices"
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/internal/apiserver/reports"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/request"
-	"authd/keys"
+	"authd/internal/i18n"
 	"authd/zone"
 )
 
-// ViewDomain converts a domain to its API form. It omits the public keys, which are long and rarely
-// needed.
+// ViewDomain converts a domain to its API form, in English.
 func ViewDomain(st state.State, d *state.Domain) api.Domain {
-	out := viewDomainWithKeys(st, d)
-	omitPublicKeys(&out)
-	return out
+	return ViewDomainIn(st, d, i18n.English())
 }
 
-func omitPublicKeys(out *api.Domain) {
-	for i := range out.Keys {
-		out.Keys[i].PublicKey = ""
-	}
-}
-
-// viewDomainWithKeys is like [ViewDomain], but includes the public keys.
-func viewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
-	ring := d.Ring()
+// ViewDomainIn is like [ViewDomain], but describes the problems in the language l.
+func ViewDomainIn(st state.State, d *state.Domain, l *i18n.Language) api.Domain {
 	out := api.Domain{
-		Domain: d.Name.Host(), Tenant: d.Tenant, Mode: ModeName(d.Mode), Pool: d.Pool, ID: d.ID.String(),
-		State: api.DomainState(d.State.String()), Misconfigured: d.HealthGroup() == state.GroupMisconfigured, Unresolvable: d.IsUnresolvable(),
-		SigningScope: d.SigningScope().Host(), Records: []api.Record{}, Keys: viewKeys(st, d, ring),
-		Labels: request.NonNilLabels(d.Labels), DMARCPolicy: d.DMARC, Serial: d.Serial, CreatedAt: request.UnixTime(d.CreatedAt), VerifiedAt: request.UnixTimeOrNil(d.VerifiedAt),
-		DeletionRequestedAt: request.UnixTimeOrNil(d.DeletingSince), DeletionRequestedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(d.DeleteAt), DMARCResults: reports.ViewDMARCResults(st, d),
+		ID:          d.ID.String(),
+		Name:        d.Name.Host(),
+		Tenant:      d.Tenant,
+		Pool:        d.Pool,
+		Mode:        ModeName(d.Mode),
+		State:       api.DomainState(d.State.String()),
+		Status:      api.DomainStatus(d.Status().String()),
+		FromDomains: hostNames(d.FromNames),
+		DMARCPolicy: d.DMARC,
+		CreatedAt:   request.UnixTime(d.CreatedAt),
+		VerifiedAt:  request.UnixTimeOrNil(d.VerifiedAt),
+		DeleteAt:    request.UnixTimeOrNil(d.DeleteAt),
+		Records:     []api.Record{},
+		Problems:    []api.DomainProblem{},
 	}
-	out.ReplyHostMissing = lacksReplyHost(st, d)
-	if d.RegisteredDomain != "" {
-		out.RegisteredDomain = d.RegisteredDomain.Host()
+	out.Keys, out.NextRotationAt = viewKeys(st, d)
+	for _, r := range st.RequiredRecords(d) {
+		out.Records = append(out.Records, viewRecord(d, r))
 	}
-	for _, r := range d.CustomerRecords() {
-		observed := d.Observation(r)
-		text := ""
-		if k, ok := ring.KeyByID(observed.TXTKeyID); ok && k.Stage != keys.Revoked {
-			text = k.Payload
-		}
-		out.Records = append(out.Records, api.Record{
-			Name: r.Owner.Host(), Type: r.Type, Value: r.Value, TTL: r.TTL,
-			Purpose: api.RecordPurpose(r.Purpose), Status: api.RecordStatus(observed.Status.String()), StatusSince: request.UnixTimeOrNil(observed.Since),
-			TXTKey: text, SafeToDelete: d.VerifiedAt != 0 && d.IsObsoleteTXTKeyRecord(r, ring), // in an unproven domain, the record may hold the key of unrelated mail
-		})
+	for _, p := range d.Problems() {
+		out.Problems = append(out.Problems, viewProblem(st, d, p, l))
 	}
-	SetCustomerZone(&out, d.CustomerZoneApex())
-	addRecordRemovalAdvice(&out)
-	if at := d.VisibleAt(); at > st.Time() {
-		out.RecordsVisibleAt = request.UnixTimeOrNil(at)
-	}
-	if d.State == state.DomainVerified {
-		out.RecordNeededForNextKey = viewNeededRecord(st, d, ring)
-	}
-	out.SetupComplete = out.IsSetupComplete() && !(d.Mode == zone.ModeDelegated && d.Observed[0].Partial) // both NS records share one status
 	return out
+}
+
+func viewRecord(d *state.Domain, r state.CustomerRecord) api.Record {
+	apex := d.CustomerZoneApex()
+	out := api.Record{
+		Purpose:      api.RecordPurpose(r.Purpose),
+		Type:         r.Type,
+		Name:         r.Owner.Host(),
+		Zone:         apex.Host(),
+		RelativeName: r.Owner.RelativeHost(apex),
+		Value:        r.Value,
+		TTL:          r.TTL,
+		Status:       api.RecordFound,
+	}
+	if hasProblem(d, health.CodeTenantSuspended) || hasProblem(d, health.CodeDomainDeleting) {
+		out.Status = api.RecordUnknown // these problems hide all others
+	}
+	p, ok := d.Problems().About(r.Subject)
+	if !ok {
+		return out
+	}
+	out.Status, out.Fix = recordStatus(p)
+	if out.Fix != "" && out.Fix != api.FixWait {
+		out.Observed = p.Observed
+	}
+	if p.Code == codeOtherZone {
+		args := p.Args.Values()
+		out.Zone = cmp.Or(args["zone"], out.Zone)
+		out.RelativeName = cmp.Or(args["name"], out.RelativeName)
+	}
+	return out
+}
+
+func hasProblem(d *state.Domain, code string) bool {
+	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool { return p.Code == code })
 }
 
 // lacksReplyHost reports whether replies to mail from d are undeliverable, because authd serves the
@@ -72,31 +90,13 @@ func lacksReplyHost(st state.State, d *state.Domain) bool {
 	return ok && d.Mode == zone.ModeDelegated && len(pool.ReplyMX()) == 0 && !slices.ContainsFunc(d.Records, isApexMX)
 }
 
-// SetCustomerZone sets the zone in which the customer must add d's records, and each record's name
-// relative to that zone. It skips records that belong in another zone.
-func SetCustomerZone(d *api.Domain, apex zone.Name) {
-	for i := range d.Records {
-		r := &d.Records[i]
-		if isInOtherZone(*r) {
-			continue
-		}
-		n, _ := zone.ParseName(r.Name) // cannot fail: ViewDomain formatted the name
-		r.Zone, r.RelativeName = apex.Host(), n.RelativeHost(apex)
+func hostNames(names []zone.Name) []string {
+	hosts := make([]string, len(names))
+	for i, n := range names {
+		hosts[i] = n.Host()
 	}
+	return hosts
 }
-
-// adviceAddInOtherZone is the advice code for a record that belongs in a different zone from the
-// domain's other records.
-const adviceAddInOtherZone = "record-at-wrong-provider"
-
-// isInOtherZone reports whether the record's name is delegated to another provider.
-func isInOtherZone(r api.Record) bool {
-	return r.AdviceData != nil && r.AdviceData.MessageCode == adviceAddInOtherZone
-}
-
-// HasRecordsInOtherZone reports whether the name of any of d's records is delegated to another
-// provider.
-func HasRecordsInOtherZone(d *api.Domain) bool { return slices.ContainsFunc(d.Records, isInOtherZone) }
 
 // ModeName returns the name of m in the API.
 func ModeName(m zone.Mode) api.DomainMode {
@@ -108,7 +108,7 @@ func ModeName(m zone.Mode) api.DomainMode {
 
 // domainResponseAfterWrite returns the current state of the domain after a write, or err if the
 // write failed.
-func domainResponseAfterWrite(w *request.Writer, id state.ID, err error) (*domainResponse, error) {
+func domainResponseAfterWrite(ctx context.Context, w *request.Writer, id state.ID, err error) (*domainResponse, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +117,7 @@ func domainResponseAfterWrite(w *request.Writer, id state.ID, err error) (*domai
 	if !ok {
 		return nil, ConcurrentDeletionError(id)
 	}
-	return newDomainResponse(st, d), nil
+	return newDomainResponse(ctx, st, d), nil
 }
 
 // ConcurrentDeletionError returns the error for a write that was committed, but whose domain was
@@ -127,6 +127,7 @@ func ConcurrentDeletionError(id state.ID) error {
 		"the change was applied, but another request has since deleted domain %s, so there is no result to return. Do not retry. To see both changes, run: authd audit list", id)
 }
 
-func newDomainResponse(st state.State, d *state.Domain) *domainResponse {
-	return &domainResponse{ETag: request.FormatETag(d.ETag()), Body: ViewDomain(st, d)}
+func newDomainResponse(ctx context.Context, st state.State, d *state.Domain) *domainResponse {
+	view := ViewDomainIn(st, d, request.FromContext(ctx).Language())
+	return &domainResponse{ETag: request.FormatETag(d.ETag()), Body: view}
 }

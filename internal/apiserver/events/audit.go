@@ -2,6 +2,7 @@ package events
 
 import (
 	"context"
+	"iter"
 	"net/http"
 	"slices"
 	"strconv"
@@ -86,6 +87,17 @@ func (in *auditQuery) seqRange(st state.State) (before, last uint64) {
 	return before, last
 }
 
+// eventsBefore iterates over the events before seq that may match, newest first. The events of one
+// domain ID are found without decoding the others.
+func (in *auditQuery) eventsBefore(st state.State, seq uint64) iter.Seq[*audit.Event] {
+	if _, err := state.ParseID(in.Domain); err != nil {
+		return st.AuditLog().EventsBefore(seq)
+	}
+	events := slices.Collect(st.AuditLog().EventsOfDomain(in.Domain))
+	slices.Reverse(events)
+	return slices.Values(slices.DeleteFunc(events, func(e *audit.Event) bool { return e.Seq >= seq }))
+}
+
 func (in *auditQuery) matches(e *audit.Event) bool {
 	return (in.Type == "" || accounts.MatchEventType(in.Type, e.Type)) && (in.Actor == "" || in.Actor == e.Actor) &&
 		(in.Domain == "" || in.Domain == e.DomainID || slices.Contains(in.candidateDomainNames, e.Domain)) && (!in.ManualOnly || isManualActor(e.Actor))
@@ -163,7 +175,7 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 			before = min(before, uint64(in.Before))
 		}
 		scanned := 0
-		for e := range st.AuditLog().EventsBefore(before) {
+		for e := range in.eventsBefore(st, before) {
 			if e.Seq <= rangeStart {
 				break
 			}

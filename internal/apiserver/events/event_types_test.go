@@ -15,7 +15,6 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/platform"
-	"authd/keys"
 )
 
 // The committed snapshot contains the events of every command. Their data, [api.EventTypes] and the
@@ -72,11 +71,6 @@ func TestPoolEventHasAllPoolFields(t *testing.T) {
 		if emitted && name != "dkim" && !documented[name] {
 			// The fields of dkim are emitted under their own names.
 			t.Errorf("pool field %s is emitted in events, but is missing from api.PoolEvent", name)
-		}
-	}
-	for _, d := range new(keys.Policy).Durations() {
-		if !documented[d.Name] {
-			t.Errorf("pool duration %s is emitted in events, but is missing from api.PoolEvent", d.Name)
 		}
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"slices"
 	"time"
 
 	"authd/api"
@@ -48,12 +47,12 @@ func (w *Webhooks) Deliver(ctx context.Context, d leader.WebhookDelivery) leader
 		m.Data.MissedEvents = &api.MissedEvents{FirstSeq: d.FirstMissingSeq, LastSeq: d.LastMissingSeq, CausedByRestore: d.FirstMissingSeq == 0}
 	} else {
 		m = w.buildMessage(d.State, d.Event)
-		m.Data.SetupURL = w.setupLinkForEvent(d.State, d.Event)
 	}
 	return leader.WebhookDeliveryResult(w.post(ctx, &d.Webhook, d.ID, m))
 }
 
-// buildMessage returns the message for e. It includes the current state of the event's domain.
+// buildMessage returns the message for e. It includes the current state of the event's domain, and
+// a setup link if its customer must act. The same event yields the same link.
 func (w *Webhooks) buildMessage(st state.State, e *audit.Event) api.WebhookMessage {
 	event := api.Event(*e)
 	out := api.WebhookMessage{Type: e.Type, Timestamp: e.Time, Data: api.WebhookData{Event: &event}}
@@ -64,20 +63,13 @@ func (w *Webhooks) buildMessage(st state.State, e *audit.Event) api.WebhookMessa
 	if d, ok := st.Domain(id); ok {
 		view := w.ViewDomain(st, d)
 		out.Data.Domain = &view
-	}
-	return out
-}
-
-// setupLinkForEvent returns a setup link if e requires the customer to act, and "" otherwise. The
-// same event yields the same link.
-func (w *Webhooks) setupLinkForEvent(st state.State, e *audit.Event) string {
-	if id, err := state.ParseID(e.DomainID); err == nil && slices.Contains([]string{"domain.degraded", "domain.lost", "domain.setup_link_requested", "key.dns_record_required"}, e.Type) {
-		if d, ok := st.Domain(id); ok && d.State != state.DomainDeleting && d.Tenant == e.Tenant {
-			// The domain may have been transferred since the event.
-			return w.SetupLink(st, d, e.Time)
+		needsLink := view.Status == api.StatusNeedsCustomer || e.Type == "domain.setup_link_requested"
+		wasTransferred := d.Tenant != e.Tenant
+		if needsLink && !wasTransferred && d.State != state.DomainDeleting {
+			out.Data.SetupURL = w.SetupLink(st, d, e.Time)
 		}
 	}
-	return ""
+	return out
 }
 
 // post signs m with the secret of hook and sends it. For a day after a secret rotation, it also

@@ -11,6 +11,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/events"
 	"authd/internal/apiserver/servertest"
@@ -63,7 +64,7 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 		t.Errorf("secret starts with %.6s, want whsec_", first)
 	}
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"dmarc_policy":"v=DMARC1; p=none"}`)
 	if result := env.deliverLatestEvent(id); !result.OK() || result.Status != http.StatusNoContent {
 		t.Fatalf("delivery result = %+v, want status 204", result)
 	}
@@ -72,7 +73,7 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 		t.Error("reference library rejected the signature, want it accepted")
 	}
 	m := r.Message(t)
-	if m.Type != "domain.updated" || m.Data.Event == nil || m.Data.Event.Domain != d.Domain || m.Data.Domain == nil || m.Data.Domain.Labels["plan"] != "gold" || len(r.Body) > events.MaxWebhookMessageSize {
+	if m.Type != "domain.updated" || m.Data.Event == nil || m.Data.Event.Domain != d.Name || m.Data.Domain == nil || m.Data.Domain.DMARCPolicy == "" || len(r.Body) > events.MaxWebhookMessageSize {
 		t.Errorf("message = %s, want domain.updated with the event and the updated domain, within the size limit", r.Body)
 	}
 	r.Body = append(r.Body, ' ')
@@ -177,21 +178,21 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","event_types":["domain.*"]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"language":"ja"}`)
 	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
-	env.ConfirmStandbys(d.ID)
-	env.ObserveRecords(d, state.StatusFound)
+	env.RunKeyJobs()
+	env.ObserveRecords(d, health.Good)
 	env.deliverLatestEventOfType(created.Webhook.ID, "domain.verified")
 	if m := nextRequest().Message(t); m.Data.SetupURL != "" {
 		t.Errorf("setup URL of %s = %q, want none", m.Type, m.Data.SetupURL)
 	}
-	env.ObserveRecords(d, state.StatusMissing)
-	env.deliverLatestEventOfType(created.Webhook.ID, "domain.degraded")
+	env.ObserveRecords(d, health.Bad)
+	env.deliverLatestEventOfType(created.Webhook.ID, "domain.problems_changed")
 	first := nextRequest().Message(t)
 	secret, hasPrefix := strings.CutPrefix(first.Data.SetupURL, "https://setup.acme.test/s/")
 	secret, hasLanguage := strings.CutSuffix(secret, "?language=ja")
 	if !hasPrefix || !hasLanguage {
 		t.Fatalf("setup URL of %s = %q, want a link on setup.acme.test with language ja", first.Type, first.Data.SetupURL)
 	}
-	env.deliverLatestEventOfType(created.Webhook.ID, "domain.degraded")
+	env.deliverLatestEventOfType(created.Webhook.ID, "domain.problems_changed")
 	if second := nextRequest().Message(t); second.Data.SetupURL != first.Data.SetupURL {
 		t.Errorf("setup URL on redelivery = %q, want %q", second.Data.SetupURL, first.Data.SetupURL)
 	}
@@ -203,7 +204,7 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	// A late delivery must not renew the link of an old event.
 	env.MustApply(state.AdvanceTime{To: env.State().Time() + state.DefaultSetupLinkTTL})
 	env.SetTime(time.Unix(env.State().Time(), 0))
-	env.deliverLatestEventOfType(created.Webhook.ID, "domain.degraded")
+	env.deliverLatestEventOfType(created.Webhook.ID, "domain.problems_changed")
 	_, secret, _ = strings.Cut(nextRequest().Message(t).Data.SetupURL, "/s/")
 	env.TokensByScope["link"] = strings.TrimSuffix(secret, "?language=ja")
 	if resp := env.DoAs("link", "GET", "/v1/setup", ""); resp.Problem.Code != api.CodeSetupLinkExpired {

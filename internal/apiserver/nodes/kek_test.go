@@ -31,12 +31,12 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 		t.Error("a rejected rotation changed the KEK version")
 	}
 	env.Members = env.Members[:2]
-	rotate(http.StatusOK, `"keys_to_reencrypt":2`)
+	rotate(http.StatusOK, `"keys_to_reencrypt":1`)
 	rotate(http.StatusOK, `"current_version":2`)
 	env.MustDo(http.StatusConflict, "POST", "/v1/cluster/kek", `{"target_version":1}`)
 	got := servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "GET", "/v1/cluster", "")).KEK
-	if got.CurrentVersion != 2 || got.KeyCountByVersion["1"] != 2 || got.KeysToReencrypt != 2 || len(got.Nodes) != 2 {
-		t.Errorf("KEK status = %+v, want version 2, 2 keys left under version 1, and 2 nodes", got)
+	if got.CurrentVersion != 2 || got.KeyCountByVersion["1"] != 1 || got.KeysToReencrypt != 1 || len(got.Nodes) != 2 {
+		t.Errorf("KEK status = %+v, want version 2, 1 key left under version 1, and 2 nodes", got)
 	}
 	if resp := env.DoAs("read", "POST", "/v1/cluster/kek", `{"target_version":2}`); resp.Code != http.StatusForbidden {
 		t.Errorf("rotation with scope read = %d, want 403", resp.Code)

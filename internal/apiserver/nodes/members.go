@@ -24,6 +24,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/request"
+	"authd/internal/apiserver/signing"
 )
 
 type clusterResponse struct{ Body api.Cluster }
@@ -146,6 +147,7 @@ func (h *API) viewCluster(ctx context.Context) *clusterResponse {
 	var storage sync.WaitGroup // both calls poll all nodes
 	storage.Go(func() { out.StorageVersion = viewStorageVersion(h.Node.StorageVersion(ctx)) })
 	members := h.Members.Status(ctx)
+	out.Signers = signing.ListSigners(st, members, h.Now().Unix())
 	storage.Wait()
 	out.KEK = viewKEK(st, members)
 	// Read the leader last. Status waits a second for an unreachable node, and the leader may

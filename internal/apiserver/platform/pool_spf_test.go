@@ -43,7 +43,7 @@ func TestPoolSPFIncludesAreChecked(t *testing.T) {
 	// The pool's other fields can be changed even if a vendor's record has disappeared. A DNS
 	// failure causes only a warning.
 	env.DNS.TXT = nil
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"dkim":{"rotation_period":"720h"}}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"rotation_days":30}`)
 	env.DNS.Err = errors.New("no route to that network")
 	p = servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"spf":["include:amazonses.com"]}`))
 	if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "spf[0]: cannot determine how many DNS lookups include:amazonses.com requires") {

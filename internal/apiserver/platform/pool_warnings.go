@@ -58,8 +58,8 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 	switch cosigner, err := st.CosigningDomain(p); {
 	case err != nil:
 		list = append(list, fmt.Sprintf("cosigning_domain: %v, so mail is not cosigned. Fix that domain, or clear cosigning_domain and set it again", err))
-	case cosigner != nil && !cosigner.SignaturesVerifiableAt(cosigner.Ring(), st.Time()):
-		list = append(list, fmt.Sprintf("cosigning_domain: receivers currently cannot verify signatures of %s. For the cause, run: authd check %s", p.CosigningDomain.Host(), p.CosigningDomain.Host()))
+	case cosigner != nil && !cosigner.SignaturesVerifiable():
+		list = append(list, fmt.Sprintf("cosigning_domain: receivers currently cannot verify signatures of %s. For the cause, run: authd domain show %s", p.CosigningDomain.Host(), p.CosigningDomain.Host()))
 	}
 	return list
 }

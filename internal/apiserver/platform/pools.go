@@ -54,7 +54,7 @@ func (h *poolHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "update-pool", Method: http.MethodPatch, Path: "/v1/pools/{pool}", Tags: tags, Metadata: request.UpsertMetadata(),
 		Summary: "Add or update a pool",
-		Description: "Changes apply to all domains in the pool at once. Omitted fields, including those within `tracking`, `dkim` and `cname_label_patterns`, keep " +
+		Description: "Changes apply to all domains in the pool at once. Omitted fields, including those within `tracking` and `cname_label_patterns`, keep " +
 			"their values, or take their defaults in a new pool. Lists and labels are replaced as a whole.",
 	}, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.patchPool))
 	request.Register(routes, huma.Operation{
@@ -134,7 +134,7 @@ func findDomainOwner(st state.State, field string, n zone.Name) (string, error) 
 	}
 	tenant := ""
 	for _, d := range st.DomainsNamed(n) {
-		if d.State != state.DomainVerified && d.State != state.DomainDegraded {
+		if d.State != state.DomainVerified {
 			continue
 		}
 		if tenant != "" && tenant != d.Tenant {
@@ -158,7 +158,7 @@ func newPoolReply(st state.State, id string) (*poolReply, error) {
 	return &poolReply{request.FormatETag(p.ETag()), out}, nil
 }
 
-// parsePoolSpec parses the names, addresses and durations of a pool and checks the syntax of its
+// parsePoolSpec parses the names, addresses and algorithms of a pool and checks the syntax of its
 // DMARC policy. The state machine does the remaining validation.
 func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	out := platform.PoolSpec{SPF: in.SPF, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARCPolicy, Labels: in.Labels}
@@ -231,23 +231,14 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 			return out, err
 		}
 	}
-	out.RotationPolicy, err = parsePolicy(in.DKIM)
+	out.RotationPolicy, err = parsePolicy(in)
 	return out, err
 }
 
-func parsePolicy(in api.DKIMPolicy) (keys.Policy, error) {
+func parsePolicy(in api.PoolSpec) (keys.Policy, error) {
 	p := keys.DefaultPolicy()
-	fields := in.DurationFields()
-	for _, d := range p.Durations() {
-		text := *fields[d.Name]
-		if text == "" {
-			continue
-		}
-		v, err := time.ParseDuration(text)
-		if err != nil || v < 0 || v%time.Second != 0 {
-			return p, request.InvalidField("dkim."+d.Name, "invalid duration %q: must be a whole number of seconds, written with a unit, such as 2160h", request.TruncateInput(text))
-		}
-		*d.Value = v
+	if in.RotationDays != 0 {
+		p.Period = time.Duration(in.RotationDays) * 24 * time.Hour
 	}
 	if len(in.Algorithms) == 0 {
 		return p, nil
@@ -256,7 +247,7 @@ func parsePolicy(in api.DKIMPolicy) (keys.Policy, error) {
 	for i, text := range in.Algorithms {
 		a, err := keys.ParseAlgorithm(text)
 		if err != nil {
-			return p, request.InvalidField(request.IndexedField("dkim.algorithms", i), "%s", err)
+			return p, request.InvalidField(request.IndexedField("algorithms", i), "%s", err)
 		}
 		p.Algorithms = append(p.Algorithms, a)
 	}
@@ -266,9 +257,11 @@ func parsePolicy(in api.DKIMPolicy) (keys.Policy, error) {
 func viewPool(p *platform.Pool) api.Pool {
 	out := api.Pool{ID: p.ID, Serial: p.Serial, PoolSpec: api.PoolSpec{
 		SPF: append([]string{}, p.SPF...), SPFAll: p.SPFAll, MX: []api.MX{}, Tracking: api.TrackingHosts{A: []string{}, AAAA: []string{}},
-		CAA: append([]string{}, p.CAA...), DMARCPolicy: p.DMARC, DKIM: ViewPolicy(p.RotationPolicy), Labels: request.NonNilLabels(p.Labels),
+		CAA: append([]string{}, p.CAA...), DMARCPolicy: p.DMARC, Labels: request.NonNilLabels(p.Labels),
 		CNAMELabelPatterns: api.CNAMELabelPatterns{DKIM: p.RecordNamePattern.DKIM, Bounce: p.RecordNamePattern.Bounce, Tracking: p.RecordNamePattern.Tracking},
 	}}
+	out.Algorithms = request.Strings(p.RotationPolicy.Algorithms)
+	out.RotationDays = p.RotationPolicy.Days()
 	out.Open = p.Open
 	out.PrefersDelegation = p.PrefersDelegation
 	for _, mx := range p.MX {
@@ -292,26 +285,4 @@ func viewPool(p *platform.Pool) api.Pool {
 		out.CosigningDomain = p.CosigningDomain.Host()
 	}
 	return out
-}
-
-// ViewPolicy returns the API form of a key rotation policy.
-func ViewPolicy(p keys.Policy) api.DKIMPolicy {
-	out := api.DKIMPolicy{Algorithms: request.Strings(p.Algorithms)}
-	fields := out.DurationFields()
-	for _, d := range p.Durations() {
-		*fields[d.Name] = formatDuration(*d.Value)
-	}
-	return out
-}
-
-// formatDuration formats d without trailing zero units, as in 2160h instead of 2160h0m0s.
-func formatDuration(d time.Duration) string {
-	text := d.String()
-	if strings.HasSuffix(text, "m0s") {
-		text = strings.TrimSuffix(text, "0s")
-	}
-	if strings.HasSuffix(text, "h0m") {
-		text = strings.TrimSuffix(text, "0m")
-	}
-	return text
 }

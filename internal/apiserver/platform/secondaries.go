@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"authd/api"
@@ -265,42 +264,19 @@ func viewSecondary(st state.State, s *platform.Secondary, states []leader.Second
 	return out
 }
 
-// SecondariesMissingChange returns the secondaries that may not yet serve the change made to name
-// at the Unix time changedAt.
-func SecondariesMissingChange(st state.State, states []leader.SecondaryState, name zone.Name, changedAt int64) (names []string) {
-	zoneApex := zone.CatalogName // default for names in delegated domains
-	for p := range st.PlatformConfig().AllZones() {
-		if name.In(p.Apex) {
-			zoneApex = p.Apex
-		}
-	}
-	for _, c := range states {
-		s, ok := st.PlatformConfig().Secondary(c.Name)
-		serial, _ := st.PlatformConfig().SerialOf(c.Zone)
-		if ok && s.MayBeQueried() && !s.IsZonePending(c.Zone) && (c.Zone == zoneApex || c.IsDelegatedZone && name.In(c.Zone)) && !c.HasChange(changedAt, serial) && !slices.Contains(names, c.Name) {
-			names = append(names, c.Name)
-		}
-	}
-	return names
-}
-
 // secondaryLagGraceSeconds is how long a secondary may be behind before that is reported.
 const secondaryLagGraceSeconds = 60
 
-// LaggingSecondariesWarning returns a sentence to append to the outcome of an emergency rotation if
-// secondaries are missing changes, or "" if none is. domain is the rotated domain, or "" for a bulk
-// rotation. until is the Unix time of the rotation's last key change, or 0 if it is still running.
-func LaggingSecondariesWarning(st state.State, states []leader.SecondaryState, domain zone.Name, now, until int64) string {
-	var names []string
+// LaggingSecondaries names the secondaries that receivers query, and that fell behind before the
+// Unix time until. A name appears once for each zone.
+func LaggingSecondaries(st state.State, states []leader.SecondaryState, now, until int64) (names []string) {
 	for _, c := range states {
 		s, ok := st.PlatformConfig().Secondary(c.Name)
-		isLagging := c.BehindSince != 0 && now-c.BehindSince > secondaryLagGraceSeconds && (until == 0 || c.BehindSince <= until)
-		if ok && s.MayBeQueried() && !s.IsZonePending(c.Zone) && isLagging && (!c.IsDelegatedZone || c.Zone == domain) && !slices.Contains(names, c.Name) {
-			names = append(names, c.Name)
+		isQueried := ok && s.MayBeQueried() && !s.IsZonePending(c.Zone)
+		isLagging := c.BehindSince != 0 && c.BehindSince < min(until, now-secondaryLagGraceSeconds)
+		if isQueried && isLagging {
+			names = append(names, "secondary "+c.Name)
 		}
 	}
-	if len(names) == 0 {
-		return ""
-	}
-	return ". These secondaries are not receiving changes: " + strings.Join(names, ", ") + ". Until they do, receivers that query them accept old keys and cannot find new ones"
+	return names
 }

@@ -115,37 +115,19 @@ func TestServingSecondaryIsDelistedBeforeDeletion(t *testing.T) {
 	env.MustDo(http.StatusNotFound, "GET", "/v1/nameservers/backup1", "")
 }
 
-func TestRevocationWaitsForLaggingSecondary(t *testing.T) {
+func TestEmergencyNamesLaggingSecondary(t *testing.T) {
 	env := newEnvWithSecondary(t)
-	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
-	old := servertest.SelectorsByStage(d)[api.KeyActive][0]
-	env.ConfirmStandbys(d.ID)
-	env.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked"}`)
+	env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	apex := servertest.MustName("p-dns.test")
-	waitingFor := func() (nodes []string) {
-		for _, k := range servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")).Keys {
-			for _, w := range k.WaitingFor {
-				if k.Selector == old {
-					nodes = append(nodes, w.Node)
-				}
-			}
-		}
-		return nodes
+	env.SecondaryStates = []leader.SecondaryState{{Name: "backup1", Zone: apex, BehindSince: env.ClusterTime - 600}}
+	resp := env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"all":true,"reason":"leaked"}`)
+	r := servertest.Decode[api.Rotation](env, resp)
+	if !strings.Contains(r.Exposure.Message, "secondary backup1") || r.Exposure.EndsAt != nil {
+		t.Errorf("exposure = %+v, want it to name the secondary and have no end", r.Exposure)
 	}
-	p, _ := env.State().PlatformConfig().ZoneByApex(apex)
-	env.SecondaryStates = []leader.SecondaryState{{Name: "backup1", Zone: apex, Serial: p.Serial - 1, PrimarySerial: p.Serial, BehindSince: env.State().Time() - 600, SyncedUntil: env.State().Time() - 600}}
-	if !slices.Equal(waitingFor(), []string{"secondary backup1"}) {
-		t.Errorf("while the secondary lacks the revocation, the key waits for %q, want secondary backup1", waitingFor())
-	}
-	r := env.EmergencyRotate(d.ID, `{"emergency":true,"old_key_action":"revoke","reason":"leaked again"}`)
-	if !strings.Contains(r.Emergency.MailAtRisk, "not receiving changes: backup1") || r.Emergency.ExposureEndsAt != nil {
-		t.Errorf("emergency outcome = %+v, want it to name the secondary and have no ExposureEndsAt", r.Emergency)
-	}
-	p, _ = env.State().PlatformConfig().ZoneByApex(apex)
-	env.SecondaryStates[0].Serial = p.Serial
 	env.SecondaryStates[0].BehindSince = 0
-	if len(waitingFor()) != 0 {
-		t.Errorf("after the secondary caught up, the key waits for %q, want nothing", waitingFor())
+	if e := env.GetRotation(r.ID).Exposure; e.EndsAt == nil {
+		t.Errorf("after the secondary caught up, exposure = %+v, want an end", e)
 	}
 }
 

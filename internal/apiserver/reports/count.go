@@ -19,6 +19,7 @@ import (
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/dmarc"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -199,7 +200,7 @@ func (t *reportTotals) addKey(k *api.DMARCReportKeyCounts, end int64) {
 		t.domainsByName[k.Domain] = domains
 	}
 	for _, d := range domains {
-		if id := signingKeyID(d, k.Selector, end); id != 0 {
+		if id := signingKeyID(t.st, d, k.Selector, end); id != 0 {
 			totals := t.totalsFor(d)
 			index := slices.IndexFunc(totals.Keys, func(key state.DMARCReportKey) bool { return key.KeyID == id })
 			if index < 0 {
@@ -223,16 +224,14 @@ func verifiableRank(d *state.Domain) int {
 	return 0
 }
 
-// signingKeyID returns the ID of the key with the given selector that was activated last before the
-// Unix time end, or 0 if there is none. In CNAME mode, successive keys reuse a selector.
-func signingKeyID(d *state.Domain, selector string, end int64) (id uint32) {
-	activatedAt := int64(0)
-	for _, k := range d.Ring().Keys {
-		if k.ActivatedAt > activatedAt && k.ActivatedAt <= end && d.Selector(k) == selector {
-			id, activatedAt = k.ID, k.ActivatedAt
-		}
+// signingKeyID returns the ID of the key with the given selector, or 0 if it had not signed by the
+// Unix time end. Successive keys reuse a selector.
+func signingKeyID(st state.State, d *state.Domain, selector string, end int64) uint32 {
+	s, _ := d.SlotBySelector(selector)
+	if s.Stage < keys.Active || st.UnixTime(s.FirstSigned) > end {
+		return 0
 	}
-	return id
+	return state.DMARCKeyID(s)
 }
 
 // addRow adds a row's failed messages to the totals of the domain that signs for its From domain.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/http"
 	"net/netip"
 	"net/smtp"
 	"os"
@@ -19,8 +18,6 @@ import (
 	"testing"
 	"time"
 
-	"authd/api"
-	"authd/internal/apiserver/servertest"
 	"authd/zone"
 )
 
@@ -32,12 +29,12 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 	}
 	m := newMailSimulation(t)
 	d := m.AddDelegatedDomain("acme", "send.customer.example")
-	key := m.signingKey(d.Domain)
-	rows := reportRowXML("192.0.2.25", 12, d.Domain, d.Domain, key.Selector, "pass")
+	key := m.signingKey(d.Name)
+	rows := reportRowXML("192.0.2.25", 12, d.Name, d.Name, key.Selector, "pass")
 	forgedRows := strings.ReplaceAll(rows, ">12<", ">999999<")
-	report := m.signedReport("dmarc@large.example", "large.example", d.Domain, rows)
+	report := m.signedReport("dmarc@large.example", "large.example", d.Name, rows)
 	attack := startAttack(t, &attacker{
-		Inbox: m.inboxAddr, Report: report, Forged: m.signedReport("dmarc@large.example", "evil.example", d.Domain, forgedRows),
+		Inbox: m.inboxAddr, Report: report, Forged: m.signedReport("dmarc@large.example", "evil.example", d.Name, forgedRows),
 		Slow: m.sign("evil.example", gzipMessage("dmarc@evil.example", "<feedback><policy_published><domain>other.example</domain></policy_published>"+strings.Repeat(rows, 32<<20/len(rows)))),
 	})
 	peakMemory := watchMemory(t)
@@ -61,7 +58,7 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 	if stats.Messages == 0 || stats.AbandonedConns == 0 {
 		t.Errorf("attack stats = %+v, want some messages and abandoned connections", stats)
 	}
-	for _, k := range servertest.Decode[api.Domain](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")).Keys {
+	for _, k := range m.GetDetails(d.ID).Keys {
 		if r := k.DMARCResults; k.Selector == key.Selector && (r == nil || r.PassedMessages != 12 || r.FailedMessages != 0) || k.Selector != key.Selector && r != nil {
 			t.Errorf("results for key %s = %+v, want 12 passed for %s and none for other keys", k.Selector, r, key.Selector)
 		}

@@ -56,7 +56,7 @@ func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
 func TestEveryReportInMessageIsCountedOrLogged(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
-	row := reportRowXML(platformMailServerIP, 5, d.Domain, d.Domain, d.Keys[0].Selector, "pass")
+	row := reportRowXML(platformMailServerIP, 5, d.Name, d.Name, d.Keys[0].Selector, "pass")
 	message := "From: dmarc@receiver.example\r\nContent-Type: multipart/mixed; boundary=b\r\n"
 	for _, part := range []string{
 		h.signedDailyReport("first", "customer.test", row),
@@ -80,7 +80,7 @@ func TestEveryReportInMessageIsCountedOrLogged(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got := h.DomainByName(d.Domain).DMARCTotals.Keys; len(got) != 1 || got[0].Passed != 10 {
+	if got := h.DomainByName(d.Name).DMARCTotals.Keys; len(got) != 1 || got[0].Passed != 10 {
 		t.Errorf("totals = %+v, want 10 passed messages from two reports", got)
 	}
 	for _, want := range []string{"not authenticated", "already counted", "no verified domain", "older than", "ends in the future", "truncated"} {

@@ -80,20 +80,20 @@ func TestReportTotalsPerKey(t *testing.T) {
 	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/dmarc-reports", reports.MessageContentType, message)); got.Counted || got.NotCountedReason != `ID "1" for customer.test: the report was already counted` {
 		t.Errorf("response to a duplicate = %+v, want it not counted", got)
 	}
-	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
-	for _, k := range d.Keys {
+	details := h.GetDetails("send.customer.test")
+	for _, k := range details.Keys {
 		if summary := k.DMARCSummary(); k.Selector == selector && (!strings.HasPrefix(summary, "Since the key switch on ") || !strings.HasSuffix(summary, ", 100,000 messages passed and none failed.")) {
 			t.Errorf("summary of key %s = %q, want 100,000 passed and none failed", k.Selector, summary)
 		} else if k.Selector != selector && summary != "" {
 			t.Errorf("summary of a key that did not sign = %q, want none", summary)
 		}
 	}
-	got := fmt.Sprint(d.DMARCResults.FailedMessages, d.DMARCResults.TopFailedSources)
+	got := fmt.Sprint(details.DMARCResults.FailedMessages, details.DMARCResults.TopFailedSources)
 	want := "21 [{203.0.113.9 14 other} {192.0.2.26 7 platform}]"
 	if got != want {
 		t.Errorf("failures and sources = %s, want %s", got, want)
 	}
-	if other := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.other.test", "")); other.DMARCResults != nil {
+	if other := h.GetDetails("send.other.test"); other.DMARCResults != nil {
 		t.Errorf("results of an unrelated domain = %+v, want nil", other.DMARCResults)
 	}
 }
@@ -113,9 +113,9 @@ func TestUnalignedFailuresAreCountedSeparately(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
 	row := func(count int, result string, spf bool) api.DMARCReportRow {
-		return api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: uint64(count), FromDomain: d.Domain, DKIMSignatures: []api.DMARCReportSignature{{Domain: d.Domain, Selector: selector, Result: result}}, SPFAligns: spf}
+		return api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: uint64(count), FromDomain: d.Name, DKIMSignatures: []api.DMARCReportSignature{{Domain: d.Name, Selector: selector, Result: result}}, SPFAligns: spf}
 	}
-	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Domain, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
+	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Name, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
 	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 50 || got[0].Keys[0].Failed != 7 || got[0].Keys[0].FailedFromOtherServers != 20 {
 		t.Errorf("totals = %+v, want one key with 50 passed, 7 failed and 20 failed elsewhere", got)
 	}
@@ -127,7 +127,7 @@ func TestKeyNameVariantsAreMerged(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
-	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Domain, Selector: selector, Passed: 5}, {Domain: d.Domain + ".", Selector: selector, Passed: 2, Failed: 1}})
+	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Name, Selector: selector, Passed: 5}, {Domain: d.Name + ".", Selector: selector, Passed: 2, Failed: 1}})
 	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 7 || got[0].Keys[0].Failed != 1 {
 		t.Errorf("totals = %+v, want one key with 7 passed and 1 failed", got)
 	}
@@ -143,8 +143,8 @@ func TestBogusNamesDoNotDisplaceKeys(t *testing.T) {
 		keys = append(keys, api.DMARCReportKeyCounts{Domain: fmt.Sprintf("n%d.stranger.test", i), Selector: "x", Failed: 9}, api.DMARCReportKeyCounts{Domain: fmt.Sprintf("n%d.customer.test", i), Selector: "x", Failed: 9})
 		rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: 9, FromDomain: fmt.Sprintf("n%d.customer.test", i)})
 	}
-	keys = append(keys, api.DMARCReportKeyCounts{Domain: d.Domain, Selector: d.Keys[0].Selector, Passed: 1})
-	rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: 8, FromDomain: d.Domain})
+	keys = append(keys, api.DMARCReportKeyCounts{Domain: d.Name, Selector: d.Keys[0].Selector, Passed: 1})
+	rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: 8, FromDomain: d.Name})
 	if got := h.reportedDomains(keys, rows...); len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 1 || got[0].Failed < 8 {
 		t.Errorf("totals = %+v, want the real key with 1 passed, and at least 8 failed messages", got)
 	}
@@ -155,7 +155,7 @@ func TestPublicSuffixReportsAreIgnored(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.co.uk")
 	other := h.AddDelegatedDomain("globex", "send.other.co.uk")
-	keys := []api.DMARCReportKeyCounts{{Domain: d.Domain, Selector: d.Keys[0].Selector, Failed: 1}, {Domain: other.Domain, Selector: other.Keys[0].Selector, Failed: 1}}
+	keys := []api.DMARCReportKeyCounts{{Domain: d.Name, Selector: d.Keys[0].Selector, Failed: 1}, {Domain: other.Name, Selector: other.Keys[0].Selector, Failed: 1}}
 	for policy, want := range map[string]int{"customer.co.uk": 1, "co.uk": 0, "uk": 0} {
 		if got, _ := reports.ReportedDomains(h.State(), &api.DMARCReport{Domain: policy, End: time.Unix(h.ClusterTime, 0), Keys: keys}); len(got) != want {
 			t.Errorf("a report about %s adds to %d domains, want %d", policy, len(got), want)
@@ -242,9 +242,9 @@ func TestReceiveMailCountsReports(t *testing.T) {
 	if err := receive([]byte("From: a@b.example\r\n\r\nBuy this!")); err != nil {
 		t.Errorf("ReceiveMail(spam) = %v, want nil so that the sender does not retry", err)
 	}
-	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
-	if d.DMARCResults == nil || d.DMARCResults.FailedMessages != 5 {
-		t.Errorf("results = %+v, want 5 failed", d.DMARCResults)
+	details := h.GetDetails("send.customer.test")
+	if details.DMARCResults == nil || details.DMARCResults.FailedMessages != 5 {
+		t.Errorf("results = %+v, want 5 failed", details.DMARCResults)
 	}
 }
 
@@ -335,7 +335,7 @@ func TestDomainsBeyondLimitAreLogged(t *testing.T) {
 	var rows strings.Builder
 	for i := range state.MaxDomainsPerDMARCReport + 1 {
 		d := h.AddDelegatedDomain("acme", fmt.Sprintf("n%d.customer.test", i))
-		rows.WriteString(reportRowXML(platformMailServerIP, 5, d.Domain, d.Domain, "s", "pass"))
+		rows.WriteString(reportRowXML(platformMailServerIP, 5, d.Name, d.Name, "s", "pass"))
 	}
 	err := h.Handler.DMARCReports().ReceiveMail(t.Context(), "203.0.113.0/24", []byte(h.signedDailyReport("wide", "customer.test", rows.String())))
 	if want := "totals beyond 100 domains"; err != nil || !strings.Contains(h.LogBuffer.String(), want) {

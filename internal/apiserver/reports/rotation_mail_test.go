@@ -43,7 +43,7 @@ func newMailSimulation(t *testing.T) *mailSimulation {
 	m.DNS.TXT = func(string) []string {
 		return []string{"v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(m.reportSigningKey.Public().(ed25519.PublicKey))}
 	}
-	m.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"dkim":{"algorithms":["ed25519"]}}`) // RSA keys are slow to generate
+	m.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"algorithms":["ed25519"]}`) // RSA keys are slow to generate
 	server, err := inbox.Listen(inbox.Config{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Host: func() string { return reportsHost },
 		HandleMessage: func(ctx context.Context, network string, message []byte) error {
@@ -191,17 +191,18 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 	old := map[string]api.SigningKey{}
 	for i := range 200 {
 		d := m.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
-		domains = append(domains, d.Domain)
-		old[d.Domain] = m.signingKey(d.Domain)
-		m.ConfirmStandbys(d.ID)
+		domains = append(domains, d.Name)
+		old[d.Name] = m.signingKey(d.Name)
 	}
+	m.RunKeyJobs()
 	for _, domain := range domains {
 		m.sendCustomerMail(domain, old[domain].Selector, old[domain].PrivateKey)
 	}
 	m.sendDailyReports()
 	const badIndex = 77
 	for i, domain := range domains {
-		m.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", `{}`)
+		m.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", "")
+		m.RunKeyJobs()
 		current := m.signingKey(domain)
 		if current.Selector == old[domain].Selector {
 			t.Fatalf("%s still signs with selector %s after the rotation, want a new one", domain, current.Selector)
@@ -222,15 +223,15 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 	if !slices.Equal(failing, domains[badIndex:badIndex+1]) {
 		t.Errorf("domains with a domain.dkim_failing event = %v, want only %s", failing, domains[badIndex])
 	}
-	list := servertest.Decode[api.DomainList](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains?dkim_failing=true", ""))
-	if len(list.Items) != 1 || !strings.Contains(list.Items[0].DMARCResults.FailureMessage(), "mail signed with new key "+m.signingKey(domains[badIndex]).Selector+" has failed DKIM at receivers where it used to pass, as reported by noreply-dmarc-support@google.com") {
+	list := servertest.Decode[api.DomainList](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains?problem=dkim_failing", ""))
+	if len(list.Items) != 1 || !strings.Contains(m.GetDetails(list.Items[0].ID).DMARCResults.FailureMessage(), "mail signed with new key "+m.signingKey(domains[badIndex]).Selector+" has failed DKIM at receivers where it used to pass, as reported by noreply-dmarc-support@google.com") {
 		t.Errorf("domains with failing mail = %+v, want only %s, failing with its new key", list.Items, domains[badIndex])
 	}
 	if issues := m.MustDo(http.StatusOK, "GET", "/v1/issues", "").Body.String(); !slices.Contains(m.ListIssues(), "soon new_key_failing_dkim") || !strings.Contains(issues, "1 domain ("+domains[badIndex]+")") {
 		t.Errorf("issues = %s, want new_key_failing_dkim for %s", issues, domains[badIndex])
 	}
 	for _, domain := range domains {
-		for _, k := range servertest.Decode[api.Domain](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains/"+domain, "")).Keys {
+		for _, k := range m.GetDetails(domain).Keys {
 			got := [2]uint{}
 			if k.DMARCResults != nil {
 				got = [2]uint{uint(k.DMARCResults.PassedMessages), uint(k.DMARCResults.FailedMessages)}

@@ -15,7 +15,7 @@ func (i Identity) CanAccessTenant(tenant string) bool { return i.ActsFor.AllowsT
 
 // CanUseKey reports whether i may read k, a key of d, or have a node sign with it. See
 // [state.State.CanUseKey].
-func (i Identity) CanUseKey(st state.State, d *state.Domain, k *keys.Key) bool {
+func (i Identity) CanUseKey(st state.State, d *state.Domain, k keys.Key) bool {
 	token := i.Token
 	if token == nil && i.IsAdmin() { // the local socket
 		token = &accounts.AccessToken{Scope: accounts.ScopeAdmin}

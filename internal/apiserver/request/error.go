@@ -16,7 +16,6 @@ import (
 	"authd/cluster"
 	"authd/cluster/keyring"
 	"authd/cluster/state/apply"
-	"authd/keys"
 )
 
 // An Error is an HTTP error response: an [api.Problem] and its headers.
@@ -156,10 +155,6 @@ func AsClientError(err error) *Error {
 	var r *apply.Rejection
 	if errors.As(err, &r) {
 		return FromRejection(r)
-	}
-	var notReady *keys.NotReadyError
-	if errors.As(err, &notReady) {
-		return FromRejection(&apply.Rejection{Kind: apply.KindTooEarly, Field: "keys", RetryAt: notReady.ReadyAt, Message: notReady.Error()})
 	}
 	if errors.Is(err, keyring.ErrWrongKEK) {
 		return Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "", "this attempt changed nothing: %s", err)

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 )
@@ -80,9 +79,8 @@ const SetupLinkActorPrefix = "setup-link:"
 type Identity struct {
 	ID          string
 	Scope       accounts.Scope
-	ActsFor     state.DomainFilter // the domains that the caller may act for
-	ClientAddr  string             // client address
-	Signer      keyusage.Signer
+	ActsFor     state.DomainFilter    // the domains that the caller may act for
+	ClientAddr  string                // client address
 	Token       *accounts.AccessToken // nil for the local socket and for setup links
 	SetupLink   *SetupLink            // nil unless the caller holds a setup link
 	QuotaBucket string                // for a setup link, its tenant's quota bucket; see TenantQuotaBucket
@@ -94,6 +92,9 @@ func (i Identity) IsAdmin() bool { return i.Scope == accounts.ScopeAdmin }
 // SignsRemotely reports whether the caller is a mail server that gets signatures from the nodes
 // instead of private keys.
 func (i Identity) SignsRemotely() bool { return i.Token != nil && i.Token.RemoteSigningOnly }
+
+// IsTracked reports whether the caller has a tracked signer token.
+func (i Identity) IsTracked() bool { return i.Token != nil && i.Token.Tracked }
 
 // IsLocalRoot reports whether the request arrived on the local socket without an access token.
 func (i Identity) IsLocalRoot() bool { return i.Token == nil && i.ID == LocalActorID }
@@ -108,14 +109,13 @@ func (i Identity) IsStaff() bool {
 const maxTokenLen = 256
 
 // Authenticate returns the identity for the token in r, or an error with status 401. The error is
-// the same for tokens that are unknown, expired, or used from a forbidden address. A node that has
-// no state yet returns status 503 instead.
+// the same for tokens that are unknown, expired, or used from a forbidden address. Only a signer
+// learns that its token was revoked. A node that has no state yet returns status 503 instead.
 //
 // Looking the token up by its hash is safe from timing attacks, because the token has 256 random
 // bits.
 func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Error) {
-	address := ClientAddress(r)
-	source := address.String()
+	source := ClientAddress(r).String()
 	if IsFromUnixSocket(r) {
 		source = LocalActorID
 	}
@@ -126,7 +126,7 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	}
 	hashMatches := subtle.ConstantTimeCompare(token.Hash[:], hash[:]) == 1
 	if IsFromUnixSocket(r) && BearerToken(r) == "" {
-		return Identity{ID: LocalActorID, Scope: accounts.ScopeAdmin, ActsFor: state.AllDomainsFilter(), ClientAddr: LocalActorID, Signer: keyusage.Signer{TokenID: LocalActorID}}, nil
+		return Identity{ID: LocalActorID, Scope: accounts.ScopeAdmin, ActsFor: state.AllDomainsFilter(), ClientAddr: LocalActorID}, nil
 	}
 	if !st.Bootstrapped() {
 		return Identity{}, Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
@@ -136,17 +136,15 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	if BearerToken(r) == "" {
 		return Identity{}, unauthorizedError("missing access token: send the header Authorization: Bearer authd_…, or for /v1/setup, the secret of a setup link")
 	}
+	if !ok && st.Accounts().IsRevokedSigner(hash) {
+		p := unauthorizedError("the token was revoked: delete its keys, and ask the operator for a new one")
+		p.Code = api.CodeTokenRevoked
+		return Identity{}, p
+	}
 	if !isTokenUsable(token, source, now) || !hashMatches || !ok {
 		return Identity{}, Unauthorized()
 	}
 	caller := Identity{ID: token.ID, Scope: token.Scope, ClientAddr: source, Token: token, ActsFor: state.TokenDomainFilter(token)}
-	signer := keyusage.SignerFromAddr(token.ID, address)
-	var p *Error
-	caller.Signer, p = identifySigner(r, signer)
-	if p != nil {
-		return Identity{}, p
-	}
-	caller.Signer.Tenant = token.Tenant
 	return caller, nil
 }
 
@@ -154,6 +152,9 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 // longer valid in it. A client can delay its request body, so the first authentication may be old.
 func (r *Request) Reauthenticate(st state.State, now time.Time) error {
 	r.State = st
+	if r.Caller.Token == nil {
+		return nil
+	}
 	if token, ok := st.Accounts().TokenByHash(r.Caller.Token.Hash); !ok || !isTokenUsable(token, r.Caller.ClientAddr, now) {
 		return Unauthorized()
 	}
@@ -215,29 +216,4 @@ func ClientAddress(r *http.Request) netip.Addr {
 func IsFromUnixSocket(r *http.Request) bool {
 	address, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	return ok && address.Network() == "unix"
-}
-
-// identifySigner returns the mail server that sent r. It is identified by the name in
-// [api.SignerHeader] if there is one, and otherwise by its address.
-func identifySigner(r *http.Request, byAddress keyusage.Signer) (keyusage.Signer, *Error) {
-	names := r.Header.Values(api.SignerHeader)
-	if len(names) == 0 {
-		return byAddress, nil
-	}
-	name := names[0]
-	if name == "" || len(names) > 1 {
-		return byAddress, Errorf(http.StatusBadRequest, api.CodeMalformed, api.SignerHeader,
-			"the header is empty or repeated: send one signer name, such as mx-1, or omit the header")
-	}
-	return keyusage.Signer{TokenID: byAddress.TokenID, Name: name}, CheckSignerName(api.SignerHeader, name)
-}
-
-const maxSignerNameLen = 64
-
-// CheckSignerName returns an error for field if name is not a valid name for a mail server.
-func CheckSignerName(field, name string) *Error {
-	if name != "" && len(name) <= maxSignerNameLen && strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_") == "" {
-		return nil
-	}
-	return InvalidField(field, "invalid signer name %q: must be 1 to %d letters, digits, dots, hyphens or underscores", TruncateInput(name), maxSignerNameLen)
 }

@@ -9,6 +9,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/internal/i18n"
 )
 
 // A Request holds the data that handlers need about an API request. It is stored in the request's
@@ -18,6 +19,7 @@ type Request struct {
 	State          state.State // the state when the request arrived, or when Edit retried it
 	writer         http.ResponseWriter
 	AcceptLanguage string
+	catalog        *i18n.Catalog
 	Idempotency    state.Idempotency // zero unless the request is a write with an Idempotency-Key
 	PreviousResult *state.Result     // result of an earlier identical request, or nil
 	// Precondition holds the If-Match and If-None-Match conditions of a write.
@@ -42,6 +44,9 @@ func (r *Request) attachTo(ctx context.Context) context.Context {
 func ContextWithNodeAsCaller(ctx context.Context, st state.State) context.Context {
 	return (&Request{Caller: Identity{ID: LocalActorID, ActsFor: state.AllDomainsFilter(), ClientAddr: LocalActorID}, State: st, writer: NewRecorder()}).attachTo(ctx)
 }
+
+// Language returns the language that the caller prefers for texts that customers read.
+func (r *Request) Language() *i18n.Language { return r.catalog.Negotiate("", r.AcceptLanguage) }
 
 // SetLogIndexHeader sets the Authd-Raft-Index response header to the log index of a write.
 func (r *Request) SetLogIndexHeader(index uint64) {

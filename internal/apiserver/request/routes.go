@@ -20,6 +20,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/internal/i18n"
 )
 
 // Routes holds the API's operations and their OpenAPI documentation. Each resource package
@@ -40,6 +41,8 @@ type Routes struct {
 
 // A RoutesConfig configures [NewRoutes].
 type RoutesConfig struct {
+	// Catalog holds the languages for [Request.Language].
+	Catalog              *i18n.Catalog
 	MaxConcurrentDecodes int                 // number of large bodies to decode concurrently
 	BodyReadTimeout      time.Duration       // does not apply to bulk routes
 	OnReject             func(reason string) // called for each rejected request, for metrics

@@ -36,7 +36,8 @@ func (rs *Routes) Match(r *http.Request) (pattern string, _ *Error) {
 // current state. If Serve returns an error, it has not called the handler, and the caller must
 // write the error.
 func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, st state.State, caller Identity) *Error {
-	req := &Request{State: st, Caller: caller, writer: w, AcceptLanguage: r.Header.Get("Accept-Language")}
+	req := &Request{State: st, Caller: caller, writer: w, catalog: rs.config.Catalog}
+	req.AcceptLanguage = r.Header.Get("Accept-Language")
 	rt := rs.byPattern[pattern]
 	if p := rt.checkRequest(w, r, req); p != nil {
 		return p

@@ -2,11 +2,9 @@ package request
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"authd/api"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
 )
 
@@ -45,13 +43,6 @@ func Strings[T fmt.Stringer](items []T) []string {
 	return list
 }
 
-// SortedUnion returns the strings of a and b, sorted and without duplicates.
-func SortedUnion(a, b []string) []string {
-	union := append(append([]string{}, a...), b...)
-	slices.Sort(union)
-	return slices.Compact(union)
-}
-
 // Pluralize formats n followed by a noun, as in "1 domain" or "2 domains". The optional argument is
 // an irregular plural.
 func Pluralize(n uint32, singular string, plural ...string) string {
@@ -62,11 +53,6 @@ func Pluralize(n uint32, singular string, plural ...string) string {
 		return fmt.Sprintf("%d %s", n, plural[0])
 	}
 	return fmt.Sprintf("%d %ss", n, singular)
-}
-
-// ViewSigner converts s to its API form.
-func ViewSigner(s keyusage.Signer) api.Signer {
-	return api.Signer{Name: s.Name, TokenID: s.TokenID, Address: s.AddressString()}
 }
 
 // ViewSettings converts the cluster's settings to their API form.

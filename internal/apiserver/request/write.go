@@ -29,8 +29,7 @@ type ReasonParam struct {
 const (
 	ProposeTimeout     = 8 * time.Second
 	propagationTimeout = 12 * time.Second // for ?wait=propagated, after the commit
-	// PeerQueryTimeout is how long a request waits for other nodes to report their observations,
-	// such as key usage.
+	// PeerQueryTimeout is how long a request waits for other nodes to report their observations.
 	PeerQueryTimeout = 2 * time.Second
 	// CatchUpTimeout is how long a read waits for this node to apply an index that the client has
 	// seen on another node.

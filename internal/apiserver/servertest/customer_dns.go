@@ -14,6 +14,8 @@ import (
 type FakeCustomerDNS struct {
 	NS  []zone.Name // the answer to every NS query
 	Err error       // if not nil, no name server responds
+	// Blocked makes the top-level domains silent too, as a firewall around the node does.
+	Blocked bool
 	// Zone is the zone that answers. It defaults to the last two labels of the name.
 	Zone zone.Name
 	// ApexDelegated makes the NS query for the registered domain succeed despite Err, as if the
@@ -32,6 +34,14 @@ type FakeCustomerDNS struct {
 	CNAMETargetsUnreachable bool
 }
 
+// StartAtTLD returns ctx, with an error if d.Blocked is set.
+func (d *FakeCustomerDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+	if d.Blocked {
+		return ctx, dnsprobe.ErrTLDUnreachable
+	}
+	return ctx, nil
+}
+
 // Trace answers each question from the fields of d.
 func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	traces := make([]dnsprobe.Trace, len(r.Questions))
@@ -40,6 +50,9 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 		t.Question, t.Zone = q, q.Name.Suffix(2)
 		if d.Zone != "" {
 			t.Zone = d.Zone
+		}
+		if d.Blocked {
+			continue
 		}
 		if d.Err != nil && !(d.ApexDelegated && q.Type == zone.TypeNS && q.Name.NumLabels() == 2) {
 			t.ServerFailures = []string{d.Err.Error()}

@@ -4,48 +4,105 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"time"
 
 	"authd/api"
-	"authd/cluster"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/keys"
 )
 
 // This file holds domain helpers that the tests of several packages share.
 
-// PublishStandby publishes a new RSA standby key for a domain, as the rotator would.
-func (e *Env) PublishStandby(domainID string) {
+// RunKeyJobs does the leader's work that is due, with all servers and signers up to date: it
+// finishes sweeps, and publishes, activates and revokes keys. It advances the time by a few seconds.
+func (e *Env) RunKeyJobs() {
 	e.Helper()
-	id, err := state.ParseID(domainID)
-	if err != nil {
-		e.Fatal(err)
+	for range 100 {
+		e.AdvanceTime(time.Second)
+		e.MustApply(state.RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never, Signers: keys.Never})
+		e.AdvanceTime(time.Second)
+		e.FinishSweeps()
+		st := e.State()
+		for q := range state.NumQueues {
+			for task := range st.Tasks(q, state.Task{}, e.ClusterTime) {
+				fresh, err := e.GenerateKeys(e.Context(), fairqueue.Flow{}, task.Domain.ID, task.Algorithms, false)
+				if err != nil {
+					e.Fatal(err)
+				}
+				e.MustApply(state.AdvanceDomain{ID: task.Domain.ID, Keys: fresh, Rotate: task.Rotate})
+			}
+		}
+		if e.State().Index() == st.Index() {
+			return
+		}
 	}
-	material, err := e.GenerateNextKeys(e.Context(), fairqueue.Flow{Bucket: "test"}, id, []keys.Algorithm{keys.RSA2048})
-	if err != nil {
-		e.Fatal(err)
+	e.Fatal("key steps are still due after 100 rounds")
+}
+
+// FinishSweeps applies changes of tenants, pools and zones, and rotation orders, to all domains.
+func (e *Env) FinishSweeps() {
+	e.Helper()
+	for e.State().IsRescheduling() {
+		e.MustApply(state.Reschedule{})
 	}
-	step := keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}
-	results, _, err := e.Propose(e.Context(), cluster.Actor{ID: "key-rotator"}, state.StepKey{Domain: id, Step: step, Material: &material[0]})
-	if err != nil || results[0].Rejection != nil {
-		e.Fatalf("publish standby key: error %v, results %v", err, results)
+	for e.State().RotationsNeedAdvance() {
+		e.MustApply(state.AdvanceRotations{})
 	}
 }
 
-// ObserveDKIMRecords commits a DNS check of a domain in CNAME mode, with the given observations for
-// its first records and all others missing. For a pending domain, it first confirms the keys.
-func (e *Env) ObserveDKIMRecords(domain string, records ...state.ObservedRecord) {
+// StoredDomain returns the state's domain with the given ID.
+func (e *Env) StoredDomain(id string) *state.Domain {
 	e.Helper()
-	d := e.DomainByName(domain)
-	if d.State == state.DomainPending {
-		e.ConfirmStandbys(d.ID.String())
+	parsed, err := state.ParseID(id)
+	d, ok := e.State().Domain(parsed)
+	if err != nil || !ok {
+		e.Fatalf("no domain has the ID %q", id)
 	}
-	cmd := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.NumRecordsToCheck())}
-	for i := range cmd.Records {
-		cmd.Records[i].Status = state.StatusMissing
+	return d
+}
+
+// ObserveRecords commits a requested check of d with the given result for each record. The last
+// result applies to all remaining records, and bad records are missing. DMARC accepts all From names.
+func (e *Env) ObserveRecords(d api.Domain, results ...health.Result) {
+	e.Helper()
+	e.observe(e.StoredDomain(d.ID), results...)
+}
+
+// ObserveAllRecords commits a requested check that found all records of a tenant's domain.
+func (e *Env) ObserveAllRecords(domain, tenant string) {
+	e.Helper()
+	for _, d := range e.State().DomainsNamed(MustName(domain)) {
+		if d.Tenant == tenant {
+			e.observe(d, health.Good)
+		}
 	}
-	copy(cmd.Records, records)
-	e.MustApply(cmd)
+}
+
+func (e *Env) observe(d *state.Domain, results ...health.Result) {
+	e.Helper()
+	c := health.Check{Requested: true, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
+	for i, r := range e.State().CheckedRecords(d) {
+		f := health.Finding{Subject: r.Subject, Result: results[min(i, len(results)-1)]}
+		switch {
+		case f.Result == health.Bad:
+			f.Advice.Code = health.CodeRecordMissing
+		case f.Result == health.Partial:
+			f.Advice.Code = "record-not-on-all-nameservers"
+		case r.Type == "TXT":
+			f.CopyOf = health.HashKey(r.Value)
+		case r.Subject.LeadsToKey():
+			c.SigningScopeLabelCount = uint8(d.RegisteredDomain.NumLabels())
+		}
+		c.Findings = append(c.Findings, f)
+	}
+	for i, from := range d.FromNames {
+		if from != d.Name {
+			c.Findings = append(c.Findings, health.Finding{Subject: health.FromName(i), Result: health.Good})
+		}
+	}
+	e.MustApply(state.NewDNSCheck(d, c))
 }
 
 // SetCustomerRecords makes the fake DNS serve the records that d requires. If except is not empty,
@@ -64,10 +121,10 @@ func (e *Env) SetCustomerRecords(d api.Domain, except string) {
 	}
 }
 
-// GetRotation returns a bulk rotation from the API.
-func (e *Env) GetRotation(id string) api.BulkRotation {
+// GetRotation returns a rotation from the API.
+func (e *Env) GetRotation(id string) api.Rotation {
 	e.Helper()
-	return Decode[api.BulkRotation](e, e.MustDo(http.StatusOK, "GET", "/v1/rotations/"+id, ""))
+	return Decode[api.Rotation](e, e.MustDo(http.StatusOK, "GET", "/v1/rotations/"+id, ""))
 }
 
 // GetDomainAs returns a domain from the API, using the token of the given scope.

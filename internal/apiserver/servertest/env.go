@@ -69,11 +69,13 @@ func newEnv(t *testing.T, r *Replica, options []func(*apiserver.Config)) *Env {
 	e := &Env{T: t, Replica: r, DNS: &FakeCustomerDNS{}, LogBuffer: &bytes.Buffer{}, TokensByScope: map[string]string{}}
 	e.SetTime(time.Unix(e.ClusterTime, 0))
 	e.Config = apiserver.Config{
-		StandbyConfirmTimeout: time.Millisecond,
-		Replica:               e.Replica, Members: e.Replica, Propagation: e.Replica, Certificates: e.Replica, Snapshots: e.Replica, KeyAccessLog: e.Replica, Keyring: e.Replica, DigestSigner: e.Replica, KeyUsage: e.Replica, Leader: e.Replica, CustomerDNS: e.DNS, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, Logger: slog.New(slog.NewTextHandler(e.LogBuffer, nil)),
+		Replica: e.Replica, Members: e.Replica, Propagation: e.Replica, Certificates: e.Replica, Snapshots: e.Replica, KeyAccessLog: e.Replica, Keyring: e.Replica, DigestSigner: e.Replica, Leader: e.Replica, CustomerDNS: e.DNS, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, Logger: slog.New(slog.NewTextHandler(e.LogBuffer, nil)),
 		NodeID: "node-1", Version: "test", Now: func() time.Time { return *e.clock.Load() },
 		Webhooks: apiserver.NewWebhooks(webhook.New([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, time.Now), e.Replica.DerivedKey, time.Now),
 		Catalog:  LoadCatalog(t),
+
+		SwitchTimeout: time.Millisecond, // no leader runs by itself
+
 		DNSStats: func() zone.Stats {
 			return zone.Stats{Queries: map[string]uint64{"udp/ipv4/TXT": 3}, Responses: map[string]uint64{"udp/NOERROR": 3},
 				RateLimited: map[string]uint64{"answer": 1}, Durations: map[string]zone.DurationHistogram{"udp": {
@@ -96,7 +98,6 @@ func (e *Env) Clone(t *testing.T, source keys.PairSource, options ...func(*apise
 	r.CurrentState = e.State()
 	r.ClusterTime = e.ClusterTime
 	r.NumGeneratedIDs = e.NumGeneratedIDs
-	r.numSelectors = e.numSelectors
 	r.keySource = source
 	clone := newEnv(t, r, options)
 	maps.Copy(clone.TokensByScope, e.TokensByScope)
@@ -120,8 +121,8 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	e.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns2", `{"addresses":["198.51.100.53"]}`)
 	e.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test", `{"contact":"host.master@p-dns.test"}`)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"spf_all":"~all","mx":[{"preference":10,"host":"mx1.p-dns.test."}],
-		"tracking":{"a":["192.0.2.80"],"aaaa":["2001:db8::80"],"cname":""},"dmarc_policy":"","dkim":{"algorithms":["rsa2048"],"rotation_period":"2160h"}}`)
-	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"spf":["ip4:198.51.100.0/24"],"dkim":{"algorithms":["rsa2048","ed25519"]}}`)
+		"tracking":{"a":["192.0.2.80"],"aaaa":["2001:db8::80"],"cname":""},"dmarc_policy":"","algorithms":["rsa"],"rotation_days":90}`)
+	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"spf":["ip4:198.51.100.0/24"],"algorithms":["rsa","ed25519"]}`)
 	e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"acme","name":"Acme"}`)
 	e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"globex","name":"Globex"}`)
 	return e
@@ -131,6 +132,7 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 func (e *Env) Configure(option func(*apiserver.Config)) {
 	e.Helper()
 	option(&e.Config)
+	e.prober = e.Config.CustomerDNS
 	var err error
 	if e.Handler, err = apiserver.New(e.Config); err != nil {
 		e.Fatal(err)
@@ -200,10 +202,6 @@ func (e *Env) Send(r *http.Request) Response {
 	e.Helper()
 	w := httptest.NewRecorder()
 	e.Handler.ServeHTTP(w, r)
-	for start := time.Now(); e.Handler.Setup().HasRunningPreflights() && time.Since(start) < 200*time.Millisecond; {
-		// Wait for background queries to the fake DNS, so that the test can modify it afterwards.
-		time.Sleep(100 * time.Microsecond)
-	}
 	resp := Response{ResponseRecorder: w}
 	if w.Header().Get("Authd-Raft-Index") == "" {
 		e.Errorf("%s %s: response has no Authd-Raft-Index header", r.Method, r.URL)
@@ -250,7 +248,7 @@ func (e *Env) EncodedState() []byte {
 	return b.Bytes()
 }
 
-// AddDomain adds a domain to the default pool and returns it with its public keys.
+// AddDomain adds a domain to the default pool.
 func (e *Env) AddDomain(tenant, domain string, mode api.DomainMode) api.Domain {
 	e.Helper()
 	body := api.NewDomain{Tenant: tenant, Domain: domain, Mode: mode, Pool: "default"}
@@ -258,13 +256,13 @@ func (e *Env) AddDomain(tenant, domain string, mode api.DomainMode) api.Domain {
 		// Use short, predictable labels that tests can refer to.
 		body.CNAMELabels = &api.CNAMELabels{DKIM: []string{"k1", "k2", "k3"}, Bounce: "k-bounce", Tracking: "links"}
 	}
-	return e.GetDomainWithKeys(Decode[api.Domain](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains", MustJSON(e.T, body))))
+	return Decode[api.Domain](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains", MustJSON(e.T, body)))
 }
 
-// GetDomainWithKeys reads d again, including its public keys, which other responses omit.
-func (e *Env) GetDomainWithKeys(d api.Domain) api.Domain {
+// GetDetails returns a domain's details, which include its public keys.
+func (e *Env) GetDetails(domain string) api.DomainDetails {
 	e.Helper()
-	return Decode[api.Domain](e, e.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"?include_public_keys=true", ""))
+	return Decode[api.DomainDetails](e, e.MustDo(http.StatusOK, "GET", "/v1/domains/"+domain+"/details", ""))
 }
 
 // AddDelegatedDomain adds a domain in delegated mode. It is verified immediately unless DNS
@@ -346,55 +344,10 @@ func (e *Env) MustApply(c state.Command) {
 	}
 }
 
-// ObserveRecords commits a DNS check of d with the given status for each record. The last status
-// applies to all remaining records.
-func (e *Env) ObserveRecords(d api.Domain, records ...state.RecordStatus) {
-	e.Helper()
-	id, err := state.ParseID(d.ID)
-	if err != nil {
-		e.Fatal(err)
-	}
-	stored, _ := e.State().Domain(id)
-	c := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, stored.NumRecordsToCheck())}
-	for i := range c.Records {
-		c.Records[i] = state.ObservedRecord{Status: records[min(i, len(records)-1)], ProvesOwnership: i == 0}
-	}
-	if results, _, err := e.Propose(context.Background(), cluster.Actor{ID: "test"}, c); err != nil || results[0].Rejection != nil {
-		e.Fatalf("record DNS check: error %v, results %v", err, results)
-	}
-}
-
 // AdvanceTime advances the server's clock and the cluster's time by d.
 func (e *Env) AdvanceTime(d time.Duration) {
 	e.ClusterTime += int64(d / time.Second)
 	e.SetTime(time.Unix(e.ClusterTime, 0))
-}
-
-// ConfirmStandbys confirms a domain's unconfirmed keys, as the rotator would after a propagation
-// check.
-func (e *Env) ConfirmStandbys(domainID string) {
-	e.Helper()
-	id, err := state.ParseID(domainID)
-	if err != nil {
-		e.Fatal(err)
-	}
-	d, _ := e.State().Domain(id)
-	var commands []state.Command
-	ring := d.Ring()
-	for _, k := range ring.Keys {
-		if ring.AwaitsNodeConfirmation(k) {
-			commands = append(commands, state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: k.Algorithm, KeyID: k.ID}})
-		}
-	}
-	results, _, err := e.Propose(e.Context(), cluster.Actor{ID: "key-rotator"}, commands...)
-	if err != nil {
-		e.Fatal(err)
-	}
-	for _, r := range results {
-		if r.Rejection != nil {
-			e.Fatalf("confirm key: %v", r.Rejection)
-		}
-	}
 }
 
 // GetSigningKeys returns the signing document at path, using the token of the given scope.
@@ -427,22 +380,11 @@ func (e *Env) HasMetric(line string) bool {
 	return strings.Contains(e.DoAs("metrics", "GET", "/metrics", "").Body.String(), "\n"+line+"\n")
 }
 
-// SelectorsByStage returns the selectors of d's keys, grouped by key stage.
-func SelectorsByStage(d api.Domain) map[api.KeyStage][]string {
+// SelectorsByStage returns the selectors of a domain's keys, grouped by key stage.
+func (e *Env) SelectorsByStage(domain string) map[api.KeyStage][]string {
 	byStage := map[api.KeyStage][]string{}
-	for _, k := range d.Keys {
+	for _, k := range e.GetDetails(domain).Keys {
 		byStage[k.Stage] = append(byStage[k.Stage], k.Selector)
 	}
 	return byStage
-}
-
-// EmergencyRotate posts body to the rotate operation of a domain, and fails the test unless the
-// result is an emergency rotation.
-func (e *Env) EmergencyRotate(domainID, body string) api.RotateResponse {
-	e.Helper()
-	r := Decode[api.RotateResponse](e, e.MustDo(http.StatusOK, "POST", "/v1/domains/"+domainID+"/rotate", body))
-	if r.Emergency == nil || r.ID != domainID {
-		e.Fatalf("rotate response = %+v, want an emergency result for the same domain", r)
-	}
-	return r
 }

@@ -53,85 +53,37 @@ func (r *Replica) SealSecret(name string, plaintext []byte) (nodes.Secret, error
 	return nodes.Secret{Name: name, Sealed: append(make([]byte, keys.SealedOverhead), plaintext...)}, nil
 }
 
-// GenerateInitialKeys returns an active and a standby key for each algorithm.
-func (r *Replica) GenerateInitialKeys(ctx context.Context, _ fairqueue.Flow, domainID state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
+// GenerateKeys returns a new key for each algorithm.
+func (r *Replica) GenerateKeys(
+	ctx context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm, _ bool,
+) (list []keys.Key, err error) {
 	if r.KeySourceBlocked {
 		<-ctx.Done()
-		return nil, nil, fmt.Errorf("generate key: %w", ctx.Err())
+		return nil, fmt.Errorf("generate key: %w", ctx.Err())
 	}
-	id := uint32(1)
-	for _, list := range []*[]keys.Material{&active, &standby} {
-		for _, a := range algorithms {
-			pair, err := r.keySource.TakePair(ctx, a)
-			if err != nil {
-				return nil, nil, err
-			}
-			selector := keys.SlotLabel(a, 1)
-			if list == &standby {
-				selector = keys.SlotLabel(a, 2)
-			}
-			if mode == keys.UniqueSelectors {
-				selector = r.newSelector()
-			}
-			m, err := r.sealKey(domainID, id, selector, pair)
-			if err != nil {
-				return nil, nil, err
-			}
-			*list, id = append(*list, m), id+1
-		}
-	}
-	return active, standby, nil
-}
-
-func (r *Replica) newSelector() string {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	r.numSelectors++
-	return fmt.Sprintf("2701-aaaa%02d", r.numSelectors)
-}
-
-func (r *Replica) sealKey(domainID state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
-	sealed, err := r.KEKs.Seal(rand.Reader, keys.SealBinding{Owner: domainID.String(), Selector: selector, KeyID: id}, p.CompactPrivateKey())
-	return keys.Material{Algorithm: p.Algorithm(), Selector: selector, SealedPrivateKey: sealed, Payload: p.Payload(), SealedForKeyID: id}, err
-}
-
-// GenerateNextKeys returns a new standby key for each algorithm.
-func (r *Replica) GenerateNextKeys(ctx context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
-	d, ok := r.State().Domain(id)
-	if !ok {
-		return nil, errors.New("no such domain")
-	}
-	ring := d.Ring()
-	var list []keys.Material
-	for i, a := range algorithms {
+	for _, a := range algorithms {
 		pair, err := r.keySource.TakePair(ctx, a)
 		if err != nil {
 			return nil, err
 		}
-		slot, err := ring.NextIDAndSelector(a, r.ClusterTime)
+		k, err := r.sealKey(id, pair, false)
 		if err != nil {
 			return nil, err
 		}
-		if ring.Mode == keys.UniqueSelectors {
-			slot.Selector = r.newSelector()
-		}
-		m, err := r.sealKey(id, slot.ID+uint32(i), slot.Selector, pair)
-		if err != nil {
-			return nil, err
-		}
-		list = append(list, m)
+		list = append(list, k)
 	}
 	return list, nil
 }
 
-// SealImportedKey seals p, and chooses a selector if none is given.
-func (r *Replica) SealImportedKey(domainID state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
-	if selector == "" {
-		selector = r.newSelector()
-	}
-	m, err := r.sealKey(domainID, id, selector, p)
-	m.Imported = true
-	return m, err
+// SealImportedKey seals p for a domain.
+func (r *Replica) SealImportedKey(id state.ID, p *keys.Pair) (keys.Key, error) {
+	return r.sealKey(id, p, true)
+}
+
+func (r *Replica) sealKey(id state.ID, p *keys.Pair, imported bool) (k keys.Key, err error) {
+	k = keys.Key{Payload: p.Payload(), Imported: imported}
+	k.SealedPrivateKey, err = r.KEKs.Seal(rand.Reader, k.Binding(id.String()), p.CompactPrivateKey())
+	return k, err
 }
 
 // OpenKey decrypts the private key of k, unless r.FailKeyOpensAndSnapshots is set.
@@ -140,7 +92,7 @@ func (r *Replica) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 		return nil, errors.New("no such key-encryption key")
 	}
 	r.NumKeyOpens++
-	compact, err := r.KEKs.Open(keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.SealedPrivateKey)
+	compact, err := r.KEKs.Open(k.Binding(d.ID.String()), k.SealedPrivateKey)
 	if err != nil {
 		return nil, err
 	}

@@ -13,12 +13,11 @@ import (
 	"sync"
 	"time"
 
-	"authd/api"
 	"authd/cluster"
 	"authd/cluster/auditlog"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
 	"authd/internal/leader"
 	"authd/keys"
 	"authd/keys/keystest"
@@ -34,9 +33,8 @@ type Replica struct {
 	OmitDefaultBackupStatus bool       // Status reports only the backups in Members
 	Mutex                   sync.Mutex // guards the fields below
 	CurrentState            state.State
-	ClusterTime             int64  // in Unix seconds
-	NumGeneratedIDs         uint16 // number of IDs generated
-	numSelectors            int
+	ClusterTime             int64           // in Unix seconds
+	NumGeneratedIDs         uint16          // number of IDs generated
 	ProposalActors          []cluster.Actor // the actor of each proposal
 	WaitedIndexes           []uint64        // the index of each WaitPropagated call
 	WaitedQuestions         []zone.Question // from the last WaitPropagated call
@@ -45,13 +43,13 @@ type Replica struct {
 
 	KEKs      keys.KEKStore
 	keySource keys.PairSource
+	prober    dnscheck.Prober
 	// ProposeErr, if not nil, is returned by Propose. The commands are not applied, unless
 	// ApplyDespiteProposeErr is set.
 	ProposeErr             error
 	UnreachableAddrs       []netip.Addr // addresses at which no name server responds
 	ApplyDespiteProposeErr bool
-	SignaturesByDomain     map[state.ID]uint64 // number of remote signatures, by domain
-	Lag                    time.Duration       // time since this node was last caught up
+	Lag                    time.Duration // time since this node was last caught up
 	// PropagationErr is returned by WaitPropagated.
 	PropagationErr error
 	// OnWaitApplied, if not nil, is called when WaitApplied would block.
@@ -66,28 +64,16 @@ type Replica struct {
 	// proposal and its response. It receives the ID of the domain that the proposal created or
 	// changed.
 	CommandAfterNextProposal func(state.ID) state.Command
-	// KeySourceBlocked makes GenerateInitialKeys block until its context ends.
+	// KeySourceBlocked makes GenerateKeys block until its context ends.
 	KeySourceBlocked bool
 	// FailKeyOpensAndSnapshots makes opening private keys and saving snapshots fail. NumKeyOpens
 	// counts the keys that were opened.
 	FailKeyOpensAndSnapshots bool
 	NumKeyOpens              int
 	// IsFollower makes another node the leader, until leadership is transferred.
-	IsFollower            bool
-	Members               []cluster.MemberStatus        // all nodes
-	KeyUsageLog           []string                      // one line for each key that a signer fetched or stopped using
-	KeyReports            map[uint32]keyusage.KeyReport // keyed by key ID
-	PendingPropagations   []leader.PropagationWait
-	DefaultDNSCheck       leader.DNSCheckStatus              // default result for all domains
-	DNSCheckByDomain      map[state.ID]leader.DNSCheckStatus // overrides DefaultDNSCheck
-	SuspectDomainIDs      []state.ID                         // domains with an unconfirmed DNS check failure
-	RequestedDNSChecks    []state.ID                         // domains passed to CheckDNSSoon
-	RotationSignersResult keyusage.RotationSigners
-	// SyncedAtBySigner holds the arguments of RecordSignerRequest. SignerStatuses is returned by
-	// Signers, and RevokedUses by RevokedKeyUses.
-	SyncedAtBySigner map[keyusage.Signer]int64
-	SignerStatuses   []keyusage.SignerStatus
-	RevokedUses      []leader.RevokedKeyUse
+	IsFollower         bool
+	Members            []cluster.MemberStatus // all nodes
+	RequestedDNSChecks []state.ID             // domains passed to CheckDNSSoon
 	// ParentZoneCheck is returned by CheckParent.
 	ParentZoneCheck     leader.ParentCheck
 	ParentCheckDeadline time.Time               // deadline of the last CheckParent call
@@ -107,40 +93,32 @@ func newReplica() *Replica {
 	}
 }
 
-// DomainPropagationWaits returns r.PendingPropagations for every domain.
-func (r *Replica) DomainPropagationWaits(_ context.Context, id state.ID) []leader.PropagationWait {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	return r.PendingPropagations
-}
-
-// PropagationWaits returns r.PendingPropagations.
-func (r *Replica) PropagationWaits() []leader.PropagationWait {
-	return r.DomainPropagationWaits(context.Background(), state.ID{})
-}
-
-// LastDNSCheck returns the domain's entry in r.DNSCheckByDomain, or else r.DefaultDNSCheck.
-func (r *Replica) LastDNSCheck(_ context.Context, id state.ID) (leader.DNSCheckStatus, bool) {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	if check, ok := r.DNSCheckByDomain[id]; ok {
-		return check, true
+// VerifyDomain checks a domain with the server's prober and commits any change, as the leader would.
+func (r *Replica) VerifyDomain(ctx context.Context, id state.ID) (queries int, err error) {
+	st := r.State()
+	d, ok := st.Domain(id)
+	if !ok || r.prober == nil {
+		return 0, errors.New("the leader cannot check this domain")
 	}
-	return r.DefaultDNSCheck, r.DefaultDNSCheck.NextCheckAt != 0
-}
-
-// LastDNSChecks calls LastDNSCheck for each domain.
-func (r *Replica) LastDNSChecks(ctx context.Context, ids []state.ID) (list []leader.DNSCheckStatus) {
-	for _, id := range ids {
-		check, _ := r.LastDNSCheck(ctx, id)
-		list = append(list, check)
+	ctx, budget := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProvenInteractive)
+	defer budget.Release()
+	seen, err := dnscheck.Check(ctx, r.prober, st, d)
+	if budget.ServerBusy() {
+		err = errors.New("too many queries are waiting for the domain's name servers")
 	}
-	return list
-}
-
-// DomainsWithUnconfirmedProblems returns r.SuspectDomainIDs.
-func (r *Replica) DomainsWithUnconfirmedProblems(context.Context) []state.ID {
-	return r.SuspectDomainIDs
+	if err != nil {
+		return budget.QueriesUsed(), err
+	}
+	seen.Requested = true
+	command := state.NewDNSCheck(d, seen)
+	if changes, _ := st.PreviewDNSCheck(command, r.ClusterTime); changes {
+		var results []state.Result
+		results, _, err = r.Propose(ctx, cluster.Actor{ID: leader.ActorDNSChecks}, command)
+		if err == nil && results[0].Rejection != nil {
+			err = results[0].Rejection
+		}
+	}
+	return budget.QueriesUsed(), err
 }
 
 // CheckDNSSoon appends id to r.RequestedDNSChecks.
@@ -148,14 +126,6 @@ func (r *Replica) CheckDNSSoon(_ context.Context, id state.ID) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.RequestedDNSChecks = append(r.RequestedDNSChecks, id)
-}
-
-// ShareDNSCheck stores report in r.DefaultDNSCheck, with the next check due a minute later.
-func (r *Replica) ShareDNSCheck(_ context.Context, report *dnscheck.Report, at int64) {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	r.DefaultDNSCheck = *leader.NewDNSCheckStatus(report, nil, at)
-	r.DefaultDNSCheck.NextCheckAt = at + 60
 }
 
 // CheckServerAddresses returns a problem for each address in r.UnreachableAddrs.
@@ -180,81 +150,8 @@ func (r *Replica) ListSecondaryStates(context.Context) ([]leader.SecondaryState,
 	return r.SecondaryStates, true
 }
 
-// ConfirmMissingRecords always reports three confirmed domains.
-func (r *Replica) ConfirmMissingRecords(context.Context) (int, bool) { return 3, true }
-
-// DNSCheckCounts returns zero counts.
-func (r *Replica) DNSCheckCounts() leader.DNSCheckCounts { return leader.DNSCheckCounts{} }
-
-// RecordSignature increments the domain's entry in r.Signatures.
-func (r *Replica) RecordSignature(id state.ID, _ uint32, _ keyusage.Signer) {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	if r.SignaturesByDomain == nil {
-		r.SignaturesByDomain = map[state.ID]uint64{}
-	}
-	r.SignaturesByDomain[id]++
-}
-
-// SignatureCounts returns the contents of r.Signatures for every token.
-func (r *Replica) SignatureCounts(context.Context, string, int64) (list []keyusage.SignatureCount, unreachable []string) {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	for id, n := range r.SignaturesByDomain {
-		list = append(list, keyusage.SignatureCount{Domain: id, Signatures: n, LastSignedAt: r.ClusterTime})
-	}
-	return list, nil
-}
-
-// RecordDelivery appends a line to r.KeyUsageLog.
-func (r *Replica) RecordDelivery(id state.ID, key uint32, to keyusage.Signer) {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	r.KeyUsageLog = append(r.KeyUsageLog, fmt.Sprintf("%s/%d to %s", id, key, apiSigner(to)))
-}
-
-func apiSigner(s keyusage.Signer) api.Signer {
-	return api.Signer{Name: s.Name, TokenID: s.TokenID, Address: s.AddressString()}
-}
-
-// RecordSignerDroppedKey appends a line to r.KeyUsageLog.
-func (r *Replica) RecordSignerDroppedKey(id state.ID, key uint32, by keyusage.Signer) {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	r.KeyUsageLog = append(r.KeyUsageLog, fmt.Sprintf("%s/%d dropped by %s", id, key, apiSigner(by)))
-}
-
-// RecordSignerRequest keeps the highest value of current for s in r.SyncedAtBySigner.
-func (r *Replica) RecordSignerRequest(s keyusage.Signer, current int64) {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	if r.SyncedAtBySigner == nil {
-		r.SyncedAtBySigner = map[keyusage.Signer]int64{}
-	}
-	r.SyncedAtBySigner[s] = max(r.SyncedAtBySigner[s], current)
-}
-
-// Signers returns r.SignerStatuses.
-func (r *Replica) Signers(context.Context) ([]keyusage.SignerStatus, []string) {
-	return r.SignerStatuses, nil
-}
-
-// RevokedKeyUses returns r.RevokedUses.
-func (r *Replica) RevokedKeyUses(context.Context) ([]leader.RevokedKeyUse, bool) {
-	return r.RevokedUses, true
-}
-
-// DomainKeyReports returns r.KeyReports for every domain.
-func (r *Replica) DomainKeyReports(context.Context, state.ID, ...uint32) map[uint32]keyusage.KeyReport {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	return r.KeyReports
-}
-
-// RotationSigners returns r.RotationSignersResult, and reports whether its time is set.
-func (r *Replica) RotationSigners(context.Context, state.ID) (keyusage.RotationSigners, bool) {
-	return r.RotationSignersResult, !r.RotationSignersResult.ScannedAt.IsZero()
-}
+// DNSCheckStats returns zero counts.
+func (r *Replica) DNSCheckStats() leader.DNSCheckStats { return leader.DNSCheckStats{} }
 
 // State returns the current state.
 func (r *Replica) State() state.State {

@@ -6,13 +6,12 @@ import (
 	"authd/api"
 )
 
-// GetSender asks, with the token of the given scope, how tenant sends from address. A query may
-// follow the address.
-func (e *Env) GetSender(scope, tenant, address string) api.Sender {
+// GetSender asks, with the token of the given scope, how tenant sends from a domain.
+func (e *Env) GetSender(scope, tenant, domain string) api.Sender {
 	e.Helper()
-	resp := e.DoAs(scope, "GET", "/v1/tenants/"+tenant+"/senders/"+address, "")
+	resp := e.DoAs(scope, "GET", "/v1/tenants/"+tenant+"/senders/"+domain, "")
 	if resp.Code != http.StatusOK {
-		e.Fatalf("get sender %s of %s = %d %s, want 200", address, tenant, resp.Code, resp.Body)
+		e.Fatalf("get sender %s of %s = %d %s, want 200", domain, tenant, resp.Code, resp.Body)
 	}
 	return Decode[api.Sender](e, resp)
 }
@@ -20,11 +19,11 @@ func (e *Env) GetSender(scope, tenant, address string) api.Sender {
 // CanSend reports whether applications are now told to send from the name of d.
 func (e *Env) CanSend(d api.Domain) bool {
 	e.Helper()
-	return e.GetSender("admin", d.Tenant, "help@"+d.Domain).Action == api.ActionSend
+	return e.GetSender("admin", d.Tenant, d.Name).Action == api.ActionSend
 }
 
 // FormatSending returns the action and the code of any problem, separated by a space.
-func FormatSending(s *api.Sending) string {
+func FormatSending(s *api.Sender) string {
 	if s.Problem == nil {
 		return string(s.Action)
 	}

@@ -9,7 +9,6 @@
 package setup
 
 import (
-	"context"
 	"net/http"
 	"net/netip"
 	"time"
@@ -47,7 +46,7 @@ type API struct {
 	dnsChecker  *domains.DNSChecker
 	oneClick    *oneClickHandler
 	domains     *domains.API
-	pageTracker *pageTracker
+	pageTracker pageTracker
 	linkHandler *linkHandler
 	limiter     *request.RateLimiter
 	catalog     *i18n.Catalog
@@ -61,25 +60,28 @@ func New(c Config) (*API, error) {
 	if err != nil {
 		return nil, err
 	}
-	connect := &oneClickHandler{Writer: w, keyring: c.Keyring, dnsChecker: checker, providerFinder: finder, catalog: c.Catalog}
-	tracker := &pageTracker{dnsChecker: checker, oneClick: connect, now: c.Now, preflightWaitTimeout: preflightWaitTimeout, preflightSlots: fairqueue.NewSemaphore(maxConcurrentPreflights)}
-	links := &linkHandler{Writer: w, keyring: c.Keyring, pageTracker: tracker, catalog: c.Catalog, now: c.Now}
-	return &API{Writer: w, dnsChecker: checker, oneClick: connect, domains: c.Domains, pageTracker: tracker, linkHandler: links, limiter: c.RateLimiter, catalog: c.Catalog, now: c.Now}, nil
+	connect := &oneClickHandler{
+		Writer:         w,
+		keyring:        c.Keyring,
+		dnsChecker:     checker,
+		providerFinder: finder,
+		now:            c.Now,
+		waitTimeout:    pageWaitTimeout,
+		querySlots:     fairqueue.NewSemaphore(maxProviderQueries),
+		offers:         map[offerKey]*offer{},
+	}
+	links := &linkHandler{Writer: w, keyring: c.Keyring, catalog: c.Catalog, now: c.Now}
+	return &API{Writer: w, dnsChecker: checker, oneClick: connect, domains: c.Domains, linkHandler: links, limiter: c.RateLimiter, catalog: c.Catalog, now: c.Now}, nil
 }
 
 // SignedSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.
-func (h *API) SignedSetupLink(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
-	return h.linkHandler.newLink(ctx, st, d, expiresAt, language)
+func (h *API) SignedSetupLink(st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
+	return h.linkHandler.newLink(st, d, expiresAt, language)
 }
 
 // AuthenticateSetupLink returns the identity of a request that presents the secret of a setup link.
 func (h *API) AuthenticateSetupLink(st state.State, r *http.Request, secret string) (request.Identity, *request.Error) {
 	return h.linkHandler.authenticate(st, r, secret)
-}
-
-// HasRunningPreflights reports whether any preflight check is still running in the background.
-func (h *API) HasRunningPreflights() bool {
-	return h.pageTracker.preflightSlots.Available() < h.pageTracker.preflightSlots.Limit()
 }
 
 // SetupURLForWebhook returns the URL of d's setup page for use in a webhook payload, or "" if no

@@ -20,9 +20,9 @@ var (
 	SignedLinkSecret = signedLinkSecret
 )
 
-// LimitPreflights allows n concurrent preflight checks, for which pages wait up to
-// preflightWaitTimeout.
-func (h *API) LimitPreflights(n int64, waitTimeout time.Duration) {
-	h.pageTracker.preflightSlots = fairqueue.NewSemaphore(n)
-	h.pageTracker.preflightWaitTimeout = waitTimeout
+// LimitProviderQueries allows n concurrent queries to DNS providers, for which pages wait up to
+// waitTimeout.
+func (h *API) LimitProviderQueries(n int64, waitTimeout time.Duration) {
+	h.oneClick.querySlots = fairqueue.NewSemaphore(n)
+	h.oneClick.waitTimeout = waitTimeout
 }

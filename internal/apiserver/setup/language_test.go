@@ -7,39 +7,28 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/i18n"
-	"authd/internal/leader"
 )
 
 // A platform's own page forwards the Accept-Language header of the customer's browser.
 func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 	h := newFixture(t)
-	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
-	records := h.GetSetup().Domain.Records
-	advice := i18n.NewMessage("name-has-zone-twice", "zone", "customer.example", "wrong", "send.customer.example", "name", "send")
-	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120, Notes: []i18n.Message{i18n.NewMessage("mx-null", "name", "customer.example")}}
-	for _, r := range records {
-		check.Records = append(check.Records, leader.CheckedRecord{Status: state.StatusMissing, Name: r.Name, Value: r.Value, Advice: advice})
-	}
-	h.Mutex.Lock()
-	h.DefaultDNSCheck = check
-	h.Mutex.Unlock()
-	for language, want := range map[string][2]string{
-		"":      {"In your DNS panel, this record has the name", "The MX record of"},
-		"de-AT": {"In Ihren DNS-Einstellungen", "Der MX-Eintrag von"},
-	} {
-		for _, r := range []*http.Request{
-			httptest.NewRequest(http.MethodGet, "/v1/setup", nil),
-			httptest.NewRequest(http.MethodPut, "/v1/setup/mode", strings.NewReader(`{"mode":"delegated"}`)),
+	d := h.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
+	h.DNS.CNAMEs = map[string]string{d.Records[0].Name + ".customer.example": d.Records[0].Value}
+	for language, want := range map[string]string{"": "In your DNS panel", "de-AT": "In Ihren DNS-Einstellungen"} {
+		for _, c := range [][3]string{
+			{"link", "GET", "/v1/setup"},
+			{"link", "POST", "/v1/setup/check"},
+			{"app", "GET", "/v1/domains"},
+			{"app", "GET", "/v1/domains/" + d.ID},
+			{"app", "POST", "/v1/domains/" + d.ID + "/verify"},
+			{"app", "GET", "/v1/tenants/acme/senders/customer.example"},
 		} {
-			r.Header.Set("Authorization", "Bearer "+h.TokensByScope["link"])
+			r := httptest.NewRequest(c[1], c[2], nil)
+			r.Header.Set("Authorization", "Bearer "+h.TokensByScope[c[0]])
 			r.Header.Set("Accept-Language", language)
-			r.Header.Set("Content-Type", "application/json")
-			d := servertest.Decode[api.Setup](h, h.Send(r)).Domain
-			if record := d.Records[0]; !strings.HasPrefix(record.Advice, want[0]) || record.AdviceData.MessageCode != advice.Code || record.Remedy == "" || record.Remedy == record.Advice || !strings.HasSuffix(record.Advice, record.Remedy) || len(d.DNSWarnings) != 1 || !strings.HasPrefix(d.DNSWarnings[0], want[1]) {
-				t.Errorf("%s with language %q: record = %+v, notes = %q, want advice and a note beginning with %q", r.Method, language, record, d.DNSWarnings, want)
+			if body := h.Send(r).Body.String(); !strings.Contains(body, want) {
+				t.Errorf("%s %s in %q = %s, want %q", c[1], c[2], language, body, want)
 			}
 		}
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
@@ -31,10 +30,9 @@ import (
 // A linkHandler creates, authenticates and revokes setup links.
 type linkHandler struct {
 	*request.Writer
-	keyring     Keyring
-	pageTracker *pageTracker
-	catalog     *i18n.Catalog
-	now         func() time.Time
+	keyring Keyring
+	catalog *i18n.Catalog
+	now     func() time.Time
 }
 
 const (
@@ -131,7 +129,7 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	}
 	address := request.ClientAddress(r)
 	id := request.SetupLinkActorPrefix + l.Domain.String()
-	return request.Identity{ID: id, Scope: "setup link", ActsFor: state.TenantDomainFilter(d.Tenant), QuotaBucket: request.TenantQuotaBucket(st, d.Tenant), ClientAddr: address.String(), Signer: keyusage.SignerFromAddr(id, address), SetupLink: &l}, nil
+	return request.Identity{ID: id, Scope: "setup link", ActsFor: state.TenantDomainFilter(d.Tenant), QuotaBucket: request.TenantQuotaBucket(st, d.Tenant), ClientAddr: address.String(), SetupLink: &l}, nil
 }
 
 const requestNewLinkPath = "/v1/setup/request-link"
@@ -192,17 +190,16 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 	if d, _ = st.Domain(d.ID); d == nil {
 		return nil, request.NotFound("domain", "the domain was deleted by another request")
 	}
-	link, err := h.newLink(ctx, st, d, cmp.Or(command.ExpiresAt, st.Time()+state.DefaultSetupLinkTTL), language)
+	link, err := h.newLink(st, d, cmp.Or(command.ExpiresAt, st.Time()+state.DefaultSetupLinkTTL), language)
 	return &struct{ Body api.SetupLink }{link}, err
 }
 
-// newLink returns a link to d's setup page, and starts the preflight check that the page will need.
-func (h *linkHandler) newLink(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
+// newLink returns a link to d's setup page.
+func (h *linkHandler) newLink(st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
 	key, err := h.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
 		return api.SetupLink{}, err
 	}
-	h.pageTracker.prefetchPreflight(ctx, d)
 	secret := signedLinkSecret(key, d, expiresAt)
 	return api.SetupLink{Secret: api.SecretString(secret), ExpiresAt: request.UnixTime(expiresAt), URL: linkURL(st, d, secret, language)}, nil
 }

@@ -149,9 +149,9 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	if a := h.RequestSetup(good); a.Code != http.StatusOK {
 		t.Errorf("link created after a revocation = %d %s, want 200", a.Code, a.Body)
 	}
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"globex"}`)
 	checkRejected("transferred domain", good)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"acme"}`)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"acme"}`)
 	checkRejected("domain transferred and back", good)
 	good = h.AddSetupLink(d.ID)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")

@@ -8,16 +8,17 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"strings"
+	"sync"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
+	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
 	"authd/internal/domainconnect"
-	"authd/internal/i18n"
 	"authd/keys"
 )
 
@@ -28,7 +29,12 @@ type oneClickHandler struct {
 	keyring        Keyring
 	dnsChecker     *domains.DNSChecker
 	providerFinder *domainconnect.Finder
-	catalog        *i18n.Catalog
+	now            func() time.Time
+	waitTimeout    time.Duration        // pageWaitTimeout; only tests change it
+	querySlots     *fairqueue.Semaphore // limits the queries, whose duration customers control
+
+	mu     sync.Mutex // guards offers and their fields
+	offers map[offerKey]*offer
 }
 
 func (h *oneClickHandler) Register(routes *request.Routes) {
@@ -55,12 +61,6 @@ func (h *oneClickHandler) Register(routes *request.Routes) {
 		}
 		return &struct{ Body api.DomainConnectTemplate }{a.Template}, nil
 	})
-	request.Register(routes, huma.Operation{
-		OperationID: "get-one-click-setup", Method: http.MethodGet, Path: "/v1/domains/{domain}/one-click-setup", Tags: tags,
-		Summary: "Check whether the customer's DNS provider supports one-click setup, and get its URL",
-		Description: "Intended for the platform's own pages. Tenants should send their customers the setup link instead: the setup page shows who " +
-			"will send mail as the domain, and offers one-click setup.",
-	}, request.AccessRead, h.showOneClick)
 }
 
 // newTemplateApplyRequest returns the Domain Connect template for d together with the values that
@@ -84,159 +84,128 @@ func tenantDisplayName(st state.State, tenant string) string {
 	return domainconnect.SanitizeName(t.Name)
 }
 
-// isAllowedReturnURL reports whether the DNS provider may redirect customers to address after they
-// accept or decline. Its origin must be one of the platform's or the tenant's sites, or one that
-// may embed the setup page. The platform signs the URL, so it must not vouch for other sites.
-func isAllowedReturnURL(st state.State, tenant, address string) bool {
-	u := request.ParseWebURL(address)
-	if u == nil {
-		return false
-	}
-	brand := platformAppearance(st)
-	custom := tenantAppearance(st, tenant)
-	origin := u.Scheme + "://" + u.Host
-	for _, trusted := range []string{brand.SetupBaseURL, brand.HomeURL, brand.ReturnURL, custom.HomeURL, custom.ReturnURL} {
-		if site := request.ParseWebURL(trusted); trusted != "" && site != nil && site.Scheme+"://"+site.Host == origin {
-			return true
+// canApplyTemplate reports whether the DNS provider would solve a problem of d by adding its
+// records, and would delete no others in doing so.
+func canApplyTemplate(d *api.Domain) bool {
+	helps := false
+	for _, r := range d.Records {
+		if r.Fix == api.FixOther || r.Status == api.RecordUnknown {
+			return false
 		}
+		helps = helps || r.Status != api.RecordFound
 	}
-	t, ok := st.Accounts().Tenant(tenant)
-	return ok && slices.Contains(strings.Fields(t.FrameAncestors), origin)
+	return helps && !slices.ContainsFunc(d.Problems, api.DomainProblem.IsAboutExistingRecords)
 }
 
-func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
-	request.DomainPath
-	ReturnURL string `query:"return_url" maxLength:"500" example:"https://app.acme.example/domains" doc:"URL to which the DNS provider redirects the customer afterwards. If omitted, the provider closes its window."`
-}) (*struct{ Body api.OneClickSetup }, error) {
-	req := request.FromContext(ctx)
-	d, err := req.FindDomain(in.Domain)
-	if err != nil {
-		return nil, err
+const (
+	offerTTL             = 5 * time.Minute
+	offerRetryDelay      = 30 * time.Second // after a failed query
+	providerQueryTimeout = 20 * time.Second
+	maxProviderQueries   = 1024 // at a time
+)
+
+type offerKey struct{ zone, serviceID string }
+
+// An offer is a DNS provider's cached answer to whether it supports a template. An open page is
+// loaded every few seconds.
+type offer struct {
+	settings  *domainconnect.Settings // nil unless the template is supported
+	refreshAt time.Time
+	done      <-chan struct{} // closed when pages should stop waiting for the running query
+}
+
+// findProvider returns the settings of the provider that can apply a, or nil if there is none or it
+// does not answer in time.
+func (h *oneClickHandler) findProvider(
+	ctx context.Context, st state.State, tenant string, a domainconnect.ApplyRequest,
+) *domainconnect.Settings {
+	key, now := offerKey{a.Domain, a.Template.ServiceID}, h.now()
+	bucket, reservedQuarters := request.TenantCapacityQuota(request.TenantQuotaBucket(st, tenant), tenant)
+	reserve := reservedQuarters * h.querySlots.Limit() / 4
+
+	h.mu.Lock()
+	o := h.offers[key]
+	if o == nil {
+		evictIfFull(h.offers, func(o *offer) bool { return now.After(o.refreshAt) })
+		o = &offer{}
+		h.offers[key] = o
 	}
-	if in.ReturnURL != "" && !isAllowedReturnURL(req.State, d.Tenant, in.ReturnURL) {
-		return nil, request.InvalidField("return_url", "%q is not on a site of the platform (see authd settings show) or of the tenant (see authd tenant set --frame-ancestors)", request.TruncateInput(in.ReturnURL))
+	if !now.Before(o.refreshAt) && h.querySlots.TryAcquireLeavingReserve(reserve, bucket, 1) {
+		ctx := context.WithoutCancel(ctx)
+		waitCtx, stopWaiting := context.WithTimeout(ctx, h.waitTimeout)
+		o.done = waitCtx.Done()
+		o.refreshAt = now.Add(offerRetryDelay)
+		go func() {
+			defer stopWaiting()
+			defer h.querySlots.Release(bucket, 1)
+			settings, err := h.queryProvider(ctx, st, tenant, a)
+			if err != nil {
+				// The error may reveal the node's network, so only the operator sees it.
+				h.Logger.Info("Domain Connect request to a DNS provider failed", "zone", a.Domain, "error", err)
+				return
+			}
+			h.mu.Lock()
+			defer h.mu.Unlock()
+			o.settings = settings
+			o.refreshAt = now.Add(offerTTL)
+		}()
 	}
-	if t, ok := req.State.Accounts().Tenant(d.Tenant); ok && t.Suspended {
-		return nil, request.Errorf(http.StatusConflict, api.CodeTenantSuspended, "domain", "tenant %s is suspended, so its domains cannot be set up", d.Tenant)
+	done := o.done
+	h.mu.Unlock()
+
+	if done != nil {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, domains.DNSCheckTimeout)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return o.settings
+}
+
+// queryProvider returns the settings of the DNS provider of a's zone, or nil if it does not support
+// a's template. The DNS queries are charged to tenant.
+func (h *oneClickHandler) queryProvider(
+	ctx context.Context, st state.State, tenant string, a domainconnect.ApplyRequest,
+) (*domainconnect.Settings, error) {
+	ctx, cancel := context.WithTimeout(ctx, providerQueryTimeout)
 	defer cancel()
-	ctx, budget, err := h.dnsChecker.AcquireQueryBudget(ctx, req.State, d.Tenant, d.VerifiedAt != 0)
+	ctx, budget, err := h.dnsChecker.AcquireQueryBudget(ctx, st, tenant, false)
 	if err != nil {
 		return nil, err
 	}
 	defer budget.ReleaseAndCharge()
-	preflight, err := h.dnsChecker.Preflight(ctx, req.State, d.Tenant, d.Name, d.Mode)
-	if err != nil {
-		return nil, err
-	}
-	var out api.OneClickSetup
-	if !preflight.IsConflictFree() {
-		out.Detail = "the DNS provider would delete any records below " + preflight.Domain + ", so the customer must review them first"
-		if len(preflight.InheritedRecords) > 0 {
-			out.Detail = "a wildcard would stop matching " + preflight.Domain + ", so the customer must review its records first"
-		}
-		if len(preflight.ConflictingRecords) > 0 {
-			out.Detail = "the DNS provider would delete the records at " + preflight.ConflictingRecords[0].Name + ", so the customer must review them first"
-		}
-		return &struct{ Body api.OneClickSetup }{out}, nil
-	}
-	view := domains.ViewDomain(req.State, d)
-	h.dnsChecker.FillLastCheck(ctx, d, &view)
-	if domains.HasRecordsInOtherZone(&view) {
-		out.Detail = "some of the names are delegated to other name servers, so the DNS provider of " + preflight.Zone + " cannot add all records"
-		return &struct{ Body api.OneClickSetup }{out}, nil
-	}
-	for _, r := range view.Records {
-		if r.AdviceData != nil && i18n.ReportsNameInUse(r.AdviceData.MessageCode) {
-			out.Detail = "the DNS provider would delete the records at " + r.Name + ", so the customer must review them first"
-			return &struct{ Body api.OneClickSetup }{out}, nil
-		}
-	}
-	k, err := h.loadDomainConnectKey()
-	if err != nil {
-		return nil, err
-	}
-	a, err := h.newTemplateApplyRequest(req.State, d, k, preflight.Zone)
-	if err != nil {
-		out.Detail = err.Error()
-		return &struct{ Body api.OneClickSetup }{out}, nil
-	}
-	offer := h.queryProvider(ctx, a)
-	out.DNSProvider = offer.settings.Name
-	out.Detail = offer.unavailableReason
-	if offer.unavailableReason == "" {
-		out.URL, err = k.signedURL(offer.settings, a, in.ReturnURL)
-		out.Detail = "send the customer to this URL"
-	}
-	return &struct{ Body api.OneClickSetup }{out}, err
-}
-
-// A oneClickSupport records whether a DNS provider supports a template.
-type oneClickSupport struct {
-	settings          domainconnect.Settings
-	serviceID         string // the template's service ID, if supported
-	unavailableReason string // why one-click setup is unavailable; empty if it is available
-}
-
-// queryProvider asks the DNS provider of a's zone whether it supports a's template.
-func (h *oneClickHandler) queryProvider(ctx context.Context, a domainconnect.ApplyRequest) oneClickSupport {
-	s, err := h.providerFinder.DiscoverSettings(ctx, a.Domain)
+	settings, err := h.providerFinder.DiscoverSettings(ctx, a.Domain)
 	if errors.Is(err, domainconnect.ErrNotSupported) {
-		return oneClickSupport{settings: s, unavailableReason: domainconnect.ErrNotSupported.Error()}
+		return nil, nil
 	}
 	if err != nil {
-		return h.unreachableProviderResult(s, a, err)
+		return nil, err
 	}
-	switch supported, err := h.providerFinder.SupportsTemplate(ctx, s, a.Template); {
-	case err != nil:
-		return h.unreachableProviderResult(s, a, err)
-	case !supported:
-		return oneClickSupport{settings: s, unavailableReason: fmt.Sprintf("%s has not installed the Domain Connect template %s.%s", s.Name, a.Template.ProviderID, a.Template.ServiceID)}
+	if supported, err := h.providerFinder.SupportsTemplate(ctx, settings, a.Template); !supported {
+		return nil, err
 	}
-	return oneClickSupport{settings: s, serviceID: a.Template.ServiceID}
+	return &settings, nil
 }
 
-// unreachableProviderResult logs err and returns the offer for a provider that could not be
-// queried. The owner of a zone chooses which server the node contacts, and err may reveal the
-// node's network, so only the operator sees it.
-func (h *oneClickHandler) unreachableProviderResult(s domainconnect.Settings, a domainconnect.ApplyRequest, err error) oneClickSupport {
-	h.Logger.Info("Domain Connect request to a customer's DNS provider failed", "zone", a.Domain, "error", err)
-	return oneClickSupport{settings: s, unavailableReason: "the DNS provider returned no usable Domain Connect response"}
-}
-
-// queryProviderAfterPreflight queries the customer's DNS provider after a preflight check. It
-// returns no offer if the provider would delete records, because the customer must review those
-// first.
-func (h *oneClickHandler) queryProviderAfterPreflight(ctx context.Context, st state.State, d *state.Domain, preflight *api.DNSPreflight) oneClickSupport {
-	if _, ok := st.Nodes().Secret(domainConnectSecretName); !ok || !preflight.IsConflictFree() {
-		return oneClickSupport{}
+// pageURL returns the one-click URL for d's setup page, or "" if the provider does not support the
+// template that d needs.
+func (h *oneClickHandler) pageURL(ctx context.Context, st state.State, d *state.Domain) string {
+	if _, ok := st.Nodes().Secret(domainConnectSecretName); !ok {
+		return ""
 	}
 	k, err := h.loadDomainConnectKey()
 	if err != nil {
 		h.Logger.Error("cannot read the Domain Connect key; one-click setup is unavailable", "error", err)
-		return oneClickSupport{}
-	}
-	a, err := h.newTemplateApplyRequest(st, d, k, preflight.Zone)
-	if err != nil {
-		return oneClickSupport{} // the domain has custom record names, which no template covers
-	}
-	return h.queryProvider(ctx, a)
-}
-
-// oneClickURLForPage returns the one-click URL for d's setup page, or "" if the provider does not
-// support the template that d needs now.
-func (h *oneClickHandler) oneClickURLForPage(ctx context.Context, d *state.Domain, zone string, offer oneClickSupport) string {
-	if offer.serviceID == "" {
 		return ""
 	}
-	st := h.Replica.State()
-	k, err := h.loadDomainConnectKey()
+	a, err := h.newTemplateApplyRequest(st, d, k, d.CustomerZoneApex().Host())
 	if err != nil {
-		return ""
+		return "" // the domain has custom record names, which no template covers
 	}
-	a, err := h.newTemplateApplyRequest(st, d, k, zone)
-	if err != nil || a.Template.ServiceID != offer.serviceID {
+	provider := h.findProvider(ctx, st, d.Tenant, a)
+	if provider == nil {
 		return ""
 	}
 	returnURL := ""
@@ -247,11 +216,11 @@ func (h *oneClickHandler) oneClickURLForPage(ctx context.Context, d *state.Domai
 		}
 		req := request.FromContext(ctx)
 		returnURL = address + "/s/" + signedLinkSecret(key, d, req.Caller.SetupLink.ExpiresAt) + "/back"
-		if l := request.FromContext(ctx).AcceptLanguage; l != "" {
-			returnURL += "?language=" + h.catalog.Negotiate("", l).Tag
+		if req.AcceptLanguage != "" {
+			returnURL += "?language=" + req.Language().Tag
 		}
 	}
-	signed, err := k.signedURL(offer.settings, a, returnURL)
+	signed, err := k.signedURL(*provider, a, returnURL)
 	if err != nil {
 		h.Logger.Error("cannot sign the one-click URL for a setup page", "error", err)
 	}

@@ -12,11 +12,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/internal/apiserver/domains"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/domainconnect"
-	"authd/zone"
 )
 
 // A fakeDNSProvider is the fake DNS provider of customer.example. It supports one template.
@@ -27,6 +25,7 @@ type fakeDNSProvider struct {
 }
 
 func (h *fixture) startDNSProvider() *fakeDNSProvider {
+	h.Handler.Setup().LimitProviderQueries(16, time.Minute)
 	p := &fakeDNSProvider{}
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.ServeHTTP(w, r) }))
 	h.Cleanup(s.Close)
@@ -67,6 +66,17 @@ func (h *fixture) servedRecords(apex string) (records []api.RRset) {
 	return records
 }
 
+func (h *fixture) getTemplate(d api.Domain) api.DomainConnectTemplate {
+	resp := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/domain-connect-template", "")
+	return servertest.Decode[api.DomainConnectTemplate](h, resp)
+}
+
+// oneClickURL returns the URL on d's setup page, once the provider's last answer has expired.
+func (h *fixture) oneClickURL(d api.Domain) string {
+	h.AdvanceTime(time.Hour)
+	return servertest.Decode[api.Setup](h, h.RequestSetup(h.AddSetupLink(d.ID))).OneClickURL
+}
+
 func TestOneClickAddsRecords(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
@@ -74,17 +84,14 @@ func TestOneClickAddsRecords(t *testing.T) {
 	for i, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
 		d := h.AddDomain("acme", "send.customer.example", mode)
 		h.MustDo(map[int]int{0: http.StatusNotFound, 1: http.StatusOK}[i], "GET", "/v1/domain-connect", "")
-		if i == 0 {
-			h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+d.ID+"/one-click-setup", "")
-		}
 		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
-		if o := h.GetOneClickSetup(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS has not installed the Domain Connect template acme.example.mail-") {
-			t.Errorf("%s: one-click = %+v, want no URL because the template is unknown", mode, o)
+		if link := h.oneClickURL(d); link != "" {
+			t.Errorf("%s: one-click URL = %s, want none because the template is unknown", mode, link)
 		}
-		p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/domain-connect-template", ""))
-		before := h.GetOneClickSetup(d)
+		p.template = h.getTemplate(d)
+		before := h.oneClickURL(d)
 		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`) // rotate the key
-		for _, link := range []string{before.URL, h.GetOneClickSetup(d).URL} {
+		for _, link := range []string{before, h.oneClickURL(d)} {
 			p.addedRecords = nil
 			r, err := http.PostForm(link, url.Values{"agree": {"yes"}})
 			if err == nil {
@@ -104,45 +111,6 @@ func TestOneClickAddsRecords(t *testing.T) {
 	}
 }
 
-func TestOneClickNotOfferedOnConflict(t *testing.T) {
-	h := newFixture(t)
-	h.SetDNSVerification(true)
-	h.startDNSProvider()
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
-	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	h.DNS.NS = []zone.Name{servertest.MustName("ns1.other.example")}
-	if o := h.GetOneClickSetup(d); o.URL != "" || !strings.Contains(o.Detail, "would delete the records at send.customer.example") {
-		t.Errorf("one-click = %+v, want no URL because records would be deleted", o)
-	}
-}
-
-// The platform signs the return URL, so a caller must not be able to choose a foreign site.
-func TestOneClickRestrictsReturnURL(t *testing.T) {
-	h := newFixture(t)
-	h.SetDNSVerification(true)
-	h.startDNSProvider()
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","setup_base_url":"https://setup.acme.example","return_url":"https://www.acme.example/mail"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frame_ancestors":["https://crm.initech.example:8443"]}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frame_ancestors":["https://globex.example"]}`)
-	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	for address, want := range map[string]int{
-		"": http.StatusOK, "https://setup.acme.example/done?x=1": http.StatusOK, "https://www.acme.example/": http.StatusOK, "https://crm.initech.example:8443/x": http.StatusOK,
-		"https://globex.example/":               http.StatusUnprocessableEntity, // another tenant's site
-		"https://crm.initech.example/":          http.StatusUnprocessableEntity,
-		"http://www.acme.example/":              http.StatusUnprocessableEntity,
-		"https://www.acme.example.evil.test/":   http.StatusUnprocessableEntity,
-		"https://www.acme.example@evil.test/":   http.StatusUnprocessableEntity,
-		"https://evil.test\\@www.acme.example/": http.StatusUnprocessableEntity,
-		"//www.acme.example/":                   http.StatusUnprocessableEntity,
-		"javascript:alert(1)":                   http.StatusUnprocessableEntity,
-	} {
-		if a := h.Do("GET", "/v1/domains/"+d.ID+"/one-click-setup?return_url="+url.QueryEscape(address), ""); a.Code != want || want != http.StatusOK && a.Problem.Field != "return_url" {
-			t.Errorf("one-click with return URL %q = %d %s, want %d", address, a.Code, a.Body, want)
-		}
-	}
-}
-
 // The customer's DNS names the provider's address. The error from contacting it could reveal the
 // nodes' network, so it must appear only in the log.
 func TestOneClickHidesProviderErrors(t *testing.T) {
@@ -151,23 +119,35 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 	h.startDNSProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	details := map[string]bool{}
-	for _, host := range []string{"127.0.0.1:1", "10.1.2.3", "localhost", "db.corp.example", "none.invalid", "a b"} {
-		h.DNS.TXT = func(name string) []string {
-			if name == "_domainconnect.customer.example" {
-				return []string{host}
-			}
-			return nil
-		}
-		o := h.GetOneClickSetup(d)
-		details[o.Detail] = true
-		if o.URL != "" || strings.Contains(o.Detail, host) {
-			t.Errorf("provider at %s: one-click = %+v, want no URL and no mention of the address", host, o)
-		}
+	const host = "127.0.0.1:1"
+	h.DNS.TXT = func(name string) []string {
+		return map[string][]string{"_domainconnect.customer.example": {host}}[name]
 	}
-	if len(details) != 1 || !strings.Contains(h.LogBuffer.String(), "127.0.0.1:1") {
-		t.Errorf("details = %v, want a single generic one, with the address in the log: %s", details, h.LogBuffer)
+	body := h.RequestSetup(h.AddSetupLink(d.ID)).Body.String()
+	if strings.Contains(body, host) || !strings.Contains(h.LogBuffer.String(), host) {
+		t.Errorf("page = %s, log = %s, want %s only in the log", body, h.LogBuffer, host)
 	}
+}
+
+func TestSlowTenantDoesNotStarveOneClick(t *testing.T) {
+	h := newFixture(t)
+	p := h.startDNSProvider()
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+	lookup := h.DNS.TXT
+	h.DNS.TXT = func(name string) []string {
+		if strings.HasPrefix(name, "_domainconnect.slow") {
+			<-t.Context().Done()
+		}
+		return lookup(name)
+	}
+	const limit = 16
+	h.Handler.Setup().LimitProviderQueries(limit, time.Millisecond)
+	for i := range limit + 4 {
+		h.AddDomainWithSetupLink("acme", fmt.Sprintf("slow%d.example", i), api.ModeCNAME)
+		h.GetSetup()
+	}
+	p.template = h.getTemplate(h.AddDomainWithSetupLink("globex", "customer.example", api.ModeCNAME))
+	servertest.Eventually(t, "another tenant's one-click URL", func() bool { return h.GetSetup().OneClickURL != "" })
 }
 
 func TestDomainConnectKeyRotationKeepsPreviousKey(t *testing.T) {
@@ -209,15 +189,6 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	if p.template.ProviderName != "Acme" || p.template.SyncRedirectDomain != "setup.acme.example" {
 		t.Errorf("template = %+v, want provider name Acme and redirect domain setup.acme.example", p.template)
 	}
-	// The tenant is over its query limit, so the preflight check has to wait. It must start as soon
-	// as the limit allows, and not after the retry delay.
-	acme, _ := h.State().Accounts().Tenant("acme")
-	hourly := domains.DNSQueriesPerAllowedChange * acme.HourlyChangeLimit()
-	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", hourly, h.Now)
-	h.Handler.RateLimiter().ChargeTenantExtra(domains.QueryLimitKeyPrefix, domains.DNSQueriesPerAllowedChange, acme, 700)
-	time.AfterFunc(100*time.Millisecond, func() {
-		h.Handler.RateLimiter().ChargeTenantExtra(domains.QueryLimitKeyPrefix, domains.DNSQueriesPerAllowedChange, acme, -700)
-	})
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	secret := h.AddSetupLink(d.ID)
 	oneClickURL := func() string {
@@ -227,25 +198,19 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 		r.Header.Set("Accept-Language", "de-AT, en;q=0.5")
 		return servertest.Decode[api.Setup](h, h.Send(r)).OneClickURL
 	}
-	for start := time.Now(); oneClickURL() == "" && time.Since(start) < time.Minute; {
-		time.Sleep(10 * time.Millisecond)
-	}
 	if u, err := url.Parse(oneClickURL()); err != nil || u.Query().Get("redirect_uri") != "https://setup.acme.example/s/"+secret+"/back?language=de" {
 		t.Errorf("one-click URL = %s, %v, want a redirect back to the page in German", u, err)
 	}
-	id, _ := state.ParseID(d.ID)
 	for _, c := range []struct {
 		name    string
-		status  state.RecordStatus
+		status  health.Result
 		offered bool
 	}{
-		{"records found", state.StatusFound, false},
-		{"records deleted", state.StatusMissing, true},
-		{"records found again", state.StatusFound, false},
-		{"records changed", state.StatusWrong, true},
+		{"records found", health.Good, false},
+		{"records deleted", health.Bad, true},
+		{"records found again", health.Good, false},
 	} {
-		command := state.RecordDNSCheck{ID: id, SigningScopeLabelCount: 2, Records: []state.ObservedRecord{{Status: c.status, ProvesOwnership: c.status == state.StatusFound}}}
-		h.MustApply(command)
+		h.ObserveRecords(d, c.status)
 		if offered := oneClickURL() != ""; offered != c.offered {
 			t.Errorf("%s: one-click offered = %t, want %t", c.name, offered, c.offered)
 		}

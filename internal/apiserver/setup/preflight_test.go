@@ -2,7 +2,6 @@ package setup_test
 
 import (
 	"errors"
-	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -12,48 +11,51 @@ import (
 	"authd/internal/snippet"
 )
 
-func TestInheritedRecordsStopOneClickAndAppearInSnippets(t *testing.T) {
-	h := newFixture(t)
-	h.SetDNSVerification(true)
-	h.DNS.MX = servertest.MustName("mail.customer.example") // at every name, like a wildcard
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
-	d := h.AddDomain("acme", "shop.customer.example", api.ModeCNAME)
-	if o := h.GetOneClickSetup(d); o.URL != "" || !strings.Contains(o.Detail, "wildcard would stop") {
-		t.Errorf("one-click = %+v, want no URL because of the wildcard", o)
+// New records must not be offered without a warning about the existing ones that they would break.
+func TestConflictsStopOneClickAndAppearInSnippets(t *testing.T) {
+	type dns = *servertest.FakeCustomerDNS
+	wildcardMX := func(d dns) { d.MX = servertest.MustName("mail.customer.example") }
+	silence := func(d dns) { d.Err = errors.New("no server answers") }
+	nameInUse := func(d dns) {
+		lookup := d.TXT
+		others := map[string][]string{"k1._domainkey.shop.customer.example": {"another service"}}
+		d.TXT = func(name string) []string { return append(lookup(name), others[name]...) }
 	}
-	p := servertest.Decode[api.DNSPreflight](h, h.MustDo(http.StatusOK, "GET", "/v1/preflight/shop.customer.example?mode=cname", ""))
-	for _, format := range api.SnippetFormats {
-		text, err := snippet.Render(api.Setup{Domain: d, Preflight: &p}, format, snippet.Options{})
-		if err != nil || !strings.Contains(text, "*.shop MX 10 mail.customer.example.") {
-			t.Errorf("Render(%s) = %q, %v, want the records to copy", format, text, err)
+	for _, c := range []struct {
+		mode    api.DomainMode
+		change  func(dns)
+		warning string
+	}{
+		{api.ModeCNAME, func(dns) {}, ""},
+		{api.ModeDelegated, func(dns) {}, ""},
+		{api.ModeCNAME, wildcardMX, "*.shop MX 10 mail.customer.example."},
+		{api.ModeDelegated, wildcardMX, "People receive mail at shop.customer.example"},
+		{api.ModeCNAME, silence, "could not check whether shop.customer.example relies"},
+		{api.ModeDelegated, silence, "We cannot see whether there are more names below shop.customer.example"},
+		{api.ModeDelegated, func(d dns) { d.NS = append(d.NS, servertest.MustName("ns1.other.example")) },
+			"Other name servers answer for shop.customer.example"},
+		{api.ModeCNAME, nameInUse, "Something else uses the name"},
+	} {
+		h := newFixture(t)
+		p := h.startDNSProvider()
+		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+		c.change(h.DNS)
+		d := h.AddDomainWithSetupLink("acme", "shop.customer.example", c.mode)
+		p.template = h.getTemplate(d)
+		s := h.GetSetup()
+		if (s.OneClickURL == "") != (c.warning != "") {
+			t.Errorf("%s, %q: one-click URL = %q, want one only without a warning", c.mode, c.warning, s.OneClickURL)
 		}
-	}
-	taken := &d.Records[3]
-	taken.Fix = api.FixOther
-	taken.AdviceData = &api.AdviceData{MessageCode: "name-in-use", MessageArgs: map[string]string{"name": taken.Name}}
-	for _, format := range api.SnippetFormats {
-		text, err := snippet.Render(api.Setup{Domain: d}, format, snippet.Options{})
-		if err != nil || strings.Contains(text, strings.TrimSuffix(taken.Value, ".")) {
-			t.Errorf("Render(%s) = %q, %v, want no record at a name that is in use", format, text, err)
+		for _, format := range api.SnippetFormats {
+			text, err := snippet.Render(s, format, snippet.Options{})
+			if err != nil || !strings.Contains(text, c.warning) {
+				t.Errorf("%s: Render(%s) = %q, %v, want %q", c.mode, format, text, err, c.warning)
+			}
+			for _, r := range s.Domain.Records {
+				if s.Domain.ProblemOf(r).Code == "name_in_use" && strings.Contains(text, strings.TrimSuffix(r.Value, ".")) {
+					t.Errorf("Render(%s) = %q, want no record at %s, which is in use", format, text, r.Name)
+				}
+			}
 		}
-	}
-}
-
-func TestFailedPreflightStopsOneClickAndIsReported(t *testing.T) {
-	h := newFixture(t)
-	h.SetDNSVerification(true)
-	h.startDNSProvider()
-	h.DNS.Err = errors.New("no server answers")
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
-	d := h.AddDomain("acme", "shop.customer.example", api.ModeCNAME)
-	h.MustDo(http.StatusBadGateway, "GET", "/v1/domains/"+d.ID+"/one-click-setup", "")
-	for _, format := range api.SnippetFormats {
-		s := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/record-snippet?format="+format, ""))
-		if !strings.Contains(s.Text, "could not check whether shop.customer.example relies") {
-			t.Errorf("%s snippet = %q, want a warning about the missing check", format, s.Text)
-		}
-	}
-	if steps := fmt.Sprint(h.Explain(d.Domain).Steps); !strings.Contains(steps, "--preflight cname") {
-		t.Errorf("steps = %s, want a warning about the missing check", steps)
 	}
 }

@@ -2,7 +2,6 @@ package setup_test
 
 import (
 	"bytes"
-	"context"
 	"encoding/base64"
 	"fmt"
 	"image"
@@ -15,12 +14,8 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/setup"
-	"authd/internal/dnsprobe"
-	"authd/internal/i18n"
-	"authd/internal/leader"
 	"authd/internal/snippet"
 	"authd/zone"
 )
@@ -49,16 +44,14 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	h := newFixture(t)
 	h.DNS.RespondingServer = "ns1.dns-parking.com"
 	d := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"secret"}}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frame_ancestors":["https://app.acme.example"]}`)
 	s := h.GetSetup()
-	if s.Preflight == nil || s.Preflight.Zone != "customer.example" {
-		t.Errorf("preflight on the first page = %+v, want zone customer.example", s.Preflight)
-	}
 	if s.TenantName != "Acme" || s.FromDomain != "customer.example" || s.Zone != "customer.example" ||
-		!slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) || !slices.Equal(s.FrameAncestors, []string{"https://app.acme.example"}) || len(s.Domain.Labels) > 0 || s.Domain.Pool != "" {
-		t.Errorf("setup = %+v, want Acme sending as customer.example, both modes, the frame ancestor, and no labels or pool", s)
+		!slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) || !slices.Equal(s.FrameAncestors, []string{"https://app.acme.example"}) || len(s.Domain.Keys) > 0 || s.Domain.Pool != "" {
+		t.Errorf("setup = %+v, want Acme sending as customer.example, both modes, the frame ancestor, and no keys or pool", s)
 	}
+	h.AdvanceTime(time.Minute)
+	h.GetSetup()
 	if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedDNSChecks, id) {
 		t.Error("opening the page did not request a DNS check")
 	}
@@ -105,41 +98,14 @@ func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 	}
 }
 
-// The page shows the results of the last DNS check even before the domain's stored status reflects
-// them.
-func TestSetupShowsLatestCheckResults(t *testing.T) {
+func TestSetupHidesOperatorsProblems(t *testing.T) {
 	h := newFixture(t)
-	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
-	records := h.GetSetup().Domain.Records
-	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120}
-	check.Records = slices.Grow(check.Records, 2)[:2]
-	check.Records[0].Status = state.StatusFound
-	check.Records[0].Name = records[0].Name
-	check.Records[0].Value = records[0].Value
-	check.Records[1].Name = records[1].Name
-	check.Records[1].Value = records[1].Value
-	other := check
-	other.Records = slices.Clone(check.Records)
-	other.Records[1].Value = "k1.p-dns.test."
-	check.Records[1].Status = state.StatusWrong
-	check.Records[1].Fix = "change_value"
-	check.Records[1].Advice = i18n.Message{Text: "Change it."}
-	for name, c := range map[string]struct {
-		check leader.DNSCheckStatus
-		want  [2]api.RecordStatus
-	}{
-		"one right, one wrong":   {check, [2]api.RecordStatus{api.RecordFound, api.RecordIncorrect}},
-		"unreachable servers":    {leader.DNSCheckStatus{CheckedAt: check.CheckedAt, NextCheckAt: check.NextCheckAt, UnreachableNameservers: []string{"ns1.customer.example"}}, [2]api.RecordStatus{api.RecordUnknown, api.RecordUnknown}},
-		"check of other records": {other, [2]api.RecordStatus{api.RecordUnknown, api.RecordUnknown}},
-	} {
-		h.Mutex.Lock()
-		h.DefaultDNSCheck = c.check
-		h.Mutex.Unlock()
-		if r := h.GetSetup().Domain.Records; r[0].Status != c.want[0] || r[1].Status != c.want[1] || (r[1].Fix == api.FixValue) != (r[1].Status == api.RecordIncorrect) {
-			t.Errorf("%s: records = %+v, want statuses %q, with a fix only for a wrong one", name, r, c.want)
-		} else if unreachable := c.check.UnreachableNameservers != nil; unreachable != strings.Contains(r[0].Advice, "ask your DNS provider") {
-			t.Errorf("%s: advice = %q, want a referral to the DNS provider = %t", name, r[0].Advice, unreachable)
-		}
+	h.DNS.Blocked = true
+	h.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
+	d := h.GetSetup().Domain
+	text := servertest.MustJSON(t, d)
+	if d.Status != api.StatusNeedsOperator || !d.HasProblem("platform_problem") || strings.Contains(text, "authd") {
+		t.Errorf("domain = %s, want the operator's problem without its cause and commands", text)
 	}
 }
 
@@ -156,7 +122,8 @@ func TestCustomerCanChangeMode(t *testing.T) {
 	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`); a.Code != http.StatusOK {
 		t.Errorf("setting the current mode = %d %s, want 200", a.Code, a.Body)
 	}
-	if last := h.ProposalActors[len(h.ProposalActors)-1]; last.ID != "setup-link:"+d.ID {
+	// A check of the new records follows the change.
+	if last := h.ProposalActors[len(h.ProposalActors)-2]; last.ID != "setup-link:"+d.ID {
 		t.Errorf("actor = %+v, want setup-link:%s", last, d.ID)
 	}
 	for body, field := range map[string]string{`{"mode":"txt"}`: "mode", `{}`: "mode", `{"mode":"cname","pool":"both"}`: "pool"} {
@@ -188,7 +155,7 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 		}
 		return servertest.Decode[api.Setup](h, a)
 	}
-	if s := check(); s.Domain.State != api.DomainPending || s.Domain.Records[0].Status != api.RecordMissing || s.Domain.DNSCheck == nil {
+	if s := check(); s.Domain.State != api.DomainPending || s.Domain.Records[0].Status != api.RecordMissing {
 		t.Errorf("domain without records = %+v, want it checked and pending with a missing record", s.Domain)
 	}
 	for _, r := range d.Records {
@@ -198,8 +165,8 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 		t.Errorf("state after an immediate second check = %s, want pending because the check is skipped", s.Domain.State)
 	}
 	h.SetTime(h.Now.Add(setup.MinDNSCheckInterval))
-	if s := check(); s.Domain.State != api.DomainVerified || s.Domain.Records[0].Status != api.RecordFound || !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated}) || s.Preflight != nil {
-		t.Errorf("setup with all records = %+v, want it verified with one mode and no preflight", s)
+	if s := check(); s.Domain.State != api.DomainVerified || s.Domain.Records[0].Status != api.RecordFound || !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated}) {
+		t.Errorf("setup with all records = %+v, want it verified with one mode", s)
 	}
 	h.Now = h.Now.Add(setup.MinDNSCheckInterval)
 	h.DNS.Err = fmt.Errorf("time-out")
@@ -209,7 +176,6 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 }
 
 // One of two NS records is enough to verify a domain, but the page must keep asking for the other.
-// Each record that is found emits an event, and SetupComplete is set with the last.
 func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 	for _, c := range []struct {
 		mode  api.DomainMode
@@ -228,17 +194,9 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 				} else {
 					h.DNS.NS = append(h.DNS.NS, servertest.MustName(r.Value))
 				}
-				h.SetTime(h.Now.Add(setup.MinDNSCheckInterval))
+				h.AdvanceTime(setup.MinDNSCheckInterval)
 				checked := servertest.Decode[api.Setup](h, h.DoAs("link", "POST", "/v1/setup/check", ""))
-				numEvents := 0
-				for _, e := range servertest.Decode[api.DomainTimeline](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID+"/timeline", "")).Changes {
-					if e.Type == "domain.verified" || e.Type == "domain.dns_changed" {
-						numEvents++
-					}
-				}
-				if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID, "")); numEvents != i+1 || d.SetupComplete != (i+1 == len(records)) {
-					t.Errorf("with %d of %d records, got %d events and SetupComplete = %t, want one event per record and done only with all", i+1, len(records), numEvents, d.SetupComplete)
-				}
+				h.RunKeyJobs()
 				for source, s := range map[string]api.Setup{"the check": checked, "the page after it": h.GetSetup()} {
 					found := 0
 					for _, r := range s.Domain.Records {
@@ -246,8 +204,8 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 							found++
 						}
 					}
-					if s.Domain.State != api.DomainVerified || found != i+1 || s.Domain.SetupComplete != (found == len(records)) {
-						t.Errorf("with %d of %d records, %s has state %s, %d found and SetupComplete = %t, want verified, %d found and done only with all", i+1, len(records), source, s.Domain.State, found, s.Domain.SetupComplete, i+1)
+					if s.Domain.State != api.DomainVerified || found != i+1 || (s.Domain.Status == api.StatusReady) != (found == len(records)) {
+						t.Errorf("with %d of %d records, %s has state %s, %d found and status %s, want verified, %d found and done only with all", i+1, len(records), source, s.Domain.State, found, s.Domain.Status, i+1)
 					}
 				}
 			}
@@ -279,8 +237,8 @@ func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 		h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 		s := servertest.Decode[api.Setup](h, h.DoAs("link", "POST", "/v1/setup/check", ""))
 		for _, r := range s.Domain.Records {
-			if value := r.AdviceData.MessageArgs["value"]; strings.HasSuffix(value, ".") != dot || !strings.HasSuffix(r.Advice, value) || s.NeedsTrailingDot != dot {
-				t.Errorf("%s: NeedsTrailingDot = %t with advice %q, want trailing dot = %t in both", server, s.NeedsTrailingDot, r.Advice, dot)
+			if remedy := s.Domain.ProblemOf(r).Remedy; strings.HasSuffix(remedy, r.Value) != dot || s.NeedsTrailingDot != dot {
+				t.Errorf("%s: NeedsTrailingDot = %t with advice %q, want trailing dot = %t in both", server, s.NeedsTrailingDot, remedy, dot)
 			}
 		}
 	}
@@ -378,38 +336,6 @@ func TestPlatformSiteMayEmbedAllPages(t *testing.T) {
 	}
 }
 
-// A stallingProber is a fake customer DNS that blocks one tenant's queries until release is closed.
-type stallingProber struct {
-	*servertest.FakeCustomerDNS
-	tenant  string
-	release chan struct{}
-}
-
-func (s stallingProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
-	if r.Tenant == s.tenant {
-		<-s.release
-	}
-	return s.FakeCustomerDNS.Trace(ctx, r)
-}
-
-func TestSlowTenantDoesNotStarvePreflights(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipping slow test in short mode")
-	}
-	h := newFixture(t)
-	slow := stallingProber{h.DNS, "acme", make(chan struct{})}
-	h.Configure(func(c *apiserver.Config) { c.CustomerDNS = slow })
-	defer close(slow.release)
-	limit := int64(16)
-	h.Handler.Setup().LimitPreflights(limit, time.Millisecond)
-	for i := range limit + 4 {
-		h.AddDomainWithSetupLink("acme", fmt.Sprintf("send%d.customer.example", i), api.ModeDelegated)
-		h.GetSetup()
-	}
-	h.AddDomainWithSetupLink("globex", "mail.customer.example", api.ModeDelegated)
-	servertest.Eventually(t, "the preflight check of another tenant's domain", func() bool { return h.GetSetup().Preflight != nil })
-}
-
 func BenchmarkSetup(b *testing.B) {
 	h := newFixture(&testing.T{})
 	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeCNAME)
@@ -443,14 +369,13 @@ func TestSetupCheckRefreshesConflicts(t *testing.T) {
 	h := newFixture(t)
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.old-host.example")}
 	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
-	var s api.Setup
-	servertest.Eventually(t, "the preflight check", func() bool { s = h.GetSetup(); return s.Preflight != nil })
-	if len(s.Preflight.ConflictingRecords) != 1 {
-		t.Fatalf("preflight = %+v, want one conflicting record", s.Preflight)
+	s := h.GetSetup()
+	if len(s.Conflicts) != 1 {
+		t.Fatalf("conflicts = %+v, want one", s.Conflicts)
 	}
 	h.DNS.NS = nil
 	s = servertest.Decode[api.Setup](h, h.DoAs("link", "POST", "/v1/setup/check", ""))
-	if s.Preflight == nil || len(s.Preflight.ConflictingRecords) > 0 {
-		t.Errorf("preflight after the record was deleted = %+v, want no conflicts", s.Preflight)
+	if len(s.Conflicts) > 0 {
+		t.Errorf("conflicts after the record was deleted = %+v, want none", s.Conflicts)
 	}
 }

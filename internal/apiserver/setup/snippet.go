@@ -7,7 +7,6 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
 	"authd/internal/snippet"
 )
@@ -34,13 +33,12 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		if t, ok := req.State.Accounts().Tenant(d.Tenant); ok && language == "" {
 			language = t.Language
 		}
-		s := api.Setup{Appearance: tenantAppearance(req.State, d.Tenant), TenantName: tenantDisplayName(req.State, d.Tenant), Domain: domains.ViewDomain(req.State, d)}
-		leaderCtx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
-		defer cancel()
-		applyLastCheckToRecords(h.dnsChecker.FillLastCheck(leaderCtx, d, &s.Domain), s.Domain.Records)
-		s.Domain.SetupComplete = s.Domain.IsSetupComplete()
-		h.addPreflight(ctx, d, &s)
-		text, err := snippet.Render(s, in.Format, snippet.Options{Language: h.catalog.Find(language)})
+		st, d, err := h.loadCheckedDomain(ctx, d.ID)
+		if err != nil {
+			return nil, err
+		}
+		l := h.catalog.Negotiate(language, "")
+		text, err := snippet.Render(viewSetup(st, d, l), in.Format, snippet.Options{Language: l})
 		if err != nil {
 			return nil, err // a bug: authd generated the records
 		}

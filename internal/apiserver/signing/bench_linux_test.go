@@ -39,7 +39,7 @@ import (
 )
 
 // startSigningNode starts a real single-node cluster with one signing domain. It returns the node,
-// a signer token and the node's TLS configuration. The audit log and key usage are written to disk.
+// a signer token and the node's TLS configuration. The key access log is written to disk.
 func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
 	b.Helper()
 	must := func(err error) {
@@ -72,21 +72,17 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 	apex := mustParseHost(b, "p-dns.example")
 	id, err := n.Keyring.NewID()
 	must(err)
-	active, _, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "acme"}, id, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
+	algorithms := []keys.Algorithm{keys.RSA2048}
+	active, err := n.Keyring.GenerateKeys(ctx, fairqueue.Flow{Bucket: "acme"}, id, algorithms, false)
 	must(err)
 	secret = "authd_" + strings.Repeat("a", 43)
-	verify := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, 5)} // three DKIM records, the bounce host and the tracking host
-	for i := range verify.Records {
-		verify.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < 3}
-	}
 	for _, command := range []state.Command{
-		state.SetSettings{Settings: state.Settings{ClusterID: "bench"}},
+		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationDisabled: true}},
 		platform.PutZone{Apex: apex, Contact: apex},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
-		state.AddDomain{ID: id, Name: domain, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: domain, ActiveKeys: active},
+		state.AddDomain{ID: id, Name: domain, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: domain, Keys: active},
 		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "mta", Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true}},
-		verify,
 	} {
 		results, _, err := n.Propose(ctx, cluster.Actor{ID: "bench"}, command)
 		must(err)
@@ -114,7 +110,7 @@ func newBenchHandler(b *testing.B) (h *apiserver.Handler, secret string, c *tls.
 
 func newHandlerForNode(b *testing.B, n *cluster.Node) *apiserver.Handler {
 	b.Helper()
-	h, err := apiserver.New(apiserver.Config{Replica: n, Members: n.Members, Propagation: n.ServingNodes, Certificates: n.Certificates, Snapshots: n.Backups, KeyAccessLog: n.KeyAccessLog, Keyring: n.Keyring, DigestSigner: stubDigestSigner{}, KeyUsage: n.KeyUsage, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler), NodeID: "node-1",
+	h, err := apiserver.New(apiserver.Config{Replica: n, Members: n.Members, Propagation: n.ServingNodes, Certificates: n.Certificates, Snapshots: n.Backups, KeyAccessLog: n.KeyAccessLog, Keyring: n.Keyring, DigestSigner: stubDigestSigner{}, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler), NodeID: "node-1",
 		Now: time.Now, Catalog: servertest.LoadCatalog(b), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), n.Keyring.DerivedKey, time.Now)})
 	if err != nil {
 		b.Fatal(err)
@@ -138,7 +134,7 @@ func (w *discardResponseWriter) WriteHeader(status int)      { w.status = status
 func (w *discardResponseWriter) Write(p []byte) (int, error) { return len(p), nil }
 
 // BenchmarkSignerRequest measures the handler of GET /v1/dkim/{domain} on a real node, including
-// the audit log and key usage but not HTTP or TLS.
+// the key access log but not HTTP or TLS.
 func BenchmarkSignerRequest(b *testing.B) {
 	h, secret, _ := newBenchHandler(b)
 	r, err := http.NewRequest("GET", benchKeyPath, nil)

@@ -11,8 +11,8 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
 )
 
@@ -31,18 +31,13 @@ const (
 	// maxEventsPerFeedPage limits the events examined for one reply. Most events do not affect
 	// signing keys.
 	maxEventsPerFeedPage = 20_000
-	// feedPath is below /v1/dkim, but is not part of the Vault-compatible API.
+	// These paths are below /v1/dkim, but are not part of the Vault-compatible API.
 	feedPath = "/v1/dkim/changes"
+	ackPath  = feedPath + "/ack"
 )
 
 // A keyFeedHandler serves the feed of changes to signing keys.
-type keyFeedHandler struct {
-	*request.ScanLimiter
-	replica  Replica
-	usage    KeyUsage
-	now      func() time.Time
-	shutdown <-chan struct{} // closed when the server stops
-}
+type keyFeedHandler struct{ *API }
 
 func (h *keyFeedHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
@@ -52,8 +47,16 @@ func (h *keyFeedHandler) Register(routes *request.Routes) {
 			"previous response. If nothing has changed, the node waits up to `wait` seconds and returns no items. Each item replaces the " +
 			"previous item for its From domain. Status 410 means that the changes since that cursor are no longer retained: start again " +
 			"without `after`. Items contain no private keys; fetch them from `GET /v1/dkim/{domain}`. If that response has different " +
-			"selectors than the item, the node is lagging: retry the request.",
+			"fingerprints than the item, the node is lagging: retry the request.",
 	}, request.AccessSigner, h.followChanges)
+	request.Register(routes, huma.Operation{
+		OperationID: "acknowledge-changes", Method: http.MethodPost, Path: ackPath, Tags: []string{"Signing"},
+		Summary: "Confirm that a tracked signer has loaded the keys in the feed",
+		Description: "Planned revocations wait until every tracked token has acknowledged the key's replacement. " +
+			"Before you copy any key, call this without a cursor to claim the token. Status 409 means that the " +
+			"token is not tracked, or belongs to another signer. For a token that is limited to a tenant, the " +
+			"request succeeds and has no effect.",
+	}, request.AccessSigner, h.acknowledge)
 }
 
 // A feedCursor is a client's position in the feed.
@@ -84,6 +87,24 @@ func (c feedCursor) String() string {
 		text += "." + c.scanKind + "." + c.nextDomainID.String()
 	}
 	return text
+}
+
+// lastCompleteSeq returns the last event of which a client at c has seen all effects, or 0 if it
+// has not finished the initial list.
+func (c feedCursor) lastCompleteSeq() uint64 {
+	switch {
+	case c.scanKind == scanKindNone:
+		return c.lastSeenSeq
+	case c.scanKind == scanKindEventDomains && c.lastSeenSeq > 0:
+		return c.lastSeenSeq - 1
+	}
+	return 0
+}
+
+// isIn reports whether c belongs to the history of st, and its event is still retained.
+func (c feedCursor) isIn(st state.State) bool {
+	current, known := cursorAfterEvent(st, c.lastSeenSeq)
+	return known && current.eventHashPrefix == c.eventHashPrefix
 }
 
 func parseFeedCursor(text string) (c feedCursor, ok bool) {
@@ -122,44 +143,79 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if syncedAt := clientSyncedAt(h.replica.State(), cursor, h.now().Unix()); syncedAt != 0 && req.Caller.Scope == accounts.ScopeSigner {
-		h.usage.RecordSignerRequest(req.Caller.Signer, syncedAt)
+	contact := cluster.SignerContact{Polls: in.Wait > 0}
+	if !req.Caller.IsTracked() {
+		contact.SyncedAt = h.Replica.State().SyncedAt(cursor.lastCompleteSeq(), h.Now().Unix())
 	}
+	h.recordContact(ctx, contact)
 	deadline := time.Now().Add(time.Duration(in.Wait) * time.Second)
 	for {
-		st := h.replica.State()
+		lease, p := h.newLease(ctx)
+		if p != nil {
+			return nil, p
+		}
+		st := req.State
 		f := newFeedPageBuilder(st, req.Caller, in.Limit)
 		if cursor, err = h.readPage(ctx, f, cursor); err != nil {
 			return nil, err
 		}
 		out := api.SigningChanges{Items: f.items, NextCursor: cursor.String(), StartsFullList: in.After == "", FullListComplete: cursor.scanKind != scanKindAllSigningDomains}
+		// A client with a backlog knows less than this node.
+		if now := h.Now().Unix(); out.FullListComplete {
+			lease.AgeSeconds = max(lease.AgeSeconds, now-st.SyncedAt(cursor.lastCompleteSeq(), now))
+		}
+		out.Lease = lease
 		readAt := time.Now()
 		if len(f.items) > 0 || out.StartsFullList || f.hasMore {
 			return &struct{ Body api.SigningChanges }{out}, nil
 		}
 		if !h.waitForChange(ctx, st.Index()+1, readAt.Add(minFeedReadInterval), deadline) {
+			out.Lease.AgeSeconds += int64(time.Since(readAt) / time.Second)
 			return &struct{ Body api.SigningChanges }{out}, nil
 		}
 	}
 }
 
-// clientSyncedAt returns the Unix time up to which a client at cursor c has seen all changes, or 0
-// if it has not finished the initial list.
-func clientSyncedAt(st state.State, c feedCursor, now int64) int64 {
-	if c.scanKind == scanKindAllSigningDomains {
-		return 0
+func (h *keyFeedHandler) acknowledge(ctx context.Context, in *struct{ Body api.Acknowledgment }) (*struct{}, error) {
+	caller := request.FromContext(ctx).Caller
+	token := caller.Token
+	switch {
+	case token != nil && token.Tenant != "":
+		return nil, nil
+	case !caller.IsTracked():
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "",
+			"the token is not tracked, so authd could revoke keys that this signer still uses; "+
+				"add one with: authd token add --scope signer --enforces-from --tracked")
+	case token.Signer != "" && token.Signer != in.Body.Signer:
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "signer",
+			"the token belongs to %s; each signer needs its own tracked token", token.Signer)
 	}
-	if missed, ok := st.AuditLog().Event(c.lastSeenSeq + 1); ok {
-		return missed.Time.Unix()
+	command := state.AcknowledgeChanges{Token: token.ID, Signer: in.Body.Signer}
+	if in.Body.Cursor != "" {
+		cursor, err := h.startCursor(ctx, in.Body.Cursor)
+		if err != nil {
+			return nil, err
+		}
+		command.Seq = cursor.lastCompleteSeq()
 	}
-	return now
+	st := h.Replica.State()
+	syncedAt := st.SyncedAt(command.Seq, h.Now().Unix())
+	// The log needs the cursor only if a retired key is waiting for it.
+	isAwaited := token.Cursor <= st.Watermarks().LastRetired && token.Cursor < st.KeyTimeAt(syncedAt)
+	if isAwaited || token.Signer == "" {
+		if _, err := h.Writer.Write(ctx, request.WaitParam{}, "", command); err != nil {
+			return nil, err
+		}
+	}
+	h.recordContact(ctx, cluster.SignerContact{SyncedAt: syncedAt})
+	return nil, nil
 }
 
 // readPage reads one page into f and returns the next cursor. A scan first waits for the scan
 // limiter, like every other long list.
 func (h *keyFeedHandler) readPage(ctx context.Context, f *feedPageBuilder, from feedCursor) (feedCursor, error) {
 	if from.scanKind != scanKindNone {
-		release, err := h.Acquire(ctx)
+		release, err := h.ScanLimiter.Acquire(ctx)
 		if err != nil {
 			return from, err
 		}
@@ -171,8 +227,14 @@ func (h *keyFeedHandler) readPage(ctx context.Context, f *feedPageBuilder, from 
 // startCursor returns the cursor from which a request continues. An empty after starts the initial
 // list.
 func (h *keyFeedHandler) startCursor(ctx context.Context, after string) (feedCursor, error) {
+	ctx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
+	defer cancel()
 	if after == "" {
-		st := h.replica.State()
+		// The list must not be older than what a tracked signer has acknowledged on another node.
+		if request.FromContext(ctx).Caller.IsTracked() && h.Replica.CatchUp(ctx) != nil {
+			return feedCursor{}, staleNodeError()
+		}
+		st := h.Replica.State()
 		head, _ := st.AuditLog().Head()
 		c, _ := cursorAfterEvent(st, head)
 		c.scanKind = scanKindAllSigningDomains
@@ -182,14 +244,15 @@ func (h *keyFeedHandler) startCursor(ctx context.Context, after string) (feedCur
 	if !ok {
 		return c, cursorExpiredError() // it may come from a node of another release
 	}
-	// The cursor may come from a node that is ahead of this one, so wait to catch up.
-	ctx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
-	defer cancel()
-	for st := h.replica.State(); ; st = h.replica.State() {
-		if head, _ := st.AuditLog().Head(); c.lastSeenSeq <= head || h.replica.WaitApplied(ctx, st.Index()+1) != nil {
-			return c, nil
-		}
+	// The cursor may come from a node that is ahead of this one. The client must not start over
+	// with older data then.
+	if !c.isIn(h.Replica.State()) && h.Replica.CatchUp(ctx) != nil {
+		return c, staleNodeError()
 	}
+	if !c.isIn(h.Replica.State()) {
+		return c, cursorExpiredError()
+	}
+	return c, nil
 }
 
 // waitForChange waits until index is applied and the time earliest has passed. It returns false if
@@ -202,7 +265,7 @@ func (h *keyFeedHandler) waitForChange(ctx context.Context, index uint64, earlie
 	defer cancel()
 	applied := make(chan bool, 1)
 	go func() {
-		err := h.replica.WaitApplied(ctx, index)
+		err := h.Replica.WaitApplied(ctx, index)
 		if err == nil {
 			select {
 			case <-time.After(time.Until(earliest)):
@@ -214,7 +277,7 @@ func (h *keyFeedHandler) waitForChange(ctx context.Context, index uint64, earlie
 	select {
 	case ok := <-applied:
 		return ok
-	case <-h.shutdown:
+	case <-h.Shutdown:
 		return false
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/audit"
 	"authd/internal/apiserver/request"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -49,7 +48,7 @@ func newFeedPageBuilder(st state.State, caller request.Identity, limit int) *fee
 
 // fillFromCursor fills the page starting at cursor c and returns the cursor of the next page.
 func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
-	if current, known := cursorAfterEvent(f.st, c.lastSeenSeq); !known || current.eventHashPrefix != c.eventHashPrefix {
+	if !c.isIn(f.st) {
 		return c, cursorExpiredError()
 	}
 	if c.scanKind != scanKindNone {
@@ -107,8 +106,8 @@ func (f *feedPageBuilder) affectsManyDomains(e *audit.Event) bool {
 // returns true for any type that is not listed here.
 func mayChangeSigning(eventType string) bool {
 	switch eventType {
-	case "domain.setup_link_added", "domain.setup_links_revoked", "domain.records_updated", "domain.sending_changed",
-		"key.published", "key.propagated", "key.deleted", "key.rotation_scheduled", "key.rotation_canceled", "key.dns_record_required":
+	case "domain.setup_link_added", "domain.setup_links_revoked", "domain.records_updated",
+		"key.published", "key.revoked", "key.rotation_scheduled":
 		return false
 	}
 	return true
@@ -247,10 +246,10 @@ func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
 		item.RegisteredDomain = item.signingDomain.PurchasedDomain.Host()
 	}
 	item.Selectors = f.appendSelectors(item.Selectors, item.signingDomain)
-	if len(item.Selectors) == 0 && len(item.signingDomain.Ring().SigningKeys()) > 0 {
+	if len(item.Selectors) == 0 {
 		item.NoKeyAction = api.NoKeyDeferMail
 	}
-	item.UsesImportedKey = signsWithImportedKey(item.signingDomain.Ring())
+	item.UsesImportedKey = signsWithImportedKey(item.signingDomain)
 	if cosigner := cosigningDomain(f.st, f.caller, item.signingDomain); cosigner != nil && len(item.Selectors) > 0 {
 		item.Selectors = f.appendSelectors(item.Selectors, cosigner)
 	}
@@ -272,16 +271,13 @@ func (f *feedPageBuilder) appendSelectors(list []api.SigningSelector, d *state.D
 	if !canUseAllSigningKeys(f.st, f.caller, d) {
 		return list
 	}
-	for _, k := range d.Ring().SigningKeys() {
-		list = append(list, signingSelector(d, k))
+	for _, k := range d.SigningKeys() {
+		list = append(list, api.SigningSelector{
+			Selector:    k.Selector,
+			Domain:      d.Name.Host(),
+			Algorithm:   k.Key.Algorithm().String(),
+			Fingerprint: k.Key.Fingerprint(),
+		})
 	}
 	return list
-}
-
-func signingSelector(d *state.Domain, k keys.Key) api.SigningSelector {
-	algorithm := "rsa"
-	if k.Algorithm == keys.Ed25519 {
-		algorithm = "ed25519"
-	}
-	return api.SigningSelector{Selector: d.Selector(k), Domain: d.Name.Host(), Algorithm: algorithm, Checksum: api.KeyChecksum(publicKeyTag(k.Payload))}
 }

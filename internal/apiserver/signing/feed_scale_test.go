@@ -80,7 +80,8 @@ func TestFeedWithManyDomains(t *testing.T) {
 // addManyDomains adds the given number of signing domains, which all share one key.
 func addManyDomains(env *testEnv, domains int) {
 	env.Helper()
-	active, _, err := env.GenerateInitialKeys(env.Context(), fairqueue.Flow{Bucket: "acme"}, state.ID{}, keys.UniqueSelectors, []keys.Algorithm{keys.RSA2048})
+	algorithms := []keys.Algorithm{keys.RSA2048}
+	active, err := env.GenerateKeys(env.Context(), fairqueue.Flow{Bucket: "acme"}, state.ID{}, algorithms, false)
 	if err != nil {
 		env.Fatal(err)
 	}
@@ -90,7 +91,7 @@ func addManyDomains(env *testEnv, domains int) {
 		for n := begin; n < min(begin+batch, domains); n++ {
 			id := state.ID{0: 0xff, 1: byte(n), 2: byte(n >> 8), 3: byte(n >> 16)} // generated IDs are lower
 			registered := fmt.Sprintf("customer-%d.example.", n)
-			commands = append(commands, state.AddDomain{ID: id, Name: servertest.MustName("send." + registered), RegisteredDomain: servertest.MustName(registered), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", ActiveKeys: active})
+			commands = append(commands, state.AddDomain{ID: id, Name: servertest.MustName("send." + registered), RegisteredDomain: servertest.MustName(registered), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", Keys: active})
 		}
 		results, _, err := env.Propose(env.Context(), cluster.Actor{ID: "test"}, commands...)
 		if err != nil || results[0].Rejection != nil {

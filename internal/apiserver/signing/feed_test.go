@@ -15,6 +15,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/signing"
 )
@@ -118,15 +119,13 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 	f.wantSignedNames("tenant suspended", otherDomainFeedEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
 	f.wantSignedNames("tenant resumed", otherDomainFeedEntry, "news.third.example: news.third.example", customerDomainFeedEntry)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example","dkim":{"algorithms":["rsa2048"],"rotation_period":"2160h"}}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example"}`)
 	f.wantSignedNames("cosigning enabled", otherDomainFeedEntry, "news.third.example: news.third.example mail.other.example", customerDomainFeedEntry+" mail.other.example")
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/news.third.example", "")
 	f.wantSignedNames("domain deleted", otherDomainFeedEntry, customerDomainFeedEntry+" mail.other.example")
 
 	old := f.keysByTenantAndFrom[" send.customer.example"].Selectors[0].Selector
-	env.ConfirmStandbys(acme.ID)
-	env.AdvanceTime(24 * time.Hour)
-	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+acme.ID+"/rotate", "{}")
+	env.rotate(acme)
 	f.catchUp()
 	current := f.keysByTenantAndFrom[" send.customer.example"].Selectors[0].Selector
 	if doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")); current == old || doc.Data.Selector != current {
@@ -140,12 +139,12 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example","dkim":{"algorithms":["rsa2048"],"rotation_period":"2160h"}}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example"}`)
 	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
 	f.catchUp()
 	env.SetDNSVerification(true)
 	claim := env.AddDomain("acme", "mail.other.example", api.ModeCNAME)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+claim.ID, `{"labels":{"a":"b"}}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+claim.ID, `{"pool":"both"}`)
 	if page := f.read(1000); strings.Contains(page.NextCursor, signing.ScanEventDomains) {
 		t.Errorf("page after changing another tenant's claim = %+v, want no scan", page)
 	}
@@ -160,24 +159,16 @@ func TestFeedListsDomainUnderParentNameItSignsFor(t *testing.T) {
 	d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
 	f.wantSignedNames("unverified")
-	observe := func(status state.RecordStatus, otherTenant bool) {
-		t.Helper()
-		id, err := state.ParseID(d.ID)
-		if err != nil {
-			t.Fatal(err)
-		}
-		check := state.RecordDNSCheck{ID: id, Records: []state.ObservedRecord{{Status: status, ProvesOwnership: status == state.StatusFound}}, SigningScopeLabelCount: 2, PointsToOtherTenant: otherTenant}
-		if results, _, err := env.Propose(context.Background(), cluster.Actor{ID: "test"}, check); err != nil || results[0].Rejection != nil {
-			t.Fatalf("Propose(RecordDNSCheck) = %+v, %v, want success", results, err)
-		}
-	}
-	observe(state.StatusFound, false)
+	env.ObserveAllRecords(d.Name, "acme")
+	env.RunKeyJobs()
 	f.wantSignedNames("verified", customerDomainFeedEntry)
 	if _, above := f.keysByTenantAndFrom[" customer.example"]; !above || len(f.keysByTenantAndFrom) != 2 {
 		t.Errorf("verified: known names = %+v, want the domain and its parent", f.keysByTenantAndFrom)
 	}
-	observe(state.StatusMissing, false)
-	observe(state.StatusMissing, true)
+	env.ObserveRecords(d, health.Bad, health.Bad)
+	env.AdvanceTime(4 * day)
+	env.ObserveRecords(d, health.Bad, health.Bad)
+	env.RunKeyJobs()
 	f.wantSignedNames("lost")
 	f.checkKeylessActions("lost", map[string]string{"send.customer.example": "defer", "customer.example": "defer"})
 }
@@ -244,12 +235,14 @@ func TestFeedRespectsTokenLimits(t *testing.T) {
 	globex.wantSignedNames("another tenant", otherDomainFeedEntry)
 	bulk.wantSignedNames("another pool")
 
+	env.RunKeyJobs()
+	env.AdvanceTime(2 * time.Hour) // the transfer needs a standby
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/mail.other.example", `{"pool":"both"}`)
 	if page := acme.read(10); len(page.Items) > 0 {
 		t.Errorf("acme's page has another tenant's items %+v, want none", page.Items)
 	}
 	bulk.wantSignedNames("domain moved into the pool", otherDomainFeedEntry)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
+	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"globex"}`)
 	all.wantSignedNames("transferred", "globex "+otherDomainFeedEntry, "globex "+customerDomainFeedEntry)
 	acme.wantSignedNames("transferred out")
 	globex.wantSignedNames("transferred in", otherDomainFeedEntry, customerDomainFeedEntry)
@@ -269,20 +262,6 @@ func TestFeedLongPollWaitsForChange(t *testing.T) {
 	time.AfterFunc(10*time.Millisecond, env.Handler.EndLongPolls)
 	if resp := f.get(f.cursor, "wait=20"); resp.Code != http.StatusOK {
 		t.Errorf("long poll during shutdown = %d %s, want 200", resp.Code, resp.Body)
-	}
-}
-
-func TestLaggingSignerIsSyncedUpToFirstMissedEvent(t *testing.T) {
-	env := newTestEnv(t)
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
-	f.catchUp()
-	env.AddDelegatedDomain("acme", "send.customer.example")
-	want := []int64{env.State().Time()}
-	env.SetTime(time.Unix(want[0], 0).Add(time.Hour))
-	clear(env.SyncedAtBySigner)
-	f.read(1)
-	if got := slices.Collect(maps.Values(env.SyncedAtBySigner)); !slices.Equal(got, want) {
-		t.Errorf("signer has seen the changes up to %v, want %v", got, want)
 	}
 }
 

@@ -24,22 +24,19 @@ func (env *testEnv) addDomainWithImportedKey(tenant, domain, pool string, key in
 
 // canUseKey reports whether any route lets caller obtain the key of the signing domain (d=), or a
 // signature made with it, for mail whose From: domain is from.
-func (env *testEnv) canUseKey(caller, tenant, from, domain, selector string) bool {
+func (env *testEnv) canUseKey(caller, tenant, from, domain, fingerprint string) bool {
 	env.Helper()
-	for _, path := range []string{"/v1/dkim/" + from, "/v1/tenants/" + tenant + "/dkim/" + from} {
+	for _, path := range []string{"/v1/dkim/" + from, "/v1/dkim/" + from + "?tenant=" + tenant} {
 		if resp := env.DoAs(caller, "GET", path, ""); resp.Code == http.StatusOK {
 			for _, k := range servertest.Decode[api.VaultSigningReply](env, resp).Data.Selectors {
-				if k.Domain == domain && k.Selector == selector && k.PrivateKey != "" {
+				if k.Domain == domain && k.Fingerprint == fingerprint && k.PrivateKey != "" {
 					return true
 				}
 			}
 		}
 	}
-	if from == domain && strings.Contains(env.DoAs(caller, "GET", "/v1/dkim/"+from+"/"+selector, "").Body.String(), "PRIVATE KEY") {
-		return true
-	}
 	digest := sha256.Sum256([]byte("a message"))
-	in := api.SignRequest{Tenant: tenant, FromDomain: from, SigningDomain: domain, Selector: selector, Digest: digest[:]}
+	in := api.SignRequest{Tenant: tenant, FromDomain: from, SigningDomain: domain, Fingerprint: fingerprint, Digest: digest[:]}
 	return env.DoAs(caller, "POST", "/v1/signatures", servertest.MustJSON(env.T, in)).Code == http.StatusOK
 }
 
@@ -54,17 +51,17 @@ func TestKeyAccessByTokenScope(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"mail.platform.example"}`)
 	env.addDomainWithImportedKey("acme", "send.imported.example", "default", 0)
 
-	selector := func(name string) string {
+	fingerprint := func(name string) string {
 		d := env.DomainByName(name)
-		return d.Selector(d.Ring().SigningKeys()[0])
+		return d.SigningKeys()[0].Key.Fingerprint()
 	}
 	uses := []struct{ name, tenant, from, domain string }{
-		{"own", "acme", own.Domain, own.Domain},
-		{"other", "globex", other.Domain, other.Domain},
-		{"platform", "acme", own.Domain, platform.Domain},
+		{"own", "acme", own.Name, own.Name},
+		{"other", "globex", other.Name, other.Name},
+		{"platform", "acme", own.Name, platform.Name},
 		{"imported", "acme", "send.imported.example", "send.imported.example"},
 	}
-	if d := env.DomainByName(own.Domain); env.State().CanUseKey(nil, d, &d.Ring().SigningKeys()[0]) {
+	if d := env.DomainByName(own.Name); env.State().CanUseKey(nil, d, d.SigningKeys()[0].Key) {
 		t.Error("CanUseKey(nil) = true, want false")
 	}
 	const signer = accounts.ScopeSigner
@@ -90,11 +87,11 @@ func TestKeyAccessByTokenScope(t *testing.T) {
 			for _, u := range uses {
 				desc := fmt.Sprintf("scope %s, tenant %q, pools %v, keys on nodes %v: the %s key", token.Scope, token.Tenant, token.Pools, remote, u.name)
 				want := strings.Contains(c.want, u.name)
-				if got := env.canUseKey("caller", u.tenant, u.from, u.domain, selector(u.domain)); got != want {
+				if got := env.canUseKey("caller", u.tenant, u.from, u.domain, fingerprint(u.domain)); got != want {
 					t.Errorf("%s: usable through the API = %v, want %v", desc, got, want)
 				}
 				d := env.DomainByName(u.domain)
-				if got := env.State().CanUseKey(&token, d, &d.Ring().SigningKeys()[0]); got != want {
+				if got := env.State().CanUseKey(&token, d, d.SigningKeys()[0].Key); got != want {
 					t.Errorf("%s: CanUseKey = %v, want %v", desc, got, want)
 				}
 			}
@@ -112,7 +109,7 @@ func TestWithheldImportedKeyHasReason(t *testing.T) {
 		t.Errorf("feed item = %+v, want imported, delayed and without selectors", item)
 	}
 	doc := env.GetSigningKeys("signer", "/v1/dkim/"+domain)
-	if !doc.UsesImportedKey || len(doc.Selectors) > 0 || !strings.Contains(doc.NoKeyReason, "authd rotate "+domain) {
+	if !doc.UsesImportedKey || len(doc.Selectors) > 0 || !strings.Contains(doc.NoKeyReason, "authd domain rotate "+domain) {
 		t.Errorf("document = %+v, want no keys and the remedy", doc)
 	}
 }
@@ -136,8 +133,8 @@ func TestCosigningNeverExposesAnotherTenantsKey(t *testing.T) {
 	token := accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true, Pools: []string{"default"}}
 	env.TokensByScope["caller"] = env.AddToken(token)
 	d := env.DomainByName(name)
-	k := d.Ring().SigningKeys()[0]
-	if env.canUseKey("caller", "acme", from, name, d.Selector(k)) || env.State().CanUseKey(&token, d, &k) {
+	k := d.SigningKeys()[0].Key
+	if env.canUseKey("caller", "acme", from, name, k.Fingerprint()) || env.State().CanUseKey(&token, d, k) {
 		t.Errorf("a token for the pool default can use the key of %s of the tenant %s", name, d.Tenant)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/keys"
@@ -25,7 +26,7 @@ const (
 // key takes 0.9 ms, because an RSA key is fully validated. A mail server requests its key every
 // minute, but the key changes only every few months.
 //
-// Entries are indexed by the sealed key and the domain and key ID for which it was sealed. A key
+// Entries are indexed by the sealed key and the domain for which it was sealed. A key
 // that was revoked, replaced or resealed is therefore never looked up again, and neither is the key
 // of a domain that has stopped signing. Such a key is dropped within ten minutes, although Go
 // cannot wipe its memory.
@@ -42,7 +43,7 @@ type keyCache struct {
 	stateGeneration uint64
 }
 
-// A replyCacheKey identifies a key request by its token ID, the tenant in its path, and the From:
+// A replyCacheKey identifies a key request by its token ID, its tenant, and the From:
 // domain.
 type replyCacheKey struct{ tokenID, tenant, fromDomain string }
 
@@ -51,21 +52,13 @@ type cachedReply struct {
 	stateGeneration uint64 // identifies the state from which doc was built
 	doc             api.SigningDocument
 	body            []byte
-	keys            []keyRef
+	keys            []auditlog.KeyRead
 }
 
-// A keyRef identifies a private key in the audit and usage records.
-type keyRef struct {
-	domainID                           state.ID
-	domainIDText, domainName, selector string // domainIDText is the domain's ID as text
-	keyID                              uint32
-}
-
-// A sealedKeyID identifies a cached key by its ciphertext and the domain and key ID for which it
+// A sealedKeyID identifies a cached key by its ciphertext and the domain for which it
 // was sealed.
 type sealedKeyID struct {
 	domain     state.ID
-	keyID      uint32
 	ciphertext string
 }
 
@@ -79,10 +72,10 @@ func newKeyCache() *keyCache {
 }
 
 // get returns the decrypted form of k, a key of domain id, if it is cached.
-func (c *keyCache) get(id state.ID, k *keys.Key) (decryptedKey, bool) {
+func (c *keyCache) get(id state.ID, k keys.Key) (decryptedKey, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	entry, ok := c.keys[sealedKeyID{id, k.ID, string(k.SealedPrivateKey)}]
+	entry, ok := c.keys[sealedKeyID{id, string(k.SealedPrivateKey)}]
 	if !ok {
 		return decryptedKey{}, false
 	}
@@ -91,7 +84,7 @@ func (c *keyCache) get(id state.ID, k *keys.Key) (decryptedKey, bool) {
 }
 
 // put caches the decrypted form of k. If the cache is full, it evicts an arbitrary key.
-func (c *keyCache) put(id state.ID, k *keys.Key, r decryptedKey) {
+func (c *keyCache) put(id state.ID, k keys.Key, r decryptedKey) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.keys) >= maxCachedKeys {
@@ -100,7 +93,7 @@ func (c *keyCache) put(id state.ID, k *keys.Key, r decryptedKey) {
 			break
 		}
 	}
-	c.keys[sealedKeyID{id, k.ID, string(k.SealedPrivateKey)}] = &keyCacheEntry{decryptedKey: r, usedSinceSweep: true}
+	c.keys[sealedKeyID{id, string(k.SealedPrivateKey)}] = &keyCacheEntry{decryptedKey: r, usedSinceSweep: true}
 	if !c.sweepScheduled {
 		c.sweepScheduled = true
 		time.AfterFunc(cacheSweepInterval, c.sweep)
@@ -129,7 +122,7 @@ func (c *keyCache) generationOf(st state.State) uint64 {
 
 // putReply caches and returns the reply to q. Encoding keys as JSON dominates the cost of a
 // request, so it reuses the previous encoding if the document is unchanged.
-func (c *keyCache) putReply(st state.State, q replyCacheKey, doc *api.SigningDocument, delivered []keyRef) *cachedReply {
+func (c *keyCache) putReply(st state.State, q replyCacheKey, doc *api.SigningDocument, delivered []auditlog.KeyRead) *cachedReply {
 	reply := &cachedReply{doc: *doc, keys: delivered}
 	c.mu.Lock()
 	old := c.replies[q]

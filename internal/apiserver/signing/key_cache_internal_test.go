@@ -14,21 +14,20 @@ import (
 func TestKeyCacheMatchesDomainIDAndCiphertext(t *testing.T) {
 	cache := newKeyCache()
 	id := state.ID{1}
-	k := keys.Key{ID: 1, SealedPrivateKey: []byte("sealed")}
-	cache.put(id, &k, decryptedKey{PEM: "key"})
-	if got, ok := cache.get(id, &k); !ok || got.PEM != "key" {
+	k := keys.Key{SealedPrivateKey: []byte("sealed")}
+	cache.put(id, k, decryptedKey{PEM: "key"})
+	if got, ok := cache.get(id, k); !ok || got.PEM != "key" {
 		t.Fatalf("get() after put: found = %t, want the stored key", ok)
 	}
 	for name, other := range map[string]struct {
 		id  state.ID
 		key keys.Key
 	}{
-		"another domain":            {state.ID{2}, k},
-		"another key of the domain": {id, keys.Key{ID: 2, SealedPrivateKey: k.SealedPrivateKey}},
-		"resealed":                  {id, keys.Key{ID: 1, SealedPrivateKey: []byte("resealed")}},
-		"revoked":                   {id, keys.Key{ID: 1}},
+		"another domain": {state.ID{2}, k},
+		"resealed":       {id, keys.Key{SealedPrivateKey: []byte("resealed")}},
+		"revoked":        {id, keys.Key{}},
 	} {
-		if _, ok := cache.get(other.id, &other.key); ok {
+		if _, ok := cache.get(other.id, other.key); ok {
 			t.Errorf("%s: get() found the key, want a miss", name)
 		}
 	}
@@ -37,14 +36,14 @@ func TestKeyCacheMatchesDomainIDAndCiphertext(t *testing.T) {
 func TestKeyCacheEvictsAndSweeps(t *testing.T) {
 	cache := newKeyCache()
 	for i := range maxCachedKeys + 10 {
-		cache.put(state.ID{}, &keys.Key{ID: uint32(i + 1), SealedPrivateKey: []byte(strconv.Itoa(i))}, decryptedKey{})
+		cache.put(state.ID{}, keys.Key{SealedPrivateKey: []byte(strconv.Itoa(i))}, decryptedKey{})
 	}
 	if len(cache.keys) != maxCachedKeys {
 		t.Errorf("cache holds %d keys, want %d", len(cache.keys), maxCachedKeys)
 	}
 	cache.sweep()
-	last := keys.Key{ID: maxCachedKeys + 10, SealedPrivateKey: []byte(strconv.Itoa(maxCachedKeys + 9))}
-	cache.get(state.ID{}, &last)
+	last := keys.Key{SealedPrivateKey: []byte(strconv.Itoa(maxCachedKeys + 9))}
+	cache.get(state.ID{}, last)
 	cache.sweep()
 	if len(cache.keys) != 1 {
 		t.Errorf("cache holds %d keys after a sweep in which one was used, want 1", len(cache.keys))

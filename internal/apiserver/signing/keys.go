@@ -1,13 +1,10 @@
 package signing
 
 import (
-	"crypto/rsa"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"slices"
-	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -22,20 +19,14 @@ import (
 // A keyRequest is a request whose reply contains private keys.
 type keyRequest struct {
 	*request.Request
-	deliveredKeys  []keyRef // the private keys in the reply
-	hasWithheldKey bool     // a key that belongs in the reply was left out
+	deliveredKeys  []auditlog.KeyRead // the private keys in the reply
+	hasWithheldKey bool               // a key that belongs in the reply was left out
 }
 
 // A keyHandler serves the current signing keys to mail servers.
 type keyHandler struct {
-	replica       Replica
-	recordKeyRead func(auditlog.KeyRead) error
-	decrypt       func(*state.Domain, keys.Key) (*keys.Pair, error)
-	usage         KeyUsage
-	checkUpToDate func() error
-	cache         *keyCache
-	now           func() time.Time
-	logger        *slog.Logger
+	*API
+	cache *keyCache
 }
 
 func (h *keyHandler) Register(routes *request.Routes) {
@@ -50,25 +41,21 @@ func (h *keyHandler) Register(routes *request.Routes) {
 		OperationID: "get-signing-keys", Method: http.MethodGet, Path: "/v1/dkim/{domain}", Tags: []string{"Signing"},
 		Summary: "Get the current signing keys for a From domain (HashiCorp Vault KV version 1)",
 		Description: "Any node responds from its local state, even without a quorum. The customer's DNS determines the signing domain. The token " +
-			"must identify the sender (see `tenant` and `enforces_from` in `POST /v1/tokens`); otherwise, use `GET " +
-			"/v1/tenants/{tenant}/dkim/{domain}`. Reject a message only if the status is 404 and the error begins with `" + api.CodeNoSigningDomain + "`, which means that signing for this name is not permitted. Defer the message after any other response without keys, or if " +
+			"must identify the sender (see `tenant` and `enforces_from` in `POST /v1/tokens`); otherwise, set " +
+			"`tenant`. Reject a message only if the status is 404 and the error begins with `" + api.CodeNoSigningDomain + "`, which means that signing for this name is not permitted. Defer the message after any other response without keys, or if " +
 			"there is no response: the customer's records may not be published yet, or a setting may be wrong. The token may also be sent " +
 			"in the `X-Vault-Token` header.",
+		Parameters: []*huma.Param{{
+			Name: "tenant", In: "query", Description: "ID of the sending tenant.",
+			Schema: &huma.Schema{Type: huma.TypeString},
+		}},
 		Responses: responses,
-	}, request.AccessSigner, func(w http.ResponseWriter, r *http.Request) { h.serveKeys(w, r, r.PathValue("domain"), "") })
-	routes.RegisterRaw(huma.Operation{
-		OperationID: "get-tenant-signing-keys", Method: http.MethodGet, Path: "/v1/tenants/{tenant}/dkim/{domain}", Tags: []string{"Signing"},
-		Summary:     "Get the current signing keys for a tenant's From domain (HashiCorp Vault KV version 1)",
-		Description: "Equivalent to `GET /v1/dkim/{domain}`, except that the path identifies the sending tenant.",
-		Responses:   responses,
-	}, request.AccessSigner, func(w http.ResponseWriter, r *http.Request) { h.serveKeys(w, r, r.PathValue("domain"), "") })
-	h.registerVault(routes)
+	}, request.AccessSigner, h.serveKeys)
 }
 
 // resolveSender returns the sender whose domains may sign for r. If r identifies no permitted
 // sender, it writes an error response and returns false.
-func (h *keyHandler) resolveSender(w http.ResponseWriter, r *http.Request) (s state.DomainFilter, ok bool) {
-	tenant := r.PathValue("tenant")
+func resolveSender(w http.ResponseWriter, r *http.Request, tenant string) (s state.DomainFilter, ok bool) {
 	if s, ok = request.FromContext(r.Context()).Caller.SenderFor(tenant); !ok && tenant != "" {
 		api.WriteVaultErrors(w, http.StatusNotFound) // do not reveal that other tenants exist
 	} else if !ok {
@@ -79,7 +66,9 @@ func (h *keyHandler) resolveSender(w http.ResponseWriter, r *http.Request) (s st
 
 // noSenderDetail is the error message for a request that does not identify the sending tenant.
 const noSenderDetail = api.CodeSendingTenantRequired + ": the request does not identify the sending tenant, so one tenant's mail could be signed with another's key; " +
-	"use /v1/tenants/TENANT/dkim/DOMAIN, or a signer token that is limited to one tenant. If your mail servers restrict each tenant to its own From domains, add the token with authd token add --enforces-from"
+	"add ?tenant=TENANT (at the agent: /v1/tenants/TENANT/dkim/DOMAIN), " +
+	"or use a signer token that is limited to one tenant. If your mail servers restrict each tenant to its own " +
+	"From domains, add the token with authd token add --enforces-from"
 
 // reasonAwaitingRecords explains why the signing document of an unverified domain has no keys.
 const reasonAwaitingRecords = "the domain's records are missing from the customer's DNS"
@@ -87,12 +76,12 @@ const reasonAwaitingRecords = "the domain's records are missing from the custome
 // writeNoSigningDomain replies that no domain signs for the requested name, which allows the mail
 // server to reject the message. A node that may be missing recent domains replies 503 instead.
 func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, unsigned state.UnsignedReason) {
-	if err := h.checkUpToDate(); err != nil {
+	if err := h.CheckUpToDate(); err != nil {
 		w.Header().Set("Retry-After", "5")
 		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node's data may be out of date; retry on another node. "+err.Error())
 		return
 	}
-	if _, hasZone := h.replica.State().PlatformConfig().FirstZone(); !hasZone {
+	if _, hasZone := h.Replica.State().PlatformConfig().FirstZone(); !hasZone {
 		w.Header().Set("Retry-After", "5")
 		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "the cluster has no data yet; a backup restore may be in progress")
 		return
@@ -116,8 +105,7 @@ func setBounceAndTrackingHosts(out *api.SigningDocument, d *state.Domain) {
 // alignment.
 func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocument, d *state.Domain) error {
 	out.Domain = d.Name.Host()
-	ring := d.Ring()
-	if err := h.addSigningKeys(req, out, d, ring); err != nil {
+	if err := h.addSigningKeys(req, out, d); err != nil {
 		return err
 	}
 	if len(out.Selectors) == 0 && out.NoKeyReason == "" {
@@ -125,9 +113,8 @@ func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocume
 	}
 	h.addCosigningKeys(req, out, d)
 	setBounceAndTrackingHosts(out, d)
-	out.UsesImportedKey = signsWithImportedKey(ring)
-	out.CacheSeconds = int64(req.State.RotationPolicy(d).SignerCacheTTL.Seconds())
-	out.Unverifiable = !d.SignaturesVerifiableAt(ring, request.ClusterTime(req.State, h.now()))
+	out.UsesImportedKey = signsWithImportedKey(d)
+	out.Unverifiable = !d.SignaturesVerifiable()
 	return nil
 }
 
@@ -138,7 +125,7 @@ func (h *keyHandler) addCosigningKeys(req *keyRequest, out *api.SigningDocument,
 	if cosigner == nil || len(out.Selectors) == 0 {
 		return
 	}
-	for _, k := range cosigner.Ring().SigningKeys() {
+	for _, k := range cosigner.SigningKeys() {
 		if key, err := h.deliverKey(req, cosigner, k); err == nil {
 			// A missing cosignature must not block the customer's signature, so errors are ignored.
 			// deliverKey logs them.
@@ -147,15 +134,15 @@ func (h *keyHandler) addCosigningKeys(req *keyRequest, out *api.SigningDocument,
 	}
 }
 
-// addSigningKeys adds the signing keys in ring to out. It returns an error if there are keys but
+// addSigningKeys adds the signing keys of d to out. It returns an error if there are keys but
 // none can be delivered.
 //
 // If the token may not use one of them, addSigningKeys adds none and sets the reason. Otherwise a
 // domain with an imported RSA key would sign only with Ed25519, which most receivers ignore.
-func (h *keyHandler) addSigningKeys(req *keyRequest, out *api.SigningDocument, d *state.Domain, ring keys.Ring) error {
-	signing := ring.SigningKeys()
-	for i := range signing {
-		if _, err := h.authorizeAndDecrypt(req.Request, d, &signing[i]); errors.Is(err, errKeyDenied) {
+func (h *keyHandler) addSigningKeys(req *keyRequest, out *api.SigningDocument, d *state.Domain) error {
+	signing := d.SigningKeys()
+	for _, k := range signing {
+		if _, err := h.authorizeAndDecrypt(req.Request, d, k); errors.Is(err, errKeyDenied) {
 			req.hasWithheldKey = true
 			out.NoKeyReason = err.Error()
 			return nil
@@ -190,35 +177,35 @@ type decryptedKey struct {
 var errKeyDenied = errors.New("this token is not allowed to use key")
 
 // keyDeniedError returns the reason and the remedy for a token that may not use k.
-func keyDeniedError(d *state.Domain, k *keys.Key) error {
-	if !k.Imported {
-		return fmt.Errorf("%w %s of %s", errKeyDenied, d.Selector(*k), d.Name.Host())
+func keyDeniedError(d *state.Domain, k keys.Slot) error {
+	if !k.Key.Imported {
+		return fmt.Errorf("%w %s of %s", errKeyDenied, k.Selector, d.Name.Host())
 	}
 	return fmt.Errorf("%w %s of %s: the key was imported and may be shared with other domains, but the token is limited to a tenant or to pools. "+
-		"Replace the key (authd rotate %[3]s), or use a signer token without such a limit", errKeyDenied, d.Selector(*k), d.Name.Host())
+		"Replace the key (authd domain rotate %[3]s), or use a signer token without such a limit", errKeyDenied, k.Selector, d.Name.Host())
 }
 
 // canUseAllSigningKeys reports whether caller may use every current signing key of d. It only
 // filters lists; [keyHandler.authorizeAndDecrypt] enforces the policy.
 func canUseAllSigningKeys(st state.State, caller request.Identity, d *state.Domain) bool {
-	return !slices.ContainsFunc(d.Ring().SigningKeys(), func(k keys.Key) bool { return !caller.CanUseKey(st, d, &k) })
+	return !slices.ContainsFunc(d.SigningKeys(), func(k keys.Slot) bool { return !caller.CanUseKey(st, d, k.Key) })
 }
 
-// signsWithImportedKey reports whether any current signing key in ring was imported.
-func signsWithImportedKey(ring keys.Ring) bool {
-	return slices.ContainsFunc(ring.SigningKeys(), func(k keys.Key) bool { return k.Imported })
+// signsWithImportedKey reports whether any current signing key of d was imported.
+func signsWithImportedKey(d *state.Domain) bool {
+	return slices.ContainsFunc(d.SigningKeys(), func(k keys.Slot) bool { return k.Key.Imported })
 }
 
 // deliverKey decrypts k for the caller of req and records the delivery. A caller that signs
 // remotely gets the key without its private part.
-func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Key) (key decryptedKey, err error) {
+func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Slot) (key decryptedKey, err error) {
 	defer func() { req.hasWithheldKey = req.hasWithheldKey || err != nil }()
-	key, err = h.authorizeAndDecrypt(req.Request, d, &k)
+	key, err = h.authorizeAndDecrypt(req.Request, d, k)
 	if errors.Is(err, errKeyDenied) {
 		return decryptedKey{}, err
 	}
 	if err != nil {
-		h.logger.Error("cannot decrypt signing key", "domain", d.Name.String(), "selector", k.Selector, "error", err)
+		h.Writer.Logger.Error("cannot decrypt signing key", "domain", d.Name.String(), "selector", k.Selector, "error", err)
 		return decryptedKey{}, err
 	}
 	if req.Caller.SignsRemotely() {
@@ -226,7 +213,12 @@ func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Key) (k
 		key.PrivateKey, key.PEM = "", ""
 		return key, nil
 	}
-	ref := keyRef{domainID: d.ID, domainIDText: d.ID.String(), domainName: d.Name.String(), selector: d.Selector(k), keyID: k.ID}
+	ref := auditlog.KeyRead{
+		DomainID:    d.ID.String(),
+		Domain:      d.Name.String(),
+		Selector:    k.Selector,
+		Fingerprint: key.Fingerprint,
+	}
 	if err = h.recordDelivery(req.Request, ref); err != nil {
 		return decryptedKey{}, err
 	}
@@ -236,51 +228,50 @@ func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Key) (k
 
 // recordDelivery records that the caller of req receives the key k. It must succeed before any
 // private key leaves the node.
-func (h *keyHandler) recordDelivery(req *request.Request, k keyRef) error {
-	err := h.recordKeyRead(auditlog.KeyRead{
-		TokenID: req.Caller.ID, ClientAddress: req.Caller.ClientAddr, DomainID: k.domainIDText, Domain: k.domainName, Selector: k.selector, KeyID: k.keyID,
-	})
+func (h *keyHandler) recordDelivery(req *request.Request, k auditlog.KeyRead) error {
+	k.TokenID = req.Caller.ID
+	k.ClientAddress = req.Caller.ClientAddr
+	err := h.RecordKeyRead(k)
 	if err != nil {
-		h.logger.Error("withheld signing key: cannot record the access", "domain", k.domainName, "selector", k.selector, "error", err)
-		return err
+		h.Writer.Logger.Error("withheld signing key: cannot record the access",
+			"domain", k.Domain, "selector", k.Selector, "error", err)
 	}
-	h.usage.RecordDelivery(k.domainID, k.keyID, req.Caller.Signer)
-	return nil
+	return err
 }
 
 // authorizeAndDecrypt decrypts k, a key of d, if the caller of req may use it. It is the only place
 // that decrypts a key, whether for export or for a signature on this node.
-func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, k *keys.Key) (decryptedKey, error) {
-	if !req.Caller.CanUseKey(req.State, d, k) {
+func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, k keys.Slot) (decryptedKey, error) {
+	if !req.Caller.CanUseKey(req.State, d, k.Key) {
 		return decryptedKey{}, keyDeniedError(d, k)
 	}
-	if key, ok := h.cache.get(d.ID, k); ok {
+	if key, ok := h.cache.get(d.ID, k.Key); ok {
 		return key, nil
 	}
-	pair, err := h.decrypt(d, *k)
+	pair, err := h.OpenKey(d, k.Key)
 	if err != nil {
 		return decryptedKey{}, err
 	}
 	pem := api.SecretString(pair.PKCS8())
-	key := api.SigningKey{Selector: d.Selector(*k), Domain: d.Name.Host(), PrivateKey: pem, Algorithm: "rsa", PublicKey: publicKeyTag(k.Payload)}
-	if k.Algorithm == keys.Ed25519 {
+	key := api.SigningKey{
+		Selector:    k.Selector,
+		Domain:      d.Name.Host(),
+		PrivateKey:  pem,
+		Algorithm:   k.Key.Algorithm().String(),
+		Bits:        k.Key.Bits(),
+		PublicKey:   publicKeyTag(k.Key.Payload),
+		Fingerprint: k.Key.Fingerprint(),
+	}
+	if k.Key.Algorithm() == keys.Ed25519 {
 		key.PrivateKey = api.SecretString(pair.SeedBase64())
-		key.Algorithm = "ed25519"
-		key.Bits = 256
-	} else if public, ok := pair.Signer().Public().(*rsa.PublicKey); ok {
-		key.Bits = public.N.BitLen()
 	}
 	out := decryptedKey{key, pem}
-	h.cache.put(d.ID, k, out)
+	h.cache.put(d.ID, k.Key, out)
 	return out, nil
 }
 
 // writeKeyError writes the response for a domain that has keys, none of which could be delivered.
 func (h *keyHandler) writeKeyError(w http.ResponseWriter, err error) {
-	if errors.Is(err, errKeyDenied) {
-		api.WriteVaultErrors(w, http.StatusForbidden, err.Error())
-		return
-	}
 	if errors.Is(err, auditlog.ErrKeyReadNotRecorded) {
 		w.Header().Set("Retry-After", "5")
 		api.WriteVaultErrors(w, http.StatusServiceUnavailable,

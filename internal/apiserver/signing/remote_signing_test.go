@@ -27,7 +27,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	signerToken := env.TokensByScope["signer"]
 	env.TokensByScope["keyless"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true})
 	env.TokensByScope["signer"] = signerToken
-	for _, path := range []string{"/v1/dkim/customer.example", "/v1/dkim/" + d.Domain + "/" + d.Keys[0].Selector, "/v1/tenants/acme/dkim/customer.example"} {
+	for _, path := range []string{"/v1/dkim/customer.example", "/v1/dkim/customer.example?tenant=acme"} {
 		for range 2 {
 			// The second reply could come from the cache.
 			if resp := env.DoAs("keyless", "GET", path, ""); resp.Code != http.StatusOK || strings.Contains(resp.Body.String(), "PRIVATE") || !strings.Contains(resp.Body.String(), d.Keys[0].Selector) {
@@ -39,8 +39,12 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		t.Errorf("key reads = %v, want none", env.KeyReads)
 	}
 
+	env.RunKeyJobs()
+	fingerprint := func(d api.Domain, slot int) string {
+		return env.StoredDomain(d.ID).Rings[0].Slots[slot].Key.Fingerprint()
+	}
 	digest := sha256.Sum256([]byte("a message"))
-	signReq := api.SignRequest{FromDomain: "customer.example", SigningDomain: d.Domain, Selector: d.Keys[0].Selector, Digest: digest[:]}
+	signReq := api.SignRequest{FromDomain: "customer.example", SigningDomain: d.Name, Fingerprint: fingerprint(d, 0), Digest: digest[:]}
 	sign := func(token string, change func(*api.SignRequest)) servertest.Response {
 		q := signReq
 		change(&q)
@@ -71,13 +75,13 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		want   int
 	}{
 		"another tenant's key": {"keyless", func(q *api.SignRequest) {
-			q.FromDomain = other.Domain
-			q.SigningDomain = other.Domain
-			q.Selector = other.Keys[0].Selector
+			q.FromDomain = other.Name
+			q.SigningDomain = other.Name
+			q.Fingerprint = fingerprint(other, 0)
 		}, http.StatusConflict},
-		"another tenant's selector": {"keyless", func(q *api.SignRequest) { q.SigningDomain, q.Selector = other.Domain, other.Keys[0].Selector }, http.StatusConflict},
-		"a standby key":             {"keyless", func(q *api.SignRequest) { q.Selector = d.Keys[1].Selector }, http.StatusConflict},
-		"no such key":               {"keyless", func(q *api.SignRequest) { q.Selector = "x" }, http.StatusConflict},
+		"another tenant's selector": {"keyless", func(q *api.SignRequest) { q.SigningDomain, q.Fingerprint = other.Name, fingerprint(other, 0) }, http.StatusConflict},
+		"a standby key":             {"keyless", func(q *api.SignRequest) { q.Fingerprint = fingerprint(d, 1) }, http.StatusConflict},
+		"no such key":               {"keyless", func(q *api.SignRequest) { q.Fingerprint = "x" }, http.StatusConflict},
 		"a whole message":           {"keyless", func(q *api.SignRequest) { q.Digest = []byte("From: a@customer.example") }, http.StatusUnprocessableEntity},
 		"an invalid domain":         {"keyless", func(q *api.SignRequest) { q.FromDomain = "a b" }, http.StatusUnprocessableEntity},
 		"a token that reads keys":   {"signer", unchanged, http.StatusForbidden},
@@ -86,9 +90,6 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		if resp := sign(c.token, c.change); resp.Code != c.want {
 			t.Errorf("%s: POST /v1/signatures = %d %s, want %d", name, resp.Code, resp.Body, c.want)
 		}
-	}
-	if list := servertest.Decode[api.SignatureCountList](env, env.MustDo(http.StatusOK, "GET", "/v1/tokens/any/signatures", "")); len(list.Items) != 1 || list.Items[0].Domain != d.Domain || list.Items[0].Signatures != 1 {
-		t.Errorf("signature counts = %+v, want one signature for %s", list, d.Domain)
 	}
 	env.Lag = 9 * time.Second
 	if resp := sign("keyless", unchanged); resp.Code != http.StatusOK {
@@ -111,8 +112,14 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	if resp := sign("limited", unchanged); resp.Code != http.StatusOK {
 		t.Errorf("signing in the next minute = %d %s, want 200", resp.Code, resp.Body)
 	}
-	if resp := env.DoAs("keyless", "POST", "/v1/signers/mx/key-usage", `{"items":[]}`); resp.Code != http.StatusForbidden {
-		t.Errorf("key usage report with a remote-signing token = %d %s, want 403", resp.Code, resp.Body)
+
+	// A message that was under way during a rotation is still signed.
+	env.rotate(d)
+	for age, want := range map[time.Duration]int{9 * time.Minute: http.StatusOK, 11 * time.Minute: http.StatusConflict} {
+		env.SetTime(time.Unix(env.State().Time(), 0).Add(age))
+		if resp := sign("keyless", unchanged); resp.Code != want {
+			t.Errorf("signing %s after a rotation = %d %s, want %d", age, resp.Code, resp.Body, want)
+		}
 	}
 
 	// An attacker cannot outlast a revocation by delaying the request body.

@@ -65,7 +65,8 @@ func BenchmarkSender(b *testing.B) {
 // domain each.
 func addSendingTenants(b *testing.B, n *cluster.Node, count int, secret string) {
 	b.Helper()
-	active, standby, err := n.Keyring.GenerateInitialKeys(b.Context(), fairqueue.Flow{Bucket: "acme"}, state.ID{}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
+	algorithms := []keys.Algorithm{keys.RSA2048}
+	active, err := n.Keyring.GenerateKeys(b.Context(), fairqueue.Flow{Bucket: "acme"}, state.ID{}, algorithms, false)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -79,7 +80,7 @@ func addSendingTenants(b *testing.B, n *cluster.Node, count int, secret string) 
 		name := mustParseHost(b, fmt.Sprintf("customer-%d.example", i))
 		commands = append(commands,
 			accounts.AddTenant{ID: tenant, Name: tenant},
-			state.AddDomain{ID: id, Name: name, RegisteredDomain: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", ActiveKeys: distinctKeys(active, i), StandbyKeys: distinctKeys(standby, i)})
+			state.AddDomain{ID: id, Name: name, RegisteredDomain: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", Keys: distinctKeys(active, i)})
 	}
 	commands = append(commands, state.SetSettings{Settings: state.Settings{ClusterID: "bench"}})
 	for batch := range slices.Chunk(commands, 150) {
@@ -92,7 +93,7 @@ func addSendingTenants(b *testing.B, n *cluster.Node, count int, secret string) 
 
 // distinctKeys returns copies of RSA keys with n written into their moduli. They cannot sign, but
 // generating real keys would take hours.
-func distinctKeys(list []keys.Material, n int) []keys.Material {
+func distinctKeys(list []keys.Key, n int) []keys.Key {
 	list = slices.Clone(list)
 	for i, k := range list {
 		list[i].Payload = fmt.Sprintf("%s%08d%s", k.Payload[:100], n, k.Payload[108:])

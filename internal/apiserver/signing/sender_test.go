@@ -10,7 +10,7 @@ import (
 // A sender can put any address in From:, so a token limit that covers several tenants does not
 // identify the sender.
 func TestSharedTokenDoesNotIdentifySender(t *testing.T) {
-	const plainPath, tenantPath = "/v1/dkim/send.customer.example", "/v1/tenants/acme/dkim/send.customer.example"
+	const plainPath, tenantPath = "/v1/dkim/send.customer.example", "/v1/dkim/send.customer.example?tenant=acme"
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	for name, c := range map[string]struct {

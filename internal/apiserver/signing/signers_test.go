@@ -2,124 +2,228 @@ package signing_test
 
 import (
 	"fmt"
-	"maps"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"authd/api"
-	"authd/cluster/keyusage"
+	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/apiserver/signing"
-	"authd/internal/leader"
 )
 
-func TestKeyUsageReportIsRecorded(t *testing.T) {
+const (
+	day      = 24 * time.Hour
+	keysPath = "/v1/dkim/send.customer.example"
+)
+
+var (
+	leasedToken  = accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true}
+	trackedToken = accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true, Tracked: true}
+	tenantToken  = accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"}
+)
+
+// rotate switches a domain to its next key.
+func (env *testEnv) rotate(d api.Domain) {
+	env.Helper()
+	env.RunKeyJobs()
+	env.AdvanceTime(2 * time.Hour)
+	env.MustApply(state.RequestRotation{Domain: env.StoredDomain(d.ID).ID})
+	env.RunKeyJobs()
+}
+
+func (f *feedClient) acknowledge(signer, cursor string, want int) {
+	f.Helper()
+	f.TokensByScope["caller"] = f.token
+	body := servertest.MustJSON(f.T, api.Acknowledgment{Signer: signer, Cursor: cursor})
+	if resp := f.DoAs("caller", "POST", "/v1/dkim/changes/ack", body); resp.Code != want {
+		f.Errorf("acknowledging %s = %d %s, want %d", body, resp.Code, resp.Body, want)
+	}
+}
+
+func TestRepliesStateAgeOfData(t *testing.T) {
+	const restarted = 1000 * day // the node has never reached a leader
+	for _, tt := range []struct{ idle, lag, downtime, want time.Duration }{
+		{idle: 30 * day},
+		{idle: 30 * day, lag: 6 * day, want: 6 * day},
+		{idle: 30 * day, lag: 7 * day, want: 7 * day},
+		{idle: day, lag: restarted, want: day},
+		{lag: restarted, downtime: 8 * day, want: 8 * day},
+	} {
+		env := newTestEnv(t)
+		env.AddDelegatedDomain("acme", "send.customer.example")
+		f := env.newFeedClient(leasedToken)
+		f.catchUp()
+		env.GetSigningKeys("signer", keysPath) // the next reply comes from the cache
+		env.SetTime(time.Unix(env.State().Time(), 0).Add(tt.idle))
+		env.Lag = tt.lag
+		env.NodeStats.ClockOffset = tt.downtime
+		if tt.want >= 7*day {
+			env.MustDo(http.StatusServiceUnavailable, "GET", keysPath, "")
+			env.MustDo(http.StatusServiceUnavailable, "GET", "/v1/dkim/changes", "")
+			continue
+		}
+		for _, got := range []api.Lease{env.GetSigningKeys("signer", keysPath).Lease, f.read(10).Lease} {
+			age := (time.Duration(got.AgeSeconds) * time.Second).Truncate(time.Hour)
+			if age != tt.want || got.MaxAgeSeconds != 7*86400 || got.LogIndex != env.State().Index() {
+				t.Errorf("%+v: lease = %+v", tt, got)
+			}
+		}
+	}
+}
+
+func TestPageWithBacklogIsAsOldAsNextChange(t *testing.T) {
+	env := newTestEnv(t)
+	f := env.newFeedClient(leasedToken)
+	f.catchUp()
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDelegatedDomain("acme", "send.other.example")
+	env.SetTime(time.Unix(env.State().Time(), 0).Add(time.Hour))
+	if got := f.read(1).Lease.AgeSeconds; got < 3600 {
+		t.Errorf("age = %d, want at least 3600", got)
+	}
+}
+
+func TestOnlySignersLearnOfRevocation(t *testing.T) {
+	env := newTestEnv(t)
+	for scope, want := range map[string]bool{"signer": true, "app": false} {
+		id := servertest.Decode[api.Token](env, env.DoAs(scope, "GET", "/v1/tokens/self", "")).ID
+		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
+		for _, path := range []string{keysPath, "/v1/dkim/changes"} {
+			body := env.DoAs(scope, "GET", path, "").Body.String()
+			if strings.Contains(body, `"`+api.CodeTokenRevoked) != want {
+				t.Errorf("GET %s with a revoked %s token = %s, want token_revoked: %t", path, scope, body, want)
+			}
+		}
+	}
+}
+
+func TestTrackedSignerHoldsWatermark(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.AddDelegatedDomain("globex", "mail.other.example")
-	token := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
-	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: token, SignerName: "mx-1", Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
-	if err != nil {
-		t.Fatal(err)
-	}
-	keys, err := c.GetSigningKeys(t.Context(), "send.customer.example")
-	if err != nil {
-		t.Fatal(err)
-	}
-	usage, err := c.ReportKeyUsage(t.Context(), api.KeyUsageReport{Items: []api.DomainKeyUsage{
-		{Domain: "send.customer.example", Selectors: []string{keys.Selector}},
-		{Domain: "mail.other.example", Selectors: []string{"x"}},
-		{Domain: "gone.example", Selectors: []string{}},
-	}})
-	if err != nil || !slices.Equal(usage.UnknownDomains, []string{"mail.other.example", "gone.example"}) {
-		t.Errorf("ReportKeyUsage() = %+v, %v, want mail.other.example and gone.example unknown", usage, err)
-	}
-	if _, err := c.ReportKeyUsage(t.Context(), api.KeyUsageReport{Items: []api.DomainKeyUsage{{Domain: "send.customer.example", Selectors: []string{}}}}); err != nil {
-		t.Error(err)
-	}
-	keyID := d.ID + "/1"
-	for i, want := range []string{keyID + " to mx-1", keyID + " to mx-1", keyID + " dropped by mx-1"} {
-		if i >= len(env.KeyUsageLog) || !strings.HasPrefix(env.KeyUsageLog[i], want) {
-			t.Errorf("key usage log = %q, want prefix %q at index %d", env.KeyUsageLog, want, i)
-		}
-	}
-}
-
-// The list shows each mail server's last request, how current it is, and how many revoked keys it
-// still uses.
-func TestListSigners(t *testing.T) {
-	env := newTestEnv(t)
-	env.AddDelegatedDomain("acme", "send.customer.example")
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true, Note: "outbound"})
-	f.read(1)
-	if len(env.SyncedAtBySigner) != 1 || slices.Collect(maps.Values(env.SyncedAtBySigner))[0] != 0 {
-		t.Errorf("recorded signers during the initial list = %v, want one with sync time 0", env.SyncedAtBySigner)
-	}
+	env.newFeedClient(leasedToken).acknowledge("mx-1", "", http.StatusConflict)
+	env.newFeedClient(tenantToken).acknowledge("mx-1", "", http.StatusNoContent)
+	f := env.newFeedClient(trackedToken)
+	f.acknowledge("mx-1", "", http.StatusNoContent)
 	f.catchUp()
-	syncedAt := slices.Collect(maps.Values(env.SyncedAtBySigner))[0]
-	if now := env.Now.Unix(); syncedAt != now {
-		t.Errorf("sync time after catching up = %d, want %d", syncedAt, now)
+	before := f.cursor
+	env.rotate(d)
+	env.AddDelegatedDomain("acme", "send.other.example")
+	f.cursor = ""
+	partOfList := f.read(1).NextCursor
+	f.catchUp()
+	for _, tt := range []struct {
+		signer, cursor string
+		status         int
+		released       bool
+	}{
+		{"mx-1", before, http.StatusNoContent, false},
+		{"mx-1", partOfList, http.StatusNoContent, false},
+		{"mx-1", "99999.000000000000", http.StatusGone, false},
+		{"mx-2", f.cursor, http.StatusConflict, false},
+		{"mx-1", f.cursor, http.StatusNoContent, true},
+		{"mx-1", before, http.StatusNoContent, true},
+	} {
+		env.AdvanceTime(time.Minute)
+		f.acknowledge(tt.signer, tt.cursor, tt.status)
+		if st := env.State(); st.SignersUpTo() > st.Watermarks().LastRetired != tt.released {
+			t.Errorf("%+v: SignersUpTo() = %d after a switch at %d", tt, st.SignersUpTo(), st.Watermarks().LastRetired)
+		}
 	}
-	env.AdvanceTime(time.Hour)
-	env.AddDelegatedDomain("acme", "news.customer.example")
-	f.read(1)
-	if again := slices.Collect(maps.Values(env.SyncedAtBySigner))[0]; again < syncedAt+3600 {
-		t.Errorf("sync time after a later change = %d, want at least %d", again, syncedAt+3600)
-	}
-
-	now := env.Now.Unix()
-	active := slices.Collect(maps.Keys(env.SyncedAtBySigner))[0]
-	old := keyusage.Signer{TokenID: "revoked", Name: "mx-2"}
-	expired := keyusage.Signer{TokenID: "x", Name: "mx-3"}
-	expiredWithOldKey := keyusage.Signer{TokenID: "x", Name: "mx-4"}
-	const week = 7 * 24 * 3600
-	env.SignerStatuses = []keyusage.SignerStatus{
-		{Signer: active, SignerActivity: keyusage.SignerActivity{LastSeenAt: now, KeyChangesSyncedAt: now - 5}}, {Signer: old, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - 600}},
-		{Signer: expired, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}}, {Signer: expiredWithOldKey, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}},
-	}
-	env.RevokedUses = []leader.RevokedKeyUse{{Signer: old, NumKeys: 3, Since: now - 300}, {Signer: expiredWithOldKey, NumKeys: 1, Since: now - 300}}
-	list := servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", ""))
-	if len(list.Items) != 3 || !list.InvalidKeysKnown {
-		t.Fatalf("GET /v1/signers = %+v, want 3 signers and InvalidKeysKnown", list)
-	}
-	first, second := list.Items[0], list.Items[1]
-	if first.TokenNote != "outbound" || !first.TokenValid || first.SyncedAt.Unix() != now-5 || first.InvalidKeyCount != 0 || first.InvalidKeysSince != nil {
-		t.Errorf("first signer = %+v, want the valid token outbound, synced 5s ago, with no old keys", first)
-	}
-	if second.Name != "mx-2" || second.TokenValid || second.SyncedAt != nil || second.InvalidKeyCount != 3 || second.InvalidKeysSince.Unix() != now-300 {
-		t.Errorf("second signer = %+v, want mx-2 with an invalid token, never synced, with 3 old keys for 300s", second)
-	}
-	if resp := env.DoAs("signer", "GET", "/v1/signers", ""); resp.Code != http.StatusForbidden {
-		t.Errorf("GET /v1/signers with a signer token = %d, want 403", resp.Code)
+	index := env.State().Index()
+	f.acknowledge("mx-1", f.cursor, http.StatusNoContent)
+	if env.State().Index() != index {
+		t.Error("an acknowledgment that no key awaits was written to the log")
 	}
 }
 
-func TestInvalidKeyUsageReportsAreRejected(t *testing.T) {
+func TestOnlyPlatformSignersCanBeTracked(t *testing.T) {
 	env := newTestEnv(t)
-	const path = "/v1/signers/mx-1/key-usage"
-	tooMany := strings.TrimSuffix(strings.Repeat(`{"domain":"a.example","selectors":[]},`, 1001), ",")
-	for name, c := range map[string]struct {
-		path, body, field string
-		status            int
-	}{
-		"a name with a space":    {"/v1/signers/mx%201/key-usage", `{"items":[]}`, "name", http.StatusUnprocessableEntity},
-		"an invalid domain name": {path, `{"items":[{"domain":"a..b","selectors":[]}]}`, "items", http.StatusUnprocessableEntity},
-		"too many domains":       {path, fmt.Sprintf(`{"items":[%s]}`, tooMany), "items", http.StatusUnprocessableEntity},
-		"missing selectors":      {path, `{"items":[{"domain":"a.example"}]}`, "items[0].selectors", http.StatusUnprocessableEntity},
-		"invalid JSON":           {path, `{`, "", http.StatusBadRequest},
+	for fields, status := range map[string]int{
+		`"scope":"signer","pools":["default"]`:                         http.StatusCreated,
+		`"scope":"signer","tenant":"acme"`:                             http.StatusUnprocessableEntity,
+		`"scope":"signer","enforces_from":true,"key_location":"nodes"`: http.StatusUnprocessableEntity,
+		`"scope":"app"`: http.StatusUnprocessableEntity,
 	} {
-		if resp := env.DoAs("signer", "POST", c.path, c.body); resp.Code != c.status || !strings.Contains(resp.Problem.Field, c.field) {
-			t.Errorf("%s: POST = %d %s, want %d for the field %q", name, resp.Code, resp.Body, c.status, c.field)
+		env.MustDo(status, "POST", "/v1/tokens", `{"tracked":true,`+fields+`}`)
+	}
+}
+
+func TestLaggingNodeGivesTrackedSignerNoOlderData(t *testing.T) {
+	env := newTestEnv(t)
+	f := env.newFeedClient(trackedToken)
+	f.catchUp()
+	env.Lag = time.Minute
+	for after, want := range map[string]int{
+		f.cursor:             http.StatusOK,
+		"":                   http.StatusServiceUnavailable,
+		"99999.000000000000": http.StatusServiceUnavailable, // 410 would make it start over
+	} {
+		if resp := f.get(after, "wait=0"); resp.Code != want {
+			t.Errorf("GET with cursor %q = %d %s, want %d", after, resp.Code, resp.Body, want)
 		}
 	}
-	r := servertest.NewRequest("GET", signing.FeedPath+"?wait=0", "")
-	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["signer"])
-	r.Header.Set(api.SignerHeader, "mx 1")
-	if resp := env.Send(r); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != api.SignerHeader {
-		t.Errorf("GET with a space in the signer name = %d %s, want 422 for the header", resp.Code, resp.Body)
+}
+
+func TestOperatorsSeeFailingSigners(t *testing.T) {
+	poll := func(f *feedClient) { f.get(f.cursor, "wait=1") }
+	follow := func(f *feedClient) {
+		f.catchUp()
+		poll(f)
+	}
+	load := func(f *feedClient) {
+		follow(f)
+		f.acknowledge("mx-1", f.cursor, http.StatusNoContent)
+	}
+	fetch := func(f *feedClient) { f.GetSigningKeys("signer", keysPath) }
+	stop := func(*feedClient) {}
+	revoke := func(f *feedClient) {
+		id := servertest.Decode[api.Token](f, f.DoAs("signer", "GET", "/v1/tokens/self", "")).ID
+		f.MustApply(accounts.RevokeAccessToken{ID: id})
+	}
+	for i, tt := range []struct {
+		token         accounts.AccessToken
+		before, after func(*feedClient)
+		emergency     bool
+		want          string // the states of the signers, and the urgencies of their issues
+	}{
+		{leasedToken, fetch, stop, true, "[on_demand]"},
+		{leasedToken, follow, follow, true, "[current]"},
+		{leasedToken, follow, poll, false, "[behind soon]"},
+		{leasedToken, follow, stop, false, "[silent now]"},
+		{tenantToken, follow, stop, true, "[silent]"},
+		{trackedToken, load, load, true, "[current]"},
+		{trackedToken, load, follow, false, "[behind soon]"},
+		{trackedToken, load, follow, true, "[behind now]"},
+		{trackedToken, stop, stop, false, "[behind soon]"},
+		{trackedToken, load, revoke, true, "[]"},
+	} {
+		env := newTestEnv(t)
+		env.SetTime(time.Unix(env.ClusterTime, 0))
+		env.Handler.EndLongPolls()
+		d := env.AddDelegatedDomain("acme", "send.customer.example")
+		f := env.newFeedClient(tt.token)
+		tt.before(f)
+		env.rotate(d)
+		if tt.emergency {
+			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakSigned}
+			env.MustApply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
+		}
+		env.AdvanceTime(time.Hour)
+		env.SetTime(time.Unix(env.ClusterTime, 0))
+		tt.after(f)
+		var got []any
+		for _, s := range servertest.Decode[api.Cluster](env, env.Do("GET", "/v1/cluster", "")).Signers {
+			got = append(got, s.State)
+		}
+		for _, issue := range servertest.Decode[api.IssueList](env, env.Do("GET", "/v1/issues", "")).Items {
+			if issue.Code == "signer_failing" {
+				got = append(got, issue.Urgency)
+			}
+		}
+		if fmt.Sprint(got) != tt.want {
+			t.Errorf("case %d: got %v, want %s", i, got, tt.want)
+		}
 	}
 }

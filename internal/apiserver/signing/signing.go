@@ -6,8 +6,10 @@
 //     keeps decrypted keys in a keyCache.
 //   - alignmentHandler tells mail servers whether a tenant may use a message's sender domains.
 //   - signatureHandler signs digests for mail servers that hold no keys.
-//   - keyFeedHandler announces changes to signing keys.
-//   - signerHandler receives reports from mail servers.
+//   - keyFeedHandler announces changes to signing keys, and receives acknowledgments.
+//
+// Each reply carries a lease, which ends before its keys can be revoked on schedule. A signer that
+// cannot enforce it has a tracked token, and revocations wait for its acknowledgments.
 //
 // A private key leaves the node only after the node has recorded its recipient. This package does
 // not decide when a key signs; package keys does.
@@ -15,24 +17,20 @@ package signing
 
 import (
 	"context"
-	"log/slog"
 	"time"
 
-	"authd/api"
+	"authd/cluster"
 	"authd/cluster/auditlog"
-	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
-	"authd/internal/leader"
 	"authd/keys"
 )
 
 // API serves the signing operations. Its fields are its dependencies.
 type API struct {
-	Logger      *slog.Logger
+	Writer      *request.Writer
 	ScanLimiter *request.ScanLimiter
 	Replica     Replica
-	KeyUsage    KeyUsage
 	Now         func() time.Time
 	Shutdown    <-chan struct{} // closed when the server stops
 
@@ -42,10 +40,6 @@ type API struct {
 	RecordKeyRead func(auditlog.KeyRead) error
 	Sign          func(ctx context.Context, tokenID string, private, digest []byte) ([]byte, error)
 
-	// RevokedKeyUses returns the signers that still use revoked keys. See [leader.Leader].
-	RevokedKeyUses func(context.Context) ([]leader.RevokedKeyUse, bool)
-	// LastCaughtUp returns when this node last had all changes.
-	LastCaughtUp func(context.Context) time.Time
 	// CheckUpToDate returns an error if this node may lack the newest domains.
 	CheckUpToDate func() error
 }
@@ -54,42 +48,17 @@ type API struct {
 type Replica interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
-}
-
-// KeyUsage is the subset of [keyusage.Tracker] that this package uses. That type documents the
-// methods.
-type KeyUsage interface {
-	RecordDelivery(id state.ID, key uint32, to keyusage.Signer)
-	RecordSignerDroppedKey(id state.ID, key uint32, by keyusage.Signer)
-	RecordSignature(id state.ID, key uint32, by keyusage.Signer)
-	SignatureCounts(ctx context.Context, token string, createdAt int64) (list []keyusage.SignatureCount, unreachable []string)
-	RecordSignerRequest(s keyusage.Signer, syncedAt int64)
-	Signers(ctx context.Context) (list []keyusage.SignerStatus, unreachable []string)
+	CatchUp(ctx context.Context) error
+	LastCaughtUp(ctx context.Context) time.Time
+	Stats() cluster.Stats
+	RecordSigner(c cluster.SignerContact)
 }
 
 // Register adds the signing operations to routes.
 func (a *API) Register(routes *request.Routes) {
-	keyServer := &keyHandler{
-		replica: a.Replica, recordKeyRead: a.RecordKeyRead, decrypt: a.OpenKey, usage: a.KeyUsage, checkUpToDate: a.CheckUpToDate, cache: newKeyCache(),
-		now: a.Now, logger: a.Logger,
-	}
+	keyServer := &keyHandler{API: a, cache: newKeyCache()}
 	keyServer.Register(routes)
-	(&signatureHandler{keyHandler: keyServer, signDigest: a.Sign, lastCaughtUp: a.LastCaughtUp}).Register(routes)
-	(&keyFeedHandler{a.ScanLimiter, a.Replica, a.KeyUsage, a.Now, a.Shutdown}).Register(routes)
+	(&signatureHandler{keyHandler: keyServer}).Register(routes)
+	(&keyFeedHandler{a}).Register(routes)
 	(&alignmentHandler{checkUpToDate: a.CheckUpToDate}).Register(routes)
-	a.newSignerHandler().Register(routes)
-}
-
-func (a *API) newSignerHandler() *signerHandler {
-	return &signerHandler{a.KeyUsage, a.RevokedKeyUses, a.Now}
-}
-
-// SignerActivity collects the activity of mail servers from all nodes.
-func (a *API) SignerActivity(ctx context.Context) SignerActivity {
-	return a.newSignerHandler().collectActivity(ctx)
-}
-
-// SignersForDomain returns the mail servers in activity that get the keys of d.
-func (a *API) SignersForDomain(ctx context.Context, activity SignerActivity, st state.State, d *state.Domain) api.SignerList {
-	return a.newSignerHandler().filterSigners(ctx, activity, func(s keyusage.Signer) bool { return signerServesDomain(st, s, d) })
 }

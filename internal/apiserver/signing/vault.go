@@ -1,16 +1,16 @@
 package signing
 
 import (
+	"bytes"
 	"net/http"
+	"net/url"
+	"slices"
 	"strings"
-	"time"
-
-	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -22,7 +22,7 @@ import (
 const vaultPath = "/v1/dkim"
 
 func isVaultPath(path string) bool {
-	if path == feedPath {
+	if path == feedPath || path == ackPath {
 		return false // the feed is not part of the Vault API
 	}
 	rest, ok := strings.CutPrefix(path, vaultPath)
@@ -41,29 +41,18 @@ func WriteError(w http.ResponseWriter, path string, p *request.Error) {
 		status = http.StatusForbidden
 		detail = "permission denied"
 	}
+	if p.Code == api.CodeTokenRevoked {
+		detail = p.Code + ": " + p.Detail
+	}
 	for name, values := range p.GetHeaders() {
 		w.Header()[name] = values
 	}
 	api.WriteVaultErrors(w, status, detail)
 }
 
-func (h *keyHandler) registerVault(routes *request.Routes) {
-	routes.RegisterRaw(huma.Operation{
-		OperationID: "get-signing-key", Method: http.MethodGet, Path: "/v1/dkim/{domain}/{selector}", Tags: []string{"Signing"},
-		Summary: "Get the key for one selector while signers may use it (HashiCorp Vault KV version 1)",
-		Responses: map[string]*huma.Response{
-			"200": {Description: "The key", Content: request.JSONContent(routes.Schema(api.VaultKeyReply{}))},
-			"403": {Description: "The token is missing or does not permit this request", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
-			"404": {Description: "The key does not exist or is not available to signers", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
-		},
-	}, request.AccessSigner, func(w http.ResponseWriter, r *http.Request) {
-		h.serveKeys(w, r, r.PathValue("domain"), r.PathValue("selector"))
-	})
-}
-
 // serveCached writes the cached reply to q, if it is still valid, and reports whether it did. It
 // records the delivery of the keys every time.
-func (h *keyHandler) serveCached(w http.ResponseWriter, req *request.Request, q replyCacheKey) bool {
+func (h *keyHandler) serveCached(w http.ResponseWriter, req *request.Request, q replyCacheKey, lease api.Lease) bool {
 	reply := h.cache.getReply(req.State, q)
 	if reply == nil {
 		return false
@@ -73,79 +62,62 @@ func (h *keyHandler) serveCached(w http.ResponseWriter, req *request.Request, q 
 			return false // the uncached path reports the error
 		}
 	}
-	api.WriteVaultReply(w, reply.body)
+	writeWithLease(w, reply.body, lease)
 	return true
 }
 
-// serveKeys writes the key of domain that has the given selector, or all its signing keys if
-// selector is empty.
-func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, selector string) {
-	req := &keyRequest{Request: request.FromContext(r.Context())}
-	cacheKey := replyCacheKey{req.Caller.ID, r.PathValue("tenant"), domain}
-	if selector == "" && h.serveCached(w, req.Request, cacheKey) {
+// writeWithLease writes doc, an encoded [api.SigningDocument] without a lease, and adds the lease.
+func writeWithLease(w http.ResponseWriter, doc []byte, lease api.Lease) {
+	members := bytes.TrimSuffix(doc, []byte("}"))
+	value := bytes.TrimSpace(request.EncodeJSON(lease))
+	api.WriteVaultReply(w, slices.Concat(members, []byte(`,"lease":`), value, []byte("}")))
+}
+
+// serveKeys writes the signing keys of a From: domain.
+func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
+	h.recordContact(r.Context(), cluster.SignerContact{})
+	lease, p := h.newLease(r.Context())
+	if p != nil {
+		WriteError(w, r.URL.Path, p)
 		return
 	}
-	sender, ok := h.resolveSender(w, r)
+	// A request whose tenant got lost must not fall back to the domains of all tenants.
+	query, err := url.ParseQuery(r.URL.RawQuery)
+	if err != nil || len(query["tenant"]) > 1 || query.Has("tenant") && query.Get("tenant") == "" {
+		api.WriteVaultErrors(w, http.StatusBadRequest, "the query must name one tenant, or be omitted")
+		return
+	}
+	req := &keyRequest{Request: request.FromContext(r.Context())}
+	q := replyCacheKey{req.Caller.ID, query.Get("tenant"), r.PathValue("domain")}
+	if h.serveCached(w, req.Request, q, lease) {
+		return
+	}
+	sender, ok := resolveSender(w, r, q.tenant)
 	if !ok {
 		return
 	}
-	n, err := zone.ParseMailDomain(domain)
+	n, err := zone.ParseMailDomain(q.fromDomain)
 	if err != nil {
 		h.writeNoSigningDomain(w, state.UnsignedNoDomain)
 		return
 	}
-	d, unsigned := req.State.SigningDomainFor(n, sender)
-	var data any
-	switch {
-	case d == nil && selector != "":
-		api.WriteVaultErrors(w, http.StatusNotFound)
-		return
-	case d == nil && unsigned != state.UnsignedAwaitingRecords:
+	doc := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
+	switch d, unsigned := req.State.SigningDomainFor(n, sender); {
+	case d != nil:
+		if err := h.fillSigningDocument(req, &doc, d); err != nil {
+			h.writeKeyError(w, err)
+			return
+		}
+	case unsigned == state.UnsignedAwaitingRecords:
+		doc.NoKeyReason = reasonAwaitingRecords
+	default:
 		h.writeNoSigningDomain(w, unsigned)
 		return
-	case selector != "":
-		k, ok := fetchableKey(d, d.Ring(), selector, h.now().Unix())
-		if !ok {
-			api.WriteVaultErrors(w, http.StatusNotFound)
-			return
-		}
-		key, err := h.deliverKey(req, d, k)
-		if err != nil {
-			h.writeKeyError(w, err)
-			return
-		}
-		key.PrivateKey = key.PEM // a single key is always PEM, which every client can read
-		data = api.KeyDocument{SigningKey: key.SigningKey, Stage: api.KeyStage(k.Stage.String())}
-	default:
-		out := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
-		if d == nil {
-			out.NoKeyReason = reasonAwaitingRecords
-		} else if err := h.fillSigningDocument(req, &out, d); err != nil {
-			h.writeKeyError(w, err)
-			return
-		}
-		data = out
 	}
-	// Cache only complete documents with verifiable keys. A key that is verifiable stays so, but
-	// any other document may change with time alone.
-	if doc, ok := data.(api.SigningDocument); ok && len(doc.Selectors) > 0 && !doc.Unverifiable && !req.hasWithheldKey {
-		api.WriteVaultReply(w, h.cache.putReply(req.State, cacheKey, &doc, req.deliveredKeys).body)
+	if len(doc.Selectors) > 0 && !req.hasWithheldKey {
+		writeWithLease(w, h.cache.putReply(req.State, q, &doc, req.deliveredKeys).body, lease)
 		return
 	}
-	request.WriteJSON(w, http.StatusOK, api.NewVaultReply(data))
-}
-
-// retiredKeyFetchGracePeriod is how long a retired key can still be fetched by its selector. It
-// covers a signer that learned the selector just before the rotation. The period for which a signer
-// may cache the key starts at the fetch, so the key signs no later than it otherwise could.
-const retiredKeyFetchGracePeriod = 15 * time.Minute
-
-// fetchableKey returns the key with the given selector, and reports whether a signer may fetch it
-// at the Unix time at.
-func fetchableKey(d *state.Domain, ring keys.Ring, selector string, at int64) (keys.Key, bool) {
-	k, ok := d.KeyBySelector(ring, selector)
-	if !ok {
-		return k, false
-	}
-	return k, k.Stage == keys.Active || k.Stage == keys.Retired && at < k.RetiredAt+int64(retiredKeyFetchGracePeriod.Seconds())
+	doc.Lease = lease
+	request.WriteJSON(w, http.StatusOK, api.NewVaultReply(doc))
 }

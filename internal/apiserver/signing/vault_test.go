@@ -6,26 +6,20 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"authd/api"
 	"authd/cluster/auditlog"
-	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
-	"authd/keys"
 )
 
 // A vaultResponse is a reply as Vault clients decode it. vaultrs, which KumoMTA uses, fails on a
 // missing member, so the fields are pointers that reveal one.
 type vaultResponse struct {
-	RequestID     *string `json:"request_id"`
-	LeaseID       *string `json:"lease_id"`
-	LeaseDuration *int    `json:"lease_duration"`
-	Renewable     *bool   `json:"renewable"`
-	Data          struct {
-		Stage api.KeyStage `json:"stage"`
-	} `json:"data"`
-	Errors []string `json:"errors"`
+	RequestID     *string  `json:"request_id"`
+	LeaseID       *string  `json:"lease_id"`
+	LeaseDuration *int     `json:"lease_duration"`
+	Renewable     *bool    `json:"renewable"`
+	Errors        []string `json:"errors"`
 }
 
 // vaultRequest sends a request with the headers that Vault clients use, and decodes the reply.
@@ -47,7 +41,7 @@ func TestVaultReplyHasRequiredMembers(t *testing.T) {
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	first := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data
 	ids := map[string]bool{}
-	for _, path := range []string{"/v1/dkim/send.customer.example", "/v1/dkim/send.customer.example/" + first.Selector, "/v1/dkim//send.customer.example/" + first.Selector} {
+	for _, path := range []string{"/v1/dkim/send.customer.example", "/v1/dkim//send.customer.example"} {
 		r := servertest.NewRequest("GET", path, "")
 		r.Header.Set("X-Vault-Token", env.TokensByScope["signer"])
 		resp := env.Send(r)
@@ -74,13 +68,11 @@ func TestVaultReplyHasRequiredMembers(t *testing.T) {
 // A missing domain or key yields 404 in Vault's format, never a server error.
 func TestErrorsUseVaultFormat(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	standby := servertest.SelectorsByStage(d)[api.KeyStandby][0]
+	env.AddDelegatedDomain("acme", "send.customer.example")
 	for path, want := range map[string]int{
 		"/v1/dkim/nobody.example": 404, "/v1/dkim/No_Such..name": 404, "/v1/dkim/nobody.example/s1": 404,
-		"/v1/dkim/send.customer.example/nope":       404,
-		"/v1/dkim/send.customer.example/" + standby: 404, // does not sign yet
-		"/v1/dkim/send.customer.example/a/b":        404,
+		keysPath + "?tenant=": 400, keysPath + "?tenant=a;b": 400,
+		"/v1/dkim/send.customer.example/a/b": 404,
 	} {
 		status, doc := env.vaultRequest("GET", path)
 		if status != want || doc.Errors == nil {
@@ -100,50 +92,24 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 	}
 }
 
-// A signer that learned a selector just before a rotation can fetch its key for 15 more minutes.
-func TestRetiredKeyIsBrieflyFetchable(t *testing.T) {
-	env := newTestEnv(t)
-	env.AddDomain("acme", "customer.example", api.ModeCNAME)
-	env.ConfirmStandbys(env.AddDomain("globex", "customer.test", api.ModeCNAME).ID)
-	env.MustDo(http.StatusOK, "POST", "/v1/domains/customer.test/rotate", "")
-	for _, c := range []struct {
-		after  int64
-		status int
-	}{{0, 200}, {14 * 60, 200}, {15 * 60, 404}} {
-		env.SetTime(time.Unix(env.ClusterTime+c.after, 0))
-		status, doc := env.vaultRequest("GET", "/v1/dkim/customer.test/k1")
-		if status != c.status || status == http.StatusOK && doc.Data.Stage != api.KeyRetired {
-			t.Errorf("GET k1 %d s after rotation = %d with stage %q, want %d (and stage retired if 200)", c.after, status, doc.Data.Stage, c.status)
-		}
-	}
-	id, _ := state.ParseID(servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/customer.test", "")).ID)
-	d, _ := env.State().Domain(id)
-	if k, ok := d.Ring().ActiveKey(keys.RSA2048); !ok || k.Selector != "k2" {
-		t.Errorf("ActiveKey() = %+v, want selector k2", k)
-	}
-	if status, _ := env.vaultRequest("GET", "/v1/dkim/customer.test/k2"); status != http.StatusOK {
-		t.Errorf("GET of the active key = %d, want 200", status)
-	}
-}
-
 // Every route logs one read for each key that it returns. If the log cannot be written, no key is
 // returned.
 func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"both.example","mode":"cname","cname_labels":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
-	paths := map[string]int{"/v1/dkim/both.example": 2, "/v1/dkim/both.example/k1": 1, "/v1/dkim/both.example/k-ed1": 1}
+	paths := map[string]int{"/v1/dkim/both.example": 2, "/v1/dkim/both.example?tenant=acme": 2}
 	for path, numKeys := range paths {
 		env.KeyReads = nil
 		if status, _ := env.vaultRequest("GET", path); status != http.StatusOK || len(env.KeyReads) != numKeys {
 			t.Errorf("GET %s = %d with %d logged reads, want 200 with %d", path, status, len(env.KeyReads), numKeys)
 		}
 		for _, r := range env.KeyReads {
-			if r.TokenID == "" || r.ClientAddress == "" || r.Domain != "both.example." || r.Selector == "" || r.KeyID == 0 || len(r.DomainID) != 26 {
+			if r.TokenID == "" || r.ClientAddress == "" || r.Domain != "both.example." || r.Selector == "" || r.Fingerprint == "" || len(r.DomainID) != 26 {
 				t.Errorf("GET %s logged %+v, want all fields set for both.example", path, r)
 			}
 		}
 	}
-	for _, path := range []string{"/v1/dkim/both.example/k2", "/v1/dkim/both.example/nope"} {
+	for _, path := range []string{"/v1/dkim/both.example?tenant=globex", "/v1/dkim/nope.example"} {
 		env.KeyReads = nil
 		env.vaultRequest("GET", path)
 		if len(env.KeyReads) > 0 {

@@ -148,7 +148,7 @@ func GenerateSecret(access *accounts.AccessToken) string {
 func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.AccessToken, error) {
 	now := h.Now()
 	out := accounts.AccessToken{
-		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: now.Unix(),
+		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: now.Unix(), Tracked: in.Tracked,
 		Tenant: in.Tenant, Pools: in.Pools, SignerEnforcesFromDomains: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.MaxSignaturesPerMinute,
 	}
 	for _, limit := range []struct {
@@ -208,6 +208,7 @@ func viewToken(t *accounts.AccessToken) api.Token {
 	out := api.Token{
 		ID: t.ID, Scope: string(t.Scope), AllowedSubnets: []string{}, ExpiresAt: request.UnixTimeOrNil(t.ExpiresAt),
 		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, EnforcesFrom: t.SignerEnforcesFromDomains, MaxSignaturesPerMinute: t.MaxSignaturesPerMinute,
+		Tracked: t.Tracked, Signer: t.Signer,
 	}
 	if t.RemoteSigningOnly {
 		out.KeyLocation = "nodes"

@@ -2,7 +2,7 @@
 // All pages work without this script.
 //
 //   data-copy="TEXT"      on a button: copies the text
-//   time[data-relative]   shown as "20 seconds ago"; with the value "countdown", as "in 40 seconds" and then "in a moment"
+//   time[data-relative]   shown as "in 40 seconds" and then "in a moment"
 //   body[data-refresh]    the polling interval for live updates, in seconds
 //   [data-live][id]       an element that updates may replace; its value is announced when it changes
 //   form[data-live]       submitted without a reload; the response is applied as an update
@@ -83,8 +83,7 @@ function formatRelative(seconds) {
 function updateRelativeTimes(page) {
   for (const time of page.querySelectorAll("time[data-relative]")) {
     const seconds = Math.floor((Date.now() + clockOffset - Date.parse(time.dateTime)) / 1000);
-    const text = time.dataset.relative === "countdown" ? (seconds <= -1 ? formatRelative(-seconds) : texts.soon)
-      : seconds >= 1 ? formatRelative(-seconds) : texts.now;
+    const text = seconds <= -1 ? formatRelative(-seconds) : texts.soon;
     if (time.textContent !== text) time.textContent = text;
   }
 }

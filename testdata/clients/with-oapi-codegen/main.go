@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log"
@@ -39,12 +40,13 @@ func main() {
 	for _, record := range added.JSON201.Records {
 		fmt.Println(record.Type, record.Name, record.Value)
 	}
-	rotated, err := authd.RotateKeyWithResponse(ctx, added.JSON201.Id, nil, RotateRequest{})
+	rotated, err := authd.RotateKeyWithResponse(ctx, added.JSON201.Id, nil)
 	if err != nil {
 		log.Fatal(err)
 	}
-	if rotated.JSON200 == nil {
+	result := cmp.Or(rotated.JSON200, rotated.JSON202)
+	if result == nil {
 		log.Fatal(string(rotated.Body))
 	}
-	fmt.Println("rotated", rotated.JSON200.Domain)
+	fmt.Println("rotated", result.Name)
 }

@@ -1,0 +1,319 @@
+package cluster
+
+import (
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"authd/cluster/fairqueue"
+	"authd/cluster/state"
+	"authd/cluster/state/nodes"
+	"authd/cluster/state/platform"
+	"authd/keys"
+	"authd/zone"
+)
+
+// A testClock is a fake clock that advances only when advance is called.
+type testClock struct {
+	mu      sync.Mutex
+	current time.Time
+}
+
+func (c *testClock) now() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.current
+}
+
+func (c *testClock) advance(d time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.current = c.current.Add(d)
+}
+
+const day = 24 * time.Hour
+
+func newTestClock() *testClock {
+	return &testClock{current: time.Date(2026, 11, 20, 12, 0, 0, 0, time.UTC)}
+}
+
+// useSharedClock makes all nodes use one fake clock, and returns it.
+func (c *testCluster) useSharedClock() *testClock {
+	clock := newTestClock()
+	c.editConfig = func(config *Config) { config.Now, config.TrustWallClock = clock.now, true }
+	return clock
+}
+
+// listenDNS starts a DNS server for n on a loopback port.
+func (c *testCluster) listenDNS(n *Node) *zone.Server {
+	c.t.Helper()
+	s, err := zone.Listen(zone.ServerConfig{
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1,
+		Index: n.ZoneIndex(), Logger: slog.New(slog.DiscardHandler),
+	})
+	must(c.t, err)
+	c.t.Cleanup(func() { s.Close(timeoutContext(c.t, 5*time.Second)) })
+	return s
+}
+
+// serveAndAdvertiseDNS starts a DNS server for n and advertises its address to the other nodes.
+func (c *testCluster) serveAndAdvertiseDNS(n *Node) *zone.Server {
+	c.t.Helper()
+	s := c.listenDNS(n)
+	n.ServingNodes.SetDNSAddress(s.Addresses()[0])
+	return s
+}
+
+// startRotation starts a bulk rotation and returns its ID.
+func startRotation(t testing.TB, n *Node, spec state.RotationSpec) state.ID {
+	t.Helper()
+	id, err := n.Keyring.NewID()
+	must(t, err)
+	mustCommit(t, n, state.StartRotation{ID: id, RotationSpec: spec})
+	return id
+}
+
+// newKeys returns a sealed RSA key for the domain id.
+func newKeys(t testing.TB, n *Node, id state.ID) []keys.Key {
+	t.Helper()
+	list, err := n.Keyring.GenerateKeys(t.Context(), fairqueue.Flow{}, id, []keys.Algorithm{keys.RSA2048}, false)
+	must(t, err)
+	return list
+}
+
+// firstSlot returns the slot that held the first key of a domain.
+func firstSlot(t testing.TB, n *Node, id state.ID) keys.Slot {
+	t.Helper()
+	d, ok := n.State().Domain(id)
+	if !ok {
+		t.Fatalf("%s has no domain %s", n.config.ID, id)
+	}
+	return d.Rings[0].Slots[0]
+}
+
+func countKeys(st state.State, stage keys.Stage) (count int) {
+	for d := range st.Domains(state.ID{}) {
+		for s := range d.Slots() {
+			if s.Stage == stage {
+				count++
+			}
+		}
+	}
+	return count
+}
+
+// waitForStandbys waits until all nodes are known to serve a standby key for every domain.
+func waitForStandbys(t testing.TB, n *Node) {
+	t.Helper()
+	eventually(t, "standby keys on all nodes", func() bool {
+		st := n.State()
+		return countKeys(st, keys.Standby) == st.DomainCount() && !st.Watermarks().ServersBehind()
+	})
+}
+
+// shortenCaches lets a standby key sign after two minutes. There must be no domains yet.
+func shortenCaches(t testing.TB, n *Node) {
+	t.Helper()
+	settings := n.State().Settings()
+	settings.KeyTiming = keys.DefaultTiming()
+	settings.KeyTiming.Cache = 120
+	mustCommit(t, n, state.SetSettings{Settings: settings})
+}
+
+func TestScheduledRotationCompletes(t *testing.T) {
+	runLongSim(t, func(t *testing.T, sim *simCluster) {
+		leader := sim.waitLeader()
+		pool, _ := leader.State().PlatformConfig().Pool("default")
+		spec := pool.PoolSpec
+		spec.RotationPolicy = keys.Policy{Period: 23 * day, Algorithms: []keys.Algorithm{keys.RSA2048, keys.Ed25519}}
+		addDomain(t, leader, "send.customer.test.")
+		mustCommit(t, leader, platform.PutPool{ID: "default", Spec: spec})
+		sim.addCNAMEDomain(leader, "slots.test")
+		time.Sleep(26 * day)
+		for id, n := range sim.nodes {
+			for _, stage := range []keys.Stage{keys.Standby, keys.Active, keys.Retired} {
+				if got := countKeys(n.State(), stage); got != 4 {
+					t.Errorf("%s has %d %s keys, want one per domain and algorithm", id, got, stage)
+				}
+			}
+			for d := range n.State().Domains(state.ID{}) {
+				for s := range d.Slots() {
+					p, err := n.Keyring.OpenKey(d, s.Key)
+					must(t, err)
+					must(t, p.SelfTest())
+				}
+			}
+		}
+	})
+}
+
+// The leader dies as the emergency begins, and stays dead.
+func TestEmergencyOutlastsDeadLeader(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		const domains = 6
+		leader := sim.waitLeader()
+		shortenCaches(t, leader)
+		for i := range domains {
+			addDomain(t, leader, fmt.Sprintf("c%d.customer.test.", i))
+		}
+		time.Sleep(time.Minute)
+		startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakAll})
+		sim.kill(leader.config.ID)
+		leader = sim.waitLeader(sim.memberIDsExcept(leader.config.ID)...)
+		time.Sleep(7*time.Minute + 20*time.Second)
+		if got := countKeys(leader.State(), keys.Retired); got != 0 {
+			t.Errorf("%d keys were replaced while the leaked standbys were still published, want none", got)
+		}
+		time.Sleep(10 * time.Minute)
+		if got := countKeys(leader.State(), keys.Retired); got != domains {
+			t.Errorf("%d keys are retired after grace, timeout and caches, want %d", got, domains)
+		}
+		time.Sleep(10 * time.Minute)
+		if got := countKeys(leader.State(), keys.Retired); got != 0 {
+			t.Errorf("%d leaked keys are left after another grace period, want none", got)
+		}
+	})
+}
+
+func TestDeadNodeHoldsPlannedRotation(t *testing.T) {
+	for _, outcome := range []string{"back", "removed"} {
+		runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+			leader := sim.waitLeader()
+			shortenCaches(t, leader)
+			down := sim.memberIDsExcept(leader.config.ID)[0]
+			sim.kill(down)
+			id := addDomain(t, leader, "send.customer.test.")
+			time.Sleep(time.Minute)
+			mustCommit(t, leader, state.RequestRotation{Domain: id})
+			time.Sleep(8 * time.Minute)
+			hasRotated := func() bool { return firstSlot(t, leader, id).Stage == keys.Retired }
+			if issue := issuesWithCode(leader, "rotation_stalled"); hasRotated() || !strings.Contains(issue, down) {
+				t.Errorf("rotated = %t with the issue %q, want false and the name %s", hasRotated(), issue, down)
+			}
+			if outcome == "back" {
+				sim.start(down)
+			} else {
+				sim.removeNode(leader, down)
+			}
+			sim.waitUntil("the rotation", 5*time.Minute, hasRotated)
+			if issue := issuesWithCode(leader, "rotation_stalled"); issue != "" {
+				t.Errorf("issue after the node is %s = %q, want none", outcome, issue)
+			}
+		})
+	}
+}
+
+// The node applies all entries, but another process answers on its DNS port.
+func TestStaleDNSListenerHoldsWatermark(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.startAll()
+	leader := c.waitForLeader()
+	seedPlatform(t, leader)
+	c.waitAllApplied(leader.State().Index())
+	stale := c.follower()
+	newStaleDNSListener(t, stale)
+	c.addCNAMEDomain(leader, "customer.test")
+	eventually(t, "the leader to wait", func() bool { return c.leaderJobsOf(leader).PropagationWait() > time.Second })
+	if !leader.State().Watermarks().ServersBehind() {
+		t.Error("the watermark has passed a key that one listener does not serve")
+	}
+	c.serveAndAdvertiseDNS(stale)
+	waitForStandbys(t, leader)
+}
+
+// Marking a node down releases everything that waits for it. The node reports the mark as an issue
+// when it returns, and changes wait for it again once the mark is removed.
+func TestMarkedDownNodeBlocksNothing(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.startAll()
+	seedPlatform(t, c.waitForLeader())
+	down := c.follower().config.ID
+	c.kill(down)
+	leader := c.waitForLeader()
+	addDomain(t, leader, "send.customer.test.")
+	errc := make(chan error, 1)
+	index := addTenant(t, leader, "acme-2")
+	go func() { errc <- leader.ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index) }()
+	markDown := func(isDown bool) uint64 {
+		t.Helper()
+		_, index := mustCommit(t, leader, nodes.MarkDown{Node: down, Down: isDown})
+		return index
+	}
+	markIndex := markDown(true)
+	must(t, <-errc)
+	waitForStandbys(t, leader)
+	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), markIndex)) // it may be a follower by now
+	if issues := issueMessages(leader); !strings.Contains(issues, down+" is marked down") {
+		t.Errorf("issues = %q, want a reminder of the node that is marked down", issues)
+	}
+
+	c.start(down)
+	restarted := c.nodes[down]
+	must(t, restarted.WaitApplied(timeoutContext(t, testTimeout), index))
+	eventually(t, "the node to report that it is marked down", func() bool {
+		return strings.Contains(issuesWithCode(restarted, "node_marked_down"), "authd node mark-up "+down)
+	})
+	leader = c.waitForLeader()
+	markDown(false)
+	eventually(t, "the node_marked_down issue to clear", func() bool { return issuesWithCode(restarted, "node_marked_down") == "" })
+	c.kill(down)
+	leader = c.waitForLeader() // the killed node may have been the leader
+	index = addTenant(t, leader, "acme-3")
+	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), index))
+	if err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index); err == nil || !strings.Contains(err.Error(), down) {
+		t.Errorf("WaitPropagated after the mark was removed = %v, want an error that names the node", err)
+	}
+	markDown(true)
+	c.removeMember(down)
+	leader = c.waitForLeader()
+	eventually(t, "the removed node's mark to be cleared", func() bool { return len(leader.State().Nodes().DownNodes()) == 0 })
+}
+
+func TestPendingDomainsExpire(t *testing.T) {
+	c := newTestCluster(t, 1)
+	clock := c.useSharedClock()
+	c.startAll()
+	n := c.waitForLeader()
+	seedPlatform(t, n)
+	_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+	must(t, err)
+	id := addDomain(t, n, "send.customer.test.")
+	if d, _ := n.State().Domain(id); d.State != state.DomainPending {
+		t.Fatalf("domain state = %v, want pending", d.State)
+	}
+	clock.advance(15 * day)
+	eventually(t, "the domain to be deleted", func() bool { _, exists := n.State().Domain(id); return !exists })
+	wantZoneIndexConsistent(t, n)
+}
+
+func TestQueryWithManyQuestions(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.startAll()
+	n := c.waitForLeader()
+	questions := make([]zone.Question, 3000)
+	for i := range questions {
+		questions[i] = zone.Question{Name: parseName(t, fmt.Sprintf("n%d.test.", i)), Type: zone.TypeTXT}
+	}
+	replies, err := n.ServingNodes.dnsClient.Query(t.Context(), c.listenDNS(n).Addresses()[0].String(), questions)
+	must(t, err)
+	for i, q := range questions {
+		if !strings.Contains(string(replies[i]), string(q.Name)) {
+			t.Fatalf("reply %d = %q, want one for %s", i, replies[i], q.Name)
+		}
+	}
+}
+
+func TestDialableAddress(t *testing.T) {
+	for _, c := range [][3]string{
+		{"0.0.0.0:53", "192.0.2.1:7301", "192.0.2.1:53"}, {"[::]:53", "[2001:db8::1]:7301", "[2001:db8::1]:53"},
+		{"[::]:53", "node-1.test:7301", "node-1.test:53"}, {"192.0.2.9:53", "192.0.2.1:7301", "192.0.2.9:53"},
+	} {
+		if got := dialableAddress(netip.MustParseAddrPort(c[0]), c[1]); got != c[2] {
+			t.Errorf("dialableAddress(%s, %s) = %s, want %s", c[0], c[1], got, c[2])
+		}
+	}
+}

@@ -1,0 +1,71 @@
+package cluster
+
+import (
+	"maps"
+	"slices"
+	"sync"
+)
+
+// A SignerContact is what a node has seen of one mail server. It only informs operators: no key
+// waits for it, and it is lost in a restart. Times are in Unix seconds, and 0 means never.
+type SignerContact struct {
+	TokenID string `cbor:"1,keyasint"`
+	// Address is empty for a token that is limited to a tenant, whose servers all count as one.
+	Address       string `cbor:"2,keyasint,omitempty"`
+	LastRequestAt int64  `cbor:"3,keyasint"`
+	// Polls is set if the server waits for changes, so that its silence is a fault.
+	Polls bool `cbor:"4,keyasint,omitempty"`
+	// SyncedAt is the time up to which it has received all changes or, if its token is tracked,
+	// acknowledged them.
+	SyncedAt int64 `cbor:"5,keyasint,omitempty"`
+}
+
+// Merge returns c updated with another observation of the same mail server.
+func (c SignerContact) Merge(other SignerContact) SignerContact {
+	c.LastRequestAt = max(c.LastRequestAt, other.LastRequestAt)
+	c.Polls = c.Polls || other.Polls
+	c.SyncedAt = max(c.SyncedAt, other.SyncedAt)
+	return c
+}
+
+const (
+	// maxSignerContacts limits the mail servers that a node remembers. Tenants get at most half.
+	maxSignerContacts = 1000
+	// signerContactRetention is how long it remembers a silent one, in seconds.
+	signerContactRetention = 7 * 24 * 3600
+)
+
+// signerContacts holds a node's recent contacts. The zero value is ready to use.
+type signerContacts struct {
+	mu       sync.Mutex                  // guards contacts
+	contacts map[[2]string]SignerContact // by token ID and address
+}
+
+// RecordSigner notes a request from a mail server, which [Members.Status] then reports.
+func (n *Node) RecordSigner(c SignerContact) { n.signers.record(c) }
+
+func (s *signerContacts) record(c SignerContact) {
+	limit := maxSignerContacts
+	if c.Address == "" {
+		limit /= 2
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.contacts == nil {
+		s.contacts = make(map[[2]string]SignerContact)
+	}
+	key := [2]string{c.TokenID, c.Address}
+	if old, known := s.contacts[key]; known || len(s.contacts) < limit {
+		s.contacts[key] = c.Merge(old)
+	}
+}
+
+// list forgets the contacts that are too old, and returns the others.
+func (s *signerContacts) list(now int64) []SignerContact {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	maps.DeleteFunc(s.contacts, func(_ [2]string, c SignerContact) bool {
+		return now-c.LastRequestAt > signerContactRetention
+	})
+	return slices.Collect(maps.Values(s.contacts))
+}

@@ -1,0 +1,97 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+
+	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
+	"authd/zone"
+)
+
+// SetFromNames is the command that replaces [Domain.FromNames]. Listing a name grants nothing: it
+// makes checks look up the name's DMARC policy, so that the sender request can approve it.
+type SetFromNames struct {
+	ID    ID          `cbor:"1,keyasint"`
+	Names []zone.Name `cbor:"2,keyasint"`
+}
+
+func (SetFromNames) Code() apply.Code { return 70 }
+
+func (w domainRules) setFromNames(c SetFromNames) Result {
+	old, r := w.requireDomain(c.ID)
+	if r != nil {
+		return rejected(r)
+	}
+	if slices.Equal(old.FromNames, c.Names) {
+		return Result{ID: c.ID}
+	}
+	if r := cmp.Or(old.checkFromNames(c.Names), w.authorizeSharedDomainChange(old)); r != nil {
+		return Result{ID: c.ID, Rejection: r}
+	}
+	d := old.clone()
+	d.replaceFromNames(slices.Clone(c.Names))
+	w.storeDomain(old, d)
+	w.emitDomainUpdated(old, d)
+	return Result{ID: c.ID, Changed: true}
+}
+
+func (d *Domain) replaceFromNames(names []zone.Name) {
+	former := make([]int, len(names))
+	for i, n := range names {
+		former[i] = slices.Index(d.FromNames, n)
+	}
+	d.health.MoveFromNames(former)
+	d.FromNames = names
+}
+
+func (d *Domain) checkFromNames(names []zone.Name) *apply.Rejection {
+	const field = "from_domains"
+	if len(names) == 0 || len(names) > health.MaxFromNames {
+		return apply.Invalid(field, "got %s, want 1 to %d", apply.Pluralize(len(names), "name"), health.MaxFromNames)
+	}
+	for i, n := range names {
+		if r := apply.CheckHost(field, n); r != nil {
+			return r
+		}
+		if slices.Contains(names[:i], n) {
+			return apply.Invalid(field, "%s is listed twice", apply.QuoteName(n))
+		}
+		if !mayListFromName(d.Name, d.RegisteredDomain, n) {
+			return apply.Invalid(field, "%s cannot sign for %s: add that name as a domain of its own",
+				apply.QuoteName(d.Name), apply.QuoteName(n))
+		}
+	}
+	return nil
+}
+
+// mayListFromName reports whether from is at or below domain, or above it in its registered domain.
+func mayListFromName(domain, registered, from zone.Name) bool {
+	return from.In(domain) || registered != "" && domain.In(from) && from.In(registered)
+}
+
+// fromNamesFor returns the From names that d can keep if it is renamed to name.
+func (d *Domain) fromNamesFor(name zone.Name) []zone.Name {
+	return slices.DeleteFunc(slices.Clone(d.FromNames), func(from zone.Name) bool {
+		return !mayListFromName(name, d.RegisteredDomain, from)
+	})
+}
+
+// fromNameRefusal returns the code of the reason why mail servers do not let d sign for a From name
+// other than its own, or "". It agrees with [State.CheckAlignment] while d has its records.
+func (t *tables) fromNameRefusal(d *Domain, from zone.Name) string {
+	var owners []string
+	switch {
+	case d.State != DomainVerified:
+	case !from.In(d.SigningScope()):
+		return health.CodeFromOutsideScope
+	case d.Name.In(from): // only a domain of that very name is closer than d
+		owners = t.tenantsOf(t.indexes[indexByName].lookup(from))
+	default:
+		owners = t.tenantsOfClosestDomains(from)
+	}
+	if len(owners) > 0 && !slices.Contains(owners, d.Tenant) {
+		return health.CodeFromOfAnotherTenant
+	}
+	return ""
+}

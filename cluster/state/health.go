@@ -1,0 +1,429 @@
+package state
+
+import (
+	"slices"
+
+	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
+	"authd/keys"
+	"authd/zone"
+)
+
+// This file connects package health to the rest of the state. A domain is assessed whenever it is
+// stored, so a command that changes an input of healthEnv must store the domains concerned, or
+// queue a sweep.
+
+// Problems returns what is wrong with d. The caller must not modify the list.
+func (d *Domain) Problems() health.Problems { return d.health.Problems() }
+
+// Status returns the summary of the problems of d.
+func (d *Domain) Status() health.Status { return d.Problems().Status() }
+
+// HealthChangedAt returns when a check of d last had another result, or d gained a record or From
+// name, in Unix seconds. Changes of the advice alone do not count.
+func (d *Domain) HealthChangedAt() int64 { return d.health.ChangedAt() }
+
+// DNSProvider returns the name of the customer's DNS provider, or "" if it is unknown or d has no
+// problems.
+func (d *Domain) DNSProvider() string { return d.health.Provider() }
+
+// UnconfirmedSince returns when a check first saw the oldest failure that awaits confirmation, in
+// Unix seconds, or 0 if there is none.
+func (d *Domain) UnconfirmedSince() int64 { return d.health.UnconfirmedSince() }
+
+// AwaitsCheck reports whether a record or From name of d has not been checked.
+func (d *Domain) AwaitsCheck() bool { return d.health.AwaitsCheck() }
+
+// SignaturesVerifiable reports whether nothing stops mail from the domain's own name.
+func (d *Domain) SignaturesVerifiable() bool {
+	_, isBlocked := d.Problems().Blocker(0)
+	return !isBlocked
+}
+
+// healthDeadline returns when d must be assessed again, in Unix seconds, or 0.
+func (d *Domain) healthDeadline() int64 { return d.Problems().Deadline() }
+
+// maxResolverCacheTTL is the longest that resolvers are assumed to cache an answer, in seconds. It
+// matches BIND's default of a week.
+const maxResolverCacheTTL = 7 * 24 * 3600
+
+// healthEnv returns what package health must know about d at the Unix time now.
+func (t *tables) healthEnv(d *Domain, now int64) *health.Env {
+	timing := t.keyTiming()
+	env := &health.Env{
+		Now:             now,
+		Jumps:           t.timeJumps.Total,
+		MaxTTL:          maxResolverCacheTTL,
+		Verified:        d.State == DomainVerified,
+		Deleting:        d.State == DomainDeleting,
+		Suspended:       t.isDomainTenantSuspended(d),
+		NeverChecked:    !t.settings().RequiresVerification(d),
+		Items:           t.healthItems(d),
+		Scope:           d.SigningScopeLabelCount,
+		LeakCachedUntil: d.LeakCachedUntil,
+	}
+	if timing != keys.DefaultTiming() {
+		env.MaxTTL = int64(timing.Cache)
+	}
+	needed := d.neededRing()
+	for _, s := range needed.Slots {
+		due := s.Since
+		switch {
+		case s.Stage == keys.Empty:
+		case s.Leaked:
+			due += timing.Grace
+		case s.Stage == keys.Standby && needed.Used:
+			due += timing.Cache
+		}
+		env.KeyDueAt = max(env.KeyDueAt, int64(due)+env.Jumps)
+	}
+	if len(d.leakedKeys().Selectors) > 0 {
+		env.LeakDeadline = t.unixTime(d.exposedSince + timing.MaxExposure())
+	}
+	addTip := func(code string, until int64) {
+		tip := health.OperatorProblem(code, health.Tip)
+		tip.Until = until
+		env.Tips = append(env.Tips, tip)
+	}
+	if i := needed.Active(); i >= 0 && needed.Slots[i].Key.Imported && needed.Slots[i].Key.IsShort() {
+		addTip(health.CodeKeyShort, 0)
+	}
+	const day = 24 * 3600
+	failingUntil := d.DMARCTotals.LastFailingDay + mailFailureTTL + day
+	if _, ok := d.keyWithFailingMail(); ok && now < failingUntil {
+		addTip(health.CodeDKIMFailing, failingUntil)
+	}
+	if env.NeverChecked {
+		addTip(health.CodeVerificationDisabled, 0)
+	}
+	if !env.Verified {
+		env.ProofCountsAt = t.proofCountsAt(d)
+	}
+	if d.State == DomainPending && d.Name != d.RegisteredDomain {
+		env.UncheckedTips = []string{health.CodeWildcardUnchecked}
+		if d.Mode == zone.ModeDelegated {
+			env.UncheckedTips = append(env.UncheckedTips, health.CodeSubdomainsUnknown)
+		}
+	}
+	return env
+}
+
+// healthItems returns the subjects of d: its records, and then its From names.
+func (t *tables) healthItems(d *Domain) []health.Item {
+	const typicalCount = 6
+	items := make([]health.Item, 0, typicalCount)
+	needed := d.neededRing()
+	signs := func(s keys.Slot) bool { return s.Stage == keys.Active && !s.Key.IsLost() }
+	for i, server := range d.Servers {
+		items = append(items, health.Item{
+			Subject:  health.Delegation(i),
+			Queried:  slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used }),
+			Needed:   true,
+			Active:   slices.ContainsFunc(needed.Slots, signs),
+			ZoneDown: t.isZoneDown(server.Platform),
+		})
+	}
+	if d.Mode == zone.ModeCNAME {
+		for i := range d.Rings {
+			r := &d.Rings[i]
+			for j, s := range r.Slots {
+				target := d.TargetIndex(r, j)
+				// The customer must never be asked to paste a stolen key again.
+				isWithdrawn := target < 0 && s.Leaked && !d.HasKeyCopy(r, j)
+				items = append(items, health.Item{
+					Subject:  d.keySubject(r, j),
+					Queried:  r.Used,
+					Key:      s.Key.Payload,
+					Needed:   r == needed,
+					Active:   signs(s) && !isWithdrawn,
+					Leaked:   s.Leaked,
+					Pasted:   target < 0,
+					ZoneDown: target >= 0 && t.isZoneDown(d.Targets.Keys[target].Platform),
+				})
+			}
+		}
+		for _, s := range [...]health.Subject{health.Bounce, health.Tracking, health.DMARC} {
+			if t.requiresRecord(d, s) {
+				items = append(items, health.Item{Subject: s, Queried: d.VerifiedAt != 0 && s != health.DMARC})
+			}
+		}
+	}
+	for i, from := range d.FromNames {
+		if from != d.Name {
+			items = append(items, health.Item{Subject: health.FromName(i), Refusal: t.fromNameRefusal(d, from)})
+		}
+	}
+	return items
+}
+
+// neededRing returns the ring on which delivery depends. Most receivers ignore Ed25519, so it
+// counts only if the domain does not sign with RSA, or is just adding it.
+func (d *Domain) neededRing() *Ring {
+	rsa, other := &d.Rings[0], &d.Rings[len(d.Rings)-1]
+	if other.Algorithm == keys.RSA2048 {
+		rsa, other = other, rsa
+	}
+	hasSigned := slices.ContainsFunc(rsa.Slots, func(s keys.Slot) bool { return s.FirstSigned != 0 })
+	isAdding := d.Mode == zone.ModeDelegated && !hasSigned && other.Active() >= 0
+	if rsa.Active() < 0 && (rsa.Dropped || isAdding) {
+		return other
+	}
+	return rsa
+}
+
+func (t *tables) isZoneDown(number uint32) bool {
+	p, ok := t.platformConfig.ZoneByNumber(number)
+	return ok && p.UnresolvableSince != 0
+}
+
+// keySubject returns the subject for the record of a slot in CNAME mode. The last two are those of
+// pasted keys.
+func (d *Domain) keySubject(r *Ring, slot int) health.Subject {
+	switch i := d.TargetIndex(r, slot); {
+	case i >= 0:
+		return health.KeyRecord(i)
+	case r.Algorithm == keys.RSA2048:
+		return health.KeyRecord(health.MaxKeyRecords - 2)
+	}
+	return health.KeyRecord(health.MaxKeyRecords - 1)
+}
+
+// HasKeyCopy reports whether the customer's DNS has a TXT copy of a key at a slot of r.
+func (d *Domain) HasKeyCopy(r *Ring, slot int) bool {
+	return d.Mode == zone.ModeCNAME && d.health.CopyAt(d.keySubject(r, slot)) != 0
+}
+
+// links returns the link of each slot of r at the Unix time now, and the next time at which one
+// changes by itself, or 0.
+func (t *tables) links(d *Domain, r *Ring, now int64) (links []keys.Link, next int64) {
+	links = make([]keys.Link, len(r.Slots))
+	if d.State != DomainVerified {
+		return links, 0
+	}
+	for i := range r.Slots {
+		link, from := t.link(d, r, i)
+		from += t.timeJumps.Total
+		if from <= now {
+			links[i] = link
+		} else if next == 0 || from < next {
+			next = from
+		}
+	}
+	return links, next
+}
+
+// link returns the link of a slot, as [health.Health.Link] does.
+func (t *tables) link(d *Domain, r *Ring, slot int) (link keys.Link, from int64) {
+	s := &r.Slots[slot]
+	if d.Mode == zone.ModeCNAME {
+		link, from = d.health.Link(d.keySubject(r, slot), s.Stage, s.Key.Payload)
+		target := d.TargetIndex(r, slot)
+		if link == keys.Linked && (target < 0 || t.isZoneDown(d.Targets.Keys[target].Platform)) {
+			return keys.Missing, 0
+		}
+		return link, from
+	}
+	for i := range d.Servers {
+		l, at := d.health.Link(health.Delegation(i), s.Stage, "")
+		if l == keys.Linked && (link == keys.Missing || at < from) {
+			link, from = l, at
+		}
+	}
+	return link, from
+}
+
+// A healthChange holds two versions of a domain that differ in problems or ownership. For a new
+// domain old is nil, and for a purged one next is nil.
+type healthChange struct{ old, next *Domain }
+
+// assess updates the problems of d, which is about to replace old.
+func (w *writer) assess(old, d *Domain) {
+	d.health.Assess(w.healthEnv(d, w.time))
+	if c := (healthChange{old, d}); c.changesOwnership() || old.Problems().Differs(d.Problems()) {
+		w.healthChanges = append(w.healthChanges, c)
+	}
+}
+
+func (c healthChange) changesOwnership() bool {
+	old, d := c.old, c.next
+	return old == nil || d == nil || old.State != d.State || old.Tenant != d.Tenant ||
+		old.health.HasProof() != d.health.HasProof() || old.SigningScope() != d.SigningScope()
+}
+
+// finishHealth ends a command. It reassesses the domains that a change of ownership affects, and
+// emits the events for each domain's net change.
+func (w *writer) finishHealth() {
+	for i := 0; i < len(w.healthChanges); i++ { // the list may grow
+		c := w.healthChanges[i]
+		for _, d := range [...]*Domain{c.old, c.next} {
+			if d != nil && d.State == DomainVerified && c.changesOwnership() {
+				w.reassessOverlapping(d.Name)
+				break
+			}
+		}
+	}
+	last := map[ID]*Domain{}
+	for _, c := range w.healthChanges {
+		if c.next != nil {
+			last[c.next.ID] = c.next
+		} else {
+			delete(last, c.old.ID)
+		}
+	}
+	// The domains may belong to other tenants than the actor's.
+	w.withoutActor(func() {
+		for _, c := range w.healthChanges {
+			if c.next != nil && last[c.next.ID] != nil {
+				w.emitHealthEvents(c.old, last[c.next.ID])
+				delete(last, c.next.ID)
+			}
+		}
+	})
+}
+
+func (w *writer) emitHealthEvents(old, d *Domain) {
+	isNewState := old == nil || old.State != d.State
+	switch {
+	case d.State == DomainVerified && (isNewState || old.Tenant != d.Tenant):
+		w.emitDomainEvent("domain.verified", d)
+	case d.State == DomainLost && isNewState:
+		w.emitDomainEvent("domain.lost", d)
+	}
+	if old != nil && old.Problems().Differs(d.Problems()) {
+		w.emitDomainEvent("domain.problems_changed", d)
+	}
+}
+
+// reassessOverlapping reassesses the domains that may list a From name which a domain named n owns.
+func (w *writer) reassessOverlapping(n zone.Name) {
+	ids := w.indexes[indexBySigningScope].lookupN(n, maxReassessedAtOnce+1)
+	for ancestor := range n.Suffixes() {
+		ids = append(ids, w.indexes[indexByName].lookup(ancestor)...)
+	}
+	w.reassess(ids)
+}
+
+// maxReassessedAtOnce limits the domains that one change reassesses without a sweep.
+const maxReassessedAtOnce = 1000
+
+func (w *writer) reassess(ids []ID) {
+	if len(ids) > maxReassessedAtOnce {
+		w.queueReschedule(rescheduleAllPools)
+		return
+	}
+	for _, old := range w.findDomains(ids) {
+		next := old.health
+		next.Assess(w.healthEnv(old, w.time))
+		if next.Problems().Differs(old.Problems()) {
+			w.putDomain(old, old.clone())
+		}
+	}
+}
+
+// initHealth sets the From names of a new domain. It marks the domain as verified if it needs no
+// DNS check: an admin imports it, verification is off, or authd serves the parent zone for its
+// tenant.
+func (w domainRules) initHealth(d *Domain, c AddDomain) *apply.Rejection {
+	d.FromNames = []zone.Name{d.Name}
+	if len(c.FromNames) > 0 {
+		if r := d.checkFromNames(c.FromNames); r != nil {
+			return r
+		}
+		d.FromNames = slices.Clone(c.FromNames)
+	}
+	isImport := len(c.ImportedKeys) > 0
+	scope := d.Name
+	switch {
+	case isImport && c.SigningScope != "":
+		scope = c.SigningScope
+		if !apply.IsCanonicalName(scope) || !d.Name.In(scope) || scope == zone.Root {
+			return apply.Invalid("signing_scope", "%s must be %s or one of its parents",
+				apply.QuoteName(scope), apply.QuoteName(d.Name))
+		}
+	case isImport:
+	case !w.settings().RequiresVerification(d):
+		scope = d.CustomerZoneApex()
+	case !w.tenantOwnsParentZone(d):
+		return nil
+	}
+	if d.Mode == zone.ModeDelegated {
+		if r := w.checkZoneOwnershipConflict(d, nil); r != nil {
+			return r
+		}
+	}
+	d.State = DomainVerified
+	d.VerifiedAt = w.time
+	d.DeleteAt = 0
+	d.SigningScopeLabelCount = uint8(scope.NumLabels())
+	for _, item := range w.healthItems(d) {
+		_, isFromName := item.Subject.FromIndex()
+		switch {
+		case !isImport && !isFromName:
+			d.health.Trust(item.Subject)
+		case item.Pasted:
+			d.health.Assume(item.Subject, health.HashKey(item.Key), w.time)
+		case isImport && (item.Active || isFromName):
+			d.health.Assume(item.Subject, 0, w.time)
+		}
+	}
+	return nil
+}
+
+// forgetFindings makes d wait for a check, because its records may be gone by now.
+func (d *Domain) forgetFindings() { d.health.Forget() }
+
+// adoptHealth gives d, a domain of a backup, what checks saw of its live version.
+func (d *Domain) adoptHealth(live *Domain) {
+	hasSameRecords := d.Name == live.Name && slices.Equal(d.Servers, live.Servers) &&
+		slices.Equal(d.CustomerNames.relativeNames(), live.CustomerNames.relativeNames())
+	if !hasSameRecords {
+		d.forgetFindings()
+		return
+	}
+	names := d.FromNames
+	d.health = live.health
+	d.FromNames = live.FromNames
+	d.replaceFromNames(names)
+	if d.State != live.State {
+		d.forgetFindings()
+	}
+}
+
+// codeHealth encodes or decodes the health, the From names and the label counts of d.
+func (d *Domain) codeHealth(c *domainCodec) {
+	c.byte(&d.SigningScopeLabelCount)
+	c.byte(&d.ScopeLimitLabelCount)
+	c.byte(&d.ZoneApexLabelCount)
+	names := codeSliceLen(c, &d.FromNames)
+	for i := range names {
+		// Most are suffixes of the domain's name, of which the number of labels is enough.
+		var labels byte
+		if !c.decoding && d.Name.In(names[i]) {
+			labels = byte(names[i].NumLabels())
+		}
+		c.byte(&labels)
+		switch {
+		case labels == 0:
+			c.string((*string)(&names[i]))
+		case !c.decoding:
+		case !apply.IsCanonicalName(d.Name) || int(labels) > d.Name.NumLabels():
+			c.fail()
+		default:
+			names[i] = d.Name.Suffix(int(labels))
+		}
+	}
+	if !c.decoding {
+		c.out = d.health.AppendEncoded(c.out)
+		return
+	}
+	var err error
+	if d.health, c.in, err = health.Decode(c.in); err != nil {
+		c.fail()
+	}
+}
+
+// validHealth reports whether the fields that codeHealth decoded fit the rest of d.
+func (d *Domain) validHealth() bool {
+	labels := max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount, d.ZoneApexLabelCount)
+	return int(labels) <= d.Name.NumLabels() && d.checkFromNames(d.FromNames) == nil
+}

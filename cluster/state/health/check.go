@@ -1,0 +1,104 @@
+package health
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"slices"
+
+	"authd/mailauth"
+)
+
+// A Result says how many of the answering name servers are correct. Higher is worse. The values are
+// stored.
+type Result uint8
+
+const (
+	unchecked Result = iota
+	Good             // all
+	Partial          // at least half
+	Bad
+)
+
+// A KeyHash identifies a public key. Zero stands for none.
+type KeyHash uint64
+
+// HashKey returns the hash of the p= tag in a DKIM key record, or 0 if the tag is absent or empty.
+func HashKey(record string) KeyHash {
+	p, _ := mailauth.DKIMKeyTag(record)
+	if p == "" {
+		return 0
+	}
+	sum := sha256.Sum256([]byte(p))
+	return KeyHash(binary.BigEndian.Uint64(sum[:]) | 1)
+}
+
+// A Finding is what one check saw of one subject.
+type Finding struct {
+	Subject Subject `cbor:"1,keyasint"`
+	Result  Result  `cbor:"2,keyasint"`
+	// Advice is required unless Result is Good. With Good, it is kept only for a copy.
+	Advice Advice `cbor:"3,keyasint,omitempty"`
+	// CopyOf is set if any server has a TXT copy of a key of this slot in place of the CNAME. A
+	// copy that verifies counts as correct.
+	CopyOf KeyHash `cbor:"4,keyasint,omitempty"`
+	// TTL is how long caches keep the incorrect answer or the copy, in seconds.
+	TTL uint32 `cbor:"5,keyasint,omitempty"`
+}
+
+// A Check is what the leader saw in a customer's DNS.
+type Check struct {
+	// Findings has at most one element per subject. An omitted subject keeps its last finding. If
+	// [Servers] is Bad, because none answered, all else that the check saw is ignored.
+	Findings []Finding `cbor:"1,keyasint,omitempty"`
+	// Tips is optional advice, the most important first. It replaces the stored tips.
+	Tips []Advice `cbor:"2,keyasint,omitempty"`
+	// Blind is set if the top-level domain's servers did not answer either, which points to the
+	// leader's own firewall. Only Requested is used then.
+	Blind bool `cbor:"3,keyasint,omitempty"`
+	// Requested is set for verify and the setup page's button, whose results count at once.
+	Requested bool `cbor:"4,keyasint,omitempty"`
+	// MayConfirm allows a scheduled check to confirm a failure that is [ConfirmAfter] old.
+	MayConfirm bool `cbor:"5,keyasint,omitempty"`
+	// PointsToOtherTenant is set if all records that could prove ownership point to another
+	// tenant's domain, and not through a wildcard. It implies MayConfirm, and ends ownership once
+	// confirmed.
+	PointsToOtherTenant bool `cbor:"6,keyasint,omitempty"`
+	// NSECTTL is how long resolvers may deny a new record that they never queried (RFC 8198), in
+	// seconds. It matters only if a key record or NS record has appeared.
+	NSECTTL uint32 `cbor:"7,keyasint,omitempty"`
+	// SigningScopeLabelCount is the number of labels in the highest name for which the customer's
+	// DNS lets the domain sign, or 0 if the check did not determine it.
+	SigningScopeLabelCount uint8 `cbor:"8,keyasint,omitempty"`
+	// ZoneApexLabelCount is the same for the zone in which the customer adds the records.
+	ZoneApexLabelCount uint8 `cbor:"9,keyasint,omitempty"`
+	// Provider names the customer's DNS provider, or is empty if it is unknown.
+	Provider string `cbor:"10,keyasint,omitempty"`
+}
+
+// maxCodeLen limits codes and providers' names, in bytes.
+const maxCodeLen = 48
+
+// Valid reports whether c is well formed.
+func (c *Check) Valid() bool {
+	var seen subjectSet
+	for _, f := range c.Findings {
+		isKnown := f.Subject < numSubjects && Good <= f.Result && f.Result <= Bad
+		lacksAdvice := f.Result != Good && f.Advice.Code == ""
+		if !isKnown || lacksAdvice || seen.has(f.Subject) || len(f.Advice.Code) > maxCodeLen {
+			return false
+		}
+		seen.add(f.Subject)
+	}
+	lacksCode := func(a Advice) bool { return a.Code == "" }
+	return len(c.Provider) <= maxCodeLen && !slices.ContainsFunc(c.Tips, lacksCode)
+}
+
+// finding returns the finding about s. Its result is unchecked if there is none.
+func (c *Check) finding(s Subject) Finding {
+	for _, f := range c.Findings {
+		if f.Subject == s {
+			return f
+		}
+	}
+	return Finding{Subject: s}
+}

@@ -1,0 +1,302 @@
+package health
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/keys"
+)
+
+const (
+	start      = 500_000 * hour
+	key1, key2 = "v=DKIM1; p=AAAA", "v=DKIM1; p=BBBB"
+)
+
+var (
+	k1, k2, k3 = KeyRecord(0), KeyRecord(1), KeyRecord(2)
+	ns1, ns2   = Delegation(0), Delegation(1)
+	from       = FromName(0)
+
+	records   = []Subject{k1, k2, k3, Bounce, Tracking}
+	cnames    = append(slices.Clip(records), from)
+	delegated = []Subject{ns1, ns2, from}
+
+	good    = Finding{Result: Good}
+	partial = Finding{Result: Partial, Advice: Advice{Code: "record-not-on-all-nameservers"}, TTL: 600}
+	missing = bad(CodeRecordMissing)
+	strict  = bad("dmarc-strict-alignment")
+	silent  = bad("nameservers-unreachable")
+)
+
+func bad(code string) Finding   { return Finding{Result: Bad, Advice: Advice{Code: code}, TTL: 600} }
+func copyOf(key string) Finding { return Finding{Result: Good, CopyOf: HashKey(key), TTL: 900} }
+
+// A world is one domain, its customer's DNS, the leader and the rest of the state machine. The key
+// in the first slot signs once the domain is verified.
+type world struct {
+	Health
+	subjects []Subject
+	dns      [firstDelegation + 2]Finding
+	key      string
+
+	verified, queried, deleting, suspended bool
+	keyless, leaked, zoneDown              bool
+	nameTaken, foreign, firewall, braked   bool
+
+	now            int64
+	events, writes int
+	lastEvent      Problems
+}
+
+func newWorld(subjects []Subject) *world {
+	w := &world{subjects: subjects, key: key1, now: start}
+	return w.set(good, Servers).set(good, subjects...).store()
+}
+
+func (w *world) env() *Env {
+	env := &Env{Now: w.now, MaxTTL: 168 * hour, Verified: w.verified, Deleting: w.deleting, Suspended: w.suspended}
+	env.Items = make([]Item, len(w.subjects))
+	for i, s := range w.subjects {
+		item := Item{Subject: s, Queried: w.queried && s != from, Needed: s.LeadsToKey(), ZoneDown: w.zoneDown}
+		item.Active = w.verified && !w.keyless && (s == k1 || s >= ns1)
+		item.Leaked = w.leaked && s.LeadsToKey()
+		if s == k1 {
+			item.Key = w.key
+		}
+		if s == from && w.foreign {
+			item.Refusal = CodeFromOfAnotherTenant
+		}
+		env.Items[i] = item
+	}
+	return env
+}
+
+func (w *world) set(f Finding, subjects ...Subject) *world {
+	for _, f.Subject = range subjects {
+		w.dns[f.Subject] = f
+	}
+	return w
+}
+
+// turnOn sets a flag of w.
+func (w *world) turnOn(flag *bool) *world {
+	*flag = true
+	return w.store()
+}
+
+func (w *world) imported() *world {
+	w.Assume(w.subjects[0], 0, w.now)
+	w.Assume(from, 0, w.now)
+	return w.turnOn(&w.verified)
+}
+
+func (w *world) store() *world {
+	w.queried = w.queried || w.verified
+	w.Assess(w.env())
+	if w.lastEvent.Differs(w.Problems()) {
+		w.events++
+		w.lastEvent = w.Problems()
+	}
+	return w
+}
+
+func (w *world) check(requested bool) *world {
+	c := Check{Findings: []Finding{w.dns[Servers]}, Blind: w.firewall, Requested: requested, MayConfirm: !w.braked}
+	for _, s := range w.subjects {
+		c.Findings = append(c.Findings, w.dns[s])
+	}
+	old := w.Health
+	switch out := w.Record(&c, w.env()); {
+	case out.Gone && w.verified:
+		w.verified = false
+	case out.Proven && !w.verified && !w.deleting && !w.nameTaken:
+		w.verified = true
+	case w.Equal(&old):
+		return w
+	}
+	w.writes++
+	return w.store()
+}
+
+func (w *world) verify() *world  { return w.check(true) }
+func (w *world) scan() *world    { return w.check(false) }
+func (w *world) confirm() *world { return w.scan().wait(ConfirmAfter).scan() }
+
+func (w *world) wait(seconds int64) *world {
+	end := w.now + seconds
+	for due := w.problems.Deadline(); w.now < due && due <= end; due = w.problems.Deadline() {
+		w.now = due
+		w.store()
+	}
+	w.now = end
+	return w
+}
+
+func (w *world) sends() bool {
+	_, isBlocked := w.Problems().Blocker(from)
+	return !isBlocked
+}
+
+func TestCases(t *testing.T) {
+	for _, tt := range []struct {
+		name     string
+		subjects []Subject
+		want     string // the action, and the status and first problem of the last event
+		run      func(*world)
+	}{
+		{"strict policy above a delegation", delegated, "stop needs_customer dmarc-strict-alignment",
+			func(w *world) { w.set(strict, from).verify() }},
+		{"strict policy added later", delegated, "stop needs_customer dmarc-strict-alignment",
+			func(w *world) { w.verify().set(strict, from).confirm() }},
+		{"two pasted keys, imported", cnames, "send needs_customer key-copied",
+			func(w *world) { w.imported().set(copyOf(key1), k1).set(copyOf(key2), k2).set(missing, k3).verify() }},
+		{"pasted key, new customer", cnames, "stop needs_customer key-copied",
+			func(w *world) { w.set(copyOf(key1), k1).set(missing, k2, k3).verify() }},
+		{"a copy keeps ownership", cnames, "send needs_customer key-copied",
+			func(w *world) { w.verify().set(copyOf(key1), k1).set(missing, k2, k3).verify().wait(LostAfter).scan() }},
+		{"import before its first check", cnames, "send waiting not-checked-yet",
+			func(w *world) { w.imported() }},
+		{"import that is never checked", cnames, "send needs_operator check-delayed",
+			func(w *world) { w.imported().wait(checkTimeout) }},
+		{"verify finds an imported key unusable", cnames, "stop needs_customer key-malformed",
+			func(w *world) { w.imported().set(bad("key-malformed"), k1).verify() }},
+		{"pasted key is stolen", cnames, "stop needs_customer stolen-key-published",
+			func(w *world) { w.set(copyOf(key2), k1).verify().turnOn(&w.leaked) }},
+		{"records just deleted", cnames, "send waiting record-missing",
+			func(w *world) { w.verify().set(missing, records...).scan().wait(ConfirmAfter - 1).scan() }},
+		{"verify finds no record", cnames, "stop needs_customer record-missing",
+			func(w *world) { w.verify().set(missing, records...).verify() }},
+		{"active key's record deleted", cnames, "stop needs_customer record-missing",
+			func(w *world) { w.verify().set(missing, k1).confirm() }},
+		{"record restored", cnames, "stop waiting old-answer-cached",
+			func(w *world) { w.verify().set(missing, k1).verify().set(good, k1).scan().wait(599) }},
+		{"record restored, caches expire", cnames, "send ready",
+			func(w *world) { w.verify().set(missing, k1).verify().set(good, k1).scan().wait(660) }},
+		{"one bad answer", cnames, "send ready",
+			func(w *world) { w.verify().set(missing, k1).scan().set(good, k1).wait(minute).scan() }},
+		{"one stale name server", cnames, "send needs_customer record-not-on-all-nameservers",
+			func(w *world) { w.verify().set(partial, records...).confirm() }},
+		{"stale server proves nothing", cnames, "stop needs_customer record-not-on-all-nameservers",
+			func(w *world) { w.set(partial, records...).verify() }},
+		{"own firewall, new domain", cnames, "stop needs_operator outbound-dns-blocked",
+			func(w *world) { w.turnOn(&w.firewall).scan() }},
+		{"own firewall, working domain", cnames, "send ready",
+			func(w *world) { w.verify().turnOn(&w.firewall).scan().wait(99 * hour).scan() }},
+		{"silent for hours", cnames, "send needs_customer nameservers-unreachable",
+			func(w *world) { w.verify().set(silent, Servers).confirm().wait(23 * hour) }},
+		{"silent for a day", cnames, "stop needs_customer nameservers-unreachable",
+			func(w *world) { w.verify().set(silent, Servers).confirm().wait(silenceTimeout) }},
+		{"held by the brake", cnames, "send needs_operator check-delayed",
+			func(w *world) { w.verify().turnOn(&w.braked).set(missing, k1, k2, k3).scan().wait(99 * hour).scan() }},
+		{"split delegation", delegated, "stop needs_customer ns-extra-nameservers",
+			func(w *world) { w.set(bad("ns-extra-nameservers"), ns1, ns2).verify() }},
+		{"one NS record of two", delegated, "send needs_customer record-missing",
+			func(w *world) { w.set(missing, ns1).verify() }},
+		{"first key propagates", cnames, "stop waiting key-not-ready",
+			func(w *world) { w.turnOn(&w.keyless).verify().wait(keyTimeout - 1) }},
+		{"dead node holds the first key", cnames, "stop needs_operator key-delayed",
+			func(w *world) { w.turnOn(&w.keyless).verify().wait(keyTimeout) }},
+		{"platform zone down", cnames, "stop needs_operator platform-zone-down",
+			func(w *world) { w.verify().turnOn(&w.zoneDown) }},
+		{"another tenant's address", delegated, "stop needs_operator from-of-another-tenant",
+			func(w *world) { w.verify().turnOn(&w.foreign) }},
+	} {
+		w := newWorld(tt.subjects)
+		tt.run(w)
+		got := fmt.Sprint(map[bool]string{true: "send ", false: "stop "}[w.sends()], w.lastEvent.Status())
+		if len(w.lastEvent) > 0 {
+			got += " " + w.lastEvent[0].Code
+		}
+		if got != tt.want {
+			t.Errorf("%s: got %q, want %q", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestLink(t *testing.T) {
+	const m, l, p = keys.Missing, keys.Linked, keys.Pasted
+	withTTL := func(ttl uint32) Finding { return Finding{Result: Bad, Advice: missing.Advice, TTL: ttl} }
+	for _, tt := range []struct {
+		name      string
+		findings  []Finding
+		requested bool
+		want      [3]keys.Link // of a standby, an active and a retired key
+		wantWait  int64        // of the standby, including the margin for clocks
+	}{
+		{"found before any key signed", nil, true, [3]keys.Link{l, l, l}, 0},
+		{"unconfirmed", []Finding{missing}, false, [3]keys.Link{m, l, m}, 0},
+		{"confirmed", []Finding{missing}, true, [3]keys.Link{m, m, m}, 0},
+		{"partial", []Finding{partial}, true, [3]keys.Link{m, l, m}, 0},
+		{"copy", []Finding{copyOf(key1)}, true, [3]keys.Link{m, p, p}, 0},
+		{"copy of a former key", []Finding{copyOf(key2)}, true, [3]keys.Link{m, m, m}, 0},
+		{"one bad answer", []Finding{missing, good}, false, [3]keys.Link{l, l, l}, 660},
+		{"copy replaced", []Finding{copyOf(key1), good}, true, [3]keys.Link{l, l, l}, 960},
+		{"TTL lowered", []Finding{withTTL(9000), missing, good}, true, [3]keys.Link{l, l, l}, 9060},
+		{"repaired in steps", []Finding{withTTL(9000), partial, good}, false, [3]keys.Link{l, l, l}, 9060},
+		{"copy deleted first", []Finding{copyOf(key1), missing, good}, true, [3]keys.Link{l, l, l}, 960},
+		{"huge TTL", []Finding{withTTL(1 << 31), good}, true, [3]keys.Link{l, l, l}, 168 * hour},
+	} {
+		w := newWorld(cnames).set(missing, records...).verify().set(good, records...).verify()
+		for _, f := range tt.findings {
+			w.set(f, k1).check(tt.requested)
+		}
+		var got [3]keys.Link
+		for i, stage := range []keys.Stage{keys.Standby, keys.Active, keys.Retired} {
+			got[i], _ = w.Link(k1, stage, key1)
+		}
+		_, at := w.Link(k1, keys.Standby, key1)
+		if wait := max(at-w.now, 0); got != tt.want || wait != tt.wantWait {
+			t.Errorf("%s: links = %v after %d s, want %v after %d s", tt.name, got, wait, tt.want, tt.wantWait)
+		}
+	}
+}
+
+func TestEncodedSize(t *testing.T) {
+	w := newWorld(cnames).verify().set(missing, k1).verify().set(good, k1).verify().wait(hour)
+	if n := len(w.AppendEncoded(nil)); n > 10 {
+		t.Errorf("a healthy domain takes %d bytes, want at most 10", n)
+	}
+
+	long := func(code string, n int) Advice {
+		text := strings.Repeat("x", 200+n)
+		return Advice{Code: code, Args: NewArgs(map[string]string{"value": text}), Observed: text}
+	}
+	var c Check
+	for i := range 50 {
+		c.Tips = append(c.Tips, long("tip", i))
+	}
+	c.Tips = append(c.Tips, long("preflight-existing-mx", 0))
+	for i, s := range cnames {
+		c.Findings = append(c.Findings, Finding{Subject: s, Result: Bad, Advice: long("record-proxied", i)})
+	}
+	w.Record(&c, w.env())
+	first := w.store().Health
+	if n := len(w.AppendEncoded(nil)); n > maxObservationSize || !slices.Contains(w.tips, c.Tips[50]) {
+		t.Errorf("a hostile check takes %d bytes with the tips %v, want at most 2 KiB with the conflict", n, w.tips)
+	}
+	if w.Record(&c, w.env()); !w.Equal(&first) {
+		t.Error("the same hostile check changed the observation again")
+	}
+	w.now++
+	c.Findings[0].Advice = long("record-proxied", 9)
+	if w.Record(&c, w.env()); w.ChangedAt() != first.ChangedAt() {
+		t.Error("another wrong answer moved ChangedAt, so checks would never back off")
+	}
+}
+
+func FuzzDecode(f *testing.F) {
+	f.Add(newWorld(delegated).verify().AppendEncoded(nil))
+	f.Add(newWorld(cnames).verify().set(copyOf(key1), k1).set(missing, k2).scan().AppendEncoded(nil))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		h, _, err := Decode(string(data))
+		if err != nil {
+			return
+		}
+		if again, rest, err := Decode(string(h.AppendEncoded(nil))); err != nil || rest != "" || !again.Equal(&h) {
+			t.Errorf("round trip of %+v = %+v, %q, %v", h, again, rest, err)
+		}
+		h.Assess(newWorld(cnames).env())
+	})
+}

@@ -1,0 +1,223 @@
+package health
+
+import (
+	"maps"
+	"slices"
+	"strings"
+)
+
+// A Subject is something that a check looks at. The zero Subject is the domain as a whole. The
+// values are stored.
+type Subject uint8
+
+// These subjects exist at most once in a domain. See also [KeyRecord], [FromName] and [Delegation].
+const (
+	Servers  Subject = iota + 1 // the customer's name servers, as a whole
+	Bounce                      // the CNAME of the bounce host
+	Tracking                    // the CNAME of the link host
+	DMARC                       // the CNAME of the domain's own DMARC policy
+	scope                       // whether the customer's DNS still grants the signing scope
+
+	firstKeyRecord
+	firstFromName   = firstKeyRecord + MaxKeyRecords
+	firstDelegation = firstFromName + MaxFromNames
+	numSubjects     = 64
+)
+
+// These limit the subjects of one domain.
+const (
+	MaxKeyRecords = 8
+	MaxFromNames  = 10
+)
+
+// KeyRecord returns the subject for the customer's record of key slot i.
+func KeyRecord(i int) Subject { return firstKeyRecord + Subject(i) }
+
+// FromName returns the subject for whether DMARC accepts the domain's signature for From name i.
+func FromName(i int) Subject { return firstFromName + Subject(i) }
+
+// Delegation returns the subject for NS record i, as the parent zone serves it.
+func Delegation(i int) Subject { return firstDelegation + Subject(i) }
+
+// FromIndex returns the i for which s is FromName(i), and reports whether there is one.
+func (s Subject) FromIndex() (int, bool) { return int(s) - int(firstFromName), s.isFromName() }
+
+func (s Subject) isFromName() bool { return firstFromName <= s && s < firstDelegation }
+
+// LeadsToKey reports whether s is a key record or an NS record. Only those prove ownership.
+func (s Subject) LeadsToKey() bool { return s >= firstKeyRecord && !s.isFromName() }
+
+// Advice selects a translated message, which says what is wrong and how to repair it.
+type Advice struct {
+	Code     string `cbor:"1,keyasint,omitempty"`
+	Args     Args   `cbor:"2,keyasint,omitempty"`
+	Observed string `cbor:"3,keyasint,omitempty"` // what is at the record's name now
+}
+
+// Args holds the values of a message's placeholders, in a comparable form.
+type Args string
+
+// NewArgs encodes values. It drops zero bytes and invalid UTF-8.
+func NewArgs(values map[string]string) Args {
+	var parts []string
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		parts = append(parts, name+"="+strings.ReplaceAll(values[name], "\x00", ""))
+	}
+	return Args(strings.ToValidUTF8(strings.Join(parts, "\x00"), ""))
+}
+
+// Values returns the values in a by name, in a new map.
+func (a Args) Values() map[string]string {
+	values := map[string]string{}
+	for part := range strings.SplitSeq(string(a), "\x00") {
+		if name, value, ok := strings.Cut(part, "="); ok {
+			values[name] = value
+		}
+	}
+	return values
+}
+
+// These are the codes of the problems that do not come from a check's advice. They have no
+// arguments: the subject identifies the record or From name.
+const (
+	// The customer must act.
+	CodeRecordMissing      = "record-missing"                      // add the record; checks use this code too
+	CodeKeyCopied          = "key-copied"                          // replace the TXT copy with the CNAME
+	CodeStolenKeyPublished = "stolen-key-published"                // delete the TXT copy of a leaked key
+	CodeKeyCopyObsolete    = "key-copy-obsolete"                   // a tip: delete the TXT record of an old key
+	CodeWildcardUnchecked  = conflictPrefix + "wildcard-unchecked" // a tip, until a check is answered
+	CodeSubdomainsUnknown  = conflictPrefix + "subdomains-unknown" // likewise
+
+	// Nobody must act.
+	CodeNotCheckedYet   = "not-checked-yet"
+	CodeKeyNotReady     = "key-not-ready"
+	CodeOldAnswerCached = "old-answer-cached"
+	CodeKeyCompromised  = "key-compromised" // a leaked key is being replaced and revoked
+
+	// The operator must act.
+	CodeTenantSuspended      = "tenant-suspended"
+	CodeDomainDeleting       = "domain-deleting"
+	CodeNameTaken            = "name-taken"             // another tenant's zone encloses the name
+	CodeFromOfAnotherTenant  = "from-of-another-tenant" // remove the From name from the list
+	CodeFromOutsideScope     = "from-outside-scope"     // remove it, and add it as a domain
+	CodePlatformZoneDown     = "platform-zone-down"
+	CodeOutboundDNSBlocked   = "outbound-dns-blocked"
+	CodeKeyDelayed           = "key-delayed"
+	CodeCheckDelayed         = "check-delayed"
+	CodeKeyShort             = "key-short"             // a tip: rotate an RSA key below 2,048 bits
+	CodeDKIMFailing          = "dkim-failing"          // a tip: receivers report that signatures fail
+	CodeVerificationDisabled = "verification-disabled" // a tip: nothing checks the records
+
+	// Only the sender's answer has these. The operator's application must act.
+	CodeTenantNotFound = "tenant-not-found"
+	CodeDomainNotFound = "domain-not-found"
+	CodeFromNotListed  = "from-not-listed"
+)
+
+// A Severity is the effect of a problem. The values are stored.
+type Severity uint8
+
+const (
+	Tip      Severity = iota // optional
+	Warning                  // mail is sent, but something is wrong
+	Blocking                 // stops the domain's mail; for a From name, only that name's
+)
+
+// String returns the name of s in the API.
+func (s Severity) String() string { return [...]string{"tip", "warning", "blocking"}[s] }
+
+// A Party is who must act. The values are stored.
+type Party uint8
+
+const (
+	Nobody Party = iota
+	Operator
+	Customer
+)
+
+// String returns the name of p in the API.
+func (p Party) String() string { return [...]string{"none", "operator", "customer"}[p] }
+
+// A Problem is one thing that is wrong with a domain.
+type Problem struct {
+	Advice
+	Subject     Subject
+	Severity    Severity
+	Responsible Party
+	// Until is when the problem ends or escalates, in Unix seconds, or 0. It is always set if
+	// nobody is responsible.
+	Until int64
+}
+
+// A Status summarizes a domain's problems. It selects the headline, the badge, the list filter and
+// the exit code.
+type Status uint8
+
+const (
+	Ready Status = iota
+	Waiting
+	NeedsOperator
+	NeedsCustomer
+	NumStatuses
+)
+
+// String returns the name of s in the API.
+func (s Status) String() string {
+	return [...]string{"ready", "waiting", "needs_operator", "needs_customer"}[s]
+}
+
+// Problems lists a domain's problems, the most severe first. It is all that views get.
+type Problems []Problem
+
+// Status returns the status that follows from the problems other than tips.
+func (list Problems) Status() Status {
+	status := Ready
+	for _, p := range list {
+		if p.Severity != Tip {
+			status = max(status, Waiting+Status(p.Responsible))
+		}
+	}
+	return status
+}
+
+// CanSend reports whether mail is sent from all of the domain's From names.
+func (list Problems) CanSend() bool { return len(list) == 0 || list[0].Severity != Blocking }
+
+// About returns the first problem of s, and reports whether there is one.
+func (list Problems) About(s Subject) (Problem, bool) {
+	for _, p := range list {
+		if p.Subject == s {
+			return p, true
+		}
+	}
+	return Problem{}, false
+}
+
+// Blocker returns the first problem that stops mail from a From name, and reports whether there is
+// one. The zero Subject stands for the domain's own name.
+func (list Problems) Blocker(from Subject) (Problem, bool) {
+	for _, p := range list {
+		applies := p.Subject == from || !p.Subject.isFromName()
+		if applies && p.Severity == Blocking {
+			return p, true
+		}
+	}
+	return Problem{}, false
+}
+
+// Deadline returns the earliest [Problem.Until], or 0 if there is none.
+func (list Problems) Deadline() (at int64) {
+	for _, p := range list {
+		if p.Until != 0 && (at == 0 || p.Until < at) {
+			at = p.Until
+		}
+	}
+	return at
+}
+
+// Differs reports whether the lists differ in more than details and deadlines.
+func (list Problems) Differs(other Problems) bool {
+	return !slices.EqualFunc(list, other, func(p, q Problem) bool {
+		return p.Code == q.Code && p.Subject == q.Subject && p.Severity == q.Severity && p.Responsible == q.Responsible
+	})
+}

@@ -1,0 +1,265 @@
+package state
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
+	"authd/zone"
+)
+
+// newFixtureWithDomains returns a fixture in which acme has n verified domains with visible
+// standbys. The domains alternate between delegated and CNAME mode.
+func newFixtureWithDomains(t testing.TB, n int) *fixture {
+	t.Helper()
+	f := newFixture(t)
+	var list []Command
+	for i := range uint64(n) {
+		mode := []zone.Mode{zone.ModeDelegated, zone.ModeCNAME}[i%2]
+		list = append(list, newAddDomain(testID(i+1), fmt.Sprintf("c%d.customer.test", i), mode, "acme"))
+	}
+	f.mustApplyAll(list...)
+	f.applyTasks(dueTasks(f.st, f.now))
+	f.recordWatermarks()
+	f.advanceClock(2 * hour)
+	return f
+}
+
+// mustApplyAll applies commands as one log entry, without the checks of mustApply.
+func (f *fixture) mustApplyAll(commands ...Command) {
+	f.t.Helper()
+	var entries []Entry
+	for _, c := range commands {
+		entries = append(entries, Entry{At: f.now, Actor: "admin-1", Command: c})
+	}
+	f.mustApplyBatch(entries)
+}
+
+// mustApplyBatch applies entries as one log entry and fails the test if any is rejected.
+func (f *fixture) mustApplyBatch(entries []Entry) {
+	f.t.Helper()
+	f.raftIndex++
+	next, results, _ := f.st.Apply(f.raftIndex, entries)
+	for i, r := range results {
+		if r.Rejection != nil {
+			f.t.Fatalf("%T was rejected: %s", entries[i].Command, r.Rejection.Message)
+		}
+	}
+	f.st = next
+}
+
+func (f *fixture) applyTasks(tasks []Task) {
+	f.t.Helper()
+	for batch := range slices.Chunk(tasks, MaxBatchCommands) {
+		var list []Command
+		for _, task := range batch {
+			list = append(list, newAdvance(task, f.raftIndex))
+		}
+		f.mustApplyAll(list...)
+	}
+}
+
+func emergencyFor(id ID, leak Leak) RotationSpec {
+	return RotationSpec{Scope: RotationScope{Domains: []ID{id}}, Leak: leak}
+}
+
+func rotationOfAll(leak Leak) RotationSpec {
+	return RotationSpec{Scope: RotationScope{All: true}, Leak: leak}
+}
+
+func (f *fixture) startRotation(spec RotationSpec) ID {
+	f.t.Helper()
+	return f.mustApply(StartRotation{testID(1<<40 + f.raftIndex), spec}).ID
+}
+
+func (f *fixture) wantProgress(id ID, want Progress, isFinished bool) {
+	f.t.Helper()
+	r, _ := f.st.Rotation(id)
+	if got := f.st.RotationProgress(r); got != want || isFinished != (r.FinishedAt != 0) {
+		f.t.Fatalf("progress = %+v, FinishedAt = %d; want %+v, finished = %t", got, r.FinishedAt, want, isFinished)
+	}
+}
+
+// wantSwitched checks how many domains sign with another key than that of newAddDomain.
+func (f *fixture) wantSwitched(want int) {
+	f.t.Helper()
+	got := 0
+	for d := range f.st.Domains(ID{}) {
+		if list := d.SigningKeys(); len(list) > 0 && !strings.Contains(list[0].Key.Payload, "AAAA") {
+			got++
+		}
+	}
+	if got != want {
+		f.t.Fatalf("%d domains have switched, want %d", got, want)
+	}
+}
+
+func TestRotationCountsItsDomains(t *testing.T) {
+	const n = maxDomainsStoredPerSweep + 10
+	for _, leak := range []Leak{LeakNone, LeakSigned} {
+		f := newFixtureWithDomains(t, n)
+		id := f.startRotation(rotationOfAll(leak))
+		for _, wantDue := range []int{maxDomainsStoredPerSweep, n} {
+			f.wantProgress(id, Progress{Total: n, Waiting: n}, false)
+			f.mustApply(AdvanceRotations{})
+			f.reloadFromSnapshot()
+			if got := len(dueTasks(f.st, f.now)); got != wantDue {
+				t.Fatalf("leak %d: %d domains are due, want %d", leak, got, wantDue)
+			}
+		}
+		f.wantSwitched(0) // The leader sets the rate.
+		f.applyTasks(dueTasks(f.st, f.now)[:100])
+		f.wantProgress(id, Progress{Total: n, Waiting: n - 100}, false)
+		f.applyTasks(dueTasks(f.st, f.now))
+		f.mustApply(AdvanceRotations{})
+		f.wantProgress(id, Progress{Total: n}, true)
+		f.wantSwitched(n)
+		r, _ := f.st.Rotation(id)
+		got, want := f.st.RotationExposedUntil(r, f.now), f.st.SummarizeExposures(f.now, n).Until
+		if r.IsEmergency() && got != want {
+			t.Errorf("RotationExposedUntil() = %d, want %d as for its last domain", got, want)
+		}
+	}
+}
+
+// Changes share a second, and the new key must not count as older than the order.
+func TestRotationSwitchesOnce(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	f.startRotation(emergencyFor(testID(1), LeakNone))
+	f.applyTasks(dueTasks(f.st, f.now))
+	want := f.signingKey(testID(1)).Selector
+	f.runFor(day)
+	f.wantSwitched(1)
+	if got := f.signingKey(testID(1)).Selector; got != want {
+		t.Errorf("%s signs a day later, want %s", got, want)
+	}
+}
+
+func TestCancelWithdrawsOnlyItsOwnRequests(t *testing.T) {
+	f := newFixtureWithDomains(t, 4)
+	id := f.startRotation(rotationOfAll(LeakNone))
+	f.mustApply(AdvanceRotations{})
+	f.mustApply(RequestRotation{testID(1)})
+	emergency := f.startRotation(emergencyFor(testID(2), LeakAll))
+	f.mustReject(CancelRotation{emergency}, apply.KindConflict, "id", "emergency")
+	f.mustApply(CancelRotation{id})
+	f.runFor(day)
+	f.wantSwitched(2)
+	f.wantProgress(id, Progress{Total: 4, Waiting: 4}, true)
+	f.mustReject(CancelRotation{testID(1)}, apply.KindNotFound, "id")
+}
+
+func TestOnlyEmergenciesWaitForCustomers(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	f.mustApply(asImport(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"), "old"))
+	f.wantProgress(f.startRotation(emergencyFor(testID(1), LeakNone)), Progress{Total: 1, NeedCustomer: 1}, true)
+	f.verifyDomain(testID(1))
+	f.runFor(day)
+	f.wantSwitched(1)
+
+	id := f.startRotation(rotationOfAll(LeakSigned))
+	f.runFor(day)
+	f.wantProgress(id, Progress{Total: 1, Waiting: 1}, false)
+	if s := f.st.SummarizeExposures(f.now, 10); !s.HasPasted || !s.Overdue || s.Until != 0 {
+		t.Errorf("SummarizeExposures() = %+v, want an overdue copy without an end", s)
+	}
+}
+
+func TestRotationSelectsItsDomainsWhenItStarts(t *testing.T) {
+	for _, leak := range []Leak{LeakNone, LeakSigned, LeakAll} {
+		f := newFixtureWithDomains(t, 3)
+		f.mustApply(platform.PutPool{ID: "other", Spec: testPoolSpec()})
+		f.mustApply(PatchDomain{ID: testID(3), Pool: new("other")})
+		id := f.startRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, Leak: leak})
+		f.advanceClock(1)
+		f.mustApply(PatchDomain{ID: testID(1), Pool: new("other")})
+		f.mustApply(PatchDomain{ID: testID(3), Pool: new("default")})
+		f.addDelegatedDomain(4, "send.later.test", "acme")
+		f.runFor(day)
+		f.wantProgress(id, Progress{Total: 2}, true)
+		for n := uint64(1); n <= 4; n++ {
+			if got, want := f.servesText(testID(n), "AAAA"), leak == LeakNone || n > 2; got != want {
+				t.Errorf("leak %d: the first key of domain %d is served = %t, want %t", leak, n, got, want)
+			}
+		}
+	}
+}
+
+func TestEmergencyMarksKeysAsOfItsStart(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	id := testID(1)
+	want := []string{f.signingKey(id).Selector}
+	f.startRotation(rotationOfAll(LeakSigned))
+	f.advanceClock(1)
+	f.mustApplyAll(RequestRotation{id}, AdvanceDomain{ID: id, Rotate: true})
+	for _, when := range []string{"before", "after"} {
+		if got := f.st.Exposure(f.domain(id), f.now).Selectors; !slices.Equal(got, want) {
+			t.Errorf("%s the cursor's visit, %v have leaked, want %v", when, got, want)
+		}
+		f.mustApply(AdvanceRotations{})
+	}
+	f.entryTemplate.Reason = "gone"
+	f.mustApply(DeleteDomain{ID: id, Immediate: true})
+	if got := f.st.SummarizeExposures(f.now, 1).Until - f.now; got != 65*60 {
+		t.Errorf("the key of the purged domain verifies for %d s, want 65 minutes", got)
+	}
+}
+
+func TestStartRotationValidation(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	one, all := RotationScope{Domains: []ID{testID(1)}}, RotationScope{All: true}
+	for want, spec := range map[string]RotationSpec{
+		"(got 0)":           {},
+		"(got 2)":           {Scope: RotationScope{All: true, Tenant: "acme"}},
+		"no tenant":         {Scope: RotationScope{Tenant: "nobody"}},
+		"no pool":           {Scope: RotationScope{Pool: "nowhere"}},
+		"no domain":         emergencyFor(testID(9), LeakAll),
+		"out of order":      {Scope: RotationScope{Domains: []ID{testID(1), testID(1)}}},
+		"at most 5000":      {Scope: RotationScope{Domains: make([]ID, maxRotationDomainList+1)}},
+		"unknown kind":      {Scope: all, Leak: 9},
+		"only an emergency": {Scope: all, StopSigning: true},
+		"stolen token":      {Scope: all, Token: &CompromisedToken{}},
+		"of one domain":     {Scope: all, Leak: LeakOne, Selector: "k1"},
+		"has no key":        {Scope: one, Leak: LeakOne, Selector: "nope"},
+	} {
+		if got := f.apply(StartRotation{testID(99), spec}).describe(); !strings.Contains(got, want) {
+			t.Errorf("StartRotation: got %q, want a rejection with %q", got, want)
+		}
+	}
+	f.withActor(f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp}), func() {
+		f.mustReject(StartRotation{testID(99), emergencyFor(testID(1), LeakAll)}, apply.KindForbidden, "", "admin")
+	})
+}
+
+func TestThereIsAlwaysRoomForAnEmergency(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	for range maxPlannedRotations {
+		f.startRotation(rotationOfAll(LeakNone))
+	}
+	f.mustReject(StartRotation{testID(99), rotationOfAll(LeakNone)}, apply.KindConflict, "", "cancel one")
+	for range maxStoredRotations {
+		f.startRotation(emergencyFor(testID(1), LeakAll))
+	}
+	if n := len(f.st.Rotations()); n != maxStoredRotations {
+		t.Errorf("%d rotations are stored, want %d", n, maxStoredRotations)
+	}
+	f.checkInvariants()
+}
+
+// BenchmarkEmergency measures the state machine's part in switching 10,000 domains.
+func BenchmarkEmergency(b *testing.B) {
+	start := newFixtureWithDomains(b, 10_000)
+	for b.Loop() {
+		f := *start
+		f.mustApplyAll(StartRotation{testID(1 << 40), rotationOfAll(LeakSigned)})
+		for f.st.RotationsNeedAdvance() {
+			f.mustApplyAll(AdvanceRotations{})
+			f.applyTasks(slices.Collect(f.st.Tasks(QueueUrgent, Task{}, f.now)))
+		}
+		f.wantProgress(testID(1<<40), Progress{Total: 10_000}, true)
+	}
+}

@@ -1,0 +1,191 @@
+package domains
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/health"
+	"authd/internal/apiserver/request"
+	"authd/internal/i18n"
+	"authd/zone"
+)
+
+// operatorTemplates holds the message and the remedy of each problem for which the operator is
+// responsible. They name commands, so they are not translated. Package i18n has all others.
+var operatorTemplates = map[string][2]string{
+	health.CodeTenantSuspended: {
+		"Tenant {tenant} is suspended.",
+		"To lift the suspension, run: authd tenant set {tenant} --no-suspended",
+	},
+	health.CodeTenantNotFound: {
+		"Tenant {tenant} does not exist.",
+		"To add it, run: authd tenant add {tenant}",
+	},
+	health.CodeDomainNotFound: {
+		"Tenant {tenant} has no domain for {name}.",
+		"If the customer controls it, run: authd domain add {name} --tenant {tenant}",
+	},
+	health.CodeDomainDeleting: {
+		"{domain} is scheduled for deletion.",
+		"To restore it, run: authd domain restore {id}",
+	},
+	health.CodeNameTaken: {
+		"The records of {domain} exist, but another tenant's domain overlaps it.",
+		"Ask the customer which account should have the name, and delete or transfer the other's domain. " +
+			"Then run: authd domain verify {id}",
+	},
+	health.CodeFromNotListed: {
+		"{name} is not one of the From domains of {domain}.",
+		"To list it, run: authd domain set {id} --from-domains {listed},{name}",
+	},
+	health.CodeFromOfAnotherTenant: {
+		"Mail from {name} belongs to another tenant.",
+		"Send from another name. To keep only the others, run: authd domain set {id} --from-domains {listed}",
+	},
+	health.CodeFromOutsideScope: {
+		"{name} is outside the signing scope of {domain}.",
+		"Add it as a separate domain, and run: authd domain set {id} --from-domains {listed}",
+	},
+	health.CodePlatformZoneDown: {
+		"The key of {domain} is in a platform zone that receivers cannot resolve.",
+		"Repair the zone's delegation. For details, run: authd status",
+	},
+	health.CodeKeyDelayed: {
+		"{domain} should have an active key by now.",
+		"To find the node or name server that delays it, run: authd status",
+	},
+	health.CodeKeyCompromised: {
+		"A leaked key of {domain} should have been revoked by now. Forged mail passes DKIM.",
+		"Solve the domain's other problems. If there are none, run: authd status",
+	},
+	health.CodeCheckDelayed: {
+		"The DNS check of {domain} is overdue.",
+		"To check now, run: authd domain verify {id}",
+	},
+	health.CodeOutboundDNSBlocked: {
+		"authd cannot check {domain}, because its queries do not even reach the top-level domain.",
+		"Let all nodes reach any address on UDP and TCP port 53. Then run: authd domain verify {id}",
+	},
+	health.CodeDKIMFailing: {
+		"According to DMARC reports, mail from {domain} fails DKIM at receivers where it used to pass.",
+		"To check a recent message, run: authd mail check - <message.eml",
+	},
+	health.CodeKeyShort: {
+		"The RSA key of {domain} has fewer than 2,048 bits.",
+		"To replace it, run: authd domain rotate {id}",
+	},
+	health.CodeVerificationDisabled: {
+		"DNS checks are disabled, so it is unknown whether receivers can verify the mail.",
+		"Use this cluster only for tests.",
+	},
+}
+
+// isProblemCode reports whether there is a message for code.
+func isProblemCode(code string) bool {
+	_, ok := operatorTemplates[code]
+	return ok || i18n.English().Template(code) != ""
+}
+
+// viewProblem puts a problem of d into words.
+func viewProblem(st state.State, d *state.Domain, p health.Problem, l *i18n.Language) api.DomainProblem {
+	name := d.Name
+	if i, ok := p.Subject.FromIndex(); ok {
+		name = d.FromNames[i]
+	}
+	values := domainValues(d, name)
+	recordName := ""
+	for _, r := range st.CheckedRecords(d) {
+		if r.Subject == p.Subject {
+			recordName = r.Owner.Host()
+			values["type"] = r.Type
+			values["name"] = r.Owner.RelativeHost(d.CustomerZoneApex())
+			values["value"] = strings.TrimSuffix(r.Value, ".")
+			values["host"] = recordName
+		}
+	}
+	out := describeProblem(p, values, l)
+	out.Record = recordName
+	return out
+}
+
+// domainValues returns the values of the placeholders for a problem of d that concerns name.
+func domainValues(d *state.Domain, name zone.Name) map[string]string {
+	listed := slices.DeleteFunc(hostNames(d.FromNames), func(host string) bool { return host == name.Host() })
+	if len(listed) == 0 {
+		listed = []string{d.Name.Host()}
+	}
+	return map[string]string{
+		"id":     d.ID.String(),
+		"domain": d.Name.Host(),
+		"tenant": d.Tenant,
+		"pool":   d.Pool,
+		"zone":   d.CustomerZoneApex().Host(),
+		"name":   name.Host(),
+		"listed": strings.Join(listed, ","),
+
+		// The state drops a check's arguments if they are too large.
+		"wrong": "…", "others": "…", "provider": "…", "count": "…", "value": "…",
+	}
+}
+
+// describeProblem converts p to its API form. It adds p's arguments to values, which holds the
+// defaults for the placeholders.
+func describeProblem(p health.Problem, values map[string]string, l *i18n.Language) api.DomainProblem {
+	maps.Copy(values, p.Args.Values())
+	out := api.DomainProblem{
+		Code:        i18n.ProblemCode(p.Code),
+		Severity:    api.Severity(p.Severity.String()),
+		Responsible: api.ResponsibleParty(p.Responsible.String()),
+		Until:       request.UnixTimeOrNil(p.Until),
+	}
+	message := i18n.Message{Code: p.Code, Values: values, Text: out.Code}
+	switch template, ok := operatorTemplates[p.Code]; {
+	case ok && p.Responsible == health.Operator:
+		out.Message = i18n.Expand(template[0], values)
+		out.Remedy = i18n.Expand(template[1], values)
+	case p.Code == health.CodeRecordMissing:
+		out.Message = l.Text("record-not-found")
+		out.Remedy = l.Format(message)
+	default:
+		out.Message, out.Remedy = l.FormatProblemAndRemedy(message)
+	}
+	namesServers := p.Code == codeServersSilent || p.Code == codeServersDiffer
+	if namesServers && p.Observed != "" {
+		out.Message += " (" + p.Observed + ")"
+	}
+	return out
+}
+
+const (
+	codeOtherZone     = "record-at-wrong-provider" // the record's name is delegated to another provider
+	codeServersSilent = "nameservers-unreachable"
+	codeServersDiffer = "record-not-on-all-nameservers"
+)
+
+// recordStatus returns the status and the fix of a record that has the problem p.
+func recordStatus(p health.Problem) (api.RecordStatus, api.RecordFix) {
+	switch p.Code {
+	case health.CodeNameTaken, health.CodeOldAnswerCached:
+		return api.RecordFound, ""
+	case health.CodeNotCheckedYet, health.CodeCheckDelayed, health.CodeOutboundDNSBlocked, codeServersSilent:
+		return api.RecordUnknown, ""
+	case health.CodeRecordMissing, "record-answered-by-wildcard":
+		return api.RecordMissing, api.FixAdd
+	case codeServersDiffer:
+		return api.RecordMissing, api.FixWait
+	case codeOtherZone:
+		return api.RecordMissing, api.FixOther
+	case "name-has-zone-twice", "name-without-underscore", "name-too-short", "name-with-www", "name-and-value-swapped":
+		return api.RecordMissing, api.FixName
+	case "value-without-trailing-dot", "value-unresolvable", "value-of-another-record", "value-outdated",
+		"value-of-another-account", "value-cname-loop", "ns-wrong-value",
+		"key-has-extra-characters", "key-malformed", "key-truncated":
+		return api.RecordIncorrect, api.FixValue
+	case "wrong-type-txt", "wrong-type-cname", health.CodeKeyCopied, health.CodeStolenKeyPublished:
+		return api.RecordIncorrect, api.FixType
+	}
+	return api.RecordIncorrect, api.FixOther
+}

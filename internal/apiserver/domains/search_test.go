@@ -1,0 +1,141 @@
+package domains_test
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state/health"
+	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/servertest"
+)
+
+func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {
+	h := newFixture(t)
+	own := h.AddDelegatedDomain("acme", "send.initech.example")
+	h.AddDelegatedDomain("globex", "send.initrode.example")
+	search := func(scope, text string) string {
+		found := servertest.Decode[api.DomainList](h, h.DoAs(scope, "GET", "/v1/domains?q="+text, ""))
+		var out []string
+		for _, d := range found.Items {
+			out = append(out, d.Name)
+		}
+		text, _, _ = strings.Cut(text, "&")
+		for _, t := range servertest.Decode[api.TenantList](h, h.DoAs(scope, "GET", "/v1/tenants?q="+text, "")).Items {
+			out = append(out, t.ID)
+		}
+		return strings.Join(out, " ")
+	}
+	for _, c := range []struct{ scope, text, want string }{
+		{"admin", "init", "send.initech.example send.initrode.example"},
+		{"app", "init&tenant=acme", "send.initech.example"},
+		{"app", "rode&tenant=acme", ""},
+		{"read", "glob", "globex"},
+		{"admin", own.ID + ".ns1.p-dns.test", "send.initech.example"},
+		{"app", own.ID + "&tenant=globex", ""},
+		{"admin", "info@send.initech.example", "send.initech.example"},
+		{"admin", "Ada%20%3Cada@initech.example%3E", "send.initech.example"},
+		{"admin", "https://www.initech.example:8443/shop?a=b", "send.initech.example"},
+		{"admin", "news.send.initech.example.", "send.initech.example"},
+		{"app", "news.send.initech.example&tenant=acme", "send.initech.example"},
+		{"app", "news.send.initrode.example&tenant=acme", ""},
+		{"admin", "news.another.example", ""},
+		{"admin", "%00%ff", ""},
+		{"admin", "%20", ""},
+	} {
+		if got := search(c.scope, c.text); got != c.want {
+			t.Errorf("search for %q as %s = %q, want %q", c.text, c.scope, got, c.want)
+		}
+	}
+	if got := h.Do("GET", "/v1/domains?q=init&cursor=MTph", "").Code; got != http.StatusUnprocessableEntity {
+		t.Errorf("search with a cursor = %d, want 422", got)
+	}
+}
+
+// Claims of similar names by other tenants must not hide a customer's domain from the staff.
+func TestSearchFindsVerifiedDomainsFirst(t *testing.T) {
+	h := newFixture(t)
+	h.SetDNSVerification(true)
+	h.ObserveRecords(h.AddDomain("acme", "send.initech.example", api.ModeCNAME), health.Good)
+	for i := range domains.MaxSearchResults + 5 {
+		h.AddDomain("globex", fmt.Sprintf("a%d.initech.example", i), api.ModeCNAME)
+	}
+	found := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?q=initech", ""))
+	if len(found.Items) != domains.MaxSearchResults || !found.Truncated || found.Items[0].Tenant != "acme" {
+		t.Errorf("search found %d domains, the first of tenant %s, with Truncated = %t, want %d, acme and true", len(found.Items), found.Items[0].Tenant, found.Truncated, domains.MaxSearchResults)
+	}
+}
+
+func TestAuditLogListsLatestFirst(t *testing.T) {
+	h := newFixture(t)
+	h.AddDelegatedDomain("acme", "send.initech.example")
+	h.AddDelegatedDomain("globex", "send.initrode.example")
+	for _, scope := range []string{"admin", "support"} {
+		forward := servertest.Decode[api.AuditPage](h, h.DoAs(scope, "GET", "/v1/audit?limit=1000", ""))
+		var backward []uint64
+		query := "?newest_first=true&limit=2"
+		for {
+			page := servertest.Decode[api.AuditPage](h, h.DoAs(scope, "GET", "/v1/audit"+query, ""))
+			for _, e := range page.Items {
+				backward = append(backward, e.Seq)
+			}
+			if page.NextCursor == nil {
+				break
+			}
+			query = fmt.Sprintf("?newest_first=true&limit=2&before=%d", *page.NextCursor)
+		}
+		if len(backward) != len(forward.Items) || len(backward) == 0 {
+			t.Fatalf("%s: listed %d events backward and %d forward, want the same nonzero number", scope, len(backward), len(forward.Items))
+		}
+		for i, e := range forward.Items {
+			if backward[len(backward)-1-i] != e.Seq {
+				t.Errorf("%s: event %d from the end of the backward list has seq %d, want %d", scope, i, backward[len(backward)-1-i], e.Seq)
+			}
+		}
+	}
+	if got := h.Do("GET", "/v1/audit?newest_first=true&after=3", "").Code; got != http.StatusUnprocessableEntity {
+		t.Errorf("GET /v1/audit with both after and latest = %d, want 422", got)
+	}
+}
+
+func TestEveryTokenCanShowItself(t *testing.T) {
+	h := newFixture(t)
+	for scope := range h.TokensByScope {
+		if got := servertest.Decode[api.Token](h, h.DoAs(scope, "GET", "/v1/tokens/self", "")); got.Scope != scope || got.ID == "" {
+			t.Errorf("GET /v1/tokens/self = %+v, want an ID and scope %s", got, scope)
+		}
+	}
+}
+
+func TestAuditLogFiltersByTypeAndActor(t *testing.T) {
+	h := newFixture(t)
+	d := h.AddDelegatedDomain("acme", "send.initech.example")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"dmarc_policy":"v=DMARC1; p=none"}`)
+	admin := servertest.Decode[api.Token](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
+	for _, order := range []string{"", "&newest_first=true"} {
+		for query, matches := range map[string]func(api.Event) bool{
+			"type=domain.*":                   func(e api.Event) bool { return strings.HasPrefix(e.Type, "domain.") },
+			"type=domain.updated":             func(e api.Event) bool { return e.Type == "domain.updated" },
+			"type=key.*&actor=" + admin:       func(e api.Event) bool { return strings.HasPrefix(e.Type, "key.") && e.Actor == admin },
+			"actor=" + admin + "&type=zone.*": func(e api.Event) bool { return strings.HasPrefix(e.Type, "zone.") && e.Actor == admin },
+		} {
+			want := 0
+			for _, e := range servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items {
+				if matches(e) {
+					want++
+				}
+			}
+			got := servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&"+query+order, "")).Items
+			for _, e := range got {
+				if !matches(e) {
+					t.Errorf("filter %s%s listed %s by %s, which does not match", query, order, e.Type, e.Actor)
+				}
+			}
+			if len(got) != want || want == 0 && !strings.Contains(query, "key") {
+				t.Errorf("filter %s%s listed %d events, want %d, and at least one unless it is for keys", query, order, len(got), want)
+			}
+		}
+	}
+}

@@ -1,0 +1,50 @@
+package servertest
+
+import (
+	"context"
+	"crypto/sha256"
+	"slices"
+	"time"
+
+	"authd/cluster"
+	"authd/cluster/state/accounts"
+)
+
+// RecordSigner adds c to the status of the first member.
+func (r *Replica) RecordSigner(c cluster.SignerContact) {
+	r.Mutex.Lock()
+	defer r.Mutex.Unlock()
+	r.Members = slices.Clone(r.Members)
+	list := slices.Clone(r.Members[0].Signers)
+	i := slices.IndexFunc(list, func(old cluster.SignerContact) bool {
+		return old.TokenID == c.TokenID && old.Address == c.Address
+	})
+	if i >= 0 {
+		list[i] = c.Merge(list[i])
+	} else {
+		list = append(list, c)
+	}
+	r.Members[0].Signers = list
+}
+
+// CatchUp fails if r.Lag is set.
+func (r *Replica) CatchUp(context.Context) error {
+	if r.Lag > 0 {
+		return cluster.ErrNoLeader
+	}
+	return nil
+}
+
+// PropagationWait reports that no name server is behind.
+func (r *Replica) PropagationWait() time.Duration { return 0 }
+
+// AddMailServer adds a mail server whose last request for keys was at the given time. It also adds
+// a signer token with the given ID, unless that exists.
+func (e *Env) AddMailServer(at time.Time, token string) {
+	e.Helper()
+	if _, ok := e.State().Accounts().Token(token); !ok {
+		t := accounts.AccessToken{ID: token, Hash: sha256.Sum256([]byte(token)), Scope: accounts.ScopeSigner}
+		e.MustApply(accounts.AddAccessToken{Token: t})
+	}
+	e.RecordSigner(cluster.SignerContact{TokenID: token, Address: "192.0.2.25", LastRequestAt: at.Unix()})
+}

@@ -1,0 +1,136 @@
+package cli
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"encoding/base64"
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/emersion/go-msgauth/dkim"
+
+	"authd/internal/apiserver/servertest"
+	"authd/api"
+	"authd/internal/cmdenv"
+)
+
+// "authd mail check -" must print the verifier's verdict, and must not report success for a signature
+// that it did not verify.
+func TestCheckDiagnosesBrokenSignature(t *testing.T) {
+	const (
+		sent = "From: Ada <orders@customer.example>\r\nTo: bob@reader.example\r\nSubject: Your  order\r\nDate: Mon, 21 Dec 2026 10:00:00 +0000\r\n\r\n" +
+			"Hello Bob,\r\n\r\nyour order  is on its way. \r\n\r\n"
+		wantVerified, wantUnknown = "key s1 is valid", "The signature was not verified"
+	)
+	key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
+	record := "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(key.Public().(ed25519.PublicKey))
+	details := api.DomainDetails{Domain: api.Domain{ID: "x", Name: "customer.example", Tenant: "t", Status: "ready"}}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(map[string]any{
+			"/v1/domains": api.DomainList{Items: []api.Domain{details.Domain}},
+			"/v1/domains/x/details": details,
+			"/v1/issues": api.IssueList{},
+			"/v1/tenants/t/senders/customer.example": api.Sender{Action: api.ActionSend},
+		}[r.URL.Path])
+	}))
+	defer server.Close()
+	t.Setenv("AUTHD_TOKEN", "authd_test")
+	replace := func(old, replacement string) func(string) string {
+		return func(message string) string {
+			if !strings.Contains(message, old) {
+				t.Errorf("test message does not contain %q", old)
+			}
+			return strings.Replace(message, old, replacement, 1)
+		}
+	}
+	for name, tt := range map[string]struct {
+		change func(string) string
+		record string // DKIM key record in DNS
+		want   string
+	}{
+		"unmodified":                       {func(m string) string { return m }, record, wantVerified},
+		"Unix line endings":                {func(m string) string { return strings.ReplaceAll(m, "\r\n", "\n") }, record, wantVerified},
+		"mbox From line":                   {func(m string) string { return "From ada Mon Dec 21 10:00:00 2026\n" + m }, record, wantVerified},
+		"additional third-party signature": {func(m string) string { return "DKIM-Signature: v=1; s=x; d=reader.example; b=AA==\r\n" + m }, record, wantVerified},
+		"pasted":                           {func(m string) string { return "\ufeff\r\n" + m }, record, wantVerified},
+		"body modified":                    {replace("your order", "our order"), record, "key s1 is not valid: body hash did not verify"},
+		"subject tagged":                   {replace("Subject: ", "Subject: [a list] "), record, "signature did not verify"},
+		"header added":                     {replace("Date: ", "Reply-To: list@reader.example\r\nDate: "), record, "signature did not verify"},
+		"DSN":                              {replace("Date: ", "Content-Type: multipart/report;\r\n report-type=\"delivery-status\"\r\nDate: "), record, "is a bounce"},
+		"plain bounce":                     {func(m string) string { return "From: MAILER-DAEMON\n\n" + m }, record, "is a bounce"},
+		"different key in DNS": {func(m string) string { return m }, "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(make([]byte, ed25519.PublicKeySize)),
+			"signature did not verify"},
+		"key revoked":       {func(m string) string { return m }, "v=DKIM1; k=ed25519; p=", "key revoked"},
+		"signature expired": {replace(" v=1;", " v=1; x=1000000000;"), record, "signature has expired"},
+		"headers only":      {func(m string) string { return m[:strings.Index(m, "\r\n\r\n")] }, record, wantUnknown},
+		"no key record":     {func(m string) string { return m }, "", "has revoked or never had"},
+"unsigned": {func(string) string { return sent }, record, "has no DKIM signature from"},
+	} {
+		for _, canon := range []dkim.Canonicalization{dkim.CanonicalizationRelaxed, dkim.CanonicalizationSimple} {
+			var signed, out bytes.Buffer
+			if err := dkim.Sign(&signed, strings.NewReader(sent), &dkim.SignOptions{
+				Domain: "customer.example", Selector: "s1", Signer: key, HeaderCanonicalization: canon, BodyCanonicalization: canon,
+				HeaderKeys: []string{"From", "To", "Subject", "Date", "Reply-To"},
+			}); err != nil {
+				t.Fatal(err)
+			}
+			details.Keys = nil
+			if tt.record != "" {
+				details.Keys = []api.KeyDetails{{Key: api.Key{Selector: "s1"}, PublicKey: tt.record}}
+			}
+			code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(tt.change(signed.String())), Stdout: &out, Stderr: &out},
+				[]string{"mail", "check", "-", "--addr", server.URL})
+			wantValid := tt.want == wantVerified
+			if !strings.Contains(out.String(), tt.want) || wantValid != strings.Contains(out.String(), wantVerified) || (code == ExitOK) != (wantValid || tt.want == wantUnknown) {
+				t.Errorf("%s (%s): authd mail check - exited with status %d and printed:\n%s\nwant output with %q and a matching status", name, canon, code, &out, tt.want)
+			}
+		}
+	}
+}
+
+func TestCommandsPresentProblems(t *testing.T) {
+	e := servertest.New(t)
+	e.SetDNSVerification(true)
+	e.AddMailServers()
+	run := startAPI(t, e)
+	expect := func(status int, line string, wants ...string) {
+		t.Helper()
+		out := run(status, strings.Fields(line)...)
+		for _, want := range wants {
+			if !strings.Contains(out, want) {
+				t.Errorf("authd %s printed:\n%s\nwant %q", line, out, want)
+			}
+		}
+	}
+	expect(ExitFailure, "mail check a@shop.example", "no tenant has a domain for shop.example")
+	expect(ExitFailure, "mail check a@shop.example --tenant acme", "authd domain add shop.example --tenant acme")
+	d := e.AddDomain("acme", "shop.example", api.ModeCNAME)
+	expect(ExitOK, "domain show shop.example", "Status: needs_customer", "it will be deleted at")
+	expect(ExitFailure, "mail check a@shop.example", "is deferred", "Action for the customer: Add this record")
+	e.AddDomain("globex", "shop.example", api.ModeCNAME)
+	expect(ExitFailure, "mail check a@shop.example", "several tenants")
+
+	e.SetCustomerRecords(d, "links")
+	expect(ExitFailure, "domain verify "+d.ID, "shop.example: needs_customer")
+	e.RunKeyJobs()
+	expect(ExitFailure, "mail check a@shop.example", "(tenant acme) can be sent", "warning: links")
+	e.SetCustomerRecords(d, "")
+	expect(ExitOK, "domain verify "+d.ID, "shop.example: ready")
+	expect(ExitOK, "mail check a@shop.example")
+
+	remedy := "domain set " + d.ID + " --from-domains shop.example,news.shop.example"
+	expect(ExitFailure, "mail check a@news.shop.example", remedy)
+	expect(ExitOK, remedy, "No action needed before")
+	expect(ExitOK, "domain list --status waiting", d.ID)
+	expect(ExitOK, "domain verify "+d.ID)
+	expect(ExitOK, "mail check a@news.shop.example")
+
+	e.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
+	expect(ExitOK, "domain show "+d.ID, "can be restored until", "authd domain restore "+d.ID)
+	e.DNS.MX = servertest.MustName("mx.provider.example")
+	expect(ExitOK, "domain add mail.example --mode delegated", "People receive mail at send.mail.example")
+}

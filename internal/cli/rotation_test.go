@@ -1,0 +1,71 @@
+package cli
+
+import (
+	"net/http"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/internal/apiserver/servertest"
+)
+
+func wantOutput(t *testing.T, out string, patterns ...string) {
+	t.Helper()
+	for _, pattern := range patterns {
+		if !regexp.MustCompile(pattern).MatchString(out) {
+			t.Errorf("output does not match %s:\n%s", pattern, out)
+		}
+	}
+}
+
+func TestEarlyRotationSaysUntilWhen(t *testing.T) {
+	fixture := servertest.New(t)
+	d := fixture.AddDelegatedDomain("acme", "send.a.example")
+	fixture.RunKeyJobs()
+	out := startAPI(t, fixture)(ExitOK, "domain", "rotate", d.Name)
+	at := fixture.GetDomainAs("admin", d.ID).NextRotationAt
+	wantOutput(t, out, "will rotate at "+formatTime(at)+": .*caches", `rsa +2048 +active`)
+}
+
+func TestRotationCanBeFollowedAndCanceled(t *testing.T) {
+	fixture := servertest.New(t)
+	d := fixture.AddDelegatedDomain("acme", "send.a.example")
+	fixture.RunKeyJobs()
+	run := startHandler(t, fixture, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fixture.Handler.ServeHTTP(w, r)
+		if r.Method == "GET" && strings.HasPrefix(r.URL.Path, "/v1/rotations/") {
+			fixture.AdvanceTime(2 * time.Hour)
+			fixture.RunKeyJobs()
+		}
+	}))
+	run(ExitUsage, "rotation", "start")
+	run(ExitUsage, "rotation", "start", d.Name, "--all")
+	out := run(ExitOK, "rotation", "start", "--tenant", "acme")
+	hints := regexp.MustCompile(`run: authd (.*)`).FindAllStringSubmatch(out, -1)
+	if len(hints) != 2 {
+		t.Fatalf("rotation start suggested %d commands, want 2:\n%s", len(hints), out)
+	}
+	wantOutput(t, run(ExitOK, strings.Fields(hints[1][1])...), d.Name)
+	wantOutput(t, run(ExitOK, strings.Fields(hints[0][1])...), `switched 0 of 1`, `switched 1 of 1`, `State +finished`)
+
+	id := strings.Fields(run(ExitOK, "rotation", "start", "--all"))[1]
+	run(ExitOK, "rotation", "cancel", id)
+	wantOutput(t, run(ExitOK, "rotation", "list"), id+` +canceled +no +all domains`, `finished +no +tenant acme`)
+}
+
+func TestCommandsReportLeakedKey(t *testing.T) {
+	fixture := servertest.New(t)
+	d := fixture.AddDelegatedDomain("acme", "send.a.example")
+	fixture.RunKeyJobs()
+	fixture.AdvanceTime(2 * time.Hour)
+	fixture.AddMailServers()
+	run := startAPI(t, fixture)
+	// The key is revoked after 10 minutes, reaches all servers within 5, and is cached for 60.
+	warning := "Forged mail may pass DKIM until " + formatTime(new(fixture.Now.Add(75*time.Minute+time.Second)))
+	wantOutput(t, run(ExitOK, "rotation", "start-emergency", d.Name, "--reason", "stolen"), warning)
+	wantOutput(t, run(ExitPartial, "status"), warning)
+	wantOutput(t, run(ExitOK, "domain", "show", d.Name), "retired, leaked")
+	wantOutput(t, run(ExitOK, "domain", "list", "--problem", "key_compromised"), d.Name)
+	wantOutput(t, run(ExitOK, "domain", "transfer", d.Name, "--tenant", "globex"), "to tenant globex", "Forged mail")
+}

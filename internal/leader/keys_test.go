@@ -1,0 +1,300 @@
+package leader
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"authd/cluster/fairqueue"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/platform"
+	"authd/keys"
+	"authd/zone"
+)
+
+// A keyTest runs the key jobs of a leader in virtual time. It is also their keyring.
+type keyTest struct {
+	*fakeNode
+	term       *term
+	nodeDown   atomic.Bool
+	keyDelay   atomic.Int64 // a time.Duration
+	badKeys    atomic.Bool  // makes the state machine reject new keys
+	urgentKeys atomic.Int64
+}
+
+func fakeKey() keys.Key {
+	return keys.Key{Payload: "v=DKIM1; k=rsa; p=" + rand.Text(), SealedPrivateKey: []byte(rand.Text() + rand.Text())}
+}
+
+func (k *keyTest) GenerateKeys(_ context.Context, _ fairqueue.Flow, _ state.ID,
+	_ []keys.Algorithm, urgent bool) ([]keys.Key, error) {
+	time.Sleep(time.Duration(k.keyDelay.Load()))
+	if urgent {
+		k.urgentKeys.Add(1)
+	}
+	key := fakeKey()
+	if k.badKeys.Load() {
+		key.Payload += "\n"
+	}
+	return []keys.Key{key}, nil
+}
+
+func withKeyJobs(t *testing.T, test func(*testing.T, *keyTest)) {
+	synctest.Test(t, func(t *testing.T) {
+		l, n := newTestLeader(t, func(*Config) {})
+		n.changeSignalInterval = time.Second / 4
+		spec := platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all"}
+		spec.RotationPolicy = keys.DefaultPolicy()
+		n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}})
+		n.apply(platform.PutPool{ID: "default", Spec: spec})
+		tm := l.term.Load()
+		k := &keyTest{fakeNode: n, term: tm}
+		ctx, cancel := context.WithCancel(t.Context())
+		defer tm.wg.Wait()
+		defer cancel()
+		tm.ctx = ctx
+		tm.Keyring = k
+		tm.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+			if k.nodeDown.Load() {
+				return 0, errors.New("connection refused")
+			}
+			return n.currentSerial(ctx, server, apex)
+		}
+		tm.repeat(tm.keyJob.takeSteps)
+		tm.repeat(tm.keyJob.publishKeys)
+		tm.repeat(tm.watermarkJob.record)
+		test(t, k)
+	})
+}
+
+// add adds a verified domain. Tenants whose names differ only in a number share a registered domain.
+func (k *keyTest) add(tenant string, first ...keys.Key) state.ID {
+	if _, ok := k.State().Accounts().Tenant(tenant); !ok {
+		k.apply(accounts.AddTenant{ID: tenant, Name: tenant})
+	}
+	i := k.State().DomainCount()
+	id := state.ID{byte(i >> 8), byte(i), 1}
+	name := parseName(k.t, fmt.Sprintf("c%d.%s.test.", i, strings.TrimRight(tenant, "0123456789")))
+	k.apply(state.AddDomain{
+		ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default",
+		RegisteredDomain: name.Parent(), PurchasedDomain: name.Parent(), Keys: first,
+	})
+	return id
+}
+
+// hasStage reports whether the first slot of a domain is in stage.
+func (k *keyTest) hasStage(id state.ID, stage keys.Stage) bool {
+	d, _ := k.State().Domain(id)
+	return d.Rings[0].Slots[0].Stage == stage
+}
+
+func (k *keyTest) startEmergency() {
+	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakSigned}
+	k.apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
+}
+
+func TestFirstKeyWaitsOnlyBrieflyForNodes(t *testing.T) {
+	for down, wait := range map[bool]time.Duration{false: 0, true: 5 * time.Minute} {
+		withKeyJobs(t, func(t *testing.T, k *keyTest) {
+			k.nodeDown.Store(down)
+			id := k.add("acme")
+			time.Sleep(wait + time.Second/2)
+			if !k.hasStage(id, keys.Standby) {
+				t.Errorf("node down = %t: the key is not a standby after %s", down, wait)
+			}
+			time.Sleep(2 * time.Second)
+			if !k.hasStage(id, keys.Active) {
+				t.Errorf("node down = %t: the key is not active two seconds after %s", down, wait)
+			}
+		})
+	}
+}
+
+// Neither a dead node nor a stalled signer is a reason to write.
+func TestIdleKeyJobsWriteNothing(t *testing.T) {
+	withKeyJobs(t, func(t *testing.T, k *keyTest) {
+		token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Scope: accounts.ScopeSigner, Tracked: true}
+		k.apply(accounts.AddAccessToken{Token: token})
+		id := k.add("acme", fakeKey())
+		wantIdle := func(serversBehind, signersBehind bool) {
+			t.Helper()
+			time.Sleep(time.Minute)
+			index := k.State().Index()
+			time.Sleep(time.Hour)
+			if n := k.State().Index() - index; n != 0 {
+				t.Errorf("%d log entries in an idle hour, want none", n)
+			}
+			if m := k.State().Watermarks(); m.ServersBehind() != serversBehind || m.SignersBehind() != signersBehind {
+				t.Errorf("watermarks = %+v, want servers behind: %t, signers: %t", m, serversBehind, signersBehind)
+			}
+		}
+		wantIdle(false, false)
+		k.nodeDown.Store(true)
+		k.apply(state.RequestRotation{Domain: id})
+		wantIdle(true, true)
+		k.apply(accounts.RevokeAccessToken{ID: token.ID})
+		wantIdle(true, false)
+		if n := k.urgentKeys.Load(); n != 0 {
+			t.Errorf("%d planned keys were generated with priority, want none", n)
+		}
+	})
+}
+
+func TestEmergencyWaitsForNeitherGeneratorNorDeadNode(t *testing.T) {
+	withKeyJobs(t, func(t *testing.T, k *keyTest) {
+		var last state.ID
+		for range 3 * maxStepsPerRound {
+			last = k.add("acme", fakeKey())
+		}
+		time.Sleep(61 * time.Minute)
+		k.keyDelay.Store(int64(4 * time.Second))
+		k.nodeDown.Store(true)
+		k.startEmergency()
+		time.Sleep(time.Second)
+		if !k.hasStage(last, keys.Retired) {
+			t.Error("the last domain has not switched after a second")
+		}
+		time.Sleep(10*time.Minute + time.Second)
+		if k.hasStage(last, keys.Retired) {
+			t.Error("the last leaked key is still published after the grace period")
+		}
+	})
+}
+
+func TestSwitchesSlowDownAfterBurst(t *testing.T) {
+	withKeyJobs(t, func(t *testing.T, k *keyTest) {
+		var last state.ID
+		for range 4 * maxStepsPerRound {
+			last = k.add("acme", fakeKey())
+		}
+		time.Sleep(61*time.Minute + time.Millisecond)
+		synctest.Wait()
+		k.term.keyJob.signersBusyUntil = time.Now().Add(maxSwitchBurst * switchInterval)
+		k.startEmergency()
+		for _, want := range []keys.Stage{keys.Active, keys.Retired} {
+			time.Sleep(3 * time.Second)
+			if !k.hasStage(last, want) {
+				t.Errorf("the last of 1,024 keys is not %s, want 200 switches a second", want)
+			}
+		}
+	})
+}
+
+func TestManyNewDomainsDoNotDelayOtherTenant(t *testing.T) {
+	withKeyJobs(t, func(t *testing.T, k *keyTest) {
+		k.keyDelay.Store(int64(time.Second))
+		for i := range maxTasksExamined + 100 {
+			k.add(fmt.Sprint("free", i%30))
+		}
+		id := k.add("acme")
+		time.Sleep(30 * time.Second)
+		if !k.hasStage(id, keys.Active) || k.urgentKeys.Load() == 0 {
+			t.Errorf("the other tenant has no active key after %d urgent keys", k.urgentKeys.Load())
+		}
+	})
+}
+
+func TestFailingTaskIsRetriedAndReported(t *testing.T) {
+	withKeyJobs(t, func(t *testing.T, k *keyTest) {
+		k.badKeys.Store(true)
+		id := k.add("acme")
+		time.Sleep(maxTaskFailure + time.Minute)
+		issues := formatIssues(k.term.keyJob.issues())
+		if n := k.urgentKeys.Load(); n > 120 || !strings.Contains(issues, "c0.acme.test") {
+			t.Errorf("%d attempts and the issues %q, want at most 120 and the domain's name", n, issues)
+		}
+		k.badKeys.Store(false)
+		time.Sleep(3 * maxTaskBackoff)
+		if issues := formatIssues(k.term.keyJob.issues()); issues != "" || !k.hasStage(id, keys.Active) {
+			t.Errorf("issues after the fault = %q, want none and an active key", issues)
+		}
+	})
+}
+
+func TestServerWatermarkWaitsForSecondary(t *testing.T) {
+	for _, stuck := range []string{"p-dns.test.", "send.c20.test."} {
+		withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
+			time.Sleep(time.Minute)
+			s.locked(func() { s.rejectedZone = parseName(t, stuck) })
+			n.addDelegatedDomain(t, 20)
+			changedAt := n.State().KeyTime()
+			for _, wantPassed := range []bool{false, true} {
+				// The zone changes so often that the secondary is never quite current.
+				for i := range 400 {
+					contact := parseName(t, fmt.Sprintf("c%d.p-dns.test.", i))
+					n.apply(platform.PutZone{Apex: contact.Parent(), Contact: contact})
+					time.Sleep(time.Second / 3)
+				}
+				if upTo, _, err := l.term.Load().serversUpTo(n.State()); upTo > changedAt != wantPassed {
+					t.Errorf("%s: serversUpTo() = %d, %v; want it past %d: %t", stuck, upTo, err, changedAt, wantPassed)
+				}
+				s.locked(func() { s.rejectedZone = "" })
+			}
+		})
+	}
+}
+
+func TestHiddenNodesNeedOneCurrentSecondary(t *testing.T) {
+	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
+		other := putTestSecondaryCommand().(platform.PutSecondary)
+		other.Name = "backup2"
+		other.Secret.Name = platform.SecondarySecretName(other.Name)
+		other.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.54")}
+		other.ServesDelegatedZones = true
+		n.apply(other)
+		time.Sleep(time.Minute)
+		settings := n.State().Settings()
+		settings.HideNodesBehindSecondaries = true
+		s.locked(func() { s.failingAddr = other.Addresses[0] })
+		n.apply(state.SetSettings{Settings: settings})
+		changedAt := n.State().KeyTime()
+		for _, allDown := range []bool{true, false} {
+			s.locked(func() { s.down = allDown })
+			time.Sleep(2 * time.Minute)
+			n.apply(state.RecordWatermarks{})
+			time.Sleep(time.Minute)
+			all, fastest, _ := l.term.Load().serversUpTo(n.State())
+			if all > changedAt || fastest > changedAt == allDown {
+				t.Errorf("all down = %t: serversUpTo() = %d, %d after a change at %d", allDown, all, fastest, changedAt)
+			}
+		}
+	})
+}
+
+// The customer removes the records just before a rotation, and adds those of a claim just before it
+// expires. The last scheduled checks have seen neither.
+func TestSwitchAndExpiryWaitForDNSCheck(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		rotating := tc.addDomains("acme", 1, true)[0]
+		claim := tc.addDomains("new", 1, false)[0]
+		tc.apply(state.AdvanceDomain{ID: rotating, Keys: []keys.Key{fakeKey()}})
+		time.Sleep(time.Second)
+		tc.apply(state.RecordWatermarks{Servers: keys.Never})
+		time.Sleep(time.Until(time.Unix(tc.domain(claim).DeleteAt, 0)))
+		tc.apply(state.RequestRotation{Domain: rotating})
+		tc.removeCustomerRecords(rotating)
+		tc.addCustomerRecords(claim)
+		before := tc.domain(rotating).SigningKeys()[0].Selector
+		tc.startTerm()
+		tm := tc.leader.term.Load()
+		tm.repeat(newKeyJob(tm).takeSteps)
+		time.Sleep(time.Minute)
+		if after := tc.domain(rotating).SigningKeys()[0].Selector; after != before {
+			t.Errorf("the domain has switched to %s, whose record is missing", after)
+		}
+		if d, ok := tc.State().Domain(claim); !ok || d.State != state.DomainVerified {
+			t.Errorf("claim exists = %t, want it verified", ok)
+		}
+		tc.addCustomerRecords(rotating)
+		hasSwitched := func() bool { return tc.domain(rotating).SigningKeys()[0].Selector != before }
+		tc.waitFor(3*time.Hour, "the switch", hasSwitched)
+	})
+}

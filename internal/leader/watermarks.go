@@ -1,0 +1,224 @@
+package leader
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"authd/cluster"
+	"authd/cluster/state"
+	"authd/cluster/state/platform"
+	"authd/keys"
+	"authd/zone"
+)
+
+const (
+	// nodeCheckTimeout limits the wait for the nodes to confirm that they serve a change.
+	nodeCheckTimeout = 2 * time.Second
+	// maxPropagationWait is how long a name server may hold up new keys before that is an issue.
+	maxPropagationWait = 30 * time.Second
+)
+
+// A watermarkJob records how far the name servers and the tracked signers have followed the log.
+// It does nothing unless a key is waiting for them.
+type watermarkJob struct {
+	term *term
+
+	mu           sync.Mutex // guards the fields below
+	blocker      error      // why the servers' watermark does not move, or nil
+	blockedSince time.Time
+}
+
+// record proposes the marks that st lacks, and returns the time until the next round.
+func (j *watermarkJob) record(st state.State) time.Duration {
+	t := j.term
+	marks := st.Watermarks()
+	var c state.RecordWatermarks
+	var blocker error
+	if marks.ServersBehind() && st.KeyTime() > marks.Servers.UpTo() {
+		c.Servers, c.FastestServer, blocker = t.serversUpTo(st)
+	}
+	if marks.SignersBehind() {
+		c.Signers = st.SignersUpTo()
+	}
+	serversMoved := c.Servers > marks.Servers.UpTo()
+	if serversMoved {
+		blocker = nil
+	}
+	j.setBlocker(blocker)
+
+	// A state vouches only for the seconds before its own, so the last change needs a later entry.
+	lastChange := max(marks.LastPublished, marks.LastRetired)
+	isBehind := marks.ServersBehind() || marks.SignersBehind()
+	needsTick := isBehind && st.KeyTime() <= lastChange
+	now := t.Now()
+	canTick := st.KeyTimeAt(now.Unix()) > st.KeyTime()
+	fastestMoved := c.FastestServer > marks.FastestServer.UpTo() && marks.FastestServer.UpTo() <= marks.LastPublished
+	if serversMoved || fastestMoved || c.Signers > marks.Signers.UpTo() || needsTick && canTick {
+		t.propose(keyActor, c)
+	} else if !marks.ServersBehind() && !needsTick {
+		return t.MaxRoundInterval // signers acknowledge through the log
+	}
+	// A server can be down for weeks, so ask less and less often.
+	waited, _ := j.wait()
+	return waited/10 + time.Second - time.Duration(now.Nanosecond())
+}
+
+// serversUpTo returns the key time before which all name servers have every change in st, and an
+// error that names a server that is behind. If the nodes are hidden, it also returns that time for
+// the best secondary.
+func (t *term) serversUpTo(st state.State) (all, fastest keys.Time, blocker error) {
+	if blocker = t.checkNodes(t.ctx, st); blocker == nil {
+		all = st.KeyTime()
+	}
+	secondaries := t.secondaryMonitor.progress(st)
+	hasDelegated := slices.ContainsFunc(secondaries, func(s secondaryProgress) bool { return s.ServesDelegatedZones })
+	for _, s := range secondaries {
+		// A later jump of the clock can only make the result earlier.
+		upTo := max(0, st.KeyTimeAt(s.syncedUntil))
+		if upTo < all {
+			all = upTo
+			blocker = fmt.Errorf("secondary %s has not transferred them", s.Name)
+		}
+		servesAllKeys := s.MayBeQueried() && s.ServesDelegatedZones == hasDelegated
+		if servesAllKeys && st.PlatformConfig().NodesHidden() {
+			fastest = max(fastest, upTo)
+		}
+	}
+	return all, fastest, blocker
+}
+
+// checkNodes returns an error unless all nodes that are not marked down serve every change in st.
+func (t *term) checkNodes(ctx context.Context, st state.State) error {
+	ctx, cancel := context.WithTimeout(ctx, nodeCheckTimeout)
+	defer cancel()
+	members := t.Serving.List()
+	errs := make([]error, len(members))
+	var wg sync.WaitGroup
+	for i, m := range members {
+		wg.Go(func() {
+			if err := t.checkNode(ctx, st, m); err != nil {
+				errs[i] = fmt.Errorf("%s: %w", m.ID, err)
+			}
+		})
+	}
+	wg.Wait()
+	return cmp.Or(errs...)
+}
+
+// checkNode has m confirm that it has applied st durably. It then asks over DNS too, because
+// another process may own the port.
+func (t *term) checkNode(ctx context.Context, st state.State, m cluster.Member) error {
+	server, err := t.Serving.ConfirmApplied(ctx, m, st.Index())
+	if err != nil || server == "" {
+		return err // closed listeners open only after the node has caught up
+	}
+	for z := range st.PlatformConfig().AllZones() {
+		if err := t.checkSerial(ctx, server, z.Apex, z.Serial); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkSerial returns an error unless server has at least the given serial of a zone.
+func (t *term) checkSerial(ctx context.Context, server string, apex zone.Name, want uint32) error {
+	serial, err := t.QuerySOA(ctx, server, apex)
+	if err == nil && int32(want-serial) > 0 {
+		return fmt.Errorf("%s returns serial %d of %s instead of %d", server, serial, apex.Host(), want)
+	}
+	return err
+}
+
+// A secondaryProgress describes a secondary that resolvers may query now or soon. It has only the
+// addresses that count.
+type secondaryProgress struct {
+	*platform.Secondary
+	syncedUntil int64 // cluster time before which it has all changes, or 0
+}
+
+// progress returns the secondaries that keys must wait for. One that is moving may appear twice.
+func (s *secondaryMonitor) progress(st state.State) (list []secondaryProgress) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for site, sec := range secondariesByAddresses(st) {
+		w := s.watchers[site]
+		isJoining := w != nil && w.aboutToJoinNS && !sec.MarkedDown
+		if !sec.MayBeQueried() && !isJoining {
+			continue
+		}
+		p := secondaryProgress{Secondary: w.effectiveSecondary(sec)}
+		if w != nil {
+			if st.PlatformConfig().NodesHidden() {
+				p.ZonesNotYetLoaded = nil // a new zone has no other name servers
+			}
+			p.syncedUntil = w.allZonesSyncedUntil(st, p.Secondary)
+		}
+		list = append(list, p)
+	}
+	return list
+}
+
+// allZonesSyncedUntil returns the cluster time before which sec has all changes in st.
+func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Secondary) int64 {
+	until := st.Time()
+	for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
+		switch z := w.zones[p.Apex]; {
+		case sec.IsZonePending(p.Apex):
+		case z == nil:
+			return 0
+		case z.Serial != p.Serial:
+			until = min(until, z.SyncedUntil)
+		}
+	}
+	if sec.ServesDelegatedZones {
+		until = min(until, w.lastDiffedState.Time())
+		for _, z := range w.staleZones {
+			until = min(until, z.syncedUntil)
+		}
+	}
+	return until
+}
+
+func (j *watermarkJob) setBlocker(err error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.blocker == nil {
+		j.blockedSince = time.Now()
+	}
+	j.blocker = err
+}
+
+// wait returns for how long and why the servers' watermark has not moved although a key needs it.
+func (j *watermarkJob) wait() (time.Duration, error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.blocker == nil {
+		return 0, nil
+	}
+	return time.Since(j.blockedSince), j.blocker
+}
+
+func (j *watermarkJob) issues() []cluster.Issue {
+	waited, blocker := j.wait()
+	if waited < maxPropagationWait {
+		return nil
+	}
+	return []cluster.Issue{{
+		Code:    "rotation_stalled",
+		Since:   j.term.Now().Add(-waited).Unix(),
+		Message: "planned rotations wait until all name servers have the new keys: " + blocker.Error(),
+	}}
+}
+
+// PropagationWait returns for how long a name server has held up new keys. It returns 0 unless this
+// node is the leader.
+func (l *Leader) PropagationWait() (waited time.Duration) {
+	if t := l.term.Load(); t != nil {
+		waited, _ = t.watermarkJob.wait()
+	}
+	return waited
+}

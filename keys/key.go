@@ -1,0 +1,66 @@
+package keys
+
+import (
+	"crypto/ed25519"
+	"crypto/rsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/hex"
+	"strings"
+)
+
+// A Key is a public key and its sealed private key. An [Empty] slot has the zero Key.
+type Key struct {
+	Payload          string `cbor:"1,keyasint"` // the text of the TXT record, from [Pair.Payload]
+	SealedPrivateKey []byte `cbor:"2,keyasint"` // [Pair.CompactPrivateKey], sealed with [Key.Binding]
+	Imported         bool   `cbor:"3,keyasint,omitempty"`
+}
+
+// IsLost reports whether only the public key is left, because the KEK was lost.
+func (k Key) IsLost() bool { return k.Payload != "" && len(k.SealedPrivateKey) == 0 }
+
+// Algorithm returns the algorithm that the key's record names.
+func (k Key) Algorithm() Algorithm {
+	if strings.HasPrefix(k.Payload, payloadPrefix(Ed25519)) {
+		return Ed25519
+	}
+	return RSA2048
+}
+
+// Bits returns the size of the public key, or 0 if the record holds none.
+func (k Key) Bits() int {
+	if k.Algorithm() == Ed25519 {
+		return 8 * ed25519.PublicKeySize
+	}
+	// ParseRecord would repeat the slow tests for weak keys.
+	der, _ := base64.StdEncoding.DecodeString(strings.TrimPrefix(k.Payload, payloadPrefix(RSA2048)))
+	public, _ := x509.ParsePKIXPublicKey(der)
+	if public, ok := public.(*rsa.PublicKey); ok {
+		return public.N.BitLen()
+	}
+	return 0
+}
+
+// IsShort reports whether k is an RSA key with fewer than the 2,048 bits that RFC 8301,
+// section 3.2, recommends. Only an imported key can be.
+func (k Key) IsShort() bool {
+	if !k.Imported || k.Algorithm() != RSA2048 {
+		return false
+	}
+	bits := k.Bits()
+	return bits > 0 && bits < newKeyRSABits
+}
+
+// Fingerprint returns 32 hexadecimal digits that identify the key. A selector does not, because it
+// is reused.
+func (k Key) Fingerprint() string {
+	sum := sha256.Sum256([]byte(k.Payload))
+	return hex.EncodeToString(sum[:16])
+}
+
+// Binding returns the binding with which the private key is sealed for a domain. It depends only
+// on the ID and the payload, so a key can be sealed before its slot is known.
+func (k Key) Binding(domainID string) SealBinding {
+	return SealBinding{Owner: domainID, Label: k.Fingerprint()}
+}

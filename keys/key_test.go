@@ -1,0 +1,55 @@
+package keys
+
+import (
+	"crypto/rsa"
+	"math/big"
+	"testing"
+	"time"
+)
+
+func TestKeySize(t *testing.T) {
+	for bits, isShort := range map[int]bool{256: false, 1024: true, 2047: true, 2048: false, 4096: false} {
+		public := PublicKey{Algorithm: Ed25519, ed: make([]byte, 32)}
+		if bits != 256 {
+			modulus := new(big.Int).SetBit(big.NewInt(1), bits-1, 1)
+			public = PublicKey{Algorithm: RSA2048, rsa: &rsa.PublicKey{N: modulus, E: 65537}}
+		}
+		k := Key{Payload: public.Payload(), Imported: true}
+		if k.Algorithm() != public.Algorithm || k.Bits() != bits || k.IsShort() != isShort {
+			t.Errorf("%s key of %d bits: got %s, %d, short = %t", public.Algorithm, bits, k.Algorithm(), k.Bits(), k.IsShort())
+		}
+	}
+}
+
+func TestPolicyBounds(t *testing.T) {
+	const day = 24 * time.Hour
+	both := []Algorithm{Ed25519, RSA2048}
+	for _, tt := range []struct {
+		policy Policy
+		valid  bool
+	}{
+		{Policy{23 * day, both}, true},
+		{Policy{730 * day, both}, true},
+		{Policy{22 * day, both}, false},
+		{Policy{731 * day, both}, false},
+		{Policy{90*day + time.Hour, both}, false},
+		{Policy{90 * day, nil}, false},
+		{Policy{90 * day, []Algorithm{9}}, false},
+		{Policy{90 * day, []Algorithm{Ed25519, Ed25519}}, false},
+	} {
+		if err := tt.policy.Check(); (err == nil) != tt.valid {
+			t.Errorf("%v.Check() = %v, want valid = %t", tt.policy, err, tt.valid)
+		}
+	}
+}
+
+func TestCheckSelector(t *testing.T) {
+	for selector, valid := range map[string]bool{
+		"s1": true, "feb2009.my_esp": true, "k1-b6tk3k": true,
+		"": false, "S1": false, "a..b": false, "-a": false, "a_": false, "a b": false,
+	} {
+		if err := CheckSelector(selector); (err == nil) != valid {
+			t.Errorf("CheckSelector(%q) = %v, want valid = %t", selector, err, valid)
+		}
+	}
+}
