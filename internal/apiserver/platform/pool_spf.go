@@ -3,7 +3,6 @@ package platform
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -17,14 +16,16 @@ import (
 // spfCheckTimeout limits the DNS queries for included SPF records during a pool change.
 const spfCheckTimeout = 8 * time.Second
 
+// spfRecheckTimeout does the same when a pool is read.
+const spfRecheckTimeout = 2 * time.Second
+
 // checkSPFIncludes returns an error if receivers would reject the pool's SPF record because of its
 // includes, which may need too many DNS lookups or name a missing record. If DNS does not answer,
-// it returns only a warning. An included record may change at any time, so the check is skipped if
-// the pool's mechanisms are unchanged.
+// it returns only a warning.
 func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec platform.PoolSpec) (warnings []string, err error) {
 	st := request.FromContext(ctx).State
 	includeName, ok := st.PlatformConfig().SPFIncludeName(id)
-	if old, known := st.PlatformConfig().Pool(id); !ok || zone.CountSPFLookups(spec.SPF) == 0 || known && slices.Equal(old.SPF, spec.SPF) {
+	if !ok || zone.CountSPFLookups(spec.SPF) == 0 {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, spfCheckTimeout)

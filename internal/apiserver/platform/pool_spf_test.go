@@ -44,6 +44,10 @@ func TestPoolSPFIncludesAreChecked(t *testing.T) {
 	// failure causes only a warning.
 	env.DNS.TXT = nil
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"rotation_days":30}`)
+	p = servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "GET", "/v1/pools/vendors", ""))
+	if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "amazonses.com has no SPF record") {
+		t.Errorf("warnings = %q, want one about the vendor's record", p.Warnings)
+	}
 	env.DNS.Err = errors.New("no route to that network")
 	p = servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"spf":["include:amazonses.com"]}`))
 	if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "spf[0]: cannot determine how many DNS lookups include:amazonses.com requires") {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -48,9 +49,7 @@ func (h *poolHandler) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "get-pool", Method: http.MethodGet, Path: "/v1/pools/{pool}", Tags: tags, Summary: "Get a pool",
-	}, request.AccessRead, func(ctx context.Context, in *PoolPath) (*poolReply, error) {
-		return newPoolReply(request.FromContext(ctx).State, in.Pool)
-	})
+	}, request.AccessRead, h.getPool)
 	request.Register(routes, huma.Operation{
 		OperationID: "update-pool", Method: http.MethodPatch, Path: "/v1/pools/{pool}", Tags: tags, Metadata: request.UpsertMetadata(),
 		Summary: "Add or update a pool",
@@ -68,6 +67,22 @@ func (h *poolHandler) Register(routes *request.Routes) {
 		_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RemovePool{ID: in.Pool})
 		return nil, err
 	})
+}
+
+// getPool returns a pool, with a warning if a record that it includes has broken since it was set.
+func (h *poolHandler) getPool(ctx context.Context, in *PoolPath) (*poolReply, error) {
+	st := request.FromContext(ctx).State
+	out, err := newPoolReply(st, in.Pool)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, spfRecheckTimeout)
+	defer cancel()
+	pool, _ := st.PlatformConfig().Pool(in.Pool)
+	if _, err := h.checkSPFIncludes(ctx, in.Pool, pool.PoolSpec); err != nil {
+		out.Body.Warnings = append(out.Body.Warnings, err.Error())
+	}
+	return out, nil
 }
 
 // patchPool creates a pool or changes the fields that are present in the body.
@@ -106,9 +121,11 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 	} else if updated.Fallback.Owner, err = findDomainOwner(req.State, "fallback_address", updated.Fallback.Domain); err != nil {
 		return nil, err
 	}
-	spfWarnings, err := h.checkSPFIncludes(ctx, in.Pool, updated)
-	if err != nil {
-		return nil, err
+	var spfWarnings []string
+	if !slices.Equal(base.SPF, updated.SPF) { // a vendor's broken record must not block other changes
+		if spfWarnings, err = h.checkSPFIncludes(ctx, in.Pool, updated); err != nil {
+			return nil, err
+		}
 	}
 	if exists {
 		req.Precondition.Exists = true
