@@ -199,7 +199,7 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 		t.Error("metrics do not show 0 counted reports")
 	}
 	h.ClusterTime += 8 * 86400
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"labels":{"a":"b"}}`) // cluster time advances only with a write
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"dmarc_policy":""}`) // a write sets the time
 	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports older than 5 days") {
 		t.Errorf("response to a report 8 days old = %+v, want it not counted as too old", got)
 	}

@@ -74,6 +74,9 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 			v.Outcome = dnsprobe.OutcomeRecords
 			v.Records = []dnsprobe.RR{{Type: q.Type, TargetName: d.MX, Value: "10 " + d.MX.String()}}
 		}
+		if v.Outcome == dnsprobe.OutcomeNXDomain && d.TXT != nil && len(d.TXT(q.Name.Host())) > 0 {
+			v.Outcome = dnsprobe.OutcomeNoData // the name exists
+		}
 		if q.Type == zone.TypeTXT && d.TXT != nil {
 			for _, text := range d.TXT(q.Name.Host()) {
 				v.Outcome = dnsprobe.OutcomeRecords

@@ -129,6 +129,21 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 	}
 }
 
+// The provider would delete the customer's record to make room for the CNAME.
+func TestOneClickIsNotOfferedForNameInUse(t *testing.T) {
+	h := newFixture(t)
+	p := h.startDNSProvider()
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+	d := h.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
+	p.template = h.getTemplate(d)
+	servertest.Eventually(t, "the one-click URL", func() bool { return h.GetSetup().OneClickURL != "" })
+	h.DNS.TXT = func(name string) []string { return map[string][]string{"links.customer.example": {"text"}}[name] }
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
+	if s := h.GetSetup(); s.OneClickURL != "" || !s.Domain.HasProblem("name_in_use") {
+		t.Errorf("one-click URL = %q with %+v, want none, because of name_in_use", s.OneClickURL, s.Domain.Problems)
+	}
+}
+
 func TestSlowTenantDoesNotStarveOneClick(t *testing.T) {
 	h := newFixture(t)
 	p := h.startDNSProvider()
