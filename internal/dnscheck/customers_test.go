@@ -46,11 +46,17 @@ func TestCustomerDNSScenarios(t *testing.T) {
 		all = append(all, s)
 	}
 	servers := startServers(l, all)
-	// The scenarios mostly wait for their servers, so they run concurrently.
+	// The scenarios mostly wait for their servers, so they run concurrently. Too many at once would
+	// keep this process from answering the resolver.
+	running := make(chan struct{}, 16)
 	done := make([]chan error, len(all))
 	for i, s := range all {
 		done[i] = make(chan error, 1)
-		go func() { done[i] <- s.run(servers) }()
+		go func() {
+			running <- struct{}{}
+			done[i] <- s.run(servers)
+			<-running
+		}()
 	}
 	for i, s := range all {
 		t.Run(s.name, func(t *testing.T) {
