@@ -65,6 +65,9 @@ func (t *tables) afterDNSCheck(old *Domain, check *health.Check, now int64) (d *
 	case awaitsProof && outcome.Proven && t.acceptsProof(d, now):
 		d.State = DomainVerified
 	}
+	if d.State == DomainPending || d.State == DomainLost {
+		d.SigningScopeLabelCount = 0 // the next proof may come from another zone
+	}
 
 	// What the passing of time alone changes is no reason to write.
 	with, without := d.health, old.health

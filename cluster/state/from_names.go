@@ -83,6 +83,8 @@ func (t *tables) fromNameRefusal(d *Domain, from zone.Name) string {
 	var owners []string
 	switch {
 	case d.State != DomainVerified:
+	case !from.In(d.Name) && d.SigningScopeLabelCount == 0:
+		return health.CodeNotCheckedYet
 	case !from.In(d.SigningScope()):
 		return health.CodeFromOutsideScope
 	case d.Name.In(from): // only a domain of that very name is closer than d

@@ -206,6 +206,30 @@ func TestFromNames(t *testing.T) {
 	f.checkInvariants()
 }
 
+func TestSigningScopeMustBeFoundAgainAfterLoss(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	id := f.addVerifiedDomain(1, "send.bank.test", "acme", "bank.test")
+	f.mustApply(newSetFromNames(id, "bank.test"))
+	gone := f.newDNSCheck(id, health.Bad)
+	gone.Check.PointsToOtherTenant = true
+	f.mustApply(gone)
+	f.checkUnsigned("bank.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords)
+
+	proof := f.newDNSCheck(id)
+	proof.Check.SigningScopeLabelCount = 0
+	f.mustApply(proof)
+	f.runFor(600)
+	f.checkSigningDomain("bank.test", TenantDomainFilter("acme"), ID{})
+	f.checkSending("acme", "bank.test", "defer not-checked-yet")
+
+	failed := health.Finding{Subject: health.FromName(0), Result: health.Bad}
+	failed.Advice.Code = "dmarc-unreachable"
+	f.mustApply(NewDNSCheck(f.domain(id), health.Check{Findings: []health.Finding{failed}, Requested: true}))
+	f.checkHealth(id, "needs_customer dmarc-unreachable")
+	f.verifyDomain(id)
+	f.checkSending("acme", "bank.test", "send")
+}
+
 func TestOnlyRecordsThatThePoolUsesAreRequired(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.mustApply(f.newDNSCheck(id, health.Good, health.Good, health.Good, health.Good, health.Bad))

@@ -125,7 +125,8 @@ func (d *Domain) CustomerZoneApex() zone.Name {
 // ExpectedSigningScope returns the signing scope that d will have once the customer has added its
 // records in the zone apex.
 func (d *Domain) ExpectedSigningScope(apex zone.Name) zone.Name {
-	if d.VerifiedAt != 0 || !d.Name.In(apex) {
+	hasScope := d.VerifiedAt != 0 && d.State != DomainLost
+	if hasScope || !d.Name.In(apex) {
 		return d.SigningScope()
 	}
 	return d.Name.Suffix(max(apex.NumLabels(), int(d.ScopeLimitLabelCount)))

@@ -112,6 +112,10 @@ func (a *assessment) assessRecords() {
 		switch {
 		case s.isFromName() && !a.Verified:
 			// A claim learns nothing about other tenants, and gets no advice to weaken DMARC.
+		case item.Refusal == CodeNotCheckedYet && f.isBroken(): // which may be why the scope is unknown
+			a.assessItem(item, Blocking)
+		case item.Refusal == CodeNotCheckedYet:
+			a.awaitCheck(Problem{Advice: Advice{Code: item.Refusal}, Subject: s, Severity: Blocking}, a.changedAt)
 		case item.Refusal != "":
 			a.list = append(a.list, Problem{Advice{Code: item.Refusal}, s, Blocking, Operator, 0})
 		case s.isFromName() && !f.isPresent(),
