@@ -13,7 +13,7 @@ import (
 // the log.
 type RecordDNSCheck struct {
 	ID ID `cbor:"1,keyasint"`
-	// Basis is a hash of the names for which the check's subjects stood when it began.
+	// Basis is a hash of the names and policies on which the check was based.
 	Basis uint64       `cbor:"2,keyasint"`
 	Check health.Check `cbor:"3,keyasint"`
 }
@@ -33,7 +33,7 @@ func (d *Domain) checkBasis() uint64 {
 	for _, from := range d.FromNames {
 		names = append(names, from...)
 	}
-	return xxhash.Sum64(names)
+	return xxhash.Sum64(names) + uint64(d.strictPolicies)
 }
 
 // PreviewDNSCheck reports whether c would change its domain at the Unix time now, and whether it

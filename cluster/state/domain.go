@@ -59,6 +59,8 @@ type Domain struct {
 	Targets       zone.Targets
 	// FromNames lists the From: domains that the tenant wants to use. See [SetFromNames].
 	FromNames []zone.Name
+	// strictPolicies is the result of hashStrictPolicies for which the From names are checked.
+	strictPolicies uint32
 	// SetupLinkRequestedAt is when the customer last requested a new setup link.
 	SetupLinkRequestedAt int64
 	// SigningScopeLabelCount is the number of labels in the highest name for which the customer's

@@ -77,7 +77,7 @@ func (w *writer) ZoneChanged(old, next *platform.Zone) {
 }
 
 // PoolChanged marks a pool for publication, and reschedules its domains if its rotation policy or
-// the records that it requires changed.
+// an input of their health changed.
 func (w *writer) PoolChanged(old, next *platform.Pool) {
 	w.recordFormerCosigner(old, next)
 	if next == nil {
@@ -92,7 +92,8 @@ func (w *writer) PoolChanged(old, next *platform.Pool) {
 	setIfAbsent(w.beforeEntry.pools, next.Number, old)
 	isSamePolicy := old.RotationPolicy.Period == next.RotationPolicy.Period && slices.Equal(old.RotationPolicy.Algorithms, next.RotationPolicy.Algorithms)
 	hasSameHosts := usesBounceHost(old) == usesBounceHost(next) && usesTrackingHost(old) == usesTrackingHost(next)
-	if next.DomainCount() > 0 && !(isSamePolicy && hasSameHosts) {
+	isSameAlignment := old.DMARC == next.DMARC || !restrictsAlignment(old.DMARC+next.DMARC)
+	if next.DomainCount() > 0 && !(isSamePolicy && hasSameHosts && isSameAlignment) {
 		w.queueReschedule(next.Number)
 	}
 }

@@ -3,6 +3,9 @@ package state
 import (
 	"cmp"
 	"slices"
+	"strings"
+
+	"github.com/cespare/xxhash/v2"
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
@@ -96,4 +99,33 @@ func (t *tables) fromNameRefusal(d *Domain, from zone.Name) string {
 		return health.CodeFromOfAnotherTenant
 	}
 	return ""
+}
+
+// hashStrictPolicies returns a hash of the DMARC policies that authd serves and that may keep the
+// signature of d from counting for a From name, or 0 if there are none.
+func (t *tables) hashStrictPolicies(d *Domain) (sum uint32) {
+	add := func(owner zone.Name, policy string) {
+		if restrictsAlignment(policy) {
+			sum += uint32(xxhash.Sum64String(string(owner) + policy))
+		}
+	}
+	policy := d.DMARC
+	isBelow := func(from zone.Name) bool { return !d.Name.In(from) }
+	if d.Mode == zone.ModeDelegated && slices.ContainsFunc(d.FromNames, isBelow) {
+		pool, _ := t.platformConfig.Pool(d.Pool)
+		policy = cmp.Or(policy, pool.DMARC)
+	}
+	add(d.Name, policy)
+	for _, set := range d.Records {
+		if set.Owner.FirstLabel() == "_dmarc" {
+			add(set.Owner, string(slices.Concat(set.Data...)))
+		}
+	}
+	return sum
+}
+
+// restrictsAlignment reports whether a DMARC policy has a tag that can prevent relaxed alignment.
+func restrictsAlignment(policy string) bool {
+	policy = strings.ToLower(strings.Join(strings.Fields(policy), ""))
+	return strings.Contains(policy, "adkim=s") || strings.Contains(policy, "psd=")
 }

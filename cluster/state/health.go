@@ -238,6 +238,11 @@ type healthChange struct{ old, next *Domain }
 
 // assess updates the problems of d, which is about to replace old.
 func (w *writer) assess(old, d *Domain) {
+	policies := w.hashStrictPolicies(d)
+	if old != nil && policies != d.strictPolicies {
+		d.health.MoveFromNames(nil) // all must be checked again
+	}
+	d.strictPolicies = policies
 	d.health.Assess(w.healthEnv(d, w.time))
 	if c := (healthChange{old, d}); c.changesOwnership() || old.Problems().Differs(d.Problems()) {
 		w.healthChanges = append(w.healthChanges, c)
@@ -382,6 +387,7 @@ func (d *Domain) adoptHealth(live *Domain) {
 	}
 	names := d.FromNames
 	d.health = live.health
+	d.strictPolicies = live.strictPolicies
 	d.FromNames = live.FromNames
 	d.replaceFromNames(names)
 	if d.State != live.State {
@@ -394,6 +400,7 @@ func (d *Domain) codeHealth(c *domainCodec) {
 	c.byte(&d.SigningScopeLabelCount)
 	c.byte(&d.ScopeLimitLabelCount)
 	c.byte(&d.ZoneApexLabelCount)
+	c.uint32(&d.strictPolicies)
 	names := codeSliceLen(c, &d.FromNames)
 	for i := range names {
 		// Most are suffixes of the domain's name, of which the number of labels is enough.

@@ -230,6 +230,30 @@ func TestSigningScopeMustBeFoundAgainAfterLoss(t *testing.T) {
 	f.checkSending("acme", "bank.test", "send")
 }
 
+func TestServedStrictPolicyNeedsNewCheck(t *testing.T) {
+	const relaxed, from = "v=DMARC1; p=reject", "x.send.bank.test"
+	id := testID(1)
+	for policy, want := range map[string]string{relaxed: "send", relaxed + "; adkim=s": "defer not-checked-yet"} {
+		spec := testPoolSpec()
+		spec.DMARC = policy
+		for _, change := range []Command{
+			PatchDomain{ID: id, DMARC: &policy},
+			platform.PutPool{ID: "default", Spec: spec},
+			SetRecords{Domain: id, RRsets: []zone.RRset{mustRRset("_dmarc."+from, zone.TypeTXT, 300, `"`+policy+`"`)}},
+		} {
+			f := newFixtureRequiringVerification(t)
+			f.mustApply(newSetFromNames(f.addDelegatedDomain(1, "send.bank.test", "acme"), from))
+			f.verifyDomain(id)
+			inFlight := f.newDNSCheck(id)
+			f.mustApply(change)
+			f.settle()
+			f.apply(inFlight)
+			f.checkSending("acme", from, want)
+			f.checkSending("acme", "send.bank.test", "send")
+		}
+	}
+}
+
 func TestOnlyRecordsThatThePoolUsesAreRequired(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.mustApply(f.newDNSCheck(id, health.Good, health.Good, health.Good, health.Good, health.Bad))
