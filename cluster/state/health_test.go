@@ -254,6 +254,19 @@ func TestServedStrictPolicyNeedsNewCheck(t *testing.T) {
 	}
 }
 
+// The remedy for a customer who has changed both tenant and mode is to delete the former domain.
+func TestDeletingFormerTenantsDomainFreesFromName(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	former := f.addVerifiedDomain(1, "shop.test", "zeta", "shop.test")
+	f.mustApply(f.newDNSCheck(former, health.Bad))
+	id := f.addDelegatedDomain(2, "send.shop.test", "acme")
+	f.mustApply(newSetFromNames(id, "shop.test"))
+	f.verifyDomain(id)
+	f.checkHealth(id, "needs_operator from-of-another-tenant")
+	f.mustApply(DeleteDomain{ID: former})
+	f.checkSending("acme", "shop.test", "send")
+}
+
 func TestOnlyRecordsThatThePoolUsesAreRequired(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.mustApply(f.newDNSCheck(id, health.Good, health.Good, health.Good, health.Good, health.Bad))
