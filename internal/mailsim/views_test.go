@@ -42,6 +42,9 @@ func TestViewsAgreeInRandomHistories(t *testing.T) {
 					}
 					s.followRemedies()
 				}
+				// The signing scope of a delegated domain now has a name that is not listed.
+				s.runCommand("domain set " + s.c.domain + " --from-domains " + s.c.domain)
+				s.followRemedies()
 			})
 		}
 	})
@@ -144,6 +147,7 @@ func (s *viewSim) findDisagreement(d api.Domain) string {
 	case len(list.Items) != 1:
 		return "the list filter omits the domain"
 	case strings.Contains(page, "All set") != isReady,
+		isReady && !strings.Contains(page, "can send mail as "+strings.Join(d.FromDomains, ", ")+", and"),
 		strings.Contains(page, "has to fix something") && d.Status != api.StatusNeedsOperator,
 		strings.Contains(page, "can send your mail") && !sendsAll:
 		return "the setup page says: " + page

@@ -25,8 +25,13 @@ func delegatedSetup(changes ...change) *api.Setup {
 		},
 		TenantName: "Initech", FromDomain: "initech.example", Zone: "initech.example", DNSProvider: "GoDaddy",
 		AvailableModes: []api.DomainMode{api.ModeDelegated, api.ModeCNAME},
-		Domain:         api.Domain{Name: "send.initech.example", Mode: api.ModeDelegated, State: api.DomainPending},
-		LinkExpiresAt:  time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
+		Domain: api.Domain{
+			FromDomains: []string{"initech.example"},
+			Name:        "send.initech.example",
+			Mode:        api.ModeDelegated,
+			State:       api.DomainPending,
+		},
+		LinkExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
 	}
 	addRecord(s, api.PurposeDelegation, "NS", "send", domainID+".ns1")
 	addRecord(s, api.PurposeDelegation, "NS", "send", domainID+".ns2")

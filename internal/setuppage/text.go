@@ -102,3 +102,13 @@ func (v *setupView) Summary() checkSummary {
 	}
 	return s
 }
+
+// FromNamesText lists the names from which mail is approved. The records may allow more, but authd
+// has not checked those.
+func (v *setupView) FromNamesText() string {
+	var names []string
+	for _, name := range v.Domain.FromDomains {
+		names = append(names, unicodeName(name))
+	}
+	return strings.Join(names, ", ")
+}
