@@ -120,6 +120,11 @@ func printProblems(w io.Writer, problems []api.DomainProblem) {
 		if len(printed) == 0 {
 			fmt.Fprintln(w)
 		}
+		// Silent name servers and the like are listed for the domain, and again for each record.
+		isGeneral := func(q api.DomainProblem) bool { return q.Record == "" && q.Text() == p.Text() }
+		if slices.ContainsFunc(problems, isGeneral) {
+			p.Record = ""
+		}
 		if printed[p.Record+p.Text()] {
 			continue
 		}
