@@ -42,7 +42,8 @@ func (n *Node) markDiverged(cause *divergedError) {
 	if n.fence.err() != nil {
 		return // the first cause counts, and the node may no longer own the directory
 	}
-	if err := disk.WriteCheckedFile(filepath.Join(n.config.DataDir, divergedMarkerFile), cause.reason+"\n"); err != nil {
+	path := filepath.Join(n.config.DataDir, divergedMarkerFile)
+	if err := disk.WriteCheckedFile(path, cause.reason+"\n"); err != nil {
 		n.logger.Error("marking this node's data as diverged", "error", err)
 	}
 }

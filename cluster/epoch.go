@@ -87,9 +87,12 @@ func compareEpochs(peerID string, local, remote peer.Hello) (helloFinding, error
 	case local.Epoch == remote.Epoch:
 		return findingNone, nil
 	case remote.Epoch < local.Epoch:
-		return findingPeerInOlderEpoch, fmt.Errorf("node %q has data from before the cluster was recovered (epoch %d, current epoch %d)", peerID, remote.Epoch, local.Epoch)
+		return findingPeerInOlderEpoch, fmt.Errorf("node %q has data from before the cluster was recovered "+
+			"(epoch %d, current epoch %d)", peerID, remote.Epoch, local.Epoch)
 	}
-	return findingSelfInOlderEpoch, fmt.Errorf("node %q belongs to a later epoch of the cluster (epoch %d, local epoch %d), because the cluster was recovered without this node", peerID, remote.Epoch, local.Epoch)
+	return findingSelfInOlderEpoch, fmt.Errorf("node %q belongs to a later epoch of the cluster "+
+		"(epoch %d, local epoch %d), because the cluster was recovered without this node",
+		peerID, remote.Epoch, local.Epoch)
 }
 
 // A peerConflict records the most recent disagreement with a peer about this node's membership.

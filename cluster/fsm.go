@@ -79,13 +79,17 @@ type fsm struct {
 func newFSM(boot bootState, zoneIndex *zone.Index, applied *disk.AppliedIndexFile, fence *fence, logger *slog.Logger) *fsm {
 	s := &fsm{
 		zoneIndex: zoneIndex, appliedFile: applied, fence: fence, logger: logger,
-		onSnapshotInstalled: func(*raft.SnapshotMeta) error { return nil },
-		fenceAsDiverged:     func(cause *divergedError) { fence.trip(cause) },
-		saveStorageVersion:  func(state.StorageVersion) error { return nil }, onBackupRestored: func() {}, onStateReplaced: func(audit.Log) {},
-		onCommit: func(uint64) {}, onConsistencyCheckpoint: func(state.State) {}, onApplyDuration: func(time.Duration) {},
-		bootIndex:    boot.state.Index(),
-		applier:      applier{restoreBuildsZoneIndex: true, pendingRestore: boot.pendingRestore},
-		stateChanged: make(chan struct{}),
+		onSnapshotInstalled:     func(*raft.SnapshotMeta) error { return nil },
+		fenceAsDiverged:         func(cause *divergedError) { fence.trip(cause) },
+		saveStorageVersion:      func(state.StorageVersion) error { return nil },
+		onBackupRestored:        func() {},
+		onStateReplaced:         func(audit.Log) {},
+		onCommit:                func(uint64) {},
+		onConsistencyCheckpoint: func(state.State) {},
+		onApplyDuration:         func(time.Duration) {},
+		bootIndex:               boot.state.Index(),
+		applier:                 applier{restoreBuildsZoneIndex: true, pendingRestore: boot.pendingRestore},
+		stateChanged:            make(chan struct{}),
 	}
 	s.onConfigCommitted = func(*raft.Configuration) {}
 	s.committedConfig.Store(&boot.committedConfig)

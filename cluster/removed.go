@@ -86,7 +86,8 @@ var errRemovedInLog = errors.New("this node's log shows that it was deleted from
 
 // notMemberError returns the error for an up-to-date peer's claim that this node is not a member.
 func notMemberError(peerID string) error {
-	return fmt.Errorf("node %q, whose log is at least as recent, reports that this node is not a member of the cluster", peerID)
+	return fmt.Errorf("node %q, whose log is at least as recent, reports that this node is not a member of the cluster",
+		peerID)
 }
 
 // awaitsOwnAdmission reports whether this node is new, and has received only a part of the log from

@@ -51,7 +51,8 @@ func (p Policy) Check() error {
 	case p.Period%(24*time.Hour) != 0:
 		return &PolicyError{"rotation_days", fmt.Sprintf("%s is not a whole number of days", p.Period)}
 	case days < minRotationDays:
-		const format = "%d is too short: the minimum is %d days, because a retired key stays published for mail in transit"
+		const format = "%d is too short: " +
+			"the minimum is %d days, because a retired key stays published for mail in transit"
 		return &PolicyError{"rotation_days", fmt.Sprintf(format, days, minRotationDays)}
 	case days > maxRotationDays:
 		const format = "%d is too long: the maximum is %d days"

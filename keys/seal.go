@@ -143,16 +143,19 @@ func (k *memoryKEKs) SealWithVersion(random io.Reader, version uint16, b SealBin
 // Open implements [KEKStore].
 func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 	if len(sealed) <= SealedOverhead {
-		return nil, fmt.Errorf("opening private key %s: ciphertext has %d bytes, want more than %d", b.Label, len(sealed), SealedOverhead)
+		return nil, fmt.Errorf("opening private key %s: ciphertext has %d bytes, want more than %d",
+			b.Label, len(sealed), SealedOverhead)
 	}
 	version := binary.BigEndian.Uint16(sealed)
 	aead, ok := k.aeadByVersion[version]
 	if !ok {
-		return nil, fmt.Errorf("opening private key %s: it needs KEK version %d, which this node does not have", b.Label, version)
+		return nil, fmt.Errorf("opening private key %s: it needs KEK version %d, which this node does not have",
+			b.Label, version)
 	}
 	compact, err := aead.Open(nil, sealed[kekVersionSize:kekVersionSize+nonceSize], sealed[kekVersionSize+nonceSize:], b.associatedData(version))
 	if err != nil {
-		return nil, fmt.Errorf("opening private key %s: it was altered or sealed for another key, or this node's KEK version %d is wrong", b.Label, version)
+		return nil, fmt.Errorf("opening private key %s: "+
+			"it was altered or sealed for another key, or this node's KEK version %d is wrong", b.Label, version)
 	}
 	return compact, nil
 }

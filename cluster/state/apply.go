@@ -194,7 +194,8 @@ func (w *writer) putDomain(old, d *Domain) (changed bool) {
 		}
 		var err error
 		if d.Answers, err = w.renderAnswers(d); err != nil {
-			panic("render domain " + d.ID.String() + ": " + err.Error() + ": this is a bug: stop this node and report it")
+			panic("render domain " + d.ID.String() + ": " + err.Error() +
+				": this is a bug: stop this node and report it")
 		}
 	}
 	w.assess(old, d)

@@ -221,7 +221,8 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 		return Result{ID: c.ID, Rejection: r}
 	}
 	visible := d.Pool != old.Pool || d.DMARC != old.DMARC
-	if !visible && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount && slices.Equal(d.CustomerNames.relativeNames(), old.CustomerNames.relativeNames()) {
+	hasSameNames := slices.Equal(d.CustomerNames.relativeNames(), old.CustomerNames.relativeNames())
+	if !visible && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount && hasSameNames {
 		return Result{ID: c.ID}
 	}
 	if r := w.authorizeSharedDomainChange(old); r != nil {

@@ -78,7 +78,8 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 		}
 		slots = list.count / len(d.Rings)
 		if slots*len(d.Rings) != list.count || slots != 2 && slots != platform.DefaultSlotCount {
-			return apply.Invalid(list.field, "got %s, but 2 or 3 are required per key algorithm, and the pool uses %s", apply.Pluralize(list.count, "name"), apply.Pluralize(len(d.Rings), "algorithm"))
+			return apply.Invalid(list.field, "got %s, but 2 or 3 are required per key algorithm, and the pool uses %s",
+				apply.Pluralize(list.count, "name"), apply.Pluralize(len(d.Rings), "algorithm"))
 		}
 	}
 	if n := len(c.CustomerNames.DKIMSelectors); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {
@@ -118,7 +119,8 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 		if len(b.Keys) > 0 {
 			bound = b.Keys[i]
 		}
-		t, r := assign(apply.IndexedFieldName("cname_targets.dkim", i), bound, i%slots, d.slotLabelAt(i), platform.DKIMSubtreeLabel)
+		t, r := assign(apply.IndexedFieldName("cname_targets.dkim", i), bound, i%slots, d.slotLabelAt(i),
+			platform.DKIMSubtreeLabel)
 		if r != nil {
 			return r
 		}

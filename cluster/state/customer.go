@@ -92,7 +92,11 @@ func namesFromPattern(p platform.RecordNamePattern, brand string, rings []Ring, 
 	}
 	for _, r := range rings {
 		for slot := range slots {
-			names.DKIMSelectors = append(names.DKIMSelectors, p.Selector(brand, ifElse(r.Algorithm == keys.Ed25519, "-ed", "")+strconv.Itoa(slot+1)))
+			suffix := strconv.Itoa(slot + 1)
+			if r.Algorithm == keys.Ed25519 {
+				suffix = "-ed" + suffix
+			}
+			names.DKIMSelectors = append(names.DKIMSelectors, p.Selector(brand, suffix))
 		}
 	}
 	return names
@@ -103,7 +107,9 @@ func namesFromPattern(p platform.RecordNamePattern, brand string, rings []Ring, 
 func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerNames, taken map[string]*Domain, slots int) (CustomerNames, *apply.Rejection) {
 	if n := len(requested.DKIMSelectors); n > 0 {
 		if n != slots*len(d.Rings) {
-			return names, apply.Invalid("cname_labels.dkim", "got %s, but %d are required per key algorithm, and the pool uses %s", apply.Pluralize(n, "selector"), slots, apply.Pluralize(len(d.Rings), "algorithm"))
+			return names, apply.Invalid("cname_labels.dkim",
+				"got %s, but %d are required per key algorithm, and the pool uses %s",
+				apply.Pluralize(n, "selector"), slots, apply.Pluralize(len(d.Rings), "algorithm"))
 		}
 		names.DKIMSelectors = slices.Clone(requested.DKIMSelectors)
 	}

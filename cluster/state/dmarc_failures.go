@@ -76,13 +76,15 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, t *tabl
 		return keys.Slot{}
 	}
 	activatedAt := t.unixTime(failing.FirstSigned)
-	if m.FailingReceiverBits == 0 || m.FailingReceiverBits&reported.receiverBit == 0 && m.KeyFailingSince < startOfDay(activatedAt) {
+	isOtherReceiver := m.FailingReceiverBits&reported.receiverBit == 0
+	if m.FailingReceiverBits == 0 || isOtherReceiver && m.KeyFailingSince < startOfDay(activatedAt) {
 		// If the failure predates this key, it was another key's.
 		m.KeyFailingSince = day
 	}
 	m.FailingReceiverBits = m.FailingReceiverBits | reported.receiverBit
 	m.FailingKeyID = DMARCKeyID(failing)
-	m.FailingKeyIsNew = m.KeyFailingSince >= startOfDay(activatedAt) && m.KeyFailingSince < activatedAt+keyCountsAsNewFor
+	m.FailingKeyIsNew = m.KeyFailingSince >= startOfDay(activatedAt) &&
+		m.KeyFailingSince < activatedAt+keyCountsAsNewFor
 	m.LastFailingDay = max(m.LastFailingDay, day)
 	if failing.FirstSigned <= m.LastAlertedKey {
 		return keys.Slot{}

@@ -179,7 +179,8 @@ func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *DMARCReportDomai
 	for k := range d.Slots() {
 		id := DMARCKeyID(k)
 		total := DMARCKeyTotals{KeyID: id}
-		if pos, ok := slices.BinarySearchFunc(m.Keys, id, func(s DMARCKeyTotals, id uint32) int { return cmp.Compare(s.KeyID, id) }); ok {
+		compareID := func(s DMARCKeyTotals, id uint32) int { return cmp.Compare(s.KeyID, id) }
+		if pos, ok := slices.BinarySearchFunc(m.Keys, id, compareID); ok {
 			total = m.Keys[pos]
 		}
 		for _, reportedItem := range reported.Keys {

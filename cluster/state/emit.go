@@ -90,7 +90,8 @@ func (w *writer) PoolChanged(old, next *platform.Pool) {
 		return
 	}
 	setIfAbsent(w.beforeEntry.pools, next.Number, old)
-	isSamePolicy := old.RotationPolicy.Period == next.RotationPolicy.Period && slices.Equal(old.RotationPolicy.Algorithms, next.RotationPolicy.Algorithms)
+	isSamePolicy := old.RotationPolicy.Period == next.RotationPolicy.Period &&
+		slices.Equal(old.RotationPolicy.Algorithms, next.RotationPolicy.Algorithms)
 	hasSameHosts := usesBounceHost(old) == usesBounceHost(next) && usesTrackingHost(old) == usesTrackingHost(next)
 	isSameAlignment := old.DMARC == next.DMARC || !restrictsAlignment(old.DMARC+next.DMARC)
 	if next.DomainCount() > 0 && !(isSamePolicy && hasSameHosts && isSameAlignment) {

@@ -9,7 +9,15 @@ import (
 )
 
 // clusterEventTypes lists the event types that RecordClusterEvent may emit.
-var clusterEventTypes = []string{"node.invited", "node.updated", "node.deleted", "cluster.leadership_transferred", "cluster.restored", "cluster.recovered", "cluster.time_confirmed"}
+var clusterEventTypes = []string{
+	"node.invited",
+	"node.updated",
+	"node.deleted",
+	"cluster.leadership_transferred",
+	"cluster.restored",
+	"cluster.recovered",
+	"cluster.time_confirmed",
+}
 
 // recordClusterEvent emits an event for a change outside the state machine.
 func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {

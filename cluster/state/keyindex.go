@@ -175,7 +175,8 @@ func (w *writer) checkFreshKeys(d *Domain, list []keys.Key) *apply.Rejection {
 func (w *writer) checkNewKey(d *Domain, k keys.Key) *apply.Rejection {
 	switch {
 	case !apply.IsPrintableASCII(k.Payload) || len(k.Payload) > maxDKIMRecordLen:
-		return apply.Invalid("keys", "the record of a key must be at most %d bytes of printable ASCII", maxDKIMRecordLen)
+		return apply.Invalid("keys", "the record of a key must be at most %d bytes of printable ASCII",
+			maxDKIMRecordLen)
 	case k.Payload == "" || k.Payload == keys.RevokedPayload(k.Algorithm()):
 		return apply.Invalid("keys", "the record of a key has no public key")
 	case k.IsLost() || len(k.SealedPrivateKey) > apply.MaxSealedKeySize:

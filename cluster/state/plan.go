@@ -70,6 +70,7 @@ func (d *Domain) rendersLike(old *Domain) bool {
 	sameKey := func(a, b keys.Slot) bool { return a.Selector == b.Selector && a.Key.Payload == b.Key.Payload }
 	sameKeys := func(a, b Ring) bool { return slices.EqualFunc(a.Slots, b.Slots, sameKey) }
 	sameProof := d.Mode == zone.ModeCNAME || (d.VerifiedAt == 0) == (old.VerifiedAt == 0)
-	return sameProof && d.Tenant == old.Tenant && d.Pool == old.Pool && d.Serial == old.Serial && d.DMARC == old.DMARC &&
+	return sameProof && d.Tenant == old.Tenant && d.Pool == old.Pool &&
+		d.Serial == old.Serial && d.DMARC == old.DMARC &&
 		slices.EqualFunc(d.Rings, old.Rings, sameKeys) && slices.EqualFunc(d.Records, old.Records, apply.EqualRRsets)
 }

@@ -104,7 +104,10 @@ func (r release) imageConfig(architecture, root string) map[string]any {
 			"Cmd":          []string{"serve", "--config", "/etc/authd-dns/authd.toml"},
 			"Volumes":      map[string]any{"/etc/authd-dns": struct{}{}, "/var/lib/authd-dns": struct{}{}},
 			"ExposedPorts": ports,
-			"Labels":       map[string]string{"org.opencontainers.image.title": "authd", "org.opencontainers.image.version": r.version},
+			"Labels": map[string]string{
+				"org.opencontainers.image.title":   "authd",
+				"org.opencontainers.image.version": r.version,
+			},
 		},
 	}
 }

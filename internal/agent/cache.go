@@ -91,7 +91,8 @@ func (c *diskCache) load() (sets []*keySet, err error) {
 		return nil, fmt.Errorf("reading cache: %w", err)
 	}
 	var feedConfirmedAt time.Time
-	if err := c.readSealed(lastFeedReadFile+cacheSuffix, &feedConfirmedAt); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	err = c.readSealed(lastFeedReadFile+cacheSuffix, &feedConfirmedAt)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		c.logger.Info("ignoring a cache file that is damaged or encrypted with another key", "file", lastFeedReadFile+cacheSuffix)
 	}
 	unreadable := 0

@@ -79,7 +79,8 @@ func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 		}
 		slices.Sort(names)
 		if d.UsesImportedKey && len(names) == 0 {
-			names = []string{"mail is deferred, because a restricted token may not use an imported key. To replace the key, run: authd domain rotate " + d.SigningDomain}
+			names = []string{"mail is deferred, because a restricted token may not use an imported key. " +
+				"To replace the key, run: authd domain rotate " + d.SigningDomain}
 		}
 		fmt.Fprintf(&b, "  %s: %s\n", d.From, strings.Join(names, " "))
 	}

@@ -106,7 +106,9 @@ const (
 	maxConcurrentFetches = 8
 )
 
-func newFileWriter(cfg outputConfig, maxAge time.Duration, n *failoverClient, logger *slog.Logger) (*fileWriter, error) {
+func newFileWriter(
+	cfg outputConfig, maxAge time.Duration, n *failoverClient, logger *slog.Logger,
+) (*fileWriter, error) {
 	d, err := cfg.newDir()
 	if err != nil {
 		return nil, err

@@ -65,7 +65,13 @@ func New(c Config) (*Handler, error) {
 		shutdown: make(chan struct{}),
 		health:   &healthChecker{replica: c.Replica, notReadyReasons: c.NotReadyReasons, nodeID: c.NodeID, version: c.Version, now: c.Now},
 	}
-	h.issueTracker = &issueTracker{replica: c.Replica, health: h.health, members: c.Members, nodeID: c.NodeID, now: c.Now}
+	h.issueTracker = &issueTracker{
+		replica: c.Replica,
+		health:  h.health,
+		members: c.Members,
+		nodeID:  c.NodeID,
+		now:     c.Now,
+	}
 	h.health.issues = h.issueTracker
 	h.routes = request.NewRoutes(request.RoutesConfig{
 		Catalog:              c.Catalog,

@@ -32,10 +32,22 @@ const (
 // partitioned node considers all others dead. Only an external monitor can tell how many nodes
 // answer, so that is a separate alert.
 var issueKinds = map[string]issueKind{
-	"dns_not_serving":  {api.UrgencySoon, "Check the node's log: journalctl -u authd-dns", "A node runs but does not answer DNS", blocksDNSTraffic, false},
-	"catching_up":      {api.UrgencySoon, "Wait for the node to catch up", "A node runs but does not answer DNS", blocksDNSTraffic | blocksAPITraffic, false},
-	"node_fenced":      {api.UrgencySoon, "Fix the cause, and restart the node: systemctl restart authd-dns", "A node is fenced", blocksDNSTraffic | blocksAPITraffic, false},
-	"node_diverged":    {api.UrgencyNow, divergedRemedy, "A node has diverged", blocksDNSTraffic | blocksAPITraffic, false},
+	"dns_not_serving": {
+		api.UrgencySoon, "Check the node's log: journalctl -u authd-dns",
+		"A node runs but does not answer DNS", blocksDNSTraffic, false,
+	},
+	"catching_up": {
+		api.UrgencySoon, "Wait for the node to catch up",
+		"A node runs but does not answer DNS", blocksDNSTraffic | blocksAPITraffic, false,
+	},
+	"node_fenced": {
+		api.UrgencySoon, "Fix the cause, and restart the node: systemctl restart authd-dns",
+		"A node is fenced", blocksDNSTraffic | blocksAPITraffic, false,
+	},
+	"node_diverged": {
+		api.UrgencyNow, divergedRemedy,
+		"A node has diverged", blocksDNSTraffic | blocksAPITraffic, false,
+	},
 	"node_marked_down": {api.UrgencySoon, "When the node is running again, run: authd node mark-up NODE. If it will not return, run: authd node delete NODE", "A node is lost", blocksDNSTraffic, false},
 	"node_unreachable": {api.UrgencySoon, "Start the node: systemctl start authd-dns. If it is running, check that the firewalls allow all nodes to connect to each other. For a long outage, run: authd node mark-down NODE --reason \"...\". If it will not return, run: authd node delete NODE. If its address has changed, run: authd node set-address NODE HOST:PORT", "A node is lost", 0, false},
 
@@ -60,25 +72,88 @@ var issueKinds = map[string]issueKind{
 	"audit_log_write_failed":   {api.UrgencySoon, "Check the free space and the permissions of the data directory", "A disk is full", 0, false},
 	"key_access_log_failed":    {api.UrgencySoon, "Check the free space and the permissions of the data directory", "A disk is full", 0, false},
 
-	"zone_unresolvable":         {api.UrgencySoon, "Show the records that the parent zone needs: authd zone show NODE", "The delegation is wrong", 0, true},
-	"zone_reachability_unknown": {api.UrgencyLater, "On a machine outside your network, run: dig +trace SOA NODE", "The delegation is wrong", 0, true},
-	"nameserver_address_stale":  {api.UrgencySoon, "Point the name server at a running node: authd nameserver set NODE ADDRESS", "The delegation is wrong", 0, true},
-	"delegation_mismatch":       {api.UrgencySoon, "Show the differences and how to fix them: authd zone show NODE", "The delegation is wrong", 0, true},
-	"rotation_stalled":          {api.UrgencySoon, "If a name server is named, start it, or mark it down with authd node mark-down or authd nameserver mark-down", "A rotation is stuck", 0, true},
-	"task_stalled":              {api.UrgencySoon, "Check the leader's log: journalctl -u authd-dns", "A rotation is stuck", 0, true},
-	"outbound_dns_blocked":      {api.UrgencySoon, "Allow the node to send DNS queries to its resolvers and to the Internet, on UDP and TCP port 53", "New customers are not verified", 0, false},
-	"mass_dns_check_failure":    {api.UrgencySoon, "Look up one domain's records from another network. To confirm its failure at once, run: authd domain verify DOMAIN", "Many customers' records are missing", 0, true},
-	"resolvers_not_validating":  {api.UrgencySoon, "Configure a working, DNSSEC-validating resolver in dns_checks.resolvers on each node", "The resolvers do not validate DNSSEC", 0, true},
-	"secondary_behind":          {api.UrgencySoon, "Repair the secondary, or mark it down: authd nameserver mark-down NODE", "A secondary is out of date", 0, true},
-	"dns_checks_delayed":        {api.UrgencySoon, "Check that the leader can reach customers' name servers on port 53", "New customers are not verified", 0, true},
+	"zone_unresolvable": {
+		api.UrgencySoon, "Show the records that the parent zone needs: authd zone show NODE",
+		"The delegation is wrong", 0, true,
+	},
+	"zone_reachability_unknown": {
+		api.UrgencyLater, "On a machine outside your network, run: dig +trace SOA NODE",
+		"The delegation is wrong", 0, true,
+	},
+	"nameserver_address_stale": {
+		api.UrgencySoon, "Point the name server at a running node: authd nameserver set NODE ADDRESS",
+		"The delegation is wrong", 0, true,
+	},
+	"delegation_mismatch": {
+		api.UrgencySoon, "Show the differences and how to fix them: authd zone show NODE",
+		"The delegation is wrong", 0, true,
+	},
+	"rotation_stalled": {
+		api.UrgencySoon,
+		"If a name server is named, start it, or mark it down with authd node mark-down or authd nameserver mark-down",
+		"A rotation is stuck", 0, true,
+	},
+	"task_stalled": {
+		api.UrgencySoon, "Check the leader's log: journalctl -u authd-dns",
+		"A rotation is stuck", 0, true,
+	},
+	"outbound_dns_blocked": {
+		api.UrgencySoon,
+		"Allow the node to send DNS queries to its resolvers and to the Internet, on UDP and TCP port 53",
+		"New customers are not verified", 0, false,
+	},
+	"mass_dns_check_failure": {
+		api.UrgencySoon,
+		"Look up one domain's records from another network. " +
+			"To confirm its failure at once, run: authd domain verify DOMAIN",
+		"Many customers' records are missing", 0, true,
+	},
+	"resolvers_not_validating": {
+		api.UrgencySoon, "Configure a working, DNSSEC-validating resolver in dns_checks.resolvers on each node",
+		"The resolvers do not validate DNSSEC", 0, true,
+	},
+	"secondary_behind": {
+		api.UrgencySoon, "Repair the secondary, or mark it down: authd nameserver mark-down NODE",
+		"A secondary is out of date", 0, true,
+	},
+	"dns_checks_delayed": {
+		api.UrgencySoon, "Check that the leader can reach customers' name servers on port 53",
+		"New customers are not verified", 0, true,
+	},
 
-	"too_few_nodes":        {api.UrgencyLater, "Add nodes until there are three: authd node add ADDRESS", "A node is lost", 0, true},
-	"fallback_unusable":    {api.UrgencySoon, "To find the cause, run authd domain show with the address's domain", "Mail from an address fails", 0, true},
-	"backup_overdue":       {api.UrgencySoon, "Save a backup: authd backup save FILE. If the nightly backup is failing, check: systemctl status authd-dns-backup", "Backup and restore", 0, true},
-	"backup_uses_old_kek":  {api.UrgencySoon, "Add the new KEK version to the recovery file, and keep the old version. When all keys have been re-encrypted, run: authd backup save FILE", "Rotate the key-encryption key", 0, true},
-	"compromised_keys":     {api.UrgencySoon, "List the domains with authd domain list --problem key_compromised, and with --problem stolen_key_published", "A key was stolen", 0, true},
-	"new_key_failing_dkim": {api.UrgencySoon, "List the affected domains: authd list --problem dkim_failing", "Mail with a new key fails", 0, true},
-	"webhook_failing":      {api.UrgencySoon, "Show the endpoint's recent responses: authd webhook show NODE", "Issues and alerts", 0, true},
+	"too_few_nodes": {
+		api.UrgencyLater, "Add nodes until there are three: authd node add ADDRESS",
+		"A node is lost", 0, true,
+	},
+	"fallback_unusable": {
+		api.UrgencySoon, "To find the cause, run authd domain show with the address's domain",
+		"Mail from an address fails", 0, true,
+	},
+	"backup_overdue": {
+		api.UrgencySoon,
+		"Save a backup: authd backup save FILE. If the nightly backup is failing, check: " +
+			"systemctl status authd-dns-backup",
+		"Backup and restore", 0, true,
+	},
+	"backup_uses_old_kek": {
+		api.UrgencySoon,
+		"Add the new KEK version to the recovery file, and keep the old version. " +
+			"When all keys have been re-encrypted, run: authd backup save FILE",
+		"Rotate the key-encryption key", 0, true,
+	},
+	"compromised_keys": {
+		api.UrgencySoon,
+		"List the domains with authd domain list --problem key_compromised, and with --problem stolen_key_published",
+		"A key was stolen", 0, true,
+	},
+	"new_key_failing_dkim": {
+		api.UrgencySoon, "List the affected domains: authd list --problem dkim_failing",
+		"Mail with a new key fails", 0, true,
+	},
+	"webhook_failing": {
+		api.UrgencySoon, "Show the endpoint's recent responses: authd webhook show NODE",
+		"Issues and alerts", 0, true,
+	},
 
 	"signer_failing": {
 		urgency: api.UrgencySoon,

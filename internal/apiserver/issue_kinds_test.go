@@ -128,7 +128,8 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 		}
 	}
 	source := readConcatenatedFiles(t, "../../cluster/issues.go", "../../cluster/heartbeats.go", "../../internal/leader/*.go", "health.go", "issues.go")
-	for _, found := range regexp.MustCompile(`(?:Issue\{Code: |\n\t+add\(|newIssuef\(|request\.Diagnosisf\()"([a-z_]+)"`).FindAllStringSubmatch(source, -1) {
+	reported := regexp.MustCompile(`(?:Issue\{\s*Code: +|\n\t+add\(|newIssuef\(|request\.Diagnosisf\()"([a-z_]+)"`)
+	for _, found := range reported.FindAllStringSubmatch(source, -1) {
 		if code := found[1]; sections[code] == "" && !slices.ContainsFunc(cases, func(c issueCase) bool { return c.code == code }) {
 			t.Errorf("the source reports the issue %q, which is in neither issueKinds nor stateDerivedIssueCases", code)
 		}

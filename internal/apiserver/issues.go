@@ -120,7 +120,9 @@ func (tr *issueTracker) localNodeIssues() (list []api.Issue) {
 func (tr *issueTracker) listAll(ctx context.Context) []api.Issue {
 	st := tr.replica.State()
 	members := tr.members.Status(ctx)
-	list := slices.Concat(memberIssues(st, members, tr.replica.Leader()), suspendedTenantIssues(st), sendingIssues(st, tr.now()), expiringTokenIssues(st, tr.now()), compromisedKeyIssues(st, tr.now()), backgroundJobIssues(st), redundancyIssues(st, members, tr.now()), signerIssues(st, members, tr.now().Unix()))
+	list := slices.Concat(memberIssues(st, members, tr.replica.Leader()), suspendedTenantIssues(st),
+		sendingIssues(st, tr.now()), expiringTokenIssues(st, tr.now()), compromisedKeyIssues(st, tr.now()),
+		backgroundJobIssues(st), redundancyIssues(st, members, tr.now()), signerIssues(st, members, tr.now().Unix()))
 	if !slices.ContainsFunc(members, func(m cluster.MemberStatus) bool { return m.ID == tr.nodeID }) {
 		// This node is waiting for the cluster's data, or has been deleted.
 		list = append(list, tr.localNodeIssues()...)

@@ -17,8 +17,11 @@ func (sink metricSink) addNodeStats(s cluster.Stats) {
 // addLeaderStats adds the age of the leader's oldest propagation wait and the results of its DNS
 // checks.
 func (sink metricSink) addLeaderStats(l Leader) {
-	sink.addGauge(newDesc("key_propagation_max_wait_seconds", "Time for which a name server has held up new keys, or 0. Leader only."), l.PropagationWait().Seconds())
+	sink.addGauge(newDesc("key_propagation_max_wait_seconds",
+		"Time for which a name server has held up new keys, or 0. Leader only."), l.PropagationWait().Seconds())
 	c := l.DNSCheckStats()
-	sink.addCounters(newDesc("dns_checks_total", "DNS checks of customers' records, by result. Leader only.", "result"), c.Results)
-	sink.addGauge(newDesc("dns_check_lag_seconds", "Time by which the oldest DNS check of a new or failing domain is overdue. Leader only."), c.Lag.Seconds())
+	sink.addCounters(newDesc("dns_checks_total",
+		"DNS checks of customers' records, by result. Leader only.", "result"), c.Results)
+	sink.addGauge(newDesc("dns_check_lag_seconds",
+		"Time by which the oldest DNS check of a new or failing domain is overdue. Leader only."), c.Lag.Seconds())
 }

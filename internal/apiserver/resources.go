@@ -33,9 +33,16 @@ func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
 		CheckUpToDate: h.issueTracker.checkUpToDate,
 	}
 	h.domains = domains.New(domains.Config{
-		Writer: w, ScanLimiter: h.scanLimiter, RateLimiter: h.rateLimiter, Replica: c.Replica, Keyring: c.Keyring, Leader: c.Leader,
-		Prober: c.CustomerDNS, Now: c.Now, SwitchTimeout: c.SwitchTimeout,
-		MemberStatus: c.Members.Status,
+		Writer:        w,
+		ScanLimiter:   h.scanLimiter,
+		RateLimiter:   h.rateLimiter,
+		Replica:       c.Replica,
+		Keyring:       c.Keyring,
+		Leader:        c.Leader,
+		Prober:        c.CustomerDNS,
+		Now:           c.Now,
+		SwitchTimeout: c.SwitchTimeout,
+		MemberStatus:  c.Members.Status,
 		NewSetupLink: func(st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
 			return h.setup.SignedSetupLink(st, d, expiresAt, language)
 		},

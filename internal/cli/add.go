@@ -42,7 +42,14 @@ Examples:
 const firstCheckTimeout = 5 * time.Second
 
 func (c *domainAddCmd) Run(s *session) error {
-	body := api.NewDomain{Tenant: c.Tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, AllowApexDelegation: c.AllowApexDelegation}
+	body := api.NewDomain{
+		Tenant:              c.Tenant,
+		FromAddress:         c.Domain,
+		Mode:                c.Mode,
+		Pool:                c.Pool,
+		DMARCPolicy:         c.DMARCPolicy,
+		AllowApexDelegation: c.AllowApexDelegation,
+	}
 	if c.AllowApexDelegation { // use the name as given, without deriving a subdomain
 		body.FromAddress = ""
 		body.Domain = c.Domain

@@ -55,7 +55,8 @@ func (c *domainDeleteCmd) Run(s *session) error {
 	case c.Now:
 		return s.printLineOrJSON(nil, "%s permanently deleted", d.Name)
 	}
-	return s.printLineOrJSON(removed, "%s is scheduled for deletion. To restore it, run: authd domain restore %s", d.Name, d.Name)
+	return s.printLineOrJSON(removed, "%s is scheduled for deletion. To restore it, run: authd domain restore %s",
+		d.Name, d.Name)
 }
 
 func (c *domainDeleteCmd) removeDomain(s *session, domain string, confirmCount int) (d api.Domain, err error) {

@@ -175,7 +175,8 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 		}
 		if len(t.DomainCountBySharedTarget) > 0 {
 			fmt.Fprint(w, "\nThese CNAME targets are shared by several customers. Keep their existing records. authd cannot rotate a shared key.\n"+
-				"Rotation starts for each customer who adds their own CNAME records (authd list --status needs_customer).\n\n")
+				"Rotation starts for each customer who adds their own CNAME records "+
+				"(authd list --status needs_customer).\n\n")
 			writeRow(w, "NAME", "DOMAINS")
 			for _, name := range slices.Sorted(maps.Keys(t.DomainCountBySharedTarget)) {
 				writeRow(w, name, t.DomainCountBySharedTarget[name])

@@ -36,7 +36,11 @@ func (ps *platformSetup) restoreBackup(backup, recoveryFile string) error {
 		fmt.Fprintln(ps.Stdout, "The backup was not restored, because this cluster already has domains.")
 		fmt.Fprintf(ps.Stdout, restoreInPlaceAdvice, backup, recoveryFile)
 	} else {
-		c := backupRestoreCmd{clientFlags: clientFlags{Yes: true}, AgeIdentityFlag: node.AgeIdentityFlag{Identity: recoveryFile}, File: backup}
+		c := backupRestoreCmd{
+			clientFlags:     clientFlags{Yes: true},
+			AgeIdentityFlag: node.AgeIdentityFlag{Identity: recoveryFile},
+			File:            backup,
+		}
 		if err := c.Run(ps.session); err != nil {
 			return err
 		}

@@ -296,7 +296,8 @@ func (c *poolListCmd) Run(s *session) error {
 	return s.printTableOrJSON(items, func(w io.Writer) {
 		writeRow(w, "POOL", "SPF", "MX", "TRACKING", "ALGORITHMS", "ROTATION DAYS", "OPEN")
 		for _, p := range items {
-			writeRow(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, formatMXHosts(p.MX), formatTrackingHost(&p.PoolSpec), strings.Join(p.Algorithms, " "), p.RotationDays, yesNo(p.Open))
+			writeRow(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, formatMXHosts(p.MX),
+				formatTrackingHost(&p.PoolSpec), strings.Join(p.Algorithms, " "), p.RotationDays, yesNo(p.Open))
 		}
 	})
 }

@@ -94,7 +94,8 @@ func (st *clusterStatus) printTable(w io.Writer) {
 		}
 	}
 	if st.Cluster.RecoveryEpoch > 0 {
-		fmt.Fprintf(w, "The cluster was recovered from a single node (epoch %d). Nodes with data from before the recovery must be replaced.\n", st.Cluster.RecoveryEpoch)
+		fmt.Fprintf(w, "The cluster was recovered from a single node (epoch %d). "+
+			"Nodes with data from before the recovery must be replaced.\n", st.Cluster.RecoveryEpoch)
 	}
 	// An unhealthy node always blocks the storage version, so that is not worth reporting.
 	hasUnhealthyNode := slices.ContainsFunc(st.Cluster.Nodes, func(n api.Member) bool { return !n.Healthy && n.MarkedDown == nil })

@@ -71,7 +71,8 @@ Examples:
 func (c *tokenAddCmd) Run(s *session) error {
 	body := api.AddTokenRequest{Scope: c.Scope, AllowedSubnets: c.AllowedSubnets, Note: c.Note, NeverExpires: c.Expires == "never",
 		Tracked: c.Tracked,
-		Pools:   c.Pools, EnforcesFrom: c.EnforcesFrom, KeyLocation: c.KeyLocation, MaxSignaturesPerMinute: c.MaxSignaturesPerMinute}
+		Pools:   c.Pools, EnforcesFrom: c.EnforcesFrom, KeyLocation: c.KeyLocation,
+		MaxSignaturesPerMinute: c.MaxSignaturesPerMinute}
 	if c.Tenant != nil {
 		if *c.Tenant == "" { // an unset shell variable must not create a token for all tenants
 			return cmdenv.Usagef("--tenant is empty: specify a tenant, or omit the flag to allow all tenants")

@@ -246,7 +246,8 @@ func (req *request) renderError(err error) {
 		out.Text = "More than one tenant has added this domain. Choose one:"
 		for _, id := range p.ConflictingDomainIDs {
 			if d, err := req.GetDomain(req.ctx, id); err == nil {
-				out.Choices = append(out.Choices, pageLink{"/domains/" + id, fmt.Sprintf("%s, tenant %s (%s)", d.Name, d.Tenant, statusBadges[d.Status].Label)})
+				label := fmt.Sprintf("%s, tenant %s (%s)", d.Name, d.Tenant, statusBadges[d.Status].Label)
+				out.Choices = append(out.Choices, pageLink{"/domains/" + id, label})
 			}
 		}
 	case api.CodeNoLeader, api.CodeNotCommitted, api.CodeWritesStopped:

@@ -28,7 +28,8 @@ func (req *request) serveDomainsCSV() error {
 	_ = w.Write([]string{"domain", "tenant", "pool", "mode", "#state", "#status", "#created_at", "#id", "#problem"})
 	for i := range list {
 		d := &list[i]
-		_ = w.Write([]string{d.Name, d.Tenant, d.Pool, string(d.Mode), string(d.State), string(d.Status), webui.ISOTime(d.CreatedAt), d.ID, d.WorstProblem()})
+		_ = w.Write([]string{d.Name, d.Tenant, d.Pool, string(d.Mode), string(d.State), string(d.Status),
+			webui.ISOTime(d.CreatedAt), d.ID, d.WorstProblem()})
 	}
 	w.Flush() // writing to a bytes.Buffer cannot fail
 	req.w.Header().Set("Content-Type", "text/csv; charset=utf-8")

@@ -136,7 +136,8 @@ func describeEvent(now time.Time, e api.Event) (out []textPart) {
 // systemActorNames maps the actors that are not access tokens to display names.
 var systemActorNames = map[string]string{
 	"key-rotator": "authd", "dns-checks": "authd (DNS check)", "secondary-monitor": "authd", "certificate-renewal": "authd", "membership": "authd", "audit-log": "authd", "consistency-check": "authd", "cluster": "authd",
-	"storage-version": "authd", "webhooks": "authd", "node-join": "joining node", "local": "root (on a node)", "node-recover": "root (on a node)",
+	"storage-version": "authd", "webhooks": "authd", "node-join": "joining node",
+	"local": "root (on a node)", "node-recover": "root (on a node)",
 }
 
 // tokenNotesByID maps token IDs to their notes, so that pages can show people's names instead of

@@ -150,7 +150,13 @@ func overviewHeadline(n, others int, hasMore bool) (title, text string) {
 
 // domainAttentionItem returns the item that describes the problem of d and offers an action.
 func (req *request) domainAttentionItem(d api.Domain) attentionItem {
-	t := attentionItem{Badge: statusBadges[d.Status], Name: d.Name, Path: "/domains/" + d.ID, ActionLabel: "View", ActionURL: "/domains/" + d.ID}
+	t := attentionItem{
+		Badge:       statusBadges[d.Status],
+		Name:        d.Name,
+		Path:        "/domains/" + d.ID,
+		ActionLabel: "View",
+		ActionURL:   "/domains/" + d.ID,
+	}
 	if d.Status == api.StatusNeedsCustomer && req.canDoSupportTasks() {
 		t.ActionLabel = "Add a setup link"
 		t.ActionURL = t.ActionURL + "/setup-link"

@@ -28,7 +28,8 @@ func (req *request) serveSetupLink() error {
 		// The public URL of the pages is not configured, so use this host.
 		link.URL = ifElse(sessionCookie(req.r).Secure, "https://", "http://") + req.r.Host + "/s/" + string(link.Secret)
 	}
-	text := "Please open this page and add the DNS records that it lists, so that we can send mail as " + d.Name + ".\r\n\r\n" + link.URL
+	text := "Please open this page and add the DNS records that it lists, so that we can send mail as " +
+		d.Name + ".\r\n\r\n" + link.URL
 	mailto := "mailto:?subject=" + url.PathEscape("Set up "+d.Name) + "&body=" + url.PathEscape(text)
 	return req.render("/domains", "setup-link", setupLinkPage{link, d.Name, "/domains/" + d.ID, mailto})
 }

@@ -173,8 +173,11 @@ func renderDemoZone(name string, records []demoRecord) (*zone.Platform, error) {
 		return nil, fmt.Errorf("%q is not hosted at Example DNS, which accepts only domains such as %s", name, demoZone)
 	}
 	plan := zone.PlatformPlan{
-		Number: 1, Apex: apex, Contact: mustParseName("hostmaster.example-dns.test"), NS: []zone.Name{mustParseName(node.DemoNameServer)},
-		Serial: uint32(time.Now().Unix()),
+		Number:  1,
+		Apex:    apex,
+		Contact: mustParseName("hostmaster.example-dns.test"),
+		NS:      []zone.Name{mustParseName(node.DemoNameServer)},
+		Serial:  uint32(time.Now().Unix()),
 	}
 	type rrsetKey struct {
 		owner  zone.Name

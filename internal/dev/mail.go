@@ -185,7 +185,8 @@ func (s *mailServer) sendMessage(ctx context.Context, snd *sendingCustomer) {
 func (s *mailServer) printVerificationChange(snd *sendingCustomer, selector string, err error) {
 	switch {
 	case err != nil && !snd.lastVerificationFailed:
-		s.display.printEvent("%s: receivers cannot verify the mail: %v. To diagnose it, run:  authd mail check hello@%[1]s", snd.fromDomain, err)
+		s.display.printEvent("%s: receivers cannot verify the mail: %v. "+
+			"To diagnose it, run:  authd mail check hello@%[1]s", snd.fromDomain, err)
 	case err == nil && snd.lastVerifiedSelector == "":
 		s.display.printEvent("%s: mail is signed with key %s and verifies", snd.fromDomain, selector)
 	case err == nil && snd.lastVerifiedSelector != selector:

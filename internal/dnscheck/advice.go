@@ -122,7 +122,8 @@ func (c *checker) chooseAdvice(r *record) health.Advice {
 	case r.status == statusFound:
 		return health.Advice{}
 	case r.misplacementAdviceCode != "":
-		return c.messageAboutRecord(r, r.misplacementAdviceCode, "zone", zone, "wrong", c.relativeToCustomerZone(r.misplacedAt))
+		return c.messageAboutRecord(r, r.misplacementAdviceCode, "zone", zone,
+			"wrong", c.relativeToCustomerZone(r.misplacedAt))
 	case r.status == statusUnknown && r.answer != "" && r.fromWildcard:
 		// The broken alias is a wildcard that may serve another sender. This name has no record.
 		return c.messageAboutRecord(r, "record-answered-by-wildcard")
@@ -140,7 +141,8 @@ func (c *checker) chooseAdvice(r *record) health.Advice {
 	if msg := c.adviseOtherZone(r); msg.Code != "" {
 		return msg
 	}
-	if r.fromWildcard && !(strings.HasPrefix(r.answer, "A") && c.keyHasProxyAddresses()) { // the customer may already have a wildcard there and want to keep it
+	// The customer may already have a wildcard there and want to keep it.
+	if r.fromWildcard && !(strings.HasPrefix(r.answer, "A") && c.keyHasProxyAddresses()) {
 		return c.messageAboutRecord(r, "record-answered-by-wildcard")
 	}
 	if c.isForeignRecord(r) {
@@ -231,7 +233,8 @@ func (c *checker) messageAboutRecord(r *record, code string, pairs ...string) he
 	if code == "value-without-trailing-dot" {
 		value = r.Value // this control panel needs the trailing dot
 	}
-	return newAdvice(code, append([]string{"type", r.Type, "name", c.relativeToCustomerZone(r.Owner), "value", value}, pairs...)...)
+	record := []string{"type", r.Type, "name", c.relativeToCustomerZone(r.Owner), "value", value}
+	return newAdvice(code, append(record, pairs...)...)
 }
 
 // formatTargetForProvider returns name as it must be entered at the DNS provider that runs servers.
@@ -258,7 +261,8 @@ func (c *checker) adviseForeignServers(r *record) health.Advice {
 	if r.isListedNS() {
 		code = "ns-extra-nameservers"
 	} else if slices.Contains(r.foreignServers, withZoneAppended) {
-		return c.messageAboutRecord(r, "value-without-trailing-dot", "zone", c.zone.Host(), "wrong", strings.TrimSuffix(withZoneAppended, "."))
+		return c.messageAboutRecord(r, "value-without-trailing-dot", "zone", c.zone.Host(),
+			"wrong", strings.TrimSuffix(withZoneAppended, "."))
 	} else if mistyped := c.findMistypedNS(r); mistyped != "" {
 		return c.messageAboutRecord(r, "ns-wrong-value", "wrong", strings.TrimSuffix(mistyped, "."))
 	} else if c.hasOnlyStaleServers(r) {

@@ -136,7 +136,8 @@ func (c *checker) checkDMARC(ctx context.Context, from zone.Name) {
 	case reports != "" && quoteRecord(policy.Text) == policy.Text && c.resolvesThrough(q, q.Name):
 		uri := "mailto:" + reports
 		if !slices.ContainsFunc(policy.ReportURIs, func(u string) bool { return strings.HasPrefix(strings.ToLower(u), uri) }) {
-			c.addTip("dmarc-add-report-address", "zone", owner.Host(), "name", c.relativeToCustomerZone(q.Name), "value", withRUAAddress(policy.Text, uri))
+			c.addTip("dmarc-add-report-address", "zone", owner.Host(), "name", c.relativeToCustomerZone(q.Name),
+				"value", withRUAAddress(policy.Text, uri))
 			c.noteDMARCLocation(ctx, owner)
 		}
 	}
@@ -206,7 +207,8 @@ func (c *checker) noteMissingDMARC(ctx context.Context, n, offered zone.Name) {
 	}
 	// If _dmarc is delegated, a CNAME record cannot be added at that zone's apex.
 	if offered != "" && c.isNoDataOrNXDomain(q) && c.traces[q].Zone != q.Name {
-		c.addTip("dmarc-missing-with-reporting", "zone", n.Host(), "name", name, "value", formatTargetForProvider(offered.String(), c.zoneServers()))
+		c.addTip("dmarc-missing-with-reporting", "zone", n.Host(), "name", name,
+			"value", formatTargetForProvider(offered.String(), c.zoneServers()))
 	} else {
 		c.addTip("dmarc-missing", "zone", n.Host(), "name", name, "value", "v=DMARC1; p=none")
 	}

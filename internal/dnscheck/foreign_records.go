@@ -15,7 +15,8 @@ import (
 // isForeignRecord reports whether the domain is unproven and the name of r has a record that was
 // not created for it. Records created for the domain are recognized by its ID or one of its keys.
 func (c *checker) isForeignRecord(r *record) bool {
-	if c.domain.VerifiedAt != 0 || r.answer == "" || len(r.ownServers) > 0 || r.fromWildcard || r.misplacementAdviceCode != "" {
+	hasOtherCause := len(r.ownServers) > 0 || r.fromWildcard || r.misplacementAdviceCode != ""
+	if c.domain.VerifiedAt != 0 || r.answer == "" || hasOtherCause {
 		return false
 	}
 	if r.misconfig != misconfigForeignNS && strings.Contains(r.answer, c.domain.ID.String()) {

@@ -122,7 +122,8 @@ func (c *checker) adviseOtherZone(r *record) health.Advice {
 	switch {
 	case r.whereToAdd.Zone == "", r.whereToAdd.Zone == r.Owner, r.whereToAdd.Zone == defaultLoc.Zone && r.whereToAdd.NameInControlPanel == defaultLoc.NameInControlPanel:
 		return health.Advice{}
-	case r.answer != "" && dnameTarget(c.traces[questionFor(r.CustomerRecord)]) == "": // another record occupies the name
+	case r.answer != "" && dnameTarget(c.traces[questionFor(r.CustomerRecord)]) == "":
+		// Another record occupies the name.
 		return health.Advice{}
 	}
 	return c.messageAboutRecord(r, "record-at-wrong-provider", "zone", r.whereToAdd.Zone.Host(), "provider", r.whereToAdd.providerName(), "name", r.whereToAdd.NameInControlPanel,

@@ -89,7 +89,8 @@ func (c *checker) noteDNSProviderIfAllMissing() {
 	}) {
 		return
 	}
-	c.addTip("dns-at-other-provider", "zone", c.zone.Host(), "provider", c.defaultLocation(c.domain.Name).providerName())
+	c.addTip("dns-at-other-provider", "zone", c.zone.Host(),
+		"provider", c.defaultLocation(c.domain.Name).providerName())
 }
 
 // isNoDataOrNXDomain reports whether q was answered, and every answer was NODATA or NXDOMAIN.

@@ -97,7 +97,8 @@ func (c *checker) noteLeftoverRecords(ctx context.Context) {
 			}
 			continue
 		}
-		c.addTip("record-obsolete", "type", r.Type, "name", r.misplacedAt.Host(), "value", formatTargetForProvider(r.Value, c.zoneServers()))
+		c.addTip("record-obsolete", "type", r.Type, "name", r.misplacedAt.Host(),
+			"value", formatTargetForProvider(r.Value, c.zoneServers()))
 	}
 }
 

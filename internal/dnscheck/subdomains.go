@@ -105,7 +105,9 @@ func (c *checker) addWildcardConflict(randomSibling, randomChild zone.Name) {
 		if len(v.Aliases) > 0 {
 			v.Aliases, v.Records = v.Aliases[:1], nil
 		}
-		if text := describeView(v); text != "" && !v.Equivalent(inherited) && describeView(inherited) != text && !slices.Contains(e.records, text) {
+		text := describeView(v)
+		isOwn := text != "" && !v.Equivalent(inherited) && describeView(inherited) != text
+		if isOwn && !slices.Contains(e.records, text) {
 			e.records = append(e.records, text)
 		}
 	}

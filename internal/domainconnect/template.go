@@ -77,7 +77,8 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 		target := strings.TrimSuffix(r.Value, ".")
 		pointsTo := strings.Replace(target, d.ID, "%"+idTemplateVariable+"%", 1)
 		if !ok || host == "" || pointsTo == target {
-			return app, fmt.Errorf("build template for %s: record %s %s %s is specific to this customer", d.Name, r.Name, r.Type, r.Value)
+			return app, fmt.Errorf("build template for %s: record %s %s %s is specific to this customer",
+				d.Name, r.Name, r.Type, r.Value)
 		}
 		if app.LabelSuffix != "" {
 			host = strings.Replace(host, "-"+app.LabelSuffix, "-%"+suffixTemplateVariable+"%", 1)

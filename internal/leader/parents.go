@@ -222,7 +222,12 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 		apex := p.Apex.Host()
 		list = append(list, pc.deadAddressIssues(st, p.Apex, z.lastAnsweredCheck.UnreachableServers)...)
 		if z.isDown(p, now) {
-			list = append(list, cluster.Issue{Code: "zone_unresolvable", Subject: apex, BreaksMail: p.HasEverResolved && !z.lastAnsweredCheck.resolvableFromOtherNode, Message: "receivers cannot resolve " + apex + ": " + z.lastAnsweredCheck.downReason})
+			list = append(list, cluster.Issue{
+				Code:       "zone_unresolvable",
+				Subject:    apex,
+				BreaksMail: p.HasEverResolved && !z.lastAnsweredCheck.resolvableFromOtherNode,
+				Message:    "receivers cannot resolve " + apex + ": " + z.lastAnsweredCheck.downReason,
+			})
 		} else if z.unansweredReason != "" && now.Sub(z.unansweredSince) >= parentUnreachableIssueDelay {
 			list = append(list, cluster.Issue{Code: "delegation_mismatch", Subject: apex, Since: z.unansweredSince.Unix(), Message: fmt.Sprintf("cannot check the delegation of %s, because no server of the parent zone has responded for a day: %s", apex, z.unansweredReason)})
 		} else if len(z.confirmedDifferences) > 0 {

@@ -157,7 +157,9 @@ func (w *secondaryWatcher) findRemainingReferrals(st state.State, sec *platform.
 	}
 	for _, s := range w.listStates() {
 		p, exists := st.PlatformConfig().ZoneByApex(s.Zone)
-		if other, ok := st.PlatformConfig().Secondary(s.Name); ok && exists && other.MayBeQueried() && !other.IsZonePending(s.Zone) && !s.hasChange(sec.DeletingSince, p.Serial) && refs[s.Zone] == "" {
+		other, ok := st.PlatformConfig().Secondary(s.Name)
+		servesZone := ok && exists && other.MayBeQueried() && !other.IsZonePending(s.Zone)
+		if servesZone && !s.hasChange(sec.DeletingSince, p.Serial) && refs[s.Zone] == "" {
 			refs[s.Zone] = "secondary " + s.Name + " still serves an older copy of the zone that lists it"
 		}
 	}

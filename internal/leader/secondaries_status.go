@@ -70,12 +70,15 @@ func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 			add(status.Name, status.AnsweredAt, "signing secondary %s is not responding for %s. New keys are blocked, and the DNSSEC signatures will expire", status.Name, apex)
 		case !sec.MayBeQueried() || status.BehindSince == 0 || now.Sub(time.Unix(status.BehindSince, 0)) < maxSecondaryLag:
 		case status.IsDelegatedZone:
-			add(status.Name, status.BehindSince, "%s has not transferred the zone %s, which delays all new keys: %s. Check its log", status.Name, apex, status.Problem)
+			add(status.Name, status.BehindSince,
+				"%s has not transferred the zone %s, which delays all new keys: %s. Check its log",
+				status.Name, apex, status.Problem)
 		case sec.IsZonePending(status.Zone) && !st.PlatformConfig().NodesHidden():
 			add(status.Name, status.BehindSince, "%s does not serve the new platform zone %s yet. Reinstall its configuration from: authd nameserver show %s --software all", status.Name, apex, status.Name)
 		default:
 			problem := cmp.Or(status.Problem, fmt.Sprintf("it has serial %d, but the nodes have %d", status.Serial, status.PrimarySerial))
-			add(status.Name, status.BehindSince, "%s is out of date for %s, which delays new keys: %s", status.Name, apex, problem)
+			add(status.Name, status.BehindSince, "%s is out of date for %s, which delays new keys: %s",
+				status.Name, apex, problem)
 		}
 	}
 	return list

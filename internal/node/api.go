@@ -37,8 +37,11 @@ func (p *process) startAPI(ctx context.Context) error {
 	listenConfig := listen.Config{
 		Addrs:    p.config.API.Listen.addrPorts(),
 		CertFile: p.config.API.CertFile, KeyFile: p.config.API.KeyFile,
-		GetPublicCertificate: p.publicCert.forHost, Handler: handler, Logger: p.logger, SocketPath: p.config.socketPath(),
-		LoopbackHostOnly: p.config.Demo.Enabled,
+		GetPublicCertificate: p.publicCert.forHost,
+		Handler:              handler,
+		Logger:               p.logger,
+		SocketPath:           p.config.socketPath(),
+		LoopbackHostOnly:     p.config.Demo.Enabled,
 	}
 	if cwd, err := os.Getwd(); err == nil && p.config.Demo.Enabled {
 		// The directory of authd dev may be too deep for a socket's address.

@@ -104,13 +104,18 @@ func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery)
 		return nil
 	}
 	if live := r.FindLiveMembers(env.Ctx); len(live) > 0 {
-		return fmt.Errorf("nothing was changed: %s. If a majority is running, no data is lost: restart this node, or replace it (authd join --replace). Otherwise, first stop and disable those nodes", strings.Join(live, "; "))
+		return fmt.Errorf("nothing was changed: %s. If a majority is running, no data is lost: "+
+			"restart this node, or replace it (authd join --replace). Otherwise, first stop and disable those nodes",
+			strings.Join(live, "; "))
 	}
 	if c.ConfirmDNSMoved {
 		return nil
 	}
 	if answering := r.FindLiveNameServers(env.Ctx); len(answering) > 0 {
-		return fmt.Errorf("nothing was changed: %s, so an old node is still running, although its peer address is unreachable from here: stop and disable it. If a different server now uses that address, add --confirm-dns-moved", strings.Join(answering, "; "))
+		return fmt.Errorf("nothing was changed: "+
+			"%s, so an old node is still running, although its peer address is unreachable from here: "+
+			"stop and disable it. If a different server now uses that address, add --confirm-dns-moved",
+			strings.Join(answering, "; "))
 	}
 	return nil
 }

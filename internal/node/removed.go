@@ -64,7 +64,8 @@ func (p *process) queryCatchUpIndex(ctx context.Context) (uint64, error) {
 			return index, nil
 		}
 		if p.removalReason.Load() == nil {
-			p.markRemoved("the other nodes no longer list it as a member: stop it, or replace it with: authd join --replace")
+			p.markRemoved("the other nodes no longer list it as a member: " +
+				"stop it, or replace it with: authd join --replace")
 		}
 		for p.node.Leader() == "" {
 			select {

@@ -218,9 +218,23 @@ func (p *process) start(ctx context.Context) error {
 	p.webhooks, p.zoneTransferSource = p.newWebhooks(), newZoneTransferSource(p.node, p.logger)
 	p.publicCert = &publicCertCache{node: p.node, logger: p.logger}
 	p.leader, err = leader.New(leader.Config{
-		Node: p.node, Serving: p.node.ServingNodes, Keyring: p.node.Keyring, KEKs: keks, Logger: p.logger, Now: p.node.Now, Random: rand.Reader, DeliverWebhook: p.webhooks.Deliver,
-		Prober: p.prober, ResolverValidatesDNSSEC: p.prober.HasValidatingResolver, QueryParentZone: p.prober.CheckDelegation, QueryZoneHost: p.prober.QueryZoneHost, QueryDS: p.prober.ValidDSRecords,
-		SendNotify: p.zoneTransferSource.sendNotify, QuerySerial: p.zoneTransferSource.querySerial, ObtainCertificate: p.obtainCertificate, WallClock: p.now,
+		Node:                    p.node,
+		Serving:                 p.node.ServingNodes,
+		Keyring:                 p.node.Keyring,
+		KEKs:                    keks,
+		Logger:                  p.logger,
+		Now:                     p.node.Now,
+		Random:                  rand.Reader,
+		DeliverWebhook:          p.webhooks.Deliver,
+		Prober:                  p.prober,
+		ResolverValidatesDNSSEC: p.prober.HasValidatingResolver,
+		QueryParentZone:         p.prober.CheckDelegation,
+		QueryZoneHost:           p.prober.QueryZoneHost,
+		QueryDS:                 p.prober.ValidDSRecords,
+		SendNotify:              p.zoneTransferSource.sendNotify,
+		QuerySerial:             p.zoneTransferSource.querySerial,
+		ObtainCertificate:       p.obtainCertificate,
+		WallClock:               p.now,
 	})
 	if err != nil {
 		return err
@@ -295,8 +309,12 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 		PromoteQuickly: isLabBuild || p.config.Demo.Enabled,
 		CAFile:         p.config.Peer.EncryptedCAFile, Hosts: p.config.certificateHosts(),
 		KEKs: keks, ReadKEKFile: p.kekFileForJoiningNode, KeySource: source,
-		Logger: p.logger, Now: p.now, TrustWallClock: labSkipsTime() || p.config.Demo.DNS.IsValid(), Random: rand.Reader, Release: buildinfo.Release(),
-		LastBackup: (&lastBackupMarker{p.config.DataDir}).LastBackup,
+		Logger:         p.logger,
+		Now:            p.now,
+		TrustWallClock: labSkipsTime() || p.config.Demo.DNS.IsValid(),
+		Random:         rand.Reader,
+		Release:        buildinfo.Release(),
+		LastBackup:     (&lastBackupMarker{p.config.DataDir}).LastBackup,
 	})
 }
 

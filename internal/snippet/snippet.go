@@ -40,7 +40,8 @@ func Render(data api.Setup, format string, o Options) (string, error) {
 	case "route53":
 		return s.renderRoute53(records), nil
 	}
-	return "", fmt.Errorf("render records of %q: unknown format %q, want one of %s", s.Domain.Name, format, strings.Join(api.SnippetFormats[:], ", "))
+	return "", fmt.Errorf("render records of %q: unknown format %q, want one of %s",
+		s.Domain.Name, format, strings.Join(api.SnippetFormats[:], ", "))
 }
 
 // A record is a required DNS record, prepared for rendering. Its name and value are validated, so

@@ -80,9 +80,12 @@ type QueryBudget struct {
 // tenant. The proven argument reports whether the domain has ever been verified, which raises the
 // priority of the queries. AcquireQueryBudget fails if the tenant has exceeded its query limit.
 // Otherwise the caller must call ReleaseAndCharge on the budget after its last query.
-func (c *DNSChecker) AcquireQueryBudget(ctx context.Context, st state.State, tenant string, proven bool) (context.Context, QueryBudget, error) {
+func (c *DNSChecker) AcquireQueryBudget(
+	ctx context.Context, st state.State, tenant string, proven bool,
+) (context.Context, QueryBudget, error) {
 	if c.prober == nil {
-		return ctx, QueryBudget{}, request.NotImplemented("", "this node has no resolver, so it cannot check customers' DNS: use another node")
+		return ctx, QueryBudget{}, request.NotImplemented("",
+			"this node has no resolver, so it cannot check customers' DNS: use another node")
 	}
 	charge, err := c.admitQueries(st, tenant)
 	if err != nil {

@@ -43,9 +43,12 @@ func (h *API) registerDomains(routes *request.Routes) {
 	list.Description = "Lists of all, ready or verified domains are sorted by name, grouped by suffix. " +
 		"Others are sorted by ID."
 	request.Register(routes, list, request.AccessRead|request.AccessApp, h.listDomains)
-	request.Register(routes, customerOp("get-domain", http.MethodGet, "/v1/domains/{domain}", "Get a domain, including its problems, keys and required DNS records"), request.AccessRead|request.AccessApp, h.showDomain)
+	const getSummary = "Get a domain, including its problems, keys and required DNS records"
+	request.Register(routes, customerOp("get-domain", http.MethodGet, "/v1/domains/{domain}", getSummary),
+		request.AccessRead|request.AccessApp, h.showDomain)
 	request.Register(routes, customerOp("delete-domain", http.MethodDelete, "/v1/domains/{domain}", "Delete a domain: signing stops immediately, and the domain is deleted after 16 days"), request.AccessApp|request.SupportsPreconditions, h.deleteDomain)
-	request.Register(routes, op("update-domain", http.MethodPatch, "/v1/domains/{domain}", "Update a domain's pool, policy, or the parent names that it signs for"),
+	const updateSummary = "Update a domain's pool, policy, or the parent names that it signs for"
+	request.Register(routes, op("update-domain", http.MethodPatch, "/v1/domains/{domain}", updateSummary),
 		request.AccessApp|request.SupportsPreconditions, h.patchDomain)
 	request.Register(routes, customerOp("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Restore a domain that is scheduled for deletion, keeping its ID"), request.AccessApp, h.restoreDomain)
 
@@ -140,7 +143,8 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		if in.Body != (api.DomainPatch{Mode: mode}) {
 			return nil, request.InvalidField("mode", "changing the mode recreates the domain, so it cannot be combined with other changes: send a separate request")
 		}
-		return domainResponseAfterWrite(ctx, h.Writer, d.ID, h.ChangeMode(ctx, in.WaitParam, in.ReasonParam.Reason, d, *mode))
+		err := h.ChangeMode(ctx, in.WaitParam, in.ReasonParam.Reason, d, *mode)
+		return domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
 	}
 	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, DMARC: in.Body.DMARCPolicy}
 	if command.DMARC != nil {

@@ -188,7 +188,12 @@ func (h *API) setNodeAddress(ctx context.Context, in *struct {
 	if err := toMembershipError(h.Members.Add(ctx, m)); err != nil {
 		return nil, err
 	}
-	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{EventType: "node.updated", Node: m.ID, Address: m.Address, Voter: m.Voter})
+	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{
+		EventType: "node.updated",
+		Node:      m.ID,
+		Address:   m.Address,
+		Voter:     m.Voter,
+	})
 	return h.viewCluster(ctx), nil
 }
 

@@ -59,7 +59,9 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 	case err != nil:
 		list = append(list, fmt.Sprintf("cosigning_domain: %v, so mail is not cosigned. Fix that domain, or clear cosigning_domain and set it again", err))
 	case cosigner != nil && !cosigner.SignaturesVerifiable():
-		list = append(list, fmt.Sprintf("cosigning_domain: receivers currently cannot verify signatures of %s. For the cause, run: authd domain show %s", p.CosigningDomain.Host(), p.CosigningDomain.Host()))
+		const format = "cosigning_domain: receivers currently cannot verify signatures of %s. " +
+			"For the cause, run: authd domain show %[1]s"
+		list = append(list, fmt.Sprintf(format, p.CosigningDomain.Host()))
 	}
 	return list
 }

@@ -53,7 +53,8 @@ func (h *poolHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "update-pool", Method: http.MethodPatch, Path: "/v1/pools/{pool}", Tags: tags, Metadata: request.UpsertMetadata(),
 		Summary: "Add or update a pool",
-		Description: "Changes apply to all domains in the pool at once. Omitted fields, including those within `tracking` and `cname_label_patterns`, keep " +
+		Description: "Changes apply to all domains in the pool at once. " +
+			"Omitted fields, including those within `tracking` and `cname_label_patterns`, keep " +
 			"their values, or take their defaults in a new pool. Lists and labels are replaced as a whole.",
 	}, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.patchPool))
 	request.Register(routes, huma.Operation{

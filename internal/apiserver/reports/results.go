@@ -41,7 +41,12 @@ func viewDKIMFailure(st state.State, d *state.Domain) *api.DKIMFailure {
 	if !ok {
 		return nil
 	}
-	out := &api.DKIMFailure{FailingSince: request.UnixTime(d.DMARCTotals.KeyFailingSince), Selector: key.Selector, KeyIsNew: isNew, ReportingReceivers: []string{}}
+	out := &api.DKIMFailure{
+		FailingSince:       request.UnixTime(d.DMARCTotals.KeyFailingSince),
+		Selector:           key.Selector,
+		KeyIsNew:           isNew,
+		ReportingReceivers: []string{},
+	}
 	for i, address := range largeReceivers {
 		if d.DMARCTotals.FailingReceiverBits&(1<<i) != 0 {
 			out.ReportingReceivers = append(out.ReportingReceivers, address)

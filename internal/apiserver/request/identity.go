@@ -126,7 +126,12 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	}
 	hashMatches := subtle.ConstantTimeCompare(token.Hash[:], hash[:]) == 1
 	if IsFromUnixSocket(r) && BearerToken(r) == "" {
-		return Identity{ID: LocalActorID, Scope: accounts.ScopeAdmin, ActsFor: state.AllDomainsFilter(), ClientAddr: LocalActorID}, nil
+		return Identity{
+			ID:         LocalActorID,
+			Scope:      accounts.ScopeAdmin,
+			ActsFor:    state.AllDomainsFilter(),
+			ClientAddr: LocalActorID,
+		}, nil
 	}
 	if !st.Bootstrapped() {
 		return Identity{}, Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",

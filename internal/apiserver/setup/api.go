@@ -71,11 +71,22 @@ func New(c Config) (*API, error) {
 		offers:         map[offerKey]*offer{},
 	}
 	links := &linkHandler{Writer: w, keyring: c.Keyring, catalog: c.Catalog, now: c.Now}
-	return &API{Writer: w, dnsChecker: checker, oneClick: connect, domains: c.Domains, linkHandler: links, limiter: c.RateLimiter, catalog: c.Catalog, now: c.Now}, nil
+	return &API{
+		Writer:      w,
+		dnsChecker:  checker,
+		oneClick:    connect,
+		domains:     c.Domains,
+		linkHandler: links,
+		limiter:     c.RateLimiter,
+		catalog:     c.Catalog,
+		now:         c.Now,
+	}, nil
 }
 
 // SignedSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.
-func (h *API) SignedSetupLink(st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
+func (h *API) SignedSetupLink(
+	st state.State, d *state.Domain, expiresAt int64, language string,
+) (api.SetupLink, error) {
 	return h.linkHandler.newLink(st, d, expiresAt, language)
 }
 

@@ -129,7 +129,14 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	}
 	address := request.ClientAddress(r)
 	id := request.SetupLinkActorPrefix + l.Domain.String()
-	return request.Identity{ID: id, Scope: "setup link", ActsFor: state.TenantDomainFilter(d.Tenant), QuotaBucket: request.TenantQuotaBucket(st, d.Tenant), ClientAddr: address.String(), SetupLink: &l}, nil
+	return request.Identity{
+		ID:          id,
+		Scope:       "setup link",
+		ActsFor:     state.TenantDomainFilter(d.Tenant),
+		QuotaBucket: request.TenantQuotaBucket(st, d.Tenant),
+		ClientAddr:  address.String(),
+		SetupLink:   &l,
+	}, nil
 }
 
 const requestNewLinkPath = "/v1/setup/request-link"
@@ -195,7 +202,9 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 }
 
 // newLink returns a link to d's setup page.
-func (h *linkHandler) newLink(st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
+func (h *linkHandler) newLink(
+	st state.State, d *state.Domain, expiresAt int64, language string,
+) (api.SetupLink, error) {
 	key, err := h.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
 		return api.SetupLink{}, err

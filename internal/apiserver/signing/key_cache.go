@@ -122,7 +122,9 @@ func (c *keyCache) generationOf(st state.State) uint64 {
 
 // putReply caches and returns the reply to q. Encoding keys as JSON dominates the cost of a
 // request, so it reuses the previous encoding if the document is unchanged.
-func (c *keyCache) putReply(st state.State, q replyCacheKey, doc *api.SigningDocument, delivered []auditlog.KeyRead) *cachedReply {
+func (c *keyCache) putReply(
+	st state.State, q replyCacheKey, doc *api.SigningDocument, delivered []auditlog.KeyRead,
+) *cachedReply {
 	reply := &cachedReply{doc: *doc, keys: delivered}
 	c.mu.Lock()
 	old := c.replies[q]

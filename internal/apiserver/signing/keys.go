@@ -42,7 +42,9 @@ func (h *keyHandler) Register(routes *request.Routes) {
 		Summary: "Get the current signing keys for a From domain (HashiCorp Vault KV version 1)",
 		Description: "Any node responds from its local state, even without a quorum. The customer's DNS determines the signing domain. The token " +
 			"must identify the sender (see `tenant` and `enforces_from` in `POST /v1/tokens`); otherwise, set " +
-			"`tenant`. Reject a message only if the status is 404 and the error begins with `" + api.CodeNoSigningDomain + "`, which means that signing for this name is not permitted. Defer the message after any other response without keys, or if " +
+			"`tenant`. Reject a message only if the status is 404 and the error begins with `" +
+			api.CodeNoSigningDomain + "`, which means that signing for this name is not permitted. " +
+			"Defer the message after any other response without keys, or if " +
 			"there is no response: the customer's records may not be published yet, or a setting may be wrong. The token may also be sent " +
 			"in the `X-Vault-Token` header.",
 		Parameters: []*huma.Param{{
@@ -182,7 +184,8 @@ func keyDeniedError(d *state.Domain, k keys.Slot) error {
 		return fmt.Errorf("%w %s of %s", errKeyDenied, k.Selector, d.Name.Host())
 	}
 	return fmt.Errorf("%w %s of %s: the key was imported and may be shared with other domains, but the token is limited to a tenant or to pools. "+
-		"Replace the key (authd domain rotate %[3]s), or use a signer token without such a limit", errKeyDenied, k.Selector, d.Name.Host())
+		"Replace the key (authd domain rotate %[3]s), or use a signer token without such a limit",
+		errKeyDenied, k.Selector, d.Name.Host())
 }
 
 // canUseAllSigningKeys reports whether caller may use every current signing key of d. It only
@@ -205,7 +208,8 @@ func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Slot) (
 		return decryptedKey{}, err
 	}
 	if err != nil {
-		h.Writer.Logger.Error("cannot decrypt signing key", "domain", d.Name.String(), "selector", k.Selector, "error", err)
+		h.Writer.Logger.Error("cannot decrypt signing key", "domain", d.Name.String(), "selector", k.Selector,
+			"error", err)
 		return decryptedKey{}, err
 	}
 	if req.Caller.SignsRemotely() {

@@ -39,8 +39,9 @@ func (h *signatureHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "sign-digest", Method: http.MethodPost, Path: "/v1/signatures", Tags: []string{"Signing"},
 		Summary: "Sign a message digest, for mail servers that hold no private keys",
-		Description: "Requires a token with `key_location` set to `nodes`. `GET /v1/dkim/{domain}` returns the active keys. Any node that was up to " +
-			"date within the last ten seconds can sign. Returns 409 if the key is no longer active: fetch the keys again.",
+		Description: "Requires a token with `key_location` set to `nodes`. " +
+			"`GET /v1/dkim/{domain}` returns the active keys. Any node that was up to date " +
+			"within the last ten seconds can sign. Returns 409 if the key is no longer active: fetch the keys again.",
 	}, request.AccessSigner, h.sign)
 }
 
@@ -85,13 +86,16 @@ func (h *signatureHandler) sign(ctx context.Context, in *struct{ Body api.SignRe
 
 // authorize returns the requested key after checking that this node is up to date and that the
 // caller's token is still valid and may use the key.
-func (h *signatureHandler) authorize(ctx context.Context, req *request.Request, in *api.SignRequest) (private api.SecretString, err error) {
+func (h *signatureHandler) authorize(
+	ctx context.Context, req *request.Request, in *api.SignRequest,
+) (private api.SecretString, err error) {
 	if caughtUpAt := h.Replica.LastCaughtUp(ctx); time.Since(caughtUpAt) > maxSigningStaleness {
 		since := "since it started"
 		if !caughtUpAt.IsZero() {
 			since = "for " + time.Since(caughtUpAt).Round(time.Second).String()
 		}
-		return "", request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node has not been in sync with the leader %s, so it may not know about revoked tokens; retry on another node", since)
+		return "", request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node has not been in "+
+			"sync with the leader %s, so it may not know about revoked tokens; retry on another node", since)
 	}
 	if err := req.Reauthenticate(h.Replica.State(), h.Now()); err != nil {
 		return "", err
@@ -103,7 +107,8 @@ func (h *signatureHandler) authorize(ctx context.Context, req *request.Request, 
 // /v1/dkim/{domain}.
 func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (private api.SecretString, err error) {
 	if len(in.Digest) != sha256.Size {
-		return "", request.InvalidField("digest", "the digest has %d bytes, but must be a base64-encoded SHA-256 digest of 32 bytes", len(in.Digest))
+		return "", request.InvalidField("digest",
+			"the digest has %d bytes, but must be a base64-encoded SHA-256 digest of 32 bytes", len(in.Digest))
 	}
 	sender, ok := req.Caller.SenderFor(in.Tenant)
 	if !ok {
@@ -132,7 +137,9 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (p
 		}
 		return decrypted.PEM, err
 	}
-	return "", request.Errorf(http.StatusConflict, api.CodeConflict, "fingerprint", "key %s of %s is not active for mail from %s; fetch the current keys again", request.TruncateInput(in.Fingerprint), request.TruncateInput(in.SigningDomain), n.Host())
+	return "", request.Errorf(http.StatusConflict, api.CodeConflict, "fingerprint",
+		"key %s of %s is not active for mail from %s; fetch the current keys again",
+		request.TruncateInput(in.Fingerprint), request.TruncateInput(in.SigningDomain), n.Host())
 }
 
 // usableKey returns the key of d with the given fingerprint if it may sign at the Unix time now. A
