@@ -23,9 +23,9 @@ type LeaderJobs interface {
 // noLeaderJobs is the default [LeaderJobs], which does nothing.
 type noLeaderJobs struct{}
 
-func (noLeaderJobs) Lead(ctx context.Context)             { <-ctx.Done() }
+func (noLeaderJobs) Lead(ctx context.Context)                              { <-ctx.Done() }
 func (noLeaderJobs) HandleLeaderCall(context.Context, []byte) (any, error) { return nil, nil }
-func (noLeaderJobs) Issues() []Issue                      { return nil }
+func (noLeaderJobs) Issues() []Issue                                       { return nil }
 
 func (noLeaderJobs) HandleHelperCall(context.Context, []byte) (any, error) { return nil, nil }
 
@@ -95,15 +95,14 @@ func (n *Node) CallLeader(ctx context.Context, req, reply any) bool {
 }
 
 // CallHelperNode delegates part of the leader's work by sending req to
-// [LeaderJobs.HandleHelperCall] on another member. helperIndex selects the member, modulo their
-// number, so incrementing it cycles through all of them. CallHelperNode returns false if there is
-// no other member or the call fails.
-func (n *Node) CallHelperNode(ctx context.Context, helperIndex int, req, reply any) bool {
+// [LeaderJobs.HandleHelperCall] on another member. It returns false if there is none, or if the
+// call fails.
+func (n *Node) CallHelperNode(ctx context.Context, req, reply any) bool {
 	others := n.Members.listOthers()
 	if len(others) == 0 {
 		return false
 	}
-	m := others[helperIndex%len(others)]
+	m := others[0]
 	if err := n.peerTransport.Call(ctx, m.ID, m.Address, rpcHelpLeader, req, reply); err != nil {
 		n.logger.Info("delegating a task to another node failed", "peer", m.ID, "error", err)
 		return false

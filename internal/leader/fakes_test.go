@@ -175,7 +175,7 @@ func (n *fakeNode) GenerateKeys(context.Context, fairqueue.Flow, state.ID, []key
 	return nil, errors.New("fakeNode does not generate keys")
 }
 
-func (n *fakeNode) CallHelperNode(context.Context, int, any, any) bool { return false }
+func (n *fakeNode) CallHelperNode(context.Context, any, any) bool { return false }
 
 func (n *fakeNode) Propose(ctx context.Context, _ cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	if err := ctx.Err(); err != nil {

@@ -146,9 +146,6 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 		j.mu.Lock()
 		delete(j.failures, failedTask{q, d.ID})
 		j.mu.Unlock()
-		j.mu.Lock()
-		delete(j.failures, failedTask{q, d.ID})
-		j.mu.Unlock()
 		isEmergency := q == state.QueueUrgent &&
 			slices.ContainsFunc(d.SigningKeys(), func(s keys.Slot) bool { return s.Leaked })
 		if isEmergency || proposed[i].Rotate {

@@ -33,7 +33,7 @@ type Node interface {
 	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	WaitApplied(ctx context.Context, index uint64) error
 	CallLeader(ctx context.Context, req, reply any) bool
-	CallHelperNode(ctx context.Context, helperIndex int, req, reply any) bool
+	CallHelperNode(ctx context.Context, req, reply any) bool
 	SetLeaderJobs(l cluster.LeaderJobs)
 }
 
@@ -349,18 +349,10 @@ func (l *Leader) Issues() []cluster.Issue {
 	if t == nil {
 		return nil
 	}
-	list := append(t.parentChecker.issues(t.Now()), t.dnsChecker.issues()...)
-	add := func(code, text string) {
-		if text != "" {
-			list = append(list, cluster.Issue{Code: code, Message: text})
-		}
+	list := slices.Concat(t.parentChecker.issues(t.Now()), t.dnsChecker.issues(), t.secondaryMonitor.issues(),
+		t.watermarkJob.issues(), t.keyJob.issues())
+	if err := t.certRenewer.lastError(); err != nil {
+		list = append(list, cluster.Issue{Code: "acme_renewal_failed", Message: err.Error()})
 	}
-	addError := func(code string, err error) {
-		if err != nil {
-			add(code, err.Error())
-		}
-	}
-	list = slices.Concat(list, t.secondaryMonitor.issues(), t.watermarkJob.issues(), t.keyJob.issues())
-	addError("acme_renewal_failed", t.certRenewer.lastError())
 	return list
 }

@@ -186,7 +186,7 @@ func (pc *parentChecker) resolvesOnOtherNode(apex zone.Name) bool {
 	ctx, cancel := context.WithTimeout(pc.term.ctx, parentCheckTimeout)
 	defer cancel()
 	var resolves bool
-	return pc.term.Node.CallHelperNode(ctx, 0, apex.String(), &resolves) && resolves
+	return pc.term.Node.CallHelperNode(ctx, apex.String(), &resolves) && resolves
 }
 
 // checkNotListed returns an error if the parent zone of apex still lists server. Until the parent

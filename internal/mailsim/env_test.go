@@ -134,10 +134,10 @@ func (*simNode) ConfirmApplied(context.Context, cluster.Member, uint64) (string,
 	return "192.0.2.53:53", nil
 }
 
-func (*simNode) CallLeader(context.Context, any, any) bool          { return false }
-func (*simNode) CallHelperNode(context.Context, int, any, any) bool { return false }
-func (*simNode) SetLeaderJobs(cluster.LeaderJobs)                   {}
-func (*simNode) List() []cluster.Member                             { return []cluster.Member{{ID: "node-1"}} }
+func (*simNode) CallLeader(context.Context, any, any) bool     { return false }
+func (*simNode) CallHelperNode(context.Context, any, any) bool { return false }
+func (*simNode) SetLeaderJobs(cluster.LeaderJobs)              {}
+func (*simNode) List() []cluster.Member                        { return []cluster.Member{{ID: "node-1"}} }
 
 // A simEnv runs the real API server and leader jobs in a synctest bubble.
 type simEnv struct {
