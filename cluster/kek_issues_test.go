@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"crypto/rand"
 	"errors"
 	"os"
 	"path/filepath"
@@ -92,7 +91,7 @@ func TestKeyGeneratorFailureIsReported(t *testing.T) {
 // A running node keeps the KEKs that it has read, but a restart would lose them.
 func TestBrokenKEKFileIsReported(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kek")
-	if err := keys.CreateKEKFile(path, rand.Reader); err != nil {
+	if err := keystest.WriteKEKFile(path); err != nil {
 		t.Fatal(err)
 	}
 	good, err := os.ReadFile(path)

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"crypto/rand"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,6 +11,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/keys/keystest"
 	"authd/zone"
 )
 
@@ -20,7 +20,7 @@ import (
 func TestResealContinuesAcrossLeaders(t *testing.T) {
 	c := newTestCluster(t, 3)
 	path := filepath.Join(c.dir, "kek")
-	must(t, keys.CreateKEKFile(path, rand.Reader))
+	must(t, keystest.WriteKEKFile(path))
 	keks, err := keys.OpenKEKFile(path)
 	must(t, err)
 	c.keks = keks
@@ -73,7 +73,7 @@ func TestResealContinuesAcrossLeaders(t *testing.T) {
 func TestCAResealedUnderNewKEK(t *testing.T) {
 	c := newTestCluster(t, 1)
 	path := filepath.Join(c.dir, "kek")
-	must(t, keys.CreateKEKFile(path, rand.Reader))
+	must(t, keystest.WriteKEKFile(path))
 	open := func() {
 		keks, err := keys.OpenKEKFile(path)
 		must(t, err)

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"bytes"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -15,6 +14,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/keys"
+	"authd/keys/keystest"
 )
 
 // filesContaining returns the relative paths of the files below dir that contain data.
@@ -43,7 +43,7 @@ func filesContaining(t *testing.T, dir string, data []byte) (names []string) {
 func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	c := newTestCluster(t, 1)
 	path := filepath.Join(c.dir, "kek")
-	must(t, keys.CreateKEKFile(path, rand.Reader))
+	must(t, keystest.WriteKEKFile(path))
 	var err error
 	c.keks, err = keys.OpenKEKFile(path)
 	must(t, err)

@@ -15,7 +15,6 @@ import (
 	"iter"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -326,32 +325,6 @@ func (k *memoryKEKs) addLine(line string) error {
 	k.aeadByVersion[uint16(version)] = newAEAD(key)
 	k.macKeyByVersion[uint16(version)] = deriveMACKey(key)
 	k.currentVersion = uint16(version)
-	return nil
-}
-
-// CreateKEKFile generates a KEK and durably writes it as version 1 to a new file with mode 0600. It
-// never overwrites a file, because all data sealed with the old KEK would be lost.
-func CreateKEKFile(path string, random io.Reader) error {
-	var key [kekSize]byte
-	defer clear(key[:])
-	if _, err := io.ReadFull(random, key[:]); err != nil {
-		return fmt.Errorf("generating KEK: %w", err)
-	}
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return fmt.Errorf("writing KEK: %w", err)
-	}
-	text := []byte("1 " + base64.StdEncoding.EncodeToString(key[:]) + "\n")
-	defer clear(text)
-	_, err = f.Write(text)
-	err = errors.Join(err, f.Sync(), f.Close())
-	if err == nil {
-		err = syncDir(filepath.Dir(path))
-	}
-	if err != nil {
-		// Remove the partial file, which could later be mistaken for a valid one.
-		return errors.Join(fmt.Errorf("writing KEK: %w", err), os.Remove(path))
-	}
 	return nil
 }
 

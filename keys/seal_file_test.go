@@ -13,7 +13,8 @@ import (
 // A running store picks up a version that is added to its file, and can seal with it.
 func TestKEKStoreReloadsAddedVersions(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kek")
-	if err := CreateKEKFile(path, rand.Reader); err != nil {
+	version1 := kekLine("1", 'a')
+	if err := os.WriteFile(path, []byte(version1), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	keks, err := OpenKEKFile(path)

@@ -208,38 +208,3 @@ func TestOnlyRootOwnedKEKFileMayBeGroupReadable(t *testing.T) {
 		t.Error("OpenKEKFile succeeded for another user's group-readable file, want an error")
 	}
 }
-
-func TestCreateKEKFileIsPrivateAndNeverOverwrites(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "kek")
-	if err := CreateKEKFile(path, rand.Reader); err != nil {
-		t.Fatal(err)
-	}
-	info, err := os.Stat(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if info.Mode().Perm() != 0o600 {
-		t.Errorf("file mode = %04o, want 0600", info.Mode().Perm())
-	}
-	before, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := OpenKEKFile(path); err != nil {
-		t.Error(err)
-	}
-	if err := CreateKEKFile(path, rand.Reader); err == nil {
-		t.Error("CreateKEKFile succeeded for an existing file, want an error")
-	}
-	after, err := os.ReadFile(path)
-	if err != nil || !bytes.Equal(before, after) {
-		t.Errorf("file changed or is unreadable (error %v), want it unchanged", err)
-	}
-	missing := filepath.Join(t.TempDir(), "none")
-	if err := CreateKEKFile(missing, strings.NewReader("short")); err == nil {
-		t.Error("CreateKEKFile succeeded with a short random source, want an error")
-	}
-	if _, err := os.Stat(missing); err == nil {
-		t.Error("a failed CreateKEKFile left a file behind, want none")
-	}
-}

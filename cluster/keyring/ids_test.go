@@ -18,7 +18,7 @@ func TestDomainIDAuthenticatesNameAndTenant(t *testing.T) {
 		return name
 	}
 	path := filepath.Join(t.TempDir(), "kek")
-	must(t, keys.CreateKEKFile(path, n.config.Random))
+	must(t, keystest.WriteKEKFile(path))
 	loadKEKs := func(path string) {
 		t.Helper()
 		keks, err := keys.OpenKEKFile(path)
@@ -50,7 +50,7 @@ func TestDomainIDAuthenticatesNameAndTenant(t *testing.T) {
 	must(t, err)
 	checkProof("a random ID", random, "send.customer.test.", "acme", ProofNone)
 	otherPath := filepath.Join(t.TempDir(), "kek")
-	must(t, keys.CreateKEKFile(otherPath, n.config.Random))
+	must(t, keystest.WriteKEKFile(otherPath))
 	loadKEKs(otherPath)
 	checkProof("with another key-encryption key", id, "send.customer.test.", "acme", ProofNone)
 }

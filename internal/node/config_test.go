@@ -1,7 +1,6 @@
 package node
 
 import (
-	"crypto/rand"
 	"fmt"
 	"io"
 	"net/netip"
@@ -16,6 +15,7 @@ import (
 	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
 	"authd/keys"
+	"authd/keys/keystest"
 )
 
 const testConfig = `# A test.
@@ -235,7 +235,7 @@ func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
 	if versions := keks.Versions(); len(versions) != 0 {
 		t.Errorf("KEK versions without a file = %v, want none", versions)
 	}
-	if err := keys.CreateKEKFile(c.Keys.KEKFile, rand.Reader); err != nil {
+	if err := keystest.WriteKEKFile(c.Keys.KEKFile); err != nil {
 		t.Fatal(err)
 	}
 	if versions := keks.Versions(); len(versions) != 1 {

@@ -15,6 +15,7 @@ import (
 	"encoding/base64"
 	"fmt"
 	"math/big"
+	"os"
 	"strings"
 	"sync"
 
@@ -141,4 +142,11 @@ func parsePair(line string) (*keys.Pair, error) {
 		return nil, err
 	}
 	return keys.PairFromCompactKey(keys.RevokedPayload(keys.RSA2048)+public, compact)
+}
+
+// WriteKEKFile writes a file with a random key-encryption key of version 1.
+func WriteKEKFile(path string) error {
+	var key [32]byte
+	rand.Read(key[:])
+	return os.WriteFile(path, []byte("1 "+base64.StdEncoding.EncodeToString(key[:])+"\n"), 0o600)
 }
