@@ -64,7 +64,7 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 	}
 	if w.settings().RequiresVerification(d) {
 		// A domain is not checked while it is scheduled for deletion.
-		d.forgetFindings()
+		d.health.Forget()
 	}
 	w.storeDomain(old, d)
 	w.emitDomainEvent("domain.restored", d)

@@ -13,7 +13,7 @@
 //
 //	next, results, delta := st.Apply(raftIndex, entries)
 //	editor := index.Edit()
-//	next.Publish(editor, st, delta)
+//	next.PublishChangesToIndex(editor, st, delta)
 //	editor.Commit()
 //
 // A rejected command changes nothing, and its Result says why. An entry's [Precondition] guards

@@ -374,15 +374,12 @@ func (w domainRules) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 	return nil
 }
 
-// forgetFindings makes d wait for a check, because its records may be gone by now.
-func (d *Domain) forgetFindings() { d.health.Forget() }
-
 // adoptHealth gives d, a domain of a backup, what checks saw of its live version.
 func (d *Domain) adoptHealth(live *Domain) {
 	hasSameRecords := d.Name == live.Name && slices.Equal(d.Servers, live.Servers) &&
 		slices.Equal(d.CustomerNames.relativeNames(), live.CustomerNames.relativeNames())
 	if !hasSameRecords {
-		d.forgetFindings()
+		d.health.Forget()
 		return
 	}
 	names := d.FromNames
@@ -391,7 +388,7 @@ func (d *Domain) adoptHealth(live *Domain) {
 	d.FromNames = live.FromNames
 	d.replaceFromNames(names)
 	if d.State != live.State {
-		d.forgetFindings()
+		d.health.Forget()
 	}
 }
 
