@@ -1,7 +1,6 @@
 package mailauth
 
 import (
-	"cmp"
 	"errors"
 	"net/url"
 	"strings"
@@ -12,12 +11,11 @@ import (
 // A DMARCRecord is a DMARC Policy Record (RFC 9989, section 4.7). Keywords are in lower case.
 type DMARCRecord struct {
 	Text string
-	// Policy, SubdomainPolicy and NonexistentPolicy are the effective values of p=, sp= and np=.
-	// They are empty if the record makes receivers skip DMARC.
-	Policy, SubdomainPolicy, NonexistentPolicy string
-	StrictDKIM, StrictSPF                      bool
-	PSD                                        string   // "y", "n", "u" or ""
-	ReportURIs                                 []string // the valid URIs in rua=
+	// Policy is the effective value of p=. It is empty if the record makes receivers skip DMARC.
+	Policy                string
+	StrictDKIM, StrictSPF bool
+	PSD                   string   // "y", "n", "u" or ""
+	ReportURIs            []string // the valid URIs in rua=
 	// Malformed is set if a mistake keeps receivers from applying the intended policy.
 	Malformed bool
 }
@@ -63,8 +61,6 @@ func ParseDMARC(text string) (r DMARCRecord, ok bool) {
 		values = map[string]string{"p": "none"}
 	}
 	r.Policy = values["p"]
-	r.SubdomainPolicy = cmp.Or(values["sp"], r.Policy)
-	r.NonexistentPolicy = cmp.Or(values["np"], r.SubdomainPolicy)
 	for _, tag := range tags {
 		// Receivers skip elements such as "p:reject" and "policy=reject".
 		for _, policy := range []string{"quarantine", "reject"} {
@@ -182,15 +178,4 @@ func DiscoverDMARC(author string, lookup func(domain string) ([]string, error)) 
 // the result of discovery for the signing domain. Without a policy, no mail fails.
 func (p DMARCPolicy) AcceptsSigner(signer DMARCPolicy) bool {
 	return p.Policy == "" || p.Author == signer.Author || !p.StrictDKIM && p.OrgDomain == signer.OrgDomain
-}
-
-// Disposition returns the policy for mail that fails DMARC, or "" if there is none.
-func (p DMARCPolicy) Disposition(authorExists bool) string {
-	switch {
-	case p.Domain == p.Author:
-		return p.Policy
-	case authorExists:
-		return p.SubdomainPolicy
-	}
-	return p.NonexistentPolicy
 }

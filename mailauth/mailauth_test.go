@@ -51,27 +51,27 @@ func TestDiscoverDMARC(t *testing.T) {
 	simple := records{"example.com": "p=reject; sp=quarantine; np=none", "signing.example.com": "p=none"}
 	bank := records{"bank.example": "p=reject; psd=y", "giant.bank.example": "p=none"}
 	for _, tt := range []struct {
-		records                          records
-		author, signer                   string
-		org, domain, existing, undefined string
-		aligned                          bool
+		records        records
+		author, signer string
+		org, domain    string
+		aligned        bool
 	}{
-		{records{"mail.example.com": "p=none", "example.com": "p=reject"}, "a.mail.example.com", "example.com", "example.com", "example.com", "reject", "reject", true},
-		{records{"mail.example.com": "p=none; psd=n", "example.com": "p=reject"}, "a.mail.example.com", "example.com", "mail.example.com", "mail.example.com", "none", "none", false},
-		{records{"com": "p=none; sp=reject; psd=y"}, "a.mail.example.com", "example.com", "example.com", "com", "reject", "reject", true},
-		{simple, "example.com", "signing.example.com", "example.com", "example.com", "reject", "reject", true},
-		{simple, "a.b.c.d.e.f.g.h.i.j.k.example.com", "signing.example.com", "example.com", "example.com", "quarantine", "none", true},
-		{bank, "giant.bank.example", "mail.giant.bank.example", "giant.bank.example", "giant.bank.example", "none", "none", true},
-		{bank, "giant.bank.example", "mail.mega.bank.example", "giant.bank.example", "giant.bank.example", "none", "none", false},
+		{records{"mail.example.com": "p=none", "example.com": "p=reject"}, "a.mail.example.com", "example.com", "example.com", "example.com", true},
+		{records{"mail.example.com": "p=none; psd=n", "example.com": "p=reject"}, "a.mail.example.com", "example.com", "mail.example.com", "mail.example.com", false},
+		{records{"com": "p=none; sp=reject; psd=y"}, "a.mail.example.com", "example.com", "example.com", "com", true},
+		{simple, "example.com", "signing.example.com", "example.com", "example.com", true},
+		{simple, "a.b.c.d.e.f.g.h.i.j.k.example.com", "signing.example.com", "example.com", "example.com", true},
+		{bank, "giant.bank.example", "mail.giant.bank.example", "giant.bank.example", "giant.bank.example", true},
+		{bank, "giant.bank.example", "mail.mega.bank.example", "giant.bank.example", "giant.bank.example", false},
 
-		{records{"b.a.test": "p=none; adkim=s", "a.test": "p=reject"}, "b.a.test", "a.test", "a.test", "b.a.test", "none", "none", false},
-		{records{"b.a.test": "p=none; adkim=s|p=none", "a.test": "p=reject"}, "b.a.test", "a.test", "a.test", "a.test", "reject", "reject", true},
-		{nil, "b.a.test", "a.test", "b.a.test", "", "", "", true},
+		{records{"b.a.test": "p=none; adkim=s", "a.test": "p=reject"}, "b.a.test", "a.test", "a.test", "b.a.test", false},
+		{records{"b.a.test": "p=none; adkim=s|p=none", "a.test": "p=reject"}, "b.a.test", "a.test", "a.test", "a.test", true},
+		{nil, "b.a.test", "a.test", "b.a.test", "", true},
 	} {
 		p, _ := discover(tt.author, tt.records)
 		signer, _ := discover(tt.signer, tt.records)
-		got := []any{p.OrgDomain, p.Domain, p.Disposition(true), p.Disposition(false), p.AcceptsSigner(signer)}
-		if want := []any{tt.org, tt.domain, tt.existing, tt.undefined, tt.aligned}; !slices.Equal(got, want) {
+		got := []any{p.OrgDomain, p.Domain, p.AcceptsSigner(signer)}
+		if want := []any{tt.org, tt.domain, tt.aligned}; !slices.Equal(got, want) {
 			t.Errorf("From %s, d=%s, records %v: got %v, want %v", tt.author, tt.signer, tt.records, got, want)
 		}
 	}
