@@ -376,8 +376,10 @@ func (c *checker) adviseSilentServers(ctx context.Context) health.Advice {
 	}
 	// The reason for each server's failure is left out, because it varies between checks.
 	var servers []string
-	for _, failure := range c.traces[questionFor(c.records[0].CustomerRecord)].ServerFailures {
-		servers = append(servers, serverHost(failure))
+	for _, r := range c.records {
+		for _, failure := range c.traces[questionFor(r.CustomerRecord)].ServerFailures {
+			servers = append(servers, serverHost(failure))
+		}
 	}
 	return health.Advice{Code: "nameservers-unreachable", Observed: describeHosts(servers)}
 }

@@ -12,6 +12,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/internal/dnsprobe"
 	"authd/internal/dnsprovider"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -31,6 +32,10 @@ type checker struct {
 	domain        *state.Domain
 	platformZones []zone.Name
 	traces        map[zone.Question]dnsprobe.Trace
+	// serversPerZone is how many servers are asked for required and DMARC records. Zero means all.
+	serversPerZone int
+	// viewIndex selects the server whose answer lookup returns, modulo the number of answers.
+	viewIndex int
 
 	zone         zone.Name // in which the customer adds records, or "" if unknown
 	signingScope zone.Name // the highest name that the domain may sign for, or "" if unknown
@@ -56,6 +61,9 @@ func newChecker(prober Prober, st state.State, d *state.Domain) *checker {
 	return c
 }
 
+// assumedNSECTTL is a typical negative TTL, for a zone whose NSEC records could not be queried.
+const assumedNSECTTL = time.Hour
+
 var errNoResponse = errors.New("none of the customer's name servers answered")
 
 // Check queries all of the customer's name servers, and returns what it saw. Silent servers and
@@ -66,7 +74,7 @@ func Check(ctx context.Context, prober Prober, st state.State, d *state.Domain) 
 	if err := c.findZone(ctx); err != nil {
 		return health.Check{}, err
 	}
-	switch err := c.checkRecords(ctx, 0); {
+	switch err := c.checkRecords(ctx); {
 	case errors.Is(err, errNoResponse) && tldErr != nil:
 		return health.Check{Blind: true}, nil
 	case errors.Is(err, errNoResponse):
@@ -77,12 +85,13 @@ func Check(ctx context.Context, prober Prober, st state.State, d *state.Domain) 
 	}
 	c.checkDNSSEC(ctx)
 	nsecTTL, err := c.findNSECDenialTTL(ctx)
-	if err != nil {
+	switch {
+	case err != nil && d.State != state.DomainVerified:
 		return health.Check{}, err
+	case err != nil:
+		nsecTTL = assumedNSECTTL // a zone must not keep its rights by making every check fail
 	}
-	if c.hasOwnershipProof() {
-		c.findHighestSignableName(ctx)
-	}
+	c.findHighestSignableName(ctx)
 	fromFindings := c.checkFromNames(ctx)
 
 	// The rest is advice, and comes last in case the queries run out.
@@ -112,7 +121,8 @@ func Check(ctx context.Context, prober Prober, st state.State, d *state.Domain) 
 // DMARC accepts all From names. If so, a domain without problems needs no [Check].
 func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Domain) bool {
 	c := newChecker(prober, st, d)
-	if c.checkRecords(ctx, 1) != nil || c.zone != d.CustomerZoneApex() {
+	c.serversPerZone = 1
+	if c.checkRecords(ctx) != nil || c.zone != d.CustomerZoneApex() {
 		return false
 	}
 	c.checkDNSSEC(ctx)
@@ -129,6 +139,8 @@ func (c *checker) recordFindings() []health.Finding {
 		switch {
 		case r.isInconclusive:
 			continue
+		case r.status == statusUnknown:
+			f.CopyOf = c.domain.LastKeyCopy(r.CustomerRecord) // a stolen key may still be there
 		case r.isGood():
 			f.Result = health.Good
 			f.Advice = health.Advice{}
@@ -164,9 +176,8 @@ func (c *checker) findZone(ctx context.Context) error {
 	return err
 }
 
-// checkRecords queries and classifies the required records. It needs answers from the given number
-// of servers per zone, or from all of them if servers is 0.
-func (c *checker) checkRecords(ctx context.Context, servers int) error {
+// checkRecords queries and classifies the required records.
+func (c *checker) checkRecords(ctx context.Context) error {
 	required := c.st.CheckedRecords(c.domain)
 	var questions []zone.Question
 	for _, r := range required {
@@ -177,13 +188,13 @@ func (c *checker) checkRecords(ctx context.Context, servers int) error {
 	if c.domain.Mode == zone.ModeDelegated {
 		questions = append(questions, zone.Question{Name: c.domain.Name, Type: zone.TypeDS})
 	}
-	if err := c.trace(ctx, servers, questions...); err != nil {
+	if err := c.trace(ctx, c.serversPerZone, questions...); err != nil {
 		return err
 	}
 	if err := c.queryTrackingHost(ctx, required); err != nil {
 		return err
 	}
-	if err := c.queryBounceSPF(ctx, servers, required); err != nil {
+	if err := c.queryBounceSPF(ctx, required); err != nil {
 		return err
 	}
 	for _, r := range required {
@@ -193,16 +204,29 @@ func (c *checker) checkRecords(ctx context.Context, servers int) error {
 	if !slices.ContainsFunc(questions, func(q zone.Question) bool { return len(c.traces[q].Views) > 0 }) {
 		return errNoResponse
 	}
+	if slices.ContainsFunc(c.records, c.isActiveKeyUnanswered) {
+		return errNoResponse
+	}
 	return nil
+}
+
+// isActiveKeyUnanswered reports whether r leads to a key that signs, and no server answered for it.
+// That is silence, which stops mail after a day, and not a missing record, which does so in minutes.
+func (c *checker) isActiveKeyUnanswered(r record) bool {
+	if c.domain.State != state.DomainVerified || len(c.traces[questionFor(r.CustomerRecord)].Views) > 0 {
+		return false
+	}
+	slot, _ := c.domain.SlotOf(r.CustomerRecord)
+	return r.Purpose == state.PurposeDelegation || slot.Stage == keys.Active
 }
 
 // queryBounceSPF evaluates the SPF record of the bounce host if the customer published MX records
 // there instead of an alias. With an alias, receivers get the pool's SPF record.
-func (c *checker) queryBounceSPF(ctx context.Context, servers int, required []state.CustomerRecord) error {
+func (c *checker) queryBounceSPF(ctx context.Context, required []state.CustomerRecord) error {
 	for _, r := range required {
 		hasRecords := func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }
 		if r.Purpose == state.PurposeBounce && slices.ContainsFunc(c.traces[questionFor(r)].Views, hasRecords) {
-			if err := c.trace(ctx, servers, zone.Question{Name: r.Owner, Type: zone.TypeTXT}); err != nil {
+			if err := c.trace(ctx, c.serversPerZone, zone.Question{Name: r.Owner, Type: zone.TypeTXT}); err != nil {
 				return err
 			}
 			c.bounceSPF = c.evaluatePoolSPF(ctx, r.Owner)

@@ -267,7 +267,7 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 		v.misconfig = misconfigForeignNS
 		v.foreignServers = others
 		for _, id := range c.st.DomainIDsInNSNames(names) {
-			if _, exists := c.st.Domain(id); exists && id != c.domain.ID {
+			if _, exists := c.st.Domain(id); exists && id != c.domain.ID && len(v.ownServers) == 0 {
 				v.misconfig = misconfigOtherDomain
 				v.pointsToDomainID = id
 			}

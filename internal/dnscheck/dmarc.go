@@ -42,6 +42,12 @@ func (c *checker) dmarcTexts(ctx context.Context, n zone.Name) ([]string, error)
 		}
 		return nil, nil
 	}
+	if !c.isPlatformName(q.Name) {
+		r := dnsprobe.TraceRequest{Questions: []zone.Question{q}, ServersPerZone: c.serversPerZone}
+		if err := c.traceUnresolvedQuestions(ctx, r); err != nil {
+			return nil, err
+		}
+	}
 	records, err := c.lookup(ctx, q)
 	return joinTXTRecords(records), err
 }
@@ -71,16 +77,37 @@ func (c *checker) discoverCustomerDMARC(ctx context.Context) (mailauth.DMARCPoli
 // aligns.
 func (c *checker) checkFromNames(ctx context.Context) (findings []health.Finding) {
 	for i, from := range c.domain.FromNames {
-		if from == c.domain.Name {
-			continue
+		if from != c.domain.Name {
+			findings = append(findings, c.checkFromName(ctx, health.FromName(i), from))
 		}
-		f := health.Finding{Subject: health.FromName(i), Result: health.Good, Advice: c.adviseAlignment(ctx, from)}
-		if f.Advice.Code != "" {
-			f.Result = health.Bad
-		}
-		findings = append(findings, f)
 	}
 	return findings
+}
+
+// checkFromName evaluates DMARC for a From name with the answers of each name server in turn.
+func (c *checker) checkFromName(ctx context.Context, s health.Subject, from zone.Name) health.Finding {
+	f := health.Finding{Subject: s, Result: health.Good}
+	_, isBlocked := c.domain.Problems().Blocker(s)
+	numServers, numRefusing := 1, 0
+	for view := *c; view.viewIndex < numServers; view.viewIndex++ {
+		switch advice := view.adviseAlignment(ctx, from); {
+		case advice.Code == "dmarc-unreachable" && !isBlocked:
+			f.Advice = cmp.Or(f.Advice, advice) // silence does not stop mail that was accepted before
+		case advice.Code != "":
+			f.Advice = advice
+			numRefusing++
+		}
+		for n := range from.Suffixes() {
+			numServers = max(numServers, len(c.traces[dmarcQuestion(n)].Views))
+		}
+	}
+	switch {
+	case 2*numRefusing > numServers:
+		f.Result = health.Bad
+	case f.Advice.Code != "":
+		f.Result = health.Partial
+	}
+	return f
 }
 
 // adviseAlignment returns advice unless DMARC accepts the domain's signature on mail from a name.

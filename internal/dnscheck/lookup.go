@@ -18,11 +18,12 @@ func (c *checker) lookup(ctx context.Context, q zone.Question) ([]dnsprobe.RR, e
 		if err := c.trace(ctx, 1, q); err != nil {
 			return nil, err
 		}
-		v, _ := c.firstServerAnswer(q.Name, q.Type)
-		if v.Outcome != dnsprobe.OutcomeOwnZone {
-			return recordsInTrace(q, c.traces[q])
+		t := c.traces[q]
+		t.Views = t.Views[c.viewIndex%max(1, len(t.Views)):]
+		if len(t.Views) == 0 || t.Views[0].Outcome != dnsprobe.OutcomeOwnZone {
+			return recordsInTrace(q, t)
 		}
-		name = v.FinalName(q.Name)
+		name = t.Views[0].FinalName(q.Name)
 	}
 	if q.Type != zone.TypeTXT {
 		return nil, nil

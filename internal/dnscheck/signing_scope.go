@@ -1,7 +1,9 @@
 package dnscheck
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -13,42 +15,47 @@ import (
 // be in the same zone as the records that prove ownership, because only that zone's editor has
 // authorized the tenant. It must also have the same Organizational Domain, according to both the
 // public suffix list and the DNS Tree Walk of RFC 9989.
+//
+// Only a complete answer widens the scope, but any evidence narrows it: the holder of a child zone
+// decides which queries fail.
 func (c *checker) findHighestSignableName(ctx context.Context) {
-	c.signingScope = c.domain.Name
-	top, proof := c.domain.RegisteredDomain, c.ownershipProofName()
-	if proof == "" || top == "" || top == c.domain.Name {
+	d := c.domain
+	i := slices.IndexFunc(c.records, func(r record) bool { return c.showsOwnership(r) && !r.fromWildcard })
+	if i < 0 {
+		i = slices.IndexFunc(c.records, func(r record) bool { return r.Subject.LeadsToKey() && r.status == statusFound })
+	}
+	if i < 0 {
 		return
 	}
-	cuts, err := c.prober.ZoneCuts(ctx, c.requester(), proof, top)
-	orgDomain := c.organizationalDomain(ctx)
-	if err != nil || orgDomain == "" {
-		c.signingScope = "" // keep the previously known scope
-		return
+	r := c.records[i]
+	isComplete := c.showsOwnership(r)
+	top := cmp.Or(d.RegisteredDomain, d.Name)
+	if r.fromWildcard {
+		top = d.Name // the record was not created for this domain, so it grants no rights above it
 	}
-	for _, cut := range cuts {
-		// The delegation itself is a record in the parent zone.
-		if cut != c.domain.Name || c.domain.Mode == zone.ModeCNAME {
-			top = cut
+	if top != d.Name {
+		cuts, err := c.prober.ZoneCuts(ctx, c.requester(), r.Owner, top)
+		if d.Mode == zone.ModeDelegated { // the delegation itself is a record in the parent zone
+			cuts = slices.DeleteFunc(cuts, func(cut zone.Name) bool { return cut == d.Name })
+		}
+		if err != nil {
+			cuts = append(cuts, c.traces[questionFor(r.CustomerRecord)].Zone)
+		}
+		orgDomain := c.organizationalDomain(ctx)
+		isComplete = isComplete && err == nil && orgDomain != ""
+		for _, limit := range append(cuts, orgDomain) {
+			if limit != "" && limit.In(top) {
+				top = limit
+			}
 		}
 	}
-	if orgDomain.In(top) {
-		top = orgDomain
+	if !d.Name.In(top) {
+		top = d.Name
 	}
-	if c.domain.Name.In(top) {
+	isNarrower := d.SigningScopeLabelCount != 0 && top.NumLabels() > int(d.SigningScopeLabelCount)
+	if isComplete || isNarrower {
 		c.signingScope = top
 	}
-}
-
-// ownershipProofName returns the name of a record that proves ownership, or "" if there is none.
-// Answers synthesized from a wildcard or DNAME record do not count: they were not created for this
-// domain, so they grant no rights above it.
-func (c *checker) ownershipProofName() zone.Name {
-	for _, r := range c.records {
-		if c.showsOwnership(r) && !r.fromWildcard {
-			return r.Owner
-		}
-	}
-	return ""
 }
 
 // organizationalDomain returns the Organizational Domain found by the DNS Tree Walk (RFC 9989,

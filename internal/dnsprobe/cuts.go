@@ -19,6 +19,7 @@ const maxCutSearchLabels = 16
 // pose as part of its parent. A cut counts if any one server shows it.
 //
 // ZoneCuts returns an error if no server of a zone answers, because a cut may then go unnoticed.
+// It still returns the cuts above that zone, whose owner could otherwise hide them.
 func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancestor zone.Name) ([]zone.Name, error) {
 	if ancestor == "" || name == ancestor || !name.In(ancestor) || name.NumLabels()-ancestor.NumLabels() > maxCutSearchLabels {
 		return nil, fmt.Errorf("find zone cuts: %s is not 1 to %d labels below %s", name, maxCutSearchLabels, ancestor)
@@ -38,7 +39,7 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 		at := pending[len(pending)-1]
 		child, err := p.findCutAt(ctx, requester, z, at)
 		if err != nil {
-			return nil, fmt.Errorf("find zone cut at %s: %w", at, err)
+			return cuts, fmt.Errorf("find zone cut at %s: %w", at, err)
 		}
 		if child == nil || child.childZone == at {
 			pending = pending[:len(pending)-1]
@@ -54,10 +55,10 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 		}
 		referrals++
 		if referrals > maxCutSearchLabels+maxReferrals {
-			return nil, fmt.Errorf("find zone cut at %s: too many referrals", at)
+			return cuts, fmt.Errorf("find zone cut at %s: too many referrals", at)
 		}
 		if z, err = p.resolveServers(ctx, child); err != nil {
-			return nil, fmt.Errorf("find zone cut below %s: %w", child.childZone, err)
+			return cuts, fmt.Errorf("find zone cut below %s: %w", child.childZone, err)
 		}
 	}
 	return cuts, nil

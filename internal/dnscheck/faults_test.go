@@ -1,0 +1,172 @@
+package dnscheck_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"authd/cluster/state"
+	"authd/cluster/state/health"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
+	"authd/zone"
+)
+
+// A faultyDNS serves news.bank.test from two servers, whose answers a test can change one by one.
+type faultyDNS struct {
+	*simulation
+	t       *testing.T
+	views   map[zone.Name][]dnsprobe.ServerView // an empty list means silence
+	apex    zone.Name
+	cuts    []zone.Name
+	cutsErr error
+}
+
+func onBothServers(v dnsprobe.ServerView) []dnsprobe.ServerView {
+	other := v
+	v.Server, other.Server = "a.test./192.0.2.1", "b.test./192.0.2.2"
+	return []dnsprobe.ServerView{v, other}
+}
+
+func txtView(text string) dnsprobe.ServerView {
+	return dnsprobe.ServerView{Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{TXTStrings: []string{text}}}}
+}
+
+// newFaultyDNS returns a DNS without faults, whose domain sends from bank.test.
+func newFaultyDNS(t *testing.T, mode string, options ...string) *faultyDNS {
+	f := &faultyDNS{simulation: newSimulation("bank"), t: t, apex: mustName("bank.test")}
+	if err := f.addDomain(append([]string{"news.bank.test", mode, "shop"}, options...)); err != nil {
+		t.Fatal(err)
+	}
+	f.views = map[zone.Name][]dnsprobe.ServerView{}
+	f.publish(f.st.CheckedRecords(f.domain(0)))
+	f.verify()
+	f.advanceTime(6 * time.Hour)
+	if problems := f.domain(0).Problems(); !problems.CanSend() {
+		t.Fatalf("problems before any fault = %v", problems)
+	}
+	return f
+}
+
+func (f *faultyDNS) publish(records []state.CustomerRecord) {
+	delegation := dnsprobe.ServerView{Outcome: dnsprobe.OutcomeRecords}
+	for _, r := range records {
+		v := dnsprobe.ServerView{Outcome: dnsprobe.OutcomeOwnZone, Aliases: []zone.Name{r.Target}}
+		switch r.Type {
+		case "TXT":
+			v = txtView(r.Value)
+		case "NS":
+			delegation.Records = append(delegation.Records, dnsprobe.RR{Type: zone.TypeNS, TargetName: r.Target})
+			v = delegation
+		}
+		f.views[r.Owner] = onBothServers(v)
+	}
+}
+
+func (f *faultyDNS) verify() *state.Domain {
+	check, err := dnscheck.Check(f.t.Context(), f, f.st, f.domain(0))
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	check.Requested = true
+	f.mustApply(state.NewDNSCheck(f.domain(0), check))
+	return f.domain(0)
+}
+
+func (f *faultyDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, _ error) {
+	for _, q := range r.Questions {
+		views, ok := f.views[q.Name]
+		if !ok || q.Type == zone.TypeDS {
+			views = onBothServers(dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNXDomain})
+		}
+		if r.ServersPerZone == 1 {
+			views = views[:min(1, len(views))]
+		}
+		traces = append(traces, dnsprobe.Trace{Question: q, Zone: f.apex, Views: views})
+	}
+	return traces, nil
+}
+
+func (f *faultyDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+	return f.cuts, f.cutsErr
+}
+
+func (*faultyDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+	return ctx, nil
+}
+
+func (*faultyDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
+
+func (f *faultyDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+	return 0, f.cutsErr
+}
+
+func TestChildZoneCannotKeepParentsName(t *testing.T) {
+	for name, sabotage := range map[string]func(*faultyDNS){
+		"one stale server": func(f *faultyDNS) {
+			for _, views := range f.views {
+				views[1].Outcome, views[1].Aliases = dnsprobe.OutcomeNXDomain, nil
+			}
+		},
+		"silent _dmarc": func(f *faultyDNS) { f.views[mustName("_dmarc.news.bank.test")] = nil },
+		"no time left": func(f *faultyDNS) {
+			f.cuts, f.cutsErr = nil, errors.New("timeout")
+			f.mustApply(state.NewDNSCheck(f.domain(0), health.Check{Findings: []health.Finding{
+				{Subject: health.KeyRecord(2), Result: health.Bad, Advice: health.Advice{Code: "record-missing"}},
+			}})) // a repaired record makes the check query NSEC records too
+		},
+	} {
+		f := newFaultyDNS(t, "cname")
+		f.apex = f.domain(0).Name
+		f.cuts = []zone.Name{f.apex}
+		sabotage(f)
+		if d := f.verify(); d.SigningScope() != d.Name {
+			t.Errorf("%s: signing scope = %s, want %s", name, d.SigningScope(), d.Name)
+		}
+	}
+}
+
+func TestPartialFaultsOnlyWarn(t *testing.T) {
+	staleDMARC := onBothServers(txtView("v=DMARC1; p=reject"))
+	staleDMARC[1].Records = txtView("v=DMARC1; p=reject; adkim=s").Records
+	for _, tt := range []struct {
+		name  string
+		views []dnsprobe.ServerView
+		want  string
+	}{
+		{"letters1._domainkey.news.bank.test", nil, "nameservers-unreachable"},
+		{"_dmarc.bank.test", nil, "dmarc-unreachable"},
+		{"_dmarc.bank.test", staleDMARC, "dmarc-strict-alignment"},
+	} {
+		f := newFaultyDNS(t, "cname")
+		f.views[mustName(tt.name)] = tt.views
+		if p := f.verify().Problems(); len(p) == 0 || p[0].Code != tt.want || p[0].Severity != health.Warning {
+			t.Errorf("%s: problems = %v, want the warning %s", tt.name, p, tt.want)
+		}
+	}
+}
+
+func TestSilenceDoesNotHideStolenCopy(t *testing.T) {
+	f := newFaultyDNS(t, "cname", "imports", "key")
+	spec := state.RotationSpec{Scope: state.RotationScope{Domains: f.domains}, Leak: state.LeakSigned}
+	f.mustApply(state.StartRotation{ID: f.newID(), RotationSpec: spec})
+	f.advanceTime(6 * time.Hour)
+	f.views[mustName("letters1._domainkey.news.bank.test")] = nil
+	isStolen := func(p health.Problem) bool { return p.Code == health.CodeStolenKeyPublished }
+	if problems := f.verify().Problems(); !slices.ContainsFunc(problems, isStolen) {
+		t.Errorf("problems = %v, want the stolen copy", problems)
+	}
+}
+
+func TestExtraNSRecordDoesNotEndOwnership(t *testing.T) {
+	f := newFaultyDNS(t, "delegated")
+	if err := f.addDomain([]string{"news.bank.test", "delegated", "stranger"}); err != nil {
+		t.Fatal(err)
+	}
+	f.publish(append(f.domain(0).CustomerRecords(), f.domain(1).CustomerRecords()[0]))
+	if d := f.verify(); d.State != state.DomainVerified || d.Problems()[0].Code != "ns-extra-nameservers" {
+		t.Errorf("the domain is %s with %v, want advice to delete the extra record", d.State, d.Problems())
+	}
+}
