@@ -39,7 +39,7 @@ type AddTokenRequest struct {
 	KeyLocation            string   `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes to keep private keys on the nodes, which then sign on behalf of the mail servers using this signer token. A compromised mail server then exposes no keys."`
 	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" example:"1000" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
 
-	ForLocalMilter bool `json:"for_local_milter,omitempty" doc:"Only for root on a node. Returns the token of that machine's milter with its secret, and adds it only if there is none. Deleting the node revokes it."`
+	LocalMilter string `json:"local_milter,omitempty" enum:"get,add" doc:"Only for root on a node. Returns the token of that machine's milter with its secret. If there is none, get fails with 404, and add adds it. Deleting the node revokes it."`
 }
 
 // A CreatedToken is a new access token with its secret.

@@ -237,13 +237,9 @@ func (ms *Members) clearNodeRecords(id string) {
 	}
 }
 
-// MilterTokenNote returns the note of the access token that the milter on the given node uses.
-// Deleting the node revokes every token with that note.
-func MilterTokenNote(nodeID string) string { return "milter on " + nodeID }
-
 func milterTokenRevocations(st state.State, nodeID string) (commands []state.Command) {
 	for t := range st.Accounts().Tokens() {
-		if t.Note == MilterTokenNote(nodeID) {
+		if t.Note == accounts.MilterNotePrefix+nodeID {
 			commands = append(commands, accounts.RevokeAccessToken{ID: t.ID})
 		}
 	}

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"log/slog"
 	"maps"
 	"os"
@@ -13,6 +14,7 @@ import (
 
 	"authd/cluster/disk"
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
 	"authd/keys"
 )
@@ -152,4 +154,30 @@ func TestInterruptedRecoveryNamesRemedy(t *testing.T) {
 	mustCommitRecovery(t, r, "test")
 	c.start("node-1")
 	wantTenants(t, c.waitForLeader(), "acme")
+}
+
+func TestLostNodesLoseMilterTokens(t *testing.T) {
+	var entries []state.Entry
+	for i, note := range []string{"milter on node-1", "milter on node-2", "outbound"} {
+		token := accounts.AccessToken{ID: fmt.Sprint("token-", i), Scope: accounts.ScopeSigner, Note: note}
+		token.Hash[0] = byte(i + 1)
+		token.EnforcesFrom = true
+		entries = append(entries, state.Entry{Actor: "local", Command: accounts.AddAccessToken{Token: token}})
+	}
+	st, _, _ := state.Empty().Apply(1, entries)
+	check := func(operation string, a *accounts.Accounts, want ...string) {
+		var got []string
+		for token := range a.Tokens() {
+			got = append(got, token.Note)
+		}
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
+			t.Errorf("tokens after %s = %q, want %q", operation, got, want)
+		}
+	}
+	r := Recovery{Survivor: Member{ID: "node-1"}, LostMembers: []Member{{ID: "node-2"}}, LastIndex: 2, state: st}
+	check("a recovery", r.recoveredState("lost", time.Now()).Accounts(), "milter on node-1", "outbound")
+	restored := *st.Accounts()
+	restored.KeepLiveTokens(state.Empty().Accounts(), false)
+	check("a restore into a new cluster", &restored, "outbound")
 }

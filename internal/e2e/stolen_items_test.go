@@ -262,6 +262,8 @@ func (e *theftEnv) stealBackup() {
 func (e *theftEnv) stealDisk(kekSetting string) {
 	e.install(2, kekSetting, "join", e.peerAddr(1), e.newJoinToken())
 	stop := e.serve(2)
+	e.run("node", "milter-token", "--add", "--config", e.path("node-2/authd.toml"),
+		"--milter-dir", e.path("node-2"), "--run-dir", e.path("run"))
 	e.loot.state = e.saveBackup() // the same as in the node's log
 	token := e.milterToken()
 	if e.milterToken() != token {
@@ -388,7 +390,7 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 		c := e.client(token)
 		_, err := c.AddToken(ctx, api.AddTokenRequest{Scope: "read"})
 		got.write = got.write || err == nil
-		if _, err := c.AddToken(ctx, api.AddTokenRequest{Scope: "signer", ForLocalMilter: true}); err == nil {
+		if _, err := c.AddToken(ctx, api.AddTokenRequest{Scope: "signer", LocalMilter: "add"}); err == nil {
 			e.Error("an access token has read the milter's token")
 		}
 		doc, _ := c.GetSigningKeys(ctx, "", domain)

@@ -23,16 +23,17 @@ const milterTokenTimeout = 5 * time.Second
 // holds it only sealed under the KEK.
 type MilterTokenCmd struct {
 	Config    string `type:"path" default:"/etc/authd-dns/authd.toml" placeholder:"FILE" help:"Path of the node's configuration file (default: ${default})."`
+	Add       bool   `help:"Add a token if the milter has none, as after a revocation."`
 	MilterDir string `hidden:"" default:"/etc/authd-dns-milter"`
 	RunDir    string `hidden:"" default:"/run/authd-dns-milter"`
 }
 
 func (MilterTokenCmd) Help() string {
 	return `The milter's unit runs this command as root before each start. It gets the token from the local node,
-which replaces a revoked one, and writes it to /run/authd-dns-milter/token. If the node is down, it
-uses an encrypted copy, provided that the key-encryption key is in a file.
+and writes it to /run/authd-dns-milter/token. If the node is down, it uses an encrypted copy,
+provided that the key-encryption key is in a file. Only --add replaces a revoked token.
 
-    authd node milter-token
+    authd node milter-token --add
 `
 }
 
@@ -63,7 +64,14 @@ func (c *MilterTokenCmd) loadToken(env *cmdenv.Env, config *nodeConfig) ([]byte,
 	defer admin.Close()
 	ctx, cancel := context.WithTimeout(env.Ctx, milterTokenTimeout)
 	defer cancel()
-	created, nodeErr := admin.AddToken(ctx, milterTokenRequest(config, netip.Addr{}))
+	request := milterTokenRequest(config, netip.Addr{})
+	if !c.Add {
+		request.LocalMilter = "get" // an intruder in the milter can make its unit restart
+	}
+	created, nodeErr := admin.AddToken(ctx, request)
+	if nodeErr != nil && c.Add {
+		return nil, nodeErr
+	}
 	token := []byte(created.Secret)
 
 	// Root must not run keys.kek_command, because the node's user can change it.
@@ -94,7 +102,7 @@ func (c *MilterTokenCmd) loadToken(env *cmdenv.Env, config *nodeConfig) ([]byte,
 // milterTokenRequest asks for a token that works only from this machine. Other nodes may see any
 // of its addresses. publicIP may be zero.
 func milterTokenRequest(c *nodeConfig, publicIP netip.Addr) api.AddTokenRequest {
-	r := api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, ForLocalMilter: true}
+	r := api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, LocalMilter: "add"}
 	peer := hostIP(c.peerAddress())
 	for _, ip := range []netip.Addr{c.localAPIAddr().Addr(), interfaceAddress(peer), peer, publicIP} {
 		subnet := netip.PrefixFrom(ip, ip.BitLen()).String()

@@ -1,6 +1,9 @@
 package accounts
 
-import "slices"
+import (
+	"slices"
+	"strings"
+)
 
 // KeepLiveTokens copies the access tokens and ended sessions of the live cluster into a, which was
 // read from a backup.
@@ -8,10 +11,10 @@ import "slices"
 // If the backup is of the same cluster, its tokens are discarded, because restoring them would
 // revive revoked ones. A new cluster keeps the backup's tokens, which the platform's programs
 // still hold. It drops the backup's admin tokens, however, because they may have been revoked since
-// and it has its own.
+// and it has its own. It also drops those of the lost nodes' milters.
 func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool) {
 	for _, t := range slices.Collect(a.Tokens()) {
-		if sameCluster || t.Scope == ScopeAdmin {
+		if sameCluster || t.Scope == ScopeAdmin || strings.HasPrefix(t.Note, MilterNotePrefix) {
 			a.dropToken(t)
 		}
 	}

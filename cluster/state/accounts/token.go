@@ -232,3 +232,7 @@ func emitTokenEvent(w apply.Writer, eventType string, t *AccessToken) {
 	data.AddString("note", t.Note)
 	w.Emit(eventType, "", data)
 }
+
+// MilterNotePrefix and a node's ID form the note of the token that the milter on that node uses.
+// Every token with that note ends with the node's membership.
+const MilterNotePrefix = "milter on "

@@ -7,21 +7,20 @@ import (
 	"net/http"
 
 	"authd/api"
-	"authd/cluster"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
 )
 
-// ensureMilterToken returns the token of the milter on this node's machine, and adds template as
-// that token if there is none. Its secret is derived from the root secret, so no disk has to store
-// it, and a node with the KEK can repeat it without a leader.
-func (h *API) ensureMilterToken(ctx context.Context, template accounts.AccessToken) (api.CreatedToken, error) {
+// milterToken returns the token of the milter on this node's machine. If there is none and add is
+// set, it adds template as that token. The secret is derived from the root secret, so no disk has
+// to store it, and a node with the KEK can repeat it without a leader.
+func (h *API) milterToken(ctx context.Context, template accounts.AccessToken, add bool) (api.CreatedToken, error) {
 	req := request.FromContext(ctx)
 	if !req.Caller.IsLocalRoot() {
-		return api.CreatedToken{}, request.Errorf(http.StatusForbidden, api.CodeForbidden, "for_local_milter",
+		return api.CreatedToken{}, request.Errorf(http.StatusForbidden, api.CodeForbidden, "local_milter",
 			"only root on a node can get its milter's token")
 	}
-	template.Note = cluster.MilterTokenNote(h.NodeID)
+	template.Note = accounts.MilterNotePrefix + h.NodeID
 	for t := range req.State.Accounts().Tokens() {
 		if t.Note != template.Note {
 			continue
@@ -29,6 +28,10 @@ func (h *API) ensureMilterToken(ctx context.Context, template accounts.AccessTok
 		if secret, err := h.deriveSecret(t.ID); err == nil && sha256.Sum256([]byte(secret)) == t.Hash {
 			return api.CreatedToken{Secret: api.SecretString(secret), Details: viewToken(t)}, nil
 		}
+	}
+	if !add {
+		return api.CreatedToken{}, request.NotFound("local_milter",
+			"the milter has no token. Once it is safe, run: authd node milter-token --add")
 	}
 	template.ID = req.NewObjectID()
 	secret, err := h.deriveSecret(template.ID)

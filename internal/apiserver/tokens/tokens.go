@@ -92,18 +92,18 @@ func (h *API) addToken(ctx context.Context, in *struct {
 	Body api.AddTokenRequest
 }) (*createdResponse, error) {
 	req := request.FromContext(ctx)
-	if req.PreviousResult != nil && !in.Body.ForLocalMilter {
+	if req.PreviousResult != nil && in.Body.LocalMilter == "" {
 		return nil, secretUnavailableError(req.NewObjectID())
 	}
 	access, err := h.parseNewToken(req.State, in.Body)
 	if err != nil {
 		return nil, err
 	}
-	if in.Body.ForLocalMilter {
+	if in.Body.LocalMilter != "" {
 		if access.Scope != accounts.ScopeSigner {
-			return nil, request.InvalidField("for_local_milter", "a milter's token must have scope signer")
+			return nil, request.InvalidField("local_milter", "a milter's token must have scope signer")
 		}
-		created, err := h.ensureMilterToken(ctx, access)
+		created, err := h.milterToken(ctx, access, in.Body.LocalMilter == "add")
 		return &createdResponse{request.LocationHeader{Location: "/v1/tokens/" + created.Details.ID}, created}, err
 	}
 	secret := GenerateSecret(&access)

@@ -84,3 +84,30 @@ func TestSignerTokenRequiresOneExistingTenant(t *testing.T) {
 		}
 	}
 }
+
+func TestGetDoesNotReplaceRevokedMilterToken(t *testing.T) {
+	env := servertest.New(t)
+	send := func(action string, want int) (created api.CreatedToken) {
+		t.Helper()
+		body := `{"scope":"signer","enforces_from":true,"local_milter":"` + action + `"}`
+		r := servertest.NewRequest("POST", "/v1/tokens", body)
+		r.Header.Set("Content-Type", "application/json")
+		resp := env.Send(servertest.OnLocalSocket(r))
+		if resp.Code != want {
+			t.Fatalf("%s the milter's token = %d %s, want %d", action, resp.Code, resp.Body, want)
+		}
+		if want == http.StatusCreated {
+			created = servertest.Decode[api.CreatedToken](env, resp)
+		}
+		return created
+	}
+	first := send("add", http.StatusCreated)
+	if send("get", http.StatusCreated).Secret != first.Secret {
+		t.Error("get returned another secret than add")
+	}
+	env.Do("DELETE", "/v1/tokens/"+first.Details.ID, "")
+	send("get", http.StatusNotFound)
+	if send("add", http.StatusCreated).Secret == first.Secret {
+		t.Error("add returned the revoked secret")
+	}
+}
