@@ -92,6 +92,7 @@ type InviteNodeRequest struct {
 // A CreatedInvitation is the response to POST /v1/cluster/invitations. It contains the join token.
 type CreatedInvitation struct {
 	JoinAddress string       `json:"join_address" example:"192.0.2.11:7301" doc:"Peer address of the responding node, at which the new node presents its token."`
+	Replaces    string       `json:"replaces,omitempty" doc:"ID of the member at that address, which the join deletes."`
 	JoinToken   SecretString `json:"join_token" example:"K7Q2…" doc:"Secret join token. It gives access to the key-encryption key."`
 	ExpiresAt   string       `json:"expires_at" format:"date-time"`
 }

@@ -21,9 +21,11 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
+	"authd/cluster/keyring"
 	"authd/cluster/peer"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
+	"authd/keys"
 )
 
 // A new node starts with only a join token, and connects to the member that created it. The token
@@ -217,6 +219,8 @@ type joinRPCRequest struct {
 	StorageVersion uint16 `cbor:"2,keyasint"`
 	WantsKEK       bool   `cbor:"3,keyasint"`
 	PreviousID     string `cbor:"4,keyasint"`
+	// OnlyCA asks for the sealed CA, and leaves the token unused.
+	OnlyCA bool `cbor:"5,keyasint"`
 }
 
 type joinRPCResponse struct {
@@ -236,7 +240,9 @@ func (n *Node) handleJoin(ctx context.Context, from string, body []byte) any {
 		n.logRejectedPeer("join request rejected", host, "from", from, "error", err)
 		return joinRPCResponse{Error: err.Error()}
 	}
-	n.logger.Info("node admitted", "peer", reply.ID, "from", from)
+	if !req.OnlyCA {
+		n.logger.Info("node admitted", "peer", reply.ID, "from", from)
+	}
 	return joinRPCResponse{Result: reply}
 }
 
@@ -252,6 +258,9 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 	}
 	if late := n.Now().Sub(inv.expiry); late >= 0 {
 		return JoinResult{}, fmt.Errorf("the join token expired %s ago. Get a new one with: authd node add", late.Round(time.Second))
+	}
+	if req.OnlyCA {
+		return JoinResult{CA: n.State().Nodes().CA()}, nil
 	}
 	// Do everything that can fail before the token is used up.
 	m := n.withDefaultID(inv.Member, req.PreviousID)
@@ -307,6 +316,8 @@ type JoinRequest struct {
 	Token          JoinToken
 	WantsKEK       bool   // set unless the operator copied the KEK by hand
 	PreviousNodeID string // ID of the node that the machine was before, or ""
+	// KEKs, if not nil, must decrypt the cluster's CA. Otherwise the join changes nothing.
+	KEKs keys.KEKStore
 }
 
 // Join asks the member at address to admit this node.
@@ -315,9 +326,23 @@ func Join(ctx context.Context, address string, r JoinRequest) (JoinResult, error
 }
 
 func joinWithNetwork(ctx context.Context, network peer.Network, address string, r JoinRequest) (JoinResult, error) {
+	if r.KEKs != nil {
+		result, err := r.send(ctx, network, address, true)
+		if err != nil {
+			return JoinResult{}, err
+		}
+		if _, err := keyring.CheckKEKOpensCA(result.CA, r.KEKs); err != nil {
+			return JoinResult{}, fmt.Errorf("nothing was changed: %w", err)
+		}
+	}
+	return r.send(ctx, network, address, false)
+}
+
+func (r JoinRequest) send(ctx context.Context, network peer.Network, address string, onlyCA bool) (JoinResult, error) {
 	var reply joinRPCResponse
 	err := peer.Join(ctx, network, address, r.Token.verifyChain, joinRPCRequest{
 		Secret: r.Token.Secret[:], StorageVersion: state.MaxStorageVersion, WantsKEK: r.WantsKEK, PreviousID: r.PreviousNodeID,
+		OnlyCA: onlyCA,
 	}, &reply)
 	if err == nil && reply.Error != "" {
 		err = errors.New(reply.Error)

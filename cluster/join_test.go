@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"slices"
 	"strings"
@@ -10,7 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"authd/cluster/keyring"
 	"authd/cluster/state/nodes"
+	"authd/keys"
 )
 
 // installCA stores the test's CA in the cluster, so that nodes can join.
@@ -316,4 +319,19 @@ func TestParseJoinTokenRejectsNewlines(t *testing.T) {
 			t.Errorf("ParseJoinToken(%q) succeeded, want an error", bad)
 		}
 	}
+}
+
+func TestJoinWithWrongKEKChangesNothing(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.startAll()
+	c.installCA()
+	via, ctx := c.waitForLeader(), timeoutContext(t, testTimeout)
+	token, _, err := via.Invite(ctx, Actor{ID: "test"}, Member{Address: freeAddresses(t, 1)[0]})
+	must(t, err)
+	_, err = Join(ctx, via.config.Bind, JoinRequest{Token: token, KEKs: keys.NewMemoryKEKs([32]byte{99})})
+	if members := via.Members.list(); !errors.Is(err, keyring.ErrWrongKEK) || len(members) != 1 {
+		t.Errorf("Join with a wrong KEK = %v with members %v, want ErrWrongKEK and one member", err, members)
+	}
+	_, err = Join(ctx, via.config.Bind, JoinRequest{Token: token, KEKs: c.keks})
+	must(t, err)
 }

@@ -233,6 +233,9 @@ func (c *nodeAddCmd) Run(s *session) error {
 	}
 	s.updateLocalMilter(c.Address)
 	return s.printTableOrJSON(invitation, func(w io.Writer) {
+		if id := invitation.Replaces; id != "" {
+			fmt.Fprintf(w, "WARNING: This replaces %s, which has that address. Joining deletes it.\n", id)
+		}
 		fmt.Fprintln(w, "Run this on the new machine within 1 hour. Keep it secret: it gives access to all private keys.")
 		fmt.Fprintf(w, "  authd join %s %s\n", node.TrimDefaultPeerPort(invitation.JoinAddress), secret)
 	})

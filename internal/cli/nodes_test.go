@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -39,5 +40,20 @@ func TestKEKStatusNamesNodesThatNeedOldVersion(t *testing.T) {
 	}})
 	if want := "Keep the old KEK version: lagging, stopped may"; !strings.Contains(out.String(), want) {
 		t.Errorf("printKEKStatus printed %q, want %q in it", &out, want)
+	}
+}
+
+func TestNodeAddNamesReplacedMember(t *testing.T) {
+	env := servertest.New(t)
+	old := cluster.Member{ID: "node-3", Address: "192.0.2.13:7301"}
+	env.Members = append(env.Members, cluster.MemberStatus{Member: old})
+	run := startHandler(t, env, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Del("Authorization")
+		env.Handler.ServeHTTP(w, servertest.OnLocalSocket(r))
+	}))
+	for address, want := range map[string]bool{"192.0.2.13": true, "192.0.2.14": false} {
+		if out := run(ExitOK, "node", "add", address); strings.Contains(out, "replaces node-3") != want {
+			t.Errorf("authd node add %s printed %q, want a warning: %t", address, out, want)
+		}
 	}
 }

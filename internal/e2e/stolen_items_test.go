@@ -149,6 +149,9 @@ func (e *theftEnv) install(n int, kekSetting string, args ...string) {
 	text := loopbackNodeConfig(e.dnsPort+n-1, e.apiPort+n-1, kekSetting+"\npregenerated_keys = 1")
 	e.must(os.Mkdir(filepath.Dir(path), 0o700))
 	e.must(os.WriteFile(path, text, 0o600))
+	if kekSetting != kekOnDisk {
+		args = append(args, "--kek-command", "/bin/cat "+e.path("node-1/kek"))
+	}
 	e.run(append(args, "--no-start", "--config", path)...)
 }
 

@@ -157,7 +157,7 @@ func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, flags InitFlags, cluste
 			keks, err = keys.OpenKEKFile(kekFile)
 		}
 	case in.config.Keys.KEKFile == "":
-		err = errors.New("this node uses keys.kek_command: pass the program as --kek-command")
+		err = errKEKCommandFlagMissing
 	case r.kek == nil:
 		err = fmt.Errorf("%s has no key-encryption key: copy the file again, or use --kek-command", path)
 	default:

@@ -6,6 +6,7 @@ import (
 
 	"authd/cluster"
 	"authd/internal/cmdenv"
+	"authd/keys"
 )
 
 // Join redeems a join token at the member with the given peer address, and writes the files of a
@@ -34,9 +35,25 @@ func (in *Installer) Join(env *cmdenv.Env, member, tokenText string, replace boo
 	}
 	defer lock.Close()
 
-	hasKEKFlag := in.KEKFile != "" || in.KEKCommand != ""
-	hasKEKSetting := in.config != nil && in.config.Keys.KEKFile != in.path("kek")
-	request := cluster.JoinRequest{Token: token, WantsKEK: !hasKEKFlag && !hasKEKSetting}
+	request := cluster.JoinRequest{Token: token}
+	switch {
+	case in.KEKCommand != "":
+		request.KEKs, err = runKEKCommandFlag(env.Ctx, in.KEKCommand)
+	case in.KEKFile != "":
+		request.KEKs, err = keys.OpenKEKFile(in.KEKFile)
+	case in.config == nil || in.config.Keys.KEKFile == in.path("kek"):
+		request.WantsKEK = true
+	case in.config.Keys.KEKFile == "":
+		err = errKEKCommandFlagMissing
+	case fileExists(in.config.Keys.KEKFile):
+		request.KEKs, err = keys.OpenKEKFile(in.config.Keys.KEKFile)
+	default:
+		// A systemd credential exists only while the node runs.
+		fmt.Fprintln(env.Stderr, "authd: warning: keys.kek_file does not exist now, so its key was not checked")
+	}
+	if err != nil {
+		return err
+	}
 	if in.IsNode() {
 		request.PreviousNodeID = in.ID()
 	}

@@ -94,6 +94,8 @@ func (w *boundedOutput) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+var errKEKCommandFlagMissing = errors.New("this node uses keys.kek_command: pass the program as --kek-command")
+
 // parseKEKCommandFlag parses the value of --kek-command.
 func parseKEKCommandFlag(flag string) (kekCommand, error) {
 	c := kekCommand(strings.Fields(flag))

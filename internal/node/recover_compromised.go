@@ -60,6 +60,10 @@ func (c *RecoverCompromisedCmd) Run(env *cmdenv.Env) error {
 			return fmt.Errorf("nothing was changed: %w", err)
 		}
 		fmt.Fprintln(env.Stdout, "All access tokens, webhook secrets, TSIG keys, setup links and copies of ca.pem will stop working.")
+		if c.KEKCommand != "" {
+			fmt.Fprintf(env.Stdout, "WARNING: KEK version %d will protect all keys. You must have added it after the "+
+				"theft: the intruder has every version that a node had loaded.\n", slices.Max(keks.Versions()))
+		}
 		if !c.Yes {
 			if err := confirmSurvivor(env.Prompter(), r); err != nil {
 				return err

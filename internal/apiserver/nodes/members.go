@@ -226,7 +226,14 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, toMembershipError(err)
 	}
+	var replaced string
+	for _, old := range members {
+		if old.Address == address {
+			replaced = old.ID
+		}
+	}
 	return &struct{ Body api.CreatedInvitation }{api.CreatedInvitation{
+		Replaces:    replaced,
 		JoinAddress: members[self].Address,
 		JoinToken:   api.SecretString(token.SecretText()),
 		ExpiresAt:   expiresAt.UTC().Format(time.RFC3339),
