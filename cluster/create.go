@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"log/slog"
+	"os"
 	"time"
 
 	"authd/cluster/auditlog"
@@ -50,7 +51,16 @@ func Create(c Config, settings state.Settings, ca nodes.CA) error {
 		term:        1,
 		storeConfig: offlineStoreConfig(c.ID, c.DataDir, slog.New(slog.DiscardHandler)),
 	}
-	return r.writeStore(c.DataDir, st)
+	// A failure must leave no part of a store, or the directory would count as a node's.
+	staging, err := os.MkdirTemp(c.DataDir, "create-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(staging)
+	if err := r.writeStore(staging, st); err != nil {
+		return err
+	}
+	return disk.MoveStore(staging, c.DataDir)
 }
 
 // HasStore reports whether dir holds any part of a node's data. Unlike [HasData], it also does so

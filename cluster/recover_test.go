@@ -161,7 +161,6 @@ func TestLostNodesLoseMilterTokens(t *testing.T) {
 	for i, note := range []string{"milter on node-1", "milter on node-2", "outbound"} {
 		token := accounts.AccessToken{ID: fmt.Sprint("token-", i), Scope: accounts.ScopeSigner, Note: note}
 		token.Hash[0] = byte(i + 1)
-		token.EnforcesFrom = true
 		entries = append(entries, state.Entry{Actor: "local", Command: accounts.AddAccessToken{Token: token}})
 	}
 	st, _, _ := state.Empty().Apply(1, entries)

@@ -18,11 +18,11 @@ const SetAsideDir = "set-aside"
 // storeFiles lists the entries of a data directory that make up a [Store].
 var storeFiles = []string{snapshotDir, quarantineDir, storageVersionFile, appliedIndexFileName, raftFile}
 
-// HasStore reports whether dir may hold any file of a [Store].
+// HasStore reports whether dir may hold any file of a [Store] that has data.
 func HasStore(dir string) bool {
 	return slices.ContainsFunc(storeFiles, func(name string) bool {
 		_, err := os.Lstat(filepath.Join(dir, name))
-		return !errors.Is(err, fs.ErrNotExist)
+		return name != storageVersionFile && !errors.Is(err, fs.ErrNotExist)
 	})
 }
 

@@ -142,6 +142,9 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 		if err := ps.restoreBackup(c.Restore, c.RecoveryFile); err != nil {
 			return err
 		}
+		if err := c.MarkRestored(); err != nil {
+			return err
+		}
 	}
 	if err := ps.ensureZone(); err != nil {
 		return err

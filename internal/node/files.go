@@ -12,9 +12,48 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// A node runs as its own user, while operators run commands as root. The node could not open files
-// owned by root at its next start. Every file that a command writes is therefore given the owner of
-// its directory, or of the file that it replaces.
+// A node runs as its own user, while operators run commands as root. That user controls the node's
+// directories and the paths in its configuration, so root must not follow them with its own rights.
+// The node could also not open files that belong to root.
+
+// asOwner calls f as the first user other than root who owns one of paths, or as root if there is
+// none. It affects the whole process, and calls may be nested. Unless root runs the program, it only
+// calls f.
+func asOwner(paths []string, f func() error) (err error) {
+	if os.Getuid() != 0 {
+		return f()
+	}
+	var uid, gid int
+	for _, path := range paths {
+		if info, err := os.Stat(path); err == nil && uid == 0 {
+			uid, gid = ownerOf(info)
+		}
+	}
+	oldUID, oldGID := os.Geteuid(), os.Getegid()
+	if uid == oldUID {
+		return f()
+	}
+	defer func() { err = errors.Join(err, setEffectiveUser(oldUID, oldGID)) }()
+	if err := setEffectiveUser(uid, gid); err != nil {
+		return fmt.Errorf("switch to user %d: %w", uid, err)
+	}
+	if err = f(); errors.Is(err, fs.ErrPermission) && uid != 0 {
+		return fmt.Errorf("%v: the node's user (%d) needs access", err, uid)
+	}
+	return err
+}
+
+// asRoot is for the operator's own files and programs within a call of [asOwner].
+func asRoot(f func() error) error { return asOwner(nil, f) }
+
+// asNodeUser calls f as the user who controls the configuration file, or else one of dirs.
+func asNodeUser(configPath string, f func() error, dirs ...string) error {
+	return asOwner(append([]string{filepath.Dir(configPath), configPath}, dirs...), f)
+}
+
+func setEffectiveUser(uid, gid int) error {
+	return errors.Join(syscall.Seteuid(0), syscall.Setgroups(nil), syscall.Setegid(gid), syscall.Seteuid(uid))
+}
 
 // ownerOf returns the user and group that own a file.
 func ownerOf(info fs.FileInfo) (uid, gid int) {

@@ -9,6 +9,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"runtime/debug"
 
 	"filippo.io/age"
@@ -33,6 +34,9 @@ type InitFlags struct {
 // already. It verifies the backup in flags, if any, but leaves restoring it to the caller.
 func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 	if in.IsNode() {
+		if flags.Restore == "" && fileExists(filepath.Join(in.DataDir, restoreFile)) {
+			return errors.New("this node's backup is not restored yet. To resume, run: authd init --restore BACKUP")
+		}
 		return nil
 	}
 	wasNode := in.config != nil && fileExists(in.config.Peer.EncryptedCAFile)
@@ -69,14 +73,6 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 	if err != nil {
 		return err
 	}
-	backupEnv := fmt.Appendf(nil, backupEnvTemplate, in.config.localAPIAddr(), secrets.backupKey.Recipient())
-	err = CreateSecretFile(in.path("backup.env"), backupEnv)
-	if errors.Is(err, fs.ErrExist) {
-		err = setBackupRecipient(in.path("backup.env"), secrets.backupKey.Recipient().String())
-	}
-	if err != nil {
-		return err
-	}
 	now, err := newClock()
 	if err != nil {
 		return err
@@ -89,10 +85,30 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 		Release:   buildinfo.Release(),
 		Now:       now,
 	}
-	if err := cluster.Create(config, settings, secrets.ca); err != nil {
+	return asNodeUser(in.Config, func() error {
+		err := errors.Join(
+			in.writeBackupEnv(secrets.backupKey.Recipient().String()),
+			in.setMarker(restoreFile, flags.Restore != ""),
+			in.writeFiles(env, secrets.ca, secrets.kek),
+		)
+		if err == nil {
+			// The store comes last, because it makes the machine a node.
+			err = in.inDataDir(func() error { return cluster.Create(config, settings, secrets.ca) })
+		}
+		if err != nil && !wasNode {
+			_ = os.Remove(in.config.Peer.EncryptedCAFile) // or the next attempt would suspect lost data
+		}
 		return err
+	})
+}
+
+// writeBackupEnv makes the nightly backups use recipient. It keeps the operator's other settings.
+func (in *Installer) writeBackupEnv(recipient string) error {
+	path := in.path("backup.env")
+	if fileExists(path) {
+		return setBackupRecipient(path, recipient)
 	}
-	return in.writeFiles(env, secrets.ca, secrets.kek)
+	return CreateSecretFile(path, fmt.Appendf(nil, backupEnvTemplate, in.config.localAPIAddr(), recipient))
 }
 
 // firstAddress returns the peer address of a cluster's first node, given the value of --address.
@@ -153,9 +169,12 @@ func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, flags InitFlags, cluste
 		r.kek = nil
 		keks, err = runKEKCommandFlag(env.Ctx, in.KEKCommand)
 	case kekFile != "":
-		if r.kek, err = os.ReadFile(kekFile); err == nil {
-			keks, err = keys.OpenKEKFile(kekFile)
-		}
+		err = asNodeUser(in.Config, func() error {
+			if r.kek, err = os.ReadFile(kekFile); err == nil {
+				keks, err = keys.OpenKEKFile(kekFile)
+			}
+			return err
+		})
 	case in.config.Keys.KEKFile == "":
 		err = errKEKCommandFlagMissing
 	case r.kek == nil:

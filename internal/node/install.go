@@ -32,9 +32,15 @@ const (
 	LocalAPISocket = "unix:" + defaultDataDir + "/api.sock"
 )
 
-// unfinishedFile exists in the data directory from the moment that a node may start until
-// [Installer.Finish]. It tells a node that has just joined from one that has lost its data.
-const unfinishedFile = "installing"
+// Empty files in the data directory record the steps that an installation has yet to take.
+const (
+	// joinedFile lets a node that has just joined start without data, once.
+	joinedFile = "joined"
+	// restoreFile exists until [Installer.MarkRestored].
+	restoreFile = "restoring"
+	// unfinishedFile exists until [Installer.Finish].
+	unfinishedFile = "installing"
+)
 
 // An Installer makes this machine a node. Its fields are the flags that "authd init" and "authd
 // join" share.
@@ -93,7 +99,7 @@ func (in *Installer) Open() (err error) {
 
 // holdsNode reports whether a data directory belongs to a node, even a new or damaged one.
 func holdsNode(dataDir string) bool {
-	return cluster.HasStore(dataDir) || fileExists(filepath.Join(dataDir, unfinishedFile))
+	return cluster.HasStore(dataDir) || fileExists(filepath.Join(dataDir, joinedFile))
 }
 
 // IsNode reports whether this machine has a node's configuration and data.
@@ -105,7 +111,23 @@ func (in *Installer) IsFinished() bool {
 }
 
 // Finish records that the installation is complete. The node must have the cluster's data.
-func (in *Installer) Finish() error { return os.Remove(filepath.Join(in.DataDir, unfinishedFile)) }
+func (in *Installer) Finish() error { return in.setMarker(unfinishedFile, false) }
+
+// MarkRestored records that the backup that was passed to [Installer.Init] has been restored.
+func (in *Installer) MarkRestored() error { return in.setMarker(restoreFile, false) }
+
+func (in *Installer) setMarker(name string, exists bool) error {
+	path := filepath.Join(in.DataDir, name)
+	return in.inDataDir(func() error {
+		if exists {
+			return replaceFile(path, nil, 0o600)
+		}
+		return os.RemoveAll(path)
+	})
+}
+
+// inDataDir calls f, which changes the data directory, as the node's user.
+func (in *Installer) inDataDir(f func() error) error { return asNodeUser(in.Config, f, in.DataDir) }
 
 // ID returns the ID of the installed node.
 func (in *Installer) ID() string { return in.config.ID }
@@ -127,16 +149,24 @@ func (in *Installer) path(name string) string { return filepath.Join(filepath.Di
 
 // lock creates the directories, locks the data directory, and chooses the DNS addresses. It fails
 // if the directory has data, unless the caller will replace that.
-func (in *Installer) lock(replace bool) (*os.File, error) {
+func (in *Installer) lock(replace bool) (lock *os.File, err error) {
 	if err := os.MkdirAll(filepath.Dir(in.Config), 0o700); err != nil {
 		return nil, err
 	}
-	lock, err := lockDataDir(in.DataDir)
+	// A missing default directory is the only one that root creates for the node's user.
+	if in.DataDir == defaultDataDir && os.Mkdir(defaultDataDir, 0o700) == nil {
+		if err := copyOwner(defaultDataDir, filepath.Dir(in.Config)); err != nil {
+			return nil, err
+		}
+	}
+	err = in.inDataDir(func() error {
+		lock, err = lockDataDir(in.DataDir)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
-	switch err = copyOwner(lock.Name(), in.DataDir); {
-	case err != nil:
+	switch {
 	case holdsNode(in.DataDir) && !replace:
 		err = fmt.Errorf("nothing was changed: %s has a node's data, but %s is missing. "+
 			"Copy that file back from the data directory, or move the data away", in.DataDir, in.Config)
@@ -221,8 +251,8 @@ func (in *Installer) newConfig(address string) []byte {
 	return fmt.Appendf(nil, configTemplate, in.DataDir, list(in.DNSListen), list(api), pages, peer, kek)
 }
 
-// writeFiles writes the node's files, after which it can start. kek is the content of the KEK file,
-// or nil if the node has its own source.
+// writeFiles writes the configuration and the files that it names. kek is the content of the KEK
+// file, or nil if the node has its own source. The caller must act as the node's user.
 func (in *Installer) writeFiles(env *cmdenv.Env, ca nodes.CA, kek []byte) error {
 	kekFile := in.config.Keys.KEKFile
 	if old, _ := os.ReadFile(kekFile); kek != nil && !bytes.Equal(old, kek) {
@@ -231,23 +261,20 @@ func (in *Installer) writeFiles(env *cmdenv.Env, ca nodes.CA, kek []byte) error 
 			return err
 		}
 	}
-	if err := in.config.writeCA(in.Config, ca); err != nil {
-		return err
-	}
 	if err := replaceFile(in.Config, in.text, 0o644); err != nil {
 		return err
 	}
-	if err := replaceFile(filepath.Join(in.DataDir, unfinishedFile), nil, 0o600); err != nil {
+	if err := in.setMarker(unfinishedFile, true); err != nil {
 		return err
 	}
-	return chownTreeToDirOwner(in.DataDir)
+	return in.config.writeCA(in.Config, ca)
 }
 
 // installPollInterval is how often "authd serve" checks whether the machine has become a node.
 const installPollInterval = 100 * time.Millisecond
 
-// awaitInstallation returns once the configuration at path and the node's data exist, or the
-// configuration is invalid. It reports false if the command is interrupted first.
+// awaitInstallation returns once the configuration at path and the node's data exist, or one
+// of them is invalid. It reports false if the command is interrupted first.
 //
 // A node that has lost its data waits too, because it must not vote again under its old ID.
 func awaitInstallation(env *cmdenv.Env, path string) bool {
@@ -256,7 +283,7 @@ func awaitInstallation(env *cmdenv.Env, path string) bool {
 		reason := path + " does not exist. Waiting for authd init or authd join"
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
-		case err != nil:
+		case err != nil || cluster.CheckDataDir(config.DataDir) != nil:
 			return true
 		case !holdsNode(config.DataDir):
 			reason = config.DataDir + " has no data. Waiting for authd join or, " +

@@ -74,11 +74,18 @@ func (in *Installer) become(env *cmdenv.Env, joined cluster.JoinResult) error {
 	}
 	// A node that has lost only its store has still left its logs.
 	if holdsNode(in.DataDir) || fileExists(filepath.Join(in.DataDir, lastGoodConfigFile)) {
-		path, err := cluster.SetNodeAside(in.DataDir, unfinishedFile, lastGoodConfigFile, backupMarkerFile)
+		var path string
+		err := in.inDataDir(func() (err error) {
+			path, err = cluster.SetNodeAside(in.DataDir, joinedFile, restoreFile, lastGoodConfigFile, backupMarkerFile)
+			return err
+		})
 		if err != nil {
 			return err
 		}
 		fmt.Fprintf(env.Stdout, "The old data, audit log and key access log are in %s.\n", path)
 	}
-	return in.writeFiles(env, joined.CA, joined.KEK)
+	if err := asNodeUser(in.Config, func() error { return in.writeFiles(env, joined.CA, joined.KEK) }); err != nil {
+		return err
+	}
+	return in.setMarker(joinedFile, true)
 }

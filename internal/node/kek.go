@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 
 	"authd/internal/cmdenv"
 	"authd/keys"
@@ -32,15 +33,19 @@ func (c *AddKEKCmd) Run(env *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	version, err := keys.AddKEKVersion(c.File)
-	if err != nil {
-		return err
-	}
-	uid, gid := ownerOf(info)
-	if os.Geteuid() == 0 {
-		if err := os.Chown(c.File, uid, gid); err != nil {
+	var version uint16
+	err = asOwner([]string{filepath.Dir(c.File)}, func() error {
+		if version, err = keys.AddKEKVersion(c.File); err != nil || os.Geteuid() != 0 {
+			return err
+		}
+		uid, gid := ownerOf(info)
+		if err := os.Lchown(c.File, uid, gid); err != nil {
 			return fmt.Errorf("the new key was added, but the node cannot read the file: %w", err)
 		}
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 	_, err = fmt.Fprintf(env.Stdout, "Updated %s with KEK version %d. Copy the file to every node, and then run: authd kek rotate --target-version %d\n", c.File, version, version)
 	return err

@@ -26,7 +26,7 @@ func lockDataDir(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create data directory: %w", err)
 	}
-	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 	if errors.Is(err, unix.EROFS) {
 		return nil, fmt.Errorf("the file system of data_dir %s is read-only, so the node cannot start. "+
 			"Linux remounts a disk read-only after errors: check dmesg. Remount it read-write, or replace the disk (see docs/how-to/runbook.md)", dir)

@@ -60,12 +60,16 @@ func (c *RecoverCmd) Run(env *cmdenv.Env) error {
 }
 
 // withRecovery locks the data directory of a stopped node, prints what a recovery from it would
-// keep, and calls finish.
-func withRecovery(env *cmdenv.Env, configPath string, finish func(*nodeConfig, *cluster.Recovery) error) (err error) {
+// keep, and calls finish as the node's user.
+func withRecovery(env *cmdenv.Env, configPath string, finish func(*nodeConfig, *cluster.Recovery) error) error {
 	config, err := LoadConfig(configPath)
 	if err != nil {
 		return err
 	}
+	return asNodeUser(configPath, func() error { return runRecovery(env, config, finish) }, config.DataDir)
+}
+
+func runRecovery(env *cmdenv.Env, config *nodeConfig, finish func(*nodeConfig, *cluster.Recovery) error) error {
 	if err := cluster.CheckDataDir(config.DataDir); err != nil {
 		return err
 	}
@@ -74,7 +78,6 @@ func withRecovery(env *cmdenv.Env, configPath string, finish func(*nodeConfig, *
 		return err
 	}
 	defer lock.Close()
-	defer func() { err = errors.Join(err, chownTreeToDirOwner(config.DataDir)) }()
 	logger, err := config.Log.newLogger(env.Stderr)
 	if err != nil {
 		return err

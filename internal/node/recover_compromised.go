@@ -87,7 +87,10 @@ The stolen DKIM keys still work. Start %s, and continue with "A node was comprom
 // it also returns the lines of a KEK file for all versions, and for the new one.
 func (c *RecoverCompromisedCmd) loadKEKs(ctx context.Context, config *nodeConfig) (keks keys.KEKStore, allLines, newLine []byte, err error) {
 	if c.KEKCommand != "" {
-		keks, err = runKEKCommandFlag(ctx, c.KEKCommand)
+		err = asRoot(func() error {
+			keks, err = runKEKCommandFlag(ctx, c.KEKCommand)
+			return err
+		})
 		return keks, nil, nil, err
 	}
 	if config.Keys.KEKFile == "" {
@@ -112,14 +115,16 @@ func (c *RecoverCompromisedCmd) commit(env *cmdenv.Env, config *nodeConfig, r *c
 		if c.KEKCommand != "" {
 			return nil
 		}
-		return replaceFile(config.Keys.KEKFile, lines, 0o600)
+		path := config.Keys.KEKFile
+		return asNodeUser(c.Config, func() error { return replaceFile(path, lines, 0o600) }, filepath.Dir(path))
 	}
 	backupKey, err := age.GenerateX25519Identity()
 	if err != nil {
 		return err
 	}
 	text := recoveryFile{ca, backupKey, allLines}.encode()
-	if err := renewSecretFile(env, "recovery file", c.RecoveryFile, text); err != nil {
+	err = asRoot(func() error { return renewSecretFile(env, "recovery file", c.RecoveryFile, text) })
+	if err != nil {
 		return err
 	}
 	if err := writeKEKFile(allLines); err != nil {
@@ -130,12 +135,12 @@ func (c *RecoverCompromisedCmd) commit(env *cmdenv.Env, config *nodeConfig, r *c
 		return err
 	}
 	fmt.Fprintf(env.Stdout, "The old data is in %s.\nEncrypt new backups to %s.\n", setAside, backupKey.Recipient())
-	dir := filepath.Dir(c.Config)
+	backupEnv := filepath.Join(filepath.Dir(c.Config), "backup.env")
 	return errors.Join(
 		writeKEKFile(newLine), // the thief can forge backups under the old versions
-		config.writeCA(c.Config, ca),
+		asNodeUser(c.Config, func() error { return config.writeCA(c.Config, ca) }),
 		replaceFile(filepath.Join(config.DataDir, cluster.CAFileName), cluster.EncodeCA(ca), 0o600),
-		setBackupRecipient(filepath.Join(dir, "backup.env"), backupKey.Recipient().String()),
+		asNodeUser(c.Config, func() error { return setBackupRecipient(backupEnv, backupKey.Recipient().String()) }),
 	)
 }
 

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
@@ -213,6 +214,10 @@ func (p *process) start(ctx context.Context) error {
 	p.awaitKEKCommand(ctx)
 	if p.node, err = p.openNode(keks, source); err != nil {
 		return err // already names the node and the operation
+	}
+	// The node has a store now, and must not start again if it loses that.
+	if err := os.RemoveAll(filepath.Join(p.config.DataDir, joinedFile)); err != nil {
+		return err
 	}
 	protectKEKsInUse(keks, p.node.State)
 	p.webhooks, p.zoneTransferSource = p.newWebhooks(), newZoneTransferSource(p.node, p.logger)

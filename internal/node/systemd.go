@@ -40,7 +40,8 @@ func (in *Installer) StartService(ctx context.Context) error {
 // EnableBackups enables the nightly backups on this machine, and saves the first one.
 func (in *Installer) EnableBackups(ctx context.Context, admin *api.Client) error {
 	token := api.AddTokenRequest{Scope: "backup", Note: "nightly backup on the first node"}
-	if err := in.ensureToken(ctx, admin, in.path("backup.token"), token); err != nil {
+	err := asNodeUser(in.Config, func() error { return in.ensureToken(ctx, admin, in.path("backup.token"), token) })
+	if err != nil {
 		return err
 	}
 	if err := systemctl(ctx, "authd-dns-backup.timer", "enable --now"); err != nil {

@@ -1,0 +1,73 @@
+package node
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"authd/cluster"
+	"authd/internal/cmdenv"
+)
+
+func TestFailedInitCanBeRepeated(t *testing.T) {
+	for _, name := range []string{"kek", "authd.toml", "ca.pem", "authority.pem", "data/installing"} {
+		dir := t.TempDir()
+		recovery := filepath.Join(dir, "recovery.key")
+		obstacle := filepath.Join(dir, name+".new")
+		if err := os.MkdirAll(obstacle+"/x", 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := initNode(t, dir, recovery, ""); err == nil || holdsNode(dir+"/data") {
+			t.Errorf("Init that cannot write %s = %v, want an error and no data", name, err)
+		}
+		err := errors.Join(os.RemoveAll(obstacle), initNode(t, dir, recovery, ""))
+		if err != nil || !cluster.HasData(dir+"/data") {
+			t.Errorf("Init after a failure to write %s = %v, want a new cluster", name, err)
+		}
+	}
+}
+
+// The node's user can point links, and the paths in the configuration, at root's files.
+func TestRootDoesNotLendItsRightsToNode(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("only root can act as another user")
+	}
+	const user, secret = 4321, "only for root"
+	for _, name := range []string{"", "data/lock", "data/set-aside", "backup.env", "authd.toml"} {
+		dir, private := t.TempDir(), t.TempDir()
+		victim, config := private+"/victim", dir+"/authd.toml"
+		recovery := t.TempDir() + "/recovery.key"
+		err := errors.Join(
+			os.Chmod(filepath.Dir(dir), 0o711), os.Chown(dir, user, user),
+			os.Chmod(private, 0o700), os.WriteFile(victim, []byte(secret), 0o600),
+			initNode(t, dir, recovery, ""),
+		)
+		if err != nil {
+			t.Fatal(err)
+		}
+		switch path := filepath.Join(dir, name); name {
+		case "":
+		case "authd.toml":
+			text, _ := os.ReadFile(path)
+			err = os.WriteFile(path, []byte(strings.Replace(string(text), "authority.pem", victim, 1)), 0o644)
+		case "data/set-aside":
+			err = os.Symlink(private, path)
+		default:
+			err = errors.Join(os.Remove(path), os.Symlink(victim, path))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := RecoverCompromisedCmd{Config: config, RecoveryFile: recovery, Yes: true}
+		err = c.Run(&cmdenv.Env{Ctx: t.Context(), Stdout: t.Output(), Stderr: t.Output()})
+		if wantErr := name != ""; (err != nil) != wantErr {
+			t.Errorf("recovery with a trap in %q = %v, want an error: %t", name, err, wantErr)
+		}
+		text, _ := os.ReadFile(victim)
+		if files, _ := os.ReadDir(private); string(text) != secret || len(files) != 1 {
+			t.Errorf("after a trap in %q, root has %v and the text %q, want no change", name, files, text)
+		}
+	}
+}
