@@ -89,7 +89,7 @@ func (env *installGuideEnv) runInstallSteps() {
 	env.registerDelegations(zoneShowOutput)
 	env.runNextCodeBlock("dig +short ns1", "the delegation in parent zone test is correct", "the delegation in parent zone example is correct", "192.0.2.11", "192.0.2.12", "192.0.2.13")
 	env.runNextCodeBlock("authd init", "Delegation of p-dns.test confirmed")
-	env.runNextCodeBlock("authd add", "Ask the customer to add these DNS records")
+	env.runNextCodeBlock("authd add", "ask the customer to add these DNS records")
 	second, err := env.runOperatorShell("authd add --mode cname --tenant acme " + extraCNAMEDomain)
 	if err != nil {
 		env.Fatalf("authd add: %v\n%s", err, second)
