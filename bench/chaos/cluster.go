@@ -49,10 +49,9 @@ type testCluster struct {
 }
 
 // startCluster sets up a cluster as an operator would, and starts it. The HTTP clients validate
-// certificates against now, or against the system clock if now is nil. The variables in env are
-// added to the nodes' environment.
-func startCluster(ctx context.Context, dir, binary string, size int, plainDirs bool, now func() time.Time, env ...string) (*testCluster, error) {
-	tc := &testCluster{dir: dir, binary: binary, extraNodeEnv: env, nodes: make([]*node, size)}
+// certificates against now, or against the system clock if now is nil.
+func startCluster(ctx context.Context, dir, binary string, size int, plainDirs bool, now func() time.Time) (*testCluster, error) {
+	tc := &testCluster{dir: dir, binary: binary, nodes: make([]*node, size)}
 	var err error
 	roots := x509.NewCertPool()
 	for i := range tc.nodes {

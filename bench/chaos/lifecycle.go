@@ -276,7 +276,7 @@ func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecyc
 		return nil, err
 	}
 	l := &lifecycleTest{
-		clock: newScaledClock(o.clockScale), out: out, upcomingChecks: newCheckQueue(), watchedByID: map[string]*watchedDomain{},
+		clock: newScaledClock(1), out: out, upcomingChecks: newCheckQueue(), watchedByID: map[string]*watchedDomain{},
 		random: rand.New(rand.NewPCG(o.seed, 3)), statsByTransition: map[string]*transitionStats{}, skippedChecksByReason: map[string]int{}, faultCounts: map[string]int{},
 		operatorRequestCounts: map[string]int{}, histories: map[string]*domainHistory{},
 		exceptionCounts: map[string]int{}, numDomains: o.numDomains, targetRotationsReached: make(chan struct{}),
@@ -288,7 +288,17 @@ func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecyc
 	if l.customerDNS, err = startFakeDNS(l.clock); err != nil {
 		return l, fmt.Errorf("start customer DNS: %w", err)
 	}
-	tc, err := startCluster(ctx, dir, o.binary, numNodes, true, l.clock.now, l.clock.envVar(), "AUTHD_LAB_PRIMES="+primes)
-	l.cluster = tc
-	return l, err
+	// The nodes join in real time, because a join token would expire at once.
+	if l.cluster, err = startCluster(ctx, dir, o.binary, numNodes, true, l.clock.now); err != nil {
+		return l, err
+	}
+	if err := forEach(l.cluster.nodes, (*node).stop); err != nil {
+		return l, err
+	}
+	*l.clock = *newScaledClock(o.clockScale)
+	l.cluster.extraNodeEnv = []string{l.clock.envVar(), "AUTHD_LAB_PRIMES=" + primes}
+	if err := forEach(l.cluster.nodes, (*node).start); err != nil {
+		return l, err
+	}
+	return l, l.cluster.waitHealthy(ctx, startTimeout)
 }
