@@ -58,6 +58,7 @@ func (t *tables) healthEnv(d *Domain, now int64) *health.Env {
 		Deleting:        d.State == DomainDeleting,
 		Suspended:       t.isDomainTenantSuspended(d),
 		NeverChecked:    !t.settings().RequiresVerification(d),
+		Keyless:         !d.hasKeys(),
 		Items:           t.healthItems(d),
 		Scope:           d.SigningScopeLabelCount,
 		LeakCachedUntil: d.LeakCachedUntil,

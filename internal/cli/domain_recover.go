@@ -119,6 +119,9 @@ func (r *domainRecoverResult) printTable(w io.Writer) {
 		verb = "can be recovered"
 	}
 	fmt.Fprintf(w, "%s %s, %d already present\n", pluralize(r.NumRecovered, "domain"), verb, r.NumAlreadyExisting)
+	if r.NumRecovered > 0 && !r.DryRun {
+		fmt.Fprintln(w, "New keys start to sign in about an hour, when receivers' caches have dropped the old ones.")
+	}
 	if len(r.NotRecovered) == 0 {
 		return
 	}

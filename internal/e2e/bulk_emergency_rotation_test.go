@@ -156,7 +156,7 @@ func (c *cluster) importDomains(n int, mode string) (domainIDs []string) {
 // serve. After that, the leader makes no changes of its own for days.
 func (c *cluster) waitForStandbyKeys(domains int) {
 	c.Helper()
-	c.eventually(max(bulkRotationSettleTimeout, time.Duration(domains)*20*time.Millisecond), "all standby keys to be confirmed", func() error {
+	c.eventually(max(bulkRotationSettleTimeout, time.Duration(domains)*time.Second/10), "all standby keys to be confirmed", func() error {
 		// Poll slowly, because reading a snapshot costs more than confirming the keys.
 		time.Sleep(time.Duration(domains) * 100 * time.Microsecond)
 		st := c.decodeSnapshot(c.fetchSnapshot())

@@ -23,16 +23,20 @@ import (
 func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	count := 30
 	impostors := 4
-	tags := ""
+	fakeKeys := false
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_RECOVER")); err == nil {
-		count, impostors, tags = n, 20, "lab" // lab keys are cheap, but cannot sign
+		count, impostors, fakeKeys = n, 20, true // they are cheap, but cannot sign
 	}
 	requireDKIMPy(t)
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	w := startInternetEnv(l.startAuthdDev(l.buildAuthd(tags)))
+	if !fakeKeys {
+		l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 16)))
+	}
+	l.Setenv("AUTHD_LAB_CLOCK", l.writeFile("clock", "0"))
+	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")))
 	verificationOn := map[string]any{"verification_disabled": false}
 	w.mustRequest(1, "PATCH", "/v1/cluster/settings", verificationOn, nil)
 	var list strings.Builder
@@ -94,9 +98,11 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 		t.Errorf("domain recover printed:\n%s\nwant %d lines about another domain's ID, and one about the pasted key", out, impostors+1)
 	}
 	l.Logf("%d domains were recovered after %s", count, time.Since(start))
+	w.waitForStandbyKeys(count)
+	w.skipTime(standbyReadyDelay) // receivers may have cached the lost keys
 	w.waitAllDomainsRecovered(ids)
 	l.Logf("all were verified, and had a new key, after %s", time.Since(start))
-	if tags != "" {
+	if fakeKeys {
 		return
 	}
 	for _, domain := range []string{"send.customer0.test", "customer1.test"} {
@@ -142,7 +148,7 @@ func (w *internetEnv) startManyCustomerZones(records map[string]string) {
 // test if a domain's ID differs from the one in ids.
 func (w *internetEnv) waitAllDomainsRecovered(ids map[string]string) {
 	w.Helper()
-	w.eventually(time.Hour, "all domains verified", func() error {
+	w.eventually(bulkRotationSettleTimeout, "all domains verified", func() error {
 		verified := 0
 		for _, raw := range w.listItems(1, "/v1/domains") {
 			var d domainResponse

@@ -13,6 +13,7 @@ type Env struct {
 
 	Verified, Deleting, Suspended bool
 	NeverChecked                  bool // verification is disabled, so new subjects count as good
+	Keyless                       bool // no slot has a key
 
 	Items []Item
 	Scope uint8 // the number of labels in the signing scope, or 0 if it is unknown

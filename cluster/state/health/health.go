@@ -228,7 +228,9 @@ func (f *fact) after(found Finding, c *Check, hasMailToLose bool, now int64) fac
 // awaitCaches sets the times at which resolvers will have dropped the answers that f improves on.
 func (f *fact) awaitCaches(old *fact, item Item, c *Check, env *Env) {
 	var ttl int64
-	if item.Queried {
+	// A key that is published after this check waits as long as assumedTTL by itself.
+	isCoveredByKey := env.Keyless && old.Result == unchecked && f.Subject.LeadsToKey()
+	if item.Queried && !isCoveredByKey {
 		ttl = int64(old.TTL)
 	}
 	if f.Subject.LeadsToKey() && old.Result != Good {
