@@ -67,7 +67,7 @@ const SuspendedDetailPrefix = CodeNoSigningDomain + ": " + CodeTenantSuspended
 const (
 	CodeMalformed             = "malformed_request"      // 400: invalid JSON or HTTP
 	CodeUnauthorized          = "unauthorized"           // 401
-	CodeTokenRevoked          = "token_revoked"          // 401, 403: a signer token was revoked; delete its keys
+	CodeTokenRevoked          = "token_revoked"          // 401, 403: revoked or expired signer token; delete its keys
 	CodeSetupLinkExpired      = "setup_link_expired"     // 401: the setup link has expired
 	CodeForbidden             = "forbidden"              // 403
 	CodeTenantSuspended       = "tenant_suspended"       // 403, 409: the tenant is suspended, so its customers cannot set up domains

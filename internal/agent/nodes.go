@@ -138,7 +138,7 @@ func leaseStart(l api.Lease, receivedAt time.Time) time.Time {
 // isStale reports whether a reply is so old that its node is probably cut off from the others.
 func isStale(l api.Lease) bool { return time.Duration(l.AgeSeconds)*time.Second > revalidateAge }
 
-var errTokenRevoked = errors.New("the agent's token was revoked, so mail is deferred: " +
+var errTokenRevoked = errors.New("the agent's token was revoked or has expired, so mail is deferred: " +
 	"put a new token in token_file, and restart the agent")
 
 // isRejected reports whether err is a definite rejection by a working node: an API error with a

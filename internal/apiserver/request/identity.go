@@ -110,7 +110,7 @@ const maxTokenLen = 256
 
 // Authenticate returns the identity for the token in r, or an error with status 401. The error is
 // the same for tokens that are unknown, expired, or used from a forbidden address. Only a signer
-// learns that its token was revoked. A node that has no state yet returns status 503 instead.
+// learns that its token was revoked or has expired. A node without state returns status 503.
 //
 // Looking the token up by its hash is safe from timing attacks, because the token has 256 random
 // bits.
@@ -141,8 +141,11 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	if BearerToken(r) == "" {
 		return Identity{}, unauthorizedError("missing access token: send the header Authorization: Bearer authd_…, or for /v1/setup, the secret of a setup link")
 	}
-	if !ok && st.Accounts().IsRevokedSigner(hash) {
-		p := unauthorizedError("the token was revoked: delete its keys, and ask the operator for a new one")
+	// A signer believes a single node, so the log decides on its expiry, not this node's clock.
+	// No key changes without a log entry.
+	isExpiredSigner := token.Scope == accounts.ScopeSigner && token.ExpiresAt != 0 && token.ExpiresAt <= st.Time()
+	if isExpiredSigner || !ok && st.Accounts().IsRevokedSigner(hash) {
+		p := unauthorizedError("the token was revoked or has expired: delete its keys, and get a new one")
 		p.Code = api.CodeTokenRevoked
 		return Identity{}, p
 	}

@@ -99,6 +99,29 @@ func TestOnlySignersLearnOfRevocation(t *testing.T) {
 	}
 }
 
+// A signer that kept its keys would miss emergencies. One node's clock must not stop mail, though.
+func TestSignerLearnsOfExpiryFromTheLog(t *testing.T) {
+	env := newTestEnv(t)
+	expiry := env.ClusterTime + 600
+	env.TokensByScope["signer"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, ExpiresAt: expiry})
+	env.TokensByScope["app"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeApp, ExpiresAt: expiry})
+	check := func(scope string, want bool) {
+		t.Helper()
+		for _, path := range []string{keysPath, "/v1/dkim/changes"} {
+			resp := env.DoAs(scope, "GET", path, "")
+			if resp.Code == http.StatusOK || strings.Contains(resp.Body.String(), api.CodeTokenRevoked) != want {
+				t.Errorf("GET %s with an expired %s token = %s, want token_revoked: %t", path, scope, resp.Body, want)
+			}
+		}
+	}
+	env.SetTime(time.Unix(expiry, 0))
+	check("signer", false)
+	env.ClusterTime = expiry
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	check("signer", true)
+	check("app", false)
+}
+
 func TestTrackedSignerHoldsWatermark(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
