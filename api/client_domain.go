@@ -73,7 +73,7 @@ func (c *Client) UpdateDomain(ctx context.Context, domain string, p DomainPatch,
 }
 
 // DeleteDomain schedules a domain for deletion. The domain stops signing immediately and can be
-// restored for 16 days.
+// restored for at least 16 days.
 func (c *Client) DeleteDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
 	return doWrite[Domain](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
 }

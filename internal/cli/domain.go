@@ -25,8 +25,8 @@ type domainCmd struct {
 	Rotate   domainRotateCmd   `cmd:"" help:"Switch a domain to its next DKIM key."`
 	Transfer domainTransferCmd `cmd:"" help:"Give a domain to another tenant."`
 	Import   domainImportCmd   `cmd:"" help:"Import domains from a CSV file."`
-	Delete   domainDeleteCmd   `cmd:"" help:"Delete a domain. It can be restored for 16 days."`
-	Restore  domainRestoreCmd  `cmd:"" help:"Restore a domain that was removed less than 16 days ago."`
+	Delete   domainDeleteCmd   `cmd:"" help:"Delete a domain. It can be restored for at least 16 days."`
+	Restore  domainRestoreCmd  `cmd:"" help:"Restore a domain that is scheduled for deletion."`
 	Recover  domainRecoverCmd  `cmd:"" help:"Rebuild domains from customers' DNS after all backups are lost."`
 }
 

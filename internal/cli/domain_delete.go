@@ -3,6 +3,7 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -13,15 +14,15 @@ import (
 type domainDeleteCmd struct {
 	Domains      []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
 	Tenant       string   `help:"Remove all domains of this tenant."`
-	Now          bool     `help:"Remove the domains immediately and permanently, instead of after 16 days. Requires the admin scope and --reason."`
+	Now          bool     `help:"Remove the domains immediately and permanently. Requires the admin scope and --reason."`
 	Reason       string   `help:"Reason to record in the audit log."`
 	ConfirmCount int      `placeholder:"N" help:"Confirm in advance that N domains will be removed."`
 }
 
 func (domainDeleteCmd) Help() string {
 	return `Signing stops immediately. The domain's keys, SPF record and mail hosts remain in DNS until mail in
-transit has been delivered. You can restore the domain for 16 days with "authd domain restore".
-After that, its names are never reused.
+transit has been delivered. You can restore the domain for at least 16 days with
+"authd domain restore". After that, its names are never reused.
 
 Before it removes several domains, the command shows their number and asks for confirmation.
 Confirmation is also required if a token removes more than 100 domains individually within an hour.
@@ -129,9 +130,11 @@ type domainRestoreCmd struct {
 }
 
 func (domainRestoreCmd) Help() string {
-	return `A restored domain keeps its names and keys, so the customer's records work immediately. With
---tenant, --actor or --within, the command restores every removed domain that matches all the given
-flags.
+	return `A restored domain keeps its names, so the customer's records need no change. Its mail waits until
+authd has checked them again, which "authd domain verify" does at once.
+
+With --tenant, --actor or --within, the command restores every removed domain that matches all the
+given flags.
 
     authd domain restore send.customer.example
     authd domain restore --actor 4be0643f1d98573b --within 2h
@@ -159,6 +162,10 @@ func (c *domainRestoreCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
+		const format = "%s restored. Its mail waits for a DNS check. To check now, run: authd domain verify %[1]s"
+		if !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive }) {
+			return s.printLineOrJSON(d, format, d.Name)
+		}
 		return s.printLineOrJSON(d, "%s restored", d.Name)
 	}
 	ids := c.Domains
@@ -184,7 +191,7 @@ func (c *domainRestoreCmd) Run(s *session) error {
 	if failed > 0 {
 		return fmt.Errorf("%s restored, %d failed: run the same command again to retry", pluralize(len(ids)-failed, "domain"), failed)
 	}
-	return s.printLineOrJSON(nil, "%s restored", pluralize(len(ids), "domain"))
+	return s.printLineOrJSON(nil, "%s restored. Mail resumes after a DNS check.", pluralize(len(ids), "domain"))
 }
 
 // findDeletingDomains returns the IDs of the domains that are scheduled for deletion and match the

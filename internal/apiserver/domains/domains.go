@@ -46,7 +46,9 @@ func (h *API) registerDomains(routes *request.Routes) {
 	const getSummary = "Get a domain, including its problems, keys and required DNS records"
 	request.Register(routes, customerOp("get-domain", http.MethodGet, "/v1/domains/{domain}", getSummary),
 		request.AccessRead|request.AccessApp, h.showDomain)
-	request.Register(routes, customerOp("delete-domain", http.MethodDelete, "/v1/domains/{domain}", "Delete a domain: signing stops immediately, and the domain is deleted after 16 days"), request.AccessApp|request.SupportsPreconditions, h.deleteDomain)
+	const deleteSummary = "Delete a domain: signing stops now, and the domain is deleted after at least 16 days"
+	request.Register(routes, customerOp("delete-domain", http.MethodDelete, "/v1/domains/{domain}", deleteSummary),
+		request.AccessApp|request.SupportsPreconditions, h.deleteDomain)
 	const updateSummary = "Update a domain's pool, policy, or the parent names that it signs for"
 	request.Register(routes, op("update-domain", http.MethodPatch, "/v1/domains/{domain}", updateSummary),
 		request.AccessApp|request.SupportsPreconditions, h.patchDomain)
@@ -179,7 +181,7 @@ func (h *API) deleteDomain(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
-	Now          bool `query:"now" doc:"Delete the domain immediately instead of after 16 days. Requires the admin scope and a reason."`
+	Now          bool `query:"now" doc:"Delete the domain immediately and permanently. Requires the admin scope and a reason."`
 	ConfirmCount int  `query:"confirm_count" minimum:"0" maximum:"50000000" doc:"Total number of domains that you intend to delete in this series of requests. Required to delete more than 100 within an hour; without it, the request fails with the code confirmation_required."`
 }) (*deleteDomainResponse, error) {
 	req := request.FromContext(ctx)
