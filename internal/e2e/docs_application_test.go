@@ -140,7 +140,7 @@ func (c *scriptedCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		w.Header().Set("Cache-Control", "public, max-age=20, stale-if-error=86400")
 		w.Header().Set("Age", age)
-		fmt.Fprintf(w, `{"action": %q}`, kind)
+		fmt.Fprintf(w, `{"action": %q, "fallback_address": null}`, kind)
 	}
 }
 

@@ -54,6 +54,10 @@ func TestVendorGuide(t *testing.T) {
 	// authd looks up a pool's includes. Only the simulated DNS provider is asked about .example.
 	local := strings.NewReplacer(".com", ".example", ".org", ".example", ".net", ".example", "MIGf…", key)
 	setup, revocation, _ := strings.Cut(local.Replace(string(page)), "To revoke")
+	const addSPF = "curl -sSf -d type=TXT -d name=%s -d domain=%s -d 'value=v=spf1 -all' http://127.0.0.1:8310/add"
+	for vendor, name := range map[string]string{"amazonses": "", "mailgun": "", "mtasv": "spf"} {
+		s.mustRun(fmt.Sprintf(addSPF, name, vendor+".example"))
+	}
 	run(setup)
 	s.mustRun("curl -sSf -d domain=shop.example http://127.0.0.1:8310/all")
 	s.waitUntil("authd has found the delegation, and serves the zone", func() bool {

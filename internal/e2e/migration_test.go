@@ -83,6 +83,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	checkVerifies("after the switch", message)
 
 	w.verifyDomain(w.getDomain(1, cnameDomain).ID, api.DomainVerified)
+	w.restartWithClockOffset(2 * time.Hour) // s2 gets a key once caches have dropped the old server's answer
 	w.eventually(labSettleTimeout, "a standby that all nodes serve", func() error {
 		out, err := w.runCLI(2, "domain", "rotate", cnameDomain)
 		if err != nil || !strings.Contains(out, "caches expire") || !strings.Contains(out, "standby") {
@@ -90,7 +91,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 		}
 		return nil
 	})
-	w.restartWithClockOffset(3 * time.Hour)
+	w.restartWithClockOffset(5 * time.Hour)
 	w.eventually(labSettleTimeout, "the rotation", func() error {
 		if w.getDomain(3, cnameDomain).Keys[1].Stage != api.KeyActive {
 			return errors.New("s2 is not active yet")
