@@ -13,6 +13,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
+
+	"authd/api"
 )
 
 // A secretFragment is a piece of a private key in one of the encodings in which it might leak.
@@ -102,7 +105,7 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	if l == nil {
 		return
 	}
-	c := l.startAuthdDev(l.buildAuthd(""))
+	c := l.startAuthdDev(l.buildAuthd("lab"))
 	c.createPoolsAndTenant("default")
 	c.mustRequest(1, "PATCH", "/v1/pools/other?wait=propagated", map[string]any{
 		"spf": []string{"ip4:198.51.100.0/24"}, "spf_all": "~all",
@@ -127,8 +130,18 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 		collect(domain)
 	}
 	// The leader generates the keys that delegated domains get for another algorithm.
-	for pool, domain := range map[string]string{"default": "send0.customer.test", "other": "send2.customer.test"} {
+	delegated := map[string]string{"default": "send0.customer.test", "other": "send2.customer.test"}
+	for pool, domain := range delegated {
 		c.mustRequest(1, "PATCH", "/v1/pools/"+pool, map[string]any{"algorithms": []string{"rsa", "ed25519"}}, nil)
+		c.eventually(labSettleTimeout, "two standby keys of "+domain, func() error {
+			if n := len(c.keysInStage(1, domain, api.KeyStandby)); n != 2 {
+				return fmt.Errorf("got %d", n)
+			}
+			return nil
+		})
+	}
+	c.restartWithClockOffset(2 * time.Hour) // the new keys wait for DNS caches
+	for _, domain := range delegated {
 		c.eventually(labSettleTimeout, "two signing keys of "+domain, func() error {
 			if n := len(c.fetchSigningKeys(1, domain)); n != 2 {
 				return fmt.Errorf("got %d", n)
