@@ -1,6 +1,9 @@
 package keys
 
-import "sort"
+import (
+	"cmp"
+	"sort"
+)
 
 // A Time is a reading of the key clock, in seconds. The key clock is cluster
 // time minus all its jumps, so it may stop, but never outruns real time.
@@ -31,8 +34,8 @@ type Slot struct {
 	Since    Time // when the stage began; 0 for a key that is active again
 	Leaked   bool // outlasts the key, because a pasted copy may do so too
 
-	// FirstSigned is when signers first got the key, or 0. It outlasts the key too. No rule reads
-	// it: it tells an emergency whether a thief can have the key.
+	// FirstSigned is when signers may first have got the key, or 0. It outlasts the key too. No rule
+	// reads it: it tells an emergency whether a thief can have the key.
 	FirstSigned Time
 }
 
@@ -253,17 +256,17 @@ func (r *Ring) Apply(step Step, fresh Key, now Time) {
 		if s.Stage == Retired {
 			since = 0 // it was replaced for a reason, so it is due again
 		} else {
-			s.FirstSigned = now
+			s.FirstSigned = cmp.Or(s.FirstSigned, now)
 		}
 		r.Used = true
 	}
 	s.Stage, s.Since = step.To, since
 }
 
-// Leak marks the keys that signers have had or, if all is set, every key.
+// Leak marks the keys that signers may have had or, if all is set, every key.
 func (r *Ring) Leak(all bool) {
 	for i := range r.Slots {
-		if s := &r.Slots[i]; all || s.Stage != Standby {
+		if s := &r.Slots[i]; all || s.Stage != Standby || s.FirstSigned != 0 {
 			s.Leaked = true
 		}
 	}
@@ -274,7 +277,11 @@ func (r *Ring) Leak(all bool) {
 // caller must keep that instead.
 func (r *Ring) Recover(now Time) {
 	for i := range r.Slots {
-		if s := &r.Slots[i]; s.Stage != Active {
+		s := &r.Slots[i]
+		if s.Stage == Standby {
+			s.FirstSigned = cmp.Or(s.FirstSigned, s.Since)
+		}
+		if s.Stage != Active {
 			s.Since = now
 		}
 	}

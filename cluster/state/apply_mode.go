@@ -41,7 +41,7 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	}
 	for _, a := range w.rotationPolicy(old).Algorithms {
 		if r := old.ring(a); r != nil {
-			if s := r.Slots[0]; s.Stage == keys.Standby && !s.Leaked && !s.Key.IsLost() {
+			if s := r.Slots[0]; s.Stage == keys.Standby && s.FirstSigned == 0 && !s.Leaked && !s.Key.IsLost() {
 				add.Keys = append(add.Keys, s.Key)
 			}
 		}

@@ -310,3 +310,18 @@ func TestRebuildContinuesEmergency(t *testing.T) {
 		t.Error("the leaked standby is still served")
 	}
 }
+
+// The standby of a backup may have signed since.
+func TestRecoveredStandbyCountsAsSigned(t *testing.T) {
+	id := testID(1)
+	for _, c := range []Command{TransferDomain{id, "zeta"}, StartRotation{testID(99), emergencyFor(id, LeakSigned)}} {
+		f := newFixtureWithDomains(t, 1)
+		standby := f.domain(id).Rings[0].Slots[1]
+		f.st = mustRestore(t, f.st, Empty(), Empty())
+		f.mustApply(c)
+		f.runFor(3 * hour)
+		if f.servesText(id, standby.Key.Payload) {
+			t.Errorf("%T: the backup's standby is still served", c)
+		}
+	}
+}
