@@ -30,6 +30,9 @@ func (t *tables) markLeaked(r *Rotation, d *Domain) (found bool) {
 // hasLeaked reports whether the emergency r covers s, a slot of d. The keys may have moved between
 // the start of r and its visit.
 func (t *tables) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
+	if former := d.formerPool(r.Scope.Pool); former.ID != "" && former.ID != d.Pool && former.Until < r.StartedAt {
+		return s.FirstSigned != 0 && s.FirstSigned <= former.KeyTime
+	}
 	switch r.Leak {
 	case LeakOne:
 		return s.Selector == r.Selector

@@ -110,8 +110,17 @@ func (s *RotationScope) contains(d *Domain) bool {
 }
 
 func (s *RotationSpec) selects(d *Domain) bool {
-	return s.Scope.contains(d) && (s.Token == nil || s.Token.mayHaveGrantsIn(d))
+	if s.Scope.contains(d) {
+		return s.Token == nil || s.Token.mayHaveGrantsIn(d)
+	}
+	return s.coversFormerDomains() && slices.ContainsFunc(d.Grants(), func(g SendAsGrant) bool {
+		return g.DKIMKey != nil && g.DKIMKey.FirstSigned <= d.formerPool(s.Scope.Pool).KeyTime
+	})
 }
+
+// coversFormerDomains reports whether s also selects the domains that have left its pool with a key
+// that signed there.
+func (s *RotationSpec) coversFormerDomains() bool { return s.IsEmergency() && s.Scope.Pool != "" }
 
 // mustVisit reports whether d belongs to r, and the cursor has yet to reach it.
 func (r *Rotation) mustVisit(d *Domain) bool {
@@ -119,9 +128,10 @@ func (r *Rotation) mustVisit(d *Domain) bool {
 	return r.Marking && compareIDs(d.ID, r.Cursor) >= 0 && !joinedLater && r.selects(d)
 }
 
-// scanScope iterates over the domains that may be in s, in order of ID and starting at from. It
-// yields a nil domain for each one that is not, so that the caller can limit its work.
-func (t *tables) scanScope(s *RotationScope, from ID) iter.Seq2[ID, *Domain] {
+// scanScope iterates over the domains that spec may select, in order of ID and starting at from. It
+// yields a nil domain for each other one, so that the caller can limit its work.
+func (t *tables) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
+	s := &spec.Scope
 	return func(yield func(ID, *Domain) bool) {
 		if len(s.Domains) > 0 {
 			start, _ := slices.BinarySearchFunc(s.Domains, from, compareIDs)
@@ -134,7 +144,7 @@ func (t *tables) scanScope(s *RotationScope, from ID) iter.Seq2[ID, *Domain] {
 		}
 		t.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool {
 			head := r.decodeBasicFields()
-			if !s.contains(&head) {
+			if !s.contains(&head) && !spec.coversFormerDomains() {
 				return yield(head.ID, nil)
 			}
 			return yield(head.ID, t.decodeDomain(r))
@@ -145,7 +155,7 @@ func (t *tables) scanScope(s *RotationScope, from ID) iter.Seq2[ID, *Domain] {
 // DomainsInScope iterates over the domains that a rotation would select if it started now.
 func (st State) DomainsInScope(s *RotationSpec) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		for _, d := range st.tables().scanScope(&s.Scope, ID{}) {
+		for _, d := range st.tables().scanScope(s, ID{}) {
 			if d != nil && s.selects(d) && !yield(d) {
 				return
 			}
@@ -164,7 +174,7 @@ func (st State) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
 	t := st.tables()
 	return func(yield func(*Domain) bool) {
 		if r.Marking {
-			for _, d := range t.scanScope(&r.Scope, from) {
+			for _, d := range t.scanScope(&r.RotationSpec, from) {
 				if d != nil && r.Awaits(d) && !yield(d) {
 					return
 				}
@@ -196,7 +206,7 @@ func (st State) RotationProgress(r *Rotation) Progress {
 	if !r.Marking {
 		return p
 	}
-	for _, d := range t.scanScope(&r.Scope, r.Cursor) {
+	for _, d := range t.scanScope(&r.RotationSpec, r.Cursor) {
 		if d != nil && r.mustVisit(d) {
 			p.Total++
 			p.Waiting++
@@ -502,7 +512,7 @@ func (w keyRules) visitBatch(r *Rotation) {
 	next.Marking = false
 	var batch []*Domain
 	scanned := 0
-	for id, d := range w.scanScope(&r.Scope, r.Cursor) {
+	for id, d := range w.scanScope(&r.RotationSpec, r.Cursor) {
 		if len(batch) == maxDomainsStoredPerSweep || scanned == maxDomainsScannedPerSweep {
 			next.Marking, next.Cursor = true, id
 			break

@@ -171,9 +171,11 @@ func TestOnlyEmergenciesWaitForCustomers(t *testing.T) {
 
 func TestRotationSelectsItsDomainsWhenItStarts(t *testing.T) {
 	for _, leak := range []Leak{LeakNone, LeakSigned, LeakAll} {
-		f := newFixtureWithDomains(t, 3)
+		f := newFixtureWithDomains(t, 2)
 		f.mustApply(platform.PutPool{ID: "other", Spec: testPoolSpec()})
-		f.mustApply(PatchDomain{ID: testID(3), Pool: new("other")})
+		outside := newAddDomain(testID(3), "outside.test", zone.ModeCNAME, "acme")
+		outside.Pool = "other"
+		f.mustApply(outside)
 		id := f.startRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, Leak: leak})
 		f.advanceClock(1)
 		f.mustApply(PatchDomain{ID: testID(1), Pool: new("other")})
@@ -206,6 +208,19 @@ func TestEmergencyMarksKeysAsOfItsStart(t *testing.T) {
 	f.mustApply(DeleteDomain{ID: id, Immediate: true})
 	if got := f.st.SummarizeExposures(f.now, 1).Until - f.now; got != 65*60 {
 		t.Errorf("the key of the purged domain verifies for %d s, want 65 minutes", got)
+	}
+}
+
+func TestPoolEmergencyCoversKeysThatSignedThere(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	want := []string{f.signingKey(testID(1)).Selector}
+	f.mustApply(platform.PutPool{ID: "other", Spec: testPoolSpec()})
+	f.mustApply(PatchDomain{ID: testID(1), Pool: new("other")})
+	f.runFor(day)
+	f.startRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, Leak: LeakAll})
+	f.mustApply(AdvanceRotations{})
+	if got := f.domain(testID(1)).leakedKeys().Selectors; !slices.Equal(got, want) {
+		t.Errorf("%v have leaked, want %v", got, want)
 	}
 }
 

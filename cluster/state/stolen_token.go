@@ -74,6 +74,16 @@ func (st State) CouldEverUseKey(t *accounts.AccessToken, d *Domain, s keys.Slot)
 	})
 }
 
+// formerPool returns the element of d.FormerPools with the given ID, or the zero value.
+func (d *Domain) formerPool(id string) FormerPool {
+	for _, p := range d.FormerPools {
+		if p.ID == id {
+			return p
+		}
+	}
+	return FormerPool{}
+}
+
 // addFormerPool records that the tokens of a pool could reach d until some time. The list has
 // at most one entry for each pool.
 func (d *Domain) addFormerPool(pool FormerPool) {
