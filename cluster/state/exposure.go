@@ -43,6 +43,45 @@ func (t *tables) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	return hadSigned && (r.Token == nil || State{t: t}.CouldEverUseKey(&r.Token.Token, d, *s))
 }
 
+// leakedImports returns the records of the imported keys of d that have leaked.
+func (d *Domain) leakedImports() (payloads []string) {
+	for s := range d.Slots() {
+		if s.Leaked && s.Key.Imported {
+			payloads = append(payloads, s.Key.Payload)
+		}
+	}
+	return payloads
+}
+
+// markOtherHolders extends an emergency to the domains that share one of its leaked keys. A key
+// that very many share is left to the operator, to whom the API names its holders.
+func (w *writer) markOtherHolders(rotation ID, payloads []string) {
+	r := w.rotation(rotation)
+	if !r.IsEmergency() {
+		return
+	}
+	for _, payload := range slices.Compact(payloads) {
+		holders := w.domainIDsWithKey(hashPublicKey(payload))
+		if len(holders) == maxDomainsScannedPerKey {
+			continue
+		}
+		for _, old := range w.findDomains(holders) {
+			d := old.clone()
+			s := d.slotWithKey(payload)
+			if s == nil || s.Leaked {
+				continue
+			}
+			s.Leaked = true
+			d.exposedSince = w.keyTime()
+			if !r.Awaits(d) {
+				w.editRotation(r.ID).Counts.Total++
+				d.requestRotation(r.ID, 0)
+			}
+			w.putDomain(old, d)
+		}
+	}
+}
+
 // leak calls [keys.Ring.Leak] for each ring of d.
 func (t *tables) leak(d *Domain, all bool) {
 	for i := range d.Rings {

@@ -188,6 +188,10 @@ func (w *writer) checkNewKey(d *Domain, k keys.Key) *apply.Rejection {
 	}
 	for _, holder := range w.findDomains(w.domainIDsWithKey(hashPublicKey(k.Payload))) {
 		s := holder.slotWithKey(k.Payload)
+		if s != nil && s.Leaked && k.Imported {
+			const format = "the key has been reported as leaked (domain %s): add the domain without it"
+			return domainConflict([]ID{holder.ID}, "keys", format, holder.ID)
+		}
 		if s != nil && holder.Tenant != d.Tenant && !(k.Imported && s.Key.Imported) {
 			const format = "the key is already used by another tenant (domain %s): import a different key"
 			return domainConflict([]ID{holder.ID}, "keys", format, holder.ID)

@@ -359,7 +359,9 @@ func (w keyRules) startRotation(c StartRotation) Result {
 		d := old.clone()
 		r.Counts.Total++
 		w.visit(r, d)
+		leaked := d.leakedImports()
 		w.storeDomain(old, d)
+		w.markOtherHolders(r.ID, leaked)
 		w.finishRotations()
 	}
 	return Result{ID: c.ID, Changed: true}
@@ -523,11 +525,14 @@ func (w keyRules) visitBatch(r *Rotation) {
 		}
 	}
 	next.Counts.Total += len(batch)
+	var leaked []string
 	for _, old := range batch {
 		d := old.clone()
 		w.visit(r, d)
+		leaked = append(leaked, d.leakedImports()...)
 		w.putDomain(old, d)
 	}
+	w.markOtherHolders(r.ID, leaked)
 }
 
 // visit applies r to d.

@@ -224,6 +224,22 @@ func TestPoolEmergencyCoversKeysThatSignedThere(t *testing.T) {
 	}
 }
 
+func TestEmergencyCoversAllHoldersOfSharedKey(t *testing.T) {
+	for _, scope := range []RotationScope{{Tenant: "acme"}, {Domains: []ID{testID(1)}}} {
+		f := newFixture(t)
+		f.verifyDomain(f.mustApply(newImport(1, "acme", "SHARED")).ID)
+		f.verifyDomain(f.mustApply(newImport(2, "zeta", "SHARED")).ID)
+		id := f.startRotation(RotationSpec{Scope: scope, Leak: LeakSigned})
+		f.settle()
+		f.mustReject(newImport(3, "zeta", "SHARED"), apply.KindConflict, "keys", "leaked")
+		f.runFor(day)
+		f.wantProgress(id, Progress{Total: 2}, true)
+		if f.servesText(testID(2), "SHARED") {
+			t.Errorf("scope %+v: the other tenant still publishes the leaked key", scope)
+		}
+	}
+}
+
 func TestStartRotationValidation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	one, all := RotationScope{Domains: []ID{testID(1)}}, RotationScope{All: true}
