@@ -198,9 +198,9 @@ func (t *tables) domainsChangedSince(since, live *tables) []ID {
 // watermarks, because no server or signer has the restored state yet.
 func (w *writer) keepLiveKeyData(live *tables) {
 	if live.time > 0 {
-		w.time = max(w.time, live.time)
-		w.timeJumps = live.timeJumps
-		w.timeJumps.Total = w.time - int64(live.keyTime())
+		backupTime := w.time
+		w.time, w.timeJumps = live.time, live.timeJumps
+		clusterRules{w}.advanceTime(AdvanceTime{To: backupTime})
 	}
 	w.watermarks = Watermarks{LastPublished: w.keyTime(), LastRetired: w.keyTime()}
 	w.leaksCachedUntil = max(w.leaksCachedUntil, live.leaksCachedUntil)

@@ -240,6 +240,23 @@ func TestEmergencyCoversAllHoldersOfSharedKey(t *testing.T) {
 	}
 }
 
+func TestStolenTokenLeaksNoKeyFromAfterItsRevocation(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	want := []string{f.signingKey(testID(1)).Selector}
+	id := f.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner})
+	f.mustApply(accounts.RevokeAccessToken{ID: id})
+	f.mustApply(RequestRotation{testID(1)})
+	f.runFor(day)
+	f.jump(10 * day)
+	token, _ := f.st.Accounts().RevokedToken(id)
+	spec, _ := f.st.CompromisedTokenRotation(token)
+	f.startRotation(spec)
+	f.mustApply(AdvanceRotations{})
+	if got := f.domain(testID(1)).leakedKeys().Selectors; !slices.Equal(got, want) {
+		t.Errorf("%v have leaked, want %v", got, want)
+	}
+}
+
 func TestStartRotationValidation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	one, all := RotationScope{Domains: []ID{testID(1)}}, RotationScope{All: true}
