@@ -445,7 +445,11 @@ func (w keyRules) makeRoomForRotation(isEmergency bool) *apply.Rejection {
 	if len(w.rotations) < maxStoredRotations {
 		return nil
 	}
-	i := slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.FinishedAt != 0 })
+	// Emergencies stay longer, because a restore repeats them.
+	i := slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.FinishedAt != 0 && !r.IsEmergency() })
+	if i < 0 {
+		i = slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.FinishedAt != 0 })
+	}
 	if i < 0 {
 		// Once the keys are marked, an emergency is needed only to report progress.
 		i = slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.IsEmergency() && !r.Marking })

@@ -257,6 +257,17 @@ func TestStolenTokenLeaksNoKeyFromAfterItsRevocation(t *testing.T) {
 	}
 }
 
+func TestPlannedRotationsAreForgottenFirst(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	id := f.startRotation(emergencyFor(testID(1), LeakSigned))
+	for range maxStoredRotations {
+		f.mustApply(CancelRotation{f.startRotation(rotationOfAll(LeakNone))})
+	}
+	if _, ok := f.st.Rotation(id); !ok {
+		t.Error("the emergency is forgotten, so a restore would not repeat it")
+	}
+}
+
 func TestStartRotationValidation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	one, all := RotationScope{Domains: []ID{testID(1)}}, RotationScope{All: true}
