@@ -12,7 +12,6 @@ import (
 	"authd/cluster"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
-	"authd/keys"
 )
 
 const (
@@ -146,8 +145,7 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 		j.mu.Lock()
 		delete(j.failures, failedTask{q, d.ID})
 		j.mu.Unlock()
-		isEmergency := q == state.QueueUrgent &&
-			slices.ContainsFunc(d.SigningKeys(), func(s keys.Slot) bool { return s.Leaked })
+		isEmergency := q == state.QueueUrgent && slices.ContainsFunc(d.Rings, isReplacingLeakedKey)
 		if isEmergency || proposed[i].Rotate {
 			backlog := max(0, j.signersBusyUntil.Sub(start))
 			j.signersBusyUntil = start.Add(backlog + switchInterval)
@@ -157,6 +155,15 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 		}
 	}
 	return changed
+}
+
+// isReplacingLeakedKey reports whether r signs with a leaked key, or has stopped signing because of
+// one. It may have been revoked by now, which leaves only a ring that has been used.
+func isReplacingLeakedKey(r state.Ring) bool {
+	if active := r.Active(); active >= 0 {
+		return r.Slots[active].Leaked
+	}
+	return r.Used
 }
 
 // readyTasks returns the first tasks in q that need not wait. If all that it examines must wait,

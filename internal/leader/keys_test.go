@@ -298,3 +298,21 @@ func TestSwitchAndExpiryWaitForDNSCheck(t *testing.T) {
 		tc.waitFor(3*time.Hour, "the switch", hasSwitched)
 	})
 }
+
+// After --stop-signing, no key is active, but signers must follow the switch all the same.
+func TestIsReplacingLeakedKey(t *testing.T) {
+	stopped := keys.Slot{Stage: keys.Retired, Leaked: true}
+	for _, tt := range []struct {
+		ring keys.Ring
+		want bool
+	}{
+		{keys.Ring{Used: true, Slots: []keys.Slot{{Stage: keys.Active, Leaked: true}}}, true},
+		{keys.Ring{Used: true, Slots: []keys.Slot{stopped, {Stage: keys.Standby}}}, true},
+		{keys.Ring{Used: true, Slots: []keys.Slot{stopped, {Stage: keys.Active}}}, false},
+		{keys.Ring{Slots: []keys.Slot{{Stage: keys.Standby}}}, false},
+	} {
+		if got := isReplacingLeakedKey(state.Ring{Ring: tt.ring}); got != tt.want {
+			t.Errorf("isReplacingLeakedKey(%+v) = %t, want %t", tt.ring, got, tt.want)
+		}
+	}
+}
