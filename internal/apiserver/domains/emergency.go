@@ -149,6 +149,25 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 	return ""
 }
 
+// domainsOfEmergency iterates over the domains that r selects, and the others for which it waits
+// because they share a key.
+func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domain] {
+	return func(yield func(*state.Domain) bool) {
+		seen := map[state.ID]bool{}
+		for d := range st.DomainsInScope(&r.RotationSpec) {
+			seen[d.ID] = true
+			if !yield(d) {
+				return
+			}
+		}
+		for d := range st.DomainsAwaiting(r, state.ID{}) {
+			if !seen[d.ID] && !yield(d) {
+				return
+			}
+		}
+	}
+}
+
 // viewExposure describes the leaked keys of domains. Those that authd can revoke stop verifying at
 // the Unix time until, if all name servers follow.
 func (h *rotationHandler) viewExposure(

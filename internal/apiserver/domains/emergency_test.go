@@ -109,8 +109,10 @@ func TestEmergencyNamesSharedKey(t *testing.T) {
 	h := newFixture(t)
 	h.importWithKey("send.a.example", api.ModeDelegated)
 	h.importWithKey("send.b.example", api.ModeDelegated)
-	h.wantRemaining(h.startEmergency(`"domains":["a.example"]`).Exposure, "operator old._domainkey.send.b.example")
-	h.wantRemaining(h.startEmergency(`"all":true`).Exposure)
+	resp := h.MustDo(http.StatusOK, "POST", "/v1/domains/send.a.example/transfer", `{"tenant":"globex"}`)
+	transfer := servertest.Decode[api.TransferResult](h, resp)
+	h.wantRemaining(&transfer.Exposure, "operator old._domainkey.send.b.example")
+	h.wantRemaining(h.startEmergency(`"domains":["a.example"]`).Exposure) // covers both
 }
 
 func TestExposureHasNoEndWithStaleNodes(t *testing.T) {

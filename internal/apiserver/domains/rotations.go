@@ -266,7 +266,7 @@ func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResp
 	out := viewRotation(st, r)
 	if r.IsEmergency() {
 		until := st.RotationExposedUntil(r, request.ClusterTime(st, h.Now()))
-		out.Exposure = new(h.viewExposure(ctx, st, st.DomainsInScope(&r.RotationSpec), until))
+		out.Exposure = new(h.viewExposure(ctx, st, domainsOfEmergency(st, r), until))
 	}
 	return &rotationResponse{out}, nil
 }
