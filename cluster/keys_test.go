@@ -80,7 +80,7 @@ func startRotation(t testing.TB, n *Node, spec state.RotationSpec) state.ID {
 // newKeys returns a sealed RSA key for the domain id.
 func newKeys(t testing.TB, n *Node, id state.ID) []keys.Key {
 	t.Helper()
-	list, err := n.Keyring.GenerateKeys(t.Context(), fairqueue.Flow{}, id, []keys.Algorithm{keys.RSA2048}, false)
+	list, err := n.Keyring.GenerateKeys(t.Context(), fairqueue.Flow{}, id, []keys.Algorithm{keys.RSA}, false)
 	must(t, err)
 	return list
 }
@@ -129,7 +129,7 @@ func TestScheduledRotationCompletes(t *testing.T) {
 		leader := sim.waitLeader()
 		pool, _ := leader.State().PlatformConfig().Pool("default")
 		spec := pool.PoolSpec
-		spec.RotationPolicy = keys.Policy{Period: 23 * day, Algorithms: []keys.Algorithm{keys.RSA2048, keys.Ed25519}}
+		spec.RotationPolicy = keys.Policy{Period: 23 * day, Algorithms: []keys.Algorithm{keys.RSA, keys.Ed25519}}
 		addDomain(t, leader, "send.customer.test.")
 		mustCommit(t, leader, platform.PutPool{ID: "default", Spec: spec})
 		sim.addCNAMEDomain(leader, "slots.test")

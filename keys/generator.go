@@ -127,7 +127,7 @@ func StartGenerator(c GeneratorConfig) (*Generator, error) {
 
 // TakePair implements [PairSource]. It generates Ed25519 pairs on demand.
 func (g *Generator) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
-	if a != RSA2048 {
+	if a != RSA {
 		return generateTestedPair(a)
 	}
 	if p, ok := g.tryTakePair(); ok {
@@ -151,7 +151,7 @@ func (g *Generator) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 
 // TakePairNow implements [UrgentPairSource].
 func (g *Generator) TakePairNow(a Algorithm) (*Pair, error) {
-	if a == RSA2048 {
+	if a == RSA {
 		if p, ok := g.tryTakePair(); ok {
 			return p, nil
 		}
@@ -241,7 +241,7 @@ func (g *Generator) generateWhileChildStalls(ctx context.Context) {
 		case <-ticker.C:
 		}
 		if g.generatedCount() == before && g.NumReady() < min(minPairsDuringStall, cap(g.readyPairs)) {
-			if p, err := generateTestedPair(RSA2048); err == nil {
+			if p, err := generateTestedPair(RSA); err == nil {
 				select {
 				case g.readyPairs <- p:
 				case <-ctx.Done():
@@ -343,7 +343,7 @@ func writeGeneratedPairs(ctx context.Context, w io.Writer) error {
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() error {
 			for ctx.Err() == nil {
-				p, err := generateTestedPair(RSA2048)
+				p, err := generateTestedPair(RSA)
 				if err != nil {
 					return err
 				}

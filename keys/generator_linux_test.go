@@ -44,15 +44,15 @@ func runTestChild(mode string, args []string) int {
 		os.Stderr.WriteString("no entropy today\n")
 		return 3
 	case "generator-lies": // sends a pair whose private and public keys do not match
-		p, _ := generateTestedPair(RSA2048)
-		other, _ := generateTestedPair(RSA2048)
+		p, _ := generateTestedPair(RSA)
+		other, _ := generateTestedPair(RSA)
 		p.payload = other.payload
 		_ = writePairFrame(os.Stdout, p)
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	case "generator-silent": // runs, but sends nothing
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	case "generator-once": // sends one pair and exits
-		p, _ := generateTestedPair(RSA2048)
+		p, _ := generateTestedPair(RSA)
 		_ = writePairFrame(os.Stdout, p)
 	case "generator-environment": // prints its environment to standard error
 		os.Stderr.WriteString(strings.Join(os.Environ(), ","))
@@ -65,7 +65,7 @@ func runTestChild(mode string, args []string) int {
 		if err != nil {
 			return 1
 		}
-		if _, err := g.TakePair(context.Background(), RSA2048); err != nil {
+		if _, err := g.TakePair(context.Background(), RSA); err != nil {
 			return 1
 		}
 		os.Stdout.WriteString("started " + childPIDs() + "\n")
@@ -163,7 +163,7 @@ func TestGeneratorYieldsDistinctValidPairs(t *testing.T) {
 	g, _ := startTestGenerator(t, "generator-real", 2)
 	seen := map[string]bool{}
 	for range 4 {
-		p, err := g.TakePair(timeoutContext(t), RSA2048)
+		p, err := g.TakePair(timeoutContext(t), RSA)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -188,7 +188,7 @@ func TestGeneratorRestartsChild(t *testing.T) {
 	g, log := startTestGenerator(t, "generator-once", 8)
 	for range 3 {
 		// Each pair needs a new child.
-		if _, err := g.TakePair(timeoutContext(t), RSA2048); err != nil {
+		if _, err := g.TakePair(timeoutContext(t), RSA); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -203,7 +203,7 @@ func TestGeneratorReportsChildStderr(t *testing.T) {
 	var err error
 	for err == nil {
 		// Drain any pairs that this process generated as a fallback.
-		_, err = g.TakePair(ctx, RSA2048)
+		_, err = g.TakePair(ctx, RSA)
 	}
 	if !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "no entropy today") {
 		t.Errorf("TakePair() = %v, want context.Canceled and the child's error output", err)
@@ -262,17 +262,17 @@ func TestPairsAreGeneratedInProcessWhenChildStalls(t *testing.T) {
 			t.Fatalf("NumReady() = %d, want 2", g.NumReady())
 		}
 	}
-	if p, err := g.TakePair(timeoutContext(t), RSA2048); err != nil || p.SelfTest() != nil {
+	if p, err := g.TakePair(timeoutContext(t), RSA); err != nil || p.SelfTest() != nil {
 		t.Errorf("TakePair() = %v, %v; want a pair that passes SelfTest", p, err)
 	}
 }
 
 func TestTakePairNowDoesNotWaitForBuffer(t *testing.T) {
 	g := &Generator{readyPairs: make(chan *Pair, 1)} // nothing refills the buffer
-	ready := mustGenerate(t, RSA2048)
+	ready := mustGenerate(t, RSA)
 	g.readyPairs <- ready
 	for _, wantReady := range []bool{true, false} {
-		p, err := g.TakePairNow(RSA2048)
+		p, err := g.TakePairNow(RSA)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -285,7 +285,7 @@ func TestTakePairNowDoesNotWaitForBuffer(t *testing.T) {
 func TestGeneratorRejectsMismatchedPair(t *testing.T) {
 	g, log := startTestGenerator(t, "generator-lies", 1)
 	log.waitForText(t, "private and public keys do not match")
-	if p, err := g.TakePair(timeoutContext(t), RSA2048); err != nil || p.SelfTest() != nil {
+	if p, err := g.TakePair(timeoutContext(t), RSA); err != nil || p.SelfTest() != nil {
 		t.Errorf("TakePair() error = %v, want a valid pair instead of the mismatched one", err)
 	}
 }
@@ -306,7 +306,7 @@ func TestTakePairFailsAfterClose(t *testing.T) {
 	if err := g.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := g.TakePair(timeoutContext(t), RSA2048); !errors.Is(err, errGeneratorClosed) {
+	if _, err := g.TakePair(timeoutContext(t), RSA); !errors.Is(err, errGeneratorClosed) {
 		t.Errorf("TakePair() after Close = %v, want errGeneratorClosed", err)
 	}
 }
@@ -526,7 +526,7 @@ func TestReadPairRejectsMalformedFrames(t *testing.T) {
 		return b
 	}
 	algorithm := bytes.Clone(good)
-	algorithm[frameHeaderSize] = byte(RSA2048)
+	algorithm[frameHeaderSize] = byte(RSA)
 	for name, b := range map[string][]byte{
 		"length 0":     change(0, 0),
 		"length large": change(0, 65535),

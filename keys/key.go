@@ -25,7 +25,7 @@ func (k Key) Algorithm() Algorithm {
 	if strings.HasPrefix(k.Payload, payloadPrefix(Ed25519)) {
 		return Ed25519
 	}
-	return RSA2048
+	return RSA
 }
 
 // Bits returns the size of the public key, or 0 if the record holds none.
@@ -34,7 +34,7 @@ func (k Key) Bits() int {
 		return 8 * ed25519.PublicKeySize
 	}
 	// ParseRecord would repeat the slow tests for weak keys.
-	der, _ := base64.StdEncoding.DecodeString(strings.TrimPrefix(k.Payload, payloadPrefix(RSA2048)))
+	der, _ := base64.StdEncoding.DecodeString(strings.TrimPrefix(k.Payload, payloadPrefix(RSA)))
 	public, _ := x509.ParsePKIXPublicKey(der)
 	if public, ok := public.(*rsa.PublicKey); ok {
 		return public.N.BitLen()
@@ -45,7 +45,7 @@ func (k Key) Bits() int {
 // IsShort reports whether k is an RSA key with fewer than the 2,048 bits that RFC 8301,
 // section 3.2, recommends. Only an imported key can be.
 func (k Key) IsShort() bool {
-	if !k.Imported || k.Algorithm() != RSA2048 {
+	if !k.Imported || k.Algorithm() != RSA {
 		return false
 	}
 	bits := k.Bits()

@@ -44,7 +44,7 @@ func (p PublicKey) Payload() string {
 	if err != nil {
 		panic("keys: encoding an RSA public key: " + err.Error())
 	}
-	return payloadPrefix(RSA2048) + base64.StdEncoding.EncodeToString(spki)
+	return payloadPrefix(RSA) + base64.StdEncoding.EncodeToString(spki)
 }
 
 // RevokedPayload returns the TXT payload for a revoked key or an empty slot, which has an empty p=
@@ -118,7 +118,7 @@ func parseRSAPublicKey(der []byte) (PublicKey, error) {
 	if err := checkRSAPublic(public.N, big.NewInt(int64(public.E))); err != nil {
 		return PublicKey{}, err
 	}
-	return PublicKey{Algorithm: RSA2048, rsa: public}, nil
+	return PublicKey{Algorithm: RSA, rsa: public}, nil
 }
 
 func parseEd25519PublicKey(data []byte) (PublicKey, error) {

@@ -12,7 +12,7 @@ func TestKeySize(t *testing.T) {
 		public := PublicKey{Algorithm: Ed25519, ed: make([]byte, 32)}
 		if bits != 256 {
 			modulus := new(big.Int).SetBit(big.NewInt(1), bits-1, 1)
-			public = PublicKey{Algorithm: RSA2048, rsa: &rsa.PublicKey{N: modulus, E: 65537}}
+			public = PublicKey{Algorithm: RSA, rsa: &rsa.PublicKey{N: modulus, E: 65537}}
 		}
 		k := Key{Payload: public.Payload(), Imported: true}
 		if k.Algorithm() != public.Algorithm || k.Bits() != bits || k.IsShort() != isShort {
@@ -23,7 +23,7 @@ func TestKeySize(t *testing.T) {
 
 func TestPolicyBounds(t *testing.T) {
 	const day = 24 * time.Hour
-	both := []Algorithm{Ed25519, RSA2048}
+	both := []Algorithm{Ed25519, RSA}
 	for _, tt := range []struct {
 		policy Policy
 		valid  bool

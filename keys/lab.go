@@ -67,7 +67,7 @@ type primeCombiningSource struct {
 
 // TakePair implements [PairSource]. It never blocks.
 func (s *primeCombiningSource) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
-	if a != RSA2048 {
+	if a != RSA {
 		return s.fakePairSource.TakePair(ctx, a)
 	}
 	count := uint64(len(s.primes))
@@ -99,8 +99,8 @@ func newFakePair(compact []byte) *Pair {
 	modulus[0] |= 0xc0
 	modulus[len(modulus)-1] |= 1
 	copy(spki[offset+len(modulus):], spkiSuffix)
-	public := PublicKey{Algorithm: RSA2048, rsa: &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: minRSAExponent}}
-	payload := payloadPrefix(RSA2048) + base64.StdEncoding.EncodeToString(spki[:])
+	public := PublicKey{Algorithm: RSA, rsa: &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: minRSAExponent}}
+	payload := payloadPrefix(RSA) + base64.StdEncoding.EncodeToString(spki[:])
 	return &Pair{public: public, payload: payload, private: func() *privateKey { return &privateKey{fakeCompact: compact} }}
 }
 

@@ -16,9 +16,9 @@ func TestFakePairsLookRealButCannotSign(t *testing.T) {
 	sameSeed := NewFakePairSource(7)
 	otherSeed := NewFakePairSource(8)
 	seen := map[string]bool{}
-	genuine := mustGenerate(t, RSA2048)
+	genuine := mustGenerate(t, RSA)
 	for range 1000 {
-		p, err := source.TakePair(context.Background(), RSA2048)
+		p, err := source.TakePair(context.Background(), RSA)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -32,14 +32,14 @@ func TestFakePairsLookRealButCannotSign(t *testing.T) {
 		if p.Payload() != p.public.Payload() {
 			t.Fatalf("Payload() = %s, want the payload of the pair's public key", p.Payload())
 		}
-		if same, _ := sameSeed.TakePair(context.Background(), RSA2048); same.Payload() != p.Payload() {
+		if same, _ := sameSeed.TakePair(context.Background(), RSA); same.Payload() != p.Payload() {
 			t.Fatal("the same seed yielded different pairs, want equal ones")
 		}
-		if o, _ := otherSeed.TakePair(context.Background(), RSA2048); o.Payload() == p.Payload() {
+		if o, _ := otherSeed.TakePair(context.Background(), RSA); o.Payload() == p.Payload() {
 			t.Fatal("different seeds yielded the same pair, want different ones")
 		}
 	}
-	p, _ := source.TakePair(context.Background(), RSA2048)
+	p, _ := source.TakePair(context.Background(), RSA)
 	if err := p.SelfTest(); !errors.Is(err, errFakePairCannotSign) {
 		t.Errorf("SelfTest() = %v, want errFakePairCannotSign", err)
 	}
@@ -76,7 +76,7 @@ func TestPrimeCombiningSourceYieldsValidPairs(t *testing.T) {
 	}
 	seen := map[string]bool{}
 	for range len(primes) * (len(primes) - 1) / 2 {
-		p, err := source.TakePair(context.Background(), RSA2048)
+		p, err := source.TakePair(context.Background(), RSA)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -103,7 +103,7 @@ func TestPrimeCombiningSourceYieldsValidPairs(t *testing.T) {
 func BenchmarkGenerateFakePair(b *testing.B) {
 	source := NewFakePairSource(1)
 	for b.Loop() {
-		if _, err := source.TakePair(context.Background(), RSA2048); err != nil {
+		if _, err := source.TakePair(context.Background(), RSA); err != nil {
 			b.Fatal(err)
 		}
 	}

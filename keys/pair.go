@@ -22,7 +22,7 @@ import (
 type Algorithm uint8
 
 const (
-	RSA2048 Algorithm = 1 // k=rsa (RFC 6376, section 3.3.1; RFC 8301), generated with 2048 bits
+	RSA     Algorithm = 1 // k=rsa (RFC 6376, section 3.3.1; RFC 8301), generated with 2048 bits
 	Ed25519 Algorithm = 2 // k=ed25519 (RFC 8463)
 )
 
@@ -30,7 +30,7 @@ const (
 func ParseAlgorithm(text string) (Algorithm, error) {
 	switch text {
 	case "rsa":
-		return RSA2048, nil
+		return RSA, nil
 	case "ed25519":
 		return Ed25519, nil
 	}
@@ -40,7 +40,7 @@ func ParseAlgorithm(text string) (Algorithm, error) {
 // String returns the algorithm's name in the API.
 func (a Algorithm) String() string {
 	switch a {
-	case RSA2048:
+	case RSA:
 		return "rsa"
 	case Ed25519:
 		return "ed25519"
@@ -48,7 +48,7 @@ func (a Algorithm) String() string {
 	return fmt.Sprintf("algorithm %d", uint8(a))
 }
 
-func (a Algorithm) isValid() bool { return a == RSA2048 || a == Ed25519 }
+func (a Algorithm) isValid() bool { return a == RSA || a == Ed25519 }
 
 // A Pair is a private key and its public key. Printing, logging or marshaling a Pair shows only the
 // public key. A Pair is safe for concurrent use.
@@ -76,7 +76,7 @@ func newPair(public PublicKey, private privateKey) *Pair {
 // system's source.
 func Generate(random io.Reader, a Algorithm) (*Pair, error) {
 	switch a {
-	case RSA2048:
+	case RSA:
 		key, err := rsa.GenerateKey(random, newKeyRSABits)
 		if err != nil {
 			return nil, fmt.Errorf("generating rsa key: %w", err)
@@ -94,7 +94,7 @@ func Generate(random io.Reader, a Algorithm) (*Pair, error) {
 }
 
 func newRSAPair(key *rsa.PrivateKey) *Pair {
-	public := PublicKey{Algorithm: RSA2048, rsa: &key.PublicKey}
+	public := PublicKey{Algorithm: RSA, rsa: &key.PublicKey}
 	return newPair(public, privateKey{rsa: key})
 }
 
@@ -193,7 +193,7 @@ func (p *Pair) SelfTest() error {
 	return nil
 }
 
-// Algorithm returns the pair's algorithm. It is [RSA2048] for imported RSA keys of any size.
+// Algorithm returns the pair's algorithm. It is [RSA] for imported RSA keys of any size.
 func (p *Pair) Algorithm() Algorithm { return p.public.Algorithm }
 
 // Payload returns the text of the TXT record that publishes the public key, such as "v=DKIM1;

@@ -30,7 +30,7 @@ func mustGenerate(t *testing.T, a Algorithm) *Pair {
 }
 
 func TestGeneratedPairPassesSelfTest(t *testing.T) {
-	for _, a := range []Algorithm{RSA2048, Ed25519} {
+	for _, a := range []Algorithm{RSA, Ed25519} {
 		p := mustGenerate(t, a)
 		if err := p.SelfTest(); err != nil {
 			t.Errorf("%s: SelfTest() = %v, want nil", a, err)
@@ -39,7 +39,7 @@ func TestGeneratedPairPassesSelfTest(t *testing.T) {
 }
 
 func TestSelfTestDetectsMismatchedPublicKey(t *testing.T) {
-	for _, a := range []Algorithm{RSA2048, Ed25519} {
+	for _, a := range []Algorithm{RSA, Ed25519} {
 		p, other := mustGenerate(t, a), mustGenerate(t, a)
 		p.payload = other.payload
 		if err := p.SelfTest(); err == nil {
@@ -49,7 +49,7 @@ func TestSelfTestDetectsMismatchedPublicKey(t *testing.T) {
 }
 
 func TestCompactPrivateKeyRoundTrip(t *testing.T) {
-	for _, a := range []Algorithm{RSA2048, Ed25519} {
+	for _, a := range []Algorithm{RSA, Ed25519} {
 		p := mustGenerate(t, a)
 		compact := p.CompactPrivateKey()
 		again, err := PairFromCompactKey(p.Payload(), compact)
@@ -59,10 +59,10 @@ func TestCompactPrivateKeyRoundTrip(t *testing.T) {
 		if !bytes.Equal(again.PKCS8(), p.PKCS8()) {
 			t.Errorf("%s: PairFromCompactKey returned a different key, want the original", a)
 		}
-		if again.SeedBase64() != p.SeedBase64() || (p.SeedBase64() == "") != (a == RSA2048) {
+		if again.SeedBase64() != p.SeedBase64() || (p.SeedBase64() == "") != (a == RSA) {
 			t.Errorf("%s: SeedBase64() = %q before and %q after the round trip, want equal, and empty only for RSA", a, p.SeedBase64(), again.SeedBase64())
 		}
-		if want := map[Algorithm]int{RSA2048: 128, Ed25519: 32}[a]; len(compact) != want {
+		if want := map[Algorithm]int{RSA: 128, Ed25519: 32}[a]; len(compact) != want {
 			t.Errorf("%s: compact form has %d bytes, want %d", a, len(compact), want)
 		}
 		if _, err := PairFromCompactKey(mustGenerate(t, a).Payload(), compact); err == nil {
@@ -77,10 +77,10 @@ func TestCompactPrivateKeyRoundTrip(t *testing.T) {
 }
 
 func TestPEMRoundTrip(t *testing.T) {
-	for _, a := range []Algorithm{RSA2048, Ed25519} {
+	for _, a := range []Algorithm{RSA, Ed25519} {
 		p := mustGenerate(t, a)
 		texts := [][]byte{p.PKCS8(), append(p.PKCS8(), " \n\n"...)}
-		if a == RSA2048 {
+		if a == RSA {
 			texts = append(texts, pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(p.private().rsa)}))
 		}
 		for _, text := range texts {
@@ -103,7 +103,7 @@ func TestImportedKeyOf4096BitsSigns(t *testing.T) {
 	if err := p.SelfTest(); err != nil {
 		t.Error(err)
 	}
-	if p.Algorithm() != RSA2048 || p.public.rsa.N.BitLen() != 4096 {
+	if p.Algorithm() != RSA || p.public.rsa.N.BitLen() != 4096 {
 		t.Errorf("imported key is %s with %d bits, want rsa with 4096 bits", p.Algorithm(), p.public.rsa.N.BitLen())
 	}
 	again, err := PairFromCompactKey(p.Payload(), p.CompactPrivateKey())
@@ -203,8 +203,8 @@ func rocaPrime(t *testing.T, bits int) *big.Int {
 }
 
 func TestParsePrivateRejectsWeakOrUnsupportedKeys(t *testing.T) {
-	valid := mustGenerate(t, RSA2048).private().rsa
-	other := mustGenerate(t, RSA2048).private().rsa
+	valid := mustGenerate(t, RSA).private().rsa
+	other := mustGenerate(t, RSA).private().rsa
 	p, q := valid.Primes[0], valid.Primes[1]
 	n := valid.N
 	e := big.NewInt(65537)
@@ -305,11 +305,11 @@ func TestPrivateKeysAreNeverPrinted(t *testing.T) {
 		t.Fatal(err)
 	}
 	keks := NewMemoryKEKs(kek)
-	for _, a := range []Algorithm{RSA2048, Ed25519} {
+	for _, a := range []Algorithm{RSA, Ed25519} {
 		p := mustGenerate(t, a)
 		var secrets []string
 		forms := [][]byte{p.CompactPrivateKey(), kek[:]}
-		if a == RSA2048 {
+		if a == RSA {
 			forms = append(forms, p.private().rsa.D.Bytes(), p.private().rsa.Primes[1].Bytes())
 		}
 		for _, b := range forms {
@@ -343,7 +343,7 @@ func TestPrivateKeysAreNeverPrinted(t *testing.T) {
 }
 
 func TestParseAlgorithmAcceptsOnlyAPINames(t *testing.T) {
-	for _, a := range []Algorithm{RSA2048, Ed25519} {
+	for _, a := range []Algorithm{RSA, Ed25519} {
 		got, err := ParseAlgorithm(a.String())
 		if err != nil || got != a {
 			t.Errorf("ParseAlgorithm(%s) = %s, %v; want the same algorithm", a, got, err)

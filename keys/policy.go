@@ -21,7 +21,7 @@ const (
 
 // DefaultPolicy returns a policy that rotates an RSA key every 90 days.
 func DefaultPolicy() Policy {
-	return Policy{Period: 90 * 24 * time.Hour, Algorithms: []Algorithm{RSA2048}}
+	return Policy{Period: 90 * 24 * time.Hour, Algorithms: []Algorithm{RSA}}
 }
 
 // Days returns the period in days.

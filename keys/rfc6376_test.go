@@ -15,7 +15,7 @@ import (
 // validPublicKeyData returns the p= value of a new RSA key.
 func validPublicKeyData(t *testing.T) string {
 	t.Helper()
-	return strings.TrimPrefix(mustGenerate(t, RSA2048).Payload(), "v=DKIM1; k=rsa; p=")
+	return strings.TrimPrefix(mustGenerate(t, RSA).Payload(), "v=DKIM1; k=rsa; p=")
 }
 
 // Section 3.6.1 requires v= to be the first tag, makes k= optional with the default "rsa", and
@@ -72,13 +72,13 @@ func TestRFC6376KeyRecordTags(t *testing.T) {
 // Section 3.6.1: "p= Public-key data ... An empty value means that this public
 // key has been revoked."
 func TestRFC6376EmptyPublicKeyIsRevoked(t *testing.T) {
-	for _, text := range []string{RevokedPayload(RSA2048), RevokedPayload(Ed25519), "p=", "v=DKIM1; p= ;"} {
+	for _, text := range []string{RevokedPayload(RSA), RevokedPayload(Ed25519), "p=", "v=DKIM1; p= ;"} {
 		if _, err := ParseRecord(text); !errors.Is(err, errRevokedPayload) {
 			t.Errorf("ParseRecord(%q) = %v, want errRevokedPayload", text, err)
 		}
 	}
-	if got, want := RevokedPayload(RSA2048), "v=DKIM1; k=rsa; p="; got != want {
-		t.Errorf("RevokedPayload(RSA2048) = %q, want %q", got, want)
+	if got, want := RevokedPayload(RSA), "v=DKIM1; k=rsa; p="; got != want {
+		t.Errorf("RevokedPayload(RSA) = %q, want %q", got, want)
 	}
 	if got, want := RevokedPayload(Ed25519), "v=DKIM1; k=ed25519; p="; got != want {
 		t.Errorf("RevokedPayload(Ed25519) = %q, want %q", got, want)
@@ -88,7 +88,7 @@ func TestRFC6376EmptyPublicKeyIsRevoked(t *testing.T) {
 // Section 3.6.1 specifies an RSAPublicKey, and erratum 3017 corrects that to a
 // SubjectPublicKeyInfo. Both exist in practice, so both are parsed, but only the latter is written.
 func TestRFC6376Erratum3017BothPublicKeyForms(t *testing.T) {
-	p := mustGenerate(t, RSA2048)
+	p := mustGenerate(t, RSA)
 	pkcs1 := base64.StdEncoding.EncodeToString(x509.MarshalPKCS1PublicKey(p.public.rsa))
 	got, err := ParseRecord("v=DKIM1; p=" + pkcs1)
 	if err != nil {
@@ -107,7 +107,7 @@ func TestRFC6376KeySizes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		public := PublicKey{Algorithm: RSA2048, rsa: &key.PublicKey}
+		public := PublicKey{Algorithm: RSA, rsa: &key.PublicKey}
 		if _, err := ParseRecord(public.Payload()); err != nil {
 			t.Errorf("ParseRecord(%d-bit key) = %v, want nil", bits, err)
 		}

@@ -31,7 +31,7 @@ func signAndVerify(ctx context.Context, s *SigningService, p *Pair) error {
 
 func TestSigningServiceSigns(t *testing.T) {
 	s := NewSigningService(1)
-	pairs := []*Pair{mustGenerate(t, RSA2048), mustGenerate(t, Ed25519)}
+	pairs := []*Pair{mustGenerate(t, RSA), mustGenerate(t, Ed25519)}
 	ctx := t.Context()
 	var wg sync.WaitGroup
 	for range 20 {

@@ -218,7 +218,7 @@ func delegatedZoneName(i int) string { return fmt.Sprintf("em.c%07d.test", i) }
 
 // newSealedKey takes a fake key pair from the lab source and seals it for a domain, as a node would.
 func (g *generator) newSealedKey(domainID state.ID) (key keys.Key, err error) {
-	p, err := g.keyPairSource.TakePair(context.Background(), keys.RSA2048)
+	p, err := g.keyPairSource.TakePair(context.Background(), keys.RSA)
 	if err != nil {
 		return key, err
 	}

@@ -20,7 +20,7 @@ import (
 	"authd/zone"
 )
 
-var onlyRSA = []keys.Algorithm{keys.RSA2048}
+var onlyRSA = []keys.Algorithm{keys.RSA}
 
 // A testKeyring is a Keyring with a local state and no cluster.
 type testKeyring struct {

@@ -92,7 +92,7 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 		t.Errorf("without domains, CheckSealing() = %v and CheckCanDecrypt() = %v, want errors", wrongKEK.CheckSealing(), wrongKEK.CheckCanDecrypt(n.st))
 	}
 	d := n.addDomain("a.customer.test.")
-	algorithms := []keys.Algorithm{keys.RSA2048}
+	algorithms := []keys.Algorithm{keys.RSA}
 	errs := make(map[string]error)
 	_, errs["GenerateKeys"] = wrongKEK.GenerateKeys(t.Context(), fairqueue.Flow{}, state.ID{1}, algorithms, false)
 	_, errs["SealImportedKey"] = wrongKEK.SealImportedKey(d.ID, keystest.Pair(0))

@@ -232,7 +232,7 @@ func (w *writer) importKey(d *Domain, k ImportedKey) *apply.Rejection {
 func (d *Domain) reservedSelectors() (list []string) {
 	rings := slices.Clip(d.Rings)
 	if d.Mode == zone.ModeDelegated {
-		rings = append(rings, newDelegatedRing(d.ID, keys.RSA2048), newDelegatedRing(d.ID, keys.Ed25519))
+		rings = append(rings, newDelegatedRing(d.ID, keys.RSA), newDelegatedRing(d.ID, keys.Ed25519))
 	}
 	for _, r := range rings {
 		for _, s := range r.Slots {

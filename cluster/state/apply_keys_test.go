@@ -22,7 +22,7 @@ func asImport(c AddDomain, selector string) AddDomain {
 // newImport returns a command that imports the delegated domain n with the key made from seed.
 func newImport(n uint64, tenant, seed string) AddDomain {
 	c := newAddDomain(testID(n), fmt.Sprintf("send.customer-%d.test", n), zone.ModeDelegated, tenant)
-	c.Keys[0] = fakeKey(keys.RSA2048, seed)
+	c.Keys[0] = fakeKey(keys.RSA, seed)
 	return asImport(c, "brought")
 }
 
@@ -61,7 +61,7 @@ func newAdvance(task Task, seed uint64) AdvanceDomain {
 
 // newStandby returns the command that gives a new domain its second key.
 func newStandby(id ID) AdvanceDomain {
-	return AdvanceDomain{ID: id, Keys: []keys.Key{fakeKey(keys.RSA2048, "BBBB"+id.String())}}
+	return AdvanceDomain{ID: id, Keys: []keys.Key{fakeKey(keys.RSA, "BBBB"+id.String())}}
 }
 
 func TestIdleDomainsNeedNoWork(t *testing.T) {
@@ -125,7 +125,7 @@ func TestTasksAreQueuedByKind(t *testing.T) {
 func TestAdvanceDomainTakesOnlyDueSteps(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	id := testID(1)
-	c := AdvanceDomain{id, []keys.Key{fakeKey(keys.RSA2048, "NEW")}, true}
+	c := AdvanceDomain{id, []keys.Key{fakeKey(keys.RSA, "NEW")}, true}
 	if f.mustApply(c).Changed {
 		t.Error("AdvanceDomain changed a domain that is not due")
 	}
@@ -137,7 +137,7 @@ func TestAdvanceDomainTakesOnlyDueSteps(t *testing.T) {
 		t.Error("AdvanceDomain did not rotate")
 	}
 	f.mustReject(c, apply.KindConflict, "keys", "already has this key")
-	for _, k := range []keys.Key{{}, fakeKey(keys.RSA2048, ""), fakeKey(keys.RSA2048, "\n"), {Payload: "p=LOST"}} {
+	for _, k := range []keys.Key{{}, fakeKey(keys.RSA, ""), fakeKey(keys.RSA, "\n"), {Payload: "p=LOST"}} {
 		f.mustReject(AdvanceDomain{ID: id, Keys: []keys.Key{k}}, apply.KindInvalid, "keys")
 	}
 }
@@ -210,9 +210,9 @@ func TestSharedImportedKeysRotate(t *testing.T) {
 func TestImportValidation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	f.mustReject(newImport(2, "zeta", "AAAA"+testID(1).String()), apply.KindConflict, "keys", "another tenant")
-	key := fakeKey(keys.RSA2048, "MINE")
+	key := fakeKey(keys.RSA, "MINE")
 	for want, list := range map[string][]ImportedKey{
-		"two rsa keys":      {{"a", key}, {"b", fakeKey(keys.RSA2048, "OTHER")}},
+		"two rsa keys":      {{"a", key}, {"b", fakeKey(keys.RSA, "OTHER")}},
 		"does not use":      {{"a", fakeKey(keys.Ed25519, "MINE")}},
 		"empty label":       {{"a..b", key}},
 		"another algorithm": {{"ke1-" + testID(2).String()[:6], key}},

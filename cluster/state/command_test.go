@@ -43,7 +43,7 @@ func exampleCommands() []Command {
 	labels := map[string]string{"b": "2", "a": "1"}
 	names := []zone.Name{mustName("customer.test")}
 	customerNames := CustomerNames{[]string{"acme1", "acme2"}, "bounce", "links"}
-	m := fakeKey(keys.RSA2048, "AAAA")
+	m := fakeKey(keys.RSA, "AAAA")
 	m.Imported = true
 	addresses := []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}
 	settings := Settings{VerificationDisabled: true, ClusterID: "c", Brand: "acme", AlwaysVerifyTenant: "initech",

@@ -193,7 +193,7 @@ func newAddDomain(id ID, domain string, mode zone.Mode, tenant string) AddDomain
 		Tenant:           tenant,
 		Pool:             "default",
 		RegisteredDomain: lastTwoLabels(mustName(domain)),
-		Keys:             []keys.Key{fakeKey(keys.RSA2048, "AAAA"+id.String())},
+		Keys:             []keys.Key{fakeKey(keys.RSA, "AAAA"+id.String())},
 	}
 }
 

@@ -326,7 +326,7 @@ func (g *commandGenerator) addDomain(st State) Command {
 		c.SigningScope = mustName(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
 	}
 	if g.oneIn("imported", 5) {
-		c.Keys[0] = fakeKey(keys.RSA2048, g.pick("key", "SHARED1", "SHARED2"))
+		c.Keys[0] = fakeKey(keys.RSA, g.pick("key", "SHARED1", "SHARED2"))
 		c = asImport(c, g.pick("selector", "old", "s1", "a.b1", "k"))
 	}
 	if pool, ok := st.PlatformConfig().Pool(c.Pool); ok && len(pool.RotationPolicy.Algorithms) == 2 {
@@ -538,7 +538,7 @@ func (g *commandGenerator) dueTaskCommand(st State) Command {
 	g.uniqueCounter++
 	tasks := dueTasks(st, g.now)
 	if len(tasks) == 0 || g.oneIn("not due", 10) {
-		key := fakeKey(keys.RSA2048, g.pick("key", "SHARED1", "AAAA", "BBBB"))
+		key := fakeKey(keys.RSA, g.pick("key", "SHARED1", "AAAA", "BBBB"))
 		return AdvanceDomain{g.domainID(st), []keys.Key{key}, true}
 	}
 	return newAdvance(rapid.SampledFrom(tasks).Draw(g.t, "task"), g.uniqueCounter)

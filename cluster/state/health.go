@@ -161,7 +161,7 @@ func (t *tables) healthItems(d *Domain) []health.Item {
 // counts only if the domain does not sign with RSA, or is just adding it.
 func (d *Domain) neededRing() *Ring {
 	rsa, other := &d.Rings[0], &d.Rings[len(d.Rings)-1]
-	if other.Algorithm == keys.RSA2048 {
+	if other.Algorithm == keys.RSA {
 		rsa, other = other, rsa
 	}
 	hasSigned := slices.ContainsFunc(rsa.Slots, func(s keys.Slot) bool { return s.FirstSigned != 0 })
@@ -183,7 +183,7 @@ func (d *Domain) keySubject(r *Ring, slot int) health.Subject {
 	switch i := d.TargetIndex(r, slot); {
 	case i >= 0:
 		return health.KeyRecord(i)
-	case r.Algorithm == keys.RSA2048:
+	case r.Algorithm == keys.RSA:
 		return health.KeyRecord(health.MaxKeyRecords - 2)
 	}
 	return health.KeyRecord(health.MaxKeyRecords - 1)

@@ -145,7 +145,7 @@ func (d *Domain) validRings() bool {
 	ok := len(d.Rings) > 0 && targets == len(d.CustomerNames.DKIMSelectors) && targets%len(d.Rings) == 0
 	for i := 0; ok && i < len(d.Rings); i++ {
 		r := &d.Rings[i]
-		ok = d.ring(r.Algorithm) == r && (r.Algorithm == keys.RSA2048 || r.Algorithm == keys.Ed25519)
+		ok = d.ring(r.Algorithm) == r && (r.Algorithm == keys.RSA || r.Algorithm == keys.Ed25519)
 		slots, extra := platform.DefaultSlotCount, 0
 		if d.Mode == zone.ModeCNAME {
 			slots, extra = targets/len(d.Rings), 1

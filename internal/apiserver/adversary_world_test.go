@@ -77,7 +77,7 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 		dkimResultCache:     map[[2]string]bool{},
 	}
 	takePair := func() *keys.Pair {
-		p, err := f.spareKeys.TakePair(t.Context(), keys.RSA2048)
+		p, err := f.spareKeys.TakePair(t.Context(), keys.RSA)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -374,7 +374,7 @@ func (reusedKeySource) NumReady() int { return keystest.NumPairs }
 
 func (s reusedKeySource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
 	w := s.w
-	if a != keys.RSA2048 {
+	if a != keys.RSA {
 		return w.spareKeys.TakePair(ctx, a)
 	}
 	if w.numKeysUsed == len(w.generatedKeys) {

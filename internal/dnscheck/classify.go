@@ -309,7 +309,7 @@ func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, r
 		pasted, _ := mailauth.DKIMKeyTag(text)
 		isCopy := publicKeyTag(text) != "" && c.domain.IsKeyCopy(r, health.HashKey(text))
 		containsKey := pasted == want || strings.Contains(text, want[:min(minTruncatedKeyLen, len(want))])
-		isEmptySlot := text == keys.RevokedPayload(keys.RSA2048) || text == keys.RevokedPayload(keys.Ed25519)
+		isEmptySlot := text == keys.RevokedPayload(keys.RSA) || text == keys.RevokedPayload(keys.Ed25519)
 		switch {
 		case isCopy && isAlone:
 			v.status = statusFound

@@ -53,7 +53,7 @@ func (s *pairSource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	if a != keys.RSA2048 {
+	if a != keys.RSA {
 		return generateTestedPair(a)
 	}
 	if p, ok := s.takeEmbedded(); ok {
@@ -141,7 +141,7 @@ func parsePair(line string) (*keys.Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	return keys.PairFromCompactKey(keys.RevokedPayload(keys.RSA2048)+public, compact)
+	return keys.PairFromCompactKey(keys.RevokedPayload(keys.RSA)+public, compact)
 }
 
 // WriteKEKFile writes a file with a random key-encryption key of version 1.

@@ -26,7 +26,7 @@ func TestSourceYieldsDistinctPairs(t *testing.T) {
 		if want := max(0, NumPairs-i); s.NumReady() != want {
 			t.Fatalf("after %d pairs, NumReady() = %d, want %d", i, s.NumReady(), want)
 		}
-		p, err := s.TakePair(context.Background(), keys.RSA2048)
+		p, err := s.TakePair(context.Background(), keys.RSA)
 		if err != nil {
 			t.Fatal(err)
 		}

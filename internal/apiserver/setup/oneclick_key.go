@@ -131,7 +131,7 @@ func (h *oneClickHandler) rotateDomainConnectKey(ctx context.Context, wait reque
 	if k.Zone == "" {
 		return request.Errorf(http.StatusConflict, api.CodeConflict, "", "there is no platform zone in which to publish the key. To add one, run: authd zone add NAME")
 	}
-	pair, err := keys.Generate(rand.Reader, keys.RSA2048)
+	pair, err := keys.Generate(rand.Reader, keys.RSA)
 	if err != nil {
 		return fmt.Errorf("generate Domain Connect key: %w", err)
 	}

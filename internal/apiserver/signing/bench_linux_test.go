@@ -72,7 +72,7 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 	apex := mustParseHost(b, "p-dns.example")
 	id, err := n.Keyring.NewID()
 	must(err)
-	algorithms := []keys.Algorithm{keys.RSA2048}
+	algorithms := []keys.Algorithm{keys.RSA}
 	active, err := n.Keyring.GenerateKeys(ctx, fairqueue.Flow{Bucket: "acme"}, id, algorithms, false)
 	must(err)
 	secret = "authd_" + strings.Repeat("a", 43)

@@ -80,7 +80,7 @@ func TestFeedWithManyDomains(t *testing.T) {
 // addManyDomains adds the given number of signing domains, which all share one key.
 func addManyDomains(env *testEnv, domains int) {
 	env.Helper()
-	algorithms := []keys.Algorithm{keys.RSA2048}
+	algorithms := []keys.Algorithm{keys.RSA}
 	active, err := env.GenerateKeys(env.Context(), fairqueue.Flow{Bucket: "acme"}, state.ID{}, algorithms, false)
 	if err != nil {
 		env.Fatal(err)

@@ -65,7 +65,7 @@ func BenchmarkSender(b *testing.B) {
 // domain each.
 func addSendingTenants(b *testing.B, n *cluster.Node, count int, secret string) {
 	b.Helper()
-	algorithms := []keys.Algorithm{keys.RSA2048}
+	algorithms := []keys.Algorithm{keys.RSA}
 	active, err := n.Keyring.GenerateKeys(b.Context(), fairqueue.Flow{Bucket: "acme"}, state.ID{}, algorithms, false)
 	if err != nil {
 		b.Fatal(err)
