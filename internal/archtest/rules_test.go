@@ -40,6 +40,7 @@ var deterministicPackages = map[string][]string{
 	"cluster/state/accounts": nil,
 	"cluster/state/audit":    nil,
 	"cluster/state/cow":      nil,
+	"cluster/state/health":   nil,
 	"cluster/state/nodes":    nil,
 	"cluster/state/apply":    nil,
 	"cluster/state/platform": nil,
