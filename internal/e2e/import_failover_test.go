@@ -231,6 +231,7 @@ func (c *cluster) addConfirmedDomainsAndRecords() (all []expectedAnswer) {
 	const writes = 20
 	for i := range writes {
 		d := c.addDomain(fmt.Sprintf("last%d.customer.test", i), "delegated")
+		c.waitForStandbyOf(d.ID) // the leader adds it later
 		all = append(all, withoutSerialRRsets(c.servedRRsets(1, "/v1/domains/"+d.ID+"/records?include_generated=true"))...)
 		r := c.mustRequest(1+i%numLabNodes, "PATCH", "/v1/domains/"+d.ID+"/records?wait=propagated",
 			txtRecordBody("note", 300, fmt.Sprintf("write %d", i)), nil)
