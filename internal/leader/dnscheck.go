@@ -263,10 +263,10 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	close(e.running.done)
 	e.running = nil
 	e.attemptedAt = now
+	e.wasBlind = result == checkBlind
 	switch result {
 	case checkBlind:
 		c.blindSince = cmp.Or(c.blindSince, now)
-		e.checkedAt = now
 	case checkUnchanged, checkChanged:
 		c.blindSince = 0
 		e.checkedAt = now
@@ -282,8 +282,10 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 		return
 	}
 	e.wantsFull = result == checkThrottled
-	e.overdueSince = 0
-	e.heldSince = job.heldSince
+	if !e.wasBlind {
+		e.overdueSince = 0
+		e.heldSince = job.heldSince
+	}
 }
 
 // CheckDNSSoon asks the leader to schedule a full check of a domain, a minute after its last one. It
@@ -315,7 +317,7 @@ func (c *dnsChecker) expedite(e *checkEntry) {
 
 // checkedRecently reports whether the state has the result of a recent check of d, which a planned
 // switch and the expiry of a claim need. If not, it schedules one. It also returns true if d gets no
-// checks, or if they have been postponed for a day.
+// checks, or if they have been postponed or blind for a day.
 func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
 	if !c.isScheduled(c.term.Node.State(), d) {
 		return true
@@ -438,7 +440,8 @@ func (c *dnsChecker) summarize(now int64) {
 	c.summarizedAt = now
 	c.lag, c.numHeld = 0, 0
 	for _, e := range c.entries {
-		if e.overdueSince != 0 && e.lane != laneRoutine {
+		isLate := e.overdueSince != 0 && !e.wasBlind // blindness has its own issue
+		if isLate && e.lane != laneRoutine {
 			c.lag = max(c.lag, time.Duration(now-e.overdueSince)*time.Second)
 		}
 		if e.heldSince != 0 {

@@ -266,7 +266,12 @@ func TestOwnFirewallIsTheOperatorsProblem(t *testing.T) {
 		claim := tc.addDomains("new", 1, false)[0]
 		tc.customerDNS.blocked = true
 		tc.startTerm()
-		time.Sleep(25 * hour)
+		for _, wait := range []time.Duration{time.Minute, 25 * hour} {
+			time.Sleep(wait)
+			if got := tc.checker().checkedRecently(tc.domain(claim)); got != (wait > day) {
+				t.Errorf("checkedRecently() = %t after %s, want true only after a day", got, wait)
+			}
+		}
 		tc.wantIssues("outbound_dns_blocked")
 		status, entries := tc.domain(claim).Status(), tc.proposedCommandCount()
 		if status != health.NeedsOperator || entries != 1 || len(tc.stopped(ids)) > 0 {
