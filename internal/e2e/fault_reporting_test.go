@@ -142,6 +142,13 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 	return []injectedFault{
 		{"The records of all customers are gone", "mass_dns_check_failure", func() {
 			env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+			for i := range numFaultEnvCustomers { // opening the setup page saves the wait for the hourly check
+				var link struct{ Secret string }
+				env.mustRequest(1, "POST", fmt.Sprintf("/v1/domains/c%d.test/setup-links", i), map[string]any{}, &link)
+				customer := *env.cluster
+				customer.token = link.Secret
+				customer.mustRequest(1, "GET", "/v1/setup", nil, nil)
+			}
 		}},
 		{"The parent zone lacks an address of a name server", "delegation_mismatch", func() { env.runCommandLine("nameserver set ns1 192.0.2.31 127.0.0.1 --force") }},
 		{"A name server has the address of a lost machine", "nameserver_address_stale", func() {
