@@ -24,7 +24,7 @@ func main() {
 		panic(err)
 	}
 	for d, err := range c.ListDomains(context.Background(), api.DomainFilter{Tenant: "acme"}) {
-		fmt.Println(d.Domain, err)
+		fmt.Println(d.Name, err)
 	}
 }
 `
