@@ -53,10 +53,11 @@ func TestVendorGuide(t *testing.T) {
 	}
 	key := base64.StdEncoding.EncodeToString(public)
 	// authd looks up a pool's includes. Only the simulated DNS provider is asked about .example.
-	local := strings.NewReplacer(".com", ".example", ".org", ".example", ".net", ".example", "MIGf…", key)
+	local := strings.NewReplacer(".com", ".example", ".org", ".example", ".net", ".example", "MIGf…", key,
+		"spf.mtasv", "_spf.mtasv") // the provider reserves the label spf
 	setup, revocation, _ := strings.Cut(local.Replace(string(page)), "To revoke")
 	const addSPF = "curl -sSf -d type=TXT -d name=%s -d domain=%s -d 'value=v=spf1 -all' http://127.0.0.1:8310/add"
-	for vendor, name := range map[string]string{"amazonses": "", "mailgun": "", "mtasv": "spf"} {
+	for vendor, name := range map[string]string{"amazonses": "", "mailgun": "", "mtasv": "_spf"} {
 		s.mustRun(fmt.Sprintf(addSPF, name, vendor+".example"))
 	}
 	run(setup)
