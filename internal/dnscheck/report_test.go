@@ -3,9 +3,11 @@ package dnscheck_test
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -249,6 +251,10 @@ func (s *scenario) lookUpKeyAsReceiver(name, payload string) (string, error) {
 			}
 		}
 		r, err := zonetest.Query(resolverAddress+":53", name, dns.TypeTXT)
+		for i := 0; i < 3 && errors.Is(err, os.ErrDeadlineExceeded); i++ {
+			// Unbound drops an answer that took two seconds, as it may on a busy machine.
+			r, err = zonetest.Query(resolverAddress+":53", name, dns.TypeTXT)
+		}
 		if err != nil {
 			return "", err
 		}
