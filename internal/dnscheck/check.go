@@ -79,7 +79,11 @@ func Check(ctx context.Context, prober Prober, st state.State, d *state.Domain) 
 		return health.Check{Blind: true}, nil
 	case errors.Is(err, errNoResponse):
 		silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: c.adviseSilentServers(ctx)}
-		return health.Check{Findings: []health.Finding{silent}}, nil
+		c.findHighestSignableName(ctx)
+		return health.Check{
+			Findings:               []health.Finding{silent},
+			SigningScopeLabelCount: uint8(c.signingScope.NumLabels()),
+		}, nil
 	case err != nil:
 		return health.Check{}, err
 	}
@@ -213,8 +217,12 @@ func (c *checker) checkRecords(ctx context.Context) error {
 // isActiveKeyUnanswered reports whether r leads to a key that signs, and no server answered for it.
 // That is silence, which stops mail after a day, and not a missing record, which does so in minutes.
 func (c *checker) isActiveKeyUnanswered(r record) bool {
-	if c.domain.State != state.DomainVerified || len(c.traces[questionFor(r.CustomerRecord)].Views) > 0 {
+	trace := c.traces[questionFor(r.CustomerRecord)]
+	if c.domain.State != state.DomainVerified || len(trace.Views) > 0 {
 		return false
+	}
+	if trace.Zone != c.domain.Name && trace.Zone.In(c.domain.Name) {
+		return false // the domain's servers answered, with a referral that leads nowhere
 	}
 	slot, _ := c.domain.SlotOf(r.CustomerRecord)
 	return r.Purpose == state.PurposeDelegation || slot.Stage == keys.Active

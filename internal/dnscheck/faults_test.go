@@ -110,7 +110,9 @@ func TestChildZoneCannotKeepParentsName(t *testing.T) {
 				views[1].Outcome, views[1].Aliases = dnsprobe.OutcomeNXDomain, nil
 			}
 		},
-		"silent _dmarc": func(f *faultyDNS) { f.views[mustName("_dmarc.news.bank.test")] = nil },
+		"no key records":  func(f *faultyDNS) { clear(f.views) },
+		"silent selector": func(f *faultyDNS) { f.views[mustName("letters1._domainkey.news.bank.test")] = nil },
+		"silent _dmarc":   func(f *faultyDNS) { f.views[mustName("_dmarc.news.bank.test")] = nil },
 		"no time left": func(f *faultyDNS) {
 			f.cuts, f.cutsErr = nil, errors.New("timeout")
 			f.mustApply(state.NewDNSCheck(f.domain(0), health.Check{Findings: []health.Finding{
@@ -145,6 +147,19 @@ func TestPartialFaultsOnlyWarn(t *testing.T) {
 		if p := f.verify().Problems(); len(p) == 0 || p[0].Code != tt.want || p[0].Severity != health.Warning {
 			t.Errorf("%s: problems = %v, want the warning %s", tt.name, p, tt.want)
 		}
+	}
+}
+
+func TestLameDomainKeyZoneStopsMail(t *testing.T) {
+	f := newFaultyDNS(t, "cname")
+	f.apex = mustName("_domainkey.news.bank.test")
+	for name := range f.views {
+		if name.In(f.apex) {
+			f.views[name] = nil
+		}
+	}
+	if p, _ := f.verify().Problems().About(health.KeyRecord(0)); p.Severity != health.Blocking {
+		t.Errorf("problems = %v, want the active key's record to block", f.domain(0).Problems())
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"authd/cluster/state"
 	"authd/zone"
 )
 
@@ -24,13 +25,16 @@ func (c *checker) findHighestSignableName(ctx context.Context) {
 	if i < 0 {
 		i = slices.IndexFunc(c.records, func(r record) bool { return r.Subject.LeadsToKey() && r.status == statusFound })
 	}
+	if i < 0 && d.State == state.DomainVerified {
+		i = slices.IndexFunc(c.records, func(r record) bool { return r.Subject.LeadsToKey() })
+	}
 	if i < 0 {
 		return
 	}
 	r := c.records[i]
 	isComplete := c.showsOwnership(r)
 	top := cmp.Or(d.RegisteredDomain, d.Name)
-	if r.fromWildcard {
+	if r.fromWildcard && r.status == statusFound {
 		top = d.Name // the record was not created for this domain, so it grants no rights above it
 	}
 	if top != d.Name {

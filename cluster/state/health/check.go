@@ -48,7 +48,7 @@ type Finding struct {
 // A Check is what the leader saw in a customer's DNS.
 type Check struct {
 	// Findings has at most one element per subject. An omitted subject keeps its last finding. If
-	// [Servers] is Bad, because none answered, all else that the check saw is ignored.
+	// [Servers] is Bad, because none answered, all else but the signing scope is ignored.
 	Findings []Finding `cbor:"1,keyasint,omitempty"`
 	// Tips is optional advice, the most important first. It replaces the stored tips.
 	Tips []Advice `cbor:"2,keyasint,omitempty"`

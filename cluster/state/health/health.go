@@ -163,6 +163,21 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		h.set(next)
 	}
 
+	// More labels mean a narrower scope, which needs confirmation like any other loss.
+	if labels := c.SigningScopeLabelCount; labels != 0 {
+		isNarrower := env.Scope != 0 && labels > env.Scope
+		if isNarrower {
+			if h.get(scope).Result == unchecked {
+				h.set(goodFact(scope))
+			}
+			record(Finding{Subject: scope, Result: Bad}, Item{})
+		}
+		if !isNarrower || !h.get(scope).unconfirmed {
+			out.Scope = labels
+			h.remove(1 << scope)
+		}
+	}
+
 	record(c.finding(Servers), Item{})
 	if c.finding(Servers).Result == Bad {
 		h.trim()
@@ -178,20 +193,6 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		}
 	}
 
-	// More labels mean a narrower scope, which needs confirmation like any other loss.
-	if labels := c.SigningScopeLabelCount; labels != 0 {
-		isNarrower := env.Scope != 0 && labels > env.Scope
-		if isNarrower {
-			if h.get(scope).Result == unchecked {
-				h.set(goodFact(scope))
-			}
-			record(Finding{Subject: scope, Result: Bad}, Item{})
-		}
-		if !isNarrower || !h.get(scope).unconfirmed {
-			out.Scope = labels
-			h.remove(1 << scope)
-		}
-	}
 	h.tips = c.Tips
 	h.provider = c.Provider
 	h.trim()

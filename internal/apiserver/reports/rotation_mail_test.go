@@ -83,7 +83,7 @@ func (m *mailSimulation) lookupKey(name string) (texts []string, err error) {
 }
 
 func (m *mailSimulation) signingKey(domain string) api.SigningKey {
-	return m.GetSigningKeys("signer", "/v1/tenants/acme/dkim/"+domain).Selectors[0]
+	return m.GetSigningKeys("signer", "/v1/dkim/"+domain+"?tenant=acme").Selectors[0]
 }
 
 // sendCustomerMail signs a message with the given key, and has each receiver verify it and record
