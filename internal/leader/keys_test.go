@@ -242,6 +242,22 @@ func TestServerWatermarkWaitsForSecondary(t *testing.T) {
 	}
 }
 
+func TestServerWatermarkPassesRejectedZone(t *testing.T) {
+	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
+		time.Sleep(time.Minute)
+		s.locked(func() { s.rejectedZone = parseName(t, "send.c20.test.") })
+		n.addDelegatedDomain(t, 20)
+		changedAt := n.State().KeyTime()
+		time.Sleep(time.Minute)
+		contact := parseName(t, "other.p-dns.test.")
+		n.apply(platform.PutZone{Apex: contact.Parent(), Contact: contact})
+		time.Sleep(maxSecondaryLag)
+		if upTo, _, err := l.term.Load().serversUpTo(n.State()); upTo <= changedAt {
+			t.Errorf("serversUpTo() = %d, %v; want it past %d", upTo, err, changedAt)
+		}
+	})
+}
+
 func TestHiddenNodesNeedOneCurrentSecondary(t *testing.T) {
 	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		other := putTestSecondaryCommand().(platform.PutSecondary)

@@ -368,6 +368,11 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 	z.IgnoredAddresses = ignored
 	if err == nil {
 		advanced := z.Serial != serial
+		hasTransferred := advanced && z.Serial != 0 && p.Apex != zone.CatalogName
+		// A new secondary must show that it can transfer delegated zones.
+		if hasTransferred && sec.ListedInNSAt != 0 {
+			w.lastTransferAt = now.Unix()
+		}
 		z.Serial, z.AnsweredAt = serial, now.Unix()
 		if advanced {
 			z.pollBackoff = minSerialPollInterval

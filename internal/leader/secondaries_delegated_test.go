@@ -62,7 +62,9 @@ func TestDelegatedZoneRejectedBySecondaryIsReportedAlone(t *testing.T) {
 			}
 		}
 		monitor := l.term.Load().secondaryMonitor
-		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "has not transferred the zone send.c7.test, which delays all new keys") || strings.Contains(issues, "is out of date") {
+		const want = "has not transferred the zone send.c7.test, whose mail may fail"
+		issues := formatIssues(monitor.issues())
+		if !strings.Contains(issues, want) || strings.Contains(issues, "is out of date") {
 			t.Errorf("issues = %q, want one about send.c7.test only", issues)
 		}
 		s.locked(func() { s.rejectedZone = "" })

@@ -71,7 +71,7 @@ func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 		case !sec.MayBeQueried() || status.BehindSince == 0 || now.Sub(time.Unix(status.BehindSince, 0)) < maxSecondaryLag:
 		case status.IsDelegatedZone:
 			add(status.Name, status.BehindSince,
-				"%s has not transferred the zone %s, which delays all new keys: %s. Check its log",
+				"%s has not transferred the zone %s, whose mail may fail: %s. Check its log",
 				status.Name, apex, status.Problem)
 		case sec.IsZonePending(status.Zone) && !st.PlatformConfig().NodesHidden():
 			add(status.Name, status.BehindSince, "%s does not serve the new platform zone %s yet. Reinstall its configuration from: authd nameserver show %s --software all", status.Name, apex, status.Name)

@@ -162,7 +162,8 @@ func (s *secondaryMonitor) progress(st state.State) (list []secondaryProgress) {
 	return list
 }
 
-// allZonesSyncedUntil returns the cluster time before which sec has all changes in st.
+// allZonesSyncedUntil returns the cluster time before which sec has all changes in st. It ignores
+// delegated zones that sec rejects, or one customer could hold up the keys of all.
 func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Secondary) int64 {
 	until := st.Time()
 	for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
@@ -177,7 +178,10 @@ func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Sec
 	if sec.ServesDelegatedZones {
 		until = min(until, w.lastDiffedState.Time())
 		for _, z := range w.staleZones {
-			until = min(until, z.syncedUntil)
+			isRejected := !w.catalogUnreachable && w.isIndividuallyStale(z) && w.isOverdue(z.staleSince)
+			if !isRejected {
+				until = min(until, z.syncedUntil)
+			}
 		}
 	}
 	return until
