@@ -352,9 +352,6 @@ func (w keyRules) startRotation(c StartRotation) Result {
 		Before:       w.keyTime() + 1,
 		Marking:      len(c.Scope.Domains) != 1,
 	}
-	if c.Token != nil {
-		r.Before = min(r.Before, w.lastUseOfToken(c.Token.Token.ID)+1)
-	}
 	w.rotations = append(slices.Clip(w.rotations), r)
 	w.emitRotationEvent("rotation.started", r)
 	if !r.Marking {

@@ -240,20 +240,21 @@ func TestEmergencyCoversAllHoldersOfSharedKey(t *testing.T) {
 	}
 }
 
-func TestStolenTokenLeaksNoKeyFromAfterItsRevocation(t *testing.T) {
+// The thief may have added another token, and revoked the stolen one.
+func TestStolenTokenLeaksKeysFromAfterItsRevocation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
-	want := []string{f.signingKey(testID(1)).Selector}
-	id := f.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner})
+	f.addToken("other", accounts.AccessToken{Scope: accounts.ScopeAdmin})
+	id := f.addToken("t", accounts.AccessToken{Scope: accounts.ScopeAdmin})
 	f.mustApply(accounts.RevokeAccessToken{ID: id})
 	f.mustApply(RequestRotation{testID(1)})
 	f.runFor(day)
-	f.jump(10 * day)
+	f.wantSwitched(1)
 	token, _ := f.st.Accounts().RevokedToken(id)
 	spec, _ := f.st.CompromisedTokenRotation(token)
 	f.startRotation(spec)
 	f.mustApply(AdvanceRotations{})
-	if got := f.domain(testID(1)).leakedKeys().Selectors; !slices.Equal(got, want) {
-		t.Errorf("%v have leaked, want %v", got, want)
+	if !f.signingKey(testID(1)).Leaked {
+		t.Error("the active key has not leaked")
 	}
 }
 

@@ -74,19 +74,6 @@ func (st State) CouldEverUseKey(t *accounts.AccessToken, d *Domain, s keys.Slot)
 	})
 }
 
-// lastUseOfToken returns a key time after which a token cannot have fetched a key.
-func (t *tables) lastUseOfToken(id string) keys.Time {
-	_, isValid := t.accounts.Token(id)
-	revoked, ok := t.accounts.RevokedToken(id)
-	switch {
-	case isValid || !ok:
-		return t.keyTime()
-	case revoked.ExpiresAt < t.timeJumps.LastEnd:
-		return keys.Time(revoked.ExpiresAt) // as if all jumps came later
-	}
-	return t.keyTimeAt(revoked.ExpiresAt)
-}
-
 // formerPool returns the element of d.FormerPools with the given ID, or the zero value.
 func (d *Domain) formerPool(id string) FormerPool {
 	for _, p := range d.FormerPools {
