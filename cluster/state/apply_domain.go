@@ -234,13 +234,15 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	if err := w.checkRenders(d); err != nil {
 		return Result{ID: c.ID, Rejection: apply.Invalid("dmarc_policy", "%v", err)}
 	}
+	var leaked []leakedImport
 	if old.Pool != d.Pool {
 		w.adjustPoolDomainCount(old, -1)
 		w.adjustPoolDomainCount(d, 1)
 		w.leavePool(d, old.Pool)
-		w.visitBeforeLeaving(old, d)
+		leaked = w.visitBeforeLeaving(old, d)
 	}
 	w.storeDomain(old, d)
+	w.markOtherHolders(leaked)
 	w.emitDomainUpdated(old, d)
 	return Result{ID: c.ID, Changed: true}
 }

@@ -29,9 +29,10 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	w.accounts.AdjustDomainCount(d.Tenant, 1)
 	w.emitDomainEvent("domain.transferred_out", old) // for the former tenant
 	w.emitDomainEvent("domain.transferred_in", d)
-	w.visitBeforeLeaving(old, d)
+	leaked := w.visitBeforeLeaving(old, d)
 	w.endGrants(d)
 	w.storeDomain(old, d)
+	w.markOtherHolders(leaked)
 	if d.ownsZone() {
 		w.unverifyOtherTenantsInZone(d)
 	}

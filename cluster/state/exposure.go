@@ -6,8 +6,15 @@ import (
 	"authd/keys"
 )
 
+// A leakedImport is an imported key that an emergency covers. Other domains may share it.
+type leakedImport struct {
+	rotation ID
+	payload  string
+}
+
 // markLeaked marks the keys of d that the emergency r covers, and reports whether there are any.
-func (t *tables) markLeaked(r *Rotation, d *Domain) (found bool) {
+// It returns the imported ones.
+func (t *tables) markLeaked(r *Rotation, d *Domain) (imports []leakedImport, found bool) {
 	for i := range d.Rings {
 		ring := &d.Rings[i]
 		for j := range ring.Slots {
@@ -16,15 +23,28 @@ func (t *tables) markLeaked(r *Rotation, d *Domain) (found bool) {
 			if isGone || !t.hasLeaked(r, d, s) {
 				continue
 			}
-			s.Leaked = true
+			t.markSlot(r, d, s)
 			found = true
-			d.exposedSince = t.keyTime()
-			if r.StopSigning && s.Stage == keys.Active {
-				ring.Apply(keys.Step{Slot: j, To: keys.Retired}, keys.Key{}, t.keyTime())
+			if s.Key.Imported {
+				imports = append(imports, leakedImport{r.ID, s.Key.Payload})
 			}
 		}
 	}
-	return found
+	return imports, found
+}
+
+// markSlot applies the emergency r to s, a slot of d.
+func (t *tables) markSlot(r *Rotation, d *Domain, s *keys.Slot) {
+	s.Leaked = true
+	d.exposedSince = t.keyTime()
+	for i := range d.Rings {
+		ring := &d.Rings[i]
+		active := ring.Active()
+		isSigning := active >= 0 && &ring.Slots[active] == s
+		if isSigning && r.StopSigning {
+			ring.Apply(keys.Step{Slot: active, To: keys.Retired}, keys.Key{}, t.keyTime())
+		}
+	}
 }
 
 // hasLeaked reports whether the emergency r covers s, a slot of d. The keys may have moved between
@@ -43,36 +63,26 @@ func (t *tables) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	return hadSigned && (r.Token == nil || State{t: t}.CouldEverUseKey(&r.Token.Token, d, *s))
 }
 
-// leakedImports returns the records of the imported keys of d that have leaked.
-func (d *Domain) leakedImports() (payloads []string) {
-	for s := range d.Slots() {
-		if s.Leaked && s.Key.Imported {
-			payloads = append(payloads, s.Key.Payload)
-		}
-	}
-	return payloads
-}
-
 // markOtherHolders extends an emergency to the domains that share one of its leaked keys. A key
 // that very many share is left to the operator, to whom the API names its holders.
-func (w *writer) markOtherHolders(rotation ID, payloads []string) {
-	r := w.rotation(rotation)
-	if !r.IsEmergency() {
-		return
-	}
-	for _, payload := range slices.Compact(payloads) {
-		holders := w.domainIDsWithKey(hashPublicKey(payload))
+func (w *writer) markOtherHolders(imports []leakedImport) {
+	for _, k := range slices.Compact(imports) {
+		r := w.rotation(k.rotation)
+		holders := w.domainIDsWithKey(hashPublicKey(k.payload))
 		if len(holders) == maxDomainsScannedPerKey {
 			continue
 		}
 		for _, old := range w.findDomains(holders) {
 			d := old.clone()
-			s := d.slotWithKey(payload)
-			if s == nil || s.Leaked {
+			s := d.slotWithKey(k.payload)
+			if s == nil {
 				continue
 			}
-			s.Leaked = true
-			d.exposedSince = w.keyTime()
+			mustStop := r.StopSigning && s.Stage == keys.Active
+			if s.Leaked && !mustStop {
+				continue
+			}
+			w.markSlot(r, d, s)
 			if !r.Awaits(d) {
 				w.editRotation(r.ID).Counts.Total++
 				d.requestRotation(r.ID, 0)

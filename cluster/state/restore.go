@@ -219,11 +219,13 @@ func (w *writer) reconcileRestoredKeys(list []ID, live *tables, backupRotations 
 		wasMarked := func(b *Rotation) bool { return b.ID == r.ID && !b.Marking }
 		return !r.IsEmergency() || slices.ContainsFunc(backupRotations, wasMarked)
 	})
+	var leaked []leakedImport
 	for _, id := range list {
 		old, _ := w.findDomain(id)
 		d := old.clone()
 		if current, ok := live.findDomain(id); ok {
 			w.keepLiveDomainData(d, current)
+			leaked = append(leaked, w.visitBeforeLeaving(current, d)...)
 		} else {
 			w.recoverRings(d)
 			// Any of its keys may have signed by the time of such an emergency.
@@ -234,6 +236,8 @@ func (w *writer) reconcileRestoredKeys(list []ID, live *tables, backupRotations 
 		w.putDomain(old, d)
 		w.healthChanges = nil
 	}
+	w.markOtherHolders(leaked)
+	w.healthChanges = nil
 }
 
 // keepLiveDomainData gives d, a domain of a backup, the keys of its live version, and all else that
@@ -264,7 +268,6 @@ func (w *writer) keepLiveDomainData(d, live *Domain) {
 	if d.Tenant != live.Tenant {
 		w.leak(d, false) // The restore undoes a transfer.
 	}
-	w.visitBeforeLeaving(live, d)
 }
 
 // recoverRings restarts the waits of d, a domain that only a backup has. The backup's key clock may

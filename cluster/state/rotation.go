@@ -358,10 +358,9 @@ func (w keyRules) startRotation(c StartRotation) Result {
 		old, _ := w.findDomain(c.Scope.Domains[0])
 		d := old.clone()
 		r.Counts.Total++
-		w.visit(r, d)
-		leaked := d.leakedImports()
+		leaked := w.visit(r, d)
 		w.storeDomain(old, d)
-		w.markOtherHolders(r.ID, leaked)
+		w.markOtherHolders(leaked)
 		w.finishRotations()
 	}
 	return Result{ID: c.ID, Changed: true}
@@ -529,34 +528,38 @@ func (w keyRules) visitBatch(r *Rotation) {
 		}
 	}
 	next.Counts.Total += len(batch)
-	var leaked []string
+	var leaked []leakedImport
 	for _, old := range batch {
 		d := old.clone()
-		w.visit(r, d)
-		leaked = append(leaked, d.leakedImports()...)
+		leaked = append(leaked, w.visit(r, d)...)
 		w.putDomain(old, d)
 	}
-	w.markOtherHolders(r.ID, leaked)
+	w.markOtherHolders(leaked)
 }
 
-// visit applies r to d.
-func (t *tables) visit(r *Rotation, d *Domain) {
+// visit applies r to d. The caller must store d, and then pass the result to markOtherHolders.
+func (t *tables) visit(r *Rotation, d *Domain) []leakedImport {
 	if !r.IsEmergency() {
 		d.requestRotation(r.ID, r.Before)
-	} else if t.markLeaked(r, d) {
+		return nil
+	}
+	leaked, found := t.markLeaked(r, d)
+	if found {
 		d.requestRotation(r.ID, 0)
 	}
+	return leaked
 }
 
 // visitBeforeLeaving applies those rotations to d that would miss it, because its pool or tenant is
-// no longer that of old.
-func (w *writer) visitBeforeLeaving(old, d *Domain) {
+// no longer that of old. The result is like that of visit.
+func (w *writer) visitBeforeLeaving(old, d *Domain) (leaked []leakedImport) {
 	for _, r := range w.rotations {
 		if r.mustVisit(old) && !r.mustVisit(d) {
 			w.editRotation(r.ID).Counts.Total++
-			w.visit(r, d)
+			leaked = append(leaked, w.visit(r, d)...)
 		}
 	}
+	return leaked
 }
 
 func (t *tables) canFinish(r *Rotation) bool {

@@ -224,11 +224,52 @@ func TestPoolEmergencyCoversKeysThatSignedThere(t *testing.T) {
 	}
 }
 
+// newFixtureWithSharedKey returns a fixture in which domain 1 of acme and domain 2 of zeta sign
+// with the same imported key.
+func newFixtureWithSharedKey(t *testing.T) *fixture {
+	f := newFixture(t)
+	f.verifyDomain(f.mustApply(newImport(1, "acme", "SHARED")).ID)
+	f.verifyDomain(f.mustApply(newImport(2, "zeta", "SHARED")).ID)
+	return f
+}
+
+func TestTenantTokenLeaksNoSharedKey(t *testing.T) {
+	f := newFixtureWithSharedKey(t)
+	f.mustApply(accounts.AddTenant{ID: "buyer"})
+	f.mustApply(TransferDomain{ID: testID(1), Tenant: "buyer"})
+	id := f.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "buyer"})
+	token, _ := f.st.Accounts().Token(id)
+	spec, _ := f.st.CompromisedTokenRotation(token)
+	f.startRotation(spec)
+	f.mustApply(AdvanceRotations{})
+	if f.domain(testID(2)).leakedKeys().Exposed() {
+		t.Error("the other tenant's key has leaked")
+	}
+}
+
+func TestStopSigningCoversSharedKey(t *testing.T) {
+	f := newFixtureWithSharedKey(t)
+	spec := emergencyFor(testID(1), LeakSigned)
+	for _, spec.StopSigning = range []bool{false, true} {
+		f.startRotation(spec)
+		if stopped := len(f.domain(testID(2)).SigningKeys()) == 0; stopped != spec.StopSigning {
+			t.Errorf("the other holder has stopped signing = %t, want %t", stopped, spec.StopSigning)
+		}
+	}
+}
+
+func TestEmergencyCoversSharedKeyOfLeavingDomain(t *testing.T) {
+	f := newFixtureWithSharedKey(t)
+	f.startRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Leak: LeakSigned})
+	f.mustApply(TransferDomain{ID: testID(1), Tenant: "zeta"})
+	if !f.signingKey(testID(2)).Leaked {
+		t.Error("the other holder's key has not leaked")
+	}
+}
+
 func TestEmergencyCoversAllHoldersOfSharedKey(t *testing.T) {
 	for _, scope := range []RotationScope{{Tenant: "acme"}, {Domains: []ID{testID(1)}}} {
-		f := newFixture(t)
-		f.verifyDomain(f.mustApply(newImport(1, "acme", "SHARED")).ID)
-		f.verifyDomain(f.mustApply(newImport(2, "zeta", "SHARED")).ID)
+		f := newFixtureWithSharedKey(t)
 		id := f.startRotation(RotationSpec{Scope: scope, Leak: LeakSigned})
 		f.settle()
 		f.mustReject(newImport(3, "zeta", "SHARED"), apply.KindConflict, "keys", "leaked")
