@@ -219,6 +219,14 @@ func (w *writer) reconcileRestoredKeys(list []ID, live *tables, backupRotations 
 		wasMarked := func(b *Rotation) bool { return b.ID == r.ID && !b.Marking }
 		return !r.IsEmergency() || slices.ContainsFunc(backupRotations, wasMarked)
 	})
+	// Find these first, because the other holders are about to lose the keys that they have revoked.
+	sharesLeak := make(map[ID]bool)
+	for _, id := range list {
+		if _, isLive := live.domains.Get(id.tableKey()); !isLive && len(laterEmergencies) > 0 {
+			d, _ := w.findDomain(id)
+			sharesLeak[id] = w.sharesLeakedKey(d, laterEmergencies) || live.sharesLeakedKey(d, laterEmergencies)
+		}
+	}
 	var leaked []leakedImport
 	for _, id := range list {
 		old, _ := w.findDomain(id)
@@ -229,7 +237,7 @@ func (w *writer) reconcileRestoredKeys(list []ID, live *tables, backupRotations 
 		} else {
 			w.recoverRings(d)
 			// Any of its keys may have signed by the time of such an emergency.
-			if slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) }) {
+			if sharesLeak[id] || slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) }) {
 				w.leak(d, true)
 			}
 		}
@@ -238,6 +246,25 @@ func (w *writer) reconcileRestoredKeys(list []ID, live *tables, backupRotations 
 	}
 	w.markOtherHolders(leaked)
 	w.healthChanges = nil
+}
+
+// sharesLeakedKey reports whether one of the emergencies covers an imported key of d in any domain
+// of t.
+func (t *tables) sharesLeakedKey(d *Domain, emergencies []*Rotation) bool {
+	for s := range d.Slots() {
+		if !s.Key.Imported {
+			continue
+		}
+		for _, holder := range (State{t: t}).DomainsWithKey(s.Key.Payload) {
+			shared := *holder.slotWithKey(s.Key.Payload)
+			shared.FirstSigned = 1 // It may have signed since the backup.
+			covers := func(r *Rotation) bool { return r.selects(holder) && t.hasLeaked(r, holder, &shared) }
+			if slices.ContainsFunc(emergencies, covers) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // keepLiveDomainData gives d, a domain of a backup, the keys of its live version, and all else that

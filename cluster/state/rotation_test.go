@@ -267,6 +267,19 @@ func TestEmergencyCoversSharedKeyOfLeavingDomain(t *testing.T) {
 	}
 }
 
+func TestRestoreRepeatsEmergencyForSharedKey(t *testing.T) {
+	f := newFixtureWithSharedKey(t)
+	backup := f.st
+	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.entryTemplate.Reason = "gone"
+	f.mustApply(DeleteDomain{ID: testID(2), Immediate: true})
+	f.runFor(day)
+	f.st = mustRestore(t, backup, f.st, f.st)
+	if !f.signingKey(testID(2)).Leaked {
+		t.Error("the purged holder's key has not leaked")
+	}
+}
+
 func TestEmergencyCoversAllHoldersOfSharedKey(t *testing.T) {
 	for _, scope := range []RotationScope{{Tenant: "acme"}, {Domains: []ID{testID(1)}}} {
 		f := newFixtureWithSharedKey(t)
