@@ -242,6 +242,10 @@ func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
 	t := st.tables()
 	s.Marking = slices.ContainsFunc(t.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
 	until, isOpenEnded := t.leaksCachedUntil, s.Marking
+	// With hidden nodes, the wait for the first secondary has no timeout.
+	marks := t.watermarks
+	allBehind := marks.ServersBehind() && marks.FastestServer.UpTo() <= marks.LastPublished
+	newKeysWait := allBehind && t.platformConfig.NodesHidden()
 	t.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
 		if s.HasMore = len(s.Domains) == limit; s.HasMore {
 			return false
@@ -251,7 +255,8 @@ func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
 		s.Domains = append(s.Domains, d)
 		s.HasPasted = s.HasPasted || len(e.Pasted) > 0
 		s.Overdue = s.Overdue || t.keyTimeFor(now) > d.exposedSince+t.keyTiming().MaxExposure()
-		isOpenEnded = isOpenEnded || e.Until == 0
+		isStalled := newKeysWait && t.isInEmergency(d)
+		isOpenEnded = isOpenEnded || e.Until == 0 || isStalled
 		until = max(until, e.Until)
 		return true
 	})

@@ -85,6 +85,26 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	checkPublic("public again")
 }
 
+func TestExposureHasNoEndUntilASecondaryHasNewKeys(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "a.test", zone.ModeCNAME, "acme"))
+	provider := newPutSecondary("company", "203.0.113.1")
+	provider.Addresses = append(provider.Addresses, netip.MustParseAddr("198.18.0.1"))
+	f.mustApply(provider)
+	f.mustApply(platform.RecordSecondaryStatus{Name: "company", ListedInNS: new(true)})
+	settings := f.st.Settings()
+	settings.HideNodesBehindSecondaries = true
+	f.mustApply(SetSettings{Settings: settings})
+	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.applyTasks(dueTasks(f.st, f.now))
+	for _, hasKeys := range []bool{false, true} {
+		if until := f.st.SummarizeExposures(f.now, 10).Until; (until != 0) != hasKeys {
+			t.Errorf("secondary has the keys = %t: Until = %d", hasKeys, until)
+		}
+		f.recordWatermarks()
+	}
+}
+
 // A DNS provider's name servers count as one secondary, and do not serve delegated zones. That
 // suffices to hide the nodes only if all domains are in CNAME mode.
 func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
