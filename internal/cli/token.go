@@ -39,7 +39,7 @@ type tokenAddCmd struct {
 	Tenant                 *string  `placeholder:"ID" help:"With the signer scope, restrict the token to this tenant's keys."`
 	Pools                  []string `placeholder:"ID,..." help:"With the signer scope, restrict the token to the keys of domains in these pools."`
 	EnforcesFrom           bool     `help:"With the signer scope, declare that the mail servers restrict each tenant to the From: domains that authd lists for it."`
-	Tracked                bool     `help:"With the signer scope, for one mail server that reads key files."`
+	Tracked                bool     `help:"For one signer with key files, which can delay all planned revocations."`
 	KeyLocation            string   `placeholder:"nodes" enum:"nodes," default:"" help:"With the signer scope, set to nodes to keep private keys on the nodes, which then sign for the mail servers."`
 	MaxSignaturesPerMinute uint32   `placeholder:"N" help:"With --key-location nodes, the maximum number of signatures per minute on each node. A message needs one signature per algorithm."`
 	Save                   string   `placeholder:"FILE" help:"Write the token to this new file, readable only by you, instead of printing it."`
