@@ -87,13 +87,9 @@ func (c *checker) checkFromNames(ctx context.Context) (findings []health.Finding
 // checkFromName evaluates DMARC for a From name with the answers of each name server in turn.
 func (c *checker) checkFromName(ctx context.Context, s health.Subject, from zone.Name) health.Finding {
 	f := health.Finding{Subject: s, Result: health.Good}
-	_, isBlocked := c.domain.Problems().Blocker(s)
 	numServers, numRefusing := 1, 0
 	for view := *c; view.viewIndex < numServers; view.viewIndex++ {
-		switch advice := view.adviseAlignment(ctx, from); {
-		case advice.Code == "dmarc-unreachable" && !isBlocked:
-			f.Advice = cmp.Or(f.Advice, advice) // silence does not stop mail that was accepted before
-		case advice.Code != "":
+		if advice := view.adviseAlignment(ctx, from); advice.Code != "" {
 			f.Advice = advice
 			numRefusing++
 		}
@@ -115,7 +111,7 @@ func (c *checker) adviseAlignment(ctx context.Context, from zone.Name) health.Ad
 	policy, err := c.discoverDMARC(ctx, from, "")
 	switch {
 	case err != nil:
-		return newAdvice("dmarc-unreachable", "name", "_dmarc."+from.Host())
+		return newAdvice(health.CodeDMARCUnreachable, "name", "_dmarc."+from.Host())
 	case policy.Policy == "":
 		return health.Advice{}
 	case policy.StrictDKIM:
@@ -124,7 +120,7 @@ func (c *checker) adviseAlignment(ctx context.Context, from zone.Name) health.Ad
 	signer, err := c.discoverDMARC(ctx, c.domain.Name, "")
 	switch {
 	case err != nil:
-		return newAdvice("dmarc-unreachable", "name", "_dmarc."+c.domain.Name.Host())
+		return newAdvice(health.CodeDMARCUnreachable, "name", "_dmarc."+c.domain.Name.Host())
 	case !policy.AcceptsSigner(signer):
 		return newAdvice("dmarc-other-organization", "name", from.Host(), "zone", c.domain.Name.Host())
 	}

@@ -150,6 +150,17 @@ func TestPartialFaultsOnlyWarn(t *testing.T) {
 	}
 }
 
+func TestSilentDMARCStopsMailAfterADay(t *testing.T) {
+	f := newFaultyDNS(t, "cname")
+	f.views[mustName("_dmarc.bank.test")] = nil
+	for i, want := range []bool{false, false, true, true} {
+		if _, got := f.verify().Problems().Blocker(health.FromName(0)); got != want {
+			t.Errorf("blocked after %d hours = %v, want %v", 13*i, got, want)
+		}
+		f.advanceTime(13 * time.Hour)
+	}
+}
+
 func TestLameDomainKeyZoneStopsMail(t *testing.T) {
 	f := newFaultyDNS(t, "cname")
 	f.apex = mustName("_domainkey.news.bank.test")

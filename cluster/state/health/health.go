@@ -79,6 +79,12 @@ func (f *fact) isBroken() bool { return f.Result == Bad && !f.unconfirmed }
 // isPresent reports whether the record counts as published.
 func (f *fact) isPresent() bool { return f.Result != unchecked && !f.isBroken() }
 
+// outlastsSilence reports whether mail from a From name still flows if its DMARC policy cannot be
+// read. It does for a day after the last good result.
+func (f *fact) outlastsSilence(now int64) bool {
+	return f.Result == Good || f.Result == Partial && now < f.since+silenceTimeout
+}
+
 // isProof reports whether all servers lead to authd, which establishes ownership and lets a new key
 // sign. A copy does neither, because domains may share a key.
 func (f *fact) isProof() bool { return f.Result == Good && f.CopyOf == 0 && !f.assumed }
@@ -153,6 +159,9 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		old := h.get(found.Subject)
 		if found.Result == unchecked {
 			return
+		}
+		if found.Advice.Code == CodeDMARCUnreachable && hasMailToLose && old.outlastsSilence(env.Now) {
+			found.Result = Partial
 		}
 		next := old.after(found, c, hasMailToLose, env.Now)
 		next.awaitCaches(&old, item, c, env)

@@ -81,7 +81,8 @@ func (a Args) Values() map[string]string {
 // arguments: the subject identifies the record or From name.
 const (
 	// The customer must act.
-	CodeRecordMissing      = "record-missing"                      // add the record; checks use this code too
+	CodeRecordMissing      = "record-missing" // add the record; checks use this code too
+	CodeDMARCUnreachable   = "dmarc-unreachable"
 	CodeKeyCopied          = "key-copied"                          // replace the TXT copy with the CNAME
 	CodeStolenKeyPublished = "stolen-key-published"                // delete the TXT copy of a leaked key
 	CodeKeyCopyObsolete    = "key-copy-obsolete"                   // a tip: delete the TXT record of an old key
