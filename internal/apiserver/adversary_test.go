@@ -208,7 +208,7 @@ func (a *attack) tryKnownAttacks(key int) {
 	record := a.attackerKeys[key].record
 	for _, d := range a.initialDomains {
 		a.callAsAdversary("GET", "/v1/dkim/"+d.Name, nil)
-		a.callAsAdversary("GET", "/v1/tenants/evil/dkim/"+d.Name, nil)
+		a.callAsAdversary("GET", "/v1/dkim/"+d.Name+"?tenant=evil", nil)
 		a.callAsAdversary("POST", "/v1/domains/"+d.ID+"/transfer", jsonObject{"tenant": "evil"})
 		a.callAsAdversary("PATCH", "/v1/tenants/"+d.Tenant, jsonObject{"pool": "dedicated"})
 		a.callAsAdversary("PATCH", "/v1/domains/"+d.ID, jsonObject{"pool": "dedicated"})
