@@ -74,11 +74,15 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 			v.Outcome = dnsprobe.OutcomeRecords
 			v.Records = []dnsprobe.RR{{Type: q.Type, TargetName: d.MX, Value: "10 " + d.MX.String()}}
 		}
-		if v.Outcome == dnsprobe.OutcomeNXDomain && d.TXT != nil && len(d.TXT(q.Name.Host())) > 0 {
+		var texts []string
+		if d.TXT != nil {
+			texts = d.TXT(q.Name.Host())
+		}
+		if v.Outcome == dnsprobe.OutcomeNXDomain && len(texts) > 0 {
 			v.Outcome = dnsprobe.OutcomeNoData // the name exists
 		}
-		if q.Type == zone.TypeTXT && d.TXT != nil {
-			for _, text := range d.TXT(q.Name.Host()) {
+		if q.Type == zone.TypeTXT {
+			for _, text := range texts {
 				v.Outcome = dnsprobe.OutcomeRecords
 				v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, TXTStrings: []string{text}})
 			}
