@@ -88,7 +88,11 @@ func (env *installGuideEnv) runInstallSteps() {
 	zoneShowOutput := env.runNextCodeBlock("zone show", "ns1.p-dns.test.", "192.0.2.13")
 	env.registerDelegations(zoneShowOutput)
 	env.runNextCodeBlock("dig +short ns1", "the delegation in parent zone test is correct", "the delegation in parent zone example is correct", "192.0.2.11", "192.0.2.12", "192.0.2.13")
+	// Resuming the installation must not replace a revoked token.
+	env.runOnNode("192.0.2.11",
+		`set -- $(authd token list | grep "milter on node-1"); authd token revoke-compromised $1 --yes --reason test`)
 	env.runNextCodeBlock("authd init", "Delegation of p-dns.test confirmed")
+	env.runOnNode("192.0.2.11", "authd node milter-token; authd node milter-token --add", "the milter has no token")
 	env.runNextCodeBlock("authd add", "ask the customer to add these DNS records")
 	second, err := env.runOperatorShell("authd add --mode cname --tenant acme " + extraCNAMEDomain)
 	if err != nil {

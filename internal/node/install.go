@@ -32,7 +32,7 @@ const (
 	LocalAPISocket = "unix:" + defaultDataDir + "/api.sock"
 )
 
-// Empty files in the data directory record the steps that an installation has yet to take.
+// Empty files in the data directory record the progress of an installation.
 const (
 	// joinedFile lets a node that has just joined start without data, once.
 	joinedFile = "joined"
@@ -40,6 +40,8 @@ const (
 	restoreFile = "restoring"
 	// unfinishedFile exists until [Installer.Finish].
 	unfinishedFile = "installing"
+	// milterTokenAddedFile exists once the installation has added the milter's token.
+	milterTokenAddedFile = "milter-token-added"
 )
 
 // An Installer makes this machine a node. Its fields are the flags that "authd init" and "authd
@@ -264,7 +266,7 @@ func (in *Installer) writeFiles(env *cmdenv.Env, ca nodes.CA, kek []byte) error 
 	if err := replaceFile(in.Config, in.text, 0o644); err != nil {
 		return err
 	}
-	if err := in.setMarker(unfinishedFile, true); err != nil {
+	if err := errors.Join(in.setMarker(unfinishedFile, true), in.setMarker(milterTokenAddedFile, false)); err != nil {
 		return err
 	}
 	return in.config.writeCA(in.Config, ca)

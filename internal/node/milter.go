@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"os/user"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -126,8 +127,7 @@ func (in *Installer) SetUpMilter(env *cmdenv.Env, admin *api.Client) error {
 		return err
 	}
 
-	// Unlike the milter's unit, this waits for a leader, and reports a failure to the operator.
-	if _, err := admin.AddToken(env.Ctx, milterTokenRequest(in.config, in.PublicIP)); err != nil {
+	if err := in.addMilterToken(env.Ctx, admin); err != nil {
 		return err
 	}
 	err = errors.Join(
@@ -148,6 +148,18 @@ func (in *Installer) SetUpMilter(env *cmdenv.Env, admin *api.Client) error {
 	fmt.Fprintf(env.Stdout, "Without systemd, run as root: authd node milter-token; "+
 		"then run the milter as %s: authd agent --config %s\n", milterName, MilterConfigPath)
 	return nil
+}
+
+// addMilterToken adds the milter's token only once, so that repeating an unfinished installation
+// does not undo a revocation.
+func (in *Installer) addMilterToken(ctx context.Context, admin *api.Client) error {
+	if fileExists(filepath.Join(in.DataDir, milterTokenAddedFile)) {
+		return nil
+	}
+	if _, err := admin.AddToken(ctx, milterTokenRequest(in.config, in.PublicIP)); err != nil {
+		return err
+	}
+	return in.setMarker(milterTokenAddedFile, true)
 }
 
 // ensureToken creates a token and saves it at path, unless the node accepts the one that is there.
