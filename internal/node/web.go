@@ -5,10 +5,13 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/netip"
 	"sync"
+	"syscall"
 	"time"
 
 	"authd/cluster"
@@ -94,7 +97,7 @@ func (p *process) serveHTTPS(ctx context.Context, pages http.Handler) {
 	for _, dns := range p.config.DNS.Listen.addrPorts() {
 		addrs = append(addrs, netip.AddrPortFrom(dns.Addr(), httpsPort))
 	}
-	server, err := listen.Open(listen.Config{
+	server, err := openUnlessTaken(listen.Config{
 		Name: "the setup pages", Addrs: addrs, GetCertificate: p.node.Certificates.Current, GetPublicCertificate: p.publicCert.forHost, Handler: pages, Logger: p.logger,
 	})
 	if err != nil {
@@ -107,4 +110,20 @@ func (p *process) serveHTTPS(ctx context.Context, pages http.Handler) {
 	if err := server.Close(drainCtx); err != nil {
 		p.logger.Info("requests on port 443 were interrupted by shutdown", "error", err)
 	}
+}
+
+// openUnlessTaken opens a server that waits for the addresses that this machine does not have yet,
+// as the DNS server does. It does not wait for a port in use, which it would take from a proxy
+// during the proxy's restart.
+func openUnlessTaken(c listen.Config) (*listen.Server, error) {
+	for _, addr := range c.Addrs {
+		ln, err := net.Listen("tcp", addr.String())
+		if err == nil {
+			ln.Close()
+		} else if !errors.Is(err, syscall.EADDRNOTAVAIL) {
+			return nil, err
+		}
+	}
+	c.OnListenRetry = func(error) {}
+	return listen.Open(c)
 }
