@@ -2,6 +2,7 @@ package node
 
 import (
 	"errors"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -25,6 +26,22 @@ func TestFailedInitCanBeRepeated(t *testing.T) {
 		err := errors.Join(os.RemoveAll(obstacle), initNode(t, dir, recovery, ""))
 		if err != nil || !cluster.HasData(dir+"/data") {
 			t.Errorf("Init after a failure to write %s = %v, want a new cluster", name, err)
+		}
+	}
+}
+
+func TestCheckListenAddrs(t *testing.T) {
+	in := Installer{Config: t.TempDir() + "/authd.toml", DataDir: "data", APIPort: apiPort}
+	in.DNSListen = []netip.AddrPort{netip.MustParseAddrPort("203.0.113.53:53")} // may be unassigned
+	original := string(in.newConfig("127.0.0.1:7301"))
+	for _, addr := range []string{"nothing", "127.0.0.1:8301", "127.0.0.1:8311", "0.0.0.0:7301"} {
+		in.config = new(nodeConfig)
+		in.text = []byte(strings.Replace(original, addr, "203.0.113.99:9000", 1))
+		if err := in.configure("node-1", "127.0.0.1:7301"); err != nil {
+			t.Fatal(err)
+		}
+		if err, wantErr := in.checkListenAddrs(), addr != "nothing"; (err != nil) != wantErr {
+			t.Errorf("checkListenAddrs() with a foreign address for %s = %v, want an error: %t", addr, err, wantErr)
 		}
 	}
 }

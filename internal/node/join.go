@@ -2,7 +2,9 @@ package node
 
 import (
 	"fmt"
+	"net/netip"
 	"path/filepath"
+	"slices"
 
 	"authd/cluster"
 	"authd/internal/cmdenv"
@@ -27,6 +29,9 @@ func (in *Installer) Join(env *cmdenv.Env, member, tokenText string, replace boo
 			return fmt.Errorf("nothing was changed: this machine is %s of another cluster. "+
 				"To set its data aside, stop it, and add --replace", in.ID())
 		}
+		return err
+	}
+	if err := in.checkListenAddrs(); err != nil {
 		return err
 	}
 	lock, err := in.lock(replace)
@@ -63,6 +68,25 @@ func (in *Installer) Join(env *cmdenv.Env, member, tokenText string, replace boo
 	}
 	if err := in.become(env, joined); err != nil {
 		return fmt.Errorf("%w. The join token is used up: get a new one with authd node add", err)
+	}
+	return nil
+}
+
+// checkListenAddrs returns an error if the node could not start because an existing configuration
+// has another machine's addresses, as on a clone.
+func (in *Installer) checkListenAddrs() error {
+	if in.config == nil {
+		return nil
+	}
+	addrs := slices.Concat(in.config.API.Listen, in.config.Web.Listen)
+	if peer, err := netip.ParseAddrPort(in.config.Peer.Listen); err == nil {
+		addrs = append(addrs, configAddr{AddrPort: peer})
+	}
+	for _, a := range addrs {
+		if !a.isAssigned() {
+			return fmt.Errorf("nothing was changed: %s is not an address of this machine. "+
+				"Replace it in all listen keys of %s", a.Addr(), in.Config)
+		}
 	}
 	return nil
 }
