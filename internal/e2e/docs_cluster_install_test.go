@@ -83,6 +83,7 @@ func (env *installGuideEnv) runInstallSteps() {
 	env.runNextCodeBlock("apt-get install -y /root/authd-dns.deb")
 	env.runNextCodeBlock("nft -f")
 	env.runNextCodeBlock("authd init", "node-3 has a full copy")
+	env.runOnNode("192.0.2.11", "stat -c %U:%a /etc/authd-dns-backup{,/backup.env}", "root:700", "root:600")
 	env.runNextCodeBlock("authd node list", "leader", "192.0.2.13:7301")
 
 	zoneShowOutput := env.runNextCodeBlock("zone show", "ns1.p-dns.test.", "192.0.2.13")
@@ -268,7 +269,7 @@ fi
 `
 
 // saveBackupScript saves a backup with the files and in the directory of authd-dns-backup.service.
-const saveBackupScript = `(cd /etc/authd-dns; set -a; . ./backup.env; mkdir -p /var/lib/authd-dns-backup
+const saveBackupScript = `(cd /etc/authd-dns-backup; set -a; . ./backup.env; mkdir -p /var/lib/authd-dns-backup
 authd backup save /var/lib/authd-dns-backup/last.snapshot --token-file backup.token --ca-file ca.pem)`
 
 var systemctlPattern = regexp.MustCompile(`systemctl [-\w. ]+`)

@@ -128,13 +128,13 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 	before := answers("192.0.2.11")
 	keysBefore := i.runOnNode("192.0.2.11", fetchKeys, "LAB KEY")
 
-	if out, err := i.runOperatorShell("cp /etc/authd-dns/backup.env dist/authd-dns_*_amd64.deb " + safeDir + "; mv " + safeDir + "/authd-dns_*.deb " + safeDir + "/authd-dns.deb"); err != nil {
+	if out, err := i.runOperatorShell("cp /etc/authd-dns-backup/backup.env dist/authd-dns_*_amd64.deb " + safeDir + "; mv " + safeDir + "/authd-dns_*.deb " + safeDir + "/authd-dns.deb"); err != nil {
 		t.Fatalf("copying backup.env and the package: %v\n%s", err, out)
 	}
 	for _, address := range []string{"192.0.2.11", "192.0.2.12", "192.0.2.13"} {
 		i.runOnNode(address, stopNodeScript+"rm -rf /etc/authd-dns /var/lib/authd-dns")
 	}
-	if out, err := i.runOperatorShell("rm -rf /etc/authd-dns /var/lib/authd-dns-backup * .[a-z]*"); err != nil {
+	if out, err := i.runOperatorShell("rm -rf /etc/authd-dns* /var/lib/authd-dns-backup * .[a-z]*"); err != nil {
 		t.Fatalf("wiping the operator's machine: %v\n%s", err, out)
 	}
 	i.sourceDir, i.docPath = safeDir, "the runbook"

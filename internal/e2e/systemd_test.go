@@ -92,7 +92,8 @@ func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string)
 	env.waitForThreeHealthyVoters()
 	replaceToken := strings.Join(commandsInSection(env.lab, installDocPath, "## The milter"), "\n")
 	env.runOnMachine("cp /etc/authd-dns/ca.pem /etc/authd-dns-milter\n" + replaceToken)
-	env.runOnMachine("cd /etc/authd-dns; rm backup.token; authd token add --scope backup --save backup.token")
+	env.runOnMachine(`cd /etc/authd-dns-backup; cp ../authd-dns/ca.pem .
+rm backup.token; authd token add --scope backup --save backup.token`)
 	env.checkMailIsSigned()
 	return rotate
 }

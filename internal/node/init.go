@@ -104,11 +104,12 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 
 // writeBackupEnv makes the nightly backups use recipient. It keeps the operator's other settings.
 func (in *Installer) writeBackupEnv(recipient string) error {
-	path := in.path("backup.env")
-	if fileExists(path) {
-		return setBackupRecipient(path, recipient)
-	}
-	return CreateSecretFile(path, fmt.Appendf(nil, backupEnvTemplate, in.config.localAPIAddr(), recipient))
+	return withBackupEnv(in.Config, func(path string) error {
+		if fileExists(path) {
+			return setBackupRecipient(path, recipient)
+		}
+		return CreateSecretFile(path, fmt.Appendf(nil, backupEnvTemplate, in.config.localAPIAddr(), recipient))
+	})
 }
 
 // firstAddress returns the peer address of a cluster's first node, given the value of --address.

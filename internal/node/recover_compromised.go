@@ -134,13 +134,13 @@ func (c *RecoverCompromisedCmd) commit(env *cmdenv.Env, config *nodeConfig, r *c
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(env.Stdout, "The old data is in %s.\nEncrypt new backups to %s.\n", setAside, backupKey.Recipient())
-	backupEnv := filepath.Join(filepath.Dir(c.Config), "backup.env")
+	recipient := backupKey.Recipient().String()
+	fmt.Fprintf(env.Stdout, "The old data is in %s.\nEncrypt new backups to %s.\n", setAside, recipient)
 	return errors.Join(
 		writeKEKFile(newLine), // the thief can forge backups under the old versions
 		asNodeUser(c.Config, func() error { return config.writeCA(c.Config, ca) }),
 		replaceFile(filepath.Join(config.DataDir, cluster.CAFileName), cluster.EncodeCA(ca), 0o600),
-		asNodeUser(c.Config, func() error { return setBackupRecipient(backupEnv, backupKey.Recipient().String()) }),
+		withBackupEnv(c.Config, func(path string) error { return setBackupRecipient(path, recipient) }),
 	)
 }
 

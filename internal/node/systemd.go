@@ -2,15 +2,33 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 
 	"authd/api"
+	"authd/cluster"
 )
 
 // BackupDir is the directory of the nightly backups.
 const BackupDir = defaultDataDir + "-backup"
+
+// backupConfigDir holds the files of authd-dns-backup.service. systemd reads them as root, so the
+// node's user must not control them. The package creates the directory.
+const backupConfigDir = "/etc/authd-dns-backup"
+
+// withBackupEnv calls f with the path of the backups' environment file, as the user who controls
+// it. Unless root administers a packaged node, the file is beside the node's configuration.
+func withBackupEnv(configPath string, f func(path string) error) error {
+	isPackaged := configPath == defaultConfigPath && fileExists(backupConfigDir)
+	if isPackaged && os.Getuid() == 0 {
+		return asRoot(func() error { return f(backupConfigDir + "/backup.env") })
+	}
+	return asNodeUser(configPath, func() error { return f(filepath.Join(filepath.Dir(configPath), "backup.env")) })
+}
 
 // hasSystemdUnits reports whether this machine runs systemd and has the package's units.
 func hasSystemdUnits() bool {
@@ -40,7 +58,14 @@ func (in *Installer) StartService(ctx context.Context) error {
 // EnableBackups enables the nightly backups on this machine, and saves the first one.
 func (in *Installer) EnableBackups(ctx context.Context, admin *api.Client) error {
 	token := api.AddTokenRequest{Scope: "backup", Note: "nightly backup on the first node"}
-	err := asNodeUser(in.Config, func() error { return in.ensureToken(ctx, admin, in.path("backup.token"), token) })
+	ca, err := cluster.ReadCA(in.config.Peer.EncryptedCAFile)
+	if err != nil {
+		return err
+	}
+	err = errors.Join(
+		replaceFile(backupConfigDir+"/ca.pem", certificatePEM(ca), 0o644),
+		in.ensureToken(ctx, admin, backupConfigDir+"/backup.token", token),
+	)
 	if err != nil {
 		return err
 	}
