@@ -139,7 +139,7 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 		return cmdenv.Usagef("this node has a host name, so its name servers need an address: add --public-ip")
 	}
 	if c.Restore != "" {
-		if err := ps.restoreBackup(c.Restore, c.RecoveryFile); err != nil {
+		if err := ps.restoreBackup(&c.Installer, c.Restore, c.RecoveryFile); err != nil {
 			return err
 		}
 		if err := c.MarkRestored(); err != nil {

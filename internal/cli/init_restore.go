@@ -16,7 +16,7 @@ const restoreInPlaceAdvice = "To replace the cluster's data, run: authd backup r
 // restoreBackup loads the backup of a lost cluster into a new node. It must run before the zone is
 // created: an empty zone would deny that the customers' keys exist, and receivers would reject mail
 // that they would otherwise retry.
-func (ps *platformSetup) restoreBackup(backup, recoveryFile string) error {
+func (ps *platformSetup) restoreBackup(in *node.Installer, backup, recoveryFile string) error {
 	cluster, err := ps.api.GetCluster(ps.Ctx)
 	if err != nil {
 		return err
@@ -36,6 +36,9 @@ func (ps *platformSetup) restoreBackup(backup, recoveryFile string) error {
 		fmt.Fprintln(ps.Stdout, "The backup was not restored, because this cluster already has domains.")
 		fmt.Fprintf(ps.Stdout, restoreInPlaceAdvice, backup, recoveryFile)
 	} else {
+		if err := in.ForgetMilterToken(); err != nil {
+			return err
+		}
 		c := backupRestoreCmd{
 			clientFlags:     clientFlags{Yes: true},
 			AgeIdentityFlag: node.AgeIdentityFlag{Identity: recoveryFile},

@@ -266,7 +266,7 @@ func (in *Installer) writeFiles(env *cmdenv.Env, ca nodes.CA, kek []byte) error 
 	if err := replaceFile(in.Config, in.text, 0o644); err != nil {
 		return err
 	}
-	if err := errors.Join(in.setMarker(unfinishedFile, true), in.setMarker(milterTokenAddedFile, false)); err != nil {
+	if err := errors.Join(in.setMarker(unfinishedFile, true), in.ForgetMilterToken()); err != nil {
 		return err
 	}
 	return in.config.writeCA(in.Config, ca)

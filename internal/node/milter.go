@@ -162,6 +162,10 @@ func (in *Installer) addMilterToken(ctx context.Context, admin *api.Client) erro
 	return in.setMarker(milterTokenAddedFile, true)
 }
 
+// ForgetMilterToken makes [Installer.SetUpMilter] add a token again. Call it when the node's data
+// is replaced.
+func (in *Installer) ForgetMilterToken() error { return in.setMarker(milterTokenAddedFile, false) }
+
 // ensureToken creates a token and saves it at path, unless the node accepts the one that is there.
 func (in *Installer) ensureToken(ctx context.Context, admin *api.Client, path string, r api.AddTokenRequest) error {
 	saved, _ := os.ReadFile(path) // a new machine has none
