@@ -91,7 +91,7 @@ func (env *installGuideEnv) runInstallSteps() {
 	env.runNextCodeBlock("dig +short ns1", "the delegation in parent zone test is correct", "the delegation in parent zone example is correct", "192.0.2.11", "192.0.2.12", "192.0.2.13")
 	// Resuming the installation must not replace a revoked token.
 	env.runOnNode("192.0.2.11",
-		`set -- $(authd token list | grep "milter on node-1"); authd token revoke-compromised $1 --yes --reason test`)
+		`set -- $(authd token list | grep "milter on node-1"); authd token revoke $1`)
 	env.runNextCodeBlock("authd init", "Delegation of p-dns.test confirmed")
 	env.runOnNode("192.0.2.11", "authd node milter-token; authd node milter-token --add", "the milter has no token")
 	env.runNextCodeBlock("authd add", "ask the customer to add these DNS records")
