@@ -267,6 +267,16 @@ func TestDeletingFormerTenantsDomainFreesFromName(t *testing.T) {
 	f.checkSending("acme", "shop.test", "send")
 }
 
+func TestMailServersSignWithApprovedDomain(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	f.addVerifiedDomain(1, "shop.test", "acme", "shop.test")
+	id := f.addVerifiedDomain(2, "send.news.shop.test", "acme", "news.shop.test")
+	f.mustApply(newSetFromNames(id, "news.shop.test"))
+	f.verifyDomain(id)
+	f.checkSending("acme", "news.shop.test", "send")
+	f.checkSigningDomain("news.shop.test", TenantDomainFilter("acme"), id)
+}
+
 func TestOnlyRecordsThatThePoolUsesAreRequired(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.mustApply(f.newDNSCheck(id, health.Good, health.Good, health.Good, health.Good, health.Bad))

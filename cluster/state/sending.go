@@ -111,13 +111,9 @@ func (t *tables) sendingDomain(q SendQuery) (best *Domain) {
 	ids = append(ids, t.indexes[indexBySigningScope].lookupN(q.From, maxSubdomainsScannedPerMessage)...)
 	ids = append(ids, t.indexes[indexByName].inSubtree(q.From, maxInactiveSubdomainsScanned)...)
 
-	canSend := func(d *Domain) bool {
-		_, isBlocked := d.blocker(q.From, true)
-		return !isBlocked
-	}
 	isBetter := func(d *Domain) bool {
 		order := cmp.Or(
-			compareBools(canSend(d), canSend(best)),
+			compareBools(d.canSendFrom(q.From), best.canSendFrom(q.From)),
 			compareBools(d.State != DomainDeleting, best.State != DomainDeleting),
 			compareBools(d.lists(q.From), best.lists(q.From)),
 			compareBools(d.State == DomainVerified, best.State == DomainVerified),
@@ -141,6 +137,12 @@ func (t *tables) sendingDomain(q SendQuery) (best *Domain) {
 
 func (d *Domain) lists(from zone.Name) bool {
 	return from == d.Name || slices.Contains(d.FromNames, from)
+}
+
+// canSendFrom reports whether d lists the name, and none of its problems stops mail from it.
+func (d *Domain) canSendFrom(from zone.Name) bool {
+	_, isBlocked := d.blocker(from, true)
+	return !isBlocked
 }
 
 // blocker returns the problem that keeps d, which may be nil, from sending mail from the given

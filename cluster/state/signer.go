@@ -161,8 +161,9 @@ const (
 )
 
 // SigningDomainFor returns the domain in s whose key should sign a message with the From: domain
-// from. It prefers a domain whose key receivers can find, then the closest name, and then the
-// earliest verified. If there is none, it returns nil and the reason.
+// from. It prefers a domain that the sender request approves for the name, then one whose key
+// receivers can find, the closest name, and the earliest verified. If there is none, it returns nil
+// and the reason.
 //
 // If a suspended tenant has verified the name or an ancestor, no domain signs, because the message
 // may be that tenant's and would go out with another's signature. This does not apply if s excludes
@@ -315,7 +316,10 @@ func (st State) SigningScopeOverlapsOtherTenant(d *Domain) bool {
 // isBetterSigner reports whether d is preferred over other for signing a message with the From:
 // domain from.
 func (d *Domain) isBetterSigner(other *Domain, from zone.Name) bool {
-	order := compareBools(other.SignaturesVerifiable(), d.SignaturesVerifiable())
+	order := compareBools(other.canSendFrom(from), d.canSendFrom(from))
+	if order == 0 {
+		order = compareBools(other.SignaturesVerifiable(), d.SignaturesVerifiable())
+	}
 	if order == 0 {
 		order = cmp.Compare(labelCountDifference(d.Name, from), labelCountDifference(other.Name, from))
 	}
