@@ -93,7 +93,7 @@ func (w *writer) PoolChanged(old, next *platform.Pool) {
 	isSamePolicy := old.RotationPolicy.Period == next.RotationPolicy.Period &&
 		slices.Equal(old.RotationPolicy.Algorithms, next.RotationPolicy.Algorithms)
 	hasSameHosts := usesBounceHost(old) == usesBounceHost(next) && usesTrackingHost(old) == usesTrackingHost(next)
-	isSameAlignment := old.DMARC == next.DMARC || !restrictsAlignment(old.DMARC+next.DMARC)
+	isSameAlignment := slices.Equal(alignmentTags(old.DMARC), alignmentTags(next.DMARC))
 	if next.DomainCount() > 0 && !(isSamePolicy && hasSameHosts && isSameAlignment) {
 		w.queueReschedule(next.Number)
 	}

@@ -101,12 +101,17 @@ func (t *tables) fromNameRefusal(d *Domain, from zone.Name) string {
 	return ""
 }
 
-// hashStrictPolicies returns a hash of the DMARC policies that authd serves and that may keep the
-// signature of d from counting for a From name, or 0 if there are none.
-func (t *tables) hashStrictPolicies(d *Domain) (sum uint32) {
-	add := func(owner zone.Name, policy string) {
-		if restrictsAlignment(policy) {
-			sum += uint32(xxhash.Sum64String(string(owner) + policy))
+// hashStrictPolicies returns a hash of the alignment tags in the DMARC policies that authd serves
+// for d, or 0 if there are none. It also returns the From names that they concern.
+func (t *tables) hashStrictPolicies(d *Domain) (sum uint32, affected []zone.Name) {
+	add := func(at zone.Name, policy string) {
+		for _, tag := range alignmentTags(policy) {
+			sum += uint32(xxhash.Sum64String(string(at) + tag))
+			for _, from := range d.FromNames {
+				if from.In(at) || tag != "adkim=s" && at == d.Name {
+					affected = append(affected, from)
+				}
+			}
 		}
 	}
 	policy := d.DMARC
@@ -118,14 +123,19 @@ func (t *tables) hashStrictPolicies(d *Domain) (sum uint32) {
 	add(d.Name, policy)
 	for _, set := range d.Records {
 		if set.Owner.FirstLabel() == "_dmarc" {
-			add(set.Owner, string(slices.Concat(set.Data...)))
+			add(set.Owner.Parent(), string(slices.Concat(set.Data...)))
 		}
 	}
-	return sum
+	return sum, affected
 }
 
-// restrictsAlignment reports whether a DMARC policy has a tag that can prevent relaxed alignment.
-func restrictsAlignment(policy string) bool {
+// alignmentTags returns the tags of a DMARC policy that can prevent relaxed alignment.
+func alignmentTags(policy string) (tags []string) {
 	policy = strings.ToLower(strings.Join(strings.Fields(policy), ""))
-	return strings.Contains(policy, "adkim=s") || strings.Contains(policy, "psd=")
+	for _, tag := range [...]string{"adkim=s", "psd=y", "psd=n"} {
+		if strings.Contains(policy, tag) {
+			tags = append(tags, tag)
+		}
+	}
+	return tags
 }

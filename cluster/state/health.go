@@ -239,9 +239,16 @@ type healthChange struct{ old, next *Domain }
 
 // assess updates the problems of d, which is about to replace old.
 func (w *writer) assess(old, d *Domain) {
-	policies := w.hashStrictPolicies(d)
+	policies, affected := w.hashStrictPolicies(d)
 	if old != nil && policies != d.strictPolicies {
-		d.health.MoveFromNames(nil) // all must be checked again
+		former := make([]int, len(d.FromNames))
+		for i, from := range d.FromNames {
+			former[i] = i
+			if slices.Contains(affected, from) {
+				former[i] = -1 // it must be checked again
+			}
+		}
+		d.health.MoveFromNames(former)
 	}
 	d.strictPolicies = policies
 	d.health.Assess(w.healthEnv(d, w.time))

@@ -242,13 +242,14 @@ func TestServedStrictPolicyNeedsNewCheck(t *testing.T) {
 			SetRecords{Domain: id, RRsets: []zone.RRset{mustRRset("_dmarc."+from, zone.TypeTXT, 300, `"`+policy+`"`)}},
 		} {
 			f := newFixtureRequiringVerification(t)
-			f.mustApply(newSetFromNames(f.addDelegatedDomain(1, "send.bank.test", "acme"), from))
+			f.mustApply(newSetFromNames(f.addDelegatedDomain(1, "send.bank.test", "acme"), from, "bank.test"))
 			f.verifyDomain(id)
 			inFlight := f.newDNSCheck(id)
 			f.mustApply(change)
 			f.settle()
 			f.apply(inFlight)
 			f.checkSending("acme", from, want)
+			f.checkSending("acme", "bank.test", "send")
 			f.checkSending("acme", "send.bank.test", "send")
 		}
 	}
