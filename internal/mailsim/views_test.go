@@ -144,6 +144,8 @@ func (s *viewSim) findDisagreement(d api.Domain) string {
 		return fmt.Sprintf("the records are %v", d.Records)
 	case slices.ContainsFunc(d.Problems, isEndless):
 		return "a wait has no deadline, or has passed it"
+	case strings.Contains(s.RequestSetup(s.setupSecret).Body.String(), "key_compromised"):
+		return "the setup link reveals a leak"
 	case len(list.Items) != 1:
 		return "the list filter omits the domain"
 	case strings.Contains(page, "All set") != isReady,

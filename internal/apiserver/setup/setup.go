@@ -133,6 +133,9 @@ func hideInternals(d *api.Domain, l *i18n.Language) {
 	d.Keys = []api.Key{}
 	d.NextRotationAt = nil
 	d.Problems = slices.DeleteFunc(d.Problems, func(p api.DomainProblem) bool {
+		if p.Responsible == api.ResponsibleNone {
+			return p.Code == "key_compromised" // it says until when forged mail verifies
+		}
 		return p.Responsible == api.ResponsibleOperator && p.Severity == api.SeverityTip
 	})
 	for i := range d.Problems {
