@@ -160,7 +160,8 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		if found.Result == unchecked {
 			return
 		}
-		if found.Advice.Code == CodeDMARCUnreachable && hasMailToLose && old.outlastsSilence(env.Now) {
+		isSending := hasMailToLose && env.Scope != 0
+		if found.Advice.Code == CodeDMARCUnreachable && isSending && old.outlastsSilence(env.Now) {
 			found.Result = Partial
 		}
 		next := old.after(found, c, hasMailToLose, env.Now)
