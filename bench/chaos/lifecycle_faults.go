@@ -138,7 +138,17 @@ func (l *lifecycleTest) simulateOperator(ctx context.Context, seed uint64, meanI
 			l.reportLeak(ctx, n, leaking, "all keys", api.StartEmergencyRequest{AllKeys: true})
 		case 2:
 			l.reportLeak(ctx, n, leaking, "stop signing", api.StartEmergencyRequest{AllKeys: true, StopSigning: true})
-		case 3, 4:
+		case 3:
+			// Unless another standby is visible in time, an older key must sign again.
+			l.startRotation(ctx, n, leaking)
+			sleep(ctx, 2*time.Second)
+			keys, _ := l.fetchKeys(ctx, leaking.id)
+			for _, stage := range []api.KeyStage{api.KeyStandby, api.KeyActive} {
+				if i := slices.IndexFunc(keys, func(k api.KeyDetails) bool { return k.Stage == stage }); i >= 0 {
+					l.reportLeak(ctx, n, leaking, "one key", api.StartEmergencyRequest{Selector: keys[i].Selector})
+				}
+			}
+		case 4:
 			if keys, _ := l.fetchKeys(ctx, leaking.id); len(keys) > 0 {
 				selector := keys[random.IntN(len(keys))].Selector
 				l.reportLeak(ctx, n, leaking, "one key", api.StartEmergencyRequest{Selector: selector})

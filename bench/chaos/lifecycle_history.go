@@ -25,6 +25,9 @@ const (
 	transitPeriod    = 15 * 24 * time.Hour
 )
 
+// maxNodeLag is how far the injected faults can leave a node behind, in real time.
+const maxNodeLag = 30 * time.Second
+
 // A domainHistory holds what has happened to the keys of a domain.
 type domainHistory struct {
 	keys          map[string]*keyHistory // by fingerprint
@@ -201,7 +204,8 @@ func (l *lifecycleTest) checkActivation(e *keyEvent, h *domainHistory, k *keyHis
 		l.reportEarlyStep(e, kind, fmt.Sprint("it was published ", age, " before"))
 	}
 	isUrgent := kind == transitionEmergency || kind == transitionRecordMissing
-	k.mayPrecedeServers = isUrgent && age >= urgentServerWait+cachePeriod
+	margin := age - urgentServerWait - cachePeriod
+	k.mayPrecedeServers = isUrgent && margin >= 0 && margin < l.clock.scaledDuration(maxNodeLag)
 	if wd == nil || k.mayPrecedeServers {
 		return kind
 	}
