@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"authd/cluster"
@@ -49,6 +50,8 @@ type keyJob struct {
 	cursors [state.NumQueues]state.Task
 	// signersBusyUntil is when a signer has all switches so far. Only takeSteps uses it.
 	signersBusyUntil time.Time
+	// hasUrgentBacklog is set while urgent steps fill whole rounds. Routine keys then wait.
+	hasUrgentBacklog atomic.Bool
 
 	mu       sync.Mutex // guards failures
 	failures map[failedTask]taskFailure
@@ -79,13 +82,15 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 		sweeps = append(sweeps, state.Reschedule{})
 	}
 	swept := len(j.term.propose(keyActor, sweeps...)) > 0
-	advanced := 0
+	advanced, hasBacklog := 0, false
 	if time.Until(j.signersBusyUntil) < maxSwitchBurst*switchInterval {
 		advanced = j.advance(state.QueueUrgent)
-		if advanced < maxStepsPerRound {
+		hasBacklog = advanced == maxStepsPerRound
+		if !hasBacklog {
 			advanced += j.advance(state.QueueRotation)
 		}
 	}
+	j.hasUrgentBacklog.Store(hasBacklog)
 	advanced += j.advance(state.QueueRoutine)
 	switch {
 	case swept || advanced > 0:
@@ -98,7 +103,10 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 
 // publishKeys advances the domains that need fresh keys. It returns the time until the next round.
 func (j *keyJob) publishKeys(st state.State) time.Duration {
-	if j.advance(state.QueueUrgentKey) > 0 || j.advance(state.QueueKey) > 0 {
+	if j.advance(state.QueueUrgentKey) > 0 {
+		return 0
+	}
+	if !j.hasUrgentBacklog.Load() && j.advance(state.QueueKey) > 0 {
 		return 0
 	}
 	return j.untilNextTask(st)
