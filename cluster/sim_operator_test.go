@@ -15,14 +15,8 @@ import (
 func (sim *mistakeSim) followAdvice() {
 	sim.t.Helper()
 	const pollInterval = 10 * time.Second
-	// Cluster time that is ahead runs at half speed, and the runbook says to wait. A lead of more
-	// than a day needs a confirmation, which this operator never gives.
-	for _, n := range sim.nodes {
-		if lead := time.Until(n.Now()); n.isLeader() && lead > maxUnconfirmedJump {
-			time.Sleep(2 * min(lead, maxUnconfirmedDowntime))
-		}
-	}
 	start := time.Now()
+	hasWaitedForClock := false
 	lastProblem, lastLeader := start, start
 	for time.Since(lastProblem) <= sim.tuning.peerCheckInterval+pollInterval {
 		startErrs := sim.restartNodes()
@@ -32,6 +26,15 @@ func (sim *mistakeSim) followAdvice() {
 			if n.isLeader() {
 				leader, lastLeader = n, time.Now()
 			}
+		}
+		// Cluster time that is ahead runs at half speed, and the runbook says to wait. A lead of more
+		// than a day needs a confirmation, which this operator never gives.
+		if leader != nil && !hasWaitedForClock && time.Until(leader.Now()) > maxClockSkew {
+			time.Sleep(2 * min(time.Until(leader.Now()), maxUnconfirmedDowntime))
+			hasWaitedForClock = true
+			start = time.Now()
+			lastProblem, lastLeader = start, start
+			continue
 		}
 		problems := sim.handleIssues(leader)
 		for _, id := range slices.Sorted(maps.Keys(startErrs)) {
