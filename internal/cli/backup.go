@@ -87,7 +87,7 @@ type backupRestoreCmd struct {
 	clientFlags
 	node.AgeIdentityFlag
 	File               string `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
-	WithoutKeys        bool   `help:"Restore only DNS data, if the key-encryption key is lost. Signers receive no keys. Requires root on a node."`
+	WithoutKeys        bool   `help:"Restore only DNS data, if the key-encryption key is lost. Domains get new keys. Requires root on a node."`
 	SkipIntegrityCheck bool   `help:"Restore a backup even if its cluster seal is missing or invalid. Requires root on a node."`
 }
 

@@ -59,7 +59,7 @@ serves the old names, or keep it where it is and make each old name a CNAME for 
 docs/how-to/script.md). Names that several customers share, such as a common DKIM name or tracking host,
 are left unchanged (see docs/how-to/coming-from.md).
 
-Customers' DNS records are checked shortly after the import, not during it. "authd show DOMAIN"
+Customers' DNS records are checked after the import, which can take hours. "authd show DOMAIN"
 shows the result.
 
 Before you move a zone to authd, use --compare-with to compare the answers of the old name server
