@@ -46,7 +46,9 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 			t.Errorf("restore does not warn that revoked tokens are valid again: %s", out)
 		}
 		env.waitOnMachine(canSendScript)
-		env.runOnMachine(checkMilterIsolationScript) // the backup does not contain this machine's token
+		// The restore has added a token. Without systemd, it asks the operator to install that.
+		env.runOnMachine("authd node milter-token")
+		env.runOnMachine(checkMilterIsolationScript)
 	}
 	restore()
 
@@ -109,7 +111,10 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 		if i > 0 {
 			continue
 		}
-		if out := env.runOnMachine("authd record list p.acme.example; authd pool show default; authd status || true"); strings.Count(out, "192.0.2.14") < 3 || strings.Contains(out, "192.0.2.11") || strings.Contains(out, "reads:") {
+		// The backup has the last error from the unreachable CA, which may name the old address.
+		out := env.runOnMachine("authd record list p.acme.example; authd pool show default; " +
+			"authd status | grep -v 'No public certificate'")
+		if strings.Count(out, "192.0.2.14") < 3 || strings.Contains(out, "192.0.2.11") || strings.Contains(out, "reads:") {
 			env.Errorf("after %s, want only the new address 192.0.2.14 and no issue about the key access log:\n%s", line, out)
 		}
 	}
