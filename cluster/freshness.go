@@ -78,8 +78,8 @@ func (c *freshnessTracker) refreshInBackground(check func() bool) (at time.Time,
 // CatchUp waits until this node has applied every entry that was committed before the call.
 func (n *Node) CatchUp(ctx context.Context) (err error) {
 	if err := n.fence.err(); err != nil {
-return err
-}
+		return err
+	}
 	var index uint64
 	if n.isLeader() {
 		index, err = n.readIndex(ctx)

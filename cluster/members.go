@@ -195,7 +195,7 @@ func (ms *Members) Status(ctx context.Context) []MemberStatus {
 			Member: m, Leader: m.ID == leader, Joining: isJoiningMember(ms.replica.State(), m),
 			Healthy: ok && !r.Fenced, ServingDNS: r.ServingDNS, AppliedIndex: r.AppliedIndex, KEKVersions: r.KEKVersions, Issues: r.Issues, Release: r.Release,
 			CAKEKVersion: r.CAKEKVersion,
-Signers: r.Signers,
+			Signers:      r.Signers,
 		}
 		if r.LastBackupAt > 0 {
 			statuses[i].LastBackupAt = time.Unix(r.LastBackupAt, 0)

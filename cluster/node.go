@@ -97,7 +97,7 @@ type Node struct {
 	storageVersions    storageVersionTracker
 	reachability       leaderReachability
 	freshness          freshnessTracker
-	signers signerContacts
+	signers            signerContacts
 
 	extraIssues atomic.Pointer[func() []Issue]
 

@@ -46,7 +46,7 @@ type KeyRead struct {
 	DomainID      string    `json:"domain_id"`      // ID of the domain
 	Domain        string    `json:"domain"`
 	Selector      string    `json:"selector"`
-	Fingerprint string `json:"fingerprint"`
+	Fingerprint   string    `json:"fingerprint"`
 }
 
 // hashAfter returns the hash of r when it follows an entry with hash prev. That is the SHA-256 of

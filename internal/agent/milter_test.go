@@ -76,7 +76,7 @@ func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair
 	s := api.SigningDocument{Domain: from}
 	for i, p := range pairs {
 		k := api.SigningKey{Selector: fmt.Sprintf("s%d", i), Domain: from, PrivateKey: api.SecretString(p.PKCS8()), Algorithm: "rsa"}
-k.Fingerprint = "key-" + k.Selector
+		k.Fingerprint = "key-" + k.Selector
 		if p.Algorithm() == keys.Ed25519 {
 			k.PrivateKey = api.SecretString(p.SeedBase64())
 			k.Algorithm = "ed25519"

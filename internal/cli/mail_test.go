@@ -12,8 +12,8 @@ import (
 
 	"github.com/emersion/go-msgauth/dkim"
 
-	"authd/internal/apiserver/servertest"
 	"authd/api"
+	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
 )
 
@@ -31,9 +31,9 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(map[string]any{
-			"/v1/domains": api.DomainList{Items: []api.Domain{details.Domain}},
-			"/v1/domains/x/details": details,
-			"/v1/issues": api.IssueList{},
+			"/v1/domains":                            api.DomainList{Items: []api.Domain{details.Domain}},
+			"/v1/domains/x/details":                  details,
+			"/v1/issues":                             api.IssueList{},
 			"/v1/tenants/t/senders/customer.example": api.Sender{Action: api.ActionSend},
 		}[r.URL.Path])
 	}))
@@ -68,7 +68,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 		"signature expired": {replace(" v=1;", " v=1; x=1000000000;"), record, "signature has expired"},
 		"headers only":      {func(m string) string { return m[:strings.Index(m, "\r\n\r\n")] }, record, wantUnknown},
 		"no key record":     {func(m string) string { return m }, "", "has revoked or never had"},
-"unsigned": {func(string) string { return sent }, record, "has no DKIM signature from"},
+		"unsigned":          {func(string) string { return sent }, record, "has no DKIM signature from"},
 	} {
 		for _, canon := range []dkim.Canonicalization{dkim.CanonicalizationRelaxed, dkim.CanonicalizationSimple} {
 			var signed, out bytes.Buffer
