@@ -114,7 +114,8 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 		// The backup has the last error from the unreachable CA, which may name the old address.
 		out := env.runOnMachine("authd record list p.acme.example; authd pool show default; " +
 			"authd status | grep -v 'No public certificate'")
-		if strings.Count(out, "192.0.2.14") < 3 || strings.Contains(out, "192.0.2.11") || strings.Contains(out, "reads:") {
+		hasMoved := strings.Count(out, "192.0.2.14") >= 3 && !strings.Contains(out, "192.0.2.11")
+		if !hasMoved || strings.Contains(out, "access log:") {
 			env.Errorf("after %s, want only the new address 192.0.2.14 and no issue about the key access log:\n%s", line, out)
 		}
 	}

@@ -113,8 +113,8 @@ func TestRestoreOnNewMachine(t *testing.T) {
 	i.runBackupSteps()
 	// Record the keys that signers fetch and the answers that receivers get.
 	const fetchKeys = "for domain in send.customer.test " + extraCNAMEDomain + `; do
-curl -sSf --unix-socket /var/lib/authd-dns/api.sock http://localhost/v1/dkim/$domain |
-    grep -oE '"(selector|key)":"[^"]*"'
+curl -sSf --unix-socket /var/lib/authd-dns/api.sock http://localhost/v1/dkim/$domain?tenant=acme |
+    tr , "\n" | grep -E "selector|LAB KEY"
 done`
 	answers := func(address string) string {
 		t.Helper()
