@@ -118,7 +118,7 @@ type nodeMarkDownCmd struct {
 }
 
 func (nodeMarkDownCmd) Help() string {
-	return `An unreachable node blocks all new keys, because it may still be serving stale records. If you are
+	return `An unreachable node delays new keys, because it may still be serving stale records. If you are
 certain that it receives no queries, mark it as down so that new keys no longer wait for it. The
 node remains a cluster member. Mark it as up again when it has caught up.
 
