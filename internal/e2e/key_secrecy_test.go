@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -179,7 +180,11 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	}
 
 	// Restart, so that logs are compacted, markers are written and child processes have exited.
-	c.restartAll()
+	for i := 1; i <= numLabNodes; i++ {
+		c.nodeProcesses[i].SignalAndWait(syscall.SIGTERM)
+		c.startNodeAndWait(i)
+	}
+	c.waitForLeader(1, 2, 3)
 	files := c.dataFiles()
 	var found []string
 	logs := 0
