@@ -137,8 +137,12 @@ func (c *checker) checkDMARC(ctx context.Context, from zone.Name) {
 	if policy.Domain != "" {
 		owner = parseNameOrEmpty(policy.Domain)
 	}
+	names := slices.Compact([]zone.Name{c.domain.Name, from, owner})
+	if top := c.domain.RegisteredDomain; from != c.domain.Name && !slices.Contains(names, top) {
+		c.noteBogusDMARC(ctx, top) // receivers read it to decide alignment
+	}
 	isBroken := false
-	for _, n := range slices.Compact([]zone.Name{c.domain.Name, from, owner}) {
+	for _, n := range names {
 		c.noteBogusDMARC(ctx, n)
 		if c.noteBrokenDMARC(ctx, n) {
 			c.noteDMARCLocation(ctx, n)
