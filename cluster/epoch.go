@@ -160,7 +160,8 @@ func (n *Node) handleLaterEpoch(peerID string, reason error) {
 // as a member. The claim is ignored while this node is joining or catching up, because it then
 // proves nothing.
 func (n *Node) recordRemovalClaim(reason error) {
-	if !n.isJoining() && n.fsm.current().Index() >= n.MinServingIndex() {
+	hasJoined := !n.isJoining() || n.knowsCatchUpIndex.Load()
+	if hasJoined && n.fsm.current().Index() >= n.MinServingIndex() {
 		n.removalClaim.record(reason)
 	}
 }

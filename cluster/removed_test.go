@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -52,6 +53,29 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 			t.Error("CheckMembership() of a leader that removed itself = nil, want an error")
 		}
 		v.stop(old.config.ID)
+	})
+}
+
+// A node that misses its own removal must believe its peers, also in the process that joined.
+func TestJoinedNodeLearnsOfRemovalFromPeers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sim := startMistakeSim(t, 3, nil)
+		leader := sim.waitLeader()
+		host := sim.memberIDsExcept(leader.config.ID)[0]
+		sim.replace(host, leader)
+		sim.followAdvice()
+		id := sim.members[len(sim.members)-1].ID
+		joined := sim.nodes[id]
+		for _, name := range []string{id, host} { // it dials as id, and listens at host
+			sim.network.cut(name, leader.config.ID)
+			sim.network.cut(leader.config.ID, name)
+		}
+		sim.removeNode(leader, id)
+		if err := sim.pollMembership(joined, 5*time.Minute); err == nil {
+			t.Error("CheckMembership() of a removed node = nil, want its removal")
+		}
+		sim.stop(id)
+		sim.shutdown()
 	})
 }
 
