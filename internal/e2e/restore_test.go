@@ -116,6 +116,10 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 			t.Logf("%s:\n%s", node.dir, node.readLog())
 		}
 	})
+	// The local socket opens before these ports.
+	for _, port := range []int{node.apiPort, node.apiPort + webPagesPortOffset, node.dnsPort} {
+		node.waitForPort(port)
+	}
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
 		add := exec.Command(binary, "token", "add", "--scope", "admin", "--addr", "unix:data/api.sock")
 		add.Dir = node.dir
@@ -126,6 +130,21 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 		}
 		if time.Now().After(deadline) {
 			t.Fatalf("authd token add: %v\n%s", err, out)
+		}
+	}
+}
+
+// waitForPort waits until a TCP port on loopback accepts connections.
+func (node *singleNode) waitForPort(port int) {
+	node.Helper()
+	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
+		conn, err := net.Dial("tcp", loopbackAddr(port))
+		if err == nil {
+			conn.Close()
+			return
+		}
+		if time.Now().After(deadline) {
+			node.Fatal(err)
 		}
 	}
 }
