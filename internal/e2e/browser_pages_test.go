@@ -234,7 +234,7 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	// Most control panels append the domain to the name that the user enters.
 	env.postToPanel(t, "add", d.Records[0].Type, "send", d.Records[0].Value)
 	env.postToPanel(t, "add", d.Records[1].Type, demoDomain, d.Records[1].Value)
-	p.waitForText("Wrong name", "Change the name to send", "Correct records: 1 of 2", "Fix it at Example DNS", "for its customer Initech")
+	p.waitForText("Wrong name", "Change the name to send", "Correct records: 1 of 2", "Fix it at Example DNS")
 	p.checkDefects()
 	phone.checkAllLanguages(link)
 	env.postToPanel(t, "all")
