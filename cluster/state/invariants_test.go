@@ -128,15 +128,19 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name, s DomainFilter
 	return nil, reason
 }
 
-// signingRank returns a sort key for choosing among signing domains. It prefers a verifiable key,
-// then the closest name, then the earliest verification.
+// signingRank returns a sort key for choosing among signing domains. It prefers one that may send
+// from the name, then a verifiable key, then the closest name, then the earliest verification.
 func signingRank(d *Domain, from zone.Name) []int64 {
 	unverifiable := int64(1)
 	distance := int64(d.Name.NumLabels() - from.NumLabels())
 	if d.SignaturesVerifiable() {
 		unverifiable = 0
 	}
-	return []int64{unverifiable, max(distance, -distance), d.VerifiedAt}
+	unapproved := int64(1)
+	if d.canSendFrom(from) {
+		unapproved = 0
+	}
+	return []int64{unapproved, unverifiable, max(distance, -distance), d.VerifiedAt}
 }
 
 // checkDomainStates checks each domain's timestamps against its state, and recomputes the counts
