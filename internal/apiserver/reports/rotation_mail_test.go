@@ -201,7 +201,7 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 	m.sendDailyReports()
 	const badIndex = 77
 	for i, domain := range domains {
-		m.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", "")
+		m.MustDo(http.StatusAccepted, "POST", "/v1/domains/"+domain+"/rotate", "")
 		m.RunKeyJobs()
 		current := m.signingKey(domain)
 		if current.Selector == old[domain].Selector {
