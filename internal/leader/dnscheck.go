@@ -270,6 +270,8 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	case checkUnchanged, checkChanged:
 		c.blindSince = 0
 		e.checkedAt = now
+		after, ok := st.Domain(e.id)
+		e.stayedPending = ok && after.State == state.DomainPending && job.domain.State == state.DomainPending
 	}
 	d, ok := st.Domain(e.id)
 	if !ok || !c.isScheduled(st, d) {
@@ -327,7 +329,12 @@ func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
 	defer c.mu.Unlock()
 	e := c.update(d, now)
 	hasTimedOut := e.overdueSince != 0 && now-e.overdueSince >= maxCheckWaitSeconds
-	if hasTimedOut || now-e.checkedAt < recentCheckSeconds {
+	isRecent := now-e.checkedAt < recentCheckSeconds
+	if d.State == state.DomainPending {
+		// The customer has until the last second, and a restore may have undone a verification.
+		isRecent = isRecent && e.checkedAt >= d.DeleteAt && e.stayedPending
+	}
+	if hasTimedOut || isRecent {
 		return true
 	}
 	c.expedite(e)
