@@ -49,6 +49,9 @@ func TestCheckListenAddrs(t *testing.T) {
 // The node's user can point links, and the paths in the configuration, at root's files.
 func TestRootDoesNotLendItsRightsToNode(t *testing.T) {
 	if os.Getuid() != 0 {
+		if os.Getenv("CI") == "true" {
+			t.Fatal("only root can act as another user: run CI as root")
+		}
 		t.Skip("only root can act as another user")
 	}
 	const user, secret = 4321, "only for root"
