@@ -18,7 +18,7 @@ import (
 //   - The removal is committed on a peer that has applied at least as much (see [compareEpochs]). A
 //     partitioned leader whose removal entry was never committed makes no such claim.
 //
-// A node that was added again may meet a peer that does not know that yet, but it then hears from
+// A node that has just joined may meet a peer that does not know that yet, but it then hears from
 // the leader. A node therefore stops only after removalGracePeriod without a leader.
 
 const (

@@ -27,7 +27,7 @@ func (p *process) markRemoved(reason string) {
 }
 
 // watchRemoval closes the DNS listeners once the node learns that it was removed, and ends the
-// process when it is a member again.
+// process if a leader contacts it after all.
 func (p *process) watchRemoval(ctx context.Context) {
 	for sleep(ctx, nodeRemovalPollInterval) {
 		if p.removalReason.Load() != nil {
@@ -52,7 +52,7 @@ func (p *process) watchRemoval(ctx context.Context) {
 }
 
 // queryCatchUpIndex returns the index that this node must apply to catch up with its peers. If they
-// have removed the node, it blocks until the node is a member again.
+// have removed the node, it blocks until a leader contacts it after all.
 func (p *process) queryCatchUpIndex(ctx context.Context) (uint64, error) {
 	for {
 		index := p.node.QueryCatchUpIndex(ctx)
