@@ -23,6 +23,8 @@ type Config struct {
 	// peers dial. If Advertise is empty, Bind is used. Peer connections carry Raft RPCs and
 	// forwarded writes over mutual TLS.
 	Bind, Advertise string
+	// Network carries the peer connections. If it is nil, TCP is used.
+	Network peer.Network
 	// BootstrapMembers lists the initial members of a simulated cluster, including this node. It
 	// takes effect only while the data directory is new. Real clusters begin with [Create].
 	BootstrapMembers []Member
@@ -164,8 +166,6 @@ type nodeTuning struct {
 	snapshotCheckInterval time.Duration
 	// noSync disables fsync of the log, for tests that do not simulate a power failure.
 	noSync bool
-	// network carries the peer connections. If it is nil, TCP is used.
-	network peer.Network
 	// clockJumpBetween replaces [wallClockJump] if it is not nil.
 	clockJumpBetween func(from, to time.Time) time.Duration
 

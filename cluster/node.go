@@ -157,7 +157,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 // listening.
 func (n *Node) initPeers() (err error) {
 	c := peer.Config{
-		TLS: n.Certificates.tlsConfig(), RootCAs: n.Certificates.roots, ClusterTime: n.Now, Network: n.tuning.network, Logger: n.logger,
+		TLS: n.Certificates.tlsConfig(), RootCAs: n.Certificates.roots, ClusterTime: n.Now, Network: n.config.Network, Logger: n.logger,
 		LocalHello: n.newHello, Authorize: n.authorizePeer, OnRaftConnection: n.recordKnownPeer, OnReject: n.logRejectedPeer,
 		Handler: n.handleRPC, EncodeError: errorToCode, DecodeError: codeToError,
 		HandleJoin: n.handleJoin, CACert: n.Certificates.caCertificate,

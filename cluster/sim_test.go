@@ -278,8 +278,8 @@ func (sim *simCluster) openNode(id string) *Node {
 
 // openOnHost opens a node that uses the network and the clock of the given host.
 func (sim *simCluster) openOnHost(host string, config Config) (*Node, error) {
+	config.Network = sim.network.forHost(host)
 	tuning := sim.tuning
-	tuning.network = sim.network.forHost(host)
 	clock := sim.clocks[host]
 	clock.jumpBetween(time.Time{}, time.Time{}) // a new process has not seen earlier jumps
 	tuning.clockJumpBetween = clock.jumpBetween

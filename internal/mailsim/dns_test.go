@@ -54,6 +54,7 @@ type simAnswer struct {
 	alias  string // the target of a CNAME record, if the name has one
 	values []string
 	ttl    uint32
+	serial uint32 // of a SOA record
 }
 
 func (z *simDNS) add(records ...api.Record) {
@@ -156,10 +157,17 @@ func organizationalDomain(name string) string {
 }
 
 // query asks the node's DNS server.
-func (n *simNode) query(q simQuestion) (answer simAnswer) {
+// A nameServer returns the reply to a query in wire format.
+type nameServer func(query []byte) []byte
+
+func (serve nameServer) querySOA(_ context.Context, _ string, apex zone.Name) (uint32, error) {
+	return serve.query(simQuestion{apex.Host(), "SOA"}).serial, nil
+}
+
+func (serve nameServer) query(q simQuestion) (answer simAnswer) {
 	query, err := new(dns.Msg).SetQuestion(q.name+".", dns.StringToType[q.rrType]).Pack()
 	var reply dns.Msg
-	if err := cmp.Or(err, reply.Unpack(n.replyToDNS(query))); err != nil {
+	if err := cmp.Or(err, reply.Unpack(serve(query))); err != nil {
 		panic(err)
 	}
 	if len(reply.Answer) == 0 {
@@ -179,6 +187,7 @@ func (n *simNode) query(q simQuestion) (answer simAnswer) {
 			answer.values = append(answer.values, rr.Mx)
 		case *dns.SOA:
 			answer.ttl = min(answer.ttl, rr.Minttl)
+			answer.serial = rr.Serial
 		}
 	}
 	return answer
@@ -189,7 +198,7 @@ type simReceiver struct {
 	spf.DNSResolver // nil, because the SPF records need only LookupTXT
 
 	name  string
-	node  *simNode
+	authd nameServer
 	zones *simDNS
 	cache map[simQuestion]simCacheEntry // if not nil, it keeps each answer for its whole TTL
 
@@ -213,7 +222,7 @@ func (r *simReceiver) query(q simQuestion) simAnswer {
 	}
 	answer := r.zones.query(q)
 	if r.zones.isServedByAuthd(q.name) {
-		answer = r.node.query(q)
+		answer = r.authd.query(q)
 	}
 	if r.cache != nil {
 		r.cache[q] = simCacheEntry{answer, time.Now().Add(time.Duration(answer.ttl) * time.Second)}

@@ -37,7 +37,7 @@ import (
 // A simNode is a cluster of one node without Raft.
 type simNode struct {
 	*servertest.Replica
-	lacksQuorum atomic.Bool
+	lacksQuorum *atomic.Bool
 
 	mu        sync.Mutex // guards the fields below, and the Replica's clock and keyring
 	changed   chan struct{}
@@ -98,11 +98,6 @@ func (n *simNode) replyToDNS(query []byte) []byte {
 	return bytes.Clone(n.responder.Reply(nil, query, true))
 }
 
-func (n *simNode) querySOA(_ context.Context, _ string, apex zone.Name) (uint32, error) {
-	serial, _ := n.State().PlatformConfig().SerialOf(apex)
-	return serial, nil
-}
-
 func (n *simNode) GenerateKeys(
 	ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm, urgent bool,
 ) ([]keys.Key, error) {
@@ -142,35 +137,42 @@ func (*simNode) List() []cluster.Member                        { return []cluste
 // A simEnv runs the real API server and leader jobs in a synctest bubble.
 type simEnv struct {
 	*servertest.Env
-	logger     *slog.Logger
-	node       *simNode
-	leader     *leader.Leader
-	stopLeader func()
-	zones      *simDNS
-	receivers  []*simReceiver
-	send       func(domain string, message []byte) ([]byte, error) // signs at the mail server
+	logger      *slog.Logger
+	authd       nameServer
+	lacksQuorum atomic.Bool // affects only a simNode
+	leader      *leader.Leader
+	stopLeader  func()
+	zones       *simDNS
+	receivers   []*simReceiver
+	send        func(domain string, message []byte) ([]byte, error) // signs at the mail server
 }
 
-func newSimEnv(t *testing.T) *simEnv {
-	e := &simEnv{Env: servertest.New(t), logger: slog.New(slog.DiscardHandler)}
-	time.Sleep(time.Until(e.Now))
+// A nodeStarter is [simEnv.startFakeNode] or [simEnv.startRaftNode].
+type nodeStarter func(*simEnv, *testing.T)
+
+func newSimEnv(t *testing.T, startNode nodeStarter) *simEnv {
+	time.Sleep(time.Until(time.Unix(servertest.StartTime, 0)))
 	t.Cleanup(func() { time.Sleep(time.Hour) }) // lets the API server's background work end
+	e := &simEnv{logger: slog.New(slog.DiscardHandler), zones: &simDNS{records: map[simQuestion][]string{}}}
+	startNode(e, t)
 	e.SetDNSVerification(true)
-	e.node = &simNode{Replica: e.Replica, changed: make(chan struct{}), pairs: map[string]*keys.Pair{}}
-	e.zones = &simDNS{records: map[simQuestion][]string{}}
-	cold := &simReceiver{name: "cold", node: e.node, zones: e.zones}
-	caching := &simReceiver{name: "caching", node: e.node, zones: e.zones, cache: map[simQuestion]simCacheEntry{}}
+	cold := &simReceiver{name: "cold", authd: e.authd, zones: e.zones}
+	caching := &simReceiver{name: "caching", authd: e.authd, zones: e.zones, cache: map[simQuestion]simCacheEntry{}}
 	e.receivers = []*simReceiver{cold, caching}
-	e.startNode()
 	e.startMailServer()
 	return e
 }
 
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 func (e *simEnv) must(err error) {
 	e.Helper()
-	if err != nil {
-		e.Fatal(err)
-	}
+	must(e.T, err)
 }
 
 // start runs task until the test ends or the caller calls stop.
@@ -186,17 +188,26 @@ func (e *simEnv) start(task func(context.Context)) (stop func()) {
 	return stop
 }
 
-func (e *simEnv) startNode() {
+// startFakeNode runs the API server and the leader's jobs on a [simNode].
+func (e *simEnv) startFakeNode(t *testing.T) {
+	e.Env = servertest.New(t)
+	node := &simNode{
+		Replica:     e.Replica,
+		lacksQuorum: &e.lacksQuorum,
+		changed:     make(chan struct{}),
+		pairs:       map[string]*keys.Pair{},
+	}
+	e.authd = node.replyToDNS
 	var err error
 	e.leader, err = leader.New(leader.Config{
-		Node: e.node, Serving: e.node, Keyring: e.node, KEKs: e.KEKs, Prober: e.zones,
-		QuerySOA: e.node.querySOA, Logger: e.logger, Now: time.Now, Random: rand.Reader,
+		Node: node, Serving: node, Keyring: node, KEKs: e.KEKs, Prober: e.zones,
+		QuerySOA: e.authd.querySOA, Logger: e.logger, Now: time.Now, Random: rand.Reader,
 		DeliverWebhook: e.Config.Webhooks.Deliver,
 	})
 	e.must(err)
 	e.Configure(func(c *apiserver.Config) {
-		c.Replica = e.node
-		c.Keyring = e.node
+		c.Replica = node
+		c.Keyring = node
 		c.Leader = e.leader
 		c.CustomerDNS = e.zones
 		c.Logger = e.logger

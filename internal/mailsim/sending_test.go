@@ -31,7 +31,7 @@ const (
 // TestSendingAfterEachStep applies each step to a customer of its own.
 func TestSendingAfterEachStep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newSendingSim(t, 0)
+		s := newSendingSim(t, (*simEnv).startFakeNode, 0)
 		steps := customerSteps()
 		kinds := []customerKind{withCNAMEs, delegated}
 		if testing.Short() {
@@ -71,7 +71,7 @@ func TestSendingInRandomHistories(t *testing.T) {
 	}
 	forEachSeed(t, func(t *testing.T, seed uint64) {
 		synctest.Test(t, func(t *testing.T) {
-			s := newSendingSim(t, seed)
+			s := newSendingSim(t, (*simEnv).startFakeNode, seed)
 			for _, kind := range []customerKind{withCNAMEs, withCNAMEs, delegated, delegatedForParent} {
 				s.addCustomer(kind)
 			}
@@ -124,8 +124,8 @@ type sendingSim struct {
 	counts    map[string]int
 }
 
-func newSendingSim(t *testing.T, seed uint64) *sendingSim {
-	s := &sendingSim{simEnv: newSimEnv(t), rand: rand.New(rand.NewPCG(seed, 0)), counts: map[string]int{}}
+func newSendingSim(t *testing.T, startNode nodeStarter, seed uint64) *sendingSim {
+	s := &sendingSim{simEnv: newSimEnv(t, startNode), rand: rand.New(rand.NewPCG(seed, 0)), counts: map[string]int{}}
 	s.MustDo(http.StatusOK, "PATCH", "/v1/pools/main", fmt.Sprintf(`{
 		"mx": [{"preference": 10, "host": %q}], "spf": ["ip4:%s"], "tracking": {"a": [%q]},
 		"algorithms": ["rsa"]}`,
@@ -186,7 +186,7 @@ func (s *sendingSim) run(d time.Duration) {
 			interval = min(calm/2, maxSampleInterval)
 		}
 		for _, c := range s.customers {
-			if s.node.lacksQuorum.Load() && time.Now().Before(c.detectionDeadline) {
+			if s.lacksQuorum.Load() && time.Now().Before(c.detectionDeadline) {
 				c.detectionDeadline = c.detectionDeadline.Add(interval)
 			}
 		}

@@ -79,7 +79,7 @@ func (s *sendingSim) noteDisturbance(c *simCustomer, text string) {
 
 // write sends a request as an admin, and reports whether it took effect.
 func (s *sendingSim) write(c *simCustomer, method, path, body string) bool {
-	if s.node.lacksQuorum.Load() {
+	if s.lacksQuorum.Load() {
 		return false
 	}
 	resp := s.Do(method, path, body)
@@ -136,7 +136,7 @@ func stealKey(request api.StartEmergencyRequest) simStep {
 		request.Reason = "stolen"
 		d := s.DomainByName(c.domain)
 		for _, slot := range d.SigningKeys() {
-			pair, err := s.node.OpenKey(d, slot.Key)
+			pair, err := s.Config.Keyring.OpenKey(d, slot.Key)
 			s.must(err)
 			forgery := s.sign(messageFrom("help@"+c.from), c.domain, slot.Selector, pair.Signer())
 			if s.write(c, "POST", "/v1/rotations/emergency", servertest.MustJSON(s.T, request)) {
@@ -164,12 +164,12 @@ func (s *sendingSim) deleteDomain(c *simCustomer, d time.Duration) {
 
 // loseQuorum ends the leader's term. The next leader has only the replicated state.
 func (s *sendingSim) loseQuorum(_ *simCustomer, d time.Duration) {
-	if s.node.lacksQuorum.Swap(true) {
+	if s.lacksQuorum.Swap(true) {
 		return
 	}
 	s.stopLeader()
 	s.beginFault(nil, faultQuorum, d, func() bool {
-		s.node.lacksQuorum.Store(false)
+		s.lacksQuorum.Store(false)
 		s.stopLeader = s.start(s.leader.Lead)
 		return true
 	})

@@ -20,15 +20,15 @@ import (
 // agree with each other, and after a check also with the receivers. From time to time, the
 // responsible party does only what the first problem says, which must end in the status ready.
 func TestViewsAgreeInRandomHistories(t *testing.T) {
-	rounds := 10
+	rounds, startNode := 10, (*simEnv).startRaftNode
 	if testing.Short() {
-		rounds = 2
+		rounds, startNode = 2, (*simEnv).startFakeNode
 	}
 	forEachSeed(t, func(t *testing.T, seed uint64) {
 		for _, kind := range []customerKind{withCNAMEs, delegatedForParent} {
 			host := newRealHost(t)
 			synctest.Test(t, func(t *testing.T) {
-				s := newViewSim(newSendingSim(t, seed), host, kind)
+				s := newViewSim(newSendingSim(t, startNode, seed), host, kind)
 				s.rand = rand.New(rand.NewPCG(seed, uint64(kind)))
 				s.zones.remove(s.c.records...)
 				for range rounds {

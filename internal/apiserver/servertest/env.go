@@ -53,6 +53,9 @@ func (e *Env) SetTime(at time.Time) {
 	e.clock.Store(&at)
 }
 
+// State returns the state of the configured replica, which may be a real node.
+func (e *Env) State() state.State { return e.Config.Replica.State() }
+
 // LoadCatalog returns the built-in translations.
 func LoadCatalog(t testing.TB) *i18n.Catalog {
 	t.Helper()
@@ -113,7 +116,7 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 		e.AddToken(accounts.AccessToken{Scope: accounts.Scope(scope), SignerEnforcesFromDomains: scope == "signer"})
 	}
 	setVersion := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}}
-	if results, _, err := e.Propose(context.Background(), cluster.Actor{ID: "test"}, setVersion); err != nil || results[0].Rejection != nil {
+	if results, _, err := e.Config.Replica.Propose(context.Background(), cluster.Actor{ID: "test"}, setVersion); err != nil || results[0].Rejection != nil {
 		e.Fatalf("set storage version: error %v, results %v", err, results)
 	}
 	e.SetDNSVerification(false)
@@ -144,7 +147,7 @@ func (e *Env) Configure(option func(*apiserver.Config)) {
 func (e *Env) SetDNSVerification(enabled bool) {
 	e.Helper()
 	s := state.Settings{ClusterID: "test", Brand: "k", VerificationDisabled: !enabled}
-	if results, _, err := e.Propose(context.Background(), cluster.Actor{ID: "test"}, state.SetSettings{Settings: s}); err != nil || results[0].Rejection != nil {
+	if results, _, err := e.Config.Replica.Propose(context.Background(), cluster.Actor{ID: "test"}, state.SetSettings{Settings: s}); err != nil || results[0].Rejection != nil {
 		e.Fatalf("set settings: error %v, results %v", err, results)
 	}
 }
@@ -154,7 +157,7 @@ func (e *Env) SetDNSVerification(enabled bool) {
 func (e *Env) AddToken(access accounts.AccessToken) string {
 	e.Helper()
 	secret := tokens.GenerateSecret(&access)
-	results, _, err := e.Propose(context.Background(), cluster.Actor{ID: "test"}, accounts.AddAccessToken{Token: access})
+	results, _, err := e.Config.Replica.Propose(context.Background(), cluster.Actor{ID: "test"}, accounts.AddAccessToken{Token: access})
 	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("add token: error %v, results %v", err, results)
 	}
@@ -338,7 +341,7 @@ func (e *Env) DomainByName(domain string) *state.Domain {
 // MustApply proposes c as the leader, and fails the test if it is rejected.
 func (e *Env) MustApply(c state.Command) {
 	e.Helper()
-	results, _, err := e.Propose(e.Context(), cluster.Actor{ID: "leader"}, c)
+	results, _, err := e.Config.Replica.Propose(e.Context(), cluster.Actor{ID: "leader"}, c)
 	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("apply %T: error %v, results %v", c, err, results)
 	}

@@ -85,9 +85,12 @@ type Replica struct {
 	DerivedKeyErr error
 }
 
+// StartTime is the time of a new [Env], in Unix seconds.
+const StartTime = 1_800_000_000
+
 func newReplica() *Replica {
 	return &Replica{
-		CurrentState: state.Empty(), ClusterTime: 1_800_000_000,
+		CurrentState: state.Empty(), ClusterTime: StartTime,
 		KEKs: keys.NewMemoryKEKs([32]byte{1}), keySource: keystest.NewSource(),
 		Members: []cluster.MemberStatus{{Member: cluster.Member{ID: "node-1", Address: "127.0.0.1:7301", Voter: true}, Leader: true, Healthy: true, ServingDNS: true, AppliedIndex: 7}},
 	}
