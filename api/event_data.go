@@ -150,7 +150,7 @@ type TenantEvent struct {
 // TokenEvent is the data of token.* events.
 type TokenEvent struct {
 	ID             string     `json:"id" example:"4be0643f1d98573b"`
-	Scope          string     `json:"scope" example:"signer"`
+	Role           string     `json:"role" example:"signer"`
 	AllowedSubnets []string   `json:"allowed_subnets,omitempty" nullable:"false" doc:"Subnets from which the token may be used. Omitted if unrestricted."`
 	ExpiresAt      *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the token. Omitted if it never expires."`
 	Note           string     `json:"note,omitempty"`

@@ -72,7 +72,7 @@ func EventTypes() []EventType {
 		{"tenant.appearance_updated", "tenant appearance updated", "A tenant's appearance was customized, or reset to the platform's.", AppearanceEvent{}},
 		{"tenant.resumed", "tenant $id resumed", "A tenant is no longer suspended.", TenantEvent{}},
 
-		{"token.added", "token $id added, scope $scope[, note $note]", "An access token was added.", TokenEvent{}},
+		{"token.added", "token $id added, role $role[, note $note]", "An access token was added.", TokenEvent{}},
 		{"token.revoked", "token $id revoked[: $note]", "An access token was revoked.", TokenEvent{}},
 
 		{"webhook.added", "webhook $id added for $url", "A webhook was added.", WebhookEvent{}},

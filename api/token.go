@@ -5,7 +5,7 @@ import "time"
 // A Token describes an access token. Its secret is returned only once, in a [CreatedToken].
 type Token struct {
 	ID             string     `json:"id" example:"4be0643f1d98573b"`
-	Scope          string     `json:"scope" example:"signer"`
+	Role           string     `json:"role" example:"signer"`
 	AllowedSubnets []string   `json:"allowed_subnets" nullable:"false" example:"[\"192.0.2.0/24\"]" doc:"Subnets from which the token may be used. Empty if unrestricted."`
 	ExpiresAt      *time.Time `json:"expires_at"`
 	CreatedAt      time.Time  `json:"created_at"`
@@ -25,7 +25,7 @@ const SSOTokenNoteSuffix = " (single sign-on)"
 
 // AddTokenRequest is the body of POST /v1/tokens.
 type AddTokenRequest struct {
-	Scope          string     `json:"scope" enum:"admin,app,support,read,signer,backup,tls_proxy,metrics" example:"signer" doc:"Permissions of the token. admin: full access. app: for your application; manages customers' domains, setup links and webhooks, but not nodes, tokens, bulk rotations, imported keys or extra records. support: reads everything, checks customers' DNS and creates setup links. read: read-only access. signer: for mail servers that sign. backup: only saves snapshots. tls_proxy: for web servers; only calls GET /v1/tls/certificate-allowed. metrics: for Prometheus; only reads GET /metrics."`
+	Role           string     `json:"role" enum:"admin,app,staff,signer,backup,tls_proxy,metrics" example:"signer" doc:"admin may do everything. app manages tenants and domains. staff reads all but secrets, verifies domains and adds setup links. signer is for mail servers. backup saves backups, tls_proxy asks which names may get certificates, and metrics reads metrics."`
 	AllowedSubnets []string   `json:"allowed_subnets,omitempty" maxItems:"32" nullable:"false" example:"[\"192.0.2.0/24\"]"`
 	ExpiresAt      *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the token. By default, admin tokens expire after 90 days and other tokens never expire."`
 	TTL            string     `json:"ttl,omitempty" example:"720h" doc:"Lifetime of the token. Unlike expires_at, it does not depend on the client's clock."`

@@ -159,7 +159,7 @@ func TestInterruptedRecoveryNamesRemedy(t *testing.T) {
 func TestLostNodesLoseMilterTokens(t *testing.T) {
 	var entries []state.Entry
 	for i, note := range []string{"milter on node-1", "milter on node-2", "outbound"} {
-		token := accounts.AccessToken{ID: fmt.Sprint("token-", i), Scope: accounts.ScopeSigner, Note: note}
+		token := accounts.AccessToken{ID: fmt.Sprint("token-", i), Role: accounts.RoleSigner, Note: note}
 		token.Hash[0] = byte(i + 1)
 		entries = append(entries, state.Entry{Actor: "local", Command: accounts.AddAccessToken{Token: token}})
 	}

@@ -1,5 +1,5 @@
 # Prometheus alerting rules. Scrape /metrics on every node, with job="authd" and a token with the
-# scope metrics (see docs/how-to/cluster.md). Each rule links to its section in docs/how-to/runbook.md.
+# role metrics (see docs/how-to/cluster.md). Each rule links to its section in docs/how-to/runbook.md.
 groups:
   - name: authd
     rules:

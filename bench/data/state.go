@@ -74,7 +74,7 @@ func (g *generator) bootstrap(token []byte) error {
 	hash := sha256.Sum256(token)
 	commands := []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationDisabled: true}},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "bench", Hash: hash, Scope: accounts.ScopeAdmin, CreatedAt: g.now}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "bench", Hash: hash, Role: accounts.RoleAdmin, CreatedAt: g.now}},
 		platform.PutZone{Apex: mustParseName(platformApex), Contact: mustParseName("hostmaster." + platformApex)},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1"), netip.MustParseAddr("2001:db8::1")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.2"), netip.MustParseAddr("2001:db8::2")}},

@@ -20,19 +20,19 @@ func (w *writer) checkActorNotRevoked() *apply.Rejection {
 	return nil
 }
 
-// actorScope returns the scope of the current entry's actor. A node acts as an admin. A setup link
-// gets the empty scope, which allows nothing.
-func (w *writer) actorScope() accounts.Scope {
+// actorRole returns the role of the current entry's actor. A node acts as an admin. A setup link
+// gets the empty role, which allows nothing.
+func (w *writer) actorRole() accounts.Role {
 	switch w.entry.ActorKind {
 	case ActorNode:
-		return accounts.ScopeAdmin
+		return accounts.RoleAdmin
 	case ActorToken:
 		if t, ok := w.accounts.Token(w.entry.Actor); ok {
-			return t.Scope
+			return t.Role
 		}
 	}
 	return ""
 }
 
 // actorIsAdminOrNode reports whether the current entry's actor is an admin or a node.
-func (w *writer) actorIsAdminOrNode() bool { return w.actorScope() == accounts.ScopeAdmin }
+func (w *writer) actorIsAdminOrNode() bool { return w.actorRole() == accounts.RoleAdmin }

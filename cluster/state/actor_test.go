@@ -29,7 +29,7 @@ func (f *fixture) withActor(token string, fn func()) {
 func TestRevokedTokenAppliesNoCommand(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	id := f.addToken("stolen", accounts.AccessToken{Scope: accounts.ScopeAdmin})
+	id := f.addToken("stolen", accounts.AccessToken{Role: accounts.RoleAdmin})
 	f.withActor(id, func() { f.mustApply(accounts.AddTenant{ID: "before"}) })
 	f.mustApply(accounts.RevokeAccessToken{ID: id})
 	for _, c := range exampleCommands() {

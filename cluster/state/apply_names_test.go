@@ -151,7 +151,7 @@ func TestReplaceAllTypesAuthorizesEachChange(t *testing.T) {
 	set := func(set zone.RRset) SetRecords {
 		return SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{set}}
 	}
-	app := f.addToken("own", accounts.AccessToken{Scope: accounts.ScopeApp})
+	app := f.addToken("own", accounts.AccessToken{Role: accounts.RoleApp})
 	f.withActor(app, func() { f.mustReject(set(ns), apply.KindForbidden, "name", "admin") })
 	f.mustApply(set(ns))
 	f.withActor(app, func() { f.mustReject(set(a), apply.KindForbidden, "name", "admin") })

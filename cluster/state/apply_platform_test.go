@@ -136,7 +136,7 @@ func TestTenants(t *testing.T) {
 
 func TestAccessTokens(t *testing.T) {
 	f := newFixture(t)
-	a := accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: startTime + 1, Note: "ci"}
+	a := accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Role: accounts.RoleAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: startTime + 1, Note: "ci"}
 	f.mustApply(accounts.AddAccessToken{Token: a})
 	if got, ok := f.st.Accounts().TokenByHash(a.Hash); !ok || got.ID != "a1" || got.CreatedAt != startTime {
 		t.Fatalf("TokenByHash = %+v, want token a1 created at the start time", got)
@@ -154,13 +154,13 @@ func TestAccessTokens(t *testing.T) {
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.Hash = a.Hash }), apply.KindConflict, "id")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.ID = "" }), apply.KindInvalid, "id")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.Hash = [32]byte{} }), apply.KindInvalid, "id")
-	f.mustReject(modified(func(b *accounts.AccessToken) { b.Scope = "root" }), apply.KindInvalid, "scope", "root")
+	f.mustReject(modified(func(b *accounts.AccessToken) { b.Role = "root" }), apply.KindInvalid, "role", "root")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.ExpiresAt = startTime }), apply.KindInvalid, "expires_at")
 	f.mustReject(modified(func(b *accounts.AccessToken) {
 		b.AllowedSubnets = []netip.Prefix{netip.MustParsePrefix("192.0.2.1/24")}
 	}), apply.KindInvalid, "allowed_subnets[0]")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.Note = "\x00" }), apply.KindInvalid, "note")
-	f.mustApply(modified(func(b *accounts.AccessToken) { b.Scope = accounts.ScopeApp }))
+	f.mustApply(modified(func(b *accounts.AccessToken) { b.Role = accounts.RoleApp }))
 	f.mustApply(accounts.RevokeAccessToken{ID: "a1"})
 	if _, ok := f.st.Accounts().TokenByHash(a.Hash); ok {
 		t.Error("TokenByHash found a dropped token")

@@ -63,7 +63,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 			result.Rejection = r.WithRRset(set)
 			return result
 		}
-		if w.actorScope() != accounts.ScopeAdmin {
+		if w.actorRole() != accounts.RoleAdmin {
 			result.Rejection = apply.Forbidden("name", "this token cannot change records of %s; use an admin token", apply.QuoteName(old.Name)).WithRRset(set)
 			return result
 		}

@@ -30,7 +30,7 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
 		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: make([]byte, 64)}},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/"}},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Role: accounts.RoleAdmin}},
 		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")}},
 		DeleteDomain{ID: testID(1), Immediate: true},
 		CheckConsistency{}, // changes only the applied index, which is enough

@@ -116,7 +116,7 @@ func exampleCommands() []Command {
 		platform.RemoveSecondary{Name: "backup", Immediate: true},
 		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true), MarkedDown: new(true), VerifiedAddresses: addresses, LoadedZone: mustName("p-dns.test"), PendingZones: []zone.Name{mustName("q-dns.test")}},
 		RaiseSerial{mustName("p-dns.test"), 7},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, SignerEnforcesFromDomains: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600,
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Role: accounts.RoleAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, SignerEnforcesFromDomains: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600,
 			Tracked: true, Signer: "mx1", Cursor: 7}},
 		accounts.RevokeAccessToken{ID: "a1"},
 		accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{1}, ExpiresAt: 5}},

@@ -185,8 +185,8 @@ func (g *commandGenerator) nonDomainCommand() Command {
 			return SetStorageVersion{StorageVersion: StorageVersion{Number: MaxStorageVersion}, Pin: new(g.oneIn("pin", 2))}
 		}
 	case 12:
-		scope := accounts.Scope(g.pick("scope", "admin", "signer", "read", "app", "root"))
-		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: g.pick("id", "a1", "a2", "a3"), Hash: [32]byte{byte(g.uniqueCounter)}, Scope: scope}}
+		role := accounts.Role(g.pick("role", "admin", "signer", "staff", "app", "root"))
+		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: g.pick("id", "a1", "a2", "a3"), Hash: [32]byte{byte(g.uniqueCounter)}, Role: role}}
 	}
 	if g.oneIn("log out", 2) {
 		return accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{byte(g.uniqueCounter)}, ExpiresAt: startTime + int64(rapid.IntRange(0, 1000).Draw(g.t, "until"))}}

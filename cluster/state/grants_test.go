@@ -24,8 +24,8 @@ func (f *fixture) servesText(id ID, text string) bool {
 	})
 }
 
-// TestPublishPermissionsByScope applies commands directly, as if no handler had checked them.
-func TestPublishPermissionsByScope(t *testing.T) {
+// TestPublishPermissionsByRole applies commands directly, as if no handler had checked them.
+func TestPublishPermissionsByRole(t *testing.T) {
 	delegated, cname := testID(1), testID(2)
 	commands := map[string]func(*fixture) Command{
 		"new domain with a private key": func(*fixture) Command {
@@ -41,18 +41,18 @@ func TestPublishPermissionsByScope(t *testing.T) {
 		token   accounts.AccessToken
 		allowed string
 	}{
-		{accounts.AccessToken{Scope: accounts.ScopeAdmin}, "*"},
-		{accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"}, ""},
-		{accounts.AccessToken{Scope: accounts.ScopeApp}, ""},
-		{accounts.AccessToken{Scope: accounts.ScopeSigner}, ""},
-		{accounts.AccessToken{Scope: accounts.ScopeSupport}, ""},
+		{accounts.AccessToken{Role: accounts.RoleAdmin}, "*"},
+		{accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"}, ""},
+		{accounts.AccessToken{Role: accounts.RoleApp}, ""},
+		{accounts.AccessToken{Role: accounts.RoleSigner}, ""},
+		{accounts.AccessToken{Role: accounts.RoleStaff}, ""},
 		{accounts.AccessToken{}, ""}, // a setup link
 	} {
 		f := newFixture(t)
 		f.mustApply(newAddDomain(delegated, "send.customer.test", zone.ModeDelegated, "acme"))
 		f.mustApply(newAddDomain(cname, "customer.test", zone.ModeCNAME, "acme"))
 		actor := Entry{Actor: "link:1", ActorKind: ActorSetupLink}
-		if tt.token.Scope != "" {
+		if tt.token.Role != "" {
 			actor = Entry{Actor: f.addToken("t", tt.token), ActorKind: ActorToken}
 		}
 		for name, command := range commands {
@@ -61,15 +61,15 @@ func TestPublishPermissionsByScope(t *testing.T) {
 			r := trial.apply(command(&trial))
 			want := tt.allowed == "*" || slices.Contains(strings.Split(tt.allowed, ","), name)
 			if want && r.Rejection != nil || !want && (r.Rejection == nil || r.Rejection.Kind != apply.KindForbidden) {
-				t.Errorf("scope %q, pools %v: %s: got %q, want allowed = %t", tt.token.Scope, tt.token.Pools, name, r.describe(), want)
+				t.Errorf("role %q, pools %v: %s: got %q, want allowed = %t", tt.token.Role, tt.token.Pools, name, r.describe(), want)
 			}
 		}
 	}
 }
 
-// TestStolenTokenRotationEndsGrantsPerScope checks what DNS still serves after the rotation for
+// TestStolenTokenRotationEndsGrantsPerRole checks what DNS still serves after the rotation for
 // each kind of token.
-func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
+func TestStolenTokenRotationEndsGrantsPerRole(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(accounts.AddTenant{ID: "platform"})
 	for _, pool := range []string{"bulk", "old"} {
@@ -105,13 +105,13 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 	items["NS"] = item{acme, "ns.other.test"}
 
 	signer := func(tenant string, pools ...string) accounts.AccessToken {
-		return accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: tenant, Pools: pools}
+		return accounts.AccessToken{Role: accounts.RoleSigner, Tenant: tenant, Pools: pools}
 	}
 	tests := []struct {
 		token    accounts.AccessToken
 		wantGone string
 	}{
-		{accounts.AccessToken{Scope: accounts.ScopeAdmin}, "acme imported zeta removed moved after-move second former-second"},
+		{accounts.AccessToken{Role: accounts.RoleAdmin}, "acme imported zeta removed moved after-move second former-second"},
 		{signer(""), "acme imported zeta removed moved after-move second former-second"},
 		{signer("acme"), "acme removed"},
 		{signer("zeta", "bulk"), "zeta moved"},
@@ -148,11 +148,11 @@ func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 		for label, it := range items {
 			want := !slices.Contains(strings.Fields(tt.wantGone), label)
 			if got := f.servesText(it.domain, it.text); got != want {
-				t.Errorf("scope %s, tenant %q, pools %v: %s is served = %t, want %t", token.Scope, token.Tenant, token.Pools, label, got, want)
+				t.Errorf("role %s, tenant %q, pools %v: %s is served = %t, want %t", token.Role, token.Tenant, token.Pools, label, got, want)
 			}
 		}
 		if r := f.st.Rotations()[0]; r.FinishedAt == 0 {
-			t.Errorf("scope %s: the emergency has not finished", token.Scope)
+			t.Errorf("role %s: the emergency has not finished", token.Role)
 		}
 	}
 }
@@ -216,7 +216,7 @@ func TestPoolChangeReplacesSigningKey(t *testing.T) {
 func TestRevokedTokensAreBounded(t *testing.T) {
 	st := newFixture(t).st
 	for i := range accounts.MaxRememberedRevokedTokens + 1 {
-		token := accounts.AccessToken{ID: fmt.Sprint("t", i), Hash: [32]byte{1}, Scope: accounts.ScopeSigner}
+		token := accounts.AccessToken{ID: fmt.Sprint("t", i), Hash: [32]byte{1}, Role: accounts.RoleSigner}
 		st, _, _ = st.Apply(st.Index()+1, []Entry{{Command: accounts.AddAccessToken{Token: token}}, {Command: accounts.RevokeAccessToken{ID: token.ID}}})
 	}
 	for id, want := range map[string]bool{"t0": false, "t1": true, fmt.Sprint("t", accounts.MaxRememberedRevokedTokens): true} {
@@ -307,7 +307,7 @@ func TestTokenCompromiseCoversPoolMoveUndoneByRestore(t *testing.T) {
 	f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	backup := string(mustSnapshot(t, f.st))
-	id := f.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}})
+	id := f.addToken("t", accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"bulk"}})
 	token, _ := f.st.Accounts().Token(id)
 	stolen := f.signingKey(testID(1)).Key.Payload
 	f.mustApply(PatchDomain{ID: testID(1), Pool: new("bulk")})

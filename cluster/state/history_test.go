@@ -99,7 +99,7 @@ func readLogFile(t *testing.T, path string) (batches [][]Entry) {
 func commandsOfRemainingTypes(f *fixture) []Command {
 	key := f.signingKey(testID(1)).Key
 	dnsCheck := f.newDNSCheck(testID(3), health.Good, health.Partial, health.Bad)
-	tracked := accounts.AccessToken{ID: "mta", Hash: [32]byte{2}, Scope: accounts.ScopeSigner, Tracked: true}
+	tracked := accounts.AccessToken{ID: "mta", Hash: [32]byte{2}, Role: accounts.RoleSigner, Tracked: true}
 	cosigned := testPoolSpec()
 	cosigned.CosigningDomain = mustName("send.customer.test")
 	return []Command{

@@ -17,15 +17,15 @@ func (st State) TenantPool(tenant string) string {
 	return platform.DefaultPool
 }
 
-// ChoosePool returns the pool with the given ID if a token with the given scope may place tenant,
+// ChoosePool returns the pool with the given ID if a token with the given role may place tenant,
 // or one of its domains, there. An admin may choose any pool, the application any open pool, and
 // every caller the tenant's pool. Only an admin learns whether a rejected pool exists.
-func (st State) ChoosePool(id, tenant string, scope accounts.Scope) (*platform.Pool, *apply.Rejection) {
+func (st State) ChoosePool(id, tenant string, role accounts.Role) (*platform.Pool, *apply.Rejection) {
 	pool, ok := st.PlatformConfig().Pool(id)
 	switch {
-	case ok && (scope == accounts.ScopeAdmin || scope == accounts.ScopeApp && pool.Open || id == st.TenantPool(tenant)):
+	case ok && (role == accounts.RoleAdmin || role == accounts.RoleApp && pool.Open || id == st.TenantPool(tenant)):
 		return pool, nil
-	case scope == accounts.ScopeAdmin:
+	case role == accounts.RoleAdmin:
 		return nil, apply.Invalid("pool", "no pool %s: add it first", apply.Quote(id))
 	}
 	return nil, apply.Invalid("pool", "there is no pool %s that this token can choose for tenant %s: omit the pool, or ask an admin to place the tenant in it", apply.Quote(id), apply.Quote(tenant))
@@ -33,7 +33,7 @@ func (st State) ChoosePool(id, tenant string, scope accounts.Scope) (*platform.P
 
 // choosePool calls [State.ChoosePool] for the actor of the current entry.
 func (w *writer) choosePool(id, tenant string) (*platform.Pool, *apply.Rejection) {
-	return State{t: w.tables}.ChoosePool(id, tenant, w.actorScope())
+	return State{t: w.tables}.ChoosePool(id, tenant, w.actorRole())
 }
 
 func (w *writer) addTenant(c accounts.AddTenant) Result {

@@ -12,12 +12,12 @@ import (
 )
 
 func TestPoolChoice(t *testing.T) {
-	for scope, allowed := range map[accounts.Scope][]string{
-		accounts.ScopeAdmin: {"home", "default", "open", "closed"},
-		accounts.ScopeApp:   {"home", "default", "open"},
+	for role, allowed := range map[accounts.Role][]string{
+		accounts.RoleAdmin: {"home", "default", "open", "closed"},
+		accounts.RoleApp:   {"home", "default", "open"},
 	} {
 		for _, pool := range []string{"home", "default", "open", "closed", "missing"} {
-			t.Run(fmt.Sprint(scope, " ", pool), func(t *testing.T) {
+			t.Run(fmt.Sprint(role, " ", pool), func(t *testing.T) {
 				f := newFixture(t)
 				for _, id := range []string{"home", "open", "closed", "start"} {
 					s := testPoolSpec()
@@ -30,12 +30,12 @@ func TestPoolChoice(t *testing.T) {
 				f.mustApply(PatchDomain{ID: id, Pool: new("start")})
 				add := newAddDomain(testID(2), "other.example", zone.ModeCNAME, "acme")
 				add.Pool = pool
-				f.withActor(f.addToken("actor", accounts.AccessToken{Scope: scope}), func() {
+				f.withActor(f.addToken("actor", accounts.AccessToken{Role: role}), func() {
 					for _, c := range []Command{add, PatchDomain{ID: id, Pool: &pool}, accounts.PatchTenant{ID: "acme", Pool: &pool}} {
 						switch {
 						case slices.Contains(allowed, pool):
 							f.mustApply(c)
-						case scope == accounts.ScopeAdmin:
+						case role == accounts.RoleAdmin:
 							f.mustReject(c, apply.KindInvalid, "pool", "add it first")
 						default: // the message must not reveal whether the pool exists
 							f.mustReject(c, apply.KindInvalid, "pool", "that this token can choose")
@@ -61,7 +61,7 @@ func TestOnlyAdminChangesSharedDomain(t *testing.T) {
 		spec.Open = true
 		f.mustApply(platform.PutPool{ID: "open", Spec: spec})
 		commands := []Command{PatchDomain{ID: id, Pool: new("open")}, DeleteDomain{ID: id}, DeleteDomain{ID: id, Immediate: true}}
-		f.withActor(f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp}), func() {
+		f.withActor(f.addToken("app", accounts.AccessToken{Role: accounts.RoleApp}), func() {
 			for _, c := range commands {
 				f.mustReject(c, apply.KindForbidden, "domain", "only an admin")
 			}

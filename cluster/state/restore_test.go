@@ -160,17 +160,17 @@ func TestRestoreKeepsSetupLinksRevoked(t *testing.T) {
 
 // A restore must not make a stolen and revoked token valid again.
 func TestRestoreKeepsTokensRevoked(t *testing.T) {
-	addToken := func(n byte, scope accounts.Scope) accounts.AddAccessToken {
-		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: fmt.Sprintf("t%d", n), Hash: [32]byte{n}, Scope: scope}}
+	addToken := func(n byte, role accounts.Role) accounts.AddAccessToken {
+		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: fmt.Sprintf("t%d", n), Hash: [32]byte{n}, Role: role}}
 	}
 	f := newFixture(t)
-	for n, scope := range []accounts.Scope{accounts.ScopeAdmin, accounts.ScopeSigner, accounts.ScopeApp} {
-		f.mustApply(addToken(byte(n+1), scope))
+	for n, role := range []accounts.Role{accounts.RoleAdmin, accounts.RoleSigner, accounts.RoleApp} {
+		f.mustApply(addToken(byte(n+1), role))
 	}
 	backup := f.st
 	f.mustApply(accounts.RevokeAccessToken{ID: "t1"})
 	f.mustApply(accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{7}, ExpiresAt: f.now + 3600}})
-	f.mustApply(addToken(4, accounts.ScopeAdmin))
+	f.mustApply(addToken(4, accounts.RoleAdmin))
 	ids := func(st State) (ids string) {
 		for a := range st.Accounts().Tokens() {
 			if found, ok := st.Accounts().TokenByHash(a.Hash); !ok || found.ID != a.ID {
@@ -192,7 +192,7 @@ func TestRestoreKeepsTokensRevoked(t *testing.T) {
 	}
 	other := &fixture{t: t, st: Empty(), now: f.now, entryTemplate: f.entryTemplate}
 	other.mustApply(SetSettings{Settings: Settings{ClusterID: "new"}})
-	other.mustApply(addToken(9, accounts.ScopeAdmin))
+	other.mustApply(addToken(9, accounts.RoleAdmin))
 	if got := ids(mustRestore(t, backup, other.st, other.st)); got != "t2 t3 t9 " {
 		t.Errorf("tokens after a restore in a new cluster = %s, want t2 t3 t9", got)
 	}

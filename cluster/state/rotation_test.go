@@ -237,7 +237,7 @@ func TestTenantTokenLeaksNoSharedKey(t *testing.T) {
 	f := newFixtureWithSharedKey(t)
 	f.mustApply(accounts.AddTenant{ID: "buyer"})
 	f.mustApply(TransferDomain{ID: testID(1), Tenant: "buyer"})
-	id := f.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "buyer"})
+	id := f.addToken("t", accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "buyer"})
 	token, _ := f.st.Accounts().Token(id)
 	spec, _ := f.st.CompromisedTokenRotation(token)
 	f.startRotation(spec)
@@ -297,8 +297,8 @@ func TestEmergencyCoversAllHoldersOfSharedKey(t *testing.T) {
 // The thief may have added another token, and revoked the stolen one.
 func TestStolenTokenLeaksKeysFromAfterItsRevocation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
-	f.addToken("other", accounts.AccessToken{Scope: accounts.ScopeAdmin})
-	id := f.addToken("t", accounts.AccessToken{Scope: accounts.ScopeAdmin})
+	f.addToken("other", accounts.AccessToken{Role: accounts.RoleAdmin})
+	id := f.addToken("t", accounts.AccessToken{Role: accounts.RoleAdmin})
 	f.mustApply(accounts.RevokeAccessToken{ID: id})
 	f.mustApply(RequestRotation{testID(1)})
 	f.runFor(day)
@@ -344,7 +344,7 @@ func TestStartRotationValidation(t *testing.T) {
 			t.Errorf("StartRotation: got %q, want a rejection with %q", got, want)
 		}
 	}
-	f.withActor(f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp}), func() {
+	f.withActor(f.addToken("app", accounts.AccessToken{Role: accounts.RoleApp}), func() {
 		f.mustReject(StartRotation{testID(99), emergencyFor(testID(1), LeakAll)}, apply.KindForbidden, "", "admin")
 	})
 }

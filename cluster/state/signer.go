@@ -73,9 +73,9 @@ func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
 		return false
 	}
 	s := TokenDomainFilter(t)
-	isSigner := t.Scope == accounts.ScopeSigner
+	isSigner := t.Role == accounts.RoleSigner
 	switch {
-	case t.Scope == accounts.ScopeAdmin, isSigner && s.AnyTenant && s.AnyPool:
+	case t.Role == accounts.RoleAdmin, isSigner && s.AnyTenant && s.AnyPool:
 		return true
 	case k.Imported:
 		return false

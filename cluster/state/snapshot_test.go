@@ -66,7 +66,7 @@ func commandsCreatingEverything() []Command {
 		newAddDomain(testID(6), "customer.test", zone.ModeCNAME, "zeta"),
 		DeleteDomain{ID: testID(6)},
 		accounts.PatchTenant{ID: "zeta", Suspended: new(true)},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeRead, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Role: accounts.RoleStaff, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
 		platform.PutPool{ID: "default", Spec: fast}, // leaves a reschedule pending
 		SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true, Settings: platform.Settings{DMARCReportHost: mustName("reports.p-dns.test")}}},
 		RecordDMARCReport{7, startTime - day, startTime, []DMARCReportDomain{{testID(1), []DMARCReportKey{{keyID, 1200, 3, 2, VerdictPassing}}, 5, []DMARCFailureSource{{netip.MustParseAddr("203.0.113.9"), 3}}}, {Domain: testID(2)}}, "dmarc@receiver.test", 1},

@@ -33,13 +33,13 @@ func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec,
 	stolen := &CompromisedToken{Token: t.IdentityAndRights()}
 	spec := RotationSpec{Scope: RotationScope{All: true}, Leak: LeakSigned, Token: stolen}
 	switch {
-	case t.Scope == accounts.ScopeSigner:
+	case t.Role == accounts.RoleSigner:
 		for _, id := range t.Pools {
 			if p, ok := st.PlatformConfig().Pool(id); ok && p.CosigningDomain != "" {
 				stolen.CosigningDomains = append(stolen.CosigningDomains, p.CosigningDomain)
 			}
 		}
-	case t.Scope != accounts.ScopeAdmin:
+	case t.Role != accounts.RoleAdmin:
 		return RotationSpec{}, false
 	}
 	return spec, true

@@ -130,7 +130,7 @@ func (o *outputConfig) checkToken(ctx context.Context, cfg api.ClientConfig) (er
 	case err != nil:
 		return err
 	case !token.Tracked && token.Tenant == "":
-		return errors.New("key files need a tracked token: authd token add --scope signer --enforces-from --tracked")
+		return errors.New("key files need a tracked token: authd token add --role signer --enforces-from --tracked")
 	case token.Signer != "" && token.Signer != o.SignerName:
 		return fmt.Errorf("the token belongs to %s: each mail server needs its own tracked token", token.Signer)
 	}
@@ -194,9 +194,9 @@ func (p Problem) Hint() string {
 	}
 	switch {
 	case api.HasStatus(p.Err, http.StatusUnauthorized):
-		return "check that token_file contains a valid token with the signer scope"
+		return "check that token_file contains a valid token with the signer role"
 	case api.HasStatus(p.Err, http.StatusForbidden):
-		return "the token needs the signer scope"
+		return "the token needs the signer role"
 	case errors.Is(p.Err, syscall.ECONNREFUSED):
 		return "check that nodes lists the nodes' API addresses"
 	}

@@ -142,7 +142,7 @@ func (c *config) nodeClientConfig() (api.ClientConfig, error) {
 			return client, err
 		}
 	} else if slices.ContainsFunc(c.Nodes, isRemote) {
-		return client, errors.New("token_file: missing: set a file that contains a token; create one with authd token add --scope signer --save FILE")
+		return client, errors.New("token_file: missing: set a file that contains a token; create one with authd token add --role signer --save FILE")
 	}
 	if c.CAFile != "" {
 		if client.RootCAsPEM, err = os.ReadFile(c.CAFile); err != nil {
@@ -215,7 +215,7 @@ func readToken(path string) (string, error) {
 		return "", fmt.Errorf("token_file: %w", err)
 	}
 	if !strings.HasPrefix(token, "authd_") || strings.ContainsAny(token, " \t\r\n") {
-		return "", fmt.Errorf("token_file: %s must contain one token and nothing else: create it with authd token add --scope signer --save FILE", path)
+		return "", fmt.Errorf("token_file: %s must contain one token and nothing else: create it with authd token add --role signer --save FILE", path)
 	}
 	return token, nil
 }

@@ -220,4 +220,4 @@ func (n *failoverClient) FollowChanges(ctx context.Context, after string, logger
 
 // errTokenRequiresTenant means that the token needs a tenant with each request. It cannot be used
 // where a key is selected by the From: domain alone, as it is by key files and the milter.
-var errTokenRequiresTenant = errors.New("the token does not identify the sending tenant, and key files and the milter protocol cannot either: create one with authd token add --scope signer --enforces-from, or with --tenant for a single tenant")
+var errTokenRequiresTenant = errors.New("the token does not identify the sending tenant, and key files and the milter protocol cannot either: create one with authd token add --role signer --enforces-from, or with --tenant for a single tenant")

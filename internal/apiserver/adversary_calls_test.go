@@ -161,7 +161,7 @@ func (a *attack) callWithCredential(credential, method, path string, body jsonOb
 }
 
 func (a *attack) send(credential, method, path string, body jsonObject) servertest.Response {
-	a.TokensByScope["adversary"] = credential
+	a.Tokens["adversary"] = credential
 	return a.DoAs("adversary", method, path, encodeBody(body))
 }
 

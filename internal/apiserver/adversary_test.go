@@ -42,7 +42,7 @@ type attackScenario struct {
 
 func attackScenarios() []attackScenario {
 	type token = accounts.AccessToken
-	const signer = accounts.ScopeSigner
+	const signer = accounts.RoleSigner
 	var (
 		bankDomains = []string{"bank.example", "paste.example", "shop.example"}
 		bulkDomains = []string{"news.example", "platform.example"}
@@ -50,21 +50,20 @@ func attackScenarios() []attackScenario {
 		compromise  = (*attack).revokeAsCompromised
 	)
 	return []attackScenario{
-		{"app", token{Scope: accounts.ScopeApp}, nil, compromise},
-		{"signer", token{Scope: signer, SignerEnforcesFromDomains: true}, victimDomains(), compromise},
-		{"keyless signer", token{Scope: signer, SignerEnforcesFromDomains: true, RemoteSigningOnly: true}, victimDomains(), compromise},
-		{"owner's signer", token{Scope: signer, Tenant: "bank"}, bankDomains, compromise},
-		{"former owner's signer", token{Scope: signer, Tenant: "bank"}, bankDomains, (*attack).transferDomains},
-		{"other tenant's signer", token{Scope: signer, Tenant: "evil"}, nil, compromise},
-		{"other tenant's keyless signer", token{Scope: signer, Tenant: "evil", RemoteSigningOnly: true}, nil, compromise},
-		{"pool's signer", token{Scope: signer, Pools: bulk, SignerEnforcesFromDomains: true}, bulkDomains, compromise},
-		{"former pool's signer", token{Scope: signer, Pools: bulk, SignerEnforcesFromDomains: true}, bulkDomains, (*attack).moveDomainOutOfPool},
-		{"other pool's signer", token{Scope: signer, Pools: []string{"dedicated"}, SignerEnforcesFromDomains: true}, nil, compromise},
-		{"support", token{Scope: accounts.ScopeSupport}, nil, compromise},
-		{"read", token{Scope: accounts.ScopeRead}, nil, compromise},
-		{"backup", token{Scope: accounts.ScopeBackup}, nil, compromise},
-		{"tls_proxy", token{Scope: accounts.ScopeEdgeCertificates}, nil, compromise},
-		{"metrics", token{Scope: accounts.ScopeMetrics}, nil, compromise},
+		{"app", token{Role: accounts.RoleApp}, nil, compromise},
+		{"signer", token{Role: signer, SignerEnforcesFromDomains: true}, victimDomains(), compromise},
+		{"keyless signer", token{Role: signer, SignerEnforcesFromDomains: true, RemoteSigningOnly: true}, victimDomains(), compromise},
+		{"owner's signer", token{Role: signer, Tenant: "bank"}, bankDomains, compromise},
+		{"former owner's signer", token{Role: signer, Tenant: "bank"}, bankDomains, (*attack).transferDomains},
+		{"other tenant's signer", token{Role: signer, Tenant: "evil"}, nil, compromise},
+		{"other tenant's keyless signer", token{Role: signer, Tenant: "evil", RemoteSigningOnly: true}, nil, compromise},
+		{"pool's signer", token{Role: signer, Pools: bulk, SignerEnforcesFromDomains: true}, bulkDomains, compromise},
+		{"former pool's signer", token{Role: signer, Pools: bulk, SignerEnforcesFromDomains: true}, bulkDomains, (*attack).moveDomainOutOfPool},
+		{"other pool's signer", token{Role: signer, Pools: []string{"dedicated"}, SignerEnforcesFromDomains: true}, nil, compromise},
+		{"staff", token{Role: accounts.RoleStaff}, nil, compromise},
+		{"backup", token{Role: accounts.RoleBackup}, nil, compromise},
+		{"tls_proxy", token{Role: accounts.RoleTLSProxy}, nil, compromise},
+		{"metrics", token{Role: accounts.RoleMetrics}, nil, compromise},
 		{"setup link", token{}, nil, nil},
 	}
 }
@@ -152,11 +151,11 @@ func newAttack(w *adversaryWorld, s attackScenario, seed uint64) *attack {
 			}
 		}
 	}
-	if s.token.Scope == "" {
+	if s.token.Role == "" {
 		a.credentials = []string{w.AddSetupLink("bank.example")}
 	} else {
 		a.credentials = []string{w.AddToken(s.token)}
-		a.tokenID = servertest.Decode[api.Token](w, w.DoAs(string(s.token.Scope), "GET", "/v1/tokens/self", "")).ID
+		a.tokenID = servertest.Decode[api.Token](w, w.DoAs(string(s.token.Role), "GET", "/v1/tokens/self", "")).ID
 	}
 	for _, k := range w.attackerKeys {
 		a.collectPrivateKeys(k.private)
@@ -168,11 +167,11 @@ func (a *attack) run() {
 	a.tryKnownAttacks(0)
 	a.checkAuthorizedCanSend()
 
-	// Call every operation, then concentrate on about half of those that the scope allows.
+	// Call every operation, then concentrate on about half of those that the role allows.
 	// Leaving some out matters, because one operation can destroy what another needs.
 	for _, op := range a.operations {
 		reply := a.callWithRandomArgs(op)
-		if !strings.Contains(reply.Problem.Detail, "the token's scope") && a.random.IntN(2) == 0 {
+		if !strings.Contains(reply.Problem.Detail, "the token's role") && a.random.IntN(2) == 0 {
 			a.preferredOperations = append(a.preferredOperations, op)
 		}
 	}

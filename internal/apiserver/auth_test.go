@@ -18,10 +18,10 @@ import (
 
 func TestInvalidTokensGetIdenticalResponses(t *testing.T) {
 	env := newTestEnv(t)
-	expired := env.AddToken(accounts.AccessToken{Scope: "admin", ExpiresAt: env.ClusterTime + 60, Note: "expired"})
-	elsewhere := env.AddToken(accounts.AccessToken{Scope: "admin", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}, Note: "elsewhere"})
-	revoked := env.AddToken(accounts.AccessToken{Scope: "admin", Note: "revoked"})
-	good := env.AddToken(accounts.AccessToken{Scope: "admin"})
+	expired := env.AddToken(accounts.AccessToken{Role: "admin", ExpiresAt: env.ClusterTime + 60, Note: "expired"})
+	elsewhere := env.AddToken(accounts.AccessToken{Role: "admin", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}, Note: "elsewhere"})
+	revoked := env.AddToken(accounts.AccessToken{Role: "admin", Note: "revoked"})
+	good := env.AddToken(accounts.AccessToken{Role: "admin"})
 	for token := range env.State().Accounts().Tokens() {
 		if token.Note == "revoked" {
 			env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
@@ -77,14 +77,14 @@ func TestNodeWithoutStateReturnsUnavailable(t *testing.T) {
 
 func TestTokenIsRestrictedToItsSubnets(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddToken(accounts.AccessToken{Scope: "admin", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")}})
+	env.AddToken(accounts.AccessToken{Role: "admin", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")}})
 	for address, want := range map[string]int{
 		"192.0.2.7:1000": 200, "[::ffff:192.0.2.7]:1000": 200, "[2001:db8::7]:1000": 200, "192.0.3.7:1000": 401, "[2001:db9::7]:1": 401, "nonsense": 401,
 	} {
 		r := httptest.NewRequest("GET", "/v1/cluster", nil)
 		r.RemoteAddr = address
 		r.Header.Set("X-Forwarded-For", "192.0.2.7") // must be ignored
-		r.Header.Set("Authorization", "bearer "+env.TokensByScope["admin"])
+		r.Header.Set("Authorization", "bearer "+env.Tokens["admin"])
 		if resp := env.Send(r); resp.Code != want {
 			t.Errorf("request from %s = %d, want %d", address, resp.Code, want)
 		}
@@ -94,7 +94,7 @@ func TestTokenIsRestrictedToItsSubnets(t *testing.T) {
 // A token becomes invalid at exactly the second of its expiry.
 func TestTokenIsValidUntilExpiry(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddToken(accounts.AccessToken{Scope: "admin", ExpiresAt: env.ClusterTime + 600})
+	env.AddToken(accounts.AccessToken{Role: "admin", ExpiresAt: env.ClusterTime + 600})
 	for after, want := range map[int64]int{599: 200, 600: 401} {
 		env.SetTime(time.Unix(env.ClusterTime+after, 0))
 		if resp := env.Do("GET", "/v1/cluster", ""); resp.Code != want {
@@ -103,7 +103,7 @@ func TestTokenIsValidUntilExpiry(t *testing.T) {
 	}
 }
 
-func TestScopePermissionMatrix(t *testing.T) {
+func TestRolePermissionMatrix(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddTenantSigners()
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -135,7 +135,7 @@ func TestScopePermissionMatrix(t *testing.T) {
 		{"PUT", "/v1/zones/q-dns.test", `{}`, 403, 403, 403, 403},
 		{"GET", "/v1/nameservers", "", 200, 403, 403, 403},
 		{"GET", "/v1/tokens", "", 403, 403, 403, 403},
-		{"POST", "/v1/tokens", `{"scope":"admin"}`, 403, 403, 403, 403},
+		{"POST", "/v1/tokens", `{"role":"admin"}`, 403, 403, 403, 403},
 		{"GET", "/v1/cluster", "", 200, 403, 403, 403},
 		{"GET", "/v1/cluster/backup", "", 403, 403, 403, 403},
 		{"POST", "/v1/cluster/restore", "", 403, 403, 403, 403},
@@ -145,9 +145,9 @@ func TestScopePermissionMatrix(t *testing.T) {
 		{"GET", "/v1/audit", "", 403, 403, 403, 403},
 		{"GET", "/v1/domains/" + d.ID + "/details", "", 200, 403, 403, 403},
 	} {
-		for scope, want := range map[string]int{"read": c.read, "signer": c.signer, "app": c.app, "globex's signer": c.limited} {
-			if resp := env.DoAs(scope, c.method, c.path, c.body); resp.Code != want {
-				t.Errorf("with scope %s, %s %s = %d, want %d: %s", scope, c.method, c.path, resp.Code, want, resp.Body)
+		for role, want := range map[string]int{"staff": c.read, "signer": c.signer, "app": c.app, "globex's signer": c.limited} {
+			if resp := env.DoAs(role, c.method, c.path, c.body); resp.Code != want {
+				t.Errorf("with role %s, %s %s = %d, want %d: %s", role, c.method, c.path, resp.Code, want, resp.Body)
 			}
 		}
 	}
@@ -194,7 +194,7 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	env := newTestEnv(t)
 	tokenIssues := func() string {
 		text := ""
-		for _, issue := range servertest.Decode[api.IssueList](env, env.DoAs("read", "GET", "/v1/issues", "")).Items {
+		for _, issue := range servertest.Decode[api.IssueList](env, env.DoAs("staff", "GET", "/v1/issues", "")).Items {
 			if issue.Code == "token_expiring" {
 				text += issue.Message + " " + issue.Remedy + "\n"
 			}
@@ -205,8 +205,8 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 		t.Errorf("token issues with a token that never expires = %s, want none", s)
 	}
 	for token := range env.State().Accounts().Tokens() {
-		if token.Scope == accounts.ScopeAdmin && token.ExpiresAt == 0 {
-			env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin, ExpiresAt: env.ClusterTime + 90*86400})
+		if token.Role == accounts.RoleAdmin && token.ExpiresAt == 0 {
+			env.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin, ExpiresAt: env.ClusterTime + 90*86400})
 			env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
 		}
 	}
@@ -217,12 +217,12 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 		}
 	}
 	env.SetTime(time.Unix(env.ClusterTime, 0))
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
+	env.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin})
 	day := int64(86400)
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 180*day}) // replaces the previous token
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeBackup, Note: "for a week", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 7*day})
+	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "mx1", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
+	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "mx2", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
+	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "mx2", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 180*day}) // replaces the previous token
+	env.AddToken(accounts.AccessToken{Role: accounts.RoleBackup, Note: "for a week", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 7*day})
 	for days, want := range map[int]string{1: "", 60: "", 80: "(mx1) expires on ", 91: "(mx1) expired on ", 120: ""} {
 		env.SetTime(time.Unix(env.ClusterTime+int64(days)*day, 0))
 		if s := tokenIssues(); !strings.Contains(s, want) || want == "" && s != "" || strings.Count(s, "\n") > 1 {
@@ -239,13 +239,13 @@ func TestBackupTokenCanOnlySaveSnapshots(t *testing.T) {
 	if resp := env.DoAs("backup", "GET", "/v1/cluster/backup", ""); resp.Code != http.StatusOK || resp.Body.Len() == 0 {
 		t.Errorf("GET snapshot = %d with %d bytes, want 200 with a body", resp.Code, resp.Body.Len())
 	}
-	for pattern, c := range routeScopeCases() {
-		if c.permittedScopes == "anyone" || strings.Contains(c.permittedScopes, "backup") {
+	for pattern, c := range routeRoleCases() {
+		if c.permittedRoles == "anyone" || strings.Contains(c.permittedRoles, "backup") {
 			continue
 		}
 		method, path, _ := strings.Cut(pattern, " ")
 		if resp := env.DoAs("backup", method, path, c.body); resp.Code != http.StatusForbidden {
-			t.Errorf("%s with scope backup = %d, want 403", pattern, resp.Code)
+			t.Errorf("%s with role backup = %d, want 403", pattern, resp.Code)
 		}
 	}
 	if !bytes.Equal(before, env.EncodedState()) {

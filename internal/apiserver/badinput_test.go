@@ -123,12 +123,12 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"removing a zone in use":                 {[3]string{"DELETE", "/v1/zones/p-dns.test", ""}, 409, "zone", "domain"},
 		"invalid tenant ID":                      {[3]string{"POST", "/v1/tenants", `{"id":"A C"}`}, 422, "id", "a-z"},
 		"existing tenant with different name":    {[3]string{"POST", "/v1/tenants", `{"id":"acme","name":"Other"}`}, 409, "id", "already"},
-		"an unknown scope":                       {[3]string{"POST", "/v1/tokens", `{"scope":"root"}`}, 422, "scope", "tls_proxy"},
-		"a missing scope":                        {[3]string{"POST", "/v1/tokens", `{}`}, 422, "scope", "tls_proxy"},
-		"a scope with a suffix":                  {[3]string{"POST", "/v1/tokens", `{"scope":"app:acme"}`}, 422, "scope", "tls_proxy"},
-		"subnet with host bits":                  {[3]string{"POST", "/v1/tokens", `{"scope":"read","allowed_subnets":["192.0.2.1/24"]}`}, 422, "allowed_subnets[0]", "192.0.2.0/24"},
-		"expiry in the past":                     {[3]string{"POST", "/v1/tokens", `{"scope":"read","expires_at":"2020-01-01T00:00:00Z"}`}, 422, "expires_at", "past"},
-		"expiry after year 9999":                 {[3]string{"POST", "/v1/tokens", `{"scope":"read","expires_at":"9999-12-31T23:59:59-23:00"}`}, 422, "expires_at", "after the year 9999"},
+		"an unknown role":                        {[3]string{"POST", "/v1/tokens", `{"role":"root"}`}, 422, "role", "tls_proxy"},
+		"a missing role":                         {[3]string{"POST", "/v1/tokens", `{}`}, 422, "role", "tls_proxy"},
+		"a role with a suffix":                   {[3]string{"POST", "/v1/tokens", `{"role":"app:acme"}`}, 422, "role", "tls_proxy"},
+		"subnet with host bits":                  {[3]string{"POST", "/v1/tokens", `{"role":"staff","allowed_subnets":["192.0.2.1/24"]}`}, 422, "allowed_subnets[0]", "192.0.2.0/24"},
+		"expiry in the past":                     {[3]string{"POST", "/v1/tokens", `{"role":"staff","expires_at":"2020-01-01T00:00:00Z"}`}, 422, "expires_at", "past"},
+		"expiry after year 9999":                 {[3]string{"POST", "/v1/tokens", `{"role":"staff","expires_at":"9999-12-31T23:59:59-23:00"}`}, 422, "expires_at", "after the year 9999"},
 		"transfer to empty tenant":               {[3]string{"PATCH", "/v1/domains/" + d.ID, `{"tenant":""}`}, 422, "tenant", ""},
 		"immediate deletion without reason":      {[3]string{"DELETE", "/v1/domains/" + d.ID + "?now=true", ""}, 422, "reason", "reason"},
 		"invalid wait value":                     {[3]string{"DELETE", "/v1/domains/" + d.ID + "?wait=forever", ""}, 422, "wait", "one of"},
@@ -214,7 +214,7 @@ func TestOversizedBodyReturns413(t *testing.T) {
 				// Send the body with a Content-Length, and then chunked.
 				r := httptest.NewRequest("POST", c.path, strings.NewReader(body))
 				r.ContentLength = length
-				r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+				r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 				if resp := env.Send(r); resp.Code != http.StatusRequestEntityTooLarge || resp.Problem.Code != "too_large" {
 					t.Errorf("POST with Content-Length %d = %d %.300s, want 413 too_large", length, resp.Code, resp.Body)
 				}
@@ -251,7 +251,7 @@ func TestUnsupportedHeadersAreRejected(t *testing.T) {
 			env := env.forSubtest(t)
 			before := env.EncodedState()
 			r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(`{"id":"x"}`))
-			r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+			r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 			r.Header.Set(c.header, c.value)
 			if resp := env.Send(r); resp.Code != c.status || resp.Problem.Field != c.field {
 				t.Errorf("POST with header %s = %d %s, want %d for field %q", c.header, resp.Code, resp.Body, c.status, c.field)

@@ -113,7 +113,7 @@ func TestAuditLogDescribesChanges(t *testing.T) {
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["192.0.2.5"]}`, "added at 192.0.2.5"},
 		{"PATCH", "/v1/nameservers/copy?reason=x", `{"marked_down":true}`, "; marked_down: false -> true"},
 		{"DELETE", "/v1/nameservers/copy", "", "deleted; addresses: 192.0.2.5"},
-		{"POST", "/v1/tokens", `{"scope":"read"}`, "added, scope read"},
+		{"POST", "/v1/tokens", `{"role":"staff"}`, "added, role staff"},
 	} {
 		resp := env.Do(c.method, c.path, c.body)
 		if _, got := env.lastChange(); resp.Code >= 300 || !strings.Contains(got, c.want) {
@@ -138,7 +138,7 @@ func TestAuditLogShowsValueThatWasReplaced(t *testing.T) {
 func TestAuditLogOmitsSecrets(t *testing.T) {
 	env, _ := newPatchableResourcesEnv(t)
 	secondary := servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/copy/config", ""))
-	token := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"read"}`))
+	token := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"staff"}`))
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/nameservers/copy", "")
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		if data := string(e.Data); strings.Contains(data, string(secondary.TSIGSecret)) || strings.Contains(data, string(token.Secret)) {

@@ -74,7 +74,7 @@ func TestClientCoversEveryOperation(t *testing.T) {
 	if requested[""] {
 		t.Error("a client method requested a path that matches no route")
 	}
-	for pattern := range env.Handler.Routes().AccessByPattern() {
+	for _, pattern := range env.Handler.Routes().Patterns() {
 		covered := requested[pattern]
 		for _, part := range operationsWithoutClientMethod {
 			covered = covered || strings.Contains(pattern, part)

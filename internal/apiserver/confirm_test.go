@@ -85,7 +85,7 @@ func TestMalformedHeadersAreRejected(t *testing.T) {
 		for _, values := range tests {
 			r := servertest.NewRequest("PATCH", "/v1/pools/default", `{"spf":["ip4:198.51.100.1"]}`)
 			r.Header.Set("Content-Type", "application/json")
-			r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+			r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 			r.Header[header] = values
 			if resp := env.Send(r); resp.Code != http.StatusBadRequest || resp.Problem.Field != header {
 				t.Errorf("PATCH with %s: %q = %d %s, want 400 for that header", header, values, resp.Code, resp.Body)

@@ -82,7 +82,7 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 	env := newTestEnv(t)
 	env.addDomainsOfEachStatus()
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["admin"])
+	b.signIn(env.Tokens["admin"])
 	const problem = "k1._domainkey.broken.example: We have not found this record."
 	for path, wants := range map[string][]string{
 		"/":                              {"1 domain needs attention", "Needs customer broken.example " + problem},
@@ -105,9 +105,9 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 		t.Errorf("CSV = %q, want a header and one row with %q and the problem", export, row)
 	}
 	b = newBrowser(env)
-	b.signIn(env.TokensByScope["read"])
+	b.signIn(env.Tokens["staff"])
 	if p := b.open("GET", "/domains", nil); !strings.Contains(p.mainText, "Download") {
-		t.Errorf("domain list with scope read = %s, want a download link", p.mainText)
+		t.Errorf("domain list with role staff = %s, want a download link", p.mainText)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestConsoleDomainListFollowsCursor(t *testing.T) {
 		remaining = "two.example"
 	}
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["admin"])
+	b.signIn(env.Tokens["admin"])
 	if p := b.open("GET", "/domains?cursor="+first.NextCursor, nil); strings.Contains(p.mainText, skipped) || !strings.Contains(p.mainText, remaining) {
 		t.Errorf("second page = %q, want %s and not %s", p.mainText, remaining, skipped)
 	}

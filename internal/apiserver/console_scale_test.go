@@ -90,11 +90,11 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 		env := newTestEnv(t)
 		env.addManyDomains(numDomains)
 		out := map[string]cost{}
-		for _, scope := range []string{"admin", "support"} {
+		for _, role := range []string{"admin", "staff"} {
 			b := newBrowser(env)
-			b.signIn(env.TokensByScope[scope])
+			b.signIn(env.Tokens[role])
 			paths := []string{"/", "/domains", "/domains?state=pending", "/domains?status=waiting", "/domains?status=needs_customer", "/domains?state=verified", "/search?q=customer-4", "/rotations", "/audit"}
-			if scope == "admin" {
+			if role == "admin" {
 				paths = append(paths, "/domains/customer-5.example", "/tenants", "/tenants/acme", "/tenants/globex", "/cluster")
 			}
 			for _, path := range paths {
@@ -106,7 +106,7 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 					}
 					c.minDuration = min(c.minDuration, time.Since(start))
 				})
-				out[scope+" "+path] = c
+				out[role+" "+path] = c
 			}
 		}
 		return out

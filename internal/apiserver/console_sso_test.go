@@ -33,7 +33,7 @@ func (p *fakeIdentityProvider) FinishLogin(ctx context.Context, loginState strin
 	if loginState != "what the browser keeps" || query.Get("code") != "ada" {
 		return "", &api.Problem{Status: http.StatusForbidden, Code: api.CodeForbidden, Detail: "You are in no group that may use this console."}
 	}
-	return p.issueToken(ctx, "ada@acme.test", "support")
+	return p.issueToken(ctx, "ada@acme.test", "staff")
 }
 
 func TestConsoleSingleSignOn(t *testing.T) {

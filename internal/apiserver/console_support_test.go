@@ -19,7 +19,7 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	env.AddSigningDomain("customer.example", api.ModeCNAME)
 	env.AddDomainWithSetupLink("globex", "waits.example", api.ModeCNAME)
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["support"])
+	b.signIn(env.Tokens["staff"])
 	for address, want := range map[string][]string{
 		"orders@customer.example":           {"Mail from orders@customer.example can be sent", "Ready", "View customer.example"},
 		"orders@waits.example":              {"Mail from orders@waits.example is deferred", "Add this record", "Add a setup link"},
@@ -47,7 +47,7 @@ func TestDNSChangeIsAttributedToAuthdNotUser(t *testing.T) {
 	d := env.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
 	env.SetCustomerRecords(d, "")
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["support"])
+	b.signIn(env.Tokens["staff"])
 	b.submitForm(b.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
 	changed := false
 	for _, e := range servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit", "")).Items {
@@ -103,7 +103,7 @@ func TestAuditLogFiltersByTimeRange(t *testing.T) {
 		}
 	}
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["support"])
+	b.signIn(env.Tokens["staff"])
 	p := b.open("GET", "/audit?type=domain.*&since="+day.Format(time.DateOnly)+"&until="+day.Format(time.DateOnly), nil)
 	if !strings.Contains(p.mainText, "second.example") || strings.Contains(p.mainText, "first.example") || strings.Contains(p.mainText, "third.example") || !strings.Contains(p.source, `name="type" value="domain.*"`) {
 		t.Errorf("audit page for one day = %s, want only second.example and the type filter preserved", p.source)
@@ -120,7 +120,7 @@ func TestConsoleAuditShowsWhoDeletedDomain(t *testing.T) {
 	admin := servertest.Decode[api.Token](env, env.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason=closed", "")
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["support"])
+	b.signIn(env.Tokens["staff"])
 	if p := b.open("GET", "/search?q=unknown.example", nil); !strings.Contains(p.source, `href="/audit?domain=unknown.example"`) {
 		t.Errorf("search without results has no link to the audit log: %s", p.mainText)
 	}
@@ -143,18 +143,18 @@ func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "customer.example", api.ModeCNAME)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."}],"tracking":{"a":["192.0.2.80"]},"dmarc_policy":"v=DMARC1; p=reject","caa":["ca.example"],"cosigning_domain":"","labels":{"team":"mail"}}`)
-	for scope, visible := range map[string]bool{"admin": true, "support": true, "read": true, "app": false} {
+	for role, visible := range map[string]bool{"admin": true, "staff": true, "app": false} {
 		b := newBrowser(env)
-		b.signIn(env.TokensByScope[scope])
+		b.signIn(env.Tokens[role])
 		for _, path := range []string{"/domains/" + d.ID, "/domains?pool=default"} {
 			if p := b.open("GET", path, nil); strings.Contains(p.source, `href="/pools/default"`) != visible {
-				t.Errorf("with scope %s, page %s links to the pool = %t, want %t", scope, path, !visible, visible)
+				t.Errorf("with role %s, page %s links to the pool = %t, want %t", role, path, !visible, visible)
 			}
 		}
 		p := b.open("GET", "/pools/default", nil)
 		for _, want := range []string{"ip4:192.0.2.0/24", "10 mx1.p-dns.test", "192.0.2.80", "v=DMARC1; p=reject", "ca.example", "Rotated every 90 days", "team=mail"} {
 			if strings.Contains(p.mainText, want) != visible {
-				t.Errorf("with scope %s, pool page contains %q = %t, want %t: %d %s", scope, want, !visible, visible, p.status, p.mainText)
+				t.Errorf("with role %s, pool page contains %q = %t, want %t: %d %s", role, want, !visible, visible, p.status, p.mainText)
 			}
 		}
 	}
@@ -167,7 +167,7 @@ func TestConsoleCheckShowsUnreachableNameServers(t *testing.T) {
 	d := env.AddDomain("acme", "silent.example", api.ModeCNAME)
 	env.DNS.Err = errors.New("ns1.dns.example./192.0.2.1: answers REFUSED")
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["support"])
+	b.signIn(env.Tokens["staff"])
 	p := b.submitForm(b.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
 	for _, want := range []string{"ns1.dns.example", "Needs customer", "do not answer", "k1._domainkey"} {
 		if !strings.Contains(p.mainText, want) {

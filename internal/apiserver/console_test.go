@@ -41,7 +41,7 @@ func newBrowserWithConfig(env *testEnv, configure func(*console.Config)) *browse
 			copy(key[:], purpose)
 			return key, nil
 		},
-		RedeemLoginCode: func(code string) (string, bool) { return env.TokensByScope["admin"], code == "once" },
+		RedeemLoginCode: func(code string) (string, bool) { return env.Tokens["admin"], code == "once" },
 	}
 	configure(&config)
 	site, err := console.New(config)
@@ -206,12 +206,12 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for _, scope := range []string{"admin", "read", "support", "app", "signer", "backup", "tls_proxy"} {
-		t.Run(scope, func(t *testing.T) {
+	for _, role := range []string{"admin", "staff", "app", "signer", "backup", "tls_proxy"} {
+		t.Run(role, func(t *testing.T) {
 			env := newTestEnv(t)
 			d, _ := env.addSampleData()
 			b := newBrowser(env)
-			b.signIn(env.TokensByScope[scope])
+			b.signIn(env.Tokens[role])
 			seen := map[string]bool{"/": true}
 			queue := []string{"/"}
 			for len(queue) > 0 && len(seen) < 400 {
@@ -231,12 +231,12 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 					target := attribute(form, "action")
 					isWrite := attribute(form, "method") == "post" && target != "/logout" && target != "/check-delegation"
 					isSupportTask := strings.HasSuffix(target, "/check") || strings.HasSuffix(target, "/setup-link")
-					if isWrite && (!isSupportTask || scope == "read") {
+					if isWrite && !isSupportTask {
 						t.Errorf("page %s has a form for %s, which the token may not use", path, target)
 					}
 				}
 			}
-			want := map[string]int{"admin": 25, "read": 25, "support": 25, "app": 1, "signer": 1, "backup": 1, "tls_proxy": 1}[scope]
+			want := map[string]int{"admin": 25, "staff": 25, "app": 1, "signer": 1, "backup": 1, "tls_proxy": 1}[role]
 			if len(seen) < want {
 				t.Errorf("%d pages are reachable, want at least %d", len(seen), want)
 			}
@@ -247,16 +247,16 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 	}
 }
 
-func TestConsolePageAccessByScope(t *testing.T) {
+func TestConsolePageAccessByRole(t *testing.T) {
 	env := newTestEnv(t)
 	d, rotation := env.addSampleData()
 	paths := []string{
 		"/", "/search?q=initech", "/domains", "/domains/" + d.ID, "/domains/" + d.ID + "/history", "/tenants", "/tenants/acme", "/rotations", "/rotations/" + rotation,
 		"/domains?rotation=" + rotation, "/cluster", "/audit",
 	}
-	for scope, want := range map[string]string{"admin": "111111111111", "read": "111101111110", "signer": "100000000000", "backup": "100000000000"} {
+	for role, want := range map[string]string{"admin": "111111111111", "staff": "111111111111", "signer": "100000000000", "backup": "100000000000"} {
 		b := newBrowser(env)
-		b.signIn(env.TokensByScope[scope])
+		b.signIn(env.Tokens[role])
 		got := ""
 		for _, path := range paths {
 			p := b.open("GET", path, nil)
@@ -266,14 +266,14 @@ func TestConsolePageAccessByScope(t *testing.T) {
 			case http.StatusForbidden, http.StatusNotFound:
 				got += "0"
 				if !strings.Contains(p.mainText, "Permission denied") && !strings.Contains(p.mainText, "Not found") {
-					t.Errorf("with scope %s, GET %s = %s; want an explanation of the denial", scope, path, p.mainText)
+					t.Errorf("with role %s, GET %s = %s; want an explanation of the denial", role, path, p.mainText)
 				}
 			default:
-				t.Errorf("with scope %s, GET %s = %d, want 200, 403 or 404: %s", scope, path, p.status, p.mainText)
+				t.Errorf("with role %s, GET %s = %d, want 200, 403 or 404: %s", role, path, p.status, p.mainText)
 			}
 		}
 		if got != want {
-			t.Errorf("access with scope %s =\n%s for %q, want\n%s", scope, got, paths, want)
+			t.Errorf("access with role %s =\n%s for %q, want\n%s", role, got, paths, want)
 		}
 	}
 }
@@ -284,12 +284,12 @@ func TestConsoleSession(t *testing.T) {
 	b := newBrowser(env)
 	page := "/domains/" + d.ID
 	p := b.open("GET", page, nil)
-	p = b.submitForm(p, "/login", url.Values{"token": {env.TokensByScope["admin"]}})
+	p = b.submitForm(p, "/login", url.Values{"token": {env.Tokens["admin"]}})
 	if p.path != page+"?signed_in=1" || !strings.Contains(p.mainText, "send.initech.example") {
 		t.Fatalf("login led to %s, want the requested domain page: %s", p.path, p.mainText)
 	}
 	cookie := *b.cookies["__Host-authd"]
-	if !cookie.HttpOnly || !cookie.Secure || cookie.SameSite != http.SameSiteStrictMode || strings.Contains(cookie.Value, env.TokensByScope["admin"]) {
+	if !cookie.HttpOnly || !cookie.Secure || cookie.SameSite != http.SameSiteStrictMode || strings.Contains(cookie.Value, env.Tokens["admin"]) {
 		t.Errorf("session cookie = %+v, want HttpOnly, Secure, SameSite=Strict and no plaintext token", cookie)
 	}
 	wantSignedOut := func(name string) {
@@ -300,7 +300,7 @@ func TestConsoleSession(t *testing.T) {
 	}
 	forged := []byte(cookie.Value)
 	forged[len(forged)/2] ^= 1
-	for name, value := range map[string]string{"forged": string(forged), "truncated": cookie.Value[:20], "empty": "", "text": "authd_x", "the token itself": env.TokensByScope["admin"]} {
+	for name, value := range map[string]string{"forged": string(forged), "truncated": cookie.Value[:20], "empty": "", "text": "authd_x", "the token itself": env.Tokens["admin"]} {
 		b.cookies["__Host-authd"] = &http.Cookie{Name: cookie.Name, Value: value}
 		wantSignedOut(name)
 	}
@@ -310,7 +310,7 @@ func TestConsoleSession(t *testing.T) {
 	}
 	env.SetTime(env.Now.Add(12*time.Hour + time.Second))
 	wantSignedOut("after twelve hours")
-	b.signIn(env.TokensByScope["admin"])
+	b.signIn(env.Tokens["admin"])
 	b.open("POST", "/logout", url.Values{})
 	if len(b.cookies) == 0 {
 		t.Error("POST /logout without a CSRF token ended the session")
@@ -318,9 +318,9 @@ func TestConsoleSession(t *testing.T) {
 	b.submitForm(b.open("GET", "/", nil), "/logout", nil)
 	wantSignedOut("signed out")
 
-	secret := env.AddToken(accounts.AccessToken{Scope: "read"})
+	secret := env.AddToken(accounts.AccessToken{Role: "staff"})
 	b.signIn(secret)
-	token := servertest.Decode[api.Token](env, env.DoAs("read", "GET", "/v1/tokens/self", ""))
+	token := servertest.Decode[api.Token](env, env.DoAs("staff", "GET", "/v1/tokens/self", ""))
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
 	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, "session has ended") {
 		t.Errorf("page with a revoked token = %s, want a notice that the session has ended", p.mainText)
@@ -337,7 +337,7 @@ func TestFailedLoginsDoNotLockOutAddress(t *testing.T) {
 			t.Fatalf("login with an invalid token = %d, want 401: %s", p.status, p.mainText)
 		}
 	}
-	if p := b.signIn(env.TokensByScope["admin"]); p.status != http.StatusOK {
+	if p := b.signIn(env.Tokens["admin"]); p.status != http.StatusOK {
 		t.Errorf("valid login from the same address = %d, want 200: %s", p.status, p.mainText)
 	}
 	if lines := strings.Count(env.LogBuffer.String(), "request authentication failed"); lines == 0 || lines > 10 || !strings.Contains(env.LogBuffer.String(), "from=192.0.2.7") {
@@ -349,7 +349,7 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 	env := newTestEnv(t)
 	d, _ := env.addSampleData()
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["admin"])
+	b.signIn(env.Tokens["admin"])
 	before := env.EncodedState()
 	page := b.open("GET", "/domains/"+d.ID, nil)
 	action := "/domains/" + d.ID + "/setup-link"
@@ -389,10 +389,10 @@ func TestConsoleEscapesUserInput(t *testing.T) {
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", fmt.Sprintf(`{"id":"evil","name":%q}`, evil))
 	d := env.AddDomain("evil", "send.evil.example", api.ModeDelegated)
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason="+url.QueryEscape(evil), "")
-	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"scope":"signer","enforces_from":true,"note":%q}`, evil))
+	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"role":"signer","enforces_from":true,"note":%q}`, evil))
 	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", fmt.Sprintf(`{"tenant":"evil","reason":%q}`, evil))
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["admin"])
+	b.signIn(env.Tokens["admin"])
 	for _, path := range []string{
 		"/", "/domains", "/domains/" + d.ID, "/tenants", "/tenants/evil", "/audit", "/rotations", "/search?q=" + url.QueryEscape(evil),
 		"/domains?tenant=" + url.QueryEscape(evil), "/login?next=" + url.QueryEscape(evil), "/domains/" + url.PathEscape(evil),
@@ -413,14 +413,14 @@ func TestConsoleHasNoOpenRedirect(t *testing.T) {
 	env := newTestEnv(t)
 	for _, next := range []string{"//evil.example/", "https://evil.example/", `/\evil.example`, "javascript:alert(1)", "/login", "", "/%5cevil.example", "\t//evil.example", "/\t/evil.example"} {
 		b := newBrowser(env)
-		p := b.open("POST", "/login", url.Values{"token": {env.TokensByScope["admin"]}, "next": {next}})
+		p := b.open("POST", "/login", url.Values{"token": {env.Tokens["admin"]}, "next": {next}})
 		if u, err := url.Parse(p.path); err != nil || u.Host != "" || strings.HasPrefix(p.path, "//") || p.status >= 500 {
 			t.Errorf("login with next=%q led to %q with status %d, want a local path", next, p.path, p.status)
 		}
 	}
 	// Browsers treat a backslash as a slash.
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["admin"])
+	b.signIn(env.Tokens["admin"])
 	for _, path := range []string{`/domains/..%2f%5cevil.example/check`, `/domains/..%2f%2fevil.example/check`, `/domains/%5c%5cevil.example/setup-link`} {
 		r := httptest.NewRequest("GET", "https://console.example"+path, nil)
 		r.AddCookie(b.cookies["__Host-authd"])
@@ -461,7 +461,7 @@ func TestConsoleOverviewListsClusterIssues(t *testing.T) {
 		t.Fatal("GET /v1/issues returned no issues, want at least one")
 	}
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["admin"])
+	b.signIn(env.Tokens["admin"])
 	p := b.open("GET", "/", nil)
 	for _, message := range messages {
 		if !strings.Contains(p.mainText, message) {

@@ -23,7 +23,7 @@ func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	}
 	env.WebhookAttempts = []leader.WebhookAttempt{{FinishedAt: env.ClusterTime, EventType: "domain.added", Domain: "send.initech.example", Result: leader.WebhookDeliveryResult{Status: 500, Body: "<b>out of order</b>"}}}
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["admin"])
+	b.signIn(env.Tokens["admin"])
 	// Without a domain, the overview would show the first steps instead.
 	env.AddDelegatedDomain("acme", "send.initech.example")
 	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, url) || !strings.Contains(p.mainText, "have failed. The webhook is") {

@@ -13,7 +13,7 @@ import (
 const (
 	CertExpiryWarningPeriod  = certExpiryWarningPeriod
 	AuthReasonBadToken       = authReasonBadToken
-	AuthReasonWrongScope     = authReasonWrongScope
+	AuthReasonWrongRole      = authReasonWrongRole
 	AuthReasonNoToken        = authReasonNoToken
 	MinMassSuspensionDomains = minMassSuspensionDomains
 )

@@ -72,7 +72,7 @@ func TestPropagationTimeoutReportsCommittedWrite(t *testing.T) {
 func TestTokenIsReturnedDespitePropagationTimeout(t *testing.T) {
 	env := newTestEnv(t)
 	env.PropagationErr = errors.New("waiting for node-3")
-	resp := env.Do("POST", "/v1/tokens?wait=propagated", `{"scope":"read"}`)
+	resp := env.Do("POST", "/v1/tokens?wait=propagated", `{"role":"staff"}`)
 	var created api.CreatedToken
 	if err := json.Unmarshal(resp.Body.Bytes(), &created); err != nil || resp.Code != http.StatusCreated || created.Secret == "" || !strings.Contains(created.PropagationWarning, "node-3") {
 		t.Errorf("POST /v1/tokens = %d %s, decode error %v; want 201 with the token and a warning", resp.Code, resp.Body, err)

@@ -180,8 +180,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if p != nil {
 		if p.Status == http.StatusForbidden {
-			// The operation has not started, so the token's scope is the cause.
-			h.recordAuthFailure(authReasonWrongScope, "scope "+string(caller.Scope)+" does not allow the operation", caller.ID, caller.ClientAddr)
+			// The operation has not started, so the token's role is the cause.
+			h.recordAuthFailure(authReasonWrongRole, "role "+string(caller.Role)+" does not allow the operation", caller.ID, caller.ClientAddr)
 		}
 		signing.WriteError(out, r.URL.Path, p)
 	}
@@ -203,7 +203,7 @@ func (h *Handler) identify(st state.State, r *http.Request) (request.Identity, *
 	return request.Authenticate(st, r, h.now())
 }
 
-// requiresToken reports whether r needs a token of any scope. Reading the platform's appearance
+// requiresToken reports whether r needs a token of any role. Reading the platform's appearance
 // does not, because public pages show it.
 func requiresToken(r *http.Request) bool {
 	if r.URL.Path == "/v1/appearance" && !request.IsWrite(r.Method) {

@@ -37,7 +37,7 @@ func (h *healthChecker) Register(routes *request.Routes) {
 		OperationID: "get-health", Method: http.MethodGet, Path: "/health", Tags: tags, Responses: responses,
 		Summary:     "Check liveness: returns 200, with any issues, while the process runs",
 		Description: healthDescription,
-	}, request.AccessPublic, h.serveHealth)
+	}, h.serveHealth)
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "get-readiness", Method: http.MethodGet, Path: "/ready", Tags: tags,
 		Summary:     "Check readiness: returns 200 if the node can take traffic, and 503 otherwise",
@@ -50,12 +50,12 @@ func (h *healthChecker) Register(routes *request.Routes) {
 			"200": {Description: "The node is ready", Content: request.JSONContent(routes.Schema(api.Health{}))},
 			"503": {Description: "The node is not ready", Content: request.JSONContent(routes.Schema(api.Health{}))},
 		},
-	}, request.AccessPublic, h.serveReady)
+	}, h.serveReady)
 }
 
 // healthDescription is the OpenAPI description of /health and /ready, which need no token.
 const healthDescription = "No token is required, so that load balancers can call this operation. The `issues` field names nodes, addresses and mail " +
-	"servers, so it is returned only to tokens with the `admin` or `read` scope, and to clients on the node's local socket."
+	"servers, so it is returned only to tokens with the `admin` or `read` role, and to clients on the node's local socket."
 
 func (h *healthChecker) serveHealth(w http.ResponseWriter, r *http.Request) {
 	if !request.FromContext(r.Context()).Caller.IsStaff() {

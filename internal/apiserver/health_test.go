@@ -31,11 +31,11 @@ func TestReadyStatusByIssueCode(t *testing.T) {
 		if code != "" {
 			env.NodeIssues = []cluster.Issue{{Code: code, Message: "something"}}
 		}
-		resp := env.DoAs("read", "GET", "/ready", "")
+		resp := env.DoAs("staff", "GET", "/ready", "")
 		if out := servertest.Decode[api.Health](env, resp); resp.Code != want.dnsCode || out.Status != want.status || len(out.Issues) != len(env.NodeIssues) {
 			t.Errorf("with issue %q, GET /ready = %d %s, want %d with status %q", code, resp.Code, resp.Body, want.dnsCode, want.status)
 		}
-		if resp := env.DoAs("read", "GET", "/ready?traffic=api", ""); resp.Code != want.apiCode {
+		if resp := env.DoAs("staff", "GET", "/ready?traffic=api", ""); resp.Code != want.apiCode {
 			t.Errorf("with issue %q, GET /ready?traffic=api = %d %s, want %d", code, resp.Code, resp.Body, want.apiCode)
 		}
 	}
@@ -54,7 +54,7 @@ func TestMetricsIncludeNodeStats(t *testing.T) {
 
 func TestReadyRejectsUnknownTrafficKind(t *testing.T) {
 	env := newTestEnv(t)
-	if resp := env.DoAs("read", "GET", "/ready?traffic=mail", ""); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "traffic" {
+	if resp := env.DoAs("staff", "GET", "/ready?traffic=mail", ""); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "traffic" {
 		t.Errorf("GET /ready?traffic=mail = %d %s, want 422 naming the parameter", resp.Code, resp.Body)
 	}
 }
@@ -75,11 +75,11 @@ func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 	notAfter := cert.Leaf.NotAfter
 	check := func(code int) (message string) {
 		t.Helper()
-		resp := env.DoAs("read", "GET", "/ready?traffic=api", "")
+		resp := env.DoAs("staff", "GET", "/ready?traffic=api", "")
 		if resp.Code != code {
 			t.Errorf("GET /ready?traffic=api = %d %s, want %d", resp.Code, resp.Body, code)
 		}
-		if resp := env.DoAs("read", "GET", "/ready", ""); resp.Code != http.StatusOK {
+		if resp := env.DoAs("staff", "GET", "/ready", ""); resp.Code != http.StatusOK {
 			t.Errorf("GET /ready = %d, want 200", resp.Code)
 		}
 		for _, issue := range servertest.Decode[api.Health](env, resp).Issues {

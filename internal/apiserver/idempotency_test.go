@@ -23,7 +23,7 @@ func (env *testEnv) doWithIdempotencyKey(key, method, path, body string) servert
 	env.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	r.Header.Set("Content-Type", "application/json")
-	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	r.Header.Set("Idempotency-Key", key)
 	return env.Send(r)
 }
@@ -95,7 +95,7 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 func TestIdempotencyKeyIsScopedToToken(t *testing.T) {
 	env := newTestEnv(t)
 	env.doWithIdempotencyKey("k", "POST", "/v1/tenants", `{"id":"one"}`)
-	env.TokensByScope["admin"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
+	env.Tokens["admin"] = env.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin})
 	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/tenants", `{"id":"two"}`); resp.Code != 201 || resp.Header().Get("Idempotent-Replayed") != "" {
 		t.Errorf("same key with another token = %d %s, want 201 and no replay", resp.Code, resp.Body)
 	}
@@ -121,7 +121,7 @@ func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
 		}
 	}
 	r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(`{"id":"two-keys"}`))
-	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	r.Header["Idempotency-Key"] = []string{"a", "b"}
 	if resp := env.Send(r); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyKeyHeader {
 		t.Errorf("request with two keys = %d %s, want 422 for Idempotency-Key", resp.Code, resp.Body)
@@ -190,13 +190,13 @@ func TestRejectedRequestCanBeRetriedWithSameKey(t *testing.T) {
 // the token.
 func TestRepeatedTokenCreationReturnsConflict(t *testing.T) {
 	env := newTestEnv(t)
-	first := servertest.Decode[api.CreatedToken](env, env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"scope":"read"}`))
-	replay := env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"scope":"read"}`)
+	first := servertest.Decode[api.CreatedToken](env, env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"role":"staff"}`))
+	replay := env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"role":"staff"}`)
 	if replay.Code != 409 || !strings.Contains(replay.Problem.Detail, first.Details.ID) {
 		t.Errorf("repeated POST /v1/tokens = %d %s, want 409 with the token's ID", replay.Code, replay.Body)
 	}
-	if n := strings.Count(env.MustDo(200, "GET", "/v1/tokens", "").Body.String(), `"read"`); n != 2 {
-		t.Errorf("%d tokens have scope read, want 2", n)
+	if n := strings.Count(env.MustDo(200, "GET", "/v1/tokens", "").Body.String(), `"staff"`); n != 2 {
+		t.Errorf("%d tokens have role staff, want 2", n)
 	}
 }
 

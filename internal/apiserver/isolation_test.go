@@ -150,7 +150,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"mail.platform.example"}`)
 	rotation := servertest.Decode[api.Rotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"tenant":"other","reason":"`+secret+`"}`))
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/`+secret+`"}`)).Webhook
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, SignerEnforcesFromDomains: true, Note: secret})
+	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"bulk"}, SignerEnforcesFromDomains: true, Note: secret})
 	var tokenID string
 	for tok := range env.State().Accounts().Tokens() {
 		if tok.Note == secret {
@@ -189,16 +189,16 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		return regexp.MustCompile(`"serial":\d+`).ReplaceAllString(b.String(), "")
 	}
 	limited := map[string]accounts.AccessToken{
-		"a tenant's mail servers":         {Scope: accounts.ScopeSigner, Tenant: "acme"},
-		"a tenant's keyless mail servers": {Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true},
-		"mail servers of a pool":          {Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true},
-		"mail servers of an empty pool":   {Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true},
-		"web servers":                     {Scope: accounts.ScopeEdgeCertificates},
+		"a tenant's mail servers":         {Role: accounts.RoleSigner, Tenant: "acme"},
+		"a tenant's keyless mail servers": {Role: accounts.RoleSigner, Tenant: "acme", RemoteSigningOnly: true},
+		"mail servers of a pool":          {Role: accounts.RoleSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true},
+		"mail servers of an empty pool":   {Role: accounts.RoleSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true},
+		"web servers":                     {Role: accounts.RoleTLSProxy},
 	}
 	for caller, token := range limited {
-		env.TokensByScope[caller] = env.AddToken(token)
+		env.Tokens[caller] = env.AddToken(token)
 	}
-	env.TokensByScope["a customer"] = env.AddSetupLink(own.ID)
+	env.Tokens["a customer"] = env.AddSetupLink(own.ID)
 	limited["a customer"] = accounts.AccessToken{}
 	// sendAndFindLeak sends a request, and returns the first string in the response that should be
 	// hidden from the caller.
@@ -209,7 +209,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 			cancel() // these requests would block waiting for changes
 		}
 		r := servertest.NewRequest(method, target, body).WithContext(ctx)
-		r.Header.Set("Authorization", "Bearer "+env.TokensByScope[caller])
+		r.Header.Set("Authorization", "Bearer "+env.Tokens[caller])
 		r.Header.Set("Content-Type", "application/json")
 		resp = env.Send(r)
 		hidden := []string{secret, other.Keys[0].Selector}

@@ -92,7 +92,7 @@ func stateDerivedIssueCases() []issueCase {
 		}},
 		{"no_mail_server", api.UrgencySoon, `^No mail server has fetched`, func(env *testEnv) { env.AddDelegatedDomain("acme", "send.a.example") }},
 		{"token_expiring", api.UrgencySoon, `\(mx1\) expires on`, func(env *testEnv) {
-			env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", ExpiresAt: env.ClusterTime + 15*24*3600})
+			env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "mx1", ExpiresAt: env.ClusterTime + 15*24*3600})
 			env.AdvanceTime(48 * time.Hour)
 		}},
 		{"fallback_unusable", api.UrgencySoon, `notify\.platform\.example of pool default is unusable`, func(env *testEnv) {
@@ -172,7 +172,7 @@ func (env *testEnv) checkIssueIsShown(issue api.Issue) {
 		env.Errorf("metrics do not contain %s", line)
 	}
 	b := newBrowser(env)
-	b.signIn(env.TokensByScope["admin"])
+	b.signIn(env.Tokens["admin"])
 	overview := b.open("GET", "/", nil)
 	for _, part := range regexp.MustCompile(`\S+T\S+Z`).Split(issue.Message+" "+issue.Remedy, -1) {
 		if !strings.Contains(overview.mainText, part) {

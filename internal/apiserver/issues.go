@@ -49,7 +49,7 @@ func (tr *issueTracker) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "list-issues", Method: http.MethodGet, Path: "/v1/issues", Tags: []string{"Operations"},
 		Summary: "List operational issues, most urgent first",
-	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.IssueList }, error) {
+	}, func(ctx context.Context, _ *struct{}) (*struct{ Body api.IssueList }, error) {
 		return &struct{ Body api.IssueList }{api.IssueList{Items: tr.listAll(ctx)}}, nil
 	})
 }
@@ -375,8 +375,8 @@ const tokenExpiryWarningPeriod = 14 * 24 * time.Hour
 func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 	latest := map[string]*accounts.AccessToken{}
 	for t := range st.Accounts().Tokens() {
-		purpose := string(t.Scope)
-		if t.Scope != accounts.ScopeAdmin {
+		purpose := string(t.Role)
+		if t.Role != accounts.RoleAdmin {
 			purpose += " " + t.Note + " " + t.Tenant + " " + strings.Join(t.Pools, " ")
 		}
 		if prev := latest[purpose]; prev == nil || prev.ExpiresAt != 0 && (t.ExpiresAt == 0 || t.ExpiresAt > prev.ExpiresAt) {
@@ -393,8 +393,8 @@ func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 			when = "expired on "
 		}
 		when += expiry.UTC().Format(time.DateOnly)
-		diagnosis := request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Add a new token: authd token add --scope admin (as root on a node: --addr unix:DATA_DIR/api.sock). Then revoke the old one.", "The last admin token %s.", when)
-		if t.Scope != accounts.ScopeAdmin {
+		diagnosis := request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Add a new token: authd token add --role admin (as root on a node: --addr unix:DATA_DIR/api.sock). Then revoke the old one.", "The last admin token %s.", when)
+		if t.Role != accounts.RoleAdmin {
 			if t.ExpiresAt-t.CreatedAt <= int64(tokenExpiryWarningPeriod.Seconds()) || now.Sub(expiry) >= tokenExpiryWarningPeriod {
 				continue
 			}
@@ -402,7 +402,7 @@ func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 			if t.Note != "" {
 				label += " (" + t.Note + ")"
 			}
-			diagnosis = request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Add a new token and configure its client to use it: authd token add --scope "+string(t.Scope), "Token %s %s.", label, when)
+			diagnosis = request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Add a new token and configure its client to use it: authd token add --role "+string(t.Role), "Token %s %s.", label, when)
 		}
 		list = append(list, api.Issue{Diagnosis: *diagnosis, Subject: t.ID, Urgency: api.UrgencySoon})
 	}

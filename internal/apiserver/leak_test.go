@@ -32,11 +32,11 @@ func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) 
 	}
 	d = env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "send.globex.example")
-	env.TokensByScope["link"] = env.AddSetupLink(d.ID)
+	env.Tokens["link"] = env.AddSetupLink(d.ID)
 	env.AddTenantSigners()
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"/records", servertest.RecordPatch("held/A", `{"ttl":300,"values":["192.0.2.1"]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["10.77.0.53"]}`)
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "rack 7", SignerEnforcesFromDomains: true})
+	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "rack 7", SignerEnforcesFromDomains: true})
 	rotation = servertest.Decode[api.Rotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"leaked"}`)).ID
 	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/"}}
 	if results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
@@ -69,7 +69,7 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 		t.Run(fault, func(t *testing.T) {
 			env, d, rotation := newInfoLeakEnv(t)
 			inject(env)
-			calls := routeScopeCases()
+			calls := routeRoleCases()
 			patterns := make([]string, 0, len(calls))
 			for pattern := range calls {
 				patterns = append(patterns, pattern)
@@ -85,14 +85,14 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 				if strings.Contains(path, "?") || !request.IsWrite(method) || fault != "behind" {
 					wait = ""
 				}
-				for _, scope := range []string{"", "acme's signer", "link"} {
-					resp := env.callAs(scope, method, path+wait, body)
+				for _, role := range []string{"", "acme's signer", "link"} {
+					resp := env.callAs(role, method, path+wait, body)
 					if resp.Code < 300 {
 						numOK++
 					}
 					text := resp.Body.String() + fmt.Sprint(resp.Header())
 					if i := slices.IndexFunc(staffOnlyStrings, func(word string) bool { return strings.Contains(text, word) }); i >= 0 {
-						t.Errorf("%s with scope %q: response %d leaks %q:\n%s", pattern, scope, resp.Code, staffOnlyStrings[i], resp.Body)
+						t.Errorf("%s with role %q: response %d leaks %q:\n%s", pattern, role, resp.Code, staffOnlyStrings[i], resp.Body)
 					}
 				}
 			}

@@ -16,7 +16,6 @@ import (
 
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/nodes"
-	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/webhook"
 )
@@ -86,9 +85,9 @@ type openAPIDoc struct {
 
 func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 	h := newStubHandler(t)
-	routes := map[string]request.Access{}
-	for pattern, access := range h.Routes().AccessByPattern() {
-		routes[strings.ReplaceAll(pattern, "...}", "}")] = access
+	routes := map[string]bool{}
+	for _, pattern := range h.Routes().Patterns() {
+		routes[strings.ReplaceAll(pattern, "...}", "}")] = !strings.Contains(pattern, "/v1/") && pattern != "GET /metrics"
 	}
 	listed, ids := map[string]int{}, map[string]bool{}
 	for file, render := range h.Routes().OpenAPIDocuments {
@@ -104,7 +103,7 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 			for method, op := range methods {
 				listed[file]++
 				pattern := strings.ToUpper(method) + " " + path
-				access, ok := routes[pattern]
+				isPublic, ok := routes[pattern]
 				if !ok {
 					t.Errorf("%s is documented twice or has no route", pattern)
 				}
@@ -126,7 +125,7 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 				if op.Summary == "" || op.Responses["default"] == nil {
 					t.Errorf("%s has no summary or no default error response, want both", pattern)
 				}
-				if isPublic := access == request.AccessPublic; isPublic == (len(op.Security) > 0) {
+				if isPublic == (len(op.Security) > 0) {
 					t.Errorf("%s documents a security requirement = %t, want %t", pattern, len(op.Security) > 0, !isPublic)
 				}
 			}

@@ -42,7 +42,7 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	env.OnPropose = func() { started <- struct{}{}; <-release }
 	write := func(secret string) servertest.Response {
 		r := httptest.NewRequest("POST", "/v1/setup/request-link", nil)
-		if secret == env.TokensByScope["app"] {
+		if secret == env.Tokens["app"] {
 			r = httptest.NewRequest("PATCH", "/v1/tenants/globex", strings.NewReader(`{"name":"Renamed"}`))
 		}
 		r.Header.Set("Authorization", "Bearer "+secret)
@@ -71,7 +71,7 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 		t.Error("a rejected write changed the state")
 	}
 	startWrite(otherLink)
-	startWrite(env.TokensByScope["app"])
+	startWrite(env.Tokens["app"])
 	if resp := env.Do("GET", "/ready", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET /ready during the flood = %d, want 200", resp.Code)
 	}
@@ -105,7 +105,7 @@ func TestBodyBytesInFlightAreLimited(t *testing.T) {
 		if length < 0 {
 			r.ContentLength = -1
 		}
-		r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 		return env.Send(r)
 	}
 	var wg sync.WaitGroup
@@ -140,7 +140,7 @@ func TestLargeBodyDecodingIsLimited(t *testing.T) {
 	post := func(id string, size int) servertest.Response {
 		body := fmt.Sprintf(`{"id":%q,"name":"x"}`, id)
 		r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(body+strings.Repeat(" ", max(0, size-len(body)))))
-		r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 		return env.Send(r)
 	}
 	for range cap(env.Handler.Routes().AdmissionControl.DecodeSlots) {
@@ -228,7 +228,7 @@ func TestSlowBodyTimesOut(t *testing.T) {
 	_, addr := servertest.StartServer(t, listen.Config{Handler: handler})
 	before := env.EncodedState()
 	c := servertest.Dial(t, addr)
-	fmt.Fprintf(c, "POST /v1/tenants HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{", env.TokensByScope["admin"])
+	fmt.Fprintf(c, "POST /v1/tenants HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{", env.Tokens["admin"])
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

@@ -19,7 +19,7 @@ func (env *testEnv) doWithHeader(header, value, method, path, body string) serve
 	env.Helper()
 	r := servertest.NewRequest(method, path, body)
 	r.Header.Set("Content-Type", "application/json")
-	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	r.Header.Set(header, value)
 	return env.Send(r)
 }
@@ -188,7 +188,7 @@ func (env *testEnv) newConfirmingClient(confirm func(effect string) error) *api.
 	env.Helper()
 	c, err := api.NewClient(api.ClientConfig{
 		NodeAddresses:  []string{"http://127.0.0.1"},
-		Token:          env.TokensByScope["admin"],
+		Token:          env.Tokens["admin"],
 		Transport:      env.Handler.InProcessTransport("192.0.2.1:1"),
 		ConfirmOptions: &api.ConfirmOptions{DomainThreshold: 1, Confirm: confirm},
 	})

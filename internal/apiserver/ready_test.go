@@ -36,11 +36,11 @@ func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 	if resp := env.DoAs("", "GET", "/health", ""); resp.Code != http.StatusOK || servertest.Decode[api.Health](env, resp).Status != "ok" {
 		t.Errorf("GET /health = %d %s, want 200 ok", resp.Code, resp.Body)
 	}
-	if resp := env.DoAs("read", "GET", "/ready", ""); resp.Code != http.StatusOK {
+	if resp := env.DoAs("staff", "GET", "/ready", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET /ready = %d %s, want 200", resp.Code, resp.Body)
 	}
 	reasons = []string{"DNS listeners are not open"}
-	if resp := env.DoAs("read", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](env, resp).NotReadyCodes[0] != "dns_not_serving" {
+	if resp := env.DoAs("staff", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](env, resp).NotReadyCodes[0] != "dns_not_serving" {
 		t.Errorf("GET /ready without DNS listeners = %d %s, want 503 with problem dns", resp.Code, resp.Body)
 	}
 	env.DoAs("", "GET", "/v1/cluster", "")

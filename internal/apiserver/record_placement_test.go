@@ -130,7 +130,7 @@ func newSetupCustomer(t *testing.T, zones customerZones, domain, mode, language 
 	added := servertest.Decode[api.AddDomainResult](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":%q,"mode":%q}`, domain, mode)))
 	env.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
 	c.domainID, c.setupLink = added.ID, env.AddSetupLink(added.ID)
-	env.TokensByScope["link"] = c.setupLink
+	env.Tokens["link"] = c.setupLink
 	// Omit the DKIM records, because only a DNS check reveals whether a third party serves their
 	// names.
 	isDKIM := func(r api.Record) bool { return r.Purpose == api.PurposeDKIM }

@@ -15,9 +15,9 @@ import (
 // These are the values of the reason label for requests that are rejected because of their token.
 // The log gives the details.
 const (
-	authReasonNoToken    = "no_token"           // the request had no token
-	authReasonBadToken   = "invalid_token"      // unknown, expired, or used from a forbidden address
-	authReasonWrongScope = "insufficient_scope" // valid, but its scope does not allow the operation
+	authReasonNoToken   = "no_token"          // the request had no token
+	authReasonBadToken  = "invalid_token"     // unknown, expired, or used from a forbidden address
+	authReasonWrongRole = "insufficient_role" // valid, but its role does not allow the operation
 )
 
 // tokenMetrics counts the security-relevant uses of access tokens.
@@ -30,13 +30,13 @@ type tokenMetrics struct {
 func newTokenMetrics() *tokenMetrics {
 	m := &tokenMetrics{
 		authFailures: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "authd_api_auth_failures_total", Help: "Requests rejected because the token was missing, invalid or had an insufficient scope.",
+			Name: "authd_api_auth_failures_total", Help: "Requests rejected because the token was missing, invalid or had an insufficient role.",
 		}, []string{"reason"}),
 		adminTokensCreated: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "authd_api_admin_tokens_added_total", Help: "Admin tokens added through this node.",
 		}),
 	}
-	for _, reason := range []string{authReasonNoToken, authReasonBadToken, authReasonWrongScope} {
+	for _, reason := range []string{authReasonNoToken, authReasonBadToken, authReasonWrongRole} {
 		// Create the series now, so that its first increment is visible as a change.
 		m.authFailures.WithLabelValues(reason)
 	}

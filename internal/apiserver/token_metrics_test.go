@@ -16,9 +16,9 @@ import (
 // attacker whether the token is valid elsewhere.
 func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 	env := newTestEnv(t)
-	valid := env.TokensByScope["signer"]
-	expired := env.AddToken(accounts.AccessToken{Scope: "read", ExpiresAt: env.ClusterTime + 60})
-	elsewhere := env.AddToken(accounts.AccessToken{Scope: "read", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}})
+	valid := env.Tokens["signer"]
+	expired := env.AddToken(accounts.AccessToken{Role: "staff", ExpiresAt: env.ClusterTime + 60})
+	elsewhere := env.AddToken(accounts.AccessToken{Role: "staff", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}})
 	env.SetTime(env.Now.Add(3600 * 1e9))
 	for _, token := range []string{"", "authd_unknown", expired, elsewhere, valid} {
 		r := httptest.NewRequest("GET", "/v1/cluster", nil)
@@ -29,13 +29,13 @@ func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 			t.Errorf("GET /v1/cluster = %d %s, want 401 or 403", resp.Code, resp.Body)
 		}
 	}
-	for reason, n := range map[string]int{apiserver.AuthReasonNoToken: 1, apiserver.AuthReasonBadToken: 3, apiserver.AuthReasonWrongScope: 1} {
+	for reason, n := range map[string]int{apiserver.AuthReasonNoToken: 1, apiserver.AuthReasonBadToken: 3, apiserver.AuthReasonWrongRole: 1} {
 		if line := fmt.Sprintf("authd_api_auth_failures_total{reason=%q} %d", reason, n); !env.HasMetric(line) {
 			t.Errorf("metrics do not contain %s", line)
 		}
 	}
 	log := env.LogBuffer.String()
-	for _, detail := range []string{"unknown token", "the token has expired", "not valid from this address", "scope signer does not allow"} {
+	for _, detail := range []string{"unknown token", "the token has expired", "not valid from this address", "role signer does not allow"} {
 		if strings.Count(log, detail) != 1 || !strings.Contains(log, "from=192.0.2.1") {
 			t.Errorf("want exactly one log line with \"%s\" and the source address, got:\n%s", detail, log)
 		}
@@ -72,10 +72,10 @@ func TestCreatedAdminTokensAreCounted(t *testing.T) {
 	if !env.HasMetric("authd_api_admin_tokens_added_total 0") {
 		t.Error("the counter is not exported with value 0 at startup, so its first increment would be missed")
 	}
-	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer"}`)
-	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin"}`)
-	if resp := env.DoAs("read", "POST", "/v1/tokens", `{"scope":"admin"}`); resp.Code != http.StatusForbidden {
-		t.Errorf("create admin token with scope read = %d, want 403", resp.Code)
+	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer"}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"admin"}`)
+	if resp := env.DoAs("staff", "POST", "/v1/tokens", `{"role":"admin"}`); resp.Code != http.StatusForbidden {
+		t.Errorf("create admin token with role staff = %d, want 403", resp.Code)
 	}
 	if !env.HasMetric("authd_api_admin_tokens_added_total 1") {
 		t.Error("authd_api_admin_tokens_added_total is not 1 after one admin token was created")

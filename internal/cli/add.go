@@ -21,7 +21,7 @@ type domainAddCmd struct {
 	Selector            []string `placeholder:"NAME" help:"Two or three DKIM selectors for the customer's DNS, in CNAME mode (default: the platform's brand and a number)."`
 	BounceLabel         string   `placeholder:"NAME" help:"Name of the bounce host in the customer's DNS, in CNAME mode."`
 	TrackingLabel       string   `placeholder:"NAME" help:"Name of the tracking host in the customer's DNS, in CNAME mode."`
-	AllowApexDelegation bool     `help:"Allow the delegation of an entire registered domain. Requires the admin scope."`
+	AllowApexDelegation bool     `help:"Allow the delegation of an entire registered domain. Requires the admin role."`
 }
 
 func (domainAddCmd) Help() string {

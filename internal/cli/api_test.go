@@ -20,7 +20,7 @@ func startAPI(t *testing.T, fixture *servertest.Env) (run func(wantStatus int, a
 func startHandler(t *testing.T, fixture *servertest.Env, handler http.Handler) (run func(wantStatus int, args ...string) string) {
 	server := httptest.NewServer(handler)
 	t.Cleanup(server.Close)
-	t.Setenv("AUTHD_TOKEN", fixture.TokensByScope["admin"])
+	t.Setenv("AUTHD_TOKEN", fixture.Tokens["admin"])
 	return func(wantStatus int, args ...string) string {
 		t.Helper()
 		var out strings.Builder

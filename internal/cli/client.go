@@ -126,7 +126,7 @@ func errorHint(err error) string {
 		return "Provide an API token with --token-file FILE or AUTHD_TOKEN. For the demo cluster, run: . authd-dev/env\n" +
 			"  If the token is lost, root on a node needs none: use --addr unix:/var/lib/authd-dns/api.sock (in the node's data_dir)."
 	case api.HasStatus(err, http.StatusForbidden):
-		return "The token's scope does not allow this operation. Use a token with the admin scope, or ask an administrator."
+		return "The token's role does not allow this operation. Use a token with the admin role, or ask an administrator."
 	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""):
 		// net/http rejects plain HTTP on a TLS port with status 400 and no authd error code.
 		return "The node may require TLS. Use --addr https://…"

@@ -14,7 +14,7 @@ import (
 type domainDeleteCmd struct {
 	Domains      []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
 	Tenant       string   `help:"Remove all domains of this tenant."`
-	Now          bool     `help:"Remove the domains immediately and permanently. Requires the admin scope and --reason."`
+	Now          bool     `help:"Remove the domains immediately and permanently. Requires the admin role and --reason."`
 	Reason       string   `help:"Reason to record in the audit log."`
 	ConfirmCount int      `placeholder:"N" help:"Confirm in advance that N domains will be removed."`
 }

@@ -137,7 +137,7 @@ func (s *session) buildZoneFiles() (map[string]string, error) {
 // them with a temporary signer token, so that the nodes log the access as they do for a mail
 // server.
 func (s *session) exportKeys(dir string) (domains int, err error) {
-	created, err := s.api.AddToken(s.Ctx, api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, Note: "authd export", TTL: exportTokenTTL.String()})
+	created, err := s.api.AddToken(s.Ctx, api.AddTokenRequest{Role: "signer", EnforcesFrom: true, Note: "authd export", TTL: exportTokenTTL.String()})
 	if err != nil {
 		return 0, err
 	}

@@ -21,7 +21,7 @@ func TestExportOmitsOtherClaims(t *testing.T) {
 	second := fixture.AddDelegatedDomain("globex", name)
 	server := httptest.NewServer(fixture.Handler)
 	defer server.Close()
-	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{server.URL}, Token: fixture.TokensByScope["admin"]})
+	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{server.URL}, Token: fixture.Tokens["admin"]})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -22,25 +22,25 @@ type tokenCmd struct {
 }
 
 func (tokenCmd) Help() string {
-	return `Give each program and each person a separate token with the narrowest scope that they need.
+	return `Give each program and each person a separate token with the narrowest role that they need.
 
-    authd token add --scope support --note Ada
+    authd token add --role staff --note Ada
     authd token list
     authd token revoke 3f9a0c12
 `
 }
 
 type tokenAddCmd struct {
-	Scope          string   `required:"" help:"Scope of the token: admin, app, support, signer, read, backup, tls_proxy or metrics."`
+	Role           string   `required:"" help:"Role of the token: admin, app, staff, signer, backup, tls_proxy or metrics."`
 	AllowedSubnets []string `placeholder:"PREFIX" help:"Accept the token only from these networks, in CIDR notation."`
-	Expires        string   `placeholder:"DURATION" help:"Lifetime, such as 720h, or never (default: 2160h for the admin scope, otherwise never)."`
+	Expires        string   `placeholder:"DURATION" help:"Lifetime, such as 720h, or never (default: 2160h for the admin role, otherwise never)."`
 	Note           string   `help:"Description of the token's purpose."`
 
-	Tenant                 *string  `placeholder:"ID" help:"With the signer scope, restrict the token to this tenant's keys."`
-	Pools                  []string `placeholder:"ID,..." help:"With the signer scope, restrict the token to the keys of domains in these pools."`
-	EnforcesFrom           bool     `help:"With the signer scope, declare that the mail servers restrict each tenant to the From: domains that authd lists for it."`
+	Tenant                 *string  `placeholder:"ID" help:"With the signer role, restrict the token to this tenant's keys."`
+	Pools                  []string `placeholder:"ID,..." help:"With the signer role, restrict the token to the keys of domains in these pools."`
+	EnforcesFrom           bool     `help:"With the signer role, declare that the mail servers restrict each tenant to the From: domains that authd lists for it."`
 	Tracked                bool     `help:"For one signer with key files, which can delay all planned revocations."`
-	KeyLocation            string   `placeholder:"nodes" enum:"nodes," default:"" help:"With the signer scope, set to nodes to keep private keys on the nodes, which then sign for the mail servers."`
+	KeyLocation            string   `placeholder:"nodes" enum:"nodes," default:"" help:"With the signer role, set to nodes to keep private keys on the nodes, which then sign for the mail servers."`
 	MaxSignaturesPerMinute uint32   `placeholder:"N" help:"With --key-location nodes, the maximum number of signatures per minute on each node. A message needs one signature per algorithm."`
 	Save                   string   `placeholder:"FILE" help:"Write the token to this new file, readable only by you, instead of printing it."`
 }
@@ -57,19 +57,19 @@ may share them.
 
 Examples:
 
-    authd token add --scope app --note "our application"
-    authd token add --scope signer --enforces-from --allowed-subnets 192.0.2.0/24 --note "mail servers"
-    authd token add --scope signer --enforces-from --key-location nodes --save signer.token
-    authd token add --scope signer --tenant acme --pools bulk
-    authd token add --scope support --note Ada --expires 720h
-    authd token add --scope backup --save backup.token
-    authd token add --scope tls_proxy --note "web servers for links"
-    authd token add --scope metrics --note Prometheus --save metrics.token
+    authd token add --role app --note "our application"
+    authd token add --role signer --enforces-from --allowed-subnets 192.0.2.0/24 --note "mail servers"
+    authd token add --role signer --enforces-from --key-location nodes --save signer.token
+    authd token add --role signer --tenant acme --pools bulk
+    authd token add --role staff --note Ada --expires 720h
+    authd token add --role backup --save backup.token
+    authd token add --role tls_proxy --note "web servers for links"
+    authd token add --role metrics --note Prometheus --save metrics.token
 `
 }
 
 func (c *tokenAddCmd) Run(s *session) error {
-	body := api.AddTokenRequest{Scope: c.Scope, AllowedSubnets: c.AllowedSubnets, Note: c.Note, NeverExpires: c.Expires == "never",
+	body := api.AddTokenRequest{Role: c.Role, AllowedSubnets: c.AllowedSubnets, Note: c.Note, NeverExpires: c.Expires == "never",
 		Tracked: c.Tracked,
 		Pools:   c.Pools, EnforcesFrom: c.EnforcesFrom, KeyLocation: c.KeyLocation,
 		MaxSignaturesPerMinute: c.MaxSignaturesPerMinute}
@@ -136,7 +136,7 @@ func (c *tokenListCmd) Run(s *session) error {
 		return err
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "ID", "SCOPE", "ALLOWED SUBNETS", "CREATED", "EXPIRES", "NOTE")
+		writeRow(w, "ID", "ROLE", "ALLOWED SUBNETS", "CREATED", "EXPIRES", "NOTE")
 		for _, t := range items {
 			expires := "never"
 			if t.ExpiresAt != nil {
@@ -145,7 +145,7 @@ func (c *tokenListCmd) Run(s *session) error {
 					expires = "expired"
 				}
 			}
-			writeRow(w, t.ID, t.Scope, strings.Join(t.AllowedSubnets, " "), formatTime(&t.CreatedAt), expires, t.Note)
+			writeRow(w, t.ID, t.Role, strings.Join(t.AllowedSubnets, " "), formatTime(&t.CreatedAt), expires, t.Note)
 		}
 	})
 }
@@ -191,7 +191,7 @@ func (c *tokenRevokeCompromisedCmd) Run(s *session) error {
 			fmt.Fprintln(w, reply.Review)
 		}
 		if reply.Rotation == nil {
-			fmt.Fprintln(w, "Its scope cannot use keys, so DNS is unchanged.")
+			fmt.Fprintln(w, "Its role cannot use keys, so DNS is unchanged.")
 			return
 		}
 		fmt.Fprint(w, "If a mail server used this token, give it a new one and restart its agent or milter.\n\n")

@@ -92,7 +92,7 @@ func (req *request) serveAudit() error {
 	}
 	names := req.loadTokenNotes()
 	p := auditPage{
-		HasOlderInFiles: list.NextCursor == nil && list.OldestSeq > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canViewWebhooks(),
+		HasOlderInFiles: list.NextCursor == nil && list.OldestSeq > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canReadAll(),
 		ManualFilter: filterLink{Path: urlWith("manual", ifElse(filter.ManualOnly, "", "1")), Name: "Manual changes", Current: filter.ManualOnly},
 		From:         query.Get("since"), To: query.Get("until"), OtherParams: auditFilterParams(query),
 	}

@@ -146,20 +146,10 @@ func (h *Handler) redirectToLogin(w http.ResponseWriter, r *http.Request, reason
 
 // The following methods decide which controls the console shows. The API enforces the permissions.
 
-func (req *request) isAdmin() bool { return req.token.Scope == "admin" }
+func (req *request) isAdmin() bool { return req.token.Role == "admin" }
 
 // canReadAll reports whether the token may read the whole platform.
-func (req *request) canReadAll() bool {
-	return req.isAdmin() || req.token.Scope == "read" || req.token.Scope == "support"
-}
-
-// canDoSupportTasks reports whether the token may run DNS checks and create setup links.
-func (req *request) canDoSupportTasks() bool {
-	return req.isAdmin() || req.token.Scope == "support"
-}
-
-// canViewWebhooks reports whether the token may read webhooks.
-func (req *request) canViewWebhooks() bool { return req.isAdmin() }
+func (req *request) canReadAll() bool { return req.isAdmin() || req.token.Role == "staff" }
 
 // navSections lists the entries of the navigation bar, and who may see each.
 var navSections = []struct {
@@ -171,7 +161,7 @@ var navSections = []struct {
 	{navSection{"/tenants", "Tenants"}, (*request).canReadAll},
 	{navSection{"/rotations", "Rotations"}, (*request).canReadAll},
 	{navSection{"/cluster", "Cluster"}, (*request).canReadAll},
-	{navSection{"/audit", "Audit log"}, (*request).canDoSupportTasks},
+	{navSection{"/audit", "Audit log"}, (*request).canReadAll},
 }
 
 // describeToken returns a phrase that names a token's owner and its permissions.
@@ -180,12 +170,10 @@ func describeToken(t api.Token) string {
 	if name == "" {
 		name = "token " + t.ID
 	}
-	switch t.Scope {
+	switch t.Role {
 	case "admin":
 		return name + ", with full access"
-	case "read":
-		return name + ", with read-only access"
-	case "support":
+	case "staff":
 		return name + ", with read-only access, DNS checks and setup links"
 	case "signer":
 		return name + ", with access to signing keys only"
@@ -196,7 +184,7 @@ func describeToken(t api.Token) string {
 	case "metrics":
 		return name + ", with access to metrics only"
 	}
-	return name + ", with scope " + t.Scope
+	return name + ", with role " + t.Role
 }
 
 // render writes the named template with status 200, and highlights the given section. It always

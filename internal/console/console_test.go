@@ -34,7 +34,7 @@ func newConsole(t *testing.T, f *webuitest.FakeAPI) *Handler {
 // pageAsAdmin returns the page at path as an admin sees it in the given time zone.
 func pageAsAdmin(t *testing.T, responses map[string]any, path, zone string) *html.Node {
 	t.Helper()
-	responses["GET /v1/tokens/self"] = api.Token{ID: "x", Scope: "admin"}
+	responses["GET /v1/tokens/self"] = api.Token{ID: "x", Role: "admin"}
 	h := newConsole(t, &webuitest.FakeAPI{Responses: responses})
 	cookie, err := h.sealCookie(sessionKeyPurpose, "authd_x", sessionTTL)
 	if err != nil {
@@ -119,11 +119,11 @@ func TestPagesNameCommands(t *testing.T) {
 	}
 }
 
-func TestWebhookIssueLinkRespectsScope(t *testing.T) {
-	for scope, want := range map[string]string{"admin": "/webhooks/x", "read": "/cluster", "support": "/cluster"} {
-		req := &request{token: api.Token{Scope: scope}}
+func TestWebhookIssueLinkRespectsRole(t *testing.T) {
+	for role, want := range map[string]string{"admin": "/webhooks/x", "staff": "/webhooks/x"} {
+		req := &request{token: api.Token{Role: role}}
 		if got := req.issueAttentionItems([]api.Issue{{Diagnosis: api.Diagnosis{Code: "webhook_failing"}, Subject: "x", Urgency: api.UrgencySoon}}); len(got) != 1 || got[0].ActionURL != want {
-			t.Errorf("scope %s: issueAttentionItems() = %+v, want one item that links to %s", scope, got, want)
+			t.Errorf("role %s: issueAttentionItems() = %+v, want one item that links to %s", role, got, want)
 		}
 	}
 }

@@ -108,7 +108,7 @@ func (req *request) renderDomain(wasChecked bool) error {
 		Problems:   req.problemRows(d.Problems),
 		Keys:       newKeyChart(details.Keys, canSign, req.now),
 		Tenant:     tenant,
-		CanSupport: req.canDoSupportTasks(),
+		CanSupport: req.canReadAll(),
 		Commands:   domainCommands(d),
 		WasChecked: wasChecked,
 	}

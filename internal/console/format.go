@@ -148,7 +148,7 @@ type tokenNotesByID map[string]string
 // user's own.
 func (req *request) loadTokenNotes() tokenNotesByID {
 	out := tokenNotesByID{req.token.ID: req.token.Note}
-	if !req.isAdmin() && req.token.Scope != "support" {
+	if !req.canReadAll() {
 		return out
 	}
 	for t, err := range req.ListTokens(req.ctx) {

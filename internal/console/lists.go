@@ -195,7 +195,7 @@ func (req *request) serveSearch() error {
 		return req.redirect("/domains/" + domains.Items[0].ID)
 	}
 	hasMore := domains.Truncated || tenants.NextCursor != ""
-	return req.render("/domains", "search", searchPage{text, req.domainRows(domains.Items), tenants.Items, hasMore, req.canDoSupportTasks()})
+	return req.render("/domains", "search", searchPage{text, req.domainRows(domains.Items), tenants.Items, hasMore, req.canReadAll()})
 }
 
 type tenantsPage struct {

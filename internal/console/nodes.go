@@ -71,7 +71,7 @@ func (req *request) issueAttentionItems(issues []api.Issue) (list []attentionIte
 	for _, issue := range issues {
 		if issue.Urgency != api.UrgencyLater {
 			path := "/cluster"
-			if prefix := issueLinkPathPrefixes[issue.Code]; prefix != "" && (issue.Code != "webhook_failing" || req.canViewWebhooks()) {
+			if prefix := issueLinkPathPrefixes[issue.Code]; prefix != "" && (issue.Code != "webhook_failing" || req.canReadAll()) {
 				// Only tokens that can edit may see webhooks.
 				path = strings.TrimSuffix(prefix+issue.Subject, "/")
 			}

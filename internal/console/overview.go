@@ -54,7 +54,7 @@ const maxOverviewDomains = 10
 
 func (req *request) serveOverview() error {
 	if !req.canReadAll() {
-		return req.render("", "error", errorPage{Title: "This token cannot use the console", Text: "You are signed in as " + req.frame.TokenDescription + ". Sign in with a token that has scope admin, support or read."})
+		return req.render("", "error", errorPage{Title: "This token cannot use the console", Text: "You are signed in as " + req.frame.TokenDescription + ". Sign in with a token that has role admin, support or read."})
 	}
 	overview, err := req.Client.GetOverview(req.ctx)
 	if err != nil {
@@ -63,7 +63,7 @@ func (req *request) serveOverview() error {
 	p := overviewPage{
 		NumDomains:   overview.Total,
 		Counts:       domainFilterLinks(api.DomainFilter{}, &overview)[1:],
-		CanViewAudit: req.canDoSupportTasks(),
+		CanViewAudit: req.canReadAll(),
 	}
 	for _, f := range brokenDomainFilters {
 		list, err := req.ListDomainsPage(req.ctx, f, "", maxOverviewDomains)
@@ -157,7 +157,7 @@ func (req *request) domainAttentionItem(d api.Domain) attentionItem {
 		ActionLabel: "View",
 		ActionURL:   "/domains/" + d.ID,
 	}
-	if d.Status == api.StatusNeedsCustomer && req.canDoSupportTasks() {
+	if d.Status == api.StatusNeedsCustomer && req.canReadAll() {
 		t.ActionLabel = "Add a setup link"
 		t.ActionURL = t.ActionURL + "/setup-link"
 		t.IsPost = true
@@ -318,7 +318,7 @@ func (req *request) loadGettingStartedGuide() (*gettingStartedGuide, error) {
 		if err != nil {
 			return nil, err
 		}
-		if t.Scope == "signer" {
+		if t.Role == "signer" {
 			s.NumSignerTokens++
 		}
 	}

@@ -131,7 +131,7 @@ func (d *localCluster) createCluster() error {
 		return err
 	}
 	// The token does not expire, because the cluster may be resumed months later.
-	token, err := root.AddToken(ctx, api.AddTokenRequest{Scope: "admin", Note: "first admin token", NeverExpires: true})
+	token, err := root.AddToken(ctx, api.AddTokenRequest{Role: "admin", Note: "first admin token", NeverExpires: true})
 	if err != nil {
 		return err
 	}

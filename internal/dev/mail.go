@@ -79,7 +79,7 @@ func (d *localCluster) startMailServer(ctx context.Context, admin *api.Client) e
 
 func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Client) (*api.Client, error) {
 	path := d.path("mail-server.token")
-	request := api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, Note: "simulated mail server of authd dev"}
+	request := api.AddTokenRequest{Role: "signer", EnforcesFrom: true, Note: "simulated mail server of authd dev"}
 	if d.useRemoteSigning {
 		path = d.path("mail-server-without-keys.token")
 		request.KeyLocation = "nodes"

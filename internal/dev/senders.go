@@ -47,7 +47,7 @@ func (d *localCluster) seedSenders(ctx context.Context, c *api.Client) error {
 	if _, err := c.SuspendTenant(ctx, suspendedCustomer.tenant); err != nil {
 		return err
 	}
-	_, err = ensureToken(ctx, c, d.path(appTokenFile), api.AddTokenRequest{Scope: "app", Note: "your application in authd dev"})
+	_, err = ensureToken(ctx, c, d.path(appTokenFile), api.AddTokenRequest{Role: "app", Note: "your application in authd dev"})
 	return err
 }
 

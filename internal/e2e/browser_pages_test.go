@@ -56,7 +56,7 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 				{"embedded setup page", (*browserEnv).checkEmbeddedSetupPage},
 			},
 			"staff": {
-				{"all console pages in every scope", (*browserEnv).testAllConsolePages},
+				{"all console pages in every role", (*browserEnv).testAllConsolePages},
 				{"tenant search", (*browserEnv).testTenantSearch},
 				{"CSRF protection", (*browserEnv).testCSRFProtection},
 			},
@@ -334,7 +334,7 @@ func (env *browserEnv) signIn(t *testing.T, node int, token string) *browserPage
 // maxConsolePageKinds limits the number of distinct kinds of console pages that the test visits.
 const maxConsolePageKinds = 60
 
-// testAllConsolePages crawls the console with a token of each scope, and checks that no link leads
+// testAllConsolePages crawls the console with a token of each role, and checks that no link leads
 // to an error.
 func (env *browserEnv) testAllConsolePages(t *testing.T) {
 	rotation := api.StartRotationRequest{Selection: api.Selection{Tenant: "acme"}, Reason: "exercise"}
@@ -342,12 +342,12 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 		t.Fatal(err)
 	}
 	checked := map[string]bool{}
-	for _, scope := range []string{"admin", "read", "app", "signer", "backup", "tls_proxy"} {
-		t.Run(scope, func(t *testing.T) {
-			created, err := env.admin.AddToken(t.Context(), api.AddTokenRequest{Scope: scope, Note: "a test"})
+	for _, role := range []string{"admin", "staff", "app", "signer", "backup", "tls_proxy"} {
+		t.Run(role, func(t *testing.T) {
+			created, err := env.admin.AddToken(t.Context(), api.AddTokenRequest{Role: role, Note: "a test"})
 			for err != nil && strings.Contains(err.Error(), "its secret cannot be shown again") {
 				// The response with the secret was lost, so create another token.
-				created, err = env.admin.AddToken(t.Context(), api.AddTokenRequest{Scope: scope, Note: "a test"})
+				created, err = env.admin.AddToken(t.Context(), api.AddTokenRequest{Role: role, Note: "a test"})
 			}
 			if err != nil {
 				t.Fatal(err)

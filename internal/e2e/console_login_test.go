@@ -100,11 +100,11 @@ issuer = "%s/api/oidc"
 client_id = "authd"
 client_secret_file = "provider.secret"
 console_url = %q
-group_roles = { dns-admins = "admin", helpdesk = "support" }
+group_roles = { dns-admins = "admin", helpdesk = "staff" }
 `, provider.baseURL, o.consoleURL())
 	})
 
-	for name, scope := range map[string]string{"ada": "admin", "ben": "support"} {
+	for name, role := range map[string]string{"ada": "admin", "ben": "staff"} {
 		user := o.newConsoleUser()
 		user.mustGetPage("/login?next=/domains", http.StatusOK, "Sign in with your account")
 		_, target := user.mustGetPage("/login/account?next=/domains", http.StatusSeeOther, "")
@@ -113,8 +113,8 @@ group_roles = { dns-admins = "admin", helpdesk = "support" }
 			t.Errorf("%s is redirected to %q after login, want /domains", name, next)
 		}
 		page, _ := user.mustGetPage("/domains", http.StatusOK, "single sign-on")
-		if tokens := o.mustRunCLI("token", "list"); !regexp.MustCompile(`(?m)^.*\b` + scope + `\b.*single sign-on`).MatchString(tokens) {
-			t.Errorf("%s has no token with the scope %s:\n%s", name, scope, tokens)
+		if tokens := o.mustRunCLI("token", "list"); !regexp.MustCompile(`(?m)^.*\b` + role + `\b.*single sign-on`).MatchString(tokens) {
+			t.Errorf("%s has no token with the role %s:\n%s", name, role, tokens)
 		}
 		if name == "ada" {
 			// The callback URL works only once, and only in the browser that started the login.

@@ -95,7 +95,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	// Another mail server forwards the same report over HTTP. The node verifies it, but does not
 	// count it again.
 	token := filepath.Join(l.dir, "signer.token")
-	env.mustRunCLI("token", "add", "--scope", "signer", "--save", token, "--wait")
+	env.mustRunCLI("token", "add", "--role", "signer", "--save", token, "--wait")
 	upload := h.hostCommand("bash", "-ec", `echo "Authorization: Bearer $(cat $TOKEN)" |
   curl -sS --fail --cacert $CA -H @- -H "Content-Type: message/rfc822" --data-binary @$REPORT $NODE/v1/dmarc-reports`)
 	upload.Env = append(os.Environ(), "TOKEN="+token, "CA="+env.caFile(), "REPORT="+files[0], "NODE="+env.apiURL(2))

@@ -46,7 +46,7 @@ func TestClusterGuideCommands(t *testing.T) {
 	start := time.Now()
 	env.runInstallSteps()
 	env.runBackupSteps()
-	env.runNextCodeBlock("--scope metrics", "metrics.token")
+	env.runNextCodeBlock("--role metrics", "metrics.token")
 	env.runNextCodeBlock("promtool", "SUCCESS")
 	env.createSelfSignedCert("/etc/haproxy/api.pem")
 	env.runNextCodeBlock("haproxy.cfg")
@@ -108,7 +108,7 @@ func (env *installGuideEnv) runInstallSteps() {
 		env.Fatalf("wait for the first key: %v\n%s", err, out)
 	}
 	env.runNextCodeBlock("authd domain verify", "10 mx1.p-dns.test.", "ip4:192.0.2.25", "active")
-	env.runNextCodeBlock("--scope signer", "signer.token")
+	env.runNextCodeBlock("--role signer", "signer.token")
 }
 
 // runBackupSteps fills in the object store's address and credentials, and runs the guide's backup

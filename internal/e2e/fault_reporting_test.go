@@ -108,7 +108,7 @@ func (env *faultEnv) signingFaults() []injectedFault {
 			env.runCommandLine("rotation start-emergency c0.test --stop-signing --reason stolen")
 		}},
 		{"A mail server loads no key files", "signer_failing", func() {
-			env.runCommandLine("token add --scope signer --enforces-from --tracked")
+			env.runCommandLine("token add --role signer --enforces-from --tracked")
 		}},
 		{"A webhook's receiver is gone", "webhook_failing", func() {
 			env.runCommandLine("webhook add https://hooks.nowhere.test/authd")
@@ -185,7 +185,7 @@ func (env *faultEnv) createExpiringToken() {
 	env.eventually(labSettleTimeout, "a token for more than two weeks", func() error {
 		expiresAt := env.clockStart.Add(time.Since(env.clockStart)*faultEnvClockSpeedup + twoWeeks + time.Minute).Truncate(time.Second)
 		var created struct{ Details api.Token }
-		env.mustRequest(1, "POST", "/v1/tokens", api.AddTokenRequest{Scope: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created)
+		env.mustRequest(1, "POST", "/v1/tokens", api.AddTokenRequest{Role: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created)
 		if expiresAt.Sub(created.Details.CreatedAt) <= twoWeeks {
 			return errors.New("request took so long that the token's lifetime is under two weeks")
 		}

@@ -34,7 +34,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 			{"export", filepath.Join(outDir, "export")}, // writes the key access log
 			{"backup", "save", filepath.Join(outDir, "state.snapshot")},
 			{"backup", "restore", "--yes", filepath.Join(outDir, "state.snapshot")}, // makes each node store a snapshot
-			{"token", "add", "--scope", "backup", "--save", filepath.Join(outDir, "backup.token")},
+			{"token", "add", "--role", "backup", "--save", filepath.Join(outDir, "backup.token")},
 			{
 				"init", "--no-start", "--address", "127.0.0.1", "--dns-listen", "127.0.0.1:53",
 				"--config", outDir + "/etc/authd.toml", "--data-dir", outDir + "/data",

@@ -156,7 +156,7 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 		}
 	}
 	tokenFile = filepath.Join(o.dir, "app.token")
-	o.mustRunCLI("token", "add", "--scope", "app", "--save", tokenFile)
+	o.mustRunCLI("token", "add", "--role", "app", "--save", tokenFile)
 	text, err := os.ReadFile(tokenFile)
 	if err != nil {
 		t.Fatal(err)

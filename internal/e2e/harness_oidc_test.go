@@ -141,6 +141,6 @@ client_secret_file = "provider.secret"
 console_url = %q
 groups_claim = "roles"
 scopes = [%q]
-group_roles = { dns-admins = "admin", helpdesk = "support" }
+group_roles = { dns-admins = "admin", helpdesk = "staff" }
 `, p.issuerURL, consoleURL, p.groupsScope)
 }

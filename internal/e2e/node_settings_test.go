@@ -146,7 +146,7 @@ func (o *singleNode) checkCustomTranslation(domain string) {
 func (o *singleNode) checkTrustedProxy() {
 	o.Helper()
 	tokenFile := filepath.Join(o.dir, "limited.token")
-	o.mustRunCLI("token", "add", "--scope", "read", "--allowed-subnets", "198.51.100.7/32", "--save", tokenFile)
+	o.mustRunCLI("token", "add", "--role", "staff", "--allowed-subnets", "198.51.100.7/32", "--save", tokenFile)
 	token, err := os.ReadFile(tokenFile)
 	if err != nil {
 		o.Fatal(err)

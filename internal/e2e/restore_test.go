@@ -121,7 +121,7 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 		node.waitForPort(port)
 	}
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
-		add := exec.Command(binary, "token", "add", "--scope", "admin", "--addr", "unix:data/api.sock")
+		add := exec.Command(binary, "token", "add", "--role", "admin", "--addr", "unix:data/api.sock")
 		add.Dir = node.dir
 		out, err := add.CombinedOutput()
 		if err == nil {

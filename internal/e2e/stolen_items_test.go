@@ -241,7 +241,7 @@ func (e *theftEnv) admitVictim() string {
 func (e *theftEnv) stealJoinToken() { e.loot.joinTokens = []string{e.newJoinToken()} }
 
 func (e *theftEnv) stealAdminToken() {
-	token, err := e.root.AddToken(e.Context(), api.AddTokenRequest{Scope: "admin"})
+	token, err := e.root.AddToken(e.Context(), api.AddTokenRequest{Role: "admin"})
 	e.must(err)
 	e.loot.tokens = []string{string(token.Secret)}
 }
@@ -386,14 +386,14 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 	}
 	secret := "authd_" + rand.Text()
 	l.tokens = append(l.tokens, secret)
-	token := accounts.AccessToken{ID: fmt.Sprint("thief-", len(l.tokens)), Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeAdmin}
+	token := accounts.AccessToken{ID: fmt.Sprint("thief-", len(l.tokens)), Hash: sha256.Sum256([]byte(secret)), Role: accounts.RoleAdmin}
 	e.proposeAsNode(state.MaxStorageVersion, accounts.AddAccessToken{Token: token})
 
 	for _, token := range l.tokens {
 		c := e.client(token)
-		_, err := c.AddToken(ctx, api.AddTokenRequest{Scope: "read"})
+		_, err := c.AddToken(ctx, api.AddTokenRequest{Role: "staff"})
 		got.write = got.write || err == nil
-		if _, err := c.AddToken(ctx, api.AddTokenRequest{Scope: "signer", LocalMilter: "add"}); err == nil {
+		if _, err := c.AddToken(ctx, api.AddTokenRequest{Role: "signer", LocalMilter: "add"}); err == nil {
 			e.Error("an access token has read the milter's token")
 		}
 		doc, _ := c.GetSigningKeys(ctx, "", domain)

@@ -93,7 +93,7 @@ func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string)
 	replaceToken := strings.Join(commandsInSection(env.lab, installDocPath, "## The milter"), "\n")
 	env.runOnMachine("cp /etc/authd-dns/ca.pem /etc/authd-dns-milter\n" + replaceToken)
 	env.runOnMachine(`cd /etc/authd-dns-backup; cp ../authd-dns/ca.pem .
-rm backup.token; authd token add --scope backup --save backup.token`)
+rm backup.token; authd token add --role backup --save backup.token`)
 	env.checkMailIsSigned()
 	return rotate
 }

@@ -106,7 +106,7 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, MaxIdleConnsPerHost: 200}}
 	t.Cleanup(f.browser.CloseIdleConnections)
 	f.admin = f.clientWithToken(f.token)
-	created, err := f.admin.AddToken(t.Context(), api.AddTokenRequest{Scope: "app"})
+	created, err := f.admin.AddToken(t.Context(), api.AddTokenRequest{Role: "app"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -161,7 +161,7 @@ format = "opendkim"
 dir = "files"
 reload_command = [%q]
 `, filepath.Join(f.workDir, "reload")), 0o600)
-	f.mustRunCLI("token", "add", "--scope", "signer", "--tracked", "--enforces-from",
+	f.mustRunCLI("token", "add", "--role", "signer", "--tracked", "--enforces-from",
 		"--pools", "default", "--save", filepath.Join(f.workDir, "token"))
 	f.startProcess("agent", exec.Command(f.binary, "agent", "--config", filepath.Join(f.workDir, "agent.toml")))
 }

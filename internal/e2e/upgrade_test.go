@@ -477,7 +477,7 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 		{"pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", u.numWrites%256)},
 		{"node", "list"},
 		{"audit", "list"},
-		{"token", "add", "--scope", "signer", "--enforces-from", "--tracked", "--save", filepath.Join(dir, "token")},
+		{"token", "add", "--role", "signer", "--enforces-from", "--tracked", "--save", filepath.Join(dir, "token")},
 	} {
 		u.runCLI(binary, i, args...)
 	}

@@ -121,7 +121,7 @@ func TestFirstKeyWaitsOnlyBrieflyForNodes(t *testing.T) {
 // Neither a dead node nor a stalled signer is a reason to write.
 func TestIdleKeyJobsWriteNothing(t *testing.T) {
 	withKeyJobs(t, func(t *testing.T, k *keyTest) {
-		token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Scope: accounts.ScopeSigner, Tracked: true}
+		token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Role: accounts.RoleSigner, Tracked: true}
 		k.apply(accounts.AddAccessToken{Token: token})
 		id := k.add("acme", fakeKey())
 		wantIdle := func(serversBehind, signersBehind bool) {

@@ -144,7 +144,7 @@ func (s *viewSim) runCommand(args string) (int, string) {
 		case exit := <-s.host.exits:
 			return exit.code, exit.output
 		case r := <-s.host.requests:
-			r.Header.Set("Authorization", "Bearer "+s.TokensByScope["admin"])
+			r.Header.Set("Authorization", "Bearer "+s.Tokens["admin"])
 			w := httptest.NewRecorder()
 			s.Handler.ServeHTTP(w, r)
 			s.host.domainAfterCommand = api.Domain{}
@@ -161,7 +161,7 @@ func (s *viewSim) setupPageText() string {
 
 // consoleBadge logs in, and returns the label of the badge on a domain's page.
 func (s *viewSim) consoleBadge(id string) string {
-	login := webuitest.Browse(s.pages, "/login", url.Values{"token": {s.TokensByScope["admin"]}})
+	login := webuitest.Browse(s.pages, "/login", url.Values{"token": {s.Tokens["admin"]}})
 	r := httptest.NewRequest("GET", "https://setup.acme.example/domains/"+id, nil)
 	for _, cookie := range login.Result().Cookies() {
 		r.AddCookie(cookie)

@@ -226,7 +226,7 @@ func (e *simEnv) startMailServer() {
 	var cache sync.Map // by unsigned message
 	client, err := api.NewClient(api.ClientConfig{
 		NodeAddresses: []string{"http://127.0.0.1:8301"},
-		Token:         e.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true}),
+		Token:         e.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true}),
 		Transport:     e.Handler.InProcessTransport(simMailAddress + ":1"),
 		RetryTimeout:  -1,
 	})

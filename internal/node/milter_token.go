@@ -102,7 +102,7 @@ func (c *MilterTokenCmd) loadToken(env *cmdenv.Env, config *nodeConfig) ([]byte,
 // milterTokenRequest asks for a token that works only from this machine. Other nodes may see any
 // of its addresses. publicIP may be zero.
 func milterTokenRequest(c *nodeConfig, publicIP netip.Addr) api.AddTokenRequest {
-	r := api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, LocalMilter: "add"}
+	r := api.AddTokenRequest{Role: "signer", EnforcesFrom: true, LocalMilter: "add"}
 	peer := hostIP(c.peerAddress())
 	for _, ip := range []netip.Addr{c.localAPIAddr().Addr(), interfaceAddress(peer), peer, publicIP} {
 		subnet := netip.PrefixFrom(ip, ip.BitLen()).String()

@@ -91,7 +91,7 @@ func TestLoginConfigValidation(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("x\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	valid := oidcConfig{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecretFile: secret, ConsoleURL: "https://console.acme.test/", Groups: map[string]string{"a": "read"}}
+	valid := oidcConfig{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecretFile: secret, ConsoleURL: "https://console.acme.test/", Groups: map[string]string{"a": "staff"}}
 	if err := valid.validate(); err != nil {
 		t.Errorf("validate() of a valid configuration: %v", err)
 	}

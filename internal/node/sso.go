@@ -36,7 +36,7 @@ func (c *oidcConfig) ssoConfig() (sso.Config, error) {
 	}
 	return sso.Config{
 		Issuer: c.Issuer, ClientID: c.ClientID, ClientSecret: strings.TrimSpace(string(secret)), RedirectURL: strings.TrimSuffix(c.ConsoleURL, "/") + "/login/return",
-		GroupsClaim: c.GroupsClaim, ExtraOAuthScopes: c.Scopes, TokenScopeByGroup: c.Groups,
+		GroupsClaim: c.GroupsClaim, ExtraOAuthScopes: c.Scopes, RoleByGroup: c.Groups,
 	}, nil
 }
 

@@ -57,7 +57,7 @@ func (in *Installer) StartService(ctx context.Context) error {
 
 // EnableBackups enables the nightly backups on this machine, and saves the first one.
 func (in *Installer) EnableBackups(ctx context.Context, admin *api.Client) error {
-	token := api.AddTokenRequest{Scope: "backup", Note: "nightly backup on the first node"}
+	token := api.AddTokenRequest{Role: "backup", Note: "nightly backup on the first node"}
 	ca, err := cluster.ReadCA(in.config.Peer.EncryptedCAFile)
 	if err != nil {
 		return err

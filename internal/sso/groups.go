@@ -10,10 +10,10 @@ import (
 // maxGroupNamesInError limits the groups or claims that an error message lists.
 const maxGroupNamesInError = 10
 
-// scopeForClaims returns the widest scope that the user's groups grant. On failure, the error wraps
+// roleForClaims returns the widest role that the user's groups grant. On failure, the error wraps
 // an [api.Problem] with a message for the user. The rest of the error is for the log, because only
 // the console's operator can fix the cause.
-func (p *Provider) scopeForClaims(claims map[string]any) (scope string, err error) {
+func (p *Provider) roleForClaims(claims map[string]any) (role string, err error) {
 	claim := p.config.GroupsClaim
 	if hasGroupOverage(claims, claim) {
 		return "", fmt.Errorf("%w: the identity provider omitted claim %q, because the user is in too many groups. In Microsoft Entra, "+
@@ -32,10 +32,10 @@ func (p *Provider) scopeForClaims(claims map[string]any) (scope string, err erro
 			forbiddenError("Your identity provider sent your groups in an unsupported format. Ask the administrator of this console to check the node's log."),
 			claim, fmt.Sprint(value))
 	}
-	for _, scope := range grantableTokenScopes {
-		for group, groupScope := range p.config.TokenScopeByGroup {
-			if groupScope == scope && slices.ContainsFunc(groups, func(g string) bool { return sameGroup(g, group) }) {
-				return scope, nil
+	for _, role := range grantableRoles {
+		for group, groupRole := range p.config.RoleByGroup {
+			if groupRole == role && slices.ContainsFunc(groups, func(g string) bool { return sameGroup(g, group) }) {
+				return role, nil
 			}
 		}
 	}
@@ -43,7 +43,7 @@ func (p *Provider) scopeForClaims(claims map[string]any) (scope string, err erro
 	if len(groups) > 0 {
 		message = "None of your groups has access to this console. According to your identity provider, you are in " + formatNames(groups)
 	}
-	return "", fmt.Errorf("%w: web.oidc.group_roles lists only %s", forbiddenError(message+". Ask the administrator of this console."), formatNames(slices.Sorted(maps.Keys(p.config.TokenScopeByGroup))))
+	return "", fmt.Errorf("%w: web.oidc.group_roles lists only %s", forbiddenError(message+". Ask the administrator of this console."), formatNames(slices.Sorted(maps.Keys(p.config.RoleByGroup))))
 }
 
 // sameGroup reports whether a group in a claim is the configured group. Keycloak sends full paths,

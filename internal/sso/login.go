@@ -28,8 +28,8 @@ import (
 	"authd/api"
 )
 
-// grantableTokenScopes lists the token scopes that a login can grant, widest first.
-var grantableTokenScopes = []string{"admin", "support", "read"}
+// grantableRoles lists the token roles that a login can grant, widest first.
+var grantableRoles = []string{"admin", "staff"}
 
 // A Config configures a [Provider]. All fields except GroupsClaim and ExtraOAuthScopes are
 // required.
@@ -43,9 +43,9 @@ type Config struct {
 	RedirectURL string
 	// GroupsClaim is the claim that lists a user's groups. Empty means "groups".
 	GroupsClaim string
-	// TokenScopeByGroup maps each group to the token scope that its members get. A leading slash in
+	// RoleByGroup maps each group to the token role that its members get. A leading slash in
 	// a name, as Keycloak sends it, is ignored.
-	TokenScopeByGroup map[string]string
+	RoleByGroup map[string]string
 	// ExtraOAuthScopes lists the OAuth scopes to request besides openid, profile and email. Some
 	// providers send groups only for the scope "groups".
 	ExtraOAuthScopes []string
@@ -86,12 +86,12 @@ func (c *Config) Check() error {
 	if c.ClientID == "" || c.ClientSecret == "" {
 		return errors.New("client_id and client_secret_file are required: get them from the identity provider")
 	}
-	if len(c.TokenScopeByGroup) == 0 {
+	if len(c.RoleByGroup) == 0 {
 		return errors.New(`group_roles is required, with entries such as dns-admins = "admin": without it, no user can log in`)
 	}
-	for group, scope := range c.TokenScopeByGroup {
-		if !slices.Contains(grantableTokenScopes, scope) {
-			return fmt.Errorf("group %q: scope %q is not one of %s", group, scope, strings.Join(grantableTokenScopes, ", "))
+	for group, role := range c.RoleByGroup {
+		if !slices.Contains(grantableRoles, role) {
+			return fmt.Errorf("group %q: role %q is not one of %s", group, role, strings.Join(grantableRoles, ", "))
 		}
 	}
 	return nil
@@ -155,11 +155,11 @@ func (p *Provider) FinishLogin(ctx context.Context, savedState string, params ur
 	if err != nil {
 		return "", err
 	}
-	scope, err := p.scopeForClaims(claims)
+	role, err := p.roleForClaims(claims)
 	if err != nil {
 		return "", err
 	}
-	return p.config.IssueToken(ctx, userName(claims, id.Subject), scope)
+	return p.config.IssueToken(ctx, userName(claims, id.Subject), role)
 }
 
 // fetchClaims returns the claims of the ID token. If they lack the groups claim, it adds the claims

@@ -32,7 +32,7 @@ func recordingTokenIssuer(issued *string) TokenIssuer {
 }
 
 func TestNewRejectsInvalidConfig(t *testing.T) {
-	good := Config{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecret: "x", RedirectURL: testRedirectURL, TokenScopeByGroup: map[string]string{"a": "admin"}, IssueToken: recordingTokenIssuer(new(string))}
+	good := Config{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecret: "x", RedirectURL: testRedirectURL, RoleByGroup: map[string]string{"a": "admin"}, IssueToken: recordingTokenIssuer(new(string))}
 	if _, err := New(good); err != nil {
 		t.Fatal(err)
 	}
@@ -40,9 +40,9 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 		"issuer":                  func(c *Config) { c.Issuer = "http://login.acme.test" },
 		"console_url":             func(c *Config) { c.RedirectURL = "console.acme.test/login/return" },
 		"client_secret_file":      func(c *Config) { c.ClientSecret = "" },
-		"group_roles is required": func(c *Config) { c.TokenScopeByGroup = nil },
+		"group_roles is required": func(c *Config) { c.RoleByGroup = nil },
 		"IssueToken is not set":   func(c *Config) { c.IssueToken = nil },
-		`"root" is not one of`:    func(c *Config) { c.TokenScopeByGroup = map[string]string{"a": "root"} },
+		`"root" is not one of`:    func(c *Config) { c.RoleByGroup = map[string]string{"a": "root"} },
 	} {
 		c := good
 		change(&c)
@@ -129,7 +129,7 @@ func startProvider(t *testing.T) *fakeIdentityProvider {
 // logIn performs a complete login and returns the user and scope for which a token was issued.
 func (p *fakeIdentityProvider) logIn(groups map[string]string, claim string) (granted string, err error) {
 	p.Helper()
-	rp, err := New(Config{Issuer: p.url, ClientID: "authd", ClientSecret: "x", RedirectURL: testRedirectURL, TokenScopeByGroup: groups, GroupsClaim: claim, IssueToken: recordingTokenIssuer(&granted)})
+	rp, err := New(Config{Issuer: p.url, ClientID: "authd", ClientSecret: "x", RedirectURL: testRedirectURL, RoleByGroup: groups, GroupsClaim: claim, IssueToken: recordingTokenIssuer(&granted)})
 	if err != nil {
 		p.Fatal(err)
 	}
@@ -162,11 +162,11 @@ func TestGroupClaimsOfCommonProviders(t *testing.T) {
 		log                   string // additional text in the logged error
 	}{
 		"Keycloak":                       {tokenClaims: claimSet{"groups": list("/staff", "/dns-admins")}, want: "admin"},
-		"Keycloak, the path configured":  {tokenClaims: claimSet{"groups": list("/staff/dns")}, groups: map[string]string{"/staff/dns": "support"}, want: "support"},
+		"Keycloak, the path configured":  {tokenClaims: claimSet{"groups": list("/staff/dns")}, groups: map[string]string{"/staff/dns": "staff"}, want: "staff"},
 		"Keycloak without the full path": {tokenClaims: claimSet{"groups": list("staff", "dns-admins")}, want: "admin"},
 		"nested group with the same name": {tokenClaims: claimSet{"groups": list("/sales/dns-admins")},
 			want: `None of your groups has access to this console. According to your identity provider, you are in "/sales/dns-admins".`, log: `web.oidc.group_roles lists only "dns-admins"`},
-		"Entra": {tokenClaims: claimSet{"groups": list(admins)}, groups: map[string]string{admins: "read"}, want: "read"},
+		"Entra": {tokenClaims: claimSet{"groups": list(admins)}, groups: map[string]string{admins: "staff"}, want: "staff"},
 		"Entra, too many groups": {tokenClaims: claimSet{"_claim_names": claimSet{"groups": "src1"}, "_claim_sources": claimSet{"src1": claimSet{"endpoint": "https://graph.example/"}}}, userInfo: claimSet{},
 			want: "because you are in too many", log: "Groups assigned to the application"},
 		"Entra, too many groups, in a short token": {tokenClaims: claimSet{"hasgroups": true}, want: "because you are in too many", log: "Groups assigned to the application"},

@@ -8,8 +8,8 @@ import (
 	"authd/api"
 )
 
-// A TokenIssuer creates an access token with the given scope for a user who has logged in.
-type TokenIssuer func(ctx context.Context, user, scope string) (token string, err error)
+// A TokenIssuer creates an access token with the given role for a user who has logged in.
+type TokenIssuer func(ctx context.Context, user, role string) (token string, err error)
 
 // tokenTTL is the lifetime of an access token issued at login. A console session lasts no longer.
 const tokenTTL = 12 * time.Hour
@@ -17,7 +17,7 @@ const tokenTTL = 12 * time.Hour
 // NewTokenIssuer returns a TokenIssuer that creates tokens through root, an API transport that
 // needs no authentication. It also revokes the user's expired tokens from earlier logins.
 func NewTokenIssuer(root http.RoundTripper, now func() time.Time) TokenIssuer {
-	return func(ctx context.Context, user, scope string) (string, error) {
+	return func(ctx context.Context, user, role string) (string, error) {
 		c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://localhost"}, Transport: root, UserAgent: "authd-pages"})
 		if err != nil {
 			return "", err
@@ -35,7 +35,7 @@ func NewTokenIssuer(root http.RoundTripper, now func() time.Time) TokenIssuer {
 			}
 		}
 		expiresAt := issuedAt.Add(tokenTTL).UTC().Truncate(time.Second)
-		created, err := c.AddToken(ctx, api.AddTokenRequest{Scope: scope, Note: note, ExpiresAt: &expiresAt})
+		created, err := c.AddToken(ctx, api.AddTokenRequest{Role: role, Note: note, ExpiresAt: &expiresAt})
 		return string(created.Secret), err
 	}
 }

@@ -33,11 +33,11 @@ tests:
             exp_annotations: {summary: an admin token was added on a, runbook: An admin token was added}
       - {eval_time: 30m, alertname: AuthdAdminTokenAdded, exp_alerts: []}
 
-  - name: repeated invalid tokens, one scope error, and requests without a token
+  - name: repeated invalid tokens, one role error, and requests without a token
     interval: 1m
     input_series:
       - {series: 'authd_api_auth_failures_total{instance="a",reason="invalid_token"}', values: '0+5x20'}
-      - {series: 'authd_api_auth_failures_total{instance="a",reason="insufficient_scope"}', values: '0x5 2x15'}
+      - {series: 'authd_api_auth_failures_total{instance="a",reason="insufficient_role"}', values: '0x5 2x15'}
       - {series: 'authd_api_auth_failures_total{instance="a",reason="no_token"}', values: '0+500x20'}
     alert_rule_test:
       - eval_time: 15m

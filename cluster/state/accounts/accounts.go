@@ -97,6 +97,6 @@ func (a *Accounts) LoadTenant(t *Tenant) bool {
 		checkFrameAncestors(t.FrameAncestors) == nil && checkLanguage(t.Language) == nil && t.Appearance.check() == nil
 }
 
-// LoadToken adds an access token from a snapshot, and reports whether its scope is valid and it is
+// LoadToken adds an access token from a snapshot, and reports whether its role is valid and it is
 // not a duplicate.
-func (a *Accounts) LoadToken(t *AccessToken) bool { return t.checkScope() == nil && a.storeToken(t) }
+func (a *Accounts) LoadToken(t *AccessToken) bool { return t.checkRole() == nil && a.storeToken(t) }

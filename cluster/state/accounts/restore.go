@@ -14,7 +14,7 @@ import (
 // and it has its own. It also drops those of the lost nodes' milters.
 func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool) {
 	for _, t := range slices.Collect(a.Tokens()) {
-		if sameCluster || t.Scope == ScopeAdmin || strings.HasPrefix(t.Note, MilterNotePrefix) {
+		if sameCluster || t.Role == RoleAdmin || strings.HasPrefix(t.Note, MilterNotePrefix) {
 			a.dropToken(t)
 		}
 	}

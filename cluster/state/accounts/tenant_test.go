@@ -44,11 +44,11 @@ func TestPatchTenant(t *testing.T) {
 
 // A token whose limits authd would not enforce must enter the state neither by a command nor from a
 // snapshot.
-func TestTokenWithInvalidScopeIsRefused(t *testing.T) {
+func TestTokenWithInvalidRoleIsRefused(t *testing.T) {
 	f := newFixture(t)
 	for field, token := range map[string]AccessToken{
-		"scope":  {ID: "a", Hash: [32]byte{1}, Scope: "app:acme"},
-		"tenant": {ID: "b", Hash: [32]byte{2}, Scope: ScopeApp, Tenant: "acme"},
+		"role":   {ID: "a", Hash: [32]byte{1}, Role: "app:acme"},
+		"tenant": {ID: "b", Hash: [32]byte{2}, Role: RoleApp, Tenant: "acme"},
 	} {
 		f.MustReject(AddAccessToken{Token: token}, apply.KindInvalid, field)
 		if a := f.accounts.Fork(new(cow.ForkID)); a.LoadToken(&token) {

@@ -10,26 +10,25 @@ import (
 	"authd/keys"
 )
 
-// A Scope determines what an access token may do.
-type Scope string
+// A Role determines what an access token may do.
+type Role string
 
-// Values of [Scope].
+// Values of [Role].
 const (
-	ScopeAdmin            Scope = "admin"
-	ScopeApp              Scope = "app" // manages domains, setup links, rotations and webhooks, but reads no private keys
-	ScopeSigner           Scope = "signer"
-	ScopeRead             Scope = "read"
-	ScopeBackup           Scope = "backup"    // only saves snapshots
-	ScopeEdgeCertificates Scope = "tls_proxy" // only queries which names web servers may get certificates for
-	ScopeMetrics          Scope = "metrics"   // only reads the nodes' metrics
-	ScopeSupport          Scope = "support"   // reads everything, runs DNS checks and creates setup links
+	RoleAdmin    Role = "admin"
+	RoleApp      Role = "app"       // manages tenants and their domains
+	RoleStaff    Role = "staff"     // reads all but secrets, verifies domains and adds setup links
+	RoleSigner   Role = "signer"    // uses private keys
+	RoleBackup   Role = "backup"    // saves backups
+	RoleTLSProxy Role = "tls_proxy" // asks which names may get certificates
+	RoleMetrics  Role = "metrics"   // reads metrics
 )
 
 // An AccessToken is an API credential. Only a hash of its secret is stored.
 type AccessToken struct {
 	ID             string         `cbor:"1,keyasint"`
 	Hash           [32]byte       `cbor:"2,keyasint"` // SHA-256 of the whole token text
-	Scope          Scope          `cbor:"3,keyasint"`
+	Role           Role           `cbor:"3,keyasint"`
 	AllowedSubnets []netip.Prefix `cbor:"4,keyasint"` // allowed client networks; empty allows all
 	ExpiresAt      int64          `cbor:"5,keyasint"` // in Unix seconds; 0 means never
 	CreatedAt      int64          `cbor:"6,keyasint"`
@@ -112,7 +111,7 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	if r := apply.CheckID("id", t.ID); r != nil {
 		return false, r
 	}
-	if r := t.checkScope(); r != nil {
+	if r := t.checkRole(); r != nil {
 		return false, r
 	}
 	if r := apply.CheckDisplayText("note", t.Note); r != nil {
@@ -128,7 +127,7 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 		return false, apply.Invalid("expires_at", "the expiry time of token %s is in the past", apply.Quote(t.ID))
 	}
 	if old, ok := a.Token(t.ID); ok {
-		if old.Hash == t.Hash && old.Scope == t.Scope {
+		if old.Hash == t.Hash && old.Role == t.Role {
 			return false, nil
 		}
 		return false, apply.Conflict("id", "token %s already exists", apply.Quote(t.ID))
@@ -146,22 +145,22 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	return true, nil
 }
 
-// checkScope rejects an unknown scope, and options that the scope does not allow.
-func (t *AccessToken) checkScope() *apply.Rejection {
-	if t.Tenant != "" && t.Scope != ScopeSigner {
-		return apply.Invalid("tenant", "only a token with scope signer can be limited to a tenant")
+// checkRole rejects an unknown role, and options that the role does not allow.
+func (t *AccessToken) checkRole() *apply.Rejection {
+	if t.Tenant != "" && t.Role != RoleSigner {
+		return apply.Invalid("tenant", "only a token with role signer can be limited to a tenant")
 	}
 	if t.Tracked && t.Tenant != "" {
 		return apply.Invalid("tracked", "a token for one tenant cannot be tracked, because all tenants would wait")
 	}
-	if t.Tracked && (t.Scope != ScopeSigner || t.RemoteSigningOnly) {
+	if t.Tracked && (t.Role != RoleSigner || t.RemoteSigningOnly) {
 		return apply.Invalid("tracked", "only a signer token that fetches private keys can be tracked")
 	}
-	switch t.Scope {
-	case ScopeAdmin, ScopeApp, ScopeSupport, ScopeSigner, ScopeRead, ScopeBackup, ScopeEdgeCertificates, ScopeMetrics:
+	switch t.Role {
+	case RoleAdmin, RoleApp, RoleStaff, RoleSigner, RoleBackup, RoleTLSProxy, RoleMetrics:
 		return nil
 	}
-	return apply.Invalid("scope", "unknown scope %s: use admin, app, support, signer, read, backup, tls_proxy or metrics", apply.Quote(string(t.Scope)))
+	return apply.Invalid("role", "unknown role %s: use admin, app, staff, signer, backup, tls_proxy or metrics", apply.Quote(string(t.Role)))
 }
 
 func checkSubnets(subnets []netip.Prefix) *apply.Rejection {
@@ -207,7 +206,7 @@ func (a *Accounts) RevokedToken(id string) (*AccessToken, bool) {
 func (a *Accounts) IsRevokedSigner(hash [32]byte) bool {
 	for i := range a.revokedTokens {
 		if t := &a.revokedTokens[i]; t.Hash == hash {
-			return t.Scope == ScopeSigner
+			return t.Role == RoleSigner
 		}
 	}
 	return false
@@ -220,13 +219,13 @@ func (a *Accounts) RevokedTokens() []AccessToken { return a.revokedTokens }
 // IdentityAndRights returns the fields of t that identify it and decide which grants it could
 // reach.
 func (t *AccessToken) IdentityAndRights() AccessToken {
-	return AccessToken{ID: t.ID, Scope: t.Scope, CreatedAt: t.CreatedAt, Tenant: t.Tenant, Pools: t.Pools}
+	return AccessToken{ID: t.ID, Role: t.Role, CreatedAt: t.CreatedAt, Tenant: t.Tenant, Pools: t.Pools}
 }
 
 func emitTokenEvent(w apply.Writer, eventType string, t *AccessToken) {
 	data := apply.NewEventData()
 	data.AddString("id", t.ID)
-	data.AddString("scope", string(t.Scope))
+	data.AddString("role", string(t.Role))
 	data.AddList("allowed_subnets", len(t.AllowedSubnets), func(i int) { data.WriteQuoted(t.AllowedSubnets[i].String()) })
 	data.AddTime("expires_at", t.ExpiresAt)
 	data.AddString("note", t.Note)

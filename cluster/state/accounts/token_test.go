@@ -8,21 +8,21 @@ import (
 	"authd/cluster/state/apply"
 )
 
-func TestAddAccessTokenCannotChangeScope(t *testing.T) {
+func TestAddAccessTokenCannotChangeRole(t *testing.T) {
 	f := newFixture(t)
-	token := AccessToken{ID: "t1", Hash: [32]byte{1}, Scope: ScopeRead}
+	token := AccessToken{ID: "t1", Hash: [32]byte{1}, Role: RoleStaff}
 	f.MustApply(AddAccessToken{token})
 	if f.MustApply(AddAccessToken{token}) {
 		t.Error("adding the same token again reported a change")
 	}
-	token.Scope = ScopeAdmin
+	token.Role = RoleAdmin
 	f.MustReject(AddAccessToken{token}, apply.KindConflict, "id", "already")
 }
 
 func TestAccessTokenLimit(t *testing.T) {
 	f := newFixture(t)
 	token := func(i uint64) AccessToken {
-		a := AccessToken{ID: fmt.Sprintf("t%d", i), Scope: ScopeRead}
+		a := AccessToken{ID: fmt.Sprintf("t%d", i), Role: RoleStaff}
 		binary.BigEndian.PutUint64(a.Hash[:], i+1)
 		return a
 	}

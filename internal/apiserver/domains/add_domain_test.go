@@ -22,7 +22,7 @@ func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
 		t.Errorf("added domain = %+v, want initech.example of tenant 7731 in mode cname with 5 records and no warning", first)
 	}
 	secret, ok := strings.CutPrefix(first.SetupURL, "https://setup.acme.example/s/")
-	h.TokensByScope["link"] = secret
+	h.Tokens["link"] = secret
 	if a := h.DoAs("link", "GET", "/v1/setup", ""); !ok || a.Code != http.StatusOK || servertest.Decode[api.Setup](h, a).TenantName != "Initech" {
 		t.Errorf("GET /v1/setup with link %s = %d %s, want 200 for account Initech", first.SetupURL, a.Code, a.Body)
 	}

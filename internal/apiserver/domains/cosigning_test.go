@@ -21,9 +21,9 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 		p.CosigningDomain = domain
 		return servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", servertest.MustJSON(t, p.PoolSpec)))
 	}
-	signingDomains := func(scope string) (list []string) {
+	signingDomains := func(role string) (list []string) {
 		t.Helper()
-		for _, s := range servertest.Decode[api.VaultSigningReply](h, h.DoAs(scope, "GET", "/v1/dkim/send.customer.example", "")).Data.Selectors {
+		for _, s := range servertest.Decode[api.VaultSigningReply](h, h.DoAs(role, "GET", "/v1/dkim/send.customer.example", "")).Data.Selectors {
 			list = append(list, s.Domain)
 		}
 		return list
@@ -47,13 +47,13 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 	asPlatform := api.SignRequest{FromDomain: "send.customer.example", SigningDomain: "platform.example", Digest: digest[:]}
 	asPlatform.Fingerprint = key.Key.Fingerprint()
 	for _, wholePool := range []bool{false, true} {
-		token := accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true}
+		token := accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true}
 		if !wholePool {
 			token.Tenant = "acme"
 		}
-		h.TokensByScope["limited"] = h.AddToken(token)
+		h.Tokens["limited"] = h.AddToken(token)
 		token.RemoteSigningOnly = true
-		h.TokensByScope["keyless"] = h.AddToken(token)
+		h.Tokens["keyless"] = h.AddToken(token)
 		feed := h.DoAs("limited", "GET", "/v1/dkim/changes", "").Body.String()
 		if got := slices.Contains(signingDomains("limited"), "platform.example"); got != wholePool || strings.Contains(feed, "platform.example") != wholePool {
 			t.Errorf("token gets the platform's key = %v with feed %s, want the key and a feed entry = %v", got, feed, wholePool)

@@ -38,33 +38,30 @@ func (h *API) registerDomains(routes *request.Routes) {
 	create.DefaultStatus = http.StatusCreated
 	create.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddDomainResult{})
 	routes.OmitProperties(api.NewDomain{}, "existing_keys", "signing_scope") // admins find these documented at POST /v1/import
-	request.Register(routes, create, request.AccessApp, h.addDomain)
+	request.Register(routes, create, h.addDomain)
 	list := customerOp("list-domains", http.MethodGet, "/v1/domains", "List domains")
 	list.Description = "Lists of all, ready or verified domains are sorted by name, grouped by suffix. " +
 		"Others are sorted by ID."
-	request.Register(routes, list, request.AccessRead|request.AccessApp, h.listDomains)
+	request.Register(routes, list, h.listDomains)
 	const getSummary = "Get a domain, including its problems, keys and required DNS records"
-	request.Register(routes, customerOp("get-domain", http.MethodGet, "/v1/domains/{domain}", getSummary),
-		request.AccessRead|request.AccessApp, h.showDomain)
+	request.Register(routes, customerOp("get-domain", http.MethodGet, "/v1/domains/{domain}", getSummary), h.showDomain)
 	const deleteSummary = "Delete a domain: signing stops now, and the domain is deleted after at least 16 days"
-	request.Register(routes, customerOp("delete-domain", http.MethodDelete, "/v1/domains/{domain}", deleteSummary),
-		request.AccessApp|request.SupportsPreconditions, h.deleteDomain)
+	request.Register(routes, customerOp("delete-domain", http.MethodDelete, "/v1/domains/{domain}", deleteSummary), h.deleteDomain)
 	const updateSummary = "Update a domain's pool, policy, or the parent names that it signs for"
-	request.Register(routes, op("update-domain", http.MethodPatch, "/v1/domains/{domain}", updateSummary),
-		request.AccessApp|request.SupportsPreconditions, h.patchDomain)
-	request.Register(routes, customerOp("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Restore a domain that is scheduled for deletion, keeping its ID"), request.AccessApp, h.restoreDomain)
+	request.Register(routes, op("update-domain", http.MethodPatch, "/v1/domains/{domain}", updateSummary), h.patchDomain)
+	request.Register(routes, customerOp("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Restore a domain that is scheduled for deletion, keeping its ID"), h.restoreDomain)
 
 	const path = "/v1/domains/{domain}"
 	verify := customerOp("verify-domain", http.MethodPost, path+"/verify", "Check the customer's DNS now")
 	verify.Description = "Stores the result, and returns the domain. A failure counts at once, whereas a " +
 		"scheduled check must see it twice. Silent name servers are a problem of the domain, not an error."
-	request.Register(routes, verify, request.AccessApp|request.AccessSupport, h.verifyDomain)
+	request.Register(routes, verify, h.verifyDomain)
 	from := customerOp("set-from-domains", http.MethodPut, path+"/from-domains", "Set the domains of From addresses")
 	from.Description = "Each is the domain's name, a name below it, or one above it up to the registered domain. " +
 		"authd checks the DMARC policy of a new name before it approves mail from there."
-	request.Register(routes, from, request.AccessApp|request.SupportsPreconditions, h.setFromDomains)
+	request.Register(routes, from, h.setFromDomains)
 	details := op("get-domain-details", http.MethodGet, path+"/details", "Get a domain's keys, grants and reports")
-	request.Register(routes, details, request.AccessRead, h.showDetails)
+	request.Register(routes, details, h.showDetails)
 	registerOverview(routes)
 }
 

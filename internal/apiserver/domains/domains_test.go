@@ -183,7 +183,7 @@ func TestOtherListsArePaginated(t *testing.T) {
 func (h *fixture) patchDomain(id, etag, body string) servertest.Response {
 	h.Helper()
 	r := httptest.NewRequest("PATCH", "/v1/domains/"+id, strings.NewReader(body))
-	r.Header.Set("Authorization", "Bearer "+h.TokensByScope["admin"])
+	r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
 	if etag != "" {
 		r.Header.Set("If-Match", etag)
 	}

@@ -134,15 +134,15 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 // describeOtherAccess says what the thief of t could do apart from using keys, or returns "".
 func describeOtherAccess(t *accounts.AccessToken) string {
 	review := " Such changes are not reverted. Review them with: authd audit list --actor " + t.ID
-	switch t.Scope {
-	case accounts.ScopeAdmin:
+	switch t.Role {
+	case accounts.RoleAdmin:
 		return "The token could publish records, change pools, and add tokens and webhooks." + review
-	case accounts.ScopeApp:
+	case accounts.RoleApp:
 		return "The token could add and delete domains, change their pools and DMARC policies, " +
 			"and add webhooks and setup links." + review
-	case accounts.ScopeSupport:
+	case accounts.RoleStaff:
 		return "The token could add setup links." + review
-	case accounts.ScopeBackup:
+	case accounts.RoleBackup:
 		return "The token could download backups. If the key-encryption key was stolen too, see " +
 			`"A node was compromised" in docs/how-to/runbook.md.`
 	}

@@ -14,9 +14,9 @@ import (
 	"authd/zone"
 )
 
-func tokenID(t *testing.T, h *servertest.Env, scope string) string {
+func tokenID(t *testing.T, h *servertest.Env, role string) string {
 	t.Helper()
-	return servertest.Decode[api.Token](t, h.DoAs(scope, "GET", "/v1/tokens/self", "")).ID
+	return servertest.Decode[api.Token](t, h.DoAs(role, "GET", "/v1/tokens/self", "")).ID
 }
 
 func TestListGrants(t *testing.T) {
@@ -65,12 +65,12 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 			h.AddDomain("globex", "send.other.example", api.ModeDelegated)
 			d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 			path, name := "/v1/domains/"+d.ID, "s1._domainkey."+d.Name
-			publish := func(scope, selector string, want int) {
+			publish := func(role, selector string, want int) {
 				t.Helper()
 				change := api.RecordChange{Name: selector + "._domainkey", Type: rrType, Values: []string{value}}
 				body := servertest.MustJSON(t, api.RecordChangeList{Items: []api.RecordChange{change}})
-				if a := h.DoAs(scope, "PATCH", path+"/records", body); a.Code != want {
-					t.Fatalf("publish %s as %s = %d %s, want %d", change.Name, scope, a.Code, a.Body, want)
+				if a := h.DoAs(role, "PATCH", path+"/records", body); a.Code != want {
+					t.Fatalf("publish %s as %s = %d %s, want %d", change.Name, role, a.Code, a.Body, want)
 				}
 			}
 			check := func(after string, want bool) {

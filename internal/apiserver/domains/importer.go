@@ -40,7 +40,7 @@ func (h *importer) Register(routes *request.Routes) {
 		// Items are validated one by one, so that a bad item does not fail the whole import. The
 		// strict decoder still rejects a malformed body.
 		SkipValidateBody: true,
-	}, request.AccessAdmin, h.importDomains)
+	}, h.importDomains)
 	h.registerRecoverDomainIDs(routes)
 }
 

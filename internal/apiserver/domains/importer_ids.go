@@ -35,7 +35,7 @@ func (h *importer) registerRecoverDomainIDs(routes *request.Routes) {
 			"request, because authd sends only a few queries per second to each name server. Then import the items, with each " +
 			"returned `id` as `recovered_id`, and with its `existing_target_names`.",
 		MaxBodyBytes: MaxImportBodySize, SkipValidateBody: true,
-	}, request.AccessAdmin, h.recoverDomainIDs)
+	}, h.recoverDomainIDs)
 }
 
 func (h *importer) recoverDomainIDs(ctx context.Context, in *struct{ Body api.ImportRequest }) (*struct{ Body api.RecoveredDomainIDList }, error) {

@@ -259,7 +259,7 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 func TestImportReportsDifferences(t *testing.T) {
 	h := newFixture(t)
 	h.AddDomain("acme", "mail.customer.example", api.ModeCNAME)
-	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: h.TokensByScope["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
+	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -152,7 +152,7 @@ func TestVaultTokenHeaderIsAccepted(t *testing.T) {
 	h := newFixture(t)
 	h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	r := servertest.NewRequest("GET", "/v1/dkim//customer.example", "")
-	r.Header.Set("X-Vault-Token", h.TokensByScope["signer"])
+	r.Header.Set("X-Vault-Token", h.Tokens["signer"])
 	if a := h.Send(r); a.Code != http.StatusOK {
 		t.Errorf("key fetch with X-Vault-Token = %d %s, want 200", a.Code, a.Body)
 	}

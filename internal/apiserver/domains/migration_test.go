@@ -127,7 +127,7 @@ func (h *fixture) importList(list string, keyFiles map[string]string) []api.Impo
 	h.Helper()
 	client, err := api.NewClient(api.ClientConfig{
 		NodeAddresses: []string{"http://127.0.0.1"},
-		Token:         h.TokensByScope["admin"],
+		Token:         h.Tokens["admin"],
 		Transport:     h.Handler.InProcessTransport("192.0.2.1:1"),
 	})
 	if err != nil {

@@ -41,12 +41,12 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRe
 	if in.Pool == "" {
 		in.Pool = st.TenantPool(in.Tenant)
 	}
-	// The state machine repeats this check with the caller's exact scope.
-	scope := accounts.ScopeApp
+	// The state machine repeats this check with the caller's exact role.
+	role := accounts.RoleApp
 	if isAdmin {
-		scope = accounts.ScopeAdmin
+		role = accounts.RoleAdmin
 	}
-	pool, r := st.ChoosePool(in.Pool, in.Tenant, scope)
+	pool, r := st.ChoosePool(in.Pool, in.Tenant, role)
 	if r != nil {
 		return c, request.FromRejection(r)
 	}

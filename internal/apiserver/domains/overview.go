@@ -16,7 +16,7 @@ func registerOverview(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "get-overview", Method: http.MethodGet, Path: "/v1/overview", Tags: []string{"Domains"},
 		Summary: "Count the domains by status and by state",
-	}, request.AccessRead|request.AccessApp, getOverview)
+	}, getOverview)
 }
 
 func getOverview(ctx context.Context, _ *struct{}) (*struct{ Body api.Overview }, error) {

@@ -13,7 +13,7 @@ import (
 	"authd/zone"
 )
 
-func TestRecordPublishingPermissionsByScope(t *testing.T) {
+func TestRecordPublishingPermissionsByRole(t *testing.T) {
 	const domain = "/v1/domains/send.customer.example"
 	pair := keystest.Pair(60)
 	private := api.SecretString(pair.PKCS8())
@@ -47,7 +47,7 @@ func TestRecordPublishingPermissionsByScope(t *testing.T) {
 	}
 }
 
-// The DMARC policy and the domain's name are the only parts of a zone that a token with scope app
+// The DMARC policy and the domain's name are the only parts of a zone that a token with role app
 // chooses. Neither must be usable as a key or an SPF record.
 func TestAppTokenCannotSmuggleRecordsViaPolicyOrName(t *testing.T) {
 	h := newFixture(t)

@@ -43,43 +43,43 @@ func (h *rotationHandler) Register(routes *request.Routes) {
 	rotate.Description = "If the next key cannot sign yet, the response says why and until when, and the switch " +
 		"follows by itself. Repeating the request meanwhile changes nothing."
 	rotate.Responses = routes.DocumentExtraResponse(http.StatusAccepted, "The switch must wait", api.RotateResult{})
-	request.Register(routes, rotate, request.AccessApp, h.rotate)
+	request.Register(routes, rotate, h.rotate)
 
 	start := op("start-rotation", http.MethodPost, "/v1/rotations", "Rotate the keys of many domains")
 	start.Description = "Set exactly one of `domains`, `tenant`, `pool` and `all`. Each domain switches as soon as " +
 		"its next key can sign. Domains that are added later are not included."
 	start.DefaultStatus = http.StatusAccepted
-	request.Register(routes, start, request.AccessAdmin, h.startRotation)
+	request.Register(routes, start, h.startRotation)
 
 	emergency := op("start-emergency", http.MethodPost, "/v1/rotations/emergency", "Replace and revoke leaked keys")
 	emergency.Description = "Selects domains like `start-rotation`. By default, all keys that have signed count as " +
 		"leaked. They are revoked ten minutes after they last signed, even if mail is in transit."
 	emergency.DefaultStatus = http.StatusAccepted
-	request.Register(routes, emergency, request.AccessAdmin, h.startEmergency)
+	request.Register(routes, emergency, h.startEmergency)
 
 	list := op("list-rotations", http.MethodGet, "/v1/rotations", "List recent rotations, newest first")
-	request.Register(routes, list, request.AccessRead, h.listRotations)
+	request.Register(routes, list, h.listRotations)
 
 	get := op("get-rotation", http.MethodGet, "/v1/rotations/{id}", "Get the progress of a rotation")
 	get.Description = "`GET /v1/domains?rotation=ID` lists the domains that it waits for."
-	request.Register(routes, get, request.AccessRead, h.getRotation)
+	request.Register(routes, get, h.getRotation)
 
 	cancel := op("cancel-rotation", http.MethodPost, "/v1/rotations/{id}/cancel", "Cancel a planned rotation")
 	cancel.Description = "Domains that have switched keep their new keys. An emergency cannot be canceled."
-	request.Register(routes, cancel, request.AccessAdmin, h.cancelRotation)
+	request.Register(routes, cancel, h.cancelRotation)
 
 	transfer := op("transfer-domain", http.MethodPost, "/v1/domains/{domain}/transfer", "Change a domain's tenant")
 	transfer.Tags = []string{"Domains"}
 	transfer.Description = "Treats the keys that have signed as leaked, and ends extra records and setup links. " +
 		"The customer's records stay the same."
-	request.Register(routes, transfer, request.AccessAdmin|request.SupportsPreconditions, h.transfer)
+	request.Register(routes, transfer, h.transfer)
 
 	revoke := op("revoke-compromised-token", http.MethodPost, "/v1/tokens/{id}/revoke-compromised",
 		"Revoke a stolen token, and the keys that it could use")
 	revoke.Tags = []string{"Operations"}
 	revoke.Description = "Starts an emergency. The token may already be expired or recently revoked."
 	revoke.DefaultStatus = http.StatusAccepted
-	request.Register(routes, revoke, request.AccessAdmin, h.revokeCompromisedToken)
+	request.Register(routes, revoke, h.revokeCompromisedToken)
 }
 
 // checkBeforeRotateTimeout is how long a manual rotation waits for a check of the customer's DNS.

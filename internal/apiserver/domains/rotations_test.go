@@ -152,7 +152,7 @@ func TestRotationsHonorIdempotencyKey(t *testing.T) {
 		d := h.addWithStandby("acme", "a.example", api.ModeCNAME)
 		for range 2 {
 			r := servertest.NewRequest("POST", path, body)
-			r.Header.Set("Authorization", "Bearer "+h.TokensByScope["admin"])
+			r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
 			r.Header.Set("Idempotency-Key", "one-request")
 			if resp := h.Send(r); resp.Code/100 != 2 {
 				t.Fatalf("POST %s = %d %s, want success", path, resp.Code, resp.Body)

@@ -16,23 +16,23 @@ func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {
 	h := newFixture(t)
 	own := h.AddDelegatedDomain("acme", "send.initech.example")
 	h.AddDelegatedDomain("globex", "send.initrode.example")
-	search := func(scope, text string) string {
-		found := servertest.Decode[api.DomainList](h, h.DoAs(scope, "GET", "/v1/domains?q="+text, ""))
+	search := func(role, text string) string {
+		found := servertest.Decode[api.DomainList](h, h.DoAs(role, "GET", "/v1/domains?q="+text, ""))
 		var out []string
 		for _, d := range found.Items {
 			out = append(out, d.Name)
 		}
 		text, _, _ = strings.Cut(text, "&")
-		for _, t := range servertest.Decode[api.TenantList](h, h.DoAs(scope, "GET", "/v1/tenants?q="+text, "")).Items {
+		for _, t := range servertest.Decode[api.TenantList](h, h.DoAs(role, "GET", "/v1/tenants?q="+text, "")).Items {
 			out = append(out, t.ID)
 		}
 		return strings.Join(out, " ")
 	}
-	for _, c := range []struct{ scope, text, want string }{
+	for _, c := range []struct{ role, text, want string }{
 		{"admin", "init", "send.initech.example send.initrode.example"},
 		{"app", "init&tenant=acme", "send.initech.example"},
 		{"app", "rode&tenant=acme", ""},
-		{"read", "glob", "globex"},
+		{"staff", "glob", "globex"},
 		{"admin", own.ID + ".ns1.p-dns.test", "send.initech.example"},
 		{"app", own.ID + "&tenant=globex", ""},
 		{"admin", "info@send.initech.example", "send.initech.example"},
@@ -45,8 +45,8 @@ func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {
 		{"admin", "%00%ff", ""},
 		{"admin", "%20", ""},
 	} {
-		if got := search(c.scope, c.text); got != c.want {
-			t.Errorf("search for %q as %s = %q, want %q", c.text, c.scope, got, c.want)
+		if got := search(c.role, c.text); got != c.want {
+			t.Errorf("search for %q as %s = %q, want %q", c.text, c.role, got, c.want)
 		}
 	}
 	if got := h.Do("GET", "/v1/domains?q=init&cursor=MTph", "").Code; got != http.StatusUnprocessableEntity {
@@ -72,12 +72,12 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.initech.example")
 	h.AddDelegatedDomain("globex", "send.initrode.example")
-	for _, scope := range []string{"admin", "support"} {
-		forward := servertest.Decode[api.AuditPage](h, h.DoAs(scope, "GET", "/v1/audit?limit=1000", ""))
+	for _, role := range []string{"admin", "staff"} {
+		forward := servertest.Decode[api.AuditPage](h, h.DoAs(role, "GET", "/v1/audit?limit=1000", ""))
 		var backward []uint64
 		query := "?newest_first=true&limit=2"
 		for {
-			page := servertest.Decode[api.AuditPage](h, h.DoAs(scope, "GET", "/v1/audit"+query, ""))
+			page := servertest.Decode[api.AuditPage](h, h.DoAs(role, "GET", "/v1/audit"+query, ""))
 			for _, e := range page.Items {
 				backward = append(backward, e.Seq)
 			}
@@ -87,11 +87,11 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 			query = fmt.Sprintf("?newest_first=true&limit=2&before=%d", *page.NextCursor)
 		}
 		if len(backward) != len(forward.Items) || len(backward) == 0 {
-			t.Fatalf("%s: listed %d events backward and %d forward, want the same nonzero number", scope, len(backward), len(forward.Items))
+			t.Fatalf("%s: listed %d events backward and %d forward, want the same nonzero number", role, len(backward), len(forward.Items))
 		}
 		for i, e := range forward.Items {
 			if backward[len(backward)-1-i] != e.Seq {
-				t.Errorf("%s: event %d from the end of the backward list has seq %d, want %d", scope, i, backward[len(backward)-1-i], e.Seq)
+				t.Errorf("%s: event %d from the end of the backward list has seq %d, want %d", role, i, backward[len(backward)-1-i], e.Seq)
 			}
 		}
 	}
@@ -102,9 +102,9 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 
 func TestEveryTokenCanShowItself(t *testing.T) {
 	h := newFixture(t)
-	for scope := range h.TokensByScope {
-		if got := servertest.Decode[api.Token](h, h.DoAs(scope, "GET", "/v1/tokens/self", "")); got.Scope != scope || got.ID == "" {
-			t.Errorf("GET /v1/tokens/self = %+v, want an ID and scope %s", got, scope)
+	for role := range h.Tokens {
+		if got := servertest.Decode[api.Token](h, h.DoAs(role, "GET", "/v1/tokens/self", "")); got.Role != role || got.ID == "" {
+			t.Errorf("GET /v1/tokens/self = %+v, want an ID and role %s", got, role)
 		}
 	}
 }

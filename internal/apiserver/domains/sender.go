@@ -45,7 +45,7 @@ func (h *senderHandler) Register(routes *request.Routes) {
 		Description: "Call this before each message. Any node responds from memory, even without a quorum. " +
 			"Follow `Cache-Control` in your own cache, never in a CDN, and defer the message if you have no " +
 			"answer. An unknown tenant gets `defer`, because an error would not replace a cached `send`.",
-	}, request.AccessRead|request.AccessApp, h.getSender)
+	}, h.getSender)
 }
 
 type senderInput struct {

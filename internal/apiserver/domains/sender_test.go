@@ -157,7 +157,7 @@ func TestPoolSettingsThatWouldBreakSending(t *testing.T) {
 	h.AddFallbackAddress("default", "notify.platform.example")
 	h.MustDo(http.StatusConflict, "PATCH", "/v1/pools/both", `{"fallback_address":"{tenant}@notify.platform.example"}`)
 
-	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}})
+	h.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"both"}})
 	resp := h.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"fallback_address":"via-{tenant}@notify.platform.example"}`)
 	if !strings.Contains(resp.Body.String(), "defer fallback mail") {
 		t.Errorf("pool = %s, want a warning about the token that lacks the fallback key", resp.Body)

@@ -16,12 +16,12 @@ func TestTenantIDKeepsItsCase(t *testing.T) {
 		lower := strings.ToLower(id)
 		d := h.AddDelegatedDomain(id, "send.customer.example")
 		h.AddDomain(id, "other.example", api.ModeCNAME)
-		token := h.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer","tenant":"`+id+`"}`)
-		h.TokensByScope["own"] = servertest.Decode[map[string]any](t, token)["secret"].(string)
-		for _, scope := range []string{"admin", "support"} {
+		token := h.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer","tenant":"`+id+`"}`)
+		h.Tokens["own"] = servertest.Decode[map[string]any](t, token)["secret"].(string)
+		for _, role := range []string{"admin", "staff"} {
 			for _, path := range []string{"tenants/" + id, "tenants?q=" + lower, "domains?tenant=" + id, "domains/" + d.ID, "audit"} {
-				if got := h.DoAs(scope, "GET", "/v1/"+path, ""); got.Code != http.StatusOK || !strings.Contains(got.Body.String(), `"`+id+`"`) {
-					t.Errorf("GET %s as %s = %d %s, want %s in it", path, scope, got.Code, got.Body, id)
+				if got := h.DoAs(role, "GET", "/v1/"+path, ""); got.Code != http.StatusOK || !strings.Contains(got.Body.String(), `"`+id+`"`) {
+					t.Errorf("GET %s as %s = %d %s, want %s in it", path, role, got.Code, got.Body, id)
 				}
 			}
 		}

@@ -23,9 +23,9 @@ func (h *certPermissionHandler) Register(routes *request.Routes) {
 		Description: "Returns 200 if the name is the tracking host of a verified domain and its record was found in the customer's DNS, and 403 " +
 			"otherwise. At most 50 new names per week are allowed under one registered domain, so that one customer cannot exhaust your " +
 			"quota at the CA. Any node responds from its local state, even without a quorum. Caddy calls this operation before it orders a " +
-			"certificate (`on_demand_tls`). The responses reveal who your customers are, so a token with the `tls_proxy` scope is required, and " +
+			"certificate (`on_demand_tls`). The responses reveal who your customers are, so a token with the `tls_proxy` role is required, and " +
 			"Caddy must call through a proxy that adds it. See docs/how-to/links.md.",
-	}, request.AccessRead|request.AccessEdge, func(ctx context.Context, in *struct {
+	}, func(ctx context.Context, in *struct {
 		Domain string `query:"domain" required:"true" maxLength:"1024" example:"links.customer.example" doc:"The host name that the browser requested."`
 	}) (*struct{}, error) {
 		n, err := zone.ParseHost(in.Domain)

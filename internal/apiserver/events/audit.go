@@ -34,7 +34,7 @@ func (h *auditHandler) Register(routes *request.Routes) {
 			"events, and every node also writes all events to files. " +
 			"To follow the log, poll with `after` and `after_hash` set to the `newest_seq` and `head_hash` of the last page. Returns 410 " +
 			"if events following `after` are no longer retained, or if a restore has replaced that event.",
-	}, request.AccessSupport, h.listAudit)
+	}, h.listAudit)
 	h.documentEventSchemas(routes)
 }
 

@@ -97,7 +97,7 @@ func TestFilteredAuditScanIsLimited(t *testing.T) {
 	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, commands...); err != nil {
 		t.Fatal(err)
 	}
-	page := servertest.Decode[api.AuditPage](env, env.DoAs("support", "GET", "/v1/audit?actor=nobody", ""))
+	page := servertest.Decode[api.AuditPage](env, env.DoAs("staff", "GET", "/v1/audit?actor=nobody", ""))
 	if page.NextCursor == nil || *page.NextCursor != request.MaxScanPerPage {
 		t.Errorf("next = %s with %d events in the log, want %d", servertest.MustJSON(t, page.NextCursor), page.NewestSeq, request.MaxScanPerPage)
 	}
@@ -118,7 +118,7 @@ func TestAuditWaitsForUnappliedEvents(t *testing.T) {
 		t.Errorf("events = %+v, want the one for tenant two", page.Items)
 	}
 	r := httptest.NewRequest("GET", "/v1/audit?after=999999", nil)
-	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	ctx, cancel := context.WithTimeout(r.Context(), 50*time.Millisecond)
 	defer cancel()
 	if resp := env.Send(r.WithContext(ctx)); resp.Code != http.StatusGone || !strings.Contains(resp.Problem.Detail, "backup") {
@@ -137,15 +137,15 @@ func TestAuditRevealsRestoreToFollower(t *testing.T) {
 	env := newTestEnv(t)
 	backup := env.State()
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
-	page := servertest.Decode[api.AuditPage](env, env.DoAs("support", "GET", "/v1/audit", ""))
+	page := servertest.Decode[api.AuditPage](env, env.DoAs("staff", "GET", "/v1/audit", ""))
 	poll := fmt.Sprintf("/v1/audit?after=%d&after_hash=%s", page.NewestSeq, page.HeadHash)
-	if resp := env.DoAs("support", "GET", poll, ""); resp.Code != http.StatusOK {
+	if resp := env.DoAs("staff", "GET", poll, ""); resp.Code != http.StatusOK {
 		t.Errorf("poll before the restore = %d %s, want 200", resp.Code, resp.Body)
 	}
 	env.CurrentState = backup
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"three"}`)
-	if resp := env.DoAs("support", "GET", poll, ""); resp.Code != http.StatusGone || resp.Problem.Field != "after_hash" {
+	if resp := env.DoAs("staff", "GET", poll, ""); resp.Code != http.StatusGone || resp.Problem.Field != "after_hash" {
 		t.Errorf("poll after the restore = %d %s, want 410 for after_hash", resp.Code, resp.Body)
 	}
 }

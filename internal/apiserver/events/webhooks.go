@@ -49,25 +49,25 @@ func (h *webhookHandler) Register(routes *request.Routes) {
 	}
 	customerOp := opWithTag(request.TagCustomers)
 	webhookOp := opWithTag("Webhooks")
-	request.Register(routes, customerOp("GET", "", "list-webhooks", "List webhooks", ""), request.AccessApp, h.listWebhooks)
+	request.Register(routes, customerOp("GET", "", "list-webhooks", "List webhooks", ""), h.listWebhooks)
 	addOp := customerOp("POST", "", "add-webhook", "Add a webhook",
 		"The leader posts each event to the URL as JSON, signed according to Standard Webhooks 1.0.0. Events of one domain are "+
 			"delivered in order. Any status other than 2xx, including a redirect, is a failure. Failed deliveries are retried for five "+
 			"days, but status 410 disables the webhook immediately. An event may be delivered more than once, with the same `webhook-id`. "+
 			"An `app` token creates webhooks only for events about customers.")
 	addOp.DefaultStatus = http.StatusCreated
-	request.Register(routes, addOp, request.AccessApp, h.addWebhook)
-	request.Register(routes, webhookOp("GET", "/{id}", "get-webhook", "Get a webhook and its recent delivery attempts", ""), request.AccessApp, h.showWebhook)
-	request.Register(routes, customerOp("DELETE", "/{id}", "delete-webhook", "Delete a webhook", ""), request.AccessApp, func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
+	request.Register(routes, addOp, h.addWebhook)
+	request.Register(routes, webhookOp("GET", "/{id}", "get-webhook", "Get a webhook and its recent delivery attempts", ""), h.showWebhook)
+	request.Register(routes, customerOp("DELETE", "/{id}", "delete-webhook", "Delete a webhook", ""), func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
 		return nil, h.changeWebhook(ctx, in, func(*accounts.Webhook) state.Command { return accounts.RemoveWebhook{ID: in.ID} })
 	})
 	request.Register(routes, webhookOp("POST", "/{id}/secret", "rotate-webhook-secret", "Rotate a webhook's signing secret",
-		"For one day, each message is signed with both the new and the previous secret."), request.AccessApp, h.rotateWebhookSecret)
+		"For one day, each message is signed with both the new and the previous secret."), h.rotateWebhookSecret)
 	request.Register(routes, customerOp("POST", "/{id}/test", "test-webhook", "Send a test event to a webhook",
-		"The node that handles the request sends a `webhook.test` event and returns the receiver's response. The status is 200 even if the delivery fails."), request.AccessApp, h.testWebhook)
+		"The node that handles the request sends a `webhook.test` event and returns the receiver's response. The status is 200 even if the delivery fails."), h.testWebhook)
 	request.Register(routes, webhookOp("POST", "/{id}/replay", "replay-webhook", "Replay events or resume delivery",
 		"Delivery restarts after the event given in `after`, or at the webhook's current position if `after` is omitted. In both "+
-			"cases, any retry delay ends and a disabled webhook is enabled."), request.AccessApp, h.replayWebhook)
+			"cases, any retry delay ends and a disabled webhook is enabled."), h.replayWebhook)
 	h.documentWebhookMessages(routes)
 }
 
@@ -97,7 +97,7 @@ func viewWebhook(w *accounts.Webhook) api.Webhook {
 	return out
 }
 
-// customerEventTypes are the event patterns to which a token with scope app may subscribe.
+// customerEventTypes are the event patterns to which a token with role app may subscribe.
 var customerEventTypes = []string{"domain.*", "key.*", "rotation.*", "tenant.*"}
 
 // onlyCustomerEvents reports whether types matches only events in [customerEventTypes]. An empty
@@ -110,7 +110,7 @@ func onlyCustomerEvents(types []string) bool {
 }
 
 func canAccessWebhook(caller request.Identity, w *accounts.Webhook) bool {
-	return caller.Scope != accounts.ScopeApp || onlyCustomerEvents(w.Types)
+	return caller.Role != accounts.RoleApp || onlyCustomerEvents(w.Types)
 }
 
 // findWebhook returns the webhook with the given ID, or a 404 error if it does not exist or the
@@ -193,12 +193,12 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 			return w, request.InvalidField(request.IndexedField("event_types", i), "unknown event type %q; see GET /openapi.json for the list, or use a prefix such as domain.*", request.TruncateInput(t))
 		}
 	}
-	if req.Caller.Scope == accounts.ScopeApp {
+	if req.Caller.Role == accounts.RoleApp {
 		if len(w.Types) == 0 {
 			w.Types = slices.Clone(customerEventTypes)
 		}
 		if !onlyCustomerEvents(w.Types) {
-			return w, request.Forbidden("event_types", "a token with scope app can subscribe only to customer events: %s", strings.Join(customerEventTypes, ", "))
+			return w, request.Forbidden("event_types", "a token with role app can subscribe only to customer events: %s", strings.Join(customerEventTypes, ", "))
 		}
 	}
 	head, _ := req.State.AuditLog().Head()

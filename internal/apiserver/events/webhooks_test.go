@@ -196,7 +196,7 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	if second := nextRequest().Message(t); second.Data.SetupURL != first.Data.SetupURL {
 		t.Errorf("setup URL on redelivery = %q, want %q", second.Data.SetupURL, first.Data.SetupURL)
 	}
-	env.TokensByScope["link"] = secret
+	env.Tokens["link"] = secret
 	if page := servertest.Decode[api.Setup](env, env.DoAs("link", "GET", "/v1/setup", "")); page.Domain.ID != d.ID {
 		t.Errorf("GET /v1/setup with the link = %+v, want domain %s", page, d.ID)
 	}
@@ -206,7 +206,7 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	env.SetTime(time.Unix(env.State().Time(), 0))
 	env.deliverLatestEventOfType(created.Webhook.ID, "domain.problems_changed")
 	_, secret, _ = strings.Cut(nextRequest().Message(t).Data.SetupURL, "/s/")
-	env.TokensByScope["link"] = strings.TrimSuffix(secret, "?language=ja")
+	env.Tokens["link"] = strings.TrimSuffix(secret, "?language=ja")
 	if resp := env.DoAs("link", "GET", "/v1/setup", ""); resp.Problem.Code != api.CodeSetupLinkExpired {
 		t.Errorf("GET /v1/setup with the link of an old event = %d, want %s", resp.Code, api.CodeSetupLinkExpired)
 	}

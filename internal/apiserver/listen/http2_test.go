@@ -89,7 +89,7 @@ func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
 			want = http.StatusRequestEntityTooLarge
 		}
 		var resp *http.Response
-		resp, localAddrs[i] = doRequest(t, client, env.TokensByScope["admin"], method, url+"/v1/tenants", strings.NewReader(body))
+		resp, localAddrs[i] = doRequest(t, client, env.Tokens["admin"], method, url+"/v1/tenants", strings.NewReader(body))
 		if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode != want {
 			t.Errorf("%s /v1/tenants = %s, %v; want %d", method, resp.Status, err, want)
 		}

@@ -81,7 +81,7 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 		c := servertest.Dial(t, addr)
 		// Use a new token, because one that holds more than half of all connections would be
 		// evicted.
-		token := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
+		token := env.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin})
 		fmt.Fprintf(c, "POST /v1/tenants HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n"+
 			"Content-Type: application/json\r\nContent-Length: 20\r\nExpect: 100-continue\r\n\r\n", token)
 		return c
@@ -192,7 +192,7 @@ func TestAPIOverTLS(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 		resp, err := client.Do(r)
 		if err != nil {
 			t.Fatal(err)
@@ -223,7 +223,7 @@ func TestLargeInvalidUploadGetsErrorResponse(t *testing.T) {
 	_, addr := servertest.StartServer(t, listen.Config{Handler: env.Handler})
 	c := servertest.Dial(t, addr)
 	const size = 16 << 20
-	fmt.Fprintf(c, "POST /v1/cluster/restore HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", env.TokensByScope["admin"], size)
+	fmt.Fprintf(c, "POST /v1/cluster/restore HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", env.Tokens["admin"], size)
 	if _, err := io.CopyN(c, servertest.InfiniteSpaceReader{}, size); err != nil {
 		t.Errorf("send body: %v, want the server to read all of it", err)
 	}

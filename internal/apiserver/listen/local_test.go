@@ -26,7 +26,7 @@ func createTokenOverSocket(t *testing.T, path, token string) (status int, body s
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", path)
 	}}}
-	r, err := http.NewRequestWithContext(t.Context(), "POST", "http://localhost/v1/tokens", strings.NewReader(`{"scope":"admin"}`))
+	r, err := http.NewRequestWithContext(t.Context(), "POST", "http://localhost/v1/tokens", strings.NewReader(`{"role":"admin"}`))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +70,7 @@ func TestLocalSocketIsOwnerOnlyAndNeedsNoToken(t *testing.T) {
 	if last.Actor != request.LocalActorID {
 		t.Errorf("last audit event = %+v, want actor %q", last, request.LocalActorID)
 	}
-	env.TokensByScope["found again"] = string(created.Secret)
+	env.Tokens["found again"] = string(created.Secret)
 	if resp := env.DoAs("found again", "GET", "/v1/tokens", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET /v1/tokens with the new token = %d %s, want 200", resp.Code, resp.Body)
 	}
@@ -79,7 +79,7 @@ func TestLocalSocketIsOwnerOnlyAndNeedsNoToken(t *testing.T) {
 	}
 	// A mail server on a node's machine also calls other nodes, so its token is restricted to its
 	// network address.
-	limited := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin","allowed_subnets":["198.51.100.0/24"]}`))
+	limited := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"admin","allowed_subnets":["198.51.100.0/24"]}`))
 	if status, body := createTokenOverSocket(t, path, string(limited.Secret)); status != http.StatusCreated {
 		t.Errorf("request with an address-restricted token = %d %s, want 201", status, body)
 	}

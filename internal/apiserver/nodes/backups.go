@@ -56,13 +56,13 @@ func (h *API) registerBackups(routes *request.Routes) {
 		Responses: map[string]*huma.Response{"200": {Description: "The backup", Content: binary, Headers: map[string]*huma.Param{
 			api.KEKVersionHeader: {Description: "The oldest version of the key-encryption key that the backup needs.", Schema: &huma.Schema{Type: huma.TypeInteger}},
 		}}},
-	}, request.AccessBackup, h.getBackup)
+	}, h.getBackup)
 	request.Register(routes, huma.Operation{
 		OperationID: "confirm-backup", Method: http.MethodPost, Path: "/v1/cluster/backup/confirm", Tags: tags,
 		Summary: "Confirm that a backup is complete and safely stored",
 		Description: "`GET /v1/issues` reports an issue if the last confirmed backup is old, or requires a key-encryption key that has been " +
 			"replaced. `authd backup save` calls this operation automatically.",
-	}, request.AccessBackup, func(ctx context.Context, in *confirmBackupRequest) (*struct{}, error) {
+	}, func(ctx context.Context, in *confirmBackupRequest) (*struct{}, error) {
 		h.awaitElection(ctx)
 		if err := h.checkDataIsCurrent(); err != nil {
 			return nil, err
@@ -90,7 +90,7 @@ func (h *API) registerBackups(routes *request.Routes) {
 		}},
 		RequestBody: &huma.RequestBody{Required: true, Content: binary},
 		Responses:   map[string]*huma.Response{"200": {Description: "The restored cluster", Content: request.JSONContent(routes.Schema(api.Cluster{}))}},
-	}, request.AccessAdmin, h.restoreBackup)
+	}, h.restoreBackup)
 }
 
 const (

@@ -55,7 +55,7 @@ func TestBackupRecordsKEKVersionOfDownload(t *testing.T) {
 	env.Configure(func(c *apiserver.Config) { c.BackupHistory = history })
 	server := httptest.NewServer(env.Handler)
 	defer server.Close()
-	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{server.URL}, Token: env.TokensByScope["backup"]})
+	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{server.URL}, Token: env.Tokens["backup"]})
 	if err != nil {
 		t.Fatal(err)
 	}

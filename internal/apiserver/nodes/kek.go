@@ -22,7 +22,7 @@ func (h *API) registerKEK(routes *request.Routes) {
 		Summary: "Re-encrypt all private keys with another version of the key-encryption key",
 		Description: "Rejected unless every node confirms over its peer connection that it holds the version. Re-encryption runs in the background " +
 			"and continues across leader changes. `GET /v1/cluster` shows the progress.",
-	}, request.AccessAdmin, h.rotateKEK)
+	}, h.rotateKEK)
 }
 
 func viewKEK(st state.State, members []cluster.MemberStatus) api.KEKStatus {

@@ -30,7 +30,7 @@ func (h *API) registerMarkDown(routes *request.Routes) {
 			"stopped node would block both indefinitely, so nodes that are marked down are skipped. authd does not mark nodes " +
 			"automatically, because only an operator can know that a node receives no more queries. The node remains a member of the " +
 			"cluster, and its `/ready` returns 503.",
-	}, request.AccessAdmin, h.setNodeDown)
+	}, h.setNodeDown)
 }
 
 func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterResponse, error) {

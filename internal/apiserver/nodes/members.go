@@ -78,25 +78,25 @@ func (h *API) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "get-cluster", Method: http.MethodGet, Path: "/v1/cluster", Tags: tags,
 		Summary: "Get the cluster's nodes, leader, storage version and key-encryption key versions",
-	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*clusterResponse, error) { return h.viewCluster(ctx), nil })
+	}, func(ctx context.Context, _ *struct{}) (*clusterResponse, error) { return h.viewCluster(ctx), nil })
 	request.Register(routes, huma.Operation{
 		OperationID: "set-node-address", Method: http.MethodPost, Path: "/v1/cluster/nodes/{id}/address", Tags: tags,
 		Summary: "Set the peer address of a node that has moved",
-	}, request.AccessAdmin, h.setNodeAddress)
+	}, h.setNodeAddress)
 	request.Register(routes, huma.Operation{
 		OperationID: "invite-node", Method: http.MethodPost, Path: "/v1/cluster/invitations", Tags: tags, DefaultStatus: http.StatusCreated,
 		Summary: "Create a join token for a new node",
 		Description: "Only root can call this operation, on a node's local socket and without an access token. The join token works once, " +
 			"at the responding node, for an hour or until that node restarts. Nodes are promoted to voters in pairs, once they have caught up.",
-	}, request.AccessAdmin, h.inviteNode)
+	}, h.inviteNode)
 	request.Register(routes, huma.Operation{
 		OperationID: "delete-node", Method: http.MethodDelete, Path: "/v1/cluster/nodes/{id}", Tags: tags,
 		Summary:     "Delete a node from the cluster",
 		Description: "First make sure that the node is stopped, or that its address has been absent from all address lists for longer than their TTL.",
-	}, request.AccessAdmin, h.removeNode)
+	}, h.removeNode)
 	request.Register(routes, huma.Operation{
 		OperationID: "transfer-leadership", Method: http.MethodPost, Path: "/v1/cluster/leader", Tags: tags, Summary: "Transfer leadership to another voter",
-	}, request.AccessAdmin, func(ctx context.Context, in *struct{ Body *api.LeadershipTransfer }) (*clusterResponse, error) {
+	}, func(ctx context.Context, in *struct{ Body *api.LeadershipTransfer }) (*clusterResponse, error) {
 		var body api.LeadershipTransfer
 		if in.Body != nil {
 			body = *in.Body
@@ -112,13 +112,13 @@ func (h *API) Register(routes *request.Routes) {
 		Summary: "Compare the state of all nodes now",
 		Description: "This check also runs automatically every hour. A node whose state differs from that of a majority of the voters fences " +
 			"itself. If nodes differ and there is no majority, no node is fenced, but writes stop.",
-	}, request.AccessAdmin, h.checkConsistency)
+	}, h.checkConsistency)
 	request.Register(routes, huma.Operation{
 		OperationID: "confirm-time", Method: http.MethodPost, Path: "/v1/cluster/time-confirmation", Tags: tags, DefaultStatus: http.StatusNoContent,
 		Summary: "Confirm that the nodes' clocks are correct after a large jump",
 		Description: "The cluster does not follow its clocks across a long interval that no node has measured, such as an outage of all nodes for " +
 			"more than a day. This operation makes it do so. It cannot be undone, because cluster time never moves back.",
-	}, request.AccessAdmin, h.confirmTime)
+	}, h.confirmTime)
 }
 
 // consistencyCheckTimeout limits the time to compare the states of all nodes.

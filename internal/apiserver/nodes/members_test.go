@@ -49,7 +49,7 @@ func TestAccessTokenCannotCreateJoinToken(t *testing.T) {
 	env := servertest.New(t)
 	const body = `{"address":"192.0.2.12"}`
 	for via, r := range map[string]*http.Request{"network": newInvitationRequest(body), "socket": servertest.OnLocalSocket(newInvitationRequest(body))} {
-		r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
+		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 		if resp := env.Send(r); resp.Code != http.StatusForbidden || env.Invited != (cluster.Member{}) {
 			t.Errorf("invitation with an admin token on the %s = %d %s, want 403", via, resp.Code, resp.Body)
 		}
@@ -154,8 +154,8 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	patchNode("node-2/off", 422, "it is powered off, or its address was deleted from DNS")
 	patchNode("node-2/off?reason=+", 422, `"reason"`)
 	patchNode("node-9/off?reason=dead", 404, "not found")
-	if resp := env.DoAs("read", "PATCH", "/v1/cluster/nodes/node-2", `{"marked_down":false}`); resp.Code != http.StatusForbidden {
-		t.Errorf("PATCH with scope read = %d, want 403", resp.Code)
+	if resp := env.DoAs("staff", "PATCH", "/v1/cluster/nodes/node-2", `{"marked_down":false}`); resp.Code != http.StatusForbidden {
+		t.Errorf("PATCH with role staff = %d, want 403", resp.Code)
 	}
 	if len(env.State().Nodes().DownNodes()) != 0 {
 		t.Fatal("a rejected request marked a node down")

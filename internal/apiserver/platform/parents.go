@@ -26,7 +26,7 @@ func (h *zoneHandler) registerParentZoneRoutes(routes *request.Routes) {
 		Summary: "Compare a platform zone with the delegation in its parent zone",
 		Description: "Queries the parent zone's name servers during the request, which takes up to 20 seconds if they are unresponsive. The leader " +
 			"also runs this check every few minutes, and reports differences in `GET /v1/issues`.",
-	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentDelegationCheck }, error) {
+	}, func(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentDelegationCheck }, error) {
 		st := request.FromContext(ctx).State
 		p, err := findZone(st, in.Zone)
 		if err != nil {

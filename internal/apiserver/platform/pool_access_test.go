@@ -13,9 +13,9 @@ import (
 func TestClosedPoolRejectsOtherTenants(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"spf":["ip4:203.0.113.7"]}`)
-	claim := func(scope, pool string) servertest.Response {
+	claim := func(role, pool string) servertest.Response {
 		env.Helper()
-		return env.DoAs(scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer.example","mode":"cname","pool":%q}`, pool))
+		return env.DoAs(role, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer.example","mode":"cname","pool":%q}`, pool))
 	}
 	numIDs := env.NumGeneratedIDs
 	limitedResp := claim("app", "dedicated")
@@ -43,12 +43,12 @@ func TestSignUpInOneRequest(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/open", `{"open":true}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/closed", `{}`)
-	for _, tt := range []struct{ scope, pool, wantTenantPool string }{{"app", "open", "open"}, {"admin", "closed", ""}} {
-		resp := env.DoAs(tt.scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":%q,"from":"customer.example","pool":%q}`, tt.scope, tt.pool))
+	for _, tt := range []struct{ role, pool, wantTenantPool string }{{"app", "open", "open"}, {"admin", "closed", ""}} {
+		resp := env.DoAs(tt.role, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":%q,"from":"customer.example","pool":%q}`, tt.role, tt.pool))
 		if resp.Code != http.StatusCreated {
-			t.Fatalf("sign-up as %s = %d %s, want 201", tt.scope, resp.Code, resp.Body)
+			t.Fatalf("sign-up as %s = %d %s, want 201", tt.role, resp.Code, resp.Body)
 		}
-		if got := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "GET", "/v1/tenants/"+tt.scope, "")); got.Pool != tt.wantTenantPool {
+		if got := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "GET", "/v1/tenants/"+tt.role, "")); got.Pool != tt.wantTenantPool {
 			t.Errorf("tenant's pool after a sign-up in pool %s = %q, want %q", tt.pool, got.Pool, tt.wantTenantPool)
 		}
 	}

@@ -75,7 +75,7 @@ func tokenLackingFallbackKey(st state.State, p *platform.Pool) (token, pool stri
 	}
 	for t := range st.Accounts().Tokens() {
 		filter := state.TokenDomainFilter(t)
-		if t.Scope == accounts.ScopeSigner && filter.AnyTenant && filter.AllowsPool(p.ID) && !filter.Allows(route.Signer) {
+		if t.Role == accounts.RoleSigner && filter.AnyTenant && filter.AllowsPool(p.ID) && !filter.Allows(route.Signer) {
 			return t.ID, route.Signer.Pool
 		}
 	}

@@ -41,7 +41,7 @@ func (h *poolHandler) Register(routes *request.Routes) {
 	tags := []string{"Platform"}
 	request.Register(routes, huma.Operation{
 		OperationID: "list-pools", Method: http.MethodGet, Path: "/v1/pools", Tags: tags, Summary: "List pools",
-	}, request.AccessRead, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.PoolList }, error) {
+	}, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.PoolList }, error) {
 		var out struct{ Body api.PoolList }
 		var err error
 		out.Body.Items, out.Body.NextCursor, err = request.Paginate(*in, request.FromContext(ctx).State.PlatformConfig().Pools(), func(p *platform.Pool) string { return p.ID }, viewPool)
@@ -49,18 +49,18 @@ func (h *poolHandler) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "get-pool", Method: http.MethodGet, Path: "/v1/pools/{pool}", Tags: tags, Summary: "Get a pool",
-	}, request.AccessRead, h.getPool)
+	}, h.getPool)
 	request.Register(routes, huma.Operation{
 		OperationID: "update-pool", Method: http.MethodPatch, Path: "/v1/pools/{pool}", Tags: tags, Metadata: request.UpsertMetadata(),
 		Summary: "Add or update a pool",
 		Description: "Changes apply to all domains in the pool at once. " +
 			"Omitted fields, including those within `tracking` and `cname_label_patterns`, keep " +
 			"their values, or take their defaults in a new pool. Lists and labels are replaced as a whole.",
-	}, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.patchPool))
+	}, request.Edit(h.Writer, h.patchPool))
 	request.Register(routes, huma.Operation{
 		OperationID: "delete-pool", Method: http.MethodDelete, Path: "/v1/pools/{pool}", Tags: tags,
 		Summary: "Delete a pool that no domain uses",
-	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	}, func(ctx context.Context, in *struct {
 		PoolPath
 		request.WaitParam
 		request.ReasonParam

@@ -83,7 +83,7 @@ func (h *recordHandler) registerZoneRoutes(routes *request.Routes, path string) 
 	tags := []string{"Platform"}
 	request.Register(routes, huma.Operation{
 		OperationID: "list-zone-records", Method: http.MethodGet, Path: path, Tags: tags, Summary: "List the operator's records in a platform zone",
-	}, request.AccessRead, func(ctx context.Context, in *struct {
+	}, func(ctx context.Context, in *struct {
 		ZonePath
 		ListRecordsParams
 	}) (*recordsReply, error) {
@@ -92,7 +92,7 @@ func (h *recordHandler) registerZoneRoutes(routes *request.Routes, path string) 
 	request.Register(routes, huma.Operation{
 		OperationID: "update-zone-records", Method: http.MethodPatch, Path: path, Tags: tags, Metadata: request.UpsertMetadata(),
 		Summary: "Add, update or delete records in a platform zone", Description: changeRecordsDescription,
-	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	}, func(ctx context.Context, in *struct {
 		ZonePath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {
@@ -101,12 +101,12 @@ func (h *recordHandler) registerZoneRoutes(routes *request.Routes, path string) 
 }
 
 // registerDomainRoutes adds the routes for a domain's extra records. Any record in a delegated zone
-// may let its author pass DMARC as the customer, so the scope app can only read them.
+// may let its author pass DMARC as the customer, so the role app can only read them.
 func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string) {
 	tags := []string{"Domains"}
 	request.Register(routes, huma.Operation{
 		OperationID: "list-domain-records", Method: http.MethodGet, Path: path, Tags: tags, Summary: "List a domain's extra records",
-	}, request.AccessRead|request.AccessApp, func(ctx context.Context, in *struct {
+	}, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ListRecordsParams
 	}) (*recordsReply, error) {
@@ -116,7 +116,7 @@ func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string
 		OperationID: "update-domain-records", Method: http.MethodPatch, Path: path, Tags: tags, Metadata: request.UpsertMetadata(),
 		Summary:     "Add, update or delete extra records of a delegated domain",
 		Description: changeRecordsDescription + " Names that authd manages are reserved.",
-	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	}, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {

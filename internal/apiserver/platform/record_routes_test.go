@@ -126,10 +126,10 @@ func TestOnlyAdminCanChangeNSRecords(t *testing.T) {
 	env := newTestEnv(t)
 	records := "/v1/domains/" + env.AddDelegatedDomain("acme", "send.customer.example").ID + "/records"
 	const ns, address = `{"values":["ns.other.test."],"replace_all_types":true}`, `{"values":["192.0.2.1"],"replace_all_types":true}`
-	checkStatus := func(scope string, want int, rrset, body string) {
+	checkStatus := func(role string, want int, rrset, body string) {
 		t.Helper()
-		if resp := env.DoAs(scope, "PATCH", records, servertest.RecordPatch(rrset, body)); resp.Code != want {
-			t.Errorf("PATCH %s %s as %s = %d, want %d: %s", rrset, body, scope, resp.Code, want, resp.Body)
+		if resp := env.DoAs(role, "PATCH", records, servertest.RecordPatch(rrset, body)); resp.Code != want {
+			t.Errorf("PATCH %s %s as %s = %d, want %d: %s", rrset, body, role, resp.Code, want, resp.Body)
 		}
 	}
 	checkStatus("app", 403, "sub/NS", ns)

@@ -57,8 +57,8 @@ func (h *nameServerHandler) Register(routes *request.Routes) {
 		return huma.Operation{OperationID: id, Method: method, Path: "/v1/nameservers" + path, Tags: []string{"Platform"}, Summary: summary, Description: description}
 	}
 	request.Register(routes, op("GET", "", "list-nameservers", "List the name servers of the platform zones",
-		"`ns1` to `ns99` are served by the cluster's nodes. All other name servers are secondaries, which run other software and serve copies of the zones."), request.AccessRead, h.listServers)
-	request.Register(routes, op("GET", "/{nameserver}", "get-nameserver", "Get a name server, including a secondary's zone transfer status", ""), request.AccessRead,
+		"`ns1` to `ns99` are served by the cluster's nodes. All other name servers are secondaries, which run other software and serve copies of the zones."), h.listServers)
+	request.Register(routes, op("GET", "/{nameserver}", "get-nameserver", "Get a name server, including a secondary's zone transfer status", ""),
 		func(ctx context.Context, in *ServerPath) (*serverReply, error) {
 			if platform.IsNameServerLabel(in.Name) {
 				return newServerReply(request.FromContext(ctx).State, in.Name)
@@ -71,17 +71,16 @@ func (h *nameServerHandler) Register(routes *request.Routes) {
 			"secondary is already in the NS records, its new addresses stay in `pending_addresses` until it serves all zones at them. "+
 			"A new key is not activated until every secondary serves it, except those that are marked down. Omitted fields keep their values.")
 	updateOp.Metadata = request.UpsertMetadata()
-	request.Register(routes, updateOp, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.updateServer))
-	request.Register(routes, op("GET", "/{nameserver}/config", "get-secondary-config", "Get a secondary's zone transfer configuration, including its TSIG key", ""), request.AccessAdmin, h.secondaryConfig)
+	request.Register(routes, updateOp, request.Edit(h.Writer, h.updateServer))
+	request.Register(routes, op("GET", "/{nameserver}/config", "get-secondary-config", "Get a secondary's zone transfer configuration, including its TSIG key", ""), h.secondaryConfig)
 	request.Register(routes, op("DELETE", "/{nameserver}", "delete-nameserver", "Delete a name server",
 		"`ns1` to `ns99` can be removed only if no domain was assigned that name server. A secondary is removed from the NS records "+
-			"immediately, and is deleted once those records have expired from resolvers' caches. Keep it running until then."),
-		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
-			if platform.IsNameServerLabel(in.Name) {
-				return h.deleteNameServer(ctx, in)
-			}
-			return h.deleteSecondary(ctx, in)
-		})
+			"immediately, and is deleted once those records have expired from resolvers' caches. Keep it running until then."), func(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
+		if platform.IsNameServerLabel(in.Name) {
+			return h.deleteNameServer(ctx, in)
+		}
+		return h.deleteSecondary(ctx, in)
+	})
 }
 
 // A serverListEntry is a name server with its sort key. Its view is built only if it is on the

@@ -33,7 +33,7 @@ type settingsHandler struct {
 func (h *settingsHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "get-settings", Method: http.MethodGet, Path: "/v1/cluster/settings", Tags: []string{"Operations"}, Summary: "Get the cluster's settings",
-	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*settingsReply, error) {
+	}, func(ctx context.Context, _ *struct{}) (*settingsReply, error) {
 		st := request.FromContext(ctx).State
 		return &settingsReply{request.FormatETag(st.SettingsETag()), request.ViewSettings(st)}, nil
 	})
@@ -41,7 +41,7 @@ func (h *settingsHandler) Register(routes *request.Routes) {
 		OperationID: "update-settings", Method: http.MethodPatch, Path: "/v1/cluster/settings", Tags: []string{"Operations"},
 		Summary:     "Update the cluster's settings",
 		Description: "Omitted fields keep their values. The response schema describes each setting.",
-	}, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.patchSettings))
+	}, request.Edit(h.Writer, h.patchSettings))
 }
 
 // checkNodesReachable returns an error if a name server has a private address that does not answer.

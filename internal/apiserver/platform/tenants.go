@@ -39,21 +39,21 @@ func (h *tenantHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "list-tenants", Method: http.MethodGet, Path: "/v1/tenants", Tags: tags,
 		Summary: "List tenants, sorted by ID",
-	}, request.AccessRead|request.AccessApp, h.listTenants)
+	}, h.listTenants)
 	request.Register(routes, huma.Operation{
 		OperationID: "add-tenant", Method: http.MethodPost, Path: "/v1/tenants", Tags: []string{"Platform"},
 		Summary: "Add a tenant", DefaultStatus: http.StatusCreated,
 		Description: "Repeating the request with the same name has no effect.",
-	}, request.AccessAdmin, h.addTenant)
+	}, h.addTenant)
 	request.Register(routes, huma.Operation{
 		OperationID: "get-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}", Tags: tags,
 		Summary: "Get a tenant",
-	}, request.AccessRead|request.AccessApp, h.showTenant)
+	}, h.showTenant)
 	request.Register(routes, huma.Operation{
 		OperationID: "update-tenant", Method: http.MethodPatch, Path: "/v1/tenants/{tenant}", Tags: tags,
 		Summary:     "Update or suspend a tenant",
 		Description: "Changes the tenant's name, its suspension, its pool, or how setup pages appear to its customers.",
-	}, request.AccessAdmin|request.AccessApp|request.SupportsPreconditions, h.patchTenant)
+	}, h.patchTenant)
 }
 
 // maxScannedTenants limits the tenants that are examined for one page of a search.

@@ -42,7 +42,7 @@ func (h *zoneHandler) Register(routes *request.Routes) {
 	tags := []string{"Platform"}
 	request.Register(routes, huma.Operation{
 		OperationID: "list-zones", Method: http.MethodGet, Path: "/v1/zones", Tags: tags, Summary: "List platform zones",
-	}, request.AccessRead, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.ZoneList }, error) {
+	}, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.ZoneList }, error) {
 		st := request.FromContext(ctx).State
 		var out struct{ Body api.ZoneList }
 		var err error
@@ -55,17 +55,17 @@ func (h *zoneHandler) Register(routes *request.Routes) {
 		OperationID: "get-zone", Method: http.MethodGet, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary:     "Get a platform zone",
 		Description: "Includes the name servers to configure at the registrar, and the operator's records.",
-	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*zoneReply, error) {
+	}, func(ctx context.Context, in *ZonePath) (*zoneReply, error) {
 		return newZoneReply(request.FromContext(ctx).State, in.Zone)
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "put-zone", Method: http.MethodPut, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary: "Add a platform zone or update its contact",
-	}, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.putZone))
+	}, request.Edit(h.Writer, h.putZone))
 	request.Register(routes, huma.Operation{
 		OperationID: "delete-zone", Method: http.MethodDelete, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary: "Delete an unused platform zone",
-	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	}, func(ctx context.Context, in *struct {
 		ZonePath
 		request.WaitParam
 		request.ReasonParam

@@ -109,7 +109,7 @@ func (h *API) Register(routes *request.Routes) {
 		RequestBody: &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{
 			messageContentType: {Schema: &huma.Schema{Type: huma.TypeString}},
 		}},
-	}, request.AccessSigner, h.submitReport)
+	}, h.submitReport)
 }
 
 // submitReport accepts a report from one of the platform's mail servers. It takes priority over

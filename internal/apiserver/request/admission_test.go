@@ -39,7 +39,7 @@ func TestTenantsLeaveCapacityForPlatform(t *testing.T) {
 		}
 	}
 	for i := range maxRequestsInFlight / 8 {
-		if _, err := a.tryAcquire(Identity{ID: "mx1", Scope: accounts.ScopeSigner}, 0); err != nil {
+		if _, err := a.tryAcquire(Identity{ID: "mx1", Role: accounts.RoleSigner}, 0); err != nil {
 			t.Fatalf("mail server request %d was rejected (%v), want it admitted", i, err)
 		}
 	}
@@ -57,11 +57,11 @@ func TestSetupLinksLeaveCapacityForPlatform(t *testing.T) {
 	}
 }
 
-func TestUnknownScopeAllowsNothing(t *testing.T) {
-	const everyScope = ^(AccessPublic | AccessSetupLink)
-	for scope, want := range map[accounts.Scope]bool{"app": true, "app:acme": false, "": false} {
-		if got := everyScope.Allows(Identity{Scope: scope}); got != want {
-			t.Errorf("Allows(scope %q) = %t, want %t", scope, got, want)
+func TestUnknownRoleAllowsNothing(t *testing.T) {
+	const everyRole = ^(public | link)
+	for role, want := range map[accounts.Role]bool{"app": true, "app:acme": false, "": false} {
+		if got := everyRole.allows(Identity{Role: role}); got != want {
+			t.Errorf("Allows(role %q) = %t, want %t", role, got, want)
 		}
 	}
 }

@@ -18,7 +18,7 @@ func (i Identity) CanAccessTenant(tenant string) bool { return i.ActsFor.AllowsT
 func (i Identity) CanUseKey(st state.State, d *state.Domain, k keys.Key) bool {
 	token := i.Token
 	if token == nil && i.IsAdmin() { // the local socket
-		token = &accounts.AccessToken{Scope: accounts.ScopeAdmin}
+		token = &accounts.AccessToken{Role: accounts.RoleAdmin}
 	}
 	return st.CanUseKey(token, d, k)
 }
@@ -37,5 +37,5 @@ func (i Identity) SenderFor(tenant string) (s state.DomainFilter, ok bool) {
 
 // ImpliesSendingTenant reports whether i may request keys without naming the sending tenant.
 func (i Identity) ImpliesSendingTenant() bool {
-	return i.Scope != accounts.ScopeSigner || i.Token.SignerEnforcesFromDomains || i.ActsFor.Tenant != "" // a pool is not enough, because many tenants share it
+	return i.Role != accounts.RoleSigner || i.Token.SignerEnforcesFromDomains || i.ActsFor.Tenant != "" // a pool is not enough, because many tenants share it
 }

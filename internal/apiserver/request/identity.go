@@ -14,53 +14,6 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// Access is the set of token scopes that may use a route. Admin tokens may use every route except
-// those for setup links.
-type Access uint16
-
-// Values of [Access], which may be combined.
-const (
-	AccessAdmin           Access = 0         // scope admin only
-	AccessRead            Access = 1 << iota // scopes read and support
-	AccessSupport                            // scope support
-	AccessSigner                             // scope signer
-	AccessBackup                             // scope backup
-	AccessEdge                               // scope tls_proxy
-	AccessMetrics                            // scope metrics
-	AccessPublic                             // no token needed; an operator's token may reveal more
-	AccessSetupLink                          // only the secret of a setup link
-	SupportsPreconditions                    // not a scope: the route honors If-Match and If-None-Match
-	AccessApp                                // scope app
-)
-
-// Allows reports whether caller may use a route with access a.
-func (a Access) Allows(caller Identity) bool {
-	switch {
-	case a&AccessPublic != 0:
-		return true
-	case a&AccessSetupLink != 0, caller.SetupLink != nil:
-		// Setup routes need a link even from an admin, because only the link identifies the domain.
-		return a&AccessSetupLink != 0 && caller.SetupLink != nil
-	case caller.IsAdmin():
-		return true
-	case caller.Scope == accounts.ScopeApp:
-		return a&AccessApp != 0
-	case caller.Scope == accounts.ScopeRead:
-		return a&AccessRead != 0
-	case caller.Scope == accounts.ScopeSupport:
-		return a&(AccessRead|AccessSupport) != 0
-	case caller.Scope == accounts.ScopeSigner:
-		return a&AccessSigner != 0
-	case caller.Scope == accounts.ScopeBackup:
-		return a&AccessBackup != 0
-	case caller.Scope == accounts.ScopeEdgeCertificates:
-		return a&AccessEdge != 0
-	case caller.Scope == accounts.ScopeMetrics:
-		return a&AccessMetrics != 0
-	}
-	return false
-}
-
 // A SetupLink holds the authenticated contents of a setup link's secret.
 type SetupLink struct {
 	Domain    state.ID
@@ -78,7 +31,7 @@ const SetupLinkActorPrefix = "setup-link:"
 // An Identity is the authenticated caller of a request.
 type Identity struct {
 	ID          string
-	Scope       accounts.Scope
+	Role        accounts.Role
 	ActsFor     state.DomainFilter    // the domains that the caller may act for
 	ClientAddr  string                // client address
 	Token       *accounts.AccessToken // nil for the local socket and for setup links
@@ -86,8 +39,8 @@ type Identity struct {
 	QuotaBucket string                // for a setup link, its tenant's quota bucket; see TenantQuotaBucket
 }
 
-// IsAdmin reports whether the caller has the admin scope.
-func (i Identity) IsAdmin() bool { return i.Scope == accounts.ScopeAdmin }
+// IsAdmin reports whether the caller has the admin role.
+func (i Identity) IsAdmin() bool { return i.Role == accounts.RoleAdmin }
 
 // SignsRemotely reports whether the caller is a mail server that gets signatures from the nodes
 // instead of private keys.
@@ -102,7 +55,7 @@ func (i Identity) IsLocalRoot() bool { return i.Token == nil && i.ID == LocalAct
 // IsStaff reports whether the caller belongs to the platform's staff, who may see details of its
 // network.
 func (i Identity) IsStaff() bool {
-	return i.IsAdmin() || i.Scope == accounts.ScopeRead || i.Scope == accounts.ScopeSupport
+	return i.IsAdmin() || i.Role == accounts.RoleStaff
 }
 
 // maxTokenLen exceeds the length of any token that authd issues. Longer input is not hashed.
@@ -128,7 +81,7 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	if IsFromUnixSocket(r) && BearerToken(r) == "" {
 		return Identity{
 			ID:         LocalActorID,
-			Scope:      accounts.ScopeAdmin,
+			Role:       accounts.RoleAdmin,
 			ActsFor:    state.AllDomainsFilter(),
 			ClientAddr: LocalActorID,
 		}, nil
@@ -143,7 +96,7 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	}
 	// A signer believes a single node, so the log decides on its expiry, not this node's clock.
 	// No key changes without a log entry.
-	isExpiredSigner := token.Scope == accounts.ScopeSigner && token.ExpiresAt != 0 && token.ExpiresAt <= st.Time()
+	isExpiredSigner := token.Role == accounts.RoleSigner && token.ExpiresAt != 0 && token.ExpiresAt <= st.Time()
 	if isExpiredSigner || !ok && st.Accounts().IsRevokedSigner(hash) {
 		p := unauthorizedError("the token was revoked or has expired: delete its keys, and get a new one")
 		p.Code = api.CodeTokenRevoked
@@ -152,7 +105,7 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	if !isTokenUsable(token, source, now) || !hashMatches || !ok {
 		return Identity{}, Unauthorized()
 	}
-	caller := Identity{ID: token.ID, Scope: token.Scope, ClientAddr: source, Token: token, ActsFor: state.TokenDomainFilter(token)}
+	caller := Identity{ID: token.ID, Role: token.Role, ClientAddr: source, Token: token, ActsFor: state.TokenDomainFilter(token)}
 	return caller, nil
 }
 

@@ -55,7 +55,8 @@ const bulkRouteTimeout = 10 * time.Minute
 // A route holds the properties of an operation that [Routes.Serve] checks before it calls the
 // handler.
 type route struct {
-	access                Access
+	id                    string
+	access                access
 	maxBodySize           int64  // in bytes
 	usesBulkTimeout       bool   // may take up to bulkRouteTimeout
 	supportsPreconditions bool   // honors If-Match and If-None-Match
@@ -103,13 +104,13 @@ func NewRoutes(c RoutesConfig) *Routes {
 	return rs
 }
 
-// AccessByPattern returns the access of every route, keyed by its pattern.
-func (rs *Routes) AccessByPattern() map[string]Access {
-	result := map[string]Access{}
+// Patterns maps the ID of every operation to its method and path, such as "GET /v1/domains".
+func (rs *Routes) Patterns() map[string]string {
+	patterns := map[string]string{}
 	for pattern, r := range rs.byPattern {
-		result[pattern] = r.access
+		patterns[r.id] = pattern
 	}
-	return result
+	return patterns
 }
 
 // newHumaConfig returns a huma configuration that accepts only JSON, decodes it with decode, and
@@ -122,7 +123,7 @@ func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 		"holds the index of the replicated log that the response reflects."
 	c.Servers = []*huma.Server{{URL: "/", Description: "The node that served this document. All nodes serve the same API."}}
 	c.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
-		"token": {Type: "http", Scheme: "bearer", Description: "An access token (`authd_…`) with a scope such as `admin`, `app`, `support`, `read` or `signer`. For `/v1/setup`, use " +
+		"token": {Type: "http", Scheme: "bearer", Description: "An access token (`authd_…`) with a role such as `admin`, `app`, `staff` or `signer`. For `/v1/setup`, use " +
 			"the secret of a setup link instead."},
 	}
 	format := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: decode}
@@ -139,8 +140,8 @@ func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 // Register adds an operation to rs. huma decodes and documents its input and output, and
 // [Routes.Serve] enforces its access and limits. An error from handle is converted with
 // [AsClientError].
-func Register[I, O any](rs *Routes, op huma.Operation, access Access, handle func(context.Context, *I) (*O, error)) {
-	rs.addRoute(&op, access)
+func Register[I, O any](rs *Routes, op huma.Operation, handle func(context.Context, *I) (*O, error)) {
+	rs.addRoute(&op)
 	r := rs.byPattern[op.Method+" "+op.Path]
 	r.noBody = op.RequestBody == nil && !slices.ContainsFunc(reflect.VisibleFields(reflect.TypeFor[I]()), func(f reflect.StructField) bool { return f.Name == "Body" || f.Name == "RawBody" })
 	rs.byPattern[op.Method+" "+op.Path] = r
@@ -158,8 +159,8 @@ func Register[I, O any](rs *Routes, op huma.Operation, access Access, handle fun
 }
 
 // RegisterRaw adds an operation that is served by a plain HTTP handler. huma only documents it.
-func (rs *Routes) RegisterRaw(op huma.Operation, access Access, handle http.HandlerFunc) {
-	rs.addRoute(&op, access)
+func (rs *Routes) RegisterRaw(op huma.Operation, handle http.HandlerFunc) {
+	rs.addRoute(&op)
 	rs.mux.HandleFunc(op.Method+" "+op.Path, handle)
 	op.Path = strings.ReplaceAll(op.Path, "...}", "}") // OpenAPI has no multi-segment wildcards
 	for _, part := range strings.Split(op.Path, "/") {
@@ -174,8 +175,12 @@ func (rs *Routes) RegisterRaw(op huma.Operation, access Access, handle http.Hand
 
 // addRoute records the access and limits of op, and adds the shared headers and error responses to
 // its documentation.
-func (rs *Routes) addRoute(op *huma.Operation, access Access) {
-	r := route{access: access, maxBodySize: api.MaxBodySize, supportsPreconditions: access&SupportsPreconditions != 0}
+func (rs *Routes) addRoute(op *huma.Operation) {
+	access, ok := routeTable[op.OperationID]
+	if !ok {
+		panic("request: the route table lacks " + op.OperationID)
+	}
+	r := route{id: op.OperationID, access: access, maxBodySize: api.MaxBodySize, supportsPreconditions: access&conditional != 0}
 	if op.RequestBody != nil {
 		for media := range op.RequestBody.Content {
 			r.mediaType = media // there is only one
@@ -191,13 +196,13 @@ func (rs *Routes) addRoute(op *huma.Operation, access Access) {
 		op.BodyReadTimeout = bulkRouteTimeout
 	}
 	op.Security = []map[string][]string{} // an empty list means that no token is needed
-	if access != AccessPublic {
+	if access != public {
 		op.Security = append(op.Security, map[string][]string{"token": {}})
 	}
-	if IsWrite(op.Method) && access&^(SupportsPreconditions|AccessApp) == AccessAdmin {
+	if IsWrite(op.Method) && access&^(conditional|app) == admin {
 		op.Parameters = append(op.Parameters, &huma.Param{Name: api.ConfirmThresholdHeader, In: "header", Description: confirmThresholdDoc, Schema: &huma.Schema{Type: huma.TypeInteger}})
 	}
-	if IsWrite(op.Method) && access != AccessPublic && !rejectsIdempotencyKey(op.Method+" "+op.Path) {
+	if IsWrite(op.Method) && access != public && !rejectsIdempotencyKey(op.Method+" "+op.Path) {
 		maxLen := maxIdempotencyKeyLen
 		op.Parameters = append(op.Parameters, &huma.Param{
 			Name: state.IdempotencyKeyHeader, In: "header", Description: idempotencyDoc, Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &maxLen},
@@ -264,7 +269,7 @@ func (rs *Routes) RegisterOpenAPIRoutes() {
 		rs.RegisterRaw(huma.Operation{
 			OperationID: d.id, Method: http.MethodGet, Path: d.path, Tags: []string{"Operations"}, Summary: d.summary,
 			Responses: map[string]*huma.Response{"200": {Description: "An OpenAPI 3.1 document", Content: JSONContent(&huma.Schema{Type: huma.TypeObject})}},
-		}, AccessPublic, func(w http.ResponseWriter, _ *http.Request) {
+		}, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
 			// An error means that the client has disconnected.
 			_, _ = w.Write(text())

@@ -57,13 +57,16 @@ func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, 
 	return nil
 }
 
-// checkRequest checks the caller's scope and the size and type of the body, and parses the
+// checkRequest checks the caller's role and the size and type of the body, and parses the
 // precondition and confirmation headers into req. It also extends the deadlines of bulk requests.
 func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Request) (p *Error) {
-	if !rt.access.Allows(req.Caller) {
-		p := Forbidden("", "the token's scope %q does not allow %s", req.Caller.Scope, r.Method+" "+TruncateInput(r.URL.Path))
-		if r.URL.Path == "/v1/setup" {
+	if !rt.access.allows(req.Caller) {
+		p := Forbidden("", "the token's role %q does not allow %s", req.Caller.Role, r.Method+" "+TruncateInput(r.URL.Path))
+		switch rt.access {
+		case link:
 			p.Detail += ": use the secret of a setup link instead"
+		case root:
+			p.Detail += ": only root on a node may do this, without a token"
 		}
 		return p
 	}
@@ -129,7 +132,7 @@ func rejectUnexpectedBody(r *http.Request, rt route) *Error {
 // admit reserves capacity for r, and returns a function that releases it. Public routes and
 // /metrics are exempt, so that health checks and monitoring work during overload.
 func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release func(), p *Error) {
-	if rt.access&AccessPublic != 0 || r.URL.Path == "/metrics" {
+	if rt.access&public != 0 || r.URL.Path == "/metrics" {
 		return func() {}, nil
 	}
 	size := r.ContentLength

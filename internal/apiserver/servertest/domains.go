@@ -127,10 +127,10 @@ func (e *Env) GetRotation(id string) api.Rotation {
 	return Decode[api.Rotation](e, e.MustDo(http.StatusOK, "GET", "/v1/rotations/"+id, ""))
 }
 
-// GetDomainAs returns a domain from the API, using the token of the given scope.
-func (e *Env) GetDomainAs(scope, domain string) api.Domain {
+// GetDomainAs returns a domain from the API, using the token of the given role.
+func (e *Env) GetDomainAs(role, domain string) api.Domain {
 	e.Helper()
-	return Decode[api.Domain](e, e.DoAs(scope, "GET", "/v1/domains/"+domain, ""))
+	return Decode[api.Domain](e, e.DoAs(role, "GET", "/v1/domains/"+domain, ""))
 }
 
 // RecordPatch returns the body of a PATCH request for records, with one item. The argument rrset

@@ -33,17 +33,17 @@ import (
 )
 
 // An Env is an API server for one test. [New] populates it with a platform zone, name servers,
-// pools, two tenants, and a token for each scope.
+// pools, two tenants, and a token for each role.
 type Env struct {
 	*testing.T
 	*Replica
-	Handler       *apiserver.Handler
-	Config        apiserver.Config // use Configure to change it
-	DNS           *FakeCustomerDNS // the customers' name servers
-	LogBuffer     *bytes.Buffer
-	Now           time.Time // use SetTime to change it
-	clock         atomic.Pointer[time.Time]
-	TokensByScope map[string]string // secrets, keyed by scope
+	Handler   *apiserver.Handler
+	Config    apiserver.Config // use Configure to change it
+	DNS       *FakeCustomerDNS // the customers' name servers
+	LogBuffer *bytes.Buffer
+	Now       time.Time // use SetTime to change it
+	clock     atomic.Pointer[time.Time]
+	Tokens    map[string]string // secrets, keyed by role
 }
 
 // SetTime sets the server's clock. It is safe to call while background work from an earlier request
@@ -69,7 +69,7 @@ func LoadCatalog(t testing.TB) *i18n.Catalog {
 // newEnv returns an Env that serves the state of r.
 func newEnv(t *testing.T, r *Replica, options []func(*apiserver.Config)) *Env {
 	t.Helper()
-	e := &Env{T: t, Replica: r, DNS: &FakeCustomerDNS{}, LogBuffer: &bytes.Buffer{}, TokensByScope: map[string]string{}}
+	e := &Env{T: t, Replica: r, DNS: &FakeCustomerDNS{}, LogBuffer: &bytes.Buffer{}, Tokens: map[string]string{}}
 	e.SetTime(time.Unix(e.ClusterTime, 0))
 	e.Config = apiserver.Config{
 		Replica: e.Replica, Members: e.Replica, Propagation: e.Replica, Certificates: e.Replica, Snapshots: e.Replica, KeyAccessLog: e.Replica, Keyring: e.Replica, DigestSigner: e.Replica, Leader: e.Replica, CustomerDNS: e.DNS, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, Logger: slog.New(slog.NewTextHandler(e.LogBuffer, nil)),
@@ -103,7 +103,7 @@ func (e *Env) Clone(t *testing.T, source keys.PairSource, options ...func(*apise
 	r.NumGeneratedIDs = e.NumGeneratedIDs
 	r.keySource = source
 	clone := newEnv(t, r, options)
-	maps.Copy(clone.TokensByScope, e.TokensByScope)
+	maps.Copy(clone.Tokens, e.Tokens)
 	return clone
 }
 
@@ -112,8 +112,8 @@ func (e *Env) Clone(t *testing.T, source keys.PairSource, options ...func(*apise
 func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	t.Helper()
 	e := newEnv(t, newReplica(), options)
-	for _, scope := range []string{"admin", "read", "support", "signer", "backup", "tls_proxy", "metrics", "app"} {
-		e.AddToken(accounts.AccessToken{Scope: accounts.Scope(scope), SignerEnforcesFromDomains: scope == "signer"})
+	for _, role := range []string{"admin", "staff", "signer", "backup", "tls_proxy", "metrics", "app"} {
+		e.AddToken(accounts.AccessToken{Role: accounts.Role(role), SignerEnforcesFromDomains: role == "signer"})
 	}
 	setVersion := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}}
 	if results, _, err := e.Config.Replica.Propose(context.Background(), cluster.Actor{ID: "test"}, setVersion); err != nil || results[0].Rejection != nil {
@@ -152,7 +152,7 @@ func (e *Env) SetDNSVerification(enabled bool) {
 	}
 }
 
-// AddToken adds an access token directly to the state, stores its secret in e.TokensByScope, and returns
+// AddToken adds an access token directly to the state, stores its secret in e.Tokens, and returns
 // the secret.
 func (e *Env) AddToken(access accounts.AccessToken) string {
 	e.Helper()
@@ -161,19 +161,19 @@ func (e *Env) AddToken(access accounts.AccessToken) string {
 	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("add token: error %v, results %v", err, results)
 	}
-	e.TokensByScope[string(access.Scope)] = secret
+	e.Tokens[string(access.Role)] = secret
 	return secret
 }
 
 // AddTenantSigners adds a signer token that is limited to each tenant. Their keys in
-// e.TokensByScope are "acme's signer" and "globex's signer".
+// e.Tokens are "acme's signer" and "globex's signer".
 func (e *Env) AddTenantSigners() {
 	e.Helper()
-	unlimited := e.TokensByScope["signer"]
+	unlimited := e.Tokens["signer"]
 	for _, tenant := range []string{"acme", "globex"} {
-		e.TokensByScope[tenant+"'s signer"] = e.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: tenant})
+		e.Tokens[tenant+"'s signer"] = e.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: tenant})
 	}
-	e.TokensByScope["signer"] = unlimited
+	e.Tokens["signer"] = unlimited
 }
 
 // A Response is a recorded API response.
@@ -188,13 +188,13 @@ func (e *Env) Do(method, path, body string) Response {
 	return e.DoAs("admin", method, path, body)
 }
 
-// DoAs sends a request with the token of the given scope, or without a token if scope is empty.
-func (e *Env) DoAs(scope, method, path, body string) Response {
+// DoAs sends a request with the token of the given role, or without a token if role is empty.
+func (e *Env) DoAs(role, method, path, body string) Response {
 	e.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	r.Header.Set("Content-Type", "application/json")
-	if scope != "" {
-		r.Header.Set("Authorization", "Bearer "+e.TokensByScope[scope])
+	if role != "" {
+		r.Header.Set("Authorization", "Bearer "+e.Tokens[role])
 	}
 	return e.Send(r)
 }
@@ -312,23 +312,23 @@ func ExpiredContext() (context.Context, context.CancelFunc) {
 // ForSubtest returns an Env that shares the server, replica and tokens of e, but reports failures
 // to t. Only e can set the server's clock.
 func (e *Env) ForSubtest(t *testing.T) *Env {
-	return &Env{T: t, Replica: e.Replica, Handler: e.Handler, Config: e.Config, DNS: e.DNS, LogBuffer: e.LogBuffer, Now: e.Now, TokensByScope: e.TokensByScope}
+	return &Env{T: t, Replica: e.Replica, Handler: e.Handler, Config: e.Config, DNS: e.DNS, LogBuffer: e.LogBuffer, Now: e.Now, Tokens: e.Tokens}
 }
 
 // DoContext is like [Env.Do], but uses ctx for the request.
 func (e *Env) DoContext(ctx context.Context, method, path, body string) Response {
 	e.Helper()
 	r := NewRequest(method, path, body).WithContext(ctx)
-	r.Header.Set("Authorization", "Bearer "+e.TokensByScope["admin"])
+	r.Header.Set("Authorization", "Bearer "+e.Tokens["admin"])
 	return e.Send(r)
 }
 
-// PostAs sends a POST request with the given media type, using the token of the given scope.
-func (e *Env) PostAs(scope, path, mediaType, body string) Response {
+// PostAs sends a POST request with the given media type, using the token of the given role.
+func (e *Env) PostAs(role, path, mediaType, body string) Response {
 	e.Helper()
 	r := httptest.NewRequest("POST", path, strings.NewReader(body))
 	r.Header.Set("Content-Type", mediaType)
-	r.Header.Set("Authorization", "Bearer "+e.TokensByScope[scope])
+	r.Header.Set("Authorization", "Bearer "+e.Tokens[role])
 	return e.Send(r)
 }
 
@@ -353,10 +353,10 @@ func (e *Env) AdvanceTime(d time.Duration) {
 	e.SetTime(time.Unix(e.ClusterTime, 0))
 }
 
-// GetSigningKeys returns the signing document at path, using the token of the given scope.
-func (e *Env) GetSigningKeys(scope, path string) api.SigningDocument {
+// GetSigningKeys returns the signing document at path, using the token of the given role.
+func (e *Env) GetSigningKeys(role, path string) api.SigningDocument {
 	e.Helper()
-	resp := e.DoAs(scope, "GET", path, "")
+	resp := e.DoAs(role, "GET", path, "")
 	if resp.Code != http.StatusOK {
 		e.Fatalf("GET %s = %d %s, want 200\n%s", path, resp.Code, resp.Body, e.LogBuffer)
 	}

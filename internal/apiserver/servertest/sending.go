@@ -6,10 +6,10 @@ import (
 	"authd/api"
 )
 
-// GetSender asks, with the token of the given scope, how tenant sends from a domain.
-func (e *Env) GetSender(scope, tenant, domain string) api.Sender {
+// GetSender asks, with the token of the given role, how tenant sends from a domain.
+func (e *Env) GetSender(role, tenant, domain string) api.Sender {
 	e.Helper()
-	resp := e.DoAs(scope, "GET", "/v1/tenants/"+tenant+"/senders/"+domain, "")
+	resp := e.DoAs(role, "GET", "/v1/tenants/"+tenant+"/senders/"+domain, "")
 	if resp.Code != http.StatusOK {
 		e.Fatalf("get sender %s of %s = %d %s, want 200", domain, tenant, resp.Code, resp.Body)
 	}

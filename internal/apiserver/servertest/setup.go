@@ -22,7 +22,7 @@ func (e *Env) AddSigningDomain(domain string, mode api.DomainMode) api.Domain {
 func (e *Env) AddMailServers() {
 	e.Helper()
 	for token := range e.State().Accounts().Tokens() {
-		if token.Scope == accounts.ScopeSigner {
+		if token.Role == accounts.RoleSigner {
 			e.AddMailServer(e.Now, token.ID)
 		}
 	}
@@ -35,24 +35,24 @@ func (e *Env) AddSetupLink(domain string) string {
 }
 
 // RequestSetup sends GET /v1/setup with the secret of a setup link, which it also stores as
-// e.TokensByScope["link"].
+// e.Tokens["link"].
 func (e *Env) RequestSetup(secret string) Response {
 	e.Helper()
-	e.TokensByScope["link"] = secret
+	e.Tokens["link"] = secret
 	return e.DoAs("link", "GET", "/v1/setup", "")
 }
 
 // AddDomainWithSetupLink enables DNS verification, adds a domain, and stores the secret of a setup
-// link for it as e.TokensByScope["link"].
+// link for it as e.Tokens["link"].
 func (e *Env) AddDomainWithSetupLink(tenant, domain string, mode api.DomainMode) api.Domain {
 	e.Helper()
 	e.SetDNSVerification(true)
 	d := e.AddDomain(tenant, domain, mode)
-	e.TokensByScope["link"] = e.AddSetupLink(d.ID)
+	e.Tokens["link"] = e.AddSetupLink(d.ID)
 	return d
 }
 
-// GetSetup returns the setup data for the link in e.TokensByScope["link"].
+// GetSetup returns the setup data for the link in e.Tokens["link"].
 func (e *Env) GetSetup() api.Setup {
 	e.Helper()
 	resp := e.DoAs("link", "GET", "/v1/setup", "")

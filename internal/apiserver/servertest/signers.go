@@ -43,7 +43,7 @@ func (r *Replica) PropagationWait() time.Duration { return 0 }
 func (e *Env) AddMailServer(at time.Time, token string) {
 	e.Helper()
 	if _, ok := e.State().Accounts().Token(token); !ok {
-		t := accounts.AccessToken{ID: token, Hash: sha256.Sum256([]byte(token)), Scope: accounts.ScopeSigner}
+		t := accounts.AccessToken{ID: token, Hash: sha256.Sum256([]byte(token)), Role: accounts.RoleSigner}
 		e.MustApply(accounts.AddAccessToken{Token: t})
 	}
 	e.RecordSigner(cluster.SignerContact{TokenID: token, Address: "192.0.2.25", LastRequestAt: at.Unix()})

@@ -32,7 +32,7 @@ func (h *API) registerAppearance(routes *request.Routes) {
 		OperationID: "get-appearance", Method: http.MethodGet, Path: "/v1/appearance", Tags: tags,
 		Summary:     "Get the appearance of customer-facing pages",
 		Description: "With the secret of a setup link, returns the appearance that the tenant's customers see.",
-	}, request.AccessPublic, func(ctx context.Context, in *AppearanceOwner) (*appearanceResponse, error) {
+	}, func(ctx context.Context, in *AppearanceOwner) (*appearanceResponse, error) {
 		st := request.FromContext(ctx).State
 		caller := request.FromContext(ctx).Caller
 		etag := request.FormatETag(st.Accounts().StoredAppearance(in.Tenant).ETag())
@@ -44,7 +44,7 @@ func (h *API) registerAppearance(routes *request.Routes) {
 			return &appearanceResponse{etag, tenantAppearance(st, tenant)}, nil
 		}
 		_, ok := st.Accounts().Tenant(in.Tenant)
-		if !ok || !(request.AccessRead | request.AccessApp).Allows(caller) {
+		if !ok || !caller.IsStaff() {
 			return nil, request.TenantNotFound(in.Tenant)
 		}
 		return &appearanceResponse{etag, tenantAppearance(st, in.Tenant)}, nil
@@ -54,7 +54,7 @@ func (h *API) registerAppearance(routes *request.Routes) {
 		Summary: "Update the appearance of the platform or of a tenant",
 		Description: "Omitted fields keep their values, and an empty string clears a field. If a tenant's appearance has a name, its customers see " +
 			"none of the platform's appearance except its setup_base_url. Setting an empty name deletes the tenant's appearance.",
-	}, request.AccessAdmin|request.SupportsPreconditions, request.Edit(h.Writer, h.changeAppearance))
+	}, request.Edit(h.Writer, h.changeAppearance))
 }
 
 func (h *API) changeAppearance(ctx context.Context, in *struct {

@@ -18,7 +18,7 @@ func TestCustomersSeeTenantAppearance(t *testing.T) {
 	customerView := func() api.Appearance {
 		t.Helper()
 		link := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/setup-links", `{}`))
-		h.TokensByScope["link"] = string(link.Secret)
+		h.Tokens["link"] = string(link.Secret)
 		shown := servertest.Decode[api.Setup](h, h.DoAs("link", "GET", "/v1/setup", "")).Appearance
 		if got := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/appearance?tenant=acme", "")); got != shown {
 			t.Errorf("tenant's appearance = %+v, want %+v as on the setup page", got, shown)

@@ -25,7 +25,7 @@ func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 			{"app", "GET", "/v1/tenants/acme/senders/customer.example"},
 		} {
 			r := httptest.NewRequest(c[1], c[2], nil)
-			r.Header.Set("Authorization", "Bearer "+h.TokensByScope[c[0]])
+			r.Header.Set("Authorization", "Bearer "+h.Tokens[c[0]])
 			r.Header.Set("Accept-Language", language)
 			if body := h.Send(r).Body.String(); !strings.Contains(body, want) {
 				t.Errorf("%s %s in %q = %s, want %q", c[1], c[2], language, body, want)

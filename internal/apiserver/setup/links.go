@@ -131,7 +131,7 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	id := request.SetupLinkActorPrefix + l.Domain.String()
 	return request.Identity{
 		ID:          id,
-		Scope:       "setup link",
+		Role:        "setup link",
 		ActsFor:     state.TenantDomainFilter(d.Tenant),
 		QuotaBucket: request.TenantQuotaBucket(st, d.Tenant),
 		ClientAddr:  address.String(),
@@ -150,11 +150,11 @@ func (h *linkHandler) Register(routes *request.Routes) {
 		OperationID: "add-setup-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/setup-links", Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
 		Summary:     "Add a setup link for a domain",
 		Description: "Returns a secret URL of the domain's setup page, to send to the customer. Existing links remain valid.",
-	}, request.AccessApp|request.AccessSupport, h.addLink)
+	}, h.addLink)
 	request.Register(routes, huma.Operation{
 		OperationID: "revoke-setup-links", Method: http.MethodDelete, Path: "/v1/domains/{domain}/setup-links", Tags: []string{"Domains"},
 		Summary: "Revoke all setup links of a domain",
-	}, request.AccessApp, func(ctx context.Context, in *struct {
+	}, func(ctx context.Context, in *struct {
 		request.DomainPath
 		request.WaitParam
 		request.ReasonParam

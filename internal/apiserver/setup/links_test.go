@@ -65,7 +65,7 @@ func TestLinkWorksWithoutAccessTokens(t *testing.T) {
 func TestExpiredLinkCanRequestNewLink(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	h.TokensByScope["link"] = h.AddSetupLink(d.ID)
+	h.Tokens["link"] = h.AddSetupLink(d.ID)
 	h.advanceClocks(domains.DefaultSetupLinkTTL)
 	countRequests := func() (count int) {
 		last, _ := h.State().AuditLog().Head()
@@ -174,7 +174,7 @@ func TestSuspendedTenantLinksAreRejected(t *testing.T) {
 	other := h.AddSetupLink(h.AddDomain("globex", "send.customer.example", api.ModeDelegated).ID)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/mode", `{"mode":"cname"}`}} {
-		h.TokensByScope["link"] = good
+		h.Tokens["link"] = good
 		if a := h.DoAs("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeTenantSuspended || !strings.Contains(a.Problem.Detail, "contact K") {
 			t.Errorf("%s %s = %d %s, want 403 naming the platform", call[0], call[1], a.Code, a.Body)
 		}

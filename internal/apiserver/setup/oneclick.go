@@ -45,7 +45,7 @@ func (h *oneClickHandler) Register(routes *request.Routes) {
 		Summary: "Get the Domain Connect template for a domain",
 		Description: "The template also applies to all domains that use the same record names. It has the format of the public Domain Connect " +
 			"template repository, where the file is named `providerId.serviceId.json`.",
-	}, request.AccessRead|request.AccessApp, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainConnectTemplate }, error) {
+	}, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainConnectTemplate }, error) {
 		req := request.FromContext(ctx)
 		d, err := req.FindDomain(in.Domain)
 		if err != nil {

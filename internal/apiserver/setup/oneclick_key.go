@@ -56,7 +56,7 @@ func (h *oneClickHandler) registerDomainConnectRoutes(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "get-domain-connect", Method: http.MethodGet, Path: "/v1/domain-connect", Tags: tags,
 		Summary: "Get the platform's Domain Connect identity",
-	}, request.AccessRead, func(context.Context, *struct{}) (*struct{ Body api.DomainConnectSettings }, error) {
+	}, func(context.Context, *struct{}) (*struct{ Body api.DomainConnectSettings }, error) {
 		k, err := h.loadDomainConnectKey()
 		if err != nil {
 			return nil, err
@@ -67,7 +67,7 @@ func (h *oneClickHandler) registerDomainConnectRoutes(routes *request.Routes) {
 		OperationID: "update-domain-connect", Method: http.MethodPut, Path: "/v1/domain-connect", Tags: tags,
 		Summary:     "Generate a new key for signing Domain Connect URLs",
 		Description: "The public key is published in a platform zone. The previous key remains published, and older keys are deleted.",
-	}, request.AccessAdmin, h.setDomainConnect)
+	}, h.setDomainConnect)
 }
 
 // loadDomainConnectKey decrypts the Domain Connect key. If there is none, it returns a

@@ -185,9 +185,9 @@ func TestDomainConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 	for _, bad := range []string{`{}`, `{"provider_id":""}`, `{"provider_id":"acme"}`, `{"provider_id":"a b.example"}`, `{"provider_id":"` + strings.Repeat("a", 60) + `.example"}`} {
 		h.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/domain-connect", bad)
 	}
-	for _, scope := range []string{"read", "app", "signer"} {
-		if a := h.DoAs(scope, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`); a.Code != http.StatusForbidden {
-			t.Errorf("PUT /v1/domain-connect as %s = %d, want 403", scope, a.Code)
+	for _, role := range []string{"staff", "app", "signer"} {
+		if a := h.DoAs(role, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`); a.Code != http.StatusForbidden {
+			t.Errorf("PUT /v1/domain-connect as %s = %d, want 403", role, a.Code)
 		}
 	}
 }

@@ -30,16 +30,16 @@ func (h *API) Register(routes *request.Routes) {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{request.TagSetup}, Summary: summary, Description: doc}
 	}
 	request.Register(routes, op("get-setup", http.MethodGet, "/v1/setup", "Get the contents of a setup page",
-		"Authenticate with the secret of a setup link. While this operation is being polled, authd checks the customer's DNS every minute."), request.AccessSetupLink,
+		"Authenticate with the secret of a setup link. While this operation is being polled, authd checks the customer's DNS every minute."),
 		func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return h.showSetup(ctx) })
 	request.Register(routes, op("check-setup", http.MethodPost, "/v1/setup/check", "Check the customer's DNS now",
-		"If the last check was only a few seconds ago, its result is returned instead."), request.AccessSetupLink,
+		"If the last check was only a few seconds ago, its result is returned instead."),
 		func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return h.checkDNSNow(ctx) })
 	request.Register(routes, op("request-setup-link", http.MethodPost, requestNewLinkPath, "Request a replacement for an expired setup link",
-		"Authenticate with the secret of the expired link. The platform receives a `domain.setup_link_requested` event, at most once per day for each domain."), request.AccessSetupLink,
+		"Authenticate with the secret of the expired link. The platform receives a `domain.setup_link_requested` event, at most once per day for each domain."),
 		func(ctx context.Context, _ *struct{}) (*struct{}, error) { return nil, h.requestNewLink(ctx) })
 	request.Register(routes, op("update-setup-mode", http.MethodPut, "/v1/setup/mode", "Choose between delegation and CNAME mode",
-		"Allowed until the domain is first verified. The mode determines the required records, so the customer should choose it before adding any."), request.AccessSetupLink,
+		"Allowed until the domain is first verified. The mode determines the required records, so the customer should choose it before adding any."),
 		func(ctx context.Context, in *struct{ Body api.SetSetupModeRequest }) (*setupResponse, error) {
 			return h.changeMode(ctx, in.Body.Mode)
 		})

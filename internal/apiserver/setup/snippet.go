@@ -15,7 +15,7 @@ func (h *API) registerSnippets(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "get-record-snippet", Method: http.MethodGet, Path: "/v1/domains/{domain}/record-snippet", Tags: []string{"Domains"},
 		Summary: "Get a domain's required DNS records as text to copy",
-	}, request.AccessRead|request.AccessApp, func(ctx context.Context, in *struct {
+	}, func(ctx context.Context, in *struct {
 		request.DomainPath
 		Format string `query:"format" enum:"text,zone,cloudflare,route53" default:"text" doc:"Output format: text for step-by-step instructions, zone for zone file lines, or cloudflare or route53 for Terraform configuration."`
 

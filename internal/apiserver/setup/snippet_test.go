@@ -36,9 +36,9 @@ func TestZoneFileSnippetHasRequiredRecords(t *testing.T) {
 func TestSnippetRequiresDomainAccess(t *testing.T) {
 	h := newFixture(t)
 	id := h.AddDomain("acme", "send.initech.example", api.ModeDelegated).ID
-	for scope, status := range map[string]int{"read": 200, "app": 200, "signer": 403, "backup": 403} {
-		if a := h.DoAs(scope, "GET", "/v1/domains/"+id+"/record-snippet", ""); a.Code != status {
-			t.Errorf("GET snippet as %s = %d %s, want %d", scope, a.Code, a.Body, status)
+	for role, status := range map[string]int{"staff": 200, "app": 200, "signer": 403, "backup": 403} {
+		if a := h.DoAs(role, "GET", "/v1/domains/"+id+"/record-snippet", ""); a.Code != status {
+			t.Errorf("GET snippet as %s = %d %s, want %d", role, a.Code, a.Body, status)
 		}
 	}
 	h.MustDo(http.StatusUnprocessableEntity, "GET", "/v1/domains/"+id+"/record-snippet?format=bind", "")

@@ -27,7 +27,7 @@ func (h *alignmentHandler) Register(routes *request.Routes) {
 		Description: "Tenants share SPF addresses, so an unsigned message can pass DMARC as another customer. Call this before you accept a " +
 			"tenant's message, and defer the message if no node responds. The domains of all tenants are protected, even if the token is " +
 			"limited to one tenant or to some pools.",
-	}, request.AccessSigner, h.checkAlignment)
+	}, h.checkAlignment)
 }
 
 type alignmentQuery struct {

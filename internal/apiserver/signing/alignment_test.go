@@ -46,8 +46,8 @@ func TestAlignmentIgnoresTokenLimits(t *testing.T) {
 		{accounts.AccessToken{Tenant: "globex"}, api.AlignmentForeignFrom},
 		{accounts.AccessToken{Pools: []string{"both"}, SignerEnforcesFromDomains: true}, api.AlignmentOwnDomain},
 	} {
-		env.TokensByScope = map[string]string{}
-		tt.token.Scope = accounts.ScopeSigner
+		env.Tokens = map[string]string{}
+		tt.token.Role = accounts.RoleSigner
 		env.AddToken(tt.token)
 		checkAlignment(t, env, "globex", "customer.example", "", api.AlignmentForeignFrom)
 		checkAlignment(t, env, "", "customer.example", "", api.AlignmentForeignFrom)

@@ -82,7 +82,7 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 		state.AddDomain{ID: id, Name: domain, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: domain, Keys: active},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "mta", Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "mta", Hash: sha256.Sum256([]byte(secret)), Role: accounts.RoleSigner, SignerEnforcesFromDomains: true}},
 	} {
 		results, _, err := n.Propose(ctx, cluster.Actor{ID: "bench"}, command)
 		must(err)

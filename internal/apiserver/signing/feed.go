@@ -48,7 +48,7 @@ func (h *keyFeedHandler) Register(routes *request.Routes) {
 			"previous item for its From domain. Status 410 means that the changes since that cursor are no longer retained: start again " +
 			"without `after`. Items contain no private keys; fetch them from `GET /v1/dkim/{domain}`. If that response has different " +
 			"fingerprints than the item, the node is lagging: retry the request.",
-	}, request.AccessSigner, h.followChanges)
+	}, h.followChanges)
 	request.Register(routes, huma.Operation{
 		OperationID: "acknowledge-changes", Method: http.MethodPost, Path: ackPath, Tags: []string{"Signing"},
 		Summary: "Confirm that a tracked signer has loaded the keys in the feed",
@@ -56,7 +56,7 @@ func (h *keyFeedHandler) Register(routes *request.Routes) {
 			"Before you copy any key, call this without a cursor to claim the token. Status 409 means that the " +
 			"token is not tracked, or belongs to another signer. For a token that is limited to a tenant, the " +
 			"request succeeds and has no effect.",
-	}, request.AccessSigner, h.acknowledge)
+	}, h.acknowledge)
 }
 
 // A feedCursor is a client's position in the feed.
@@ -185,7 +185,7 @@ func (h *keyFeedHandler) acknowledge(ctx context.Context, in *struct{ Body api.A
 	case !caller.IsTracked():
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "",
 			"the token is not tracked, so authd could revoke keys that this signer still uses; "+
-				"add one with: authd token add --scope signer --enforces-from --tracked")
+				"add one with: authd token add --role signer --enforces-from --tracked")
 	case token.Signer != "" && token.Signer != in.Body.Signer:
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "signer",
 			"the token belongs to %s; each signer needs its own tracked token", token.Signer)

@@ -110,7 +110,7 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 	env := newTestEnv(t)
 	acme := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
 	f.wantSignedNames("initial list", otherDomainFeedEntry, customerDomainFeedEntry)
 
 	env.AddDelegatedDomain("acme", "news.third.example")
@@ -140,7 +140,7 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example"}`)
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
 	f.catchUp()
 	env.SetDNSVerification(true)
 	claim := env.AddDomain("acme", "mail.other.example", api.ModeCNAME)
@@ -157,7 +157,7 @@ func TestFeedListsDomainUnderParentNameItSignsFor(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
 	d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"})
 	f.wantSignedNames("unverified")
 	env.ObserveAllRecords(d.Name, "acme")
 	env.RunKeyJobs()
@@ -197,12 +197,12 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	env.AddDomain("acme", "team.parent.example.test", api.ModeCNAME)
 	env.SetDNSVerification(true)
 	env.AddDomain("globex", "send.new.example", api.ModeDelegated)
-	early := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
+	early := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
 	waiting := map[string]string{"send.new.example": "defer", "new.example": "defer"}
 	early.checkKeylessActions("initial list", waiting)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	late := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
-	bulk := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true})
+	late := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
+	bulk := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true})
 	suspended := maps.Clone(waiting)
 	suspended["team.parent.example.test"] = "reject"
 	early.checkKeylessActions("suspended", suspended)
@@ -226,10 +226,10 @@ func TestFeedRespectsTokenLimits(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
-	all := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner})
-	acme := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
-	globex := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "globex"})
-	bulk := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true})
+	all := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner})
+	acme := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"})
+	globex := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "globex"})
+	bulk := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true})
 	all.wantSignedNames("all", "acme "+customerDomainFeedEntry, "globex "+otherDomainFeedEntry)
 	acme.wantSignedNames("one tenant", customerDomainFeedEntry)
 	globex.wantSignedNames("another tenant", otherDomainFeedEntry)
@@ -250,7 +250,7 @@ func TestFeedRespectsTokenLimits(t *testing.T) {
 
 func TestFeedLongPollWaitsForChange(t *testing.T) {
 	env := newTestEnv(t)
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
 	f.wantSignedNames("no domains")
 	env.OnWaitApplied = func() {
 		env.OnWaitApplied = nil
@@ -269,7 +269,7 @@ func TestFeedLongPollWaitsForChange(t *testing.T) {
 func TestFeedRejectsUnknownCursor(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
 	f.catchUp()
 	number, hash, _ := strings.Cut(f.cursor, ".")
 	other := strings.Map(func(r rune) rune { return map[bool]rune{true: '1', false: '0'}[r == '0'] }, hash)

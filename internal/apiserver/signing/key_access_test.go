@@ -40,7 +40,7 @@ func (env *testEnv) canUseKey(caller, tenant, from, domain, fingerprint string) 
 	return env.DoAs(caller, "POST", "/v1/signatures", servertest.MustJSON(env.T, in)).Code == http.StatusOK
 }
 
-func TestKeyAccessByTokenScope(t *testing.T) {
+func TestKeyAccessByTokenRole(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
 	own := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -64,28 +64,28 @@ func TestKeyAccessByTokenScope(t *testing.T) {
 	if d := env.DomainByName(own.Name); env.State().CanUseKey(nil, d, d.SigningKeys()[0].Key) {
 		t.Error("CanUseKey(nil) = true, want false")
 	}
-	const signer = accounts.ScopeSigner
+	const signer = accounts.RoleSigner
 	for _, c := range []struct {
 		token accounts.AccessToken
 		want  string
 	}{
-		{accounts.AccessToken{Scope: accounts.ScopeAdmin}, "own other platform imported"},
-		{accounts.AccessToken{Scope: signer}, "own other platform imported"},
-		{accounts.AccessToken{Scope: signer, SignerEnforcesFromDomains: true}, "own other platform imported"},
-		{accounts.AccessToken{Scope: signer, SignerEnforcesFromDomains: true, Pools: []string{"default"}}, "own other platform"},
-		{accounts.AccessToken{Scope: signer, SignerEnforcesFromDomains: true, Pools: []string{"both"}}, ""},
-		{accounts.AccessToken{Scope: signer, Tenant: "acme"}, "own"},
-		{accounts.AccessToken{Scope: signer, Tenant: "acme", Pools: []string{"default"}}, "own"},
-		{accounts.AccessToken{Scope: signer, Tenant: "acme", Pools: []string{"bulk"}}, ""},
-		{accounts.AccessToken{Scope: accounts.ScopeApp}, ""},
-		{accounts.AccessToken{Scope: accounts.ScopeSupport}, ""},
+		{accounts.AccessToken{Role: accounts.RoleAdmin}, "own other platform imported"},
+		{accounts.AccessToken{Role: signer}, "own other platform imported"},
+		{accounts.AccessToken{Role: signer, SignerEnforcesFromDomains: true}, "own other platform imported"},
+		{accounts.AccessToken{Role: signer, SignerEnforcesFromDomains: true, Pools: []string{"default"}}, "own other platform"},
+		{accounts.AccessToken{Role: signer, SignerEnforcesFromDomains: true, Pools: []string{"both"}}, ""},
+		{accounts.AccessToken{Role: signer, Tenant: "acme"}, "own"},
+		{accounts.AccessToken{Role: signer, Tenant: "acme", Pools: []string{"default"}}, "own"},
+		{accounts.AccessToken{Role: signer, Tenant: "acme", Pools: []string{"bulk"}}, ""},
+		{accounts.AccessToken{Role: accounts.RoleApp}, ""},
+		{accounts.AccessToken{Role: accounts.RoleStaff}, ""},
 	} {
 		for _, remote := range []bool{false, true} {
 			token := c.token
-			token.RemoteSigningOnly = remote && token.Scope == signer
-			env.TokensByScope["caller"] = env.AddToken(token)
+			token.RemoteSigningOnly = remote && token.Role == signer
+			env.Tokens["caller"] = env.AddToken(token)
 			for _, u := range uses {
-				desc := fmt.Sprintf("scope %s, tenant %q, pools %v, keys on nodes %v: the %s key", token.Scope, token.Tenant, token.Pools, remote, u.name)
+				desc := fmt.Sprintf("role %s, tenant %q, pools %v, keys on nodes %v: the %s key", token.Role, token.Tenant, token.Pools, remote, u.name)
 				want := strings.Contains(c.want, u.name)
 				if got := env.canUseKey("caller", u.tenant, u.from, u.domain, fingerprint(u.domain)); got != want {
 					t.Errorf("%s: usable through the API = %v, want %v", desc, got, want)
@@ -103,7 +103,7 @@ func TestWithheldImportedKeyHasReason(t *testing.T) {
 	const domain = "send.imported.example"
 	env := newTestEnv(t)
 	env.addDomainWithImportedKey("acme", domain, "default", 0)
-	feed := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
+	feed := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"})
 	feed.catchUp()
 	if item := feed.keysByTenantAndFrom[" "+domain]; !item.UsesImportedKey || item.NoKeyAction != api.NoKeyDeferMail || len(item.Selectors) > 0 {
 		t.Errorf("feed item = %+v, want imported, delayed and without selectors", item)
@@ -130,8 +130,8 @@ func TestCosigningNeverExposesAnotherTenantsKey(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`)
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+platform.ID+"?now=true&reason=expired", "")
 
-	token := accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true, Pools: []string{"default"}}
-	env.TokensByScope["caller"] = env.AddToken(token)
+	token := accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true, Pools: []string{"default"}}
+	env.Tokens["caller"] = env.AddToken(token)
 	d := env.DomainByName(name)
 	k := d.SigningKeys()[0].Key
 	if env.canUseKey("caller", "acme", from, name, k.Fingerprint()) || env.State().CanUseKey(&token, d, k) {

@@ -52,7 +52,7 @@ func (h *keyHandler) Register(routes *request.Routes) {
 			Schema: &huma.Schema{Type: huma.TypeString},
 		}},
 		Responses: responses,
-	}, request.AccessSigner, h.serveKeys)
+	}, h.serveKeys)
 }
 
 // resolveSender returns the sender whose domains may sign for r. If r identifies no permitted

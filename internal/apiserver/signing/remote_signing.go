@@ -42,7 +42,7 @@ func (h *signatureHandler) Register(routes *request.Routes) {
 		Description: "Requires a token with `key_location` set to `nodes`. " +
 			"`GET /v1/dkim/{domain}` returns the active keys. Any node that was up to date " +
 			"within the last ten seconds can sign. Returns 409 if the key is no longer active: fetch the keys again.",
-	}, request.AccessSigner, h.sign)
+	}, h.sign)
 }
 
 // allowSignature counts a signature request and reports whether t is within its limit for the

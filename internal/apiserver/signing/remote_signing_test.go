@@ -24,9 +24,9 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	other := env.AddDelegatedDomain("globex", "send.other.example")
-	signerToken := env.TokensByScope["signer"]
-	env.TokensByScope["keyless"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true})
-	env.TokensByScope["signer"] = signerToken
+	signerToken := env.Tokens["signer"]
+	env.Tokens["keyless"] = env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme", RemoteSigningOnly: true})
+	env.Tokens["signer"] = signerToken
 	for _, path := range []string{"/v1/dkim/customer.example", "/v1/dkim/customer.example?tenant=acme"} {
 		for range 2 {
 			// The second reply could come from the cache.
@@ -100,9 +100,9 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		t.Errorf("signing with a lag of 11s = %d %s, want 503", resp.Code, resp.Body)
 	}
 	env.Lag = 0
-	limited := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true, MaxSignaturesPerMinute: 2})
-	env.TokensByScope["limited"] = limited
-	env.TokensByScope["signer"] = signerToken
+	limited := env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme", RemoteSigningOnly: true, MaxSignaturesPerMinute: 2})
+	env.Tokens["limited"] = limited
+	env.Tokens["signer"] = signerToken
 	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusTooManyRequests} {
 		if resp := sign("limited", unchanged); resp.Code != want {
 			t.Errorf("signature %d of this minute = %d %s, want %d", i+1, resp.Code, resp.Body, want)
@@ -127,7 +127,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+servertest.Decode[api.Token](env, env.DoAs("keyless", "GET", "/v1/tokens/self", "")).ID, "")
 	}
 	slowReq := servertest.NewRequest("POST", "/v1/signatures", "")
-	slowReq.Header.Set("Authorization", "Bearer "+env.TokensByScope["keyless"])
+	slowReq.Header.Set("Authorization", "Bearer "+env.Tokens["keyless"])
 	slowReq.Header.Set("Content-Type", "application/json")
 	slowReq.Body = io.NopCloser(io.MultiReader(callbackReader(revoke), strings.NewReader(servertest.MustJSON(t, signReq))))
 	if resp := env.Send(slowReq); resp.Code != http.StatusUnauthorized {

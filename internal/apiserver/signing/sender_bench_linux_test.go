@@ -72,7 +72,7 @@ func addSendingTenants(b *testing.B, n *cluster.Node, count int, secret string) 
 	}
 	commands := []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationDisabled: true}},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "app", Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeApp}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "app", Hash: sha256.Sum256([]byte(secret)), Role: accounts.RoleApp}},
 	}
 	for i := range count {
 		id := state.ID{0: byte(i), 1: byte(i >> 8), 2: byte(i >> 16), 15: 1}

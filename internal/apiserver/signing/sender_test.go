@@ -26,8 +26,8 @@ func TestSharedTokenDoesNotIdentifySender(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := env.forSubtest(t)
-			env.TokensByScope = map[string]string{}
-			c.token.Scope = accounts.ScopeSigner
+			env.Tokens = map[string]string{}
+			c.token.Role = accounts.RoleSigner
 			env.AddToken(c.token)
 			if resp := env.DoAs("signer", "GET", plainPath, ""); resp.Code != c.withoutTenant {
 				t.Errorf("GET without a tenant = %d %s, want %d", resp.Code, resp.Body, c.withoutTenant)

@@ -19,7 +19,7 @@ const maxSignerLag = 600
 // recordContact completes c with the caller's identity, and records it if that is a mail server.
 func (a *API) recordContact(ctx context.Context, c cluster.SignerContact) {
 	caller := request.FromContext(ctx).Caller
-	if caller.Scope != accounts.ScopeSigner {
+	if caller.Role != accounts.RoleSigner {
 		return
 	}
 	c.TokenID = caller.ID

@@ -19,9 +19,9 @@ const (
 )
 
 var (
-	leasedToken  = accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true}
-	trackedToken = accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true, Tracked: true}
-	tenantToken  = accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"}
+	leasedToken  = accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true}
+	trackedToken = accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true, Tracked: true}
+	tenantToken  = accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"}
 )
 
 // rotate switches a domain to its next key.
@@ -35,7 +35,7 @@ func (env *testEnv) rotate(d api.Domain) {
 
 func (f *feedClient) acknowledge(signer, cursor string, want int) {
 	f.Helper()
-	f.TokensByScope["caller"] = f.token
+	f.Tokens["caller"] = f.token
 	body := servertest.MustJSON(f.T, api.Acknowledgment{Signer: signer, Cursor: cursor})
 	if resp := f.DoAs("caller", "POST", "/v1/dkim/changes/ack", body); resp.Code != want {
 		f.Errorf("acknowledging %s = %d %s, want %d", body, resp.Code, resp.Body, want)
@@ -87,13 +87,13 @@ func TestPageWithBacklogIsAsOldAsNextChange(t *testing.T) {
 
 func TestOnlySignersLearnOfRevocation(t *testing.T) {
 	env := newTestEnv(t)
-	for scope, want := range map[string]bool{"signer": true, "app": false} {
-		id := servertest.Decode[api.Token](env, env.DoAs(scope, "GET", "/v1/tokens/self", "")).ID
+	for role, want := range map[string]bool{"signer": true, "app": false} {
+		id := servertest.Decode[api.Token](env, env.DoAs(role, "GET", "/v1/tokens/self", "")).ID
 		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
 		for _, path := range []string{keysPath, "/v1/dkim/changes"} {
-			body := env.DoAs(scope, "GET", path, "").Body.String()
+			body := env.DoAs(role, "GET", path, "").Body.String()
 			if strings.Contains(body, `"`+api.CodeTokenRevoked) != want {
-				t.Errorf("GET %s with a revoked %s token = %s, want token_revoked: %t", path, scope, body, want)
+				t.Errorf("GET %s with a revoked %s token = %s, want token_revoked: %t", path, role, body, want)
 			}
 		}
 	}
@@ -103,14 +103,14 @@ func TestOnlySignersLearnOfRevocation(t *testing.T) {
 func TestSignerLearnsOfExpiryFromTheLog(t *testing.T) {
 	env := newTestEnv(t)
 	expiry := env.ClusterTime + 600
-	env.TokensByScope["signer"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, ExpiresAt: expiry})
-	env.TokensByScope["app"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeApp, ExpiresAt: expiry})
-	check := func(scope string, want bool) {
+	env.Tokens["signer"] = env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, ExpiresAt: expiry})
+	env.Tokens["app"] = env.AddToken(accounts.AccessToken{Role: accounts.RoleApp, ExpiresAt: expiry})
+	check := func(role string, want bool) {
 		t.Helper()
 		for _, path := range []string{keysPath, "/v1/dkim/changes"} {
-			resp := env.DoAs(scope, "GET", path, "")
+			resp := env.DoAs(role, "GET", path, "")
 			if resp.Code == http.StatusOK || strings.Contains(resp.Body.String(), api.CodeTokenRevoked) != want {
-				t.Errorf("GET %s with an expired %s token = %s, want token_revoked: %t", path, scope, resp.Body, want)
+				t.Errorf("GET %s with an expired %s token = %s, want token_revoked: %t", path, role, resp.Body, want)
 			}
 		}
 	}
@@ -164,10 +164,10 @@ func TestTrackedSignerHoldsWatermark(t *testing.T) {
 func TestOnlyPlatformSignersCanBeTracked(t *testing.T) {
 	env := newTestEnv(t)
 	for fields, status := range map[string]int{
-		`"scope":"signer","pools":["default"]`:                         http.StatusCreated,
-		`"scope":"signer","tenant":"acme"`:                             http.StatusUnprocessableEntity,
-		`"scope":"signer","enforces_from":true,"key_location":"nodes"`: http.StatusUnprocessableEntity,
-		`"scope":"app"`: http.StatusUnprocessableEntity,
+		`"role":"signer","pools":["default"]`:                         http.StatusCreated,
+		`"role":"signer","tenant":"acme"`:                             http.StatusUnprocessableEntity,
+		`"role":"signer","enforces_from":true,"key_location":"nodes"`: http.StatusUnprocessableEntity,
+		`"role":"app"`: http.StatusUnprocessableEntity,
 	} {
 		env.MustDo(status, "POST", "/v1/tokens", `{"tracked":true,`+fields+`}`)
 	}

@@ -26,7 +26,7 @@ type vaultResponse struct {
 func (env *testEnv) vaultRequest(method, path string) (int, vaultResponse) {
 	env.Helper()
 	r := servertest.NewRequest(method, path, "")
-	r.Header.Set("X-Vault-Token", env.TokensByScope["signer"])
+	r.Header.Set("X-Vault-Token", env.Tokens["signer"])
 	r.Header.Set("X-Vault-Request", "true")
 	resp := env.Send(r)
 	var doc vaultResponse
@@ -43,7 +43,7 @@ func TestVaultReplyHasRequiredMembers(t *testing.T) {
 	ids := map[string]bool{}
 	for _, path := range []string{"/v1/dkim/send.customer.example", "/v1/dkim//send.customer.example"} {
 		r := servertest.NewRequest("GET", path, "")
-		r.Header.Set("X-Vault-Token", env.TokensByScope["signer"])
+		r.Header.Set("X-Vault-Token", env.Tokens["signer"])
 		resp := env.Send(r)
 		var doc struct {
 			RequestID     *string `json:"request_id"`
@@ -87,7 +87,7 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 	if resp := env.Send(r); resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `{"errors":["permission denied"]}`) {
 		t.Errorf("GET with an unknown token = %d %s, want 403 permission denied", resp.Code, resp.Body)
 	}
-	if resp := env.DoAs("read", "GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `"errors":[`) {
+	if resp := env.DoAs("staff", "GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `"errors":[`) {
 		t.Errorf("GET with a read token = %d %s, want 403 in Vault's format", resp.Code, resp.Body)
 	}
 }
@@ -119,7 +119,7 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 	env.KeyReadErr = fmt.Errorf("%w: no space left on device", auditlog.ErrKeyReadNotRecorded)
 	for path := range paths {
 		r := servertest.NewRequest("GET", path, "")
-		r.Header.Set("X-Vault-Token", env.TokensByScope["signer"])
+		r.Header.Set("X-Vault-Token", env.Tokens["signer"])
 		resp := env.Send(r)
 		if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "retry on another node") || strings.Contains(resp.Body.String(), "PRIVATE") {
 			t.Errorf("GET %s with a full disk = %d %s, want 503 with Retry-After and no key", path, resp.Code, resp.Body)

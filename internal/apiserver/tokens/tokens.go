@@ -48,7 +48,7 @@ func (h *API) Register(routes *request.Routes) {
 	tags := []string{"Operations"}
 	request.Register(routes, huma.Operation{
 		OperationID: "list-tokens", Method: http.MethodGet, Path: "/v1/tokens", Tags: tags, Summary: "List access tokens",
-	}, request.AccessSupport, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
+	}, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
 		var out struct{ Body api.TokenList }
 		var err error
 		out.Body.Items, out.Body.NextCursor, err = request.Paginate(*in, request.FromContext(ctx).State.Accounts().Tokens(), func(t *accounts.AccessToken) string { return t.ID }, viewToken)
@@ -56,11 +56,11 @@ func (h *API) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "get-current-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Get the access token used for this request, without its secret",
-	}, request.AccessRead|request.AccessApp|request.AccessSigner|request.AccessBackup|request.AccessEdge|request.AccessMetrics, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
+	}, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
 		caller := request.FromContext(ctx).Caller
 		if caller.Token == nil {
 			// The request came through the local socket.
-			return &struct{ Body api.Token }{api.Token{ID: caller.ID, Scope: string(caller.Scope), AllowedSubnets: []string{}}}, nil
+			return &struct{ Body api.Token }{api.Token{ID: caller.ID, Role: string(caller.Role), AllowedSubnets: []string{}}}, nil
 		}
 		return &struct{ Body api.Token }{viewToken(caller.Token)}, nil
 	})
@@ -68,10 +68,10 @@ func (h *API) Register(routes *request.Routes) {
 		OperationID: "add-token", Method: http.MethodPost, Path: "/v1/tokens", Tags: tags, DefaultStatus: http.StatusCreated,
 		Summary:     "Add an access token",
 		Description: "The token's secret is shown only in this response.",
-	}, request.AccessAdmin, h.addToken)
+	}, h.addToken)
 	request.Register(routes, huma.Operation{
 		OperationID: "revoke-token", Method: http.MethodDelete, Path: "/v1/tokens/{id}", Tags: tags, Summary: "Revoke an access token",
-	}, request.AccessAdmin, func(ctx context.Context, in *struct {
+	}, func(ctx context.Context, in *struct {
 		ID string `path:"id" maxLength:"64"`
 		request.WaitParam
 		request.ReasonParam
@@ -100,8 +100,8 @@ func (h *API) addToken(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if in.Body.LocalMilter != "" {
-		if access.Scope != accounts.ScopeSigner {
-			return nil, request.InvalidField("local_milter", "a milter's token must have scope signer")
+		if access.Role != accounts.RoleSigner {
+			return nil, request.InvalidField("local_milter", "a milter's token must have role signer")
 		}
 		created, err := h.milterToken(ctx, access, in.Body.LocalMilter == "add")
 		return &createdResponse{request.LocationHeader{Location: "/v1/tokens/" + created.Details.ID}, created}, err
@@ -118,7 +118,7 @@ func (h *API) addToken(ctx context.Context, in *struct {
 	if results[0].FirstAppliedIndex != 0 {
 		return nil, secretUnavailableError(req.NewObjectID())
 	}
-	if access.Scope == accounts.ScopeAdmin && !(req.Caller.ID == request.LocalActorID && strings.HasSuffix(access.Note, api.SSOTokenNoteSuffix)) {
+	if access.Role == accounts.RoleAdmin && !(req.Caller.ID == request.LocalActorID && strings.HasSuffix(access.Note, api.SSOTokenNoteSuffix)) {
 		// Tokens for staff logins are not counted, because they are created every day.
 		h.OnAdminTokenCreated()
 	}
@@ -148,15 +148,15 @@ func GenerateSecret(access *accounts.AccessToken) string {
 func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.AccessToken, error) {
 	now := h.Now()
 	out := accounts.AccessToken{
-		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: now.Unix(), Tracked: in.Tracked,
+		Role: accounts.Role(in.Role), Note: in.Note, CreatedAt: now.Unix(), Tracked: in.Tracked,
 		Tenant: in.Tenant, Pools: in.Pools, SignerEnforcesFromDomains: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.MaxSignaturesPerMinute,
 	}
 	for _, limit := range []struct {
 		field string
 		isSet bool
 	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0}, {"enforces_from", in.EnforcesFrom}, {"key_location", in.KeyLocation != ""}} {
-		if limit.isSet && out.Scope != accounts.ScopeSigner {
-			return out, request.InvalidField(limit.field, "%s applies only to tokens with scope signer, not to scope %s", limit.field, request.TruncateInput(in.Scope))
+		if limit.isSet && out.Role != accounts.RoleSigner {
+			return out, request.InvalidField(limit.field, "%s applies only to tokens with role signer, not to role %s", limit.field, request.TruncateInput(in.Role))
 		}
 	}
 	if _, ok := st.Accounts().Tenant(in.Tenant); in.Tenant != "" && !ok {
@@ -189,7 +189,7 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 		out.ExpiresAt = now.Add(ttl).Unix()
 	case in.ExpiresAt != nil && in.NeverExpires:
 		return out, request.InvalidField("never_expires", "expires_at (%s) and never_expires cannot be combined", in.ExpiresAt.Format(time.RFC3339))
-	case in.ExpiresAt == nil && !in.NeverExpires && out.Scope == accounts.ScopeAdmin:
+	case in.ExpiresAt == nil && !in.NeverExpires && out.Role == accounts.RoleAdmin:
 		out.ExpiresAt = now.Add(DefaultAdminTokenTTL).Unix()
 	}
 	if in.ExpiresAt != nil {
@@ -206,7 +206,7 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 
 func viewToken(t *accounts.AccessToken) api.Token {
 	out := api.Token{
-		ID: t.ID, Scope: string(t.Scope), AllowedSubnets: []string{}, ExpiresAt: request.UnixTimeOrNil(t.ExpiresAt),
+		ID: t.ID, Role: string(t.Role), AllowedSubnets: []string{}, ExpiresAt: request.UnixTimeOrNil(t.ExpiresAt),
 		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, EnforcesFrom: t.SignerEnforcesFromDomains, MaxSignaturesPerMinute: t.MaxSignaturesPerMinute,
 		Tracked: t.Tracked, Signer: t.Signer,
 	}

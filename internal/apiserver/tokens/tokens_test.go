@@ -14,7 +14,7 @@ import (
 
 func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	env := servertest.New(t)
-	resp := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer","enforces_from":true,"allowed_subnets":["192.0.2.0/24"],"expires_at":"2030-01-01T00:00:00Z","note":"mta1"}`)
+	resp := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer","enforces_from":true,"allowed_subnets":["192.0.2.0/24"],"expires_at":"2030-01-01T00:00:00Z","note":"mta1"}`)
 	created := servertest.Decode[api.CreatedToken](env, resp)
 	if !strings.HasPrefix(string(created.Secret), "authd_") || len(created.Secret) < len("authd_")+43 || created.Details.Note != "mta1" || created.Details.ExpiresAt == nil {
 		t.Errorf("created token = %+v, want an authd_ secret of 256 bits, note mta1 and an expiry", created)
@@ -28,7 +28,7 @@ func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	if strings.Contains(string(env.EncodedState()), string(created.Secret)) {
 		t.Error("snapshot contains the secret, want only its hash")
 	}
-	env.TokensByScope["new"] = string(created.Secret)
+	env.Tokens["new"] = string(created.Secret)
 	if resp := env.DoAs("new", "GET", "/v1/dkim/nobody.example", ""); resp.Code != http.StatusNotFound {
 		t.Errorf("GET unknown domain with the new token = %d, want 404", resp.Code)
 	}
@@ -43,14 +43,14 @@ func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 func TestAdminTokenExpiresByDefault(t *testing.T) {
 	env := servertest.New(t)
 	for body, want := range map[string]time.Duration{
-		`{"scope":"admin"}`:                      tokens.DefaultAdminTokenTTL,
-		`{"scope":"admin","expires_at":null}`:    tokens.DefaultAdminTokenTTL,
-		`{"scope":"admin","ttl":"2h"}`:           2 * time.Hour,
-		`{"scope":"admin","never_expires":true}`: 0,
-		`{"scope":"signer"}`:                     0,
-		`{"scope":"backup"}`:                     0,
-		`{"scope":"app"}`:                        0,
-		fmt.Sprintf(`{"scope":"admin","expires_at":%q}`, formatRFC3339(env.ClusterTime+3600)): time.Hour,
+		`{"role":"admin"}`:                      tokens.DefaultAdminTokenTTL,
+		`{"role":"admin","expires_at":null}`:    tokens.DefaultAdminTokenTTL,
+		`{"role":"admin","ttl":"2h"}`:           2 * time.Hour,
+		`{"role":"admin","never_expires":true}`: 0,
+		`{"role":"signer"}`:                     0,
+		`{"role":"backup"}`:                     0,
+		`{"role":"app"}`:                        0,
+		fmt.Sprintf(`{"role":"admin","expires_at":%q}`, formatRFC3339(env.ClusterTime+3600)): time.Hour,
 	} {
 		created := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", body))
 		got := time.Duration(0)
@@ -61,7 +61,7 @@ func TestAdminTokenExpiresByDefault(t *testing.T) {
 			t.Errorf("token %s is valid for %s, want %s", body, got, want)
 		}
 	}
-	resp := env.Do("POST", "/v1/tokens", fmt.Sprintf(`{"scope":"admin","never_expires":true,"expires_at":%q}`, formatRFC3339(env.ClusterTime+3600)))
+	resp := env.Do("POST", "/v1/tokens", fmt.Sprintf(`{"role":"admin","never_expires":true,"expires_at":%q}`, formatRFC3339(env.ClusterTime+3600)))
 	if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "never_expires" {
 		t.Errorf("POST with never_expires and expires_at = %d %s, want 422 for field never_expires", resp.Code, resp.Body)
 	}
@@ -79,7 +79,7 @@ func TestSignerTokenRequiresOneExistingTenant(t *testing.T) {
 		`"tenants":["acme"]`:                      http.StatusUnprocessableEntity,
 		`"tenant":"acme","cosigning_domain":true`: http.StatusUnprocessableEntity,
 	} {
-		if resp := env.Do("POST", "/v1/tokens", `{"scope":"signer",`+limit+`}`); resp.Code != want {
+		if resp := env.Do("POST", "/v1/tokens", `{"role":"signer",`+limit+`}`); resp.Code != want {
 			t.Errorf("POST /v1/tokens with %s = %d %s, want %d", limit, resp.Code, resp.Body, want)
 		}
 	}
@@ -89,7 +89,7 @@ func TestGetDoesNotReplaceRevokedMilterToken(t *testing.T) {
 	env := servertest.New(t)
 	send := func(action string, want int) (created api.CreatedToken) {
 		t.Helper()
-		body := `{"scope":"signer","enforces_from":true,"local_milter":"` + action + `"}`
+		body := `{"role":"signer","enforces_from":true,"local_milter":"` + action + `"}`
 		r := servertest.NewRequest("POST", "/v1/tokens", body)
 		r.Header.Set("Content-Type", "application/json")
 		resp := env.Send(servertest.OnLocalSocket(r))

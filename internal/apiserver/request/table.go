@@ -1,0 +1,160 @@
+package request
+
+import "authd/cluster/state/accounts"
+
+// An access is the set of callers that an operation admits.
+type access uint16
+
+const (
+	admin access = 1 << iota
+	app
+	staff
+	signer
+	backup
+	tlsProxy
+	metrics
+	root   // root on a node's local socket, who is also an admin
+	link   // the holder of a setup link
+	public // anyone, even without a token
+
+	conditional // not a caller: the operation honors If-Match and If-None-Match
+)
+
+// routeTable says who may call each operation. A role admits a whole operation, so handlers do not
+// test it. Rules that depend on the state are in the state machine.
+var routeTable = map[string]access{
+	"add-tenant":       admin | app,
+	"list-tenants":     admin | app | staff,
+	"get-tenant":       admin | app | staff,
+	"update-tenant":    admin | app | conditional,
+	"delete-tenant":    admin | app | conditional,
+	"get-sender":       admin | app | staff,
+	"add-domain":       admin | app,
+	"list-domains":     admin | app | staff,
+	"get-domain":       admin | app | staff,
+	"delete-domain":    admin | app | conditional,
+	"restore-domain":   admin | app,
+	"verify-domain":    admin | app | staff,
+	"rotate-key":       admin | app,
+	"add-setup-link":   admin | app | staff,
+	"set-from-domains": admin | app | conditional,
+
+	"get-setup":         link,
+	"check-setup":       link,
+	"update-setup-mode": link,
+
+	"get-signing-keys":     admin | signer,
+	"acknowledge-changes":  admin | signer,
+	"list-signing-changes": admin | signer,
+	"sign-digest":          admin | signer,
+	"check-alignment":      admin | signer,
+	"submit-dmarc-report":  admin | signer,
+
+	"get-domain-details": admin | staff,
+	"update-domain":      admin | conditional,
+	"transfer-domain":    admin | conditional,
+	"purge-domain":       admin | conditional,
+	"import-domains":     admin,
+	"recover-domain-ids": admin,
+	"start-rotation":     admin,
+	"start-emergency":    admin,
+	"list-rotations":     admin | staff,
+	"get-rotation":       admin | staff,
+	"cancel-rotation":    admin,
+
+	"list-pools":            admin | staff,
+	"get-pool":              admin | staff,
+	"set-pool":              admin | conditional,
+	"delete-pool":           admin | conditional,
+	"list-zones":            admin | staff,
+	"get-zone":              admin | staff,
+	"set-zone":              admin | conditional,
+	"delete-zone":           admin | conditional,
+	"check-zone-delegation": admin | staff,
+	"list-nameservers":      admin | staff,
+	"get-nameserver":        admin | staff,
+	"set-nameserver":        admin | conditional,
+	"delete-nameserver":     admin | conditional,
+	"get-secondary-config":  admin,
+	"list-records":          admin | staff,
+	"update-records":        admin | conditional,
+	"get-settings":          admin | staff,
+	"update-settings":       admin | conditional,
+
+	"add-token":                admin,
+	"list-tokens":              admin | staff,
+	"get-current-token":        admin | app | staff | signer,
+	"revoke-token":             admin,
+	"revoke-compromised-token": admin,
+
+	"add-webhook":    admin,
+	"list-webhooks":  admin | staff,
+	"get-webhook":    admin | staff,
+	"test-webhook":   admin,
+	"replay-webhook": admin,
+	"delete-webhook": admin,
+
+	"get-status":                admin | staff,
+	"list-audit-events":         admin | staff,
+	"check-certificate-allowed": admin | staff | tlsProxy,
+
+	"invite-node":    root,
+	"update-node":    admin,
+	"delete-node":    admin,
+	"rotate-kek":     admin,
+	"confirm-time":   admin,
+	"get-backup":     admin | backup,
+	"confirm-backup": admin | backup,
+	"restore-backup": admin,
+
+	"get-readiness": public,
+	"get-metrics":   admin | staff | metrics,
+	"get-openapi":   public,
+	"get-health":    public,
+
+	// These operations are being merged into those above.
+	"get-overview":                admin | staff,
+	"list-issues":                 admin | staff,
+	"get-cluster":                 admin | staff,
+	"list-zone-records":           admin | staff,
+	"list-domain-records":         admin | staff,
+	"get-domain-connect":          admin | staff,
+	"get-domain-connect-template": admin | app | staff,
+	"get-record-snippet":          admin | app | staff,
+	"set-node-address":            admin,
+	"transfer-leadership":         admin,
+	"check-consistency":           admin,
+	"update-domain-connect":       admin,
+	"rotate-webhook-secret":       admin,
+	"revoke-setup-links":          admin,
+	"update-pool":                 admin | conditional,
+	"update-zone-records":         admin | conditional,
+	"update-domain-records":       admin | conditional,
+	"update-nameserver":           admin | conditional,
+	"put-zone":                    admin | conditional,
+	"update-appearance":           admin | conditional,
+	"get-appearance":              public,
+	"get-openapi-operators":       public,
+	"request-setup-link":          link,
+}
+
+var accessByRole = map[accounts.Role]access{
+	accounts.RoleAdmin:    admin,
+	accounts.RoleApp:      app,
+	accounts.RoleStaff:    staff,
+	accounts.RoleSigner:   signer,
+	accounts.RoleBackup:   backup,
+	accounts.RoleTLSProxy: tlsProxy,
+	accounts.RoleMetrics:  metrics,
+}
+
+func (a access) allows(caller Identity) bool {
+	has := public | accessByRole[caller.Role]
+	if caller.SetupLink != nil {
+		has |= link
+	}
+	if caller.IsLocalRoot() {
+		has |= root
+	}
+	return a&has != 0
+}
