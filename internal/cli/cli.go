@@ -79,6 +79,7 @@ func newParser(env *cmdenv.Env, cli any, exit func(int)) *kong.Kong {
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, FlagsLast: true, WrapUpperBound: 100}),
 		kong.ExplicitGroups(groups),
 		kong.Bind(env),
+		kong.PostBuild(useDocTags),
 	)
 	if err != nil {
 		panic(err) // invalid struct tags are a bug
