@@ -1,26 +1,207 @@
 package api
 
 import (
+	"cmp"
 	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"time"
 )
 
-// An Event records one change: the resulting state, the actor, the time and the reason. The same
-// events appear in GET /v1/audit, a domain's timeline, and the nodes' audit files.
-// An event never contains a secret.
+// The types of the events that webhooks receive. [EventTypes] describes them.
+const (
+	EventTenantUpdated         = "tenant.updated"
+	EventDomainAdded           = "domain.added"
+	EventDomainVerified        = "domain.verified"
+	EventDomainProblemsChanged = "domain.problems_changed"
+	EventDomainUpdated         = "domain.updated"
+	EventDomainDeleted         = "domain.deleted"
+	EventDomainPurged          = "domain.purged"
+	EventKeyActivated          = "key.activated"
+	EventKeyRevoked            = "key.revoked"
+	EventRotationStarted       = "rotation.started"
+	EventRotationFinished      = "rotation.finished"
+	EventsMissed               = "webhook.events_missed"
+)
+
+// An EventType names and describes a type of event that webhooks receive.
+type EventType struct{ Name, Doc string }
+
+// EventTypes returns the types of the events that webhooks receive.
+func EventTypes() []EventType {
+	return []EventType{
+		{EventTenantUpdated, "A tenant was changed, suspended or resumed."},
+		{EventDomainAdded, "A domain was added. Its initial keys have no events of their own."},
+		{EventDomainVerified, "The customer's records prove ownership. The status tells whether the domain can send."},
+		{EventDomainProblemsChanged, "The problems changed. Contact the customer if the status is needs_customer."},
+		{EventDomainUpdated, "A domain was changed, restored or transferred. A transfer has one event per tenant."},
+		{EventDomainDeleted, "A domain was deleted, and signing has stopped. It can be restored until delete_at."},
+		{EventDomainPurged, "A domain was removed permanently."},
+		{EventKeyActivated, "A key now signs mail."},
+		{EventKeyRevoked, "A key was removed from its record."},
+		{EventRotationStarted, "A rotation started."},
+		{EventRotationFinished, "A rotation finished or was canceled."},
+		{EventsMissed, "Events can no longer be delivered. Read the current state again."},
+	}
+}
+
+// MatchEventType reports whether pattern selects eventType. A pattern is a type, or an [Object]
+// with an optional ".*", which selects all the events about such objects.
+func MatchEventType(pattern, eventType string) bool {
+	object, _, _ := strings.Cut(eventType, ".")
+	return pattern == eventType || strings.TrimSuffix(pattern, ".*") == object
+}
+
+// A TenantEvent identifies the tenant of an event.
+type TenantEvent struct {
+	Tenant string `json:"tenant,omitempty" example:"acme" doc:"ID of the tenant at the time of the event."`
+}
+
+// A DomainEvent identifies the domain of an event, and its tenant.
+type DomainEvent struct {
+	TenantEvent
+	DomainID   string `json:"domain_id,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa"`
+	DomainName string `json:"domain_name,omitempty" example:"send.customer.example"`
+}
+
+// A KeyEvent identifies the key of an event.
+type KeyEvent struct {
+	Selector    string `json:"selector" example:"mailer1-x7k2"`
+	Algorithm   string `json:"algorithm" enum:"rsa,ed25519"`
+	Fingerprint string `json:"fingerprint" doc:"Identifies the key. The selector does not, because it is reused."`
+	Leaked      bool   `json:"leaked,omitempty" doc:"Whether an emergency has reported the key as leaked."`
+}
+
+// A RotationEvent identifies the rotation of an event.
+type RotationEvent struct {
+	ID        string `json:"id"`
+	Emergency bool   `json:"emergency,omitempty"`
+	Canceled  bool   `json:"canceled,omitempty"`
+}
+
+// MissedEvents is a range of events that a webhook will not get, because the cluster no longer
+// retains them.
+type MissedEvents struct {
+	FirstSeq        uint64 `json:"first_seq,omitempty" doc:"Sequence number of the first missed event."`
+	LastSeq         uint64 `json:"last_seq" doc:"Sequence number after which delivery continues."`
+	CausedByRestore bool   `json:"caused_by_restore,omitempty" doc:"Whether a backup has replaced all events."`
+}
+
+// An Object is a kind of thing whose changes the audit log records.
+type Object string
+
+// The objects in the audit log.
+const (
+	ObjectCluster     Object = "cluster"
+	ObjectSettings    Object = "settings"
+	ObjectSecret      Object = "secret"
+	ObjectNode        Object = "node"
+	ObjectJoinToken   Object = "join_token"
+	ObjectZone        Object = "zone"
+	ObjectNameServer  Object = "nameserver"
+	ObjectPool        Object = "pool"
+	ObjectToken       Object = "token"
+	ObjectWebhook     Object = "webhook"
+	ObjectTenant      Object = "tenant"
+	ObjectDomain      Object = "domain"
+	ObjectRecords     Object = "records"
+	ObjectSetupLink   Object = "setup_link"
+	ObjectDKIMFailure Object = "dkim_failure"
+	ObjectKey         Object = "key"
+	ObjectRotation    Object = "rotation"
+)
+
+// A Change holds the old and new values of an object's changed fields, as text for people. It
+// contains no secrets.
+type Change struct {
+	Object Object `json:"object" example:"pool"`
+	ID     string `json:"id,omitempty" doc:"Omitted for the event's domain, and if there is only one such object."`
+
+	Before map[string]string `json:"before,omitzero" required:"false" doc:"Old values. Omitted for an addition."`
+	After  map[string]string `json:"after,omitzero" required:"false" doc:"New values. Omitted for a deletion."`
+
+	OmittedFields int `json:"omitted_fields,omitempty" doc:"Number of changed fields that did not fit."`
+}
+
+// Updates reports whether c changes the named field of an object that is neither added nor deleted.
+func (c Change) Updates(field string) bool {
+	return c.Before != nil && c.After != nil && c.Before[field] != c.After[field]
+}
+
+// EventData is the content of [Event.Data]. Its encoding is hashed, so a new field must stay empty
+// until all nodes know it.
+type EventData struct {
+	Change
+	Key      *KeyEvent      `json:"key,omitempty"`
+	Rotation *RotationEvent `json:"rotation,omitempty"`
+}
+
+// An Event is an entry of the audit log: a change, and who made it, when and why. It never
+// contains a secret.
 type Event struct {
 	Seq           uint64          `json:"seq" doc:"Sequence number of the event, starting at 1 with no gaps. To resume after this event, pass it as after."`
 	RaftIndex     uint64          `json:"raft_index" doc:"Index of the log entry that made the change. One entry can produce several events."`
 	Time          time.Time       `json:"time" doc:"Cluster time of the change."`
-	Type          string          `json:"type" example:"domain.added" doc:"Event type. Clients must ignore unknown types, because more will be added."`
+	Type          string          `json:"type" doc:"A webhook type, or else the changed object, such as pool."`
 	Domain        string          `json:"domain,omitempty" example:"send.customer.example" doc:"Name of the affected domain. Omitted if the event does not concern a domain."`
 	DomainID      string          `json:"domain_id,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"ID of the affected domain. Names are not unique across tenants."`
 	Tenant        string          `json:"tenant,omitempty" example:"acme" doc:"ID of the affected tenant. Omitted for platform events."`
 	Actor         string          `json:"actor" doc:"Originator of the change: an access token's ID, local (a node's local socket), setup-link: followed by a domain ID (a customer on the setup page), or dns-checks (a change observed in the customer's DNS). Other values, such as key-rotator, are components of authd."`
 	ClientAddress string          `json:"client_address,omitempty" doc:"IP address of the client."`
 	Reason        string          `json:"reason,omitempty" doc:"Reason given by the actor."`
-	Data          json.RawMessage `json:"data" doc:"State after the change. The fields depend on the event type, and omitted fields are empty, false or 0."`
+	Data          json.RawMessage `json:"data" doc:"The change. The hash covers its exact text."`
 	Hash          string          `json:"hash" doc:"Hex-encoded SHA-256 hash of the previous hash and this event. To verify the chain, run authd audit verify."`
+}
+
+// Decode returns the content of e.Data, or the zero value if that is malformed.
+func (e Event) Decode() EventData {
+	var data EventData
+	if json.Unmarshal(e.Data, &data) != nil {
+		return EventData{}
+	}
+	return data
+}
+
+// Summary describes the change for people, as in "pool default updated; open: false -> true". It
+// does not name the event's domain.
+func (e Event) Summary() string {
+	c := e.Decode().Change
+	object, verb, hasVerb := strings.Cut(strings.ReplaceAll(e.Type, "_", " "), ".")
+	switch {
+	case hasVerb:
+	case c.Before == nil:
+		verb = "added"
+	case c.After == nil:
+		verb = "deleted"
+	default:
+		verb = "updated"
+	}
+	parts := []string{strings.TrimSpace(object+" "+c.ID) + " " + verb}
+	values := c.After
+	if values == nil {
+		values = c.Before
+	}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		value := cmp.Or(values[name], "(none)")
+		if c.Updates(name) {
+			value = cmp.Or(c.Before[name], "(none)") + " -> " + value
+		}
+		parts = append(parts, name+": "+value)
+	}
+	if c.OmittedFields > 0 {
+		parts = append(parts, fmt.Sprintf("%d more not recorded", c.OmittedFields))
+	}
+	return strings.Join(parts, "; ")
+}
+
+// Describe is like [Event.Summary], but begins with the event's domain, if it has one.
+func (e Event) Describe() string {
+	if e.Domain == "" {
+		return e.Summary()
+	}
+	return e.Domain + ": " + e.Summary()
 }
 
 // An AuditPage is one page of the events that the cluster retains. OldestSeq and NewestSeq

@@ -59,34 +59,24 @@ type WebhookAttempt struct {
 	DurationSeconds float64   `json:"duration_seconds" example:"0.08" doc:"Duration of the attempt, in seconds."`
 }
 
-// Types of webhook messages that are not events in the audit log.
-const (
-	// WebhookTest is the type of the message that [Client.TestWebhook] sends.
-	WebhookTest = "webhook.test"
-	// WebhookEventsMissed is the type of the message that announces a gap in the events.
-	WebhookEventsMissed = "webhook.events_missed"
-)
+// WebhookTest is the type of the message that [Client.TestWebhook] sends. It is not an event.
+const WebhookTest = "webhook.test"
 
 // A WebhookMessage is the body of each request to a webhook's receiver.
 type WebhookMessage struct {
-	Type      string      `json:"type" example:"domain.verified" doc:"Type of the event, or webhook.test or webhook.events_missed."`
+	Type      string      `json:"type" example:"domain.verified" doc:"Type of the event. Ignore unknown types."`
 	Timestamp time.Time   `json:"timestamp" doc:"Time of the event."`
 	Data      WebhookData `json:"data"`
 }
 
-// WebhookData is the payload of a [WebhookMessage]: the event and the current state of its domain.
+// WebhookData identifies the subject of an event, and has the current state of its domain.
 type WebhookData struct {
-	Event  *Event  `json:"event,omitempty" doc:"Event as returned by GET /v1/audit. Use seq to order messages about the same domain: a higher number is newer."`
-	Domain *Domain `json:"domain,omitempty" doc:"State of the event's domain when the message was sent. Omitted if the domain has been deleted or the message would exceed 20,000 bytes."`
-	// SetupURL must be kept secret, like any setup link.
-	SetupURL     string        `json:"setup_url,omitempty" example:"https://setup.acme.example/s/…" doc:"Setup link that you can email to the customer, valid for 30 days. The page shows the missing records and how to add them. Included if the domain's status is needs_customer, and for domain.setup_link_requested, provided that the address of the setup pages is set."`
-	MissedEvents *MissedEvents `json:"missed_events,omitempty" doc:"For webhook.events_missed, the range of missed events. Read the current state again to resynchronize."`
-}
+	Seq uint64 `json:"seq,omitempty" doc:"Sequence number of the event in the audit log."`
+	DomainEvent
+	Key          *KeyEvent      `json:"key,omitempty"`
+	Rotation     *RotationEvent `json:"rotation,omitempty"`
+	MissedEvents *MissedEvents  `json:"missed_events,omitempty"`
 
-// MissedEvents is a range of events that a receiver will not get, because the cluster no longer
-// retains them.
-type MissedEvents struct {
-	FirstSeq        uint64 `json:"first_seq,omitempty" doc:"Sequence number of the first missed event."`
-	LastSeq         uint64 `json:"last_seq" doc:"Sequence number of the last missed event. The next message concerns a later event."`
-	CausedByRestore bool   `json:"caused_by_restore,omitempty" doc:"Whether the state was restored from a backup. If so, sequence numbers restart after last_seq."`
+	Domain   *Domain `json:"domain,omitempty" doc:"The domain now. Omitted if it was purged, or exceeds 20 kB."`
+	SetupURL string  `json:"setup_url,omitempty" doc:"Secret setup link for 30 days, if the status is needs_customer."`
 }

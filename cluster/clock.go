@@ -337,7 +337,7 @@ func (n *Node) ConfirmTime(ctx context.Context, actor Actor, confirmed time.Time
 	if offset <= clockTolerance {
 		return nil
 	}
-	results, _, err := n.Propose(ctx, actor, state.AdvanceTime{To: target.Unix()}, state.RecordClusterEvent{EventType: "cluster.time_confirmed"})
+	results, _, err := n.Propose(ctx, actor, state.AdvanceTime{To: target.Unix()}, state.RecordClusterEvent{Action: state.TimeConfirmed})
 	if err == nil && results[0].Rejection != nil {
 		return results[0].Rejection
 	}

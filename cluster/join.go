@@ -143,7 +143,7 @@ func (n *Node) Invite(ctx context.Context, actor Actor, m Member) (JoinToken, ti
 	if err := n.checkNewMember(n.withDefaultID(m, "")); err != nil {
 		return JoinToken{}, time.Time{}, err
 	}
-	results, _, err := n.Propose(ctx, actor, state.RecordClusterEvent{EventType: "node.invited", Node: m.ID, Address: m.Address, Voter: m.Voter})
+	results, _, err := n.Propose(ctx, actor, state.RecordClusterEvent{Action: state.NodeInvited, Node: m.ID, Address: m.Address, Voter: m.Voter})
 	if err == nil && results[0].Rejection != nil {
 		err = results[0].Rejection
 	}
@@ -209,7 +209,7 @@ func (n *Node) deleteReplacedMember(ctx context.Context, actor Actor, address st
 		return fmt.Errorf("deleting %s, which has the same address: %w", old.ID, err)
 	}
 	actor.Reason = "a new node joins at its address"
-	_, _, err := n.Propose(ctx, actor, state.RecordClusterEvent{EventType: "node.deleted", Node: old.ID})
+	_, _, err := n.Propose(ctx, actor, state.RecordClusterEvent{Action: state.NodeDeleted, Node: old.ID})
 	return err
 }
 

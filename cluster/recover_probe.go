@@ -104,7 +104,7 @@ func (r *Recovery) recoveredState(statement string, at time.Time) state.State {
 	for i, m := range r.LostMembers {
 		lost[i] = m.ID
 	}
-	entries := []state.Entry{newEntry(state.RecordClusterEvent{EventType: "cluster.recovered", Node: r.Survivor.ID, NodesRemovedByRecovery: lost})}
+	entries := []state.Entry{newEntry(state.RecordClusterEvent{Action: state.ClusterRecovered, Node: r.Survivor.ID, NodesRemovedByRecovery: lost})}
 	for _, m := range r.LostMembers {
 		entries = append(entries,
 			newEntry(nodes.EndJoin{ID: m.ID, NodeRemoved: true}),

@@ -244,7 +244,7 @@ func (b *Backups) sendSnapshot(ctx context.Context, actor Actor, staged *stagedS
 	}
 	commands, err := state.EncodeBatch([]state.Entry{{
 		At: b.clock.proposalTime(), Actor: actor.ID, Source: actor.ClientAddress, Reason: actor.Reason,
-		Command: state.RecordClusterEvent{EventType: "cluster.restored"},
+		Command: state.RecordClusterEvent{Action: state.ClusterRestored},
 	}})
 	if err != nil {
 		return 0, false, err

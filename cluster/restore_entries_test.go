@@ -91,7 +91,7 @@ func (mr *stepwiseRestore) sendEnd() restoreStepResult {
 }
 
 func (mr *stepwiseRestore) restoredEventBatch() []byte {
-	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Actor: "test", Command: state.RecordClusterEvent{EventType: "cluster.restored"}}})
+	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Actor: "test", Command: state.RecordClusterEvent{Action: state.ClusterRestored}}})
 	must(mr.t, err)
 	return batch
 }

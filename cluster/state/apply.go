@@ -3,6 +3,7 @@ package state
 import (
 	"fmt"
 
+	"authd/api"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
@@ -108,13 +109,12 @@ func adaptPlatformRule[C Command](apply func(*platform.Config, platform.Writer, 
 	}
 }
 
-// withClusterEvent wraps a command function so that it emits an event with the cluster's settings
-// whenever it changes something.
-func withClusterEvent[C Command](eventType string, apply func(*writer, C) Result) func(*writer, C) Result {
+// auditSecret wraps a command function so that it records each change of the named secret.
+func auditSecret[C Command](name string, rule func(*writer, C) Result) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
-		result := apply(w, c)
+		result := rule(w, c)
 		if result.Changed {
-			w.emitClusterEvent(eventType)
+			w.Audit(api.ObjectSecret, name, apply.Fields{}, apply.Fields{})
 		}
 		return result
 	}

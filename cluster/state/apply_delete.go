@@ -1,6 +1,7 @@
 package state
 
 import (
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/zone"
@@ -39,7 +40,7 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 	d.DeletedBy = sanitizeText(w.entry.Actor, maxActorLen)
 	d.DeleteAt = max(w.time+domainDeletionDelay, w.lastRevocation(d))
 	w.storeDomain(old, d)
-	w.emitDomainEvent("domain.deletion_scheduled", d)
+	w.emitDomain(api.EventDomainDeleted, d, old.fields(), d.fields())
 	return result
 }
 
@@ -67,7 +68,7 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 		d.health.Forget()
 	}
 	w.storeDomain(old, d)
-	w.emitDomainEvent("domain.restored", d)
+	w.emitDomainUpdated(old, d)
 	return Result{ID: c.ID, Changed: true}
 }
 
@@ -83,7 +84,7 @@ func (w *writer) purgeDomain(d *Domain) {
 	}
 	w.unregisterDomain(d)
 	w.addIDTombstone(d.ID)
-	w.emitDomainEvent("domain.deleted", d)
+	w.emitDomain(api.EventDomainPurged, d, d.fields(), nil)
 }
 
 // unregisterDomain removes d from the tables, indexes and counters.

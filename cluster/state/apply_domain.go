@@ -3,6 +3,7 @@ package state
 import (
 	"slices"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
 	"authd/keys"
@@ -24,7 +25,7 @@ func (w domainRules) addDomain(c AddDomain) Result {
 	if r != nil {
 		return rejected(r)
 	}
-	w.emitDomainEvent("domain.added", d)
+	w.emitDomain(api.EventDomainAdded, d, nil, d.fields())
 	return Result{ID: d.ID, Changed: true}
 }
 

@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/keys"
 )
@@ -38,8 +39,9 @@ func (w clusterRules) setKEK(c SetKEK) Result {
 	if w.kekVersion == c.Version {
 		return resultUnchanged
 	}
+	before := w.versionFields()
 	w.kekVersion = c.Version
-	w.emitClusterEvent("cluster.kek_rotated")
+	w.Audit(api.ObjectCluster, "", before, w.versionFields())
 	return resultChanged
 }
 

@@ -260,29 +260,3 @@ func (w *writer) rotateSharedKeys(d *Domain) {
 		}
 	}
 }
-
-// emitKeyEvents emits an event for each key whose stage differs between old and d.
-func (w *writer) emitKeyEvents(old, d *Domain) {
-	for before := range old.Slots() {
-		if s, _ := d.SlotBySelector(before.Selector); s.Key.Payload != before.Key.Payload {
-			before.Leaked = before.Leaked || s.Leaked
-			w.emitKeyEvent("key.revoked", d, before)
-		}
-	}
-	types := [...]string{keys.Standby: "key.published", keys.Active: "key.activated", keys.Retired: "key.retired"}
-	for s := range d.Slots() {
-		if before, _ := old.SlotBySelector(s.Selector); s.Stage != before.Stage || s.Key.Payload != before.Key.Payload {
-			w.emitKeyEvent(types[s.Stage], d, s)
-		}
-	}
-}
-
-func (w *writer) emitKeyEvent(eventType string, d *Domain, s keys.Slot) {
-	data := apply.NewEventData()
-	data.AddString("selector", s.Selector)
-	data.AddString("algorithm", s.Key.Algorithm().String())
-	data.AddString("fingerprint", s.Key.Fingerprint())
-	data.AddBool("imported", s.Key.Imported)
-	data.AddBool("leaked", s.Leaked)
-	w.emitDataForDomain(eventType, d, data)
-}

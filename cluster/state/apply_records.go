@@ -1,6 +1,7 @@
 package state
 
 import (
+	"authd/api"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/zone"
@@ -29,17 +30,15 @@ func (w recordRules) setRecords(c SetRecords) Result {
 	return w.putDomainRecords(c.Domain, sets...)
 }
 
-// storeRecords renders and stores d after the RRsets in sets have changed, and emits an event. If
+// storeRecords renders and stores d after its records have changed, and emits an event. If
 // rendering fails, the rejection names field.
-func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRset) *apply.Rejection {
+func (w recordRules) storeRecords(old, d *Domain, field string) *apply.Rejection {
 	if err := w.checkRenders(d); err != nil {
 		return apply.RejectionFromRenderError(field, err)
 	}
 	w.storeDomain(old, d)
-	data := apply.NewEventData()
-	data.AddRRsets(sets)
-	data.AddChange(apply.RecordFields(old.Records, d.Records), apply.RecordFields(d.Records, old.Records))
-	w.emitDataForDomain("domain.records_updated", d, data)
+	before := apply.RecordFields(old.Records, d.Records)
+	w.auditDomain(api.ObjectRecords, d, before, apply.RecordFields(d.Records, old.Records))
 	return nil
 }
 
@@ -79,7 +78,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	}
 	result.Rejection = apply.CheckCNAMEExclusive(d.Records, sets)
 	if result.Rejection == nil {
-		result.Rejection = w.storeRecords(old, d, "values", sets)
+		result.Rejection = w.storeRecords(old, d, "values")
 	}
 	result.Changed = result.Rejection == nil
 	return result

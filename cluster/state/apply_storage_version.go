@@ -3,6 +3,7 @@ package state
 import (
 	"strconv"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 )
 
@@ -32,23 +33,20 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 	case !raises && pinned == w.versionPinned:
 		return resultUnchanged
 	}
-	before := w.storageVersionFields()
+	before := w.versionFields()
 	if raises {
 		if r := w.raiseStorageVersion(c.StorageVersion); r != nil {
 			return rejected(r)
 		}
 	}
 	w.versionPinned = pinned
-	data := apply.NewEventData()
-	data.AddInt("storage_version", int64(w.storageVersion()))
-	data.AddBool("pinned", pinned)
-	data.AddChange(before, w.storageVersionFields())
-	w.Emit("cluster.storage_version_updated", "", data)
+	w.Audit(api.ObjectCluster, "", before, w.versionFields())
 	return resultChanged
 }
 
-func (t *tables) storageVersionFields() apply.Fields {
+func (t *tables) versionFields() apply.Fields {
 	return apply.Fields{
+		"kek_version":            strconv.Itoa(int(t.kekVersion)),
 		"storage_version":        strconv.Itoa(int(t.storageVersion())),
 		"storage_version_pinned": strconv.FormatBool(t.versionPinned),
 	}

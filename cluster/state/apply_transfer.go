@@ -1,6 +1,7 @@
 package state
 
 import (
+	"authd/api"
 	"authd/cluster/state/apply"
 )
 
@@ -27,8 +28,8 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	}
 	w.accounts.AdjustDomainCount(old.Tenant, -1)
 	w.accounts.AdjustDomainCount(d.Tenant, 1)
-	w.emitDomainEvent("domain.transferred_out", old) // for the former tenant
-	w.emitDomainEvent("domain.transferred_in", d)
+	w.emitDomain(api.EventDomainUpdated, old, old.fields(), d.fields()) // for the former tenant
+	w.emitDomainUpdated(old, d)
 	leaked := w.visitBeforeLeaving(old, d)
 	w.endGrants(d)
 	w.storeDomain(old, d)

@@ -115,10 +115,6 @@ func TestAuditLogContainsNoSecrets(t *testing.T) {
 				t.Errorf("secret %q appears in event %q", secret, text)
 			}
 		}
-		// The old and new values have a limit of their own.
-		if data, _, _ := strings.Cut(string(e.Data), `"change":`); len(data) > apply.MaxEventDataSize+300 {
-			t.Errorf("event has %d bytes of data, which exceeds the limit: %s", len(e.Data), text)
-		}
 	}
 }
 

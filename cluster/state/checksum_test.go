@@ -45,7 +45,7 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 		}
 		seen[sum] = fmt.Sprintf("%T", c)
 	}
-	withEvent, _, _ := f.st.Apply(f.st.Index()+1, []Entry{{At: f.st.Time(), Command: RecordClusterEvent{EventType: "node.updated", Node: "node-2"}}})
+	withEvent, _, _ := f.st.Apply(f.st.Index()+1, []Entry{{At: f.st.Time(), Command: RecordClusterEvent{Action: NodeMoved, Node: "node-2"}}})
 	if withEvent.Checksum() == withAuditLogOf(withEvent, f.st).Checksum() {
 		t.Error("an audit event does not affect the checksum")
 	}

@@ -1,6 +1,10 @@
 package state
 
-import "cmp"
+import (
+	"cmp"
+
+	"authd/api"
+)
 
 // A claim is a domain whose records have never been found in the customer's DNS. Anyone can claim
 // any name from any number of accounts, so a claim never affects or blocks other tenants' domains.
@@ -38,7 +42,7 @@ func claimToEvict(t *tables, domains []*Domain) (victim *Domain) {
 // permanently.
 func (w *writer) deleteClaim(d *Domain) {
 	w.unregisterDomain(d)
-	w.emitDomainEvent("domain.deleted", d)
+	w.emitDomain(api.EventDomainPurged, d, d.fields(), nil)
 }
 
 // withoutActor calls fn, and omits the actor, source and reason from the events that it emits. It

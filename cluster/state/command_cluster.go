@@ -50,10 +50,10 @@ type Reschedule struct{}
 func (Reschedule) Code() apply.Code { return 2 }
 
 // RecordClusterEvent is the command that adds an event to the audit log for a change outside the
-// state machine: of membership or leadership, or a restore or recovery. It changes nothing else.
+// state machine: of membership or time, or a restore or recovery. It changes nothing else.
 type RecordClusterEvent struct {
-	EventType string `cbor:"1,keyasint"` // the event type; one of clusterEventTypes
-	Node      string `cbor:"2,keyasint"` // the node concerned, if any
+	Action ClusterAction `cbor:"1,keyasint"`
+	Node   string        `cbor:"2,keyasint"` // the node concerned, if any
 	// Address and Voter describe a node that was added.
 	Address string `cbor:"3,keyasint"`
 	Voter   bool   `cbor:"4,keyasint"`

@@ -91,7 +91,7 @@ func exampleCommands() []Command {
 		SetFromNames{testID(1), names},
 		AcknowledgeChanges{"a1", "mx1", 1},
 		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{{testID(1), []DMARCReportKey{{1, 2, 3, 4, VerdictPassing}}, 4, []DMARCFailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
-		RecordClusterEvent{"node.updated", "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
+		RecordClusterEvent{NodeMoved, "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
 		SetRecords{mustName("p-dns.test"), testID(1), []zone.RRset{mustRRset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
 		AdvanceDomain{testID(1), []keys.Key{m}, true},
 		RecordWatermarks{1, 2, 3},

@@ -17,7 +17,7 @@ var commandsByCode = newCommandTable(
 	commandDef[Reschedule]{apply: adaptRule(clusterRules.reschedule)},
 	commandDef[CheckConsistency]{apply: adaptRule(clusterRules.requestConsistencyCheck), emitsNoEvent: true},
 	commandDef[AdvanceTime]{apply: adaptRule(clusterRules.advanceTime), emitsNoEvent: true},
-	commandDef[nodes.SetCookieSecret]{apply: withClusterEvent("cluster.cookie_secret_rotated", adaptNodesRule((*nodes.Nodes).SetCookieSecret))},
+	commandDef[nodes.SetCookieSecret]{apply: auditSecret("dns-cookies", adaptNodesRule((*nodes.Nodes).SetCookieSecret))},
 	commandDef[SetKEK]{apply: adaptRule(clusterRules.setKEK)},
 	commandDef[SetStorageVersion]{apply: adaptRule(clusterRules.setStorageVersion), currentETag: func(t *tables, _ SetStorageVersion) apply.ETag { return State{t: t}.SettingsETag() }},
 	commandDef[accounts.SetAppearance]{apply: adaptAccountsRule((*accounts.Accounts).SetAppearance), currentETag: func(t *tables, c accounts.SetAppearance) apply.ETag {
@@ -28,7 +28,7 @@ var commandsByCode = newCommandTable(
 	commandDef[nodes.RecordKeyAccessHead]{apply: adaptNodesRule((*nodes.Nodes).RecordKeyAccessHead), emitsNoEvent: true},
 	commandDef[RecordClusterEvent]{apply: adaptRule(clusterRules.recordClusterEvent)},
 
-	commandDef[nodes.SetCA]{apply: withClusterEvent("cluster.ca_updated", adaptNodesRule((*nodes.Nodes).SetCA))},
+	commandDef[nodes.SetCA]{apply: auditSecret("node-ca", adaptNodesRule((*nodes.Nodes).SetCA))},
 	commandDef[nodes.AdmitNode]{apply: adaptNodesRule((*nodes.Nodes).AdmitNode)},
 	commandDef[nodes.EndJoin]{apply: adaptNodesRule((*nodes.Nodes).EndJoin)},
 	commandDef[nodes.MarkDown]{apply: adaptNodesRule((*nodes.Nodes).MarkDown)},

@@ -104,7 +104,7 @@ func TestNotFoundTakesPrecedenceOverCondition(t *testing.T) {
 	f.mustReject(platform.RemovePool{ID: "none"}, apply.KindNotFound, "pool")
 	f.mustReject(accounts.PatchTenant{ID: "none"}, apply.KindNotFound, "tenant")
 	f.mustReject(PatchDomain{ID: testID(9)}, apply.KindNotFound, "domain")
-	f.mustReject(RecordClusterEvent{EventType: "node.deleted", Node: "node-1"}, apply.KindInvalid, IfMatchField, "omit the header")
+	f.mustReject(RecordClusterEvent{Action: NodeDeleted, Node: "node-1"}, apply.KindInvalid, IfMatchField, "omit the header")
 }
 
 func TestETagHasCanonicalText(t *testing.T) {

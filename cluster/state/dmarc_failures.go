@@ -2,8 +2,11 @@ package state
 
 import (
 	"encoding/binary"
+	"fmt"
 	"iter"
+	"strconv"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/keys"
 )
@@ -167,11 +170,11 @@ func (w *writer) emitMailFailure(d *Domain, reported *receiverReport, k keys.Slo
 		return
 	}
 	counts := reported.forKey(DMARCKeyID(k))
-	data := apply.NewEventData()
-	data.AddString("selector", k.Selector)
-	data.AddBool("key_is_new", d.DMARCTotals.FailingKeyIsNew)
-	data.AddString("receiver", sanitizeText(reported.report.Sender, maxReportSenderLen))
-	data.AddInt("passed_messages", int64(counts.Passed))
-	data.AddInt("failed_messages", int64(counts.Failed))
-	w.emitDataForDomain("domain.dkim_failing", d, data)
+	w.auditDomain(api.ObjectDKIMFailure, d, nil, apply.Fields{
+		"selector":        k.Selector,
+		"key_is_new":      strconv.FormatBool(d.DMARCTotals.FailingKeyIsNew),
+		"receiver":        sanitizeText(reported.report.Sender, maxReportSenderLen),
+		"passed_messages": fmt.Sprint(counts.Passed),
+		"failed_messages": fmt.Sprint(counts.Failed),
+	})
 }

@@ -3,10 +3,8 @@ package state
 import (
 	"slices"
 	"strings"
-	"time"
 
 	"authd/cluster/state/apply"
-	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/zone"
@@ -23,11 +21,6 @@ func (w *writer) Reason() string { return sanitizeText(w.entry.Reason, apply.Max
 func (w *writer) LastEventSeq() uint64 {
 	last, _ := w.audit.Head()
 	return last
-}
-
-// Emit appends an event that does not concern a domain.
-func (w *writer) Emit(eventType, tenant string, data *apply.EventData) {
-	w.appendEvent(&audit.Event{Type: eventType, Tenant: tenant, Data: data.JSON()})
 }
 
 // The following methods implement [platform.Writer].
@@ -97,21 +90,6 @@ func (w *writer) PoolChanged(old, next *platform.Pool) {
 	if next.DomainCount() > 0 && !(isSamePolicy && hasSameHosts && isSameAlignment) {
 		w.queueReschedule(next.Number)
 	}
-}
-
-// emitDataForDomain appends an event that concerns d.
-func (w *writer) emitDataForDomain(eventType string, d *Domain, data *apply.EventData) {
-	w.appendEvent(&audit.Event{Type: eventType, Domain: d.Name.Host(), DomainID: d.ID.String(), Tenant: d.Tenant, Data: data.JSON()})
-}
-
-// appendEvent fills in the index, time, actor and reason of the current entry, and appends e to the
-// audit log.
-func (w *writer) appendEvent(e *audit.Event) {
-	e.RaftIndex, e.Time = w.raftIndex, time.Unix(w.time, 0)
-	e.Actor = sanitizeText(w.entry.Actor, maxActorLen)
-	e.ClientAddress = sanitizeText(w.entry.Source, maxClientAddressLen)
-	e.Reason = w.Reason()
-	w.audit.Add(e)
 }
 
 // sanitizeText truncates s to limit bytes and replaces invalid UTF-8, so that it survives a round

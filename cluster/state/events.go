@@ -1,88 +1,118 @@
 package state
 
 import (
+	"bytes"
+	"cmp"
+	"encoding/json"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
+	"authd/api"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/audit"
+	"authd/keys"
 	"authd/zone"
 )
 
-// clusterEventTypes lists the event types that RecordClusterEvent may emit.
-var clusterEventTypes = []string{
-	"node.invited",
-	"node.updated",
-	"node.deleted",
-	"cluster.leadership_transferred",
-	"cluster.restored",
-	"cluster.recovered",
-	"cluster.time_confirmed",
+// emit appends an event to the audit log, with the time, actor and reason of the current entry.
+// Webhooks receive it unless webhookType is empty.
+func (w *writer) emit(webhookType string, about api.DomainEvent, data api.EventData) {
+	var text bytes.Buffer
+	enc := json.NewEncoder(&text)
+	enc.SetEscapeHTML(false)
+	if err := enc.Encode(data); err != nil {
+		panic("encode event: " + err.Error() + ": this is a bug: stop this node and report it")
+	}
+	w.audit.Add(&audit.Event{
+		RaftIndex:     w.raftIndex,
+		Time:          time.Unix(w.time, 0),
+		Type:          cmp.Or(webhookType, string(data.Object)),
+		Domain:        about.DomainName,
+		DomainID:      about.DomainID,
+		Tenant:        about.Tenant,
+		Actor:         sanitizeText(w.entry.Actor, maxActorLen),
+		ClientAddress: sanitizeText(w.entry.Source, maxClientAddressLen),
+		Reason:        w.Reason(),
+		Data:          bytes.TrimSpace(text.Bytes()),
+	})
 }
 
-// recordClusterEvent emits an event for a change outside the state machine.
-func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
-	if !slices.Contains(clusterEventTypes, c.EventType) {
-		return rejected(apply.Invalid("event", "%s: want one of %s", apply.Quote(c.EventType), strings.Join(clusterEventTypes, ", ")))
-	}
-	for _, text := range append([]string{c.Node, c.Address}, c.NodesRemovedByRecovery...) {
-		if r := apply.CheckDisplayText("note", text); r != nil {
-			return rejected(r)
-		}
-	}
-	data := apply.NewEventData()
-	if strings.HasPrefix(c.EventType, "node.") {
-		data.AddString("id", c.Node)
-		data.AddString("peer_address", c.Address)
-		data.AddBool("voter", c.Voter)
-	} else {
-		data.AddString("id", w.settings().ClusterID)
-		data.AddString("node", c.Node)
-		data.AddStrings("removed_nodes", c.NodesRemovedByRecovery)
-	}
-	w.Emit(c.EventType, "", data)
-	return resultChanged
+// Audit implements [apply.Writer].
+func (w *writer) Audit(object api.Object, id string, before, after apply.Fields) {
+	w.emit("", api.DomainEvent{}, api.EventData{Change: apply.NewChange(object, id, before, after)})
 }
 
-// emitDomainEvent emits an event that describes the current state of d, or its last state if it was
-// deleted.
-func (w *writer) emitDomainEvent(eventType string, d *Domain) {
-	w.emitDataForDomain(eventType, d, w.domainEventData(eventType, d))
+// EmitTenant implements [apply.Writer].
+func (w *writer) EmitTenant(e api.TenantEvent, before, after apply.Fields) {
+	var webhookType string
+	if before != nil && after != nil {
+		webhookType = api.EventTenantUpdated
+	}
+	change := apply.NewChange(api.ObjectTenant, e.Tenant, before, after)
+	w.emit(webhookType, api.DomainEvent{TenantEvent: e}, api.EventData{Change: change})
 }
 
-// emitDomainUpdated emits an event with the settings that differ between old and d.
+func (d *Domain) event() api.DomainEvent {
+	return api.DomainEvent{
+		TenantEvent: api.TenantEvent{Tenant: d.Tenant},
+		DomainID:    d.ID.String(),
+		DomainName:  d.Name.Host(),
+	}
+}
+
+// auditDomain is like Audit for an object that belongs to d.
+func (w *writer) auditDomain(object api.Object, d *Domain, before, after apply.Fields) {
+	w.emit("", d.event(), api.EventData{Change: apply.NewChange(object, "", before, after)})
+}
+
+func (w *writer) emitDomain(webhookType string, d *Domain, before, after apply.Fields) {
+	w.emit(webhookType, d.event(), api.EventData{Change: apply.NewChange(api.ObjectDomain, "", before, after)})
+}
+
 func (w *writer) emitDomainUpdated(old, d *Domain) {
-	data := w.domainEventData("domain.updated", d)
-	data.AddSmallChange(old.fields(), d.fields())
-	w.emitDataForDomain("domain.updated", d, data)
+	w.emitDomain(api.EventDomainUpdated, d, old.fields(), d.fields())
 }
 
 func (d *Domain) fields() apply.Fields {
+	mode := "delegated"
+	if d.Mode == zone.ModeCNAME {
+		mode = "cname"
+	}
 	return apply.Fields{
-		"mode":                  ifElse(d.Mode == zone.ModeCNAME, "cname", "delegated"),
+		"mode":                  mode,
+		"tenant":                d.Tenant,
+		"state":                 d.State.String(),
+		"delete_at":             apply.FormatTime(d.DeleteAt),
 		"pool":                  d.Pool,
 		"dmarc_policy":          d.DMARC,
 		"from_domains":          apply.FormatList(d.FromNames, zone.Name.Host),
-		"signing_scope":         apply.FormatHost(d.signingScopeLimit()),
+		"signing_scope":         d.SigningScope().Host(),
+		"signing_scope_limit":   apply.FormatHost(d.signingScopeLimit()),
 		"cname_labels.dkim":     strings.Join(d.CustomerNames.DKIMSelectors, ", "),
 		"cname_labels.bounce":   d.CustomerNames.Bounce,
 		"cname_labels.tracking": d.CustomerNames.Tracking,
 	}
 }
 
-func (w *writer) domainEventData(eventType string, d *Domain) *apply.EventData {
-	data := apply.NewEventData()
-	data.AddString("state", ifElse(eventType == "domain.deleted", "deleted", d.State.String()))
-	data.AddString("mode", ifElse(d.Mode == zone.ModeCNAME, "cname", "delegated"))
-	data.AddString("pool", d.Pool)
-	data.AddTime("verified_at", d.VerifiedAt)
-	data.AddString("status", d.Status().String())
-	data.AddStrings("problems", d.problemCodes())
-	if eventType != "domain.deleted" {
-		data.AddTime("delete_at", d.DeleteAt)
+// emitHealthEvents reports a new assessment of d in full, so that each event can be read alone.
+func (w *writer) emitHealthEvents(old, d *Domain) {
+	isNewState := old == nil || old.State != d.State
+	isNewOwner := d.State == DomainVerified && (isNewState || old.Tenant != d.Tenant)
+	if isNewOwner {
+		w.emitDomain(api.EventDomainVerified, d, nil, apply.Fields{"status": d.Status().String()})
 	}
-	data.AddString("dmarc_policy", d.DMARC)
-	data.AddString("signing_scope", d.SigningScope().Host())
-	return data
+	isNewlyLost := d.State == DomainLost && isNewState
+	hasNewProblems := old != nil && old.Problems().Differs(d.Problems())
+	if isNewlyLost || hasNewProblems {
+		w.emitDomain(api.EventDomainProblemsChanged, d, nil, apply.Fields{
+			"state":       d.State.String(),
+			"status":      d.Status().String(),
+			"problems":    strings.Join(d.problemCodes(), ", "),
+			"verified_at": apply.FormatTime(d.VerifiedAt),
+		})
+	}
 }
 
 // problemCodes returns the distinct codes of the problems of d, as the API spells them.
@@ -100,4 +130,111 @@ func ifElse[T any](condition bool, yes, no T) T {
 		return yes
 	}
 	return no
+}
+
+// emitKeyEvents emits an event for each key whose stage differs between old and d.
+func (w *writer) emitKeyEvents(old, d *Domain) {
+	for before := range old.Slots() {
+		if s, _ := d.SlotBySelector(before.Selector); s.Key.Payload != before.Key.Payload {
+			before.Leaked = before.Leaked || s.Leaked
+			w.emitKey(api.EventKeyRevoked, d, before, keyFields(before), nil)
+		}
+	}
+	for s := range d.Slots() {
+		var webhookType string
+		if s.Stage == keys.Active {
+			webhookType = api.EventKeyActivated
+		}
+		switch before, _ := old.SlotBySelector(s.Selector); {
+		case s.Key.Payload != before.Key.Payload:
+			w.emitKey(webhookType, d, s, nil, keyFields(s))
+		case s.Stage != before.Stage:
+			w.emitKey(webhookType, d, s, keyFields(before), keyFields(s))
+		}
+	}
+}
+
+func keyFields(s keys.Slot) apply.Fields {
+	return apply.Fields{
+		"stage":    s.Stage.String(),
+		"imported": strconv.FormatBool(s.Key.Imported),
+		"leaked":   strconv.FormatBool(s.Leaked),
+	}
+}
+
+func (w *writer) emitKey(webhookType string, d *Domain, s keys.Slot, before, after apply.Fields) {
+	w.emit(webhookType, d.event(), api.EventData{
+		Change: apply.NewChange(api.ObjectKey, s.Selector, before, after),
+		Key: &api.KeyEvent{
+			Selector:    s.Selector,
+			Algorithm:   s.Key.Algorithm().String(),
+			Fingerprint: s.Key.Fingerprint(),
+			Leaked:      s.Leaked,
+		},
+	})
+}
+
+func (w *writer) emitRotation(webhookType string, r *Rotation) {
+	about := api.DomainEvent{TenantEvent: api.TenantEvent{Tenant: r.Scope.Tenant}}
+	if len(r.Scope.Domains) == 1 {
+		if d, ok := w.findDomain(r.Scope.Domains[0]); ok {
+			about = d.event()
+		}
+	}
+	fields := apply.Fields{
+		"emergency":    strconv.FormatBool(r.IsEmergency()),
+		"stop_signing": strconv.FormatBool(r.StopSigning),
+		"canceled":     strconv.FormatBool(r.Canceled),
+		"all":          strconv.FormatBool(r.Scope.All),
+		"pool":         r.Scope.Pool,
+		"tenant":       r.Scope.Tenant,
+	}
+	if r.FinishedAt != 0 {
+		fields["domains"] = strconv.Itoa(r.Counts.Total)
+	}
+	w.emit(webhookType, about, api.EventData{
+		Change:   apply.NewChange(api.ObjectRotation, r.ID.String(), nil, fields),
+		Rotation: &api.RotationEvent{ID: r.ID.String(), Emergency: r.IsEmergency(), Canceled: r.Canceled},
+	})
+}
+
+// A ClusterAction is a change outside the state machine. The values are stored in the log.
+type ClusterAction uint8
+
+// The actions that [RecordClusterEvent] records.
+const (
+	NodeInvited ClusterAction = iota + 1
+	NodeMoved
+	NodeDeleted
+	ClusterRestored
+	ClusterRecovered
+	TimeConfirmed
+)
+
+func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
+	for _, text := range append([]string{c.Node, c.Address}, c.NodesRemovedByRecovery...) {
+		if r := apply.CheckDisplayText("note", text); r != nil {
+			return rejected(r)
+		}
+	}
+	none := apply.Fields{}
+	switch c.Action {
+	case NodeInvited:
+		fields := apply.Fields{"node": c.Node, "peer_address": c.Address, "voter": strconv.FormatBool(c.Voter)}
+		w.Audit(api.ObjectJoinToken, "", nil, fields)
+	case NodeMoved:
+		w.Audit(api.ObjectNode, c.Node, none, apply.Fields{"peer_address": c.Address})
+	case NodeDeleted:
+		w.Audit(api.ObjectNode, c.Node, none, nil)
+	case ClusterRestored:
+		w.Audit(api.ObjectCluster, "", none, apply.Fields{"restored_from": "backup"})
+	case ClusterRecovered:
+		removed := strings.Join(c.NodesRemovedByRecovery, ", ")
+		w.Audit(api.ObjectCluster, "", none, apply.Fields{"recovered_from": c.Node, "removed_nodes": removed})
+	case TimeConfirmed:
+		w.Audit(api.ObjectCluster, "", none, apply.Fields{"confirmed_time": apply.FormatTime(w.time)})
+	default:
+		return rejected(apply.Invalid("action", "unknown action %d", c.Action))
+	}
+	return resultChanged
 }

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
@@ -44,15 +45,10 @@ func (w *writer) endGrants(d *Domain) {
 	if len(d.Records) == 0 {
 		return
 	}
-	var empty []zone.RRset
 	for _, s := range d.Records {
 		// The record may hold a key, and caches may keep it for longer than any key of ours.
 		d.LeakCachedUntil = max(d.LeakCachedUntil, w.time+int64(s.TTL), w.goneFromCaches(w.time))
-		empty = append(empty, zone.RRset{Owner: s.Owner, Type: s.Type})
 	}
-	data := apply.NewEventData()
-	data.AddRRsets(empty)
-	data.AddChange(apply.RecordFields(d.Records, nil), apply.Fields{})
-	w.emitDataForDomain("domain.records_updated", d, data)
+	w.auditDomain(api.ObjectRecords, d, apply.RecordFields(d.Records, nil), nil)
 	d.Records = nil
 }

@@ -294,19 +294,6 @@ func (w *writer) finishHealth() {
 	})
 }
 
-func (w *writer) emitHealthEvents(old, d *Domain) {
-	isNewState := old == nil || old.State != d.State
-	switch {
-	case d.State == DomainVerified && (isNewState || old.Tenant != d.Tenant):
-		w.emitDomainEvent("domain.verified", d)
-	case d.State == DomainLost && isNewState:
-		w.emitDomainEvent("domain.lost", d)
-	}
-	if old != nil && old.Problems().Differs(d.Problems()) {
-		w.emitDomainEvent("domain.problems_changed", d)
-	}
-}
-
 // reassessOverlapping reassesses the domains that may list a From name which a domain named n owns.
 func (w *writer) reassessOverlapping(n zone.Name) {
 	ids := w.indexes[indexBySigningScope].lookupN(n, maxReassessedAtOnce+1)

@@ -117,7 +117,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.3")}},
 		SetRecords{PlatformApex: mustName("p-dns.test"), Replace: EditListedValues, RRsets: []zone.RRset{mustRRset("proof.p-dns.test", zone.TypeTXT, 300, "a", "b")}, RemoveValues: [][]byte{{1, 'b'}}},
 		SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeCNAME, 300, "cdn.example.")}},
-		RecordClusterEvent{EventType: "node.updated", Node: "node-3", Address: "192.0.2.13:7301", Voter: true},
+		RecordClusterEvent{Action: NodeMoved, Node: "node-3", Address: "192.0.2.13:7301", Voter: true},
 		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
 		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{5}, RepeatedFetches: 9},
 		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}},
@@ -137,7 +137,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		AdvanceRotations{},
 		CancelRotation{testID(90)},
 		nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: []byte("sealed")}},
-		RecordClusterEvent{EventType: "node.invited", Address: "192.0.2.15:7301"},
+		RecordClusterEvent{Action: NodeInvited, Address: "192.0.2.15:7301"},
 		nodes.AdmitNode{ID: "node-5", Address: "192.0.2.15:7301"},
 		nodes.AdmitNode{ID: "node-4", Address: "192.0.2.14:7301", Voter: true},
 		nodes.EndJoin{ID: "node-4"},
@@ -180,11 +180,11 @@ func commandsForRemainingEventTypes(f *fixture) []Command {
 		nodes.MarkDown{Node: "node-3", Down: true}, nodes.MarkDown{Node: "node-3", Down: false},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.99")}},
 		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("dns.p-dns.test"), Internal: false},
-		RecordClusterEvent{EventType: "node.deleted", Node: "node-3"}, RecordClusterEvent{EventType: "cluster.leadership_transferred", Node: "node-2"},
+		RecordClusterEvent{Action: NodeDeleted, Node: "node-3"},
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}, // turns verification on, so that the next domain is pending
 		newAddDomain(testID(92), "send.waits.test", zone.ModeDelegated, "zeta"), ChangeMode{testID(92), zone.ModeCNAME},
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}},
-		RecordClusterEvent{EventType: "cluster.time_confirmed"}, RecordClusterEvent{EventType: "cluster.restored"}, RecordClusterEvent{EventType: "cluster.recovered", Node: "node-1", NodesRemovedByRecovery: []string{"node-2"}},
+		RecordClusterEvent{Action: TimeConfirmed}, RecordClusterEvent{Action: ClusterRestored}, RecordClusterEvent{Action: ClusterRecovered, Node: "node-1", NodesRemovedByRecovery: []string{"node-2"}},
 	}
 }
 

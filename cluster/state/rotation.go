@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/keys"
 )
@@ -318,7 +319,7 @@ func (w keyRules) requestRotation(c RequestRotation) Result {
 		return Result{ID: c.Domain, Rejection: r}
 	}
 	for _, s := range d.SigningKeys() {
-		w.emitKeyEvent("key.rotation_scheduled", d, s)
+		w.emitKey("", d, s, apply.Fields{}, apply.Fields{"rotation": "requested"})
 	}
 	w.storeDomain(old, d)
 	return Result{ID: c.Domain, Changed: true}
@@ -353,7 +354,7 @@ func (w keyRules) startRotation(c StartRotation) Result {
 		Marking:      len(c.Scope.Domains) != 1,
 	}
 	w.rotations = append(slices.Clip(w.rotations), r)
-	w.emitRotationEvent("rotation.started", r)
+	w.emitRotation(api.EventRotationStarted, r)
 	if !r.Marking {
 		old, _ := w.findDomain(c.Scope.Domains[0])
 		d := old.clone()
@@ -480,7 +481,7 @@ func (w keyRules) cancelRotation(c CancelRotation) Result {
 	r.Counts = w.visitedProgress(r)
 	r.Canceled, r.Marking = true, false
 	r.FinishedAt = w.time
-	w.emitRotationEvent("rotation.finished", r)
+	w.emitRotation(api.EventRotationFinished, r)
 	return Result{ID: c.ID, Changed: true}
 }
 
@@ -574,24 +575,7 @@ func (w keyRules) finishRotations() {
 		if w.canFinish(r) {
 			r = w.editRotation(r.ID)
 			r.FinishedAt = w.time
-			w.emitRotationEvent("rotation.finished", r)
+			w.emitRotation(api.EventRotationFinished, r)
 		}
 	}
-}
-
-func (w *writer) emitRotationEvent(eventType string, r *Rotation) {
-	data := apply.NewEventData()
-	data.AddString("id", r.ID.String())
-	data.AddBool("emergency", r.IsEmergency())
-	data.AddBool("canceled", r.Canceled)
-	data.AddString("pool", r.Scope.Pool)
-	data.AddString("tenant", r.Scope.Tenant)
-	data.AddInt("total_domains", int64(r.Counts.Total))
-	if len(r.Scope.Domains) == 1 {
-		if d, ok := w.findDomain(r.Scope.Domains[0]); ok {
-			w.emitDataForDomain(eventType, d, data)
-			return
-		}
-	}
-	w.Emit(eventType, r.Scope.Tenant, data)
 }

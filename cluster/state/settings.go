@@ -3,6 +3,7 @@ package state
 import (
 	"strconv"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/keys"
@@ -86,9 +87,7 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 	if !checksSameDomains && w.domains.Len() > 0 {
 		w.queueReschedule(rescheduleAllPools)
 	}
-	data := w.clusterEventData()
-	data.AddChange(old.fields(), s.fields())
-	w.Emit("cluster.settings_updated", "", data)
+	w.Audit(api.ObjectSettings, "", old.fields(), s.fields())
 	return resultChanged
 }
 
@@ -100,21 +99,4 @@ func (s Settings) fields() apply.Fields {
 		"dmarc_report_host":     apply.FormatHost(s.DMARCReportHost),
 		"acme_directory":        s.ACMEDirectoryURL,
 	}
-}
-
-func (w *writer) emitClusterEvent(eventType string) { w.Emit(eventType, "", w.clusterEventData()) }
-
-func (w *writer) clusterEventData() *apply.EventData {
-	data, s := apply.NewEventData(), w.settings()
-	data.AddString("id", s.ClusterID)
-	data.AddInt("kek_version", int64(w.kekVersion))
-	data.AddBool("verification_disabled", s.VerificationDisabled)
-	data.AddBool("hidden_primaries", s.HideNodesBehindSecondaries)
-	if s.DMARCReportHost != "" {
-		data.AddString("dmarc_report_host", s.DMARCReportHost.Host())
-	}
-	if s.ACMEDirectoryURL != "" {
-		data.AddString("acme_directory", s.ACMEDirectoryURL)
-	}
-	return data
 }

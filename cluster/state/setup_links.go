@@ -1,6 +1,9 @@
 package state
 
-import "authd/cluster/state/apply"
+import (
+	"authd/api"
+	"authd/cluster/state/apply"
+)
 
 // These are the default and maximum lifetimes of a setup link, in seconds.
 const (
@@ -24,9 +27,7 @@ func (w domainRules) addSetupLink(c AddSetupLink) Result {
 	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxSetupLinkTTL+setupLinkMaxClockSkew:
 		result.Rejection = apply.Invalid("expires_at", "a setup link must expire in the future, and within %d days", MaxSetupLinkTTL/(24*3600))
 	default:
-		data := apply.NewEventData()
-		data.AddTime("expires_at", c.ExpiresAt)
-		w.emitDataForDomain("domain.setup_link_added", d, data)
+		w.auditDomain(api.ObjectSetupLink, d, nil, apply.Fields{"expires_at": apply.FormatTime(c.ExpiresAt)})
 		result.Changed = true
 	}
 	return result
@@ -46,7 +47,7 @@ func (w domainRules) revokeSetupLinks(c RevokeSetupLinks) Result {
 	d := old.clone()
 	d.SetupLinkGeneration++
 	w.storeDomain(old, d)
-	w.emitDataForDomain("domain.setup_links_revoked", d, apply.NewEventData())
+	w.auditDomain(api.ObjectSetupLink, d, apply.Fields{}, nil)
 	return Result{ID: c.Domain, Changed: true}
 }
 
@@ -82,6 +83,6 @@ func (w domainRules) requestSetupLink(c RequestSetupLink) Result {
 	d := old.clone()
 	d.SetupLinkRequestedAt = w.time
 	w.storeDomain(old, d)
-	w.emitDataForDomain("domain.setup_link_requested", d, apply.NewEventData())
+	w.auditDomain(api.ObjectSetupLink, d, apply.Fields{}, nil)
 	return Result{ID: c.Domain, Changed: true}
 }

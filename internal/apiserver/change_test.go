@@ -19,12 +19,10 @@ func (env *testEnv) lastChange() (change api.Change, message string) {
 		if e.RaftIndex != env.State().Index() {
 			continue
 		}
-		if err := json.Unmarshal(e.Data, &api.CommonEventData{Change: &change}); err != nil {
+		if err := json.Unmarshal(e.Data, &change); err != nil {
 			env.Fatal(err)
 		}
-		for _, part := range new(api.Event(*e)).MessageParts() {
-			message += part.Text
-		}
+		message += api.Event(*e).Summary()
 	}
 	return change, message
 }
@@ -107,10 +105,10 @@ func TestAuditLogDescribesChanges(t *testing.T) {
 		{"PATCH", records, servertest.RecordPatch("b/MX", `{"values":["10 mx.example."]}`), "-> 10 mx.example. "},
 		{"PATCH", records, servertest.RecordPatch("b/SRV", `{"values":["1 2 3 ."]}`), `-> \# 7 00010002000300 `},
 		{"DELETE", "/v1/zones/other.test", "", "; b.other.test MX: 10 mx.example. (TTL 300);"},
-		{"PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.3"]}`, "added at 192.0.2.3"},
+		{"PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.3"]}`, "added; addresses: 192.0.2.3"},
 		{"PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.4"]}`, "; addresses: 192.0.2.3 -> 192.0.2.4"},
 		{"DELETE", "/v1/nameservers/ns3", "", "deleted; addresses: 192.0.2.4"},
-		{"PATCH", "/v1/nameservers/copy", `{"addresses":["192.0.2.5"]}`, "added at 192.0.2.5"},
+		{"PATCH", "/v1/nameservers/copy", `{"addresses":["192.0.2.5"]}`, "added; addresses: 192.0.2.5"},
 		{"PATCH", "/v1/nameservers/copy?reason=x", `{"marked_down":true}`, "; marked_down: false -> true"},
 		{"DELETE", "/v1/nameservers/copy", "", "deleted; addresses: 192.0.2.5"},
 		{"POST", "/v1/tokens", `{"role":"staff"}`, "added, role staff"},

@@ -52,7 +52,6 @@ var forbiddenImports = []struct {
 	{packageSet{"zone/..."}, packageSet{"keys/...", "api/..."}, "zone is self-contained"},
 	{packageSet{"keys/..."}, packageSet{"zone/...", "api/..."}, "keys is self-contained"},
 	{packageSet{"api/..."}, packageSet{"zone/...", "keys/...", "mailauth"}, "api is self-contained"},
-	{packageSet{"cluster/..."}, packageSet{"api/..."}, "replication is independent of the HTTP API"},
 	{packageSet{"cluster/state/..."}, packageSet{"cluster/..."}, "the state machine does no I/O"},
 	{
 		packageSet{"internal/apiserver/request"}, packageSet{"internal/apiserver/..."},

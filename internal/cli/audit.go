@@ -124,6 +124,6 @@ func (d *dateFlag) UnmarshalText(text []byte) (err error) {
 func printAuditEvents(w io.Writer, items []api.Event) {
 	writeRow(w, "CHANGE", "TIME", "ACTOR", "DESCRIPTION", "REASON")
 	for _, e := range items {
-		writeRow(w, fmt.Sprint(e.Seq), formatTime(&e.Time), e.Actor, describeEvent(e), e.Reason)
+		writeRow(w, fmt.Sprint(e.Seq), formatTime(&e.Time), e.Actor, e.Describe(), e.Reason)
 	}
 }

@@ -28,7 +28,7 @@ func (s *session) printEvent(w io.Writer, e api.Event) error {
 	if s.outputJSON {
 		return json.NewEncoder(w).Encode(e)
 	}
-	line := fmt.Sprintf("%d %s %s: %s", e.Seq, formatTime(&e.Time), e.Actor, describeEvent(e))
+	line := fmt.Sprintf("%d %s %s: %s", e.Seq, formatTime(&e.Time), e.Actor, e.Describe())
 	if e.Reason != "" {
 		line += " (" + e.Reason + ")"
 	}

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"encoding/json"
 	"time"
 
 	"authd/api"
@@ -32,7 +31,7 @@ func (req *request) serveDNSFailures() error {
 	const pageSize = 1000
 	year, month, day := req.now.Date()
 	yesterday := time.Date(year, month, day-1, 0, 0, 0, 0, req.now.Location())
-	filter := api.AuditFilter{Type: "domain.problems_changed", Since: yesterday}
+	filter := api.AuditFilter{Type: api.EventDomainProblemsChanged, Since: yesterday}
 	var events []api.Event
 	var before uint64
 	p := dnsFailuresPage{Truncated: true}
@@ -72,16 +71,15 @@ func findDNSFailures(now time.Time, events []api.Event) (rows []dnsFailureRow) {
 	listed := map[string]bool{}
 	repaired := map[string]*time.Time{}
 	for _, e := range events {
-		var d api.DomainEvent
-		if json.Unmarshal(e.Data, &d) != nil || listed[e.DomainID] {
-			continue
-		}
-		switch failed := d.Status == api.StatusNeedsCustomer; {
-		case d.VerifiedAt == nil, d.VerifiedAt.Equal(e.Time): // the customer is still adding the records
-		case failed:
+		health := e.Decode().After
+		verifiedAt, _ := time.Parse(time.RFC3339, health["verified_at"])
+		switch status := api.DomainStatus(health["status"]); {
+		case listed[e.DomainID]:
+		case verifiedAt.IsZero(), verifiedAt.Equal(e.Time): // the customer is still adding the records
+		case status == api.StatusNeedsCustomer:
 			listed[e.DomainID] = true
 			rows = append(rows, dnsFailureRow{eventRow: newEventRow(now, e, nil), Path: "/domains/" + e.DomainID, RepairedAt: repaired[e.DomainID]})
-		case d.Status != api.StatusNeedsOperator:
+		case status != api.StatusNeedsOperator:
 			repaired[e.DomainID] = &e.Time // ends as the earliest recovery after the failure
 		}
 	}

@@ -15,9 +15,9 @@ func TestFindDNSFailures(t *testing.T) {
 	const eventType = "domain.problems_changed"
 	var events []api.Event // newest first
 	addEvent := func(hoursAgo int, domain string, status api.DomainStatus, problems ...string) {
-		d := api.DomainEvent{Status: status, Problems: problems}
+		d := api.Change{After: map[string]string{"status": string(status), "problems": strings.Join(problems, ", ")}}
 		if hoursAgo <= 10 {
-			d.VerifiedAt = new(webuitest.Now().Add(-10 * time.Hour))
+			d.After["verified_at"] = webuitest.Now().Add(-10 * time.Hour).Format(time.RFC3339)
 		}
 		data, err := json.Marshal(d)
 		if err != nil {
@@ -36,19 +36,16 @@ func TestFindDNSFailures(t *testing.T) {
 	addEvent(11, "new", api.StatusNeedsCustomer, "name_too_short")
 	var got []string
 	for _, r := range findDNSFailures(webuitest.Now(), events) {
-		var description strings.Builder
-		for _, part := range r.Description {
-			description.WriteString(part.Text)
-		}
+		problems := strings.Split(r.Description, "; ")[1]
 		status := "still"
 		if r.RepairedAt != nil {
 			status = "repaired " + webuitest.Now().Sub(*r.RepairedAt).String() + " ago"
 		}
-		got = append(got, fmt.Sprintf("%s: %s; %s", r.Domain, description.String(), status))
+		got = append(got, fmt.Sprintf("%s: %s; %s", r.Domain, problems, status))
 	}
 	want := []string{
-		"twice: Status needs_customer: value_outdated; still",
-		"back: Status needs_customer: record_missing; repaired 3h0m0s ago",
+		"twice: problems: value_outdated; still",
+		"back: problems: record_missing; repaired 3h0m0s ago",
 	}
 	if strings.Join(got, "\n") != strings.Join(want, "\n") {
 		t.Errorf("findDNSFailures() =\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))

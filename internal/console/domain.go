@@ -173,7 +173,7 @@ func (req *request) domainHistory(id string, limit int) (rows []eventRow, isComp
 	names := req.loadTokenNotes()
 	for _, e := range page.Items {
 		rows = append(rows, newEventRow(req.now, e, names))
-		isComplete = isComplete || e.Type == "domain.added"
+		isComplete = isComplete || e.Type == api.EventDomainAdded
 	}
 	return rows, isComplete, nil
 }

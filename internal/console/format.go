@@ -108,29 +108,8 @@ func localizeTimes(now time.Time, text string) string {
 	})
 }
 
-// A textPart is a fragment of a sentence. If IsValue is true, it is a name or value, and is
-// rendered as code.
-type textPart struct {
-	Text    string
-	IsValue bool
-}
-
 func (req *request) formatSentence(text string) string {
 	return localizeTimes(req.now, i18n.ToSentence(text))
-}
-
-// describeEvent returns the description of e as a sentence, with localized times.
-func describeEvent(now time.Time, e api.Event) (out []textPart) {
-	for _, part := range e.MessageParts() {
-		if _, err := time.Parse(time.RFC3339, part.Text); err == nil {
-			part = api.EventMessagePart{Text: localizeTimes(now, part.Text)}
-		}
-		out = append(out, textPart(part))
-	}
-	if first := &out[0]; !first.IsValue {
-		first.Text = capitalize(first.Text)
-	}
-	return out
 }
 
 // systemActorNames maps the actors that are not access tokens to display names.
@@ -179,7 +158,7 @@ func (n tokenNotesByID) actorName(actor string) string {
 // An eventRow is the table row for an event in the audit log.
 type eventRow struct {
 	At          time.Time
-	Description []textPart
+	Description string
 	Actor       string
 	ActorURL    string // the list of this actor's events, or ""
 	Reason      string
@@ -188,7 +167,7 @@ type eventRow struct {
 }
 
 func newEventRow(now time.Time, e api.Event, n tokenNotesByID) eventRow {
-	return eventRow{At: e.Time, Description: describeEvent(now, e), Actor: n.actorName(e.Actor), Reason: e.Reason, Domain: e.Domain, ID: e.DomainID}
+	return eventRow{At: e.Time, Description: localizeTimes(now, capitalize(e.Summary())), Actor: n.actorName(e.Actor), Reason: e.Reason, Domain: e.Domain, ID: e.DomainID}
 }
 
 // An eventTable is the data of the template "eventRows". ShowDomains is set if the rows cover

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 )
 
@@ -92,15 +93,12 @@ func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool,
 	if r := c.Appearance.check(); r != nil {
 		return false, r
 	}
-	data := apply.NewEventData()
-	addAppearanceToEvent(data, &c.Appearance)
-	data.AddChange(current.fields(), c.Appearance.fields())
 	if c.Tenant != "" {
 		if old, ok := a.tenants.Get(c.Tenant); ok && a.tenantAppearanceBytes-old.Appearance.size()+c.Appearance.size() > maxTotalAppearanceSize {
 			return false, apply.Invalid("logo", "the branding of all tenants already uses %d of the %d bytes available, and this logo does not fit: use a smaller logo", a.tenantAppearanceBytes, maxTotalAppearanceSize)
 		}
-		if changed, r = a.updateTenant(w, c.Tenant, "", func(t *Tenant) { t.Appearance = c.Appearance }); changed {
-			w.Emit("tenant.appearance_updated", c.Tenant, data)
+		if changed, r = a.updateTenant(w, c.Tenant, func(t *Tenant) { t.Appearance = c.Appearance }); changed {
+			w.Audit(api.ObjectSettings, c.Tenant, current.fields(), c.Appearance.fields())
 		}
 		return changed, r
 	}
@@ -108,17 +106,6 @@ func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool,
 		return false, nil
 	}
 	a.platformAppearance = c.Appearance
-	w.Emit("cluster.appearance_updated", "", data)
+	w.Audit(api.ObjectSettings, "", current.fields(), c.Appearance.fields())
 	return true, nil
-}
-
-func addAppearanceToEvent(data *apply.EventData, a *Appearance) {
-	for _, field := range a.namedFields() {
-		if field[0] == "logo" {
-			// The logo is too large for an event.
-			data.AddBool("has_logo", field[1] != "")
-		} else {
-			data.AddString(field[0], field[1])
-		}
-	}
 }

@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"iter"
 	"math/bits"
+	"strconv"
 	"strings"
 
 	"github.com/cespare/xxhash/v2"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
@@ -139,13 +141,12 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 	a.lastTenantNumber++
 	added := &Tenant{Number: a.lastTenantNumber, ID: c.ID, Name: c.Name, Pool: c.Pool, CreatedAt: w.Time()}
 	a.storeTenant(added)
-	emitTenantEvent(w, "tenant.added", nil, added)
+	w.EmitTenant(api.TenantEvent{Tenant: c.ID}, nil, added.fields())
 	return true, nil
 }
 
-// updateTenant applies update to a copy of the tenant and stores it. If the tenant changed and
-// eventType is not empty, it emits an event.
-func (a *Accounts) updateTenant(w apply.Writer, id, eventType string, update func(*Tenant)) (changed bool, r *apply.Rejection) {
+// updateTenant applies update to a copy of the tenant and stores it.
+func (a *Accounts) updateTenant(w apply.Writer, id string, update func(*Tenant)) (changed bool, r *apply.Rejection) {
 	old, ok := a.tenants.Get(id)
 	if !ok {
 		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(id))
@@ -156,9 +157,7 @@ func (a *Accounts) updateTenant(w apply.Writer, id, eventType string, update fun
 		return false, nil
 	}
 	a.storeTenant(&next)
-	if eventType != "" {
-		emitTenantEvent(w, eventType, old, &next)
-	}
+	w.EmitTenant(api.TenantEvent{Tenant: id}, old.fields(), next.fields())
 	return true, nil
 }
 
@@ -173,13 +172,7 @@ func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *
 	if r := checkLanguage(valueOrZero(c.Language)); r != nil {
 		return false, r
 	}
-	event := "tenant.updated"
-	if c.Suspended != nil && *c.Suspended {
-		event = "tenant.suspended"
-	} else if c.Suspended != nil {
-		event = "tenant.resumed"
-	}
-	return a.updateTenant(w, c.ID, event, func(t *Tenant) {
+	return a.updateTenant(w, c.ID, func(t *Tenant) {
 		setIfPresent(&t.Name, c.Name)
 		setIfPresent(&t.Pool, c.Pool)
 		setIfPresent(&t.Suspended, c.Suspended)
@@ -300,23 +293,8 @@ func (t *Tenant) ETag() apply.ETag {
 	return apply.NewETag(writable.checksum())
 }
 
-func emitTenantEvent(w apply.Writer, eventType string, old, t *Tenant) {
-	data := apply.NewEventData()
-	data.AddString("id", t.ID)
-	data.AddString("name", t.Name)
-	data.AddString("pool", t.Pool)
-	data.AddBool("suspended", t.Suspended)
-	data.AddStrings("frame_ancestors", strings.Fields(t.FrameAncestors))
-	data.AddString("language", t.Language)
-	if old != nil {
-		data.AddSmallChange(old.fields(), t.fields())
-	}
-	w.Emit(eventType, t.ID, data)
-}
-
-// fields omits Suspended, whose changes have event types of their own.
 func (t *Tenant) fields() apply.Fields {
-	return apply.Fields{"name": t.Name, "pool": t.Pool, "frame_ancestors": t.FrameAncestors, "language": t.Language}
+	return apply.Fields{"name": t.Name, "pool": t.Pool, "suspended": strconv.FormatBool(t.Suspended), "frame_ancestors": t.FrameAncestors, "language": t.Language}
 }
 
 // SuspensionChangesSince returns the IDs of the tenants that were suspended or resumed since old,

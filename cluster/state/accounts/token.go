@@ -5,7 +5,9 @@ import (
 	"iter"
 	"net/netip"
 	"slices"
+	"strings"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/keys"
 )
@@ -141,7 +143,7 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	t.CreatedAt = w.Time()
 	t.AllowedSubnets = slices.Clone(t.AllowedSubnets)
 	a.storeToken(&t)
-	emitTokenEvent(w, "token.added", &t)
+	w.Audit(api.ObjectToken, t.ID, nil, t.fields())
 	return true, nil
 }
 
@@ -187,7 +189,7 @@ func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (chang
 	rights.Hash = t.Hash
 	rights.ExpiresAt = min(w.Time(), cmp.Or(t.ExpiresAt, w.Time()))
 	a.revokedTokens = append(slices.Clip(kept), rights)
-	emitTokenEvent(w, "token.revoked", t)
+	w.Audit(api.ObjectToken, t.ID, t.fields(), nil)
 	return true, nil
 }
 
@@ -222,14 +224,15 @@ func (t *AccessToken) IdentityAndRights() AccessToken {
 	return AccessToken{ID: t.ID, Role: t.Role, CreatedAt: t.CreatedAt, Tenant: t.Tenant, Pools: t.Pools}
 }
 
-func emitTokenEvent(w apply.Writer, eventType string, t *AccessToken) {
-	data := apply.NewEventData()
-	data.AddString("id", t.ID)
-	data.AddString("role", string(t.Role))
-	data.AddList("allowed_subnets", len(t.AllowedSubnets), func(i int) { data.WriteQuoted(t.AllowedSubnets[i].String()) })
-	data.AddTime("expires_at", t.ExpiresAt)
-	data.AddString("note", t.Note)
-	w.Emit(eventType, "", data)
+func (t *AccessToken) fields() apply.Fields {
+	return apply.Fields{
+		"role":            string(t.Role),
+		"tenant":          t.Tenant,
+		"pools":           strings.Join(t.Pools, ", "),
+		"allowed_subnets": apply.FormatList(t.AllowedSubnets, netip.Prefix.String),
+		"expires_at":      apply.FormatTime(t.ExpiresAt),
+		"note":            t.Note,
+	}
 }
 
 // MilterNotePrefix and a node's ID form the note of the token that the milter on that node uses.

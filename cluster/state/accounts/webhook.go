@@ -3,8 +3,10 @@ package accounts
 import (
 	"cmp"
 	"slices"
+	"strconv"
 	"strings"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 )
 
@@ -52,9 +54,11 @@ const (
 	maxEventTypeLen      = 64 // in bytes
 )
 
-// SubscribesToType reports whether h.Types selects the given event type.
+// SubscribesToType reports whether h receives the events of the given type.
 func (h *Webhook) SubscribesToType(eventType string) bool {
-	return len(h.Types) == 0 || slices.ContainsFunc(h.Types, func(t string) bool { return MatchEventType(t, eventType) })
+	isWebhookType := strings.Contains(eventType, ".") // The other types are names of objects.
+	matches := func(pattern string) bool { return api.MatchEventType(pattern, eventType) }
+	return isWebhookType && (len(h.Types) == 0 || slices.ContainsFunc(h.Types, matches))
 }
 
 // State returns the delivery status of h: "ok", "failing" or "disabled".
@@ -66,13 +70,6 @@ func (h *Webhook) State() string {
 		return "failing"
 	}
 	return "ok"
-}
-
-// MatchEventType reports whether eventType matches pattern, which is an exact type or a prefix
-// followed by "*".
-func MatchEventType(pattern, eventType string) bool {
-	prefix, isWildcard := strings.CutSuffix(pattern, "*")
-	return pattern == eventType || isWildcard && strings.HasPrefix(eventType, prefix)
 }
 
 // Webhooks returns all webhooks, sorted by ID. The caller must not modify the slice.
@@ -108,7 +105,7 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 	}
 	h = Webhook{ID: h.ID, URL: h.URL, Types: h.Types, Note: h.Note, LastDeliveredSeq: h.LastDeliveredSeq, SecretGeneration: 1, CreatedAt: w.Time()}
 	a.webhooks = slices.Insert(slices.Clone(a.webhooks), i, h)
-	emitWebhookEvent(w, "webhook.added", &h)
+	w.Audit(api.ObjectWebhook, h.ID, nil, h.fields())
 	return true, nil
 }
 
@@ -141,7 +138,7 @@ func (a *Accounts) RemoveWebhook(w apply.Writer, c RemoveWebhook) (changed bool,
 	if !found {
 		return false, webhookNotFound(c.ID)
 	}
-	emitWebhookEvent(w, "webhook.deleted", &a.webhooks[i])
+	w.Audit(api.ObjectWebhook, c.ID, a.webhooks[i].fields(), nil)
 	a.webhooks = slices.Delete(slices.Clone(a.webhooks), i, i+1)
 	return true, nil
 }
@@ -163,7 +160,7 @@ func (a *Accounts) RotateWebhookSecret(w apply.Writer, c RotateWebhookSecret) (c
 	h := a.mutableWebhook(i)
 	h.SecretGeneration = h.SecretGeneration + 1
 	h.SecretRotatedAt = w.Time()
-	emitWebhookEvent(w, "webhook.secret_rotated", h)
+	w.Audit(api.ObjectWebhook, h.ID, h.fields(), h.fields())
 	return true, nil
 }
 
@@ -192,13 +189,13 @@ func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *ap
 	if c.DisableReason != "" {
 		h.DisabledReason = c.DisableReason
 		h.DisabledAt = w.Time()
-		emitWebhookEvent(w, "webhook.disabled", h)
+		w.Audit(api.ObjectWebhook, h.ID, old.fields(), h.fields())
 		return true, nil
 	}
 	h.DisabledReason = ""
 	h.DisabledAt = 0
 	h.FailingSince = 0
-	emitWebhookEvent(w, "webhook.resumed", h)
+	w.Audit(api.ObjectWebhook, h.ID, old.fields(), h.fields())
 	return true, nil
 }
 
@@ -231,15 +228,18 @@ func (a *Accounts) mutableWebhook(i int) *Webhook {
 	return &a.webhooks[i]
 }
 
-func emitWebhookEvent(w apply.Writer, eventType string, h *Webhook) {
-	data := apply.NewEventData()
-	data.AddString("id", h.ID)
-	address, _, _ := strings.Cut(h.URL, "?") // the query string may contain a secret
-	data.AddString("url", address)
-	data.AddStrings("event_types", h.Types)
-	data.AddInt("delivered_through_seq", int64(h.LastDeliveredSeq))
-	data.AddString("disabled_reason", h.DisabledReason)
-	w.Emit(eventType, "", data)
+// fields has only the host of the URL, because the other parts may hold a secret.
+func (h *Webhook) fields() apply.Fields {
+	_, host, _ := strings.Cut(h.URL, "://")
+	if end := strings.IndexAny(host, "/?#"); end >= 0 {
+		host = host[:end]
+	}
+	return apply.Fields{
+		"host":                  host[strings.LastIndex(host, "@")+1:],
+		"event_types":           strings.Join(h.Types, ", "),
+		"note":                  h.Note,
+		"delivered_through_seq": strconv.FormatUint(h.LastDeliveredSeq, 10),
+	}
 }
 
 // validWebhooks reports whether the webhooks in a snapshot are well formed, sorted and within the

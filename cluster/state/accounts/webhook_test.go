@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 )
 
@@ -39,7 +40,7 @@ func TestAddWebhookValidation(t *testing.T) {
 // the meantime.
 func TestWebhookCursorIgnoresStaleProgress(t *testing.T) {
 	f := newFixture(t)
-	f.Events = make([]string, 10)
+	f.Events = make([]api.Change, 10)
 	last := f.LastEventSeq()
 	f.MustApply(AddWebhook{Webhook{ID: "h1", URL: "https://hooks.example/", LastDeliveredSeq: 2}})
 	checkCursor := func(after uint64, failing int64) {

@@ -7,7 +7,9 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
+	"authd/api"
 	"authd/zone"
 )
 
@@ -22,61 +24,67 @@ const maxChangeSize = 16 << 10
 // log, which nodes keep in memory.
 const maxSmallChangeSize = 1 << 10
 
-// AddChange adds the field "change" with the values that differ, unless there are none. It omits
-// values that do not fit instead of shortening them, because operators copy them into commands. Call
-// it last, because its size counts toward the limit for later lists.
-func (e *EventData) AddChange(before, after Fields) { e.addChange(before, after, maxChangeSize) }
-
-// AddSmallChange is like [EventData.AddChange], with a lower limit for changes that need no admin.
-func (e *EventData) AddSmallChange(before, after Fields) {
-	e.addChange(before, after, maxSmallChangeSize)
-}
-
-func (e *EventData) addChange(before, after Fields, limit int) {
+// NewChange returns the fields that differ between before and after. It omits values that do not
+// fit instead of shortening them, because operators copy them into commands.
+func NewChange(object api.Object, id string, before, after Fields) api.Change {
+	room := maxChangeSize
+	if object == api.ObjectTenant || object == api.ObjectDomain {
+		room = maxSmallChangeSize
+	}
 	all := Fields{}
 	maps.Copy(all, before)
 	maps.Copy(all, after)
-	sizeOf := func(name string) int { return 2*len(name) + len(before[name]) + len(after[name]) }
-	// Short fields come first, so that long labels cannot hide a change of the pool.
+	size := func(name string) int { return 2*len(name) + len(before[name]) + len(after[name]) }
+	// Short fields come first, so that a long value cannot hide another change.
 	names := slices.Sorted(maps.Keys(all))
-	slices.SortStableFunc(names, func(a, b string) int { return sizeOf(a) - sizeOf(b) })
+	slices.SortStableFunc(names, func(a, b string) int { return size(a) - size(b) })
+
+	c := api.Change{Object: object, ID: plainText(id)}
 	var changed []string
-	var size, omitted int
 	for _, name := range names {
-		n := sizeOf(name)
+		isUnsetFlag := all[name] == "false" && (before == nil || after == nil)
 		switch {
-		case before[name] == after[name]:
-		case size+n > limit:
-			omitted++
+		case before[name] == after[name], isUnsetFlag:
+		case size(name) > room:
+			c.OmittedFields++
 		default:
 			changed = append(changed, name)
-			size += n
+			room -= size(name)
 		}
 	}
-	if len(changed) == 0 && omitted == 0 {
-		return
+	c.Before = before.subset(changed)
+	c.After = after.subset(changed)
+	return c
+}
+
+func (f Fields) subset(names []string) Fields {
+	if f == nil {
+		return nil
 	}
-	slices.Sort(changed)
-	addValues := func(key string, values Fields) {
-		if values == nil {
-			return
+	out := Fields{}
+	for _, name := range names {
+		out[plainText(name)] = plainText(f[name])
+	}
+	return out
+}
+
+// plainText replaces the characters that JSON encoders escape in different ways, because all
+// releases must hash the same bytes.
+func plainText(s string) string {
+	return strings.Map(func(r rune) rune {
+		if r < ' ' || strings.ContainsRune("\x7f\u2028\u2029\ufffd", r) {
+			return '?'
 		}
-		e.writeKey(key)
-		e.WriteObject(func() {
-			for _, name := range changed {
-				e.writeSeparator()
-				e.writeString(name)
-				e.buf = append(e.buf, ':')
-				e.writeString(values[name])
-			}
-		})
+		return r
+	}, s)
+}
+
+// FormatTime formats Unix seconds, or 0 for no time, as a value of [Fields].
+func FormatTime(at int64) string {
+	if at == 0 {
+		return ""
 	}
-	e.writeKey("change")
-	e.WriteObject(func() {
-		addValues("before", before)
-		addValues("after", after)
-		e.AddInt("omitted_fields", int64(omitted))
-	})
+	return time.Unix(at, 0).UTC().Format(time.RFC3339)
 }
 
 // FormatList formats a list as a value of [Fields].

@@ -3,13 +3,14 @@ package apply
 import (
 	"strings"
 	"testing"
+
+	"authd/api"
 )
 
 func TestLongFieldDoesNotHideShortOne(t *testing.T) {
 	for size := range maxSmallChangeSize {
-		data := NewEventData()
-		data.AddSmallChange(Fields{"pool": "old"}, Fields{"pool": "new", "labels": strings.Repeat("x", size)})
-		if !strings.Contains(string(data.buf), `"pool":"old"`) {
+		after := Fields{"pool": "new", "labels": strings.Repeat("x", size)}
+		if c := NewChange(api.ObjectDomain, "", Fields{"pool": "old"}, after); !c.Updates("pool") {
 			t.Fatalf("with %d bytes of labels, the change lacks the old pool", size)
 		}
 	}

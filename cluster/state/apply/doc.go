@@ -1,10 +1,12 @@
 // Package apply provides the helpers that are shared by all code that applies replicated commands:
-// rejections, input validation, event data, deterministic encoding and checksums.
+// rejections, input validation, audited changes, deterministic encoding and checksums.
 //
 // It holds no data and defines no commands. Those belong to package state and to the sibling
 // packages, such as accounts, which have their own tables and one method for each command. Start
 // with [Writer] and [Rejection].
 package apply
+
+import "authd/api"
 
 // A Writer provides a command's method with the context of the log entry being applied, and
 // receives the events that the method emits.
@@ -18,7 +20,9 @@ type Writer interface {
 	Reason() string
 	// LastEventSeq returns the sequence number of the most recent event.
 	LastEventSeq() uint64
-	// Emit appends an event to the audit log. An empty tenant means that the event concerns the
-	// platform.
-	Emit(eventType, tenant string, data *EventData)
+	// Audit records a change that webhooks do not receive. Before is nil for an added object, and
+	// after is nil for a deleted one.
+	Audit(object api.Object, id string, before, after Fields)
+	// EmitTenant is like Audit for a tenant. Webhooks receive its updates.
+	EmitTenant(e api.TenantEvent, before, after Fields)
 }

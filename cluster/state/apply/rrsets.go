@@ -190,16 +190,3 @@ func AppendRRset(b []byte, s *zone.RRset) []byte {
 	}
 	return b
 }
-
-// AddRRsets adds the field "records", which summarizes the new contents of sets. An RRset without
-// values has been removed.
-func (e *EventData) AddRRsets(sets []zone.RRset) {
-	e.AddList("records", len(sets), func(i int) {
-		e.WriteObject(func() {
-			e.AddString("name", sets[i].Owner.Host())
-			e.AddString("type", sets[i].Type.String())
-			e.AddInt("ttl", int64(sets[i].TTL))
-			e.AddInt("values", int64(len(sets[i].Data)))
-		})
-	})
-}

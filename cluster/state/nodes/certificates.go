@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
@@ -95,7 +96,7 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 	}
 	n.setPermanentNonvoter(c.ID, !c.Voter)
 	n.highestNodeNumber = max(n.highestNodeNumber, nodeNumber(c.ID))
-	emitNodeEvent(w, "node.join_token_used", c.ID, c.Address, c.Voter)
+	w.Audit(api.ObjectNode, c.ID, nil, apply.Fields{"peer_address": c.Address, "voter": strconv.FormatBool(c.Voter)})
 	return true, nil
 }
 
@@ -103,7 +104,7 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 func (n *Nodes) EndJoin(w apply.Writer, c EndJoin) (changed bool, r *apply.Rejection) {
 	pos, changed := n.findJoin(c.ID)
 	if changed {
-		emitNodeEvent(w, "node.join_ended", c.ID, n.joins[pos].Address, !n.IsPermanentNonvoter(c.ID))
+		auditFlag(w, c.ID, "joining", false)
 		n.joins = slices.Delete(slices.Clone(n.joins), pos, pos+1)
 	}
 	if c.NodeRemoved {
@@ -154,12 +155,10 @@ func nodeNumber(id string) uint32 {
 	return uint32(number)
 }
 
-func emitNodeEvent(w apply.Writer, eventType, id, address string, voter bool) {
-	data := apply.NewEventData()
-	data.AddString("id", id)
-	data.AddString("peer_address", address)
-	data.AddBool("voter", voter)
-	w.Emit(eventType, "", data)
+// auditFlag records that a flag of a node has changed to value.
+func auditFlag(w apply.Writer, id, flag string, value bool) {
+	before := apply.Fields{flag: strconv.FormatBool(!value)}
+	w.Audit(api.ObjectNode, id, before, apply.Fields{flag: strconv.FormatBool(value)})
 }
 
 // CheckIDAndAddress rejects a malformed node ID or peer address.

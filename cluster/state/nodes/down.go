@@ -58,7 +58,7 @@ func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rej
 			return false, nil
 		}
 		n.markedDown = slices.Delete(slices.Clone(n.markedDown), i, i+1)
-		emitNodeEvent(w, "node.marked_up", c.Node, "", false)
+		auditFlag(w, c.Node, "marked_down", c.Down)
 		return true, nil
 	}
 	if found {
@@ -68,6 +68,6 @@ func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rej
 		return false, apply.Invalid("id", "%d nodes are already marked down, and at most %d are allowed: mark a node up or delete one first", len(n.markedDown), maxDownNodes)
 	}
 	n.markedDown = slices.Insert(slices.Clone(n.markedDown), i, DownNode{c.Node, w.Time(), w.Reason()})
-	emitNodeEvent(w, "node.marked_down", c.Node, "", false)
+	auditFlag(w, c.Node, "marked_down", c.Down)
 	return true, nil
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
@@ -79,9 +80,7 @@ func (n *Nodes) findSecret(name string) (int, bool) {
 // is set, because two successive leaders may both try to create it.
 func (n *Nodes) PutSecret(w apply.Writer, c PutSecret) (changed bool, r *apply.Rejection) {
 	if changed, r = n.StoreSecret(c.Secret, c.Replace); changed {
-		data := apply.NewEventData()
-		data.AddString("name", c.Secret.Name)
-		w.Emit("cluster.secret_updated", "", data)
+		w.Audit(api.ObjectSecret, c.Secret.Name, apply.Fields{}, apply.Fields{})
 	}
 	return changed, r
 }

@@ -21,6 +21,7 @@ func (p *Zone) fields() apply.Fields {
 	f := apply.RecordFields(p.Records, nil)
 	f["contact"] = p.SOAContact.FirstLabel() + "@" + p.SOAContact.Parent().Host()
 	f["used_for_new_domains"] = strconv.FormatBool(!p.Internal)
+	f["unresolvable"] = strconv.FormatBool(p.UnresolvableSince != 0)
 	return f
 }
 
@@ -38,6 +39,7 @@ func (s *Secondary) fields() apply.Fields {
 	return apply.Fields{
 		"addresses":              formatAddresses(s.DesiredAddresses()),
 		"notify_addresses":       formatAddresses(s.NotifyOverrides),
+		"in_ns_records":          strconv.FormatBool(s.IsListedInNS()),
 		"marked_down":            strconv.FormatBool(s.MarkedDown),
 		"serves_delegated_zones": strconv.FormatBool(s.ServesDelegatedZones),
 		"signs_zones":            strconv.FormatBool(s.SignsZones),

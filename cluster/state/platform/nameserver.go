@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 )
 
@@ -81,15 +82,13 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 	}
 	cfg.nameServersByLabel.Set(c.Label, next)
 	undo := func() { cfg.nameServersByLabel.Delete(c.Label) }
-	eventType := "nameserver.added"
 	if ok {
 		undo = func() { cfg.nameServersByLabel.Set(c.Label, old) }
-		eventType = "nameserver.updated"
 	}
 	if r := cfg.renderAllZones(w, "addresses", undo); r != nil {
 		return false, r
 	}
-	emitNameServerEvent(w, eventType, old, next)
+	w.Audit(api.ObjectNameServer, c.Label, old.fields(), next.fields())
 	return true, nil
 }
 
@@ -110,6 +109,6 @@ func (cfg *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool,
 	if r := cfg.renderAllZones(w, "nameserver", func() { cfg.nameServersByLabel.Set(c.Label, s) }); r != nil {
 		return false, r
 	}
-	emitNameServerEvent(w, "nameserver.deleted", s, nil)
+	w.Audit(api.ObjectNameServer, c.Label, s.fields(), nil)
 	return true, nil
 }

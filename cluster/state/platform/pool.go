@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
@@ -110,13 +111,8 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 	}
 	if !exists {
 		cfg.lastPoolNumber = next.Number
-		emitPoolEvent(w, "pool.added", nil, next)
-		return true, nil
 	}
-	emitPoolEvent(w, "pool.updated", old, next)
-	if old.CosigningDomain != next.CosigningDomain {
-		emitPoolEvent(w, "pool.cosigning_domain_updated", next, next)
-	}
+	w.Audit(api.ObjectPool, c.ID, old.fields(), next.fields())
 	return true, nil
 }
 
@@ -199,7 +195,7 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 		return false, r
 	}
 	w.PoolChanged(p, nil)
-	emitPoolEvent(w, "pool.deleted", p, nil)
+	w.Audit(api.ObjectPool, p.ID, p.fields(), nil)
 	return true, nil
 }
 

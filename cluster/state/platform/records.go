@@ -1,6 +1,7 @@
 package platform
 
 import (
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
@@ -46,11 +47,8 @@ func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (cha
 	if r := cfg.renderZone(w, &next, "values"); r != nil {
 		return false, r
 	}
-	data := apply.NewEventData()
-	data.AddString("zone", apex.Host())
-	data.AddRRsets(sets)
-	data.AddChange(apply.RecordFields(p.Records, next.Records), apply.RecordFields(next.Records, p.Records))
-	w.Emit("zone.records_updated", "", data)
+	before := apply.RecordFields(p.Records, next.Records)
+	w.Audit(api.ObjectRecords, apex.Host(), before, apply.RecordFields(next.Records, p.Records))
 	return true, nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
@@ -87,7 +88,10 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	if startsSigning {
 		cfg.resetAllServersSignSince()
 	}
-	emitSecondaryEvent(w, ifElse(found, "secondary.updated", "secondary.added"), old, &next)
+	if keyChanged {
+		w.Audit(api.ObjectSecret, c.Secret.Name, apply.Fields{}, apply.Fields{})
+	}
+	w.Audit(api.ObjectNameServer, next.Name, old.fields(), next.fields())
 	return true, nil
 }
 
@@ -202,7 +206,7 @@ func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r
 			return false, r
 		}
 		w.Secrets().RemoveSecret(SecondarySecretName(c.Name))
-		emitSecondaryEvent(w, "secondary.deleted", &next, nil)
+		w.Audit(api.ObjectNameServer, next.Name, next.fields(), nil)
 		return true, nil
 	}
 	if next.DeletingSince != 0 && len(next.PendingAddresses) == 0 {
@@ -212,7 +216,7 @@ func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r
 	if next.DeletingSince == 0 {
 		next.DeletingSince = w.Time()
 	}
-	return cfg.replaceSecondary(w, pos, next, "secondary.updated")
+	return cfg.replaceSecondary(w, pos, next)
 }
 
 // RecordSecondaryStatus stores whether a secondary serves the platform zones, whether it answers at
@@ -223,15 +227,14 @@ func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (cha
 		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
 	}
 	next := cfg.secondaries[pos]
-	eventType := "secondary.updated"
 	if c.MarkedDown != nil {
 		next.MarkedDown = *c.MarkedDown
 	}
 	if c.ListedInNS != nil && *c.ListedInNS != (next.ListedInNSAt != 0) {
-		next.ListedInNSAt = ifElse(*c.ListedInNS, w.Time(), 0)
+		next.ListedInNSAt = 0
 		next.ZonesNotYetLoaded = c.PendingZones
 		if *c.ListedInNS {
-			eventType = "secondary.added_to_ns_records"
+			next.ListedInNSAt = w.Time()
 		}
 	}
 	if len(c.VerifiedAddresses) > 0 && slices.Equal(c.VerifiedAddresses, next.PendingAddresses) {
@@ -247,10 +250,10 @@ func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (cha
 	if next.equal(&cfg.secondaries[pos]) {
 		return false, nil
 	}
-	return cfg.replaceSecondary(w, pos, next, eventType)
+	return cfg.replaceSecondary(w, pos, next)
 }
 
-func (cfg *Config) replaceSecondary(w Writer, pos int, next Secondary, eventType string) (changed bool, r *apply.Rejection) {
+func (cfg *Config) replaceSecondary(w Writer, pos int, next Secondary) (changed bool, r *apply.Rejection) {
 	list := slices.Clone(cfg.secondaries)
 	old := list[pos]
 	list[pos] = next
@@ -260,7 +263,7 @@ func (cfg *Config) replaceSecondary(w Writer, pos int, next Secondary, eventType
 	if r := cfg.setSecondaries(w, list, "name"); r != nil {
 		return false, r
 	}
-	emitSecondaryEvent(w, eventType, &old, &next)
+	w.Audit(api.ObjectNameServer, next.Name, old.fields(), next.fields())
 	return true, nil
 }
 

@@ -57,7 +57,11 @@ func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 		}
 	}
 	cfg.settings = s
-	return cfg.renderAllZones(w, ifElse(s.DMARCReportHost != prev.DMARCReportHost, "dmarc_report_host", "hidden_primaries"), func() {
+	field := "hidden_primaries"
+	if s.DMARCReportHost != prev.DMARCReportHost {
+		field = "dmarc_report_host"
+	}
+	return cfg.renderAllZones(w, field, func() {
 		cfg.settings = prev
 		if oldZone != nil {
 			cfg.zones.Set(oldZone.Number, oldZone)

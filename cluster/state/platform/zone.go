@@ -4,6 +4,7 @@ import (
 	"iter"
 	"slices"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
@@ -145,7 +146,7 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 		if r := cfg.renderZone(w, &next, "contact"); r != nil {
 			return false, r
 		}
-		emitZoneEvent(w, "zone.updated", p, &next)
+		w.Audit(api.ObjectZone, c.Apex.Host(), p.fields(), next.fields())
 		return true, nil
 	}
 	if r := cfg.checkNewZone(w, c.Apex); r != nil {
@@ -161,7 +162,7 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 		return false, r
 	}
 	cfg.lastZoneNumber++
-	emitZoneEvent(w, "zone.added", nil, next)
+	w.Audit(api.ObjectZone, c.Apex.Host(), nil, next.fields())
 	return true, nil
 }
 
@@ -215,7 +216,7 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 	cfg.zones.Delete(p.Number)
 	cfg.removePendingZone(c.Apex)
 	w.ZoneChanged(p, nil)
-	emitZoneEvent(w, "zone.deleted", p, nil)
+	w.Audit(api.ObjectZone, c.Apex.Host(), p.fields(), nil)
 	return true, nil
 }
 
@@ -230,9 +231,12 @@ func (cfg *Config) RecordZoneStatus(w Writer, c RecordZoneStatus) (changed bool,
 		return false, nil
 	}
 	next := *p
-	next.UnresolvableSince = ifElse(c.Unresolvable, w.Time(), 0)
+	next.UnresolvableSince = 0
+	if c.Unresolvable {
+		next.UnresolvableSince = w.Time()
+	}
 	cfg.storeZones(w, &next)
-	emitZoneEvent(w, ifElse(c.Unresolvable, "zone.unresolvable", "zone.resolvable"), p, &next)
+	w.Audit(api.ObjectZone, c.Apex.Host(), p.fields(), next.fields())
 	return true, nil
 }
 
@@ -251,7 +255,10 @@ func (cfg *Config) RecordParentStatus(w Writer, c RecordParentStatus) (changed b
 		next.HasDS, next.DSChangedAt = c.HasDS, w.Time()
 	}
 	if c.AllServersSign != (p.AllServersSignSince != 0) {
-		next.AllServersSignSince = ifElse(c.AllServersSign, w.Time(), 0)
+		next.AllServersSignSince = 0
+		if c.AllServersSign {
+			next.AllServersSignSince = w.Time()
+		}
 	}
 	cfg.zones.Set(next.Number, &next)
 	return true, nil

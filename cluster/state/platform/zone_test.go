@@ -104,7 +104,12 @@ func TestRecordParentStatusTracksChangeTimes(t *testing.T) {
 		{RecordParentStatus{Apex: apex}, false, 4, -1},
 	} {
 		f.MustApply(c.cmd)
-		dayToTime := func(days int64) int64 { return ifElse(days < 0, 0, start+days*24*3600) }
+		dayToTime := func(days int64) int64 {
+			if days < 0 {
+				return 0
+			}
+			return start + days*24*3600
+		}
 		if p, _ := f.cfg.ZoneByApex(apex); p.HasDS != c.wantDS || p.DSChangedAt != dayToTime(c.dsDay) || p.AllServersSignSince != dayToTime(c.signedDay) {
 			t.Errorf("day %d: HasDS, DSChangedAt, AllServersSignSince = %t, %d, %d, want %t, %d, %d", i, p.HasDS, p.DSChangedAt, p.AllServersSignSince, c.wantDS, dayToTime(c.dsDay), dayToTime(c.signedDay))
 		}

@@ -13,7 +13,6 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
 	"authd/internal/apiserver/request"
 	"authd/zone"
@@ -35,20 +34,7 @@ func (h *auditHandler) Register(routes *request.Routes) {
 			"To follow the log, poll with `after` and `after_hash` set to the `newest_seq` and `head_hash` of the last page. Returns 410 " +
 			"if events following `after` are no longer retained, or if a restore has replaced that event.",
 	}, h.listAudit)
-	h.documentEventSchemas(routes)
-}
-
-// documentEventSchemas adds each event type and the schema of its data to the OpenAPI document.
-func (h *auditHandler) documentEventSchemas(routes *request.Routes) {
-	event := routes.API.OpenAPI().Components.Schemas.Map()["Event"]
-	event.Properties["data"] = &huma.Schema{Type: huma.TypeObject, Description: event.Properties["data"].Description}
-	for _, t := range api.EventTypes() {
-		event.Properties["type"].Enum = append(event.Properties["type"].Enum, t.Name)
-		event.OneOf = append(event.OneOf, &huma.Schema{
-			Title: t.Name, Description: t.Doc, Required: []string{"type"},
-			Properties: map[string]*huma.Schema{"type": {Type: huma.TypeString, Enum: []any{t.Name}}, "data": routes.Schema(t.DataPrototype)},
-		})
-	}
+	routes.API.OpenAPI().Components.Schemas.Map()["Event"].Properties["data"] = routes.Schema(api.EventData{})
 }
 
 // An auditQuery holds the query parameters of GET /v1/audit.
@@ -99,7 +85,7 @@ func (in *auditQuery) eventsBefore(st state.State, seq uint64) iter.Seq[*audit.E
 }
 
 func (in *auditQuery) matches(e *audit.Event) bool {
-	return (in.Type == "" || accounts.MatchEventType(in.Type, e.Type)) && (in.Actor == "" || in.Actor == e.Actor) &&
+	return (in.Type == "" || api.MatchEventType(in.Type, e.Type)) && (in.Actor == "" || in.Actor == e.Actor) &&
 		(in.Domain == "" || in.Domain == e.DomainID || slices.Contains(in.candidateDomainNames, e.Domain)) && (!in.ManualOnly || isManualActor(e.Actor))
 }
 

@@ -93,7 +93,7 @@ func TestTrimmedEventsReturnGone(t *testing.T) {
 // A filter that matches few events must not make one request scan the whole log.
 func TestFilteredAuditScanIsLimited(t *testing.T) {
 	env := newTestEnv(t)
-	commands := slices.Repeat([]state.Command{state.RecordClusterEvent{EventType: "cluster.restored"}}, request.MaxScanPerPage)
+	commands := slices.Repeat([]state.Command{state.RecordClusterEvent{Action: state.ClusterRestored}}, request.MaxScanPerPage)
 	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, commands...); err != nil {
 		t.Fatal(err)
 	}

@@ -42,7 +42,7 @@ func (w *Webhooks) deriveSecret(hook *accounts.Webhook, generation uint32) ([32]
 
 // Deliver sends one event to one receiver. It is the function for [leader.Config.DeliverWebhook].
 func (w *Webhooks) Deliver(ctx context.Context, d leader.WebhookDelivery) leader.WebhookDeliveryResult {
-	m := api.WebhookMessage{Type: api.WebhookEventsMissed, Timestamp: w.Now().UTC().Truncate(time.Second)}
+	m := api.WebhookMessage{Type: api.EventsMissed, Timestamp: w.Now().UTC().Truncate(time.Second)}
 	if d.Event == nil {
 		m.Data.MissedEvents = &api.MissedEvents{FirstSeq: d.FirstMissingSeq, LastSeq: d.LastMissingSeq, CausedByRestore: d.FirstMissingSeq == 0}
 	} else {
@@ -54,8 +54,11 @@ func (w *Webhooks) Deliver(ctx context.Context, d leader.WebhookDelivery) leader
 // buildMessage returns the message for e. It includes the current state of the event's domain, and
 // a setup link if its customer must act. The same event yields the same link.
 func (w *Webhooks) buildMessage(st state.State, e *audit.Event) api.WebhookMessage {
-	event := api.Event(*e)
-	out := api.WebhookMessage{Type: e.Type, Timestamp: e.Time, Data: api.WebhookData{Event: &event}}
+	data := api.Event(*e).Decode()
+	out := api.WebhookMessage{Type: e.Type, Timestamp: e.Time, Data: api.WebhookData{Seq: e.Seq, Key: data.Key, Rotation: data.Rotation}}
+	out.Data.Tenant = e.Tenant
+	out.Data.DomainID = e.DomainID
+	out.Data.DomainName = e.Domain
 	id, err := state.ParseID(e.DomainID)
 	if err != nil {
 		return out // the event is not about a domain
@@ -63,7 +66,7 @@ func (w *Webhooks) buildMessage(st state.State, e *audit.Event) api.WebhookMessa
 	if d, ok := st.Domain(id); ok {
 		view := w.ViewDomain(st, d)
 		out.Data.Domain = &view
-		needsLink := view.Status == api.StatusNeedsCustomer || e.Type == "domain.setup_link_requested"
+		needsLink := view.Status == api.StatusNeedsCustomer
 		wasTransferred := d.Tenant != e.Tenant
 		if needsLink && !wasTransferred && d.State != state.DomainDeleting {
 			out.Data.SetupURL = w.SetupLink(st, d, e.Time)

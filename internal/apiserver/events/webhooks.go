@@ -104,7 +104,7 @@ var customerEventTypes = []string{"domain.*", "key.*", "rotation.*", "tenant.*"}
 // list matches all events.
 func onlyCustomerEvents(types []string) bool {
 	isOtherEvent := func(pattern string) bool {
-		return !slices.ContainsFunc(customerEventTypes, func(allowed string) bool { return accounts.MatchEventType(allowed, pattern) })
+		return !slices.ContainsFunc(customerEventTypes, func(allowed string) bool { return api.MatchEventType(allowed, pattern) })
 	}
 	return len(types) > 0 && !slices.ContainsFunc(types, isOtherEvent)
 }
@@ -189,7 +189,7 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 	}
 	eventTypes := api.EventTypes()
 	for i, t := range in.EventTypes {
-		if !slices.ContainsFunc(eventTypes, func(k api.EventType) bool { return accounts.MatchEventType(t, k.Name) }) {
+		if !slices.ContainsFunc(eventTypes, func(k api.EventType) bool { return api.MatchEventType(t, k.Name) }) {
 			return w, request.InvalidField(request.IndexedField("event_types", i), "unknown event type %q; see GET /openapi.json for the list, or use a prefix such as domain.*", request.TruncateInput(t))
 		}
 	}
@@ -286,7 +286,7 @@ func viewAttempt(a *leader.WebhookAttempt) api.WebhookAttempt {
 		Accepted: a.Result.OK(), HTTPStatus: a.Result.Status, Error: a.Result.Failure, ResponseBody: a.Result.Body, DurationSeconds: a.Result.Duration.Round(time.Millisecond).Seconds(),
 	}
 	if out.MessageType == "" {
-		out.MessageType = api.WebhookEventsMissed
+		out.MessageType = api.EventsMissed
 	}
 	return out
 }

@@ -73,7 +73,7 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 		t.Error("reference library rejected the signature, want it accepted")
 	}
 	m := r.Message(t)
-	if m.Type != "domain.updated" || m.Data.Event == nil || m.Data.Event.Domain != d.Name || m.Data.Domain == nil || m.Data.Domain.DMARCPolicy == "" || len(r.Body) > events.MaxWebhookMessageSize {
+	if m.Type != "domain.updated" || m.Data.DomainName != d.Name || m.Data.Domain == nil || m.Data.Domain.DMARCPolicy == "" || len(r.Body) > events.MaxWebhookMessageSize {
 		t.Errorf("message = %s, want domain.updated with the event and the updated domain, within the size limit", r.Body)
 	}
 	r.Body = append(r.Body, ' ')

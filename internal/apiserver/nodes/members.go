@@ -104,7 +104,6 @@ func (h *API) Register(routes *request.Routes) {
 		if err := toMembershipError(h.Members.TransferLeadership(ctx, body.NewLeaderID)); err != nil {
 			return nil, err
 		}
-		h.recordClusterEvent(ctx, "", state.RecordClusterEvent{EventType: "cluster.leadership_transferred", Node: body.NewLeaderID})
 		return h.viewCluster(ctx), nil
 	})
 	request.Register(routes, huma.Operation{
@@ -189,10 +188,10 @@ func (h *API) setNodeAddress(ctx context.Context, in *struct {
 		return nil, err
 	}
 	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{
-		EventType: "node.updated",
-		Node:      m.ID,
-		Address:   m.Address,
-		Voter:     m.Voter,
+		Action:  state.NodeMoved,
+		Node:    m.ID,
+		Address: m.Address,
+		Voter:   m.Voter,
 	})
 	return h.viewCluster(ctx), nil
 }
@@ -281,7 +280,7 @@ func (h *API) removeNode(ctx context.Context, in *struct {
 	if err := toMembershipError(h.Members.Remove(ctx, in.ID)); err != nil {
 		return nil, err
 	}
-	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{EventType: "node.deleted", Node: in.ID})
+	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{Action: state.NodeDeleted, Node: in.ID})
 	return h.viewCluster(ctx), nil
 }
 
@@ -290,7 +289,7 @@ func (h *API) removeNode(ctx context.Context, in *struct {
 // the event locally.
 func (h *API) recordClusterEvent(ctx context.Context, reason string, event state.RecordClusterEvent) {
 	if _, _, err := h.Propose(ctx, reason, event); err != nil {
-		h.Logger.Error("cannot record change in audit log", "actor", request.FromContext(ctx).Caller.ID, "event", event.EventType, "peer", event.Node, "reason", reason)
+		h.Logger.Error("cannot record change in audit log", "actor", request.FromContext(ctx).Caller.ID, "action", event.Action, "peer", event.Node, "reason", reason)
 	}
 }
 

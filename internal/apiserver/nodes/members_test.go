@@ -101,7 +101,7 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 		t.Fatalf("last event = %+v, want cluster.restored with seq %d", event, head+1)
 	}
 	want, _, _ = want.Apply(event.RaftIndex, []state.Entry{{
-		At: env.ClusterTime, Actor: event.Actor, Source: event.ClientAddress, Command: state.RecordClusterEvent{EventType: "cluster.restored"},
+		At: env.ClusterTime, Actor: event.Actor, Source: event.ClientAddress, Command: state.RecordClusterEvent{Action: state.ClusterRestored},
 	}})
 	got := env.EncodedState()
 	env.CurrentState = want

@@ -61,11 +61,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 		if len(lines) == maxConfirmationPreviewEvents {
 			break
 		}
-		text, event := "", api.Event(*e)
-		for _, part := range event.MessageParts() {
-			text += part.Text
-		}
-		lines = append(lines, text)
+		lines = append(lines, api.Event(*e).Describe())
 	}
 	for _, text := range warnings {
 		lines = append(lines, "warning: "+text)

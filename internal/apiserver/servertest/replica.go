@@ -339,7 +339,7 @@ func (r *Replica) Restore(_ context.Context, actor cluster.Actor, in io.Reader, 
 	}
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.CurrentState, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: actor.ID, Source: actor.ClientAddress, Command: state.RecordClusterEvent{EventType: "cluster.restored"}}})
+	r.CurrentState, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: actor.ID, Source: actor.ClientAddress, Command: state.RecordClusterEvent{Action: state.ClusterRestored}}})
 	return r.CurrentState.Index(), nil
 }
 

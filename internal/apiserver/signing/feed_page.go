@@ -1,7 +1,6 @@
 package signing
 
 import (
-	"encoding/json"
 	"iter"
 	"net/http"
 
@@ -56,7 +55,7 @@ func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
 	}
 	last, scanned := c.lastSeenSeq, 0
 	for e := range f.st.AuditLog().EventsAfter(c.lastSeenSeq) {
-		if e.Type == "cluster.restored" {
+		if updates(e, api.ObjectCluster, "restored_from") {
 			return c, cursorExpiredError()
 		}
 		if f.affectsManyDomains(e) {
@@ -86,36 +85,41 @@ func cursorExpiredError() *request.Error {
 
 // affectsManyDomains reports whether e may change the signing keys of many domains.
 func (f *feedPageBuilder) affectsManyDomains(e *audit.Event) bool {
-	switch e.Type {
-	case "tenant.suspended", "tenant.resumed":
+	switch {
+	case updates(e, api.ObjectTenant, "suspended"):
 		return f.caller.CanAccessTenant(e.Tenant)
-	case "zone.unresolvable", "zone.resolvable":
+	case updates(e, api.ObjectZone, "unresolvable"):
 		return true
-	case "pool.cosigning_domain_updated":
+	case updates(e, api.ObjectPool, "cosigning_domain"):
 		return f.sender.AnyTenant
 	}
 	for p := range f.usableCosigningDomains {
 		if p.tenant == e.Tenant && p.name.Host() == e.Domain {
-			return mayChangeSigning(e.Type)
+			return mayChangeSigning(e)
 		}
 	}
 	return false
 }
 
-// mayChangeSigning reports whether a domain event of the given type may change which keys sign. It
-// returns true for any type that is not listed here.
-func mayChangeSigning(eventType string) bool {
-	switch eventType {
-	case "domain.setup_link_added", "domain.setup_links_revoked", "domain.records_updated",
-		"key.published", "key.revoked", "key.rotation_scheduled":
+// updates reports whether e changes the given field of an existing object.
+func updates(e *audit.Event, object api.Object, field string) bool {
+	return api.MatchEventType(string(object), e.Type) && api.Event(*e).Decode().Updates(field)
+}
+
+// mayChangeSigning reports whether an event of a domain may change which keys sign.
+func mayChangeSigning(e *audit.Event) bool {
+	switch e.Type {
+	case string(api.ObjectSetupLink), string(api.ObjectRecords), api.EventKeyRevoked:
 		return false
+	case string(api.ObjectKey):
+		return updates(e, api.ObjectKey, "stage")
 	}
 	return true
 }
 
 // addEvent adds the current signing keys of the names that e affects.
 func (f *feedPageBuilder) addEvent(e *audit.Event) {
-	if e.DomainID == "" || !mayChangeSigning(e.Type) || !f.caller.CanAccessTenant(e.Tenant) {
+	if e.DomainID == "" || !mayChangeSigning(e) || !f.caller.CanAccessTenant(e.Tenant) {
 		return
 	}
 	name, err := zone.ParseHost(e.Domain)
@@ -132,11 +136,9 @@ func (f *feedPageBuilder) highestAffectedName(e *audit.Event, name zone.Name) zo
 	if d, ok := f.st.Domain(id); err == nil && ok && name.In(d.RegisteredDomain) {
 		return d.RegisteredDomain
 	}
-	var data api.DomainEvent
-	if json.Unmarshal(e.Data, &data) == nil {
-		if top, err := zone.ParseHost(data.SigningScope); err == nil && name.In(top) {
-			return top
-		}
+	// The domain is gone, so assume the highest name that can be registered.
+	for name.NumLabels() > 2 {
+		name = name.Parent()
 	}
 	return name
 }
@@ -168,7 +170,7 @@ func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
 // domainsToScan returns the domains that remain in the scan at cursor c.
 func (f *feedPageBuilder) domainsToScan(c feedCursor) iter.Seq[*state.Domain] {
 	e, ok := f.st.AuditLog().Event(c.lastSeenSeq)
-	if ok && c.scanKind == scanKindEventDomains && (e.Type == "tenant.suspended" || e.Type == "tenant.resumed") && !f.hasCosigningDomain(e.Tenant) {
+	if ok && c.scanKind == scanKindEventDomains && e.Type == api.EventTenantUpdated && !f.hasCosigningDomain(e.Tenant) {
 		return f.st.DomainsOfTenant(e.Tenant, c.nextDomainID)
 	}
 	if !f.sender.AnyTenant {

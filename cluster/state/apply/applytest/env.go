@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 )
 
@@ -16,9 +17,9 @@ type Env struct {
 	Apply func(e *Env, command any) (changed bool, r *apply.Rejection)
 	// Checksum returns a checksum of the data under test. It may be nil.
 	Checksum    func() apply.Checksum
-	Now         int64    // current time, in Unix seconds
-	EntryReason string   // returned by Reason
-	Events      []string // types of the emitted events
+	Now         int64  // current time, in Unix seconds
+	EntryReason string // returned by Reason
+	Events      []api.Change
 }
 
 // StartTime is an arbitrary initial value for [Env.Now].
@@ -36,8 +37,15 @@ func (e *Env) Reason() string { return e.EntryReason }
 // LastEventSeq returns the number of events emitted so far.
 func (e *Env) LastEventSeq() uint64 { return uint64(len(e.Events)) }
 
-// Emit appends the event's type to e.Events.
-func (e *Env) Emit(eventType, _ string, _ *apply.EventData) { e.Events = append(e.Events, eventType) }
+// Audit appends the change to e.Events.
+func (e *Env) Audit(object api.Object, id string, before, after apply.Fields) {
+	e.Events = append(e.Events, apply.NewChange(object, id, before, after))
+}
+
+// EmitTenant appends the change to e.Events.
+func (e *Env) EmitTenant(event api.TenantEvent, before, after apply.Fields) {
+	e.Audit(api.ObjectTenant, event.Tenant, before, after)
+}
 
 // MustApply applies a command and reports whether it changed anything. It fails the test if the
 // command is rejected.
