@@ -119,6 +119,8 @@ lint: $(TOOLS)/staticcheck-v0.8.2
 	$(GO) vet ./...
 	$(GO) vet -tags lab $(LABS)
 	$(GO) -C deploy/release vet ./...
+	$(GO) -C examples vet ./...
+	cd examples && $(TOOLS)/staticcheck-v0.8.2 ./...
 	$(TOOLS)/staticcheck-v0.8.2 ./...
 	$(TOOLS)/staticcheck-v0.8.2 -tags lab $(LABS)
 
@@ -143,6 +145,7 @@ TESTFLAGS ?=
 # The slowest package starts first. Many tests wait, so more run at once than there are processors.
 test:
 	$(GO) test -short -vet=off -p 4 -parallel 8 -timeout 45m $(TESTFLAGS) ./cluster ./...
+	$(GO) -C examples test -vet=off $(TESTFLAGS) ./...
 
 # hashicorp/raft v1.7.3 has a race of its own when a member's address changes: updateLastAppended reads
 # the peer's ID, which stays the same, without the lock. These tests run only without the detector.
@@ -162,6 +165,7 @@ test-long: test-long-race test-long-samples test-long-systemd
 test-long-race: packages
 	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -Ev '/internal/(leader|mailsim)$$')
 	$(RACE) -cpu 1 ./internal/leader
+	cd examples && $(RACE) -cpu 1 ./...
 	$(RACE) -cpu 1 -short ./internal/mailsim
 
 test-long-samples: packages
@@ -178,15 +182,17 @@ test-long-systemd: programs $(TOOLS)/debian-systemd
 	$(LONG) -count=1 ./internal/e2e -run UnderSystemd -systemd
 
 test-all: WHICH = echo ./...
-test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy') && echo -skip $(BUILT)
+test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy' ':!examples') && echo -skip $(BUILT)
 test-all test-rest: programs
 	which=$$($(WHICH)) && $(GO) test -vet=off -count=1 -timeout 60m -parallel 5 ./internal/e2e $$which
 	$(GO) -C deploy/release test -count=1 ./...
+	$(GO) -C examples test -vet=off ./...
 
 # This fails if a program cannot be installed. With -j2, Go compiles while apt installs.
 programs: packages $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/pebble-v2.10.1 $(TOOLS)/oapi-codegen-v2.9.0
 	@$(MAKE) --no-print-directory $(TOOLS)/debian $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers
 	@$(GO) -C deploy/release mod download # tests build a release without network access
+	@$(GO) -C examples mod download
 	@$(GO) -C testdata/clients/with-oapi-codegen mod download
 
 # The temporary policy-rc.d keeps Debian from starting the installed servers.

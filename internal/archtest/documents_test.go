@@ -48,8 +48,8 @@ func TestDocReferencesExist(t *testing.T) {
 	tests := allTestSourceText(t)
 	documents := []string{"../../README.md", "../../ARCHITECTURE.md", "../../CHANGELOG.md", "../../CONTRIBUTING.md", "../../SECURITY.md"}
 	documents = append(documents, allDocs(t)...)
-	for _, pattern := range []string{"../../bench/*.md", "../../testdata/README.md", "../../testdata/*/README.md"} {
-		found, err := filepath.Glob(pattern)
+	for _, pattern := range []string{"bench/*.md", "examples/*/*.md", "testdata/README.md", "testdata/*/README.md"} {
+		found, err := filepath.Glob(filepath.Join(repoRoot, pattern))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -75,7 +75,7 @@ var testSupportPackages = packageSet{
 
 // nonProductPackages contains the programs and test suites that are not part of the product.
 var nonProductPackages = packageSet{
-	"bench/...", "deploy/...", "internal/archtest", "internal/e2e", "internal/mailsim", "keys/checker",
+	"bench/...", "deploy/...", "examples/...", "internal/archtest", "internal/e2e", "internal/mailsim", "keys/checker",
 }
 
 // coreTestsImportingInternal are the only files of the core that may import internal packages. They
@@ -164,7 +164,10 @@ func checkExternalImport(pkg, imported string) error {
 // checkImport returns an error if s may not import the package with the given full path.
 func checkImport(s *sourceFile, module, path string) error {
 	own, isOwn := strings.CutPrefix(path, module+"/")
+	isExample := strings.HasPrefix(s.pkg, "examples/")
 	switch {
+	case isExample && isOwn && own != "api":
+		return fmt.Errorf("%s is not the public API", own)
 	case s.isProductionCode() && isOwn:
 		return checkIntraModuleImport(s.pkg, own)
 	case s.isProductionCode():
@@ -211,6 +214,8 @@ func TestCheckImport(t *testing.T) {
 		{"cluster", "leader_test.go", "m/internal/leader", true},
 		{"cluster/state", "a.go", "m/cluster/state/apply", true},
 		{"cluster/state", "a.go", "m/cluster/disk", false},
+		{"examples/helpdesk", "a.go", "m/api", true},
+		{"examples/helpdesk", "a.go", "m/internal/webhook", false},
 		{"zone", "a.go", "m/keys", false},
 		{"zone", "a.go", "m/zone/zonetest", false},
 		{"zone", "a.go", "net/http", false},

@@ -72,6 +72,7 @@ func TestMakeModulePathRenamesModule(t *testing.T) {
 		t.Errorf("files still import the old module path: %s", stale)
 	}
 	run(moduleDir, "go", "list", "-deps", "./...") // fails if any import does not resolve
+	run(moduleDir, "go", "-C", "examples", "list", "-deps", "./...")
 	if err := os.MkdirAll(programDir, 0o755); err != nil {
 		t.Fatal(err)
 	}

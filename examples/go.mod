@@ -1,0 +1,7 @@
+module authd/examples
+
+go 1.26.0
+
+require authd v0.0.0
+
+replace authd => ../
