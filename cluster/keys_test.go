@@ -255,7 +255,7 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	restarted := c.nodes[down]
 	must(t, restarted.WaitApplied(timeoutContext(t, testTimeout), index))
 	eventually(t, "the node to report that it is marked down", func() bool {
-		return strings.Contains(issuesWithCode(restarted, "node_marked_down"), "authd node mark-up "+down)
+		return strings.Contains(issuesWithCode(restarted, "node_marked_down"), "authd node set "+down+" --no-down")
 	})
 	leader = c.waitForLeader()
 	markDown(false)

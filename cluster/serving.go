@@ -57,6 +57,6 @@ func (s *ServingNodes) checkNotMarkedDown() error {
 	if !down {
 		return nil
 	}
-	return fmt.Errorf("this node was marked down at %s (reason: %q), so changes do not wait for it. Send it no queries until you have run: authd node mark-up %s",
+	return fmt.Errorf("this node was marked down at %s (reason: %q), so changes do not wait for it. Send it no queries until you have run: authd node set %s --no-down",
 		time.Unix(o.Since, 0).UTC().Format(time.RFC3339), o.Reason, s.nodeID)
 }

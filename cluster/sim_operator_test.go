@@ -112,7 +112,7 @@ func (sim *mistakeSim) handleIssues(leader *Node) (problems []string) {
 	return problems
 }
 
-// setMovedAddresses does what authd node set-address does on n, for each member that has moved.
+// setMovedAddresses does what authd node set --address does on n, for each member that has moved.
 func (sim *mistakeSim) setMovedAddresses(ctx context.Context, n *Node) {
 	for _, m := range n.Members.listOthers() {
 		if address := sim.member(m.ID).Address; address != m.Address {

@@ -169,11 +169,11 @@ func (t *trial) applyRemedy(ctx context.Context, n *node, in inspection, hasStab
 		return errors.Join(n.stop(), n.start())
 	case advises("stopped: "):
 		return n.start() // as systemd does
-	case advises("authd node set-address"):
+	case advises("authd node set NODE --address"):
 		for _, o := range t.otherNodes(n) {
 			address := o.peerAddr + ":7301"
 			if slices.ContainsFunc(in.members[n], func(m api.Member) bool { return m.ID == o.id() && m.PeerAddress != address }) {
-				_, _ = t.runAuthd(ctx, n, "node", "set-address", o.id(), address) // the next round retries
+				_, _ = t.runAuthd(ctx, n, "node", "set", o.id(), "--address", address) // the next round retries
 			}
 		}
 	}

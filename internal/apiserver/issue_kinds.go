@@ -48,10 +48,10 @@ var issueKinds = map[string]issueKind{
 		api.UrgencyNow, divergedRemedy,
 		"A node has diverged", blocksDNSTraffic | blocksAPITraffic, false,
 	},
-	"node_marked_down": {api.UrgencySoon, "When the node is running again, run: authd node mark-up NODE. If it will not return, run: authd node delete NODE", "A node is lost", blocksDNSTraffic, false},
-	"node_unreachable": {api.UrgencySoon, "Start the node: systemctl start authd-dns. If it is running, check that the firewalls allow all nodes to connect to each other. For a long outage, run: authd node mark-down NODE --reason \"...\". If it will not return, run: authd node delete NODE. If its address has changed, run: authd node set-address NODE HOST:PORT", "A node is lost", 0, false},
+	"node_marked_down": {api.UrgencySoon, "When the node is running again, run: authd node set NODE --no-down. If it will not return, run: authd node delete NODE", "A node is lost", blocksDNSTraffic, false},
+	"node_unreachable": {api.UrgencySoon, "Start the node: systemctl start authd-dns. If it is running, check that the firewalls allow all nodes to connect to each other. For a long outage, run: authd node set NODE --down --reason \"...\". If it will not return, run: authd node delete NODE. If its address has changed, run: authd node set NODE --address HOST:PORT", "A node is lost", 0, false},
 
-	"no_leader":                {api.UrgencySoon, "Start a majority of the voters. If they are running at new addresses, run: authd node set-address NODE HOST:PORT. If a majority is permanently lost, see: authd node recover --help", "Quorum is lost", 0, true},
+	"no_leader":                {api.UrgencySoon, "Start a majority of the voters. If they are running at new addresses, run: authd node set NODE --address HOST:PORT. If a majority is permanently lost, see: authd node recover --help", "Quorum is lost", 0, true},
 	"inbound_peers_blocked":    {api.UrgencySoon, "Allow all nodes to connect to this node. Check the firewall and peer.advertise", "Quorum is lost", 0, false},
 	"voting_suspended":         {api.UrgencySoon, "Wait for the node to catch up", "Quorum is lost", 0, false},
 	"disk_failing":             {api.UrgencySoon, "Check the disk, and replace it if it is faulty", "A disk is stalled or corrupt", 0, false},
@@ -90,7 +90,7 @@ var issueKinds = map[string]issueKind{
 	},
 	"rotation_stalled": {
 		api.UrgencySoon,
-		"If a name server is named, start it, or mark it down with authd node mark-down or authd nameserver mark-down",
+		"If a name server is named, start it, or mark it down with authd node set NODE --down or authd nameserver mark-down",
 		"A rotation is stuck", 0, true,
 	},
 	"task_stalled": {
@@ -147,7 +147,7 @@ var issueKinds = map[string]issueKind{
 		"A key was stolen", 0, true,
 	},
 	"new_key_failing_dkim": {
-		api.UrgencySoon, "List the affected domains: authd list --problem dkim_failing",
+		api.UrgencySoon, "List the affected domains: authd domain list --problem dkim_failing",
 		"Mail with a new key fails", 0, true,
 	},
 	"webhook_failing": {

@@ -278,7 +278,7 @@ func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 		name, _, _ := strings.Cut(leaf.Target.Type().Name(), "[") // drop type arguments
 		run := runMethods[name]
 		for field := range leaf.Target.Type().Fields() {
-			if run == nil && field.Anonymous { // a shortcut embeds its command
+			if run == nil && field.Anonymous { // the method is promoted
 				run = runMethods[field.Type.Name()]
 			}
 		}

@@ -33,7 +33,7 @@ func TestRunbookCommandsParse(t *testing.T) {
 		line, _, _ := strings.Cut(m[1], " >") // drop shell redirections
 		line = strings.TrimSuffix(line, " &&")
 		line = regexp.MustCompile(` <[^>]*$`).ReplaceAllString(line, "")
-		if line == "authd show" {
+		if line == "authd domain show" {
 			line += " send.customer.example" // prose omits the required argument
 		}
 		args := regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(line, -1)[1:]

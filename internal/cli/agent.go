@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"os"
 
 	"authd/internal/agent"
 	"authd/internal/cmdenv"
@@ -13,9 +14,10 @@ import (
 
 // agentCmd implements "authd agent", which runs on the same host as a mail server.
 type agentCmd struct {
-	Action string `arg:"" optional:"" enum:"run,check" default:"run" help:"Action: run or check. check queries the nodes and shows what the agent would do, without making changes."`
-	Config string `type:"path" default:"/etc/authd-dns-agent/agent.toml" placeholder:"FILE" help:"Path of the agent's configuration file (default: ${default})."`
-	Once   bool   `help:"Write the files of all [[output]] sections once and exit, for use with cron."`
+	Config string `type:"path" default:"/etc/authd-dns-agent/agent.toml" help:"The agent's configuration file."`
+
+	Run   agentRunCmd   `cmd:"" help:"Run the agent."`
+	Check agentCheckCmd `cmd:"" help:"Query the nodes and show what the agent would do, without making changes."`
 }
 
 func (agentCmd) Help() string {
@@ -30,24 +32,40 @@ See docs/how-to/signing.md to configure each mail server, and deploy/agent.toml 
 
 Examples:
 
-    authd agent --config /etc/authd-dns-agent/agent.toml
+    authd agent run --config /etc/authd-dns-agent/agent.toml
     authd agent check --config /etc/authd-dns-agent/agent.toml
     curl -H "X-Vault-Token: none" http://127.0.0.1:8200/v1/dkim/send.customer.example
 `
 }
 
-func (c *agentCmd) Run(env *cmdenv.Env) error {
-	opts := agent.Options{ConfigPath: c.Config, Once: c.Once, Logger: slog.New(slog.NewTextHandler(env.Stderr, nil))}
-	if c.Action != "check" {
-		if err := node.HardenProcess(); err != nil {
-			return err
-		}
-		return agent.Run(env.Ctx, opts)
+func (c *agentCmd) options(env *cmdenv.Env) agent.Options {
+	return agent.Options{ConfigPath: c.Config, Logger: slog.New(slog.NewTextHandler(env.Stderr, nil))}
+}
+
+type agentRunCmd struct {
+	Once bool `help:"Write the files of all [[output]] sections once and exit, for use with cron."`
+}
+
+func (agentRunCmd) Help() string { return "    authd agent run --config agent.toml\n" }
+
+func (c *agentRunCmd) Run(env *cmdenv.Env, parent *agentCmd) error {
+	if err := node.HardenProcess(); err != nil {
+		return err
 	}
-	issues, err := agent.Check(env.Ctx, opts, env.Stdout)
-	if pathErr, ok := errors.AsType[*fs.PathError](err); ok && pathErr.Path == c.Config && errors.Is(err, fs.ErrNotExist) {
+	opts := parent.options(env)
+	opts.Once = c.Once
+	return agent.Run(env.Ctx, opts)
+}
+
+type agentCheckCmd struct{}
+
+func (agentCheckCmd) Help() string { return "    authd agent check --config agent.toml\n" }
+
+func (agentCheckCmd) Run(env *cmdenv.Env, parent *agentCmd) error {
+	if _, err := os.Stat(parent.Config); errors.Is(err, fs.ErrNotExist) {
 		return hintError{err, "To check the milter on a node, add: --config " + node.MilterConfigPath}
 	}
+	issues, err := agent.Check(env.Ctx, parent.options(env), env.Stdout)
 	if err != nil {
 		return err
 	}
@@ -58,8 +76,8 @@ func (c *agentCmd) Run(env *cmdenv.Env) error {
 		}
 	}
 	if len(issues) > 0 {
-		return fmt.Errorf("%s: fix the problems above", c.Config)
+		return fmt.Errorf("%s: fix the problems above", parent.Config)
 	}
-	_, err = fmt.Fprintf(env.Stdout, "%s: OK\n", c.Config)
+	_, err = fmt.Fprintf(env.Stdout, "%s: OK\n", parent.Config)
 	return err
 }

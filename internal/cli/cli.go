@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 
 	"github.com/alecthomas/kong"
 
@@ -15,42 +14,37 @@ import (
 	"authd/internal/node"
 )
 
-// rootCmd defines the command line for kong. A command's group determines its place in the output
-// of "authd --help": commands in "first" and "daily" get a line each, and the others are listed by
-// name only.
+// rootCmd defines the command line for kong. [rootHelp] must name every command.
 type rootCmd struct {
-	Dev  dev.Command    `cmd:"" group:"first" help:"Run a local demo cluster."`
-	Init initClusterCmd `cmd:"" group:"first" help:"Create a cluster with this machine as its first node."`
-	Join joinClusterCmd `cmd:"" group:"first" help:"Join this machine to an existing cluster."`
+	Dev  dev.Command    `cmd:"" help:"Run a local demo cluster."`
+	Init initClusterCmd `cmd:"" help:"Create a cluster with this machine as its first node."`
+	Join joinClusterCmd `cmd:"" help:"Join this machine to an existing cluster."`
 
-	Add    domainAddShortcutCmd     `cmd:"" group:"daily" help:"Add a customer's domain and print its setup link."`
-	List   domainListShortcutCmd    `cmd:"" group:"daily" help:"List domains and their problems."`
-	Show   domainShowShortcutCmd    `cmd:"" group:"daily" help:"Show a domain's records, keys and problems."`
-	Mail   mailCmd                  `cmd:"" group:"daily" help:"Find out why mail from an address fails."`
-	Status clusterStatusShortcutCmd `cmd:"" group:"daily" help:"Show cluster health, open issues and how to resolve them."`
+	Status statusCmd `cmd:"" help:"Show cluster health, open issues and how to resolve them."`
 
-	Domain   domainCmd   `cmd:"" group:"customers" help:"Manage customers' sending domains."`
-	Tenant   tenantCmd   `cmd:"" group:"customers" help:"Manage tenants, the accounts on your platform that own domains."`
-	Rotation rotationCmd `cmd:"" group:"daily" help:"Rotate the keys of many domains, or replace stolen keys."`
-	Record   recordCmd   `cmd:"" group:"customers" help:"Manage custom DNS records in platform zones and delegated domains."`
-	Pool     poolCmd     `cmd:"" group:"customers" help:"Manage pools: SPF, mail host, tracking host and rotation settings that domains share."`
+	Tenant   tenantCmd   `cmd:"" help:"Manage tenants, the accounts on your platform that own domains."`
+	Domain   domainCmd   `cmd:"" help:"Manage customers' sending domains."`
+	Mail     mailCmd     `cmd:"" help:"Find out why mail from an address fails."`
+	Rotation rotationCmd `cmd:"" help:"Rotate the keys of many domains, or replace stolen keys."`
+	Record   recordCmd   `cmd:"" help:"Manage custom DNS records in platform zones and delegated domains."`
+	Pool     poolCmd     `cmd:"" help:"Manage pools: the SPF, host and rotation settings that domains share."`
 
-	Zone       zoneCmd       `cmd:"" group:"platform" help:"Manage platform zones, to which customers' records point."`
-	Nameserver nameServerCmd `cmd:"" group:"platform" help:"Manage the name servers in the NS records: nodes and secondaries."`
-	Cluster    clusterCmd    `cmd:"" group:"platform" help:"Show the cluster's health or replace its CA."`
-	Node       nodeCmd       `cmd:"" group:"platform" help:"Manage cluster nodes."`
-	KEK        kekCmd        `cmd:"" name:"kek" group:"platform" help:"Manage the key-encryption key, which encrypts all private keys."`
-	Backup     backupCmd     `cmd:"" group:"platform" help:"Save, restore and verify backups."`
-	Settings   settingsCmd   `cmd:"" group:"platform" help:"Show or change platform settings, branding and the storage version."`
-	Token      tokenCmd      `cmd:"" group:"platform" help:"Manage API tokens."`
-	Webhook    webhookCmd    `cmd:"" group:"platform" help:"Manage webhooks, which deliver events to your endpoints."`
-	Audit      auditCmd      `cmd:"" group:"platform" help:"Show or verify the audit log."`
-	Agent      agentCmd      `cmd:"" group:"platform" help:"Sign mail or supply DKIM keys on a mail server, even while the cluster is unreachable."`
+	Zone       zoneCmd       `cmd:"" help:"Manage platform zones, to which customers' records point."`
+	Nameserver nameServerCmd `cmd:"" help:"Manage the name servers in the NS records: nodes and secondaries."`
+	Cluster    clusterCmd    `cmd:"" help:"Manage the cluster's time."`
+	Node       nodeCmd       `cmd:"" help:"Manage cluster nodes."`
+	KEK        kekCmd        `cmd:"" help:"Manage the key-encryption key, which encrypts all private keys."`
+	Backup     backupCmd     `cmd:"" help:"Save, restore and verify backups."`
+	Settings   settingsCmd   `cmd:"" help:"Show or change platform settings, branding and the storage version."`
+	Token      tokenCmd      `cmd:"" help:"Manage API tokens."`
+	Webhook    webhookCmd    `cmd:"" help:"Manage webhooks, which deliver events to your endpoints."`
+	Audit      auditCmd      `cmd:"" help:"Show or verify the audit log."`
+	Agent      agentCmd      `cmd:"" help:"Sign mail or supply DKIM keys on a mail server."`
 
-	Serve      node.ServeCmd         `cmd:"" group:"service" help:"Run a node from its configuration file."`
-	Export     exportZonesAndKeysCmd `cmd:"" group:"service" help:"Export zone files and private keys for use without authd."`
-	Version    node.VersionCmd       `cmd:"" group:"service" help:"Print the version, commit and commit date."`
-	Completion completionCmd         `cmd:"" group:"service" help:"Print a shell completion script for bash, zsh or fish."`
+	Serve      node.ServeCmd         `cmd:"" help:"Run a node from its configuration file."`
+	Export     exportZonesAndKeysCmd `cmd:"" help:"Export zone files and private keys for use without authd."`
+	Version    node.VersionCmd       `cmd:"" help:"Print the version, commit and commit date."`
+	Completion completionCmd         `cmd:"" help:"Print a shell completion script for bash, zsh or fish."`
 }
 
 // childProcessCmd defines the command line of a node's child process. It is separate because a
@@ -67,9 +61,6 @@ func newParser(env *cmdenv.Env, cli any, exit func(int)) *kong.Kong {
 		{Key: "look", Title: "Branding:"},
 		{Key: "one-click", Title: "One-click setup (Domain Connect):"},
 		{Key: "storage", Title: "Storage version:"},
-	}
-	for _, key := range slices.Concat(detailedHelpGroups, compactHelpGroups) {
-		groups = append(groups, kong.Group{Key: key, Title: "Commands:"})
 	}
 	parser, err := kong.New(cli,
 		kong.Name("authd"),

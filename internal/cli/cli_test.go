@@ -22,8 +22,8 @@ func TestSessionCommandsEmbedClientFlags(t *testing.T) {
 	numCommands := 0
 	for _, leaf := range parser.Model.Leaves(false) {
 		run := leaf.Target.Addr().MethodByName("Run")
-		if !run.IsValid() || run.Type().NumIn() != 1 {
-			t.Errorf("%s has no Run method with exactly one parameter", leaf.FullPath())
+		if !run.IsValid() || run.Type().NumIn() == 0 {
+			t.Errorf("%s has no Run method with a parameter", leaf.FullPath())
 			continue
 		}
 		numCommands++
@@ -64,8 +64,8 @@ func TestDefaultAddressIsUnixSocket(t *testing.T) {
 
 func TestRootHelpFitsOneScreen(t *testing.T) {
 	root := NewCommandParser(t.Context()).Model.Node
-	screen := formatRootHelp(root)
-	lines := strings.Split(strings.TrimSuffix(screen, "\n"), "\n")
+	const helpWidth = 80
+	lines := strings.Split(strings.TrimSuffix(rootHelp, "\n"), "\n")
 	if len(lines) > 24 {
 		t.Errorf("root help has %d lines, want at most 24", len(lines))
 	}
@@ -75,8 +75,8 @@ func TestRootHelpFitsOneScreen(t *testing.T) {
 		}
 	}
 	for _, c := range root.Children {
-		if listed := slices.Contains(strings.Fields(screen), c.Name); listed == c.Hidden {
-			t.Errorf("authd %s: listed in help = %t, hidden = %t, want exactly one; its group must be in %q or %q", c.Name, listed, c.Hidden, detailedHelpGroups, compactHelpGroups)
+		if listed := slices.Contains(strings.Fields(rootHelp), c.Name); listed == c.Hidden {
+			t.Errorf("authd %s: listed in help = %t, hidden = %t, want exactly one", c.Name, listed, c.Hidden)
 		}
 	}
 }

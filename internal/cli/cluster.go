@@ -10,13 +10,11 @@ import (
 type clusterCmd struct {
 	clientFlags
 
-	Status      clusterStatusCmd      `cmd:"" help:"Show cluster health, open issues and how to resolve them."`
 	ConfirmTime clusterConfirmTimeCmd `cmd:"" help:"Confirm that the nodes' clocks are correct after a large jump."`
 }
 
 func (clusterCmd) Help() string {
-	return `    authd cluster status
-`
+	return "    authd cluster confirm-time 2027-03-30T14:05Z\n"
 }
 
 type clusterConfirmTimeCmd struct {

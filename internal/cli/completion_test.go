@@ -13,7 +13,7 @@ func TestCompletionCandidates(t *testing.T) {
 		"authd n":                  {"nameserver", "node"},
 		"authd generate":           nil, // hidden
 		"authd audit ":             {"list", "verify"},
-		"authd node mark":          {"mark-down", "mark-up"},
+		"authd node rec":           {"recover", "recover-compromised"},
 		"authd pool add p --repl":  {"--reply-host"},
 		"authd pool list --token":  {"--token-file"}, // inherited from the noun
 		"authd status --output ":   {"json", "table"},

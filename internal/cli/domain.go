@@ -22,18 +22,18 @@ type domainCmd struct {
 	Show     domainShowCmd     `cmd:"" help:"Show a domain's records, keys and problems."`
 	Verify   domainVerifyCmd   `cmd:"" help:"Check a customer's DNS now, and show the domain's problems."`
 	Set      domainSetCmd      `cmd:"" help:"Change a domain's From domains, pool, DMARC policy, mode or signing scope."`
+	AddLink  domainAddLinkCmd  `cmd:"" help:"Create a secret link to the customer's setup page."`
 	Rotate   domainRotateCmd   `cmd:"" help:"Switch a domain to its next DKIM key."`
 	Transfer domainTransferCmd `cmd:"" help:"Give a domain to another tenant."`
 	Import   domainImportCmd   `cmd:"" help:"Import domains from a CSV file."`
 	Delete   domainDeleteCmd   `cmd:"" help:"Delete a domain. It can be restored for at least 16 days."`
 	Restore  domainRestoreCmd  `cmd:"" help:"Restore a domain that is scheduled for deletion."`
+	Purge    domainPurgeCmd    `cmd:"" help:"Delete a domain immediately and permanently."`
 	Recover  domainRecoverCmd  `cmd:"" help:"Rebuild domains from customers' DNS after all backups are lost."`
 }
 
 func (domainCmd) Help() string {
-	return `"authd add", "authd list" and "authd show" are shortcuts for the first three commands.
-
-    authd domain add customer.example --tenant acme
+	return `    authd domain add customer.example --tenant acme
     authd domain list
     authd domain show customer.example
     authd domain set send.customer.example --pool bulk

@@ -11,12 +11,71 @@ import (
 	"authd/internal/cmdenv"
 )
 
-type domainDeleteCmd struct {
+// deletionArgs selects the domains to delete or purge.
+type deletionArgs struct {
 	Domains      []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
-	Tenant       string   `help:"Remove all domains of this tenant."`
-	Now          bool     `help:"Remove the domains immediately and permanently. Requires the admin role and --reason."`
-	Reason       string   `help:"Reason to record in the audit log."`
-	ConfirmCount int      `placeholder:"N" help:"Confirm in advance that N domains will be removed."`
+	Tenant       string   `help:"Select all domains of this tenant."`
+	ConfirmCount int      `placeholder:"N" help:"Confirm in advance that N domains will be deleted."`
+}
+
+func (a *deletionArgs) find(s *session) (list []api.Domain, err error) {
+	if (len(a.Domains) == 0) == (a.Tenant == "") {
+		return nil, cmdenv.Usagef("specify either domains or --tenant")
+	}
+	if a.Tenant != "" {
+		return collectAll(s.api.ListDomains(s.Ctx, api.DomainFilter{Tenant: a.Tenant}))
+	}
+	for _, name := range a.Domains {
+		d, err := s.api.GetDomain(s.Ctx, name)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+		list = append(list, d)
+	}
+	return list, nil
+}
+
+// deleteAll calls del for each domain, and returns the name of the domain or their number. Unless
+// one domain was named, the user must confirm the number, because a wrong list would stop the mail
+// of all those customers.
+func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id string) error) (string, error) {
+	if len(a.Domains) == 1 {
+		return list[0].Name, del(list[0].ID)
+	}
+	n := len(list)
+	count := pluralize(n, "domain")
+	switch {
+	case n == 0, a.ConfirmCount == n:
+	case a.ConfirmCount != 0:
+		const format = "nothing was changed: --confirm-count is %d, but the command would delete %s"
+		return "", fmt.Errorf(format, a.ConfirmCount, count)
+	default:
+		tenants := map[string]bool{}
+		for _, d := range list {
+			tenants[d.Tenant] = true
+		}
+		const prompt = "This deletes %s of %s. Signing stops immediately.\nType %d to continue: "
+		answer, err := s.Prompter()(fmt.Sprintf(prompt, count, pluralize(len(tenants), "tenant"), n))
+		if answer != strconv.Itoa(n) {
+			const format = "nothing was changed: to confirm, type %d or pass --confirm-count %[1]d"
+			return "", errors.Join(fmt.Errorf(format, n), err)
+		}
+		a.ConfirmCount = n
+	}
+	bar := newProgressBar(s.Stderr, "deleted", n)
+	defer bar.finish()
+	for i, d := range list {
+		if err := del(d.ID); err != nil {
+			return "", fmt.Errorf("deleted %d of %d, then failed at %s: %w", i, n, d.Name, err)
+		}
+		bar.update(i + 1)
+	}
+	return count, nil
+}
+
+type domainDeleteCmd struct {
+	deletionArgs
+	Reason string `help:"Reason to record in the audit log."`
 }
 
 func (domainDeleteCmd) Help() string {
@@ -24,102 +83,62 @@ func (domainDeleteCmd) Help() string {
 transit has been delivered. You can restore the domain for at least 16 days with
 "authd domain restore". After that, its names are never reused.
 
-Before it removes several domains, the command shows their number and asks for confirmation.
-Confirmation is also required if a token removes more than 100 domains individually within an hour.
-
-Examples:
+Deleting several domains needs confirmation, as does deleting more than 100 within an hour.
 
     authd domain delete send.customer.example
-    authd domain delete send.customer.example --now --reason "claimed by mistake"
     authd domain delete --tenant acme --reason "the contract ended"
 `
 }
 
 func (c *domainDeleteCmd) Run(s *session) error {
-	if (len(c.Domains) == 0) == (c.Tenant == "") {
-		return cmdenv.Usagef("specify either domains or --tenant")
-	}
-	if c.Now && c.Reason == "" {
-		return cmdenv.Usagef("--now requires --reason")
-	}
-	if len(c.Domains) != 1 {
-		return c.removeMany(s)
-	}
-	d, err := s.api.GetDomain(s.Ctx, c.Domains[0])
+	list, err := c.find(s)
 	if err != nil {
 		return err
 	}
-	removed, err := c.removeDomain(s, d.ID, c.ConfirmCount)
+	if len(c.Domains) != 1 {
+		list = slices.DeleteFunc(list, func(d api.Domain) bool { return d.State == api.DomainDeleting })
+	}
+	var d api.Domain
+	what, err := c.deleteAll(s, list, func(id string) (err error) {
+		d, err = s.api.DeleteDomain(s.Ctx, id, api.WithReason(c.Reason), api.WithConfirmCount(c.ConfirmCount))
+		return err
+	})
 	switch {
 	case err != nil:
 		return err
-	case c.Now:
-		return s.printLineOrJSON(nil, "%s permanently deleted", d.Name)
-	}
-	return s.printLineOrJSON(removed, "%s is scheduled for deletion. To restore it, run: authd domain restore %s",
-		d.Name, d.Name)
-}
-
-func (c *domainDeleteCmd) removeDomain(s *session, domain string, confirmCount int) (d api.Domain, err error) {
-	var options []api.RequestOption
-	if confirmCount > 0 {
-		options = append(options, api.WithConfirmCount(confirmCount))
-	}
-	if c.Now {
-		return d, s.api.DeleteDomainNow(s.Ctx, domain, c.Reason, options...)
-	}
-	return s.api.DeleteDomain(s.Ctx, domain, append(options, api.WithReason(c.Reason))...)
-}
-
-// removeMany removes several domains. It requires confirmation of their number, because a wrong
-// list would stop the signing of mail for all those customers.
-func (c *domainDeleteCmd) removeMany(s *session) error {
-	var list []api.Domain
-	for _, name := range c.Domains {
-		d, err := s.api.GetDomain(s.Ctx, name)
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-		list = append(list, d)
-	}
-	if c.Tenant != "" {
-		var err error
-		if list, err = collectAll(s.api.ListDomains(s.Ctx, api.DomainFilter{Tenant: c.Tenant})); err != nil {
-			return err
-		}
-	}
-	tenants, toRemove := map[string]bool{}, list[:0]
-	for _, d := range list {
-		if d.State != api.DomainDeleting || c.Now {
-			tenants[d.Tenant] = true
-			toRemove = append(toRemove, d)
-		}
-	}
-	if len(toRemove) == 0 {
+	case len(list) == 0:
 		return s.printLineOrJSON(nil, "no domains to delete")
+	case len(c.Domains) == 1:
+		const format = "%s is scheduled for deletion. To restore it, run: authd domain restore %[1]s"
+		return s.printLineOrJSON(d, format, what)
 	}
-	if c.ConfirmCount != 0 && c.ConfirmCount != len(toRemove) {
-		return fmt.Errorf("nothing was changed: --confirm-count is %d, but the command would delete %s", c.ConfirmCount, pluralize(len(toRemove), "domain"))
+	return s.printLineOrJSON(nil, "%s scheduled for deletion. To undo this, use: authd domain restore", what)
+}
+
+type domainPurgeCmd struct {
+	deletionArgs
+	Reason string `required:"" help:"Reason to record in the audit log."`
+}
+
+func (domainPurgeCmd) Help() string {
+	return `The keys and records leave DNS at once, so mail in transit fails. The domain cannot be restored.
+
+    authd domain purge send.customer.example --reason "claimed by mistake"
+`
+}
+
+func (c *domainPurgeCmd) Run(s *session) error {
+	list, err := c.find(s)
+	if err != nil {
+		return err
 	}
-	if c.ConfirmCount == 0 {
-		answer, err := s.Prompter()(fmt.Sprintf("This deletes %s of %s. Signing stops immediately.\nType %d to continue: ",
-			pluralize(len(toRemove), "domain"), pluralize(len(tenants), "tenant"), len(toRemove)))
-		if answer != strconv.Itoa(len(toRemove)) {
-			return errors.Join(fmt.Errorf("nothing was changed: to confirm, type %d or pass --confirm-count %[1]d", len(toRemove)), err)
-		}
+	what, err := c.deleteAll(s, list, func(id string) error {
+		return s.api.DeleteDomainNow(s.Ctx, id, c.Reason, api.WithConfirmCount(c.ConfirmCount))
+	})
+	if err != nil {
+		return err
 	}
-	bar := newProgressBar(s.Stderr, "deleted", len(toRemove))
-	defer bar.finish()
-	for i, d := range toRemove {
-		if _, err := c.removeDomain(s, d.ID, len(toRemove)); err != nil {
-			return fmt.Errorf("deleted %d of %d, then failed at %s: %w", i, len(toRemove), d.Name, err)
-		}
-		bar.update(i + 1)
-	}
-	if c.Now {
-		return s.printLineOrJSON(nil, "%s permanently deleted", pluralize(len(toRemove), "domain"))
-	}
-	return s.printLineOrJSON(nil, "%s scheduled for deletion. To undo this, use: authd domain restore", pluralize(len(toRemove), "domain"))
+	return s.printLineOrJSON(nil, "%s permanently deleted", what)
 }
 
 type domainRestoreCmd struct {

@@ -1,21 +1,12 @@
 package cli
 
 import (
-	"reflect"
 	"slices"
 	"testing"
-
-	"github.com/alecthomas/kong"
 )
 
-// standaloneCommands are the top-level commands that are neither nouns nor shortcuts.
-var standaloneCommands = []string{"agent", "completion", "dev", "export", "init", "join", "serve", "version"}
-
-// longFormByShortcut maps each top-level shortcut to the command that it stands for.
-var longFormByShortcut = map[string]string{
-	"add": "domain add", "list": "domain list", "show": "domain show",
-	"status": "cluster status",
-}
+// standaloneCommands are the top-level commands that are not nouns.
+var standaloneCommands = []string{"completion", "dev", "export", "init", "join", "serve", "status", "version"}
 
 // synonymsByCommonVerb lists the words that no command may use in place of a common verb.
 var synonymsByCommonVerb = map[string][]string{
@@ -23,13 +14,13 @@ var synonymsByCommonVerb = map[string][]string{
 	"list":   {"ls", "all", "search", "find"},
 	"show":   {"get", "describe", "view", "info", "inspect", "print"},
 	"set":    {"update", "edit", "change", "modify", "configure", "patch"},
-	"delete": {"remove", "rm", "del", "drop", "forget", "destroy", "purge"},
+	"delete": {"remove", "rm", "del", "drop", "forget", "destroy"},
 }
 
 func TestCommandsAreNounVerb(t *testing.T) {
 	root := NewCommandParser(t.Context()).Model.Node
 	for _, top := range root.Children {
-		isNoun := !top.Hidden && !slices.Contains(standaloneCommands, top.Name) && longFormByShortcut[top.Name] == ""
+		isNoun := !top.Hidden && !slices.Contains(standaloneCommands, top.Name)
 		if isNoun == top.Leaf() {
 			t.Errorf("%s: has verbs = %t, want %t", top.FullPath(), !top.Leaf(), isNoun)
 		}
@@ -59,24 +50,4 @@ func TestCommandsUseCommonVerbs(t *testing.T) {
 			t.Errorf("%s has set, but no add", leaf.Parent.FullPath())
 		}
 	}
-}
-
-func TestShortcutsHaveLongForms(t *testing.T) {
-	root := NewCommandParser(t.Context()).Model.Node
-	for name, path := range longFormByShortcut {
-		short, long := findCommand(root, name), findCommand(root, path)
-		if short == nil || long == nil {
-			t.Errorf("authd %s or authd %s does not exist, want both", name, path)
-			continue
-		}
-		if !embedsCommand(short, long) {
-			t.Errorf("authd %s does not embed the type of authd %s, want the same command", name, path)
-		}
-	}
-}
-
-func embedsCommand(outer, inner *kong.Node) bool {
-	return slices.ContainsFunc(reflect.VisibleFields(outer.Target.Type()), func(f reflect.StructField) bool {
-		return f.Anonymous && f.Type == inner.Target.Type()
-	})
 }

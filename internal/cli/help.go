@@ -1,20 +1,34 @@
 package cli
 
 import (
-	"fmt"
 	"io"
 	"strings"
 
 	"github.com/alecthomas/kong"
 )
 
-// These are the command groups, in the order in which "authd --help" prints them.
-var (
-	detailedHelpGroups = []string{"first", "daily"}                   // one line per command
-	compactHelpGroups  = []string{"customers", "platform", "service"} // command names only
-)
+// rootHelp is the output of "authd --help". It fits on one screen.
+const rootHelp = `authd is a DNS server for platforms that send mail for their customers.
 
-const helpWidth = 80 // in columns
+  dev          Run a local demo cluster
+  init         Create a cluster with this machine as its first node
+  join         Join this machine to an existing cluster
+
+  domain add   Add a customer's domain and print its setup link
+  domain list  List domains and their problems
+  domain show  Show a domain's records, keys and problems
+  mail check   Find out why mail from an address fails
+  status       Show cluster health, open issues and how to resolve them
+
+Most commands are "authd NOUN VERB". For the verbs, run "authd NOUN --help".
+  customers  tenant  domain  rotation  record  pool
+  platform   zone  nameserver  settings  token  webhook  audit
+  machines   node  cluster  kek  backup  agent
+  other      serve  export  version  completion
+
+If a key was stolen, see "authd rotation start-emergency --help".
+On a node, root needs no token. Elsewhere, set AUTHD_ADDR and AUTHD_TOKEN.
+`
 
 // commandSynonyms maps words that users may try as a command to the command that they probably
 // want.
@@ -27,7 +41,8 @@ var commandSynonyms = map[string]string{
 	"snapshot": "backup", "restore": "backup",
 	"delete": "domain delete", "remove": "domain delete", "import": "domain import",
 	"customer": "tenant", "account": "tenant",
-	"report": "show", "link": "show",
+	"add": "domain add", "list": "domain list", "show": "domain show", "rotate": "domain rotate",
+	"report": "domain show", "link": "domain add-link",
 	"config": "settings", "branding": "settings", "domain-connect": "settings",
 	"vault": "agent", "milter": "agent",
 }
@@ -56,40 +71,6 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 		}
 		return kong.DefaultHelpPrinter(options, ctx)
 	}
-	_, err := io.WriteString(ctx.Stdout, formatRootHelp(ctx.Model.Node))
+	_, err := io.WriteString(ctx.Stdout, rootHelp)
 	return err
-}
-
-func formatRootHelp(root *kong.Node) string {
-	var b strings.Builder
-	b.WriteString("authd is a DNS server for platforms that send mail for their customers.\n\n")
-	for _, key := range detailedHelpGroups {
-		for _, c := range commandsInGroup(root, key) {
-			fmt.Fprintf(&b, "  %-8s %s\n", c.Name, strings.TrimSuffix(c.Help, "."))
-		}
-		b.WriteString("\n")
-	}
-	b.WriteString("Other commands (see \"authd COMMAND --help\"):\n")
-	for _, key := range compactHelpGroups {
-		line := fmt.Sprintf("  %-9s", key)
-		for _, c := range commandsInGroup(root, key) {
-			if len(line)+len("  "+c.Name) > helpWidth {
-				b.WriteString(line + "\n")
-				line = strings.Repeat(" ", len("  customers"))
-			}
-			line += "  " + c.Name
-		}
-		b.WriteString(line + "\n")
-	}
-	b.WriteString("\nOn a node, root needs no token. Elsewhere, set AUTHD_ADDR and AUTHD_TOKEN.\n")
-	return b.String()
-}
-
-func commandsInGroup(root *kong.Node, key string) (list []*kong.Node) {
-	for _, c := range root.Children {
-		if c.Group != nil && c.Group.Key == key && !c.Hidden {
-			list = append(list, c)
-		}
-	}
-	return list
 }

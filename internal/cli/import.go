@@ -34,7 +34,7 @@ Columns may appear in any order, separated by commas, semicolons or tabs. Unknow
 rejected. To ignore a column, prefix its name with #.
 
     tenant, domain    required
-    mode              cname or delegated (default: the same as for "authd add")
+    mode              cname or delegated (default: the same as for "authd domain add")
     pool              pool ID (default: default)
     signing_scope     with key_file, the highest From: domain that the key signs for
                       (default: the domain itself)
@@ -59,7 +59,7 @@ serves the old names, or keep it where it is and make each old name a CNAME for 
 docs/how-to/script.md). Names that several customers share, such as a common DKIM name or tracking host,
 are left unchanged (see docs/how-to/coming-from.md).
 
-Customers' DNS records are checked after the import, which can take hours. "authd show DOMAIN"
+Customers' DNS records are checked after the import, which can take hours. "authd domain show DOMAIN"
 shows the result.
 
 Before you move a zone to authd, use --compare-with to compare the answers of the old name server
@@ -176,7 +176,7 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 		if len(t.DomainCountBySharedTarget) > 0 {
 			fmt.Fprint(w, "\nThese CNAME targets are shared by several customers. Keep their existing records. authd cannot rotate a shared key.\n"+
 				"Rotation starts for each customer who adds their own CNAME records "+
-				"(authd list --status needs_customer).\n\n")
+				"(authd domain list --status needs_customer).\n\n")
 			writeRow(w, "NAME", "DOMAINS")
 			for _, name := range slices.Sorted(maps.Keys(t.DomainCountBySharedTarget)) {
 				writeRow(w, name, t.DomainCountBySharedTarget[name])

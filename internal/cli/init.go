@@ -375,7 +375,7 @@ func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 	}
 	if c.Restore == "" {
 		// The operator's own domain is the easiest one to try.
-		text += "\nAdd your first customer:  authd add news." + cmp.Or(ps.parentDomain(), "customer.example") + "\n"
+		text += "\nAdd your first customer:  authd domain add news." + cmp.Or(ps.parentDomain(), "customer.example") + "\n"
 	}
 	_, err := fmt.Fprint(ps.Stdout, text)
 	return err

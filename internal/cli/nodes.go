@@ -13,14 +13,15 @@ import (
 
 // nodeCmd implements "authd node".
 type nodeCmd struct {
-	Add                nodeAddCmd                 `cmd:"" help:"Print a one-time command that joins another machine to the cluster."`
-	List               nodeListCmd                `cmd:"" help:"List nodes."`
-	Delete             nodeDeleteCmd              `cmd:"" help:"Delete a node permanently."`
-	MarkDown           nodeMarkDownCmd            `cmd:"" help:"Mark a node as down, so that new keys do not wait for it."`
-	MarkUp             nodeMarkUpCmd              `cmd:"" help:"Mark a node as up again."`
-	TransferLeadership nodeTransferLeadershipCmd  `cmd:"" help:"Transfer leadership to another node."`
-	SetAddress         nodeSetAddressCmd          `cmd:"" help:"Set a node's new address. Works without a leader."`
-	MilterToken        node.MilterTokenCmd        `cmd:"" help:"Provide the token of this machine's milter."`
+	Add                nodeAddCmd                `cmd:"" help:"Print a one-time command that joins another machine to the cluster."`
+	List               nodeListCmd               `cmd:"" help:"List nodes."`
+	Delete             nodeDeleteCmd             `cmd:"" help:"Delete a node permanently."`
+	Set                nodeSetCmd                `cmd:"" help:"Mark a node as down or up, or set its address."`
+	TransferLeadership nodeTransferLeadershipCmd `cmd:"" help:"Transfer leadership to another node."`
+
+	WriteMilterToken node.WriteMilterTokenCmd `cmd:"" help:"Give this machine's milter its token."`
+	AddMilterToken   node.AddMilterTokenCmd   `cmd:"" help:"Replace the revoked token of this machine's milter."`
+
 	Recover            node.RecoverCmd            `cmd:"" help:"Rebuild the cluster from the only surviving node."`
 	RecoverCompromised node.RecoverCompromisedCmd `cmd:"" help:"Rebuild the cluster from a trusted node, with new credentials."`
 }
@@ -31,7 +32,7 @@ any one.
 
     authd node add 192.0.2.12
     authd node list
-    authd node mark-down node-3 --reason "awaits a new disk"
+    authd node set node-3 --down --reason "awaits a new disk"
 `
 }
 
@@ -108,52 +109,6 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 	s.updateLocalMilter()
 	return s.printLineOrJSON(reply, "%s deleted. Erase its disk: by default, it holds the key-encryption key. "+
 		"Its milter no longer receives keys.", c.ID)
-}
-
-type nodeMarkDownCmd struct {
-	clientFlags
-
-	ID     string `arg:"" help:"Node ID."`
-	Reason string `required:"" help:"How you verified that the node receives no queries. Recorded in the audit log."`
-}
-
-func (nodeMarkDownCmd) Help() string {
-	return `An unreachable node delays new keys, because it may still be serving stale records. If you are
-certain that it receives no queries, mark it as down so that new keys no longer wait for it. The
-node remains a cluster member. Mark it as up again when it has caught up.
-
-    authd node mark-down node-3 --reason "off since 10:40, its host is dead"
-    authd node mark-up node-3
-`
-}
-
-func (c *nodeMarkDownCmd) Run(s *session) error {
-	reply, err := s.api.MarkNodeDown(s.Ctx, c.ID, api.WithReason(c.Reason))
-	if err != nil {
-		return err
-	}
-	return s.printLineOrJSON(reply, "%s marked down. Changes no longer wait for it.", c.ID)
-}
-
-type nodeMarkUpCmd struct {
-	clientFlags
-
-	ID string `arg:"" help:"Node ID."`
-}
-
-func (nodeMarkUpCmd) Help() string {
-	return `The node must be reachable and up to date. New keys then wait for it again.
-
-    authd node mark-up node-3
-`
-}
-
-func (c *nodeMarkUpCmd) Run(s *session) error {
-	reply, err := s.api.MarkNodeUp(s.Ctx, c.ID)
-	if err != nil {
-		return err
-	}
-	return s.printLineOrJSON(reply, "%s marked up. Changes wait for it again.", c.ID)
 }
 
 type nodeTransferLeadershipCmd struct {
@@ -241,33 +196,55 @@ func (c *nodeAddCmd) Run(s *session) error {
 	})
 }
 
-type nodeSetAddressCmd struct {
+type nodeSetCmd struct {
 	clientFlags
 
 	ID      string `arg:"" help:"Node ID."`
-	Address string `arg:"" help:"New address at which the other nodes reach the node, as HOST:PORT."`
+	Down    *bool  `xor:"field" negatable:"" help:"Stop waiting for the node. Requires --reason."`
+	Address string `xor:"field" placeholder:"HOST:PORT" help:"Address at which the other nodes reach the node."`
+	Reason  string `with:"down" help:"How you verified that the node receives no queries, for the audit log."`
 }
 
-func (nodeSetAddressCmd) Help() string {
-	return `This command is rarely needed, because a node that starts at a new address announces it to the
-others. If most nodes move at the same time, however, they cannot find each other. In that case, run
-this command on any node for one moved node at a time, until a leader is elected:
+func (nodeSetCmd) Help() string {
+	return `An unreachable node delays new keys, because it may still be serving stale records. If you are
+certain that it receives no queries, mark it as down. It remains a member. Mark it as up again when
+it has caught up.
 
-    authd node set-address node-2 192.0.2.22:7301
+    authd node set node-3 --down --reason "off since 10:40, its host is dead"
+    authd node set node-3 --no-down
 
-The nodes continue to serve DNS in the meantime.
+A node that starts at a new address announces it. If most nodes move at once, however, they cannot
+find each other, and only serve DNS. Then set one address at a time, on any node, until a leader is
+elected:
+
+    authd node set node-2 --address 192.0.2.22:7301
 `
 }
 
-func (c *nodeSetAddressCmd) Run(s *session) error {
-	reply, err := s.api.SetNodeAddress(s.Ctx, c.ID, c.Address)
+func (c *nodeSetCmd) Run(s *session) (err error) {
+	var result string
+	switch {
+	case c.Address != "":
+		_, err = s.api.SetNodeAddress(s.Ctx, c.ID, c.Address)
+		result = "address of " + c.ID + " set to " + c.Address
+	case c.Down == nil:
+		return cmdenv.Usagef("nothing to change: specify --down, --no-down or --address")
+	case !*c.Down:
+		_, err = s.api.MarkNodeUp(s.Ctx, c.ID, api.WithReason(c.Reason))
+		result = c.ID + " marked up. Changes wait for it again."
+	case c.Reason == "":
+		return cmdenv.Usagef("--down requires --reason")
+	default:
+		_, err = s.api.MarkNodeDown(s.Ctx, c.ID, api.WithReason(c.Reason))
+		result = c.ID + " marked down. Changes no longer wait for it."
+	}
 	if api.HasCode(err, api.CodeNotFound) {
-		return hintError{err, "To see the members, run: authd node list"}
+		return hintError{err, "To see the members, run: authd status"}
 	}
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(reply, "address of %s set to %s", c.ID, c.Address)
+	return s.printLineOrJSON(nil, "%s", result)
 }
 
 // updateLocalMilter calls [node.UpdateMilterNodes] if the session uses this machine's node. A failure

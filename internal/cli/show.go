@@ -15,10 +15,8 @@ import (
 type domainShowCmd struct {
 	Name string `arg:"" name:"domain" help:"Domain name or ID."`
 
-	Records   string `placeholder:"FORMAT" enum:"text,zone,cloudflare,route53," default:"" help:"Print only the records that the customer must add, in this format: text (instructions), zone (zone file), cloudflare or route53 (Terraform)."`
-	SetupLink bool   `alone:"" help:"Create a secret link to the customer's setup page."`
-	Expires   string `with:"setup-link" placeholder:"DURATION" help:"With --setup-link, the lifetime of the link, such as 7d or 12h, at most 90 days (default: 30d)."`
-	Language  string `with:"setup-link,records" placeholder:"TAG" help:"With --setup-link or --records, the language, such as de or pt-BR (default: the tenant's language)."`
+	Records  string `placeholder:"FORMAT" enum:"text,zone,cloudflare,route53," default:"" help:"Print only the records that the customer must add, in this format: text (instructions), zone (zone file), cloudflare or route53 (Terraform)."`
+	Language string `with:"records" placeholder:"TAG" help:"With --records, the language, such as de or pt-BR (default: the tenant's language)."`
 }
 
 func (domainShowCmd) Help() string {
@@ -29,22 +27,16 @@ All commands also accept the name that the customer entered: customer.example ma
 send.customer.example. If several tenants have the name, use the domain's ID.
 
     authd domain show send.customer.example
-    authd domain show send.customer.example --setup-link --expires 7d
     authd domain show send.customer.example --records zone >> customer.example.zone
 
 A standby key is published, an active key signs, and a retired key stays published for mail in
 transit until it is revoked.
-
-Anyone who has a link created with --setup-link can open the setup page without logging in. To revoke all
-links, run "authd domain set NAME --revoke-setup-links".
 `
 }
 
 func (c *domainShowCmd) Run(s *session) error {
 	name := c.Name
 	switch {
-	case c.SetupLink:
-		return c.createSetupLink(s, name)
 	case c.Records != "":
 		return c.printRecordSnippet(s, name)
 	}
@@ -85,8 +77,20 @@ func (c *domainShowCmd) printRecordSnippet(s *session, name string) error {
 	return err
 }
 
-// createSetupLink creates and prints a link to the domain's setup page.
-func (c *domainShowCmd) createSetupLink(s *session, name string) error {
+type domainAddLinkCmd struct {
+	Domain   string `arg:"" help:"Domain name or ID."`
+	Expires  string `placeholder:"DURATION" help:"Lifetime of the link, such as 12h, at most 90d (default: 30d)."`
+	Language string `placeholder:"TAG" help:"Language of the page, such as de or pt-BR (default: the browser's)."`
+}
+
+func (domainAddLinkCmd) Help() string {
+	return `Anyone who has the link can open the setup page without logging in.
+
+    authd domain add-link send.customer.example --expires 7d
+`
+}
+
+func (c *domainAddLinkCmd) Run(s *session) error {
 	body := api.AddSetupLinkRequest{Language: c.Language}
 	if c.Expires != "" {
 		ttl, err := parseSetupLinkTTL(c.Expires)
@@ -96,7 +100,7 @@ func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 		expiresAt := time.Now().Add(ttl).UTC().Truncate(time.Second)
 		body.ExpiresAt = &expiresAt
 	}
-	link, err := s.api.AddSetupLink(s.Ctx, name, body)
+	link, err := s.api.AddSetupLink(s.Ctx, c.Domain, body)
 	if err != nil {
 		return err
 	}

@@ -9,12 +9,14 @@ import (
 	"authd/api"
 )
 
-// clusterStatusCmd implements "authd cluster status".
-type clusterStatusCmd struct {
+// statusCmd implements "authd status".
+type statusCmd struct {
+	clientFlags
+
 	CheckConsistency bool `help:"Run a consistency check across all nodes now. It also runs every hour."`
 }
 
-func (clusterStatusCmd) Help() string {
+func (statusCmd) Help() string {
 	return `Lists issues and their remedies, most urgent first, followed by the nodes, the mail servers and any
 non-urgent notices. The console, GET /v1/issues and the alerts report the same issues.
 
@@ -24,7 +26,7 @@ that is not serving does not answer DNS queries.
 For monitoring, the exit status is 0 if there are no issues, 3 if there are, and 1 if no node is
 reachable.
 
-    authd cluster status
+    authd status
 `
 }
 
@@ -35,7 +37,7 @@ type clusterStatus struct {
 	ConsistencyCheck *api.ConsistencyCheck `json:"consistency_check,omitempty"`
 }
 
-func (c *clusterStatusCmd) Run(s *session) error {
+func (c *statusCmd) Run(s *session) error {
 	var st clusterStatus
 	list, err := s.api.ListIssues(s.Ctx)
 	if err != nil {

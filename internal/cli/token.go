@@ -37,7 +37,7 @@ type tokenAddCmd struct {
 	Note           string   `help:"Description of the token's purpose."`
 
 	Tenant                 *string  `placeholder:"ID" help:"With the signer role, restrict the token to this tenant's keys."`
-	Pools                  []string `placeholder:"ID,..." help:"With the signer role, restrict the token to the keys of domains in these pools."`
+	Pools                  []string `placeholder:"ID" help:"With the signer role, restrict the token to the keys of domains in these pools."`
 	EnforcesFrom           bool     `help:"With the signer role, declare that the mail servers restrict each tenant to the From: domains that authd lists for it."`
 	Tracked                bool     `help:"For one signer with key files, which can delay all planned revocations."`
 	KeyLocation            string   `placeholder:"nodes" enum:"nodes," default:"" help:"With the signer role, set to nodes to keep private keys on the nodes, which then sign for the mail servers."`

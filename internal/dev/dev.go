@@ -57,7 +57,7 @@ Keys follow the production rules with short waits. The receiver has no DNS cache
 within seconds, and an old one is revoked after minutes. With --empty, these waits take an hour
 and 22 days, as in production.
 
-With --examples, the customers have every kind of misconfiguration, as "authd list" shows. Only the
+With --examples, the customers have every kind of misconfiguration, as "authd domain list" shows. Only the
 records of the tenant initech are checked in that mode. All other tenants' records are treated as
 found.
 

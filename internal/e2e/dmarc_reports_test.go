@@ -196,12 +196,12 @@ func wrapBase64(text string) string {
 	return wrapped.String() + text
 }
 
-// waitForDMARCTotals waits until "authd show" prints want. It then checks
+// waitForDMARCTotals waits until "authd domain show" prints want. It then checks
 // that the metrics count two reports.
 func (env *internetEnv) waitForDMARCTotals(want string) {
 	env.Helper()
-	env.eventually(labSettleTimeout, "the reports in authd show", func() error {
-		out, err := env.runCLI(3, "show", cnameDomain) // node 3 did not receive a report itself
+	env.eventually(labSettleTimeout, "the reports in authd domain show", func() error {
+		out, err := env.runCLI(3, "domain", "show", cnameDomain) // node 3 did not receive a report itself
 		if err != nil || !strings.Contains(out, want) {
 			return fmt.Errorf("error = %v, want output containing %q:\n%s", err, want, out)
 		}

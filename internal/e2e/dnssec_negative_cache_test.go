@@ -141,7 +141,7 @@ func (env *internetEnv) fetchRecordsVisibleAt(domain string) time.Time {
 func (env *internetEnv) checkKeyWaitDeadlineShown(domain string, until time.Time) {
 	env.Helper()
 	timestamp := until.UTC().Format(time.RFC3339)
-	for _, command := range [][]string{{"show", domain}, {"domain", "verify", domain}, {"mail", "check", "news@" + domain}} {
+	for _, command := range [][]string{{"domain", "show", domain}, {"domain", "verify", domain}, {"mail", "check", "news@" + domain}} {
 		if out, _ := env.runCLI(1, command...); !strings.Contains(out, timestamp) {
 			// The command may fail, because the domain is not ready.
 			env.Errorf("output of authd %s does not contain %s:\n%s", strings.Join(command, " "), timestamp, out)

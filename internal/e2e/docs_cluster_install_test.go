@@ -93,15 +93,15 @@ func (env *installGuideEnv) runInstallSteps() {
 	env.runOnNode("192.0.2.11",
 		`set -- $(authd token list | grep "milter on node-1"); authd token revoke $1`)
 	env.runNextCodeBlock("authd init", "Delegation of p-dns.test confirmed")
-	env.runOnNode("192.0.2.11", "authd node milter-token; authd node milter-token --add", "the milter has no token")
-	env.runNextCodeBlock("authd add", "ask the customer to add these DNS records")
-	second, err := env.runOperatorShell("authd add --mode cname --tenant acme " + extraCNAMEDomain)
+	env.runOnNode("192.0.2.11", "authd node write-milter-token; authd node add-milter-token", "the milter has no token")
+	env.runNextCodeBlock("authd domain add", "ask the customer to add these DNS records")
+	second, err := env.runOperatorShell("authd domain add --mode cname --tenant acme " + extraCNAMEDomain)
 	if err != nil {
-		env.Fatalf("authd add: %v\n%s", err, second)
+		env.Fatalf("authd domain add: %v\n%s", err, second)
 	}
-	shown, err := env.runOperatorShell("authd show send.customer.test; authd show " + extraCNAMEDomain)
+	shown, err := env.runOperatorShell("authd domain show send.customer.test; authd domain show " + extraCNAMEDomain)
 	if err != nil {
-		env.Fatalf("authd show: %v\n%s", err, shown)
+		env.Fatalf("authd domain show: %v\n%s", err, shown)
 	}
 	env.publishCustomerRecords(shown)
 	if out, err := env.runOperatorShell(awaitFirstKeyScript("send.customer.test")); err != nil {
@@ -252,7 +252,7 @@ const runWithoutSystemdScript = `
 as() { setpriv --reuid $1 --regid $1 --clear-groups "${@:2}"; }
 milter=/etc/authd-dns-milter config=/etc/authd-dns/authd.toml
 while sleep 0.2; do
-    [ ! -e $milter/ca.pem ] || { authd node milter-token; as authd-dns-milter authd agent --config $milter/milter.toml; }
+    [ ! -e $milter/ca.pem ] || { authd node write-milter-token; as authd-dns-milter authd agent run --config $milter/milter.toml; }
 done &
 while sleep 0.2; do
     [ -e $config -a ! -e /run/stopped ] || continue

@@ -47,7 +47,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 		}
 		env.waitOnMachine(canSendScript)
 		// The restore has added a token. Without systemd, it asks the operator to install that.
-		env.runOnMachine("authd node milter-token")
+		env.runOnMachine("authd node write-milter-token")
 		env.runOnMachine(checkMilterIsolationScript)
 	}
 	restore()

@@ -35,9 +35,9 @@ func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
 	}
 	checkOwnerOnlyPermissions(t, dir)
 
-	records, err := c.runCLI(1, "show", "two.test", "--records", "zone")
+	records, err := c.runCLI(1, "domain", "show", "two.test", "--records", "zone")
 	if err != nil {
-		t.Fatalf("authd show: %v\n%s", err, records)
+		t.Fatalf("authd domain show: %v\n%s", err, records)
 	}
 	// This is the customer's own zone.
 	l.writeFile("export/zones/two.test.zone", "$ORIGIN two.test.\n"+soaRecord+"@ NS ns.invalid.\n"+records)

@@ -112,7 +112,7 @@ func (env *faultEnv) signingFaults() []injectedFault {
 		}},
 		{"A webhook's receiver is gone", "webhook_failing", func() {
 			env.runCommandLine("webhook add https://hooks.nowhere.test/authd")
-			env.runCommandLine("add late.test --mode cname")
+			env.runCommandLine("domain add late.test --mode cname")
 		}},
 		{"A mail server's token has less than two weeks left", "token_expiring", env.createExpiringToken},
 		{"The tenant of all customers is suspended", "tenant_suspended", func() { env.runCommandLine("tenant set default --suspended") }},

@@ -172,7 +172,7 @@ func (h *mailHost) restartAgent() {
 		h.agent.SignalAndWait(syscall.SIGTERM)
 	}
 	h.runShell("chmod 600 /etc/authd-dns-agent/*; chown " + h.agentUser + " /etc/authd-dns-agent/*")
-	h.agent = h.startProcess("agent-"+h.name, h.commandAsAgentUser(h.binary, "agent"))
+	h.agent = h.startProcess("agent-"+h.name, h.commandAsAgentUser(h.binary, "agent", "run"))
 }
 
 // setOfflineKeyCacheTime sets how long the agent may keep keys while no node is reachable, and

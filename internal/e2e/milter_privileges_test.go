@@ -7,7 +7,7 @@ import ()
 const checkMilterIsolationScript = `set -x
 for attempt in $(seq 300); do
     for p in /proc/[0-9]*; do
-        if [ $p/root/etc -ef /etc ] && tr '\0' ' ' <$p/cmdline | grep -q '^[^ ]*authd[^ ]* agent --config'; then pid=$p; fi
+        if [ $p/root/etc -ef /etc ] && tr '\0' ' ' <$p/cmdline | grep -q '^[^ ]*authd[^ ]* agent run --config'; then pid=$p; fi
     done 2>/dev/null
     if [ -n "$pid" ] && (: </dev/tcp/127.0.0.1/8891) 2>/dev/null; then break; fi
     sleep 0.1

@@ -60,7 +60,7 @@ format = "json"
 	o.mustRunCLI("zone", "add", "p-dns.test")
 	o.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
 	o.mustRunCLI("tenant", "add", "acme")
-	o.mustRunCLI("add", "shop.example", "--tenant", "acme", "--mode", "cname", "--wait")
+	o.mustRunCLI("domain", "add", "shop.example", "--tenant", "acme", "--mode", "cname", "--wait")
 	o.checkAuditRetention()
 	o.checkOIDCRolesClaim()
 	o.checkCustomTranslation("shop.example")
@@ -135,7 +135,7 @@ func (o *singleNode) checkOIDCRolesClaim() {
 func (o *singleNode) checkCustomTranslation(domain string) {
 	o.Helper()
 	var link struct{ Secret string }
-	if err := json.Unmarshal([]byte(o.mustRunCLI("show", domain, "--setup-link", "--language", "nl", "-o", "json")), &link); err != nil {
+	if err := json.Unmarshal([]byte(o.mustRunCLI("domain", "add-link", domain, "--language", "nl", "-o", "json")), &link); err != nil {
 		o.Fatal(err)
 	}
 	o.newConsoleUser().mustGetPage("/s/"+link.Secret+"?language=nl", http.StatusOK, "Klaar! Laat deze records staan.")

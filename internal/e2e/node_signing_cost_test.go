@@ -89,8 +89,8 @@ type signatureClient struct {
 func newSignatureClient(l *lab) *signatureClient {
 	l.Helper()
 	s := &signatureClient{cluster: l.startAuthdDev(l.buildAuthd("")), Domain: "news.shop.example"}
-	if out, err := s.runCLI(1, "add", s.Domain, "--tenant", "shop"); err != nil {
-		l.Fatalf("authd add %s: %v\n%s", s.Domain, err, out)
+	if out, err := s.runCLI(1, "domain", "add", s.Domain, "--tenant", "shop"); err != nil {
+		l.Fatalf("authd domain add %s: %v\n%s", s.Domain, err, out)
 	}
 	s.waitForStandbyOf(s.Domain)
 	var reply api.VaultSigningReply

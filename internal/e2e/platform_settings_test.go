@@ -30,7 +30,7 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 	o.mustRunCLI("tenant", "set", tenant, "--frame-ancestors", "https://app.acme.example", "--language", "en")
 	fetchSetupPage := func() string {
 		o.Helper()
-		address := regexp.MustCompile(`https://\S+/s/\S+`).FindString(o.mustRunCLI("show", domain, "--setup-link"))
+		address := regexp.MustCompile(`https://\S+/s/\S+`).FindString(o.mustRunCLI("domain", "add-link", domain))
 		if !strings.HasPrefix(address, o.consoleURL()) {
 			o.Fatalf("setup link = %q, want prefix %q", address, o.consoleURL())
 		}
@@ -65,7 +65,7 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 func (o *singleNode) checkFallbackAddress(tenant string) {
 	o.Helper()
 	o.mustRunCLI("tenant", "add", "platform")
-	o.mustRunCLI("add", "notify-platform.example", "--tenant", "platform", "--allow-apex-delegation")
+	o.mustRunCLI("domain", "add", "notify-platform.example", "--tenant", "platform", "--allow-apex-delegation")
 	o.mustRunCLI("pool", "set", "default", "--fallback-address", "via-{tenant}@notify-platform.example")
 	request, err := http.NewRequestWithContext(o.Context(), "GET", "https://"+loopbackAddr(o.apiPort)+"/v1/tenants/"+tenant+"/senders/new-customer.example", nil)
 	if err != nil {

@@ -103,9 +103,9 @@ func TestRestoreOnNewMachine(t *testing.T) {
 	for _, domain := range []string{"send.customer.test", extraCNAMEDomain} {
 		// Wait, so that the backup includes the standby keys.
 		i.eventually(labSettleTimeout, "the standby key of "+domain, func() error {
-			out, err := i.runOperatorShell("authd show " + domain)
+			out, err := i.runOperatorShell("authd domain show " + domain)
 			if !regexp.MustCompile(`(?m)^\S+ +rsa +2048 +standby `).MatchString(out) {
-				return fmt.Errorf("authd show printed no standby key:\n%s (error: %v)", out, err)
+				return fmt.Errorf("authd domain show printed no standby key:\n%s (error: %v)", out, err)
 			}
 			return nil
 		})
@@ -118,7 +118,7 @@ curl -sSf --unix-socket /var/lib/authd-dns/api.sock http://localhost/v1/dkim/$do
 done`
 	answers := func(address string) string {
 		t.Helper()
-		out, err := i.runOperatorShell(`for name in $(ssh root@` + address + ` authd show -o json ` + extraCNAMEDomain + ` | grep -o "[^ \"]*\.dkim\.p-dns\.[a-z]*" | sort -u); do dig +short @` + address + ` $name TXT; done
+		out, err := i.runOperatorShell(`for name in $(ssh root@` + address + ` authd domain show -o json ` + extraCNAMEDomain + ` | grep -o "[^ \"]*\.dkim\.p-dns\.[a-z]*" | sort -u); do dig +short @` + address + ` $name TXT; done
 dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` send.customer.test TXT`)
 		if err != nil || strings.Count(out, "\n") < 4 {
 			t.Fatalf("querying the customers' records: error %v, want at least 4 lines:\n%s", err, out)

@@ -192,7 +192,7 @@ func (node *singleNode) newAPIClient() *api.Client {
 
 func (node *singleNode) showDomain(name string) (d api.DomainDetails) {
 	node.Helper()
-	if err := json.Unmarshal([]byte(node.mustRunCLI("show", name, "-o", "json")), &d); err != nil {
+	if err := json.Unmarshal([]byte(node.mustRunCLI("domain", "show", name, "-o", "json")), &d); err != nil {
 		node.Fatal(err)
 	}
 	return d
@@ -286,11 +286,11 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	first.mustRunCLI("zone", "add", "p-dns.test")
 	first.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
 	first.mustRunCLI("tenant", "add", "acme")
-	first.mustRunCLI("add", "send.acme.example", "--tenant", "acme", "--mode", "delegated", "--wait")
-	first.mustRunCLI("add", "cname.example", "--tenant", "acme", "--mode", "cname", "--wait")
-	first.mustRunCLI("add", "gone.example", "--tenant", "acme", "--mode", "cname", "--wait")
+	first.mustRunCLI("domain", "add", "send.acme.example", "--tenant", "acme", "--mode", "delegated", "--wait")
+	first.mustRunCLI("domain", "add", "cname.example", "--tenant", "acme", "--mode", "cname", "--wait")
+	first.mustRunCLI("domain", "add", "gone.example", "--tenant", "acme", "--mode", "cname", "--wait")
 	deletedID := first.showDomain("gone.example").Domain.ID
-	first.mustRunCLI("domain", "delete", "gone.example", "--now", "--reason", "a test")
+	first.mustRunCLI("domain", "purge", "gone.example", "--reason", "a test")
 	backup := filepath.Join(files, "first.snapshot")
 	if out := first.mustRunCLI("backup", "save", backup); !strings.Contains(out, "2 domains") {
 		t.Errorf("backup save printed %q, want it to mention 2 domains", out)

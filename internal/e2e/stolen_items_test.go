@@ -265,7 +265,7 @@ func (e *theftEnv) stealBackup() {
 func (e *theftEnv) stealDisk(kekSetting string) {
 	e.install(2, kekSetting, "join", e.peerAddr(1), e.newJoinToken())
 	stop := e.serve(2)
-	e.run("node", "milter-token", "--add", "--config", e.path("node-2/authd.toml"),
+	e.run("node", "add-milter-token", "--config", e.path("node-2/authd.toml"),
 		"--milter-dir", e.path("node-2"), "--run-dir", e.path("run"))
 	e.loot.state = e.saveBackup() // the same as in the node's log
 	token := e.milterToken()
@@ -283,7 +283,7 @@ func (e *theftEnv) stealDisk(kekSetting string) {
 func (e *theftEnv) milterToken() string {
 	run := e.path("run")
 	e.must(os.RemoveAll(run))
-	e.run("node", "milter-token", "--config", e.path("node-2/authd.toml"),
+	e.run("node", "write-milter-token", "--config", e.path("node-2/authd.toml"),
 		"--milter-dir", e.path("node-2"), "--run-dir", run)
 	token, err := os.ReadFile(filepath.Join(run, "token"))
 	e.must(err)
@@ -372,7 +372,7 @@ func (e *theftEnv) recoverCluster() {
 func (e *theftEnv) attack(domain string) (got theftResults) {
 	ctx, l := e.Context(), &e.loot
 	got.write = l.forgedBackup != "" && e.restoresForgery()
-	e.run("add", domain, "--tenant", "acme", "--mode", "delegated")
+	e.run("domain", "add", domain, "--tenant", "acme", "--mode", "delegated")
 
 	// Turn join tokens into a node's credentials, and those into an admin token.
 	for _, text := range l.joinTokens {

@@ -163,7 +163,7 @@ reload_command = [%q]
 `, filepath.Join(f.workDir, "reload")), 0o600)
 	f.mustRunCLI("token", "add", "--role", "signer", "--tracked", "--enforces-from",
 		"--pools", "default", "--save", filepath.Join(f.workDir, "token"))
-	f.startProcess("agent", exec.Command(f.binary, "agent", "--config", filepath.Join(f.workDir, "agent.toml")))
+	f.startProcess("agent", exec.Command(f.binary, "agent", "run", "--config", filepath.Join(f.workDir, "agent.toml")))
 }
 
 // startProcess starts a program that is stopped when the test ends. If the test fails, the end of

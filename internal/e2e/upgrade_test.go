@@ -485,7 +485,7 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 	if err := os.WriteFile(filepath.Join(dir, "agent.toml"), []byte(config), 0o600); err != nil {
 		u.Fatal(err)
 	}
-	u.runCLI(binary, i, "agent", "--once", "--config", filepath.Join(dir, "agent.toml"))
+	u.runCLI(binary, i, "agent", "run", "--once", "--config", filepath.Join(dir, "agent.toml"))
 	if keys, err := filepath.Glob(filepath.Join(dir, "keys/keys/*/*.pem")); len(keys) == 0 {
 		u.Errorf("the agent of %s fetched no keys from %s, want at least one (%v)", filepath.Base(binary), nodeName(i), err)
 	}

@@ -145,8 +145,8 @@ func (in *Installer) SetUpMilter(env *cmdenv.Env, admin *api.Client) error {
 	if in.UsesSystemd() {
 		return systemctl(env.Ctx, milterName, "enable", "restart")
 	}
-	fmt.Fprintf(env.Stdout, "Without systemd, run as root: authd node milter-token; "+
-		"then run the milter as %s: authd agent --config %s\n", milterName, MilterConfigPath)
+	fmt.Fprintf(env.Stdout, "Without systemd, run as root: authd node write-milter-token; "+
+		"then run the milter as %s: authd agent run --config %s\n", milterName, MilterConfigPath)
 	return nil
 }
 

@@ -19,26 +19,38 @@ import (
 // milterTokenTimeout limits how long a node that does not respond delays the milter's start.
 const milterTokenTimeout = 5 * time.Second
 
-// MilterTokenCmd implements "authd node milter-token". The token reads all DKIM keys, so a disk
-// holds it only sealed under the KEK.
-type MilterTokenCmd struct {
+// WriteMilterTokenCmd implements "authd node write-milter-token". The token reads all DKIM keys,
+// so a disk holds it only sealed under the KEK.
+type WriteMilterTokenCmd struct {
 	Config    string `type:"path" default:"/etc/authd-dns/authd.toml" placeholder:"FILE" help:"Path of the node's configuration file (default: ${default})."`
-	Add       bool   `help:"Add a token if the milter has none, as after a revocation."`
 	MilterDir string `hidden:"" default:"/etc/authd-dns-milter"`
 	RunDir    string `hidden:"" default:"/run/authd-dns-milter"`
+
+	add bool // whether to add a token if the milter has none
 }
 
-func (MilterTokenCmd) Help() string {
+func (WriteMilterTokenCmd) Help() string {
 	return `The milter's unit runs this command as root before each start. It gets the token from the local node,
 and writes it to /run/authd-dns-milter/token. If the node is down, it uses an encrypted copy,
-provided that the key-encryption key is in a file. Only --add replaces a revoked token.
+provided that the key-encryption key is in a file. It never replaces a revoked token.
 
-    authd node milter-token --add
+    authd node write-milter-token
 `
 }
 
+// AddMilterTokenCmd implements "authd node add-milter-token".
+type AddMilterTokenCmd struct{ WriteMilterTokenCmd }
+
+func (AddMilterTokenCmd) Help() string { return "    authd node add-milter-token\n" }
+
+// Run adds a token if the milter has none, and writes it.
+func (c *AddMilterTokenCmd) Run(env *cmdenv.Env) error {
+	c.add = true
+	return c.WriteMilterTokenCmd.Run(env)
+}
+
 // Run writes the token, with the owner and the group of the milter's directory.
-func (c *MilterTokenCmd) Run(env *cmdenv.Env) error {
+func (c *WriteMilterTokenCmd) Run(env *cmdenv.Env) error {
 	config, err := loadStartConfig(c.Config)
 	if err != nil {
 		return err
@@ -55,7 +67,7 @@ func (c *MilterTokenCmd) Run(env *cmdenv.Env) error {
 }
 
 // loadToken asks the node for the token, and falls back to the sealed copy.
-func (c *MilterTokenCmd) loadToken(env *cmdenv.Env, config *nodeConfig) ([]byte, error) {
+func (c *WriteMilterTokenCmd) loadToken(env *cmdenv.Env, config *nodeConfig) ([]byte, error) {
 	socket := "unix:" + config.socketPath()
 	admin, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{socket}, RetryTimeout: -1})
 	if err != nil {
@@ -65,11 +77,11 @@ func (c *MilterTokenCmd) loadToken(env *cmdenv.Env, config *nodeConfig) ([]byte,
 	ctx, cancel := context.WithTimeout(env.Ctx, milterTokenTimeout)
 	defer cancel()
 	request := milterTokenRequest(config, netip.Addr{})
-	if !c.Add {
+	if !c.add {
 		request.LocalMilter = "get" // an intruder in the milter can make its unit restart
 	}
 	created, nodeErr := admin.AddToken(ctx, request)
-	if nodeErr != nil && c.Add {
+	if nodeErr != nil && c.add {
 		return nil, nodeErr
 	}
 	token := []byte(created.Secret)

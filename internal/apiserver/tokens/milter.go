@@ -31,7 +31,7 @@ func (h *API) milterToken(ctx context.Context, template accounts.AccessToken, ad
 	}
 	if !add {
 		return api.CreatedToken{}, request.NotFound("local_milter",
-			"the milter has no token. Once it is safe, run: authd node milter-token --add")
+			"the milter has no token. Once it is safe, run: authd node add-milter-token")
 	}
 	template.ID = req.NewObjectID()
 	secret, err := h.deriveSecret(template.ID)
