@@ -167,19 +167,15 @@ func (c *Client) ListTenants(ctx context.Context) iter.Seq2[Tenant, error] {
 	return listAll[Tenant](ctx, c, v1Path("tenants"), nil)
 }
 
+// DeleteTenant deletes a tenant that no domain, token or pool names. Its ID is never reused.
+func (c *Client) DeleteTenant(ctx context.Context, tenant string, options ...RequestOption) error {
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("tenants", tenant), nil, options)
+	return err
+}
+
 // UpdateTenant updates the fields of a tenant that are not nil in p.
 func (c *Client) UpdateTenant(ctx context.Context, tenant string, p TenantPatch, options ...RequestOption) (Tenant, error) {
 	return doWrite[Tenant](ctx, c, http.MethodPatch, v1Path("tenants", tenant), p, options)
-}
-
-// SuspendTenant stops signing for a tenant's domains. It does not change DNS.
-func (c *Client) SuspendTenant(ctx context.Context, tenant string, options ...RequestOption) (Tenant, error) {
-	return c.UpdateTenant(ctx, tenant, TenantPatch{Suspended: new(true)}, options...)
-}
-
-// ResumeTenant lifts a tenant's suspension.
-func (c *Client) ResumeTenant(ctx context.Context, tenant string, options ...RequestOption) (Tenant, error) {
-	return c.UpdateTenant(ctx, tenant, TenantPatch{Suspended: new(false)}, options...)
 }
 
 // AddToken creates an access token. The secret is returned only by this call.

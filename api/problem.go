@@ -20,10 +20,7 @@ type Problem struct {
 	// Errors lists all errors if the request has more than one.
 	Errors               []FieldError `json:"errors,omitempty" doc:"All errors, if there is more than one."`
 	ConflictingDomainIDs []string     `json:"conflicting_domain_ids,omitempty" doc:"IDs of the conflicting domains."`
-	// CanRequestSetupLink reports whether the page for an expired setup link may offer to request a
-	// new one.
-	CanRequestSetupLink bool       `json:"can_request_setup_link,omitempty" doc:"For setup_link_expired, whether a new link can be requested with POST /v1/setup/request-link, which sends the domain.setup_link_requested event to a webhook."`
-	RetryAt             *time.Time `json:"retry_at,omitempty" doc:"Earliest time at which a retry can succeed, if known."`
+	RetryAt              *time.Time   `json:"retry_at,omitempty" doc:"Earliest time at which a retry can succeed, if known."`
 
 	// RetryAfter is the delay in the Retry-After header (RFC 9110, section 10.2.3). [Client] sets
 	// it.

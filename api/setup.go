@@ -20,7 +20,6 @@ type Appearance struct {
 	// TaglineLanguage lets pages in other languages omit the tagline.
 	TaglineLanguage string `json:"tagline_language,omitempty" maxLength:"35" example:"en" doc:"Language of tagline. Customers who view the page in another language see a built-in sentence instead."`
 	SetupBaseURL    string `json:"setup_base_url,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Public base URL of the setup pages, used in setup links."`
-	TenantSpecific  bool   `json:"tenant_specific,omitempty" doc:"Whether this is a tenant-specific appearance, set by an admin, rather than the platform's."`
 }
 
 // An AppearanceChange is the body of PATCH /v1/appearance. Nil fields are left unchanged.
@@ -73,10 +72,9 @@ type Setup struct {
 
 // IsUnproven reports whether the page must ask its reader to check who made the request.
 // That applies until the domain is first verified, because
-// anyone can create an account with any name and claim any domain. It does not apply to a tenant
-// with its own appearance.
+// anyone can create an account with any name and claim any domain.
 func (s *Setup) IsUnproven() bool {
-	return !s.Appearance.TenantSpecific && s.Domain.VerifiedAt == nil && (s.Domain.State == DomainPending || s.Domain.State == DomainDeleting)
+	return s.Domain.VerifiedAt == nil && (s.Domain.State == DomainPending || s.Domain.State == DomainDeleting)
 }
 
 // UnprovenMessageCode returns the message code of the warning for an unproven domain. See
@@ -116,39 +114,13 @@ func (c *Client) UpdateAppearance(ctx context.Context, a AppearanceChange, optio
 	return doWrite[Appearance](ctx, c, http.MethodPatch, v1Path("appearance"), a, options)
 }
 
-// GetTenantAppearance returns the branding that a tenant's customers see: the tenant's own, or else
-// the platform's.
-func (c *Client) GetTenantAppearance(ctx context.Context, tenant string) (Appearance, error) {
-	req := newRequest(http.MethodGet, v1Path("appearance"))
-	return doJSON[Appearance](ctx, c, req, req.setBodyAndOptions(nil, []RequestOption{forTenant(tenant)}))
-}
-
-// UpdateTenantAppearance updates a tenant's own branding. Clearing the name reverts to the
-// platform's.
-func (c *Client) UpdateTenantAppearance(ctx context.Context, tenant string, a AppearanceChange, options ...RequestOption) (Appearance, error) {
-	return c.UpdateAppearance(ctx, a, append(options[:len(options):len(options)], forTenant(tenant))...)
-}
-
 func forTenant(tenant string) RequestOption {
 	return func(r *request) { r.query.Set("tenant", tenant) }
-}
-
-// RequestSetupLink asks the platform to send the customer a new setup link. The client's token may
-// be the secret of an expired link.
-func (c *Client) RequestSetupLink(ctx context.Context) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("setup", "request-link"), nil, nil)
-	return err
 }
 
 // AddSetupLink creates a link to a domain's setup page.
 func (c *Client) AddSetupLink(ctx context.Context, domain string, l AddSetupLinkRequest, options ...RequestOption) (SetupLink, error) {
 	return doWrite[SetupLink](ctx, c, http.MethodPost, v1Path("domains", domain, "setup-links"), l, options)
-}
-
-// RevokeSetupLinks revokes all links to a domain's setup page.
-func (c *Client) RevokeSetupLinks(ctx context.Context, domain string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("domains", domain, "setup-links"), nil, options)
-	return err
 }
 
 // GetSetup returns the data for the setup page. The client's token must be the secret of a

@@ -6,14 +6,12 @@ import "time"
 type Tenant struct {
 	ETagged
 
-	ID             string    `json:"id" example:"acme"`
-	Name           string    `json:"name" example:"Acme"`
-	Pool           string    `json:"pool" example:"default" doc:"Pool of the tenant's new domains. If empty, it is the pool named default."`
-	Suspended      bool      `json:"suspended" doc:"Whether the tenant is suspended. If so, its signing documents are empty, but DNS is unchanged."`
-	DomainCount    int       `json:"domain_count" doc:"Number of the tenant's domains, including those that are pending or scheduled for deletion."`
-	FrameAncestors []string  `json:"frame_ancestors" nullable:"false" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the setup pages of the tenant's customers."`
-	Language       string    `json:"language,omitempty" example:"de" doc:"Language of the setup pages for links that specify none. If omitted, the browser's language is used."`
-	CreatedAt      time.Time `json:"created_at"`
+	ID          string    `json:"id" example:"acme"`
+	Name        string    `json:"name" example:"Acme"`
+	Pool        string    `json:"pool" example:"default" doc:"Pool of the tenant's new domains. If empty, it is the pool named default."`
+	Suspended   bool      `json:"suspended" doc:"Whether the tenant is suspended. If so, its signing documents are empty, but DNS is unchanged."`
+	DomainCount int       `json:"domain_count" doc:"Number of the tenant's domains, including those that are pending or scheduled for deletion."`
+	CreatedAt   time.Time `json:"created_at"`
 }
 
 // TenantList is one page of tenants.
@@ -33,9 +31,5 @@ type AddTenantRequest struct {
 type TenantPatch struct {
 	Name      *string `json:"name,omitempty" minLength:"1" maxLength:"200" example:"Initech" doc:"Display name shown to the tenant's customers. If it equals the ID, no name is shown."`
 	Pool      *string `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Pool of the tenant's new domains. Existing domains stay in their pools. An empty string selects the pool named default."`
-	Suspended *bool   `json:"suspended,omitempty" doc:"Set to true to suspend the tenant: its keys are no longer delivered and its domains get no setup links. DNS is unchanged. Set to false to resume. Cannot be combined with other fields."`
-
-	FrameAncestors *[]string `json:"frame_ancestors,omitempty" maxItems:"10" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the setup pages of the tenant's customers. Replaces the existing list."`
-
-	Language *string `json:"language,omitempty" maxLength:"35" example:"de" doc:"Language of the tenant's setup pages, for links created after the change. If empty, the browser's language is used."`
+	Suspended *bool   `json:"suspended,omitempty" doc:"Set to true to suspend the tenant: its keys are no longer delivered and its domains get no setup links. DNS is unchanged. Set to false to resume."`
 }

@@ -143,7 +143,7 @@ func (w *writer) apply(e Entry) Result {
 	}
 	w.entry = e
 	w.healthChanges = w.healthChanges[:0]
-	if r := w.checkActorNotRevoked(); r != nil {
+	if r := w.authorize(e.Command); r != nil {
 		return rejected(r)
 	}
 	if r := w.checkPrecondition(e.Precondition, info, e.Command); r != nil {

@@ -16,9 +16,6 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 		}
 		return rejected(r)
 	}
-	if r := w.authorizeSharedDomainChange(old); r != nil {
-		return Result{ID: c.ID, Rejection: r}
-	}
 	result := Result{ID: c.ID, Changed: true}
 	if c.Immediate {
 		if w.entry.Reason == "" {

@@ -226,9 +226,6 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	if !visible && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount && hasSameNames {
 		return Result{ID: c.ID}
 	}
-	if r := w.authorizeSharedDomainChange(old); r != nil {
-		return Result{ID: c.ID, Rejection: r}
-	}
 	if visible {
 		d.Serial = w.serialAfterPoolMove(old, d.Pool)
 	}

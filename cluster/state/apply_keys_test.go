@@ -103,7 +103,7 @@ func TestTasksAreQueuedByKind(t *testing.T) {
 		f.advanceClock(300)
 		f.mustApply(RequestRotation{testID(n)})
 	}
-	f.mustApply(RevokeSetupLinks{testID(4)}) // keeps its place
+	f.mustApply(PatchDomain{ID: testID(4), DMARC: new("v=DMARC1; p=none")}) // keeps its place
 	for q, want := range map[Queue][]ID{
 		QueueUrgent:    {testID(1)},
 		QueueUrgentKey: {testID(2)},

@@ -80,11 +80,13 @@ func (w domainRules) checkModeChange(d *Domain) *apply.Rejection {
 	return nil
 }
 
-// AvailableModes returns the modes in which d can be set up, including its current one.
+// AvailableModes returns the modes that a customer can choose for d, including its current one.
 func (st State) AvailableModes(d *Domain) []zone.Mode {
 	modes := make([]zone.Mode, 0, 2)
 	for _, mode := range [...]zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
-		if _, results, _ := st.Apply(st.Index()+1, []Entry{{Command: ChangeMode{d.ID, mode}}}); results[0].Rejection == nil {
+		change := Entry{ActorKind: ActorSetupLink, Command: ChangeMode{d.ID, mode}}
+		_, results, _ := st.Apply(st.Index()+1, []Entry{change})
+		if mode == d.Mode || results[0].Rejection == nil {
 			modes = append(modes, mode)
 		}
 	}

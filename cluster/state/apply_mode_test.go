@@ -13,14 +13,15 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	c := newAddDomain(testID(50), "send.customer.test", zone.ModeDelegated, "acme")
 	f.mustApply(c)
-	f.mustApply(RevokeSetupLinks{testID(50)})
+	f.mustApply(TransferDomain{testID(50), "zeta"})
+	f.mustApply(TransferDomain{testID(50), "acme"})
 	first := f.domain(testID(50))
 	if got := f.st.AvailableModes(first); !slices.Equal(got, []zone.Mode{zone.ModeDelegated, zone.ModeCNAME}) {
 		t.Errorf("AvailableModes = %v, want delegated and CNAME", got)
 	}
 	f.mustApply(ChangeMode{testID(50), zone.ModeCNAME})
 	d := f.domain(testID(50))
-	if d.Mode != zone.ModeCNAME || len(d.CustomerRecords()) < 4 || len(d.Servers) > 0 || d.State != DomainPending || d.slotWithKey(c.Keys[0].Payload) == nil || d.SetupLinkGeneration != 1 {
+	if d.Mode != zone.ModeCNAME || len(d.CustomerRecords()) < 4 || len(d.Servers) > 0 || d.State != DomainPending || d.slotWithKey(c.Keys[0].Payload) == nil || d.SetupLinkGeneration != 2 {
 		t.Errorf("domain after ChangeMode = %+v, want pending in CNAME mode with the same key and link generation", d)
 	}
 	if f.mustApply(ChangeMode{testID(50), zone.ModeCNAME}).Changed {

@@ -19,7 +19,6 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	d := old.clone()
 	d.Tenant = c.Tenant
 	d.DMARCTotals = DMARCTotals{}
-	d.SetupLinkRequestedAt = 0
 	// Invalidate the former tenant's setup links, even if the domain is transferred back.
 	d.SetupLinkGeneration++
 	result.Rejection = w.checkTransfer(old, d)

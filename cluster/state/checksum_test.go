@@ -23,7 +23,7 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 	for _, c := range []Command{
 		accounts.AddTenant{ID: "another", Name: "Another"},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
-		accounts.PatchTenant{ID: "acme", Language: new("de")},
+		accounts.PatchTenant{ID: "acme", Name: new("Renamed")},
 		SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}},
 		platform.PutPool{ID: "another", Spec: testPoolSpec()},
 		platform.PutPool{ID: "default", Spec: other},

@@ -126,13 +126,6 @@ type AddSetupLink struct {
 
 func (AddSetupLink) Code() apply.Code { return 41 }
 
-// RevokeSetupLinks is the command that invalidates all existing links to a domain's setup page.
-type RevokeSetupLinks struct {
-	Domain ID `cbor:"1,keyasint"`
-}
-
-func (RevokeSetupLinks) Code() apply.Code { return 42 }
-
 // ChangeMode is the command that switches a domain between delegation and CNAME mode. It is
 // rejected once the domain has been verified.
 type ChangeMode struct {

@@ -21,7 +21,7 @@ var commandsByCode = newCommandTable(
 	commandDef[SetKEK]{apply: adaptRule(clusterRules.setKEK)},
 	commandDef[SetStorageVersion]{apply: adaptRule(clusterRules.setStorageVersion), currentETag: func(t *tables, _ SetStorageVersion) apply.ETag { return State{t: t}.SettingsETag() }},
 	commandDef[accounts.SetAppearance]{apply: adaptAccountsRule((*accounts.Accounts).SetAppearance), currentETag: func(t *tables, c accounts.SetAppearance) apply.ETag {
-		return t.accounts.StoredAppearance(c.Tenant).ETag()
+		return t.accounts.PlatformAppearance().ETag()
 	}},
 	commandDef[nodes.PutSecret]{apply: adaptNodesRule((*nodes.Nodes).PutSecret)},
 	commandDef[Reseal]{apply: adaptRule(clusterRules.reseal), emitsNoEvent: true},
@@ -48,6 +48,10 @@ var commandsByCode = newCommandTable(
 
 	commandDef[accounts.AddTenant]{apply: (*writer).addTenant},
 	commandDef[accounts.PatchTenant]{apply: (*writer).patchTenant, currentETag: func(t *tables, c accounts.PatchTenant) apply.ETag { return t.tenantETag(c.ID) }},
+	commandDef[accounts.DeleteTenant]{
+		apply:       (*writer).deleteTenant,
+		currentETag: func(t *tables, c accounts.DeleteTenant) apply.ETag { return t.tenantETag(c.ID) },
+	},
 	commandDef[accounts.AddAccessToken]{apply: adaptAccountsRule((*accounts.Accounts).AddAccessToken)},
 	commandDef[accounts.RevokeAccessToken]{apply: adaptAccountsRule((*accounts.Accounts).RevokeAccessToken)},
 	commandDef[AcknowledgeChanges]{apply: (*writer).acknowledgeChanges, emitsNoEvent: true},
@@ -68,8 +72,6 @@ var commandsByCode = newCommandTable(
 	commandDef[RecordDNSCheck]{apply: adaptRule(domainRules.recordDNSCheck)},
 	commandDef[TransferDomain]{apply: adaptRule(domainRules.transferDomain)},
 	commandDef[AddSetupLink]{apply: adaptRule(domainRules.addSetupLink)},
-	commandDef[RevokeSetupLinks]{apply: adaptRule(domainRules.revokeSetupLinks)},
-	commandDef[RequestSetupLink]{apply: adaptRule(domainRules.requestSetupLink)},
 	commandDef[ChangeMode]{apply: adaptRule(domainRules.changeMode), currentETag: func(t *tables, c ChangeMode) apply.ETag { return t.domainETag(c.Domain) }},
 	commandDef[DeleteDomain]{apply: adaptRule(domainRules.deleteDomain), currentETag: func(t *tables, c DeleteDomain) apply.ETag { return t.domainETag(c.ID) }},
 	commandDef[RestoreDomain]{apply: adaptRule(domainRules.restoreDomain)},

@@ -30,7 +30,7 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 		"pool":                {pool(policyNone), pool(policyReject), nil},
 		"zone":                {platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("a.p-dns.test"), Internal: false}, platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("b.p-dns.test"), Internal: false}, nil},
 		"name server":         {server("192.0.2.1"), server("192.0.2.2"), nil},
-		"tenant":              {accounts.PatchTenant{ID: "acme", Suspended: new(true)}, accounts.PatchTenant{ID: "acme", Language: new("de")}, nil},
+		"tenant":              {accounts.PatchTenant{ID: "acme", Suspended: new(true)}, accounts.PatchTenant{ID: "acme", Name: new("Renamed")}, nil},
 		"domain":              {PatchDomain{ID: testID(1), DMARC: &policyNone}, PatchDomain{ID: testID(1), DMARC: &policyReject}, nil},
 		"record of a zone":    {SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{txt(zoneOwner, "a")}}, SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{txt(zoneOwner, "b")}}, SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{{Owner: mustName(zoneOwner), Type: zone.TypeTXT}}}},
 		"record of a domain":  {SetRecords{Domain: testID(1), RRsets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), RRsets: []zone.RRset{txt(domainOwner, "b")}}, SetRecords{Domain: testID(1), RRsets: []zone.RRset{{Owner: mustName(domainOwner), Type: zone.TypeTXT}}}},

@@ -61,8 +61,6 @@ type Domain struct {
 	FromNames []zone.Name
 	// strictPolicies is the result of hashStrictPolicies for which the From names are checked.
 	strictPolicies uint32
-	// SetupLinkRequestedAt is when the customer last requested a new setup link.
-	SetupLinkRequestedAt int64
 	// SigningScopeLabelCount is the number of labels in the highest name for which the customer's
 	// DNS lets the domain sign; 0 means its own name. ScopeLimitLabelCount is the same for the
 	// tenant's limit; 0 means none. See [Domain.SigningScope].
@@ -86,7 +84,7 @@ type Domain struct {
 	// AllowApexDelegation is set if an admin allowed Name to be a public suffix or a delegated
 	// registered domain.
 	AllowApexDelegation bool
-	// SetupLinkGeneration counts the revocations of the domain's setup links. It is part of each
+	// SetupLinkGeneration counts the transfers, which end the domain's setup links. It is part of each
 	// link's signature.
 	SetupLinkGeneration uint32
 	CreatedAt           int64

@@ -29,7 +29,7 @@ func (w domainRules) setFromNames(c SetFromNames) Result {
 	if slices.Equal(old.FromNames, c.Names) {
 		return Result{ID: c.ID}
 	}
-	if r := cmp.Or(old.checkFromNames(c.Names), w.authorizeSharedDomainChange(old)); r != nil {
+	if r := old.checkFromNames(c.Names); r != nil {
 		return Result{ID: c.ID, Rejection: r}
 	}
 	d := old.clone()

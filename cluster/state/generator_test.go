@@ -72,16 +72,10 @@ func (g *commandGenerator) command(st State) Command {
 		if g.oneIn("transfer", 3) {
 			return TransferDomain{g.domainID(st), g.pick("tenant", "acme", "zeta", "third", "nobody")}
 		}
-		if g.oneIn("link", 4) {
-			return RevokeSetupLinks{g.domainID(st)}
-		}
 		if g.oneIn("mode", 3) {
 			return ChangeMode{g.domainID(st), rapid.SampledFrom([]zone.Mode{zone.ModeDelegated, zone.ModeCNAME, 9}).Draw(g.t, "mode")}
 		}
 		if g.oneIn("new link", 4) {
-			if g.oneIn("requested", 3) {
-				return RequestSetupLink{g.domainID(st)}
-			}
 			return AddSetupLink{g.domainID(st), g.now + rapid.SampledFrom([]int64{-g.now, -1, day, 1000 * day}).Draw(g.t, "expiry")}
 		}
 		return DeleteDomain{ID: g.domainID(st), Immediate: g.oneIn("immediate", 2)}
@@ -152,8 +146,8 @@ func (g *commandGenerator) nonDomainCommand() Command {
 		if g.oneIn("suspend", 2) {
 			return accounts.PatchTenant{ID: tenant, Suspended: new(g.oneIn("suspended", 2))}
 		}
-		if g.oneIn("frames", 4) {
-			return accounts.PatchTenant{ID: tenant, FrameAncestors: new(g.pick("frames", "", "https://app.acme.example", "'none'"))}
+		if g.oneIn("delete", 4) {
+			return accounts.DeleteTenant{ID: tenant}
 		}
 		return accounts.AddTenant{ID: tenant, Name: tenant}
 	case 16:
@@ -173,7 +167,7 @@ func (g *commandGenerator) nonDomainCommand() Command {
 		return RecordClusterEvent{Action: ClusterAction(rapid.IntRange(0, int(TimeConfirmed)).Draw(g.t, "action")), Node: g.pick("node", "node-2", strings.Repeat("x", apply.MaxDisplayTextLen+1))}
 	case 13:
 		if g.oneIn("appearance", 3) {
-			return accounts.SetAppearance{Appearance: accounts.Appearance{Name: g.pick("name", "Acme", "", "A\n"), Logo: strings.Repeat("x", rapid.SampledFrom([]int{0, 9, 50_000 + 1}).Draw(g.t, "logo"))}, Tenant: g.pick("appearance of", "", "acme", "nobody")}
+			return accounts.SetAppearance{Appearance: accounts.Appearance{Name: g.pick("name", "Acme", "", "A\n"), Logo: strings.Repeat("x", rapid.SampledFrom([]int{0, 9, 50_000 + 1}).Draw(g.t, "logo"))}}
 		}
 		if g.oneIn("secret", 2) {
 			sealed := bytes.Repeat([]byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}, keys.SealedOverhead+rapid.IntRange(-1, 32).Draw(g.t, "size"))

@@ -150,10 +150,7 @@ func writeRandomLogs(t *testing.T, log, path string) {
 // the recorded history detects a change to any of them.
 func (f *fixture) applyBoundaryCases() {
 	f.t.Helper()
-	for _, wait := range []int64{0, setupLinkRequestCooldown - 1, 1} {
-		f.advanceClock(wait)
-		f.mustApply(RequestSetupLink{testID(5)})
-	}
+	f.advanceClock(day)
 
 	// A known receiver and a new one send identical reports about two domains.
 	f.advanceClock(hour) // reports cover whole days

@@ -148,7 +148,7 @@ func measureCommandCPUTime(t *testing.T, st State, index *zone.Index, n int, whe
 		kind := i % 3
 		switch kind {
 		case 0:
-			c = RevokeSetupLinks{id}
+			c = AddSetupLink{Domain: id}
 		case 1:
 			c = RequestRotation{id}
 		case 2:

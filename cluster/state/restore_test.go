@@ -150,7 +150,7 @@ func TestRestoreKeepsSetupLinksRevoked(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	backup := f.st
-	f.mustApply(RevokeSetupLinks{testID(1)})
+	f.mustApply(TransferDomain{testID(1), "zeta"})
 	f.st = mustRestore(t, backup, f.st, f.st)
 	if n := f.domain(testID(1)).SetupLinkGeneration; n != 1 {
 		t.Errorf("SetupLinkGeneration = %d, want 1 so that old links stay revoked", n)

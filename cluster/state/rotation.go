@@ -306,9 +306,6 @@ func (w keyRules) requestRotation(c RequestRotation) Result {
 	switch {
 	case old.State == DomainDeleting:
 		r = apply.Conflict("domain", "%s is scheduled for deletion and signs no mail: restore it first"+ifStolen, name)
-	case w.isDomainTenantSuspended(old):
-		r = apply.Conflict("domain", "tenant %s, which owns %s, is suspended: resume it first"+ifStolen,
-			old.Tenant, name)
 	case len(old.SigningKeys()) == 0:
 		const format = "%s has no active key to replace. To see why, run: authd domain show %s"
 		r = apply.TooEarly("domain", 0, format, name, old.Name.Host())

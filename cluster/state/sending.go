@@ -57,6 +57,11 @@ type Route struct {
 func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 	out := SendDecision{Action: ActionDefer}
 	tenant, ok := st.Accounts().Tenant(q.Tenant)
+	if !ok && st.Accounts().IsDeletedTenant(q.Tenant) {
+		out.Action = ActionReject
+		out.Problem = health.OperatorProblem(health.CodeTenantDeleted, health.Blocking)
+		return out
+	}
 	if !ok { // this node may lag behind, so rejecting could lose mail
 		out.Problem = health.OperatorProblem(health.CodeTenantNotFound, health.Blocking)
 		return out

@@ -160,7 +160,7 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 		sw.writeObject(p)
 	}
 	sw.beginSection(sectionTenants)
-	for tenant := range t.accounts.Tenants("") {
+	for tenant := range t.accounts.StoredTenants() {
 		sw.writeObject(tenant)
 	}
 	sw.beginSection(sectionTokens)

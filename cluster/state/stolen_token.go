@@ -28,7 +28,7 @@ type FormerPool struct {
 }
 
 // CompromisedTokenRotation returns the rotation that ends the grants of t. It reports false if the
-// scope of t cannot use keys.
+// role of t cannot use keys.
 func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec, bool) {
 	stolen := &CompromisedToken{Token: t.IdentityAndRights()}
 	spec := RotationSpec{Scope: RotationScope{All: true}, Leak: LeakSigned, Token: stolen}

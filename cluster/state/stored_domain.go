@@ -78,7 +78,6 @@ func (d *Domain) codeFields(c *domainCodec) {
 	d.codeDNSNames(c)
 	c.rrsets(&d.Records)
 	d.codeDMARCTotals(c)
-	c.time(&d.SetupLinkRequestedAt)
 }
 
 // codeKeys encodes or decodes the rings of d, its requests and its due times.

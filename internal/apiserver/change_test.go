@@ -54,7 +54,6 @@ func TestAuditLogShowsEveryChangedField(t *testing.T) {
 		env, _ := newPatchableResourcesEnv(t)
 		// The log omits defaults, which GET fills in.
 		env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Mailer","color":"#000001"}`)
-		env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"color":"#000001"}`)
 		get := func() string { return env.getWithoutSerials(c.path) }
 		send := func(body string) servertest.Response { return env.Do(c.method, c.path, body) }
 		check := func(body string, logged map[string]string) {
@@ -173,18 +172,6 @@ func TestAuditLogShowsOldValuesOfTenantsAndDomains(t *testing.T) {
 		if len(change.Before) != 1 || !strings.Contains(fmt.Sprint(change.Before), before) || !strings.Contains(fmt.Sprint(change.After), after) {
 			t.Errorf("PATCH %s logged %+v, want only %s -> %s", c.path, change, before, after)
 		}
-	}
-	// The old and the new value are too long together.
-	for _, label := range []string{"old.", "new."} {
-		var origins []string
-		for i := range 6 {
-			origins = append(origins, fmt.Sprintf("https://%s%d.example", strings.Repeat(label, 25), i))
-		}
-		body := servertest.MustJSON(t, api.TenantPatch{FrameAncestors: &origins})
-		env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", body)
-	}
-	if change, _ := env.lastChange(); change.OmittedFields != 1 {
-		t.Errorf("long origins logged %+v, want one omitted field", change)
 	}
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initrode"}`)
 	env.MustDo(http.StatusOK, "POST", domain+"/transfer", `{"tenant":"initrode"}`)

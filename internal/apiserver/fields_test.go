@@ -25,7 +25,6 @@ var patchableResources = []struct {
 	{"PATCH", "/v1/cluster/settings", api.SettingsChange{}},
 	{"PATCH", "/v1/pools/default", api.PoolSpec{}},
 	{"PATCH", "/v1/appearance", api.AppearanceChange{}},
-	{"PATCH", "/v1/appearance?tenant=acme", api.AppearanceChange{}},
 	{"PATCH", "/v1/domains/DOMAIN", api.DomainPatch{}},
 	{"PATCH", "/v1/domains/PENDING", api.DomainPatch{}},
 	{"PATCH", "/v1/nameservers/copy", api.SecondarySpec{}},
@@ -70,7 +69,6 @@ var untestedPatchFields = map[string]string{
 	"/v1/cluster/settings hidden_primaries":      "it needs two secondaries in the NS records",
 	"/v1/pools/default open":                     "the default pool is always open",
 	"/v1/pools/default tracking.cname":           "it is mutually exclusive with addresses",
-	"/v1/appearance?tenant=acme setup_base_url":  "tenants have none",
 	"/v1/domains/DOMAIN cname_labels.dkim":       "only before the domain is first verified",
 	"/v1/domains/DOMAIN cname_labels.bounce":     "only before the domain is first verified",
 	"/v1/domains/DOMAIN cname_labels.tracking":   "only before the domain is first verified",
@@ -82,7 +80,6 @@ var untestedPatchFields = map[string]string{
 // [patchableResources], and a function that fills in the domain IDs in their paths.
 func newPatchableResourcesEnv(t *testing.T) (env *testEnv, expandPath func(string) string) {
 	env = newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","tagline":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"tagline":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/second.test", `{"used_for_new_domains":false}`)

@@ -41,7 +41,7 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	release := make(chan struct{})
 	env.OnPropose = func() { started <- struct{}{}; <-release }
 	write := func(secret string) servertest.Response {
-		r := httptest.NewRequest("POST", "/v1/setup/request-link", nil)
+		r := httptest.NewRequest("PUT", "/v1/setup/mode", strings.NewReader(`{"mode":"cname"}`))
 		if secret == env.Tokens["app"] {
 			r = httptest.NewRequest("PATCH", "/v1/tenants/globex", strings.NewReader(`{"name":"Renamed"}`))
 		}

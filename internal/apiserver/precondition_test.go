@@ -28,14 +28,13 @@ func (env *testEnv) doWithHeader(header, value, method, path, body string) serve
 // request bodies.
 func writeBodiesByETagRoute(d api.Domain) map[string][2]string {
 	return map[string][2]string{
-		"PATCH /v1/pools/default":          {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
-		"PUT /v1/zones/p-dns.test":         {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
-		"PATCH /v1/nameservers/ns1":        {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
-		"PATCH /v1/cluster/settings":       {`{"brand_label":"a"}`, `{"storage_version_pinned":true}`},
-		"PATCH /v1/appearance":             {`{"name":"A"}`, `{"name":"B"}`},
-		"PATCH /v1/appearance?tenant=acme": {`{"name":"A"}`, `{"name":"B"}`},
-		"PATCH /v1/tenants/acme":           {`{"name":"A"}`, `{"name":"B"}`},
-		"PATCH /v1/domains/" + d.ID:        {`{"dmarc_policy":"v=DMARC1; p=none"}`, `{"dmarc_policy":"v=DMARC1; p=reject"}`},
+		"PATCH /v1/pools/default":    {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
+		"PUT /v1/zones/p-dns.test":   {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
+		"PATCH /v1/nameservers/ns1":  {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
+		"PATCH /v1/cluster/settings": {`{"brand_label":"a"}`, `{"storage_version_pinned":true}`},
+		"PATCH /v1/appearance":       {`{"name":"A"}`, `{"name":"B"}`},
+		"PATCH /v1/tenants/acme":     {`{"name":"A"}`, `{"name":"B"}`},
+		"PATCH /v1/domains/" + d.ID:  {`{"dmarc_policy":"v=DMARC1; p=none"}`, `{"dmarc_policy":"v=DMARC1; p=reject"}`},
 	}
 }
 

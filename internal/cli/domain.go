@@ -155,14 +155,13 @@ func relativeNames(d *api.Domain) (names []string) {
 func fqdn(name string) string { return strings.TrimSuffix(name, ".") + "." }
 
 type domainSetCmd struct {
-	Domain           string         `arg:"" help:"Domain name or ID."`
-	FromDomains      []string       `alone:"" placeholder:"NAME" help:"Domains of the From addresses that the tenant uses, at most ten. They replace the list."`
-	Pool             *string        `help:"Move the domain to this pool. A planned rotation replaces the key that the old pool's signers hold."`
-	DMARCPolicy      *string        `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
-	Mode             api.DomainMode `enum:"delegated,cname," default:"" placeholder:"MODE" help:"Setup mode: delegated or cname. It can be changed only until the domain is first verified, and changes the records that the customer must add."`
-	SigningScope     *string        `placeholder:"NAME" help:"Highest parent domain in From: addresses for which this domain signs. An empty value permits the highest that the customer's DNS allows."`
-	RevokeSetupLinks bool           `alone:"" help:"Revoke all setup links of the domain."`
-	Reason           string         `with:"from-domains,revoke-setup-links," help:"Reason to record in the audit log."`
+	Domain       string         `arg:"" help:"Domain name or ID."`
+	FromDomains  []string       `alone:"" placeholder:"NAME" help:"Domains of the From addresses that the tenant uses, at most ten. They replace the list."`
+	Pool         *string        `help:"Move the domain to this pool. A planned rotation replaces the key that the old pool's signers hold."`
+	DMARCPolicy  *string        `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
+	Mode         api.DomainMode `enum:"delegated,cname," default:"" placeholder:"MODE" help:"Setup mode: delegated or cname. It can be changed only until the domain is first verified, and changes the records that the customer must add."`
+	SigningScope *string        `placeholder:"NAME" help:"Highest parent domain in From: addresses for which this domain signs. An empty value permits the highest that the customer's DNS allows."`
+	Reason       string         `with:"from-domains," help:"Reason to record in the audit log."`
 }
 
 func (domainSetCmd) Help() string {
@@ -173,7 +172,6 @@ func (domainSetCmd) Help() string {
     authd domain set customer.example --dmarc-policy ""
     authd domain set customer.example --from-domains customer.example,news.customer.example
     authd domain set customer.example --mode cname
-    authd domain set send.customer.example --revoke-setup-links
 `
 }
 
@@ -185,18 +183,13 @@ func (c *domainSetCmd) Run(s *session) (err error) {
 	}
 	var d api.Domain
 	switch {
-	case c.RevokeSetupLinks:
-		if err := s.api.RevokeSetupLinks(s.Ctx, c.Domain, reason); err != nil {
-			return err
-		}
-		return s.printLineOrJSON(nil, "all setup links of %s revoked", c.Domain)
 	case len(c.FromDomains) > 0:
 		d, err = s.api.SetFromDomains(s.Ctx, c.Domain, c.FromDomains, reason)
 	case body != api.DomainPatch{}:
 		d, err = s.api.UpdateDomain(s.Ctx, c.Domain, body, reason)
 	default:
 		return cmdenv.Usagef("nothing to change: specify --from-domains, --pool, --dmarc-policy, --mode, " +
-			"--signing-scope or --revoke-setup-links")
+			"or --signing-scope")
 	}
 	if err != nil {
 		return err

@@ -27,23 +27,14 @@ func (settingsCmd) Help() string {
 }
 
 type settingsShowCmd struct {
-	Tenant string `placeholder:"ID" help:"Show this tenant's branding instead."`
 }
 
 func (settingsShowCmd) Help() string {
 	return `    authd settings show
-    authd settings show --tenant initech
 `
 }
 
 func (c *settingsShowCmd) Run(s *session) error {
-	if c.Tenant != "" {
-		a, err := s.api.GetTenantAppearance(s.Ctx, c.Tenant)
-		if err != nil {
-			return err
-		}
-		return s.printTableOrJSON(a, func(w io.Writer) { printAppearance(w, &a) })
-	}
 	var result struct {
 		platformSettings
 		Storage api.StorageVersion `json:"storage"`
@@ -78,7 +69,6 @@ type settingsSetCmd struct {
 	Tagline         *string `group:"look" placeholder:"SENTENCE" help:"Introductory sentence that describes the benefit to the customer. Requires --tagline-language."`
 	TaglineLanguage *string `group:"look" placeholder:"TAG" help:"Language of --tagline, such as en or pt-BR. The sentence is hidden when the page is shown in another language."`
 	SetupBaseURL    *string `group:"look" placeholder:"URL" help:"Public base URL of the customer pages, used in setup links."`
-	Tenant          string  `group:"look" placeholder:"ID" help:"Apply the branding flags only to this tenant's customers."`
 
 	DomainConnectProvider string `alone:"" group:"one-click" placeholder:"DOMAIN" help:"Your own domain, which identifies you to DNS providers. Generates or replaces the key that signs Domain Connect links."`
 
@@ -108,8 +98,6 @@ docs/how-to/certificates.md). By setting it, you agree to the CA's terms of serv
 A tenant can have its own branding, in which case only the page's address identifies your platform.
 An empty name restores the platform's branding.
 
-    authd settings set --tenant initech --name Initech --logo initech.svg --help-contact help@initech.example
-    authd settings set --tenant initech --name ""
 
 With one-click setup (Domain Connect), the customer's DNS provider adds all records. See
 docs/how-to/one-click.md for the procedure.
@@ -145,16 +133,6 @@ func (c *settingsSetCmd) Run(s *session) error {
 	}
 	if change == (api.AppearanceChange{}) && c.settingsChange() == (api.SettingsChange{}) {
 		return cmdenv.Usagef("no setting to change. To see the current settings, run: authd settings show")
-	}
-	if c.Tenant != "" {
-		if c.settingsChange() != (api.SettingsChange{}) {
-			return cmdenv.Usagef("--tenant can be combined only with the branding flags")
-		}
-		a, err := s.api.UpdateTenantAppearance(s.Ctx, c.Tenant, change)
-		if err != nil {
-			return err
-		}
-		return s.printTableOrJSON(a, func(w io.Writer) { printAppearance(w, &a) })
 	}
 	return c.updatePlatformSettings(s, change)
 }

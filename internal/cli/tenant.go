@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"io"
 	"strconv"
-	"strings"
 
 	"authd/api"
 )
@@ -13,10 +12,11 @@ import (
 type tenantCmd struct {
 	clientFlags
 
-	Add  tenantAddCmd  `cmd:"" help:"Add a tenant."`
-	List tenantListCmd `cmd:"" help:"List tenants."`
-	Show tenantShowCmd `cmd:"" help:"Show a tenant."`
-	Set  tenantSetCmd  `cmd:"" help:"Suspend a tenant, or change its name, pool and setup page settings."`
+	Add    tenantAddCmd    `cmd:"" help:"Add a tenant."`
+	List   tenantListCmd   `cmd:"" help:"List tenants."`
+	Show   tenantShowCmd   `cmd:"" help:"Show a tenant."`
+	Set    tenantSetCmd    `cmd:"" help:"Suspend a tenant, or change its name or pool."`
+	Delete tenantDeleteCmd `cmd:"" help:"Delete a tenant that has no domains."`
 }
 
 func (tenantCmd) Help() string {
@@ -93,13 +93,11 @@ func (c *tenantShowCmd) Run(s *session) error {
 }
 
 type tenantSetCmd struct {
-	ID             string  `arg:"" help:"Tenant ID."`
-	Name           string  `placeholder:"TEXT" help:"Display name shown to the tenant's customers. Without it, they see only that the request comes from one of your customers."`
-	Pool           *string `placeholder:"ID" help:"Pool of the tenant's new domains. Existing domains stay in their pools."`
-	Suspended      *bool   `negatable:"" help:"Stop delivering the tenant's keys to signers. Its DNS records are still served, so mail in transit verifies."`
-	FrameAncestors *string `placeholder:"ORIGINS" help:"Comma-separated origins that may embed the tenant's setup pages in a frame. An empty value clears the list."`
-	Language       *string `placeholder:"TAG" help:"Language of the tenant's setup pages, such as de or pt-BR. An empty value selects the language of the customer's browser."`
-	Reason         string  `help:"Reason to record in the audit log."`
+	ID        string  `arg:"" help:"Tenant ID."`
+	Name      *string `placeholder:"TEXT" help:"Display name shown to the tenant's customers. Without it, they see only that the request comes from one of your customers."`
+	Pool      *string `placeholder:"ID" help:"Pool of the tenant's new domains. Existing domains stay in their pools."`
+	Suspended *bool   `negatable:"" help:"Stop delivering the tenant's keys to signers. Its DNS records are still served, so mail in transit verifies."`
+	Reason    string  `help:"Reason to record in the audit log."`
 }
 
 func (tenantSetCmd) Help() string {
@@ -108,57 +106,48 @@ func (tenantSetCmd) Help() string {
     authd tenant set acme --name "Acme Incorporated"
     authd tenant set acme --suspended --reason "abuse report 4711"
     authd tenant set acme --no-suspended
-    authd tenant set acme --frame-ancestors https://app.acme.example --language de
 `
 }
 
 func (c *tenantSetCmd) Run(s *session) error {
-	before, err := s.api.GetTenant(s.Ctx, c.ID)
+	_, err := s.api.GetTenant(s.Ctx, c.ID)
 	if err := (objectWrite{setExisting, "tenant", c.ID}).check(err); err != nil {
 		return err
 	}
-	t, err := c.applyFlags(s, before)
-	if err != nil {
-		return err
-	}
+	patch := api.TenantPatch{Name: c.Name, Pool: c.Pool, Suspended: c.Suspended}
+	t, err := s.api.UpdateTenant(s.Ctx, c.ID, patch, api.WithReason(c.Reason))
 	switch {
+	case err != nil:
+		return err
 	case c.Suspended != nil && t.Suspended:
-		return s.printLineOrJSON(t, "tenant %s suspended\nIts DNS records and any keys that signers already fetched remain valid. To list them, run: authd domain show DOMAIN", t.ID)
+		return s.printLineOrJSON(t, "tenant %s suspended\nIts DNS records and any keys that signers already fetched "+
+			"remain valid. To list them, run: authd domain show DOMAIN", t.ID)
 	case c.Suspended != nil:
 		return s.printLineOrJSON(t, "tenant %s resumed", t.ID)
-	case t.Name != before.Name:
-		return s.printLineOrJSON(t, "tenant %s renamed to %q", t.ID, t.Name)
 	case c.Pool != nil:
 		return s.printLineOrJSON(t, "tenant %s: new domains join pool %s", t.ID, cmp.Or(t.Pool, "default"))
-	case c.FrameAncestors != nil:
-		return s.printLineOrJSON(t, "tenant %s: setup pages can be embedded by %s", t.ID, cmp.Or(strings.Join(t.FrameAncestors, ", "), "no tenant-specific origin"))
-	case c.Language != nil:
-		return s.printLineOrJSON(t, "tenant %s: the language of new setup links is %s", t.ID, cmp.Or(t.Language, "chosen by the customer's browser"))
+	case c.Name != nil:
+		return s.printLineOrJSON(t, "tenant %s renamed to %q", t.ID, t.Name)
 	}
 	return s.printLineOrJSON(t, "tenant %s is unchanged", t.ID)
 }
 
-// applyFlags updates the existing tenant t as the flags request, and returns the result.
-func (c *tenantSetCmd) applyFlags(s *session, t api.Tenant) (api.Tenant, error) {
-	var err error
-	body := api.TenantPatch{Pool: c.Pool, Language: c.Language}
-	if c.Name != "" && c.Name != t.Name {
-		body.Name = &c.Name
+type tenantDeleteCmd struct {
+	ID     string `arg:"" help:"Tenant ID."`
+	Reason string `help:"Reason to record in the audit log."`
+}
+
+func (tenantDeleteCmd) Help() string {
+	return `The ID can never be used again. Deleted domains count until they are purged, so suspend the tenant
+in the meantime.
+
+    authd tenant delete wonka
+`
+}
+
+func (c *tenantDeleteCmd) Run(s *session) error {
+	if err := s.api.DeleteTenant(s.Ctx, c.ID, api.WithReason(c.Reason)); err != nil {
+		return err
 	}
-	if c.FrameAncestors != nil {
-		origins := strings.FieldsFunc(*c.FrameAncestors, func(r rune) bool { return r == ',' || r == ' ' })
-		body.FrameAncestors = &origins
-	}
-	if body != (api.TenantPatch{}) {
-		if t, err = s.api.UpdateTenant(s.Ctx, c.ID, body, api.WithReason(c.Reason)); err != nil {
-			return t, err
-		}
-	}
-	if c.Suspended == nil || *c.Suspended == t.Suspended {
-		return t, nil
-	}
-	if *c.Suspended {
-		return s.api.SuspendTenant(s.Ctx, c.ID, api.WithReason(c.Reason))
-	}
-	return s.api.ResumeTenant(s.Ctx, c.ID, api.WithReason(c.Reason))
+	return s.printLineOrJSON(map[string]string{"id": c.ID}, "tenant %s deleted", c.ID)
 }

@@ -44,7 +44,7 @@ func (d *localCluster) seedSenders(ctx context.Context, c *api.Client) error {
 			return err
 		}
 	}
-	if _, err := c.SuspendTenant(ctx, suspendedCustomer.tenant); err != nil {
+	if _, err := c.UpdateTenant(ctx, suspendedCustomer.tenant, api.TenantPatch{Suspended: new(true)}); err != nil {
 		return err
 	}
 	_, err = ensureToken(ctx, c, d.path(appTokenFile), api.AddTokenRequest{Role: "app", Note: "your application in authd dev"})

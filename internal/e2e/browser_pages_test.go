@@ -135,15 +135,10 @@ func (env *browserEnv) newSetupLinkPath(t *testing.T, spec api.AddSetupLinkReque
 	return "/s/" + string(created.Secret)
 }
 
-// testInvalidSetupLinks opens expired, revoked and forged setup links. The page for a revoked or
+// testInvalidSetupLinks opens expired and forged setup links. The page for a
 // forged link must not reveal the customer.
 func (env *browserEnv) testInvalidSetupLinks(t *testing.T) {
 	p := env.browser.newPage(t, env.pagesURL(1))
-	// The page offers to request a new link only if a webhook subscribes to that event.
-	if _, err := env.admin.AddWebhook(t.Context(), api.NewWebhook{URL: "https://hooks.mailer.example/", EventTypes: []string{"domain.setup_link_requested"}}); err != nil {
-		t.Fatal(err)
-	}
-	revoked := env.newSetupLinkPath(t, api.AddSetupLinkRequest{})
 	for ttl := 2 * time.Second; ; ttl *= 2 {
 		// On a busy node, the link may expire before it is created.
 		expiresAt := time.Now().Add(ttl)
@@ -161,22 +156,14 @@ func (env *browserEnv) testInvalidSetupLinks(t *testing.T) {
 	p.waitForText("This link has expired")
 	p.checkDefects()
 	expiredPath := evalJS[string](p, `location.pathname`)
-	p.click("Ask Mailer for a new link")
-	p.waitForText("You asked for a new link")
-	p.checkDefects()
 	p.checkAllLanguages(expiredPath)
-	p.checkAllLanguages(expiredPath + "?requested")
-	if err := env.admin.RevokeSetupLinks(t.Context(), demoDomain); err != nil {
-		t.Fatal(err)
-	}
-	time.Sleep(time.Second) // revocation also covers links created in the same second
 	valid := env.newSetupLinkPath(t, api.AddSetupLinkRequest{})
 	if status := p.navigate(valid); status != http.StatusOK {
-		t.Fatalf("link created after the revocation: status %d, want 200", status)
+		t.Fatalf("valid link: status %d, want 200", status)
 	}
 	middle := len(valid) / 2
 	forged := valid[:middle] + string('a'+(valid[middle]+1)%26) + valid[middle+1:]
-	for name, path := range map[string]string{"revoked": revoked, "forged": forged, "guessed": "/s/" + strings.Repeat("a", len(valid)-3), "cut off": valid[:middle]} {
+	for name, path := range map[string]string{"forged": forged, "guessed": "/s/" + strings.Repeat("a", len(valid)-3), "cut off": valid[:middle]} {
 		if status := p.navigate(path); status != http.StatusNotFound {
 			t.Errorf("%s link: status %d, want 404", name, status)
 		}

@@ -27,7 +27,6 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 	}
 	o.mustRunCLI("settings", "set", "--setup-base-url", o.consoleURL(), "--name", "Acme Mail", "--color", "#0a7d4f", "--logo", logo, "--help-contact", "help@acme.example",
 		"--home-url", "https://acme.example", "--return-url", "https://app.acme.example/done", "--tagline", "Your newsletters then come from your own name.", "--tagline-language", "en")
-	o.mustRunCLI("tenant", "set", tenant, "--frame-ancestors", "https://app.acme.example", "--language", "en")
 	fetchSetupPage := func() string {
 		o.Helper()
 		address := regexp.MustCompile(`https://\S+/s/\S+`).FindString(o.mustRunCLI("domain", "add-link", domain))
@@ -39,7 +38,7 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 			o.Fatal(err)
 		}
 		if policy := reply.Header.Get("Content-Security-Policy"); !strings.Contains(policy, "frame-ancestors https://app.acme.example") {
-			o.Errorf("Content-Security-Policy = %s, want the tenant's origin in frame-ancestors", policy)
+			o.Errorf("Content-Security-Policy = %s, want the platform's origin in frame-ancestors", policy)
 		}
 		defer reply.Body.Close()
 		body, err := io.ReadAll(reply.Body)
@@ -53,10 +52,6 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 		if !strings.Contains(text, want) {
 			o.Errorf("setup page does not contain %s:\n%s", want, text)
 		}
-	}
-	o.mustRunCLI("settings", "set", "--tenant", tenant, "--name", "Initech", "--help-contact", "help@initech.example")
-	if text := fetchSetupPage(); !strings.Contains(text, "Initech") || strings.Contains(text, "Acme Mail") {
-		o.Errorf("setup page shows the wrong brand, want Initech and not Acme Mail:\n%s", text)
 	}
 }
 

@@ -50,10 +50,6 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 		}
 	}))
 	t.Cleanup(platform.Close)
-	ancestors := []string{"https://app.acme.example", platform.URL}
-	if _, err := s.admin.UpdateTenant(t.Context(), "initech", api.TenantPatch{FrameAncestors: &ancestors}); err != nil {
-		t.Fatal(err)
-	}
 	if _, err := s.admin.UpdateAppearance(t.Context(), api.AppearanceChange{ReturnURL: new(platform.URL + "/back")}); err != nil {
 		t.Fatal(err)
 	}

@@ -21,19 +21,17 @@ func (h *Handler) Register(mux *http.ServeMux) {
 	mux.HandleFunc("POST /s/{link}/check", h.serveDNSCheck)
 	mux.HandleFunc("GET /s/{link}/check", h.redirectCheckGETToSetup)
 	mux.HandleFunc("POST /s/{link}/mode", h.serveSetMode)
-	mux.HandleFunc("POST /s/{link}/request-link", h.serveRequestNewLink)
 }
 
 // pageParams holds the query parameters of the setup page. The server keeps no other session state.
 type pageParams struct {
-	Returned      bool   // the customer accepted the change at the DNS provider
-	Declined      bool   // the customer returned from the DNS provider without the change
-	LinkRequested bool   // the customer asked for a new link
-	Language      string // explicitly chosen language tag
+	Returned bool   // the customer accepted the change at the DNS provider
+	Declined bool   // the customer returned from the DNS provider without the change
+	Language string // explicitly chosen language tag
 }
 
 func parsePageParams(q url.Values) pageParams {
-	return pageParams{Returned: q.Has("returned"), Declined: q.Has("declined"), LinkRequested: q.Has("requested"), Language: q.Get("language")}
+	return pageParams{Returned: q.Has("returned"), Declined: q.Has("declined"), Language: q.Get("language")}
 }
 
 // Query encodes p as a query string with a leading "?", or returns "" if p is empty.
@@ -43,7 +41,7 @@ func (p pageParams) Query() string {
 		set  bool
 		text string
 	}{
-		{p.Returned, "returned"}, {p.Declined, "declined"}, {p.LinkRequested, "requested"},
+		{p.Returned, "returned"}, {p.Declined, "declined"},
 		{p.Language != "", "language=" + url.QueryEscape(p.Language)},
 	} {
 		if param.set {
@@ -115,10 +113,6 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 	case p.Code == api.CodeSetupLinkExpired:
 		name = "expired"
 		status = http.StatusGone
-		data = expiredPage{}
-		if p.CanRequestSetupLink {
-			data = expiredPage{RequestURL: requestNewLinkPath(r), LinkRequested: r.URL.Query().Has("requested")}
-		}
 	case p.Code == api.CodeTenantSuspended:
 		name, status = "suspended", http.StatusForbidden
 	case p.Status == http.StatusUnauthorized, p.Status == http.StatusNotFound, p.Status == http.StatusGone, p.Status == http.StatusForbidden:
@@ -133,32 +127,6 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 		w.Header().Set("Retry-After", "10")
 	}
 	h.templates.Render(w, status, name, h.newPage(r, webui.FetchAppearance(r.Context(), h.apiClient(r)), data))
-}
-
-// An expiredPage is the data of the page for an expired link.
-type expiredPage struct {
-	RequestURL            string // form action to request a new link, or "" if no webhook would receive it
-	LinkRequested, Failed bool   // the request was sent, or could not be sent
-}
-
-func requestNewLinkPath(r *http.Request) string {
-	return "/s/" + url.PathEscape(r.PathValue("link")) + "/request-link" + pageParams{Language: r.URL.Query().Get("language")}.Query()
-}
-
-// serveRequestNewLink asks the platform for a new link. If that fails, it shows the platform's help
-// contact, because a retry is unlikely to succeed soon.
-func (h *Handler) serveRequestNewLink(w http.ResponseWriter, r *http.Request) {
-	err := h.apiClient(r).RequestSetupLink(r.Context())
-	var p *api.Problem
-	switch {
-	case err == nil:
-		http.Redirect(w, r, setupPath(r, pageParams{LinkRequested: true, Language: r.URL.Query().Get("language")}), http.StatusSeeOther)
-	case errors.As(err, &p) && (p.Status == http.StatusUnauthorized || p.Status == http.StatusForbidden || p.Status == http.StatusNotFound):
-		h.renderError(w, r, err)
-	default:
-		h.config.Logger.Warn("request new setup link", "error", err)
-		h.templates.Render(w, http.StatusServiceUnavailable, "expired", h.newPage(r, webui.FetchAppearance(r.Context(), h.apiClient(r)), expiredPage{Failed: true}))
-	}
 }
 
 // setupPath returns the URL path and query of the setup page.

@@ -150,49 +150,9 @@ func TestErrorPages(t *testing.T) {
 	}
 }
 
-func TestExpiredLinkPageCanRequestNewLink(t *testing.T) {
-	expired := &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired, CanRequestSetupLink: true}
-	for name, c := range map[string]struct {
-		response any
-		status   int
-		title    string
-	}{
-		"accepted":  {struct{}{}, http.StatusSeeOther, ""},
-		"forged":    {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized}, http.StatusNotFound, "This link does not work"},
-		"suspended": {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeTenantSuspended}, http.StatusForbidden, "There is nothing to set up now"},
-		"busy":      {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests}, http.StatusServiceUnavailable, "This link has expired"},
-		"old nodes": {&api.Problem{Status: 501, Title: "Not Implemented", Code: api.CodeNotImplemented}, http.StatusServiceUnavailable, "This link has expired"},
-	} {
-		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": expired, "POST /v1/setup/request-link": c.response, "GET /v1/appearance": delegatedSetup().Appearance}}
-		h := newFakeHandler(t, f)
-		form := webuitest.FindAll(webuitest.Parse(t, webuitest.Browse(h, "/s/secret?language=de", nil).Body.String()), func(n *html.Node) bool { return n.DataAtom == atom.Form })[0]
-		w := webuitest.Browse(h, webuitest.Attr(form, "action"), url.Values{})
-		if w.Code != c.status {
-			t.Errorf("%s: status = %d, want %d: %s", name, w.Code, c.status, w.Body)
-		}
-		if c.title == "" {
-			if location := w.Header().Get("Location"); location != "/s/secret?requested&language=de" {
-				t.Errorf("%s: redirect = %s, want /s/secret?requested&language=de", name, location)
-			}
-			w = webuitest.Browse(h, "/s/secret?requested", nil)
-			c.title = "You asked for a new link"
-			if !strings.Contains(w.Body.String(), `action="/s/secret/request-link"`) {
-				t.Errorf("%s: page has no form to request a link again: %s", name, w.Body)
-			}
-		} else {
-			w = webuitest.Browse(h, strings.TrimSuffix(webuitest.Attr(form, "action"), "?language=de"), url.Values{})
-		}
-		root := webuitest.Parse(t, w.Body.String())
-		checkPageInvariants(t, root)
-		if text := webuitest.Text(root); !strings.Contains(text, "# "+c.title+"\n") || !strings.Contains(text, "help@acme.example") {
-			t.Errorf("%s: page lacks the heading %q or the help contact:\n%s", name, c.title, text)
-		}
-	}
-}
-
-func TestExpiredPageHidesFormWithoutWebhook(t *testing.T) {
+func TestExpiredPageShowsHelpContact(t *testing.T) {
 	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}, "GET /v1/appearance": delegatedSetup().Appearance}}
-	for _, path := range []string{"/s/secret", "/s/secret?requested"} {
+	for _, path := range []string{"/s/secret", "/s/secret?language=en"} {
 		body := webuitest.Browse(newFakeHandler(t, f), path, nil).Body.String()
 		root := webuitest.Parse(t, body)
 		checkPageInvariants(t, root)

@@ -59,7 +59,7 @@ func (v *setupView) LeadText() string {
 func (v *setupView) AboutText() string {
 	platform := v.Appearance.Name
 	sender := v.lang.Text("sender", "platform", platform, "domain", v.SendsAs)
-	if v.TenantName != "" && !v.Appearance.TenantSpecific {
+	if v.TenantName != "" {
 		sender = v.lang.Text("sender-with-account", "platform", platform, "account", v.TenantName, "domain", v.SendsAs)
 	}
 	return sender + " " + v.taglineText()

@@ -17,9 +17,8 @@ import (
 // Accounts is one version of the replicated tenants, tokens and webhooks. Callers must not modify
 // the values that its methods return.
 type Accounts struct {
-	tenants               cow.Table[string, *Tenant]
-	lastTenantNumber      uint32 // numbers are never reused
-	tenantAppearanceBytes int    // total size of all tenants' Appearance
+	tenants          cow.Table[string, *Tenant]
+	lastTenantNumber uint32 // numbers are never reused
 	// mixedCaseTenantIDs holds the tenant IDs that contain upper-case letters, by their lower-case
 	// form. It is derived from tenants.
 	mixedCaseTenantIDs cow.Table[string, string]
@@ -93,8 +92,7 @@ func (a *Accounts) LoadTenant(t *Tenant) bool {
 		return false
 	}
 	a.storeTenant(t)
-	return t.Number > 0 && t.Number <= a.lastTenantNumber &&
-		checkFrameAncestors(t.FrameAncestors) == nil && checkLanguage(t.Language) == nil && t.Appearance.check() == nil
+	return t.Number > 0 && t.Number <= a.lastTenantNumber
 }
 
 // LoadToken adds an access token from a snapshot, and reports whether its role is valid and it is

@@ -27,27 +27,15 @@ const (
 	maxLogoSize = 50_000
 	// maxAppearanceFieldLen limits every field except the logo, in bytes.
 	maxAppearanceFieldLen = 1000
-	// maxTotalAppearanceSize limits the combined size of all tenants' branding, in bytes, because
-	// every node keeps it in memory.
-	maxTotalAppearanceSize = 64 << 20
 )
 
 // PlatformAppearance returns the platform's branding. Fields that were never set are empty.
 func (a *Accounts) PlatformAppearance() Appearance { return a.platformAppearance }
 
-// StoredAppearance returns a tenant's own branding, or the platform's if there is no such tenant.
-func (a *Accounts) StoredAppearance(tenant string) Appearance {
-	if t, ok := a.tenants.Get(tenant); ok {
-		return t.Appearance
-	}
-	return a.platformAppearance
-}
-
 // ETag returns the ETag of a.
 func (a Appearance) ETag() apply.ETag { return apply.NewETag(apply.HashObject(apply.SeedETag, a)) }
 
-// namedFields returns the name and value of each field, in the order in which events list them. It
-// returns an array to avoid allocating, because many domain changes compute the size.
+// namedFields returns the name and value of each field, in the order in which events list them.
 func (a *Appearance) namedFields() [9][2]string {
 	return [...][2]string{
 		{"name", a.Name}, {"color", a.Color}, {"logo", a.Logo}, {"home_url", a.HomeURL}, {"return_url", a.ReturnURL}, {"help_contact", a.Help}, {"tagline", a.Tagline}, {"tagline_language", a.TaglineLanguage},
@@ -68,13 +56,6 @@ func (a *Appearance) fields() apply.Fields {
 	return f
 }
 
-func (a *Appearance) size() (bytes int) {
-	for _, field := range a.namedFields() {
-		bytes += len(field[1])
-	}
-	return bytes
-}
-
 func (a *Appearance) check() *apply.Rejection {
 	for _, field := range a.namedFields() {
 		if field[0] != "logo" && (len(field[1]) > maxAppearanceFieldLen || apply.HasControlChars(field[1])) {
@@ -87,20 +68,11 @@ func (a *Appearance) check() *apply.Rejection {
 	return nil
 }
 
-// SetAppearance changes the branding of the platform, or of a tenant if c.Tenant is set.
+// SetAppearance changes the branding of the platform.
 func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool, r *apply.Rejection) {
-	current := a.StoredAppearance(c.Tenant)
+	current := a.platformAppearance
 	if r := c.Appearance.check(); r != nil {
 		return false, r
-	}
-	if c.Tenant != "" {
-		if old, ok := a.tenants.Get(c.Tenant); ok && a.tenantAppearanceBytes-old.Appearance.size()+c.Appearance.size() > maxTotalAppearanceSize {
-			return false, apply.Invalid("logo", "the branding of all tenants already uses %d of the %d bytes available, and this logo does not fit: use a smaller logo", a.tenantAppearanceBytes, maxTotalAppearanceSize)
-		}
-		if changed, r = a.updateTenant(w, c.Tenant, func(t *Tenant) { t.Appearance = c.Appearance }); changed {
-			w.Audit(api.ObjectSettings, c.Tenant, current.fields(), c.Appearance.fields())
-		}
-		return changed, r
 	}
 	if c.Appearance == a.platformAppearance {
 		return false, nil

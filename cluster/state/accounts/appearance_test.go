@@ -20,12 +20,5 @@ func TestSetAppearance(t *testing.T) {
 		f.MustReject(SetAppearance{Appearance: a}, apply.KindInvalid, field)
 	}
 	f.MustReject(SetAppearance{Appearance: Appearance{Logo: string(bytes.Repeat([]byte("x"), maxLogoSize+1))}}, apply.KindInvalid, "logo")
-	f.MustApply(SetAppearance{Appearance: want, Tenant: "acme"})
-	if acme, _ := f.accounts.Tenant("acme"); acme.Appearance != want {
-		t.Errorf("tenant's Appearance = %+v, want %+v", acme.Appearance, want)
-	}
-	f.MustReject(SetAppearance{Appearance: want, Tenant: "nobody"}, apply.KindNotFound, "tenant")
-	f.MustReject(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example; script-src *")}, apply.KindInvalid, "frame_ancestors")
-	f.MustApply(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example https://b.example")})
 	f.checkSnapshotRoundTrip()
 }

@@ -16,15 +16,20 @@ func (AddTenant) Code() apply.Code { return 28 }
 // PatchTenant is the command that updates a tenant. Each non-nil field replaces the [Tenant] field
 // of the same name.
 type PatchTenant struct {
-	ID             string  `cbor:"1,keyasint"`
-	Suspended      *bool   `cbor:"2,keyasint,omitempty"`
-	FrameAncestors *string `cbor:"6,keyasint,omitempty"`
-	Language       *string `cbor:"7,keyasint,omitempty"`
-	Name           *string `cbor:"8,keyasint,omitempty"`
-	Pool           *string `cbor:"9,keyasint,omitempty"`
+	ID        string  `cbor:"1,keyasint"`
+	Suspended *bool   `cbor:"2,keyasint,omitempty"`
+	Name      *string `cbor:"8,keyasint,omitempty"`
+	Pool      *string `cbor:"9,keyasint,omitempty"`
 }
 
 func (PatchTenant) Code() apply.Code { return 29 }
+
+// DeleteTenant is the command that deletes a tenant that nothing refers to.
+type DeleteTenant struct {
+	ID string `cbor:"1,keyasint"`
+}
+
+func (DeleteTenant) Code() apply.Code { return 42 }
 
 // AddAccessToken is the command that creates an API credential.
 type AddAccessToken struct {
@@ -100,10 +105,9 @@ type WebhookCursor struct {
 	RestoreAnnounced bool   `cbor:"5,keyasint,omitempty"`
 }
 
-// SetAppearance is the command that changes the branding of the platform, or of one tenant.
+// SetAppearance is the command that changes the branding of the platform.
 type SetAppearance struct {
 	Appearance Appearance `cbor:"1,keyasint"`
-	Tenant     string     `cbor:"2,keyasint,omitempty"`
 }
 
 func (SetAppearance) Code() apply.Code { return 7 }

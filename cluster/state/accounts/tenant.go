@@ -24,15 +24,8 @@ type Tenant struct {
 	CreatedAt int64  `cbor:"5,keyasint"`
 	// Pool is the pool of the tenant's new domains. If it is empty, the default pool applies.
 	Pool string `cbor:"20,keyasint,omitempty"`
-	// FrameAncestors is a space-separated list of the origins that may embed the tenant's setup
-	// pages, such as "https://app.acme.example".
-	FrameAncestors string `cbor:"9,keyasint,omitempty"`
-	// Language is the language of the tenant's setup pages, such as "pt-BR". If it is empty, the
-	// browser's preference is used.
-	Language string `cbor:"11,keyasint,omitempty"`
-	// Appearance overrides the platform's branding for the tenant's customers, unless its Name is
-	// empty.
-	Appearance Appearance `cbor:"12,keyasint,omitzero"`
+	// Deleted marks a tombstone. A later tenant with this ID would inherit the fallback address.
+	Deleted bool `cbor:"6,keyasint,omitempty"`
 	// DomainCount is the number of the tenant's domains, and UnprovenDomainCount the number of
 	// those that were never verified. Both are derived from the domains and are not stored in
 	// snapshots.
@@ -83,17 +76,40 @@ func (t *Tenant) QuotaBucketKey() string {
 }
 
 // Tenant returns the tenant with the given ID.
-func (a *Accounts) Tenant(id string) (*Tenant, bool) { return a.tenants.Get(id) }
+func (a *Accounts) Tenant(id string) (*Tenant, bool) {
+	if t, ok := a.tenants.Get(id); ok && !t.Deleted {
+		return t, true
+	}
+	return nil, false
+}
+
+// IsDeletedTenant reports whether id belonged to a tenant that was deleted.
+func (a *Accounts) IsDeletedTenant(id string) bool {
+	t, ok := a.tenants.Get(id)
+	return ok && t.Deleted
+}
 
 // Tenants iterates over the tenants in order of ID, starting at the ID from.
 func (a *Accounts) Tenants(from string) iter.Seq[*Tenant] {
 	return func(yield func(*Tenant) bool) {
-		a.tenants.Ascend(from, func(_ string, t *Tenant) bool { return yield(t) })
+		a.tenants.Ascend(from, func(_ string, t *Tenant) bool { return t.Deleted || yield(t) })
+	}
+}
+
+// StoredTenants iterates over the tenants and their tombstones, for a snapshot.
+func (a *Accounts) StoredTenants() iter.Seq[*Tenant] {
+	return func(yield func(*Tenant) bool) {
+		a.tenants.Scan(func(_ string, t *Tenant) bool { return yield(t) })
 	}
 }
 
 // TenantCount returns the number of tenants.
-func (a *Accounts) TenantCount() int { return a.tenants.Len() }
+func (a *Accounts) TenantCount() (n int) {
+	for range a.Tenants("") {
+		n++
+	}
+	return n
+}
 
 // IsValidTenantID reports whether id matches [A-Za-z0-9_-]{1,63}. It need not be a host name label.
 func IsValidTenantID(id string) bool {
@@ -111,6 +127,9 @@ func (a *Accounts) CheckNewTenantID(field, id string) *apply.Rejection {
 	if mixed, ok := a.mixedCaseTenantIDs.Get(other); ok {
 		other = mixed
 	}
+	if a.IsDeletedTenant(other) {
+		return apply.Conflict(field, "tenant %s was deleted, and IDs are never reused: choose another ID", other)
+	}
 	if _, ok := a.tenants.Get(other); ok {
 		return apply.Conflict(field, "tenant %s already exists, and IDs cannot differ only in case: use that spelling, or choose another ID", other)
 	}
@@ -123,7 +142,7 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 	if r := apply.CheckDisplayText("name", c.Name); r != nil {
 		return false, r
 	}
-	switch old, ok := a.tenants.Get(c.ID); {
+	switch old, ok := a.Tenant(c.ID); {
 	case !ok:
 	case old.Name != c.Name:
 		return false, apply.Conflict("id", "tenant %s already exists with the name %s: update that tenant, or choose another ID", c.ID, apply.Quote(old.Name))
@@ -147,7 +166,7 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 
 // updateTenant applies update to a copy of the tenant and stores it.
 func (a *Accounts) updateTenant(w apply.Writer, id string, update func(*Tenant)) (changed bool, r *apply.Rejection) {
-	old, ok := a.tenants.Get(id)
+	old, ok := a.Tenant(id)
 	if !ok {
 		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(id))
 	}
@@ -166,19 +185,32 @@ func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *
 	if r := apply.CheckDisplayText("name", valueOrZero(c.Name)); r != nil {
 		return false, r
 	}
-	if r := checkFrameAncestors(valueOrZero(c.FrameAncestors)); r != nil {
-		return false, r
-	}
-	if r := checkLanguage(valueOrZero(c.Language)); r != nil {
-		return false, r
-	}
 	return a.updateTenant(w, c.ID, func(t *Tenant) {
 		setIfPresent(&t.Name, c.Name)
 		setIfPresent(&t.Pool, c.Pool)
 		setIfPresent(&t.Suspended, c.Suspended)
-		setIfPresent(&t.FrameAncestors, c.FrameAncestors)
-		setIfPresent(&t.Language, c.Language)
 	})
+}
+
+// DeleteTenant replaces a tenant that has no domains or tokens by a tombstone.
+func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r *apply.Rejection) {
+	t, ok := a.Tenant(c.ID)
+	if !ok {
+		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(c.ID))
+	}
+	if t.DomainCount > 0 {
+		return false, apply.Conflict("tenant", "tenant %s still has %s, and deleted ones count until they are purged: "+
+			"suspend the tenant in the meantime", t.ID, apply.Pluralize(t.DomainCount, "domain"))
+	}
+	for token := range a.Tokens() {
+		if token.Tenant == t.ID {
+			return false, apply.Conflict("tenant", "token %s is limited to tenant %s: revoke it first", token.ID, t.ID)
+		}
+	}
+
+	a.storeTenant(&Tenant{Number: t.Number, ID: t.ID, Deleted: true})
+	w.EmitTenant(api.TenantEvent{Tenant: t.ID}, t.fields(), nil)
+	return true, nil
 }
 
 // valueOrZero returns *field, or the zero value, which passes all validation, if field is nil.
@@ -193,33 +225,6 @@ func setIfPresent[T any](dst, field *T) {
 		*dst = *field
 	}
 }
-
-// checkFrameAncestors ensures that frames is safe to put in a Content-Security-Policy header. The
-// API validates the origins themselves.
-func checkFrameAncestors(frames string) *apply.Rejection {
-	if len(frames) > maxFrameAncestorsLen || !apply.IsPrintableASCII(frames) || strings.ContainsAny(frames, ";,'") {
-		return apply.Invalid("frame_ancestors", "%s must be a list of origins such as https://app.acme.example, at most %d bytes long", apply.Quote(frames), maxFrameAncestorsLen)
-	}
-	return nil
-}
-
-// maxFrameAncestorsLen is the maximum length of Tenant.FrameAncestors, in bytes.
-const maxFrameAncestorsLen = 1000
-
-// checkLanguage ensures that tag is safe to put in the URL of a setup page. The API checks that the
-// language is supported.
-func checkLanguage(tag string) *apply.Rejection {
-	isInvalid := func(r rune) bool {
-		return r != '-' && (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z')
-	}
-	if len(tag) > maxLanguageLen || strings.ContainsFunc(tag, isInvalid) {
-		return apply.Invalid("language", "%s is not a language tag such as de or pt-BR", apply.Quote(tag))
-	}
-	return nil
-}
-
-// maxLanguageLen is the maximum length of Tenant.Language, in bytes.
-const maxLanguageLen = 35
 
 // AdjustDomainCount adds delta to a tenant's count of domains.
 func (a *Accounts) AdjustDomainCount(tenant string, delta int) {
@@ -256,12 +261,10 @@ func (a *Accounts) storeTenant(t *Tenant) {
 	old, existed := a.tenants.Set(t.ID, t)
 	if existed {
 		a.checksum -= old.checksum()
-		a.tenantAppearanceBytes -= old.Appearance.size()
 	} else if lower := strings.ToLower(t.ID); lower != t.ID {
 		a.mixedCaseTenantIDs.Set(lower, t.ID)
 	}
 	a.checksum += t.checksum()
-	a.tenantAppearanceBytes += t.Appearance.size()
 }
 
 func (t *Tenant) checksum() apply.Checksum {
@@ -275,14 +278,11 @@ func (t *Tenant) checksum() apply.Checksum {
 	if t.Suspended {
 		b = append(b, 1)
 	}
-	b = append(b, t.FrameAncestors...)
-	b = append(append(b, 0), t.Language...)
-	b = append(append(b, 0), t.Pool...)
-	parts := []string{string(b)}
-	for _, field := range t.Appearance.namedFields() {
-		parts = append(parts, "\x01", field[1]) // the separator cannot occur in a field
+	if t.Deleted {
+		b = append(b, 2)
 	}
-	return apply.HashStrings(apply.SeedTenant, parts...)
+	b = append(append(b, 0), t.Pool...)
+	return apply.HashStrings(apply.SeedTenant, string(b))
 }
 
 // ETag returns the ETag of t, which ignores the usage counters.
@@ -294,7 +294,7 @@ func (t *Tenant) ETag() apply.ETag {
 }
 
 func (t *Tenant) fields() apply.Fields {
-	return apply.Fields{"name": t.Name, "pool": t.Pool, "suspended": strconv.FormatBool(t.Suspended), "frame_ancestors": t.FrameAncestors, "language": t.Language}
+	return apply.Fields{"name": t.Name, "pool": t.Pool, "suspended": strconv.FormatBool(t.Suspended)}
 }
 
 // SuspensionChangesSince returns the IDs of the tenants that were suspended or resumed since old,

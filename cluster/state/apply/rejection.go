@@ -35,6 +35,7 @@ const (
 	KindStale     RejectionKind = 4 // 412: a precondition no longer holds
 	KindTooEarly  RejectionKind = 5 // 409, with a retry time
 	KindForbidden RejectionKind = 6 // 403
+	KindSuspended RejectionKind = 7 // 409: the tenant is suspended
 )
 
 // Error returns r.Message.

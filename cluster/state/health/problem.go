@@ -110,6 +110,7 @@ const (
 	CodeVerificationDisabled = "verification-disabled" // a tip: nothing checks the records
 
 	// Only the sender's answer has these. The operator's application must act.
+	CodeTenantDeleted  = "tenant-deleted"
 	CodeTenantNotFound = "tenant-not-found"
 	CodeDomainNotFound = "domain-not-found"
 	CodeFromNotListed  = "from-not-listed"

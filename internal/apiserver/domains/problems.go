@@ -20,6 +20,10 @@ var operatorTemplates = map[string][2]string{
 		"Tenant {tenant} is suspended.",
 		"To lift the suspension, run: authd tenant set {tenant} --no-suspended",
 	},
+	health.CodeTenantDeleted: {
+		"Tenant {tenant} was deleted.",
+		"Its ID cannot be used again. If the customer returns, add a tenant with a new ID.",
+	},
 	health.CodeTenantNotFound: {
 		"Tenant {tenant} does not exist.",
 		"To add it, run: authd tenant add {tenant}",

@@ -52,5 +52,5 @@ func (a *API) Register(routes *request.Routes) {
 	(&recordHandler{a.Writer}).Register(routes)
 	(&poolHandler{a.Writer, a.CustomerDNS}).Register(routes)
 	(&settingsHandler{a.Writer, a.CanDisableVerification, a.Leader.CheckParent, a.Leader.CheckServerAddresses, a.StorageVersion}).Register(routes)
-	(&tenantHandler{a.Writer, a.ScanLimiter, a.Catalog}).Register(routes)
+	(&tenantHandler{a.Writer, a.ScanLimiter}).Register(routes)
 }

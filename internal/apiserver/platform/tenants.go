@@ -10,7 +10,6 @@ import (
 	"authd/api"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
-	"authd/internal/i18n"
 )
 
 // Inputs and outputs of the tenant operations.
@@ -30,7 +29,6 @@ type (
 type tenantHandler struct {
 	*request.Writer
 	*request.ScanLimiter
-	catalog *i18n.Catalog
 }
 
 // Register adds the tenant operations to routes.
@@ -41,7 +39,7 @@ func (h *tenantHandler) Register(routes *request.Routes) {
 		Summary: "List tenants, sorted by ID",
 	}, h.listTenants)
 	request.Register(routes, huma.Operation{
-		OperationID: "add-tenant", Method: http.MethodPost, Path: "/v1/tenants", Tags: []string{"Platform"},
+		OperationID: "add-tenant", Method: http.MethodPost, Path: "/v1/tenants", Tags: tags,
 		Summary: "Add a tenant", DefaultStatus: http.StatusCreated,
 		Description: "Repeating the request with the same name has no effect.",
 	}, h.addTenant)
@@ -51,9 +49,14 @@ func (h *tenantHandler) Register(routes *request.Routes) {
 	}, h.showTenant)
 	request.Register(routes, huma.Operation{
 		OperationID: "update-tenant", Method: http.MethodPatch, Path: "/v1/tenants/{tenant}", Tags: tags,
-		Summary:     "Update or suspend a tenant",
-		Description: "Changes the tenant's name, its suspension, its pool, or how setup pages appear to its customers.",
+		Summary: "Update or suspend a tenant",
 	}, h.patchTenant)
+	request.Register(routes, huma.Operation{
+		OperationID: "delete-tenant", Method: http.MethodDelete, Path: "/v1/tenants/{tenant}", Tags: tags,
+		Summary: "Delete a tenant",
+		Description: "Fails while a domain, token or pool names the tenant. Deleted domains count until they are " +
+			"purged, so suspend it first. The ID is never reused, and its sender requests get `reject`.",
+	}, h.deleteTenant)
 }
 
 // maxScannedTenants limits the tenants that are examined for one page of a search.
@@ -136,24 +139,7 @@ func (h *tenantHandler) patchTenant(ctx context.Context, in *struct {
 	request.ReasonParam
 	Body api.TenantPatch
 }) (*tenantReply, error) {
-	if suspended := in.Body.Suspended; suspended != nil && in.Body != (api.TenantPatch{Suspended: suspended}) {
-		return nil, request.InvalidField("suspended", "suspended cannot be combined with other changes; send it in a separate request")
-	}
 	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Pool: in.Body.Pool, Suspended: in.Body.Suspended}
-	if in.Body.FrameAncestors != nil {
-		ancestors, err := parseFrameAncestors(*in.Body.FrameAncestors)
-		if err != nil {
-			return nil, err
-		}
-		command.FrameAncestors = &ancestors
-	}
-	if in.Body.Language != nil {
-		language, err := request.ParseLanguage(h.catalog, *in.Body.Language)
-		if err != nil {
-			return nil, err
-		}
-		command.Language = &language
-	}
 	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
 	if err != nil {
 		return nil, err
@@ -163,6 +149,15 @@ func (h *tenantHandler) patchTenant(ctx context.Context, in *struct {
 		out.ETag = request.FormatETag(result.ETag)
 	}
 	return out, err
+}
+
+func (h *tenantHandler) deleteTenant(ctx context.Context, in *struct {
+	TenantPath
+	request.WaitParam
+	request.ReasonParam
+}) (*struct{}, error) {
+	_, err := h.Write(ctx, in.WaitParam, in.Reason, accounts.DeleteTenant{ID: in.Tenant})
+	return nil, err
 }
 
 // currentTenant returns the tenant from the latest state, which includes this request's write.
@@ -178,18 +173,6 @@ func (h *tenantHandler) currentTenant(id string) (*tenantReply, error) {
 func ViewTenant(t *accounts.Tenant) api.Tenant {
 	return api.Tenant{
 		ID: t.ID, Name: t.Name, Pool: t.Pool, Suspended: t.Suspended, CreatedAt: request.UnixTime(t.CreatedAt),
-		DomainCount:    t.DomainCount,
-		FrameAncestors: strings.Fields(t.FrameAncestors), Language: t.Language,
+		DomainCount: t.DomainCount,
 	}
-}
-
-// parseFrameAncestors validates the origins that may embed a setup page and joins them with spaces.
-// The result goes into a Content-Security-Policy header, so each item must be a bare origin.
-func parseFrameAncestors(list []string) (string, error) {
-	for i, origin := range list {
-		if !request.IsWebOrigin(origin) {
-			return "", request.InvalidField(request.IndexedField("frame_ancestors", i), "invalid origin %q: must be a scheme and host without a path, such as https://app.acme.example", request.TruncateInput(origin))
-		}
-	}
-	return strings.Join(list, " "), nil
 }

@@ -105,6 +105,7 @@ func FromRejection(r *apply.Rejection) *Error {
 		apply.KindConflict:  {http.StatusConflict, api.CodeConflict},
 		apply.KindStale:     {http.StatusPreconditionFailed, api.CodePreconditionFailed},
 		apply.KindTooEarly:  {http.StatusConflict, api.CodeTooEarly},
+		apply.KindSuspended: {http.StatusConflict, api.CodeTenantSuspended},
 		apply.KindForbidden: {http.StatusForbidden, api.CodeForbidden},
 	}
 	k, ok := kinds[r.Kind]

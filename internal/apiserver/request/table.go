@@ -126,7 +126,6 @@ var routeTable = map[string]access{
 	"check-consistency":           admin,
 	"update-domain-connect":       admin,
 	"rotate-webhook-secret":       admin,
-	"revoke-setup-links":          admin,
 	"update-pool":                 admin | conditional,
 	"update-zone-records":         admin | conditional,
 	"update-domain-records":       admin | conditional,
@@ -135,7 +134,6 @@ var routeTable = map[string]access{
 	"update-appearance":           admin | conditional,
 	"get-appearance":              public,
 	"get-openapi-operators":       public,
-	"request-setup-link":          link,
 }
 
 var accessByRole = map[accounts.Role]access{

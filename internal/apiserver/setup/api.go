@@ -104,5 +104,5 @@ func SetupURLForWebhook(deriveKey func(purpose string) ([32]byte, error), st sta
 		return ""
 	}
 	expiresAt := createdAt.Unix() + state.DefaultSetupLinkTTL
-	return linkURL(st, d, signedLinkSecret(key, d, expiresAt), "")
+	return linkURL(st, signedLinkSecret(key, d, expiresAt), "")
 }

@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"cmp"
 	"context"
 	"net/http"
 	"net/mail"
@@ -20,82 +19,45 @@ type appearanceResponse struct {
 	Body api.Appearance
 }
 
-// An AppearanceOwner holds the query parameter that selects a tenant's appearance. An empty Tenant
-// selects the platform's.
-type AppearanceOwner struct {
-	Tenant string `query:"tenant" maxLength:"63" example:"acme" doc:"The tenant whose appearance to use. If omitted, the platform's appearance is used."`
-}
-
 func (h *API) registerAppearance(routes *request.Routes) {
 	tags := []string{"Platform"}
 	request.Register(routes, huma.Operation{
 		OperationID: "get-appearance", Method: http.MethodGet, Path: "/v1/appearance", Tags: tags,
-		Summary:     "Get the appearance of customer-facing pages",
-		Description: "With the secret of a setup link, returns the appearance that the tenant's customers see.",
-	}, func(ctx context.Context, in *AppearanceOwner) (*appearanceResponse, error) {
+		Summary: "Get the appearance of customer-facing pages",
+	}, func(ctx context.Context, _ *struct{}) (*appearanceResponse, error) {
 		st := request.FromContext(ctx).State
-		caller := request.FromContext(ctx).Caller
-		etag := request.FormatETag(st.Accounts().StoredAppearance(in.Tenant).ETag())
-		if in.Tenant == "" {
-			tenant := ""
-			if caller.SetupLink != nil {
-				tenant = caller.ActsFor.Tenant
-			}
-			return &appearanceResponse{etag, tenantAppearance(st, tenant)}, nil
-		}
-		_, ok := st.Accounts().Tenant(in.Tenant)
-		if !ok || !caller.IsStaff() {
-			return nil, request.TenantNotFound(in.Tenant)
-		}
-		return &appearanceResponse{etag, tenantAppearance(st, in.Tenant)}, nil
+		return &appearanceResponse{request.FormatETag(st.Accounts().PlatformAppearance().ETag()), platformAppearance(st)}, nil
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "update-appearance", Method: http.MethodPatch, Path: "/v1/appearance", Tags: tags,
-		Summary: "Update the appearance of the platform or of a tenant",
-		Description: "Omitted fields keep their values, and an empty string clears a field. If a tenant's appearance has a name, its customers see " +
-			"none of the platform's appearance except its setup_base_url. Setting an empty name deletes the tenant's appearance.",
+		Summary:     "Update the appearance of the platform",
+		Description: "Omitted fields keep their values, and an empty string clears a field.",
 	}, request.Edit(h.Writer, h.changeAppearance))
 }
 
 func (h *API) changeAppearance(ctx context.Context, in *struct {
-	AppearanceOwner
 	request.WaitParam
 	request.ReasonParam
 	Body api.AppearanceChange
 }) (*appearanceResponse, error) {
 	before := platformAppearance(request.FromContext(ctx).State)
-	if in.Tenant != "" {
-		t, ok := request.FromContext(ctx).State.Accounts().Tenant(in.Tenant)
-		if !ok {
-			return nil, request.TenantNotFound(in.Tenant)
-		}
-		before = viewAppearance(t.Appearance)
-	}
-	after := accounts.Appearance{}
-	if in.Tenant == "" || in.Body.Name == nil || *in.Body.Name != "" {
-		var err error
-		if after, err = h.parseAppearance(applyAppearanceChange(before, in.Body)); err != nil {
-			return nil, err
-		}
-	}
-	if in.Tenant != "" && after.Address != "" {
-		return nil, request.InvalidField("setup_base_url", "the base URL of the setup pages cannot be set per tenant. To set it for the platform, run: authd settings set --setup-base-url URL")
-	}
-	if in.Tenant == "" {
-		// Do not store the defaults, because the default name follows the brand.
-		stored := request.FromContext(ctx).State.Accounts().PlatformAppearance()
-		if in.Body.Name == nil {
-			after.Name = stored.Name
-		}
-		if in.Body.Color == nil {
-			after.Color = stored.Color
-		}
-	}
-	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.SetAppearance{Appearance: after, Tenant: in.Tenant})
+	after, err := h.parseAppearance(applyAppearanceChange(before, in.Body))
 	if err != nil {
 		return nil, err
 	}
-	return &appearanceResponse{request.FormatETag(result.ETag), tenantAppearance(h.Replica.State(), in.Tenant)}, nil
+	// Do not store the defaults, because the default name follows the brand.
+	stored := request.FromContext(ctx).State.Accounts().PlatformAppearance()
+	if in.Body.Name == nil {
+		after.Name = stored.Name
+	}
+	if in.Body.Color == nil {
+		after.Color = stored.Color
+	}
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.SetAppearance{Appearance: after})
+	if err != nil {
+		return nil, err
+	}
+	return &appearanceResponse{request.FormatETag(result.ETag), platformAppearance(h.Replica.State())}, nil
 }
 
 // defaultBrandColor is the color of the main button if none is configured.
@@ -113,21 +75,6 @@ func platformAppearance(st state.State) api.Appearance {
 		a.Color = defaultBrandColor
 	}
 	return viewAppearance(a)
-}
-
-// tenantAppearance returns the appearance that a tenant's customers see: the tenant's own if it has
-// one, and otherwise the platform's.
-func tenantAppearance(st state.State, tenant string) api.Appearance {
-	platform := platformAppearance(st)
-	t, ok := st.Accounts().Tenant(tenant)
-	if !ok || t.Appearance.Name == "" {
-		return platform
-	}
-	custom := viewAppearance(t.Appearance)
-	custom.SetupBaseURL = platform.SetupBaseURL
-	custom.Color = cmp.Or(custom.Color, defaultBrandColor)
-	custom.TenantSpecific = true
-	return custom
 }
 
 func viewAppearance(a accounts.Appearance) api.Appearance {

@@ -46,25 +46,3 @@ func TestLinkURLIncludesLanguage(t *testing.T) {
 		t.Errorf("link with an unknown language = %d %s, want 422 listing the languages", a.Code, a.Body)
 	}
 }
-
-// A link has the tenant's language unless the request specifies another.
-func TestLinkDefaultsToTenantLanguage(t *testing.T) {
-	h := newFixture(t)
-	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"setup_base_url":"https://setup.acme.example"}`)
-	if a := h.Do("PATCH", "/v1/tenants/acme", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
-		t.Errorf("tenant with an unknown language = %d %s, want 422 listing the languages", a.Code, a.Body)
-	}
-	for _, step := range [][3]string{
-		{`{"language":"pt-br"}`, `{}`, "?language=pt-BR"},
-		{`{"name":"Renamed"}`, `{}`, "?language=pt-BR"},
-		{`{}`, `{"language":"fr"}`, "?language=fr"},
-		{`{"language":""}`, `{}`, ""},
-	} {
-		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", step[0])
-		l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", step[1]))
-		if !strings.HasSuffix(l.URL, string(l.Secret)+step[2]) {
-			t.Errorf("after tenant patch %s, link with %s = %s, want query %q", step[0], step[1], l.URL, step[2])
-		}
-	}
-}

@@ -8,14 +8,12 @@ import (
 	"encoding/base32"
 	"encoding/binary"
 	"net/http"
-	"slices"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
 	"authd/internal/i18n"
 )
@@ -24,10 +22,10 @@ import (
 // and is signed with a key that all nodes share. A domain can therefore have any number of links,
 // and a new link does not invalidate those that the customer already has.
 //
-// The signature also covers the domain's tenant and link generation, so a transfer or a revocation
-// invalidates all earlier links.
+// The signature also covers the domain's tenant and link generation, so a transfer invalidates
+// all earlier links.
 
-// A linkHandler creates, authenticates and revokes setup links.
+// A linkHandler creates and authenticates setup links.
 type linkHandler struct {
 	*request.Writer
 	keyring Keyring
@@ -86,8 +84,8 @@ func parseLinkSecret(text string) (l request.SetupLink, raw []byte, ok bool) {
 }
 
 // verifyLinkSecret verifies the secret of a link and returns the link and its domain. It returns
-// the same error for a forged or revoked link as for a deleted or transferred domain. Only an
-// authentic link yields the "expired" error, in which case the domain is returned too.
+// the same error for a forged link as for a deleted or transferred domain. Only an
+// authentic link yields the "expired" error.
 func verifyLinkSecret(key [32]byte, st state.State, text string, now time.Time) (request.SetupLink, *state.Domain, *request.Error) {
 	l, raw, ok := parseLinkSecret(text)
 	d, exists := st.Domain(l.Domain)
@@ -105,10 +103,7 @@ func verifyLinkSecret(key [32]byte, st state.State, text string, now time.Time) 
 		p := request.Unauthorized()
 		p.Code = api.CodeSetupLinkExpired
 		p.Detail = "this setup link has expired: request a new one from the sender"
-		p.CanRequestSetupLink = slices.ContainsFunc(st.Accounts().Webhooks(), func(h accounts.Webhook) bool {
-			return h.DisabledReason == "" && h.SubscribesToType("domain.setup_link_requested")
-		})
-		return l, d, p
+		return l, nil, p
 	}
 	return l, d, nil
 }
@@ -121,11 +116,11 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 		return request.Identity{}, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node cannot verify setup links right now: try again").WithHeader("Retry-After", "1")
 	}
 	l, d, p := verifyLinkSecret(key, st, text, h.now())
-	if p != nil && (p.Code != api.CodeSetupLinkExpired || !slices.Contains(routesAllowingExpiredLink, r.Method+" "+r.URL.Path)) {
+	if p != nil {
 		return request.Identity{}, p
 	}
-	if t, ok := st.Accounts().Tenant(d.Tenant); ok && t.Suspended && r.URL.Path != "/v1/appearance" {
-		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeTenantSuspended, "", "this account is suspended, so its domains cannot be set up: contact %s", tenantAppearance(st, d.Tenant).Name)
+	if t, ok := st.Accounts().Tenant(d.Tenant); ok && t.Suspended {
+		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeTenantSuspended, "", "this account is suspended, so its domains cannot be set up: contact %s", platformAppearance(st).Name)
 	}
 	address := request.ClientAddress(r)
 	id := request.SetupLinkActorPrefix + l.Domain.String()
@@ -139,33 +134,12 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	}, nil
 }
 
-const requestNewLinkPath = "/v1/setup/request-link"
-
-// routesAllowingExpiredLink lists the only requests that an expired link may make. They let its
-// page request a new link and keep the tenant's appearance.
-var routesAllowingExpiredLink = []string{"POST " + requestNewLinkPath, "GET /v1/appearance"}
-
 func (h *linkHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "add-setup-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/setup-links", Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
 		Summary:     "Add a setup link for a domain",
 		Description: "Returns a secret URL of the domain's setup page, to send to the customer. Existing links remain valid.",
 	}, h.addLink)
-	request.Register(routes, huma.Operation{
-		OperationID: "revoke-setup-links", Method: http.MethodDelete, Path: "/v1/domains/{domain}/setup-links", Tags: []string{"Domains"},
-		Summary: "Revoke all setup links of a domain",
-	}, func(ctx context.Context, in *struct {
-		request.DomainPath
-		request.WaitParam
-		request.ReasonParam
-	}) (*struct{}, error) {
-		d, err := request.FromContext(ctx).FindDomain(in.Domain)
-		if err != nil {
-			return nil, err
-		}
-		_, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.RevokeSetupLinks{Domain: d.ID})
-		return nil, err
-	})
 }
 
 func (h *linkHandler) addLink(ctx context.Context, in *struct {
@@ -210,20 +184,17 @@ func (h *linkHandler) newLink(
 		return api.SetupLink{}, err
 	}
 	secret := signedLinkSecret(key, d, expiresAt)
-	return api.SetupLink{Secret: api.SecretString(secret), ExpiresAt: request.UnixTime(expiresAt), URL: linkURL(st, d, secret, language)}, nil
+	return api.SetupLink{Secret: api.SecretString(secret), ExpiresAt: request.UnixTime(expiresAt), URL: linkURL(st, secret, language)}, nil
 }
 
-// linkURL returns the URL of the setup page for secret. An empty language defaults to the tenant's.
+// linkURL returns the URL of the setup page for secret. Without a language, the browser decides.
 // It returns "" if the address of the setup pages is not configured.
-func linkURL(st state.State, d *state.Domain, secret, language string) string {
+func linkURL(st state.State, secret, language string) string {
 	address := platformAppearance(st).SetupBaseURL
 	if address == "" {
 		return ""
 	}
 	address += "/s/" + secret
-	if t, ok := st.Accounts().Tenant(d.Tenant); ok && language == "" {
-		language = t.Language
-	}
 	if language != "" {
 		address += "?language=" + language
 	}

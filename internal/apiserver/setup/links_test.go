@@ -60,62 +60,6 @@ func TestLinkWorksWithoutAccessTokens(t *testing.T) {
 	}
 }
 
-// An old email must not be a dead end. Its link can request a new one any number of times, and the
-// platform gets at most one event a day.
-func TestExpiredLinkCanRequestNewLink(t *testing.T) {
-	h := newFixture(t)
-	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	h.Tokens["link"] = h.AddSetupLink(d.ID)
-	h.advanceClocks(domains.DefaultSetupLinkTTL)
-	countRequests := func() (count int) {
-		last, _ := h.State().AuditLog().Head()
-		for seq := range last {
-			if e, ok := h.State().AuditLog().Event(seq + 1); ok && e.Type == "domain.setup_link_requested" && e.DomainID == d.ID && e.Tenant == "acme" {
-				count++
-			}
-		}
-		return count
-	}
-	for _, step := range []struct {
-		after time.Duration
-		want  int
-	}{{0, 1}, {0, 1}, {23 * time.Hour, 1}, {time.Hour, 2}} {
-		h.SetTime(h.Now.Add(step.after))
-		h.ClusterTime = h.Now.Unix()
-		if a := h.DoAs("link", "POST", "/v1/setup/request-link", ""); a.Code != http.StatusNoContent || countRequests() != step.want {
-			t.Errorf("link request = %d %s with %d events, want 204 with %d", a.Code, a.Body, countRequests(), step.want)
-		}
-	}
-	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/mode", `{"mode":"cname"}`}, {"GET", "/v1/domains", ""}} {
-		if a := h.DoAs("link", call[0], call[1], call[2]); a.Problem.Code != api.CodeSetupLinkExpired {
-			t.Errorf("%s %s with an expired link = %d %s, want %s", call[0], call[1], a.Code, a.Body, api.CodeSetupLinkExpired)
-		}
-	}
-}
-
-// The page of an expired link offers to request a new one only if a webhook would deliver the
-// request.
-func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
-	h := newFixture(t)
-	secret := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID)
-	h.advanceClocks(domains.DefaultSetupLinkTTL)
-	for _, step := range []struct {
-		webhook    string
-		canRequest bool
-	}{
-		{"", false},
-		{`{"url":"https://hooks.example/1","event_types":["key.*"]}`, false},
-		{`{"url":"https://hooks.example/3","event_types":["domain.*"]}`, true},
-	} {
-		if step.webhook != "" {
-			h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", step.webhook)
-		}
-		if a := h.RequestSetup(secret); a.Problem.Code != api.CodeSetupLinkExpired || a.Problem.CanRequestSetupLink != step.canRequest {
-			t.Errorf("expired link with webhook %s = %d %s, want CanRequestSetupLink = %t", step.webhook, a.Code, a.Body, step.canRequest)
-		}
-	}
-}
-
 // A forged, guessed or revoked link gets the same response as any invalid token.
 func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	h := newFixture(t)
@@ -125,9 +69,6 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 		t.Helper()
 		if a := h.RequestSetup(secret); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
 			t.Errorf("%s: GET /v1/setup = %d %s, want 401 %s", name, a.Code, a.Body, wantBody)
-		}
-		if a := h.DoAs("link", "POST", "/v1/setup/request-link", ""); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
-			t.Errorf("%s: POST /v1/setup/request-link = %d %s, want 401 %s", name, a.Code, a.Body, wantBody)
 		}
 	}
 	good := h.AddSetupLink(d.ID)
@@ -143,12 +84,6 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	checkRejected("unknown domain", setup.SignedLinkSecret([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
 	checkRejected("only the ID", d.ID+strings.Repeat("a", setup.LinkSecretLength-len(d.ID)))
 
-	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/setup-links", "")
-	checkRejected("revoked", good)
-	good = h.AddSetupLink(d.ID) // within the same second as the revocation
-	if a := h.RequestSetup(good); a.Code != http.StatusOK {
-		t.Errorf("link created after a revocation = %d %s, want 200", a.Code, a.Body)
-	}
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"globex"}`)
 	checkRejected("transferred domain", good)
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"acme"}`)

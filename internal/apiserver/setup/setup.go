@@ -35,9 +35,6 @@ func (h *API) Register(routes *request.Routes) {
 	request.Register(routes, op("check-setup", http.MethodPost, "/v1/setup/check", "Check the customer's DNS now",
 		"If the last check was only a few seconds ago, its result is returned instead."),
 		func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return h.checkDNSNow(ctx) })
-	request.Register(routes, op("request-setup-link", http.MethodPost, requestNewLinkPath, "Request a replacement for an expired setup link",
-		"Authenticate with the secret of the expired link. The platform receives a `domain.setup_link_requested` event, at most once per day for each domain."),
-		func(ctx context.Context, _ *struct{}) (*struct{}, error) { return nil, h.requestNewLink(ctx) })
 	request.Register(routes, op("update-setup-mode", http.MethodPut, "/v1/setup/mode", "Choose between delegation and CNAME mode",
 		"Allowed until the domain is first verified. The mode determines the required records, so the customer should choose it before adding any."),
 		func(ctx context.Context, in *struct{ Body api.SetSetupModeRequest }) (*setupResponse, error) {
@@ -59,14 +56,9 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	for _, mode := range st.AvailableModes(d) {
 		out.AvailableModes = append(out.AvailableModes, domains.ModeName(mode))
 	}
-	if t, ok := st.Accounts().Tenant(d.Tenant); ok {
-		out.FrameAncestors = strings.Fields(t.FrameAncestors)
-	}
 	if site := request.ParseWebURL(st.Accounts().PlatformAppearance().ReturnURL); site != nil {
 		// The platform's own site may embed the page for any tenant.
-		if origin := site.Scheme + "://" + site.Host; !slices.Contains(out.FrameAncestors, origin) {
-			out.FrameAncestors = append(out.FrameAncestors, origin)
-		}
+		out.FrameAncestors = []string{site.Scheme + "://" + site.Host}
 	}
 	if policy := st.OfferedDMARCTarget(d); policy != "" {
 		out.DMARCCNAMETarget = policy.Host()
@@ -105,7 +97,7 @@ func (h *API) loadCheckedDomain(ctx context.Context, id state.ID) (state.State, 
 func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 	apex := d.CustomerZoneApex()
 	out := api.Setup{
-		Appearance:     tenantAppearance(st, d.Tenant),
+		Appearance:     platformAppearance(st),
 		Domain:         domains.ViewDomainIn(st, d, l),
 		TenantName:     tenantDisplayName(st, d.Tenant),
 		FromDomain:     d.ExpectedSigningScope(apex).Host(),
@@ -210,23 +202,6 @@ func (h *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupRespon
 		}
 	}
 	return h.showSetup(ctx)
-}
-
-// requestNewLink notifies the platform that a customer needs a new setup link.
-func (h *API) requestNewLink(ctx context.Context) error {
-	d, ok := request.FromContext(ctx).State.Domain(request.FromContext(ctx).Caller.SetupLink.Domain)
-	if !ok {
-		return domains.ConcurrentDeletionError(request.FromContext(ctx).Caller.SetupLink.Domain)
-	}
-	if d.RequestedSetupLinkRecently(h.now().Unix()) {
-		return nil
-	}
-	if wait := h.chargeCustomerChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
-		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many requests by this tenant's customers: try again in %s", wait).
-			WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
-	}
-	_, err := h.Write(ctx, request.WaitParam{}, "requested on the setup page", state.RequestSetupLink{Domain: d.ID})
-	return err
 }
 
 const customerLimitKeyPrefix = "customers of "

@@ -44,11 +44,10 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	h := newFixture(t)
 	h.DNS.RespondingServer = "ns1.dns-parking.com"
 	d := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frame_ancestors":["https://app.acme.example"]}`)
 	s := h.GetSetup()
 	if s.TenantName != "Acme" || s.FromDomain != "customer.example" || s.Zone != "customer.example" ||
-		!slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) || !slices.Equal(s.FrameAncestors, []string{"https://app.acme.example"}) || len(s.Domain.Keys) > 0 || s.Domain.Pool != "" {
-		t.Errorf("setup = %+v, want Acme sending as customer.example, both modes, the frame ancestor, and no keys or pool", s)
+		!slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) || len(s.Domain.Keys) > 0 || s.Domain.Pool != "" {
+		t.Errorf("setup = %+v, want Acme sending as customer.example, both modes, and no keys or pool", s)
 	}
 	h.AdvanceTime(time.Minute)
 	h.GetSetup()
@@ -306,29 +305,11 @@ func TestAppearanceIsValidated(t *testing.T) {
 	}
 }
 
-func TestFrameAncestorsMustBeOrigins(t *testing.T) {
-	h := newFixture(t)
-	for _, bad := range []string{
-		"", "*", "'none'", "https:", "https://", "https://*.acme.example", "https://acme.example/", "https://acme.example; script-src *", "https://acme.example https://b.example",
-		"http://acme.example", "https://ACME.example", "https://acme.example:", "https://u@acme.example", "https://acme.example?x", "https://acme.example,b",
-	} {
-		if a := h.Do("PATCH", "/v1/tenants/acme", servertest.MustJSON(t, map[string]any{"frame_ancestors": []string{"https://good.example", bad}})); a.Code != http.StatusUnprocessableEntity || !strings.HasPrefix(a.Problem.Field, "frame_ancestors") {
-			t.Errorf("PATCH with frame ancestor %q = %d %s, want 422 for field frames", bad, a.Code, a.Body)
-		}
-	}
-	good := []string{"https://app.acme.example", "https://app.acme.example:8443", "http://127.0.0.1:3000", "http://localhost:3000"}
-	a := h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", servertest.MustJSON(t, map[string]any{"frame_ancestors": good}))
-	if got := servertest.Decode[api.Tenant](h, a).FrameAncestors; !slices.Equal(got, good) {
-		t.Errorf("frame ancestors = %q, want %q", got, good)
-	}
-}
-
 // The platform's own site does not have to be allowed for each tenant.
 func TestPlatformSiteMayEmbedAllPages(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"return_url":"https://app.p-dns.test/domains?from=authd"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frame_ancestors":["https://app.globex.example","https://app.p-dns.test"]}`)
-	for tenant, want := range map[string]string{"acme": "https://app.p-dns.test", "globex": "https://app.globex.example https://app.p-dns.test"} {
+	for tenant, want := range map[string]string{"acme": "https://app.p-dns.test", "globex": "https://app.p-dns.test"} {
 		h.AddDomain(tenant, tenant+".example", api.ModeCNAME)
 		if got := strings.Join(servertest.Decode[api.Setup](h, h.RequestSetup(h.AddSetupLink(tenant+".example"))).FrameAncestors, " "); got != want {
 			t.Errorf("frame ancestors for %s = %s, want %s", tenant, got, want)

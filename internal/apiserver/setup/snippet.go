@@ -30,9 +30,6 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		if err != nil {
 			return nil, err
 		}
-		if t, ok := req.State.Accounts().Tenant(d.Tenant); ok && language == "" {
-			language = t.Language
-		}
 		st, d, err := h.loadCheckedDomain(ctx, d.ID)
 		if err != nil {
 			return nil, err

@@ -71,18 +71,11 @@ func (w *writer) removePool(c platform.RemovePool) Result {
 	return Result{Changed: changed, Rejection: r}
 }
 
-// authorizeSharedDomainChange rejects deleting or changing a pool's fallback or cosigning domain
-// unless an admin does it, because the mail of all the pool's tenants depends on that domain.
-func (w *writer) authorizeSharedDomainChange(d *Domain) *apply.Rejection {
-	if w.actorIsAdminOrNode() {
-		return nil
+func (w *writer) deleteTenant(c accounts.DeleteTenant) Result {
+	if c.ID != "" && w.isPlatformTenant(c.ID) {
+		const format = "a pool names tenant %s as the owner of its fallback or cosigning domain: change the pool first"
+		return rejected(apply.Conflict("tenant", format, c.ID))
 	}
-	for p := range w.platformConfig.Pools() {
-		isFallback := p.Fallback.Domain == d.Name && p.Fallback.Owner == d.Tenant
-		isCosigner := p.CosigningDomain == d.Name && p.CosigningTenant == d.Tenant
-		if isFallback || isCosigner {
-			return apply.Forbidden("domain", "%s is a pool's fallback or cosigning domain, so only an admin can change or delete it", apply.QuoteName(d.Name))
-		}
-	}
-	return nil
+	changed, r := w.accounts.DeleteTenant(w, c)
+	return Result{Changed: changed, Rejection: r}
 }
