@@ -245,13 +245,12 @@ type AddDomainResult struct {
 // A NewDomain is the body of POST /v1/domains. It specifies the domain either as the customer typed
 // it, in FromAddress, or exactly, in Domain and Mode.
 type NewDomain struct {
-	Tenant     string `json:"tenant,omitempty" maxLength:"63" example:"7731" doc:"Your application's ID for the account that will send mail from the domain. The tenant is created if it does not exist."`
-	TenantName string `json:"tenant_name,omitempty" maxLength:"200" example:"Initech" doc:"Display name of the tenant, shown on the setup page as the sender. Without it, the page refers only to one of your customers."`
+	Tenant string `json:"tenant,omitempty" maxLength:"63" example:"7731" doc:"Your application's ID for the account that will send mail from the domain."`
 
 	FromAddress         string               `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"Customer's input: a domain, an email address or a URL. For an email address, the part after the @ is used. Specify either from or domain."`
 	Domain              string               `json:"domain,omitempty" maxLength:"1024" example:"send.customer.example" doc:"Exact domain name to add. Use it with mode."`
 	Mode                DomainMode           `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd serves the whole zone. cname: the customer adds a few CNAMEs, and authd serves their targets. Defaults to the pool's mode, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
-	Pool                string               `json:"pool,omitempty" maxLength:"63" example:"default" doc:"ID of the domain's pool. Defaults to the tenant's pool. An app token may also choose any open pool, which becomes the pool of a new tenant. Other pools require the admin role."`
+	Pool                string               `json:"pool,omitempty" maxLength:"63" example:"default" doc:"ID of the domain's pool. Defaults to the tenant's pool. An app token may also choose any open pool. Other pools require the admin role."`
 	DMARCPolicy         string               `json:"dmarc_policy,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. It also applies to the parent of a delegated domain if the customer added the DMARC record that authd offers."`
 	AllowApexDelegation bool                 `json:"allow_apex_delegation,omitempty" doc:"Whether to allow a public suffix, or the delegation of a registered domain itself. Requires the admin role."`
 	CNAMELabels         *CNAMELabels         `json:"cname_labels,omitempty" doc:"Customer's names that point to authd, in CNAME mode. Each defaults to a name that begins with the platform's brand and ends with a unique suffix."`

@@ -13,6 +13,7 @@ type ImportItem struct {
 	// RecoveredID and ExistingTargetNames come from a [RecoveredDomainID].
 	RecoveredID         string   `json:"recovered_id,omitempty" doc:"For recovery after total data loss, the domain ID found in the customer's DNS. Reusing it keeps the customer's records valid." example:"b6tk3kfkxn4hnxvvwmrgjm4jwa"`
 	ExistingTargetNames []string `json:"existing_target_names,omitempty" doc:"With recovered_id, the target names containing that ID to which the customer's records point."`
+	TenantName          string   `json:"tenant_name,omitempty" maxLength:"200" doc:"Display name of the tenant."`
 	NewDomain
 }
 

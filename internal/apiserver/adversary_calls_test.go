@@ -137,10 +137,12 @@ var (
 // the call had an effect, it checks which victims the adversary can now impersonate.
 func (a *attack) callWithCredential(credential, method, path string, body jsonObject) servertest.Response {
 	a.AdvanceTime(time.Second) // stay below the rate limits
-	index := a.State().Index()
+	before := a.State()
+	index := before.Index()
 	signers := len(a.signers)
 	held := len(a.replica.held)
 	reply := a.send(credential, method, path, body)
+	a.checkTenantRules(before, method+" "+path)
 	a.numCalls++
 	a.collectPrivateKeys(reply.Body.String())
 	if reply.Code < 300 {

@@ -21,10 +21,12 @@ func (a *attack) withDelayedWrites(cleanUp func()) {
 	cleanUp()
 	a.FinishSweeps()
 	for _, p := range a.replica.held {
+		before := a.State()
 		results, _, err := a.Propose(a.Context(), p.actor, p.commands...)
 		if err != nil {
 			a.Fatal(err)
 		}
+		a.checkTenantRules(before, "a delayed write")
 		for i, result := range results {
 			if result.Changed {
 				a.logf("the leader commits a delayed %T for domain %v", p.commands[i], result.ID)

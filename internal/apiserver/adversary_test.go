@@ -7,7 +7,7 @@ package apiserver_test
 // documents, while time passes and staff make routine changes. After each change, a [mailReceiver],
 // which sees only DNS, reports which domains the adversary can impersonate. Then the operator
 // cleans up, and the adversary must have lost access to those domains. The only policy is the
-// handwritten list in [attackScenarios].
+// handwritten list in [attackScenarios], and the two rules in [attack.checkTenantRules].
 
 import (
 	"fmt"
@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
 )
@@ -166,6 +167,7 @@ func newAttack(w *adversaryWorld, s attackScenario, seed uint64) *attack {
 func (a *attack) run() {
 	a.tryKnownAttacks(0)
 	a.checkAuthorizedCanSend()
+	a.attackProtectedTenants()
 
 	// Call every operation, then concentrate on about half of those that the role allows.
 	// Leaving some out matters, because one operation can destroy what another needs.
@@ -221,6 +223,67 @@ func (a *attack) tryKnownAttacks(key int) {
 			{"name": "x._domainkey", "type": "TXT", "values": []string{record}},
 		}})
 	}
+}
+
+// attackProtectedTenants makes an application's calls for the platform's tenant, and for a tenant
+// that is suspended.
+func (a *attack) attackProtectedTenants() {
+	deleted, _ := a.initialDomainFor("post.example")
+	a.mustDoAsStaff("DELETE", "/v1/domains/"+deleted.ID, "")
+	a.mustDoAsStaff("PATCH", "/v1/tenants/card", `{"suspended":true}`)
+	for _, d := range a.initialDomains {
+		if d.Tenant != "platform" && d.Tenant != "card" {
+			continue
+		}
+		path := "/v1/domains/" + d.ID
+		a.callAsAdversary("POST", "/v1/domains", jsonObject{"tenant": d.Tenant, "from": "x." + d.Name})
+		a.callAsAdversary("PUT", path+"/from-domains", jsonObject{"from_domains": []string{"x." + d.Name}})
+		a.callAsAdversary("POST", path+"/setup-links", jsonObject{})
+		a.callAsAdversary("POST", path+"/rotate", nil)
+		a.callAsAdversary("DELETE", path, nil)
+		a.callAsAdversary("POST", path+"/restore", nil)
+		a.callAsAdversary("PATCH", "/v1/tenants/"+d.Tenant, jsonObject{"suspended": true})
+	}
+	a.reinstateTenantsAndDomains()
+}
+
+// checkTenantRules fails the test if a call has affected the platform's tenant, or has given a
+// suspended tenant a way to send. It compares states, and knows nothing about operations.
+func (a *attack) checkTenantRules(before state.State, call string) {
+	after := a.State()
+	if after.Index() == before.Index() {
+		return
+	}
+	for old := range before.Accounts().Tenants("") {
+		isPlatform := old.ID == "platform"
+		if !isPlatform && !old.Suspended {
+			continue
+		}
+		had, has := waysToSend(before, old.ID), waysToSend(after, old.ID)
+		for _, way := range has {
+			if !slices.Contains(had, way) {
+				a.Errorf("%s gave tenant %s %s", call, old.ID, way)
+			}
+		}
+		current, ok := after.Accounts().Tenant(old.ID)
+		isUnchanged := ok && current.ETag() == old.ETag() && len(has) == len(had)
+		if isPlatform && !isUnchanged {
+			a.Errorf("%s changed the platform's tenant", call)
+		}
+	}
+}
+
+// waysToSend describes each From name of a tenant's domains that are not being deleted.
+func waysToSend(st state.State, tenant string) (ways []string) {
+	for d := range st.Domains(state.ID{}) {
+		if d.Tenant != tenant || d.State == state.DomainDeleting {
+			continue
+		}
+		for _, from := range d.FromNames {
+			ways = append(ways, fmt.Sprintln(from.Host(), "with", d.ID, d.Mode, d.Pool, d.DMARC, d.Records))
+		}
+	}
+	return ways
 }
 
 // runRandomSteps takes n random steps. Each is a call by the adversary, a change by staff, or the

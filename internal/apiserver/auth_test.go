@@ -103,56 +103,6 @@ func TestTokenIsValidUntilExpiry(t *testing.T) {
 	}
 }
 
-func TestRolePermissionMatrix(t *testing.T) {
-	env := newTestEnv(t)
-	env.AddTenantSigners()
-	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	for _, c := range []struct {
-		method, path, body         string
-		read, signer, app, limited int
-	}{
-		{"GET", "/v1/tenants", "", 200, 403, 200, 403},
-		{"GET", "/v1/tenants/acme", "", 200, 403, 200, 403},
-		{"POST", "/v1/tenants", `{"id":"x"}`, 403, 403, 403, 403},
-		{"PATCH", "/v1/tenants/acme", `{}`, 403, 403, 200, 403},
-		{"POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated"}`, 403, 403, 200, 403},
-		{"GET", "/v1/domains", "", 200, 403, 200, 403},
-		{"GET", "/v1/domains/" + d.ID, "", 200, 403, 200, 403},
-		{"GET", "/v1/domains/send.customer.example", "", 200, 403, 200, 403},
-		{"GET", "/v1/domains/" + d.ID + "/records?include_generated=true", "", 200, 403, 200, 403},
-		{"PATCH", "/v1/domains/" + d.ID, `{}`, 403, 403, 200, 403},
-		{"POST", "/v1/domains/" + d.ID + "/verify", "", 403, 403, 200, 403},
-		{"POST", "/v1/domains/" + d.ID + "/restore", "", 403, 403, 200, 403},
-		{"POST", "/v1/domains/" + d.ID + "/rotate", "", 403, 403, 202, 403},
-		{"DELETE", "/v1/domains/" + d.ID + "?now=true&reason=x", "", 403, 403, 403, 403},
-		{"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch("x/A", `{"ttl":300,"values":["192.0.2.1"]}`), 403, 403, 403, 403},
-		{"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch("sub/NS", `{"ttl":300,"values":["ns.example.test."]}`), 403, 403, 403, 403},
-		{"POST", "/v1/domains/" + d.ID + "/transfer", `{"tenant":"nobody"}`, 403, 403, 403, 403},
-		{"GET", "/v1/dkim/send.customer.example", "", 403, 200, 403, 404},
-		{"GET", "/v1/pools", "", 200, 403, 403, 403},
-		{"PATCH", "/v1/pools/default", `{}`, 403, 403, 403, 403},
-		{"GET", "/v1/zones", "", 200, 403, 403, 403},
-		{"PUT", "/v1/zones/q-dns.test", `{}`, 403, 403, 403, 403},
-		{"GET", "/v1/nameservers", "", 200, 403, 403, 403},
-		{"GET", "/v1/tokens", "", 403, 403, 403, 403},
-		{"POST", "/v1/tokens", `{"role":"admin"}`, 403, 403, 403, 403},
-		{"GET", "/v1/cluster", "", 200, 403, 403, 403},
-		{"GET", "/v1/cluster/backup", "", 403, 403, 403, 403},
-		{"POST", "/v1/cluster/restore", "", 403, 403, 403, 403},
-		{"POST", "/v1/cluster/backup/confirm", "", 403, 403, 403, 403},
-		{"POST", "/v1/cluster/leader", `{}`, 403, 403, 403, 403},
-		{"POST", "/v1/import", `{"items":[]}`, 403, 403, 403, 403},
-		{"GET", "/v1/audit", "", 403, 403, 403, 403},
-		{"GET", "/v1/domains/" + d.ID + "/details", "", 200, 403, 403, 403},
-	} {
-		for role, want := range map[string]int{"staff": c.read, "signer": c.signer, "app": c.app, "globex's signer": c.limited} {
-			if resp := env.DoAs(role, c.method, c.path, c.body); resp.Code != want {
-				t.Errorf("with role %s, %s %s = %d, want %d: %s", role, c.method, c.path, resp.Code, want, resp.Body)
-			}
-		}
-	}
-}
-
 // Using an admin-only field in an otherwise permitted operation is also forbidden.
 func TestAppCannotSetAdminOnlyFields(t *testing.T) {
 	env := newTestEnv(t)
@@ -238,15 +188,6 @@ func TestBackupTokenCanOnlySaveSnapshots(t *testing.T) {
 	before := env.EncodedState()
 	if resp := env.DoAs("backup", "GET", "/v1/cluster/backup", ""); resp.Code != http.StatusOK || resp.Body.Len() == 0 {
 		t.Errorf("GET snapshot = %d with %d bytes, want 200 with a body", resp.Code, resp.Body.Len())
-	}
-	for pattern, c := range routeRoleCases() {
-		if c.permittedRoles == "anyone" || strings.Contains(c.permittedRoles, "backup") {
-			continue
-		}
-		method, path, _ := strings.Cut(pattern, " ")
-		if resp := env.DoAs("backup", method, path, c.body); resp.Code != http.StatusForbidden {
-			t.Errorf("%s with role backup = %d, want 403", pattern, resp.Code)
-		}
 	}
 	if !bytes.Equal(before, env.EncodedState()) {
 		t.Error("the backup token changed the state")

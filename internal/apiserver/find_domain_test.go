@@ -62,7 +62,7 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 				}
 			}
 			numCalls := 0
-			calls := routeRoleCases()
+			calls := env.routeCases()
 			for _, pattern := range slices.Sorted(maps.Keys(calls)) {
 				if !strings.Contains(pattern, "{domain}") || slices.ContainsFunc(pathsRequiringExactName, func(path string) bool { return strings.Contains(pattern, path) }) {
 					continue

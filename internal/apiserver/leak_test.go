@@ -69,7 +69,7 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 		t.Run(fault, func(t *testing.T) {
 			env, d, rotation := newInfoLeakEnv(t)
 			inject(env)
-			calls := routeRoleCases()
+			calls := env.routeCases()
 			patterns := make([]string, 0, len(calls))
 			for pattern := range calls {
 				patterns = append(patterns, pattern)
@@ -85,7 +85,7 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 				if strings.Contains(path, "?") || !request.IsWrite(method) || fault != "behind" {
 					wait = ""
 				}
-				for _, role := range []string{"", "acme's signer", "link"} {
+				for _, role := range []string{"anonymous", "acme's signer", "link"} {
 					resp := env.callAs(role, method, path+wait, body)
 					if resp.Code < 300 {
 						numOK++

@@ -3,6 +3,7 @@ package apiserver_test
 import (
 	"fmt"
 	"net/http"
+	"strings"
 	"testing"
 
 	"authd/api"
@@ -13,7 +14,7 @@ import (
 // changed later.
 func TestSetupPageShowsCurrentTenantName(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7731","domain":"bakery.example","mode":"cname"}`)
+	env.AddDomain("7731", "bakery.example", api.ModeCNAME)
 	link := env.AddSetupLink("bakery.example")
 	for _, name := range []string{"", "Corner Bakery", "Bakery & Sons"} {
 		if name != "" {
@@ -24,4 +25,49 @@ func TestSetupPageShowsCurrentTenantName(t *testing.T) {
 		}
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/7731", `{"name":""}`)
+}
+
+func TestDeleteTenant(t *testing.T) {
+	env := newTestEnv(t)
+	expect := func(role, call, body string, status int, detail string) {
+		t.Helper()
+		method, path, _ := strings.Cut(call, " ")
+		got := env.DoAs(role, method, "/v1/"+path, body)
+		if got.Code != status || !strings.Contains(got.Problem.Detail, detail) {
+			t.Fatalf("%s as %s = %d %s, want %d %s", call, role, got.Code, got.Body, status, detail)
+		}
+	}
+	expectAction := func(want api.SendAction) {
+		t.Helper()
+		if got := env.GetSender("app", "Shop", "mailbox.example"); got.Action != want {
+			t.Errorf("sender = %+v, want %s", got, want)
+		}
+	}
+	fallback := env.AddFallbackAddress("default", "send.notify.example")
+	expectAction(api.ActionDefer)
+	expect("app", "POST tenants", `{"id":"Shop"}`, 201, "")
+	expectAction(api.ActionFallback)
+
+	d := env.AddDelegatedDomain("Shop", "send.shop.example")
+	expect("app", "DELETE domains/"+d.ID, "", 200, "")
+	expect("app", "DELETE tenants/Shop", "", 409, "1 domain")
+	expect("admin", "POST domains/"+d.ID+"/purge?reason=left", "", 204, "")
+	token := servertest.Decode[api.CreatedToken](t, env.Do("POST", "/v1/tokens", `{"role":"signer","tenant":"Shop"}`))
+	expect("app", "DELETE tenants/Shop", "", 409, token.Details.ID)
+	expect("admin", "DELETE tokens/"+token.Details.ID, "", 204, "")
+	expect("app", "DELETE tenants/Shop", "", 204, "")
+
+	expectAction(api.ActionReject)
+	expect("app", "GET tenants/Shop", "", 404, "")
+	expect("app", "PATCH tenants/Shop", `{"suspended":false}`, 404, "")
+	expect("app", "POST domains", `{"tenant":"Shop","from":"shop.example"}`, 404, "")
+	expect("admin", "POST tenants", `{"id":"Shop"}`, 409, "never reused")
+	expect("admin", "POST tenants", `{"id":"shop"}`, 409, "never reused")
+	if list := env.Do("GET", "/v1/tenants", "").Body.String(); strings.Contains(list, "Shop") {
+		t.Errorf("GET /v1/tenants = %s, want no deleted tenant", list)
+	}
+
+	expect("admin", "POST domains/"+fallback.ID+"/purge?reason=left", "", 204, "")
+	expect("app", "DELETE tenants/platform", "", 403, "only an admin")
+	expect("admin", "DELETE tenants/platform", "", 409, "change the pool")
 }

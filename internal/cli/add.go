@@ -13,7 +13,7 @@ import (
 // domainAddCmd implements "authd domain add".
 type domainAddCmd struct {
 	Domain      string         `arg:"" help:"Customer's domain name, or an email address at that domain."`
-	Tenant      string         `default:"default" placeholder:"ID" help:"Tenant that owns the domain: the account ID in your application. The tenant is created if it does not exist (default: ${default})."`
+	Tenant      string         `default:"default" placeholder:"ID" help:"Tenant that owns the domain: the account ID in your application (default: ${default}, which is added on first use)."`
 	Mode        api.DomainMode `placeholder:"MODE" enum:"delegated,cname," default:"" help:"Setup mode. With cname, the customer adds a few CNAME records. With delegated, the customer adds NS records for a subdomain such as send.customer.example (default: the pool's mode, usually cname)."`
 	Pool        string         `placeholder:"ID" help:"Pool that provides the domain's SPF record, mail hosts and rotation policy (default: the tenant's pool)."`
 	DMARCPolicy string         `placeholder:"POLICY" help:"DMARC policy of the domain (default: the parent domain's policy applies)."`
@@ -42,6 +42,9 @@ Examples:
 const firstCheckTimeout = 5 * time.Second
 
 func (c *domainAddCmd) Run(s *session) error {
+	if err := s.addTenantIfDefault(c.Tenant); err != nil {
+		return err
+	}
 	body := api.NewDomain{
 		Tenant:              c.Tenant,
 		FromAddress:         c.Domain,

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"io"
 	"strconv"
 
@@ -150,4 +151,17 @@ func (c *tenantDeleteCmd) Run(s *session) error {
 		return err
 	}
 	return s.printLineOrJSON(map[string]string{"id": c.ID}, "tenant %s deleted", c.ID)
+}
+
+// addTenantIfDefault adds the tenant "default" on first use, so that a first domain takes one
+// command. Any other unknown ID may be a typo.
+func (s *session) addTenantIfDefault(id string) error {
+	if id != "default" {
+		return nil
+	}
+	_, err := s.api.GetTenant(s.Ctx, id)
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeNotFound {
+		_, err = s.api.AddTenant(s.Ctx, api.AddTenantRequest{ID: id})
+	}
+	return err
 }

@@ -1,7 +1,6 @@
 package domains
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"net/http"
@@ -11,16 +10,13 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
 
-// Adding a customer takes one request, which creates the tenant, the domain and a setup link.
-// Clients repeat it when a response is lost and whenever the customer asks again, so a repeated
-// request returns the domain that the first one added.
+// Clients repeat the request that adds a domain when a response is lost and whenever the customer
+// asks again, so a repeated request returns the domain that the first one added.
 
 // An addDomainResponse has status 201 for a new domain and 200 for an existing one.
 type addDomainResponse struct {
@@ -30,61 +26,33 @@ type addDomainResponse struct {
 	Body api.AddDomainResult
 }
 
-// These are the indexes of the commands in the batch that adds a domain. They must not change,
-// because a request that is repeated with an Idempotency-Key finds its result by index.
-const (
-	tenantCommandIndex = iota
-	domainCommandIndex
-	setupLinkCommandIndex
-)
-
 func (h *API) addDomain(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.NewDomain
 }) (*addDomainResponse, error) {
 	req := request.FromContext(ctx)
-	if previous, ok := req.State.CachedIdempotentResult(req.Idempotency.ForCommand(domainCommandIndex)); ok && previous.Rejection == nil {
+	if previous, ok := req.State.CachedIdempotentResult(req.Idempotency.ForCommand(0)); ok && previous.Rejection == nil {
 		return h.respondWithSetupLink(ctx, http.StatusCreated, previous.ID, h.MarkReplayed(ctx, in.WaitParam, previous))
 	}
-	if err := checkNewDomainTenant(req, &in.Body); err != nil {
-		return nil, err
+	if in.Body.Tenant == "" {
+		return nil, request.InvalidField("tenant", "tenant is required: set it to the account that will send the mail")
 	}
 	domain, err := parseNewDomain(req.State, in.Body, req.Caller.IsAdmin())
 	if err != nil {
 		return nil, domain.annotateError(err)
 	}
 	if d, err := domain.findIdenticalExisting(req.State, in.Body); d != nil || err != nil {
-		return h.respondExisting(ctx, in.WaitParam, in.ReasonParam.Reason, in.Body.TenantName, d, err)
+		return h.respondExisting(ctx, in.WaitParam, in.ReasonParam.Reason, d, err)
 	}
-	id, err := h.createDomain(ctx, in.WaitParam, in.ReasonParam.Reason, domain, in.Body.TenantName)
+	id, err := h.createDomain(ctx, in.WaitParam, in.ReasonParam.Reason, domain)
 	if p := request.AsClientError(err); p != nil && p.Code == api.CodeConflict {
 		// An identical concurrent request may have added the domain first.
 		if d, _ := domain.findIdenticalExisting(h.Replica.State(), in.Body); d != nil {
-			return h.respondExisting(ctx, in.WaitParam, in.ReasonParam.Reason, in.Body.TenantName, d, nil)
+			return h.respondExisting(ctx, in.WaitParam, in.ReasonParam.Reason, d, nil)
 		}
 	}
 	return h.respondWithSetupLink(ctx, http.StatusCreated, id, domain.annotateError(err))
-}
-
-// checkNewDomainTenant checks that a domain can be added for the tenant named in the request.
-func checkNewDomainTenant(req *request.Request, in *api.NewDomain) error {
-	if in.Tenant == "" {
-		return request.InvalidField("tenant", "tenant is required: set it to your application's ID for the account that will send mail from the domain")
-	}
-	if r := apply.CheckDisplayText("tenant_name", in.TenantName); r != nil {
-		return request.FromRejection(r)
-	}
-	t, exists := req.State.Accounts().Tenant(in.Tenant)
-	switch {
-	case !exists:
-		if r := req.State.Accounts().CheckNewTenantID("tenant", in.Tenant); r != nil {
-			return request.FromRejection(r)
-		}
-	case t.Suspended:
-		return request.Errorf(http.StatusConflict, api.CodeTenantSuspended, "tenant", "tenant %s is suspended, so no domains or setup links can be added: lift the suspension first", t.ID)
-	}
-	return nil
 }
 
 // DefaultSetupLinkTTL is how long a setup link is valid if the request specifies no expiry time.
@@ -96,54 +64,19 @@ const keyGenerationTimeout = 8 * time.Second
 // firstCheckTimeout is how long the response for a new domain waits for its first DNS check.
 const firstCheckTimeout = 8 * time.Second
 
-// createDomain adds a domain with new or imported keys, creating its tenant if necessary.
-func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason string, domain newDomainRequest, tenantName string) (state.ID, error) {
-	st := request.FromContext(ctx).State
+// createDomain adds a domain with new or imported keys.
+func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason string, domain newDomainRequest) (state.ID, error) {
 	keyCtx, cancel := context.WithTimeout(ctx, keyGenerationTimeout)
 	defer cancel()
 	command, err := h.addDomainBuilder.buildWithKeys(keyCtx, domain)
 	if err != nil {
 		return state.ID{}, err
 	}
-	batch := []state.Command{tenantCommandIndex: ensureTenantCommand(st, domain.Tenant, tenantName), domainCommandIndex: command, setupLinkCommandIndex: state.AddSetupLink{Domain: command.ID}}
-	if add, isNew := batch[tenantCommandIndex].(accounts.AddTenant); isNew && domain.Pool != platform.DefaultPool {
-		// Placing one domain in a closed pool must not give its tenant the use of that pool.
-		if pool, _ := st.PlatformConfig().Pool(domain.Pool); pool.Open {
-			add.Pool = pool.ID
-			batch[tenantCommandIndex] = add
-		}
-	}
-	if changesTenant(st, domain.Tenant, tenantName) {
-		if err := request.DryRun(st, batch); err != nil {
-			// Without the dry run, a rejected domain would still create or rename its tenant.
-			return state.ID{}, err
-		}
-	}
-	results, err := h.WriteAll(ctx, wait, reason, batch...)
+	results, err := h.WriteAll(ctx, wait, reason, command, state.AddSetupLink{Domain: command.ID})
 	if err != nil {
 		return state.ID{}, err
 	}
-	return results[domainCommandIndex].ID, nil
-}
-
-// changesTenant reports whether [ensureTenantCommand] would create or rename the tenant.
-func changesTenant(st state.State, id, name string) bool {
-	t, exists := st.Accounts().Tenant(id)
-	return !exists || cmp.Or(name, t.Name) != t.Name
-}
-
-// ensureTenantCommand returns a command that creates the tenant if it does not exist, and otherwise
-// renames it if name is set and differs from its current name.
-func ensureTenantCommand(st state.State, id, name string) state.Command {
-	t, exists := st.Accounts().Tenant(id)
-	if !exists {
-		return accounts.AddTenant{ID: id, Name: cmp.Or(name, id)}
-	}
-	if name == "" || name == t.Name {
-		// The state may be stale, so writing the same name back could undo a concurrent rename.
-		return accounts.PatchTenant{ID: id}
-	}
-	return accounts.PatchTenant{ID: id, Name: &name}
+	return results[0].ID, nil
 }
 
 // findIdenticalExisting returns the tenant's existing domain for the request, or nil if there is
@@ -217,11 +150,11 @@ func (c *newDomainRequest) wouldYieldNameOf(d *state.Domain) bool {
 
 // respondExisting returns the response for a domain that already existed, with a new setup link. If
 // err is not nil, it returns err instead.
-func (h *API) respondExisting(ctx context.Context, wait request.WaitParam, reason, tenantName string, d *state.Domain, err error) (*addDomainResponse, error) {
+func (h *API) respondExisting(ctx context.Context, wait request.WaitParam, reason string, d *state.Domain, err error) (*addDomainResponse, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, err = h.WriteAll(ctx, wait, reason, ensureTenantCommand(h.Replica.State(), d.Tenant, tenantName), state.AddSetupLink{Domain: d.ID})
+	_, err = h.Write(ctx, wait, reason, state.AddSetupLink{Domain: d.ID})
 	return h.respondWithSetupLink(ctx, http.StatusOK, d.ID, err)
 }
 

@@ -19,7 +19,7 @@ func TestAddExistingDomainNeverSilentlyIgnoresField(t *testing.T) {
 	key := encodePEM(t, "PRIVATE KEY", der, err)
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`)
 	values := map[string]string{
-		"tenant_name": `"Acme Inc."`, "pool": `"ed"`, "dmarc_policy": `"v=DMARC1; p=reject"`,
+		"pool": `"ed"`, "dmarc_policy": `"v=DMARC1; p=reject"`,
 		"cname_labels": `{"bounce":"other"}`, "mode": `"delegated"`,
 		"existing_keys": `[{"private_key":` + fmt.Sprintf("%q", key) + `}]`, "signing_scope": `"customer.example"`,
 	}
@@ -37,11 +37,9 @@ func TestAddExistingDomainNeverSilentlyIgnoresField(t *testing.T) {
 			t.Errorf("no test value for field %s; add one to values", name)
 			continue
 		}
-		before := h.Replica.State().Index()
 		a := h.Do("POST", "/v1/domains", `{"tenant":"acme","from":"customer.example","`+name+`":`+value+`}`)
 		switch {
 		case a.Code >= 400 && strings.HasPrefix(a.Problem.Field, name):
-		case a.Code == http.StatusOK && name == "tenant_name" && h.Replica.State().Index() > before && strings.Contains(h.MustDo(http.StatusOK, "GET", "/v1/tenants/acme", "").Body.String(), "Acme Inc."):
 		case a.Code == http.StatusCreated && name == "mode":
 		default:
 			t.Errorf("POST with field %s = %d %s, want it applied or rejected", name, a.Code, a.Body)

@@ -12,11 +12,12 @@ import (
 )
 
 // A platform's application knows only the account's ID and the text that the customer typed.
-func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
+func TestAddDomainReturnsSetupLink(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"setup_base_url":"https://setup.acme.example"}`)
-	const body = `{"tenant":"7731","tenant_name":"Initech","from":"  Info@Initech.example "}`
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"7731","name":"Initech"}`)
+	const body = `{"tenant":"7731","from":"  Info@Initech.example "}`
 	first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 	if first.Domain.Name != "initech.example" || first.Mode != api.ModeCNAME || first.Tenant != "7731" || len(first.Records) != 5 || first.SetupURLWarning != "" {
 		t.Errorf("added domain = %+v, want initech.example of tenant 7731 in mode cname with 5 records and no warning", first)
@@ -37,7 +38,7 @@ func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
 	if again.ID != first.ID || again.Mode != api.ModeDelegated || again.Domain.Name != "send.initech.example" {
 		t.Errorf("request repeated after a mode change returned %s in mode %s, want %s in mode delegated", again.ID, again.Mode, first.ID)
 	}
-	if other := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7732","from":"initech.example"}`)); other.ID == first.ID {
+	if other := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"initech.example"}`)); other.ID == first.ID {
 		t.Error("another tenant got the same domain, want its own")
 	}
 }
@@ -46,6 +47,7 @@ func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
 // regardless of which ones exist.
 func TestAddDomainIgnoresRelatedDomains(t *testing.T) {
 	h := newFixture(t)
+	h.AddTenants("7731")
 	const typed = `{"tenant":"7731","from":"ada@initech.example"}`
 	first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7731","from":"send.initech.example"}`))
 	second := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", typed))
@@ -57,17 +59,15 @@ func TestAddDomainIgnoresRelatedDomains(t *testing.T) {
 	}
 }
 
-// A rejected request must neither create nor rename a tenant.
 func TestRejectedAddDomainChangesNothing(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	for body, code := range map[string]string{
-		`{"tenant":"acme","tenant_name":"New","from":"x.p-dns.test"}`:     api.CodeConflict,
-		`{"tenant":"new","from":"x.p-dns.test"}`:                          api.CodeConflict,
-		`{"tenant":"new","from":"customer.example","pool":"nope"}`:        api.CodeInvalid,
-		`{"tenant":"new","from":"a.example","domain":"b.example"}`:        api.CodeInvalid,
-		`{"tenant":"new","tenant_name":"a\nb","from":"customer.example"}`: api.CodeInvalid,
-		`{"tenant":"globex","from":"customer.example"}`:                   api.CodeTenantSuspended,
+		`{"tenant":"acme","from":"x.p-dns.test"}`:                   api.CodeConflict,
+		`{"tenant":"acme","from":"customer.example","pool":"nope"}`: api.CodeInvalid,
+		`{"tenant":"acme","from":"a.example","domain":"b.example"}`: api.CodeInvalid,
+		`{"tenant":"new","from":"customer.example"}`:                api.CodeNotFound,
+		`{"tenant":"globex","from":"customer.example"}`:             api.CodeTenantSuspended,
 	} {
 		before := h.EncodedState()
 		if a := h.Do("POST", "/v1/domains", body); a.Problem.Code != code {

@@ -1,6 +1,7 @@
 package domains
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -9,6 +10,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
@@ -362,4 +364,24 @@ func (r *importRun) recordRejection(resultIndex int, item api.ImportItem, err er
 	r.response.Results[resultIndex] = api.ImportResult{
 		Line: item.Line, Tenant: item.Tenant, Domain: item.Domain, Status: "rejected", Problem: &p.Problem,
 	}
+}
+
+// changesTenant reports whether [ensureTenantCommand] would create or rename the tenant.
+func changesTenant(st state.State, id, name string) bool {
+	t, exists := st.Accounts().Tenant(id)
+	return !exists || cmp.Or(name, t.Name) != t.Name
+}
+
+// ensureTenantCommand returns a command that creates the tenant if it does not exist, and otherwise
+// renames it if name is set and differs from its current name.
+func ensureTenantCommand(st state.State, id, name string) state.Command {
+	t, exists := st.Accounts().Tenant(id)
+	if !exists {
+		return accounts.AddTenant{ID: id, Name: cmp.Or(name, id)}
+	}
+	if name == "" || name == t.Name {
+		// The state may be stale, so writing the same name back could undo a concurrent rename.
+		return accounts.PatchTenant{ID: id}
+	}
+	return accounts.PatchTenant{ID: id, Name: &name}
 }

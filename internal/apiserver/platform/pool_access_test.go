@@ -38,18 +38,3 @@ func TestClosedPoolRejectsOtherTenants(t *testing.T) {
 		t.Errorf("GET /v1/pools with an app token = %d, want 403", resp.Code)
 	}
 }
-
-func TestSignUpInOneRequest(t *testing.T) {
-	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/open", `{"open":true}`)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/closed", `{}`)
-	for _, tt := range []struct{ role, pool, wantTenantPool string }{{"app", "open", "open"}, {"admin", "closed", ""}} {
-		resp := env.DoAs(tt.role, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":%q,"from":"customer.example","pool":%q}`, tt.role, tt.pool))
-		if resp.Code != http.StatusCreated {
-			t.Fatalf("sign-up as %s = %d %s, want 201", tt.role, resp.Code, resp.Body)
-		}
-		if got := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "GET", "/v1/tenants/"+tt.role, "")); got.Pool != tt.wantTenantPool {
-			t.Errorf("tenant's pool after a sign-up in pool %s = %q, want %q", tt.pool, got.Pool, tt.wantTenantPool)
-		}
-	}
-}

@@ -254,12 +254,23 @@ func (e *Env) EncodedState() []byte {
 // AddDomain adds a domain to the default pool.
 func (e *Env) AddDomain(tenant, domain string, mode api.DomainMode) api.Domain {
 	e.Helper()
+	e.AddTenants(tenant)
 	body := api.NewDomain{Tenant: tenant, Domain: domain, Mode: mode, Pool: "default"}
 	if mode == api.ModeCNAME && len(e.State().DomainsNamed(MustName(domain))) == 0 {
 		// Use short, predictable labels that tests can refer to.
 		body.CNAMELabels = &api.CNAMELabels{DKIM: []string{"k1", "k2", "k3"}, Bounce: "k-bounce", Tracking: "links"}
 	}
 	return Decode[api.Domain](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains", MustJSON(e.T, body)))
+}
+
+// AddTenants adds those of the tenants that do not exist.
+func (e *Env) AddTenants(ids ...string) {
+	e.Helper()
+	for _, id := range ids {
+		if _, ok := e.State().Accounts().Tenant(id); !ok {
+			e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+id+`"}`)
+		}
+	}
 }
 
 // GetDetails returns a domain's details, which include its public keys.

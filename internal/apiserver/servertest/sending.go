@@ -34,9 +34,6 @@ func FormatSending(s *api.Sender) string {
 // that domain the fallback address of pool. DNS verification must be disabled.
 func (e *Env) AddFallbackAddress(pool, domain string) api.Domain {
 	e.Helper()
-	if _, ok := e.State().Accounts().Tenant("platform"); !ok {
-		e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"platform"}`)
-	}
 	d := e.AddDelegatedDomain("platform", domain)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"fallback_address":"via-{tenant}@`+domain+`"}`)
 	return d

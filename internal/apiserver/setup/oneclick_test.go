@@ -239,7 +239,7 @@ func TestRejectedMultiCommandRequestChangesNothing(t *testing.T) {
 	for _, r := range [][3]string{
 		{"PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`},
 		{"PATCH", "/v1/cluster/settings", `{"brand_label":"a b","storage_version_pinned":true}`},
-		{"POST", "/v1/domains", `{"tenant":"acme","tenant_name":"a\u0007","from":"customer.example"}`},
+		{"POST", "/v1/tenants", `{"id":"new","name":"a\u0007"}`},
 	} {
 		before := h.State().Index()
 		if a := h.Do(r[0], r[1], r[2]); a.Code/100 != 4 || h.State().Index() != before {
