@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"iter"
 	"net/http"
 	"strconv"
 )
@@ -17,9 +16,10 @@ func (c *Client) GetWebhook(ctx context.Context, id string) (Webhook, error) {
 	return doGet[Webhook](ctx, c, v1Path("webhooks", id))
 }
 
-// ListWebhooks iterates over the webhooks.
-func (c *Client) ListWebhooks(ctx context.Context) iter.Seq2[Webhook, error] {
-	return listAll[Webhook](ctx, c, v1Path("webhooks"), nil)
+// ListWebhooks returns all webhooks.
+func (c *Client) ListWebhooks(ctx context.Context) ([]Webhook, error) {
+	list, err := doGet[WebhookList](ctx, c, v1Path("webhooks"))
+	return list.Items, err
 }
 
 // DeleteWebhook removes the webhook with the given ID.
@@ -40,9 +40,4 @@ func (c *Client) ReplayWebhook(ctx context.Context, id string, after *uint64, op
 		options = append(options, func(r *request) { r.query.Set("after", strconv.FormatUint(*after, 10)) })
 	}
 	return doWrite[Webhook](ctx, c, http.MethodPost, v1Path("webhooks", id, "replay"), nil, options)
-}
-
-// RotateWebhookSecret replaces a webhook's secret and returns the new one.
-func (c *Client) RotateWebhookSecret(ctx context.Context, id string, options ...RequestOption) (WebhookSecret, error) {
-	return doWrite[WebhookSecret](ctx, c, http.MethodPost, v1Path("webhooks", id, "secret"), nil, options)
 }

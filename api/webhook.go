@@ -5,30 +5,27 @@ import "time"
 // A Webhook is a URL to which authd sends events, following Standard Webhooks 1.0.0.
 type Webhook struct {
 	ID                  string     `json:"id" example:"3f9a0c1211a5d0be"`
-	URL                 string     `json:"url" example:"https://hooks.customer.example/authd"`
+	URL                 string     `json:"url" example:"https://hooks.example/authd" doc:"Without the query."`
 	EventTypes          []string   `json:"event_types" nullable:"false" example:"[\"domain.*\",\"key.activated\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
 	Note                string     `json:"note"`
 	State               string     `json:"state" enum:"ok,failing,disabled" doc:"ok: deliveries succeed. failing: the last delivery failed and is being retried. disabled: nothing is delivered; see disabled_reason."`
 	DeliveredThroughSeq uint64     `json:"delivered_through_seq" doc:"Sequence number up to which all events have been delivered. Later events for other domains may also have been delivered."`
-	FailingSince        *time.Time `json:"failing_since,omitempty" doc:"Time at which delivery of the next event began to fail. The webhook is disabled after five days without a successful delivery."`
+	FailingSince        *time.Time `json:"failing_since,omitempty" doc:"Time at which delivery of the next event began to fail."`
 	DisabledReason      string     `json:"disabled_reason,omitempty" example:"the receiver says that it is gone (410)" doc:"Reason why the webhook is disabled. A replay request resumes it."`
-	DisabledAt          *time.Time `json:"disabled_at,omitempty"`
 	CreatedAt           time.Time  `json:"created_at"`
-	SecretRotatedAt     *time.Time `json:"secret_rotated_at,omitempty" doc:"Time of the last secret rotation. For one day afterward, messages are also signed with the previous secret."`
 
 	RecentAttempts []WebhookAttempt `json:"recent_attempts,omitempty" nullable:"false" doc:"Last 20 delivery attempts, newest first. Omitted in lists, and if the current leader has recorded none. The history is lost when the leader changes."`
 }
 
-// WebhookList is one page of webhooks.
+// WebhookList holds all webhooks.
 type WebhookList struct {
-	Items      []Webhook `json:"items" nullable:"false"`
-	NextCursor string    `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
+	Items []Webhook `json:"items" nullable:"false"`
 }
 
 // NewWebhook is the body of POST /v1/webhooks.
 type NewWebhook struct {
 	URL           string   `json:"url" minLength:"1" maxLength:"1000" example:"https://hooks.customer.example/authd" doc:"URL to which events are delivered. It must use HTTPS on port 443, and its host must have a public IP address."`
-	EventTypes    []string `json:"event_types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.activated\"]" doc:"Event types to deliver. A pattern such as domain.* matches all types with that prefix. Defaults to all types that the token may receive."`
+	EventTypes    []string `json:"event_types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.activated\"]" doc:"Event types to deliver. A pattern such as domain.* matches all types with that prefix. Defaults to all types."`
 	Note          string   `json:"note,omitempty" maxLength:"200"`
 	StartAfterSeq *uint64  `json:"start_after_seq,omitempty" doc:"Sequence number after which delivery starts. By default, delivery starts with the next new event."`
 }
@@ -37,12 +34,6 @@ type NewWebhook struct {
 type CreatedWebhook struct {
 	Webhook Webhook      `json:"webhook"`
 	Secret  SecretString `json:"secret" example:"whsec_…" doc:"Secret that signs the messages. The receiver needs it to verify them. It is not shown again."`
-}
-
-// A WebhookSecret is the secret with which a receiver verifies webhook messages.
-type WebhookSecret struct {
-	Secret                  SecretString `json:"secret" example:"whsec_…"`
-	PreviousSecretExpiresAt *time.Time   `json:"previous_secret_expires_at,omitempty" doc:"Time until which messages are also signed with the previous secret."`
 }
 
 // A WebhookAttempt is the result of one attempt to deliver a webhook message.

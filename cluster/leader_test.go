@@ -7,21 +7,22 @@ import (
 
 	"authd/cluster"
 	"authd/internal/leader"
+	"authd/internal/webhook"
 )
 
 // TestMain installs the real leader jobs for the tests in package cluster. Those cannot import
 // internal/leader, because it imports package cluster.
 func TestMain(m *testing.M) {
 	cluster.NewLeader = func(c cluster.LeaderConfig) (cluster.LeaderUnderTest, error) {
-		var deliver func(context.Context, leader.WebhookDelivery) leader.WebhookDeliveryResult
+		var deliver func(context.Context, leader.WebhookDelivery) webhook.Result
 		if c.DeliverWebhook != nil {
-			deliver = func(_ context.Context, d leader.WebhookDelivery) leader.WebhookDeliveryResult {
+			deliver = func(_ context.Context, d leader.WebhookDelivery) webhook.Result {
 				delivery := cluster.WebhookDelivery{ID: d.ID}
 				if d.Event != nil {
 					delivery.Seq = d.Event.Seq
 					delivery.Domain = d.Event.Domain
 				}
-				return leader.WebhookDeliveryResult{Status: c.DeliverWebhook(delivery)}
+				return webhook.Result{Status: c.DeliverWebhook(delivery)}
 			}
 		}
 		return leader.New(leader.Config{

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"math"
 	"strings"
 	"sync"
 	"testing"
@@ -89,8 +88,10 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 		st := sim.waitLeader().State()
 		h, _ := st.Accounts().Webhook("h1")
 		last := uint64(0)
-		for e := range st.AuditLog().EventsMatching(h.SubscribesToType, 0, math.MaxUint64) {
-			want[e.Seq], last = e.Domain, e.Seq
+		for e := range st.AuditLog().EventsAfter(0) {
+			if h.SubscribesToType(e.Type) {
+				want[e.Seq], last = e.Domain, e.Seq
+			}
 		}
 		sim.waitUntil("the last event", 3*time.Hour, func() bool {
 			h, _ := sim.waitLeader().State().Accounts().Webhook("h1")
@@ -131,8 +132,9 @@ func TestSlowWebhookDoesNotDelayOthers(t *testing.T) {
 			sim.mustPropose(leader, accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", Types: []string{"tenant.*"}, LastDeliveredSeq: after}})
 		}
 		time.Sleep(time.Second)
+		sim.mustPropose(leader, accounts.AddTenant{ID: "t"})
 		for i := range 20 {
-			sim.mustPropose(leader, accounts.AddTenant{ID: fmt.Sprint("t", i), Name: "x"})
+			sim.mustPropose(leader, accounts.PatchTenant{ID: "t", Name: new(fmt.Sprint(i))})
 			time.Sleep(time.Second)
 			fast.mu.Lock()
 			if got := len(fast.received); got != i+1 {

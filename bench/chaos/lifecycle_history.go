@@ -95,10 +95,9 @@ type keyEvent struct {
 	Type     string    `json:"type"`
 	DomainID string    `json:"domain_id"`
 	Data     struct {
-		Selector    string `json:"selector"`
-		Algorithm   string `json:"algorithm"`
-		Fingerprint string `json:"fingerprint"`
-		Emergency   bool   `json:"emergency"`
+		Key      struct{ Selector, Algorithm, Fingerprint string }
+		Rotation struct{ Emergency bool }
+		After    struct{ Stage, Rotation string }
 	} `json:"data"`
 }
 
@@ -146,25 +145,25 @@ func (l *lifecycleTest) pollEvents(ctx context.Context, n *node) {
 // caller must hold l.mu.
 func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 	h := l.history(e.DomainID)
-	if e.Type == "key.rotation_scheduled" || e.Type == "rotation.started" && !e.Data.Emergency {
+	if e.Data.After.Rotation == "requested" || e.Type == "rotation.started" && !e.Data.Rotation.Emergency {
 		for _, k := range h.lastActivated {
 			k.rotationRequested = true
 		}
 	}
-	if e.Data.Fingerprint == "" {
+	if e.Data.Key.Fingerprint == "" {
 		return ""
 	}
-	k := h.key(e.Data.Fingerprint)
-	k.selector = e.Data.Selector
-	switch e.Type {
-	case "key.published":
+	k := h.key(e.Data.Key.Fingerprint)
+	k.selector = e.Data.Key.Selector
+	switch {
+	case e.Data.After.Stage == "standby":
 		*k = keyHistory{selector: k.selector, publishedAt: e.Time}
 		return transitionStandbyPublished
-	case "key.activated":
+	case e.Type == "key.activated":
 		return l.checkActivation(e, h, k)
-	case "key.retired":
+	case e.Data.After.Stage == "retired":
 		k.retiredAt = e.Time
-	case "key.revoked":
+	case e.Type == "key.revoked":
 		return l.checkRevocation(e, h, k)
 	}
 	return ""
@@ -172,8 +171,8 @@ func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 
 // checkActivation checks that no cache could hold an older answer when k began to sign.
 func (l *lifecycleTest) checkActivation(e *keyEvent, h *domainHistory, k *keyHistory) (kind string) {
-	previous := h.lastActivated[e.Data.Algorithm]
-	h.lastActivated[e.Data.Algorithm] = k
+	previous := h.lastActivated[e.Data.Key.Algorithm]
+	h.lastActivated[e.Data.Key.Algorithm] = k
 	if previous == nil {
 		k.activatedAt = e.Time
 		k.mayPrecedeServers = e.Time.Sub(k.publishedAt) >= urgentServerWait
@@ -212,7 +211,7 @@ func (l *lifecycleTest) checkActivation(e *keyEvent, h *domainHistory, k *keyHis
 	l.stats(kind).activationsChecked++
 	name := wd.keyRecordName(k.selector)
 	for _, c := range l.resolverCaches {
-		if text, ok := c.answerAt(name, e.Time); ok && fingerprint(text) != e.Data.Fingerprint {
+		if text, ok := c.answerAt(name, e.Time); ok && fingerprint(text) != e.Data.Key.Fingerprint {
 			l.reportEarlyStep(e, kind, fmt.Sprintf("the cache of node-%d had %s", c.upstreamNode, c.describe(name)))
 		}
 	}
@@ -238,7 +237,7 @@ func (l *lifecycleTest) checkRevocation(e *keyEvent, h *domainHistory, k *keyHis
 
 func (l *lifecycleTest) reportEarlyStep(e *keyEvent, kind, reason string) {
 	l.stats(kind).earlySteps++
-	l.reportProblemLocked("%s: %s for %s at %s, but %s", e.DomainID, e.Type, e.Data.Selector, e.Time, reason)
+	l.reportProblemLocked("%s: %s for %s at %s, but %s", e.DomainID, e.Type, e.Data.Key.Selector, e.Time, reason)
 }
 
 // A mailFailure is a message that did not verify, or for which there was no key.

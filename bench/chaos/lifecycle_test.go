@@ -139,12 +139,16 @@ func TestVerifierAllowsOnlyDocumentedExceptions(t *testing.T) {
 		}
 		emit := func(minute int, step, key string) {
 			e := keyEvent{Time: at(minute), Type: "key." + step}
-			e.Data.Selector, e.Data.Fingerprint = key, key
+			if step == "standby" || step == "retired" {
+				e.Type = "key"
+				e.Data.After.Stage = step
+			}
+			e.Data.Key.Selector, e.Data.Key.Fingerprint = key, key
 			l.handleEvent(&e)
 		}
-		emit(-1, "published", "a")
+		emit(-1, "standby", "a")
 		emit(0, "activated", "a")
-		emit(10, "published", "b")
+		emit(10, "standby", "b")
 		emit(tt.switchAt, "retired", "a")
 		emit(tt.switchAt, "activated", "b")
 		emit(tt.revokeAt, "revoked", "a")

@@ -59,8 +59,7 @@ var commandsByCode = newCommandTable(
 
 	commandDef[accounts.AddWebhook]{apply: adaptAccountsRule((*accounts.Accounts).AddWebhook)},
 	commandDef[accounts.RemoveWebhook]{apply: adaptAccountsRule((*accounts.Accounts).RemoveWebhook)},
-	commandDef[accounts.RotateWebhookSecret]{apply: adaptAccountsRule((*accounts.Accounts).RotateWebhookSecret)},
-	commandDef[accounts.SetWebhook]{apply: adaptAccountsRule((*accounts.Accounts).SetWebhook)},
+	commandDef[accounts.ReplayWebhook]{apply: adaptAccountsRule((*accounts.Accounts).ReplayWebhook)},
 	commandDef[accounts.RecordDeliveries]{apply: adaptAccountsRule((*accounts.Accounts).RecordDeliveries), emitsNoEvent: true},
 
 	commandDef[AddDomain]{apply: adaptRule(domainRules.addDomain)},

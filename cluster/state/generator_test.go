@@ -223,13 +223,13 @@ func (g *commandGenerator) webhookCommand() Command {
 	case 0:
 		return accounts.RemoveWebhook{ID: id}
 	case 1:
-		return accounts.RotateWebhookSecret{ID: id, FromGeneration: uint32(rapid.IntRange(0, 2).Draw(g.t, "generation"))}
+		return accounts.ReplayWebhook{ID: id}
 	case 2:
-		return accounts.SetWebhook{ID: id, ResumeAfterSeq: &after}
+		return accounts.ReplayWebhook{ID: id, After: &after}
 	case 3:
-		return accounts.SetWebhook{ID: id, DisableReason: "it is gone", Revision: uint32(rapid.IntRange(0, 2).Draw(g.t, "revision"))}
+		return accounts.RecordDeliveries{ID: id, LastDeliveredSeq: after, Gone: true, Revision: uint32(rapid.IntRange(0, 2).Draw(g.t, "revision"))}
 	case 4:
-		return accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: id, LastDeliveredSeq: after, FailingSince: int64(rapid.IntRange(0, 1).Draw(g.t, "failing"))}}}
+		return accounts.RecordDeliveries{ID: id, LastDeliveredSeq: after, FailingSince: int64(rapid.IntRange(0, 1).Draw(g.t, "failing"))}
 	}
 	return accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", LastDeliveredSeq: after}}
 }

@@ -1,22 +1,22 @@
 package state
 
 import (
-	"math"
 	"strings"
 	"testing"
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
+	"authd/zone"
 )
 
 func TestWebhookFiltersByType(t *testing.T) {
-	f := newFixture(t)
+	f := newFixtureRequiringVerification(t)
 	before, _ := f.st.AuditLog().Head()
 	for _, c := range []Command{
 		accounts.AddTenant{ID: "beta"},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
 		platform.PutPool{ID: "another", Spec: testPoolSpec()},
-		accounts.PatchTenant{ID: "acme", Suspended: new(false)},
+		newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "beta"),
 	} {
 		f.mustApply(c)
 	}
@@ -24,14 +24,15 @@ func TestWebhookFiltersByType(t *testing.T) {
 		hook accounts.Webhook
 		want string
 	}{
-		{accounts.Webhook{}, "tenant.added tenant.suspended pool.added tenant.resumed"},
-		{accounts.Webhook{Types: []string{"pool.*", "tenant.resumed"}}, "pool.added tenant.resumed"},
-		{accounts.Webhook{Types: []string{"tenant"}}, ""},
-		{accounts.Webhook{Types: []string{"*"}}, "tenant.added tenant.suspended pool.added tenant.resumed"},
+		{accounts.Webhook{}, "tenant.updated domain.added"},
+		{accounts.Webhook{Types: []string{"pool.*", "domain.added"}}, "domain.added"},
+		{accounts.Webhook{Types: []string{"tenant.*"}}, "tenant.updated"},
 	} {
 		var got []string
-		for e := range f.st.AuditLog().EventsMatching(c.hook.SubscribesToType, before, math.MaxUint64) {
-			got = append(got, e.Type)
+		for e := range f.st.AuditLog().EventsAfter(before) {
+			if c.hook.SubscribesToType(e.Type) {
+				got = append(got, e.Type)
+			}
 		}
 		if strings.Join(got, " ") != c.want {
 			t.Errorf("events for types %q = %q, want %q", c.hook.Types, got, c.want)

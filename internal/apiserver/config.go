@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/auditlog"
 	"authd/cluster/keyring"
@@ -84,7 +85,7 @@ type Leader interface {
 	PropagationWait() time.Duration
 	DNSCheckStats() leader.DNSCheckStats
 	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string)
-	RecentWebhookAttempts(ctx context.Context, webhook string) ([]leader.WebhookAttempt, bool)
+	RecentWebhookAttempts(ctx context.Context, webhook string) ([]api.WebhookAttempt, bool)
 }
 
 var _ Leader = (*leader.Leader)(nil)

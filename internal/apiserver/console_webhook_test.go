@@ -9,7 +9,6 @@ import (
 	"authd/cluster"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/leader"
 )
 
 // A failing webhook appears in the overview, and its page shows the cause and the remedy.
@@ -17,11 +16,11 @@ func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	env := newTestEnv(t)
 	const url = "https://hooks.example/authd"
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`)).Webhook
-	failing := accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime}}}
+	failing := accounts.RecordDeliveries{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime}
 	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "webhooks"}, failing); err != nil {
 		t.Fatal(err)
 	}
-	env.WebhookAttempts = []leader.WebhookAttempt{{FinishedAt: env.ClusterTime, EventType: "domain.added", Domain: "send.initech.example", Result: leader.WebhookDeliveryResult{Status: 500, Body: "<b>out of order</b>"}}}
+	env.WebhookAttempts = []api.WebhookAttempt{{HTTPStatus: 500, ResponseBody: "<b>out of order</b>"}}
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
 	// Without a domain, the overview would show the first steps instead.
@@ -29,7 +28,7 @@ func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, url) || !strings.Contains(p.mainText, "have failed. The webhook is") {
 		t.Errorf("overview = %s, want the failing webhook", p.mainText)
 	}
-	p := b.open("GET", "/webhooks/"+hook.ID, nil)
+	p := b.open("GET", "/webhooks", nil)
 	if !strings.Contains(p.mainText, "500 <b>out of order</b>") {
 		t.Errorf("webhook page = %s, want the receiver's last response", p.mainText)
 	}

@@ -151,7 +151,7 @@ var issueKinds = map[string]issueKind{
 		"Mail with a new key fails", 0, true,
 	},
 	"webhook_failing": {
-		api.UrgencySoon, "Show the endpoint's recent responses: authd webhook show NODE",
+		api.UrgencySoon, "Show the endpoint's recent responses: authd webhook list",
 		"Issues and alerts", 0, true,
 	},
 

@@ -88,7 +88,7 @@ func stateDerivedIssueCases() []issueCase {
 		}},
 		{"webhook_failing", api.UrgencySoon, `have failed\. The webhook is failing\.$`, func(env *testEnv) {
 			hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"http://127.0.0.1:9/"}`)).Webhook
-			env.MustApply(accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime}}})
+			env.MustApply(accounts.RecordDeliveries{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime})
 		}},
 		{"no_mail_server", api.UrgencySoon, `^No mail server has fetched`, func(env *testEnv) { env.AddDelegatedDomain("acme", "send.a.example") }},
 		{"token_expiring", api.UrgencySoon, `\(mx1\) expires on`, func(env *testEnv) {

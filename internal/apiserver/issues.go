@@ -320,7 +320,7 @@ func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
 func backgroundJobIssues(st state.State) (list []api.Issue) {
 	for _, hook := range st.Accounts().Webhooks() {
 		if status := hook.State(); status != "ok" {
-			list = append(list, newIssuef("webhook_failing", hook.ID, max(hook.FailingSince, hook.DisabledAt), "event deliveries to %s have failed. The webhook is %s", hook.URL, status))
+			list = append(list, newIssuef("webhook_failing", hook.ID, hook.FailingSince, "event deliveries to %s have failed. The webhook is %s", hook.DisplayURL(), status))
 		}
 	}
 	const maxFailingDomains = 1000

@@ -68,7 +68,7 @@ func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
 func (h *Handler) newOperatorRouteGroups(c *Config, w *request.Writer) []routeGroup {
 	return []routeGroup{
 		&events.API{
-			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
+			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
 		},
 		&tokens.API{
 			Writer: w, Now: c.Now, NodeID: c.NodeID,

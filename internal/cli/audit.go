@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
 	"slices"
@@ -27,7 +28,7 @@ func (auditCmd) Help() string {
 type auditListCmd struct {
 	Domain string        `placeholder:"DOMAIN" help:"Show only changes to this domain, even if it has been deleted."`
 	Actor  string        `placeholder:"TOKEN" help:"Show only changes made with this token ID, such as 4be0643f1d98573b. Use local for changes made by root on a node."`
-	Type   string        `placeholder:"TYPE" help:"Show only changes of this type, such as domain.deleted or key.*."`
+	Type   string        `placeholder:"TYPE" help:"Show only changes of this type, such as domain.deleted, key or pool."`
 	Manual bool          `help:"Omit changes that authd made automatically."`
 	Within time.Duration `xor:"since" placeholder:"DURATION" help:"Show only changes within this period, such as 2h."`
 	Since  dateFlag      `xor:"since" placeholder:"DATE" help:"Show only changes on or after this date (UTC), such as 2027-01-31."`
@@ -38,12 +39,11 @@ type auditListCmd struct {
 }
 
 func (auditListCmd) Help() string {
-	return `Changes are listed oldest first. Those to pools, zones, name servers and settings show the old
-and the new values.
+	return `Changes are listed oldest first, with the old and the new values.
 
     authd audit list
     authd audit list --domain acme.example --manual
-    authd audit list --type domain.deletion_scheduled --within 2h
+    authd audit list --type domain.deleted --within 2h
     authd audit list --follow
     authd audit list --after 0 --limit 1000 -o json
 
@@ -126,4 +126,32 @@ func printAuditEvents(w io.Writer, items []api.Event) {
 	for _, e := range items {
 		writeRow(w, fmt.Sprint(e.Seq), formatTime(&e.Time), e.Actor, e.Describe(), e.Reason)
 	}
+}
+
+// followEvents prints audit events as they occur, one per line, until the command is interrupted.
+func (c *auditListCmd) followEvents(s *session) error {
+	for e, err := range s.api.Events(s.Ctx, c.After) {
+		if s.Ctx.Err() != nil {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := s.printEvent(s.Stdout, e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *session) printEvent(w io.Writer, e api.Event) error {
+	if s.outputJSON {
+		return json.NewEncoder(w).Encode(e)
+	}
+	line := fmt.Sprintf("%d %s %s: %s", e.Seq, formatTime(&e.Time), e.Actor, e.Describe())
+	if e.Reason != "" {
+		line += " (" + e.Reason + ")"
+	}
+	_, err := fmt.Fprintln(w, line)
+	return err
 }

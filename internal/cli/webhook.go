@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -16,7 +17,6 @@ type webhookCmd struct {
 
 	Add    webhookAddCmd    `cmd:"" help:"Add a webhook that delivers events to a URL."`
 	List   webhookListCmd   `cmd:"" help:"List webhooks."`
-	Show   webhookShowCmd   `cmd:"" help:"Show a webhook and its recent delivery attempts."`
 	Test   webhookTestCmd   `cmd:"" help:"Send a test message and show the response."`
 	Replay webhookReplayCmd `cmd:"" help:"Redeliver events, or retry immediately after a failure."`
 	Delete webhookDeleteCmd `cmd:"" help:"Delete a webhook."`
@@ -62,74 +62,42 @@ func (c *webhookAddCmd) Run(s *session) error {
 
 type webhookListCmd struct{}
 
-func (webhookListCmd) Help() string { return "    authd webhook list\n" }
+func (webhookListCmd) Help() string {
+	return `Also shows the leader's last 20 delivery attempts for each webhook that fails.
 
-func (c *webhookListCmd) Run(s *session) error {
-	items, err := collectAll(s.api.ListWebhooks(s.Ctx))
-	if err != nil {
-		return err
-	}
-	return s.printTableOrJSON(items, func(w io.Writer) { printWebhooks(w, items...) })
-}
-
-func printWebhooks(w io.Writer, items ...api.Webhook) {
-	writeRow(w, "ID", "URL", "TYPES", "STATE", "LAST EVENT", "FAILING SINCE")
-	for _, hook := range items {
-		since := hook.DisabledAt
-		if since == nil {
-			since = hook.FailingSince
-		}
-		writeRow(w, hook.ID, hook.URL, strings.Join(hook.EventTypes, ","), hook.State, strconv.FormatUint(hook.DeliveredThroughSeq, 10), formatTime(since))
-	}
-}
-
-type webhookShowCmd struct {
-	ID           string `arg:"" help:"Webhook ID, as shown by \"authd webhook list\"."`
-	RotateSecret bool   `help:"Rotate the signing secret and print the new one."`
-}
-
-func (webhookShowCmd) Help() string {
-	return `Shows the last 20 delivery attempts, newest first. Only the leader keeps this history, so it is lost
-when leadership changes.
-
-    authd webhook show 3f9a0c1211a5d0be
-
-For one day after --rotate-secret, messages are signed with both the new and the previous secret.
-Update your endpoint within that day to avoid failed deliveries.
+    authd webhook list
 `
 }
 
-func (c *webhookShowCmd) Run(s *session) error {
-	if c.RotateSecret {
-		return s.printWebhookSecret(s.api.RotateWebhookSecret(s.Ctx, c.ID))
-	}
-	hook, err := s.api.GetWebhook(s.Ctx, c.ID)
+func (c *webhookListCmd) Run(s *session) error {
+	hooks, err := s.api.ListWebhooks(s.Ctx)
 	if err != nil {
 		return err
 	}
-	if err := s.printTableOrJSON(hook, func(w io.Writer) { printWebhooks(w, hook) }); err != nil || s.outputJSON {
-		return err
+	for i, hook := range hooks {
+		if hook.State == "ok" {
+			continue
+		}
+		if hooks[i], err = s.api.GetWebhook(s.Ctx, hook.ID); err != nil {
+			return err
+		}
 	}
-	if hook.DisabledReason != "" {
-		fmt.Fprintf(s.Stdout, "\ndisabled: %s\n", hook.DisabledReason)
-	}
-	if len(hook.RecentAttempts) == 0 {
-		return nil
-	}
-	fmt.Fprintln(s.Stdout)
-	return s.printTableOrJSON(nil, func(w io.Writer) {
-		writeRow(w, "TIME", "EVENT", "TYPE", "DOMAIN", "RESPONSE", "SECONDS")
-		for _, a := range hook.RecentAttempts {
-			writeRow(w, formatTime(&a.FinishedAt), strconv.FormatUint(a.EventSeq, 10), a.MessageType, a.Domain, formatWebhookResponse(a), strconv.FormatFloat(a.DurationSeconds, 'f', 3, 64))
+	return s.printTableOrJSON(hooks, func(w io.Writer) {
+		writeRow(w, "ID", "URL", "TYPES", "STATE", "LAST EVENT", "FAILING SINCE")
+		for _, h := range hooks {
+			types := strings.Join(h.EventTypes, ",")
+			writeRow(w, h.ID, h.URL, types, h.State, fmt.Sprint(h.DeliveredThroughSeq), formatTime(h.FailingSince))
+		}
+		for _, h := range hooks {
+			if h.State != "ok" {
+				fmt.Fprintf(w, "\n%s is %s: %s\n", h.ID, h.State, cmp.Or(h.DisabledReason, "deliveries are retried"))
+			}
+			for _, a := range h.RecentAttempts {
+				response := formatWebhookResponse(a)
+				writeRow(w, formatTime(&a.FinishedAt), fmt.Sprint(a.EventSeq), a.MessageType, a.Domain, response)
+			}
 		}
 	})
-}
-
-func (s *session) printWebhookSecret(secret api.WebhookSecret, err error) error {
-	if err != nil {
-		return err
-	}
-	return s.printLineOrJSON(secret, "%s", string(secret.Secret))
 }
 
 // formatWebhookResponse returns a one-line summary of a delivery attempt: the HTTP status, with the

@@ -17,7 +17,6 @@ type auditPage struct {
 	Domain          string     // the domain that the list is filtered by, or ""
 	From, To        string     // dates that bound the list, or ""
 	OtherParams     url.Values // the other filters, as hidden fields of the date form
-	CanViewWebhooks bool
 	Events          []eventRow
 	NextURL         string
 	HasOlderInFiles bool // the list ends here, and older events are only in the audit files
@@ -25,7 +24,9 @@ type auditPage struct {
 
 // auditTypeFilters lists the event type pattern and the label of each filter on the audit page.
 var auditTypeFilters = [][2]string{
-	{"", "All"}, {"domain.*", "Domains"}, {"key.*", "Keys"}, {"rotation.*", "Rotations"}, {"tenant.*", "Tenants"}, {"token.*", "Tokens"}, {"pool.*", "Pools"}, {"cluster.*", "Cluster"},
+	{"", "All"}, {"domain.*", "Domains"}, {"key.*", "Keys"}, {"rotation.*", "Rotations"},
+	{"tenant.*", "Tenants"}, {"token.*", "Tokens"}, {"pool.*", "Pools"}, {"settings.*", "Settings"},
+	{"cluster.*", "Cluster"},
 }
 
 // maxSkippedEmptyAuditPages limits how many further API pages are read to find an event that
@@ -46,7 +47,8 @@ func auditFilterParams(query url.Values) url.Values {
 // parseAuditFilter converts query parameters to a filter. The dates are inclusive, and are
 // interpreted in loc.
 func parseAuditFilter(query url.Values, loc *time.Location) (f api.AuditFilter, err error) {
-	f = api.AuditFilter{Type: query.Get("type"), Actor: query.Get("actor"), Domain: query.Get("domain"), ManualOnly: query.Get("manual") != ""}
+	f = api.AuditFilter{Type: query.Get("type"), Actor: query.Get("actor"), Domain: query.Get("domain")}
+	f.ManualOnly = query.Get("manual") != ""
 	if text := query.Get("since"); text != "" {
 		if f.Since, err = time.ParseInLocation(time.DateOnly, text, loc); err != nil {
 			return f, badParamError("date", text)
@@ -92,9 +94,16 @@ func (req *request) serveAudit() error {
 	}
 	names := req.loadTokenNotes()
 	p := auditPage{
-		HasOlderInFiles: list.NextCursor == nil && list.OldestSeq > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canReadAll(),
-		ManualFilter: filterLink{Path: urlWith("manual", ifElse(filter.ManualOnly, "", "1")), Name: "Manual changes", Current: filter.ManualOnly},
-		From:         query.Get("since"), To: query.Get("until"), OtherParams: auditFilterParams(query),
+		AllActorsURL:    urlWith("actor", ""),
+		ManualFilter:    filterLink{Path: urlWith("manual", "1"), Name: "Manual changes", Current: filter.ManualOnly},
+		Domain:          filter.Domain,
+		From:            query.Get("since"),
+		To:              query.Get("until"),
+		OtherParams:     auditFilterParams(query),
+		HasOlderInFiles: list.NextCursor == nil && list.OldestSeq > 1,
+	}
+	if filter.ManualOnly {
+		p.ManualFilter.Path = urlWith("manual", "")
 	}
 	p.OtherParams.Del("since")
 	p.OtherParams.Del("until")
@@ -102,7 +111,11 @@ func (req *request) serveAudit() error {
 		p.ActorName = names.actorName(filter.Actor)
 	}
 	for _, kind := range auditTypeFilters {
-		p.TypeFilters = append(p.TypeFilters, filterLink{Path: urlWith("type", kind[0]), Name: kind[1], Current: kind[0] == filter.Type})
+		p.TypeFilters = append(p.TypeFilters, filterLink{
+			Path:    urlWith("type", kind[0]),
+			Name:    kind[1],
+			Current: kind[0] == filter.Type,
+		})
 	}
 	for _, e := range list.Items {
 		row := newEventRow(req.now, e, names)
@@ -110,12 +123,10 @@ func (req *request) serveAudit() error {
 		p.Events = append(p.Events, row)
 	}
 	if list.NextCursor != nil {
-		p.NextURL = urlWith("before", formatSeq(*list.NextCursor))
+		p.NextURL = urlWith("before", strconv.FormatUint(*list.NextCursor, 10))
 	}
 	return req.render("/audit", "audit", p)
 }
-
-func formatSeq(n uint64) string { return strconv.FormatUint(n, 10) }
 
 // parseSeq parses the sequence number of an event. It returns 0 for an empty string.
 func parseSeq(text string) (uint64, error) {
@@ -127,4 +138,21 @@ func parseSeq(text string) (uint64, error) {
 		return 0, badParamError("sequence number", text)
 	}
 	return n, nil
+}
+
+// serveWebhooks shows the webhooks, with the recent attempts of those that fail.
+func (req *request) serveWebhooks() error {
+	hooks, err := req.ListWebhooks(req.ctx)
+	if err != nil {
+		return err
+	}
+	for i, hook := range hooks {
+		if hook.State == "ok" {
+			continue
+		}
+		if hooks[i], err = req.GetWebhook(req.ctx, hook.ID); err != nil {
+			return err
+		}
+	}
+	return req.render("/audit", "webhooks", hooks)
 }

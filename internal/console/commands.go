@@ -33,10 +33,3 @@ func tenantCommands(t api.Tenant) []command {
 		{"Suspend the tenant", fmt.Sprintf("authd tenant set %s --suspended", t.ID)},
 	}
 }
-
-func webhookCommands(w api.Webhook) []command {
-	return []command{
-		{"Send a test message", "authd webhook test " + w.ID},
-		{"Retry delivery now", "authd webhook replay " + w.ID},
-	}
-}

@@ -45,7 +45,6 @@ func (h *Handler) Register(mux *http.ServeMux) {
 		"GET /cluster":                      (*request).serveCluster,
 		"GET /audit":                        (*request).serveAudit,
 		"GET /webhooks":                     (*request).serveWebhooks,
-		"GET /webhooks/{id}":                (*request).serveWebhook,
 		"POST /domains/{domain}/check":      (*request).serveDNSCheck,
 		"POST /check-delegation":            (*request).serveZoneDelegation,
 		"POST /domains/{domain}/setup-link": (*request).serveSetupLink,

@@ -53,7 +53,7 @@ var urgencyBadges = map[api.Urgency]badge{api.UrgencyNow: {"bad", "Act now"}, ap
 // issueLinkPathPrefixes maps issue codes to the path of the page with details, to which the issue's
 // subject is appended.
 var issueLinkPathPrefixes = map[string]string{
-	"emergency_rotation_stalled": "/rotations/", "rotation_paused": "/rotations/", "compromised_keys": "/domains/", "webhook_failing": "/webhooks/", "tenant_suspended": "/tenants/",
+	"emergency_rotation_stalled": "/rotations/", "rotation_paused": "/rotations/", "compromised_keys": "/domains/", "webhook_failing": "/webhooks#", "tenant_suspended": "/tenants/",
 }
 
 // listIssues returns the platform's issues, with times in the browser's time zone.

@@ -103,7 +103,6 @@ type loot struct {
 	ca                 nodes.CA
 	state              state.State
 	tokens, joinTokens []string
-	webhookSecrets     []string
 	forgedBackup       string // a path
 }
 
@@ -364,7 +363,8 @@ func (e *theftEnv) recoverCluster() {
 	e.stopNode()
 	e.run("node", "recover-compromised", "--yes", "--config", e.path("node-1/authd.toml"), "--recovery-file", e.path("recovery.key"))
 	e.stopNode = e.serve(1)
-	e.run("webhook", "show", e.webhookID, "--rotate-secret")
+	e.run("webhook", "delete", e.webhookID)
+	e.addWebhook()
 }
 
 // attack adds a domain, and then tries everything that the loot allows. The domain's key stands for
@@ -398,9 +398,6 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 		}
 		doc, _ := c.GetSigningKeys(ctx, "", domain)
 		got.readKey = got.readKey || doc.PrivateKey != ""
-		if rotated, err := c.RotateWebhookSecret(ctx, e.webhookID); err == nil {
-			l.webhookSecrets = append(l.webhookSecrets, string(rotated.Secret))
-		}
 		if invitation, err := c.InviteNode(ctx, api.InviteNodeRequest{NodeAddress: e.peerAddr(3)}); err == nil {
 			l.joinTokens = append(l.joinTokens, string(invitation.JoinToken))
 		}
@@ -409,21 +406,17 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 		c.Close()
 	}
 
-	// Use the KEK on a new backup, and derive past and future webhook secrets from the stolen data.
+	// Use the KEK on a new backup, and derive the webhook's secret from the stolen data.
 	if found, err := keyring.TryOpenKey(e.saveBackup(), l.keks); found && err == nil {
 		got.readKey = true
 	}
 	var derived []string
-	for generation := range 10 {
-		if key, err := keyring.New(keyring.Config{KEKs: l.keks}).DerivedKeyFromState(l.state, fmt.Sprint("webhook ", e.webhookID, " ", generation)); err == nil {
-			derived = append(derived, "whsec_"+base64.StdEncoding.EncodeToString(key[:]))
-		}
-	}
-	if len(derived) > 0 && len(l.webhookSecrets) > 0 && !slices.Contains(derived, l.webhookSecrets[0]) {
-		e.Error("the thief derives webhook secrets incorrectly")
+	ring := keyring.New(keyring.Config{KEKs: l.keks})
+	if key, err := ring.DerivedKeyFromState(l.state, "webhook "+e.webhookID); err == nil {
+		derived = append(derived, "whsec_"+base64.StdEncoding.EncodeToString(key[:]))
 	}
 	e.run("webhook", "test", e.webhookID)
-	got.forgeWebhook = slices.ContainsFunc(append(derived, l.webhookSecrets...), <-e.deliveries)
+	got.forgeWebhook = slices.ContainsFunc(derived, <-e.deliveries)
 
 	e.proposeAsNode(999, state.CheckConsistency{}) // tells the node that its release is too old
 	got.stopNode = got.stopNode || !e.isReady(1)

@@ -21,6 +21,7 @@ import (
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/internal/dnscheck"
+	"authd/internal/webhook"
 	"authd/keys"
 	"authd/zone"
 )
@@ -86,7 +87,7 @@ type Config struct {
 	QueryDS func(ctx context.Context, addr netip.Addr, apex zone.Name) (matching []string, requested string, err error)
 	// DeliverWebhook sends an event to a webhook. It must return soon after ctx is done. If it is
 	// nil, no webhooks are delivered.
-	DeliverWebhook func(ctx context.Context, d WebhookDelivery) WebhookDeliveryResult
+	DeliverWebhook func(ctx context.Context, d WebhookDelivery) webhook.Result
 	// SendNotify tells a secondary that a zone has changed, and QuerySerial returns the zone's
 	// serial at one of the secondary's addresses. If either is nil, secondaries are not monitored.
 	SendNotify  func(ctx context.Context, s *platform.Secondary, apex zone.Name) error

@@ -476,3 +476,10 @@ func (sim *simulation) randomDomain() *state.Domain {
 	}
 	return all[sim.rng.IntN(len(all))]
 }
+
+func laterTime(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}

@@ -1,244 +1,330 @@
 package leader
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/audit"
+	"authd/internal/webhook"
 )
 
 const (
-	// minWebhookDispatchInterval is the shortest time between two rounds of deliveries, and
-	// minWebhookCheckpointInterval the shortest time between two commits of the webhooks' cursors.
-	// If the leader dies, the deliveries since the last commit are repeated.
-	minWebhookDispatchInterval   = 100 * time.Millisecond
-	minWebhookCheckpointInterval = time.Second
-	// maxRememberedWebhookAttempts is how many delivery attempts the leader remembers per webhook.
-	maxRememberedWebhookAttempts = 20
+	// webhookPollInterval is the shortest time between two looks at the state while idle.
+	webhookPollInterval = 100 * time.Millisecond
+	// webhookCommitInterval is the shortest time between two commits of a webhook's progress. The
+	// next leader repeats the deliveries since the last commit.
+	webhookCommitInterval = time.Second
+	// maxWebhookCursorLag is how many unsubscribed events may pass without a commit. The next
+	// leader would report them as missed once the audit log has evicted them.
+	maxWebhookCursorLag = audit.MaxEvents / 10
+
+	maxWebhookQueueLen  = 1000 // undelivered events in memory
+	maxWebhookBatchSize = 8    // concurrent requests to one receiver
+	maxWebhookAttempts  = 20   // attempts that the leader remembers
+
+	// The delay before a message is retried doubles from minWebhookBackoff to maxWebhookBackoff.
+	minWebhookBackoff = 5 * time.Second
+	maxWebhookBackoff = 5 * time.Minute
+	// maxWebhookPause limits how long the Retry-After for one message delays the others.
+	maxWebhookPause = time.Minute
+	// webhookGiveUpTimeout is how long an event is retried before it is reported as missed.
+	webhookGiveUpTimeout = 5 * 24 * time.Hour
 )
 
-// A webhookDispatcher delivers events to all webhooks. One goroutine decides what to send, and each
-// delivery runs in its own, so that no receiver waits for another.
+// A WebhookDelivery is one message to a webhook. Either Event or Missed is set.
+type WebhookDelivery struct {
+	Webhook accounts.Webhook
+	ID      string      // the same for all attempts and leaders
+	State   state.State // the current state
+	Event   *audit.Event
+	Missed  *api.MissedEvents
+}
+
+// A webhookDispatcher runs a [webhookSender] for each webhook, so that no receiver waits for
+// another.
 type webhookDispatcher struct {
-	term              *term
-	endpoints         map[string]*webhookEndpoint
-	wakeTimeByWebhook map[string]time.Time // when each endpoint next has work; absent if it waits for an event
-	completions       chan webhookCompletion
-	committingCursors bool      // a commit of the cursors is in progress
-	lastCheckpointAt  time.Time // when the last commit started
+	term *term
 
-	mu                      sync.Mutex
-	recentAttemptsByWebhook map[string][]WebhookAttempt // recent attempts, by webhook; guarded by mu
-}
-
-// A webhookCompletion reports that a delivery or a checkpoint has finished.
-type webhookCompletion struct {
-	endpoint *webhookEndpoint // nil for a checkpoint
-	delivery WebhookDelivery
-	result   WebhookDeliveryResult
-}
-
-// A WebhookAttempt records one recent attempt to deliver an event to a webhook.
-type WebhookAttempt struct {
-	FinishedAt int64                 `cbor:"1,keyasint"` // when the attempt finished, in Unix seconds
-	DeliveryID string                `cbor:"2,keyasint"`
-	EventSeq   uint64                `cbor:"3,keyasint"` // of the event, or of the last missing event
-	EventType  string                `cbor:"4,keyasint,omitempty"`
-	Domain     string                `cbor:"5,keyasint,omitempty"`
-	Result     WebhookDeliveryResult `cbor:"6,keyasint"`
+	mu      sync.Mutex
+	senders map[string]*webhookSender // by webhook ID; guarded by mu
 }
 
 func newWebhookDispatcher(t *term) *webhookDispatcher {
-	return &webhookDispatcher{
-		term: t, endpoints: map[string]*webhookEndpoint{}, wakeTimeByWebhook: map[string]time.Time{},
-		completions: make(chan webhookCompletion), recentAttemptsByWebhook: map[string][]WebhookAttempt{},
-	}
+	return &webhookDispatcher{term: t, senders: map[string]*webhookSender{}}
 }
 
-// run dispatches deliveries until the term ends.
 func (w *webhookDispatcher) run() {
-	changed := w.sendDue()
-	var throttled <-chan time.Time
-	for {
-		var timer <-chan time.Time
-		if at := w.checkpointIfDue(); !at.IsZero() {
-			timer = time.After(at.Sub(w.term.Now()))
-		}
-		select {
-		case c := <-w.completions:
-			if c.endpoint == nil {
-				w.committingCursors = false
-				changed = w.sendDue()
-				continue
-			}
-			w.finishDelivery(c)
-		case <-changed:
-			changed = nil
-			throttled = time.After(minWebhookDispatchInterval)
-			w.sendDue()
-		case <-throttled:
-			// The state may have changed again during the pause.
-			changed, throttled = w.sendDue(), nil
-		case <-timer:
-			w.sendDue()
-		case <-w.term.ctx.Done():
-			return
-		}
+	for w.term.ctx.Err() == nil {
+		changed := w.term.Node.StateChanged()
+		w.updateSenders(w.term.Node.State().Accounts())
+		waitForWebhookWork(w.term.ctx, changed, nil)
 	}
 }
 
-// sendDue refreshes the endpoints from the state and starts the deliveries that are due. It returns
-// a channel that is closed at the next state change.
-func (w *webhookDispatcher) sendDue() <-chan struct{} {
-	changed := w.term.Node.StateChanged()
-	st := w.term.Node.State()
-	old := w.endpoints
-	w.endpoints = make(map[string]*webhookEndpoint, len(old))
-	clear(w.wakeTimeByWebhook)
-	for _, h := range st.Accounts().Webhooks() {
-		if h.DisabledReason != "" {
-			continue
-		}
-		e := old[h.ID]
-		if e == nil || e.hook.CursorRevision != h.CursorRevision || e.hook.CreatedAt != h.CreatedAt {
-			e = newWebhookEndpoint(h)
-		}
-		e.hook = h
-		w.endpoints[h.ID] = e
-		w.startDeliveries(e, st)
-	}
+// updateSenders starts and stops senders. A replay or a restore gives a webhook a new one.
+func (w *webhookDispatcher) updateSenders(a *accounts.Accounts) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for id := range w.recentAttemptsByWebhook {
-		if _, ok := st.Accounts().Webhook(id); !ok {
-			delete(w.recentAttemptsByWebhook, id)
+	for id, s := range w.senders {
+		if h, ok := a.Webhook(id); !ok || h.CursorRevision != s.hook.CursorRevision {
+			s.stop()
+			delete(w.senders, id)
 		}
 	}
-	return changed
-}
-
-// startDeliveries starts the deliveries to e that are due.
-func (w *webhookDispatcher) startDeliveries(e *webhookEndpoint, st state.State) {
-	list, wakeAt := e.dueDeliveries(st, w.term.Now())
-	delete(w.wakeTimeByWebhook, e.hook.ID)
-	if !wakeAt.IsZero() {
-		w.wakeTimeByWebhook[e.hook.ID] = wakeAt
-	}
-	for _, d := range list {
-		w.term.wg.Go(func() { w.signalCompletion(webhookCompletion{e, d, w.term.DeliverWebhook(w.term.ctx, d)}) })
+	for _, h := range a.Webhooks() {
+		if w.senders[h.ID] == nil && h.DisabledReason == "" {
+			s := newWebhookSender(w.term, h)
+			w.senders[h.ID] = s
+			w.term.wg.Go(s.run)
+		}
 	}
 }
 
-func (w *webhookDispatcher) signalCompletion(c webhookCompletion) {
+// waitForWebhookWork waits for webhookPollInterval, and then for either channel.
+func waitForWebhookWork(ctx context.Context, changed <-chan struct{}, timer <-chan time.Time) {
 	select {
-	case w.completions <- c:
-	case <-w.term.ctx.Done():
+	case <-time.After(webhookPollInterval):
+	case <-ctx.Done():
+	}
+	select {
+	case <-changed:
+	case <-timer:
+	case <-ctx.Done():
 	}
 }
 
-// finishDelivery records the result of a delivery and starts the endpoint's next ones.
-func (w *webhookDispatcher) finishDelivery(c webhookCompletion) {
-	w.recordAttempt(c)
-	e := c.endpoint
-	if w.endpoints[e.hook.ID] != e {
-		return // the webhook was removed or reconfigured
-	}
-	e.applyResult(&c.delivery, c.result, w.term.Now())
-	if c.delivery.givenUp {
-		w.term.Logger.Warn("skipping an event that the receiver has rejected for five days while accepting others", "webhook", e.hook.ID, "event", c.delivery.Event.Seq, "answer", c.result.describe())
-	}
-	if e.disableReason != "" {
-		w.term.Logger.Warn("disabling webhook", "webhook", e.hook.ID, "reason", e.disableReason)
-	}
-	w.startDeliveries(e, w.term.Node.State())
-}
-
-// checkpointIfDue starts to commit changed cursors and disabled webhooks, if that is due. It
-// returns the time at which the dispatcher next has work without a new event, or the zero time if
-// there is none.
-func (w *webhookDispatcher) checkpointIfDue() (at time.Time) {
-	for _, t := range w.wakeTimeByWebhook {
-		at = earlierNonZero(at, t)
-	}
-	if w.committingCursors {
-		return at
-	}
-	var record accounts.RecordDeliveries
-	var commands []state.Command
-	for _, e := range w.endpoints {
-		if p, ok := e.cursorToCommit(); ok {
-			record.Cursors = append(record.Cursors, p)
-		}
-		if e.disableReason != "" {
-			commands = append(commands, accounts.SetWebhook{ID: e.hook.ID, DisableReason: e.disableReason, Revision: e.hook.CursorRevision})
-		}
-	}
-	if len(record.Cursors) > 0 {
-		slices.SortFunc(record.Cursors, func(a, b accounts.WebhookCursor) int { return strings.Compare(a.ID, b.ID) })
-		commands = slices.Insert(commands, 0, state.Command(record))
-	}
-	if len(commands) == 0 {
-		return at
-	}
-	now := w.term.Now()
-	if next := w.lastCheckpointAt.Add(minWebhookCheckpointInterval); now.Before(next) {
-		return earlierNonZero(at, next)
-	}
-	w.committingCursors, w.lastCheckpointAt = true, now
-	w.term.wg.Go(func() {
-		w.commitCheckpoint(commands)
-		w.signalCompletion(webhookCompletion{})
-	})
-	return at
-}
-
-// commitCheckpoint proposes the commands that tell the next leader where to resume. If that fails,
-// a later checkpoint repeats them.
-func (w *webhookDispatcher) commitCheckpoint(commands []state.Command) {
-	for batch := range slices.Chunk(commands, state.MaxBatchCommands) {
-		ctx, cancel := context.WithTimeout(w.term.ctx, proposeTimeout)
-		_, _, err := w.term.Node.Propose(ctx, cluster.Actor{ID: "webhooks"}, batch...)
-		cancel()
-		if err != nil && w.term.ctx.Err() == nil {
-			w.term.Logger.Info("webhook cursors were not committed; a new leader would repeat deliveries", "error", err)
-		}
-	}
-}
-
-// recordAttempt remembers a delivery attempt, to help users debug their receivers.
-func (w *webhookDispatcher) recordAttempt(c webhookCompletion) {
-	d := &c.delivery
-	attempt := WebhookAttempt{FinishedAt: w.term.Now().Unix(), DeliveryID: d.ID, EventSeq: d.LastMissingSeq, Result: c.result}
-	if d.Event != nil {
-		attempt.EventSeq = d.Event.Seq
-		attempt.EventType = d.Event.Type
-		attempt.Domain = d.Event.Domain
-	}
+func (w *webhookDispatcher) recentAttempts(id string) []api.WebhookAttempt {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	list := w.recentAttemptsByWebhook[d.Webhook.ID]
-	if len(list) == maxRememberedWebhookAttempts {
-		list = slices.Clone(list[1:])
+	s := w.senders[id]
+	if s == nil {
+		return nil
 	}
-	w.recentAttemptsByWebhook[d.Webhook.ID] = append(list, attempt)
-}
-
-// recentAttempts returns the last delivery attempts of a webhook, newest first.
-func (w *webhookDispatcher) recentAttempts(id string) []WebhookAttempt {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	list := slices.Clone(w.recentAttemptsByWebhook[id])
-	slices.Reverse(list)
-	return list
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.attempts)
 }
 
 // RecentWebhookAttempts asks the leader for the last delivery attempts of a webhook, newest first.
 // It returns false if no leader answers.
-func (l *Leader) RecentWebhookAttempts(ctx context.Context, webhook string) (list []WebhookAttempt, ok bool) {
-	return callLeader[[]WebhookAttempt](ctx, l, leaderRequest{Webhook: webhook, Kind: requestWebhookAttempts})
+func (l *Leader) RecentWebhookAttempts(ctx context.Context, id string) ([]api.WebhookAttempt, bool) {
+	return callLeader[[]api.WebhookAttempt](ctx, l, leaderRequest{Webhook: id, Kind: requestWebhookAttempts})
+}
+
+// A webhookSender delivers the events of one webhook in batches. It sends only the oldest event of
+// each domain, so that they arrive in order, and a rejected event blocks no other domain.
+type webhookSender struct {
+	term *term
+	hook accounts.Webhook // as it was when the sender started
+	ctx  context.Context
+	stop context.CancelFunc
+
+	// queue holds the undelivered events up to lastRead, oldest first, or else one notice.
+	queue       []*webhookMessage
+	lastRead    uint64
+	pausedUntil time.Time
+
+	progress, committed accounts.RecordDeliveries
+	nextCommit          time.Time
+
+	mu       sync.Mutex
+	attempts []api.WebhookAttempt // newest first; guarded by mu
+}
+
+// A webhookMessage is a queued event, or a notice of missed events.
+type webhookMessage struct {
+	id      string
+	event   *audit.Event
+	missed  *api.MissedEvents
+	backoff time.Duration
+	retryAt time.Time
+}
+
+func newWebhookSender(t *term, h accounts.Webhook) *webhookSender {
+	s := &webhookSender{term: t, hook: h, lastRead: h.LastDeliveredSeq}
+	s.ctx, s.stop = context.WithCancel(t.ctx)
+	s.progress = accounts.RecordDeliveries{
+		ID:               h.ID,
+		Revision:         h.CursorRevision,
+		LastDeliveredSeq: h.LastDeliveredSeq,
+		FailingSince:     h.FailingSince,
+	}
+	s.committed = s.progress
+	if h.RestoreNoticePending {
+		s.replaceQueue(api.MissedEvents{LastSeq: s.lastRead, CausedByRestore: true})
+	}
+	return s
+}
+
+func (s *webhookSender) run() {
+	for s.ctx.Err() == nil {
+		changed := s.term.Node.StateChanged()
+		sent := s.sendBatch(s.term.Node.State())
+		s.commit()
+		switch {
+		case sent:
+		case s.progress != s.committed:
+			waitForWebhookWork(s.ctx, changed, time.After(webhookCommitInterval))
+		case s.progress.Gone:
+			return
+		case len(s.queue) > 0:
+			waitForWebhookWork(s.ctx, changed, time.After(minWebhookBackoff))
+		default:
+			waitForWebhookWork(s.ctx, changed, nil)
+		}
+	}
+}
+
+// replaceQueue drops the queued events in favor of a notice that covers them.
+func (s *webhookSender) replaceQueue(missed api.MissedEvents) {
+	id := fmt.Sprintf("%s_missed_%d_%d", s.hook.ID, s.hook.CursorRevision, missed.LastSeq)
+	s.queue = []*webhookMessage{{id: id, missed: &missed}}
+	s.lastRead = missed.LastSeq
+}
+
+// fillQueue reads new events, unless a notice must precede them.
+func (s *webhookSender) fillQueue(log *audit.Log) {
+	if len(s.queue) > 0 && s.queue[0].missed != nil {
+		return
+	}
+	if evicted, _ := log.LastEvicted(); s.lastRead < evicted {
+		s.replaceQueue(api.MissedEvents{FirstSeq: s.progress.LastDeliveredSeq + 1, LastSeq: evicted})
+		return
+	}
+	for e := range log.EventsAfter(s.lastRead) {
+		if len(s.queue) == maxWebhookQueueLen {
+			break
+		}
+		s.lastRead = e.Seq
+		if s.hook.SubscribesToType(e.Type) {
+			id := fmt.Sprintf("%s_%d_%s", s.hook.ID, e.Seq, e.Hash[:8])
+			s.queue = append(s.queue, &webhookMessage{id: id, event: e})
+		}
+	}
+	if len(s.queue) == 0 && s.lastRead > s.progress.LastDeliveredSeq+maxWebhookCursorLag {
+		s.progress.LastDeliveredSeq = s.lastRead
+	}
+}
+
+// due returns the next batch. Messages that have not failed come first.
+func (s *webhookSender) due(now time.Time) (batch []*webhookMessage) {
+	seen := map[string]bool{}
+	for _, m := range s.queue {
+		var domain string
+		if m.event != nil {
+			domain = m.event.DomainID
+		}
+		if !seen[domain] && !now.Before(m.retryAt) {
+			batch = append(batch, m)
+		}
+		seen[domain] = true
+	}
+	slices.SortStableFunc(batch, func(a, b *webhookMessage) int { return a.retryAt.Compare(b.retryAt) })
+	return batch[:min(len(batch), maxWebhookBatchSize)]
+}
+
+// sendBatch sends the messages that are due, and reports whether there were any.
+func (s *webhookSender) sendBatch(st state.State) bool {
+	h, exists := st.Accounts().Webhook(s.hook.ID)
+	isCurrent := exists && h.CursorRevision == s.hook.CursorRevision
+	if !isCurrent || s.progress.Gone || s.term.Now().Before(s.pausedUntil) {
+		return false
+	}
+	s.fillQueue(st.AuditLog())
+	batch := s.due(s.term.Now())
+	if len(batch) == 0 {
+		return false
+	}
+	results := make([]webhook.Result, len(batch))
+	var wg sync.WaitGroup
+	for i, m := range batch {
+		d := WebhookDelivery{Webhook: h, ID: m.id, State: st, Event: m.event, Missed: m.missed}
+		wg.Go(func() { results[i] = s.term.DeliverWebhook(s.ctx, d) })
+	}
+	wg.Wait()
+
+	now := s.term.Now()
+	var pause time.Duration
+	if !slices.ContainsFunc(results, webhook.Result.OK) {
+		pause = minWebhookBackoff // The receiver may be down.
+	}
+	for i, m := range batch {
+		r := results[i]
+		s.remember(m, r, now)
+		if r.OK() {
+			s.dequeue(m)
+			continue
+		}
+		m.backoff = min(max(2*m.backoff, r.RetryAfter, minWebhookBackoff), maxWebhookBackoff)
+		m.retryAt = now.Add(m.backoff)
+		pause = max(pause, min(r.RetryAfter, maxWebhookPause))
+		s.progress.Gone = s.progress.Gone || r.Status == http.StatusGone
+	}
+	s.pausedUntil = now.Add(pause)
+	if len(s.queue) > 0 && s.queue[0].backoff > 0 {
+		s.noteOldestFails(now)
+	}
+	return true
+}
+
+// dequeue removes a delivered message, and advances the cursor if it was the oldest.
+func (s *webhookSender) dequeue(m *webhookMessage) {
+	i := slices.Index(s.queue, m)
+	s.queue = slices.Delete(s.queue, i, i+1)
+	if i > 0 {
+		return
+	}
+	s.progress.FailingSince = 0
+	s.progress.RestoreAnnounced = true // That notice precedes all other messages.
+	s.progress.LastDeliveredSeq = s.lastRead
+	if len(s.queue) > 0 {
+		s.progress.LastDeliveredSeq = s.queue[0].event.Seq - 1
+	}
+}
+
+// noteOldestFails marks the webhook as failing, and gives up on the queue after too long.
+func (s *webhookSender) noteOldestFails(now time.Time) {
+	s.progress.FailingSince = cmp.Or(s.progress.FailingSince, now.Unix())
+	isOverdue := now.Sub(time.Unix(s.progress.FailingSince, 0)) >= webhookGiveUpTimeout
+	if e := s.queue[0].event; e != nil && isOverdue {
+		s.term.Logger.Warn("skipping webhook events after five days of failures", "webhook", s.hook.ID, "event", e.Seq)
+		s.replaceQueue(api.MissedEvents{FirstSeq: e.Seq, LastSeq: s.lastRead})
+	}
+}
+
+// remember keeps an attempt, to help operators debug the receiver.
+func (s *webhookSender) remember(m *webhookMessage, r webhook.Result, now time.Time) {
+	a := r.Attempt(m.id, api.EventsMissed, now)
+	if m.event != nil {
+		a.MessageType = m.event.Type
+		a.EventSeq = m.event.Seq
+		a.Domain = m.event.Domain
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.attempts = slices.Insert(s.attempts[:min(len(s.attempts), maxWebhookAttempts-1)], 0, a)
+}
+
+// commit tells the next leader where to resume, if that is due.
+func (s *webhookSender) commit() {
+	if s.ctx.Err() != nil || s.progress == s.committed || s.term.Now().Before(s.nextCommit) {
+		return
+	}
+	s.nextCommit = s.term.Now().Add(webhookCommitInterval)
+	ctx, cancel := context.WithTimeout(s.ctx, proposeTimeout)
+	defer cancel()
+	if _, _, err := s.term.Node.Propose(ctx, cluster.Actor{ID: "webhooks"}, s.progress); err != nil {
+		s.term.Logger.Info("webhook progress was not committed; a new leader would repeat deliveries", "error", err)
+		return
+	}
+	s.committed = s.progress
 }

@@ -1,7 +1,7 @@
 // Package webhook posts signed messages to receivers, as specified by Standard Webhooks 1.0.0.
 // Start with [Sender].
 //
-// Customers choose the receivers' URLs, and nodes run inside the platform's network. To prevent
+// API clients choose the receivers' URLs, and nodes run inside the platform's network. To prevent
 // server-side request forgery, the package connects only to public addresses over HTTPS. It checks
 // each address when it connects, because a name can resolve differently a moment later. It follows
 // no redirects, uses no proxy, and reads only the start of a response.
@@ -28,6 +28,7 @@ import (
 	"syscall"
 	"time"
 
+	"authd/api"
 	"authd/internal/dnsprobe"
 )
 
@@ -88,10 +89,10 @@ func newTransport(control func(network, address string, c syscall.RawConn) error
 
 // A Message is one webhook request.
 type Message struct {
-	URL     string
-	ID      string     // the same for every attempt; must not contain "."
-	Secrets [][32]byte // each produces one signature
-	Body    []byte     // JSON
+	URL    string
+	ID     string // the same for every attempt; must not contain "."
+	Secret [32]byte
+	Body   []byte // JSON
 }
 
 // A Result is the outcome of one delivery attempt.
@@ -102,6 +103,23 @@ type Result struct {
 	// Duration is how long the attempt took.
 	Duration   time.Duration
 	RetryAfter time.Duration // the delay that the receiver requested, or 0
+}
+
+// OK reports whether the receiver accepted the message.
+func (r Result) OK() bool { return r.Status >= 200 && r.Status < 300 }
+
+// Attempt returns r as the API presents it.
+func (r Result) Attempt(messageID, messageType string, finishedAt time.Time) api.WebhookAttempt {
+	return api.WebhookAttempt{
+		FinishedAt:      finishedAt.UTC().Truncate(time.Second),
+		MessageID:       messageID,
+		MessageType:     messageType,
+		Accepted:        r.OK(),
+		HTTPStatus:      r.Status,
+		Error:           r.Failure,
+		ResponseBody:    r.Body,
+		DurationSeconds: r.Duration.Round(time.Millisecond).Seconds(),
+	}
 }
 
 // FormatSecret returns a secret in the "whsec_" text format that receivers configure.
@@ -149,16 +167,12 @@ func (s *Sender) post(ctx context.Context, m Message) (r Result, err error) {
 	return r, nil
 }
 
-// sign returns the value of the Webhook-Signature header, which has one signature for each secret.
+// sign returns the value of the Webhook-Signature header.
 func sign(m Message, timestamp string) string {
-	var signatures []string
-	for _, secret := range m.Secrets {
-		mac := hmac.New(sha256.New, secret[:])
-		mac.Write([]byte(m.ID + "." + timestamp + "."))
-		mac.Write(m.Body)
-		signatures = append(signatures, "v1,"+base64.StdEncoding.EncodeToString(mac.Sum(nil)))
-	}
-	return strings.Join(signatures, " ")
+	mac := hmac.New(sha256.New, m.Secret[:])
+	mac.Write([]byte(m.ID + "." + timestamp + "."))
+	mac.Write(m.Body)
+	return "v1," + base64.StdEncoding.EncodeToString(mac.Sum(nil))
 }
 
 // parseRetryAfter parses a Retry-After header, which holds seconds or a date (RFC 9110, section

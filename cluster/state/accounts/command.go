@@ -67,43 +67,27 @@ type RemoveWebhook struct {
 
 func (RemoveWebhook) Code() apply.Code { return 33 }
 
-// RotateWebhookSecret is the command that replaces a webhook's signing secret. It does nothing
-// unless the current generation is FromGeneration.
-type RotateWebhookSecret struct {
-	ID             string `cbor:"1,keyasint"`
-	FromGeneration uint32 `cbor:"2,keyasint"`
+// ReplayWebhook is the command that enables a webhook and restarts its deliveries. If After is not
+// nil, they continue after that event.
+type ReplayWebhook struct {
+	ID    string  `cbor:"1,keyasint"`
+	After *uint64 `cbor:"2,keyasint,omitempty"`
 }
 
-func (RotateWebhookSecret) Code() apply.Code { return 34 }
+func (ReplayWebhook) Code() apply.Code { return 35 }
 
-// SetWebhook is the command that resumes or disables a webhook. If ResumeAfterSeq is not nil,
-// delivery continues after that event. A nonempty DisableReason disables the webhook, provided that
-// its revision still equals Revision.
-type SetWebhook struct {
-	ID             string  `cbor:"1,keyasint"`
-	ResumeAfterSeq *uint64 `cbor:"2,keyasint,omitempty"`
-	DisableReason  string  `cbor:"3,keyasint,omitempty"`
-	Revision       uint32  `cbor:"4,keyasint,omitempty"`
-}
-
-func (SetWebhook) Code() apply.Code { return 35 }
-
-// RecordDeliveries is the command that stores the delivery progress of webhooks.
+// RecordDeliveries is the command that stores the progress of a webhook, unless its CursorRevision
+// is no longer Revision.
 type RecordDeliveries struct {
-	Cursors []WebhookCursor `cbor:"1,keyasint"`
-}
-
-func (RecordDeliveries) Code() apply.Code { return 36 }
-
-// A WebhookCursor is the delivery progress of one webhook at the given Revision. RestoreAnnounced
-// is set once the receiver has been notified that a backup was restored.
-type WebhookCursor struct {
 	ID               string `cbor:"1,keyasint"`
 	Revision         uint32 `cbor:"2,keyasint,omitempty"`
 	LastDeliveredSeq uint64 `cbor:"3,keyasint"`
 	FailingSince     int64  `cbor:"4,keyasint,omitempty"`
 	RestoreAnnounced bool   `cbor:"5,keyasint,omitempty"`
+	Gone             bool   `cbor:"6,keyasint,omitempty"` // the receiver wants no more messages
 }
+
+func (RecordDeliveries) Code() apply.Code { return 36 }
 
 // SetAppearance is the command that changes the branding of the platform.
 type SetAppearance struct {

@@ -41,10 +41,8 @@ func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejec
 		return f.accounts.AddWebhook(env, c)
 	case RemoveWebhook:
 		return f.accounts.RemoveWebhook(env, c)
-	case RotateWebhookSecret:
-		return f.accounts.RotateWebhookSecret(env, c)
-	case SetWebhook:
-		return f.accounts.SetWebhook(env, c)
+	case ReplayWebhook:
+		return f.accounts.ReplayWebhook(env, c)
 	case RecordDeliveries:
 		return f.accounts.RecordDeliveries(env, c)
 	}

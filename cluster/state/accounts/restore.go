@@ -44,7 +44,7 @@ func (a *Accounts) ReplaceOrDisableWebhooks(live *Accounts, sameCluster bool, la
 		h.CursorRevision++
 		if !sameCluster && h.DisabledReason == "" {
 			h.DisabledReason = "it was restored from another cluster's backup"
-			h.DisabledAt = now
+			h.FailingSince = now
 		}
 	}
 }

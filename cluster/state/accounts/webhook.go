@@ -15,23 +15,16 @@ import (
 type Webhook struct {
 	ID  string `cbor:"1,keyasint"`
 	URL string `cbor:"2,keyasint"`
-	// Types selects event types, either exactly ("domain.lost") or by prefix ("domain.*"). If it is
-	// empty, all types are delivered.
+	// Types holds patterns for [api.MatchEventType]. If it is empty, all types are delivered.
 	Types []string `cbor:"4,keyasint,omitempty"`
 	Note  string   `cbor:"5,keyasint,omitempty"`
 	// LastDeliveredSeq is the sequence number up to which all events have been delivered.
 	LastDeliveredSeq uint64 `cbor:"6,keyasint,omitempty"`
-	// SecretGeneration numbers the signing secrets, and SecretRotatedAt is when the current one was
-	// created. For SecretOverlapPeriod after that, requests are also signed with the previous
-	// secret.
-	SecretGeneration uint32 `cbor:"7,keyasint"`
-	SecretRotatedAt  int64  `cbor:"8,keyasint,omitempty"`
 	CreatedAt        int64  `cbor:"9,keyasint"`
 	// FailingSince is when delivery of the next event began to fail, or 0 if deliveries succeed.
 	FailingSince int64 `cbor:"10,keyasint,omitempty"`
 	// DisabledReason explains why the webhook is disabled. It is empty for an enabled webhook.
 	DisabledReason string `cbor:"11,keyasint,omitempty"`
-	DisabledAt     int64  `cbor:"12,keyasint,omitempty"`
 	// CursorRevision is incremented when LastDeliveredSeq is changed other than by a delivery, so
 	// that stale progress from the leader cannot undo the change.
 	CursorRevision uint32 `cbor:"13,keyasint,omitempty"`
@@ -39,10 +32,6 @@ type Webhook struct {
 	// notified. That notice precedes all other events.
 	RestoreNoticePending bool `cbor:"14,keyasint,omitempty"`
 }
-
-// SecretOverlapPeriod is how long a webhook's previous secret keeps signing after a rotation, in
-// seconds.
-const SecretOverlapPeriod = 24 * 3600
 
 const (
 	// MaxWebhooks limits the webhooks for which the leader scans events. It also bounds the
@@ -59,6 +48,12 @@ func (h *Webhook) SubscribesToType(eventType string) bool {
 	isWebhookType := strings.Contains(eventType, ".") // The other types are names of objects.
 	matches := func(pattern string) bool { return api.MatchEventType(pattern, eventType) }
 	return isWebhookType && (len(h.Types) == 0 || slices.ContainsFunc(h.Types, matches))
+}
+
+// DisplayURL returns the URL without its query, which may hold a secret.
+func (h *Webhook) DisplayURL() string {
+	address, _, _ := strings.Cut(h.URL, "?")
+	return address
 }
 
 // State returns the delivery status of h: "ok", "failing" or "disabled".
@@ -87,7 +82,7 @@ func (a *Accounts) findWebhook(id string) (int, bool) {
 	return slices.BinarySearchFunc(a.webhooks, id, func(h Webhook, id string) int { return cmp.Compare(h.ID, id) })
 }
 
-// AddWebhook creates a webhook. Delivery begins with the event that follows c.Webhook.After.
+// AddWebhook creates a webhook. Delivery begins with the event that follows its cursor.
 func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *apply.Rejection) {
 	h := c.Webhook
 	if r := h.check(); r != nil {
@@ -101,9 +96,9 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 	case len(a.webhooks) >= MaxWebhooks:
 		return false, apply.Conflict("id", "the cluster has reached the limit of %d webhooks: delete one first", len(a.webhooks))
 	case h.LastDeliveredSeq > w.LastEventSeq():
-		return false, apply.Invalid("start_after_seq", "event %d does not exist yet; the newest event is %d", h.LastDeliveredSeq, w.LastEventSeq())
+		return false, futureEvent(w, "start_after_seq", h.LastDeliveredSeq)
 	}
-	h = Webhook{ID: h.ID, URL: h.URL, Types: h.Types, Note: h.Note, LastDeliveredSeq: h.LastDeliveredSeq, SecretGeneration: 1, CreatedAt: w.Time()}
+	h = Webhook{ID: h.ID, URL: h.URL, Types: h.Types, Note: h.Note, LastDeliveredSeq: h.LastDeliveredSeq, CreatedAt: w.Time()}
 	a.webhooks = slices.Insert(slices.Clone(a.webhooks), i, h)
 	w.Audit(api.ObjectWebhook, h.ID, nil, h.fields())
 	return true, nil
@@ -147,79 +142,51 @@ func webhookNotFound(id string) *apply.Rejection {
 	return apply.NotFound("id", "no webhook %s", apply.Quote(id))
 }
 
-// RotateWebhookSecret advances a webhook to its next secret, unless it was already rotated since
-// the client read it.
-func (a *Accounts) RotateWebhookSecret(w apply.Writer, c RotateWebhookSecret) (changed bool, r *apply.Rejection) {
+// ReplayWebhook enables a webhook, and optionally moves its cursor.
+func (a *Accounts) ReplayWebhook(w apply.Writer, c ReplayWebhook) (changed bool, r *apply.Rejection) {
 	i, found := a.findWebhook(c.ID)
 	if !found {
 		return false, webhookNotFound(c.ID)
 	}
-	if a.webhooks[i].SecretGeneration != c.FromGeneration {
-		return false, nil
-	}
-	h := a.mutableWebhook(i)
-	h.SecretGeneration = h.SecretGeneration + 1
-	h.SecretRotatedAt = w.Time()
-	w.Audit(api.ObjectWebhook, h.ID, h.fields(), h.fields())
-	return true, nil
-}
-
-// SetWebhook resumes a webhook, optionally at another position in the audit log, or disables it if
-// c.DisableReason is set.
-func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *apply.Rejection) {
-	i, found := a.findWebhook(c.ID)
-	if !found {
-		return false, webhookNotFound(c.ID)
-	}
-	if r := apply.CheckDisplayText("disable", c.DisableReason); r != nil {
-		return false, r
-	}
-	if c.ResumeAfterSeq != nil && *c.ResumeAfterSeq > w.LastEventSeq() {
-		return false, apply.Invalid("after", "event %d does not exist yet; the newest event is %d", *c.ResumeAfterSeq, w.LastEventSeq())
-	}
-	old := a.webhooks[i]
-	if c.DisableReason != "" && (old.DisabledReason != "" || old.CursorRevision != c.Revision) {
-		return false, nil // the leader's request is out of date
+	before := a.webhooks[i].fields()
+	after := *cmp.Or(c.After, &a.webhooks[i].LastDeliveredSeq)
+	if after > w.LastEventSeq() {
+		return false, futureEvent(w, "after", after)
 	}
 	h := a.mutableWebhook(i)
 	h.CursorRevision++
-	if c.ResumeAfterSeq != nil {
-		h.LastDeliveredSeq = *c.ResumeAfterSeq
-	}
-	if c.DisableReason != "" {
-		h.DisabledReason = c.DisableReason
-		h.DisabledAt = w.Time()
-		w.Audit(api.ObjectWebhook, h.ID, old.fields(), h.fields())
-		return true, nil
-	}
+	h.LastDeliveredSeq = after
 	h.DisabledReason = ""
-	h.DisabledAt = 0
 	h.FailingSince = 0
-	w.Audit(api.ObjectWebhook, h.ID, old.fields(), h.fields())
+	w.Audit(api.ObjectWebhook, h.ID, before, h.fields())
 	return true, nil
 }
 
-// RecordDeliveries stores the delivery progress of webhooks, so that the next leader can continue
-// from there. It emits no event, because each delivery would then cause another.
+func futureEvent(w apply.Writer, field string, seq uint64) *apply.Rejection {
+	return apply.Invalid(field, "event %d does not exist yet; the newest event is %d", seq, w.LastEventSeq())
+}
+
+// RecordDeliveries stores the progress of a webhook, so that the next leader can continue from there.
 func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed bool, r *apply.Rejection) {
-	for _, cursor := range c.Cursors {
-		i, found := a.findWebhook(cursor.ID)
-		if !found || a.webhooks[i].CursorRevision != cursor.Revision || cursor.LastDeliveredSeq < a.webhooks[i].LastDeliveredSeq || cursor.LastDeliveredSeq > w.LastEventSeq() {
-			continue
-		}
-		if old := a.webhooks[i]; old.LastDeliveredSeq == cursor.LastDeliveredSeq && old.FailingSince == cursor.FailingSince && !old.RestoreNoticePending {
-			continue
-		}
-		if !changed {
-			a.webhooks = slices.Clone(a.webhooks)
-			changed = true
-		}
-		h := &a.webhooks[i]
-		h.LastDeliveredSeq = cursor.LastDeliveredSeq
-		h.FailingSince = cursor.FailingSince
-		h.RestoreNoticePending = h.RestoreNoticePending && !cursor.RestoreAnnounced
+	i, found := a.findWebhook(c.ID)
+	if !found {
+		return false, nil
 	}
-	return changed, nil
+	old := a.webhooks[i]
+	isStale := old.CursorRevision != c.Revision || c.LastDeliveredSeq < old.LastDeliveredSeq
+	if isStale || old.DisabledReason != "" || c.LastDeliveredSeq > w.LastEventSeq() {
+		return false, nil
+	}
+	h := a.mutableWebhook(i)
+	h.LastDeliveredSeq = c.LastDeliveredSeq
+	h.FailingSince = c.FailingSince
+	h.RestoreNoticePending = h.RestoreNoticePending && !c.RestoreAnnounced
+	if c.Gone {
+		h.DisabledReason = "the endpoint responded with 410 Gone"
+		w.Audit(api.ObjectWebhook, h.ID, old.fields(), h.fields())
+	}
+	moved := h.LastDeliveredSeq != old.LastDeliveredSeq || h.RestoreNoticePending != old.RestoreNoticePending
+	return c.Gone || moved || h.FailingSince != old.FailingSince, nil
 }
 
 // mutableWebhook clones the list of webhooks and returns a pointer to element i.
@@ -237,6 +204,7 @@ func (h *Webhook) fields() apply.Fields {
 	return apply.Fields{
 		"host":                  host[strings.LastIndex(host, "@")+1:],
 		"event_types":           strings.Join(h.Types, ", "),
+		"disabled_reason":       h.DisabledReason,
 		"note":                  h.Note,
 		"delivered_through_seq": strconv.FormatUint(h.LastDeliveredSeq, 10),
 	}
@@ -246,7 +214,7 @@ func (h *Webhook) fields() apply.Fields {
 // limit.
 func validWebhooks(list []Webhook) bool {
 	for i, h := range list {
-		if h.check() != nil || h.SecretGeneration == 0 || i > 0 && list[i-1].ID >= h.ID {
+		if h.check() != nil || i > 0 && list[i-1].ID >= h.ID {
 			return false
 		}
 	}

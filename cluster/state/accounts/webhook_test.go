@@ -31,7 +31,7 @@ func TestAddWebhookValidation(t *testing.T) {
 		f.MustApply(AddWebhook{Webhook{ID: fmt.Sprint("more-", i), URL: valid.URL}})
 	}
 	f.MustReject(AddWebhook{Webhook{ID: "last", URL: valid.URL}}, apply.KindConflict, "id", "limit")
-	for _, c := range []any{RemoveWebhook{"x"}, RotateWebhookSecret{"x", 1}, SetWebhook{ID: "x"}} {
+	for _, c := range []any{RemoveWebhook{"x"}, ReplayWebhook{ID: "x"}} {
 		f.MustReject(c, apply.KindNotFound, "id")
 	}
 }
@@ -49,33 +49,29 @@ func TestWebhookCursorIgnoresStaleProgress(t *testing.T) {
 			t.Errorf("After = %d and FailingSince = %d, want %d and %d", h.LastDeliveredSeq, h.FailingSince, after, failing)
 		}
 	}
-	record := func(cursor WebhookCursor) bool {
+	record := func(cursor RecordDeliveries) bool {
 		t.Helper()
 		cursor.ID = "h1"
-		return f.MustApply(RecordDeliveries{[]WebhookCursor{{ID: "gone"}, cursor}})
+		return f.MustApply(cursor)
 	}
-	record(WebhookCursor{LastDeliveredSeq: 4, FailingSince: 9})
+	record(RecordDeliveries{LastDeliveredSeq: 4, FailingSince: 9})
 	checkCursor(4, 9)
-	if record(WebhookCursor{LastDeliveredSeq: 4, FailingSince: 9}) || record(WebhookCursor{LastDeliveredSeq: 3}) || record(WebhookCursor{LastDeliveredSeq: last + 100}) {
+	if record(RecordDeliveries{LastDeliveredSeq: 4, FailingSince: 9}) || record(RecordDeliveries{LastDeliveredSeq: 3}) || record(RecordDeliveries{LastDeliveredSeq: last + 100}) {
 		t.Error("RecordDeliveries accepted an unchanged, earlier or future cursor")
 	}
-	f.MustApply(SetWebhook{ID: "h1", ResumeAfterSeq: new(uint64(1))})
+	f.MustApply(ReplayWebhook{ID: "h1", After: new(uint64(1))})
 	checkCursor(1, 0)
-	record(WebhookCursor{LastDeliveredSeq: 5})
+	record(RecordDeliveries{LastDeliveredSeq: 5})
 	checkCursor(1, 0)
-	if f.MustApply(SetWebhook{ID: "h1", DisableReason: "it fails"}) {
-		t.Error("SetWebhook with a stale revision disabled the webhook")
+	if record(RecordDeliveries{LastDeliveredSeq: 1, Gone: true}) {
+		t.Error("RecordDeliveries with a stale revision disabled the webhook")
 	}
-	f.MustApply(SetWebhook{ID: "h1", DisableReason: "it fails", Revision: 1})
-	if h, _ := f.accounts.Webhook("h1"); h.DisabledReason != "it fails" || h.LastDeliveredSeq != 1 {
+	record(RecordDeliveries{LastDeliveredSeq: 1, Gone: true, Revision: 1})
+	if h, _ := f.accounts.Webhook("h1"); h.DisabledReason == "" || h.LastDeliveredSeq != 1 {
 		t.Errorf("after disabling: webhook = %+v, want it disabled with After = 1", h)
 	}
-	f.MustApply(SetWebhook{ID: "h1"})
+	f.MustApply(ReplayWebhook{ID: "h1"})
 	if h, _ := f.accounts.Webhook("h1"); h.DisabledReason != "" || h.LastDeliveredSeq != 1 {
 		t.Errorf("after resuming: webhook = %+v, want it enabled with After = 1", h)
-	}
-	f.MustApply(RotateWebhookSecret{"h1", 1})
-	if f.MustApply(RotateWebhookSecret{"h1", 1}) {
-		t.Error("a repeated RotateWebhookSecret rotated the secret again")
 	}
 }

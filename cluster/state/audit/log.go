@@ -89,20 +89,6 @@ func (l *Log) EventsAfter(seq uint64) iter.Seq[*Event] {
 	}
 }
 
-// EventsMatching iterates over the retained events in the range (after, last] whose type satisfies
-// matchType.
-func (l *Log) EventsMatching(matchType func(eventType string) bool, after, last uint64) iter.Seq[*Event] {
-	return func(yield func(*Event) bool) {
-		l.entries.Ascend(after+1, func(seq uint64, stored string) bool {
-			if seq > last {
-				return false
-			}
-			e := mustDecodeStored(stored)
-			return !matchType(e.Type) || yield(e)
-		})
-	}
-}
-
 // EventsBefore iterates over the retained events before seq, newest first.
 func (l *Log) EventsBefore(seq uint64) iter.Seq[*Event] {
 	return func(yield func(*Event) bool) {

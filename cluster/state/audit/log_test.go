@@ -137,11 +137,9 @@ func TestLogQueries(t *testing.T) {
 		got  []*Event
 		want []uint64
 	}{
-		"EventsOfDomain":                   {slices.Collect(l.EventsOfDomain("id1")), []uint64{2, 5, 8, 11}},
-		"EventsBefore":                     {slices.Collect(l.EventsBefore(4)), []uint64{3, 2, 1}},
-		"EventsAfter":                      {slices.Collect(l.EventsAfter(10)), []uint64{11, 12}},
-		"EventsMatching":                   {slices.Collect(l.EventsMatching(func(kind string) bool { return kind == "domain.added" }, 3, 8)), []uint64{4, 5, 6, 7, 8}},
-		"EventsMatching with another type": {slices.Collect(l.EventsMatching(func(kind string) bool { return kind == "domain.lost" }, 3, 8)), nil},
+		"EventsOfDomain": {slices.Collect(l.EventsOfDomain("id1")), []uint64{2, 5, 8, 11}},
+		"EventsBefore":   {slices.Collect(l.EventsBefore(4)), []uint64{3, 2, 1}},
+		"EventsAfter":    {slices.Collect(l.EventsAfter(10)), []uint64{11, 12}},
 	} {
 		if !slices.Equal(seqs(c.got), c.want) {
 			t.Errorf("%s: sequence numbers = %v, want %v", name, seqs(c.got), c.want)

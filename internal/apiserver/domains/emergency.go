@@ -139,7 +139,7 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 		return "The token could publish records, change pools, and add tokens and webhooks." + review
 	case accounts.RoleApp:
 		return "The token could add and delete domains, change their pools and DMARC policies, " +
-			"and add webhooks and setup links." + review
+			"and add setup links." + review
 	case accounts.RoleStaff:
 		return "The token could add setup links." + review
 	case accounts.RoleBackup:

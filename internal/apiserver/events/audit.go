@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/audit"
@@ -18,75 +16,71 @@ import (
 	"authd/zone"
 )
 
-// An auditHandler serves the audit log, which records who changed what.
-type auditHandler struct {
-	*request.ScanLimiter
-	replica Replica
-}
-
-func (h *auditHandler) Register(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "list-audit-events", Method: http.MethodGet, Path: "/v1/audit", Tags: []string{"Operations"},
-		Summary: "List audit log events, oldest first",
-		Description: "Each change is recorded as an event: `type` identifies the change, and `data` holds the resulting values. Each event carries " +
-			"a SHA-256 hash of the previous event and itself, which `authd audit verify` checks. The cluster retains the last 100,000 " +
-			"events, and every node also writes all events to files. " +
-			"To follow the log, poll with `after` and `after_hash` set to the `newest_seq` and `head_hash` of the last page. Returns 410 " +
-			"if events following `after` are no longer retained, or if a restore has replaced that event.",
-	}, h.listAudit)
-	routes.API.OpenAPI().Components.Schemas.Map()["Event"].Properties["data"] = routes.Schema(api.EventData{})
-}
-
 // An auditQuery holds the query parameters of GET /v1/audit.
 type auditQuery struct {
-	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Return only events after this event number. Defaults to the oldest retained event."`
-	Limit int   `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of events to return."`
+	After       int64  `query:"after" default:"-1" minimum:"-1" doc:"Only events after this event number."`
+	AfterHash   string `query:"after_hash" maxLength:"64" doc:"Hash of that event, to detect a restore."`
+	Before      int64  `query:"before" minimum:"1" doc:"Only events before this event number."`
+	NewestFirst bool   `query:"newest_first"`
+	Limit       int    `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of events."`
 
-	AfterHash string `query:"after_hash" maxLength:"64" doc:"Hash of the event given in after. If it differs, the cluster was restored from a backup, and the response is 410."`
+	Type   string `query:"type" maxLength:"64" doc:"Only a webhook type, or all events of an object such as pool."`
+	Actor  string `query:"actor" maxLength:"64" doc:"Only changes by this token ID, or by root on a node (local)."`
+	Domain string `query:"domain" maxLength:"1024" doc:"Only events of this domain name or ID, even if it is purged."`
+	Manual bool   `query:"manual" doc:"Omit the changes that authd made automatically."`
 
-	Latest bool  `query:"newest_first" doc:"Return the newest events first."`
-	Before int64 `query:"before" minimum:"1" doc:"With newest_first: return only events before this event number. Defaults to starting at the newest event."`
-
-	Type  string `query:"type" maxLength:"64" example:"key.*" doc:"Return only events of this type. A trailing .* matches all types with that prefix."`
-	Actor string `query:"actor" maxLength:"64" example:"4be0643f1d98573b" doc:"Return only changes made with the access token that has this ID. Use local for changes made by root on a node."`
-
-	Domain               string `query:"domain" maxLength:"1024" example:"customer.example" doc:"Return only events of this domain, even if it has been removed. Accepts its name, its ID, or the name that the customer entered."`
-	candidateDomainNames []string
-	ManualOnly           bool `query:"manual" doc:"Return only requested changes, excluding those that authd made automatically."`
-
-	Since time.Time `query:"since" doc:"Return only events at or after this time."`
-	Until time.Time `query:"until" doc:"Return only events before this time."`
+	Since time.Time `query:"since" doc:"Only events at or after this time."`
+	Until time.Time `query:"until" doc:"Only events before this time."`
 }
 
-// seqRange returns the sequence numbers of the last event before the requested time range and of
-// the last event within it.
-func (in *auditQuery) seqRange(st state.State) (before, last uint64) {
-	a := st.AuditLog()
-	before, _ = a.LastEvicted()
-	last, _ = a.Head()
+// candidates iterates over the events in the requested range and order.
+func (in *auditQuery) candidates(log *audit.Log) iter.Seq[*audit.Event] {
+	after := uint64(max(in.After, 0))
+	last, _ := log.Head()
 	if !in.Since.IsZero() {
-		before = a.LastSeqBefore(in.Since)
+		after = max(after, log.LastSeqBefore(in.Since))
 	}
 	if !in.Until.IsZero() {
-		last = a.LastSeqBefore(in.Until)
+		last = log.LastSeqBefore(in.Until)
 	}
-	return before, last
+	if in.Before > 0 {
+		last = min(last, uint64(in.Before)-1)
+	}
+	isOutside := func(e *audit.Event) bool { return e.Seq <= after || e.Seq > last }
+	if _, err := state.ParseID(in.Domain); err == nil { // The log finds these without decoding the others.
+		events := slices.DeleteFunc(slices.Collect(log.EventsOfDomain(in.Domain)), isOutside)
+		if in.NewestFirst {
+			slices.Reverse(events)
+		}
+		return slices.Values(events)
+	}
+	events := log.EventsAfter(after)
+	if in.NewestFirst {
+		events = log.EventsBefore(last + 1)
+	}
+	return func(yield func(*audit.Event) bool) {
+		for e := range events {
+			if isOutside(e) || !yield(e) {
+				return
+			}
+		}
+	}
 }
 
-// eventsBefore iterates over the events before seq that may match, newest first. The events of one
-// domain ID are found without decoding the others.
-func (in *auditQuery) eventsBefore(st state.State, seq uint64) iter.Seq[*audit.Event] {
-	if _, err := state.ParseID(in.Domain); err != nil {
-		return st.AuditLog().EventsBefore(seq)
+// filter returns a function that reports whether an event matches the query.
+func (in *auditQuery) filter() func(*audit.Event) bool {
+	var names []string
+	if n, err := zone.ParseHostInput(in.Domain); err == nil {
+		for _, name := range request.CandidateDomainNames(n) {
+			names = append(names, name.Host())
+		}
 	}
-	events := slices.Collect(st.AuditLog().EventsOfDomain(in.Domain))
-	slices.Reverse(events)
-	return slices.Values(slices.DeleteFunc(events, func(e *audit.Event) bool { return e.Seq >= seq }))
-}
-
-func (in *auditQuery) matches(e *audit.Event) bool {
-	return (in.Type == "" || api.MatchEventType(in.Type, e.Type)) && (in.Actor == "" || in.Actor == e.Actor) &&
-		(in.Domain == "" || in.Domain == e.DomainID || slices.Contains(in.candidateDomainNames, e.Domain)) && (!in.ManualOnly || isManualActor(e.Actor))
+	return func(e *audit.Event) bool {
+		hasType := in.Type == "" || api.MatchEventType(in.Type, e.Type)
+		hasActor := in.Actor == "" || in.Actor == e.Actor
+		hasDomain := in.Domain == "" || in.Domain == e.DomainID || slices.Contains(names, e.Domain)
+		return hasType && hasActor && hasDomain && (!in.Manual || isManualActor(e.Actor))
+	}
 }
 
 // isManualActor reports whether actor is an access token, a customer with a setup link, or root on
@@ -100,7 +94,7 @@ func isManualActor(actor string) bool {
 // behind the one on which the client saw that event. It returns a 410 error if the event belongs to
 // a history that a restore has replaced, and a 503 error if this node cannot tell. A negative seq
 // or an empty hash is not checked.
-func (h *auditHandler) stateWithEvent(ctx context.Context, seq int64, hash string) (state.State, error) {
+func (h *API) stateWithEvent(ctx context.Context, seq int64, hash string) (state.State, error) {
 	st := request.FromContext(ctx).State
 	if seq < 0 {
 		return st, nil
@@ -109,94 +103,78 @@ func (h *auditHandler) stateWithEvent(ctx context.Context, seq int64, hash strin
 	waitCtx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
 	defer cancel()
 	for head, _ := st.AuditLog().Head(); uint64(seq) > head; head, _ = st.AuditLog().Head() {
-		if h.replica.WaitApplied(waitCtx, st.Index()+1) != nil {
-			if h.replica.LastCaughtUp(ctx).Before(start) || h.replica.State().Index() > st.Index() {
+		if h.Replica.WaitApplied(waitCtx, st.Index()+1) != nil {
+			if h.Replica.LastCaughtUp(ctx).Before(start) || h.Replica.State().Index() > st.Index() {
 				return st, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-					"this node is not in sync with the leader, and does not have event %d; retry on another node", seq).WithHeader("Retry-After", "1")
+					"this node is not in sync with the leader, and does not have event %d; retry on another node",
+					seq).WithHeader("Retry-After", "1")
 			}
 			return st, request.Errorf(http.StatusGone, api.CodeGone, "after",
-				"event %d does not exist; the newest event is %d. If the cluster was restored from a backup, reload your data and continue after event %[2]d", seq, head)
+				"event %d does not exist; the newest event is %d. If the cluster was restored from a backup, "+
+					"reload your data and continue after event %[2]d", seq, head)
 		}
-		st = h.replica.State()
+		st = h.Replica.State()
 	}
 	if current, ok := st.AuditLog().HashAt(uint64(seq)); ok && hash != "" && hash != current.String() {
 		return st, request.Errorf(http.StatusGone, api.CodeGone, "after_hash",
-			"event %d has a different hash, so the cluster was restored from a backup: reload your data and continue after the newest event", seq)
+			"event %d has a different hash, so the cluster was restored from a backup: "+
+				"reload your data and continue after the newest event", seq)
 	}
 	return st, nil
 }
 
-func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ Body api.AuditPage }, error) {
+func (h *API) listAudit(ctx context.Context, in *auditQuery) (*struct{ Body api.AuditPage }, error) {
 	st, err := h.stateWithEvent(ctx, in.After, in.AfterHash)
 	if err != nil {
 		return nil, err
 	}
-	trimmed, base := st.AuditLog().LastEvicted()
-	last, head := st.AuditLog().Head()
-	after := trimmed
 	if in.After >= 0 {
-		after = uint64(in.After)
+		if err := checkRetained(st, "after", uint64(in.After)); err != nil {
+			return nil, err
+		}
+		if in.NewestFirst {
+			return nil, request.InvalidField("after", "after cannot be combined with newest_first; use before instead")
+		}
 	}
-	if after < trimmed {
-		return nil, eventsTrimmedError("after", after, trimmed)
-	}
-	if in.Latest && in.After >= 0 {
-		return nil, request.InvalidField("after", "after cannot be combined with newest_first; use before instead")
-	}
-	release, err := h.Acquire(ctx)
+	release, err := h.ScanLimiter.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
-	if n, err := zone.ParseHostInput(in.Domain); err == nil {
-		for _, name := range request.CandidateDomainNames(n) {
-			in.candidateDomainNames = append(in.candidateDomainNames, name.Host())
-		}
+
+	evicted, base := st.AuditLog().LastEvicted()
+	newest, head := st.AuditLog().Head()
+	page := api.AuditPage{
+		Items:            []api.Event{},
+		OldestSeq:        evicted + 1,
+		NewestSeq:        newest,
+		HashBeforeOldest: base.String(),
+		HeadHash:         head.String(),
 	}
-	rangeStart, rangeEnd := in.seqRange(st)
-	out := api.AuditPage{Items: []api.Event{}, OldestSeq: trimmed + 1, NewestSeq: last, HashBeforeOldest: base.String(), HeadHash: head.String()}
-	if in.Latest {
-		before := rangeEnd + 1
-		if in.Before > 0 {
-			before = min(before, uint64(in.Before))
-		}
-		scanned := 0
-		for e := range in.eventsBefore(st, before) {
-			if e.Seq <= rangeStart {
-				break
-			}
-			if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage {
-				out.NextCursor = &before
-				break
-			}
-			before, scanned = e.Seq, scanned+1
-			if in.matches(e) {
-				out.Items = append(out.Items, api.Event(*e))
-			}
-		}
-		return &struct{ Body api.AuditPage }{out}, nil
-	}
+	matches := in.filter()
+	var cursor uint64
 	scanned := 0
-	for e := range st.AuditLog().EventsAfter(max(after, rangeStart)) {
-		if e.Seq > rangeEnd {
+	for e := range in.candidates(st.AuditLog()) {
+		if len(page.Items) == in.Limit || scanned == request.MaxScanPerPage {
+			page.NextCursor = &cursor
 			break
 		}
-		if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage {
-			out.NextCursor = &after
-			break
-		}
-		after, scanned = e.Seq, scanned+1
-		if in.matches(e) {
-			out.Items = append(out.Items, api.Event(*e))
+		cursor = e.Seq
+		scanned++
+		if matches(e) {
+			page.Items = append(page.Items, api.Event(*e))
 		}
 	}
-	return &struct{ Body api.AuditPage }{out}, nil
+	return &struct{ Body api.AuditPage }{page}, nil
 }
 
-// eventsTrimmedError returns the 410 error for a request for events that the audit log no longer
-// holds.
-func eventsTrimmedError(field string, after, trimmed uint64) *request.Error {
+// checkRetained returns a 410 error unless the audit log holds all events after the given one.
+func checkRetained(st state.State, field string, after uint64) error {
+	evicted, _ := st.AuditLog().LastEvicted()
+	if after >= evicted {
+		return nil
+	}
 	return request.Errorf(http.StatusGone, api.CodeGone, field,
-		"events %d to %d are no longer retained; reload the current state and continue with %s=%d, or read the audit log files on the nodes",
-		after+1, trimmed, field, trimmed)
+		"events %d to %d are no longer retained; reload the current state and continue with %s=%d, "+
+			"or read the audit log files on the nodes", after+1, evicted, field, evicted)
 }

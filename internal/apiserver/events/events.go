@@ -9,11 +9,14 @@ package events
 
 import (
 	"context"
+	"net/http"
 	"time"
 
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
-	"authd/internal/leader"
 )
 
 // An API serves the operations for events and webhooks. Its fields are its dependencies.
@@ -22,11 +25,10 @@ type API struct {
 	ScanLimiter *request.ScanLimiter
 	Replica     Replica
 	Webhooks    *Webhooks
-	Now         func() time.Time
 
 	// RecentDeliveryAttempts returns the latest delivery attempts for a webhook. See
 	// [leader.Leader.RecentWebhookAttempts].
-	RecentDeliveryAttempts func(ctx context.Context, webhookID string) ([]leader.WebhookAttempt, bool)
+	RecentDeliveryAttempts func(ctx context.Context, webhookID string) ([]api.WebhookAttempt, bool)
 }
 
 // Replica is the subset of [cluster.Node] that the audit log uses. The methods are documented there.
@@ -38,6 +40,55 @@ type Replica interface {
 
 // Register adds the operations for events and webhooks to routes.
 func (h *API) Register(routes *request.Routes) {
-	(&auditHandler{h.ScanLimiter, h.Replica}).Register(routes)
-	(&webhookHandler{h.Writer, h.Webhooks, h.RecentDeliveryAttempts, h.Now}).Register(routes)
+	op := func(id, method, path, summary, description string) huma.Operation {
+		return huma.Operation{
+			OperationID: id,
+			Method:      method,
+			Path:        path,
+			Tags:        []string{"Webhooks"},
+			Summary:     summary,
+			Description: description,
+		}
+	}
+	audit := op("list-audit-events", "GET", "/v1/audit", "List audit log events, oldest first",
+		"The cluster retains the last 100,000 events, and every node writes all events to files. "+
+			"To follow the log, poll with `after` and `after_hash` set to the last `newest_seq` and `head_hash`. "+
+			"Returns 410 if the next events are no longer retained, or if a restore has replaced that event.")
+	audit.Tags = []string{"Operations"}
+	request.Register(routes, audit, h.listAudit)
+
+	add := op("add-webhook", "POST", "/v1/webhooks", "Add a webhook",
+		"Events of one domain are delivered in order, at least once. Any status other than 2xx is retried for "+
+			"five days, except that 410 disables the webhook.")
+	add.DefaultStatus = http.StatusCreated
+	request.Register(routes, add, h.addWebhook)
+	request.Register(routes, op("list-webhooks", "GET", "/v1/webhooks", "List webhooks", ""), h.listWebhooks)
+	const path = "/v1/webhooks/{id}"
+	request.Register(routes, op("get-webhook", "GET", path, "Get a webhook and its recent attempts", ""), h.getWebhook)
+	request.Register(routes, op("delete-webhook", "DELETE", path, "Delete a webhook", ""), h.deleteWebhook)
+	request.Register(routes, op("test-webhook", "POST", path+"/test", "Send a test message to a webhook",
+		"Its type is `webhook.test`. The status is 200 even if the delivery fails."), h.testWebhook)
+	request.Register(routes, op("replay-webhook", "POST", path+"/replay", "Replay events or resume delivery",
+		"Enables the webhook and retries at once, by default at its current position."), h.replayWebhook)
+
+	header := func(name, doc string) *huma.Param {
+		text := &huma.Schema{Type: huma.TypeString}
+		return &huma.Param{Name: name, In: "header", Required: true, Description: doc, Schema: text}
+	}
+	message := request.JSONContent(routes.Schema(api.WebhookMessage{}))
+	doc := routes.API.OpenAPI()
+	doc.Components.Schemas.Map()["Event"].Properties["data"] = routes.Schema(api.EventData{})
+	doc.Webhooks = map[string]*huma.PathItem{"event": {Post: &huma.Operation{
+		OperationID: "receive-event",
+		Summary:     "Event delivered to your webhook receiver",
+		Tags:        []string{request.TagCustomers},
+		Security:    []map[string][]string{}, // Messages are signed and carry no token.
+		Parameters: []*huma.Param{
+			header("webhook-id", "Message ID, identical for all delivery attempts. Use it to discard duplicates."),
+			header("webhook-timestamp", "Start of this delivery attempt, in Unix seconds."),
+			header("webhook-signature", "`v1,` followed by the base64-encoded HMAC-SHA256 of `id.timestamp.body`."),
+		},
+		RequestBody: &huma.RequestBody{Required: true, Content: message},
+		Responses:   map[string]*huma.Response{"204": {Description: "Any 2xx status acknowledges the event."}},
+	}}}
 }

@@ -2,13 +2,12 @@ package events
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -18,275 +17,212 @@ import (
 	"authd/internal/webhook"
 )
 
-type (
-	// WebhookPath holds the path parameter that identifies a webhook.
-	WebhookPath struct {
-		ID string `path:"id" maxLength:"63" example:"3f9a0c1211a5d0be"`
-	}
-	// WebhookWriteParams holds the parameters of an operation that changes a webhook.
-	WebhookWriteParams struct {
-		WebhookPath
-		request.WaitParam
-		request.ReasonParam
-	}
-	webhookResponse       struct{ Body api.Webhook }
-	webhookSecretResponse struct{ Body api.WebhookSecret }
-)
+// maxMessageSize is the size in bytes above which the domain is omitted from a message. Standard
+// Webhooks recommends this limit.
+const maxMessageSize = 20_000
 
-// A webhookHandler serves the operations that manage webhooks, the URLs to which events are posted.
-type webhookHandler struct {
-	*request.Writer
-	webhooks       *Webhooks
-	recentAttempts func(ctx context.Context, webhookID string) ([]leader.WebhookAttempt, bool)
-	now            func() time.Time
+// Webhooks builds, signs and sends webhook messages. It is safe for concurrent use. All exported
+// fields are required.
+type Webhooks struct {
+	// Sender posts the messages.
+	Sender *webhook.Sender
+	// DeriveKey derives the webhook secrets. See [keyring.Keyring.DerivedKey].
+	DeriveKey func(purpose string) ([32]byte, error)
+	// Now returns the current time.
+	Now func() time.Time
+	// ViewDomain returns a domain as GET /v1/domains presents it.
+	ViewDomain func(state.State, *state.Domain) api.Domain
+	// SetupLink returns the domain's setup link as if it had been created at the given time, or ""
+	// if there is none.
+	SetupLink func(st state.State, d *state.Domain, createdAt time.Time) string
 }
 
-func (h *webhookHandler) Register(routes *request.Routes) {
-	opWithTag := func(tag string) func(method, path, id, summary, description string) huma.Operation {
-		return func(method, path, id, summary, description string) huma.Operation {
-			return huma.Operation{OperationID: id, Method: method, Path: "/v1/webhooks" + path, Tags: []string{tag}, Summary: summary, Description: description}
+// secret returns the signing secret of a webhook, which is never stored.
+func (w *Webhooks) secret(id string) ([32]byte, error) { return w.DeriveKey("webhook " + id) }
+
+// Deliver implements [leader.Config.DeliverWebhook]. It attaches the event's domain as it is now,
+// and a setup link if its customer must act. The same event yields the same link.
+func (w *Webhooks) Deliver(ctx context.Context, d leader.WebhookDelivery) webhook.Result {
+	e := d.Event
+	if e == nil {
+		data := api.WebhookData{MissedEvents: d.Missed}
+		return w.post(ctx, d.Webhook, d.ID, api.WebhookMessage{Type: api.EventsMissed, Timestamp: w.Now(), Data: data})
+	}
+	logged := api.Event(*e).Decode()
+	data := api.WebhookData{Seq: e.Seq, Key: logged.Key, Rotation: logged.Rotation}
+	data.Tenant = e.Tenant
+	data.DomainID = e.DomainID
+	data.DomainName = e.Domain
+	id, err := state.ParseID(e.DomainID)
+	if domain, ok := d.State.Domain(id); ok && err == nil {
+		data.Domain = new(w.ViewDomain(d.State, domain))
+		needsLink := data.Domain.Status == api.StatusNeedsCustomer && domain.State != state.DomainDeleting
+		wasTransferred := domain.Tenant != e.Tenant
+		if needsLink && !wasTransferred {
+			data.SetupURL = w.SetupLink(d.State, domain, e.Time)
 		}
 	}
-	customerOp := opWithTag(request.TagCustomers)
-	webhookOp := opWithTag("Webhooks")
-	request.Register(routes, customerOp("GET", "", "list-webhooks", "List webhooks", ""), h.listWebhooks)
-	addOp := customerOp("POST", "", "add-webhook", "Add a webhook",
-		"The leader posts each event to the URL as JSON, signed according to Standard Webhooks 1.0.0. Events of one domain are "+
-			"delivered in order. Any status other than 2xx, including a redirect, is a failure. Failed deliveries are retried for five "+
-			"days, but status 410 disables the webhook immediately. An event may be delivered more than once, with the same `webhook-id`. "+
-			"An `app` token creates webhooks only for events about customers.")
-	addOp.DefaultStatus = http.StatusCreated
-	request.Register(routes, addOp, h.addWebhook)
-	request.Register(routes, webhookOp("GET", "/{id}", "get-webhook", "Get a webhook and its recent delivery attempts", ""), h.showWebhook)
-	request.Register(routes, customerOp("DELETE", "/{id}", "delete-webhook", "Delete a webhook", ""), func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
-		return nil, h.changeWebhook(ctx, in, func(*accounts.Webhook) state.Command { return accounts.RemoveWebhook{ID: in.ID} })
-	})
-	request.Register(routes, webhookOp("POST", "/{id}/secret", "rotate-webhook-secret", "Rotate a webhook's signing secret",
-		"For one day, each message is signed with both the new and the previous secret."), h.rotateWebhookSecret)
-	request.Register(routes, customerOp("POST", "/{id}/test", "test-webhook", "Send a test event to a webhook",
-		"The node that handles the request sends a `webhook.test` event and returns the receiver's response. The status is 200 even if the delivery fails."), h.testWebhook)
-	request.Register(routes, webhookOp("POST", "/{id}/replay", "replay-webhook", "Replay events or resume delivery",
-		"Delivery restarts after the event given in `after`, or at the webhook's current position if `after` is omitted. In both "+
-			"cases, any retry delay ends and a disabled webhook is enabled."), h.replayWebhook)
-	h.documentWebhookMessages(routes)
+	return w.post(ctx, d.Webhook, d.ID, api.WebhookMessage{Type: e.Type, Timestamp: e.Time, Data: data})
 }
 
-// documentWebhookMessages adds the requests that receivers get to the OpenAPI document.
-func (h *webhookHandler) documentWebhookMessages(routes *request.Routes) {
-	headerParam := func(name, doc string) *huma.Param {
-		return &huma.Param{Name: name, In: "header", Required: true, Description: doc, Schema: &huma.Schema{Type: huma.TypeString}}
+func (w *Webhooks) post(ctx context.Context, hook accounts.Webhook, id string, m api.WebhookMessage) webhook.Result {
+	m.Timestamp = m.Timestamp.UTC().Truncate(time.Second)
+	body, err := json.Marshal(m)
+	if len(body) > maxMessageSize {
+		m.Data.Domain = nil
+		body, err = json.Marshal(m)
 	}
-	routes.API.OpenAPI().Webhooks = map[string]*huma.PathItem{"event": {Post: &huma.Operation{
-		Security:    []map[string][]string{}, // messages are signed and carry no token
-		OperationID: "receive-event", Summary: "Event delivered to your webhook receiver", Tags: []string{request.TagCustomers},
-		Parameters: []*huma.Param{
-			headerParam("webhook-id", "Message ID, identical for all delivery attempts. Use it to discard duplicates."),
-			headerParam("webhook-timestamp", "Start of this delivery attempt, in Unix seconds."),
-			headerParam("webhook-signature", "`v1,` followed by the base64-encoded HMAC-SHA256 of `id.timestamp.body`. Multiple signatures are separated by spaces."),
-		},
-		RequestBody: &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{"application/json": {Schema: routes.Schema(api.WebhookMessage{})}}},
-		Responses:   map[string]*huma.Response{"204": {Description: "Any 2xx status acknowledges the event."}},
-	}}}
-}
-
-func viewWebhook(w *accounts.Webhook) api.Webhook {
-	out := api.Webhook{
-		ID: w.ID, URL: w.URL, EventTypes: append([]string{}, w.Types...), Note: w.Note, State: w.State(), DeliveredThroughSeq: w.LastDeliveredSeq,
-		FailingSince: request.UnixTimeOrNil(w.FailingSince), DisabledReason: w.DisabledReason, DisabledAt: request.UnixTimeOrNil(w.DisabledAt), CreatedAt: request.UnixTime(w.CreatedAt), SecretRotatedAt: request.UnixTimeOrNil(w.SecretRotatedAt),
+	if err != nil {
+		return webhook.Result{Failure: "encode message: " + err.Error()}
 	}
-	return out
-}
-
-// customerEventTypes are the event patterns to which a token with role app may subscribe.
-var customerEventTypes = []string{"domain.*", "key.*", "rotation.*", "tenant.*"}
-
-// onlyCustomerEvents reports whether types matches only events in [customerEventTypes]. An empty
-// list matches all events.
-func onlyCustomerEvents(types []string) bool {
-	isOtherEvent := func(pattern string) bool {
-		return !slices.ContainsFunc(customerEventTypes, func(allowed string) bool { return api.MatchEventType(allowed, pattern) })
+	secret, err := w.secret(hook.ID)
+	if err != nil {
+		return webhook.Result{Failure: err.Error()}
 	}
-	return len(types) > 0 && !slices.ContainsFunc(types, isOtherEvent)
+	return w.Sender.Post(ctx, webhook.Message{URL: hook.URL, ID: id, Secret: secret, Body: body})
 }
 
-func canAccessWebhook(caller request.Identity, w *accounts.Webhook) bool {
-	return caller.Role != accounts.RoleApp || onlyCustomerEvents(w.Types)
+// WebhookPath holds the path parameter that identifies a webhook.
+type WebhookPath struct {
+	ID string `path:"id" maxLength:"63" example:"3f9a0c1211a5d0be"`
 }
 
-// findWebhook returns the webhook with the given ID, or a 404 error if it does not exist or the
-// caller may not access it.
-func findWebhook(st state.State, caller request.Identity, id string) (accounts.Webhook, error) {
+// WebhookWriteParams holds the parameters of an operation that changes a webhook.
+type WebhookWriteParams struct {
+	WebhookPath
+	request.WaitParam
+	request.ReasonParam
+}
+
+type webhookResponse struct{ Body api.Webhook }
+
+func viewWebhook(w accounts.Webhook) api.Webhook {
+	return api.Webhook{
+		ID:                  w.ID,
+		URL:                 w.DisplayURL(),
+		EventTypes:          append([]string{}, w.Types...),
+		Note:                w.Note,
+		State:               w.State(),
+		DeliveredThroughSeq: w.LastDeliveredSeq,
+		FailingSince:        request.UnixTimeOrNil(w.FailingSince),
+		DisabledReason:      w.DisabledReason,
+		CreatedAt:           request.UnixTime(w.CreatedAt),
+	}
+}
+
+func findWebhook(st state.State, id string) (accounts.Webhook, error) {
 	w, ok := st.Accounts().Webhook(id)
-	if !ok || !canAccessWebhook(caller, &w) {
+	if !ok {
 		return w, request.NotFound("id", "webhook %q not found", request.TruncateInput(id))
 	}
 	return w, nil
 }
 
-func (h *webhookHandler) listWebhooks(ctx context.Context, in *request.PageParams) (*struct{ Body api.WebhookList }, error) {
-	req := request.FromContext(ctx)
-	all := func(yield func(*accounts.Webhook) bool) {
-		for _, w := range req.State.Accounts().Webhooks() {
-			if canAccessWebhook(req.Caller, &w) && !yield(&w) {
-				return
-			}
-		}
+func (h *API) listWebhooks(ctx context.Context, _ *struct{}) (*struct{ Body api.WebhookList }, error) {
+	list := api.WebhookList{Items: []api.Webhook{}}
+	for _, w := range request.FromContext(ctx).State.Accounts().Webhooks() {
+		list.Items = append(list.Items, viewWebhook(w))
 	}
-	var out struct{ Body api.WebhookList }
-	var err error
-	out.Body.Items, out.Body.NextCursor, err = request.Paginate(*in, all, func(w *accounts.Webhook) string { return w.ID }, viewWebhook)
-	return &out, err
+	return &struct{ Body api.WebhookList }{list}, nil
 }
 
-func (h *webhookHandler) showWebhook(ctx context.Context, in *WebhookPath) (*webhookResponse, error) {
-	w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
+func (h *API) getWebhook(ctx context.Context, in *WebhookPath) (*webhookResponse, error) {
+	w, err := findWebhook(request.FromContext(ctx).State, in.ID)
 	if err != nil {
 		return nil, err
 	}
-	out := webhookResponse{viewWebhook(&w)}
+	view := viewWebhook(w)
 	// The rest of the response does not need the leader, so ignore a failure.
-	attempts, _ := h.recentAttempts(ctx, in.ID)
-	for _, a := range attempts {
-		out.Body.RecentAttempts = append(out.Body.RecentAttempts, viewAttempt(&a))
+	view.RecentAttempts, _ = h.RecentDeliveryAttempts(ctx, in.ID)
+	for i, a := range view.RecentAttempts {
+		view.RecentAttempts[i].FinishedAt = a.FinishedAt.UTC() // CBOR decodes to local time.
 	}
-	return &out, nil
+	return &webhookResponse{view}, nil
 }
 
-func (h *webhookHandler) addWebhook(ctx context.Context, in *struct {
+type addWebhookResponse struct {
+	request.LocationHeader
+	Body api.CreatedWebhook
+}
+
+func (h *API) addWebhook(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.NewWebhook
-}) (*struct {
-	request.LocationHeader
-	Body api.CreatedWebhook
-}, error) {
+}) (*addWebhookResponse, error) {
 	req := request.FromContext(ctx)
-	w, err := h.parseNewWebhook(req, in.Body)
-	if err != nil {
+	w := accounts.Webhook{ID: req.NewObjectID(), URL: in.Body.URL, Types: in.Body.EventTypes, Note: in.Body.Note}
+	if err := h.Webhooks.Sender.CheckURL(w.URL); err != nil {
+		return nil, request.InvalidField("url", "%q: %s", request.TruncateInput(w.URL), err)
+	}
+	if err := checkEventTypes(w.Types); err != nil {
 		return nil, err
 	}
-	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.AddWebhook{Webhook: w}); err != nil {
+	w.LastDeliveredSeq, _ = req.State.AuditLog().Head()
+	if in.Body.StartAfterSeq != nil {
+		w.LastDeliveredSeq = *in.Body.StartAfterSeq
+	}
+	if err := checkRetained(req.State, "start_after_seq", w.LastDeliveredSeq); err != nil {
 		return nil, err
 	}
-	current, err := findWebhook(h.Replica.State(), req.Caller, w.ID)
+	secret, err := h.Webhooks.secret(w.ID)
 	if err != nil {
-		return nil, err // removed concurrently
+		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
+			"the webhook secret is not available yet: %s", err).WithHeader("Retry-After", "1")
 	}
-	secret, err := h.secretResponse(&current)
-	if err != nil {
+	if _, err := h.Writer.Write(ctx, in.WaitParam, in.Reason, accounts.AddWebhook{Webhook: w}); err != nil {
 		return nil, err
 	}
-	return &struct {
-		request.LocationHeader
-		Body api.CreatedWebhook
-	}{request.LocationHeader{Location: "/v1/webhooks/" + w.ID}, api.CreatedWebhook{Webhook: viewWebhook(&current), Secret: secret.Body.Secret}}, nil
+	w, err = findWebhook(h.Replica.State(), w.ID)
+	created := api.CreatedWebhook{Webhook: viewWebhook(w), Secret: api.SecretString(webhook.FormatSecret(secret))}
+	return &addWebhookResponse{request.LocationHeader{Location: "/v1/webhooks/" + w.ID}, created}, err
 }
 
-func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook) (w accounts.Webhook, err error) {
-	w = accounts.Webhook{URL: in.URL, Types: in.EventTypes, Note: in.Note}
-	if err := h.webhooks.Sender.CheckURL(in.URL); err != nil {
-		return w, request.InvalidField("url", "%q: %s", request.TruncateInput(in.URL), err)
+func checkEventTypes(patterns []string) error {
+	var names []string
+	for _, t := range api.EventTypes() {
+		names = append(names, t.Name)
 	}
-	eventTypes := api.EventTypes()
-	for i, t := range in.EventTypes {
-		if !slices.ContainsFunc(eventTypes, func(k api.EventType) bool { return api.MatchEventType(t, k.Name) }) {
-			return w, request.InvalidField(request.IndexedField("event_types", i), "unknown event type %q; see GET /openapi.json for the list, or use a prefix such as domain.*", request.TruncateInput(t))
+	for i, pattern := range patterns {
+		if !slices.ContainsFunc(names, func(name string) bool { return api.MatchEventType(pattern, name) }) {
+			return request.InvalidField(request.IndexedField("event_types", i),
+				"unknown event type %q: use a pattern such as domain.*, or one of %s",
+				request.TruncateInput(pattern), strings.Join(names, ", "))
 		}
 	}
-	if req.Caller.Role == accounts.RoleApp {
-		if len(w.Types) == 0 {
-			w.Types = slices.Clone(customerEventTypes)
-		}
-		if !onlyCustomerEvents(w.Types) {
-			return w, request.Forbidden("event_types", "a token with role app can subscribe only to customer events: %s", strings.Join(customerEventTypes, ", "))
-		}
-	}
-	head, _ := req.State.AuditLog().Head()
-	w.LastDeliveredSeq = head
-	if in.StartAfterSeq != nil {
-		w.LastDeliveredSeq = *in.StartAfterSeq
-	}
-	if trimmed, _ := req.State.AuditLog().LastEvicted(); w.LastDeliveredSeq < trimmed {
-		return w, eventsTrimmedError("start_after_seq", w.LastDeliveredSeq, trimmed)
-	}
-	w.ID = req.NewObjectID()
-	return w, nil
+	return nil
 }
 
-// changeWebhook checks that the caller may access the webhook, and proposes the command that
-// makeCommand returns.
-func (h *webhookHandler) changeWebhook(ctx context.Context, in *WebhookWriteParams, makeCommand func(*accounts.Webhook) state.Command) error {
-	w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
-	if err != nil {
-		return err
-	}
-	_, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, makeCommand(&w))
-	return err
+func (h *API) deleteWebhook(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
+	_, err := h.Writer.Write(ctx, in.WaitParam, in.Reason, accounts.RemoveWebhook{ID: in.ID})
+	return nil, err
 }
 
-func (h *webhookHandler) secretResponse(w *accounts.Webhook) (*webhookSecretResponse, error) {
-	secret, err := h.webhooks.deriveSecret(w, w.SecretGeneration)
-	if err != nil {
-		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "the webhook secret is not available yet: %s", err).WithHeader("Retry-After", "1")
-	}
-	out := api.WebhookSecret{Secret: api.SecretString(webhook.FormatSecret(secret))}
-	if until := w.SecretRotatedAt + accounts.SecretOverlapPeriod; w.SecretRotatedAt != 0 && h.now().Unix() < until {
-		out.PreviousSecretExpiresAt = request.UnixTimeOrNil(until)
-	}
-	return &webhookSecretResponse{out}, nil
-}
-
-func (h *webhookHandler) rotateWebhookSecret(ctx context.Context, in *WebhookWriteParams) (*webhookSecretResponse, error) {
-	if err := h.changeWebhook(ctx, in, func(w *accounts.Webhook) state.Command {
-		return accounts.RotateWebhookSecret{ID: in.ID, FromGeneration: w.SecretGeneration}
-	}); err != nil {
-		return nil, err
-	}
-	current, err := findWebhook(h.Replica.State(), request.FromContext(ctx).Caller, in.ID)
-	if err != nil {
-		return nil, err
-	}
-	return h.secretResponse(&current)
-}
-
-func (h *webhookHandler) replayWebhook(ctx context.Context, in *struct {
+func (h *API) replayWebhook(ctx context.Context, in *struct {
 	WebhookWriteParams
-	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Number of the last event that does not need to be delivered again."`
+	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Event after which delivery continues."`
 }) (*webhookResponse, error) {
-	c := accounts.SetWebhook{ID: in.ID}
+	c := accounts.ReplayWebhook{ID: in.ID}
 	if in.After >= 0 {
-		after := uint64(in.After)
-		if trimmed, _ := request.FromContext(ctx).State.AuditLog().LastEvicted(); after < trimmed {
-			return nil, eventsTrimmedError("after", after, trimmed)
+		c.After = new(uint64(in.After))
+		if err := checkRetained(request.FromContext(ctx).State, "after", *c.After); err != nil {
+			return nil, err
 		}
-		c.ResumeAfterSeq = &after
 	}
-	if err := h.changeWebhook(ctx, &in.WebhookWriteParams, func(*accounts.Webhook) state.Command { return c }); err != nil {
+	if _, err := h.Writer.Write(ctx, in.WaitParam, in.Reason, c); err != nil {
 		return nil, err
 	}
-	current, err := findWebhook(h.Replica.State(), request.FromContext(ctx).Caller, in.ID)
-	return &webhookResponse{viewWebhook(&current)}, err
+	w, err := findWebhook(h.Replica.State(), in.ID)
+	return &webhookResponse{viewWebhook(w)}, err
 }
 
-func (h *webhookHandler) testWebhook(ctx context.Context, in *WebhookPath) (*struct{ Body api.WebhookAttempt }, error) {
-	req := request.FromContext(ctx)
-	w, err := findWebhook(req.State, req.Caller, in.ID)
+func (h *API) testWebhook(ctx context.Context, in *WebhookPath) (*struct{ Body api.WebhookAttempt }, error) {
+	w, err := findWebhook(request.FromContext(ctx).State, in.ID)
 	if err != nil {
 		return nil, err
 	}
-	now := h.now().UTC()
-	id := fmt.Sprintf("%s_test_%d", w.ID, now.UnixNano())
-	result := h.webhooks.post(ctx, &w, id, api.WebhookMessage{Type: api.WebhookTest, Timestamp: now.Truncate(time.Second)})
-	return &struct{ Body api.WebhookAttempt }{viewAttempt(&leader.WebhookAttempt{FinishedAt: h.now().Unix(), DeliveryID: id, EventType: api.WebhookTest, Result: leader.WebhookDeliveryResult(result)})}, nil
-}
-
-func viewAttempt(a *leader.WebhookAttempt) api.WebhookAttempt {
-	out := api.WebhookAttempt{
-		FinishedAt: request.UnixTime(a.FinishedAt), MessageID: a.DeliveryID, MessageType: a.EventType, EventSeq: a.EventSeq, Domain: a.Domain,
-		Accepted: a.Result.OK(), HTTPStatus: a.Result.Status, Error: a.Result.Failure, ResponseBody: a.Result.Body, DurationSeconds: a.Result.Duration.Round(time.Millisecond).Seconds(),
-	}
-	if out.MessageType == "" {
-		out.MessageType = api.EventsMissed
-	}
-	return out
+	m := api.WebhookMessage{Type: api.WebhookTest, Timestamp: h.Webhooks.Now()}
+	id := fmt.Sprintf("%s_test_%d", w.ID, m.Timestamp.UnixNano())
+	result := h.Webhooks.post(ctx, w, id, m)
+	return &struct{ Body api.WebhookAttempt }{result.Attempt(id, m.Type, h.Webhooks.Now())}, nil
 }

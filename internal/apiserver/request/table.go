@@ -125,7 +125,6 @@ var routeTable = map[string]access{
 	"transfer-leadership":         admin,
 	"check-consistency":           admin,
 	"update-domain-connect":       admin,
-	"rotate-webhook-secret":       admin,
 	"update-pool":                 admin | conditional,
 	"update-zone-records":         admin | conditional,
 	"update-domain-records":       admin | conditional,

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/auditlog"
 	"authd/cluster/state"
@@ -78,7 +79,7 @@ type Replica struct {
 	ParentZoneCheck     leader.ParentCheck
 	ParentCheckDeadline time.Time               // deadline of the last CheckParent call
 	SecondaryStates     []leader.SecondaryState // returned by ListSecondaryStates
-	WebhookAttempts     []leader.WebhookAttempt // the delivery attempts of every webhook
+	WebhookAttempts     []api.WebhookAttempt    // the delivery attempts of every webhook
 	// OnPropose, if not nil, is called at the start of each proposal, without holding Mutex.
 	OnPropose func()
 	// DerivedKeyErr is returned by DerivedKey.
@@ -344,6 +345,6 @@ func (r *Replica) Restore(_ context.Context, actor cluster.Actor, in io.Reader, 
 }
 
 // RecentWebhookAttempts returns r.WebhookAttempts, and reports whether this node leads.
-func (r *Replica) RecentWebhookAttempts(context.Context, string) ([]leader.WebhookAttempt, bool) {
+func (r *Replica) RecentWebhookAttempts(context.Context, string) ([]api.WebhookAttempt, bool) {
 	return r.WebhookAttempts, !r.IsFollower
 }
