@@ -264,8 +264,8 @@ type NewDomain struct {
 // records.
 type CNAMELabels struct {
 	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"DKIM selectors, two or three per algorithm."`
-	Bounce   string   `json:"bounce,omitempty" maxLength:"63" example:"em77"`
-	Tracking string   `json:"tracking,omitempty" maxLength:"63" example:"links"`
+	Bounce   string   `json:"bounce,omitempty" maxLength:"63" example:"em77" doc:"Name of the bounce host."`
+	Tracking string   `json:"tracking,omitempty" maxLength:"63" example:"links" doc:"Name of the tracking host."`
 }
 
 // CNAMETargets holds CNAME targets that an admin has chosen for a new domain. authd generates those

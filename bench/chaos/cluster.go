@@ -92,7 +92,7 @@ func startCluster(ctx context.Context, dir, binary string, size int, plainDirs b
 	}
 	err = waitFor(ctx, startTimeout, "an admin token", func() error {
 		// The cluster's clock may be accelerated.
-		out, err := first.run(ctx, "token", "add", "--role", "admin", "--expires", "never")
+		out, err := first.run(ctx, "token", "add", "--role", "admin", "--never-expires")
 		tc.token = regexp.MustCompile(`authd_\S+`).FindString(out)
 		return err
 	})

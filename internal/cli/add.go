@@ -18,10 +18,8 @@ type domainAddCmd struct {
 	Pool        string         `placeholder:"ID" help:"Pool that provides the domain's SPF record, mail hosts and rotation policy (default: the tenant's pool)."`
 	DMARCPolicy string         `placeholder:"POLICY" help:"DMARC policy of the domain (default: the parent domain's policy applies)."`
 
-	Selector            []string `placeholder:"NAME" help:"Two or three DKIM selectors for the customer's DNS, in CNAME mode (default: the platform's brand and a number)."`
-	BounceLabel         string   `placeholder:"NAME" help:"Name of the bounce host in the customer's DNS, in CNAME mode."`
-	TrackingLabel       string   `placeholder:"NAME" help:"Name of the tracking host in the customer's DNS, in CNAME mode."`
-	AllowApexDelegation bool     `help:"Allow the delegation of an entire registered domain. Requires the admin role."`
+	Labels              api.CNAMELabels `embed:"" prefix:"cname-labels-"`
+	AllowApexDelegation bool            `help:"Allow the delegation of an entire registered domain. Requires the admin role."`
 }
 
 func (domainAddCmd) Help() string {
@@ -34,7 +32,7 @@ Examples:
     authd domain add customer.example
     authd domain add news.customer.example --tenant 7731
     authd domain add customer.example --tenant 7731 --mode delegated
-    authd domain add customer.example --tenant 7731 --selector s1,s2
+    authd domain add customer.example --tenant 7731 --cname-labels-dkim s1,s2
 `
 }
 
@@ -58,8 +56,8 @@ func (c *domainAddCmd) Run(s *session) error {
 		body.Domain = c.Domain
 		body.Mode = api.ModeDelegated
 	}
-	if len(c.Selector) > 0 || c.BounceLabel != "" || c.TrackingLabel != "" {
-		body.CNAMELabels = &api.CNAMELabels{DKIM: c.Selector, Bounce: c.BounceLabel, Tracking: c.TrackingLabel}
+	if l := &c.Labels; len(l.DKIM) > 0 || l.Bounce != "" || l.Tracking != "" {
+		body.CNAMELabels = l
 	}
 	added, err := s.api.AddDomain(s.Ctx, body)
 	if err != nil {

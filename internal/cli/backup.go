@@ -1,12 +1,9 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"runtime/debug"
-
-	"golang.org/x/term"
 
 	"authd/api"
 	"authd/internal/cmdenv"
@@ -72,7 +69,7 @@ func (c *backupSaveCmd) Run(s *session) error {
 		}
 	}
 	err = s.api.ConfirmBackup(s.Ctx, snapshot.KEKVersion)
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeConflict {
+	if api.HasCode(err, api.CodeConflict) {
 		// The node's data is stale. Fail, so that a nightly job does not delete the older backups.
 		return fmt.Errorf("%s was saved, but %w", c.File, err)
 	}
@@ -117,8 +114,10 @@ func (c *backupRestoreCmd) Run(s *session) error {
 		return err
 	}
 	defer f.Close()
-	if in, ok := s.Stdin.(*os.File); ok && !c.Yes && term.IsTerminal(int(in.Fd())) {
-		if err := c.confirmRestore(s, summary); err != nil {
+	if !c.Yes && s.IsInteractive() {
+		// Name the address, because it is easy to address the wrong cluster.
+		const format = "The backup contains %s.\nAll later changes to the cluster at %s will be lost."
+		if err := s.confirmChange(fmt.Sprintf(format, summary, s.addr)); err != nil {
 			return err
 		}
 	}
@@ -132,14 +131,4 @@ Later record changes and domain transfers were also reverted. Repeat the transfe
   authd token revoke-compromised ID
 `, summary)
 	return err
-}
-
-// confirmRestore asks the user to confirm the restore. The prompt includes the API address, because
-// it is easy to address the wrong cluster.
-func (c *backupRestoreCmd) confirmRestore(s *session, summary string) error {
-	answer, err := s.Prompter()(fmt.Sprintf("The backup contains %s.\nAll later changes to the cluster at %s will be lost. Type yes to continue: ", summary, s.addr))
-	if answer != "yes" {
-		return errors.Join(errors.New("nothing was changed: type yes to continue, or use --yes"), err)
-	}
-	return nil
 }

@@ -99,13 +99,16 @@ func execute(env *cmdenv.Env, args []string) int {
 	if printedHelp {
 		return ExitOK
 	}
-	command := ""
+	command := "authd"
 	if err == nil {
 		command = parsed.Selected().FullPath()
 		if err = cmp.Or(checkNoEmptyArgs(parsed), checkFlagCombinations(parsed)); err == nil {
 			err = parsed.Run()
 		}
-	} else if _, ok := errors.AsType[*kong.ParseError](err); ok {
+	} else if parseErr, ok := errors.AsType[*kong.ParseError](err); ok {
+		if c := parseErr.Context; c != nil && c.Selected() != nil {
+			command = c.Selected().FullPath()
+		}
 		err = cmdenv.UsageError{Err: err}
 	}
 	if err == nil {
@@ -115,19 +118,14 @@ func execute(env *cmdenv.Env, args []string) int {
 }
 
 // reportError prints err with a hint for the user, and returns the exit status. The command
-// argument is the full name of the command that failed, if it is known.
+// argument is the full name of the command that failed.
 func reportError(env *cmdenv.Env, command string, err error) int {
 	fmt.Fprintf(env.Stderr, "authd: %s\n", formatError(err))
 	if hint := errorHint(err); hint != "" {
 		fmt.Fprintf(env.Stderr, "  %s\n", hint)
 	}
-	if usage, ok := errors.AsType[cmdenv.UsageError](err); ok {
-		if parseErr, ok := errors.AsType[*kong.ParseError](usage.Err); ok && parseErr.Context != nil {
-			if node := parseErr.Context.Selected(); node != nil {
-				command = "authd " + node.Path()
-			}
-		}
-		fmt.Fprintf(env.Stderr, "  try: %s --help\n", cmp.Or(command, "authd"))
+	if _, ok := errors.AsType[cmdenv.UsageError](err); ok {
+		fmt.Fprintf(env.Stderr, "  try: %s --help\n", command)
 		return ExitUsage
 	}
 	if _, ok := errors.AsType[partialSuccessError](err); ok {
@@ -152,7 +150,12 @@ const (
 
 // Run runs authd with the given arguments, excluding the program name, and returns the exit status.
 func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	env := &cmdenv.Env{Ctx: ctx, Stdin: stdin, Stdout: cmdenv.SanitizingWriter{W: stdout}, Stderr: cmdenv.SanitizingWriter{W: stderr}}
+	env := &cmdenv.Env{
+		Ctx:    ctx,
+		Stdin:  stdin,
+		Stdout: cmdenv.SanitizingWriter{W: stdout},
+		Stderr: cmdenv.SanitizingWriter{W: stderr},
+	}
 	return execute(env, args)
 }
 

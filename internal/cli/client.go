@@ -50,17 +50,20 @@ type session struct {
 }
 
 func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
-	config := api.ClientConfig{NodeAddresses: strings.Split(f.Addr, ","), WaitForPropagation: f.Wait, UserAgent: "authd-cli"}
+	var err error
+	config := api.ClientConfig{
+		NodeAddresses:      strings.Split(f.Addr, ","),
+		WaitForPropagation: f.Wait,
+		UserAgent:          "authd-cli",
+	}
 	// The local socket needs no token. Ignore the one in the environment, because the user may be
 	// using the socket to replace a token that no longer works.
 	if !strings.HasPrefix(f.Addr, "unix:") || f.TokenFile != "" {
-		var err error
 		if config.Token, err = env.AccessToken(f.TokenFile); err != nil {
 			return nil, err
 		}
 	}
 	if f.CAFile != "" {
-		var err error
 		if config.RootCAsPEM, err = os.ReadFile(f.CAFile); err != nil {
 			return nil, fmt.Errorf("reading --ca-file: %w", err)
 		}
@@ -88,14 +91,13 @@ func formatError(err error) string {
 		b.WriteString(" " + p.Title)
 	}
 	b.WriteString(")")
-	if len(p.Errors) > 0 {
-		for _, e := range p.Errors {
-			fmt.Fprintf(&b, "\n  field %s: %s", e.Field, e.Detail)
-		}
-	} else if p.Field != "" {
+	for _, e := range p.Errors {
+		fmt.Fprintf(&b, "\n  field %s: %s", e.Field, e.Detail)
+	}
+	if len(p.Errors) == 0 && p.Field != "" {
 		fmt.Fprintf(&b, "\n  field: %s", p.Field)
 	}
-	if len(p.ConflictingDomainIDs) > 0 && p.Code != api.CodeAmbiguousDomain { // the detail of that code already lists them
+	if len(p.ConflictingDomainIDs) > 0 && p.Code != api.CodeAmbiguousDomain { // its detail lists them
 		fmt.Fprintf(&b, "\n  conflicting domains: %s", strings.Join(p.ConflictingDomainIDs, " "))
 	}
 	if p.RetryAt != nil {
@@ -146,12 +148,8 @@ func errorHint(err error) string {
 		}
 		return "No node is listening at this address. Specify another with --addr or AUTHD_ADDR. For the demo cluster, run: . authd-dev/env"
 	}
-	if parseErr, ok := errors.AsType[*kong.ParseError](err); ok && suggestCommand(parseErr.Error()) != "" {
-		return suggestCommand(parseErr.Error())
-	} else if ok && strings.Contains(parseErr.Error(), "unknown flag --token,") {
-		return "Other users on this machine can read command-line arguments. Use --token-file with a private file, or set AUTHD_TOKEN."
-	} else if ok && strings.Contains(parseErr.Error(), "unknown flag") {
-		return "If this is a value and not a flag, put -- before the command's arguments."
+	if parseErr, ok := errors.AsType[*kong.ParseError](err); ok {
+		return parseErrorHint(parseErr.Error())
 	}
 	if hostErr, ok := errors.AsType[x509.HostnameError](err); ok {
 		return "The node's certificate is not valid for " + hostErr.Host + ". Use a name or address that it lists, " +

@@ -3,9 +3,6 @@ package cli
 import (
 	"errors"
 	"fmt"
-	"os"
-
-	"golang.org/x/term"
 
 	"authd/api"
 )
@@ -16,7 +13,11 @@ const minDomainsToConfirm = 10
 // newConfirmOptions returns client options that make every command prompt before a change that
 // affects many domains, unless skipPrompt is set.
 func (s *session) newConfirmOptions(skipPrompt bool) *api.ConfirmOptions {
-	opts := &api.ConfirmOptions{DomainThreshold: minDomainsToConfirm, Confirm: s.confirmChange, Warn: func(text string) { fmt.Fprintf(s.Stderr, "warning: %s\n", text) }}
+	opts := &api.ConfirmOptions{
+		DomainThreshold: minDomainsToConfirm,
+		Confirm:         s.confirmChange,
+		Warn:            func(text string) { fmt.Fprintln(s.Stderr, "warning:", text) },
+	}
 	if skipPrompt {
 		opts.DomainThreshold = api.NeverConfirm
 	}
@@ -26,11 +27,10 @@ func (s *session) newConfirmOptions(skipPrompt bool) *api.ConfirmOptions {
 // confirmChange asks the user to confirm the described change. It returns an error if the user
 // declines or standard input is not a terminal.
 func (s *session) confirmChange(description string) error {
-	in, ok := s.Stdin.(*os.File)
-	if !ok || !term.IsTerminal(int(in.Fd())) {
+	if !s.IsInteractive() {
 		return fmt.Errorf("nothing was changed: %s\nTo confirm, repeat the command with --yes", description)
 	}
-	answer, err := s.Prompter()(description + "\nType yes to continue: ")
+	answer, err := s.Prompt(description + "\nType yes to continue: ")
 	if answer != "yes" {
 		return errors.Join(errors.New("nothing was changed"), err)
 	}

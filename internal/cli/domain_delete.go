@@ -55,7 +55,7 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 			tenants[d.Tenant] = true
 		}
 		const prompt = "This deletes %s of %s. Signing stops immediately.\nType %d to continue: "
-		answer, err := s.Prompter()(fmt.Sprintf(prompt, count, pluralize(len(tenants), "tenant"), n))
+		answer, err := s.Prompt(fmt.Sprintf(prompt, count, pluralize(len(tenants), "tenant"), n))
 		if answer != strconv.Itoa(n) {
 			const format = "nothing was changed: to confirm, type %d or pass --confirm-count %[1]d"
 			return "", errors.Join(fmt.Errorf(format, n), err)
@@ -143,9 +143,9 @@ func (c *domainPurgeCmd) Run(s *session) error {
 
 type domainRestoreCmd struct {
 	Domains []string       `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
-	Tenant  *string        `help:"Restore the domains of this tenant."`
-	Actor   *string        `placeholder:"TOKEN" help:"Restore the domains that were removed with this token ID, as shown in the audit log."`
-	Within  *time.Duration `placeholder:"DURATION" help:"Restore the domains that were removed within this period, such as 2h."`
+	Tenant  string         `help:"Restore the domains of this tenant."`
+	Actor   string         `placeholder:"TOKEN" help:"Restore the domains that this token ID deleted."`
+	Within  *time.Duration `placeholder:"DURATION" help:"Restore the domains deleted within this period, such as 2h."`
 }
 
 func (domainRestoreCmd) Help() string {
@@ -162,17 +162,10 @@ given flags.
 }
 
 func (c *domainRestoreCmd) Run(s *session) error {
-	// An unset shell variable must not widen the command to everyone's domains.
-	if c.Tenant != nil && *c.Tenant == "" {
-		return cmdenv.Usagef("--tenant is empty: specify a tenant, or omit the flag")
-	}
-	if c.Actor != nil && *c.Actor == "" {
-		return cmdenv.Usagef("--actor is empty: specify a token, or omit the flag")
-	}
 	if c.Within != nil && *c.Within <= 0 {
 		return cmdenv.Usagef("--within must be positive: specify a duration such as 2h, or omit the flag")
 	}
-	hasFilter := c.Tenant != nil || c.Actor != nil || c.Within != nil
+	hasFilter := c.Tenant != "" || c.Actor != "" || c.Within != nil
 	if (len(c.Domains) == 0) != hasFilter {
 		return cmdenv.Usagef("specify either domains or at least one of --tenant, --actor and --within")
 	}
@@ -208,30 +201,26 @@ func (c *domainRestoreCmd) Run(s *session) error {
 	}
 	bar.finish()
 	if failed > 0 {
-		return fmt.Errorf("%s restored, %d failed: run the same command again to retry", pluralize(len(ids)-failed, "domain"), failed)
+		return fmt.Errorf("%s restored, %d failed: run the same command again to retry",
+			pluralize(len(ids)-failed, "domain"), failed)
 	}
 	return s.printLineOrJSON(nil, "%s restored. Mail resumes after a DNS check.", pluralize(len(ids), "domain"))
 }
 
-// findDeletingDomains returns the IDs of the domains that are scheduled for deletion and match the
-// command's flags.
+// findDeletingDomains returns the IDs of the deleted domains that match the command's flags.
 func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err error) {
-	filter := api.DomainFilter{State: api.DomainDeleting}
-	if c.Tenant != nil {
-		filter.Tenant = *c.Tenant
-	}
-	deleting, err := collectAll(s.api.ListDomains(s.Ctx, filter))
-	for _, d := range deleting {
+	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{State: api.DomainDeleting, Tenant: c.Tenant}) {
 		var details api.DomainDetails
-		if c.Within != nil || c.Actor != nil {
-			if details, err = s.api.GetDomainDetails(s.Ctx, d.ID); err != nil {
-				return nil, err
-			}
+		if err == nil && (c.Within != nil || c.Actor != "") {
+			details, err = s.api.GetDomainDetails(s.Ctx, d.ID)
+		}
+		if err != nil {
+			return nil, err
 		}
 		inWindow := c.Within == nil || details.DeletedAt != nil && time.Since(*details.DeletedAt) <= *c.Within
-		if inWindow && (c.Actor == nil || details.DeletedBy == *c.Actor) {
+		if inWindow && (c.Actor == "" || details.DeletedBy == c.Actor) {
 			ids = append(ids, d.ID)
 		}
 	}
-	return ids, err
+	return ids, nil
 }

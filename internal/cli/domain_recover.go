@@ -44,17 +44,14 @@ names, and transfer it again afterwards.
 type domainRecoverResult struct {
 	NumRecovered       int                      `json:"recovered_count"`
 	NumAlreadyExisting int                      `json:"existing_count"`
-	NotRecovered       []importfile.SkippedLine `json:"not_recovered" nullable:"false"` // with the reason for each
+	NotRecovered       []importfile.SkippedLine `json:"not_recovered"` // with the reason for each
 	DryRun             bool                     `json:"dry_run"`
 }
 
 func (c *domainRecoverCmd) Run(s *session) error {
-	if err := s.useImportRetryTimeout(); err != nil {
-		return err
-	}
-	list, err := readImportFile(s, c.File)
+	list, err := s.startImport(c.File)
 	if err != nil {
-		return fmt.Errorf("reading %s: %w", c.File, err)
+		return err
 	}
 	bar := newProgressBar(s.Stderr, "looked up", len(list.Items))
 	found, err := importfile.PlanRecovery(s.Ctx, s.api, list.Items, c.SkipOwnershipCheck, bar.update)
@@ -64,17 +61,36 @@ func (c *domainRecoverCmd) Run(s *session) error {
 	}
 	if missing := found.SortedMissingResources(); len(missing) > 0 {
 		for _, resource := range missing {
-			fmt.Fprintf(s.Stderr, "missing %s: required by the DNS records of %s\n", resource, pluralize(found.MissingResources[resource], "domain"))
+			fmt.Fprintf(s.Stderr, "missing %s: required by the DNS records of %s\n",
+				resource, pluralize(found.MissingResources[resource], "domain"))
 		}
-		return fmt.Errorf("nothing was changed: add the zones and name servers listed above first, starting with: authd %s", commandToCreate(missing[0]))
+		kind, name, _ := strings.Cut(missing[0], " ")
+		if kind == "nameserver" {
+			name += " ADDRESS"
+		}
+		const format = "nothing was changed: add the zones and name servers listed above first, starting with: authd %s"
+		return fmt.Errorf(format, kind+" add "+name)
 	}
-	result := domainRecoverResult{NumRecovered: len(found.Items), NumAlreadyExisting: found.ExistingCount, NotRecovered: append([]importfile.SkippedLine{}, found.Skipped...), DryRun: c.DryRun}
+	result := domainRecoverResult{
+		NumRecovered:       len(found.Items),
+		NumAlreadyExisting: found.ExistingCount,
+		NotRecovered:       append([]importfile.SkippedLine{}, found.Skipped...),
+		DryRun:             c.DryRun,
+	}
 	for _, b := range list.BadLines {
 		result.NotRecovered = append(result.NotRecovered, importfile.SkippedLine{Line: b.Line, Reason: b.Reason})
 	}
 	if !c.DryRun {
-		if err := c.addRecoveredDomains(s, found.Items, &result); err != nil {
+		imported, err := s.importDomains("recovered", found.Items)
+		if err != nil {
 			return err
+		}
+		result.NumRecovered = imported.Added
+		for _, b := range imported.BadLines {
+			i := slices.IndexFunc(found.Items, func(item api.ImportItem) bool { return item.Line == b.Line })
+			item := found.Items[i]
+			result.NotRecovered = append(result.NotRecovered,
+				importfile.SkippedLine{Line: b.Line, Tenant: item.Tenant, Domain: item.Domain, Reason: b.Reason})
 		}
 	}
 	slices.SortStableFunc(result.NotRecovered, func(a, b importfile.SkippedLine) int { return a.Line - b.Line })
@@ -82,35 +98,9 @@ func (c *domainRecoverCmd) Run(s *session) error {
 		return err
 	}
 	if len(result.NotRecovered) > 0 {
-		return partialSuccessError(fmt.Sprintf("%s not recovered: see the reasons above", pluralize(len(result.NotRecovered), "line")))
+		return partialSuccessError(pluralize(len(result.NotRecovered), "line") + " not recovered: see above")
 	}
 	return nil
-}
-
-// addRecoveredDomains adds the domains in items, and records the rejected ones in result.
-func (c *domainRecoverCmd) addRecoveredDomains(s *session, items []api.ImportItem, result *domainRecoverResult) error {
-	bar := newProgressBar(s.Stderr, "recovered", len(items))
-	imported, err := importfile.Import(s.Ctx, s.api, items, bar.update)
-	bar.finish()
-	if err != nil {
-		return fmt.Errorf("%w\n  %s recovered so far; run the same command again to continue", err, pluralize(len(imported.Accepted), "domain"))
-	}
-	result.NumRecovered = len(imported.AddedIndexes)
-	for _, b := range imported.BadLines {
-		i := slices.IndexFunc(items, func(item api.ImportItem) bool { return item.Line == b.Line })
-		result.NotRecovered = append(result.NotRecovered, importfile.SkippedLine{Line: b.Line, Tenant: items[i].Tenant, Domain: items[i].Domain, Reason: b.Reason})
-	}
-	return nil
-}
-
-// commandToCreate returns the authd subcommand that creates a missing resource, such as "zone
-// p-dns.example" or "nameserver ns3".
-func commandToCreate(missing string) string {
-	kind, name, _ := strings.Cut(missing, " ")
-	if kind == "nameserver" {
-		name += " ADDRESS"
-	}
-	return kind + " add " + name
 }
 
 func (r *domainRecoverResult) printTable(w io.Writer) {

@@ -40,7 +40,9 @@ user. Delete them when you no longer need them.
 const exportTokenTTL = time.Hour
 
 func (c *exportZonesAndKeysCmd) Run(s *session) error {
-	if err := ensureEmptyDir(c.Dir); err != nil {
+	if entries, err := os.ReadDir(c.Dir); len(entries) > 0 {
+		return cmdenv.Usagef("%s is not empty: specify an empty or new directory", c.Dir)
+	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	zones, err := s.buildZoneFiles()
@@ -51,7 +53,7 @@ func (c *exportZonesAndKeysCmd) Run(s *session) error {
 		return err
 	}
 	for name, text := range zones {
-		if err := os.WriteFile(filepath.Join(c.Dir, "zones", name+".zone"), []byte(text), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(c.Dir, "zones", name+".zone"), text, 0o600); err != nil {
 			return err
 		}
 	}
@@ -60,39 +62,22 @@ func (c *exportZonesAndKeysCmd) Run(s *session) error {
 		return fmt.Errorf("writing the private keys: %w", err)
 	}
 	readme := filepath.Join(c.Dir, "README.txt")
-	if err := os.WriteFile(readme, fmt.Appendf(nil, exportReadme, time.Now().UTC().Format(time.RFC3339), c.Dir), 0o600); err != nil {
+	text := fmt.Appendf(nil, exportReadme, time.Now().UTC().Format(time.RFC3339), c.Dir)
+	if err := os.WriteFile(readme, text, 0o600); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "Wrote %s and the private keys of %s. Anyone who can read %s can sign mail as your customers.\nFor instructions, see %s",
 		pluralize(len(zones), "zone file"), pluralize(keys, "domain"), c.Dir, readme)
 }
 
-// ensureEmptyDir creates dir with mode 0700 if it does not exist. It returns an error if dir exists
-// and is not empty.
-func ensureEmptyDir(dir string) error {
-	entries, err := os.ReadDir(dir)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return os.MkdirAll(dir, 0o700)
-	case err != nil:
-		return err
-	case len(entries) > 0:
-		return cmdenv.Usagef("%s is not empty: specify an empty or new directory", dir)
-	}
-	return nil
-}
-
 // buildZoneFiles returns the text of a zone file for each zone that authd serves, keyed by zone
 // name.
-func (s *session) buildZoneFiles() (map[string]string, error) {
-	texts := map[string]*strings.Builder{}
+func (s *session) buildZoneFiles() (map[string][]byte, error) {
+	texts := map[string][]byte{}
 	add := func(zone string, records []api.RRset) {
-		if texts[zone] == nil {
-			texts[zone] = new(strings.Builder)
-		}
 		for _, r := range records {
 			for _, value := range r.Values {
-				fmt.Fprintf(texts[zone], "%s\t%d\tIN\t%s\t%s\n", r.Name, r.TTL, r.Type, value)
+				texts[zone] = fmt.Appendf(texts[zone], "%s\t%d\tIN\t%s\t%s\n", r.Name, r.TTL, r.Type, value)
 			}
 		}
 	}
@@ -126,18 +111,19 @@ func (s *session) buildZoneFiles() (map[string]string, error) {
 			add(zone, []api.RRset{r})
 		}
 	}
-	out := map[string]string{}
-	for zone, text := range texts {
-		out[zone] = text.String()
-	}
-	return out, nil
+	return texts, nil
 }
 
 // exportKeys writes the active private keys to dir and returns the number of domains. It fetches
 // them with a temporary signer token, so that the nodes log the access as they do for a mail
 // server.
 func (s *session) exportKeys(dir string) (domains int, err error) {
-	created, err := s.api.AddToken(s.Ctx, api.AddTokenRequest{Role: "signer", EnforcesFrom: true, Note: "authd export", TTL: exportTokenTTL.String()})
+	created, err := s.api.AddToken(s.Ctx, api.AddTokenRequest{
+		Role:         "signer",
+		EnforcesFrom: true,
+		Note:         "authd export",
+		TTL:          exportTokenTTL.String(),
+	})
 	if err != nil {
 		return 0, err
 	}

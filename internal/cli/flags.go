@@ -47,17 +47,25 @@ func checkFlagCombinations(parsed *kong.Context) error {
 	return nil
 }
 
-// checkNoEmptyArgs rejects an empty argument, which usually comes from an unset shell variable. The
-// API would get a different path, and an optional argument would count as omitted. Lists are
-// exempt, because a record's value may be empty.
+// checkNoEmptyArgs rejects an empty value, which usually comes from an unset shell variable. It
+// would count as omitted, and so widen a filter or a token to all tenants. A flag of a set command
+// may be empty to clear a field, and a list of arguments may hold a record's empty value.
 func checkNoEmptyArgs(parsed *kong.Context) error {
+	command := parsed.Selected()
+	checkFlags := command.Name != "set" && command.Parent.Type == kong.CommandNode
 	for _, p := range parsed.Path {
-		arg := p.Positional
-		if arg != nil && arg.Target.Kind() == reflect.String && arg.Target.Len() == 0 {
+		if arg := p.Positional; arg != nil && isEmpty(arg.Target) {
 			return cmdenv.Usagef("the argument <%s> is empty", arg.Name)
+		}
+		if checkFlags && p.Flag != nil && len(p.Flag.Envs) == 0 && isEmpty(p.Flag.Target) {
+			return cmdenv.Usagef("--%s is empty: specify a value, or omit the flag", p.Flag.Name)
 		}
 	}
 	return nil
+}
+
+func isEmpty(v reflect.Value) bool {
+	return (v.Kind() == reflect.String || v.Kind() == reflect.Slice) && v.Len() == 0
 }
 
 // kongEnumErrorPattern matches kong's error for a value that is not in a flag's enum. The list of

@@ -47,15 +47,17 @@ var commandSynonyms = map[string]string{
 	"vault": "agent", "milter": "agent",
 }
 
-// suggestCommand returns a "did you mean" hint if message is a parse error about a word in
-// commandSynonyms. Otherwise it returns "".
-func suggestCommand(message string) string {
-	words := strings.Fields(strings.TrimPrefix(message, "unexpected argument "))
-	if len(words) == 0 || !strings.HasPrefix(message, "unexpected argument ") {
-		return ""
-	}
-	if command, ok := commandSynonyms[strings.Trim(words[0], ",\"")]; ok {
-		return "did you mean \"authd " + command + "\"?"
+// parseErrorHint returns advice for an error message of the parser, or "" if there is none.
+func parseErrorHint(message string) string {
+	word, _, _ := strings.Cut(strings.TrimPrefix(message, "unexpected argument "), ",")
+	switch {
+	case commandSynonyms[word] != "":
+		return `did you mean "authd ` + commandSynonyms[word] + `"?`
+	case strings.Contains(message, "unknown flag --token,"):
+		return "Other users on this machine can read command-line arguments. " +
+			"Use --token-file with a private file, or set AUTHD_TOKEN."
+	case strings.Contains(message, "unknown flag"):
+		return "If this is a value and not a flag, put -- before the command's arguments."
 	}
 	return ""
 }

@@ -20,8 +20,8 @@ type domainImportCmd struct {
 	DryRun      bool   `help:"Validate the file without making changes."`
 	SkipInvalid bool   `help:"Import the valid lines and skip the invalid ones. Mail from skipped domains is not signed."`
 
-	CompareWith string `alone:"" placeholder:"ADDRESS" help:"Instead of importing, query this name server and an authd node for every target in the file, and list the answers that differ."`
-	CompareNode string `with:"compare-with" placeholder:"ADDRESS" help:"With --compare-with, the authd name server to query (default: port 53 of the node in --addr)."`
+	CompareWith string `with:"dry-run" placeholder:"ADDRESS" help:"Old name server whose answers must match authd's."`
+	CompareNode string `with:"compare-with" placeholder:"ADDRESS" help:"Node to query (default: the one in --addr)."`
 }
 
 func (domainImportCmd) Help() string {
@@ -62,14 +62,14 @@ are left unchanged (see docs/how-to/coming-from.md).
 Customers' DNS records are checked after the import, which can take hours. "authd domain show DOMAIN"
 shows the result.
 
-Before you move a zone to authd, use --compare-with to compare the answers of the old name server
-with those of authd. The command fails if any answer differs.
+Before you move a zone to authd, add --compare-with to a dry run. It queries the old name server and
+authd for every target in the file. The command fails if any answer differs.
 
 Examples:
 
     authd domain import customers.csv --dry-run
     authd domain import customers.csv
-    authd domain import customers.csv --compare-with 192.0.2.53
+    authd domain import customers.csv --dry-run --compare-with 192.0.2.53
     export-customers | authd domain import -
 `
 }
@@ -78,151 +78,167 @@ Examples:
 // leader.
 const importRetryTimeout = time.Minute
 
-// useImportRetryTimeout replaces the session's API client with one that retries for
-// importRetryTimeout.
-func (s *session) useImportRetryTimeout() (err error) {
-	config := s.config
-	config.RetryTimeout = importRetryTimeout
-	s.api, err = api.NewClient(config)
-	return err
+// An importReport is the output of "authd domain import".
+type importReport struct {
+	Changes       []importfile.RecordChange `json:"records_to_change,omitempty"`
+	Differences   []importfile.Difference   `json:"differing_domains,omitempty"`
+	SharedTargets map[string]int            `json:"domain_count_by_shared_target,omitempty"`
+	Comparison    answerComparison          `json:"comparison,omitzero"`
+
+	Added    int  `json:"added_count"`
+	Existing int  `json:"existing_count"`
+	Rejected int  `json:"rejected_count"` // passed validation, but failed when applied
+	Invalid  int  `json:"invalid_line_count"`
+	DryRun   bool `json:"dry_run"`
 }
 
 func (c *domainImportCmd) Run(s *session) error {
-	if err := s.useImportRetryTimeout(); err != nil {
+	list, err := s.startImport(c.File)
+	if err != nil {
 		return err
 	}
-	list, err := readImportFile(s, c.File)
-	if err != nil {
-		return fmt.Errorf("reading %s: %w", c.File, err)
-	}
-	items, bad := list.Items, list.BadLines
-	lines := len(items) + len(bad)
-	if c.CompareWith != "" {
-		if len(bad) > 0 && !c.SkipInvalid {
-			return fmt.Errorf("line %d: %s; %d of %s failed validation: fix the errors, or compare the valid lines with --skip-invalid", bad[0].Line, bad[0].Reason, len(bad), pluralize(lines, "line"))
+	r := importReport{DryRun: c.DryRun}
+	if c.CompareWith != "" { // before the dry run clears shared targets
+		if r.Comparison, err = c.compareAnswers(s, list.Items); err != nil {
+			return err
 		}
-		return c.compareAnswers(s, items)
 	}
-	bar := newProgressBar(s.Stderr, "checked", len(items))
-	checked, err := importfile.DryRun(s.Ctx, s.api, items, bar.update)
+	bar := newProgressBar(s.Stderr, "checked", len(list.Items))
+	result, err := importfile.DryRun(s.Ctx, s.api, list.Items, bar.update)
 	bar.finish()
 	if err != nil {
 		return fmt.Errorf("checking %s: %w", c.File, err)
 	}
-	bad = append(bad, checked.BadLines...)
-	slices.SortStableFunc(bad, func(a, b importfile.BadLine) int { return a.Line - b.Line })
+	bad := slices.Concat(list.BadLines, result.BadLines)
 	printBadLines(s.Stderr, bad)
 	if len(bad) > 0 && !c.SkipInvalid {
-		return fmt.Errorf("%d of %s failed validation, so nothing was changed: fix the errors, or import the valid lines with --skip-invalid", len(bad), pluralize(lines, "line"))
+		const format = "%d of %s failed validation, so nothing was changed: " +
+			"fix the errors, or import the valid lines with --skip-invalid"
+		return fmt.Errorf(format, len(bad), pluralize(len(bad)+len(result.Accepted), "line"))
 	}
-	if c.DryRun {
-		return c.printTotals(s, importTotals{AddedCount: len(checked.AddedIndexes), NumAlreadyExisting: checked.ExistingCount(), NumBadLines: len(bad), DryRun: true, RequiredRecordChanges: checked.Changes, DomainCountBySharedTarget: checked.SharedTargets, DifferingDomains: checked.Differences})
+	r.Invalid = len(bad)
+	r.Differences = result.Differences
+	r.SharedTargets = result.SharedTargets
+	if !c.DryRun {
+		result, err = s.importDomains("imported", result.Accepted)
+		printBadLines(s.Stderr, result.BadLines)
+		if err != nil {
+			return err
+		}
+		r.Rejected = len(result.BadLines)
 	}
-	bar = newProgressBar(s.Stderr, "imported", len(checked.Accepted))
-	imported, err := importfile.Import(s.Ctx, s.api, checked.Accepted, bar.update)
-	bar.finish()
-	printBadLines(s.Stderr, imported.BadLines)
-	if err != nil {
-		return fmt.Errorf("%w\n  %s imported or already present; run the same command again to continue", err, pluralize(len(imported.Accepted), "domain"))
+	r.Added = result.Added
+	r.Existing = len(result.Accepted) - result.Added
+	r.Changes = result.Changes
+	err = s.printTableOrJSON(r, r.print)
+	if n := len(r.Comparison.Differences); n > 0 {
+		return fmt.Errorf("%d of %s did not match", n, pluralize(r.Comparison.NumQueries, "answer"))
 	}
-	totals := importTotals{AddedCount: len(imported.AddedIndexes), NumAlreadyExisting: imported.ExistingCount(), RejectedCount: len(imported.BadLines), NumBadLines: len(bad), RequiredRecordChanges: imported.Changes, DomainCountBySharedTarget: checked.SharedTargets}
-	totals.DifferingDomains = checked.Differences
-	if err := c.printTotals(s, totals); err != nil {
-		return err
+	if r.Rejected > 0 {
+		return fmt.Errorf("%s passed validation but could not be imported", pluralize(r.Rejected, "line"))
 	}
-	if totals.RejectedCount > 0 {
-		return fmt.Errorf("%s passed validation but could not be imported", pluralize(totals.RejectedCount, "line"))
-	}
-	return nil
+	return err
 }
 
-func printBadLines(w io.Writer, bad []importfile.BadLine) {
-	for _, b := range bad {
-		fmt.Fprintf(w, "line %d: %s\n", b.Line, b.Reason)
-	}
-}
-
-// importTotals is the output of "authd domain import".
-type importTotals struct {
-	RequiredRecordChanges     []importfile.RecordChange `json:"records_to_change,omitempty"`             // records that customers must change
-	DifferingDomains          []importfile.Difference   `json:"differing_domains,omitempty"`             // existing domains that were not updated
-	DomainCountBySharedTarget map[string]int            `json:"domain_count_by_shared_target,omitempty"` // number of domains, by shared CNAME target
-
-	AddedCount         int  `json:"added_count"`
-	NumAlreadyExisting int  `json:"existing_count"`
-	RejectedCount      int  `json:"rejected_count"` // passed validation, but failed when applied
-	NumBadLines        int  `json:"invalid_line_count"`
-	DryRun             bool `json:"dry_run"`
-}
-
-func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
+func (r *importReport) print(w io.Writer) {
 	verb := "added"
-	if t.DryRun {
+	if r.DryRun {
 		verb = "would be added"
 	}
-	text := fmt.Sprintf("%s %s, %d already present", pluralize(t.AddedCount, "domain"), verb, t.NumAlreadyExisting)
-	if t.NumBadLines > 0 {
-		text += fmt.Sprintf(", %s skipped", pluralize(t.NumBadLines, "invalid line"))
+	fmt.Fprintf(w, "%s %s, %d already present", pluralize(r.Added, "domain"), verb, r.Existing)
+	if r.Invalid > 0 {
+		fmt.Fprintf(w, ", %s skipped", pluralize(r.Invalid, "invalid line"))
 	}
-	if t.AddedCount == 0 && t.RejectedCount == 0 && len(t.DifferingDomains) == 0 {
-		text += ": nothing to change"
+	if r.Added+r.Rejected+len(r.Differences) == 0 {
+		fmt.Fprint(w, ": nothing to change")
 	}
-	return s.printTableOrJSON(t, func(w io.Writer) {
-		fmt.Fprintln(w, text)
-		if t.NumBadLines > 0 {
-			fmt.Fprintln(w, "\nauthd does not sign mail from the domains on the skipped lines. Before you switch your mail servers, import these\n"+
-				"domains too, or keep signing for them with your own keys. See docs/how-to/script.md, \"Customers with short keys\".")
+	fmt.Fprintln(w)
+	if r.Invalid > 0 {
+		fmt.Fprint(w, `
+authd does not sign mail from the domains on the skipped lines. Before you switch your mail servers, import these
+domains too, or keep signing for them with your own keys. See docs/how-to/script.md, "Customers with short keys".
+`)
+	}
+	if len(r.SharedTargets) > 0 {
+		fmt.Fprint(w, `
+These CNAME targets are shared by several customers. Keep their existing records. authd cannot rotate a shared key.
+Rotation starts for each customer who adds their own CNAME records (authd domain list --status needs_customer).
+
+`)
+		writeRow(w, "NAME", "DOMAINS")
+		for _, name := range slices.Sorted(maps.Keys(r.SharedTargets)) {
+			writeRow(w, name, r.SharedTargets[name])
 		}
-		if len(t.DomainCountBySharedTarget) > 0 {
-			fmt.Fprint(w, "\nThese CNAME targets are shared by several customers. Keep their existing records. authd cannot rotate a shared key.\n"+
-				"Rotation starts for each customer who adds their own CNAME records "+
-				"(authd domain list --status needs_customer).\n\n")
-			writeRow(w, "NAME", "DOMAINS")
-			for _, name := range slices.Sorted(maps.Keys(t.DomainCountBySharedTarget)) {
-				writeRow(w, name, t.DomainCountBySharedTarget[name])
-			}
+	}
+	if len(r.Differences) > 0 {
+		fmt.Fprint(w, "\nThese domains differ from the file. To change one, use \"authd domain set\".\n\n")
+		writeObjects(w, r.Differences, "line", "domain", "field", "current_value")
+	}
+	if len(r.Changes) > 0 {
+		fmt.Fprintf(w, `
+%s must change, because authd does not serve the old targets. If you own those names, customers need
+not act: make each old target a CNAME for the new one (see docs/how-to/script.md).
+`, pluralize(len(r.Changes), "record"))
+		if r.DryRun {
+			fmt.Fprintln(w, "Alternatively, have the nodes serve the old targets. "+
+				"Before the import, run: authd zone add ZONE --no-used-for-new-domains")
 		}
-		if len(t.DifferingDomains) > 0 {
-			fmt.Fprint(w, "\nThese domains differ from the file. To change one, use \"authd domain set\".\n\n")
-			writeRow(w, "LINE", "DOMAIN", "COLUMN", "CURRENT VALUE")
-			for _, d := range t.DifferingDomains {
-				writeRow(w, d.Line, d.Domain, d.Field, d.CurrentValue)
-			}
+		writeRow(w, "\nLINE", "NAME", "TYPE", "CURRENT TARGET", "REQUIRED TARGET")
+		for _, c := range r.Changes {
+			writeRow(w, c.Line, c.Name, c.Type, c.OldValue, c.NewValue)
 		}
-		if len(t.RequiredRecordChanges) == 0 {
-			return
-		}
-		fmt.Fprintf(w, "\n%s must change, because authd does not serve the old targets. If you own those names, customers need\n"+
-			"not act: make each old target a CNAME for the new one (see docs/how-to/script.md).\n", pluralize(len(t.RequiredRecordChanges), "record"))
-		if t.DryRun {
-			fmt.Fprintln(w, "Alternatively, have the nodes serve the old targets. Before the import, run: authd zone add ZONE --no-used-for-new-domains")
-		}
+	}
+	if r.Comparison.NumQueries > 0 {
 		fmt.Fprintln(w)
-		writeRow(w, "LINE", "NAME", "TYPE", "CURRENT TARGET", "REQUIRED TARGET")
-		for _, r := range t.RequiredRecordChanges {
-			writeRow(w, r.Line, r.Name, r.Type, r.OldValue, r.NewValue)
-		}
-	})
+		printComparison(w, &r.Comparison)
+	}
 }
 
-// readImportFile parses an import file, or standard input if file is "-". Relative paths of key
-// files are resolved against the file's directory.
-func readImportFile(s *session, file string) (importfile.List, error) {
-	dir, in := ".", s.Stdin
+// startImport makes the session retry for importRetryTimeout, and parses file, or standard input if
+// file is "-". The paths of key files are relative to the file's directory.
+func (s *session) startImport(file string) (list importfile.List, err error) {
+	s.config.RetryTimeout = importRetryTimeout
+	if s.api, err = api.NewClient(s.config); err != nil {
+		return list, err
+	}
+	in := s.Stdin
 	if file != "-" {
 		f, err := os.Open(file)
 		if err != nil {
-			return importfile.List{}, err
+			return list, err
 		}
 		defer f.Close()
-		dir, in = filepath.Dir(file), f
+		in = f
 	}
-	return importfile.Read(in, importfile.Options{ReadKeyFile: func(file string) (string, error) {
-		if !filepath.IsAbs(file) {
-			file = filepath.Join(dir, file)
+	list, err = importfile.Read(in, func(path string) (string, error) {
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(filepath.Dir(file), path)
 		}
-		return readKeyFile(file)
-	}})
+		return readKeyFile(path)
+	})
+	if err != nil {
+		err = fmt.Errorf("reading %s: %w", file, err)
+	}
+	return list, err
+}
+
+// importDomains adds items, and shows a progress bar with the given label.
+func (s *session) importDomains(label string, items []api.ImportItem) (importfile.Result, error) {
+	bar := newProgressBar(s.Stderr, label, len(items))
+	defer bar.finish()
+	result, err := importfile.Import(s.Ctx, s.api, items, bar.update)
+	if err != nil {
+		const format = "%w\n  %s %s or already present; run the same command again to continue"
+		err = fmt.Errorf(format, err, pluralize(len(result.Accepted), "domain"), label)
+	}
+	return result, err
+}
+
+func printBadLines(w io.Writer, bad []importfile.BadLine) {
+	slices.SortStableFunc(bad, func(a, b importfile.BadLine) int { return a.Line - b.Line })
+	for _, b := range bad {
+		fmt.Fprintf(w, "line %d: %s\n", b.Line, b.Reason)
+	}
 }
 
 // maxKeyFileSize limits the size of a key file. A 4096-bit key in PEM needs 3.3 KiB.

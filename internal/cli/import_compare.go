@@ -14,7 +14,7 @@ import (
 
 // An answerComparison is the result of querying two name servers for the targets in an import file.
 type answerComparison struct {
-	NumQueries  int                `json:"query_count"` // number of queries
+	NumQueries  int                `json:"query_count"`
 	Differences []answerDifference `json:"differences"`
 }
 
@@ -28,26 +28,25 @@ type answerDifference struct {
 	AuthdAnswer     string `json:"authd_answer"`
 }
 
-// compareAnswers queries the old name server and an authd node for every target in rows, and prints
-// the differences.
-func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) error {
+// compareAnswers queries the old name server and an authd node for every target in rows.
+func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) (out answerComparison, err error) {
 	oldAddr, err := addDefaultDNSPort(c.CompareWith)
 	if err != nil {
-		return fmt.Errorf("--compare-with: %w", err)
+		return out, fmt.Errorf("--compare-with: %w", err)
 	}
 	ownAddr, err := addDefaultDNSPort(c.CompareNode)
 	if c.CompareNode == "" {
 		ownAddr, err = dnsAddrFromAPIAddr(s.addr)
 	}
 	if err != nil {
-		return fmt.Errorf("--compare-node: %w", err)
+		return out, fmt.Errorf("--compare-node: %w", err)
 	}
 	var questions []zone.Question
 	var questionRows []*api.ImportItem
 	for i := range rows {
 		list, err := questionsForCNAMETargets(rows[i].CNAMETargets)
 		if err != nil {
-			return fmt.Errorf("line %d: %w", rows[i].Line, err)
+			return out, fmt.Errorf("line %d: %w", rows[i].Line, err)
 		}
 		for _, q := range list {
 			questions = append(questions, q)
@@ -55,29 +54,24 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) erro
 		}
 	}
 	if len(questions) == 0 {
-		return fmt.Errorf("%s has no targets to compare: list the customers' CNAMEs in the column cname_targets", c.File)
+		return out, fmt.Errorf("%s has no targets to compare: list the customers' CNAMEs in the column cname_targets", c.File)
 	}
 	client := zone.NewClient(nil)
 	defer client.Close()
 	diffs, err := client.Compare(s.Ctx, oldAddr, ownAddr, questions)
 	if err != nil {
-		return hintError{err, "check that --compare-with is the old name server and --compare-node is an authd name server, and include the port if it is not 53"}
+		return out, hintError{err, "check that --compare-with is the old name server and --compare-node is an authd name server, and include the port if it is not 53"}
 	}
-	out := answerComparison{NumQueries: len(questions), Differences: []answerDifference{}}
+	out = answerComparison{NumQueries: len(questions), Differences: []answerDifference{}}
 	for _, d := range diffs {
 		q, r := questions[d.Index], questionRows[d.Index]
 		if q.Type == zone.TypeTXT && isCompatibleDKIMRecord(d.Old, d.New) {
 			continue
 		}
-		out.Differences = append(out.Differences, answerDifference{r.Line, r.Domain, q.Name.Host(), q.Type.String(), d.Old, d.New})
+		out.Differences = append(out.Differences,
+			answerDifference{r.Line, r.Domain, q.Name.Host(), q.Type.String(), d.Old, d.New})
 	}
-	if err := s.printTableOrJSON(out, func(w io.Writer) { printComparison(w, &out) }); err != nil {
-		return err
-	}
-	if n := len(out.Differences); n > 0 {
-		return fmt.Errorf("%d of %s did not match", n, pluralize(out.NumQueries, "answer"))
-	}
-	return nil
+	return out, nil
 }
 
 func printComparison(w io.Writer, c *answerComparison) {

@@ -115,7 +115,7 @@ func (c *initClusterCmd) confirmZone(env *cmdenv.Env) error {
 	}
 	question += "\nThis machine's clock shows " + time.Now().UTC().Format("2006-01-02 15:04 UTC") + ". If that is wrong, correct it first: cluster time never moves back."
 	question += "\nThe setup page gets a certificate from Let's Encrypt. By continuing, you accept their terms."
-	answer, err := env.Prompter()(question + " Continue? (y/n) ")
+	answer, err := env.Prompt(question + " Continue? (y/n) ")
 	if !strings.HasPrefix(strings.ToLower(answer), "y") {
 		return errors.Join(errors.New("nothing was changed: answer y to continue, or use --yes"), err)
 	}
@@ -331,10 +331,8 @@ func (ps *platformSetup) waitForDelegation(check api.ParentDelegationCheck) (err
 			printed = current
 		}
 		previous = current
-		select {
-		case <-ps.Ctx.Done():
-			return ps.Ctx.Err()
-		case <-time.After(delegationPollInterval):
+		if err := ps.Sleep(delegationPollInterval); err != nil {
+			return err
 		}
 		if check, err = ps.api.CheckZoneDelegation(ps.Ctx, ps.zoneName); err != nil {
 			return err

@@ -112,10 +112,8 @@ func (c *kekRotateCmd) Run(s *session) error {
 	total := status.KeysToReencrypt
 	deadline := time.Now().Add(caStorageTimeout)
 	for status.KeysToReencrypt > 0 || len(nodesWithOldCA(&status)) > 0 && time.Now().Before(deadline) {
-		select {
-		case <-s.Ctx.Done():
-			return s.Ctx.Err()
-		case <-time.After(200 * time.Millisecond):
+		if err := s.Sleep(200 * time.Millisecond); err != nil {
+			return err
 		}
 		cluster, err := s.api.GetCluster(s.Ctx)
 		if err != nil {

@@ -50,10 +50,8 @@ func (c *domainRotateCmd) Run(s *session) error {
 		default:
 			fmt.Fprintf(w, "%s will rotate later: %s\n", r.Name, r.WaitReason)
 		}
-		writeRow(w, "\nSELECTOR", "ALGORITHM", "BITS", "STAGE", "SINCE")
-		for _, k := range r.Keys {
-			writeRow(w, k.Selector, k.Algorithm, k.Bits, k.Stage, formatTime(&k.Since))
-		}
+		fmt.Fprintln(w)
+		writeObjects(w, r.Keys, "selector", "algorithm", "bits", "stage", "since")
 	})
 }
 

@@ -169,22 +169,17 @@ To replace a lost node, add a new one, and delete the old one.
 func (c *nodeAddCmd) Run(s *session) error {
 	var invitation api.CreatedInvitation
 	body := api.InviteNodeRequest{NodeID: c.ID, NodeAddress: c.Address, NonVoter: c.NonVoter}
-	invite := func() (string, error) {
-		var err error
+	err := cmdenv.SaveSecret(c.Save, func() (_ string, err error) {
 		invitation, err = s.api.InviteNode(s.Ctx, body)
 		return string(invitation.JoinToken), err
+	})
+	if err != nil {
+		return err
 	}
-	secret := "- <" + c.Save
+	secret := string(invitation.JoinToken)
 	if c.Save != "" {
-		if err := cmdenv.SaveSecret(c.Save, invite); err != nil {
-			return err
-		}
+		secret = "- <" + c.Save
 		invitation.JoinToken = "" // keep it out of JSON output
-	} else {
-		if _, err := invite(); err != nil {
-			return err
-		}
-		secret = string(invitation.JoinToken)
 	}
 	s.updateLocalMilter(c.Address)
 	return s.printTableOrJSON(invitation, func(w io.Writer) {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -63,17 +64,11 @@ func collectAll[T any](seq iter.Seq2[T, error]) ([]T, error) {
 
 // writeRow writes one tab-separated table row. An empty cell is written as "-".
 func writeRow(w io.Writer, cells ...any) {
-	for i, c := range cells {
-		if i > 0 {
-			fmt.Fprint(w, "\t")
-		}
-		text := fmt.Sprint(c)
-		if text == "" {
-			text = "-"
-		}
-		fmt.Fprint(w, text)
+	var row []string
+	for _, c := range cells {
+		row = append(row, cmp.Or(fmt.Sprint(c), "-"))
 	}
-	fmt.Fprintln(w)
+	fmt.Fprintln(w, strings.Join(row, "\t"))
 }
 
 // trimTrailingSpaces removes the padding that tabwriter leaves at the end of each line.

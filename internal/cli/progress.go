@@ -14,32 +14,18 @@ import (
 // A progressBar reports the progress of a long operation. On a terminal it redraws a bar in place.
 // Otherwise it prints a plain line at intervals.
 type progressBar struct {
-	w           io.Writer
-	label       string
-	total       int
-	isTerminal  bool
-	width       int
-	startedAt   time.Time
-	lastShownAt time.Time
-	interval    time.Duration
+	w         io.Writer
+	label     string
+	total     int
+	width     int // of the terminal, or 0 if w is not one
+	startedAt time.Time
+	shownAt   time.Time
 }
 
-// Progress is shown every progressRedrawInterval on a terminal, and every
-// nonTerminalProgressInterval otherwise.
-const (
-	progressRedrawInterval      = 100 * time.Millisecond
-	nonTerminalProgressInterval = 5 * time.Second
-	defaultTerminalWidth        = 80
-)
-
 func newProgressBar(w io.Writer, label string, total int) *progressBar {
-	p := &progressBar{w: cmdenv.RawWriter(w), label: label, total: total, startedAt: time.Now(), interval: nonTerminalProgressInterval, width: defaultTerminalWidth}
-	if f, ok := cmdenv.UnderlyingFile(w); ok && term.IsTerminal(int(f.Fd())) {
-		p.isTerminal = true
-		p.interval = progressRedrawInterval
-		if width, _, err := term.GetSize(int(f.Fd())); err == nil && width > 0 {
-			p.width = width
-		}
+	p := &progressBar{w: cmdenv.RawWriter(w), label: label, total: total, startedAt: time.Now()}
+	if f, ok := cmdenv.UnderlyingFile(w); ok {
+		p.width, _, _ = term.GetSize(int(f.Fd()))
 	}
 	return p
 }
@@ -47,22 +33,19 @@ func newProgressBar(w io.Writer, label string, total int) *progressBar {
 // update shows that done items are complete. It limits the rate of output, but always shows the
 // final update.
 func (p *progressBar) update(done int) {
-	now := time.Now()
-	if done < p.total && now.Sub(p.lastShownAt) < p.interval {
-		return
+	format, interval := "%s\n", 5*time.Second
+	if p.width > 0 {
+		format, interval = "\r%s\x1b[K", 100*time.Millisecond
 	}
-	p.lastShownAt = now
-	text := p.formatLine(done, now.Sub(p.startedAt))
-	if p.isTerminal {
-		fmt.Fprintf(p.w, "\r%s\x1b[K", text)
-	} else {
-		fmt.Fprintln(p.w, text)
+	if done >= p.total || time.Since(p.shownAt) >= interval {
+		p.shownAt = time.Now()
+		fmt.Fprintf(p.w, format, p.formatLine(done, time.Since(p.startedAt)))
 	}
 }
 
 // finish ends the bar's line, so that its last state stays on the screen.
 func (p *progressBar) finish() {
-	if p.isTerminal && !p.lastShownAt.IsZero() {
+	if p.width > 0 && !p.shownAt.IsZero() {
 		fmt.Fprintln(p.w)
 	}
 }
@@ -72,9 +55,6 @@ func (p *progressBar) formatLine(done int, elapsed time.Duration) string {
 	if done > 0 && done < p.total {
 		remaining := time.Duration(float64(elapsed) / float64(done) * float64(p.total-done))
 		text += fmt.Sprintf(", %s left", remaining.Round(time.Second))
-	}
-	if !p.isTerminal {
-		return text
 	}
 	const frameWidth = 3 // the brackets and a space
 	barWidth := min(40, p.width-len(text)-frameWidth-1)

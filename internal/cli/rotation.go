@@ -197,10 +197,8 @@ func (s *session) followRotation(r *api.Rotation) error {
 		if r.FinishedAt != nil {
 			return nil
 		}
-		select {
-		case <-time.After(rotationPollInterval):
-		case <-s.Ctx.Done():
-			return s.Ctx.Err()
+		if err := s.Sleep(rotationPollInterval); err != nil {
+			return err
 		}
 		current, err := s.api.GetRotation(s.Ctx, r.ID)
 		if err != nil {

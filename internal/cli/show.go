@@ -3,12 +3,8 @@ package cli
 import (
 	"fmt"
 	"io"
-	"strconv"
-	"strings"
-	"time"
 
 	"authd/api"
-	"authd/internal/cmdenv"
 )
 
 // domainShowCmd implements "authd domain show".
@@ -78,29 +74,20 @@ func (c *domainShowCmd) printRecordSnippet(s *session, name string) error {
 }
 
 type domainAddLinkCmd struct {
-	Domain   string `arg:"" help:"Domain name or ID."`
-	Expires  string `placeholder:"DURATION" help:"Lifetime of the link, such as 12h, at most 90d (default: 30d)."`
-	Language string `placeholder:"TAG" help:"Language of the page, such as de or pt-BR (default: the browser's)."`
+	Domain string `arg:"" help:"Domain name or ID."`
+	api.AddSetupLinkRequest
 }
 
 func (domainAddLinkCmd) Help() string {
 	return `Anyone who has the link can open the setup page without logging in.
 
-    authd domain add-link send.customer.example --expires 7d
+    authd domain add-link send.customer.example
+    authd domain add-link send.customer.example --language de --expires-at 2027-03-30T00:00:00Z
 `
 }
 
 func (c *domainAddLinkCmd) Run(s *session) error {
-	body := api.AddSetupLinkRequest{Language: c.Language}
-	if c.Expires != "" {
-		ttl, err := parseSetupLinkTTL(c.Expires)
-		if err != nil {
-			return err
-		}
-		expiresAt := time.Now().Add(ttl).UTC().Truncate(time.Second)
-		body.ExpiresAt = &expiresAt
-	}
-	link, err := s.api.AddSetupLink(s.Ctx, c.Domain, body)
+	link, err := s.api.AddSetupLink(s.Ctx, c.Domain, c.AddSetupLinkRequest)
 	if err != nil {
 		return err
 	}
@@ -111,19 +98,4 @@ func (c *domainAddLinkCmd) Run(s *session) error {
 		return err
 	}
 	return s.printLineOrJSON(link, "%s", link.URL)
-}
-
-// parseSetupLinkTTL parses a positive duration. It accepts a number of days, such as "7d", and the
-// syntax of [time.ParseDuration].
-func parseSetupLinkTTL(text string) (ttl time.Duration, err error) {
-	if days, ok := strings.CutSuffix(text, "d"); ok {
-		n, parseErr := strconv.ParseUint(days, 10, 16)
-		ttl, err = time.Duration(n)*24*time.Hour, parseErr
-	} else {
-		ttl, err = time.ParseDuration(text)
-	}
-	if err != nil || ttl <= 0 {
-		return 0, cmdenv.Usagef("--expires: %q is not a positive duration, such as 7d or 12h", text)
-	}
-	return ttl, nil
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -31,18 +32,21 @@ func (tokenCmd) Help() string {
 }
 
 type tokenAddCmd struct {
-	Role           string   `required:"" help:"Role of the token: admin, app, staff, signer, backup, tls_proxy or metrics."`
+	Role           string   `required:"" help:"One of admin, app, staff, signer, backup, tls_proxy and metrics."`
 	AllowedSubnets []string `placeholder:"PREFIX" help:"Accept the token only from these networks, in CIDR notation."`
-	Expires        string   `placeholder:"DURATION" help:"Lifetime, such as 720h, or never (default: 2160h for the admin role, otherwise never)."`
 	Note           string   `help:"Description of the token's purpose."`
+	Save           string   `placeholder:"FILE" help:"Write the token to this new, private file, and do not print it."`
 
-	Tenant                 *string  `placeholder:"ID" help:"With the signer role, restrict the token to this tenant's keys."`
-	Pools                  []string `placeholder:"ID" help:"With the signer role, restrict the token to the keys of domains in these pools."`
-	EnforcesFrom           bool     `help:"With the signer role, declare that the mail servers restrict each tenant to the From: domains that authd lists for it."`
-	Tracked                bool     `help:"For one signer with key files, which can delay all planned revocations."`
-	KeyLocation            string   `placeholder:"nodes" enum:"nodes," default:"" help:"With the signer role, set to nodes to keep private keys on the nodes, which then sign for the mail servers."`
-	MaxSignaturesPerMinute uint32   `placeholder:"N" help:"With --key-location nodes, the maximum number of signatures per minute on each node. A message needs one signature per algorithm."`
-	Save                   string   `placeholder:"FILE" help:"Write the token to this new file, readable only by you, instead of printing it."`
+	TTL          string `xor:"ttl" placeholder:"DURATION" help:"Lifetime (default: 2160h for admin, else unlimited)."`
+	NeverExpires bool   `xor:"ttl" help:"Keep an admin token valid until it is revoked."`
+
+	Tenant       string   `placeholder:"ID" help:"Restrict a signer to this tenant's keys."`
+	Pools        []string `placeholder:"ID" help:"Restrict a signer to the keys of domains in these pools."`
+	EnforcesFrom bool     `help:"Declare that the signer restricts each tenant to its own From: domains."`
+	Tracked      bool     `help:"For one signer with key files, which can delay all planned revocations."`
+	KeyLocation  string   `placeholder:"nodes" enum:"nodes," default:"" help:"Let the nodes sign, and keep the keys."`
+
+	MaxSignaturesPerMinute uint32 `placeholder:"N" help:"With --key-location nodes, the limit on each node."`
 }
 
 func (tokenAddCmd) Help() string {
@@ -61,7 +65,7 @@ Examples:
     authd token add --role signer --enforces-from --allowed-subnets 192.0.2.0/24 --note "mail servers"
     authd token add --role signer --enforces-from --key-location nodes --save signer.token
     authd token add --role signer --tenant acme --pools bulk
-    authd token add --role staff --note Ada --expires 720h
+    authd token add --role staff --note Ada --ttl 720h
     authd token add --role backup --save backup.token
     authd token add --role tls_proxy --note "web servers for links"
     authd token add --role metrics --note Prometheus --save metrics.token
@@ -69,61 +73,40 @@ Examples:
 }
 
 func (c *tokenAddCmd) Run(s *session) error {
-	body := api.AddTokenRequest{Role: c.Role, AllowedSubnets: c.AllowedSubnets, Note: c.Note, NeverExpires: c.Expires == "never",
-		Tracked: c.Tracked,
-		Pools:   c.Pools, EnforcesFrom: c.EnforcesFrom, KeyLocation: c.KeyLocation,
-		MaxSignaturesPerMinute: c.MaxSignaturesPerMinute}
-	if c.Tenant != nil {
-		if *c.Tenant == "" { // an unset shell variable must not create a token for all tenants
-			return cmdenv.Usagef("--tenant is empty: specify a tenant, or omit the flag to allow all tenants")
-		}
-		body.Tenant = *c.Tenant
-	}
-	if c.Pools != nil && len(c.Pools) == 0 {
-		return cmdenv.Usagef("--pools is empty: specify a pool, or omit the flag to allow all pools")
-	}
-	if c.Expires != "" && !body.NeverExpires {
-		ttl, err := time.ParseDuration(c.Expires)
-		if err != nil || ttl <= 0 {
-			return cmdenv.Usagef("--expires: %q must be a positive duration, such as 720h, or \"never\"", c.Expires)
-		}
-		body.TTL = c.Expires
+	if ttl, _ := time.ParseDuration(c.TTL); c.TTL != "" && ttl <= 0 {
+		return cmdenv.Usagef("--ttl: %q is not a positive duration, such as 720h", c.TTL)
 	}
 	var t api.CreatedToken
-	create := func() (string, error) {
-		var err error
-		t, err = s.api.AddToken(s.Ctx, body)
+	err := cmdenv.SaveSecret(c.Save, func() (_ string, err error) {
+		t, err = s.api.AddToken(s.Ctx, api.AddTokenRequest{
+			Role:                   c.Role,
+			AllowedSubnets:         c.AllowedSubnets,
+			Note:                   c.Note,
+			TTL:                    c.TTL,
+			NeverExpires:           c.NeverExpires,
+			Tenant:                 c.Tenant,
+			Pools:                  c.Pools,
+			EnforcesFrom:           c.EnforcesFrom,
+			Tracked:                c.Tracked,
+			KeyLocation:            c.KeyLocation,
+			MaxSignaturesPerMinute: c.MaxSignaturesPerMinute,
+		})
 		return string(t.Secret), err
+	})
+	if err != nil {
+		return err
 	}
-	warn := func() {
-		if t.PropagationWarning != "" {
-			fmt.Fprintln(s.Stderr, "warning:", t.PropagationWarning)
-		}
+	if t.PropagationWarning != "" {
+		fmt.Fprintln(s.Stderr, "warning:", t.PropagationWarning)
 	}
+	until := cmp.Or(formatTime(t.Details.ExpiresAt), "it is revoked")
 	if c.Save != "" {
-		if err := cmdenv.SaveSecret(c.Save, create); err != nil {
-			return err
-		}
-		warn()
-		_, err := fmt.Fprintf(s.Stdout, "token %s saved to %s, valid %s\n", t.Details.ID, c.Save, describeTokenValidity(t.Details))
-		return err
+		return s.printLineOrJSON(t.Details, "token %s saved to %s, valid until %s", t.Details.ID, c.Save, until)
 	}
-	if _, err := create(); err != nil {
-		return err
-	}
-	warn()
-	if t.Details.ExpiresAt != nil && c.Expires == "" {
-		fmt.Fprintf(s.Stderr, "The token is valid %s. Use --expires to choose another lifetime.\n", describeTokenValidity(t.Details))
+	if t.Details.ExpiresAt != nil && c.TTL == "" {
+		fmt.Fprintf(s.Stderr, "The token is valid until %s. Use --ttl to choose another lifetime.\n", until)
 	}
 	return s.printLineOrJSON(t, "%s", string(t.Secret))
-}
-
-// describeTokenValidity returns a phrase such as "until it is revoked" that states when t expires.
-func describeTokenValidity(t api.Token) string {
-	if t.ExpiresAt == nil {
-		return "until it is revoked"
-	}
-	return "until " + formatTime(t.ExpiresAt)
 }
 
 type tokenListCmd struct{}

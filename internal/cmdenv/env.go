@@ -10,6 +10,9 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"time"
+
+	"golang.org/x/term"
 )
 
 // An Env holds the context and the standard streams of a running command.
@@ -18,6 +21,8 @@ type Env struct {
 	Stdin  io.Reader
 	Stdout io.Writer
 	Stderr io.Writer
+
+	answers *bufio.Reader // shared by all prompts, because it reads ahead in Stdin
 }
 
 // RunShell runs command with sh -c, adding the NAME=value pairs in extraEnv to its environment. All
@@ -30,18 +35,32 @@ func (e *Env) RunShell(command string, extraEnv ...string) error {
 	return cmd.Run()
 }
 
-// Prompter returns a function that prints a question and reads one line as the answer.
-func (e *Env) Prompter() func(question string) (string, error) {
-	in := bufio.NewReader(e.Stdin) // shared by all prompts, because it reads ahead
-	return func(question string) (string, error) {
-		fmt.Fprint(e.Stdout, question)
-		line, err := in.ReadString('\n')
-		line = strings.TrimSpace(line)
-		if line != "" {
-			err = nil // the last line may lack a newline
-		}
-		return line, err
+// Prompt prints a question, and reads one line as the answer.
+func (e *Env) Prompt(question string) (string, error) {
+	if e.answers == nil {
+		e.answers = bufio.NewReader(e.Stdin)
 	}
+	fmt.Fprint(e.Stdout, question)
+	line, err := e.answers.ReadString('\n')
+	if line = strings.TrimSpace(line); line != "" {
+		return line, nil // the last line may lack a newline
+	}
+	return "", err
+}
+
+// IsInteractive reports whether standard input is a terminal.
+func (e *Env) IsInteractive() bool {
+	f, ok := e.Stdin.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+// Sleep waits for d. It returns the context's error if the command is interrupted.
+func (e *Env) Sleep(d time.Duration) error {
+	select {
+	case <-e.Ctx.Done():
+	case <-time.After(d):
+	}
+	return e.Ctx.Err()
 }
 
 // A UsageError reports an invalid command line. The command has not attempted anything.

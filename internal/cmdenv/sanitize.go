@@ -16,15 +16,12 @@ type SanitizingWriter struct{ W io.Writer }
 // Write implements [io.Writer]. It replaces each control character other than newline and tab, and
 // each invalid UTF-8 byte, with U+FFFD.
 func (sw SanitizingWriter) Write(b []byte) (int, error) {
-	text := b
-	if i := bytes.IndexFunc(b, isTerminalControl); i >= 0 || !utf8.Valid(b) {
-		text = bytes.Map(func(r rune) rune {
-			if isTerminalControl(r) {
-				return utf8.RuneError
-			}
-			return r
-		}, b)
-	}
+	text := bytes.Map(func(r rune) rune {
+		if isTerminalControl(r) {
+			return utf8.RuneError
+		}
+		return r
+	}, b)
 	if _, err := sw.W.Write(text); err != nil {
 		return 0, err
 	}

@@ -60,7 +60,8 @@ func (e *Env) ReadTokenFile(path string) (string, error) {
 		credentialsDir := os.Getenv("CREDENTIALS_DIRECTORY")
 		isCredential := credentialsDir != "" && filepath.Dir(path) == filepath.Clean(credentialsDir)
 		if mode := info.Mode(); mode.IsRegular() && mode.Perm()&0o077 != 0 && !isCredential {
-			fmt.Fprintf(e.Stderr, "authd: warning: %s has mode %04o, so other users on this machine can use the token: run chmod 600 %s\n", path, mode.Perm(), path)
+			fmt.Fprintf(e.Stderr, "authd: warning: %s has mode %04o, "+
+				"so other users on this machine can use the token: run chmod 600 %[1]s\n", path, mode.Perm())
 		}
 		r = f
 	}
@@ -80,8 +81,12 @@ func ParseTokenFile(content string) (string, error) {
 
 // SaveSecret calls create and stores the resulting secret in a new file that only the current user
 // can read. It creates the file first, so that a secret that is shown only once is not issued when
-// there is nowhere to store it.
+// there is nowhere to store it. If path is empty, SaveSecret only calls create.
 func SaveSecret(path string, create func() (string, error)) error {
+	if path == "" {
+		_, err := create()
+		return err
+	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return fmt.Errorf("creating token file: %w", err)

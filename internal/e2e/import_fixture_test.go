@@ -143,7 +143,7 @@ func TestImportParsesCustomersFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	list, err := importfile.Read(f, importfile.Options{})
+	list, err := importfile.Read(f, nil)
 	if err != nil || len(list.BadLines) > 0 || len(list.Items) != numFixtureCustomers {
 		t.Fatalf("importfile.Read returned %d items, bad lines %v, error %v; want %d items and no errors", len(list.Items), list.BadLines, err, numFixtureCustomers)
 	}

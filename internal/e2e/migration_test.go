@@ -66,8 +66,10 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	if d := w.getDomain(2, cnameDomain); d.State != api.DomainVerified {
 		l.Fatalf("domain imported with its key is %s, want verified", d.State)
 	}
-	w.mustRunCLI("domain", "import", file, "--compare-with", legacyAddr, "--compare-node", w.dnsAddr(3))
-	if out, err := w.runCLI(1, "domain", "import", file, "--compare-with", "127.0.0.21:5353", "--compare-node", w.dnsAddr(3)); err == nil ||
+	w.mustRunCLI("domain", "import", file, "--dry-run",
+		"--compare-with", legacyAddr, "--compare-node", w.dnsAddr(3))
+	if out, err := w.runCLI(1, "domain", "import", file, "--dry-run",
+		"--compare-with", "127.0.0.21:5353", "--compare-node", w.dnsAddr(3)); err == nil ||
 		!strings.Contains(out, "REFUSED") {
 		l.Fatalf("comparing with a server that refuses the zone = %v, want an error with REFUSED\n%s", err, out)
 	}

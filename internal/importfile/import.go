@@ -22,18 +22,15 @@ const (
 
 // A Result is the outcome of an import, or the predicted outcome of a dry run.
 type Result struct {
-	Accepted     []api.ImportItem // items that were not rejected
-	AddedIndexes []int            // indexes in Accepted of the domains that are new
-	BadLines     []BadLine
-	Changes      []RecordChange
-	Differences  []Difference
+	Accepted    []api.ImportItem // items that were not rejected
+	Added       int              // how many of those are new
+	BadLines    []BadLine
+	Changes     []RecordChange
+	Differences []Difference
 	// SharedTargets maps each CNAME target that several items share to the number of those items.
 	// Only [DryRun] sets it.
 	SharedTargets map[string]int
 }
-
-// ExistingCount returns the number of accepted domains that already existed.
-func (res *Result) ExistingCount() int { return len(res.Accepted) - len(res.AddedIndexes) }
 
 // A RecordChange is a record that a customer must change, with the line number of its domain.
 type RecordChange struct {
@@ -54,7 +51,7 @@ type Difference struct {
 // items checked.
 func DryRun(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int)) (Result, error) {
 	shared := removeSharedTargets(items)
-	out, err := sendBatches(ctx, c, items, progress, true, maxDryRunItems, maxDryRunBytes)
+	out, err := sendBatches(ctx, c, splitIntoBatches(items, maxDryRunItems, maxDryRunBytes), progress, true)
 	out.SharedTargets = shared
 	return out, err
 }
@@ -63,48 +60,46 @@ func DryRun(ctx context.Context, c *api.Client, items []api.ImportItem, progress
 // holds the key of all customers, and returns how many items had each. A target can be bound to
 // only one domain, so a shared one is left as it is and the customers' CNAME records keep working.
 func removeSharedTargets(items []api.ImportItem) map[string]int {
-	forEachTarget := func(visit func(item int, target *string, name string)) {
-		for i := range items {
-			t := items[i].CNAMETargets
-			if t == nil {
-				continue
+	uses := map[string][]*string{}
+	shared := map[string]int{}
+	for _, item := range items {
+		t := item.CNAMETargets
+		if t == nil {
+			continue
+		}
+		targets := []*string{&t.Bounce, &t.Tracking}
+		for i := range t.DKIM {
+			targets = append(targets, &t.DKIM[i])
+		}
+		counted := map[string]bool{"": true}
+		for _, target := range targets {
+			name := strings.ToLower(strings.TrimSuffix(*target, "."))
+			uses[name] = append(uses[name], target)
+			if !counted[name] {
+				shared[name]++
 			}
-			list := []*string{&t.Bounce, &t.Tracking}
-			for k := range t.DKIM {
-				list = append(list, &t.DKIM[k])
-			}
-			for _, target := range list {
-				if *target != "" {
-					visit(i, target, strings.ToLower(strings.TrimSuffix(*target, ".")))
-				}
-			}
+			counted[name] = true
 		}
 	}
-	last, shared := map[string]int{}, map[string]int{}
-	forEachTarget(func(item int, _ *string, name string) {
-		if prev, ok := last[name]; !ok || prev != item {
-			shared[name]++
-		}
-		last[name] = item
-	})
 	maps.DeleteFunc(shared, func(_ string, items int) bool { return items == 1 })
-	forEachTarget(func(_ int, target *string, name string) {
-		if shared[name] > 0 {
+	for name := range shared {
+		for _, target := range uses[name] {
 			*target = ""
 		}
-	})
+	}
 	return shared
 }
 
 // Import adds the domains in batches. On error, the result covers the batches that succeeded, and
 // calling Import again with the same items resumes the import.
 func Import(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int)) (Result, error) {
-	return sendBatches(ctx, c, items, progress, false, maxBatchItems, maxBatchBytes)
+	return sendBatches(ctx, c, splitIntoBatches(items, maxBatchItems, maxBatchBytes), progress, false)
 }
 
-func sendBatches(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int), dryRun bool, maxItems, maxBytes int) (out Result, err error) {
+func sendBatches(ctx context.Context, c *api.Client, batches [][]api.ImportItem, progress func(done int),
+	dryRun bool) (out Result, err error) {
 	done := 0
-	for chunk := range splitIntoBatches(items, maxItems, maxBytes) {
+	for _, chunk := range batches {
 		got, err := c.ImportDomains(ctx, api.ImportRequest{DryRun: dryRun, Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
 			err = fmt.Errorf("server returned %d results for %d lines", len(got.Results), len(chunk))
@@ -130,48 +125,33 @@ func (res *Result) addItem(item api.ImportItem, r api.ImportResult) {
 	}
 	switch r.Status {
 	case "rejected":
-		res.BadLines = append(res.BadLines, BadLine{item.Line, rejectionReason(r)})
+		reason := "rejected without a reason"
+		if p := r.Problem; p != nil {
+			reason = strings.TrimPrefix(p.Field+": "+p.Detail, ": ")
+		}
+		res.BadLines = append(res.BadLines, BadLine{item.Line, reason})
 		return
 	case "added":
-		res.AddedIndexes = append(res.AddedIndexes, len(res.Accepted))
+		res.Added++
 	}
 	res.Accepted = append(res.Accepted, item)
 }
 
-// rejectionReason returns why an item was rejected, prefixed with the field if one is known.
-func rejectionReason(r api.ImportResult) string {
-	if r.Problem == nil {
-		return "rejected without a reason"
-	}
-	if r.Problem.Field != "" {
-		return r.Problem.Field + ": " + r.Problem.Detail
-	}
-	return r.Problem.Detail
-}
-
 // splitIntoBatches splits items into slices of at most maxItems items and about maxBytes bytes.
-func splitIntoBatches(items []api.ImportItem, maxItems, maxBytes int) func(yield func([]api.ImportItem) bool) {
-	return func(yield func([]api.ImportItem) bool) {
-		for len(items) > 0 {
-			n, size := 0, 0
-			for n < len(items) && n < maxItems && (n == 0 || size+estimateSize(&items[n]) <= maxBytes) {
-				size += estimateSize(&items[n])
-				n++
-			}
-			if !yield(items[:n]) {
-				return
-			}
-			items = items[n:]
+func splitIntoBatches(items []api.ImportItem, maxItems, maxBytes int) (batches [][]api.ImportItem) {
+	const overhead = 200 // bytes of JSON for each item
+	start, total := 0, 0
+	for i, item := range items {
+		size := overhead + len(item.Tenant) + len(item.Domain)
+		for _, k := range item.ExistingKeys {
+			size += len(k.PrivateKey)
 		}
+		if i == 0 || i-start == maxItems || total+size > maxBytes {
+			batches = append(batches, nil)
+			start, total = i, 0
+		}
+		total += size
+		batches[len(batches)-1] = items[start : i+1]
 	}
-}
-
-// estimateSize returns the approximate size of item in a request, in bytes.
-func estimateSize(item *api.ImportItem) int {
-	const overhead = 200
-	n := overhead + len(item.Tenant) + len(item.Domain)
-	for _, k := range item.ExistingKeys {
-		n += len(k.PrivateKey)
-	}
-	return n
+	return batches
 }

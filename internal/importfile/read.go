@@ -10,16 +10,11 @@ import (
 	"slices"
 	"strings"
 	"unicode/utf16"
+	"unicode/utf8"
 
 	"authd/api"
 	"authd/zone"
 )
-
-// A row is a line of the file and the domain parsed from it.
-type row struct {
-	line int
-	item api.ImportItem
-}
 
 // A BadLine is a line that cannot be imported, with the reason.
 type BadLine struct {
@@ -34,59 +29,6 @@ const (
 	maxRows    = 2_000_000
 )
 
-// columnParsers maps each column name to the function that stores a cell of that column in a row.
-var columnParsers = map[string]func(r *row, cell string, readKey func(file string) (string, error)) error{
-	"tenant":        stringColumn(func(r *row) *string { return &r.item.Tenant }),
-	"domain":        stringColumn(func(r *row) *string { return &r.item.Domain }),
-	"mode":          stringColumn(func(r *row) *string { return (*string)(&r.item.Mode) }),
-	"pool":          stringColumn(func(r *row) *string { return &r.item.Pool }),
-	"signing_scope": stringColumn(func(r *row) *string { return &r.item.SigningScope }),
-	"cname_targets": func(r *row, cell string, _ func(string) (string, error)) (err error) {
-		r.item.CNAMELabels, r.item.CNAMETargets, err = parseTargets(cell)
-		return err
-	},
-	"key_file": func(r *row, cell string, readKey func(string) (string, error)) error {
-		if cell == "" {
-			return nil
-		}
-		text, err := readKey(cell)
-		if err != nil {
-			return err
-		}
-		r.ensureImportedKey().PrivateKey = api.SecretString(text)
-		return nil
-	},
-	"selector": func(r *row, cell string, _ func(string) (string, error)) error {
-		if cell != "" {
-			r.ensureImportedKey().Selector = cell
-		}
-		return nil
-	},
-}
-
-// stringColumn returns a column parser that stores the cell unchanged in the given field.
-func stringColumn(field func(*row) *string) func(*row, string, func(string) (string, error)) error {
-	return func(r *row, cell string, _ func(string) (string, error)) error {
-		*field(r) = cell
-		return nil
-	}
-}
-
-// ensureImportedKey returns the row's only key, adding it if necessary.
-func (r *row) ensureImportedKey() *api.ExistingPrivateKey {
-	if len(r.item.ExistingKeys) == 0 {
-		r.item.ExistingKeys = make([]api.ExistingPrivateKey, 1)
-	}
-	return &r.item.ExistingKeys[0]
-}
-
-// Options configures [Read].
-type Options struct {
-	// ReadKeyFile returns the contents of a file named in the key_file column. It is required if
-	// that column is used.
-	ReadKeyFile func(file string) (string, error)
-}
-
 // A List is the parsed content of an import file.
 type List struct {
 	Items []api.ImportItem // in file order
@@ -94,53 +36,140 @@ type List struct {
 	BadLines []BadLine
 }
 
-// Read parses a whole import file. Invalid lines are reported in the result; an error means that
-// the file as a whole is unusable.
-func Read(in io.Reader, o Options) (list List, err error) {
-	buffered, err := decodeToUTF8(bufio.NewReaderSize(in, 1<<16))
-	if err != nil {
+// A parser holds the state of [Read].
+type parser struct {
+	readKey   func(file string) (string, error)
+	separator rune
+	columns   []string          // from knownColumns; "" for an ignored column
+	lines     map[[2]string]int // by tenant and domain
+	tenants   map[string]string // by their lower-case form
+}
+
+// Read parses CSV (RFC 4180) with a header line. It accepts what spreadsheets write: other
+// separators, blank rows, and rows without their trailing empty cells. Fields cannot span lines, so
+// a stray quote affects only its own line. Read calls readKey for each name in the column key_file.
+//
+// Invalid lines are reported in the result; an error means that the whole file is unusable.
+func Read(in io.Reader, readKey func(file string) (string, error)) (list List, err error) {
+	if in, err = decodeToUTF8(bufio.NewReader(in)); err != nil {
 		return list, err
 	}
-	seen := map[string]int{}
-	tenants := tenantSpellings{}
-	handle := func(r row, rowErr error) error {
-		if rowErr == nil {
-			rowErr = r.validate(seen)
+	p := parser{readKey: readKey, lines: map[[2]string]int{}, tenants: map[string]string{}}
+	lines := bufio.NewScanner(in)
+	lines.Buffer(nil, maxLineLen)
+	n := 1
+	for ; lines.Scan(); n++ {
+		text := lines.Text()
+		if strings.TrimSpace(text) == "" {
+			continue
 		}
-		if rowErr == nil {
-			rowErr = tenants.Add(r.item.Tenant)
+		if p.columns == nil {
+			if err := p.parseHeaderLine(n, text); err != nil {
+				return list, err
+			}
+			continue
 		}
-		if rowErr != nil {
-			list.BadLines = append(list.BadLines, BadLine{r.line, rowErr.Error()})
-			return nil
+		switch item, err := p.parseRow(n, text); {
+		case err != nil:
+			list.BadLines = append(list.BadLines, BadLine{n, err.Error()})
+		case item == nil:
+		case len(list.Items) == maxRows:
+			return list, fmt.Errorf("more than %d lines: split the file", maxRows)
+		default:
+			list.Items = append(list.Items, *item)
 		}
-		if len(list.Items) == maxRows {
-			return fmt.Errorf("more than %d lines: split the file", maxRows)
-		}
-		list.Items = append(list.Items, r.item)
-		return nil
 	}
-	err = readCSV(buffered, o.ReadKeyFile, handle)
+	err = lines.Err()
+	if errors.Is(err, bufio.ErrTooLong) {
+		return list, fmt.Errorf("line %d: longer than %d bytes", n, maxLineLen)
+	}
+	if err == nil && p.columns == nil {
+		err = errors.New("file is empty: " + headerAdvice)
+	}
 	return list, err
 }
 
-// tenantSpellings holds the tenant IDs of a file by their lower-case form. It finds conflicts that
-// a dry run would miss because the lines are sent in different requests.
-type tenantSpellings map[string]string
-
-// Add records id, or returns an error if an earlier ID differs from it only in case.
-func (s tenantSpellings) Add(id string) error {
-	lower := strings.ToLower(id)
-	if first, ok := s[lower]; ok && first != id {
-		return fmt.Errorf("tenant: %q differs only in case from %q on an earlier line", truncate(id), truncate(first))
+// parseRow returns the domain on line n, or nil if all its cells are empty.
+func (p *parser) parseRow(n int, text string) (*api.ImportItem, error) {
+	cells, err := p.splitLine(text)
+	if err != nil || strings.TrimSpace(strings.Join(cells, "")) == "" {
+		return nil, err
 	}
-	s[lower] = id
+	row := map[string]string{}
+	for i, cell := range cells {
+		cell = strings.TrimSpace(cell)
+		switch {
+		case i < len(p.columns) && p.columns[i] == "":
+		case !utf8.ValidString(cell):
+			return nil, errors.New("not UTF-8: save the file as UTF-8")
+		case i < len(p.columns):
+			row[p.columns[i]] = cell
+		case cell != "":
+			const format = "%d fields, but the header has %d: quote any cell that contains %q"
+			return nil, fmt.Errorf(format, len(cells), len(p.columns), p.separator)
+		}
+	}
+	item := &api.ImportItem{Line: n}
+	item.Tenant = row["tenant"]
+	item.Domain = row["domain"]
+	item.Mode = api.DomainMode(strings.ToLower(row["mode"]))
+	item.Pool = row["pool"]
+	item.SigningScope = row["signing_scope"]
+	if item.CNAMELabels, item.CNAMETargets, err = parseTargets(row["cname_targets"]); err != nil {
+		return nil, fmt.Errorf("cname_targets: %w", err)
+	}
+	if file := row["key_file"]; file != "" {
+		key, err := p.readKey(file)
+		if err != nil {
+			return nil, fmt.Errorf("key_file: %w", err)
+		}
+		if key == "" {
+			return nil, fmt.Errorf("key_file: %s is empty", truncate(file))
+		}
+		item.ExistingKeys = []api.ExistingPrivateKey{{Selector: row["selector"], PrivateKey: api.SecretString(key)}}
+	} else if row["selector"] != "" {
+		return nil, errors.New("selector: requires key_file: add a key file, or omit the selector")
+	}
+	return item, p.validate(item)
+}
+
+// validate normalizes the name of item, and performs the checks that need no server. It also finds
+// conflicts that a dry run would miss because the lines are sent in different requests.
+func (p *parser) validate(item *api.ImportItem) error {
+	switch {
+	case item.Tenant == "":
+		return errors.New("tenant: missing")
+	case item.Domain == "":
+		return errors.New("domain: missing")
+	}
+	name, err := zone.ParseHostInput(item.Domain)
+	if err == nil {
+		err = zone.CheckMailDomain(name)
+	}
+	if err != nil {
+		return fmt.Errorf("domain: %w", err)
+	}
+	item.Domain = name.Host()
+	if !slices.Contains([]api.DomainMode{"", api.ModeDelegated, api.ModeCNAME}, item.Mode) {
+		return fmt.Errorf("mode: %q is neither delegated nor cname", truncate(string(item.Mode)))
+	}
+	key := [2]string{item.Tenant, item.Domain}
+	if first, ok := p.lines[key]; ok {
+		return fmt.Errorf("domain: %s of tenant %s already appears on line %d", item.Domain, item.Tenant, first)
+	}
+	p.lines[key] = item.Line
+	lower := strings.ToLower(item.Tenant)
+	if first, ok := p.tenants[lower]; ok && first != item.Tenant {
+		const format = "tenant: %q differs only in case from %q on an earlier line"
+		return fmt.Errorf(format, truncate(item.Tenant), truncate(first))
+	}
+	p.tenants[lower] = item.Tenant
 	return nil
 }
 
 // decodeToUTF8 returns a reader for the text of in as UTF-8 without a byte order mark. Spreadsheets
 // write such a mark, and save "Unicode text" as UTF-16.
-func decodeToUTF8(in *bufio.Reader) (*bufio.Reader, error) {
+func decodeToUTF8(in *bufio.Reader) (io.Reader, error) {
 	head, _ := in.Peek(3) // a later read reports any error
 	var order binary.ByteOrder = binary.LittleEndian
 	switch {
@@ -162,73 +191,7 @@ func decodeToUTF8(in *bufio.Reader) (*bufio.Reader, error) {
 	for i := range units {
 		units[i] = order.Uint16(raw[2*i:])
 	}
-	return bufio.NewReader(strings.NewReader(string(utf16.Decode(units[1:])))), nil
-}
-
-// validate performs the checks that need no server, and records the row in seen to detect
-// duplicates.
-func (r *row) validate(seen map[string]int) error {
-	if r.item.Tenant == "" {
-		return errors.New("tenant: missing")
-	}
-	name, err := r.parseDomain()
-	if err != nil {
-		return err
-	}
-	r.item.Mode = api.DomainMode(strings.ToLower(strings.TrimSpace(string(r.item.Mode))))
-	switch r.item.Mode {
-	case "", api.ModeDelegated, api.ModeCNAME:
-	default:
-		return fmt.Errorf("mode: %q is neither delegated nor cname", truncate(string(r.item.Mode)))
-	}
-	if len(r.item.ExistingKeys) > 0 && r.item.ExistingKeys[0].PrivateKey == "" {
-		return errors.New("selector: requires key_file: add a key file, or omit the selector")
-	}
-	key := r.item.Tenant + "\x00" + string(name)
-	if first, repeated := seen[key]; repeated {
-		return fmt.Errorf("domain: %s of tenant %s already appears on line %d", name.Host(), r.item.Tenant, first)
-	}
-	seen[key] = r.line
-	r.item.Line = r.line
-	return nil
-}
-
-// parseDomain validates and normalizes the row's domain name.
-func (r *row) parseDomain() (zone.Name, error) {
-	if r.item.Domain == "" {
-		return "", errors.New("domain: missing")
-	}
-	name, err := zone.ParseHostInput(r.item.Domain)
-	if err == nil {
-		err = zone.CheckMailDomain(name)
-	}
-	if err != nil {
-		return "", fmt.Errorf("domain: %w", err)
-	}
-	r.item.Domain = name.Host()
-	return name, nil
-}
-
-var errNotUTF8 = errors.New("not UTF-8: save the file as UTF-8")
-
-// forEachLine calls handle with the number and text of each non-blank line.
-func forEachLine(in io.Reader, handle func(n int, text string) error) error {
-	lines := bufio.NewScanner(in)
-	lines.Buffer(make([]byte, 1<<16), maxLineLen)
-	n := 0
-	for lines.Scan() {
-		n++
-		if len(bytes.TrimSpace(lines.Bytes())) == 0 {
-			continue
-		}
-		if err := handle(n, lines.Text()); err != nil {
-			return err
-		}
-	}
-	if errors.Is(lines.Err(), bufio.ErrTooLong) {
-		return fmt.Errorf("line %d: longer than %d bytes", n+1, maxLineLen)
-	}
-	return lines.Err()
+	return strings.NewReader(string(utf16.Decode(units[1:]))), nil
 }
 
 // parseTargets parses the customer's existing CNAME records from a cell such as
@@ -280,7 +243,8 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 		}
 	}
 	if len(names.DKIM) == 1 {
-		return nil, nil, fmt.Errorf("%q is the only selector, but key rotation needs two: add a second, even if the customer does not have its record yet", truncate(names.DKIM[0]))
+		return nil, nil, fmt.Errorf("%q is the only selector, but key rotation needs two: "+
+			"add a second, even if the customer does not have its record yet", truncate(names.DKIM[0]))
 	}
 	if strings.Join(targets.DKIM, "") == "" {
 		targets.DKIM = nil

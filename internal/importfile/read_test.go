@@ -11,8 +11,7 @@ import (
 	"authd/api"
 )
 
-// noKeyFiles is the Options value for lists that name no key files.
-var noKeyFiles = Options{ReadKeyFile: func(file string) (string, error) { return "", errors.New("no file " + file) }}
+func noKeyFiles(file string) (string, error) { return "", errors.New("no file " + file) }
 
 func mustRead(t *testing.T, text string) ([]api.ImportItem, []BadLine) {
 	t.Helper()
@@ -220,12 +219,12 @@ func TestReadRejectsUnknownColumns(t *testing.T) {
 
 func TestReadLoadsKeyFiles(t *testing.T) {
 	text := "tenant,domain,key_file,selector\nacme,send.a.example,a.pem,s2024\nacme,send.b.example,none.pem,s1\nacme,send.c.example,,s1\n"
-	list, err := Read(strings.NewReader(text), Options{ReadKeyFile: func(file string) (string, error) {
+	list, err := Read(strings.NewReader(text), func(file string) (string, error) {
 		if file != "a.pem" {
 			return "", errors.New("no file " + file)
 		}
 		return "PEM", nil
-	}})
+	})
 	items, bad := list.Items, list.BadLines
 	if err != nil || len(items) != 1 || len(bad) != 2 || bad[0].Reason != "key_file: no file none.pem" {
 		t.Fatalf("got items %v, bad lines %v, error %v, want 1 item and 2 bad lines, the first about none.pem", items, bad, err)
@@ -287,7 +286,7 @@ func TestRemoveSharedTargets(t *testing.T) {
 }
 
 func TestReadRejectsTenantsThatDifferOnlyInCase(t *testing.T) {
-	list, err := Read(strings.NewReader("tenant,domain\nOrg_1,a.example\norg_1,b.example\nOrg_1,c.example\n"), Options{})
+	list, err := Read(strings.NewReader("tenant,domain\nOrg_1,a.example\norg_1,b.example\nOrg_1,c.example\n"), nil)
 	if err != nil || len(list.BadLines) != 1 || list.BadLines[0].Line != 3 || list.Items[0].Tenant != "Org_1" {
 		t.Errorf("Read() = %+v, %v, want Org_1 accepted and line 3 rejected", list, err)
 	}

@@ -40,9 +40,10 @@ const maxRecoveryBatchItems = 256
 // PlanRecovery looks up the ID of each item in its customer's DNS, without changing anything. If
 // unproven is set, it also accepts IDs that cannot be authenticated, as is necessary when the KEK
 // is lost.
-func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, unproven bool, progress func(done int)) (RecoveryPlan, error) {
+func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, unproven bool,
+	progress func(done int)) (RecoveryPlan, error) {
 	var found []api.RecoveredDomainID
-	for chunk := range splitIntoBatches(items, maxRecoveryBatchItems, maxBatchBytes) {
+	for _, chunk := range splitIntoBatches(items, maxRecoveryBatchItems, maxBatchBytes) {
 		got, err := c.RecoverDomainIDs(ctx, api.ImportRequest{Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
 			err = fmt.Errorf("server returned %d results for %d lines", len(got.Results), len(chunk))
@@ -80,7 +81,8 @@ func assignIDs(items []api.ImportItem, found []api.RecoveredDomainID, unproven b
 		case f.Status == "not_found" && f.Detail == "":
 			reason = "the customer's DNS has no records for authd"
 		case f.Status == "not_found":
-			reason = "no record contains a domain ID, so the list must include the domain's CNAME targets or key; the customer's DNS has " + f.Detail
+			reason = "no record contains a domain ID, so the list must include the domain's CNAME targets or key; " +
+				"the customer's DNS has " + f.Detail
 		case f.Status == "unreachable":
 			reason = "some of the customer's name servers are unreachable; try again later: " + f.Detail
 		default:

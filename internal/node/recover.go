@@ -126,7 +126,7 @@ func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery)
 // confirm asks the operator to state that the other nodes' disks are destroyed, and to confirm the
 // recovery.
 func (c *RecoverCmd) confirm(env *cmdenv.Env, r *cluster.Recovery) error {
-	prompt := env.Prompter()
+	prompt := env.Prompt
 	if c.Reason == "" && len(r.LostMembers) > 0 {
 		if c.Yes {
 			return errors.New("nothing was changed: --reason is missing: describe how the other nodes' disks were destroyed, because surviving nodes could form a second cluster")

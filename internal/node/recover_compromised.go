@@ -65,7 +65,7 @@ func (c *RecoverCompromisedCmd) Run(env *cmdenv.Env) error {
 				"theft: the intruder has every version that a node had loaded.\n", slices.Max(keks.Versions()))
 		}
 		if !c.Yes {
-			if err := confirmSurvivor(env.Prompter(), r); err != nil {
+			if err := confirmSurvivor(env.Prompt, r); err != nil {
 				return err
 			}
 		}

@@ -264,7 +264,7 @@ func TestImportReportsDifferences(t *testing.T) {
 		t.Fatal(err)
 	}
 	differences := func() []importfile.Difference {
-		list, err := importfile.Read(strings.NewReader("tenant,domain,mode,pool\nacme,mail.customer.example,delegated,both\n"), importfile.Options{})
+		list, err := importfile.Read(strings.NewReader("tenant,domain,mode,pool\nacme,mail.customer.example,delegated,both\n"), nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -134,7 +134,7 @@ func (h *fixture) importList(list string, keyFiles map[string]string) []api.Impo
 		h.Fatal(err)
 	}
 	readKeyFile := func(file string) (string, error) { return keyFiles[path.Base(file)], nil }
-	parsed, err := importfile.Read(strings.NewReader(list), importfile.Options{ReadKeyFile: readKeyFile})
+	parsed, err := importfile.Read(strings.NewReader(list), readKeyFile)
 	if err != nil || len(parsed.BadLines) > 0 {
 		h.Fatalf("Read() returned bad lines %v and error %v, want neither", parsed.BadLines, err)
 	}
