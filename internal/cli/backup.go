@@ -115,9 +115,7 @@ func (c *backupRestoreCmd) Run(s *session) error {
 	}
 	defer f.Close()
 	if !c.Yes && s.IsInteractive() {
-		// Name the address, because it is easy to address the wrong cluster.
-		const format = "The backup contains %s.\nAll later changes to the cluster at %s will be lost."
-		if err := s.confirmChange(fmt.Sprintf(format, summary, s.addr)); err != nil {
+		if err := c.confirmRestore(s, summary); err != nil {
 			return err
 		}
 	}
@@ -131,4 +129,11 @@ Later record changes and domain transfers were also reverted. Repeat the transfe
   authd token revoke-compromised ID
 `, summary)
 	return err
+}
+
+// confirmRestore asks the user to confirm the restore. The prompt includes the API address, because
+// it is easy to address the wrong cluster.
+func (c *backupRestoreCmd) confirmRestore(s *session, summary string) error {
+	const format = "The backup contains %s.\nAll later changes to the cluster at %s will be lost."
+	return s.requireYes(fmt.Sprintf(format, summary, s.addr))
 }

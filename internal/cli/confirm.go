@@ -30,9 +30,13 @@ func (s *session) confirmChange(description string) error {
 	if !s.IsInteractive() {
 		return fmt.Errorf("nothing was changed: %s\nTo confirm, repeat the command with --yes", description)
 	}
+	return s.requireYes(description)
+}
+
+func (s *session) requireYes(description string) error {
 	answer, err := s.Prompt(description + "\nType yes to continue: ")
 	if answer != "yes" {
-		return errors.Join(errors.New("nothing was changed"), err)
+		return errors.Join(errors.New("nothing was changed: type yes to continue, or use --yes"), err)
 	}
 	return nil
 }

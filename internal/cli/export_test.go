@@ -31,7 +31,7 @@ func TestExportOmitsOtherClaims(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return zones[name]
+		return string(zones[name])
 	}
 	if text := exportZone(); text != "" {
 		t.Errorf("zone file of a name that is only claimed = %q, want none", text)

@@ -1,53 +1,178 @@
 package cli
 
 import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
+
+	"authd/api"
+	"authd/internal/apiserver/servertest"
 )
 
-// standaloneCommands are the top-level commands that are not nouns.
-var standaloneCommands = []string{"completion", "dev", "export", "init", "join", "serve", "status", "version"}
+// grammar lists each top-level command, followed by its verbs if it is a noun.
+const grammar = `tenant add list show set delete
+domain add list show set delete restore purge transfer verify rotate add-link import recover
+rotation start start-emergency list show cancel
+pool add list show set delete
+zone add list set delete check
+nameserver add list show set delete
+record add list set delete import
+token add list revoke revoke-compromised
+webhook add list delete test replay
+settings show set
+audit list verify
+mail check
+agent run check
+node add set delete recover recover-compromised write-milter-token add-milter-token
+cluster confirm-time
+kek add rotate
+backup save restore verify
+dev
+init
+join
+serve
+status
+export
+version
+completion`
 
-// synonymsByCommonVerb lists the words that no command may use in place of a common verb.
-var synonymsByCommonVerb = map[string][]string{
-	"add":    {"create", "new", "make", "register", "put"},
-	"list":   {"ls", "all", "search", "find"},
-	"show":   {"get", "describe", "view", "info", "inspect", "print"},
-	"set":    {"update", "edit", "change", "modify", "configure", "patch"},
-	"delete": {"remove", "rm", "del", "drop", "forget", "destroy"},
+func TestGrammar(t *testing.T) {
+	want := map[string]bool{}
+	for line := range strings.Lines(grammar) {
+		words := strings.Fields(line)
+		if len(words) == 1 {
+			want[words[0]] = true
+		}
+		for _, verb := range words[1:] {
+			want[words[0]+" "+verb] = true
+		}
+	}
+	for _, c := range NewCommandParser(t.Context()).Model.Leaves(false) {
+		if !want[c.Path()] { // the path includes aliases
+			t.Errorf("%s is not in the grammar", c.FullPath())
+		}
+		delete(want, c.Path())
+		if c.Parent.DefaultCmd != nil {
+			t.Errorf("%s has a default verb, want none", c.Parent.FullPath())
+		}
+	}
+	for path := range want {
+		t.Errorf("authd %s does not exist", path)
+	}
 }
 
-func TestCommandsAreNounVerb(t *testing.T) {
-	root := NewCommandParser(t.Context()).Model.Node
-	for _, top := range root.Children {
-		isNoun := !top.Hidden && !slices.Contains(standaloneCommands, top.Name)
-		if isNoun == top.Leaf() {
-			t.Errorf("%s: has verbs = %t, want %t", top.FullPath(), !top.Leaf(), isNoun)
+// localFlags lists the flags that the command line interprets itself, so they name no field.
+var localFlags = strings.Fields(`compare-node compare-with copy-command follow identity recipient save skip-invalid
+	skip-ownership-check within allow-gaps`)
+
+func TestFlagsHaveNamesOfFields(t *testing.T) {
+	files, _ := filepath.Glob("../../api/openapi*.json")
+	var spec []byte
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
 		}
-		if top.DefaultCmd != nil {
-			t.Errorf("%s has a default verb, want none", top.FullPath())
-		}
-		for _, verb := range top.Children {
-			if !verb.Leaf() {
-				t.Errorf("%s has subcommands, want only NOUN VERB", verb.FullPath())
+		spec = append(spec, text...)
+	}
+	for _, c := range NewCommandParser(t.Context()).Model.Leaves(false) {
+		for _, f := range c.Flags {
+			if !f.Hidden && (f.Help == "" || strings.Contains(f.String(), "...,...")) {
+				t.Errorf("%s: flag %s has the help %q, want a text and at most one ellipsis", c.Path(), f, f.Help)
+			}
+			isGlobal := f.Group != nil && f.Group.Key == "api"
+			if findFlag(c, "--addr") == nil || isGlobal || slices.Contains(localFlags, f.Name) {
+				continue
+			}
+			name := strings.ReplaceAll(strings.TrimPrefix(f.Name, f.Tag.Prefix), "-", "_")
+			isField := bytes.Contains(spec, fmt.Appendf(nil, `%q: {`, name))
+			isParameter := bytes.Contains(spec, fmt.Appendf(nil, `"name": %q`, name))
+			if !isField && !isParameter {
+				t.Errorf("%s has --%s, but the API has no field or parameter %s", c.FullPath(), f.Name, name)
 			}
 		}
 	}
 }
 
-func TestCommandsUseCommonVerbs(t *testing.T) {
-	for _, leaf := range NewCommandParser(t.Context()).Model.Leaves(true) {
-		if len(leaf.Aliases) > 0 {
-			t.Errorf("%s has the aliases %q, want one name", leaf.FullPath(), leaf.Aliases)
+// TestReadingCommandsNeverWrite runs each command without flags, and with each of its flags.
+func TestReadingCommandsNeverWrite(t *testing.T) {
+	env := servertest.New(t)
+	d := env.AddSigningDomain("send.customer.example", api.ModeDelegated)
+	startAPI(t, env)(ExitOK, "nameserver", "add", "backup1", "203.0.113.53", "--yes")
+	rotation := servertest.Decode[api.Rotation](t, env.Do("POST", "/v1/rotations", `{"all":true}`))
+
+	var reads, writes atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet {
+			writes.Add(1)
 		}
-		for verb, synonyms := range synonymsByCommonVerb {
-			if slices.Contains(synonyms, leaf.Name) {
-				t.Errorf("%s: want the verb %q", leaf.FullPath(), verb)
+		reads.Add(1)
+		env.Handler.ServeHTTP(w, r)
+	}))
+	defer server.Close()
+	t.Setenv("AUTHD_ADDR", server.URL)
+	t.Chdir(t.TempDir())
+	for name, text := range map[string]string{
+		"token":      env.Tokens["signer"],
+		"agent.toml": fmt.Sprintf("nodes = [%q]\ntoken_file = \"token\"\n", server.URL),
+	} {
+		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	objects := map[string]string{
+		"agent check":     "--config=agent.toml",
+		"domain show":     d.Name,
+		"mail check":      d.Name,
+		"nameserver show": "backup1",
+		"pool show":       d.Pool,
+		"record list":     d.Name,
+		"rotation show":   rotation.ID,
+		"tenant show":     d.Tenant,
+		"zone check":      "p-dns.test",
+	}
+	before := env.EncodedState()
+	for _, c := range NewCommandParser(t.Context()).Model.Leaves(false) {
+		if !slices.Contains([]string{"list", "show", "check", "status"}, c.Name) {
+			continue
+		}
+		flags := []string{""}
+		for _, f := range c.Flags {
+			switch {
+			case f.IsBool():
+				flags = append(flags, "--"+f.Name)
+			case f.Enum != "":
+				for _, value := range f.EnumSlice() {
+					flags = append(flags, "--"+f.Name+"="+value)
+				}
+			case f.Name != "addr":
+				flags = append(flags, "--"+f.Name+"="+sampleValue(t, f.Value))
 			}
 		}
-		// A set command never adds an object. The cluster's settings always exist.
-		if leaf.Name == "set" && leaf.Parent.Name != "settings" && findSubcommand(leaf.Parent, "add") == nil {
-			t.Errorf("%s has set, but no add", leaf.Parent.FullPath())
+		for _, flag := range flags {
+			line := c.Path() + " " + objects[c.Path()] + " " + flag
+			ctx, cancel := context.WithCancel(t.Context())
+			if flag == "--follow" { // it never ends
+				time.AfterFunc(200*time.Millisecond, cancel)
+			}
+			var out, stderr strings.Builder
+			Run(ctx, strings.Fields(line), strings.NewReader(""), &out, &stderr)
+			cancel()
+			if n := reads.Swap(0); flag == "" && (n == 0 || out.Len() == 0) {
+				t.Errorf("authd %s sent %d requests and printed %q, want a result: %s", line, n, &out, &stderr)
+			}
+			if writes.Swap(0) > 0 || !bytes.Equal(env.EncodedState(), before) {
+				t.Errorf("authd %s sent a write or changed the state, want only reads", line)
+			}
 		}
 	}
 }

@@ -71,7 +71,7 @@ func (rec *cliRequestRecorder) runCommand(args []string) (effects string, code i
 var sampleFlagValues = map[string]string{
 	"FILE": "typed", "ID": "acme", "N": "7", "ADDRESS": "192.0.2.77", "NAME": "typed", "URL": "https://typed.example", "DOMAIN": "typed.example",
 	"IP": "192.0.2.77", "DURATION": "3h", "TOKEN": "typed", "TAG": "nl", "POLICY": "v=DMARC1; p=reject", "NAME=VALUE": "typed=typed",
-	"MODE": "cname", "MECHANISM": "ip4:192.0.2.77", "ID,...": "acme", "WORD": "typed", "TYPE": "TXT", "SECONDS": "777", "PORT": "77",
+	"MODE": "cname", "MECHANISM": "ip4:192.0.2.77", "WORD": "typed", "TYPE": "TXT", "SECONDS": "777", "PORT": "77",
 	"HOST": "typed.p-dns.test", "DATE": "2026-12-01", "ZONE": "typed.example", "TEXT": "typed", "SELECTOR": "typed",
 	"REASON": "typed", "PREFIX": "192.0.2.0/25", "DAYS": "77", "PATTERN": "typed{n}", "ALL": "-all",
 	"'PREFERENCE HOST'": "10 typed.p-dns.test.", "#RRGGBB": "#112233", "CA": "ca.example", "STATE": "deleting", "ORIGINS": "https://typed.example", "1h": "3h", "HOST:PORT": "127.0.0.1:77", "IP:PORT": "127.0.0.1:77", "POOL": "typed",

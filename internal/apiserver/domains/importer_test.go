@@ -269,7 +269,7 @@ func TestImportReportsDifferences(t *testing.T) {
 			t.Fatal(err)
 		}
 		out, err := importfile.Import(t.Context(), client, list.Items, func(int) {})
-		if err != nil || out.ExistingCount() != 1 {
+		if err != nil || len(out.Accepted)-out.Added != 1 {
 			t.Fatalf("Import() = %+v, %v, want one existing domain", out, err)
 		}
 		return out.Differences

@@ -144,8 +144,8 @@ func (h *fixture) importList(list string, keyFiles map[string]string) []api.Impo
 		h.Fatalf("DryRun() returned bad lines %v and error %v, want neither", checked.BadLines, err)
 	}
 	out, err := importfile.Import(h.Context(), client, checked.Accepted, func(int) {})
-	if err != nil || len(out.BadLines) > 0 || len(out.AddedIndexes) != len(parsed.Items) {
-		h.Fatalf("Import() added %d domains with bad lines %v and error %v, want %d added", len(out.AddedIndexes), out.BadLines, err, len(parsed.Items))
+	if err != nil || len(out.BadLines) > 0 || out.Added != len(parsed.Items) {
+		h.Fatalf("Import() added %d domains with bad lines %v and error %v, want %d added", out.Added, out.BadLines, err, len(parsed.Items))
 	}
 	return parsed.Items
 }
